@@ -20,8 +20,8 @@ INTERRUPTED = threading.Event()
 USER, PASSWORD = "alice", "alice-secret"
 
 # Reasons for exceptions that several parts have.
-TRANSACTIONS = "Needs transactions, which Malachi does not offer."
-COMPACTION = "Needs compaction. A `compact` topic keeps every record."
+TRANSACTIONS = "Needs transactions, and has not been run since Malachi gained them."
+COMPACTION = "Not yet run since compaction was added."
 SHARE_GROUPS = "Needs share groups (KIP-932), which Malachi does not offer."
 
 

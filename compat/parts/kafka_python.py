@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from xml.etree import ElementTree
 
-from part import TRANSACTIONS, Part, Run, attempt, call
+from part import Part, Run, attempt, call
 
 VERSION = "3.0.13"
 SOURCE = f"kafka_python-{VERSION}"
@@ -64,7 +64,6 @@ PART = Part(
     install=install,
     run=run,
     exceptions={
-        "test_transactional_*": TRANSACTIONS,
         "test_alter_partition_reassignments": PLACEMENT,
         "test_alter_replica_log_dirs": PLACEMENT,
         "test_elect_leaders": PLACEMENT,

@@ -54,13 +54,22 @@ async function fill(cluster: Cluster) {
 test("page loads", async ({ page }) => {
   const cluster = new Cluster({ MALACHI_INITIAL_VNODES: "8" });
   const times = new Map<string, number[]>();
-  let clicks = 0;
+  /** Each step's slowest API request, which tells a slow broker from a slow browser. */
+  const requests = new Map<string, { ms: number; path: string }>();
+  let [clicks, current] = [0, ""];
+  page.on("requestfinished", (request) => {
+    const { requestStart, responseStart } = request.timing();
+    const [ms, path] = [responseStart - requestStart, new URL(request.url()).pathname];
+    if (path.startsWith("/api/") && ms > (requests.get(current)?.ms ?? 0))
+      requests.set(current, { ms, path });
+  });
 
   /** The time from `action` until `ready` is there and no panel is loading. */
   async function time(step: string, action: () => Promise<unknown>, ready: Content) {
     // The brokers reuse a report for up to 5 s, which would hide what it costs.
     await page.waitForTimeout(step.startsWith("click") ? 0 : 5_500 / SCALE);
     const start = performance.now();
+    current = step;
     await action();
     // This checks at every frame. A locator's wait backs off to 500 ms, which would count as loading.
     await page.waitForFunction(
@@ -70,6 +79,7 @@ test("page loads", async ({ page }) => {
       ready,
     );
     times.set(step, [...(times.get(step) ?? []), performance.now() - start]);
+    current = "";
     await expect(page.getByText(/^Could not load|did not answer|No answer from/)).toHaveCount(0);
   }
   async function open(path: string, ready: Content) {
@@ -111,10 +121,11 @@ test("page loads", async ({ page }) => {
   }
 
   console.log(`\n${TOPICS} topics and ${GROUPS} groups on 3 nodes, ${ROUNDS} rounds\n`);
-  console.log("| step | median (ms) | slowest (ms) |\n|---|---:|---:|");
+  console.log("| step | median (ms) | slowest (ms) | slowest request (ms) |\n|---|---:|---:|---|");
   for (const [step, samples] of times) {
     const sorted = samples.map(Math.round).sort((a, b) => a - b);
-    console.log(`| ${step} | ${sorted[sorted.length >> 1]} | ${sorted.at(-1)} |`);
+    const { ms, path } = requests.get(step) ?? { ms: 0, path: "" };
+    console.log(`| ${step} | ${sorted[sorted.length >> 1]} | ${sorted.at(-1)} | ${Math.round(ms)} ${path} |`);
   }
   console.log(`\nThe worst group's blocking record is ${clicks} clicks from the overview.`);
 });

@@ -228,6 +228,20 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: malachi_compaction_stalled_ranges{job="malachi",instance="a"}
+        values: 0x9 1x60
+    alert_rule_test:
+      - { eval_time: 24m, alertname: MalachiCompactionStalled }
+      - eval_time: 26m
+        alertname: MalachiCompactionStalled
+        exp_alerts:
+          - exp_labels: { severity: warning, job: malachi }
+            exp_annotations:
+              summary: Compaction cannot complete, so compacted topics may grow
+              runbook: docs/operators/alerts.md#malachicompactionstalled
+
+  - interval: 1m
+    input_series:
       - series: malachi_domain_violations{job="malachi",instance="a",topic="t"}
         values: 0x9 1x60
       - series: malachi_domain_violations{job="malachi",instance="b",topic="t"}

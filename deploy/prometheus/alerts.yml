@@ -114,6 +114,14 @@ groups:
           summary: "Segments have too few complete replicas"
           runbook: docs/operators/alerts.md#malachiunderreplicated
 
+      - alert: MalachiCompactionStalled
+        expr: sum by (job) (malachi_compaction_stalled_ranges) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Compaction cannot complete, so compacted topics may grow"
+          runbook: docs/operators/alerts.md#malachicompactionstalled
+
       - alert: MalachiTooFewFailureDomains
         expr: |
           max by (job, topic) (malachi_domain_violations) > 0

@@ -25,7 +25,9 @@ pub const WORLDS: &[World] = &[
     World("reads", records::reads::run),
     World("loss", records::run_loss),
     World("histories", records::run_histories),
+    World("compaction", records::kafka::compaction::run),
     World("kafka", records::kafka::run),
+    World("transactions", records::kafka::transactions::run),
     World("fault-sweep", records::fault_sweep::run),
 ];
 

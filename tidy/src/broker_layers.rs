@@ -20,6 +20,7 @@ const LAYERS: &[&[&str]] = &[
     &["health"],
     &["groups", "maintenance", "control"],
     &["kafka_groups"],
+    &["transactions"],
     &["admin"],
     &["node"],
 ];

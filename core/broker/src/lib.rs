@@ -12,6 +12,7 @@
 //! | `node` | The step function, which only dispatches. |
 //! | `admin` | One handler per admin operation, and `explain`. |
 //! | `kafka_groups` | The coordinator of Kafka groups. |
+//! | `transactions` | The coordinator of Kafka transactions. |
 //! | [`control`] | Cluster bootstrap, Raft group membership, the ring and upgrades. |
 //! | `maintenance` | Failover, repair, retention, scrubbing and automatic split/merge. |
 //! | `groups` | Consumer groups: membership, assignment, push streams, commits and lag. |
@@ -57,6 +58,7 @@ mod skips;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests;
+mod transactions;
 mod write;
 
 pub use ::metadata::cluster::{Constraints, LockoutRules, Policy, Setting};

@@ -39,6 +39,7 @@ use crate::read::Reader;
 use crate::runtime::tags::read::ReadTag;
 use crate::runtime::tags::{Barrier, Call, ClusterProposal, Io, Proposal, Rpc, Timer};
 use crate::runtime::{Completion, InternalEvent, Lifecycle, Phase};
+use crate::transactions::Transactions;
 use crate::write::Writer;
 use gate::Inbound;
 use intake::Intake;
@@ -70,6 +71,7 @@ pub struct Node {
     pub(crate) control: Control,
     recovery: Recovery,
     pub(crate) kafka_groups: KafkaGroups,
+    transactions: Transactions,
     pub(crate) admin: Admin,
     intake: Intake,
     wake_at: Option<Instant>,
@@ -83,6 +85,7 @@ macro_rules! deps {
             writer: &$node.writer,
             reader: &mut $node.reader,
             consumers: &mut $node.consumers,
+            ledgers: &$node.kafka.ledgers,
             health: &$node.health,
             groups: &mut $node.groups,
             control: &mut $node.control,
@@ -117,6 +120,7 @@ impl Node {
             control: Control::new(&config),
             recovery: Recovery::default(),
             kafka_groups: KafkaGroups::default(),
+            transactions: Transactions::default(),
             admin: Admin::new(),
             intake: Intake::new(),
             wake_at: None,
@@ -219,7 +223,10 @@ impl Node {
                     Volume::Raft => ctx.dispatcher().on_disk_completion(completion),
                 }
             }
-            Event::Computed(output) => ctx.dispatcher().on_computed(*output.0),
+            Event::Computed(output) => match *output.0 {
+                crate::api::task::Output::Compaction(work) => self.maintenance.on_computed(ctx, work),
+                output => ctx.dispatcher().on_computed(output),
+            },
             Event::VolumeMeasured(volume, space) => observations.on_volume_measured(volume, space),
             Event::VolumeTested(volume, problem) => self.health.volumes_mut().on_tested(volume, problem),
             Event::FsyncsTimed(times) => self.health.on_fsyncs_timed(times),
@@ -301,6 +308,9 @@ impl Node {
             KafkaRequest::Produce(it) => self.kafka.produces.on_request(deps!(self, kafka), id, session, it),
             KafkaRequest::Offsets(it) => self.admin.on_offsets_request(deps!(self, admin), id, session, it),
             KafkaRequest::Groups(it) => self.kafka_groups.on_request(&mut self.ctx, id, session, it),
+            KafkaRequest::Transactions(it) => {
+                self.transactions.on_request(&mut self.ctx, &mut self.kafka.produces.pins, (id, session), it)
+            }
             KafkaRequest::Admin(it) => self.admin.on_request(deps!(self, admin), id, session, it.into()),
             KafkaRequest::Fetch(it) => self.kafka.fetches.on_request(deps!(self, kafka), id, session, it),
         }
@@ -358,6 +368,7 @@ impl Node {
             Message::KafkaGroup { group, topic } => {
                 ctx.rt.respond(node, call, self.kafka_groups.report(ctx, &group, &topic))
             }
+            Message::Transaction(question) => self.transactions.on_question(ctx, node, call, question),
             Message::Survey(survey) => self.recovery.on_survey(ctx, node, call, &survey),
             Message::Forward(forward) => self.admin.on_forward(deps!(self, admin), node, call, forward),
             _ => ctx.dispatcher().on_request(node, call, message),
@@ -390,11 +401,13 @@ impl Node {
             Timer::Write(tag) => self.writer.on_timer(ctx, tag),
             Timer::Read(tag) => self.reader.on_timer(ctx, &self.writer, tag),
             Timer::KafkaProduce => self.kafka.produces.on_timer(deps!(self, kafka)),
+            Timer::Ledgers => self.kafka.ledgers.on_timer(deps!(self, kafka)),
             Timer::KafkaFetch(tag) => self.kafka.fetches.on_timer(deps!(self, kafka), tag.0),
             Timer::Health => {
                 self.health.on_timer(ctx).into_iter().for_each(|(node, it)| self.on_peer_event(node, it))
             }
             Timer::KafkaGroups(tag) => self.kafka_groups.on_timer(ctx, tag),
+            Timer::Transactions(tag) => self.transactions.on_timer(ctx, &mut self.writer, tag),
             Timer::Groups(tag) => self.groups.on_timer(deps!(self, groups), tag),
             // Nothing may be sealed or deleted because of metadata that no longer advances.
             Timer::Maintenance(_) if ctx.rt.is_suspended() => {}
@@ -433,6 +446,11 @@ impl Node {
             Completion::Append(Requester::Kafka { id, index }, result) => {
                 self.kafka.produces.on_appended(ctx, (id, index), result)
             }
+            // If the transaction stays open, its coordinator is asked again.
+            Completion::Append(Requester::Overdue(_), _) => {}
+            Completion::Append(Requester::Marker(number), result) => {
+                self.transactions.on_marker(ctx, number, result.is_ok())
+            }
             Completion::Append(Requester::Peer { node, call, index }, result) => {
                 self.writer.on_forwarded_result(ctx, (node, call), index, result)
             }
@@ -440,7 +458,11 @@ impl Node {
                 Proposal::Ignore => {}
                 Proposal::Write(tag) => self.writer.on_proposal(ctx, tag, result),
                 Proposal::KafkaGroups(tag) => self.kafka_groups.on_proposal(ctx, tag, result),
+                Proposal::Transactions(tag) => self.transactions.on_proposal(ctx, tag, result),
                 Proposal::Lookup(tag) => self.kafka.fetches.on_proposal(ctx, tag.0, &result),
+                Proposal::Ledger(tag) => {
+                    self.kafka.ledgers.scans.on_proposal(deps!(self, kafka), tag.0, result.is_ok())
+                }
                 Proposal::Pin(tag) => self.kafka.produces.pins.on_proposal(ctx, tag, result),
                 Proposal::Groups(tag) => self.groups.on_proposal(deps!(self, groups), tag, result),
                 Proposal::Maintenance(tag) => {
@@ -460,12 +482,16 @@ impl Node {
             Completion::Call(call) => match *call {
                 (Call::Metadata(tag), result) => ctx.dispatcher().on_call(tag, result),
                 (Call::KafkaGroups(tag), result) => self.kafka_groups.on_call(ctx, tag, result),
+                (Call::Confirm(tag), result) => self.writer.on_call(ctx, tag, result),
+                (Call::Overdue(tag), result) => self.kafka.ledgers.on_call(deps!(self, kafka), tag, result),
+                (Call::Transactions(tag), result) => self.transactions.on_call(ctx, tag, result),
                 (Call::Groups(tag), result) => self.groups.on_call(deps!(self, groups), tag, result),
                 (Call::Admin(tag), result) => self.admin.on_call(deps!(self, admin), tag, result),
             },
             Completion::Read(tag, outcome) => match tag {
                 ReadTag::Native(tag) => self.consumers.on_read(deps!(self, consume), tag, outcome),
                 ReadTag::Kafka(id, tag) => self.kafka.fetches.on_read(deps!(self, kafka), id, tag, outcome),
+                ReadTag::Ledger(range) => self.kafka.ledgers.scans.on_read(deps!(self, kafka), range),
                 ReadTag::Groups(tag) => self.groups.on_read(deps!(self, groups), tag, outcome),
             },
             Completion::Commit(id, result) => self.groups.on_commit(deps!(self, groups), id, result),
@@ -475,6 +501,7 @@ impl Node {
                 Barrier::KafkaCommit(scope) => self.kafka_groups.on_commit_barrier(ctx, scope, confirmed),
                 Barrier::KafkaSequence(scope) => self.kafka.produces.on_barrier(ctx, scope, confirmed),
                 Barrier::KafkaGroupAccess(scope) => self.kafka_groups.on_barrier(ctx, scope, confirmed),
+                Barrier::Transactions(scope) => self.transactions.on_barrier(ctx, scope, confirmed),
                 Barrier::Name(scope) => self.intake.names.on_barrier(ctx, scope, confirmed),
                 Barrier::Login(scope) => self.auth.logins.on_barrier(ctx, scope, confirmed),
                 Barrier::Report(scope) => self.admin.on_report_barrier(deps!(self, admin), scope),
@@ -508,6 +535,7 @@ impl Node {
         self.maintenance.on_event(deps!(self, maintenance), event);
         self.control.on_event(&mut self.ctx, event);
         self.kafka_groups.on_event(&mut self.ctx, event);
+        self.transactions.on_event(&mut self.ctx, event);
         self.admin.on_event(deps!(self, admin), event);
         self.intake.on_event(&mut self.ctx, event);
     }

@@ -66,7 +66,7 @@ impl Codec {
         if out.len() <= max { Ok(out) } else { Err(Error::TooLarge) }
     }
 
-    /// Compresses less than 2 GiB of data as a producer does. The broker never compresses Kafka batches.
+    /// Compresses less than 2 GiB of data as a producer does.
     #[must_use]
     pub fn compress(self, data: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();

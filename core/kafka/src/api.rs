@@ -1,7 +1,6 @@
 //! The requests that the listener serves, and their versions.
 //!
-//! After changing the table, run `cargo xtask kafka-schema`. It has no transaction requests: a client that
-//! uses transactions is refused earlier, by FindCoordinator or InitProducerId.
+//! After changing the table, run `cargo xtask kafka-schema`.
 
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::protocol::{Decodable, Encodable};
@@ -104,7 +103,7 @@ macro_rules! apis {
 }
 
 apis! {
-    Produce 3..=11 ProduceRequest ProduceResponse;
+    Produce 3..=12 ProduceRequest ProduceResponse;
     Fetch 4..=13 FetchRequest FetchResponse;
     ListOffsets 1..=9 ListOffsetsRequest ListOffsetsResponse;
     Metadata 0..=12 MetadataRequest MetadataResponse;
@@ -122,8 +121,12 @@ apis! {
     CreateTopics 2..=7 CreateTopicsRequest CreateTopicsResponse;
     DeleteTopics 1..=6 DeleteTopicsRequest DeleteTopicsResponse;
     DeleteRecords 0..=2 DeleteRecordsRequest DeleteRecordsResponse;
-    InitProducerId 0..=4 InitProducerIdRequest InitProducerIdResponse;
+    InitProducerId 0..=5 InitProducerIdRequest InitProducerIdResponse;
     OffsetForLeaderEpoch 2..=4 OffsetForLeaderEpochRequest OffsetForLeaderEpochResponse;
+    AddPartitionsToTxn 0..=3 AddPartitionsToTxnRequest AddPartitionsToTxnResponse;
+    AddOffsetsToTxn 0..=4 AddOffsetsToTxnRequest AddOffsetsToTxnResponse;
+    EndTxn 0..=5 EndTxnRequest EndTxnResponse;
+    TxnOffsetCommit 0..=5 TxnOffsetCommitRequest TxnOffsetCommitResponse;
     DescribeAcls 1..=3 DescribeAclsRequest DescribeAclsResponse;
     CreateAcls 1..=3 CreateAclsRequest CreateAclsResponse;
     DeleteAcls 1..=3 DeleteAclsRequest DeleteAclsResponse;
@@ -141,6 +144,9 @@ apis! {
         DescribeUserScramCredentialsRequest DescribeUserScramCredentialsResponse;
     AlterUserScramCredentials 0..=0 AlterUserScramCredentialsRequest AlterUserScramCredentialsResponse;
     DescribeCluster 0..=1 DescribeClusterRequest DescribeClusterResponse;
+    DescribeProducers 0..=0 DescribeProducersRequest DescribeProducersResponse;
+    DescribeTransactions 0..=0 DescribeTransactionsRequest DescribeTransactionsResponse;
+    ListTransactions 0..=1 ListTransactionsRequest ListTransactionsResponse;
     ConsumerGroupHeartbeat 0..=1 ConsumerGroupHeartbeatRequest ConsumerGroupHeartbeatResponse;
     ConsumerGroupDescribe 0..=1 ConsumerGroupDescribeRequest ConsumerGroupDescribeResponse;
 }

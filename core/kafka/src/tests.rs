@@ -34,7 +34,7 @@ samples! {
     bool = true;
     i8 i16 i32 i64 f64 = 7_i8;
     BrokerId ProducerId = 7;
-    StrBytes Bytes TopicName GroupId = string("text");
+    StrBytes Bytes TopicName GroupId TransactionalId = string("text");
     Uuid = Uuid::from_u128(7);
 }
 

@@ -249,6 +249,7 @@ fn message() -> impl Strategy<Value = Message> {
                     crc: b as u32,
                     records: long.into(),
                     sequence,
+                    transaction: None,
                 };
                 Message::Append(Append {
                     range: segment(a, b).range,
@@ -368,6 +369,21 @@ fn message() -> impl Strategy<Value = Message> {
             Kind::KafkaGroupReply => Message::KafkaGroupReply(match variant {
                 0 => KafkaGroupReply::NoSuchGroup,
                 _ => KafkaGroupReply::Group(short),
+            }),
+            Kind::Transaction => Message::Transaction(Box::new(peer::message::transaction::Question {
+                producer: types::ProducerId(a),
+                topic: key(a, &short).topic,
+                name: types::TopicName::new(b"t").unwrap(),
+                part: peer::message::transaction::Part::Offsets(key(a, &short).group),
+                write: None,
+            })),
+            Kind::TransactionReply => Message::TransactionReply(match variant {
+                0 => peer::message::transaction::Answer::NotIncluded,
+                _ => peer::message::transaction::Answer::Open {
+                    number: a,
+                    id: key(a, &short).group,
+                    remaining_ms: 1,
+                },
             }),
             Kind::Readers => Message::Readers(key(a, &short)),
             Kind::ReadersReply => Message::ReadersReply(variant == 0),

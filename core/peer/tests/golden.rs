@@ -19,8 +19,8 @@ use peer::message::{
     },
     load::Load,
     primary::{
-        Append, AppendReply, Outcome, Refusal, StoredBatch, SubBatch, TraceParent, UnknownOutcome,
-        WatermarkReply, WatermarkRequest,
+        Append, AppendReply, Outcome, Refusal, StoredBatch, SubBatch, TraceParent, TransactionRefusal,
+        UnknownOutcome, WatermarkReply, WatermarkRequest,
     },
     replica::{self, Damage, DamageClass, Extent, FailReason, Frame, ReplicaRequest, State},
 };
@@ -241,6 +241,7 @@ fn primary_vectors() -> Vec<(Message, String)> {
         crc: 3,
         records: b("rec").into(),
         sequence,
+        transaction: None,
     };
     let wrapped = ProducerSequence::kafka(ProducerId(9), ProducerEpoch(1), 0);
     let wrapped = ProducerSequence { after: Some(ProducerSequence::KAFKA_END - 1), ..wrapped };
@@ -260,12 +261,13 @@ fn primary_vectors() -> Vec<(Message, String)> {
         (
             Message::Append(Append { range: RANGE, sub_batches: vec![kafka] }),
             format!(
-                "{RANGE_HEX}000000014000000002000000030000000372656301{}00000001{}{}7fffffff",
+                "{RANGE_HEX}000000014000000002000000030000000372656301{}00000001{}{}7fffffff00",
                 n(9),
                 n(0),
                 n(0)
             ),
         ),
+        (not_stored(Refusal::Transaction(TransactionRefusal::Denied)), "00000001011b02".to_owned()),
         (not_stored(Refusal::WrongSequence), "00000001010b".to_owned()),
         (
             Message::AppendReply(AppendReply(vec![Outcome::Stored { count: 2 }; 2])),
@@ -308,6 +310,18 @@ fn primary_vectors() -> Vec<(Message, String)> {
             format!("{RANGE_HEX}{}{}00000005", n(3), n(4)),
         ),
         (Message::WatermarkReply(WatermarkReply::Committed { end: Offset(4) }), format!("00{}", n(4))),
+        (
+            Message::WatermarkReply(WatermarkReply::Transactional {
+                end: Offset(4),
+                oldest: None,
+                aborted: vec![types::transaction::Aborted {
+                    producer: ProducerId(9),
+                    first: Offset(1),
+                    marker: Offset(3),
+                }],
+            }),
+            format!("13{}0000000001{}{}{}", n(4), n(9), n(1), n(3)),
+        ),
         (Message::WatermarkReply(WatermarkReply::Sealed), "01".to_owned()),
         (Message::WatermarkReply(WatermarkReply::NotPrimary { hint }), format!("02{NODE}")),
         (Message::WatermarkReply(WatermarkReply::Overloaded), "03".to_owned()),
@@ -452,6 +466,28 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
             "00000001670000000174".to_owned(),
         ),
         (Message::KafkaGroupReply(KafkaGroupReply::Group("g".into())), "000000000167".to_owned()),
+        (
+            Message::Transaction(Box::new(peer::message::transaction::Question {
+                producer: types::ProducerId(1),
+                topic: types::TopicId(2),
+                name: types::TopicName::new(b"t").unwrap(),
+                part: peer::message::transaction::Part::Partition(3),
+                write: Some(peer::message::transaction::Write {
+                    epoch: types::ProducerEpoch(4),
+                    user: "u".into(),
+                    may_add: true,
+                }),
+            })),
+            format!("{:016x}{:032x}000000017400000000030100000004000000017501", 1, 2),
+        ),
+        (
+            Message::TransactionReply(peer::message::transaction::Answer::Open {
+                number: 1,
+                id: key().group,
+                remaining_ms: 2,
+            }),
+            "000000000000000001000000016700000002".to_owned(),
+        ),
         (Message::Evict { key: key(), member: member() }, format!("{key_hex}000000016d")),
         (Message::EvictReply(group::EvictReply::NoSuchMember), "02".to_owned()),
         (Message::Readers(key()), key_hex.clone()),

@@ -26,8 +26,48 @@ pub struct ControlPlaneId(pub u128);
 pub struct RangeSeq(pub u64);
 
 /// Sequence number of a segment within its range, starting at 0.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Codec)]
+///
+/// The high half is the *revision*, which is 0 unless compaction wrote the segment. A replacement thus has its own
+/// directory, checksums and cache entries, and sorts where the segments that it replaces did.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Codec)]
 pub struct SegmentSeq(pub u64);
+
+impl SegmentSeq {
+    #[must_use]
+    pub fn number(self) -> u64 {
+        self.0 & u64::from(u32::MAX)
+    }
+
+    #[must_use]
+    pub fn revision(self) -> u32 {
+        (self.0 >> 32) as u32
+    }
+
+    #[must_use]
+    pub fn with_revision(self, revision: u32) -> Self {
+        Self(self.number() | u64::from(revision) << 32)
+    }
+
+    /// The next number, at revision 0.
+    #[must_use]
+    pub fn next(self) -> Self {
+        Self(self.number() + 1)
+    }
+}
+
+impl Ord for SegmentSeq {
+    #[inline]
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        self.0.rotate_left(32).cmp(&other.0.rotate_left(32))
+    }
+}
+
+impl PartialOrd for SegmentSeq {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
 
 /// Identifies a vnode: a metadata shard, replicated by its own Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Codec)]
@@ -87,7 +127,8 @@ impl fmt::Display for RangeId {
 
 impl fmt::Display for SegmentId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-s{}", self.range, self.seq.0)
+        write!(f, "{}-s{}", self.range, self.seq.number())?;
+        if self.seq.revision() > 0 { write!(f, "-v{}", self.seq.revision()) } else { Ok(()) }
     }
 }
 
@@ -131,9 +172,21 @@ impl TopicName {
         Self(format!("@kafka-{}", hash % limits::COORDINATOR_TOPICS).into())
     }
 
+    /// The internal topic that stores the transactions of this Kafka producer.
+    #[must_use]
+    pub fn transactions(producer: crate::ProducerId) -> Self {
+        Self(format!("@transactions-{}", producer.0 % u64::from(limits::COORDINATOR_TOPICS)).into())
+    }
+
+    #[must_use]
+    pub fn stores_transactions(&self) -> bool {
+        self.0.starts_with("@transactions-")
+    }
+
     fn internal(name: &[u8]) -> Option<Self> {
-        let index = std::str::from_utf8(name).ok()?.strip_prefix("@kafka-")?.parse().ok()?;
-        Some(Self::coordinator(index)).filter(|it| it.0.as_bytes() == name)
+        let index: u32 = std::str::from_utf8(name).ok()?.split_once('-')?.1.parse().ok()?;
+        let candidates = [Self::coordinator(index), Self::transactions(crate::ProducerId(index.into()))];
+        candidates.into_iter().find(|it| it.0.as_bytes() == name)
     }
 
     /// Whether the topic is hidden from clients.

@@ -27,6 +27,7 @@ mod rng;
 pub mod selector;
 pub mod time;
 pub mod topic_settings;
+pub mod transaction;
 mod vectored;
 
 pub use backoff::Backoff;

@@ -32,8 +32,14 @@ pub const FETCH_FILTERED_BYTES_MAX: u64 = 256 * 1024 * 1024;
 pub const MEMBERS_PER_GROUP_MAX: usize = 1000;
 /// Consumer groups with members on one node, across all topics.
 pub const GROUPS_COORDINATED_MAX: usize = 100_000;
-/// Internal topics that store Kafka groups. Changing this would move every group.
+/// Internal topics that store Kafka groups. As many store transactional ids. Changing this would move them all.
 pub const COORDINATOR_TOPICS: u32 = 64;
+/// Open Kafka transactions in one range.
+pub const TRANSACTIONS_PER_RANGE_MAX: usize = 8192;
+/// A segment rolls at this many aborted transactions, which a watermark reply may have to list.
+pub const ABORTS_PER_SEGMENT_MAX: usize = 1024;
+/// Aborted transactions in a topic's retained records. They take 24 bytes each of the Raft entry that moves it.
+pub const ABORTS_PER_TOPIC_MAX: usize = 1_000_000;
 /// Members of one Kafka group.
 pub const KAFKA_GROUP_MEMBERS_MAX: usize = 4096;
 /// Memory of the Kafka groups in one coordinator topic. One user gets half of what the others leave.
@@ -241,6 +247,10 @@ pub const RECEIVE_TIMEOUT_MS: u64 = 30_000;
 pub const PRODUCERS_PER_RANGE_MAX: usize = 4096;
 /// Requests tracked per producer for deduplication, and therefore a producer's in-flight limit.
 pub const PRODUCER_REQUESTS_MAX: usize = 256;
+/// Committed batches tracked per Kafka producer: five in flight, through three changes of node.
+pub const KAFKA_PRODUCER_BATCHES_MAX: usize = 20;
+/// As in Kafka, because some of its clients retry without a deadline. Only while memory is to spare.
+pub const KAFKA_PRODUCER_IDLE_MS: u64 = 24 * 3_600_000;
 /// Requests tracked across all producers of one range.
 pub const PRODUCER_REQUESTS_PER_RANGE_MAX: usize = 65_536;
 /// Requests tracked across all ranges of one node, at about 72 bytes each.

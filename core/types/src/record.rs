@@ -36,7 +36,32 @@ pub struct Header {
 /// Smallest encoded header: two present, empty strings.
 const HEADER_BYTES_MIN: usize = 10;
 
+/// The name of the header that makes a record with an empty value a tombstone.
+pub const TOMBSTONE_HEADER: &[u8] = b"malachi-tombstone";
+
 impl Record {
+    /// A record that deletes `key` from a compacted topic. Kafka consumers see a null value.
+    #[must_use]
+    pub fn tombstone(key: impl Into<Bytes>, timestamp: u64) -> Self {
+        Self { key: Some(key.into()), value: Bytes::new(), timestamp, headers: Vec::new() }.into_tombstone()
+    }
+
+    /// A tombstone with this record's key, timestamp and headers.
+    #[must_use]
+    pub fn into_tombstone(mut self) -> Self {
+        self.value = Bytes::new();
+        if !self.is_tombstone() {
+            self.headers.push(Header { name: Bytes::from_static(TOMBSTONE_HEADER), value: Bytes::new() });
+        }
+        self
+    }
+
+    /// Whether the record deletes its key. An empty value alone does not.
+    #[must_use]
+    pub fn is_tombstone(&self) -> bool {
+        self.value.is_empty() && self.headers.iter().any(|header| header.name == TOMBSTONE_HEADER)
+    }
+
     /// Appends the record's encoding to `out`.
     pub fn encode(&self, out: &mut BytesMut) {
         out.put_opt_blob(self.key.as_deref());

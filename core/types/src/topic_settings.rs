@@ -10,6 +10,14 @@ pub const REPLICAS: &str = "replication.factor";
 pub const RETENTION_BYTES: &str = "retention.bytes";
 /// A list of `compact` and `delete`. Without `delete`, only a bound policy expires records.
 pub const CLEANUP_POLICY: &str = "cleanup.policy";
+/// How long a tombstone stays after its key's older records are gone.
+pub const DELETE_RETENTION_MS: &str = "delete.retention.ms";
+/// Age below which a segment is not compacted.
+pub const COMPACTION_LAG_MS_MIN: &str = "min.compaction.lag.ms";
+/// Age at which a segment is sealed and compacted, whatever the dirty ratio.
+pub const COMPACTION_LAG_MS_MAX: &str = "max.compaction.lag.ms";
+/// The share of a range's bytes that must be uncompacted before a pass starts.
+pub const DIRTY_RATIO_MIN: &str = "min.cleanable.dirty.ratio";
 /// Size of a Kafka producer's batch, as compressed.
 pub const MESSAGE_BYTES: &str = "max.message.bytes";
 /// The timestamps that Kafka consumers see. It applies on reading, so it cannot change.
@@ -45,7 +53,7 @@ pub const ALL: &[Definition] = &[
         "producer",
     ),
     kafka("compression.zstd.level", Kind::Int(-131_072, 22), "3"),
-    kafka("delete.retention.ms", Kind::Long(0), "86400000"),
+    kafka(DELETE_RETENTION_MS, Kind::Long(0), "86400000"),
     kafka("errors.deadletterqueue.group.enable", Kind::Boolean, "false"),
     kafka("file.delete.delay.ms", Kind::Long(0), "60000"),
     kafka("flush.messages", Kind::Long(1), NEVER),
@@ -55,14 +63,14 @@ pub const ALL: &[Definition] = &[
     kafka("leader.replication.throttled.replicas", Kind::Replicas, ""),
     kafka("local.retention.bytes", Kind::Long(-2), "-2"),
     kafka("local.retention.ms", Kind::Long(-2), "-2"),
-    kafka("max.compaction.lag.ms", Kind::Long(1), NEVER),
+    kafka(COMPACTION_LAG_MS_MAX, Kind::Long(1), NEVER),
     kafka("max.decompressed.message.bytes", Kind::Int(1, i32::MAX), "2147483639"),
     kafka(MESSAGE_BYTES, Kind::Int(0, i32::MAX), "1048588"),
     kafka("message.timestamp.after.max.ms", Kind::Long(0), NEVER),
     kafka("message.timestamp.before.max.ms", Kind::Long(0), NEVER),
     kafka(TIMESTAMP_TYPE, Kind::Choice(&["CreateTime", "LogAppendTime"]), "CreateTime"),
-    kafka("min.cleanable.dirty.ratio", Kind::Ratio, "0.5"),
-    kafka("min.compaction.lag.ms", Kind::Long(0), "0"),
+    kafka(DIRTY_RATIO_MIN, Kind::Ratio, "0.5"),
+    kafka(COMPACTION_LAG_MS_MIN, Kind::Long(0), "0"),
     kafka(MIN_INSYNC_REPLICAS, Kind::Int(1, i32::MAX), "1"),
     kafka("preallocate", Kind::Boolean, "false"),
     kafka("remote.copy.lag.bytes", Kind::Long(-1), "-1"),

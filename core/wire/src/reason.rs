@@ -171,6 +171,9 @@ reasons! {
     /// The number of metadata shards (vnodes) is out of range.
     InvalidVnodeCount = "invalid_vnode_count", Retry::Never, Effect::None, closes: false =>
         "Use 1 to 4096 vnodes.",
+    /// Every record of a compacted topic needs a key.
+    KeyRequired = "key_required", Retry::Never, Effect::None, closes: false =>
+        "Give each record a key, or produce to a topic that is not compacted.",
     /// No other node is active to take over this node's data.
     LastNode = "last_node", Retry::AfterChange, Effect::None, closes: false =>
         "Add a node first; see `malachi cluster add`.",
@@ -297,7 +300,7 @@ reasons! {
     /// The user exceeded its quota; nothing was stored.
     RateLimited = "rate_limited", Retry::AfterChange, Effect::None, closes: false =>
         "Slow down, or raise the broker's `MALACHI_PUBLISH_RATE_LIMIT`.",
-    /// Retention has deleted the record with that id.
+    /// Retention or compaction has deleted the record with that id.
     RecordExpired = "record_expired", Retry::Never, Effect::None, closes: false =>
         "Start from a time or from the beginning instead.",
     /// The range is no longer active: it was split, merged or sealed.
@@ -349,6 +352,9 @@ reasons! {
     /// The topic has no policy to unbind, and keeps its own limits.
     TopicHasOwnLimits = "topic_has_own_limits", Retry::Never, Effect::None, closes: false =>
         "Remove a limit with `malachi topic alter TOPIC --retention default`, in release 0.3 or later.",
+    /// The topic has had Kafka transactions, whose markers must be able to follow their records.
+    TopicHasTransactions = "topic_has_transactions", Retry::Never, Effect::None, closes: false =>
+        "It cannot be split, unpinned or sealed. Create a topic with more partitions, or revoke `produce`.",
     /// Only a fixed topic can be given empty partitions.
     TopicNotFixed = "topic_not_fixed", Retry::Never, Effect::None, closes: false =>
         "Divide a partition with `malachi range split TOPIC RANGE`.",

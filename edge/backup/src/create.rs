@@ -5,19 +5,21 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use storage::format::portable;
-use types::{Offset, SegmentId};
+use types::{Offset, SegmentId, WallTime};
 use wire::Reason;
 use wire::backup::{Request, Response};
 
 use crate::cluster::RETRY_TIMEOUT;
 use crate::location::id_at;
-use crate::manifest::{Chunk, Content, Manifest, Summary};
+use crate::manifest::{Chunk, Content, Manifest, Summary, Topic};
 use crate::{Cluster, Error, Location, Meter, Result, access, cut};
 
 /// A data object ends with the read that takes it to this size.
 const CHUNK_BYTES: u64 = 4 * 1024 * 1024;
 /// How long a partial backup waits for a segment. Many may have no reachable replica.
 const OUTAGE_READ_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often a topic is cut again because compaction has replaced a segment before it was copied.
+const RECUTS_MAX: usize = 32;
 
 /// Options of [`create`].
 #[derive(Clone, Copy, Debug)]
@@ -59,8 +61,44 @@ pub async fn create(
     for (dir, chunk) in replaced.iter().filter_map(|path| Chunk::parse(path)) {
         stored.entry(dir.to_owned()).or_default().push(chunk);
     }
+    let (jobs, mut new_records) = jobs_of(manifest.topics.values_mut(), &stored);
+    if options.dry_run {
+        let mut summary = Summary { gaps: Vec::new(), ..manifest.summary() };
+        summary.records += new_records;
+        return Ok(Created { summary, new_records, replaced });
+    }
+    copier.copy_all(cluster, jobs, new_records).await?;
+    for (name, topic) in &mut manifest.topics {
+        for _ in 0..RECUTS_MAX {
+            let Some(later) = cut::after_compaction(cluster, name, topic, copier.is_outage).await? else {
+                break;
+            };
+            for content in std::mem::replace(topic, later).contents {
+                stored.entry(content.dir).or_default().extend(content.chunks);
+            }
+            let (jobs, records) = jobs_of([&mut *topic], &stored);
+            copier.copy_all(cluster, jobs, records).await?;
+            new_records += records;
+        }
+    }
+    let summary = manifest.summary();
+    if !summary.gaps.is_empty() && !options.allow_gaps && !copier.is_outage {
+        return Err(Error::Incomplete(summary.gaps));
+    }
+    location.put_manifest(&manifest).await?;
+    Ok(Created { summary, new_records, replaced })
+}
+
+/// A segment to copy, with its opening time and the objects that the location has of it.
+type Job<'a> = (WallTime, SegmentId, &'a mut Content, &'a [Chunk]);
+
+/// The segments that the location does not have in full, and the number of offsets that it lacks.
+fn jobs_of<'a>(
+    topics: impl IntoIterator<Item = &'a mut Topic>,
+    stored: &'a BTreeMap<String, Vec<Chunk>>,
+) -> (Vec<Job<'a>>, u64) {
     let (mut jobs, mut new_records) = (Vec::new(), 0);
-    for topic in manifest.topics.values_mut() {
+    for topic in topics {
         for ((id, row), content) in topic.export.segments().zip(&mut topic.contents) {
             let stored = stored.get(&content.dir).map_or(&[][..], Vec::as_slice);
             if reuse(content, content.start, stored) < content.end {
@@ -69,25 +107,7 @@ pub async fn create(
             }
         }
     }
-    if options.dry_run {
-        let mut summary = Summary { gaps: Vec::new(), ..manifest.summary() };
-        summary.records += new_records;
-        return Ok(Created { summary, new_records, replaced });
-    }
-    // Retention deletes the oldest segments first.
-    jobs.sort_by_key(|(opened_at, ..)| *opened_at);
-    meter.begin("copying", new_records);
-    cluster
-        .for_each(jobs, async |cluster, (_, id, content, stored)| {
-            copier.copy(cluster, id, content, stored).await
-        })
-        .await?;
-    let summary = manifest.summary();
-    if !summary.gaps.is_empty() && !options.allow_gaps && !copier.is_outage {
-        return Err(Error::Incomplete(summary.gaps));
-    }
-    location.put_manifest(&manifest).await?;
-    Ok(Created { summary, new_records, replaced })
+    (jobs, new_records)
 }
 
 /// Takes over the objects of earlier backups, finished or not, as far as they are contiguous from `next`.
@@ -109,6 +129,17 @@ struct Copier<'a> {
 }
 
 impl Copier<'_> {
+    async fn copy_all(&self, cluster: &Cluster, mut jobs: Vec<Job<'_>>, records: u64) -> Result<()> {
+        // Retention deletes the oldest segments first.
+        jobs.sort_by_key(|(opened_at, ..)| *opened_at);
+        self.meter.begin("copying", records);
+        cluster
+            .for_each(jobs, async |cluster, (_, id, content, stored)| {
+                self.copy(cluster, id, content, stored).await
+            })
+            .await
+    }
+
     /// Replaces the `damaged` objects whose whole content is still available, and returns their paths.
     async fn repair(
         &self,

@@ -56,6 +56,28 @@ pub(crate) async fn topics(cluster: &Cluster) -> Result<(BTreeMap<String, Topic>
     Ok((topics, omitted))
 }
 
+/// A later cut with the same group positions, if compaction has replaced a segment that `old` still lacks. The
+/// replacement alone would not do: the records that supersede its missing ones may lie beyond the old cut.
+pub(crate) async fn after_compaction(
+    cluster: &Cluster,
+    name: &str,
+    old: &Topic,
+    is_outage: bool,
+) -> Result<Option<Topic>> {
+    let lacking = old.segments().filter(|(.., content)| content.gaps().next().is_some());
+    let lacking: Vec<_> = lacking.map(|(id, row, _)| (id, row.start)).collect();
+    if lacking.is_empty() {
+        return Ok(None);
+    }
+    let current = cluster.export(name).await?;
+    if !current.is_some_and(|export| lacking.iter().any(|(id, start)| export.is_replaced(*id, *start))) {
+        return Ok(None);
+    }
+    let mut later = retry_within(OUTAGE_TIMEOUT, async || topic(cluster, name, is_outage).await).await?;
+    later.iter_mut().for_each(|later| later.export.use_positions_of(old.export.clone()));
+    Ok(later)
+}
+
 /// Lists the topics of the vnodes that have a quorum, and describes the rest.
 async fn names(cluster: &Cluster) -> Result<(BTreeSet<String>, Vec<String>)> {
     if cluster.is_previous_release() {
@@ -97,7 +119,7 @@ async fn topic(cluster: &Cluster, name: &str, is_outage: bool) -> Result<Option<
     let Some(export) = cluster.export(name).await? else { return Ok(None) };
     let active = || export.segments().filter(|(_, row)| row.is_active());
     let ends =
-        if active().next().is_some() { committed_ends(cluster, name).await } else { Ok(BTreeMap::new()) };
+        if active().next().is_some() { committed_ends(cluster, &export).await } else { Ok(BTreeMap::new()) };
     let mut ends = match ends {
         Err(error) if is_outage && error.is_temporary_refusal() => BTreeMap::new(),
         ends => ends?,
@@ -123,7 +145,8 @@ async fn topic(cluster: &Cluster, name: &str, is_outage: bool) -> Result<Option<
 }
 
 /// The committed ends of the segments that existed before this call.
-async fn committed_ends(cluster: &Cluster, name: &str) -> Result<BTreeMap<SegmentId, Offset>> {
+async fn committed_ends(cluster: &Cluster, export: &Export) -> Result<BTreeMap<SegmentId, Offset>> {
+    let name = export.topic().1.name.as_str();
     let cursor = match cluster.client.seek_time(name, u64::MAX).await {
         Err(client::Error::Refused(Reason::NoSuchTopic)) => return Ok(BTreeMap::new()),
         cursor => Cursor::decode(&cursor?).map_err(|_| Error::bad_response())?,
@@ -131,6 +154,8 @@ async fn committed_ends(cluster: &Cluster, name: &str) -> Result<BTreeMap<Segmen
     let leaves: BTreeMap<_, _> = cursor.positions.iter().map(|at| (at.range, at.next)).collect();
     // A range's end lies in a segment only if that is still active afterwards.
     let later = cluster.export(name).await?;
+    // Without its ledger, a restored range would show the records of aborted transactions.
+    let later = later.filter(|it| it.topic().1.ext.ledgers.len() == export.topic().1.ext.ledgers.len());
     let end = |(id, row): (SegmentId, &Segment)| {
         let committed = leaves.get(&id.range.seq).copied().filter(|end| *end >= row.start);
         Some((id, row.end().or(committed)?))

@@ -36,6 +36,9 @@ pub struct TopicSettings {
     pub fixed: bool,
     /// Pins the ranges of an existing topic for Kafka producers, or makes it elastic again.
     pub pinned: Option<bool>,
+    /// Whether to keep only the last record of each key. A compacted topic expires no records, unless a
+    /// retention limit is given together with this.
+    pub compact: Option<bool>,
     /// Further settings by Kafka's names, such as `cleanup.policy`. `None` returns one to its default.
     pub named: Vec<(String, Option<String>)>,
 }
@@ -120,7 +123,19 @@ impl TopicSettings {
             .into_iter()
             .filter_map(|(name, limit)| Some((name.into(), limit?.to_setting().map(Bytes::from))));
         let named = self.named.iter().cloned().map(|(name, value)| (name.into(), value.map(Bytes::from)));
-        SettingChanges(given.chain(named).collect())
+        let has_limit =
+            [self.retention_ms, self.retention_bytes].iter().any(|it| matches!(it, Some(Limit::Max(_))));
+        let policy = Bytes::from(if has_limit { "compact,delete" } else { "compact" });
+        let policy = self.compact.map(|compact| (CLEANUP_POLICY.into(), compact.then_some(policy)));
+        SettingChanges(given.chain(named).chain(policy).collect())
+    }
+
+    /// Whether these settings ask for compaction, in either way.
+    #[must_use]
+    pub fn compacts(&self) -> bool {
+        let policy =
+            self.named.iter().find(|(name, _)| name == CLEANUP_POLICY).and_then(|(_, it)| it.as_ref());
+        self.compact == Some(true) || policy.is_some_and(|it| it.contains("compact"))
     }
 
     fn check<E>(&self, keyspace_bits: u8) -> Result<(), SetupError<E>> {
@@ -138,6 +153,8 @@ impl TopicSettings {
             "only a new topic without keyspace_bits can be fixed".to_owned()
         } else if self.replicas.is_some_and(|count| !(1..=16).contains(&count)) {
             "a topic can have 1 to 16 replicas".to_owned()
+        } else if self.compact.is_some() && self.named.iter().any(|(name, _)| name == CLEANUP_POLICY) {
+            "give compact or cleanup.policy, not both".to_owned()
         } else if self.replicas.is_some() && self.default_replicas {
             "give a number of replicas or the default, not both".to_owned()
         } else if [self.retention_ms, self.retention_bytes].contains(&Some(Limit::Max(0))) {

@@ -55,6 +55,7 @@ class Admin:
         retention: Age = None,
         retention_bytes: Size = None,
         replicas: int | None = None,
+        compact: bool | None = None,
         settings: Named = None,
         fixed: bool = False,
         exist_ok: bool = False,
@@ -62,9 +63,10 @@ class Admin:
         """Creates a topic, with the cluster's defaults for what is left out. `"off"` lifts a retention limit.
 
         `settings` has Kafka's names. The ranges of a `fixed` topic are Kafka's kind of partitions.
+        A `compact` topic keeps each key's last record, and expires it only if this call gives a limit.
         An existing topic is left as it is, and raises `AlreadyExistsError` unless `exist_ok`.
         """
-        values = _topic_settings(ranges, retention, retention_bytes, replicas, settings)
+        values = _topic_settings(ranges, retention, retention_bytes, replicas, compact, settings)
         try:
             await self._result(self._native().create_topic(topic, values, fixed), topic=topic)
         except AlreadyExistsError:
@@ -79,15 +81,17 @@ class Admin:
         retention: Age = None,
         retention_bytes: Size = None,
         replicas: int | None = None,
+        compact: bool | None = None,
         settings: Named = None,
         pinned: bool | None = None,
     ) -> None:
         """Changes the given settings. `ranges` splits the topic until it has that many.
 
         `None` in `settings` removes that one. The ranges of a `pinned` topic neither split nor merge.
-        A lower limit also deletes existing records. Warns of each limit that the topic's policy overrides.
+        A lower limit, or `compact`, also deletes existing records.
+        Warns of each limit that the topic's policy overrides.
         """
-        values = _topic_settings(ranges, retention, retention_bytes, replicas, settings)
+        values = _topic_settings(ranges, retention, retention_bytes, replicas, compact, settings)
         for note in await self._result(self._native().alter_topic(topic, values, pinned), topic=topic):
             warnings.warn(note, stacklevel=2)
 
@@ -189,7 +193,7 @@ class Admin:
 
 
 def _topic_settings(
-    ranges: int | None, age: Age, size: Size, replicas: int | None, named: Named
+    ranges: int | None, age: Age, size: Size, replicas: int | None, compact: bool | None, named: Named
 ) -> _native._TopicSettings:
     def limit(name: str, value: Size) -> int | None:
         return None if value is None else U64_MAX if value == "off" else integer(name, value, 0)
@@ -202,5 +206,6 @@ def _topic_settings(
         limit("retention", age // timedelta(milliseconds=1) if isinstance(age, timedelta) else age),
         limit("retention_bytes", size),
         None if replicas is None else integer("replicas", replicas, 1, 255),
+        compact,
         list((named or {}).items()),
     )

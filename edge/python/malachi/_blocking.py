@@ -88,6 +88,10 @@ class Producer(_Wrapper[aio.Producer], _Closing):
             sent = run(self._inner._send_when_room(fields, deadline))
         return Delivery(aio.Delivery(sent, self._inner))
 
+    def delete(self, key: Data, *, timeout: float | None = None) -> Delivery:
+        """Sends a tombstone, which deletes `key` from a compacted topic. Kafka consumers see a null value."""
+        return self.send(b"", key=key, headers={"malachi-tombstone": b""}, timeout=timeout)
+
     def send_and_wait(
         self,
         value: Data,

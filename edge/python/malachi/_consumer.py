@@ -44,6 +44,11 @@ class Record:
     topic: str = field(default="", compare=False)
     id: str | None = field(default=None, compare=False)
 
+    @property
+    def is_tombstone(self) -> bool:
+        """Whether the record deletes its key. An empty value alone does not."""
+        return not self.value and any(name == "malachi-tombstone" for name, _ in self.headers)
+
     def json(self) -> Any:
         """Parses the value as JSON."""
         return json.loads(self.value)

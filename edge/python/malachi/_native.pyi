@@ -21,7 +21,7 @@ __all__ = [
 
 _T = TypeVar("_T")
 _TopicSettings: TypeAlias = tuple[
-    int | None, int | None, int | None, int | None, list[tuple[str, str | None]]
+    int | None, int | None, int | None, int | None, bool | None, list[tuple[str, str | None]]
 ]
 _Fields: TypeAlias = tuple[bytes | None, bytes, int, list[tuple[str, bytes]], str, str | None]
 

@@ -121,6 +121,10 @@ class Producer(Closing):
             f"the buffer is full, with {self.pending} records", "buffer_full", retriable=True
         )
 
+    async def delete(self, key: Data, *, timeout: float | None = None) -> Delivery:
+        """Sends a tombstone, which deletes `key` from a compacted topic. Kafka consumers see a null value."""
+        return await self.send(b"", key=key, headers={"malachi-tombstone": b""}, timeout=timeout)
+
     async def send_and_wait(
         self,
         value: Data,

@@ -19,19 +19,27 @@ use crate::runtime::ProcessLocal;
 #[pyclass(frozen, module = "malachi._native")]
 pub(crate) struct Admin(ProcessLocal<Client>);
 
-/// Ranges, retention in milliseconds, retention in bytes, replicas, and settings by name.
+/// Ranges, retention in milliseconds, retention in bytes, replicas, compaction, and settings by name.
 /// A limit of `u64::MAX` means none.
 #[derive(FromPyObject)]
-struct Settings(Option<u32>, Option<u64>, Option<u64>, Option<u8>, Vec<(String, Option<String>)>);
+struct Settings(
+    Option<u32>,
+    Option<u64>,
+    Option<u64>,
+    Option<u8>,
+    Option<bool>,
+    Vec<(String, Option<String>)>,
+);
 
 impl From<Settings> for TopicSettings {
-    fn from(Settings(ranges, age_ms, bytes, replicas, named): Settings) -> Self {
+    fn from(Settings(ranges, age_ms, bytes, replicas, compact, named): Settings) -> Self {
         let limit = |max| if max == u64::MAX { Limit::Off } else { Limit::Max(max) };
         Self {
             ranges,
             retention_ms: age_ms.map(limit),
             retention_bytes: bytes.map(limit),
             replicas,
+            compact,
             named,
             ..Self::default()
         }

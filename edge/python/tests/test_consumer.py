@@ -156,7 +156,7 @@ def test_expired_records_are_an_event_or_an_error(tmp_path):
         # The split seals the only segment, which lets it expire.
         client.admin.alter_topic("t", ranges=2, retention_bytes=1)
         until(lambda: stored(client, "t") == [])
-        with pytest.raises(malachi.NotFoundError, match="Retention has deleted"):
+        with pytest.raises(malachi.NotFoundError, match="Retention or compaction has deleted"):
             client.fetch_record("t", first)
         with pytest.raises(malachi.RecordsLostError) as raised:
             stored(client, "t", group="g", fail_on_loss=True)

@@ -22,6 +22,16 @@ def test_records_round_trip(broker, topic, compression):
     assert third.timestamp_ms == pytest.approx(time.time() * 1000, rel=0.001)
 
 
+def test_a_compacted_topic_takes_tombstones_and_needs_keys(client, topic):
+    client.admin.alter_topic(topic, compact=True)
+    with client.producer(topic) as producer:
+        producer.send("", key="a")
+        producer.delete("b")
+    assert [it.is_tombstone for it in client.consumer(topic, follow=False)] == [False, True]
+    with pytest.raises(malachi.MalachiError, match="needs a key"), client.producer(topic) as producer:
+        producer.send_and_wait("1")
+
+
 def test_a_bad_record_affects_no_other(client, topic):
     with client.producer(topic) as producer:
         for value in (None, 5, [1], {"id": 1}):

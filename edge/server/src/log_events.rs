@@ -6,6 +6,7 @@
 #![warn(clippy::wildcard_enum_match_arm, reason = "every event needs a log line")]
 
 mod kafka_groups;
+mod kafka_transactions;
 mod maintenance;
 pub(crate) mod names;
 mod repair;
@@ -249,6 +250,7 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
             );
         }
         LogEvent::KafkaGroup { group, change } => kafka_groups::log(group, change),
+        LogEvent::KafkaTransaction { id, change } => kafka_transactions::log(id, change),
         LogEvent::Health(HealthLogEvent::Withdrew { reason }) => {
             tracing::error!(reason, "withdrawing from the cluster")
         }
@@ -445,6 +447,7 @@ fn kind(event: &LogEvent) -> &'static str {
         LogEvent::RaftReplicaLost { .. } => "raft_replica_lost",
         LogEvent::MetadataStopped { .. } => "metadata_stopped",
         LogEvent::KafkaGroup { change, .. } => kafka_groups::kind(change),
+        LogEvent::KafkaTransaction { change, .. } => kafka_transactions::kind(change),
         LogEvent::Health(_) => "node_health",
         LogEvent::RegistrationConflict(_) => "registration_conflict",
         LogEvent::Store(event) => match event {

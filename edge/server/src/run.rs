@@ -487,6 +487,7 @@ fn start_core(
     let maintenance = config.storage.maintenance.clone();
     (node.retention, node.orphan_sweep, node.scrub) =
         (maintenance.retention, maintenance.orphan_sweep, maintenance.scrub);
+    node.compaction.bytes_per_second = maintenance.compaction_bytes_per_second;
     node.auto_split = maintenance.auto_split;
     node.lag = maintenance.lag;
     node.group_session_timeout = maintenance.group_session_timeout;

@@ -43,6 +43,9 @@ pub struct JsonRecord {
     /// `[name, value]` pairs, with both parts in base64.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub headers_base64: Option<Vec<[String; 2]>>,
+    /// Whether the record deletes its key. It then has an empty value, and the header `malachi-tombstone`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub tombstone: bool,
     /// When the broker stored the record, in Unix milliseconds. Set by HTTP reads.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub append_time: Option<u64>,
@@ -71,8 +74,10 @@ pub enum Error {
     #[error("{0} and {0}_base64 are mutually exclusive")]
     ConflictingFields(&'static str),
     /// The value is absent or null. An empty value must be written as `""`.
-    #[error("value is missing or null; there are no tombstones")]
+    #[error("value is missing or null; to delete a key, set \"tombstone\": true")]
     MissingValue,
+    #[error("a tombstone cannot have a value")]
+    TombstoneWithValue,
 }
 
 /// A record to produce. The key, the value and the headers each appear as JSON or as base64, never both.
@@ -85,7 +90,7 @@ pub struct NewRecord {
     key: Option<String>,
     key_base64: Option<String>,
     /// A string is stored without its quotes, and other JSON exactly as written. May be absent or null only
-    /// with `value_base64`.
+    /// with `value_base64` or `tombstone`.
     #[serde(default, deserialize_with = "as_written")]
     #[schema(value_type = Option<serde_json::Value>)]
     value: Option<String>,
@@ -95,6 +100,9 @@ pub struct NewRecord {
     headers: Option<RecordHeaders>,
     /// `[name, value]` pairs, with both parts in base64.
     headers_base64: Option<Vec<[String; 2]>>,
+    /// Deletes the key from a compacted topic. Kafka consumers see a null value.
+    #[serde(default)]
+    tombstone: bool,
     /// Ignored, so that a record that was read can be produced again.
     #[serde(rename = "append_time")]
     _append_time: Option<u64>,
@@ -191,18 +199,25 @@ pub fn encode(record: &Record) -> String {
 impl NewRecord {
     /// Decodes the fields. `now` is the default timestamp.
     pub fn into_record(self, now: u64) -> Result<Record, Error> {
-        Ok(Record {
+        let value = decode_field("value", self.value, self.value_base64)?;
+        let record = Record {
             key: decode_field("key", self.key, self.key_base64)?,
-            value: decode_field("value", self.value, self.value_base64)?.ok_or(Error::MissingValue)?,
+            value: value.or_else(|| self.tombstone.then(Bytes::new)).ok_or(Error::MissingValue)?,
             timestamp: self.timestamp.unwrap_or(now),
             headers: decode_headers(self.headers, self.headers_base64)?,
-        })
+        };
+        match self.tombstone {
+            true if record.value.is_empty() => Ok(record.into_tombstone()),
+            true => Err(Error::TombstoneWithValue),
+            false => Ok(record),
+        }
     }
 }
 
 impl From<&Record> for JsonRecord {
     fn from(record: &Record) -> Self {
-        let mut json = Self { timestamp: Some(record.timestamp), ..Self::default() };
+        let mut json =
+            Self { timestamp: Some(record.timestamp), tombstone: record.is_tombstone(), ..Self::default() };
         (json.key, json.key_base64) = record.key.as_deref().map_or((None, None), text_or_base64);
         (json.value, json.value_base64) = text_or_base64(&record.value);
         if !record.headers.is_empty() {
@@ -275,6 +290,14 @@ mod tests {
         let record = parse(line, 0).unwrap();
         assert_eq!((&record.key.as_deref(), &record.value[..]), (&Some(&b"k"[..]), &b"a\nb"[..]));
         assert_eq!(encode(&record).as_bytes(), line);
+    }
+
+    #[test]
+    fn tombstone_round_trips_and_has_no_value() {
+        let record = parse(br#"{"key":"k","tombstone":true}"#, 9).unwrap();
+        assert_eq!(record, Record::tombstone("k", 9));
+        assert_eq!(parse(encode(&record).as_bytes(), 0).unwrap(), record);
+        assert!(parse(br#"{"key":"k","value":"v","tombstone":true}"#, 9).is_err());
     }
 
     #[test]

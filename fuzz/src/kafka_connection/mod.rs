@@ -21,7 +21,8 @@ use crate::connection::{connect_to_kafka_port, finish};
 
 /// Stands for a group that no earlier input has used.
 const NEW_GROUP: &str = "group-00000000";
-/// These stand for the ids in the latest JoinGroup and Metadata responses.
+/// These stand for the ids in the latest InitProducerId, JoinGroup and Metadata responses.
+const PRODUCER_ID: i64 = i64::from_be_bytes(*b"PRODUCER");
 const MEMBER_ID: &str = "test-00000000-0000-0000-0000-000000000000";
 const TOPIC_ID: Uuid = Uuid::from_bytes(*b"the id of topic.");
 /// How long a request may park before the client goes on. No seed parks.
@@ -39,15 +40,18 @@ pub(crate) fn run(mut input: &[u8]) -> bool {
         delete_topics();
     }
     let (mut client, group) = (Client::connect(), format!("group-{number:08x}"));
-    let (mut member, mut topic) = (kafka::string(MEMBER_ID), TOPIC_ID);
+    let (mut member, mut topic, mut producer) = (kafka::string(MEMBER_ID), TOPIC_ID, PRODUCER_ID);
     while let Some(frame) = frame_len(input).and_then(|len| input.split_off(..len)) {
         let mut frame = frame.to_vec();
         replace(&mut frame, NEW_GROUP.as_bytes(), group.as_bytes());
         replace(&mut frame, MEMBER_ID.as_bytes(), member.as_bytes());
         replace(&mut frame, TOPIC_ID.as_bytes(), topic.as_bytes());
+        replace(&mut frame, &PRODUCER_ID.to_be_bytes(), &producer.to_be_bytes());
         let Some((key, version, response)) = client.send(frame) else { continue };
         if key == ApiKey::JoinGroup {
             member = decode::<JoinGroupRequest>(version, response).member_id;
+        } else if key == ApiKey::InitProducerId {
+            producer = decode::<kafka::messages::InitProducerIdRequest>(version, response).producer_id.0;
         } else if key == ApiKey::Metadata {
             topic = decode::<MetadataRequest>(version, response).topics.pop().map_or(topic, |it| it.topic_id);
         } else if key == ApiKey::Fetch {
@@ -99,7 +103,10 @@ impl Client {
         self.due.is_unframed |= frame[4..].starts_with(&HANDSHAKE_0);
         self.stream.write_all(&frame).ok()?;
         let kafka::Header { key, version, .. } = decoded?.header;
-        let waits = matches!(key, ApiKey::Metadata | ApiKey::Fetch | ApiKey::JoinGroup | ApiKey::SyncGroup);
+        let waits = matches!(
+            key,
+            ApiKey::Metadata | ApiKey::Fetch | ApiKey::JoinGroup | ApiKey::SyncGroup | ApiKey::InitProducerId
+        );
         while waits && !self.has_given_up && !self.due.is_unframed {
             if let Some(len) = frame_len(&self.received) {
                 let response = self.received.split_to(len).freeze();

@@ -5,7 +5,7 @@ use kafka::batch::{Codec, Producer, Record};
 use kafka::messages::*;
 use kafka::{Api, client, consumer, string};
 
-use super::{MEMBER_ID, NEW_GROUP, TOPIC_ID};
+use super::{MEMBER_ID, NEW_GROUP, PRODUCER_ID, TOPIC_ID};
 
 /// A struct literal with defaults, which the library's non-exhaustive structs do not allow.
 macro_rules! new {
@@ -38,11 +38,12 @@ pub(crate) fn frames() -> Vec<Vec<u8>> {
 fn sessions() -> impl Iterator<Item = Vec<Bytes>> {
     /// A session, and the last version to run it in.
     type Script = (fn(&mut Session), i16);
-    let scripts: [Script; 10] = [
+    let scripts: [Script; 11] = [
         (records, 13),
         (classic_group, 9),
         (consumer_group, 1),
         (offsets, 9),
+        (transactions, 5),
         (topics, 7),
         (configs, 4),
         (cluster, 4),
@@ -119,6 +120,38 @@ fn records(it: &mut Session) {
     (0..2).for_each(|_| {
         it.send(new!(FetchRequest { max_wait_ms: 1, min_bytes: 1, topics: vec![asked.clone()] }))
     });
+}
+
+fn transactions(it: &mut Session) {
+    use {
+        add_partitions_to_txn_request::*, describe_producers_request::*, produce_request::*,
+        txn_offset_commit_request::*,
+    };
+    let (id, producer) = (|| TransactionalId(group().0), ProducerId(PRODUCER_ID));
+    it.create_topic(0);
+    it.send(new!(InitProducerIdRequest { transactional_id: Some(id()), transaction_timeout_ms: 60_000 }));
+    it.send(new!(AddPartitionsToTxnRequest {
+        v3_and_below_transactional_id: id(),
+        v3_and_below_producer_id: producer,
+        v3_and_below_topics: vec![new!(AddPartitionsToTxnTopic { name: topic(), partitions: vec![0] })],
+    }));
+    let sequence = Producer { id: PRODUCER_ID, epoch: 0, base_sequence: 0 };
+    let batch = client::batch(&[Record::new(1, None, None)], Codec::None, Some(sequence));
+    let partition = new!(PartitionProduceData { records: Some(batch) });
+    let written = new!(TopicProduceData { name: topic(), partition_data: vec![partition] });
+    it.send(new!(ProduceRequest { transactional_id: Some(id()), acks: -1, topic_data: vec![written] }));
+    it.send(new!(AddOffsetsToTxnRequest {
+        transactional_id: id(),
+        producer_id: producer,
+        group_id: group()
+    }));
+    let read = new!(TxnOffsetCommitRequestTopic { name: topic(), partitions: vec![Default::default()] });
+    it.send(new!(TxnOffsetCommitRequest { producer_id: producer, group_id: group(), topics: vec![read] }));
+    let asked = new!(TopicRequest { name: topic(), partition_indexes: vec![0] });
+    it.send(new!(DescribeProducersRequest { topics: vec![asked] }));
+    it.send(new!(DescribeTransactionsRequest { transactional_ids: vec![id()] }));
+    it.send(new!(ListTransactionsRequest { producer_id_filters: vec![producer] }));
+    it.send(new!(EndTxnRequest { transactional_id: id(), producer_id: producer, committed: it.version > 2 }));
 }
 
 fn classic_group(it: &mut Session) {

@@ -140,6 +140,7 @@ impl World {
             LogEvent::UnsupportedVersion { .. }
             | LogEvent::Health(_)
             | LogEvent::KafkaGroup { .. }
+            | LogEvent::KafkaTransaction { .. }
             | LogEvent::MemberInTrouble { .. }
             | LogEvent::TopicPinned { .. }
             | LogEvent::PinRefused { .. } => {

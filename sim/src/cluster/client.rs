@@ -209,9 +209,14 @@ impl World {
                     return Ok(());
                 }
                 known.create_requests += 1;
+                if let Some(request) =
+                    self.records.kafka.compaction.as_ref().and_then(|it| it.creation(topic))
+                {
+                    return self.send_request(id, op, request.into());
+                }
                 let (is_fixed, topic) = (self.records.kafka.is_fixed(topic), Some(bytes(topic)));
                 Request::Wire(if is_fixed {
-                    let settings = Default::default();
+                    let settings = self.records.kafka.fixed_topic_settings();
                     wire::Request::CreateFixedTopic { topic, partitions: 2, settings, dry_run: false }
                 } else {
                     wire::Request::CreateTopic { topic, keyspace_bits: 16 }

@@ -11,7 +11,7 @@ use crate::harness::shrink::FaultKind;
 use crate::invariants::Violation;
 
 /// Maximum wall-clock skew in either direction.
-const CLOCK_STEP_MS: i64 = 4 * 3_600_000;
+pub(super) const CLOCK_STEP_MS: i64 = 4 * 3_600_000;
 
 impl World {
     /// Usually heals the network, picks the next fault, and schedules another change.

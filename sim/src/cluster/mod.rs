@@ -100,6 +100,12 @@ summary! {
     records_dropped,
     /// Retired ranges whose rows were removed.
     ranges_removed,
+    /// Segments that compaction swapped in, the records that it removed, and the last tombstones among them.
+    replacements,
+    records_compacted,
+    keys_deleted,
+    /// Times a reader got to the end of a compacted topic.
+    full_reads,
     /// Commits acknowledged to consumers.
     commits,
     /// Times a member left its group.
@@ -124,6 +130,12 @@ summary! {
     /// Kafka commits acknowledged, and commits of former owners refused.
     kafka_commits,
     kafka_stale_commits,
+    /// Kafka transactions whose end was acknowledged, and producers that were fenced or timed out.
+    transactions_committed,
+    transactions_aborted,
+    transactions_fenced,
+    /// Their messages that were delayed or repeated.
+    transaction_messages_delayed,
     /// Replicas damaged by fault injection.
     damaged,
     /// Nodes with permanent `EIO` on a volume.

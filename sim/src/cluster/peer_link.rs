@@ -218,6 +218,7 @@ impl World {
                 held.push((id, Event::Peer(link.peer, event)));
                 continue;
             }
+            let Some(event) = self.disturb_transaction(id, link.peer, event) else { continue };
             self.clock.log(|| format!("node {id} from {}: {}", link.peer, describe_event(&event)));
             self.step(id, Event::Peer(link.peer, event))?;
         }

@@ -53,6 +53,8 @@ pub(super) enum SimEvent {
     LinkTimer(LinkId),
     /// A core takes the events of its links.
     PeerEvents(NodeId),
+    /// A peer's message that was held back or repeated.
+    Late(ProcessId, Box<broker::Event>),
     /// The metadata workload sends a request.
     ClientTick,
     /// The creation of this topic has just been acknowledged.
@@ -289,6 +291,10 @@ impl World {
             SimEvent::Deliver(link, frame) => self.on_frame(link, &frame),
             SimEvent::LinkTimer(link) => self.on_link_timer(link),
             SimEvent::PeerEvents(id) => self.deliver_peer_events(id),
+            SimEvent::Late((id, _), event) => {
+                self.clock.log(|| format!("node {id} receives late: {event:?}"));
+                self.step(id, *event)
+            }
             SimEvent::ClientTick => self.client_tick(),
             SimEvent::TopicCreated(topic) => self.use_new_topic(topic),
             SimEvent::RecordsTick => self.records_tick(),
@@ -330,6 +336,7 @@ fn target_process(event: &SimEvent) -> Option<ProcessId> {
         | SimEvent::DiskStep(process_id, _)
         | SimEvent::DiskDone(process_id, ..)
         | SimEvent::Compute(process_id, _)
+        | SimEvent::Late(process_id, _)
         | SimEvent::StartShutdown(process_id)
         | SimEvent::FinishShutdown(process_id) => Some(*process_id),
         _ => None,

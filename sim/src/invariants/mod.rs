@@ -1,6 +1,7 @@
 //! The invariants, grouped by subject. Each file states its rules and holds the checks that compute
 //! something. Where a world's oracle already knows the answer, it calls [`ensure`] with the rule's id.
 
+pub(crate) mod compaction;
 pub(crate) mod control;
 pub(crate) mod deletion;
 pub(crate) mod delivery;
@@ -10,6 +11,7 @@ pub(crate) mod recovery;
 pub(crate) mod repair;
 pub(crate) mod resources;
 pub(crate) mod segments;
+pub(crate) mod transactions;
 pub(crate) mod verdicts;
 
 use std::fmt;

@@ -64,6 +64,13 @@ fn cluster() {
 }
 
 #[test]
+fn compaction() {
+    let total = run("compaction", 2..5);
+    exceeds(&total, &[("replacements", 100), ("records_compacted", 1500), ("keys_deleted", 50)]);
+    exceeds(&total, &[("full_reads", 50), ("kafka_batches", 40), ("produce_retries", 10)]);
+}
+
+#[test]
 fn groups() {
     let total = run("groups", 0..6);
     exceeds(&total, &[("delivered", 4000), ("redelivered", 50), ("commits", 400), ("records_skipped", 5)]);
@@ -81,6 +88,16 @@ fn kafka() {
     exceeds(&total, &[("kafka_batches", 700), ("kafka_retries", 50), ("kafka_delivered", 25_000)]);
     exceeds(&total, &[("kafka_ends", 1200), ("kafka_assignments", 130), ("kafka_commits", 700)]);
     exceeds(&total, &[("kafka_stale_commits", 30), ("ranges_removed", 0)]);
+}
+
+#[test]
+fn transactions() {
+    let total = run("transactions", 0..3);
+    exceeds(
+        &total,
+        &[("transactions_committed", 80), ("transactions_aborted", 30), ("transactions_fenced", 10)],
+    );
+    exceeds(&total, &[("transaction_messages_delayed", 100), ("ring_changes", 1)]);
 }
 
 #[test]
@@ -160,8 +177,9 @@ fn fault_sweep() {
 #[expect(clippy::disallowed_types, reason = "runs the simulator as a subprocess")]
 fn every_world_is_deterministic_across_processes() {
     for World(name, _) in WORLDS {
-        let is_slow = ["cluster", "records", "pipelines", "groups", "reads", "loss", "kafka"].contains(name);
-        let seeds = if is_slow { 2 } else { 20 };
+        let is_slow = ["cluster", "records", "pipelines", "groups", "reads", "loss", "kafka", "transactions"]
+            .contains(name);
+        let seeds = if is_slow || *name == "compaction" { 2 } else { 20 };
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_malachi-sim"));
         let output = command.args(["--world", name, "--seeds", &seeds.to_string()]).output().unwrap();
         let text = String::from_utf8(output.stdout).unwrap();

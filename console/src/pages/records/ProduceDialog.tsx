@@ -20,14 +20,20 @@ interface Props {
 
 export function ProduceDialog({ topic, onStored, onClose }: Props) {
   const form = useForm({
-    initialValues: { key: "", value: "", isBase64: false, headers: [] as { name: string; value: string }[] },
+    initialValues: {
+      key: "",
+      value: "",
+      isBase64: false,
+      tombstone: false,
+      headers: [] as { name: string; value: string }[],
+    },
   });
-  const { key, value, isBase64, headers } = form.values;
+  const { key, value, isBase64, tombstone, headers } = form.values;
   const produce = useMutation({
     mutationFn() {
       const record = {
         key: key || undefined,
-        ...(isBase64 ? { value_base64: value.replace(/\s/g, "") } : { value }),
+        ...(tombstone ? { tombstone } : isBase64 ? { value_base64: value.replace(/\s/g, "") } : { value }),
         headers: headers.map(({ name, value }) => [name, value]),
       };
       return unwrap(
@@ -56,6 +62,7 @@ export function ProduceDialog({ topic, onStored, onClose }: Props) {
       title={`Produce to ${topic}`}
       confirmLabel="Produce"
       size={620}
+      disabled={tombstone && !key}
       mutation={produce}
       onConfirm={() => produce.mutate()}
       onClose={onClose}
@@ -71,6 +78,7 @@ export function ProduceDialog({ topic, onStored, onClose }: Props) {
         label="Value"
         description={isBrokenJson ? "Not valid JSON. It will be stored as typed." : "Text, JSON or base64."}
         rows={8}
+        disabled={tombstone}
         resize="vertical"
         spellCheck={false}
         classNames={{ input: classes.content }}
@@ -82,6 +90,7 @@ export function ProduceDialog({ topic, onStored, onClose }: Props) {
           label="Decode from base64 first"
           {...form.getInputProps("isBase64", { type: "checkbox" })}
         />
+        <Checkbox radius="sm" label="Tombstone" {...form.getInputProps("tombstone", { type: "checkbox" })} />
         <Button
           size="xs"
           variant="default"

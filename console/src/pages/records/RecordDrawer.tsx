@@ -121,7 +121,7 @@ const Details = memo(function Details({ record }: { record: LogRecord }) {
       )}
       <Section
         title="Value"
-        note={`${json ? "JSON" : value.isBinary ? "binary" : "text"}, ${formatBytes(sizeOf(value))}${isCut ? ", only the start is shown" : ""}`}
+        note={`${record.tombstone ? "tombstone" : json ? "JSON" : value.isBinary ? "binary" : "text"}, ${formatBytes(sizeOf(value))}${isCut ? ", only the start is shown" : ""}`}
         actions={
           <>
             <Copy value={record.value_base64 ?? value.data}>

@@ -93,7 +93,13 @@ const RecordRow = memo(function RecordRow({ record, highlight, onOpen }: RowProp
         <Preview content={keyOf(record)} highlight={highlight} />
       </td>
       <td className={classes.content}>
-        <Preview content={value} highlight={highlight} />
+        {record.tombstone ? (
+          <Text span inherit c="dimmed" fs="italic">
+            tombstone
+          </Text>
+        ) : (
+          <Preview content={value} highlight={highlight} />
+        )}
       </td>
       <td align="right">{formatBytes(sizeOf(value))}</td>
       <td align="right">{record.range}</td>

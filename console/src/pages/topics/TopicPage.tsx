@@ -45,7 +45,10 @@ export function TopicPage() {
       title={topic}
       crumbs={crumbs}
       badge={data && <State state={data.state} />}
-      description={data && describeKind(data)}
+      description={
+        data &&
+        describeKind(data) + (data.settings["cleanup.policy"]?.includes("compact") ? " Compacted." : "")
+      }
       actions={
         <>
           {data && <ChangePartitioning topic={data} />}

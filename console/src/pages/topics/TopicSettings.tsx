@@ -61,6 +61,9 @@ function Editor({ topic, onClose }: { topic: string; onClose: () => void }) {
         description="As in Kafka, or default to remove the setting"
         onChange={(event) => setValue(event.target.value.trim())}
       />
+      {name === "cleanup.policy" &&
+        value.includes("compact") &&
+        "Compaction permanently deletes all but the last record of each key."}
     </ConfirmRetention>
   );
 }

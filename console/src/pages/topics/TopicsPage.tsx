@@ -1,4 +1,4 @@
-import { NativeSelect, NumberInput, TextInput } from "@mantine/core";
+import { Checkbox, NativeSelect, NumberInput, TextInput } from "@mantine/core";
 import { keepPreviousData, useMutation, useQuery } from "@tanstack/react-query";
 import type { ColumnDef } from "@tanstack/react-table";
 import { Layers, Plus } from "lucide-react";
@@ -123,9 +123,11 @@ function CreateTopic({ onClose }: { onClose: () => void }) {
   const [ranges, setRanges] = useState<string | number>(1);
   const [retention, setRetention] = useState("");
   const [fixed, setFixed] = useState(false);
+  const [compact, setCompact] = useState(false);
   const body = {
     topic,
     fixed,
+    compact: compact || undefined,
     ranges: Number(ranges) || undefined,
     retention: retention.trim() || undefined,
   };
@@ -171,9 +173,16 @@ function CreateTopic({ onClose }: { onClose: () => void }) {
       <TextInput
         label="Retention"
         description="Such as 12h or 7d. Needs the admin role"
-        placeholder="The cluster’s default"
+        placeholder={compact ? "Unlimited" : "The cluster’s default"}
         value={retention}
         onChange={(event) => setRetention(event.target.value)}
+      />
+      <Checkbox
+        radius="sm"
+        label="Compact"
+        description="Keep only the last record of each key. Needs the admin role"
+        checked={compact}
+        onChange={(event) => setCompact(event.target.checked)}
       />
     </Confirm>
   );

@@ -150,7 +150,10 @@ fn stage(ctx: &mut Context, id: RequestId, segment: SegmentId, node: NodeId, wri
             let old = Seed::of(SegmentId { range: RangeId { topic: source, ..segment.range }, ..segment });
             let mut batches = portable::decode(frames, old).ok_or(Reason::MalformedRequest)?;
             // Release 0.2.0 could not open this replica after a rollback.
-            if batches.iter().any(|batch| batch.header.flags.has(Flags::KAFKA)) && enabled_format(ctx) < 3 {
+            let is_used = |flag| batches.iter().any(|batch| batch.header.flags.has(flag));
+            if [Flags::KAFKA, Flags::SPARSE, Flags::CONTROL].into_iter().any(is_used)
+                && enabled_format(ctx) < 3
+            {
                 return Err(Reason::UpgradePending);
             }
             portable::reseed(&mut batches, old, Seed::of(segment));

@@ -56,6 +56,7 @@ struct Row {
     /// 0 for a fixed topic.
     partition_count: u32,
     has_partial_commit: bool,
+    unstable: BTreeSet<u32>,
 }
 
 #[derive(Debug, Default)]
@@ -67,7 +68,7 @@ pub(super) struct Progress {
 /// A request that waits for its census.
 #[derive(Debug)]
 pub(super) enum Pending {
-    Fetch(Fetch),
+    Fetch(Box<Fetch>),
     Groups { _slot: Charge },
 }
 
@@ -165,7 +166,7 @@ impl Admin {
             }
             None => (None, OffsetsQuestion::All(group)),
         };
-        let waiter = Waiter::Offsets(id, Box::new(Pending::Fetch(fetch)));
+        let waiter = Waiter::Offsets(id, Box::new(Pending::Fetch(Box::new(fetch))));
         self.census.start(ctx, waiter, Question::Offsets(question), Barriers::All, vnodes);
     }
 
@@ -195,10 +196,10 @@ impl Admin {
                 return Err(Reason::Unavailable);
             }
             fetch.related.extend(unasked);
-            self.ask_for_offsets(ctx, id, fetch);
+            self.ask_for_offsets(ctx, id, *fetch);
             return PENDING;
         }
-        let Fetch { session, group, mut so_far, selected, related, .. } = fetch;
+        let Fetch { session, group, mut so_far, selected, related, .. } = *fetch;
         for (name, mut row) in rows.into_iter().filter(|(name, _)| !related.contains(name)) {
             if !is_visible(ctx, &session, &name) {
                 so_far.hidden.insert(name);
@@ -209,6 +210,9 @@ impl Admin {
                 let starts = row.starts.iter().map(|(at, it)| (*at, CommittedOffset::new(it.cast_signed())));
                 row.committed.extend(starts);
                 so_far.replays.insert(name.clone(), row.starts);
+            }
+            if !row.unstable.is_empty() {
+                so_far.unstable.insert(name.clone(), row.unstable);
             }
             so_far.topics.insert(name, row.committed);
         }
@@ -329,6 +333,7 @@ fn row(state: &Vnode, topic: TopicId, group: &GroupName, partitions: impl Iterat
     let partition_count = splittable.map_or(0, |it| it.partition_count() as u32);
     let mut row =
         Row { partition_count, has_partial_commit: state.has_partial_commit(topic, group), ..Row::default() };
+    row.unstable = state.unstable_partitions(topic, group);
     for partition in partitions {
         if let Some(offset) = state.committed_offset(topic, group, partition) {
             row.committed.insert(partition, offset);

@@ -109,6 +109,7 @@ pub(crate) struct Deps<'a> {
     pub(crate) writer: &'a Writer,
     pub(crate) reader: &'a mut Reader,
     pub(crate) consumers: &'a mut Consumers,
+    pub(crate) ledgers: &'a crate::kafka::ledgers::Ledgers,
     pub(crate) health: &'a Health,
     pub(crate) groups: &'a mut Groups,
     pub(crate) control: &'a mut Control,

@@ -66,12 +66,12 @@ impl Inspections {
     ) -> Outcome {
         let topic = resolve_topic(&deps.ctx.meta, topic)?;
         let vnode = deps.ctx.meta.state_for(topic);
-        let is_in_page = |segment: &SegmentId| (segment.range.seq.0, segment.seq.0) >= from;
+        let is_in_page = |segment: &SegmentId| (segment.range.seq.0, segment.seq.number()) >= from;
         let ranges = vnode.ranges_of(topic).map(|(range, _)| range).filter(|range| range.seq.0 >= from.0);
         let entries = ranges
             .flat_map(|range| {
                 let resumes = range.seq.0 == from.0 && depth != Depth::Bounds;
-                let seq = SegmentSeq(if resumes { from.1 } else { 0 });
+                let seq = SegmentSeq(if resumes { from.1.min(u32::MAX.into()) } else { 0 });
                 let mut segments = vnode.segments_of_from(SegmentId { range, seq });
                 let last = segments.next_back();
                 segments.take(if depth == Depth::Bounds { 1 } else { usize::MAX }).chain(last)
@@ -205,7 +205,9 @@ impl Inspection {
         }
     }
 
-    fn into_payload(self) -> Payload {
+    fn into_payload(mut self) -> Payload {
+        // Clients page by number, which is unique without the revision.
+        self.page.segments.iter_mut().for_each(|info| info.segment = SegmentSeq(info.segment).number());
         match self.explanation {
             Some(mut explanation) => {
                 explanation.segment = self.page.segments.into_iter().next();

@@ -214,6 +214,7 @@ fn reason(change: &TopicChange, error: ProposalError<Refusal>) -> Reason {
         ProposalError::Refused(Refusal::ImmutableSetting) => Reason::ImmutableTopicSetting,
         ProposalError::Refused(Refusal::InvalidPartitions) => Reason::InvalidPartitions,
         ProposalError::Refused(Refusal::Pinned) => Reason::TopicPinned,
+        ProposalError::Refused(Refusal::Transactional) => Reason::TopicHasTransactions,
         ProposalError::Refused(Refusal::Fixed) => Reason::TopicFixed,
         ProposalError::Refused(Refusal::NotFixed) => Reason::TopicNotFixed,
         error => general_reason(change, error.into()),

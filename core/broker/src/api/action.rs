@@ -343,6 +343,10 @@ pub enum LogEvent {
         group: types::GroupName,
         change: Box<super::kafka::groups::Change>,
     },
+    KafkaTransaction {
+        id: types::GroupName,
+        change: super::kafka::transactions::Change,
+    },
     /// The cluster's node registry conflicts with this node's identity. Logged once.
     RegistrationConflict(RegistrationConflict),
 }

@@ -1,6 +1,6 @@
 //! The result of an append, whichever protocol asked for it.
 
-pub use peer::message::primary::StoredBatch;
+pub use peer::message::primary::{StoredBatch, TransactionRefusal};
 use wire::Reason;
 
 /// Records that a quorum has fsynced.
@@ -63,6 +63,7 @@ pub enum Cause {
     OutOfOrder,
     /// A Kafka batch is neither its producer's next one nor a recent one.
     WrongSequence,
+    Transaction(TransactionRefusal),
 }
 
 impl Cause {
@@ -80,6 +81,7 @@ impl Cause {
             | Self::ProducerForgotten
             | Self::ClockAhead(_)
             | Self::Fenced
+            | Self::Transaction(_)
             | Self::OutOfOrder
             | Self::WrongSequence => Outcome::NotStored,
         }
@@ -93,7 +95,7 @@ impl Cause {
             Self::Unroutable => Reason::Unroutable,
             Self::Overloaded => Reason::Overloaded,
             Self::Storage => Reason::Storage,
-            Self::Unavailable => Reason::Unavailable,
+            Self::Unavailable | Self::Transaction(TransactionRefusal::Unavailable) => Reason::Unavailable,
             Self::InsufficientDomains => Reason::InsufficientDomains,
             Self::Migrating => Reason::Migrating,
             Self::Timeout => Reason::Timeout,
@@ -101,7 +103,7 @@ impl Cause {
             Self::TooLarge => Reason::FrameTooLarge,
             // The producer reacts by requesting a new id and time base.
             Self::ProducerForgotten | Self::ClockAhead(_) => Reason::ProducerForgotten,
-            Self::Fenced => Reason::ProducerFenced,
+            Self::Fenced | Self::Transaction(_) => Reason::ProducerFenced,
             Self::OutOfOrder | Self::WrongSequence => Reason::OutOfOrder,
         }
     }

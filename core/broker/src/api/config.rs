@@ -12,7 +12,7 @@ use types::{Incarnation, NodeId, limits};
 
 use crate::api::build::Build;
 use crate::api::maintenance_config::{
-    AutoSplitConfig, LagConfig, OrphanSweepConfig, RetentionConfig, ScrubConfig,
+    AutoSplitConfig, CompactionConfig, LagConfig, OrphanSweepConfig, RetentionConfig, ScrubConfig,
 };
 use crate::api::session::Permissions;
 
@@ -114,6 +114,7 @@ pub struct Config {
     pub orphans: OrphanPolicy,
     /// Timing and safety limits of the orphan sweep.
     pub orphan_sweep: OrphanSweepConfig,
+    pub compaction: CompactionConfig,
     /// When sealed segments expire.
     pub retention: RetentionConfig,
     /// Background verification of sealed replicas.
@@ -269,6 +270,7 @@ impl Config {
             snapshot_entries: SNAPSHOT_ENTRIES_DEFAULT,
             orphans: OrphanPolicy::Delete,
             orphan_sweep: OrphanSweepConfig::default(),
+            compaction: CompactionConfig::default(),
             retention: RetentionConfig::default(),
             scrub: ScrubConfig::default(),
             auto_split: AutoSplitConfig::default(),

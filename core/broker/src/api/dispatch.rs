@@ -145,6 +145,7 @@ impl Produce {
             crc,
             sequence,
             sample: None,
+            transaction: None,
         };
         let (decoded, value_bytes) = Decoded::of_request(&records).map_err(|_| Reason::MalformedRequest)?;
         self.partitioned = routes.partition(&records, &decoded).map(Box::new);

@@ -29,6 +29,27 @@ pub struct RetentionConfig {
     pub stop_at_loss: bool,
 }
 
+/// Limits on log compaction, which runs one pass at a time on each node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CompactionConfig {
+    /// Time between searches for work.
+    pub interval: Duration,
+    /// Size of the key map. More keys take more passes.
+    pub map_bytes_max: usize,
+    /// Limit on the rate at which records are decoded. At least 1.
+    pub bytes_per_second: u64,
+}
+
+impl Default for CompactionConfig {
+    fn default() -> Self {
+        Self {
+            interval: Duration::from_secs(5),
+            map_bytes_max: 128 * 1024 * 1024,
+            bytes_per_second: 64 * 1024 * 1024,
+        }
+    }
+}
+
 /// Timing and safety limits for deleting orphaned replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OrphanSweepConfig {
@@ -196,6 +217,10 @@ pub enum LogEvent {
         /// Whether this is the first consecutive sweep to find the problem.
         first: bool,
     },
+    /// A compaction pass is complete.
+    Compacted { topic: String, range: RangeId, freed_bytes: u64 },
+    /// A compaction pass was incomplete. It is repeated after a backoff.
+    CompactionStalled { topic: String, range: RangeId, detail: String },
     /// A sealed replica was scrubbed.
     Scrubbed { segment: SegmentId, result: ScrubResult },
     /// A sealed replica is corrupt or does not match the metadata. Logged once per finding.

@@ -16,6 +16,10 @@ pub struct Gauges {
     pub rolling_segments: usize,
     /// Ranges that reject writes until an operator intervenes.
     pub stopped_ranges: usize,
+    /// The age of the oldest open transaction, in the ranges that this node watches.
+    pub transaction_age_max: std::time::Duration,
+    /// Ranges whose ledger this node has to advance by a scan.
+    pub transaction_scans: usize,
     /// Segments that cannot be sealed because too few replicas are available.
     pub unavailable_segments: usize,
     /// Sealed segments that are being checked or repaired, or are queued for it.
@@ -33,6 +37,7 @@ pub struct Gauges {
     /// Number of consumer groups with members, and total number of members.
     pub groups: (usize, usize),
     pub kafka_groups: super::kafka::groups::Stats,
+    pub kafka_transactions: super::kafka::transactions::Stats,
     /// Number of idempotent producers and of their requests in the deduplication tables.
     pub producers: (usize, usize),
     /// Idempotent produce counters since startup.
@@ -43,6 +48,7 @@ pub struct Gauges {
     pub failures: StorageFailures,
     /// Local replicas that are not in the metadata, including those being deleted.
     pub orphan_replicas: usize,
+    pub compaction: CompactionGauges,
     /// Peers to which the direct network path fails its test.
     pub bad_paths: usize,
     /// Whether this node leaves primaries and Raft leaderships to nodes with faster disks.
@@ -144,4 +150,15 @@ pub struct StorageFailures {
     pub erofs: u64,
     /// Corruption and all other errors.
     pub other: u64,
+}
+
+/// The compacted ranges of the vnodes that this node leads, at its last scan.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CompactionGauges {
+    /// Ranges that wait for a pass or are in one.
+    pub ranges_due: usize,
+    /// Their uncompacted bytes.
+    pub backlog_bytes: u64,
+    /// Ranges whose last pass was incomplete.
+    pub stalled_ranges: usize,
 }

@@ -1,4 +1,4 @@
-//! Computations whose time grows with the metadata. The driver runs them off the core thread.
+//! Computations whose time grows with the metadata, and compaction. The driver runs them off the core thread.
 //!
 //! A task owns its input and has no effects, so tasks may finish late and in any order.
 
@@ -12,7 +12,18 @@ use types::VnodeId;
 
 /// See [`Action::Compute`](crate::Action::Compute).
 #[derive(Clone)]
-pub struct Task(Arc<dyn Fn() -> Output + Send + Sync>);
+pub struct Task(Arc<dyn Work>);
+
+trait Work: Send + Sync {
+    fn run(self: Arc<Self>) -> Output;
+}
+
+/// The input is copied only if the driver has kept a clone of the task.
+impl<F: FnOnce() -> Output + Clone + Send + Sync> Work for F {
+    fn run(self: Arc<Self>) -> Output {
+        Arc::unwrap_or_clone(self)()
+    }
+}
 
 /// See [`Event::Computed`](crate::Event::Computed).
 #[derive(Clone)]
@@ -21,6 +32,8 @@ pub struct TaskOutput(pub(crate) Box<Output>);
 #[derive(Clone)]
 pub(crate) enum Output {
     Nothing,
+    /// The state of a compaction pass, whose type this layer cannot name.
+    Compaction(Arc<dyn std::any::Any + Send + Sync>),
     EncodedForObservers {
         vnode: VnodeId,
         snapshot: (types::RaftIndex, Bytes),
@@ -47,14 +60,14 @@ pub(crate) enum Output {
 }
 
 impl Task {
-    pub(crate) fn new(work: impl Fn() -> Output + Send + Sync + 'static) -> Self {
+    pub(crate) fn new(work: impl FnOnce() -> Output + Clone + Send + Sync + 'static) -> Self {
         Self(Arc::new(work))
     }
 
     /// Computes the output and frees the input. May take seconds.
     #[must_use]
     pub fn run(self) -> TaskOutput {
-        TaskOutput(Box::new(self.0()))
+        TaskOutput(Box::new(self.0.run()))
     }
 }
 

@@ -37,6 +37,10 @@ pub enum Requester {
         /// Zero-based index of the batch within the request.
         index: u32,
     },
+    /// This node's transaction coordinator.
+    Marker(u64),
+    /// The end of an overdue transaction, by the number of the attempt.
+    Overdue(u64),
     /// A peer that forwarded a sub-batch on behalf of its client.
     Peer {
         node: NodeId,

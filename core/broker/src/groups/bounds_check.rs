@@ -49,6 +49,8 @@ struct Check {
     key: GroupKey,
     held: Held,
     unproven: Vec<SpanPosition>,
+    /// The ranges whose high watermarks a reset has yet to ask for. Its reply has the lag before and after.
+    unmeasured: Vec<RangeId>,
     ticket: u64,
     deadline: Instant,
     queries_in_flight: usize,
@@ -69,7 +71,13 @@ impl BoundsChecks {
         if self.waiting.len() >= limits::GROUP_RPCS_MAX {
             return Err(Error::Overloaded);
         }
+        let (meta, mut unmeasured) = (&deps.ctx.meta, Vec::new());
+        if matches!(held, Held::Reset(_)) {
+            let ranges = meta.state_for(key.topic).ranges_of(key.topic).map(|(id, _)| id);
+            unmeasured.extend(ranges.filter(|id| meta.has_remote_primary(*id)));
+        }
         let check = Check {
+            unmeasured,
             key: key.clone(),
             held,
             unproven,
@@ -124,6 +132,22 @@ impl BoundsChecks {
     }
 }
 
+impl Check {
+    /// Asks each primary once. One that does not answer only leaves the lag too low.
+    fn awaits_watermarks(&mut self, deps: &mut Deps<'_>, id: RequestId) -> bool {
+        if matches!(self.held, Held::Commit(_)) || self.deadline <= deps.ctx.rt.now {
+            return false;
+        }
+        while self.queries_in_flight < limits::LAG_WATERMARK_RPCS_MAX
+            && let Some(range) = self.unmeasured.pop()
+        {
+            let is_sent = deps.reader.refresh_end(deps.ctx, range, ReadTag::Groups(GroupsRead::Commit(id)));
+            self.queries_in_flight += usize::from(is_sent);
+        }
+        self.queries_in_flight > 0
+    }
+}
+
 /// The positions of a commit that need a check.
 ///
 /// Those that the group has stored already do not. A cursor repeats them for the ranges that its fetch did not
@@ -174,7 +198,7 @@ impl Groups {
         check.unproven.retain(|at| is_past_end(at) != Some(false));
         let seems_past_end = check.unproven.iter().any(|at| is_past_end(at) == Some(true));
         if check.unproven.is_empty() {
-            return Some(Ok(()));
+            return (!check.awaits_watermarks(deps, id)).then_some(Ok(()));
         } else if seems_past_end && check.is_metadata_fresh {
             return Some(Err(Error::InvalidCursor));
         } else if check.deadline <= deps.ctx.rt.now {

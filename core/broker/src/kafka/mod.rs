@@ -3,6 +3,7 @@
 //! Those two know only ranges and their offsets. Partitions and Kafka's offsets belong here.
 
 pub(crate) mod fetch;
+pub(crate) mod ledgers;
 pub(crate) mod pins;
 pub(crate) mod produce;
 
@@ -22,11 +23,13 @@ pub(crate) struct Deps<'a> {
 pub(crate) struct Kafka {
     pub(crate) produces: produce::Produces,
     pub(crate) fetches: fetch::Fetches,
+    pub(crate) ledgers: ledgers::Ledgers,
 }
 
 impl Kafka {
     pub(crate) fn on_event(&mut self, deps: &mut Deps<'_>, event: &InternalEvent) {
         self.produces.on_event(deps, event);
         self.fetches.on_event(deps, event);
+        self.ledgers.on_event(deps.ctx, event);
     }
 }

@@ -17,7 +17,7 @@ use wire::Reason;
 
 use super::Deps;
 use super::pins::{PinState, Pins};
-use crate::api::append::{Appended, Cause, Failure, Outcome};
+use crate::api::append::{Appended, Cause, Failure, Outcome, TransactionRefusal};
 use crate::api::event::RequestId;
 use crate::api::kafka::produce::{Error, Reply, Request, Stored};
 use crate::api::session::Session;
@@ -100,7 +100,8 @@ impl Produces {
             Request::Append { topic, batches } => self.append(deps, (id, session), &topic, batches),
             Request::NewProducer => {
                 // Zero is the producer of the markers that a fetch makes up for gaps.
-                let producer = ProducerId(((deps.ctx.rt.random() >> 65) as u64).max(1));
+                let producer =
+                    ProducerId(((deps.ctx.rt.random() >> 65) as u64 % ProducerId::TRANSACTIONAL).max(1));
                 deps.ctx.reply(id, Reply::Producer(producer));
             }
         }
@@ -127,7 +128,7 @@ impl Produces {
                 Ok(()) if self.held.contains_key(&partition) => Poll::Pending,
                 Ok(()) => self.target(deps.ctx, partition, session),
             };
-            let records = batch.into_records();
+            let records = batch.into_records(&session.user);
             match target {
                 Poll::Ready(target) => self.submit(deps, id, records, target),
                 Poll::Pending => {
@@ -274,6 +275,12 @@ fn error_of(ctx: &Context, Failure { cause, outcome }: Failure) -> Error {
     let reason = nodes::produce_failure_reason(&ctx.rt, &ctx.meta, cause.reason());
     match (outcome, cause) {
         (Outcome::Unknown, _) => Error::Unknown(reason),
+        (_, Cause::Transaction(TransactionRefusal::NotIncluded)) => Error::NotInTransaction,
+        (_, Cause::Transaction(TransactionRefusal::UnknownProducer)) => Error::UnknownProducer,
+        (_, Cause::Transaction(TransactionRefusal::Denied)) => Error::ForeignProducer,
+        (_, Cause::Transaction(TransactionRefusal::TooManyAborts)) => Error::NotWritable(
+            "The topic retains too many aborted transactions. Shorten its retention, or delete old records.",
+        ),
         (_, Cause::Fenced) => Error::Fenced,
         (_, Cause::WrongSequence) => Error::WrongSequence,
         // Even `NoSuchTopic`, which no read barrier has confirmed.

@@ -52,9 +52,9 @@ pub(super) fn may_list(ctx: &Context, session: &Session, name: &GroupName, group
         || auth::lists_group(ctx, session, name.as_bytes())
 }
 
-/// The memory of some groups, by user.
+/// The memory of some groups or transactional ids, by user.
 #[derive(Debug, Default)]
-pub(super) struct Usage {
+pub(crate) struct Usage {
     total: usize,
     by_user: BTreeMap<Arc<str>, usize>,
 }
@@ -65,11 +65,11 @@ impl Usage {
     }
 
     /// A user may have as much as remains free, so no user can lock out the others.
-    pub(super) fn room(&self, user: &str, limit: usize) -> usize {
+    pub(crate) fn room(&self, user: &str, limit: usize) -> usize {
         limit.saturating_sub(self.total + self.by_user.get(user).unwrap_or(&0)) / 2
     }
 
-    pub(super) fn replace(&mut self, user: &Arc<str>, before: usize, after: usize) {
+    pub(crate) fn replace(&mut self, user: &Arc<str>, before: usize, after: usize) {
         self.total = self.total + after - before;
         let own = self.by_user.entry(user.clone()).or_default();
         *own = *own + after - before;

@@ -16,49 +16,72 @@ use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::probe::probe;
 use crate::runtime::VnodeResult;
+use crate::runtime::tags::Proposal;
 use crate::runtime::tags::kafka_groups::{KafkaGroupsProposal, KafkaGroupsTimer};
 
-const REOPEN_DELAY: Duration = Duration::from_secs(1);
+pub(crate) const REOPEN_DELAY: Duration = Duration::from_secs(1);
 /// Requests that wait for one coordinator topic to open.
-const WAITING_MAX: usize = 4096;
+pub(crate) const WAITING_MAX: usize = 4096;
 
 /// A coordinator topic during one term of this node.
 #[derive(Debug)]
-pub(super) struct Coordinated {
-    pub(super) id: TopicId,
-    leadership: (VnodeId, Term),
+pub(crate) struct Coordinated<W = (RequestId, Session, Request)> {
+    pub(crate) id: TopicId,
+    pub(crate) leadership: (VnodeId, Term),
     /// `None` until the topic is open.
-    pub(super) epoch: Option<u64>,
+    pub(crate) epoch: Option<u64>,
     /// The requests that have arrived until then. Not every request may get an error that says so.
-    waiting: Vec<(RequestId, Session, Request)>,
-    pub(super) usage: Usage,
+    pub(crate) waiting: Vec<W>,
+    pub(crate) usage: Usage,
 }
 
 impl Coordinated {
-    pub(super) fn rows<'a>(&self, meta: &'a Catalog, name: &TopicName) -> Option<&'a Coordinator> {
-        meta.vnode_state(self.leadership.0).coordinator(name).map(|(_, rows)| rows)
-    }
-
     pub(super) fn wait(&mut self, ctx: &mut Context, id: RequestId, session: &Session, request: Request) {
         if self.waiting.len() >= WAITING_MAX {
             return fail(ctx, id, GroupError::Unavailable);
         }
         self.waiting.push((id, session.clone(), request));
     }
+}
+
+impl<W> Coordinated<W> {
+    /// Proposes a new epoch, and creates the topic if necessary.
+    pub(crate) fn open(
+        ctx: &mut Context,
+        name: &TopicName,
+        leadership: (VnodeId, Term),
+        tag: impl Into<Proposal>,
+    ) -> Self {
+        let existing = ctx.meta.vnode_state(leadership.0).coordinator(name).map(|(id, _)| id);
+        let id = existing.unwrap_or_else(|| TopicId(ctx.rt.random()));
+        let open = Command::OpenCoordinator(OpenCoordinator { name: name.clone(), id, now: ctx.rt.wall });
+        ctx.propose_as_leader(&open, tag);
+        Self { id, leadership, epoch: None, waiting: Vec::new(), usage: Usage::default() }
+    }
+
+    pub(crate) fn rows<'a>(&self, meta: &'a Catalog, name: &TopicName) -> Option<&'a Coordinator> {
+        meta.vnode_state(self.leadership.0).coordinator(name).map(|(_, rows)| rows)
+    }
 
     /// A topic can also leave the vnode and return within one term, which its epoch shows.
-    pub(super) fn is_current(&self, ctx: &Context, name: &TopicName) -> bool {
+    pub(crate) fn is_current(&self, ctx: &Context, name: &TopicName) -> bool {
         leadership(ctx, name) == Some(self.leadership)
             && (self.epoch.is_none() || self.epoch == self.rows(&ctx.meta, name).map(Coordinator::epoch))
     }
 }
 
 /// The vnode and term in which this node may coordinate the topic.
-pub(super) fn leadership(ctx: &Context, name: &TopicName) -> Option<(VnodeId, Term)> {
+pub(crate) fn leadership(ctx: &Context, name: &TopicName) -> Option<(VnodeId, Term)> {
     let vnode = ctx.meta.vnode_for_name(name);
     let is_ready =
         ctx.rt.is_serving() && ctx.raft.is_ready_leader(vnode) && ctx.meta.vnode_state(vnode).owns(name);
     Some((vnode, ctx.raft.serving_term(vnode).filter(|_| is_ready)?))
+}
+
+/// The coordinator topics that have rows, in the vnodes that this node leads.
+pub(crate) fn used_topics(ctx: &Context) -> Vec<TopicName> {
+    let led = ctx.raft.led_groups().flat_map(|vnode| ctx.meta.vnode_state(vnode).coordinators());
+    led.filter(|(_, rows)| rows.groups().next().is_some()).map(|(name, _)| name.clone()).collect()
 }
 
 impl KafkaGroups {
@@ -68,9 +91,7 @@ impl KafkaGroups {
         for name in Vec::from_iter(lost.map(|(name, _)| name.clone())) {
             self.close(ctx, &name);
         }
-        let led = ctx.raft.led_groups().flat_map(|vnode| ctx.meta.vnode_state(vnode).coordinators());
-        let used = led.filter(|(_, rows)| rows.groups().next().is_some());
-        for name in Vec::from_iter(used.map(|(name, _)| name.clone())) {
+        for name in used_topics(ctx).into_iter().filter(|name| !name.stores_transactions()) {
             self.open(ctx, &name);
         }
     }
@@ -79,11 +100,12 @@ impl KafkaGroups {
     pub(super) fn open(&mut self, ctx: &mut Context, name: &TopicName) -> Option<&mut Coordinated> {
         let leadership = leadership(ctx, name)?;
         Some(self.topics.entry(name.clone()).or_insert_with(|| {
-            let existing = ctx.meta.vnode_state(leadership.0).coordinator(name).map(|(id, _)| id);
-            let id = existing.unwrap_or_else(|| TopicId(ctx.rt.random()));
-            let open = Command::OpenCoordinator(OpenCoordinator { name: name.clone(), id, now: ctx.rt.wall });
-            ctx.propose_as_leader(&open, KafkaGroupsProposal::Open { topic: name.clone(), leadership });
-            Coordinated { id, leadership, epoch: None, waiting: Vec::new(), usage: Usage::default() }
+            Coordinated::open(
+                ctx,
+                name,
+                leadership,
+                KafkaGroupsProposal::Open { topic: name.clone(), leadership },
+            )
         }))
     }
 

@@ -172,6 +172,14 @@ impl Machine {
 
     pub(super) fn check_commit(&mut self, step: &mut Step<'_>, by: &Committer) -> Result<(), GroupError> {
         match self {
+            // Before KIP-447 a producer named no member, and only its transactional id fenced it.
+            _ if by.transaction.is_some()
+                && by.generation < 0
+                && by.member.is_empty()
+                && by.instance.is_none() =>
+            {
+                Ok(())
+            }
             Self::Classic(group) => group.check_commit(step, by),
             Self::Consumer(group) => group.check_commit(by),
         }

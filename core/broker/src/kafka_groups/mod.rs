@@ -17,7 +17,7 @@ mod classic;
 mod consumer;
 mod find;
 mod group;
-mod leadership;
+pub(crate) mod leadership;
 mod machine;
 mod offsets;
 mod requests;
@@ -40,8 +40,7 @@ use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::runtime::tags::kafka_groups::{KafkaGroupsCall, KafkaGroupsProposal, KafkaGroupsTimer};
 use crate::runtime::{CallResult, InternalEvent, ProposalError, VnodeResult};
-use access::Usage;
-pub(crate) use access::group_name;
+pub(crate) use access::{Usage, group_name};
 use group::Group;
 pub(crate) use group::splits_of;
 use leadership::Coordinated;
@@ -125,6 +124,7 @@ impl KafkaGroups {
     pub(crate) fn on_call(&mut self, ctx: &mut Context, tag: KafkaGroupsCall, result: CallResult) {
         match tag {
             KafkaGroupsCall::Commit(sequence) => self.on_offsets_changed(ctx, sequence, result),
+            KafkaGroupsCall::Confirm(sequence) => self.on_confirmed(ctx, sequence, result),
             KafkaGroupsCall::FindLeader(vnode) => self.finder.on_call(ctx, vnode, result),
         }
     }

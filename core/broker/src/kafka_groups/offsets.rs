@@ -12,13 +12,17 @@
 //! will see the change. One that fails only the second may still apply, but never over a later write.
 //!
 //! The vnode refuses the first change after a native commit. It starts again, and then names what it replaces.
+//!
+//! The offsets of a transaction are only held at the vnode, and a producer that gets an error aborts them. A
+//! confirmation by the transaction's coordinator therefore takes the place of the first barrier.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use metadata::vnode::{CommitOrder, CommittedOffset, OffsetChanges, TopicState};
+use metadata::vnode::{CommitOrder, CommittedOffset, OffsetChanges, OffsetsStep, TopicState, TransactionKey};
 use peer::Message;
 use peer::message::group::{CommitReply, GroupKey, KafkaGroupReply, OffsetCommit, Refusal};
+use peer::message::transaction::{Answer, Part, Question, Write};
 use types::{Codec, GroupName, ResetEpoch, TopicId, TopicName};
 use wire::response::{KafkaGroup, KafkaMember};
 
@@ -28,6 +32,7 @@ use super::{KafkaGroups, access, coordinator_vnode, leadership};
 use crate::api::event::{ConnectionId, RequestId};
 use crate::api::kafka::groups::{Committer, GroupError, GroupReply};
 use crate::api::kafka::offsets::Offsets;
+use crate::api::kafka::transactions::{self, InTransaction};
 use crate::api::session::Session;
 use crate::context::Context;
 use crate::deferred::{Deferred, Freshness};
@@ -80,6 +85,8 @@ struct Accepted {
     is_from_member: bool,
     /// See [`OffsetChanges::partitions_seen`].
     partitions_seen: u32,
+    /// For the coordinator of the commit's transaction.
+    question: Option<Box<Question>>,
 }
 
 #[derive(Debug)]
@@ -121,8 +128,20 @@ impl KafkaGroups {
         }
         let ticket = Some(self.begin_commit(ctx, session, group, by, name)?);
         let partitions_seen = self.groups[group].splits.fewest_partitions(name);
-        let call =
-            Accepted { id, topic, partitions, ticket, is_from_member: by.generation >= 0, partitions_seen };
+        let question = by.transaction.map(|InTransaction { producer, may_add }| {
+            let write = Some(Write { epoch: producer.epoch, user: session.user.clone(), may_add });
+            let (name, part) = (name.clone(), Part::Offsets(group.clone()));
+            Box::new(Question { producer: producer.id, topic, name, part, write })
+        });
+        let call = Accepted {
+            id,
+            topic,
+            partitions,
+            ticket,
+            is_from_member: by.generation >= 0,
+            partitions_seen,
+            question,
+        };
         self.send_changes(
             ctx,
             session,
@@ -148,8 +167,15 @@ impl KafkaGroups {
         if self.group(group).is_some_and(|group| group.is_subscribed(name)) {
             return Err(GroupError::Subscribed);
         }
-        let call =
-            Accepted { id, topic, partitions, ticket: None, is_from_member: false, partitions_seen: 0 };
+        let call = Accepted {
+            id,
+            topic,
+            partitions,
+            ticket: None,
+            is_from_member: false,
+            partitions_seen: 0,
+            question: None,
+        };
         self.send_changes(ctx, session, group, call, deleted.into_iter().map(|at| (at, None)));
         Ok(())
     }
@@ -172,6 +198,7 @@ impl KafkaGroups {
             offsets,
             replaces: None,
             partitions_seen: call.partitions_seen,
+            transaction: None,
         };
         let change = InFlight {
             coordinator: group.coordinator_topic(),
@@ -183,8 +210,36 @@ impl KafkaGroups {
             is_stored: false,
             may_repeat: true,
         };
+        let question = change.call.question.clone();
         self.commits.in_flight.insert(sequence, change);
-        self.confirm_leadership(ctx, sequence);
+        let Some(question) = question else { return self.confirm_leadership(ctx, sequence) };
+        let target = Target::Group(ctx.meta.vnode_for_name(&TopicName::transactions(question.producer)));
+        ctx.call_leader(
+            target,
+            Message::Transaction(question),
+            Retry::Idempotent,
+            KafkaGroupsCall::Confirm(sequence),
+        );
+    }
+
+    pub(super) fn on_confirmed(&mut self, ctx: &mut Context, sequence: u64, result: CallResult) {
+        let change = self.commits.in_flight.get_mut(&sequence).expect("a change ends once");
+        let producer = change.call.question.as_ref().expect("it was asked").producer;
+        let answer =
+            if let Ok((_, Message::TransactionReply(it))) = result { it } else { Answer::Unavailable };
+        let error = match answer {
+            Answer::Open { number, .. } => {
+                change.changes.0.transaction = Some((TransactionKey { producer, number }, OffsetsStep::Hold));
+                let (target, tag) = (Target::Topic(change.call.topic), KafkaGroupsCall::Commit(sequence));
+                return ctx.call_leader(target, change.message(), Retry::IfNotExecuted, tag);
+            }
+            Answer::NotIncluded => transactions::Error::InvalidState,
+            Answer::Fenced => transactions::Error::Fenced,
+            Answer::UnknownProducer => transactions::Error::UnknownProducer,
+            Answer::Denied => transactions::Error::Denied,
+            _ => transactions::Error::Unavailable,
+        };
+        self.finish_change(ctx, sequence, Some(GroupError::Transaction(error)));
     }
 
     fn confirm_leadership(&mut self, ctx: &mut Context, sequence: u64) {

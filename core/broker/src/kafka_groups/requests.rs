@@ -11,6 +11,7 @@ use crate::api::event::RequestId;
 use crate::api::kafka::groups::{
     Committer, GroupError, GroupOp, GroupReply, GroupRequest, Join, Listed, Request,
 };
+use crate::api::kafka::transactions;
 use crate::api::session::Session;
 use crate::auth;
 use crate::context::Context;
@@ -57,6 +58,12 @@ impl KafkaGroups {
                 let vnode = coordinator_vnode(&ctx.meta, &name);
                 self.finder.find(ctx, id, vnode, listener);
             }),
+            Request::FindTransactionCoordinator { id: name, listener } => {
+                access::group_name(&name).map(|name| {
+                    let vnode = ctx.meta.vnode_for_name(&transactions::coordinator_topic(&name));
+                    self.finder.find(ctx, id, vnode, listener);
+                })
+            }
             Request::List { after } => return self.list(ctx, id, session, after),
             Request::Group(request) => self.dispatch(ctx, id, session, request, Checked::default()),
         };

@@ -59,6 +59,8 @@ struct Search {
     newest: Option<WallTime>,
     /// The segments numbered below this must go.
     evicted_end: SegmentSeq,
+    /// Changes with each swap, which can move newer records below `evicted_end`.
+    swaps: Option<(u32, Option<SegmentSeq>)>,
 }
 
 impl Budgets {
@@ -97,7 +99,10 @@ impl Budgets {
             return Some(next.seq);
         }
         self.search.take_if(|search| (search.next.range, search.limits) != (range, limits));
-        let search = self.search.get_or_insert(Search { limits, next, newest: None, evicted_end: next.seq });
+        let swaps = vnode.range(range).map(|row| (row.compaction().revision, row.compaction().staged));
+        self.search.take_if(|search| search.swaps != swaps);
+        let search =
+            self.search.get_or_insert(Search { limits, next, newest: None, evicted_end: next.seq, swaps });
         let is_evicted = |(id, segment): &(SegmentId, &Segment)| {
             let topic = self.topics.get(&id.range.topic).zip(limits.topic);
             let nodes = segment.replicas.iter().filter_map(|node| self.nodes.get(node).zip(limits.node));
@@ -109,7 +114,7 @@ impl Budgets {
         let mut sealed = vnode.segments_of_from(search.next).filter(|(_, segment)| !segment.is_active());
         for entry @ (id, segment) in sealed.by_ref().take(max) {
             let follows_evicted = search.evicted_end == search.next.seq;
-            search.next.seq = SegmentSeq(id.seq.0 + 1);
+            search.next.seq = id.seq.next();
             search.newest = search.newest.max(segment.sealed_at());
             if is_evicted(&entry) && (follows_evicted || segment.sealed_at() == search.newest) {
                 search.evicted_end = search.next.seq;

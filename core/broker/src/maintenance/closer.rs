@@ -197,7 +197,13 @@ fn probe(meta: &Catalog, topic: TopicId) -> Message {
     let (range, _) = meta.state_for(topic).leaf_ranges_of(topic).next().expect("a topic has a leaf range");
     let records = Bytes::from_static(&[0; 32]);
     let crc = !crc32fast::hash(&records);
-    let sub_batch =
-        SubBatch { encoding: Encoding::PLAIN, count: 1, crc, records: records.into(), sequence: None };
+    let sub_batch = SubBatch {
+        encoding: Encoding::PLAIN,
+        count: 1,
+        crc,
+        records: records.into(),
+        sequence: None,
+        transaction: None,
+    };
     Message::Append(Append { range, sub_batches: vec![sub_batch] })
 }

@@ -1,10 +1,12 @@
-//! Background tasks: failover and repair, retention, orphan collection, scrubbing and automatic split/merge.
+//! Background tasks: failover and repair, retention, compaction, orphan collection, scrubbing and automatic
+//! split/merge.
 //!
 //! Each task derives its work from the metadata, so none needs state of its own after a restart.
 
 mod auto_split;
 mod byte_budgets;
 mod closer;
+pub(crate) mod compaction;
 mod consumed;
 mod expiry_preview;
 mod orphan_gc;
@@ -17,6 +19,7 @@ use peer::message::load::Load;
 use storage::store::Reply;
 use types::NodeId;
 
+use self::compaction::Input;
 use crate::context::Context;
 use crate::read::Reader;
 use crate::runtime::tags::Barrier;
@@ -41,6 +44,7 @@ pub(crate) struct Deps<'a> {
 pub(crate) struct Maintenance {
     repair: repair::Repair,
     closer: closer::Closer,
+    compactor: compaction::Compactor,
     retention: retention::Retention,
     range_removal: range_removal::RangeRemoval,
     orphans: orphan_gc::OrphanGc,
@@ -71,6 +75,10 @@ impl Maintenance {
         &mut self.closer
     }
 
+    pub(crate) fn compactor(&self) -> &compaction::Compactor {
+        &self.compactor
+    }
+
     pub(crate) fn orphans(&self) -> &orphan_gc::OrphanGc {
         &self.orphans
     }
@@ -94,6 +102,7 @@ impl Maintenance {
             InternalEvent::Serving => {
                 // Delay the first sweep, because the wall clock may be wrong right after boot.
                 ctx.rt.after(ctx.rt.config.retention.interval, MaintenanceTimer::RetentionSweep);
+                ctx.rt.after(ctx.rt.config.compaction.interval, MaintenanceTimer::CompactionScan);
                 self.orphans.start(ctx);
                 scrub::Scrubber::schedule_pass(ctx);
                 self.scrubber.verify_next(ctx);
@@ -105,6 +114,9 @@ impl Maintenance {
                 self.orphans.on_topic_deleted(ctx, *topic, segments.clone());
             }
             InternalEvent::SegmentDeleted(segment) => self.orphans.on_segment_deleted(ctx, *segment),
+            InternalEvent::SegmentsReplaced(old) => {
+                old.iter().for_each(|segment| self.orphans.on_segment_deleted(ctx, *segment));
+            }
             InternalEvent::TopicLoaded(topic) => self.orphans.on_topic_loaded(ctx, *topic),
             InternalEvent::ReplicaUnused(segment) => self.orphans.remove_replica(ctx, *segment),
             InternalEvent::ReplicaDeleted => self.scrubber.prune_findings(ctx),
@@ -124,6 +136,8 @@ impl Maintenance {
             }
             MaintenanceTimer::RangeRemoval => self.range_removal.step(ctx),
             MaintenanceTimer::RetentionStep => self.retention.step(ctx),
+            MaintenanceTimer::CompactionScan => self.compactor.scan(ctx),
+            MaintenanceTimer::CompactionStep => self.compactor.advance(ctx, None, Input::Timer),
             MaintenanceTimer::ScrubPass => self.scrubber.start_pass(ctx),
             MaintenanceTimer::ScrubRead => self.scrubber.verify_next(ctx),
             MaintenanceTimer::OrphanScan => self.orphans.step(ctx),
@@ -143,9 +157,12 @@ impl Maintenance {
         tag: MaintenanceIo,
         response: ReplicaResponse,
     ) {
-        use MaintenanceIo::{Quarantine, Remove, Repair, Scrub};
+        use MaintenanceIo::{Compaction, Quarantine, Remove, Repair, Scrub};
         use ReplicaResponse::Store;
         match (tag, response) {
+            (Compaction(pass), response) => {
+                self.compactor.advance(deps.ctx, Some(pass), Input::Replica(node, response))
+            }
             (Repair(tag), response) => self.repair.on_replica(deps, node, tag, response),
             (Scrub(id), Store(Reply::Verified(report))) => {
                 self.scrubber.on_verified(deps.ctx, id, Ok(report))
@@ -167,6 +184,7 @@ impl Maintenance {
         let Deps { ctx, writer, .. } = deps;
         match tag {
             MaintenanceProposal::Expire(id) => self.retention.on_expired(ctx, id, result),
+            MaintenanceProposal::Compaction => self.compactor.advance(ctx, None, Input::Proposal(result)),
             MaintenanceProposal::DeleteTopic(topic) => self.closer.on_proposal(ctx, topic, result),
             MaintenanceProposal::FailoverSeal(id) => self.repair.on_seal_result(ctx, writer, id),
             MaintenanceProposal::SetReplicas(id) => {
@@ -186,6 +204,14 @@ impl Maintenance {
             Barrier::OrphanGc => self.orphans.on_barrier(ctx, confirmed),
             _ => unreachable!("{tag:?} belongs to another owner"),
         }
+    }
+
+    pub(crate) fn on_computed(
+        &mut self,
+        ctx: &mut Context,
+        work: std::sync::Arc<dyn std::any::Any + Send + Sync>,
+    ) {
+        self.compactor.advance(ctx, None, Input::Computed(work));
     }
 
     pub(crate) fn on_load_report(&mut self, ctx: &Context, loads: Vec<Load>) {

@@ -350,6 +350,9 @@ impl OrphanGc {
 
 fn classify(meta: &Catalog, segment: SegmentId, status: Status) -> ReplicaClass {
     let vnode = meta.state_for(segment.range.topic);
+    if vnode.is_staged(segment) {
+        return ReplicaClass::Referenced;
+    }
     if vnode.references_segment(segment) {
         // A prepared segment accepts no writes until it is activated.
         let has_records = matches!(status, Status::Present(extent) if extent.end > extent.base);
@@ -416,7 +419,7 @@ fn may_delete_orphan(ctx: &Context, segment: SegmentId) -> bool {
         OrphanPolicy::Known => {
             let (meta, topic) = (&ctx.meta, segment.range.topic);
             (meta.owner_of(topic).is_some() || meta.has_tombstone(topic))
-                && is_below_range_start(ctx, segment)
+                && (is_below_range_start(ctx, segment) || is_left_by_compaction(ctx, segment))
         }
         OrphanPolicy::Report | OrphanPolicy::Off => false,
     }
@@ -433,6 +436,12 @@ fn is_below_range_start(ctx: &Context, segment: SegmentId) -> bool {
         Some(Status::Deleting) | None => true,
         Some(Status::Creating | Status::MetaPending | Status::Unreadable) => false,
     }
+}
+
+/// Whether the orphan is a discarded replacement, or was itself replaced.
+fn is_left_by_compaction(ctx: &Context, segment: SegmentId) -> bool {
+    let Some(Status::Present(extent)) = ctx.replicas.local(segment) else { return false };
+    segment.seq.revision() > 0 || ctx.meta.state_for(segment.range.topic).is_replaced(segment, extent.base)
 }
 
 /// Whether `topic` has a tombstone, or a vnode that passed the read barrier lists and owns it.

@@ -356,8 +356,11 @@ impl Retention {
     pub(super) fn on_expired(&mut self, ctx: &mut Context, segment: SegmentId, result: VnodeResult) {
         let bytes = self.expiring.remove(&segment).expect("a deletion is proposed once at a time");
         self.schedule_step(ctx);
-        // The next sweep decides again, under the new limits or once the vnode has the cluster's version.
-        if let Err(ProposalError::Refused(Refusal::LimitsChanged | Refusal::UnknownCommand)) = result {
+        // The next sweep decides again, under the new limits, or once the vnode's version or the ledger has risen.
+        if let Err(ProposalError::Refused(
+            Refusal::LimitsChanged | Refusal::UnknownCommand | Refusal::LedgerBehind,
+        )) = result
+        {
             self.refused.insert(segment.range);
             return;
         }

@@ -384,6 +384,7 @@ fn event_for(command: &Bytes, audience: Option<Audience>, reply: &Reply) -> Opti
         Reply::TopicPinned { replaced } if !replaced.is_empty() => {
             return Some(InternalEvent::RangesReplaced(replaced.clone()));
         }
+        Reply::Compacted { removed } => return Some(InternalEvent::SegmentsReplaced(removed.clone())),
         Reply::TopicDeleted { segments } => Some(segments.clone()),
         _ => None,
     };
@@ -415,6 +416,8 @@ fn event_for(command: &Bytes, audience: Option<Audience>, reply: &Reply) -> Opti
         Command::DeleteSegment { segment } | Command::ExpireSegment { segment, .. } => {
             InternalEvent::SegmentDeleted(segment)
         }
+        Command::OpenLedger { range } => InternalEvent::LedgerChanged(range),
+        Command::AdvanceLedger(it) => InternalEvent::LedgerChanged(it.range),
         Command::SetOwnership(_) => InternalEvent::OwnershipChanged,
         Command::ResetGroup(to) if to.positions.is_empty() => {
             InternalEvent::GroupDeleted { topic: to.topic, group: GroupName::new(&to.group).ok()? }

@@ -13,8 +13,9 @@ use std::time::Duration;
 
 use peer::Message;
 use peer::message::group::{CommitReply, EvictReply, KafkaGroupReply, MemberStatus, MembersReply};
+use peer::message::transaction::Answer;
 use peer::message::{ForwardReply, ProposeReply, ReadIndexReply};
-use types::{Instant, NodeId, TopicId, VnodeId, limits};
+use types::{Instant, NodeId, ProducerId, TopicId, TopicName, VnodeId, limits};
 
 use super::{Catalog, Env};
 use crate::api::event::ConnectionId;
@@ -47,6 +48,13 @@ pub(crate) enum Target {
     Topic(TopicId),
 }
 
+impl Target {
+    /// The vnode that coordinates the producer's transactions.
+    pub(crate) fn coordinator_of(meta: &Catalog, producer: ProducerId) -> Target {
+        Target::Group(meta.vnode_for_name(&TopicName::transactions(producer)))
+    }
+}
+
 /// How long a call is retried, and the timeout of each attempt. Redirects are followed regardless.
 fn timeouts(tag: &tags::Call) -> (Duration, Duration) {
     use tags::Call::{Admin, Groups, Metadata};
@@ -68,6 +76,11 @@ fn timeouts(tag: &tags::Call) -> (Duration, Duration) {
         tags::Call::KafkaGroups(KafkaGroupsCall::FindLeader(_)) => (3 * BACKOFF, seconds(2)),
         // Outlasts most elections. The heartbeats of the connection wait meanwhile.
         tags::Call::KafkaGroups(KafkaGroupsCall::Commit(_)) => (seconds(2), seconds(5)),
+        // The coordinator holds a confirmation while it ends the producer's previous transaction.
+        tags::Call::Confirm(_) | tags::Call::Overdue(_) => (seconds(2), seconds(5)),
+        tags::Call::KafkaGroups(KafkaGroupsCall::Confirm(_)) | tags::Call::Transactions(_) => {
+            (seconds(2), seconds(5))
+        }
         // Outlasts a lag measurement and the call to the Kafka coordinator that follows it.
         Admin(AdminCall::ExplainGroup(_)) => (3 * BACKOFF, seconds(4)),
         Admin(_) => (3 * BACKOFF, seconds(2)),
@@ -299,6 +312,7 @@ fn check_executed(response: Message) -> Result<Message, Option<NodeId>> {
         | Message::CommitReply(CommitReply::NotCoordinator { hint })
         | Message::OffsetCommitReply(CommitReply::NotCoordinator { hint })
         | Message::KafkaGroupReply(KafkaGroupReply::NotCoordinator { hint })
+        | Message::TransactionReply(Answer::NotCoordinator { hint })
         | Message::MembersReply(MembersReply::NotCoordinator { hint })
         | Message::EvictReply(EvictReply::NotCoordinator { hint })
         | Message::ForwardReply(ForwardReply::NotServed { hint }) => Err(hint),

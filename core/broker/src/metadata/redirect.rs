@@ -61,6 +61,8 @@ fn accepts_name(meta: &Catalog, vnode: VnodeId, name: &TopicName) -> bool {
 /// The id of the one topic that `command` targets, if it has one.
 pub(super) fn topic_of(command: &Command) -> Option<TopicId> {
     match command {
+        Command::OpenLedger { range } => Some(range.topic),
+        Command::AdvanceLedger(it) => Some(it.range.topic),
         Command::SealTopic { topic }
         | Command::BeginDeletion { topic }
         | Command::DeleteTopic { topic }
@@ -76,6 +78,7 @@ pub(super) fn topic_of(command: &Command) -> Option<TopicId> {
         | Command::MergeRanges { a: range, .. }
         | Command::SplitByLoad { range }
         | Command::ForceSplit { range }
+        | Command::Compact { range, .. }
         | Command::MergeByLoad { a: range, .. } => Some(range.topic),
         Command::RegisterSegment(register) => Some(register.segment.range.topic),
         Command::PrepareSegment(prepare) => Some(prepare.segment.range.topic),

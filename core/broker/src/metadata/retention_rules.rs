@@ -5,14 +5,14 @@ use std::time::Duration;
 use metadata::cluster::{Cluster, Policy, Setting};
 use metadata::vnode::Topic;
 use types::TopicId;
-use types::topic_settings::{SEGMENT_BYTES, SEGMENT_MS};
+use types::topic_settings::{COMPACTION_LAG_MS_MAX, SEGMENT_BYTES, SEGMENT_MS};
 
 use super::catalog::Catalog;
 use crate::api::config::Config;
 use crate::api::maintenance_config::RetentionConfig;
 
 /// A segment is sealed when it has used this fraction of its topic's age limit or size budget.
-const ROLL_DIVISOR: u64 = 4;
+pub(crate) const ROLL_DIVISOR: u64 = 4;
 /// The limit for consumed records is often zero, so it seals segments no more often than this.
 const READ_ROLL_MS_MIN: u64 = 60_000;
 /// Bounds on the effect of `segment.ms`. Each roll costs Raft entries, and a deadline must not overflow.
@@ -115,11 +115,16 @@ pub(crate) fn roll_limits(meta: &Catalog, config: &Config, topic: TopicId) -> Op
     let bytes =
         budget.map_or(u64::MAX, |budget| budget / ROLL_DIVISOR / vnode.leaf_count_of(topic).max(1) as u64);
     let own_bytes = vnode.topic(topic)?.ext.settings.limit(SEGMENT_BYTES).or(None).unwrap_or(u64::MAX);
-    Some((own_segment_age(meta, topic).or(config.segment_age)?.min(age), bytes.min(own_bytes)))
+    Some((own_segment_age(meta, config, topic).or(config.segment_age)?.min(age), bytes.min(own_bytes)))
 }
 
-/// The topic's `segment.ms`, which replaces the node's setting.
-pub(crate) fn own_segment_age(meta: &Catalog, topic: TopicId) -> Option<Duration> {
-    let ms = meta.state_for(topic).topic(topic)?.ext.settings.limit(SEGMENT_MS).or(None)?;
+/// The topic's `segment.ms`, which replaces the node's setting, or its maximum compaction lag if that is lower.
+pub(crate) fn own_segment_age(meta: &Catalog, config: &Config, topic: TopicId) -> Option<Duration> {
+    let settings = &meta.state_for(topic).topic(topic)?.ext.settings;
+    let own = settings.limit(SEGMENT_MS).or(None);
+    let age = own.map(Duration::from_millis).or(config.segment_age);
+    let applies =
+        |lag: &u64| settings.is_compacted() && age.is_none_or(|age| Duration::from_millis(*lag) < age);
+    let ms = settings.limit(COMPACTION_LAG_MS_MAX).or(None).filter(applies).or(own)?;
     Some(Duration::from_millis(ms.clamp(SEGMENT_MS_MIN, SEGMENT_MS_MAX)))
 }

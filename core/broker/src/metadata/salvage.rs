@@ -136,6 +136,9 @@ impl SalvagedCatalog {
     pub fn is_deleted(&self, segment: SegmentId) -> bool {
         self.problems.is_empty()
             && self.was_allocated(segment)
-            && !self.vnodes.values().any(|vnode| vnode.references_segment(segment))
+            && !self
+                .vnodes
+                .values()
+                .any(|vnode| vnode.references_segment(segment) || vnode.is_staged(segment))
     }
 }

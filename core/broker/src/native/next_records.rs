@@ -130,6 +130,10 @@ impl Search {
         let mut bytes = 0;
         for slice in batches {
             let slice = slice?;
+            if self.is_exact && slice.count == 0 {
+                self.fail(Reason::RecordExpired);
+                break;
+            }
             bytes += slice.uncompressed_len();
             let selection = slice.select(Budget { count: 1, bytes: 0, at_least_one: true }, &filter)?;
             let Some(first) = selection.slices.first() else {

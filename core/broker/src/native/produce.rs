@@ -50,7 +50,21 @@ fn submit(
 ) -> Result<(), Reason> {
     let Produce { topic, records, compression, count, crc, sequence, partitioned, wants_ids } = request;
     let (topic, only_range) = writable_topic(ctx, session, &topic.unwrap_or_default())?;
-    let records = Records { records, encoding: compression.into(), count, crc, sequence, sample: None };
+    let records = Records {
+        records,
+        encoding: compression.into(),
+        count,
+        crc,
+        sequence,
+        sample: None,
+        transaction: None,
+    };
+    if ctx.meta.state_for(topic).topic(topic).is_some_and(|row| row.ext.settings.is_compacted()) {
+        let scan = || records.decode().is_ok_and(|decoded| decoded.has_null_key());
+        if partitioned.as_ref().map_or_else(scan, |it| it.has_null_key) {
+            return Err(Reason::KeyRequired);
+        }
+    }
     let tag = Requester::Client(id);
     if wants_ids
         && count > 0

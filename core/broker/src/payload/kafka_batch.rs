@@ -1,12 +1,16 @@
 //! A Kafka producer's batch before it is appended. The connection reads its records, and the node only the
 //! facts that are collected here.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use kafka::batch::{HEADER_BYTES, Header, Producer, STORED_HEADER_BYTES, Valid};
+use peer::message::primary::TransactionStep;
+use peer::message::transaction::Write;
 use storage::format::batch::{Batch, Flags};
 use types::{Encoding, ProducerEpoch, ProducerId, ProducerSequence, WallTime};
 
-use super::Records;
+use super::{Records, Removed};
 
 /// A validated Kafka batch, ready to be appended as one frame. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,6 +22,8 @@ pub struct KafkaBatch {
     pub value_bytes: usize,
     /// Set by idempotent producers. The connection adds `after`.
     pub sequence: Option<ProducerSequence>,
+    /// Whether a transactional batch adds its partition to the transaction. The connection sets it.
+    pub may_add: bool,
     pub(crate) has_null_key: bool,
     /// The lowest and the highest record timestamp.
     pub(crate) timestamps: [i64; 2],
@@ -37,6 +43,7 @@ impl KafkaBatch {
             count: header.count,
             value_bytes,
             sequence: header.producer.and_then(sequence_of),
+            may_add: false,
             has_null_key,
             timestamps: [min_timestamp, header.max_timestamp],
         }
@@ -47,9 +54,23 @@ impl KafkaBatch {
         self.stored.len() + HEADER_BYTES - STORED_HEADER_BYTES
     }
 
-    pub(crate) fn into_records(self) -> Records {
-        let Self { stored, count, crc, sequence, .. } = self;
-        Records { records: stored, encoding: Encoding::Kafka, count, crc, sequence, sample: None }
+    pub(crate) fn into_records(self, user: &Arc<str>) -> Records {
+        let Self { stored, count, crc, sequence, may_add, .. } = self;
+        let transaction = sequence.filter(|it| it.producer.is_transactional()).map(|it| {
+            Box::new(TransactionStep::Write(
+                it.producer,
+                Write { epoch: it.epoch, user: user.clone(), may_add },
+            ))
+        });
+        Records {
+            records: stored,
+            encoding: Encoding::Kafka,
+            count,
+            crc,
+            sequence,
+            sample: None,
+            transaction,
+        }
     }
 }
 
@@ -62,13 +83,22 @@ impl Records {
 
 /// The sequence of a stored batch, if an idempotent Kafka producer sent it. The frame's header cannot tell
 /// producer 0 from none.
-pub(crate) fn kafka_sequence(Batch { header, payload }: &Batch) -> Option<ProducerSequence> {
+pub(crate) fn kafka_sequence(batch @ Batch { header, payload }: &Batch) -> Option<ProducerSequence> {
+    if let Some(removed) = Removed::of(batch) {
+        return sequence_of(Header::of(&removed.kafka_header).ok()?.producer?);
+    }
     sequence_of(header.flags.has(Flags::KAFKA).then(|| Header::of(payload))?.ok()?.producer?)
 }
 
 /// Tells stored batches apart by their headers, which include the checksum of their records.
 pub(crate) fn kafka_checksum(stored: &[u8]) -> u32 {
     crc32fast::hash(stored.get(..STORED_HEADER_BYTES).unwrap_or(stored))
+}
+
+/// The [`kafka_checksum`] that a frame had before any compaction.
+pub(crate) fn original_kafka_checksum(Batch { header, payload }: &Batch) -> u32 {
+    let is_rewritten = header.flags.has(Flags::SPARSE) || header.flags.has(Flags::CONTROL);
+    if is_rewritten { header.producer.first_sequence } else { kafka_checksum(payload) }
 }
 
 fn sequence_of(Producer { id, epoch, base_sequence }: Producer) -> Option<ProducerSequence> {

@@ -5,11 +5,11 @@
 
 use bytes::Bytes;
 use kafka::batch::{self, Builder, Codec};
-use storage::format::batch::Batch;
+use storage::format::batch::{Batch, Flags};
 use types::keyspace::KeyHash;
 use types::{Encoding, KeySpan, Offset};
 
-use super::{Decoded, MalformedBatch};
+use super::{Decoded, MalformedBatch, sparse};
 
 /// What a stored Kafka batch lacks: its base offset and its length.
 const UNSTORED_BYTES: usize = batch::HEADER_BYTES - batch::STORED_HEADER_BYTES;
@@ -48,7 +48,7 @@ impl From<batch::Error> for MalformedBatch {
     }
 }
 
-fn kafka_header(batch: &Batch) -> Option<batch::Header> {
+pub(super) fn kafka_header(batch: &Batch) -> Option<batch::Header> {
     (batch.header.flags.encoding() == Encoding::Kafka).then(|| batch::Header::of(&batch.payload).ok())?
 }
 
@@ -62,6 +62,11 @@ impl Projection {
     pub(crate) fn converted_bytes(self, batch: &Batch, accepts_zstd: bool) -> Option<usize> {
         // A record is rarely longer in Kafka's encoding than in ours, and then by a few bytes.
         let native = match kafka_header(batch) {
+            None if sparse::is_empty(batch) => return Some(0),
+            // Some clients never get past a batch whose records all precede their offset.
+            Some(it) if batch.header.flags.has(Flags::SPARSE) && self.from > batch.header.base_offset => {
+                it.native_bytes as usize
+            }
             Some(it) if self.selected == self.stored && (accepts_zstd || it.codec != Codec::Zstd) => {
                 return None;
             }
@@ -113,7 +118,7 @@ impl Projection {
                 || self.selected.contains(self.stored.stored_position(self.hash, key, offset));
             (is_selected && offset >= self.from).then_some(self.base + offset.0)
         };
-        if batch.header.flags.encoding() == Encoding::Kafka {
+        if batch.header.flags.encoding() == Encoding::Kafka && !sparse::is_empty(batch) {
             for record in batch::Records::of(&batch.payload)?.iter() {
                 let record = record?;
                 let offset = batch.header.base_offset.plus(record.offset_delta.into());
@@ -134,7 +139,8 @@ impl Projection {
         let Some(capacity) = self.converted_bytes(batch, accepts_zstd) else {
             let base = (self.base + header.base_offset.0).cast_signed();
             served.parts.extend(batch::serve(&batch.payload, base, append_time)?);
-            served.count = served.count.saturating_add(header.record_count);
+            let count = kafka_header(batch).filter(|it| !it.control).map_or(0, |it| it.count);
+            served.count = served.count.saturating_add(count);
             served.end = Some(self.base + header.end_offset().0);
             return Ok(());
         };

@@ -7,14 +7,17 @@
 //! request. A [`KafkaBatch`] counts with its stored size when it is written, and with the size of its
 //! converted records when a native client reads it.
 
+mod compact;
 mod kafka_batch;
 mod kafka_read;
 mod partition;
 mod routes;
 mod slice;
+mod sparse;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests;
+mod transaction;
 
 use std::ops::Range;
 
@@ -24,14 +27,18 @@ use types::keyspace::KeyHash;
 use types::record::RecordScanner;
 use types::{Compression, Encoding, KeySpan, Keyspace, Offset, Position, ProducerSequence, limits};
 
+pub(crate) use compact::{Aborted, KeyMap, Rewriter, Rules, Source, work_bytes};
 pub use kafka_batch::KafkaBatch;
-pub(crate) use kafka_batch::{kafka_checksum, kafka_sequence};
+pub(crate) use kafka_batch::{kafka_checksum, kafka_sequence, original_kafka_checksum};
 pub use kafka_read::{Frames, Served};
 pub(crate) use kafka_read::{Projection, declared_timestamp_max};
 pub(crate) use partition::{SubBatch, partition};
 pub use routes::{Partitioned, RouteTable, Routes};
 pub use slice::BatchSlice;
-pub(crate) use slice::{Budget, KeyFilter, Selection};
+pub(crate) use slice::{Budget, KeyFilter, Remainder, Selection};
+use sparse::Offsets;
+pub(crate) use sparse::{Removed, first_record};
+pub(crate) use transaction::{TransactionTracker, transaction_fields, transaction_of};
 
 /// A key sample comes from this many leading records of a batch, which bounds the decoding cost.
 pub(crate) const SAMPLE_PREFIX_RECORDS: u32 = 16;
@@ -77,6 +84,7 @@ pub(crate) struct Records {
     pub(crate) sequence: Option<ProducerSequence>,
     /// Taken while the records were decompressed anyway.
     pub(crate) sample: Option<KeySample>,
+    pub(crate) transaction: Option<Box<peer::message::primary::TransactionStep>>,
 }
 
 /// The position of one record's key, or `None` if it has no key.
@@ -114,6 +122,7 @@ pub(crate) struct Decoded {
     bytes: Bytes,
     first: Offset,
     count: u32,
+    offsets: Offsets,
 }
 
 /// One record of [`Decoded`].
@@ -134,10 +143,13 @@ impl Decoded {
             }
             Encoding::Kafka => kafka::batch::to_native(records).ok(),
         };
-        Ok(Self { bytes: bytes.ok_or(MalformedBatch)?, first, count })
+        Ok(Self { bytes: bytes.ok_or(MalformedBatch)?, first, count, offsets: Offsets::default() })
     }
 
-    pub(crate) fn of_batch(Batch { header, payload }: &Batch) -> Result<Self, MalformedBatch> {
+    pub(crate) fn of_batch(batch @ Batch { header, payload }: &Batch) -> Result<Self, MalformedBatch> {
+        if !sparse::is_dense(batch) {
+            return sparse::decode(batch);
+        }
         Self::new(header.flags.encoding(), payload, header.base_offset, header.record_count)
     }
 
@@ -155,7 +167,7 @@ impl Decoded {
         let (bytes, value_bytes) =
             compression::check(*compression, records, *count, limits::BATCH_UNCOMPRESSED_BYTES_MAX)
                 .map_err(|_| MalformedBatch)?;
-        Ok((Self { bytes, first: Offset::ZERO, count: *count }, value_bytes))
+        Ok((Self { bytes, first: Offset::ZERO, count: *count, offsets: Offsets::default() }, value_bytes))
     }
 
     /// The records with their offsets, which ascend. Callers must not assume that they are consecutive.
@@ -164,7 +176,7 @@ impl Decoded {
     pub(crate) fn records(&self) -> impl Iterator<Item = Result<(Offset, Record<'_>), MalformedBatch>> {
         let (mut spans, mut seen) = (RecordScanner::new(&self.bytes), 0);
         std::iter::from_fn(move || {
-            let offset = (seen < self.count).then(|| self.first.plus(seen.into()))?;
+            let offset = (seen < self.count).then(|| self.offset(seen))?;
             seen += 1;
             Some(match spans.next() {
                 Some(Ok(span)) if (seen == self.count) == (span.end == self.bytes.len()) => {
@@ -179,6 +191,15 @@ impl Decoded {
         })
     }
 
+    #[inline]
+    fn offset(&self, index: u32) -> Offset {
+        self.offsets.get(index).unwrap_or_else(|| self.first.plus(index.into()))
+    }
+
+    pub(crate) fn has_null_key(&self) -> bool {
+        RecordScanner::new(&self.bytes).flatten().any(|record| record.key.is_none())
+    }
+
     fn sample(&self, layout: KeyLayout, index: usize) -> KeySample {
         KeySample(self.records().flatten().nth(index).and_then(|(_, record)| layout.position(&record)))
     }
@@ -189,8 +210,19 @@ pub fn native_records(batch: &Batch) -> Result<Bytes, MalformedBatch> {
     Ok(Decoded::of_batch(batch)?.bytes)
 }
 
+/// The records of a stored batch with their offsets, which need not be consecutive.
+pub fn records_of(batch: &Batch) -> Result<Vec<(Offset, types::record::Record)>, MalformedBatch> {
+    let decoded = Decoded::of_batch(batch)?;
+    let mut reader = types::codec::Reader::new(decoded.bytes.clone());
+    let mut next = || types::record::Record::decode(&mut reader).map_err(|_| MalformedBatch);
+    decoded.records().map(|record| Ok((record?.0, next()?))).collect()
+}
+
 /// The additional memory that decoding a batch takes.
 pub(crate) fn decoded_bytes(batch: &Batch) -> usize {
+    if !sparse::is_dense(batch) {
+        return sparse::decoded_len(batch);
+    }
     let encoding = batch.header.flags.encoding();
     if encoding.is_plain() { 0 } else { uncompressed_len(encoding, &batch.payload) }
 }

@@ -132,7 +132,12 @@ impl<'a> Encoder<'a> {
         if !self.request.encoding.is_plain() && len >= COMPRESSED_BYTES_MIN {
             self.plain.reserve(len);
             parts.clone().for_each(|part| self.plain.extend_from_slice(part));
-            let plain = Decoded { bytes: self.plain.split().freeze(), first: Offset::ZERO, count };
+            let plain = Decoded {
+                bytes: self.plain.split().freeze(),
+                first: Offset::ZERO,
+                count,
+                offsets: Default::default(),
+            };
             compressed = self.compressor.compress(&plain.bytes);
             key_sample = Some(sample(&plain, self.layout, self.seed));
         }
@@ -153,6 +158,7 @@ impl<'a> Encoder<'a> {
             count,
             sequence: self.request.sequence,
             sample: key_sample,
+            transaction: None,
         }
     }
 }

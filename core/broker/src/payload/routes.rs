@@ -107,7 +107,14 @@ impl Routes {
             };
             partition((request, decoded), layout, seed, rotate, range_at)?
         };
-        Some(Partitioned { topic, routes: self.clone(), sub_batches, layout, spans })
+        Some(Partitioned {
+            topic,
+            routes: self.clone(),
+            sub_batches,
+            has_null_key: decoded.has_null_key(),
+            layout,
+            spans,
+        })
     }
 }
 
@@ -117,6 +124,7 @@ pub struct Partitioned {
     pub(crate) topic: TopicId,
     pub(crate) routes: Routes,
     pub(crate) sub_batches: Vec<SubBatch>,
+    pub(crate) has_null_key: bool,
     layout: KeyLayout,
     /// The key span that each sub-batch was made for.
     spans: Vec<KeySpan>,

@@ -5,6 +5,7 @@
 //! to filter them by key, or to meet a byte limit that is smaller than the batch.
 //!
 //! A Kafka batch is treated like a compressed one, and is converted wherever that would be decompressed.
+//! The node does decode a compacted batch, whose offsets depend on its records.
 
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
@@ -12,14 +13,15 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use storage::format::batch::{Batch, Seed};
 use types::keyspace::KeyHash;
+use types::record::RecordScanner;
 use types::{Compression, Encoding, KeySpan, Keyspace, Offset, SegmentId, WallTime};
 
-use super::{Decoded, KeyLayout, MalformedBatch, Record, uncompressed_len};
+use super::{Decoded, KeyLayout, MalformedBatch, Offsets, Record, sparse, uncompressed_len};
 
 /// Below this size, recomputing the checksum is faster than deriving it from the stored one.
 const STORED_CRC_BYTES_MIN: u32 = 8 * 1024;
 
-/// Consecutive records of one stored batch.
+/// Consecutive records of one stored batch, or consecutive offsets that have no record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BatchSlice {
     /// The slice's records, or the entire batch if `uncut` is set.
@@ -28,12 +30,88 @@ pub struct BatchSlice {
     /// CRC-32 of `records`, computed when they were produced. Absent for partial or small batches.
     pub(crate) crc: Option<u32>,
     uncut: Option<Arc<Uncut>>,
+    /// The memory that decoding a compacted batch has taken. Only its first slice with records has any.
+    expanded_bytes: u32,
     pub count: u32,
     /// Where the slice starts. An empty one is positioned after the records before it.
     pub(crate) first: Offset,
     /// Exclusive end of the offsets that the slice spans.
     pub(crate) end: Offset,
     pub append_time: WallTime,
+}
+
+/// What a reader has yet to take of one stored batch.
+#[derive(Clone, Debug)]
+pub(crate) struct Remainder {
+    slice: BatchSlice,
+    /// Set if the records of `slice` are not consecutive. They are then uncompressed.
+    offsets: Offsets,
+}
+
+impl From<BatchSlice> for Remainder {
+    fn from(slice: BatchSlice) -> Self {
+        Self { slice, offsets: Offsets::default() }
+    }
+}
+
+impl Remainder {
+    /// The part of `batch` at and after `from`, which must lie inside it.
+    pub(crate) fn of(segment: SegmentId, batch: &Batch, from: Offset) -> Result<Self, MalformedBatch> {
+        if sparse::is_dense(batch) {
+            return BatchSlice::from_batch(segment, batch, from).map(Self::from);
+        }
+        let (decoded, mut skipped, mut start) = (Decoded::of_batch(batch)?, 0, 0);
+        for record in decoded.records() {
+            let (offset, record) = record?;
+            if offset < from {
+                (skipped, start) = (skipped + 1, record.at.end);
+            }
+        }
+        let Decoded { bytes, count, mut offsets, .. } = decoded;
+        offsets.skip(skipped);
+        let slice = BatchSlice {
+            records: bytes.slice(start..),
+            encoding: Encoding::PLAIN,
+            crc: None,
+            uncut: None,
+            expanded_bytes: if batch.header.flags.encoding().is_plain() { 0 } else { bytes.len() as u32 },
+            count: count - skipped,
+            first: from,
+            end: batch.header.end_offset(),
+            append_time: batch.header.append_time,
+        };
+        Ok(Self { slice, offsets })
+    }
+
+    pub(crate) fn span(&self) -> Range<Offset> {
+        self.slice.first..self.slice.end
+    }
+
+    /// The same offsets, without records.
+    pub(crate) fn emptied(self) -> BatchSlice {
+        self.slice.part(Bytes::new(), self.span(), 0)
+    }
+
+    /// Splits off the leading offsets that all have a record, or that all have none.
+    pub(crate) fn split_first(self) -> (BatchSlice, Option<Self>) {
+        let Self { mut slice, mut offsets } = self;
+        let (first, Some(next)) = (slice.first, offsets.get(0)) else { return (slice, None) };
+        let (mut count, mut bytes) = (0, 0);
+        for span in RecordScanner::new(&slice.records).flatten() {
+            if offsets.get(count) != Some(first.plus(count.into())) {
+                break;
+            }
+            (count, bytes) = (count + 1, span.end);
+        }
+        let records = slice.records.split_to(bytes);
+        let mut front = slice.part(records, first..next.plus(count.into()), count);
+        if count > 0 {
+            front.expanded_bytes = std::mem::take(&mut slice.expanded_bytes);
+        }
+        offsets.skip(count);
+        (slice.first, slice.count) = (front.end, slice.count - count);
+        (front, (slice.first < slice.end).then_some(Self { slice, offsets }))
+    }
 }
 
 /// What the slices of a compressed batch share.
@@ -82,8 +160,8 @@ impl Budget {
 
 /// For the node.
 impl BatchSlice {
-    /// The part of `batch` at and after `from`, which must lie inside it.
-    pub(crate) fn from_batch(
+    /// The part of a dense `batch` at and after `from`, which must lie inside it.
+    pub(super) fn from_batch(
         segment: SegmentId,
         batch: &Batch,
         from: Offset,
@@ -95,6 +173,7 @@ impl BatchSlice {
             records: batch.payload.clone(),
             encoding: header.flags.encoding(),
             uncut: None,
+            expanded_bytes: 0,
             count: header.record_count,
             first: header.base_offset,
             end: header.end_offset(),
@@ -116,7 +195,7 @@ impl BatchSlice {
 
     /// The additional memory that decoding an entire batch takes. That covers the parts it is split into.
     pub(crate) fn decoded_bytes(&self) -> usize {
-        if self.is_compressed_batch() { self.uncompressed_len() } else { 0 }
+        if self.is_compressed_batch() { self.uncompressed_len() } else { self.expanded_bytes as usize }
     }
 
     fn is_compressed_batch(&self) -> bool {
@@ -197,7 +276,7 @@ impl BatchSlice {
 
     fn part(&self, records: Bytes, Range { start: first, end }: Range<Offset>, count: u32) -> Self {
         let (encoding, append_time) = (Encoding::PLAIN, self.append_time);
-        Self { records, encoding, crc: None, uncut: None, count, first, end, append_time }
+        Self { records, encoding, crc: None, uncut: None, expanded_bytes: 0, count, first, end, append_time }
     }
 
     fn empty_at(&self, offset: Offset) -> Self {
@@ -258,6 +337,11 @@ impl BatchSlice {
                 _ => break,
             }
         }
-        Ok(Decoded { bytes: whole.bytes.slice(at), first: self.first, count: self.count })
+        Ok(Decoded {
+            bytes: whole.bytes.slice(at),
+            first: self.first,
+            count: self.count,
+            offsets: Offsets::default(),
+        })
     }
 }

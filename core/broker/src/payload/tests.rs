@@ -40,6 +40,7 @@ fn request(codec: Compression, records: impl IntoIterator<Item = (Option<u8>, us
         count,
         sequence: None,
         sample: None,
+        transaction: None,
     }
 }
 
@@ -169,7 +170,7 @@ fn kafka_request(codec: Codec, records: impl IntoIterator<Item = (Option<u8>, us
         records.into_iter().map(|(key, len)| (key.map(|key| vec![key]), vec![b'v'; len])).collect();
     let records = fields.iter().map(|(key, value)| kafka::batch::Record::new(0, key.as_deref(), Some(value)));
     let sent = kafka::client::batch(&records.collect::<Vec<_>>(), codec, None);
-    KafkaBatch::new(kafka::batch::validate(&sent, 11, ANY).unwrap()).into_records()
+    KafkaBatch::new(kafka::batch::validate(&sent, 11, ANY).unwrap()).into_records(&"user".into())
 }
 
 #[test]

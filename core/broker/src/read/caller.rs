@@ -25,6 +25,8 @@ pub(crate) struct Caller {
     pub(crate) window_bytes: usize,
     /// Whether what another caller has left of a batch will not do.
     pub(crate) needs_whole_batches: bool,
+    /// Whether the caller also reads open and aborted transactions.
+    pub(crate) reads_uncommitted: bool,
     /// Set once the end is confirmed: how long the caller may still wait for an unavailable range.
     pub(super) final_deadline: Option<Instant>,
     /// Whether this pass has waited for a disk or a peer. No wake-up reaches a caller meanwhile.
@@ -48,6 +50,7 @@ impl Caller {
             announces_end: false,
             window_bytes: limits::READ_WINDOW_BYTES,
             needs_whole_batches: false,
+            reads_uncommitted: false,
             final_deadline: None,
             was_suspended: false,
             is_recheck: false,

@@ -45,6 +45,7 @@ use crate::write::Writer;
 
 pub(crate) use caller::Caller;
 pub(crate) use gap::Gap;
+pub(crate) use high_watermark::stable::Stable;
 pub(crate) use long_poll::Keys;
 pub(crate) use range_reader::Found;
 pub(crate) use range_reader::batches::Batches;
@@ -160,6 +161,7 @@ impl Reader {
                 self.resume_fsynced_searches(ctx, writer);
                 self.revalidate_watermarks(ctx, writer, [segment.range]);
             }
+            E::LedgerChanged(range) => self.revalidate_watermarks(ctx, writer, [*range]),
             E::TopicCreated(name) => self.wake_readers(ctx, name),
             E::TopicDeleted { topic, name, .. } => {
                 let ranges = self.ranges.watermarks.tracked_ranges();

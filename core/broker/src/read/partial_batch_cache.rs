@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use types::{Offset, SegmentId};
 
-use crate::payload::BatchSlice;
+use crate::payload::Remainder;
 
 /// Maximum number of entries, shared by all readers.
 const ENTRIES_MAX: usize = 128;
@@ -15,7 +15,7 @@ const ENTRIES_MAX: usize = 128;
 #[derive(Debug, Default)]
 pub(crate) struct PartialBatchCache {
     /// Each slice with its key in `order`, and the size of the buffer that it keeps alive.
-    slices: BTreeMap<(SegmentId, Offset), (u64, BatchSlice, usize)>,
+    slices: BTreeMap<(SegmentId, Offset), (u64, Remainder, usize)>,
     order: BTreeMap<u64, (SegmentId, Offset)>,
     bytes: usize,
     bytes_max: usize,
@@ -33,19 +33,19 @@ impl PartialBatchCache {
     }
 
     /// Removes a slice, and returns it with the size of its buffer.
-    pub(crate) fn take(&mut self, segment: SegmentId, first: Offset) -> Option<(BatchSlice, usize)> {
+    pub(crate) fn take(&mut self, segment: SegmentId, first: Offset) -> Option<(Remainder, usize)> {
         let (order, slice, buffer_bytes) = self.slices.remove(&(segment, first))?;
         self.order.remove(&order);
         self.bytes -= buffer_bytes;
         Some((slice, buffer_bytes))
     }
 
-    pub(crate) fn put(&mut self, segment: SegmentId, slice: BatchSlice, buffer_bytes: usize) {
-        if slice.count == 0 {
+    pub(crate) fn put(&mut self, segment: SegmentId, slice: Remainder, buffer_bytes: usize) {
+        if slice.span().is_empty() {
             return;
         }
-        drop(self.take(segment, slice.first));
-        let key = (segment, slice.first);
+        drop(self.take(segment, slice.span().start));
+        let key = (segment, slice.span().start);
         self.bytes += buffer_bytes;
         self.order.insert(self.next, key);
         self.slices.insert(key, (self.next, slice, buffer_bytes));

@@ -159,6 +159,12 @@ impl Reader {
         response: ReplicaResponse,
     ) {
         let mut search = self.searches.waiting.remove(&tag).expect("a search waits for its replica request");
+        // The segment was deleted, or replaced by compaction. Search again without it.
+        if !ctx.meta.contains_segment(segment) {
+            return self.continue_search(ctx, writer, search, tag);
+        }
+        let row = ctx.meta.state_for(segment.range.topic).range(segment.range);
+        let is_swapping = row.is_some_and(|row| row.compaction().staged.is_some());
         let result = match response.into_store_reply() {
             store::Reply::OffsetForTime(offset) => Ok(offset),
             store::Reply::Failed(error) => Err(error),
@@ -190,10 +196,8 @@ impl Reader {
                     Ok(end.map_or(offset, |end| offset.min(end)).max(search.next))
                 }
             },
-            // The segment was sealed empty and deleted, or its topic was deleted. Search again without it.
-            Err(store::Error::NoSuchSegment) if !ctx.meta.contains_segment(segment) => {
-                return self.continue_search(ctx, writer, search, tag);
-            }
+            // This node may not have seen the swap yet.
+            Err(_) if search.is_lost && is_swapping => Err(ReadError::Unavailable),
             // Stop before the lost segment, so that the reader learns of it.
             Err(_) if search.is_lost => Ok(search.next),
             // This is backpressure, not a storage failure.

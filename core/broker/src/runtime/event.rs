@@ -65,7 +65,11 @@ pub(crate) enum InternalEvent {
     PartitionsAdded(TopicId),
     SegmentRegistered(SegmentId),
     SegmentSealed(SegmentId),
+    /// The range's ledger was opened, or has advanced.
+    LedgerChanged(RangeId),
     SegmentDeleted(SegmentId),
+    /// Compaction has swapped these out, or discarded them before their swap.
+    SegmentsReplaced(Vec<SegmentId>),
     GroupDeleted {
         topic: TopicId,
         group: GroupName,

@@ -203,12 +203,13 @@ impl Runtime {
     }
 
     /// Runs `work` off the core thread.
-    pub(crate) fn compute(&mut self, work: impl Fn() -> Output + Send + Sync + 'static) {
+    pub(crate) fn compute(&mut self, work: impl FnOnce() -> Output + Clone + Send + Sync + 'static) {
         self.out.push(Action::Compute(Task::new(work)));
     }
 
     /// Frees a large value off the core thread, after this step.
     pub(crate) fn discard(&mut self, value: impl Send + Sync + 'static) {
+        let value = std::sync::Arc::new(value);
         self.compute(move || {
             let _owned = &value;
             Output::Nothing

@@ -97,6 +97,28 @@ fn producer_state_survives_a_restart() {
 }
 
 #[test]
+fn late_retry_of_a_compacted_request_does_not_undo_later_ones() {
+    for (idle_ms, reply) in
+        [(0, produced(1)), (limits::PRODUCER_IDLE_MS + 1, failed(Reason::ProducerForgotten))]
+    {
+        let mut broker = TestBroker::new_on(OnDisk, |config| config.segment_bytes = 1);
+        assert_eq!(broker.call(create("t")), Reply::DONE);
+        let request = Producer::new(&mut broker).request(0, produce_keyed("t", &[("k", "old")]));
+        for request in [request.clone(), produce_keyed("t", &[("k", "new")])] {
+            assert_eq!(broker.call(request), produced(1));
+        }
+        broker.wall.0 += idle_ms;
+        assert_eq!(broker.call(policies::alter("t", "cleanup.policy", "compact")), Reply::DONE);
+        assert_eq!(broker.call(produce("t", &["keyless"])), failed(Reason::KeyRequired));
+        (0..40).for_each(|_| broker.advance(Duration::from_millis(500)));
+        assert_eq!(all_values(&mut broker), ["new"]);
+        broker.restart();
+        assert_eq!(broker.call(request), reply);
+        assert_eq!(all_values(&mut broker), ["new"]);
+    }
+}
+
+#[test]
 fn producer_state_survives_segment_rolls_and_restarts() {
     let mut broker = TestBroker::new_on(OnDisk, |config| config.segment_bytes = 300);
     assert_eq!(broker.call(create("t")), Reply::DONE);

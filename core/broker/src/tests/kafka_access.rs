@@ -42,7 +42,13 @@ fn describing_a_group_allows_no_part_in_it() {
     let broker = &mut TestBroker::with_topic();
     let of_group = |op| groups::Request::Group(GroupRequest { group: "g".into(), op });
     let commit = of_group(GroupOp::Commit {
-        by: Committer { member: "".into(), instance: None, generation: -1, knows_member_epochs: false },
+        by: Committer {
+            member: "".into(),
+            instance: None,
+            generation: -1,
+            knows_member_epochs: false,
+            transaction: None,
+        },
         topic: types::TopicName::new(b"t").unwrap(),
         offsets: [(0, offsets::CommittedOffset { offset: 0, ..offsets::CommittedOffset::none() })].into(),
     });

@@ -19,11 +19,16 @@ pub(super) fn kafka_fetch(partitions: &[PartitionFetch], wait_ms: u64) -> api::R
         bytes_min: 1,
         bytes_max: usize::MAX,
         accepts_zstd: true,
+        is_committed: false,
     })
 }
 
 pub(super) fn list(target: Target) -> api::Request {
-    api::Request::ListOffsets { topic: types::TopicName::new(b"t").unwrap(), partitions: vec![(0, target)] }
+    api::Request::ListOffsets {
+        topic: types::TopicName::new(b"t").unwrap(),
+        partitions: vec![(0, target)],
+        is_committed: false,
+    }
 }
 
 /// Each partition's number of records, next offset and high watermark.

@@ -2,6 +2,7 @@
 //! forwarder.
 
 use metadata::vnode::Vnode;
+use peer::message::transaction::Marker;
 use types::{RangeId, TopicId, WallTime};
 
 use super::forwarder::{Queued, Released};
@@ -25,6 +26,20 @@ impl Writer {
             self.route_sub_batch(ctx, range, PendingAppend { requester: tag, records });
             self.drain(ctx);
         }
+    }
+
+    /// An [`append`](Self::append) that ends a transaction. After its success, the range takes no more batches of it.
+    pub(crate) fn append_marker(
+        &mut self,
+        ctx: &mut Context,
+        range: RangeId,
+        marker: Marker,
+        tag: Requester,
+    ) {
+        if !ctx.serves_topic(range.topic) || !ctx.meta.is_range_active(range) {
+            return ctx.rt.complete(Completion::Append(tag, Err(Error::Unavailable.into())));
+        }
+        self.append(ctx, range, Records::marker(marker, ctx.rt.wall), tag);
     }
 
     /// One [`append`](Self::append) to several ranges of a topic. It is admitted as a whole, so that overload

@@ -52,7 +52,7 @@ impl Writer {
         range: RangeId,
         sub_batch: ForwardedSubBatch,
     ) -> Result<(), Refusal> {
-        let ForwardedSubBatch { count, crc, records, encoding, sequence } = sub_batch;
+        let ForwardedSubBatch { count, crc, records, encoding, sequence, transaction } = sub_batch;
         if !ctx.rt.is_serving() {
             return Err(Refusal::NotPrimary { hint: None });
         }
@@ -84,7 +84,7 @@ impl Writer {
         if actual_crc != crc {
             return Err(Refusal::Unavailable);
         }
-        let records = Records { records, encoding, count, crc, sequence, sample: None };
+        let records = Records { records, encoding, count, crc, sequence, sample: None, transaction };
         self.admission
             .admit(requester, count, records.uncompressed_len())
             .map_err(|_| Refusal::Overloaded)?;
@@ -138,6 +138,7 @@ fn to_peer_outcome(cause: Error) -> Outcome {
         Error::Unavailable | Error::Migrating => Refusal::Unavailable,
         Error::ProducerForgotten => Refusal::ProducerForgotten,
         Error::ClockAhead(now_ms) => Refusal::ClockAhead { now_ms },
+        Error::Transaction(refusal) => Refusal::Transaction(refusal),
         Error::Fenced => Refusal::Fenced,
         Error::OutOfOrder => Refusal::OutOfOrder,
         Error::WrongSequence => Refusal::WrongSequence,

@@ -29,12 +29,12 @@ use crate::api::event::{CallId, RpcId};
 use crate::api::stats::{Gauges, QuorumStats};
 use crate::context::Context;
 use crate::runtime::scan::Scan;
-use crate::runtime::tags::write::{WriteIo, WriteProposal, WriteRpc, WriteTimer};
-use crate::runtime::{InternalEvent, ReplicaResponse, VnodeResult};
+use crate::runtime::tags::write::{ConfirmCall, WriteIo, WriteProposal, WriteRpc, WriteTimer};
+use crate::runtime::{CallResult, InternalEvent, ReplicaResponse, VnodeResult};
 
 pub(crate) use range_writer::{
     Gaps, InFlightAppend, Meter, OpenSegment, PrimaryLocation, RangeWriter, Rate, ReplicaSet, SealStep,
-    Sealer, WriterState, ended_before, log_data_loss, replica_records_max,
+    Sealer, WriterState, answer_of, ask_coordinator, ended_before, log_data_loss, replica_records_max,
 };
 
 #[derive(Debug)]
@@ -113,6 +113,11 @@ impl Writer {
 
     pub(crate) fn on_proposal(&mut self, ctx: &mut Context, tag: WriteProposal, result: VnodeResult) {
         self.ranges.on_proposal(ctx, tag, result.err().map(Into::into));
+        self.drain(ctx);
+    }
+
+    pub(crate) fn on_call(&mut self, ctx: &mut Context, tag: ConfirmCall, result: CallResult) {
+        self.ranges.on_confirmation(ctx, tag, answer_of(result));
         self.drain(ctx);
     }
 

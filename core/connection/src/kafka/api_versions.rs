@@ -8,7 +8,8 @@ use super::Call;
 
 /// Each feature's name, lowest level and current level. Tools derive the broker's release from
 /// `metadata.version`, in which 25 is Kafka 4.0.
-const FEATURES: [(&str, i16, i16); 2] = [("group.version", 0, 1), ("metadata.version", 25, 25)];
+const FEATURES: [(&str, i16, i16); 3] =
+    [("group.version", 0, 1), ("metadata.version", 25, 25), ("transaction.version", 0, 2)];
 
 pub(super) async fn api_versions(cx: &Call, request: ApiVersionsRequest) -> ApiVersionsResponse {
     let response = ApiVersionsResponse::default();

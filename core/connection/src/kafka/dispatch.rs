@@ -7,7 +7,9 @@ use futures_util::future::BoxFuture;
 use kafka::{EncodeError, ErrorCode, Header, Request, Response};
 use wire::VectoredBuf;
 
-use super::{Call, admin, api_versions, consumer_groups, credentials, fetch, groups, offsets, produce};
+use super::{
+    Call, admin, api_versions, consumer_groups, credentials, fetch, groups, offsets, produce, transactions,
+};
 
 pub(super) type Handler = BoxFuture<'static, Body>;
 
@@ -25,7 +27,7 @@ pub(super) enum Body {
 
 /// Calls `$visit` with the error code of each element along a path of nested lists.
 macro_rules! visit_codes {
-    ($visit:ident, $it:ident, error_code) => { $visit($it.error_code) };
+    ($visit:ident, $it:ident, $code:ident) => { $visit($it.$code) };
     ($visit:ident, $it:ident, $list:ident $($rest:ident)+) => {
         for element in &$it.$list {
             visit_codes!($visit, element, $($rest)+);
@@ -62,7 +64,16 @@ requests! {
     ApiVersions => api_versions::api_versions [error_code];
 
     Produce => produce::produce [responses.partition_responses.error_code];
-    InitProducerId => produce::init_producer_id [error_code];
+
+    InitProducerId => transactions::init_producer_id [error_code];
+    AddPartitionsToTxn => transactions::add_partitions_to_txn
+        [results_by_topic_v3_and_below.results_by_partition.partition_error_code];
+    AddOffsetsToTxn => transactions::add_offsets_to_txn [error_code];
+    TxnOffsetCommit => transactions::txn_offset_commit [topics.partitions.error_code];
+    EndTxn => transactions::end_txn [error_code];
+    DescribeTransactions => transactions::describe_transactions [transaction_states.error_code];
+    ListTransactions => transactions::list_transactions [error_code];
+    DescribeProducers => fetch::describe_producers [topics.partitions.error_code];
 
     ListOffsets => fetch::list_offsets [topics.partitions.error_code];
     OffsetForLeaderEpoch => fetch::offset_for_leader_epoch [topics.partitions.error_code];

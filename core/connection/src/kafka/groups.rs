@@ -58,14 +58,24 @@ pub(super) async fn find_coordinator(cx: &Call, request: FindCoordinatorRequest)
 
 async fn find(cx: &Call, key_type: i8, key: &StrBytes) -> Coordinator {
     let found = Coordinator::default().with_key(key.clone()).with_error_message(None);
-    let request = Request::FindCoordinator { group: key.clone().into_bytes(), listener: cx.listener };
+    let (key, listener) = (key.clone().into_bytes(), cx.listener);
+    let request = match key_type {
+        0 => Request::FindCoordinator { group: key, listener },
+        _ => Request::FindTransactionCoordinator { id: key, listener },
+    };
     let (error, message) = match key_type {
-        0 => match send(cx, request).await {
+        0 | 1 => match send(cx, request).await {
             GroupReply::Coordinator(it) => {
                 return found
                     .with_node_id(BrokerId(it.id))
                     .with_host(string(it.host))
                     .with_port(it.port.into());
+            }
+            GroupReply::Failed(GroupError::Denied) if key_type == 1 => {
+                (ErrorCode::TransactionalIdAuthorizationFailed, "the user needs a `group` grant for this id")
+            }
+            GroupReply::Failed(GroupError::InvalidGroup) if key_type == 1 => {
+                (ErrorCode::InvalidRequest, "a transactional id has at most 255 bytes of printable UTF-8")
             }
             GroupReply::Failed(GroupError::Denied) => {
                 (ErrorCode::GroupAuthorizationFailed, "the user needs a `group` grant for this group")
@@ -73,10 +83,8 @@ async fn find(cx: &Call, key_type: i8, key: &StrBytes) -> Coordinator {
             GroupReply::Failed(GroupError::InvalidGroup) => {
                 (ErrorCode::InvalidGroupId, "a group name has at most 255 bytes of printable UTF-8")
             }
-            _ => (ErrorCode::CoordinatorNotAvailable, "the group's vnode has no leader with a Kafka port"),
+            _ => (ErrorCode::CoordinatorNotAvailable, "its vnode has no leader with a Kafka port"),
         },
-        // Clients would retry most other errors until they time out.
-        1 => (ErrorCode::TransactionalIdAuthorizationFailed, "this broker does not support transactions"),
         _ => (ErrorCode::InvalidRequest, "unknown coordinator type"),
     };
     found
@@ -299,6 +307,7 @@ pub(super) fn code(error: GroupError) -> i16 {
         GroupError::UnsupportedVersion => ErrorCode::UnsupportedVersion,
         GroupError::TopicDenied => ErrorCode::TopicAuthorizationFailed,
         GroupError::Full => ErrorCode::GroupMaxSizeReached,
+        GroupError::Transaction(error) => super::transactions::code(error),
     };
     error.code()
 }

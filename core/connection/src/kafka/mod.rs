@@ -24,6 +24,7 @@ mod produce;
 pub mod scram;
 #[cfg(test)]
 mod testing;
+mod transactions;
 
 use call::Call;
 pub use host::Host;

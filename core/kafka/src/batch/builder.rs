@@ -108,7 +108,10 @@ impl Builder {
     pub(crate) fn finish_as_producer(mut self, codec: Codec, producer: Option<Producer>) -> Bytes {
         let records = self.out.split_off(HEADER_BYTES);
         self.out.put_slice(&codec.compress(&records));
-        self.header = Header { attributes: codec as i16, producer, ..self.header };
+        let is_transactional = producer
+            .is_some_and(|it| it.id > 0 && types::ProducerId(it.id.cast_unsigned()).is_transactional());
+        let attributes = codec as i16 | if is_transactional { TRANSACTIONAL } else { 0 };
+        self.header = Header { attributes, producer, ..self.header };
         self.finish(None)
     }
 }
@@ -118,11 +121,15 @@ impl Builder {
 /// Clients that send a Fetch version below 11 may hand it to the application.
 #[must_use]
 pub fn gap_marker(offset: i64) -> Bytes {
-    let mut builder = Builder::new(offset, 17);
     // The key is a version and the marker's type. The value is a version and the coordinator's epoch.
-    builder.push(offset, &Record::new(0, Some(&[0, 0, 0, 1]), Some(&[0; 6])));
+    control_batch(offset, (0, 0), &Record::new(0, Some(&[0, 0, 0, 1]), Some(&[0; 6])))
+}
+
+pub(super) fn control_batch(offset: i64, (id, epoch): (i64, i16), record: &Record<'_>) -> Bytes {
+    let mut builder = Builder::new(offset, 17);
+    builder.push(offset, record);
     builder.header.attributes = TRANSACTIONAL | CONTROL;
-    builder.header.producer = Some(Producer { id: 0, epoch: 0, base_sequence: -1 });
+    builder.header.producer = Some(Producer { id, epoch, base_sequence: -1 });
     builder.finish(None)
 }
 

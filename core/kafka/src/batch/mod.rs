@@ -11,6 +11,7 @@
 //! The *native size* is the length of the records in the native encoding, which readers budget by.
 
 mod builder;
+mod marker;
 mod native;
 mod record;
 #[cfg(test)]
@@ -21,7 +22,8 @@ use bytes::{BufMut, Bytes};
 
 pub use builder::{Builder, gap_marker};
 pub use compression::kafka::Codec;
-pub use native::{TOMBSTONE_HEADER, native_timestamp, to_native};
+pub use marker::{is_commit_marker, stored_marker};
+pub use native::{TOMBSTONE_HEADER, native_timestamp, to_native, to_native_with};
 pub use record::{Record, Records};
 
 use crate::reader::Reader;

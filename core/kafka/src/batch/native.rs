@@ -11,18 +11,22 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use types::codec::Writer;
 use types::limits;
+pub use types::record::TOMBSTONE_HEADER;
 
 use super::builder::put_bytes;
 use super::{Error, NATIVE_BYTES_MAX, Record, Records, require};
 use crate::reader::Reader;
 
-/// The name of the header that marks a native record with an empty value as a Kafka tombstone.
-pub const TOMBSTONE_HEADER: &[u8] = b"malachi-tombstone";
 /// A native header with an empty name and value.
 const HEADER_BYTES_MIN: usize = 10;
 
 /// Converts a stored batch to uncompressed native records, of exactly the size that its header declares.
 pub fn to_native(stored: &[u8]) -> Result<Bytes, Error> {
+    to_native_with(stored, |_| ())
+}
+
+/// Like [`to_native`], and reports each record's offset delta.
+pub fn to_native_with(stored: &[u8], mut on_record: impl FnMut(u32)) -> Result<Bytes, Error> {
     let records = Records::of(stored)?;
     let declared = records.header.native_bytes as usize;
     require(declared <= NATIVE_BYTES_MAX, Error::Malformed)?;
@@ -31,6 +35,7 @@ pub fn to_native(stored: &[u8]) -> Result<Bytes, Error> {
         let record = record?;
         require(out.len() + record.native_len() <= declared, Error::Malformed)?;
         record.put_native(&mut out);
+        on_record(record.offset_delta);
     }
     require(out.len() == declared, Error::Malformed)?;
     Ok(out.freeze())

@@ -7,7 +7,9 @@
 
 use std::borrow::Cow;
 
-use super::{Error, Header, NATIVE_BYTES_MAX, STORED_HEADER_BYTES};
+use bytes::Bytes;
+
+use super::{CODEC, Codec, Error, Header, MAGIC_AT, NATIVE_BYTES_MAX, STORED_HEADER_BYTES};
 use crate::reader::Reader;
 
 /// The decompressed records of a stored batch.
@@ -39,6 +41,33 @@ impl<'a> Records<'a> {
             left: self.header.count,
             base_timestamp: self.header.base_timestamp,
         }
+    }
+
+    /// The stored form of the batch with only the records at these offset deltas, which must ascend.
+    ///
+    /// As after Kafka's compaction, it keeps its last offset, and thereby its producer's sequence numbers.
+    pub fn retain(&self, deltas: &[u32]) -> Result<Bytes, Error> {
+        let mut header = Header { native_bytes: 0, count: 0, max_timestamp: i64::MIN, ..self.header };
+        let (mut reader, mut plain) = (Reader(&self.bytes), Vec::new());
+        while let Some(&wanted) = deltas.get(header.count as usize) {
+            let from = reader.0;
+            let record = Record::read(&mut reader, header.base_timestamp).ok_or(Error::Malformed)?;
+            if record.offset_delta == wanted {
+                plain.extend_from_slice(&from[..from.len() - reader.0.len()]);
+                header.count += 1;
+                header.native_bytes += record.native_len() as u32;
+                header.max_timestamp = header.max_timestamp.max(record.timestamp);
+            }
+        }
+        let compressed = (header.codec != Codec::None).then(|| header.codec.compress(&plain));
+        let records = compressed.filter(|it| it.len() < plain.len()).unwrap_or_else(|| {
+            header.attributes &= !CODEC;
+            plain
+        });
+        let mut head = [0; STORED_HEADER_BYTES];
+        head[..MAGIC_AT].copy_from_slice(&header.native_bytes.to_be_bytes());
+        header.write(&mut head, &records);
+        Ok([&head[..], &records[..]].concat().into())
     }
 }
 

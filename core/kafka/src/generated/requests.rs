@@ -8,14 +8,14 @@ use crate::bounds::Shape::{Array, Blob, Fixed, Struct, Tagged, Text};
 #[rustfmt::skip]
 pub(crate) const REQUESTS: [&[Field]; crate::APIS.len()] = [
     &[ // Produce
-        (3..=11, Text), // TransactionalId
-        (3..=11, Fixed(2)), // Acks
-        (3..=11, Fixed(4)), // TimeoutMs
-        (3..=11, Array(&Struct(&[ // TopicData
-            (3..=11, Text), // Name
-            (3..=11, Array(&Struct(&[ // PartitionData
-                (3..=11, Fixed(4)), // Index
-                (3..=11, Blob), // Records
+        (3..=12, Text), // TransactionalId
+        (3..=12, Fixed(2)), // Acks
+        (3..=12, Fixed(4)), // TimeoutMs
+        (3..=12, Array(&Struct(&[ // TopicData
+            (3..=12, Text), // Name
+            (3..=12, Array(&Struct(&[ // PartitionData
+                (3..=12, Fixed(4)), // Index
+                (3..=12, Blob), // Records
             ]))),
         ]))),
     ],
@@ -197,10 +197,10 @@ pub(crate) const REQUESTS: [&[Field]; crate::APIS.len()] = [
         (0..=2, Fixed(4)), // TimeoutMs
     ],
     &[ // InitProducerId
-        (0..=4, Text), // TransactionalId
-        (0..=4, Fixed(4)), // TransactionTimeoutMs
-        (3..=4, Fixed(8)), // ProducerId
-        (3..=4, Fixed(2)), // ProducerEpoch
+        (0..=5, Text), // TransactionalId
+        (0..=5, Fixed(4)), // TransactionTimeoutMs
+        (3..=5, Fixed(8)), // ProducerId
+        (3..=5, Fixed(2)), // ProducerEpoch
     ],
     &[ // OffsetForLeaderEpoch
         (3..=4, Fixed(4)), // ReplicaId
@@ -210,6 +210,45 @@ pub(crate) const REQUESTS: [&[Field]; crate::APIS.len()] = [
                 (2..=4, Fixed(4)), // Partition
                 (2..=4, Fixed(4)), // CurrentLeaderEpoch
                 (2..=4, Fixed(4)), // LeaderEpoch
+            ]))),
+        ]))),
+    ],
+    &[ // AddPartitionsToTxn
+        (0..=3, Text), // V3AndBelowTransactionalId
+        (0..=3, Fixed(8)), // V3AndBelowProducerId
+        (0..=3, Fixed(2)), // V3AndBelowProducerEpoch
+        (0..=3, Array(&Struct(&[ // V3AndBelowTopics
+            (0..=3, Text), // Name
+            (0..=3, Array(&Fixed(4))), // Partitions
+        ]))),
+    ],
+    &[ // AddOffsetsToTxn
+        (0..=4, Text), // TransactionalId
+        (0..=4, Fixed(8)), // ProducerId
+        (0..=4, Fixed(2)), // ProducerEpoch
+        (0..=4, Text), // GroupId
+    ],
+    &[ // EndTxn
+        (0..=5, Text), // TransactionalId
+        (0..=5, Fixed(8)), // ProducerId
+        (0..=5, Fixed(2)), // ProducerEpoch
+        (0..=5, Fixed(1)), // Committed
+    ],
+    &[ // TxnOffsetCommit
+        (0..=5, Text), // TransactionalId
+        (0..=5, Text), // GroupId
+        (0..=5, Fixed(8)), // ProducerId
+        (0..=5, Fixed(2)), // ProducerEpoch
+        (3..=5, Fixed(4)), // GenerationId
+        (3..=5, Text), // MemberId
+        (3..=5, Text), // GroupInstanceId
+        (0..=5, Array(&Struct(&[ // Topics
+            (0..=5, Text), // Name
+            (0..=5, Array(&Struct(&[ // Partitions
+                (0..=5, Fixed(4)), // PartitionIndex
+                (0..=5, Fixed(8)), // CommittedOffset
+                (2..=5, Fixed(4)), // CommittedLeaderEpoch
+                (0..=5, Text), // CommittedMetadata
             ]))),
         ]))),
     ],
@@ -344,6 +383,20 @@ pub(crate) const REQUESTS: [&[Field]; crate::APIS.len()] = [
     &[ // DescribeCluster
         (0..=1, Fixed(1)), // IncludeClusterAuthorizedOperations
         (1..=1, Fixed(1)), // EndpointType
+    ],
+    &[ // DescribeProducers
+        (0..=0, Array(&Struct(&[ // Topics
+            (0..=0, Text), // Name
+            (0..=0, Array(&Fixed(4))), // PartitionIndexes
+        ]))),
+    ],
+    &[ // DescribeTransactions
+        (0..=0, Array(&Text)), // TransactionalIds
+    ],
+    &[ // ListTransactions
+        (0..=1, Array(&Text)), // StateFilters
+        (0..=1, Array(&Fixed(8))), // ProducerIdFilters
+        (1..=1, Fixed(8)), // DurationFilter
     ],
     &[ // ConsumerGroupHeartbeat
         (0..=1, Text), // GroupId

@@ -102,6 +102,9 @@ impl Response {
                 it.ongoing_txn_producer_id = default_of(it).ongoing_txn_producer_id;
                 it.ongoing_txn_producer_epoch = default_of(it).ongoing_txn_producer_epoch;
             }
+            Self::AddPartitionsToTxn(it) => {
+                it.results_by_transaction = default_of(it).results_by_transaction;
+            }
             Self::DescribeCluster(it) => {
                 if version < 1 {
                     it.endpoint_type = default_of(it).endpoint_type;
@@ -136,6 +139,10 @@ impl Response {
             Self::DeleteRecords(it) => it.throttle_time_ms = ms,
             Self::InitProducerId(it) => it.throttle_time_ms = ms,
             Self::OffsetForLeaderEpoch(it) => it.throttle_time_ms = ms,
+            Self::AddPartitionsToTxn(it) => it.throttle_time_ms = ms,
+            Self::AddOffsetsToTxn(it) => it.throttle_time_ms = ms,
+            Self::EndTxn(it) => it.throttle_time_ms = ms,
+            Self::TxnOffsetCommit(it) => it.throttle_time_ms = ms,
             Self::DescribeAcls(it) => it.throttle_time_ms = ms,
             Self::CreateAcls(it) => it.throttle_time_ms = ms,
             Self::DeleteAcls(it) => it.throttle_time_ms = ms,
@@ -151,6 +158,9 @@ impl Response {
             Self::DescribeUserScramCredentials(it) => it.throttle_time_ms = ms,
             Self::AlterUserScramCredentials(it) => it.throttle_time_ms = ms,
             Self::DescribeCluster(it) => it.throttle_time_ms = ms,
+            Self::DescribeProducers(it) => it.throttle_time_ms = ms,
+            Self::DescribeTransactions(it) => it.throttle_time_ms = ms,
+            Self::ListTransactions(it) => it.throttle_time_ms = ms,
             Self::ConsumerGroupHeartbeat(it) => it.throttle_time_ms = ms,
             Self::ConsumerGroupDescribe(it) => it.throttle_time_ms = ms,
             _ => {}

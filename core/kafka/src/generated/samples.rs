@@ -80,6 +80,16 @@ crate::tests::samples! {
     offset_for_leader_epoch_response::OffsetForLeaderEpochResponse: throttle_time_ms topics;
     offset_for_leader_epoch_response::OffsetForLeaderTopicResult: topic partitions;
     offset_for_leader_epoch_response::EpochEndOffset: error_code partition leader_epoch end_offset;
+    add_partitions_to_txn_response::AddPartitionsToTxnResponse: throttle_time_ms error_code
+        results_by_transaction results_by_topic_v3_and_below;
+    add_partitions_to_txn_response::AddPartitionsToTxnResult: transactional_id topic_results;
+    add_partitions_to_txn_response::AddPartitionsToTxnTopicResult: name results_by_partition;
+    add_partitions_to_txn_response::AddPartitionsToTxnPartitionResult: partition_index partition_error_code;
+    add_offsets_to_txn_response::AddOffsetsToTxnResponse: throttle_time_ms error_code;
+    end_txn_response::EndTxnResponse: throttle_time_ms error_code producer_id producer_epoch;
+    txn_offset_commit_response::TxnOffsetCommitResponse: throttle_time_ms topics;
+    txn_offset_commit_response::TxnOffsetCommitResponseTopic: name partitions;
+    txn_offset_commit_response::TxnOffsetCommitResponsePartition: partition_index error_code;
     describe_acls_response::DescribeAclsResponse: throttle_time_ms error_code error_message resources;
     describe_acls_response::DescribeAclsResource: resource_type resource_name pattern_type acls;
     describe_acls_response::AclDescription: principal host operation permission_type;
@@ -135,6 +145,18 @@ crate::tests::samples! {
     describe_cluster_response::DescribeClusterResponse: throttle_time_ms error_code error_message
         endpoint_type cluster_id controller_id brokers cluster_authorized_operations;
     describe_cluster_response::DescribeClusterBroker: broker_id host port rack is_fenced;
+    describe_producers_response::DescribeProducersResponse: throttle_time_ms topics;
+    describe_producers_response::TopicResponse: name partitions;
+    describe_producers_response::PartitionResponse: partition_index error_code error_message active_producers;
+    describe_producers_response::ProducerState: producer_id producer_epoch last_sequence last_timestamp
+        coordinator_epoch current_txn_start_offset;
+    describe_transactions_response::DescribeTransactionsResponse: throttle_time_ms transaction_states;
+    describe_transactions_response::TransactionState: error_code transactional_id transaction_state
+        transaction_timeout_ms transaction_start_time_ms producer_id producer_epoch topics;
+    describe_transactions_response::TopicData: topic partitions;
+    list_transactions_response::ListTransactionsResponse: throttle_time_ms error_code unknown_state_filters
+        transaction_states;
+    list_transactions_response::TransactionState: transactional_id producer_id transaction_state;
     consumer_group_heartbeat_response::ConsumerGroupHeartbeatResponse: throttle_time_ms error_code
         error_message member_id member_epoch heartbeat_interval_ms assignment;
     consumer_group_heartbeat_response::Assignment: topic_partitions;

@@ -76,6 +76,8 @@ pub enum Command {
     /// Deletes a sealed segment that is empty or the oldest of its range. Its replicas may be deleted once
     /// this succeeds.
     DeleteSegment { segment: SegmentId } = 6,
+    /// One step of a compaction pass, such as the swap of sealed segments for their replacement.
+    Compact { range: RangeId, step: super::CompactionStep } = 126,
     /// Commits consumer group positions. Each commit succeeds or fails independently.
     CommitPositions {
         /// Applied in this order.
@@ -96,6 +98,10 @@ pub enum Command {
     OpenCoordinator(super::OpenCoordinator) = 110,
     /// Creates, changes or deletes a Kafka group in a coordinator topic.
     StoreGroup(super::StoreGroup) = 111,
+    /// Precedes the first transactional batch in a range of a pinned or fixed topic. Idempotent.
+    OpenLedger { range: RangeId } = 135,
+    /// Adds the transactions of further sealed records to a range's ledger.
+    AdvanceLedger(super::AdvanceLedger) = 136,
     /// Fences a topic for migration. Idempotent.
     BeginMigration(Migration) = 13,
     /// Removes a migration fence. Idempotent.

@@ -1,8 +1,10 @@
-//! Coordinator topics, which store Kafka consumer groups. Needs machine version 3.
+//! Coordinator topics, which store Kafka consumer groups and transactional ids. Needs machine version 3.
 //!
 //! A Kafka group spans topics, so its name hashes to one of [`limits::COORDINATOR_TOPICS`] internal ones. Such
 //! a topic has no ranges, and no client can name it. It is a topic so that routing, resharding and recovery
 //! need no second mechanism. Only the coordinator knows what the bytes of a group mean.
+//!
+//! Transactional ids have topics of their own, in which each is stored as a group without members.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -30,6 +30,8 @@ pub struct TopicExtension {
     pub(super) was_pinned: bool,
     /// Follows from the rows until one is removed, so version 2 has it too.
     pub(super) history: History,
+    /// Not empty once the topic has had a Kafka transaction.
+    pub ledgers: super::Ledgers,
     /// Present exactly in the topics with an internal name.
     pub(super) coordinator: Option<Box<super::Coordinator>>,
 }
@@ -46,8 +48,10 @@ impl Tables {
                 && [TopicState::Active, TopicState::Sealed].contains(&topic.state)
         };
         self.positions.usage().offset_bytes > 0
+            || !self.pending_offsets.is_empty()
             || self.positions.iter().any(|(.., row)| row.expired != Default::default())
             || self.topics.iter().any(|(_, topic)| !is_plain(topic))
+            || self.ranges.iter().any(|(_, range)| range.compaction.is_some())
             || self.ranges.iter().any(|(_, range)| range.start > types::Offset::ZERO)
             || self.segments.iter().any(|(_, segment)| segment.summary().is_some())
     }

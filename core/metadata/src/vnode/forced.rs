@@ -32,6 +32,7 @@ impl Vnode {
     /// Takes over the topics and deletions of a newer partial `view`, and keeps the committed positions.
     pub fn update_from_view(&mut self, view: &Self) {
         let positions = self.tables.positions.clone();
+        let pending_offsets = self.tables.pending_offsets.clone();
         self.is_partial = true;
         view.tombstones.keys().for_each(|topic| self.evict(*topic));
         self.merge(view);
@@ -39,6 +40,7 @@ impl Vnode {
         for topic in view.topic_ids() {
             // An entry that was never committed may have deleted the topic, or split it differently.
             self.tombstones.remove(&topic);
+            self.tables.pending_offsets.copy_topic(&pending_offsets, topic);
             for group in positions.groups(topic) {
                 let committed = positions.get(topic, group).expect("the group is listed");
                 if self.tables.are_valid_positions(topic, &committed.positions) {
@@ -129,6 +131,7 @@ impl Vnode {
                 contradictions.insert(*id);
             }
         }
+        own.clone().for_each(|(id, found)| self.tables.use_up(*id, found));
         // A pin can split ranges, whose numbers no replica may claim.
         for (id, _) in own.filter(|(_, replica)| replica.has_kafka_batch) {
             self.tables.recover_pin(id.range.topic, inventory.now);
@@ -178,7 +181,14 @@ impl Vnode {
             let id = SegmentId { range, seq: row.next_segment_seq };
             replicas.insert(
                 id,
-                LocalReplica { base: end, end, bytes: 0, sample_key: None, has_kafka_batch: false },
+                LocalReplica {
+                    base: end,
+                    end,
+                    bytes: 0,
+                    is_sealed: false,
+                    sample_key: None,
+                    has_kafka_batch: false,
+                },
             );
             (row.state == RangeState::Active).then_some((id, replicas, nodes))
         });
@@ -209,6 +219,9 @@ impl Tables {
         if self.ranges.get(id.range).is_none() {
             // A sole range can only have been split. With more, a guess could reorder keys.
             self.split_range(self.ranges.only_leaf(id.range.topic)?, Trigger::Forced).ok()?;
+        }
+        if self.is_part_of_swap(id, found) {
+            return self.redo_swap(id, &inventory.best, holders, inventory.now);
         }
         if let Some(mut segment) = self.segments.get(id).cloned() {
             // A lost entry may have moved the segment.

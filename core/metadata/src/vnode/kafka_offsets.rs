@@ -82,6 +82,7 @@ pub struct OffsetChanges {
     pub replaces: Option<BTreeMap<u32, u64>>,
     /// The fewest partitions that the topic may have had when the client began to read. 0 if that is unknown.
     pub partitions_seen: u32,
+    pub transaction: Option<(super::TransactionKey, super::OffsetsStep)>,
 }
 
 impl OffsetChanges {
@@ -274,6 +275,8 @@ impl Vnode {
         let (has_split, mut is_partial) = (!row.is_fixed() && row.partition_count() > seen as usize, false);
         let (old, order) = (tables.positions.get(topic, &group), changes.order);
         let epoch = old.and_then(|row| row.kafka.as_ref()).map_or(0, |kafka| kafka.coordinator_epoch);
+        // A transaction commits now, whichever coordinator accepted its offsets.
+        let (epoch, deleted_at) = if changes.transaction.is_some() { (0, None) } else { (epoch, deleted_at) };
         if order.coordinator_epoch < epoch || Some(order) <= deleted_at {
             return Err(Refusal::StaleCommit);
         }
@@ -308,7 +311,10 @@ impl Vnode {
         } else if positions.is_empty() {
             tables.positions.remove(topic, &group);
             return Ok(());
-        } else if is_new && tables.positions.group_count(topic) >= limits::GROUPS_PER_TOPIC_MAX {
+        } else if is_new
+            && changes.transaction.is_none()
+            && tables.positions.group_count(topic) >= limits::GROUPS_PER_TOPIC_MAX
+        {
             return Err(Refusal::TooManyGroups);
         } else if is_new {
             tables.positions.set(topic, group.clone(), GroupPositions::default());
@@ -316,7 +322,8 @@ impl Vnode {
         tables.positions.update(topic, &group, |row| {
             (row.positions, row.committed_at) = (positions, row.committed_at.max(commit.at));
             let kafka = row.kafka.get_or_insert_default();
-            (kafka.coordinator_epoch, kafka.expires) = (order.coordinator_epoch, kafka.expires || is_new);
+            kafka.coordinator_epoch = kafka.coordinator_epoch.max(order.coordinator_epoch);
+            kafka.expires |= is_new;
             for (span, offset) in sent {
                 kafka.remove(span);
                 offset.into_iter().for_each(|offset| kafka.insert(span, offset, order));

@@ -30,18 +30,22 @@
 
 mod chain;
 mod command;
+mod compaction;
 mod coordinator;
 mod expired;
 mod extension;
 mod forced;
 mod kafka_offsets;
 mod kind;
+mod ledger;
+mod lost_swaps;
 mod migration;
 mod overlay;
 mod overview;
 mod ownership;
 mod partial;
 mod partitions;
+mod pending_offsets;
 mod position;
 mod range;
 mod range_removal;
@@ -73,17 +77,20 @@ use types::{FenceToken, RaftIndex, TopicId, cursor};
 
 pub use chain::{Chain, Link};
 pub use command::Command;
+pub use compaction::{Compaction, CompactionStep, Replacement, Stall};
 pub use coordinator::{Coordinator, OpenCoordinator, StoreGroup, StoredGroup};
 pub use cursor::SpanPosition;
 pub use extension::TopicExtension;
 pub use forced::Inventory;
 pub use kafka_offsets::{CommitOrder, CommittedOffset, OffsetChanges};
 pub use kind::{Pin, TopicKind};
+pub use ledger::{Aborts, AdvanceLedger, Ledger, Ledgers};
 pub use migration::{Export, Migration, MigrationId};
 pub use overview::{RangeDetail, SegmentDetail, TopicDetail, TopicOverview};
 pub use ownership::{Ownership, SetOwnership};
 pub use partial::Audience;
 pub use partitions::Partition;
+pub use pending_offsets::{OffsetsStep, TransactionKey};
 pub use position::{Commit, ExpireGroup, PositionUsage};
 pub use range::{Prepared, Range, RangeState};
 pub use recovery::{LocalReplica, Survivor};
@@ -233,7 +240,9 @@ impl Vnode {
                 let is_owned = self.ring_view.covers(&create.name);
                 if is_owned { self.tables.create_topic(create) } else { Err(Refusal::NotOwner) }
             }
-            Command::SealTopic { topic } => self.writable_tables(topic)?.seal_topic(topic),
+            Command::SealTopic { topic } => {
+                self.writable_tables(topic)?.without_ledgers(topic)?.seal_topic(topic)
+            }
             Command::BeginDeletion { topic } => self.writable_tables(topic)?.begin_deletion(topic),
             Command::DeleteTopic { topic } => self.delete_topic(topic),
             Command::CreateTopicWith { create, ranges, settings } => {
@@ -251,11 +260,14 @@ impl Vnode {
             Command::SplitRange { range } => {
                 self.writable_tables(range.topic)?.split_range(range, Trigger::Manual)
             }
-            Command::ForceSplit { range } => {
-                self.writable_tables(range.topic)?.split_range(range, Trigger::Forced)
-            }
+            Command::ForceSplit { range } => self
+                .writable_tables(range.topic)?
+                .without_ledgers(range.topic)?
+                .split_range(range, Trigger::Forced),
             Command::PinTopic { topic, pin } => self.writable_tables(topic)?.pin_topic(topic, pin),
-            Command::UnpinTopic { topic } => self.writable_tables(topic)?.unpin_topic(topic),
+            Command::UnpinTopic { topic } => {
+                self.writable_tables(topic)?.without_ledgers(topic)?.unpin_topic(topic)
+            }
             Command::AddPartitions { topic, total } => {
                 self.writable_tables(topic)?.add_partitions(topic, total.into())
             }
@@ -286,13 +298,16 @@ impl Vnode {
             Command::SetSegmentReplicas(set) => {
                 self.writable_tables(set.segment.range.topic)?.set_segment_replicas(set)
             }
+            Command::Compact { range, step } => self.writable_tables(range.topic)?.compact(range, step),
             Command::DeleteSegment { segment } => {
                 self.writable_tables(segment.range.topic)?.delete_segment(segment)
             }
+            Command::OpenLedger { range } => self.writable_tables(range.topic)?.open_ledger(range),
+            Command::AdvanceLedger(it) => self.writable_tables(it.range.topic)?.advance_ledger(it),
             Command::ResetGroup(to) => self.reset_group(to),
             Command::SkipRecord(skip) => self.skip_record(skip),
             Command::CommitPositions { commits } | Command::CommitWithEpochs { commits } => {
-                let commit = |commit: Commit| self.commit_unless_reset(commit);
+                let commit = |commit: Commit| self.commit_or_hold(commit);
                 Ok(Reply::PositionsCommitted(commits.into_iter().map(commit).collect()))
             }
             Command::ExpireGroup(expire) => self.writable_tables(expire.topic)?.expire_group(expire),

@@ -64,6 +64,7 @@ impl Vnode {
     pub(super) fn add_tables(&mut self, mut tables: Tables) {
         if self.is_partial {
             tables.positions = Default::default();
+            tables.pending_offsets = Default::default();
             tables.forget_offset_deletions();
         }
         self.tables.extend(tables);
@@ -105,6 +106,8 @@ impl Vnode {
         }
         let topic = match Command::read(entry)? {
             Command::ResetGroup(to) => to.topic,
+            Command::OpenLedger { range } => range.topic,
+            Command::AdvanceLedger(it) => it.range.topic,
             Command::SkipRecord(skip) => skip.topic,
             Command::OpenCoordinator(open) => return Some(Audience::Topic(open.id, open.name)),
             Command::StoreGroup(store) => store.topic,
@@ -134,6 +137,7 @@ impl Vnode {
             Command::SplitRange { range }
             | Command::SplitByLoad { range }
             | Command::ForceSplit { range }
+            | Command::Compact { range, .. }
             | Command::MergeRanges { a: range, .. }
             | Command::MergeByLoad { a: range, .. } => range.topic,
             Command::RegisterSegment(it) => it.segment.range.topic,

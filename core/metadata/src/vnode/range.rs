@@ -34,6 +34,8 @@ pub struct Range {
     /// The number of consecutive automatic splits that led to this range. Automatic merges may undo only that
     /// many.
     pub load_splits: u8,
+    /// `None` until compaction first touches the range.
+    pub compaction: Option<Arc<super::Compaction>>,
     /// The segment prepared to follow the active one. Always `None` if there is no active segment.
     pub prepared: Option<Box<Prepared>>,
 }
@@ -75,6 +77,7 @@ impl Range {
             start: Offset::ZERO,
             removed_until: WallTime(0),
             load_splits: 0,
+            compaction: None,
             prepared: None,
         }
     }

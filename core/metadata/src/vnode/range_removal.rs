@@ -128,7 +128,7 @@ impl Vnode {
     /// Whether the segment's number is used up: it exists, was deleted, or its range was removed.
     #[must_use]
     pub fn was_allocated(&self, id: SegmentId) -> bool {
-        self.range(id.range).is_some_and(|range| id.seq < range.next_segment_seq)
+        self.range(id.range).is_some_and(|range| range.has_allocated(id.seq))
             || self.is_range_removed(id.range)
     }
 }

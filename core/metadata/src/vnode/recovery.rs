@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use types::{NodeId, Offset, RaftIndex, SegmentId, SegmentSeq, TopicId, WallTime};
+use types::{NodeId, Offset, RaftIndex, SegmentId, TopicId, WallTime};
 
 use super::tables::Tables;
 use super::{SealSegment, Segment, SegmentState, Vnode};
@@ -20,6 +20,7 @@ pub struct LocalReplica {
     pub end: Offset,
     /// Total size of the frames up to `end`.
     pub bytes: u64,
+    pub is_sealed: bool,
     /// The key of any one record from a native producer, if one was read.
     pub sample_key: Option<Bytes>,
     /// Whether one of the batches that were read is from a Kafka producer.
@@ -63,6 +64,7 @@ impl Vnode {
         for (id, _) in source.ranges_of(topic) {
             tables.ranges.set_prepared(id, None);
         }
+        replicas.iter().for_each(|(id, found)| tables.use_up(*id, found));
         tables.rewind_positions(replicas);
         if replicas.values().any(|replica| replica.has_kafka_batch) {
             tables.recover_pin(topic, survivor.now);
@@ -86,6 +88,9 @@ impl Tables {
         let position = local.sample_key.as_ref().map(|key| topic.keyspace.position(topic.key_hash, key));
         if position.is_some_and(|position| !range.span.contains(position)) {
             return None;
+        }
+        if self.is_part_of_swap(id, local) {
+            return self.redo_swap(id, replicas, &[survivor.node], survivor.now);
         }
         let Some(mut segment) = self.segments.get(id).cloned() else {
             let is_prepared = range.prepared.as_ref().is_some_and(|next| next.seq == id.seq);
@@ -120,11 +125,11 @@ impl Tables {
             |start| Segment { start, replicas: nodes.to_vec(), opened_at: now, state: SegmentState::Active };
         let range = self.ranges.get_mut(id.range)?;
         let (start, unused) = (range.sealed_end, range.next_segment_seq);
-        range.next_segment_seq = SegmentSeq(id.seq.0.checked_add(1)?);
+        range.next_segment_seq = Some(id.seq.next()).filter(|next| next.revision() == 0)?;
         let distance = local.base.0.checked_sub(start.0)?;
         if distance > 0 && self.segments.active(id.range).is_none() {
             // An empty segment carries the gap.
-            let seq = Some(unused).filter(|seq| *seq < id.seq)?;
+            let seq = Some(unused).filter(|seq| seq.number() < id.seq.number())?;
             self.segments.insert(SegmentId { seq, ..id }, active(start));
         }
         if let Some((segment, _)) = self.segments.active(id.range) {

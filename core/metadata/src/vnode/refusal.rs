@@ -173,4 +173,10 @@ pub enum Refusal {
     /// The coordinator topic would become too large to migrate.
     #[error("coordinator_full")]
     CoordinatorFull = 111,
+    /// The topic has had Kafka transactions.
+    #[error("transactional")]
+    Transactional = 135,
+    /// The range's ledger has yet to pass the segment.
+    #[error("ledger_behind")]
+    LedgerBehind = 136,
 }

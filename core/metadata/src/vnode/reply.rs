@@ -37,6 +37,10 @@ pub enum Reply {
     SegmentSealed,
     SegmentSummarized,
     SegmentDeleted(Removed),
+    Compacted {
+        /// The replaced or discarded segments, whose replicas may now be deleted.
+        removed: Vec<SegmentId>,
+    },
     ReplicasSet,
     /// The topic's policy binding was set or cleared.
     PolicyBound,

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use types::{RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, limits};
 
 use super::tables::Tables;
-use super::{Export, Range, Refusal, Reply, Segment, Topic, Vnode};
+use super::{Export, Range, RangeState, Refusal, Reply, Segment, Topic, TopicState, Vnode};
 use crate::cluster::PolicyName;
 
 impl Export {
@@ -52,7 +52,10 @@ impl Export {
     ) -> Bytes {
         let mut tables = Tables::default();
         // A deletion that began during the backup must not go on in the restored topic.
-        let state = self.topic().1.state.min(super::TopicState::Sealed);
+        // One with transactions must accept the markers that abort the open ones.
+        let has_ledgers = !self.topic().1.ext.ledgers.is_empty();
+        let state =
+            self.topic().1.state.min(if has_ledgers { TopicState::Active } else { TopicState::Sealed });
         tables.topics.insert(topic, Topic { state, policy, last_migration: None, ..self.topic().1.clone() });
         for (original, row) in self.ranges() {
             let range = RangeId { topic, ..original };
@@ -62,19 +65,26 @@ impl Export {
             let from_first = segments.range(SegmentId { range, seq: SegmentSeq(0) }..);
             for (id, segment) in from_first.take_while(|(id, _)| id.range == range) {
                 sealed_end = segment.next_start().unwrap_or(segment.start);
-                next_segment_seq = next_segment_seq.max(SegmentSeq(id.seq.0 + 1));
+                next_segment_seq = next_segment_seq.max(id.seq.next());
                 tables.segments.insert(*id, segment.clone());
             }
             tables.ranges.insert(
                 range,
                 Range {
+                    state: if has_ledgers && row.is_leaf() { RangeState::Active } else { row.state },
                     start: row.start.min(sealed_end),
                     sealed_end,
                     next_segment_seq,
                     prepared: None,
+                    // A cut may lie below the clean offset, so compaction starts over.
+                    compaction: row
+                        .compaction
+                        .as_ref()
+                        .map(|it| super::Compaction { revision: it.revision, ..Default::default() }.into()),
                     ..row.clone()
                 },
             );
+            tables.rewind_ledger(range, sealed_end);
         }
         for (_, group, committed) in self.tables.positions.iter().take(limits::GROUPS_PER_TOPIC_MAX) {
             let mut row = committed.rewound(topic, |range| Some(tables.ranges.get(range)?.sealed_end));

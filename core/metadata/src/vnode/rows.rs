@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! range = span state parents next_segment sealed_end load_splits flags:u8
-//!         [bit 1: removed_until] [bit 2: start] [bit 0: prepared]
+//!         [bit 1: removed_until] [bit 2: start] [bit 7: compaction] [bit 0: prepared]
 //! segment state = 1 | 2 sealed | 3 sealed lost:u64 | 4 sealed lost:u64 summary
 //! ```
 
@@ -21,7 +21,10 @@ impl Codec for Range {
         (self.next_segment_seq, self.sealed_end, self.load_splits).encode_to(out);
         let has_removed = self.removed_until > WallTime(0);
         let is_trimmed = self.start > Offset::ZERO;
-        (u8::from(self.prepared.is_some()) | u8::from(has_removed) << 1 | u8::from(is_trimmed) << 2)
+        (u8::from(self.prepared.is_some())
+            | u8::from(has_removed) << 1
+            | u8::from(is_trimmed) << 2
+            | u8::from(self.compaction.is_some()) << 7)
             .encode_to(out);
         if has_removed {
             self.removed_until.encode_to(out);
@@ -29,6 +32,7 @@ impl Codec for Range {
         if is_trimmed {
             self.start.encode_to(out);
         }
+        self.compaction.iter().for_each(|compaction| super::Compaction::encode_to(compaction, out));
         self.prepared.iter().for_each(|prepared| prepared.encode_to(out));
     }
 
@@ -39,7 +43,8 @@ impl Codec for Range {
         let removed_until = WallTime(if flags & 2 != 0 { reader.u64()? } else { 0 });
         let start = Offset(if flags & 4 != 0 { reader.u64()? } else { 0 });
         let present = u8::from(removed_until > WallTime(0)) | u8::from(start > Offset::ZERO) << 1;
-        codec::ensure(flags >> 1 == present, "a range's flag byte")?;
+        codec::ensure((flags & 0x7f) >> 1 == present, "a range's flag byte")?;
+        let compaction = (flags & 0x80 != 0).then(|| reader.read().map(std::sync::Arc::new)).transpose()?;
         let prepared: Option<Box<Prepared>> = (flags & 1 != 0).then(|| reader.read()).transpose()?;
         let is_last = |it: &Prepared| it.seq.0.checked_add(1).map(SegmentSeq) == Some(next_segment_seq);
         codec::ensure(prepared.as_deref().is_none_or(is_last), "the number of a prepared segment")?;
@@ -52,6 +57,7 @@ impl Codec for Range {
             start,
             removed_until,
             load_splits,
+            compaction,
             prepared,
         })
     }

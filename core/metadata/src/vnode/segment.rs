@@ -152,7 +152,8 @@ impl Segment {
     }
 }
 
-const SEQ_MAX: SegmentSeq = SegmentSeq(u64::MAX);
+/// Higher bits hold the revision.
+const NUMBER_MAX: u64 = u32::MAX as u64;
 
 pub(super) fn is_valid_replica_set(replicas: &[NodeId]) -> bool {
     let distinct: BTreeSet<&NodeId> = replicas.iter().collect();
@@ -169,7 +170,7 @@ impl Tables {
         if range.state != RangeState::Active {
             return Err(Refusal::Sealed);
         }
-        if id.seq != range.next_segment_seq || id.seq == SEQ_MAX {
+        if id.seq != range.next_segment_seq || id.seq.0 >= NUMBER_MAX {
             return Err(Refusal::InvalidSegmentId);
         }
         if !is_valid_replica_set(&register.replicas) {
@@ -199,7 +200,7 @@ impl Tables {
         if range.prepared.is_some() {
             return Err(Refusal::SegmentExists);
         }
-        if id.seq != range.next_segment_seq || id.seq == SEQ_MAX {
+        if id.seq != range.next_segment_seq || id.seq.0 >= NUMBER_MAX {
             return Err(Refusal::InvalidSegmentId);
         }
         let (_, active) = self.segments.active(id.range).ok_or(Refusal::NoSuchSegment)?;
@@ -271,6 +272,12 @@ impl Tables {
         let is_oldest = self.segments.of_range(id.range).next().is_some_and(|(first, _)| first == id);
         if !is_oldest && end != segment.start {
             return Err(Refusal::SegmentNotOldest);
+        }
+        if end > segment.start {
+            if self.ledger(id.range).is_some_and(|ledger| ledger.through < end) {
+                return Err(Refusal::LedgerBehind);
+            }
+            self.forget_aborts(id.range, end);
         }
         let segment = self.segments.remove(id).expect("looked up above");
         if let (SegmentState::Sealed(sealed), Some(range)) = (segment.state, self.ranges.get_mut(id.range)) {

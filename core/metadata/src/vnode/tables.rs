@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! tables     = [ffffffff extensions] topics ranges segments positions      each count:u32 and its rows
-//! extensions = length:u32, then the extension of each topic, in row order
+//! extensions = length:u32, then the extension of each topic, in row order, then any pending offsets
 //! ```
 //!
 //! The extensions are present only if the rows need machine version 3. Older builds refuse the marker, as an
@@ -18,6 +18,7 @@ use types::codec::{Codec, Reader, Writer};
 use types::{RangeId, SegmentId, TopicId, limits};
 
 use super::overlay::is_canonical;
+use super::pending_offsets::PendingOffsets;
 use super::position::{GroupPositions, Positions};
 use super::range::{Prepared, RangeState, Ranges};
 use super::segment::is_valid_replica_set;
@@ -35,6 +36,7 @@ pub(super) struct Tables {
     pub(super) ranges: Ranges,
     pub(super) segments: Segments,
     pub(super) positions: Positions,
+    pub(super) pending_offsets: PendingOffsets,
 }
 
 impl Tables {
@@ -49,6 +51,7 @@ impl Tables {
         }
         copy.segments.copy_topic(&self.segments, id);
         copy.positions.copy_topic(&self.positions, id);
+        copy.pending_offsets.copy_topic(&self.pending_offsets, id);
         copy
     }
 
@@ -63,26 +66,38 @@ impl Tables {
         for (id, _) in other.topics.iter() {
             self.segments.copy_topic(&other.segments, id);
             self.positions.copy_topic(&other.positions, id);
+            self.pending_offsets.copy_topic(&other.pending_offsets, id);
         }
     }
 
-    /// Removes all of a topic's rows. Returns its registered and prepared segments, sorted by id.
+    /// Removes all of a topic's rows. Returns its registered, prepared and staged segments, sorted by id.
     pub(super) fn remove_topic(&mut self, id: TopicId) -> RemovedSegments {
         let prepared = self.ranges.of_topic(id).filter_map(|(range, row)| {
             let Prepared { seq, replicas } = row.prepared.as_deref()?;
             Some(Removed { segment: SegmentId { range, seq: *seq }, replicas: replicas.clone() })
         });
-        let prepared = prepared.collect();
+        let staged = self.ranges.of_topic(id).filter_map(|(range, row)| {
+            Some(Removed {
+                segment: SegmentId { range, seq: row.compaction().staged? },
+                replicas: Vec::new(),
+            })
+        });
+        let mut others: Vec<Removed> = prepared.chain(staged).collect();
+        others.sort_by_key(|it| it.segment);
         self.topics.remove(id);
         self.ranges.remove_topic(id);
         self.positions.remove_topic(id);
-        self.segments.remove_topic(id, prepared)
+        self.pending_offsets.remove_topic(id);
+        self.segments.remove_topic(id, others.into())
     }
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
         if self.is_extended() {
             let mut extensions = BytesMut::new();
             self.topics.iter().for_each(|(_, topic)| topic.ext.encode_to(&mut extensions));
+            if !self.pending_offsets.is_empty() {
+                self.pending_offsets.encode_to(&mut extensions);
+            }
             out.put_raw(&EXTENSION_MARKER);
             out.put_blob(&extensions);
         }
@@ -104,6 +119,12 @@ impl Tables {
         tables.decode_ranges(reader)?;
         tables.decode_segments(reader)?;
         tables.decode_positions(reader)?;
+        if let Some(rest) = extensions.as_mut().filter(|it| it.remaining() > 0) {
+            tables.pending_offsets = rest.read()?;
+        }
+        if tables.pending_offsets.topics().any(|topic| tables.topics.get(topic).is_none()) {
+            return Err(Error::Inconsistent("pending offsets have no topic"));
+        }
         if extensions.map(Reader::finish).transpose()?.is_some() != tables.is_extended() {
             return Err(Error::Inconsistent("the rows do not fit their encoding"));
         }
@@ -141,6 +162,7 @@ impl Tables {
                 && self.ranges.of_topic(id).all(|(range, _)| range.seq < topic.next_range_seq)
                 && roots.map(|(_, root)| root.span.size()).sum::<u64>() == topic.covered_size()
                 && self.fits_kind(id, topic)
+                && self.fits_ledgers(id, &topic.ext.ledgers)
                 && partitions.enumerate().last().map(|(at, last)| (at + 1, last.span.end()))
                     == Some((topic.partition_count(), topic.covered_size()))
         };
@@ -215,7 +237,7 @@ impl Tables {
                 Some((range, end)) if range == id.range => end == Some(segment.start),
                 Some(_) | None => self.matches_sealed_end(last),
             };
-            if !contiguous || id.seq >= range.next_segment_seq {
+            if !contiguous || !range.has_allocated(id.seq) || range.compaction().staged == Some(id.seq) {
                 return Err(Error::Inconsistent("a segment does not fit its range"));
             }
             last = Some((id.range, segment.next_start()));

@@ -64,6 +64,7 @@ pub(super) struct Topics {
     by_name: OrdMap<TopicName, TopicId>,
     /// The topics that are not active.
     closed: OrdSet<TopicId>,
+    pub(super) with_ledgers: OrdSet<TopicId>,
     /// The XOR of all ids, which are random.
     pub(super) id_digest: u128,
     internal_count: usize,
@@ -121,6 +122,7 @@ impl Topics {
         if free {
             self.internal_count += usize::from(topic.name.is_internal());
             self.closed.extend((topic.state != TopicState::Active).then_some(id));
+            self.with_ledgers.extend((!topic.ext.ledgers.is_empty()).then_some(id));
             self.by_name.insert(topic.name.clone(), id);
             self.by_id.insert(id, topic);
             self.id_digest ^= id.0;
@@ -137,6 +139,7 @@ impl Topics {
         let topic = self.by_id.remove(&id)?;
         self.by_name.remove(&topic.name);
         self.closed.remove(&id);
+        self.with_ledgers.remove(&id);
         self.id_digest ^= id.0;
         self.internal_count -= usize::from(topic.name.is_internal());
         Some(topic)

@@ -11,6 +11,7 @@ pub mod load;
 pub mod primary;
 pub mod replica;
 pub mod survey;
+pub mod transaction;
 
 use bytes::Bytes;
 use types::codec::{self, Codec, Length, Variants};
@@ -104,6 +105,9 @@ pub enum Message {
         topic: TopicName,
     } = 0x2091,
     KafkaGroupReply(group::KafkaGroupReply) = 0x3091,
+    /// Asks the coordinator of a Kafka producer's transactions.
+    Transaction(Box<transaction::Question>) = 0x20a1,
+    TransactionReply(transaction::Answer) = 0x30a1,
     /// A non-empty batch of load reports for ranges whose vnode the receiver leads.
     Loads(#[codec(len = 1..=limits::LOADS_PER_MESSAGE_MAX)] Vec<load::Load>) = 0x1005,
     /// Asks for a [`ClockSample`]. Carries the sender's monotonic time, which the receiver only echoes.

@@ -1,7 +1,10 @@
 //! Requests to a range's primary: forwarded appends and high watermark long polls. Records are opaque here.
 
 use types::codec::{self, Codec, Format, Reader, Writer};
-use types::{Encoding, NodeId, Offset, ProducerSequence, RangeId, RangeSeq, SegmentId, WallTime, limits};
+use types::transaction::{Aborted, OpenTransaction};
+use types::{
+    Encoding, NodeId, Offset, ProducerId, ProducerSequence, RangeId, RangeSeq, SegmentId, WallTime, limits,
+};
 
 /// Sub-batches of several produce requests for one range, in the order they were accepted. Each gets its own
 /// outcome. Once the receiver refuses to admit one, it refuses all later ones.
@@ -13,8 +16,7 @@ pub struct Append {
 }
 
 /// The records of one produce request that belong to one range.
-#[derive(Clone, Debug, PartialEq, Eq, Codec)]
-#[codec(valid = Self::is_valid)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SubBatch {
     /// `Kafka` is sent from machine version 3.
     pub encoding: Encoding,
@@ -25,8 +27,31 @@ pub struct SubBatch {
     /// The payload of the frame to store.
     pub records: super::Checksummed,
     /// Set for an idempotent producer. The decoder checks that it is valid for `count` records.
-    #[codec(with = WithPredecessor)]
     pub sequence: Option<ProducerSequence>,
+    /// Encoded only for a Kafka batch.
+    pub transaction: Option<Box<TransactionStep>>,
+}
+
+/// What a Kafka batch does in its producer's transaction.
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+#[repr(u8)]
+pub enum TransactionStep {
+    Write(ProducerId, super::transaction::Write) = 0,
+    End(super::transaction::Marker) = 1,
+}
+
+/// Why a batch may not join a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+pub enum TransactionRefusal {
+    /// No open transaction includes the partition.
+    NotIncluded = 0,
+    UnknownProducer = 1,
+    /// The producer belongs to another user.
+    Denied = 2,
+    /// The topic has reached [`limits::ABORTS_PER_TOPIC_MAX`].
+    TooManyAborts = 3,
+    /// The coordinator or the range's ledger is not ready. A retry may succeed.
+    Unavailable = 4,
 }
 
 /// Names the trace of one sub-batch in the range's next [`Append`]. It is a message of its own, on the same
@@ -111,6 +136,7 @@ pub enum Refusal {
     OutOfOrder = 10,
     /// A Kafka batch is neither its producer's next one nor a recent one.
     WrongSequence = 11,
+    Transaction(TransactionRefusal) = 27,
     /// The placement policy requires more failure domains than exist.
     InsufficientDomains = 8,
     /// The request's creation time is in the primary's future: the producer got its time from a clock that is
@@ -142,7 +168,7 @@ pub struct WatermarkRequest {
 }
 
 /// The reply to a [`WatermarkRequest`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 #[repr(u8)]
 pub enum WatermarkReply {
     /// The high watermark. If the long poll timed out, it is no greater than `known_end`.
@@ -159,6 +185,16 @@ pub enum WatermarkReply {
         hint: Option<NodeId>,
     } = 2,
     Overloaded = 3,
+    /// As `Committed`, for a segment with transactional batches or markers.
+    Transactional {
+        #[codec(valid = Offset::is_bounded)]
+        end: Offset,
+        /// The oldest transaction that is open at `end`.
+        oldest: Option<OpenTransaction>,
+        /// Those whose markers are in the segment, from `known_end` up to `end`.
+        #[codec(len = ..=limits::ABORTS_PER_SEGMENT_MAX)]
+        aborted: Vec<Aborted>,
+    } = 19,
 }
 
 /// The ordering key that maps a range's messages to one stream.
@@ -179,6 +215,27 @@ impl SubBatch {
             Encoding::Kafka => sequence.is_valid_for_kafka(),
         };
         self.count > 0 && self.sequence.is_none_or(is_valid)
+    }
+}
+
+impl Codec for SubBatch {
+    const BYTES_MIN: usize = <(Encoding, u32, u32)>::BYTES_MIN + <(super::Checksummed, bool)>::BYTES_MIN;
+
+    fn encode_to(&self, out: &mut impl Writer) {
+        (self.encoding, self.count, self.crc).encode_to(out);
+        self.records.encode_to(out);
+        WithPredecessor::encode_to(&self.sequence, out);
+        if self.encoding == Encoding::Kafka {
+            self.transaction.encode_to(out);
+        }
+    }
+
+    fn decode_from(reader: &mut Reader) -> codec::Result<Self> {
+        let ((encoding, count, crc), records) = reader.read()?;
+        let sequence = WithPredecessor::decode_from(reader)?;
+        let transaction = if encoding == Encoding::Kafka { reader.read()? } else { None };
+        let sub_batch = Self { encoding, count, crc, records, sequence, transaction };
+        codec::ensure(sub_batch.is_valid(), "SubBatch").map(|()| sub_batch)
     }
 }
 

@@ -3,7 +3,7 @@
 //! ```text
 //!  0  magic 2, version 1, flags 1      zeros never decode
 //!  4  payload length          u32      1 ..= limits::BATCH_BYTES_MAX
-//!  8  record count            u32      at least 1
+//!  8  record count            u32      the offsets that the frame spans, at least 1
 //! 12  base offset             u64      of the first record, range-relative
 //! 20  append time             u64      ms, never decreases within a segment
 //! 28  epoch                   u64      segment epoch it was appended under
@@ -121,8 +121,10 @@ pub struct Flags(u8);
 impl Flags {
     /// Every record of the batch has a null key.
     pub const KEYLESS: Self = Self(0b0000_1000);
-    /// The broker generated the batch, not a client.
+    /// The frame holds no records: they were removed, or it is a [`Batch::gap`].
     pub const CONTROL: Self = Self(0b0001_0000);
+    /// Compaction has removed some of the records. Needs format 3.
+    pub const SPARSE: Self = Self(0b0010_0000);
     /// The payload is a Kafka record batch. Needs format 3.
     pub const KAFKA: Self = Self(Encoding::Kafka.id());
 
@@ -180,7 +182,7 @@ pub struct Header {
     pub flags: Flags,
     /// Bytes of payload, 1 to [`limits::BATCH_BYTES_MAX`].
     pub payload_len: u32,
-    /// Records in the payload, at least 1.
+    /// The offsets that the frame spans, at least 1. Compaction can leave fewer records than that.
     pub record_count: u32,
     /// Offset of the first record.
     pub base_offset: Offset,

@@ -30,7 +30,9 @@ pub fn parse_dir(name: &str) -> Option<SegmentId> {
     let (range, segment) = rest.split_once("-s")?;
     let topic = TopicId(u128::from_str_radix(topic, 16).ok()?);
     let range = RangeId { topic, seq: RangeSeq(range.parse().ok()?) };
-    let segment = SegmentId { range, seq: SegmentSeq(segment.parse().ok()?) };
+    let (number, revision) = segment.split_once("-v").unwrap_or((segment, "0"));
+    let seq = SegmentSeq(number.parse().ok()?).with_revision(revision.parse().ok()?);
+    let segment = SegmentId { range, seq };
     // Accept only the canonical form: no signs, leading zeros or upper case.
     (segment.to_string() == name).then_some(segment)
 }

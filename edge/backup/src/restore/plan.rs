@@ -125,7 +125,7 @@ pub(super) fn pieces<'a>(topic: &'a Topic, prefixes: &BTreeMap<SegmentId, Prefix
             let prefix = prefixes.get(&original).cloned().unwrap_or_default();
             is_cut = prefix.cut.is_some();
             for row in split_at_gaps(row, Offset(content.end), prefix) {
-                let seq = unused.max(original.seq);
+                let seq = unused.max(original.seq.with_revision(0));
                 unused = SegmentSeq(seq.0 + 1);
                 kept.push(Piece { original, content, seq, row });
             }

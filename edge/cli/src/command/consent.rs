@@ -4,6 +4,8 @@ use std::io::IsTerminal;
 
 use client::topic_setup::{self, Change, Loss, SetupError};
 use client::{Client, Error, Reason};
+use types::topic_settings::CLEANUP_POLICY;
+use views::topic::TopicSetup;
 
 use crate::failure::{self, Code};
 use crate::print::{self, Progress};
@@ -21,8 +23,15 @@ impl Consent {
         let progress = Progress::of("checking what the change would delete");
         let preview = Box::pin(topic_setup::preview(&mut client.clone(), change)).await;
         drop(progress);
+        let compacts = starts_compaction(client, change).await;
+        if compacts {
+            print::note(
+                &"After this change, compaction permanently deletes all but the last record of each key.",
+            );
+        }
         match preview {
-            Ok(losses) if losses.is_empty() => return Ok(()),
+            Ok(losses) if losses.is_empty() && !compacts => return Ok(()),
+            Ok(losses) if losses.is_empty() => {}
             Ok(losses) => {
                 print::note(&"After this change, retention permanently deletes:");
                 for Loss { topic, records, bytes, may_be_more } in losses {
@@ -52,6 +61,16 @@ impl Consent {
         }
         if self.yes { Ok(()) } else { ask() }
     }
+}
+
+/// Whether the change may compact existing records for the first time.
+async fn starts_compaction(client: &Client, change: Change<'_>) -> bool {
+    let Change::Alter(topic, settings) = change else { return false };
+    let is_compacted =
+        |setup: TopicSetup| setup.settings.get(CLEANUP_POLICY).is_some_and(|it| it.contains("compact"));
+    settings.compacts()
+        && !client.describe_setup(topic).await.ok().flatten().map(TopicSetup::from).is_some_and(is_compacted)
+        && !client.describe_topic(topic, 0, 1).await.is_ok_and(|it| it.summary.segments == 0)
 }
 
 fn ask() -> anyhow::Result<()> {

@@ -60,6 +60,9 @@ pub(crate) struct Args {
     /// Add a header to every record, as NAME=VALUE or NAME:VALUE. May be repeated
     #[arg(long, short = 'H', value_name = "NAME=VALUE", value_parser = parse_header)]
     header: Vec<Header>,
+    /// Send each record with an empty value as a tombstone, which deletes its key from a compacted topic
+    #[arg(long, short = 'Z')]
+    tombstones: bool,
     /// Create the topic first; fails if it already exists
     #[arg(long)]
     create: bool,
@@ -139,6 +142,7 @@ impl Args {
             key_field: self.key_field.clone(),
             delimiter: self.key_delimiter.as_deref().unwrap_or(batcher::TAB).to_owned(),
             headers: self.header.clone(),
+            tombstones: self.tombstones,
             batch_bytes: usize::try_from(self.batch_bytes).unwrap_or(usize::MAX),
             frame_bytes: self.frame_bytes.map_or(broker_limit, |own| own.min(broker_limit)),
             overhead_bytes: Producer::REQUEST_OVERHEAD_BYTES + self.topic.len(),

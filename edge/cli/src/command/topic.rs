@@ -132,13 +132,17 @@ struct SettingArgs {
     /// Replicas of each segment (1 to 16, or "default")
     #[arg(long, short, alias = "replication-factor", value_name = "N", value_parser = parse_replicas)]
     replicas: Option<Limit>,
-    /// A setting by Kafka's name, such as cleanup.policy=compact ("default" removes it). Repeatable
+    /// Keep only the last record of each key. Records then expire only if this command also gives a retention
+    /// limit. --compact=false returns to plain retention
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    compact: Option<bool>,
+    /// A setting by Kafka's name, such as delete.retention.ms=3600000 ("default" removes it). Repeatable
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_named)]
     set: Vec<(String, Option<String>)>,
 }
 
 impl From<SettingArgs> for TopicSettings {
-    fn from(SettingArgs { ranges, retention, retention_size, replicas, set }: SettingArgs) -> Self {
+    fn from(SettingArgs { ranges, retention, retention_size, replicas, compact, set }: SettingArgs) -> Self {
         let default_replicas = replicas == Some(Limit::Default);
         let replicas = if let Some(Limit::Max(count)) = replicas {
             Some(count.try_into().unwrap_or(u8::MAX))
@@ -151,6 +155,7 @@ impl From<SettingArgs> for TopicSettings {
             retention_bytes: retention_size,
             replicas,
             default_replicas,
+            compact,
             named: set,
             ..Self::default()
         }
@@ -390,7 +395,9 @@ async fn alter(Alter { settings, pin, unpin, consent, target }: Alter) -> anyhow
         (TopicSettings { pinned: (pin || unpin).then_some(pin), ..settings.into() }, &target.topic);
     anyhow::ensure!(
         settings != TopicSettings::default(),
-        failure::usage("give --ranges, --retention, --retention-size, --replicas, --set, --pin or --unpin")
+        failure::usage(
+            "give --ranges, --retention, --retention-size, --replicas, --compact, --set, --pin or --unpin"
+        )
     );
     let mut client = target.connect.open(connect::ADMIN).await?;
     consent.obtain(&client, Change::Alter(topic, &settings)).await?;

@@ -76,6 +76,8 @@ pub(crate) struct Config {
     pub(crate) delimiter: String,
     /// Added to every record, after its own.
     pub(crate) headers: Vec<Header>,
+    /// Whether an empty value makes a tombstone.
+    pub(crate) tombstones: bool,
     /// Maximum batch size. A larger record gets a batch of its own.
     pub(crate) batch_bytes: usize,
     /// Maximum request size that the broker accepts.
@@ -205,7 +207,7 @@ impl Batcher {
                 return self.add_record(record);
             }
         };
-        if self.config.key_field.is_some() || !self.config.headers.is_empty() {
+        if self.config.key_field.is_some() || !self.config.headers.is_empty() || self.config.tombstones {
             let (key, value) = (key.map(Bytes::copy_from_slice), Bytes::copy_from_slice(value));
             return self.add_record(Record { key, value, timestamp: now, headers: Vec::new() });
         }
@@ -217,6 +219,9 @@ impl Batcher {
     }
 
     fn add_record(&mut self, mut record: Record) -> Result<(), Error> {
+        if self.config.tombstones && record.value.is_empty() {
+            record = record.into_tombstone();
+        }
         let Config { key, key_field, headers, .. } = &self.config;
         let from_field = || json::field(&record.value, key_field.as_ref()?).map(Bytes::from);
         record.key = record.key.or_else(from_field).or_else(|| key.clone());
@@ -262,6 +267,7 @@ mod tests {
             format,
             key: None,
             key_field: None,
+            tombstones: false,
             delimiter: TAB.to_owned(),
             headers: Vec::new(),
             batch_bytes: 100,

@@ -479,6 +479,24 @@ fn interrupted_commands_leave_nothing_visible_and_can_be_repeated() {
 }
 
 #[test]
+fn compaction_during_a_backup_moves_its_cut() {
+    let source = small_segments();
+    let _broker = source.start();
+    let dir = source.dir.path().join("backup").display().to_string();
+    ok(&source, "topic create t");
+    produce(&source, 0..400);
+    let compact = || {
+        produce(&source, 400..420);
+        ok(&source, "topic alter t --compact --yes");
+        wait_for("compaction", || history(&source, None)[&0].len() < 10);
+    };
+    interrupt(&source, &format!("backup create {dir}"), "copying", compact, "-CONT");
+    ok(&source, &format!("restore {dir} --topic t --as copy"));
+    let last = |topic| Vec::from_iter(history_of(&source, topic, None).into_values().map(|mut it| it.pop()));
+    assert_eq!(last("copy"), last("t"));
+}
+
+#[test]
 fn records_that_expire_during_a_backup_fail_it() {
     expire_records_during_a_backup("");
 }

@@ -48,6 +48,7 @@ impl MemoryLimit {
     /// Sizes the core's pools, caches and tables.
     pub(crate) fn apply_to(self, node: &mut broker::Config) {
         node.position_bytes_max = self.0 / 16;
+        node.compaction.map_bytes_max = node.compaction.map_bytes_max.min(self.0 / 16);
         node.store.tail_cache_bytes = limits::TAIL_CACHE_BYTES_DEFAULT.min(self.0 / 32);
         // Journaled frames stay in memory until they are written back.
         node.store.journal_growth_max =

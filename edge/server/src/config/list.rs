@@ -257,6 +257,7 @@ const STORAGE: &[Setting] = &[
     advanced("SCRUB_INTERVAL_MS", MILLIS_FROM_1, "1m", "Interval between scrub passes.").needs("SCRUB_ENABLED"),
     advanced("SCRUB_SEGMENTS_PER_TICK", COUNT, "1", "Segments verified per scrub pass.").needs("SCRUB_ENABLED"),
     advanced("SCRUB_BYTES_PER_SECOND", BYTES_FROM_1, "32MiB", "Limit on the scrubber's average read rate, in bytes per second."),
+    advanced("COMPACTION_BYTES_PER_SECOND", BYTES_FROM_1, "64MiB", "Limit on the uncompressed bytes that log compaction reads per second on this node."),
     advanced("GROUP_SESSION_TIMEOUT_MS", Millis(2000, 3_600_000), "30s", "Time after which a silent consumer group member loses its ranges."),
     advanced("GROUP_HAND_OVER_TIMEOUT_MS", Millis(2000, 86_400_000), "5m", "The longest that a range waits for a live member to commit what it has read, before it moves to another. The session timeout applies if it is longer."),
     advanced("LAG_INTERVAL_MS", MILLIS_FROM_1, "15s", "Interval between measurements of consumer group lag and consumption rate."),

@@ -13,6 +13,7 @@ pub(crate) struct Maintenance {
     pub(crate) retention: RetentionConfig,
     /// Safety margins for deleting orphaned replicas.
     pub(crate) orphan_sweep: OrphanSweepConfig,
+    pub(crate) compaction_bytes_per_second: u64,
     /// How often and how fast sealed replicas are verified.
     pub(crate) scrub: ScrubConfig,
     /// When ranges are split and merged.
@@ -44,6 +45,7 @@ pub(super) fn maintenance(values: &Values) -> Maintenance {
             removals_max: values.count("RETENTION_ORPHAN_MAX_PER_PASS"),
             tracked_max: values.count("RETENTION_ORPHAN_MAX_TRACKED"),
         },
+        compaction_bytes_per_second: values.number("COMPACTION_BYTES_PER_SECOND"),
         scrub: ScrubConfig {
             interval: values.flag("SCRUB_ENABLED").then(|| values.millis("SCRUB_INTERVAL_MS")),
             replicas_per_pass: values.count("SCRUB_SEGMENTS_PER_TICK"),

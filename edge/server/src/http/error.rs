@@ -171,7 +171,9 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
         R::AlreadyExists | R::TooManyTopics | R::TopicDeleting | R::TopicTooLarge | R::Unroutable => {
             ("topic", StatusCode::CONFLICT)
         }
-        R::TopicFixed | R::TopicNotFixed | R::TopicPinned => ("topic", StatusCode::CONFLICT),
+        R::TopicFixed | R::TopicHasTransactions | R::TopicNotFixed | R::TopicPinned => {
+            ("topic", StatusCode::CONFLICT)
+        }
         R::NoSuchRange => ("range", StatusCode::NOT_FOUND),
         R::CannotSplit | R::NotBuddies | R::Sealed | R::TooManyRanges => ("range", StatusCode::CONFLICT),
         R::InvalidGroup => ("group", StatusCode::BAD_REQUEST),
@@ -182,7 +184,9 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
         R::GroupActive | R::GroupReset | R::NotNextRecord | R::TooManyGroups => {
             ("group", StatusCode::CONFLICT)
         }
-        R::InvalidCursor | R::InvalidRecordId | R::PositionBeyondEnd => ("records", StatusCode::BAD_REQUEST),
+        R::InvalidCursor | R::InvalidRecordId | R::KeyRequired | R::PositionBeyondEnd => {
+            ("records", StatusCode::BAD_REQUEST)
+        }
         R::NoSuchRecord => ("records", StatusCode::NOT_FOUND),
         R::DataLoss | R::RecordExpired | R::NoSuchStream | R::StreamClosed => ("records", StatusCode::GONE),
         R::OutOfOrder | R::OutOfWindow | R::ProducerFenced | R::ProducerForgotten => {

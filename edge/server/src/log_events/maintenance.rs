@@ -59,6 +59,12 @@ pub(super) fn log(event: &LogEvent, names: &mut Names<'_>) {
         LogEvent::OrphanRemoved { segment } => {
             tracing::info!(topic = names.topic(segment.range), %segment, "orphaned segment replica deleted");
         }
+        LogEvent::Compacted { topic, range, freed_bytes } => {
+            tracing::info!(topic, %range, freed_bytes, "range compacted");
+        }
+        LogEvent::CompactionStalled { topic, range, detail } => {
+            tracing::warn!(topic, %range, reason = detail, "compaction is stalled; will retry");
+        }
         LogEvent::RangeSplit { topic, range, records_per_second } => {
             tracing::info!(topic, %range, records_per_second, "range split by load");
         }
@@ -123,6 +129,8 @@ pub(super) fn kind(event: &LogEvent) -> &'static str {
         LogEvent::ReplicaDamaged { .. } => "replica_corrupt",
         LogEvent::OrphanSweepSkipped { .. } => "orphan_sweep_skipped",
         LogEvent::OrphanRemoved { .. } => "orphan_removed",
+        LogEvent::Compacted { .. } => "range_compacted",
+        LogEvent::CompactionStalled { .. } => "compaction_stalled",
         LogEvent::RangeSplit { .. } => "range_split_by_load",
         LogEvent::RangesMerged { .. } => "ranges_merged_by_load",
         LogEvent::RangeLimited { .. } => "auto_split_limited",

@@ -197,6 +197,7 @@ impl MaintenanceSeries {
             }
             LogEvent::OrphanRemoved { .. } => self.orphans_removed.inc(),
             LogEvent::OrphanSweepSkipped { .. } | LogEvent::ReplicaDamaged { .. } => {}
+            LogEvent::Compacted { .. } | LogEvent::CompactionStalled { .. } => {}
             LogEvent::RangeSplit { .. } => self.splits_and_merges.with_label_values(&["split"]).inc(),
             LogEvent::RangesMerged { .. } => self.splits_and_merges.with_label_values(&["merge"]).inc(),
             LogEvent::RangeLimited { limit, .. } => {

@@ -133,7 +133,7 @@ impl Recovery {
             );
         }
         for SegmentReport { id, records, sealed_end, may_lag, gaps, problems, .. } in segments {
-            let segment = format!("segment {}/{} of {name}", id.range.seq.0, id.seq.0);
+            let segment = format!("segment {}/{} of {name}", id.range.seq.0, id.seq.number());
             if !self.recovered.segments.contains(id) {
                 if *records > 0 {
                     add(

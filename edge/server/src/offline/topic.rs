@@ -8,11 +8,10 @@ use std::{fmt, io};
 
 use broker::metadata::recovery::LocalReplica;
 use broker::metadata::salvage::Segment;
-use storage::format::batch::{Batch, Flags};
+use storage::format::batch::Flags;
 use storage::format::meta::Meta;
 use storage::salvage::{Item, Replica, Salvage};
 use storage::segment::layout;
-use types::codec::Reader;
 use types::record::Record;
 use types::{Offset, SegmentId};
 
@@ -117,6 +116,20 @@ struct Plan<'a> {
     successor_start: Option<Offset>,
 }
 
+/// Around a swap, a node has two segments for the same offsets. Keeps the highest revision that is complete.
+fn drop_replaced(plans: &mut Vec<Plan<'_>>) {
+    plans.retain(|Plan { report, .. }| report.id.seq.revision() == 0 || report.sealed_end.is_some());
+    let local = plans.iter().filter(|plan| plan.report.id.seq.revision() > 0 && plan.replica.is_some());
+    let replacements: Vec<_> = local
+        .map(|Plan { report, .. }| (report.id.seq.revision(), report.start..report.sealed_end))
+        .collect();
+    plans.retain(|Plan { report, .. }| {
+        !replacements
+            .iter()
+            .any(|(revision, span)| *revision > report.id.seq.revision() && span.contains(&report.start))
+    });
+}
+
 impl NodeData {
     /// Passes the topic's readable records to `sink`, each key's in order. Fails only if `sink` does.
     pub fn read(&self, topic: &Topic, depth: Depth, sink: &mut Sink<'_>) -> io::Result<Vec<SegmentReport>> {
@@ -126,6 +139,7 @@ impl NodeData {
             if depth == Depth::UnsealedInMetadata && !topic.in_metadata { Depth::Unsealed } else { depth };
         for range in topic.segments.chunk_by(|a, b| a.range == b.range) {
             let mut plans: Vec<Plan<'_>> = range.iter().filter_map(|id| self.plan(*id)).collect();
+            drop_replaced(&mut plans);
             let mut successor_start = None;
             for plan in plans.iter_mut().rev() {
                 plan.successor_start = successor_start;
@@ -247,6 +261,7 @@ impl NodeData {
                 base,
                 end,
                 bytes,
+                is_sealed: true,
                 sample_key: None,
                 has_kafka_batch: false,
             });
@@ -262,22 +277,30 @@ impl NodeData {
                     let end = batch.header.end_offset().min(limit);
                     reached = Some(end);
                     position += batch.header.frame_len();
-                    let Some(records) = decode(&batch) else {
+                    let Ok(mut records) = broker::payload::records_of(&batch) else {
                         report.add_gap(Cause::Damaged, Some(start), reached);
                         continue;
                     };
-                    records.iter().take(end.since(start) as usize).try_for_each(&mut *sink)?;
-                    report.records += end.since(start);
+                    records.retain(|(offset, _)| *offset < end);
+                    records.iter().map(|(_, record)| record).try_for_each(&mut *sink)?;
+                    report.records += records.len() as u64;
                     // Copy the key, so that it does not keep the read buffer in memory.
-                    let key = || records.iter().find_map(|record| Some(record.key.as_ref()?.to_vec().into()));
+                    let key = || records.iter().find_map(|(_, it)| Some(it.key.as_ref()?.to_vec().into()));
                     let is_kafka = batch.header.flags.has(Flags::KAFKA);
                     let has_kafka_batch =
                         is_kafka || report.local.as_ref().is_some_and(|it| it.has_kafka_batch);
                     // A Kafka producer's key says nothing about the span of its range.
                     let key = || key().filter(|_| !is_kafka);
                     let sample_key = report.local.take().and_then(|local| local.sample_key).or_else(key);
-                    report.local =
-                        Some(LocalReplica { base, end, bytes: position, sample_key, has_kafka_batch });
+                    let is_sealed = report.sealed_end == Some(end);
+                    report.local = Some(LocalReplica {
+                        base,
+                        end,
+                        bytes: position,
+                        is_sealed,
+                        sample_key,
+                        has_kafka_batch,
+                    });
                 }
                 Item::Gap { end, bytes, .. } => {
                     position = bytes.end;
@@ -348,10 +371,4 @@ impl NodeData {
 
 fn local_seal(meta: Meta) -> Option<Offset> {
     meta.sealed_at.map(|_| meta.durable_end)
-}
-
-fn decode(batch: &Batch) -> Option<Vec<Record>> {
-    let mut reader = Reader::new(broker::payload::native_records(batch).ok()?);
-    let records = (0..batch.header.record_count).map(|_| Record::decode(&mut reader).ok()).collect();
-    reader.finish().ok().and(records)
 }

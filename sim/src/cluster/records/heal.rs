@@ -28,6 +28,9 @@ impl World {
             self.clock.schedule_in(1, SimEvent::RecordsTick);
         }
         self.create_missing_topics()?;
+        if self.records.kafka.compaction.is_some() {
+            return self.heal_compaction();
+        }
         self.heal_kafka_producers()?;
         self.check_nodes_accept_writes()?;
         self.wait_for(|world| {

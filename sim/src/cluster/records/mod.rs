@@ -107,6 +107,8 @@ enum RequestKind {
     },
     /// Any other request on a socket, whose reply only the client sees.
     Other,
+    /// A client of the `compaction` world.
+    Compaction(usize),
     Fetch {
         reader: usize,
     },
@@ -443,6 +445,7 @@ impl World {
         let number = self.next_number();
         let connection = match kind {
             RequestKind::Produce { producer, .. } => ConnectionId(100 + producer as u64),
+            RequestKind::Compaction(client) => ConnectionId(100 + client as u64),
             RequestKind::Group { consumer, .. } => self.consumer_connection(consumer),
             other => unreachable!("{other:?} uses a socket"),
         };
@@ -469,6 +472,7 @@ impl World {
         self.clock.mix_trace(request.number);
         Some(match pending.kind {
             RequestKind::Produce { producer, request } => self.on_produce_reply(id, producer, request, reply),
+            RequestKind::Compaction(client) => self.on_compaction_reply(client, reply),
             RequestKind::Group { consumer, op } => {
                 self.on_consumer_reply((id, request), consumer, (op, pending.sent_at), reply)
             }

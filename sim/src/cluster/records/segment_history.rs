@@ -101,6 +101,9 @@ impl World {
         }
         check_segment_chains(state)?;
         self.summary.ranges_removed = self.model.observe_ranges(state);
+        if let Some(compaction) = &mut self.records.kafka.compaction {
+            self.summary.records_dropped += compaction.observe(state, self.clock.now)?;
+        }
         // A migrated topic may be deleted on its new vnode before the old one drops it.
         let owned = |topic| state.topic(topic).is_some_and(|topic| state.owns(&topic.name));
         let segments = state.segments().map(|(segment, _)| segment);
@@ -170,7 +173,10 @@ impl World {
         self.check_placements(&placed)?;
         for change in changes {
             match change {
-                Change::Sealed(segment, listed) => self.audit_seal(segment, &listed)?,
+                Change::Sealed(segment, listed) => {
+                    self.audit_seal(segment, &listed)?;
+                    self.audit_compacted(segment, &listed)?
+                }
                 Change::ReplicasAdded(segment, listed, nodes) => {
                     self.audit_added(segment, &listed, &nodes)?
                 }

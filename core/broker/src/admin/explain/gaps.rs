@@ -17,7 +17,7 @@ pub(super) fn gap_facts(view: &View<'_>, id: RangeId, from: Offset) -> Facts {
     let segments = view.ctx.meta.state_for(id.topic).segments_of(id);
     let lost = segments.filter_map(|(segment, entry)| {
         entry.next_start().filter(|next| *next > from)?;
-        let (seq, end) = (segment.seq.0, entry.end()?);
+        let (seq, end) = (segment.seq.number(), entry.end()?);
         if end > entry.start && view.ctx.are_replicas_removed(entry) {
             let records = end.since(entry.start);
             return Some(format!("{records} record(s) in segment {seq}: its nodes were removed"));
@@ -36,7 +36,10 @@ pub(super) fn gap_facts(view: &View<'_>, id: RangeId, from: Offset) -> Facts {
     });
     let damaged = view.reader.corrupt_spans(&view.ctx.meta, id).filter(|(.., to)| *to > from).map(
         |(segment, from, to)| {
-            ("damaged", format!("offsets {from} to {to}, in segment {}: no intact replica", segment.seq.0))
+            (
+                "damaged",
+                format!("offsets {from} to {to}, in segment {}: no intact replica", segment.seq.number()),
+            )
         },
     );
     lost.map(|text| ("lost", text)).take(GAPS_MAX).chain(damaged.take(GAPS_MAX)).collect()
@@ -59,7 +62,7 @@ pub(super) fn cause_of_stopped_reads(view: &View<'_>, id: RangeId, from: Offset)
             && view.ctx.replicas.local(*segment) == Some(Status::Unreadable)
     });
     if let Some((segment, _)) = unreadable {
-        let (seq, node) = (segment.seq.0, view.local_name());
+        let (seq, node) = (segment.seq.number(), view.local_name());
         let text = format!(
             "consumers wait at segment {seq} of range {range}: its copy.meta on {node} is unreadable"
         );
@@ -72,7 +75,7 @@ pub(super) fn cause_of_stopped_reads(view: &View<'_>, id: RangeId, from: Offset)
     };
     let (segment, entry) =
         view.ctx.meta.state_for(id.topic).segments_of(id).find(|(_, entry)| is_unreachable(entry))?;
-    let (seq, nodes) = (segment.seq.0, view.node_names(entry.replicas.iter().copied()));
+    let (seq, nodes) = (segment.seq.number(), view.node_names(entry.replicas.iter().copied()));
     let text = format!("consumers wait at segment {seq} of range {range}: no replica is reachable");
     let next = format!(
         "start one of {nodes}; if their disks are gone, `malachi cluster remove --force` lets consumers \

@@ -12,6 +12,7 @@ use wire::response::{GroupProgress, GroupState};
 use super::cause::{Cause, Facts, join_names};
 use super::gaps::cause_of_stopped_reads;
 use super::kafka_group;
+use super::transaction::cause_of_unstable_records;
 use super::view::View;
 use crate::groups::{GroupKey, MemberStatus, StreamInfo};
 use crate::runtime::tags::groups::{KafkaAnswer, LagReport};
@@ -47,6 +48,10 @@ impl Evidence<'_> {
             }
             GroupState::Unknown => self.obstacle(facts).unwrap_or_else(|| self.unmeasured()),
         });
+        let mut ranges = self.view.ctx.meta.state_for(self.key.topic).leaf_ranges_of(self.key.topic);
+        let unstable = ranges.find_map(|(id, _)| cause_of_unstable_records(self.view, id));
+        let unstable = unstable.filter(|_| cause.is_progressing());
+        let cause = cause.outranked_by(unstable, facts);
         let loss = self.loss(&cause);
         cause.outranked_by(loss, facts)
     }

@@ -10,6 +10,7 @@
 mod cause;
 mod clock;
 mod closing;
+mod compaction;
 mod faults;
 mod gaps;
 mod group;
@@ -18,6 +19,7 @@ mod kafka_group;
 mod node;
 mod range;
 mod range_facts;
+mod transaction;
 mod view;
 
 use std::collections::BTreeMap;
@@ -184,7 +186,16 @@ impl Explainer {
 
     fn view<'a>(&'a self, deps: &'a Deps<'_>) -> View<'a> {
         let Deps { ctx, writer, reader, health, groups, maintenance, .. } = deps;
-        View { ctx, writer, reader, health, groups, maintenance, observations: &self.observations }
+        View {
+            ctx,
+            writer,
+            reader,
+            ledgers: deps.ledgers,
+            health,
+            groups,
+            maintenance,
+            observations: &self.observations,
+        }
     }
 
     /// The node that is responsible for the subject, if it is a reachable peer.

@@ -15,9 +15,11 @@ use wire::response::Explanation;
 
 use super::cause::Cause;
 use super::closing::cause_of_closing;
+use super::compaction::explain_compaction;
 use super::faults::{FREE_SPACE, local_disk_cause, sickness};
 use super::gaps::cause_of_stopped_reads;
 use super::range_facts::{describe_limit, facts_of_range};
+use super::transaction::cause_of_unstable_records;
 use super::view::View;
 use crate::admin::segments::describe_failure;
 use crate::api::maintenance_config::SplitLimit;
@@ -49,8 +51,12 @@ pub(super) fn explain_range(view: &View<'_>, id: RangeId) -> Explanation {
     // A problem with writes is the more urgent one.
     let reads = cause_of_stopped_reads(view, id, types::Offset::ZERO).filter(|_| cause.is_progressing());
     let cause = cause.outranked_by(reads, &mut facts);
+    let unstable = cause_of_unstable_records(view, id).filter(|_| cause.is_progressing());
+    let cause = cause.outranked_by(unstable, &mut facts);
     let placement = cause_of_unmet_placement(view, id).filter(|_| cause.is_progressing());
     let cause = cause.outranked_by(placement, &mut facts);
+    let compaction = explain_compaction(view, id, &mut facts).filter(|_| cause.is_progressing());
+    let cause = cause.outranked_by(compaction, &mut facts);
     view.conclude(cause, facts)
 }
 

@@ -34,6 +34,7 @@ pub(super) struct View<'a> {
     pub(super) ctx: &'a Context,
     pub(super) writer: &'a Writer,
     pub(super) reader: &'a Reader,
+    pub(super) ledgers: &'a crate::kafka::ledgers::Ledgers,
     pub(super) health: &'a Health,
     pub(super) groups: &'a Groups,
     pub(super) maintenance: &'a Maintenance,

@@ -5,7 +5,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use types::{KeySpan, TopicId, TopicName};
+use types::{KeySpan, ProducerEpoch, ProducerId, TopicId, TopicName, WallTime};
 
 use super::{Access, Needs};
 use crate::api::session::Operation;
@@ -18,8 +18,11 @@ pub enum Request {
     Resolve { topic: TopicName, partition: u32 },
     /// Covers all topics of a client's request, because they share its deadline and byte limits.
     Fetch(Fetch),
-    /// The results cover every record that was acknowledged before the request.
-    ListOffsets { topic: TopicName, partitions: Vec<(u32, Target)> },
+    /// The results cover every record that was acknowledged before the request. With `is_committed`, a partition
+    /// ends at its last stable offset.
+    ListOffsets { topic: TopicName, partitions: Vec<(u32, Target)>, is_committed: bool },
+    /// Only a partition's primary knows its producers.
+    DescribeProducers { topic: TopicName, partitions: Vec<u32> },
     /// Deletes each partition's records below an offset, or all of them, and lists the new start offsets.
     DeleteRecords { topic: TopicName, partitions: Vec<(u32, Option<u64>)> },
     /// From each offset up to the partition's present end, the user's fetches will pass expired records instead
@@ -33,6 +36,10 @@ impl Request {
         match self {
             Self::Resolve { topic, partition } => Needs {
                 partition: Some(*partition),
+                ..Needs::topic(topic, Access::Topic(Operation::Consume))
+            },
+            Self::DescribeProducers { topic, partitions } => Needs {
+                partition: partitions.iter().max().copied(),
                 ..Needs::topic(topic, Access::Topic(Operation::Consume))
             },
             Self::Fetch(_) => Needs::default(),
@@ -59,6 +66,19 @@ pub enum Reply {
     Fetched(Fetched),
     /// `None` if no record has such a timestamp.
     Offsets(Vec<Result<Option<Listed>, Error>>),
+    Producers(Vec<Result<Vec<ActiveProducer>, Error>>),
+}
+
+/// An idempotent producer that has written to a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ActiveProducer {
+    pub id: ProducerId,
+    pub epoch: ProducerEpoch,
+    /// `None` if only its transaction is remembered.
+    pub last_sequence: Option<u32>,
+    pub last_append: WallTime,
+    /// The first offset of its open transaction.
+    pub transaction_start: Option<u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -72,6 +92,8 @@ pub struct Fetch {
     pub bytes_max: usize,
     /// Otherwise Zstandard batches are served uncompressed.
     pub accepts_zstd: bool,
+    /// Whether it stops at the last stable offset, and leaves out aborted batches.
+    pub is_committed: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -99,6 +121,8 @@ pub struct Fetched {
 pub struct PartitionData {
     /// From the first retained offset to the high watermark, which is at least `next`.
     pub bounds: Range<u64>,
+    /// The last stable offset.
+    pub stable: u64,
     pub span: KeySpan,
     /// All of the partition's records from the requested offset up to `next`.
     pub frames: Frames,

@@ -23,6 +23,11 @@ pub enum Request {
         group: Bytes,
         listener: Listener,
     },
+    /// The same for a transactional id.
+    FindTransactionCoordinator {
+        id: Bytes,
+        listener: Listener,
+    },
     /// The groups that this node coordinates and the session may see, in pages. An empty page is the last.
     List {
         after: Option<GroupName>,
@@ -47,6 +52,7 @@ impl Request {
                 of_offsets(group, topic, partitions.last())
             }
             Self::FindCoordinator { group, .. }
+            | Self::FindTransactionCoordinator { id: group, .. }
             | Self::Group(GroupRequest {
                 group,
                 op: GroupOp::Describe | GroupOp::DescribeConsumers | GroupOp::CheckFetch { .. },
@@ -170,6 +176,8 @@ pub enum GroupError {
     Subscribed,
     /// The group has too many members, or its user has too much of the coordinator's memory.
     Full,
+    /// The coordinator of the commit's transaction has refused it.
+    Transaction(super::transactions::Error),
 }
 
 /// Who a member says it is.
@@ -190,6 +198,7 @@ pub struct Committer {
     pub generation: i32,
     /// Whether the request has version 9 or later.
     pub knows_member_epochs: bool,
+    pub transaction: Option<super::transactions::InTransaction>,
 }
 
 /// A member's `client.id`, IP address and user.

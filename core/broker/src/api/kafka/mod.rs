@@ -10,6 +10,7 @@ pub mod groups;
 pub mod offsets;
 pub mod produce;
 pub mod scram;
+pub mod transactions;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,7 +68,15 @@ macro_rules! families {
     };
 }
 
-families!(Produce(produce), Fetch(fetch), Groups(groups), Offsets(offsets), Admin(admin), Scram(scram));
+families!(
+    Produce(produce),
+    Fetch(fetch),
+    Groups(groups),
+    Offsets(offsets),
+    Admin(admin),
+    Scram(scram),
+    Transactions(transactions)
+);
 
 /// A request, paired with the type of its successful reply.
 pub trait Exchange: Into<super::request::Request> {

@@ -32,7 +32,7 @@ impl Request {
 pub enum Reply {
     /// One result per batch, in request order.
     Appended(Vec<Result<Stored, Error>>),
-    /// Positive, and below 2^63.
+    /// Positive, and below 2^62.
     Producer(ProducerId),
 }
 
@@ -67,6 +67,12 @@ pub enum Error {
         "The sequence number is neither the producer's next one nor that of one of its last five batches."
     )]
     WrongSequence,
+    #[error("The batch is not part of an open transaction that includes this partition.")]
+    NotInTransaction,
+    #[error("No transactional id has this producer id.")]
+    UnknownProducer,
+    #[error("The producer's transactional id belongs to another user.")]
+    ForeignProducer,
     #[error("The batch was not stored ({}), and can be sent again.", .0.as_str())]
     Transient(Reason),
     #[error("The batch may or may not be stored ({}).", .0.as_str())]

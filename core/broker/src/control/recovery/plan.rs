@@ -268,6 +268,7 @@ fn inventory(ctx: &Context, reports: &Reports, gone: &[NodeId]) -> Inventory {
             base: it.base,
             end: it.end,
             bytes: it.bytes,
+            is_sealed: it.is_sealed,
             sample_key: None,
             has_kafka_batch: reports.values().any(|report| report.batches.with_kafka.contains(&it.segment)),
         });

@@ -112,7 +112,7 @@ pub(crate) fn query_kafka_group(ctx: &mut Context, key: GroupKey, query: KafkaQu
     ctx.call_leader(Target::Group(vnode), Message::KafkaGroup { group, topic }, Retry::Idempotent, tag);
 }
 
-pub(super) fn serves_kafka(meta: &Catalog) -> bool {
+pub(crate) fn serves_kafka(meta: &Catalog) -> bool {
     meta.cluster().nodes().any(|(node, _)| meta.cluster().kafka_address(node, 0).is_some())
 }
 

@@ -45,6 +45,15 @@ pub(crate) struct RangeBacklog {
     pub(super) full: Range<Offset>,
     /// Offsets of `partial` and of `full` that lie in gaps, and so hold no records.
     gaps: (u64, u64),
+    pub(super) empty: EmptyPrefix,
+}
+
+/// The start of [`RangeBacklog::full`] that is known to hold no record. No consumer need ever commit it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct EmptyPrefix {
+    pub(super) end: Offset,
+    /// Its offsets outside gaps.
+    pub(super) offsets: u64,
 }
 
 impl RangeBacklog {
@@ -55,7 +64,7 @@ impl RangeBacklog {
 
     /// The number of records that are unread for all keys.
     pub(super) fn full_records(&self) -> u64 {
-        self.full.end.since(self.full.start) - self.gaps.1
+        (self.full.end.since(self.full.start) - self.gaps.1).saturating_sub(self.empty.offsets)
     }
 
     /// The number of unread records if keys are spread evenly.
@@ -91,7 +100,8 @@ impl RangeBacklog {
             stored.end
         };
         let (partial, full) = (partial_start..full_start, full_start..stored.end);
-        Self { range, span, position, starts, partial, full, gaps: (0, 0) }
+        let empty = EmptyPrefix { end: full_start, offsets: 0 };
+        Self { range, span, position, starts, partial, full, gaps: (0, 0), empty }
     }
 }
 

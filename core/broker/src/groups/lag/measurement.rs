@@ -33,6 +33,8 @@ use crate::groups::kafka::query_kafka_group;
 use crate::groups::skip::overlap;
 use crate::metadata::{Catalog, retention_rules};
 use crate::native::positions;
+use crate::payload;
+use crate::read::Stable;
 use crate::read::high_watermark::locate::Location;
 use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::groups::{Assessment, GroupsIo, GroupsTimer, KafkaQuery, LagReport, LagRequester};
@@ -65,6 +67,8 @@ pub(crate) struct Measurement {
     /// What was true when the rows were made.
     seen: Observation,
     has_native_members: bool,
+    /// Whether only a read can tell that unread offsets have a record.
+    is_sparse: bool,
     owners: BTreeMap<RangeSeq, Owner>,
     record_bytes: Option<u64>,
     /// The first row whose reads have not started.
@@ -94,7 +98,7 @@ struct RangeRow {
 enum NextRead {
     /// Count unread records from this offset.
     Count(Offset),
-    /// Get the append time of the record at this offset.
+    /// Get the append time of the first record from this offset on.
     AppendTime(Offset),
     Done,
 }
@@ -110,8 +114,8 @@ impl RangeRow {
             NextRead::Done
         } else if self.scanned_to < self.backlog.partial.end {
             NextRead::Count(self.scanned_to)
-        } else if self.oldest.is_none() && !self.backlog.full.is_empty() {
-            NextRead::AppendTime(self.backlog.full.start)
+        } else if self.oldest.is_none() && self.backlog.empty.end < self.backlog.full.end {
+            NextRead::AppendTime(self.backlog.empty.end)
         } else {
             NextRead::Done
         }
@@ -136,6 +140,23 @@ impl RangeRow {
             true => Unread::Yes,
             false if self.is_exact() => Unread::No,
             false => Unread::Maybe,
+        }
+    }
+
+    /// Passes the offsets without a record, and takes the append time of the first record.
+    fn find_oldest(&mut self, batches: &[Batch], stable: Option<Stable>) {
+        let RangeBacklog { empty, full, .. } = &mut self.backlog;
+        for batch in batches {
+            let (from, end) =
+                (empty.end.max(batch.header.base_offset), batch.header.end_offset().min(full.end));
+            let is_aborted = stable.as_ref().is_some_and(|stable| stable.is_aborted(batch));
+            let found = payload::first_record(batch, from).filter(|at| *at < end && !is_aborted);
+            empty.end = found.unwrap_or(end).max(empty.end);
+            empty.offsets += empty.end.0.saturating_sub(from.0);
+            self.oldest = found.map(|_| batch.header.append_time);
+            if found.is_some() || end == full.end {
+                return;
+            }
         }
     }
 
@@ -170,7 +191,9 @@ impl LagTracker {
         let number = self.next_id;
         // The groups of a survey share their high watermarks.
         let shared_round = self.sweep.watermark_round.filter(|_| requester == LagRequester::Survey);
+        let is_sparse = super::is_sparse(&deps.ctx.meta, key.topic);
         let measurement = Measurement {
+            is_sparse,
             seen: Observation::default(),
             has_native_members: coordinator.has_members(&key),
             owners: self.owners(deps.ctx, coordinator, &key),
@@ -187,7 +210,11 @@ impl LagTracker {
             rows: Vec::new(),
             next_row: 0,
             reading: BTreeMap::new(),
-            reads_left: if shared_round.is_some() { SURVEY_READS_MAX } else { limits::LAG_READS_MAX },
+            reads_left: if shared_round.is_some() && !is_sparse {
+                SURVEY_READS_MAX
+            } else {
+                limits::LAG_READS_MAX
+            },
         };
         deps.ctx.rt.after(MEASUREMENT_TIMEOUT, GroupsTimer::Measurement(number));
         self.refresh_lag_watermarks(deps, number, measurement);
@@ -229,7 +256,7 @@ impl LagTracker {
             }
         }
         if measurement.pending_watermarks == 0 {
-            measurement.observe(deps);
+            measurement.observe(deps, self);
             if let LagRequester::Client { from_range, .. } = measurement.requester {
                 // Spend the read budget on the requested page first.
                 let page_start = measurement.rows.partition_point(|row| row.backlog.range.0 < from_range);
@@ -284,11 +311,15 @@ impl LagTracker {
             if next == NextRead::AppendTime(offset)
                 && measurement.requester == LagRequester::Survey
                 && measurement.record_bytes.is_some()
+                && !measurement.is_sparse
             {
                 row.abandon();
                 continue;
             }
-            if next == NextRead::AppendTime(offset) && row.backlog.partial.is_empty() {
+            if next == NextRead::AppendTime(offset)
+                && row.backlog.partial.is_empty()
+                && !measurement.is_sparse
+            {
                 row.oldest = self.append_times.get(&(range, offset)).copied();
                 if row.oldest.is_some() {
                     continue;
@@ -332,16 +363,21 @@ impl LagTracker {
         let bytes: u64 = batches.iter().map(|batch| batch.header.frame_len()).sum();
         let records = batches.iter().map(|batch| u64::from(batch.header.record_count)).sum();
         measurement.record_bytes = bytes.checked_div(records).or(measurement.record_bytes);
-        let before = row.scanned_to;
+        let before = (row.scanned_to, row.backlog.empty.end);
         match (row.next(), batches.first(), layout) {
             (NextRead::Count(_), Some(_), Some(layout)) => row.count_batches(&batches, layout),
-            (NextRead::AppendTime(at), Some(first), _) => {
-                row.oldest = Some(first.header.append_time);
-                self.cache_append_time(segment.range, at, first.header.append_time);
+            (NextRead::AppendTime(at), Some(_), _) => {
+                row.find_oldest(&batches, deps.reader.stable(deps.ctx, deps.writer, segment.range));
+                self.cache_empty_prefix(segment.range, &row.backlog);
+                if let Some(oldest) = row.oldest {
+                    self.cache_append_time(segment.range, at, oldest);
+                }
             }
             _ => {}
         }
-        if row.scanned_to > before || row.oldest.is_some() && row.next() == NextRead::Done {
+        if (row.scanned_to, row.backlog.empty.end) > before
+            || row.oldest.is_some() && row.next() == NextRead::Done
+        {
             row.tried.clear();
         } else {
             row.tried.push(replica);
@@ -425,7 +461,7 @@ impl LagTracker {
         let mut measurement = self.measurements.remove(&number).expect("its timer ends with it");
         if measurement.pending_watermarks > 0 {
             measurement.timed_out = true;
-            measurement.observe(deps);
+            measurement.observe(deps, self);
         }
         self.finish_lag_measurement(deps, number, measurement);
     }
@@ -457,11 +493,12 @@ fn key_layout(meta: &Catalog, range: RangeId) -> Option<KeyLayout> {
 
 impl Measurement {
     /// Makes the rows from the current positions and ends.
-    fn observe(&mut self, deps: &Deps<'_>) {
+    fn observe(&mut self, deps: &Deps<'_>, tracker: &LagTracker) {
         let (ctx, GroupKey { topic, group }) = (&*deps.ctx, &self.key);
         let (vnode, round) = (ctx.meta.state_for(*topic), self.watermark_round);
         let positions = ctx.positions.committed(&ctx.meta, &self.key).unwrap_or(&self.positions);
-        let backlog = backlog_of(ctx, deps.writer, deps.reader, *topic, positions);
+        let mut backlog = backlog_of(ctx, deps.writer, deps.reader, *topic, positions);
+        tracker.skip_empty_prefixes(*topic, &mut backlog);
         let end_of = |id: RangeId| {
             let is_known = vnode.active_segment(id).is_none()
                 || !deps.reader.is_watermark_stale(ctx, id, round)
@@ -533,7 +570,7 @@ impl Measurement {
             RangeLag {
                 range: row.backlog.range.0,
                 records: row.records(),
-                exact: row.is_exact(),
+                exact: row.is_exact() && (!self.is_sparse || row.backlog.full_records() == 0),
                 oldest_ms: row.oldest.map(|at| ctx.rt.wall.0.saturating_sub(at.0)),
                 retention_headroom_ms: (row.records() > 0)
                     .then(|| self.headroom(ctx, row, share, trend))

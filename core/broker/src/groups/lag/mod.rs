@@ -33,6 +33,7 @@ use super::members::positions_of;
 use super::{Deps, Groups};
 use crate::api::overview::LagSample;
 use crate::context::Context;
+use crate::metadata::Catalog;
 use crate::read::Reader;
 use crate::runtime::tags::groups::{KafkaAnswer, LagRequester};
 use crate::write::Writer;
@@ -45,6 +46,8 @@ pub(crate) struct LagTracker {
     next_id: u64,
     /// Cached append times of groups' first unread records.
     append_times: BTreeMap<(RangeId, Offset), WallTime>,
+    /// What reads from these offsets have found.
+    empty_prefixes: BTreeMap<(RangeId, Offset), backlog::EmptyPrefix>,
     tracked: assessment::TrackedGroups,
     charts: charts::Charts,
     sweep: sweep::Sweep,
@@ -59,9 +62,26 @@ impl LagTracker {
         self.append_times.insert((range, offset), time);
     }
 
+    fn cache_empty_prefix(&mut self, range: RangeId, backlog: &backlog::RangeBacklog) {
+        if self.empty_prefixes.len() >= limits::LAG_TIMESTAMPS_MAX {
+            self.empty_prefixes.clear();
+        }
+        if backlog.empty.offsets > 0 {
+            self.empty_prefixes.insert((range, backlog.full.start), backlog.empty);
+        }
+    }
+
+    fn skip_empty_prefixes(&self, topic: TopicId, backlog: &mut [backlog::RangeBacklog]) {
+        for it in backlog {
+            let known = self.empty_prefixes.get(&(RangeId { topic, seq: it.range }, it.full.start));
+            it.empty = known.copied().unwrap_or(it.empty);
+        }
+    }
+
     pub(crate) fn remove_topic(&mut self, topic: TopicId) {
         self.charts.remove_topic(topic);
         self.append_times.retain(|(range, _), _| range.topic != topic);
+        self.empty_prefixes.retain(|(range, _), _| range.topic != topic);
         self.tracked.retain(|key, _| key.topic != topic);
     }
 
@@ -87,7 +107,9 @@ impl Groups {
         reader: &Reader,
         key: &GroupKey,
     ) -> GroupLag {
-        let (records, exact) = estimate_lag(ctx, writer, reader, key.topic, positions_of(ctx, key));
+        let mut backlog = backlog_of(ctx, writer, reader, key.topic, positions_of(ctx, key));
+        self.lags.skip_empty_prefixes(key.topic, &mut backlog);
+        let (records, exact) = total_of(&ctx.meta, key.topic, &backlog);
         GroupLag { records, exact, commit_rate: self.lags.commit_rate_of(key), ..GroupLag::default() }
     }
 
@@ -143,9 +165,21 @@ pub(super) fn estimate_lag(
     topic: TopicId,
     positions: &[SpanPosition],
 ) -> (u64, bool) {
-    let backlog = backlog_of(ctx, writer, reader, topic, positions);
+    total_of(&ctx.meta, topic, &backlog_of(ctx, writer, reader, topic, positions))
+}
+
+fn total_of(meta: &Catalog, topic: TopicId, backlog: &[backlog::RangeBacklog]) -> (u64, bool) {
     let records = backlog.iter().map(backlog::RangeBacklog::upper_bound).sum();
-    (records, backlog.iter().all(backlog::RangeBacklog::is_exact))
+    let is_exact = backlog.iter().all(backlog::RangeBacklog::is_exact);
+    (records, is_exact && (records == 0 || !is_sparse(meta, topic)))
+}
+
+/// Whether some of the topic's stored offsets may have no record.
+fn is_sparse(meta: &Catalog, topic: TopicId) -> bool {
+    meta.state_for(topic)
+        .topic(topic)
+        .is_some_and(|row| row.ext.settings.is_compacted() || !row.ext.ledgers.is_empty())
+        || meta.state_for(topic).ranges_of(topic).any(|(_, range)| range.compaction().revision > 0)
 }
 
 /// Whether this node is the coordinator of the topic's groups.
@@ -162,6 +196,8 @@ fn backlog_of(
 ) -> Vec<backlog::RangeBacklog> {
     backlog::backlog(ctx.meta.state_for(topic), topic, positions, |id| {
         let bounds = reader.bounds(ctx, writer, id);
-        bounds.start..bounds.committed
+        // A lower bound would hide lag.
+        let stable = reader.stable(ctx, writer, id).filter(|stable| stable.is_current);
+        bounds.start..stable.map_or(bounds.committed, |stable| stable.end.max(bounds.start))
     })
 }

@@ -36,6 +36,8 @@ pub(super) struct Lookup {
     ticket: u64,
     deadline: Instant,
     targets: Vec<(u32, Target)>,
+    /// Whether a partition ends at its last stable offset.
+    is_committed: bool,
     change: Option<Change>,
     /// One for each target that has been started.
     results: Vec<Outcome>,
@@ -71,7 +73,11 @@ impl Lookup {
         deps.reader.confirm_end(deps.ctx, topic, tails, ticket, ReadTag::Kafka(id, KafkaRead::End(0)));
         let (user, deadline) = (session.user.clone(), deps.ctx.rt.now.plus(TIMEOUT));
         let (change, results, searches) = Default::default();
-        Self { id, user, topic, ticket, deadline, targets, change, results, searches }
+        Self { id, user, topic, ticket, deadline, targets, is_committed: false, change, results, searches }
+    }
+
+    pub(super) fn with_isolation(self, is_committed: bool) -> Self {
+        Self { is_committed, ..self }
     }
 
     pub(super) fn start_change<T>(
@@ -157,7 +163,14 @@ impl Lookup {
         let step = self.searches.get_mut(&index).expect("a search waits for its tag");
         let end = match (&mut *step, found) {
             (Step::Time(search), _) => return search.advance(deps, cache, found),
-            (Step::End(tail), Some(TimeOffset::At(end))) => tail.partition_offset(end),
+            (Step::End(tail), Some(TimeOffset::At(end))) => {
+                let start = deps.ctx.meta.state_for(self.topic).start_of(tail.range);
+                match deps.reader.stable(deps.ctx, deps.writer, tail.range).filter(|_| self.is_committed) {
+                    Some(stable) if !stable.is_current => return Poll::Ready(Err(Error::Unavailable)),
+                    Some(stable) => tail.partition_offset(stable.end.max(start).min(end)),
+                    None => tail.partition_offset(end),
+                }
+            }
             (Step::End(_), _) => return Poll::Ready(Err(Error::Unavailable)),
         };
         let at = match target {
@@ -167,6 +180,7 @@ impl Lookup {
         };
         let mut caller = Caller::new(tag, self.user.clone(), usize::MAX);
         caller.ticket = self.ticket;
+        caller.reads_uncommitted = true;
         let mut search = Box::new(TimeSearch::new(deps, cache, ((self.topic, partition), at), end, caller)?);
         let progress = search.advance(deps, cache, None);
         *step = Step::Time(search);

@@ -52,8 +52,19 @@ impl Fetches {
                 }
                 None => None,
             },
-            Request::ListOffsets { topic, partitions } => resolve(&deps.ctx.meta, &topic)
-                .map(|(topic, _)| Lookup::start(deps, id, session, topic, partitions)),
+            Request::DescribeProducers { topic, partitions } => match resolve(&deps.ctx.meta, &topic) {
+                Some((topic, _)) => {
+                    let found =
+                        partitions.iter().map(|it| super::ledgers::producers(deps, topic, *it)).collect();
+                    return deps.ctx.reply(id, Reply::Producers(found));
+                }
+                None => None,
+            },
+            Request::ListOffsets { topic, partitions, is_committed } => {
+                resolve(&deps.ctx.meta, &topic).map(|(topic, _)| {
+                    Lookup::start(deps, id, session, topic, partitions).with_isolation(is_committed)
+                })
+            }
             Request::DeleteRecords { topic, partitions } => {
                 resolve(&deps.ctx.meta, &topic).map(|(topic, _)| {
                     Lookup::start_change(deps, (id, session), topic, partitions, Change::Delete)

@@ -37,6 +37,10 @@ pub(super) struct Partition {
     pub(super) span: Option<KeySpan>,
     /// As of the last visit.
     bounds: Range<u64>,
+    /// The last stable offset, if the partition has transactions.
+    stable: Option<u64>,
+    /// Whether that offset keeps this fetch from further records.
+    is_blocked: bool,
     next: u64,
     frames: Frames,
     /// Whether another partition has needed the room of its frames.
@@ -143,6 +147,8 @@ impl Partition {
             state,
             span: asked.span,
             bounds: 0..0,
+            stable: None,
+            is_blocked: false,
             next: asked.offset,
             frames,
             is_discarded: false,
@@ -158,7 +164,7 @@ impl Partition {
 
     /// Whether the followers have committed records that the local primary cannot read yet.
     pub(super) fn awaits_fsync(&self) -> bool {
-        self.state == State::Idle && self.next < self.bounds.end
+        self.state == State::Idle && self.next < self.bounds.end && !self.is_blocked
     }
 
     pub(super) fn discard(&mut self) {
@@ -172,14 +178,17 @@ impl Partition {
             // The next fetch meets any error again.
             _ if self.next > asked.offset => {}
             State::Idle | State::Full => {}
-            State::Queued | State::Reading(_) if self.next < bounds.end => {}
+            State::Queued | State::Reading(_) if self.next < bounds.end && !self.is_blocked => {}
             State::Failed(error) => return Err(error),
             _ => return Err(Error::Unavailable),
         }
         let (bounds, span) = (bounds.start..bounds.end.max(self.next), self.span.ok_or(Error::Unavailable)?);
         let (frames, next) =
             if self.is_discarded { (Frames::default(), asked.offset) } else { (self.frames, self.next) };
-        Ok(PartitionData { bounds, span, frames, next })
+        // After a seal, only a lower bound is known until the ledger follows.
+        let floor = if self.caller.reads_uncommitted || next == asked.offset { bounds.start } else { next };
+        let stable = self.stable.map_or(bounds.end, |stable| stable.max(floor).min(bounds.end));
+        Ok(PartitionData { bounds, stable, span, frames, next })
     }
 
     /// Reads until it has to wait or stop. `is_confirmed` describes the metadata of the topic, or has its error.
@@ -234,6 +243,10 @@ impl Partition {
         let readable = deps.reader.bounds(deps.ctx, deps.writer, tail.range).committed;
         let committed = deps.writer.unpublished(tail.range).map_or(readable, |it| it.end.max(readable));
         self.bounds = start_of(vnode, chain)..tail.partition_offset(committed);
+        let stable = deps.reader.stable(deps.ctx, deps.writer, tail.range);
+        self.stable = stable.as_ref().map(|it| tail.partition_offset(it.end));
+        let is_limited = !self.caller.reads_uncommitted && stable.is_some_and(|it| it.end < readable);
+        self.is_blocked = is_limited && self.stable <= Some(self.next);
         let Some(link) = chain.locate(self.next).filter(|_| self.next >= self.bounds.start) else {
             return Err(if is_confirmed { State::Failed(Error::OutOfRange) } else { State::Unconfirmed });
         };
@@ -242,7 +255,7 @@ impl Partition {
             link,
             tail: tail.range,
             projection,
-            has_records: self.next < tail.partition_offset(readable),
+            has_records: self.next < tail.partition_offset(readable) && !self.is_blocked,
         })
     }
 
@@ -365,7 +378,10 @@ impl Partition {
             self.caller.allowance.bytes += bytes;
             totals.bytes += bytes;
             self.next = link.partition_offset(batch.header.end_offset());
-            self.frames.push(projection, batch.clone());
+            let batch = batch.clone();
+            if !batches.is_aborted(&batch) {
+                self.frames.push(projection, batch);
+            }
         }
         let has_left_some = !batches.offsets.is_empty();
         deps.reader.finish(deps.ctx, deps.writer, &mut self.caller, batches, None);

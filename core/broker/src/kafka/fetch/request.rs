@@ -92,6 +92,7 @@ impl ActiveFetch {
                 let tag = ReadTag::Kafka(id, KafkaRead::Partition(index));
                 let mut caller = Caller::new(tag, session.user.clone(), usize::MAX);
                 caller.ticket = ticket;
+                caller.reads_uncommitted = !request.is_committed;
                 Partition::new(*asked, topics.len(), caller)
             }));
             topics.push(Topic::new(deps.ctx, of_topic[0].topic, first..partitions.len()));

@@ -134,7 +134,9 @@ impl Classic {
         }
         let who = Identity { id: by.member.clone(), instance: by.instance.clone() };
         self.check_generation(&who, by.generation)?.renew(step);
-        if self.state() == CompletingRebalance { Err(GroupError::RebalanceInProgress) } else { Ok(()) }
+        // That error would be fatal to a producer.
+        let must_wait = self.state() == CompletingRebalance && by.transaction.is_none();
+        if must_wait { Err(GroupError::RebalanceInProgress) } else { Ok(()) }
     }
 
     pub(super) fn leave(

@@ -141,6 +141,7 @@ impl World {
             instance: instance.map(Arc::from),
             generation,
             knows_member_epochs: false,
+            transaction: None,
         };
         self.run(|group, step| group.check_commit(step, &by))
     }

@@ -117,8 +117,13 @@ impl World {
     }
 
     fn commit(&self, member: &str, generation: i32, partition: u32) -> Result<(), GroupError> {
-        let mut by =
-            Committer { member: member.into(), instance: None, generation, knows_member_epochs: true };
+        let mut by = Committer {
+            member: member.into(),
+            instance: None,
+            generation,
+            knows_member_epochs: true,
+            transaction: None,
+        };
         self.group.update_epoch(&mut by, &topic(0), [partition].into_iter());
         self.group.check_commit(&by)
     }

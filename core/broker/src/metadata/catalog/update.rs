@@ -327,7 +327,11 @@ fn is_at_least_as_recent(state: &Vnode, known: &Vnode, topic: TopicId) -> bool {
         && known.ranges_of(topic).all(|(id, known)| {
             state.is_range_removed(id)
                 || state.range(id).is_some_and(|range| {
-                    range.next_segment_seq >= known.next_segment_seq && range.sealed_end >= known.sealed_end
+                    let [new, old] =
+                        [range, known].map(|it| (it.compaction().revision, it.compaction().staged.is_none()));
+                    range.next_segment_seq >= known.next_segment_seq
+                        && range.sealed_end >= known.sealed_end
+                        && new >= old
                 })
         })
 }

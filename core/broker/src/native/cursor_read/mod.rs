@@ -211,7 +211,9 @@ impl CursorRead {
 
     /// Whether there are records to deliver or a gap to report.
     pub(crate) fn has_news(&self) -> bool {
-        !self.is_empty() || (self.reports_gaps && (self.page.expired > 0 || self.page.lost > 0))
+        !self.is_empty()
+            || (self.reports_gaps && (self.page.expired > 0 || self.page.lost > 0))
+            || (self.lookup.is_some() && self.page.first_empty.is_some())
     }
 
     /// Why a range could not be read.
@@ -224,7 +226,9 @@ impl CursorRead {
     /// The error for a read that ends without records, if that is one.
     pub(super) fn error_if_empty(&self) -> Option<Reason> {
         match self.failed() {
-            None if self.lookup.is_some() && self.page.expired > 0 => Some(Reason::RecordExpired),
+            None if self.lookup.is_some() && (self.page.expired > 0 || self.page.first_empty.is_some()) => {
+                Some(Reason::RecordExpired)
+            }
             None | Some(Reason::PositionBeyondEnd) if self.lookup.is_some() => Some(Reason::NoSuchRecord),
             failed => failed,
         }

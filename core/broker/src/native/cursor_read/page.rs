@@ -24,6 +24,8 @@ pub(super) struct Page {
     pub(super) lost: u64,
     /// Offsets skipped because retention deleted them.
     pub(super) expired: u64,
+    /// The first position that had no record, because of compaction or a transaction, with its append time.
+    pub(super) first_empty: Option<(SpanPosition, WallTime)>,
     /// Bytes scanned by the key filter.
     pub(super) filtered_bytes: u64,
 }
@@ -59,6 +61,11 @@ impl CursorRead {
     /// Takes what fits from a slice that starts at the current position and returns the remainder.
     fn take(&mut self, slice: BatchSlice, filter: Option<&KeyFilter>) -> Result<BatchSlice, MalformedBatch> {
         assert!(slice.first >= self.positions[self.index].next, "no record is delivered twice");
+        if slice.count == 0 {
+            self.page.first_empty.get_or_insert((self.positions[self.index], slice.append_time));
+            self.move_to(self.scan.until.map_or(slice.end, |until| until.min(slice.end)));
+            return Ok(slice.take(self.budget())?.1);
+        }
         let (count, decoded_bytes) = (self.page.count, slice.decoded_bytes());
         let rest = match filter.filter(|_| self.scan.span.is_none()) {
             None => {
@@ -108,9 +115,11 @@ impl CursorRead {
         }
     }
 
-    /// The position and the append time of the first record that was collected.
+    /// The position and the append time of the first record that was collected, or else of a removed one.
     pub(in crate::native) fn first_record(&self) -> Option<(SpanPosition, WallTime)> {
-        let &RecordSlice { ref batch, range, span } = self.page.slices.first()?;
+        let Some(&RecordSlice { ref batch, range, span }) = self.page.slices.first() else {
+            return self.page.first_empty;
+        };
         Some((SpanPosition { range, span, next: batch.first }, batch.append_time))
     }
 

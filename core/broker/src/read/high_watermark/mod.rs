@@ -12,6 +12,7 @@
 
 pub(crate) mod locate;
 pub(crate) mod publisher;
+pub(crate) mod stable;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -48,6 +49,7 @@ struct RangeWatermark {
     segment: SegmentId,
     /// The exclusive watermark, and the last ticket issued before it was requested.
     end: Option<(Offset, u64)>,
+    reported: Option<Box<stable::Reported>>,
     query: Option<RpcId>,
     poll: Option<RpcId>,
     waiters: Vec<WatermarkWaiter>,
@@ -163,6 +165,14 @@ impl Watermarks {
         }
         let end = match reply {
             Some(Message::WatermarkReply(WatermarkReply::Committed { end })) => Some(*end),
+            Some(Message::WatermarkReply(WatermarkReply::Transactional { end, oldest, aborted })) => {
+                if watermark.end.is_none_or(|(known, _)| known <= *end) {
+                    let reported = watermark.reported.get_or_insert_default();
+                    reported.oldest = *oldest;
+                    aborted.iter().for_each(|aborted| reported.aborts.insert(*aborted));
+                }
+                Some(*end)
+            }
             _ => None,
         };
         let before = watermark.end;
@@ -236,7 +246,8 @@ impl Watermarks {
     }
 
     fn entry_mut(&mut self, segment: SegmentId) -> &mut RangeWatermark {
-        let new = |waiters| RangeWatermark { segment, end: None, query: None, poll: None, waiters };
+        let new =
+            |waiters| RangeWatermark { segment, end: None, reported: None, query: None, poll: None, waiters };
         let watermark = self.ranges.entry(segment.range).or_insert_with(|| new(Vec::new()));
         if watermark.segment != segment {
             // Carry the waiters over to the new segment. They locate their offset again when resumed.

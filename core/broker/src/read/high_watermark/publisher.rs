@@ -33,6 +33,8 @@ struct Subscriber {
     call: CallId,
     segment: SegmentId,
     known: Offset,
+    /// The peer has the aborts below this offset.
+    known_end: Offset,
     deadline: Instant,
     /// A query that waits for the local fsync of acknowledged records.
     is_query: bool,
@@ -81,7 +83,7 @@ impl Publisher {
                 if self.count < limits::WATERMARK_SUBSCRIBERS_MAX {
                     let deadline = ctx.rt.now.plus(wait);
                     probe!("read: a watermark query waits for the primary's fsync", is_query);
-                    let subscriber = Subscriber { node, call, segment, known, deadline, is_query };
+                    let subscriber = Subscriber { node, call, segment, known, known_end, deadline, is_query };
                     self.by_range.entry(segment.range).or_default().push(subscriber);
                     self.count += 1;
                     return ctx.rt.timers.set_earliest(ReadTimer::PeerPolls, deadline);
@@ -90,7 +92,7 @@ impl Publisher {
             }
             reply => reply,
         };
-        ctx.rt.respond(node, call, Message::WatermarkReply(reply));
+        ctx.rt.respond(node, call, with_transactions(writer, segment, known_end, reply));
     }
 
     /// Responds to the range's polls if the watermark advanced or the segment changed.
@@ -104,9 +106,9 @@ impl Publisher {
             WatermarkReply::Committed { end } => end > subscriber.known,
             _ => true,
         };
-        for Subscriber { node, call, segment, .. } in self.take(Some(range), has_update) {
-            let reply = replies[&segment];
-            ctx.rt.respond(node, call, Message::WatermarkReply(reply));
+        for Subscriber { node, call, segment, known_end, .. } in self.take(Some(range), has_update) {
+            let reply = replies[&segment].clone();
+            ctx.rt.respond(node, call, with_transactions(writer, segment, known_end, reply));
         }
     }
 
@@ -116,10 +118,10 @@ impl Publisher {
         if let Some(at) = self.by_range.values().flatten().map(|subscriber| subscriber.deadline).min() {
             ctx.rt.timers.set(ReadTimer::PeerPolls, at);
         }
-        for Subscriber { node, call, segment, is_query, .. } in due {
+        for Subscriber { node, call, segment, known_end, is_query, .. } in due {
             let reply =
                 if is_query { WatermarkReply::Overloaded } else { watermark_reply(ctx, writer, segment) };
-            ctx.rt.respond(node, call, Message::WatermarkReply(reply));
+            ctx.rt.respond(node, call, with_transactions(writer, segment, known_end, reply));
         }
     }
 }
@@ -138,9 +140,34 @@ fn watermark_reply(ctx: &Context, writer: &Writer, segment: SegmentId) -> Waterm
     if hint != Some(ctx.rt.config.node) {
         return WatermarkReply::NotPrimary { hint };
     }
+    let is_tracked = || writer.range(segment.range).is_some_and(|it| it.transactions.covers(segment));
     match writer.committed_end(segment.range) {
+        Some(end) if end > entry.start && vnode.ledger(segment.range).is_some() && !is_tracked() => {
+            WatermarkReply::Sealed
+        }
         Some(end) => WatermarkReply::Committed { end },
         // A previous process opened this segment, and it is being sealed.
         None => WatermarkReply::Sealed,
     }
+}
+
+fn with_transactions(
+    writer: &Writer,
+    segment: SegmentId,
+    known_end: Offset,
+    mut reply: WatermarkReply,
+) -> Message {
+    if let WatermarkReply::Committed { end } = reply
+        && let Some(local) =
+            writer.range(segment.range).map(|it| &it.transactions).filter(|it| it.covers(segment))
+        && let Some(aborts) = local.aborts()
+    {
+        let aborted = aborts.iter().filter(|it| (known_end..end).contains(&it.marker)).collect();
+        reply = WatermarkReply::Transactional {
+            end,
+            oldest: local.open_at(end).min_by_key(|it| it.first),
+            aborted,
+        };
+    }
+    Message::WatermarkReply(reply)
 }

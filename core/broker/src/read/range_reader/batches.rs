@@ -8,15 +8,17 @@ use types::{Offset, SegmentId};
 
 use super::{Found, RangeReader, ReadResult, read_failed};
 use crate::context::Context;
-use crate::payload::{self, BatchSlice, MalformedBatch};
+use crate::payload::{self, BatchSlice, MalformedBatch, Remainder};
 use crate::probe::probe;
 use crate::read::high_watermark::locate::Location;
 use crate::read::readahead::Key;
-use crate::read::{Caller, Reader};
+use crate::read::{Caller, Reader, Stable};
 use crate::runtime::tags::read::ReadError;
 use crate::write::Writer;
 
 /// Yields consecutive committed batches of one segment. The first starts at the offset that was read.
+///
+/// A compacted batch yields several slices. Offsets without a record yield a slice without records.
 #[derive(Debug)]
 pub(crate) struct Batches {
     /// The offsets that are yet to be yielded. The next read starts at their end.
@@ -24,12 +26,14 @@ pub(crate) struct Batches {
     /// The size of the buffer that any of the batches keeps alive.
     buffer_bytes: usize,
     segment: SegmentId,
-    /// What an earlier caller left of a batch. If there is one, `stored` is empty.
-    remainder: Option<BatchSlice>,
+    /// What is left of the last batch that was entered, perhaps by an earlier caller.
+    remainder: Option<Remainder>,
     stored: Arc<Vec<Batch>>,
     /// How many of `stored` have been yielded.
     yielded: usize,
     is_sealed: bool,
+    /// Set if aborted batches must be hidden.
+    stable: Option<Box<Stable>>,
 }
 
 impl Iterator for Batches {
@@ -37,17 +41,32 @@ impl Iterator for Batches {
 
     fn next(&mut self) -> Option<Self::Item> {
         if let Some(remainder) = self.remainder.take() {
-            self.offsets.start = self.offsets.end;
-            return Some(Ok(remainder));
+            self.offsets.start = remainder.span().end;
+            return Some(Ok(self.enter(remainder)));
         }
         let batch = self.stored.get(self.yielded).filter(|_| !self.offsets.is_empty())?;
         self.yielded += 1;
         let from = std::mem::replace(&mut self.offsets.start, batch.header.end_offset());
-        Some(BatchSlice::from_batch(self.segment, batch, from))
+        if self.is_aborted(batch) {
+            return Some(Remainder::of(self.segment, batch, from).map(Remainder::emptied));
+        }
+        Some(Remainder::of(self.segment, batch, from).map(|all| self.enter(all)))
     }
 }
 
 impl Batches {
+    /// Ends the batches at the last stable offset, and hides aborted ones. Returns whether any are left.
+    pub(super) fn limit_to(&mut self, stable: Stable) -> bool {
+        self.offsets.end = self.offsets.end.min(stable.end);
+        self.stable = Some(Box::new(stable));
+        !self.offsets.is_empty()
+    }
+
+    /// Whether the caller must drop a batch that it has taken whole. As a slice, that would have no records.
+    pub(crate) fn is_aborted(&self, batch: &Batch) -> bool {
+        self.stable.as_ref().is_some_and(|stable| stable.is_aborted(batch))
+    }
+
     /// Yields the next batch as it is stored, if `accepts` it. The caller must have set `needs_whole_batches`.
     pub(crate) fn next_whole_if(&mut self, accepts: impl FnOnce(&Batch) -> bool) -> Option<&Batch> {
         assert!(self.remainder.is_none(), "the caller did not ask for whole batches");
@@ -56,6 +75,12 @@ impl Batches {
         self.yielded += 1;
         self.offsets.start = batch.header.end_offset();
         Some(batch)
+    }
+
+    fn enter(&mut self, remainder: Remainder) -> BatchSlice {
+        let first;
+        (first, self.remainder) = remainder.split_first();
+        first
     }
 
     /// The memory that a caller pays for once it takes any record. Ask before the first batch is yielded.
@@ -82,10 +107,10 @@ impl Reader {
         batches: Batches,
         rest: Option<BatchSlice>,
     ) {
-        let Batches { offsets, buffer_bytes, segment, stored, yielded, is_sealed, .. } = batches;
+        let Batches { offsets, buffer_bytes, segment, stored, yielded, is_sealed, remainder, .. } = batches;
         let (taken, left) = stored.split_at(yielded);
         self.ranges.budget.meter(&mut caller.allowance, ctx.rt.now);
-        if let Some(rest) = rest {
+        for rest in rest.map(Remainder::from).into_iter().chain(remainder) {
             let bytes = buffer_bytes + taken.last().map_or(0, payload::decoded_bytes);
             self.ranges.partial_batches.put(segment, rest, bytes);
         }
@@ -109,11 +134,19 @@ impl RangeReader {
             let (stored, buffer_bytes) = self.readahead.take(key)?;
             return self.committed_batches(ctx, writer, key, stored.into(), buffer_bytes);
         };
-        let offsets = slice.first..slice.end;
+        let offsets = slice.span();
         (offsets.end <= self.readable_until(ctx, writer, key)?).then(|| {
             let (remainder, stored) = (Some(slice), Arc::default());
-            let batches =
-                Batches { offsets, buffer_bytes, segment, remainder, stored, yielded: 0, is_sealed: false };
+            let batches = Batches {
+                offsets,
+                buffer_bytes,
+                segment,
+                remainder,
+                stored,
+                yielded: 0,
+                is_sealed: false,
+                stable: None,
+            };
             Ok(Found::Batches(batches))
         })
     }
@@ -145,8 +178,16 @@ impl RangeReader {
             return Some(Err(read_failed(ctx, key, "the replica did not return the batch at this offset")));
         }
         let (offsets, is_sealed) = (from..next, self.prefetch_sequential(ctx, segment, &stored));
-        let batches =
-            Batches { offsets, buffer_bytes, segment, remainder: None, stored, yielded: 0, is_sealed };
+        let batches = Batches {
+            offsets,
+            buffer_bytes,
+            segment,
+            remainder: None,
+            stored,
+            yielded: 0,
+            is_sealed,
+            stable: None,
+        };
         Some(Ok(Found::Batches(batches)))
     }
 

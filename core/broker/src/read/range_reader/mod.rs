@@ -29,7 +29,7 @@ use super::high_watermark::locate::Location;
 use super::high_watermark::{WatermarkWaiter, Watermarks};
 use super::partial_batch_cache::PartialBatchCache;
 use super::readahead::{Key, Readahead};
-use super::{Caller, Reader, complete};
+use super::{Caller, Reader, Stable, complete};
 use crate::api::action::LogEvent;
 use crate::budget::Limits;
 use crate::context::Context;
@@ -44,7 +44,7 @@ pub(crate) enum Found {
     /// The caller takes what it needs, and passes the rest to [`Reader::finish`].
     Batches(Batches),
     Gap(Gap),
-    /// Nothing is committed there yet.
+    /// Nothing is committed there yet, or it follows the start of an open transaction.
     End,
     /// The range was split or merged and ends there for good. Its keys continue in its children.
     Replaced,
@@ -72,7 +72,14 @@ impl Reader {
         offsets: Range<Offset>,
     ) -> Poll<ReadResult> {
         let at = Target { range, from: offsets.start, until: offsets.end };
-        let result = self.ranges.read(ctx, writer, caller, at);
+        let mut result = self.ranges.read(ctx, writer, caller, at);
+        if let Poll::Ready(Ok(Found::Batches(batches))) = &mut result
+            && let Some(stable) = self.ranges.stable_for(ctx, writer, caller, range)
+            && !batches.limit_to(stable)
+        {
+            // The segment was sealed during the read, and the ledger has yet to follow.
+            result = Poll::Ready(Err(ReadError::Unavailable));
+        }
         match &result {
             Poll::Pending => _ = self.ranges.suspended.insert(caller.tag, (at, None)),
             Poll::Ready(Err(ReadError::Unavailable)) => self.retry_later(ctx, range),
@@ -242,9 +249,23 @@ impl RangeReader {
                 Found::Gap(Gap::absent(vnode, range, from..first.min(until)))
             }
             Location::Segment { segment, .. } => {
-                return self.read_segment(ctx, writer, caller, (segment, from));
+                match self.stable_for(ctx, writer, caller, range).filter(|stable| from >= stable.end) {
+                    None => return self.read_segment(ctx, writer, caller, (segment, from)),
+                    Some(_)
+                        if self.watermarks.is_watermark_stale(ctx, range, 0)
+                            || self.needs_fresh_end(ctx, caller, range) =>
+                    {
+                        return self.await_watermark(ctx, caller, range);
+                    }
+                    Some(stable) if stable.is_current => self.at_end(ctx, writer, caller, at),
+                    Some(_) => return Poll::Ready(Err(ReadError::Unavailable)),
+                }
             }
         }))
+    }
+
+    fn stable_for(&self, ctx: &Context, writer: &Writer, caller: &Caller, range: RangeId) -> Option<Stable> {
+        if caller.reads_uncommitted { None } else { self.watermarks.stable(ctx, writer, range) }
     }
 
     fn needs_fresh_end(&self, ctx: &Context, caller: &Caller, range: RangeId) -> bool {
@@ -371,8 +392,8 @@ impl RangeReader {
                     Location::End | Location::Unknown => return None,
                 }
             }
-            // The segment was sealed empty and deleted, or its topic was deleted.
-            StoreFailure::Store(E::NoSuchSegment) if !ctx.meta.contains_segment(segment) => return None,
+            // The segment was deleted, or replaced by compaction.
+            _ if !ctx.meta.contains_segment(segment) => return None,
             // The seal is about to record the loss, which the retry then reports.
             StoreFailure::Store(E::Damaged(_) | E::NoSuchSegment) if writer.is_recovering(segment) => {
                 ctx.emit(InternalEvent::ReadFailed(segment));

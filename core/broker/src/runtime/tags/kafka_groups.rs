@@ -26,6 +26,8 @@ pub(crate) enum KafkaGroupsCall {
     FindLeader(VnodeId),
     /// The change of offsets with this sequence number.
     Commit(u64),
+    /// That change waits for the coordinator of its transaction.
+    Confirm(u64),
 }
 
 /// The topics on which a census has found positions of a group.

@@ -18,6 +18,9 @@ pub(crate) enum MaintenanceTimer {
     Repair(RepairTimer),
     LoadReport,
     AutoSplitScan,
+    CompactionScan,
+    /// The compaction rate limit allows the next step.
+    CompactionStep,
     Close(TopicId),
 }
 
@@ -28,6 +31,8 @@ pub(crate) enum MaintenanceIo {
     Remove(SegmentId),
     Quarantine(SegmentId),
     Repair(RepairIo),
+    /// With the number of the pass.
+    Compaction(u64),
 }
 
 impl MaintenanceIo {
@@ -112,6 +117,7 @@ pub(crate) enum BackfillStep {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum MaintenanceProposal {
     Expire(SegmentId),
+    Compaction,
     FailoverSeal(SegmentId),
     DeleteTopic(TopicId),
     SetReplicas(SegmentId),

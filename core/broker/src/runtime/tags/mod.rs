@@ -9,6 +9,7 @@ pub(crate) mod maintenance;
 pub(crate) mod metadata;
 pub(crate) mod read;
 pub(crate) mod replica;
+pub(crate) mod transactions;
 pub(crate) mod write;
 
 use types::VnodeId;
@@ -41,6 +42,7 @@ by_owner! {
         Health,
         Groups(groups::GroupsTimer),
         KafkaGroups(kafka_groups::KafkaGroupsTimer),
+        Transactions(transactions::TransactionsTimer),
         Maintenance(maintenance::MaintenanceTimer),
         Control,
         Recovery(control::RecoveryTimer),
@@ -48,6 +50,8 @@ by_owner! {
         Gate,
     /// Checks the Kafka batches that wait for a pin or a seal.
     KafkaProduce,
+        /// The next step of the pass over the ranges with transactions.
+        Ledgers,
         EvictTopics,
         RestrictVnode,
         Admin(admin::AdminTimer),
@@ -69,8 +73,11 @@ by_owner! {
     #[derive(Debug)]
     enum Call {
         Metadata(metadata::MetadataCall),
+        Confirm(write::ConfirmCall),
+        Overdue(write::OverdueCall),
         Groups(groups::GroupsCall),
         KafkaGroups(kafka_groups::KafkaGroupsCall),
+        Transactions(transactions::TransactionsCall),
         Admin(admin::AdminCall),
     }
 
@@ -93,9 +100,11 @@ by_owner! {
         Ignore,
         Write(write::WriteProposal),
         Pin(write::PinProposal),
+        Ledger(write::LedgerProposal),
         Lookup(read::LookupProposal),
         Groups(groups::GroupsProposal),
         KafkaGroups(kafka_groups::KafkaGroupsProposal),
+        Transactions(transactions::TransactionsProposal),
         Maintenance(maintenance::MaintenanceProposal),
         Control(control::ControlProposal),
         Admin(admin::AdminProposal),
@@ -134,6 +143,8 @@ pub(crate) enum Barrier {
     KafkaGroupAccess(Scope),
     /// Commits need to know that this node still coordinates their groups.
     KafkaCommit(Scope),
+    /// The coordinator of transactions is about to reply, or to take a topic for deleted.
+    Transactions(Scope),
     /// Before a Kafka batch is refused as out of sequence.
     KafkaSequence(Scope),
     /// Requests name an unknown topic or range.

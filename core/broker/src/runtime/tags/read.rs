@@ -10,6 +10,8 @@ pub(crate) enum ReadTag {
     Native(NativeRead),
     Groups(GroupsRead),
     Kafka(RequestId, KafkaRead),
+    /// The scan for a range's ledger.
+    Ledger(RangeId),
 }
 
 /// Each has the index of a partition or topic in its request.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use types::{Offset, RangeId, SegmentId, TopicId};
+use types::{Offset, ProducerId, RangeId, SegmentId, TopicId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum WriteTimer {
@@ -16,7 +16,25 @@ pub(crate) enum WriteTimer {
     RollByAge(RangeId),
     RetrySeal(RangeId),
     SealIfQuarantined(RangeId),
+    /// Ends the wait of transactional batches and markers for the range's ledger.
+    AwaitLedger(RangeId),
 }
+
+/// Asks a producer's coordinator to confirm a transactional batch. No two calls have the same `ticket`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ConfirmCall {
+    pub(crate) range: RangeId,
+    pub(crate) producer: ProducerId,
+    pub(crate) ticket: u64,
+}
+
+/// Asks the coordinator about a transaction that has long been open in a range.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OverdueCall(pub(crate) RangeId, pub(crate) types::transaction::OpenTransaction);
+
+/// Adds the result of a scan to a range's ledger.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LedgerProposal(pub(crate) RangeId);
 
 /// Sub-batches forwarded to this range's primary.
 #[derive(Clone, Copy, Debug)]

@@ -230,6 +230,19 @@ fn stream_follows_a_forced_reset_and_cannot_undo_it() {
 }
 
 #[test]
+fn reset_reports_the_lag_in_ranges_that_its_node_has_not_read() {
+    on_every_node(|cluster, node, other| {
+        let cursor = fetch_page(cluster, node, &Fetch { max: 100, ..fetch("t") }).cursor;
+        assert_eq!(cluster.call(node, commit("t", "g", &cursor)), Reply::DONE);
+        produce_numbered(cluster, node, 40..70);
+        let (topic, group, cursor) = (name("t"), name("g"), Some(cursor));
+        let reset = ResetGroup { topic, group, cursor, source_group: None, force: true, dry_run: true };
+        let reply = cluster.call(other, wire::Request::ResetGroup(reset));
+        assert_eq!(reply, Reply::Ok(Payload::GroupReset { lag_before: 30, lag_after: 30 }));
+    });
+}
+
+#[test]
 fn consumer_without_a_member_name_blocks_even_a_forced_reset() {
     on_every_node(|cluster, node, other| {
         let page = fetch_page(cluster, node, &fetch("t"));

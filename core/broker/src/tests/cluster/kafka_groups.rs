@@ -138,8 +138,13 @@ fn next_generation_waits_for_an_accepted_commit_without_expiring() {
     let member = start_group(&mut cluster, "g");
     let broker = &mut cluster.nodes[0];
     let session = broker.session(&user_with(Permissions { admin: true, ..Permissions::default() }));
-    let by =
-        Committer { member: member.id.clone(), instance: None, generation: 1, knows_member_epochs: false };
+    let by = Committer {
+        member: member.id.clone(),
+        instance: None,
+        generation: 1,
+        knows_member_epochs: false,
+        transaction: None,
+    };
     let ticket = broker
         .node
         .kafka_groups

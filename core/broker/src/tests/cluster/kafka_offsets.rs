@@ -38,7 +38,13 @@ fn commit_of(group: &str, offset: i64) -> Request {
 }
 
 fn commit_on(topic: TopicName, group: &str, offset: i64) -> Request {
-    let by = Committer { member: "".into(), instance: None, generation: -1, knows_member_epochs: true };
+    let by = Committer {
+        member: "".into(),
+        instance: None,
+        generation: -1,
+        knows_member_epochs: true,
+        transaction: None,
+    };
     let offsets = (0..4).map(|partition| (partition, CommittedOffset::new(offset))).collect();
     request(group, GroupOp::Commit { by, topic, offsets })
 }
@@ -48,7 +54,7 @@ fn commit_offset(cluster: &mut Cluster, group: &str, offset: i64) -> GroupReply 
 }
 
 /// Returns the leader of the topic's vnode, and a group at offset 1 that another node coordinates.
-fn cluster_with_remote_coordinator() -> (Cluster, usize, String) {
+pub(super) fn cluster_with_remote_coordinator() -> (Cluster, usize, String) {
     let mut cluster = cluster_with_kafka_port();
     cluster.reshard(4);
     cluster.advance(Duration::from_secs(5));

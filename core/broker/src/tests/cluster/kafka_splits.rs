@@ -84,7 +84,7 @@ fn stopped_group_starts_anew_unless_it_has_committed_one_half() {
     let members = ["half", "none"].map(|group| (group, start_group(&mut cluster, group)));
     cluster.call(0, split(0));
     let Identity { id: member, instance } = members[0].1.clone();
-    let by = Committer { member, instance, generation: 1, knows_member_epochs: false };
+    let by = Committer { member, instance, generation: 1, knows_member_epochs: false, transaction: None };
     let offsets = [(0, CommittedOffset::new(7))].into();
     run(&mut cluster, "half", GroupOp::Commit { by, topic: topic(), offsets });
     for (group, member) in members {
@@ -121,7 +121,13 @@ fn manual_assigner_that_first_commits_after_a_split_gets_the_other_half() {
     let create = wire::Request::CreateTopicWith { topic: topic_name, keyspace_bits: 0, ranges: 2, settings };
     assert_eq!(cluster.call(0, Request::Wire(create)), Reply::DONE);
     let commit = |cluster: &mut Cluster, group| {
-        let by = Committer { member: "".into(), instance: None, generation: -1, knows_member_epochs: false };
+        let by = Committer {
+            member: "".into(),
+            instance: None,
+            generation: -1,
+            knows_member_epochs: false,
+            transaction: None,
+        };
         let offsets = [(0, CommittedOffset::new(7))].into();
         run(cluster, group, GroupOp::Commit { by, topic: topic(), offsets });
     };

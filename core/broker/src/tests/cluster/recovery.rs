@@ -25,6 +25,7 @@ fn recover(old: &TestBroker, log: SalvagedLog, key: Option<&'static str>) -> Clu
             base: extent.base,
             end: extent.end,
             bytes: extent.bytes,
+            is_sealed: extent.state == storage::store::State::Sealed,
             sample_key,
             has_kafka_batch: false,
         };
@@ -52,6 +53,27 @@ fn for_each_hole(old: &TestBroker, more: u64, mut check: impl FnMut(SalvagedLog)
         let entries = &mut log.groups.get_mut(&FIRST_VNODE).unwrap().entries;
         entries.retain(|index, _| !(lost..=lost + more).contains(index));
         check(log);
+    }
+}
+
+#[test]
+fn compacted_records_survive_the_loss_of_their_swap() {
+    let mut old = TestBroker::new_on(OnDisk, |config| {
+        (config.segment_bytes, config.store.prealloc_file_bytes) = (1, 4096);
+    });
+    assert_eq!(
+        old.call(crate::tests::policies::create_with("t", 1, "cleanup.policy", "compact")),
+        Reply::DONE
+    );
+    let created = salvage(&old).groups[&FIRST_VNODE].last.0;
+    for record in [("a", "a1"), ("b", "b1"), ("a", "a2")] {
+        assert_eq!(old.call(produce_keyed("t", &[record])), produced(1));
+    }
+    (0..80).for_each(|_| old.advance(Duration::from_millis(100)));
+    for last in created..=salvage(&old).groups[&FIRST_VNODE].last.0 {
+        let mut log = salvage(&old);
+        log.groups.get_mut(&FIRST_VNODE).unwrap().entries.retain(|index, _| *index <= last);
+        assert_eq!(recover(&old, log, None).read_all(0, "t"), ["b1", "a2"], "up to entry {last}");
     }
 }
 

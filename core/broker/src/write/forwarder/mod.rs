@@ -254,7 +254,8 @@ impl Forwarders {
         let forwarder = self.range_mut(id);
         let queued = forwarder.queue.pop_front().expect("a sub-batch is queued");
         let bytes = queued.bytes();
-        let Records { records, encoding, count, crc, sequence, .. } = queued.request.records.clone();
+        let Records { records, encoding, count, crc, sequence, transaction, .. } =
+            queued.request.records.clone();
         forwarder.target = Some(to);
         forwarder.sent_bytes += bytes;
         forwarder.last_number += 1;
@@ -273,6 +274,7 @@ impl Forwarders {
             records: records.into(),
             encoding,
             sequence,
+            transaction,
         });
         outgoing.bytes += bytes;
     }
@@ -332,6 +334,7 @@ impl Forwarder {
                 Refusal::ClockAhead { now_ms } => Error::ClockAhead(now_ms),
                 Refusal::OutOfOrder => Error::OutOfOrder,
                 Refusal::WrongSequence => Error::WrongSequence,
+                Refusal::Transaction(refusal) => Error::Transaction(refusal),
                 Refusal::Fenced => Error::Fenced,
                 Refusal::InsufficientDomains => Error::InsufficientDomains,
                 _ if self.last_stored > Some(sent.number) => Error::Unavailable,

@@ -20,6 +20,7 @@ fn sub_batch(order: u64) -> Queued {
         crc: 0,
         sequence: None,
         sample: None,
+        transaction: None,
     };
     Queued { order, deadline: Instant(order), request: PendingAppend { requester, records } }
 }

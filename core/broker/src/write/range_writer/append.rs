@@ -34,6 +34,10 @@ impl RangeWriter {
             bytes: request.bytes(),
         });
         self.rewind_if_ahead(env);
+        if request.records.transaction.is_some() && self.may_start_tracking(&env.ctx.meta) {
+            // A snapshot brings a ledger without an event, and this batch must not overtake those that waited.
+            self.append_waiting(env);
+        }
         match self.state {
             WriterState::Open(_) => {
                 let deferred = self.append_deduplicated(env, request);
@@ -122,7 +126,10 @@ impl RangeWriter {
             base_offset: open.appended_end,
             append_time: self.appended_at,
             epoch: EPOCH_FIRST,
-            producer: sequence.map(header_producer).unwrap_or_default(),
+            producer: match &written.transaction {
+                Some(step) => self.transactions.fields(step),
+                None => sequence.map(header_producer).unwrap_or_default(),
+            },
             payload_crc: open.seed.combine(written.crc, len as u64),
         };
         let (from, end) = (open.appended_end, header.end_offset());
@@ -142,6 +149,9 @@ impl RangeWriter {
         if header.flags.encoding() == types::Encoding::Kafka {
             super::summary::RunningSummary::extend(&mut self.summary, segment, open.base, &batch);
         }
+        if let Some(step) = &written.transaction {
+            self.transactions.on_append(step, &batch, open.committed_end);
+        }
         // Send to the followers first, so that the network round trip overlaps with the local write.
         set.replicate(ctx, &batch);
         let (local, tag) = (ctx.rt.config.node, WriteIo(segment, WriteStep::Append { from, end }));
@@ -152,11 +162,12 @@ impl RangeWriter {
     fn roll_if_full(&mut self, env: &mut Env<'_>, grown_by: u64) {
         let (open, config) = (self.state.expect_open(), &env.ctx.rt.config);
         if open.bytes == grown_by
-            && let Some(age) = retention_rules::own_segment_age(&env.ctx.meta, self.id.topic)
+            && let Some(age) = retention_rules::own_segment_age(&env.ctx.meta, config, self.id.topic)
         {
             env.ctx.rt.timers.set(WriteTimer::RollByAge(self.id), open.opened_at.plus(age));
         }
         let is_full = open.bytes >= config.segment_bytes
+            || self.transactions.is_full()
             // Compressed or Kafka records could otherwise exceed the offset gap that `data_loss` reserves.
             || open.appended_end.since(open.base) >= data_loss::records_max(config.segment_bytes)
             // Resolving the topic's policy for every small append would be too slow.

@@ -22,6 +22,7 @@ mod sealer;
 mod summary;
 #[cfg(test)]
 mod test_access;
+mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -47,6 +48,7 @@ pub(crate) use meter::{Meter, Rate};
 pub(crate) use range::{InFlightAppend, OpenSegment, PendingAppend, RangeWriter, WriterState};
 pub(crate) use replication::ReplicaSet;
 pub(crate) use sealer::{SealStep, Sealer};
+pub(crate) use transactions::{answer_of, ask_coordinator};
 
 /// Delay before a retry after a disk failure.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
@@ -93,6 +95,8 @@ struct Shared {
     disk_full_until: Instant,
     pacer: pacing::Pacer,
     quorum_checks: idempotence::QuorumChecks,
+    /// That of the latest request to confirm a transactional batch.
+    last_ticket: u64,
     dedup: DedupStats,
     quorums: QuorumStats,
     follow_ups: VecDeque<(RangeId, FollowUp)>,
@@ -191,6 +195,7 @@ impl Ranges {
                 let ids: Vec<_> = ctx.meta.state_for(topic).ranges_of(topic).map(|(id, _)| id).collect();
                 ids.into_iter().for_each(|id| self.recover_stale_segment(ctx, id));
             }
+            E::LedgerChanged(id) => self.update(ctx, id, RangeWriter::append_waiting),
             E::TopicMigrated(topic) => self.reconcile(ctx, self.ids_of(topic)),
             E::SnapshotInstalled(vnode) => {
                 let ids = self.writers.keys().filter(|id| ctx.meta.owner_of(id.topic) == Some(vnode));
@@ -214,6 +219,7 @@ impl Ranges {
             WriteTimer::CheckFollowers => self.check_followers(ctx),
             WriteTimer::ImprovePlacement => self.improve_placement(ctx),
             WriteTimer::RollByAge(id) => self.update(ctx, id, RangeWriter::roll_if_aged),
+            WriteTimer::AwaitLedger(id) => self.update(ctx, id, RangeWriter::on_ledger_timeout),
             WriteTimer::RetrySeal(id) => self.update(ctx, id, RangeWriter::retry_seal),
             WriteTimer::SealIfQuarantined(id) => self.update(ctx, id, RangeWriter::on_read_failed),
             WriteTimer::Forward => unreachable!("the forwarder handles its own timer"),

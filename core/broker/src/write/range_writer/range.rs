@@ -42,6 +42,7 @@ pub(crate) struct RangeWriter {
     pub(crate) meter: Meter,
     pub(super) balance: super::balance::Balance,
     pub(super) summary: Option<Box<super::summary::RunningSummary>>,
+    pub(crate) transactions: super::transactions::Transactions,
 }
 
 /// The lifecycle of a range's active segment.
@@ -158,6 +159,7 @@ impl RangeWriter {
             waiting: VecDeque::new(),
             balance: Default::default(),
             summary: None,
+            transactions: Default::default(),
             appended_at: append_times::recorded_floor(ctx, id),
             paused_at: None,
             rolled_at: None,

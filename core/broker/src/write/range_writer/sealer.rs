@@ -226,7 +226,8 @@ impl RangeWriter {
 
     /// Moves on from `Draining` if no appends are in flight.
     pub(super) fn seal_if_drained(&mut self, env: &mut Env<'_>) {
-        let Some(sealer @ &Sealer { step: SealStep::Draining { failed }, bytes, .. }) = self.sealer() else {
+        let Some(sealer @ &Sealer { step: SealStep::Draining { failed }, base, bytes, .. }) = self.sealer()
+        else {
             return;
         };
         if failed && sealer.in_flight.is_empty() {
@@ -246,6 +247,7 @@ impl RangeWriter {
         // A quorum has every record and no more will be sent, so commit the seal first and seal the replicas
         // afterwards. Repair seals any replica that misses the request.
         self.propose_seal(env, end, bytes);
+        self.propose_ledger(env.ctx, base, end);
     }
 
     fn fence_local_replica(&mut self, env: &mut Env<'_>) {

@@ -117,7 +117,7 @@ impl Acl {
         require(!user.is_empty() && user != WILDCARD, "The principal must name one user, as User:NAME.")?;
         require(
             matches!(resource, TOPIC | GROUP) || resource == CLUSTER && name == CLUSTER_NAME,
-            "Only topics, groups and the cluster have ACLs.",
+            "Only topics, groups and the cluster have ACLs. A group's ACL covers the same transactional id.",
         )?;
         // A literal name that ends in a star would otherwise become a prefix.
         let is_name = !name.is_empty() && !name.contains(WILDCARD);

@@ -16,8 +16,8 @@ const READ_REPLICA_VERSION: i16 = 11;
 /// From this version on, lengths are varints, and each struct ends with its tagged fields.
 const FLEXIBLE_VERSION: i16 = 12;
 
-/// A partition's start and high watermark, and its batches.
-pub(super) type Partition = Result<(Range<u64>, Vec<Bytes>), ErrorCode>;
+/// A partition's start and high watermark, its last stable offset, and its batches.
+pub(super) type Partition = Result<(Range<u64>, u64, Vec<Bytes>), ErrorCode>;
 
 pub(super) struct Body {
     version: i16,
@@ -57,18 +57,22 @@ impl Body {
 
     pub(super) fn put_partition(&mut self, partition: i32, result: Partition) {
         self.errors.extend(result.as_ref().err());
-        let (code, start, end, records) = match result {
-            Ok((bounds, records)) => (0, bounds.start.cast_signed(), bounds.end.cast_signed(), records),
-            Err(error) => (error.code(), -1, -1, Vec::new()),
+        let (code, start, end, stable, records) = match result {
+            Ok((bounds, stable, records)) => {
+                (0, bounds.start.cast_signed(), bounds.end.cast_signed(), stable.cast_signed(), records)
+            }
+            Err(error) => (error.code(), -1, -1, -1, Vec::new()),
         };
         self.fields.put_i32(partition);
         self.fields.put_i16(code);
         self.fields.put_i64(end);
-        self.fields.put_i64(end); // The last stable offset.
+        self.fields.put_i64(stable);
         if self.version >= LOG_START_VERSION {
             self.fields.put_i64(start);
         }
-        self.put_length::<4>(0); // No aborted transactions.
+        // The node leaves out aborted batches. A client could not match a list of them to batches that were
+        // rebuilt, and would drop the producer's next transaction if an ABORT marker were lost.
+        self.put_length::<4>(0);
         if self.version >= READ_REPLICA_VERSION {
             self.fields.put_i32(-1);
         }

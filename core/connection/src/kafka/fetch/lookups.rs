@@ -42,7 +42,10 @@ pub(in crate::kafka) async fn list_offsets(cx: &Call, request: ListOffsetsReques
             entry.and_modify(|repeated| *repeated = Err(ErrorCode::InvalidRequest)).or_insert(target);
         }
     }
-    let results = look_up(cx, queries, |topic, partitions| Request::ListOffsets { topic, partitions }).await;
+    let is_committed = request.isolation_level == super::READ_COMMITTED;
+    let results =
+        look_up(cx, queries, |topic, partitions| Request::ListOffsets { topic, partitions, is_committed })
+            .await;
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|asked| {
             let found = results[&(topic.name.as_str(), asked.partition_index)];
@@ -73,7 +76,12 @@ pub(in crate::kafka) async fn offset_for_leader_epoch(
             queries.entry(topic.topic.as_str()).or_default().insert(asked.partition, target);
         }
     }
-    let results = look_up(cx, queries, |topic, partitions| Request::ListOffsets { topic, partitions }).await;
+    let results = look_up(cx, queries, |topic, partitions| Request::ListOffsets {
+        topic,
+        partitions,
+        is_committed: false,
+    })
+    .await;
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|asked| {
             let end = results[&(topic.topic.as_str(), asked.partition)];
@@ -143,7 +151,7 @@ type Outcome = Result<Option<Listed>, ErrorCode>;
 async fn look_up<'a, T: Copy>(
     cx: &Call,
     mut queries: Queries<'a, T>,
-    request: fn(TopicName, Vec<(u32, T)>) -> Request,
+    request: impl Fn(TopicName, Vec<(u32, T)>) -> Request,
 ) -> BTreeMap<(&'a str, i32), Outcome> {
     let mut results = BTreeMap::new();
     while !queries.is_empty() {

@@ -4,6 +4,7 @@
 
 mod encode;
 mod lookups;
+mod producers;
 mod progress;
 #[cfg(test)]
 mod tests;
@@ -24,6 +25,7 @@ use self::progress::{Key, Topic};
 use super::{Call, dispatch};
 
 pub(super) use lookups::{begin_replays, delete_records, list_offsets, offset_for_leader_epoch};
+pub(super) use producers::describe_producers;
 pub(super) use progress::Progress;
 
 /// The first version of Fetch whose clients know `KAFKA_STORAGE_ERROR`.
@@ -32,6 +34,7 @@ const ZSTD_VERSION: i16 = 10;
 /// Some older clients hand control records to the application.
 const GAP_MARKER_VERSION: i16 = 11;
 const TOPIC_ID_VERSION: i16 = 13;
+const READ_COMMITTED: i8 = 1;
 
 /// Returns the body of the response in parts, which share the buffers that the records were read into.
 pub(super) async fn fetch(cx: &Call, mut request: FetchRequest) -> dispatch::Body {
@@ -61,6 +64,7 @@ pub(super) async fn fetch(cx: &Call, mut request: FetchRequest) -> dispatch::Bod
         bytes_min: request.min_bytes.try_into().unwrap_or(0),
         bytes_max: request.max_bytes.try_into().unwrap_or(0),
         accepts_zstd: cx.version >= ZSTD_VERSION,
+        is_committed: request.isolation_level == READ_COMMITTED,
     };
     let (results, throttle) = read(cx, fetch).await;
     let (mut plans, mut results) = (plans.into_iter(), results.into_iter());
@@ -137,7 +141,8 @@ fn deliver(cx: &Call, topic: &mut Topic, asked: &FetchPartition, result: Convert
     // For a client that gets no marker, the partition ends with its last record. Its lag would never reach 0.
     let start = data.bounds.start;
     let end = if data.next == data.bounds.end { position.max(start) } else { data.bounds.end };
-    Ok((start..end, parts))
+    let stable = if data.next == data.stable { position.max(start) } else { data.stable.min(end) };
+    Ok((start..end, stable, parts))
 }
 
 /// The leader epoch is constant, because no node ever serves a record that could be truncated.

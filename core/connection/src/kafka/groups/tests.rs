@@ -90,14 +90,15 @@ fn opaque_protocol_works_at_every_version() {
 }
 
 #[test]
-fn groups_have_a_coordinator_and_transactions_are_refused() {
+fn groups_and_transactional_ids_have_a_coordinator() {
     let mut broker = start();
     let client = broker.connect("consumer");
     let found = broker.call(client, 0, FindCoordinatorRequest::default().with_key(string("g")));
     assert_eq!((found.error_code, &*found.host, found.port), (0, "localhost", 9092));
     let request = FindCoordinatorRequest::default().with_coordinator_keys(vec![string("g"), string("a\nb")]);
-    let refused = ErrorCode::TransactionalIdAuthorizationFailed.code();
-    for (key_type, expected) in [(0, [0, ErrorCode::InvalidGroupId.code()]), (1, [refused; 2])] {
+    for (key_type, expected) in
+        [(0, [0, ErrorCode::InvalidGroupId.code()]), (1, [0, ErrorCode::InvalidRequest.code()])]
+    {
         let found = broker.call(client, 4, request.clone().with_key_type(key_type)).coordinators;
         assert_eq!(Vec::from_iter(found.iter().map(|it| it.error_code)), expected);
     }

@@ -511,7 +511,7 @@ fn large_responses_are_paid_for_until_they_are_written() {
         client
     });
     let keys = vec![kafka::string("x".repeat(30_000)); 15];
-    let echo = FindCoordinatorRequest::default().with_key_type(1).with_coordinator_keys(keys);
+    let echo = FindCoordinatorRequest::default().with_key_type(2).with_coordinator_keys(keys);
     slow.send(4, echo.clone());
     unforeseen.send(4, echo);
     assert!(unforeseen.answered().is_empty());

@@ -39,9 +39,10 @@ pub(in crate::kafka) async fn offset_fetch(
         let mut seen = BTreeSet::new();
         request.groups.retain(|group| seen.insert(group.group_id.clone()));
         for groups in request.groups.chunks(GROUPS_AT_ONCE) {
-            response
-                .groups
-                .extend(join_all(groups.iter().map(|group| fetch_group(cx, group, deadline))).await);
+            response.groups.extend(
+                join_all(groups.iter().map(|group| fetch_group(cx, group, request.require_stable, deadline)))
+                    .await,
+            );
         }
         return response;
     }
@@ -53,7 +54,7 @@ pub(in crate::kafka) async fn offset_fetch(
         }))
     });
     let group = OffsetFetchRequestGroup::default().with_group_id(request.group_id).with_topics(topics);
-    let group = fetch_group(cx, &group, deadline).await;
+    let group = fetch_group(cx, &group, request.require_stable, deadline).await;
     response
         .with_error_code(group.error_code)
         .with_topics(group.topics.into_iter().map(before_version_8).collect())
@@ -62,6 +63,7 @@ pub(in crate::kafka) async fn offset_fetch(
 async fn fetch_group(
     cx: &Call,
     group: &OffsetFetchRequestGroup,
+    must_be_stable: bool,
     deadline: Instant,
 ) -> OffsetFetchResponseGroup {
     let mut wanted: BTreeMap<&str, BTreeSet<i32>> = BTreeMap::new();
@@ -94,9 +96,13 @@ async fn fetch_group(
     let topics = wanted.into_iter().map(|(name, partitions)| {
         let error =
             if fetched.hidden.contains(name) { ErrorCode::TopicAuthorizationFailed.code() } else { error };
+        let unstable = fetched.unstable.get(name).filter(|_| must_be_stable);
         let partitions = partitions.into_iter().map(|index| {
             let found =
                 fetched.topics.get(name).and_then(|it| it.get(&index.cast_unsigned())).unwrap_or(&none);
+            let is_unstable = unstable.is_some_and(|it| it.contains(&index.cast_unsigned()));
+            let (found, error) =
+                if is_unstable { (&none, ErrorCode::UnstableOffsetCommit.code()) } else { (found, error) };
             OffsetFetchResponsePartitions::default()
                 .with_partition_index(index)
                 .with_committed_offset(found.offset)

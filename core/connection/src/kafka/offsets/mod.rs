@@ -39,6 +39,7 @@ pub(super) async fn offset_commit(cx: &Call, request: OffsetCommitRequest) -> Of
         instance: request.group_instance_id.as_ref().map(text),
         generation: request.generation_id_or_member_epoch,
         knows_member_epochs: cx.version >= 9,
+        transaction: None,
     };
     // An application that commits without waiting would otherwise queue its heartbeats behind an fsync each.
     if request.topics.len() <= FAN_OUT {
@@ -53,7 +54,7 @@ pub(super) async fn offset_commit(cx: &Call, request: OffsetCommitRequest) -> Of
     response
 }
 
-async fn commit(
+pub(super) async fn commit(
     cx: &Call,
     group: &GroupId,
     by: &Committer,
@@ -110,7 +111,7 @@ async fn change(
     }
 }
 
-fn partition_code(result: Result<u32, i16>, partition: i32) -> i16 {
+pub(super) fn partition_code(result: Result<u32, i16>, partition: i32) -> i16 {
     match result {
         Ok(count) if u32::try_from(partition).is_ok_and(|partition| partition < count) => 0,
         Ok(_) => code(GroupError::UnknownPartition),

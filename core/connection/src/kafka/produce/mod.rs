@@ -29,20 +29,20 @@ use crate::ORDINARY_REQUEST_BYTES_MAX;
 const ORDINARY_NATIVE_BYTES_MAX: usize = 2 * ORDINARY_REQUEST_BYTES_MAX;
 /// The invalid records that one response names.
 const RECORD_ERRORS_MAX: usize = 10_000;
+/// From this version on, a batch adds its partition to its transaction.
+const IMPLICIT_ADDITION_VERSION: i16 = 12;
 
+/// For a producer without a transactional id.
 pub(super) async fn init_producer_id(cx: &Call, request: InitProducerIdRequest) -> InitProducerIdResponse {
-    let result = match request.transactional_id {
-        Some(id) if id.is_empty() => Err(ErrorCode::InvalidRequest),
-        Some(_) => Err(Refusal::Transactional.code()),
-        None if (request.producer_id.0 == -1) != (request.producer_epoch == -1) => {
-            Err(ErrorCode::InvalidRequest)
-        }
+    let result = if (request.producer_id.0 == -1) != (request.producer_epoch == -1) {
+        Err(ErrorCode::InvalidRequest)
+    } else {
         // A producer that names its current id gets a new one too, as in Kafka.
-        None => match cx.send(Request::NewProducer).await {
+        match cx.send(Request::NewProducer).await {
             Ok(Reply::Producer(id)) => Ok(id.0.cast_signed()),
             Err(Reason::PermissionDenied) => Err(ErrorCode::ClusterAuthorizationFailed),
             Ok(_) | Err(_) => Err(ErrorCode::CoordinatorLoadInProgress),
-        },
+        }
     };
     let (code, id, epoch) = result.map_or_else(|error| (error.code(), -1, -1), |id| (0, id, 0));
     InitProducerIdResponse::default()
@@ -52,10 +52,7 @@ pub(super) async fn init_producer_id(cx: &Call, request: InitProducerIdRequest) 
 }
 
 pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceResponse {
-    let refusal = match request.transactional_id {
-        Some(id) if !id.is_empty() => Some(Refusal::Transactional),
-        _ => (!(-1..=1).contains(&request.acks)).then_some(Refusal::Acks),
-    };
+    let refusal = (!(-1..=1).contains(&request.acks)).then_some(Refusal::Acks);
     let mut produce =
         Produce { cx, inline_bytes: ORDINARY_REQUEST_BYTES_MAX, record_errors: RECORD_ERRORS_MAX };
     let (mut responses, mut appends) = (Vec::with_capacity(request.topic_data.len()), Vec::new());
@@ -239,14 +236,19 @@ impl Produce<'_> {
 
 fn validate(records: &[u8], version: i16, native_bytes_max: usize) -> Result<KafkaBatch, Refusal> {
     let valid = batch::validate(records, version, native_bytes_max).map_err(Refusal::Batch)?;
-    if valid.header.transactional { Err(Refusal::Transactional) } else { Ok(KafkaBatch::new(valid)) }
+    let (is_marked, mut batch) = (valid.header.transactional, KafkaBatch::new(valid));
+    batch.may_add = version >= IMPLICIT_ADDITION_VERSION;
+    match (is_marked, batch.sequence.is_some_and(|it| it.producer.is_transactional())) {
+        (true, false) => Err(Refusal::Node(Error::UnknownProducer)),
+        (false, true) => Err(Refusal::Node(Error::NotInTransaction)),
+        _ => Ok(batch),
+    }
 }
 
 /// Why a partition's batch is not acknowledged.
 #[derive(Clone, Copy)]
 enum Refusal {
     Acks,
-    Transactional,
     Denied,
     Batch(batch::Error),
     Node(Error),
@@ -256,8 +258,9 @@ impl Refusal {
     fn code(self) -> ErrorCode {
         match self {
             Self::Acks => ErrorCode::InvalidRequiredAcks,
-            // Clients give up on this at once, and would retry most other errors for minutes.
-            Self::Transactional => ErrorCode::TransactionalIdAuthorizationFailed,
+            Self::Node(Error::NotInTransaction) => ErrorCode::InvalidTxnState,
+            Self::Node(Error::UnknownProducer) => ErrorCode::InvalidProducerIdMapping,
+            Self::Node(Error::ForeignProducer) => ErrorCode::TransactionalIdAuthorizationFailed,
             Self::Denied => ErrorCode::TopicAuthorizationFailed,
             Self::Batch(error) => error.code(),
             Self::Node(Error::NoSuchPartition) => ErrorCode::UnknownTopicOrPartition,
@@ -276,7 +279,6 @@ impl Refusal {
         entry.error_code = self.code().code();
         entry.error_message = Some(match self {
             Self::Acks => "acks must be -1, 0 or 1.".into(),
-            Self::Transactional => "This broker does not support transactions.".into(),
             Self::Denied => "The user may not produce to this topic.".into(),
             Self::Batch(error) => kafka::string(error.to_string()),
             Self::Node(error) => kafka::string(error.to_string()),

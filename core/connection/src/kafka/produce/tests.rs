@@ -76,16 +76,21 @@ fn each_partition_gets_its_own_result_in_every_version() {
 #[test]
 fn refused_requests_store_nothing() {
     let (mut broker, good) = (with_topic(&[]), || request([("t", 0, sized(1, Codec::None))]));
-    let transactional = good().with_transactional_id(Some(kafka::string("id").into()));
+    // A plain batch with a transactional producer's id, which could otherwise fence that producer.
+    let thief = kafka::batch::Producer { id: 1 << 62, epoch: 9, base_sequence: 0 };
+    let mut unmarked =
+        kafka::client::batch(&[kafka::batch::Record::new(0, None, None)], Codec::None, Some(thief)).to_vec();
+    unmarked[22] &= !0x10;
+    unmarked[17..21].copy_from_slice(&0x8bf4_6f45_u32.to_be_bytes());
     // The transactional attribute, and the checksum that goes with it.
     let mut marked = sized(1, Codec::None).to_vec();
     marked[22] |= 0x10;
     marked[17..21].copy_from_slice(&0xd01e_df80_u32.to_be_bytes());
     for (user, request, expected) in [
-        ("producer", request([("t", 0, marked.into())]), Err(ErrorCode::TransactionalIdAuthorizationFailed)),
+        ("producer", request([("t", 0, marked.into())]), Err(ErrorCode::InvalidProducerIdMapping)),
         ("consumer", good(), Err(ErrorCode::TopicAuthorizationFailed)),
         ("producer", good().with_acks(2), Err(ErrorCode::InvalidRequiredAcks)),
-        ("producer", transactional, Err(ErrorCode::TransactionalIdAuthorizationFailed)),
+        ("producer", request([("t", 0, unmarked.into())]), Err(ErrorCode::InvalidTxnState)),
         ("producer", good().with_acks(1), Ok(0)),
     ] {
         let client = broker.connect(user);
@@ -182,7 +187,7 @@ fn batch_that_is_retried_without_its_predecessor_does_not_wait_for_it() {
 }
 
 #[test]
-fn producer_ids_are_new_and_never_transactional() {
+fn producer_ids_are_new() {
     let mut broker = Broker::start();
     let (client, mut ids) = (broker.connect("producer"), Vec::new());
     let request = |id: Option<&str>| {
@@ -195,7 +200,6 @@ fn producer_ids_are_new_and_never_transactional() {
         ids.push(response.producer_id);
     }
     for (request, error) in [
-        (request(Some("id")), ErrorCode::TransactionalIdAuthorizationFailed),
         (request(Some("")), ErrorCode::InvalidRequest),
         (request(None).with_producer_epoch(0), ErrorCode::InvalidRequest),
     ] {

@@ -186,8 +186,14 @@ fn fixed_topic_only_grows() {
 fn recovery_adds_lost_partitions() {
     let (mut vnode, node, now) = (fixed(1), NodeId(1), WallTime(9));
     let segment = SegmentId { range: id(2), seq: SegmentSeq(0) };
-    let replica =
-        LocalReplica { base: Offset(0), end: Offset(5), bytes: 1, sample_key: None, has_kafka_batch: false };
+    let replica = LocalReplica {
+        base: Offset(0),
+        end: Offset(5),
+        bytes: 1,
+        is_sealed: false,
+        sample_key: None,
+        has_kafka_batch: false,
+    };
     let (best, holders) = ([(segment, replica)].into(), [(segment, vec![node])].into());
     let mut recovered = Vnode::new(Version::V3);
     assert!(recovered.recover_topic(&vnode, TOPIC, &best, Survivor { node, former_peers: [None; 2], now }));
@@ -207,8 +213,14 @@ fn recovery_redoes_a_lost_pin_but_keeps_an_unpin() {
         let (mut stale, mut recovered) = (Vnode::new(Version::V3), Vnode::new(Version::V3));
         run(&mut stale, &create("orders", TOPIC, 16));
         commands.iter().for_each(|command| _ = run(&mut stale, command));
-        let replica =
-            LocalReplica { base: Offset(0), end: Offset(5), bytes: 1, sample_key: None, has_kafka_batch };
+        let replica = LocalReplica {
+            base: Offset(0),
+            end: Offset(5),
+            bytes: 1,
+            is_sealed: false,
+            sample_key: None,
+            has_kafka_batch,
+        };
         let replicas = [(SegmentId { range: id(0), seq: SegmentSeq(0) }, replica)].into();
         let survivor = Survivor { node: NodeId(1), former_peers: [None; 2], now: WallTime(9) };
         assert!(recovered.recover_topic(&stale, TOPIC, &replicas, survivor));

@@ -26,7 +26,13 @@ fn change_at(
     let replaces = Some(vnode.native_offsets(TOPIC, &g()));
     apply_changes(
         vnode,
-        OffsetChanges { order, offsets: [(partition, to)].into(), replaces, partitions_seen: 0 },
+        OffsetChanges {
+            order,
+            offsets: [(partition, to)].into(),
+            replaces,
+            partitions_seen: 0,
+            transaction: None,
+        },
     )
 }
 
@@ -158,6 +164,7 @@ fn commit_applies_in_the_partitions_that_nothing_has_written_since() {
         offsets: [(0, sent(3)), (1, sent(3))].into(),
         replaces: None,
         partitions_seen: 0,
+        transaction: None,
     };
     assert_eq!(apply_changes(&mut vnode, changes.clone()), Err(Refusal::NativeOffsets));
     changes.replaces = Some(vnode.native_offsets(TOPIC, &g()));
@@ -183,8 +190,13 @@ fn commit_that_was_accepted_before_a_skip_does_not_undo_it() {
     run(&mut vnode, &Command::SkipRecord(skip));
     let (order, replaces) =
         (CommitOrder { coordinator_epoch: 2, sequence: 0 }, Some(vnode.native_offsets(TOPIC, &g())));
-    let kafka =
-        Some(Box::new(OffsetChanges { order, offsets: [(0, sent(4))].into(), replaces, partitions_seen: 0 }));
+    let kafka = Some(Box::new(OffsetChanges {
+        order,
+        offsets: [(0, sent(4))].into(),
+        replaces,
+        partitions_seen: 0,
+        transaction: None,
+    }));
     let commits = vec![Commit { kafka, ..Commit::new(TOPIC, "g".into(), Vec::new(), WallTime(3)) }];
     run(&mut vnode, &Command::CommitWithEpochs { commits });
     assert_eq!(offsets(&vnode), [Some(CommittedOffset::new(5)), None]);
@@ -215,4 +227,36 @@ fn replay_belongs_to_its_user_and_to_both_halves_of_a_later_split() {
     }
     (0..15).for_each(|user| begin(&mut vnode, &user.to_string(), 0, 1));
     assert_eq!(["ann", "bob"].map(|user| offsets(&vnode, user, 0).len()), [0, 1]);
+}
+
+#[test]
+fn transaction_commits_its_own_offsets_in_the_order_in_which_they_were_accepted() {
+    use crate::vnode::{OffsetsStep::*, TransactionKey};
+    let mut vnode = upgraded();
+    split_at_ten(&mut vnode);
+    let step = |vnode: &mut Vnode, number, step, offsets: &[(u32, i64)]| {
+        let order = CommitOrder { coordinator_epoch: 1, sequence: vnode.applied().0 };
+        let transaction = Some((TransactionKey { producer: types::ProducerId(7), number }, step));
+        let offsets = offsets.iter().map(|(partition, offset)| (*partition, sent(*offset))).collect();
+        apply_changes(
+            vnode,
+            OffsetChanges { order, offsets, replaces: None, partitions_seen: 0, transaction },
+        )
+    };
+    run(&mut vnode, &commit("g", vec![span_position(0, 16, 1)]));
+    assert_eq!(step(&mut vnode, 2, Hold, &[(2, 1)]), Err(Refusal::InvalidPosition));
+    for (number, offsets) in [(2, &[(0, 2), (1, 2)][..]), (2, &[(0, 3)]), (2, &[(0, 4)]), (1, &[(0, 9)])] {
+        step(&mut vnode, number, Hold, offsets).unwrap();
+    }
+    assert_eq!(vnode.export(TOPIC).unwrap().into_vnode().pending_offsets().count(), 3);
+    assert_eq!(vnode.restricted_to([TOPIC]).pending_offsets().count(), 0);
+    change_at(&mut vnode, (2, 1), 1, sent(5)).unwrap();
+    step(&mut vnode, 2, Commit, &[]).unwrap();
+    assert_eq!(vnode.unstable_partitions(TOPIC, &g()), [0].into());
+    step(&mut vnode, 1, Abort, &[]).unwrap();
+    assert_eq!((offsets(&vnode), vnode.pending_offsets().count()), ([sent(4), sent(5)], 0));
+    assert_eq!(change_at(&mut vnode, (1, 99), 0, sent(6)), Err(Refusal::StaleCommit));
+    step(&mut vnode, 3, Hold, &[(0, 7)]).unwrap();
+    run(&mut vnode, &Command::DeleteTopic { topic: TOPIC });
+    assert_eq!(vnode.pending_offsets().count(), 0);
 }

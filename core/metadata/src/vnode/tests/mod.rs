@@ -4,10 +4,12 @@
 
 mod chains;
 mod checks;
+mod compaction;
 mod fuzz;
 mod golden;
 mod histories;
 mod kafka_offsets;
+mod ledgers;
 mod migrations;
 mod model;
 mod overlay;

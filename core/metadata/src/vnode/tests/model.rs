@@ -165,8 +165,11 @@ impl Model {
             | Command::AddPartitions { .. }
             | Command::ForceSplit { .. }
             | Command::ExpireSegment { .. }
+            | Command::Compact { .. }
             | Command::TrimRanges { .. }
             | Command::BeginReplay { .. }
+            | Command::OpenLedger { .. }
+            | Command::AdvanceLedger(_)
             | Command::SummarizeSegment { .. }
             | Command::OpenCoordinator(_)
             | Command::StoreGroup(_)

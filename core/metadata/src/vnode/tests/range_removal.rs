@@ -192,8 +192,14 @@ fn only_version_3_takes_a_topic_with_removed_ranges() {
 #[test]
 fn recovery_ignores_a_leftover_replica_of_a_removed_range() {
     let (mut vnode, node, now) = (without_range_zero(), NodeId(1), WallTime(9));
-    let replica =
-        LocalReplica { base: Offset(0), end: Offset(5), bytes: 1, sample_key: None, has_kafka_batch: false };
+    let replica = LocalReplica {
+        base: Offset(0),
+        end: Offset(5),
+        bytes: 1,
+        is_sealed: false,
+        sample_key: None,
+        has_kafka_batch: false,
+    };
     let (best, holders) = ([(segment(0), replica)].into(), [(segment(0), vec![node])].into());
     let mut recovered = Vnode::new(Version::V3);
     assert!(recovered.recover_topic(&vnode, TOPIC, &best, Survivor { node, former_peers: [None; 2], now }));

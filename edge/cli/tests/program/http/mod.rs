@@ -3,6 +3,7 @@
 mod access;
 pub(crate) mod client;
 mod cluster;
+mod compaction;
 mod console;
 mod dashboard;
 mod lists;

@@ -20,7 +20,7 @@ class Scenarios {
             eachProtocolReadsWhatTheOtherWrote(admin);
             pipelinedBatchesKeepTheirOrderAndShareTheNativeKeyHash(admin);
             groupsFollowASplitAndAMerge(admin);
-            transactionsAreRefusedAtOnce();
+            transactionsCommitAbortAndFence(admin);
         }
     }
 
@@ -40,7 +40,7 @@ class Scenarios {
             written.addAll(List.of(codec + " v " + time + " a=1 a=2", codec + " null " + (time + 1)));
             json += """
                 {"key":"%s","value":"v","timestamp":%d,"headers":[["a","1"],["a","2"]]}
-                {"key":"%s","value":"","timestamp":%d,"headers":[["malachi-tombstone",""]]}
+                {"key":"%s","value":"","timestamp":%d,"headers":[["malachi-tombstone",""]],"tombstone":true}
                 """.formatted(codec, time, codec, time + 1);
         }
         equal(malachi("consume records --json", "").replaceAll("\"id\":\"\\w+\",", ""), json);
@@ -113,11 +113,40 @@ class Scenarios {
         }
     }
 
-    /** A retriable error would end as a timeout instead. */
-    static void transactionsAreRefusedAtOnce() {
-        try (var producer = producer("transactional.id=x")) {
-            Runnable start = producer::initTransactions;
-            fails(TransactionalIdAuthorizationException.class, Executors.callable(start));
+    static void transactionsCommitAbortAndFence(Admin admin) throws Exception {
+        admin.createTopics(List.of(new NewTopic("ledger", 1, (short) 1))).all().get();
+        var input = new TopicPartition("records", 0);
+        try (var old = producer("transactional.id=x");
+             var next = producer("transactional.id=x");
+             var reader = consumer("group.id=ledger", "group.protocol=consumer",
+                 "isolation.level=read_committed", "enable.auto.commit=false")) {
+            reader.subscribe(List.of("ledger"));
+            while (reader.assignment().isEmpty()) reader.poll(Duration.ofMillis(20));
+            old.initTransactions();
+            for (int number = 1; number <= 3; number++) {
+                old.beginTransaction();
+                old.send(new ProducerRecord<>("ledger", "" + number)).get();
+                var offsets = Map.of(input, new OffsetAndMetadata(number));
+                old.sendOffsetsToTransaction(offsets, reader.groupMetadata());
+                if (number == 1) old.commitTransaction();
+                if (number == 2) old.abortTransaction();
+            }
+            var open = admin.describeTransactions(List.of("x")).description("x").get();
+            // Only transaction version 2 raises the epoch each time.
+            equal(open.state() + " " + open.producerEpoch() + open.topicPartitions(), "Ongoing 2[ledger-0]");
+            equal(admin.listTransactions().all().get().iterator().next().producerId(), open.producerId());
+
+            next.initTransactions();
+            fails(ProducerFencedException.class, Executors.callable((Runnable) old::commitTransaction));
+            next.beginTransaction();
+            next.send(new ProducerRecord<>("ledger", "4"));
+            next.commitTransaction();
+            List<String> read = new ArrayList<>();
+            while (!read.contains("4")) {
+                reader.poll(Duration.ofMillis(20)).forEach(it -> read.add(it.value()));
+            }
+            equal(read, List.of("1", "4"));
+            equal(reader.committed(Set.of(input)).get(input).offset(), 1L);
         }
     }
 

@@ -63,6 +63,12 @@ fn kcat_lists_writes_reads_and_resumes_as_a_group() {
 }
 
 #[test]
+#[ignore = "needs kcat, python"]
+fn kcat_reads_compacted_batches_of_every_codec_to_the_end() {
+    python(Fixture::new(), "compaction");
+}
+
+#[test]
 #[ignore = "needs python"]
 fn each_protocol_reads_what_the_other_wrote_and_finds_it_by_time() {
     python(Fixture::new(), "records");
@@ -72,6 +78,12 @@ fn each_protocol_reads_what_the_other_wrote_and_finds_it_by_time() {
 #[ignore = "needs python"]
 fn every_kind_of_group_hands_over_partitions_with_their_offsets() {
     python(Fixture::new(), "groups");
+}
+
+#[test]
+#[ignore = "needs python"]
+fn transactions_commit_abort_and_fence() {
+    python(Fixture::new(), "transactions");
 }
 
 #[test]

@@ -56,6 +56,28 @@ def kcat_session():
     equal(malachi("consume t -g g"), "")
 
 
+def compaction():
+    def kcat(line, stdin=""):
+        return run(["kcat", "-b", BOOTSTRAP, *line.split()], stdin).stdout
+
+    malachi("topic create t --compact --set max.compaction.lag.ms=1000 --set delete.retention.ms=0")
+    for codec in CODECS:
+        lines = f"{codec}:old\n{codec}:{COMPRESSIBLE}\ngone:1\n"
+        kcat(f"-P -t t -K: -z {codec} -X enable.idempotence=true -X linger.ms=200", lines)
+    malachi("produce t -K: -Z", "native:1\nnative:22\nother:1\ngone:\n")
+    kcat("-P -t t -K: -Z", "other:\n")
+    kept = [f"{3 * index + 1}:{it}:{len(COMPRESSIBLE)}" for index, it in enumerate(CODECS)] + ["13:native:2"]
+
+    def read(start):
+        return kcat(rf"-C -t t -e -o {start} -X check.crcs=true -f %o:%k:%S\n").split()
+
+    deadline = time.monotonic() + DEADLINE_SECONDS
+    while (found := read("beginning")) != kept:
+        assert time.monotonic() < deadline, found
+    equal([read(2), read(14), read("s@1")], [kept[1:], [], kept])
+    equal(malachi("consume t").split(), [COMPRESSIBLE] * len(CODECS) + ["22"])
+
+
 def records():
     def batch(start):
         """Key, value, timestamp and headers. The timestamps are not in order."""
@@ -69,6 +91,7 @@ def records():
         headers = [[name, it.decode()] for name, it in headers]
         headers += [["malachi-tombstone", ""]] if value is None else []
         record = {"value": (value or b"").decode(), "timestamp": timestamp}
+        record |= {"tombstone": True} if value is None else {}
         return record | ({"key": key.decode()} if key else {}) | ({"headers": headers} if headers else {})
 
     malachi("topic create t")
@@ -115,11 +138,29 @@ def records():
         [found] = consumer.offsets_for_times([TopicPartition("t", 0, wanted)], DEADLINE_SECONDS)
         equal(found.offset, next((offset for offset, it in enumerate(times) if it >= wanted), -1))
 
-    # A retriable error would end as a timeout instead.
-    producer = Producer(BROKER | {"transactional.id": "x"})
-    fails(
-        KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, lambda: producer.init_transactions(DEADLINE_SECONDS)
-    )
+
+def transactions():
+    malachi("topic create t")
+    malachi("produce t", "0\n")
+    group = Group("g", {"enable.auto.commit": False})
+    reader = group.join()
+    poll_until([group], lambda it: it.read)
+    old, new = (Producer(BROKER | {"transactional.id": "x"}) for _ in range(2))
+    old.init_transactions()
+    for number, end in enumerate([old.commit_transaction, old.abort_transaction, new.init_transactions], 1):
+        old.begin_transaction()
+        old.produce("t", str(number))
+        old.flush()
+        old.send_offsets_to_transaction([TopicPartition("t", 0, number)], reader.consumer_group_metadata())
+        end()
+    fails(KafkaError._FENCED, old.commit_transaction)
+    new.begin_transaction()
+    new.produce("t", "4")
+    new.commit_transaction()
+    poll_until([group], lambda it: len(it.read) >= 3)
+    equal([(it.offset(), it.value()) for it in group.read], [(0, b"0"), (1, b"1"), (7, b"4")])
+    equal(reader.committed([TopicPartition("t", 0)])[0].offset, 1)
+    equal(malachi("consume t").split(), ["0", "1", "4"])
 
 
 def groups():

@@ -82,7 +82,8 @@ impl Merge {
             let run = input.runs.pop_front().expect("a ready input has runs");
             let taken = count.min(run.count.into());
             count -= taken;
-            let start = input.unread.end.plus(u64::from(run.index + run.count) - taken);
+            let first = run.stored.map_or(input.unread.end.plus(run.index.into()), |it| it.first.offset);
+            let start = first.plus(u64::from(run.count) - taken);
             plan.entry(input.range).and_modify(|offsets| offsets.start = start);
             self.put(input);
         }
@@ -183,12 +184,16 @@ impl Input {
         }
         let from = SpanPosition { range: self.range, span: range.span, next: start };
         let (fetched, reached) = source.read(layout.topic, from, end, self.fetch_records).await?;
-        if reached < end || ![0, end.since(start)].contains(&fetched.page.count.into()) {
+        let empty = (end.since(start) as u32).saturating_sub(fetched.page.count);
+        if reached < end || (empty > 0 && fetched.page.count > 0 && fetched.page.runs.is_empty()) {
             // The window is too large for one response, or has a gap that hides its records' offsets.
             self.fetch_records = (self.fetch_records / 2).max(1);
             return Ok(());
         }
         self.resize_fetch(&fetched.page, share);
+        // Compaction can leave millions of offsets without a record.
+        let growth = if fetched.page.count == 0 { 2 } else { 1 };
+        self.fetch_records = self.fetch_records.max(empty.saturating_mul(growth));
         (self.unread.end, self.runs) = (start, fetched.runs.into_iter().rev().collect());
         Ok(())
     }

@@ -31,7 +31,7 @@ pub(super) struct Run {
     pub(super) count: u32,
     records: Bytes,
     /// `None` from a broker of release 0.2.0.
-    stored: Option<response::Run>,
+    pub(super) stored: Option<response::Run>,
 }
 
 impl Run {

@@ -55,6 +55,9 @@ struct CreateTopic {
     /// Create Kafka's kind of partitions, which can be added but neither split nor merge.
     #[serde(default)]
     fixed: bool,
+    /// Keep only the last record of each key. Records then expire only if this request also has a retention
+    /// limit. Needs `admin` or `manage`.
+    compact: Option<bool>,
     /// Settings by Kafka's names, such as `cleanup.policy`. Null is the default. Needs `admin` or `manage`.
     #[serde(default)]
     settings: BTreeMap<String, Option<String>>,
@@ -81,6 +84,9 @@ struct AlterTopic {
     default_replicas: bool,
     /// Stop splits and merges, as Kafka producers need, or allow them again.
     pinned: Option<bool>,
+    /// Keep only the last record of each key. Records then expire only if this request also has a retention
+    /// limit. Needs `admin` or `manage`.
+    compact: Option<bool>,
     /// Settings by Kafka's names, such as `cleanup.policy`. Null is the default. Needs `admin` or `manage`.
     #[serde(default)]
     settings: BTreeMap<String, Option<String>>,
@@ -108,6 +114,7 @@ impl AlterTopic {
             default_replicas: self.default_replicas,
             fixed: false,
             pinned: self.pinned,
+            compact: self.compact,
             named: self.settings.into_iter().collect(),
         })
     }
@@ -164,6 +171,7 @@ async fn create_topic(
         retention_size,
         replicas,
         fixed,
+        compact,
         settings,
     } = body;
     let settings = AlterTopic {
@@ -173,6 +181,7 @@ async fn create_topic(
         replicas,
         default_replicas: false,
         pinned: None,
+        compact,
         settings,
     };
     let settings = TopicSettings { fixed, ..settings.parse()? };

@@ -10,12 +10,14 @@
 //! - In one seed in seven, records expire and ranges are removed. There are no Kafka producers then, because a
 //!   batch that has expired may be stored again.
 
+pub mod compaction;
 mod consumer;
 mod member;
 mod port;
 mod producer;
 pub mod scenarios;
 mod scripted_member;
+pub mod transactions;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,6 +30,7 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use types::NodeId;
+use wire::request::SettingChanges;
 
 use self::consumer::{Consumer, Group, Protocol};
 use self::port::{Client, Socket};
@@ -51,7 +54,9 @@ pub(in crate::cluster) struct Kafka {
     producers: Vec<Producer>,
     consumers: Vec<Consumer>,
     groups: Vec<Group>,
+    transactions: transactions::Transactions,
     pub(super) offsets: Offsets,
+    pub(in crate::cluster) compaction: Option<compaction::Compaction>,
     /// Whether a topic may split after a Kafka write, which moves the keys of Kafka producers.
     remaps_keys: bool,
     has_long_sessions: bool,
@@ -96,14 +101,20 @@ pub fn run(seed: u64, options: Options) -> Outcome {
 
 impl Kafka {
     pub(super) fn is_enabled(&self) -> bool {
-        !self.groups.is_empty()
+        !self.groups.is_empty() || self.transactions.is_enabled()
     }
 
     pub(in crate::cluster) fn is_fixed(&self, topic: &str) -> bool {
         self.is_enabled() && topic == topic_name(FIXED_TOPIC)
     }
 
+    pub(in crate::cluster) fn fixed_topic_settings(&self) -> SettingChanges {
+        self.transactions.settings()
+    }
+
     pub(super) fn configure(&self, config: &mut Config) {
+        self.transactions.configure(config);
+        self.compaction.iter().for_each(|compaction| compaction.configure(config));
         if self.is_enabled() {
             config.kafka.address = Some(format!("{}:9092", config.identity.name).into());
             config.kafka.group_initial_delay = Duration::from_millis(300);
@@ -162,8 +173,13 @@ impl World {
         let (rng, kafka) = (&mut self.records.rng, &self.records.kafka);
         if kafka.is_closed {
             return Ok(());
+        } else if kafka.compaction.is_some() {
+            return self.compaction_tick();
         }
         self.clock.schedule_in(rng.random_range(500..25_000), SimEvent::KafkaTick);
+        if kafka.transactions.is_enabled() {
+            return self.transactions_tick();
+        }
         // The producers share far fewer turns, because each record costs disk work.
         let producer = Some(rng.random_range(0..20)).filter(|index| *index < kafka.producers.len());
         let consumer = rng.random_range(0..kafka.consumers.len());
@@ -237,8 +253,12 @@ impl World {
             return Ok(());
         }
         let Records { kafka, rng, topics, .. } = &mut self.records;
-        (0..topics.len()).for_each(|topic| kafka.add_group(topic, Protocol::None, rng));
-        self.wait_for(|world| Ok(world.find_unconsumed()))?;
+        if kafka.transactions.is_enabled() {
+            self.heal_transactions()?;
+        } else {
+            (0..topics.len()).for_each(|topic| kafka.add_group(topic, Protocol::None, rng));
+            self.wait_for(|world| Ok(world.find_unconsumed()))?;
+        }
         self.kafka().is_closed = true;
         Vec::from_iter(self.kafka().sockets.keys().copied()).into_iter().try_for_each(|id| self.hang_up(id))
     }

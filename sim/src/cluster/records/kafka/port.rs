@@ -23,7 +23,7 @@ use crate::cluster::world::{ProcessId, SimEvent, World};
 use crate::invariants::{Violation, ensure};
 
 /// Above the ids of all native connections.
-const FIRST_ID: u64 = 1 << 50;
+pub(super) const FIRST_ID: u64 = 1 << 50;
 const SETTINGS: Settings = Settings {
     node: connection::Settings {
         frame_bytes_max: limits::FRAME_BYTES_MAX,
@@ -38,8 +38,16 @@ const SETTINGS: Settings = Settings {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Client {
+    Compaction(usize),
     Producer(usize),
     Consumer(usize),
+    Transactional(usize),
+    /// Repeats the requests of a transactional producer.
+    Echo(usize),
+    /// Reads committed records.
+    Committed(usize),
+    /// Asks for stable offsets.
+    Monitor(usize),
 }
 
 pub(super) struct Socket {
@@ -143,8 +151,10 @@ impl World {
     fn on_kafka_disconnect(&mut self, client: Client) {
         self.clock.log(|| format!("Kafka {client:?} loses its connection"));
         match client {
+            Client::Compaction(_) => {}
             Client::Producer(index) => self.kafka().producers[index].must_retry = true,
             Client::Consumer(index) => self.kafka().consumers[index].on_disconnect(),
+            Client::Transactional(_) | Client::Echo(_) | Client::Committed(_) | Client::Monitor(_) => {}
         }
     }
 
@@ -265,6 +275,8 @@ impl World {
         if let Some(socket) = self.kafka().sockets.get_mut(&id.connection) {
             socket.connection.on_event(ClientEvent::Reply { number: id.number, reply });
             self.clock.schedule_in(0, SimEvent::KafkaServe(id.connection));
+        } else {
+            self.kafka().transactions.on_native_reply(id, reply);
         }
     }
 }

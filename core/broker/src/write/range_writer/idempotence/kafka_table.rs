@@ -12,11 +12,12 @@ use std::collections::{BTreeMap, VecDeque};
 use types::{NodeId, Offset, ProducerEpoch, ProducerId, ProducerSequence, RangeSeq, WallTime, limits};
 
 use crate::api::append::StoredBatch;
+use crate::api::kafka::fetch::ActiveProducer;
 
 /// An idempotent Kafka producer has at most this many batches in flight to one node.
 const BATCHES_KEPT: usize = 5;
 /// Limit on a producer's committed batches, including the held ones. It covers three changes of node.
-const BATCHES_MAX: usize = 4 * BATCHES_KEPT;
+const BATCHES_MAX: usize = limits::KAFKA_PRODUCER_BATCHES_MAX;
 
 /// How a batch relates to the earlier ones of its producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +40,8 @@ pub(super) struct KafkaTable {
     batches: usize,
     /// From then on, recovery could bring a producer back with an outdated sequence number.
     has_evicted: bool,
+    /// The same for batches that were appended until then, because compaction may have removed later ones.
+    forgotten_until: Option<WallTime>,
 }
 
 #[derive(Debug)]
@@ -88,6 +91,20 @@ impl KafkaTable {
     /// The numbers of tracked producers and batches.
     pub(super) fn len(&self) -> (usize, usize) {
         (self.producers.len(), self.batches)
+    }
+
+    pub(super) fn forget_until(&mut self, at: WallTime) {
+        self.forgotten_until = self.forgotten_until.max(Some(at).filter(|at| at.0 > 0));
+    }
+
+    pub(super) fn describe(&self) -> impl Iterator<Item = ActiveProducer> {
+        self.producers.iter().map(|(&id, known)| ActiveProducer {
+            id,
+            epoch: known.epoch,
+            last_sequence: Some(known.next.wrapping_sub(1) % ProducerSequence::KAFKA_END),
+            last_append: known.batches.back().map_or(known.used_at, |last| last.batch.time),
+            transaction_start: None,
+        })
     }
 
     /// Looks up a batch of `count` records.
@@ -157,6 +174,7 @@ impl KafkaTable {
         since: WallTime,
     ) {
         if self.has_no_room_for(sequence.producer)
+            || Some(batch.time) <= self.forgotten_until
             || (self.has_evicted && !self.producers.contains_key(&sequence.producer))
         {
             return;
@@ -284,6 +302,16 @@ mod tests {
         }
         table.on_append(&sequence(2, 0), (pair_at(14), 0), None, ALL);
         assert_eq!((table.len(), table.classify(&sequence(2, 12), 2, 0)), ((1, 1), Status::WrongSequence));
+    }
+
+    #[test]
+    fn batch_that_outlived_its_compacted_successors_does_not_set_the_sequence() {
+        for (until, status) in [(8, Status::WrongSequence), (9, Status::New)] {
+            let mut table = KafkaTable::default();
+            table.forget_until(WallTime(until));
+            table.on_recovered(&sequence(0, 0), (pair_at(0), 0), WallTime(20));
+            assert_eq!(table.classify(&sequence(0, 6), 2, 0), status);
+        }
     }
 
     #[test]

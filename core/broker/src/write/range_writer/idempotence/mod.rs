@@ -19,8 +19,10 @@ mod state_recovery;
 mod table;
 
 use std::collections::BTreeSet;
+use std::task::Poll;
 
 use metadata::vnode::Segment;
+use types::limits::KAFKA_PRODUCER_IDLE_MS;
 use types::{
     Encoding, KeySpan, Offset, ProducerSequence, RangeId, SegmentId, SegmentSeq, TopicId, WallTime, limits,
 };
@@ -31,14 +33,12 @@ use self::state_recovery::StateRecovery;
 use self::table::{ProducerTable, RequestStatus};
 use super::{Env, Error, PendingAppend, RangeWriter, Ranges, append_times};
 use crate::api::append::StoredBatch;
+use crate::api::kafka::fetch::ActiveProducer;
 use crate::api::trace::Requester;
 use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::payload::{KeyLayout, Records, kafka_checksum};
 use crate::probe::probe;
-
-/// As in Kafka, because some of its clients retry without a deadline. Only while memory is to spare.
-const KAFKA_PRODUCER_IDLE_MS: u64 = 24 * 3_600_000;
 
 /// The deduplication state of one range.
 #[derive(Debug, Default)]
@@ -59,6 +59,11 @@ impl ProducerState {
     pub(crate) fn len(&self) -> (usize, usize) {
         let (native, kafka) = (self.table.len(), self.kafka.len());
         (native.0 + kafka.0, native.1 + kafka.1)
+    }
+
+    /// The Kafka producers that this primary remembers.
+    pub(crate) fn kafka_producers(&self) -> impl Iterator<Item = ActiveProducer> {
+        self.kafka.describe()
     }
 
     fn classify(&self, sequence: &ProducerSequence) -> RequestStatus {
@@ -118,12 +123,19 @@ impl RangeWriter {
     }
 
     /// Appends a request to the open segment unless it is a duplicate. Returns it if it must wait for
-    /// producer state recovery.
+    /// producer state recovery, or for its transaction.
     pub(super) fn append_deduplicated(
         &mut self,
         env: &mut Env<'_>,
         request: PendingAppend,
     ) -> Option<PendingAppend> {
+        if let Some(step) = &request.records.transaction {
+            let Poll::Ready(admitted) = self.admit_step(env, step) else { return Some(request) };
+            if let Err(error) = admitted {
+                env.complete(&request, Err(error));
+                return None;
+            }
+        }
         let (wall, producers) = (env.ctx.rt.wall, &self.producers);
         match request.records.sequence {
             Some(sequence) if request.records.encoding == Encoding::Kafka => {

@@ -305,6 +305,11 @@ impl RangeWriter {
         let is_permanent =
             matches!(reply, store::Reply::Failed(Damaged(_) | EndOfData { .. } | NoSuchSegment))
                 || env.ctx.is_node_gone(node);
+        // The replica may be gone because of a swap that this node has not seen yet.
+        let topic = env.ctx.meta.state_for(self.id.topic).topic(self.id.topic);
+        let may_be_swapped = matches!(reply, store::Reply::Failed(NoSuchSegment))
+            && topic.is_some_and(|topic| topic.ext.settings.is_compacted());
+        let is_permanent = is_permanent && !may_be_swapped;
         let mut batches = if let store::Reply::Read(batches) = reply { batches } else { Vec::new() };
         let recovery = &mut self.producers.recovery;
         let Some(pending) = recovery.pending.as_mut().filter(|_| recovery.attempt == Some(attempt)) else {
@@ -332,6 +337,10 @@ impl RangeWriter {
         recovery.reads += 1;
         let frontier = recovery.frontiers[pending.frontier];
         pending.kafka.extend(kafka_batches(&env.ctx.meta, self.id, frontier.range, &batches));
+        for removed in batches.iter().filter_map(payload::Removed::of) {
+            self.producers.table.forget_until(removed.native_forgotten.min(self.producers.started_at));
+            self.producers.kafka.forget_until(removed.kafka_forgotten);
+        }
         let chunk_done = pending.from >= frontier.end;
         if chunk_done && let Some((end, bound)) = pending.first {
             for (sequence, batch) in pending.kafka.iter().rev() {
@@ -385,6 +394,10 @@ impl RangeWriter {
     /// the waiting requests fail with a retryable error.
     fn continue_chunk(&mut self, env: &mut Env<'_>) {
         let recovery = &mut self.producers.recovery;
+        let vnode = env.ctx.meta.state_for(self.id.topic);
+        if recovery.pending.take_if(|it| vnode.is_replaced(it.segment, it.from)).is_some() {
+            return self.append_waiting(env);
+        }
         if recovery.send_read(env) {
             return;
         }
@@ -417,7 +430,7 @@ fn kafka_batches(
     batches.iter().filter_map(move |batch @ Batch { header, .. }| {
         let (base, count, time) = (header.base_offset, header.record_count, header.append_time);
         let stored = StoredBatch { range: source.seq, base, count, time };
-        Some((payload::kafka_sequence(batch)?, (stored, payload::kafka_checksum(&batch.payload))))
+        Some((payload::kafka_sequence(batch)?, (stored, payload::original_kafka_checksum(batch))))
     })
 }
 

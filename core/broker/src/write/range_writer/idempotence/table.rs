@@ -110,6 +110,11 @@ impl ProducerTable {
         (self.producers.len(), self.requests)
     }
 
+    /// Notes that requests which were appended until `at` may be missing from the log.
+    pub(crate) fn forget_until(&mut self, at: WallTime) {
+        self.horizon = self.horizon.max(at);
+    }
+
     /// Looks up a request. Appends at or before `unrecovered` may be missing from the table.
     pub(crate) fn classify(&self, sequence: &ProducerSequence, unrecovered: WallTime) -> RequestStatus {
         let if_absent = if sequence.first_sent_at > self.horizon.max(unrecovered) {

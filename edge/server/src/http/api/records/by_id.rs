@@ -5,7 +5,7 @@ use axum::response::Response;
 use broker::{Fetch, Scan};
 use bytes::Bytes;
 use types::cursor::{Cursor, SpanPosition};
-use types::{KeySpan, Offset};
+use types::{KeySpan, Offset, RecordId};
 use views::record::JsonRecord;
 use wire::Reason;
 
@@ -43,17 +43,29 @@ pub(super) async fn cursor_after(
     group: Bytes,
     id: String,
 ) -> Result<Option<Cursor>, ApiError> {
-    let Stored { id, record, .. } = Stored::decode_one(&topic.fetch_record(id).await?)?;
+    let record = match topic.fetch_record(id.clone()).await {
+        // Compaction may remove a record while its consumer works on it.
+        Err(error) if error.is(Reason::RecordExpired) => None,
+        fetched => Some(Stored::decode_one(&fetched?)?.record),
+    };
     let no_records = topic.scan(None, 1, Scan { span: None, until: Some(Offset::ZERO) });
     let committed = topic.fetch(Fetch { group: Some(group), ..no_records }).await?.cursor;
     let committed = Cursor::decode(&committed).map_err(|_| ApiError::unexpected_reply())?;
     let layout = topic.layout().await?;
 
-    let stored = layout.ranges.get(&id.range).ok_or(Reason::RecordExpired)?.span;
-    let slot = stored.stored_position(layout.hash, record.key.as_deref(), id.offset);
+    let id = RecordId::parse(id.as_bytes(), layout.topic).map_err(|_| Reason::InvalidRecordId)?;
+    let range =
+        layout.ranges.get(&id.range).filter(|it| !it.holes.iter().any(|hole| hole.contains(&id.offset)));
+    let stored = range.ok_or(Reason::RecordExpired)?.span;
+    let slot =
+        stored.stored_position(layout.hash, record.as_ref().and_then(|it| it.key.as_deref()), id.offset);
     let leaf = layout.ranges.values().find(|range| range.children.is_empty() && range.span.contains(slot));
     let own = committed.positions.iter().find(|at| at.span.contains(slot));
     let (leaf, own) = leaf.zip(own).ok_or(Reason::Unavailable)?;
+    // Without the record, any of the range's keys must give the same cursor.
+    if record.is_none() && !(leaf.span.covers(stored) && own.span.covers(stored)) {
+        return Err(Reason::RecordExpired.into());
+    }
     // A child range has a higher number than its parents.
     if (own.range, own.next) > (id.range, id.offset) {
         return Ok(None);

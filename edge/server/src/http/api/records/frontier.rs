@@ -40,6 +40,8 @@ pub(super) struct Input {
     pub(super) matches: VecDeque<(Match, Progress)>,
     /// How many records to fetch next.
     pub(super) fetch_size: u32,
+    /// How many offsets of the next window are expected to have no record, as after compaction.
+    pub(super) empty_offsets: u32,
     /// Whether the span is that of the entire range.
     is_whole: bool,
     is_finished: bool,
@@ -47,7 +49,14 @@ pub(super) struct Input {
 
 impl From<Progress> for Input {
     fn from(progress: Progress) -> Self {
-        Self { progress, matches: VecDeque::new(), fetch_size: 1, is_whole: false, is_finished: false }
+        Self {
+            progress,
+            matches: VecDeque::new(),
+            fetch_size: 1,
+            empty_offsets: 0,
+            is_whole: false,
+            is_finished: false,
+        }
     }
 }
 

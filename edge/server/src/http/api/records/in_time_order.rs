@@ -65,12 +65,16 @@ async fn refill(
     page: &mut PageBuilder<'_>,
 ) -> Result<(), ApiError> {
     let (position, is_newest_first) = (input.progress.position, frontier.is_newest_first);
-    let (window, fetched) =
-        fetch_window(topic, frontier, position, input.fetch_size.min(page.fetch_size())).await?;
+    let count = input.fetch_size.min(page.fetch_size()).saturating_add(input.empty_offsets);
+    let (window, fetched) = fetch_window(topic, frontier, position, count).await?;
     let records = Stored::decode_all(&fetched)?;
     page.count(&fetched, &records);
+    let empty = window.end.since(window.start).saturating_sub(records.len() as u64);
+    input.empty_offsets = if has_gap(&fetched) { 0 } else { empty.try_into().unwrap_or(u32::MAX) };
+    let past_window = if is_newest_first { window.start } else { window.end };
     if records.is_empty() {
-        input.progress.position.next = if is_newest_first { window.start } else { window.end };
+        input.progress.position.next = past_window;
+        input.empty_offsets = input.empty_offsets.saturating_mul(2);
         input.fetch_size = (input.fetch_size * 2).min(Scan::RECORDS_MAX);
         return Ok(());
     }
@@ -78,7 +82,7 @@ async fn refill(
     let fitting = WINDOW_BYTES / (bytes / records.len());
     input.fetch_size = (records.len() * WINDOW_GROWTH).min(fitting).max(1) as u32;
 
-    let mut records: Vec<_> = (window.start.0..).map(Offset).zip(&records).collect();
+    let mut records: Vec<_> = records.iter().map(|stored| (stored.id.offset, stored)).collect();
     if is_newest_first {
         records.reverse();
     }
@@ -92,14 +96,20 @@ async fn refill(
         }
         before.time = after.time;
         if input.matches.len() >= page.room() as usize {
-            break;
+            return Ok(());
         }
         input.matches.push_back((stored.to_match(), after));
     }
+    input.matches.back_mut().map_or(&mut input.progress, |(_, progress)| progress).position.next =
+        past_window;
     Ok(())
 }
 
-/// Fetches a window that holds either a record for each offset or no record at all. Halves a window that is
+fn has_gap(fetched: &Fetched) -> bool {
+    fetched.lost > 0 || fetched.notices.expired > 0
+}
+
+/// Fetches a window that has either records or a gap, but not both. Halves a window that is
 /// too large for one reply, or that has damage in it, so that a gap is counted on exactly one page.
 async fn fetch_window(
     topic: &mut Topic,
@@ -115,7 +125,7 @@ async fn fetch_window(
         };
         let scan = Scan { span: Some(position.span), until: Some(window.end) };
         let fetched = topic.fetch(topic.scan(Some(cursor_at(window.start)), count, scan)).await?;
-        let is_uniform = fetched.count == 0 || u64::from(fetched.count) == window.end.since(window.start);
+        let is_uniform = fetched.count == 0 || !has_gap(&fetched);
         if is_uniform && fetched.cursor == cursor_at(window.end) {
             return Ok((window, fetched));
         }

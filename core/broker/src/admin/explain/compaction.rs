@@ -1,0 +1,29 @@
+//! Explains how far a range is compacted, and what stops it.
+
+use types::RangeId;
+
+use super::cause::{Cause, Facts};
+use super::view::View;
+use crate::control::upgrade::enabled_format;
+use crate::maintenance::compaction::{Backlog, describe_stall};
+
+/// Adds the backlog to `facts`, and returns the cause of a stall.
+pub(super) fn explain_compaction(view: &View<'_>, id: RangeId, facts: &mut Facts) -> Option<Cause> {
+    let (meta, backlog) = (&view.ctx.meta, Backlog::of(view.ctx, id)?);
+    let state = meta.state_for(id.topic).range(id)?.compaction();
+    let stall = match enabled_format(view.ctx) >= 3 {
+        true => state.stall.map(|stall| describe_stall(meta, stall)),
+        false => Some(("the flag format-3 is off".to_owned(), "run `malachi flag enable format-3`")),
+    };
+    let status = match &stall {
+        Some((text, _)) => text,
+        None if backlog.is_due() => "a pass is due",
+        None => "no pass is due",
+    };
+    let (dirty, clean) = (backlog.dirty_bytes, backlog.clean_bytes);
+    let text = format!("{clean} bytes are clean, up to offset {}, and {dirty} dirty; {status}", state.clean);
+    facts.push(("compaction", text));
+    stall.map(|(text, next)| {
+        Cause::stalled("compaction_stalled", format!("compaction is stalled: {text}"), next)
+    })
+}

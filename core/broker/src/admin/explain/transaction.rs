@@ -1,0 +1,49 @@
+//! Names the Kafka transaction that keeps readers from a range's later records.
+
+use std::time::Duration;
+
+use types::RangeId;
+
+use super::cause::Cause;
+use super::view::View;
+use crate::kafka::ledgers::OVERDUE_AFTER;
+
+/// `None` while the last stable offset advances as usual.
+pub(super) fn cause_of_unstable_records(view: &View<'_>, id: RangeId) -> Option<Cause> {
+    let (ctx, range, vnode) = (view.ctx, id.seq.0, view.ctx.meta.state_for(id.topic));
+    let stable = view.reader.stable(ctx, view.writer, id)?;
+    if let Some(ledger) = vnode.ledger(id).filter(|it| Some(it.through) < vnode.sealed_end_of(id)) {
+        let text = format!(
+            "transactions and readers of committed records wait until the vnode leader has scanned range {range} \
+             from offset {}",
+            ledger.through.0
+        );
+        let next =
+            "this follows a failover or a restore; if it lasts, check the replicas with `malachi segment ls`";
+        return Some(Cause::waiting("transaction_scan", text, next));
+    }
+    let open = stable.oldest.filter(|_| stable.is_current)?;
+    let age = Duration::from_millis(ctx.rt.wall.0.saturating_sub(open.since.0));
+    let (name, next) = match view.ledgers.owner(id, open) {
+        Some((name, deadline)) => (
+            format!("transactional id {}, ", String::from_utf8_lossy(name.as_bytes())),
+            format!(
+                "it is aborted in {} s unless its producer ends it, or at once if a producer starts with that id",
+                deadline.since(ctx.rt.now).as_secs()
+            ),
+        ),
+        None if age < OVERDUE_AFTER => return None,
+        None => (
+            String::new(),
+            "it is aborted at its timeout; `malachi explain range` names its transactional id if the coordinator \
+             answers"
+                .to_owned(),
+        ),
+    };
+    let text = format!(
+        "readers of committed records wait at offset {} of range {range} for an open transaction: {name}producer {}, \
+         epoch {}",
+        open.first.0, open.producer.0, open.epoch.0
+    );
+    Some(Cause::waiting("open_transaction", text, next).since(Some(age)))
+}

@@ -1,0 +1,204 @@
+//! Keeps the last stable offsets moving, by a periodic pass over the ranges that have a ledger.
+//!
+//! - The vnode leader [`scan`]s the sealed records that a failed primary has not added to the ledger.
+//! - A range's primary, or else that leader, asks the coordinator about the oldest open transactions once they are
+//!   overdue. It aborts those that the coordinator does not know, as after a restore or a forced recovery.
+//!   An outdated answer does no harm, because a marker ends only the transaction with its number.
+
+mod scan;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use peer::message::transaction::{Answer, Marker};
+use types::transaction::OpenTransaction;
+use types::{GroupName, Instant, RangeId, TopicId};
+
+use super::Deps;
+use crate::api::kafka::fetch::{ActiveProducer, Error};
+use crate::api::trace::Requester;
+use crate::context::Context;
+use crate::metadata::Catalog;
+use crate::runtime::scan::{STEP_PAUSE, Scan};
+use crate::runtime::tags::Timer;
+use crate::runtime::tags::write::OverdueCall;
+use crate::runtime::{CallResult, InternalEvent};
+use crate::write::placement::preferred_primary;
+use crate::write::{Writer, answer_of, ask_coordinator};
+
+const PASS_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a primary has to advance the ledger after its seal, before that is done by a scan.
+const SCAN_DELAY: Duration = Duration::from_millis(50);
+/// How long a range's last stable offset is unchanged before the coordinators are asked, and between questions.
+pub(crate) const OVERDUE_AFTER: Duration = Duration::from_secs(5);
+/// The transactions of one range that are asked about at a time.
+const QUESTIONS_PER_RANGE_MAX: usize = 32;
+/// Leaves most calls to coordinators for the confirmation of writes.
+const QUESTIONS_MAX: usize = 256;
+
+#[derive(Debug, Default)]
+pub(crate) struct Ledgers {
+    pass: Scan<RangeId>,
+    pub(crate) scans: scan::Scans,
+    /// The oldest open transaction of each range that this node watches.
+    blockers: BTreeMap<RangeId, Blocker>,
+    questions: usize,
+    last_marker: u64,
+}
+
+#[derive(Debug)]
+struct Blocker {
+    transaction: OpenTransaction,
+    ask_at: Instant,
+    /// The transactional id and its deadline, if the last answer had them.
+    owner: Option<(GroupName, Instant)>,
+}
+
+impl Ledgers {
+    pub(crate) fn on_event(&mut self, ctx: &mut Context, event: &InternalEvent) {
+        use InternalEvent as E;
+        match *event {
+            E::SegmentSealed(segment) if scan::is_due(ctx, segment.range) => {
+                ctx.rt.timers.set_earliest(Timer::Ledgers, ctx.rt.now.plus(SCAN_DELAY));
+            }
+            E::Serving
+            | E::LedgerChanged(_)
+            | E::TopicCreated(_)
+            | E::TopicLoaded(_)
+            | E::TopicMigrated(_)
+            | E::OwnershipChanged
+            | E::SnapshotInstalled(_) => Self::schedule_pass(ctx),
+            _ => {}
+        }
+    }
+
+    fn schedule_pass(ctx: &mut Context) {
+        if ctx.meta.vnodes().any(|vnode| vnode.ledgers_after(None).next().is_some()) {
+            ctx.rt.timers.set_earliest(Timer::Ledgers, ctx.rt.now.plus(PASS_INTERVAL));
+        }
+    }
+
+    pub(crate) fn on_timer(&mut self, deps: &mut Deps<'_>) {
+        let (meta, mut ranges) = (&deps.ctx.meta, Vec::new());
+        let (max, last) = (deps.ctx.rt.config.scan_batch_max, self.pass.last());
+        ranges.extend(
+            meta.vnodes().flat_map(|vnode| vnode.ledgers_after(last).take(max + 1)).map(|(id, _)| id),
+        );
+        ranges.sort_unstable();
+        let (ranges, is_last) = self.pass.next_keys(max, |_| ranges.into_iter());
+        for range in ranges {
+            self.scans.start_if_due(deps, range);
+            self.watch(deps, range);
+        }
+        if is_last {
+            self.blockers.retain(|range, _| deps.ctx.meta.is_range_active(*range));
+            self.scans.forget_failures(deps.ctx);
+            Self::schedule_pass(deps.ctx);
+        } else {
+            deps.ctx.rt.after(STEP_PAUSE, Timer::Ledgers);
+        }
+    }
+
+    fn watch(&mut self, Deps { ctx, writer, .. }: &mut Deps<'_>, range: RangeId) {
+        let is_watched = ctx.serves_topic(range.topic)
+            && (ctx.meta.state_for(range.topic).active_segment(range).is_some() || scan::leads(ctx, range)
+                // That node explains an idle range.
+                || preferred_primary(ctx, range) == ctx.rt.config.node);
+        let open = open_transactions(&ctx.meta, writer, range).filter(|_| is_watched).unwrap_or_default();
+        let known = self.blockers.remove(&range);
+        let (Some(&transaction), ask_at) = (open.first(), ctx.rt.now.plus(OVERDUE_AFTER)) else { return };
+        let mut blocker = known.filter(|it| it.transaction == transaction).unwrap_or(Blocker {
+            transaction,
+            ask_at,
+            owner: None,
+        });
+        if blocker.ask_at <= ctx.rt.now && self.questions < QUESTIONS_MAX {
+            blocker.ask_at = ask_at;
+            for it in open.into_iter().take(QUESTIONS_PER_RANGE_MAX) {
+                self.questions += 1;
+                ask_coordinator(ctx, range, it.producer, None, OverdueCall(range, it).into());
+            }
+        }
+        self.blockers.insert(range, blocker);
+    }
+
+    pub(crate) fn on_call(
+        &mut self,
+        deps: &mut Deps<'_>,
+        OverdueCall(range, asked): OverdueCall,
+        result: CallResult,
+    ) {
+        self.questions -= 1;
+        let (OpenTransaction { producer, epoch, number, .. }, mut owner) = (asked, None);
+        let marker = match answer_of(result) {
+            Answer::Open { number: open, id, remaining_ms } if open == number => {
+                owner = Some((id, deps.ctx.rt.now.plus(Duration::from_millis(remaining_ms.into()))));
+                None
+            }
+            Answer::Ending(marker) if marker.number == number => Some(marker),
+            Answer::Open { .. } | Answer::Ending(_) | Answer::NotIncluded => {
+                Some(Marker { producer, epoch, number, is_commit: false })
+            }
+            _ => None,
+        };
+        if let Some(blocker) = self.blockers.get_mut(&range).filter(|it| it.transaction == asked) {
+            blocker.owner = owner;
+        }
+        let is_open = || {
+            open_transactions(&deps.ctx.meta, deps.writer, range).is_some_and(|open| open.contains(&asked))
+        };
+        if let Some(marker) = marker.filter(|_| is_open()) {
+            self.last_marker += 1;
+            deps.writer.append_marker(deps.ctx, range, marker, Requester::Overdue(self.last_marker));
+        }
+    }
+
+    /// The transactional id of an overdue transaction, and when its coordinator aborts it.
+    pub(crate) fn owner(
+        &self,
+        range: RangeId,
+        transaction: OpenTransaction,
+    ) -> Option<&(GroupName, Instant)> {
+        self.blockers.get(&range).filter(|it| it.transaction == transaction)?.owner.as_ref()
+    }
+
+    /// The age of the oldest open transaction in the ranges that this node watches.
+    pub(crate) fn oldest_age(&self, ctx: &Context) -> Duration {
+        let since = self.blockers.values().map(|it| it.transaction.since).min();
+        Duration::from_millis(since.map_or(0, |since| ctx.rt.wall.0.saturating_sub(since.0)))
+    }
+}
+
+/// A range's open transactions, oldest first. `None` if only another node or a scan can tell.
+fn open_transactions(meta: &Catalog, writer: &Writer, range: RangeId) -> Option<Vec<OpenTransaction>> {
+    let vnode = meta.state_for(range.topic);
+    let Some(ledger) = vnode.ledger(range) else { return Some(Vec::new()) };
+    if let Some((segment, _)) = vnode.active_segment(range) {
+        let local = writer.range(range).map(|it| &it.transactions).filter(|it| it.covers(segment))?;
+        if local.aborts().is_some() {
+            let mut open = Vec::from_iter(local.open_at(writer.committed_end(range)?));
+            open.sort_unstable_by_key(|it| it.first);
+            return Some(open);
+        }
+    }
+    (Some(ledger.through) == vnode.sealed_end_of(range)).then(|| ledger.open.clone())
+}
+
+/// The producers that the local primary remembers, and all that have an open transaction.
+pub(super) fn producers(
+    deps: &Deps<'_>,
+    topic: TopicId,
+    partition: u32,
+) -> Result<Vec<ActiveProducer>, Error> {
+    let tail = deps.ctx.meta.state_for(topic).chain(topic, partition).ok_or(Error::NoSuchPartition)?.tail();
+    let open = open_transactions(&deps.ctx.meta, deps.writer, tail.range);
+    let open = open.filter(|_| !deps.ctx.meta.has_remote_primary(tail.range)).ok_or(Error::Unavailable)?;
+    let known = deps.writer.range(tail.range).into_iter().flat_map(|it| it.producers.kafka_producers());
+    let mut all: BTreeMap<_, _> = known.map(|it| (it.id, it)).collect();
+    for OpenTransaction { producer: id, epoch, first, since, .. } in open {
+        let new =
+            ActiveProducer { id, epoch, last_sequence: None, last_append: since, transaction_start: None };
+        all.entry(id).or_insert(new).transaction_start = Some(tail.partition_offset(first));
+    }
+    Ok(all.into_values().collect())
+}

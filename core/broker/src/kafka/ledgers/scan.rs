@@ -1,0 +1,131 @@
+//! Advances a range's ledger by reading its sealed records.
+//!
+//! The result depends only on those records, so it does not matter which leader or primary proposes it first.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::task::Poll;
+
+use metadata::vnode::{AdvanceLedger, Command};
+use types::{Offset, RangeId, limits};
+
+use crate::context::Context;
+use crate::kafka::Deps;
+use crate::payload::TransactionTracker;
+use crate::probe::probe;
+use crate::read::{Caller, Found};
+use crate::runtime::tags::read::ReadTag;
+use crate::runtime::tags::write::LedgerProposal;
+
+const SCANS_MAX: usize = 16;
+
+#[derive(Debug, Default)]
+pub(crate) struct Scans {
+    /// Each waits for a read or for its proposal.
+    running: BTreeMap<RangeId, Scan>,
+    queued: BTreeSet<RangeId>,
+    /// The ranges whose last scan has failed. The next pass queues them again.
+    failed: BTreeSet<RangeId>,
+}
+
+#[derive(Debug)]
+struct Scan {
+    from: Offset,
+    next: Offset,
+    /// The end of one segment, so that readers can follow a long scan.
+    end: Offset,
+    tracker: TransactionTracker,
+    caller: Caller,
+}
+
+pub(super) fn leads(ctx: &Context, range: RangeId) -> bool {
+    ctx.meta.owner_of(range.topic).is_some_and(|vnode| ctx.raft.leads(vnode))
+}
+
+/// Whether the range's ledger is behind, and this node has to see to it.
+pub(super) fn is_due(ctx: &Context, range: RangeId) -> bool {
+    let vnode = ctx.meta.state_for(range.topic);
+    vnode.ledger(range).is_some_and(|it| Some(it.through) < vnode.sealed_end_of(range))
+        && leads(ctx, range)
+        && ctx.serves_topic(range.topic)
+}
+
+impl Scans {
+    /// The number of ranges whose readers wait for a scan.
+    pub(crate) fn backlog(&self) -> usize {
+        self.running.len() + self.queued.len() + self.failed.len()
+    }
+
+    pub(super) fn forget_failures(&mut self, ctx: &Context) {
+        self.failed.retain(|range| is_due(ctx, *range));
+    }
+
+    pub(super) fn start_if_due(&mut self, deps: &mut Deps<'_>, range: RangeId) {
+        if is_due(deps.ctx, range) && !self.running.contains_key(&range) {
+            self.failed.remove(&range);
+            self.queued.insert(range);
+        }
+        self.start_queued(deps);
+    }
+
+    fn start_queued(&mut self, deps: &mut Deps<'_>) {
+        while self.running.len() < SCANS_MAX
+            && let Some(range) = self.queued.pop_first()
+        {
+            let vnode = deps.ctx.meta.state_for(range.topic);
+            let Some((ledger, sealed_end)) = vnode.ledger(range).zip(vnode.sealed_end_of(range)) else {
+                continue;
+            };
+            let from = ledger.through;
+            let end = vnode.segment_at(range, from).and_then(|(_, it)| it.next_start()).unwrap_or(sealed_end);
+            // No user can have this name, so none pays for the scan.
+            let mut caller = Caller::new(ReadTag::Ledger(range), "ledger scan".into(), usize::MAX);
+            (caller.needs_whole_batches, caller.reads_uncommitted) = (true, true);
+            caller.window_bytes = limits::CATCH_UP_READ_BYTES_MAX;
+            probe!("transactions: a scan starts within a transaction", !ledger.open.is_empty());
+            self.running.insert(
+                range,
+                Scan { from, next: from, end, tracker: TransactionTracker::after(ledger), caller },
+            );
+            self.advance(deps, range);
+        }
+    }
+
+    pub(crate) fn on_read(&mut self, deps: &mut Deps<'_>, range: RangeId) {
+        self.advance(deps, range);
+        self.start_queued(deps);
+    }
+
+    fn advance(&mut self, deps: &mut Deps<'_>, range: RangeId) {
+        let scan = self.running.get_mut(&range).expect("a scan waits for its read");
+        while scan.next < scan.end {
+            match deps.reader.read(deps.ctx, deps.writer, &mut scan.caller, range, scan.next..scan.end) {
+                Poll::Pending => return,
+                Poll::Ready(Ok(Found::Batches(mut batches))) => {
+                    while let Some(batch) = batches.next_whole_if(|_| true) {
+                        scan.tracker.apply(batch);
+                    }
+                    scan.next = batches.offsets.end;
+                }
+                // An operator who has readers stop at a loss may yet bring the markers back.
+                Poll::Ready(Ok(Found::Gap(gap)))
+                    if !(gap.is_loss() && deps.ctx.rt.config.retention.stop_at_loss) =>
+                {
+                    scan.next = gap.next;
+                }
+                Poll::Ready(_) => break,
+            }
+        }
+        if scan.next > scan.from {
+            let advance = AdvanceLedger { range, from: scan.from, to: scan.tracker.to_ledger(scan.next) };
+            deps.ctx.propose(&Command::AdvanceLedger(advance), LedgerProposal(range));
+        } else {
+            self.running.remove(&range);
+            self.failed.insert(range);
+        }
+    }
+
+    pub(crate) fn on_proposal(&mut self, deps: &mut Deps<'_>, range: RangeId, succeeded: bool) {
+        self.running.remove(&range);
+        if succeeded { self.start_if_due(deps, range) } else { self.start_queued(deps) }
+    }
+}

@@ -1,0 +1,150 @@
+//! Log compaction: removes the records that a later one with the same key supersedes.
+//!
+//! The leader of each vnode scans its ranges, and runs one *pass* at a time. As in repair, it reads from any
+//! replica and writes to all new ones. All progress is in the metadata, so another leader can take over.
+//!
+//! Invariants:
+//! - A record goes only for a later one in a sealed segment, so each swap is valid by itself.
+//! - A swap follows the seal and the verification of all its replicas, and precedes the deletion of the old ones.
+//! - A range's clean offset advances only after a pass that left out no segment of it or its ancestors.
+//! - A tombstone goes only when it has been below the clean offset for `delete.retention.ms`.
+
+mod output;
+mod pass;
+mod plan;
+mod work;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use metadata::vnode::{Command, CompactionStep, Stall};
+use types::{Backoff, Instant, NodeId, Offset, RangeId, SegmentId, VnodeId};
+
+use self::pass::{Pass, Progress};
+use crate::api::maintenance_config::LogEvent;
+use crate::api::stats::CompactionGauges;
+use crate::context::Context;
+use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
+use crate::runtime::tags::Proposal;
+use crate::runtime::tags::maintenance::MaintenanceTimer;
+
+pub(crate) use pass::Input;
+pub(crate) use plan::{Backlog, describe_stall};
+
+/// A stalled range is retried after at most this many scan intervals.
+const RETRY_INTERVALS_MAX: u32 = 64;
+
+#[derive(Debug, Default)]
+pub(crate) struct Compactor {
+    scan: Scan<(VnodeId, RangeId)>,
+    /// The totals of the last complete scan, and of the current one.
+    gauges: CompactionGauges,
+    counted: CompactionGauges,
+    due: BTreeSet<RangeId>,
+    /// The due ranges take turns, starting after this one.
+    last: Option<RangeId>,
+    retries: BTreeMap<RangeId, Retry>,
+    pass: Option<Box<Pass>>,
+    /// The number of the current pass. Replies to earlier ones are dropped.
+    passes: u64,
+}
+
+#[derive(Debug, Default)]
+struct Retry {
+    failures: u32,
+    at: Instant,
+    /// See [`Pass::resume_at`].
+    resume: Option<Offset>,
+}
+
+impl Compactor {
+    pub(crate) fn gauges(&self) -> CompactionGauges {
+        self.gauges
+    }
+
+    /// Starts or continues the search for work.
+    pub(super) fn scan(&mut self, ctx: &mut Context) {
+        let (mut budget, mut abandoned) = (ctx.rt.config.scan_batch_max, Vec::new());
+        let in_use = self.pass.as_ref().and_then(|pass| pass.staged());
+        let ranges = |after| ctx.raft.led_ranges_after(&ctx.meta, after);
+        let is_finished = self.scan.step(&mut budget, ranges, |(_, range), row| {
+            let staged = row.compaction().staged.map(|seq| SegmentId { range, seq });
+            abandoned.extend(staged.filter(|_| staged != in_use));
+            let Some(backlog) = Backlog::of(ctx, range) else { return Visit::Cost(1) };
+            self.counted.stalled_ranges += usize::from(row.compaction().stall.is_some());
+            if backlog.is_due() {
+                self.counted.ranges_due += 1;
+                self.counted.backlog_bytes = self.counted.backlog_bytes.saturating_add(backlog.dirty_bytes);
+                self.due.insert(range);
+            }
+            Visit::Cost(1 + backlog.rows_visited)
+        });
+        for SegmentId { range, seq } in abandoned {
+            ctx.propose_as_leader(
+                &Command::Compact { range, step: CompactionStep::Discard(seq) },
+                Proposal::Ignore,
+            );
+        }
+        if !is_finished {
+            return ctx.rt.after(STEP_PAUSE, MaintenanceTimer::CompactionScan);
+        }
+        ctx.rt.after(ctx.rt.config.compaction.interval, MaintenanceTimer::CompactionScan);
+        self.gauges = std::mem::take(&mut self.counted);
+        self.retries.retain(|range, _| ctx.meta.state_for(range.topic).range(*range).is_some());
+        self.start_next(ctx);
+    }
+
+    fn start_next(&mut self, ctx: &mut Context) {
+        while self.pass.is_none() {
+            let later = self.last.and_then(|last| self.due.range(last..).find(|range| **range != last));
+            let Some(&range) = later.or(self.due.first()) else { return };
+            self.due.remove(&range);
+            if self.retries.get(&range).is_none_or(|retry| retry.at <= ctx.rt.now) {
+                (self.last, self.passes) = (Some(range), self.passes + 1);
+                let resume = self.retries.get_mut(&range).and_then(|retry| retry.resume.take());
+                self.pass = Pass::start(ctx, self.passes, range, resume).map(Box::new);
+            }
+        }
+    }
+
+    /// `number` is `None` for the inputs that a pass always outlives.
+    pub(crate) fn advance(&mut self, ctx: &mut Context, number: Option<u64>, input: Input) {
+        let Some(pass) = self.pass.as_mut().filter(|_| number.is_none_or(|it| it == self.passes)) else {
+            return;
+        };
+        let (range, progress) = (pass.range, pass.advance(ctx, input));
+        let topic = || ctx.meta.topic_display_name(range.topic);
+        match progress {
+            Progress::Waiting => return,
+            Progress::Interrupted => {}
+            Progress::Complete { freed_bytes } => {
+                self.retries.remove(&range);
+                ctx.rt.log_maintenance(LogEvent::Compacted { topic: topic(), range, freed_bytes });
+            }
+            Progress::Stalled(stall) => {
+                let (retry, initial) =
+                    (self.retries.entry(range).or_default(), ctx.rt.config.compaction.interval);
+                let backoff = Backoff { initial, max: initial * RETRY_INTERVALS_MAX };
+                retry.at = ctx.rt.now.plus(backoff.delay(retry.failures));
+                retry.failures = retry.failures.saturating_add(1);
+                let (detail, _) = describe_stall(&ctx.meta, stall);
+                ctx.rt.log_maintenance(LogEvent::CompactionStalled { topic: topic(), range, detail });
+                let step = CompactionStep::Stall(stall);
+                ctx.propose_as_leader(&Command::Compact { range, step }, Proposal::Ignore);
+            }
+        }
+        if let Some((retry, at)) = self.retries.get_mut(&range).zip(pass.resume_at()) {
+            (retry.at, retry.resume) = (ctx.rt.now, Some(at));
+        }
+        // The key map may be large.
+        ctx.rt.discard(self.pass.take());
+        self.start_next(ctx);
+    }
+}
+
+/// The node that the next pass should do without, if it can.
+fn failed_node(stall: Stall) -> Option<NodeId> {
+    match stall {
+        Stall::DiskFull { node } | Stall::WriteFailed { node } => Some(node),
+        Stall::Damaged { .. } | Stall::Unreachable { .. } | Stall::TooFewNodes => None,
+    }
+}

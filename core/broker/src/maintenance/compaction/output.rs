@@ -1,0 +1,127 @@
+//! The replicas of one replacement. They all get each request, and all must succeed before the next.
+
+use metadata::vnode::{Segment, Stall};
+use placement::rank::{Item, rank};
+use storage::format::batch::Batch;
+use storage::store::{Reply, Report, Request};
+use types::{NodeId, Offset, SegmentId, SegmentSeq, WallTime};
+
+use crate::context::Context;
+use crate::metadata::{nodes, placement_rules};
+use crate::replica::EPOCH_FIRST;
+use crate::runtime::ReplicaResponse;
+use crate::runtime::tags::maintenance::MaintenanceIo;
+
+#[derive(Debug)]
+pub(super) struct Output {
+    pass: u64,
+    pub(super) segment: SegmentId,
+    pub(super) replicas: Vec<NodeId>,
+    /// The segments that it replaces, including the one being read.
+    pub(super) inputs: Vec<(SegmentSeq, Segment)>,
+    pub(super) bytes: u64,
+    offsets: std::ops::Range<Offset>,
+    appended_at: WallTime,
+    awaited: usize,
+}
+
+impl Output {
+    /// Prefers the nodes of `first`, and does without a full or `suspect` one if it can. Repair then adds a replica.
+    pub(super) fn place(
+        ctx: &Context,
+        pass: u64,
+        segment: SegmentId,
+        first: (SegmentSeq, Segment),
+        suspect: Option<NodeId>,
+    ) -> Option<Self> {
+        let (meta, topic, old) = (&ctx.meta, segment.range.topic, &first.1.replicas);
+        let (rules, factor) =
+            (placement_rules::segment_rules(meta, topic), placement_rules::replication_factor(meta, topic));
+        // Only the topic or its policy lowers the factor of existing records. A default may be a mistake.
+        let may_shrink = placement_rules::policy_of(meta, topic).placement.replicas.value().is_some();
+        let factor = if may_shrink { factor } else { factor.max(old.len()) };
+        let mut ranked =
+            rank(Item::Segment(segment), &Vec::from_iter(nodes::node_view(&ctx.rt, meta).eligible));
+        ranked.sort_by_key(|node| old.iter().position(|it| it == node).unwrap_or(usize::MAX));
+        let choose = |nodes: &[NodeId]| {
+            let set = rules.choose(nodes, factor);
+            (rules.accepts(&set) && set.len() >= placement_rules::replicas_min(meta, factor)).then_some(set)
+        };
+        let healthy =
+            ranked.iter().copied().filter(|node| Some(*node) != suspect && !nodes::is_full(&ctx.rt, *node));
+        let replicas = choose(&Vec::from_iter(healthy)).or_else(|| choose(&ranked))?;
+        let (offsets, appended_at) = (first.1.start..first.1.start, WallTime(0));
+        Some(Self {
+            pass,
+            segment,
+            replicas,
+            inputs: vec![first],
+            bytes: 0,
+            offsets,
+            appended_at,
+            awaited: 0,
+        })
+    }
+
+    pub(super) fn input_bytes(&self) -> u64 {
+        self.inputs.iter().map(|(_, row)| row.sealed_bytes()).fold(0, u64::saturating_add)
+    }
+
+    /// The epoch is that of a backfill, which the store flushes without delay.
+    pub(super) fn create(&mut self, ctx: &mut Context) {
+        let (segment, base, epoch) = (self.segment, self.offsets.start, EPOCH_FIRST.next());
+        self.send(ctx, &Request::Create { segment, base, epoch, expect_full: false, rebuilding: true });
+    }
+
+    pub(super) fn append(&mut self, ctx: &mut Context, mut batches: Vec<Batch>) {
+        for Batch { header, .. } in &mut batches {
+            assert_eq!(header.base_offset, self.offsets.end, "a replacement covers every offset");
+            // Times may fall back between segments, but not within one.
+            self.appended_at = self.appended_at.max(header.append_time);
+            header.append_time = self.appended_at;
+            self.offsets.end = header.end_offset();
+            self.bytes += header.frame_len();
+        }
+        self.send(ctx, &Request::Append { segment: self.segment, epoch: EPOCH_FIRST.next(), batches });
+    }
+
+    pub(super) fn seal(&mut self, ctx: &mut Context) {
+        let end = self.offsets.end;
+        assert_eq!(
+            self.inputs.last().and_then(|(_, row)| row.end()),
+            Some(end),
+            "a replacement ends with its run"
+        );
+        self.send(ctx, &Request::Seal { segment: self.segment, end, at: ctx.rt.wall });
+    }
+
+    pub(super) fn verify(&mut self, ctx: &mut Context) {
+        self.send(ctx, &Request::Verify { segment: self.segment });
+    }
+
+    fn send(&mut self, ctx: &mut Context, request: &Request) {
+        self.awaited = self.replicas.len();
+        for node in &self.replicas {
+            ctx.request_replica(*node, MaintenanceIo::Compaction(self.pass), request.clone());
+        }
+    }
+
+    /// Returns whether all replicas have now done the request.
+    pub(super) fn on_reply(
+        &mut self,
+        ctx: &Context,
+        node: NodeId,
+        reply: ReplicaResponse,
+    ) -> Result<bool, Stall> {
+        let intact =
+            Report { records: self.offsets.end.since(self.offsets.start), bytes: self.bytes, damage: None };
+        match reply.into_store_reply() {
+            Reply::Created | Reply::Appended { .. } | Reply::Sealed(_) => {}
+            Reply::Verified(report) if report == intact => {}
+            _ if nodes::is_full(&ctx.rt, node) => return Err(Stall::DiskFull { node }),
+            _ => return Err(Stall::WriteFailed { node }),
+        }
+        self.awaited -= 1;
+        Ok(self.awaited == 0)
+    }
+}

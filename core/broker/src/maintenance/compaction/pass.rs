@@ -1,0 +1,487 @@
+//! One compaction pass: maps the keys of a range's dirty offsets, and applies the map to all earlier records.
+//!
+//! ```text
+//! map ─▶ for each segment of the ancestors, and then of the range:
+//!          dry run ─▶ stage ─▶ create ─▶ rewrite it, and more while small ─▶ seal ─▶ verify ─▶ swap
+//! ```
+//!
+//! The dry run spares a segment that would not change. A pass waits for one thing at a time. It leaves out the
+//! segments that it cannot read, and then ends as stalled.
+
+use std::any::Any;
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use metadata::vnode::{Command, CompactionStep, Refusal, Replacement, Segment, Stall, TopicState};
+use storage::format::batch::Seed;
+use storage::store::{Error, Reply, Request};
+use types::{NodeId, Offset, RangeId, SegmentId, Term, VnodeId, WallTime, limits};
+
+use super::output::Output;
+use super::plan::{self, Backlog};
+use super::work::{Step, Work};
+use crate::api::task;
+use crate::context::Context;
+use crate::metadata::nodes;
+use crate::payload::{KeyMap, Rewriter, Rules};
+use crate::runtime::tags::maintenance::{MaintenanceIo, MaintenanceProposal, MaintenanceTimer};
+use crate::runtime::{InternalEvent, ProposalError, ReplicaResponse, VnodeResult};
+
+/// Limits on the segments of one swap. They bound its Raft entry, and the work that a failure undoes.
+const RUN_SEGMENTS_MAX: usize = 256;
+const RUN_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+
+/// What a pass has waited for.
+pub(crate) enum Input {
+    Timer,
+    Replica(NodeId, ReplicaResponse),
+    Computed(Arc<dyn Any + Send + Sync>),
+    Proposal(VnodeResult),
+}
+
+#[derive(Clone, Copy, Debug)]
+#[must_use]
+pub(super) enum Progress {
+    Waiting,
+    Complete {
+        freed_bytes: u64,
+    },
+    Stalled(Stall),
+    /// For example, the leadership or the settings have changed. The next scan decides again.
+    Interrupted,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Reading,
+    Staging,
+    /// Creating the replicas, or appending to them.
+    Writing,
+    WritingLast,
+    Sealing,
+    Verifying,
+    Swapping,
+    Completing,
+}
+
+#[derive(Debug)]
+pub(super) struct Pass {
+    number: u64,
+    pub(super) range: RangeId,
+    basis: Basis,
+    state: State,
+    backlog: std::ops::Range<Offset>,
+    /// The part of the backlog to map. Ends where the map does, once that is complete.
+    dirty: std::ops::Range<Offset>,
+    expire_below: Offset,
+    /// The range being read, and those to rewrite after it, last first.
+    current: RangeId,
+    remaining: Vec<RangeId>,
+    reading: Option<Reading>,
+    /// `None` while a task has it.
+    work: Option<Work>,
+    /// Where the current dry run or replacement began.
+    checkpoint: Option<(Offset, Rewriter)>,
+    output: Option<Output>,
+    unreadable: BTreeSet<SegmentId>,
+    /// Why the first of those could not be read.
+    stall: Option<Stall>,
+    suspect: Option<NodeId>,
+    freed_bytes: u64,
+}
+
+/// The leadership, and the digest of the topic's settings.
+type Basis = ((VnodeId, Term), u64);
+
+#[derive(Debug)]
+struct Reading {
+    segment: SegmentId,
+    end: Offset,
+    /// The replicas that have failed the current read.
+    tried: Vec<NodeId>,
+    may_recover: bool,
+}
+
+fn basis(ctx: &Context, range: RangeId) -> Option<Basis> {
+    let topic = ctx.meta.state_for(range.topic).topic(range.topic)?;
+    // Release 0.2.0 cannot read what compaction writes.
+    let may_run = ctx.rt.is_serving()
+        && ctx
+            .rt
+            .config
+            .build
+            .flags()
+            .any(|(flag, format)| format >= 3 && ctx.meta.cluster().is_enabled(flag))
+        && topic.state != TopicState::Deleting;
+    Some((ctx.raft.topic_leadership(&ctx.meta, range.topic).filter(|_| may_run)?, topic.limits_digest()))
+}
+
+impl Pass {
+    /// Returns `None` if there is nothing to do.
+    pub(super) fn start(
+        ctx: &mut Context,
+        number: u64,
+        range: RangeId,
+        resume: Option<Offset>,
+    ) -> Option<Self> {
+        let basis = basis(ctx, range)?;
+        let Backlog { mut dirty, expire_below, .. } = Backlog::of(ctx, range).filter(Backlog::is_due)?;
+        let backlog = dirty.clone();
+        dirty.start = resume.filter(|at| backlog.contains(at)).unwrap_or(dirty.start);
+        let vnode = ctx.meta.state_for(range.topic);
+        let work = Work {
+            map: KeyMap::new(ctx.rt.config.compaction.map_bytes_max, ctx.rt.random()),
+            source: plan::source(vnode, range)?,
+            rewriter: None,
+            input: VecDeque::new(),
+            next: dirty.start,
+            output: Vec::new(),
+            has_tombstones: false,
+            last_step: Step::default(),
+        };
+        let suspect = vnode.range(range)?.compaction().stall.and_then(super::failed_node);
+        ctx.rt.timers.set(MaintenanceTimer::CompactionStep, ctx.rt.now);
+        Some(Self {
+            number,
+            range,
+            basis,
+            state: State::Reading,
+            backlog,
+            dirty,
+            expire_below,
+            current: range,
+            remaining: Vec::new(),
+            reading: None,
+            work: Some(work),
+            checkpoint: None,
+            output: None,
+            unreadable: BTreeSet::new(),
+            stall: None,
+            suspect,
+            freed_bytes: 0,
+        })
+    }
+
+    /// Where the map was full, if an unreadable segment holds the clean offset back. The next pass goes on from
+    /// there, or the keys beyond it would never be compacted.
+    pub(super) fn resume_at(&self) -> Option<Offset> {
+        let is_held_back = self.stall.is_some() || self.dirty.start > self.backlog.start;
+        (is_held_back && self.dirty.end < self.backlog.end).then_some(self.dirty.end)
+    }
+
+    pub(super) fn staged(&self) -> Option<SegmentId> {
+        self.output.as_ref().map(|output| output.segment)
+    }
+
+    pub(super) fn advance(&mut self, ctx: &mut Context, input: Input) -> Progress {
+        match input {
+            Input::Computed(work) => {
+                let work: Work = Arc::unwrap_or_clone(work.downcast().expect("a task returns the work"));
+                let rate = ctx.rt.config.compaction.bytes_per_second.max(1);
+                let pause = Duration::from_nanos(work.last_step.bytes.saturating_mul(1_000_000_000) / rate);
+                ctx.rt.after(pause, MaintenanceTimer::CompactionStep);
+                self.work = Some(work);
+                Progress::Waiting
+            }
+            _ if basis(ctx, self.range) != Some(self.basis) => Progress::Interrupted,
+            Input::Timer => self.after_step(ctx),
+            Input::Replica(node, reply) if self.state == State::Reading => self.on_read(ctx, node, reply),
+            Input::Replica(node, reply) => match self.output().on_reply(ctx, node, reply) {
+                Ok(true) => self.on_written(ctx),
+                Ok(false) => Progress::Waiting,
+                Err(stall) => Progress::Stalled(stall),
+            },
+            Input::Proposal(result) => self.on_proposal(ctx, result),
+        }
+    }
+
+    fn work(&mut self) -> &mut Work {
+        self.work.as_mut().expect("no task is running")
+    }
+
+    fn output(&mut self) -> &mut Output {
+        self.output.as_mut().expect("a replacement is being written")
+    }
+
+    fn wait(&mut self, state: State) -> Progress {
+        self.state = state;
+        Progress::Waiting
+    }
+
+    fn propose(&mut self, ctx: &mut Context, step: CompactionStep, state: State) -> Progress {
+        let command = Command::Compact { range: self.current, step };
+        ctx.propose_as_leader(&command, MaintenanceProposal::Compaction);
+        self.wait(state)
+    }
+
+    /// Whether the pass covers this segment of the current range.
+    fn covers(&self, row: &Segment) -> bool {
+        !row.is_active() && (self.current != self.range || row.start < self.dirty.end)
+    }
+
+    /// Moves on to the segment at `work.next`, the next range or the end of the pass.
+    fn next_segment(&mut self, ctx: &mut Context) -> Progress {
+        let vnode = ctx.meta.state_for(self.range.topic);
+        loop {
+            let (next, is_mapping) = (self.work().next, self.work().rewriter.is_none());
+            if self.work().is_map_closing() && next > self.dirty.start {
+                self.dirty.end = self.dirty.end.min(next);
+            }
+            let found = vnode.segment_at(self.current, next).filter(|(_, row)| self.covers(row));
+            let Some((id, row)) = found.filter(|_| !is_mapping || next < self.dirty.end) else {
+                if is_mapping {
+                    self.remaining.push(self.range);
+                    if !self.dirty.is_empty() {
+                        self.remaining.extend(plan::ancestors(vnode, self.range));
+                    }
+                }
+                let Some(range) = self.remaining.pop() else { return self.finish(ctx) };
+                let Some(source) = plan::source(vnode, range) else { return Progress::Interrupted };
+                self.current = range;
+                let work = self.work();
+                (work.next, work.rewriter) = (Offset::ZERO, Some(Rewriter::new(source)));
+                continue;
+            };
+            if self.unreadable.contains(&id) {
+                self.work().next = row.end().expect("it is sealed");
+                self.work().rewriter.iter_mut().for_each(Rewriter::skip);
+                continue;
+            }
+            self.open(id, row, if is_mapping { next.max(row.start) } else { row.start });
+            self.checkpoint = self.work().rewriter.clone().map(|rewriter| (row.start, rewriter));
+            let merges = !is_mapping && self.successor(ctx, row, (id, row), row.sealed_bytes()).is_some();
+            return if merges { self.stage(ctx) } else { self.read_on(ctx) };
+        }
+    }
+
+    fn open(&mut self, segment: SegmentId, row: &Segment, from: Offset) {
+        let end = row.end().expect("only sealed segments are compacted");
+        self.reading = Some(Reading { segment, end, tried: Vec::new(), may_recover: false });
+        let work = self.work();
+        (work.next, work.input, work.output) = (from, VecDeque::new(), Vec::new());
+    }
+
+    /// The segment to merge into a replacement that has `bytes` for those from `first` to `last`.
+    fn successor(
+        &self,
+        ctx: &Context,
+        first: &Segment,
+        (id, last): (SegmentId, &Segment),
+        bytes: u64,
+    ) -> Option<(SegmentId, Segment)> {
+        let vnode = ctx.meta.state_for(id.range.topic);
+        let (id, next) = vnode.segments_of_from(SegmentId { seq: id.seq.next(), ..id }).next()?;
+        let follows = Some(next.start) == last.end() && self.covers(next) && !self.unreadable.contains(&id);
+        (follows && plan::should_merge(ctx, id.range.topic, bytes, [first, last, next]))
+            .then(|| (id, next.clone()))
+    }
+
+    /// Gives up the current dry run or replacement, and decides again from its start.
+    fn start_over(&mut self, ctx: &mut Context) -> Progress {
+        self.output = None;
+        if let Some((start, rewriter)) = self.checkpoint.take() {
+            let work = self.work();
+            (work.next, work.rewriter) = (start, Some(rewriter));
+        }
+        self.next_segment(ctx)
+    }
+
+    fn read_on(&mut self, ctx: &mut Context) -> Progress {
+        let (from, is_buffered) = (self.work().next, !self.work().input.is_empty());
+        let Some(reading) = self.reading.as_ref().filter(|it| from < it.end) else {
+            return self.on_segment_end(ctx);
+        };
+        let segment = reading.segment;
+        if is_buffered {
+            return self.compute(ctx, segment);
+        }
+        // Retention has deleted it.
+        if ctx.meta.segment(segment).is_none() {
+            return self.start_over(ctx);
+        }
+        let Some(node) = ctx.next_read_replica(segment, from, &reading.tried) else {
+            return self.leave_out(ctx);
+        };
+        let request = Request::Read { segment, from, bytes_max: limits::BACKFILL_READ_BYTES };
+        ctx.request_replica(node, MaintenanceIo::Compaction(self.number), request);
+        self.wait(State::Reading)
+    }
+
+    fn on_read(&mut self, ctx: &mut Context, node: NodeId, reply: ReplicaResponse) -> Progress {
+        let (reading, work) = self.reading.as_mut().zip(self.work.as_mut()).expect("a read was sent");
+        match reply.into_store_reply() {
+            Reply::Read(batches) => {
+                // A replica that was never sealed may hold more, which is not part of the log.
+                let mut next = work.next;
+                work.input.extend(batches.into_iter().take_while(|batch| {
+                    let offsets = batch.header.base_offset..batch.header.end_offset();
+                    let from = std::mem::replace(&mut next, offsets.end);
+                    let is_aligned =
+                        offsets.start == from || work.rewriter.is_none() && offsets.contains(&from);
+                    is_aligned && offsets.end <= reading.end && !batch.is_gap()
+                }));
+            }
+            Reply::Failed(Error::Damaged(_)) if node == ctx.rt.config.node => {
+                ctx.emit(InternalEvent::ReadFailed(reading.segment));
+            }
+            Reply::Failed(Error::Storage(_) | Error::Overloaded) => {
+                reading.may_recover |= !ctx.is_node_gone(node)
+            }
+            _ => {}
+        }
+        if work.input.is_empty() {
+            reading.tried.push(node);
+        } else {
+            (reading.tried, reading.may_recover) = (Vec::new(), false);
+        }
+        self.read_on(ctx)
+    }
+
+    fn leave_out(&mut self, ctx: &mut Context) -> Progress {
+        let Reading { segment, may_recover, .. } = self.reading.take().expect("a segment is being read");
+        let offset = self.work().next;
+        let stall =
+            if may_recover { Stall::Unreachable { segment } } else { Stall::Damaged { segment, offset } };
+        self.stall.get_or_insert(stall);
+        self.unreadable.insert(segment);
+        self.start_over(ctx)
+    }
+
+    fn compute(&mut self, ctx: &mut Context, segment: SegmentId) -> Progress {
+        let rules = Rules {
+            // An ancestor's tombstones are left to its own passes.
+            expire_below: if self.current == self.range { self.expire_below } else { Offset::ZERO },
+            // By a clock that may be wrong, no producer is forgotten.
+            now: ctx.rt.confirmed_age_ms(ctx.rt.wall).map_or(WallTime(0), |_| ctx.rt.wall),
+            seed: Seed::of(self.staged().unwrap_or(segment)),
+        };
+        let mut work = self.work.take().expect("no task is running");
+        ctx.rt.compute(move || {
+            work.step(rules);
+            task::Output::Compaction(Arc::new(work))
+        });
+        Progress::Waiting
+    }
+
+    fn after_step(&mut self, ctx: &mut Context) -> Progress {
+        let (step, batches) = (self.work().last_step, std::mem::take(&mut self.work().output));
+        let is_map_closing = self.work().is_map_closing();
+        match &mut self.output {
+            _ if step.is_malformed => self.leave_out(ctx),
+            None if is_map_closing => self.next_segment(ctx),
+            None if step.has_removed => self.stage(ctx),
+            Some(output) if !batches.is_empty() => {
+                output.append(ctx, batches);
+                self.wait(State::Writing)
+            }
+            _ => self.read_on(ctx),
+        }
+    }
+
+    /// Begins a replacement, at the start of the segment being read.
+    fn stage(&mut self, ctx: &mut Context) -> Progress {
+        let id = self.reading.as_ref().expect("a segment is being read").segment;
+        let vnode = ctx.meta.state_for(id.range.topic);
+        let Some((range, row)) = vnode.range(id.range).zip(vnode.segment(id)) else {
+            return self.start_over(ctx);
+        };
+        self.open(id, row, row.start);
+        self.work().rewriter = self.checkpoint.clone().map(|(_, rewriter)| rewriter);
+        let seq = id.seq.with_revision(range.compaction().revision.saturating_add(1));
+        self.output =
+            Output::place(ctx, self.number, SegmentId { seq, ..id }, (id.seq, row.clone()), self.suspect);
+        if self.output.is_none() {
+            return Progress::Stalled(Stall::TooFewNodes);
+        }
+        self.propose(ctx, CompactionStep::Stage(seq), State::Staging)
+    }
+
+    fn on_segment_end(&mut self, ctx: &mut Context) -> Progress {
+        let Some(Reading { segment, .. }) = self.reading.take() else { return self.next_segment(ctx) };
+        let open = self
+            .output
+            .as_ref()
+            .filter(|it| it.inputs.len() < RUN_SEGMENTS_MAX && it.input_bytes() < RUN_BYTES_MAX);
+        let next = open.and_then(|it| {
+            self.successor(ctx, &it.inputs.first()?.1, (segment, &it.inputs.last()?.1), it.bytes)
+        });
+        if let Some((id, row)) = next {
+            self.open(id, &row, row.start);
+            self.output().inputs.push((id.seq, row));
+            return self.read_on(ctx);
+        }
+        let (seed, mut batches) = (Seed::of(self.staged().unwrap_or(segment)), Vec::new());
+        if let Some(rewriter) = &mut self.work().rewriter {
+            rewriter.flush(seed, &mut batches);
+        }
+        let Some(output) = &mut self.output else { return self.next_segment(ctx) };
+        self.state = State::WritingLast;
+        if batches.is_empty() {
+            return self.on_written(ctx);
+        }
+        output.append(ctx, batches);
+        Progress::Waiting
+    }
+
+    fn on_written(&mut self, ctx: &mut Context) -> Progress {
+        match self.state {
+            State::Writing => self.read_on(ctx),
+            State::WritingLast => {
+                self.output().seal(ctx);
+                self.wait(State::Sealing)
+            }
+            State::Sealing => {
+                self.output().verify(ctx);
+                self.wait(State::Verifying)
+            }
+            State::Verifying => self.swap(ctx),
+            state => unreachable!("a replica has replied while {state:?}"),
+        }
+    }
+
+    fn swap(&mut self, ctx: &mut Context) -> Progress {
+        let (limits, view) = (self.basis.1, nodes::node_view(&ctx.rt, &ctx.meta));
+        let Output { segment, replicas, inputs, bytes, .. } = self.output();
+        // A drain does not wait for staged replicas.
+        if !replicas.iter().all(|node| view.keeps(*node)) {
+            return self.start_over(ctx);
+        }
+        let expected = inputs.iter().map(|(seq, _)| *seq).collect();
+        let with =
+            Replacement { seq: segment.seq, expected, byte_size: *bytes, replicas: replicas.clone(), limits };
+        self.propose(ctx, CompactionStep::Replace(with), State::Swapping)
+    }
+
+    fn on_proposal(&mut self, ctx: &mut Context, result: VnodeResult) -> Progress {
+        match (self.state, result) {
+            (State::Staging, Ok(_)) => {
+                self.output().create(ctx);
+                self.wait(State::Writing)
+            }
+            (State::Swapping, Ok(_)) => {
+                self.freed_bytes +=
+                    self.output.take().map_or(0, |it| it.input_bytes().saturating_sub(it.bytes));
+                self.next_segment(ctx)
+            }
+            (State::Swapping, Err(ProposalError::Refused(Refusal::NoSuchSegment))) => self.start_over(ctx),
+            (State::Completing, Ok(_)) => Progress::Complete { freed_bytes: self.freed_bytes },
+            _ => Progress::Interrupted,
+        }
+    }
+
+    fn finish(&mut self, ctx: &mut Context) -> Progress {
+        // The records in a segment that was left out would outlive their tombstones.
+        if let Some(stall) = self.stall {
+            return Progress::Stalled(stall);
+        }
+        // The keys that a resumed pass has skipped are still to be applied to what was left out.
+        if self.dirty.start > self.backlog.start {
+            return Progress::Interrupted;
+        }
+        let tombstones_at = self.work().has_tombstones.then_some(ctx.rt.wall);
+        let step =
+            CompactionStep::Complete { clean: self.dirty.end, tombstones_at, expired: self.expire_below };
+        self.propose(ctx, step, State::Completing)
+    }
+}

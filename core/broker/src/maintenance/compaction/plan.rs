@@ -1,0 +1,177 @@
+//! Decides from the metadata when a range is compacted, how far, and which segments are merged.
+
+use std::collections::BTreeSet;
+use std::str::FromStr;
+
+use metadata::vnode::{RangeState, Segment, Settings, Stall, Vnode};
+use types::topic_settings::{
+    self, COMPACTION_LAG_MS_MAX, COMPACTION_LAG_MS_MIN, DELETE_RETENTION_MS, DIRTY_RATIO_MIN, SEGMENT_BYTES,
+};
+use types::{NodeId, Offset, RangeId, TopicId, WallTime};
+
+use crate::context::Context;
+use crate::metadata::Catalog;
+use crate::metadata::retention_rules::{ROLL_DIVISOR, retention_bounds};
+use crate::payload::{Aborted, KeyLayout, Source};
+
+/// Segments below this size are merged whatever the segment size. A row costs about as much.
+const MERGED_BYTES_MIN: u64 = 512;
+/// A segment that seems to open this long before its predecessor's seal follows a rewind of the clock.
+const REWIND_MS: u64 = 10_000;
+
+/// What a pass over one range would do now.
+#[derive(Debug)]
+pub(crate) struct Backlog {
+    /// Sealed bytes beyond the clean offset that are old enough.
+    pub(crate) dirty_bytes: u64,
+    /// The bytes before them, with the range's share of its ancestors.
+    pub(crate) clean_bytes: u64,
+    /// The offsets whose keys to map. Empty unless they are worth a pass.
+    pub(super) dirty: std::ops::Range<Offset>,
+    pub(super) expire_below: Offset,
+    is_due: bool,
+    pub(super) rows_visited: usize,
+}
+
+impl Backlog {
+    /// `None` unless the topic is compacted.
+    pub(crate) fn of(ctx: &Context, id: RangeId) -> Option<Self> {
+        let vnode = ctx.meta.state_for(id.topic);
+        let settings = Some(&vnode.topic(id.topic)?.ext.settings).filter(|it| it.is_compacted())?;
+        let range = vnode.range(id)?;
+        let state = range.compaction();
+        let age = |at: WallTime| ctx.rt.confirmed_age_ms(at).unwrap_or(0);
+        let lag_min: u64 = value(settings, COMPACTION_LAG_MS_MIN)?;
+        // A record of an open transaction may yet be aborted, and must supersede nothing.
+        let stable_end = vnode.settled_transactions(id).map(|(end, _)| end);
+
+        let (mut dirty_bytes, mut clean_bytes, mut rows_visited) = (0_u64, 0_u64, 0);
+        let (mut dirty, mut oldest) = (state.clean..state.clean, None);
+        for (_, row) in vnode.segments_of(id) {
+            let Some((end, sealed_at)) = row.end().zip(row.sealed_at()) else { break };
+            let offsets = end.since(row.start.max(state.clean));
+            if offsets > 0 {
+                if age(sealed_at) < lag_min || stable_end.is_some_and(|stable| end > stable) {
+                    break;
+                }
+                dirty.end = end;
+                oldest.get_or_insert(row.opened_at);
+            }
+            let bytes = share(row.sealed_bytes(), offsets, end.since(row.start));
+            dirty_bytes = dirty_bytes.saturating_add(bytes);
+            clean_bytes = clean_bytes.saturating_add(row.sealed_bytes() - bytes);
+            rows_visited += 1;
+        }
+        for ancestor in ancestors(vnode, id) {
+            let bytes =
+                share(vnode.range_totals(ancestor).1, range.span.size(), vnode.range(ancestor)?.span.size());
+            clean_bytes = clean_bytes.saturating_add(bytes);
+            rows_visited += 1;
+        }
+
+        let ratio: f64 = value(settings, DIRTY_RATIO_MIN)?;
+        let is_worth_a_pass = dirty_bytes as f64 >= ratio * (dirty_bytes as f64 + clean_bytes as f64)
+            || oldest.map(age) >= Some(value(settings, COMPACTION_LAG_MS_MAX)?)
+            // At the limit, transactions are refused until a pass has removed some aborts.
+            || vnode.topic(id.topic)?.ext.ledgers.abort_count() >= types::limits::ABORTS_PER_TOPIC_MAX / 2
+            // Its ratio will never rise.
+            || range.state != RangeState::Active
+            || state.stall.is_some();
+        if !is_worth_a_pass {
+            dirty.end = dirty.start;
+        }
+        let retention: u64 = value(settings, DELETE_RETENTION_MS)?;
+        let expiring = state.tombstones.iter().take_while(|(_, at)| age(*at) >= retention);
+        let expire_below = expiring.last().map_or(state.expired, |(end, _)| *end);
+        let is_due = !dirty.is_empty() || expire_below > state.expired || state.stall.is_some();
+        Some(Self { dirty_bytes, clean_bytes, dirty, expire_below, is_due, rows_visited })
+    }
+
+    pub(crate) fn is_due(&self) -> bool {
+        self.is_due
+    }
+}
+
+fn value<T: FromStr>(settings: &Settings, name: &str) -> Option<T> {
+    let own = settings.get(name).and_then(|text| text.trim().parse().ok());
+    own.or_else(|| topic_settings::definition(name)?.default.parse().ok())
+}
+
+fn share(bytes: u64, part: u64, whole: u64) -> u64 {
+    (u128::from(bytes) * u128::from(part.min(whole))).div_ceil(u128::from(whole.max(1))) as u64
+}
+
+pub(super) fn source(vnode: &Vnode, id: RangeId) -> Option<Source> {
+    let (layout, span) = (KeyLayout::of(vnode.topic(id.topic)?), vnode.range(id)?.span);
+    let aborts = vnode.settled_transactions(id).into_iter().flat_map(|(_, aborts)| aborts);
+    let aborted = aborts.map(|it| Aborted { producer: it.producer.0, first: it.first, marker: it.marker });
+    Some(Source { range: id.seq, span, layout, aborted: aborted.collect() })
+}
+
+/// The earlier ranges that have covered some of the range's keys, newest first.
+pub(super) fn ancestors(vnode: &Vnode, id: RangeId) -> Vec<RangeId> {
+    let Some(own) = vnode.range(id) else { return Vec::new() };
+    let (mut found, mut pending) = (Vec::new(), BTreeSet::from_iter(&own.parents));
+    // Children have higher numbers than their parents, so no range is visited twice.
+    while let Some(&seq) = pending.pop_last() {
+        let id = RangeId { seq, ..id };
+        if let Some(row) =
+            vnode.range(id).filter(|row| row.span.covers(own.span) || own.span.covers(row.span))
+        {
+            found.push(id);
+            pending.extend(&row.parents);
+        }
+    }
+    found
+}
+
+/// Whether a replacement that has `bytes` for the segments from `first` to `last` should take in `next`.
+///
+/// Retention deletes whole segments by their last record, so a merged one stays as short as a rolled one.
+pub(super) fn should_merge(
+    ctx: &Context,
+    topic: TopicId,
+    bytes: u64,
+    [first, last, next]: [&Segment; 3],
+) -> bool {
+    let Some((before, at)) = last.sealed_at().zip(next.sealed_at()) else { return false };
+    let (vnode, bounds) = (ctx.meta.state_for(topic), retention_bounds(&ctx.meta, &ctx.rt.config, topic));
+    let own = vnode.topic(topic).and_then(|row| row.ext.settings.limit(SEGMENT_BYTES).or(None));
+    let budgets = bounds.budgets.topic.into_iter().chain(bounds.budgets.node);
+    let limits = budgets.map(|it| it / vnode.leaf_count_of(topic).max(1) as u64).chain(bounds.bytes_max);
+    let size = own.unwrap_or(u64::MAX).min(ctx.rt.config.segment_bytes);
+    bytes < limits.map(|it| it / ROLL_DIVISOR).fold((size / 2).max(MERGED_BYTES_MIN), u64::min)
+        && bounds.read_age_max.is_none_or(|age| at.0.saturating_sub(first.opened_at.0) <= age / ROLL_DIVISOR)
+        && last.lost() == 0
+        && next.lost() == 0
+        && before.0 <= next.opened_at.0.saturating_add(REWIND_MS)
+}
+
+/// The cause in words, and what an operator can do.
+pub(crate) fn describe_stall(meta: &Catalog, stall: Stall) -> (String, &'static str) {
+    let name =
+        |id: NodeId| meta.cluster().node(id).map_or_else(|| id.to_string(), |it| it.name.as_str().to_owned());
+    let place = |id: types::SegmentId| format!("segment {} of range {}", id.seq.number(), id.range.seq.0);
+    match stall {
+        Stall::Damaged { segment, offset } => (
+            format!("no replica of {} has a usable batch at offset {offset}", place(segment)),
+            "run `malachi segment verify`, and restore a replica; until then tombstones are kept",
+        ),
+        Stall::Unreachable { segment } => (
+            format!("no replica of {} can be read", place(segment)),
+            "find its nodes with `malachi segment ls`, and start one of them",
+        ),
+        Stall::DiskFull { node } => (
+            format!("{} has no space for a compacted segment", name(node)),
+            "free space for two segments on that node, or add a node",
+        ),
+        Stall::WriteFailed { node } => (
+            format!("{} failed to write or verify a compacted segment", name(node)),
+            "run `malachi explain node` on it",
+        ),
+        Stall::TooFewNodes => (
+            "too few nodes are available for the replicas of a compacted segment".to_owned(),
+            "start the nodes that are down, or change the topic's placement",
+        ),
+    }
+}

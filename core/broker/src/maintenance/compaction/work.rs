@@ -1,0 +1,68 @@
+//! The part of a pass that decodes records. It moves to a task and back, so it needs no lock.
+
+use std::collections::VecDeque;
+
+use storage::format::batch::Batch;
+use types::{Offset, limits};
+
+use crate::payload::{self, KeyMap, MalformedBatch, Rewriter, Rules, Source};
+
+/// A step ends with the batch that takes it to this many decoded bytes. That also bounds its output.
+const STEP_BYTES: u64 = 1024 * 1024;
+
+#[derive(Clone, Debug)]
+pub(super) struct Work {
+    pub(super) map: KeyMap,
+    /// The range whose keys are mapped.
+    pub(super) source: Source,
+    /// `None` until the map is complete.
+    pub(super) rewriter: Option<Rewriter>,
+    /// Contiguous batches, the first of which contains `next`.
+    pub(super) input: VecDeque<Batch>,
+    pub(super) next: Offset,
+    pub(super) output: Vec<Batch>,
+    /// Whether anything that was mapped expires later.
+    pub(super) has_tombstones: bool,
+    pub(super) last_step: Step,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Step {
+    pub(super) bytes: u64,
+    pub(super) has_removed: bool,
+    /// It stopped at a batch that cannot be decoded.
+    pub(super) is_malformed: bool,
+}
+
+impl Work {
+    pub(super) fn is_map_closing(&self) -> bool {
+        self.rewriter.is_none() && self.map.is_full()
+    }
+
+    /// Takes at least one batch.
+    pub(super) fn step(&mut self, rules: Rules) {
+        self.last_step = Step::default();
+        while let Some(batch) = self.input.pop_front() {
+            if self.take(&batch, rules).is_err() {
+                self.last_step.is_malformed = true;
+                return;
+            }
+            self.next = batch.header.end_offset();
+            self.last_step.bytes += batch.header.frame_len().max(payload::work_bytes(&batch) as u64);
+            if self.last_step.bytes >= STEP_BYTES
+                || self.output.len() >= limits::APPEND_GROUP_BATCHES
+                || self.is_map_closing()
+            {
+                return;
+            }
+        }
+    }
+
+    fn take(&mut self, batch: &Batch, rules: Rules) -> Result<(), MalformedBatch> {
+        match &mut self.rewriter {
+            None => self.has_tombstones |= self.map.add(&self.source, batch)?,
+            Some(it) => self.last_step.has_removed |= it.push(&self.map, batch, rules, &mut self.output)?,
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,202 @@
+//! Rewrites the frames of one range without the records that compaction may drop.
+//!
+//! Invariants:
+//! - The output spans exactly the offsets of the input. A record keeps its offset, bytes and append time.
+//! - A record goes only if it is superseded, aborted, or an expired tombstone. Records without a key stay.
+//! - A transaction marker stays while a consumer may need it to end its transaction.
+//! - A new primary answers a retry as it would have before, or knows that it has forgotten the request.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use kafka::batch::STORED_HEADER_BYTES;
+use storage::format::batch::{self, Batch, Flags, Header, Seed};
+use types::{Codec as _, Encoding, Offset, WallTime, limits};
+
+use super::{Contents, Entry, KeyMap, Producer, Source, transactional_producer};
+use crate::payload::{MalformedBatch, Removed, original_kafka_checksum, sparse};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Rules {
+    /// Tombstones and transaction markers below this offset have expired. The records that those tombstones
+    /// supersede must be gone already, also from the range's ancestors.
+    pub(crate) expire_below: Offset,
+    pub(crate) now: WallTime,
+    /// That of the segment that is being written.
+    pub(crate) seed: Seed,
+}
+
+/// Takes the frames of a range in offset order, from the first that is retained.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Rewriter {
+    source: Source,
+    /// The removed frames that are not written yet, with the append time of the first.
+    run: Option<(Header, Removed)>,
+    /// The producers of which a record was kept since their last marker.
+    unmarked: BTreeSet<u64>,
+    /// After unseen frames, `unmarked` is known only for these producers, which have had a marker since.
+    known: Option<BTreeSet<u64>>,
+}
+
+enum Kept {
+    All,
+    Part(Header, Bytes),
+    Nothing,
+}
+
+impl Rewriter {
+    pub(crate) fn new(source: Source) -> Self {
+        Self { source, run: None, unmarked: BTreeSet::new(), known: None }
+    }
+
+    /// Notes that the caller leaves out some frames.
+    pub(crate) fn skip(&mut self) {
+        self.known = Some(BTreeSet::new());
+    }
+
+    /// Rewrites the next frame. Returns whether anything of it was dropped.
+    pub(crate) fn push(
+        &mut self,
+        map: &KeyMap,
+        batch: &Batch,
+        rules: Rules,
+        out: &mut Vec<Batch>,
+    ) -> Result<bool, MalformedBatch> {
+        let header = batch.header;
+        if batch.is_gap() {
+            self.skip();
+            self.flush(rules.seed, out);
+            out.push(Batch::gap(rules.seed, header.base_offset, header.record_count, header.payload_len));
+            return Ok(false);
+        }
+        let (header, payload, has_dropped) = match self.judge(map, batch, rules)? {
+            Kept::All => (header, batch.payload.clone(), false),
+            Kept::Part(header, payload) => (header, payload, true),
+            Kept::Nothing => return self.remove(map, batch, rules, out),
+        };
+        self.unmarked.extend(transactional_producer(batch).filter(|_| !sparse::is_empty(batch)));
+        self.flush(rules.seed, out);
+        out.push(frame(header, payload, rules.seed));
+        Ok(has_dropped)
+    }
+
+    /// Writes the pending removed run. Call it at the end of each segment.
+    pub(crate) fn flush(&mut self, seed: Seed, out: &mut Vec<Batch>) {
+        out.extend(self.run.take().map(|(header, removed)| frame(header, removed.to_bytes(), seed)));
+    }
+
+    fn judge(&mut self, map: &KeyMap, batch: &Batch, rules: Rules) -> Result<Kept, MalformedBatch> {
+        let (base, is_aborted) = (batch.header.base_offset, self.source.is_aborted(batch));
+        if sparse::is_empty(batch) {
+            // A consumer that is told of an abort drops the producer's batches until it meets the marker.
+            let is_needed = transactional_producer(batch)
+                .is_some_and(|id| self.end_transaction(id) || is_aborted || base >= rules.expire_below);
+            return Ok(if is_needed { Kept::All } else { Kept::Nothing });
+        } else if is_aborted {
+            return Ok(Kept::Nothing);
+        }
+        let (contents, mut deltas, mut count) = (Contents::of(batch)?, Vec::new(), 0);
+        contents.for_each(|Entry { offset, key, is_tombstone }| {
+            let has_expired = is_tombstone && offset < rules.expire_below;
+            if !key.is_some_and(|key| has_expired || map.supersedes(&self.source, key, offset)) {
+                deltas.push(offset.since(base) as u32);
+            }
+            count += 1;
+        })?;
+        match deltas.len() {
+            0 => Ok(Kept::Nothing),
+            kept if kept == count => Ok(Kept::All),
+            _ => retain(batch, &contents, &deltas),
+        }
+    }
+
+    /// Returns whether records of the transaction may remain.
+    fn end_transaction(&mut self, producer: u64) -> bool {
+        let is_unknown = self.known.as_mut().is_some_and(|known| {
+            if known.len() > limits::PRODUCERS_PER_RANGE_MAX {
+                known.clear();
+            }
+            known.insert(producer)
+        });
+        self.unmarked.remove(&producer) || is_unknown
+    }
+
+    /// Reduces a frame to its producer's header, or adds it to the removed run.
+    fn remove(
+        &mut self,
+        map: &KeyMap,
+        batch: &Batch,
+        Rules { now, seed, .. }: Rules,
+        out: &mut Vec<Batch>,
+    ) -> Result<bool, MalformedBatch> {
+        let is_new = !batch.header.flags.has(Flags::CONTROL);
+        let mut removed =
+            if is_new { Removed::default() } else { Removed::of(batch).ok_or(MalformedBatch)? };
+        let mut header =
+            Header { flags: Flags::CONTROL, producer: batch::Producer::default(), ..batch.header };
+        let (producer, age_ms) = (Producer::of(batch), now.0.saturating_sub(header.append_time.0));
+        match producer.filter(|(producer, rank)| !map.outranks(self.source.range, *producer, *rank)) {
+            None => {}
+            Some((Producer::Native(_), _)) if age_ms > limits::PRODUCER_IDLE_MS => {
+                removed.native_forgotten = header.append_time;
+            }
+            Some((Producer::Kafka(_), _)) if age_ms > limits::KAFKA_PRODUCER_IDLE_MS => {
+                removed.kafka_forgotten = header.append_time;
+            }
+            Some(_) => {
+                header.producer = batch.header.producer;
+                if batch.header.flags.has(Flags::KAFKA) {
+                    let first_sequence = original_kafka_checksum(batch);
+                    header.producer = batch::Producer { first_sequence, ..Default::default() };
+                    removed.kafka_header = batch.payload.slice(..STORED_HEADER_BYTES);
+                }
+                self.flush(seed, out);
+                out.push(frame(header, removed.to_bytes(), seed));
+                return Ok(is_new);
+            }
+        }
+        match &mut self.run {
+            Some((run, all))
+                if run.end_offset() == header.base_offset
+                    && run.record_count <= u32::MAX - header.record_count =>
+            {
+                run.record_count += header.record_count;
+                all.native_forgotten = all.native_forgotten.max(removed.native_forgotten);
+                all.kafka_forgotten = all.kafka_forgotten.max(removed.kafka_forgotten);
+            }
+            _ => {
+                self.flush(seed, out);
+                self.run = Some((header, Removed { kafka_header: Bytes::new(), ..removed }));
+            }
+        }
+        Ok(is_new || producer.is_some())
+    }
+}
+
+/// The frame with only the records at these distances from its base offset.
+fn retain(batch: &Batch, contents: &Contents<'_>, deltas: &[u32]) -> Result<Kept, MalformedBatch> {
+    let mut header = Header { flags: batch.header.flags.with(Flags::SPARSE), ..batch.header };
+    let decoded = match contents {
+        Contents::Native(decoded) => decoded,
+        Contents::Kafka(_, records) => {
+            if transactional_producer(batch).is_none() {
+                header.producer.first_sequence = original_kafka_checksum(batch);
+            }
+            return Ok(Kept::Part(header, records.retain(deltas)?));
+        }
+    };
+    let mut wanted = deltas.iter().map(|delta| decoded.first.plus((*delta).into())).peekable();
+    let kept = decoded.records().flatten().filter(|(offset, _)| wanted.next_if_eq(offset).is_some());
+    let plain = kept.map(|(_, record)| &decoded.bytes[record.at]).collect::<Vec<_>>().concat();
+    let Encoding::Native(codec) = header.flags.encoding() else { return Err(MalformedBatch) };
+    let records = compression::compress(codec, &plain).unwrap_or_else(|| {
+        header.flags = Flags::SPARSE;
+        plain.into()
+    });
+    Ok(Kept::Part(header, sparse::encode(deltas, &records)))
+}
+
+fn frame(header: Header, payload: Bytes, seed: Seed) -> Batch {
+    let (payload_len, payload_crc) = (payload.len() as u32, seed.crc(&payload));
+    Batch { header: Header { payload_len, payload_crc, ..header }, payload }
+}

@@ -1,0 +1,196 @@
+//! The coordinator of Kafka transactions, and their offsets, through failovers, reshards and delays.
+
+use peer::Message;
+use types::GroupName;
+
+use super::kafka_groups::{self, group_name};
+use super::kafka_offsets::cluster_with_remote_coordinator;
+use super::*;
+use crate::api::kafka::Exchange;
+use crate::api::kafka::groups::{Committer, GroupError, GroupOp, GroupReply};
+use crate::api::kafka::offsets::{self, CommittedOffset};
+use crate::api::kafka::transactions::{self as api, Error, InTransaction, Op, Producer};
+
+const INIT: Op = Op::Init { timeout_ms: 60_000, current: None };
+const PRODUCES: Permissions = Permissions { admin: false, produce: true, consume: true };
+
+/// The group is at offset 1 of `t`. The leader of that topic's vnode is neither of the two coordinators.
+struct Fixture {
+    cluster: Cluster,
+    leader: usize,
+    group: String,
+    id: GroupName,
+}
+
+fn topic() -> TopicName {
+    TopicName::new(b"t").unwrap()
+}
+
+fn coordinator(cluster: &Cluster, id: &GroupName) -> usize {
+    cluster.leader(cluster.nodes[0].node.ctx.meta.vnode_for_name(&api::coordinator_topic(id))).unwrap()
+}
+
+fn end(producer: Producer, is_commit: bool) -> Op {
+    Op::End { producer, is_commit, raises_epoch: true }
+}
+
+fn result(reply: Reply) -> Result<Producer, Error> {
+    match api::Request::reply(reply).unwrap() {
+        api::Reply::Producer(producer) => Ok(producer),
+        api::Reply::Failed(error) => Err(error),
+        other => panic!("{other:?}"),
+    }
+}
+
+impl Fixture {
+    fn new() -> (Self, Producer) {
+        let (cluster, leader, group) = cluster_with_remote_coordinator();
+        let mut ids = (0..100).map(|it| group_name(&format!("x{it}")));
+        let id = ids.find(|id| coordinator(&cluster, id) != leader).unwrap();
+        let mut it = Self { cluster, leader, group, id };
+        let producer = it.call(INIT).unwrap();
+        (it, producer)
+    }
+
+    fn request(&self, op: Op) -> (usize, Request) {
+        (coordinator(&self.cluster, &self.id), api::Request::Coordinator(self.id.clone(), op).into())
+    }
+
+    fn call(&mut self, op: Op) -> Result<Producer, Error> {
+        let (node, request) = self.request(op);
+        result(self.cluster.call(node, request))
+    }
+
+    fn offset_request(&self, producer: Producer, offset: i64) -> (usize, Request) {
+        let transaction = Some(InTransaction { producer, may_add: true });
+        let by = Committer {
+            member: "".into(),
+            instance: None,
+            generation: -1,
+            knows_member_epochs: true,
+            transaction,
+        };
+        let op = GroupOp::Commit { by, topic: topic(), offsets: [(0, CommittedOffset::new(offset))].into() };
+        (kafka_groups::coordinator(&self.cluster, &self.group), kafka_groups::request(&self.group, op))
+    }
+
+    fn send_offset(&mut self, producer: Producer, offset: i64) {
+        let (node, request) = self.offset_request(producer, offset);
+        assert_eq!(self.cluster.call(node, request), GroupReply::OffsetsChanged { partitions: 4 }.into());
+    }
+
+    /// After that many seconds. `None` if it is unstable.
+    fn offset_after(&mut self, seconds: u64) -> Option<i64> {
+        self.cluster.advance(Duration::from_secs(seconds));
+        let topics = Some([(topic(), [0].into())].into());
+        let reply = self
+            .cluster
+            .call(self.leader, offsets::Request::Fetch { group: group_name(&self.group), topics });
+        let Some(offsets::Reply::Fetched(fetched)) = offsets::Request::reply(reply) else {
+            panic!("no answer")
+        };
+        fetched.unstable.is_empty().then(|| fetched.topics["t"][&0].offset)
+    }
+}
+
+#[test]
+fn transaction_outlasts_a_reshard_and_the_next_coordinator_finishes_it() {
+    let (mut it, producer) = Fixture::new();
+    it.send_offset(producer, 2);
+    it.cluster.hold(|_, _, message| matches!(message, Message::OffsetCommit(_)));
+    let next = it.call(end(producer, true)).unwrap();
+    assert_eq!(it.offset_after(11), None, "a decided transaction's offsets are no orphans");
+    it.cluster.hold = None;
+    it.cluster.restart(coordinator(&it.cluster, &it.id));
+    assert_eq!(it.offset_after(10), Some(2));
+    assert_eq!(it.call(end(producer, true)), Ok(next));
+
+    it.send_offset(next, 3);
+    it.cluster.reshard(1);
+    assert_eq!(it.offset_after(11), None);
+    it.call(end(next, true)).unwrap();
+    assert_eq!(it.offset_after(1), Some(3));
+}
+
+#[test]
+fn coordinator_without_a_quorum_answers_nothing_and_sends_no_marker() {
+    let (mut it, producer) = Fixture::new();
+    it.send_offset(producer, 2);
+    let add = Op::AddGroup(producer, group_name("g"));
+    it.call(add.clone()).unwrap();
+    let [(old, repeated), (_, commit)] = [add, end(producer, true)].map(|op| it.request(op));
+    it.cluster.hold(move |from, _, it| from == old && matches!(it, Message::Raft(_) | Message::RaftBulk(_)));
+    for id in [repeated, commit].map(|request| it.cluster.nodes[old].send(request)) {
+        assert_eq!(result(it.cluster.await_reply(old, id)), Err(Error::NotCoordinator));
+    }
+    assert_eq!(it.offset_after(6), None);
+}
+
+#[test]
+fn failed_marker_is_retried() {
+    let (mut it, producer) = Fixture::new();
+    it.send_offset(producer, 2);
+    it.cluster.hold(|_, _, message| matches!(message, Message::OffsetCommit(_)));
+    it.call(end(producer, true)).unwrap();
+    assert_eq!(it.call(INIT), Err(Error::Concurrent));
+    it.cluster.hold = None;
+    let Some((node, Action::SendRequest { to, rpc, .. })) = it.cluster.held.pop() else {
+        panic!("no marker")
+    };
+    let message = Message::OffsetCommitReply(peer::message::group::CommitReply::Unknown);
+    it.cluster.in_flight.push_back((node, to, PeerEvent::Response { rpc, message }));
+    assert_eq!(it.offset_after(2), Some(2));
+}
+
+#[test]
+fn offsets_that_arrive_after_their_abort_join_no_other_transaction_and_block_nobody() {
+    let (mut it, producer) = Fixture::new();
+    it.cluster.hold(|_, _, message| matches!(message, Message::OffsetCommit(_)));
+    let (node, late) = it.offset_request(producer, 9);
+    it.cluster.nodes[node].send(late);
+    it.cluster.wait_until("the offsets are in flight", |cluster| !cluster.held.is_empty());
+    it.cluster.hold = None;
+    let next = it.call(end(producer, false)).unwrap();
+    it.send_offset(next, 2);
+    it.cluster.release();
+    it.call(end(next, true)).unwrap();
+    assert_eq!([1, 11].map(|seconds| it.offset_after(seconds)), [None, Some(2)]);
+}
+
+#[test]
+fn transaction_ends_without_its_producer_or_its_topic() {
+    let (mut it, _) = Fixture::new();
+    let silent = it.call(Op::Init { timeout_ms: 3000, current: None }).unwrap();
+    it.send_offset(silent, 2);
+    assert_eq!([2, 2].map(|seconds| it.offset_after(seconds)), [None, Some(1)]);
+    assert_eq!(it.call(end(silent, true)), Err(Error::Fenced));
+
+    let producer = it.call(INIT).unwrap();
+    let (id, _) = it.cluster.nodes[it.leader].node.ctx.meta.topic_by_name(&topic()).unwrap();
+    it.send_offset(producer, 3);
+    it.call(Op::AddPartitions(producer, vec![(id, topic(), [0].into())])).unwrap();
+    assert_eq!(it.cluster.call(it.leader, wire::Request::DeleteTopic { topic: name("t") }), Reply::DONE);
+    assert_eq!(it.cluster.call(it.leader, create("t")), Reply::DONE);
+    it.call(end(producer, true)).unwrap();
+    it.call(INIT).unwrap();
+}
+
+#[test]
+fn id_belongs_to_its_first_user() {
+    let (mut it, producer) = Fixture::new();
+    for (node, request) in [INIT, end(producer, false), Op::Describe].map(|op| it.request(op)) {
+        assert_eq!(result(it.cluster.call_as(node, PRODUCES, request)), Err(Error::Denied));
+    }
+    let (node, forged) = it.offset_request(producer, 2);
+    let denied = GroupReply::Failed(GroupError::Transaction(Error::Denied));
+    assert_eq!(it.cluster.call_as(node, PRODUCES, forged), denied.into());
+
+    it.id = group_name("new");
+    let (node, init) = it.request(INIT);
+    let consumes = Permissions { produce: false, ..PRODUCES };
+    assert_eq!(result(it.cluster.call_as(node, consumes, init.clone())), Err(Error::Denied));
+    for epoch in [0, 2] {
+        assert_eq!(result(it.cluster.call_as(node, PRODUCES, init.clone())).unwrap().epoch.0, epoch);
+        it.call(INIT).expect("an administrator may fence it");
+    }
+}

@@ -1,0 +1,339 @@
+//! The coordinator of Kafka transactions.
+//!
+//! A transactional id hashes to a coordinator topic, as a group does, and the leader of that topic's vnode
+//! coordinates it. Its [`Row`] changes in memory at once, and is stored by one proposal at a time.
+//!
+//! Invariants:
+//! - No reply and no marker leaves before the row that it follows from is stored.
+//! - A reply follows a proposal or a read barrier that began after its request, so none is from a deposed
+//!   coordinator.
+//! - A transaction begins only once all markers of the previous one are durable.
+//! - Every transaction ends without its producer: an open one times out, and markers are retried for as long as
+//!   their topic exists.
+
+mod leadership;
+mod markers;
+mod orphans;
+mod requests;
+mod row;
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use metadata::vnode::{Command, StoreGroup};
+use types::{Codec, GroupName, Instant, ProducerId, TopicName, limits};
+
+use crate::api::action::LogEvent;
+use crate::api::event::{ConnectionId, RequestId};
+use crate::api::kafka::transactions::{Change, Error, Stats, coordinator_topic};
+use crate::context::Context;
+use crate::deferred::Deferred;
+use crate::kafka_groups::Usage;
+use crate::runtime::tags::transactions::{TransactionsCall, TransactionsProposal, TransactionsTimer};
+use crate::runtime::tags::{Barrier, Scope};
+use crate::runtime::{CallResult, InternalEvent, Runtime, VnodeResult};
+use crate::write::Writer;
+use leadership::Coordinated;
+use requests::{Job, Response};
+use row::{Row, State, Step};
+
+/// How long an unused id is kept, and how often its age is checked.
+const ID_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
+/// How long the completion of a transaction waits to share a proposal with the next one's beginning. If it is
+/// lost, the next coordinator only repeats the markers.
+const COMPLETION_DELAY: Duration = Duration::from_millis(250);
+/// Clients retry a refusal for lack of room, so it is logged only this often.
+const FULL_LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// For barriers, which do not end with a connection.
+const NO_REQUEST: RequestId = RequestId { connection: ConnectionId(u64::MAX), number: 0 };
+
+#[derive(Debug)]
+pub(crate) struct Transactions {
+    /// The coordinator topics that this node has opened or is opening.
+    topics: BTreeMap<TopicName, Coordinated>,
+    /// The ids of the open ones.
+    ids: BTreeMap<GroupName, Entry>,
+    by_producer: BTreeMap<ProducerId, GroupName>,
+    barriers: Deferred<AfterBarrier>,
+    deliveries: markers::Deliveries,
+    orphans: orphans::Orphans,
+    usage: Usage,
+    stats: Stats,
+    full_logged_at: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    row: Row,
+    /// Its coordinator topic.
+    topic: TopicName,
+    /// The row is being deleted.
+    has_expired: bool,
+    /// The number of changes that were made, proposed and stored.
+    changed: u64,
+    proposed: u64,
+    stored: u64,
+    /// Until then, only a reply makes a proposal necessary.
+    store_at: Instant,
+    /// When an open transaction times out.
+    deadline: Instant,
+    /// Replies, each with the change that it waits for.
+    held: Vec<(u64, Response)>,
+    /// The requests that wait for the markers, oldest first.
+    parked: Vec<Job>,
+    ending: Option<markers::Ending>,
+}
+
+#[derive(Debug)]
+enum AfterBarrier {
+    /// Leaves if the topic still has this epoch, once that change of the id is stored.
+    Respond { response: Response, topic: TopicName, epoch: u64, after: Option<(GroupName, u64)> },
+    /// Was about to be denied by grants that may be stale.
+    Retry(Job),
+    /// This delivery has not found its topic.
+    Marker(u64),
+}
+
+impl Default for Transactions {
+    fn default() -> Self {
+        let (topics, ids, by_producer, deliveries, orphans, usage, stats, full_logged_at) =
+            Default::default();
+        let barriers = Deferred::new(Barrier::Transactions);
+        Self { topics, ids, by_producer, barriers, deliveries, orphans, usage, stats, full_logged_at }
+    }
+}
+
+impl Transactions {
+    pub(crate) fn on_event(&mut self, ctx: &mut Context, event: &InternalEvent) {
+        if let InternalEvent::Serving
+        | InternalEvent::Suspended
+        | InternalEvent::BecameLeader
+        | InternalEvent::RoleChanged(_)
+        | InternalEvent::OwnershipChanged
+        | InternalEvent::ClusterChanged
+        | InternalEvent::SnapshotInstalled(_) = event
+        {
+            self.follow_leadership(ctx);
+            orphans::schedule(ctx);
+        }
+    }
+
+    pub(crate) fn on_timer(&mut self, ctx: &mut Context, writer: &mut Writer, timer: TransactionsTimer) {
+        match timer {
+            TransactionsTimer::Id(id) => self.advance(ctx, writer, &id),
+            TransactionsTimer::Reopen => self.follow_leadership(ctx),
+            TransactionsTimer::Orphans => self.orphans.check(ctx),
+        }
+    }
+
+    pub(crate) fn on_proposal(&mut self, ctx: &mut Context, tag: TransactionsProposal, result: VnodeResult) {
+        match tag {
+            TransactionsProposal::Open { topic, leadership } => {
+                self.on_opened(ctx, &topic, leadership, result)
+            }
+            TransactionsProposal::Store { id, epoch } => self.on_stored(ctx, &id, epoch, result.is_ok()),
+        }
+    }
+
+    pub(crate) fn on_call(&mut self, ctx: &mut Context, tag: TransactionsCall, result: CallResult) {
+        match tag {
+            TransactionsCall::Marker(number) => {
+                self.on_marker(ctx, number, markers::has_ended_offsets(&result))
+            }
+            TransactionsCall::CheckOrphan(orphan) => self.orphans.on_answer(ctx, *orphan, result),
+            // The next check repeats it if necessary.
+            TransactionsCall::AbortOrphan => {}
+        }
+    }
+
+    pub(crate) fn on_barrier(&mut self, ctx: &mut Context, scope: Scope, confirmed: bool) {
+        for (_, waiter, is_fresh) in self.barriers.on_barrier(ctx, scope, confirmed) {
+            match waiter {
+                AfterBarrier::Respond { response, topic, epoch, after } => {
+                    if is_fresh
+                        && self.has_epoch(&topic, epoch)
+                        && self.topics[&topic].is_current(ctx, &topic)
+                    {
+                        self.send_once_stored(ctx, response, after);
+                    } else {
+                        response.asker().fail(ctx, Error::NotCoordinator);
+                    }
+                }
+                AfterBarrier::Retry(job) if is_fresh => self.run(ctx, job),
+                AfterBarrier::Retry(job) => job.asker().fail(ctx, Error::Unavailable),
+                AfterBarrier::Marker(number) => self.on_topic_checked(ctx, number, is_fresh),
+            }
+        }
+    }
+
+    pub(crate) fn stats(&self) -> Stats {
+        let open = self.ids.values().filter(|it| it.row.state == State::Open).count();
+        let ending = self.ids.values().filter(|it| it.row.marker().is_some()).count();
+        Stats { ids: self.ids.len(), open, ending, ..self.stats }
+    }
+
+    fn load(&mut self, ctx: &mut Context, id: &GroupName, row: Row, is_new: bool) {
+        let topic = coordinator_topic(id);
+        self.by_producer.extend(row.producer_ids().map(|producer| (producer, id.clone())));
+        let entry = Entry {
+            deadline: deadline(&ctx.rt, &row),
+            row,
+            topic,
+            has_expired: false,
+            changed: is_new.into(),
+            proposed: 0,
+            stored: 0,
+            store_at: ctx.rt.now,
+            held: Vec::new(),
+            parked: Vec::new(),
+            ending: None,
+        };
+        let bytes = entry.row.bytes();
+        self.ids.insert(id.clone(), entry);
+        self.charge(id, 0, bytes);
+        wake(ctx, id, ctx.rt.now);
+    }
+
+    /// Forgets an id, and fails the requests that wait for it.
+    fn unload(&mut self, ctx: &mut Context, id: &GroupName) {
+        self.charge(id, self.ids[id].row.bytes(), 0);
+        let Entry { row, held, parked, .. } = self.ids.remove(id).expect("it was just charged");
+        row.producer_ids().for_each(|producer| drop(self.by_producer.remove(&producer)));
+        ctx.rt.timers.cancel(TransactionsTimer::Id(id.clone()));
+        let waiting = held.iter().map(|(_, response)| response.asker()).chain(parked.iter().map(Job::asker));
+        waiting.for_each(|asker| asker.fail(ctx, Error::NotCoordinator));
+    }
+
+    fn step(&self, ctx: &mut Context, topic: &TopicName, owner: &str) -> Step {
+        let in_topic = self.topics[topic].usage.room(owner, limits::COORDINATOR_TOPIC_BYTES_MAX);
+        let room = in_topic.min(self.usage.room(owner, ctx.rt.config.position_bytes_max));
+        Step { now: ctx.rt.wall, random: ctx.rt.random() as u64, room, has_changed: false }
+    }
+
+    /// Runs `work` on a loaded row. The changes of one batch of events share a proposal.
+    fn update<T>(
+        &mut self,
+        ctx: &mut Context,
+        id: &GroupName,
+        work: impl FnOnce(&mut Row, &mut Step) -> T,
+    ) -> T {
+        let mut step = self.step(ctx, &self.ids[id].topic, &self.ids[id].row.owner);
+        let entry = self.ids.get_mut(id).expect("looked up above");
+        let (before, number, producers) = (entry.row.bytes(), entry.row.number, entry.row.producer_ids());
+        let result = work(&mut entry.row, &mut step);
+        if step.has_changed {
+            (entry.row.used_at, entry.store_at) = (step.now, ctx.rt.now);
+            entry.changed += 1;
+            if entry.row.number != number {
+                entry.deadline = deadline(&ctx.rt, &entry.row);
+            }
+            producers.for_each(|producer| drop(self.by_producer.remove(&producer)));
+            self.by_producer.extend(entry.row.producer_ids().map(|producer| (producer, id.clone())));
+            let after = entry.row.bytes();
+            self.charge(id, before, after);
+            wake(ctx, id, ctx.rt.now);
+        }
+        result
+    }
+
+    fn charge(&mut self, id: &GroupName, before: usize, after: usize) {
+        let Entry { topic, row, .. } = &self.ids[id];
+        self.topics
+            .get_mut(topic)
+            .expect("a topic closes after its ids")
+            .usage
+            .replace(&row.owner, before, after);
+        self.usage.replace(&row.owner, before, after);
+    }
+
+    /// Does whatever is due for an id, and sets its timer.
+    fn advance(&mut self, ctx: &mut Context, writer: &mut Writer, id: &GroupName) {
+        let (now, entry) = (ctx.rt.now, self.ids.get_mut(id).expect("its timer ends with it"));
+        let idle = Duration::from_millis(ctx.rt.confirmed_age_ms(entry.row.used_at).unwrap_or(0));
+        match entry.row.state {
+            State::Open if now < entry.deadline => wake(ctx, id, entry.deadline),
+            State::Open => {
+                let change = Change::TimedOut { timeout_ms: entry.row.timeout_ms };
+                self.update(ctx, id, Row::time_out);
+                self.log(ctx, id, change);
+            }
+            State::Ending(_) if entry.stored < entry.changed => {}
+            State::Ending(marker) => self.send_markers(ctx, writer, id, marker),
+            _ if idle < ID_RETENTION || entry.has_expired => wake(ctx, id, now.plus(EXPIRY_INTERVAL)),
+            _ => (entry.has_expired, entry.changed) = (true, entry.changed + 1),
+        }
+        self.resume_parked(ctx, id);
+        self.store(ctx, id);
+    }
+
+    fn store(&mut self, ctx: &mut Context, id: &GroupName) {
+        let entry = self.ids.get_mut(id).expect("only a proposal's result removes it");
+        if entry.proposed > entry.stored || entry.proposed == entry.changed {
+            return;
+        } else if entry.held.is_empty() && ctx.rt.now < entry.store_at {
+            return wake(ctx, id, entry.store_at);
+        }
+        entry.proposed = entry.changed;
+        let topic = &self.topics[&entry.topic];
+        let epoch = topic.epoch.expect("only an open topic has ids");
+        let header = (!entry.has_expired).then(|| entry.row.to_bytes());
+        let store = StoreGroup { topic: topic.id, epoch, group: id.clone(), header, members: Vec::new() };
+        ctx.propose_as_leader(
+            &Command::StoreGroup(store),
+            TransactionsProposal::Store { id: id.clone(), epoch },
+        );
+    }
+
+    fn on_stored(&mut self, ctx: &mut Context, id: &GroupName, epoch: u64, is_stored: bool) {
+        let topic = coordinator_topic(id);
+        if !self.has_epoch(&topic, epoch) {
+            return;
+        } else if !is_stored {
+            // The row may differ from the memory now. A new epoch starts from whatever it holds.
+            return self.close_and_retry(ctx, &topic);
+        }
+        let entry = self.ids.get_mut(id).expect("an id stays while it is being stored");
+        entry.stored = entry.proposed;
+        let due = entry.held.extract_if(.., |(change, _)| *change <= entry.stored);
+        due.for_each(|(_, response)| response.send(ctx));
+        if entry.has_expired && entry.stored == entry.changed {
+            return self.unload(ctx, id);
+        }
+        wake(ctx, id, ctx.rt.now);
+    }
+
+    fn send_once_stored(&mut self, ctx: &mut Context, response: Response, after: Option<(GroupName, u64)>) {
+        if let Some((id, change)) = after
+            && let Some(entry) = self.ids.get_mut(&id)
+            && (entry.stored + 1..=entry.changed).contains(&change)
+        {
+            entry.held.push((change, response));
+            return wake(ctx, &id, ctx.rt.now);
+        }
+        response.send(ctx);
+    }
+
+    fn log(&mut self, ctx: &mut Context, id: &GroupName, change: Change) {
+        let now = ctx.rt.now;
+        match change {
+            Change::Full if self.full_logged_at.is_some_and(|at| now.since(at) < FULL_LOG_INTERVAL) => return,
+            Change::Full => self.full_logged_at = Some(now),
+            _ => {}
+        }
+        ctx.log(LogEvent::KafkaTransaction { id: id.clone(), change });
+    }
+}
+
+fn wake(ctx: &mut Context, id: &GroupName, at: Instant) {
+    ctx.rt.timers.set_earliest(TransactionsTimer::Id(id.clone()), at);
+}
+
+/// A clock that is wrong or in doubt may prolong a transaction, by at most its timeout, but never shortens it.
+fn deadline(rt: &Runtime, row: &Row) -> Instant {
+    let age_ms = rt.confirmed_age_ms(row.started_at).unwrap_or(0);
+    rt.now.plus(Duration::from_millis(u64::from(row.timeout_ms).saturating_sub(age_ms)))
+}

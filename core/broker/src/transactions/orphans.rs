@@ -1,0 +1,81 @@
+//! Aborts the pending offsets that no coordinator will end: those that arrived after their transaction's marker,
+//! and those whose transaction a forced recovery has lost. They would block their group for good.
+//!
+//! This runs on the leader of the offsets' own vnode.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use metadata::vnode::{OffsetsStep, TransactionKey};
+use peer::Message;
+use peer::message::group::GroupKey;
+use peer::message::transaction::{Answer, Marker, Part, Question};
+use types::TopicName;
+
+use super::markers::end_offsets;
+use crate::context::Context;
+use crate::groups::kafka::serves_kafka;
+use crate::metadata::leader_calls::{Retry, Target};
+use crate::runtime::CallResult;
+use crate::runtime::tags::transactions::{TransactionsCall, TransactionsTimer};
+
+/// Between two checks. Younger offsets are not asked about.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Default)]
+pub(super) struct Orphans {
+    /// The questions in flight.
+    asked: BTreeSet<(GroupKey, TransactionKey)>,
+}
+
+pub(super) fn schedule(ctx: &mut Context) {
+    if serves_kafka(&ctx.meta) {
+        ctx.rt.timers.set_earliest(TransactionsTimer::Orphans, ctx.rt.now.plus(INTERVAL));
+    }
+}
+
+impl Orphans {
+    pub(super) fn check(&mut self, ctx: &mut Context) {
+        let mut suspects = Vec::new();
+        for state in ctx.raft.led_groups().map(|vnode| ctx.meta.vnode_state(vnode)) {
+            for ((topic, group), transaction, at) in state.pending_offsets() {
+                let key = GroupKey { topic: *topic, group: group.clone() };
+                if Duration::from_millis(ctx.rt.wall.0.abs_diff(at.0)) >= INTERVAL
+                    && let Some(row) = state.topic(*topic)
+                    && self.asked.insert((key.clone(), transaction))
+                {
+                    suspects.push((key, row.name.clone(), transaction));
+                }
+            }
+        }
+        for (key, name, transaction) in suspects {
+            let (producer, part) = (transaction.producer, Part::Offsets(key.group.clone()));
+            let question = Box::new(Question { producer, topic: key.topic, name, part, write: None });
+            let target = Target::Group(ctx.meta.vnode_for_name(&TopicName::transactions(producer)));
+            let tag = TransactionsCall::CheckOrphan(Box::new((key, transaction)));
+            ctx.call_leader(target, Message::Transaction(question), Retry::Idempotent, tag);
+        }
+        schedule(ctx);
+    }
+
+    pub(super) fn on_answer(
+        &mut self,
+        ctx: &mut Context,
+        suspect: (GroupKey, TransactionKey),
+        result: CallResult,
+    ) {
+        self.asked.remove(&suspect);
+        let (Ok((_, Message::TransactionReply(answer))), (key, transaction)) = (result, suspect) else {
+            return;
+        };
+        let is_orphan = match answer {
+            Answer::Open { number, .. } | Answer::Ending(Marker { number, .. }) => {
+                number != transaction.number
+            }
+            _ => answer == Answer::NotIncluded,
+        };
+        if is_orphan {
+            end_offsets(ctx, key, (transaction, OffsetsStep::Abort), TransactionsCall::AbortOrphan);
+        }
+    }
+}

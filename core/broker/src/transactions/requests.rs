@@ -1,0 +1,375 @@
+//! Takes the requests of clients and the questions of peers to their transactional id, and checks permissions.
+//!
+//! A `group` grant reserves the ids that it matches. Any other id belongs to the first producer that uses it.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+use std::time::Duration;
+
+use metadata::vnode::TopicState;
+use peer::Message;
+use peer::message::transaction::{Answer, Part, Question};
+use types::keyspace::KeyHash;
+use types::{GroupName, Instant, NodeId, TopicName};
+
+use super::row::{ID_BYTES, Row, State};
+use super::{AfterBarrier, NO_REQUEST, Transactions, wake};
+use crate::api::event::{CallId, RequestId};
+use crate::api::kafka::transactions::{Change, Error, Op, Producer, Reply, Request, coordinator_topic};
+use crate::api::session::{Operation, Role, Session};
+use crate::auth;
+use crate::context::Context;
+use crate::deferred::Freshness;
+use crate::kafka::pins::{PinState, Pins};
+use crate::kafka_groups::group_name;
+use crate::kafka_groups::leadership::WAITING_MAX;
+use crate::probe::probe;
+
+const TIMEOUT_MS_MAX: u32 = 3_600_000;
+/// How long a request waits for the previous transaction's markers. A client's own retry would come later.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+#[derive(Debug)]
+pub(super) struct Job {
+    work: Work,
+    deadline: Instant,
+    has_fresh_grants: bool,
+}
+
+#[derive(Debug)]
+enum Work {
+    Client(RequestId, Session, GroupName, Op),
+    Peer(NodeId, CallId, Box<Question>),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Asker {
+    Client(RequestId),
+    Peer(NodeId, CallId),
+}
+
+#[derive(Debug)]
+pub(super) enum Response {
+    Client(RequestId, Reply),
+    Peer(NodeId, CallId, Answer),
+}
+
+impl Transactions {
+    pub(crate) fn on_request(
+        &mut self,
+        ctx: &mut Context,
+        pins: &mut Pins,
+        (request_id, session): (RequestId, &Session),
+        request: Request,
+    ) {
+        let result = match request {
+            Request::Prepare { topic, group, .. } => prepare(ctx, pins, session, &topic, group.is_none()),
+            Request::List { after } => self.list(ctx, session, after),
+            Request::Coordinator(id, _) if id.as_bytes().is_empty() || group_name(id.as_bytes()).is_err() => {
+                Err(Error::InvalidId)
+            }
+            Request::Coordinator(_, Op::Init { timeout_ms, .. })
+                if !(1..=TIMEOUT_MS_MAX).contains(&timeout_ms) =>
+            {
+                Err(Error::InvalidTimeout)
+            }
+            Request::Coordinator(id, op) => {
+                return self.start(ctx, Work::Client(request_id, session.clone(), id, op));
+            }
+        };
+        ctx.reply(request_id, result.unwrap_or_else(Reply::Failed));
+    }
+
+    pub(crate) fn on_question(
+        &mut self,
+        ctx: &mut Context,
+        node: NodeId,
+        call: CallId,
+        question: Box<Question>,
+    ) {
+        self.start(ctx, Work::Peer(node, call, question));
+    }
+
+    fn start(&mut self, ctx: &mut Context, work: Work) {
+        // No grant decides a peer's question.
+        let (deadline, has_fresh_grants) = (ctx.rt.now.plus(PATIENCE), matches!(work, Work::Peer(..)));
+        self.run(ctx, Job { work, deadline, has_fresh_grants });
+    }
+
+    pub(super) fn run(&mut self, ctx: &mut Context, job: Job) {
+        let (topic, id) = match &job.work {
+            Work::Client(_, _, id, _) => (coordinator_topic(id), Some(id.clone())),
+            Work::Peer(.., it) => {
+                (TopicName::transactions(it.producer), self.by_producer.get(&it.producer).cloned())
+            }
+        };
+        let (asker, entry) = (job.asker(), id.as_ref().and_then(|id| self.ids.get(id)));
+        let is_busy =
+            entry.is_some_and(|it| it.has_expired || it.held.len() + it.parked.len() >= WAITING_MAX);
+        let Some(coordinated) = self.open(ctx, &topic) else { return asker.redirect(ctx, &topic) };
+        if is_busy || coordinated.waiting.len() >= WAITING_MAX {
+            return asker.fail(ctx, Error::Unavailable);
+        }
+        let Some(epoch) = coordinated.epoch else { return coordinated.waiting.push(job) };
+        let result = match &job.work {
+            Work::Client(to, session, id, op) => {
+                self.execute(ctx, session, id, op).map(|it| Response::Client(*to, it))
+            }
+            Work::Peer(node, call, question) => {
+                self.answer(ctx, id.as_ref(), question).map(|it| Response::Peer(*node, *call, it))
+            }
+        };
+        match (&result, &id) {
+            (Err(Error::Concurrent), Some(id)) if ctx.rt.now < job.deadline => {
+                probe!("transactions: a request waits for the previous markers");
+                wake(ctx, id, job.deadline);
+                return self.ids.get_mut(id).expect("it is ending").parked.push(job);
+            }
+            (Err(Error::Denied), _) if !job.has_fresh_grants => {
+                let retry = AfterBarrier::Retry(Job { has_fresh_grants: true, ..job });
+                return self.defer(ctx, asker, Freshness::Cluster, retry);
+            }
+            (Err(Error::Full), Some(id)) => self.log(ctx, id, Change::Full),
+            _ => {}
+        }
+        let response = result.unwrap_or_else(|error| asker.refusal(error));
+        let entry = id.as_ref().and_then(|id| self.ids.get(id));
+        let after = id.zip(entry.map(|it| it.changed));
+        if entry.is_some_and(|it| it.changed > it.proposed) {
+            return self.send_once_stored(ctx, response, after);
+        }
+        let needs = Freshness::Vnode(ctx.meta.vnode_for_name(&topic));
+        self.defer(ctx, asker, needs, AfterBarrier::Respond { response, topic, epoch, after });
+    }
+
+    fn defer(&mut self, ctx: &mut Context, asker: Asker, needs: Freshness<'_>, then: AfterBarrier) {
+        if !self.barriers.defer(ctx, NO_REQUEST, needs, then) {
+            asker.fail(ctx, Error::Unavailable);
+        }
+    }
+
+    pub(super) fn resume_parked(&mut self, ctx: &mut Context, id: &GroupName) {
+        let entry = self.ids.get_mut(id).expect("it is loaded");
+        let is_due = |job: &mut Job| entry.row.marker().is_none() || job.deadline <= ctx.rt.now;
+        let due = Vec::from_iter(entry.parked.extract_if(.., is_due));
+        entry.parked.iter().map(|job| job.deadline).min().into_iter().for_each(|at| wake(ctx, id, at));
+        due.into_iter().for_each(|job| self.run(ctx, job));
+    }
+
+    fn execute(
+        &mut self,
+        ctx: &mut Context,
+        session: &Session,
+        id: &GroupName,
+        op: &Op,
+    ) -> Result<Reply, Error> {
+        let Some(entry) = self.ids.get(id) else { return self.create(ctx, session, id, op) };
+        let was_open = entry.row.state == State::Open;
+        match op {
+            Op::Describe => return describe(ctx, session, id, &entry.row),
+            _ if !may_use(ctx, session, id, &entry.row) => Err(Error::Denied),
+            Op::Init { timeout_ms, current } => {
+                let result =
+                    self.update(ctx, id, |row, step| row.init(step, &session.user, *timeout_ms, *current));
+                if was_open && result == Err(Error::Concurrent) {
+                    self.log(ctx, id, Change::Fenced);
+                }
+                result
+            }
+            Op::AddPartitions(by, topics) => self.update(ctx, id, |row, step| {
+                topics.iter().try_for_each(|(topic, name, partitions)| {
+                    partitions
+                        .iter()
+                        .try_for_each(|it| row.add(step, *by, (*topic, name), &Part::Partition(*it)))
+                })
+            }),
+            Op::AddGroup(by, group) => self.update(ctx, id, |row, step| row.add_group(step, *by, group)),
+            Op::End { producer, is_commit, raises_epoch } => {
+                self.update(ctx, id, |row, step| row.end(step, *producer, *is_commit, *raises_epoch))
+            }
+        }?;
+        Ok(Reply::Producer(self.ids[id].row.producer))
+    }
+
+    fn create(
+        &mut self,
+        ctx: &mut Context,
+        session: &Session,
+        id: &GroupName,
+        op: &Op,
+    ) -> Result<Reply, Error> {
+        let Op::Init { timeout_ms, current } = *op else {
+            return Err(if matches!(op, Op::Describe) { Error::NotFound } else { Error::UnknownProducer });
+        };
+        let step = self.step(ctx, &coordinator_topic(id), &session.user);
+        if !is_producer(ctx, session) && !has_grant(ctx, session, id) {
+            return Err(Error::Denied);
+        } else if step.room < 16 * ID_BYTES {
+            // The user's existing ids need the rest for their transactions.
+            return Err(Error::Full);
+        }
+        let row = Row::new(&step, KeyHash::Xxh32.of(id.as_bytes()), &session.user, timeout_ms, current);
+        let reply = Reply::Producer(row.producer);
+        self.load(ctx, id, row, true);
+        Ok(reply)
+    }
+
+    fn answer(
+        &mut self,
+        ctx: &mut Context,
+        id: Option<&GroupName>,
+        question: &Question,
+    ) -> Result<Answer, Error> {
+        let Question { producer, topic, name, part, write } = question;
+        let Some(id) = id else {
+            return Ok(if write.is_some() { Answer::UnknownProducer } else { Answer::NotIncluded });
+        };
+        if let Some(write) = write {
+            let by = Producer { id: *producer, epoch: write.epoch };
+            self.update(ctx, id, |row, step| {
+                if write.user != row.user && write.user != row.owner {
+                    return Err(Error::Denied);
+                } else if !write.may_add {
+                    row.check_announced(by, *topic, part)?;
+                }
+                row.add(step, by, (*topic, name), part)
+            })?;
+        }
+        let entry = &self.ids[id];
+        Ok(match entry.row.state {
+            _ if !entry.row.includes(*topic, part) => Answer::NotIncluded,
+            State::Open if entry.row.producer.id == *producer => {
+                let remaining_ms = entry.deadline.since(ctx.rt.now).as_millis() as u32;
+                Answer::Open { number: entry.row.number, id: id.clone(), remaining_ms }
+            }
+            State::Ending(marker) if marker.producer == *producer => Answer::Ending(marker),
+            _ => Answer::NotIncluded,
+        })
+    }
+
+    fn list(
+        &mut self,
+        ctx: &mut Context,
+        session: &Session,
+        after: Option<GroupName>,
+    ) -> Result<Reply, Error> {
+        self.follow_leadership(ctx);
+        if self.topics.values().any(|topic| topic.epoch.is_none()) {
+            return Err(Error::Unavailable);
+        }
+        let rest = self.ids.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        let page =
+            rest.filter(|(id, it)| may_see(ctx, session, id, &it.row)).take(ctx.rt.config.scan_batch_max);
+        Ok(Reply::Listed(page.map(|(id, it)| (id.clone(), it.row.describe(ctx.rt.wall))).collect()))
+    }
+}
+
+/// An input is pinned too, because a split would deliver its uncommitted records to a second transaction.
+fn prepare(
+    ctx: &mut Context,
+    pins: &mut Pins,
+    session: &Session,
+    name: &TopicName,
+    is_output: bool,
+) -> Result<Reply, Error> {
+    let found = ctx.meta.topic_by_name(name).filter(|(_, row)| row.state != TopicState::Deleting);
+    let (id, row) = found.ok_or(Error::UnknownPartition)?;
+    let reply = Ok(Reply::Topic { id, partitions: row.partition_count() as u32 });
+    if row.state != TopicState::Active {
+        return if is_output { Err(Error::NotWritable) } else { reply };
+    } else if !is_producer(ctx, session) {
+        // A user who has no output to protect must not stop a topic's scaling.
+        return reply;
+    }
+    match pins.ensure(ctx, id, session) {
+        PinState::Ready => reply,
+        PinState::Pending => Err(Error::Concurrent),
+        PinState::Refused(_) => Err(Error::NotWritable),
+    }
+}
+
+fn describe(ctx: &Context, session: &Session, id: &GroupName, row: &Row) -> Result<Reply, Error> {
+    if !may_see(ctx, session, id, row) {
+        return Err(Error::Denied);
+    }
+    let topics = row.topics.values().filter_map(|(name, parts)| {
+        let numbers =
+            parts.iter().filter_map(|part| if let Part::Partition(it) = part { Some(*it) } else { None });
+        let numbers = BTreeSet::from_iter(numbers);
+        (!numbers.is_empty() && auth::can_access_topic(ctx, session, name.as_str().as_bytes()))
+            .then(|| (name.clone(), numbers))
+    });
+    Ok(Reply::Described(row.describe(ctx.rt.wall), topics.collect()))
+}
+
+fn has_grant(ctx: &Context, session: &Session, id: &GroupName) -> bool {
+    auth::is_authorized(ctx, session, Operation::Group, id.as_bytes())
+}
+
+fn is_producer(ctx: &Context, session: &Session) -> bool {
+    auth::is_authorized(ctx, session, Operation::Produce, b"")
+        || ctx.meta.cluster().grants_of(&session.user).any(|(it, _)| it == Operation::Produce)
+}
+
+fn may_use(ctx: &Context, session: &Session, id: &GroupName, row: &Row) -> bool {
+    row.owner == session.user || has_grant(ctx, session, id)
+}
+
+fn may_see(ctx: &Context, session: &Session, id: &GroupName, row: &Row) -> bool {
+    may_use(ctx, session, id, row) && auth::can_use_group(ctx, session, id.as_bytes())
+        || auth::monitors_group(ctx, session, id.as_bytes())
+        || auth::has_role(&ctx.meta, session, Role::Viewer)
+}
+
+impl Job {
+    pub(super) fn asker(&self) -> Asker {
+        match self.work {
+            Work::Client(id, ..) => Asker::Client(id),
+            Work::Peer(node, call, _) => Asker::Peer(node, call),
+        }
+    }
+}
+
+impl Asker {
+    /// For the errors that are safe to send without a barrier.
+    pub(super) fn fail(self, ctx: &mut Context, error: Error) {
+        self.refusal(error).send(ctx);
+    }
+
+    fn redirect(self, ctx: &mut Context, topic: &TopicName) {
+        let Self::Peer(node, call) = self else { return self.fail(ctx, Error::NotCoordinator) };
+        let hint = ctx.raft.leader_hint(&ctx.meta, ctx.meta.vnode_for_name(topic));
+        Response::Peer(node, call, Answer::NotCoordinator { hint }).send(ctx);
+    }
+
+    fn refusal(self, error: Error) -> Response {
+        let answer = match error {
+            Error::NotCoordinator => Answer::NotCoordinator { hint: None },
+            Error::InvalidState => Answer::NotIncluded,
+            Error::Fenced => Answer::Fenced,
+            Error::UnknownProducer => Answer::UnknownProducer,
+            Error::Denied => Answer::Denied,
+            _ => Answer::Unavailable,
+        };
+        match self {
+            Self::Client(id) => Response::Client(id, Reply::Failed(error)),
+            Self::Peer(node, call) => Response::Peer(node, call, answer),
+        }
+    }
+}
+
+impl Response {
+    pub(super) fn asker(&self) -> Asker {
+        match *self {
+            Self::Client(id, _) => Asker::Client(id),
+            Self::Peer(node, call, _) => Asker::Peer(node, call),
+        }
+    }
+
+    pub(super) fn send(self, ctx: &mut Context) {
+        match self {
+            Self::Client(id, reply) => ctx.reply(id, reply),
+            Self::Peer(node, call, answer) => ctx.rt.respond(node, call, Message::TransactionReply(answer)),
+        }
+    }
+}

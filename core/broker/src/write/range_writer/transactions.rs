@@ -1,0 +1,288 @@
+//! Admits transactional batches and markers to the open segment, and tracks their transactions.
+//!
+//! - A batch needs a *grant*: the coordinator's word that this user's transaction was open at some time after the
+//!   segment opened. Its marker therefore reaches this segment or a later one.
+//! - A marker voids its producer's grants, also those that are only requested. So no batch follows its marker.
+//! - A marker is appended even if nothing is open. Only its commit shows that no newer primary exists.
+//! - A marker never ends a transaction with another number.
+//! - Each segment starts from the range's ledger, so nothing has to be undone when a seal drops appends.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::task::{Poll, ready};
+use std::time::Duration;
+
+use metadata::vnode::{Aborts, AdvanceLedger, Command};
+use peer::Message;
+use peer::message::primary::{TransactionRefusal, TransactionStep};
+use peer::message::transaction::{Answer, Part, Question, Write};
+use storage::format::batch::{Batch, Producer};
+use types::transaction::OpenTransaction;
+use types::{Offset, ProducerId, RangeId, SegmentId, limits};
+
+use super::{Env, Error, RangeWriter, Ranges};
+use crate::context::Context;
+use crate::metadata::Catalog;
+use crate::metadata::leader_calls::{Retry, Target};
+use crate::payload::{TransactionTracker, transaction_fields};
+use crate::probe::probe;
+use crate::runtime::tags::write::{ConfirmCall, WriteTimer};
+use crate::runtime::tags::{Call, Proposal};
+use crate::runtime::{CallError, CallResult, Completion};
+
+const LEDGER_WAIT: Duration = Duration::from_secs(3);
+/// After `Unavailable`, a forwarder would hold up the range's other producers while it retries.
+const TRY_LATER: Error = Error::Transaction(TransactionRefusal::Unavailable);
+
+/// The transactions of the segment that this process opened last.
+#[derive(Debug, Default)]
+pub(crate) struct Transactions {
+    segment: Option<SegmentId>,
+    /// Set before the segment's first transactional batch or marker. Includes uncommitted appends.
+    tracker: Option<TransactionTracker>,
+    /// The transactions whose markers may be beyond the high watermark, with the offsets of those.
+    ending: VecDeque<(OpenTransaction, Offset)>,
+    grants: BTreeMap<ProducerId, Vec<(Write, Grant)>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Grant {
+    Requested {
+        ticket: u64,
+    },
+    Given {
+        number: u64,
+    },
+    /// Lasts only while the waiting batches are failed.
+    Refused(Error),
+}
+
+impl Transactions {
+    pub(super) fn new(segment: SegmentId) -> Self {
+        Self { segment: Some(segment), ..Self::default() }
+    }
+
+    /// Whether every append to `segment` went through this state.
+    pub(crate) fn covers(&self, segment: SegmentId) -> bool {
+        self.segment == Some(segment)
+    }
+
+    /// The segment's aborts, committed or not. `None` if it has changed no transaction.
+    pub(crate) fn aborts(&self) -> Option<&Aborts> {
+        self.tracker.as_ref().map(|tracker| &tracker.aborts)
+    }
+
+    /// The transactions that are open at the high watermark `end`, if the segment has changed any.
+    pub(crate) fn open_at(&self, end: Offset) -> impl Iterator<Item = OpenTransaction> {
+        let ending = self.ending.iter().filter(move |(_, marker)| *marker >= end).map(|(it, _)| it);
+        self.tracker
+            .iter()
+            .flat_map(|it| it.open.values())
+            .chain(ending)
+            .filter(move |it| it.first < end)
+            .copied()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.aborts().is_some_and(|aborts| aborts.count() >= limits::ABORTS_PER_SEGMENT_MAX)
+    }
+
+    fn grant(&self, producer: ProducerId, write: &Write) -> Option<Grant> {
+        self.grants.get(&producer)?.iter().find(|(it, _)| it == write).map(|(_, grant)| *grant)
+    }
+
+    /// The frame's producer fields for an admitted step.
+    pub(super) fn fields(&self, step: &TransactionStep) -> Producer {
+        match step {
+            TransactionStep::End(marker) => transaction_fields(marker.producer, marker.number),
+            TransactionStep::Write(producer, write) => match self.grant(*producer, write) {
+                Some(Grant::Given { number }) => transaction_fields(*producer, number),
+                grant => unreachable!("a batch was admitted with {grant:?}"),
+            },
+        }
+    }
+
+    pub(super) fn on_append(&mut self, step: &TransactionStep, batch: &Batch, committed_end: Offset) {
+        if let TransactionStep::End(marker) = step {
+            self.grants.remove(&marker.producer);
+        }
+        self.ending.drain(..self.ending.partition_point(|(_, marker)| *marker < committed_end));
+        let ended = self.tracker.as_mut().and_then(|tracker| tracker.apply(batch));
+        self.ending.extend(ended.map(|it| (it, batch.header.base_offset)));
+    }
+}
+
+impl RangeWriter {
+    /// Decides whether a step may be appended now. After `Pending`, the waiting requests are checked again.
+    pub(super) fn admit_step(
+        &mut self,
+        env: &mut Env<'_>,
+        step: &TransactionStep,
+    ) -> Poll<Result<(), Error>> {
+        if env.ctx.meta.state_for(self.id.topic).ledger(self.id).is_none() {
+            // No grant precedes the ledger. The topic could be unpinned, and then gets no marker to void it.
+            return match step {
+                TransactionStep::Write(..) => self.tracker(env.ctx).map(|_| Err(TRY_LATER)),
+                TransactionStep::End(_) => Poll::Ready(Ok(())),
+            };
+        }
+        let (producer, number) = match step {
+            TransactionStep::Write(producer, write) => {
+                (*producer, ready!(self.confirm(env, *producer, write))?)
+            }
+            TransactionStep::End(marker) => (marker.producer, marker.number),
+        };
+        let topic = env.ctx.meta.state_for(self.id.topic).topic(self.id.topic);
+        let aborts = topic.map_or(0, |row| row.ext.ledgers.abort_count());
+        let open = &ready!(self.tracker(env.ctx)).open;
+        Poll::Ready(match open.get(&producer) {
+            // Either the marker is late, or the coordinator has lost the open transaction, which becomes overdue.
+            Some(other) if other.number != number => Err(TRY_LATER),
+            Some(_) => Ok(()),
+            None if matches!(step, TransactionStep::End(_)) => Ok(()),
+            None if open.len() >= limits::TRANSACTIONS_PER_RANGE_MAX => Err(Error::Overloaded),
+            None if aborts >= limits::ABORTS_PER_TOPIC_MAX => {
+                Err(Error::Transaction(TransactionRefusal::TooManyAborts))
+            }
+            None => Ok(()),
+        })
+    }
+
+    /// The number of the transaction that a write belongs to.
+    fn confirm(
+        &mut self,
+        env: &mut Env<'_>,
+        producer: ProducerId,
+        write: &Write,
+    ) -> Poll<Result<u64, Error>> {
+        match self.transactions.grant(producer, write) {
+            Some(Grant::Given { number }) => return Poll::Ready(Ok(number)),
+            Some(Grant::Refused(error)) => return Poll::Ready(Err(error)),
+            Some(Grant::Requested { .. }) => {}
+            None => {
+                env.shared.last_ticket += 1;
+                let (range, ticket) = (self.id, env.shared.last_ticket);
+                self.transactions
+                    .grants
+                    .entry(producer)
+                    .or_default()
+                    .push((write.clone(), Grant::Requested { ticket }));
+                ask_coordinator(
+                    env.ctx,
+                    range,
+                    producer,
+                    Some(write.clone()),
+                    ConfirmCall { range, producer, ticket }.into(),
+                );
+            }
+        }
+        Poll::Pending
+    }
+
+    fn on_confirmation(&mut self, env: &mut Env<'_>, call: ConfirmCall, answer: &Answer) {
+        let ConfirmCall { producer, ticket, .. } = call;
+        let mut grants = self.transactions.grants.get_mut(&producer).into_iter().flatten();
+        let asked = grants.find(|(_, grant)| *grant == Grant::Requested { ticket });
+        probe!("transactions: a marker or a seal voids a confirmation", asked.is_none());
+        if let Some((_, grant)) = asked {
+            let refused = |refusal| Grant::Refused(Error::Transaction(refusal));
+            *grant = match *answer {
+                Answer::Open { number, .. } => Grant::Given { number },
+                Answer::Fenced => Grant::Refused(Error::Fenced),
+                Answer::NotIncluded => refused(TransactionRefusal::NotIncluded),
+                Answer::UnknownProducer => refused(TransactionRefusal::UnknownProducer),
+                Answer::Denied => refused(TransactionRefusal::Denied),
+                _ => Grant::Refused(TRY_LATER),
+            };
+        }
+        self.append_waiting(env);
+        let mut grants = self.transactions.grants.remove(&producer).unwrap_or_default();
+        grants.retain(|(_, grant)| !matches!(grant, Grant::Refused(_)));
+        self.transactions.grants.extend((!grants.is_empty()).then_some((producer, grants)));
+    }
+
+    /// Whether the ledger has reached the open segment, and no step has made use of that yet.
+    pub(super) fn may_start_tracking(&self, meta: &Catalog) -> bool {
+        let through = || Some(meta.state_for(self.id.topic).ledger(self.id)?.through);
+        self.transactions.tracker.is_none() && self.open().is_some_and(|open| through() == Some(open.base))
+    }
+
+    /// Waits until the range has a ledger that reaches the open segment.
+    fn tracker(&mut self, ctx: &mut Context) -> Poll<&TransactionTracker> {
+        if self.transactions.tracker.is_none() {
+            let (ledger, timer) =
+                (ctx.meta.state_for(self.id.topic).ledger(self.id), WriteTimer::AwaitLedger(self.id));
+            self.transactions.tracker =
+                ledger.filter(|_| self.may_start_tracking(&ctx.meta)).map(TransactionTracker::after);
+            if self.transactions.tracker.is_some() {
+                ctx.rt.timers.cancel(timer);
+            } else if ctx.rt.timers.deadline(timer).is_none() {
+                probe!("transactions: a write waits for the ledger", ledger.is_some());
+                if ledger.is_none() {
+                    ctx.propose(&Command::OpenLedger { range: self.id }, Proposal::Ignore);
+                }
+                ctx.rt.after(LEDGER_WAIT, timer);
+            }
+        }
+        self.transactions.tracker.as_ref().map_or(Poll::Pending, Poll::Ready)
+    }
+
+    pub(super) fn on_ledger_timeout(&mut self, env: &mut Env<'_>) {
+        self.append_waiting(env);
+        if self.transactions.tracker.is_none() {
+            for request in std::mem::take(&mut self.waiting) {
+                match request.records.transaction {
+                    Some(_) => env.complete(&request, Err(TRY_LATER)),
+                    None => self.waiting.push_back(request),
+                }
+            }
+        }
+    }
+
+    /// Follows the proposal to seal a segment whose appends, from `from` to `end`, are all committed.
+    pub(super) fn propose_ledger(&self, ctx: &mut Context, from: Offset, end: Offset) {
+        let ledger = ctx.meta.state_for(self.id.topic).ledger(self.id);
+        if let Some(ledger) = ledger.filter(|it| it.through == from && from < end) {
+            let to = self
+                .transactions
+                .tracker
+                .as_ref()
+                .unwrap_or(&TransactionTracker::after(ledger))
+                .to_ledger(end);
+            ctx.propose(
+                &Command::AdvanceLedger(AdvanceLedger { range: self.id, from, to }),
+                Proposal::Ignore,
+            );
+        }
+    }
+}
+
+impl Ranges {
+    pub(in crate::write) fn on_confirmation(&mut self, ctx: &mut Context, call: ConfirmCall, answer: Answer) {
+        self.update(ctx, call.range, |range, env| range.on_confirmation(env, call, &answer));
+        self.run_follow_ups(ctx);
+    }
+}
+
+/// Asks whether the producer's transaction includes the range. `tag` comes back once.
+pub(crate) fn ask_coordinator(
+    ctx: &mut Context,
+    range: RangeId,
+    producer: ProducerId,
+    write: Option<Write>,
+    tag: Call,
+) {
+    let (topic, vnode) = (range.topic, ctx.meta.state_for(range.topic));
+    let question = vnode.topic(topic).zip(vnode.range(range)).and_then(|(row, range)| {
+        let part = Part::Partition(row.partitions_in(range.span).next()?.number);
+        Some(Box::new(Question { producer, topic, name: row.name.clone(), part, write }))
+    });
+    let target = Target::coordinator_of(&ctx.meta, producer);
+    match question {
+        Some(question) => ctx.call_leader(target, Message::Transaction(question), Retry::Idempotent, tag),
+        None => ctx.rt.complete(Completion::Call(Box::new((tag, Err(CallError::NoLeader))))),
+    }
+}
+
+pub(crate) fn answer_of(result: CallResult) -> Answer {
+    if let Ok((_, Message::TransactionReply(answer))) = result { answer } else { Answer::Unavailable }
+}

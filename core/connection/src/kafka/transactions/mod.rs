@@ -1,0 +1,324 @@
+//! The requests of transactional producers, and those that list and describe their transactions.
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use broker::api::kafka::groups::{Committer, GroupError};
+use broker::api::kafka::transactions::{Description, Error, InTransaction, Op, Producer, Reply, Request};
+use futures_util::future::join_all;
+use kafka::messages::add_partitions_to_txn_response::{
+    AddPartitionsToTxnPartitionResult, AddPartitionsToTxnTopicResult,
+};
+use kafka::messages::describe_transactions_response::{TopicData, TransactionState};
+use kafka::messages::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
+use kafka::messages::txn_offset_commit_request::TxnOffsetCommitRequestTopic;
+use kafka::messages::txn_offset_commit_response::{
+    TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
+};
+use kafka::messages::{
+    self, AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, AddPartitionsToTxnRequest,
+    AddPartitionsToTxnResponse, DescribeTransactionsRequest, DescribeTransactionsResponse, EndTxnRequest,
+    EndTxnResponse, GroupId, InitProducerIdRequest, InitProducerIdResponse, ListTransactionsRequest,
+    ListTransactionsResponse, TxnOffsetCommitRequest, TxnOffsetCommitResponse, list_transactions_response,
+};
+use kafka::{ErrorCode, string};
+use types::{GroupName, Instant, ProducerEpoch, ProducerId, TopicId, TopicName};
+use wire::Reason;
+
+use super::groups::{self, FAN_OUT, text};
+use super::{Call, offsets, produce};
+
+/// How long and how often a request looks whether its topics have been pinned.
+const PIN_TIMEOUT: Duration = Duration::from_secs(5);
+const PIN_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// Kafka's names. The last two never occur here.
+const STATES: [&str; 8] = [
+    "Empty",
+    "Ongoing",
+    "PrepareCommit",
+    "PrepareAbort",
+    "CompleteCommit",
+    "CompleteAbort",
+    "Dead",
+    "PrepareEpochFence",
+];
+
+pub(super) async fn init_producer_id(cx: &Call, request: InitProducerIdRequest) -> InitProducerIdResponse {
+    let Some(id) = &request.transactional_id else { return produce::init_producer_id(cx, request).await };
+    let current =
+        (request.producer_id.0 != -1).then(|| producer(request.producer_id, request.producer_epoch));
+    let result = if current.is_none() == (request.producer_epoch == -1) {
+        change(cx, id, Op::Init { timeout_ms: request.transaction_timeout_ms.cast_unsigned(), current }).await
+    } else {
+        Err(Error::InvalidId)
+    };
+    let (error, id, epoch) = fields(result, cx.version >= 4);
+    InitProducerIdResponse::default().with_error_code(error).with_producer_id(id).with_producer_epoch(epoch)
+}
+
+/// Adds all partitions or none.
+pub(super) async fn add_partitions_to_txn(
+    cx: &Call,
+    request: AddPartitionsToTxnRequest,
+) -> AddPartitionsToTxnResponse {
+    let (topics, mut prepared, deadline) =
+        (request.v3_and_below_topics, Vec::new(), cx.now().plus(PIN_TIMEOUT));
+    for topics in topics.chunks(FAN_OUT) {
+        let all = topics
+            .iter()
+            .map(|it| prepare(cx, &it.name, it.partitions.iter().copied().max(), None, deadline));
+        prepared.extend(join_all(all).await);
+    }
+    let own_code = |found: &Result<Prepared, ErrorCode>, partition: i32| {
+        offsets::partition_code(found.as_ref().map(|it| it.partitions).map_err(ErrorCode::code), partition)
+    };
+    let valid: Option<Vec<_>> = std::iter::zip(&topics, &prepared)
+        .map(|(topic, found)| {
+            let it = found
+                .as_ref()
+                .ok()
+                .filter(|_| topic.partitions.iter().all(|at| own_code(found, *at) == 0))?;
+            Some((it.id, it.name.clone(), topic.partitions.iter().map(|at| at.cast_unsigned()).collect()))
+        })
+        .collect();
+    let shared_code = match valid {
+        Some(valid) => {
+            let by = producer(request.v3_and_below_producer_id, request.v3_and_below_producer_epoch);
+            let result =
+                change(cx, &request.v3_and_below_transactional_id, Op::AddPartitions(by, valid)).await;
+            fields(result, cx.version >= 2).0
+        }
+        None => ErrorCode::OperationNotAttempted.code(),
+    };
+    let results = topics.into_iter().zip(&prepared).map(|(topic, found)| {
+        let partitions = topic.partitions.iter().map(|at| {
+            let error = Some(own_code(found, *at)).filter(|it| *it != 0).unwrap_or(shared_code);
+            AddPartitionsToTxnPartitionResult::default()
+                .with_partition_index(*at)
+                .with_partition_error_code(error)
+        });
+        AddPartitionsToTxnTopicResult::default()
+            .with_results_by_partition(partitions.collect())
+            .with_name(topic.name)
+    });
+    AddPartitionsToTxnResponse::default().with_results_by_topic_v3_and_below(results.collect())
+}
+
+/// The permission for the group is checked when its offsets arrive.
+pub(super) async fn add_offsets_to_txn(
+    cx: &Call,
+    request: AddOffsetsToTxnRequest,
+) -> AddOffsetsToTxnResponse {
+    let response = AddOffsetsToTxnResponse::default();
+    let Ok(group) = GroupName::new(request.group_id.as_bytes()) else {
+        return response.with_error_code(ErrorCode::InvalidGroupId.code());
+    };
+    let op = Op::AddGroup(producer(request.producer_id, request.producer_epoch), group);
+    response.with_error_code(fields(change(cx, &request.transactional_id, op).await, cx.version >= 2).0)
+}
+
+pub(super) async fn end_txn(cx: &Call, request: EndTxnRequest) -> EndTxnResponse {
+    let producer = producer(request.producer_id, request.producer_epoch);
+    let op = Op::End { producer, is_commit: request.committed, raises_epoch: cx.version >= 5 };
+    let (error, id, epoch) = fields(change(cx, &request.transactional_id, op).await, cx.version >= 2);
+    EndTxnResponse::default().with_error_code(error).with_producer_id(id).with_producer_epoch(epoch)
+}
+
+pub(super) async fn txn_offset_commit(cx: &Call, request: TxnOffsetCommitRequest) -> TxnOffsetCommitResponse {
+    let producer = producer(request.producer_id, request.producer_epoch);
+    let by = Committer {
+        member: text(&request.member_id),
+        instance: request.group_instance_id.as_ref().map(text),
+        generation: request.generation_id,
+        knows_member_epochs: true,
+        transaction: Some(InTransaction { producer, may_add: cx.version >= 5 }),
+    };
+    let (mut response, deadline) = (TxnOffsetCommitResponse::default(), cx.now().plus(PIN_TIMEOUT));
+    for topics in request.topics.chunks(FAN_OUT) {
+        let all = topics.iter().map(|topic| send_offsets(cx, &request.group_id, &by, topic, deadline));
+        response.topics.extend(join_all(all).await);
+    }
+    response
+}
+
+async fn send_offsets(
+    cx: &Call,
+    group: &GroupId,
+    by: &Committer,
+    topic: &TxnOffsetCommitRequestTopic,
+    deadline: Instant,
+) -> TxnOffsetCommitResponseTopic {
+    let partitions = topic.partitions.iter().map(|it| {
+        OffsetCommitRequestPartition::default()
+            .with_partition_index(it.partition_index)
+            .with_committed_offset(it.committed_offset)
+            .with_committed_leader_epoch(it.committed_leader_epoch)
+            .with_committed_metadata(it.committed_metadata.clone())
+    });
+    let topic = OffsetCommitRequestTopic::default()
+        .with_name(topic.name.clone())
+        .with_partitions(partitions.collect());
+    let codes = match prepare(cx, &topic.name, None, Some(group), deadline).await {
+        // The commit tells which permission is missing.
+        Ok(_) | Err(ErrorCode::TopicAuthorizationFailed) => {
+            offsets::commit(cx, group, by, &topic).await.partitions.iter().map(|it| it.error_code).collect()
+        }
+        Err(error) => vec![error.code(); topic.partitions.len()],
+    };
+    // Producers know only the errors of the classic group protocol.
+    let stale = [GroupError::NotFound, GroupError::StaleEpoch, GroupError::FencedEpoch].map(groups::code);
+    let partitions = topic.partitions.iter().zip(codes).map(|(it, error)| {
+        TxnOffsetCommitResponsePartition::default()
+            .with_partition_index(it.partition_index)
+            .with_error_code(if stale.contains(&error) { ErrorCode::IllegalGeneration.code() } else { error })
+    });
+    TxnOffsetCommitResponseTopic::default().with_partitions(partitions.collect()).with_name(topic.name)
+}
+
+pub(super) async fn describe_transactions(
+    cx: &Call,
+    mut request: DescribeTransactionsRequest,
+) -> DescribeTransactionsResponse {
+    // Repeating a large transaction's id would multiply the response.
+    let (mut response, mut seen) = (DescribeTransactionsResponse::default(), BTreeSet::new());
+    request.transactional_ids.retain(|id| seen.insert(id.clone()));
+    for ids in request.transactional_ids.chunks(FAN_OUT) {
+        response.transaction_states.extend(join_all(ids.iter().map(|id| describe(cx, id))).await);
+    }
+    response
+}
+
+async fn describe(cx: &Call, id: &messages::TransactionalId) -> TransactionState {
+    let described = TransactionState::default().with_transactional_id(id.clone());
+    let (it, topics) = match ask(cx, id, Op::Describe).await {
+        Ok(Reply::Described(it, topics)) => (it, topics),
+        other => return described.with_error_code(code(other.err().unwrap_or(Error::Unavailable)).code()),
+    };
+    let topics = topics.into_iter().map(|(name, partitions)| {
+        let partitions = partitions.into_iter().map(u32::cast_signed).collect();
+        TopicData::default().with_topic(string(name.as_str()).into()).with_partitions(partitions)
+    });
+    let (_, producer, epoch) = fields(Ok(it.producer), true);
+    described
+        .with_transaction_state(string(it.state))
+        .with_transaction_timeout_ms(it.timeout_ms.cast_signed())
+        .with_transaction_start_time_ms(it.started.map_or(-1, |(at, _)| at.0.cast_signed()))
+        .with_producer_id(producer)
+        .with_producer_epoch(epoch)
+        .with_topics(topics.collect())
+}
+
+pub(super) async fn list_transactions(
+    cx: &Call,
+    request: ListTransactionsRequest,
+) -> ListTransactionsResponse {
+    let states = BTreeSet::from_iter(request.state_filters.iter().map(|it| it.as_str()));
+    let producers = BTreeSet::from_iter(request.producer_id_filters.iter().map(|it| it.0.cast_unsigned()));
+    let age_ms_min = u64::try_from(request.duration_filter).ok();
+    let passes = |it: &Description| {
+        (states.is_empty() || states.contains(it.state))
+            && (producers.is_empty() || producers.contains(&it.producer.id.0))
+            && age_ms_min.is_none_or(|min| it.started.is_some_and(|(_, age_ms)| age_ms > min))
+    };
+    let (mut response, mut after) = (ListTransactionsResponse::default(), None);
+    response
+        .unknown_state_filters
+        .extend(states.iter().filter(|it| !STATES.contains(it)).map(|it| string(*it)));
+    while let Ok(Reply::Listed(page)) = cx.send(Request::List { after }).await {
+        let Some((last, _)) = page.last() else { return response };
+        after = Some(last.clone());
+        response.transaction_states.extend(page.iter().filter(|(_, it)| passes(it)).map(|(id, it)| {
+            list_transactions_response::TransactionState::default()
+                .with_transactional_id(string(String::from_utf8_lossy(id.as_bytes())).into())
+                .with_producer_id(it.producer.id.0.cast_signed().into())
+                .with_transaction_state(string(it.state))
+        }));
+    }
+    ListTransactionsResponse::default().with_error_code(ErrorCode::CoordinatorLoadInProgress.code())
+}
+
+/// A topic that the session may use in a transaction.
+struct Prepared {
+    id: TopicId,
+    name: TopicName,
+    partitions: u32,
+}
+
+async fn prepare(
+    cx: &Call,
+    name: &str,
+    highest_partition: Option<i32>,
+    group: Option<&GroupId>,
+    deadline: Instant,
+) -> Result<Prepared, ErrorCode> {
+    let name = TopicName::new(name.as_bytes()).map_err(|_| ErrorCode::UnknownTopicOrPartition)?;
+    let request = Request::Prepare {
+        topic: name.clone(),
+        highest_partition: highest_partition.unwrap_or(0).max(0).cast_unsigned(),
+        group: group.map(|it| it.0.clone().into_bytes()),
+    };
+    loop {
+        match cx.send(request.clone()).await {
+            Ok(Reply::Topic { id, partitions }) => return Ok(Prepared { id, name, partitions }),
+            Ok(Reply::Failed(error)) if error != Error::Concurrent => return Err(code(error)),
+            Ok(_) if cx.now() < deadline => cx.sleep_until(cx.now().plus(PIN_CHECK_INTERVAL)).await,
+            Err(Reason::PermissionDenied) => return Err(ErrorCode::TopicAuthorizationFailed),
+            _ => return Err(code(Error::Unavailable)),
+        }
+    }
+}
+
+async fn change(cx: &Call, id: &str, op: Op) -> Result<Producer, Error> {
+    if let Reply::Producer(producer) = ask(cx, id, op).await? {
+        Ok(producer)
+    } else {
+        Err(Error::Unavailable)
+    }
+}
+
+/// Asks this node, as the coordinator of `id`. No transaction can begin without passing here.
+async fn ask(cx: &Call, id: &str, op: Op) -> Result<Reply, Error> {
+    let id = GroupName::new(id.as_bytes()).map_err(|_| Error::InvalidId)?;
+    match cx.send(Request::Coordinator(id, op)).await {
+        Ok(Reply::Failed(error)) => Err(error),
+        Ok(reply) => Ok(reply),
+        Err(Reason::PermissionDenied) => Err(Error::Denied),
+        Err(_) => Err(Error::Unavailable),
+    }
+}
+
+/// Negative values become ones that no producer has.
+fn producer(id: messages::ProducerId, epoch: i16) -> Producer {
+    Producer { id: ProducerId(id.0.cast_unsigned()), epoch: ProducerEpoch(epoch.cast_unsigned().into()) }
+}
+
+/// The error code, producer id and epoch of a response.
+fn fields(result: Result<Producer, Error>, knows_fencing: bool) -> (i16, messages::ProducerId, i16) {
+    let error = match result {
+        Ok(it) => return (0, it.id.0.cast_signed().into(), it.epoch.0 as i16),
+        Err(Error::Fenced) if knows_fencing => ErrorCode::ProducerFenced,
+        Err(error) => code(error),
+    };
+    (error.code(), messages::ProducerId(-1), -1)
+}
+
+pub(super) fn code(error: Error) -> ErrorCode {
+    match error {
+        Error::NotCoordinator => ErrorCode::NotCoordinator,
+        Error::Unavailable | Error::Full => ErrorCode::CoordinatorNotAvailable,
+        Error::Concurrent => ErrorCode::ConcurrentTransactions,
+        Error::Denied => ErrorCode::TransactionalIdAuthorizationFailed,
+        Error::InvalidId => ErrorCode::InvalidRequest,
+        Error::InvalidTimeout => ErrorCode::InvalidTransactionTimeout,
+        Error::NotFound => ErrorCode::TransactionalIdNotFound,
+        Error::UnknownProducer => ErrorCode::InvalidProducerIdMapping,
+        Error::Fenced => ErrorCode::InvalidProducerEpoch,
+        Error::InvalidState => ErrorCode::InvalidTxnState,
+        Error::UnknownPartition => ErrorCode::UnknownTopicOrPartition,
+        Error::NotWritable => ErrorCode::InvalidTopicException,
+    }
+}

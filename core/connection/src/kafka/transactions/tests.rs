@@ -1,0 +1,152 @@
+//! The error codes and descriptions that clients get, in each version.
+
+use broker::ConnectionId;
+use kafka::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
+use kafka::messages::offset_fetch_request::OffsetFetchRequestTopic;
+use kafka::messages::txn_offset_commit_request::TxnOffsetCommitRequestPartition;
+
+use super::*;
+use crate::kafka::testing::Broker;
+
+/// The producer of the id `x`, at epoch 0, and the topic `t` with two partitions.
+struct Fixture {
+    broker: Broker,
+    client: ConnectionId,
+    id: messages::ProducerId,
+}
+
+fn x() -> messages::TransactionalId {
+    string("x").into()
+}
+
+fn init(timeout_ms: i32) -> InitProducerIdRequest {
+    InitProducerIdRequest::default().with_transactional_id(Some(x())).with_transaction_timeout_ms(timeout_ms)
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let mut broker = Broker::start();
+        let (topic, settings) = (Some("t".into()), wire::request::SettingChanges(Default::default()));
+        broker.native(wire::Request::CreateFixedTopic { topic, partitions: 2, settings, dry_run: false });
+        let client = broker.connect("admin");
+        let first = broker.call(client, 5, init(60_000));
+        assert_eq!((first.error_code, first.producer_epoch), (0, 0));
+        Self { broker, client, id: first.producer_id }
+    }
+
+    fn add(&mut self, version: i16, partitions: &[i32]) -> Vec<Option<ErrorCode>> {
+        let topic = AddPartitionsToTxnTopic::default()
+            .with_name(string("t").into())
+            .with_partitions(partitions.into());
+        let request = AddPartitionsToTxnRequest::default()
+            .with_v3_and_below_transactional_id(x())
+            .with_v3_and_below_producer_id(self.id)
+            .with_v3_and_below_topics(vec![topic]);
+        let topic = self.broker.call(self.client, version, request).results_by_topic_v3_and_below.remove(0);
+        topic
+            .results_by_partition
+            .iter()
+            .map(|it| ErrorCode::try_from_code(it.partition_error_code))
+            .collect()
+    }
+
+    fn send_offset(&mut self, version: i16, generation: i32) -> Option<ErrorCode> {
+        let partitions = vec![TxnOffsetCommitRequestPartition::default().with_committed_offset(7)];
+        let topic =
+            TxnOffsetCommitRequestTopic::default().with_name(string("t").into()).with_partitions(partitions);
+        let request = TxnOffsetCommitRequest::default()
+            .with_transactional_id(x())
+            .with_producer_id(self.id)
+            .with_group_id(string("g").into())
+            .with_generation_id(generation)
+            .with_topics(vec![topic]);
+        ErrorCode::try_from_code(
+            self.broker.call(self.client, version, request).topics[0].partitions[0].error_code,
+        )
+    }
+
+    fn offsets(&mut self, must_be_stable: bool) -> Vec<(i64, i16)> {
+        let topic = OffsetFetchRequestTopic::default()
+            .with_name(string("t").into())
+            .with_partition_indexes(vec![0, 1]);
+        let request = messages::OffsetFetchRequest::default().with_group_id(string("g").into());
+        let request = request.with_topics(Some(vec![topic])).with_require_stable(must_be_stable);
+        let topic = self.broker.call(self.client, 7, request).topics.remove(0);
+        topic.partitions.iter().map(|it| (it.committed_offset, it.error_code)).collect()
+    }
+
+    fn describe(&mut self) -> TransactionState {
+        let request = DescribeTransactionsRequest::default().with_transactional_ids(vec![x()]);
+        self.broker.call(self.client, 0, request).transaction_states.remove(0)
+    }
+}
+
+#[test]
+fn partitions_are_added_together_and_listed_for_those_who_may_see_them() {
+    use ErrorCode::*;
+    let mut it = Fixture::new();
+    assert_eq!(it.add(3, &[0, 2]), [Some(OperationNotAttempted), Some(UnknownTopicOrPartition)]);
+    assert_eq!(it.add(3, &[1]), [None]);
+    let described = it.describe();
+    assert_eq!((&*described.transaction_state, &described.topics[0].partitions[..]), ("Ongoing", &[1][..]));
+    it.broker.advance(Duration::from_secs(1));
+    let cases = [
+        ("admin", "Ongoing", 500, 1),
+        ("admin", "Ongoing", 9000, 0),
+        ("admin", "Empty", -1, 0),
+        ("producer", "Ongoing", -1, 0),
+    ];
+    for (user, state, age_ms, count) in cases {
+        let list = ListTransactionsRequest::default().with_state_filters(vec![string(state), string("?")]);
+        let client = it.broker.connect(user);
+        let listed = it.broker.call(client, 1, list.with_duration_filter(age_ms));
+        assert_eq!(
+            (listed.transaction_states.len(), listed.unknown_state_filters),
+            (count, vec![string("?")])
+        );
+    }
+    for timeout_ms in [-1, 0, 3_600_001] {
+        assert_eq!(
+            it.broker.call(it.client, 4, init(timeout_ms)).error_code,
+            InvalidTransactionTimeout.code()
+        );
+    }
+    assert_eq!(it.broker.call(it.client, 0, init(1000)).error_code, 0);
+    assert_eq!(
+        [1, 2].map(|version| it.add(version, &[0])[0]),
+        [Some(InvalidProducerEpoch), Some(ProducerFenced)]
+    );
+    it.client = it.broker.connect("consumer");
+    assert_eq!(it.add(3, &[0]), [Some(TopicAuthorizationFailed)]);
+}
+
+#[test]
+fn offsets_are_unstable_until_a_commit_that_another_connection_may_send() {
+    let mut it = Fixture::new();
+    assert_eq!(it.send_offset(5, 3), Some(ErrorCode::IllegalGeneration));
+    assert_eq!([4, 5].map(|version| it.send_offset(version, -1)), [Some(ErrorCode::InvalidTxnState), None]);
+    assert_eq!(it.offsets(true), [(-1, ErrorCode::UnstableOffsetCommit.code()), (-1, 0)]);
+    assert_eq!(it.offsets(false), [(-1, 0); 2]);
+    it.broker.disconnect(it.client);
+    it.client = it.broker.connect("admin");
+    let commit =
+        EndTxnRequest::default().with_transactional_id(x()).with_producer_id(it.id).with_committed(true);
+    let ended = it.broker.call(it.client, 5, commit);
+    assert_eq!((ended.error_code, ended.producer_id, ended.producer_epoch), (0, it.id, 1));
+    it.broker.advance(Duration::from_millis(10));
+    assert_eq!(it.offsets(true), [(7, 0), (-1, 0)]);
+    assert_eq!(it.send_offset(5, -1), Some(ErrorCode::InvalidProducerEpoch));
+}
+
+#[test]
+fn unused_id_expires_after_a_week() {
+    let mut it = Fixture::new();
+    for (days, error) in [(6, 0), (2, ErrorCode::TransactionalIdNotFound.code())] {
+        it.broker.now = it.broker.now.plus(Duration::from_secs(days * 24 * 3600));
+        it.broker.advance(Duration::from_secs(2));
+        assert_eq!(it.describe().error_code, error);
+    }
+    assert_eq!(it.add(3, &[0]), [Some(ErrorCode::InvalidProducerIdMapping)]);
+    let again = it.broker.call(it.client, 4, init(1000).with_producer_id(it.id).with_producer_epoch(0));
+    assert!(again.producer_id != it.id && again.producer_epoch == 0);
+}

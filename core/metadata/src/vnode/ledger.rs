@@ -1,0 +1,229 @@
+//! The *ledger* of a range: the open and aborted Kafka transactions in its sealed segments.
+//!
+//! A range gets one before its first transactional batch. It then follows the seals, from the primary's memory
+//! or from a scan, so Raft sees one entry per segment and none per transaction. It refers to offsets and not to
+//! segments, which may be replaced.
+//!
+//! Invariants:
+//! - A ledger is a function of the range's records below `through`, which is at most `sealed_end`.
+//! - No segment is deleted before the ledger has passed it.
+//! - A range with a ledger accepts writes until its topic is deleted, so that a marker can end any transaction.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use types::codec::{self, Codec, Reader, Writer};
+use types::transaction::{Aborted, OpenTransaction};
+use types::{Offset, ProducerId, RangeId, RangeSeq, TopicId};
+
+use super::tables::Tables;
+use super::{RangeState, Refusal, Reply, TopicKind, Vnode};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+pub struct Ledger {
+    /// Exclusive end of the records that it covers.
+    pub through: Offset,
+    /// The transactions that are open at `through`, oldest first.
+    pub open: Vec<OpenTransaction>,
+    pub aborts: Aborts,
+}
+
+/// Aborted transactions: the first offset of each, by producer and marker. Cheap to clone.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Aborts(OrdMap<(ProducerId, Offset), Offset>);
+
+/// The ledgers of a topic's ranges.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Ledgers {
+    ranges: OrdMap<RangeSeq, Arc<Ledger>>,
+    /// Derived from `ranges`.
+    abort_count: usize,
+}
+
+/// Arguments of [`Command::AdvanceLedger`](super::Command::AdvanceLedger).
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+pub struct AdvanceLedger {
+    pub range: RangeId,
+    /// Must be the ledger's `through`.
+    pub from: Offset,
+    /// Has the aborts since `from`.
+    pub to: Ledger,
+}
+
+impl Ledger {
+    /// Every transaction with a record below this offset has ended.
+    #[must_use]
+    pub fn stable_end(&self) -> Offset {
+        self.open.first().map_or(self.through, |oldest| oldest.first)
+    }
+}
+
+impl Aborts {
+    pub fn insert(&mut self, Aborted { producer, first, marker }: Aborted) {
+        self.0.insert((producer, marker), first);
+    }
+
+    /// Whether a transactional batch of `producer` at `offset` is aborted.
+    #[must_use]
+    pub fn covers(&self, producer: ProducerId, offset: Offset) -> bool {
+        let next = self.0.get_next(&(producer, offset.plus(1)));
+        next.is_some_and(|((owner, _), first)| *owner == producer && *first <= offset)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = Aborted> {
+        self.0.iter().map(|(&(producer, marker), &first)| Aborted { producer, first, marker })
+    }
+
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.0.len()
+    }
+}
+
+impl Ledgers {
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.ranges.is_empty()
+    }
+
+    /// The number of ranges that have a ledger. It never falls.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.ranges.len()
+    }
+
+    #[must_use]
+    pub fn abort_count(&self) -> usize {
+        self.abort_count
+    }
+
+    fn set(&mut self, range: RangeSeq, ledger: Ledger) {
+        self.abort_count += ledger.aborts.count();
+        self.abort_count -= self.ranges.insert(range, Arc::new(ledger)).map_or(0, |old| old.aborts.count());
+    }
+}
+
+impl Vnode {
+    /// `None` if the range's sealed segments have no transactional batch.
+    #[must_use]
+    pub fn ledger(&self, range: RangeId) -> Option<&Ledger> {
+        self.tables.ledger(range)
+    }
+
+    /// The ranges with a ledger that follow `last`, in order.
+    pub fn ledgers_after(&self, last: Option<RangeId>) -> impl Iterator<Item = (RangeId, &Ledger)> {
+        let topics = self.tables.topics.with_ledgers.range(last.map_or(TopicId(0), |it| it.topic)..);
+        topics.filter_map(|id| Some((*id, self.topic(*id)?))).flat_map(move |(topic, row)| {
+            let from =
+                last.filter(|it| it.topic == topic).map_or(Bound::Unbounded, |it| Bound::Excluded(it.seq));
+            let ledgers = row.ext.ledgers.ranges.range((from, Bound::Unbounded));
+            ledgers.map(move |(seq, ledger)| (RangeId { topic, seq: *seq }, &**ledger))
+        })
+    }
+
+    /// The offset below which the range's transactions have all ended, and the aborted ones.
+    #[must_use]
+    pub fn settled_transactions(&self, range: RangeId) -> Option<(Offset, impl Iterator<Item = Aborted>)> {
+        self.ledger(range).map(|ledger| (ledger.stable_end(), ledger.aborts.iter()))
+    }
+}
+
+impl Tables {
+    pub(super) fn ledger(&self, range: RangeId) -> Option<&Ledger> {
+        self.topics.get(range.topic)?.ext.ledgers.ranges.get(&range.seq).map(Arc::as_ref)
+    }
+
+    fn set_ledger(&mut self, range: RangeId, ledger: Ledger) {
+        self.topics.with_ledgers.insert(range.topic);
+        self.topics.get_mut(range.topic).expect("a range's topic exists").ext.ledgers.set(range.seq, ledger);
+    }
+
+    pub(super) fn open_ledger(&mut self, id: RangeId) -> Result<Reply, Refusal> {
+        let (topic, range) =
+            self.topics.get(id.topic).zip(self.ranges.get(id)).ok_or(Refusal::NoSuchRange)?;
+        if range.state != RangeState::Active || topic.kind() == TopicKind::Elastic {
+            return Err(Refusal::Sealed);
+        }
+        if self.ledger(id).is_none() {
+            self.set_ledger(id, Ledger { through: range.sealed_end, ..Ledger::default() });
+        }
+        Ok(Reply::TopicAltered)
+    }
+
+    pub(super) fn advance_ledger(&mut self, advance: AdvanceLedger) -> Result<Reply, Refusal> {
+        let AdvanceLedger { range: id, from, to } = advance;
+        let (ledger, range) = self.ledger(id).zip(self.ranges.get(id)).ok_or(Refusal::NoSuchRange)?;
+        if from != ledger.through || !(from..=range.sealed_end).contains(&to.through) {
+            return Err(Refusal::OffsetMismatch);
+        }
+        let mut aborts = ledger.aborts.clone();
+        to.aborts.iter().for_each(|aborted| aborts.insert(aborted));
+        self.set_ledger(id, Ledger { aborts, ..to });
+        Ok(Reply::SegmentSummarized)
+    }
+
+    /// Follows the removal of all aborted records below an offset.
+    pub(super) fn forget_aborts(&mut self, range: RangeId, below: Offset) {
+        let Some(before) = self.ledger(range) else { return };
+        let mut ledger = before.clone();
+        for aborted in before.aborts.iter().filter(|it| it.marker < below) {
+            ledger.aborts.0.remove(&(aborted.producer, aborted.marker));
+        }
+        self.set_ledger(range, ledger);
+    }
+
+    /// Has a range scanned anew if a restore has cut it short. Any transaction may have lost its marker.
+    pub(super) fn rewind_ledger(&mut self, range: RangeId, end: Offset) {
+        if self.ledger(range).is_some_and(|ledger| ledger.through > end) {
+            let through = self.segments.of_range(range).next().map_or(end, |(_, first)| first.start);
+            self.set_ledger(range, Ledger { through, ..Ledger::default() });
+        }
+    }
+
+    /// For the commands that would keep markers out of a range.
+    pub(super) fn without_ledgers(&mut self, topic: TopicId) -> Result<&mut Self, Refusal> {
+        if self.topics.with_ledgers.contains(&topic) { Err(Refusal::Transactional) } else { Ok(self) }
+    }
+
+    /// Checks the invariants of a decoded topic.
+    pub(super) fn fits_ledgers(&self, topic: TopicId, ledgers: &Ledgers) -> bool {
+        ledgers.ranges.iter().all(|(&seq, ledger)| {
+            self.ranges.get(RangeId { topic, seq }).is_some_and(|it| ledger.through <= it.sealed_end)
+        })
+    }
+}
+
+impl Codec for Aborts {
+    const BYTES_MIN: usize = u32::BYTES_MIN;
+
+    fn encode_to(&self, out: &mut impl Writer) {
+        out.put_rows(self.0.len(), self.0.iter().map(|(key, first)| (*key, first)));
+    }
+
+    fn decode_from(reader: &mut Reader) -> codec::Result<Self> {
+        let mut aborts = Self::default();
+        for row in reader.rows()? {
+            let ((producer, marker), first) = row?;
+            aborts.insert(Aborted { producer, first, marker });
+        }
+        Ok(aborts)
+    }
+}
+
+impl Codec for Ledgers {
+    const BYTES_MIN: usize = u32::BYTES_MIN;
+
+    fn encode_to(&self, out: &mut impl Writer) {
+        out.put_rows(self.ranges.len(), self.ranges.iter().map(|(range, ledger)| (*range, &**ledger)));
+    }
+
+    fn decode_from(reader: &mut Reader) -> codec::Result<Self> {
+        let mut ledgers = Self::default();
+        for row in reader.rows()? {
+            let (range, ledger) = row?;
+            ledgers.set(range, ledger);
+        }
+        Ok(ledgers)
+    }
+}

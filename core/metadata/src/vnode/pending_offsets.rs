@@ -1,0 +1,192 @@
+//! The offsets that Kafka transactions have sent, but neither committed nor aborted. Needs machine version 3.
+//!
+//! Invariants:
+//! - Limits apply when offsets are held. Their commit is decided elsewhere, and cannot be refused.
+//! - Committed offsets keep the order in which their group accepted them, as in Kafka. A later commit or reset
+//!   therefore wins.
+//! - Only the end of its own transaction releases an offset. One that arrives after that stays until the vnode's
+//!   leader has asked the coordinator, and is aborted.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use types::codec::{self, Codec, Reader, Writer};
+use types::{GroupName, ProducerId, ResetEpoch, TopicId, WallTime, limits};
+
+use super::{Commit, CommitOrder, OffsetChanges, Refusal, Vnode};
+
+/// Estimated memory of the pending offsets of one vnode, of one group on one topic, and of an empty row.
+const VNODE_BYTES_MAX: usize = 32 * 1024 * 1024;
+const GROUP_BYTES_MAX: usize = VNODE_BYTES_MAX / 8;
+const ROW_BYTES: usize = 1024;
+
+/// One transaction of a producer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Codec)]
+pub struct TransactionKey {
+    pub producer: ProducerId,
+    pub number: u64,
+}
+
+/// What [`OffsetChanges`] do in their transaction. Only `Hold` has offsets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+pub enum OffsetsStep {
+    Hold = 0,
+    Commit = 1,
+    Abort = 2,
+}
+
+type Key = ((TopicId, GroupName), TransactionKey, CommitOrder);
+
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+struct Row {
+    changes: OffsetChanges,
+    reset_epoch: ResetEpoch,
+    at: WallTime,
+}
+
+impl Row {
+    fn bytes(&self) -> usize {
+        ROW_BYTES + self.changes.bytes()
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct PendingOffsets {
+    rows: OrdMap<Key, Arc<Row>>,
+    /// Derived from `rows`.
+    bytes: usize,
+}
+
+impl PendingOffsets {
+    pub(super) fn is_empty(&self) -> bool {
+        self.rows.is_empty()
+    }
+
+    pub(super) fn topics(&self) -> impl Iterator<Item = TopicId> {
+        self.rows.keys().map(|((topic, _), ..)| *topic)
+    }
+
+    pub(super) fn copy_topic(&mut self, from: &Self, topic: TopicId) {
+        from.of(topic, None).into_iter().for_each(|(key, row)| self.insert(key, row));
+    }
+
+    pub(super) fn remove_topic(&mut self, topic: TopicId) {
+        self.of(topic, None).iter().for_each(|(key, _)| self.remove(key));
+    }
+
+    /// The rows of one group, or of all.
+    fn of(&self, topic: TopicId, group: Option<&GroupName>) -> Vec<(Key, Arc<Row>)> {
+        let name = group.cloned().unwrap_or_else(|| GroupName::new(b"").expect("it is short enough"));
+        let first = TransactionKey { producer: ProducerId(0), number: 0 };
+        let rows = self.rows.range(((topic, name), first, CommitOrder::default())..);
+        let rows = rows.take_while(|((it, ..), _)| it.0 == topic && group.is_none_or(|group| *group == it.1));
+        rows.map(|(key, row)| (key.clone(), row.clone())).collect()
+    }
+
+    fn insert(&mut self, key: Key, row: Arc<Row>) {
+        self.remove(&key);
+        self.bytes += row.bytes();
+        self.rows.insert(key, row);
+    }
+
+    fn remove(&mut self, key: &Key) {
+        self.bytes -= self.rows.remove(key).map_or(0, |row| row.bytes());
+    }
+}
+
+impl Codec for PendingOffsets {
+    const BYTES_MIN: usize = u32::BYTES_MIN;
+
+    fn encode_to(&self, out: &mut impl Writer) {
+        out.put_rows(self.rows.len(), self.rows.iter().map(|(key, row)| (key.clone(), &**row)));
+    }
+
+    fn decode_from(reader: &mut Reader) -> codec::Result<Self> {
+        let mut table = Self::default();
+        for row in reader.rows()? {
+            let (key, row): (Key, Row) = row?;
+            table.insert(key, Arc::new(row));
+        }
+        codec::ensure(!table.is_empty(), "an empty table of pending offsets")?;
+        Ok(table)
+    }
+}
+
+impl Vnode {
+    /// The partitions whose offset an unfinished transaction may change.
+    #[must_use]
+    pub fn unstable_partitions(&self, topic: TopicId, group: &GroupName) -> BTreeSet<u32> {
+        let rows = self.tables.pending_offsets.of(topic, Some(group));
+        rows.iter().flat_map(|(_, row)| row.changes.offsets.keys().copied()).collect()
+    }
+
+    /// The transactions that hold offsets, with the time of each request.
+    pub fn pending_offsets(&self) -> impl Iterator<Item = (&(TopicId, GroupName), TransactionKey, WallTime)> {
+        self.tables
+            .pending_offsets
+            .rows
+            .iter()
+            .map(|((group, transaction, _), row)| (group, *transaction, row.at))
+    }
+
+    pub(super) fn commit_or_hold(&mut self, commit: Commit) -> Result<(), Refusal> {
+        let Some((transaction, step)) = commit.kafka.as_ref().and_then(|changes| changes.transaction) else {
+            return self.commit_unless_reset(commit);
+        };
+        let (topic, group) =
+            (commit.topic, GroupName::new(&commit.group).map_err(|_| Refusal::InvalidGroup)?);
+        self.writable_tables(topic)?.topics.get(topic).ok_or(Refusal::NoSuchTopic)?;
+        if step == OffsetsStep::Hold {
+            return self.hold_offsets(commit, group, transaction);
+        }
+        let rows = self.tables.pending_offsets.of(topic, Some(&group));
+        for (key, row) in rows.into_iter().filter(|(key, _)| key.1 == transaction) {
+            self.tables.pending_offsets.remove(&key);
+            if step == OffsetsStep::Commit {
+                let replaces = Some(self.native_offsets(topic, &group));
+                let kafka = Some(Box::new(OffsetChanges { replaces, ..row.changes.clone() }));
+                // It fails if the group has been reset meanwhile.
+                _ = self.commit_unless_reset(Commit {
+                    kafka,
+                    reset_epoch: row.reset_epoch,
+                    ..commit.clone()
+                });
+            }
+        }
+        Ok(())
+    }
+
+    fn hold_offsets(
+        &mut self,
+        commit: Commit,
+        group: GroupName,
+        transaction: TransactionKey,
+    ) -> Result<(), Refusal> {
+        let Commit { topic, at, reset_epoch, kafka, .. } = commit;
+        let new = Row { changes: *kafka.expect("it names the transaction"), reset_epoch, at };
+        let (order, offsets) = (new.changes.order, &new.changes.offsets);
+        if reset_epoch < self.last_reset(topic, &group) {
+            return Err(Refusal::GroupReset);
+        } else if offsets.keys().any(|partition| self.chain(topic, *partition).is_none()) {
+            return Err(Refusal::InvalidPosition);
+        }
+        let (positions, pending) = (&self.tables.positions, &mut self.tables.pending_offsets);
+        let rows = pending.of(topic, Some(&group));
+        if pending.bytes + new.bytes() > VNODE_BYTES_MAX
+            || rows.iter().map(|(_, row)| row.bytes()).sum::<usize>() + new.bytes() > GROUP_BYTES_MAX
+            || positions.get(topic, &group).is_none()
+                && positions.group_count(topic) >= limits::GROUPS_PER_TOPIC_MAX
+        {
+            return Err(Refusal::TooManyGroups);
+        }
+        // Some applications send their offsets after each record.
+        for (key, row) in rows.iter().filter(|(key, _)| key.1 == transaction && key.2 < order) {
+            if row.changes.offsets.keys().all(|partition| offsets.contains_key(partition)) {
+                pending.remove(key);
+            }
+        }
+        pending.insert(((topic, group), transaction, order), Arc::new(new));
+        Ok(())
+    }
+}

@@ -1,0 +1,66 @@
+//! The ledgers of ranges with Kafka transactions.
+
+use types::ProducerId;
+use types::transaction::Aborted;
+
+use super::*;
+
+const ABORTED: Aborted = Aborted { producer: ProducerId(7), first: Offset(1), marker: Offset(3) };
+
+fn advance(from: u64, through: u64) -> Command {
+    let mut to = Ledger { through: Offset(through), ..Ledger::default() };
+    to.aborts.insert(ABORTED);
+    Command::AdvanceLedger(AdvanceLedger { range: ROOT, from: Offset(from), to })
+}
+
+/// A sealed segment of 5 records, which the ledger has yet to pass.
+fn with_ledger() -> Vnode {
+    let (mut vnode, open) = (vnode(), Command::OpenLedger { range: ROOT });
+    run(&mut vnode, &Command::Upgrade { to: Version::V3 });
+    assert_refused(&mut vnode, &open, Refusal::Sealed);
+    let pin = Pin { user: "ann".to_owned(), at: WallTime(7), is_implicit: true };
+    for command in [Command::PinTopic { topic: TOPIC, pin }, register(0, 0), open.clone(), seal(0, 5), open] {
+        assert!(!matches!(run(&mut vnode, &command), Reply::Refused(_)));
+    }
+    vnode
+}
+
+#[test]
+fn markers_can_always_follow_their_records() {
+    let (mut vnode, topic) = (with_ledger(), TOPIC);
+    for command in
+        [Command::UnpinTopic { topic }, Command::SealTopic { topic }, Command::ForceSplit { range: ROOT }]
+    {
+        assert_refused(&mut vnode, &command, Refusal::Transactional);
+    }
+}
+
+#[test]
+fn segment_stays_until_the_ledger_has_passed_it_and_takes_its_aborts_along() {
+    let (mut vnode, delete) = (with_ledger(), Command::DeleteSegment { segment: segment(0) });
+    assert_refused(&mut vnode, &delete, Refusal::LedgerBehind);
+    assert_refused(&mut vnode, &advance(1, 5), Refusal::OffsetMismatch);
+    assert_refused(&mut vnode, &advance(0, 6), Refusal::OffsetMismatch);
+    run(&mut vnode, &advance(0, 5));
+    let covers = |(producer, at)| vnode.ledger(ROOT).unwrap().aborts.covers(ProducerId(producer), Offset(at));
+    assert_eq!([(7, 0), (7, 1), (7, 2), (7, 3), (6, 2)].map(covers), [false, true, true, false, false]);
+    assert_eq!(Vnode::decode_snapshot(vnode.encode_snapshot()).unwrap(), vnode);
+    run(&mut vnode, &delete);
+    assert_eq!(vnode.topic(TOPIC).unwrap().ext.ledgers.abort_count(), 0);
+}
+
+#[test]
+fn restore_keeps_the_aborts_or_has_a_shortened_range_scanned() {
+    let mut vnode = with_ledger();
+    run(&mut vnode, &advance(0, 5));
+    run(&mut vnode, &Command::BeginDeletion { topic: TOPIC });
+    let export = Export { tables: vnode.tables.copy_topic(TOPIC) };
+    for (length, expected) in [(5, vnode.ledger(ROOT)), (2, Some(&Ledger::default()))] {
+        let mut row = vnode.segment(segment(0)).unwrap().clone();
+        let SegmentState::Sealed(sealed) = &mut row.state else { panic!() };
+        sealed.length = length;
+        let restored =
+            Export::decode(export.encode_restored(TOPIC, None, &[(segment(0), row)].into())).unwrap();
+        assert_eq!((restored.tables.ledger(ROOT), restored.topic().1.state), (expected, TopicState::Active));
+    }
+}

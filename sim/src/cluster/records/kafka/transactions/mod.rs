@@ -1,0 +1,206 @@
+//! The `transactions` world: transactional [`producer`]s of both versions, and [`reader`]s of committed records
+//! and offsets in both protocols. [`crate::invariants::transactions`] has the rules.
+//!
+//! - Two producers share each transactional id, so one is often a zombie.
+//! - Client requests, and the messages between coordinators, primaries and vnodes, are delayed and repeated.
+//! - In odd seeds the fixed topic is compacted.
+//! - One seed in three has the faults of `cluster`, and the others the brief ones of `pipelines`, with reshards.
+
+mod producer;
+mod reader;
+
+use std::time::Duration;
+
+use broker::{CallId, Config, Event, PeerEvent};
+use peer::Message;
+use rand::Rng;
+use types::NodeId;
+use types::topic_settings::{CLEANUP_POLICY, DELETE_RETENTION_MS, DIRTY_RATIO_MIN};
+use wire::request::SettingChanges;
+
+use self::producer::Producer;
+use self::reader::Reader;
+use super::{Checked, FIXED_TOPIC};
+use crate::cluster::client::Op;
+use crate::cluster::records::targeted_faults::TargetedFaults;
+use crate::cluster::records::{Records, topic_name};
+use crate::cluster::world::{SimEvent, World};
+use crate::harness::{Options, Outcome, Simulation};
+use crate::invariants::Violation;
+use crate::invariants::transactions::{History, Partition};
+
+const PARTITIONS: [Partition; 3] = [(0, 0), (FIXED_TOPIC, 0), (FIXED_TOPIC, 1)];
+/// The number of transactional ids. Each has a group of its own.
+const IDS: usize = 4;
+
+type Delayed = Box<dyn FnOnce(&mut World) -> Checked>;
+
+#[derive(Default)]
+pub(super) struct Transactions {
+    producers: Vec<Producer>,
+    readers: Vec<Reader>,
+    history: History,
+    /// Messages, each with the time of its delivery.
+    delayed: Vec<(u64, Delayed)>,
+    /// The offsets that a stable OffsetFetch last returned for each group.
+    fetched_offsets: [Option<i64>; IDS],
+}
+
+/// Runs one seed.
+pub fn run(seed: u64, options: Options) -> Outcome {
+    let (mut world, mut records) = (World::new(seed, options), Records::new(seed));
+    (records.producers, records.readers, records.idempotent) = Default::default();
+    (records.targeted, records.is_closed) = (TargetedFaults::ring_only(seed), true);
+    records.settings.iter_mut().for_each(|settings| settings.split_rate = None);
+    records.topics = vec![topic_name(0), topic_name(FIXED_TOPIC)];
+    records.topics.iter().for_each(|topic| world.model.topic(topic).may_be_pinned = true);
+    let transactions = &mut records.kafka.transactions;
+    transactions.producers = (0..2 * IDS).map(|index| Producer::new(index, &mut records.rng)).collect();
+    transactions.readers.extend(Reader::of_each_kind());
+    transactions.history.compacted = (seed % 2 == 1).then_some(FIXED_TOPIC);
+    world.records = records;
+    while world.nodes.len() < 3 {
+        world.add_node();
+    }
+    world.clock.schedule_in(1_500_000, SimEvent::KafkaTick);
+    world.run_script(|world| {
+        if seed % 3 == 2 { world.run_fault_phase() } else { world.run_brief_faults() }?;
+        world.heal()
+    })
+}
+
+impl Transactions {
+    pub(super) fn configure(&self, config: &mut Config) {
+        if self.history.compacted.is_some() {
+            config.compaction.interval = Duration::from_millis(700);
+        }
+    }
+
+    /// Those of the fixed topic.
+    pub(super) fn settings(&self) -> SettingChanges {
+        let all = [(CLEANUP_POLICY, "compact"), (DELETE_RETENTION_MS, "2000"), (DIRTY_RATIO_MIN, "0.2")];
+        super::compaction::settings(if self.history.compacted.is_some() { &all } else { &[] })
+    }
+
+    pub(super) fn is_enabled(&self) -> bool {
+        !self.producers.is_empty()
+    }
+}
+
+impl World {
+    fn transactions(&mut self) -> &mut Transactions {
+        &mut self.kafka().transactions
+    }
+
+    fn history(&mut self) -> &mut History {
+        &mut self.transactions().history
+    }
+
+    pub(super) fn transactions_tick(&mut self) -> Checked {
+        self.check_kafka_sockets()?;
+        let now = self.clock.now;
+        let due = Vec::from_iter(self.transactions().delayed.extract_if(.., |(at, _)| *at <= now));
+        due.into_iter().try_for_each(|(_, deliver)| deliver(self))?;
+        let Some(node) = self.random_serving_node() else { return Ok(()) };
+        for topic in self.records.topics.clone() {
+            if self.model.topic(&topic).created.acked == 0 && self.latest_state_of(&topic).is_none() {
+                return if self.is_unlucky(0.05) { self.request(node, Op::Create(topic)) } else { Ok(()) };
+            }
+        }
+        if self.is_unlucky(0.002) {
+            self.request_reshard()?;
+        }
+        for index in 0..2 * IDS {
+            if self.records.rng.random_bool(0.5) {
+                self.run_transactional_producer(index, node)?;
+            }
+        }
+        let readers = self.transactions().readers.len();
+        match self.records.rng.random_range(0..readers + 2).checked_sub(2) {
+            Some(index) => self.run_committed_reader(index, node),
+            None if self.records.rng.random() => self.fetch_stable_offsets(node),
+            None => self.list_stable_offset(node),
+        }
+    }
+
+    fn delay(&mut self, deliver: impl FnOnce(&mut Self) -> Checked + 'static) {
+        let micros_max = self.pick(&[30_000, 300_000, 300_000, 3_000_000]);
+        let at = self.clock.now + self.records.rng.random_range(0..micros_max);
+        self.summary.transaction_messages_delayed += 1;
+        self.transactions().delayed.push((at, Box::new(deliver)));
+    }
+
+    /// Sometimes delays or repeats a peer's message about a transaction. Returns it if it arrives now.
+    pub(in crate::cluster) fn disturb_transaction(
+        &mut self,
+        id: NodeId,
+        from: NodeId,
+        event: PeerEvent,
+    ) -> Option<PeerEvent> {
+        let (PeerEvent::Request { message, .. } | PeerEvent::Response { message, .. }) = &event else {
+            return Some(event);
+        };
+        let is_about_transaction = match message {
+            Message::Append(append) => append.sub_batches.iter().all(|it| it.transaction.is_some()),
+            Message::Transaction(_)
+            | Message::TransactionReply(_)
+            | Message::OffsetCommit(_)
+            | Message::OffsetCommitReply(_)
+            | Message::WatermarkReply(_) => true,
+            _ => false,
+        };
+        if !is_about_transaction || !self.transactions().is_enabled() || !self.is_unlucky(0.06) {
+            return Some(event);
+        }
+        let (late, prompt) = if matches!(event, PeerEvent::Request { .. }) && self.is_unlucky(0.7) {
+            // The reply goes to a connection that never existed.
+            (
+                PeerEvent::Request { call: CallId(self.next_number() << 32), message: message.clone() },
+                Some(event),
+            )
+        } else {
+            (event, None)
+        };
+        let boot_id = self.nodes[&id].boot_id;
+        self.delay(move |world| {
+            world.clock.schedule_in(0, SimEvent::Late((id, boot_id), Box::new(Event::Peer(from, late))));
+            Ok(())
+        });
+        prompt
+    }
+
+    /// A producer of each version commits once more. The others fall silent, and leave their transactions open.
+    pub(super) fn heal_transactions(&mut self) -> Checked {
+        self.await_transactions("LIVENESS", |it| {
+            let stuck = it.producers.iter().find(|producer| !producer.is_finished());
+            stuck.map(|it| format!("{it:?} is stuck")).or(it.delayed.first().map(|_| "a late message".into()))
+        })?;
+        self.transactions().readers.extend(Reader::of_each_kind());
+        self.transactions().fetched_offsets = Default::default();
+        self.await_transactions("TXN-STABLE", |it| {
+            let pending = it.fetched_offsets.iter().position(Option::is_none);
+            it.readers
+                .iter()
+                .find_map(Reader::find_unstable)
+                .or(pending.map(|it| format!("group {it} is unstable")))
+        })?;
+        self.await_transactions("TXN-ATOMIC", |it| {
+            let stale = (0..IDS)
+                .find(|group| it.fetched_offsets[*group] != Some(it.history.committed_offset(*group)));
+            let unseen = it.readers.iter().find_map(|reader| reader.find_unseen(&it.history));
+            unseen.or(stale.map(|group| format!("group {group} lacks its last offsets")))
+        })
+    }
+
+    fn await_transactions(
+        &mut self,
+        invariant: &'static str,
+        blocker: impl Fn(&Transactions) -> Option<String>,
+    ) -> Checked {
+        let deadline = self.clock.now + 60_000_000;
+        self.wait_for(|world| match blocker(&world.records.kafka.transactions) {
+            Some(detail) if world.clock.now > deadline => Err(Violation::new(invariant, detail)),
+            found => Ok(found),
+        })
+    }
+}
