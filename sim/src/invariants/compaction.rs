@@ -4,7 +4,7 @@
 //! - COMPACT-DELETED: it removes a key's last record, a tombstone, only after all its earlier records, and no
 //!   sooner than `delete.retention.ms` after them. A removed record never returns.
 //! - COMPACT-OFFSET: a record never changes, has one offset, and shares it with no other.
-//! - COMPACT-READ: a reader gets every record that is not removed, and is told of no loss.
+//! - COMPACT-READ: a reader gets every record that is not removed, and no report of loss.
 //! - COMPACT-DONE: without faults and writes, only each key's last value remains.
 
 use std::collections::{BTreeMap, BTreeSet};

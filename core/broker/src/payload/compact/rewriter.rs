@@ -88,7 +88,7 @@ impl Rewriter {
     fn judge(&mut self, map: &KeyMap, batch: &Batch, rules: Rules) -> Result<Kept, MalformedBatch> {
         let (base, is_aborted) = (batch.header.base_offset, self.source.is_aborted(batch));
         if sparse::is_empty(batch) {
-            // A consumer that is told of an abort drops the producer's batches until it meets the marker.
+            // A consumer that knows of an abort drops the producer's batches until it meets the marker.
             let is_needed = transactional_producer(batch)
                 .is_some_and(|id| self.end_transaction(id) || is_aborted || base >= rules.expire_below);
             return Ok(if is_needed { Kept::All } else { Kept::Nothing });

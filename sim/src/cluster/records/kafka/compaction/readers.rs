@@ -75,7 +75,7 @@ impl World {
         };
         let is_honest =
             fetched.lost == 0 && (fetched.notices.expired == 0 || self.compaction().has_retention);
-        ensure(is_honest, "COMPACT-READ", || format!("a reader is told of a loss: {fetched:?}"))?;
+        ensure(is_honest, "COMPACT-READ", || format!("a fetch has reported loss: {fetched:?}"))?;
         let mut ids = fetched.runs().into_iter().flat_map(Run::ids);
         for slice in &fetched.slices {
             let plain =
