@@ -40,6 +40,7 @@ make bench          Run a benchmark, built with the dist profile:
                       NAME=scale     many ranges, topics and connections: SCALE=divisor
                       NAME=ranges    many ranges against few: ROUNDS=n ONLY=name BASELINE=binary
                       NAME=console   page loads with many topics and groups: SCALE=divisor ROUNDS=n BINARY=path
+                      NAME=compaction  its disk use, memory and effect on producers: SCALE=divisor ONLY=name BINARY=path
                       NAME=costs     the cost of idle topics, groups and connections: SCALE=divisor ONLY=name
 endef
 

@@ -3,7 +3,6 @@
 import contextlib
 import os
 import re
-import shutil
 import socket
 import struct
 import tempfile
@@ -11,6 +10,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+import jvm
 from part import PASSWORD, ROOT, USER, WORK, call, spawn
 
 # The benchmark's list of jars, so that one file names Kafka's version.
@@ -25,14 +25,20 @@ START_SECONDS = 300
 
 def java(heap: str = "256m") -> list:
     """The command for a JVM with Kafka's broker, tools and client. Installs them if necessary."""
-    jars = WORK / "jars"
-    installed = jars / POM.name
-    if not installed.exists() or installed.read_text() != POM.read_text():
-        shutil.rmtree(jars, ignore_errors=True)
-        call(["mvn", "-q", "-B", "-f", POM, "dependency:copy-dependencies", f"-DoutputDirectory={jars}"])
-        shutil.copy(POM, installed)
-    options = [f"-Xmx{heap}", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
-    return ["java", *options, "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", f"{jars}/*"]
+    return jvm.command([kafka_jars()], heap)
+
+
+def kafka_jars() -> Path:
+    return jvm.install_pom(WORK / "jars", POM.read_text())
+
+
+def malachi_binary() -> str:
+    """The binary that `BINARY` names, or else a new debug build."""
+    binary = os.environ.get("BINARY")
+    if not binary:
+        call([os.environ.get("CARGO", "cargo"), "build", "--locked", "--bin", "malachi"], ROOT)
+        binary = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "debug/malachi"
+    return str(Path(binary).resolve())
 
 
 @contextlib.contextmanager
@@ -44,10 +50,8 @@ def kafka(log: Path, auto_create: bool = True, super_user: bool = True) -> Itera
     port, sasl, controller = free_ports(3)
     logins, security = "listener.name.sasl_plaintext", "org.apache.kafka.common.security"
     settings = f"""
-        process.roles=broker,controller
         node.id=1
         controller.quorum.voters=1@127.0.0.1:{controller}
-        controller.listener.names=CONTROLLER
         listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller},\\
             SASL_PLAINTEXT://127.0.0.1:{sasl}
         listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT
@@ -56,12 +60,7 @@ def kafka(log: Path, auto_create: bool = True, super_user: bool = True) -> Itera
         {logins}.scram-sha-256.sasl.jaas.config={security}.scram.ScramLoginModule required;
         {logins}.scram-sha-512.sasl.jaas.config={security}.scram.ScramLoginModule required;
         advertised.listeners=PLAINTEXT://127.0.0.1:{port},SASL_PLAINTEXT://127.0.0.1:{sasl}
-        group.min.session.timeout.ms={SESSION_MS_MIN}
-        log.dirs=data
         log.message.timestamp.after.max.ms={2**63 - 1}
-        num.partitions={PARTITIONS}
-        offsets.topic.num.partitions={PARTITIONS}
-        transaction.state.log.num.partitions={PARTITIONS}
         offsets.topic.replication.factor=1
         transaction.state.log.replication.factor=1
         transaction.state.log.min.isr=1
@@ -73,38 +72,37 @@ def kafka(log: Path, auto_create: bool = True, super_user: bool = True) -> Itera
         auto.create.topics.enable={auto_create}
     """
     with tempfile.TemporaryDirectory() as data:
-        Path(data, "settings").write_text(settings)
-        cluster = "bWFsYWNoaS1jb21wYXJlIQ"
         scram = [f"--add-scram=SCRAM-SHA-{bits}=[name={USER},password={PASSWORD}]" for bits in (256, 512)]
-        call([*java(), "kafka.tools.StorageTool", "format", "-t", cluster, "-c", "settings", *scram], data)
-        with serve([*java("2g"), "kafka.Kafka", "settings"], port, log, data, {}) as address:
+        with serve(format_kafka(data, settings, "2g", *scram), port, log, data, {}) as address:
             yield variables(address, f"127.0.0.1:{sasl}")
+
+
+def format_kafka(data: str, settings: str, heap: str, *options: str) -> list:
+    """Prepares a node's directory, and returns the command to run there."""
+    common = f"""
+        process.roles=broker,controller
+        controller.listener.names=CONTROLLER
+        group.min.session.timeout.ms={SESSION_MS_MIN}
+        log.dirs=data
+        num.partitions={PARTITIONS}
+        offsets.topic.num.partitions={PARTITIONS}
+        transaction.state.log.num.partitions={PARTITIONS}
+    """
+    Path(data, "settings").write_text(common + settings)
+    cluster = "bWFsYWNoaS1jb21wYXJlIQ"
+    call([*java(), "kafka.tools.StorageTool", "format", "-t", cluster, "-c", "settings", *options], data)
+    return [*java(heap), "kafka.Kafka", "settings"]
 
 
 @contextlib.contextmanager
 def malachi(log: Path, auto_create: bool = True, super_user: bool = True) -> Iterator[dict[str, str]]:
-    """Runs the binary that `BINARY` names, or else a new debug build, and yields the variables of `Run.env`.
+    """Runs Malachi, and yields the variables of `Run.env`.
 
     `super_user` has no effect: the only users who may change ACLs are exempt from them.
     """
-    binary = os.environ.get("BINARY")
-    if not binary:
-        call([os.environ.get("CARGO", "cargo"), "build", "--locked", "--bin", "malachi"], ROOT)
-        binary = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "debug/malachi"
     port, native, http = free_ports(3)
-    settings = {
-        "CONFIG_ENV": "dev",
-        "CONSOLE_ENABLED": "false",
-        "TCP_PORT": native,
-        "DASHBOARD_PORT": http,
-        "KAFKA_PORT": port,
-        "KAFKA_PARTITIONS": PARTITIONS,
-        "KAFKA_AUTO_CREATE": str(auto_create).lower(),
-        "KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS": SESSION_MS_MIN,
-        "KAFKA_SCRAM": "true",
-    }
-    env = {f"MALACHI_{name}": str(value) for name, value in settings.items()}
-    binary = str(Path(binary).resolve())
+    env = malachi_env(port, native, http, {"KAFKA_AUTO_CREATE": str(auto_create).lower()})
+    binary = malachi_binary()
     cli = {"BINARY": binary, "MALACHI_PORT": str(native), "MALACHI_PROFILE": "none"}
     with (
         tempfile.TemporaryDirectory() as data,
@@ -112,6 +110,20 @@ def malachi(log: Path, auto_create: bool = True, super_user: bool = True) -> Ite
     ):
         call([binary, "user", "create", USER, PASSWORD, "--perms", "admin,produce,consume"], env=cli)
         yield variables(address, address) | cli
+
+
+def malachi_env(port: int, native: int, http: int, more: dict) -> dict[str, str]:
+    settings = {
+        "CONFIG_ENV": "dev",
+        "CONSOLE_ENABLED": "false",
+        "TCP_PORT": native,
+        "DASHBOARD_PORT": http,
+        "KAFKA_PORT": port,
+        "KAFKA_PARTITIONS": PARTITIONS,
+        "KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS": SESSION_MS_MIN,
+        "KAFKA_SCRAM": "true",
+    }
+    return {f"MALACHI_{name}": str(value) for name, value in (settings | more).items()}
 
 
 @contextlib.contextmanager

@@ -2,6 +2,7 @@
 
 import importlib
 import os
+import re
 import shutil
 import signal
 import sys
@@ -10,14 +11,15 @@ from collections.abc import Callable
 from pathlib import Path
 
 import brokers
+import cluster
 import page
 import passed
-from part import INTERRUPTED, WORK, Part, Run, matches
+from part import INTERRUPTED, WORK, Part, Run, Scenarios, matches
 
 NAMES = sorted(file.stem.replace("_", "-") for file in Path(__file__).parent.glob("parts/*.py"))
 
 
-def load(name: str) -> Part:
+def load(name: str) -> Part | Scenarios:
     return importlib.import_module(f"parts.{name.replace('-', '_')}").PART
 
 
@@ -25,14 +27,20 @@ def listed(variable: str) -> list[str]:
     return [item for item in os.environ.get(variable, "").split(",") if item]
 
 
-def run(name: str, broker: str, wants: Callable[[str], bool], suffix: str = "") -> dict[str, bool]:
-    """Runs the selected tests of a part against a broker of their own."""
-    part, installed, logs = load(name), WORK / name, WORK / f"logs/{name}.{broker}{suffix}"
+def prepare(name: str, broker: str, suffix: str = "") -> tuple[Path, Path]:
+    """Installs a part. Returns its directory, and an empty one for logs."""
+    installed, logs = WORK / name, WORK / f"logs/{name}.{broker}{suffix}"
     print(f"{name}: testing {broker}, with logs in {logs}")
     shutil.rmtree(logs, ignore_errors=True)
     logs.mkdir(parents=True)
     installed.mkdir(exist_ok=True)
-    part.install(installed)
+    load(name).install(installed)
+    return installed, logs
+
+
+def run(name: str, broker: str, wants: Callable[[str], bool], suffix: str = "") -> dict[str, bool]:
+    """Runs the selected tests of a part against a broker of their own."""
+    part, (installed, logs) = load(name), prepare(name, broker, suffix)
     start = brokers.kafka if broker == "kafka" else brokers.malachi
     first = brokers.running if os.environ.get("BOOTSTRAP") else start
     results = {}
@@ -85,6 +93,27 @@ def check(name: str, patterns: list[str], everything: bool, record: bool) -> lis
     return problems
 
 
+def check_scenarios(name: str, patterns: list[str], record: bool) -> list[str]:
+    """Runs the selected scenarios of a part, once. Returns the problems."""
+    tests = load(name).tests
+    selected = [test for test in tests if matches(test, patterns)]
+    if not selected:
+        return ["no test is selected"]
+    (installed, logs), failed = prepare(name, cluster.BROKER), {}
+    for test in selected:
+        own_logs = logs / re.sub(r"\W+", "-", test)
+        own_logs.mkdir()
+        try:
+            tests[test](installed, own_logs)
+        except (OSError, RuntimeError) as error:
+            failed[test] = f"{test}: {error}"
+        print(f"  NOT OK {failed[test]}" if test in failed else f"  ok     {test}")
+    if record and cluster.BROKER == "malachi":
+        passes = passed.read(name, "malachi").union(selected).difference(failed)
+        passed.write(name, "malachi", passes.intersection(tests))
+    return list(failed.values())
+
+
 def current_page() -> str:
     return page.render({name: load(name) for name in NAMES})
 
@@ -100,7 +129,12 @@ def main() -> int:
     started, problems = time.monotonic(), []
     for name in names:
         try:
-            if record == "kafka":
+            if isinstance(load(name), Scenarios):
+                if record == "kafka" or os.environ.get("BOOTSTRAP") or not (everything or listed("ONLY")):
+                    print(f"{name}: left out")
+                    continue
+                found = check_scenarios(name, tests or ["*"], bool(record))
+            elif record == "kafka":
                 found = record_kafka(name, tests or ["*"])
             else:
                 found = check(name, tests or ["*"], everything, bool(record))

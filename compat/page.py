@@ -5,12 +5,13 @@ import textwrap
 
 import brokers
 import passed
-from part import ROOT, Part, matches
+from part import ROOT, Part, Scenarios, matches
 
 PATH = ROOT / "docs/reference/kafka-compatibility.md"
 
 
-def render(parts: dict[str, Part]) -> str:
+def render(everything: dict[str, Part | Scenarios]) -> str:
+    parts = {name: part for name, part in everything.items() if isinstance(part, Part)}
     version = brokers.KAFKA_VERSION
     blocks = [
         "# Kafka compatibility",
@@ -28,6 +29,15 @@ def render(parts: dict[str, Part]) -> str:
     ]
     for name, part in parts.items():
         blocks += section(name, part)
+    blocks += [
+        "## Applications",
+        paragraph("These run unmodified against three nodes of Malachi. Kills use SIGKILL."),
+    ]
+    for name, part in everything.items():
+        if isinstance(part, Scenarios):
+            passes = passed.read(name, "malachi")
+            rows = [[test, "passed" if test in passes else "**failed or not run**"] for test in part.tests]
+            blocks += [f"### {part.title}", paragraph(part.about), table(["test", "result"], rows)]
     apis = re.findall(r"^ +(\w+) (\d+)\.\.=(\d+)", (ROOT / "core/kafka/src/api.rs").read_text(), re.M)
     blocks += [
         "## API versions",

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 import signal
 import subprocess
 import threading
@@ -20,8 +21,6 @@ INTERRUPTED = threading.Event()
 USER, PASSWORD = "alice", "alice-secret"
 
 # Reasons for exceptions that several parts have.
-TRANSACTIONS = "Needs transactions, and has not been run since Malachi gained them."
-COMPACTION = "Not yet run since compaction was added."
 SHARE_GROUPS = "Needs share groups (KIP-932), which Malachi does not offer."
 
 
@@ -68,15 +67,41 @@ class Part:
         return next((why for pattern, why in self.exceptions.items() if matches(test, [pattern])), None)
 
 
+@dataclass(frozen=True)
+class Scenarios:
+    """A part whose tests start their own clusters. They run only with `ALL=1`, and all are required."""
+
+    title: str
+    about: str
+    install: Callable[[Path], None]
+    tests: dict[str, Callable[[Path, Path], None]]
+    """Each takes the installation and an empty directory for logs, and fails with a `RuntimeError`."""
+
+
+def require(condition: object, problem: str) -> None:
+    if not condition:
+        raise RuntimeError(problem)
+
+
+def wait_for(what: str, condition: Callable, seconds: float = 600, interval: float = 0.5):
+    """Returns the first true result of `condition`."""
+    deadline = time.monotonic() + seconds
+    while not (result := condition()):
+        require(time.monotonic() < deadline, f"timed out waiting for {what}")
+        if INTERRUPTED.wait(interval):
+            raise KeyboardInterrupt
+    return result
+
+
 def matches(test: str, patterns: Iterable[str]) -> bool:
     # pytest puts brackets in test names.
     return any(fnmatchcase(test, pattern.replace("[", "[[]").replace("?", "[?]")) for pattern in patterns)
 
 
 @contextlib.contextmanager
-def spawn(command: list, log: Path, cwd=None, env=None) -> Iterator[subprocess.Popen]:
+def spawn(command: list, log: Path, cwd=None, env=None, mode="wb") -> Iterator[subprocess.Popen]:
     """Runs `command` until the block ends, then kills it and its children. `env` adds variables."""
-    with log.open("wb") as output:
+    with log.open(mode) as output:
         process = subprocess.Popen(
             command,
             cwd=cwd,
@@ -92,6 +117,41 @@ def spawn(command: list, log: Path, cwd=None, env=None) -> Iterator[subprocess.P
         with contextlib.suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
         process.wait()
+
+
+class Service(contextlib.AbstractContextManager):
+    """A process that runs during a `with` block, and can be killed and started again. It keeps one log."""
+
+    def __init__(self, command: list, log: Path, cwd=None, env=None):
+        self.command, self.log, self.cwd, self.env = command, log, cwd, env
+        self.running = contextlib.ExitStack()
+        self.process = None
+
+    def start(self) -> "Service":
+        self.process = self.running.enter_context(spawn(self.command, self.log, self.cwd, self.env, "ab"))
+        return self
+
+    def kill(self) -> None:
+        """Sends SIGKILL."""
+        self.running.close()
+        self.process = None
+
+    def check(self) -> None:
+        """Fails if the process has exited by itself."""
+        require(self.process is None or self.process.poll() is None, f"a process exited: see {self.log}")
+
+    def output(self) -> str:
+        return self.log.read_text(errors="replace")
+
+    def wait_for_output(self, pattern: str, start: int = 0) -> re.Match:
+        """Waits for a regular expression to match the output after its first `start` characters."""
+        search, what = re.compile(pattern).search, f"`{pattern}` in {self.log}"
+        return wait_for(what, lambda: search(self.output(), start) or self.check(), interval=0.2)
+
+    __enter__ = start
+
+    def __exit__(self, *_) -> None:
+        self.kill()
 
 
 def attempt(command: list, log: Path, seconds: float, cwd=None, env=None) -> tuple[bool, str]:

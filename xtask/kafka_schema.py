@@ -15,6 +15,19 @@ from pathlib import Path
 SOURCE = Path("core/kafka/src")
 JAR = Path(sys.argv[1])
 WIDTHS = {"bool": 1, "int8": 1, "int16": 2, "uint16": 2, "int32": 4, "int64": 8, "float64": 8, "uuid": 16}
+# All that an import sends. These versions have no tagged fields, and Metadata can forbid topic creation.
+SOURCE_APIS = {
+    "Fetch": (4, 11),
+    "ListOffsets": (2, 5),
+    "Metadata": (4, 12),
+    "OffsetFetch": (2, 7),
+    "DescribeGroups": (0, 4),
+    "ListGroups": (0, 4),
+    "SaslHandshake": (1, 1),
+    "ApiVersions": (0, 0),
+    "DescribeConfigs": (1, 2),
+    "SaslAuthenticate": (0, 1),
+}
 
 
 def load(name):
@@ -109,7 +122,25 @@ def write(name, subject, code):
     subprocess.run(["rustfmt", "--edition", "2024", path], check=True)
 
 
+def source_responses():
+    yield """use std::ops::RangeInclusive;
+
+        use crate::bounds::Field;
+        use crate::bounds::Shape::{Array, Blob, Fixed, Struct, Text};
+
+#[rustfmt::skip]
+pub(crate) const SOURCE_RESPONSES: &[(i16, RangeInclusive<i16>, &[Field])] = &["""
+    for name, (low, high) in SOURCE_APIS.items():
+        response = load(f"{name}Response")
+        yield f"    ({response['apiKey']}, {low}..={high}, &[ // {name}"
+        yield from shapes(response["fields"], range(low, high + 1), " " * 8)
+        yield "    ]),"
+    yield "];"
+
+
 def main():
+    subject = "The key, versions and fields of each response that an import reads."
+    write("source.rs", subject, "\n".join(source_responses()))
     requests, downgrades, throttles, structs = [], "", "", []
     for name, low, high in re.findall(r"^    (\w+) (\d+)\.\.=(\d+)", (SOURCE / "api.rs").read_text(), re.M):
         versions = list(range(int(low), int(high) + 1))

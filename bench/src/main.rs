@@ -5,6 +5,7 @@
 
 mod broker;
 mod cluster;
+mod compaction;
 mod costs;
 mod failover;
 mod interference;
@@ -41,6 +42,7 @@ enum Benchmark {
     Ranges,
     Restart,
     Failover,
+    Compaction,
 }
 
 /// Reads a numeric environment variable, which is how `make` passes its variables.
@@ -65,6 +67,7 @@ async fn main() -> Result<(), client::Error> {
     let Arguments { program, benchmark } = Arguments::parse();
     match benchmark {
         Benchmark::Speed => speed::run(&program).await,
+        Benchmark::Compaction => compaction::run(&program).await,
         Benchmark::Costs => costs::run(&program).await,
         Benchmark::Scale => scale::run(&program).await,
         Benchmark::Ranges => ranges::run(&program).await,

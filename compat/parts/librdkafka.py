@@ -16,9 +16,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import brokers
-from part import COMPACTION, TRANSACTIONS, Part, Run, attempt, call, matches
+from part import Part, Run, attempt, call, matches
 
 CRATE_VERSION = "4.11.1"
+# Raise it when `download` changes, to replace existing installations.
+EDITS_VERSION = 2
 # The tests mostly wait.
 PARALLEL = 12
 TEST_SECONDS = 900
@@ -69,17 +71,12 @@ LEADER_EPOCH = (
     "epoch, because a higher one stops librdkafka's consumers from committing."
 )
 EXCEPTIONS = {
-    "0061_*/with transactions*": TRANSACTIONS,
-    "0077_*": COMPACTION,
     "0081_*AlterConfigs": "Changes a running broker's settings. Only topics can be configured.",
     "0081_*AlterConsumerGroupOffsets*": LEADER_EPOCH,
     "0081_*ListConsumerGroupOffsets*": LEADER_EPOCH,
-    "0103_*": TRANSACTIONS,
     "0109_*": DENY_RULES,
     "0115_*": DENY_RULES,
     "0119_*": DENY_RULES,
-    "0129_*": TRANSACTIONS,
-    "0137_*/*control_msgs*": TRANSACTIONS,
 }
 
 
@@ -97,7 +94,7 @@ class Test:
 
 
 def install(directory: Path) -> None:
-    source, downloaded = directory / "source", directory / CRATE_VERSION
+    source, downloaded = directory / "source", directory / f"{CRATE_VERSION}-{EDITS_VERSION}"
     if not downloaded.exists():
         shutil.rmtree(directory)
         download(directory / "crate").rename(source)
@@ -124,6 +121,9 @@ def download(crate: Path) -> Path:
     for file in source.glob("tests/*.c*"):
         for old, new in EDITS.items():
             file.write_bytes(file.read_bytes().replace(old, new))
+    # CMake never looks for RapidJSON, without which the test of `read_committed` skips itself.
+    file = source / "tests/0098-consumer-txn.cpp"
+    file.write_text(f"#define WITH_RAPIDJSON 1\n{file.read_text()}")
     return source
 
 
@@ -238,8 +238,9 @@ PART = Part(
     about="Its own suite, with both group protocols, one replica and a longer wait for new topics. "
     "One test closes its consumers before it destroys them. "
     "The tests of share groups are left out, as are those that need no broker. "
-    "Those that need TLS, OIDC, reauthentication or RapidJSON skip themselves.",
+    "Those that need TLS, OIDC, reauthentication or, apart from 0098, RapidJSON skip themselves.",
     install=install,
     run=run_suite,
     exceptions=EXCEPTIONS,
+    slow=("0098_*",),
 )

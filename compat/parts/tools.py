@@ -31,11 +31,14 @@ TOOLS = {
     "kafka-get-offsets": "GetOffsetShell",
     "kafka-groups": "GroupsCommand",
     "kafka-log-dirs": "LogDirsCommand",
+    "kafka-producer-perf-test": "ProducerPerformance",
     "kafka-topics": "TopicCommand",
+    "kafka-transactions": "TransactionsCommand",
     "kafka-verifiable-producer": "VerifiableProducer",
 }
 # Stack traces, and an advertisement.
 NOISE = ("\tat ", "\t... ", "Caused by: ", "The consumer rebalance protocol (KIP-848) is")
+QUERIES = {"--list", "--describe", "list", "describe", "describe-producers"}
 # How long a query is repeated: Kafka shows a change only after a moment, and a consumer takes time to join.
 SETTLE_SECONDS = 60
 
@@ -94,11 +97,13 @@ class Session(contextlib.ExitStack):
                 command, _, stdin = line.removesuffix(" &").partition(" <<< ")
                 tool, *options = shlex.split(command)
                 address = self.env["SASL_BOOTSTRAP" if "--command-config" in options else "BOOTSTRAP"]
-                words = [f"org.apache.kafka.tools.{TOOLS[tool]}", *options, "--bootstrap-server", address]
+                server = ["--bootstrap-server", address]
+                options = server + options if tool == "kafka-transactions" else options + server
+                words = [f"org.apache.kafka.tools.{TOOLS[tool]}", *options]
                 if line.endswith(" &"):
                     background.enter_context(spawn([*java(), *words], self.logs / "background.log"))
                     continue
-                is_query = "--list" in options or "--describe" in options
+                is_query = not QUERIES.isdisjoint(options)
                 deadline = time.monotonic() + (settle_seconds if is_query and passed else 0)
                 while (
                     not is_expected(output := self.call(words, stdin), expected)
@@ -128,8 +133,8 @@ class Session(contextlib.ExitStack):
 
 PART = Part(
     title="Kafka's tools 4.4.0",
-    about="Our own sessions with the topics, configs, consumer-groups, acls, get-offsets and console tools, "
-    "and a few others. Both brokers must match the same expected output.",
+    about="Our own sessions with the topics, configs, consumer-groups, acls, transactions, get-offsets and "
+    "console tools, and a few others. Both brokers must match the same expected output.",
     install=lambda _: java(),
     run=run,
     exceptions={
@@ -140,5 +145,7 @@ PART = Part(
         "configs: change the timestamp type": "`message.timestamp.type` is fixed when a topic is created.",
         "configs: list client metrics *": "Needs client telemetry (KIP-714), which Malachi does not offer.",
         "topics: more replicas than brokers": "Any replication factor is accepted. The cluster's applies.",
+        "transactions: abort": "Clients cannot write markers. Use `forceTerminateTransaction`.",
+        "transactions: list by a pattern": "Needs ListTransactions 2 (KIP-1152), which is not served.",
     },
 )

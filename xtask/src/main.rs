@@ -35,6 +35,7 @@ fn dispatch(arguments: &[&str]) -> Result {
     std::env::set_current_dir(format!("{manifest_dir}/.."))?;
     match arguments {
         ["run"] => run_broker(),
+        ["build"] => build_broker(),
         ["check"] => check::changed_crates(),
         ["test"] => test::all(),
         ["test", stage] => test::stage(stage),
@@ -70,12 +71,16 @@ fn target_dir() -> Result<String> {
     Ok(json_path(&metadata, "target_directory").ok_or("cargo reported no target directory")?.to_owned())
 }
 
-fn run_broker() -> Result {
+fn build_broker() -> Result {
     // An unreachable npm registry must not keep anyone from trying the broker.
     if let Err(error) = console::build() {
         console::warn_not_built(&error.to_string());
     }
-    run(&mut cargo("build --release --locked -p malachi-cli"))?;
+    run(&mut cargo("build --release --locked -p malachi-cli"))
+}
+
+fn run_broker() -> Result {
+    build_broker()?;
     let malachi = format!("{}/release/malachi", target_dir()?);
     println!(
         "
@@ -152,10 +157,11 @@ fn fuzz_http() -> Result {
 /// Builds with the `dist` profile, so that published figures describe the binary that is shipped.
 fn bench(name: &str, arguments: &[&str]) -> Result {
     let program = if name == "compare" { "malachi-compare" } else { "malachi-bench" };
-    run(cargo("build --profile dist --locked -p malachi-cli -p malachi-bench --bin malachi --bin")
-        .arg(program))?;
+    let prebuilt = variable("BINARY");
+    let broker = if prebuilt.is_some() { "" } else { " -p malachi-cli --bin malachi" };
+    run(&mut cargo(&format!("build --profile dist --locked -p malachi-bench --bin {program}{broker}")))?;
     let target = target_dir()?;
-    let malachi = format!("{target}/dist/malachi");
+    let malachi = prebuilt.unwrap_or_else(|| format!("{target}/dist/malachi"));
     let mut benchmark = Command::new(format!("{target}/dist/{program}"));
     if name == "compare" {
         let tools = format!("{target}/compare");

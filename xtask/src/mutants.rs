@@ -1,4 +1,4 @@
-//! `make mutants`: shows that the simulator, or a named test of the broker, detects each deliberate bug in
+//! `make mutants`: shows that the simulator, or a named unit test, detects each deliberate bug in
 //! `sim/mutants`.
 //!
 //! All patches go into one copy of the tree. The variable `MUTANT` enables one of them at run time.
@@ -16,7 +16,8 @@ const PATCHES: &str = "sim/mutants";
 /// What is built from the patched tree.
 struct Programs {
     simulator: PathBuf,
-    broker_tests: Binary,
+    /// The unit tests of the broker and of the client.
+    tests: Vec<Binary>,
 }
 
 pub(crate) fn check_all(target: &Path) -> Result {
@@ -61,9 +62,9 @@ fn build(dir: &Path, patches: &[PathBuf]) -> Result<Programs> {
         cargo
     };
     run(&mut in_tree(&format!("build {SIMULATOR}")))?;
-    let messages = harness::build(&mut in_tree("test --no-run --locked --lib -p malachi-broker"))?;
-    let broker_tests = harness::binaries(&messages).pop().ok_or("cargo built no tests of the broker")?;
-    Ok(Programs { simulator: dir.join("sim/malachi-sim"), broker_tests })
+    let messages =
+        harness::build(&mut in_tree("test --no-run --locked --lib -p malachi-broker -p malachi-client"))?;
+    Ok(Programs { simulator: dir.join("sim/malachi-sim"), tests: harness::binaries(&messages) })
 }
 
 fn copy_changed(files: &[&Path], from: &Path, to: &Path) -> Result {
@@ -96,16 +97,21 @@ fn check(programs: &Programs, name: &str) -> Result<String> {
     let header =
         |key| patch.lines().find_map(|line| line.strip_prefix(key)).ok_or(format!("no `{key}` line"));
     match header("Test: ") {
-        Ok(test) => check_test(&programs.broker_tests, name, test),
+        Ok(test) => check_test(&programs.tests, name, test),
         Err(_) => check_world(&programs.simulator, name, header("World: ")?, header("Seeds: ")?),
     }
 }
 
 /// Checks that the test fails with the mutant, and passes without it.
-fn check_test(tests: &Binary, name: &str, test: &str) -> Result<String> {
-    let reports = |mutant, totals| {
-        let run = tests.command().args(["--exact", test]).env("MUTANT", mutant).output();
-        run.map(|run| String::from_utf8_lossy(&run.stdout).contains(totals))
+fn check_test(tests: &[Binary], name: &str, test: &str) -> Result<String> {
+    let reports = |mutant: &str, totals: &str| -> Result<bool> {
+        for binary in tests {
+            let run = binary.command().args(["--exact", test]).env("MUTANT", mutant).output()?;
+            if String::from_utf8_lossy(&run.stdout).contains(totals) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     };
     if !reports("", "ok. 1 passed")? {
         return Err(format!("{test} does not exist, or fails without it").into());

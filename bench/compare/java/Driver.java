@@ -14,6 +14,7 @@ import org.apache.kafka.clients.admin.*;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.producer.*;
 import org.apache.kafka.common.TopicPartition;
+import org.apache.kafka.common.config.ConfigResource;
 import org.apache.kafka.common.errors.RetriableException;
 import org.apache.kafka.common.errors.TopicExistsException;
 import org.apache.kafka.common.serialization.*;
@@ -28,6 +29,7 @@ public final class Driver {
     final Map<String, String> job = new HashMap<>();
     final List<String> topics;
     final int lanes, batch, bytes, batches, micros, period;
+    final boolean transactional;
     final AtomicLongArray acknowledged;
     volatile long origin = System.nanoTime();
 
@@ -60,6 +62,7 @@ public final class Driver {
         batches = number("batches");
         micros = number("micros");
         period = number("period");
+        transactional = job.get("transactional").equals("true");
         acknowledged = new AtomicLongArray(topics.size());
     }
 
@@ -97,7 +100,10 @@ public final class Driver {
     void run() throws Exception {
         switch (job.get("do")) {
             case "create" -> create();
-            case "produce" -> produce();
+            case "produce" -> {
+                if (transactional) transact();
+                else produce();
+            }
             case "read" -> {
                 var counts = Stream.of(job.get("counts").split(",")).mapToLong(Long::parseLong);
                 reply(LongStream.of(read(counts.toArray(), null)));
@@ -171,6 +177,37 @@ public final class Driver {
         reply(period > 0 ? deliveries.build() : all.stream().flatMapToLong(lane -> lane.samples.build()));
     }
 
+    void transact() throws Exception {
+        // A commit ends the lingering, so each broker gets one request for each transaction.
+        var settings = settings(Map.of("transactional.id", topics.get(0), "linger.ms", 100, "retry.backoff.ms", 1));
+        try (var producer = new KafkaProducer<>(settings, new ByteArraySerializer(), new ByteArraySerializer())) {
+            producer.initTransactions();
+            configureTransactionLog();
+            var lane = new Lane(0, producer);
+            lane.commit();
+            reply(LongStream.empty());
+            origin = System.nanoTime();
+            while ((lane.sent = now()) < micros) {
+                lane.commit();
+                lane.samples.add(lane.sent).add(now());
+            }
+            reply(IntStream.of(lane.sequences).asLongStream());
+            reply(lane.samples.build());
+        }
+    }
+
+    /** Makes Kafka's decisions as durable as the records. The first transactional producer creates this topic. */
+    void configureTransactionLog() throws Exception {
+        var log = new ConfigResource(ConfigResource.Type.TOPIC, "__transaction_state");
+        var type = job.get("fsync").equals("true") ? AlterConfigOp.OpType.SET : AlterConfigOp.OpType.DELETE;
+        var flush = new AlterConfigOp(new ConfigEntry("flush.messages", "1"), type);
+        try (var admin = Admin.create(settings(Map.of()))) {
+            if (admin.listTopics(new ListTopicsOptions().listInternal(true)).names().get().contains(log.name())) {
+                admin.incrementalAlterConfigs(Map.of(log, List.of(flush))).all().get();
+            }
+        }
+    }
+
     final class Lane implements Callback {
         final int id;
         final Producer<byte[], byte[]> producer;
@@ -205,6 +242,12 @@ public final class Driver {
             return null;
         }
 
+        void commit() {
+            producer.beginTransaction();
+            for (int slot = 0; slot < owned.length; slot++) producer.send(record(slot));
+            producer.commitTransaction();
+        }
+
         void next() {
             long now = now(), due = ((long) turn * lanes + id + 1) * period;
             if (turn == batches || now >= micros) done.complete(null);
@@ -235,6 +278,7 @@ public final class Driver {
     long read(long[] counts, LongStream.Builder deliveries) {
         var settings = settings(Map.of(
                 "auto.offset.reset", "earliest",
+                "isolation.level", transactional ? "read_committed" : "read_uncommitted",
                 "max.poll.records", 10_000,
                 // Closing waits for the last fetch.
                 "fetch.max.wait.ms", 50));
@@ -245,7 +289,8 @@ public final class Driver {
             long first = 0;
             while (LongStream.of(counts).anyMatch(count -> count > 0)) {
                 var records = consumer.poll(Duration.ofSeconds(30));
-                if (records.isEmpty()) throw new IllegalStateException("acknowledged records are missing");
+                // A poll may find only transaction markers.
+                if (records.nextOffsets().isEmpty()) throw new IllegalStateException("acknowledged records are missing");
                 if (first == 0) first = now();
                 for (var partition : records.partitions()) {
                     int topic = topics.indexOf(partition.topic());

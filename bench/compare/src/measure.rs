@@ -111,6 +111,7 @@ impl Trial<'_> {
             batches: UNLIMITED,
             tuning: self.tunings.get(&cell.tuned_as()).copied().unwrap_or("default").into(),
             fsync: self.arm.fsyncs(),
+            transactional: cell.is_transactional(),
             faults: false,
             counts: String::new(),
         }
@@ -166,7 +167,9 @@ impl Trial<'_> {
         if shape.period == 0 {
             self.driver.call("read", job).await?;
         }
-        let windows = (0..rounds).map(|round| window(&samples, start(round)..start(round + 1), shape.batch));
+        let unit = if job.transactional { Metric::TransactionsPerSecond } else { Metric::RecordsPerSecond };
+        let windows =
+            (0..rounds).map(|round| window(&samples, start(round)..start(round + 1), shape.batch, unit));
         Ok(windows.map(|figures| figures.into_iter().chain(costs.clone()).collect()).collect())
     }
 
@@ -218,12 +221,12 @@ impl Trial<'_> {
 }
 
 /// The rate of the batches that ended during `time`, and the latency of those that started during it.
-fn window(samples: &[u64], time: Range<u64>, batch: usize) -> Figures {
+fn window(samples: &[u64], time: Range<u64>, batch: usize, unit: Metric) -> Figures {
     let ended = samples.chunks_exact(2).filter(|pair| time.contains(&pair[1])).count();
     let started = samples.chunks_exact(2).filter(|pair| time.contains(&pair[0]));
     let latency: Summary = started.map(|pair| Duration::from_micros(pair[1] - pair[0])).collect();
     let rate = (ended * batch) as f64 * 1e6 / (time.end - time.start) as f64;
-    let mut figures = Figures::from([(Metric::RecordsPerSecond, rate)]);
+    let mut figures = Figures::from([(unit, rate)]);
     if latency.count > 0 {
         figures.extend([(Metric::P50Ms, load::ms(latency.p50)), (Metric::P99Ms, load::ms(latency.p99))]);
     }
@@ -236,7 +239,7 @@ mod tests {
 
     #[test]
     fn a_stall_past_the_window_counts_as_latency_but_not_as_throughput() {
-        let figures = window(&[0, 900, 1000, 1500, 1500, 9500], 1000..2000, 10);
+        let figures = window(&[0, 900, 1000, 1500, 1500, 9500], 1000..2000, 10, Metric::RecordsPerSecond);
         assert_eq!(figures[&Metric::RecordsPerSecond], 10_000.0);
         assert_eq!(figures[&Metric::P99Ms].round(), 8.0);
     }

@@ -19,10 +19,25 @@ use crate::workload::{Arm, Cell, System};
 use crate::{Cli, progress};
 
 /// The cells that alternate between the running deployments in every round.
-const INTERLEAVED: [Cell; 5] = [Cell::Single, Cell::Small, Cell::Batches, Cell::Latency, Cell::CatchUp];
+const INTERLEAVED: [Cell; 7] = [
+    Cell::Single,
+    Cell::Small,
+    Cell::Batches,
+    Cell::Latency,
+    Cell::CatchUp,
+    Cell::Transactions,
+    Cell::WideTransactions,
+];
 /// The JVM's warm-up, with each load's share of the time. Requests make code hot, and bytes do not.
-const WARM_UP: [(Cell, f64); 4] =
-    [(Cell::Batches, 0.05), (Cell::Latency, 0.1), (Cell::Small, 0.45), (Cell::Single, 0.4)];
+/// Transactions take extra time. A run leaves out the kind of load that it does not measure.
+const WARM_UP: [(Cell, f64); 6] = [
+    (Cell::WideTransactions, 0.15),
+    (Cell::Transactions, 0.25),
+    (Cell::Batches, 0.05),
+    (Cell::Latency, 0.1),
+    (Cell::Small, 0.45),
+    (Cell::Single, 0.4),
+];
 
 pub(crate) struct Plan<'a> {
     pub(crate) cli: &'a Cli,
@@ -107,6 +122,9 @@ impl Plan<'_> {
             // deoptimized.
             contender.arm = Arm::Kafka;
             for (cell, share) in WARM_UP.repeat(2) {
+                if !self.cli.cells.iter().any(|it| it.is_transactional() == cell.is_transactional()) {
+                    continue;
+                }
                 // The JVMs share the processors, so three take longer to compile.
                 let seconds = self.cli.jvm_warm_up_seconds * share * nodes as f64 / 2.0;
                 let figures = self.measure(&contender, cell, seconds, 1).await;

@@ -25,9 +25,10 @@ const TARGETS: [Target; 6] = [
     (&[Arm::Kafka], &[Cell::Lifecycle], Metric::MemoryMib, 0.2),
     (&[Arm::Kafka], &[Cell::Lifecycle], Metric::PauseMs, 0.2),
 ];
-const KAFKA_CLIENT_TARGETS: [Target; 2] = [
+const KAFKA_CLIENT_TARGETS: [Target; 3] = [
     (&[Arm::KafkaFsync], CONCURRENT, Metric::RecordsPerSecond, 1.5),
     (&[Arm::Kafka], &[Cell::CatchUp], Metric::RecordsPerSecond, 0.9),
+    (&[Arm::KafkaFsync], &[Cell::Transactions, Cell::WideTransactions], Metric::TransactionsPerSecond, 1.0),
 ];
 
 /// Writes `performance/comparison.md` and `images/comparison*.svg` under `docs`.
@@ -96,7 +97,7 @@ fn losses(results: &Results) -> Table {
         for metric in series.metrics().into_iter().filter(|metric| metric.ranks(series.cell)) {
             let loss = |arm: Arm| {
                 series.stat(arm, metric).ok()?;
-                let margin = match series.ratio([Arm::Malachi, arm], metric) {
+                let margin = match series.ratio([series.cell.ours(), arm], metric) {
                     Ok(ratio) => metric.is_worse(ratio.median, 1.0).then(|| number(ratio.median))?,
                     Err(reason) => format!("({reason})"),
                 };
@@ -133,7 +134,7 @@ fn figures(results: &Results, cell: Cell) -> String {
                 Err(_) if metric == Metric::JitPercent => String::new(),
                 Err(reason) => reason,
             }));
-            row.extend(main.filter(|_| arm != Arm::Malachi).map(|metric| ratio(&series, arm, metric)));
+            row.extend(main.filter(|_| arm != cell.ours()).map(|metric| ratio(&series, arm, metric)));
             table.row(row);
             if let Some((round, error)) = series.failure(arm) {
                 let error = error.replace(['\n', '`'], " ");
@@ -147,7 +148,7 @@ fn figures(results: &Results, cell: Cell) -> String {
 }
 
 fn ratio(series: &Series<'_>, arm: Arm, metric: Metric) -> String {
-    series.ratio([Arm::Malachi, arm], metric).map(|ratio| ratio.to_string()).unwrap_or_default()
+    series.ratio([series.cell.ours(), arm], metric).map(|ratio| ratio.to_string()).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -38,6 +38,7 @@ pub(crate) type Figures = BTreeMap<Metric, f64>;
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Metric {
     RecordsPerSecond,
+    TransactionsPerSecond,
     P50Ms,
     P99Ms,
     /// CPU time per record, of all nodes together.

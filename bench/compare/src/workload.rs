@@ -65,6 +65,9 @@ impl Arm {
     }
 
     pub(crate) fn runs(self, cell: Cell) -> bool {
+        if cell.is_transactional() {
+            return self.client() == System::Kafka;
+        }
         !matches!(
             (self, cell),
             (Self::KafkaFsync | Self::NatsFsync, Cell::CatchUp | Cell::Lifecycle)
@@ -88,6 +91,10 @@ pub(crate) enum Cell {
     Latency,
     /// One consumer reads 250 MiB in records of 1 KiB, repeatedly
     CatchUp,
+    /// One producer commits one record of 1 KiB at a time
+    Transactions,
+    /// One producer commits 16 records of 1 KiB at a time, one in each of 16 topics
+    WideTransactions,
     /// Start-up time, memory at rest, and the pause after a killed leader
     Lifecycle,
     /// Fsync calls per record, with one record in flight
@@ -110,6 +117,15 @@ pub(crate) struct Shape {
 }
 
 impl Cell {
+    pub(crate) fn is_transactional(self) -> bool {
+        matches!(self, Self::Transactions | Self::WideTransactions)
+    }
+
+    /// The arm that the others are compared with.
+    pub(crate) fn ours(self) -> Arm {
+        if self.is_transactional() { Arm::MalachiKafka } else { Arm::Malachi }
+    }
+
     /// The cell whose tuning this one uses.
     pub(crate) fn tuned_as(self) -> Self {
         if self.shape().batch > 1 { Self::Batches } else { self }
@@ -118,7 +134,8 @@ impl Cell {
     pub(crate) fn shape(self) -> Shape {
         let single = Shape { topics: 1, connections: 1, lanes: 1, batch: 1, bytes: 1024, period: 0 };
         match self {
-            Self::Single | Self::Lifecycle | Self::Fsyncs => single,
+            Self::Single | Self::Lifecycle | Self::Fsyncs | Self::Transactions => single,
+            Self::WideTransactions => Shape { topics: 16, ..single },
             Self::Small => Shape { connections: 64, lanes: 64, bytes: 100, ..single },
             Self::Batches => Shape { topics: 8, connections: 8, lanes: 64, batch: 100, ..single },
             Self::Topics => Shape { topics: 1000, ..Self::Batches.shape() },

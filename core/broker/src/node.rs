@@ -225,6 +225,7 @@ impl Node {
             }
             Event::Computed(output) => match *output.0 {
                 crate::api::task::Output::Compaction(work) => self.maintenance.on_computed(ctx, work),
+                crate::api::task::Output::Batches(batches) => self.reader.on_decoded(ctx, batches),
                 output => ctx.dispatcher().on_computed(output),
             },
             Event::VolumeMeasured(volume, space) => observations.on_volume_measured(volume, space),
@@ -304,6 +305,10 @@ impl Node {
             return self.ctx.reply(id, Err(Reason::PermissionDenied));
         }
         match request {
+            KafkaRequest::Import(it) if it.is_administrative() => {
+                self.admin.on_request(deps!(self, admin), id, session, it.into())
+            }
+            KafkaRequest::Import(it) => self.kafka.on_import(deps!(self, kafka), id, session, it),
             KafkaRequest::Scram(it) => self.admin.on_request(deps!(self, admin), id, session, it.into()),
             KafkaRequest::Produce(it) => self.kafka.produces.on_request(deps!(self, kafka), id, session, it),
             KafkaRequest::Offsets(it) => self.admin.on_offsets_request(deps!(self, admin), id, session, it),

@@ -30,6 +30,11 @@ impl Frame {
         Dispatch::decode(self.envelope.api_key, std::mem::take(&mut self.payload))
     }
 
+    /// Whether parsing the frame decompresses batches, which only an administrator may cause.
+    pub(crate) fn is_import(&self) -> bool {
+        self.envelope.api_key == ApiKey::ImportAppend.number()
+    }
+
     /// If this is a large or compressed produce, returns its topic without reading its records.
     pub(crate) fn topic_of_costly_produce(&self) -> Option<Str> {
         let key = ApiKey::from_number(self.envelope.api_key)?;

@@ -116,6 +116,21 @@ fn costly_produce_is_denied_without_validating_its_records() {
 }
 
 #[test]
+fn import_is_validated_only_for_an_administrator() {
+    let target = wire::import::Target { topic: "t".into(), source: "s".into() };
+    let (mut client, offsets) = (Client::new(), types::Offset(0)..types::Offset(1));
+    let append =
+        Request::ImportAppend(wire::import::Append { target, partition: 0, offsets, batches: "".into() });
+    for reply in [Reply::Failed(Reason::PermissionDenied), Reply::Failed(Reason::Unavailable), Reply::DONE] {
+        client.send(&append);
+        assert!(matches!((client.reply(reply), client.jobs), (broker::Request::CheckAdmin, 0)));
+    }
+    client.send(&append);
+    client.run();
+    assert_eq!((client.connection.events().len(), client.jobs), (2, 2), "both are in flight");
+}
+
+#[test]
 fn permission_is_checked_once_and_again_after_a_denial() {
     let (mut client, large) = (Client::new(), Request::Produce(empty_records(100_000)));
     client.send(&large);

@@ -1,4 +1,4 @@
-//! Walks a request without allocating, to prove that decoding it takes bounded memory.
+//! Walks a message without allocating, to prove that decoding it takes bounded memory.
 //!
 //! The walk must consume exactly the bytes that the library does, or the library would read an unchecked
 //! length.
@@ -36,14 +36,14 @@ pub(crate) struct Walk<'a> {
     version: i16,
     /// Whether the version has varint lengths and tagged fields.
     flexible: bool,
-    elements: usize,
+    pub(crate) elements_left: usize,
     /// At least what decoding the walked bytes allocates.
     pub(crate) heap_bytes: usize,
 }
 
 impl<'a> Walk<'a> {
     pub(crate) fn new(reader: Reader<'a>, version: i16, flexible: bool) -> Self {
-        Self { reader, version, flexible, elements: 0, heap_bytes: 0 }
+        Self { reader, version, flexible, elements_left: ELEMENTS_MAX, heap_bytes: 0 }
     }
 
     /// Walks a struct, including its tagged fields.
@@ -97,10 +97,7 @@ impl<'a> Walk<'a> {
     }
 
     fn count(&mut self, elements: usize, bytes_each: usize) -> Result<(), DecodeError> {
-        if elements > ELEMENTS_MAX - self.elements {
-            return Err(TooManyElements);
-        }
-        self.elements += elements;
+        self.elements_left = self.elements_left.checked_sub(elements).ok_or(TooManyElements)?;
         self.heap_bytes += elements * bytes_each;
         Ok(())
     }

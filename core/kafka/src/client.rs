@@ -1,4 +1,4 @@
-//! A client's side of the protocol, for tests and the simulator. Responses get no bounds check.
+//! A client's side of the protocol. Responses get no bounds check here; [`crate::source`] adds one.
 
 use bytes::{Buf, Bytes, BytesMut};
 pub use kafka_protocol::protocol::Request;
@@ -9,18 +9,23 @@ use crate::messages::{RequestHeader, ResponseHeader};
 
 /// Encodes a request frame, including its length. Panics if `version` lacks a field that is set.
 pub fn request<R: Request>(version: i16, correlation_id: i32, request: &R) -> Bytes {
+    request_as("test", version, correlation_id, request).expect("the request is valid in this version")
+}
+
+/// Like [`request`], with a client id. Returns `None` if the request is invalid in `version`.
+pub fn request_as<R: Request>(client: &str, version: i16, correlation_id: i32, request: &R) -> Option<Bytes> {
     let mut frame = BytesMut::zeroed(4);
     RequestHeader::default()
         .with_request_api_key(R::KEY)
         .with_request_api_version(version)
         .with_correlation_id(correlation_id)
-        .with_client_id(Some("test".into()))
+        .with_client_id(Some(crate::string(client)))
         .encode(&mut frame, R::header_version(version))
         .and_then(|()| request.encode(&mut frame, version))
-        .expect("the request is valid in this version");
+        .ok()?;
     let length = frame.len() as u32 - 4;
     frame[..4].copy_from_slice(&length.to_be_bytes());
-    frame.freeze()
+    Some(frame.freeze())
 }
 
 /// Decodes exactly one response frame, including its length. Returns its correlation id and its body.
@@ -67,7 +72,7 @@ pub fn fetched(mut batches: &[u8]) -> Result<Fetched, batch::Error> {
             let record = record?;
             fetched.records.extend((!header.control).then(|| FetchedRecord {
                 offset: base_offset + i64::from(record.offset_delta),
-                timestamp: if header.has_append_time() { header.max_timestamp } else { record.timestamp },
+                timestamp: record.timestamp,
                 key: record.key.map(Bytes::copy_from_slice),
                 value: record.value.map(Bytes::copy_from_slice),
             }));

@@ -19,6 +19,7 @@ mod frame;
 mod generated;
 mod pattern;
 mod reader;
+pub mod source;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests;

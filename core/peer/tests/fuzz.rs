@@ -250,6 +250,7 @@ fn message() -> impl Strategy<Value = Message> {
                     records: long.into(),
                     sequence,
                     transaction: None,
+                    import: None,
                 };
                 Message::Append(Append {
                     range: segment(a, b).range,
@@ -376,6 +377,7 @@ fn message() -> impl Strategy<Value = Message> {
                 name: types::TopicName::new(b"t").unwrap(),
                 part: peer::message::transaction::Part::Offsets(key(a, &short).group),
                 write: None,
+                overdue: Some(peer::message::transaction::Overdue { number: a, spans_loss: true }),
             })),
             Kind::TransactionReply => Message::TransactionReply(match variant {
                 0 => peer::message::transaction::Answer::NotIncluded,

@@ -242,6 +242,7 @@ fn primary_vectors() -> Vec<(Message, String)> {
         records: b("rec").into(),
         sequence,
         transaction: None,
+        import: None,
     };
     let wrapped = ProducerSequence::kafka(ProducerId(9), ProducerEpoch(1), 0);
     let wrapped = ProducerSequence { after: Some(ProducerSequence::KAFKA_END - 1), ..wrapped };
@@ -261,7 +262,7 @@ fn primary_vectors() -> Vec<(Message, String)> {
         (
             Message::Append(Append { range: RANGE, sub_batches: vec![kafka] }),
             format!(
-                "{RANGE_HEX}000000014000000002000000030000000372656301{}00000001{}{}7fffffff00",
+                "{RANGE_HEX}000000014000000002000000030000000372656301{}00000001{}{}7fffffff0000",
                 n(9),
                 n(0),
                 n(0)
@@ -477,8 +478,9 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
                     user: "u".into(),
                     may_add: true,
                 }),
+                overdue: None,
             })),
-            format!("{:016x}{:032x}000000017400000000030100000004000000017501", 1, 2),
+            format!("{:016x}{:032x}00000001740000000003010000000400000001750100", 1, 2),
         ),
         (
             Message::TransactionReply(peer::message::transaction::Answer::Open {

@@ -16,6 +16,8 @@ pub const DELETE_RETENTION_MS: &str = "delete.retention.ms";
 pub const COMPACTION_LAG_MS_MIN: &str = "min.compaction.lag.ms";
 /// Age at which a segment is sealed and compacted, whatever the dirty ratio.
 pub const COMPACTION_LAG_MS_MAX: &str = "max.compaction.lag.ms";
+/// The token, from `explain`, of a segment whose lost batches compaction may remove.
+pub const COMPACTION_ACCEPT_LOSS: &str = "compaction.accept.loss";
 /// The share of a range's bytes that must be uncompacted before a pass starts.
 pub const DIRTY_RATIO_MIN: &str = "min.cleanable.dirty.ratio";
 /// Size of a Kafka producer's batch, as compressed.
@@ -45,6 +47,7 @@ const NEVER: &str = "9223372036854775807";
 /// Every setting, sorted by name. Most of those without a constant above are only validated, stored and reported.
 pub const ALL: &[Definition] = &[
     kafka(CLEANUP_POLICY, Kind::List(&["compact", "delete"]), "delete"),
+    native(COMPACTION_ACCEPT_LOSS, Kind::Long(-1), OFF),
     kafka("compression.gzip.level", Kind::Int(-1, 9), "-1"),
     kafka("compression.lz4.level", Kind::Int(1, 17), "9"),
     kafka(

@@ -9,6 +9,10 @@ use types::{NodeId, Offset, SegmentId, TopicId, VnodeId, WallTime};
 
 use crate::Str;
 
+/// The time that seeks to the high watermark. `u64::MAX` stops before an open Kafka transaction, and so before
+/// records that a backup must have.
+pub const SEEK_HIGH_WATERMARK: u64 = u64::MAX - 2;
+
 /// One step. All need the admin permission, and all may be repeated.
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
 #[repr(u8)]
@@ -48,7 +52,12 @@ pub enum Request {
         #[codec(valid = Offset::is_bounded)]
         from: Offset,
     } = 9,
+    /// Stops the compaction of the range's whole topic for [`COMPACTION_PAUSE`]. The reply is empty.
+    PauseCompaction { range: types::RangeId } = 20,
 }
+
+/// How long [`Request::PauseCompaction`] lasts, so that a backup that has died holds up nothing.
+pub const COMPACTION_PAUSE: std::time::Duration = std::time::Duration::from_secs(20);
 
 /// A change to a staged replica. The reply is the replica's end, even if the change does not fit there.
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]

@@ -13,6 +13,7 @@ pub mod backup;
 pub mod features;
 mod formats;
 pub mod frame;
+pub mod import;
 mod operations;
 pub mod reason;
 pub mod request;

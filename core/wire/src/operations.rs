@@ -18,7 +18,7 @@ use crate::request::{
 };
 use crate::response::PayloadKind;
 use crate::scan::FetchSpan;
-use crate::{Str, backup};
+use crate::{Str, backup, import};
 
 const AUTHENTICATION: u8 = 1;
 const ADMIN: u8 = 1 << 1;
@@ -383,6 +383,10 @@ operations! {
     131 "skip_record" SkipRecord { topic: Str, group: Str, id: Str } -> Skipped;
     /// Returns a consumer group's measured state and rates.
     135 "group_progress" GroupProgress { topic: Str, group: Str } -> GroupProgress;
+    /// One step of a topic's import from Kafka.
+    140 "import" Import { target: import::Target, step: import::Step } -> Import, ADMIN;
+    /// Appends Kafka batches at their original offsets.
+    141 "import_append" ImportAppend(import::Append) -> Stored, ADMIN, PIPELINED;
 
     aliases:
     /// A `ProduceIdempotent` that is appended only if a given earlier request is stored.
@@ -447,7 +451,11 @@ mod tests {
         let expected = (0..=16).chain(31..=38).chain(40..=79).chain([84, 85, 90]).chain(95..=97);
         assert_eq!(
             actual,
-            expected.chain(110..=118).chain(120..=122).chain([125, 126, 130, 131, 135]).collect::<Vec<_>>()
+            expected
+                .chain(110..=118)
+                .chain(120..=122)
+                .chain([125, 126, 130, 131, 135, 140, 141])
+                .collect::<Vec<_>>()
         );
     }
 }

@@ -122,6 +122,9 @@ reasons! {
     /// The ACL pattern is invalid.
     InvalidAcl = "invalid_acl", Retry::Never, Effect::None, closes: false =>
         "Use a topic or group name, or a prefix followed by `*`. Quote the pattern in the shell.",
+    /// An imported batch is corrupt, out of order or older than Kafka 0.11, or has a record above 8 MiB.
+    InvalidBatch = "invalid_batch", Retry::Never, Effect::None, closes: false =>
+        "Delete the source's records up to that batch, or leave the topic out of the import.",
     /// The user name or password is wrong, or the token or certificate was not accepted.
     InvalidCredentials = "invalid_credentials", Retry::Never, Effect::None, closes: true =>
         "Set `MALACHI_USER` and `MALACHI_PASS`, or use `--user` and `--password-stdin`. For a token or \
@@ -244,6 +247,9 @@ reasons! {
     /// The two ranges cannot be merged, because they are not the two halves of one split.
     NotBuddies = "not_buddies", Retry::Never, Effect::None, closes: false =>
         "Choose two adjacent, equally sized halves from `malachi range list TOPIC`.",
+    /// The topic's import is finished, or the topic does not come from this source.
+    NotImporting = "not_importing", Retry::Never, Effect::None, closes: false =>
+        "See `malachi topic describe TOPIC`. To import the topic again, delete it first.",
     /// This node does not hold the cluster Raft leader's lease for changing metadata shards.
     NotLeaseHolder = "not_lease_holder", Retry::Soon, Effect::None, closes: false =>
         "Retry, or connect to the leader shown by `malachi cluster status`.",
@@ -355,6 +361,9 @@ reasons! {
     /// The topic has had Kafka transactions, whose markers must be able to follow their records.
     TopicHasTransactions = "topic_has_transactions", Retry::Never, Effect::None, closes: false =>
         "It cannot be split, unpinned or sealed. Create a topic with more partitions, or revoke `produce`.",
+    /// The topic is being imported from Kafka, so it cannot be written to, sealed or given more partitions.
+    TopicImporting = "topic_importing", Retry::AfterChange, Effect::None, closes: false =>
+        "Stop the source's clients, and run `malachi import kafka --finish`.",
     /// Only a fixed topic can be given empty partitions.
     TopicNotFixed = "topic_not_fixed", Retry::Never, Effect::None, closes: false =>
         "Divide a partition with `malachi range split TOPIC RANGE`.",

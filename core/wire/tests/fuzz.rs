@@ -164,6 +164,16 @@ fn request() -> impl Strategy<Value = Request> {
         ApiKey::Reshard => Request::Reshard { to: n, dry_run: m % 2 == 0 },
         ApiKey::Rebalance => Request::Rebalance { dry_run: m % 2 == 0 },
         ApiKey::Backup => Request::Backup(wire::backup::Request::Export { topic: a.unwrap_or_default() }),
+        key @ (ApiKey::Import | ApiKey::ImportAppend) => {
+            use wire::import::{Append, Step, Target};
+            let (target, from) =
+                (Target { topic: a.unwrap_or_default(), source: m.to_string() }, types::Offset(x));
+            let batches = b.unwrap_or_default();
+            match key {
+                ApiKey::Import => Request::Import { target, step: Step::Read { partition: n, from } },
+                _ => Request::ImportAppend(Append { target, partition: n, offsets: from..from, batches }),
+            }
+        }
         ApiKey::ListFlags => Request::ListFlags,
         ApiKey::UpgradeStatus => Request::UpgradeStatus { stop: a.map(|_| NodeId(x.into())) },
         ApiKey::FinalizeUpgrade => Request::FinalizeUpgrade,

@@ -182,8 +182,13 @@ fn policies() {
     check_request("PS8", 29, Request::ForceSplitRange { topic: topic(), range: 2 });
     check_request("PS9", 29, Request::DescribeSetup { topic: topic() });
     let pin = Some(PinInfo { user: "u".into(), at_ms: 7, is_implicit: true });
-    let setup =
-        TopicSetup { kind: TopicKind::Pinned, partitions: 3, pin, settings: vec![("a".into(), "b".into())] };
+    let setup = TopicSetup {
+        kind: TopicKind::Pinned,
+        partitions: 3,
+        pin,
+        settings: vec![("a".into(), "b".into())],
+        import: None,
+    };
     check_response("PS10", 29, ApiKey::DescribeSetup, Response::Ok(Payload::Setup(Box::new(setup))));
     let json = Bytes::from_static(br#"{"policies":[]}"#);
     check_response("P7", 28, ApiKey::ListPolicies, Response::Ok(Payload::Policies(json)));

@@ -18,7 +18,8 @@ use crate::{Cluster, Error, Location, Meter, Result, access, cut};
 const CHUNK_BYTES: u64 = 4 * 1024 * 1024;
 /// How long a partial backup waits for a segment. Many may have no reachable replica.
 const OUTAGE_READ_TIMEOUT: Duration = Duration::from_secs(3);
-/// How often a topic is cut again because compaction has replaced a segment before it was copied.
+/// How often a topic is cut again because compaction has replaced a segment before it was copied. Once is enough
+/// unless the pause of compaction fails.
 const RECUTS_MAX: usize = 32;
 
 /// Options of [`create`].
@@ -76,8 +77,9 @@ pub async fn create(
             for content in std::mem::replace(topic, later).contents {
                 stored.entry(content.dir).or_default().extend(content.chunks);
             }
+            let export = topic.export.clone();
             let (jobs, records) = jobs_of([&mut *topic], &stored);
-            copier.copy_all(cluster, jobs, records).await?;
+            cut::without_compaction(cluster, &export, copier.copy_all(cluster, jobs, records)).await?;
             new_records += records;
         }
     }

@@ -12,12 +12,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures_util::future::select;
 use metadata::vnode::{Export, Segment};
+use storage::format::batch::{Flags, Header};
 use tokio::time::{Instant, sleep};
 use types::cursor::Cursor;
-use types::{Offset, SegmentId, VnodeId};
+use types::{Offset, ProducerId, SegmentId, VnodeId};
 use wire::Reason;
-use wire::backup::{Request, Response};
+use wire::backup::{Request, Response, SEEK_HIGH_WATERMARK};
 
 use crate::cluster::{Cluster, RETRY_PAUSE, retry_within};
 use crate::manifest::{Content, Topic};
@@ -69,13 +71,35 @@ pub(crate) async fn after_compaction(
     if lacking.is_empty() {
         return Ok(None);
     }
-    let current = cluster.export(name).await?;
-    if !current.is_some_and(|export| lacking.iter().any(|(id, start)| export.is_replaced(*id, *start))) {
-        return Ok(None);
-    }
+    let is_replaced = |export: &Export| lacking.iter().any(|(id, start)| export.is_replaced(*id, *start));
+    let Some(current) = cluster.export(name).await?.filter(is_replaced) else { return Ok(None) };
+    pause_compaction(cluster, &current).await;
     let mut later = retry_within(OUTAGE_TIMEOUT, async || topic(cluster, name, is_outage).await).await?;
     later.iter_mut().for_each(|later| later.export.use_positions_of(old.export.clone()));
     Ok(later)
+}
+
+/// A failure costs at most another cut.
+async fn pause_compaction(cluster: &Cluster, export: &Export) {
+    if let Some((SegmentId { range, .. }, _)) = export.segments().last() {
+        drop(cluster.client.call(wire::Request::Backup(Request::PauseCompaction { range })).await);
+    }
+}
+
+/// Renews the pause that [`after_compaction`] has begun until `copy` ends. Compaction of a busy topic could
+/// otherwise overtake every cut.
+pub(crate) async fn without_compaction<T>(
+    cluster: &Cluster,
+    export: &Export,
+    copy: impl Future<Output = T>,
+) -> T {
+    let renew = async {
+        loop {
+            sleep(wire::backup::COMPACTION_PAUSE / 4).await;
+            pause_compaction(cluster, export).await;
+        }
+    };
+    select(Box::pin(copy), Box::pin(renew)).await.factor_first().0
 }
 
 /// Lists the topics of the vnodes that have a quorum, and describes the rest.
@@ -116,7 +140,7 @@ async fn reachable(cluster: &Cluster, needs_quorum: bool) -> Result<(BTreeSet<St
 /// Returns `None` if the topic was deleted. An end that a split or a failover hides is a temporary error, except
 /// in an outage.
 async fn topic(cluster: &Cluster, name: &str, is_outage: bool) -> Result<Option<Topic>> {
-    let Some(export) = cluster.export(name).await? else { return Ok(None) };
+    let Some(mut export) = cluster.export(name).await? else { return Ok(None) };
     let active = || export.segments().filter(|(_, row)| row.is_active());
     let ends =
         if active().next().is_some() { committed_ends(cluster, &export).await } else { Ok(BTreeMap::new()) };
@@ -124,10 +148,13 @@ async fn topic(cluster: &Cluster, name: &str, is_outage: bool) -> Result<Option<
         Err(error) if is_outage && error.is_temporary_refusal() => BTreeMap::new(),
         ends => ends?,
     };
-    let unconfirmed: Vec<_> = active().filter(|(id, _)| is_outage && !ends.contains_key(id)).collect();
+    let unconfirmed: Vec<_> = active()
+        .filter(|(id, _)| is_outage && !ends.contains_key(id))
+        .map(|(id, row)| (id, row.start))
+        .collect();
     let is_end_unconfirmed = !unconfirmed.is_empty();
-    for (id, row) in unconfirmed {
-        ends.insert(id, readable_end(cluster, id, row.start).await?);
+    for (id, start) in unconfirmed {
+        ends.insert(id, readable_end(cluster, &mut export, id, start).await?);
     }
     let cluster_id = cluster.id();
     let content = |(id, row): (SegmentId, &Segment)| {
@@ -147,7 +174,9 @@ async fn topic(cluster: &Cluster, name: &str, is_outage: bool) -> Result<Option<
 /// The committed ends of the segments that existed before this call.
 async fn committed_ends(cluster: &Cluster, export: &Export) -> Result<BTreeMap<SegmentId, Offset>> {
     let name = export.topic().1.name.as_str();
-    let cursor = match cluster.client.seek_time(name, u64::MAX).await {
+    // Release 0.2.0 knows neither ledgers nor that time.
+    let at = if export.topic().1.ext.ledgers.is_empty() { u64::MAX } else { SEEK_HIGH_WATERMARK };
+    let cursor = match cluster.client.seek_time(name, at).await {
         Err(client::Error::Refused(Reason::NoSuchTopic)) => return Ok(BTreeMap::new()),
         cursor => Cursor::decode(&cursor?).map_err(|_| Error::bad_response())?,
     };
@@ -165,12 +194,28 @@ async fn committed_ends(cluster: &Cluster, export: &Export) -> Result<BTreeMap<S
 
 /// The end of a segment's longest reachable replica. Replicas differ only in length, so a later backup can share
 /// the objects that turn out to be committed.
-async fn readable_end(cluster: &Cluster, segment: SegmentId, mut end: Offset) -> Result<Offset> {
+async fn readable_end(
+    cluster: &Cluster,
+    export: &mut Export,
+    segment: SegmentId,
+    mut end: Offset,
+) -> Result<Offset> {
     loop {
         match cluster.read(segment, end, Duration::ZERO).await {
-            Ok((_, batches)) => end = batches.last().expect("a read has a batch").header.end_offset(),
+            Ok((_, batches)) => {
+                let last = &batches.last().expect("a read has a batch").header;
+                // The vnode may have opened a ledger after the export, and cannot be asked now.
+                if batches.iter().any(|batch| is_transactional(&batch.header)) {
+                    export.recover_ledger(segment.range, last.append_time);
+                }
+                end = last.end_offset();
+            }
             Err(error) if error.is_gone() || error.is(Reason::Unavailable) => return Ok(end),
             Err(error) => return Err(error),
         }
     }
+}
+
+fn is_transactional(header: &Header) -> bool {
+    header.flags.has(Flags::KAFKA) && ProducerId(header.producer.id).is_transactional()
 }

@@ -72,6 +72,8 @@ pub struct Summary {
     pub policies: usize,
     /// Including those in `gaps`.
     pub records: u64,
+    /// Whether `records` also counts those that compaction has removed.
+    pub compacted: bool,
     /// Size of the data objects, including those shared with other backups.
     pub bytes: u64,
     /// Describes the records that the backup lacks.
@@ -142,6 +144,10 @@ impl Manifest {
         self.omitted.iter().cloned().chain(unconfirmed).collect()
     }
 
+    pub(crate) fn is_compacted(&self) -> bool {
+        self.topics.values().flat_map(Topic::segments).any(|(id, ..)| id.seq.revision() > 0)
+    }
+
     pub(crate) fn summary(&self) -> Summary {
         let (mut records, mut bytes, mut gaps) = (0, 0, Vec::new());
         for (name, topic) in &self.topics {
@@ -159,6 +165,7 @@ impl Manifest {
             users,
             policies,
             records,
+            compacted: self.is_compacted(),
             bytes,
             gaps,
             partial: self.partial(),

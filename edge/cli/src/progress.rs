@@ -10,6 +10,7 @@ use indicatif::{ProgressBar, ProgressStyle, WeakProgressBar};
 use crate::{failure, print};
 
 const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
+const LOG_INTERVAL: Duration = Duration::from_secs(2);
 const SPINNER: &str = "{spinner} {elapsed} {wide_msg}";
 const BAR: &str = "[{bar:24}] {percent}%, {eta} left  {wide_msg}";
 
@@ -23,6 +24,22 @@ pub(crate) fn suspend<T>(write: impl FnOnce() -> T) -> T {
     match bar {
         Some(bar) => bar.suspend(write),
         None => write(),
+    }
+}
+
+/// Runs `work`, and calls `show` meanwhile: with the bar if one is drawn, and otherwise less often, for a log line.
+pub(crate) async fn watch<T>(
+    mut work: impl Future<Output = T> + Unpin,
+    show: impl Fn(Option<&mut Progress>),
+) -> T {
+    let mut bar = Some(Progress::start(true)).filter(|it| it.enabled);
+    loop {
+        match tokio::time::timeout(if bar.is_some() { REDRAW_INTERVAL } else { LOG_INTERVAL }, &mut work)
+            .await
+        {
+            Ok(result) => return result,
+            Err(_) => show(bar.as_mut()),
+        }
     }
 }
 

@@ -49,9 +49,9 @@ pub use event::{Consumed, Event, ProducerEvent, Records};
 pub use producer::Progress;
 #[cfg(feature = "tcp")]
 pub use tcp::{
-    BufferOptions, BufferedProducer, Client, Credentials, GroupReset, Options, Producer, Receipt,
-    ResetTarget, RetryFilter, Scanner, Selection, Start, StreamConsumer, StreamConsumerBuilder, TokenSource,
-    Transport,
+    BufferOptions, BufferedProducer, Client, Credentials, GroupReset, ImportState, ImportedOffset, Options,
+    Producer, Receipt, ResetTarget, RetryFilter, Scanner, Selection, Start, StreamConsumer,
+    StreamConsumerBuilder, TokenSource, TopicImport, Transport,
 };
 #[cfg(feature = "tls")]
 pub use tcp::{Tls, TlsConfigError, TlsFiles};

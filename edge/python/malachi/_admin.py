@@ -30,6 +30,8 @@ Operation: TypeAlias = Literal[
     "describe_group_configs",
     "describe_cluster_configs",
     "idempotent_write",
+    "transaction",
+    "describe_transaction",
 ]
 
 

@@ -9,7 +9,7 @@ mod output;
 use std::net::IpAddr;
 
 use broker::api::kafka::groups::{self, GroupError, GroupOp, GroupReply};
-use broker::api::kafka::{Reply as KafkaReply, Request as KafkaRequest, admin, fetch, scram};
+use broker::api::kafka::{Reply as KafkaReply, Request as KafkaRequest, admin, fetch, import, scram};
 use broker::api::session::{parse_permissions, permission_names};
 use broker::{NewPassword, Reply, Request};
 use serde_json::Value;
@@ -201,6 +201,7 @@ impl Change {
                     change.with(mechanism.name(), if new.is_some() { "set" } else { "deleted" })
                 }),
             ),
+            KafkaRequest::Import(request) => Self::from_import(request),
             KafkaRequest::Groups(groups::Request::Group(request)) => Self::from_group(request),
             KafkaRequest::Admin(admin::Request::DeleteTopic(topic, _)) => {
                 Some(Self::new(Kind::TopicDeleted, topic.as_str().as_bytes()))
@@ -215,6 +216,24 @@ impl Change {
             }
             _ => None,
         }
+    }
+
+    /// Appends are not audited, like those of producers.
+    fn from_import(import::Request { topic, source, op }: &import::Request) -> Option<Self> {
+        use wire::import::Step;
+        let import::Op::Step(step) = op else { return None };
+        let change = |kind| Self::new(kind, topic.as_str().as_bytes()).with("source", source.as_str());
+        Some(match step {
+            Step::Create { starts, dry_run: false, .. } => {
+                change(Kind::TopicCreated).with("partitions", starts.len())
+            }
+            Step::Trim { .. } => change(Kind::RecordsDeleted),
+            Step::SetOffsets { group, .. } => {
+                change(Kind::GroupReset).with("group", to_bounded_string(group))
+            }
+            Step::Finish => change(Kind::TopicAltered).with("importing", false),
+            Step::Create { .. } | Step::Ends | Step::Read { .. } => return None,
+        })
     }
 
     /// A group's deletion also sends a native request for each of its topics.

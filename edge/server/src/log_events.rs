@@ -250,6 +250,10 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
             );
         }
         LogEvent::KafkaGroup { group, change } => kafka_groups::log(group, change),
+        LogEvent::TransactionLost { range, producer, offset } => tracing::error!(
+            topic = names.topic(*range), range = range.seq.0, producer = producer.0, %offset,
+            "the outcome of a kafka transaction is lost; readers skip its records, which may have been committed"
+        ),
         LogEvent::KafkaTransaction { id, change } => kafka_transactions::log(id, change),
         LogEvent::Health(HealthLogEvent::Withdrew { reason }) => {
             tracing::error!(reason, "withdrawing from the cluster")
@@ -447,6 +451,7 @@ fn kind(event: &LogEvent) -> &'static str {
         LogEvent::RaftReplicaLost { .. } => "raft_replica_lost",
         LogEvent::MetadataStopped { .. } => "metadata_stopped",
         LogEvent::KafkaGroup { change, .. } => kafka_groups::kind(change),
+        LogEvent::TransactionLost { .. } => "kafka_transaction_lost",
         LogEvent::KafkaTransaction { change, .. } => kafka_transactions::kind(change),
         LogEvent::Health(_) => "node_health",
         LogEvent::RegistrationConflict(_) => "registration_conflict",

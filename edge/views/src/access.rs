@@ -43,6 +43,8 @@ pub enum AclOperation {
     DescribeGroupConfigs,
     DescribeClusterConfigs,
     IdempotentWrite,
+    Transaction,
+    DescribeTransaction,
 }
 
 /// A user account.

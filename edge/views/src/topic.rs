@@ -148,6 +148,9 @@ pub struct TopicSetup {
     /// Null unless the topic is pinned.
     #[schema(required)]
     pub pin: Option<Pin>,
+    /// The Kafka topic from which this one is being imported. Absent once the topic accepts producers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub importing_from: Option<String>,
     /// The topic's own settings, by Kafka's names.
     pub settings: BTreeMap<String, String>,
 }
@@ -172,6 +175,7 @@ impl From<wire::response::TopicSetup> for TopicSetup {
                 at_ms,
                 implicit: is_implicit,
             }),
+            importing_from: setup.import.filter(|it| !it.is_finished).map(|it| it.source),
             settings: setup.settings.into_iter().collect(),
         }
     }
@@ -202,7 +206,7 @@ pub struct Range {
     /// The ranges it replaced: none for a topic's first range, one after a split, two after a merge.
     pub parents: Vec<u64>,
     pub segments: u32,
-    /// Number of retained records. A lower bound if `end_offset` is null.
+    /// Retained offsets, including those of records that compaction has removed. A lower bound if `end_offset` is null.
     pub records: u64,
     /// Size of one replica of the sealed segments.
     pub sealed_bytes: u64,

@@ -141,6 +141,7 @@ impl World {
             | LogEvent::Health(_)
             | LogEvent::KafkaGroup { .. }
             | LogEvent::KafkaTransaction { .. }
+            | LogEvent::TransactionLost { .. }
             | LogEvent::MemberInTrouble { .. }
             | LogEvent::TopicPinned { .. }
             | LogEvent::PinRefused { .. } => {

@@ -136,6 +136,9 @@ summary! {
     transactions_fenced,
     /// Their messages that were delayed or repeated.
     transaction_messages_delayed,
+    /// Their batches that were stored with an earlier one in flight, and the offsets that retention deleted.
+    transaction_batches_pipelined,
+    transaction_offsets_expired,
     /// Replicas damaged by fault injection.
     damaged,
     /// Nodes with permanent `EIO` on a volume.

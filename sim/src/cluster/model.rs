@@ -118,7 +118,8 @@ impl Model {
         for vnode in vnodes.values() {
             for (_, topic) in vnode.topics() {
                 let is_known = self.topics.contains_key(topic.name.as_str())
-                    || topic.name.as_str() == super::records::recreation::TOPIC;
+                    || topic.name.as_str() == super::records::recreation::TOPIC
+                    || topic.ext.import.is_some();
                 ensure(is_known, "OUTCOME", || {
                     format!("topic {} exists but was never requested", topic.name.as_str())
                 })?;

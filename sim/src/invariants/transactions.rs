@@ -3,7 +3,7 @@
 //! TXN-ATOMIC: a transaction's records and offsets appear entirely or not at all. None appears before its producer
 //! has asked to commit. Once the commit is acknowledged or any part has appeared, every reader gets each record
 //! once and in order, and no stable OffsetFetch returns an earlier offset. Compaction removes a record only for a
-//! later committed one.
+//! later committed one. A record that retention has deleted may be missed, or stored again by a retry.
 //!
 //! TXN-STABLE: the last stable offset that ListOffsets reports never falls, and never passes a record that later
 //! commits unless the commit was requested. After the faults it reaches the end, and no offset stays pending.
@@ -23,6 +23,8 @@ pub(crate) struct History {
     pub(crate) all: Vec<Transaction>,
     /// The index of the compacted topic.
     pub(crate) compacted: Option<usize>,
+    /// The offsets below which retention has deleted the records.
+    pub(crate) starts: BTreeMap<Partition, i64>,
     /// The highest last stable offsets that were reported.
     stable: BTreeMap<Partition, i64>,
 }
@@ -56,8 +58,10 @@ pub(crate) fn key_of((transaction, at): RecordId) -> String {
 impl History {
     pub(crate) fn request_commit(&mut self, index: usize) {
         let transaction = &mut self.all[index];
-        let is_passed =
-            |(partition, at): &(Partition, Option<i64>)| self.stable.get(partition).copied() > *at;
+        // As in Kafka, retention does not wait for an open transaction, and the offset then stays at the log's start.
+        let is_passed = |(partition, at): &(Partition, Option<i64>)| {
+            self.stable.get(partition) > at.as_ref().max(self.starts.get(partition))
+        };
         transaction.must_abort |= !transaction.may_commit && transaction.records.iter().any(is_passed);
         transaction.may_commit = true;
     }
@@ -70,17 +74,26 @@ impl History {
     }
 
     pub(crate) fn place(&mut self, id: RecordId, offset: i64) -> Checked {
-        let known = *self.all[id.0].records[id.1].1.get_or_insert(offset);
-        ensure(known == offset, "KAFKA-OFFSET", || format!("record {id:?} is at {known} and {offset}"))
+        let (partition, known) = self.all[id.0].records[id.1];
+        let known = known.unwrap_or(offset);
+        self.all[id.0].records[id.1].1 = Some(known.max(offset));
+        ensure(known == offset || known.min(offset) < self.start(partition), "KAFKA-OFFSET", || {
+            format!("record {id:?} is at {known} and {offset}")
+        })
     }
 
     pub(crate) fn on_read(&mut self, seen: &mut Seen, id: RecordId) -> Checked {
         self.on_committed(id.0)?;
         let (partition, offset) = self.all[id.0].records[id.1];
-        let is_in_order = offset.is_none_or(|at| seen.last.insert(partition, at) < offset);
+        let is_in_order =
+            offset.is_none_or(|at| at < self.start(partition) || seen.last.insert(partition, at) < offset);
         ensure(seen.records.insert(id) && is_in_order, "TXN-ATOMIC", || {
             format!("record {id:?} at {offset:?} of {partition:?} is repeated or out of order")
         })
+    }
+
+    pub(crate) fn start(&self, partition: Partition) -> i64 {
+        self.starts.get(&partition).copied().unwrap_or(0)
     }
 
     pub(crate) fn stable(&self, partition: Partition) -> i64 {
@@ -110,7 +123,9 @@ impl History {
     pub(crate) fn find_unseen(&self, seen: &Seen, topic: usize) -> Option<String> {
         self.all.iter().enumerate().filter(|(_, it)| it.is_committed).find_map(|(index, it)| {
             let lacks = |at: &usize| {
-                it.records[*at].0.0 == topic
+                let (partition, offset) = it.records[*at];
+                partition.0 == topic
+                    && offset.unwrap_or(0) >= self.start(partition)
                     && !seen.records.contains(&(index, *at))
                     && !self.is_superseded(seen, (index, *at))
             };

@@ -51,6 +51,8 @@ pub(crate) struct Job {
     pub(crate) tuning: String,
     /// Only Kafka sets this per topic.
     pub(crate) fsync: bool,
+    /// Whether a batch is a transaction, with a record for each topic. Needs the Java driver, and one lane.
+    pub(crate) transactional: bool,
     /// Whether nodes may be starting or killed.
     pub(crate) faults: bool,
     /// The acknowledged records of each topic, each followed by a comma.

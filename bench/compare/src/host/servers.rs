@@ -101,7 +101,7 @@ impl Programs {
     fn kafka(&self, ports: &[[u16; 3]], node: usize, dir: &Path) -> Result<Command> {
         let [client, peer, _] = ports[node];
         let (voters, majority) = (peers(ports, |node| format!("{node}@")), ports.len() / 2 + 1);
-
+        let nodes = ports.len();
         let settings = format!(
             "process.roles=broker,controller
             node.id={node}
@@ -110,6 +110,10 @@ impl Programs {
             listeners=PLAINTEXT://127.0.0.1:{client},CONTROLLER://127.0.0.1:{peer}
             log.dirs=data
             min.insync.replicas={majority}
+            transaction.state.log.min.isr={majority}
+            transaction.state.log.replication.factor={nodes}
+            transaction.state.log.num.partitions={nodes}
+            add.partitions.to.txn.retry.backoff.ms=1
             auto.create.topics.enable=false
             socket.send.buffer.bytes=-1
             socket.receive.buffer.bytes=-1

@@ -82,7 +82,7 @@ impl Results {
 
 impl Metric {
     pub(super) fn higher_is_better(self) -> bool {
-        self == Self::RecordsPerSecond
+        matches!(self, Self::RecordsPerSecond | Self::TransactionsPerSecond)
     }
 
     pub(super) fn is_worse(self, value: f64, than: f64) -> bool {
@@ -98,6 +98,7 @@ impl Metric {
     pub(super) fn label(self) -> &'static str {
         match self {
             Self::RecordsPerSecond => "records/s",
+            Self::TransactionsPerSecond => "transactions/s",
             Self::P50Ms => "p50, ms",
             Self::P99Ms => "p99, ms",
             Self::ServerMicros => "server CPU, µs",
@@ -134,6 +135,8 @@ impl Cell {
             Self::Topics => "1,000 topics",
             Self::Latency => "End-to-end latency",
             Self::CatchUp => "Catch-up read",
+            Self::Transactions => "Transactions, 1 partition",
+            Self::WideTransactions => "Transactions, 16 partitions",
             Self::Lifecycle => "Operations",
             Self::Fsyncs => "Fsync calls",
         }

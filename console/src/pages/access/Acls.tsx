@@ -25,6 +25,7 @@ export function Acls({ username, onClose }: { username: string; onClose: () => v
 
   const form = useForm<Acl>({ initialValues: { operation: "consume", resource: "" } });
   const isGroup = form.values.operation.endsWith("group");
+  const otherResource = form.values.operation === "transaction" ? "Transactional id" : "Topic";
   const request = ({ operation, resource }: Acl) => ({
     params: { path },
     body: { operation, pattern: resource },
@@ -76,6 +77,7 @@ export function Acls({ username, onClose }: { username: string; onClose: () => v
                 "produce",
                 "manage",
                 "group",
+                "transaction",
                 "create",
                 "describe",
                 "describe_configs",
@@ -84,7 +86,7 @@ export function Acls({ username, onClose }: { username: string; onClose: () => v
               {...form.getInputProps("operation")}
             />
             <TextInput
-              label={`${isGroup ? "Group" : "Topic"}, or a prefix followed by *`}
+              label={`${isGroup ? "Group" : otherResource}, or a prefix followed by *`}
               placeholder="orders.*"
               required
               withAsterisk={false}

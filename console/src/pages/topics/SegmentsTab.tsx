@@ -53,7 +53,7 @@ export function SegmentsTab() {
     { header: "Segment", accessorKey: "segment" },
     { header: "State", cell: ({ row }) => <State state={row.original.state} /> },
     numberColumn("First offset", (segment) => segment.start),
-    numberColumn("Records", (segment) => extentOf(segment)?.records),
+    numberColumn("Offsets", (segment) => extentOf(segment)?.records),
     numberColumn("Size", (segment) => extentOf(segment)?.bytes, formatBytes),
     { header: "Replicas", cell: ({ row }) => <Replicas {...row.original} /> },
   ];

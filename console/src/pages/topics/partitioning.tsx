@@ -9,8 +9,9 @@ type Topic = Schema<"TopicDescription">;
 
 export const RANGES_MAX = 16_384;
 
-export function describeKind({ kind, partitions, pin }: Topic): string {
+export function describeKind({ kind, partitions, pin, importing_from }: Topic): string {
   const count = plural(partitions, "partition");
+  if (importing_from) return `Importing ${count} from Kafka (${importing_from}). Producers are refused.`;
   if (kind === "fixed") return `Fixed at ${count}, as in Kafka. Each is one range.`;
   if (!pin) return `Elastic: its ranges split and merge. Kafka clients see ${count}.`;
   return `Pinned at ${count} by ${pin.implicit ? "a Kafka write of " : ""}${pin.user}, ${formatAgo(pin.at_ms)}.`;

@@ -60,6 +60,12 @@ pub(super) fn serve(ctx: &mut Context, id: RequestId, request: Request) -> Outco
         }
         Request::Stage { segment, node, write } => stage(ctx, id, segment, node, write),
         Request::Publish { topic, export } => publish(ctx, id, &topic, export),
+        Request::PauseCompaction { range } => {
+            ctx.require_version(Version::V3)?;
+            ctx.meta.state_for(range.topic).range(range).ok_or(Reason::NoSuchRange)?;
+            let step = metadata::vnode::CompactionStep::Pause;
+            topics::propose(ctx, id, &Command::Compact { range, step }, TopicChange::Configure)
+        }
         Request::PreviewExpiry { export, policy } => {
             let export = Export::decode(export).map_err(|_| Reason::MalformedRequest)?;
             let policy =

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use metadata::vnode::{self, Sealed, SegmentState, Topic, Vnode};
 use types::{GroupName, Offset, RangeId, RangeSeq, TopicId, TopicName};
 use wire::response::{
-    GroupNames, PinInfo, RangeInfo, RangeState, TopicInfo, TopicKind, TopicSetup, TopicState, TopicSummary,
+    GroupNames, ImportInfo, PinInfo, RangeInfo, RangeState, TopicInfo, TopicKind, TopicSetup, TopicState,
+    TopicSummary,
 };
 use wire::{Payload, Reason, Str};
 
@@ -87,6 +88,11 @@ pub(super) fn describe_setup(ctx: &mut Context, session: &Session, topic: &Str) 
         kind: kind(topic),
         partitions: count(topic.partition_count()),
         pin: topic.ext.pin.as_deref().map(pin),
+        import: topic
+            .ext
+            .import
+            .clone()
+            .map(|it| ImportInfo { source: it.source, is_finished: it.is_finished }),
         settings: topic.ext.settings.iter().map(|(name, value)| (name.into(), value.into())).collect(),
     })))
 }

@@ -3,7 +3,7 @@
 use metadata::vnode::TopicState;
 
 use crate::api::kafka::{Access, Needs};
-use crate::api::session::Session;
+use crate::api::session::{Operation, Session};
 use crate::auth;
 use crate::context::Context;
 use crate::deferred::Freshness;
@@ -22,6 +22,11 @@ pub(crate) fn is_permitted(ctx: &Context, session: &Session, needs: Needs<'_>) -
             Access::DescribeCluster => auth::can_describe_cluster(ctx, session),
             Access::Group(group) => auth::can_use_group(ctx, session, group),
             Access::DescribeGroup(group) => auth::can_describe_group(ctx, session, group),
+            Access::Transaction(id) => auth::can_use_transactional_id(ctx, session, id),
+            Access::DescribeTransaction(id) => {
+                auth::can_use_transactional_id(ctx, session, id)
+                    || auth::monitors_transactional_id(ctx, session, id)
+            }
         }
 }
 
@@ -30,6 +35,8 @@ pub(super) fn lacks_topic<'a>(ctx: &Context, session: &Session, needs: Needs<'a>
     let name = needs.topic.filter(|_| needs.existing)?;
     let is_present = ctx.meta.topic_by_name(name).is_some_and(|(_, topic)| {
         topic.state == TopicState::Active
+            && !(matches!(needs.access, Access::Topic(Operation::Produce)) && topic.is_importing())
+            && needs.importing.is_none_or(|source| topic.is_importing() && topic.comes_from(source))
             && needs.partition.is_none_or(|partition| (partition as usize) < topic.partition_count())
     });
     (!is_present && is_permitted(ctx, session, needs) && !is_unavailable(ctx, session, needs))

@@ -12,6 +12,7 @@ mod explain;
 mod flags;
 mod group_offsets;
 mod group_progress;
+mod import;
 mod inspect;
 mod kafka;
 pub(crate) mod kafka_needs;
@@ -449,6 +450,8 @@ impl Admin {
     pub(crate) fn on_call(&mut self, deps: &mut Deps<'_>, tag: AdminCall, result: CallResult) {
         match tag {
             AdminCall::Leader(id, request) => leader::on_call(deps, id, &request, result),
+            AdminCall::ImportedGroup(id, commit) => import::on_group(deps.ctx, id, commit, result),
+            AdminCall::ImportedOffsets(id) => deps.ctx.reply(id, import::outcome_of_offsets(result)),
             AdminCall::GroupProgress(id) => group_progress::on_call(deps.ctx, id, result),
             AdminCall::ExplainGroup(id) => self.explainer.on_call(deps, id, result),
             AdminCall::NativeMembers(id) => self.native_members.on_call(deps.ctx, id, result),

@@ -218,7 +218,8 @@ pub(crate) fn lacks_topic_or_range<'a>(
     };
     let is_missing = match resolve_topic(&ctx.meta, name) {
         Ok(topic) if matches!(request, Request::Produce(_) | Request::Wire(R::NewProducer { .. })) => {
-            ctx.meta.topic_state(topic) != Some(TopicState::Active)
+            let row = ctx.meta.state_for(topic).topic(topic);
+            row.is_none_or(|row| row.state != TopicState::Active || row.is_importing())
         }
         Ok(topic) => range.is_some_and(|seq| !ctx.meta.knows_range(RangeId { topic, seq })),
         // A request for an unavailable vnode is refused as such, or gets an explanation of the outage.
@@ -315,7 +316,7 @@ pub(super) fn freshness<'a>(ctx: &mut Context, request: &'a Request) -> Option<F
         R::PreviewPolicy { .. } | R::DeletePolicy { .. } | R::ListPolicies => Some(Freshness::Cluster),
         R::Backup(step) => match step {
             Step::Topics | Step::Place { .. } | Step::Stage { .. } | Step::Publish { .. } => None,
-            Step::ReachableTopics { .. } | Step::PreviewExpiry { .. } => None,
+            Step::ReachableTopics { .. } | Step::PreviewExpiry { .. } | Step::PauseCompaction { .. } => None,
             Step::PasswordHashes => Some(Freshness::Cluster),
             Step::Read { segment, .. } | Step::GapEnd { segment, .. }
                 if ctx.meta.contains_segment(*segment) =>
@@ -379,6 +380,7 @@ pub(crate) fn topic_of(request: &Request) -> Option<TopicKey> {
             | Step::Stage { segment, .. } => {
                 return Some(TopicKey::Id(segment.range.topic));
             }
+            Step::PauseCompaction { range } => return Some(TopicKey::Id(range.topic)),
             Step::Topics | Step::PasswordHashes => return None,
             Step::ReachableTopics { .. } | Step::PreviewExpiry { .. } => return None,
         },

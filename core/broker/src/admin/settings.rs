@@ -40,7 +40,7 @@ pub(super) fn initial(request: &wire::Request) -> Result<Setup, Reason> {
             Setup::Elastic { bits, ranges, settings: own(settings)? }
         }
         R::CreateFixedTopic { partitions, ref settings, dry_run, .. } => {
-            Setup::Fixed { partitions, settings: own(settings)?, dry_run }
+            Setup::Fixed { partitions, settings: own(settings)?, dry_run, import: None }
         }
         _ => return Err(Reason::UnknownApiKey),
     })
@@ -74,7 +74,7 @@ fn alteration(ctx: &Context, row: &Topic, changes: &SettingChanges) -> Result<Al
     Ok(Alteration { changes: parse(changes)?, ..Alteration::adopting(ctx.meta.cluster(), row) })
 }
 
-fn parse(changes: &SettingChanges) -> Result<BTreeMap<String, Option<String>>, Reason> {
+pub(super) fn parse(changes: &SettingChanges) -> Result<BTreeMap<String, Option<String>>, Reason> {
     let mut parsed = BTreeMap::new();
     for (name, value) in &changes.0 {
         let (name, value) = (lossy(name), value.as_ref().map(|it| lossy(it).trim().to_owned()));

@@ -24,9 +24,21 @@ const RANGES_PER_BUDGETED_TOPIC: usize = 8;
 
 /// What a topic is created with.
 pub(super) enum Setup {
-    Plain { bits: u8 },
-    Elastic { bits: u8, ranges: u32, settings: Settings },
-    Fixed { partitions: u32, settings: Settings, dry_run: bool },
+    Plain {
+        bits: u8,
+    },
+    Elastic {
+        bits: u8,
+        ranges: u32,
+        settings: Settings,
+    },
+    Fixed {
+        partitions: u32,
+        settings: Settings,
+        dry_run: bool,
+        /// The source and the start offsets of a topic that is imported.
+        import: Option<(String, Vec<types::Offset>)>,
+    },
 }
 
 pub(super) fn create(
@@ -63,9 +75,11 @@ pub(super) fn create(
     let (bits, key_hash, setup) = match setup {
         _ if is_dry_run => return ready(Payload::Empty),
         Setup::Plain { bits } => (bits, KeyHash::Xxh32.id(), None),
-        Setup::Elastic { bits, ranges, settings } => (bits, KeyHash::Xxh32.id(), Some((ranges, settings))),
-        Setup::Fixed { partitions, settings, .. } => {
-            (Keyspace::FIXED.bits(), KeyHash::MURMUR2_ID, Some((partitions, settings)))
+        Setup::Elastic { bits, ranges, settings } => {
+            (bits, KeyHash::Xxh32.id(), Some((ranges, settings, None)))
+        }
+        Setup::Fixed { partitions, settings, import, .. } => {
+            (Keyspace::FIXED.bits(), KeyHash::MURMUR2_ID, Some((partitions, settings, import)))
         }
     };
     let create = CreateTopic {
@@ -76,11 +90,15 @@ pub(super) fn create(
         keyspace_bits: Keyspace::requested(bits).map_or(Keyspace::DEFAULT_BITS, Keyspace::bits),
         key_hash,
     };
-    let Some((ranges, settings)) = setup else {
+    let Some((ranges, settings, import)) = setup else {
         return propose(ctx, id, &Command::CreateTopic(create), TopicChange::Create(name));
     };
     settings::require_version(ctx, &name)?;
-    propose(ctx, id, &Command::CreateTopicWith { create, ranges, settings }, TopicChange::Create(name))
+    let command = match import {
+        Some((source, starts)) => Command::BeginImport { create, settings, source, starts },
+        None => Command::CreateTopicWith { create, ranges, settings },
+    };
+    propose(ctx, id, &command, TopicChange::Create(name))
 }
 
 fn admit_partitions(ctx: &Context, session: &Session, current: usize, total: u32) -> Result<(), Reason> {
@@ -215,6 +233,7 @@ fn reason(change: &TopicChange, error: ProposalError<Refusal>) -> Reason {
         ProposalError::Refused(Refusal::InvalidPartitions) => Reason::InvalidPartitions,
         ProposalError::Refused(Refusal::Pinned) => Reason::TopicPinned,
         ProposalError::Refused(Refusal::Transactional) => Reason::TopicHasTransactions,
+        ProposalError::Refused(Refusal::Importing) => Reason::TopicImporting,
         ProposalError::Refused(Refusal::Fixed) => Reason::TopicFixed,
         ProposalError::Refused(Refusal::NotFixed) => Reason::TopicNotFixed,
         error => general_reason(change, error.into()),

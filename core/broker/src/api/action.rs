@@ -347,6 +347,13 @@ pub enum LogEvent {
         id: types::GroupName,
         change: super::kafka::transactions::Change,
     },
+    /// A transaction counts as aborted in a range, because neither a marker nor its coordinator has its outcome.
+    TransactionLost {
+        range: RangeId,
+        producer: types::ProducerId,
+        /// Its first record.
+        offset: Offset,
+    },
     /// The cluster's node registry conflicts with this node's identity. Logged once.
     RegistrationConflict(RegistrationConflict),
 }

@@ -65,6 +65,17 @@ macro_rules! field {
             set: |config, text| config.$($path).+ = text.parse().ok(),
         }
     };
+    // A duration, which is safer when longer.
+    ($name:literal, retention $($path:ident).+) => {
+        Field {
+            name: $name,
+            get: |config| {
+                let ms = u64::try_from(config.$($path).+.as_millis()).unwrap_or(u64::MAX);
+                value(Some(ms), ms)
+            },
+            set: |config, text| config.$($path).+ = text.parse().map_or(config.$($path).+, Duration::from_millis),
+        }
+    };
     ($name:literal, millis $path:ident) => {
         Field {
             name: $name,
@@ -96,17 +107,8 @@ const FIELDS: &[Field] = &[
         get: |config| value(config.placement.spread_by.as_ref(), 0),
         set: |config, text| config.placement.spread_by = (!text.is_empty()).then(|| text.into()),
     },
-    Field {
-        name: "KAFKA_GROUP_RETENTION_MS",
-        get: |config| {
-            let ms = u64::try_from(config.kafka.group_retention.as_millis()).unwrap_or(u64::MAX);
-            value(Some(ms), ms)
-        },
-        set: |config, text| {
-            let retention = &mut config.kafka.group_retention;
-            *retention = text.parse().map_or(*retention, Duration::from_millis);
-        },
-    },
+    field!("KAFKA_GROUP_RETENTION_MS", retention kafka.group_retention),
+    field!("KAFKA_TRANSACTIONAL_ID_RETENTION_MS", retention kafka.transactional_id_retention),
     // A stricter placement is not safer: one that cannot be met stops all writes.
     Field {
         name: "MIN_DOMAINS",

@@ -13,6 +13,7 @@ use wire::request::{ProduceBatch, checksum};
 use wire::scan::FetchSpan;
 use wire::{ApiKey, Reason, Str};
 
+use crate::api::kafka::import;
 use crate::api::policy;
 use crate::api::request::{Fetch, FetchFormat, Membership, NewPassword, Produce, Request, Scan, Subscribe};
 use crate::api::session::parse_permissions;
@@ -120,6 +121,8 @@ impl Dispatch {
                 let policy = policy::parse(&json).map_err(|_| Reason::InvalidPolicy)?;
                 Request::DefinePolicy { name: name.unwrap_or_default(), policy }
             }
+            Wire::Import { target, step } => import::Request::new(target, import::Op::Step(step))?.into(),
+            Wire::ImportAppend(append) => import::Request::append(append)?.into(),
             request => Request::Wire(request),
         }))
     }
@@ -146,6 +149,7 @@ impl Produce {
             sequence,
             sample: None,
             transaction: None,
+            import: None,
         };
         let (decoded, value_bytes) = Decoded::of_request(&records).map_err(|_| Reason::MalformedRequest)?;
         self.partitioned = routes.partition(&records, &decoded).map(Box::new);

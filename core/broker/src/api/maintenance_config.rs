@@ -36,6 +36,8 @@ pub struct CompactionConfig {
     pub interval: Duration,
     /// Size of the key map. More keys take more passes.
     pub map_bytes_max: usize,
+    /// From this many aborted transactions on, passes remove them from a topic, whether it is compacted or not.
+    pub aborts_max: usize,
     /// Limit on the rate at which records are decoded. At least 1.
     pub bytes_per_second: u64,
 }
@@ -44,6 +46,7 @@ impl Default for CompactionConfig {
     fn default() -> Self {
         Self {
             interval: Duration::from_secs(5),
+            aborts_max: types::limits::ABORTS_PER_TOPIC_MAX / 2,
             map_bytes_max: 128 * 1024 * 1024,
             bytes_per_second: 64 * 1024 * 1024,
         }

@@ -60,7 +60,10 @@ impl Reply {
             Self::Ok(payload) => Response::Ok(payload),
             Self::Failed(reason) => Response::Error(reason),
             Self::Fetched(fetched) => fetched.into_response(format),
-            Self::Subscribed | Self::Acked | Self::Routes(_) | Self::Kafka(_) | Self::Overview(_) => {
+            Self::Kafka(reply) => {
+                super::kafka::import::payload(*reply).map_or_else(Response::Error, Response::Ok)
+            }
+            Self::Subscribed | Self::Acked | Self::Routes(_) | Self::Overview(_) => {
                 return None;
             }
             // The handshake consumes all login replies.

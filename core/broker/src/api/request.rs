@@ -8,6 +8,7 @@ use bytes::Bytes;
 use metadata::cluster::Policy;
 use types::{Compression, KeySpan, Offset, ProducerSequence};
 
+use crate::api::kafka::import::Op;
 use crate::api::session::Permissions;
 use crate::payload::Partitioned;
 
@@ -81,6 +82,9 @@ impl Request {
     pub fn can_pipeline(&self) -> bool {
         match self {
             Self::Wire(request) => request.api_key().is_pipelined(),
+            Self::Kafka(request) => {
+                matches!(&**request, super::kafka::Request::Import(it) if matches!(it.op, Op::Append(..)))
+            }
             _ => matches!(self, Self::Produce(_) | Self::AckStream { .. }),
         }
     }

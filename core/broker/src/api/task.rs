@@ -1,4 +1,4 @@
-//! Computations whose time grows with the metadata, and compaction. The driver runs them off the core thread.
+//! Computations whose time grows with the metadata or with compacted records. The driver runs them off the core thread.
 //!
 //! A task owns its input and has no effects, so tasks may finish late and in any order.
 
@@ -34,6 +34,8 @@ pub(crate) enum Output {
     Nothing,
     /// The state of a compaction pass, whose type this layer cannot name.
     Compaction(Arc<dyn std::any::Any + Send + Sync>),
+    /// The same for a suspended read and its decoded batches.
+    Batches(Arc<dyn std::any::Any + Send + Sync>),
     EncodedForObservers {
         vnode: VnodeId,
         snapshot: (types::RaftIndex, Bytes),

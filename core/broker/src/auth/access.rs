@@ -95,9 +95,23 @@ pub(crate) fn can_manage_group(ctx: &Context, session: &Session, topic: &[u8], g
 }
 
 pub(crate) fn can_use_group(ctx: &Context, session: &Session, group: &[u8]) -> bool {
+    is_open_or_granted(ctx, session, Operation::Group, group)
+}
+
+pub(crate) fn can_use_transactional_id(ctx: &Context, session: &Session, id: &[u8]) -> bool {
+    is_open_or_granted(ctx, session, Operation::Transaction, id)
+}
+
+/// Whether a grant or role shows the transactional id, whichever user owns it.
+pub(crate) fn monitors_transactional_id(ctx: &Context, session: &Session, id: &[u8]) -> bool {
+    is_authorized(ctx, session, Operation::DescribeTransaction, id)
+        || has_role(&ctx.meta, session, Role::Viewer)
+}
+
+fn is_open_or_granted(ctx: &Context, session: &Session, operation: Operation, name: &[u8]) -> bool {
     let needs_grant =
-        ctx.rt.config.group_acl_strict || ctx.meta.cluster().is_group_reserved(&acl_name(group));
-    !needs_grant || is_authorized(ctx, session, Operation::Group, group)
+        ctx.rt.config.group_acl_strict || ctx.meta.cluster().is_reserved(operation, &acl_name(name));
+    !needs_grant || is_authorized(ctx, session, operation, name)
 }
 
 /// The session's current permissions and role, or `None` if it was revoked.

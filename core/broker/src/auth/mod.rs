@@ -24,8 +24,9 @@ use crate::runtime::{ClusterResult, InternalEvent};
 
 pub(crate) use access::{
     can_access_topic, can_consume, can_create_topic, can_describe_cluster, can_describe_group,
-    can_manage_group, can_manage_topic, can_read_settings, can_use_group, describe_user, has_role,
-    is_authorized, lists_group, monitors_group, user_info,
+    can_manage_group, can_manage_topic, can_read_settings, can_use_group, can_use_transactional_id,
+    describe_user, has_role, is_authorized, lists_group, monitors_group, monitors_transactional_id,
+    user_info,
 };
 pub(crate) use login::locked_users;
 

@@ -427,6 +427,7 @@ fn error_to_reply(error: Error) -> CommitReply {
         Error::Meta(MetadataError::NoSuchTopic) => Refusal::NoSuchTopic,
         Error::Meta(MetadataError::TooManyGroups) => Refusal::TooManyGroups,
         Error::Meta(MetadataError::Migrating) => Refusal::Migrating,
+        Error::Meta(MetadataError::GroupHasCommits) => Refusal::GroupActive,
         Error::Overloaded => Refusal::Overloaded,
         Error::Meta(MetadataError::Unavailable) | Error::NotOwner => Refusal::Unavailable,
         _ => return CommitReply::Unknown,

@@ -3,6 +3,7 @@
 //! Those two know only ranges and their offsets. Partitions and Kafka's offsets belong here.
 
 pub(crate) mod fetch;
+pub(crate) mod import;
 pub(crate) mod ledgers;
 pub(crate) mod pins;
 pub(crate) mod produce;

@@ -279,7 +279,7 @@ fn error_of(ctx: &Context, Failure { cause, outcome }: Failure) -> Error {
         (_, Cause::Transaction(TransactionRefusal::UnknownProducer)) => Error::UnknownProducer,
         (_, Cause::Transaction(TransactionRefusal::Denied)) => Error::ForeignProducer,
         (_, Cause::Transaction(TransactionRefusal::TooManyAborts)) => Error::NotWritable(
-            "The topic retains too many aborted transactions. Shorten its retention, or delete old records.",
+            "The topic retains too many aborted transactions. Run `malachi explain range`.",
         ),
         (_, Cause::Fenced) => Error::Fenced,
         (_, Cause::WrongSequence) => Error::WrongSequence,
@@ -291,6 +291,7 @@ fn error_of(ctx: &Context, Failure { cause, outcome }: Failure) -> Error {
 /// What a topic demands of a batch.
 struct Rules {
     state: TopicState,
+    is_importing: bool,
     partitions: usize,
     bytes_max: usize,
     needs_keys: bool,
@@ -304,6 +305,7 @@ impl Rules {
         let limit = |name| settings.get(name).filter(|_| !settings.uses_append_time())?.parse::<i64>().ok();
         Self {
             state: topic.state,
+            is_importing: topic.is_importing(),
             partitions: topic.partition_count(),
             bytes_max: settings.message_bytes_max(),
             needs_keys: settings.is_compacted(),
@@ -320,6 +322,8 @@ impl Rules {
             Err(Error::NoSuchPartition)
         } else if self.state != TopicState::Active {
             Err(Error::NotWritable("The topic is sealed, and accepts no more records."))
+        } else if self.is_importing {
+            Err(Error::NotWritable("The topic accepts no producers until `malachi import kafka --finish`."))
         } else if batch.wire_len() > self.bytes_max {
             Err(Error::TooLarge { bytes: batch.wire_len(), max: self.bytes_max })
         } else if batch

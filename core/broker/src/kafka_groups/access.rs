@@ -1,7 +1,4 @@
-//! Which names a group may have, who may take part in it, and how much memory a user may fill with groups.
-
-use std::collections::BTreeMap;
-use std::sync::Arc;
+//! Which names a group may have, and who may take part in it.
 
 use types::GroupName;
 
@@ -50,31 +47,4 @@ pub(super) fn may_list(ctx: &Context, session: &Session, name: &GroupName, group
     };
     is_visible && auth::can_describe_group(ctx, session, name.as_bytes())
         || auth::lists_group(ctx, session, name.as_bytes())
-}
-
-/// The memory of some groups or transactional ids, by user.
-#[derive(Debug, Default)]
-pub(crate) struct Usage {
-    total: usize,
-    by_user: BTreeMap<Arc<str>, usize>,
-}
-
-impl Usage {
-    pub(super) fn total(&self) -> usize {
-        self.total
-    }
-
-    /// A user may have as much as remains free, so no user can lock out the others.
-    pub(crate) fn room(&self, user: &str, limit: usize) -> usize {
-        limit.saturating_sub(self.total + self.by_user.get(user).unwrap_or(&0)) / 2
-    }
-
-    pub(crate) fn replace(&mut self, user: &Arc<str>, before: usize, after: usize) {
-        self.total = self.total + after - before;
-        let own = self.by_user.entry(user.clone()).or_default();
-        *own = *own + after - before;
-        if *own == 0 {
-            self.by_user.remove(user);
-        }
-    }
 }

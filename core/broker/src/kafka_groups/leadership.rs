@@ -1,11 +1,12 @@
-//! Opens and closes coordinator topics as this node gains and loses the vnodes that own them.
+//! Opens and closes coordinator topics as this node gains and loses the vnodes that own them. The coordinators
+//! of groups and of transactions share this.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use metadata::vnode::{self, Command, Coordinator, OpenCoordinator};
+use metadata::vnode::{self, Command, Coordinator, OpenCoordinator, Usage};
 use types::{Term, TopicId, TopicName, VnodeId};
 
-use super::access::Usage;
 use super::group::Group;
 use super::machine::Machine;
 use super::{KafkaGroups, fail};
@@ -16,10 +17,10 @@ use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::probe::probe;
 use crate::runtime::VnodeResult;
-use crate::runtime::tags::Proposal;
 use crate::runtime::tags::kafka_groups::{KafkaGroupsProposal, KafkaGroupsTimer};
+use crate::runtime::tags::{Proposal, Timer};
 
-pub(crate) const REOPEN_DELAY: Duration = Duration::from_secs(1);
+const REOPEN_DELAY: Duration = Duration::from_secs(1);
 /// Requests that wait for one coordinator topic to open.
 pub(crate) const WAITING_MAX: usize = 4096;
 
@@ -45,20 +46,6 @@ impl Coordinated {
 }
 
 impl<W> Coordinated<W> {
-    /// Proposes a new epoch, and creates the topic if necessary.
-    pub(crate) fn open(
-        ctx: &mut Context,
-        name: &TopicName,
-        leadership: (VnodeId, Term),
-        tag: impl Into<Proposal>,
-    ) -> Self {
-        let existing = ctx.meta.vnode_state(leadership.0).coordinator(name).map(|(id, _)| id);
-        let id = existing.unwrap_or_else(|| TopicId(ctx.rt.random()));
-        let open = Command::OpenCoordinator(OpenCoordinator { name: name.clone(), id, now: ctx.rt.wall });
-        ctx.propose_as_leader(&open, tag);
-        Self { id, leadership, epoch: None, waiting: Vec::new(), usage: Usage::default() }
-    }
-
     pub(crate) fn rows<'a>(&self, meta: &'a Catalog, name: &TopicName) -> Option<&'a Coordinator> {
         meta.vnode_state(self.leadership.0).coordinator(name).map(|(_, rows)| rows)
     }
@@ -71,81 +58,126 @@ impl<W> Coordinated<W> {
 }
 
 /// The vnode and term in which this node may coordinate the topic.
-pub(crate) fn leadership(ctx: &Context, name: &TopicName) -> Option<(VnodeId, Term)> {
+pub(super) fn leadership(ctx: &Context, name: &TopicName) -> Option<(VnodeId, Term)> {
     let vnode = ctx.meta.vnode_for_name(name);
     let is_ready =
         ctx.rt.is_serving() && ctx.raft.is_ready_leader(vnode) && ctx.meta.vnode_state(vnode).owns(name);
     Some((vnode, ctx.raft.serving_term(vnode).filter(|_| is_ready)?))
 }
 
-/// The coordinator topics that have rows, in the vnodes that this node leads.
-pub(crate) fn used_topics(ctx: &Context) -> Vec<TopicName> {
-    let led = ctx.raft.led_groups().flat_map(|vnode| ctx.meta.vnode_state(vnode).coordinators());
-    led.filter(|(_, rows)| rows.groups().next().is_some()).map(|(name, _)| name.clone()).collect()
-}
+/// An owner that keeps the rows of some coordinator topics in memory.
+pub(crate) trait TopicOwner {
+    /// A request that waits for its topic to open.
+    type Waiting;
+    const STORES_TRANSACTIONS: bool;
+    /// Must lead to [`Self::follow_leadership`].
+    const REOPEN: Timer;
 
-impl KafkaGroups {
-    /// Opens the topics that have groups without waiting for a request, because their sessions must expire.
-    pub(super) fn follow_leadership(&mut self, ctx: &mut Context) {
-        let lost = self.topics.iter().filter(|(name, topic)| !topic.is_current(ctx, name));
+    fn topics(&mut self) -> &mut BTreeMap<TopicName, Coordinated<Self::Waiting>>;
+    /// Must lead to [`Self::on_opened`].
+    fn open_tag(topic: TopicName, leadership: (VnodeId, Term)) -> Proposal;
+    /// Returns whether the rows are usable.
+    fn load_topic(&mut self, ctx: &mut Context, name: &TopicName, rows: &Coordinator) -> bool;
+    fn unload_topic(&mut self, ctx: &mut Context, name: &TopicName);
+    fn resume(&mut self, ctx: &mut Context, request: Self::Waiting);
+    fn refuse(ctx: &mut Context, request: Self::Waiting);
+
+    /// Opens the topics that have rows without waiting for a request: sessions and transactions must time out.
+    fn follow_leadership(&mut self, ctx: &mut Context) {
+        let lost = self.topics().iter().filter(|(name, topic)| !topic.is_current(ctx, name));
         for name in Vec::from_iter(lost.map(|(name, _)| name.clone())) {
             self.close(ctx, &name);
         }
-        for name in used_topics(ctx).into_iter().filter(|name| !name.stores_transactions()) {
+        let led = ctx.raft.led_groups().flat_map(|vnode| ctx.meta.vnode_state(vnode).coordinators());
+        let used = led.filter(|(name, rows)| {
+            name.stores_transactions() == Self::STORES_TRANSACTIONS && rows.groups().next().is_some()
+        });
+        for name in Vec::from_iter(used.map(|(name, _)| name.clone())) {
             self.open(ctx, &name);
         }
     }
 
     /// Starts to open or create the topic if necessary. Returns `None` unless this node may coordinate it.
-    pub(super) fn open(&mut self, ctx: &mut Context, name: &TopicName) -> Option<&mut Coordinated> {
+    fn open(&mut self, ctx: &mut Context, name: &TopicName) -> Option<&mut Coordinated<Self::Waiting>> {
         let leadership = leadership(ctx, name)?;
-        Some(self.topics.entry(name.clone()).or_insert_with(|| {
-            Coordinated::open(
-                ctx,
-                name,
-                leadership,
-                KafkaGroupsProposal::Open { topic: name.clone(), leadership },
-            )
+        Some(self.topics().entry(name.clone()).or_insert_with(|| {
+            let existing = ctx.meta.vnode_state(leadership.0).coordinator(name).map(|(id, _)| id);
+            let id = existing.unwrap_or_else(|| TopicId(ctx.rt.random()));
+            let open = Command::OpenCoordinator(OpenCoordinator { name: name.clone(), id, now: ctx.rt.wall });
+            ctx.propose_as_leader(&open, Self::open_tag(name.clone(), leadership));
+            Coordinated { id, leadership, epoch: None, waiting: Vec::new(), usage: Usage::default() }
         }))
     }
 
-    pub(super) fn on_opened(
+    fn on_opened(
         &mut self,
         ctx: &mut Context,
         name: &TopicName,
         leadership: (VnodeId, Term),
         result: VnodeResult,
     ) {
-        let Some(topic) = self.topics.get_mut(name).filter(|it| it.leadership == leadership) else { return };
+        let Some(topic) = self.topics().get_mut(name).filter(|it| it.leadership == leadership) else {
+            return;
+        };
         let (Ok(vnode::Reply::CoordinatorOpened { topic: id, epoch }), None, Some(rows)) =
             (result, topic.epoch, topic.rows(&ctx.meta, name).cloned())
         else {
             return self.close_and_retry(ctx, name);
         };
         (topic.id, topic.epoch) = (id, Some(epoch));
-        let waiting = std::mem::take(&mut topic.waiting);
+        if !self.load_topic(ctx, name, &rows) {
+            return self.close_and_retry(ctx, name);
+        }
+        let waiting = self.topics().get_mut(name).map(|topic| std::mem::take(&mut topic.waiting));
+        waiting.into_iter().flatten().for_each(|request| self.resume(ctx, request));
+    }
+
+    fn close_and_retry(&mut self, ctx: &mut Context, name: &TopicName) {
+        self.close(ctx, name);
+        ctx.rt.timers.set_earliest(Self::REOPEN, ctx.rt.now.plus(REOPEN_DELAY));
+    }
+
+    fn close(&mut self, ctx: &mut Context, name: &TopicName) {
+        self.unload_topic(ctx, name);
+        let waiting = self.topics().remove(name).into_iter().flat_map(|topic| topic.waiting);
+        waiting.for_each(|request| Self::refuse(ctx, request));
+    }
+}
+
+impl TopicOwner for KafkaGroups {
+    type Waiting = (RequestId, Session, Request);
+    const STORES_TRANSACTIONS: bool = false;
+    const REOPEN: Timer = Timer::KafkaGroups(KafkaGroupsTimer::Reopen);
+
+    fn topics(&mut self) -> &mut BTreeMap<TopicName, Coordinated> {
+        &mut self.topics
+    }
+
+    fn open_tag(topic: TopicName, leadership: (VnodeId, Term)) -> Proposal {
+        KafkaGroupsProposal::Open { topic, leadership }.into()
+    }
+
+    fn load_topic(&mut self, ctx: &mut Context, _: &TopicName, rows: &Coordinator) -> bool {
         for (group, row) in rows.groups() {
             probe!("kafka: a new coordinator takes over members", !row.members.is_empty());
             self.groups.insert(group.clone(), Group::load(&ctx.rt, group, row));
             self.update(ctx, group, Machine::on_timer);
         }
-        for (id, session, request) in waiting {
-            self.on_request(ctx, id, &session, request);
-        }
+        true
     }
 
-    pub(super) fn close_and_retry(&mut self, ctx: &mut Context, name: &TopicName) {
-        self.close(ctx, name);
-        ctx.rt.timers.set_earliest(KafkaGroupsTimer::Reopen, ctx.rt.now.plus(REOPEN_DELAY));
-    }
-
-    fn close(&mut self, ctx: &mut Context, name: &TopicName) {
+    fn unload_topic(&mut self, ctx: &mut Context, name: &TopicName) {
         let groups = self.groups.iter().filter(|(_, group)| group.topic == *name);
         for group in Vec::from_iter(groups.map(|(group, _)| group.clone())) {
             self.unload(ctx, &group);
         }
-        for (id, ..) in self.topics.remove(name).into_iter().flat_map(|topic| topic.waiting) {
-            fail(ctx, id, GroupError::NotCoordinator);
-        }
+    }
+
+    fn resume(&mut self, ctx: &mut Context, (id, session, request): Self::Waiting) {
+        self.on_request(ctx, id, &session, request);
+    }
+
+    fn refuse(ctx: &mut Context, (id, ..): Self::Waiting) {
+        fail(ctx, id, GroupError::NotCoordinator);
     }
 }

@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::time::Duration;
 
-use metadata::vnode::Refusal;
+use metadata::vnode::{Refusal, Usage};
 use types::{GroupName, Instant, Rng, TopicName, VnodeId, limits};
 
 use crate::api::action::LogEvent;
@@ -40,11 +40,12 @@ use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::runtime::tags::kafka_groups::{KafkaGroupsCall, KafkaGroupsProposal, KafkaGroupsTimer};
 use crate::runtime::{CallResult, InternalEvent, ProposalError, VnodeResult};
-pub(crate) use access::{Usage, group_name};
+pub(crate) use access::group_name;
 use group::Group;
 pub(crate) use group::splits_of;
-use leadership::Coordinated;
+use leadership::{Coordinated, TopicOwner};
 use machine::{Effects, Machine, Step};
+pub(crate) use offsets::COMMIT_METADATA_BYTES_MAX;
 pub(crate) use splits::Splits;
 
 /// Clients retry a refusal for lack of room, so it is logged only this often.

@@ -45,7 +45,7 @@ use crate::runtime::tags::kafka_groups::{KafkaGroupsCall, KafkaGroupsTimer};
 use crate::runtime::tags::{Barrier, Scope};
 
 /// The metadata of one commit on one topic. Kafka limits a commit to a record batch of this size.
-const METADATA_BYTES_MAX: usize = 1024 * 1024;
+pub(crate) const COMMIT_METADATA_BYTES_MAX: usize = 1024 * 1024;
 /// Each expired group is a proposal.
 const EXPIRY_CHECKS_PER_STEP: usize = 16;
 
@@ -123,7 +123,7 @@ impl KafkaGroups {
         (name, offsets): (&TopicName, Offsets),
     ) -> Result<(), GroupError> {
         let (topic, partitions) = resolve(&ctx.meta, name, offsets.keys().next())?;
-        if offsets.values().map(|offset| offset.metadata.len()).sum::<usize>() > METADATA_BYTES_MAX {
+        if offsets.values().map(|offset| offset.metadata.len()).sum::<usize>() > COMMIT_METADATA_BYTES_MAX {
             return Err(GroupError::CommitTooLarge);
         }
         let ticket = Some(self.begin_commit(ctx, session, group, by, name)?);
@@ -131,7 +131,7 @@ impl KafkaGroups {
         let question = by.transaction.map(|InTransaction { producer, may_add }| {
             let write = Some(Write { epoch: producer.epoch, user: session.user.clone(), may_add });
             let (name, part) = (name.clone(), Part::Offsets(group.clone()));
-            Box::new(Question { producer: producer.id, topic, name, part, write })
+            Box::new(Question { producer: producer.id, topic, name, part, write, overdue: None })
         });
         let call = Accepted {
             id,
@@ -213,7 +213,7 @@ impl KafkaGroups {
         let question = change.call.question.clone();
         self.commits.in_flight.insert(sequence, change);
         let Some(question) = question else { return self.confirm_leadership(ctx, sequence) };
-        let target = Target::Group(ctx.meta.vnode_for_name(&TopicName::transactions(question.producer)));
+        let target = Target::coordinator_of(&ctx.meta, question.producer);
         ctx.call_leader(
             target,
             Message::Transaction(question),
@@ -229,7 +229,8 @@ impl KafkaGroups {
             if let Ok((_, Message::TransactionReply(it))) = result { it } else { Answer::Unavailable };
         let error = match answer {
             Answer::Open { number, .. } => {
-                change.changes.0.transaction = Some((TransactionKey { producer, number }, OffsetsStep::Hold));
+                let hold = OffsetsStep::Hold(change.user.clone());
+                change.changes.0.transaction = Some((TransactionKey { producer, number }, hold));
                 let (target, tag) = (Target::Topic(change.call.topic), KafkaGroupsCall::Commit(sequence));
                 return ctx.call_leader(target, change.message(), Retry::IfNotExecuted, tag);
             }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use types::{GroupName, TopicName};
 
 use super::classic::Classic;
+use super::leadership::TopicOwner;
 use super::machine::{Machine, Step};
 use super::{KafkaGroups, access, coordinator_vnode, fail};
 use crate::api::event::RequestId;

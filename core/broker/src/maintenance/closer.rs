@@ -204,6 +204,7 @@ fn probe(meta: &Catalog, topic: TopicId) -> Message {
         records: records.into(),
         sequence: None,
         transaction: None,
+        import: None,
     };
     Message::Append(Append { range, sub_batches: vec![sub_batch] })
 }

@@ -114,6 +114,9 @@ impl Maintenance {
                 self.orphans.on_topic_deleted(ctx, *topic, segments.clone());
             }
             InternalEvent::SegmentDeleted(segment) => self.orphans.on_segment_deleted(ctx, *segment),
+            InternalEvent::CompactionPaused(topic) => {
+                ctx.rt.compaction_pauses.insert(*topic, ctx.rt.now.plus(wire::backup::COMPACTION_PAUSE));
+            }
             InternalEvent::SegmentsReplaced(old) => {
                 old.iter().for_each(|segment| self.orphans.on_segment_deleted(ctx, *segment));
             }

@@ -29,7 +29,7 @@ use super::byte_budgets::Budgets;
 use super::consumed::consumed_by_all;
 use crate::api::maintenance_config::{ExpiryRefusal, LogEvent};
 use crate::context::Context;
-use crate::metadata::retention_rules::{Bounds, bounds};
+use crate::metadata::retention_rules::{Bounds, enforced_bounds};
 use crate::metadata::{CLUSTER, Catalog, MetadataError};
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 use crate::runtime::tags::maintenance::{MaintenanceProposal, MaintenanceTimer};
@@ -202,7 +202,7 @@ impl Retention {
         let is_finished = scan.step(&mut budget, segments, |(_, id), segment| {
             let topic = meta.state_for(id.range.topic).topic(id.range.topic);
             if let Some(topic) = topic.filter(|topic| !self.awaits_policy(topic)) {
-                self.budgets.measure(id, segment, bounds(defaults, meta.cluster(), topic).budgets);
+                self.budgets.measure(id, segment, enforced_bounds(defaults, meta.cluster(), topic).budgets);
             }
             Visit::Cost(1)
         });
@@ -295,7 +295,7 @@ impl Retention {
     ) -> Option<usize> {
         let (vnode, defaults) = (ctx.meta.state_for(range.topic), &ctx.rt.config.retention);
         let Some(topic) = vnode.topic(range.topic) else { return Some(0) };
-        let bounds = bounds(defaults, ctx.meta.cluster(), topic);
+        let bounds = enforced_bounds(defaults, ctx.meta.cluster(), topic);
         let start = vnode.range(range).map(|row| row.start).filter(|start| *start > Offset::ZERO);
         if (bounds == Bounds::NONE && start.is_none())
             || self.refused.contains(&range)

@@ -384,14 +384,16 @@ fn event_for(command: &Bytes, audience: Option<Audience>, reply: &Reply) -> Opti
         Reply::TopicPinned { replaced } if !replaced.is_empty() => {
             return Some(InternalEvent::RangesReplaced(replaced.clone()));
         }
-        Reply::Compacted { removed } => return Some(InternalEvent::SegmentsReplaced(removed.clone())),
+        Reply::Compacted { removed } if !removed.is_empty() => {
+            return Some(InternalEvent::SegmentsReplaced(removed.clone()));
+        }
         Reply::TopicDeleted { segments } => Some(segments.clone()),
         _ => None,
     };
     Some(match Command::read(command)? {
-        Command::CreateTopic(create) | Command::CreateTopicWith { create, .. } => {
-            InternalEvent::TopicCreated(create.name)
-        }
+        Command::CreateTopic(create)
+        | Command::CreateTopicWith { create, .. }
+        | Command::BeginImport { create, .. } => InternalEvent::TopicCreated(create.name),
         Command::RestoreTopic(export) => {
             InternalEvent::TopicCreated(export.topic().1.name.as_str().to_owned().into())
         }
@@ -418,6 +420,9 @@ fn event_for(command: &Bytes, audience: Option<Audience>, reply: &Reply) -> Opti
         }
         Command::OpenLedger { range } => InternalEvent::LedgerChanged(range),
         Command::AdvanceLedger(it) => InternalEvent::LedgerChanged(it.range),
+        Command::Compact { range, step: metadata::vnode::CompactionStep::Pause } => {
+            InternalEvent::CompactionPaused(range.topic)
+        }
         Command::SetOwnership(_) => InternalEvent::OwnershipChanged,
         Command::ResetGroup(to) if to.positions.is_empty() => {
             InternalEvent::GroupDeleted { topic: to.topic, group: GroupName::new(&to.group).ok()? }

@@ -37,6 +37,8 @@ pub enum MetadataError {
     GroupReset,
     #[error("the commit would replace native offsets")]
     NativeOffsets,
+    #[error("the consumer group has commits of its own")]
+    GroupHasCommits,
     #[error("the vnode has not reached the machine version of the command")]
     UpgradePending,
     /// Refused for a reason that our own checks should have caught.
@@ -69,6 +71,7 @@ impl From<Refusal> for MetadataError {
             Refusal::TooManyRanges => Self::TooManyRanges,
             Refusal::Sealed => Self::Sealed,
             Refusal::NativeOffsets => Self::NativeOffsets,
+            Refusal::GroupHasCommits => Self::GroupHasCommits,
             Refusal::GroupReset => Self::GroupReset,
             Refusal::TooManyGroups => Self::TooManyGroups,
             Refusal::NotOwner | Refusal::Migrating => Self::Migrating,

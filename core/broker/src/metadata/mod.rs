@@ -51,6 +51,8 @@ mod state_machine;
 mod stats;
 pub(crate) mod summaries;
 pub(crate) mod topic_settings;
+mod transaction_recovery;
+pub(crate) mod transaction_row;
 mod version_mismatch;
 
 use types::VnodeId;

@@ -11,11 +11,12 @@ use consensus::host::sole_voter;
 use metadata::cluster::Cluster;
 pub use metadata::vnode::LocalReplica;
 use metadata::vnode::{Survivor, Vnode};
-use types::{NodeId, SegmentId, TopicId, VnodeId, WallTime};
+use types::{NodeId, RangeId, SegmentId, TopicId, TopicName, VnodeId, WallTime};
 
 use super::CLUSTER;
 use super::catalog::token_of;
 use super::salvage::SalvagedCatalog;
+pub use super::transaction_recovery::{Evidence, Outcome, Outcomes};
 use crate::api::build::Build;
 
 /// The metadata of the new cluster.
@@ -26,6 +27,8 @@ pub struct Recovered {
     pub topics: BTreeSet<TopicId>,
     /// Replicas of any other segment must leave the log directory before the broker starts.
     pub segments: BTreeSet<SegmentId>,
+    /// What the operator must know about Kafka transactions.
+    pub transactions: Vec<String>,
 }
 
 impl SalvagedCatalog {
@@ -35,6 +38,7 @@ impl SalvagedCatalog {
         &self,
         node: NodeId,
         replicas: impl Iterator<Item = (SegmentId, LocalReplica)>,
+        evidence: &Evidence,
         now: WallTime,
         salt: u32,
     ) -> Result<Recovered, String> {
@@ -72,13 +76,33 @@ impl SalvagedCatalog {
         }
         let mut states = vec![(CLUSTER, cluster.encode_snapshot())];
         Cluster::decode_snapshot(states[0].1.clone()).map_err(|error| error.to_string())?;
-        for (id, vnode) in &vnodes {
+        let mut transactions = Vec::new();
+        for (id, vnode) in &mut vnodes {
+            evidence.ranges.iter().for_each(|(range, first)| vnode.recover_ledger(*range, *first, None, now));
+            let is_own = |_: &Vnode, name: &TopicName| ring.route(token_of(name)) == Some(*id);
+            transactions.extend(evidence.recover_coordinators(vnode, is_own, now));
             let state = vnode.encode_snapshot();
             Vnode::decode_snapshot(state.clone()).map_err(|error| error.to_string())?;
             states.push((*id, state));
         }
         let segments = vnodes.values().flat_map(Vnode::segment_ids).collect();
-        Ok(Recovered { files: sole_voter::directory(node, states.into_iter(), salt), topics, segments })
+        Ok(Recovered {
+            files: sole_voter::directory(node, states.into_iter(), salt),
+            topics,
+            segments,
+            transactions,
+        })
+    }
+
+    /// Whether the range is known to have Kafka transactions.
+    #[must_use]
+    pub fn has_ledger(&self, range: RangeId) -> bool {
+        self.vnodes.values().any(|vnode| vnode.ledger(range).is_some())
+    }
+
+    /// Adds the outcomes of transactions whose markers this node lacks.
+    pub fn complete(&self, outcomes: &mut Outcomes) {
+        self.vnodes.values().for_each(|vnode| outcomes.complete_from(vnode));
     }
 
     /// The other nodes that are registered or hold replicas, and were not removed.

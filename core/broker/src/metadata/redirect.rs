@@ -72,6 +72,7 @@ pub(super) fn topic_of(command: &Command) -> Option<TopicId> {
         | Command::AlterTopic { topic, .. }
         | Command::PinTopic { topic, .. }
         | Command::UnpinTopic { topic }
+        | Command::FinishImport { topic }
         | Command::AddPartitions { topic, .. }
         | Command::BindTopicPolicy { topic, .. } => Some(*topic),
         Command::SplitRange { range }
@@ -94,6 +95,7 @@ pub(super) fn topic_of(command: &Command) -> Option<TopicId> {
         Command::ExpireGroup(expire) => Some(expire.topic),
         Command::CreateTopic(_)
         | Command::CreateTopicWith { .. }
+        | Command::BeginImport { .. }
         | Command::PoliciesChanged
         | Command::OpenCoordinator(_)
         | Command::CommitPositions { .. }
@@ -111,9 +113,9 @@ pub(super) fn topic_of(command: &Command) -> Option<TopicId> {
 /// The name of the topic that `command` creates, if any.
 pub(super) fn name_of(command: &Command) -> Option<TopicName> {
     match command {
-        Command::CreateTopic(create) | Command::CreateTopicWith { create, .. } => {
-            TopicName::new(&create.name).ok()
-        }
+        Command::CreateTopic(create)
+        | Command::CreateTopicWith { create, .. }
+        | Command::BeginImport { create, .. } => TopicName::new(&create.name).ok(),
         Command::OpenCoordinator(open) => Some(open.name.clone()),
         Command::RestoreTopic(export) => Some(export.topic().1.name.clone()),
         _ => None,

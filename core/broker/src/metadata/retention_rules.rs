@@ -50,6 +50,11 @@ pub(crate) fn bounds(defaults: &RetentionConfig, cluster: &Cluster, topic: &Topi
     }
 }
 
+/// The limits by which retention deletes now.
+pub(crate) fn enforced_bounds(defaults: &RetentionConfig, cluster: &Cluster, topic: &Topic) -> Bounds {
+    if topic.is_importing() { Bounds::NONE } else { bounds(defaults, cluster, topic) }
+}
+
 /// Applies a policy on top of the defaults.
 pub(crate) fn policy_bounds(defaults: &RetentionConfig, policy: &Policy) -> Bounds {
     let age_max = policy.age_ms_max.or(defaults.age_ms_max);
@@ -100,7 +105,7 @@ impl Bounds {
 /// The limits of a topic, or none if it is unknown.
 pub(crate) fn retention_bounds(meta: &Catalog, config: &Config, topic: TopicId) -> Bounds {
     let entry = meta.state_for(topic).topic(topic);
-    entry.map_or(Bounds::NONE, |entry| bounds(&config.retention, meta.cluster(), entry))
+    entry.map_or(Bounds::NONE, |entry| enforced_bounds(&config.retention, meta.cluster(), entry))
 }
 
 /// The age and size at which an active segment must be sealed, so that retention can delete its records

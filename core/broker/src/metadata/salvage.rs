@@ -31,7 +31,7 @@ pub struct SalvagedCatalog {
     pub is_newer_format: bool,
     /// Empty if the node had no replica of the cluster Raft group.
     pub cluster: Cluster,
-    pub(super) vnodes: BTreeMap<VnodeId, Vnode>,
+    pub(crate) vnodes: BTreeMap<VnodeId, Vnode>,
 }
 
 impl SalvagedCatalog {
@@ -83,8 +83,11 @@ impl SalvagedCatalog {
             let entry = raft::command_of(data).and_then(|entry| Origin::decode_entry(&entry).ok());
             let Some((origin, command)) = entry else { continue };
             // After a lost entry the state machine may refuse this command, but the name is still right.
-            if let Some(Command::CreateTopic(create) | Command::CreateTopicWith { create, .. }) =
-                Command::read(&command).filter(|_| id != CLUSTER)
+            if let Some(
+                Command::CreateTopic(create)
+                | Command::CreateTopicWith { create, .. }
+                | Command::BeginImport { create, .. },
+            ) = Command::read(&command).filter(|_| id != CLUSTER)
             {
                 self.names.extend(TopicName::new(&create.name).map(|name| (create.id, name)));
             }

@@ -55,9 +55,14 @@ pub(super) fn infer_result(state: &Vnode, outcome: Option<Outcome>, entry: &Byte
         }
         (Some(Outcome::PolicyEpochRaised), Some(Command::PoliciesChanged)) => Reply::PolicyEpochRaised,
         (Some(Outcome::GroupExpired), Some(Command::ExpireGroup(_))) => Reply::GroupExpired,
-        (None, Some(Command::CreateTopic(create) | Command::CreateTopicWith { create, .. })) => {
-            created(create.id)?
-        }
+        (
+            None,
+            Some(
+                Command::CreateTopic(create)
+                | Command::CreateTopicWith { create, .. }
+                | Command::BeginImport { create, .. },
+            ),
+        ) => created(create.id)?,
         (None, Some(Command::RestoreTopic(export))) => created(export.topic().0)?,
         _ => return None,
     };

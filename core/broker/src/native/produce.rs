@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use metadata::vnode::TopicState;
+use metadata::vnode::{Topic, TopicState};
 use types::{RangeId, RecordId, TopicId};
 use wire::response::{Run, StoredAt};
 use wire::{Effect, Payload, Reason};
@@ -58,8 +58,13 @@ fn submit(
         sequence,
         sample: None,
         transaction: None,
+        import: None,
     };
-    if ctx.meta.state_for(topic).topic(topic).is_some_and(|row| row.ext.settings.is_compacted()) {
+    let row = ctx.meta.state_for(topic).topic(topic);
+    if row.is_some_and(Topic::is_importing) {
+        return Err(Reason::TopicImporting);
+    }
+    if row.is_some_and(|row| row.ext.settings.is_compacted()) {
         let scan = || records.decode().is_ok_and(|decoded| decoded.has_null_key());
         if partitioned.as_ref().map_or_else(scan, |it| it.has_null_key) {
             return Err(Reason::KeyRequired);

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::task::Poll;
 
 use bytes::Bytes;
-use metadata::vnode::{Range, Vnode};
+use metadata::vnode::{Range, Topic, Vnode};
 use types::cursor::{Cursor, SpanPosition};
 use types::lineage::Walk;
 use types::{KeySpan, Offset, RangeId, RangeSeq, TopicId, WallTime, limits};
@@ -15,6 +15,7 @@ use wire::{Payload, Reason};
 
 use super::consume::{Deps, reason_of};
 use super::positions;
+use super::skipped_records::earliest_positions;
 use crate::api::event::RequestId;
 use crate::api::session::{Operation, Role, Session};
 use crate::auth;
@@ -33,6 +34,8 @@ pub(super) struct Seeks(BTreeMap<RequestId, Seek>);
 struct Seek {
     topic: TopicId,
     at: WallTime,
+    /// Whether it stops at the last stable offset, so that its reader gets whole transactions.
+    is_stable: bool,
     /// The freshness ticket issued when the seek arrived.
     ticket: u64,
     /// The record that is sought. Its position replaces what the time gives for the keys of its range.
@@ -73,9 +76,20 @@ impl Seeks {
     ) {
         let Deps { ctx, reader, .. } = deps;
         let (vnode, ticket) = (ctx.meta.state_for(topic), reader.next_ticket());
+        let is_stable = at == Search::END;
+        let at = if at.0 == wire::backup::SEEK_HIGH_WATERMARK { Search::END } else { at };
         self.0.insert(
             id,
-            Seek { topic, at, ticket, record, found: Vec::new(), pending: Walk::default(), in_flight: 0 },
+            Seek {
+                topic,
+                at,
+                is_stable,
+                ticket,
+                record,
+                found: Vec::new(),
+                pending: Walk::default(),
+                in_flight: 0,
+            },
         );
         // Any seek but one to the beginning may stop at the end of a range.
         if at == WallTime(0) {
@@ -95,6 +109,10 @@ impl Seeks {
         };
         let beginning = positions::resolve_in((vnode, seek.topic), &[], &[], &[all]);
         match seek.at {
+            // A cursor with offset 0 in a later partition would pass for one that retention has overtaken.
+            WallTime(0) if vnode.topic(seek.topic).is_some_and(Topic::is_fixed) => {
+                seek.found = earliest_positions(vnode, seek.topic);
+            }
             WallTime(0) => seek.found = beginning,
             Search::END => seek.pending.extend(writable_positions(vnode, seek.topic)),
             _ => seek.pending.extend(beginning),
@@ -112,7 +130,7 @@ impl Seeks {
         // Another of its searches may have failed the seek.
         let Some(mut seek) = self.0.remove(&id) else { return };
         seek.in_flight -= 1;
-        match result {
+        match seek.limit(deps, searched.0, result) {
             Ok(found) => seek.record(deps.ctx.meta.state_for(seek.topic), searched, found),
             Err(error) => return deps.ctx.reply(id, Err(reason_of(error))),
         }
@@ -125,7 +143,8 @@ impl Seeks {
         {
             let search = Search::new(RangeId { topic: seek.topic, seq: range }, seek.at, seek.ticket);
             let tag = ReadTag::Native(NativeRead::Search(id, range, span));
-            match deps.reader.search(deps.ctx, deps.writer, search, tag) {
+            match deps.reader.search(deps.ctx, deps.writer, search, tag).map(|it| seek.limit(deps, range, it))
+            {
                 Poll::Pending => seek.in_flight += 1,
                 Poll::Ready(Ok(found)) => {
                     seek.record(deps.ctx.meta.state_for(seek.topic), (range, span), found)
@@ -141,6 +160,23 @@ impl Seeks {
 }
 
 impl Seek {
+    fn limit(
+        &self,
+        deps: &Deps<'_>,
+        seq: RangeSeq,
+        found: Result<TimeOffset, ReadError>,
+    ) -> Result<TimeOffset, ReadError> {
+        let range = RangeId { topic: self.topic, seq };
+        match (found?, deps.reader.stable(deps.ctx, deps.writer, range).filter(|_| self.is_stable)) {
+            (_, Some(stable)) if !stable.is_current => Err(ReadError::Unavailable),
+            (TimeOffset::At(end), Some(stable)) => {
+                let start = deps.ctx.meta.state_for(self.topic).start_of(range);
+                Ok(TimeOffset::At(stable.end.max(start).min(end)))
+            }
+            (found, _) => Ok(found),
+        }
+    }
+
     fn record(&mut self, vnode: &Vnode, (range, span): (RangeSeq, KeySpan), found: TimeOffset) {
         match found {
             TimeOffset::At(next) => self.found.push(SpanPosition { range, span, next }),

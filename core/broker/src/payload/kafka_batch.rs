@@ -69,6 +69,7 @@ impl KafkaBatch {
             crc,
             sequence,
             sample: None,
+            import: None,
             transaction,
         }
     }

@@ -9,7 +9,7 @@ use storage::format::batch::{Batch, Flags};
 use types::keyspace::KeyHash;
 use types::{Encoding, KeySpan, Offset};
 
-use super::{Decoded, MalformedBatch, sparse};
+use super::{Decoded, MalformedBatch, is_imported, sparse};
 
 /// What a stored Kafka batch lacks: its base offset and its length.
 const UNSTORED_BYTES: usize = batch::HEADER_BYTES - batch::STORED_HEADER_BYTES;
@@ -63,6 +63,9 @@ impl Projection {
         // A record is rarely longer in Kafka's encoding than in ours, and then by a few bytes.
         let native = match kafka_header(batch) {
             None if sparse::is_empty(batch) => return Some(0),
+            _ if self.from > batch.header.base_offset && self.from >= sparse::records_end(batch) => {
+                return Some(0);
+            }
             // Some clients never get past a batch whose records all precede their offset.
             Some(it) if batch.header.flags.has(Flags::SPARSE) && self.from > batch.header.base_offset => {
                 it.native_bytes as usize
@@ -83,7 +86,11 @@ impl Projection {
 
     /// No record of the batch has a larger timestamp. `None` if only [`Self::timestamps`] can tell.
     pub(crate) fn timestamp_max(self, batch: &Batch) -> Option<u64> {
-        if self.uses_append_time { Some(batch.header.append_time.0) } else { declared_timestamp_max(batch) }
+        if self.uses_append_time && !is_imported(batch) {
+            Some(batch.header.append_time.0)
+        } else {
+            declared_timestamp_max(batch)
+        }
     }
 
     /// Visits each timestamp that is not negative, with the record's partition offset if it is wanted.
@@ -105,6 +112,9 @@ impl Projection {
     }
 
     fn append_time(self, batch: &Batch) -> Option<i64> {
+        if is_imported(batch) {
+            return kafka_header(batch)?.append_time();
+        }
         self.uses_append_time.then_some(batch.header.append_time.0.cast_signed())
     }
 
@@ -141,7 +151,7 @@ impl Projection {
             served.parts.extend(batch::serve(&batch.payload, base, append_time)?);
             let count = kafka_header(batch).filter(|it| !it.control).map_or(0, |it| it.count);
             served.count = served.count.saturating_add(count);
-            served.end = Some(self.base + header.end_offset().0);
+            served.end = Some(self.base + sparse::records_end(batch).0);
             return Ok(());
         };
         let mut builder = None;
@@ -174,7 +184,7 @@ impl Frames {
     #[must_use]
     pub fn work_bytes(&self, accepts_zstd: bool) -> usize {
         let work = |(it, batch): &(Projection, Batch)| {
-            it.converted_bytes(batch, accepts_zstd).or(it.uses_append_time.then_some(batch.payload.len()))
+            it.converted_bytes(batch, accepts_zstd).or(it.append_time(batch).map(|_| batch.payload.len()))
         };
         self.0.iter().filter_map(work).sum()
     }

@@ -8,6 +8,7 @@
 //! converted records when a native client reads it.
 
 mod compact;
+mod import;
 mod kafka_batch;
 mod kafka_read;
 mod partition;
@@ -28,6 +29,8 @@ use types::record::RecordScanner;
 use types::{Compression, Encoding, KeySpan, Keyspace, Offset, Position, ProducerSequence, limits};
 
 pub(crate) use compact::{Aborted, KeyMap, Rewriter, Rules, Source, work_bytes};
+pub use import::ImportedFrames;
+pub(crate) use import::{imported_header, is_imported};
 pub use kafka_batch::KafkaBatch;
 pub(crate) use kafka_batch::{kafka_checksum, kafka_sequence, original_kafka_checksum};
 pub use kafka_read::{Frames, Served};
@@ -37,7 +40,7 @@ pub use routes::{Partitioned, RouteTable, Routes};
 pub use slice::BatchSlice;
 pub(crate) use slice::{Budget, KeyFilter, Remainder, Selection};
 use sparse::Offsets;
-pub(crate) use sparse::{Removed, first_record};
+pub(crate) use sparse::{Removed, first_record, needs_decoding};
 pub(crate) use transaction::{TransactionTracker, transaction_fields, transaction_of};
 
 /// A key sample comes from this many leading records of a batch, which bounds the decoding cost.
@@ -85,6 +88,7 @@ pub(crate) struct Records {
     /// Taken while the records were decompressed anyway.
     pub(crate) sample: Option<KeySample>,
     pub(crate) transaction: Option<Box<peer::message::primary::TransactionStep>>,
+    pub(crate) import: Option<Box<peer::message::primary::ImportedFrame>>,
 }
 
 /// The position of one record's key, or `None` if it has no key.

@@ -159,6 +159,7 @@ impl<'a> Encoder<'a> {
             sequence: self.request.sequence,
             sample: key_sample,
             transaction: None,
+            import: None,
         }
     }
 }

@@ -5,7 +5,7 @@
 //! to filter them by key, or to meet a byte limit that is smaller than the batch.
 //!
 //! A Kafka batch is treated like a compressed one, and is converted wherever that would be decompressed.
-//! The node does decode a compacted batch, whose offsets depend on its records.
+//! A task of the node decodes a compacted batch, whose offsets depend on its records.
 
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};

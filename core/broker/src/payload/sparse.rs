@@ -10,6 +10,7 @@
 //! `skipped` counts the offsets without a record before each record, and `length` the bytes of those counts.
 //! A sparse Kafka frame has its sequence in the payload, so `first_sequence` in its header is free for the
 //! original's [`kafka_checksum`](super::kafka_checksum). A completed transaction has no retries, and needs none.
+//! Once no retry can name a sparse frame, it may also span the removed offsets after its batch.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use storage::format::batch::{Batch, Flags};
@@ -45,6 +46,27 @@ pub(crate) fn is_empty(Batch { header, payload }: &Batch) -> bool {
 /// Whether the frame has a record at each of its offsets.
 pub(crate) fn is_dense(batch: &Batch) -> bool {
     !batch.header.flags.has(Flags::SPARSE) && !is_empty(batch)
+}
+
+/// Whether the frame must be decompressed or converted to find the offsets of its records.
+pub(crate) fn needs_decoding(Batch { header, .. }: &Batch) -> bool {
+    header.flags.has(Flags::SPARSE) && !header.flags.encoding().is_plain()
+}
+
+/// No record of the frame is at or after this offset. Decodes no record.
+pub(super) fn records_end(Batch { header, payload }: &Batch) -> Offset {
+    let span = match header.flags.encoding() {
+        _ if !header.flags.has(Flags::SPARSE) => None,
+        Encoding::Kafka => kafka::batch::Header::of(payload)
+            .ok()
+            .map(|it| u64::from(it.last_offset_delta.cast_unsigned()) + 1),
+        Encoding::Native(_) => split(payload).ok().map(|(mut index, _)| {
+            std::iter::from_fn(|| index.varint().ok())
+                .map(|it| it.saturating_add(1))
+                .fold(0, u64::saturating_add)
+        }),
+    };
+    header.base_offset.plus(span.unwrap_or(u64::MAX).min(header.record_count.into()))
 }
 
 /// The offset of the frame's first record at or after `from`. A malformed frame is taken to be dense.

@@ -41,6 +41,7 @@ fn request(codec: Compression, records: impl IntoIterator<Item = (Option<u8>, us
         sequence: None,
         sample: None,
         transaction: None,
+        import: None,
     }
 }
 

@@ -49,7 +49,7 @@ impl TransactionTracker {
     pub(crate) fn to_ledger(&self, through: Offset) -> Ledger {
         let mut open = Vec::from_iter(self.open.values().copied());
         open.sort_unstable_by_key(|it| it.first);
-        Ledger { through, open, aborts: self.aborts.clone() }
+        Ledger { through, open, aborts: self.aborts.clone(), ..Ledger::default() }
     }
 }
 
@@ -77,6 +77,15 @@ impl Records {
         let producer = (marker.producer.0.cast_signed(), marker.epoch.0.try_into().unwrap_or(i16::MAX));
         let records = stored_marker(producer, marker.is_commit, now.0.cast_signed());
         let (crc, transaction) = (crc32fast::hash(&records), Some(Box::new(TransactionStep::End(marker))));
-        Self { records, encoding: Encoding::Kafka, count: 1, crc, sequence: None, sample: None, transaction }
+        Self {
+            records,
+            encoding: Encoding::Kafka,
+            count: 1,
+            crc,
+            sequence: None,
+            sample: None,
+            transaction,
+            import: None,
+        }
     }
 }

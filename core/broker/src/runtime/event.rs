@@ -70,6 +70,8 @@ pub(crate) enum InternalEvent {
     SegmentDeleted(SegmentId),
     /// Compaction has swapped these out, or discarded them before their swap.
     SegmentsReplaced(Vec<SegmentId>),
+    /// A backup needs the segments of this topic to stay.
+    CompactionPaused(TopicId),
     GroupDeleted {
         topic: TopicId,
         group: GroupName,

@@ -13,11 +13,11 @@ mod space;
 pub(crate) mod tags;
 mod timers;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use peer::Message;
-use types::{Instant, NodeId, Rng, WallTime};
+use types::{Instant, NodeId, Rng, TopicId, WallTime};
 
 use crate::api::action::{Action, Actions, LogEvent, StopReason};
 use crate::api::config::Config;
@@ -57,6 +57,8 @@ pub(crate) struct Runtime {
     pub(crate) phase: Phase,
     pub(crate) liveness: liveness::Liveness,
     pub(crate) space: space::Space,
+    /// The topics that a backup keeps from being compacted, and until when.
+    pub(crate) compaction_pauses: BTreeMap<TopicId, Instant>,
     pub(crate) timers: Timers<tags::Timer>,
     pub(crate) rpcs: rpc::RpcTable<tags::Rpc>,
     /// Actions for the driver.
@@ -81,6 +83,7 @@ impl Runtime {
             phase: Phase::Recovering { replicas: None, metadata: false },
             liveness: liveness::Liveness::new(config.node),
             space: space::Space::default(),
+            compaction_pauses: BTreeMap::new(),
             timers: Timers::default(),
             rpcs: rpc::RpcTable::default(),
             out: Vec::new(),

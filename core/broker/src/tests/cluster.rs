@@ -18,6 +18,7 @@ mod forwarding;
 mod freshness;
 mod group_verdicts;
 mod hand_over;
+mod import;
 mod interrupted_repair;
 mod kafka_fetch;
 mod kafka_groups;

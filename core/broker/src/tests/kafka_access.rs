@@ -67,3 +67,26 @@ fn describing_a_group_allows_no_part_in_it() {
         assert!(is_denied(broker, change));
     }
 }
+
+#[test]
+fn transaction_grant_reserves_its_ids_and_no_group_grant_opens_them() {
+    use crate::api::kafka::transactions::{self as api, Op};
+    let broker = &mut TestBroker::with_topic();
+    let [init, describe] = [Op::Init { timeout_ms: 1000, current: None }, Op::Describe]
+        .map(|op| api::Request::Coordinator(types::GroupName::new(b"x1").unwrap(), op));
+    let succeeds = |broker: &mut TestBroker, request: &api::Request| {
+        let reply = api::Request::reply(broker.call_as(MONITOR, request.clone().into()));
+        matches!(reply, Some(api::Reply::Producer(_) | api::Reply::Described(..)))
+    };
+    grant(broker, "owner".to_owned(), "transaction", "x*");
+    for (operation, expected) in [
+        ("produce", [false, false]),
+        ("group", [false, false]),
+        ("describe_transaction", [false, true]),
+        ("transaction", [true, true]),
+    ] {
+        grant(broker, user_with(MONITOR), operation, "*");
+        assert_eq!([&init, &describe].map(|it| succeeds(broker, it)), expected, "{operation}");
+        broker.call(init.clone());
+    }
+}

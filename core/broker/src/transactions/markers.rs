@@ -10,7 +10,6 @@ use peer::message::group::{CommitReply, GroupKey, OffsetCommit};
 use peer::message::transaction::{Marker, Part};
 use types::{Codec, GroupName, Instant, ResetEpoch, TopicId, TopicName};
 
-use super::row::Row;
 use super::{AfterBarrier, COMPLETION_DELAY, NO_REQUEST, Transactions, wake};
 use crate::api::kafka::transactions::{Change, coordinator_topic};
 use crate::api::trace::Requester;
@@ -18,6 +17,7 @@ use crate::context::Context;
 use crate::deferred::Freshness;
 use crate::metadata::Catalog;
 use crate::metadata::leader_calls::{Retry, Target};
+use crate::metadata::transaction_row::Row;
 use crate::probe::probe;
 use crate::runtime::CallResult;
 use crate::runtime::tags::transactions::TransactionsCall;

@@ -11,11 +11,9 @@
 //! - Every transaction ends without its producer: an open one times out, and markers are retried for as long as
 //!   their topic exists.
 
-mod leadership;
 mod markers;
 mod orphans;
 mod requests;
-mod row;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests;
@@ -23,25 +21,24 @@ mod tests;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use metadata::vnode::{Command, StoreGroup};
-use types::{Codec, GroupName, Instant, ProducerId, TopicName, limits};
+use metadata::vnode::{Command, Coordinator, StoreGroup, Usage};
+use types::{Codec, GroupName, Instant, ProducerId, Term, TopicName, VnodeId, limits};
 
 use crate::api::action::LogEvent;
 use crate::api::event::{ConnectionId, RequestId};
 use crate::api::kafka::transactions::{Change, Error, Stats, coordinator_topic};
 use crate::context::Context;
 use crate::deferred::Deferred;
-use crate::kafka_groups::Usage;
+use crate::kafka_groups::leadership::{Coordinated, TopicOwner};
+use crate::metadata::transaction_row::{Row, State, Step};
+use crate::probe::probe;
 use crate::runtime::tags::transactions::{TransactionsCall, TransactionsProposal, TransactionsTimer};
-use crate::runtime::tags::{Barrier, Scope};
+use crate::runtime::tags::{Barrier, Proposal, Scope, Timer};
 use crate::runtime::{CallResult, InternalEvent, Runtime, VnodeResult};
 use crate::write::Writer;
-use leadership::Coordinated;
 use requests::{Job, Response};
-use row::{Row, State, Step};
 
-/// How long an unused id is kept, and how often its age is checked.
-const ID_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
+/// The longest time between two checks of an unused id's age.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
 /// How long the completion of a transaction waits to share a proposal with the next one's beginning. If it is
 /// lost, the next coordinator only repeats the markers.
@@ -54,7 +51,7 @@ const NO_REQUEST: RequestId = RequestId { connection: ConnectionId(u64::MAX), nu
 #[derive(Debug)]
 pub(crate) struct Transactions {
     /// The coordinator topics that this node has opened or is opening.
-    topics: BTreeMap<TopicName, Coordinated>,
+    topics: BTreeMap<TopicName, Coordinated<Job>>,
     /// The ids of the open ones.
     ids: BTreeMap<GroupName, Entry>,
     by_producer: BTreeMap<ProducerId, GroupName>,
@@ -146,7 +143,7 @@ impl Transactions {
             }
             TransactionsCall::CheckOrphan(orphan) => self.orphans.on_answer(ctx, *orphan, result),
             // The next check repeats it if necessary.
-            TransactionsCall::AbortOrphan => {}
+            TransactionsCall::EndOrphan => {}
         }
     }
 
@@ -160,11 +157,11 @@ impl Transactions {
                     {
                         self.send_once_stored(ctx, response, after);
                     } else {
-                        response.asker().fail(ctx, Error::NotCoordinator);
+                        response.requester().fail(ctx, Error::NotCoordinator);
                     }
                 }
                 AfterBarrier::Retry(job) if is_fresh => self.run(ctx, job),
-                AfterBarrier::Retry(job) => job.asker().fail(ctx, Error::Unavailable),
+                AfterBarrier::Retry(job) => job.requester().fail(ctx, Error::Unavailable),
                 AfterBarrier::Marker(number) => self.on_topic_checked(ctx, number, is_fresh),
             }
         }
@@ -174,6 +171,10 @@ impl Transactions {
         let open = self.ids.values().filter(|it| it.row.state == State::Open).count();
         let ending = self.ids.values().filter(|it| it.row.marker().is_some()).count();
         Stats { ids: self.ids.len(), open, ending, ..self.stats }
+    }
+
+    fn has_epoch(&self, name: &TopicName, epoch: u64) -> bool {
+        self.topics.get(name).is_some_and(|topic| topic.epoch == Some(epoch))
     }
 
     fn load(&mut self, ctx: &mut Context, id: &GroupName, row: Row, is_new: bool) {
@@ -204,8 +205,9 @@ impl Transactions {
         let Entry { row, held, parked, .. } = self.ids.remove(id).expect("it was just charged");
         row.producer_ids().for_each(|producer| drop(self.by_producer.remove(&producer)));
         ctx.rt.timers.cancel(TransactionsTimer::Id(id.clone()));
-        let waiting = held.iter().map(|(_, response)| response.asker()).chain(parked.iter().map(Job::asker));
-        waiting.for_each(|asker| asker.fail(ctx, Error::NotCoordinator));
+        let waiting =
+            held.iter().map(|(_, response)| response.requester()).chain(parked.iter().map(Job::requester));
+        waiting.for_each(|requester| requester.fail(ctx, Error::NotCoordinator));
     }
 
     fn step(&self, ctx: &mut Context, topic: &TopicName, owner: &str) -> Step {
@@ -254,6 +256,7 @@ impl Transactions {
     fn advance(&mut self, ctx: &mut Context, writer: &mut Writer, id: &GroupName) {
         let (now, entry) = (ctx.rt.now, self.ids.get_mut(id).expect("its timer ends with it"));
         let idle = Duration::from_millis(ctx.rt.confirmed_age_ms(entry.row.used_at).unwrap_or(0));
+        let retention = ctx.rt.config.kafka.transactional_id_retention;
         match entry.row.state {
             State::Open if now < entry.deadline => wake(ctx, id, entry.deadline),
             State::Open => {
@@ -263,7 +266,9 @@ impl Transactions {
             }
             State::Ending(_) if entry.stored < entry.changed => {}
             State::Ending(marker) => self.send_markers(ctx, writer, id, marker),
-            _ if idle < ID_RETENTION || entry.has_expired => wake(ctx, id, now.plus(EXPIRY_INTERVAL)),
+            _ if idle < retention || entry.has_expired => {
+                wake(ctx, id, now.plus((retention / 10).clamp(Duration::from_secs(1), EXPIRY_INTERVAL)))
+            }
             _ => (entry.has_expired, entry.changed) = (true, entry.changed + 1),
         }
         self.resume_parked(ctx, id);
@@ -325,6 +330,45 @@ impl Transactions {
             _ => {}
         }
         ctx.log(LogEvent::KafkaTransaction { id: id.clone(), change });
+    }
+}
+
+impl TopicOwner for Transactions {
+    type Waiting = Job;
+    const STORES_TRANSACTIONS: bool = true;
+    const REOPEN: Timer = Timer::Transactions(TransactionsTimer::Reopen);
+
+    fn topics(&mut self) -> &mut BTreeMap<TopicName, Coordinated<Job>> {
+        &mut self.topics
+    }
+
+    fn open_tag(topic: TopicName, leadership: (VnodeId, Term)) -> Proposal {
+        TransactionsProposal::Open { topic, leadership }.into()
+    }
+
+    fn load_topic(&mut self, ctx: &mut Context, name: &TopicName, rows: &Coordinator) -> bool {
+        for (id, row) in rows.groups().filter(|(id, _)| coordinator_topic(id) == *name) {
+            // Starting without a row could abort half of a committed transaction.
+            let Ok(row) = Row::from_bytes(row.header.clone()) else { return false };
+            probe!("transactions: a new coordinator takes over an unfinished one", !row.topics.is_empty());
+            self.load(ctx, id, row, false);
+        }
+        true
+    }
+
+    fn unload_topic(&mut self, ctx: &mut Context, name: &TopicName) {
+        let ids = self.ids.iter().filter(|(_, entry)| entry.topic == *name);
+        for id in Vec::from_iter(ids.map(|(id, _)| id.clone())) {
+            self.unload(ctx, &id);
+        }
+    }
+
+    fn resume(&mut self, ctx: &mut Context, job: Job) {
+        self.run(ctx, job);
+    }
+
+    fn refuse(ctx: &mut Context, job: Job) {
+        job.requester().fail(ctx, Error::NotCoordinator);
     }
 }
 

@@ -1,15 +1,15 @@
-//! Aborts the pending offsets that no coordinator will end: those that arrived after their transaction's marker,
+//! Ends the pending offsets that no coordinator will end: those that arrived after their transaction's marker,
 //! and those whose transaction a forced recovery has lost. They would block their group for good.
 //!
 //! This runs on the leader of the offsets' own vnode.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use metadata::vnode::{OffsetsStep, TransactionKey};
 use peer::Message;
 use peer::message::group::GroupKey;
-use peer::message::transaction::{Answer, Marker, Part, Question};
+use peer::message::transaction::{Answer, Marker, Overdue, Part, Question};
 use types::TopicName;
 
 use super::markers::end_offsets;
@@ -21,11 +21,14 @@ use crate::runtime::tags::transactions::{TransactionsCall, TransactionsTimer};
 
 /// Between two checks. Younger offsets are not asked about.
 const INTERVAL: Duration = Duration::from_secs(5);
+/// Confirmations of writes have the same limit on calls, which one user's offsets must not use up.
+const IN_FLIGHT_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct Orphans {
-    /// The questions in flight.
-    asked: BTreeSet<(GroupKey, TransactionKey)>,
+    /// What the current check has yet to ask about.
+    suspects: BTreeMap<(GroupKey, TransactionKey), TopicName>,
+    in_flight: usize,
 }
 
 pub(super) fn schedule(ctx: &mut Context) {
@@ -36,26 +39,36 @@ pub(super) fn schedule(ctx: &mut Context) {
 
 impl Orphans {
     pub(super) fn check(&mut self, ctx: &mut Context) {
-        let mut suspects = Vec::new();
+        schedule(ctx);
+        if !self.suspects.is_empty() {
+            return;
+        }
         for state in ctx.raft.led_groups().map(|vnode| ctx.meta.vnode_state(vnode)) {
             for ((topic, group), transaction, at) in state.pending_offsets() {
                 let key = GroupKey { topic: *topic, group: group.clone() };
                 if Duration::from_millis(ctx.rt.wall.0.abs_diff(at.0)) >= INTERVAL
                     && let Some(row) = state.topic(*topic)
-                    && self.asked.insert((key.clone(), transaction))
                 {
-                    suspects.push((key, row.name.clone(), transaction));
+                    self.suspects.insert((key, transaction), row.name.clone());
                 }
             }
         }
-        for (key, name, transaction) in suspects {
+        self.ask(ctx);
+    }
+
+    fn ask(&mut self, ctx: &mut Context) {
+        while self.in_flight < IN_FLIGHT_MAX
+            && let Some(((key, transaction), name)) = self.suspects.pop_first()
+        {
+            self.in_flight += 1;
             let (producer, part) = (transaction.producer, Part::Offsets(key.group.clone()));
-            let question = Box::new(Question { producer, topic: key.topic, name, part, write: None });
-            let target = Target::Group(ctx.meta.vnode_for_name(&TopicName::transactions(producer)));
+            let overdue = Some(Overdue { number: transaction.number, spans_loss: false });
+            let question =
+                Box::new(Question { producer, topic: key.topic, name, part, write: None, overdue });
+            let target = Target::coordinator_of(&ctx.meta, producer);
             let tag = TransactionsCall::CheckOrphan(Box::new((key, transaction)));
             ctx.call_leader(target, Message::Transaction(question), Retry::Idempotent, tag);
         }
-        schedule(ctx);
     }
 
     pub(super) fn on_answer(
@@ -64,10 +77,14 @@ impl Orphans {
         suspect: (GroupKey, TransactionKey),
         result: CallResult,
     ) {
-        self.asked.remove(&suspect);
+        self.in_flight -= 1;
+        self.ask(ctx);
         let (Ok((_, Message::TransactionReply(answer))), (key, transaction)) = (result, suspect) else {
             return;
         };
+        if answer == Answer::Committed {
+            return end_offsets(ctx, key, (transaction, OffsetsStep::Commit), TransactionsCall::EndOrphan);
+        }
         let is_orphan = match answer {
             Answer::Open { number, .. } | Answer::Ending(Marker { number, .. }) => {
                 number != transaction.number
@@ -75,7 +92,7 @@ impl Orphans {
             _ => answer == Answer::NotIncluded,
         };
         if is_orphan {
-            end_offsets(ctx, key, (transaction, OffsetsStep::Abort), TransactionsCall::AbortOrphan);
+            end_offsets(ctx, key, (transaction, OffsetsStep::Abort), TransactionsCall::EndOrphan);
         }
     }
 }

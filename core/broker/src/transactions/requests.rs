@@ -1,6 +1,6 @@
 //! Takes the requests of clients and the questions of peers to their transactional id, and checks permissions.
 //!
-//! A `group` grant reserves the ids that it matches. Any other id belongs to the first producer that uses it.
+//! A `transaction` grant reserves the ids that it matches. Any other id belongs to the first producer that uses it.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -8,21 +8,21 @@ use std::time::Duration;
 
 use metadata::vnode::TopicState;
 use peer::Message;
-use peer::message::transaction::{Answer, Part, Question};
+use peer::message::transaction::{Answer, Overdue, Part, Question};
 use types::keyspace::KeyHash;
 use types::{GroupName, Instant, NodeId, TopicName};
 
-use super::row::{ID_BYTES, Row, State};
 use super::{AfterBarrier, NO_REQUEST, Transactions, wake};
 use crate::api::event::{CallId, RequestId};
 use crate::api::kafka::transactions::{Change, Error, Op, Producer, Reply, Request, coordinator_topic};
-use crate::api::session::{Operation, Role, Session};
+use crate::api::session::{Operation, Session};
 use crate::auth;
 use crate::context::Context;
 use crate::deferred::Freshness;
 use crate::kafka::pins::{PinState, Pins};
 use crate::kafka_groups::group_name;
-use crate::kafka_groups::leadership::WAITING_MAX;
+use crate::kafka_groups::leadership::{TopicOwner, WAITING_MAX};
+use crate::metadata::transaction_row::{ID_BYTES, Row, State};
 use crate::probe::probe;
 
 const TIMEOUT_MS_MAX: u32 = 3_600_000;
@@ -30,7 +30,7 @@ const TIMEOUT_MS_MAX: u32 = 3_600_000;
 const PATIENCE: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
-pub(super) struct Job {
+pub(crate) struct Job {
     work: Work,
     deadline: Instant,
     has_fresh_grants: bool,
@@ -43,7 +43,7 @@ enum Work {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Asker {
+pub(super) enum Requester {
     Client(RequestId),
     Peer(NodeId, CallId),
 }
@@ -103,12 +103,12 @@ impl Transactions {
                 (TopicName::transactions(it.producer), self.by_producer.get(&it.producer).cloned())
             }
         };
-        let (asker, entry) = (job.asker(), id.as_ref().and_then(|id| self.ids.get(id)));
+        let (requester, entry) = (job.requester(), id.as_ref().and_then(|id| self.ids.get(id)));
         let is_busy =
             entry.is_some_and(|it| it.has_expired || it.held.len() + it.parked.len() >= WAITING_MAX);
-        let Some(coordinated) = self.open(ctx, &topic) else { return asker.redirect(ctx, &topic) };
+        let Some(coordinated) = self.open(ctx, &topic) else { return requester.redirect(ctx, &topic) };
         if is_busy || coordinated.waiting.len() >= WAITING_MAX {
-            return asker.fail(ctx, Error::Unavailable);
+            return requester.fail(ctx, Error::Unavailable);
         }
         let Some(epoch) = coordinated.epoch else { return coordinated.waiting.push(job) };
         let result = match &job.work {
@@ -127,24 +127,24 @@ impl Transactions {
             }
             (Err(Error::Denied), _) if !job.has_fresh_grants => {
                 let retry = AfterBarrier::Retry(Job { has_fresh_grants: true, ..job });
-                return self.defer(ctx, asker, Freshness::Cluster, retry);
+                return self.defer(ctx, requester, Freshness::Cluster, retry);
             }
             (Err(Error::Full), Some(id)) => self.log(ctx, id, Change::Full),
             _ => {}
         }
-        let response = result.unwrap_or_else(|error| asker.refusal(error));
+        let response = result.unwrap_or_else(|error| requester.refusal(error));
         let entry = id.as_ref().and_then(|id| self.ids.get(id));
         let after = id.zip(entry.map(|it| it.changed));
         if entry.is_some_and(|it| it.changed > it.proposed) {
             return self.send_once_stored(ctx, response, after);
         }
         let needs = Freshness::Vnode(ctx.meta.vnode_for_name(&topic));
-        self.defer(ctx, asker, needs, AfterBarrier::Respond { response, topic, epoch, after });
+        self.defer(ctx, requester, needs, AfterBarrier::Respond { response, topic, epoch, after });
     }
 
-    fn defer(&mut self, ctx: &mut Context, asker: Asker, needs: Freshness<'_>, then: AfterBarrier) {
+    fn defer(&mut self, ctx: &mut Context, requester: Requester, needs: Freshness<'_>, then: AfterBarrier) {
         if !self.barriers.defer(ctx, NO_REQUEST, needs, then) {
-            asker.fail(ctx, Error::Unavailable);
+            requester.fail(ctx, Error::Unavailable);
         }
     }
 
@@ -220,15 +220,25 @@ impl Transactions {
         id: Option<&GroupName>,
         question: &Question,
     ) -> Result<Answer, Error> {
-        let Question { producer, topic, name, part, write } = question;
+        let Question { producer, topic, name, part, write, overdue } = question;
+        if let Some(Overdue { number, spans_loss }) = *overdue {
+            let own = TopicName::transactions(*producer);
+            let stored = self.topics[&own].rows(&ctx.meta, &own);
+            if stored.is_some_and(|it| it.has_recovered_commit(*producer, number))
+                || spans_loss && id.is_some_and(|id| self.ids[id].row.has_committed(*producer, number))
+            {
+                return Ok(Answer::Committed);
+            }
+        }
         let Some(id) = id else {
             return Ok(if write.is_some() { Answer::UnknownProducer } else { Answer::NotIncluded });
         };
         if let Some(write) = write {
             let by = Producer { id: *producer, epoch: write.epoch };
             self.update(ctx, id, |row, step| {
-                if write.user != row.user && write.user != row.owner {
-                    return Err(Error::Denied);
+                if write.user != row.user {
+                    // Even with the current epoch: a grant may have reserved the id for its new user.
+                    return Err(if write.user == row.owner { Error::Fenced } else { Error::Denied });
                 } else if !write.may_add {
                     row.check_announced(by, *topic, part)?;
                 }
@@ -275,7 +285,8 @@ fn prepare(
     let found = ctx.meta.topic_by_name(name).filter(|(_, row)| row.state != TopicState::Deleting);
     let (id, row) = found.ok_or(Error::UnknownPartition)?;
     let reply = Ok(Reply::Topic { id, partitions: row.partition_count() as u32 });
-    if row.state != TopicState::Active {
+    // Even the marker of an empty transaction would take an offset that belongs to an import.
+    if row.state != TopicState::Active || row.is_importing() {
         return if is_output { Err(Error::NotWritable) } else { reply };
     } else if !is_producer(ctx, session) {
         // A user who has no output to protect must not stop a topic's scaling.
@@ -303,7 +314,7 @@ fn describe(ctx: &Context, session: &Session, id: &GroupName, row: &Row) -> Resu
 }
 
 fn has_grant(ctx: &Context, session: &Session, id: &GroupName) -> bool {
-    auth::is_authorized(ctx, session, Operation::Group, id.as_bytes())
+    auth::is_authorized(ctx, session, Operation::Transaction, id.as_bytes())
 }
 
 fn is_producer(ctx: &Context, session: &Session) -> bool {
@@ -316,21 +327,20 @@ fn may_use(ctx: &Context, session: &Session, id: &GroupName, row: &Row) -> bool 
 }
 
 fn may_see(ctx: &Context, session: &Session, id: &GroupName, row: &Row) -> bool {
-    may_use(ctx, session, id, row) && auth::can_use_group(ctx, session, id.as_bytes())
-        || auth::monitors_group(ctx, session, id.as_bytes())
-        || auth::has_role(&ctx.meta, session, Role::Viewer)
+    may_use(ctx, session, id, row) && auth::can_use_transactional_id(ctx, session, id.as_bytes())
+        || auth::monitors_transactional_id(ctx, session, id.as_bytes())
 }
 
 impl Job {
-    pub(super) fn asker(&self) -> Asker {
+    pub(super) fn requester(&self) -> Requester {
         match self.work {
-            Work::Client(id, ..) => Asker::Client(id),
-            Work::Peer(node, call, _) => Asker::Peer(node, call),
+            Work::Client(id, ..) => Requester::Client(id),
+            Work::Peer(node, call, _) => Requester::Peer(node, call),
         }
     }
 }
 
-impl Asker {
+impl Requester {
     /// For the errors that are safe to send without a barrier.
     pub(super) fn fail(self, ctx: &mut Context, error: Error) {
         self.refusal(error).send(ctx);
@@ -359,10 +369,10 @@ impl Asker {
 }
 
 impl Response {
-    pub(super) fn asker(&self) -> Asker {
+    pub(super) fn requester(&self) -> Requester {
         match *self {
-            Self::Client(id, _) => Asker::Client(id),
-            Self::Peer(node, call, _) => Asker::Peer(node, call),
+            Self::Client(id, _) => Requester::Client(id),
+            Self::Peer(node, call, _) => Requester::Peer(node, call),
         }
     }
 

@@ -3,9 +3,9 @@
 use peer::message::transaction::Part;
 use types::{ProducerEpoch, TopicId, WallTime};
 
-use super::row::EPOCH_MAX;
 use super::*;
 use crate::api::kafka::transactions::Producer;
+use crate::metadata::transaction_row::{EPOCH_MAX, ID_BYTES};
 
 const COMMIT: bool = true;
 const ABORT: bool = false;
@@ -36,6 +36,19 @@ fn open_at(epoch: ProducerEpoch) -> (Row, Producer) {
     let producer = row.producer;
     add(&mut row, producer, 0).unwrap();
     (row, producer)
+}
+
+#[test]
+fn row_matches_its_golden_bytes() {
+    let (mut row, producer) = open_at(ProducerEpoch(2));
+    end(&mut row, producer, ABORT, V2).unwrap();
+    let expected = concat!(
+        "00000001750000000175400000000000000d0000000301400000000000000d0000000200000003e8",
+        "02400000000000000d00000003000000000000000500",
+        "0000000000000005000000000000000500000000000000050000000000000005",
+        "000000010000000000000000000000000000000100000001740000000100000000000000000000000230",
+    );
+    assert_eq!(format!("{:x}", row.to_bytes()), expected);
 }
 
 #[test]
@@ -119,5 +132,5 @@ fn full_transaction_can_still_end() {
     assert_eq!((0..100_000).try_for_each(|it| add(&mut row, producer, it)), Err(Error::Full));
     row.end(&mut Step { room: 0, ..step() }, producer, COMMIT, V1).unwrap();
     row.finish(&mut step());
-    assert_eq!(row.bytes(), row::ID_BYTES);
+    assert_eq!(row.bytes(), ID_BYTES);
 }

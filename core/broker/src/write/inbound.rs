@@ -52,7 +52,7 @@ impl Writer {
         range: RangeId,
         sub_batch: ForwardedSubBatch,
     ) -> Result<(), Refusal> {
-        let ForwardedSubBatch { count, crc, records, encoding, sequence, transaction } = sub_batch;
+        let ForwardedSubBatch { count, crc, records, encoding, sequence, transaction, import } = sub_batch;
         if !ctx.rt.is_serving() {
             return Err(Refusal::NotPrimary { hint: None });
         }
@@ -84,7 +84,7 @@ impl Writer {
         if actual_crc != crc {
             return Err(Refusal::Unavailable);
         }
-        let records = Records { records, encoding, count, crc, sequence, sample: None, transaction };
+        let records = Records { records, encoding, count, crc, sequence, sample: None, transaction, import };
         self.admission
             .admit(requester, count, records.uncompressed_len())
             .map_err(|_| Refusal::Overloaded)?;

@@ -18,6 +18,10 @@ pub(super) async fn api_versions(cx: &Call, request: ApiVersionsRequest) -> ApiV
     {
         return response.with_error_code(ErrorCode::InvalidRequest.code());
     }
+    let (name, version) = (&request.client_software_name, &request.client_software_version);
+    let is_librdkafka =
+        name.starts_with("confluent-kafka") || name.contains("rdkafka") || version.contains("rdkafka");
+    cx.state(|state| state.is_librdkafka = is_librdkafka);
     // Older clients cannot parse a lowest level of 0.
     let supported =
         FEATURES.into_iter().filter(|(_, min, _)| *min > 0 || cx.version >= 4).map(|(name, min, max)| {

@@ -33,6 +33,8 @@ pub(super) struct State {
     pub(super) permitted_topics: BTreeSet<TopicName>,
     pub(super) fetches: super::fetch::Progress,
     pub(super) unacknowledged: super::produce::Unacknowledged,
+    /// Whether ApiVersions has named librdkafka, or a client that is built on it.
+    pub(super) is_librdkafka: bool,
 }
 
 /// One Kafka request, as its handler sees it.

@@ -57,6 +57,8 @@ pub struct Connection<H: Host> {
     buffer: BytesMut,
     last_read_at: Instant,
     input: InputState,
+    /// Whether the node has confirmed that the user is an administrator. It still checks each request.
+    may_import: bool,
     /// The frame that has left the buffer, but has not started.
     next: Option<Next<H::Change>>,
     in_flight: InFlightRequests<H::Change>,
@@ -122,6 +124,7 @@ impl<H: Host> Connection<H> {
             session,
             features: 0,
             permitted_topics: BTreeMap::new(),
+            may_import: false,
             buffer,
             last_read_at: now,
             input: InputState::Open,

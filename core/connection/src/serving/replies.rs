@@ -102,6 +102,7 @@ impl<H: Host> Connection<H> {
     fn respond(&mut self, slot: &Slot<H::Change>, mut reply: Reply, now: Instant) {
         if let Reply::Failed(Reason::PermissionDenied | Reason::StalePermissions) = reply {
             self.permitted_topics.clear();
+            self.may_import = false;
             self.host.on_denied(slot.bytes.max(slot.memory.amount()));
         }
         if matches!(&reply, Reply::Ok(Payload::Layout(layout)) if layout.has_unrouted_keys)

@@ -27,7 +27,7 @@ const PERMITTED_TOPICS_MAX: usize = 512;
 
 /// What the oldest frame that has not started needs.
 pub(super) enum Next<C> {
-    /// Ask the node whether the user may produce to this topic.
+    /// Ask the node whether the user may produce to this topic, or import.
     Authorize(Frame, Str),
     Authorizing(Frame, Str),
     ParseLarge(Frame),
@@ -74,7 +74,8 @@ impl<H: Host> Connection<H> {
             Next::Authorize(frame, topic) if self.in_flight.can_pipeline() => {
                 let slot = self.slot(frame.envelope, Charge::default()).then(Continuation::Parse);
                 let number = self.in_flight.start_internal(slot, true);
-                self.send(number, Request::CheckProduce { topic: topic.clone() });
+                let check = Request::CheckProduce { topic: topic.clone() };
+                self.send(number, if frame.is_import() { Request::CheckAdmin } else { check });
                 self.next = Some(Next::Authorizing(frame, topic));
             }
             Next::ParseLarge(frame) => {
@@ -125,6 +126,11 @@ impl<H: Host> Connection<H> {
             });
             return;
         }
+        if let (true, Reply::Failed(reason)) = (frame.is_import(), reply) {
+            self.next = Some(self.refusal(slot, *reason));
+            return;
+        }
+        self.may_import |= frame.is_import();
         let topic = topic.unwrap_or_default();
         // Only an existing topic has routes, so the length of its name is limited.
         if let Reply::Routes(routes) = reply {
@@ -169,6 +175,8 @@ impl<H: Host> Connection<H> {
         let frame = Frame { envelope, payload, memory };
         Some(if self.streams.is_exclusive() {
             self.parse_stream_ack(frame)
+        } else if frame.is_import() && !self.may_import {
+            Next::Authorize(frame, None)
         } else if let Some(topic) = frame.topic_of_costly_produce()
             && self.routes(&topic).is_withdrawn()
         {
@@ -190,7 +198,7 @@ impl<H: Host> Connection<H> {
     }
 
     fn parse(&mut self, mut frame: Frame) -> Next<H::Change> {
-        if frame.payload.len() > ORDINARY_REQUEST_BYTES_MAX {
+        if frame.payload.len() > ORDINARY_REQUEST_BYTES_MAX || frame.is_import() {
             return Next::ParseLarge(frame);
         }
         let parsed = frame.parse();

@@ -11,6 +11,7 @@
 //! The *native size* is the length of the records in the native encoding, which readers budget by.
 
 mod builder;
+mod import;
 mod marker;
 mod native;
 mod record;
@@ -22,6 +23,8 @@ use bytes::{BufMut, Bytes};
 
 pub use builder::{Builder, gap_marker};
 pub use compression::kafka::Codec;
+pub(crate) use import::{DECOMPRESSED_BYTES_MAX, is_empty_batch};
+pub use import::{Imported, import};
 pub use marker::{is_commit_marker, stored_marker};
 pub use native::{TOMBSTONE_HEADER, native_timestamp, to_native, to_native_with};
 pub use record::{Record, Records};
@@ -124,7 +127,9 @@ pub fn validate(mut records: &[u8], produce_version: i16, native_bytes_max: usiz
     let max = native_bytes_max.min(NATIVE_BYTES_MAX);
     let (mut native_bytes, mut value_bytes, mut has_null_key) = (0, 0, false);
     let (mut min_timestamp, mut max_timestamp) = (i64::MAX, i64::MIN);
-    for (index, record) in Records::within(body, max)?.iter().enumerate() {
+    let mut records = Records::within(body, max)?;
+    records.header.attributes &= !APPEND_TIME;
+    for (index, record) in records.iter().enumerate() {
         let record = record?;
         require(record.offset_delta as usize == index, Error::Offsets)?;
         native_bytes += record.native_len();
@@ -183,7 +188,8 @@ pub struct Header {
     pub max_timestamp: i64,
     /// Set by idempotent producers.
     pub producer: Option<Producer>,
-    pub(crate) last_offset_delta: i32,
+    /// No record is further from the base offset. Compaction may have removed the one that was there.
+    pub last_offset_delta: i32,
     attributes: i16,
 }
 
@@ -244,6 +250,12 @@ impl Header {
 
     fn with_append_time(self, time: i64) -> Self {
         Self { attributes: self.attributes | APPEND_TIME, max_timestamp: time, ..self }
+    }
+
+    /// The time that replaces the records' timestamps (`LogAppendTime`). Only imported batches store one.
+    #[must_use]
+    pub fn append_time(&self) -> Option<i64> {
+        self.has_append_time().then_some(self.max_timestamp)
     }
 
     pub(crate) fn has_append_time(&self) -> bool {

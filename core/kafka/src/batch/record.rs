@@ -16,7 +16,7 @@ use crate::reader::Reader;
 #[derive(Clone, Debug)]
 pub struct Records<'a> {
     pub(super) header: Header,
-    bytes: Cow<'a, [u8]>,
+    pub(super) bytes: Cow<'a, [u8]>,
 }
 
 impl<'a> Records<'a> {
@@ -25,7 +25,7 @@ impl<'a> Records<'a> {
         Self::within(stored, NATIVE_BYTES_MAX)
     }
 
-    pub(super) fn within(stored: &'a [u8], max: usize) -> Result<Self, Error> {
+    pub(crate) fn within(stored: &'a [u8], max: usize) -> Result<Self, Error> {
         let header = Header::of(stored)?;
         match header.codec.decompress(&stored[STORED_HEADER_BYTES..], max) {
             Ok(bytes) => Ok(Self { header, bytes }),
@@ -40,6 +40,7 @@ impl<'a> Records<'a> {
             reader: Reader(&self.bytes),
             left: self.header.count,
             base_timestamp: self.header.base_timestamp,
+            append_time: self.header.append_time(),
         }
     }
 
@@ -59,6 +60,7 @@ impl<'a> Records<'a> {
                 header.max_timestamp = header.max_timestamp.max(record.timestamp);
             }
         }
+        header.max_timestamp = self.header.append_time().unwrap_or(header.max_timestamp);
         let compressed = (header.codec != Codec::None).then(|| header.codec.compress(&plain));
         let records = compressed.filter(|it| it.len() < plain.len()).unwrap_or_else(|| {
             header.attributes &= !CODEC;
@@ -75,6 +77,7 @@ struct Iter<'a> {
     reader: Reader<'a>,
     left: u32,
     base_timestamp: i64,
+    append_time: Option<i64>,
 }
 
 impl<'a> Iterator for Iter<'a> {
@@ -85,7 +88,9 @@ impl<'a> Iterator for Iter<'a> {
     fn next(&mut self) -> Option<Self::Item> {
         self.left = self.left.checked_sub(1)?;
         match Record::read(&mut self.reader, self.base_timestamp) {
-            Some(record) if (self.left == 0) == self.reader.0.is_empty() => Some(Ok(record)),
+            Some(record) if (self.left == 0) == self.reader.0.is_empty() => {
+                Some(Ok(Record { timestamp: self.append_time.unwrap_or(record.timestamp), ..record }))
+            }
             _ => {
                 self.left = 0;
                 Some(Err(Error::Malformed))
@@ -99,7 +104,7 @@ impl<'a> Iterator for Iter<'a> {
 pub struct Record<'a> {
     /// The distance from the batch's base offset.
     pub offset_delta: u32,
-    /// The producer's time in epoch milliseconds, or -1 for none.
+    /// The time that consumers see, in epoch milliseconds, or -1 for none.
     pub timestamp: i64,
     pub key: Option<&'a [u8]>,
     pub value: Option<&'a [u8]>,

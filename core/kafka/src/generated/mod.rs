@@ -5,5 +5,7 @@ mod requests;
 mod responses;
 #[cfg(test)]
 mod samples;
+mod source;
 
 pub(crate) use requests::REQUESTS;
+pub(crate) use source::SOURCE_RESPONSES;

@@ -1,4 +1,4 @@
-//! ACLs on topics and consumer groups. There are only grants, and no deny rules.
+//! ACLs on topics, consumer groups and transactional ids. There are only grants, and no deny rules.
 //!
 //! A grant may name a user or topic that does not exist. The caller decides from the user's global
 //! permissions whether a grant is needed.
@@ -40,6 +40,10 @@ pub enum Operation {
     DescribeClusterConfigs = 11,
     /// Open to every user. Stored because Kafka tools read their ACLs back.
     IdempotentWrite = 12,
+    /// Use a transactional id, and fence its producer.
+    Transaction = 13,
+    /// See a transactional id's state. Reserves nothing.
+    DescribeTransaction = 14,
 }
 
 /// What the pattern of a grant names.
@@ -47,6 +51,7 @@ pub enum Operation {
 pub enum Resource {
     Topic,
     Group,
+    TransactionalId,
     /// Its only pattern is `*`.
     Cluster,
 }
@@ -68,6 +73,8 @@ impl Operation {
             Self::DescribeGroupConfigs => "describe_group_configs",
             Self::DescribeClusterConfigs => "describe_cluster_configs",
             Self::IdempotentWrite => "idempotent_write",
+            Self::Transaction => "transaction",
+            Self::DescribeTransaction => "describe_transaction",
         }
     }
 
@@ -81,6 +88,7 @@ impl Operation {
             | Self::Describe
             | Self::DescribeConfigs => Resource::Topic,
             Self::Group | Self::DescribeGroup | Self::DescribeGroupConfigs => Resource::Group,
+            Self::Transaction | Self::DescribeTransaction => Resource::TransactionalId,
             Self::DescribeCluster | Self::DescribeClusterConfigs | Self::IdempotentWrite => Resource::Cluster,
         }
     }
@@ -110,7 +118,7 @@ impl Pattern {
         let is_name = |name: &str| match operation.resource() {
             Resource::Cluster => false,
             Resource::Topic => TopicName::new(name.as_bytes()).is_ok(),
-            Resource::Group => {
+            Resource::Group | Resource::TransactionalId => {
                 // An inner star is far more likely a mistaken wildcard than part of a name.
                 !matches!(name, "" | "." | "..")
                     && !name.contains('*')
@@ -218,14 +226,14 @@ impl UserGrants {
     }
 }
 
-/// The group patterns of all users. Derived, so that a fetch need not search every user's grants.
+/// The patterns of all users for one operation. Derived, so that a fetch need not search every user's grants.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct ReservedGroups {
+struct Reserved {
     patterns: Patterns,
     holder_counts: BTreeMap<Pattern, usize>,
 }
 
-impl ReservedGroups {
+impl Reserved {
     fn insert(&mut self, pattern: &Pattern) {
         // Granting `*` to one user must not stop every other application.
         if !matches!(pattern, Pattern::Prefix(prefix) if prefix.is_empty()) {
@@ -244,11 +252,15 @@ impl ReservedGroups {
     }
 }
 
+/// The grants that close the matching names to users without one.
+const RESERVING: [Operation; 2] = [Operation::Group, Operation::Transaction];
+
 /// The ACL table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Grants {
     by_user: BTreeMap<UserName, UserGrants>,
-    reserved: ReservedGroups,
+    /// For each of [`RESERVING`].
+    reserved: [Reserved; 2],
     count: usize,
 }
 
@@ -261,8 +273,8 @@ impl Grants {
         self.by_user.get(user).is_some_and(|grants| grants.patterns(operation).matches(name))
     }
 
-    pub(super) fn reserves(&self, group: &str) -> bool {
-        self.reserved.patterns.matches(group)
+    pub(super) fn reserves(&self, operation: Operation, name: &str) -> bool {
+        RESERVING.binary_search(&operation).is_ok_and(|at| self.reserved[at].patterns.matches(name))
     }
 
     /// A user's grants, sorted by operation (`produce` first) and then by pattern.
@@ -293,8 +305,8 @@ impl Grants {
         if count >= limits::GRANTS_PER_USER_MAX || self.count >= limits::GRANTS_MAX {
             return false;
         }
-        if operation == Operation::Group {
-            self.reserved.insert(&pattern);
+        if let Ok(at) = RESERVING.binary_search(&operation) {
+            self.reserved[at].insert(&pattern);
         }
         let grants = self.by_user.entry(user).or_default();
         grants.patterns_mut(operation).insert(pattern);
@@ -308,8 +320,8 @@ impl Grants {
         if grants.patterns_mut(operation).remove(pattern) {
             grants.count -= 1;
             self.count -= 1;
-            if operation == Operation::Group {
-                self.reserved.remove(pattern);
+            if let Ok(at) = RESERVING.binary_search(&operation) {
+                self.reserved[at].remove(pattern);
             }
         }
         if grants.count == 0 {
@@ -320,7 +332,9 @@ impl Grants {
     pub(super) fn remove_user(&mut self, user: &str) {
         if let Some(grants) = self.by_user.remove(user) {
             self.count -= grants.count;
-            grants.patterns(Operation::Group).iter().for_each(|pattern| self.reserved.remove(&pattern));
+            for (operation, reserved) in RESERVING.into_iter().zip(&mut self.reserved) {
+                grants.patterns(operation).iter().for_each(|pattern| reserved.remove(&pattern));
+            }
         }
     }
 }

@@ -68,10 +68,10 @@ impl Cluster {
         self.grants.matches(user, operation, name)
     }
 
-    /// Whether any user has a grant, other than `*`, that matches the consumer group.
+    /// Whether any user has a grant, other than `*`, that reserves the consumer group or transactional id.
     #[must_use]
-    pub fn is_group_reserved(&self, group: &str) -> bool {
-        self.grants.reserves(group)
+    pub fn is_reserved(&self, operation: Operation, name: &str) -> bool {
+        self.grants.reserves(operation, name)
     }
 
     /// A user's grants, sorted by operation (`produce` first) and then by pattern.

@@ -31,6 +31,10 @@ pub enum Command {
     BindTopicPolicy { topic: TopicId, policy: Option<Bytes> } = 11,
     /// Adds a topic with its settings, split into `ranges` active ranges. Key hash 2 makes a fixed topic.
     CreateTopicWith { create: CreateTopic, ranges: u32, settings: Settings } = 26,
+    /// Adds a fixed topic that is importing, whose partitions begin at `starts`.
+    BeginImport { create: CreateTopic, settings: Settings, source: String, starts: Vec<types::Offset> } = 150,
+    /// Opens an imported topic to producers. Idempotent.
+    FinishImport { topic: TopicId } = 151,
     /// Changes some of a topic's own settings.
     AlterTopic { topic: TopicId, alteration: Alteration } = 27,
     /// Like `DeleteSegment`, unless the topic's limits may have changed since retention decided on it.

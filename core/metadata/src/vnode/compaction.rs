@@ -73,6 +73,12 @@ pub enum CompactionStep {
         expired: Offset,
     } = 4,
     Stall(Stall) = 5,
+    /// Ends a pass that has removed the aborted records below an offset, and nothing else.
+    ForgetAborts {
+        below: Offset,
+    } = 7,
+    /// Changes no state. Each node that applies it leaves the topic alone for a while, so that a backup can copy it.
+    Pause = 6,
 }
 
 /// A staged segment whose replicas are sealed and verified.
@@ -174,6 +180,11 @@ impl Tables {
                 (state.clean, state.expired) = (state.clean.max(clean), state.expired.max(expired));
                 state.stall = None;
                 self.forget_aborts(id, clean);
+            }
+            CompactionStep::Pause => return Ok(Reply::Compacted { removed: Vec::new() }),
+            CompactionStep::ForgetAborts { below } => {
+                state.stall = None;
+                self.forget_aborts(id, below);
             }
             CompactionStep::Stall(stall) => state.stall = Some(stall),
         }

@@ -6,14 +6,14 @@
 //!
 //! Transactional ids have topics of their own, in which each is stored as a group without members.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use imbl::OrdMap;
 use types::codec::{self, Codec, Reader, Writer};
 use types::keyspace::KeyHash;
-use types::{GroupName, RangeSeq, TopicId, TopicName, WallTime, limits};
+use types::{GroupName, ProducerId, RangeSeq, TopicId, TopicName, WallTime, limits};
 
 use super::{Refusal, Reply, Topic, TopicExtension, TopicState, Vnode};
 
@@ -25,6 +25,8 @@ const BYTES_MAX: usize = limits::RAFT_COMMAND_BYTES_MAX / 4 * 3;
 pub struct Coordinator {
     epoch: u64,
     groups: OrdMap<GroupName, Arc<StoredGroup>>,
+    /// The transactions, by producer and number, that a forced recovery found committed. Their rows may be lost.
+    commits: Arc<BTreeSet<(ProducerId, u64)>>,
     /// Derived from `groups`.
     bytes: usize,
 }
@@ -79,6 +81,11 @@ impl Coordinator {
         self.groups.iter().map(|(name, group)| (name, group.as_ref()))
     }
 
+    #[must_use]
+    pub fn has_recovered_commit(&self, producer: ProducerId, number: u64) -> bool {
+        self.commits.contains(&(producer, number))
+    }
+
     fn store(&mut self, store: StoreGroup) -> Result<(), Refusal> {
         let before = self.group(&store.group);
         // The copies keep a small row from pinning a whole log entry or snapshot.
@@ -107,15 +114,16 @@ impl Coordinator {
 }
 
 impl Codec for Coordinator {
-    const BYTES_MIN: usize = <(u64, u32)>::BYTES_MIN;
+    const BYTES_MIN: usize = <(u64, u32, u32)>::BYTES_MIN;
 
     fn encode_to(&self, out: &mut impl Writer) {
         self.epoch.encode_to(out);
+        self.commits.encode_to(out);
         out.put_rows(self.groups.len(), self.groups().map(|(name, group)| (name.clone(), group)));
     }
 
     fn decode_from(reader: &mut Reader) -> codec::Result<Self> {
-        let mut table = Self { epoch: reader.read()?, ..Self::default() };
+        let mut table = Self { epoch: reader.read()?, commits: Arc::new(reader.read()?), ..Self::default() };
         for row in reader.rows()? {
             let (name, mut group): (GroupName, StoredGroup) = row?;
             for bytes in group.members.values_mut().chain([&mut group.header]) {
@@ -140,6 +148,30 @@ impl Vnode {
     pub fn coordinators(&self) -> impl Iterator<Item = (&TopicName, &Coordinator)> {
         let topics = self.tables.topics.by_name_from("@");
         topics.map_while(|(_, topic)| Some((&topic.name, topic.ext.coordinator.as_deref()?)))
+    }
+
+    /// Replaces the `rows` of transactional ids and adds `commits`. No Raft command reaches this.
+    pub fn recover_coordinator(
+        &mut self,
+        name: TopicName,
+        rows: Vec<(GroupName, Bytes)>,
+        commits: BTreeSet<(ProducerId, u64)>,
+        now: WallTime,
+    ) {
+        let unused = u128::from(KeyHash::Xxh32.of(name.as_str().as_bytes())) << 64 | u128::from(now.0);
+        let id = self.tables.topics.id_of(&name).unwrap_or(TopicId(unused));
+        if self.topic(id).is_none() && !commits.is_empty() {
+            self.tables.topics.insert(id, new_topic(name));
+            self.version = self.version.max(super::extension::VERSION);
+        }
+        let topic = self.tables.topics.get_mut(id);
+        let Some(table) = topic.and_then(|it| it.ext.coordinator.as_deref_mut()) else { return };
+        Arc::make_mut(&mut table.commits).extend(commits);
+        for (group, header) in rows {
+            let Some(row) = table.groups.get_mut(&group) else { continue };
+            table.bytes = table.bytes + header.len() - row.header.len();
+            Arc::make_mut(row).header = header;
+        }
     }
 
     pub(super) fn open_coordinator(&mut self, open: OpenCoordinator) -> Result<Reply, Refusal> {

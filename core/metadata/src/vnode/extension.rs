@@ -3,6 +3,8 @@
 //! To add one, declare it here. Its default must mean what version 2 did, and only a vnode at version 3 may
 //! give it another value. Tables in which all of them have their defaults keep the encoding of version 2.
 
+use std::collections::BTreeMap;
+
 use types::codec::Codec;
 
 use super::partitions::History;
@@ -32,6 +34,9 @@ pub struct TopicExtension {
     pub(super) history: History,
     /// Not empty once the topic has had a Kafka transaction.
     pub ledgers: super::Ledgers,
+    pub import: Option<Box<super::Import>>,
+    /// Where the restored records of each range end. Their Kafka producers numbered them for another topic.
+    pub restored_ends: BTreeMap<types::RangeSeq, types::Offset>,
     /// Present exactly in the topics with an internal name.
     pub(super) coordinator: Option<Box<super::Coordinator>>,
 }

@@ -67,6 +67,7 @@ impl CommittedOffset {
 /// The order in which a group's coordinators have accepted its commits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Codec)]
 pub struct CommitOrder {
+    /// 0 for imported offsets, which so precede all commits.
     pub coordinator_epoch: u64,
     /// Rises within an epoch.
     pub sequence: u64,
@@ -275,6 +276,18 @@ impl Vnode {
         let (has_split, mut is_partial) = (!row.is_fixed() && row.partition_count() > seen as usize, false);
         let (old, order) = (tables.positions.get(topic, &group), changes.order);
         let epoch = old.and_then(|row| row.kafka.as_ref()).map_or(0, |kafka| kafka.coordinator_epoch);
+        let is_import = order.coordinator_epoch == 0 && row.ext.import.is_some();
+        if is_import && epoch > 0 {
+            return Err(Refusal::GroupHasCommits);
+        }
+        // The importer must learn that its offsets were not stored, which a consumer need not.
+        let mut stored =
+            old.and_then(|row| row.kafka.as_ref()).into_iter().flat_map(|it| it.offsets.values());
+        if is_import && (!row.is_importing() || stored.any(|(.., other)| *other >= order)) {
+            return Err(Refusal::StaleCommit);
+        }
+        // An operator deletes a group after a trial run, to have it imported again.
+        let deleted_at = deleted_at.filter(|_| !is_import);
         // A transaction commits now, whichever coordinator accepted its offsets.
         let (epoch, deleted_at) = if changes.transaction.is_some() { (0, None) } else { (epoch, deleted_at) };
         if order.coordinator_epoch < epoch || Some(order) <= deleted_at {

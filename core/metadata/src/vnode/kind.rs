@@ -70,6 +70,8 @@ impl Topic {
             Err(Refusal::NotFixed)
         } else if self.state != TopicState::Active {
             Err(Refusal::Sealed)
+        } else if self.is_importing() {
+            Err(Refusal::Importing)
         } else if total <= self.covered_size() || total > self.keyspace.size() {
             Err(Refusal::InvalidPartitions)
         } else {
@@ -124,10 +126,14 @@ impl Tables {
     /// producers, and reads by key would search only one range.
     pub(super) fn recover_pin(&mut self, id: TopicId, at: WallTime) {
         if self.topics.get(id).is_some_and(|topic| !topic.is_fixed() && !topic.ext.was_pinned) {
-            _ = self.pin_topic(id, Pin { user: "(recovery)".to_owned(), at, is_implicit: false });
-            // The keys are misplaced even if the topic is sealed, or has no room for the pin's splits.
-            self.topics.get_mut(id).expect("looked up above").ext.was_pinned = true;
+            self.pin_for_recovery(id, at);
         }
+    }
+
+    pub(super) fn pin_for_recovery(&mut self, id: TopicId, at: WallTime) {
+        _ = self.pin_topic(id, Pin { user: "(recovery)".to_owned(), at, is_implicit: false });
+        // The keys are misplaced even if the topic is sealed, or has no room for the pin's splits.
+        self.topics.get_mut(id).expect("the caller has found it").ext.was_pinned = true;
     }
 
     pub(super) fn pin_topic(&mut self, id: TopicId, pin: Pin) -> Result<Reply, Refusal> {

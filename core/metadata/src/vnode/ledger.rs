@@ -15,10 +15,10 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use types::codec::{self, Codec, Reader, Writer};
 use types::transaction::{Aborted, OpenTransaction};
-use types::{Offset, ProducerId, RangeId, RangeSeq, TopicId};
+use types::{Offset, ProducerId, RangeId, RangeSeq, TopicId, WallTime};
 
 use super::tables::Tables;
-use super::{RangeState, Refusal, Reply, TopicKind, Vnode};
+use super::{Export, RangeState, Refusal, Reply, TopicKind, Vnode};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub struct Ledger {
@@ -27,6 +27,11 @@ pub struct Ledger {
     /// The transactions that are open at `through`, oldest first.
     pub open: Vec<OpenTransaction>,
     pub aborts: Aborts,
+    /// The end of the last lost records. A transaction that starts below it may have had its marker there.
+    pub loss_end: Offset,
+    /// Set if a recovery could not tell whether the records below this offset are transactional. The ledger admits
+    /// no transaction, and is removed if it gets there with nothing to hide.
+    pub provisional_end: Option<Offset>,
 }
 
 /// Aborted transactions: the first offset of each, by producer and marker. Cheap to clone.
@@ -87,7 +92,7 @@ impl Ledgers {
         self.ranges.is_empty()
     }
 
-    /// The number of ranges that have a ledger. It never falls.
+    /// The number of ranges that have a ledger.
     #[must_use]
     pub fn len(&self) -> usize {
         self.ranges.len()
@@ -127,6 +132,27 @@ impl Vnode {
     pub fn settled_transactions(&self, range: RangeId) -> Option<(Offset, impl Iterator<Item = Aborted>)> {
         self.ledger(range).map(|ledger| (ledger.stable_end(), ledger.aborts.iter()))
     }
+
+    /// Has a lost ledger rebuilt from the records at `from` and after. No Raft command reaches this.
+    pub fn recover_ledger(
+        &mut self,
+        range: RangeId,
+        from: Offset,
+        provisional_end: Option<Offset>,
+        now: WallTime,
+    ) {
+        self.tables.recover_ledger(range, from, provisional_end, now);
+        if self.ledger(range).is_some() {
+            self.version = self.version.max(super::extension::VERSION);
+        }
+    }
+}
+
+impl Export {
+    /// Allows for a transactional batch in the range's active segment, which may be newer than this export.
+    pub fn recover_ledger(&mut self, range: RangeId, now: WallTime) {
+        self.tables.recover_ledger(range, Offset(u64::MAX), None, now);
+    }
 }
 
 impl Tables {
@@ -145,10 +171,38 @@ impl Tables {
         if range.state != RangeState::Active || topic.kind() == TopicKind::Elastic {
             return Err(Refusal::Sealed);
         }
-        if self.ledger(id).is_none() {
-            self.set_ledger(id, Ledger { through: range.sealed_end, ..Ledger::default() });
-        }
+        self.ensure_ledger(id, range.sealed_end, None);
         Ok(Reply::TopicAltered)
+    }
+
+    /// The result is provisional only if the existing ledger is too.
+    fn ensure_ledger(&mut self, id: RangeId, through: Offset, provisional_end: Option<Offset>) {
+        let new = Ledger { through, provisional_end, ..Ledger::default() };
+        let mut ledger = self.ledger(id).cloned().unwrap_or(new);
+        ledger.provisional_end = ledger.provisional_end.zip(provisional_end).map(|(old, new)| old.max(new));
+        self.set_ledger(id, ledger);
+    }
+
+    fn recover_ledger(&mut self, id: RangeId, from: Offset, provisional_end: Option<Offset>, now: WallTime) {
+        let Some(range) = self.ranges.get(id).filter(|it| it.state == RangeState::Active) else { return };
+        let through = from.min(range.sealed_end);
+        if self.topics.get(id.topic).is_some_and(|topic| topic.kind() == TopicKind::Elastic) {
+            // A mere doubt must not stop a native topic's scaling.
+            if provisional_end.is_some() {
+                return;
+            }
+            self.pin_for_recovery(id.topic, now);
+        }
+        self.ensure_ledger(id, through, provisional_end);
+    }
+
+    /// Only for a ledger without aborts.
+    fn remove_ledger(&mut self, id: RangeId) {
+        let ledgers = &mut self.topics.get_mut(id.topic).expect("a range's topic exists").ext.ledgers;
+        ledgers.ranges.remove(&id.seq);
+        if ledgers.is_empty() {
+            self.topics.with_ledgers.remove(&id.topic);
+        }
     }
 
     pub(super) fn advance_ledger(&mut self, advance: AdvanceLedger) -> Result<Reply, Refusal> {
@@ -159,7 +213,13 @@ impl Tables {
         }
         let mut aborts = ledger.aborts.clone();
         to.aborts.iter().for_each(|aborted| aborts.insert(aborted));
-        self.set_ledger(id, Ledger { aborts, ..to });
+        let provisional_end = ledger.provisional_end.filter(|_| to.open.is_empty() && aborts.count() == 0);
+        if provisional_end.is_some_and(|end| end <= to.through) {
+            self.remove_ledger(id);
+        } else {
+            let loss_end = ledger.loss_end.max(to.loss_end);
+            self.set_ledger(id, Ledger { aborts, loss_end, provisional_end, ..to });
+        }
         Ok(Reply::SegmentSummarized)
     }
 
@@ -178,6 +238,9 @@ impl Tables {
         if self.ledger(range).is_some_and(|ledger| ledger.through > end) {
             let through = self.segments.of_range(range).next().map_or(end, |(_, first)| first.start);
             self.set_ledger(range, Ledger { through, ..Ledger::default() });
+        } else if self.ledger(range).is_some() {
+            // The records may be newer than a provisional ledger.
+            self.ensure_ledger(range, end, Some(end));
         }
     }
 

@@ -35,6 +35,7 @@ mod coordinator;
 mod expired;
 mod extension;
 mod forced;
+mod import;
 mod kafka_offsets;
 mod kind;
 mod ledger;
@@ -69,6 +70,7 @@ mod tables;
 mod tests;
 mod topic;
 mod trim;
+mod usage;
 
 use std::collections::BTreeMap;
 
@@ -82,6 +84,7 @@ pub use coordinator::{Coordinator, OpenCoordinator, StoreGroup, StoredGroup};
 pub use cursor::SpanPosition;
 pub use extension::TopicExtension;
 pub use forced::Inventory;
+pub use import::Import;
 pub use kafka_offsets::{CommitOrder, CommittedOffset, OffsetChanges};
 pub use kind::{Pin, TopicKind};
 pub use ledger::{Aborts, AdvanceLedger, Ledger, Ledgers};
@@ -109,6 +112,7 @@ pub use snapshot::Error as SnapshotError;
 pub use summary::Summary;
 pub use topic::{CreateTopic, Topic, TopicState};
 pub use types::TokenRange;
+pub use usage::Usage;
 
 use crate::machine::{Envelope, Version};
 use split_merge::Trigger;
@@ -240,6 +244,10 @@ impl Vnode {
                 let is_owned = self.ring_view.covers(&create.name);
                 if is_owned { self.tables.create_topic(create) } else { Err(Refusal::NotOwner) }
             }
+            Command::BeginImport { create, settings, source, starts } => {
+                self.begin_import(create, settings, source, &starts)
+            }
+            Command::FinishImport { topic } => self.writable_tables(topic)?.finish_import(topic),
             Command::SealTopic { topic } => {
                 self.writable_tables(topic)?.without_ledgers(topic)?.seal_topic(topic)
             }

@@ -116,7 +116,9 @@ impl Vnode {
             }
             Command::PoliciesChanged => return None,
             Command::SetOwnership(_) | Command::Upgrade { .. } => return Some(Audience::All),
-            Command::CreateTopic(create) | Command::CreateTopicWith { create, .. } => {
+            Command::CreateTopic(create)
+            | Command::CreateTopicWith { create, .. }
+            | Command::BeginImport { create, .. } => {
                 return Some(Audience::Topic(create.id, TopicName::new(&create.name).ok()?));
             }
             Command::InsertTopic { export, .. } | Command::RestoreTopic(export) => {
@@ -132,6 +134,7 @@ impl Vnode {
             | Command::AlterTopic { topic, .. }
             | Command::PinTopic { topic, .. }
             | Command::UnpinTopic { topic }
+            | Command::FinishImport { topic }
             | Command::AddPartitions { topic, .. }
             | Command::BindTopicPolicy { topic, .. } => topic,
             Command::SplitRange { range }

@@ -14,7 +14,7 @@ use imbl::OrdMap;
 use types::codec::{self, Codec, Reader, Writer};
 use types::{GroupName, ProducerId, ResetEpoch, TopicId, WallTime, limits};
 
-use super::{Commit, CommitOrder, OffsetChanges, Refusal, Vnode};
+use super::{Commit, CommitOrder, OffsetChanges, Refusal, Usage, Vnode};
 
 /// Estimated memory of the pending offsets of one vnode, of one group on one topic, and of an empty row.
 const VNODE_BYTES_MAX: usize = 32 * 1024 * 1024;
@@ -29,9 +29,11 @@ pub struct TransactionKey {
 }
 
 /// What [`OffsetChanges`] do in their transaction. Only `Hold` has offsets.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+#[repr(u8)]
 pub enum OffsetsStep {
-    Hold = 0,
+    /// Counts against this user's share of the vnode's limit.
+    Hold(Arc<str>) = 0,
     Commit = 1,
     Abort = 2,
 }
@@ -43,6 +45,7 @@ struct Row {
     changes: OffsetChanges,
     reset_epoch: ResetEpoch,
     at: WallTime,
+    user: Arc<str>,
 }
 
 impl Row {
@@ -55,7 +58,7 @@ impl Row {
 pub(super) struct PendingOffsets {
     rows: OrdMap<Key, Arc<Row>>,
     /// Derived from `rows`.
-    bytes: usize,
+    usage: Usage,
 }
 
 impl PendingOffsets {
@@ -86,12 +89,14 @@ impl PendingOffsets {
 
     fn insert(&mut self, key: Key, row: Arc<Row>) {
         self.remove(&key);
-        self.bytes += row.bytes();
+        self.usage.replace(&row.user, 0, row.bytes());
         self.rows.insert(key, row);
     }
 
     fn remove(&mut self, key: &Key) {
-        self.bytes -= self.rows.remove(key).map_or(0, |row| row.bytes());
+        if let Some(row) = self.rows.remove(key) {
+            self.usage.replace(&row.user, row.bytes(), 0);
+        }
     }
 }
 
@@ -131,14 +136,14 @@ impl Vnode {
     }
 
     pub(super) fn commit_or_hold(&mut self, commit: Commit) -> Result<(), Refusal> {
-        let Some((transaction, step)) = commit.kafka.as_ref().and_then(|changes| changes.transaction) else {
+        let Some((transaction, step)) = commit.kafka.as_ref().and_then(|it| it.transaction.clone()) else {
             return self.commit_unless_reset(commit);
         };
         let (topic, group) =
             (commit.topic, GroupName::new(&commit.group).map_err(|_| Refusal::InvalidGroup)?);
         self.writable_tables(topic)?.topics.get(topic).ok_or(Refusal::NoSuchTopic)?;
-        if step == OffsetsStep::Hold {
-            return self.hold_offsets(commit, group, transaction);
+        if let OffsetsStep::Hold(user) = step {
+            return self.hold_offsets(commit, group, transaction, user);
         }
         let rows = self.tables.pending_offsets.of(topic, Some(&group));
         for (key, row) in rows.into_iter().filter(|(key, _)| key.1 == transaction) {
@@ -162,9 +167,10 @@ impl Vnode {
         commit: Commit,
         group: GroupName,
         transaction: TransactionKey,
+        user: Arc<str>,
     ) -> Result<(), Refusal> {
         let Commit { topic, at, reset_epoch, kafka, .. } = commit;
-        let new = Row { changes: *kafka.expect("it names the transaction"), reset_epoch, at };
+        let new = Row { changes: *kafka.expect("it names the transaction"), reset_epoch, at, user };
         let (order, offsets) = (new.changes.order, &new.changes.offsets);
         if reset_epoch < self.last_reset(topic, &group) {
             return Err(Refusal::GroupReset);
@@ -173,7 +179,7 @@ impl Vnode {
         }
         let (positions, pending) = (&self.tables.positions, &mut self.tables.pending_offsets);
         let rows = pending.of(topic, Some(&group));
-        if pending.bytes + new.bytes() > VNODE_BYTES_MAX
+        if new.bytes() > pending.usage.room(&new.user, VNODE_BYTES_MAX)
             || rows.iter().map(|(_, row)| row.bytes()).sum::<usize>() + new.bytes() > GROUP_BYTES_MAX
             || positions.get(topic, &group).is_none()
                 && positions.group_count(topic) >= limits::GROUPS_PER_TOPIC_MAX

@@ -149,6 +149,12 @@ pub enum Refusal {
     /// The topic has split automatically, so only an operator may pin it.
     #[error("split_by_load")]
     SplitByLoad = 74,
+    /// The topic must keep the shape of its source until its import is finished.
+    #[error("importing")]
+    Importing = 150,
+    /// Imported offsets would replace those that the group has committed in this cluster.
+    #[error("group_has_commits")]
+    GroupHasCommits = 151,
     /// The setting cannot change after the topic's creation.
     #[error("immutable_setting")]
     ImmutableSetting = 52,

@@ -86,6 +86,10 @@ impl Export {
             );
             tables.rewind_ledger(range, sealed_end);
         }
+        let row = tables.topics.get_mut(topic).expect("inserted above");
+        if row.is_fixed() || row.ext.was_pinned {
+            row.ext.restored_ends = tables.ranges.iter().map(|(id, it)| (id.seq, it.sealed_end)).collect();
+        }
         for (_, group, committed) in self.tables.positions.iter().take(limits::GROUPS_PER_TOPIC_MAX) {
             let mut row = committed.rewound(topic, |range| Some(tables.ranges.get(range)?.sealed_end));
             row.kafka.iter_mut().for_each(|kafka| kafka.on_restored());

@@ -170,6 +170,9 @@ impl Tables {
 
     pub(super) fn seal_topic(&mut self, id: TopicId) -> Result<Reply, Refusal> {
         let topic = self.topics.get_mut(id).ok_or(Refusal::NoSuchTopic)?;
+        if topic.is_importing() && topic.state == TopicState::Active {
+            return Err(Refusal::Importing);
+        }
         topic.state = topic.state.max(TopicState::Sealed);
         self.topics.closed.insert(id);
         self.ranges.seal_topic(id);

@@ -30,6 +30,19 @@ pub struct SubBatch {
     pub sequence: Option<ProducerSequence>,
     /// Encoded only for a Kafka batch.
     pub transaction: Option<Box<TransactionStep>>,
+    /// Encoded only for a Kafka batch.
+    pub import: Option<Box<ImportedFrame>>,
+}
+
+/// The only offsets that an imported sub-batch may take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+pub struct ImportedFrame {
+    #[codec(valid = Offset::is_bounded)]
+    pub base: Offset,
+    /// The number of offsets, with or without a record.
+    pub span: u32,
+    /// Whether none of them has a record. The sub-batch still counts as one.
+    pub is_hole: bool,
 }
 
 /// What a Kafka batch does in its producer's transaction.
@@ -214,7 +227,9 @@ impl SubBatch {
             Encoding::Native(_) => sequence.is_valid_for(self.count),
             Encoding::Kafka => sequence.is_valid_for_kafka(),
         };
-        self.count > 0 && self.sequence.is_none_or(is_valid)
+        self.count > 0
+            && self.sequence.is_none_or(is_valid)
+            && self.import.as_ref().is_none_or(|it| it.span >= self.count)
     }
 }
 
@@ -227,14 +242,15 @@ impl Codec for SubBatch {
         WithPredecessor::encode_to(&self.sequence, out);
         if self.encoding == Encoding::Kafka {
             self.transaction.encode_to(out);
+            self.import.encode_to(out);
         }
     }
 
     fn decode_from(reader: &mut Reader) -> codec::Result<Self> {
         let ((encoding, count, crc), records) = reader.read()?;
         let sequence = WithPredecessor::decode_from(reader)?;
-        let transaction = if encoding == Encoding::Kafka { reader.read()? } else { None };
-        let sub_batch = Self { encoding, count, crc, records, sequence, transaction };
+        let (transaction, import) = if encoding == Encoding::Kafka { reader.read()? } else { (None, None) };
+        let sub_batch = Self { encoding, count, crc, records, sequence, transaction, import };
         codec::ensure(sub_batch.is_valid(), "SubBatch").map(|()| sub_batch)
     }
 }

@@ -17,6 +17,16 @@ pub struct Question {
     pub part: Part,
     /// `None` asks about what is already stored.
     pub write: Option<Write>,
+    pub overdue: Option<Overdue>,
+}
+
+/// A transaction that has not ended in the part.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+pub struct Overdue {
+    pub number: u64,
+    /// Whether its marker may be among lost records. If not, a part that a finished transaction has missed is a
+    /// late write or a restored copy, and does not share its commit.
+    pub spans_loss: bool,
 }
 
 /// What a transaction can change in a topic.
@@ -78,4 +88,6 @@ pub enum Answer {
         /// The coordinator, if known.
         hint: Option<NodeId>,
     } = 7,
+    /// The overdue transaction has committed, and the part must end it by itself.
+    Committed = 8,
 }

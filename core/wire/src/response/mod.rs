@@ -44,7 +44,7 @@ pub use raft_status::{RaftGroupReport, RaftGroupStatus, RaftMemberInfo, RaftMemb
 pub use routes::{Route, Routes};
 pub use runs::{Run, StoredAt};
 pub use topics::{
-    PinInfo, RangeInfo, RangeState, TopicInfo, TopicKind, TopicSetup, TopicState, TopicSummaries,
+    ImportInfo, PinInfo, RangeInfo, RangeState, TopicInfo, TopicKind, TopicSetup, TopicState, TopicSummaries,
     TopicSummary,
 };
 pub use upgrade::{FormatFlag, NodeBuild, UpgradeBlocker, UpgradeStatus};
@@ -154,6 +154,8 @@ pub enum Payload {
     FlagEnabled(FlagEnabled),
     /// The result of a backup or restore step. Publishing a topic returns `Empty`.
     Backup(crate::backup::Response),
+    /// The result of an import step. The steps that have none return `Empty`.
+    Import(crate::import::Response),
     /// The lineage and the offsets of a topic's ranges.
     Layout(Box<crate::scan::Layout>),
     /// The progress of a rolling upgrade.
@@ -242,7 +244,7 @@ fn decode_error(payload: Bytes) -> Result<Response, Error> {
 fn decode_payload(api_key: ApiKey, payload: Bytes) -> Result<Payload, Error> {
     match api_key {
         ApiKey::StreamAck => Err(Error::Invalid("a success response to stream_ack")),
-        ApiKey::Backup if payload.is_empty() => Ok(Payload::Empty),
+        ApiKey::Backup | ApiKey::Import if payload.is_empty() => Ok(Payload::Empty),
         _ if api_key.response() == PayloadKind::Stored && payload.len() > u32::BYTES_MIN => {
             Payload::decode_fields(PayloadKind::StoredAt, payload)
         }

@@ -53,6 +53,15 @@ pub struct TopicSetup {
     pub pin: Option<PinInfo>,
     /// The topic's own settings and their values, sorted by name.
     pub settings: Vec<(String, String)>,
+    #[codec(trailing)]
+    pub import: Option<ImportInfo>,
+}
+
+/// The Kafka topic from which a topic is or was imported.
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+pub struct ImportInfo {
+    pub source: String,
+    pub is_finished: bool,
 }
 
 /// How a topic's ranges may change.

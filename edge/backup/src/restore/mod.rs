@@ -56,6 +56,8 @@ pub struct Restored {
     pub id: String,
     pub topics: usize,
     pub records: u64,
+    /// Whether `records` also counts those that compaction has removed.
+    pub compacted: bool,
     pub users: usize,
     pub policies: usize,
     pub warnings: Vec<String>,
@@ -127,7 +129,15 @@ pub async fn restore(
         }
     }
     let (topics, users, policies) = (plans.len(), manifest.users.len(), manifest.policies.len());
-    Ok(Restored { id: backup, topics, records, users, policies, warnings })
+    Ok(Restored {
+        id: backup,
+        topics,
+        records,
+        compacted: manifest.is_compacted(),
+        users,
+        policies,
+        warnings,
+    })
 }
 
 /// Narrows the manifest to the chosen topics. Returns warnings about what it lacks.

@@ -42,9 +42,10 @@ pub(crate) struct AclEntry {
     /// Operation: produce, consume, manage or group. A manage grant allows creating, altering and deleting
     /// topics. A group grant also allows reset and delete and, unless its
     /// pattern is '*', closes the matching groups to users without one. Narrower ones are create, describe,
-    /// describe_configs, describe_group and, with the pattern '*', describe_cluster
+    /// describe_configs, describe_group and, with the pattern '*', describe_cluster. For Kafka's transactional
+    /// ids, transaction and describe_transaction work like the group grants
     operation: String,
-    /// Topic or group name, or a prefix pattern such as 'orders.*' (quote it to prevent shell expansion)
+    /// Topic, group or transactional id, or a prefix pattern such as 'orders.*' (quote it to prevent shell expansion)
     pattern: String,
     #[command(flatten)]
     connect: ConnectArgs,

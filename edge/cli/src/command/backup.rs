@@ -1,6 +1,5 @@
 //! `malachi backup` and `malachi restore`.
 
-use std::io::IsTerminal as _;
 use std::num::NonZeroU64;
 use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
@@ -13,12 +12,8 @@ use types::TopicName;
 use super::topic::{parse_age, parse_size};
 use crate::connect::{self, ConnectArgs};
 use crate::failure::{self, Code};
-use crate::print::{self, Progress, Table};
-use crate::units;
-
-/// Time between progress reports on a terminal, and in a log.
-const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
-const LOG_INTERVAL: Duration = Duration::from_secs(2);
+use crate::print::{self, Table};
+use crate::{progress, units};
 
 /// Subcommands of `backup`.
 #[derive(Debug, clap::Subcommand)]
@@ -151,9 +146,11 @@ async fn create(args: Create) -> anyhow::Result<()> {
             "backup": summary, "new_records": new, "copied_bytes": bytes, "replaced": replaced, "dry_run": dry_run
         }))?;
     } else if dry_run {
+        let new = count_text(new, summary.compacted);
         report("would create", &summary, &format!("{new} records to copy"))?;
     } else {
         replaced.iter().for_each(|path| print::note(&format_args!("replaced the damaged object {path}")));
+        let new = count_text(new, summary.compacted);
         report("created", &summary, &format!("{new} new records, {bytes} bytes copied"))?;
     }
     // A scheduler sees only the exit status.
@@ -180,8 +177,14 @@ async fn verify(args: Verify) -> anyhow::Result<()> {
     report("verified", &summary, &format!("{bytes} bytes intact"))
 }
 
+/// The counts are those of offsets, and compaction leaves some offsets without a record.
+fn count_text(offsets: u64, compacted: bool) -> String {
+    format!("{}{offsets}", if compacted { "at most " } else { "" })
+}
+
 fn report(verb: &str, summary: &Summary, detail: &str) -> anyhow::Result<()> {
     let Summary { id, topics, records, users, policies, gaps, partial, .. } = summary;
+    let records = count_text(*records, summary.compacted);
     let kind = if partial.is_empty() { "backup" } else { "partial backup" };
     partial.iter().for_each(|text| print::note(&format_args!("warning: {text}")));
     gaps.iter().for_each(|gap| print::note(&format_args!("warning: the backup lacks {gap}")));
@@ -203,9 +206,14 @@ async fn list(args: Common) -> anyhow::Result<()> {
         print::json(&backups)?;
     } else {
         let mut table = Table::new(&["ID", "CLUSTER", "TOPICS", "RECORDS", "BYTES", "GAPS", "SCOPE"]);
-        for Summary { id, cluster, topics, records, bytes, gaps, partial, .. } in backups {
+        for Summary { id, cluster, topics, records, compacted, bytes, gaps, partial, .. } in backups {
             let scope = if partial.is_empty() { "full" } else { "partial" };
-            let counts = [topics as u64, records, bytes, gaps.len() as u64].map(|count| count.to_string());
+            let counts = [
+                topics.to_string(),
+                count_text(records, compacted),
+                bytes.to_string(),
+                gaps.len().to_string(),
+            ];
             table.row([id, cluster].into_iter().chain(counts).chain([scope.to_owned()]).collect());
         }
         table.print("(no backups)")?;
@@ -244,7 +252,8 @@ pub(crate) async fn restore(args: Restore) -> anyhow::Result<ExitCode> {
         print::json(&json!({ "restored": restored, "copied_bytes": bytes, "dry_run": dry_run }))?;
         return Ok(ExitCode::SUCCESS);
     }
-    let Restored { id, topics, records, users, policies, warnings } = restored;
+    let Restored { id, topics, records, compacted, users, policies, warnings } = restored;
+    let records = count_text(records, compacted);
     warnings.iter().for_each(|warning| print::note(&format_args!("warning: {}", print::printable(warning))));
     let verb = if dry_run { "would restore" } else { "restored" };
     print::line(&format_args!(
@@ -266,24 +275,17 @@ impl Transfer {
         work: impl AsyncFnOnce(&Location, &Meter) -> Result<T, Error>,
     ) -> anyhow::Result<(T, u64)> {
         let location = Location::open(&self.common.location, writes).map_err(classify)?;
-        let (meter, mut line) = (Meter::new(self.rate_limit), Progress::start(true));
-        let redraws = std::io::stderr().is_terminal() && !self.common.json;
-        let mut work = Box::pin(work(&location, &meter));
-        let result = loop {
-            match tokio::time::timeout(if redraws { REDRAW_INTERVAL } else { LOG_INTERVAL }, &mut work).await
-            {
-                Ok(result) => break result,
-                Err(_) if redraws => {
-                    let (phase, done, total) = meter.position();
-                    line.show_status(&format_args!("{phase}: {done} records, {} MiB", meter.bytes() >> 20));
-                    line.set(done, total);
-                }
-                Err(_) if self.common.json => print::note(&json!({ "progress": meter.to_string() })),
-                Err(_) => print::note(&meter),
+        let meter = Meter::new(self.rate_limit);
+        let work = progress::watch(Box::pin(work(&location, &meter)), |bar| match bar {
+            Some(bar) => {
+                let (phase, done, total) = meter.position();
+                bar.show_status(&format_args!("{phase}: {done} records, {} MiB", meter.bytes() >> 20));
+                bar.set(done, total);
             }
-        };
-        line.finish();
-        Ok((result.map_err(classify)?, meter.bytes()))
+            None if self.common.json => print::note(&json!({ "progress": meter.to_string() })),
+            None => print::note(&meter),
+        });
+        Ok((work.await.map_err(classify)?, meter.bytes()))
     }
 }
 

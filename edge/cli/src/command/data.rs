@@ -219,8 +219,7 @@ fn export(data: &NodeData, args: &Export) -> anyhow::Result<TopicReport> {
         File::options().write(true).create_new(true).mode(0o600).open(&args.output).with_context(context)?;
     let write = || -> io::Result<_> {
         let mut out = BufWriter::new(file);
-        let segments =
-            data.read(&topic, Depth::All, &mut |record| writeln!(out, "{}", views::record::encode(record)))?;
+        let segments = data.export(&topic, |record| writeln!(out, "{}", views::record::encode(record)))?;
         // The operator may erase the source next.
         out.into_inner()?.sync_all()?;
         File::open(&parent)?.sync_all()?;

@@ -19,6 +19,7 @@ mod group;
 mod group_skip;
 #[cfg(feature = "server")]
 mod health;
+mod import;
 mod loadtest;
 mod output;
 mod pipe;
@@ -159,6 +160,9 @@ pub(crate) enum Command {
     /// Checks the whole backup before it writes anything. If it is interrupted, run it again. Records keep
     /// their append times, so the cluster's retention limits apply to them at once.
     Restore(backup::Restore),
+    /// Migrate topics and consumer groups from Kafka
+    #[command(subcommand)]
+    Import(import::Command),
     /// Benchmark a broker and verify that all acknowledged records were stored
     Loadtest(Box<loadtest::Args>),
     /// Create a CA and TLS certificates for nodes and clients
@@ -209,6 +213,7 @@ impl Command {
             Self::Upgrade(command) => client_command(upgrade::run(command)),
             Self::Backup(command) => client_command(backup::run(command)),
             Self::Restore(args) => client_command(backup::restore(args)),
+            Self::Import(command) => client_command(import::run(command)),
             Self::Loadtest(args) => run_with_threads(args.threads(), loadtest::run(*args)),
             #[cfg(feature = "server")]
             Self::Config(command) => finish(config::run(command)),

@@ -262,6 +262,7 @@ async fn describe(args: TopicArgs) -> anyhow::Result<()> {
     let topic = measure(&client, &[topic]).await.remove(0);
     let policy = policy(&client, &args.topic).await;
     let setup = client.describe_setup(&args.topic).await?.map(TopicSetup::from);
+    let counted = if counts_offsets(setup.as_ref()) { "offsets" } else { "records" };
     if args.json {
         let mut view = serde_json::to_value(TopicWithRanges { topic, setup, range_list: ranges })?;
         view["policy"] = serde_json::to_value(policy)?;
@@ -271,7 +272,10 @@ async fn describe(args: TopicArgs) -> anyhow::Result<()> {
     let mut field = |name: &str, value: String| table.row(vec![name.to_owned(), value]);
     field("topic", topic.topic.clone());
     field("state", topic.state.name().to_owned());
-    if let Some(TopicSetup { kind, partitions, pin, .. }) = &setup {
+    if let Some(TopicSetup { kind, partitions, pin, importing_from, .. }) = &setup {
+        if let Some(source) = importing_from {
+            field("importing_from", source.clone());
+        }
         field("kind", kind.name().to_owned());
         field("partitions", partitions.to_string());
         if let Some(pin) = pin {
@@ -283,7 +287,7 @@ async fn describe(args: TopicArgs) -> anyhow::Result<()> {
     field("active_ranges", topic.active_ranges.to_string());
     field("inactive_ranges", topic.ranges.saturating_sub(topic.active_ranges).to_string());
     field("segments", topic.segments.to_string());
-    field("records", ranges.iter().map(|range| range.records).sum::<u64>().to_string());
+    field(counted, ranges.iter().map(|range| range.records).sum::<u64>().to_string());
     field("size", units::size_cell(topic.bytes));
     field("groups", topic.groups.to_string());
     if let Some(TopicPolicy { policy, settings, .. }) = policy {
@@ -298,6 +302,12 @@ async fn describe(args: TopicArgs) -> anyhow::Result<()> {
     }
     setup.into_iter().flat_map(|setup| setup.settings).for_each(|(name, value)| field(&name, value));
     Ok(table.print("")?)
+}
+
+/// Whether the count of a range includes records that compaction has removed.
+pub(super) fn counts_offsets(setup: Option<&TopicSetup>) -> bool {
+    let policy = setup.and_then(|it| it.settings.get(types::topic_settings::CLEANUP_POLICY));
+    policy.is_some_and(|it| it.contains("compact"))
 }
 
 /// Reads the topic's settings and prints their warnings. `None` if this user cannot read them.

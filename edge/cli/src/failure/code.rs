@@ -82,6 +82,21 @@ codes! {
     /// The command of `--exec` did not exit with status 0, so its record was not committed.
     HANDLER_FAILED = "handler_failed" =>
         "Fix the command and start again, or pass the record with `malachi group skip TOPIC GROUP ID`.",
+    /// A record differs between Kafka and its imported copy. The topics stay closed to producers.
+    IMPORT_MISMATCH = "import_mismatch" => "Delete that topic here, and import it again.",
+    /// The import selects no topic, or a topic or group that is in use here.
+    IMPORT_REFUSED = "import_refused" =>
+        "Check the selection and Kafka's ACLs. Delete or exclude what conflicts.",
+    /// Kafka still has writes, open transactions or consumers on the imported topics.
+    IMPORT_SOURCE_ACTIVE = "import_source_active" =>
+        "Stop those clients, wait until their sessions and transactions end, and repeat `--finish`.",
+    /// A Kafka topic was deleted, recreated, truncated or given more partitions, or lost uncopied records.
+    IMPORT_SOURCE_CHANGED = "import_source_changed" =>
+        "Delete that topic here and import it again, or leave it out with `--exclude-topics`.",
+    /// The importer cannot connect to Kafka, log in or read.
+    IMPORT_SOURCE_FAILED = "import_source_failed" =>
+        "Check Kafka's advertised addresses and ACLs, and `security.protocol` in `--source-config`. Run the \
+         command again to resume.",
     /// An input line is not a valid record.
     INVALID_INPUT = "invalid_input" =>
         "Fix that line, or check `--format`. Skip the acknowledged records when you retry.",

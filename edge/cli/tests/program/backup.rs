@@ -491,6 +491,7 @@ fn compaction_during_a_backup_moves_its_cut() {
         wait_for("compaction", || history(&source, None)[&0].len() < 10);
     };
     interrupt(&source, &format!("backup create {dir}"), "copying", compact, "-CONT");
+    assert!(ok(&source, "explain range t 0").contains("paused while a backup"));
     ok(&source, &format!("restore {dir} --topic t --as copy"));
     let last = |topic| Vec::from_iter(history_of(&source, topic, None).into_values().map(|mut it| it.pop()));
     assert_eq!(last("copy"), last("t"));

@@ -51,6 +51,8 @@ mod http;
 #[cfg(feature = "server")]
 mod idempotence;
 #[cfg(feature = "server")]
+mod import;
+#[cfg(feature = "server")]
 mod kafka_clients;
 mod loadtest;
 mod nodes;

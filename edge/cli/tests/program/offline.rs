@@ -89,6 +89,18 @@ fn topic_id(fixture: &Fixture) -> String {
     data(fixture, &["inspect"], 0)["topics"][0]["id"].as_str().unwrap().to_owned()
 }
 
+/// Checks the files that the Kafka scenario `transactions` leaves, with their metadata and without.
+pub(crate) fn check_transactions(fixture: &Fixture) {
+    let plan = data(fixture, &["recover", "--dry-run"], 0).to_string();
+    assert!(plan.contains("transactional id x ("), "{plan}");
+    let (lines, gaps) = export(fixture, "t", 1);
+    let values = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()["value"].take());
+    assert_eq!(Vec::from_iter(values), ["0", "1", "4", "6"]);
+    assert_eq!(gaps, json!([["open_transaction", 9, 10]]));
+    fs::remove_dir_all(fixture.raft_dir()).unwrap();
+    assert_eq!(export(fixture, &topic_id(fixture), 1), (lines, gaps));
+}
+
 #[test]
 fn records_outlive_the_raft_log_and_load_into_a_new_broker() {
     let fixture = Fixture::new();

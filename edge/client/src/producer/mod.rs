@@ -411,13 +411,39 @@ mod tests {
 
     use super::*;
 
-    /// Answers everything that the pipeline sends without waiting, and returns its receipts.
-    fn round(pipeline: &mut Pipeline<usize>, failing: &[usize]) -> Vec<usize> {
+    /// Queues `count` requests of one record, which rotate over four ranges.
+    fn with_requests(count: usize) -> Pipeline<usize> {
+        let encoding =
+            Encoding { idempotent: true, compression: types::Compression::None, frame_bytes_max: 1 << 20 };
+        let mut pipeline = Pipeline::new("t".into(), encoding, 8, Duration::from_secs(60), 0);
+        for number in 0..count {
+            let mut batch = Batch::default();
+            batch.push(&Record { key: None, value: "v".into(), timestamp: 0, headers: Vec::new() });
+            let (range, receipts) = (Some(number % 4), vec![number]);
+            pipeline
+                .push_split(vec![SubBatch { broker_index: BOOTSTRAP, range, batch, receipts }], Instant(0));
+        }
+        pipeline
+    }
+
+    /// Returns the sequences of the requests that the pipeline sends without waiting.
+    fn send_all(pipeline: &mut Pipeline<usize>) -> Vec<types::ProducerSequence> {
+        let mut sent = Vec::new();
         while let Some(action) = pipeline.poll(Instant(0)) {
-            if let Action::RequestId(_) = action {
-                pipeline.on_producer_id(Ok(Payload::Producer { id: 1, now_ms: 1 }), Instant(0));
+            match action {
+                Action::RequestId(_) => {
+                    pipeline.on_producer_id(Ok(Payload::Producer { id: 1, now_ms: 1 }), Instant(0));
+                }
+                Action::Send { request: Ok(Request::ProduceIdempotent(it)), .. } => sent.push(it.sequence),
+                _ => {}
             }
         }
+        sent
+    }
+
+    /// Answers everything that the pipeline sends without waiting, and returns its receipts.
+    fn round(pipeline: &mut Pipeline<usize>, failing: &[usize]) -> Vec<usize> {
+        send_all(pipeline);
         let sent: Vec<_> = pipeline.in_flight.iter().map(|it| it.receipts[0]).collect();
         for receipt in &sent {
             let response =
@@ -428,18 +454,27 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_retried_concurrently_and_each_in_order() {
-        let encoding =
-            Encoding { idempotent: true, compression: types::Compression::None, frame_bytes_max: 1 << 20 };
-        let pipeline = &mut Pipeline::new("t".into(), encoding, 8, Duration::from_secs(60), 0);
-        let all: Vec<_> = (0..8).collect();
-        for &number in &all {
-            let mut batch = Batch::default();
-            batch.push(&Record { key: None, value: "v".into(), timestamp: 0, headers: Vec::new() });
-            let (range, receipts) = (Some(number % 4), vec![number]);
-            pipeline
-                .push_split(vec![SubBatch { broker_index: BOOTSTRAP, range, batch, receipts }], Instant(0));
+    fn request_names_its_predecessor_in_the_same_range() {
+        let named: Vec<_> = send_all(&mut with_requests(6)).iter().map(|it| it.after).collect();
+        assert_eq!(named, [None, None, None, None, Some(0), Some(1)]);
+    }
+
+    #[test]
+    fn refused_retry_leaves_the_outcome_unknown() {
+        let pipeline = &mut with_requests(1);
+        for error in [Error::TimedOut, Error::Refused(Reason::ProducerForgotten)] {
+            assert_eq!(send_all(pipeline).len(), 1);
+            pipeline.on_response(Err(error), Instant(0));
         }
+        assert!(send_all(pipeline).is_empty(), "a new sequence number could store the record twice");
+        assert!(matches!(pipeline.status(), Err(Error::UnknownOutcome(_))));
+        assert_eq!(pipeline.progress().unknown, 1);
+    }
+
+    #[test]
+    fn ranges_are_retried_concurrently_and_each_in_order() {
+        let pipeline = &mut with_requests(8);
+        let all: Vec<_> = (0..8).collect();
         assert_eq!(round(pipeline, &all), all);
         assert_eq!(round(pipeline, &[0]), [0]);
         assert_eq!(round(pipeline, &[]), [0]);

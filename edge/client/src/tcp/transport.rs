@@ -43,7 +43,7 @@ enum Stream {
 
 impl Transport {
     /// Connects and, if configured, performs the TLS handshake. The caller must apply a timeout.
-    pub(super) async fn connect(options: &Options) -> Result<Self, Error> {
+    pub async fn connect(options: &Options) -> Result<Self, Error> {
         let unconnected = |error| Error::ConnectFailed(Arc::new(error));
         let unresolved = |error| unconnected(io::Error::new(io::ErrorKind::NotFound, error));
         let addresses: Vec<_> = lookup_host(&options.address).await.map_err(unresolved)?.collect();

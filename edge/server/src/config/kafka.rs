@@ -60,6 +60,7 @@ pub(super) fn kafka(
             group_session_timeouts: session_timeouts(values),
             consumer_session_timeout: values.millis("KAFKA_GROUP_CONSUMER_SESSION_TIMEOUT_MS"),
             group_retention: values.millis("KAFKA_GROUP_RETENTION_MS"),
+            transactional_id_retention: values.millis("KAFKA_TRANSACTIONAL_ID_RETENTION_MS"),
             ..kafka::Config::default()
         },
     }

@@ -131,6 +131,7 @@ const KAFKA: &[Setting] = &[
     advanced("KAFKA_GROUP_MAX_SESSION_TIMEOUT_MS", MILLIS_FROM_1, "30m", "Highest `session.timeout.ms` of a member of a classic Kafka group."),
     advanced("KAFKA_GROUP_CONSUMER_SESSION_TIMEOUT_MS", Millis(3000, MILLIS_MAX), "45s", "Time without a heartbeat after which a member with `group.protocol=consumer` loses its partitions. Members send 15 in that time, 1 to 5 s apart."),
     advanced("KAFKA_GROUP_RETENTION_MS", MILLIS_FROM_1, "7d", "Time after which an empty Kafka group is deleted with its offsets."),
+    advanced("KAFKA_TRANSACTIONAL_ID_RETENTION_MS", MILLIS_FROM_1, "7d", "Time after which an unused transactional id is deleted."),
     advanced("KAFKA_IDLE_TIMEOUT_MS", MILLIS_FROM_1, "10m", "Time without a request in progress after which a Kafka connection is closed."),
 ];
 
@@ -189,7 +190,7 @@ const USERS: &[Setting] = &[
     advanced("OIDC_ROLES", Pairs, "", "Console role for each value of the role claim, as in `sre=admin,dev=viewer`. The highest applies.").needs("OIDC_CLIENT_ID"),
     advanced("OIDC_LOCAL_USERS", List, "", "Local users as whom single sign-on may log in, or `*` for all.").needs("OIDC_CLIENT_ID"),
     advanced("PERMISSIONS_MAX_AGE_MS", MILLIS_FROM_1, "30s", "A node that has not confirmed its users and grants with a majority for this long refuses new logins with `stale_permissions`. Open sessions continue."),
-    advanced("GROUP_ACL_STRICT", Bool, "false", "Requires a `group` grant for every consumer group, and not only for those that a grant reserves."),
+    advanced("GROUP_ACL_STRICT", Bool, "false", "Requires a `group` grant for every consumer group and a `transaction` grant for every transactional id, and not only for those that a grant reserves."),
     basic("ACL_STRICT", Bool, "false", "Requires an ACL grant for topic access, ignoring the global `produce` and `consume` permissions."),
 ];
 

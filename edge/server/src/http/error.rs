@@ -171,9 +171,12 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
         R::AlreadyExists | R::TooManyTopics | R::TopicDeleting | R::TopicTooLarge | R::Unroutable => {
             ("topic", StatusCode::CONFLICT)
         }
-        R::TopicFixed | R::TopicHasTransactions | R::TopicNotFixed | R::TopicPinned => {
-            ("topic", StatusCode::CONFLICT)
-        }
+        R::NotImporting
+        | R::TopicImporting
+        | R::TopicFixed
+        | R::TopicHasTransactions
+        | R::TopicNotFixed
+        | R::TopicPinned => ("topic", StatusCode::CONFLICT),
         R::NoSuchRange => ("range", StatusCode::NOT_FOUND),
         R::CannotSplit | R::NotBuddies | R::Sealed | R::TooManyRanges => ("range", StatusCode::CONFLICT),
         R::InvalidGroup => ("group", StatusCode::BAD_REQUEST),
@@ -184,7 +187,7 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
         R::GroupActive | R::GroupReset | R::NotNextRecord | R::TooManyGroups => {
             ("group", StatusCode::CONFLICT)
         }
-        R::InvalidCursor | R::InvalidRecordId | R::KeyRequired | R::PositionBeyondEnd => {
+        R::InvalidBatch | R::InvalidCursor | R::InvalidRecordId | R::KeyRequired | R::PositionBeyondEnd => {
             ("records", StatusCode::BAD_REQUEST)
         }
         R::NoSuchRecord => ("records", StatusCode::NOT_FOUND),

@@ -139,7 +139,7 @@ impl NodeData {
 
     /// Reports on every topic.
     pub fn read_all(&self, depth: Depth) -> io::Result<Vec<(Topic, Vec<SegmentReport>)>> {
-        let read = |topic: Topic| self.read(&topic, depth, &mut |_| Ok(())).map(|segments| (topic, segments));
+        let read = |topic: Topic| self.visit(&topic, depth, |_, _| {}).map(|segments| (topic, segments));
         self.topics().into_iter().map(read).collect()
     }
 

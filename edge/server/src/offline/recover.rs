@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use broker::metadata::recovery::Recovered;
+use broker::metadata::recovery::{Evidence, Recovered};
 use storage::segment::layout;
 use types::{NodeId, RaftIndex};
 
@@ -44,13 +44,18 @@ impl Recovery {
         let catalog = &data.catalog;
         // Damaged metadata is checked against the keys in every replica.
         let depth = if catalog.problems.is_empty() { Depth::UnsealedInMetadata } else { Depth::All };
-        let topics = data.read_all(depth)?;
+        let (mut evidence, mut topics) = (Evidence::default(), Vec::new());
+        for topic in data.topics() {
+            let segments = data.visit(&topic, depth, |id, batch| evidence.add(id.range, batch))?;
+            topics.push((topic, segments));
+        }
         let segments = topics.iter().flat_map(|(_, segments)| segments);
         let replicas = segments.filter_map(|segment| Some((segment.id, segment.local.clone()?)));
         let salt = getrandom::u32().map_err(|error| io::Error::other(error.to_string()))?;
-        let recovered = catalog.recover(node, replicas, Clock::new().wall(), salt).map_err(|error| {
-            io::Error::other(format!("cannot rebuild the metadata ({error}); use `malachi data export`"))
-        })?;
+        let recovered =
+            catalog.recover(node, replicas, &evidence, Clock::new().wall(), salt).map_err(|error| {
+                io::Error::other(format!("cannot rebuild the metadata ({error}); use `malachi data export`"))
+            })?;
         let name =
             |id: NodeId| catalog.cluster.node(id).map_or(id.to_string(), |row| row.name.as_str().to_owned());
         let mut plan = Self {
@@ -112,6 +117,7 @@ impl Recovery {
                 format!("this node has no replica of vnode {vnode}; its topics and positions are lost"),
             );
         }
+        self.recovered.transactions.iter().for_each(|note| add("transaction", note.clone()));
         if !self.removed_nodes.is_empty() {
             add(
                 "recent_changes",

@@ -6,9 +6,9 @@
 use std::ops::Range;
 use std::{fmt, io};
 
-use broker::metadata::recovery::LocalReplica;
+use broker::metadata::recovery::{LocalReplica, Outcome, Outcomes};
 use broker::metadata::salvage::Segment;
-use storage::format::batch::Flags;
+use storage::format::batch::{Batch, Flags};
 use storage::format::meta::Meta;
 use storage::salvage::{Item, Replica, Salvage};
 use storage::segment::layout;
@@ -18,14 +18,15 @@ use types::{Offset, SegmentId};
 use super::files::{self, Source};
 use super::{NodeData, Topic};
 
-type Sink<'a> = dyn FnMut(&Record) -> io::Result<()> + 'a;
+/// Takes a batch with its records. Only committed ones are counted, and an unknown outcome is a gap.
+type Sink<'a> = dyn FnMut(SegmentId, &Batch, &[(Offset, Record)]) -> io::Result<Outcome> + 'a;
 
 /// Which logs to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Depth {
     /// Takes the length of sealed replicas from `copy.meta`.
     Unsealed,
-    /// Also reads the sealed replicas whose seal the metadata lacks. They can show that it lacks a pin too.
+    /// Also reads the sealed replicas that can show a lost pin, ledger or commit.
     UnsealedInMetadata,
     All,
 }
@@ -39,6 +40,8 @@ pub enum Cause {
     Missing,
     /// Nothing says that this node should have the records.
     NotLocal,
+    /// This node does not know whether their Kafka transaction commits.
+    OpenTransaction,
 }
 
 /// Consecutive offsets of a range that cannot be read. A bound is `None` if nothing records it.
@@ -59,6 +62,7 @@ impl Cause {
             Self::Damaged => "damaged",
             Self::Missing => "missing",
             Self::NotLocal => "not_local",
+            Self::OpenTransaction => "open_transaction",
         }
     }
 }
@@ -102,6 +106,18 @@ pub struct SegmentReport {
 }
 
 impl SegmentReport {
+    fn count(&mut self, outcome: Outcome, Range { start, end }: Range<Offset>, records: usize) {
+        let cause = Cause::OpenTransaction;
+        match outcome {
+            Outcome::Committed => self.records += records as u64,
+            Outcome::Aborted => {}
+            Outcome::Unknown(..) => {
+                let adjacent = self.gaps.pop_if(|last| last.cause == cause && last.end == Some(start));
+                self.add_gap(cause, adjacent.map_or(Some(start), |last| last.start), Some(end));
+            }
+        }
+    }
+
     fn add_gap(&mut self, cause: Cause, start: Option<Offset>, end: Option<Offset>) {
         self.gaps.push(Gap { cause, start, end, bytes: None });
     }
@@ -120,19 +136,64 @@ struct Plan<'a> {
 fn drop_replaced(plans: &mut Vec<Plan<'_>>) {
     plans.retain(|Plan { report, .. }| report.id.seq.revision() == 0 || report.sealed_end.is_some());
     let local = plans.iter().filter(|plan| plan.report.id.seq.revision() > 0 && plan.replica.is_some());
-    let replacements: Vec<_> = local
-        .map(|Plan { report, .. }| (report.id.seq.revision(), report.start..report.sealed_end))
-        .collect();
-    plans.retain(|Plan { report, .. }| {
-        !replacements
-            .iter()
-            .any(|(revision, span)| *revision > report.id.seq.revision() && span.contains(&report.start))
-    });
+    let mut replacements: Vec<_> =
+        local.map(|it| (it.report.id, it.report.start..it.report.sealed_end)).collect();
+    replacements.sort_by_key(|(id, _)| std::cmp::Reverse(id.seq.revision()));
+    for (id, span) in replacements {
+        // A discarded replacement can overlap a later one in part, and then replaces nothing.
+        if plans.iter().any(|plan| plan.report.id == id) {
+            plans.retain(|Plan { report, .. }| {
+                let revision = report.id.seq.revision();
+                let reaches_it = revision > 0 && (report.start..report.sealed_end).contains(&span.start);
+                revision >= id.seq.revision() || !(span.contains(&report.start) || reaches_it)
+            });
+        }
+    }
 }
 
 impl NodeData {
-    /// Passes the topic's readable records to `sink`, each key's in order. Fails only if `sink` does.
-    pub fn read(&self, topic: &Topic, depth: Depth, sink: &mut Sink<'_>) -> io::Result<Vec<SegmentReport>> {
+    /// Passes the topic's committed records to `sink`, each key's in order. Fails only if `sink` does.
+    pub fn export(
+        &self,
+        topic: &Topic,
+        mut sink: impl FnMut(&Record) -> io::Result<()>,
+    ) -> io::Result<Vec<SegmentReport>> {
+        let mut outcomes: Option<Outcomes> = None;
+        self.read(topic, Depth::All, &mut |segment, batch, records| {
+            let outcome = match &outcomes {
+                _ if Outcomes::is_plain(batch) => Outcome::Committed,
+                Some(known) => known.of(segment.range, batch),
+                // Only a topic with transactions is read twice.
+                None => outcomes.insert(self.outcomes(topic)?).of(segment.range, batch),
+            };
+            if outcome == Outcome::Committed {
+                records.iter().try_for_each(|(_, record)| sink(record))?;
+            }
+            Ok(outcome)
+        })
+    }
+
+    fn outcomes(&self, topic: &Topic) -> io::Result<Outcomes> {
+        let mut outcomes = Outcomes::default();
+        self.visit(topic, Depth::All, |segment, batch| outcomes.add(segment, batch))?;
+        self.catalog.complete(&mut outcomes);
+        Ok(outcomes)
+    }
+
+    /// Passes the batches that `depth` reads to `visit`. The reports count uncommitted records too.
+    pub(super) fn visit(
+        &self,
+        topic: &Topic,
+        depth: Depth,
+        mut visit: impl FnMut(SegmentId, &Batch),
+    ) -> io::Result<Vec<SegmentReport>> {
+        self.read(topic, depth, &mut |segment, batch, _| {
+            visit(segment, batch);
+            Ok(Outcome::Committed)
+        })
+    }
+
+    fn read(&self, topic: &Topic, depth: Depth, sink: &mut Sink<'_>) -> io::Result<Vec<SegmentReport>> {
         let mut reports = Vec::new();
         // A topic without metadata is not recovered.
         let depth =
@@ -247,7 +308,10 @@ impl NodeData {
         let mut log = self.open_log(replica.segment, base);
         let may_skip = match depth {
             Depth::Unsealed => true,
-            Depth::UnsealedInMetadata => plan.listed.and_then(Segment::end).is_some(),
+            Depth::UnsealedInMetadata => {
+                plan.listed.and_then(Segment::end).is_some()
+                    && !self.catalog.has_ledger(replica.segment.range)
+            }
             Depth::All => false,
         };
         // `copy.meta` cannot speak for a log that is missing or truncated.
@@ -282,8 +346,7 @@ impl NodeData {
                         continue;
                     };
                     records.retain(|(offset, _)| *offset < end);
-                    records.iter().map(|(_, record)| record).try_for_each(&mut *sink)?;
-                    report.records += records.len() as u64;
+                    report.count(sink(replica.segment, &batch, &records)?, start..end, records.len());
                     // Copy the key, so that it does not keep the read buffer in memory.
                     let key = || records.iter().find_map(|(_, it)| Some(it.key.as_ref()?.to_vec().into()));
                     let is_kafka = batch.header.flags.has(Flags::KAFKA);
@@ -371,4 +434,52 @@ impl NodeData {
 
 fn local_seal(meta: Meta) -> Option<Offset> {
     meta.sealed_at.map(|_| meta.durable_end)
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{RangeId, RangeSeq, SegmentSeq, TopicId};
+
+    use super::*;
+
+    /// A local replica, by revision, start and sealed end. Its start is also its number.
+    fn plan(&(revision, start, end): &(u32, u64, Option<u64>)) -> Plan<'static> {
+        let range = RangeId { topic: TopicId(1), seq: RangeSeq(0) };
+        let (id, base) = (SegmentId { range, seq: SegmentSeq(start).with_revision(revision) }, Offset(start));
+        let (state, records, torn_tail, may_lag, gaps, problems, local) = Default::default();
+        let (start, sealed_end) = (Some(base), end.map(Offset));
+        Plan {
+            report: SegmentReport {
+                id,
+                state,
+                start,
+                sealed_end,
+                records,
+                torn_tail,
+                may_lag,
+                gaps,
+                problems,
+                local,
+            },
+            replica: Some(Replica { segment: id, base, meta: None, committed_end: base }),
+            listed: None,
+            successor_start: None,
+        }
+    }
+
+    #[test]
+    fn each_offset_is_read_from_one_revision() {
+        let originals = [(0, 0, Some(1)), (0, 1, Some(2)), (0, 2, Some(3))];
+        for (newest, expected) in [
+            ((2, 0, None), &[1][..]),
+            ((2, 0, Some(3)), &[2]),
+            ((2, 0, Some(1)), &[2, 0, 0]),
+            ((2, 1, Some(2)), &[0, 2, 0]),
+        ] {
+            let mut plans = Vec::from_iter(originals.iter().chain(&[(1, 0, Some(3)), newest]).map(plan));
+            plans.sort_by_key(|it| it.report.id);
+            drop_replaced(&mut plans);
+            assert_eq!(Vec::from_iter(plans.iter().map(|it| it.report.id.seq.revision())), expected);
+        }
+    }
 }

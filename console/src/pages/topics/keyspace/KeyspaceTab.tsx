@@ -23,7 +23,9 @@ const SPAN_COLUMNS: ColumnDef<MeasuredRange>[] = [
 export function KeyspaceTab() {
   const { topic = "" } = useParams();
   const query = useQuery(rangesQuery(topic));
-  const kind = useQuery(topicQuery(topic)).data?.kind;
+  const setup = useQuery(topicQuery(topic)).data;
+  const kind = setup?.kind;
+  const counted = setup?.settings["cleanup.policy"]?.includes("compact") ? "Offsets" : "Records";
   const isFixed = kind === "fixed";
   const [selectedId, setSelectedId] = useUrlState("range");
   const [zoom, setZoom] = useUrlState("zoom");
@@ -51,7 +53,7 @@ export function KeyspaceTab() {
     { header: "State", cell: ({ row }) => <State state={row.original.state} /> },
     ...(isFixed ? [] : SPAN_COLUMNS),
     numberColumn("Load", (range) => range.rate, formatRate),
-    numberColumn("Records", (range) => range.records),
+    numberColumn(counted, (range) => range.records),
     numberColumn("Size", (range) => range.bytes, formatBytes),
   ];
   return (
@@ -69,7 +71,7 @@ export function KeyspaceTab() {
           />
           <Stat label="Load" value={formatRate(total.rate)} hint="records produced" />
           <Stat
-            label="Records"
+            label={counted}
             value={formatCount(total.records)}
             hint={total.exact ? "retained" : "or more: a primary did not answer"}
           />

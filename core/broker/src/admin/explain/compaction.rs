@@ -17,11 +17,19 @@ pub(super) fn explain_compaction(view: &View<'_>, id: RangeId, facts: &mut Facts
     };
     let status = match &stall {
         Some((text, _)) => text,
+        None if view.ctx.rt.compaction_pauses.contains_key(&id.topic) => {
+            "paused while a backup copies the topic"
+        }
         None if backlog.is_due() => "a pass is due",
         None => "no pass is due",
     };
     let (dirty, clean) = (backlog.dirty_bytes, backlog.clean_bytes);
-    let text = format!("{clean} bytes are clean, up to offset {}, and {dirty} dirty; {status}", state.clean);
+    let text = match backlog.only_aborts {
+        true => format!("removes only aborted transactions; {status}"),
+        false => {
+            format!("{clean} bytes are clean, up to offset {}, and {dirty} dirty; {status}", state.clean)
+        }
+    };
     facts.push(("compaction", text));
     stall.map(|(text, next)| {
         Cause::stalled("compaction_stalled", format!("compaction is stalled: {text}"), next)

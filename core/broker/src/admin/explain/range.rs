@@ -19,7 +19,7 @@ use super::compaction::explain_compaction;
 use super::faults::{FREE_SPACE, local_disk_cause, sickness};
 use super::gaps::cause_of_stopped_reads;
 use super::range_facts::{describe_limit, facts_of_range};
-use super::transaction::cause_of_unstable_records;
+use super::transaction::{cause_of_refused_transactions, cause_of_unstable_records};
 use super::view::View;
 use crate::admin::segments::describe_failure;
 use crate::api::maintenance_config::SplitLimit;
@@ -48,6 +48,7 @@ pub(super) fn explain_range(view: &View<'_>, id: RangeId) -> Explanation {
         return view.conclude(cause, facts);
     }
     let cause = cause_of_range(view, id).outranked_by(cause_beyond_range(view, id), &mut facts);
+    let cause = cause.outranked_by(cause_of_refused_transactions(view, id), &mut facts);
     // A problem with writes is the more urgent one.
     let reads = cause_of_stopped_reads(view, id, types::Offset::ZERO).filter(|_| cause.is_progressing());
     let cause = cause.outranked_by(reads, &mut facts);
@@ -57,7 +58,16 @@ pub(super) fn explain_range(view: &View<'_>, id: RangeId) -> Explanation {
     let cause = cause.outranked_by(placement, &mut facts);
     let compaction = explain_compaction(view, id, &mut facts).filter(|_| cause.is_progressing());
     let cause = cause.outranked_by(compaction, &mut facts);
+    let import = cause_of_import(view, id).filter(|_| cause.is_progressing());
+    let cause = cause.outranked_by(import, &mut facts);
     view.conclude(cause, facts)
+}
+
+fn cause_of_import(view: &View<'_>, id: RangeId) -> Option<Cause> {
+    let topic = view.ctx.meta.state_for(id.topic).topic(id.topic).filter(|topic| topic.is_importing())?;
+    let source = &topic.ext.import.as_ref()?.source;
+    let text = format!("the topic is importing from {source}; producers, retention and compaction must wait");
+    Some(Cause::progressing("topic_importing", text, "to switch over, run `malachi import kafka --finish`"))
 }
 
 fn cause_of_unmet_placement(view: &View<'_>, id: RangeId) -> Option<Cause> {

@@ -6,6 +6,7 @@ pub(super) mod topic_ids;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use metadata::cluster::{NodeState, Policy};
 use metadata::vnode::{self, TopicState, Vnode};
@@ -28,6 +29,8 @@ use crate::runtime::tags::admin::Closure;
 
 /// Kafka's list of ACLs has no pages.
 const GRANTS_LISTED_MAX: usize = 100_000;
+/// How long librdkafka caches an unused coordinator by default.
+const COORDINATOR_CACHE_AGE: Duration = Duration::from_secs(15 * 60);
 
 impl Admin {
     pub(super) fn dispatch_kafka(
@@ -37,10 +40,12 @@ impl Admin {
         session: &Session,
         request: AnyRequest,
     ) -> Outcome {
-        if let AnyRequest::Scram(request) = request {
-            return super::users::on_scram_request(ctx, id, request);
-        }
-        let AnyRequest::Admin(request) = request else { return Err(Reason::UnknownApiKey) };
+        let request = match request {
+            AnyRequest::Admin(request) => request,
+            AnyRequest::Scram(request) => return super::users::on_scram_request(ctx, id, request),
+            AnyRequest::Import(request) => return self.import(ctx, id, session, request),
+            _ => return Err(Reason::UnknownApiKey),
+        };
         match request {
             Request::Cluster(listener) => ready(Reply::Cluster(cluster(ctx, session, listener)?)),
             Request::Topic(name) => ready(topic(ctx, session, &name)),
@@ -65,6 +70,7 @@ impl Admin {
 /// See `requirements::freshness`. A removal of ACLs must not miss a grant.
 pub(super) fn freshness(request: &AnyRequest) -> Option<Freshness<'_>> {
     match request {
+        AnyRequest::Import(request) => Some(Freshness::Topic(Some(request.topic.as_str().as_bytes()))),
         AnyRequest::Scram(_) | AnyRequest::Admin(Request::Grants(_)) => Some(Freshness::Cluster),
         AnyRequest::Admin(Request::DeleteTopic(topic, _) | Request::Settings { topic, to_change: true }) => {
             Some(Freshness::Topic(Some(topic.as_str().as_bytes())))
@@ -94,12 +100,19 @@ fn cluster(ctx: &Context, session: &Session, listener: Listener) -> Result<Clust
     let nodes: std::collections::BTreeMap<_, _> = members.collect();
     let peers = nodes.iter().filter(|(node, member)| member.is_up && **node != config.node);
     let peers = peers.filter_map(|(node, _)| brokers::broker(&ctx.meta, *node, listener as u8));
+    let is_recent = |node| {
+        ctx.rt.liveness.unreachable_since(node).is_none_or(|at| ctx.rt.now.since(at) < COORDINATOR_CACHE_AGE)
+    };
+    let down = nodes.iter().filter(|(node, member)| !member.is_up && is_recent(**node));
     // This node serves before it has registered a changed address.
     let own =
         brokers::broker_at(&ctx.meta, config.node, &brokers::addresses_of(&config.kafka), listener as u8);
     Ok(Cluster {
         local: state.broker_id(config.node).ok_or(Reason::Unavailable)?,
         brokers: peers.chain(own).map(|broker| (broker.id, broker)).collect(),
+        recently_down: down
+            .filter_map(|(node, _)| brokers::broker(&ctx.meta, *node, listener as u8))
+            .collect(),
         partitions: config.kafka.partitions,
         replication_factor: placement_rules::factor_of(&ctx.meta, Policy::inherit()).min(nodes.len()),
         is_admin: auth::has_role(&ctx.meta, session, Role::Admin),
@@ -165,6 +178,7 @@ fn broker_settings(ctx: &Context, session: &Session) -> Result<Reply, Reason> {
         ("node.id", cluster.local.to_string()),
         ("num.partitions", kafka.partitions.to_string()),
         ("offsets.retention.minutes", (kafka.group_retention.as_secs() / 60).to_string()),
+        ("transactional.id.expiration.ms", kafka.transactional_id_retention.as_millis().to_string()),
     ];
     let all = all.into_iter().chain(rack.map(|rack| ("broker.rack", rack)));
     Ok(Reply::Settings(all.map(|(name, value)| Setting { name, value, is_own: false }).collect()))

@@ -93,6 +93,8 @@ pub struct Cluster {
     pub local: i32,
     /// The nodes that it reaches and that have a Kafka address, by id.
     pub brokers: BTreeMap<i32, Broker>,
+    /// The other nodes with a Kafka address that a client may still have cached as a coordinator.
+    pub recently_down: Vec<Broker>,
     pub(crate) nodes: BTreeMap<NodeId, Member>,
     /// The partition count of a new topic.
     pub partitions: u32,

@@ -7,6 +7,7 @@ pub mod admin;
 pub mod consumer_groups;
 pub mod fetch;
 pub mod groups;
+pub mod import;
 pub mod offsets;
 pub mod produce;
 pub mod scram;
@@ -75,6 +76,7 @@ families!(
     Offsets(offsets),
     Admin(admin),
     Scram(scram),
+    Import(import),
     Transactions(transactions)
 );
 
@@ -117,6 +119,8 @@ pub struct Needs<'a> {
     pub existing: bool,
     /// With `existing`, does the same if the topic lacks this partition: the highest that the request names.
     pub partition: Option<u32>,
+    /// With `existing`, does the same unless the topic is being imported from this source.
+    pub importing: Option<&'a str>,
 }
 
 impl<'a> Needs<'a> {
@@ -149,6 +153,9 @@ pub enum Access<'a> {
     ConsumeAs(&'a [u8]),
     /// To use this group, whatever its topics.
     Group(&'a [u8]),
+    /// To use this transactional id, unless it has another owner.
+    Transaction(&'a [u8]),
+    DescribeTransaction(&'a [u8]),
 }
 
 /// The port that a client connected to. It is given the other brokers' addresses for the same one.
@@ -179,6 +186,8 @@ pub struct Config {
     pub consumer_session_timeout: Duration,
     /// How long an empty group keeps its offsets.
     pub group_retention: Duration,
+    /// How long an unused transactional id is kept.
+    pub transactional_id_retention: Duration,
 }
 
 impl Config {
@@ -202,6 +211,7 @@ impl Default for Config {
             group_session_timeouts: Duration::from_secs(6)..=Duration::from_secs(1800),
             consumer_session_timeout: Duration::from_secs(45),
             group_retention: Duration::from_secs(7 * 24 * 3600),
+            transactional_id_retention: Duration::from_secs(7 * 24 * 3600),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Requests to the coordinator of Kafka transactions, and what it reports.
 //!
-//! A transactional id is a [`GroupName`], because the same rules and grants apply to it.
+//! A transactional id is a [`GroupName`], because the same naming rules apply to it.
 
 use std::collections::BTreeSet;
 
@@ -38,8 +38,8 @@ impl Request {
                 return Needs { partition: Some(*highest_partition), ..Needs::topic(topic, access) };
             }
             Self::List { .. } => Access::Session,
-            Self::Coordinator(id, Op::Describe) => Access::DescribeGroup(id.as_bytes()),
-            Self::Coordinator(id, _) => Access::Group(id.as_bytes()),
+            Self::Coordinator(id, Op::Describe) => Access::DescribeTransaction(id.as_bytes()),
+            Self::Coordinator(id, _) => Access::Transaction(id.as_bytes()),
         };
         Needs { access, ..Needs::default() }
     }

@@ -12,7 +12,7 @@
 //! - Each step is atomic, and a new run after a crash derives the remaining ones.
 
 mod fence;
-mod pin_search;
+mod log_search;
 mod plan;
 mod survey;
 

@@ -7,12 +7,13 @@ use bytes::Bytes;
 use metadata::cluster::{Cluster, Topology};
 use metadata::vnode::{Inventory, LocalReplica, Vnode};
 use raft::SnapshotMark;
-use types::{NodeId, SegmentId, TopicId, VnodeId, quorum};
+use types::{NodeId, SegmentId, TopicId, TopicName, VnodeId, quorum};
 
 use super::survey::Reports;
 use super::{Halt, Summary};
 use crate::context::Context;
 use crate::metadata::forced::Remains;
+use crate::metadata::recovery::Evidence;
 use crate::metadata::{CLUSTER, group_name};
 
 /// The most replicas that an error names.
@@ -67,7 +68,9 @@ impl Plan {
             .retain(|topic| vnodes.values().all(|it| it.topic(*topic).is_none() && !it.has_deleted(*topic)));
         let replicas = reports.values().flat_map(|report| &report.replicas);
         let sealed = replicas.filter(|it| it.is_sealed).map(|it| it.segment).collect();
-        for group in failed {
+        let mut evidence = Evidence::default();
+        reports.values().for_each(|report| evidence.merge(&report.batches.transactions));
+        for &group in &failed {
             let remains = remains(reports, group);
             let mark = remains.next_mark();
             plan.describe_group(&cluster, group, &remains)?;
@@ -78,11 +81,20 @@ impl Plan {
                 let mut vnode = vnodes[&group].clone();
                 let partner = partner_of(topology, group).map(|partner| &vnodes[&partner]);
                 check_adopted(&cluster, &inventory, &vnode.adopt_replicas(&inventory, partner))?;
-                if cluster.nodes().any(|(node, _)| cluster.kafka_address(node, 0).is_some()) {
-                    let unread =
-                        unsearched(&inventory, reports).filter(|id| vnodes[&group].may_hide_pin(*id));
-                    plan.allow_for_lost_pins(&mut vnode, partner, unread.map(|id| id.range.topic).collect());
-                }
+                let has_kafka = cluster.nodes().any(|(node, _)| cluster.kafka_address(node, 0).is_some());
+                let unread = Vec::from_iter(unsearched(&inventory, reports).filter(|_| has_kafka));
+                recover_ledgers(&mut vnode, (&vnodes[&group], partner), &inventory, &evidence, &unread);
+                let unpinned = unread.iter().filter(|id| vnodes[&group].may_hide_pin(**id));
+                plan.allow_for_lost_pins(&mut vnode, partner, unpinned.map(|id| id.range.topic).collect());
+                // A healthy partner's copy has lost nothing. If both have failed, their copies change alike.
+                let healthy =
+                    partner.filter(|_| partner_of(topology, group).is_some_and(|it| !failed.contains(&it)));
+                let is_stale = |vnode: &Vnode, name: &TopicName| match vnode.coordinator(name) {
+                    Some(_) => healthy.is_none_or(|it| it.coordinator(name).is_none()),
+                    None => vnode.owns(name),
+                };
+                let notes = evidence.recover_coordinators(&mut vnode, is_stale, inventory.now);
+                plan.summary.risks.extend(notes.into_iter().map(|note| ("transaction", note)));
                 plan.assess_topics(&vnode);
                 plan.reserve_tails(&mut vnode, partner, &inventory, &sealed);
                 let state = vnode.at(mark.index).encode_snapshot();
@@ -90,6 +102,15 @@ impl Plan {
             };
             error.map_or(Ok(()), |error| Err(unusable(group, &error)))?;
             plan.groups.insert(group, (mark, state));
+        }
+        let unread: u64 = reports.values().map(|report| report.batches.unread).sum();
+        let has_ids = plan.summary.risks.iter().any(|(kind, _)| *kind == "transaction");
+        if unread > 0 && (has_ids || !evidence.ranges.is_empty()) {
+            let detail = format!(
+                "commits whose only markers are in {unread} replica(s) that were not searched to their end; \
+                 each dry run within a minute searches further"
+            );
+            plan.summary.risks.push(("transaction", detail));
         }
         for topic in unknown {
             let detail = format!("no metadata names topic {topic}; `malachi data export` reads its replicas");
@@ -132,8 +153,9 @@ impl Plan {
     fn allow_for_lost_pins(&mut self, vnode: &mut Vnode, partner: Option<&Vnode>, topics: BTreeSet<TopicId>) {
         for topic in topics.into_iter().filter(|topic| partner.is_none_or(|it| it.topic(*topic).is_none())) {
             if let Some(name) = vnode.allow_for_lost_pin(topic) {
-                let detail =
-                    format!("{name}: its pin, if Kafka producers have only just begun to write to it");
+                let detail = format!(
+                    "{name}: its pin and aborts, if Kafka producers have only just begun to write to it"
+                );
                 self.summary.risks.push(("recent_changes", detail));
             }
         }
@@ -180,6 +202,24 @@ impl Plan {
                     format!("{name}: any records that only the lost nodes had, in {open} range(s)"),
                 ));
             }
+        }
+    }
+}
+
+/// Gives a ledger to the ranges with transactional batches, and a provisional one to those with `unread` segments.
+/// A lost ledger was opened after the last seal that the `stale` state has.
+fn recover_ledgers(
+    vnode: &mut Vnode,
+    (stale, partner): (&Vnode, Option<&Vnode>),
+    inventory: &Inventory,
+    evidence: &Evidence,
+    unread: &[SegmentId],
+) {
+    let doubted = unread.iter().map(|id| (id.range, Some(inventory.best[id].end)));
+    for (range, end) in evidence.ranges.keys().map(|range| (*range, None)).chain(doubted) {
+        let from = stale.sealed_end_of(range).unwrap_or_default();
+        if end.is_none_or(|end| from < end) && partner.is_none_or(|it| it.topic(range.topic).is_none()) {
+            vnode.recover_ledger(range, from, end, inventory.now);
         }
     }
 }
@@ -278,10 +318,10 @@ fn inventory(ctx: &Context, reports: &Reports, gone: &[NodeId]) -> Inventory {
     Inventory { best, holders, gone: gone.to_vec(), replication_factor, now }
 }
 
-/// The segments with records that are not all known to be native.
+/// The segments with records that were not all read.
 fn unsearched(inventory: &Inventory, reports: &Reports) -> impl Iterator<Item = SegmentId> {
     let written = inventory.best.iter().filter(|(_, it)| it.end > it.base).map(|(id, _)| *id);
-    written.filter(move |id| !reports[&inventory.holders[id][0]].batches.only_native.contains(id))
+    written.filter(move |id| !reports[&inventory.holders[id][0]].batches.complete.contains(id))
 }
 
 /// The recovered vnode would give the ids of these segments to new ones.

@@ -11,7 +11,7 @@ use types::codec::Codec;
 use types::{NodeId, Offset, SegmentId, VnodeId, limits};
 
 use super::Recovery;
-use super::pin_search::{Found, PinSearch};
+use super::log_search::{Found, LogSearch};
 use super::plan::name_of;
 use crate::api::event::{CallId, RpcId};
 use crate::context::Context;
@@ -59,7 +59,7 @@ pub(super) struct Reporter {
     encoded: Option<(NodeId, Bytes)>,
     /// After a restart, the store knows the end of an unsealed replica only once it has opened it.
     opened: BTreeSet<SegmentId>,
-    search: PinSearch,
+    search: LogSearch,
     /// The requests to open a replica that are in flight.
     opening: usize,
 }
@@ -114,7 +114,10 @@ impl Reporter {
             return Err(LOADING);
         }
         let has_vnodes = wanted.iter().any(|group| *group != CLUSTER);
-        let replicas = if has_vnodes { list_replicas(ctx, wanted) } else { Vec::new() };
+        let mut replicas = if has_vnodes { list_replicas(ctx, wanted) } else { Vec::new() };
+        if !has_vnodes {
+            self.search.pause();
+        }
         for &SegmentReplica { segment, is_sealed, .. } in &replicas {
             if !is_sealed && self.opening < OPENING_MAX && self.opened.insert(segment) {
                 self.opening += 1;
@@ -124,6 +127,7 @@ impl Reporter {
         if self.opening > 0 || !self.search.poll(ctx, &replicas) {
             return Err(LOADING);
         }
+        replicas.retain(|it| is_wanted(&ctx.meta, wanted, it.segment));
         let groups = forced::group_reports(&ctx.meta, &ctx.raft, wanted).ok_or(LOADING)?;
         let in_transit = if has_vnodes { forced::in_transit_snapshots(&ctx.meta) } else { Vec::new() };
         let (connected, batches) = (ctx.raft.connected_peers().clone(), self.search.found.clone());
@@ -131,11 +135,17 @@ impl Reporter {
     }
 }
 
+fn is_wanted(meta: &Catalog, wanted: &BTreeSet<VnodeId>, segment: SegmentId) -> bool {
+    meta.owner_of(segment.range.topic).is_none_or(|vnode| wanted.contains(&vnode))
+}
+
+/// Includes the ranges of other vnodes that have transactions, because a wanted one may coordinate those.
 fn list_replicas(ctx: &Context, wanted: &BTreeSet<VnodeId>) -> Vec<SegmentReplica> {
     let listed = ctx.replicas.store().replicas().filter_map(|(segment, status)| {
         let Status::Present(Extent { base, end, bytes, state, .. }) = status else { return None };
         let (topic, is_sealed) = (segment.range.topic, state == State::Sealed);
-        let is_wanted = ctx.meta.owner_of(topic).is_none_or(|vnode| wanted.contains(&vnode));
+        let is_wanted = is_wanted(&ctx.meta, wanted, segment)
+            || ctx.meta.state_for(topic).ledger(segment.range).is_some();
         (is_wanted && !ctx.meta.has_tombstone(topic)).then_some(SegmentReplica {
             segment,
             base,

@@ -38,6 +38,8 @@ pub(super) struct Lookup {
     targets: Vec<(u32, Target)>,
     /// Whether a partition ends at its last stable offset.
     is_committed: bool,
+    /// Set for an importer, which would take the offsets that a seal has skipped for copied ones.
+    pub(super) fails_after_loss: bool,
     change: Option<Change>,
     /// One for each target that has been started.
     results: Vec<Outcome>,
@@ -72,8 +74,20 @@ impl Lookup {
             need_end.filter_map(|(it, _)| Some(vnode.chain(topic, *it)?.tail().range.seq)).collect();
         deps.reader.confirm_end(deps.ctx, topic, tails, ticket, ReadTag::Kafka(id, KafkaRead::End(0)));
         let (user, deadline) = (session.user.clone(), deps.ctx.rt.now.plus(TIMEOUT));
-        let (change, results, searches) = Default::default();
-        Self { id, user, topic, ticket, deadline, targets, is_committed: false, change, results, searches }
+        let (is_committed, fails_after_loss, change, results, searches) = Default::default();
+        Self {
+            id,
+            user,
+            topic,
+            ticket,
+            deadline,
+            targets,
+            is_committed,
+            fails_after_loss,
+            change,
+            results,
+            searches,
+        }
     }
 
     pub(super) fn with_isolation(self, is_committed: bool) -> Self {
@@ -224,6 +238,10 @@ impl Lookup {
     /// The result of a deletion is the partition's start.
     pub(super) fn reply(&mut self, ctx: &mut Context, succeeded: bool) {
         let vnode = ctx.meta.state_for(self.topic);
+        let has_gap = |(range, _)| vnode.segments_of(range).any(|(_, segment)| segment.lost() > 0);
+        if self.fails_after_loss && vnode.ranges_of(self.topic).any(has_gap) {
+            return ctx.reply(self.id, Err(Reason::DataLoss));
+        }
         for (result, (partition, _)) in self.results.iter_mut().zip(&self.targets) {
             if !succeeded {
                 *result = result.and(Err(Error::Unavailable));

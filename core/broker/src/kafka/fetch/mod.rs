@@ -15,7 +15,7 @@ use self::lookup::{Change, Lookup};
 use self::request::ActiveFetch;
 use super::Deps;
 use crate::api::event::{RequestId, requests_of};
-use crate::api::kafka::fetch::{Error, Reply, Request};
+use crate::api::kafka::fetch::{Error, Reply, Request, Target};
 use crate::api::session::Session;
 use crate::context::Context;
 use crate::metadata::Catalog;
@@ -80,6 +80,20 @@ impl Fetches {
             Some(lookup) => _ = self.lookups.insert(id, Box::new(lookup)),
             None => deps.ctx.reply(id, Err(Reason::NoSuchTopic)),
         }
+    }
+
+    /// Lists the ends of an imported topic's `count` partitions, unless offsets were lost below one of them.
+    pub(super) fn list_checkpoints(
+        &mut self,
+        deps: &mut Deps<'_>,
+        (id, session): (RequestId, &Session),
+        topic: TopicId,
+        count: u32,
+    ) {
+        let mut lookup =
+            Lookup::start(deps, id, session, topic, (0..count).map(|it| (it, Target::End)).collect());
+        lookup.fails_after_loss = true;
+        self.lookups.insert(id, Box::new(lookup));
     }
 
     pub(crate) fn on_read(

@@ -2,7 +2,7 @@
 //!
 //! - The vnode leader [`scan`]s the sealed records that a failed primary has not added to the ledger.
 //! - A range's primary, or else that leader, asks the coordinator about the oldest open transactions once they are
-//!   overdue. It aborts those that the coordinator does not know, as after a restore or a forced recovery.
+//!   overdue. It aborts and logs those that the coordinator does not know, as after a restore or a forced recovery.
 //!   An outdated answer does no harm, because a marker ends only the transaction with its number.
 
 mod scan;
@@ -10,11 +10,12 @@ mod scan;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use peer::message::transaction::{Answer, Marker};
+use peer::message::transaction::{Answer, Marker, Overdue};
 use types::transaction::OpenTransaction;
 use types::{GroupName, Instant, RangeId, TopicId};
 
 use super::Deps;
+use crate::api::action::LogEvent;
 use crate::api::kafka::fetch::{ActiveProducer, Error};
 use crate::api::trace::Requester;
 use crate::context::Context;
@@ -116,7 +117,16 @@ impl Ledgers {
             blocker.ask_at = ask_at;
             for it in open.into_iter().take(QUESTIONS_PER_RANGE_MAX) {
                 self.questions += 1;
-                ask_coordinator(ctx, range, it.producer, None, OverdueCall(range, it).into());
+                let ledger = ctx.meta.state_for(range.topic).ledger(range);
+                let spans_loss = ledger.is_some_and(|ledger| it.first < ledger.loss_end);
+                let overdue = Overdue { number: it.number, spans_loss };
+                ask_coordinator(
+                    ctx,
+                    range,
+                    it.producer,
+                    (None, Some(overdue)),
+                    OverdueCall(range, it).into(),
+                );
             }
         }
         self.blockers.insert(range, blocker);
@@ -130,13 +140,16 @@ impl Ledgers {
     ) {
         self.questions -= 1;
         let (OpenTransaction { producer, epoch, number, .. }, mut owner) = (asked, None);
+        let mut is_lost = false;
         let marker = match answer_of(result) {
             Answer::Open { number: open, id, remaining_ms } if open == number => {
                 owner = Some((id, deps.ctx.rt.now.plus(Duration::from_millis(remaining_ms.into()))));
                 None
             }
             Answer::Ending(marker) if marker.number == number => Some(marker),
+            Answer::Committed => Some(Marker { producer, epoch, number, is_commit: true }),
             Answer::Open { .. } | Answer::Ending(_) | Answer::NotIncluded => {
+                is_lost = true;
                 Some(Marker { producer, epoch, number, is_commit: false })
             }
             _ => None,
@@ -148,6 +161,9 @@ impl Ledgers {
             open_transactions(&deps.ctx.meta, deps.writer, range).is_some_and(|open| open.contains(&asked))
         };
         if let Some(marker) = marker.filter(|_| is_open()) {
+            if is_lost {
+                deps.ctx.log(LogEvent::TransactionLost { range, producer, offset: asked.first });
+            }
             self.last_marker += 1;
             deps.writer.append_marker(deps.ctx, range, marker, Requester::Overdue(self.last_marker));
         }

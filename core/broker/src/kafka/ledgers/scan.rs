@@ -5,12 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::task::Poll;
 
-use metadata::vnode::{AdvanceLedger, Command};
+use metadata::vnode::{AdvanceLedger, Command, Ledger};
 use types::{Offset, RangeId, limits};
 
+use crate::api::action::LogEvent;
 use crate::context::Context;
 use crate::kafka::Deps;
-use crate::payload::TransactionTracker;
+use crate::payload::{TransactionTracker, transaction_of};
 use crate::probe::probe;
 use crate::read::{Caller, Found};
 use crate::runtime::tags::read::ReadTag;
@@ -33,6 +34,8 @@ struct Scan {
     next: Offset,
     /// The end of one segment, so that readers can follow a long scan.
     end: Offset,
+    loss_end: Offset,
+    is_provisional: bool,
     tracker: TransactionTracker,
     caller: Caller,
 }
@@ -84,7 +87,15 @@ impl Scans {
             probe!("transactions: a scan starts within a transaction", !ledger.open.is_empty());
             self.running.insert(
                 range,
-                Scan { from, next: from, end, tracker: TransactionTracker::after(ledger), caller },
+                Scan {
+                    from,
+                    next: from,
+                    end,
+                    loss_end: ledger.loss_end,
+                    is_provisional: ledger.provisional_end.is_some(),
+                    tracker: TransactionTracker::after(ledger),
+                    caller,
+                },
             );
             self.advance(deps, range);
         }
@@ -102,21 +113,29 @@ impl Scans {
                 Poll::Pending => return,
                 Poll::Ready(Ok(Found::Batches(mut batches))) => {
                     while let Some(batch) = batches.next_whole_if(|_| true) {
-                        scan.tracker.apply(batch);
+                        if let Some(ended) = scan.tracker.apply(batch)
+                            && transaction_of(batch).is_some_and(|(it, _)| it.number != ended.number)
+                        {
+                            let (producer, offset) = (ended.producer, ended.first);
+                            deps.ctx.log(LogEvent::TransactionLost { range, producer, offset });
+                        }
                     }
                     scan.next = batches.offsets.end;
                 }
                 // An operator who has readers stop at a loss may yet bring the markers back.
                 Poll::Ready(Ok(Found::Gap(gap)))
-                    if !(gap.is_loss() && deps.ctx.rt.config.retention.stop_at_loss) =>
+                    if !(gap.is_loss() && deps.ctx.rt.config.retention.stop_at_loss)
+                        || scan.is_provisional && scan.tracker.open.is_empty() =>
                 {
                     scan.next = gap.next;
+                    scan.loss_end = if gap.is_loss() { gap.next } else { scan.loss_end };
                 }
                 Poll::Ready(_) => break,
             }
         }
         if scan.next > scan.from {
-            let advance = AdvanceLedger { range, from: scan.from, to: scan.tracker.to_ledger(scan.next) };
+            let to = Ledger { loss_end: scan.loss_end, ..scan.tracker.to_ledger(scan.next) };
+            let advance = AdvanceLedger { range, from: scan.from, to };
             deps.ctx.propose(&Command::AdvanceLedger(advance), LedgerProposal(range));
         } else {
             self.running.remove(&range);

@@ -32,6 +32,8 @@ pub(crate) use plan::{Backlog, describe_stall};
 
 /// A stalled range is retried after at most this many scan intervals.
 const RETRY_INTERVALS_MAX: u32 = 64;
+/// So many passes in a row may miss a node before the range counts as stalled. Their backoff outlasts a restart.
+const UNREPORTED_FAILURES_MAX: u32 = 3;
 
 #[derive(Debug, Default)]
 pub(crate) struct Compactor {
@@ -64,6 +66,7 @@ impl Compactor {
     /// Starts or continues the search for work.
     pub(super) fn scan(&mut self, ctx: &mut Context) {
         let (mut budget, mut abandoned) = (ctx.rt.config.scan_batch_max, Vec::new());
+        ctx.rt.compaction_pauses.retain(|_, until| *until > ctx.rt.now);
         let in_use = self.pass.as_ref().and_then(|pass| pass.staged());
         let ranges = |after| ctx.raft.led_ranges_after(&ctx.meta, after);
         let is_finished = self.scan.step(&mut budget, ranges, |(_, range), row| {
@@ -98,7 +101,9 @@ impl Compactor {
             let later = self.last.and_then(|last| self.due.range(last..).find(|range| **range != last));
             let Some(&range) = later.or(self.due.first()) else { return };
             self.due.remove(&range);
-            if self.retries.get(&range).is_none_or(|retry| retry.at <= ctx.rt.now) {
+            let stall = ctx.meta.state_for(range.topic).range(range).and_then(|row| row.compaction().stall);
+            let is_resolved = matches!(stall, Some(Stall::Damaged { segment, .. }) if plan::is_loss_accepted(&ctx.meta, segment));
+            if is_resolved || self.retries.get(&range).is_none_or(|retry| retry.at <= ctx.rt.now) {
                 (self.last, self.passes) = (Some(range), self.passes + 1);
                 let resume = self.retries.get_mut(&range).and_then(|retry| retry.resume.take());
                 self.pass = Pass::start(ctx, self.passes, range, resume).map(Box::new);
@@ -117,19 +122,23 @@ impl Compactor {
             Progress::Waiting => return,
             Progress::Interrupted => {}
             Progress::Complete { freed_bytes } => {
+                // A backlog that did not fit the key map need not wait for the next scan.
+                self.due.extend(pass.has_left_backlog().then_some(range));
                 self.retries.remove(&range);
                 ctx.rt.log_maintenance(LogEvent::Compacted { topic: topic(), range, freed_bytes });
             }
-            Progress::Stalled(stall) => {
+            Progress::Stalled(stall) | Progress::Unavailable(stall) => {
                 let (retry, initial) =
                     (self.retries.entry(range).or_default(), ctx.rt.config.compaction.interval);
                 let backoff = Backoff { initial, max: initial * RETRY_INTERVALS_MAX };
                 retry.at = ctx.rt.now.plus(backoff.delay(retry.failures));
                 retry.failures = retry.failures.saturating_add(1);
-                let (detail, _) = describe_stall(&ctx.meta, stall);
-                ctx.rt.log_maintenance(LogEvent::CompactionStalled { topic: topic(), range, detail });
-                let step = CompactionStep::Stall(stall);
-                ctx.propose_as_leader(&Command::Compact { range, step }, Proposal::Ignore);
+                if matches!(progress, Progress::Stalled(_)) || retry.failures > UNREPORTED_FAILURES_MAX {
+                    let (detail, _) = describe_stall(&ctx.meta, stall);
+                    ctx.rt.log_maintenance(LogEvent::CompactionStalled { topic: topic(), range, detail });
+                    let step = CompactionStep::Stall(stall);
+                    ctx.propose_as_leader(&Command::Compact { range, step }, Proposal::Ignore);
+                }
             }
         }
         if let Some((retry, at)) = self.retries.get_mut(&range).zip(pass.resume_at()) {

@@ -14,9 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metadata::vnode::{Command, CompactionStep, Refusal, Replacement, Segment, Stall, TopicState};
-use storage::format::batch::Seed;
-use storage::store::{Error, Reply, Request};
-use types::{NodeId, Offset, RangeId, SegmentId, Term, VnodeId, WallTime, limits};
+use storage::format::batch::{Batch, Seed};
+use storage::store::{Error, FailReason, Reply, Request};
+use types::{Instant, NodeId, Offset, RangeId, SegmentId, Term, VnodeId, WallTime, limits};
 
 use super::output::Output;
 use super::plan::{self, Backlog};
@@ -25,6 +25,7 @@ use crate::api::task;
 use crate::context::Context;
 use crate::metadata::nodes;
 use crate::payload::{KeyMap, Rewriter, Rules};
+use crate::replica::is_data_corruption;
 use crate::runtime::tags::maintenance::{MaintenanceIo, MaintenanceProposal, MaintenanceTimer};
 use crate::runtime::{InternalEvent, ProposalError, ReplicaResponse, VnodeResult};
 
@@ -48,6 +49,8 @@ pub(super) enum Progress {
         freed_bytes: u64,
     },
     Stalled(Stall),
+    /// Stalled by a node that may only be restarting.
+    Unavailable(Stall),
     /// For example, the leadership or the settings have changed. The next scan decides again.
     Interrupted,
 }
@@ -75,6 +78,8 @@ pub(super) struct Pass {
     /// The part of the backlog to map. Ends where the map does, once that is complete.
     dirty: std::ops::Range<Offset>,
     expire_below: Offset,
+    /// See [`Backlog::only_aborts`].
+    only_aborts: bool,
     /// The range being read, and those to rewrite after it, last first.
     current: RangeId,
     remaining: Vec<RangeId>,
@@ -89,6 +94,8 @@ pub(super) struct Pass {
     stall: Option<Stall>,
     suspect: Option<NodeId>,
     freed_bytes: u64,
+    /// When the rate limit allows the next step.
+    paced_until: Instant,
 }
 
 /// The leadership, and the digest of the topic's settings.
@@ -101,6 +108,8 @@ struct Reading {
     /// The replicas that have failed the current read.
     tried: Vec<NodeId>,
     may_recover: bool,
+    /// The lowest offset at which one of them is readable again.
+    resumes: Offset,
 }
 
 fn basis(ctx: &Context, range: RangeId) -> Option<Basis> {
@@ -113,6 +122,7 @@ fn basis(ctx: &Context, range: RangeId) -> Option<Basis> {
             .build
             .flags()
             .any(|(flag, format)| format >= 3 && ctx.meta.cluster().is_enabled(flag))
+        && !ctx.rt.compaction_pauses.contains_key(&range.topic)
         && topic.state != TopicState::Deleting;
     Some((ctx.raft.topic_leadership(&ctx.meta, range.topic).filter(|_| may_run)?, topic.limits_digest()))
 }
@@ -126,7 +136,8 @@ impl Pass {
         resume: Option<Offset>,
     ) -> Option<Self> {
         let basis = basis(ctx, range)?;
-        let Backlog { mut dirty, expire_below, .. } = Backlog::of(ctx, range).filter(Backlog::is_due)?;
+        let Backlog { mut dirty, expire_below, only_aborts, .. } =
+            Backlog::of(ctx, range).filter(Backlog::is_due)?;
         let backlog = dirty.clone();
         dirty.start = resume.filter(|at| backlog.contains(at)).unwrap_or(dirty.start);
         let vnode = ctx.meta.state_for(range.topic);
@@ -135,7 +146,12 @@ impl Pass {
             source: plan::source(vnode, range)?,
             rewriter: None,
             input: VecDeque::new(),
-            next: dirty.start,
+            keys_from: dirty.start,
+            next: if dirty.is_empty() {
+                dirty.start
+            } else {
+                plan::producer_search_start(vnode, range, dirty.start)
+            },
             output: Vec::new(),
             has_tombstones: false,
             last_step: Step::default(),
@@ -150,6 +166,7 @@ impl Pass {
             backlog,
             dirty,
             expire_below,
+            only_aborts,
             current: range,
             remaining: Vec::new(),
             reading: None,
@@ -160,6 +177,7 @@ impl Pass {
             stall: None,
             suspect,
             freed_bytes: 0,
+            paced_until: ctx.rt.now,
         })
     }
 
@@ -167,7 +185,11 @@ impl Pass {
     /// there, or the keys beyond it would never be compacted.
     pub(super) fn resume_at(&self) -> Option<Offset> {
         let is_held_back = self.stall.is_some() || self.dirty.start > self.backlog.start;
-        (is_held_back && self.dirty.end < self.backlog.end).then_some(self.dirty.end)
+        (is_held_back && self.has_left_backlog()).then_some(self.dirty.end)
+    }
+
+    pub(super) fn has_left_backlog(&self) -> bool {
+        self.dirty.end < self.backlog.end
     }
 
     pub(super) fn staged(&self) -> Option<SegmentId> {
@@ -180,13 +202,19 @@ impl Pass {
                 let work: Work = Arc::unwrap_or_clone(work.downcast().expect("a task returns the work"));
                 let rate = ctx.rt.config.compaction.bytes_per_second.max(1);
                 let pause = Duration::from_nanos(work.last_step.bytes.saturating_mul(1_000_000_000) / rate);
-                ctx.rt.after(pause, MaintenanceTimer::CompactionStep);
+                self.paced_until = self.paced_until.plus(pause).max(ctx.rt.now);
+                ctx.rt.timers.set(MaintenanceTimer::CompactionStep, self.paced_until);
                 self.work = Some(work);
                 Progress::Waiting
             }
             _ if basis(ctx, self.range) != Some(self.basis) => Progress::Interrupted,
             Input::Timer => self.after_step(ctx),
             Input::Replica(node, reply) if self.state == State::Reading => self.on_read(ctx, node, reply),
+            Input::Replica(node, ReplicaResponse::Unreachable | ReplicaResponse::NoReply)
+                if !nodes::is_full(&ctx.rt, node) =>
+            {
+                Progress::Unavailable(Stall::WriteFailed { node })
+            }
             Input::Replica(node, reply) => match self.output().on_reply(ctx, node, reply) {
                 Ok(true) => self.on_written(ctx),
                 Ok(false) => Progress::Waiting,
@@ -231,6 +259,7 @@ impl Pass {
             let found = vnode.segment_at(self.current, next).filter(|(_, row)| self.covers(row));
             let Some((id, row)) = found.filter(|_| !is_mapping || next < self.dirty.end) else {
                 if is_mapping {
+                    self.unreadable.retain(|id| !plan::is_loss_accepted(&ctx.meta, *id));
                     self.remaining.push(self.range);
                     if !self.dirty.is_empty() {
                         self.remaining.extend(plan::ancestors(vnode, self.range));
@@ -239,8 +268,10 @@ impl Pass {
                 let Some(range) = self.remaining.pop() else { return self.finish(ctx) };
                 let Some(source) = plan::source(vnode, range) else { return Progress::Interrupted };
                 self.current = range;
+                let first_abort = source.aborted.iter().map(|it| it.first).min().unwrap_or(self.dirty.end);
+                let from = if self.only_aborts { first_abort } else { Offset::ZERO };
                 let work = self.work();
-                (work.next, work.rewriter) = (Offset::ZERO, Some(Rewriter::new(source)));
+                (work.next, work.rewriter) = (from, Some(Rewriter::new(source)));
                 continue;
             };
             if self.unreadable.contains(&id) {
@@ -257,7 +288,7 @@ impl Pass {
 
     fn open(&mut self, segment: SegmentId, row: &Segment, from: Offset) {
         let end = row.end().expect("only sealed segments are compacted");
-        self.reading = Some(Reading { segment, end, tried: Vec::new(), may_recover: false });
+        self.reading = Some(Reading { segment, end, tried: Vec::new(), may_recover: false, resumes: end });
         let work = self.work();
         (work.next, work.input, work.output) = (from, VecDeque::new(), Vec::new());
     }
@@ -273,7 +304,7 @@ impl Pass {
         let vnode = ctx.meta.state_for(id.range.topic);
         let (id, next) = vnode.segments_of_from(SegmentId { seq: id.seq.next(), ..id }).next()?;
         let follows = Some(next.start) == last.end() && self.covers(next) && !self.unreadable.contains(&id);
-        (follows && plan::should_merge(ctx, id.range.topic, bytes, [first, last, next]))
+        (follows && !self.only_aborts && plan::should_merge(ctx, id.range.topic, bytes, [first, last, next]))
             .then(|| (id, next.clone()))
     }
 
@@ -301,7 +332,7 @@ impl Pass {
             return self.start_over(ctx);
         }
         let Some(node) = ctx.next_read_replica(segment, from, &reading.tried) else {
-            return self.leave_out(ctx);
+            return self.on_unreadable(ctx, reading.resumes);
         };
         let request = Request::Read { segment, from, bytes_max: limits::BACKFILL_READ_BYTES };
         ctx.request_replica(node, MaintenanceIo::Compaction(self.number), request);
@@ -322,25 +353,48 @@ impl Pass {
                     is_aligned && offsets.end <= reading.end && !batch.is_gap()
                 }));
             }
-            Reply::Failed(Error::Damaged(_)) if node == ctx.rt.config.node => {
-                ctx.emit(InternalEvent::ReadFailed(reading.segment));
+            Reply::Failed(Error::Damaged(damage)) => {
+                let resumes = damage.resume_at.filter(|at| *at > work.next);
+                reading.resumes = reading.resumes.min(resumes.unwrap_or(reading.end));
+                reading.may_recover |= !is_data_corruption(damage);
+                if node == ctx.rt.config.node {
+                    ctx.emit(InternalEvent::ReadFailed(reading.segment));
+                }
             }
-            Reply::Failed(Error::Storage(_) | Error::Overloaded) => {
-                reading.may_recover |= !ctx.is_node_gone(node)
-            }
-            _ => {}
+            Reply::Failed(
+                Error::EndOfData { .. } | Error::NoSuchSegment | Error::Quarantined(FailReason::Other),
+            ) => {}
+            _ => reading.may_recover |= !ctx.is_node_gone(node),
         }
         if work.input.is_empty() {
             reading.tried.push(node);
         } else {
-            (reading.tried, reading.may_recover) = (Vec::new(), false);
+            (reading.tried, reading.may_recover, reading.resumes) = (Vec::new(), false, reading.end);
         }
         self.read_on(ctx)
     }
 
-    fn leave_out(&mut self, ctx: &mut Context) -> Progress {
-        let Reading { segment, may_recover, .. } = self.reading.take().expect("a segment is being read");
+    /// Leaves out the segment, or removes its offsets up to `resumes` if an operator has accepted their loss.
+    fn on_unreadable(&mut self, ctx: &mut Context, resumes: Offset) -> Progress {
+        let &Reading { segment, may_recover, .. } = self.reading.as_ref().expect("a segment is being read");
         let offset = self.work().next;
+        let is_accepted = !may_recover && plan::is_loss_accepted(&ctx.meta, segment);
+        // The map must not skip a batch, which could be readable again when the segment is rewritten.
+        if let Some(row) = ctx.meta.segment(segment).filter(|_| is_accepted && self.work().rewriter.is_some())
+        {
+            let Some(staged) = self.staged() else { return self.stage(ctx) };
+            // Within a segment, the frame takes the time of its predecessor.
+            let since = if offset == row.start { row.opened_at } else { WallTime(0) };
+            let (times, mut batches) =
+                ([since, row.sealed_at().unwrap_or(since)], std::mem::take(&mut self.work().output));
+            let count = u32::try_from(resumes.since(offset)).unwrap_or(u32::MAX);
+            if let Some(rewriter) = &mut self.work().rewriter {
+                rewriter.drop_lost(offset, count, times, Seed::of(staged), &mut batches);
+            }
+            self.open(segment, row, offset.plus(count.into()));
+            return self.append(ctx, batches);
+        }
+        self.reading = None;
         let stall =
             if may_recover { Stall::Unreachable { segment } } else { Stall::Damaged { segment, offset } };
         self.stall.get_or_insert(stall);
@@ -365,12 +419,23 @@ impl Pass {
     }
 
     fn after_step(&mut self, ctx: &mut Context) -> Progress {
-        let (step, batches) = (self.work().last_step, std::mem::take(&mut self.work().output));
-        let is_map_closing = self.work().is_map_closing();
-        match &mut self.output {
-            _ if step.is_malformed => self.leave_out(ctx),
+        let (end, work) = (self.reading.as_ref().map(|it| it.end), self.work());
+        let (step, is_map_closing) = (work.last_step, work.is_map_closing());
+        if let Some(resumes) = step.malformed_until {
+            return self.on_unreadable(ctx, resumes);
+        }
+        let is_due = work.has_full_output() || Some(work.next) == end;
+        let batches = if is_due { std::mem::take(&mut work.output) } else { Vec::new() };
+        match self.output {
             None if is_map_closing => self.next_segment(ctx),
             None if step.has_removed => self.stage(ctx),
+            _ => self.append(ctx, batches),
+        }
+    }
+
+    /// A dry run drops the batches.
+    fn append(&mut self, ctx: &mut Context, batches: Vec<Batch>) -> Progress {
+        match &mut self.output {
             Some(output) if !batches.is_empty() => {
                 output.append(ctx, batches);
                 self.wait(State::Writing)
@@ -392,7 +457,7 @@ impl Pass {
         self.output =
             Output::place(ctx, self.number, SegmentId { seq, ..id }, (id.seq, row.clone()), self.suspect);
         if self.output.is_none() {
-            return Progress::Stalled(Stall::TooFewNodes);
+            return Progress::Unavailable(Stall::TooFewNodes);
         }
         self.propose(ctx, CompactionStep::Stage(seq), State::Staging)
     }
@@ -473,11 +538,24 @@ impl Pass {
     fn finish(&mut self, ctx: &mut Context) -> Progress {
         // The records in a segment that was left out would outlive their tombstones.
         if let Some(stall) = self.stall {
-            return Progress::Stalled(stall);
+            return match stall {
+                Stall::Damaged { segment, .. } if !ctx.meta.contains_segment(segment) => {
+                    Progress::Interrupted
+                }
+                Stall::Unreachable { .. } => Progress::Unavailable(stall),
+                _ => Progress::Stalled(stall),
+            };
         }
         // The keys that a resumed pass has skipped are still to be applied to what was left out.
         if self.dirty.start > self.backlog.start {
             return Progress::Interrupted;
+        }
+        if self.only_aborts {
+            return self.propose(
+                ctx,
+                CompactionStep::ForgetAborts { below: self.dirty.end },
+                State::Completing,
+            );
         }
         let tombstones_at = self.work().has_tombstones.then_some(ctx.rt.wall);
         let step =

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::str::FromStr;
 
-use metadata::vnode::{RangeState, Segment, Settings, Stall, Vnode};
+use metadata::vnode::{Ledger, RangeState, Segment, Settings, Stall, TopicExtension, Vnode};
 use types::topic_settings::{
-    self, COMPACTION_LAG_MS_MAX, COMPACTION_LAG_MS_MIN, DELETE_RETENTION_MS, DIRTY_RATIO_MIN, SEGMENT_BYTES,
+    self, COMPACTION_ACCEPT_LOSS, COMPACTION_LAG_MS_MAX, COMPACTION_LAG_MS_MIN, DELETE_RETENTION_MS,
+    DIRTY_RATIO_MIN, SEGMENT_BYTES,
 };
 use types::{NodeId, Offset, RangeId, TopicId, WallTime};
 
@@ -19,8 +20,11 @@ const MERGED_BYTES_MIN: u64 = 512;
 /// A segment that seems to open this long before its predecessor's seal follows a rewind of the clock.
 const REWIND_MS: u64 = 10_000;
 
+/// How much of the clean part a pass searches for the latest frames of producers.
+const PRODUCER_SEARCH_BYTES: u64 = 4 * 1024 * 1024;
+
 /// What a pass over one range would do now.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Backlog {
     /// Sealed bytes beyond the clean offset that are old enough.
     pub(crate) dirty_bytes: u64,
@@ -29,15 +33,30 @@ pub(crate) struct Backlog {
     /// The offsets whose keys to map. Empty unless they are worth a pass.
     pub(super) dirty: std::ops::Range<Offset>,
     pub(super) expire_below: Offset,
+    /// The topic is not compacted. The pass maps no keys, and removes the aborted records below `dirty.end`.
+    pub(crate) only_aborts: bool,
     is_due: bool,
     pub(super) rows_visited: usize,
 }
 
 impl Backlog {
-    /// `None` unless the topic is compacted.
+    /// `None` unless the topic is compacted, or has too many aborted transactions.
     pub(crate) fn of(ctx: &Context, id: RangeId) -> Option<Self> {
         let vnode = ctx.meta.state_for(id.topic);
-        let settings = Some(&vnode.topic(id.topic)?.ext.settings).filter(|it| it.is_compacted())?;
+        let TopicExtension { settings, ledgers, .. } =
+            &vnode.topic(id.topic).filter(|it| !it.is_importing())?.ext;
+        // Otherwise they would reach the limit at which the topic refuses transactions.
+        let has_many_aborts = ledgers.abort_count() >= ctx.rt.config.compaction.aborts_max;
+        if !settings.is_compacted() {
+            let Ledger { through, aborts, .. } = vnode.ledger(id).filter(|_| has_many_aborts)?;
+            let is_due = aborts.iter().any(|it| it.marker < *through);
+            return is_due.then(|| Self {
+                dirty: *through..*through,
+                only_aborts: true,
+                is_due,
+                ..Self::default()
+            });
+        }
         let range = vnode.range(id)?;
         let state = range.compaction();
         let age = |at: WallTime| ctx.rt.confirmed_age_ms(at).unwrap_or(0);
@@ -72,8 +91,7 @@ impl Backlog {
         let ratio: f64 = value(settings, DIRTY_RATIO_MIN)?;
         let is_worth_a_pass = dirty_bytes as f64 >= ratio * (dirty_bytes as f64 + clean_bytes as f64)
             || oldest.map(age) >= Some(value(settings, COMPACTION_LAG_MS_MAX)?)
-            // At the limit, transactions are refused until a pass has removed some aborts.
-            || vnode.topic(id.topic)?.ext.ledgers.abort_count() >= types::limits::ABORTS_PER_TOPIC_MAX / 2
+            || has_many_aborts
             // Its ratio will never rise.
             || range.state != RangeState::Active
             || state.stall.is_some();
@@ -84,7 +102,7 @@ impl Backlog {
         let expiring = state.tombstones.iter().take_while(|(_, at)| age(*at) >= retention);
         let expire_below = expiring.last().map_or(state.expired, |(end, _)| *end);
         let is_due = !dirty.is_empty() || expire_below > state.expired || state.stall.is_some();
-        Some(Self { dirty_bytes, clean_bytes, dirty, expire_below, is_due, rows_visited })
+        Some(Self { dirty_bytes, clean_bytes, dirty, expire_below, only_aborts: false, is_due, rows_visited })
     }
 
     pub(crate) fn is_due(&self) -> bool {
@@ -99,6 +117,31 @@ fn value<T: FromStr>(settings: &Settings, name: &str) -> Option<T> {
 
 fn share(bytes: u64, part: u64, whole: u64) -> u64 {
     (u128::from(bytes) * u128::from(part.min(whole))).div_ceil(u128::from(whole.max(1))) as u64
+}
+
+/// Where a pass begins to count the frames of each producer. If it counted only dirty ones, a producer that sends
+/// few between two passes would keep the headers of all its removed frames.
+pub(super) fn producer_search_start(vnode: &Vnode, id: RangeId, dirty_start: Offset) -> Offset {
+    let (mut start, mut left) = (dirty_start, PRODUCER_SEARCH_BYTES);
+    for (_, row) in vnode.segments_of(id).rev().filter(|(_, row)| row.start < dirty_start) {
+        let offsets = row.end().map_or(0, |end| end.min(dirty_start).since(row.start));
+        if row.sealed_bytes() >= left {
+            return row.start.plus(offsets - share(offsets, left, row.sealed_bytes()));
+        }
+        (start, left) = (row.start, left - row.sealed_bytes());
+    }
+    start
+}
+
+/// It covers the segment's revision, so an operator's consent does not extend to a later loss.
+fn loss_token(segment: types::SegmentId) -> u32 {
+    crc32fast::hash(&segment.to_bytes())
+}
+
+/// Whether an operator has given up the lost batches of this segment.
+pub(super) fn is_loss_accepted(meta: &Catalog, segment: types::SegmentId) -> bool {
+    let topic = meta.state_for(segment.range.topic).topic(segment.range.topic);
+    topic.and_then(|it| value(&it.ext.settings, COMPACTION_ACCEPT_LOSS)) == Some(loss_token(segment))
 }
 
 pub(super) fn source(vnode: &Vnode, id: RangeId) -> Option<Source> {
@@ -154,8 +197,13 @@ pub(crate) fn describe_stall(meta: &Catalog, stall: Stall) -> (String, &'static 
     let place = |id: types::SegmentId| format!("segment {} of range {}", id.seq.number(), id.range.seq.0);
     match stall {
         Stall::Damaged { segment, offset } => (
-            format!("no replica of {} has a usable batch at offset {offset}", place(segment)),
-            "run `malachi segment verify`, and restore a replica; until then tombstones are kept",
+            format!(
+                "no replica of {} has a usable batch at offset {offset} (loss token {})",
+                place(segment),
+                loss_token(segment)
+            ),
+            "tombstones are kept until you restore a replica, or give up the segment's lost records with \
+             `malachi topic alter TOPIC --set compaction.accept.loss=TOKEN`",
         ),
         Stall::Unreachable { segment } => (
             format!("no replica of {} can be read", place(segment)),

@@ -53,15 +53,7 @@ impl KeyMap {
 
     /// Adds a whole frame. Returns whether it has a tombstone or a transaction marker, which expire later.
     pub(crate) fn add(&mut self, source: &Source, batch: &Batch) -> Result<bool, MalformedBatch> {
-        if let Some((producer, rank)) = Producer::of(batch) {
-            let ranks = self.producers.entry((source.range, producer)).or_default();
-            self.bytes += if ranks.is_empty() { PRODUCER_BYTES } else { 0 };
-            ranks.insert(rank);
-            match ranks.len() > producer.frames_kept() {
-                true => _ = ranks.pop_first(),
-                false => self.bytes += RANK_BYTES,
-            }
-        }
+        self.add_rank(source, batch);
         if sparse::is_empty(batch) {
             return Ok(!batch.header.flags.has(Flags::CONTROL));
         } else if source.is_aborted(batch) {
@@ -77,6 +69,25 @@ impl KeyMap {
             has_tombstone |= is_tombstone;
         })?;
         Ok(has_tombstone)
+    }
+
+    /// Adds only the producer of a frame whose keys are clean already. Most of the map is left for keys.
+    pub(crate) fn add_clean(&mut self, source: &Source, batch: &Batch) {
+        if self.bytes < self.bytes_max / 8 {
+            self.add_rank(source, batch);
+        }
+    }
+
+    fn add_rank(&mut self, source: &Source, batch: &Batch) {
+        if let Some((producer, rank)) = Producer::of(batch) {
+            let ranks = self.producers.entry((source.range, producer)).or_default();
+            self.bytes += if ranks.is_empty() { PRODUCER_BYTES } else { 0 };
+            ranks.insert(rank);
+            match ranks.len() > producer.frames_kept() {
+                true => _ = ranks.pop_first(),
+                false => self.bytes += RANK_BYTES,
+            }
+        }
     }
 
     /// Whether a later record has the same key.

@@ -16,6 +16,11 @@ use types::{Codec as _, Encoding, Offset, WallTime, limits};
 use super::{Contents, Entry, KeyMap, Producer, Source, transactional_producer};
 use crate::payload::{MalformedBatch, Removed, original_kafka_checksum, sparse};
 
+/// A frame up to this size absorbs the removed run after it, which saves a frame header.
+const ABSORBING_BYTES_MAX: usize = 4096;
+/// The index of a sparse native frame takes a byte for each record, which must not undo that saving.
+const ABSORBING_RECORDS_MAX: u32 = 32;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Rules {
     /// Tombstones and transaction markers below this offset have expired. The records that those tombstones
@@ -30,6 +35,8 @@ pub(crate) struct Rules {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rewriter {
     source: Source,
+    /// The last frame that was kept, if it may absorb `run`. It is not written yet.
+    held: Option<(Header, Bytes)>,
     /// The removed frames that are not written yet, with the append time of the first.
     run: Option<(Header, Removed)>,
     /// The producers of which a record was kept since their last marker.
@@ -46,7 +53,7 @@ enum Kept {
 
 impl Rewriter {
     pub(crate) fn new(source: Source) -> Self {
-        Self { source, run: None, unmarked: BTreeSet::new(), known: None }
+        Self { source, held: None, run: None, unmarked: BTreeSet::new(), known: None }
     }
 
     /// Notes that the caller leaves out some frames.
@@ -76,12 +83,54 @@ impl Rewriter {
         };
         self.unmarked.extend(transactional_producer(batch).filter(|_| !sparse::is_empty(batch)));
         self.flush(rules.seed, out);
-        out.push(frame(header, payload, rules.seed));
+        // The reply to a retry has the frame's span as its record count.
+        let may_be_retried =
+            Producer::of(batch).is_some_and(|(it, rank)| !map.outranks(self.source.range, it, rank));
+        let is_small = payload.len() <= ABSORBING_BYTES_MAX
+            && (header.flags.has(Flags::SPARSE) || header.record_count <= ABSORBING_RECORDS_MAX);
+        match is_small && !may_be_retried && !sparse::is_empty(batch) && !header.flags.has(Flags::KEYLESS) {
+            true => self.held = Some((header, payload)),
+            false => out.push(frame(header, payload, rules.seed)),
+        }
         Ok(has_dropped)
     }
 
-    /// Writes the pending removed run. Call it at the end of each segment.
+    /// Takes offsets whose batches are lost as removed ones. They were appended within `times`.
+    pub(crate) fn drop_lost(
+        &mut self,
+        first: Offset,
+        count: u32,
+        times: [WallTime; 2],
+        seed: Seed,
+        out: &mut Vec<Batch>,
+    ) {
+        let [append_time, until] = times;
+        self.skip();
+        self.flush(seed, out);
+        // A gap differs from a removed run by its epoch of 0.
+        let header =
+            Header { append_time, epoch: types::Epoch(1), ..Batch::gap(seed, first, count, 0).header };
+        self.run =
+            Some((header, Removed { native_forgotten: until, kafka_forgotten: until, ..Removed::default() }));
+    }
+
+    /// Writes the pending frames. Call it at the end of each segment.
     pub(crate) fn flush(&mut self, seed: Seed, out: &mut Vec<Batch>) {
+        if let Some((mut header, mut payload)) = self.held.take() {
+            if let Some((run, _)) =
+                self.run.take_if(|(run, it)| can_extend(&header, run) && *it == Removed::default())
+            {
+                if !header.flags.has(Flags::KAFKA) {
+                    header.producer = batch::Producer::default();
+                    if !header.flags.has(Flags::SPARSE) {
+                        payload = sparse::encode(&Vec::from_iter(0..header.record_count), &payload);
+                    }
+                }
+                header.flags = header.flags.with(Flags::SPARSE);
+                header.record_count += run.record_count;
+            }
+            out.push(frame(header, payload, seed));
+        }
         out.extend(self.run.take().map(|(header, removed)| frame(header, removed.to_bytes(), seed)));
     }
 
@@ -156,16 +205,15 @@ impl Rewriter {
             }
         }
         match &mut self.run {
-            Some((run, all))
-                if run.end_offset() == header.base_offset
-                    && run.record_count <= u32::MAX - header.record_count =>
-            {
+            Some((run, all)) if can_extend(run, &header) => {
                 run.record_count += header.record_count;
                 all.native_forgotten = all.native_forgotten.max(removed.native_forgotten);
                 all.kafka_forgotten = all.kafka_forgotten.max(removed.kafka_forgotten);
             }
-            _ => {
-                self.flush(seed, out);
+            run => {
+                if run.is_some() {
+                    self.flush(seed, out);
+                }
                 self.run = Some((header, Removed { kafka_header: Bytes::new(), ..removed }));
             }
         }
@@ -194,6 +242,10 @@ fn retain(batch: &Batch, contents: &Contents<'_>, deltas: &[u32]) -> Result<Kept
         plain.into()
     });
     Ok(Kept::Part(header, sparse::encode(deltas, &records)))
+}
+
+fn can_extend(first: &Header, next: &Header) -> bool {
+    first.end_offset() == next.base_offset && first.record_count <= u32::MAX - next.record_count
 }
 
 fn frame(header: Header, payload: Bytes, seed: Seed) -> Batch {

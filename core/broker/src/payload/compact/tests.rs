@@ -272,6 +272,20 @@ fn latest_headers_of_a_producer_stay_until_it_is_forgotten() {
 }
 
 #[test]
+fn frame_absorbs_the_hole_after_it_unless_it_may_be_retried() {
+    for (codec, producer, span) in [(PLAIN, 0, 3), (KAFKA, 0, 3), (PLAIN, 8, 1), (KAFKA, 8, 1)] {
+        let mut log = Log::default();
+        log.append(codec, producer, &[record(1, 1)]);
+        (0..3).for_each(|_| log.append(codec, 0, &[record(2, 1)]));
+        let first = log.compact(&source(), rules(0)).0.remove(0);
+        assert_eq!(
+            (first.header.record_count, crate::payload::sparse::records_end(&first)),
+            (span, Offset(1))
+        );
+    }
+}
+
+#[test]
 fn lost_records_do_not_become_removed_ones() {
     let (mut log, gap) = (Log::default(), Batch::gap(rules(0).seed, Offset(1), 5, 20));
     log.append(PLAIN, 0, &[record(1, 1)]);
@@ -308,4 +322,20 @@ fn map_is_full_at_about_sixty_bytes_for_each_short_key() {
         keys += 100;
     }
     assert!((10_000..14_000).contains(&keys), "{keys} keys");
+}
+
+#[test]
+fn abort_includes_its_marker_but_not_the_batch_that_stands_in_for_a_lost_one() {
+    let mut log = Log::default();
+    for (producer, key) in [(1, Some(1)), (1, Some(1)), (2, Some(1)), (1, None), (1, Some(1)), (1, Some(1))] {
+        log.transact(producer, key);
+    }
+    let aborted = [(1, 3), (4, 5)].map(|(first, marker)| Aborted {
+        producer: 1,
+        first: Offset(first),
+        marker: Offset(marker),
+    });
+    let source = Source { aborted: aborted.into(), ..source() };
+    let found = Vec::from_iter(log.0.iter().map(|batch| source.is_aborted(batch)));
+    assert_eq!(found, [false, true, false, true, true, false]);
 }

@@ -1,5 +1,6 @@
 //! The batches that a read returns: checked against the committed end, and cached again if they are not taken.
 
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -16,19 +17,25 @@ use crate::read::{Caller, Reader, Stable};
 use crate::runtime::tags::read::ReadError;
 use crate::write::Writer;
 
+/// How much is decoded at once. What the caller does not take of it is decoded again for its next reply.
+const DECODE_AHEAD_BYTES: usize = 128 * 1024;
+
 /// Yields consecutive committed batches of one segment. The first starts at the offset that was read.
 ///
-/// A compacted batch yields several slices. Offsets without a record yield a slice without records.
-#[derive(Debug)]
+/// A compacted batch yields several slices. Offsets without a record yield a slice without records. The
+/// iterator ends early at a batch that is yet to be decoded, which the next read does.
+#[derive(Clone, Debug)]
 pub(crate) struct Batches {
     /// The offsets that are yet to be yielded. The next read starts at their end.
     pub(crate) offsets: Range<Offset>,
     /// The size of the buffer that any of the batches keeps alive.
     buffer_bytes: usize,
-    segment: SegmentId,
+    pub(super) segment: SegmentId,
     /// What is left of the last batch that was entered, perhaps by an earlier caller.
     remainder: Option<Remainder>,
     stored: Arc<Vec<Batch>>,
+    /// The next of those batches that [need decoding](payload::needs_decoding).
+    decoded: VecDeque<Result<Remainder, MalformedBatch>>,
     /// How many of `stored` have been yielded.
     yielded: usize,
     is_sealed: bool,
@@ -45,16 +52,37 @@ impl Iterator for Batches {
             return Some(Ok(self.enter(remainder)));
         }
         let batch = self.stored.get(self.yielded).filter(|_| !self.offsets.is_empty())?;
+        let all = match payload::needs_decoding(batch) {
+            true => self.decoded.pop_front()?,
+            false => Remainder::of(self.segment, batch, self.offsets.start),
+        };
         self.yielded += 1;
-        let from = std::mem::replace(&mut self.offsets.start, batch.header.end_offset());
+        self.offsets.start = batch.header.end_offset();
         if self.is_aborted(batch) {
-            return Some(Remainder::of(self.segment, batch, from).map(Remainder::emptied));
+            return Some(all.map(Remainder::emptied));
         }
-        Some(Remainder::of(self.segment, batch, from).map(|all| self.enter(all)))
+        Some(all.map(|all| self.enter(all)))
     }
 }
 
 impl Batches {
+    /// Whether nothing can be yielded before [`decode_ahead`](Self::decode_ahead).
+    pub(super) fn needs_decoding(&self) -> bool {
+        self.decoded.is_empty() && self.stored.first().is_some_and(payload::needs_decoding)
+    }
+
+    pub(super) fn decode_ahead(&mut self) {
+        let mut bytes = 0;
+        for batch in self.stored.iter().filter(|batch| payload::needs_decoding(batch)) {
+            bytes += payload::decoded_bytes(batch);
+            if bytes > DECODE_AHEAD_BYTES && !self.decoded.is_empty() {
+                break;
+            }
+            let from = self.offsets.start.max(batch.header.base_offset);
+            self.decoded.push_back(Remainder::of(self.segment, batch, from));
+        }
+    }
+
     /// Ends the batches at the last stable offset, and hides aborted ones. Returns whether any are left.
     pub(super) fn limit_to(&mut self, stable: Stable) -> bool {
         self.offsets.end = self.offsets.end.min(stable.end);
@@ -143,6 +171,7 @@ impl RangeReader {
                 segment,
                 remainder,
                 stored,
+                decoded: VecDeque::new(),
                 yielded: 0,
                 is_sealed: false,
                 stable: None,
@@ -184,6 +213,7 @@ impl RangeReader {
             segment,
             remainder: None,
             stored,
+            decoded: VecDeque::new(),
             yielded: 0,
             is_sealed,
             stable: None,
@@ -191,7 +221,12 @@ impl RangeReader {
         Some(Ok(Found::Batches(batches)))
     }
 
-    fn readable_until(&self, ctx: &Context, writer: &Writer, (segment, from): Key) -> Option<Offset> {
+    pub(super) fn readable_until(
+        &self,
+        ctx: &Context,
+        writer: &Writer,
+        (segment, from): Key,
+    ) -> Option<Offset> {
         match self.watermarks.locate(ctx, writer, segment.range, from) {
             Location::Segment { segment: found, end, .. } if found == segment => {
                 Some(end.unwrap_or(Offset(u64::MAX)))

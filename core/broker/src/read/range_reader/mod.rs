@@ -7,6 +7,7 @@
 
 pub(super) mod batches;
 pub(super) mod budget;
+mod decode;
 mod fallback;
 pub(super) mod prefetch;
 
@@ -40,6 +41,7 @@ use crate::write::Writer;
 
 /// What a range has at an offset.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "it is never stored, and a box would cost every read")]
 pub(crate) enum Found {
     /// The caller takes what it needs, and passes the rest to [`Reader::finish`].
     Batches(Batches),
@@ -73,6 +75,9 @@ impl Reader {
     ) -> Poll<ReadResult> {
         let at = Target { range, from: offsets.start, until: offsets.end };
         let mut result = self.ranges.read(ctx, writer, caller, at);
+        if let Poll::Ready(found) = result {
+            result = self.ranges.decode(ctx, caller, found);
+        }
         if let Poll::Ready(Ok(Found::Batches(batches))) = &mut result
             && let Some(stable) = self.ranges.stable_for(ctx, writer, caller, range)
             && !batches.limit_to(stable)
@@ -124,6 +129,8 @@ pub(super) struct RangeReader {
     readahead: Readahead,
     partial_batches: PartialBatchCache,
     budget: ReadBudget,
+    /// The number of tasks that decode batches.
+    decoding: usize,
     pub(super) corrupt: CorruptSpans,
     pub(super) end_checks: EndChecks,
     pub(super) watermarks: Watermarks,
@@ -143,6 +150,7 @@ pub(super) enum Answer {
     Watermark { succeeded: bool },
     Barrier { confirmed: bool },
     Stored(SegmentId, Result<Arc<Vec<Batch>>, StoreFailure>),
+    Decoded(Box<Batches>),
 }
 
 impl RangeReader {
@@ -155,6 +163,7 @@ impl RangeReader {
             readahead: Readahead::new(limits.read_cache_bytes),
             partial_batches: PartialBatchCache::new(limits.read_cache_bytes),
             budget: ReadBudget::new(limits),
+            decoding: 0,
             corrupt: CorruptSpans::default(),
             end_checks: EndChecks::default(),
             watermarks: Watermarks::default(),
@@ -198,6 +207,12 @@ impl RangeReader {
             Answer::Watermark { succeeded: false } => return Poll::Ready(Err(ReadError::Unavailable)),
             Answer::Watermark { succeeded: true } => {}
             Answer::Barrier { confirmed } => caller.bounds_barrier = Some(confirmed),
+            Answer::Decoded(batches) => {
+                // Retention or a swap may have removed the segment meanwhile.
+                if self.readable_until(ctx, writer, (batches.segment, at.from)) >= Some(batches.offsets.end) {
+                    return Poll::Ready(Ok(Found::Batches(*batches)));
+                }
+            }
             Answer::Stored(segment, stored) => {
                 let bytes = stored.as_deref().map_or(0, |batches| stored_bytes(batches));
                 let may_keep = self.budget.may_keep(&mut caller.allowance, at.range.topic, bytes, ctx.rt.now);

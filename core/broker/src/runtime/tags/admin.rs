@@ -36,6 +36,9 @@ pub(crate) enum AdminCall {
     NativeMembers(RequestId),
     GroupProgress(RequestId),
     ExplainGroup(RequestId),
+    /// Asks for the members of the group whose offsets an importer sets.
+    ImportedGroup(RequestId, Box<peer::message::group::OffsetCommit>),
+    ImportedOffsets(RequestId),
 }
 
 #[derive(Clone, Copy, Debug)]

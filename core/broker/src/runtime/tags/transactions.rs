@@ -25,5 +25,5 @@ pub(crate) enum TransactionsCall {
     /// The delivery with this number, to a group's offsets.
     Marker(u64),
     CheckOrphan(Box<(GroupKey, TransactionKey)>),
-    AbortOrphan,
+    EndOrphan,
 }

@@ -5,11 +5,13 @@ use peer::message::replica::Request as ToReplica;
 use storage::disk::ErrorKind;
 use storage::segment::layout;
 use types::topic_settings::{
-    CLEANUP_POLICY, COMPACTION_LAG_MS_MAX, COMPACTION_LAG_MS_MIN, DELETE_RETENTION_MS, DIRTY_RATIO_MIN,
+    CLEANUP_POLICY, COMPACTION_ACCEPT_LOSS, COMPACTION_LAG_MS_MAX, COMPACTION_LAG_MS_MIN,
+    DELETE_RETENTION_MS, DIRTY_RATIO_MIN, REPLICAS,
 };
 
 use super::explain::{as_explanation, explain_range, text};
 use super::*;
+use crate::tests::idempotence::Producer;
 use crate::tests::policies::alter;
 
 const TOMBSTONE: &str = "";
@@ -30,7 +32,7 @@ fn new_cluster(backend: Backend, nodes: usize) -> Cluster {
     cluster
 }
 
-fn configure(cluster: &mut Cluster, change: impl Fn(&mut Config)) {
+pub(super) fn configure(cluster: &mut Cluster, change: impl Fn(&mut Config)) {
     for node in &mut cluster.nodes {
         change(&mut node.config);
         change(&mut node.node.ctx.rt.config);
@@ -238,6 +240,26 @@ fn corrupt_replacement_is_not_swapped_in() {
 }
 
 #[test]
+fn node_that_does_not_serve_stalls_a_range_only_after_several_passes() {
+    let cluster = &mut held_pass(InMemory);
+    cluster.hold(|_, _, message| verified_revision(message) > 0);
+    for pass in 1..=4 {
+        cluster.wait_until("the replacement is sealed", |cluster| !cluster.held.is_empty());
+        let (leader, Action::SendRequest { to, rpc, .. }) = std::mem::take(&mut cluster.held).remove(0)
+        else {
+            panic!("no request is held")
+        };
+        let message = peer::Message::ReplicaReply(peer::message::replica::Reply::NotServed);
+        cluster.in_flight.push_back((leader, to, PeerEvent::Response { rpc, message }));
+        cluster.advance(Duration::from_millis(100));
+        assert_eq!(
+            state(&cluster.nodes[leader]).stall,
+            (pass == 4).then_some(Stall::WriteFailed { node: to })
+        );
+    }
+}
+
+#[test]
 fn swap_does_not_bring_back_an_expired_segment() {
     let cluster = &mut held_pass(InMemory);
     let (segment, leader) = (cluster.segments(0, "t")[0].0, cluster.leader(FIRST_VNODE).unwrap());
@@ -275,4 +297,147 @@ fn read_in_flight_continues_in_the_replacement() {
     cluster.release();
     let Reply::Fetched(fetched) = cluster.await_reply(reader, request) else { panic!("the read failed") };
     assert_eq!(Page::decode(fetched).values, ["b1", "a2"]);
+}
+
+#[test]
+fn replacement_on_a_draining_node_is_written_again() {
+    let cluster = &mut held_pass(InMemory);
+    let (spare, drained) = (cluster.join(), (cluster.leader(FIRST_VNODE).unwrap() + 1) % 3);
+    cluster.wait_until("the spare is ready", |cluster| cluster.nodes[spare].ready);
+    let drain = super::operator::change_node(drained, wire::request::NodeChange::Drain, false);
+    assert!(matches!(cluster.call(0, drain), Reply::Ok(_)));
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    cluster.release();
+    cluster.wait_until("the pass ends", |it| state(&it.nodes[leader]).clean.0 == 3);
+    let (first, row) = cluster.segments(leader, "t").remove(0);
+    assert!(first.seq.revision() > 1 && !row.replicas.contains(&id(drained)), "{first:?}: {row:?}");
+    assert_eq!(cluster.read_all(leader, "t"), ["b1", "a2"]);
+}
+
+#[test]
+fn producer_state_recovery_continues_in_the_replacement() {
+    let cluster = &mut new_cluster(InMemory, 3);
+    cluster.advance(Duration::from_secs(4));
+    set(cluster, REPLICAS, "1");
+    let all = |value| produce_keyed("t", &["a", "b", "c", "d", "e", "f", "g", "h"].map(|key| (key, value)));
+    let retry = Producer::new(&mut cluster.nodes[0]).request(0, all("old"));
+    for request in [retry.clone(), all("new")] {
+        assert_eq!(cluster.call(0, request), produced(8));
+    }
+    // Some of the new primaries have no replica of the parent.
+    (0..3).for_each(|range| assert!(matches!(cluster.call(0, split(range)), Reply::Ok(_))));
+    cluster.hold(
+        |_, _, it| matches!(it, peer::Message::Replica(it) if matches!(it.request, ToReplica::Read { .. })),
+    );
+    let request = cluster.nodes[0].send(retry);
+    cluster.wait_until("a primary reads the parent", |cluster| !cluster.held.is_empty());
+    cluster.hold = None;
+    set(cluster, CLEANUP_POLICY, "compact");
+    settle(cluster);
+    cluster.release();
+    assert_eq!(cluster.await_reply(0, request), produced(8));
+    assert_eq!(cluster.read_all(0, "t"), ["new"; 8]);
+}
+
+#[test]
+fn frequent_passes_keep_only_the_latest_headers_of_a_producer() {
+    let cluster = &mut new_cluster(InMemory, 1);
+    configure(cluster, |config| config.segment_bytes = 1 << 20);
+    set(cluster, COMPACTION_LAG_MS_MAX, "1000");
+    set(cluster, CLEANUP_POLICY, "compact");
+    let producer = Producer::new(&mut cluster.nodes[0]);
+    for end in [200, 400] {
+        for first in end - 200..end {
+            assert_eq!(
+                cluster.call(0, producer.request(first, produce_keyed("t", &[("k", "v")]))),
+                produced(1)
+            );
+        }
+        cluster.wait_until("a pass", |it| state(&it.nodes[0]).clean.0 == u64::from(end));
+    }
+    let bytes: u64 = cluster.segments(0, "t").iter().map(|(_, row)| row.sealed_bytes()).sum();
+    assert!(bytes < 260 * 92, "{bytes} bytes");
+}
+
+#[test]
+fn lost_batch_goes_only_with_the_token_of_its_segment() {
+    let cluster = &mut new_cluster(OnDisk, 1);
+    configure(cluster, |config| config.segment_bytes = 1 << 20);
+    write(cluster, "a1 b1 c1 d1 d");
+    cluster.call(0, split(0));
+    cluster.wait_until("the seal", |it| !it.segments(0, "t")[0].1.is_active());
+    cluster.restart(0);
+    let (damaged, row) = cluster.segments(0, "t").remove(0);
+    cluster.nodes[0].log.flip(&layout::log(damaged, row.start).to_string(), 180);
+    set(cluster, DELETE_RETENTION_MS, "0");
+    set(cluster, COMPACTION_ACCEPT_LOSS, "1");
+    set(cluster, CLEANUP_POLICY, "compact");
+    cluster.wait_until("the stall shows", |it| state(&it.nodes[0]).stall.is_some());
+    let report = as_explanation(cluster.call(0, explain_range(0)));
+    let token = text(&report.text).split("token ").nth(1).and_then(|it| it.split(')').next());
+    set(cluster, COMPACTION_ACCEPT_LOSS, token.unwrap_or_else(|| panic!("{report:?}")).to_owned().leak());
+    cluster.wait_until("the tombstone expires", |it| state(&it.nodes[0]).expired.0 == 5);
+    settle(cluster);
+    assert_eq!(cluster.read_all(0, "t"), ["a1", "c1"]);
+}
+
+#[test]
+fn backup_pauses_a_running_pass_for_a_limited_time() {
+    let cluster = &mut held_pass(InMemory);
+    let (range, node) = (cluster.nodes[0].root_range(), (cluster.leader(FIRST_VNODE).unwrap() + 1) % 3);
+    let pause = wire::Request::Backup(wire::backup::Request::PauseCompaction { range });
+    assert_eq!(cluster.call(node, pause), Reply::DONE);
+    cluster.release();
+    cluster.advance(wire::backup::COMPACTION_PAUSE / 2);
+    assert_eq!(cluster.read_all(0, "t"), ["a1", "b1", "a2"]);
+    settle(cluster);
+    assert_eq!(cluster.read_all(0, "t"), ["b1", "a2"]);
+}
+
+#[test]
+fn task_decodes_compacted_batches_whose_segment_may_expire_meanwhile() {
+    let cluster = &mut new_cluster(InMemory, 1);
+    configure(cluster, |config| config.segment_bytes = 1 << 20);
+    // One task does not decode both.
+    let values = ["a", "b"].map(|it| it.repeat(70_000));
+    for value in &values {
+        let Request::Produce(plain) = produce_keyed("t", &[(&value[..1], "old"), (&value[..1], value)])
+        else {
+            unreachable!()
+        };
+        let compression = types::Compression::Lz4;
+        let records = compression::compress(compression, &plain.records).unwrap();
+        let request = Produce { crc: crc32fast::hash(&records), records, compression, ..plain };
+        assert_eq!(cluster.call(0, Request::Produce(request)), produced(2));
+    }
+    set(cluster, COMPACTION_LAG_MS_MAX, "1000");
+    set(cluster, CLEANUP_POLICY, "compact");
+    cluster.wait_until("a pass", |it| state(&it.nodes[0]).clean.0 == 4);
+    assert_eq!(cluster.read_all(0, "t"), values);
+
+    let segment = cluster.segments(0, "t")[0].0;
+    cluster.nodes[0].holds_tasks = true;
+    let request = cluster.nodes[0].send(Request::Fetch(fetch("t")));
+    cluster.wait_until("the task starts", |it| !it.nodes[0].tasks.is_empty());
+    cluster.nodes[0].apply_command(&Command::DeleteSegment { segment });
+    cluster.nodes[0].holds_tasks = false;
+    let Reply::Fetched(fetched) = cluster.await_reply(0, request) else { panic!("the read failed") };
+    assert_eq!((fetched.count, fetched.notices.expired), (0, 4));
+}
+
+#[test]
+fn late_seal_event_does_not_take_a_replaced_segment_for_stale_metadata() {
+    let cluster = &mut new_cluster(OnDisk, 1);
+    write(cluster, "a1 a2 a3");
+    let [(first, _), (second, _), ..] = cluster.segments(0, "t")[..] else { panic!("too few segments") };
+    // Postpones removals. A node that catches up likewise handles a seal when the swap is already applied.
+    let retry = crate::runtime::tags::maintenance::MaintenanceTimer::RetryRemovals;
+    cluster.nodes[0].node.ctx.rt.after(Duration::from_secs(3600), retry);
+    set(cluster, CLEANUP_POLICY, "compact");
+    cluster.wait_until("the swap", |it| it.segments(0, "t").iter().all(|(id, _)| *id != second));
+    assert!(cluster.nodes[0].node.ctx.replicas.local(second).is_some());
+    cluster.nodes[0].node.ctx.emit(crate::runtime::InternalEvent::SegmentSealed(first));
+    cluster.advance(Duration::from_secs(1));
+    let events = &cluster.nodes[0].log_events;
+    assert!(!events.iter().any(|it| matches!(it, LogEvent::ReplicaDeleteFailed { .. })), "{events:?}");
 }

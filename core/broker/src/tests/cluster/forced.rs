@@ -6,6 +6,7 @@ use wire::request::{NodeChange, Subject};
 use super::explain::{as_explanation, text};
 use super::operator::change_node;
 use super::repair::node_index;
+use super::transactions::Client;
 use super::*;
 use crate::control::recovery::{self, Outcome, Summary};
 use crate::metadata::Catalog;
@@ -212,6 +213,41 @@ fn kafka_batch_restores_a_pin_that_no_survivor_remembers() {
     assert_eq!(kinds(&disaster), [Elastic, Elastic]);
     disaster.recover(survivor);
     assert_eq!(kinds(&disaster), [Pinned, Elastic]);
+}
+
+#[test]
+fn transactions_that_no_survivor_remembers_end_as_their_markers_say_or_are_named() {
+    let mut disaster = Disaster::new(6, 1);
+    let [open, behind, doubted] =
+        ["open", "behind", "doubted"].map(|id| Client::new(&mut disaster.cluster, id));
+    open.write(&mut disaster.cluster, "t1", 0, "open");
+    disaster.lose(&[disaster.members[2]]);
+    let cluster = &mut disaster.cluster;
+    cluster.advance(Duration::from_secs(10));
+    let unknown = Client::new(cluster, "unknown");
+    behind.write(cluster, "t2", 0, "aborted");
+    behind.end(cluster, false).unwrap();
+    doubted.write(cluster, "t2", 0, "doubted");
+    for (client, value) in [(&open, "open"), (&behind, "behind"), (&unknown, "unknown")] {
+        ["t3", "t4"].into_iter().for_each(|topic| client.write(cluster, topic, 0, value));
+        client.commit_in(cluster, "t3");
+    }
+    let survivor = disaster.lose_majority();
+    assert_eq!(disaster.meta(survivor).vnode_state(FIRST_VNODE).ledgers_after(None).count(), 1);
+    disaster.restart(&disaster.running());
+    let mut risks = disaster.recover(survivor).risks;
+    risks.retain(|(kind, _)| *kind == "transaction");
+    assert!(risks.len() == 2 && risks[0].1.starts_with("transactional id doubted"), "{risks:?}");
+
+    let cluster = &mut disaster.cluster;
+    cluster.advance(Duration::from_secs(15));
+    assert_eq!(cluster.call(survivor, produce("t2", &["1"])), produced(1));
+    let all = ["0", "open", "behind", "unknown"];
+    for (topic, values) in [("t1", &all[..2]), ("t2", &["0", "1"]), ("t3", &all), ("t4", &all)] {
+        assert_eq!(cluster.read_all(survivor, topic), values, "{topic}");
+    }
+    assert_eq!(doubted.end(cluster, true), Err(crate::api::kafka::transactions::Error::Fenced));
+    assert_ne!(Client::new(cluster, "behind").producer.id, behind.producer.id);
 }
 
 #[test]

@@ -49,7 +49,7 @@ fn commit_on(topic: TopicName, group: &str, offset: i64) -> Request {
     request(group, GroupOp::Commit { by, topic, offsets })
 }
 
-fn commit_offset(cluster: &mut Cluster, group: &str, offset: i64) -> GroupReply {
+pub(super) fn commit_offset(cluster: &mut Cluster, group: &str, offset: i64) -> GroupReply {
     ask(cluster, coordinator(cluster, group), commit_of(group, offset))
 }
 

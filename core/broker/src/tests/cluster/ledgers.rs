@@ -7,11 +7,14 @@ use types::{GroupName, ProducerEpoch, ProducerId};
 
 use super::explain::{as_explanation, explain_range, text};
 use super::kafka_produce::offset;
+use super::transactions::Client;
 use super::*;
 use crate::api::action::SealCause;
 use crate::api::kafka::produce::Error;
+use crate::api::kafka::transactions::Producer;
 use crate::api::kafka::{Exchange, fetch as reads, produce as writes};
 use crate::api::trace::Requester;
+use crate::metadata::recovery::{Outcome, Outcomes};
 use crate::payload::KafkaBatch;
 use crate::tests::kafka_fetch::{at, kafka_fetch, results};
 
@@ -32,14 +35,20 @@ fn open(number: u64) -> Answer {
     Answer::Open { number, id: GroupName::new(b"billing").unwrap(), remaining_ms: 60_000 }
 }
 
-fn transactional(base_sequence: i32, value: &str) -> Request {
-    let producer = batch::Producer { id: PRODUCER.0.cast_signed(), epoch: 0, base_sequence };
+pub(super) fn batch_of(by: Producer, base_sequence: i32, value: &str, may_add: bool) -> KafkaBatch {
+    let producer = batch::Producer { id: by.id.0.cast_signed(), epoch: by.epoch.0 as i16, base_sequence };
     let sent = ::kafka::client::batch(
-        &[batch::Record::new(0, None, Some(value.as_bytes()))],
+        &[batch::Record::new(0, Some(b"key"), Some(value.as_bytes()))],
         Codec::None,
         Some(producer),
     );
-    let batch = KafkaBatch::new(batch::validate(&sent, 11, NATIVE_BYTES_MAX).unwrap());
+    let mut batch = KafkaBatch::new(batch::validate(&sent, 11, NATIVE_BYTES_MAX).unwrap());
+    batch.may_add = may_add;
+    batch
+}
+
+fn transactional(base_sequence: i32, value: &str) -> Request {
+    let batch = batch_of(Producer { id: PRODUCER, epoch: ProducerEpoch(0) }, base_sequence, value, false);
     writes::Request::Append { topic: topic(), batches: vec![(0, batch)] }.into()
 }
 
@@ -87,6 +96,21 @@ impl Fixture {
         self.cluster.advance(Duration::from_millis(100));
     }
 
+    fn roll(&mut self, cause: SealCause) {
+        let broker = &mut self.cluster.nodes[self.primary];
+        let range = broker.root_range();
+        broker.node.writer.roll_active_segment(&mut broker.node.ctx, range, cause);
+        let actions = std::mem::take(&mut broker.node.ctx.rt.out);
+        broker.perform(actions);
+        self.cluster.advance(Duration::from_secs(1));
+    }
+
+    fn seek(&mut self, at_ms: u64) -> u64 {
+        let reply = self.cluster.call(self.other, wire::Request::SeekTime { topic: name("t"), at_ms });
+        let Reply::Ok(Payload::Cursor(cursor)) = reply else { panic!("{reply:?}") };
+        types::cursor::Cursor::decode(&cursor).unwrap().positions[0].next.0
+    }
+
     /// Checks the readers of both protocols on `other`.
     #[track_caller]
     fn expect(&mut self, values: &[&str], stable: u64) {
@@ -106,6 +130,7 @@ impl Fixture {
         let found =
             results(cluster.call(node, reads::Request::Fetch(reads::Fetch { is_committed: true, ..all })));
         assert_eq!(found[0].map(|(count, next, _)| (count as usize, next)), Ok((values.len(), stable)));
+        assert_eq!(self.seek(u64::MAX), stable);
     }
 }
 
@@ -117,15 +142,11 @@ fn readers_see_only_committed_records_through_a_roll_and_a_failover() {
     it.expect(&["first"], 1);
     let all = kafka_fetch(&[at(&it.cluster.nodes[it.other], 0)], 0);
     assert_eq!(results(it.cluster.call(it.other, all)), [Ok((3, 3, 3))], "read_uncommitted");
+    assert_eq!(it.seek(wire::backup::SEEK_HIGH_WATERMARK), 3);
     it.end(1, false);
     it.begin(2, 1, "rolled");
     it.expect(&["first", "plain"], 4);
-    let broker = &mut it.cluster.nodes[it.primary];
-    let range = broker.root_range();
-    broker.node.writer.roll_active_segment(&mut broker.node.ctx, range, SealCause::Size);
-    let actions = std::mem::take(&mut broker.node.ctx.rt.out);
-    broker.perform(actions);
-    it.cluster.advance(Duration::from_secs(1));
+    it.roll(SealCause::Size);
     it.expect(&["first", "plain"], 4);
     it.end(2, true);
     it.begin(3, 2, "aborted too");
@@ -136,6 +157,49 @@ fn readers_see_only_committed_records_through_a_roll_and_a_failover() {
     it.expect(&["first", "plain", "rolled"], 8);
     it.end(4, true);
     it.expect(&["first", "plain", "rolled", "scanned"], 10);
+}
+
+/// What `data export` makes of a batch in the original of its segment, on a node that lacks the marker.
+fn exported(vnode: &::metadata::vnode::Vnode, range: types::RangeId, at: u64) -> Outcome {
+    use storage::format::batch::{Batch, Flags, Seed};
+    let (at, mut outcomes) = (types::Offset(at), Outcomes::default());
+    let (mut segment, _) = vnode.segment_at(range, at).unwrap();
+    segment.seq = segment.seq.with_revision(0);
+    let mut batch = Batch::gap(Seed::of(segment), at, 1, 0);
+    batch.header.flags = Flags::KAFKA;
+    batch.payload = batch_of(Producer { id: PRODUCER, epoch: ProducerEpoch(0) }, 0, "", false).stored;
+    outcomes.add(segment, &batch);
+    outcomes.complete_from(vnode);
+    outcomes.of(range, &batch)
+}
+
+#[test]
+fn topic_that_is_not_compacted_sheds_its_aborts_and_nothing_else() {
+    let mut it = Fixture::new();
+    let first_scan = it.cluster.nodes[0].config.compaction.interval;
+    super::compaction::configure(&mut it.cluster, |config| {
+        (config.segment_bytes, config.compaction.aborts_max) = (1, 2);
+        config.compaction.interval = Duration::from_secs(1);
+    });
+    it.cluster.advance(first_scan);
+    for (number, value) in (0..).zip(["aborted", "a", "b", "aborted"]) {
+        it.begin(number, number as i32, value);
+        it.end(number, value != "aborted");
+    }
+    it.begin(4, 4, "open");
+    // Once it is overdue, the vnode leader would abort it: the real coordinator does not know it.
+    it.cluster.advance(Duration::from_secs(3));
+    let broker = &it.cluster.nodes[it.other];
+    let range = broker.root_range();
+    let vnode = broker.node.ctx.meta.state_for(range.topic);
+    assert_eq!(vnode.ledger(range).unwrap().aborts.count(), 0);
+    assert_eq!(vnode.range(range).unwrap().compaction().clean.0, 0, "no key was mapped");
+    assert!(matches!(
+        [1, 3].map(|at| exported(vnode, range, at)),
+        [Outcome::Unknown(..), Outcome::Committed]
+    ));
+    it.end(4, true);
+    it.expect(&["first", "a", "b", "open"], 11);
 }
 
 #[test]
@@ -195,4 +259,44 @@ fn overdue_transaction_is_named_and_aborted_if_its_coordinator_has_lost_it() {
     it.cluster.isolate(it.primary);
     it.cluster.advance(Duration::from_secs(15));
     it.expect(&["first"], 3);
+}
+
+#[test]
+fn every_node_names_the_transaction_that_blocks_an_idle_range() {
+    let mut it = Fixture::new();
+    it.cluster.hold = None;
+    Client::new(&mut it.cluster, "billing").write(&mut it.cluster, "t", 0, "a");
+    it.roll(SealCause::Age);
+    it.cluster.advance(Duration::from_secs(7));
+    assert!(it.cluster.segments(0, "t").iter().all(|(_, segment)| !segment.is_active()));
+    for node in 0..3 {
+        let explained = as_explanation(it.cluster.call(node, explain_range(0)));
+        assert!(text(&explained.text).contains("transactional id billing"), "{explained:?}");
+    }
+}
+
+#[test]
+fn lost_marker_is_written_again_if_the_coordinator_knows_of_the_commit_and_else_logged() {
+    for is_commit in [true, false] {
+        let cluster = &mut Cluster::new_on(OnDisk, |_| {});
+        assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+        let client = Client::new(cluster, "x");
+        client.write(cluster, "t", 0, "a");
+        cluster.restart(0);
+        cluster.advance(Duration::from_secs(2));
+        client.end(cluster, is_commit).unwrap();
+        cluster.advance(Duration::from_secs(1));
+        client.write(cluster, "t", 1, "lost");
+        client.end(cluster, true).unwrap();
+        cluster.advance(Duration::from_secs(3));
+        let (with_markers, _) = cluster.segments(0, "t")[1];
+        cluster.nodes[0].log.remove(&with_markers.to_string());
+        cluster.restart(0);
+        cluster.advance(Duration::from_secs(12));
+        assert_eq!(cluster.call(0, produce("t", &["b"])), produced(1));
+        assert_eq!(cluster.read_all(0, "t"), ["a", "b"][usize::from(!is_commit)..]);
+        let is_loss =
+            |it: &LogEvent| matches!(it, LogEvent::TransactionLost { offset: types::Offset(0), .. });
+        assert_eq!(cluster.nodes[0].log_events.iter().any(is_loss), !is_commit);
+    }
 }

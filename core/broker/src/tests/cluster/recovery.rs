@@ -8,7 +8,7 @@ use wire::request::NodeChange;
 use super::operator::change_node;
 use super::*;
 use crate::JoinCheck;
-use crate::metadata::recovery::LocalReplica;
+use crate::metadata::recovery::{Evidence, LocalReplica};
 use crate::metadata::salvage::SalvagedCatalog;
 
 fn salvage(broker: &TestBroker) -> SalvagedLog {
@@ -18,6 +18,10 @@ fn salvage(broker: &TestBroker) -> SalvagedLog {
 
 /// Starts a new cluster from `log` and a copy of the replicas of `old`. Every record has the key `key`.
 fn recover(old: &TestBroker, log: SalvagedLog, key: Option<&'static str>) -> Cluster {
+    recover_from(old, &SalvagedCatalog::new(log), key)
+}
+
+fn recover_from(old: &TestBroker, catalog: &SalvagedCatalog, key: Option<&'static str>) -> Cluster {
     let replicas = old.node.ctx.replicas.store().replicas().filter_map(|(id, status)| {
         let Status::Present(extent) = status else { return None };
         let sample_key = key.map(Bytes::from);
@@ -31,7 +35,7 @@ fn recover(old: &TestBroker, log: SalvagedLog, key: Option<&'static str>) -> Clu
         };
         (extent.end > extent.base).then_some((id, local))
     });
-    let recovered = SalvagedCatalog::new(log).recover(old.config.node, replicas, old.wall, 1).unwrap();
+    let recovered = catalog.recover(old.config.node, replicas, &Evidence::default(), old.wall, 1).unwrap();
     let mut cluster = Cluster::new_on(OnDisk, |_| {});
     let new = &mut cluster.nodes[0];
     (new.log, new.raft, new.wall) = (old.log.clone(), Disk::with_files(&recovered.files), old.wall);
@@ -75,6 +79,25 @@ fn compacted_records_survive_the_loss_of_their_swap() {
         log.groups.get_mut(&FIRST_VNODE).unwrap().entries.retain(|index, _| *index <= last);
         assert_eq!(recover(&old, log, None).read_all(0, "t"), ["b1", "a2"], "up to entry {last}");
     }
+}
+
+#[test]
+fn first_transaction_makes_a_provisional_ledger_permanent() {
+    let mut old = TestBroker::new_on(OnDisk, |_| {});
+    assert_eq!(old.call(crate::tests::topic_kinds::create_fixed(1)), Reply::DONE);
+    assert_eq!(old.call(produce("t", &["a"])), produced(1));
+    let (mut catalog, range) = (SalvagedCatalog::new(salvage(&old)), old.root_range());
+    let [from, end] = [0, 9].map(types::Offset);
+    catalog.vnodes.get_mut(&FIRST_VNODE).unwrap().recover_ledger(range, from, Some(end), old.wall);
+    let new = &mut recover_from(&old, &catalog, None);
+    new.advance(Duration::from_secs(2));
+    let provisional_end = |it: &Cluster| {
+        it.nodes[0].node.ctx.meta.state_for(range.topic).ledger(range).unwrap().provisional_end
+    };
+    assert_eq!(provisional_end(new), Some(end));
+    transactions::Client::new(new, "x").write(new, "t", 0, "open");
+    assert_eq!(provisional_end(new), None);
+    assert_eq!(new.read_all(0, "t"), ["a"]);
 }
 
 #[test]

@@ -56,8 +56,11 @@ fn fetch_does_not_use_an_answer_that_predates_it() {
     cluster.nodes[OUTSIDER].send(wire::Request::DescribeGroup { topic: name("t"), group: name("g") });
     cluster.wait_until("a member answers", |cluster| !cluster.held.is_empty());
     commit_first(&mut cluster, 5);
+    let waiting = cluster.nodes[OUTSIDER].send(Request::Fetch(as_group("g")));
+    cluster.deliver_all();
     cluster.release();
-    assert_eq!(fetch_page(&mut cluster, OUTSIDER, &as_group("g")).values.len(), 35);
+    let reply = cluster.await_reply(OUTSIDER, waiting);
+    assert!(matches!(&reply, Reply::Fetched(fetched) if fetched.count == 35), "{reply:?}");
 }
 
 #[test]

@@ -42,6 +42,52 @@ fn result(reply: Reply) -> Result<Producer, Error> {
     }
 }
 
+/// A producer of transaction version 1, in a cluster with one vnode.
+pub(super) struct Client {
+    id: GroupName,
+    pub(super) producer: Producer,
+}
+
+impl Client {
+    pub(super) fn new(cluster: &mut Cluster, id: &str) -> Self {
+        let id = group_name(id);
+        Self { producer: Self::call(cluster, &id, INIT).unwrap(), id }
+    }
+
+    fn call(cluster: &mut Cluster, id: &GroupName, op: Op) -> Result<Producer, Error> {
+        result(cluster.call(cluster.leader(FIRST_VNODE).unwrap(), api::Request::Coordinator(id.clone(), op)))
+    }
+
+    pub(super) fn write(&self, cluster: &mut Cluster, topic: &str, sequence: i32, value: &str) {
+        let (node, name) = (cluster.leader(FIRST_VNODE).unwrap(), TopicName::new(topic.as_bytes()).unwrap());
+        let (id, _) = cluster.nodes[node].node.ctx.meta.topic_by_name(&name).unwrap();
+        let add = Op::AddPartitions(self.producer, vec![(id, name.clone(), [0].into())]);
+        Self::call(cluster, &self.id, add).unwrap();
+        let batches = vec![(0, ledgers::batch_of(self.producer, sequence, value, false))];
+        let append = crate::api::kafka::produce::Request::Append { topic: name, batches };
+        kafka_produce::offset(cluster.call(node, append)).unwrap();
+    }
+
+    pub(super) fn end(&self, cluster: &mut Cluster, is_commit: bool) -> Result<Producer, Error> {
+        Self::call(cluster, &self.id, Op::End { producer: self.producer, is_commit, raises_epoch: false })
+    }
+
+    /// Commits in one topic only, as a coordinator does that fails after its first marker.
+    pub(super) fn commit_in(&self, cluster: &mut Cluster, topic: &'static str) {
+        let (segment, row) = cluster.segments(cluster.leader(FIRST_VNODE).unwrap(), topic).pop().unwrap();
+        let broker = &mut cluster.nodes[repair::node_index(row.replicas[0])];
+        let (node, Producer { id: producer, epoch }) = (&mut broker.node, self.producer);
+        let open = node.writer.range(segment.range).unwrap().transactions.open_at(types::Offset(u64::MAX));
+        let number = Vec::from_iter(open.filter(|it| it.producer == producer))[0].number;
+        let marker = peer::message::transaction::Marker { producer, epoch, number, is_commit: true };
+        node.writer.append_marker(&mut node.ctx, segment.range, marker, crate::Requester::Overdue(0));
+        let actions = std::mem::take(&mut node.ctx.rt.out);
+        broker.perform(actions);
+        broker.step(Event::Timer);
+        cluster.advance(Duration::from_millis(100));
+    }
+}
+
 impl Fixture {
     fn new() -> (Self, Producer) {
         let (cluster, leader, group) = cluster_with_remote_coordinator();
@@ -127,6 +173,32 @@ fn coordinator_without_a_quorum_answers_nothing_and_sends_no_marker() {
 }
 
 #[test]
+fn consecutive_transactions_wait_for_no_timer() {
+    let (mut it, mut producer) = Fixture::new();
+    let create = wire::Request::CreateFixedTopic {
+        topic: name("out"),
+        partitions: 3,
+        settings: Default::default(),
+        dry_run: false,
+    };
+    assert_eq!(it.cluster.call(0, create), Reply::DONE);
+    // The first one opens segments and ledgers.
+    let [first, _, last] = [2, 3, 4].map(|offset| {
+        for node in 0..3 {
+            let batch = super::ledgers::batch_of(producer, 0, "value", true);
+            let topic = TopicName::new(b"out").unwrap();
+            let append =
+                crate::api::kafka::produce::Request::Append { topic, batches: vec![(node as u32, batch)] };
+            super::kafka_produce::offset(it.cluster.call(node, append)).unwrap();
+        }
+        it.send_offset(producer, offset);
+        producer = it.call(end(producer, true)).unwrap();
+        it.cluster.nodes[0].node.ctx.rt.now
+    });
+    assert_eq!(first, last);
+}
+
+#[test]
 fn failed_marker_is_retried() {
     let (mut it, producer) = Fixture::new();
     it.send_offset(producer, 2);
@@ -191,6 +263,9 @@ fn id_belongs_to_its_first_user() {
     assert_eq!(result(it.cluster.call_as(node, consumes, init.clone())), Err(Error::Denied));
     for epoch in [0, 2] {
         assert_eq!(result(it.cluster.call_as(node, PRODUCES, init.clone())).unwrap().epoch.0, epoch);
-        it.call(INIT).expect("an administrator may fence it");
+        let current = it.call(INIT).expect("an administrator may fence it");
+        let (node, forged) = it.offset_request(current, 2);
+        let fenced = GroupReply::Failed(GroupError::Transaction(Error::Fenced));
+        assert_eq!(it.cluster.call_as(node, PRODUCES, forged), fenced.into());
     }
 }

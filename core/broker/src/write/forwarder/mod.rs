@@ -254,7 +254,7 @@ impl Forwarders {
         let forwarder = self.range_mut(id);
         let queued = forwarder.queue.pop_front().expect("a sub-batch is queued");
         let bytes = queued.bytes();
-        let Records { records, encoding, count, crc, sequence, transaction, .. } =
+        let Records { records, encoding, count, crc, sequence, transaction, import, .. } =
             queued.request.records.clone();
         forwarder.target = Some(to);
         forwarder.sent_bytes += bytes;
@@ -275,6 +275,7 @@ impl Forwarders {
             encoding,
             sequence,
             transaction,
+            import,
         });
         outgoing.bytes += bytes;
     }

@@ -21,6 +21,7 @@ fn sub_batch(order: u64) -> Queued {
         sequence: None,
         sample: None,
         transaction: None,
+        import: None,
     };
     Queued { order, deadline: Instant(order), request: PendingAppend { requester, records } }
 }

@@ -16,7 +16,7 @@ use crate::api::action::SealCause;
 use crate::api::append::StoredBatch;
 use crate::api::trace::TraceEvent;
 use crate::metadata::{Catalog, retention_rules};
-use crate::payload::{KeyLayout, Records};
+use crate::payload::{KeyLayout, Records, imported_header};
 use crate::probe::probe;
 use crate::replica::EPOCH_FIRST;
 use crate::runtime::tags::write::{WriteIo, WriteStep, WriteTimer};
@@ -105,6 +105,11 @@ impl RangeWriter {
         if let Some(error) = set.append_refusal(bytes) {
             return env.complete(&request, Err(error));
         }
+        // This alone makes an importer's retries, and a second importer, harmless.
+        if request.records.import.as_ref().is_some_and(|it| it.base != self.state.expect_open().appended_end)
+        {
+            return env.complete(&request, Err(Error::OutOfOrder));
+        }
         let (ctx, open) = (&mut *env.ctx, self.state.expect_open());
         let PendingAppend { requester, records } = request;
         let (count, sequence, segment, at) = (records.count, records.sequence, open.segment, ctx.rt.now);
@@ -132,13 +137,18 @@ impl RangeWriter {
             },
             payload_crc: open.seed.combine(written.crc, len as u64),
         };
+        let header = written.import.as_deref().map_or(header, |frame| imported_header(header, *frame));
         let (from, end) = (open.appended_end, header.end_offset());
         assert!(open.committed_end <= from, "a committed offset is never assigned again");
         assert!(open.in_flight.back().is_none_or(|last| last.batch.end() == from), "appends leave no gap");
         open.appended_end = end;
         open.bytes += header.frame_len();
-        let batch =
-            StoredBatch { range: self.id.seq, base: from, count: written.count, time: self.appended_at };
+        let batch = StoredBatch {
+            range: self.id.seq,
+            base: from,
+            count: header.record_count,
+            time: self.appended_at,
+        };
         let append =
             InFlightAppend { requester, count, bytes, batch, parts, at, records, duplicates: Vec::new() };
         open.in_flight.push_back(append);
@@ -146,8 +156,8 @@ impl RangeWriter {
             self.producers.on_append((sequence, &written, requester), segment, batch, open.committed_end);
         }
         let batch = Batch { header, payload: written.records };
-        if header.flags.encoding() == types::Encoding::Kafka {
-            super::summary::RunningSummary::extend(&mut self.summary, segment, open.base, &batch);
+        if written.encoding == types::Encoding::Kafka {
+            super::summary::RunningSummary::extend(&mut self.summary, &ctx.meta, segment, open.base, &batch);
         }
         if let Some(step) = &written.transaction {
             self.transactions.on_append(step, &batch, open.committed_end);

@@ -125,11 +125,16 @@ pub(super) fn discard_prepared_replica(ctx: &mut Context, sealed: SegmentId) {
 /// Removes the replica of a segment that a previous process prepared, if it is empty. Records in it mean
 /// that the segment was used and the metadata is stale.
 pub(super) fn on_unused_inspected(ctx: &mut Context, segment: SegmentId, reply: store::Reply) {
-    if matches!(reply, store::Reply::Inspected(extent) if extent.end > extent.base) {
-        let detail = "the replica holds records that are newer than the metadata";
-        return ctx.log(LogEvent::ReplicaDeleteFailed { segment, detail: detail.to_owned() });
+    let store::Reply::Inspected(extent) = reply else { return };
+    if extent.end <= extent.base {
+        return ctx.emit(InternalEvent::ReplicaUnused(segment));
     }
-    if matches!(reply, store::Reply::Inspected(_)) {
-        ctx.emit(InternalEvent::ReplicaUnused(segment));
+    // A node that catches up can handle a seal after retention or compaction has removed the next segment.
+    let vnode = ctx.meta.state_for(segment.range.topic);
+    let Some(end) = vnode.sealed_end_of(segment.range) else { return };
+    let first = vnode.segments_of(segment.range).next().map_or(end, |(_, row)| row.start);
+    if extent.base >= first && !vnode.is_replaced(segment, extent.base) {
+        let detail = "the replica holds records that are newer than the metadata";
+        ctx.log(LogEvent::ReplicaDeleteFailed { segment, detail: detail.to_owned() });
     }
 }

@@ -9,6 +9,7 @@ use types::{Offset, SegmentId};
 
 use super::RangeWriter;
 use crate::context::Context;
+use crate::metadata::Catalog;
 use crate::payload;
 use crate::runtime::tags::Proposal;
 
@@ -18,19 +19,33 @@ pub(super) struct RunningSummary {
     segment: SegmentId,
     end: Offset,
     summary: Summary,
+    uses_append_time: bool,
 }
 
 impl RunningSummary {
-    /// Accounts for a Kafka batch in the segment that starts at `base`.
-    pub(super) fn extend(running: &mut Option<Box<Self>>, segment: SegmentId, base: Offset, batch: &Batch) {
+    /// Accounts for a Kafka batch or an imported hole in the segment that starts at `base`.
+    pub(super) fn extend(
+        running: &mut Option<Box<Self>>,
+        meta: &Catalog,
+        segment: SegmentId,
+        base: Offset,
+        batch: &Batch,
+    ) {
         let header = &batch.header;
         if header.base_offset == base {
-            *running = Some(Box::new(Self { segment, end: base, summary: Summary::default() }));
+            let topic = meta.state_for(segment.range.topic).topic(segment.range.topic);
+            let uses_append_time = topic.is_some_and(|it| it.ext.settings.uses_append_time());
+            *running =
+                Some(Box::new(Self { segment, end: base, summary: Summary::default(), uses_append_time }));
         }
         if let Some(running) =
             running.as_mut().filter(|it| (it.segment, it.end) == (segment, header.base_offset))
-            && let Some(timestamp) = payload::declared_timestamp_max(batch)
         {
+            let timestamp = if running.uses_append_time && !payload::is_imported(batch) {
+                header.append_time.0
+            } else {
+                payload::declared_timestamp_max(batch).unwrap_or(0)
+            };
             running.summary.add(timestamp, header.append_time);
             running.end = header.end_offset();
         }

@@ -11,10 +11,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::task::{Poll, ready};
 use std::time::Duration;
 
-use metadata::vnode::{Aborts, AdvanceLedger, Command};
+use metadata::vnode::{Aborts, AdvanceLedger, Command, Ledger};
 use peer::Message;
 use peer::message::primary::{TransactionRefusal, TransactionStep};
-use peer::message::transaction::{Answer, Part, Question, Write};
+use peer::message::transaction::{Answer, Overdue, Part, Question, Write};
 use storage::format::batch::{Batch, Producer};
 use types::transaction::OpenTransaction;
 use types::{Offset, ProducerId, RangeId, SegmentId, limits};
@@ -118,11 +118,12 @@ impl RangeWriter {
         env: &mut Env<'_>,
         step: &TransactionStep,
     ) -> Poll<Result<(), Error>> {
-        if env.ctx.meta.state_for(self.id.topic).ledger(self.id).is_none() {
+        if self.ledger(&env.ctx.meta).is_none() {
+            let is_provisional = env.ctx.meta.state_for(self.id.topic).ledger(self.id).is_some();
             // No grant precedes the ledger. The topic could be unpinned, and then gets no marker to void it.
             return match step {
-                TransactionStep::Write(..) => self.tracker(env.ctx).map(|_| Err(TRY_LATER)),
-                TransactionStep::End(_) => Poll::Ready(Ok(())),
+                TransactionStep::End(_) if !is_provisional => Poll::Ready(Ok(())),
+                _ => self.tracker(env.ctx).map(|_| Err(TRY_LATER)),
             };
         }
         let (producer, number) = match step {
@@ -170,7 +171,7 @@ impl RangeWriter {
                     env.ctx,
                     range,
                     producer,
-                    Some(write.clone()),
+                    (Some(write.clone()), None),
                     ConfirmCall { range, producer, ticket }.into(),
                 );
             }
@@ -200,17 +201,21 @@ impl RangeWriter {
         self.transactions.grants.extend((!grants.is_empty()).then_some((producer, grants)));
     }
 
+    /// The range's ledger, unless it may yet be removed.
+    fn ledger<'a>(&self, meta: &'a Catalog) -> Option<&'a Ledger> {
+        meta.state_for(self.id.topic).ledger(self.id).filter(|it| it.provisional_end.is_none())
+    }
+
     /// Whether the ledger has reached the open segment, and no step has made use of that yet.
     pub(super) fn may_start_tracking(&self, meta: &Catalog) -> bool {
-        let through = || Some(meta.state_for(self.id.topic).ledger(self.id)?.through);
+        let through = || Some(self.ledger(meta)?.through);
         self.transactions.tracker.is_none() && self.open().is_some_and(|open| through() == Some(open.base))
     }
 
     /// Waits until the range has a ledger that reaches the open segment.
     fn tracker(&mut self, ctx: &mut Context) -> Poll<&TransactionTracker> {
         if self.transactions.tracker.is_none() {
-            let (ledger, timer) =
-                (ctx.meta.state_for(self.id.topic).ledger(self.id), WriteTimer::AwaitLedger(self.id));
+            let (ledger, timer) = (self.ledger(&ctx.meta), WriteTimer::AwaitLedger(self.id));
             self.transactions.tracker =
                 ledger.filter(|_| self.may_start_tracking(&ctx.meta)).map(TransactionTracker::after);
             if self.transactions.tracker.is_some() {
@@ -268,13 +273,13 @@ pub(crate) fn ask_coordinator(
     ctx: &mut Context,
     range: RangeId,
     producer: ProducerId,
-    write: Option<Write>,
+    (write, overdue): (Option<Write>, Option<Overdue>),
     tag: Call,
 ) {
     let (topic, vnode) = (range.topic, ctx.meta.state_for(range.topic));
     let question = vnode.topic(topic).zip(vnode.range(range)).and_then(|(row, range)| {
         let part = Part::Partition(row.partitions_in(range.span).next()?.number);
-        Some(Box::new(Question { producer, topic, name: row.name.clone(), part, write }))
+        Some(Box::new(Question { producer, topic, name: row.name.clone(), part, write, overdue }))
     });
     let target = Target::coordinator_of(&ctx.meta, producer);
     match question {

@@ -32,6 +32,7 @@ const USER: &str = "User:";
 pub(super) const TOPIC: i8 = 2;
 pub(super) const GROUP: i8 = 3;
 pub(super) const CLUSTER: i8 = 4;
+pub(super) const TRANSACTIONAL_ID: i8 = 5;
 
 // Pattern types.
 pub(super) const MATCH: i8 = 2;
@@ -53,8 +54,9 @@ pub(super) const IDEMPOTENT_WRITE: i8 = 12;
 
 /// What every user may do on the cluster.
 const OPEN_TO_ALL: [i8; 2] = [DESCRIBE_CONFIGS, IDEMPOTENT_WRITE];
-/// What `All` stands for. These include the other operations on topics and groups.
-const WIDEST: [Operation; 4] = [Operation::Produce, Operation::Consume, Operation::Manage, Operation::Group];
+/// What `All` stands for. These include the other operations on their resources.
+const WIDEST: [Operation; 5] =
+    [Operation::Produce, Operation::Consume, Operation::Manage, Operation::Group, Operation::Transaction];
 /// Bounds the work of a deletion, which compares each filter with each grant.
 const COMPARISONS_MAX: usize = 1_000_000;
 
@@ -79,6 +81,8 @@ fn meaning(grant: Operation) -> Meaning {
         Operation::DescribeGroupConfigs => (GROUP, DESCRIBE_CONFIGS, &[]),
         Operation::DescribeClusterConfigs => (CLUSTER, DESCRIBE_CONFIGS, &[]),
         Operation::IdempotentWrite => (CLUSTER, IDEMPOTENT_WRITE, &[]),
+        Operation::Transaction => (TRANSACTIONAL_ID, WRITE, &[DESCRIBE]),
+        Operation::DescribeTransaction => (TRANSACTIONAL_ID, DESCRIBE, &[]),
     };
     Meaning { resource, operation, includes }
 }
@@ -116,8 +120,9 @@ impl Acl {
         require(acl.host.as_str() == WILDCARD, "An ACL cannot be limited to a host.")?;
         require(!user.is_empty() && user != WILDCARD, "The principal must name one user, as User:NAME.")?;
         require(
-            matches!(resource, TOPIC | GROUP) || resource == CLUSTER && name == CLUSTER_NAME,
-            "Only topics, groups and the cluster have ACLs. A group's ACL covers the same transactional id.",
+            matches!(resource, TOPIC | GROUP | TRANSACTIONAL_ID)
+                || resource == CLUSTER && name == CLUSTER_NAME,
+            "Only topics, groups, transactional ids and the cluster have ACLs.",
         )?;
         // A literal name that ends in a star would otherwise become a prefix.
         let is_name = !name.is_empty() && !name.contains(WILDCARD);

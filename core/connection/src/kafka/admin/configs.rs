@@ -37,7 +37,7 @@ const FROM_DEFAULT: i8 = 5;
 
 // Operations of an incremental change.
 pub(super) const SET: i8 = 0;
-const DELETE: i8 = 1;
+pub(super) const DELETE: i8 = 1;
 pub(super) const APPEND: i8 = 2;
 pub(super) const SUBTRACT: i8 = 3;
 
@@ -156,7 +156,8 @@ fn topic_config(setting: &Setting, defaults: &[Setting]) -> DescribeConfigsResou
     // A value from a bound policy also takes precedence over the broker's.
     config.synonyms.retain(|_| default != Some(setting));
     config.synonyms.extend(default.and_then(|it| Some(synonym(broker_name(it)?, it, FROM_DEFAULT))));
-    config
+    // MirrorMaker copies every setting that is not read-only, and Kafka refuses a topic with an unknown one.
+    config.with_read_only(topic_settings::definition(setting.name).is_some_and(|it| !it.is_kafka))
 }
 
 fn broker_name(setting: &Setting) -> Option<&'static str> {
@@ -309,6 +310,8 @@ impl Alteration {
                 |problem| Err(Failure::new(ErrorCode::InvalidRequest, &format!("{name} {problem}.")));
             match (*operation, value.as_deref()) {
                 _ if changes.contains(name) => invalid("appears twice"),
+                // As in Kafka. MirrorMaker resets every default of its source, which may be of another version.
+                (DELETE, _) if topic_settings::definition(name).is_none() => Ok(()),
                 (DELETE, _) => changes.set(name, None),
                 (_, None) => invalid("cannot be null"),
                 (SET, value) => changes.set(name, value),

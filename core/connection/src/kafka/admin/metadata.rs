@@ -25,6 +25,11 @@ pub(in crate::kafka) async fn metadata(
     cx: &Call,
     request: MetadataRequest,
 ) -> Result<MetadataResponse, Reason> {
+    // librdkafka drops a broker that is not listed, but keeps it as a group's coordinator, and then waits for it
+    // forever in `send_offsets_to_transaction` (its issue 5511). Its admin calls go to every listed broker, but
+    // name no topic.
+    let lists_down =
+        request.topics.as_ref().is_some_and(|it| !it.is_empty()) && cx.state(|state| state.is_librdkafka);
     let found: Vec<Found> = match request.topics.filter(|topics| cx.version > 0 || !topics.is_empty()) {
         None => ask!(cx, Request::AllTopics, AllTopics)?.into_iter().map(Ok).collect(),
         Some(topics) => find_all(cx, topics, request.allow_auto_topic_creation).await,
@@ -33,13 +38,14 @@ pub(in crate::kafka) async fn metadata(
     let size = (found.len() + partitions) * PARTITION_BYTES;
     cx.reserve(size).await?;
     let cluster = ask!(cx, Request::Cluster(cx.listener), Cluster)?;
-    let brokers = cluster.brokers.values().map(|broker| {
-        MetadataResponseBroker::default()
-            .with_node_id(BrokerId(broker.id))
-            .with_host(kafka::string(&broker.host))
-            .with_port(broker.port.into())
-            .with_rack(broker.rack.as_ref().map(kafka::string))
-    });
+    let brokers =
+        cluster.brokers.values().chain(cluster.recently_down.iter().filter(|_| lists_down)).map(|broker| {
+            MetadataResponseBroker::default()
+                .with_node_id(BrokerId(broker.id))
+                .with_host(kafka::string(&broker.host))
+                .with_port(broker.port.into())
+                .with_rack(broker.rack.as_ref().map(kafka::string))
+        });
     let mut response = MetadataResponse::default()
         .with_brokers(brokers.collect())
         .with_cluster_id(Some(super::cluster::cluster_id(cx)))

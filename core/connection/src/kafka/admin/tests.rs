@@ -11,6 +11,7 @@ use kafka::messages::create_topics_response::CreatableTopicResult;
 use kafka::messages::delete_acls_request::DeleteAclsFilter;
 use kafka::messages::delete_topics_request::DeleteTopicState;
 use kafka::messages::describe_configs_request::DescribeConfigsResource;
+use kafka::messages::describe_configs_response::DescribeConfigsResourceResult;
 use kafka::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use kafka::messages::metadata_request::MetadataRequestTopic;
 use kafka::messages::metadata_response::MetadataResponseTopic;
@@ -19,7 +20,7 @@ use kafka::{Uuid, string};
 
 use super::acls::{
     ALL, ALLOW, ALTER, ANY, CLUSTER, CREATE, DELETE, DESCRIBE, DESCRIBE_CONFIGS, GROUP, IDEMPOTENT_WRITE,
-    LITERAL, MATCH, PREFIXED, READ, TOPIC, WRITE,
+    LITERAL, MATCH, PREFIXED, READ, TOPIC, TRANSACTIONAL_ID, WRITE,
 };
 use super::configs::{APPEND, BROKER, SET, SUBTRACT};
 use crate::kafka::testing::Broker;
@@ -80,13 +81,17 @@ impl Client {
         self.call(1, request.with_validate_only(dry_run)).responses[0].error_code
     }
 
-    fn configs(&mut self, kind: i8, name: &str, source: i8) -> Vec<String> {
+    fn describe(&mut self, kind: i8, name: &str) -> Vec<DescribeConfigsResourceResult> {
         let resource =
             DescribeConfigsResource::default().with_resource_type(kind).with_resource_name(string(name));
         let result =
             self.call(4, DescribeConfigsRequest::default().with_resources(vec![resource])).results.remove(0);
         assert_eq!(result.error_code, 0);
-        let configs = result.configs.into_iter().filter(|it| it.config_source == source);
+        result.configs
+    }
+
+    fn configs(&mut self, kind: i8, name: &str, source: i8) -> Vec<String> {
+        let configs = self.describe(kind, name).into_iter().filter(|it| it.config_source == source);
         configs.map(|it| format!("{}={}", it.name, it.value.unwrap())).collect()
     }
 
@@ -227,6 +232,17 @@ fn only_what_was_set_has_the_topic_as_its_source() {
 }
 
 #[test]
+fn settings_that_only_one_side_knows_do_not_stop_mirror_maker() {
+    let mut client = Client::start(false);
+    client.create(configured("retention.topic.bytes", "5000000"));
+    let read_only = client.describe(TOPIC, "t").into_iter().filter(|it| it.read_only);
+    assert_eq!(Vec::from_iter(read_only.map(|it| it.name.to_string())), ["retention.topic.bytes"]);
+    let codes =
+        [super::configs::DELETE, SET].map(|it| client.alter("message.format.version", it, "3.0", false));
+    assert_eq!(codes, [0, InvalidConfig.code()]);
+}
+
+#[test]
 fn changing_a_topic_needs_manage_and_seeing_it_any_grant() {
     let (mut client, denied) = (Client::start(false), TopicAuthorizationFailed.code());
     let [id, ..] = ["t", "tt", "u", "uu", "vv"].map(|name| client.create(topic(name)).topic_id);
@@ -304,6 +320,8 @@ fn narrow_acl_is_listed_and_removed_as_it_was_added_and_allows_nothing_else() {
         (TOPIC, "u", CREATE, "create"),
         (GROUP, "t", DESCRIBE, ""),
         (GROUP, "t", DESCRIBE_CONFIGS, ""),
+        (TRANSACTIONAL_ID, "t", WRITE, ""),
+        (TRANSACTIONAL_ID, "t", DESCRIBE, ""),
         (CLUSTER, "kafka-cluster", DESCRIBE, "acls"),
         (CLUSTER, "kafka-cluster", DESCRIBE_CONFIGS, ""),
         (CLUSTER, "kafka-cluster", IDEMPOTENT_WRITE, ""),

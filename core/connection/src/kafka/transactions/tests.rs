@@ -8,6 +8,8 @@ use kafka::messages::txn_offset_commit_request::TxnOffsetCommitRequestPartition;
 use super::*;
 use crate::kafka::testing::Broker;
 
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
 /// The producer of the id `x`, at epoch 0, and the topic `t` with two partitions.
 struct Fixture {
     broker: Broker,
@@ -25,7 +27,7 @@ fn init(timeout_ms: i32) -> InitProducerIdRequest {
 
 impl Fixture {
     fn new() -> Self {
-        let mut broker = Broker::start();
+        let mut broker = Broker::with(|config| config.kafka.transactional_id_retention = 3 * DAY);
         let (topic, settings) = (Some("t".into()), wire::request::SettingChanges(Default::default()));
         broker.native(wire::Request::CreateFixedTopic { topic, partitions: 2, settings, dry_run: false });
         let client = broker.connect("admin");
@@ -139,10 +141,10 @@ fn offsets_are_unstable_until_a_commit_that_another_connection_may_send() {
 }
 
 #[test]
-fn unused_id_expires_after_a_week() {
+fn unused_id_expires_after_its_retention() {
     let mut it = Fixture::new();
-    for (days, error) in [(6, 0), (2, ErrorCode::TransactionalIdNotFound.code())] {
-        it.broker.now = it.broker.now.plus(Duration::from_secs(days * 24 * 3600));
+    for (days, error) in [(2, 0), (2, ErrorCode::TransactionalIdNotFound.code())] {
+        it.broker.now = it.broker.now.plus(DAY * days);
         it.broker.advance(Duration::from_secs(2));
         assert_eq!(it.describe().error_code, error);
     }

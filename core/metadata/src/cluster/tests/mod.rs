@@ -265,9 +265,9 @@ fn group_is_reserved_while_any_user_holds_a_grant_other_than_the_wildcard() {
     for _ in 0..2 {
         run(&mut cluster, &revoke("ann", Operation::Group, "a/*"));
     }
-    assert!(cluster.is_group_reserved("a/é") && !cluster.is_group_reserved("b"));
+    assert!(cluster.is_reserved(Operation::Group, "a/é") && !cluster.is_reserved(Operation::Group, "b"));
     run(&mut cluster, &Command::DeleteUser { user: "bob".into() });
-    assert!(!cluster.is_group_reserved("a/é"));
+    assert!(!cluster.is_reserved(Operation::Group, "a/é"));
 }
 
 #[test]

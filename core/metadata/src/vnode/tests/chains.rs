@@ -28,7 +28,13 @@ fn add(total: u32) -> Command {
 
 fn restored(vnode: &Vnode) -> Vnode {
     let segments = vnode.segments().map(|(id, row)| (id, row.clone())).collect();
-    Export::decode(vnode.export(TOPIC).unwrap().encode_restored(TOPIC, None, &segments)).unwrap().into_vnode()
+    let mut export =
+        Export::decode(vnode.export(TOPIC).unwrap().encode_restored(TOPIC, None, &segments)).unwrap();
+    // Only these differ from the original.
+    for (seq, end) in std::mem::take(&mut export.tables.topics.get_mut(TOPIC).unwrap().ext.restored_ends) {
+        assert_eq!(vnode.sealed_end_of(RangeId { topic: TOPIC, seq }), Some(end));
+    }
+    export.into_vnode()
 }
 
 /// Every record in the order of its append. A partition's offsets count those whose range covers it.

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use types::transaction::{Aborted, OpenTransaction};
+
 use super::*;
 use crate::vnode::snapshot::Error;
 
@@ -119,6 +121,10 @@ fn kafka_commands_match_golden_file() {
     let (topic, seq, group) = (OTHER, RangeSeq(1), types::GroupName::new(b"g").unwrap());
     let (range, summary) = (RangeId { topic, seq }, Summary { timestamp_max: 8, lead_ms_max: 3 });
     let members = vec![("a".into(), Some("row".into())), ("b".into(), None)];
+    let (producer, epoch, first) = (types::ProducerId(2), types::ProducerEpoch(3), Offset(6));
+    let open = vec![OpenTransaction { producer, epoch, number: 4, first, since: WallTime(7) }];
+    let mut to = crate::vnode::Ledger { through: Offset(9), open, loss_end: Offset(8), ..Default::default() };
+    to.aborts.insert(Aborted { producer, first: Offset(1), marker: Offset(5) });
     let commands = [
         Command::ForceSplit { range },
         Command::PinTopic { topic, pin: Pin { user: "ann".to_owned(), at: WallTime(7), is_implicit: true } },
@@ -137,9 +143,39 @@ fn kafka_commands_match_golden_file() {
             user: "ann".into(),
             partitions: vec![(1, Replay { start: 2, end: 3 })],
         },
+        Command::OpenLedger { range },
+        Command::AdvanceLedger(crate::vnode::AdvanceLedger { range, from: Offset(1), to }),
     ];
     let lines = commands.map(|command| hex(&command.encode()));
     assert_eq!(lines.join("\n"), include_str!("../golden/commands-kafka.hex").trim());
+}
+
+#[test]
+fn compaction_commands_match_golden_file() {
+    use crate::vnode::{CompactionStep as Step, Replacement, Stall};
+    let (range, old, node) = (RangeId { topic: OTHER, seq: RangeSeq(1) }, SegmentSeq(2), types::NodeId(4));
+    let (seq, segment, offset) = (old.with_revision(3), SegmentId { range, seq: old }, Offset(9));
+    let steps = [
+        Step::Stage(seq),
+        Step::Discard(seq),
+        Step::Replace(Replacement {
+            seq,
+            expected: vec![old],
+            byte_size: 5,
+            replicas: vec![node],
+            limits: 6,
+        }),
+        Step::Complete { clean: offset, tombstones_at: Some(WallTime(7)), expired: Offset(8) },
+        Step::Stall(Stall::Damaged { segment, offset }),
+        Step::Stall(Stall::Unreachable { segment }),
+        Step::Stall(Stall::DiskFull { node }),
+        Step::Stall(Stall::WriteFailed { node }),
+        Step::Stall(Stall::TooFewNodes),
+        Step::Pause,
+        Step::ForgetAborts { below: offset },
+    ];
+    let lines = steps.map(|step| hex(&Command::Compact { range, step }.encode()));
+    assert_eq!(lines.join("\n"), include_str!("../golden/commands-compaction.hex").trim());
 }
 
 #[test]

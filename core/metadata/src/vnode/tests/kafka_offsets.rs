@@ -244,9 +244,9 @@ fn transaction_commits_its_own_offsets_in_the_order_in_which_they_were_accepted(
         )
     };
     run(&mut vnode, &commit("g", vec![span_position(0, 16, 1)]));
-    assert_eq!(step(&mut vnode, 2, Hold, &[(2, 1)]), Err(Refusal::InvalidPosition));
+    assert_eq!(step(&mut vnode, 2, Hold("ann".into()), &[(2, 1)]), Err(Refusal::InvalidPosition));
     for (number, offsets) in [(2, &[(0, 2), (1, 2)][..]), (2, &[(0, 3)]), (2, &[(0, 4)]), (1, &[(0, 9)])] {
-        step(&mut vnode, number, Hold, offsets).unwrap();
+        step(&mut vnode, number, Hold("ann".into()), offsets).unwrap();
     }
     assert_eq!(vnode.export(TOPIC).unwrap().into_vnode().pending_offsets().count(), 3);
     assert_eq!(vnode.restricted_to([TOPIC]).pending_offsets().count(), 0);
@@ -256,7 +256,27 @@ fn transaction_commits_its_own_offsets_in_the_order_in_which_they_were_accepted(
     step(&mut vnode, 1, Abort, &[]).unwrap();
     assert_eq!((offsets(&vnode), vnode.pending_offsets().count()), ([sent(4), sent(5)], 0));
     assert_eq!(change_at(&mut vnode, (1, 99), 0, sent(6)), Err(Refusal::StaleCommit));
-    step(&mut vnode, 3, Hold, &[(0, 7)]).unwrap();
+    step(&mut vnode, 3, Hold("ann".into()), &[(0, 7)]).unwrap();
     run(&mut vnode, &Command::DeleteTopic { topic: TOPIC });
     assert_eq!(vnode.pending_offsets().count(), 0);
+}
+
+#[test]
+fn user_who_fills_the_pending_offsets_leaves_room_for_others() {
+    use crate::vnode::{
+        OffsetsStep::{Abort, Hold},
+        TransactionKey,
+    };
+    let mut vnode = upgraded();
+    let large = CommittedOffset { metadata: "m".repeat(3 << 20).into(), ..CommittedOffset::new(1) };
+    let mut send = |number: u64, step| {
+        let transaction = Some((TransactionKey { producer: types::ProducerId(7), number }, step));
+        let (order, offsets) = (CommitOrder::default(), [(0, Some(large.clone()))].into());
+        let changes = OffsetChanges { order, offsets, replaces: None, partitions_seen: 0, transaction };
+        let commit = Commit::new(TOPIC, number.to_string().into(), Vec::new(), WallTime(3));
+        vnode.commit_or_hold(Commit { kafka: Some(Box::new(changes)), ..commit }).is_ok()
+    };
+    assert_eq!((0..20).filter(|number| send(*number, Hold("eve".into()))).count(), 5);
+    assert!(send(20, Hold("ann".into())));
+    assert!(send(0, Abort) && send(20, Abort) && send(21, Hold("eve".into())));
 }

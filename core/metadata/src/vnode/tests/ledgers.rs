@@ -64,3 +64,41 @@ fn restore_keeps_the_aborts_or_has_a_shortened_range_scanned() {
         assert_eq!((restored.tables.ledger(ROOT), restored.topic().1.state), (expected, TopicState::Active));
     }
 }
+
+#[test]
+fn provisional_ledger_stays_only_if_it_hides_records_or_a_primary_uses_it() {
+    let empty = |from, through| {
+        let to = Ledger { through: Offset(through), ..Ledger::default() };
+        Command::AdvanceLedger(AdvanceLedger { range: ROOT, from: Offset(from), to })
+    };
+    for (commands, stays) in [
+        ([empty(0, 1), empty(1, 5)], false),
+        ([empty(0, 1), advance(1, 5)], true),
+        ([Command::OpenLedger { range: ROOT }, empty(0, 5)], true),
+    ] {
+        let mut vnode = vnode();
+        for command in [Command::Upgrade { to: Version::V3 }, register(0, 0), seal(0, 5)] {
+            run(&mut vnode, &command);
+        }
+        vnode.recover_ledger(ROOT, Offset(0), Some(Offset(5)), WallTime(7));
+        assert_eq!(vnode.ledger(ROOT), None, "an elastic topic");
+        vnode.tables.pin_for_recovery(TOPIC, WallTime(7));
+        vnode.recover_ledger(ROOT, Offset(0), Some(Offset(5)), WallTime(7));
+        commands.iter().for_each(|command| assert!(!matches!(run(&mut vnode, command), Reply::Refused(_))));
+        assert_eq!(vnode.ledger(ROOT).map(|it| it.provisional_end), stays.then_some(None));
+        assert_eq!(Vnode::decode_snapshot(vnode.encode_snapshot()).unwrap(), vnode);
+    }
+}
+
+#[test]
+fn backup_that_predates_its_pin_and_ledger_is_scanned_after_a_restore() {
+    let mut vnode = vnode();
+    run(&mut vnode, &register(0, 0));
+    let mut export = Export { tables: vnode.tables.copy_topic(TOPIC) };
+    export.recover_ledger(ROOT, WallTime(7));
+    run(&mut vnode, &seal(0, 5));
+    let segments = [(segment(0), vnode.segment(segment(0)).unwrap().clone())].into();
+    let restored = Export::decode(export.encode_restored(TOPIC, None, &segments)).unwrap();
+    assert_eq!(restored.tables.ledger(ROOT), Some(&Ledger::default()));
+    assert_eq!(restored.topic().1.kind(), TopicKind::Pinned);
+}

@@ -162,6 +162,8 @@ impl Model {
             | Command::AlterTopic { .. }
             | Command::PinTopic { .. }
             | Command::UnpinTopic { .. }
+            | Command::BeginImport { .. }
+            | Command::FinishImport { .. }
             | Command::AddPartitions { .. }
             | Command::ForceSplit { .. }
             | Command::ExpireSegment { .. }

@@ -1,10 +1,11 @@
-//! A compacted topic through every native reader: HTTP, the command line, groups, a backup and an export.
+//! Topics with holes through every native reader: HTTP, the command line, groups, a backup and an export.
 
 use serde_json::{Value, json};
 
 use super::client::with_console;
 use super::records::{ORDERS, RECORDS, numbers, produce, read, records};
 use crate::backup::{self, ok, refused};
+use crate::process::node::runtime;
 use crate::process::{Fixture, wait_for};
 
 fn printed_numbers(fixture: &Fixture, line: &str) -> Vec<usize> {
@@ -63,13 +64,69 @@ fn every_reader_gets_the_last_values_with_their_ids_and_sees_no_loss() {
 
     let (target, dir) = (Fixture::new(), fixture.dir.path().display().to_string());
     let _restored = target.start();
-    ok(&fixture, &format!("backup create {dir}/backup"));
+    assert!(ok(&fixture, &format!("backup create {dir}/backup")).contains("at most 344 records"));
     ok(&target, &format!("restore {dir}/backup"));
     assert_eq!(printed_numbers(&target, "consume t"), kept);
+
+    assert!(ok(&fixture, "topic describe t").lines().any(|it| it.split_whitespace().eq(["offsets", "344"])));
+
+    // The key of a removed record is unknown, and so is the half that its consumer was reading.
+    ok(&fixture, "range split t 3");
+    let late = json!({ "group": "late", "id": ids[333] });
+    assert_eq!(api.post(&format!("{RECORDS}/commit"), late).status, 204);
+    assert_eq!(numbers(&read(&api, "group=late")).len(), kept.len());
 
     assert!(broker.stop().success());
     ok(&fixture, &format!("data export t --output {dir}/export"));
     let export = std::fs::read_to_string(format!("{dir}/export")).unwrap();
     let exported: Vec<Value> = export.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!(numbers(&[json!({ "records": exported })]), kept);
+}
+
+#[test]
+fn every_reader_passes_the_holes_of_an_imported_topic() {
+    use kafka::batch::{Builder, Record, gap_marker};
+    const START: i64 = 3_000_000_000_000;
+    let (fixture, api) = with_console(Fixture::new());
+    let (broker, api) = (fixture.start(), api.login("admin", "admin123"));
+    let batch = |offsets: &[i64]| {
+        let mut builder = Builder::new(START + offsets[0], 0);
+        for at in offsets {
+            builder.push(START + at, &Record::new(1, None, Some(format!("{at} is the number").as_bytes())));
+        }
+        builder.finish(None)
+    };
+    // The markers need a second request.
+    let markers = (5..5000).flat_map(|at| gap_marker(START + at)).collect();
+    let batches = [batch(&[-1, 1, 4]), markers, batch(&[5000]), batch(&[1 << 33])].concat();
+    let (kept, start): ([usize; 4], _) = ([1, 4, 5000, 1 << 33], START.cast_unsigned());
+    runtime().block_on(async {
+        let client = client::Client::connect(&fixture.address(), "admin", "admin123").await.unwrap();
+        let (import, end) = (client.import("t", "elsewhere"), start + (1 << 33) + 9);
+        import.create(&[start, 7], &[], false).await.unwrap();
+        import.append(0, start..end, batches.into()).await.unwrap();
+        assert_eq!(import.ends().await.unwrap(), [end, 7]);
+    });
+    assert_eq!(backup::json(&fixture, "topic describe t")["importing_from"], "elsewhere");
+    assert_eq!(produce(&api, 0..1).error(), "409 errors.topic.topic_importing");
+    for order in ORDERS {
+        let pages = read(&api, &format!("order={order}&limit=3"));
+        assert!(pages.iter().all(|page| page["lost"] == 0), "{pages:?}");
+        let mut found = numbers(&pages);
+        found.sort_unstable();
+        assert_eq!(found, kept, "{order}");
+    }
+    for options in ["--fail-on-loss", "--last 9", "--since 1h", "--group g --fail-on-loss"] {
+        assert_eq!(printed_numbers(&fixture, &format!("consume t {options}")), kept, "{options}");
+    }
+    wait_for("no lag", || backup::json(&fixture, "group describe t g")["lag"] == 0);
+
+    let dir = fixture.dir.path().display().to_string();
+    ok(&fixture, &format!("backup create {dir}/backup"));
+    ok(&fixture, "topic delete t --yes");
+    ok(&fixture, &format!("restore {dir}/backup"));
+    assert_eq!(printed_numbers(&fixture, "consume t --fail-on-loss"), kept);
+    assert!(broker.stop().success());
+    ok(&fixture, &format!("data export t --output {dir}/export"));
+    assert_eq!(std::fs::read_to_string(format!("{dir}/export")).unwrap().lines().count(), kept.len());
 }

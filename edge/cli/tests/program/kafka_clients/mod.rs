@@ -12,8 +12,8 @@ use crate::shell::{assert_ok, text};
 
 const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/program/kafka_clients");
 
-/// Runs `client` against a new broker.
-fn run(fixture: Fixture, client: &mut Command) {
+/// Runs `client` against a new broker, and stops that.
+fn run(fixture: Fixture, client: &mut Command) -> Fixture {
     let [port] = ports::allocate();
     let fixture = fixture
         .with("MALACHI_KAFKA_PORT", &port.to_string())
@@ -35,11 +35,13 @@ fn run(fixture: Fixture, client: &mut Command) {
         .output()
         .unwrap();
     assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
+    drop(broker);
+    fixture
 }
 
-fn python(fixture: Fixture, scenario: &str) {
+fn python(fixture: Fixture, scenario: &str) -> Fixture {
     // Isolated mode ignores `PYTHONOPTIMIZE`, which would remove the assertions.
-    run(fixture, install::python().args(["-I", &format!("{SOURCES}/scenarios.py"), scenario]));
+    run(fixture, install::python().args(["-I", &format!("{SOURCES}/scenarios.py"), scenario]))
 }
 
 /// A broker that demands TLS and a login. Its CA is in `ca.pem`.
@@ -82,8 +84,14 @@ fn every_kind_of_group_hands_over_partitions_with_their_offsets() {
 
 #[test]
 #[ignore = "needs python"]
+fn running_producer_loses_nothing_in_a_restored_topic() {
+    python(Fixture::new(), "restored_topic");
+}
+
+#[test]
+#[ignore = "needs python"]
 fn transactions_commit_abort_and_fence() {
-    python(Fixture::new(), "transactions");
+    crate::offline::check_transactions(&python(Fixture::new(), "transactions"));
 }
 
 #[test]

@@ -161,6 +161,34 @@ def transactions():
     equal([(it.offset(), it.value()) for it in group.read], [(0, b"0"), (1, b"1"), (7, b"4")])
     equal(reader.committed([TopicPartition("t", 0)])[0].offset, 1)
     equal(malachi("consume t").split(), ["0", "1", "4"])
+    # This one stays open for the offline tools. A backup must not stop at it.
+    new.begin_transaction()
+    new.produce("t", "5")
+    new.flush()
+    malachi("produce t", "6\n")
+    equal(json.loads(malachi("backup create backup --json"))["new_records"], 11)
+
+
+def restored_topic():
+    producer = Producer(BROKER | {"enable.idempotence": True})
+
+    def write(topic, values):
+        for value in values:
+            producer.produce(topic, value)
+            equal(producer.flush(DEADLINE_SECONDS), 0)
+
+    malachi("topic create t")
+    write("t", "abc")
+    malachi("backup create backup")
+    # Under a new name the producer counts from 0, and under the old one it is ahead of the backup.
+    malachi("restore backup --topic t --as copy")
+    write("copy", "defg")
+    equal(malachi("consume copy").split(), list("abcdefg"))
+    write("t", "x")
+    malachi("topic delete t --yes")
+    malachi("restore backup --topic t")
+    write("t", "de")
+    equal(malachi("consume t").split(), list("abcde"))
 
 
 def groups():

@@ -54,6 +54,12 @@ fn tokens_work_everywhere_and_a_new_key_is_fetched_on_demand() {
         let login = client.offer("OAUTHBEARER", format!("n,,\x01auth=Bearer {token}\x01\x01"));
         assert_eq!(login.is_ok_and(|it| (1..=600_000).contains(&it.session_lifetime_ms)), is_valid);
         assert_eq!(client.address().is_some(), is_valid);
+        std::fs::write(fixture.dir.path().join("kafka-token"), token).unwrap();
+        let import = format!(
+            "import kafka 127.0.0.1:{kafka} --topics none -Xsecurity.protocol=SASL_PLAINTEXT \
+             -Xsasl.mechanism=OAUTHBEARER -Xsasl.oauthbearer.token.endpoint.url=file:kafka-token"
+        );
+        assert_cli_fails(&fixture, &import, if is_valid { "no selected topic" } else { "cannot log in" });
     }
     kafka_port::connect(kafka).offer("PLAIN", "\0app\0app123".to_owned()).unwrap();
 

@@ -34,7 +34,7 @@ pub(super) async fn read_record(
     Ok(respond(&Stored::decode_one(&fetched)?.to_json(), &fetched.memory, &connection))
 }
 
-/// The cursor that moves `group` past the record `id`, or `None` if the group is past it.
+/// The cursor that moves `group` past the record `id`, or `None` if the group need not move.
 ///
 /// It covers only the keys of one current range. A reader may get the records of a split range one half at a
 /// time, so a record says nothing about the earlier ones of the other half.
@@ -62,9 +62,10 @@ pub(super) async fn cursor_after(
     let leaf = layout.ranges.values().find(|range| range.children.is_empty() && range.span.contains(slot));
     let own = committed.positions.iter().find(|at| at.span.contains(slot));
     let (leaf, own) = leaf.zip(own).ok_or(Reason::Unavailable)?;
-    // Without the record, any of the range's keys must give the same cursor.
+    // Without the record, any of the range's keys must give the same cursor. Otherwise the group stays where it
+    // is: it cannot get this record again, and a guess could skip records of the other half.
     if record.is_none() && !(leaf.span.covers(stored) && own.span.covers(stored)) {
-        return Err(Reason::RecordExpired.into());
+        return Ok(None);
     }
     // A child range has a higher number than its parents.
     if (own.range, own.next) > (id.range, id.offset) {

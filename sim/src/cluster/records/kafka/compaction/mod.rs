@@ -7,7 +7,9 @@
 //! - In one seed in five the topic is fixed. Otherwise it splits and merges until a Kafka producer pins it, and in
 //!   one seed in three the operator then unpins it and forces splits.
 //! - In one seed in seven, records also expire.
+//! - In two seeds in five, a second topic is imported from Kafka.
 
+mod importers;
 mod readers;
 mod writers;
 
@@ -44,6 +46,7 @@ pub(in crate::cluster) struct Compaction {
     log: Log,
     writers: [Writer; WRITERS],
     readers: [Reader; READERS],
+    importers: Option<importers::Importers>,
     /// How the keys of each range map to positions.
     ranges: std::collections::BTreeMap<RangeId, (KeySpan, KeyHash)>,
     is_fixed: bool,
@@ -63,6 +66,7 @@ pub fn run(seed: u64, options: Options) -> Outcome {
     world.records = Records { topics, is_closed: true, targeted: Default::default(), ..Records::new(seed) };
     let mut compaction = Compaction {
         is_fixed: seed % 5 == 4,
+        importers: (seed % 5 < 2).then(Default::default),
         has_retention: seed % 7 == 6,
         tombstone_ms: world.pick(&[0, 1000, 5000]),
         dirty_ratio: world.pick(&["0", "0.1", "0.5"]),
@@ -142,7 +146,8 @@ impl World {
         self.clock.schedule_in(self.records.rng.random_range(500..30_000), SimEvent::KafkaTick);
         self.check_kafka_sockets()?;
         let Some(node) = self.random_serving_node() else { return Ok(()) };
-        let client = self.records.rng.random_range(0..WRITERS + READERS);
+        let importers = self.compaction().importers.as_ref().map_or(0, |_| importers::COUNT);
+        let client = self.records.rng.random_range(0..WRITERS + READERS + importers);
         let is_own = |kind| matches!(kind, RequestKind::Compaction(it) if it == client);
         if self.compaction().ranges.is_empty() {
             if self.is_unlucky(0.05) { self.request(node, Op::Create(topic_name(0))) } else { Ok(()) }
@@ -154,6 +159,8 @@ impl World {
             || self.records.pending.values().any(|it| is_own(it.kind))
         {
             Ok(())
+        } else if client >= WRITERS + READERS {
+            self.import(client, node)
         } else if client < WRITERS {
             self.write_keys(client, node)
         } else {
@@ -163,6 +170,11 @@ impl World {
 
     pub(in crate::cluster) fn on_compaction_reply(&mut self, client: usize, reply: &Reply) -> Checked {
         self.clock.log(|| format!("client {client} receives {reply:?}"));
+        let is_healing = self.healing;
+        if let Some(importers) = self.compaction().importers.as_mut().filter(|_| client >= WRITERS + READERS)
+        {
+            return importers.on_reply(client, reply, is_healing);
+        }
         if client < WRITERS { self.on_keys_written(client, reply) } else { self.on_keys_read(client, reply) }
     }
 
@@ -214,6 +226,13 @@ impl World {
         }
         self.wait_for(|world| {
             Ok(state(world).writers.iter().find(|it| it.is_busy()).map(|it| format!("{it:?} is stuck")))
+        })?;
+        self.wait_for(|world| {
+            Ok(state(world)
+                .importers
+                .as_ref()
+                .filter(|it| !it.are_done())
+                .map(|it| format!("{it:?} are stuck")))
         })?;
         let settings = settings(&[(CLEANUP_POLICY, "compact"), (COMPACTION_LAG_MS_MAX, "1000")]);
         let alter = wire::Request::AlterTopic { topic: Some(bytes(&topic_name(0))), settings };

@@ -3,7 +3,8 @@
 //!
 //! - Two producers share each transactional id, so one is often a zombie.
 //! - Client requests, and the messages between coordinators, primaries and vnodes, are delayed and repeated.
-//! - In odd seeds the fixed topic is compacted.
+//! - In odd seeds the fixed topic is compacted. In two seeds in five its records expire, by age or by size.
+//! - In half of the seeds, compaction removes the aborted records of both topics.
 //! - One seed in three has the faults of `cluster`, and the others the brief ones of `pipelines`, with reshards.
 
 mod producer;
@@ -12,10 +13,13 @@ mod reader;
 use std::time::Duration;
 
 use broker::{CallId, Config, Event, PeerEvent};
+use metadata::vnode::Command;
 use peer::Message;
 use rand::Rng;
-use types::NodeId;
-use types::topic_settings::{CLEANUP_POLICY, DELETE_RETENTION_MS, DIRTY_RATIO_MIN};
+use types::topic_settings::{
+    CLEANUP_POLICY, DELETE_RETENTION_MS, DIRTY_RATIO_MIN, RETENTION_BYTES, RETENTION_MS,
+};
+use types::{NodeId, TopicName};
 use wire::request::SettingChanges;
 
 use self::producer::Producer;
@@ -40,6 +44,9 @@ pub(super) struct Transactions {
     producers: Vec<Producer>,
     readers: Vec<Reader>,
     history: History,
+    /// A setting of the fixed topic.
+    retention: Option<(&'static str, &'static str)>,
+    removes_aborts: bool,
     /// Messages, each with the time of its delivery.
     delayed: Vec<(u64, Delayed)>,
     /// The offsets that a stable OffsetFetch last returned for each group.
@@ -58,6 +65,9 @@ pub fn run(seed: u64, options: Options) -> Outcome {
     transactions.producers = (0..2 * IDS).map(|index| Producer::new(index, &mut records.rng)).collect();
     transactions.readers.extend(Reader::of_each_kind());
     transactions.history.compacted = (seed % 2 == 1).then_some(FIXED_TOPIC);
+    transactions.retention =
+        [None, Some((RETENTION_MS, "6000")), Some((RETENTION_BYTES, "4000")), None, None][seed as usize % 5];
+    transactions.removes_aborts = seed % 4 < 2;
     world.records = records;
     while world.nodes.len() < 3 {
         world.add_node();
@@ -71,15 +81,23 @@ pub fn run(seed: u64, options: Options) -> Outcome {
 
 impl Transactions {
     pub(super) fn configure(&self, config: &mut Config) {
-        if self.history.compacted.is_some() {
+        if self.is_enabled() {
             config.compaction.interval = Duration::from_millis(700);
+        }
+        if self.retention.is_some() {
+            config.retention.interval = Duration::from_millis(700);
+        }
+        if self.removes_aborts {
+            config.compaction.aborts_max = 3;
         }
     }
 
     /// Those of the fixed topic.
     pub(super) fn settings(&self) -> SettingChanges {
-        let all = [(CLEANUP_POLICY, "compact"), (DELETE_RETENTION_MS, "2000"), (DIRTY_RATIO_MIN, "0.2")];
-        super::compaction::settings(if self.history.compacted.is_some() { &all } else { &[] })
+        let policy = if self.retention.is_some() { "compact,delete" } else { "compact" };
+        let all = [(CLEANUP_POLICY, policy), (DELETE_RETENTION_MS, "2000"), (DIRTY_RATIO_MIN, "0.2")];
+        let all = all.into_iter().filter(|_| self.history.compacted.is_some());
+        super::compaction::settings(&Vec::from_iter(all.chain(self.retention)))
     }
 
     pub(super) fn is_enabled(&self) -> bool {
@@ -96,7 +114,24 @@ impl World {
         &mut self.transactions().history
     }
 
+    /// Notes how far retention has deleted the fixed topic.
+    fn observe_retention(&mut self) -> Option<()> {
+        self.transactions().retention?;
+        let name = topic_name(FIXED_TOPIC);
+        let state = self.latest_state_of(&name)?;
+        let (topic, _) = state.topic_by_name(&TopicName::new(name.as_bytes()).ok()?)?;
+        let starts = [0, 1].map(|number| Some(state.start_of(state.chain(topic, number)?.leaf())));
+        for (number, start) in (0..).zip(starts) {
+            let known =
+                self.records.kafka.transactions.history.starts.entry((FIXED_TOPIC, number)).or_default();
+            let start = start?.0.cast_signed().max(*known);
+            self.summary.transaction_offsets_expired += start.abs_diff(std::mem::replace(known, start));
+        }
+        Some(())
+    }
+
     pub(super) fn transactions_tick(&mut self) -> Checked {
+        self.observe_retention();
         self.check_kafka_sockets()?;
         let now = self.clock.now;
         let due = Vec::from_iter(self.transactions().delayed.extract_if(.., |(at, _)| *at <= now));
@@ -123,9 +158,10 @@ impl World {
         }
     }
 
-    fn delay(&mut self, deliver: impl FnOnce(&mut Self) -> Checked + 'static) {
+    fn delay(&mut self, what: &str, deliver: impl FnOnce(&mut Self) -> Checked + 'static) {
         let micros_max = self.pick(&[30_000, 300_000, 300_000, 3_000_000]);
         let at = self.clock.now + self.records.rng.random_range(0..micros_max);
+        self.clock.log(|| format!("delayed until {at}: {what}"));
         self.summary.transaction_messages_delayed += 1;
         self.transactions().delayed.push((at, Box::new(deliver)));
     }
@@ -142,7 +178,12 @@ impl World {
         };
         let is_about_transaction = match message {
             Message::Append(append) => append.sub_batches.iter().all(|it| it.transaction.is_some()),
-            Message::Transaction(_)
+            Message::Propose(it) => matches!(
+                Command::read(&it.command),
+                Some(Command::OpenLedger { .. } | Command::AdvanceLedger(_))
+            ),
+            Message::AppendReply(_)
+            | Message::Transaction(_)
             | Message::TransactionReply(_)
             | Message::OffsetCommit(_)
             | Message::OffsetCommitReply(_)
@@ -152,6 +193,7 @@ impl World {
         if !is_about_transaction || !self.transactions().is_enabled() || !self.is_unlucky(0.06) {
             return Some(event);
         }
+        let what = format!("{message:?}");
         let (late, prompt) = if matches!(event, PeerEvent::Request { .. }) && self.is_unlucky(0.7) {
             // The reply goes to a connection that never existed.
             (
@@ -162,7 +204,7 @@ impl World {
             (event, None)
         };
         let boot_id = self.nodes[&id].boot_id;
-        self.delay(move |world| {
+        self.delay(&what, move |world| {
             world.clock.schedule_in(0, SimEvent::Late((id, boot_id), Box::new(Event::Peer(from, late))));
             Ok(())
         });

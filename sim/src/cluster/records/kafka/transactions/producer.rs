@@ -1,5 +1,6 @@
 //! A transactional producer. It plans a transaction, and repeats each request until that succeeds. At any point it
-//! may abort instead, or fall silent until its transaction times out or its twin takes over.
+//! may abort instead, or fall silent until its transaction times out or its twin takes over. It pipelines
+//! consecutive batches.
 //!
 //! Version 1 cannot tell a late request from one of the next transaction, in Kafka either. After a transaction that
 //! may have left one behind, such a producer therefore starts with a new epoch.
@@ -48,7 +49,7 @@ pub(super) struct Producer {
     has_last_commit: bool,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 enum Step {
     Init,
     AddPartition(Partition),
@@ -138,7 +139,10 @@ impl World {
             return Ok(());
         }
         let kind = match step {
-            Step::Produce(..) => return self.send_step(index, any_node, step),
+            Step::Produce(..) => {
+                self.send_step(index, any_node, step)?;
+                return self.pipeline_batches(index, any_node);
+            }
             Step::CommitOffsets => GROUP,
             _ => TRANSACTION,
         };
@@ -149,6 +153,31 @@ impl World {
                 world.send_step(index, node, step)
             }),
         }
+    }
+
+    /// Sends the batches that follow the first step. One that fails is judged when it is the first itself.
+    fn pipeline_batches(&mut self, index: usize, node: NodeId) -> Checked {
+        let (count, producer) = (self.pick(&[0, 3, 3]), self.transactor(index));
+        let (transaction, version) = (producer.transaction, if producer.is_version_2() { 12 } else { 9 });
+        for step in producer.steps.clone().into_iter().skip(1).take(count) {
+            let Step::Produce(partition, records, bytes) = step.clone() else { break };
+            let request =
+                produce_request(partition, bytes).with_transactional_id(Some(transactional_id(index % IDS)));
+            self.transactor(index).unsettled += 1;
+            self.ask((Client::Transactional(index), node), version, request, move |world, response| {
+                let result = &response.responses[0].partition_responses[0];
+                if result.error_code != 0 {
+                    return Ok(());
+                }
+                world.summary.transaction_batches_pipelined += 1;
+                world.transactor(index).unsettled -= 1;
+                world.transactor(index).steps.retain(|it| *it != step);
+                records
+                    .zip(result.base_offset..)
+                    .try_for_each(|(at, offset)| world.history().place((transaction, at), offset))
+            })?;
+        }
+        Ok(())
     }
 
     pub(super) fn with_coordinator(
@@ -200,7 +229,7 @@ impl World {
                 (self.pick(&PARTITIONS), self.pick(&[1, 3]), self.pick(&[Codec::None, Codec::Zstd]));
             let (producer, first) = (self.transactor(index), planned.records.len());
             if adds && !planned.records.contains(&(partition, None)) {
-                producer.steps.push_back(Step::AddPartition(partition));
+                producer.steps.insert(number % 2 * producer.steps.len(), Step::AddPartition(partition));
             }
             planned.records.resize(first + count, (partition, None));
             let ((id, epoch), next) =
@@ -356,7 +385,9 @@ impl World {
         if self.is_unlucky(0.03) {
             let copy = request.clone();
             self.transactor(index).unsettled += 1;
-            self.delay(move |world| world.ask((Client::Echo(index), node), version, copy, |_, _| Ok(())));
+            self.delay(std::any::type_name::<R>(), move |world| {
+                world.ask((Client::Echo(index), node), version, copy, |_, _| Ok(()))
+            });
         }
         self.transactor(index).unsettled += 1;
         self.ask((Client::Transactional(index), node), version, request, move |world, response| {

@@ -101,10 +101,19 @@ impl World {
                 match ErrorCode::try_from_code(data.error_code) {
                     None => world.on_committed_records(index, data),
                     Some(ErrorCode::NotLeaderOrFollower | ErrorCode::KafkaStorageError) => Ok(()),
+                    Some(ErrorCode::OffsetOutOfRange) => world.skip_expired_records(index, data),
                     Some(_) => unexpected(data),
                 }
             })
         })
+    }
+
+    fn skip_expired_records(&mut self, index: usize, data: &PartitionData) -> Checked {
+        self.observe_retention();
+        let Transactions { readers, history, .. } = self.transactions();
+        let start = history.start((readers[index].topic, data.partition_index));
+        let (position, _) = readers[index].partitions.entry(data.partition_index).or_default();
+        if std::mem::replace(position, start) < start { Ok(()) } else { unexpected(data) }
     }
 
     fn on_committed_records(&mut self, index: usize, data: &PartitionData) -> Checked {

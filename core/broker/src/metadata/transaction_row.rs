@@ -15,32 +15,34 @@ use types::{Codec, GroupName, ProducerEpoch, ProducerId, TopicId, TopicName, Wal
 use crate::api::kafka::transactions::{Description, Error, Producer};
 
 /// Kafka's epochs have 15 bits, and a marker may need one more than its batches.
-pub(super) const EPOCH_MAX: ProducerEpoch = ProducerEpoch(32_766);
+pub(crate) const EPOCH_MAX: ProducerEpoch = ProducerEpoch(32_766);
 /// Estimated memory of an id without a transaction, of a topic or group with its name, and of a partition.
-pub(super) const ID_BYTES: usize = 1536;
+pub(crate) const ID_BYTES: usize = 1536;
 const NAME_BYTES: usize = 512;
 const PARTITION_BYTES: usize = 48;
 /// Of one transaction, whose row is written whole.
 const PARTS_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
-pub(super) struct Row {
+pub(crate) struct Row {
     /// The first user, who pays for the memory. An administrator who fences the id must not lock it out.
-    pub(super) owner: Arc<str>,
+    pub(crate) owner: Arc<str>,
     /// The user of the current producer.
-    pub(super) user: Arc<str>,
-    pub(super) producer: Producer,
+    pub(crate) user: Arc<str>,
+    pub(crate) producer: Producer,
     /// What the same process had before, and may repeat a request with until the next transaction begins.
     previous: Option<Producer>,
     /// The last producer id whose epochs ran out.
-    pub(super) retired: Option<ProducerId>,
-    pub(super) timeout_ms: u32,
-    pub(super) state: State,
+    pub(crate) retired: Option<ProducerId>,
+    pub(crate) timeout_ms: u32,
+    pub(crate) state: State,
     /// Of the latest transaction.
-    pub(super) number: u64,
-    pub(super) started_at: WallTime,
-    pub(super) used_at: WallTime,
-    pub(super) topics: BTreeMap<TopicId, (TopicName, BTreeSet<Part>)>,
+    pub(crate) number: u64,
+    /// The number of the latest aborted one.
+    last_abort: u64,
+    pub(crate) started_at: WallTime,
+    pub(crate) used_at: WallTime,
+    pub(crate) topics: BTreeMap<TopicId, (TopicName, BTreeSet<Part>)>,
     /// The groups that may send offsets without adding themselves.
     groups: BTreeSet<GroupName>,
     parts_bytes: u32,
@@ -48,7 +50,7 @@ pub(super) struct Row {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
 #[repr(u8)]
-pub(super) enum State {
+pub(crate) enum State {
     Empty = 0,
     Open = 1,
     Ending(Marker) = 2,
@@ -56,12 +58,12 @@ pub(super) enum State {
 }
 
 /// The circumstances of one change.
-pub(super) struct Step {
-    pub(super) now: WallTime,
-    pub(super) random: u64,
+pub(crate) struct Step {
+    pub(crate) now: WallTime,
+    pub(crate) random: u64,
     /// The bytes by which the row may grow.
-    pub(super) room: usize,
-    pub(super) has_changed: bool,
+    pub(crate) room: usize,
+    pub(crate) has_changed: bool,
 }
 
 impl Step {
@@ -75,7 +77,7 @@ impl Step {
 
 impl Row {
     /// `previous` is what the producer had before its id expired.
-    pub(super) fn new(
+    pub(crate) fn new(
         step: &Step,
         hash: u32,
         user: &Arc<str>,
@@ -91,6 +93,7 @@ impl Row {
             timeout_ms,
             state: State::Empty,
             number: 0,
+            last_abort: 0,
             started_at: step.now,
             used_at: step.now,
             topics: BTreeMap::new(),
@@ -100,7 +103,7 @@ impl Row {
     }
 
     /// Succeeds only once the last transaction has finished, because applications then read up to its end.
-    pub(super) fn init(
+    pub(crate) fn init(
         &mut self,
         step: &mut Step,
         user: &Arc<str>,
@@ -124,7 +127,7 @@ impl Row {
         Ok(())
     }
 
-    pub(super) fn add_group(
+    pub(crate) fn add_group(
         &mut self,
         step: &mut Step,
         by: Producer,
@@ -135,7 +138,7 @@ impl Row {
         Ok(())
     }
 
-    pub(super) fn add(
+    pub(crate) fn add(
         &mut self,
         step: &mut Step,
         by: Producer,
@@ -153,14 +156,14 @@ impl Row {
     }
 
     /// Checks that an earlier request has announced a write, as transaction version 1 demands.
-    pub(super) fn check_announced(&self, by: Producer, topic: TopicId, part: &Part) -> Result<(), Error> {
+    pub(crate) fn check_announced(&self, by: Producer, topic: TopicId, part: &Part) -> Result<(), Error> {
         self.check_producer(by)?;
         let has_group = matches!(part, Part::Offsets(group) if self.groups.contains(group));
         let is_announced = self.state == State::Open && (has_group || self.includes(topic, part));
         if is_announced { Ok(()) } else { Err(Error::InvalidState) }
     }
 
-    pub(super) fn includes(&self, topic: TopicId, part: &Part) -> bool {
+    pub(crate) fn includes(&self, topic: TopicId, part: &Part) -> bool {
         self.topics.get(&topic).is_some_and(|(_, parts)| parts.contains(part))
     }
 
@@ -172,7 +175,7 @@ impl Row {
             return Err(Error::Full);
         }
         if self.state != State::Open {
-            // Primaries remember numbers, which must keep rising if a forced recovery loses the latest rows.
+            // A forced recovery tells recent producers by their numbers.
             self.number = self.number.saturating_add(1).max(step.now.0);
             (self.state, self.started_at, self.previous) = (State::Open, step.now, None);
         }
@@ -182,7 +185,7 @@ impl Row {
         Ok(())
     }
 
-    pub(super) fn end(
+    pub(crate) fn end(
         &mut self,
         step: &mut Step,
         by: Producer,
@@ -212,11 +215,32 @@ impl Row {
     }
 
     /// The producer must not take its later writes for part of this transaction, so it loses its epoch.
-    pub(super) fn time_out(&mut self, step: &mut Step) {
+    pub(crate) fn time_out(&mut self, step: &mut Step) {
         self.decide(step, false, true);
     }
 
+    /// Makes a row safe whose later changes may be lost. An open transaction ends, because it may have more parts
+    /// than the row lists. The id gets a new producer id, because any later epoch may have been used.
+    pub(crate) fn recover(&mut self, has_commit_marker: bool, now: WallTime) {
+        let random = (self.producer.id.0 ^ now.0).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let mut step = Step { now, random, room: 0, has_changed: false };
+        if self.state == State::Open {
+            self.decide(&mut step, has_commit_marker, false);
+        }
+        self.retired = Some(self.marker().map_or(self.producer.id, |it| it.producer));
+        (self.producer, self.previous) = (step.new_producer(self.producer.id.0), None);
+    }
+
+    /// Whether a transaction is known to have committed. Those before the latest abort are forgotten.
+    pub(crate) fn has_committed(&self, producer: ProducerId, number: u64) -> bool {
+        let is_decided = number < self.number || number == self.number && self.state != State::Open;
+        producer == self.producer.id && is_decided && self.last_abort < number
+    }
+
     fn decide(&mut self, step: &mut Step, is_commit: bool, raises_epoch: bool) {
+        if !is_commit {
+            self.last_abort = self.number;
+        }
         let epoch = ProducerEpoch(self.producer.epoch.0 + u32::from(raises_epoch));
         self.state =
             State::Ending(Marker { producer: self.producer.id, epoch, number: self.number, is_commit });
@@ -236,7 +260,7 @@ impl Row {
     }
 
     /// Records that all markers are durable.
-    pub(super) fn finish(&mut self, step: &mut Step) {
+    pub(crate) fn finish(&mut self, step: &mut Step) {
         self.state = State::Ended { is_commit: self.outcome().expect("markers follow a decision") };
         (self.topics, self.groups, self.parts_bytes) = Default::default();
         step.has_changed = true;
@@ -253,7 +277,7 @@ impl Row {
         if self.marker().is_some() { Err(Error::Concurrent) } else { Ok(()) }
     }
 
-    pub(super) fn marker(&self) -> Option<Marker> {
+    pub(crate) fn marker(&self) -> Option<Marker> {
         if let State::Ending(marker) = self.state { Some(marker) } else { None }
     }
 
@@ -265,15 +289,15 @@ impl Row {
         }
     }
 
-    pub(super) fn producer_ids(&self) -> impl Iterator<Item = ProducerId> + use<> {
+    pub(crate) fn producer_ids(&self) -> impl Iterator<Item = ProducerId> + use<> {
         self.retired.into_iter().chain([self.producer.id])
     }
 
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         ID_BYTES + self.parts_bytes as usize
     }
 
-    pub(super) fn describe(&self, now: WallTime) -> Description {
+    pub(crate) fn describe(&self, now: WallTime) -> Description {
         let (state, is_unfinished) = match self.state {
             State::Empty => ("Empty", false),
             State::Open => ("Ongoing", true),

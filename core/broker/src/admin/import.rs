@@ -1,0 +1,130 @@
+//! The steps of an import that change metadata: they create the topic, set groups' offsets, and clear the mark.
+//!
+//! Offsets bypass the group's Kafka coordinator, which would make the importer the group's user. The coordinator is
+//! only asked for members. If one joins right afterwards, its first commit still fences the importer.
+
+use metadata::vnode::{Command, CommitOrder, CommittedOffset, OffsetChanges, Settings};
+use peer::Message;
+use peer::message::group::{CommitReply, GroupKey, KafkaGroupReply, OffsetCommit, Refusal};
+use types::topic_settings::{OFF, RETENTION_BYTES, RETENTION_MS, RETENTION_TOPIC_BYTES};
+use types::{Codec, Offset};
+use wire::import::{ImportedOffset, Step};
+use wire::response::KafkaGroup;
+use wire::{Payload, Reason};
+
+use super::topics::{self, Setup};
+use super::{Admin, Outcome, PENDING, ready, text};
+use crate::api::event::RequestId;
+use crate::api::kafka::import::{Op, Request};
+use crate::api::session::Session;
+use crate::context::Context;
+use crate::kafka::import::resolve;
+use crate::kafka_groups::{COMMIT_METADATA_BYTES_MAX, coordinator_vnode, group_name};
+use crate::metadata::leader_calls::{Retry, Target};
+use crate::runtime::CallResult;
+use crate::runtime::tags::admin::{AdminCall, TopicChange};
+
+impl Admin {
+    pub(super) fn import(
+        &mut self,
+        ctx: &mut Context,
+        id: RequestId,
+        session: &Session,
+        request: Request,
+    ) -> Outcome {
+        let found = resolve(&ctx.meta, &request).map(|(topic, row)| (topic, row.partition_count()));
+        let Request { topic: name, source, op } = request;
+        match op {
+            Op::Step(Step::Create { starts, settings: changes, dry_run })
+                if starts.iter().all(Offset::is_bounded) =>
+            {
+                // This cluster's defaults must not delete what the source keeps.
+                let mut settings = Settings::default();
+                let limits = [RETENTION_MS, RETENTION_BYTES, RETENTION_TOPIC_BYTES];
+                settings.merge(limits.map(|name| (name.to_owned(), Some(OFF.to_owned()))));
+                settings.merge(super::settings::parse(&changes)?);
+                let (owner, partitions) = (ctx.meta.vnode_for_name(&name), starts.len() as u32);
+                self.refresh_summaries(ctx, |vnode| vnode == owner);
+                let setup = Setup::Fixed { partitions, settings, dry_run, import: Some((source, starts)) };
+                topics::create(ctx, &mut self.topic_reserve, id, session, &Some(text(name.as_str())), setup)
+            }
+            Op::Step(Step::SetOffsets { offsets, .. }) if offsets.is_empty() => {
+                found.and(ready(Payload::Empty))
+            }
+            Op::Step(Step::SetOffsets { group, offsets }) => {
+                let ((topic, partitions), group) =
+                    (found?, group_name(&group).map_err(|_| Reason::InvalidGroup)?);
+                let epoch = ctx.meta.state_for(topic).reset_epoch(topic);
+                let changes = (offset_changes(ctx, offsets, partitions)?, epoch).to_bytes();
+                let (key, user) = (GroupKey { topic, group: group.clone() }, session.user.clone());
+                let commit = Box::new(OffsetCommit { key, user, is_from_member: false, changes });
+                let coordinator = Target::Group(coordinator_vnode(&ctx.meta, &group));
+                let (query, tag) =
+                    (Message::KafkaGroup { group, topic: name }, AdminCall::ImportedGroup(id, commit));
+                ctx.call_leader(coordinator, query, Retry::Idempotent, tag);
+                PENDING
+            }
+            Op::Step(Step::Finish) => {
+                topics::propose(ctx, id, &Command::FinishImport { topic: found?.0 }, TopicChange::Configure)
+            }
+            _ => Err(Reason::MalformedRequest),
+        }
+    }
+}
+
+fn offset_changes(
+    ctx: &Context,
+    offsets: Vec<ImportedOffset>,
+    partitions: usize,
+) -> Result<OffsetChanges, Reason> {
+    let sizes = offsets.iter().map(|it| it.metadata.len());
+    if offsets.iter().any(|it| it.partition as usize >= partitions) {
+        return Err(Reason::NoSuchRange);
+    } else if sizes.clone().max() > Some(CommittedOffset::METADATA_BYTES_MAX)
+        || sizes.sum::<usize>() > COMMIT_METADATA_BYTES_MAX
+    {
+        return Err(Reason::Unsupported);
+    }
+    let committed = |ImportedOffset { partition, offset, metadata }| {
+        (
+            partition,
+            Some(CommittedOffset { metadata: metadata.into(), ..CommittedOffset::new(offset.cast_signed()) }),
+        )
+    };
+    Ok(OffsetChanges {
+        // A delayed request must not undo a later one. If this clock is behind, the importer has to retry.
+        order: CommitOrder { coordinator_epoch: 0, sequence: ctx.rt.wall.0 },
+        offsets: offsets.into_iter().map(committed).collect(),
+        replaces: None,
+        partitions_seen: 0,
+        transaction: None,
+    })
+}
+
+/// Sends the offsets to the topic's vnode, unless the group has Kafka members on that topic.
+pub(super) fn on_group(ctx: &mut Context, id: RequestId, commit: Box<OffsetCommit>, result: CallResult) {
+    let is_idle = match result {
+        Ok((_, Message::KafkaGroupReply(KafkaGroupReply::NoSuchGroup))) => true,
+        Ok((_, Message::KafkaGroupReply(KafkaGroupReply::Group(group)))) => {
+            KafkaGroup::from_bytes(group).is_ok_and(|group| group.members.is_empty())
+        }
+        _ => return ctx.reply(id, Err(Reason::Unavailable)),
+    };
+    if !is_idle {
+        return ctx.reply(id, Err(Reason::GroupActive));
+    }
+    let (target, tag) = (Target::Topic(commit.key.topic), AdminCall::ImportedOffsets(id));
+    ctx.call_leader(target, Message::OffsetCommit(commit), Retry::IfNotExecuted, tag);
+}
+
+pub(super) fn outcome_of_offsets(result: CallResult) -> Result<Payload, Reason> {
+    let Ok((_, Message::OffsetCommitReply(reply))) = result else { return Err(Reason::Unavailable) };
+    match reply {
+        CommitReply::Stored { .. } => Ok(Payload::Empty),
+        CommitReply::NativeOffsets(_) | CommitReply::Refused(Refusal::GroupActive) => {
+            Err(Reason::GroupActive)
+        }
+        CommitReply::Refused(Refusal::TooManyGroups) => Err(Reason::TooManyGroups),
+        _ => Err(Reason::Unavailable),
+    }
+}

@@ -1,0 +1,51 @@
+//! Decodes compacted batches off the core thread. A native reader's cursor depends on the offsets of their records,
+//! so this cannot be left to the connection, as it is for other batches.
+
+use std::any::Any;
+use std::sync::Arc;
+use std::task::Poll;
+
+use super::batches::Batches;
+use super::{Answer, Found, RangeReader, ReadResult};
+use crate::api::task::Output;
+use crate::context::Context;
+use crate::read::{Caller, Reader};
+use crate::runtime::tags::read::ReadTag;
+
+/// Bounds the memory of the tasks, and the wait of a snapshot behind them. Further reads decode on the core thread.
+const TASKS_MAX: usize = 16;
+
+impl RangeReader {
+    /// Suspends a read whose first batch must be decoded.
+    pub(super) fn decode(
+        &mut self,
+        ctx: &mut Context,
+        caller: &Caller,
+        result: ReadResult,
+    ) -> Poll<ReadResult> {
+        let mut batches = match result {
+            Ok(Found::Batches(batches)) if !caller.needs_whole_batches && batches.needs_decoding() => batches,
+            other => return Poll::Ready(other),
+        };
+        if self.decoding >= TASKS_MAX {
+            batches.decode_ahead();
+            return Poll::Ready(Ok(Found::Batches(batches)));
+        }
+        self.decoding += 1;
+        let tag = caller.tag;
+        ctx.rt.compute(move || {
+            batches.decode_ahead();
+            Output::Batches(Arc::new((tag, batches)))
+        });
+        Poll::Pending
+    }
+}
+
+impl Reader {
+    pub(crate) fn on_decoded(&mut self, ctx: &mut Context, output: Arc<dyn Any + Send + Sync>) {
+        let (tag, batches): (ReadTag, Batches) =
+            Arc::unwrap_or_clone(output.downcast().expect("the task returns its batches"));
+        self.ranges.decoding -= 1;
+        self.ranges.answer(ctx, tag, Answer::Decoded(Box::new(batches)));
+    }
+}

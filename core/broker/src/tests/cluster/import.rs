@@ -1,0 +1,260 @@
+//! Imports from Kafka: offsets through retries and failovers, the mark, and groups' offsets.
+
+use std::ops::Range;
+
+use ::kafka::batch::{self, Builder};
+use peer::Message;
+use types::Offset;
+use wire::import::{Append, ImportedOffset, Response, Step, Target};
+use wire::request::SettingChanges;
+
+use super::explain::{as_explanation, explain_range};
+use super::kafka_groups::{ask, group_name, request, start_group};
+use super::kafka_offsets::commit_offset;
+use super::kafka_produce::{numbered, offset};
+use super::*;
+use crate::api::kafka::groups::{GroupOp, GroupReply};
+use crate::api::kafka::{fetch as reads, produce as writes, transactions};
+use crate::tests::kafka_fetch::list;
+
+/// The partition's start. The helpers take and return offsets relative to it.
+const START: u64 = 3_000_000_000_000;
+const WIDE: u64 = 1 << 33;
+
+fn target() -> Target {
+    Target { topic: "t".into(), source: "source".into() }
+}
+
+fn dispatch(request: wire::Request) -> Request {
+    let Ok(crate::Dispatch::Core(request)) = crate::Dispatch::from_wire(request) else { panic!("refused") };
+    request
+}
+
+fn step(step: Step) -> Request {
+    dispatch(wire::Request::Import { target: target(), step })
+}
+
+/// Each record has its offset as its value and timestamp, and all have the same key.
+fn batch_of(offsets: &[u64], append_time: Option<i64>) -> Bytes {
+    let mut builder = Builder::new((START + offsets[0]).cast_signed(), 0);
+    for at in offsets {
+        let value = at.to_string();
+        let record = batch::Record::new(at.cast_signed(), Some(b"k"), Some(value.as_bytes()));
+        builder.push((START + at).cast_signed(), &record);
+    }
+    builder.finish(append_time)
+}
+
+fn raw_append(offsets: Range<u64>, batches: &[Bytes]) -> wire::Request {
+    let offsets = Offset(START + offsets.start)..Offset(START + offsets.end);
+    wire::Request::ImportAppend(Append {
+        target: target(),
+        partition: 0,
+        offsets,
+        batches: batches.concat().into(),
+    })
+}
+
+fn append(offsets: Range<u64>, batches: &[&[u64]]) -> Request {
+    dispatch(raw_append(offsets, &Vec::from_iter(batches.iter().map(|it| batch_of(it, None)))))
+}
+
+fn begin(mut cluster: Cluster, settings: &[(&'static str, &'static str)]) -> Cluster {
+    let settings = SettingChanges(settings.iter().map(|it| (it.0.into(), name(it.1))).collect());
+    assert_eq!(
+        cluster.call(0, step(Step::Create { starts: vec![Offset(START)], settings, dry_run: false })),
+        Reply::DONE
+    );
+    cluster
+}
+
+#[track_caller]
+fn response(cluster: &mut Cluster, node: usize, request: Step) -> Response {
+    match cluster.call(node, step(request)).into_response(FetchFormat::Records) {
+        Some(wire::Response::Ok(Payload::Import(response))) => response,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn end(cluster: &mut Cluster, node: usize) -> u64 {
+    let Response::Offsets(ends) = response(cluster, node, Step::Ends) else { panic!() };
+    ends[0] - START
+}
+
+/// The offsets and the timestamps that a Kafka consumer gets.
+fn read(cluster: &mut Cluster, node: usize) -> (Vec<u64>, Vec<i64>) {
+    let request = Step::Read { partition: 0, from: Offset(START) };
+    let Response::Batches { next, batches } = response(cluster, node, request) else { panic!() };
+    assert_eq!(next - START, end(cluster, node));
+    let records = ::kafka::client::fetched(&batches).unwrap().records;
+    records.iter().map(|it| (it.offset.cast_unsigned() - START, it.timestamp)).unzip()
+}
+
+fn values(cluster: &mut Cluster) -> Vec<String> {
+    // The only format whose response reports expired records.
+    let request = Fetch { format: FetchFormat::Compressed, ..fetch("t") };
+    let Reply::Fetched(fetched) = cluster.call(0, Request::Fetch(request)) else { panic!("no page") };
+    assert_eq!((fetched.lost, fetched.notices.expired), (0, 0));
+    Page::decode(fetched).values
+}
+
+#[test]
+fn holes_and_timestamps_reach_all_readers_and_survive_a_restart() {
+    let mut cluster =
+        begin(Cluster::with_nodes_on(OnDisk, 1), &[("message.timestamp.type", "LogAppendTime")]);
+    let marker = batch::gap_marker((START + 5).cast_signed());
+    let batches = [batch_of(&[1, 4], None), marker, batch_of(&[6], Some(90)), batch_of(&[WIDE], Some(99))];
+    assert!(matches!(cluster.call(0, dispatch(raw_append(0..WIDE + 9, &batches))), Reply::Ok(_)));
+    let found = |at, time| {
+        reads::Reply::Offsets(vec![Ok(Some(reads::Listed { offset: START + at, timestamp: Some(time) }))])
+    };
+    for _ in 0..2 {
+        assert_eq!(read(&mut cluster, 0), (vec![1, 4, 6, WIDE], vec![1, 4, 90, 99]));
+        assert_eq!(values(&mut cluster), [1, 4, 6, WIDE].map(|at| at.to_string()));
+        assert_eq!(cluster.call(0, list(reads::Target::Time(7))), found(6, 90).into());
+        assert_eq!(cluster.call(0, list(reads::Target::MaxTimestamp)), found(WIDE, 99).into());
+        cluster.restart(0);
+    }
+    let trimmed = response(&mut cluster, 0, Step::Trim { starts: vec![Offset(START + 6)] });
+    assert_eq!((trimmed, values(&mut cluster).len()), (Response::Offsets(vec![START + 6]), 2));
+    assert_eq!(cluster.call(0, step(Step::Finish)), Reply::DONE);
+    assert_eq!(offset(cluster.call(0, numbered(0, &["new"]))), Ok(START + WIDE + 9));
+    let now = cluster.nodes[0].node.ctx.rt.wall.0;
+    assert_eq!(cluster.call(0, list(reads::Target::Time(100))), found(WIDE + 9, now).into());
+}
+
+#[test]
+fn batches_that_do_not_fit_their_offsets_are_refused() {
+    let [a, b] = [[0, 2], [2, 3]].map(|it| batch_of(&it, None));
+    for request in [raw_append(0..4, &[a.clone(), b]), raw_append(0..2, &[a]), raw_append(0..1 << 60, &[])] {
+        let dispatched = crate::Dispatch::from_wire(request);
+        assert!(matches!(dispatched, Ok(crate::Dispatch::Refuse(Reason::InvalidBatch))));
+    }
+}
+
+#[test]
+fn retries_and_a_failover_store_each_record_once() {
+    for is_replicated in [false, true] {
+        let mut cluster = begin(Cluster::with_nodes(3), &[]);
+        assert_eq!(cluster.call(0, append(0..3, &[&[0, 2]])), produced(2));
+        let primary = forwarding::primary(&mut cluster, "t");
+        let node = (primary + 1) % 3;
+        for stray in [append(0..3, &[&[0, 2]]), append(4..5, &[&[4]])] {
+            assert_eq!(cluster.call(node, stray), failed(Reason::OutOfOrder));
+        }
+        cluster.hold(move |_, _, message| match message {
+            Message::Replica(_) => !is_replicated,
+            _ => matches!(message, Message::AppendReply(_)),
+        });
+        let lost = cluster.nodes[node].send(append(3..9, &[&[4], &[6, 7]]));
+        cluster.deliver_all();
+        cluster.isolate(primary);
+        cluster.release();
+        assert!(matches!(cluster.await_reply(node, lost), Reply::Failed(it) if it.is_retriable()));
+        cluster.advance(Duration::from_secs(10));
+        let from = end(&mut cluster, node);
+        assert_eq!(from, if is_replicated { 9 } else { 3 });
+        assert!(matches!(cluster.call(node, append(from..11, &[&[4], &[6, 7], &[10]])), Reply::Ok(_)));
+        assert_eq!(read(&mut cluster, node).0, [0, 2, 4, 6, 7, 10]);
+    }
+}
+
+#[test]
+fn offsets_that_a_seal_has_skipped_are_no_checkpoint() {
+    let mut cluster = begin(Cluster::with_nodes(1), &[]);
+    assert_eq!(cluster.call(0, append(0..1, &[&[0]])), produced(1));
+    let broker = &mut cluster.nodes[0];
+    let (segment, sealed_at) =
+        (types::SegmentId { range: broker.root_range(), seq: types::SegmentSeq(0) }, broker.wall);
+    let seal = metadata::vnode::SealSegment {
+        segment,
+        length: 1,
+        byte_size: 1,
+        sealed_at,
+        activate_prepared: false,
+        lost: 5,
+    };
+    broker.apply_command(&Command::SealSegment(seal));
+    assert_eq!(cluster.call(0, step(Step::Ends)), failed(Reason::DataLoss));
+}
+
+#[test]
+fn only_its_importer_changes_a_topic_until_it_finishes() {
+    let mut cluster = begin(Cluster::with_nodes(1), &[]);
+    let user = Permissions { admin: false, produce: true, consume: true };
+    for request in [append(0..1, &[]), step(Step::Ends), step(Step::Finish)] {
+        assert_eq!(cluster.call_as(0, user, request), failed(Reason::PermissionDenied));
+    }
+    let foreign =
+        wire::Request::Import { target: Target { source: "other".into(), ..target() }, step: Step::Finish };
+    assert_eq!(cluster.call(0, dispatch(foreign)), failed(Reason::NotImporting));
+    let grow = wire::Request::AddPartitions { topic: name("t"), total: 2, dry_run: false };
+    for request in [produce("t", &["a"]), grow.into(), wire::Request::SealTopic { topic: name("t") }.into()] {
+        assert_eq!(cluster.call(0, request), failed(Reason::TopicImporting));
+    }
+    assert!(matches!(offset(cluster.call(0, numbered(0, &["a"]))), Err(writes::Error::NotWritable(_))));
+    let topic = TopicName::new(b"t").unwrap();
+    let refusal =
+        cluster.call(0, transactions::Request::Prepare { topic, highest_partition: 0, group: None });
+    assert_eq!(refusal, transactions::Reply::Failed(transactions::Error::NotWritable).into());
+    assert_eq!(as_explanation(cluster.call(0, explain_range(0))).cause, "topic_importing");
+    (0..2).for_each(|_| assert_eq!(cluster.call(0, step(Step::Finish)), Reply::DONE));
+    assert_eq!(cluster.call(0, append(0..1, &[])), failed(Reason::NotImporting));
+    assert_eq!((cluster.call(0, produce("t", &["a"])), end(&mut cluster, 0)), (produced(1), 1));
+}
+
+#[test]
+fn node_that_has_missed_the_finish_refuses_no_producer_for_good() {
+    let mut cluster = begin(Cluster::with_nodes(3), &[]);
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    let stale = (leader + 1) % 3;
+    assert_eq!(end(&mut cluster, stale), 0);
+    cluster.isolate(stale);
+    assert_eq!(cluster.call(leader, step(Step::Finish)), Reply::DONE);
+    for request in [produce("t", &["a"]), numbered(0, &["a"])] {
+        assert_eq!(cluster.call(stale, request), failed(Reason::Unavailable));
+    }
+}
+
+#[test]
+fn retention_and_compaction_wait_for_the_finish() {
+    for setting in [("retention.bytes", "1"), ("cleanup.policy", "compact")] {
+        let interval = Duration::from_millis(200);
+        let configure = |config: &mut Config| {
+            (config.segment_bytes, config.compaction.interval, config.retention.interval) =
+                (1, interval, interval);
+        };
+        let mut cluster = begin(Cluster::new_with(configure), &[setting]);
+        assert!(matches!(cluster.call(0, append(0..6, &[&[0, 2], &[4], &[5]])), Reply::Ok(_)));
+        cluster.advance(interval * 10);
+        assert_eq!(values(&mut cluster).len(), 4, "{setting:?}");
+        assert_eq!(cluster.call(0, step(Step::Finish)), Reply::DONE);
+        cluster.advance(interval * 10);
+        assert!(values(&mut cluster).len() <= 1, "{setting:?}");
+    }
+}
+
+#[test]
+fn imported_offsets_replace_only_earlier_imported_ones() {
+    let cluster = &mut begin(Cluster::with_nodes(1), &[]);
+    // Returns the reply, and the group's offset after it.
+    let set = |cluster: &mut Cluster, group: &'static str, offset: u64, clock_step_ms: i64| {
+        cluster.nodes[0].wall.0 = cluster.nodes[0].wall.0.saturating_add_signed(clock_step_ms);
+        let offsets = vec![ImportedOffset { partition: 0, offset, metadata: "m".into() }];
+        let reply = cluster.call(0, step(Step::SetOffsets { group: group.into(), offsets }));
+        let topic = cluster.nodes[0].root_range().topic;
+        let stored =
+            cluster.nodes[0].node.ctx.meta.state_for(topic).committed_offset(topic, &group_name(group), 0);
+        (reply, stored.map(|it| format!("{}{}", it.offset, it.metadata)).unwrap_or_default())
+    };
+    assert_eq!(set(cluster, "g", 7, 1), (Reply::DONE, "7m".into()));
+    assert_eq!(set(cluster, "g", 5, 1), (Reply::DONE, "5m".into()));
+    assert_eq!(set(cluster, "g", 6, -1000), (failed(Reason::Unavailable), "5m".into()));
+    assert_eq!(commit_offset(cluster, "g", 9), GroupReply::OffsetsChanged { partitions: 1 });
+    assert_eq!(set(cluster, "g", 8, 2000), (failed(Reason::GroupActive), "9".into()));
+    let delete = GroupOp::DeleteOffsets { topic: TopicName::new(b"t").unwrap(), partitions: [0].into() };
+    ask(cluster, 0, request("g", delete));
+    assert_eq!(set(cluster, "g", 8, 1), (Reply::DONE, "8m".into()));
+    start_group(cluster, "running");
+    assert_eq!(set(cluster, "running", 8, 1), (failed(Reason::GroupActive), String::new()));
+}

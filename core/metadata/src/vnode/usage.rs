@@ -1,0 +1,33 @@
+//! Shares a memory limit fairly between users.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The memory of a table, by user.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    total: usize,
+    by_user: BTreeMap<Arc<str>, usize>,
+}
+
+impl Usage {
+    #[must_use]
+    pub fn total(&self) -> usize {
+        self.total
+    }
+
+    /// A user may have as much as remains free, so no user can lock out the others.
+    #[must_use]
+    pub fn room(&self, user: &str, limit: usize) -> usize {
+        limit.saturating_sub(self.total + self.by_user.get(user).unwrap_or(&0)) / 2
+    }
+
+    pub fn replace(&mut self, user: &Arc<str>, before: usize, after: usize) {
+        self.total = self.total + after - before;
+        let own = self.by_user.entry(user.clone()).or_default();
+        *own = *own + after - before;
+        if *own == 0 {
+            self.by_user.remove(user);
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! The operations that copy a Kafka topic into a cluster with its offsets unchanged. All may be repeated.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use types::codec::Codec;
+use types::{Offset, limits};
+
+use crate::request::SettingChanges;
+
+/// Length of [`Target::source`].
+pub const SOURCE_BYTES_MAX: usize = 255;
+/// Batches in one [`Append`].
+pub const BATCHES_MAX: usize = 4096;
+
+/// The topic that is imported.
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+pub struct Target {
+    pub topic: Bytes,
+    /// Printable text that identifies the original. Requests for another source fail with `not_importing`.
+    pub source: String,
+}
+
+/// One step of the `import` operation. A list of offsets has one for each partition.
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+#[repr(u8)]
+pub enum Step {
+    /// Creates a fixed topic that refuses producers, and that is neither expired nor compacted.
+    Create {
+        #[codec(len = ..=limits::ACTIVE_RANGES_PER_TOPIC_MAX)]
+        starts: Vec<Offset>,
+        settings: SettingChanges,
+        dry_run: bool,
+    } = 0,
+    /// Lists the high watermarks. Fails with `data_loss` if a seal has skipped offsets.
+    Ends = 1,
+    /// Reads what a Kafka consumer would.
+    Read { partition: u32, from: Offset } = 2,
+    /// Deletes the records below these offsets.
+    Trim {
+        #[codec(len = ..=limits::ACTIVE_RANGES_PER_TOPIC_MAX)]
+        starts: Vec<Offset>,
+    } = 3,
+    /// Fails with `group_active` if the consumer group has members or commits of its own on the topic.
+    SetOffsets {
+        group: Bytes,
+        #[codec(len = ..=limits::ACTIVE_RANGES_PER_TOPIC_MAX)]
+        offsets: Vec<ImportedOffset>,
+    } = 4,
+    /// Makes the topic an ordinary one.
+    Finish = 5,
+}
+
+/// What a consumer group has committed for one partition of the source.
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+pub struct ImportedOffset {
+    pub partition: u32,
+    pub offset: u64,
+    pub metadata: String,
+}
+
+/// Extends a partition from `offsets.start` to `offsets.end`. No record is ever stored at another offset than its own.
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+pub struct Append {
+    pub target: Target,
+    pub partition: u32,
+    pub offsets: Range<Offset>,
+    /// Whole batches from a Fetch response, without the aborted ones.
+    pub batches: Bytes,
+}
+
+/// The result of a [`Step`] that has one.
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+#[repr(u8)]
+pub enum Response {
+    Offsets(Vec<u64>) = 1,
+    Batches { next: u64, batches: Bytes } = 2,
+}

@@ -1,0 +1,231 @@
+//! `malachi import`.
+
+use std::cell::Cell;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use import::{Error, Importer, Mode, Options, Pattern, Properties, Report, Selection, Source};
+use serde_json::json;
+
+use crate::connect::{self, ConnectArgs};
+use crate::failure::{self, Code};
+use crate::interrupt::Interrupt;
+use crate::print::{self, Table};
+use crate::{progress, units};
+
+/// Subcommands of `import`.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Copy a live Kafka cluster's topics, settings and committed offsets; every record keeps its offset
+    ///
+    /// Only reads Kafka, up to the ends that it has when the command starts. If it is interrupted, run it again
+    /// with the same selection. The topics refuse producers until --finish succeeds.
+    Kafka(Box<Kafka>),
+    /// Open imported topics to producers when their source is lost for good
+    ///
+    /// Compares nothing, and cannot be undone. The topics may lack recent records and parts of transactions,
+    /// and groups may read records again.
+    ForceFinish(Box<ForceFinish>),
+}
+
+#[derive(Debug, clap::Args)]
+struct Common {
+    /// Only the topics whose whole name matches (default: all but Kafka's internal ones)
+    #[arg(long, value_name = "REGEX")]
+    topics: Option<String>,
+    /// Leave out the topics whose whole name matches
+    #[arg(long, value_name = "REGEX")]
+    exclude_topics: Option<String>,
+    /// Report what would be done, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+/// Arguments of `import kafka`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Kafka {
+    /// Kafka's bootstrap servers, separated by commas
+    #[arg(required = true, value_name = "HOST:PORT", value_delimiter = ',')]
+    source: Vec<String>,
+    /// Kafka client properties for TLS and SASL, under Java's or librdkafka's names; KAFKA_SASL_PASSWORD
+    /// overrides the password
+    #[arg(long, value_name = "FILE")]
+    source_config: Option<PathBuf>,
+    /// Set one client property, such as security.protocol=SSL
+    #[arg(long, short = 'X', value_name = "KEY=VALUE")]
+    source_property: Vec<String>,
+    /// Keep copying until Ctrl-C or SIGTERM
+    #[arg(long, conflicts_with_all = ["dry_run", "finish"])]
+    follow: bool,
+    /// Check that Kafka's clients have stopped, copy the rest, compare all records, and open the topics
+    #[arg(long, conflicts_with = "dry_run")]
+    finish: bool,
+    /// Continue when Kafka deletes records that are not copied yet
+    #[arg(long)]
+    allow_gaps: bool,
+    /// Fail when an outage of either cluster prevents progress for this long
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = units::parse_duration)]
+    retry_timeout: Duration,
+    /// Only the consumer groups whose whole name matches (default: all with offsets on the topics)
+    #[arg(long, value_name = "REGEX")]
+    groups: Option<String>,
+    /// Leave out the consumer groups whose whole name matches
+    #[arg(long, value_name = "REGEX")]
+    exclude_groups: Option<String>,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// Arguments of `import force-finish`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ForceFinish {
+    /// Accept the loss of everything that is not copied yet
+    #[arg(long, short, required_unless_present = "dry_run")]
+    yes: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
+    match command {
+        Command::Kafka(args) => from_kafka(&args).await,
+        Command::ForceFinish(args) => force_finish(&args.common).await,
+    }?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn from_kafka(args: &Kafka) -> anyhow::Result<()> {
+    let Kafka { common, .. } = args;
+    let modes = [(common.dry_run, Mode::DryRun), (args.follow, Mode::Follow), (args.finish, Mode::Finish)];
+    let options = Options {
+        mode: modes.iter().find(|it| it.0).map_or(Mode::Copy, |it| it.1),
+        topics: select([&common.topics, &common.exclude_topics])?,
+        groups: select([&args.groups, &args.exclude_groups])?,
+        allow_gaps: args.allow_gaps,
+        retry_timeout: args.retry_timeout,
+        on_warning: warn,
+    };
+    let (source, mut target, meter) =
+        (source(args)?, common.connect.options(connect::ADMIN)?, Cell::default());
+    let client = common.connect.open_with(&mut target).await?;
+    let mut importer = Importer::new(source, (client, target), options, &meter).await;
+    let mut interrupt = Interrupt::listen()?;
+    let work = progress::watch(importer.run(), |bar| {
+        let import::Progress { phase, done, total, bytes, .. } = meter.get();
+        let status = format!("{phase}: {} MiB copied", bytes >> 20);
+        match bar {
+            Some(bar) => {
+                bar.show_status(&status);
+                bar.set(done, total);
+            }
+            None if common.json => print::note(&json!({ "progress": meter.get() })),
+            None => print::note(&format!("{status}, {done} of {total} offsets")),
+        }
+    });
+    tokio::select! {
+        result = work => result.map_err(classify)?,
+        () = interrupt.wait() => {
+            anyhow::ensure!(args.follow, failure::error(Code::CANCELLED, "the import is incomplete"));
+        }
+    }
+    let report = importer.report();
+    Ok(if common.json { print::json(&report) } else { print_report(report) }?)
+}
+
+fn source(args: &Kafka) -> anyhow::Result<Source> {
+    let mut properties = Properties::default();
+    if let Some(path) = &args.source_config {
+        let text =
+            std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+        properties
+            .read(&text)
+            .map_err(|error| failure::usage(format_args!("{}: {error}", path.display())))?;
+    }
+    let password = std::env::var("KAFKA_SASL_PASSWORD").map(|it| format!("sasl.password={it}"));
+    password
+        .iter()
+        .chain(&args.source_property)
+        .try_for_each(|it| properties.set(it))
+        .map_err(failure::usage)?;
+    let source = Source::new(&args.source, &mut properties).map_err(failure::usage)?;
+    properties.unused().for_each(|key| warn(&format!("the client property {key} has no effect")));
+    Ok(source)
+}
+
+fn select(expressions: [&Option<String>; 2]) -> anyhow::Result<Selection> {
+    let compile = |text: &str| {
+        Pattern::new(text)
+            .ok_or_else(|| failure::usage(format_args!("the expression {text:?} is invalid or too complex")))
+    };
+    let [include, exclude] = expressions.map(|it| it.as_deref().map(compile).transpose());
+    Ok(Selection { include: include?, exclude: exclude? })
+}
+
+fn warn(text: &str) {
+    if failure::reports_json() {
+        print::note(&json!({ "warning": text }));
+    } else {
+        print::note(&format_args!("warning: {}", print::printable(text)));
+    }
+}
+
+fn print_report(report: Report) -> std::io::Result<()> {
+    let Report { copied_records, compared_records, remaining_offsets, .. } = report;
+    let mut table = Table::new(&["TOPIC", "PARTITIONS", "STATE", "REMAINING"]);
+    for it in report.topics {
+        table.row(vec![
+            it.name,
+            it.partitions.to_string(),
+            it.state.to_owned(),
+            it.remaining_offsets.to_string(),
+        ]);
+    }
+    table.print("(no topics)")?;
+    let groups = if report.groups.is_empty() { "(none)".to_owned() } else { report.groups.join(", ") };
+    print::line(&format_args!("groups: {}", print::printable(&groups)))?;
+    print::line(&if report.dry_run {
+        format!("would copy up to {remaining_offsets} records")
+    } else if report.finished {
+        format!(
+            "copied {copied_records} records and compared {compared_records}; the topics accept producers"
+        )
+    } else {
+        format!("copied {copied_records} records; to cut over, stop Kafka's clients and use --finish")
+    })
+}
+
+async fn force_finish(args: &Common) -> anyhow::Result<()> {
+    let selection = select([&args.topics, &args.exclude_topics])?;
+    let client = args.connect.open(connect::ADMIN).await?;
+    let topics = import::force_finish(&client, &selection, args.dry_run).await.map_err(classify)?;
+    if args.json {
+        return Ok(print::json(&json!({ "topics": topics, "dry_run": args.dry_run }))?);
+    } else if topics.is_empty() {
+        return print::empty_placeholder("(no selected topic is being imported)");
+    }
+    let verb = if args.dry_run { "would open" } else { "opened" };
+    Ok(topics.iter().try_for_each(|name| print::line(&format_args!("{verb} topic {name:?}")))?)
+}
+
+fn classify(error: Error) -> anyhow::Error {
+    let code = match error {
+        Error::Target(context, error) if error.reason() == Some(client::Reason::PermissionDenied) => {
+            return anyhow::Error::from(error)
+                .context(format!("{context} (an import needs an administrator)"));
+        }
+        Error::Target(context, error) => return anyhow::Error::from(error).context(context),
+        Error::Unavailable(_) | Error::Source(_) => Code::IMPORT_SOURCE_FAILED,
+        Error::Changed(_) => Code::IMPORT_SOURCE_CHANGED,
+        Error::Active(_) => Code::IMPORT_SOURCE_ACTIVE,
+        Error::Refused(_) => Code::IMPORT_REFUSED,
+        Error::Mismatch(_) => Code::IMPORT_MISMATCH,
+    };
+    failure::error(code, error)
+}

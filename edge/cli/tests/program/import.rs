@@ -1,0 +1,150 @@
+//! `malachi import`, with a second broker's Kafka port as the source. `compat/` imports from real Kafka.
+
+use std::ops::Range;
+use std::process::{Command, Stdio};
+
+use client::{Client, ImportedOffset, TopicImport};
+use kafka::batch::{Builder, Record};
+use serde_json::{Value, json};
+
+use crate::process::{Fixture, ports, wait_for, write};
+use crate::shell::text;
+
+fn command(fixture: &Fixture, line: &str) -> Command {
+    let mut command = fixture.command(&line.split_whitespace().collect::<Vec<_>>());
+    command.env("MALACHI_HOST", &fixture.host).env("MALACHI_PORT", fixture.port.to_string());
+    command.current_dir(&fixture.dir);
+    command
+}
+
+/// Returns a command's output, or its error report.
+fn cli(fixture: &Fixture, line: &str) -> Result<String, String> {
+    let output = command(fixture, line).output().unwrap();
+    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+}
+
+#[track_caller]
+fn assert_fails(result: Result<String, String>, code: &str, cause: &str) {
+    let report = result.unwrap_err();
+    assert!(report.contains(code) && report.contains(cause), "{report}");
+}
+
+#[track_caller]
+fn parse(result: Result<String, String>) -> Value {
+    serde_json::from_str(&result.unwrap()).unwrap()
+}
+
+/// Writes a record at the first of `offsets` in partition 0, and leaves the others unused.
+async fn append(topic: &TopicImport, offsets: Range<u64>, value: &str) {
+    let mut batch = Builder::new(offsets.start.cast_signed(), 0);
+    batch.push(offsets.start.cast_signed(), &Record::new(1, None, Some(value.as_bytes())));
+    topic.append(0, offsets, batch.finish(None)).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn import_resumes_and_stops_where_the_clusters_differ() {
+    let [port] = ports::allocate();
+    let (source, target) = (Fixture::new().with("MALACHI_KAFKA_PORT", &port.to_string()), Fixture::new());
+    let (kafka, _broker) = (source.start(), target.start());
+    let line = |options: &str| format!("import kafka 127.0.0.1:{port} --json {options}");
+    let import = |options: &str| cli(&target, &line(options));
+    let connect = async |it: &Fixture| Client::connect(&it.address(), "admin", "admin123").await.unwrap();
+    let (theirs, ours) = (connect(&source).await, connect(&target).await);
+    // The import operations give the source's topics their starts, holes and groups.
+    let [good, bad] = ["good", "bad"].map(|name| theirs.import(name, "test"));
+    let retention = [("retention.ms".to_owned(), "123456789".to_owned())];
+    for topic in [&good, &bad] {
+        topic.create(&[10, 0], &retention, false).await.unwrap();
+        append(topic, 10..15, "first").await;
+    }
+    assert_eq!(parse(import("--dry-run"))["remaining_offsets"], 10);
+    assert!(ours.topics("").await.unwrap().is_empty());
+    assert_eq!(parse(import(""))["copied_records"], 2);
+    let setup = ours.describe_setup("bad").await.unwrap().unwrap();
+    assert!(setup.settings.contains(&retention[0]));
+
+    let copy = ours.import("bad", &setup.import.unwrap().source);
+    append(&copy, 15..16, "ours").await;
+    assert_fails(import(""), "import_source_changed", "truncated");
+    append(&bad, 15..20, "theirs").await;
+    assert_fails(import("--finish"), "import_mismatch", "offset 15");
+    append(&bad, 20..25, "expired").await;
+    bad.trim(&[22, 0]).await.unwrap();
+    assert_fails(import(""), "import_source_changed", "offsets 20 to 21");
+    assert_eq!(parse(import("--allow-gaps"))["remaining_offsets"], 0);
+    bad.finish().await.unwrap();
+    theirs.delete_topic("bad").await.unwrap();
+    assert_fails(import("--finish"), "import_source_changed", "no longer in Kafka");
+    wait_for("the name to be free", || cli(&source, "topic create bad --partitions 2").is_ok());
+    assert_fails(import(""), "import_source_changed", "recreated");
+
+    let mut follower =
+        command(&target, &line("--topics good --follow")).stderr(Stdio::null()).spawn().unwrap();
+    let consume = |options: &str| cli(&target, &format!("consume good {options}")).unwrap();
+    append(&good, 15..16, "second").await;
+    wait_for("the follower to copy", || consume("").contains("second"));
+    kafka.kill();
+    let kafka = source.start();
+    let good = connect(&source).await.import("good", "test");
+    append(&good, 16..17, "third").await;
+    wait_for("the follower to reconnect", || consume("").contains("third"));
+    follower.kill().unwrap();
+    follower.wait().unwrap();
+
+    append(&good, 17..18, "fourth").await;
+    good.trim(&[15, 0]).await.unwrap();
+    for (group, offset) in [("behind", 17), ("ahead", 99)] {
+        good.set_offsets(group, vec![ImportedOffset { partition: 0, offset, metadata: String::new() }])
+            .await
+            .unwrap();
+    }
+    let report = parse(import("--exclude-topics b.* --finish"));
+    let fields = ["copied_records", "compared_records", "groups", "finished"].map(|name| &report[name]);
+    assert_eq!(json!(fields), json!([1, 3, ["ahead", "behind"], true]));
+    assert!(report["warnings"].to_string().contains("beyond the end"), "{report}");
+    assert_eq!([consume(""), consume("--group behind")], ["second\nthird\nfourth\n", "fourth\n"]);
+    assert_eq!(parse(import("--topics good --finish"))["finished"], true);
+
+    kafka.kill();
+    assert_fails(import("--finish"), "import_source_failed", "refused");
+    for (option, topics) in [("--dry-run", json!(["bad"])), ("--yes", json!(["bad"])), ("--yes", json!([]))] {
+        assert_eq!(parse(cli(&target, &format!("import force-finish --json {option}")))["topics"], topics);
+    }
+}
+
+#[test]
+fn importer_logs_in_over_tls() {
+    let (mut fixture, [port]) = (Fixture::new(), ports::allocate());
+    cli(&fixture, "cert init --dir . n1=127.0.0.1").unwrap();
+    for (name, file) in [("MALACHI_TLS_CERTFILE", "n1.pem"), ("MALACHI_TLS_KEYFILE", "n1-key.pem")] {
+        fixture.env.push((name.to_owned(), fixture.dir.path().join(file).display().to_string()));
+    }
+    let fixture = fixture
+        .with("MALACHI_ENABLE_TLS", "true")
+        .with("MALACHI_KAFKA_PORT", &port.to_string())
+        .with("MALACHI_KAFKA_ADVERTISED_ADDRESS", &format!("127.0.0.1:{port}"))
+        .with("MALACHI_KAFKA_ANONYMOUS_USER", "none")
+        .with("MALACHI_KAFKA_SCRAM", "true")
+        .with("KAFKA_SASL_PASSWORD", "admin123");
+    let _broker = fixture.start();
+    cli(&fixture, "topic create t --partitions 1 --ca ca.pem").unwrap();
+    write(
+        &fixture.dir.path().join("login"),
+        "security.protocol=SASL_SSL\nssl.ca.location=ca.pem\nsasl.username=admin",
+    );
+    let import = |mechanism: &str| {
+        cli(
+            &fixture,
+            &format!(
+                "import kafka 127.0.0.1:{port} --ca ca.pem --source-config login -Xsasl.mechanism={mechanism}"
+            ),
+        )
+    };
+    // The broker is its own source, so an importer that has read the topic finds its name taken.
+    for mechanism in ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"] {
+        assert_fails(import(mechanism), "import_refused", "already exists here");
+    }
+    assert_fails(import("SCRAM-SHA-256 -Xsasl.password=wrong"), "import_source_failed", "cannot log in");
+    cli(&fixture, "cert init --dir foreign n1=127.0.0.1").unwrap();
+    assert_fails(import("PLAIN -Xssl.ca.location=foreign/ca.pem"), "import_source_failed", "certificate");
+}

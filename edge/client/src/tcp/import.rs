@@ -1,0 +1,164 @@
+//! The target's side of `malachi import kafka`. It needs the admin permission.
+
+use std::ops::Range;
+
+use bytes::{Buf, Bytes};
+use types::Offset;
+pub use wire::import::ImportedOffset;
+use wire::import::{Append, BATCHES_MAX, Response, Step, Target};
+use wire::request::SettingChanges;
+use wire::{Payload, Reason, Request};
+
+use super::Client;
+use crate::Error;
+use crate::link::unexpected_payload;
+
+/// The batches of one request, unless a single one is larger.
+const APPEND_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// The import of one topic. Every call may be repeated, also by two processes at once.
+#[derive(Clone, Debug)]
+pub struct TopicImport {
+    client: Client,
+    target: Target,
+}
+
+/// What the cluster has under the name of an imported topic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ImportState {
+    /// No topic.
+    Absent,
+    /// A copy that refuses producers.
+    Importing {
+        /// The partition count.
+        partitions: u32,
+    },
+    /// A copy that accepts producers.
+    Finished {
+        /// The partition count.
+        partitions: u32,
+    },
+    /// A topic that does not come from this source.
+    Other {
+        /// Its source, if it was imported.
+        source: Option<String>,
+    },
+}
+
+impl Client {
+    /// Addresses the import of `topic`. `source` identifies the original, in up to 255 printable bytes.
+    #[must_use]
+    pub fn import(&self, topic: &str, source: &str) -> TopicImport {
+        TopicImport {
+            client: self.clone(),
+            target: Target { topic: topic.to_owned().into(), source: source.to_owned() },
+        }
+    }
+}
+
+impl TopicImport {
+    /// Finds out whether the import has begun or finished.
+    pub async fn state(&self) -> Result<ImportState, Error> {
+        let setup =
+            match self.client.call(Request::DescribeSetup { topic: Some(self.target.topic.clone()) }).await {
+                Ok(Payload::Setup(setup)) => *setup,
+                Err(Error::Refused(Reason::NoSuchTopic)) => return Ok(ImportState::Absent),
+                other => return other.and(Err(unexpected_payload())),
+            };
+        let partitions = setup.partitions;
+        Ok(match setup.import {
+            Some(it) if it.source == self.target.source && it.is_finished => {
+                ImportState::Finished { partitions }
+            }
+            Some(it) if it.source == self.target.source => ImportState::Importing { partitions },
+            other => ImportState::Other { source: other.map(|it| it.source) },
+        })
+    }
+
+    /// Creates the topic with one partition for each start offset. Retention is off unless `settings` limit it.
+    pub async fn create(
+        &self,
+        starts: &[u64],
+        settings: &[(String, String)],
+        dry_run: bool,
+    ) -> Result<(), Error> {
+        let settings = settings.iter().cloned().map(|(name, value)| (name.into(), Some(value.into())));
+        let (starts, settings) =
+            (starts.iter().copied().map(Offset).collect(), SettingChanges(settings.collect()));
+        self.step(Step::Create { starts, settings, dry_run }).await.map(drop)
+    }
+
+    /// The offset at which each partition continues. Fails with `data_loss` if the cluster has lost earlier ones.
+    pub async fn ends(&self) -> Result<Vec<u64>, Error> {
+        match self.step(Step::Ends).await? {
+            Payload::Import(Response::Offsets(ends)) => Ok(ends),
+            _ => Err(unexpected_payload()),
+        }
+    }
+
+    /// Durably extends a partition that ends at `offsets.start` to `offsets.end`, with whole fetched batches. The
+    /// caller leaves out the aborted ones. After an error, [`ends`](Self::ends) tells where to continue.
+    pub async fn append(
+        &self,
+        partition: u32,
+        mut offsets: Range<u64>,
+        mut batches: Bytes,
+    ) -> Result<(), Error> {
+        let bytes_max = APPEND_BYTES_MAX.min(self.client.encoding().frame_bytes_max / 2);
+        loop {
+            let (len, next) = find_cut(&batches, bytes_max).unwrap_or((batches.len(), offsets.end));
+            let end = next.min(offsets.end).max(offsets.start);
+            let append = Append {
+                target: self.target.clone(),
+                partition,
+                offsets: Offset(std::mem::replace(&mut offsets.start, end))..Offset(end),
+                batches: batches.split_to(len),
+            };
+            self.client.call(Request::ImportAppend(append)).await?;
+            if batches.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns batches as a Kafka consumer gets them, and the offset at which to read on.
+    pub async fn read(&self, partition: u32, from: u64) -> Result<(Bytes, u64), Error> {
+        match self.step(Step::Read { partition, from: Offset(from) }).await? {
+            Payload::Import(Response::Batches { next, batches }) => Ok((batches, next)),
+            _ => Err(unexpected_payload()),
+        }
+    }
+
+    /// Deletes each partition's records below an offset, unless the topic's cleanup policy lacks `delete`.
+    pub async fn trim(&self, starts: &[u64]) -> Result<(), Error> {
+        self.step(Step::Trim { starts: starts.iter().copied().map(Offset).collect() }).await.map(drop)
+    }
+
+    /// Sets a consumer group's offsets. Fails with `group_active` if it has members or own commits on the topic.
+    pub async fn set_offsets(&self, group: &str, offsets: Vec<ImportedOffset>) -> Result<(), Error> {
+        self.step(Step::SetOffsets { group: group.to_owned().into(), offsets }).await.map(drop)
+    }
+
+    /// Opens the topic to producers, retention and compaction.
+    pub async fn finish(&self) -> Result<(), Error> {
+        self.step(Step::Finish).await.map(drop)
+    }
+
+    async fn step(&self, step: Step) -> Result<Payload, Error> {
+        self.client.call(Request::Import { target: self.target.clone(), step }).await
+    }
+}
+
+/// The position and the base offset of the first batch that needs a further request.
+fn find_cut(batches: &[u8], bytes_max: usize) -> Option<(usize, u64)> {
+    let (mut rest, mut count) = (batches, 0);
+    loop {
+        let at = batches.len() - rest.len();
+        let (base, len) = (rest.try_get_u64().ok()?, rest.try_get_u32().ok()?);
+        rest = rest.get(len as usize..)?;
+        if count == BATCHES_MAX || count > 0 && batches.len() - rest.len() > bytes_max {
+            return Some((at, base));
+        }
+        count += 1;
+    }
+}

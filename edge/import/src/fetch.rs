@@ -1,0 +1,160 @@
+//! Reads the committed batches of several partitions in turn.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use kafka::messages::FetchRequest;
+use kafka::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka::messages::fetch_response::PartitionData;
+use kafka::source::{Committed, committed};
+
+use crate::source::{CONSUMER, READ_COMMITTED, check};
+use crate::topic::{Partition, Topic};
+use crate::{Error, Result, Source};
+
+pub(crate) const FETCH_BYTES_MIN: i32 = 64 * 1024;
+pub(crate) const FETCH_BYTES_MAX: i32 = 4 * 1024 * 1024;
+const PARTITION_BYTES_MIN: i32 = 1024 * 1024;
+const PARTITIONS_MAX: usize = 64;
+const WAIT_MS: i32 = 1000;
+const THROTTLE_MS_MAX: i32 = 60_000;
+/// After this many empty responses in a row, the offsets before a partition's end have no batch.
+const EMPTY_RESPONSES_MAX: u32 = 5;
+
+/// A read of one partition, up to the last stable offset that the round began with.
+#[derive(Clone, Copy)]
+pub(crate) struct Reader<'a> {
+    pub(crate) topic: &'a Topic,
+    pub(crate) partition: &'a Partition,
+    pub(crate) has_advanced: bool,
+    offset: u64,
+    empty_responses: u32,
+}
+
+impl<'a> Reader<'a> {
+    /// `None` if there is nothing to read.
+    pub(crate) fn new(topic: &'a Topic, partition: &'a Partition, offset: u64) -> Option<Self> {
+        (offset < partition.log.last_stable).then_some(Self {
+            topic,
+            partition,
+            has_advanced: false,
+            offset,
+            empty_responses: 0,
+        })
+    }
+
+    /// Kafka ignores the size limits for the first partition of a request, so only that one `is_owed` a batch.
+    fn accept(&mut self, data: &PartitionData, is_owed: bool) -> Result<Committed> {
+        let (log, from, batches) =
+            (&self.partition.log, self.offset, data.records.clone().unwrap_or_default());
+        check(data.error_code, log)?;
+        let aborted =
+            data.aborted_transactions.iter().flatten().map(|it| (it.first_offset, it.producer_id.0));
+        let stable = data.last_stable_offset.try_into().unwrap_or(0);
+        let mut read = committed(&batches, from..stable, aborted.collect())
+            .map_err(|error| Error::Source(format!("cannot import {log} from offset {from}: {error}")))?;
+        self.empty_responses += u32::from(is_owed && read.offsets.is_empty());
+        if self.empty_responses == EMPTY_RESPONSES_MAX {
+            // The cleaner of older Kafka releases can remove a partition's last batch.
+            if !self.topic.is_compacted || !batches.is_empty() || stable < log.last_stable {
+                return Err(Error::Unavailable(format!("Kafka returns no batch at offset {from} of {log}")));
+            }
+            read.offsets.end = log.last_stable;
+        }
+        Ok(read)
+    }
+}
+
+/// Sends one request to the leader of the first reader. Readers that advance move to the back, or leave at their end.
+pub(crate) async fn fetch<'a>(
+    source: &Source,
+    queue: &mut VecDeque<Reader<'a>>,
+) -> Result<Vec<(Reader<'a>, Committed)>> {
+    let Some(leader) = queue.front().map(|it| it.partition.log.leader.clone()) else { return Ok(Vec::new()) };
+    let asked: Vec<_> =
+        queue.iter().filter(|it| it.partition.log.leader == leader).take(PARTITIONS_MAX).collect();
+    let response = source.call(&leader, |_| request(&asked, source.fetch_bytes)).await?;
+    check(response.error_code, &"a fetch")?;
+    let throttle_ms = response.throttle_time_ms.clamp(0, THROTTLE_MS_MAX).cast_unsigned();
+    let (mut found, absent, mut all) = (BTreeMap::new(), PartitionData::default(), Vec::new());
+    for topic in &response.responses {
+        found.extend(topic.partitions.iter().map(|it| ((topic.topic.as_str(), it.partition_index), it)));
+    }
+    for (position, mut reader) in std::mem::take(queue).into_iter().enumerate() {
+        let log = &reader.partition.log;
+        let data = found.get(&(&*log.topic, log.index)).copied().unwrap_or(&absent);
+        match reader.accept(data, position == 0 && throttle_ms == 0)? {
+            read if read.offsets.is_empty() => queue.push_back(reader),
+            read => all.push((reader, read)),
+        }
+    }
+    let unfinished =
+        all.iter().filter_map(|(it, read)| Reader::new(it.topic, it.partition, read.offsets.end));
+    queue.extend(unfinished.map(|it| Reader { has_advanced: true, ..it }));
+    if throttle_ms > 0 {
+        tokio::time::sleep(Duration::from_millis(throttle_ms.into())).await;
+    }
+    Ok(all)
+}
+
+fn request(readers: &[&Reader<'_>], bytes: i32) -> FetchRequest {
+    let partition = |it: &&Reader<'_>| {
+        FetchPartition::default()
+            .with_partition(it.partition.log.index)
+            .with_fetch_offset(it.offset.cast_signed())
+            .with_partition_max_bytes(PARTITION_BYTES_MIN.max(bytes / readers.len() as i32))
+    };
+    let topics = readers.chunk_by(|a, b| a.topic.name == b.topic.name).map(|readers| {
+        FetchTopic::default()
+            .with_topic(kafka::string(&*readers[0].topic.name).into())
+            .with_partitions(readers.iter().map(partition).collect())
+    });
+    FetchRequest::default()
+        .with_replica_id(CONSUMER)
+        .with_isolation_level(READ_COMMITTED)
+        .with_max_wait_ms(WAIT_MS)
+        .with_min_bytes(1)
+        .with_max_bytes(bytes)
+        .with_topics(topics.collect())
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use kafka::batch::{self, Codec, Producer, Record};
+
+    use super::*;
+
+    /// One record of a transaction, or its marker.
+    fn batch(offset: i64, id: i64, is_commit: Option<bool>) -> Vec<u8> {
+        if let Some(is_commit) = is_commit {
+            return batch::serve(&batch::stored_marker((id, 0), is_commit, 0), offset, None)
+                .unwrap()
+                .concat();
+        }
+        let producer = Some(Producer { id, epoch: 0, base_sequence: 0 });
+        let mut wire = kafka::client::batch(&[Record::new(0, None, None)], Codec::Lz4, producer).to_vec();
+        wire[..8].copy_from_slice(&offset.to_be_bytes());
+        wire[22] |= 0x10;
+        let crc = crc32c::crc32c(&wire[21..]);
+        wire[17..21].copy_from_slice(&crc.to_be_bytes());
+        wire
+    }
+
+    #[test]
+    fn only_whole_stable_and_committed_batches_are_kept() {
+        // Producer 1 commits, aborts and commits. Producer 2 writes in between.
+        let log = [(1, None), (1, Some(true)), (1, None), (2, None), (1, None), (1, Some(false)), (1, None)];
+        let log: Vec<_> = (0..).zip(log).map(|(offset, (id, marker))| batch(offset, id, marker)).collect();
+        for (stable, cut, end, kept) in
+            [(0..7, 0, 7, &[0, 3, 6][..]), (4..7, 0, 7, &[6]), (0..6, 0, 6, &[0, 3]), (0..7, 1, 6, &[0, 3])]
+        {
+            let mut fetched = log[stable.start as usize..].concat();
+            fetched.truncate(fetched.len() - cut);
+            let read = committed(&fetched.into(), stable, vec![(2, 1)]).unwrap();
+            let records = kafka::client::fetched(&read.batches).unwrap().records;
+            let offsets: Vec<_> = records.iter().map(|it| it.offset).collect();
+            assert_eq!((read.offsets.end, &offsets[..]), (end, kept));
+        }
+    }
+}

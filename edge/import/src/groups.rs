@@ -1,0 +1,127 @@
+//! Copies the committed offsets of consumer groups. Each broker lists the groups that it coordinates.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use client::{ImportedOffset, Reason};
+use kafka::ErrorCode;
+use kafka::consumer::assigned_partitions;
+use kafka::messages::list_groups_response::ListedGroup;
+use kafka::messages::offset_fetch_response::OffsetFetchResponsePartition;
+use kafka::messages::{DescribeGroupsRequest, ListGroupsRequest, OffsetFetchRequest};
+
+use crate::source::check;
+use crate::topic::{State, Topic};
+use crate::{Error, Importer, Mode, Result, cannot};
+
+/// The first version of `OffsetFetch` that reports open transactions.
+const STABLE_OFFSETS_VERSION: i16 = 7;
+
+impl Importer<'_> {
+    pub(crate) async fn copy_groups(&self) -> Result<()> {
+        if self.source.lacks_coordinator {
+            return Err(Error::Unavailable(
+                "a partition of __consumer_offsets has no leader in Kafka".to_owned(),
+            ));
+        }
+        for broker in &self.source.brokers {
+            let list = self.source.call(broker, |_| ListGroupsRequest::default()).await?;
+            check(list.error_code, &"the list of groups")?;
+            for group in list.groups.iter().filter(|it| self.options.groups.contains(&it.group_id)) {
+                self.copy_group(broker, group).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn copy_group(&self, broker: &str, group: &ListedGroup) -> Result<()> {
+        let (name, is_final) = (group.group_id.as_str(), self.options.mode == Mode::Finish);
+        let subject = format!("group {name:?}");
+        if group.protocol_type.as_str() == "share" {
+            self.warn(format!("share {subject} is not copied"));
+            return Ok(());
+        }
+        let has_members = is_final && self.has_members(broker, group, &subject).await?;
+        let request = OffsetFetchRequest::default().with_group_id(group.group_id.clone()).with_topics(None);
+        let request = |version| request.with_require_stable(is_final && version >= STABLE_OFFSETS_VERSION);
+        let response = self.source.call(broker, request).await?;
+        if response.error_code != ErrorCode::GroupIdNotFound.code() {
+            check(response.error_code, &subject)?;
+        }
+        for committed in response.topics {
+            let Some(topic) = self.unfinished_topic(&committed.name) else { continue };
+            let offsets = self.offsets(&subject, topic, committed.partitions)?;
+            let (key, mut hasher) = ((name.to_owned(), topic.name.clone()), DefaultHasher::new());
+            offsets.iter().for_each(|it| (it.partition, it.offset, &it.metadata).hash(&mut hasher));
+            let is_same = self.groups.borrow().get(&key).map(|it| *it == hasher.finish());
+            // A consumer that assigns its own partitions is no member, and shows only by its commits.
+            if has_members || is_final && is_same == Some(false) {
+                return Err(active(&subject, topic));
+            }
+            if is_same != Some(true) && self.options.mode != Mode::DryRun {
+                match topic.at(&self.clients[0]).set_offsets(name, offsets).await {
+                    Err(error) if error.reason() == Some(Reason::GroupActive) => {
+                        let problem =
+                            format!("{subject} already consumes {topic} here, so its offsets are not copied");
+                        if is_final {
+                            return Err(Error::Refused(problem));
+                        }
+                        self.warn(problem);
+                    }
+                    result => result.map_err(cannot("set the offsets of", &subject))?,
+                }
+            }
+            self.groups.borrow_mut().insert(key, hasher.finish());
+        }
+        Ok(())
+    }
+
+    /// No offset passes the copy's end. If the source were lost, the group would skip new records up to it.
+    fn offsets(
+        &self,
+        group: &str,
+        topic: &Topic,
+        mut committed: Vec<OffsetFetchResponsePartition>,
+    ) -> Result<Vec<ImportedOffset>> {
+        committed.sort_by_key(|it| it.partition_index);
+        let mut all = Vec::new();
+        for it in committed {
+            check(it.error_code, &group)?;
+            let partition = topic.partitions.get(it.partition_index.cast_unsigned() as usize);
+            let (Some(partition), Ok(offset)) = (partition, u64::try_from(it.committed_offset)) else {
+                continue;
+            };
+            let (end, metadata) = (partition.copied.get(), it.metadata.unwrap_or_default().to_string());
+            if offset > end && self.options.mode == Mode::Finish {
+                self.warn(format!("{group} is beyond the end of {}, and resumes at that end", partition.log));
+            }
+            all.push(ImportedOffset { partition: partition.index(), offset: offset.min(end), metadata });
+        }
+        Ok(all)
+    }
+
+    /// Fails if a member is assigned an imported topic, because it may not have committed yet.
+    async fn has_members(&self, broker: &str, group: &ListedGroup, subject: &str) -> Result<bool> {
+        if matches!(group.group_state.as_str(), "Empty" | "Dead") {
+            return Ok(false);
+        }
+        let request = DescribeGroupsRequest::default().with_groups(vec![group.group_id.clone()]);
+        let found = self.source.call(broker, |_| request).await?.groups.pop().unwrap_or_default();
+        if found.error_code != ErrorCode::GroupIdNotFound.code() {
+            check(found.error_code, &subject)?;
+        }
+        let assigned = found.members.iter().filter_map(|it| assigned_partitions(&it.member_assignment));
+        if let Some(topic) = assigned.flatten().find_map(|it| self.unfinished_topic(it.0)) {
+            return Err(active(subject, topic));
+        }
+        // Before Kafka 2.6, the list has no states. This description has no KIP-848 members.
+        Ok(!group.group_state.is_empty() || !found.members.is_empty())
+    }
+
+    fn unfinished_topic(&self, name: &str) -> Option<&Topic> {
+        self.topics.get(name).filter(|it| it.state != State::Finished)
+    }
+}
+
+fn active(group: &str, topic: &Topic) -> Error {
+    Error::Active(format!("{group} still consumes {topic} in Kafka"))
+}

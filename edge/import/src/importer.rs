@@ -1,0 +1,355 @@
+//! Runs the rounds of an import, and repeats those that fail temporarily.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::{Client, Reason};
+use futures_util::future::{LocalBoxFuture, try_join_all};
+use kafka::source::Committed;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::compare::compare;
+use crate::fetch::{FETCH_BYTES_MAX, FETCH_BYTES_MIN, Reader, fetch};
+use crate::topic::{Partition, State, Topic, sum};
+use crate::{Error, Mode, Options, Progress, Report, Result, Selection, Source, cannot};
+
+/// Each has its own connections to both clusters, and fetches while its previous appends are in flight.
+const WORKERS: usize = 4;
+/// A long copy starts a new round this often, so that it also follows the partitions that have caught up.
+const ROUND_TIME: Duration = Duration::from_secs(20);
+/// How often starts and committed offsets are copied. Each change is an audit event.
+const OFFSETS_INTERVAL: Duration = Duration::from_secs(15);
+/// The least time between two looks at a source that had nothing more.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(3);
+const WARNINGS_MAX: usize = 10_000;
+
+/// An import from one source into one cluster.
+pub struct Importer<'a> {
+    pub(crate) options: Options,
+    pub(crate) source: Source,
+    /// One for each worker.
+    pub(crate) clients: Vec<Client>,
+    pub(crate) topics: BTreeMap<Rc<str>, Topic>,
+    /// A hash of the offsets last copied, by group and topic.
+    pub(crate) groups: RefCell<BTreeMap<(String, Rc<str>), u64>>,
+    warnings: RefCell<BTreeSet<String>>,
+    progress: &'a Cell<Progress>,
+    offsets_due: Instant,
+}
+
+impl<'a> Importer<'a> {
+    /// `target` must open further connections like `client`.
+    pub async fn new(
+        source: Source,
+        (client, mut target): (Client, client::Options),
+        options: Options,
+        progress: &'a Cell<Progress>,
+    ) -> Self {
+        progress.set(Progress { phase: "reading metadata", ..Progress::default() });
+        // Workers share a connection rather than wait out a login rate limit.
+        target.reconnect_timeout = Duration::ZERO;
+        let mut clients = vec![client; WORKERS];
+        for client in clients.iter_mut().skip(1).filter(|_| options.mode != Mode::DryRun) {
+            let Ok(own) = Box::pin(Client::connect_with(target.clone())).await else { break };
+            *client = own;
+        }
+        let (topics, groups, warnings) = Default::default();
+        Self { options, source, clients, topics, groups, warnings, progress, offsets_due: Instant::now() }
+    }
+
+    /// Runs until the [`Mode`] is satisfied. It may be cancelled at any time.
+    // Boxed, so that it is compiled here, and not in the less optimized caller.
+    #[inline(never)]
+    pub fn run(&mut self) -> LocalBoxFuture<'_, Result<()>> {
+        Box::pin(async {
+            let mut failing_since = None;
+            loop {
+                let before = self.work_done();
+                let result = self.round(failing_since.is_some()).await;
+                let is_overloaded =
+                    matches!(result, Err(Error::Target(_, client::Error::Refused(Reason::Overloaded))));
+                let bytes = self.source.fetch_bytes / 4 * if is_overloaded { 2 } else { 5 };
+                self.source.fetch_bytes = bytes.clamp(FETCH_BYTES_MIN, FETCH_BYTES_MAX);
+                match result {
+                    Ok(true) => return Ok(()),
+                    Ok(false) => failing_since = None,
+                    // A source that never answered is more likely misconfigured than down.
+                    Err(error) if !error.is_temporary() || self.source.brokers.is_empty() => {
+                        return Err(error);
+                    }
+                    Err(error) => {
+                        failing_since = failing_since.filter(|_| self.work_done() == before);
+                        let elapsed = failing_since.get_or_insert_with(Instant::now).elapsed();
+                        if elapsed >= self.options.retry_timeout {
+                            return Err(error);
+                        }
+                        (self.options.on_warning)(&format!("{error}; retrying"));
+                        self.progress.update(|it| Progress { phase: "retrying", ..it });
+                        sleep(elapsed.clamp(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX)).await;
+                    }
+                }
+            }
+        })
+    }
+
+    /// Changes whenever the import advances.
+    fn work_done(&self) -> u64 {
+        sum(self.partitions().flat_map(|(_, it)| [it.copied.get(), it.compared.get().unwrap_or(0)]))
+    }
+
+    /// Returns whether the import is complete.
+    async fn round(&mut self, is_retry: bool) -> Result<bool> {
+        let (mode, started) = (self.options.mode, Instant::now());
+        self.refresh(is_retry).await?;
+        let next_poll = Instant::now() + POLL_INTERVAL;
+        if mode == Mode::DryRun {
+            return self.copy_groups().await.map(|()| true);
+        } else if mode == Mode::Finish {
+            self.partitions().try_for_each(|(_, it)| it.check_idle())?;
+        }
+        let is_following = self.progress.get().phase == "following";
+        self.begin(if is_following { "following" } else { "copying" }, |it| it.copied.get());
+        self.copy(Instant::now() + ROUND_TIME).await?;
+        let is_complete = mode != Mode::Follow && self.partitions().all(|(_, it)| it.copied.get() >= it.goal);
+        // When finishing, offsets that differ between two copies must mean that a group has committed.
+        if is_complete || mode != Mode::Finish && started >= self.offsets_due {
+            self.copy_offsets().await?;
+        }
+        if mode == Mode::Follow {
+            let has_caught_up = self.partitions().all(|(_, it)| it.copied.get() >= it.log.last_stable);
+            self.begin(if has_caught_up { "following" } else { "copying" }, |it| it.copied.get());
+            sleep_until(next_poll).await;
+        } else if mode == Mode::Finish && is_complete {
+            return self.finish(next_poll).await;
+        }
+        Ok(is_complete)
+    }
+
+    /// Reads the source's topics and offsets, checks that they continue the copy, and creates the new topics.
+    async fn refresh(&mut self, reads_ends: bool) -> Result<()> {
+        let (client, dry_run) = (&self.clients[0], self.options.mode == Mode::DryRun);
+        // A creation that failed may have been applied.
+        self.topics.retain(|_, it| it.state != State::New);
+        for topic in self.topics.values().filter(|it| reads_ends && it.state == State::Importing) {
+            topic.read_ends(client).await?;
+        }
+        let originals = self.source.topics(&self.options.topics).await?;
+        let mut gone: BTreeSet<_> = self.topics.keys().cloned().collect();
+        if originals.is_empty() {
+            let problem = "Kafka has no selected topic that this user may describe".to_owned();
+            return Err(if gone.is_empty() { Error::Refused(problem) } else { Error::Unavailable(problem) });
+        }
+        for original in originals {
+            gone.remove(&original.name);
+            if let Some(topic) = self.topics.get_mut(&original.name) {
+                topic.update(original)?;
+            } else {
+                let (topic, warnings) = Topic::inspect(&self.source, client, original).await?;
+                warnings.into_iter().for_each(|it| self.warn(it));
+                self.topics.insert(topic.name.clone(), topic);
+            }
+        }
+        for name in gone {
+            self.topics.remove(&name);
+            self.warn(format!("topic {name:?} is no longer in Kafka"));
+        }
+        for (topic, partition) in self.partitions() {
+            self.check_continuity(topic, partition).await?;
+        }
+        for topic in self.topics.values_mut().filter(|it| it.state == State::New && !dry_run) {
+            topic.create(client, false).await?;
+        }
+        Ok(())
+    }
+
+    async fn check_continuity(&self, topic: &Topic, partition: &Partition) -> Result<()> {
+        let (log, copied) = (&partition.log, partition.copied.get());
+        if copied > log.high_watermark {
+            let end = log.high_watermark;
+            return Err(Error::Changed(format!(
+                "Kafka truncated {log}: it ends at {end}, and the copy at {copied}"
+            )));
+        } else if copied >= log.start {
+            return Ok(());
+        } else if !self.options.allow_gaps {
+            let last = log.start - 1;
+            return Err(Error::Changed(format!(
+                "Kafka deleted offsets {copied} to {last} of {log} before they were copied (--allow-gaps continues)"
+            )));
+        }
+        self.warn(format!("Kafka deleted records of {topic} before they were copied"));
+        if self.options.mode == Mode::DryRun {
+            return Ok(());
+        }
+        let gap = Committed { offsets: copied..log.start, batches: Bytes::new(), records: 0 };
+        self.append(&self.clients[0], (topic, partition), gap).await
+    }
+
+    /// Copies up to the last stable offsets. Stops after `deadline`, once every partition has had its turn.
+    async fn copy(&self, deadline: Instant) -> Result<()> {
+        let mut readers: Vec<_> =
+            self.partitions().filter_map(|(topic, it)| Reader::new(topic, it, it.copied.get())).collect();
+        readers.sort_by_key(|it| it.partition.log.last_stable - it.partition.copied.get());
+        let worker = async |(number, client): (usize, &Client)| -> Result<()> {
+            let mut queue: VecDeque<_> = readers.iter().skip(number).step_by(WORKERS).copied().collect();
+            let mut fetched = Vec::<(Reader<'_>, Committed)>::new();
+            while !queue.is_empty() || !fetched.is_empty() {
+                if Instant::now() >= deadline {
+                    queue.retain(|it| !it.has_advanced);
+                }
+                let appends =
+                    fetched.into_iter().map(|(it, read)| self.append(client, (it.topic, it.partition), read));
+                (_, fetched) = tokio::try_join!(try_join_all(appends), fetch(&self.source, &mut queue))?;
+            }
+            Ok(())
+        };
+        try_join_all(self.clients.iter().enumerate().map(worker)).await.map(drop)
+    }
+
+    async fn append(
+        &self,
+        client: &Client,
+        (topic, partition): (&Topic, &Partition),
+        read: Committed,
+    ) -> Result<()> {
+        let Committed { offsets, batches, records } = read;
+        let (bytes, from, end) = (batches.len() as u64, offsets.start, offsets.end);
+        let appended = topic.at(client).append(partition.index(), offsets, batches).await;
+        appended.map_err(cannot("append to", format_args!("{} at offset {from}", partition.log)))?;
+        partition.copied.set(end);
+        self.progress.update(|it| Progress { records: it.records + records, bytes: it.bytes + bytes, ..it });
+        self.advance(end - from);
+        Ok(())
+    }
+
+    async fn copy_offsets(&mut self) -> Result<()> {
+        for topic in self.topics.values_mut() {
+            topic.trim(&self.clients[0]).await?;
+        }
+        self.copy_groups().await?;
+        self.offsets_due = Instant::now() + OFFSETS_INTERVAL;
+        Ok(())
+    }
+
+    /// Compares, and opens the topics if the source is still unchanged at `next_poll` or later.
+    async fn finish(&mut self, next_poll: Instant) -> Result<bool> {
+        let prefix = format!("{}/", self.source.cluster_id);
+        for (name, source) in unfinished(&self.clients[0], &self.options.topics).await? {
+            if source.starts_with(&prefix) && !self.topics.contains_key(&*name) {
+                return Err(Error::Changed(format!(
+                    "topic {name:?} is no longer in Kafka, or this user may not describe it"
+                )));
+            }
+        }
+        self.compare_all().await?;
+        self.progress.update(|it| Progress { phase: "finishing", ..it });
+        sleep_until(next_poll).await;
+        self.refresh(true).await?;
+        self.partitions().try_for_each(|(_, it)| it.check_idle())?;
+        // The source may have a new topic.
+        if self.partitions().any(|(_, it)| it.compared.get().is_none() || it.copied.get() < it.goal) {
+            return Ok(false);
+        }
+        self.copy_offsets().await?;
+        for topic in self.topics.values_mut().filter(|it| it.state == State::Importing) {
+            topic.at(&self.clients[0]).finish().await.map_err(cannot("open", &topic))?;
+            topic.state = State::Finished;
+        }
+        Ok(true)
+    }
+
+    async fn compare_all(&self) -> Result<()> {
+        self.begin("comparing", |it| it.compared.get().map_or(0, |_| it.goal));
+        let jobs = RefCell::new(self.partitions().filter(|(_, it)| it.compared.get().is_none()));
+        let next = || jobs.borrow_mut().next();
+        let workers = self.clients.iter().map(async |client| -> Result<()> {
+            while let Some(job) = next() {
+                job.1
+                    .compared
+                    .set(Some(compare(&self.source, client, job, |count| self.advance(count)).await?));
+            }
+            Ok(())
+        });
+        try_join_all(workers).await.map(drop)
+    }
+
+    /// The partitions of the topics that are not finished.
+    fn partitions(&self) -> impl Iterator<Item = (&Topic, &Partition)> {
+        let topics = self.topics.values().filter(|it| it.state != State::Finished);
+        topics.flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
+    }
+
+    fn begin(&self, phase: &'static str, position: fn(&Partition) -> u64) {
+        let [done, total] = [position, |it| it.log.last_stable]
+            .map(|offset| sum(self.partitions().map(|(_, it)| offset(it).saturating_sub(it.log.start))));
+        self.progress.update(|it| Progress { phase, done: done.min(total), total, ..it });
+    }
+
+    fn advance(&self, offsets: u64) {
+        self.progress.update(|it| Progress { done: it.done.saturating_add(offsets).min(it.total), ..it });
+    }
+
+    pub(crate) fn warn(&self, text: String) {
+        let mut warnings = self.warnings.borrow_mut();
+        if !warnings.contains(&text) {
+            (self.options.on_warning)(&text);
+            if warnings.len() < WARNINGS_MAX {
+                warnings.insert(text);
+            }
+        }
+    }
+
+    /// What has been done so far.
+    #[must_use]
+    pub fn report(self) -> Report {
+        let topics: Vec<_> = self.topics.values().map(Topic::report).collect();
+        let mut groups: Vec<_> = self.groups.take().into_keys().map(|it| it.0).collect();
+        groups.dedup();
+        Report {
+            groups,
+            copied_records: self.progress.get().records,
+            copied_bytes: self.progress.get().bytes,
+            compared_records: self
+                .topics
+                .values()
+                .flat_map(|it| &it.partitions)
+                .filter_map(|it| it.compared.get())
+                .sum(),
+            remaining_offsets: sum(topics.iter().map(|it| it.remaining_offsets)),
+            finished: !topics.is_empty() && self.partitions().next().is_none(),
+            dry_run: self.options.mode == Mode::DryRun,
+            warnings: self.warnings.take().into_iter().collect(),
+            topics,
+        }
+    }
+}
+
+/// Opens the selected topics as they are, without their source. Returns their names.
+pub async fn force_finish(client: &Client, topics: &Selection, dry_run: bool) -> Result<Vec<String>> {
+    let topics = unfinished(client, topics).await?;
+    for (name, source) in topics.iter().filter(|_| !dry_run) {
+        client.import(name, source).finish().await.map_err(cannot("open the topic", name))?;
+    }
+    Ok(topics.into_keys().collect())
+}
+
+/// The target's selected topics that are being imported, and their sources.
+async fn unfinished(client: &Client, selection: &Selection) -> Result<BTreeMap<String, String>> {
+    let (topics, mut found) =
+        (client.topics("").await.map_err(cannot("list", "the topics"))?, BTreeMap::new());
+    for name in topics.iter().map(|it| String::from_utf8_lossy(&it.name)).filter(|it| selection.contains(it))
+    {
+        let setup = match client.describe_setup(&name).await {
+            Err(error) if error.reason() == Some(Reason::NoSuchTopic) => None,
+            result => result.map_err(cannot("describe the topic", &name))?,
+        };
+        let import = setup.and_then(|it| it.import).filter(|it| !it.is_finished);
+        found.extend(import.map(|it| (name.into_owned(), it.source)));
+    }
+    Ok(found)
+}
