@@ -334,6 +334,8 @@ fn producer_state_recovery_continues_in_the_replacement() {
     cluster.hold = None;
     set(cluster, CLEANUP_POLICY, "compact");
     settle(cluster);
+    // Now only the metadata shows that the missing replica was replaced, and not lost.
+    set(cluster, CLEANUP_POLICY, "delete");
     cluster.release();
     assert_eq!(cluster.await_reply(0, request), produced(8));
     assert_eq!(cluster.read_all(0, "t"), ["new"; 8]);
