@@ -102,7 +102,7 @@ impl StreamConsumerBuilder {
         self
     }
 
-    /// Ends the stream with [`Error::RecordsLost`] in place of [`Event::Lost`](crate::Event::Lost). The group
+    /// Ends the stream with [`Error::RecordsLost`] in place of [`Event::Lost`]. The group
     /// stays before the gap. Default: `false`.
     pub fn fail_on_loss(mut self, fail: bool) -> Self {
         self.config.fail_on_loss = fail;
