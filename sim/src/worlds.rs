@@ -68,6 +68,7 @@ pub const SCENARIOS: &[World] = &[
     World("kafka-overtaken-batch", records::kafka::scenarios::overtaken_batch),
     World("kafka-deposed-coordinator", records::kafka::scenarios::deposed_coordinator),
     World("kafka-late-commit", records::kafka::scenarios::late_commit),
+    World("kafka-commit-across-epochs", records::kafka::scenarios::commit_across_epochs),
     World("kafka-unstored-generation", records::kafka::scenarios::unstored_generation),
     World("kafka-cut-off-node", records::kafka::scenarios::cut_off_node),
 ];

@@ -63,6 +63,11 @@ impl Consumer {
         Commit { id: self.member.id.clone(), generation: self.member.generation, offsets: self.offsets() }
     }
 
+    /// Its current offsets, under the generation of an earlier commit.
+    pub(super) fn commit_as_of(&self, earlier: &Commit) -> Commit {
+        Commit { generation: earlier.generation, ..self.commit() }
+    }
+
     /// What a consumer sends that assigns its own partitions.
     pub(super) fn commit_without_membership(&self) -> Commit {
         Commit { generation: -1, ..self.commit() }

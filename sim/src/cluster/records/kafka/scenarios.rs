@@ -195,6 +195,29 @@ pub fn late_commit(seed: u64, options: Options) -> Outcome {
     })
 }
 
+/// A member releases one partition while its commit for another is in flight. Only KIP-848 accepts that commit.
+pub fn commit_across_epochs(seed: u64, options: Options) -> Outcome {
+    run(seed, options, 3, |world, Roles { topic_leader, coordinator, .. }| {
+        let share_partitions = |world: &mut World, members: &[usize]| {
+            world.run_consumers(members, coordinator, "equal shares", |world| {
+                members.iter().all(|it| world.consumer(*it).offsets().len() == 2 / members.len())
+            })?;
+            world.await_responses()
+        };
+        world.split_partition(topic_leader)?;
+        share_partitions(world, &[MEMBER])?;
+        let earlier = world.consumer(MEMBER).commit();
+        share_partitions(world, &[MEMBER, OTHER_MEMBER])?;
+        let (commit, before) = (world.consumer(MEMBER).commit_as_of(&earlier), world.summary.kafka_commits);
+        world.commit_offsets(MEMBER, coordinator, commit)?;
+        world.await_responses()?;
+        let (is_stored, protocol) = (world.summary.kafka_commits > before, &world.consumer(MEMBER).protocol);
+        ensure(is_stored == (*protocol == Protocol::Consumer), "KAFKA-OWNER", || {
+            format!("a {protocol:?} group's commit of the previous epoch: stored is {is_stored}")
+        })
+    })
+}
+
 /// One member joins at a coordinator that can no longer store the generation, and another at its successor.
 pub fn unstored_generation(seed: u64, options: Options) -> Outcome {
     run(seed, options, 3, |world, roles @ Roles { coordinator, .. }| {
