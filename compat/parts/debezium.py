@@ -124,5 +124,5 @@ PART = Scenarios(
     "PostgreSQL, while each node and each worker is killed. One topic must have every insert once. The "
     "other must be compacted to exactly its table's rows.",
     install=lambda _: connect.install_debezium(),
-    tests={"the topics equal the tables after kills": through_kills},
+    tests={"topics match PostgreSQL after kills": through_kills},
 )
