@@ -25,6 +25,7 @@ make drill-upgrade  Upgrade, roll back and finalize under load: FROM=commit SEED
 make drill-disks    Cut the power, fail and freeze disks under load: SEED=n DRILL_SECONDS=n
 make drill-kafka    Run Kafka's verifiable clients on five nodes through faults: SEED=n DRILL_SECONDS=n
 make drill-restore  Back up to S3 under load, and restore to one node and five (needs minio): DRILL_SECONDS=n
+make drill-tier     Outgrow the disks, then rebuild from S3 (needs minio): SEED=n DRILL_MB=n DRILL_BINARY=path
 make drill-overload Run hostile clients against a broker with 512 MB: DRILL_SECONDS=n DRILL_BINARY=path
 make audit          Check the dependencies' licences and security advisories (needs cargo-deny)
 make fuzz           Run the coverage-guided fuzz targets (needs a C++ compiler): ONLY=name SECONDS_EACH=n
@@ -41,6 +42,7 @@ make bench          Run a benchmark, built with the dist profile:
                       NAME=ranges    many ranges against few: ROUNDS=n ONLY=name BASELINE=binary
                       NAME=console   page loads with many topics and groups: SCALE=divisor ROUNDS=n BINARY=path
                       NAME=compaction  its disk use, memory and effect on producers: SCALE=divisor ONLY=name BINARY=path
+                      NAME=tier      tiered storage, with MinIO: SCALE=divisor ONLY=rows BINARY=path OLD_BINARY=path
                       NAME=costs     the cost of idle topics, groups and connections: SCALE=divisor ONLY=name
 endef
 
@@ -49,7 +51,7 @@ NAME = speed
 
 .PHONY: help run check check-deploy test test-console screenshots certify fix dist sim mutants
 .PHONY: drill-overload drill-chaos drill-storage drill-disks fuzz fuzz-http proptest audit bench
-.PHONY: compare test-python test-kafka drill-kafka drill-restore drill-config drill-upgrade
+.PHONY: compare test-python test-kafka drill-kafka drill-restore drill-tier drill-config drill-upgrade
 
 help:
 	@:$(info $(HELP))
@@ -57,7 +59,7 @@ help:
 run check test test-console screenshots certify fix dist drill-chaos drill-storage drill-disks fuzz fuzz-http:
 	@$(CARGO) xtask $@
 
-proptest audit drill-overload drill-kafka drill-restore drill-config drill-upgrade:
+proptest audit drill-overload drill-kafka drill-restore drill-tier drill-config drill-upgrade:
 	@$(CARGO) xtask $@
 
 test-python:

@@ -23,7 +23,7 @@ jobs:
           # The upgrade drill builds the previous release.
           fetch-depth: 0
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile default
-      - name: Install MinIO, for the restore drill
+      - name: Install MinIO, for the restore and tier drills
         run: |
           conda create --yes --prefix "$RUNNER_TEMP/minio" --override-channels -c conda-forge minio-server
           echo "$RUNNER_TEMP/minio/bin" >> "$GITHUB_PATH"

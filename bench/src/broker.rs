@@ -16,7 +16,7 @@ pub(crate) struct Broker {
     program: String,
     dir: TempDir,
     /// Additional environment variables.
-    settings: Vec<(&'static str, String)>,
+    settings: Vec<(String, String)>,
     /// The client and metrics ports.
     ports: [u16; 2],
     child: Option<Child>,
@@ -33,8 +33,8 @@ impl Broker {
     }
 
     /// Adds environment variables for the next start.
-    pub(crate) fn set(&mut self, settings: &[(&'static str, &str)]) {
-        self.settings.extend(settings.iter().map(|&(name, value)| (name, value.to_owned())));
+    pub(crate) fn set(&mut self, settings: &[(&str, &str)]) {
+        self.settings.extend(settings.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())));
     }
 
     /// Starts the broker on its existing data and waits until it accepts clients.

@@ -80,7 +80,7 @@ async fn run_pair(program: &str, interference: Interference) -> Result<[Report; 
         }
         Interference::Rolls => drop(report(run(SECONDS, format!("{ROLLING} --warmup 0 --no-verify"))).await),
         Interference::ColdReader(rate) => drop(report(run(2, format!("{COLD_READER} --rate {rate}"))).await),
-        Interference::Deletion => client.delete_topic("old").await?,
+        Interference::Deletion => client.purge_topic("old", false).await?,
     }
     Ok([alone, report(contended).await])
 }

@@ -15,6 +15,7 @@ mod ranges;
 mod restart;
 mod scale;
 mod speed;
+mod tier;
 
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
@@ -43,6 +44,7 @@ enum Benchmark {
     Restart,
     Failover,
     Compaction,
+    Tier,
 }
 
 /// Reads a numeric environment variable, which is how `make` passes its variables.
@@ -68,6 +70,7 @@ async fn main() -> Result<(), client::Error> {
     match benchmark {
         Benchmark::Speed => speed::run(&program).await,
         Benchmark::Compaction => compaction::run(&program).await,
+        Benchmark::Tier => tier::run(&program).await,
         Benchmark::Costs => costs::run(&program).await,
         Benchmark::Scale => scale::run(&program).await,
         Benchmark::Ranges => ranges::run(&program).await,

@@ -1,6 +1,6 @@
 import { expect, expectAccessible, test } from "./support/test";
 
-test("a topic is split, merged, given a policy and deleted", async ({ page, cluster }) => {
+test("a topic is split, merged, given a policy, deleted and undeleted", async ({ page, cluster }) => {
   const button = (name: string) => page.getByRole("button", { name, exact: true });
   const dialog = page.getByRole("dialog");
   const selected = page.getByRole("option", { selected: true });
@@ -34,12 +34,28 @@ test("a topic is split, merged, given a policy and deleted", async ({ page, clus
   await expect(page.getByRole("table", { name: "Settings in effect" })).toContainText("5 h");
 
   await button("Delete topic").click();
-  await expect(dialog).toContainText("You will lose 2 records");
+  await expect(dialog).toContainText("The topic has 2 records");
+  await expect(dialog).toContainText("You can undelete it");
   await dialog.getByRole("textbox").fill("life.cycle");
   await dialog.getByRole("button", { name: "Delete" }).click();
   await expect(page).toHaveURL(/\/topics$/);
   await page.goto("/topics/life.cycle/");
   await expect(page.getByText("No such topic")).toBeVisible();
+
+  const trashed = page.getByRole("row", { name: "life.cycle" });
+  await page.goto("/topics");
+  await page.getByRole("link", { name: "Trash" }).click();
+  await trashed.getByRole("button", { name: "Undelete" }).click();
+  await expectAccessible(page);
+  await dialog.getByRole("button", { name: "Undelete" }).click();
+  await expect(dialog).toBeHidden();
+  await expect(trashed).toBeHidden();
+  await cluster.api("DELETE", "/topics/life.cycle");
+  await trashed.getByRole("button", { name: "Purge" }).click();
+  await dialog.getByRole("textbox").fill("life.cycle");
+  await dialog.getByRole("button", { name: "Purge" }).click();
+  await expect(dialog).toBeHidden();
+  await expect(trashed).toBeHidden();
 });
 
 test("a shorter limit shows what it deletes, and changes no other topic", async ({ page, cluster }) => {

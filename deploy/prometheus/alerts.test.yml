@@ -611,3 +611,141 @@ tests:
             exp_annotations:
               summary: A Kafka consumer on a lost its position
               runbook: docs/operators/alerts.md#malachikafkaoffsetoutofrange
+
+  - interval: 1m
+    input_series:
+      - series: malachi_tier_backup_age_seconds{job="malachi",instance="a"}
+        values: 290x9 660+60x60
+      - series: malachi_tier_backup_interval_seconds{job="malachi",instance="a"}
+        values: 300x70
+      - series: malachi_tier_enabled{job="malachi",instance="a"}
+        values: 1x70
+      - series: malachi_tier_backup_round{job="malachi",instance="a"}
+        values: 1x70
+    alert_rule_test:
+      - { eval_time: 19m, alertname: MalachiBackupOld }
+      - eval_time: 21m
+        alertname: MalachiBackupOld
+        exp_alerts:
+          - exp_labels: { severity: critical, job: malachi }
+            exp_annotations:
+              summary: The cluster has no recent backup
+              runbook: docs/operators/alerts.md#malachibackupold
+
+  - interval: 1m
+    input_series:
+      - series: malachi_tier_enabled{job="malachi",instance="a"}
+        values: 0x9 1x60
+      - series: malachi_tier_backup_round{job="malachi",instance="a"}
+        values: 0x70
+    alert_rule_test:
+      - { eval_time: 19m, alertname: MalachiBackupOld }
+      - eval_time: 21m
+        alertname: MalachiBackupOld
+        exp_alerts:
+          - exp_labels: { severity: critical, job: malachi }
+            exp_annotations:
+              summary: The cluster has no recent backup
+              runbook: docs/operators/alerts.md#malachibackupold
+
+  - interval: 1m
+    input_series:
+      - series: malachi_tier_backup_behind{job="malachi",instance="a"}
+        values: 0x9 2x60
+    alert_rule_test:
+      - { eval_time: 39m, alertname: MalachiBackupBehind }
+      - eval_time: 41m
+        alertname: MalachiBackupBehind
+        exp_alerts:
+          - exp_labels: { severity: warning, job: malachi }
+            exp_annotations:
+              summary: Backups lack the recent records of some topics
+              runbook: docs/operators/alerts.md#malachibackupbehind
+
+  - interval: 1m
+    input_series:
+      - series: malachi_tier_backlog_bytes{job="malachi",instance="a"}
+        values: 0x9 2000000000+1000x60
+    alert_rule_test:
+      - { eval_time: 39m, alertname: MalachiUploadBacklog }
+      - eval_time: 41m
+        alertname: MalachiUploadBacklog
+        exp_alerts:
+          - exp_labels: { severity: warning, job: malachi }
+            exp_annotations:
+              summary: The upload backlog does not shrink
+              runbook: docs/operators/alerts.md#malachiuploadbacklog
+
+  - interval: 1m
+    input_series:
+      - series: malachi_tier_store_failing{job="malachi",instance="a"}
+        values: 0x9 1x60
+    alert_rule_test:
+      - { eval_time: 19m, alertname: MalachiObjectStoreFailing }
+      - eval_time: 21m
+        alertname: MalachiObjectStoreFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, job: malachi, instance: a }
+            exp_annotations:
+              summary: Requests of a to the object store fail
+              runbook: docs/operators/alerts.md#malachiobjectstorefailing
+
+  - interval: 1m
+    input_series:
+      - series: malachi_tier_fenced{job="malachi",instance="a"}
+        values: 0x9 1x60
+    alert_rule_test:
+      - { eval_time: 9m, alertname: MalachiLocationFenced }
+      - eval_time: 11m
+        alertname: MalachiLocationFenced
+        exp_alerts:
+          - exp_labels: { severity: critical, job: malachi }
+            exp_annotations:
+              summary: The cluster no longer owns its location
+              runbook: docs/operators/alerts.md#malachilocationfenced
+
+  - interval: 1m
+    input_series:
+      - series: malachi_tier_missing_objects{job="malachi",instance="a"}
+        values: 0x9 1x60
+      - series: malachi_tier_damaged_total{job="malachi",instance="a"}
+        values: 0x70
+    alert_rule_test:
+      - { eval_time: 9m, alertname: MalachiObjectsDamaged }
+      - eval_time: 11m
+        alertname: MalachiObjectsDamaged
+        exp_alerts:
+          - exp_labels: { severity: critical, job: malachi }
+            exp_annotations:
+              summary: Objects in the location are missing or corrupt
+              runbook: docs/operators/alerts.md#malachiobjectsdamaged
+
+  - interval: 1m
+    input_series:
+      - series: malachi_tier_missing_objects{job="malachi",instance="a"}
+        values: 0x70
+      - series: malachi_tier_damaged_total{job="malachi",instance="a"}
+        values: 0x9 1x60
+    alert_rule_test:
+      - { eval_time: 9m, alertname: MalachiObjectsDamaged }
+      - eval_time: 11m
+        alertname: MalachiObjectsDamaged
+        exp_alerts:
+          - exp_labels: { severity: critical, job: malachi }
+            exp_annotations:
+              summary: Objects in the location are missing or corrupt
+              runbook: docs/operators/alerts.md#malachiobjectsdamaged
+
+  - interval: 1m
+    input_series:
+      - series: malachi_tier_sweep_failing{job="malachi",instance="a"}
+        values: 0x9 1x130
+    alert_rule_test:
+      - { eval_time: 129m, alertname: MalachiSweepFailing }
+      - eval_time: 131m
+        alertname: MalachiSweepFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, job: malachi }
+            exp_annotations:
+              summary: Unused objects are not being deleted
+              runbook: docs/operators/alerts.md#malachisweepfailing

@@ -324,3 +324,63 @@ groups:
         annotations:
           summary: "Kafka groups on {{ $labels.instance }} have been rebalancing for 15 minutes"
           runbook: docs/operators/alerts.md#malachikafkagrouprebalancing
+
+  - name: malachi-tiered-storage
+    rules:
+      - alert: MalachiBackupOld
+        expr: |
+          min by (job) (malachi_tier_backup_age_seconds - 2 * malachi_tier_backup_interval_seconds) > 0
+          or min by (job) (malachi_tier_enabled - malachi_tier_backup_round) > 0
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: "The cluster has no recent backup"
+          runbook: docs/operators/alerts.md#malachibackupold
+
+      - alert: MalachiBackupBehind
+        expr: min by (job) (malachi_tier_backup_behind) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "Backups lack the recent records of some topics"
+          runbook: docs/operators/alerts.md#malachibackupbehind
+
+      - alert: MalachiUploadBacklog
+        expr: |
+          sum by (job) (malachi_tier_backlog_bytes) > 1e9
+          and sum by (job) (malachi_tier_backlog_bytes) >= sum by (job) (malachi_tier_backlog_bytes offset 10m)
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "The upload backlog does not shrink"
+          runbook: docs/operators/alerts.md#malachiuploadbacklog
+
+      - alert: MalachiObjectStoreFailing
+        expr: malachi_tier_store_failing > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Requests of {{ $labels.instance }} to the object store fail"
+          runbook: docs/operators/alerts.md#malachiobjectstorefailing
+
+      - alert: MalachiLocationFenced
+        expr: max by (job) (malachi_tier_fenced) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "The cluster no longer owns its location"
+          runbook: docs/operators/alerts.md#malachilocationfenced
+
+      - alert: MalachiObjectsDamaged
+        expr: max by (job) (malachi_tier_missing_objects + increase(malachi_tier_damaged_total[1h])) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "Objects in the location are missing or corrupt"
+          runbook: docs/operators/alerts.md#malachiobjectsdamaged
+
+      - alert: MalachiSweepFailing
+        expr: min by (job) (malachi_tier_sweep_failing) > 0
+        for: 120m
+        labels: { severity: warning }
+        annotations:
+          summary: "Unused objects are not being deleted"
+          runbook: docs/operators/alerts.md#malachisweepfailing

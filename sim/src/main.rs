@@ -100,7 +100,7 @@ fn main() -> ExitCode {
 /// A world's part of the time of `--world all`. The worlds with rare code probes and slow seeds get the most.
 fn share(world: World) -> u32 {
     match world.0 {
-        "records" | "groups" | "pipelines" | "reads" | "kafka" | "transactions" => 25,
+        "records" | "groups" | "pipelines" | "reads" | "kafka" | "transactions" | "tiering" => 25,
         "cluster" | "loss" | "histories" | "broker" | "fault-sweep" | "compaction" => 12,
         name if WORLDS.iter().any(|world| world.0 == name) => 5,
         _ => 1,
@@ -178,7 +178,7 @@ fn run_seeds(world: World, arguments: &Arguments, limit: Option<Duration>, strid
     let World(name, run) = world;
     let mut scope = arguments.without.iter().copied().fold(RunScope::default(), RunScope::without);
     scope.until = arguments.until.map(|ms| ms.saturating_mul(1000));
-    let options = Options { verbose: arguments.seed.is_some() && !arguments.shrink, scope };
+    let options = Options { verbose: arguments.seed.is_some() && !arguments.shrink, scope, is_tiered: false };
     let count = if limit.is_some() { arguments.seeds.unwrap_or(u64::MAX) } else { arguments.seeds() };
     let (first, count) = arguments.seed.map_or((arguments.from, count), |seed| (seed, 1));
     let (started, mut total, mut runs, mut failures) = (Instant::now(), Report::default(), 0, 0);

@@ -28,6 +28,7 @@ pub const WORLDS: &[World] = &[
     World("compaction", records::kafka::compaction::run),
     World("kafka", records::kafka::run),
     World("transactions", records::kafka::transactions::run),
+    World("tiering", records::tiering::run),
     World("fault-sweep", records::fault_sweep::run),
 ];
 
@@ -54,6 +55,8 @@ pub const SCENARIOS: &[World] = &[
     World("stale-primary-of-deleted-topic", records::scenarios::stale_primary_of_deleted_topic),
     World("stale-primary-of-empty-segment", records::scenarios::stale_primary_of_empty_segment),
     World("forced-recovery", records::forced_recovery::run),
+    World("every-tier-state", records::tiering::scenarios::every_state),
+    World("rival-after-fold", records::tiering::scenarios::rival_after_fold),
     World("bad-path", records::gray::bad_path),
     World("slow-node", records::gray::slow_node),
     World("equally-slow-nodes", records::gray::equally_slow_nodes),

@@ -20,7 +20,7 @@ const LAYERS: &[&[&str]] = &[
     &["health"],
     &["groups", "maintenance", "control"],
     &["kafka_groups"],
-    &["transactions"],
+    &["transactions", "tier"],
     &["admin"],
     &["node"],
 ];

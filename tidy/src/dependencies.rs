@@ -3,6 +3,7 @@
 //! - `types` depends only on `derive`, whose macro it re-exports.
 //! - The crates in `SIBLINGS` depend only on `types`. The broker passes messages between them.
 //! - `kafka` also depends on `compression`.
+//! - `archive` also depends on `storage` and `metadata`.
 //! - `consensus` also depends on `storage` and `raft`, and `broker` on all of these.
 //! - `connection` speaks the client protocol to `broker`.
 //! - The server and the simulator drive the core.
@@ -35,26 +36,30 @@ const IO_CRATES: [&str; 14] = [
 
 /// The crates that `name` may depend on, or `None` for an unknown crate.
 fn allowed(name: &str) -> Option<Vec<&'static str>> {
-    let core = || ["types"].into_iter().chain(SIBLINGS).chain(["kafka", "consensus", "broker", "connection"]);
+    let core = || {
+        ["types"].into_iter().chain(SIBLINGS).chain(["kafka", "archive", "consensus", "broker", "connection"])
+    };
     let allowed = match name {
         "derive" | "load" | "tidy" | "xtask" => vec![],
         "types" => vec!["derive"],
         "broker" => core().filter(|name| !["broker", "connection"].contains(name)).collect(),
+        "archive" => vec!["types", "storage", "metadata"],
         "kafka" => vec!["types", "compression"],
         // Only its tests use `storage`, to run a node.
         "connection" => vec!["types", "wire", "storage", "kafka", "broker"],
+        "location" => vec!["types", "archive"],
         "views" => vec!["types", "wire"],
-        "server" => core().chain(["views", "client"]).collect(),
+        "server" => core().chain(["views", "client", "location"]).collect(),
         // Connects Raft groups to their log storage.
         "consensus" => vec!["types", "storage", "raft"],
         "client" => vec!["types", "compression", "wire"],
         // Every crate may use `types`.
-        "cli" => vec!["types", "views", "server", "client", "backup", "import", "load"],
+        "cli" => vec!["types", "archive", "views", "server", "client", "backup", "import", "load"],
         "import" => vec!["types", "kafka", "client"],
-        "backup" => vec!["types", "wire", "kafka", "storage", "metadata", "client"],
+        "backup" => vec!["types", "archive", "wire", "kafka", "storage", "metadata", "client", "location"],
         "sim" => core().chain(["client"]).collect(),
         "fuzz" => core().chain(["server", "client"]).collect(),
-        "bench" => vec!["types", "kafka", "client", "load"],
+        "bench" => vec!["types", "archive", "metadata", "location", "kafka", "client", "load"],
         "python" => vec!["types", "views", "client"],
         sibling if SIBLINGS.contains(&sibling) => vec!["types"],
         _ => return None,

@@ -9,7 +9,7 @@ const PROBES: &[(&str, &str)] = &[
     ("ipv6", "grep -q ' lo$' /proc/net/if_inet6"),
     ("java", "javac --release 17 --version; mvn --version"),
     ("kcat", "kcat -V"),
-    ("minio", "minio --version"),
+    ("minio", "minio --version; curl --version"),
     ("netns", NETNS),
     (
         "nftables",

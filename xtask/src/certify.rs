@@ -13,7 +13,7 @@ use crate::stage::{self, Stage};
 use crate::target_dir;
 
 /// They run one at a time: the first two use every processor, and the drills have deadlines.
-const STAGES: [Stage; 11] = [
+const STAGES: [Stage; 12] = [
     Stage::new("seeds", "certify seeds"),
     Stage::new("mutants", "mutants"),
     Stage::new("drill-chaos", "certify drill-chaos"),
@@ -22,6 +22,7 @@ const STAGES: [Stage; 11] = [
     Stage::new("drill-config", "certify drill-config"),
     Stage::new("drill-kafka", "certify drill-kafka"),
     Stage::new("drill-restore", "certify drill-restore"),
+    Stage::new("drill-tier", "certify drill-tier"),
     Stage::new("drill-overload", "certify drill-overload"),
     Stage::new("drill-upgrade", "certify drill-upgrade"),
     Stage::new("rustdoc", "certify rustdoc"),

@@ -11,10 +11,22 @@ pub(crate) fn under(faults: &str, environment: &[(&str, &str)]) -> Result {
 /// Runs the overload drill, by default for five minutes.
 pub(crate) fn overload() -> Result {
     let seconds = variable("DRILL_SECONDS").unwrap_or_else(|| "300".to_owned());
-    // The test runs in another directory.
-    let binary = variable("DRILL_BINARY").map(std::path::absolute).transpose()?.unwrap_or_default();
-    let environment = [("DRILL_SECONDS", seconds.as_str()), ("DRILL_BINARY", &binary.to_string_lossy())];
+    let environment = [("DRILL_SECONDS", seconds.as_str()), ("DRILL_BINARY", &binary()?)];
     run_test("drills::a_well_behaved_client_is_served_under_overload", &environment)
+}
+
+/// Runs the tier drill, by default with ten times the size of a node's volume.
+pub(crate) fn tier() -> Result {
+    let binary = binary()?;
+    let environment = [("DRILL_BINARY", binary.as_str())];
+    under("bucket_protections", &environment)?;
+    under("tiering", &environment)
+}
+
+/// `DRILL_BINARY` as an absolute path, because the test runs in another directory.
+fn binary() -> Result<String> {
+    let path = variable("DRILL_BINARY").map(std::path::absolute).transpose()?;
+    Ok(path.unwrap_or_default().to_string_lossy().into_owned())
 }
 
 pub(crate) fn run_test(name: &str, environment: &[(&str, &str)]) -> Result {

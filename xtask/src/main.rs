@@ -53,6 +53,7 @@ fn dispatch(arguments: &[&str]) -> Result {
         ["drill-overload"] => drill::overload(),
         ["drill-config"] => drill::under("configuration_changes", &[]),
         ["drill-upgrade"] => upgrade_drill::build_and_run(),
+        ["drill-tier"] => drill::tier(),
         ["drill-restore"] => drill::under("backup_and_restore", &[]),
         ["drill-disks"] => drill::under("power_cuts_and_disk_failures", &[]),
         ["fuzz"] => fuzz::targets(),

@@ -62,8 +62,9 @@ fn build(dir: &Path, patches: &[PathBuf]) -> Result<Programs> {
         cargo
     };
     run(&mut in_tree(&format!("build {SIMULATOR}")))?;
-    let messages =
-        harness::build(&mut in_tree("test --no-run --locked --lib -p malachi-broker -p malachi-client"))?;
+    let messages = harness::build(&mut in_tree(
+        "test --no-run --locked --lib -p malachi-archive -p malachi-broker -p malachi-client",
+    ))?;
     Ok(Programs { simulator: dir.join("sim/malachi-sim"), tests: harness::binaries(&messages) })
 }
 

@@ -14,6 +14,7 @@ pub mod pacer;
 mod payload;
 mod process;
 mod rounds;
+pub mod s3;
 mod table;
 mod verify;
 

@@ -148,6 +148,10 @@ impl Context {
         self.replicas.request(&mut self.rt, &self.meta, node, tag.into(), request);
     }
 
+    pub(crate) fn on_download(&mut self, number: u64, result: archive::Result<archive::Reply>) {
+        self.replicas.remote.on_object(&mut self.rt, &self.meta, &mut self.barriers, number, result);
+    }
+
     pub(crate) fn submit_to_store(&mut self, tag: impl Into<tags::Io>, request: store::Request) {
         self.replicas.submit(&mut self.rt, tag.into(), request);
     }
@@ -167,7 +171,7 @@ impl Context {
     }
 
     pub(crate) fn are_replicas_removed(&self, segment: &vnode::Segment) -> bool {
-        segment.replicas.iter().all(|node| self.is_node_gone(*node))
+        segment.remote.is_none() && segment.replicas.iter().all(|node| self.is_node_gone(*node))
     }
 
     /// Fails until the cluster is finalized to `version`. Its vnodes follow one by one.

@@ -11,6 +11,7 @@
 //! |---|---|
 //! | `node` | The step function, which only dispatches. |
 //! | `admin` | One handler per admin operation, and `explain`. |
+//! | `tier` | Uploads, eviction, backup rounds and the sweep. |
 //! | `kafka_groups` | The coordinator of Kafka groups. |
 //! | `transactions` | The coordinator of Kafka transactions. |
 //! | [`control`] | Cluster bootstrap, Raft group membership, the ring and upgrades. |
@@ -58,6 +59,7 @@ mod skips;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests;
+mod tier;
 mod transactions;
 mod write;
 
@@ -85,6 +87,7 @@ pub use api::stats::{
     ClusterGauges, DedupStats, DomainViolations, Gauges, QuorumStats, StorageFailures, TopicStats,
 };
 pub use api::task::{Task, TaskOutput};
+pub use api::tier::{TierConfig, TierGauges, TierLog, TierStats};
 pub use api::trace::{Requester, TraceEvent};
 pub use control::{JoinCheck, Registration};
 pub use groups::lag::{GroupLags, LaggingGroup};

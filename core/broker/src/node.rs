@@ -37,8 +37,9 @@ use crate::native::consume::{self, Consumers};
 use crate::native::produce;
 use crate::read::Reader;
 use crate::runtime::tags::read::ReadTag;
-use crate::runtime::tags::{Barrier, Call, ClusterProposal, Io, Proposal, Rpc, Timer};
+use crate::runtime::tags::{Barrier, Call, ClusterProposal, Io, JobTag, Object, Proposal, Rpc, Timer};
 use crate::runtime::{Completion, InternalEvent, Lifecycle, Phase};
+use crate::tier::Tier;
 use crate::transactions::Transactions;
 use crate::write::Writer;
 use gate::Inbound;
@@ -72,6 +73,7 @@ pub struct Node {
     recovery: Recovery,
     pub(crate) kafka_groups: KafkaGroups,
     transactions: Transactions,
+    pub(crate) tier: Tier,
     pub(crate) admin: Admin,
     intake: Intake,
     wake_at: Option<Instant>,
@@ -91,6 +93,7 @@ macro_rules! deps {
             control: &mut $node.control,
             maintenance: &$node.maintenance,
             kafka_groups: &$node.kafka_groups,
+            tier: &mut $node.tier,
         }
     };
     ($node:ident, $module:ident) => {
@@ -121,6 +124,7 @@ impl Node {
             recovery: Recovery::default(),
             kafka_groups: KafkaGroups::default(),
             transactions: Transactions::default(),
+            tier: Tier::default(),
             admin: Admin::new(),
             intake: Intake::new(),
             wake_at: None,
@@ -159,11 +163,14 @@ impl Node {
     /// Handles the queue until it is empty. Returns whether it held anything.
     fn drain(&mut self) -> bool {
         let mut any = false;
-        while let Some(completion) = self.ctx.next_completion().or_else(|| self.try_start_serving()) {
-            self.on_completion(completion);
+        loop {
+            if let Some(completion) = self.ctx.next_completion().or_else(|| self.try_start_serving()) {
+                self.on_completion(completion);
+            } else if !self.tier.run(&mut self.ctx, &mut self.writer, &mut self.reader) {
+                return any;
+            }
             any = true;
         }
-        any
     }
 
     fn flush_writes(&mut self) {
@@ -226,9 +233,25 @@ impl Node {
             Event::Computed(output) => match *output.0 {
                 crate::api::task::Output::Compaction(work) => self.maintenance.on_computed(ctx, work),
                 crate::api::task::Output::Batches(batches) => self.reader.on_decoded(ctx, batches),
+                crate::api::task::Output::Download(number, output) => {
+                    ctx.replicas.remote.on_decoded(&mut ctx.rt, &ctx.meta, number, output);
+                }
+                crate::api::task::Output::Job(tag, output) => self.tier.complete(JobTag(tag), output),
                 output => ctx.dispatcher().on_computed(output),
             },
-            Event::VolumeMeasured(volume, space) => observations.on_volume_measured(volume, space),
+            Event::Object { id, result } => match ctx.rt.finish_object(id, &result) {
+                Some(Object::Read(tag)) => ctx.on_download(tag, result),
+                Some(Object::Job(tag)) => self.tier.complete(tag, result),
+                None => {}
+            },
+            Event::VolumeMeasured(volume, space) => {
+                self.maintenance.trash_mut().on_volume_measured(volume, space);
+                ctx.rt.tier_stats.on_volume_measured(ctx.rt.now, volume, space.free_bytes);
+                if volume == Volume::Log {
+                    ctx.rt.space.log_volume = Some(space);
+                }
+                observations.on_volume_measured(volume, space);
+            }
             Event::VolumeTested(volume, problem) => self.health.volumes_mut().on_tested(volume, problem),
             Event::FsyncsTimed(times) => self.health.on_fsyncs_timed(times),
             Event::BadPath(address) => observations.on_bad_path(ctx, &address),
@@ -374,6 +397,7 @@ impl Node {
                 ctx.rt.respond(node, call, self.kafka_groups.report(ctx, &group, &topic))
             }
             Message::Transaction(question) => self.transactions.on_question(ctx, node, call, question),
+            Message::Tier { .. } => self.tier.on_request(ctx, node, call, message),
             Message::Survey(survey) => self.recovery.on_survey(ctx, node, call, &survey),
             Message::Forward(forward) => self.admin.on_forward(deps!(self, admin), node, call, forward),
             _ => ctx.dispatcher().on_request(node, call, message),
@@ -391,6 +415,7 @@ impl Node {
             Some(Rpc::Groups(tag)) => self.groups.on_rpc(deps!(self, groups), tag, response),
             Some(Rpc::Close(tag)) => self.maintenance.closer_mut().on_rpc(ctx, node, tag, response),
             Some(Rpc::Recovery) => self.recovery.on_rpc(ctx, node, rpc, response),
+            Some(Rpc::Job(tag)) => self.tier.complete(tag, response),
             Some(Rpc::Admin(tag)) => self.admin.on_rpc(deps!(self, admin), node, tag, response),
             None => {}
         }
@@ -417,6 +442,7 @@ impl Node {
             // Nothing may be sealed or deleted because of metadata that no longer advances.
             Timer::Maintenance(_) if ctx.rt.is_suspended() => {}
             Timer::Maintenance(tag) => self.maintenance.on_timer(deps!(self, maintenance), tag),
+            Timer::Job(tag) => self.tier.complete(tag, ()),
             Timer::Admin(tag) => self.admin.on_timer(deps!(self, admin), tag),
             Timer::Control => self.control.on_timer(ctx),
             Timer::Recovery(tag) => self.recovery.on_timer(ctx, tag),
@@ -443,6 +469,7 @@ impl Node {
                     self.maintenance.on_replica(deps!(self, maintenance), node, tag, response)
                 }
                 Io::Recovery(segment) => self.recovery.on_replica(ctx, segment, &response.into_store_reply()),
+                Io::Job(tag) => self.tier.complete(tag, response),
                 Io::Admin(tag) => self.admin.on_replica(ctx, node, tag, response),
             },
             Completion::Append(Requester::Client(id), result) => {
@@ -474,12 +501,14 @@ impl Node {
                     self.maintenance.on_proposal(deps!(self, maintenance), tag, result)
                 }
                 Proposal::Control(tag) => self.control.on_proposal(ctx, tag, result),
+                Proposal::Job(tag) => self.tier.complete(tag, result),
                 Proposal::Admin(tag) => admin::on_proposal(ctx, tag, result),
             },
             Completion::ClusterProposal(tag, result) => match tag {
                 ClusterProposal::Ignore => {}
                 ClusterProposal::Auth(tag) => self.auth.on_cluster_proposal(ctx, tag, result),
                 ClusterProposal::Control(tag) => self.control.on_cluster_proposal(ctx, tag, result),
+                ClusterProposal::Job(tag) => self.tier.complete(tag, result),
                 ClusterProposal::Admin(tag) => admin::on_cluster_proposal(ctx, tag, result),
             },
             Completion::LocalRequest(call, it) => self.on_peer_request(self.ctx.rt.config.node, call, *it),
@@ -491,6 +520,7 @@ impl Node {
                 (Call::Overdue(tag), result) => self.kafka.ledgers.on_call(deps!(self, kafka), tag, result),
                 (Call::Transactions(tag), result) => self.transactions.on_call(ctx, tag, result),
                 (Call::Groups(tag), result) => self.groups.on_call(deps!(self, groups), tag, result),
+                (Call::Job(call), result) => self.tier.complete(call.tag, result),
                 (Call::Admin(tag), result) => self.admin.on_call(deps!(self, admin), tag, result),
             },
             Completion::Read(tag, outcome) => match tag {
@@ -507,6 +537,9 @@ impl Node {
                 Barrier::KafkaSequence(scope) => self.kafka.produces.on_barrier(ctx, scope, confirmed),
                 Barrier::KafkaGroupAccess(scope) => self.kafka_groups.on_barrier(ctx, scope, confirmed),
                 Barrier::Transactions(scope) => self.transactions.on_barrier(ctx, scope, confirmed),
+                Barrier::LostTransaction(scope) => {
+                    self.kafka.ledgers.on_barrier(deps!(self, kafka), scope, confirmed)
+                }
                 Barrier::Name(scope) => self.intake.names.on_barrier(ctx, scope, confirmed),
                 Barrier::Login(scope) => self.auth.logins.on_barrier(ctx, scope, confirmed),
                 Barrier::Report(scope) => self.admin.on_report_barrier(deps!(self, admin), scope),
@@ -516,13 +549,14 @@ impl Node {
                 Barrier::DeferredGroupFetch(scope) => {
                     self.groups.on_fetch_barrier(deps!(self, groups), scope, confirmed)
                 }
-                Barrier::ReplicaLookup | Barrier::TopicEnd(_) => {
+                Barrier::ReplicaLookup | Barrier::Download(_) | Barrier::TopicEnd(_) => {
                     self.reader.on_barrier(ctx, &self.writer, tag, confirmed)
                 }
                 Barrier::DeferredGroups(scope) => {
                     self.groups.on_barrier(deps!(self, groups), scope, confirmed)
                 }
                 Barrier::Retention | Barrier::OrphanGc => self.maintenance.on_barrier(ctx, tag, confirmed),
+                Barrier::Job(tag) => self.tier.complete(tag, confirmed),
                 Barrier::Census(job) => self.admin.on_census_barrier(deps!(self, admin), job, confirmed),
                 Barrier::DeferredAdmin(scope) => self.admin.on_barrier(deps!(self, admin), scope, confirmed),
             },
@@ -541,6 +575,7 @@ impl Node {
         self.control.on_event(&mut self.ctx, event);
         self.kafka_groups.on_event(&mut self.ctx, event);
         self.transactions.on_event(&mut self.ctx, event);
+        self.tier.on_event(&mut self.ctx, event);
         self.admin.on_event(deps!(self, admin), event);
         self.intake.on_event(&mut self.ctx, event);
     }

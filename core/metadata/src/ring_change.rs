@@ -106,6 +106,7 @@ pub fn next_step<'a>(
         (None, _) => return Some(on_unavailable_vnode(intent, transfer.donor)),
     };
     let next = install_fence_token(&transfer, fence, donor, recipient)
+        .or_else(|| carry_round(&transfer, donor, recipient))
         .or_else(|| finish(&transfer, fence, direction, topology.version, donor, recipient))
         .or_else(|| narrow_ownership(&transfer, fence, donor, recipient))
         .or_else(|| fence_topics(&transfer, fence, donor))
@@ -212,6 +213,13 @@ fn install_fence_token(
         lease,
     };
     Some(propose(vnode, vec![Command::SetOwnership(set)]))
+}
+
+/// Makes the recipient refuse the uploads that the donor does.
+fn carry_round(transfer: &Transfer, donor: &Vnode, recipient: &Vnode) -> Option<NextStep> {
+    let begin = Command::BeginRound { round: donor.round() };
+    (recipient.round() < donor.round())
+        .then(|| propose(transfer.recipient, vec![Command::Upgrade { to: begin.version() }, begin]))
 }
 
 /// Once all topics have moved: unfences them, assigns the token range to the recipient and finishes the

@@ -490,6 +490,8 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
             }),
             "000000000000000001000000016700000002".to_owned(),
         ),
+        (Message::Tier { leader_of: None, kind: 2, body: "g".into() }, "00020000000167".to_owned()),
+        (Message::TierReply(ForwardReply::Overloaded), "02".to_owned()),
         (Message::Evict { key: key(), member: member() }, format!("{key_hex}000000016d")),
         (Message::EvictReply(group::EvictReply::NoSuchMember), "02".to_owned()),
         (Message::Readers(key()), key_hex.clone()),

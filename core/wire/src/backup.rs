@@ -39,7 +39,7 @@ pub enum Request {
     } = 4,
     /// Writes to a replica of a topic that is not published yet.
     Stage { segment: SegmentId, node: NodeId, write: Write } = 5,
-    /// Creates a topic from an export whose segments are all staged and sealed.
+    /// Creates a topic from an export whose segments are all staged and sealed, or in the cluster's location.
     Publish { topic: Bytes, export: Bytes } = 6,
     /// Lists the topics of the vnodes that answer. Without `needs_quorum`, any member's last state counts.
     ReachableTopics { needs_quorum: bool } = 7,
@@ -54,7 +54,12 @@ pub enum Request {
     } = 9,
     /// Stops the compaction of the range's whole topic for [`COMPACTION_PAUSE`]. The reply is empty.
     PauseCompaction { range: types::RangeId } = 20,
+    /// Reads up to [`OBJECT_READ_BYTES_MAX`] of an upload in the cluster's location. The reply is `Frames`.
+    ReadObject { path: String, position: u32, len: u32 } = 21,
 }
+
+/// Limits one [`Request::ReadObject`].
+pub const OBJECT_READ_BYTES_MAX: u32 = 1024 * 1024;
 
 /// How long [`Request::PauseCompaction`] lasts, so that a backup that has died holds up nothing.
 pub const COMPACTION_PAUSE: std::time::Duration = std::time::Duration::from_secs(20);

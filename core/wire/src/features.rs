@@ -84,6 +84,9 @@ pub const RECORD_IDS: u64 = 1 << 53;
 /// A member's `process` and `held_ms`, `rewind_stream`, and the members' clients in `describe_group`. Both sides
 /// must advertise it.
 pub const MEMBER_PROGRESS: u64 = 1 << 55;
+/// The errors `object_store_unavailable` and `object_unreadable`, which only the client advertises. Other clients
+/// get `unavailable` and `storage` instead.
+pub const OBJECT_STORE: u64 = 1 << 56;
 
 /// What every broker since release 0.2.0 announces after the login, and so what our clients require. Do not add
 /// to it: a client must check for each later bit.

@@ -19,6 +19,9 @@ pub mod reason;
 pub mod request;
 pub mod response;
 pub mod scan;
+pub mod tier;
+pub mod tier_status;
+pub mod trash;
 
 pub use operations::ApiKey;
 pub use reason::{Effect, Reason, Retry};

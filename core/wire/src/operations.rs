@@ -9,8 +9,8 @@
 //! previous page, or null. A `dry_run` reports the outcome without changing anything.
 
 use bytes::Bytes;
-use types::NodeId;
 use types::codec::Variants;
+use types::{NodeId, TopicId};
 
 use crate::request::{
     Acl, Commit, Depth, Fetch, NodeChange, PERMISSIONS_MAX, PreviewRetention, Produce, ProduceBatch,
@@ -178,7 +178,7 @@ operations! {
     } -> Topic;
     /// Makes a topic permanently read-only.
     42 "seal_topic" SealTopic { topic: Str } -> Empty;
-    /// Removes a topic and all its records.
+    /// Moves a topic to the trash, or removes it with all its records if the trash is off.
     43 "delete_topic" DeleteTopic { topic: Str } -> Empty;
     /// Splits a range into two halves.
     44 "split_range" SplitRange { topic: Str, range: u64 } -> Split;
@@ -387,6 +387,21 @@ operations! {
     140 "import" Import { target: import::Target, step: import::Step } -> Import, ADMIN;
     /// Appends Kafka batches at their original offsets.
     141 "import_append" ImportAppend(import::Append) -> Stored, ADMIN, PIPELINED;
+    /// One step of the management of tiered storage.
+    150 "tier" Tier(crate::tier::Request) -> Tier, ADMIN;
+    /// Lists deleted topics, sorted by name and id.
+    151 "list_trash" ListTrash {
+        /// Selects the topics that had this name; null selects all.
+        topic: Str,
+        after: Option<(Bytes, TopicId)>,
+        max: u32,
+    } -> Trash;
+    /// Takes a topic out of the trash. Without an id, it takes the last one that was deleted under that name.
+    152 "undelete_topic" UndeleteTopic { topic: Str, id: Option<TopicId> } -> Empty;
+    /// Permanently removes the trashed topic with this id, or without an id the topic that has the name.
+    153 "purge_topic" PurgeTopic { topic: Str, id: Option<TopicId>, force: bool } -> Empty;
+    /// Returns the state of tiered storage and of its backups. It sends no request to the location.
+    156 "tier_status" TierStatus -> TierStatus;
 
     aliases:
     /// A `ProduceIdempotent` that is appended only if a given earlier request is stored.
@@ -454,7 +469,9 @@ mod tests {
             expected
                 .chain(110..=118)
                 .chain(120..=122)
-                .chain([125, 126, 130, 131, 135, 140, 141])
+                .chain([125, 126, 130, 131, 135, 140, 141, 150])
+                .chain(151..=153)
+                .chain([156])
                 .collect::<Vec<_>>()
         );
     }

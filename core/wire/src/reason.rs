@@ -129,7 +129,8 @@ reasons! {
     InvalidCredentials = "invalid_credentials", Retry::Never, Effect::None, closes: true =>
         "Set `MALACHI_USER` and `MALACHI_PASS`, or use `--user` and `--password-stdin`. For a token or \
          certificate, the broker's audit log has the cause.",
-    /// The cursor (read position) is corrupt, was not issued for this topic, or lies beyond its end.
+    /// The cursor (read position) is corrupt, predates a restore, was not issued for this topic, or lies beyond
+    /// its end.
     InvalidCursor = "invalid_cursor", Retry::Never, Effect::None, closes: false =>
         "Restart the consumer without its saved cursor, or set a group's position with `malachi group \
          reset`.",
@@ -156,7 +157,8 @@ reasons! {
     InvalidPolicy = "invalid_policy", Retry::Never, Effect::None, closes: false =>
         "Use a name of 1 to 128 characters from `A-Z a-z 0-9 . _ @ : / + -`, and `--read-max-age-ms` \
          only with `--unread-max-age-ms`. Keep `--min-domains` within the replication factor.",
-    /// The record id is mistyped, or belongs to another topic or to a deleted topic of the same name.
+    /// The record id is mistyped, predates a restore, or belongs to another topic or to a deleted topic of the
+    /// same name.
     InvalidRecordId = "invalid_record_id", Retry::Never, Effect::None, closes: false =>
         "Copy the whole id, and check the name of the topic.",
     /// The request has an invalid role (allowed: viewer, operator, admin, none).
@@ -259,6 +261,13 @@ reasons! {
     /// This node no longer coordinates the member's consumer group.
     NotOwner = "not_owner", Retry::Soon, Effect::None, closes: false =>
         "Retry shortly, to reach the new group coordinator.",
+    /// The next records are in the cluster's object store, which has failed or not answered in time.
+    ObjectStoreUnavailable = "object_store_unavailable", Retry::BackOff, Effect::None, closes: false =>
+        "Retry. The broker's log has the object store's error; see also `malachi tier status`.",
+    /// The next records are in an object that is missing or corrupt in the cluster's object store.
+    ObjectUnreadable = "object_unreadable", Retry::BackOff, Effect::None, closes: false =>
+        "Restore the object that the broker's log names, or move past it with `malachi group reset \
+         --to-time`.",
     /// Token authentication is disabled.
     OidcAuthDisabled = "oidc_auth_disabled", Retry::Never, Effect::None, closes: true =>
         "Log in with a user name and password, or set the broker's `MALACHI_OIDC_AUTH`.",

@@ -174,7 +174,14 @@ fn request() -> impl Strategy<Value = Request> {
                 _ => Request::ImportAppend(Append { target, partition: n, offsets: from..from, batches }),
             }
         }
+        ApiKey::Tier => Request::Tier(wire::tier::Request::DropManifest { round: x }),
+        ApiKey::TierStatus => Request::TierStatus,
         ApiKey::ListFlags => Request::ListFlags,
+        ApiKey::ListTrash => {
+            Request::ListTrash { topic: a, after: b.zip(Some(types::TopicId(x.into()))), max: n }
+        }
+        ApiKey::UndeleteTopic => Request::UndeleteTopic { topic: a, id: b.map(|_| types::TopicId(x.into())) },
+        ApiKey::PurgeTopic => Request::PurgeTopic { topic: a, id: None, force: m % 2 == 0 },
         ApiKey::UpgradeStatus => Request::UpgradeStatus { stop: a.map(|_| NodeId(x.into())) },
         ApiKey::FinalizeUpgrade => Request::FinalizeUpgrade,
         ApiKey::EnableFlag => Request::EnableFlag { flag: a, dry_run: m % 2 == 0 },

@@ -38,6 +38,16 @@ storage:
   # Defaults to the cluster's default class.
   className: ""
 
+# Access to a bucket, which `malachi tier enable` then turns on. Its periods go under `settings`.
+tier:
+  # An existing secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  secretName: ""
+  # Or a role for the pods, such as eks.amazonaws.com/role-arn.
+  serviceAccountAnnotations: {}
+  region: ""
+  # The URL of a store other than AWS.
+  endpoint: ""
+
 # The broker sizes its caches and buffers from the memory limit.
 resources:
   requests: { cpu: "1", memory: 2Gi }

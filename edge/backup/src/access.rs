@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use archive::manifest::{self, User, Users};
 use client::UserV2;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use wire::backup::{Request, Response};
 use wire::{Reason, Str};
@@ -11,18 +11,19 @@ use wire::{Reason, Str};
 use crate::cluster::{Cluster, retry};
 use crate::{Error, Result, text};
 
-pub(crate) type Users = BTreeMap<String, User>;
 /// Each policy's settings, as `define_policy` takes them.
 pub(crate) type Policies = BTreeMap<String, Value>;
 
-#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct User {
-    /// Empty for a name that has ACL entries but no account.
-    password_hash: String,
-    permissions: BTreeSet<String>,
-    role: Option<String>,
-    /// Operations and patterns.
-    acls: BTreeSet<(String, String)>,
+pub(crate) fn encode_policies(policies: Policies) -> manifest::Policies {
+    policies.into_iter().map(|(name, settings)| (name, settings.to_string())).collect()
+}
+
+pub(crate) fn decode_policies(policies: &manifest::Policies) -> Result<Policies> {
+    let decode = |(name, json): (&String, &String)| match serde_json::from_str(json) {
+        Ok(settings) => Ok((name.clone(), settings)),
+        Err(error) => Err(Error::Damaged(vec![format!("policy {name}: {error}")])),
+    };
+    policies.iter().map(decode).collect()
 }
 
 pub(crate) async fn users(cluster: &Cluster) -> Result<Users> {

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::Bytes;
+use archive::{ErrorKind, StoreError};
 use client::{Client, Options};
 use futures_util::future::try_join_all;
 use metadata::vnode::Export;
@@ -12,7 +12,7 @@ use storage::format::batch::{Batch, Seed};
 use storage::format::portable;
 use tokio::time::{Instant, sleep};
 use types::{Offset, SegmentId};
-use wire::backup::{Request, Response};
+use wire::backup::{OBJECT_READ_BYTES_MAX, Request, Response};
 use wire::{Payload, Reason};
 
 use crate::{Error, Result, WORKERS, text};
@@ -34,10 +34,6 @@ impl Cluster {
         Self { client, options }
     }
 
-    pub(crate) fn id(&self) -> String {
-        self.client.cluster_id().to_string()
-    }
-
     /// Sends a request that is safe to repeat.
     pub(crate) async fn call(&self, request: wire::Request) -> Result<Payload> {
         retry(async || self.client.call(request.clone()).await).await
@@ -56,20 +52,20 @@ impl Cluster {
         }
     }
 
-    /// Reads at least one batch, the first of which starts at `from`. They are slices of the returned frames.
+    /// Reads at least one batch, the first of which starts at `from`.
     pub(crate) async fn read(
         &self,
         segment: SegmentId,
         from: Offset,
         timeout: Duration,
-    ) -> Result<(Bytes, Vec<Batch>)> {
+    ) -> Result<Vec<Batch>> {
         let Response::Frames(frames) = self.step_within(timeout, Request::Read { segment, from }).await?
         else {
             return Err(Error::bad_response());
         };
-        let batches = portable::decode(frames.clone(), Seed::of(segment));
+        let batches = portable::decode(frames, Seed::of(segment));
         let batches = batches.filter(|batches| batches[0].header.base_offset == from);
-        Ok((frames, batches.ok_or_else(Error::bad_response)?))
+        batches.ok_or_else(Error::bad_response)
     }
 
     /// Whether the broker is of release 0.2, which has no steps after `Publish`.
@@ -94,21 +90,16 @@ impl Cluster {
         }
     }
 
-    /// Starts the jobs in order, on up to [`WORKERS`] connections: a broker serves one step per connection at a time.
-    pub(crate) async fn for_each<J>(
+    /// Shares the jobs, in order, among up to [`WORKERS`] connections: each serves one step at a time.
+    pub(crate) async fn share<J>(
         &self,
         jobs: Vec<J>,
-        work: impl AsyncFn(&Self, J) -> Result<()>,
+        work: impl AsyncFn(&Self, &mut dyn Iterator<Item = J>) -> Result<()>,
     ) -> Result<()> {
         let workers = WORKERS.min(jobs.len());
         let jobs = RefCell::new(jobs.into_iter());
         let next = || jobs.borrow_mut().next();
-        let drain = async |cluster: &Self| -> Result<()> {
-            while let Some(job) = next() {
-                work(cluster, job).await?;
-            }
-            Ok(())
-        };
+        let drain = async |cluster: &Self| work(cluster, &mut std::iter::from_fn(next)).await;
         let worker = async |number: usize| {
             if number == 0 {
                 return drain(self).await;
@@ -120,6 +111,32 @@ impl Cluster {
             drain(&Self { client, options }).await
         };
         try_join_all((0..workers).map(|number| Box::pin(worker(number)))).await.map(drop)
+    }
+}
+
+/// Reads the uploads in the cluster's own location through the broker, which has the credentials.
+impl archive::Store for Cluster {
+    async fn perform(&self, request: archive::Request) -> archive::Result<archive::Reply> {
+        let archive::Request::Get { path, range } = request else {
+            return Err(StoreError::new(ErrorKind::Denied, "a broker only reads for its clients"));
+        };
+        let [start, end] = [range.start, range.end].map(|at| u32::try_from(at).unwrap_or(u32::MAX));
+        let failure = |kind, error: Error| {
+            Err(StoreError::new(kind, format!("the broker cannot read {path}: {error}")))
+        };
+        let mut data = Vec::new();
+        for position in (start..end).step_by(OBJECT_READ_BYTES_MAX as usize) {
+            let step = Request::ReadObject { path: path.clone(), position, len: end - position };
+            match self.step(step).await {
+                Ok(Response::Frames(bytes)) => data.extend_from_slice(&bytes),
+                Ok(_) => return failure(ErrorKind::Unavailable, Error::bad_response()),
+                Err(error) if !error.is_gone() => return failure(ErrorKind::Unavailable, error),
+                Err(error) if data.is_empty() => return failure(ErrorKind::Corrupt, error),
+                // The object ends within the range.
+                Err(_) => break,
+            }
+        }
+        Ok(archive::Reply::Data(data.into()))
     }
 }
 

@@ -1,21 +1,26 @@
 //! Takes a backup: fixes its ends, copies the batches that the location lacks, and writes the manifest.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
-use bytes::Bytes;
+use archive::exports::{self, Content, Topic};
+use archive::manifest::{self, Manifest, Origin, Outcome, Shard};
+use archive::restore::{Inventory, Reader};
+use archive::upload::{self, Entry, Piece, Sizes, Writer};
+use metadata::vnode::Segment;
+use storage::format::batch::{Batch, Seed};
 use storage::format::portable;
 use types::{Offset, SegmentId, WallTime};
 use wire::Reason;
 use wire::backup::{Request, Response};
 
+use crate::catalog::{self, Backup, Id, Summary, View};
 use crate::cluster::RETRY_TIMEOUT;
-use crate::location::id_at;
-use crate::manifest::{Chunk, Content, Manifest, Summary, Topic};
-use crate::{Cluster, Error, Location, Meter, Result, access, cut};
+use crate::repair::{self, Marks};
+use crate::uploader::{UPLOAD_BYTES_MIN, Uploader};
+use crate::{Cluster, Error, Location, Meter, Result, access, cut, wall_time};
 
-/// A data object ends with the read that takes it to this size.
-const CHUNK_BYTES: u64 = 4 * 1024 * 1024;
 /// How long a partial backup waits for a segment. Many may have no reachable replica.
 const OUTAGE_READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a topic is cut again because compaction has replaced a segment before it was copied. Once is enough
@@ -37,9 +42,12 @@ pub struct Created {
     pub summary: Summary,
     /// Records that were new to the location.
     pub new_records: u64,
-    /// The damaged objects that were written again.
-    pub replaced: Vec<String>,
+    /// The damaged objects whose content was written again.
+    pub replaced: BTreeSet<String>,
 }
+
+/// The location's pieces, by [`seed`] and opening time.
+type Stored = BTreeMap<(SegmentId, WallTime), Vec<Piece>>;
 
 /// Backs up everything that was acknowledged before the call. During an outage, it backs up what is available, and
 /// [`Summary::partial`] says so.
@@ -49,82 +57,161 @@ pub async fn create(
     options: CreateOptions,
     meter: &Meter,
 ) -> Result<Created> {
-    let (mut stored, damaged) = location.inventory(&cluster.id()).await?;
-    let (id, users) = (id_at(SystemTime::now()), access::users(cluster).await?);
+    let mut uploader =
+        Uploader { location: location.clone(), cluster: cluster.client.cluster_id(), round: 1 };
+    let (mut stored, mut marks) = (Stored::new(), Marks::default());
+    if !options.dry_run {
+        location.create().await?;
+    }
+    // A dry run creates no directory.
+    if !options.dry_run || location.name().starts_with("s3://") || manifest::list(location).await.is_ok() {
+        uploader.round = next_round(location).await?;
+        (stored, marks) = Box::pin(inventory(&uploader)).await?;
+    }
+    let (nonce, now) = (uploader.new_name().random, wall_time(SystemTime::now()));
+    let mut manifest = Manifest::new(uploader.round, nonce, now, uploader.cluster, Origin::Create);
+    manifest.users = access::users(cluster).await?;
     // Before and after the topics, so that each finds its policy even if that is new or just being replaced.
     let mut policies = access::policies(cluster).await?;
-    let (topics, omitted) = cut::topics(cluster).await?;
+    let (topics, omitted) = Box::pin(cut::topics(cluster)).await?;
     policies.extend(access::policies(cluster).await?);
-    let mut manifest = Manifest { id, cluster: cluster.id(), users, policies, topics, omitted };
-    let copier = Copier { location, meter, is_outage: !manifest.partial().is_empty() };
-    let replaced =
-        if options.dry_run { Vec::new() } else { copier.repair(cluster, &manifest, damaged).await? };
-    for (dir, chunk) in replaced.iter().filter_map(|path| Chunk::parse(path)) {
-        stored.entry(dir.to_owned()).or_default().push(chunk);
+    (manifest.policies, manifest.omitted) = (access::encode_policies(policies), omitted);
+    let mut backup = Backup { id: Id::Round(uploader.round), manifest, topics, store: View::Plain(location) };
+    let copier = Copier { uploader: &uploader, meter, is_outage: !backup.summary().partial.is_empty() };
+    let mut replaced = BTreeSet::new();
+    if !options.dry_run {
+        replaced = Box::pin(copier.repair(cluster, &backup, &marks, &mut stored)).await?;
     }
-    let (jobs, mut new_records) = jobs_of(manifest.topics.values_mut(), &stored);
+    stored.values_mut().for_each(|pieces| pieces.retain(|piece| !marks.damaged.contains(&piece.remote)));
+    let (jobs, mut new_records) = jobs_of(backup.topics.values_mut(), &stored);
     if options.dry_run {
-        let mut summary = Summary { gaps: Vec::new(), ..manifest.summary() };
+        let mut summary = Summary { gaps: Vec::new(), ..backup.summary() };
         summary.records += new_records;
         return Ok(Created { summary, new_records, replaced });
     }
     copier.copy_all(cluster, jobs, new_records).await?;
-    for (name, topic) in &mut manifest.topics {
+    for (name, topic) in &mut backup.topics {
         for _ in 0..RECUTS_MAX {
             let Some(later) = cut::after_compaction(cluster, name, topic, copier.is_outage).await? else {
                 break;
             };
-            for content in std::mem::replace(topic, later).contents {
-                stored.entry(content.dir).or_default().extend(content.chunks);
-            }
+            add_pieces(&mut stored, &std::mem::replace(topic, later));
             let export = topic.export.clone();
             let (jobs, records) = jobs_of([&mut *topic], &stored);
             cut::without_compaction(cluster, &export, copier.copy_all(cluster, jobs, records)).await?;
             new_records += records;
         }
     }
-    let summary = manifest.summary();
+    let mut summary = backup.summary();
     if !summary.gaps.is_empty() && !options.allow_gaps && !copier.is_outage {
         return Err(Error::Incomplete(summary.gaps));
     }
-    location.put_manifest(&manifest).await?;
+    summary.id = Box::pin(finish(&uploader, backup)).await?.to_string();
     Ok(Created { summary, new_records, replaced })
 }
 
-/// A segment to copy, with its opening time and the objects that the location has of it.
-type Job<'a> = (WallTime, SegmentId, &'a mut Content, &'a [Chunk]);
+/// A manifest in a cluster's location would fence that cluster.
+async fn next_round(location: &Location) -> Result<u64> {
+    let round = catalog::rounds(location).await?.last().map_or(1, |last| last + 1);
+    if catalog::is_owned(location).await? {
+        let advice = "choose another location, or run `malachi tier backup`";
+        return Err(Error::Location(format!("{} is a cluster's tiered storage; {advice}", location.name())));
+    }
+    Ok(round)
+}
 
-/// The segments that the location does not have in full, and the number of offsets that it lacks.
-fn jobs_of<'a>(
-    topics: impl IntoIterator<Item = &'a mut Topic>,
-    stored: &'a BTreeMap<String, Vec<Chunk>>,
-) -> (Vec<Job<'a>>, u64) {
+/// Writes the exports and the manifest, and returns its number.
+async fn finish(uploader: &Uploader, Backup { mut manifest, topics, .. }: Backup<'_>) -> Result<u64> {
+    let (location, mut topics) = (&uploader.location, Vec::from_iter(topics.into_values()));
+    for Topic { export, .. } in &mut topics {
+        export.set_segments(export.segments().map(|(id, row)| (id, row.without_remote())).collect());
+    }
+    let exports = exports::write(location, uploader.new_name(), Sizes::default(), topics).await?;
+    manifest.shards.push(Shard { vnode: None, exports, behind_since: None });
+    loop {
+        // Another backup may have finished meanwhile.
+        manifest.round = next_round(location).await?;
+        if manifest::create(location, &manifest).await? == Outcome::Confirmed {
+            return repair::mirror(location, manifest.round).await.and(Ok(manifest.round));
+        }
+    }
+}
+
+/// The pieces of the cluster's backups since its last complete one, and the intact ones of unfinished backups.
+async fn inventory(uploader: &Uploader) -> Result<(Stored, Marks)> {
+    let (location, mut stored, mut finished) = (&uploader.location, Stored::new(), 0);
+    let mut listed = None;
+    for round in catalog::rounds(location).await?.into_iter().rev() {
+        if catalog::manifest(location, round).await?.is_none_or(|it| it.cluster != uploader.cluster) {
+            continue;
+        }
+        let backup = match Backup::load(location, &Id::Round(round)).await {
+            Err(Error::Damaged(_)) => continue,
+            backup => backup?,
+        };
+        backup.topics.values().for_each(|topic| add_pieces(&mut stored, topic));
+        if listed.is_none() {
+            (finished, listed) = (round, Some(Inventory::list(location, &backup.manifest).await?));
+        }
+        if backup.summary().partial.is_empty() {
+            break;
+        }
+    }
+    let mut marks = Marks::read(location).await?;
+    let remotes = stored.values().flatten().map(|piece| piece.remote);
+    marks.damaged.extend(remotes.filter(|remote| listed.as_ref().is_some_and(|listed| !listed.has(remote))));
+    for Entry { piece, opened_at } in
+        upload::discover(location, |name| name.round > finished && uploader.is_own(name)).await?
+    {
+        if upload::unless_damaged(upload::verify(location, &piece.remote).await.map(|()| true))? {
+            stored.entry((piece.remote.seed, opened_at)).or_default().push(piece);
+        }
+    }
+    Ok((stored, marks))
+}
+
+fn add_pieces(stored: &mut Stored, topic: &Topic) {
+    for (_, row, content) in topic.segments() {
+        for piece in content.pieces {
+            let known = stored.entry((piece.remote.seed, row.opened_at)).or_default();
+            if !known.contains(&piece) {
+                known.push(piece);
+            }
+        }
+    }
+}
+
+/// A segment's id at its upload. Folding changes the row's own.
+fn seed(id: SegmentId, row: &Segment) -> SegmentId {
+    row.remote.as_ref().map_or(id, |remote| remote.seed)
+}
+
+/// A segment with gaps to fill.
+type Job<'a> = (SegmentId, &'a Segment, &'a mut Content);
+
+/// Reuses the stored pieces. Returns the segments that are still incomplete, and the number of offsets they lack.
+fn jobs_of<'a>(topics: impl IntoIterator<Item = &'a mut Topic>, stored: &Stored) -> (Vec<Job<'a>>, u64) {
     let (mut jobs, mut new_records) = (Vec::new(), 0);
     for topic in topics {
-        for ((id, row), content) in topic.export.segments().zip(&mut topic.contents) {
-            let stored = stored.get(&content.dir).map_or(&[][..], Vec::as_slice);
-            if reuse(content, content.start, stored) < content.end {
-                new_records += content.end - content.copied_end();
-                jobs.push((row.opened_at, id, content, stored));
+        for ((id, row), content) in topic.export.segments().zip(topic.contents.values_mut()) {
+            let mut pieces = stored.get(&(seed(id, row), row.opened_at)).cloned().unwrap_or_default();
+            pieces.sort_by_key(|piece| (piece.offsets.start, std::cmp::Reverse(piece.offsets.end)));
+            for piece in pieces {
+                let next = content.pieces.last().map_or(row.start, |last| last.offsets.end);
+                if piece.offsets.start >= next && piece.offsets.end <= content.end {
+                    content.pieces.push(piece);
+                }
             }
+            let lacking: u64 = content.gaps(row.start).map(|gap| gap.end.since(gap.start)).sum();
+            new_records += lacking;
+            jobs.extend((lacking > 0).then_some((id, row, content)));
         }
     }
     (jobs, new_records)
 }
 
-/// Takes over the objects of earlier backups, finished or not, as far as they are contiguous from `next`.
-/// Returns their end.
-fn reuse(content: &mut Content, mut next: u64, stored: &[Chunk]) -> u64 {
-    loop {
-        let fitting = stored.iter().filter(|chunk| chunk.start == next && chunk.end <= content.end);
-        let Some(longest) = fitting.max_by_key(|chunk| chunk.end) else { return next };
-        content.chunks.push(*longest);
-        next = longest.end;
-    }
-}
-
 struct Copier<'a> {
-    location: &'a Location,
+    uploader: &'a Uploader,
     meter: &'a Meter,
     /// Whether unreachable records are a gap instead of an error.
     is_outage: bool,
@@ -133,105 +220,118 @@ struct Copier<'a> {
 impl Copier<'_> {
     async fn copy_all(&self, cluster: &Cluster, mut jobs: Vec<Job<'_>>, records: u64) -> Result<()> {
         // Retention deletes the oldest segments first.
-        jobs.sort_by_key(|(opened_at, ..)| *opened_at);
+        jobs.sort_by_key(|(_, row, _)| row.opened_at);
         self.meter.begin("copying", records);
         cluster
-            .for_each(jobs, async |cluster, (_, id, content, stored)| {
-                self.copy(cluster, id, content, stored).await
+            .share(jobs, async |cluster, jobs| {
+                let mut writer = self.uploader.writer();
+                for (id, row, content) in jobs {
+                    for gap in Vec::from_iter(content.gaps(row.start)) {
+                        content.pieces.extend(self.copy(cluster, &mut writer, id, row, gap).await?);
+                    }
+                    content.pieces.sort_by_key(|piece| piece.offsets.start);
+                    self.uploader.flush(&mut writer, UPLOAD_BYTES_MIN).await?;
+                }
+                self.uploader.flush(&mut writer, 1).await
             })
             .await
     }
 
-    /// Replaces the `damaged` objects whose whole content is still available, and returns their paths.
+    /// Replaces the damaged pieces whose whole content is still available, and returns their paths.
     async fn repair(
         &self,
         cluster: &Cluster,
-        manifest: &Manifest,
-        damaged: BTreeSet<String>,
-    ) -> Result<Vec<String>> {
+        backup: &Backup<'_>,
+        marks: &Marks,
+        stored: &mut Stored,
+    ) -> Result<BTreeSet<String>> {
         self.meter.begin("replacing damaged objects", 0);
-        let segments = manifest.topics.values().flat_map(|topic| topic.segments());
-        let by_dir: BTreeMap<_, _> = segments.map(|(id, _, it)| (it.dir.as_str(), (id, it.end))).collect();
-        let mut replaced = Vec::new();
-        for path in damaged {
-            let parts = if let Some((dir, chunk)) = Chunk::parse(&path)
-                && let Some((segment, _)) = by_dir.get(dir).filter(|(_, end)| chunk.end <= *end)
+        let (location, mut replaced) = (&self.uploader.location, BTreeSet::new());
+        for round in &marks.rounds {
+            replaced.extend(repair::mirror(location, *round).await?);
+        }
+        for (id, row, content) in backup.topics.values().flat_map(Topic::segments) {
+            let pieces = stored.get_mut(&(seed(id, row), row.opened_at)).into_iter().flatten();
+            for old in pieces.filter(|it| marks.damaged.contains(&it.remote) && it.offsets.end <= content.end)
             {
-                let (found, parts) = self.fetch(cluster, *segment, chunk).await?;
-                (found.path(dir) == path).then_some(parts)
-            } else {
-                self.location.other_copy(&path).await?.map(|bytes| vec![bytes])
-            };
-            if let Some(parts) = parts {
-                self.location.replace(&path, parts.into_iter().collect()).await?;
-                replaced.push(path);
+                let mut writer = self.uploader.writer();
+                let mut pieces = self.copy(cluster, &mut writer, id, row, old.offsets.clone()).await?;
+                if let Some(new) = pieces.pop_if(|new| new.offsets == old.offsets) {
+                    writer.finish().await?;
+                    repair::mark(location, &[&old.remote, &new.remote].map(repair::name).join(".")).await?;
+                    replaced.insert(upload::path(old.remote.upload, old.remote.index.part));
+                    *old = new;
+                }
             }
         }
         Ok(replaced)
     }
 
-    /// Copies the rest of a segment, except for its lost batches.
+    /// Copies some offsets of a segment. Lost batches lie between the pieces.
     async fn copy(
         &self,
         cluster: &Cluster,
-        segment: SegmentId,
-        content: &mut Content,
-        stored: &[Chunk],
-    ) -> Result<()> {
-        let mut next = content.copied_end();
-        while next < content.end {
-            let limit = Chunk { start: next, end: content.end, bytes: CHUNK_BYTES };
-            let (chunk, parts) = self.fetch(cluster, segment, limit).await?;
-            if parts.is_empty() {
-                // An earlier backup may have what the cluster has lost since.
-                let kept = stored.iter().map(|chunk| chunk.start).filter(|start| *start > next);
-                next = kept.fold(self.gap_end(cluster, segment, limit).await?, u64::min);
+        writer: &mut Writer<'_, Location>,
+        id: SegmentId,
+        row: &Segment,
+        offsets: Range<Offset>,
+    ) -> Result<Vec<Piece>> {
+        let (uploaded, seed) = (Content::of_row(row).pieces, seed(id, row));
+        let mut remote = Reader::new(cluster, &uploaded, offsets.clone(), id);
+        let (mut pieces, mut next) = (Vec::new(), None);
+        loop {
+            let batches = if row.is_evicted() {
+                remote.read().await?
             } else {
-                self.location.put(&chunk.path(&content.dir), parts.into_iter().collect()).await?;
-                content.chunks.push(chunk);
-                next = chunk.end;
+                self.fetch(cluster, id, next.unwrap_or(offsets.start)..offsets.end).await?
+            };
+            let start = batches.as_ref().map(|batches| batches[0].header.base_offset);
+            if next.is_some() && start != next {
+                pieces.push(writer.end().await?);
             }
-            next = reuse(content, next, stored);
-        }
-        Ok(())
-    }
-
-    /// Where the cluster can read `rest` again, or else its end.
-    async fn gap_end(&self, cluster: &Cluster, segment: SegmentId, rest: Chunk) -> Result<u64> {
-        if cluster.is_previous_release() {
-            return Ok(rest.end);
-        }
-        let timeout = if self.is_outage { Duration::ZERO } else { RETRY_TIMEOUT };
-        match cluster.step_within(timeout, Request::GapEnd { segment, from: Offset(rest.start) }).await {
-            Ok(Response::GapEnd(end)) if end.0 >= rest.start => Ok(end.0),
-            Ok(_) => Err(Error::bad_response()),
-            Err(error) if error.is_gone() || self.is_outage && error.is(Reason::Unavailable) => Ok(rest.end),
-            Err(error) => Err(error),
+            let Some((mut batches, start)) = batches.zip(start) else { return Ok(pieces) };
+            if next != Some(start) {
+                writer.begin(seed, row.opened_at, start);
+            }
+            next = batches.last().map(|last| last.header.end_offset());
+            if seed != id {
+                portable::reseed(&mut batches, Seed::of(id), Seed::of(seed));
+            }
+            self.meter.transfer(&batches).await;
+            writer.push(batches).await?;
         }
     }
 
-    /// Reads frames from the start of `limit` until they reach its end, its size or a gap.
+    /// The first batches within `rest` that the cluster can read.
     async fn fetch(
         &self,
         cluster: &Cluster,
         segment: SegmentId,
-        limit: Chunk,
-    ) -> Result<(Chunk, Vec<Bytes>)> {
-        let timeout = if self.is_outage { OUTAGE_READ_TIMEOUT } else { RETRY_TIMEOUT };
-        let (mut chunk, mut parts) = (Chunk { end: limit.start, bytes: 0, ..limit }, Vec::new());
-        while chunk.end < limit.end && chunk.bytes < limit.bytes {
-            let from = chunk.end;
-            let (frames, mut batches) = match cluster.read(segment, Offset(from), timeout).await {
-                Err(error) if error.is_gone() || self.is_outage && error.is(Reason::Unavailable) => break,
-                read => read?,
-            };
-            batches.retain(|batch| batch.header.end_offset().0 <= limit.end);
-            let len: usize = batches.iter().map(portable::len).sum();
-            chunk.end = batches.last().ok_or_else(Error::bad_response)?.header.end_offset().0;
-            chunk.bytes += len as u64;
-            parts.push(frames.slice(..len));
-            self.meter.transfer(chunk.end - from, len as u64).await;
+        mut rest: Range<Offset>,
+    ) -> Result<Option<Vec<Batch>>> {
+        let (read_timeout, gap_timeout) = if self.is_outage {
+            (OUTAGE_READ_TIMEOUT, Duration::ZERO)
+        } else {
+            (RETRY_TIMEOUT, RETRY_TIMEOUT)
+        };
+        let is_gap = |error: &Error| error.is_gone() || self.is_outage && error.is(Reason::Unavailable);
+        while !rest.is_empty() {
+            match cluster.read(segment, rest.start, read_timeout).await {
+                Ok(mut batches) => {
+                    batches.retain(|batch| batch.header.end_offset() <= rest.end);
+                    return if batches.is_empty() { Err(Error::bad_response()) } else { Ok(Some(batches)) };
+                }
+                Err(error) if !is_gap(&error) => return Err(error),
+                Err(_) if cluster.is_previous_release() => break,
+                Err(_) => {}
+            }
+            match cluster.step_within(gap_timeout, Request::GapEnd { segment, from: rest.start }).await {
+                Ok(Response::GapEnd(end)) if end >= rest.start => rest.start = end,
+                Ok(_) => return Err(Error::bad_response()),
+                Err(error) if is_gap(&error) => break,
+                Err(error) => return Err(error),
+            }
         }
-        Ok((chunk, parts))
+        Ok(None)
     }
 }

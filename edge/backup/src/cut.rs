@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use archive::exports::{Content, Topic};
 use futures_util::future::select;
 use metadata::vnode::{Export, Segment};
 use storage::format::batch::{Flags, Header};
@@ -22,13 +23,12 @@ use wire::Reason;
 use wire::backup::{Request, Response, SEEK_HIGH_WATERMARK};
 
 use crate::cluster::{Cluster, RETRY_PAUSE, retry_within};
-use crate::manifest::{Content, Topic};
 use crate::{Error, Result, text};
 
 /// A refusal that lasts this long is an outage, not an election or a failover.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns the available topics with the ends of their segments and no chunks yet, and describes the others.
+/// Returns the available topics with the ends of their segments and no pieces yet, and describes the others.
 pub(crate) async fn topics(cluster: &Cluster) -> Result<(BTreeMap<String, Topic>, Vec<String>)> {
     let (names, omitted) = names(cluster).await?;
     let mut pending = Vec::new();
@@ -58,15 +58,15 @@ pub(crate) async fn topics(cluster: &Cluster) -> Result<(BTreeMap<String, Topic>
     Ok((topics, omitted))
 }
 
-/// A later cut with the same group positions, if compaction has replaced a segment that `old` still lacks. The
-/// replacement alone would not do: the records that supersede its missing ones may lie beyond the old cut.
+/// A later cut with the same group positions, if compaction or folding has replaced a segment that `old` lacks.
+/// The replacement alone would not do: the records that supersede its missing ones may lie beyond the old cut.
 pub(crate) async fn after_compaction(
     cluster: &Cluster,
     name: &str,
     old: &Topic,
     is_outage: bool,
 ) -> Result<Option<Topic>> {
-    let lacking = old.segments().filter(|(.., content)| content.gaps().next().is_some());
+    let lacking = old.segments().filter(|(_, row, content)| content.gaps(row.start).next().is_some());
     let lacking: Vec<_> = lacking.map(|(id, row, _)| (id, row.start)).collect();
     if lacking.is_empty() {
         return Ok(None);
@@ -156,19 +156,18 @@ async fn topic(cluster: &Cluster, name: &str, is_outage: bool) -> Result<Option<
     for (id, start) in unconfirmed {
         ends.insert(id, readable_end(cluster, &mut export, id, start).await?);
     }
-    let cluster_id = cluster.id();
+    let mut unfolded = Vec::new();
+    for (id, row) in export.segments().filter(|(_, row)| row.is_folded()) {
+        unfolded.extend(archive::restore::unfold(cluster, id, row).await?);
+    }
+    export.set_segments(unfolded);
     let content = |(id, row): (SegmentId, &Segment)| {
         let end = row.end().or_else(|| ends.get(&id).copied())?;
-        // A node that is started from an old copy of its directories reuses segment numbers.
-        let dir = format!("data/{cluster_id}/{id}-{}", row.opened_at.0);
-        Some(Content { dir, start: row.start.0, end: end.0, chunks: Vec::new() })
+        Some((id, Content::new(end, Vec::new())))
     };
     let contents = export.segments().map(content).collect::<Option<_>>();
-    Ok(Some(Topic {
-        export,
-        is_end_unconfirmed,
-        contents: contents.ok_or(client::Error::Refused(Reason::Unavailable))?,
-    }))
+    let contents = contents.ok_or(client::Error::Refused(Reason::Unavailable))?;
+    Ok(Some(Topic { is_end_unconfirmed, ..Topic::new(export, contents) }))
 }
 
 /// The committed ends of the segments that existed before this call.
@@ -202,7 +201,7 @@ async fn readable_end(
 ) -> Result<Offset> {
     loop {
         match cluster.read(segment, end, Duration::ZERO).await {
-            Ok((_, batches)) => {
+            Ok(batches) => {
                 let last = &batches.last().expect("a read has a batch").header;
                 // The vnode may have opened a ledger after the export, and cannot be asked now.
                 if batches.iter().any(|batch| is_transactional(&batch.header)) {

@@ -2,31 +2,33 @@
 //!
 //! Batches are copied as they are stored, so offsets, append times and group positions stay exact.
 //!
-//! - Objects never change, and a data object's name says what it holds. A backup copies only what the location
-//!   lacks, which makes it both incremental and resumable. It rewrites the objects that failed a verification.
+//! - The format and the restore plan are those of `archive`, which the broker's backup rounds use too.
+//! - A backup copies only what the location lacks, which makes it both incremental and resumable.
 //! - The manifest is written last. Without one, there is no backup.
-//! - A restore verifies every object that it needs before it writes anything.
+//! - A restore verifies every object that it copies before it writes anything.
 //! - A restored topic appears at once, with all its records and positions, or not at all.
 
 mod access;
+mod catalog;
 mod cluster;
 mod create;
 mod cut;
-mod location;
-mod manifest;
+mod legacy;
 mod meter;
+mod repair;
 mod restore;
+mod uploader;
 mod verify;
 
+pub use catalog::{Summary, list};
 pub use cluster::Cluster;
 pub use create::{CreateOptions, Created, create};
 pub use location::Location;
-pub use manifest::Summary;
 pub use meter::Meter;
 pub use restore::{RestoreOptions, Restored, restore};
 pub use verify::verify;
 
-/// Segments in progress at once. Each holds one data object in memory.
+/// Segments in progress at once. Each holds one part of an upload in memory.
 const WORKERS: usize = 6;
 /// Most objects or segments that one error names.
 const NAMES_MAX: usize = 100;
@@ -68,7 +70,9 @@ impl Error {
 
     /// Whether a read failed because the cluster no longer has the records.
     fn is_gone(&self) -> bool {
-        self.is(wire::Reason::NoSuchRange) || self.is(wire::Reason::DataLoss)
+        self.is(wire::Reason::NoSuchRange)
+            || self.is(wire::Reason::DataLoss)
+            || self.is(wire::Reason::ObjectUnreadable)
     }
 
     /// Whether the broker answered, and may answer differently soon.
@@ -76,6 +80,7 @@ impl Error {
         let Self::Broker(error) = self else { return false };
         error
             .reason()
+            .filter(|reason| *reason != wire::Reason::ObjectUnreadable)
             .is_some_and(|reason| matches!(reason.retry(), wire::Retry::BackOff | wire::Retry::Soon))
     }
 
@@ -84,12 +89,15 @@ impl Error {
     }
 }
 
-impl From<object_store::Error> for Error {
-    fn from(error: object_store::Error) -> Self {
-        let causes = std::iter::successors(std::error::Error::source(&error), |cause| cause.source());
-        let (text, root) = (error.to_string(), causes.last().map(ToString::to_string).unwrap_or_default());
-        Self::Location(if text.contains(&root) { text } else { format!("{text}: {root}") })
+impl From<archive::StoreError> for Error {
+    fn from(error: archive::StoreError) -> Self {
+        Self::Location(error.detail)
     }
+}
+
+fn wall_time(time: std::time::SystemTime) -> types::WallTime {
+    let millis = time.duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_millis();
+    types::WallTime(millis.try_into().unwrap_or(u64::MAX))
 }
 
 fn join(names: &[String]) -> String {

@@ -5,6 +5,7 @@ use std::fmt;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
+use storage::format::batch::Batch;
 use tokio::time::{Instant, sleep_until};
 
 /// The progress of one command. It displays as a status line.
@@ -52,7 +53,9 @@ impl Meter {
     }
 
     /// Waits until the rate limit allows a transfer, and counts it.
-    pub(crate) async fn transfer(&self, records: u64, bytes: u64) {
+    pub(crate) async fn transfer(&self, batches: &[Batch]) {
+        let records = batches.iter().map(|batch| u64::from(batch.header.record_count)).sum();
+        let bytes: u64 = batches.iter().map(|batch| batch.header.frame_len()).sum();
         if let Some(rate) = self.bytes_per_second {
             let cost = Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);
             self.paid_at.set(self.paid_at.get().max(Instant::now()) + cost);

@@ -70,6 +70,11 @@ pub(crate) fn size_cell(bytes: u64) -> String {
     }
 }
 
+/// Unix milliseconds in the format of RFC 3339, to the second.
+pub(crate) fn time_cell(millis: u64) -> Option<String> {
+    OffsetDateTime::from_unix_timestamp((millis / 1000).cast_signed()).ok()?.format(&Rfc3339).ok()
+}
+
 /// A duration for a table: with units on a terminal, and in milliseconds for scripts.
 pub(crate) fn duration_cell(millis: u64) -> String {
     const DAY_MS: u64 = 86_400_000;

@@ -156,7 +156,10 @@ impl Error {
         self.is_connection_lost()
             || matches!(
                 self,
-                Self::Tls(_) | Self::Refused(Reason::OidcMisconfigured | Reason::MemberNameTaken)
+                Self::Tls(_)
+                    | Self::Refused(
+                        Reason::OidcMisconfigured | Reason::MemberNameTaken | Reason::ObjectStoreUnavailable
+                    )
             )
             || self.reason().is_some_and(|reason| is_outage(reason) || is_connection_limit(reason))
     }

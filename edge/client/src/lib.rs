@@ -57,7 +57,7 @@ pub use tcp::{
 pub use tcp::{Tls, TlsConfigError, TlsFiles};
 pub use types::Compression;
 pub use types::record::{Header, Record};
-pub use types::{ControlPlaneId as ClusterId, NodeId, RecordId, VnodeId};
+pub use types::{ControlPlaneId as ClusterId, NodeId, RecordId, TopicId, VnodeId};
 pub use wire::request::{
     Depth, Fetch, NodeChange, Produce, ProduceBatch, ProduceIdempotent, Subject, Subscribe,
 };
@@ -70,4 +70,5 @@ pub use wire::response::{
     TopicState, TopicSummaries, TopicSummary, UpgradeBlocker, UpgradeStatus, UserDetails, UserDetailsPage,
     UserPage, UserV2, Verdict, VnodeInfo, VnodeMove,
 };
-pub use wire::{Effect, Payload, Reason, Request, Response, Retry, Str, features};
+pub use wire::trash::{TrashPage, TrashedTopic};
+pub use wire::{Effect, Payload, Reason, Request, Response, Retry, Str, features, tier, tier_status};

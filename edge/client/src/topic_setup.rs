@@ -39,6 +39,12 @@ pub struct TopicSettings {
     /// Whether to keep only the last record of each key. A compacted topic expires no records, unless a
     /// retention limit is given together with this.
     pub compact: Option<bool>,
+    /// Whether new records are uploaded and backed up, if the cluster has a location.
+    pub tier: Option<bool>,
+    /// Age at which uploaded segments leave the disks, in milliseconds.
+    pub local_max_age_ms: Option<Limit>,
+    /// Size of a range above which its oldest uploaded segments leave the disks, in bytes.
+    pub local_max_bytes: Option<Limit>,
     /// Further settings by Kafka's names, such as `cleanup.policy`. `None` returns one to its default.
     pub named: Vec<(String, Option<String>)>,
 }
@@ -118,6 +124,8 @@ impl TopicSettings {
             (RETENTION_MS, self.retention_ms),
             (RETENTION_TOPIC_BYTES, self.retention_bytes),
             (REPLICAS, replicas),
+            ("local.retention.ms", self.local_max_age_ms),
+            ("local.retention.bytes", self.local_max_bytes),
         ];
         let given = all
             .into_iter()
@@ -127,7 +135,14 @@ impl TopicSettings {
             [self.retention_ms, self.retention_bytes].iter().any(|it| matches!(it, Some(Limit::Max(_))));
         let policy = Bytes::from(if has_limit { "compact,delete" } else { "compact" });
         let policy = self.compact.map(|compact| (CLEANUP_POLICY.into(), compact.then_some(policy)));
-        SettingChanges(given.chain(named).chain(policy).collect())
+        // A recall sets the second one, which would turn a later `tier: false` into another recall.
+        let tier = self.tier.into_iter().flat_map(|is_on| {
+            [
+                ("remote.storage.enable".into(), Some(is_on.to_string().into())),
+                ("remote.log.delete.on.disable".into(), None),
+            ]
+        });
+        SettingChanges(given.chain(named).chain(policy).chain(tier).collect())
     }
 
     /// Whether these settings ask for compaction, in either way.
@@ -342,7 +357,7 @@ pub enum Change<'a> {
 /// The records of one topic that are beyond a lowered limit. An active segment counts as a whole.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Loss {
-    /// The topic's name.
+    /// The topic's name, followed by its id if it is in the trash.
     pub topic: String,
     /// Number of records.
     pub records: u64,
@@ -357,6 +372,7 @@ pub async fn preview<R: Requester>(
     broker: &mut R,
     change: Change<'_>,
 ) -> Result<Vec<Loss>, SetupError<R::Error>> {
+    let mut losses = Vec::new();
     let (topics, change) = match change {
         Change::Alter(topic, settings) => {
             settings.check::<R::Error>(32)?;
@@ -371,10 +387,13 @@ pub async fn preview<R: Requester>(
             let json = Bytes::copy_from_slice(json.as_bytes());
             let lowered =
                 read_json(broker, Request::PreviewPolicy { name: text(name), json: json.clone() }).await?;
+            for (label, loss) in lowered["trash"].as_object().into_iter().flatten() {
+                losses.push(parse_loss::<R>(label.clone(), loss)?);
+            }
             (strings(&lowered["topics"]), RetentionChange::Define(json))
         }
     };
-    let (mut losses, is_listed) = (Vec::new(), matches!(change, RetentionChange::Define(_)));
+    let is_listed = matches!(change, RetentionChange::Define(_));
     for topic in topics {
         match loss_of(broker, topic, &change).await {
             Err(error) if is_listed && R::is_refusal(&error, Reason::NoSuchTopic) => {}
@@ -398,6 +417,10 @@ async fn loss_of<R: Requester>(
         let active = active_segments(broker, &topic).await?;
         loss = read_json(broker, request(active)).await?;
     }
+    parse_loss::<R>(topic, &loss)
+}
+
+fn parse_loss<R: Requester>(topic: String, loss: &Value) -> Result<Loss, R::Error> {
     let number = |key: &str| loss[key].as_u64().ok_or_else(|| R::refusal(Reason::InternalError));
     Ok(Loss {
         topic,

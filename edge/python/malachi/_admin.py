@@ -97,9 +97,14 @@ class Admin:
         for note in await self._result(self._native().alter_topic(topic, values, pinned), topic=topic):
             warnings.warn(note, stacklevel=2)
 
-    async def delete_topic(self, topic: str) -> None:
-        """Deletes a topic with its records and consumer groups."""
-        await self._result(self._native().delete_topic(topic), topic=topic)
+    async def delete_topic(self, topic: str, *, purge: bool = False) -> None:
+        """Moves a topic to the trash, with its records and consumer groups. `purge` deletes it for good."""
+        delete = self._native().purge_topic if purge else self._native().delete_topic
+        await self._result(delete(topic), topic=topic)
+
+    async def undelete_topic(self, topic: str) -> None:
+        """Takes the last topic that had this name out of the trash."""
+        await self._result(self._native().undelete_topic(topic), topic=topic)
 
     async def list_topics(self, prefix: str = "") -> list[str]:
         """Returns the names that start with `prefix`, sorted."""

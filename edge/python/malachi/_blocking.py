@@ -202,6 +202,7 @@ class Admin(_Wrapper[aio.Admin]):
     create_topic = _blocking(aio.Admin.create_topic)
     alter_topic = _blocking(aio.Admin.alter_topic)
     delete_topic = _blocking(aio.Admin.delete_topic)
+    undelete_topic = _blocking(aio.Admin.undelete_topic)
     list_topics = _blocking(aio.Admin.list_topics)
     describe_topic = _blocking(aio.Admin.describe_topic)
     split_range = _blocking(aio.Admin.split_range)

@@ -76,6 +76,14 @@ impl Admin {
         self.run(|client| async move { Ok(client.delete_topic(&topic).await?) })
     }
 
+    fn purge_topic(&self, topic: String) -> Result<Call> {
+        self.run(|client| async move { Ok(client.purge_topic(&topic, false).await?) })
+    }
+
+    fn undelete_topic(&self, topic: String) -> Result<Call> {
+        self.run(|client| async move { Ok(client.undelete_topic(&topic, None).await?) })
+    }
+
     fn list_topics(&self, prefix: String) -> Result<Call> {
         self.run(|client| async move {
             Ok(Vec::from_iter(client.topics(&prefix).await?.iter().map(|topic| text(&topic.name))))

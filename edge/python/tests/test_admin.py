@@ -36,6 +36,8 @@ def test_topics(client):
     assert admin.list_topics("manage") == ["managed"]
     admin.delete_topic("managed")
     assert admin.list_topics("manage") == []
+    admin.undelete_topic("managed")
+    admin.delete_topic("managed", purge=True)
 
 
 def test_topic_kinds_and_settings(client, topic):

@@ -45,6 +45,8 @@ pub(crate) enum Kind {
     TopicSealed,
     TopicAltered,
     TopicDeleted,
+    TopicUndeleted,
+    TopicPurged,
     RecordsDeleted,
     RangeSplit,
     RangesMerged,
@@ -65,11 +67,12 @@ pub(crate) enum Kind {
     PasswordHashesExported,
     TopicExported,
     TopicRestored,
+    TierChanged,
     ConfigValidationFailed,
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 43] = [
+    pub(crate) const ALL: [Self; 46] = [
         Self::AuthSuccess,
         Self::AuthFailure,
         Self::AuthLockout,
@@ -92,6 +95,8 @@ impl Kind {
         Self::TopicSealed,
         Self::TopicAltered,
         Self::TopicDeleted,
+        Self::TopicUndeleted,
+        Self::TopicPurged,
         Self::RecordsDeleted,
         Self::RangeSplit,
         Self::RangesMerged,
@@ -112,6 +117,7 @@ impl Kind {
         Self::PasswordHashesExported,
         Self::TopicExported,
         Self::TopicRestored,
+        Self::TierChanged,
         Self::ConfigValidationFailed,
     ];
 
@@ -140,6 +146,8 @@ impl Kind {
             Self::TopicSealed => "topic_sealed",
             Self::TopicAltered => "topic_altered",
             Self::TopicDeleted => "topic_deleted",
+            Self::TopicUndeleted => "topic_undeleted",
+            Self::TopicPurged => "topic_purged",
             Self::RecordsDeleted => "records_deleted",
             Self::RangeSplit => "range_split",
             Self::RangesMerged => "ranges_merged",
@@ -160,6 +168,7 @@ impl Kind {
             Self::PasswordHashesExported => "password_hashes_exported",
             Self::TopicExported => "topic_exported",
             Self::TopicRestored => "topic_restored",
+            Self::TierChanged => "tier_changed",
             Self::ConfigValidationFailed => "config_validation_failed",
         }
     }
@@ -289,6 +298,12 @@ impl Change {
                 Self::named(Kind::RangeSplit, topic).with("range", range.to_string()).with("force", true)
             }
             Wire::SealTopic { topic } => Self::named(Kind::TopicSealed, topic),
+            Wire::UndeleteTopic { topic, id } => {
+                Self::named(Kind::TopicUndeleted, topic).with("id", id.map(|id| id.to_string()))
+            }
+            Wire::PurgeTopic { topic, id, force } => Self::named(Kind::TopicPurged, topic)
+                .with("id", id.map(|id| id.to_string()))
+                .with("force", *force),
             Wire::DeleteTopic { topic } => Self::named(Kind::TopicDeleted, topic),
             Wire::ForceDeleteTopic { topic } => Self::named(Kind::TopicDeleted, topic).with("force", true),
             Wire::SplitRange { topic, range } => {
@@ -339,12 +354,31 @@ impl Change {
             Wire::Reshard { to, dry_run: false } => Self::new(Kind::RingResharded, b"").with("vnodes", *to),
             Wire::Rebalance { dry_run: false } => Self::new(Kind::VnodesRebalanced, b""),
             Wire::EnableFlag { flag, dry_run: false } => Self::named(Kind::FlagEnabled, flag),
+            Wire::Tier(step) => Self::of_tier(step),
             Wire::FinalizeUpgrade => Self::new(Kind::UpgradeFinalized, b""),
             Wire::Backup(Step::PasswordHashes) => Self::new(Kind::PasswordHashesExported, b""),
             Wire::Backup(Step::Export { topic }) => Self::new(Kind::TopicExported, topic),
             Wire::Backup(Step::Publish { topic, .. }) => Self::new(Kind::TopicRestored, topic),
             _ => return None,
         })
+    }
+
+    fn of_tier(step: &wire::tier::Request) -> Self {
+        use wire::tier::Request as R;
+        let new = |step: &str, object: &[u8]| Self::new(Kind::TierChanged, object).with("step", step);
+        // A location is refused if it has credentials, and the log must not show them.
+        let at = |step, name: &str| new(step, name.rsplit('@').next().unwrap_or_default().as_bytes());
+        match step {
+            R::Enable { location, without_delete } => {
+                at("enable", location).with("without_delete", *without_delete)
+            }
+            R::Disable => new("disable", b""),
+            R::BackUpNow => new("backup", b""),
+            R::Recall { topic } => new("recall", topic.as_deref().unwrap_or_default()),
+            R::TakeOver { location, .. } => at("take_over", location.as_deref().unwrap_or_default()),
+            R::FinishTakeOver => new("finish_take_over", b""),
+            R::DropManifest { round } => new("drop_manifest", b"").with("round", *round),
+        }
     }
 
     pub(crate) fn of_password(change: &NewPassword) -> Self {
@@ -434,6 +468,7 @@ fn failure_reason(reply: &Reply) -> Option<Reason> {
     }
     match reply {
         Reply::Failed(reason) => Some(*reason),
+        Reply::Ok(Payload::Tier(wire::tier::Response::Refused(_))) => Some(Reason::InvalidOperation),
         Reply::Kafka(reply) => {
             let KafkaReply::Groups(GroupReply::Failed(error)) = &**reply else { return None };
             Some(match error {

@@ -12,6 +12,7 @@ pub(crate) mod names;
 mod repair;
 #[cfg(test)]
 mod tests;
+mod tier;
 
 use std::time::{Duration, Instant};
 
@@ -97,6 +98,11 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
         }
         LogEvent::TopicDeleting { topic } => tracing::info!(topic, "topic deletion started"),
         LogEvent::TopicDeleted { topic, segments } => tracing::info!(topic, segments, "topic deleted"),
+        LogEvent::TopicTrashed { topic, id } => tracing::info!(topic, %id, "topic moved to the trash"),
+        LogEvent::TopicUndeleted { topic, id } => tracing::info!(topic, %id, "topic undeleted"),
+        LogEvent::TrashPurged { topic, id, cause } => {
+            tracing::info!(topic, %id, cause, "topic purged from the trash")
+        }
         LogEvent::RangeReplaced { range } => {
             tracing::info!(topic = names.topic(*range), %range, "range split or merged");
         }
@@ -233,6 +239,7 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
         }
         LogEvent::Maintenance(event) => maintenance::log(event, names),
         LogEvent::Repair(event) => repair::log(event, names),
+        LogEvent::Tier(event) => tier::log(event, names),
         LogEvent::UnsupportedVersion { group, version, build } => {
             tracing::error!(
                 vnode = group,
@@ -425,6 +432,9 @@ fn kind(event: &LogEvent) -> &'static str {
         LogEvent::PinRefused { .. } => "pin_refused",
         LogEvent::TopicDeleting { .. } => "topic_deleting",
         LogEvent::TopicDeleted { .. } => "topic_deleted",
+        LogEvent::TopicTrashed { .. } => "topic_trashed",
+        LogEvent::TopicUndeleted { .. } => "topic_undeleted",
+        LogEvent::TrashPurged { .. } => "trash_purged",
         LogEvent::RangeReplaced { .. } => "range_replaced",
         LogEvent::SegmentOpened { .. } => "segment_opened",
         LogEvent::SegmentSealed { .. } => "segment_sealed",
@@ -447,6 +457,7 @@ fn kind(event: &LogEvent) -> &'static str {
         LogEvent::ReplicaDeleteFailed { .. } => "replica_delete_failed",
         LogEvent::Maintenance(event) => maintenance::kind(event),
         LogEvent::Repair(event) => repair::kind(event),
+        LogEvent::Tier(event) => tier::kind(event),
         LogEvent::UnsupportedVersion { .. } => "version_mismatch",
         LogEvent::RaftReplicaLost { .. } => "raft_replica_lost",
         LogEvent::MetadataStopped { .. } => "metadata_stopped",

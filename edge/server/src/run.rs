@@ -85,6 +85,7 @@ fn start(options: &Options) -> Result<(), FatalError> {
     let config::LoadedConfig { config, warnings } =
         config::load(options.config_file.as_deref(), options.development)
             .map_err(|problems| config_error(options, &problems))?;
+    config.memory.choose_page_size();
     let runtime = match config.connection_threads {
         0 => Builder::new_current_thread().enable_all().build(),
         threads => Builder::new_multi_thread().worker_threads(threads).enable_all().build(),
@@ -458,6 +459,7 @@ fn start_core(
     } else {
         BootstrapMode::Join
     };
+    node.cluster = cluster_identity.control_plane;
     node.kafka = clients.kafka.node_config(&config.kafka);
     node.accepts_peers = config.cluster.peering_enabled;
     node.directories =
@@ -479,6 +481,7 @@ fn start_core(
     node.balance_replicas = config.storage.balance_replicas;
     node.store.interval = config.storage.flush_interval;
     node.records_in_flight_max = config.storage.in_flight_records_max;
+    node.budget.remote_cache_bytes = config.storage.maintenance.remote_cache_bytes;
     config.memory.apply_to(&mut node);
     node.budget.consume_rates = config.consume_rates.clone();
     node.frame_bytes_max = config.connections.frame_bytes_max;
@@ -490,6 +493,7 @@ fn start_core(
     node.compaction.bytes_per_second = maintenance.compaction_bytes_per_second;
     node.auto_split = maintenance.auto_split;
     node.lag = maintenance.lag;
+    node.tier = maintenance.tier;
     node.group_session_timeout = maintenance.group_session_timeout;
     node.group_hand_over_timeout = maintenance.group_hand_over_timeout.max(node.group_session_timeout);
     node.acl_strict = config.identity.acl_strict;
@@ -505,6 +509,12 @@ fn start_core(
     node.seed_users = users;
     let descriptors = fd_limit::SHARES.limit;
     node.store.open_replicas_max = fd_limit::SHARES.replicas;
+    // An evicted replica frees nothing while its file awaits reuse, so the pool gets at most 5% of the volume.
+    if let Ok(volume) = rustix::fs::statvfs(&config.storage.log_dir) {
+        let files = volume.f_blocks.saturating_mul(volume.f_frsize) / 20 / node.segment_bytes.max(1);
+        node.store.recycled_files_max =
+            node.store.recycled_files_max.min(files.try_into().unwrap_or(usize::MAX));
+    }
     node.store.seed = seed_word(16);
     node.raft_log.seed = seed_word(24);
     tracing::info!(
@@ -535,6 +545,7 @@ fn start_core(
         checkup: Checkup::new(id, config, descriptors, clients.certificates.clone(), auth.clone()),
         traces: exporter.map(|exporter| Traces::new(exporter, &mut node)),
         raft_dir: Some(config.storage.raft_dir.clone()),
+        objects: driver::Objects::new([config.storage.log_dir.clone(), config.storage.raft_dir.clone()]),
         clock,
         auth: auth.clone(),
         metrics: metrics.clone(),

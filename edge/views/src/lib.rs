@@ -51,7 +51,9 @@ pub mod risks;
 pub mod segment;
 pub mod setting;
 mod source;
+pub mod tier;
 pub mod topic;
+pub mod trash;
 pub mod upgrade;
 pub mod user_transfer;
 

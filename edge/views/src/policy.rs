@@ -71,6 +71,17 @@ pub struct PolicySettings {
     #[serde(rename = "placement.strict_domains")]
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub strict_domains: Option<Option<bool>>,
+    /// Whether new records are uploaded and backed up, if the cluster has a location.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub tier: Option<Option<bool>>,
+    /// Uploaded segments older than this leave the disks.
+    #[serde(rename = "retention.local_max_age_ms")]
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub local_max_age_ms: Option<Option<u64>>,
+    /// A range's oldest uploaded segments leave the disks while it has more than this on them.
+    #[serde(rename = "retention.local_max_bytes")]
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub local_max_bytes: Option<Option<u64>>,
 }
 
 /// Keeps null distinct from an absent key.
@@ -133,13 +144,23 @@ pub struct EffectivePolicy {
     pub max_skew: EffectiveNumber,
     #[serde(rename = "placement.strict_domains")]
     pub strict_domains: EffectiveSwitch,
+    /// A broker of release 0.2 omits this and the local limits.
+    #[serde(default)]
+    #[schema(required)]
+    pub tier: EffectiveSwitch,
+    #[serde(rename = "retention.local_max_age_ms", default)]
+    #[schema(required)]
+    pub local_max_age_ms: EffectiveNumber,
+    #[serde(rename = "retention.local_max_bytes", default)]
+    #[schema(required)]
+    pub local_max_bytes: EffectiveNumber,
 }
 
 // A macro instead of a generic type, so that each schema has a plain name.
 macro_rules! effective {
     ($name:ident, $value:ident) => {
         /// One setting in effect.
-        #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+        #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
         pub struct $name {
             /// Null if the setting is off.
             #[schema(required)]
@@ -154,11 +175,12 @@ effective!(EffectiveText, String);
 effective!(EffectiveSwitch, bool);
 
 /// Where a value comes from. `undefined` is the fallback for a topic whose policy has no definition.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum PolicySource {
     Topic,
     Policy,
+    #[default]
     Default,
     Undefined,
 }

@@ -37,6 +37,9 @@ pub struct Segment {
     pub bytes: u64,
     /// An active segment's primary comes first.
     pub replicas: Vec<Replica>,
+    /// The copy in tiered storage, as verified at its upload. A segment that has one needs no replicas.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub remote: Option<Replica>,
 }
 
 /// One node's replica of a segment.
@@ -77,7 +80,13 @@ impl Segment {
             start: segment.start,
             end: segment.end,
             bytes: segment.bytes,
-            replicas: segment.replicas.iter().map(replica).collect(),
+            replicas: segment
+                .replicas
+                .iter()
+                .filter(|it| it.node != ReplicaInfo::LOCATION)
+                .map(replica)
+                .collect(),
+            remote: segment.replicas.last().filter(|it| it.node == ReplicaInfo::LOCATION).map(replica),
         }
     }
 }

@@ -37,6 +37,12 @@ pub struct Topic {
     pub sealed_bytes: u64,
     /// `sealed_bytes` plus the active segments whose primaries answered.
     pub bytes: u64,
+    /// The part of `bytes` that is on the nodes' disks. Absent without tiered storage.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub local_bytes: Option<u64>,
+    /// The part that is uploaded, which may be local too. Absent without tiered storage.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub remote_bytes: Option<u64>,
     /// Number of consumer groups with a committed position.
     pub groups: u32,
 }
@@ -52,12 +58,19 @@ impl From<&TopicSummary> for Topic {
             segments: topic.segments,
             sealed_bytes: topic.bytes,
             bytes: topic.bytes,
+            local_bytes: None,
+            remote_bytes: None,
             groups: topic.groups,
         }
     }
 }
 
 impl Topic {
+    pub fn set_tiers(&mut self, remote: Option<wire::tier_status::RemoteBytes>) {
+        self.local_bytes = remote.map(|it| self.bytes.saturating_sub(it.evicted));
+        self.remote_bytes = remote.map(|it| it.uploaded);
+    }
+
     /// Describes a topic, and asks its primaries for the size of the active segments.
     pub async fn gather(source: &mut impl Source, summary: &TopicSummary) -> Self {
         let mut topic = Self::from(summary);

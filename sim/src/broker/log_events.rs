@@ -94,6 +94,12 @@ impl World {
                 ));
             }
             LogEvent::OffsetsExpired { .. } => {}
+            LogEvent::TopicTrashed { .. }
+            | LogEvent::TopicUndeleted { .. }
+            | LogEvent::TrashPurged { .. }
+            | LogEvent::Tier(_) => {
+                unreachable!("this world has neither a trash nor a location")
+            }
             LogEvent::SettingOverridden(_) | LogEvent::SettingAgreed { .. } => {
                 return Err(Violation::new("INV-50", "a single node does not use its own settings"));
             }

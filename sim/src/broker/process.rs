@@ -219,6 +219,7 @@ impl World {
             Action::HandoffComplete => {
                 return Err(Violation::new("REPLY", "the node left without a shutdown request"));
             }
+            Action::Object { .. } => unreachable!("this world has no location"),
             Action::Suspended | Action::RaiseFormat(_) => {
                 return Err(Violation::new("REPLY", "the node suspended service without an upgrade"));
             }

@@ -37,6 +37,8 @@ pub(super) enum Op {
     Merge(String),
     /// Pins or unpins a topic, or adds partitions.
     Alter(wire::Request),
+    /// A request of the `tiering` world, which checks its effects.
+    Tiering(wire::Request),
     /// Obtains a cursor for a topic, then commits it for the named group.
     Seek(String, String),
     Commit(String, String),
@@ -222,7 +224,7 @@ impl World {
                     wire::Request::CreateTopic { topic, keyspace_bits: 16 }
                 })
             }
-            Op::Alter(request) => Request::Wire(request.clone()),
+            Op::Alter(request) | Op::Tiering(request) => Request::Wire(request.clone()),
             Op::Seal(topic) => Request::Wire(wire::Request::SealTopic { topic: Some(bytes(topic)) }),
             Op::Delete(topic) => {
                 // Never delete a topic that a second create request could recreate.
@@ -337,6 +339,9 @@ impl World {
         if let Op::Recreate(step) = op {
             return self.on_recreation_reply(id, step, &reply);
         }
+        if let Op::Tiering(_) = op {
+            self.tiering.last_reply = Some(reply.clone());
+        }
         let exists = follows_creation && op.topic().is_some_and(|it| !self.model.topics[it].delete_requested);
         ensure(!exists || reply != Reply::Failed(Reason::NoSuchTopic), "ADMIN-ORDER", || {
             format!("node {id} finds no topic for {op:?}, which followed its acknowledged creation")
@@ -425,6 +430,7 @@ impl World {
             }
             Op::Seek(..)
             | Op::Alter(_)
+            | Op::Tiering(_)
             | Op::Reshard(_)
             | Op::Recreate(_)
             | Op::RaftStatus { .. }
@@ -505,6 +511,7 @@ impl World {
                 Reply::DONE | Reply::Ok(Payload::Rebalancing(_) | Payload::FlagEnabled(_)),
             )
             | (Op::Alter(_), Reply::DONE)
+            | (Op::Tiering(_), Reply::Ok(_))
             | (Op::Produce(_), Reply::Ok(Payload::Stored(1)))
             | (Op::Fetch(_), Reply::Fetched(_)) => {}
             (op, reply) => {

@@ -193,7 +193,8 @@ impl World {
             check_monotonic(&monotonic, later)?;
         }
         history.monotonic.insert(applied, monotonic);
-        Ok(())
+        let is_newest = history.monotonic.keys().next_back() == Some(&applied);
+        if is_newest && self.options.is_tiered { self.audit_ownership(id) } else { Ok(()) }
     }
 
     /// Checks C-13 for the leader-only commands that a node has just applied.

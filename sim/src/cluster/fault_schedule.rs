@@ -130,7 +130,7 @@ impl World {
         self.clock.schedule_in(delay, SimEvent::Boot(id));
     }
 
-    fn pause(&mut self, id: NodeId) {
+    pub(super) fn pause(&mut self, id: NodeId) {
         let until = self.clock.now + self.fault_rng.random_range(200_000..6_000_000);
         self.clock.log(|| format!("node {id} is paused until {until}"));
         // Never shorten a pause, or newer events would overtake the deferred ones.

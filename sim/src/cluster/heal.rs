@@ -49,6 +49,9 @@ impl World {
         self.wait_for_healthy_status()?;
         self.run_dead_vnode()?;
         self.heal_records()?;
+        if self.options.is_tiered {
+            self.settle_tiering()?;
+        }
         self.wait(|world| world.convergence_blocker())?;
         self.wait(|world| (!world.clients.is_idle()).then(|| world.clients.describe_pending()))?;
         self.summary.heal_micros_max = self.clock.now - started_at;

@@ -139,6 +139,23 @@ summary! {
     /// Their batches that were stored with an earlier one in flight, and the offsets that retention deleted.
     transaction_batches_pipelined,
     transaction_offsets_expired,
+    /// Segments that were uploaded, evicted and recalled, and reads that the location served.
+    uploads,
+    evictions,
+    recalls,
+    remote_reads,
+    /// Folded rows that were checked.
+    folds,
+    fold_depth_max,
+    /// Manifests that were restored, their records, and their topics that were behind or recalled.
+    manifests,
+    records_restored,
+    backups_behind,
+    objects_deleted,
+    store_faults,
+    /// Times another cluster took the location.
+    rival_claims,
+    undeletes,
     /// Replicas damaged by fault injection.
     damaged,
     /// Nodes with permanent `EIO` on a volume.

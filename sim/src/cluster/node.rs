@@ -160,6 +160,7 @@ impl World {
         config.raft_log.seed = (seed >> 64) as u64;
         config.raft_log.file_bytes = setup.log_file_bytes;
         self.records.configure(&mut config);
+        self.configure_tiering(&mut config);
         config
     }
 
@@ -358,9 +359,12 @@ impl World {
                 }
             }
             Action::Compute(task) => {
-                let micros = 1 << self.rng.random_range(0..19);
+                // Every tiny block takes a task, so a remote read would otherwise take seconds.
+                let is_quick = self.options.is_tiered && self.rng.random_bool(0.9);
+                let micros = 1 << self.rng.random_range(0..if is_quick { 12 } else { 19 });
                 self.clock.schedule_in(micros, SimEvent::Compute(process_id, task));
             }
+            Action::Object { id, request, .. } => self.send_to_store(process_id, id, request),
             Action::WakeAt(at) => {
                 let at = at.0.saturating_sub(self.process(id).clock_offset).max(self.clock.now);
                 // A real process of the old build would have exited when it stopped.
@@ -440,6 +444,7 @@ impl World {
                     self.records.write_failed.insert((id, segment));
                 }
                 self.records.loss.on_log_event(&log_event);
+                self.count_tiering_event(&log_event);
                 self.summary.auto_range_changes += u64::from(is_auto_range_change(&log_event));
                 self.clock.log(|| format!("node {id} {log_event:?}"));
                 if let LogEvent::SegmentOpened { segment, replicas, .. } = log_event {

@@ -21,6 +21,7 @@ use super::peer_link::LinkId;
 use super::policies::Administrators;
 use super::probes::Probes;
 use super::records::Records;
+use super::records::tiering::{Tiering, store};
 use super::ring::RingChecker;
 use super::upgrade::Upgrade;
 use super::voters::VoterChecker;
@@ -68,6 +69,11 @@ pub(super) enum SimEvent {
     KafkaTick,
     /// The node's end of a Kafka connection has input.
     KafkaServe(broker::ConnectionId),
+    /// The operator of a tiered cluster, or its rival, acts.
+    TieringTick,
+    StoreRequest(store::Call),
+    StoreReply(ProcessId, Box<broker::Event>),
+    Pause(ProcessId),
     /// The next step of a targeted fault sequence.
     TargetedFault,
     /// The operator may add, drain or remove a node.
@@ -110,6 +116,7 @@ pub(super) struct World {
     pub(super) upgrade: Upgrade,
     pub(super) probes: Probes,
     pub(super) records: Records,
+    pub(super) tiering: Tiering,
     pub(super) setup: Setup,
     /// Counter shared by events, nodes, connections, requests and generated names.
     pub(super) last_number: u64,
@@ -192,6 +199,7 @@ impl World {
             upgrade: Upgrade::default(),
             probes: Probes::default(),
             records: Records::default(),
+            tiering: Tiering::new(seed),
             setup,
             last_number: 0,
             healing: false,
@@ -201,6 +209,9 @@ impl World {
         };
         if options.scope.excludes(FaultKind::Batching) {
             world.setup.batch_micros = 0;
+        }
+        if options.is_tiered {
+            world.clock.schedule_in(1_000_000, SimEvent::TieringTick);
         }
         for _ in 0..count {
             world.add_node();
@@ -302,6 +313,13 @@ impl World {
             SimEvent::KafkaTick => self.kafka_tick(),
             SimEvent::KafkaServe(id) => self.serve_kafka(id),
             SimEvent::ConsumerTick => self.consumer_tick(),
+            SimEvent::TieringTick => self.tiering_tick(),
+            SimEvent::StoreRequest(call) => self.on_store_request(call),
+            SimEvent::StoreReply((id, _), event) => self.step(id, *event),
+            SimEvent::Pause((id, _)) => {
+                self.pause(id);
+                Ok(())
+            }
             SimEvent::TargetedFault => self.advance_targeted_fault(),
             SimEvent::OperatorTick => self.operator_tick(),
             SimEvent::FailureDetectorTick => self.failure_detector_tick(),
@@ -337,6 +355,8 @@ fn target_process(event: &SimEvent) -> Option<ProcessId> {
         | SimEvent::DiskDone(process_id, ..)
         | SimEvent::Compute(process_id, _)
         | SimEvent::Late(process_id, _)
+        | SimEvent::StoreReply(process_id, _)
+        | SimEvent::Pause(process_id)
         | SimEvent::StartShutdown(process_id)
         | SimEvent::FinishShutdown(process_id) => Some(*process_id),
         _ => None,

@@ -20,6 +20,8 @@ pub struct Options {
     pub verbose: bool,
     /// Restricts the duration and the fault kinds, in the worlds that support it.
     pub scope: shrink::RunScope,
+    /// Gives a cluster world a location.
+    pub is_tiered: bool,
 }
 
 pub type Outcome = Result<Report, Failure>;

@@ -11,6 +11,7 @@ pub(crate) mod recovery;
 pub(crate) mod repair;
 pub(crate) mod resources;
 pub(crate) mod segments;
+pub(crate) mod tiering;
 pub(crate) mod transactions;
 pub(crate) mod verdicts;
 

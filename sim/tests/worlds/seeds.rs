@@ -31,7 +31,7 @@ fn store() {
 #[test]
 fn raft_log() {
     exceeds(&run("raft-log", 0..400), &[("flips", 0), ("damaged", 0)]);
-    let options = Options { scope: RunScope::default().without(FaultKind::Damage), verbose: false };
+    let options = Options { scope: RunScope::default().without(FaultKind::Damage), ..Options::default() };
     assert_eq!(run_with("raft-log", 0..400, options)["damaged"], 0);
 }
 
@@ -99,6 +99,14 @@ fn transactions() {
     );
     exceeds(&total, &[("transaction_messages_delayed", 100), ("ring_changes", 1)]);
     exceeds(&total, &[("transaction_batches_pipelined", 10), ("transaction_offsets_expired", 10)]);
+}
+
+#[test]
+fn tiering() {
+    // The test of determinism runs the first two.
+    let total = run("tiering", 2..7);
+    exceeds(&total, &[("evictions", 100), ("folds", 5), ("remote_reads", 300), ("objects_deleted", 300)]);
+    exceeds(&total, &[("records_restored", 10_000), ("store_faults", 20), ("replacements", 20)]);
 }
 
 #[test]
@@ -180,7 +188,7 @@ fn every_world_is_deterministic_across_processes() {
     for World(name, _) in WORLDS {
         let is_slow = ["cluster", "records", "pipelines", "groups", "reads", "loss", "kafka", "transactions"]
             .contains(name);
-        let seeds = if is_slow || *name == "compaction" { 2 } else { 20 };
+        let seeds = if is_slow || ["compaction", "tiering"].contains(name) { 2 } else { 20 };
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_malachi-sim"));
         let output = command.args(["--world", name, "--seeds", &seeds.to_string()]).output().unwrap();
         let text = String::from_utf8(output.stdout).unwrap();

@@ -53,7 +53,7 @@ async fn run(line: &str) -> Result<Vec<u64>> {
             };
             topics.try_for_each_concurrent(16, create).await?;
         }
-        "delete" => topics.try_for_each(|name| async move { client.delete_topic(&name).await }).await?,
+        "delete" => topics.try_for_each(|name| async move { client.purge_topic(&name, false).await }).await?,
         "produce" => return produce(job, client).await,
         "read" => {
             let mut first = None;

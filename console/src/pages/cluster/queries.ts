@@ -9,6 +9,14 @@ export function useCluster() {
   });
 }
 
+export function useTier() {
+  return useQuery({
+    queryKey: ["tier"],
+    queryFn: ({ signal }) => unwrap(api.GET("/api/v1/tier", { signal })),
+    refetchInterval: 5_000,
+  });
+}
+
 /** A node's own report. It is polled slowly, and fetched at once when the node's status changes. */
 export function nodeQuery({ id, state, health, connected }: Schema<"Node">) {
   return queryOptions({

@@ -5,11 +5,13 @@ import { Nodes } from "./Nodes";
 import { nodeName, useCluster } from "./queries";
 import { Ring } from "./Ring";
 import { Settings } from "./Settings";
+import { Tier } from "./Tier";
 import { Upgrade } from "./Upgrade";
 
 export const CLUSTER_TABS = [
   { label: "Nodes", to: "/cluster", end: true, element: <Nodes /> },
   { label: "Vnodes and Raft groups", to: "/cluster/vnodes", element: <Ring /> },
+  { label: "Tiered storage", to: "/cluster/tier", element: <Tier /> },
   { label: "Upgrade", to: "/cluster/upgrade", element: <Upgrade /> },
   { label: "Feature flags", to: "/cluster/flags", element: <Flags /> },
   { label: "Settings", to: "/cluster/settings", element: <Settings /> },

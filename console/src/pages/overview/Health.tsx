@@ -5,7 +5,7 @@ import type { Schema } from "@/api/client";
 import { Link, Message, Notice, Panel, Status } from "@/components";
 import { plural } from "@/lib/format";
 import { nodePath } from "@/lib/url";
-import { isUp, nodeQuery, useCluster } from "@/pages/cluster/queries";
+import { isUp, nodeQuery, useCluster, useTier } from "@/pages/cluster/queries";
 import { findProblems } from "./problems";
 
 const SHOWN_MAX = 8;
@@ -26,9 +26,11 @@ export function Health() {
 function Assessment({ cluster, stale }: { cluster: Schema<"Cluster">; stale: boolean }) {
   const { nodes, raft_groups, degraded_groups } = cluster;
   const reports = useQueries({ queries: nodes.map(nodeQuery) });
+  const tier = useTier();
   const problems = findProblems(
     cluster,
     reports.flatMap(({ data }) => data ?? []),
+    tier.data?.problems,
   );
   // Missing news is not good news.
   const complete = !stale && reports.every((report) => report.isSuccess);

@@ -31,7 +31,11 @@ export function usedShare(disk: Schema<"NodeDisk">): number {
 const TONES = ["bad", "warn", "info"];
 
 /** Lists one problem for each cause, worst first. `reports` may lack nodes. */
-export function findProblems(cluster: Schema<"Cluster">, reports: Schema<"NodeDetail">[]): Problem[] {
+export function findProblems(
+  cluster: Schema<"Cluster">,
+  reports: Schema<"NodeDetail">[],
+  tier: Schema<"TierProblem">[] = [],
+): Problem[] {
   const byCause = new Map<string, NodeProblem[]>();
   for (const node of cluster.nodes.toSorted((a, b) => a.name.localeCompare(b.name))) {
     const report = reports.find((report) => report.node.id === node.id);
@@ -49,10 +53,16 @@ export function findProblems(cluster: Schema<"Cluster">, reports: Schema<"NodeDe
   // The reporting node repeats what it knows about the nodes that already have a card.
   const isNews = (warning: string) =>
     !WARNINGS.some(([pattern, cause]) => pattern.test(warning) && byCause.has(cause));
-  return [...cards, ...symptoms, ...ofCluster(cluster, cluster.warnings.filter(isNews))].sort(
-    (a, b) => TONES.indexOf(a.tone) - TONES.indexOf(b.tone),
-  );
+  return [
+    ...cards,
+    ...symptoms,
+    ...ofTier(tier),
+    ...ofCluster(cluster, cluster.warnings.filter(isNews)),
+  ].sort((a, b) => TONES.indexOf(a.tone) - TONES.indexOf(b.tone));
 }
+
+/** Tiered storage has a card of its own. */
+const NOT_OF_NODE = ["alive", "object_store_failing", "location_fenced"];
 
 /** Causes that follow from an operator's request. */
 const PLANNED = ["joining", "catching_up", "draining", "drained"];
@@ -76,7 +86,7 @@ function titleOf(cause: string, alike: NodeProblem[]): string {
 
 function* ofNode(node: Schema<"Node">, report?: Schema<"NodeDetail">): Generator<NodeProblem> {
   const about = { node: node.name, to: nodePath(node.id) };
-  const diagnosis = report?.explanation.cause === "alive" ? undefined : report?.explanation;
+  const diagnosis = NOT_OF_NODE.includes(report?.explanation.cause ?? "") ? undefined : report?.explanation;
   if (!isUp(node)) {
     const next = diagnosis?.next ?? "check its process, its log and the network";
     yield { ...about, cause: "down", tone: "bad", detail: diagnosis?.detail, next };
@@ -95,6 +105,18 @@ function* ofNode(node: Schema<"Node">, report?: Schema<"NodeDetail">): Generator
       next: "shorten retention, grow the volume or add a node",
     };
   }
+}
+
+function* ofTier(problems: Schema<"TierProblem">[]): Generator<Problem> {
+  const first = problems.find(({ critical }) => critical);
+  if (first)
+    yield {
+      tone: "bad",
+      title: "Tiered storage",
+      detail: first.detail,
+      next: first.fix,
+      to: "/cluster/tier",
+    };
 }
 
 function* ofSegments(reports: Schema<"NodeDetail">[]): Generator<Problem> {

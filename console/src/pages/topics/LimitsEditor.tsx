@@ -1,4 +1,4 @@
-import { TextInput } from "@mantine/core";
+import { Checkbox, TextInput } from "@mantine/core";
 import { useMutation } from "@tanstack/react-query";
 import { useState } from "react";
 import { api, unwrap, type Schema } from "@/api/client";
@@ -9,6 +9,8 @@ const FIELDS = [
   { name: "retention", key: "retention.max_age_ms", hint: "Such as 12h or 7d, off, or default" },
   { name: "retention_size", key: "retention.max_topic_bytes", hint: "Such as 10GB, off, or default" },
   { name: "replicas", key: "replication_factor", hint: "1 to 16, or default" },
+  { name: "local_max_age", key: "retention.local_max_age_ms", hint: "Such as 6h, off, or default" },
+  { name: "local_max_bytes", key: "retention.local_max_bytes", hint: "Such as 10GB, off, or default" },
 ] as const;
 
 interface Props {
@@ -19,7 +21,9 @@ interface Props {
 
 /** Edits a topic's own limits. It sends only the fields that were filled in, so it reverts nobody's change. */
 export function LimitsEditor({ topic, effective, onClose }: Props) {
-  const [values, setValues] = useState<Partial<Record<(typeof FIELDS)[number]["name"], string>>>({});
+  const [values, setValues] = useState<
+    Partial<Record<(typeof FIELDS)[number]["name"], string> & { tier: boolean }>
+  >({});
   const default_replicas = values.replicas === "default";
   const replicas = values.replicas && !default_replicas ? Number(values.replicas) || 0 : undefined;
   const request = { params: { path: { topic } }, body: { ...values, replicas, default_replicas } };
@@ -31,7 +35,7 @@ export function LimitsEditor({ topic, effective, onClose }: Props) {
     <ConfirmRetention
       title={`Limits of ${topic}`}
       confirmLabel="Save"
-      disabled={!Object.values(values).some(Boolean)}
+      disabled={!Object.values(values).some((value) => value !== undefined)}
       change={values}
       preview={() => unwrap(api.POST("/api/v1/topics/{topic}/preview", request))}
       mutation={save}
@@ -53,6 +57,12 @@ export function LimitsEditor({ topic, effective, onClose }: Props) {
           />
         );
       })}
+      <Checkbox
+        label="Upload and back up, if the cluster has tiered storage"
+        defaultChecked={!!effective.settings.tier.value}
+        disabled={effective.settings.tier.from === "policy"}
+        onChange={(event) => setValues({ ...values, tier: event.target.checked })}
+      />
     </ConfirmRetention>
   );
 }

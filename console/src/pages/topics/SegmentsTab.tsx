@@ -89,7 +89,8 @@ export function SegmentsTab() {
   );
 }
 
-function Replicas({ replicas, state }: Segment) {
+function Replicas({ replicas: local, remote, state }: Segment) {
+  const replicas = remote ? [...local, { ...remote, name: "Object store" }] : local;
   return (
     <>
       <Group gap={6}>

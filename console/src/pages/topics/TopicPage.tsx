@@ -5,13 +5,14 @@ import { useState } from "react";
 import { Outlet, useNavigate, useParams } from "react-router";
 import { api, hasStatus, POLL_MS, unwrap, type Schema } from "@/api/client";
 import { ActionButton, Confirm, Empty, Link, Loaded, Page, Panel, TabLinks } from "@/components";
-import { formatBytes, plural } from "@/lib/format";
+import { formatBytes, formatDuration, plural } from "@/lib/format";
 import { topicPath } from "@/lib/url";
 import { totals } from "./keyspace/model";
 import { rangesQuery } from "./keyspace/rangesQuery";
 import { ChangePartitioning, describeKind } from "./partitioning";
 import { State } from "./State";
 import { topicQuery } from "./topicQuery";
+import { trashQuery } from "./TrashPage";
 
 const TABS = { Keyspace: "", Records: "records", Segments: "segments", Groups: "groups", Policy: "policy" };
 
@@ -95,6 +96,7 @@ function DeleteTopic(props: { topic: string; summary?: Schema<"Topic">; onClose:
   const params = { path: { topic }, query: force ? { force } : {} };
   const navigate = useNavigate();
   const contents = useQuery({ ...rangesQuery(topic), select: ({ ranges }) => totals(ranges) });
+  const trash = useQuery(trashQuery({ topic, limit: 1 }));
   const remove = useMutation({
     mutationFn: () => unwrap(api.DELETE("/api/v1/topics/{topic}", { params })),
     onSuccess: () => navigate("/topics"),
@@ -110,14 +112,22 @@ function DeleteTopic(props: { topic: string; summary?: Schema<"Topic">; onClose:
       onClose={onClose}
     >
       <div>
-        This deletes every record from all replicas, and the positions of{" "}
-        {groups === undefined ? "all its consumer groups" : plural(groups, "consumer group")}. It cannot be
-        undone.
+        This deletes every record, and the positions of{" "}
+        {groups === undefined ? "all its consumer groups" : plural(groups, "consumer group")}.{" "}
       </div>
+      <Loaded query={trash}>
+        {({ period_ms }) => (
+          <div>
+            {period_ms
+              ? `You can undelete it from the trash for up to ${formatDuration(period_ms)}.`
+              : "It cannot be undone: this cluster keeps no trash."}
+          </div>
+        )}
+      </Loaded>
       <Loaded query={contents}>
         {({ records, bytes, exact }) => (
           <b>
-            You will lose {!exact && "at least "}
+            The topic has {!exact && "at least "}
             {plural(records, "record")} ({formatBytes(bytes)}).
           </b>
         )}

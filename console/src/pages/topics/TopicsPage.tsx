@@ -62,6 +62,13 @@ const columns: ColumnDef<Row>[] = [
   ),
 ];
 
+const tieredColumns = columns.toSpliced(
+  -2,
+  0,
+  numberColumn("Local", (topic) => topic.local_bytes, formatBytes),
+  numberColumn("Remote", (topic) => topic.remote_bytes, formatBytes),
+);
+
 export function TopicsPage() {
   const [search, setSearch] = useUrlState("search");
   const [creating, setCreating] = useState(false);
@@ -80,9 +87,12 @@ export function TopicsPage() {
       title="Topics"
       description="A topic keeps the records of each key in order, and splits into ranges as its load grows."
       actions={
-        <ActionButton needs="operator" leftSection={<Plus size={16} />} onClick={() => setCreating(true)}>
-          Create topic
-        </ActionButton>
+        <>
+          <Link to="/trash">Trash</Link>
+          <ActionButton needs="operator" leftSection={<Plus size={16} />} onClick={() => setCreating(true)}>
+            Create topic
+          </ActionButton>
+        </>
       }
     >
       <Panel
@@ -104,7 +114,7 @@ export function TopicsPage() {
             <Incomplete missing={missing} effect="sizes and rates may be too low" />
             <DataTable
               label="Topics"
-              columns={columns}
+              columns={items[0]?.remote_bytes == null ? columns : tieredColumns}
               rows={items}
               rowId={({ topic }) => topic}
               sorting={sorting}

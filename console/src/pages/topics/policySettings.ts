@@ -103,6 +103,24 @@ export const SETTINGS = [
     effect: "Splits and merges ranges with their load, in elastic topics only",
     ...SWITCH,
   },
+  {
+    key: "tier",
+    label: "Tiered storage",
+    effect: "Uploads and backs up records, if the cluster has a location",
+    ...SWITCH,
+  },
+  {
+    key: "retention.local_max_age_ms",
+    label: "Local age limit",
+    effect: "Older uploaded segments leave the disks",
+    ...AGE,
+  },
+  {
+    key: "retention.local_max_bytes",
+    label: "Local size limit",
+    effect: "Limits each range on the disks, once uploaded",
+    ...SIZE,
+  },
 ] as const;
 
 export type Setting = (typeof SETTINGS)[number];

@@ -6,9 +6,11 @@ import { PolicyTab } from "./PolicyTab";
 import { SegmentsTab } from "./SegmentsTab";
 import { TopicPage } from "./TopicPage";
 import { TopicsPage } from "./TopicsPage";
+import { TrashPage } from "./TrashPage";
 
 export const topicRoutes: RouteObject[] = [
   { path: "topics", element: <TopicsPage /> },
+  { path: "trash", element: <TrashPage /> },
   {
     path: "topics/:topic",
     element: <TopicPage />,

@@ -4,17 +4,21 @@
 //! topic in one Raft entry. Until then, readers, retention and repair know nothing of it, and orphan GC keeps
 //! the replicas like any others that are newer than the metadata.
 
+use std::time::Duration;
+
+use archive::object;
 use bytes::Bytes;
+use metadata::cluster::TierState;
 use metadata::machine::Version;
 use metadata::vnode::{Command, Export};
 use storage::format::batch::{Flags, Seed};
 use storage::format::portable;
 use storage::store;
 use types::{NodeId, RangeId, SegmentId, TopicId, TopicName, limits};
-use wire::backup::{Request, Response, Write};
+use wire::backup::{OBJECT_READ_BYTES_MAX, Request, Response, Write};
 use wire::{Payload, Reason};
 
-use super::{Outcome, PENDING, ready, text, topics};
+use super::{Outcome, PENDING, finish, ready, text, topics};
 use crate::api::config::OrphanPolicy;
 use crate::api::event::RequestId;
 use crate::api::policy;
@@ -22,15 +26,19 @@ use crate::context::Context;
 use crate::control::upgrade::enabled_format;
 use crate::maintenance::preview_expiry;
 use crate::metadata::{Catalog, placement_rules};
-use crate::replica::EPOCH_FIRST;
+use crate::native::consume::reason_of;
+use crate::read::location_error;
+use crate::replica::{EPOCH_FIRST, LOCATION};
 use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::admin::{AdminIo, BackupRead, TopicChange};
+use crate::tier::Tier;
 
 /// The version that introduced `RestoreTopic`.
 const RESTORE_VERSION: Version = Version(2);
+const OBJECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves an authorized request from the local metadata.
-pub(super) fn serve(ctx: &mut Context, id: RequestId, request: Request) -> Outcome {
+pub(super) fn serve(ctx: &mut Context, tier: &mut Tier, id: RequestId, request: Request) -> Outcome {
     match request {
         Request::Topics | Request::ReachableTopics { .. } => unreachable!("a census lists the topics"),
         Request::PasswordHashes => {
@@ -47,6 +55,21 @@ pub(super) fn serve(ctx: &mut Context, id: RequestId, request: Request) -> Outco
             let row = ctx.meta.segment(segment).ok_or(Reason::NoSuchRange)?;
             let gap_end = Some(row.end().ok_or(Reason::Unavailable)?);
             start_read(ctx, id, BackupRead { segment, from, failures: 0, may_recover: false, gap_end })
+        }
+        Request::ReadObject { path, position, len } => {
+            archive::upload::parse(&path).ok_or(Reason::MalformedRequest)?;
+            let location = ctx.meta.cluster().tier().location().ok_or(Reason::ObjectUnreadable)?.to_owned();
+            let range = u64::from(position)..u64::from(position) + u64::from(len.min(OBJECT_READ_BYTES_MAX));
+            tier.spawn(move |job| async move {
+                let store = job.store(location);
+                let outcome = match job.timeout(OBJECT_TIMEOUT, object::get(&store, &path, range)).await {
+                    Some(Ok(bytes)) => reply(Response::Frames(bytes)),
+                    Some(Err(error)) if object::is_damage(&error) => Err(Reason::ObjectUnreadable),
+                    _ => Err(Reason::ObjectStoreUnavailable),
+                };
+                job.with(move |ctx| finish(ctx, id, outcome)).await;
+            });
+            PENDING
         }
         Request::Place { segment, policy, replicas } => {
             check_restorable(ctx, segment.range.topic)?;
@@ -90,7 +113,8 @@ fn start_read(ctx: &mut Context, id: RequestId, read: BackupRead) -> Outcome {
     let mut replicas = row.replicas.clone();
     replicas.sort_by_key(|node| *node != ctx.rt.config.node);
     let failure = if read.may_recover || row.is_active() { Reason::Unavailable } else { Reason::DataLoss };
-    let Some(&node) = replicas.get(usize::from(read.failures)) else {
+    let location = row.remote.as_ref().and(Some(&LOCATION)).filter(|_| read.failures < u8::MAX);
+    let Some(&node) = replicas.get(usize::from(read.failures)).or(location) else {
         return reply(Response::GapEnd(read.gap_end.filter(|_| !read.may_recover).ok_or(failure)?));
     };
     let request = store::Request::Read { segment, from, bytes_max: limits::CATCH_UP_READ_BYTES_MAX };
@@ -106,6 +130,10 @@ pub(super) fn on_read(
     response: ReplicaResponse,
 ) -> Outcome {
     use store::Error as E;
+    if let Some(error) = location_error(&response).filter(|_| node == LOCATION) {
+        ctx.meta.segment(read.segment).ok_or(Reason::NoSuchRange)?;
+        return Err(reason_of(error));
+    }
     read.may_recover |= match response.into_store_reply() {
         store::Reply::Read(_) if read.gap_end.is_some() => return reply(Response::GapEnd(read.from)),
         store::Reply::Read(batches) => {
@@ -122,7 +150,8 @@ pub(super) fn on_read(
         ) => false,
         _ => !ctx.meta.cluster().is_node_removed(node),
     };
-    read.failures += 1;
+    // The location is the last source.
+    read.failures = if node == LOCATION { u8::MAX } else { read.failures + 1 };
     start_read(ctx, id, read)
 }
 
@@ -201,7 +230,12 @@ fn publish(ctx: &mut Context, id: RequestId, name: &[u8], export: Bytes) -> Outc
         return Err(Reason::MalformedRequest);
     }
     check_restorable(ctx, topic)?;
-    if ctx.summaries.cluster_topic_count(&ctx.meta) >= ctx.rt.config.budget.topics {
+    // The vnode knows only this cluster's rounds, so it cannot refuse what another owner's sweep may delete.
+    let is_owner = matches!(ctx.meta.cluster().tier().state, TierState::Owner | TierState::TakingOver);
+    if !is_owner && export.segments().any(|(_, segment)| segment.remote.is_some()) {
+        return Err(Reason::ObjectStoreUnavailable);
+    }
+    if !row.is_trashed() && ctx.summaries.cluster_topic_count(&ctx.meta) >= ctx.rt.config.budget.topics {
         return Err(Reason::TooManyTopics);
     }
     // A new vnode starts at version 1, and follows the cluster's version after a short delay.

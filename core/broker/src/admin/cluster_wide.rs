@@ -16,7 +16,8 @@ use wire::{Payload, Reason, Request as R, Str};
 use super::census::{Barriers, Question, Tally, sources};
 use super::raft_status::PartialReply;
 use super::{
-    Admin, Deps, Outcome, PENDING, cluster, finish, inspect, page, policies, ready, ring, settings, upgrade,
+    Admin, Deps, Outcome, PENDING, cluster, finish, inspect, page, policies, ready, ring, settings, trash,
+    upgrade,
 };
 use crate::api::event::RequestId;
 use crate::api::session::Session;
@@ -74,6 +75,21 @@ pub(super) fn inquiry(ctx: &mut Context, session: &Session, request: &R) -> Resu
         Ok((!ctx.meta.holds_positions(topic)).then(|| (question(topic), barriers, Some(vec![vnode]))))
     };
     Ok(match request {
+        R::ListTrash { topic, after, max } => {
+            ctx.require_version(metadata::machine::Version::V3)?;
+            let parse = |name: &Bytes| TopicName::new(name).map_err(|_| Reason::InvalidTopicName);
+            let name = topic.as_ref().map(parse).transpose()?;
+            let after = after.as_ref().map(|(name, id)| parse(name).map(|name| (name, *id))).transpose()?;
+            // During a ring change, the name's topics can be in two vnodes.
+            let is_settled = ctx.meta.cluster().topology().is_some_and(|it| it.pending.is_none());
+            let vnodes = name.as_ref().filter(|_| is_settled).map(|name| vec![ctx.meta.vnode_for_name(name)]);
+            let barriers = if name.is_some() { Barriers::All } else { Barriers::Peers };
+            Some((
+                Question::Trash(trash::Query { session: session.clone(), name, after, max: *max }),
+                barriers,
+                vnodes,
+            ))
+        }
         R::ListTopics { prefix, after, max } => {
             let (session, prefix, after) = (session.clone(), shorten(prefix), shorten(after));
             of_ring(Question::Topics { session, prefix, after, max: *max }, Barriers::Peers)
@@ -182,6 +198,7 @@ impl Admin {
         let (ctx, session) = (&mut *deps.ctx, &call.session);
         super::requirements::check_after_wait(ctx, session, &call.request.clone().into())?;
         match call.request {
+            R::ListTrash { max, .. } => trash::list(ctx, tally.complete()?.rows, max),
             R::ListTopics { max, .. } => {
                 let (topics, more) = page::take(tally.complete()?.topics.into_values(), max);
                 ready(Payload::Topics(TopicSummaries { topics, more }))
@@ -200,7 +217,8 @@ impl Admin {
             R::PreviewPolicy { name, .. } => {
                 // Only a forced deletion leaves topics on an undefined name. An outage must not block new policies.
                 let is_new = policies::bindable_policy(&ctx.meta, &name.unwrap_or_default()).is_err();
-                settings::list_lowered(ctx, if is_new { tally.found.names } else { tally.complete()?.names })
+                let found = if is_new { tally.found } else { tally.complete()? };
+                settings::list_lowered(ctx, &found.names, &found.rows)
             }
             R::PreviewRetention(preview) => settings::preview(ctx, preview, tally.complete()?.export),
             R::ChangeNode { node, change, dry_run } => {

@@ -11,6 +11,7 @@ use wire::response::{
     GroupNames, ImportInfo, PinInfo, RangeInfo, RangeState, TopicInfo, TopicKind, TopicSetup, TopicState,
     TopicSummary,
 };
+use wire::tier_status::RemoteBytes;
 use wire::{Payload, Reason, Str};
 
 use super::{Deps, Outcome, count, group_key, page, ready, resolve_topic, text};
@@ -18,6 +19,7 @@ use crate::api::session::Session;
 use crate::auth;
 use crate::context::Context;
 use crate::groups::GroupKey;
+use crate::metadata::Catalog;
 use crate::read::Reader;
 use crate::write::Writer;
 
@@ -86,6 +88,7 @@ pub(super) fn describe_setup(ctx: &mut Context, session: &Session, topic: &Str) 
         |pin: &vnode::Pin| PinInfo { user: pin.user.clone(), at_ms: pin.at.0, is_implicit: pin.is_implicit };
     ready(Payload::Setup(Box::new(TopicSetup {
         kind: kind(topic),
+        remote: remote_bytes(&ctx.meta, ctx.meta.state_for(id), id),
         partitions: count(topic.partition_count()),
         pin: topic.ext.pin.as_deref().map(pin),
         import: topic
@@ -95,6 +98,13 @@ pub(super) fn describe_setup(ctx: &mut Context, session: &Session, topic: &Str) 
             .map(|it| ImportInfo { source: it.source, is_finished: it.is_finished }),
         settings: topic.ext.settings.iter().map(|(name, value)| (name.into(), value.into())).collect(),
     })))
+}
+
+pub(super) fn remote_bytes(meta: &Catalog, state: &vnode::Vnode, topic: TopicId) -> Option<RemoteBytes> {
+    meta.cluster().tier().location()?;
+    let totals = state.tier_totals(topic);
+    let evicted = totals.remote_bytes.saturating_add(totals.pending_bytes).saturating_sub(totals.local_bytes);
+    Some(RemoteBytes { uploaded: totals.remote_bytes, evicted })
 }
 
 pub(super) fn kind(topic: &Topic) -> TopicKind {

@@ -27,7 +27,9 @@ mod ring;
 mod routes;
 mod segments;
 mod settings;
+mod tier;
 mod topics;
+mod trash;
 mod upgrade;
 mod user_lists;
 mod users;
@@ -59,7 +61,7 @@ use crate::native::lookup::Lookup;
 use crate::native::scan;
 use crate::read::Reader;
 use crate::runtime::tags::admin::{
-    AdminCall, AdminClusterProposal, AdminIo, AdminRpc, AdminTimer, Closure, ClusterChange,
+    AdminCall, AdminClusterProposal, AdminIo, AdminRpc, AdminTimer, ClusterChange, Deletion,
 };
 use crate::runtime::tags::groups::KafkaQuery;
 use crate::runtime::tags::{Barrier, Scope};
@@ -116,6 +118,7 @@ pub(crate) struct Deps<'a> {
     pub(crate) control: &'a mut Control,
     pub(crate) maintenance: &'a Maintenance,
     pub(crate) kafka_groups: &'a KafkaGroups,
+    pub(crate) tier: &'a mut crate::tier::Tier,
 }
 
 impl Deps<'_> {
@@ -275,8 +278,15 @@ impl Admin {
             R::ForceSplitRange { topic, range } => topics::force_split(ctx, id, &topic, range),
             R::DescribeSetup { topic } => inspect::describe_setup(ctx, session, &topic),
             R::SealTopic { topic } => topics::seal(ctx, id, &topic),
-            R::DeleteTopic { topic } => topics::delete(ctx, id, &topic, Closure::Delete),
-            R::ForceDeleteTopic { topic } => topics::delete(ctx, id, &topic, Closure::ForceDelete),
+            R::DeleteTopic { topic } => topics::delete(ctx, id, &topic, Deletion::default()),
+            R::ForceDeleteTopic { topic } => {
+                topics::delete(ctx, id, &topic, Deletion { forces: true, purges: false })
+            }
+            R::PurgeTopic { topic, id: None, force } => {
+                topics::delete(ctx, id, &topic, Deletion { forces: force, purges: true })
+            }
+            R::PurgeTopic { topic, id: Some(trashed), .. } => trash::purge(ctx, id, &topic, trashed),
+            R::UndeleteTopic { topic, id: wanted } => trash::undelete(ctx, id, &topic, wanted),
             R::SplitRange { topic, range } => topics::split_range(ctx, id, &topic, range),
             R::MergeRanges { topic, a, b } => topics::merge_ranges(ctx, id, &topic, [a, b]),
             R::DescribeTopic { topic, from_range, max } => {
@@ -364,7 +374,7 @@ impl Admin {
             R::BindTopicPolicy { topic, name } => policies::bind(ctx, id, &topic, name),
             R::GetPolicy { topic } => policies::get(ctx, &topic),
             R::PreviewRetention(preview) => settings::preview(ctx, preview, None),
-            R::PreviewPolicy { .. } => settings::list_lowered(ctx, Default::default()),
+            R::PreviewPolicy { .. } => settings::list_lowered(ctx, &Default::default(), &Default::default()),
             R::ListPolicies => policies::list(ctx),
 
             R::ClusterStatus { after, max } => {
@@ -372,11 +382,16 @@ impl Admin {
                 self.raft_queries.start(ctx, deps.health, id, PartialReply::Status(status))
             }
             R::Reshard { .. } | R::Rebalance { .. } => leader::start(deps, id, session, request),
+            R::Tier(step) => tier::serve(deps, id, step),
+            R::TierStatus => {
+                deps.tier.report_status(ctx, id);
+                PENDING
+            }
             R::ListFlags => flags::list(ctx),
             R::EnableFlag { flag, dry_run } => flags::enable(ctx, id, flag.unwrap_or_default(), dry_run),
             R::UpgradeStatus { stop: None } => upgrade::report(ctx, 0),
             R::FinalizeUpgrade => upgrade::finalize(ctx, id),
-            R::Backup(step) => backup::serve(ctx, id, step),
+            R::Backup(step) => backup::serve(ctx, deps.tier, id, step),
 
             R::ListSegments { topic, from_range, from_segment, max, depth } => {
                 self.inspections.list_segments(deps, id, &topic, (from_range, from_segment), max, depth)

@@ -31,8 +31,8 @@ pub(super) const LIST_BYTES: usize = 64;
 /// Upper bound on one encoded policy: a fixed part, plus a name and an attribute that escaping may double in
 /// size.
 const POLICY_BYTES: usize = 256 + 2 * 2 * limits::POLICY_NAME_BYTES_MAX;
-/// Upper bound on what constraints add to that.
-const CONSTRAINT_BYTES: usize = 256 + 2 * types::selector::SELECTOR_BYTES_MAX;
+/// Upper bound on what constraints and tiering add to that.
+const CONSTRAINT_BYTES: usize = 384 + 2 * types::selector::SELECTOR_BYTES_MAX;
 
 pub(super) fn define(ctx: &mut Context, id: RequestId, name: Bytes, policy: Policy) -> Outcome {
     let parsed = PolicyName::new(&name).map_err(|_| Reason::InvalidPolicy)?;
@@ -175,7 +175,7 @@ fn effective_policy(ctx: &Context, topic: &Topic) -> TopicPolicy {
         EffectiveSetting { value: value.or(Some(false)), source }
     };
     let (retention, placement) = (&config.retention, &policy.placement);
-    let resolved = TopicPolicy {
+    let mut resolved = TopicPolicy {
         name,
         is_defined: definition.is_some(),
         age_ms_max: limit(&policy.age_ms_max, retention.age_ms_max, retention.unresolved_age_ms_max),
@@ -194,9 +194,18 @@ fn effective_policy(ctx: &Context, topic: &Topic) -> TopicPolicy {
         min_domains: count(&placement.min_domains, config.placement.min_domains.map(|min| min.count)),
         max_skew: count(&placement.max_skew, None),
         strict_domains: switch(&placement.strict_domains, config.placement.is_strict()),
+        tier: switch(&policy.tiering.enabled, true),
+        local_age_ms_max: effective(
+            &policy.tiering.local_age_ms_max,
+            Some(config.tier.local_age_max.as_millis() as u64),
+        ),
+        local_bytes_max: effective(&policy.tiering.local_bytes_max, None),
         warnings,
         overridden: Vec::new(),
     };
+    if topic.ext.settings.is_recalled() {
+        resolved.tier = EffectiveSetting { value: Some(false), source: SettingSource::Topic };
+    }
     with_own_settings(resolved, &topic.ext.settings.under(Policy::inherit()))
 }
 
@@ -214,6 +223,9 @@ fn with_own_settings(mut all: TopicPolicy, own: &Policy) -> TopicPolicy {
         ("retention", apply(&mut all.age_ms_max, &own.age_ms_max) || has_other_ages),
         ("retention size", apply(&mut all.topic_bytes_max, &own.topic_bytes_max)),
         ("size limit per range", apply(&mut all.bytes_max, &own.bytes_max)),
+        ("tier", apply(&mut all.tier, &own.tiering.enabled)),
+        ("local retention", apply(&mut all.local_age_ms_max, &own.tiering.local_age_ms_max)),
+        ("local size limit", apply(&mut all.local_bytes_max, &own.tiering.local_bytes_max)),
         ("replicas", apply(&mut all.replicas, &own.placement.replicas.map(|it| usize::from(*it)))),
     ];
     let (kind, name) =

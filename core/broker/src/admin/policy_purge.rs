@@ -62,7 +62,8 @@ impl PolicyPurge {
         for name in replaced.filter(|name| !found.names.contains(name)).collect::<Vec<_>>() {
             ctx.propose_cluster(&Command::RetirePolicy { name }, ClusterProposal::Ignore);
         }
-        unused.retain(|(name, _)| !found.names.contains(name));
+        // A trashed topic does not prevent the deletion of its policy, but keeps the definition.
+        unused.retain(|(name, _)| !found.names.contains(name) && !found.rows.contains_key(name));
         let since = |index| (index, self.unused_since.get(&index).copied().unwrap_or(ctx.rt.now));
         self.unused_since = unused.iter().map(|(_, index)| since(*index)).collect();
         for (name, retired_at) in unused {

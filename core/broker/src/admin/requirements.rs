@@ -68,12 +68,14 @@ fn required_role(request: &R) -> Option<Role> {
         | R::GroupProgress { .. }
         | R::GroupLag { .. } => None,
         R::CreateGroup(_) | R::ResetGroup(_) | R::DeleteGroup { .. } | R::EvictMember { .. } => None,
-        R::NextRecords { .. } | R::SkipRecord { .. } => None,
+        R::NextRecords { .. } | R::SkipRecord { .. } | R::ListTrash { .. } => None,
         // Verification reads whole replicas, which is too much load to allow a viewer.
         R::ListSegments { depth: Depth::Verify, .. }
         | R::SealTopic { .. }
         | R::DeleteTopic { .. }
         | R::ForceDeleteTopic { .. }
+        | R::PurgeTopic { .. }
+        | R::UndeleteTopic { .. }
         | R::SplitRange { .. }
         | R::ForceSplitRange { .. }
         | R::PinTopic { .. }
@@ -92,6 +94,7 @@ fn required_role(request: &R) -> Option<Role> {
         | R::ClusterStatus { .. }
         | R::DescribeRing { .. }
         | R::ListFlags
+        | R::TierStatus
         | R::UpgradeStatus { .. }
         | R::ListSegments { .. }
         | R::Explain(_) => Some(Role::Viewer),
@@ -111,6 +114,8 @@ fn managed_topic(request: &R) -> Option<&[u8]> {
 | R::PinTopic { topic, .. }
 | R::ForceSplitRange { topic, .. }
         | R::DeleteTopic { topic }
+        | R::PurgeTopic { topic, force: false, .. }
+        | R::UndeleteTopic { topic, .. }
         // A client shows what a change would delete with these.
         | R::GetPolicy { topic }
         | R::ListSegments { topic, .. }
@@ -197,6 +202,8 @@ pub(crate) fn lacks_topic_or_range<'a>(
             Request::Wire(
                 R::CreateTopicWith { .. }
                 | R::CreateFixedTopic { .. }
+                | R::UndeleteTopic { .. }
+                | R::PurgeTopic { id: Some(_), .. }
                 | R::CreateTopic { .. }
                 | R::LeaveGroup { .. },
             ),
@@ -249,6 +256,7 @@ pub(super) fn reported_metadata<'a>(meta: &Catalog, request: &'a Request) -> Opt
         | R::SealTopic { topic }
         | R::DeleteTopic { topic }
         | R::ForceDeleteTopic { topic }
+        | R::PurgeTopic { topic, .. }
         | R::SeekTime { topic, at_ms: 0 }
         | R::DescribeGroup { topic, .. }
         | R::GroupLag { topic, .. }
@@ -256,7 +264,7 @@ pub(super) fn reported_metadata<'a>(meta: &Catalog, request: &'a Request) -> Opt
         | R::ListGroups { topic, .. } => {
             resolve_topic(meta, topic).ok().map(|_| Freshness::Topic(topic.as_deref()))
         }
-        R::ListTopics { .. } => Some(Freshness::CompleteVnodes),
+        R::ListTopics { .. } | R::ListTrash { topic: None, .. } => Some(Freshness::CompleteVnodes),
         R::ListUsers
         | R::ListUsersV2
         | R::ListUsersPage { .. }
@@ -294,6 +302,7 @@ pub(super) fn freshness<'a>(ctx: &mut Context, request: &'a Request) -> Option<F
         }
         R::BindTopicPolicy { topic, .. }
         | R::GetPolicy { topic }
+        | R::Tier(wire::tier::Request::Recall { topic })
         | R::AlterTopic { topic, .. }
         | R::PreviewRetention(PreviewRetention { topic, .. }) => {
             Some(Freshness::ClusterAndTopic(topic.as_deref()))
@@ -310,14 +319,20 @@ pub(super) fn freshness<'a>(ctx: &mut Context, request: &'a Request) -> Option<F
         R::CreateFixedTopic { topic, .. } | R::AddPartitions { topic, .. } => {
             Some(Freshness::Topic(topic.as_deref()))
         }
-        R::FetchRecord { topic, .. } | R::SeekRecord { topic, .. } => {
-            Some(Freshness::Topic(topic.as_deref()))
-        }
+        R::UndeleteTopic { topic, .. }
+        | R::PurgeTopic { topic, id: Some(_), .. }
+        | R::FetchRecord { topic, .. }
+        | R::SeekRecord { topic, .. } => Some(Freshness::Topic(topic.as_deref())),
         R::PreviewPolicy { .. } | R::DeletePolicy { .. } | R::ListPolicies => Some(Freshness::Cluster),
+        R::Tier(_) => Some(Freshness::Cluster),
         R::Backup(step) => match step {
             Step::Topics | Step::Place { .. } | Step::Stage { .. } | Step::Publish { .. } => None,
             Step::ReachableTopics { .. } | Step::PreviewExpiry { .. } | Step::PauseCompaction { .. } => None,
-            Step::PasswordHashes => Some(Freshness::Cluster),
+            Step::PasswordHashes | Step::ReadObject { .. } => Some(Freshness::Cluster),
+            // By stale metadata, an evicted segment looks lost.
+            Step::GapEnd { segment, .. } if ctx.meta.cluster().tier().location().is_some() => {
+                Some(ctx.meta.owner_of(segment.range.topic).map_or(Freshness::Everything, Freshness::Vnode))
+            }
             Step::Read { segment, .. } | Step::GapEnd { segment, .. }
                 if ctx.meta.contains_segment(*segment) =>
             {
@@ -381,7 +396,7 @@ pub(crate) fn topic_of(request: &Request) -> Option<TopicKey> {
                 return Some(TopicKey::Id(segment.range.topic));
             }
             Step::PauseCompaction { range } => return Some(TopicKey::Id(range.topic)),
-            Step::Topics | Step::PasswordHashes => return None,
+            Step::Topics | Step::PasswordHashes | Step::ReadObject { .. } => return None,
             Step::ReachableTopics { .. } | Step::PreviewExpiry { .. } => return None,
         },
         _ => return None,
@@ -442,8 +457,11 @@ fn need_of(request: &Request) -> Need<'_> {
             | R::AlterTopic { topic, .. }
             | R::PreviewRetention(PreviewRetention { topic, .. })
             | R::GetPolicy { topic }
+            | R::Tier(wire::tier::Request::Recall { topic })
             | R::Commit(Commit { topic, .. })
             | R::SealTopic { topic }
+            | R::UndeleteTopic { topic, .. }
+            | R::PurgeTopic { topic, .. }
             | R::DeleteTopic { topic }
             | R::ForceDeleteTopic { topic }
             | R::SplitRange { topic, .. }
@@ -464,7 +482,8 @@ fn need_of(request: &Request) -> Need<'_> {
             | R::CreateGroup(ResetGroup { topic, .. }),
         ) => Need::Leader(topic),
         Request::Wire(
-            R::ListTopics { .. }
+            R::ListTrash { topic: None, .. }
+            | R::ListTopics { .. }
             | R::Backup(Step::Topics | Step::Place { .. } | Step::Stage { .. } | Step::Publish { .. }),
         ) => Need::AllStates,
         _ => Need::Nothing,

@@ -137,7 +137,9 @@ impl Inspection {
             let queried = match depth {
                 Depth::Metadata => 0,
                 Depth::Bounds => usize::from(info.end.is_none()),
-                Depth::Replicas | Depth::Verify => info.replicas.len(),
+                Depth::Replicas | Depth::Verify => {
+                    info.replicas.iter().filter(|it| it.node != ReplicaInfo::LOCATION).count()
+                }
             };
             (0..queried).map(move |replica| ReplicaSlot { segment, replica })
         });
@@ -188,7 +190,7 @@ impl Inspection {
             }
             ReplicaResponse::Store(store::Reply::Verified(report)) => {
                 apply_verification(replica, info.start, &report);
-                if report.damage.is_some() && info.replicas.len() > 1 {
+                if report.damage.is_some() && ctx.meta.segment(segment).is_some_and(Segment::is_redundant) {
                     maintenance::quarantine_replica(ctx, node, segment);
                 }
             }
@@ -232,8 +234,21 @@ fn info(id: SegmentId, segment: &Segment) -> SegmentInfo {
         start: segment.start.0,
         end: segment.end().map(|end| end.0),
         bytes: segment.sealed_bytes(),
-        replicas: segment.replicas.iter().map(unchecked).collect(),
+        replicas: segment.replicas.iter().map(unchecked).chain(remote_info(segment)).collect(),
     }
+}
+
+/// The copy in the location, as it was verified after its upload.
+fn remote_info(segment: &Segment) -> Option<ReplicaInfo> {
+    let remote = segment.remote.as_ref()?;
+    let name = archive::upload::path(remote.upload, remote.index.part);
+    let (health, detail) = match (remote.has_gaps, segment.is_folded()) {
+        (true, _) => (ReplicaHealth::Damaged, format!("{name} lacks corrupt batches")),
+        (false, true) => (ReplicaHealth::Complete, format!("{name} lists many segments")),
+        (false, false) => (ReplicaHealth::Complete, name),
+    };
+    let (end, bytes) = (segment.end().map(|end| end.0), segment.sealed_bytes());
+    Some(ReplicaInfo { node: ReplicaInfo::LOCATION, health, end, bytes, detail: detail.into() })
 }
 
 /// The encoded size once every replica's end and detail text are filled in.

@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use metadata::cluster::{Policy, Setting};
 use metadata::machine::Version;
-use metadata::vnode::{Alteration, Command, Export, Settings, Topic};
-use serde_json::json;
+use metadata::vnode::{Alteration, Command, Export, Settings, Topic, Vnode};
+use serde_json::{Value, json};
 use types::{TopicId, TopicName, topic_settings};
 use wire::request::{PreviewRetention, RetentionChange, SettingChanges};
 use wire::{Payload, Reason, Str};
@@ -47,10 +47,27 @@ pub(super) fn initial(request: &wire::Request) -> Result<Setup, Reason> {
 }
 
 pub(super) fn alter(ctx: &mut Context, id: RequestId, topic: &Str, changes: &SettingChanges) -> Outcome {
+    propose(ctx, id, topic, changes, TopicChange::Configure)
+}
+
+fn propose(
+    ctx: &mut Context,
+    id: RequestId,
+    topic: &Str,
+    changes: &SettingChanges,
+    tag: TopicChange,
+) -> Outcome {
     let (topic, row) = row_of(&ctx.meta, topic)?;
     let alteration = alteration(ctx, &row, changes)?;
     require_version(ctx, &row.name)?;
-    topics::propose(ctx, id, &Command::AlterTopic { topic, alteration }, TopicChange::Configure)
+    topics::propose(ctx, id, &Command::AlterTopic { topic, alteration }, tag)
+}
+
+/// The settings outlast any leader. Repair then rebuilds the replicas, and `tier` detaches the uploads.
+pub(super) fn recall(ctx: &mut Context, id: RequestId, topic: &Str) -> Outcome {
+    let changes = [(Settings::REMOTE_STORAGE, "false"), (Settings::DELETE_ON_DISABLE, "true")];
+    let changes = changes.into_iter().map(|(name, value)| (name.into(), Some(value.into())));
+    propose(ctx, id, topic, &SettingChanges(changes.collect()), TopicChange::Recall)
 }
 
 /// A vnode follows the cluster's version after a delay, in which `upgrade_pending` would be untrue.
@@ -98,6 +115,7 @@ pub(super) fn are_open_to_creators(ctx: &Context, changes: &SettingChanges) -> b
     };
     own.iter().all(|(name, _)| config.kafka.address.is_some() && is_kafka(name))
         && own.expires_records()
+        && !own.is_recalled()
         && is_within(topic_settings::RETENTION_MS, config.retention.age_ms_max)
         && is_within(topic_settings::RETENTION_BYTES, config.retention.bytes_max)
 }
@@ -163,8 +181,30 @@ pub(super) fn may_lower(old: &Policy, new: &Policy) -> bool {
     limits(old).iter().zip(&limits(new)).any(|(old, new)| old != new && !is_raised(old, new))
 }
 
-pub(super) fn list_lowered(ctx: &Context, names: BTreeSet<Bytes>) -> Outcome {
-    let json = json!({ "topics": names.iter().map(lossy).collect::<Vec<_>>() }).to_string();
+/// A label and the JSON of what a trashed topic would lose to `policy`. No request can preview it by name.
+pub(super) fn loss_in_trash(
+    ctx: &Context,
+    state: &Vnode,
+    id: TopicId,
+    policy: &Policy,
+) -> Option<(Bytes, Bytes)> {
+    let (row, ahead) = (state.topic(id)?, ctx.rt.config.retention.interval.max(PREVIEW_AHEAD_MIN));
+    let mut lowered = lowered_by(ctx, row, policy);
+    lowered.budgets.node = None;
+    let loss = preview_loss(ctx, state, id, lowered, &BTreeMap::new(), ahead);
+    let json = json!({ "records": loss.records, "bytes": loss.bytes, "may_be_more": loss.may_be_more });
+    (loss.records > 0 || loss.may_be_more)
+        .then(|| (format!("{} (trashed, {id})", row.name).into(), json.to_string().into()))
+}
+
+pub(super) fn list_lowered(
+    ctx: &Context,
+    names: &BTreeSet<Bytes>,
+    trash: &BTreeMap<Bytes, Bytes>,
+) -> Outcome {
+    let trash = trash.iter().map(|(label, loss)| (lossy(label), serde_json::from_slice::<Value>(loss).ok()));
+    let (topics, trash) = (Vec::from_iter(names.iter().map(lossy)), BTreeMap::from_iter(trash));
+    let json = json!({ "topics": topics, "trash": trash }).to_string();
     if json.len() + policies::LIST_BYTES > ctx.rt.config.frame_bytes_max {
         return Err(Reason::Unsupported);
     }

@@ -11,16 +11,14 @@ use crate::api::action::LogEvent;
 use crate::api::event::RequestId;
 use crate::api::session::{Role, Session};
 use crate::auth;
-use crate::budget::Reserve;
+use crate::budget::{RANGES_PER_BUDGETED_TOPIC, Reserve};
 use crate::context::Context;
 use crate::metadata::{MetadataError, retriable_if_stale};
-use crate::runtime::tags::admin::{AdminProposal, Closure, TopicChange};
+use crate::runtime::tags::admin::{AdminProposal, Closure, Deletion, TopicChange};
 use crate::runtime::{InternalEvent, ProposalError, VnodeResult};
 
 /// Partitions that a user who is no operator may give a topic.
 const USER_PARTITIONS_MAX: u32 = 1024;
-/// New partitions are refused once the cluster has this many active ranges for each topic that it may have.
-const RANGES_PER_BUDGETED_TOPIC: usize = 8;
 
 /// What a topic is created with.
 pub(super) enum Setup {
@@ -142,10 +140,11 @@ pub(super) fn seal(ctx: &mut Context, id: RequestId, topic: &Str) -> Outcome {
     propose(ctx, id, &Command::SealTopic { topic }, TopicChange::Close(topic, Closure::Seal))
 }
 
-pub(super) fn delete(ctx: &mut Context, id: RequestId, topic: &Str, closure: Closure) -> Outcome {
+pub(super) fn delete(ctx: &mut Context, id: RequestId, topic: &Str, deletion: Deletion) -> Outcome {
     let topic = resolve_topic(&ctx.meta, topic)?;
     let can_mark = ctx.meta.cluster().version() >= Version::V3;
     let command = if can_mark { Command::BeginDeletion { topic } } else { Command::SealTopic { topic } };
+    let closure = if can_mark { Closure::Delete(deletion) } else { Closure::DeleteSealed(deletion) };
     propose(ctx, id, &command, TopicChange::Close(topic, closure))
 }
 
@@ -182,20 +181,26 @@ pub(crate) fn on_proposal(ctx: &mut Context, AdminProposal(id, change): AdminPro
             return ctx.emit(InternalEvent::TopicClosed(id, topic, closure));
         }
         // The vnode has not followed the cluster to version 3 yet.
-        (&TopicChange::Close(topic, _), Err(ProposalError::Refused(Refusal::UnknownCommand))) => {
+        (
+            &TopicChange::Close(topic, Closure::Delete(it)),
+            Err(ProposalError::Refused(Refusal::UnknownCommand)),
+        ) => {
+            let change = TopicChange::Close(topic, Closure::DeleteSealed(it));
             return ctx.propose(&Command::SealTopic { topic }, AdminProposal(id, change));
         }
         // The range is unknown because its topic is.
         (TopicChange::Split(range) | TopicChange::Merge([range, _]), Err(ProposalError::Refused(_)))
-            if ctx.meta.topic_state(range.topic).is_none() =>
+            if ctx.meta.topic_name(range.topic).is_none() =>
         {
             return ctx.reply(id, Err(Reason::Unavailable));
         }
         _ => {}
     }
     let result = result.map_err(|error| retriable_if_stale(reason(&change, error))).map(|applied| {
+        let is_recall = matches!(change, TopicChange::Recall);
         log_change(ctx, change, &applied);
         match applied {
+            _ if is_recall => Payload::Tier(wire::tier::Response::Done),
             Applied::RangeSplit { left, right } => Payload::Split { left: left.seq.0, right: right.seq.0 },
             Applied::RangesMerged { child } => Payload::Merged(child.seq.0),
             _ => Payload::Empty,
@@ -214,9 +219,15 @@ fn log_change(ctx: &mut Context, change: TopicChange, applied: &Applied) {
                 let topic = topic.name.as_str().to_owned();
                 ctx.log(match closure {
                     Closure::Seal => LogEvent::TopicSealed { topic },
-                    Closure::Delete | Closure::ForceDelete => LogEvent::TopicDeleting { topic },
+                    _ => LogEvent::TopicDeleting { topic },
                 });
             }
+        }
+        (TopicChange::Undelete(id), _) => {
+            ctx.log(LogEvent::TopicUndeleted { topic: ctx.meta.topic_display_name(id), id })
+        }
+        (TopicChange::Purge(name, id), _) => {
+            ctx.log(LogEvent::TrashPurged { topic: name.as_str().to_owned(), id, cause: "requested" })
         }
         (TopicChange::Split(range), _) => ctx.log(LogEvent::RangeReplaced { range }),
         (TopicChange::Merge(ranges), _) => {
@@ -236,6 +247,10 @@ fn reason(change: &TopicChange, error: ProposalError<Refusal>) -> Reason {
         ProposalError::Refused(Refusal::Importing) => Reason::TopicImporting,
         ProposalError::Refused(Refusal::Fixed) => Reason::TopicFixed,
         ProposalError::Refused(Refusal::NotFixed) => Reason::TopicNotFixed,
+        ProposalError::Refused(Refusal::DeletionChanged) => Reason::Unavailable,
+        ProposalError::Refused(Refusal::SegmentActive) if matches!(change, TopicChange::Undelete(_)) => {
+            Reason::TopicDeleting
+        }
         error => general_reason(change, error.into()),
     }
 }

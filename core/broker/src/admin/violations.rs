@@ -66,7 +66,9 @@ impl Violations {
             let topic = id.range.topic;
             let policy = meta.state_for(topic).topic(topic).and_then(|row| row.policy.as_ref());
             let rules = rules.entry(policy).or_insert_with(|| placement_rules::segment_rules(meta, topic));
-            let is_violation = rules.can_be_violated() && rules.cost(&segment.replicas).is_violation();
+            let is_violation = !segment.is_evicted()
+                && rules.can_be_violated()
+                && rules.cost(&segment.replicas).is_violation();
             if is_violation && meta.owner_of(topic) == Some(vnode) {
                 *self.counting.by_topic.entry(topic).or_default() += 1;
                 self.counting.in_led_vnodes += usize::from(ctx.raft.is_ready_leader(vnode));

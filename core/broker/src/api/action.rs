@@ -69,6 +69,9 @@ pub enum Action {
     Disk(Volume, Job),
     /// Run a task off the core thread and deliver its output as [`Event::Computed`](crate::Event::Computed).
     Compute(super::task::Task),
+    /// Send a request to a directory or bucket. Results in exactly one [`Event::Object`](crate::Event::Object),
+    /// within a bounded time.
+    Object { id: u64, location: Arc<str>, request: archive::Request },
     /// Deliver [`Event::Timer`](crate::Event::Timer) at this instant. Replaces the previous timer.
     WakeAt(Instant),
     /// Recovery is complete and the node now serves clients.
@@ -178,6 +181,20 @@ pub enum LogEvent {
     /// A topic no longer accepts writes, and will be removed once its segments are fenced.
     TopicDeleting {
         topic: String,
+    },
+    TopicTrashed {
+        topic: String,
+        id: types::TopicId,
+    },
+    TopicUndeleted {
+        topic: String,
+        id: types::TopicId,
+    },
+    TrashPurged {
+        topic: String,
+        id: types::TopicId,
+        /// `expired`, `requested`, or what this node is short of.
+        cause: &'static str,
     },
     TopicDeleted {
         topic: String,
@@ -312,6 +329,7 @@ pub enum LogEvent {
     Maintenance(maintenance_config::LogEvent),
     /// An event from failover or replica repair.
     Repair(super::repair_log::RepairLogEvent),
+    Tier(super::tier::TierLog),
     /// Deleting an orphaned replica failed. The deletion is retried unless `copy.meta` is unreadable.
     ReplicaDeleteFailed {
         segment: SegmentId,

@@ -76,11 +76,11 @@ macro_rules! field {
             set: |config, text| config.$($path).+ = text.parse().map_or(config.$($path).+, Duration::from_millis),
         }
     };
-    ($name:literal, millis $path:ident) => {
+    ($name:literal, millis $($path:ident).+) => {
         Field {
             name: $name,
-            get: |config| value(Some(config.$path.as_millis()), 0),
-            set: |config, text| config.$path = text.parse().map_or(config.$path, Duration::from_millis),
+            get: |config| value(Some(config.$($path).+.as_millis()), 0),
+            set: |config, text| config.$($path).+ = text.parse().map_or(config.$($path).+, Duration::from_millis),
         }
     };
 }
@@ -93,6 +93,7 @@ const FIELDS: &[Field] = &[
     field!("RETENTION_MAX_TOPIC_BYTES", limit retention.topic_bytes_max),
     field!("RETENTION_MAX_NODE_BYTES", limit retention.node_bytes_max),
     field!("RETENTION_UNRESOLVED_POLICY_MAX_AGE_MS", limit retention.unresolved_age_ms_max),
+    field!("TRASH_RETENTION_MS", retention retention.trash),
     field!("STOP_AT_DATA_LOSS", plain retention.stop_at_loss),
     field!("REPLICATION_FACTOR", plain segment_replicas),
     field!("VNODE_REPLICATION_FACTOR", plain vnode_replicas),
@@ -109,6 +110,10 @@ const FIELDS: &[Field] = &[
     },
     field!("KAFKA_GROUP_RETENTION_MS", retention kafka.group_retention),
     field!("KAFKA_TRANSACTIONAL_ID_RETENTION_MS", retention kafka.transactional_id_retention),
+    field!("TIER_BACKUP_INTERVAL_MS", millis tier.backup_interval),
+    field!("TIER_KEPT_PERIOD_MS", retention tier.kept_period),
+    field!("TIER_KEPT_SPACING_MS", millis tier.kept_spacing),
+    field!("TIER_LOCAL_MAX_AGE_MS", retention tier.local_age_max),
     // A stricter placement is not safer: one that cannot be met stops all writes.
     Field {
         name: "MIN_DOMAINS",

@@ -41,6 +41,8 @@ const REPAIR_BYTES_PER_SECOND: u64 = 64 * 1024 * 1024;
 pub struct Config {
     /// Identifies this node's data directories. A wiped node gets a new id.
     pub node: NodeId,
+    /// Only labels the manifests of backups.
+    pub cluster: types::ControlPlaneId,
     /// Seed for generated ids. Must be random and different for every process.
     pub seed: u128,
     pub identity: NodeIdentity,
@@ -134,6 +136,7 @@ pub struct Config {
     /// When failed logins lock an account.
     pub lockout: LockoutRules,
     pub kafka: super::kafka::Config,
+    pub tier: super::tier::TierConfig,
     pub store: storage::store::Config,
     pub raft_log: storage::raft_log::Config,
 }
@@ -227,6 +230,7 @@ impl Config {
     pub fn new(node: NodeId, seed: u128) -> Self {
         Self {
             node,
+            cluster: types::ControlPlaneId(0),
             seed,
             identity: NodeIdentity {
                 name: "node".into(),
@@ -279,6 +283,7 @@ impl Config {
             acl_strict: false,
             group_acl_strict: false,
             kafka: super::kafka::Config::default(),
+            tier: super::tier::TierConfig::default(),
             permissions_age_max: Duration::from_secs(30),
             lockout: LOCKOUT_RULES,
             store: storage::store::Config::default(),

@@ -62,6 +62,8 @@ pub enum Event {
     Disk(Volume, Completion),
     /// The output of an [`Action::Compute`](crate::Action::Compute).
     Computed(super::task::TaskOutput),
+    /// The result of an [`Action::Object`](crate::Action::Object).
+    Object { id: u64, result: Result<archive::Reply, archive::StoreError> },
     /// The result of the driver's test writes changed: a text that names the directory and its fault, or
     /// `None` if it works again.
     VolumeTested(Volume, Option<String>),

@@ -27,6 +27,8 @@ pub struct RetentionConfig {
     pub skip_log_interval: Duration,
     /// Whether readers fail at lost records instead of skipping them.
     pub stop_at_loss: bool,
+    /// How long a deleted topic can be undeleted. With zero, deletions are final.
+    pub trash: Duration,
 }
 
 /// Limits on log compaction, which runs one pass at a time on each node.
@@ -288,6 +290,7 @@ impl Default for RetentionConfig {
             unresolved_age_ms_max: None,
             skips_max: 10_000,
             stop_at_loss: false,
+            trash: Duration::ZERO,
             skip_log_interval: Duration::from_secs(600),
         }
     }

@@ -18,4 +18,5 @@ pub mod request;
 pub mod session;
 pub(crate) mod stats;
 pub mod task;
+pub mod tier;
 pub mod trace;

@@ -79,6 +79,7 @@ pub struct TopicRow {
     pub age_ms_max: Option<u64>,
     pub bytes_max: Option<u64>,
     pub range_bytes_max: Option<u64>,
+    pub remote: Option<wire::tier_status::RemoteBytes>,
 }
 
 /// A question for each node. Its answer is a sequence of items without a count, whose type is given here.

@@ -22,6 +22,9 @@ const PREFER: &str = "placement.prefer";
 const MIN_DOMAINS: &str = "placement.min_domains";
 const MAX_SKEW: &str = "placement.max_skew";
 const STRICT_DOMAINS: &str = "placement.strict_domains";
+const TIER: &str = "tier";
+const LOCAL_AGE: &str = "retention.local_max_age_ms";
+const LOCAL_BYTES: &str = "retention.local_max_bytes";
 
 /// A topic's effective storage settings and the source of each.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,6 +54,10 @@ pub struct TopicPolicy {
     pub min_domains: EffectiveSetting<usize>,
     pub max_skew: EffectiveSetting<usize>,
     pub strict_domains: EffectiveSetting<bool>,
+    /// This and the following settings are described at [`metadata::cluster::Tiering`].
+    pub tier: EffectiveSetting<bool>,
+    pub local_age_ms_max: EffectiveSetting<u64>,
+    pub local_bytes_max: EffectiveSetting<u64>,
     /// What an operator should know, such as a constraint that no node satisfies.
     pub warnings: Vec<String>,
     /// One sentence for each of the topic's own settings that its policy overrides.
@@ -107,6 +114,9 @@ pub fn parse(json: &[u8]) -> Result<Policy, String> {
             MIN_DOMAINS => set(&mut placement.min_domains, value, count),
             MAX_SKEW => set(&mut placement.max_skew, value, count),
             STRICT_DOMAINS => set(&mut placement.strict_domains, value, switch),
+            TIER => set(&mut policy.tiering.enabled, value, switch),
+            LOCAL_AGE => set(&mut policy.tiering.local_age_ms_max, value, number),
+            LOCAL_BYTES => set(&mut policy.tiering.local_bytes_max, value, number),
             _ => Err("no such setting".to_owned()),
         }
         .map_err(|problem| format!("{name:.64}: {problem}"))?;
@@ -166,6 +176,9 @@ pub(super) fn encode_effective(policy: TopicPolicy) -> Payload {
             MIN_DOMAINS: effective_json(policy.min_domains),
             MAX_SKEW: effective_json(policy.max_skew),
             STRICT_DOMAINS: effective_json(policy.strict_domains),
+            TIER: effective_json(policy.tier),
+            LOCAL_AGE: effective_json(policy.local_age_ms_max),
+            LOCAL_BYTES: effective_json(policy.local_bytes_max),
         },
     }))
 }
@@ -209,6 +222,9 @@ pub fn settings(policy: &Policy) -> Map<String, Value> {
         (MIN_DOMAINS, setting_json(&policy.placement.min_domains)),
         (MAX_SKEW, setting_json(&policy.placement.max_skew)),
         (STRICT_DOMAINS, setting_json(&policy.placement.strict_domains)),
+        (TIER, setting_json(&policy.tiering.enabled)),
+        (LOCAL_AGE, setting_json(&policy.tiering.local_age_ms_max)),
+        (LOCAL_BYTES, setting_json(&policy.tiering.local_bytes_max)),
     ];
     all.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
 }
@@ -239,7 +255,8 @@ mod tests {
             "retention.unread_max_age_ms":18446744073709551615,"spread_by":"rack","auto_split":false,
             "retention.max_topic_bytes":9,"replication_factor":5,"placement.require":"!spot",
             "placement.prefer":null,"placement.min_domains":3,"placement.max_skew":1,
-            "placement.strict_domains":true}"#;
+            "placement.strict_domains":true,"tier":false,"retention.local_max_age_ms":4,
+            "retention.local_max_bytes":null}"#;
         let policy = parse(all.as_bytes()).unwrap();
         let expected = Policy {
             age_ms_max: Setting::Value(0),
@@ -257,6 +274,11 @@ mod tests {
                 max_skew: Setting::Value(1),
                 strict_domains: Setting::Value(true),
             }),
+            tiering: metadata::cluster::Tiering {
+                enabled: Setting::Value(false),
+                local_age_ms_max: Setting::Value(4),
+                local_bytes_max: Setting::Off,
+            },
         };
         assert_eq!(policy, expected);
         assert_eq!(parse(b"{}"), Ok(Policy::default()));

@@ -8,6 +8,8 @@ use storage::{raft_log, store};
 pub struct Gauges {
     /// Topics in the cluster. The counts of vnodes without a local replica may lag.
     pub topics: usize,
+    /// Sealed bytes of the local replicas of trashed topics.
+    pub trash_bytes: u64,
     /// Ranges that this node has appended to or must seal a segment of.
     pub ranges: usize,
     /// Segments that accept writes.

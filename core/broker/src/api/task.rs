@@ -36,6 +36,10 @@ pub(crate) enum Output {
     Compaction(Arc<dyn std::any::Any + Send + Sync>),
     /// The same for a suspended read and its decoded batches.
     Batches(Arc<dyn std::any::Any + Send + Sync>),
+    /// The same for a job of tiered storage, with its tag.
+    Job(u64, Arc<dyn std::any::Any + Send + Sync>),
+    /// The same for the verified content of a download, with its number.
+    Download(u64, Arc<dyn std::any::Any + Send + Sync>),
     EncodedForObservers {
         vnode: VnodeId,
         snapshot: (types::RaftIndex, Bytes),

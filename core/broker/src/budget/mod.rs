@@ -13,6 +13,9 @@ pub use pool::{Account, Charge, Pool, Usage, Waiting};
 pub use quota::{ByteRates, Quotas};
 pub(crate) use reserve::Reserve;
 
+/// New partitions are refused once the cluster has this many active ranges for each topic that it may have.
+pub(crate) const RANGES_PER_BUDGETED_TOPIC: usize = 8;
+
 /// Large enough never to be reached, and small enough to add to.
 const UNLIMITED: usize = usize::MAX / 8;
 
@@ -23,6 +26,8 @@ pub struct Limits {
     pub reply_bytes: usize,
     /// Each of the two read caches: readahead, and partly delivered batches.
     pub read_cache_bytes: usize,
+    /// Blocks, indexes and lists from the location, including those being downloaded.
+    pub remote_cache_bytes: usize,
     /// Batches from one peer that wait for the disk.
     pub replica_bytes: usize,
     /// Push streams, plus the group members that fetch through this node.
@@ -39,6 +44,7 @@ impl Default for Limits {
         Self {
             reply_bytes: UNLIMITED,
             read_cache_bytes: 128 * 1024 * 1024,
+            remote_cache_bytes: 256 * 1024 * 1024,
             replica_bytes: limits::REPLICA_CALL_BYTES_PER_NODE_MAX,
             consumers: limits::STREAMS_MAX,
             topics: UNLIMITED,

@@ -179,7 +179,8 @@ fn on_woken(deps: &mut Deps<'_>, members: &mut Members, fetch: Box<ActiveFetch>)
     if fetch.member().is_none_or(|(key, it)| members.generation_of(&key, &it.member) == it.generation) {
         run(deps, members, fetch);
     } else if fetch.request.as_ref().is_some_and(takes_notices)
-        && deps.ctx.meta.has_tombstone(fetch.read.topic)
+        && (deps.ctx.meta.has_tombstone(fetch.read.topic)
+            || deps.ctx.meta.state_for(fetch.read.topic).is_trashed(fetch.read.topic))
     {
         deps.ctx.reply(fetch.id, Err(Reason::NoSuchTopic));
     } else {

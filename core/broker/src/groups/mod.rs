@@ -262,7 +262,7 @@ impl Groups {
                 fetch::end_waits(deps.ctx, &mut self.members, &polls);
                 self.members.remove_denied_members(deps.ctx);
             }
-            E::TopicDeleted { topic, .. } => {
+            E::TopicDeleted { topic, .. } | E::TopicTrashed(topic, _) => {
                 self.members.remove_topic_groups(*topic);
                 self.streams.end_streams_of(deps, &mut self.members, *topic);
                 self.lags.remove_topic(*topic);

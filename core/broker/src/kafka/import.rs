@@ -65,7 +65,9 @@ fn start(
             let (span, bytes_max) = (Some(chain(partition)?.span()), READ_BYTES);
             let partitions =
                 vec![PartitionFetch { topic, partition, offset: from.0, bytes_max, span, continues: false }];
-            let wait = Duration::ZERO;
+            // Without a wait, the reply would be empty until the records are downloaded.
+            let wait =
+                Duration::from_secs(if deps.ctx.meta.cluster().tier().location().is_some() { 8 } else { 0 });
             let read =
                 Fetch { partitions, wait, bytes_min: 1, bytes_max, accepts_zstd: true, is_committed: false };
             fetches.on_request(deps, id, session, fetch::Request::Fetch(read));

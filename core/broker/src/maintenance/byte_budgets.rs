@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use metadata::vnode::{Segment, Vnode};
-use types::{NodeId, RangeId, SegmentId, SegmentSeq, TopicId, WallTime};
+use types::{NodeId, Offset, RangeId, SegmentId, SegmentSeq, TopicId, WallTime};
 
 use crate::metadata::retention_rules::Limits;
 
@@ -49,6 +49,8 @@ pub(super) struct Budgets {
     topics: BTreeMap<TopicId, Budget>,
     nodes: BTreeMap<NodeId, Budget>,
     search: Option<Search>,
+    /// The range, end and seal time of the segment that was measured last.
+    previous: Option<(RangeId, Offset, WallTime)>,
 }
 
 /// The search for the last evicted segment of one range.
@@ -65,7 +67,15 @@ struct Search {
 
 impl Budgets {
     pub(super) fn measure(&mut self, id: SegmentId, segment: &Segment, limits: Limits) {
-        let Some(at) = segment.sealed_at() else { return };
+        let Some((at, end)) = segment.sealed_at().zip(segment.end()) else { return };
+        let previous = self.previous.filter(|(range, ..)| *range == id.range);
+        // A swap between two steps of the scan shows the same records again, under new ids.
+        if previous.is_some_and(|(_, end, _)| segment.start < end) {
+            return;
+        }
+        self.previous = Some((id.range, end, at));
+        // A folded row counts with its earliest time, so that its old segments displace no newer ones.
+        let at = if segment.is_folded() { at.min(previous.map_or(segment.opened_at, |it| it.2)) } else { at };
         let new = |limit| Budget { limit, ..Budget::default() };
         if let Some(limit) = limits.topic {
             self.topics.entry(id.range.topic).or_insert(new(limit)).add((at, id), segment.sealed_bytes());
@@ -108,7 +118,9 @@ impl Budgets {
             let nodes = segment.replicas.iter().filter_map(|node| self.nodes.get(node).zip(limits.node));
             // A measurement is void if the policy has changed since.
             let mut budgets = nodes.chain(topic).filter(|(budget, limit)| budget.limit == *limit);
-            segment.sealed_at().is_some_and(|at| budgets.any(|(budget, _)| budget.evicts((at, *id))))
+            // The cutoff may lie inside a folded row.
+            let last = if segment.is_folded() { SegmentId { seq: id.seq.next(), ..*id } } else { *id };
+            segment.sealed_at().is_some_and(|at| budgets.any(|(budget, _)| budget.evicts((at, last))))
         };
         // A segment that a slow clock dated early must not take newer-looking predecessors with it.
         let mut sealed = vnode.segments_of_from(search.next).filter(|(_, segment)| !segment.is_active());

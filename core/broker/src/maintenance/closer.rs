@@ -1,5 +1,5 @@
 //! Fences a topic that the metadata shows as sealed or deleting. Only then is the request acknowledged, and a
-//! deleting topic removed.
+//! deleting topic trashed or removed. An undelete waits here too, until all segments are sealed.
 //!
 //! Such a topic gets no new segment, and no prepared one becomes active. An active segment is fenced once:
 //!
@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use metadata::vnode::{Command, Reply as Applied, Segment, TopicState};
+use metadata::vnode::{Command, Reply as Applied, Segment, TopicState, TrashStep};
 use peer::Message;
 use peer::message::primary::{Append, AppendReply, Outcome, Refusal, SubBatch};
 use types::{Encoding, Instant, NodeId, SegmentId, TopicId};
@@ -24,7 +24,7 @@ use crate::api::event::RequestId;
 use crate::api::reply::Reply;
 use crate::context::Context;
 use crate::metadata::Catalog;
-use crate::runtime::tags::admin::Closure;
+use crate::runtime::tags::admin::{AdminProposal, Closure, TopicChange};
 use crate::runtime::tags::maintenance::{CloseRpc, MaintenanceProposal, MaintenanceTimer};
 use crate::runtime::{InternalEvent, VnodeResult};
 
@@ -45,6 +45,8 @@ pub(crate) struct Closer {
 struct Job {
     name: String,
     since: Instant,
+    /// The topic's count of undeletes. What was asked or confirmed before the last one is void.
+    undone: u64,
     /// The nodes that know that the topic is closed.
     confirmed: BTreeSet<NodeId>,
     /// The nodes with an RPC in flight.
@@ -81,7 +83,7 @@ impl Closer {
                     self.start(ctx, topic);
                 }
             }
-            E::TopicDeleted { topic, .. } => self.step(ctx, topic),
+            E::TopicDeleted { topic, .. } | E::TopicTrashed(topic, _) => self.step(ctx, topic),
             E::Suspended => {
                 let requests = std::mem::take(&mut self.jobs).into_values().flat_map(|job| job.requests);
                 requests.for_each(|(id, ..)| ctx.reply(id, Err(Reason::Timeout)));
@@ -92,11 +94,14 @@ impl Closer {
 
     fn start(&mut self, ctx: &mut Context, topic: TopicId) -> &mut Job {
         ctx.rt.timers.set(MaintenanceTimer::Close(topic), ctx.rt.now);
-        let name = ctx.meta.topic_display_name(topic);
-        self.jobs.entry(topic).or_insert(Job { name, since: ctx.rt.now, ..Job::default() })
+        let job = self.jobs.entry(topic).or_insert_with(|| Job::new(ctx, topic));
+        job.follow_undelete(ctx, topic);
+        job
     }
 
     pub(super) fn step(&mut self, ctx: &mut Context, topic: TopicId) {
+        let Some(job) = self.jobs.get_mut(&topic) else { return };
+        job.follow_undelete(ctx, topic);
         let unfenced = self.unfenced(ctx, topic).into_iter().map(|(id, segment)| (id, segment.replicas[0]));
         let unfenced: Vec<_> = unfenced.collect();
         let Some(job) = self.jobs.get_mut(&topic) else { return };
@@ -105,16 +110,32 @@ impl Closer {
         // During a migration, the local rows can be older than the applied command, and lack segments.
         let is_closed = state > Some(TopicState::Active) && ctx.serves_topic(topic);
         let is_fenced = is_closed && unfenced.is_empty();
-        let (mut deletes, mut forces) = (state == Some(TopicState::Deleting), false);
+        let is_trashed = ctx.meta.state_for(topic).is_trashed(topic);
+        let is_sealed = ctx.meta.state_for(topic).active_segments_of(topic).next().is_none();
+        let (mut deletes, mut forces) = (state == Some(TopicState::Deleting) && !is_trashed, false);
+        let (undone, at) = (job.undone, ctx.rt.wall);
+        let (mut purges, mut is_unmarked) = (ctx.rt.config.retention.trash.is_zero(), false);
         job.requests.retain(|&(id, closure, deadline)| {
             let reply = match closure {
+                // The vnode refuses it if the wait was in vain.
+                Closure::Undelete if is_sealed || now >= deadline => {
+                    let command = Command::Trash { topic, step: TrashStep::Undelete { undone, at } };
+                    ctx.propose(&command, AdminProposal(id, TopicChange::Undelete(topic)));
+                    return false;
+                }
                 _ if is_gone => Reply::DONE,
                 Closure::Seal if is_fenced => Reply::DONE,
                 Closure::Seal if now >= deadline => Reply::Failed(Reason::Timeout),
-                Closure::Delete if now >= deadline => Reply::Failed(Reason::TopicDeleting),
-                Closure::ForceDelete if now >= deadline.plus(WAIT_MAX) => Reply::Failed(Reason::Timeout),
-                _ => {
-                    deletes |= closure != Closure::Seal;
+                Closure::Seal | Closure::Undelete => return true,
+                Closure::Delete(it) if is_trashed && !it.purges => Reply::DONE,
+                Closure::Delete(it) | Closure::DeleteSealed(it) if now >= deadline && !it.forces => {
+                    Reply::Failed(Reason::TopicDeleting)
+                }
+                _ if now >= deadline.plus(WAIT_MAX) => Reply::Failed(Reason::Timeout),
+                Closure::Delete(it) | Closure::DeleteSealed(it) => {
+                    deletes = true;
+                    purges |= it.purges;
+                    is_unmarked |= matches!(closure, Closure::DeleteSealed(_));
                     forces |= now >= deadline;
                     return true;
                 }
@@ -134,7 +155,10 @@ impl Closer {
         ctx.rt.after((now.since(job.since) / 4).clamp(RETRY_MIN, RETRY_MAX), MaintenanceTimer::Close(topic));
         if deletes && (is_fenced || forces) {
             if !std::mem::replace(&mut job.is_proposing, true) {
-                ctx.propose(&Command::DeleteTopic { topic }, MaintenanceProposal::DeleteTopic(topic));
+                let step = if purges { TrashStep::Purge { undone } } else { TrashStep::Enter { undone, at } };
+                let command =
+                    if is_unmarked { Command::DeleteTopic { topic } } else { Command::Trash { topic, step } };
+                ctx.propose(&command, MaintenanceProposal::DeleteTopic(topic));
             }
         } else if is_closed {
             job.fence(ctx, topic, &unfenced);
@@ -145,10 +169,10 @@ impl Closer {
         &mut self,
         ctx: &mut Context,
         node: NodeId,
-        CloseRpc(topic): CloseRpc,
+        CloseRpc(topic, undone): CloseRpc,
         response: Option<Message>,
     ) {
-        let Some(job) = self.jobs.get_mut(&topic) else { return };
+        let Some(job) = self.jobs.get_mut(&topic).filter(|job| job.undone == undone) else { return };
         job.asked.remove(&node);
         let Some(Message::AppendReply(AppendReply(outcomes))) = response else { return };
         if outcomes == [Outcome::NotStored(Refusal::Sealed)] {
@@ -167,17 +191,43 @@ impl Closer {
         }
         if let Ok(Applied::TopicDeleted { segments }) = result {
             ctx.log(LogEvent::TopicDeleted { topic: job.name.clone(), segments: segments.len() });
+        } else if result.is_ok() {
+            ctx.log(LogEvent::TopicTrashed { topic: job.name.clone(), id: topic });
         }
     }
 }
 
+fn undone(meta: &Catalog, topic: TopicId) -> u64 {
+    meta.state_for(topic).topic(topic).map_or(0, |row| row.ext.deletions.undone)
+}
+
 impl Job {
+    fn new(ctx: &Context, topic: TopicId) -> Self {
+        Self {
+            name: ctx.meta.topic_display_name(topic),
+            since: ctx.rt.now,
+            undone: undone(&ctx.meta, topic),
+            ..Self::default()
+        }
+    }
+
+    fn follow_undelete(&mut self, ctx: &mut Context, topic: TopicId) {
+        if undone(&ctx.meta, topic) > self.undone {
+            for (id, closure, _) in std::mem::replace(self, Self::new(ctx, topic)).requests {
+                ctx.reply(
+                    id,
+                    if closure == Closure::Undelete { Reply::DONE } else { Reply::Failed(Reason::Timeout) },
+                );
+            }
+        }
+    }
+
     fn fence(&mut self, ctx: &mut Context, topic: TopicId, unfenced: &[(SegmentId, NodeId)]) {
         let fails_over = is_leader_of_closed(ctx, topic) && ctx.rt.now.since(self.since) >= CONFIRM_TIMEOUT;
         for &(segment, primary) in unfenced {
             if ctx.rt.liveness.is_up(primary) && self.asked.insert(primary) {
                 let message = probe(&ctx.meta, topic);
-                ctx.rt.call(primary, CloseRpc(topic), message, RPC_TIMEOUT);
+                ctx.rt.call(primary, CloseRpc(topic, self.undone), message, RPC_TIMEOUT);
             }
             if fails_over {
                 ctx.emit(InternalEvent::FailoverNeeded(segment, SealCause::PrimaryLost));

@@ -23,7 +23,8 @@ type ActiveSizes = BTreeMap<u64, (u64, u64)>;
 pub(crate) struct Loss {
     pub(crate) records: u64,
     pub(crate) bytes: u64,
-    /// The size of an active segment is unknown, or the node limit applies, which depends on other topics.
+    /// The size of an active segment is unknown, a folded row may expire in part, or the node limit applies,
+    /// which depends on other topics.
     pub(crate) may_be_more: bool,
 }
 
@@ -43,6 +44,25 @@ pub(crate) fn preview_expiry(ctx: &Context, export: Export, policy: Option<&Poli
         range_bytes_max: limits.bytes_max,
         node_bytes_max: limits.budgets.node,
     }
+}
+
+/// Splits a folded row evenly, because only the location has its real segments. Other rows stay as they are.
+fn estimate_unfolded(id: SegmentId, row: &Segment) -> Vec<(SegmentId, Segment)> {
+    const SLICES: u32 = 16;
+    let (SegmentState::Sealed(whole), true) = (row.state, row.is_folded()) else {
+        return vec![(id, row.clone())];
+    };
+    let part = |total: u64, slices: u32| (u128::from(total) * u128::from(slices) / u128::from(SLICES)) as u64;
+    let slice = |index| {
+        let [length, byte_size] =
+            [whole.length, whole.byte_size].map(|it| part(it, index + 1) - part(it, index));
+        let at = WallTime(whole.at.0 - part(whole.at.0.saturating_sub(row.opened_at.0), SLICES - 1 - index));
+        let state = SegmentState::Sealed(Sealed { length, byte_size, at, ..whole });
+        let row =
+            Segment { start: row.start.plus(part(whole.length, index)), state, remote: None, ..row.clone() };
+        (SegmentId { seq: id.seq.with_revision(index), ..id }, row)
+    };
+    (0..SLICES).map(slice).collect()
 }
 
 /// What is beyond `limits` after the time `ahead`. A lower limit seals an active segment early, so that counts as
@@ -66,9 +86,10 @@ pub(crate) fn preview_loss(
         }
         segment
     };
+    let rows = |range| vnode.segments_of(range).flat_map(|(id, row)| estimate_unfolded(id, row));
     let mut loss = Loss::default();
-    for (id, segment) in vnode.ranges_of(topic).flat_map(|(range, _)| vnode.segments_of(range)) {
-        let segment = as_sealed(id, segment, ctx.rt.wall);
+    for (id, segment) in vnode.ranges_of(topic).flat_map(|(range, _)| rows(range)) {
+        let segment = as_sealed(id, &segment, ctx.rt.wall);
         let may_expire = limits.bytes_max.or(limits.budgets.topic).is_some()
             || limits.read_age_max.is_some_and(|max| age_ms(0, segment.opened_at) > max);
         loss.may_be_more |= segment.is_active() && may_expire || limits.budgets.node.is_some();
@@ -77,13 +98,18 @@ pub(crate) fn preview_loss(
     for (range, row) in vnode.ranges_of(topic) {
         let read = limits.depends_on_groups().then(|| consumed_by_all(vnode, range, row)).flatten();
         let (ids, segments): (Vec<SegmentId>, Vec<Segment>) =
-            vnode.segments_of(range).map(|(id, it)| (id, as_sealed(id, it, it.opened_at))).unzip();
+            rows(range).map(|(id, it)| (id, as_sealed(id, &it, it.opened_at))).unzip();
         let evicted_end = budgets.evicted_end(vnode, range, topic_budget, usize::MAX);
+        let over_budget = ids.iter().zip(&segments).take_while(|(id, row)| {
+            row.is_evicted() && row.sealed_at().is_some_and(|at| budgets.exceeds_topic_limit(**id, at))
+        });
         let count = match vnode.active_segment(range) {
             Some((id, _)) if budgets.exceeds_topic_limit(id, ctx.rt.wall) => ids.len(),
             _ => count_expired(segments.iter(), 0, limits, read.unwrap_or(Offset::ZERO), age_ms)
+                .max(over_budget.count())
                 .max(ids.partition_point(|id| Some(id.seq) < evicted_end)),
         };
+        loss.may_be_more |= count > 0 && vnode.segments_of(range).any(|(_, row)| row.is_folded());
         for segment in &segments[..count] {
             loss.records =
                 loss.records.saturating_add(segment.end().map_or(0, |end| end.since(segment.start)));

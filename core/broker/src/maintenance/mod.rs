@@ -9,11 +9,15 @@ mod closer;
 pub(crate) mod compaction;
 mod consumed;
 mod expiry_preview;
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod fold_tests;
 mod orphan_gc;
 mod range_removal;
 pub(crate) mod repair;
 mod retention;
 mod scrub;
+mod trash;
 
 use peer::message::load::Load;
 use storage::store::Reply;
@@ -44,6 +48,7 @@ pub(crate) struct Deps<'a> {
 pub(crate) struct Maintenance {
     repair: repair::Repair,
     closer: closer::Closer,
+    trash: trash::Trash,
     compactor: compaction::Compactor,
     retention: retention::Retention,
     range_removal: range_removal::RangeRemoval,
@@ -75,6 +80,10 @@ impl Maintenance {
         &mut self.closer
     }
 
+    pub(crate) fn trash_mut(&mut self) -> &mut trash::Trash {
+        &mut self.trash
+    }
+
     pub(crate) fn compactor(&self) -> &compaction::Compactor {
         &self.compactor
     }
@@ -98,6 +107,7 @@ impl Maintenance {
             retention::hasten_adoption(ctx);
         }
         self.closer.on_event(ctx, event);
+        self.trash.on_event(ctx, event);
         match event {
             InternalEvent::Serving => {
                 // Delay the first sweep, because the wall clock may be wrong right after boot.
@@ -147,6 +157,7 @@ impl Maintenance {
             MaintenanceTimer::DeletedTopics => self.orphans.step_deleted_topics(ctx),
             MaintenanceTimer::RetryRemovals => self.orphans.start_removals(ctx),
             MaintenanceTimer::Repair(timer) => self.repair.on_timer(ctx, writer, &self.scrubber, timer),
+            MaintenanceTimer::Trash => self.trash.step(ctx),
             MaintenanceTimer::Close(topic) => self.closer.step(ctx, topic),
             MaintenanceTimer::LoadReport => self.auto_split.report_loads(ctx, writer),
             MaintenanceTimer::AutoSplitScan => self.auto_split.step(ctx),
@@ -189,6 +200,7 @@ impl Maintenance {
             MaintenanceProposal::Expire(id) => self.retention.on_expired(ctx, id, result),
             MaintenanceProposal::Compaction => self.compactor.advance(ctx, None, Input::Proposal(result)),
             MaintenanceProposal::DeleteTopic(topic) => self.closer.on_proposal(ctx, topic, result),
+            MaintenanceProposal::Purge(topic) => self.trash.on_proposal(ctx, topic, result.is_ok()),
             MaintenanceProposal::FailoverSeal(id) => self.repair.on_seal_result(ctx, writer, id),
             MaintenanceProposal::SetReplicas(id) => {
                 self.repair.on_replica_set_result(ctx, id, result.is_ok())

@@ -12,6 +12,7 @@
 //! - A policy may keep unconsumed segments longer, but only up to its own limit. A topic without consumer
 //!   groups counts as unconsumed.
 //! - The vnode refuses a deletion if the topic's limits or any policy have changed since it was decided.
+//! - A folded row expires only if all its segments have. Otherwise it becomes the oldest row, and is unfolded.
 //! - A replica is removed only after the segment's deletion has committed.
 //! - Ages count only the time that the driver has confirmed (see `cluster_clock`). Size limits always apply.
 
@@ -93,7 +94,7 @@ pub(super) fn count_expired<'a>(
     read: Offset,
     age_ms: impl Fn(usize, WallTime) -> u64,
 ) -> usize {
-    let sealed_prefix = segments.map_while(|segment| match segment.state {
+    let sealed_prefix = segments.clone().map_while(|segment| match segment.state {
         SegmentState::Active => None,
         SegmentState::Sealed(sealed) => Some((segment.start, sealed)),
     });
@@ -107,10 +108,10 @@ pub(super) fn count_expired<'a>(
     let by_size = bounds.bytes_max.map_or(0, |bytes_max| {
         let mut total: u128 = sealed.clone().map(|sealed| u128::from(sealed.byte_size)).sum();
         total += u128::from(later_bytes);
-        let excess = sealed.clone().take_while(|sealed| {
+        let excess = sealed.clone().zip(segments).take_while(|(sealed, row)| {
             let exceeds = total > u128::from(bytes_max);
             total -= u128::from(sealed.byte_size);
-            exceeds
+            exceeds && (!row.is_folded() || total >= u128::from(bytes_max))
         });
         excess.count()
     });
@@ -161,7 +162,7 @@ impl Retention {
             let has_budget =
                 |(_, topic): (_, &Topic)| topic.ext.settings.limit(RETENTION_TOPIC_BYTES).value().is_some();
             self.has_own_budgets =
-                self.policy_epochs.keys().any(|it| ctx.meta.vnode_state(*it).topics().any(has_budget));
+                self.policy_epochs.keys().any(|it| ctx.meta.vnode_state(*it).all_topics().any(has_budget));
             self.measure(ctx, Scan::default());
         } else if self.without_policies {
             self.end_sweep(ctx);
@@ -202,7 +203,9 @@ impl Retention {
         let is_finished = scan.step(&mut budget, segments, |(_, id), segment| {
             let topic = meta.state_for(id.range.topic).topic(id.range.topic);
             if let Some(topic) = topic.filter(|topic| !self.awaits_policy(topic)) {
-                self.budgets.measure(id, segment, enforced_bounds(defaults, meta.cluster(), topic).budgets);
+                let bounds =
+                    meta.spare_tiered(id.range.topic, enforced_bounds(defaults, meta.cluster(), topic));
+                self.budgets.measure(id, segment, bounds.budgets);
             }
             Visit::Cost(1)
         });
@@ -270,7 +273,7 @@ impl Retention {
     /// One entry copies the values and unbinds the topic. After a failure, the next sweep finds the topic again.
     fn adopt_auto_policy(&mut self, ctx: &mut Context, topic: TopicId) {
         let state = ctx.meta.state_for(topic);
-        let Some(row) = state.topic(topic).filter(|row| !self.awaits_policy(row)) else { return };
+        let Some(row) = state.live_topic(topic).filter(|row| !self.awaits_policy(row)) else { return };
         let alteration = Alteration::adopting(ctx.meta.cluster(), row);
         self.adoptions += usize::from(alteration.adopt.is_some());
         if alteration.adopt.is_some() && self.adoptions <= ADOPTIONS_MAX && state.version() >= Version::V3 {
@@ -296,6 +299,7 @@ impl Retention {
         let (vnode, defaults) = (ctx.meta.state_for(range.topic), &ctx.rt.config.retention);
         let Some(topic) = vnode.topic(range.topic) else { return Some(0) };
         let bounds = enforced_bounds(defaults, ctx.meta.cluster(), topic);
+        let bounds = ctx.meta.spare_tiered(range.topic, bounds);
         let start = vnode.range(range).map(|row| row.start).filter(|start| *start > Offset::ZERO);
         if (bounds == Bounds::NONE && start.is_none())
             || self.refused.contains(&range)
@@ -409,8 +413,13 @@ mod tests {
     use types::NodeId;
 
     fn segments(rows: &[(u64, u64)], active: bool) -> Vec<Segment> {
-        let segment =
-            |state| Segment { start: Offset::ZERO, replicas: vec![NodeId(1)], opened_at: WallTime(0), state };
+        let segment = |state| Segment {
+            start: Offset::ZERO,
+            replicas: vec![NodeId(1)],
+            opened_at: WallTime(0),
+            state,
+            remote: None,
+        };
         let sealed = |&(at, byte_size): &(u64, u64)| {
             segment(SegmentState::Sealed(Sealed {
                 length: 1,
@@ -462,7 +471,13 @@ mod tests {
                 let sealed =
                     Sealed { length: 1, byte_size: 10, lost: 0, at: WallTime(100 * (at + 1)), summary: None };
                 let state = SegmentState::Sealed(sealed);
-                Segment { start: Offset(at), replicas: vec![NodeId(1)], opened_at: WallTime(0), state }
+                Segment {
+                    start: Offset(at),
+                    replicas: vec![NodeId(1)],
+                    opened_at: WallTime(0),
+                    state,
+                    remote: None,
+                }
             })
             .collect();
         let expired = |read: u64, bytes_max, now| {

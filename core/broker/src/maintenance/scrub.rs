@@ -178,7 +178,7 @@ impl Scrubber {
 
     fn record_damage(&mut self, ctx: &mut Context, segment: SegmentId, finding: String) {
         let entry = ctx.meta.segment(segment);
-        let only_replica = entry.is_none_or(|entry| entry.replicas.len() < 2);
+        let only_replica = entry.is_none_or(|entry| !entry.is_redundant());
         // Keep the replica either way, because its intact part may be all that is left.
         let result = if only_replica { ScrubResult::Unrepairable } else { ScrubResult::Damaged };
         let known = self.findings.contains(&segment);

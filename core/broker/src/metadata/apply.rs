@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use metadata::cluster;
 use metadata::machine::Version;
-use metadata::vnode::{Audience, Command, Reply, Vnode};
+use metadata::vnode::{Audience, Command, Reply, TrashStep, Vnode};
 use peer::Message;
 use peer::message::follow::Changes;
 use peer::message::{ObserveReply, ProposeReply};
@@ -390,6 +390,10 @@ fn event_for(command: &Bytes, audience: Option<Audience>, reply: &Reply) -> Opti
         Reply::TopicDeleted { segments } => Some(segments.clone()),
         _ => None,
     };
+    let name = || match audience {
+        Some(Audience::Topic(_, name)) => Some(Bytes::from(name.as_str().to_owned())),
+        _ => None,
+    };
     Some(match Command::read(command)? {
         Command::CreateTopic(create)
         | Command::CreateTopicWith { create, .. }
@@ -399,13 +403,13 @@ fn event_for(command: &Bytes, audience: Option<Audience>, reply: &Reply) -> Opti
         }
         Command::SealTopic { topic } => InternalEvent::TopicSealed(topic),
         Command::BeginDeletion { topic } => InternalEvent::TopicDeleting(topic),
-        Command::DeleteTopic { topic } => {
-            let name = match audience {
-                Some(Audience::Topic(_, name)) => Some(name.as_str().to_owned().into()),
-                _ => None,
-            };
-            InternalEvent::TopicDeleted { topic, name, segments: removed }
+        Command::DeleteTopic { topic } | Command::Trash { topic, step: TrashStep::Purge { .. } } => {
+            InternalEvent::TopicDeleted { topic, name: name(), segments: removed }
         }
+        Command::Trash { topic, step: TrashStep::Enter { .. } } => {
+            InternalEvent::TopicTrashed(topic, name().unwrap_or_default())
+        }
+        Command::Trash { step: TrashStep::Undelete { .. }, .. } => InternalEvent::TopicCreated(name()?),
         Command::AddPartitions { topic, .. } => InternalEvent::PartitionsAdded(topic),
         Command::SplitRange { range } | Command::SplitByLoad { range } | Command::ForceSplit { range } => {
             InternalEvent::RangesReplaced(vec![range])

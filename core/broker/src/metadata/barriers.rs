@@ -47,7 +47,7 @@ fn timeout(tag: Barrier) -> Duration {
 }
 
 fn delays_clients(tag: Barrier) -> bool {
-    !matches!(tag, Barrier::Retention | Barrier::OrphanGc | Barrier::Quorum(_))
+    !matches!(tag, Barrier::Retention | Barrier::OrphanGc | Barrier::Quorum(_) | Barrier::Job(_))
 }
 
 /// Progress of a barrier in one group.

@@ -137,7 +137,11 @@ impl Dispatcher<'_> {
 
     pub(crate) fn on_computed(&mut self, output: Output) {
         match output {
-            Output::Nothing | Output::Compaction(_) | Output::Batches(_) => return,
+            Output::Nothing
+            | Output::Compaction(_)
+            | Output::Batches(_)
+            | Output::Job(..)
+            | Output::Download(..) => return,
             Output::EncodedForObservers { vnode, snapshot } => {
                 self.service.on_encoded_for_observers(env_of!(self), vnode, Some(snapshot))
             }

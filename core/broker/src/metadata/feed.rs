@@ -169,21 +169,27 @@ impl Feed {
 
     fn reply(&self, state: &Vnode, node: NodeId, poll: &Poll, through: RaftIndex) -> FollowReply {
         let (request, is_reset) = (&poll.request, poll.checked < self.start);
-        let id_of = |key: &TopicKey| match key {
-            TopicKey::Name(name) => state.topic_by_name(name).map(|(id, _)| id),
-            TopicKey::Id(id) => Some(*id),
-        };
-        let mut topics: BTreeSet<TopicId> = request.missing.iter().filter_map(id_of).collect();
+        let ids_of = |key: &TopicKey| selected_by(state, key);
+        let mut topics: BTreeSet<TopicId> = request.missing.iter().flat_map(ids_of).collect();
         let mut entries = Vec::new();
         if request.is_starting {
             // Each topic has a range, so a list that is cut short still exceeds the limit below.
             topics.extend(state.topics_on(node, ROWS_MAX + request.loaded.len() + 1));
         }
+        // A topic that was asked for by its id may have appeared since.
+        topics.extend(
+            request
+                .loaded
+                .range(TopicKey::Id(TopicId(0))..)
+                .flat_map(ids_of)
+                .filter(|id| state.topic(*id).is_some()),
+        );
+        topics = with_namesakes(state, topics);
         if !is_reset {
             topics.retain(|id| state.topic(*id).is_none_or(|row| !selects(&request.loaded, *id, &row.name)));
             entries.extend(self.entries_for(poll).map(|entry| (entry.index, entry.term, entry.data.clone())));
         } else if !request.loaded.is_empty() {
-            topics.extend(request.loaded.iter().filter_map(id_of).chain(state.deleted_after(poll.checked)));
+            topics.extend(request.loaded.iter().flat_map(ids_of).chain(state.deleted_after(poll.checked)));
         }
         let ranges = topics.iter().flat_map(|topic| state.ranges_of(*topic));
         if ranges
@@ -196,6 +202,21 @@ impl Feed {
         let rows = state.restricted_to(topics).encode_snapshot();
         FollowReply::Changes(Changes { through, entries, is_reset, rows })
     }
+}
+
+/// A name selects the trashed topics that had it too, because an undelete must find their rows.
+pub(super) fn selected_by(state: &Vnode, key: &TopicKey) -> Vec<TopicId> {
+    match key {
+        TopicKey::Name(name) => state.topics_named(name).map(|(id, _)| id).collect(),
+        TopicKey::Id(id) => vec![*id],
+    }
+}
+
+/// A view goes on to select each of its topics by name, and so needs all that have or had that name.
+pub(super) fn with_namesakes(state: &Vnode, mut topics: BTreeSet<TopicId>) -> BTreeSet<TopicId> {
+    let names: BTreeSet<_> = topics.iter().filter_map(|id| state.topic(*id)).map(|row| &row.name).collect();
+    topics.extend(names.into_iter().flat_map(|name| state.topics_named(name)).map(|(id, _)| id));
+    topics
 }
 
 fn selects(keys: &BTreeSet<TopicKey>, id: TopicId, name: &types::TopicName) -> bool {

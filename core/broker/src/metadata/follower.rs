@@ -19,6 +19,7 @@ use types::{NodeId, RaftIndex, TopicId, TopicName, VnodeId, limits};
 
 use super::CLUSTER;
 use super::catalog::{Catalog, Selection};
+use super::feed::{selected_by, with_namesakes};
 use super::isolated_replica::Isolation;
 use super::observer::{self, Observer};
 use super::partial_view::{Poll, Tokens, View};
@@ -206,12 +207,14 @@ impl Follower {
             rt.after(STEP_PAUSE, Timer::EvictTopics);
         }
         for key in idle {
-            let topic = match &key {
-                TopicKey::Name(name) => meta.topic_by_name(name).map(|(topic, _)| topic),
+            let is_used = match &key {
+                TopicKey::Name(name) => {
+                    meta.vnodes().flat_map(|it| it.topics_named(name)).any(|(topic, _)| is_in_use(topic))
+                }
                 // A known topic is kept by its name.
-                TopicKey::Id(topic) => Some(*topic).filter(|topic| meta.owner_of(*topic).is_none()),
+                TopicKey::Id(topic) => meta.owner_of(*topic).is_none() && is_in_use(*topic),
             };
-            if !topic.is_some_and(&is_in_use) {
+            if !is_used {
                 self.evict(rt, meta, &key);
             }
         }
@@ -226,9 +229,8 @@ impl Follower {
             .filter_map(|(vnode, view)| view.remove(selection_mut(meta, *vnode), key).then_some(*vnode));
         for vnode in vnodes.collect::<Vec<_>>() {
             self.views_to_poll.insert(vnode);
-            if let TopicKey::Name(name) = key
-                && let Some((topic, _)) = meta.vnode_state(vnode).topic_by_name(name)
-            {
+            let TopicKey::Name(_) = key else { continue };
+            for topic in selected_by(meta.vnode_state(vnode), key) {
                 // A view that still selected the id would claim that the topic does not exist.
                 self.evict(rt, meta, &TopicKey::Id(topic));
                 meta.machine_mut(vnode).state_mut().evict(topic);
@@ -288,7 +290,8 @@ impl Follower {
                 }
                 self.views_to_poll.insert(vnode);
             } else if !needs_all && self.may_restrict(rt, meta, raft, vnode) {
-                if meta.vnode_state(vnode).topic_count() == 0 {
+                let state = meta.vnode_state(vnode);
+                if state.topic_count() + state.trash_counts().0 == 0 {
                     self.restrict(rt, meta, raft, vnode, tokens);
                 } else if rt.is_serving() && meta.is_loaded(vnode) {
                     self.to_restrict = Some((vnode, tokens));
@@ -324,7 +327,7 @@ impl Follower {
     ) {
         let Some((vnode, tokens)) = self.to_restrict.take() else { return };
         if self.may_restrict(rt, meta, raft, vnode) && is_ring_settled(meta) && !meta.is_removed(vnode) {
-            let used = meta.vnode_state(vnode).topics().filter(|(topic, _)| is_in_use(*topic));
+            let used = meta.vnode_state(vnode).all_topics().filter(|(topic, _)| is_in_use(*topic));
             let names: Vec<_> = used.map(|(_, row)| row.name.clone()).take(Follow::KEYS_MAX).collect();
             names.iter().for_each(|name| self.want_name(meta, name));
             self.restrict(rt, meta, raft, vnode, tokens);
@@ -350,10 +353,8 @@ impl Follower {
             self.over_limit.insert(vnode);
             return;
         }
-        let partial = state.restricted_to(selection.loaded.iter().filter_map(|key| match key {
-            TopicKey::Name(name) => state.topic_by_name(name).map(|(topic, _)| topic),
-            TopicKey::Id(topic) => Some(*topic),
-        }));
+        let selected = selection.loaded.iter().flat_map(|key| selected_by(state, key));
+        let partial = state.restricted_to(with_namesakes(state, selected.collect()));
         let complete = std::mem::replace(meta.machine_mut(vnode).state_mut(), partial);
         view.until = self.awaited.remove(&vnode).unwrap_or_default();
         self.views.insert(vnode, view);

@@ -81,6 +81,7 @@ fn timeouts(tag: &tags::Call) -> (Duration, Duration) {
         tags::Call::KafkaGroups(KafkaGroupsCall::Confirm(_)) | tags::Call::Transactions(_) => {
             (seconds(2), seconds(5))
         }
+        tags::Call::Job(call) => (seconds(5), call.timeout),
         // Outlasts a lag measurement and the call to the Kafka coordinator that follows it.
         Admin(AdminCall::ExplainGroup(_)) => (3 * BACKOFF, seconds(4)),
         Admin(_) => (3 * BACKOFF, seconds(2)),
@@ -315,6 +316,7 @@ fn check_executed(response: Message) -> Result<Message, Option<NodeId>> {
         | Message::TransactionReply(Answer::NotCoordinator { hint })
         | Message::MembersReply(MembersReply::NotCoordinator { hint })
         | Message::EvictReply(EvictReply::NotCoordinator { hint })
+        | Message::TierReply(ForwardReply::NotServed { hint })
         | Message::ForwardReply(ForwardReply::NotServed { hint }) => Err(hint),
         Message::PositionsReply(None) => Err(None),
         Message::MemberHeartbeatReply(ref statuses) => {

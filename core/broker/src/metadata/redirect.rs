@@ -62,10 +62,12 @@ fn accepts_name(meta: &Catalog, vnode: VnodeId, name: &TopicName) -> bool {
 pub(super) fn topic_of(command: &Command) -> Option<TopicId> {
     match command {
         Command::OpenLedger { range } => Some(range.topic),
+        Command::AttachRemote(it) => Some(it.range.topic),
         Command::AdvanceLedger(it) => Some(it.range.topic),
         Command::SealTopic { topic }
         | Command::BeginDeletion { topic }
         | Command::DeleteTopic { topic }
+        | Command::Trash { topic, .. }
         | Command::RemoveRanges { topic, .. }
         | Command::TrimRanges { topic, .. }
         | Command::BeginReplay { topic, .. }
@@ -80,6 +82,7 @@ pub(super) fn topic_of(command: &Command) -> Option<TopicId> {
         | Command::SplitByLoad { range }
         | Command::ForceSplit { range }
         | Command::Compact { range, .. }
+        | Command::EvictSegments { range, .. }
         | Command::MergeByLoad { a: range, .. } => Some(range.topic),
         Command::RegisterSegment(register) => Some(register.segment.range.topic),
         Command::PrepareSegment(prepare) => Some(prepare.segment.range.topic),
@@ -97,6 +100,7 @@ pub(super) fn topic_of(command: &Command) -> Option<TopicId> {
         | Command::CreateTopicWith { .. }
         | Command::BeginImport { .. }
         | Command::PoliciesChanged
+        | Command::BeginRound { .. }
         | Command::OpenCoordinator(_)
         | Command::CommitPositions { .. }
         | Command::CommitWithEpochs { .. }

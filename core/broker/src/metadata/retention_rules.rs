@@ -52,7 +52,10 @@ pub(crate) fn bounds(defaults: &RetentionConfig, cluster: &Cluster, topic: &Topi
 
 /// The limits by which retention deletes now.
 pub(crate) fn enforced_bounds(defaults: &RetentionConfig, cluster: &Cluster, topic: &Topic) -> Bounds {
-    if topic.is_importing() { Bounds::NONE } else { bounds(defaults, cluster, topic) }
+    let mut bounds = if topic.is_importing() { Bounds::NONE } else { bounds(defaults, cluster, topic) };
+    // The trash must not push live records out. It is purged instead.
+    bounds.budgets.node.take_if(|_| topic.state == metadata::vnode::TopicState::Deleting);
+    bounds
 }
 
 /// Applies a policy on top of the defaults.
@@ -105,7 +108,9 @@ impl Bounds {
 /// The limits of a topic, or none if it is unknown.
 pub(crate) fn retention_bounds(meta: &Catalog, config: &Config, topic: TopicId) -> Bounds {
     let entry = meta.state_for(topic).topic(topic);
-    entry.map_or(Bounds::NONE, |entry| enforced_bounds(&config.retention, meta.cluster(), entry))
+    entry.map_or(Bounds::NONE, |entry| {
+        meta.spare_tiered(topic, enforced_bounds(&config.retention, meta.cluster(), entry))
+    })
 }
 
 /// The age and size at which an active segment must be sealed, so that retention can delete its records
@@ -132,4 +137,8 @@ pub(crate) fn own_segment_age(meta: &Catalog, config: &Config, topic: TopicId) -
         |lag: &u64| settings.is_compacted() && age.is_none_or(|age| Duration::from_millis(*lag) < age);
     let ms = settings.limit(COMPACTION_LAG_MS_MAX).or(None).filter(applies).or(own)?;
     Some(Duration::from_millis(ms.clamp(SEGMENT_MS_MIN, SEGMENT_MS_MAX)))
+}
+
+pub(crate) fn is_tiered(cluster: &Cluster, topic: &Topic) -> bool {
+    cluster.tier().location.is_some() && cluster.tiering_of(topic).is_enabled()
 }

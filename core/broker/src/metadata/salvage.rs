@@ -49,7 +49,9 @@ impl SalvagedCatalog {
                 continue;
             }
             let vnode: Vnode = catalog.rebuild(*id, group);
-            catalog.names.extend(vnode.topics().map(|(id, topic)| (id, topic.name.clone())));
+            catalog.names.extend(
+                vnode.topics().chain(vnode.trash_from(None)).map(|(id, topic)| (id, topic.name.clone())),
+            );
             for (id, segment) in vnode.segments() {
                 // A migrating topic is in two vnodes. Keep the row that has the seal.
                 if catalog.segments.get(&id).is_none_or(|known| known.end().is_none()) {
@@ -132,6 +134,11 @@ impl SalvagedCatalog {
     #[must_use]
     pub fn has_topic(&self, topic: TopicId) -> bool {
         self.vnodes.values().any(|vnode| vnode.topic(topic).is_some())
+    }
+
+    #[must_use]
+    pub fn is_trashed(&self, topic: TopicId) -> bool {
+        self.vnodes.values().any(|vnode| vnode.topic(topic).is_some_and(|row| row.is_trashed()))
     }
 
     /// Whether the segment is known to be deleted or discarded. A damaged log proves neither.

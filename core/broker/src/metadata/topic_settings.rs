@@ -31,6 +31,7 @@ pub(crate) fn effective(config: &Config, cluster: &Cluster, topic: Option<&Topic
         topic.map_or_else(|| policy_bounds(defaults, policy), |topic| bounds(defaults, cluster, topic));
     let replicas =
         settings.under(policy).placement.replicas.or(None).map_or(config.segment_replicas, usize::from);
+    let (tiering, has_location) = (settings.tiering(policy), cluster.tier().location.is_some());
     let describe = |definition: &'static Definition| {
         let own = settings.get(definition.name).map(str::to_owned);
         let is_own = own.is_some();
@@ -39,11 +40,25 @@ pub(crate) fn effective(config: &Config, cluster: &Cluster, topic: Option<&Topic
             let text = || limit.map_or(OFF.to_owned(), |limit| limit.min(i64::MAX as u64).to_string());
             Some(own.clone().filter(|_| !is_overridden).unwrap_or_else(text))
         };
+        let is_overridden =
+            |of_policy: &Setting<u64>| has_location && (!is_own || *of_policy != Setting::Inherit);
         let value = match definition.name {
             RETENTION_MS => limit(limits.age_max, &policy.age_ms_max),
             RETENTION_BYTES => limit(limits.bytes_max, &policy.bytes_max),
             RETENTION_TOPIC_BYTES => limit(limits.budgets.topic, &policy.topic_bytes_max),
             REPLICAS => Some(replicas.to_string()),
+            Settings::REMOTE_STORAGE
+                if has_location && (!is_own || policy.tiering.enabled != Setting::Inherit) =>
+            {
+                Some(tiering.is_enabled().to_string())
+            }
+            Settings::LOCAL_RETENTION_MS if is_overridden(&policy.tiering.local_age_ms_max) => limit(
+                tiering.local_age_ms_max.or(Some(config.tier.local_age_max.as_millis() as u64)),
+                &Setting::Off,
+            ),
+            Settings::LOCAL_RETENTION_BYTES if is_overridden(&policy.tiering.local_bytes_max) => {
+                limit(tiering.local_bytes_max.or(None), &Setting::Off)
+            }
             _ if is_own => own,
             MIN_INSYNC_REPLICAS => Some((replicas.min(cluster.nodes().count()) / 2 + 1).to_string()),
             SEGMENT_BYTES => Some(config.segment_bytes.min(i32::MAX as u64).to_string()),

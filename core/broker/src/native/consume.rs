@@ -131,9 +131,11 @@ impl Consumers {
     }
 }
 
-pub(super) fn reason_of(error: ReadError) -> Reason {
+pub(crate) fn reason_of(error: ReadError) -> Reason {
     match error {
-        ReadError::Unavailable => Reason::Unavailable,
+        ReadError::Unavailable | ReadError::Downloading => Reason::Unavailable,
+        ReadError::ObjectStoreUnavailable => Reason::ObjectStoreUnavailable,
+        ReadError::ObjectUnreadable => Reason::ObjectUnreadable,
         ReadError::Overloaded => Reason::Overloaded,
         ReadError::Storage => Reason::Storage,
         ReadError::BeyondEnd => Reason::PositionBeyondEnd,

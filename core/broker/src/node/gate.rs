@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use peer::Message;
 use peer::message::follow::TopicKey;
-use types::{Instant, NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, limits};
+use types::{Instant, NodeId, limits};
 
 use crate::admin;
 use crate::api::event::{CallId, RequestId};
@@ -140,9 +140,7 @@ pub(super) fn evict(ctx: &mut Context, writer: &Writer, reader: &Reader, groups:
     let store = ctx.replicas.store();
     let missing: BTreeSet<_> = store.missing_replicas().map(|segment| segment.range.topic).collect();
     let is_in_use = |topic| {
-        let first = SegmentId { range: RangeId { topic, seq: RangeSeq(0) }, seq: SegmentSeq(0) };
-        store.status(first).is_some()
-            || store.replicas_after(Some(first)).next().is_some_and(|(id, _)| id.range.topic == topic)
+        ctx.replicas.has_topic(topic)
             || missing.contains(&topic)
             || writer.uses_topic(topic)
             || groups.uses_topic(topic)

@@ -15,6 +15,7 @@ use crate::admin::{self, RangeOutline};
 use crate::api::event::Volume;
 use crate::api::session::{LockedUser, Permissions, Session, UserInfo};
 use crate::api::stats::{Gauges, QuorumStats, TopicStats};
+use crate::api::tier::TierGauges;
 use crate::api::trace::TraceEvent;
 use crate::auth;
 use crate::control::{self, JoinCheck, Registration, recovery};
@@ -204,6 +205,13 @@ impl Node {
         stats::gauges(self)
     }
 
+    /// What this node knows of tiered storage.
+    pub fn tier_gauges(&self) -> TierGauges {
+        use crate::tier::status::{of_cluster, of_node};
+        let ctx = &self.ctx;
+        TierGauges { cluster: of_cluster(ctx), node: of_node(ctx), stats: ctx.rt.tier_stats.clone() }
+    }
+
     /// The topic's name in the local metadata. `None` if the topic was deleted or is not known here yet.
     pub fn lookup_topic_name(&self, id: TopicId) -> Option<&str> {
         self.ctx.meta.state_for(id).topic(id).map(|topic| topic.name.as_str())
@@ -212,6 +220,12 @@ impl Node {
     /// The node's registered name. `None` if the node was removed or is not known here yet.
     pub fn lookup_node_name(&self, id: NodeId) -> Option<&str> {
         self.ctx.meta.cluster().node(id).map(|node| node.name.as_str())
+    }
+
+    /// The cluster's location, according to the local metadata.
+    #[must_use]
+    pub fn tier_location(&self) -> Option<&str> {
+        self.ctx.meta.cluster().tier().location()
     }
 
     /// The user's password hash, according to the local metadata.

@@ -12,6 +12,10 @@ pub(super) fn gauges(node: &Node) -> Gauges {
         (&node.ctx, node.maintenance.repair());
     Gauges {
         topics: summaries.cluster_topic_count(meta),
+        trash_bytes: meta
+            .vnodes()
+            .flat_map(|state| state.trash().filter_map(|(_, topic)| state.bytes_on(rt.config.node, topic)))
+            .fold(0, u64::saturating_add),
         unavailable_segments: repair.unavailable(),
         repairing_segments: repair.repairing(),
         under_replicated_segments: repair.under_replicated(),

@@ -27,6 +27,12 @@ pub(crate) struct Caller {
     pub(crate) needs_whole_batches: bool,
     /// Whether the caller also reads open and aborted transactions.
     pub(crate) reads_uncommitted: bool,
+    /// Whether the caller goes on with its other ranges while one is downloaded, and then waits for a wake-up.
+    pub(crate) skips_downloads: bool,
+    /// Whether it waits for that, even if it would not wait for new records.
+    pub(super) awaits_download: bool,
+    /// What it has read from cached blocks since it last let other events run.
+    pub(super) uninterrupted_bytes: usize,
     /// Set once the end is confirmed: how long the caller may still wait for an unavailable range.
     pub(super) final_deadline: Option<Instant>,
     /// Whether this pass has waited for a disk or a peer. No wake-up reaches a caller meanwhile.
@@ -51,6 +57,9 @@ impl Caller {
             window_bytes: limits::READ_WINDOW_BYTES,
             needs_whole_batches: false,
             reads_uncommitted: false,
+            skips_downloads: false,
+            awaits_download: false,
+            uninterrupted_bytes: 0,
             final_deadline: None,
             was_suspended: false,
             is_recheck: false,
@@ -68,9 +77,14 @@ impl Caller {
     /// Whether a caller that is about to wait may have missed a wake-up, and must first visit all its ranges
     /// again.
     pub(crate) fn start_recheck(&mut self) -> bool {
-        let is_needed = std::mem::take(&mut self.was_suspended) && self.waits;
+        let is_needed = std::mem::take(&mut self.was_suspended) && (self.waits || self.awaits_download);
         self.is_recheck |= is_needed;
         is_needed
+    }
+
+    /// The recheck that follows polls the primaries of the other ranges, whose new records end the wait.
+    pub(crate) fn await_download(&mut self) {
+        self.was_suspended |= !std::mem::replace(&mut self.awaits_download, true) && !self.waits;
     }
 
     /// Whether this pass only looks for what the previous one may have missed.

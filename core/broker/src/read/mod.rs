@@ -49,6 +49,7 @@ pub(crate) use high_watermark::stable::Stable;
 pub(crate) use long_poll::Keys;
 pub(crate) use range_reader::Found;
 pub(crate) use range_reader::batches::Batches;
+pub(crate) use range_reader::remote::location_error;
 pub(crate) use search::Search;
 
 const CACHE_TICK: Duration = Duration::from_millis(250);
@@ -162,7 +163,7 @@ impl Reader {
                 self.revalidate_watermarks(ctx, writer, [segment.range]);
             }
             E::LedgerChanged(range) => self.revalidate_watermarks(ctx, writer, [*range]),
-            E::TopicCreated(name) => self.wake_readers(ctx, name),
+            E::TopicCreated(name) | E::TopicTrashed(_, name) => self.wake_readers(ctx, name),
             E::TopicDeleted { topic, name, .. } => {
                 let ranges = self.ranges.watermarks.tracked_ranges();
                 self.revalidate_watermarks(ctx, writer, ranges.into_iter().filter(|it| it.topic == *topic));
@@ -193,6 +194,7 @@ impl Reader {
             ReadTimer::LongPoll(tag) => self.end_waits(ctx, vec![tag], ReadOutcome::TimedOut),
             ReadTimer::Search(tag) => self.resume_search(ctx, writer, tag, false),
             ReadTimer::Pace(tag) => complete(ctx, tag, ReadOutcome::Readable),
+            ReadTimer::Download(topic) => self.wake_topic(ctx, topic),
             ReadTimer::IdleCheck => self.check_idle_readers(ctx),
             ReadTimer::Admit => self.ranges.admit_queued(ctx),
             ReadTimer::RetryRanges => {
@@ -232,6 +234,7 @@ impl Reader {
                     self.ranges.finish_store_read(ctx, writer, (segment, from), result);
                 }
             }
+            ReadIo::Downloaded(range) => self.wake_range(ctx, writer, range),
             ReadIo::Open(tag) => {
                 let has_failed = matches!(response.into_store_reply(), storage::store::Reply::Failed(_));
                 let refresh = if has_failed { Refresh::Unreadable } else { Refresh::Inconclusive };
@@ -244,6 +247,9 @@ impl Reader {
     pub(crate) fn on_barrier(&mut self, ctx: &mut Context, writer: &Writer, tag: Barrier, confirmed: bool) {
         match tag {
             Barrier::TopicEnd(vnode) => self.on_end_barrier(ctx, vnode, confirmed),
+            Barrier::Download(number) => {
+                ctx.replicas.remote.on_barrier(&mut ctx.rt, &ctx.meta, number, confirmed)
+            }
             Barrier::ReplicaLookup => self.ranges.on_missing_replica_barrier(ctx, writer, confirmed),
             _ => unreachable!("the reader did not start {tag:?}"),
         }

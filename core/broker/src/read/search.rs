@@ -19,11 +19,12 @@ use types::{NodeId, Offset, RangeId, SegmentId, TopicId, WallTime};
 use super::end_check::WATERMARK_WAIT;
 use super::high_watermark::locate::Location;
 use super::high_watermark::{WatermarkWaiter, Watermarks};
+use super::range_reader::remote::location_error;
 use super::{Reader, complete};
 use crate::api::action::LogEvent;
 use crate::context::Context;
 use crate::probe::probe;
-use crate::replica::{is_data_corruption, storage_error};
+use crate::replica::{LOCATION, is_data_corruption, storage_error};
 use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::read::{ReadError, ReadIo, ReadOutcome, ReadTag, ReadTimer, TimeOffset};
 use crate::write::{Writer, ended_before};
@@ -165,6 +166,7 @@ impl Reader {
         }
         let row = ctx.meta.state_for(segment.range.topic).range(segment.range);
         let is_swapping = row.is_some_and(|row| row.compaction().staged.is_some());
+        let location_error = location_error(&response).filter(|_| node == LOCATION);
         let result = match response.into_store_reply() {
             store::Reply::OffsetForTime(offset) => Ok(offset),
             store::Reply::Failed(error) => Err(error),
@@ -182,6 +184,9 @@ impl Reader {
                 self.searches.waiting.insert(tag, search);
                 return;
             }
+        }
+        if let Some(error) = location_error {
+            return complete(ctx, tag, ReadOutcome::Searched(Err(error)));
         }
         let result = match result {
             Ok(offset) => match ctx.meta.segment(segment).and_then(Segment::end) {

@@ -8,6 +8,7 @@ mod delete_precondition;
 pub(crate) mod disk_health;
 mod guard;
 mod inbound;
+mod remote;
 mod selector;
 mod translate;
 
@@ -32,6 +33,8 @@ use disk_health::DiskHealth;
 
 pub(crate) use translate::storage_error;
 
+/// Stands for the cluster's location, which answers `Read` and `SeekTime` for any row that has a `remote`.
+pub(crate) const LOCATION: NodeId = wire::response::ReplicaInfo::LOCATION;
 /// The epoch of a newly registered segment.
 pub(crate) const EPOCH_FIRST: Epoch = Epoch(1);
 /// Timeout for a request that needs at most one write.
@@ -58,6 +61,7 @@ pub(crate) struct Replicas {
     inbound: BTreeMap<NodeId, inbound::InboundLoad>,
     delete_precondition: delete_precondition::DeletePrecondition,
     disk_health: DiskHealth,
+    pub(crate) remote: remote::RemoteReader,
     /// Until when new segments should not be placed on each node.
     avoided: BTreeMap<NodeId, types::Instant>,
     /// When each node last finished a write, if that was recently.
@@ -75,6 +79,7 @@ impl Replicas {
             inbound: BTreeMap::new(),
             delete_precondition: Default::default(),
             disk_health: DiskHealth::default(),
+            remote: remote::RemoteReader::default(),
             avoided: BTreeMap::new(),
             written_at: BTreeMap::new(),
         }
@@ -92,6 +97,13 @@ impl Replicas {
     pub(crate) fn is_quarantined(&self, segment: SegmentId) -> bool {
         let Some(store::Status::Present(extent)) = self.local(segment) else { return false };
         matches!(extent.state, store::State::Quarantined(_))
+    }
+
+    pub(crate) fn has_topic(&self, topic: types::TopicId) -> bool {
+        let range = types::RangeId { topic, seq: types::RangeSeq(0) };
+        let (store, first) = (self.store(), SegmentId { range, seq: types::SegmentSeq(0) });
+        store.status(first).is_some()
+            || store.replicas_after(Some(first)).next().is_some_and(|(id, _)| id.range.topic == topic)
     }
 
     pub(crate) fn disk_health(&self) -> &DiskHealth {
@@ -128,6 +140,7 @@ impl Replicas {
         if timer == ReplicaTimer::StoreTick {
             rt.after(STORE_TICK, timer);
             self.written_at.retain(|_, at| rt.now.since(*at) < WRITE_TIMEOUT);
+            self.remote.tick(rt, meta);
             self.store.tick(rt.now, &mut self.store_actions);
             let is_sealed = |id| meta.segment(id).is_some_and(|segment| !segment.is_active());
             self.store.release_markers(&is_sealed, &mut self.store_actions);
@@ -212,7 +225,9 @@ impl Replicas {
         tag: Io,
         request: Request,
     ) {
-        if node != rt.config.node {
+        if node == LOCATION {
+            self.remote.request(rt, meta, tag, &request);
+        } else if node != rt.config.node {
             if request.is_mutating() {
                 self.flush_appends_to(rt, meta, node, request.segment());
             }
@@ -267,6 +282,7 @@ fn is_bulk(meta: &Catalog, tag: Io, request: &Request) -> bool {
     let is_background = match tag {
         Io::Write(WriteIo(_, WriteStep::Replicate { bulk, .. })) => bulk,
         Io::Maintenance(tag) => tag.is_bulk(),
+        Io::Job(_) => true,
         _ => false,
     };
     match request {

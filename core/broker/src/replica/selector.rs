@@ -2,13 +2,14 @@
 //!
 //! A complete local replica is read first, then remote replicas in set order, reachable ones first. For an
 //! active segment, that order starts with the primary, which has all committed records. Slow nodes come last.
+//! The location follows all replicas.
 
 use std::time::Duration;
 
 use storage::store;
 use types::{Instant, NodeId, Offset, SegmentId};
 
-use super::Replicas;
+use super::{LOCATION, Replicas};
 use crate::metadata::Catalog;
 use crate::runtime::Runtime;
 
@@ -26,6 +27,10 @@ impl Replicas {
         let entry = meta.segment(segment);
         // The segment is not in the metadata. Try only the local store, which will report it missing.
         let Some(entry) = entry else { return Some(local).filter(|_| tried.is_empty()) };
+        let location = entry.remote.as_ref().and(Some(LOCATION)).filter(|node| !tried.contains(node));
+        if entry.is_evicted() {
+            return location;
+        }
         // On a slow node, a read would queue behind the fsyncs that seal the replica.
         let is_fast = |node: &NodeId| rt.liveness.is_up(*node) && !rt.liveness.is_slow(*node);
         let prefers_peer = !is_fast(&local) && entry.replicas.iter().any(is_fast);
@@ -43,7 +48,7 @@ impl Replicas {
         }
         let untried = || entry.replicas.iter().copied().filter(|node| !tried.contains(node));
         let reachable = untried().filter(|node| *node != local && rt.liveness.is_up(*node));
-        reachable.min_by_key(|node| !is_fast(node)).or_else(|| untried().next())
+        reachable.min_by_key(|node| !is_fast(node)).or_else(|| untried().next()).or(location)
     }
 
     /// Whether the local replica is believed to hold the record at `from`.

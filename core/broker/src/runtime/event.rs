@@ -42,10 +42,12 @@ pub(crate) enum InternalEvent {
     NodeBecameSlow,
 
     // From `metadata`, in log order and on every node. The proposer's completion follows a vnode's event.
-    /// A topic with this name was created or restored.
+    /// A topic with this name was created, restored or undeleted.
     TopicCreated(Bytes),
     TopicSealed(TopicId),
     TopicDeleting(TopicId),
+    /// To clients, the topic that had this name is gone.
+    TopicTrashed(TopicId, Bytes),
     TopicDeleted {
         topic: TopicId,
         /// `None` if the local metadata had already lost the topic.

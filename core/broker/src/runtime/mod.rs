@@ -57,10 +57,14 @@ pub(crate) struct Runtime {
     pub(crate) phase: Phase,
     pub(crate) liveness: liveness::Liveness,
     pub(crate) space: space::Space,
+    pub(crate) tier_stats: crate::api::tier::TierStats,
     /// The topics that a backup keeps from being compacted, and until when.
     pub(crate) compaction_pauses: BTreeMap<TopicId, Instant>,
     pub(crate) timers: Timers<tags::Timer>,
     pub(crate) rpcs: rpc::RpcTable<tags::Rpc>,
+    /// The requests to a location that are in flight.
+    objects: BTreeMap<u64, (tags::Object, crate::api::tier::Operation)>,
+    last_object: u64,
     /// Actions for the driver.
     pub(crate) out: Actions,
     /// `None` unless the driver collects traces.
@@ -83,9 +87,12 @@ impl Runtime {
             phase: Phase::Recovering { replicas: None, metadata: false },
             liveness: liveness::Liveness::new(config.node),
             space: space::Space::default(),
+            tier_stats: crate::api::tier::TierStats::default(),
             compaction_pauses: BTreeMap::new(),
             timers: Timers::default(),
             rpcs: rpc::RpcTable::default(),
+            objects: BTreeMap::new(),
+            last_object: 0,
             out: Vec::new(),
             trace_events: None,
             rng: [Rng::new(config.seed as u64), Rng::new((config.seed >> 64) as u64)],
@@ -179,6 +186,30 @@ impl Runtime {
             self.out.push(Action::SendRequest { to, rpc, message, timeout });
         }
         rpc
+    }
+
+    /// Sends a request to a location. `tag` comes back exactly once.
+    pub(crate) fn object(
+        &mut self,
+        tag: impl Into<tags::Object>,
+        location: std::sync::Arc<str>,
+        request: archive::Request,
+    ) {
+        self.last_object += 1;
+        self.objects.insert(self.last_object, (tag.into(), self.tier_stats.on_request(&request)));
+        self.out.push(Action::Object { id: self.last_object, location, request });
+    }
+
+    pub(crate) fn finish_object(
+        &mut self,
+        id: u64,
+        result: &Result<archive::Reply, archive::StoreError>,
+    ) -> Option<tags::Object> {
+        let (tag, operation) = self.objects.remove(&id)?;
+        if let Some(event) = self.tier_stats.on_reply(operation, result, self.now) {
+            self.log(LogEvent::Tier(event));
+        }
+        Some(tag)
     }
 
     /// Answers an RPC.

@@ -24,6 +24,10 @@ pub(crate) struct Space {
     pub(crate) full_peers: BTreeSet<NodeId>,
     /// The verdict at the latest health tick, for checks that run for every range.
     pub(crate) was_cluster_full: bool,
+    /// The driver's latest measurement.
+    pub(crate) log_volume: Option<crate::api::event::VolumeSpace>,
+    /// No node was above its threshold for eviction when `tier` last asked.
+    pub(crate) has_room_for_recall: bool,
 }
 
 impl Space {

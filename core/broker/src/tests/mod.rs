@@ -18,6 +18,7 @@ mod kafka_access;
 mod kafka_fetch;
 mod lag;
 mod late_replies;
+mod location;
 mod long_history;
 mod members;
 mod misbehaving_consumers;
@@ -90,6 +91,9 @@ struct TestBroker {
     /// Tasks run at once, unless `holds_tasks` is set.
     tasks: Vec<crate::Task>,
     holds_tasks: bool,
+    /// Requests to the location. They run with the disks, unless `holds_objects` is set.
+    objects: std::collections::VecDeque<(u64, archive::Request)>,
+    holds_objects: bool,
     wake_at: Option<Instant>,
     /// Actions addressed to other nodes.
     outgoing: Vec<Action>,
@@ -143,6 +147,8 @@ impl TestBroker {
             suspended: false,
             tasks: Vec::new(),
             holds_tasks: false,
+            objects: Default::default(),
+            holds_objects: false,
             wake_at: None,
             outgoing: Vec::new(),
         };
@@ -182,6 +188,7 @@ impl TestBroker {
             None => Node::new(self.config.clone()),
         };
         self.tasks.clear();
+        self.objects.clear();
         self.replies.clear();
         self.ready = false;
         self.step(Event::Start);
@@ -218,6 +225,7 @@ impl TestBroker {
                 Action::Disk(Volume::Log, job) => self.log.jobs.push_back(job),
                 Action::Disk(Volume::Raft, job) => self.raft.jobs.push_back(job),
                 Action::Compute(task) => self.tasks.push(task),
+                Action::Object { id, request, .. } => self.objects.push_back((id, request)),
                 Action::WakeAt(at) => self.wake_at = Some(at),
                 Action::Ready => self.ready = true,
                 Action::Suspended => self.suspended = true,
@@ -252,6 +260,10 @@ impl TestBroker {
                 self.step(Event::Disk(Volume::Raft, completion));
             } else if let Some(completion) = self.log.0.as_mut().and_then(Disk::run_one) {
                 self.step(Event::Disk(Volume::Log, completion));
+            } else if !self.holds_objects
+                && let Some((id, request)) = self.objects.pop_front()
+            {
+                self.step(Event::Object { id, result: location::perform(request) });
             } else {
                 return;
             }

@@ -144,8 +144,13 @@ fn bind_that_races_a_delete_keeps_the_policy_in_effect() {
         max_skew: Setting::Value(2),
         ..Default::default()
     };
-    let policy =
-        Policy { topic_bytes_max: Setting::Value(5), placement: placement.into(), ..Policy::default() };
+    let tiering = metadata::cluster::Tiering { local_bytes_max: Setting::Value(1), ..Default::default() };
+    let policy = Policy {
+        topic_bytes_max: Setting::Value(5),
+        tiering,
+        placement: placement.into(),
+        ..Policy::default()
+    };
     assert_eq!(broker.call(define("p", policy)), Reply::DONE);
     let requests = [broker.send(delete("p", false)), broker.send(bind("t", Some("p")))];
     broker.run_to_idle();

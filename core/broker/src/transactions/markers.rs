@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use metadata::vnode::{CommitOrder, OffsetChanges, OffsetsStep, TopicKind, TopicState, TransactionKey};
+use metadata::vnode::{
+    Command, CommitOrder, OffsetChanges, OffsetsStep, TopicKind, TopicState, TransactionKey, TrashStep,
+};
 use peer::Message;
 use peer::message::follow::TopicKey;
 use peer::message::group::{CommitReply, GroupKey, OffsetCommit};
@@ -20,7 +22,7 @@ use crate::metadata::leader_calls::{Retry, Target};
 use crate::metadata::transaction_row::Row;
 use crate::probe::probe;
 use crate::runtime::CallResult;
-use crate::runtime::tags::transactions::TransactionsCall;
+use crate::runtime::tags::transactions::{TransactionsCall, TransactionsProposal};
 use crate::write::Writer;
 
 /// Of one transaction.
@@ -130,6 +132,14 @@ impl Transactions {
             let needs = Freshness::Topic(Some(to.name.as_str().as_bytes()));
             return self.barriers.defer(ctx, NO_REQUEST, needs, AfterBarrier::Marker(number));
         }
+        let transaction = TransactionKey { producer: marker.producer, number: marker.number };
+        if ctx.meta.topic_state(to.topic) == Some(TopicState::Deleting) {
+            // Its ranges accept no marker, and this row will have forgotten the outcome by an undelete.
+            let step =
+                TrashStep::EndTransaction { transaction, is_commit: marker.is_commit, at: ctx.rt.wall };
+            ctx.propose(&Command::Trash { topic: to.topic, step }, TransactionsProposal::Marker(number));
+            return true;
+        }
         match to.part {
             Part::Partition(partition) => {
                 let chain = ctx.meta.state_for(to.topic).chain(to.topic, partition);
@@ -139,7 +149,6 @@ impl Transactions {
                 writer.append_marker(ctx, range, marker, Requester::Marker(number));
             }
             Part::Offsets(group) => {
-                let transaction = TransactionKey { producer: marker.producer, number: marker.number };
                 let step = if marker.is_commit { OffsetsStep::Commit } else { OffsetsStep::Abort };
                 let key = GroupKey { topic: to.topic, group };
                 end_offsets(ctx, key, (transaction, step), TransactionsCall::Marker(number));
@@ -183,11 +192,10 @@ impl Delivery {
     /// Whether nothing of the transaction can be there, if the metadata is up to date. A topic with
     /// transactional records can be neither sealed nor unpinned.
     fn is_gone(&self, meta: &Catalog) -> bool {
-        let row = meta.topic_by_name(&self.name).filter(|(id, _)| *id == self.topic);
-        row.is_none_or(|(_, row)| match self.part {
-            Part::Offsets(_) => row.state == TopicState::Deleting,
+        meta.state_for(self.topic).topic(self.topic).is_none_or(|row| match self.part {
+            Part::Offsets(_) => false,
             Part::Partition(number) => {
-                row.state != TopicState::Active
+                row.state == TopicState::Sealed
                     || row.kind() == TopicKind::Elastic
                     || number as usize >= row.partition_count()
             }

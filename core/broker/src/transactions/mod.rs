@@ -132,6 +132,7 @@ impl Transactions {
             TransactionsProposal::Open { topic, leadership } => {
                 self.on_opened(ctx, &topic, leadership, result)
             }
+            TransactionsProposal::Marker(number) => self.on_marker(ctx, number, result.is_ok()),
             TransactionsProposal::Store { id, epoch } => self.on_stored(ctx, &id, epoch, result.is_ok()),
         }
     }

@@ -68,9 +68,9 @@ impl Writer {
             InternalEvent::MetadataAdvanced | InternalEvent::PeerConnection { .. } => {
                 self.forwarders.retry_soon(&mut ctx.rt);
             }
-            InternalEvent::TopicDeleted { topic, .. } | InternalEvent::TopicEvicted(topic) => {
-                self.partitioner.forget(*topic)
-            }
+            InternalEvent::TopicDeleted { topic, .. }
+            | InternalEvent::TopicTrashed(topic, _)
+            | InternalEvent::TopicEvicted(topic) => self.partitioner.forget(*topic),
             _ => {}
         }
         self.ranges.on_event(ctx, event);

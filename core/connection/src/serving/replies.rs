@@ -93,6 +93,10 @@ impl<H: Host> Connection<H> {
     pub(super) fn known_reason(&self, reason: Reason) -> Reason {
         match reason {
             Reason::TopicDeleting if !self.has_feature(features::TOPIC_DELETING) => Reason::Unavailable,
+            Reason::ObjectStoreUnavailable if !self.has_feature(features::OBJECT_STORE) => {
+                Reason::Unavailable
+            }
+            Reason::ObjectUnreadable if !self.has_feature(features::OBJECT_STORE) => Reason::Storage,
             Reason::StorageFull if !self.has_feature(features::STORAGE_FULL) => Reason::Storage,
             Reason::StalePermissions if !self.has_feature(features::STALE_PERMISSIONS) => Reason::Unavailable,
             _ => reason,
@@ -173,7 +177,7 @@ impl<H: Host> Connection<H> {
 
     fn on_stream_ended(&mut self, number: u64, reason: Reason) {
         let Some(correlation_id) = self.streams.remove(number) else { return };
-        Response::Error(reason).encode(correlation_id, &mut self.out);
+        Response::Error(self.known_reason(reason)).encode(correlation_id, &mut self.out);
         if self.streams.is_exclusive() {
             self.input = InputState::Closing;
         } else if self.streams.is_empty() {

@@ -124,6 +124,8 @@ pub enum Command {
     EnableFlag(EnableFlag) = 128,
     /// Records the cluster-wide settings that a node was started with. Proposed by that node.
     DeclareSettings { node: NodeId, incarnation: Incarnation, settings: Declaration } = 144,
+    /// Changes the state of tiered storage. Refused as `StaleRevision` unless the epoch and the state fit.
+    ChangeTier { epoch: u64, change: super::TierChange } = 160,
     /// Changes nothing, and is refused below `version`, which must be at least 2. Tests the version gate.
     Noop {
         #[codec(absent = Version::FIRST)]
@@ -183,6 +185,7 @@ impl Command {
     #[must_use]
     pub fn version(&self) -> Version {
         match self {
+            Self::DefinePolicy { policy, .. } if policy.tiering.is_set() => Version::V3,
             Self::DefinePolicy { policy, .. } if policy.is_extended() => Version(2),
             Self::RetirePolicy { .. } | Self::PurgePolicy { .. } => Version(2),
             Self::Grant(grant) | Self::Revoke(grant) if grant.operation == Operation::Group => {
@@ -193,7 +196,7 @@ impl Command {
             Self::DeclareSettings { .. } | Self::SetVerifiers { .. } | Self::SetKafkaAddresses { .. } => {
                 Version::V3
             }
-            Self::SetRoleAt { .. } => Version::V3,
+            Self::SetRoleAt { .. } | Self::ChangeTier { .. } => Version::V3,
             Self::Noop { version } => *version,
             _ => Version(1),
         }
@@ -215,11 +218,10 @@ impl Kind {
     /// Whether this machine version introduced a layout of the command.
     fn has_layout(self, Version(version): Version) -> bool {
         match self {
-            Self::Grant | Self::Revoke => matches!(version, 1..=3),
-            Self::DefinePolicy => matches!(version, 1 | 2),
+            Self::Grant | Self::Revoke | Self::DefinePolicy => matches!(version, 1..=3),
             Self::RetirePolicy | Self::PurgePolicy => version == 2,
             Self::DeclareSettings | Self::SetVerifiers | Self::SetKafkaAddresses => version == 3,
-            Self::SetRoleAt => version == 3,
+            Self::SetRoleAt | Self::ChangeTier => version == 3,
             Self::Noop => version >= 2,
             _ => version == 1,
         }

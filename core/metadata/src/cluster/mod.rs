@@ -34,6 +34,7 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 mod text;
+mod tier;
 mod users;
 
 use bytes::Bytes;
@@ -49,11 +50,14 @@ pub use nodes::{
     AddNode, ChangeNode, InvalidNodeAddress, InvalidNodeName, Node, NodeAddress, NodeName, NodeState,
     NodesRevision, SetNode,
 };
-pub use policy::{Constraints, InvalidPolicyName, Policy, PolicyName, Setting};
+pub use policy::{Constraints, InvalidPolicyName, Policy, PolicyName, Setting, Tiering};
 pub use reply::{Refusal, Reply};
 pub use ring::{ChangeRing, Intent, RingAction, RingChange, Topology};
 pub use settings::{Declaration, DeclaredValue};
 pub use snapshot::Error as SnapshotError;
+pub use tier::{
+    InvalidLocationName, LastManifest, LastSweep, LocationName, PINNED_MAX, Tier, TierChange, TierState,
+};
 pub use users::{
     InvalidPasswordHash, InvalidUserName, PasswordHash, Permissions, Role, User, UserName, UserRevision,
 };
@@ -79,6 +83,7 @@ pub struct Cluster {
     lease: Lease,
     flags: flags::Flags,
     settings: settings::Settings,
+    tier: Tier,
 }
 
 impl Cluster {
@@ -100,6 +105,7 @@ impl Cluster {
             lease: Lease::default(),
             flags: flags::Flags::default(),
             settings: settings::Settings::default(),
+            tier: Tier::default(),
         }
     }
 
@@ -182,6 +188,7 @@ impl Cluster {
             Command::DeclareSettings { node, incarnation, settings } => {
                 self.declare_settings(node, incarnation, settings)
             }
+            Command::ChangeTier { epoch, change } => self.change_tier(epoch, change),
             Command::Noop { .. } => Ok(Reply::Upgraded(self.version)),
             Command::Upgrade { to } => {
                 self.version = self.version.max(to);

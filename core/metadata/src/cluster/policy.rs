@@ -99,6 +99,32 @@ impl Constraints {
     }
 }
 
+/// How a topic uses the cluster's location. Needs machine version 3.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+pub struct Tiering {
+    /// Whether new records are uploaded and backed up. `Off` means false, and the default is true.
+    pub enabled: Setting<bool>,
+    /// Evict uploaded segments older than this.
+    pub local_age_ms_max: Setting<u64>,
+    /// Evict a range's oldest uploaded segments while its local sealed segments are larger than this.
+    pub local_bytes_max: Setting<u64>,
+}
+
+impl Tiering {
+    /// Announces these settings in a policy's extension. It is no tag of a [`Setting`].
+    const MARKER: u8 = 0xff;
+
+    #[must_use]
+    pub fn is_enabled(&self) -> bool {
+        self.enabled.or(Some(true)) == Some(true)
+    }
+
+    #[must_use]
+    pub fn is_set(&self) -> bool {
+        *self != Self::default()
+    }
+}
+
 /// The settings for the topics bound to a policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub struct Policy {
@@ -121,6 +147,8 @@ pub struct Policy {
     pub topic_bytes_max: Setting<u64>,
     #[codec(absent = Box::default())]
     pub placement: Box<Constraints>,
+    #[codec(absent = Tiering::default())]
+    pub tiering: Tiering,
 }
 
 /// The policy table.
@@ -189,19 +217,27 @@ impl Policy {
         self.has_constraints() || self.spread_by.value().is_some()
     }
 
-    /// Whether the policy uses a setting that was added in machine version 2.
+    /// Whether the policy uses a setting that was added after machine version 1.
     #[must_use]
     pub fn is_extended(&self) -> bool {
-        self.has_constraints() || self.topic_bytes_max != Setting::Inherit
+        self.has_constraints() || self.topic_bytes_max != Setting::Inherit || self.tiering.is_set()
     }
 
-    /// Writes the settings that machine version 2 added, which the derived encoding omits.
+    /// Writes the settings that later machine versions added, which the derived encoding omits.
     pub(super) fn encode_extension(&self, out: &mut impl Writer) {
+        if self.tiering.is_set() {
+            (Tiering::MARKER, self.tiering.clone()).encode_to(out);
+        }
         self.topic_bytes_max.encode_to(out);
         self.placement.encode_to(out);
     }
 
     pub(super) fn decode_extension(&mut self, reader: &mut Reader) -> codec::Result<()> {
+        if reader.rest().starts_with(&[Tiering::MARKER]) {
+            reader.u8()?;
+            self.tiering = reader.read()?;
+            codec::ensure(self.tiering.is_set(), "a policy's tiering")?;
+        }
         (self.topic_bytes_max, self.placement) = reader.read()?;
         Ok(())
     }

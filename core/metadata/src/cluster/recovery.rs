@@ -35,6 +35,7 @@ impl Cluster {
             next_vnode: VnodeId(count as u64),
         });
         let mut state = Self { version, applied, nodes, topology, lease: Lease::default(), ..self.clone() };
+        state.tier = self.tier.recovered();
         state.settle_settings();
         state.skip_lost_broker_ids();
         state.assign_broker_ids();
@@ -52,6 +53,7 @@ impl Cluster {
         let fence = FenceToken(self.lease.fence.0.saturating_add(FENCE_JUMP));
         let mut state =
             Self { applied, nodes, lease: Lease { holder: None, fence, ..self.lease }, ..self.clone() };
+        state.tier = self.tier.recovered();
         state.settle_settings();
         state.skip_lost_broker_ids();
         state.assign_broker_ids();

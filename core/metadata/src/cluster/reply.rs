@@ -63,6 +63,10 @@ pub enum Reply {
     /// The candidate no longer holds the lease with that fence token.
     LeaseReleased,
     FlagEnabled,
+    TierChanged {
+        /// The epoch after the change.
+        epoch: u64,
+    },
     /// The effective version from the next entry on.
     Upgraded(Version),
     /// Nothing changed.
@@ -128,7 +132,7 @@ pub enum Refusal {
     /// The limit on current nodes, or on current plus removed nodes, has been reached.
     #[error("too_many_nodes")]
     TooManyNodes,
-    /// The node table, or the user, changed since it was read.
+    /// The node table, the user or the state of tiered storage changed since it was read.
     #[error("stale_revision")]
     StaleRevision,
     /// A newer incarnation of the node has registered.

@@ -48,6 +48,7 @@ const FLAGS: u8 = 8;
 const SETTINGS: u8 = 9;
 const DELETED_USERS: u8 = 10;
 const BROKERS: u8 = 11;
+const TIER: u8 = 12;
 /// The current format of every section.
 const SECTION_FORMAT: u8 = 1;
 
@@ -91,6 +92,7 @@ impl Cluster {
             put_section(&mut out, SETTINGS, |out| self.settings.encode_to(out));
             put_section(&mut out, DELETED_USERS, |out| self.deleted_users.encode_to(out));
             put_section(&mut out, BROKERS, |out| self.brokers.encode_to(out));
+            put_section(&mut out, TIER, |out| self.tier.encode_to(out));
         }
         out.freeze()
     }
@@ -132,6 +134,7 @@ impl Cluster {
             state.settings = read_section(&mut reader, SETTINGS, |reader| Ok(reader.read()?))?;
             state.deleted_users = read_section(&mut reader, DELETED_USERS, |reader| Ok(reader.read()?))?;
             state.brokers = read_section(&mut reader, BROKERS, |reader| Ok(reader.read()?))?;
+            state.tier = read_section(&mut reader, TIER, |reader| Ok(reader.read()?))?;
         }
         reader.finish()?;
         Ok(state)

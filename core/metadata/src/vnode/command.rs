@@ -27,6 +27,8 @@ pub enum Command {
     /// Closes a topic like `SealTopic`, and marks it for `DeleteTopic` once no primary can write to it.
     /// Idempotent. Needs machine version 3.
     BeginDeletion { topic: TopicId } = 23,
+    /// Finishes or undoes a deletion that has begun.
+    Trash { topic: TopicId, step: super::TrashStep } = 170,
     /// Sets or clears a topic's storage policy binding. The policy need not be defined.
     BindTopicPolicy { topic: TopicId, policy: Option<Bytes> } = 11,
     /// Adds a topic with its settings, split into `ranges` active ranges. Key hash 2 makes a fixed topic.
@@ -77,6 +79,13 @@ pub enum Command {
     SummarizeSegment { segment: SegmentId, summary: super::Summary } = 61,
     /// Replaces a sealed segment's replica set.
     SetSegmentReplicas(SetSegmentReplicas) = 10,
+    /// Raises the backup round. A lower one changes nothing.
+    BeginRound { round: u64 } = 160,
+    /// Sets, replaces or clears the `remote` of sealed segments.
+    AttachRemote(super::AttachRemote) = 161,
+    /// Empties the replica sets of the rows that still have these copies, without gaps. Skips the others.
+    EvictSegments { range: RangeId, rows: std::collections::BTreeMap<types::SegmentSeq, super::Remote> } =
+        162,
     /// Deletes a sealed segment that is empty or the oldest of its range. Its replicas may be deleted once
     /// this succeeds.
     DeleteSegment { segment: SegmentId } = 6,

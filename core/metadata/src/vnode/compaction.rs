@@ -21,6 +21,8 @@ const TOMBSTONE_MARKS_MAX: usize = 8;
 pub struct Compaction {
     /// The highest revision that was staged.
     pub revision: u32,
+    /// How many of the revisions only folded or unfolded rows.
+    pub folds: u32,
     /// The replacement that is being written.
     pub staged: Option<SegmentSeq>,
     /// No record below this offset has an older one with its key, in this range or in an ancestor.
@@ -79,6 +81,10 @@ pub enum CompactionStep {
     } = 7,
     /// Changes no state. Each node that applies it leaves the topic alone for a while, so that a backup can copy it.
     Pause = 6,
+    /// Replaces evicted rows, unless they have changed, by one that names their list.
+    Fold(Box<super::Fold>) = 8,
+    /// Replaces this folded row by the rows of its list.
+    Unfold(SegmentSeq, Box<super::Fold>) = 9,
 }
 
 /// A staged segment whose replicas are sealed and verified.
@@ -98,6 +104,7 @@ impl Range {
     pub fn compaction(&self) -> &Compaction {
         static NONE: Compaction = Compaction {
             revision: 0,
+            folds: 0,
             staged: None,
             clean: Offset::ZERO,
             tombstones: Vec::new(),
@@ -181,6 +188,10 @@ impl Tables {
                 state.stall = None;
                 self.forget_aborts(id, clean);
             }
+            CompactionStep::Fold(fold) => removed = self.fold(id, &fold, state.allocate_for_fold()?)?,
+            CompactionStep::Unfold(seq, fold) => {
+                removed = self.unfold(SegmentId { range: id, seq }, *fold, state.allocate_for_fold()?)?;
+            }
             CompactionStep::Pause => return Ok(Reply::Compacted { removed: Vec::new() }),
             CompactionStep::ForgetAborts { below } => {
                 state.stall = None;
@@ -222,13 +233,14 @@ impl Tables {
         }
         expected.iter().for_each(|&seq| drop(self.segments.remove(SegmentId { range, seq })));
         let state = SegmentState::Sealed(merged);
-        self.segments.insert(SegmentId { range, seq }, Segment { start, replicas, opened_at, state });
+        self.segments
+            .insert(SegmentId { range, seq }, Segment { start, replicas, opened_at, state, remote: None });
         Ok(expected)
     }
 }
 
 /// A summary holds upper bounds, which removing records leaves true.
-fn merged_summary<'a>(run: impl Iterator<Item = &'a Segment>) -> Option<Summary> {
+pub(super) fn merged_summary<'a>(run: impl Iterator<Item = &'a Segment>) -> Option<Summary> {
     run.filter(|row| row.end() != Some(row.start)).try_fold(Summary::default(), |all, row| {
         let one = row.summary()?;
         Some(Summary {

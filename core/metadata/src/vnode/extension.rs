@@ -35,6 +35,7 @@ pub struct TopicExtension {
     /// Not empty once the topic has had a Kafka transaction.
     pub ledgers: super::Ledgers,
     pub import: Option<Box<super::Import>>,
+    pub deletions: super::Deletions,
     /// Where the restored records of each range end. Their Kafka producers numbered them for another topic.
     pub restored_ends: BTreeMap<types::RangeSeq, types::Offset>,
     /// Present exactly in the topics with an internal name.
@@ -58,6 +59,7 @@ impl Tables {
             || self.topics.iter().any(|(_, topic)| !is_plain(topic))
             || self.ranges.iter().any(|(_, range)| range.compaction.is_some())
             || self.ranges.iter().any(|(_, range)| range.start > types::Offset::ZERO)
+            || self.segments.sum().remote > 0
             || self.segments.iter().any(|(_, segment)| segment.summary().is_some())
     }
 

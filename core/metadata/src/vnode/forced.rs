@@ -79,7 +79,8 @@ impl Vnode {
         for (state, (topic, row)) in
             in_transit.iter().flat_map(|it| it.all_topics().map(move |row| (it, row)))
         {
-            let is_replaced = self.topic_by_name(&row.name).is_some_and(|(other, _)| other != topic);
+            let is_replaced =
+                !row.is_trashed() && self.topic_by_name(&row.name).is_some_and(|(other, _)| other != topic);
             let belongs = (covers(old, &row.name) || covers(new, &row.name)) && !self.has_deleted(topic);
             if belongs && !is_replaced && state.progress(topic) > self.progress(topic) {
                 self.version = self.version.max(state.version);
@@ -107,7 +108,13 @@ impl Vnode {
         let ranges = self.leaf_ranges_of(topic).map(|(_, it)| (it.next_segment_seq, it.sealed_end));
         let has_positions = self.tables.positions.groups(topic).next().is_some();
         let row = self.topic(topic)?;
-        Some((row.next_range_seq, Vec::from_iter(ranges), row.ext.was_pinned, has_positions))
+        Some((
+            row.next_range_seq,
+            Vec::from_iter(ranges),
+            row.ext.was_pinned,
+            row.life_stage(),
+            has_positions,
+        ))
     }
 
     fn remove_topics(&mut self, is_gone: impl Fn(TopicId, &TopicName) -> bool) {
@@ -169,8 +176,8 @@ impl Vnode {
         sealed: &BTreeSet<SegmentId>,
     ) -> usize {
         let tails = self.leaf_ranges_of(topic).filter_map(|(range, row)| {
-            let previous =
-                self.segments_of(range).next_back().map_or(usize::MAX, |(_, it)| it.replicas.len());
+            let previous = self.segments_of(range).next_back().filter(|(_, it)| !it.is_evicted());
+            let previous = previous.map_or(usize::MAX, |(_, it)| it.replicas.len());
             let nodes = inventory.gone.get(..inventory.replication_factor.min(previous))?;
             let active = self.active_segment(range).map(|(id, _)| id);
             let mut replicas = BTreeMap::new();
@@ -224,6 +231,9 @@ impl Tables {
             return self.redo_swap(id, &inventory.best, holders, inventory.now);
         }
         if let Some(mut segment) = self.segments.get(id).cloned() {
+            if segment.is_evicted() {
+                return Some(());
+            }
             // A lost entry may have moved the segment.
             if !is_empty && !segment.replicas.contains(&holders[0]) {
                 segment.replicas.push(holders[0]);

@@ -252,7 +252,9 @@ impl Vnode {
     #[must_use]
     pub fn expirable_since(&self, topic: TopicId, group: &GroupName) -> Option<WallTime> {
         let row = self.tables.positions.get(topic, group)?;
-        row.kafka.as_ref()?.expires.then_some(row.committed_at)
+        // No group can commit while its topic is in the trash.
+        let since = row.committed_at.max(self.live_topic(topic)?.ext.deletions.undone_at);
+        row.kafka.as_ref()?.expires.then_some(since)
     }
 
     /// The consumer groups with committed positions that sort after `after`, by name and then topic id.
@@ -260,7 +262,7 @@ impl Vnode {
         &self,
         after: std::ops::Bound<(GroupName, TopicId)>,
     ) -> impl Iterator<Item = &(GroupName, TopicId)> {
-        self.tables.positions.by_name(after)
+        self.tables.positions.by_name(after).filter(|(_, topic)| !self.is_trashed(*topic))
     }
 
     pub(super) fn commit_offsets(&mut self, commit: &Commit, changes: OffsetChanges) -> Result<(), Refusal> {

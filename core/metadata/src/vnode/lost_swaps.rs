@@ -75,7 +75,7 @@ impl Tables {
             (found.end.since(found.base), last.sealed_at().filter(|_| added == 0).unwrap_or(now));
         let state = SegmentState::Sealed(Sealed { length, byte_size: found.bytes, lost, at, summary: None });
         run.iter().for_each(|(old, _)| drop(self.segments.remove(*old)));
-        self.segments.insert(id, Segment { replicas: nodes.to_vec(), state, ..*first });
+        self.segments.insert(id, Segment { replicas: nodes.to_vec(), state, remote: None, ..*first });
         Some(())
     }
 

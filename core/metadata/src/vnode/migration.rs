@@ -148,10 +148,10 @@ impl Vnode {
         if self.ring_view.is_assigned(topic.name.as_str().as_bytes()) {
             return Err(Refusal::StaleExport);
         }
-        if self.tables.topics.id_of(&topic.name).is_some() {
+        if self.tables.topics.conflicts_with(topic) {
             return Err(Refusal::AlreadyExists);
         }
-        if self.tables.topics.len() >= limits::TOPICS_MAX {
+        if self.tables.topics.live_count() >= limits::TOPICS_MAX {
             return Err(Refusal::TooManyTopics);
         }
         self.lease = lease;

@@ -16,7 +16,7 @@
 //!   belongs to a range and is numbered below its `next_segment_seq`.
 //! - M-4: the derived indexes (names, leaves, children, segment starts) match a full rescan. They are rebuilt
 //!   when a snapshot is decoded.
-//! - M-5, M-9: nothing sealed becomes active again, and the values recorded by a seal never change.
+//! - M-5, M-9: only an undelete makes a sealed range active again. The values of a segment's seal never change.
 //! - M-6: the same log yields the same state, byte for byte. A refused command changes no table.
 //! - M-7, M-8: a range has at most one active segment, and none while an ancestor has one. Its segments are
 //!   contiguous up to `sealed_end`, except for offsets recorded as lost.
@@ -34,6 +34,7 @@ mod compaction;
 mod coordinator;
 mod expired;
 mod extension;
+mod fold;
 mod forced;
 mod import;
 mod kafka_offsets;
@@ -53,6 +54,7 @@ mod range_removal;
 mod read;
 mod recovery;
 mod refusal;
+mod remote;
 mod replays;
 mod reply;
 mod reset;
@@ -69,6 +71,7 @@ mod tables;
 #[cfg(test)]
 mod tests;
 mod topic;
+mod trash;
 mod trim;
 mod usage;
 
@@ -83,6 +86,7 @@ pub use compaction::{Compaction, CompactionStep, Replacement, Stall};
 pub use coordinator::{Coordinator, OpenCoordinator, StoreGroup, StoredGroup};
 pub use cursor::SpanPosition;
 pub use extension::TopicExtension;
+pub use fold::Fold;
 pub use forced::Inventory;
 pub use import::Import;
 pub use kafka_offsets::{CommitOrder, CommittedOffset, OffsetChanges};
@@ -98,6 +102,7 @@ pub use position::{Commit, ExpireGroup, PositionUsage};
 pub use range::{Prepared, Range, RangeState};
 pub use recovery::{LocalReplica, Survivor};
 pub use refusal::Refusal;
+pub use remote::{AttachRemote, Remote, RemoteChange, Span, TierTotals, UploadName};
 pub use replays::Replay;
 pub use reply::{Removed, Reply};
 pub use reset::Resets;
@@ -111,6 +116,7 @@ pub use skip::SkipRecord;
 pub use snapshot::Error as SnapshotError;
 pub use summary::Summary;
 pub use topic::{CreateTopic, Topic, TopicState};
+pub use trash::{Deletions, TrashStep};
 pub use types::TokenRange;
 pub use usage::Usage;
 
@@ -140,6 +146,8 @@ pub struct Vnode {
     tombstones: BTreeMap<TopicId, RaftIndex>,
     /// See [`Vnode::policy_epoch`].
     policy_epoch: u64,
+    /// See [`Vnode::round`].
+    round: u64,
 }
 
 impl Vnode {
@@ -157,6 +165,7 @@ impl Vnode {
             tables: tables::Tables::default(),
             tombstones: BTreeMap::new(),
             policy_epoch: 0,
+            round: 0,
         }
     }
 
@@ -238,6 +247,7 @@ impl Vnode {
     }
 
     fn execute(&mut self, command: Command) -> Result<Reply, Refusal> {
+        self.check_not_trashed(&command)?;
         match command {
             Command::CreateTopic(create) => {
                 // Only ownership of the name is checked: another topic's migration does not block creation.
@@ -253,6 +263,7 @@ impl Vnode {
             }
             Command::BeginDeletion { topic } => self.writable_tables(topic)?.begin_deletion(topic),
             Command::DeleteTopic { topic } => self.delete_topic(topic),
+            Command::Trash { topic, step } => self.trash_step(topic, step),
             Command::CreateTopicWith { create, ranges, settings } => {
                 self.create_topic_with(create, ranges, settings)
             }
@@ -306,7 +317,17 @@ impl Vnode {
             Command::SetSegmentReplicas(set) => {
                 self.writable_tables(set.segment.range.topic)?.set_segment_replicas(set)
             }
-            Command::Compact { range, step } => self.writable_tables(range.topic)?.compact(range, step),
+            Command::BeginRound { round } => Ok(self.begin_round(round)),
+            Command::AttachRemote(attach) => self.attach_remote(attach),
+            Command::EvictSegments { range, rows } => {
+                self.writable_tables(range.topic)?.evict_segments(range, rows)
+            }
+            Command::Compact { range, step } => {
+                if let CompactionStep::Fold(fold) = &step {
+                    self.check_upload(fold.list.upload)?;
+                }
+                self.writable_tables(range.topic)?.compact(range, step)
+            }
             Command::DeleteSegment { segment } => {
                 self.writable_tables(segment.range.topic)?.delete_segment(segment)
             }

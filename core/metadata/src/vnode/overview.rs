@@ -74,7 +74,7 @@ impl Vnode {
     /// Returns `None` for an unknown topic.
     #[must_use]
     pub fn topic_overview(&self, id: TopicId) -> Option<TopicOverview> {
-        let topic = self.topic(id).filter(|topic| !topic.name.is_internal())?;
+        let topic = self.live_topic(id).filter(|topic| !topic.name.is_internal())?;
         let segments = self.tables.segments.totals(id);
         Some(TopicOverview {
             id,

@@ -46,6 +46,7 @@ impl Vnode {
     pub fn merge(&mut self, rows: &Self) {
         (self.version, self.applied) = (rows.version, rows.applied);
         (self.ring_view, self.lease) = (rows.ring_view, rows.lease);
+        self.round = rows.round;
         rows.topic_ids().for_each(|topic| self.copy_rows(rows, topic));
         self.tombstones.extend(&rows.tombstones);
         while self.tombstones.len() > TOMBSTONES_MAX {
@@ -55,7 +56,8 @@ impl Vnode {
 
     fn copy_rows(&mut self, from: &Self, topic: TopicId) {
         let Some(row) = from.topic(topic) else { return };
-        self.tables.topics.id_of(&row.name).into_iter().chain([topic]).for_each(|old| self.evict(old));
+        let replaced = self.tables.topics.id_of(&row.name).filter(|_| !row.is_trashed());
+        replaced.into_iter().chain([topic]).for_each(|old| self.evict(old));
         self.add_tables(from.tables.copy_topic(topic));
         self.migrating.extend(from.migrating.get_key_value(&topic));
     }
@@ -115,7 +117,10 @@ impl Vnode {
                 return None;
             }
             Command::PoliciesChanged => return None,
-            Command::SetOwnership(_) | Command::Upgrade { .. } => return Some(Audience::All),
+            Command::AttachRemote(it) => it.range.topic,
+            Command::BeginRound { .. } | Command::SetOwnership(_) | Command::Upgrade { .. } => {
+                return Some(Audience::All);
+            }
             Command::CreateTopic(create)
             | Command::CreateTopicWith { create, .. }
             | Command::BeginImport { create, .. } => {
@@ -128,6 +133,7 @@ impl Vnode {
             Command::SealTopic { topic }
             | Command::BeginDeletion { topic }
             | Command::DeleteTopic { topic }
+            | Command::Trash { topic, .. }
             | Command::RemoveRanges { topic, .. }
             | Command::TrimRanges { topic, .. }
             | Command::BeginReplay { topic, .. }
@@ -141,6 +147,7 @@ impl Vnode {
             | Command::SplitByLoad { range }
             | Command::ForceSplit { range }
             | Command::Compact { range, .. }
+            | Command::EvictSegments { range, .. }
             | Command::MergeRanges { a: range, .. }
             | Command::MergeByLoad { a: range, .. } => range.topic,
             Command::RegisterSegment(it) => it.segment.range.topic,

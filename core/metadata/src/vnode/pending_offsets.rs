@@ -136,6 +136,9 @@ impl Vnode {
     }
 
     pub(super) fn commit_or_hold(&mut self, commit: Commit) -> Result<(), Refusal> {
+        if self.is_trashed(commit.topic) {
+            return Err(Refusal::NoSuchTopic);
+        }
         let Some((transaction, step)) = commit.kafka.as_ref().and_then(|it| it.transaction.clone()) else {
             return self.commit_unless_reset(commit);
         };
@@ -145,21 +148,30 @@ impl Vnode {
         if let OffsetsStep::Hold(user) = step {
             return self.hold_offsets(commit, group, transaction, user);
         }
-        let rows = self.tables.pending_offsets.of(topic, Some(&group));
+        self.end_pending_offsets((topic, Some(&group)), transaction, step == OffsetsStep::Commit, commit.at);
+        Ok(())
+    }
+
+    /// Ends what a transaction holds for one group, or for all.
+    pub(super) fn end_pending_offsets(
+        &mut self,
+        (topic, group): (TopicId, Option<&GroupName>),
+        transaction: TransactionKey,
+        is_commit: bool,
+        at: WallTime,
+    ) {
+        let rows = self.tables.pending_offsets.of(topic, group);
         for (key, row) in rows.into_iter().filter(|(key, _)| key.1 == transaction) {
             self.tables.pending_offsets.remove(&key);
-            if step == OffsetsStep::Commit {
+            if is_commit {
+                let ((_, group), ..) = key;
+                let commit = Commit::new(topic, group.as_bytes().to_vec().into(), Vec::new(), at);
                 let replaces = Some(self.native_offsets(topic, &group));
                 let kafka = Some(Box::new(OffsetChanges { replaces, ..row.changes.clone() }));
                 // It fails if the group has been reset meanwhile.
-                _ = self.commit_unless_reset(Commit {
-                    kafka,
-                    reset_epoch: row.reset_epoch,
-                    ..commit.clone()
-                });
+                _ = self.commit_unless_reset(Commit { kafka, reset_epoch: row.reset_epoch, ..commit });
             }
         }
-        Ok(())
     }
 
     fn hold_offsets(

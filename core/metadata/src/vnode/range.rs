@@ -166,10 +166,10 @@ impl Ranges {
         self.leaf_count -= 1;
     }
 
-    /// Seals every active range of a topic.
-    pub(super) fn seal_topic(&mut self, topic: TopicId) {
+    /// Seals or reopens all leaves of a topic.
+    pub(super) fn set_leaf_states(&mut self, topic: TopicId, state: RangeState) {
         for id in self.leaves(topic).map(|(id, _)| id).collect::<Vec<_>>() {
-            self.by_id[&id].state = RangeState::Sealed;
+            self.by_id[&id].state = state;
         }
     }
 

@@ -44,15 +44,16 @@ impl Vnode {
         self.topics_from("")
     }
 
-    /// Like [`Vnode::topics`], with the internal ones. For code that moves or recovers rows.
+    /// Like [`Vnode::topics`], with the internal ones and then the trash. For code that moves or recovers rows.
     pub fn all_topics(&self) -> impl Iterator<Item = (TopicId, &Topic)> {
-        self.tables.topics.by_name()
+        self.tables.topics.by_name().chain(self.trash_from(None))
     }
 
     /// The topics that are being deleted, or are sealed but still have an active segment. Uses an index.
     pub fn closing_topics(&self) -> impl Iterator<Item = TopicId> {
         self.tables.topics.closed().filter_map(|(id, state)| {
-            (state == TopicState::Deleting || self.active_segments_of(id).next().is_some()).then_some(id)
+            let is_deleting = state == TopicState::Deleting && !self.is_trashed(id);
+            (is_deleting || self.active_segments_of(id).next().is_some()).then_some(id)
         })
     }
 
@@ -75,7 +76,7 @@ impl Vnode {
     /// Number of topics that clients see; at most [`types::limits::TOPICS_MAX`].
     #[must_use]
     pub fn topic_count(&self) -> usize {
-        self.tables.topics.len() - self.tables.topics.internal_count()
+        self.tables.topics.live_count().saturating_sub(self.tables.topics.internal_count())
     }
 
     #[must_use]
@@ -136,10 +137,10 @@ impl Vnode {
         self.tables.ranges.leaves(topic)
     }
 
-    /// The number of leaf ranges in all topics.
+    /// The number of leaf ranges outside the trash.
     #[must_use]
     pub fn leaf_count(&self) -> usize {
-        self.tables.ranges.total_leaf_count()
+        self.tables.ranges.total_leaf_count().saturating_sub(self.tables.topics.trashed_leaves)
     }
 
     /// The number of the topic's ranges that have no children.
@@ -231,8 +232,8 @@ impl Vnode {
     /// The number of a range's segments, and the bytes in the sealed ones. Visits none of them.
     #[must_use]
     pub fn range_totals(&self, range: RangeId) -> (usize, u64) {
-        let (count, bytes) = self.tables.segments.range_totals(range);
-        (count, u64::try_from(bytes).unwrap_or(u64::MAX))
+        let totals = self.tables.segments.range_totals(range);
+        (totals.count, u64::try_from(totals.sealed_bytes).unwrap_or(u64::MAX))
     }
 
     /// Like [`range_totals`](Self::range_totals), for a whole topic.
@@ -312,13 +313,13 @@ impl Vnode {
         &self,
         after: Option<&(TopicId, GroupName)>,
     ) -> impl Iterator<Item = (TopicId, &GroupName)> {
-        self.tables.positions.groups_after(after)
+        self.tables.positions.groups_after(after).filter(|(topic, _)| !self.is_trashed(*topic))
     }
 
-    /// The span of a topic's entire keyspace; `None` for an unknown topic.
+    /// The span of a topic's entire keyspace; `None` for an unknown or trashed topic.
     #[must_use]
     pub fn full_span_of(&self, topic: TopicId) -> Option<KeySpan> {
-        self.topic(topic).map(|topic| topic.keyspace.full_span())
+        self.live_topic(topic).map(|topic| topic.keyspace.full_span())
     }
 
     /// Digest of the canonical encoding, for comparing members at the same applied index.

@@ -57,7 +57,7 @@ impl Vnode {
     ) -> bool {
         let mut tables = source.tables.copy_topic(topic);
         let is_new = self.topic(topic).is_none()
-            && source.topic(topic).is_some_and(|row| self.topic_by_name(&row.name).is_none());
+            && source.topic(topic).is_some_and(|row| !self.tables.topics.conflicts_with(row));
         if !is_new || replicas.keys().any(|id| tables.adopt(*id, replicas, survivor).is_none()) {
             return false;
         }
@@ -103,6 +103,10 @@ impl Tables {
                 self.register_found(id, replicas, &nodes, survivor.now)
             };
         };
+        // The replica is a leftover, and may be a part of what the row covers.
+        if segment.is_evicted() {
+            return Some(());
+        }
         if segment.end().is_some_and(|end| local.end >= end) {
             segment.replicas.clear();
         }
@@ -121,8 +125,13 @@ impl Tables {
         now: WallTime,
     ) -> Option<()> {
         let local = replicas.get(&id)?;
-        let active =
-            |start| Segment { start, replicas: nodes.to_vec(), opened_at: now, state: SegmentState::Active };
+        let active = |start| Segment {
+            start,
+            replicas: nodes.to_vec(),
+            opened_at: now,
+            state: SegmentState::Active,
+            remote: None,
+        };
         let range = self.ranges.get_mut(id.range)?;
         let (start, unused) = (range.sealed_end, range.next_segment_seq);
         range.next_segment_seq = Some(id.seq.next()).filter(|next| next.revision() == 0)?;
@@ -147,6 +156,8 @@ impl Tables {
             .ok()?;
         }
         self.segments.insert(id, active(local.base));
+        // In a trashed topic, such a segment means that an undelete was lost.
+        self.restart_trash_period(id.range.topic, now);
         Some(())
     }
 

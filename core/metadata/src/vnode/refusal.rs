@@ -161,6 +161,9 @@ pub enum Refusal {
     /// The name belongs to a topic that is being deleted.
     #[error("deleting")]
     Deleting = 45,
+    /// The topic was trashed or undeleted since the proposer saw it.
+    #[error("deletion_changed")]
+    DeletionChanged = 170,
     /// The consumer group was reset or deleted after the commit's read had started.
     #[error("group_reset")]
     GroupReset = 60,
@@ -185,4 +188,10 @@ pub enum Refusal {
     /// The range's ledger has yet to pass the segment.
     #[error("ledger_behind")]
     LedgerBehind = 136,
+    /// The upload is so old that a sweep may have deleted it.
+    #[error("stale_upload")]
+    StaleUpload = 160,
+    /// The row's `remote` differs from the expected one.
+    #[error("stale_remote")]
+    StaleRemote = 161,
 }

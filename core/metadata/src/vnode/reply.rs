@@ -42,6 +42,10 @@ pub enum Reply {
         removed: Vec<SegmentId>,
     },
     ReplicasSet,
+    RoundBegun,
+    RemoteAttached,
+    /// The rows remain, and their replicas may be deleted.
+    SegmentsEvicted(Vec<SegmentId>),
     /// The topic's policy binding was set or cleared.
     PolicyBound,
     TopicAltered,

@@ -6,13 +6,43 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use types::{RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, limits};
+use types::{NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, TopicName, WallTime, limits};
 
 use super::tables::Tables;
 use super::{Export, Range, RangeState, Refusal, Reply, Segment, Topic, TopicState, Vnode};
 use crate::cluster::PolicyName;
 
+impl Segment {
+    /// This row for another location. It keeps a placeholder if it has no replicas.
+    #[must_use]
+    pub fn without_remote(&self) -> Self {
+        let replicas = if self.is_evicted() { vec![NodeId(0)] } else { self.replicas.clone() };
+        Self { replicas, remote: None, ..*self }
+    }
+
+    /// This row with `remote` in place of its replicas.
+    #[must_use]
+    pub fn evicted_to(&self, remote: super::Remote) -> Self {
+        Self { replicas: Vec::new(), remote: Some(Box::new(remote)), ..*self }
+    }
+}
+
 impl Export {
+    /// Replaces or adds rows. Each range must keep its offsets.
+    pub fn set_segments(&mut self, rows: Vec<(SegmentId, Segment)>) {
+        rows.into_iter().for_each(|(id, row)| self.tables.segments.insert(id, row));
+    }
+
+    /// Only the topic's own row has the name. The others refer to its id.
+    pub fn rename(&mut self, name: TopicName) {
+        self.tables.topics.update(self.topic().0, |topic| topic.name = name);
+    }
+
+    /// Takes a restored topic out of the trash.
+    pub fn undelete(&mut self, now: WallTime) -> Result<(), Refusal> {
+        self.tables.undelete(self.topic().0, now).map(drop)
+    }
+
     /// The topic's ranges, parents first.
     pub fn ranges(&self) -> impl Iterator<Item = (RangeId, &Range)> {
         self.tables.ranges.iter()
@@ -34,6 +64,13 @@ impl Export {
         self.tables.topics.get_mut(id).expect("an export has its topic").ext.settings = settings;
     }
 
+    /// Takes the group positions that the topic had in an earlier state, which may be none.
+    pub fn use_positions_in(&mut self, earlier: &Vnode) {
+        let (id, _) = self.topic();
+        self.tables.positions = Default::default();
+        self.tables.positions.copy_topic(&earlier.tables.positions, id);
+    }
+
     /// Takes the group positions of an earlier export, unless that is of another topic.
     pub fn use_positions_of(&mut self, earlier: Self) {
         if earlier.topic().0 == self.topic().0 {
@@ -53,9 +90,11 @@ impl Export {
         let mut tables = Tables::default();
         // A deletion that began during the backup must not go on in the restored topic.
         // One with transactions must accept the markers that abort the open ones.
-        let has_ledgers = !self.topic().1.ext.ledgers.is_empty();
+        let is_trashed = self.topic().1.is_trashed();
+        let has_ledgers = !self.topic().1.ext.ledgers.is_empty() && !is_trashed;
         let state =
             self.topic().1.state.min(if has_ledgers { TopicState::Active } else { TopicState::Sealed });
+        let state = if is_trashed { TopicState::Deleting } else { state };
         tables.topics.insert(topic, Topic { state, policy, last_migration: None, ..self.topic().1.clone() });
         for (original, row) in self.ranges() {
             let range = RangeId { topic, ..original };
@@ -66,6 +105,14 @@ impl Export {
             for (id, segment) in from_first.take_while(|(id, _)| id.range == range) {
                 sealed_end = segment.next_start().unwrap_or(segment.start);
                 next_segment_seq = next_segment_seq.max(id.seq.next());
+                if segment.is_folded()
+                    && let Some((old, _)) = self.tables.segments.at_or_after(original, segment.start)
+                {
+                    // The rows in its list are renumbered with it.
+                    let shift = id.seq.number().saturating_sub(old.seq.number());
+                    next_segment_seq =
+                        next_segment_seq.max(SegmentSeq(row.next_segment_seq.number() + shift));
+                }
                 tables.segments.insert(*id, segment.clone());
             }
             tables.ranges.insert(
@@ -77,14 +124,18 @@ impl Export {
                     next_segment_seq,
                     prepared: None,
                     // A cut may lie below the clean offset, so compaction starts over.
-                    compaction: row
-                        .compaction
-                        .as_ref()
-                        .map(|it| super::Compaction { revision: it.revision, ..Default::default() }.into()),
+                    compaction: row.compaction.as_ref().map(|it| {
+                        super::Compaction { revision: it.revision, folds: it.folds, ..Default::default() }
+                            .into()
+                    }),
                     ..row.clone()
                 },
             );
             tables.rewind_ledger(range, sealed_end);
+            if sealed_end < row.sealed_end {
+                // The cut may have left a part of a committed transaction.
+                tables.topics.update(topic, |it| it.ext.deletions.outcomes.clear());
+            }
         }
         let row = tables.topics.get_mut(topic).expect("inserted above");
         if row.is_fixed() || row.ext.was_pinned {
@@ -109,14 +160,18 @@ impl Vnode {
         if !self.ring_view.covers(topic.name.as_str().as_bytes()) {
             return Err(Refusal::NotOwner);
         }
-        self.tables.topics.check_name_is_free(&topic.name)?;
+        if !topic.is_trashed() {
+            self.tables.topics.check_name_is_free(&topic.name)?;
+        }
         if self.topic(id).is_some() || self.has_deleted(id) {
             return Err(Refusal::AlreadyExists);
         }
         if export.segments().any(|(_, segment)| segment.is_active()) {
             return Err(Refusal::SegmentActive);
         }
-        if self.tables.topics.len() >= limits::TOPICS_MAX {
+        let remotes = export.segments().filter_map(|(_, segment)| segment.remote.as_deref());
+        remotes.map(|remote| remote.upload).try_for_each(|upload| self.check_upload(upload))?;
+        if self.tables.topics.live_count() >= limits::TOPICS_MAX {
             return Err(Refusal::TooManyTopics);
         }
         self.add_tables(export.tables);

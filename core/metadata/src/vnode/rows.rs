@@ -3,13 +3,14 @@
 //! ```text
 //! range = span state parents next_segment sealed_end load_splits flags:u8
 //!         [bit 1: removed_until] [bit 2: start] [bit 7: compaction] [bit 0: prepared]
+//! segment = start replicas opened_at [5 remote] state
 //! segment state = 1 | 2 sealed | 3 sealed lost:u64 | 4 sealed lost:u64 summary
 //! ```
 
 use types::codec::{self, Codec, Reader, Writer};
-use types::{KeySpan, Offset, RangeSeq, SegmentSeq, WallTime};
+use types::{KeySpan, NodeId, Offset, RangeSeq, SegmentSeq, WallTime};
 
-use super::{Prepared, Range, RangeState, Sealed, SegmentState};
+use super::{Prepared, Range, RangeState, Sealed, Segment, SegmentState};
 
 impl Codec for Range {
     const BYTES_MIN: usize =
@@ -60,6 +61,28 @@ impl Codec for Range {
             compaction,
             prepared,
         })
+    }
+}
+
+/// Not a tag of [`SegmentState`].
+const REMOTE_TAG: u8 = 5;
+
+impl Codec for Segment {
+    const BYTES_MIN: usize = <(Offset, Vec<NodeId>, WallTime)>::BYTES_MIN + SegmentState::BYTES_MIN;
+
+    fn encode_to(&self, out: &mut impl Writer) {
+        self.start.encode_to(out);
+        self.replicas.encode_to(out);
+        self.opened_at.encode_to(out);
+        self.remote.iter().for_each(|remote| (REMOTE_TAG, **remote).encode_to(out));
+        self.state.encode_to(out);
+    }
+
+    fn decode_from(reader: &mut Reader) -> codec::Result<Self> {
+        let (start, replicas, opened_at) = reader.read()?;
+        let has_remote = reader.rest().starts_with(&[REMOTE_TAG]);
+        let remote = has_remote.then(|| reader.u8().and_then(|_| reader.read())).transpose()?;
+        Ok(Self { start, replicas, opened_at, state: reader.read()?, remote })
     }
 }
 

@@ -13,15 +13,17 @@ use super::{Refusal, Removed, Reply};
 pub const REPLICAS_MAX: usize = 255;
 
 /// A contiguous sequence of records in one range.
-#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Segment {
     /// Offset of its first record.
     pub start: Offset,
-    /// Non-empty and distinct. While the segment is active, the first is the primary.
+    /// Distinct, and empty only if `remote` has no gaps. While the segment is active, the first is the primary.
     pub replicas: Vec<NodeId>,
     /// When it was registered, by the proposer's clock.
     pub opened_at: WallTime,
     pub state: SegmentState,
+    /// Only a sealed segment can have one.
+    pub remote: Option<Box<super::Remote>>,
 }
 
 /// A segment's lifecycle state.
@@ -185,7 +187,8 @@ impl Tables {
         let range = self.ranges.get_mut(id.range).expect("looked up above");
         range.next_segment_seq = SegmentSeq(id.seq.0 + 1);
         let RegisterSegment { start, replicas, opened_at, .. } = register;
-        self.segments.insert(id, Segment { start, replicas, opened_at, state: SegmentState::Active });
+        self.segments
+            .insert(id, Segment { start, replicas, opened_at, state: SegmentState::Active, remote: None });
         Ok(Reply::SegmentRegistered)
     }
 
@@ -261,7 +264,7 @@ impl Tables {
             let id = SegmentId { seq: next.seq, ..seal.segment };
             let Prepared { replicas, .. } = *next;
             let state = SegmentState::Active;
-            self.segments.insert(id, Segment { start: end, replicas, opened_at: at, state });
+            self.segments.insert(id, Segment { start: end, replicas, opened_at: at, state, remote: None });
         }
         Ok(Reply::SegmentSealed)
     }
@@ -288,7 +291,7 @@ impl Tables {
 
     pub(super) fn set_segment_replicas(&mut self, set: SetSegmentReplicas) -> Result<Reply, Refusal> {
         let segment = self.segments.get(set.segment).ok_or(Refusal::NoSuchSegment)?;
-        if !is_valid_replica_set(&set.replicas) {
+        if !is_valid_replica_set(&set.replicas) || segment.is_folded() {
             return Err(Refusal::InvalidReplicaSet);
         }
         // An active segment's replica set defines its quorum, so it cannot change. Losing a replica seals the
@@ -299,7 +302,7 @@ impl Tables {
         if segment.replicas != set.expected {
             return Err(Refusal::StaleReplicaSet);
         }
-        self.segments.insert(set.segment, Segment { replicas: set.replicas, ..*segment });
+        self.segments.insert(set.segment, Segment { replicas: set.replicas, ..segment.clone() });
         Ok(Reply::ReplicasSet)
     }
 }

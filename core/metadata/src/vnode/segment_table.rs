@@ -28,21 +28,52 @@ struct RangeSegments {
     rows: OrdMap<SegmentSeq, Arc<Segment>>,
     /// Lookup by offset needs an index, because deleting empty segments leaves gaps in the numbering.
     by_start: OrdSet<(Offset, SegmentSeq)>,
-    sealed_bytes: u128,
+    totals: Totals,
 }
 
-/// Running totals over a topic's segments, so that monitoring need not visit them.
+/// Running totals over segments, so that monitoring need not visit them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Totals {
     pub(super) count: usize,
     pub(super) active: usize,
     /// Proposed sizes are not validated, so their sum could overflow a `u64`.
     pub(super) sealed_bytes: u128,
+    /// The rows that have a `remote`.
+    pub(super) remote: usize,
+    pub(super) remote_bytes: u128,
+    /// The sealed bytes that have replicas.
+    pub(super) local_bytes: u128,
 }
 
 impl Totals {
     fn of(segment: &Segment) -> Self {
-        Self { count: 1, active: segment.is_active().into(), sealed_bytes: segment.sealed_bytes().into() }
+        let (sealed_bytes, is_remote) = (segment.sealed_bytes().into(), segment.remote.is_some());
+        Self {
+            count: 1,
+            active: segment.is_active().into(),
+            sealed_bytes,
+            remote: is_remote.into(),
+            remote_bytes: if is_remote { sealed_bytes } else { 0 },
+            local_bytes: if segment.is_evicted() { 0 } else { sealed_bytes },
+        }
+    }
+
+    fn add(&mut self, change: Self) {
+        self.count += change.count;
+        self.active += change.active;
+        self.sealed_bytes += change.sealed_bytes;
+        self.remote += change.remote;
+        self.remote_bytes += change.remote_bytes;
+        self.local_bytes += change.local_bytes;
+    }
+
+    fn subtract(&mut self, change: Self) {
+        self.count -= change.count;
+        self.active -= change.active;
+        self.sealed_bytes -= change.sealed_bytes;
+        self.remote -= change.remote;
+        self.remote_bytes -= change.remote_bytes;
+        self.local_bytes -= change.local_bytes;
     }
 }
 
@@ -55,19 +86,13 @@ struct TotalsByTopic {
 
 impl TotalsByTopic {
     fn add(&mut self, topic: TopicId, change: Totals) {
-        for totals in [&mut self.sum, self.topics.entry(topic).or_default()] {
-            totals.count += change.count;
-            totals.active += change.active;
-            totals.sealed_bytes += change.sealed_bytes;
-        }
+        self.sum.add(change);
+        self.topics.entry(topic).or_default().add(change);
     }
 
     fn subtract(&mut self, topic: TopicId, change: Totals) {
-        for totals in [&mut self.sum, &mut self.topics[&topic]] {
-            totals.count -= change.count;
-            totals.active -= change.active;
-            totals.sealed_bytes -= change.sealed_bytes;
-        }
+        self.sum.subtract(change);
+        self.topics[&topic].subtract(change);
         if self.topics[&topic].count == 0 {
             self.topics.remove(&topic);
         }
@@ -101,7 +126,7 @@ impl RangeSegments {
     fn remove(&mut self, seq: SegmentSeq) -> Option<Segment> {
         let segment = Arc::unwrap_or_clone(self.rows.remove(&seq)?);
         self.by_start.remove(&(segment.start, seq));
-        self.sealed_bytes -= u128::from(segment.sealed_bytes());
+        self.totals.subtract(Totals::of(&segment));
         Some(segment)
     }
 }
@@ -183,12 +208,20 @@ impl Segments {
         self.by_node.iter().map(|(node, totals)| (*node, totals.sum))
     }
 
+    pub(super) fn totals_on(&self, node: NodeId, topic: TopicId) -> Option<&Totals> {
+        self.by_node.get(&node)?.topics.get(&topic)
+    }
+
     pub(super) fn topics_on(&self, node: NodeId) -> impl Iterator<Item = TopicId> {
         self.by_node.get(&node).into_iter().flat_map(|totals| totals.topics.keys().copied())
     }
 
-    pub(super) fn range_totals(&self, range: RangeId) -> (usize, u128) {
-        self.by_range.get(&range).map_or((0, 0), |segments| (segments.rows.len(), segments.sealed_bytes))
+    pub(super) fn range_totals(&self, range: RangeId) -> Totals {
+        self.by_range.get(&range).map(|segments| segments.totals).unwrap_or_default()
+    }
+
+    pub(super) fn sum(&self) -> Totals {
+        self.totals.sum
     }
 
     /// Adds or replaces a segment.
@@ -200,7 +233,7 @@ impl Segments {
         }
         self.active.extend(segment.is_active().then_some(id));
         let segments = self.by_range.entry(id.range).or_default();
-        segments.sealed_bytes += u128::from(segment.sealed_bytes());
+        segments.totals.add(Totals::of(&segment));
         segments.by_start.insert((segment.start, id.seq));
         segments.rows.insert(id.seq, Arc::new(segment));
     }

@@ -14,7 +14,7 @@ use types::topic_settings::{
 use types::{Keyspace, RangeId, RangeSeq, SegmentId, TopicId, limits};
 
 use super::{Command, CreateTopic, Refusal, Reply, Topic, Vnode};
-use crate::cluster::{Cluster, Policy, PolicyName, Setting};
+use crate::cluster::{Cluster, Policy, PolicyName, Setting, Tiering};
 use crate::machine;
 
 /// Values as text, by the names in [`types::topic_settings`]. The state machine only bounds them.
@@ -41,6 +41,11 @@ pub struct ExpiryBasis {
 }
 
 impl Settings {
+    pub const REMOTE_STORAGE: &str = "remote.storage.enable";
+    pub const DELETE_ON_DISABLE: &str = "remote.log.delete.on.disable";
+    pub const LOCAL_RETENTION_MS: &str = "local.retention.ms";
+    pub const LOCAL_RETENTION_BYTES: &str = "local.retention.bytes";
+
     /// Sets or removes the named settings.
     pub fn merge(&mut self, changes: impl IntoIterator<Item = (String, Option<String>)>) {
         for (name, value) in changes {
@@ -101,6 +106,34 @@ impl Settings {
         self.0.get(name).map_or(Setting::Inherit, |text| text.parse().map_or(Setting::Off, Setting::Value))
     }
 
+    fn switch(&self, name: &str) -> Option<bool> {
+        self.get(name).map(|text| text.eq_ignore_ascii_case("true"))
+    }
+
+    /// Whether the topic must leave the location, whatever its policy says. With these settings, Kafka deletes the
+    /// remote records. We bring them back.
+    #[must_use]
+    pub fn is_recalled(&self) -> bool {
+        self.switch(Self::REMOTE_STORAGE) == Some(false) && self.switch(Self::DELETE_ON_DISABLE) == Some(true)
+    }
+
+    /// The tiering of [`under`](Self::under), without a copy of the policy.
+    #[must_use]
+    pub fn tiering(&self, policy: &Policy) -> Tiering {
+        let mut tiering = policy.tiering.clone();
+        let is_paused = self.switch("remote.log.copy.disable") == Some(true);
+        let enabled = if is_paused { Some(false) } else { self.switch(Self::REMOTE_STORAGE) };
+        fill(&mut tiering.enabled, enabled.map_or(Setting::Inherit, Setting::Value));
+        if self.is_recalled() {
+            tiering.enabled = Setting::Value(false);
+        }
+        // -2 is Kafka's value for "not set".
+        let limit = |name| if self.get(name) == Some("-2") { Setting::Inherit } else { self.limit(name) };
+        fill(&mut tiering.local_age_ms_max, limit(Self::LOCAL_RETENTION_MS));
+        fill(&mut tiering.local_bytes_max, limit(Self::LOCAL_RETENTION_BYTES));
+        tiering
+    }
+
     /// The replication factor, if one is set.
     #[must_use]
     pub fn replicas(&self) -> Option<u8> {
@@ -110,15 +143,10 @@ impl Settings {
     /// `policy`, with these settings where it sets nothing.
     #[must_use]
     pub fn under<'a>(&self, policy: &'a Policy) -> Cow<'a, Policy> {
-        fn fill<T>(setting: &mut Setting<T>, own: Setting<T>) {
-            if let Setting::Inherit = setting {
-                *setting = own;
-            }
-        }
         if self.0.is_empty() {
             return Cow::Borrowed(policy);
         }
-        let mut policy = policy.clone();
+        let mut policy = Policy { tiering: self.tiering(policy), ..policy.clone() };
         let expires = self.expires_records();
         let limit = |name| if expires { self.limit(name) } else { Setting::Off };
         fill(&mut policy.age_ms_max, limit(RETENTION_MS));
@@ -146,7 +174,20 @@ impl Settings {
     }
 }
 
+fn fill<T>(setting: &mut Setting<T>, own: Setting<T>) {
+    if let Setting::Inherit = setting {
+        *setting = own;
+    }
+}
+
 impl Cluster {
+    /// The topic's tiering from its policy and its own settings, whether or not there is a location.
+    #[must_use]
+    pub fn tiering_of(&self, topic: &Topic) -> Tiering {
+        let policy = topic.policy.as_ref().and_then(|name| self.policy(name.as_str()));
+        topic.ext.settings.tiering(policy.unwrap_or(Policy::inherit()))
+    }
+
     /// See [`Settings::of_auto_policy`]. Before machine version 3, every policy is an ordinary one.
     #[must_use]
     pub fn auto_policy(&self, name: &str) -> Option<Settings> {

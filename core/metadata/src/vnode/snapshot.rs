@@ -6,6 +6,7 @@
 //!            migrating(count:u32 (topic:u128 migration:u128)*)  tables
 //!            tombstones(count:u32 (topic:u128 index:u64)*), from machine version 2
 //!            policy_epoch:u64, from machine version 3
+//!            round:u64, unless it is zero
 //! ```
 //!
 //! The storage layer's checksum detects disk corruption. This decoder checks logical consistency, so that no
@@ -52,6 +53,9 @@ impl Vnode {
         }
         if self.version >= Version::V3 {
             self.policy_epoch.encode_to(&mut out);
+            if self.round > 0 {
+                self.round.encode_to(&mut out);
+            }
         }
         out.freeze()
     }
@@ -85,6 +89,10 @@ impl Vnode {
         }
         if version >= Version::V3 {
             state.policy_epoch = reader.read()?;
+            if reader.remaining() > 0 {
+                state.round = reader.read()?;
+                codec::ensure(state.round > 0, "a backup round of zero")?;
+            }
         }
         reader.finish()?;
         if version < extension::VERSION && state.tables.is_extended() {

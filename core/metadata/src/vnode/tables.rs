@@ -21,7 +21,6 @@ use super::overlay::is_canonical;
 use super::pending_offsets::PendingOffsets;
 use super::position::{GroupPositions, Positions};
 use super::range::{Prepared, RangeState, Ranges};
-use super::segment::is_valid_replica_set;
 use super::segment_table::{RemovedSegments, Segments};
 use super::snapshot::Error;
 use super::topic::{TopicState, Topics};
@@ -138,6 +137,9 @@ impl Tables {
             if topic.name.is_internal() != topic.ext.coordinator.is_some() {
                 return Err(Error::Inconsistent("a topic's name does not fit its kind"));
             }
+            if topic.is_trashed() && topic.state != TopicState::Deleting {
+                return Err(Error::Inconsistent("a trashed topic is not deleted"));
+            }
             if !self.topics.insert(id, topic) {
                 return Err(Error::Inconsistent("duplicate topic name"));
             }
@@ -229,7 +231,7 @@ impl Tables {
             let (id, segment): (SegmentId, Segment) = row?;
             let overflows = matches!(segment.state, SegmentState::Sealed(Sealed { length, lost, .. })
                 if segment.start.checked_add(length).and_then(|end| end.checked_add(lost)).is_none());
-            if overflows || !is_valid_replica_set(&segment.replicas) {
+            if overflows || !segment.has_valid_tiers() {
                 return Err(Error::Inconsistent("invalid segment extent or replica set"));
             }
             let range = self.ranges.get(id.range).ok_or(Error::Inconsistent("a segment has no range"))?;

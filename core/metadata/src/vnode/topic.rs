@@ -6,7 +6,7 @@ use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 use types::codec::Codec;
 use types::keyspace::KeyHash;
-use types::{Keyspace, RangeId, RangeSeq, TopicId, TopicName, limits};
+use types::{Keyspace, RangeId, RangeSeq, TopicId, TopicName, WallTime, limits};
 
 use super::range::Range;
 use super::tables::Tables;
@@ -16,7 +16,7 @@ use crate::cluster::PolicyName;
 /// A row of the topic table.
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct Topic {
-    /// Unique among the topics that exist.
+    /// Unique among the topics that are not trashed.
     pub name: TopicName,
     /// Immutable.
     pub keyspace: Keyspace,
@@ -46,14 +46,14 @@ pub struct CreateTopic {
     pub key_hash: u8,
 }
 
-/// Whether a topic accepts writes. It moves only to greater states.
+/// Whether a topic accepts writes. Only an undelete moves it to a lesser state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Codec)]
 pub enum TopicState {
     /// Its leaf ranges are active.
     Active = 1,
     /// Permanently read-only.
     Sealed = 2,
-    /// Read-only, and removed once no primary can write to it. Its name is not free yet.
+    /// Read-only, and trashed or removed once no primary can write to it. Only that frees its name.
     Deleting = 3,
 }
 
@@ -62,10 +62,13 @@ pub enum TopicState {
 pub(super) struct Topics {
     by_id: OrdMap<TopicId, Topic>,
     by_name: OrdMap<TopicName, TopicId>,
+    pub(super) trash_by_name: OrdSet<(TopicName, TopicId)>,
+    pub(super) trash_by_age: OrdSet<(WallTime, TopicId)>,
+    pub(super) trashed_leaves: usize,
     /// The topics that are not active.
     closed: OrdSet<TopicId>,
     pub(super) with_ledgers: OrdSet<TopicId>,
-    /// The XOR of all ids, which are random.
+    /// The XOR of the ids in `by_name`, which are random.
     pub(super) id_digest: u128,
     internal_count: usize,
 }
@@ -112,20 +115,36 @@ impl Topics {
         self.by_id.len()
     }
 
+    /// Trashed topics do not count against any limit.
+    pub(super) fn live_count(&self) -> usize {
+        self.by_name.len()
+    }
+
+    /// Whether another topic has a name that this one needs.
+    pub(super) fn conflicts_with(&self, topic: &Topic) -> bool {
+        !topic.is_trashed() && self.by_name.contains_key(&topic.name)
+    }
+
     pub(super) fn internal_count(&self) -> usize {
         self.internal_count
     }
 
     /// Adds a topic. Returns `false` and changes nothing if the id or name is in use.
     pub(super) fn insert(&mut self, id: TopicId, topic: Topic) -> bool {
-        let free = !self.by_id.contains_key(&id) && !self.by_name.contains_key(&topic.name);
+        let free = !self.by_id.contains_key(&id) && !self.conflicts_with(&topic);
         if free {
             self.internal_count += usize::from(topic.name.is_internal());
             self.closed.extend((topic.state != TopicState::Active).then_some(id));
             self.with_ledgers.extend((!topic.ext.ledgers.is_empty()).then_some(id));
-            self.by_name.insert(topic.name.clone(), id);
+            if let Some((at, leaves)) = topic.ext.deletions.trashed {
+                self.trash_by_name.insert((topic.name.clone(), id));
+                self.trash_by_age.insert((at, id));
+                self.trashed_leaves += leaves as usize;
+            } else {
+                self.by_name.insert(topic.name.clone(), id);
+                self.id_digest ^= id.0;
+            }
             self.by_id.insert(id, topic);
-            self.id_digest ^= id.0;
         }
         free
     }
@@ -135,12 +154,25 @@ impl Topics {
         self.by_id.get_mut(&id)
     }
 
+    /// Changes indexed fields. The name must be free if the topic leaves the trash.
+    pub(super) fn update(&mut self, id: TopicId, change: impl FnOnce(&mut Topic)) {
+        let Some(mut topic) = self.remove(id) else { return };
+        change(&mut topic);
+        assert!(self.insert(id, topic), "the caller looked up the name");
+    }
+
     pub(super) fn remove(&mut self, id: TopicId) -> Option<Topic> {
         let topic = self.by_id.remove(&id)?;
-        self.by_name.remove(&topic.name);
+        if let Some((at, leaves)) = topic.ext.deletions.trashed {
+            self.trash_by_name.remove(&(topic.name.clone(), id));
+            self.trash_by_age.remove(&(at, id));
+            self.trashed_leaves -= leaves as usize;
+        } else {
+            self.by_name.remove(&topic.name);
+            self.id_digest ^= id.0;
+        }
         self.closed.remove(&id);
         self.with_ledgers.remove(&id);
-        self.id_digest ^= id.0;
         self.internal_count -= usize::from(topic.name.is_internal());
         Some(topic)
     }
@@ -155,7 +187,7 @@ impl Tables {
         }
         let keyspace = Keyspace::from_bits(create.keyspace_bits).ok_or(Refusal::InvalidKeyspaceBits)?;
         let key_hash = KeyHash::from_id(create.key_hash).ok_or(Refusal::InvalidKeyHash)?;
-        if self.topics.len() >= limits::TOPICS_MAX {
+        if self.topics.live_count() >= limits::TOPICS_MAX {
             return Err(Refusal::TooManyTopics);
         }
         let root = RangeId { topic: create.id, seq: RangeSeq(0) };
@@ -175,12 +207,14 @@ impl Tables {
         }
         topic.state = topic.state.max(TopicState::Sealed);
         self.topics.closed.insert(id);
-        self.ranges.seal_topic(id);
+        self.ranges.set_leaf_states(id, super::RangeState::Sealed);
         Ok(Reply::TopicSealed)
     }
 
     pub(super) fn begin_deletion(&mut self, id: TopicId) -> Result<Reply, Refusal> {
-        self.topics.get_mut(id).ok_or(Refusal::NoSuchTopic)?.state = TopicState::Deleting;
+        let topic = self.topics.get_mut(id).ok_or(Refusal::NoSuchTopic)?;
+        topic.ext.deletions.was_sealed |= topic.state == TopicState::Sealed;
+        topic.state = TopicState::Deleting;
         self.seal_topic(id)
     }
 

@@ -26,7 +26,7 @@ pub struct SegmentInfo {
     pub end: Option<u64>,
     /// Stored size of the records; 0 while the segment is active.
     pub bytes: u64,
-    /// For an active segment, the primary comes first.
+    /// For an active segment, the primary comes first. An uploaded one ends with [`ReplicaInfo::LOCATION`].
     pub replicas: Vec<ReplicaInfo>,
 }
 
@@ -41,6 +41,11 @@ pub struct ReplicaInfo {
     pub bytes: u64,
     /// Human-readable detail; may be empty.
     pub detail: Bytes,
+}
+
+impl ReplicaInfo {
+    /// The `node` of a copy in tiered storage, which older clients thus show as one more replica.
+    pub const LOCATION: NodeId = NodeId(u128::MAX);
 }
 
 /// The health of a segment replica.

@@ -26,6 +26,7 @@ mod users;
 use bytes::Bytes;
 use types::codec::{Codec, Error, Format, Length, Reader, Variants, Writer};
 
+pub use crate::tier_status::TierState;
 pub use batches::{Batch, BatchPage};
 pub use cluster::{
     ClusterNode, ClusterStatus, NodeChanged, NodeHealth, NodeState, Resharding, RingPage, RingStep, VnodeInfo,
@@ -156,6 +157,11 @@ pub enum Payload {
     Backup(crate::backup::Response),
     /// The result of an import step. The steps that have none return `Empty`.
     Import(crate::import::Response),
+    /// One page of deleted topics.
+    Trash(crate::trash::TrashPage),
+    /// The result of a step of `tier`.
+    Tier(crate::tier::Response),
+    TierStatus(Box<crate::tier_status::Status>),
     /// The lineage and the offsets of a topic's ranges.
     Layout(Box<crate::scan::Layout>),
     /// The progress of a rolling upgrade.

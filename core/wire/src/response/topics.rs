@@ -53,8 +53,10 @@ pub struct TopicSetup {
     pub pin: Option<PinInfo>,
     /// The topic's own settings and their values, sorted by name.
     pub settings: Vec<(String, String)>,
-    #[codec(trailing)]
     pub import: Option<ImportInfo>,
+    /// `None` unless the cluster has a location.
+    #[codec(trailing)]
+    pub remote: Option<crate::tier_status::RemoteBytes>,
 }
 
 /// The Kafka topic from which a topic is or was imported.

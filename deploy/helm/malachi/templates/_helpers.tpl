@@ -117,6 +117,13 @@ host=$(KUBE_NODE){{ with .Values.settings.node_attributes }},{{ include "malachi
 - name: MALACHI_{{ upper $key }}
   valueFrom: { secretKeyRef: { name: {{ include "malachi.authSecret" $ }}, key: {{ $value }} } }
 {{- end }}
+{{- /* The parentheses allow for `--reuse-values` from a chart without `tier`. */ -}}
+{{- range $key, $value := dict "AWS_REGION" (.Values.tier).region "AWS_ENDPOINT_URL" (.Values.tier).endpoint }}
+{{- with $value }}
+- name: {{ $key }}
+  value: {{ quote . }}
+{{- end }}
+{{- end }}
 {{- with .Values.extraEnv }}
 {{ toYaml . }}
 {{- end }}

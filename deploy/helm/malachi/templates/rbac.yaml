@@ -5,6 +5,9 @@ metadata:
   name: {{ $name }}
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "malachi.labels" . | nindent 4 }}
+  {{- with (.Values.tier).serviceAccountAnnotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 {{- if .Values.zones.enabled }}
 {{- $role := printf "%s:%s:zone" $name .Release.Namespace }}
 ---

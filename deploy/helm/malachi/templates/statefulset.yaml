@@ -78,6 +78,10 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: [server]
           env: {{- include "malachi.env" . | nindent 12 }}
+          {{- with (.Values.tier).secretName }}
+          envFrom:
+            - secretRef: { name: {{ quote . }} }
+          {{- end }}
           ports:
             - { name: client, containerPort: 4040 }
             - { name: dashboard, containerPort: 4041 }

@@ -1,40 +1,39 @@
 //! Chooses the backup to restore when the operator names none.
 
-use std::collections::BTreeSet;
+use types::{ControlPlaneId, Offset};
 
 use super::RestoreOptions;
-use crate::manifest::Manifest;
+use crate::catalog::{self, Backup};
 use crate::{Error, Location, Result};
 
-/// Returns the backup, and warnings about what only its predecessor holds. `target` is the cluster's id.
-pub(super) async fn backup(
-    location: &Location,
-    target: &str,
+/// Returns the backup, and warnings about what only its predecessor holds.
+pub(super) async fn backup<'a>(
+    location: &'a Location,
+    target: ControlPlaneId,
     options: &RestoreOptions,
-) -> Result<(Manifest, Vec<String>)> {
-    let first = location.choose(options.backup.as_deref(), options.until).await?;
+) -> Result<(Backup<'a>, Vec<String>)> {
+    let ids = catalog::up_to(location, options.backup.as_deref(), options.until).await?;
+    let (first, mut candidates) = (&ids[0], ids.iter());
     if options.backup.is_some() {
-        return Ok((location.manifest(&first).await?, Vec::new()));
+        return Ok((Backup::load(location, first).await?, Vec::new()));
     }
     // A scheduled backup may have run against the new, empty cluster, or after a topic was deleted.
-    let has_nothing = |manifest: &Manifest| match &options.topics[..] {
-        [] => manifest.cluster == target && manifest.topics.is_empty(),
-        wanted => !wanted.iter().any(|name| manifest.topics.contains_key(name)),
+    let has_nothing = |backup: &Backup<'_>| match &options.topics[..] {
+        [] => backup.manifest.cluster == target && backup.topics.is_empty(),
+        wanted => wanted.iter().all(|name| backup.find(name).is_none()),
     };
-    let ids = location.ids().await?;
-    let mut candidates = ids.iter().rev().filter(|id| **id <= first);
     let (mut warnings, mut damaged) = (Vec::new(), Vec::new());
     let chosen = loop {
         let Some(id) = candidates.next() else {
             if !damaged.is_empty() {
                 return Err(Error::Damaged(damaged));
             }
-            break location.manifest(&first).await?;
+            break Backup::load(location, first).await?;
         };
-        match location.manifest(id).await {
-            Ok(manifest) if has_nothing(&manifest) => {}
+        match Backup::load(location, id).await {
+            Ok(backup) if has_nothing(&backup) => {}
             Err(Error::Damaged(objects)) => damaged.extend(objects),
-            manifest => break manifest?,
+            backup => break backup?,
         }
     };
     if !damaged.is_empty() {
@@ -44,11 +43,11 @@ pub(super) async fn backup(
             return Err(Error::Damaged(damaged));
         }
         warnings = damaged;
-    } else if chosen.id != first {
+    } else if chosen.id != *first {
         warnings.push(format!("using backup {}, because backup {first} has nothing to restore", chosen.id));
     }
     if let (Some(_), Some(id)) = (options.until, candidates.next()) {
-        match location.manifest(id).await {
+        match Backup::load(location, id).await {
             Ok(previous) => warnings.extend(deleted_since(&previous, &chosen, &options.topics)),
             Err(error) => warnings.push(format!("cannot compare with the previous backup: {error}")),
         }
@@ -57,15 +56,17 @@ pub(super) async fn backup(
 }
 
 /// Describes the records that were deleted between two backups, and so may have existed at the chosen time.
-fn deleted_since(previous: &Manifest, chosen: &Manifest, wanted: &[String]) -> Vec<String> {
-    let kept: BTreeSet<_> =
-        chosen.topics.values().flat_map(|topic| topic.segments().map(|(id, ..)| id)).collect();
+fn deleted_since(previous: &Backup<'_>, chosen: &Backup<'_>, wanted: &[String]) -> Vec<String> {
     let topics = previous.topics.iter().filter(|(name, _)| wanted.is_empty() || wanted.contains(name));
     topics
         .filter_map(|(name, topic)| {
-            let deleted = topic.segments().filter(|(id, ..)| !kept.contains(id));
-            let records: u64 =
-                deleted.flat_map(|(.., content)| &content.chunks).map(|it| it.end - it.start).sum();
+            let later = chosen.topics.get(name).or_else(|| chosen.topics.get(&chosen.find(name)?));
+            let mut records = 0_u64;
+            for (id, row, content) in topic.segments() {
+                let oldest = later.and_then(|later| later.export.segments_of(id.range).next());
+                let Offset(end) = oldest.map_or(content.end, |(_, oldest)| oldest.start.min(content.end));
+                records = records.saturating_add(end.saturating_sub(row.start.0));
+            }
             (records > 0).then(|| {
                 format!(
                     "{records} records of topic {name} are not in this backup; `--backup {}` has them",

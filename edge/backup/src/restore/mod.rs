@@ -2,26 +2,25 @@
 
 mod choose;
 mod plan;
-mod rename;
 mod retention;
 mod stage;
+mod tier;
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::collections::BTreeMap;
 
-use bytes::Bytes;
+use archive::exports::Topic;
+use archive::restore::{Inventory, Mode};
 use client::topic_setup::Limit;
-use metadata::cluster::PolicyName;
-use metadata::vnode::Settings;
 use serde::Serialize;
-use types::{TopicId, TopicName, WallTime};
-use wire::Reason;
-use wire::backup::Request;
+use types::{TopicName, WallTime};
+use wire::tier_status::{Status, TierState};
 
-use crate::location::id_at;
-use crate::manifest::{Manifest, Summary, Topic};
-use crate::{Cluster, Error, Location, Meter, Result, access, join, verify};
-use plan::{Piece, TopicIds};
-use stage::Job;
+use crate::access::{self, Policies};
+use crate::catalog::{Backup, Summary};
+use crate::cluster::retry;
+use crate::{Cluster, Error, Location, Meter, Result, join, verify};
+use plan::{Plan, TopicIds, policy_of};
+use tier::Destination;
 
 /// Upper bound on the fields of a request besides its frames or its export.
 const REQUEST_OVERHEAD_BYTES: usize = 256;
@@ -35,8 +34,8 @@ pub struct RestoreOptions {
     pub topics: Vec<String>,
     /// Restores the only one of `topics` under this name. The original may still exist, and is not changed.
     pub new_name: Option<TopicName>,
-    /// Leaves out the records that were appended later. From 1970 to 9999.
-    pub until: Option<SystemTime>,
+    /// Leaves out the records that were appended later.
+    pub until: Option<WallTime>,
     /// Accepts a backup that is damaged or partial, or lists gaps. Consumers are told of the gaps.
     pub allow_gaps: bool,
     /// The age limit, in milliseconds, for the topics that would otherwise lose records to theirs.
@@ -45,6 +44,12 @@ pub struct RestoreOptions {
     pub retention_bytes: Option<Limit>,
     /// Turns [`Error::WouldExpire`] into warnings.
     pub allow_expiry: bool,
+    /// Writes replicas even if the cluster has a location.
+    pub into_replicas: bool,
+    /// Makes the cluster the owner of the source location. Excludes `topics` and `until`.
+    pub take_over: bool,
+    /// Lets a take-over accept credentials that cannot delete.
+    pub without_delete: bool,
     /// Checks the backup and the cluster, and writes nothing.
     pub dry_run: bool,
 }
@@ -63,13 +68,15 @@ pub struct Restored {
     pub warnings: Vec<String>,
 }
 
-struct Plan<'a> {
-    name: &'a str,
-    topic: &'a Topic,
-    id: TopicId,
-    policy: Option<String>,
-    settings: Settings,
-    pieces: Vec<Piece<'a>>,
+/// A restore that has passed its checks, and has written nothing.
+struct Prepared<'a> {
+    backup: Backup<'a>,
+    plans: Vec<Plan>,
+    policies: Policies,
+    destination: Option<Destination>,
+    /// The frames that fit in one request.
+    bytes_max: usize,
+    warnings: Vec<String>,
 }
 
 /// Restores a backup into a running cluster. Repeating an interrupted call resumes it.
@@ -79,90 +86,165 @@ pub async fn restore(
     options: &RestoreOptions,
     meter: &Meter,
 ) -> Result<Restored> {
-    let (mut manifest, mut warnings) = choose::backup(location, &cluster.id(), options).await?;
-    warnings.extend(select(&mut manifest, options)?);
-    let new_name = options.new_name.as_ref().filter(|name| options.topics != [name.as_str()]);
-    warnings.extend(new_name.map(|name| rename::apply(&mut manifest, name)).transpose()?);
-    let millis =
-        options.until.and_then(|time| time.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok());
-    let (until, target) = (WallTime(millis.unwrap_or(u64::MAX)), cluster.id());
-    let backup = manifest.id.clone();
-    let ids = |topic: &Topic| TopicIds::new(&target, &backup, topic, until, new_name);
-    warnings.extend(skip_restored(cluster, &mut manifest, options, ids).await?);
+    let status = tier::status(cluster).await?;
+    if options.take_over {
+        tier::check_target(&status)?;
+    }
+    let mut prepared = Box::pin(prepare(cluster, location, options, &status, meter)).await?;
+    prepared.place(cluster, options.dry_run).await?;
+    if options.take_over && options.dry_run {
+        prepared
+            .warnings
+            .push("a take-over fences the location's owner, whose uploads and backups stop".to_owned());
+    } else if options.take_over {
+        let warning = tier::fence(cluster, location, options.without_delete).await?;
+        // The old owner may have finished further rounds during the checks.
+        let (last, _) = Box::pin(choose::backup(location, cluster.client.cluster_id(), options)).await?;
+        tier::check_kept(location, &last).await?;
+        if last.manifest.time != prepared.backup.manifest.time {
+            prepared = Box::pin(prepare(cluster, location, options, &status, meter)).await?;
+            prepared.place(cluster, false).await?;
+        }
+        prepared.warnings.push(warning);
+    }
+    let rows = prepared.plans.iter().flat_map(|plan| &plan.rows);
+    let counts = rows.map(|row| (row.end().since(row.segment.start), row.pieces.is_empty()));
+    let records = counts.clone().map(|(records, _)| records).sum();
+    meter.begin("restoring", records);
+    counts.filter(|(_, is_adopted)| *is_adopted).for_each(|(records, _)| meter.skip(records));
+    prepared
+        .warnings
+        .extend(access::restore_users(cluster, &prepared.backup.manifest.users, options.dry_run).await?);
+    if !options.dry_run {
+        Box::pin(prepared.write(cluster, meter)).await?;
+        if options.take_over {
+            tier::step(cluster, wire::tier::Request::FinishTakeOver).await?;
+        }
+    }
+    let Summary { id, topics, compacted, users, .. } = prepared.backup.summary();
+    let Prepared { policies, warnings, .. } = prepared;
+    Ok(Restored { id, topics, records, compacted, users, policies: policies.len(), warnings })
+}
 
-    let verify::Scan { prefixes, damaged } = verify::scan(location, &manifest, until, meter).await?;
-    let problems = damaged.iter().map(verify::Damage::describe);
-    if !options.allow_gaps && damaged.iter().any(|damage| !damage.gaps.is_empty()) {
-        return Err(Error::Damaged(problems.collect()));
+async fn prepare<'a>(
+    cluster: &Cluster,
+    location: &'a Location,
+    options: &RestoreOptions,
+    status: &Status,
+    meter: &Meter,
+) -> Result<Prepared<'a>> {
+    let (mut backup, mut warnings) = choose::backup(location, cluster.client.cluster_id(), options).await?;
+    warnings.extend(select(&mut backup, options)?);
+    let (began, until) = (backup.manifest.time, options.until.unwrap_or(WallTime(u64::MAX)));
+    let ids = |topic: &Topic| TopicIds::new(cluster, began, &topic.export, until);
+    // A topic that a client has created must not keep a take-over from finishing.
+    let allows_others = !options.topics.is_empty() || status.state == TierState::TakingOver;
+    warnings.extend(skip_restored(cluster, &mut backup.topics, allows_others, ids).await?);
+
+    let (mut inventory, mut destination) = (None, None);
+    if options.take_over {
+        tier::check_kept(location, &backup).await?;
+        inventory = Some(Inventory::list(location, &backup.manifest).await?);
+    } else if !options.into_replicas {
+        destination = Destination::open(cluster, status).await?;
+    }
+    let mode = inventory.as_ref().map_or(Mode::Copy { until }, Mode::Adopt);
+    let (scans, problems) = verify::scan(location, &backup, mode, meter).await?;
+    if !options.allow_gaps && scans.iter().flat_map(|it| &it.damaged).any(|damage| !damage.lost.is_empty()) {
+        return Err(Error::Damaged(problems));
     }
     warnings.extend(problems);
-    let mut plans = Vec::new();
-    for (name, topic) in &manifest.topics {
-        let pieces = plan::pieces(topic, &prefixes);
-        let id = ids(topic).with_gaps(&pieces).first_unused(cluster, topic).await?;
-        let settings = topic.export.topic().1.ext.settings.clone();
-        plans.push(Plan { name, topic, id, settings, policy: topic.policy().map(str::to_owned), pieces });
+    let (existing, mut policies) =
+        (access::policies(cluster).await?, access::decode_policies(&backup.manifest.policies)?);
+    let (mut plans, mut largest) = (Vec::new(), 0);
+    for ((name, topic), scan) in backup.topics.iter().zip(scans) {
+        let mut plan = Plan::new(cluster, name, topic.export.clone(), ids(topic), scan.rows).await?;
+        if destination.is_some() {
+            plan.drop_replicas(
+                policy_of(&topic.export).and_then(|name| existing.get(name).or(policies.get(name))),
+            );
+        }
+        largest = plan.export()?.len().max(scan.batch_bytes_max).max(largest);
+        plans.push(plan);
     }
-    let exports = plans.iter().map(|plan| plan.export().len());
-    let largest = exports.chain(prefixes.values().map(|prefix| prefix.batch_bytes_max)).max();
-    let bytes_max = request_bytes_max(cluster, largest.unwrap_or(0))?;
-    let pieces = plans.iter().flat_map(|plan| &plan.pieces);
-    let records = pieces.filter_map(|piece| Some(piece.row.end()?.since(piece.row.start))).sum();
-    warnings.extend(retention::check(cluster, &mut plans, &mut manifest.policies, options).await?);
+    let bytes_max = request_bytes_max(cluster, largest)?;
+    warnings.extend(retention::check(cluster, &mut plans, &mut policies, options).await?);
+    Ok(Prepared { backup, plans, policies, destination, bytes_max, warnings })
+}
 
-    meter.begin("restoring", records);
-    warnings.extend(access::restore_policies(cluster, &manifest.policies, options.dry_run).await?);
-    warnings.extend(access::restore_users(cluster, &manifest.users, options.dry_run).await?);
-    if !options.dry_run {
-        for plan in &mut plans {
+impl Prepared<'_> {
+    /// Defines the policies, without which the broker cannot place replicas.
+    async fn place(&mut self, cluster: &Cluster, dry_run: bool) -> Result<()> {
+        self.warnings.extend(access::restore_policies(cluster, &self.policies, dry_run).await?);
+        for plan in self.plans.iter_mut().filter(|_| !dry_run) {
             plan.place(cluster).await?;
         }
-        let jobs: Vec<_> = plans.iter().flat_map(Plan::jobs).collect();
+        Ok(())
+    }
+
+    async fn write(&mut self, cluster: &Cluster, meter: &Meter) -> Result<()> {
+        let (source, bytes_max) = (&self.backup.store, self.bytes_max);
+        if let Some(destination) = &self.destination {
+            destination.copy(cluster, source, &mut self.plans, meter).await?;
+        }
         cluster
-            .for_each(jobs, async |cluster, job| job.run(cluster, location, bytes_max, meter).await)
+            .share(Vec::from_iter(self.plans.iter().flat_map(Plan::jobs)), async |cluster, jobs| {
+                for job in jobs {
+                    job.run(cluster, source, bytes_max, meter).await?;
+                }
+                Ok(())
+            })
             .await?;
-        for plan in &plans {
+        if self.destination.is_some() {
+            Destination::check_horizon(cluster, &self.plans).await?;
+        }
+        for plan in &self.plans {
             for job in plan.jobs() {
                 job.confirm(cluster).await?;
             }
+            if self.destination.is_some() {
+                tier::confirm(cluster, &plan.rows).await?;
+            }
             plan.publish(cluster).await?;
         }
+        Ok(())
     }
-    let (topics, users, policies) = (plans.len(), manifest.users.len(), manifest.policies.len());
-    Ok(Restored {
-        id: backup,
-        topics,
-        records,
-        compacted: manifest.is_compacted(),
-        users,
-        policies,
-        warnings,
-    })
 }
 
-/// Narrows the manifest to the chosen topics. Returns warnings about what it lacks.
-fn select(manifest: &mut Manifest, options: &RestoreOptions) -> Result<Vec<String>> {
-    if let Some(name) = options.topics.iter().find(|name| !manifest.topics.contains_key(*name)) {
-        return Err(Error::NotFound(format!("backup {} has no topic {name}", manifest.id)));
+/// Narrows the backup to the chosen topics. Returns warnings about what it lacks.
+fn select(backup: &mut Backup<'_>, options: &RestoreOptions) -> Result<Vec<String>> {
+    let (mut chosen, mut warnings) = (BTreeMap::new(), Vec::new());
+    for name in &options.topics {
+        let missing = || Error::NotFound(format!("backup {} has no topic {name}", backup.id));
+        let mut topic = backup.topics[&backup.find(name).ok_or_else(missing)?].clone();
+        if let Some(new) = options.new_name.as_ref().filter(|new| new.as_str() != name) {
+            warnings.push(format!(
+                "ACL entries match topics by name, so those for {name} may not apply to {new}"
+            ));
+            topic.export.rename(new.clone());
+        }
+        chosen.insert(topic.export.topic().1.name.to_string(), topic);
     }
-    if !options.topics.is_empty() {
+    if !chosen.is_empty() {
+        let manifest = &mut backup.manifest;
         manifest.users.clear();
         manifest.omitted.clear();
-        manifest.topics.retain(|name, _| options.topics.contains(name));
         manifest
             .policies
-            .retain(|name, _| manifest.topics.values().any(|topic| topic.policy() == Some(name)));
+            .retain(|name, _| chosen.values().any(|topic| policy_of(&topic.export) == Some(name)));
+        backup.topics = chosen;
     }
-    let Summary { gaps, partial, .. } = manifest.summary();
+    let Summary { gaps, partial, behind, .. } = backup.summary();
     if !partial.is_empty() && !options.allow_gaps {
         return Err(Error::Partial(partial));
     }
     if !gaps.is_empty() && !options.allow_gaps {
         return Err(Error::Incomplete(gaps));
     }
-    let mut warnings: Vec<_> = gaps.iter().map(|gap| format!("the backup lacks {gap}")).collect();
+    warnings.extend(behind);
+    warnings.extend(gaps.iter().map(|gap| format!("the backup lacks {gap}")));
     warnings.extend(partial.iter().map(|text| format!("the backup is partial: {text}")));
-    if options.until.is_some_and(|time| id_at(time) > manifest.id) {
+    if options.until.is_some_and(|time| time > backup.manifest.time) {
         warnings.push("the backup began before the chosen time, and lacks the records in between".to_owned());
     }
     Ok(warnings)
@@ -171,13 +253,13 @@ fn select(manifest: &mut Manifest, options: &RestoreOptions) -> Result<Vec<Strin
 /// Removes the topics that an earlier run has published, with a warning each. Fails if others are in the way.
 async fn skip_restored(
     cluster: &Cluster,
-    manifest: &mut Manifest,
-    options: &RestoreOptions,
+    topics: &mut BTreeMap<String, Topic>,
+    allows_others: bool,
     ids: impl Fn(&Topic) -> TopicIds,
 ) -> Result<Vec<String>> {
     let (mut warnings, mut conflicts) = (Vec::new(), Vec::new());
     for name in cluster.topics().await? {
-        match manifest.topics.remove(&name) {
+        match topics.remove(&name) {
             Some(topic)
                 if cluster
                     .export(&name)
@@ -186,9 +268,17 @@ async fn skip_restored(
             {
                 warnings.push(format!("topic {name} was restored by an earlier run"));
             }
-            None if !options.topics.is_empty() => {}
+            None if allows_others => {}
             Some(_) | None => conflicts.push(name),
         }
+    }
+    let stays_trashed = |name: &str, topic: &Topic| topic.export.topic().1.name.as_str() != name;
+    if topics.iter().any(|(name, topic)| stays_trashed(name, topic)) {
+        let trash = retry(async || cluster.client.trash(None).await).await?.topics;
+        topics.retain(|name, topic| {
+            let ids = ids(topic);
+            !stays_trashed(name, topic) || !trash.iter().any(|found| ids.contains(found.id))
+        });
     }
     if conflicts.is_empty() {
         return Ok(warnings);
@@ -207,47 +297,5 @@ fn request_bytes_max(cluster: &Cluster, needed: usize) -> Result<usize> {
             Err(Error::Target(format!("this backup needs a MALACHI_MAX_FRAME_SIZE of at least {needed}")))
         }
         _ => Ok(limit - REQUEST_OVERHEAD_BYTES),
-    }
-}
-
-impl Plan<'_> {
-    async fn place(&mut self, cluster: &Cluster) -> Result<()> {
-        for piece in &mut self.pieces {
-            let segment = piece.id_in(self.id);
-            piece.row.replicas =
-                plan::place(cluster, self.topic, self.policy.as_deref(), self.settings.replicas(), segment)
-                    .await?;
-        }
-        Ok(())
-    }
-
-    fn jobs(&self) -> impl Iterator<Item = Job<'_>> {
-        self.pieces.iter().map(|piece| Job {
-            original: piece.original,
-            segment: piece.id_in(self.id),
-            row: &piece.row,
-            content: piece.content,
-        })
-    }
-
-    fn export(&self) -> Bytes {
-        let segments = self.pieces.iter().map(|piece| (piece.id_in(self.id), piece.row.clone())).collect();
-        let policy = self.policy.as_ref().map(|name| PolicyName::new(name.as_bytes()).expect("a valid name"));
-        let mut export = self.topic.export.clone();
-        export.set_settings(self.settings.clone());
-        export.encode_restored(self.id, policy, &segments)
-    }
-
-    async fn publish(&self, cluster: &Cluster) -> Result<()> {
-        let publish = Request::Publish { topic: self.name.to_owned().into(), export: self.export() };
-        match cluster.call(wire::Request::Backup(publish)).await {
-            Err(error) if error.is(Reason::AlreadyExists) => {}
-            result => return result.map(drop),
-        }
-        // An attempt whose reply was lost may have succeeded.
-        let found = cluster.export(self.name).await?.filter(|found| found.topic().0 == self.id);
-        found
-            .map(drop)
-            .ok_or_else(|| Error::Target(format!("topic {} was created during the restore", self.name)))
     }
 }

@@ -1,15 +1,16 @@
-//! Decides what a restored topic consists of: its id, its segments and their replicas.
+//! What the target adds to the plan of `archive`: a topic's id, settings and replicas.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use metadata::vnode::{Sealed, Segment, SegmentState};
+use archive::restore::{self, Row};
+use bytes::Bytes;
+use metadata::cluster::{Policy, PolicyName};
+use metadata::vnode::{Export, Remote, Settings};
 use ring::digest::{SHA256, digest};
-use types::{NodeId, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, TopicName, WallTime};
+use serde_json::Value;
+use types::{NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
 use wire::Reason;
 use wire::backup::{Request, Response};
 
-use crate::manifest::{Content, Topic};
-use crate::verify::{Prefix, Run};
+use super::stage::Job;
 use crate::{Cluster, Error, Result};
 
 /// The ids that one restore may give to one topic. They are derived, so that a repeated command finds the replicas
@@ -22,19 +23,11 @@ impl TopicIds {
     /// The low bits, and 32 that depend on the gaps.
     const VARIABLE_BITS: u128 = 0xffff_ffff_ffff;
 
-    pub(super) fn new(
-        cluster: &str,
-        backup: &str,
-        topic: &Topic,
-        until: WallTime,
-        new_name: Option<&TopicName>,
-    ) -> Self {
+    /// `began` identifies the backup, also after a take-over has repeated it under another number.
+    pub(super) fn new(cluster: &Cluster, began: WallTime, export: &Export, until: WallTime) -> Self {
         // Restores under different names must not share an id: each vnode could accept one of them.
-        let name = new_name.map(|name| format!(" {name}")).unwrap_or_default();
-        let hash = digest(
-            &SHA256,
-            format!("{cluster} {backup} {} {}{name}", topic.export.topic().0, until.0).as_bytes(),
-        );
+        let (cluster, (id, row)) = (cluster.client.cluster_id(), export.topic());
+        let hash = digest(&SHA256, format!("{cluster} {} {id} {} {}", began.0, until.0, row.name).as_bytes());
         Self(
             u128::from_be_bytes(*hash.as_ref().first_chunk().expect("the hash has 32 bytes"))
                 & !Self::LOW_BITS,
@@ -46,19 +39,19 @@ impl TopicIds {
     }
 
     /// The backup may decay or be repaired between two runs. The replicas of the first then do not fit.
-    pub(super) fn with_gaps(self, pieces: &[Piece<'_>]) -> Self {
+    fn with_gaps(self, rows: &[Row]) -> Self {
         let mut crc = crc32fast::Hasher::new();
-        for Piece { original, row, .. } in pieces.iter().filter(|piece| piece.row.lost() > 0) {
-            crc.update(format!("{original} {} {};", row.end().unwrap_or(row.start), row.lost()).as_bytes());
+        for row in rows.iter().filter(|row| row.segment.lost() > 0) {
+            crc.update(format!("{} {} {};", row.id, row.end(), row.segment.lost()).as_bytes());
         }
         Self(self.0 ^ (u128::from(crc.finalize()) << Self::LOW_BITS.count_ones()))
     }
 
     /// The first id that the cluster has never used. Fails if the cluster accepts no restore.
-    pub(super) async fn first_unused(self, cluster: &Cluster, topic: &Topic) -> Result<TopicId> {
+    async fn first_unused(self, cluster: &Cluster, topic: &Export) -> Result<TopicId> {
         for id in (self.0..=self.0 | Self::LOW_BITS).map(TopicId) {
             let probe = SegmentId { range: RangeId { topic: id, seq: RangeSeq(0) }, seq: SegmentSeq(0) };
-            match place(cluster, topic, topic.policy(), None, probe).await {
+            match place(cluster, topic, policy_of(topic), None, probe).await {
                 Err(error) if error.is(Reason::AlreadyExists) => {}
                 result => return result.map(|_| id),
             }
@@ -67,9 +60,9 @@ impl TopicIds {
     }
 }
 
-pub(super) async fn place(
+async fn place(
     cluster: &Cluster,
-    topic: &Topic,
+    topic: &Export,
     policy: Option<&str>,
     replicas: Option<u8>,
     segment: SegmentId,
@@ -86,80 +79,93 @@ pub(super) async fn place(
         )),
         Err(error) if error.is(Reason::InsufficientDomains) => Err(Error::Target(format!(
             "the nodes cannot meet the placement rules of topic {}; add nodes, or redefine its policy ({})",
-            topic.export.topic().1.name,
+            topic.topic().1.name,
             policy.unwrap_or("none"),
         ))),
         Err(error) => Err(error),
     }
 }
 
-/// A segment to restore. Only the end of a segment can be lost, so a gap in the original starts a new one.
-pub(super) struct Piece<'a> {
-    pub(super) original: SegmentId,
-    pub(super) content: &'a Content,
-    pub(super) seq: SegmentSeq,
-    /// Sealed, and with the original's replicas until it is placed.
-    pub(super) row: Segment,
+pub(super) fn policy_of(export: &Export) -> Option<&str> {
+    export.topic().1.policy.as_ref().map(|name| name.as_str())
 }
 
-impl Piece<'_> {
-    pub(super) fn id_in(&self, topic: TopicId) -> SegmentId {
-        SegmentId { range: RangeId { topic, ..self.original.range }, seq: self.seq }
+pub(super) struct Plan {
+    pub(super) name: String,
+    original: Export,
+    pub(super) id: TopicId,
+    pub(super) policy: Option<String>,
+    pub(super) settings: Settings,
+    pub(super) rows: Vec<Row>,
+    /// Whether the topic is trashed in the backup, and the operator has asked for it by name.
+    undeletes: bool,
+}
+
+impl Plan {
+    pub(super) async fn new(
+        cluster: &Cluster,
+        name: &str,
+        original: Export,
+        ids: TopicIds,
+        rows: Vec<Row>,
+    ) -> Result<Self> {
+        let id = ids.with_gaps(&rows).first_unused(cluster, &original).await?;
+        let (row, policy) = (original.topic().1, policy_of(&original).map(str::to_owned));
+        let (settings, undeletes) = (row.ext.settings.clone(), row.is_trashed() && row.name.as_str() == name);
+        Ok(Self { name: name.to_owned(), original, id, policy, settings, rows, undeletes })
     }
-}
 
-/// The segments to restore.
-///
-/// Nothing follows a cut, in its range or in a descendant. Each key thus keeps a prefix of its history, even if a
-/// clock went backwards.
-pub(super) fn pieces<'a>(topic: &'a Topic, prefixes: &BTreeMap<SegmentId, Prefix>) -> Vec<Piece<'a>> {
-    let (mut kept, mut cut) = (Vec::new(), BTreeSet::new());
-    let mut segments = topic.segments().peekable();
-    for (range, entry) in topic.export.ranges() {
-        let mut is_cut = entry.parents.iter().any(|parent| cut.contains(parent));
-        let mut unused = SegmentSeq(0);
-        while let Some((original, row, content)) = segments.next_if(|(id, ..)| id.range == range) {
-            if is_cut {
-                continue;
-            }
-            let prefix = prefixes.get(&original).cloned().unwrap_or_default();
-            is_cut = prefix.cut.is_some();
-            for row in split_at_gaps(row, Offset(content.end), prefix) {
-                let seq = unused.max(original.seq.with_revision(0));
-                unused = SegmentSeq(seq.0 + 1);
-                kept.push(Piece { original, content, seq, row });
+    /// Sends the records to the target's location, unless tiering is off. The upload replaces each `remote`.
+    pub(super) fn drop_replicas(&mut self, policy: Option<&Value>) {
+        let by_policy = policy.and_then(|it| it.get("tier")).map(|switch| *switch == true);
+        let is_tiered = by_policy.unwrap_or_else(|| self.settings.tiering(Policy::inherit()).is_enabled());
+        for row in self.rows.iter_mut().filter(|_| is_tiered && !self.settings.is_recalled()) {
+            if let Some(piece) = row.pieces.first().filter(|_| row.end() > row.segment.start) {
+                row.segment = row.segment.evicted_to(Remote { has_gaps: false, ..piece.remote });
             }
         }
-        cut.extend(is_cut.then_some(range.seq));
     }
-    kept
-}
 
-/// One sealed segment for each run of `row`, which ends at `end`. A gap just before the cut counts as lost, because
-/// its append times are unknown.
-fn split_at_gaps(row: &Segment, end: Offset, Prefix { mut runs, cut, .. }: Prefix) -> Vec<Segment> {
-    if runs.first().is_none_or(|first| first.start > row.start) {
-        runs.insert(0, Run::empty(row.start, row.opened_at));
-    }
-    let (mut pieces, mut opened_at) = (Vec::new(), row.opened_at);
-    for (index, run) in runs.iter().enumerate() {
-        let (next_start, at) = match (runs.get(index + 1), cut) {
-            (Some(next), _) => (next.start, next.first_append.max(opened_at)),
-            (None, Some(cut)) => (cut, run.last_append.max(opened_at)),
-            (None, None) => (end.plus(row.lost()), row.sealed_at().unwrap_or(run.last_append.max(opened_at))),
-        };
-        if next_start > run.start {
-            let (length, lost) = (run.end.since(run.start), next_start.since(run.end));
-            let state = SegmentState::Sealed(Sealed {
-                length,
-                byte_size: run.bytes,
-                lost,
-                at,
-                summary: row.summary(),
-            });
-            pieces.push(Segment { start: run.start, opened_at, state, replicas: row.replicas.clone() });
+    pub(super) async fn place(&mut self, cluster: &Cluster) -> Result<()> {
+        for row in self.rows.iter_mut().filter(|row| !row.segment.is_evicted()) {
+            let (policy, count) = (self.policy.as_deref(), self.settings.replicas());
+            row.segment.replicas = place(cluster, &self.original, policy, count, row.id_in(self.id)).await?;
         }
-        opened_at = at;
+        Ok(())
     }
-    pieces
+
+    pub(super) fn jobs(&self) -> impl Iterator<Item = Job<'_>> {
+        let staged = self.rows.iter().filter(|row| !row.segment.is_evicted());
+        staged.map(|row| Job { segment: row.id_in(self.id), row })
+    }
+
+    pub(super) fn export(&self) -> Result<Bytes> {
+        let policy = self.policy.as_ref().map(|name| PolicyName::new(name.as_bytes()).expect("a valid name"));
+        let bytes = self.original.encode_restored(self.id, policy, &restore::segments(&self.rows, self.id));
+        let invalid = || Error::Damaged(vec![format!("the metadata of topic {} is inconsistent", self.name)]);
+        let (mut export, now) =
+            (Export::decode(bytes).map_err(|_| invalid())?, crate::wall_time(std::time::SystemTime::now()));
+        export.set_settings(self.settings.clone());
+        export.restart_trash_period(now);
+        if self.undeletes {
+            export.undelete(now).map_err(|_| invalid())?;
+        }
+        Ok(export.encode())
+    }
+
+    pub(super) async fn publish(&self, cluster: &Cluster) -> Result<()> {
+        let row = self.original.topic().1;
+        let publish = Request::Publish { topic: row.name.to_string().into(), export: self.export()? };
+        match cluster.call(wire::Request::Backup(publish)).await {
+            // An attempt whose reply was lost may have succeeded. A trashed topic has no other conflict.
+            Err(error) if error.is(Reason::AlreadyExists) => {}
+            result => return result.map(drop),
+        }
+        if row.is_trashed() && !self.undeletes
+            || cluster.export(&self.name).await?.is_some_and(|found| found.topic().0 == self.id)
+        {
+            return Ok(());
+        }
+        Err(Error::Target(format!("topic {} was created during the restore", self.name)))
+    }
 }

@@ -14,6 +14,7 @@ use types::topic_settings::{REPLICAS, RETENTION_MS, RETENTION_TOPIC_BYTES};
 use wire::backup::{Expiry, Request, Response};
 use wire::{Payload, Reason};
 
+use super::plan::policy_of;
 use super::{Plan, RestoreOptions};
 use crate::access::{self, Policies};
 use crate::{Cluster, Error, Result};
@@ -22,7 +23,7 @@ use crate::{Cluster, Error, Result};
 /// would still expire without consent. Changes nothing in the cluster.
 pub(super) async fn check(
     cluster: &Cluster,
-    plans: &mut [Plan<'_>],
+    plans: &mut [Plan],
     policies: &mut Policies,
     options: &RestoreOptions,
 ) -> Result<Vec<String>> {
@@ -68,7 +69,7 @@ pub(super) async fn check(
         target.policies.retain(|name, _| plans.iter().any(|plan| plan.policy.as_ref() == Some(name)));
     }
     let mut losses: Vec<_> =
-        plans.iter().zip(forecast.topics).flat_map(|(plan, it)| describe(plan.name, it)).collect();
+        plans.iter().zip(forecast.topics).flat_map(|(plan, it)| describe(&plan.name, it)).collect();
     losses.extend(forecast.overflow.map(|bytes| {
         format!("the oldest records of a node with up to {bytes} bytes, by size (MALACHI_RETENTION_MAX_NODE_BYTES)")
     }));
@@ -84,7 +85,7 @@ pub(super) async fn check(
 }
 
 /// Gives each topic the values that its `auto.*` policy had in the backup. One with other fields stays a policy.
-fn adopt_auto_policies(plans: &mut [Plan<'_>], policies: &mut Policies) {
+fn adopt_auto_policies(plans: &mut [Plan], policies: &mut Policies) {
     let change = |(key, value): (&String, &Value)| {
         let name = match key.as_str() {
             "retention.max_age_ms" => RETENTION_MS,
@@ -152,23 +153,23 @@ impl Target<'_> {
         Ok(())
     }
 
-    async fn forecast(&mut self, plans: &mut [Plan<'_>]) -> Result<Forecast> {
+    async fn forecast(&mut self, plans: &mut [Plan]) -> Result<Forecast> {
         let (mut topics, mut by_node, mut unplaced) = (Vec::new(), BTreeMap::<NodeId, u64>::new(), 0);
         let mut add = |row: &Segment| {
             row.replicas.iter().for_each(|node| *by_node.entry(*node).or_default() += row.sealed_bytes());
         };
         for plan in plans {
-            let expiry = self.preview(plan.export(), plan.policy.as_deref()).await?;
+            let expiry = self.preview(plan.export()?, plan.policy.as_deref()).await?;
             topics.push(expiry);
             if expiry.node_bytes_max.is_none() {
                 continue;
             }
             if self.has_new_placement(plan.policy.as_deref()) {
                 // The broker cannot place by a policy that it lacks, so any node may get all of the topic.
-                unplaced += plan.pieces.iter().map(|piece| piece.row.sealed_bytes()).sum::<u64>();
+                unplaced += plan.jobs().map(|job| job.row.segment.sealed_bytes()).sum::<u64>();
             } else {
                 plan.place(self.cluster).await?;
-                plan.pieces.iter().for_each(|piece| add(&piece.row));
+                plan.rows.iter().for_each(|row| add(&row.segment));
             }
         }
         let Some(limit) = topics.iter().find_map(|expiry| expiry.node_bytes_max) else {
@@ -246,8 +247,4 @@ impl Target<'_> {
         self.policies.insert(name.clone(), settings);
         Some(name)
     }
-}
-
-fn policy_of(export: &Export) -> Option<&str> {
-    export.topic().1.policy.as_ref().map(|name| name.as_str())
 }

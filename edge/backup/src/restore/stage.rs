@@ -1,20 +1,36 @@
 //! Writes one segment to its new replicas, from wherever each of them ends.
 
-use metadata::vnode::Segment;
-use storage::format::batch::Seed;
+use archive::restore::{Reader, Row};
+use storage::format::batch::{Batch, Seed};
 use storage::format::portable;
 use types::{NodeId, Offset, SegmentId};
 use wire::backup::{Request, Response, Write};
 
-use crate::manifest::Content;
-use crate::{Cluster, Error, Location, Meter, Result};
+use crate::catalog::View;
+use crate::{Cluster, Error, Meter, Result};
 
 pub(super) struct Job<'a> {
-    pub(super) original: SegmentId,
     pub(super) segment: SegmentId,
-    /// Sealed, with the new replicas.
-    pub(super) row: &'a Segment,
-    pub(super) content: &'a Content,
+    /// With the new replicas.
+    pub(super) row: &'a Row,
+}
+
+/// Reads the batches that the plan found at `next`, and advances it.
+pub(super) async fn read(
+    reader: &mut Reader<'_, View<'_>>,
+    row: &Row,
+    next: &mut Offset,
+    meter: &Meter,
+) -> Result<Vec<Batch>> {
+    let Some(batches) = reader.read().await?.filter(|batches| batches[0].header.base_offset == *next) else {
+        return Err(Error::Damaged(vec![format!(
+            "segment {} changed or expired during the restore",
+            row.id
+        )]));
+    };
+    *next = batches[batches.len() - 1].header.end_offset();
+    meter.transfer(&batches).await;
+    Ok(batches)
 }
 
 impl Job<'_> {
@@ -22,32 +38,22 @@ impl Job<'_> {
     pub(super) async fn run(
         &self,
         cluster: &Cluster,
-        location: &Location,
+        source: &View<'_>,
         bytes_max: usize,
         meter: &Meter,
     ) -> Result<()> {
-        let (end, at) = self.row.end().zip(self.row.sealed_at()).expect("planned segments are sealed");
+        let (base, end) = (self.row.segment.start, self.row.end());
+        let at = self.row.segment.sealed_at().expect("planned segments are sealed");
         let mut replicas = Vec::new();
-        for &node in &self.row.replicas {
-            replicas.push((node, self.write(cluster, node, Write::Open { base: self.row.start }).await?));
+        for &node in &self.row.segment.replicas {
+            replicas.push((node, self.write(cluster, node, Write::Open { base }).await?));
         }
         let seed = Seed::of(self.segment);
-        for chunk in &self.content.chunks {
-            let (from, until) = (self.row.start.max(Offset(chunk.start)), end.min(Offset(chunk.end)));
-            if from >= until || replicas.iter().all(|(_, next)| *next >= until) {
-                meter.skip(until.0.saturating_sub(from.0));
-                continue;
-            }
-            let records = until.since(from);
-            meter.transfer(records, chunk.bytes).await;
-            let (mut batches, _) = location.read(self.original, &self.content.dir, *chunk).await?;
-            batches.retain(|batch| (from..until).contains(&batch.header.base_offset));
-            if batches.iter().map(|batch| u64::from(batch.header.record_count)).sum::<u64>() != records {
-                let path = chunk.path(&self.content.dir);
-                return Err(Error::Damaged(vec![format!("{path} changed during the restore")]));
-            }
-            // The broker can change only the topic id, and a gap also changes segment numbers.
-            portable::reseed(&mut batches, Seed::of(self.original), seed);
+        let mut until = replicas.iter().map(|(_, next)| *next).fold(end, Offset::min);
+        meter.skip(until.0.saturating_sub(base.0));
+        let mut reader = self.row.reader(source, until, self.segment.range.topic);
+        while until < end {
+            let batches = read(&mut reader, self.row, &mut until, meter).await?;
             for (node, next) in &mut replicas {
                 while *next < until {
                     let rest = &batches[batches.partition_point(|batch| batch.header.base_offset < *next)..];
@@ -75,8 +81,9 @@ impl Job<'_> {
 
     /// Checks that the replicas are still complete. Hours may have passed, and nothing repairs them yet.
     pub(super) async fn confirm(&self, cluster: &Cluster) -> Result<()> {
-        for &node in &self.row.replicas {
-            if Some(self.write(cluster, node, Write::Open { base: self.row.start }).await?) != self.row.end()
+        for &node in &self.row.segment.replicas {
+            if self.write(cluster, node, Write::Open { base: self.row.segment.start }).await?
+                != self.row.end()
             {
                 return Err(self.changed(node));
             }

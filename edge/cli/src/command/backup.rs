@@ -2,12 +2,11 @@
 
 use std::num::NonZeroU64;
 use std::process::ExitCode;
-use std::time::{Duration, UNIX_EPOCH};
 
 use backup::{Cluster, CreateOptions, Created, Error, Location, Meter, RestoreOptions, Restored, Summary};
 use client::topic_setup::Limit;
 use serde_json::json;
-use types::TopicName;
+use types::{TopicName, WallTime};
 
 use super::topic::{parse_age, parse_size};
 use crate::connect::{self, ConnectArgs};
@@ -29,7 +28,7 @@ pub(crate) enum Command {
     List(Common),
     /// Read a whole backup and check it (needs no broker)
     ///
-    /// Marks damaged objects in LOCATION, so that the next `backup create` replaces them.
+    /// Marks the damaged objects of `backup create`, so that its next run replaces them.
     Verify(Verify),
 }
 
@@ -110,6 +109,15 @@ pub(crate) struct Restore {
     /// Restore even if retention then deletes records at once
     #[arg(long)]
     allow_expiry: bool,
+    /// Write all records to the nodes' disks, even if the cluster has a location of its own
+    #[arg(long)]
+    into_replicas: bool,
+    /// Fence the cluster that owns LOCATION, and use its objects in place; restores everything, into a new cluster
+    #[arg(long, conflicts_with_all = ["topics", "to_time", "into_replicas"])]
+    take_over: bool,
+    /// Take over with credentials that cannot delete; nothing is then removed from LOCATION
+    #[arg(long, requires = "take_over")]
+    without_delete: bool,
     /// Check the backup and the cluster, and write nothing
     #[arg(long)]
     dry_run: bool,
@@ -139,7 +147,7 @@ async fn create(args: Create) -> anyhow::Result<()> {
     let Create { transfer, allow_gaps, dry_run, connect } = args;
     let (cluster, options) = (open(&connect).await?, CreateOptions { dry_run, allow_gaps });
     let (Created { summary, new_records: new, replaced }, bytes) = transfer
-        .run(!dry_run, async |location, meter| backup::create(&cluster, location, options, meter).await)
+        .run(async |location, meter| backup::create(&cluster, location, options, meter).await)
         .await?;
     if transfer.common.json {
         print::json(&json!({
@@ -164,7 +172,7 @@ async fn create(args: Create) -> anyhow::Result<()> {
 async fn verify(args: Verify) -> anyhow::Result<()> {
     let id = args.backup.as_deref();
     let (summary, bytes) =
-        args.transfer.run(false, async |location, meter| backup::verify(location, id, meter).await).await?;
+        args.transfer.run(async |location, meter| backup::verify(location, id, meter).await).await?;
     if !summary.partial.is_empty() && !args.allow_gaps {
         return Err(classify(Error::Partial(summary.partial)));
     }
@@ -186,7 +194,7 @@ fn report(verb: &str, summary: &Summary, detail: &str) -> anyhow::Result<()> {
     let Summary { id, topics, records, users, policies, gaps, partial, .. } = summary;
     let records = count_text(*records, summary.compacted);
     let kind = if partial.is_empty() { "backup" } else { "partial backup" };
-    partial.iter().for_each(|text| print::note(&format_args!("warning: {text}")));
+    partial.iter().chain(&summary.behind).for_each(|text| print::note(&format_args!("warning: {text}")));
     gaps.iter().for_each(|gap| print::note(&format_args!("warning: the backup lacks {gap}")));
     Ok(print::line(&format_args!(
         "{verb} {kind} {id}: {topics} topics, {records} records, {users} users, {policies} policies; {detail}"
@@ -194,27 +202,23 @@ fn report(verb: &str, summary: &Summary, detail: &str) -> anyhow::Result<()> {
 }
 
 async fn list(args: Common) -> anyhow::Result<()> {
-    let location = Location::open(&args.location, false).map_err(classify)?;
-    let (mut backups, mut damaged) = (Vec::new(), Vec::new());
-    for id in location.ids().await.map_err(classify)? {
-        match location.summary(&id).await {
-            Err(Error::Damaged(objects)) => damaged.extend(objects),
-            summary => backups.push(summary.map_err(classify)?),
-        }
-    }
+    let (backups, damaged) = Box::pin(backup::list(&args.open()?)).await.map_err(classify)?;
     if args.json {
         print::json(&backups)?;
     } else {
-        let mut table = Table::new(&["ID", "CLUSTER", "TOPICS", "RECORDS", "BYTES", "GAPS", "SCOPE"]);
-        for Summary { id, cluster, topics, records, compacted, bytes, gaps, partial, .. } in backups {
-            let scope = if partial.is_empty() { "full" } else { "partial" };
+        let mut table = Table::new(&["ID", "TIME", "CLUSTER", "TOPICS", "RECORDS", "BYTES", "GAPS", "SCOPE"]);
+        for Summary { id, time, cluster, topics, records, compacted, bytes, gaps, partial, behind, .. } in
+            backups
+        {
+            let scope = if behind.is_empty() { "full" } else { "behind" };
+            let scope = if partial.is_empty() { scope } else { "partial" };
             let counts = [
                 topics.to_string(),
                 count_text(records, compacted),
                 bytes.to_string(),
                 gaps.len().to_string(),
             ];
-            table.row([id, cluster].into_iter().chain(counts).chain([scope.to_owned()]).collect());
+            table.row([id, time, cluster].into_iter().chain(counts).chain([scope.to_owned()]).collect());
         }
         table.print("(no backups)")?;
     }
@@ -232,21 +236,23 @@ pub(crate) async fn restore(args: Restore) -> anyhow::Result<ExitCode> {
         args.new_name.is_none() || topics.len() == 1,
         failure::usage("--as needs exactly one --topic")
     );
-    let until = to_time.map(|millis| UNIX_EPOCH + Duration::from_millis(millis));
     let options = RestoreOptions {
         backup,
         topics,
         new_name: args.new_name,
-        until,
+        until: to_time.map(WallTime),
         allow_gaps,
         retention_ms,
         retention_bytes,
         allow_expiry,
+        into_replicas: args.into_replicas,
+        take_over: args.take_over,
+        without_delete: args.without_delete,
         dry_run,
     };
     let cluster = open(&connect).await?;
     let (restored, bytes) = transfer
-        .run(false, async |location, meter| backup::restore(&cluster, location, &options, meter).await)
+        .run(async |location, meter| backup::restore(&cluster, location, &options, meter).await)
         .await?;
     if transfer.common.json {
         print::json(&json!({ "restored": restored, "copied_bytes": bytes, "dry_run": dry_run }))?;
@@ -267,14 +273,19 @@ async fn open(connect: &ConnectArgs) -> anyhow::Result<Cluster> {
     Ok(Cluster::new(connect.open_with(&mut options).await?, options))
 }
 
+impl Common {
+    fn open(&self) -> anyhow::Result<Location> {
+        Location::open(&self.location).map_err(|error| classify(error.into()))
+    }
+}
+
 impl Transfer {
     /// Runs `work` and shows its progress. Also returns the bytes that its last phase transferred.
     async fn run<T>(
         &self,
-        writes: bool,
         work: impl AsyncFnOnce(&Location, &Meter) -> Result<T, Error>,
     ) -> anyhow::Result<(T, u64)> {
-        let location = Location::open(&self.common.location, writes).map_err(classify)?;
+        let location = self.common.open()?;
         let meter = Meter::new(self.rate_limit);
         let work = progress::watch(Box::pin(work(&location, &meter)), |bar| match bar {
             Some(bar) => {

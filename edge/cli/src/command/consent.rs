@@ -59,7 +59,7 @@ impl Consent {
                 print::note(&format_args!("warning: {problem}: {error}"));
             }
         }
-        if self.yes { Ok(()) } else { ask() }
+        if self.yes { Ok(()) } else { ask("deleting records") }
     }
 }
 
@@ -73,12 +73,12 @@ async fn starts_compaction(client: &Client, change: Change<'_>) -> bool {
         && !client.describe_topic(topic, 0, 1).await.is_ok_and(|it| it.summary.segments == 0)
 }
 
-fn ask() -> anyhow::Result<()> {
+pub(super) fn ask(action: &str) -> anyhow::Result<()> {
     anyhow::ensure!(
         std::io::stdin().is_terminal(),
-        failure::usage(
-            "nothing changed; deleting records requires --yes when standard input is not a terminal"
-        )
+        failure::usage(format!(
+            "nothing changed; {action} requires --yes when standard input is not a terminal"
+        ))
     );
     print::note(&"Type \"yes\" to confirm:");
     let mut line = String::new();

@@ -127,8 +127,10 @@ pub(crate) fn run(command: &Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Inspect(_) | Command::RebuildMeta(_) | Command::Recover(_) => {}
         Command::Verify(_) => {
-            let (gaps, problems) =
-                (gaps.filter(|gap| gap.cause != Cause::NotLocal).count(), report.problems().len());
+            let (gaps, problems) = (
+                gaps.filter(|gap| !matches!(gap.cause, Cause::NotLocal | Cause::Remote)).count(),
+                report.problems().len(),
+            );
             if gaps + problems > 0 {
                 let cause = format!("found {gaps} gap(s) and {problems} other problem(s)");
                 return Err(failure::error(Code::DATA_DAMAGED, cause));
@@ -233,6 +235,9 @@ fn export(data: &NodeData, args: &Export) -> anyhow::Result<TopicReport> {
 fn find_topic(data: &NodeData, wanted: &str) -> anyhow::Result<Topic> {
     let mut topics = data.topics();
     topics.retain(|topic| topic.name.as_deref() == Some(wanted) || topic.id.to_string() == wanted);
+    if topics.iter().any(|topic| !topic.is_trashed) {
+        topics.retain(|topic| !topic.is_trashed);
+    }
     // A deleted topic's replicas can outlive it, so a name can match twice.
     match topics.len() {
         1 => Ok(topics.remove(0)),

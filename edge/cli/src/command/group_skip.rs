@@ -1,8 +1,6 @@
 //! `malachi group skip`: lists the records that a consumer group reads next, or moves it past one.
 
 use client::{Client, Error, Preview, Reason};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use views::group::{Group, name_of};
 use views::next_records::{BlockingRecord, NextRecords, RecordSkipped};
 
@@ -57,14 +55,14 @@ async fn list(client: &Client, GroupArgs { topic, group, json, .. }: &GroupArgs)
 }
 
 fn row(BlockingRecord { record, lag, member }: &BlockingRecord) -> Vec<String> {
-    let time = OffsetDateTime::from_unix_timestamp((record.append_time / 1000).cast_signed()).ok();
+    let time = crate::units::time_cell(record.append_time);
     let preview = record.preview.as_ref();
     vec![
         record.id.clone(),
         record.range.to_string(),
         lag.to_string(),
         or_dash(member.clone()),
-        or_dash(time.and_then(|time| time.format(&Rfc3339).ok())),
+        or_dash(time),
         or_dash(preview.and_then(|it| Some(shorten(it.key.as_ref()?, it.key_bytes)))),
         or_dash(preview.map(|it| shorten(&it.value, it.value_bytes))),
     ]

@@ -35,7 +35,9 @@ mod segment;
 #[cfg(feature = "server")]
 mod server;
 mod subscribe;
+mod tier;
 mod topic;
+mod trash;
 mod upgrade;
 mod user;
 
@@ -152,6 +154,12 @@ pub(crate) enum Command {
     /// Follow, check and finalize a rolling upgrade
     #[command(subcommand)]
     Upgrade(upgrade::Command),
+    /// Keep old records and continuous backups in object storage
+    ///
+    /// With a location, the cluster uploads sealed segments, keeps only recent ones on its disks, and backs
+    /// itself up every 5 minutes. Consumers read both tiers alike.
+    #[command(subcommand)]
+    Tier(tier::Command),
     /// Create, list and verify backups of a running cluster
     #[command(subcommand)]
     Backup(backup::Command),
@@ -211,6 +219,7 @@ impl Command {
             Self::Rebalance(args) => client_command(rebalance::run(args)),
             Self::Flag(command) => client_command(flag::run(command)),
             Self::Upgrade(command) => client_command(upgrade::run(command)),
+            Self::Tier(command) => client_command(tier::run(command)),
             Self::Backup(command) => client_command(backup::run(command)),
             Self::Restore(args) => client_command(backup::restore(args)),
             Self::Import(command) => client_command(import::run(command)),

@@ -106,6 +106,15 @@ pub(crate) struct Define {
     /// Split and merge ranges automatically based on throughput and size
     #[arg(long, value_name = "on|off", value_parser = switch)]
     auto_split: Option<Value>,
+    /// Upload and back up new records, if the cluster has a location
+    #[arg(long, value_name = "on|off", value_parser = switch)]
+    tier: Option<Value>,
+    /// Remove uploaded segments older than this from the disks, like local.retention.ms (or "off")
+    #[arg(long, value_name = "DURATION", value_parser = age)]
+    local_max_age: Option<Value>,
+    /// Keep at most this much of a range on the disks once it is uploaded, like local.retention.bytes (or "off")
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    local_max_bytes: Option<Value>,
     #[command(flatten)]
     consent: Consent,
     #[command(flatten)]
@@ -195,7 +204,7 @@ fn key(text: &str) -> Result<Value, ParseError> {
     Ok(if text == "off" { Value::Null } else { Value::from(text) })
 }
 
-fn switch(text: &str) -> Result<Value, String> {
+pub(super) fn switch(text: &str) -> Result<Value, String> {
     match text {
         "on" => Ok(Value::Bool(true)),
         "off" => Ok(Value::Bool(false)),
@@ -284,6 +293,9 @@ async fn define(args: Define) -> anyhow::Result<()> {
         ("placement.min_domains", args.min_domains),
         ("placement.max_skew", args.max_skew),
         ("placement.strict_domains", args.strict_domains),
+        ("tier", args.tier),
+        ("retention.local_max_age_ms", args.local_max_age),
+        ("retention.local_max_bytes", args.local_max_bytes),
     ];
     let settings: Map<String, Value> =
         flags.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();

@@ -105,6 +105,9 @@ async fn verify(args: Verify) -> anyhow::Result<ExitCode> {
         );
     }
     show(&all, &status, args.json)?;
+    if all.iter().flat_map(|it| &it.replicas).any(|it| it.node == client::ReplicaInfo::LOCATION) {
+        print::note(&"note: remote copies were not read again; `malachi backup verify LOCATION` reads them");
+    }
     let unhealthy =
         all.iter().flat_map(|segment| &segment.replicas).filter(|replica| !replica.health.is_healthy());
     match unhealthy.count() {

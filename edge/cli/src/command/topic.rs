@@ -1,6 +1,5 @@
 //! `malachi topic`: creates, lists, describes, alters, seals and deletes topics.
 
-use std::io::{BufRead, IsTerminal};
 use std::process::ExitCode;
 
 use client::topic_setup::{self, Change, Limit, SetupError, TopicSettings};
@@ -8,12 +7,11 @@ use client::{Client, Depth, Error, RangeState, Reason, TopicSummary};
 use futures_util::{StreamExt, stream};
 use views::policy::TopicPolicy;
 use views::quantity;
-use views::topic::{
-    ListedTopic, Range, Topic, TopicCreated, TopicDeleted, TopicSealed, TopicSetup, TopicWithRanges,
-};
+use views::topic::{ListedTopic, Range, Topic, TopicCreated, TopicSealed, TopicSetup, TopicWithRanges};
 
 use super::consent::Consent;
 use super::policy::source_cell;
+use super::trash;
 use crate::connect::{self, ConnectArgs};
 use crate::failure::{self, Code};
 use crate::print::{self, Progress, Table};
@@ -48,9 +46,17 @@ pub(crate) enum Command {
     Alter(Alter),
     /// Make a topic permanently read-only
     Seal(TopicArgs),
-    /// Permanently delete a topic, its records and its consumer groups' positions
+    /// Move a topic to the trash, with its records and its consumer groups' positions
+    ///
+    /// `topic undelete` brings it back, by default for 24 h. A node that runs short of space purges it earlier.
     #[command(visible_alias = "rm")]
-    Delete(Delete),
+    Delete(trash::Delete),
+    /// List the deleted topics that can be undeleted
+    Trash(trash::List),
+    /// Take a topic out of the trash
+    Undelete(trash::Selection),
+    /// Permanently remove a deleted topic from the trash
+    Purge(trash::Purge),
 }
 
 /// Arguments of `topic list`.
@@ -70,12 +76,12 @@ pub(crate) struct List {
 #[derive(Debug, clap::Args)]
 pub(crate) struct TopicArgs {
     /// Topic name
-    topic: String,
+    pub(super) topic: String,
     /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    connect: ConnectArgs,
+    pub(super) connect: ConnectArgs,
 }
 
 /// Arguments of `topic create`.
@@ -136,13 +142,23 @@ struct SettingArgs {
     /// limit. --compact=false returns to plain retention
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     compact: Option<bool>,
+    /// Upload and back up new records, if the cluster has a location
+    #[arg(long, value_name = "on|off", value_parser = super::policy::switch)]
+    tier: Option<serde_json::Value>,
+    /// Remove uploaded segments older than this from the disks, such as 6h (or "off", "default")
+    #[arg(long, value_name = "DURATION", value_parser = parse_age)]
+    local_max_age: Option<Limit>,
+    /// Keep at most this much of each range on the disks once it is uploaded (or "off", "default")
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    local_max_bytes: Option<Limit>,
     /// A setting by Kafka's name, such as delete.retention.ms=3600000 ("default" removes it). Repeatable
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_named)]
     set: Vec<(String, Option<String>)>,
 }
 
 impl From<SettingArgs> for TopicSettings {
-    fn from(SettingArgs { ranges, retention, retention_size, replicas, compact, set }: SettingArgs) -> Self {
+    fn from(args: SettingArgs) -> Self {
+        let SettingArgs { ranges, retention, retention_size, replicas, compact, set, .. } = args;
         let default_replicas = replicas == Some(Limit::Default);
         let replicas = if let Some(Limit::Max(count)) = replicas {
             Some(count.try_into().unwrap_or(u8::MAX))
@@ -157,6 +173,9 @@ impl From<SettingArgs> for TopicSettings {
             default_replicas,
             compact,
             named: set,
+            tier: args.tier.and_then(|it| it.as_bool()),
+            local_max_age_ms: args.local_max_age,
+            local_max_bytes: args.local_max_bytes,
             ..Self::default()
         }
     }
@@ -182,20 +201,6 @@ pub(super) fn parse_size(text: &str) -> Result<Limit, &'static str> {
     Limit::parse(text, quantity::bytes).ok_or("expected a size such as 10GB, off or default")
 }
 
-/// Arguments of `topic delete`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Delete {
-    /// Skip the confirmation prompt (required when standard input is not a terminal)
-    #[arg(long, short, short_alias = 'f')]
-    yes: bool,
-    /// Free the name after 10 s even if nodes do not answer. A node that is cut off but running can then still
-    /// acknowledge records into the deleted topic, and those are lost
-    #[arg(long)]
-    force: bool,
-    #[command(flatten)]
-    target: TopicArgs,
-}
-
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::List(args) => list(args).await,
@@ -203,7 +208,10 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Create(args) => create(args).await,
         Command::Alter(args) => alter(args).await,
         Command::Seal(args) => seal(args).await,
-        Command::Delete(args) => delete(args).await,
+        Command::Delete(args) => trash::delete(args).await,
+        Command::Trash(args) => trash::list(args).await,
+        Command::Undelete(args) => trash::undelete(args).await,
+        Command::Purge(args) => trash::purge(args).await,
     }?;
     Ok(ExitCode::SUCCESS)
 }
@@ -215,9 +223,13 @@ async fn list(args: List) -> anyhow::Result<()> {
     if args.json {
         return Ok(print::json(&topics)?);
     }
-    let mut table = Table::new(&["TOPIC", "STATE", "ACTIVE RANGES", "SEGMENTS", "SIZE", "GROUPS", "KIND"]);
+    let mut columns = vec!["TOPIC", "STATE", "ACTIVE RANGES", "SEGMENTS", "SIZE", "GROUPS", "KIND"];
+    if topics.iter().any(|row| row.topic.remote_bytes.is_some()) {
+        columns.extend(["LOCAL", "REMOTE"]);
+    }
+    let mut table = Table::new(&columns);
     for ListedTopic { topic, kind } in &topics {
-        table.row(vec![
+        let mut row = vec![
             topic.topic.clone(),
             topic.state.name().to_owned(),
             topic.active_ranges.to_string(),
@@ -225,7 +237,10 @@ async fn list(args: List) -> anyhow::Result<()> {
             units::size_cell(topic.bytes),
             topic.groups.to_string(),
             kind.map_or("-", |kind| kind.name()).to_owned(),
-        ]);
+        ];
+        row.extend([topic.local_bytes, topic.remote_bytes].into_iter().flatten().map(units::size_cell));
+        row.resize(columns.len(), "-".to_owned());
+        table.row(row);
     }
     Ok(table.print("(no topics)")?)
 }
@@ -233,7 +248,10 @@ async fn list(args: List) -> anyhow::Result<()> {
 async fn with_kinds(client: &Client, topics: Vec<Topic>) -> Vec<ListedTopic> {
     let mut rows: Vec<_> = topics.into_iter().map(|topic| ListedTopic { topic, kind: None }).collect();
     let queries = stream::iter(&mut rows).for_each_concurrent(QUERIES_IN_FLIGHT, |row| async move {
-        row.kind = client.describe_setup(&row.topic.topic).await.ok().flatten().map(|it| it.kind.into());
+        if let Ok(Some(setup)) = client.describe_setup(&row.topic.topic).await {
+            row.kind = Some(setup.kind.into());
+            row.topic.set_tiers(setup.remote);
+        }
     });
     if tokio::time::timeout(KINDS_TIME, queries).await.is_err() {
         print::note(&"note: some kinds were not reported in time; give a prefix to list fewer topics");
@@ -259,9 +277,11 @@ async fn describe(args: TopicArgs) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
     let (topic, ranges) = client.topic(&args.topic).await?;
     let ranges = Range::gather(&mut Remote(&client), &args.topic, &ranges).await;
-    let topic = measure(&client, &[topic]).await.remove(0);
+    let mut topic = measure(&client, &[topic]).await.remove(0);
     let policy = policy(&client, &args.topic).await;
-    let setup = client.describe_setup(&args.topic).await?.map(TopicSetup::from);
+    let setup = client.describe_setup(&args.topic).await?;
+    topic.set_tiers(setup.as_ref().and_then(|it| it.remote));
+    let setup = setup.map(TopicSetup::from);
     let counted = if counts_offsets(setup.as_ref()) { "offsets" } else { "records" };
     if args.json {
         let mut view = serde_json::to_value(TopicWithRanges { topic, setup, range_list: ranges })?;
@@ -289,12 +309,21 @@ async fn describe(args: TopicArgs) -> anyhow::Result<()> {
     field("segments", topic.segments.to_string());
     field(counted, ranges.iter().map(|range| range.records).sum::<u64>().to_string());
     field("size", units::size_cell(topic.bytes));
+    if let Some((local, remote)) = topic.local_bytes.zip(topic.remote_bytes) {
+        field("local_size", units::size_cell(local));
+        field("remote_size", units::size_cell(remote));
+    }
     field("groups", topic.groups.to_string());
     if let Some(TopicPolicy { policy, settings, .. }) = policy {
         let off = || "off".to_owned();
         field("retention", settings.max_age_ms.value.map_or_else(off, units::duration_cell));
         field("retention_size", settings.max_topic_bytes.value.map_or_else(off, units::size_cell));
         field("replicas", settings.replication_factor.value.unwrap_or(1).to_string());
+        if topic.remote_bytes.is_some() {
+            field("tier", if settings.tier.value == Some(true) { "on".to_owned() } else { off() });
+            field("local_max_age", settings.local_max_age_ms.value.map_or_else(off, units::duration_cell));
+            field("local_max_bytes", settings.local_max_bytes.value.map_or_else(off, units::size_cell));
+        }
         field("retention_from", source_cell(settings.max_age_ms.from, policy.as_deref()));
         field("retention_size_from", source_cell(settings.max_topic_bytes.from, policy.as_deref()));
         field("replicas_from", source_cell(settings.replication_factor.from, policy.as_deref()));
@@ -406,7 +435,7 @@ async fn alter(Alter { settings, pin, unpin, consent, target }: Alter) -> anyhow
     anyhow::ensure!(
         settings != TopicSettings::default(),
         failure::usage(
-            "give --ranges, --retention, --retention-size, --replicas, --compact, --set, --pin or --unpin"
+            "give --ranges, --retention, --retention-size, --replicas, --compact or another option from --help"
         )
     );
     let mut client = target.connect.open(connect::ADMIN).await?;
@@ -428,50 +457,13 @@ async fn seal(args: TopicArgs) -> anyhow::Result<()> {
     print_result(&args, "sealed", &TopicSealed { topic: args.topic.clone(), sealed: true })
 }
 
-async fn delete(args: Delete) -> anyhow::Result<()> {
-    let Delete { target, yes, force } = args;
-    if force {
-        print::note(
-            &"warning: with --force, a node that is cut off but running can still acknowledge records into \
-              the deleted topic, and those are lost",
-        );
-    }
-    let client = target.connect.open(connect::ADMIN).await?;
-    if !yes {
-        // Report a misspelt name before asking to type it again.
-        client.describe_topic(&target.topic, 0, 1).await?;
-    }
-    if !yes && !confirm_delete(&target.topic)? {
-        anyhow::bail!(failure::error(
-            Code::CANCELLED,
-            "confirmation did not match; the topic was not deleted"
-        ));
-    }
-    if force {
-        client.force_delete_topic(&target.topic).await?;
-    } else {
-        client.delete_topic(&target.topic).await?;
-    }
-    print_result(&target, "deleted", &TopicDeleted { topic: target.topic.clone(), deleted: true })
-}
-
-fn print_result(args: &TopicArgs, action: &str, view: &impl serde::Serialize) -> anyhow::Result<()> {
+pub(super) fn print_result(
+    args: &TopicArgs,
+    action: &str,
+    view: &impl serde::Serialize,
+) -> anyhow::Result<()> {
     if args.json {
         return Ok(print::json(view)?);
     }
     Ok(print::line(&format_args!("Topic \"{}\" {action}", args.topic))?)
-}
-
-fn confirm_delete(topic: &str) -> anyhow::Result<bool> {
-    if !std::io::stdin().is_terminal() {
-        anyhow::bail!(failure::usage(
-            "deleting a topic requires --yes when standard input is not a terminal"
-        ));
-    }
-    print::note(&format_args!(
-        "This permanently deletes all records in \"{topic}\". Type the topic name to confirm:"
-    ));
-    let mut line = String::new();
-    std::io::stdin().lock().read_line(&mut line)?;
-    Ok(line.trim_end_matches(['\r', '\n']) == topic)
 }

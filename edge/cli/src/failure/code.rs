@@ -125,6 +125,8 @@ codes! {
     RESTORE_WOULD_EXPIRE = "restore_would_expire" =>
         "Keep them with a larger `--retention` (age) or `--retention-size`; both take `off`. Or accept the \
          deletion with `--allow-expiry`.",
+    /// A step of tiered storage was refused or did not finish.
+    TIER_REFUSED = "tier_refused" => "Correct the cause and repeat the command. See `malachi tier status`.",
     /// A certificate or key file cannot be loaded.
     TLS_CONFIG = "tls_config" => "Check that `--ca`, `--cert` and `--cert-key` name readable PEM files.",
     /// The TLS handshake failed.

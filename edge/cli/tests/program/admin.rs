@@ -33,7 +33,8 @@ fn topics_are_listed_described_sealed_and_deleted() {
 
     let unconfirmed = run_err(&fake, &["topic", "delete", "orders"]);
     assert!(unconfirmed.contains("--yes"), "{unconfirmed}");
-    assert_eq!(run_ok(&fake, &["topic", "delete", "orders", "--yes"]), "Topic \"orders\" deleted\n");
+    let deleted = run_ok(&fake, &["topic", "delete", "orders", "--yes"]);
+    assert!(deleted.starts_with("Topic \"orders\" deleted. This cannot be undone"), "{deleted}");
     let missing = run_err(&fake, &["topic", "describe", "orders"]);
     assert!(missing.starts_with("Error: no_such_topic: "), "{missing}");
     let json = run_ok(&fake, &["topic", "delete", "users", "--yes", "--json"]);

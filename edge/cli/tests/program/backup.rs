@@ -1,5 +1,7 @@
 //! Backups to a directory, restored into real brokers. `drill/restore.rs` covers clusters, load and S3.
 
+mod tiered;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _};
@@ -246,6 +248,30 @@ fn a_topic_deleted_between_backups_is_reported_and_can_be_restored() {
 }
 
 #[test]
+fn a_backup_of_release_0_2_is_read_beside_newer_ones() {
+    let fixture = &Fixture::new();
+    let _broker = fixture.start();
+    let path = fixture.dir.path().join("backup");
+    let (dir, old) =
+        (path.display(), concat!(env!("CARGO_MANIFEST_DIR"), "/tests/program/backup/release-0.2"));
+    assert!(Command::new("cp").args(["-R", old]).arg(&path).status().unwrap().success());
+    let summary = json(fixture, &format!("backup verify {dir}"));
+    refused(fixture, &format!("restore {dir} --take-over"), &["release 0.2"]);
+    ok(fixture, &format!("restore {dir}"));
+    assert_eq!(ok(fixture, "consume t --group g"), "b\nc\n");
+    assert!(ok(fixture, "acl list ann").contains("consume"));
+    let new = json(fixture, &format!("backup create {dir}"))["backup"].take();
+    let mut both = [summary.clone(), new];
+    both.sort_by_key(|backup| backup["time"].to_string());
+    assert_eq!(json(fixture, &format!("backup list {dir}")), serde_json::json!(both));
+
+    let restore = format!("restore {dir} --topic t --as old --backup {}", summary["id"].as_str().unwrap());
+    edit(files(&path.join("data")).iter().max().unwrap(), |bytes| bytes[5] ^= 1);
+    refused(fixture, &restore, &["backup_damaged", "data/", "offsets 2 to 2"]);
+    assert_eq!(json(fixture, &format!("{restore} --allow-gaps"))["restored"]["records"], 2);
+}
+
+#[test]
 fn malformed_s3_variables_are_named() {
     for (name, value) in [
         ("AWS_ACCESS_KEY_ID", "key\n"),
@@ -281,11 +307,15 @@ fn damage_costs_only_its_batches_and_the_next_backup_repairs_it() {
     for first in [0, 5, 10, 15] {
         produce(&source, first..first + 5);
         id = json(&source, &format!("backup create {dir}"))["backup"]["id"].take();
-        objects.extend(files(&path.join("data")).into_iter().find(|file| !objects.contains(file)));
+        let is_new_data = |file: &PathBuf| !objects.contains(file) && file.metadata().unwrap().len() > 50_000;
+        objects.extend(files(&path.join("objects")).into_iter().find(is_new_data));
     }
     edit(&objects[0], |bytes| [5, 25_000].into_iter().for_each(|at| bytes[at] ^= 1));
     fs::remove_file(&objects[1]).unwrap();
-    edit(&objects[2], |bytes| bytes.push(0));
+    edit(&objects[2], |bytes| {
+        let index_end = u32::from_be_bytes(*bytes.last_chunk().unwrap());
+        bytes[index_end as usize - 1] ^= 1;
+    });
     edit(&objects[3], |bytes| bytes.truncate(35_000));
     let names = objects.iter().map(|object| object.strip_prefix(&path).unwrap().to_str().unwrap());
     let gaps =
@@ -326,7 +356,8 @@ fn batches_that_the_source_has_lost_cost_no_others() {
     broker.allow_log("malachi_server::log_events");
     let dir = fixture.dir.path().join("backup").display().to_string();
     refused(&fixture, &format!("backup create {dir}"), &["offsets 0 to 0", "offsets 2 to 2"]);
-    ok(&fixture, &format!("backup create {dir} --allow-gaps"));
+    let resumed = json(&fixture, &format!("backup create {dir} --allow-gaps"));
+    assert_eq!(resumed["copied_bytes"], 0, "the failed run has copied the intact batches");
     ok(&fixture, "topic delete t --yes");
     refused(&fixture, &format!("restore {dir}"), &["offsets 2 to 2"]);
     ok(&fixture, &format!("restore {dir} --allow-gaps"));
@@ -346,21 +377,21 @@ fn a_damaged_manifest_has_a_copy_and_blocks_no_other_backup() {
         json(&source, &format!("backup create {dir}"))["backup"]["id"].as_str().unwrap().to_owned()
     });
     ok(&source, "topic delete t --yes");
-    let copies = ["", ".copy"].map(|suffix| path.join(format!("backups/{}{suffix}", ids[1])));
+    let copies = ["", "copies/"].map(|prefix| path.join(format!("{prefix}manifests/{:0>12}", ids[1])));
     let records =
         |flag: &str| json(&source, &format!("restore {dir} --dry-run{flag}"))["restored"]["records"].take();
     let verify = format!("backup verify {dir} --backup {}", ids[1]);
     for copy in &copies {
         edit(copy, |bytes| bytes[100] ^= 1);
         assert_eq!(records(""), 20);
-        refused(&source, &verify, &["backup_damaged", "backups/"]);
+        refused(&source, &verify, &["backup_damaged", "manifests/"]);
         ok(&source, &format!("backup create {dir}"));
         ok(&source, &verify);
     }
     fs::remove_file(&copies[0]).unwrap();
     assert_eq!(records(""), 20);
     edit(&copies[1], Vec::clear);
-    refused(&source, &format!("restore {dir}"), &["backup_damaged", &ids[0], &ids[1]]);
+    refused(&source, &format!("restore {dir}"), &["backup_damaged", "backup 2: ", "backup 1 is readable"]);
     assert_eq!(records(" --allow-gaps"), 10);
     assert_eq!(records(&format!(" --backup {}", ids[0])), 10);
 }

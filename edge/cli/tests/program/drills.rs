@@ -48,6 +48,18 @@ fn nothing_acknowledged_is_lost_under_backup_and_restore() {
 }
 
 #[test]
+#[ignore = "needs minio, ext4"]
+fn nothing_acknowledged_is_lost_under_tiering() {
+    crate::drill::tier::run(DrillConfig::from_env());
+}
+
+#[test]
+#[ignore = "needs minio"]
+fn nothing_acknowledged_is_lost_under_bucket_protections() {
+    crate::drill::tier::run_with_protections();
+}
+
+#[test]
 fn a_well_behaved_client_is_served_under_overload() {
     crate::drill::overload::run();
 }

@@ -100,7 +100,7 @@ impl Member {
         match error.reason() {
             Some(Reason::NoSuchTopic) if self.topic.is_some() => Err(Error::TopicDeleted),
             // Keep the buffer: another attempt would fail at the same place and discard it again.
-            Some(Reason::DataLoss | Reason::Storage) => Err(error),
+            Some(Reason::DataLoss | Reason::Storage | Reason::ObjectUnreadable) => Err(error),
             Some(Reason::MemberNameTaken) if self.topic.is_none() => Err(error),
             Some(reason @ (Reason::ProcessingTimeout | Reason::MemberEvicted)) => {
                 inbox.lose_assignment();

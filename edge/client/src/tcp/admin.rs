@@ -3,11 +3,13 @@
 use std::net::IpAddr;
 
 use bytes::Bytes;
+use types::TopicId;
 use wire::request::{Acl, ResetGroup};
 use wire::response::{
     Grant, GroupInfo, GroupLag, GroupNames, GroupProgress, KafkaGroup, NextRecord, NextRecords, RangeInfo,
     TopicInfo, TopicSummaries, TopicSummary, UserDetails, UserDetailsPage, UserPage, UserV2,
 };
+use wire::trash::TrashPage;
 use wire::{Payload, Reason, Request, Str};
 
 use super::Client;
@@ -161,7 +163,7 @@ impl Client {
         self.call_empty(Request::SealTopic { topic: text(topic) }).await
     }
 
-    /// Deletes a topic, its records and its consumer groups' committed positions.
+    /// Moves a topic to the [trash](Self::trash), with its records and its consumer groups' committed positions.
     ///
     /// Fails with `topic_deleting` if, after 10 s, an unreachable node may still write to the topic.
     pub async fn delete_topic(&self, topic: &str) -> Result<(), Error> {
@@ -176,6 +178,40 @@ impl Client {
             Err(Error::Refused(wire::Reason::UnknownApiKey)) => self.delete_topic(topic).await,
             result => result,
         }
+    }
+
+    /// Deletes a topic permanently. For `force`, see [`force_delete_topic`](Self::force_delete_topic).
+    pub async fn purge_topic(&self, topic: &str, force: bool) -> Result<(), Error> {
+        match self.call_empty(Request::PurgeTopic { topic: text(topic), id: None, force }).await {
+            // A broker of release 0.2.0 has no trash.
+            Err(Error::Refused(Reason::UnknownApiKey)) => self.delete_topic(topic).await,
+            result => result,
+        }
+    }
+
+    /// Permanently removes a topic from the trash.
+    pub async fn purge_trashed_topic(&self, topic: &str, id: TopicId) -> Result<(), Error> {
+        self.call_empty(Request::PurgeTopic { topic: text(topic), id: Some(id), force: false }).await
+    }
+
+    /// Takes a topic out of the trash: without `id`, the last one that had this name. Fails with `already_exists` if
+    /// the name is taken, and with `topic_deleting` while unreachable nodes keep a segment from being sealed.
+    pub async fn undelete_topic(&self, topic: &str, id: Option<TopicId>) -> Result<(), Error> {
+        self.call_empty(Request::UndeleteTopic { topic: text(topic), id }).await
+    }
+
+    /// Returns all deleted topics that can be undeleted, or those that had the name `topic`.
+    pub async fn trash(&self, topic: Option<&str>) -> Result<TrashPage, Error> {
+        let last = |page: &TrashPage| page.topics.last().map(|it| (it.name.clone(), it.id));
+        let mut all = TrashPage { more: true, ..TrashPage::default() };
+        while all.more {
+            let request =
+                Request::ListTrash { topic: topic.and_then(text), after: last(&all), max: PAGE_SIZE };
+            let Payload::Trash(page) = self.call(request).await? else { return Err(unexpected_payload()) };
+            (all.more, all.period_ms) = (has_next_page(page.more, last(&all), last(&page))?, page.period_ms);
+            all.topics.extend(page.topics);
+        }
+        Ok(all)
     }
 
     /// Splits a range in half. Returns the ids of the lower and the upper child.
@@ -510,7 +546,7 @@ pub(super) fn text(text: &str) -> Str {
 
 /// Whether to request another page. Fails if the broker sets `more` without advancing, which would loop
 /// forever.
-fn has_next_page(more: bool, after: Option<Bytes>, last: Option<Bytes>) -> Result<bool, Error> {
+fn has_next_page<K: Ord>(more: bool, after: Option<K>, last: Option<K>) -> Result<bool, Error> {
     if more && last <= after { Err(pagination_stalled()) } else { Ok(more) }
 }
 

@@ -20,6 +20,7 @@ mod routes;
 mod scan;
 mod socket;
 mod stream_consumer;
+mod tier;
 #[cfg(feature = "tls")]
 mod tls;
 mod transport;

@@ -76,6 +76,7 @@ pub(super) fn applies_to(key: ApiKey) -> bool {
             | ApiKey::ListPolicies
             | ApiKey::ListSegments
             | ApiKey::ListTopics
+            | ApiKey::ListTrash
             | ApiKey::ListUsers
             | ApiKey::ListUsersPage
             | ApiKey::ListUsersV2
@@ -84,6 +85,7 @@ pub(super) fn applies_to(key: ApiKey) -> bool {
             | ApiKey::PreviewRetention
             | ApiKey::SeekRecord
             | ApiKey::SeekTime
+            | ApiKey::TierStatus
             | ApiKey::UpgradeStatus
     )
 }

@@ -273,6 +273,7 @@ fn requested_features(options: &Options) -> u64 {
         | features::STORAGE_FULL
         | features::STALE_PERMISSIONS
         | features::TOPIC_DELETING
+        | features::OBJECT_STORE
         | features::UNROUTED_KEYS
         | features::LOGIN_RETRY
         | features::MEMBER_PROGRESS

@@ -21,6 +21,14 @@ impl MemoryLimit {
         Self((available_bytes / 4 * 3).max(Self::BYTES_MIN))
     }
 
+    /// The allocator asks for huge pages, whose unused parts can exceed the reserve of a small limit.
+    pub(crate) fn choose_page_size(self) {
+        if self.0 < 1024 * MIB {
+            #[cfg(target_os = "linux")]
+            let _ = rustix::thread::disable_transparent_huge_pages(true);
+        }
+    }
+
     pub(crate) fn password_hashing_bytes(self) -> usize {
         self.0 / 4
     }
@@ -56,6 +64,7 @@ impl MemoryLimit {
         let budget = &mut node.budget;
         budget.reply_bytes = (self.0 / 8).min(512 * MIB);
         budget.read_cache_bytes = budget.read_cache_bytes.min(self.0 / 64);
+        budget.remote_cache_bytes = budget.remote_cache_bytes.min(self.0 / 16);
         budget.replica_bytes = budget.replica_bytes.min(self.request_bytes());
         budget.topics = self.0 / (32 * KIB);
         budget.consumers = budget.consumers.min(self.0 / (64 * KIB));

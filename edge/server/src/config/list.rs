@@ -52,6 +52,7 @@ pub(crate) const SECTIONS: &[Section] = &[
     Section { title: "Audit", settings: AUDIT },
     Section { title: "Storage", settings: STORAGE },
     Section { title: "Retention", settings: RETENTION },
+    Section { title: "Tiered storage", settings: TIER },
     Section { title: "Cluster", settings: CLUSTER },
     Section { title: "Ignored legacy names", settings: LEGACY },
 ];
@@ -281,6 +282,7 @@ const RETENTION: &[Setting] = &[
     basic("RETENTION_MAX_TOPIC_BYTES", BYTES, "", "Maximum bytes of sealed segments per topic, however many ranges it has; the oldest are deleted first. A topic's policy overrides it."),
     basic("RETENTION_MAX_NODE_BYTES", BYTES_FROM_1, "", "Maximum bytes of sealed segments on each node; the oldest are deleted from all their replicas. Topics whose policy turns a size limit off are exempt."),
     advanced("RETENTION_MAX_BYTES", BYTES, "", "Maximum bytes of sealed segments per range; the oldest are deleted first. Unset means no size limit; 0 keeps no sealed segments. A topic's policy overrides it."),
+    advanced("TRASH_RETENTION_MS", MILLIS, "24h", "Time for which a deleted topic can be undeleted, unless a node runs short of space. With 0, deletions are final."),
     advanced("RETENTION_INTERVAL_MS", MILLIS_FROM_1, "1m", "Interval between retention sweeps."),
     advanced("RETENTION_UNRESOLVED_POLICY_MAX_AGE_MS", Millis(0, u64::MAX), "", "Age limit for topics bound to an undefined policy. If unset, such topics keep all data."),
     advanced("RETENTION_METRICS_MAX_GROUPS", LABELS, "1000", "Number of (topic, consumer group) pairs with their own series of retention skips. Later pairs count under `reader=\"other\"`."),
@@ -292,6 +294,24 @@ const RETENTION: &[Setting] = &[
     advanced("RETENTION_ORPHAN_SIGHTINGS", COUNT, "2", "Consecutive sweeps that must find a replica orphaned before it is deleted."),
     advanced("RETENTION_ORPHAN_MAX_PER_PASS", COUNT, "50", "Maximum orphans deleted per sweep."),
     advanced("RETENTION_ORPHAN_MAX_TRACKED", COUNT, "10000", "Maximum orphan candidates examined per sweep."),
+];
+
+#[rustfmt::skip]
+const TIER: &[Setting] = &[
+    advanced("TIER_BACKUP_INTERVAL_MS", MILLIS_FROM_1, "5m", "Time between backups to the location of `malachi tier enable`."),
+    advanced("TIER_KEPT_PERIOD_MS", MILLIS, "24h", "How long backups are kept, and with them deleted records. The last three are always kept."),
+    advanced("TIER_KEPT_SPACING_MS", MILLIS_FROM_1, "1h", "Time between the backups that are kept."),
+    advanced("TIER_SWEEP_INTERVAL_MS", MILLIS_FROM_1, "1h", "Time between deletions of the objects that no kept backup needs."),
+    advanced("TIER_LOCAL_MAX_AGE_MS", MILLIS, "24h", "Default age at which an uploaded segment leaves the disks, like `log.local.retention.ms`."),
+    advanced("TIER_EVICTION_PERCENT", Integer(1, 100), "80", "Usage of the log volume at which uploaded segments leave it early."),
+    advanced("TIER_SCAN_INTERVAL_MS", MILLIS_FROM_1, "5s", "Time between searches for segments to upload or evict."),
+    advanced("TIER_SMALL_SEGMENT_BYTES", BYTES, "8MiB", "Smaller segments wait to share an upload of this size. Backups cover them meanwhile."),
+    advanced("TIER_SMALL_SEGMENT_AGE_MS", MILLIS, "24h", "The longest that a small segment waits for its upload."),
+    advanced("TIER_PRODUCER_STATE_BYTES", BYTES, "64MiB", "A range's newest bytes that stay local. With less, a Kafka producer's retry after a failover can be stored twice."),
+    advanced("TIER_PRODUCER_STATE_AGE_MS", MILLIS, "15m", "How long `MALACHI_TIER_PRODUCER_STATE_BYTES` stay local. At most 5 minutes on a node that lacks room."),
+    advanced("TIER_CACHE_BYTES", Bytes(8 << 20, 1 << 40), "256MiB", "Memory for remote reads, up to a sixteenth of `MALACHI_MEMORY_LIMIT`."),
+    advanced("TIER_SCRUB_INTERVAL_MS", MILLIS, "1m", "Time between a node's checks of a remote block. 0 turns them off."),
+    advanced("TIER_FOLD_ROWS", Integer(2, 64), "64", "Number of remote segments that share one row of the metadata."),
 ];
 
 #[rustfmt::skip]

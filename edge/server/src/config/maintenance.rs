@@ -1,6 +1,7 @@
 //! Settings for background maintenance: retention, orphan collection, scrubbing, automatic split/merge and
 //! lag metrics.
 
+use broker::TierConfig;
 use broker::api::maintenance_config::{
     AutoSplitConfig, LagConfig, OrphanSweepConfig, RetentionConfig, ScrubConfig,
 };
@@ -20,6 +21,8 @@ pub(crate) struct Maintenance {
     pub(crate) auto_split: AutoSplitConfig,
     /// How consumer group lag is measured and exported.
     pub(crate) lag: LagConfig,
+    pub(crate) tier: TierConfig,
+    pub(crate) remote_cache_bytes: usize,
     /// When silent group members are evicted.
     pub(crate) group_session_timeout: std::time::Duration,
     pub(crate) group_hand_over_timeout: std::time::Duration,
@@ -37,6 +40,7 @@ pub(super) fn maintenance(values: &Values) -> Maintenance {
             skips_max: values.count("RETENTION_SKIP_LEDGER_MAX"),
             skip_log_interval: values.millis("RETENTION_SKIP_LOG_WINDOW_MS"),
             stop_at_loss: values.flag("STOP_AT_DATA_LOSS"),
+            trash: values.millis("TRASH_RETENTION_MS"),
         },
         orphan_sweep: OrphanSweepConfig {
             interval: values.millis("RETENTION_ORPHAN_SWEEP_INTERVAL_MS"),
@@ -64,6 +68,23 @@ pub(super) fn maintenance(values: &Values) -> Maintenance {
         },
         group_hand_over_timeout: values.millis("GROUP_HAND_OVER_TIMEOUT_MS"),
         group_session_timeout: values.millis("GROUP_SESSION_TIMEOUT_MS"),
+        remote_cache_bytes: values.count("TIER_CACHE_BYTES"),
+        tier: TierConfig {
+            backup_interval: values.millis("TIER_BACKUP_INTERVAL_MS"),
+            sweep_interval: values.millis("TIER_SWEEP_INTERVAL_MS"),
+            kept_period: values.millis("TIER_KEPT_PERIOD_MS"),
+            kept_spacing: values.millis("TIER_KEPT_SPACING_MS"),
+            scan_interval: values.millis("TIER_SCAN_INTERVAL_MS"),
+            small_bytes: values.number("TIER_SMALL_SEGMENT_BYTES"),
+            small_age: values.millis("TIER_SMALL_SEGMENT_AGE_MS"),
+            local_age_max: values.millis("TIER_LOCAL_MAX_AGE_MS"),
+            eviction_percent: u8::try_from(values.number("TIER_EVICTION_PERCENT")).unwrap_or(100),
+            producer_state_bytes: values.number("TIER_PRODUCER_STATE_BYTES"),
+            producer_state_age: values.millis("TIER_PRODUCER_STATE_AGE_MS"),
+            scrub_interval: Some(values.millis("TIER_SCRUB_INTERVAL_MS")).filter(|it| !it.is_zero()),
+            fold_rows: values.count("TIER_FOLD_ROWS"),
+            ..TierConfig::default()
+        },
         lag: LagConfig {
             interval: values.millis("LAG_INTERVAL_MS"),
             groups_max: values.count("LAG_METRICS_MAX_GROUPS"),
@@ -89,9 +110,13 @@ mod tests {
 
     #[test]
     fn defaults_match_the_core_defaults() {
-        let Maintenance { retention, orphan_sweep, scrub, auto_split, lag, .. } = load(&[]);
+        let Maintenance { retention, orphan_sweep, scrub, auto_split, lag, tier, .. } = load(&[]);
+        assert_eq!(tier, TierConfig::default());
         assert_eq!(lag, LagConfig::default());
-        assert_eq!(retention, RetentionConfig::default());
+        assert_eq!(
+            retention,
+            RetentionConfig { trash: Duration::from_secs(86_400), ..RetentionConfig::default() }
+        );
         assert_eq!(orphan_sweep, OrphanSweepConfig::default());
         assert_eq!(scrub, ScrubConfig::default());
         assert_eq!(auto_split, AutoSplitConfig::default());

@@ -13,6 +13,7 @@ mod event_batch;
 mod inspect;
 mod intake;
 mod leadership;
+mod objects;
 mod reporter;
 mod tasks;
 
@@ -32,6 +33,7 @@ use types::{Incarnation, NodeId};
 use self::clock_sync::ClockSync;
 use self::event_batch::EventBatch;
 use self::intake::Intake;
+pub(crate) use self::objects::Objects;
 use self::reporter::Reporter;
 use self::tasks::Tasks;
 use crate::boot::clock_steps::ClockSteps;
@@ -229,6 +231,7 @@ pub(crate) struct DriverDeps {
     /// `None` while tracing is off.
     pub(crate) traces: Option<Traces>,
     pub(crate) peer_router: PeerRouter,
+    pub(crate) objects: Objects,
     pub(crate) readiness: Readiness,
     /// The directory to poll for free space if the Raft log fails.
     pub(crate) raft_dir: Option<PathBuf>,
@@ -334,11 +337,12 @@ impl Driver {
                 timer.as_mut().reset(wake);
             }
             let mut timer_fired = false;
-            let mut computed = None;
+            let mut finished = None;
             // This only ends the wait. Whichever branch does, the batch serves every queue and due timer.
             tokio::select! {
                 biased;
-                Some(output) = self.tasks.next_output() => computed = Some(output),
+                Some(output) = self.tasks.next_output() => finished = Some(Event::Computed(output)),
+                Some(event) = self.deps.objects.next_completion() => finished = Some(event),
                 is_open = intake.wait() => if !is_open {
                     break;
                 },
@@ -352,8 +356,8 @@ impl Driver {
                 self.report_volumes();
                 self.step_all([Event::Timer]);
             }
-            if let Some(output) = computed {
-                self.step_all([Event::Computed(output)]);
+            if let Some(event) = finished {
+                self.step_all([event]);
             }
             if !completed.is_empty() {
                 self.step_all(
@@ -436,6 +440,7 @@ impl Driver {
         let (requests_waiting, completions_waiting) = self.queue_depths;
         CoreStats {
             gauges: self.node.gauges(),
+            tier: self.node.tier_gauges(),
             lags: self.node.group_lags(),
             groups: self.node.group_names(self.deps.metrics.maintenance.groups_max()).into(),
             peers_relayed: self.deps.peer_router.relayed_count(),
@@ -520,6 +525,9 @@ impl Driver {
             Action::Disk(Volume::Log, job) => self.log_jobs.push(job),
             Action::Disk(Volume::Raft, job) => self.disks.raft.submit(job),
             Action::Compute(task) => self.tasks.submit(task),
+            Action::Object { id, location, request } => {
+                self.deps.objects.submit(id, location, request, self.node.tier_location());
+            }
             Action::Reply { id, reply } => {
                 self.track_session(id.connection, &reply);
                 self.deliver(id.connection, ClientEvent::Reply { number: id.number, reply });

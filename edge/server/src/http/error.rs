@@ -215,6 +215,8 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
         | R::NoRing
         | R::NotLeaseHolder
         | R::NotOwner
+        | R::ObjectStoreUnavailable
+        | R::ObjectUnreadable
         | R::Overloaded
         | R::PersistFailed
         | R::ServerShutdown

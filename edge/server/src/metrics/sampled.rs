@@ -22,6 +22,7 @@ use crate::disk::health::Cause;
 #[derive(Clone, Debug)]
 pub(crate) struct CoreStats {
     pub(crate) gauges: Gauges,
+    pub(crate) tier: broker::TierGauges,
     /// The consumer groups with the highest lag, in the vnodes this node leads.
     pub(crate) lags: Arc<GroupLags>,
     /// The (topic, consumer group) pairs whose retention skips are exported before the first one.
@@ -241,6 +242,7 @@ mod tests {
             ..Gauges::default()
         };
         let stats = CoreStats {
+            tier: broker::TierGauges::default(),
             unusable: [None; 2],
             gauges,
             lags: Arc::default(),

@@ -1,7 +1,9 @@
 //! The metrics of the core, the segment store and the Raft log. Each has a name, a help text and an accessor.
 
 use broker::api::kafka::groups::Cause;
+use broker::api::tier::Operation;
 use prometheus::{IntCounter, IntGauge};
+use wire::tier_status::TierState;
 
 use super::{CoreStats, Registrar};
 
@@ -11,7 +13,7 @@ type Series = (&'static str, &'static str, CoreAccessor);
 
 /// Registers the core's gauges.
 pub(super) fn core_series(registrar: &Registrar<'_>) -> Vec<(IntGauge, CoreAccessor)> {
-    let all = CORE.iter().chain(CLUSTER).chain(STORE).chain(RAFT_LOG);
+    let all = CORE.iter().chain(CLUSTER).chain(STORE).chain(RAFT_LOG).chain(TIER);
     all.map(|(name, help, value)| (registrar.gauge(name, help), *value)).collect()
 }
 
@@ -22,7 +24,9 @@ pub(super) fn core_counters(registrar: &Registrar<'_>) -> Vec<(IntCounter, CoreA
     let throttled = registrar
         .counter("malachi_consume_throttled_total", "Fetches and pushes delayed by a byte-rate quota");
     all.push((throttled, |s| s.gauges.reads.throttled));
-    let labelled: [(_, _, &[_]); 4] = [
+    all.extend(TIER_COUNTERS.iter().map(|(name, help, value)| (registrar.counter(name, help), *value)));
+    let labelled: [(_, _, &[_]); 5] = [
+        (("malachi_tier_requests_total", "Requests to the object store"), "operation", &TIER_REQUESTS),
         (REBALANCES, "cause", &REBALANCE_CAUSES),
         (DEDUP, "outcome", &DEDUP_OUTCOMES),
         (COMMITS, "result", &COMMIT_RESULTS),
@@ -38,6 +42,43 @@ pub(super) fn core_counters(registrar: &Registrar<'_>) -> Vec<(IntCounter, CoreA
 }
 
 #[rustfmt::skip]
+const TIER: &[Series] = &[
+    ("malachi_tier_enabled", "1 if the cluster has a location for tiered storage", |s| s.tier.cluster.location.is_some().into()),
+    ("malachi_tier_fenced", "1 while the cluster may only read its location", |s| (s.tier.cluster.state == TierState::Fenced).into()),
+    ("malachi_tier_local_bytes", "Size of the sealed segments that have replicas, in the vnodes this node leads", |s| s.tier.node.local_bytes),
+    ("malachi_tier_remote_bytes", "Size of the uploaded segments, in the vnodes this node leads", |s| s.tier.node.remote_bytes),
+    ("malachi_tier_backlog_bytes", "Size of the segments whose upload is due, in the vnodes this node leads", |s| s.tier.node.backlog_bytes),
+    ("malachi_tier_store_failing", "1 if this node's latest put, get or list request to the object store has failed", |s| s.tier.node.error.is_some().into()),
+    ("malachi_tier_backup_round", "Number of the last backup; 0 if there is none", |s| s.tier.cluster.last_backup.map_or(0, |it| it.round)),
+    ("malachi_tier_backup_age_seconds", "Age of the last backup; 0 if there is none", |s| s.tier.cluster.last_backup.map_or(0, |it| it.age_ms / 1000)),
+    ("malachi_tier_backup_interval_seconds", "Configured time between backups", |s| s.tier.cluster.backup_interval_ms.div_ceil(1000)),
+    ("malachi_tier_backup_behind", "Topics and vnodes whose recent records the last backup lacks", |s| s.tier.cluster.last_backup.map_or(0, |it| it.behind.into())),
+    ("malachi_tier_sweep_failing", "1 if the latest attempt to delete unused objects has failed", |s| s.tier.cluster.sweep_error.is_some().into()),
+    ("malachi_tier_missing_objects", "Objects that a kept backup needs and the last sweep did not find", |s| s.tier.cluster.missing_objects),
+    ("malachi_tier_cache_bytes", "Memory in use for remote reads", |s| s.tier.stats.cache_bytes),
+    ("malachi_log_volume_full_in_seconds", "Time until the log volume is full at its recent growth, up to 30 days", |s| s.tier.node.full_in_ms.map_or(30 * 86_400, |ms| ms / 1000)),
+];
+
+#[rustfmt::skip]
+const TIER_COUNTERS: &[Series] = &[
+    ("malachi_tier_request_errors_total", "Requests that the object store refused or did not answer", |s| s.tier.node.failed),
+    ("malachi_tier_sent_bytes_total", "Bytes sent to the object store", |s| s.tier.stats.requests[Operation::Put as usize].bytes),
+    ("malachi_tier_received_bytes_total", "Bytes read from the object store, also to verify uploads", |s| s.tier.stats.requests[Operation::Get as usize].bytes),
+    ("malachi_tier_uploaded_segments_total", "Segments uploaded and verified", |s| s.tier.stats.uploaded_segments),
+    ("malachi_tier_evicted_segments_total", "Uploaded segments whose replicas were removed", |s| s.tier.stats.evicted_segments),
+    ("malachi_tier_damaged_total", "Reads and checks that found an object missing or corrupt", |s| s.tier.stats.damaged),
+    ("malachi_tier_cache_hits_total", "Remote reads served from memory", |s| s.tier.stats.cache_hits),
+    ("malachi_tier_cache_misses_total", "Remote reads that waited for the object store", |s| s.tier.stats.cache_misses),
+];
+
+const TIER_REQUESTS: [(&str, CoreAccessor); 4] = [
+    ("put", |s| s.tier.node.puts),
+    ("get", |s| s.tier.node.gets),
+    ("list", |s| s.tier.node.lists),
+    ("delete", |s| s.tier.node.deletes),
+];
+
+#[rustfmt::skip]
 const CORE: &[Series] = &[
     ("malachi_reply_bytes", "Bytes of records that are being read for clients or sent to them", |s| count(s.gauges.reads.replies.used)),
     ("malachi_reply_limit_bytes", "Size of the reply pool", |s| count(s.gauges.reads.replies.capacity)),
@@ -46,6 +87,7 @@ const CORE: &[Series] = &[
     ("malachi_core_requests_waiting", "Client requests queued for the core thread", |s| count(s.requests_waiting)),
     ("malachi_core_completions_waiting", "Disk completions queued for the core thread", |s| count(s.completions_waiting)),
     ("malachi_topics", "Topics in the cluster metadata", |s| count(s.gauges.topics)),
+    ("malachi_trash_bytes", "Bytes of this node's sealed replicas that belong to deleted topics in the trash", |s| count(s.gauges.trash_bytes as usize)),
     ("malachi_ranges", "Ranges that this node writes to or must seal a segment of", |s| count(s.gauges.ranges)),
     ("malachi_open_segments", "Segments accepting writes with this node as primary", |s| count(s.gauges.open_segments)),
     ("malachi_stopped_ranges", "Ranges that reject writes until an operator intervenes", |s| count(s.gauges.stopped_ranges)),

@@ -52,6 +52,7 @@ pub struct Topic {
     pub name: Option<String>,
     /// Whether the metadata lists the topic. If not, missing segments can go unnoticed.
     pub in_metadata: bool,
+    pub is_trashed: bool,
     segments: Vec<SegmentId>,
 }
 
@@ -163,6 +164,7 @@ impl NodeData {
                 id,
                 name: catalog.names.get(&id).map(ToString::to_string),
                 in_metadata: catalog.has_topic(id),
+                is_trashed: catalog.is_trashed(id),
                 segments: segments.into_iter().collect(),
             })
             .collect();

@@ -111,6 +111,9 @@ impl Recovery {
                           and so are the topics of any vnode that it did not host";
             add("cluster_state", detail.to_owned());
         }
+        if catalog.cluster.tier().location.is_some() {
+            add("tier", "uploads and backups, which stop until you run `malachi tier take-over`".to_owned());
+        }
         for vnode in catalog.absent_vnodes() {
             add(
                 "vnode",
@@ -151,7 +154,8 @@ impl Recovery {
             }
             self.records += records;
             problems.iter().for_each(|problem| add("damage", format!("{segment}: {problem}")));
-            for gap in gaps {
+            let has_location = self.data.catalog.cluster.tier().location.is_some();
+            for gap in gaps.iter().filter(|gap| gap.cause != Cause::Remote || !has_location) {
                 add(
                     if gap.cause == Cause::Damaged { "damage" } else { "no_replica" },
                     format!("{segment}: {gap}"),

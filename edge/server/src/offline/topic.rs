@@ -40,6 +40,8 @@ pub enum Cause {
     Missing,
     /// Nothing says that this node should have the records.
     NotLocal,
+    /// The location has the records, and this node need not.
+    Remote,
     /// This node does not know whether their Kafka transaction commits.
     OpenTransaction,
 }
@@ -62,6 +64,7 @@ impl Cause {
             Self::Damaged => "damaged",
             Self::Missing => "missing",
             Self::NotLocal => "not_local",
+            Self::Remote => "remote",
             Self::OpenTransaction => "open_transaction",
         }
     }
@@ -412,11 +415,9 @@ impl NodeData {
         }
         let Some(mut reached) = reached else { return };
         if let Some(end) = sealed_end.filter(|end| reached < *end) {
-            report.add_gap(
-                if is_assigned { Cause::Missing } else { Cause::NotLocal },
-                Some(reached),
-                Some(end),
-            );
+            let elsewhere =
+                if listed.is_some_and(Segment::is_uploaded) { Cause::Remote } else { Cause::NotLocal };
+            report.add_gap(if is_assigned { Cause::Missing } else { elsewhere }, Some(reached), Some(end));
             reached = end;
         }
         // After corruption the broker skips as many offsets as the segment could have held. That distance

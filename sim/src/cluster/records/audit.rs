@@ -97,6 +97,8 @@ impl World {
         let locations = record_locations(&disks, request);
         let empty = BTreeMap::new();
         let count = u32::try_from(self.records.model.count(request)).unwrap_or(u32::MAX);
+        let needs_no_replica =
+            |record| self.records.model.is_dropped(record) || self.tiering.evicted.contains(&record);
         for index in 0..count {
             let record = (request, index);
             let found = locations.get(&record).unwrap_or(&empty);
@@ -109,16 +111,13 @@ impl World {
                 };
                 let exempt =
                     replicas.iter().filter(|id| self.is_exempt(**id, *segment) || is_rebuilding(**id));
-                let quorum = ack_count(replicas.len());
-                !replicas.is_empty() && nodes.len() + exempt.count() >= quorum
+                !replicas.is_empty() && nodes.len() + exempt.count() >= ack_count(replicas.len())
             });
-            segments::on_a_quorum(
-                record_label(record),
-                has_quorum || self.records.model.is_dropped(record),
-                || format!("{found:?}"),
-            )?;
+            segments::on_a_quorum(record_label(record), has_quorum || needs_no_replica(record), || {
+                format!("{found:?}")
+            })?;
         }
-        if !(0..count).any(|index| self.records.model.is_dropped((request, index))) {
+        if !(0..count).any(|index| needs_no_replica((request, index))) {
             let stored = batches_of(&disks, request);
             ensure(self.records.returned.iter().all(|batch| stored.contains(batch)), "OFFSET", || {
                 format!("produce {request} returned {:?}, but is in {stored:?}", self.records.returned)
@@ -314,7 +313,7 @@ impl World {
                 // copy.
                 let is_void =
                     end == listed.start && !listed.replicas.iter().any(|id| self.nodes.contains_key(id));
-                if is_void || self.records.loss.destroyed.contains(&segment) {
+                if is_void || listed.is_evicted() || self.records.loss.destroyed.contains(&segment) {
                     continue;
                 }
                 if let Some(problem) = repair::under_replicated(segment, &listed.replicas, target) {

@@ -28,6 +28,7 @@ pub(super) struct Reader {
     inbox: Inbox,
     /// The node of the latest fetch.
     node: NodeId,
+    sent_at: u64,
     pub(super) progress: Progress,
     /// A fetch is awaiting its reply.
     pub(super) in_flight: bool,
@@ -47,6 +48,7 @@ impl Reader {
             poller: Poller::new(Outage::new(Duration::MAX, 0), None),
             inbox: Inbox::new(Config::new(&super::topic_name(topic))),
             node: NodeId(0),
+            sent_at: 0,
             progress: Progress::default(),
             in_flight: false,
             pinned_node: None,
@@ -90,7 +92,7 @@ impl World {
         let max = [1, 7, 100, 100][rng.random_range(0..4)];
         let max = if self.records.is_draining { 300 } else { max };
         let reader = &mut self.records.readers[index];
-        (reader.in_flight, reader.node) = (true, id);
+        (reader.in_flight, reader.node, reader.sent_at) = (true, id, self.clock.now);
         reader.known_backlog = known_backlog;
         reader.unread =
             self.records.model.required(reader.topic).difference(&reader.progress.seen).next().copied();
@@ -112,13 +114,16 @@ impl World {
     ) -> Result<(), Violation> {
         self.clock.log(|| format!("node {id} replies to reader {index}: {}", summarize(reply)));
         let may_skip = self.records.loss.is_enabled();
-        if may_skip {
+        if may_skip || self.records.has_undeletes {
             // The fetch may have skipped records that expired in this same step.
             self.check_node(id)?;
         }
         let reader = &mut self.records.readers[index];
         reader.last_reply = format!("node {id}: {}", summarize(reply));
+        let was_trashed = self.tiering.trashed_until.get(&reader.topic) >= Some(&reader.sent_at);
         match reply {
+            // The protocol's answer for a topic that does not exist is an empty page.
+            Reply::Fetched(_) if was_trashed => Ok(()),
             Reply::Fetched(fetched) => {
                 let known_backlog = reader.known_backlog.take().filter(|_| fetched.count == 0 && !may_skip);
                 recovery::check_empty_page(format_args!("reader {index} on node {id}"), known_backlog)?;

@@ -46,6 +46,9 @@ impl World {
             self.wait_for(|world| Ok(world.constraint_blocker()))?;
             (factor, self.records.slowdown) = (1, 1);
         }
+        if self.options.is_tiered {
+            self.await_tiering(Self::find_backlog)?;
+        }
         // In addition to the existing readers, read each topic from the start on every node.
         for topic in 0..self.records.topics.len() {
             for id in self.ids() {

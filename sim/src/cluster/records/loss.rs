@@ -23,7 +23,7 @@ use crate::invariants::Violation;
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct Loss {
     /// The retention limit per range, in runs where records expire.
-    bytes_max: Option<u64>,
+    pub(super) bytes_max: Option<u64>,
     /// Set in runs where records expire by age instead, and clocks jump.
     pub(in crate::cluster) clocks: Option<Clocks>,
     /// Set in the `histories` world, where ranges change all the time and records expire at this age.
@@ -86,7 +86,7 @@ impl Loss {
         let is_expired = |(segment, (end, _)): &(&SegmentId, &(Offset, _))| {
             state.is_range_removed(segment.range)
                 || state.range(segment.range).is_some_and(|range| range.sealed_end >= *end)
-                    && state.segment(**segment).is_none()
+                    && state.segments_of(segment.range).next().is_none_or(|(_, first)| first.start >= *end)
         };
         let expired: Vec<SegmentId> =
             self.sealed.iter().filter(is_expired).map(|(segment, _)| *segment).collect();

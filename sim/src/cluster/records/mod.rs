@@ -36,6 +36,7 @@ mod segment_history;
 mod sick_node;
 pub(super) mod sockets;
 pub(super) mod targeted_faults;
+pub mod tiering;
 pub mod verdicts;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -158,6 +159,8 @@ pub(super) struct Records {
     /// For each sealed segment at the last full audit: its complete replicas and the first node in its
     /// replica set.
     complete: BTreeMap<SegmentId, (BTreeSet<NodeId>, Option<NodeId>)>,
+    /// The operator deletes the topics, and undeletes them.
+    has_undeletes: bool,
     /// The heal phase has begun and the random workload produces no more records.
     is_draining: bool,
     /// Multiplier for client pauses, raised once clients only wait for sessions to expire.
@@ -193,6 +196,7 @@ impl Default for Records {
             verified_at: BTreeMap::new(),
             write_failed: BTreeSet::new(),
             complete: BTreeMap::new(),
+            has_undeletes: false,
             is_draining: false,
             slowdown: 1,
             is_closed: false,
@@ -374,6 +378,7 @@ impl World {
     fn is_plain(&self) -> bool {
         let records = &self.records;
         !self.is_scenario
+            && !self.options.is_tiered
             && !records.has_groups()
             && !records.kafka.is_enabled()
             && !records.loss.is_enabled()

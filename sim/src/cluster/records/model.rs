@@ -118,6 +118,13 @@ impl Model {
         self.requests.get(&id.0).filter(|sent| sent.outcome == Some(Outcome::Acked)).map(|sent| sent.topic)
     }
 
+    /// An acknowledged record that `ids` lacks, although it has a later one of the same key.
+    pub(super) fn find_hole(&self, ids: &BTreeSet<RecordId>) -> Option<RecordId> {
+        self.acknowledged.values().find_map(|of_key| {
+            of_key.iter().rev().skip_while(|id| !ids.contains(id)).find(|id| !ids.contains(id)).copied()
+        })
+    }
+
     /// Counts the records that were acknowledged or read, and not dropped.
     pub(super) fn required_count(&self) -> usize {
         self.required.values().map(BTreeSet::len).sum()

@@ -59,7 +59,7 @@ pub(super) fn three_node_world(seed: u64, options: Options) -> World {
 
 impl World {
     /// Advances time until `condition` holds, for at most 30 s.
-    fn wait_until(
+    pub(super) fn wait_until(
         &mut self,
         description: &str,
         condition: impl Fn(&mut Self) -> bool,
@@ -76,7 +76,7 @@ impl World {
     }
 
     /// Sends `requests` produce requests sequentially and requires each to be acknowledged.
-    fn produce_acked(&mut self, via: NodeId, requests: usize) -> Result<(), Violation> {
+    pub(super) fn produce_acked(&mut self, via: NodeId, requests: usize) -> Result<(), Violation> {
         for _ in 0..requests {
             let before = self.summary.records_acknowledged;
             self.produce_on(via, 0)?;

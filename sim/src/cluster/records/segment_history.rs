@@ -164,16 +164,23 @@ impl World {
                 changes.push(Change::ReplicasRemoved(segment, listed.clone(), before.replicas));
             }
         }
+        let tiered = self.options.is_tiered.then(|| state.clone());
         for (segment, record_ids) in self.records.loss.take_expired(state) {
             if !record_ids.is_empty() {
                 self.check_expiry_time(segment)?;
+                self.audit_expired(segment)?;
             }
             self.mark_dropped(segment, record_ids);
         }
         self.check_placements(&placed)?;
         for change in changes {
             match change {
+                // `audit_rows` checks evictions, folds and unfolds.
+                Change::Sealed(_, listed) | Change::ReplicasRemoved(_, listed, _) if listed.is_evicted() => {}
                 Change::Sealed(segment, listed) => {
+                    if tiered.is_some() {
+                        self.remember_batches(segment, &listed)?;
+                    }
                     self.audit_seal(segment, &listed)?;
                     self.audit_compacted(segment, &listed)?
                 }
@@ -185,7 +192,7 @@ impl World {
                 }
             }
         }
-        Ok(())
+        tiered.map_or(Ok(()), |state| self.audit_rows(group, &state))
     }
 }
 
@@ -204,7 +211,8 @@ fn check_segment_chains(state: &Vnode) -> Result<(), Violation> {
                 let mut distinct = listed.replicas.clone();
                 distinct.sort_unstable();
                 distinct.dedup();
-                let is_set = distinct.len() == listed.replicas.len() && !distinct.is_empty();
+                let is_set = distinct.len() == listed.replicas.len()
+                    && (!distinct.is_empty() || listed.remote.is_some());
                 ensure(is_set, "INV-29", || {
                     format!("{segment} has the invalid replica set {:?}", listed.replicas)
                 })?;

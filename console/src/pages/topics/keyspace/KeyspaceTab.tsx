@@ -76,6 +76,13 @@ export function KeyspaceTab() {
             hint={total.exact ? "retained" : "or more: a primary did not answer"}
           />
           <Stat label="Size" value={formatBytes(total.bytes)} hint="of one replica" />
+          {setup?.remote_bytes != null && (
+            <Stat
+              label="Remote"
+              value={formatBytes(setup.remote_bytes)}
+              hint={`${formatBytes(setup.local_bytes)} local`}
+            />
+          )}
         </Stats>
       )}
       <Panel

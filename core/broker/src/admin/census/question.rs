@@ -11,7 +11,7 @@ use wire::response::TopicSummary;
 
 use crate::admin::group_offsets::{self, OffsetsQuestion};
 use crate::admin::kafka::{directory, topic_ids};
-use crate::admin::{inspect, overview, page, settings, text};
+use crate::admin::{inspect, overview, page, settings, text, trash};
 use crate::api::overview::Listing;
 use crate::api::session::Session;
 use crate::auth;
@@ -32,7 +32,7 @@ pub(crate) enum Question {
         after: Str,
         max: u32,
     } = 1,
-    /// The policies that topics are bound to.
+    /// The policies that topics are bound to. Those of trashed topics are the keys of `rows`.
     Policies = 2,
     Usage {
         node: NodeId,
@@ -61,6 +61,7 @@ pub(crate) enum Question {
     Offsets(OffsetsQuestion) = 40,
     /// Rows of the HTTP API's lists. Release 0.2 declines it.
     Listing(Listing) = 57,
+    Trash(trash::Query) = 170,
     /// Whether each vnode's topics have changed. Only Kafka requests ask this and the later questions.
     Digests = 30,
     /// A page of topics with their partitions.
@@ -103,6 +104,8 @@ pub(super) struct Progress {
     offsets: group_offsets::Progress,
     listing: directory::Listing,
     rows: overview::RowScan,
+    /// Present once the live topics are done.
+    trash: Option<Scan<trash::Key>>,
 }
 
 impl Question {
@@ -120,6 +123,7 @@ impl Question {
                 | Self::Groups { .. }
                 | Self::Lowered { .. }
                 | Self::Listing(_)
+                | Self::Trash(_)
                 | Self::Offsets(OffsetsQuestion::Groups(..))
         )
     }
@@ -165,25 +169,53 @@ impl Question {
             Self::Listing(listing) => {
                 return progress.rows.step(ctx, state, listing, budget, &mut found.rows);
             }
+            Self::Trash(query) => {
+                return query.step(
+                    ctx,
+                    state,
+                    progress.trash.get_or_insert_default(),
+                    budget,
+                    &mut found.rows,
+                );
+            }
             Self::Policies => {
                 let rows = |last| topics("", last);
-                return progress.topics.step(budget, rows, |_, (_, topic)| {
-                    found.names.extend(topic.policy.as_ref().map(|name| text(name.as_str())));
-                    Visit::Cost(1)
-                });
+                let has_live = progress.trash.is_some()
+                    || progress.topics.step(budget, rows, |_, (_, topic)| {
+                        found.names.extend(topic.policy.as_ref().map(|name| text(name.as_str())));
+                        Visit::Cost(1)
+                    });
+                let rows = |last| trash::rows_after(state, last);
+                return has_live
+                    && progress.trash.get_or_insert_default().step(budget, rows, |_, topic| {
+                        found
+                            .rows
+                            .extend(topic.policy.as_ref().map(|name| (text(name.as_str()), Bytes::new())));
+                        Visit::Cost(1)
+                    });
             }
             Self::Lowered { name, json } => {
                 let Ok(policy) = settings::parse_policy(json) else { return true };
                 let rows = |last| topics("", last);
-                return progress.topics.step(budget, rows, |_, (id, topic)| {
-                    if topic.policy.as_ref() == Some(name)
-                        && settings::lowered_by(ctx, topic, &policy) != Bounds::NONE
-                        && inspect::summary(state, id, topic).segments > 0
-                    {
-                        found.names.insert(text(topic.name.as_str()));
-                    }
-                    Visit::Cost(1)
-                });
+                let has_live = progress.trash.is_some()
+                    || progress.topics.step(budget, rows, |_, (id, topic)| {
+                        if topic.policy.as_ref() == Some(name)
+                            && settings::lowered_by(ctx, topic, &policy) != Bounds::NONE
+                            && inspect::summary(state, id, topic).segments > 0
+                        {
+                            found.names.insert(text(topic.name.as_str()));
+                        }
+                        Visit::Cost(1)
+                    });
+                let rows = |last| trash::rows_after(state, last);
+                return has_live
+                    && progress.trash.get_or_insert_default().step(budget, rows, |(_, id), topic| {
+                        if topic.policy.as_ref() != Some(name) {
+                            return Visit::Cost(1);
+                        }
+                        found.rows.extend(settings::loss_in_trash(ctx, state, id, &policy));
+                        Visit::Cost(1 + state.topic_totals(id).0)
+                    });
             }
             Self::Usage { node } => {
                 found.summaries.entry(vnode).or_insert_with(|| state.into());

@@ -22,7 +22,7 @@ pub(super) fn gap_facts(view: &View<'_>, id: RangeId, from: Offset) -> Facts {
             let records = end.since(entry.start);
             return Some(format!("{records} record(s) in segment {seq}: its nodes were removed"));
         }
-        let is_only_here = entry.replicas == [view.ctx.rt.config.node];
+        let is_only_here = entry.remote.is_none() && entry.replicas == [view.ctx.rt.config.node];
         if end > entry.start && is_only_here && view.ctx.replicas.local(segment).is_none() {
             let (records, node) = (end.since(entry.start), view.local_name());
             return Some(format!("{records} record(s) in segment {seq}: its files are missing on {node}"));
@@ -58,6 +58,7 @@ pub(super) fn cause_of_stopped_reads(view: &View<'_>, id: RangeId, from: Offset)
     }
     let unreadable = view.ctx.meta.state_for(id.topic).segments_of(id).find(|(segment, entry)| {
         entry.end() > Some(from.max(entry.start))
+            && entry.remote.is_none()
             && entry.replicas == [view.ctx.rt.config.node]
             && view.ctx.replicas.local(*segment) == Some(Status::Unreadable)
     });
@@ -68,8 +69,17 @@ pub(super) fn cause_of_stopped_reads(view: &View<'_>, id: RangeId, from: Offset)
         );
         return Some(Cause::stalled("only_replica_failed", text, REBUILD_META));
     }
+    if let Some((offset, error)) = view.ctx.replicas.remote.last_failure(id)
+        && offset >= from
+    {
+        let text =
+            format!("consumers wait for the object store at offset {offset} of range {range}: {error}");
+        let next = "make the store reachable, or restore the object; see `malachi tier status`";
+        return Some(Cause::stalled("remote_read_failed", text, next));
+    }
     let is_unreachable = |entry: &Segment| {
         entry.end().is_some_and(|end| end > from.max(entry.start))
+            && entry.remote.is_none()
             && !entry.replicas.iter().any(|node| view.is_up(*node))
             && !view.ctx.are_replicas_removed(entry)
     };

@@ -19,6 +19,7 @@ mod kafka_group;
 mod node;
 mod range;
 mod range_facts;
+mod tier;
 mod transaction;
 mod view;
 

@@ -222,7 +222,8 @@ fn cause_of_node(
     }
     let unreachable = view.unreachable_nodes();
     if unreachable.is_empty() {
-        return Cause::progressing("alive", "the node is healthy", "no action needed");
+        let healthy = || Cause::progressing("alive", "the node is healthy", "no action needed");
+        return super::tier::tier_cause(view).unwrap_or_else(healthy);
     }
     let text = format!("the node works, but does not reach {}", view.node_names(unreachable));
     Cause::progressing("alive", text, "run `malachi explain node` on the nodes that it does not reach")

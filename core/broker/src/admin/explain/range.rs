@@ -44,6 +44,7 @@ struct SealQuorum {
 /// Explains a range from local state.
 pub(super) fn explain_range(view: &View<'_>, id: RangeId) -> Explanation {
     let mut facts = facts_of_range(view, id);
+    facts.extend(super::tier::describe_tiers(view, id).map(|text| ("tiers", text)));
     if let Some(cause) = cause_of_closing(view, id.topic) {
         return view.conclude(cause, facts);
     }

@@ -115,6 +115,7 @@ impl View<'_> {
         }
         facts.extend(self.describe_foreign(local).map(|text| ("foreign_cluster", text)));
         facts.extend(clock_facts(self));
+        facts.extend(super::tier::tier_facts(self));
         let unloaded: Vec<String> = self.ctx.meta.unloaded_vnodes().map(group_name).collect();
         if !unloaded.is_empty() {
             let text = format!("{} serves no topics of {}", self.node_name(local), join_names(&unloaded));

@@ -25,7 +25,7 @@ use crate::auth;
 use crate::context::Context;
 use crate::deferred::Freshness;
 use crate::metadata::{Catalog, brokers, placement_rules, topic_settings};
-use crate::runtime::tags::admin::Closure;
+use crate::runtime::tags::admin::Deletion;
 
 /// Kafka's list of ACLs has no pages.
 const GRANTS_LISTED_MAX: usize = 100_000;
@@ -53,7 +53,7 @@ impl Admin {
             Request::TopicNames(topics) => self.topic_ids.resolve(ctx, &mut self.census, id, session, topics),
             Request::DeleteTopic(name, topic) => {
                 ctx.meta.topic_by_name(&name).filter(|(it, _)| *it == topic).ok_or(Reason::NoSuchTopic)?;
-                topics::delete(ctx, id, &Some(text(name.as_str())), Closure::Delete)
+                topics::delete(ctx, id, &Some(text(name.as_str())), Deletion::default())
             }
             Request::Settings { topic, .. } => {
                 let row = ctx.meta.topic_by_name(&topic).filter(|(_, row)| row.state != TopicState::Deleting);
@@ -189,7 +189,7 @@ fn log_dir(ctx: &Context, session: &Session, after: Option<SegmentId>, space: Op
     let page: Vec<_> = ctx.replicas.store().replicas_after(after).take(max).collect();
     let replica = |(SegmentId { range, .. }, status): &(SegmentId, Status)| {
         let (state, Status::Present(extent)) = (ctx.meta.state_for(range.topic), status) else { return None };
-        let topic = state.topic(range.topic)?;
+        let topic = state.live_topic(range.topic)?;
         let partition = topic.partitions_in(state.range(*range)?.span).next()?;
         let is_visible = auth::can_access_topic(ctx, session, topic.name.as_str().as_bytes());
         is_visible.then(|| (topic.name.clone(), partition.number, extent.bytes))

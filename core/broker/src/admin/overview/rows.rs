@@ -77,6 +77,7 @@ fn topic_row(ctx: &Context, state: &Vnode, id: TopicId, topic: &Topic) -> TopicR
         id,
         summary: inspect::summary(state, id, topic),
         kind: inspect::kind(topic),
+        remote: inspect::remote_bytes(&ctx.meta, state, id),
         age_ms_max: limits.age_max,
         bytes_max: limits.budgets.topic,
         range_bytes_max: limits.bytes_max,

@@ -19,7 +19,7 @@ mod survey;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use metadata::cluster::{ChangeNode, Command};
+use metadata::cluster::{ChangeNode, Command, TierChange, TierState};
 use peer::Message;
 use types::{Instant, NodeId, VnodeId};
 
@@ -158,6 +158,14 @@ fn apply(ctx: &mut Context, plan: &Plan) -> Result<(), Halt> {
         let change = ChangeNode { node, expected: ctx.meta.cluster().nodes_revision() };
         ctx.propose_cluster(&Command::RemoveNode { change, force: true }, ClusterProposal::Ignore);
         return Err(Halt::Waiting("the cluster Raft group has not removed the lost nodes".to_owned()));
+    }
+    // A forced vnode may have lost rows, whose uploads the sweep would delete.
+    let tier = ctx.meta.cluster().tier();
+    let may_sweep = matches!(tier.state, TierState::Owner | TierState::Closing | TierState::TakingOver);
+    if may_sweep && !plan.groups.contains_key(&CLUSTER) {
+        let fence = Command::ChangeTier { epoch: tier.epoch, change: TierChange::Fence };
+        ctx.propose_cluster(&fence, ClusterProposal::Ignore);
+        return Err(Halt::Waiting("the cluster Raft group has not stopped tiered storage".to_owned()));
     }
     let mut result = Ok(());
     for (group, (mark, state)) in &plan.groups {

@@ -112,6 +112,10 @@ impl Plan {
             );
             plan.summary.risks.push(("transaction", detail));
         }
+        if cluster.tier().location.is_some() {
+            let detail = "uploads and backups, which stop until you run `malachi tier take-over`";
+            plan.summary.risks.push(("tier", detail.to_owned()));
+        }
         for topic in unknown {
             let detail = format!("no metadata names topic {topic}; `malachi data export` reads its replicas");
             plan.summary.risks.push(("set_aside", detail));
@@ -179,11 +183,11 @@ impl Plan {
     }
 
     fn assess_topics(&mut self, vnode: &Vnode) {
-        for (topic, row) in vnode.topics() {
+        for (topic, row) in vnode.topics().chain(vnode.trash_from(None)) {
             let (mut absent, mut open) = (0, 0);
             for (_, segment) in vnode.ranges_of(topic).flat_map(|(range, _)| vnode.segments_of(range)) {
                 let gone = segment.replicas.iter().filter(|node| self.gone.contains(node)).count();
-                if gone == segment.replicas.len() {
+                if gone == segment.replicas.len() && !segment.is_uploaded() {
                     absent += 1;
                 } else if segment.is_active() && gone >= quorum::ack_count(segment.replicas.len()) {
                     open += 1;

@@ -337,6 +337,15 @@ impl LagTracker {
                 row.scanned_to = from.min(row.backlog.partial.end);
                 continue;
             }
+            // Periodic surveys of an abandoned group must not keep downloading.
+            if measurement.requester == LagRequester::Survey
+                && next == NextRead::AppendTime(offset)
+                && !measurement.is_sparse
+                && deps.ctx.meta.segment(segment).is_some_and(|row| row.is_evicted())
+            {
+                row.abandon();
+                continue;
+            }
             measurement.reads_left -= 1;
             let local = deps.ctx.rt.config.node;
             let replica = deps.ctx.next_read_replica(segment, from, &[]).unwrap_or(local);
@@ -377,6 +386,8 @@ impl LagTracker {
         }
         if (row.scanned_to, row.backlog.empty.end) > before
             || row.oldest.is_some() && row.next() == NextRead::Done
+            // The offset is in another row now.
+            || !deps.ctx.meta.contains_segment(segment)
         {
             row.tried.clear();
         } else {

@@ -175,6 +175,7 @@ mod tests {
                 replicas: vec![NodeId(1)],
                 opened_at: WallTime((n + 1) * 1000),
                 state,
+                remote: None,
             }
         };
         (0..=sealed_count).map(segment).collect()

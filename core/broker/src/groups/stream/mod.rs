@@ -366,6 +366,7 @@ impl Streams {
             }
             None | Some(Reason::Unavailable) => Reason::Overloaded,
             Some(reason @ (Reason::DataLoss | Reason::PositionBeyondEnd)) => reason,
+            Some(reason @ (Reason::ObjectStoreUnavailable | Reason::ObjectUnreadable)) => reason,
             Some(_) => Reason::Storage,
         };
         self.end_stream(deps, members, id, reason);

@@ -186,8 +186,10 @@ fn projection(vnode: &Vnode, chain: Chain<'_>, link: Link, from: Offset) -> Proj
 impl From<ReadError> for Error {
     fn from(error: ReadError) -> Self {
         match error {
-            ReadError::Unavailable | ReadError::Overloaded => Self::Unavailable,
-            ReadError::Storage => Self::Storage,
+            ReadError::Unavailable | ReadError::Overloaded | ReadError::Downloading => Self::Unavailable,
+            ReadError::Storage | ReadError::ObjectStoreUnavailable | ReadError::ObjectUnreadable => {
+                Self::Storage
+            }
             ReadError::BeyondEnd => Self::OutOfRange,
         }
     }

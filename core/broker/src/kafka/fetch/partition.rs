@@ -58,6 +58,8 @@ pub(super) enum State {
     Idle,
     /// A wake-up tells when to try again.
     Unavailable,
+    /// A wake-up follows the download, which outlives the fetch.
+    Downloading,
     /// Has more records than the reply can take.
     Full,
     Failed(Error),
@@ -72,7 +74,7 @@ pub(super) struct Read {
 
 impl State {
     pub(super) fn waits(self) -> bool {
-        matches!(self, Self::Idle | Self::Unavailable)
+        matches!(self, Self::Idle | Self::Unavailable | Self::Downloading)
     }
 }
 
@@ -139,6 +141,7 @@ struct Place {
 impl Partition {
     pub(super) fn new(asked: PartitionFetch, topic: usize, mut caller: Caller) -> Self {
         (caller.needs_whole_batches, caller.announces_end) = (true, !asked.continues);
+        caller.skips_downloads = true;
         let (state, frames) = (State::Unconfirmed, Frames::default());
         Self {
             asked,
@@ -177,7 +180,7 @@ impl Partition {
             State::Failed(error @ (Error::Unresolved | Error::Split)) => return Err(error),
             // The next fetch meets any error again.
             _ if self.next > asked.offset => {}
-            State::Idle | State::Full => {}
+            State::Idle | State::Full | State::Downloading => {}
             State::Queued | State::Reading(_) if self.next < bounds.end && !self.is_blocked => {}
             State::Failed(error) => return Err(error),
             _ => return Err(Error::Unavailable),
@@ -333,6 +336,10 @@ impl Partition {
                 return ControlFlow::Continue(());
             }
             Ok(Found::End) => State::Idle,
+            Err(ReadError::Downloading) => State::Downloading,
+            Err(error @ (ReadError::ObjectStoreUnavailable | ReadError::ObjectUnreadable)) => {
+                State::Failed(error.into())
+            }
             // The offset follows records that only the followers have fsynced.
             Err(ReadError::BeyondEnd) if self.next <= self.bounds.end => State::Idle,
             Ok(Found::OverBudget) if place.has_records => {

@@ -294,6 +294,7 @@ impl Scan {
                         }
                     }
                     deps.reader.finish(deps.ctx, deps.writer, caller, batches, None);
+                    self.skip_older(deps, *best);
                     ready!(deps.reader.pace(deps.ctx, caller.tag, decoded));
                 }
                 Found::Gap(gap) if gap.is_loss() && deps.ctx.rt.config.retention.stop_at_loss => {
@@ -310,6 +311,16 @@ impl Scan {
             }
         }
         Poll::Ready(Ok(false))
+    }
+
+    /// The location knows the largest timestamp of each block, and of each segment within a folded row.
+    fn skip_older(&mut self, deps: &mut Deps<'_>, best: Option<Listed>) {
+        let floor = self.goal.or(best.and_then(|best| best.timestamp)).unwrap_or(0);
+        let next =
+            deps.ctx.replicas.remote.skip_older(&deps.ctx.meta, self.segment.range, self.unread.start, floor);
+        if next > self.unread.start && !self.projection.uses_append_time {
+            (self.unread.start, self.summary) = (next, None);
+        }
     }
 
     fn examine(

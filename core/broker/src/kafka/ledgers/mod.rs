@@ -4,25 +4,29 @@
 //! - A range's primary, or else that leader, asks the coordinator about the oldest open transactions once they are
 //!   overdue. It aborts and logs those that the coordinator does not know, as after a restore or a forced recovery.
 //!   An outdated answer does no harm, because a marker ends only the transaction with its number.
+//! - After an undelete, it writes the markers whose outcomes the topic's row has stored.
 
 mod scan;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use metadata::vnode::TransactionKey;
 use peer::message::transaction::{Answer, Marker, Overdue};
 use types::transaction::OpenTransaction;
 use types::{GroupName, Instant, RangeId, TopicId};
 
 use super::Deps;
 use crate::api::action::LogEvent;
+use crate::api::event::{ConnectionId, RequestId};
 use crate::api::kafka::fetch::{ActiveProducer, Error};
 use crate::api::trace::Requester;
 use crate::context::Context;
+use crate::deferred::{Deferred, Freshness};
 use crate::metadata::Catalog;
 use crate::runtime::scan::{STEP_PAUSE, Scan};
-use crate::runtime::tags::Timer;
 use crate::runtime::tags::write::OverdueCall;
+use crate::runtime::tags::{Barrier, Scope, Timer};
 use crate::runtime::{CallResult, InternalEvent};
 use crate::write::placement::preferred_primary;
 use crate::write::{Writer, answer_of, ask_coordinator};
@@ -37,7 +41,7 @@ const QUESTIONS_PER_RANGE_MAX: usize = 32;
 /// Leaves most calls to coordinators for the confirmation of writes.
 const QUESTIONS_MAX: usize = 256;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Ledgers {
     pass: Scan<RangeId>,
     pub(crate) scans: scan::Scans,
@@ -45,6 +49,22 @@ pub(crate) struct Ledgers {
     blockers: BTreeMap<RangeId, Blocker>,
     questions: usize,
     last_marker: u64,
+    /// What the coordinator does not know may have ended during a deletion that this node has yet to see.
+    unknown: Deferred<(RangeId, OpenTransaction)>,
+}
+
+impl Default for Ledgers {
+    fn default() -> Self {
+        let (pass, scans, blockers) = Default::default();
+        Self {
+            pass,
+            scans,
+            blockers,
+            questions: 0,
+            last_marker: 0,
+            unknown: Deferred::new(Barrier::LostTransaction),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -102,10 +122,16 @@ impl Ledgers {
 
     fn watch(&mut self, Deps { ctx, writer, .. }: &mut Deps<'_>, range: RangeId) {
         let is_watched = ctx.serves_topic(range.topic)
+            && ctx.meta.is_range_active(range)
             && (ctx.meta.state_for(range.topic).active_segment(range).is_some() || scan::leads(ctx, range)
                 // That node explains an idle range.
                 || preferred_primary(ctx, range) == ctx.rt.config.node);
         let open = open_transactions(&ctx.meta, writer, range).filter(|_| is_watched).unwrap_or_default();
+        let stored = open.iter().filter_map(|it| stored_marker(&ctx.meta, range, *it));
+        for marker in Vec::from_iter(stored.take(QUESTIONS_MAX)) {
+            self.last_marker += 1;
+            writer.append_marker(ctx, range, marker, Requester::Overdue(self.last_marker));
+        }
         let known = self.blockers.remove(&range);
         let (Some(&transaction), ask_at) = (open.first(), ctx.rt.now.plus(OVERDUE_AFTER)) else { return };
         let mut blocker = known.filter(|it| it.transaction == transaction).unwrap_or(Blocker {
@@ -140,7 +166,6 @@ impl Ledgers {
     ) {
         self.questions -= 1;
         let (OpenTransaction { producer, epoch, number, .. }, mut owner) = (asked, None);
-        let mut is_lost = false;
         let marker = match answer_of(result) {
             Answer::Open { number: open, id, remaining_ms } if open == number => {
                 owner = Some((id, deps.ctx.rt.now.plus(Duration::from_millis(remaining_ms.into()))));
@@ -149,20 +174,54 @@ impl Ledgers {
             Answer::Ending(marker) if marker.number == number => Some(marker),
             Answer::Committed => Some(Marker { producer, epoch, number, is_commit: true }),
             Answer::Open { .. } | Answer::Ending(_) | Answer::NotIncluded => {
-                is_lost = true;
-                Some(Marker { producer, epoch, number, is_commit: false })
+                let (name, id) = (
+                    deps.ctx.meta.topic_name(range.topic),
+                    RequestId { connection: ConnectionId(u64::MAX), number: 0 },
+                );
+                // Otherwise a later pass asks again.
+                _ = name.is_some()
+                    && self.unknown.defer(deps.ctx, id, Freshness::Topic(name.as_deref()), (range, asked));
+                None
             }
             _ => None,
         };
         if let Some(blocker) = self.blockers.get_mut(&range).filter(|it| it.transaction == asked) {
             blocker.owner = owner;
         }
+        self.end(deps, (range, asked), marker, false);
+    }
+
+    pub(crate) fn on_barrier(&mut self, deps: &mut Deps<'_>, scope: Scope, confirmed: bool) {
+        for (_, (range, asked), is_fresh) in self.unknown.on_barrier(deps.ctx, scope, confirmed) {
+            let OpenTransaction { producer, epoch, number, .. } = asked;
+            if is_fresh && stored_marker(&deps.ctx.meta, range, asked).is_none() {
+                self.end(
+                    deps,
+                    (range, asked),
+                    Some(Marker { producer, epoch, number, is_commit: false }),
+                    true,
+                );
+            }
+        }
+    }
+
+    fn end(
+        &mut self,
+        deps: &mut Deps<'_>,
+        (range, asked): (RangeId, OpenTransaction),
+        marker: Option<Marker>,
+        is_lost: bool,
+    ) {
         let is_open = || {
             open_transactions(&deps.ctx.meta, deps.writer, range).is_some_and(|open| open.contains(&asked))
         };
         if let Some(marker) = marker.filter(|_| is_open()) {
             if is_lost {
-                deps.ctx.log(LogEvent::TransactionLost { range, producer, offset: asked.first });
+                deps.ctx.log(LogEvent::TransactionLost {
+                    range,
+                    producer: asked.producer,
+                    offset: asked.first,
+                });
             }
             self.last_marker += 1;
             deps.writer.append_marker(deps.ctx, range, marker, Requester::Overdue(self.last_marker));
@@ -183,6 +242,14 @@ impl Ledgers {
         let since = self.blockers.values().map(|it| it.transaction.since).min();
         Duration::from_millis(since.map_or(0, |since| ctx.rt.wall.0.saturating_sub(since.0)))
     }
+}
+
+/// The marker of a transaction that ended while its topic was deleted.
+fn stored_marker(meta: &Catalog, range: RangeId, open: OpenTransaction) -> Option<Marker> {
+    let OpenTransaction { producer, epoch, number, .. } = open;
+    let outcomes = &meta.state_for(range.topic).topic(range.topic)?.ext.deletions.outcomes;
+    let is_commit = *outcomes.get(&TransactionKey { producer, number })?;
+    Some(Marker { producer, epoch, number, is_commit })
 }
 
 /// A range's open transactions, oldest first. `None` if only another node or a scan can tell.

@@ -274,6 +274,12 @@ impl Pass {
                 (work.next, work.rewriter) = (from, Some(Rewriter::new(source)));
                 continue;
             };
+            // A folded row has no aborted records. Any other pass runs again once the row is unfolded.
+            if row.is_folded() && !self.only_aborts {
+                return Progress::Interrupted;
+            } else if row.is_folded() {
+                self.unreadable.insert(id);
+            }
             if self.unreadable.contains(&id) {
                 self.work().next = row.end().expect("it is sealed");
                 self.work().rewriter.iter_mut().for_each(Rewriter::skip);

@@ -44,7 +44,7 @@ impl Backlog {
     pub(crate) fn of(ctx: &Context, id: RangeId) -> Option<Self> {
         let vnode = ctx.meta.state_for(id.topic);
         let TopicExtension { settings, ledgers, .. } =
-            &vnode.topic(id.topic).filter(|it| !it.is_importing())?.ext;
+            &vnode.live_topic(id.topic).filter(|it| !it.is_importing())?.ext;
         // Otherwise they would reach the limit at which the topic refuses transactions.
         let has_many_aborts = ledgers.abort_count() >= ctx.rt.config.compaction.aborts_max;
         if !settings.is_compacted() {
@@ -65,9 +65,11 @@ impl Backlog {
         let stable_end = vnode.settled_transactions(id).map(|(end, _)| end);
 
         let (mut dirty_bytes, mut clean_bytes, mut rows_visited) = (0_u64, 0_u64, 0);
+        let mut is_folded = false;
         let (mut dirty, mut oldest) = (state.clean..state.clean, None);
         for (_, row) in vnode.segments_of(id) {
             let Some((end, sealed_at)) = row.end().zip(row.sealed_at()) else { break };
+            is_folded |= row.is_folded();
             let offsets = end.since(row.start.max(state.clean));
             if offsets > 0 {
                 if age(sealed_at) < lag_min || stable_end.is_some_and(|stable| end > stable) {
@@ -102,6 +104,8 @@ impl Backlog {
         let expiring = state.tombstones.iter().take_while(|(_, at)| age(*at) >= retention);
         let expire_below = expiring.last().map_or(state.expired, |(end, _)| *end);
         let is_due = !dirty.is_empty() || expire_below > state.expired || state.stall.is_some();
+        // The vnode leader unfolds the rows first.
+        let is_due = is_due && !is_folded;
         Some(Self { dirty_bytes, clean_bytes, dirty, expire_below, only_aborts: false, is_due, rows_visited })
     }
 
@@ -187,6 +191,7 @@ pub(super) fn should_merge(
         && bounds.read_age_max.is_none_or(|age| at.0.saturating_sub(first.opened_at.0) <= age / ROLL_DIVISOR)
         && last.lost() == 0
         && next.lost() == 0
+        && !next.is_folded()
         && before.0 <= next.opened_at.0.saturating_add(REWIND_MS)
 }
 
@@ -204,6 +209,10 @@ pub(crate) fn describe_stall(meta: &Catalog, stall: Stall) -> (String, &'static 
             ),
             "tombstones are kept until you restore a replica, or give up the segment's lost records with \
              `malachi topic alter TOPIC --set compaction.accept.loss=TOKEN`",
+        ),
+        Stall::Unreachable { segment } if meta.segment(segment).is_some_and(Segment::is_evicted) => (
+            format!("{} cannot be read from the object store", place(segment)),
+            "see `malachi tier status`, and the log of the vnode's leader",
         ),
         Stall::Unreachable { segment } => (
             format!("no replica of {} can be read", place(segment)),

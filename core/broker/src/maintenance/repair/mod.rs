@@ -372,7 +372,7 @@ fn roll_segments_on_draining_nodes(ctx: &mut Context, writer: &mut Writer, ids: 
 fn quarantine_scrub_failures(ctx: &mut Context, scrubber: &Scrubber) {
     let has_other_replicas = |segment: &SegmentId| {
         let entry = ctx.meta.segment(*segment);
-        entry.is_some_and(|entry| !entry.is_active() && entry.replicas.len() > 1)
+        entry.is_some_and(|entry| !entry.is_active() && entry.is_redundant())
     };
     let damaged = scrubber.damaged().filter(has_other_replicas);
     for segment in damaged.take(PASS_BATCH_MAX).collect::<Vec<_>>() {

@@ -22,7 +22,7 @@ use crate::api::action::LogEvent;
 use crate::api::maintenance_config::{self, ScrubResult};
 use crate::context::Context;
 use crate::read::Reader;
-use crate::replica::is_data_corruption;
+use crate::replica::{LOCATION, is_data_corruption};
 use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::maintenance::RepairIo;
 
@@ -206,7 +206,8 @@ impl PatchJob {
     fn hole_at(&self, ctx: &Context, damage: Damage) -> Option<Hole> {
         let (entry, end) = (ctx.meta.segment(self.segment)?, corrupt_end(damage, self.next)?);
         let end = end.min(entry.end().unwrap_or(end));
-        let untried = entry.replicas.iter().copied().filter(|node| *node != ctx.rt.config.node).collect();
+        let others = entry.replicas.iter().copied().filter(|node| *node != ctx.rt.config.node);
+        let untried = entry.remote.iter().map(|_| LOCATION).chain(others).collect();
         let position = (damage.offset == self.next).then_some(damage.position);
         Some(Hole { position, end, untried, lost_end: Some(end) })
     }

@@ -9,7 +9,7 @@ use super::rate_limit::RateLimit;
 use super::sealed_segment::{Progress, RepairJob};
 use super::{PASS_BATCH_MAX, REPAIR_QUEUE_MAX, REPAIRS_MAX};
 use crate::context::Context;
-use crate::metadata::placement_rules;
+use crate::metadata::{Catalog, placement_rules};
 use crate::runtime::scan::{STEP_PAUSE, Scan};
 use crate::runtime::tags::maintenance::RepairTimer;
 
@@ -98,7 +98,7 @@ impl RepairQueue {
         }
         let desired = placement_rules::replication_factor(&ctx.meta, segment.range.topic)
             .min(ctx.meta.cluster().nodes().count());
-        if job.complete_in_set() < desired {
+        if job.complete_in_set() < desired && !is_evicted(&ctx.meta, segment) {
             self.under_replicated.entry(segment).or_insert(ctx.rt.now);
         } else {
             self.under_replicated.remove(&segment);
@@ -169,10 +169,16 @@ fn prune_next<T>(
     let Some(scan) = running else { return };
     let (ids, is_finished) =
         scan.next_keys(ctx.rt.config.scan_batch_max, |rest| findings.range(rest).map(|(id, _)| *id));
-    for id in ids.into_iter().filter(|id| !is_led(ctx, *id) || !ctx.meta.contains_segment(*id)) {
+    let is_obsolete =
+        |id: &SegmentId| !is_led(ctx, *id) || !ctx.meta.contains_segment(*id) || is_evicted(&ctx.meta, *id);
+    for id in ids.into_iter().filter(is_obsolete) {
         findings.remove(&id);
     }
     running.take_if(|_| is_finished);
+}
+
+fn is_evicted(meta: &Catalog, segment: SegmentId) -> bool {
+    meta.segment(segment).is_some_and(metadata::vnode::Segment::is_evicted)
 }
 
 /// Whether this node is the fully caught-up leader of the segment's vnode.

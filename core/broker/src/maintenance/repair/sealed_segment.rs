@@ -12,12 +12,13 @@
 //!
 //! If a batch is intact nowhere, `with_gaps` counts a replica that has all the others as complete.
 
+mod sources;
 mod with_gaps;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use metadata::vnode::{Command, SetSegmentReplicas};
+use metadata::vnode::{Command, Segment, SetSegmentReplicas};
 use placement::balance::Move;
 use placement::rank::Item;
 use placement::repair as placement_repair;
@@ -26,6 +27,8 @@ use replication::sealing::BackfillResult;
 use storage::store::{Error, Reply, Request};
 use types::{Instant, NodeId, SegmentId, Term, VnodeId};
 
+pub(super) use self::sources::needs_replicas;
+use self::sources::stray_probe_targets;
 use super::backfill::{Backfill, BackfillPurpose};
 use super::failover::{create_replica_request, replica_status};
 use super::gap_copy::GapCopy;
@@ -38,12 +41,10 @@ use crate::api::repair_log::RepairLogEvent;
 use crate::api::trace::TraceEvent;
 use crate::context::Context;
 use crate::metadata::{nodes, placement_rules};
-use crate::replica::EPOCH_FIRST;
+use crate::replica::{EPOCH_FIRST, LOCATION};
 use crate::runtime::tags::maintenance::{MaintenanceProposal, RepairIo, RepairStep};
 use crate::runtime::{InternalEvent, ReplicaResponse};
 
-/// How many nodes outside the replica set each job probes for stray replicas.
-const STRAY_PROBES_MAX: usize = 8;
 /// Once a segment has been under-replicated for this long, a replica that keeps failing is moved to another
 /// node.
 const REPLACE_FAILING_AFTER: Duration = Duration::from_secs(30);
@@ -152,28 +153,18 @@ impl RepairJob {
         !self.targets.is_empty()
     }
 
-    /// Backfill sources, complete replicas first. A damaged replica is the last resort: every frame is
-    /// checksummed in transit, and a read that failed may succeed now.
-    fn sources(&self, target: NodeId) -> Vec<NodeId> {
-        let others = || self.conditions.keys().copied().filter(move |node| *node != target);
-        let best_first = [Condition::Complete, Condition::Repairable, Condition::Failed, Condition::Damaged];
-        best_first
-            .into_iter()
-            .flat_map(|condition| others().filter(move |node| self.is(*node, condition)))
-            .collect()
-    }
-
-    /// Probes the replicas. Returns `None` unless the segment is sealed.
+    /// Probes the replicas. Returns `None` unless the segment is sealed and should have some.
     pub(super) fn start(
         ctx: &mut Context,
         segment: SegmentId,
         planned_move: Option<Move>,
         under_replicated_since: Option<Instant>,
     ) -> Option<Self> {
-        let entry = ctx.meta.segment(segment)?;
+        let entry = ctx.meta.segment(segment).filter(|entry| needs_replicas(ctx, segment, entry))?;
         let expected = SealedExtent { base: entry.start, end: entry.end()?, bytes: entry.sealed_bytes() };
         let replicas = entry.replicas.clone();
         let others = stray_probe_targets(ctx, &replicas);
+        replicas.first().or(others.first())?;
         for node in replicas.iter().chain(&others) {
             ctx.request_replica(
                 *node,
@@ -228,6 +219,10 @@ impl RepairJob {
             RepairStep::Probe => return self.on_probed(ctx, limits, node, reply),
             RepairStep::Verify => return self.on_verified(ctx, limits, node, &reply),
             RepairStep::GapCopy => return self.on_gap_copy_reply(ctx, limits, node, reply),
+            RepairStep::Action if node == LOCATION => {
+                let Some(reply) = self.on_location_read(ctx, reply) else { return Progress::Waiting };
+                reply
+            }
             RepairStep::Action => {
                 // Other nodes start patching when they send such a reply.
                 if let ReplicaResponse::Store(Reply::Verified(report)) = &reply
@@ -252,6 +247,9 @@ impl RepairJob {
         self.backfill = None;
         // The nodes remove the replicas of a deleted segment. That is no failure, and must not be repaired.
         if ctx.meta.segment(self.segment).is_none() {
+            return Progress::Unresolved;
+        }
+        if !self.replicas.is_empty() && ctx.meta.segment(self.segment).is_some_and(Segment::is_evicted) {
             return Progress::Unresolved;
         }
         let (_, repair) = self.current.as_mut().expect("a repair outlives its actions");
@@ -319,7 +317,7 @@ impl RepairJob {
             set.sort_by_key(|node| !self.is(*node, Condition::Complete));
             return self.propose(ctx, set);
         }
-        let sources = self.sources(target);
+        let sources = self.sources(ctx, target);
         let repair = Repair::new(self.expected, target, sources, EPOCH_FIRST.next());
         let mut repair = if self.rebuilt.contains(&target) { repair.rebuild_in_place() } else { repair };
         let action = repair.start();
@@ -337,6 +335,7 @@ impl RepairJob {
                 (node, create_replica_request(&ctx.meta, segment, epoch, true))
             }
             RepairAction::Remove { node } => (node, Request::Delete { segment }),
+            RepairAction::Verify { node: LOCATION } => (LOCATION, self.read_from(self.expected.base)),
             RepairAction::Verify { node } => (node, Request::Verify { segment }),
             RepairAction::Seal { node } => (node, Request::Seal { segment, end, at: ctx.rt.wall }),
             RepairAction::Backfill { from, to, at, epoch } => {
@@ -479,7 +478,7 @@ impl RepairJob {
         // A segment that lost all its records before its seal has nothing to copy, and must not block a drain.
         let leaves_empty = self.expected.base == self.expected.end
             && self.replicas.iter().any(|node| !view.members.contains(node));
-        if !missing.is_empty() && (has_source || leaves_empty) {
+        if !missing.is_empty() && (has_source || leaves_empty || self.is_uploaded(&ctx.meta)) {
             self.tried.extend(missing.iter().copied());
             self.targets = missing.into();
             return self.repair_next_replica(ctx, limits);
@@ -527,8 +526,12 @@ impl RepairJob {
         let unverified = set.iter().copied().filter(|node| !self.verified.contains(node));
         // Even a corrupt or short replica may be the only one that has some batch intact.
         let drops_any = self.replicas.iter().any(|node| !set.contains(node));
+        // Nodes delete what a recall has rebuilt if it is cancelled, however briefly.
+        let is_recall = self.replicas.is_empty();
         let must_verify = |node: &NodeId| {
-            drops_complete || deletes_strays || (drops_any && self.is(*node, Condition::Complete))
+            drops_complete
+                || deletes_strays
+                || ((drops_any || is_recall) && self.is(*node, Condition::Complete))
         };
         let unverified: BTreeSet<NodeId> = unverified.filter(must_verify).collect();
         if !unverified.is_empty() {
@@ -614,7 +617,8 @@ impl RepairJob {
     fn propose(&mut self, ctx: &mut Context, set: Vec<NodeId>) -> Progress {
         let (segment, leadership) =
             (self.segment, ctx.raft.topic_leadership(&ctx.meta, self.segment.range.topic));
-        if leadership.is_some() && leadership != self.leadership {
+        let is_cancelled_recall = self.replicas.is_empty() && !ctx.meta.is_recalled(segment.range.topic);
+        if is_cancelled_recall || leadership.is_some() && leadership != self.leadership {
             return Progress::Unresolved;
         }
         self.proposed_set = Some(set.clone());
@@ -674,14 +678,4 @@ fn to_repair_reply(reply: ReplicaResponse, expected: SealedExtent) -> RepairRepl
         }
         _ => RepairReply::NoReply,
     }
-}
-
-/// A random subset of the connected nodes outside the set, so that all are eventually probed for stray
-/// replicas.
-fn stray_probe_targets(ctx: &mut Context, replicas: &[NodeId]) -> Vec<NodeId> {
-    let nodes = ctx.meta.cluster().nodes().map(|(node, _)| node);
-    let others: Vec<NodeId> =
-        nodes.filter(|node| !replicas.contains(node) && ctx.rt.liveness.is_up(*node)).collect();
-    let skip = (ctx.rt.random() as usize).checked_rem(others.len()).unwrap_or_default();
-    others.iter().cycle().skip(skip).take(others.len().min(STRAY_PROBES_MAX)).copied().collect()
 }

@@ -21,6 +21,7 @@ use types::{SegmentId, VnodeId};
 use super::REPAIR_QUEUE_MAX;
 use super::balance::{Plan, SUMMARY_AGE_MAX};
 use super::queue::RepairQueue;
+use super::sealed_segment::needs_replicas;
 use crate::context::Context;
 use crate::metadata::{nodes, placement_rules};
 use crate::runtime::InternalEvent;
@@ -87,6 +88,9 @@ impl Survey {
         let (meta, view) = (&ctx.meta, nodes::node_view(&ctx.rt, &ctx.meta));
         let mut rules_by_topic = BTreeMap::new();
         let mut needs_check = |id: SegmentId, entry: &Segment| {
+            if entry.is_evicted() {
+                return needs_replicas(ctx, id, entry);
+            }
             let (topic, set) = (id.range.topic, &entry.replicas);
             let (rules, rf) = rules_by_topic.entry(topic).or_insert_with(|| {
                 let rules = placement_rules::segment_rules(meta, topic);

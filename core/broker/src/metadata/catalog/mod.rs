@@ -29,6 +29,7 @@ use types::{NodeId, RaftIndex, RangeId, ResetEpoch, SegmentId, TokenRange, Topic
 
 use super::FIRST_VNODE;
 use super::cluster_settings::ClusterSettings;
+use super::retention_rules::{Bounds, is_tiered};
 use super::state_machine::StateMachine;
 use crate::api::config::Config;
 
@@ -117,7 +118,6 @@ impl Catalog {
         self.vnodes.values().map(StateMachine::state)
     }
 
-    #[cfg(any(test, feature = "test-hooks"))]
     pub(crate) fn vnode(&self, vnode: VnodeId) -> Option<&Vnode> {
         self.vnodes.get(&vnode).map(StateMachine::state)
     }
@@ -173,8 +173,9 @@ impl Catalog {
         at_owner.or_else(anywhere).or_else(in_transit)
     }
 
+    /// `None` for a trashed topic, whose name may belong to another.
     pub(crate) fn topic_name(&self, topic: TopicId) -> Option<Bytes> {
-        Some(Bytes::copy_from_slice(self.state_for(topic).topic(topic)?.name.as_str().as_bytes()))
+        Some(Bytes::copy_from_slice(self.state_for(topic).live_topic(topic)?.name.as_str().as_bytes()))
     }
 
     /// The topic's name for log messages, or its id if the topic is unknown.
@@ -372,4 +373,25 @@ impl Catalog {
 /// Hashes a topic name to its ring token.
 pub(super) fn token_of(name: &TopicName) -> u32 {
     KeyHash::Xxh32.of(name.as_str().as_bytes())
+}
+
+/// Tiered storage.
+impl Catalog {
+    /// Whether the topic's records belong in a location, even if the cluster may not write there now.
+    pub(crate) fn is_tiered(&self, topic: TopicId) -> bool {
+        self.state_for(topic).topic(topic).is_some_and(|topic| is_tiered(self.cluster(), topic))
+    }
+
+    pub(crate) fn is_recalled(&self, topic: TopicId) -> bool {
+        self.cluster().tier().location.is_some()
+            && self.state_for(topic).topic(topic).is_some_and(|topic| topic.ext.settings.is_recalled())
+    }
+
+    /// The node's byte limit deletes nothing of a topic that uses the location. Even with tiering off, the deletion
+    /// of a local segment would take all remote ones before it.
+    pub(crate) fn spare_tiered(&self, topic: TopicId, mut bounds: Bounds) -> Bounds {
+        let has_uploads = || self.state_for(topic).tier_totals(topic).remote_rows > 0;
+        bounds.budgets.node.take_if(|_| self.is_tiered(topic) || self.is_recalled(topic) || has_uploads());
+        bounds
+    }
 }

@@ -128,7 +128,7 @@ impl Catalog {
                 self.prune_in_transit(rt);
             }
             Reply::TopicDeleted { .. } => {
-                let live_topics: usize = self.vnodes().map(Vnode::topic_count).sum();
+                let live_topics: usize = self.vnodes().map(|it| it.topic_count() + it.trash_counts().0).sum();
                 if self.topics.len() > 2 * live_topics + DELETED_TOPICS_MAX {
                     let mut topics = std::mem::take(&mut self.topics);
                     topics.retain(|topic, owner| self.vnode_state(*owner).topic(*topic).is_some());
@@ -170,6 +170,8 @@ impl Catalog {
         self.on_topics_migrated_out(rt, vnode, before, &migrated);
         self.prune_in_transit(rt);
         if self.is_recovered() {
+            let trash = self.vnode_state(vnode).trash().filter(|(_, it)| before.live_topic(*it).is_some());
+            trash.for_each(|(_, topic)| self.report_if_trashed(rt, topic));
             rt.report_metadata(InternalEvent::SnapshotInstalled(vnode));
         }
     }
@@ -196,6 +198,7 @@ impl Catalog {
         }
         let before = self.topics.insert(topic, vnode);
         if self.is_recovered() && (was_in_transit || before.is_some_and(|before| before != vnode)) {
+            self.report_if_trashed(rt, topic);
             rt.report_metadata(InternalEvent::TopicMigrated(topic));
         }
     }
@@ -285,6 +288,12 @@ impl Catalog {
         }
     }
 
+    fn report_if_trashed(&self, rt: &mut Runtime, topic: TopicId) {
+        if self.state_for(topic).is_trashed(topic) {
+            rt.report_metadata(InternalEvent::TopicTrashed(topic, self.topic_display_name(topic).into()));
+        }
+    }
+
     fn on_topic_vanished(&self, rt: &mut Runtime, before: &Vnode, topic: TopicId) {
         if self.is_recovered() {
             let name = before.topic(topic).map(|row| row.name.as_str().to_owned().into());
@@ -319,7 +328,7 @@ impl Catalog {
 /// Whether `state` has every range and segment of `topic` that `known` has. Prevents the stale state of a
 /// former owner from rolling the topic back.
 fn is_at_least_as_recent(state: &Vnode, known: &Vnode, topic: TopicId) -> bool {
-    if state.topic(topic).map(|row| row.state) < known.topic(topic).map(|row| row.state) {
+    if state.topic(topic).map(Topic::life_stage) < known.topic(topic).map(Topic::life_stage) {
         return false;
     }
     let removed = |vnode: &Vnode| vnode.topic(topic).map_or(0, Topic::removed_ranges);

@@ -4,11 +4,13 @@
 //! - A position advances past a record only when that record is delivered, or reported as skipped.
 //! - A failed read leaves its position unchanged, and fails the fetch unless other ranges returned records.
 //! - A position enters a range's children only at the range's final end.
+//! - A range that is being downloaded delays no other, and never looks like the end.
 
 mod page;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::task::{Poll, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
 use types::cursor::{CursorMember, FIXED_TOKEN_BYTES_MAX, POSITION_TOKEN_BYTES_MAX, SpanPosition};
@@ -30,6 +32,8 @@ use crate::skips::SkipTracker;
 
 /// Generous allowance for the envelope and counts in a response.
 const OVERHEAD_BYTES: usize = 128;
+/// How long a read without records waits for the location.
+const DOWNLOAD_WAIT: Duration = Duration::from_secs(9);
 
 /// A read in progress: the consumer's positions and the records collected so far.
 #[derive(Debug)]
@@ -64,6 +68,8 @@ pub(crate) struct CursorRead {
     failed: Option<Reason>,
     /// Ranges that were unavailable on the last attempt.
     pub(super) unavailable: BTreeSet<RangeSeq>,
+    /// The keys of the positions that wait for the location, and since when.
+    downloads: BTreeMap<KeySpan, Instant>,
 }
 
 impl CursorRead {
@@ -100,6 +106,7 @@ impl CursorRead {
             lookup: None,
             failed: None,
             unavailable: BTreeSet::new(),
+            downloads: BTreeMap::new(),
         };
         read.rescan_all();
         read
@@ -118,8 +125,11 @@ impl CursorRead {
         {
             self.enter_added_partitions(&deps.ctx.meta);
         }
+        self.caller.skips_downloads = self.scan.until.is_none();
         while let Some((range, position)) = self.current().or_else(|| self.recheck()) {
-            match ready!(self.read_range(deps, range, position.next)) {
+            let found = ready!(self.read_range(deps, range, position.next));
+            let since = self.downloads.remove(&position.span).unwrap_or(deps.ctx.rt.now);
+            match found {
                 Ok(Found::Batches(batches)) => self.take_batches(deps, range, batches),
                 Ok(Found::Gap(gap)) => self.skip(deps.ctx, skips, gap),
                 Ok(Found::End) => self.next_position(),
@@ -135,11 +145,37 @@ impl CursorRead {
                     self.unavailable.insert(range.seq);
                     self.next_position();
                 }
+                Err(ReadError::Downloading | ReadError::ObjectStoreUnavailable)
+                    if self.caller.skips_downloads =>
+                {
+                    self.downloads.insert(position.span, since);
+                    self.caller.await_download();
+                    // A pass that keeps waiting for failed replicas repeats until it has an error.
+                    if since.plus(DOWNLOAD_WAIT) <= deps.ctx.rt.now {
+                        self.time_out_downloads(deps.ctx.rt.now);
+                    }
+                    self.next_position();
+                }
                 Err(ReadError::BeyondEnd) => self.abort(Reason::PositionBeyondEnd),
                 Err(error) => self.fail_range(reason_of(error)),
             }
         }
         Poll::Ready(())
+    }
+
+    /// Until when the read waits for the location, whatever wait the client has asked for.
+    pub(super) fn download_deadline(&self) -> Option<Instant> {
+        self.downloads
+            .values()
+            .max()
+            .filter(|_| !self.hit_filter_limit())
+            .map(|since| since.plus(DOWNLOAD_WAIT))
+    }
+
+    pub(super) fn time_out_downloads(&mut self, now: Instant) {
+        if self.download_deadline().is_some_and(|deadline| deadline <= now) {
+            self.failed.get_or_insert(Reason::ObjectStoreUnavailable);
+        }
     }
 
     fn read_range(
@@ -164,6 +200,9 @@ impl CursorRead {
                 more.then_some((RangeId { seq: at.range, ..range }, at.next, at.span))
             });
             deps.reader.prefetch(deps.ctx, deps.writer, &mut self.caller, rest_of_pass.skip(1));
+        } else if deps.ctx.meta.state_for(self.topic).is_trashed(self.topic) {
+            // The name was resolved before this node saw the deletion.
+            return Poll::Ready(Ok(Found::End));
         }
         result
     }
@@ -212,7 +251,9 @@ impl CursorRead {
     /// Whether there are records to deliver or a gap to report.
     pub(crate) fn has_news(&self) -> bool {
         !self.is_empty()
-            || (self.reports_gaps && (self.page.expired > 0 || self.page.lost > 0))
+            || (self.reports_gaps
+                && self.downloads.is_empty()
+                && (self.page.expired > 0 || self.page.lost > 0))
             || (self.lookup.is_some() && self.page.first_empty.is_some())
     }
 
@@ -220,6 +261,7 @@ impl CursorRead {
     pub(crate) fn failed(&self) -> Option<Reason> {
         let is_unavailable = |position: &SpanPosition| self.unavailable.contains(&position.range);
         let unavailable = !self.unavailable.is_empty() && self.positions.iter().any(is_unavailable);
+        let unavailable = unavailable || self.download_deadline().is_some();
         self.failed.or(unavailable.then_some(Reason::Unavailable))
     }
 
@@ -308,6 +350,7 @@ impl CursorRead {
         allowance.bytes_max = allowance.bytes_max.saturating_sub(added * POSITION_TOKEN_BYTES_MAX);
         self.index %= positions.len().max(1);
         (self.positions, self.keys) = (positions, None);
+        self.downloads.clear();
         self.rescan_all();
     }
 

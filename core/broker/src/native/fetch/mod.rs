@@ -173,7 +173,10 @@ impl Fetches {
                 fetch.read.rescan(deps.reader.woken_keys(wake));
                 return Some(Resumed::Read(fetch));
             }
-            (Pending::Polling(fetch), O::TimedOut) => self.finish_empty(deps, fetch),
+            (Pending::Polling(mut fetch), O::TimedOut) => {
+                fetch.read.time_out_downloads(deps.ctx.rt.now);
+                self.finish_empty(deps, fetch);
+            }
             _ => unreachable!("fetch {id:?} does not wait for {outcome:?}"),
         }
         None
@@ -233,8 +236,9 @@ impl Fetches {
 
 /// Until when a fetch that has found nothing waits, if it does.
 fn wait_deadline(deps: &Deps<'_>, ActiveFetch { read, deadline, .. }: &ActiveFetch) -> Option<Instant> {
-    let exists = deps.ctx.meta.state_for(read.topic).topic(read.topic).is_some();
+    let exists = deps.ctx.meta.state_for(read.topic).live_topic(read.topic).is_some();
     let deadline = match (read.caller.final_deadline(), read.failed()) {
+        (_, Some(Reason::Unavailable)) if read.download_deadline().is_some() => read.download_deadline()?,
         // An unreachable replica may come back before the deadline.
         (None, None | Some(Reason::Unavailable)) if exists && !read.hit_filter_limit() => *deadline,
         (Some(deadline), Some(Reason::Unavailable)) => {

@@ -14,19 +14,23 @@ use crate::runtime::tags::read::ReadTag;
 
 /// Bounds the memory of the tasks, and the wait of a snapshot behind them. Further reads decode on the core thread.
 const TASKS_MAX: usize = 16;
+/// A caller that discards most records could otherwise go through all cached blocks in one step.
+const UNINTERRUPTED_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 impl RangeReader {
-    /// Suspends a read whose first batch must be decoded.
+    /// Suspends a read whose first batch must be decoded, or whose caller has not waited for a long time.
     pub(super) fn decode(
         &mut self,
         ctx: &mut Context,
-        caller: &Caller,
+        caller: &mut Caller,
         result: ReadResult,
     ) -> Poll<ReadResult> {
         let mut batches = match result {
             Ok(Found::Batches(batches)) if !caller.needs_whole_batches && batches.needs_decoding() => batches,
+            Ok(Found::Batches(batches)) if caller.uninterrupted_bytes > UNINTERRUPTED_BYTES_MAX => batches,
             other => return Poll::Ready(other),
         };
+        caller.uninterrupted_bytes = 0;
         if self.decoding >= TASKS_MAX {
             batches.decode_ahead();
             return Poll::Ready(Ok(Found::Batches(batches)));

@@ -5,21 +5,24 @@
 //! - Readers also skip records if each replica lacks them or is missing, once a read barrier confirms the
 //!   replica set. The metadata keeps the segment, so files that an operator restores are served again.
 //! - A replica on a removed node lacks every record: the operator has declared it lost.
+//! - The location is the last source. It lacks only the records that its index lists as gaps.
 
 use std::collections::{BTreeSet, VecDeque};
 
+use metadata::vnode::Segment;
 use storage::format::batch::Batch;
 use storage::store;
 use storage::store::Damage;
 use types::{NodeId, Offset, SegmentId, limits};
 
 use super::RangeReader;
+use super::remote::location_error;
 use crate::api::action::LogEvent;
 use crate::context::Context;
 use crate::read::readahead::Key;
-use crate::replica::{is_data_corruption, storage_error};
+use crate::replica::{LOCATION, is_data_corruption, storage_error};
 use crate::runtime::tags::Barrier;
-use crate::runtime::tags::read::ReadIo;
+use crate::runtime::tags::read::{ReadError, ReadIo};
 use crate::runtime::{InternalEvent, ReplicaResponse};
 use crate::write::Writer;
 
@@ -61,6 +64,9 @@ pub(crate) enum StoreFailure {
     Store(store::Error),
     /// A replica that may have the records is unreachable.
     Unavailable,
+    /// The records are now read from the other tier.
+    Moved,
+    Location(ReadError),
     /// The records are corrupt or absent in every replica.
     Unrecoverable {
         /// The next readable offset.
@@ -104,6 +110,9 @@ impl RangeReader {
         if !all_replied || tried.may_recover {
             return None;
         }
+        if entry.remote.is_some() && !tried.nodes.contains(&LOCATION) {
+            return None;
+        }
         let (set, missing) = ((segment, entry.replicas.clone()), &mut self.missing_replicas);
         if (tried.absent == 0 && !tried.any_removed && tried.resumes.is_some())
             || missing.confirmed.contains(&set)
@@ -138,6 +147,10 @@ impl RangeReader {
         let deferred = std::mem::take(&mut missing.deferred).into_iter();
         let (failed, retried): (Vec<_>, _) = deferred.partition(|(segment, _)| failed == Some(*segment));
         for (segment, from) in retried {
+            if self.reads_location(ctx, segment) {
+                self.finish_store_read(ctx, writer, (segment, from), Err(StoreFailure::Moved));
+                continue;
+            }
             start_replica_read(ctx, segment, from, limits::READ_WINDOW_BYTES);
         }
         for key in failed {
@@ -155,6 +168,13 @@ impl RangeReader {
         response: ReplicaResponse,
     ) -> Option<Result<Vec<Batch>, StoreFailure>> {
         let key = (segment, from);
+        let remote = ctx.meta.segment(segment).and_then(|row| row.remote.as_deref().copied());
+        if replica == LOCATION
+            && let Some(error) = location_error(&response)
+        {
+            self.attempts.remove(&key);
+            return Some(Err(remote.map_or(StoreFailure::Moved, |_| StoreFailure::Location(error))));
+        }
         let failure = match response {
             ReplicaResponse::Store(store::Reply::Read(batches)) => {
                 self.attempts.remove(&key);
@@ -193,10 +213,15 @@ impl RangeReader {
         if let StoreFailure::Store(error) = &failure
             && replica == ctx.rt.config.node
             && !is_lagging
+            && !ctx.meta.segment(segment).is_some_and(Segment::is_evicted)
         {
             // Another replica will serve the read, but the operator should still learn of the local failure.
             ctx.log(LogEvent::ReadFailed { segment, offset: from, detail: error.to_string() });
             ctx.emit(InternalEvent::ReadFailed(segment));
+        }
+        // A gap in the upload is a loss only together with the failures of the replicas.
+        if next == LOCATION && remote.is_some_and(|remote| !remote.has_gaps) {
+            return Some(Err(self.fall_back(ctx, segment)));
         }
         self.attempts.insert(key, tried);
         let bytes_max = limits::READ_WINDOW_BYTES;

@@ -1,4 +1,4 @@
-//! Reads one range at one offset: from a cache, the local store or a peer.
+//! Reads one range at one offset: from a cache, the local store, a peer or the location.
 //!
 //! Invariants:
 //! - Only committed records are returned, and they start exactly at the requested offset.
@@ -10,6 +10,7 @@ pub(super) mod budget;
 mod decode;
 mod fallback;
 pub(super) mod prefetch;
+pub(super) mod remote;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -19,7 +20,7 @@ use std::task::Poll;
 use metadata::vnode::Segment;
 use storage::format::batch::Batch;
 use storage::store;
-use types::{Offset, RangeId, SegmentId, TopicId};
+use types::{Instant, Offset, RangeId, SegmentId, TopicId};
 
 use self::batches::{Batches, stored_bytes};
 use self::budget::ReadBudget;
@@ -64,7 +65,7 @@ impl Reader {
     /// After `Pending`, the caller's tag comes back once, and the caller repeats the call or cancels it. The
     /// result is thus judged by the bounds and the budget that hold when the caller takes it.
     ///
-    /// After `Unavailable`, the waits on the range are woken when it is worth another try.
+    /// After `Unavailable` or `Downloading`, the waits on the range are woken when it is worth another try.
     pub(crate) fn read(
         &mut self,
         ctx: &mut Context,
@@ -88,6 +89,12 @@ impl Reader {
         match &result {
             Poll::Pending => _ = self.ranges.suspended.insert(caller.tag, (at, None)),
             Poll::Ready(Err(ReadError::Unavailable)) => self.retry_later(ctx, range),
+            // No download starts while the cache is taken, so none may be there to wake the caller.
+            Poll::Ready(Err(ReadError::Downloading | ReadError::ObjectStoreUnavailable)) => {
+                ctx.rt
+                    .timers
+                    .set_earliest(ReadTimer::Download(range.topic), ctx.rt.now.plus(super::CACHE_TICK));
+            }
             Poll::Ready(Ok(Found::Gap(gap))) => {
                 assert!(at.from < gap.next && gap.next <= at.until, "{gap:?} is not within {at:?}");
             }
@@ -126,6 +133,8 @@ pub(super) struct RangeReader {
     /// The failures so far of each in-flight store read.
     attempts: BTreeMap<Key, FailedReplicas>,
     missing_replicas: MissingReplicas,
+    /// Until when each of these segments is read from the location although it has replicas.
+    fallbacks: BTreeMap<SegmentId, Instant>,
     readahead: Readahead,
     partial_batches: PartialBatchCache,
     budget: ReadBudget,
@@ -160,6 +169,7 @@ impl RangeReader {
             waiters: BTreeMap::new(),
             attempts: BTreeMap::new(),
             missing_replicas: MissingReplicas::default(),
+            fallbacks: BTreeMap::new(),
             readahead: Readahead::new(limits.read_cache_bytes),
             partial_batches: PartialBatchCache::new(limits.read_cache_bytes),
             budget: ReadBudget::new(limits),
@@ -289,7 +299,7 @@ impl RangeReader {
 
     fn at_end(&mut self, ctx: &mut Context, writer: &Writer, caller: &Caller, at: Target) -> Found {
         let Target { range, from, until } = at;
-        if caller.waits {
+        if caller.waits || caller.awaits_download {
             self.watermarks.poll_watermark(ctx, range);
         }
         let vnode = ctx.meta.state_for(range.topic);
@@ -352,6 +362,9 @@ impl RangeReader {
         if let Some(result) = self.cached_batches(ctx, writer, key, caller.needs_whole_batches) {
             return Poll::Ready(result);
         }
+        if self.reads_location(ctx, segment) {
+            return self.read_location(ctx, writer, caller, key);
+        }
         let is_new = !self.waiters.contains_key(&key);
         self.waiters.entry(key).or_default().push(caller.tag);
         if is_new {
@@ -409,6 +422,8 @@ impl RangeReader {
             }
             // The segment was deleted, or replaced by compaction.
             _ if !ctx.meta.contains_segment(segment) => return None,
+            StoreFailure::Moved => return None,
+            StoreFailure::Location(error) => Err(error),
             // The seal is about to record the loss, which the retry then reports.
             StoreFailure::Store(E::Damaged(_) | E::NoSuchSegment) if writer.is_recovering(segment) => {
                 ctx.emit(InternalEvent::ReadFailed(segment));

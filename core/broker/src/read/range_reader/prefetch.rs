@@ -179,6 +179,8 @@ impl RangeReader {
         if !self.waiters.contains_key(&key)
             && !self.readahead.contains(key)
             && self.readahead.has_room_for(bytes)
+            // The location has its own readahead, so that a hung store cannot fill this one.
+            && !self.reads_location(ctx, segment)
         {
             self.waiters.insert(key, Vec::new());
             self.readahead.on_started(key, bytes);

@@ -76,8 +76,11 @@ pub(crate) enum TopicChange {
     /// Creates or restores the topic.
     Create(TopicName),
     Close(TopicId, Closure),
+    Undelete(TopicId),
+    Purge(TopicName, TopicId),
     /// Changes the topic's settings, binding, pin or partition count.
     Configure,
+    Recall,
     /// One vnode learns of a changed policy. The request's proposals share whether any has failed.
     AnnouncePolicy(Arc<AtomicBool>),
     Split(RangeId),
@@ -114,10 +117,20 @@ pub(crate) struct PendingNodeChange {
     pub(crate) retried: bool,
 }
 
-/// Why a request ends all writes to a topic.
+/// Why a request waits until no node can write to a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Closure {
     Seal,
-    Delete,
-    ForceDelete,
+    Delete(Deletion),
+    /// Below machine version 3, the metadata shows only a seal, and there is no trash.
+    DeleteSealed(Deletion),
+    Undelete,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Deletion {
+    /// Goes on without the nodes that do not answer.
+    pub(crate) forces: bool,
+    /// Skips the trash.
+    pub(crate) purges: bool,
 }

@@ -8,6 +8,7 @@ pub(crate) enum MaintenanceTimer {
     RetentionSweep,
     RetentionStep,
     RangeRemoval,
+    Trash,
     ScrubPass,
     /// The scrubber's rate limit allows the next read.
     ScrubRead,
@@ -120,6 +121,7 @@ pub(crate) enum MaintenanceProposal {
     Compaction,
     FailoverSeal(SegmentId),
     DeleteTopic(TopicId),
+    Purge(TopicId),
     SetReplicas(SegmentId),
     /// Without a topic, deletes an empty segment that keeps a retired range.
     RemoveRanges(Option<types::TopicId>),
@@ -127,6 +129,6 @@ pub(crate) enum MaintenanceProposal {
     Merge([RangeId; 2]),
 }
 
-/// Asks a primary whether it knows that this topic is closed.
+/// Asks a primary whether it knows that this topic is closed, after this many undeletes.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct CloseRpc(pub(crate) TopicId);
+pub(crate) struct CloseRpc(pub(crate) TopicId, pub(crate) u64);

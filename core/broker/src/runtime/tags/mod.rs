@@ -54,6 +54,7 @@ by_owner! {
         Ledgers,
         EvictTopics,
         RestrictVnode,
+        Job(JobTag),
         Admin(admin::AdminTimer),
     }
 
@@ -66,6 +67,7 @@ by_owner! {
         Groups(groups::GroupsRpc),
         Close(maintenance::CloseRpc),
         Recovery,
+        Job(JobTag),
         Admin(admin::AdminRpc),
     }
 
@@ -78,6 +80,7 @@ by_owner! {
         Groups(groups::GroupsCall),
         KafkaGroups(kafka_groups::KafkaGroupsCall),
         Transactions(transactions::TransactionsCall),
+        Job(JobCall),
         Admin(admin::AdminCall),
     }
 
@@ -90,7 +93,15 @@ by_owner! {
         Groups(groups::GroupsIo),
         Maintenance(maintenance::MaintenanceIo),
         Recovery(types::SegmentId),
+        Job(JobTag),
         Admin(admin::AdminIo),
+    }
+
+    /// A request to a location.
+    #[derive(Clone, Copy, Debug)]
+    enum Object {
+        Read(u64),
+        Job(JobTag),
     }
 
     /// A proposal to a vnode.
@@ -107,6 +118,7 @@ by_owner! {
         Transactions(transactions::TransactionsProposal),
         Maintenance(maintenance::MaintenanceProposal),
         Control(control::ControlProposal),
+        Job(JobTag),
         Admin(admin::AdminProposal),
     }
 
@@ -116,8 +128,19 @@ by_owner! {
         Ignore,
         Auth(auth::AuthProposal),
         Control(control::ControlClusterProposal),
+        Job(JobTag),
         Admin(admin::AdminClusterProposal),
     }
+}
+
+/// Identifies a result that one of `tier`'s jobs waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct JobTag(pub(crate) u64);
+
+#[derive(Debug)]
+pub(crate) struct JobCall {
+    pub(crate) tag: JobTag,
+    pub(crate) timeout: std::time::Duration,
 }
 
 /// Identifies a call to a leader. Later calls have higher numbers.
@@ -131,6 +154,7 @@ pub(crate) enum Barrier {
     Retention,
     /// Local replicas are about to be compared with the metadata.
     OrphanGc,
+    Job(JobTag),
     /// This job is about to answer a census.
     Census(u64),
     /// Stale metadata could answer deferred fetches wrongly. The next three are alike.
@@ -147,6 +171,8 @@ pub(crate) enum Barrier {
     Transactions(Scope),
     /// Before a Kafka batch is refused as out of sequence.
     KafkaSequence(Scope),
+    /// Before a transaction is aborted as lost.
+    LostTransaction(Scope),
     /// Requests name an unknown topic or range.
     Name(Scope),
     /// Logins are about to read their users.
@@ -155,6 +181,8 @@ pub(crate) enum Barrier {
     Report(Scope),
     /// None of the listed replicas appears to have the requested records.
     ReplicaLookup,
+    /// The download with this number has not found its object.
+    Download(u64),
     /// A reply is about to report the end of a topic of this vnode.
     TopicEnd(VnodeId),
     /// The vnode may have lost its quorum.

@@ -86,6 +86,11 @@ pub(crate) enum ReadError {
     Overloaded,
     /// No replica could read the records.
     Storage,
+    /// The records are being downloaded. Only a caller that `skips_downloads` gets this.
+    Downloading,
+    ObjectStoreUnavailable,
+    /// The records are in an object that is missing or corrupt.
+    ObjectUnreadable,
     /// The offset is beyond the committed end, by metadata and a high watermark that are newer than the read.
     BeyondEnd,
 }
@@ -126,6 +131,8 @@ pub(crate) enum ReadTimer {
     Admit,
     /// Wakes the reads of unavailable ranges.
     RetryRanges,
+    /// Wakes the reads that wait for the location. A timer per range would cost time quadratic in their number.
+    Download(types::TopicId),
     /// Answers the peers' expired watermark polls.
     PeerPolls,
 }
@@ -146,4 +153,6 @@ pub(crate) enum ReadIo {
         from: Offset,
     },
     Search(ReadTag, SegmentId),
+    /// A read that found `Downloading` is worth repeating.
+    Downloaded(RangeId),
 }

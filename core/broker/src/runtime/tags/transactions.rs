@@ -16,8 +16,16 @@ pub(crate) enum TransactionsTimer {
 
 #[derive(Debug)]
 pub(crate) enum TransactionsProposal {
-    Open { topic: TopicName, leadership: (VnodeId, Term) },
-    Store { id: GroupName, epoch: u64 },
+    Open {
+        topic: TopicName,
+        leadership: (VnodeId, Term),
+    },
+    Store {
+        id: GroupName,
+        epoch: u64,
+    },
+    /// The delivery with this number, to a deleted topic.
+    Marker(u64),
 }
 
 #[derive(Debug)]

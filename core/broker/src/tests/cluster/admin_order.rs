@@ -21,7 +21,7 @@ fn cluster_of(count: usize) -> (Cluster, usize, usize) {
     (cluster, leaders[0], other.unwrap())
 }
 
-fn is_update(message: &Message) -> bool {
+pub(super) fn is_update(message: &Message) -> bool {
     carries_entries(message) || matches!(message, Message::FollowReply(_))
 }
 

@@ -15,7 +15,7 @@ use super::regressions::SECOND;
 use super::repair::node_index;
 use super::*;
 
-fn delete() -> R {
+pub(super) fn delete() -> R {
     R::DeleteTopic { topic: name("t") }
 }
 
@@ -25,7 +25,7 @@ fn state(cluster: &Cluster, node: usize) -> Option<TopicState> {
 }
 
 /// Nodes that are all Raft members, and a record in "t". Returns the vnode's leader and the replicas.
-fn with_record(nodes: usize, replicas: usize, version: u16) -> (Cluster, usize, Vec<usize>) {
+pub(super) fn with_record(nodes: usize, replicas: usize, version: u16) -> (Cluster, usize, Vec<usize>) {
     let mut cluster = Cluster::new_with(|config| {
         (config.vnode_replicas, config.segment_replicas) = (nodes, replicas);
         config.machine_version_pin = Some(Version(version));
@@ -175,8 +175,11 @@ fn deletion_takes_no_replica_request_however_many_ranges_there_are() {
 
 #[test]
 fn stale_node_does_not_answer_for_the_old_topic() {
-    for case in 0..6 {
+    for (case, keeps) in (0..6).flat_map(|case| [(case, false), (case, true)]) {
         let (mut cluster, leader, set) = with_record(3, 3, 3);
+        if keeps {
+            cluster.enable_trash();
+        }
         let cursor = fetch_page(&mut cluster, set[1], &fetch("t")).cursor;
         lag(&mut cluster, set[1]);
         recreate(&mut cluster, leader);

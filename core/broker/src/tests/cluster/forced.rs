@@ -458,3 +458,13 @@ fn crash_at_any_write_is_completed_by_another_run() {
         assert!(writes < 50, "the recovery makes no progress");
     }
 }
+
+#[test]
+fn forced_vnode_fences_the_cluster_from_its_location() {
+    let mut disaster = Disaster::new(5, 1);
+    let enable = wire::tier::Request::Enable { location: "/location".into(), without_delete: false };
+    disaster.call(wire::Request::Tier(enable).into());
+    let survivor = disaster.lose_majority();
+    disaster.recover(survivor);
+    assert_eq!(disaster.meta(survivor).cluster().tier().state, ::metadata::cluster::TierState::Fenced);
+}

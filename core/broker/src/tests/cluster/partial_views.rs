@@ -14,7 +14,7 @@ use crate::metadata::follower::{Load, UNKNOWN_NAMES_MAX};
 const IDLE: Duration = Duration::from_secs(1);
 
 /// Returns four nodes, the vnode's leader and its non-member.
-fn with_non_member() -> (Cluster, usize, usize) {
+pub(super) fn with_non_member() -> (Cluster, usize, usize) {
     let mut cluster = Cluster::with_nodes(4);
     cluster.advance(Duration::from_secs(1));
     let outsider = (0..4).find(|node| cluster.nodes[*node].node.ctx.meta.is_partial(FIRST_VNODE)).unwrap();
@@ -30,7 +30,7 @@ fn values(reply: Reply) -> Vec<String> {
     Page::decode(fetched).values
 }
 
-fn read(cluster: &mut Cluster, node: usize) -> Vec<String> {
+pub(super) fn read(cluster: &mut Cluster, node: usize) -> Vec<String> {
     values(cluster.call(node, Request::Fetch(fetch("t"))))
 }
 

@@ -82,6 +82,13 @@ fn compacted_records_survive_the_loss_of_their_swap() {
 }
 
 #[test]
+fn recovered_cluster_is_fenced_from_its_location() {
+    let old = &Cluster::tiered(OnDisk, 1, |_| {}).nodes[0];
+    let new = recover(old, salvage(old), None);
+    assert_eq!(new.nodes[0].node.ctx.meta.cluster().tier().state, ::metadata::cluster::TierState::Fenced);
+}
+
+#[test]
 fn first_transaction_makes_a_provisional_ledger_permanent() {
     let mut old = TestBroker::new_on(OnDisk, |_| {});
     assert_eq!(old.call(crate::tests::topic_kinds::create_fixed(1)), Reply::DONE);

@@ -45,10 +45,15 @@ fn stream_starts_when_a_snapshot_creates_its_topic() {
 
 #[test]
 fn stream_ends_when_a_snapshot_deletes_its_topic() {
-    let mut cluster = cluster_with_four_ranges(InMemory);
-    let stream = open(&mut cluster, 2, None);
-    apply_via_snapshot(&mut cluster, Request::Wire(wire::Request::DeleteTopic { topic: name("t") }));
-    assert_eq!(cluster.nodes[2].ended_streams, [(stream, Reason::NoSuchTopic)]);
+    for keeps in [false, true] {
+        let mut cluster = cluster_with_four_ranges(InMemory);
+        if keeps {
+            cluster.enable_trash();
+        }
+        let stream = open(&mut cluster, 2, None);
+        apply_via_snapshot(&mut cluster, Request::Wire(wire::Request::DeleteTopic { topic: name("t") }));
+        assert_eq!(cluster.nodes[2].ended_streams, [(stream, Reason::NoSuchTopic)]);
+    }
 }
 
 #[test]

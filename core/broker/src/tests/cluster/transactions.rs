@@ -248,6 +248,18 @@ fn transaction_ends_without_its_producer_or_its_topic() {
 }
 
 #[test]
+fn offsets_that_are_committed_in_the_trash_come_back() {
+    let (mut it, producer) = Fixture::new();
+    it.cluster.enable_trash();
+    it.send_offset(producer, 2);
+    it.cluster.succeed(it.leader, deletion::delete());
+    it.call(end(producer, true)).unwrap();
+    it.call(INIT).unwrap();
+    it.cluster.succeed(it.leader, trash::undelete());
+    assert_eq!(it.offset_after(0), Some(2));
+}
+
+#[test]
 fn id_belongs_to_its_first_user() {
     let (mut it, producer) = Fixture::new();
     for (node, request) in [INIT, end(producer, false), Op::Describe].map(|op| it.request(op)) {

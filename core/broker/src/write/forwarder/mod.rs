@@ -403,8 +403,10 @@ impl Forwarders {
     /// Whether earlier sub-batches are still pending for a range of the topic that is no longer active.
     fn has_retired(&mut self, meta: &Catalog, topic: TopicId) -> bool {
         // Only active ranges get a forwarder. While a topic has any, only a split or merge retires one, and
-        // both take a range number.
-        let next_seq = meta.state_for(topic).topic(topic).map(|it| it.next_range_seq);
+        // both take a range number. An undelete voids what was found while the topic was closed.
+        let row = meta.state_for(topic).topic(topic);
+        let next_seq =
+            row.filter(|it| it.state == metadata::vnode::TopicState::Active).map(|it| it.next_range_seq);
         if self.retired.get(&topic).is_none_or(|(scanned_at, _)| *scanned_at != next_seq) {
             let retired = self.ranges_of(topic).filter(|id| !meta.is_range_active(*id)).collect();
             self.retired.insert(topic, (next_seq, retired));

@@ -181,7 +181,7 @@ impl Ranges {
             E::RangesReplaced(ref ids) => {
                 ids.iter().for_each(|id| self.update(ctx, *id, RangeWriter::retire))
             }
-            E::TopicSealed(topic) => {
+            E::TopicSealed(topic) | E::TopicTrashed(topic, _) => {
                 self.ids_of(topic).into_iter().for_each(|id| self.update(ctx, id, RangeWriter::retire));
             }
             E::TopicDeleted { topic, .. } => {
@@ -406,7 +406,8 @@ impl Ranges {
     fn forget_if_removed(&mut self, meta: &Catalog, id: RangeId) {
         let is_unused =
             |range: &RangeWriter| matches!(range.state, WriterState::Idle) && range.waiting.is_empty();
-        if self.get(id).is_some_and(is_unused) && meta.state_for(id.topic).is_range_removed(id) {
+        let state = meta.state_for(id.topic);
+        if self.get(id).is_some_and(is_unused) && (state.is_range_removed(id) || state.is_trashed(id.topic)) {
             self.shared.handed_back.remove(&id);
             self.writers.remove(&id);
         }

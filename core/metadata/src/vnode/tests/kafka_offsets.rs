@@ -2,17 +2,17 @@
 
 use super::*;
 
-fn upgraded() -> Vnode {
+pub(super) fn upgraded() -> Vnode {
     let mut vnode = vnode();
     run(&mut vnode, &Command::Upgrade { to: Version::V3 });
     vnode
 }
 
-fn g() -> GroupName {
+pub(super) fn g() -> GroupName {
     GroupName::new(b"g").unwrap()
 }
 
-fn sent(offset: i64) -> Option<CommittedOffset> {
+pub(super) fn sent(offset: i64) -> Option<CommittedOffset> {
     Some(CommittedOffset { offset, has_leader_epoch: true, metadata: "m".into() })
 }
 
@@ -48,7 +48,7 @@ fn apply_changes(vnode: &mut Vnode, changes: OffsetChanges) -> Result<(), Refusa
     results[0]
 }
 
-fn change(vnode: &mut Vnode, partition: u32, to: Option<CommittedOffset>) {
+pub(super) fn change(vnode: &mut Vnode, partition: u32, to: Option<CommittedOffset>) {
     change_at(vnode, (1, vnode.applied().0), partition, to).unwrap();
 }
 

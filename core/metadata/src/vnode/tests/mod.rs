@@ -16,9 +16,11 @@ mod overlay;
 mod prepared;
 mod range_removal;
 mod ranges;
+mod remote;
 mod resets;
 mod snapshots;
 mod steps;
+mod trash;
 mod trim;
 mod view;
 

@@ -70,7 +70,9 @@ impl Model {
                 }
                 Reply::TopicSealed
             }
-            Command::BeginDeletion { .. } => unreachable!("no step begins a deletion"),
+            Command::BeginDeletion { .. } | Command::Trash { .. } => {
+                unreachable!("no step begins a deletion")
+            }
             Command::DeleteTopic { topic } => self.delete(*topic)?,
             Command::BindTopicPolicy { topic, policy } => {
                 self.admit(*topic)?;
@@ -173,6 +175,9 @@ impl Model {
             | Command::OpenLedger { .. }
             | Command::AdvanceLedger(_)
             | Command::SummarizeSegment { .. }
+            | Command::BeginRound { .. }
+            | Command::AttachRemote(_)
+            | Command::EvictSegments { .. }
             | Command::OpenCoordinator(_)
             | Command::StoreGroup(_)
             | Command::PoliciesChanged => return Err(Refusal::UnknownCommand),
@@ -325,7 +330,10 @@ impl Model {
         }
         let RegisterSegment { start, replicas, opened_at, .. } = register.clone();
         let range = self.range_mut(id.range).unwrap();
-        range.segments.push((id.seq.0, Segment { start, replicas, opened_at, state: SegmentState::Active }));
+        range.segments.push((
+            id.seq.0,
+            Segment { start, replicas, opened_at, state: SegmentState::Active, remote: None },
+        ));
         range.next_segment += 1;
         Ok(Reply::SegmentRegistered)
     }
@@ -367,7 +375,7 @@ impl Model {
             && range.state == RangeState::Active
         {
             let (start, state) = (Offset(end), SegmentState::Active);
-            range.segments.push((number, Segment { start, replicas, opened_at: at, state }));
+            range.segments.push((number, Segment { start, replicas, opened_at: at, state, remote: None }));
         }
         Ok(Reply::SegmentSealed)
     }

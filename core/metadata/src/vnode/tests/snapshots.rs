@@ -110,7 +110,7 @@ fn non_contiguous_segments_are_rejected() {
     let put = |vnode: &mut Vnode, range, seq, start, state| {
         let id = SegmentId { range, seq: SegmentSeq(seq) };
         let (start, replicas, opened_at) = (Offset(start), vec![NodeId(1)], WallTime(1));
-        vnode.tables.segments.insert(id, Segment { start, replicas, opened_at, state });
+        vnode.tables.segments.insert(id, Segment { start, replicas, opened_at, state, remote: None });
     };
     let sealed = |length| {
         SegmentState::Sealed(Sealed { length, byte_size: 1, lost: 0, at: WallTime(1), summary: None })

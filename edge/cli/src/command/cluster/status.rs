@@ -23,6 +23,10 @@ pub(super) async fn run(args: Status) -> anyhow::Result<()> {
     fields.extend(degraded.into_iter().map(|description| ("degraded", description)));
     fields.extend(sick.into_iter().map(|description| ("sick", description)));
     fields.extend(warnings.into_iter().map(|warning| ("warning", warning)));
+    // A broker of release 0.2 refuses the request.
+    let tier = views::tier::TierStatus::from(client.tier_status().await.unwrap_or_default());
+    fields.extend(crate::command::tier::summary(&tier));
+    fields.extend(tier.problems.iter().map(|it| ("warning", format!("tiered storage: {}", it.detail))));
     for (field, text) in fields {
         print::line(&format_args!("{field}{}{}", print::separator(), print::printable(&text)))?;
     }

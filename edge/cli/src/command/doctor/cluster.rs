@@ -26,12 +26,34 @@ pub(super) async fn check(client: &Client, status: &ClusterStatus, nodes: &[Exam
     let registered = status.nodes.iter().filter(|node| node.incarnation > 0).map(Node::from);
     let addresses = registered.map(|node| (node.name, node.kafka.map(|it| it.addresses).unwrap_or_default()));
     findings.extend(super::kafka::check(&addresses.collect::<Vec<_>>()));
+    findings.extend(tier(client, &topics).await);
     // The other nodes already have an unknown result for these checks.
     let reported: Vec<&Examined> = nodes.iter().filter(|node| !node.shared_settings.is_empty()).collect();
     if !reported.is_empty() {
         findings.extend([retention(&reported, &topics), settings(&reported)].concat());
     }
     findings
+}
+
+/// Has no finding without a location, because backups may be made in another way.
+async fn tier(client: &Client, topics: &Topics) -> Vec<Finding> {
+    let status = match client.tier_status().await {
+        Ok(status) => views::tier::TierStatus::from(status),
+        Err(error) if error.reason() == Some(Reason::UnknownApiKey) => return Vec::new(),
+        Err(error) => {
+            return Check::single("tier", Unknown, format!("cannot read the status: {error}"), "retry");
+        }
+    };
+    let Some(location) = status.location else { return Vec::new() };
+    let mut check = Check::new("tier");
+    status
+        .problems
+        .into_iter()
+        .for_each(|it| check.add(if it.critical { Fail } else { Warn }, it.detail, it.fix));
+    if let Some(names) = matching(topics, |it| it.settings.tier.value != Some(true)) {
+        check.add(Warn, format!("not backed up: {names}"), "set `--tier on` on the topic or its policy");
+    }
+    check.or_pass(format!("the last backup in {location} is recent and complete"))
 }
 
 async fn topics(client: &Client, status: &ClusterStatus) -> Topics {

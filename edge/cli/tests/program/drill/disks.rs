@@ -174,7 +174,7 @@ fn cut_power_before_copy_meta(
         let consumed = rig.cli(0, &format!("consume {topic} --fail-on-loss"));
         consumed.is_ok_and(|records| records.matches("record-").count() == WIDE_RECORDS)
     });
-    rig.cli(0, &format!("topic delete {topic} --yes")).unwrap();
+    rig.cli(0, &format!("topic delete {topic} --yes --purge")).unwrap();
     changed.len()
 }
 

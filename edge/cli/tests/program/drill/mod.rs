@@ -4,6 +4,7 @@
 //! faults one at a time and waits for recovery after each. At the end it verifies every record and every
 //! on-disk replica ([`replicas`]). Any violation panics.
 
+mod cgroup;
 pub(crate) mod chaos;
 pub(crate) mod checker;
 pub(crate) mod config;
@@ -17,6 +18,7 @@ pub(crate) mod report;
 pub(crate) mod restore;
 pub(crate) mod rig;
 pub(crate) mod storage;
+pub(crate) mod tier;
 pub(crate) mod upgrade;
 
 use std::io::Write as _;
@@ -37,6 +39,11 @@ impl DrillConfig {
         let duration = Duration::from_secs(env_number("DRILL_SECONDS").unwrap_or(90));
         Self { seed, duration }
     }
+}
+
+/// The `malachi` binary to run instead of the one that was built with the tests.
+fn binary() -> Option<String> {
+    std::env::var("DRILL_BINARY").ok().filter(|path| !path.is_empty())
 }
 
 fn env_number(name: &str) -> Option<u64> {

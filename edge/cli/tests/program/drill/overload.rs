@@ -5,7 +5,6 @@
 
 use std::io::Read;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -14,18 +13,18 @@ use types::cursor::{Cursor, SpanPosition};
 use wire::request::Commit;
 use wire::{Reason, Request};
 
+use super::cgroup::{self, Cgroup, LIMIT_BYTES};
 use super::{env_number, log};
 use crate::process::Fixture;
 use crate::process::hostile::{create_backlog, create_nobody, metric, partial_frames, stalled_readers};
 use crate::process::raw::{RawClient, auth, create, produce, text, values};
 
-const LIMIT_BYTES: usize = 512_000_000;
 const SECOND: Duration = Duration::from_secs(1);
 
 pub(crate) fn run() {
     let duration = Duration::from_secs(env_number("DRILL_SECONDS").unwrap_or(0));
     let is_measured = !duration.is_zero();
-    let cgroup = is_measured.then(Cgroup::create).flatten();
+    let cgroup = is_measured.then(|| Cgroup::create("overload")).flatten();
     let fixture = &fixture(cgroup.as_ref());
     let mut broker = fixture.start();
     broker.allow_log(" WARN ");
@@ -75,13 +74,8 @@ fn fixture(cgroup: Option<&Cgroup>) -> Fixture {
         .with("MALACHI_TCP_RECV_TIMEOUT", "30s")
         .with("MALACHI_PASSWORD_HASH", "full")
         .with("MALACHI_AUTH_RATE_LIMIT", "10");
-    fixture.binary = std::env::var("DRILL_BINARY").ok().filter(|path| !path.is_empty());
-    let Some(Cgroup(dir)) = cgroup else {
-        return fixture.with("MALACHI_MEMORY_LIMIT", &(LIMIT_BYTES / 4 * 3).to_string());
-    };
-    let enter = ["sh", "-ec", r#"echo $$ > "$0/cgroup.procs"; exec "$@""#, dir.to_str().unwrap()];
-    fixture.command_prefix = enter.map(str::to_owned).into();
-    fixture
+    fixture.binary = super::binary();
+    cgroup::limit(fixture, cgroup)
 }
 
 struct GoodClient {
@@ -150,32 +144,5 @@ fn be_refused(fixture: &Fixture, end: Instant) {
         let RawClient(mut socket) = guess(fixture, 51);
         socket.set_read_timeout(Some(SECOND / 100)).unwrap();
         drop(socket.read(&mut [0; 64]));
-    }
-}
-
-/// A memory cgroup below that of this process. It is removed on drop.
-struct Cgroup(PathBuf);
-
-impl Cgroup {
-    fn create() -> Option<Self> {
-        std::fs::read_to_string("/proc/self/cgroup").ok()?.lines().find_map(|line| {
-            let (controller, own) = line.split_once(':')?.1.split_once(":/")?;
-            let limit = match controller {
-                "memory" => "memory.limit_in_bytes",
-                "" => "memory.max",
-                _ => return None,
-            };
-            let name = format!("malachi-drill-{}", std::process::id());
-            let dir = Path::new("/sys/fs/cgroup").join(controller).join(own).join(name);
-            std::fs::create_dir(&dir).ok()?;
-            let (limit, cgroup) = (dir.join(limit), Self(dir));
-            (limit.exists() && std::fs::write(limit, LIMIT_BYTES.to_string()).is_ok()).then_some(cgroup)
-        })
-    }
-}
-
-impl Drop for Cgroup {
-    fn drop(&mut self) {
-        drop(std::fs::remove_dir(&self.0));
     }
 }

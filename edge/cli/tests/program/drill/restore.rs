@@ -1,63 +1,24 @@
 //! The restore drill: backs up three nodes to MinIO under load and splits, destroys them, and restores to one
 //! node and to five.
 
-use std::process::{Child, Command, Stdio};
+use ::load::s3::{Minio, variables};
 
 use super::load::{Load, read_to_end};
 use super::{DrillConfig, log, pause_for};
-use crate::backup::{command, json, ok};
+use crate::backup::{json, ok};
 use crate::process::consume::without_ids;
 use crate::process::node::{Node, create_topic, runtime, wait_converged, wait_for_topic};
-use crate::process::{Broker, Fixture, ports, wait_for};
+use crate::process::{Broker, wait_for};
 
 const LOCATION: &str = "s3://drill/nightly";
-/// Both the access key and the secret key.
-const KEY: &str = "restore-drill";
 const BACKUPS: u32 = 3;
-
-struct Minio {
-    process: Child,
-    port: u16,
-    _dir: tempfile::TempDir,
-}
-
-impl Minio {
-    fn start() -> Self {
-        let (dir, [port]) = (tempfile::tempdir().unwrap(), ports::allocate());
-        std::fs::create_dir(dir.path().join("drill")).unwrap();
-        let process = Command::new("minio")
-            .args(["server", "--quiet", "--address", &format!("127.0.0.1:{port}")])
-            .arg(dir.path())
-            .envs([("MINIO_ROOT_USER", KEY), ("MINIO_ROOT_PASSWORD", KEY)])
-            .envs([("MINIO_BROWSER", "off"), ("MINIO_UPDATE", "off")])
-            .stdout(Stdio::null())
-            .spawn();
-        let minio = Self { process: process.expect("this drill needs `minio` on the PATH"), port, _dir: dir };
-        let mut list = command(&minio.configure(Fixture::new()), &format!("backup list {LOCATION}"));
-        wait_for("MinIO to serve the bucket", || list.current_dir("/").output().unwrap().status.success());
-        minio
-    }
-
-    fn configure(&self, fixture: Fixture) -> Fixture {
-        let endpoint = format!("http://127.0.0.1:{}", self.port);
-        fixture
-            .with("AWS_ENDPOINT_URL", &endpoint)
-            .with("AWS_ACCESS_KEY_ID", KEY)
-            .with("AWS_SECRET_ACCESS_KEY", KEY)
-    }
-}
-
-impl Drop for Minio {
-    fn drop(&mut self) {
-        drop(self.process.kill().and_then(|()| self.process.wait()));
-    }
-}
 
 fn cluster(minio: &Minio, size: usize) -> (Vec<Node>, Vec<Broker>) {
     let (mut nodes, mut brokers) = (Vec::<Node>::new(), Vec::new());
     for name in ["a", "b", "c", "d", "e"].into_iter().take(size) {
         let mut node = Node::new(name);
-        node.fixture = minio.configure(node.fixture).with("MALACHI_SEGMENT_MAX_BYTES", "262144");
+        node.fixture.env.extend(variables(minio.port));
+        node.fixture = node.fixture.with("MALACHI_SEGMENT_MAX_BYTES", "262144");
         if let Some(first) = nodes.first() {
             node = node.with_seeds(&first.seed_entry());
         }
@@ -82,7 +43,7 @@ fn values(node: &Node, arguments: &str) -> Vec<String> {
 }
 
 pub(crate) fn run(config: DrillConfig) {
-    let (minio, runtime) = (Minio::start(), runtime());
+    let (minio, runtime) = (Minio::start(&std::env::temp_dir(), "drill").unwrap(), runtime());
     let (nodes, brokers) = cluster(&minio, 3);
     wait_converged(&nodes.iter().collect::<Vec<_>>());
     let topics = ["drill-0", "drill-1"].map(str::to_owned);

@@ -12,5 +12,6 @@ mod prometheus;
 mod record_ids;
 mod records;
 mod skip;
+mod tier;
 mod topics;
 mod traces;

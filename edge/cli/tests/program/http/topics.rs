@@ -162,6 +162,34 @@ fn groups_named_like_urls_are_listed_reset_and_deleted() {
     }
 }
 
+#[test]
+fn deleted_topics_are_listed_undeleted_and_purged() {
+    use crate::backup::{json, ok, refused};
+    let (fixture, anonymous) = with_console(Fixture::new());
+    let broker = fixture.start();
+    ok(&fixture, "produce t --sample 3 --create");
+    ok(&fixture, "consume t --group g");
+    assert!(ok(&fixture, "topic delete t -y").contains("malachi topic undelete t"));
+    let id = json(&fixture, "topic trash")[0]["id"].as_str().unwrap().to_owned();
+    ok(&fixture, "topic create t");
+    refused(&fixture, "topic undelete t", &["already_exists"]);
+    ok(&fixture, "topic delete t -y");
+    refused(&fixture, "topic undelete t", &["--id"]);
+    broker.kill();
+
+    let broker = fixture.start();
+    let admin = anonymous.login("admin", "admin123");
+    assert_eq!(column(&all(&admin, "/trash?", 1), "topic"), json!(["t", "t"]));
+    assert!(all(&admin, "/groups?", 1).is_empty() && all(&admin, "/topics?", 1).is_empty());
+    admin.send("POST", &format!("/api/v1/trash/t/{id}/undelete"), "").ok();
+    ok(&fixture, "topic purge t -y");
+    ok(&fixture, "produce t --sample 1");
+    assert_eq!(["consume t", "consume t --group g"].map(|line| ok(&fixture, line).lines().count()), [4, 1]);
+    ok(&fixture, "topic delete t -y --purge");
+    refused(&fixture, "topic undelete t", &["no_such_topic"]);
+    assert!(broker.wait_for_output("topic_purged").contains("topic_undeleted"));
+}
+
 /// One request per line: status, method, path and body.
 const BAD_REQUESTS: &str = r#"400 GET /topics?limit=0
 400 GET /groups?limit=1001
@@ -182,6 +210,8 @@ const BAD_REQUESTS: &str = r#"400 GET /topics?limit=0
 400 POST /topics {"topic":"x","partitions":3}
 409 POST /topics {"topic":"t"}
 400 DELETE /topics/t?dry_run=true
+400 GET /trash?after=t
+400 DELETE /trash/t/1
 400 POST /topics/t/seal {"dry_run":true}
 400 POST /topics/t/ranges/split {"range":0,"key":"k"}
 409 POST /topics/t/ranges/merge {"a":0,"b":0}
@@ -206,6 +236,9 @@ const VIEWER_REQUESTS: &str = r#"200 GET /topics/t/ranges
 200 POST /cluster/nodes/n/drain {"dry_run":true}
 403 POST /topics {"topic":"x"}
 403 DELETE /topics/t
+200 GET /trash
+403 DELETE /trash/t/00000000000000000000000000000001
+403 POST /trash/t/00000000000000000000000000000001/undelete
 403 POST /topics/t/seal
 403 POST /topics/t/ranges/split {"range":0}
 403 POST /topics/t/ranges/merge {"a":0,"b":1}

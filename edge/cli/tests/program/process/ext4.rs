@@ -21,8 +21,12 @@ pub(crate) struct Frozen<'a>(&'a Ext4);
 
 impl Ext4 {
     pub(crate) fn new(fixture: &Fixture) -> Self {
+        Self::with_size(fixture, 512 << 20)
+    }
+
+    pub(crate) fn with_size(fixture: &Fixture, bytes: u64) -> Self {
         let volume = Self { dir: fixture.dir.path().to_owned() };
-        volume.run("truncate -s 512M image; mkfs.ext4 -q -b 4096 image; mkdir volume");
+        volume.run(&format!("truncate -s {bytes} image; mkfs.ext4 -q -b 4096 image; mkdir volume"));
         volume.run(MOUNT);
         volume.run("mkdir volume/log volume/raft; ln -s volume/log volume/raft .; sync -f volume");
         volume

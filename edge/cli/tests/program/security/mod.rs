@@ -1,7 +1,7 @@
 //! Authentication, authorization, TLS and resource limits, on real processes.
 mod access;
 mod audit;
-mod authentication;
+pub(crate) mod authentication;
 mod budget;
 mod logins;
 mod overload;

@@ -70,6 +70,7 @@ fn execute(request: Request, state: &mut State) -> Result<Payload, Reason> {
             state.admin.sealed.insert(topic);
             Ok(Payload::Empty)
         }
+        Request::ListTrash { .. } => Err(Reason::UpgradePending),
         Request::DeleteTopic { topic } => {
             let topic = existing_topic(topic, state)?;
             state.topics.remove(&topic);

@@ -330,6 +330,8 @@ fn handle(request: Request, state: &mut State) -> Response {
         | Request::ImportUser { .. }
         | Request::DescribeUsers { .. }
         | Request::Backup(_)
+        | Request::Tier(_)
+        | Request::TierStatus
         | Request::Import { .. }
         | Request::ImportAppend(_)
         | Request::DescribeKafkaGroup { .. }

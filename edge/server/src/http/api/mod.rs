@@ -15,8 +15,10 @@ pub(super) mod rate_limits;
 mod records;
 pub(super) mod session;
 mod source;
+mod tier;
 mod topic_list;
 mod topics;
+mod trash;
 pub(super) mod undeclared;
 mod upgrade;
 mod user_transfer;
@@ -47,8 +49,10 @@ fn routes() -> OpenApiRouter<Shared> {
         .merge(history::routes())
         .merge(ranges::routes())
         .merge(records::routes())
+        .merge(tier::routes())
         .merge(topic_list::routes())
         .merge(topics::routes())
+        .merge(trash::routes())
         .merge(upgrade::routes())
 }
 

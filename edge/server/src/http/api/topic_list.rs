@@ -99,7 +99,8 @@ fn size(row: &TopicRow, load: &Load) -> u64 {
 }
 
 fn view(row: &TopicRow, load: &Load) -> (String, MeasuredTopic) {
-    let topic = Topic { bytes: size(row, load), ..Topic::from(&row.summary) };
+    let mut topic = Topic { bytes: size(row, load), ..Topic::from(&row.summary) };
+    topic.set_tiers(row.remote);
     let retention = Retention {
         max_age_ms: row.age_ms_max,
         max_bytes: row.bytes_max,

@@ -58,6 +58,12 @@ struct CreateTopic {
     /// Keep only the last record of each key. Records then expire only if this request also has a retention
     /// limit. Needs `admin` or `manage`.
     compact: Option<bool>,
+    /// Whether new records are uploaded and backed up, if the cluster has a location.
+    tier: Option<bool>,
+    /// Age at which uploaded segments leave the disks, written like `retention`.
+    local_max_age: Option<String>,
+    /// Size of a range above which they do, written like `retention_size`.
+    local_max_bytes: Option<String>,
     /// Settings by Kafka's names, such as `cleanup.policy`. Null is the default. Needs `admin` or `manage`.
     #[serde(default)]
     settings: BTreeMap<String, Option<String>>,
@@ -87,6 +93,12 @@ struct AlterTopic {
     /// Keep only the last record of each key. Records then expire only if this request also has a retention
     /// limit. Needs `admin` or `manage`.
     compact: Option<bool>,
+    /// Whether new records are uploaded and backed up, if the cluster has a location.
+    tier: Option<bool>,
+    /// Age at which uploaded segments leave the disks, written like `retention`.
+    local_max_age: Option<String>,
+    /// Size of a range above which they do, written like `retention_size`.
+    local_max_bytes: Option<String>,
     /// Settings by Kafka's names, such as `cleanup.policy`. Null is the default. Needs `admin` or `manage`.
     #[serde(default)]
     settings: BTreeMap<String, Option<String>>,
@@ -115,6 +127,17 @@ impl AlterTopic {
             fixed: false,
             pinned: self.pinned,
             compact: self.compact,
+            tier: self.tier,
+            local_max_age_ms: limit(
+                self.local_max_age,
+                quantity::explicit_millis,
+                "local_max_age must be a duration such as 6h",
+            )?,
+            local_max_bytes: limit(
+                self.local_max_bytes,
+                quantity::bytes,
+                "local_max_bytes must be a size such as 10GB",
+            )?,
             named: self.settings.into_iter().collect(),
         })
     }
@@ -172,6 +195,9 @@ async fn create_topic(
         replicas,
         fixed,
         compact,
+        tier,
+        local_max_age,
+        local_max_bytes,
         settings,
     } = body;
     let settings = AlterTopic {
@@ -182,6 +208,9 @@ async fn create_topic(
         default_replicas: false,
         pinned: None,
         compact,
+        tier,
+        local_max_age,
+        local_max_bytes,
         settings,
     };
     let settings = TopicSettings { fixed, ..settings.parse()? };
@@ -263,7 +292,9 @@ async fn describe_topic(
     let setup = *ask!(caller, Request::DescribeSetup { topic: wire_name(&topic) }, Setup)?;
     let request = Request::DescribeTopic { topic: wire_name(topic), from_range: 0, max: 1 };
     let summary = ask!(caller, request, Topic)?.summary;
-    Ok(Json(TopicDescription { topic: Topic::gather(&mut caller, &summary).await, setup: setup.into() }))
+    let mut topic = Topic::gather(&mut caller, &summary).await;
+    topic.set_tiers(setup.remote);
+    Ok(Json(TopicDescription { topic, setup: setup.into() }))
 }
 
 /// Make a topic permanently read-only
@@ -287,11 +318,14 @@ struct DeleteOptions {
     /// acknowledge records into the deleted topic, and those are lost.
     #[serde(default)]
     force: bool,
+    /// Delete permanently, without the trash.
+    #[serde(default)]
+    purge: bool,
 }
 
 /// Delete a topic
 ///
-/// Permanently deletes its records and its consumer groups' positions. Fails with `topic_deleting` if, after
+/// Moves it to the trash, with its consumer groups' positions. Fails with `topic_deleting` if, after
 /// 10 s, an unreachable node may still write to the topic.
 #[utoipa::path(
     delete, path = "/api/v1/topics/{topic}", tag = "topics",
@@ -301,11 +335,16 @@ struct DeleteOptions {
 async fn delete_topic(
     mut caller: Caller,
     Path(TopicPath { topic }): Path<TopicPath>,
-    Query(DeleteOptions { force }): Query<DeleteOptions>,
+    Query(DeleteOptions { force, purge }): Query<DeleteOptions>,
 ) -> Result<Json<TopicDeleted>, ApiError> {
     let name = wire_name(&topic);
-    let request =
-        if force { Request::ForceDeleteTopic { topic: name } } else { Request::DeleteTopic { topic: name } };
+    let request = if purge {
+        Request::PurgeTopic { topic: name, id: None, force }
+    } else if force {
+        Request::ForceDeleteTopic { topic: name }
+    } else {
+        Request::DeleteTopic { topic: name }
+    };
     caller.request(request).await?;
     Ok(Json(TopicDeleted { topic, deleted: true }))
 }

@@ -25,6 +25,7 @@ impl RepairJob {
         let blocks_drain = any(Condition::Failed) && members.iter().any(|node| !view.members.contains(node));
         // An unreachable replica may have the batch that the others lack.
         if self.skips_gap_copy
+            || self.is_uploaded(&ctx.meta)
             || self.complete_count() > 0
             || !(any(Condition::Damaged) || blocks_drain)
             || any(Condition::Unreachable)

@@ -9,10 +9,11 @@
 //!   recovery reads all that it can before any request counts as new.
 //! - Only frames below a segment's sealed end count, even if a replica holds more.
 //! - Each range has a budget of bytes and reads. Recovery stops when it is spent.
+//! - It never reads the location, for which no produce may wait. Eviction spares the recent records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use metadata::vnode::Vnode;
+use metadata::vnode::{Segment, Vnode};
 use storage::format::batch::{Batch, Flags};
 use storage::store;
 use types::{
@@ -26,6 +27,7 @@ use crate::api::append::StoredBatch;
 use crate::metadata::Catalog;
 use crate::payload;
 use crate::probe::probe;
+use crate::replica::LOCATION;
 use crate::runtime::tags::write::{WriteIo, WriteStep};
 
 /// Multiplies the budget for a Kafka batch that is recent, and yet older than all recovered frames.
@@ -178,6 +180,8 @@ enum NextChunk {
     RangeStart,
     /// Data that is no longer stored.
     Expired,
+    /// A segment without replicas, and its seal time.
+    Evicted(Option<WallTime>),
 }
 
 /// Lost offsets hold no request. Stopping at them would refuse the first new requests after a lossy seal.
@@ -212,6 +216,9 @@ fn next_chunk(vnode: &Vnode, frontier: &Frontier) -> NextChunk {
     let Some((id, segment)) = before.filter(|(_, segment)| segment.end() >= Some(frontier.end)) else {
         return NextChunk::Expired;
     };
+    if segment.is_evicted() {
+        return NextChunk::Evicted(segment.sealed_at());
+    }
     let (records, chunk_bytes) = (frontier.end.since(segment.start), limits::PRODUCER_READ_CHUNK_BYTES);
     let length = segment.end().map_or(records, |end| end.since(segment.start)).max(1);
     let bytes = u128::from(segment.sealed_bytes()) * u128::from(records) / u128::from(length);
@@ -246,7 +253,9 @@ impl StateRecovery {
     fn send_read(&self, env: &mut Env<'_>) -> bool {
         let (pending, attempt) = self.pending.as_ref().zip(self.attempt).expect("a chunk is being read");
         let ChunkRead { segment, from, ref tried, .. } = *pending;
-        let Some(node) = env.ctx.next_read_replica(segment, from, tried) else { return false };
+        let Some(node) = env.ctx.next_read_replica(segment, from, tried).filter(|it| *it != LOCATION) else {
+            return false;
+        };
         env.shared.dedup.reads += 1;
         let request =
             store::Request::Read { segment, from, bytes_max: limits::PRODUCER_READ_CHUNK_BYTES as usize };
@@ -279,6 +288,10 @@ impl StateRecovery {
                     }
                 }
                 NextChunk::Read(..) => self.frontiers.push(frontier),
+                NextChunk::Evicted(sealed_at) => {
+                    frontier.lower_bound(sealed_at);
+                    self.frontiers.push(Frontier { exhausted: true, ..frontier });
+                }
                 _ => {
                     // The request that opens a segment is older than that segment, and would be refused.
                     let removed = vnode.range(frontier.range).map(|row| row.removed_until);
@@ -398,6 +411,10 @@ impl RangeWriter {
         let recovery = &mut self.producers.recovery;
         let vnode = env.ctx.meta.state_for(self.id.topic);
         if recovery.pending.take_if(|it| vnode.is_replaced(it.segment, it.from)).is_some() {
+            return self.append_waiting(env);
+        }
+        if recovery.pending.take_if(|it| vnode.segment(it.segment).is_some_and(Segment::is_evicted)).is_some()
+        {
             return self.append_waiting(env);
         }
         if recovery.send_read(env) {

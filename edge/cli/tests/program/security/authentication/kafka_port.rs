@@ -16,14 +16,14 @@ use ring::{digest, hmac, pbkdf2};
 use super::cli;
 use crate::process::{DEADLINE, Fixture, ports, wait_for};
 
-pub(super) fn with_kafka(fixture: Fixture) -> (Fixture, u16) {
+pub(crate) fn with_kafka(fixture: Fixture) -> (Fixture, u16) {
     let [port] = ports::allocate();
     (fixture.with("MALACHI_KAFKA_PORT", &port.to_string()), port)
 }
 
-pub(super) struct Client<S>(pub(super) S);
+pub(crate) struct Client<S>(pub(super) S);
 
-pub(super) fn connect(port: u16) -> Client<TcpStream> {
+pub(crate) fn connect(port: u16) -> Client<TcpStream> {
     let stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
     stream.set_read_timeout(Some(DEADLINE)).unwrap();
     Client(stream)
@@ -31,7 +31,7 @@ pub(super) fn connect(port: u16) -> Client<TcpStream> {
 
 impl<S: Read + Write> Client<S> {
     /// Returns `None` if the broker closes the connection.
-    fn call<R: kafka::client::Request>(&mut self, request: R) -> Option<R::Response> {
+    pub(crate) fn call<R: kafka::client::Request>(&mut self, request: R) -> Option<R::Response> {
         let version = R::VERSIONS.min.max(1);
         self.0.write_all(&kafka::client::request(version, 7, &request)).ok()?;
         let mut length = [0; 4];

@@ -43,7 +43,7 @@ const READERS: usize = 3;
 
 #[derive(Default)]
 pub(in crate::cluster) struct Compaction {
-    log: Log,
+    pub(in crate::cluster) log: Log,
     writers: [Writer; WRITERS],
     readers: [Reader; READERS],
     importers: Option<importers::Importers>,

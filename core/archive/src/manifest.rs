@@ -1,0 +1,249 @@
+//! The object `manifests/ROUND`, which is written last and makes a backup complete.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use types::{Codec, ControlPlaneId, TopicId, VnodeId, WallTime};
+
+use crate::exports::{self, Exports, Topic, Totals};
+use crate::object::{self, Listing, corrupt};
+use crate::{ErrorKind, Result, Store, StoreError};
+
+pub const DIRECTORY: &str = "manifests";
+/// Enough for the most users and ACL entries that a cluster can have.
+const BYTES_MAX: u64 = 512 * 1024 * 1024;
+/// A name with a higher number is not a manifest, so arithmetic on rounds cannot overflow.
+const ROUND_MAX: u64 = 999_999_999_999;
+
+pub type Users = BTreeMap<String, User>;
+/// Each policy's settings, in the JSON that `list_policies` returns and `define_policy` takes.
+pub type Policies = BTreeMap<String, String>;
+
+/// One backup.
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+pub struct Manifest {
+    pub round: u64,
+    /// Random. The cluster that has committed the newest manifest's nonce owns the location.
+    pub nonce: u128,
+    /// When the round began.
+    pub time: WallTime,
+    pub cluster: ControlPlaneId,
+    pub origin: Origin,
+    pub users: Users,
+    pub policies: Policies,
+    pub shards: Vec<Shard>,
+    /// Describes the vnodes and topics that were unavailable and have no earlier exports either.
+    pub omitted: Vec<String>,
+    /// The earlier manifests that the sweep keeps for now, with their times.
+    pub kept: BTreeMap<u64, WallTime>,
+    /// The manifests of previous owners, which the sweep keeps until an operator drops them.
+    pub pinned: BTreeSet<u64>,
+}
+
+/// What wrote a manifest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+#[repr(u8)]
+pub enum Origin {
+    /// A backup round of the cluster that owns the location.
+    Round = 1,
+    /// `backup create`.
+    Create = 2,
+    /// A new owner, which repeated the previous manifest.
+    TakeOver = 3,
+}
+
+/// A user, in the client protocol's terms.
+#[derive(Clone, Default, PartialEq, Eq, Codec)]
+pub struct User {
+    /// Includes the SCRAM verifiers. Empty for a name that has ACL entries but no account.
+    pub password_hash: String,
+    pub permissions: BTreeSet<String>,
+    pub role: Option<String>,
+    /// Operations and patterns.
+    pub acls: BTreeSet<(String, String)>,
+}
+
+impl std::fmt::Debug for User {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("User")
+            .field(&self.permissions)
+            .field(&self.role)
+            .field(&self.acls)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The topics of one vnode.
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+pub struct Shard {
+    /// `None` from `backup create`. Any `remote` in its rows refers to another location.
+    pub vnode: Option<VnodeId>,
+    pub exports: Exports,
+    /// Set if the vnode was unavailable: the time of the last round in which it answered.
+    pub behind_since: Option<WallTime>,
+}
+
+/// Which manifests the sweep keeps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Keep {
+    /// This many of the newest.
+    pub last: usize,
+    /// Also the first of each such interval, until it is `period` old.
+    pub every: Duration,
+    pub period: Duration,
+}
+
+impl Default for Keep {
+    fn default() -> Self {
+        Self { last: 3, every: Duration::from_secs(3600), period: Duration::from_secs(24 * 3600) }
+    }
+}
+
+/// The result of [`create`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub enum Outcome {
+    /// The manifest is stored, and is the newest.
+    Confirmed,
+    /// Another manifest has this number or a higher one. Its nonce tells an earlier attempt from another owner.
+    Superseded { newest: u64 },
+}
+
+impl Manifest {
+    /// A backup of nothing, which keeps no other.
+    #[must_use]
+    pub fn new(round: u64, nonce: u128, time: WallTime, cluster: ControlPlaneId, origin: Origin) -> Self {
+        let (users, policies, shards, omitted, kept, pinned) = Default::default();
+        Self { round, nonce, time, cluster, origin, users, policies, shards, omitted, kept, pinned }
+    }
+
+    /// Sets `kept` and `pinned`. Only what `previous` keeps can be kept: a sweep may be deleting the rest.
+    pub fn keep_after(&mut self, previous: &Self, keep: Keep) {
+        let mut earlier = previous.kept.clone();
+        earlier.insert(previous.round, previous.time);
+        let (every, period) = (keep.every.as_millis().max(1), keep.period.as_millis());
+        let mut intervals = BTreeSet::new();
+        // A time far in the future comes from a wrong clock, and must not keep deleted records until then.
+        let is_recent = |time: WallTime| u128::from(time.0.abs_diff(self.time.0)) < period;
+        let periodic = earlier
+            .iter()
+            .filter(|(_, time)| intervals.insert(u128::from(time.0) / every) && is_recent(**time));
+        let newest = earlier.iter().rev().take(keep.last.saturating_sub(1));
+        self.kept = periodic.chain(newest).map(|(round, time)| (*round, *time)).collect();
+        self.pinned.clone_from(&previous.pinned);
+    }
+
+    /// Repeats this manifest for a new owner, and pins it. `listed` is the result of [`list`]: backups from
+    /// `backup create` have no expiry, so all of them are pinned.
+    #[must_use]
+    pub fn taken_over(&self, cluster: ControlPlaneId, nonce: u128, listed: &[u64]) -> Self {
+        let mut next =
+            Self { round: self.round + 1, nonce, cluster, origin: Origin::TakeOver, ..self.clone() };
+        next.pinned.insert(self.round);
+        next.pinned
+            .extend(listed.iter().filter(|round| self.origin == Origin::Create && **round < self.round));
+        next
+    }
+
+    /// The earlier manifests that are kept or pinned.
+    #[must_use]
+    pub fn retained(&self) -> BTreeSet<u64> {
+        self.kept.keys().chain(&self.pinned).copied().collect()
+    }
+
+    /// Whether every vnode answered in this round. Only then do the exports reach every attached upload.
+    #[must_use]
+    pub fn allows_sweep(&self) -> bool {
+        self.origin == Origin::Round
+            && self.omitted.is_empty()
+            && self.shards.iter().all(|shard| shard.behind_since.is_none())
+    }
+
+    /// Counts all topics of an unavailable vnode as behind.
+    #[must_use]
+    pub fn totals(&self) -> Totals {
+        let of_shard = |Shard { exports: Exports { totals, .. }, behind_since, .. }: &Shard| Totals {
+            behind: if behind_since.is_some() { totals.topics } else { totals.behind },
+            ..*totals
+        };
+        self.shards.iter().map(of_shard).fold(Totals::default(), Totals::plus)
+    }
+
+    /// Reads all exports. Resharding can leave a topic in two, and then the newer counts. Names can repeat.
+    pub async fn topics(&self, store: &impl Store) -> Result<BTreeMap<TopicId, Topic>> {
+        let (mut shards, mut topics) = (Vec::from_iter(&self.shards), BTreeMap::new());
+        shards.sort_by_key(|shard| (shard.behind_since.is_none(), shard.behind_since));
+        for shard in shards {
+            for mut topic in exports::read(store, &shard.exports).await? {
+                topic.is_behind |= shard.behind_since.is_some();
+                topics.insert(topic.export.topic().0, topic);
+            }
+        }
+        Ok(topics)
+    }
+
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        object::frame(&path(self.round), 0, &self.to_bytes())
+    }
+
+    /// Decodes the object of `round`.
+    pub fn decode(bytes: &Bytes, round: u64) -> Result<Self> {
+        let path = path(round);
+        let manifest = Self::from_bytes(object::unframe(&path, 0, bytes)?).ok();
+        manifest.filter(|it| it.round == round).ok_or_else(|| corrupt(&path, "does not decode"))
+    }
+}
+
+#[must_use]
+pub fn path(round: u64) -> String {
+    format!("{DIRECTORY}/{round:012}")
+}
+
+/// The inverse of [`path`]. Accepts no other spelling.
+#[must_use]
+pub fn parse(text: &str) -> Option<u64> {
+    text.split_once('/')?.1.parse().ok().filter(|round| *round <= ROUND_MAX && path(*round) == text)
+}
+
+/// The rounds that have a manifest, in ascending order.
+pub async fn list(store: &impl Store) -> Result<Vec<u64>> {
+    list_after(store, None).await
+}
+
+/// Like [`list`], but only the rounds above `after`.
+pub async fn list_after(store: &impl Store, after: Option<u64>) -> Result<Vec<u64>> {
+    let (mut listing, mut rounds) = (Listing::new(DIRECTORY, after.map(path)), Vec::new());
+    while let Some(page) = listing.next_page(store).await? {
+        rounds.extend(page.iter().filter_map(|(path, _)| parse(path)));
+    }
+    Ok(rounds)
+}
+
+pub async fn read(store: &impl Store, round: u64) -> Result<Manifest> {
+    let bytes = object::get(store, &path(round), 0..BYTES_MAX).await?;
+    store.compute(move || Manifest::decode(&bytes, round)).await
+}
+
+/// The newest manifest. If that is damaged, this fails instead of choosing an older one.
+pub async fn latest(store: &impl Store) -> Result<Option<Manifest>> {
+    let Some(round) = list(store).await?.pop() else { return Ok(None) };
+    read(store, round).await.map(Some)
+}
+
+/// Writes a manifest unless its number is taken, and reads it back. After an error, it may still appear.
+pub async fn create(store: &impl Store, manifest: &Manifest) -> Result<Outcome> {
+    let (round, copy) = (manifest.round, manifest.clone());
+    let bytes = store.compute(move || copy.encode()).await;
+    if bytes.len() as u64 > BYTES_MAX || round > ROUND_MAX {
+        return Err(StoreError::new(ErrorKind::Unavailable, "the manifest or its number is too large"));
+    }
+    object::put(store, &path(round), vec![bytes]).await?;
+    // The number may have been free only because a later owner's sweep deleted its manifest.
+    if let Some(newest) = list_after(store, Some(round)).await?.pop() {
+        return Ok(Outcome::Superseded { newest });
+    }
+    let is_ours = read(store, round).await? == *manifest;
+    Ok(if is_ours { Outcome::Confirmed } else { Outcome::Superseded { newest: round } })
+}

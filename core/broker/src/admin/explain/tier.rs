@@ -1,0 +1,49 @@
+//! What `explain` says about tiered storage. `gaps` explains a failed read of remote records.
+
+use types::RangeId;
+use wire::tier_status::TierState;
+
+use super::cause::{Cause, Facts};
+use super::view::View;
+use crate::tier::status;
+
+/// The answering node's use of the location. Empty without one.
+pub(super) fn tier_facts(view: &View<'_>) -> Facts {
+    let cluster = status::of_cluster(view.ctx);
+    if cluster.state == TierState::Off {
+        return Vec::new();
+    }
+    let (node, name) = (status::of_node(view.ctx), view.local_name());
+    let backlog = format!("{} bytes in the vnodes that {name} leads", node.backlog_bytes);
+    let facts = [
+        (
+            "last_backup",
+            cluster.last_backup.map(|it| format!("round {}, {} s ago", it.round, it.age_ms / 1000)),
+        ),
+        ("object_store_error", node.error),
+        ("upload_backlog", (node.backlog_bytes > 0).then_some(backlog)),
+        (
+            "full_in",
+            node.full_in_ms.map(|ms| format!("{} s, at the recent growth of {name}'s log volume", ms / 1000)),
+        ),
+    ];
+    facts.into_iter().filter_map(|(name, text)| Some((name, text?))).collect()
+}
+
+pub(super) fn describe_tiers(view: &View<'_>, id: RangeId) -> Option<String> {
+    view.ctx.meta.cluster().tier().location()?;
+    let totals = view.ctx.meta.state_for(id.topic).range_tier_totals(id);
+    let (local, remote, pending) = (totals.local_bytes, totals.remote_bytes, totals.pending_bytes);
+    Some(format!("{local} sealed bytes are local, {remote} remote, and {pending} not uploaded"))
+}
+
+/// Why a node that works otherwise cannot use the location.
+pub(super) fn tier_cause(view: &View<'_>) -> Option<Cause> {
+    let next = "writes continue until the disks are full; see `malachi tier status`";
+    if status::of_cluster(view.ctx).state == TierState::Fenced {
+        let text = "the cluster does not own its location, so it neither uploads nor backs up";
+        return Some(Cause::progressing("location_fenced", text, next));
+    }
+    let text = format!("requests to the object store fail: {}", status::of_node(view.ctx).error?);
+    Some(Cause::progressing("object_store_failing", text, next))
+}

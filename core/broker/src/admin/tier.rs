@@ -1,0 +1,31 @@
+//! Starts the steps of the `tier` operation.
+
+use metadata::machine::Version;
+use wire::tier::Request;
+use wire::{Payload, Reason};
+
+use super::{Deps, Outcome, PENDING, settings};
+use crate::api::event::RequestId;
+use crate::tier::steps;
+
+const STEPS_MAX: usize = 8;
+
+pub(super) fn serve(deps: &mut Deps<'_>, id: RequestId, request: Request) -> Outcome {
+    deps.ctx.require_version(Version::V3)?;
+    if let Request::Recall { topic } = request {
+        return settings::recall(deps.ctx, id, &topic);
+    }
+    if deps.tier.state.steps >= STEPS_MAX {
+        return Err(Reason::Overloaded);
+    }
+    deps.tier.state.steps += 1;
+    deps.tier.spawn(|job| async move {
+        let response = steps::run(&job, request).await;
+        job.with_env(move |env| {
+            env.state.steps -= 1;
+            env.ctx.reply(id, Payload::Tier(response));
+        })
+        .await;
+    });
+    PENDING
+}

@@ -1,0 +1,111 @@
+//! Lists, undeletes and purges trashed topics. The permissions are those on the name that a topic had.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use metadata::machine::Version;
+use metadata::vnode::{Command, Topic, TopicState, TrashStep, Vnode};
+use types::{Codec, TopicId, TopicName};
+use wire::trash::{TrashPage, TrashedTopic};
+use wire::{Payload, Reason, Str};
+
+use super::{Outcome, PENDING, page, ready, text, topics};
+use crate::api::event::RequestId;
+use crate::api::session::{Role, Session};
+use crate::auth;
+use crate::context::Context;
+use crate::metadata::Catalog;
+use crate::runtime::InternalEvent;
+use crate::runtime::scan::{Scan, Visit};
+use crate::runtime::tags::admin::{Closure, TopicChange};
+
+pub(super) type Key = (TopicName, TopicId);
+
+/// A census question for one page of the trash.
+#[derive(Clone, Debug, Codec)]
+pub(crate) struct Query {
+    pub(super) session: Session,
+    pub(super) name: Option<TopicName>,
+    pub(super) after: Option<Key>,
+    pub(super) max: u32,
+}
+
+impl Query {
+    /// Adds some of one vnode's rows, under keys that sort as the list does. Returns whether those were the last.
+    pub(super) fn step(
+        &self,
+        ctx: &Context,
+        state: &Vnode,
+        scan: &mut Scan<Key>,
+        budget: &mut usize,
+        found: &mut BTreeMap<Bytes, Bytes>,
+    ) -> bool {
+        let start = self.after.clone().max(self.name.clone().map(|name| (name, TopicId(0))));
+        let rows = |last: Option<Key>| rows_after(state, last.or(start));
+        scan.step(budget, rows, |(name, id), row| {
+            if self.name.as_ref().is_some_and(|wanted| *wanted != name) {
+                return Visit::Finish;
+            }
+            let name = text(name.as_str());
+            if auth::has_role(&ctx.meta, &self.session, Role::Viewer)
+                || auth::can_manage_topic(ctx, &self.session, &name)
+            {
+                let key = Bytes::from([&name[..], &[0], &id.0.to_be_bytes()].concat());
+                let deleted_at_ms = row.trashed_at().unwrap_or_default().0;
+                found.insert(
+                    key.clone(),
+                    TrashedTopic { name, id, bytes: state.topic_totals(id).1, deleted_at_ms }.to_bytes(),
+                );
+                if found.len() > page::size(self.max) + 1
+                    && found.pop_last().is_some_and(|(last, _)| last == key)
+                {
+                    return Visit::Finish;
+                }
+            }
+            Visit::Cost(1)
+        })
+    }
+}
+
+pub(super) fn rows_after(state: &Vnode, last: Option<Key>) -> impl Iterator<Item = (Key, &Topic)> {
+    let rows = state.trash_from(last.clone()).map(|(id, row)| ((row.name.clone(), id), row));
+    rows.filter(move |(key, _)| Some(key) != last.as_ref())
+}
+
+pub(super) fn list(ctx: &Context, found: BTreeMap<Bytes, Bytes>, max: u32) -> Outcome {
+    let (topics, more) =
+        page::take(found.into_values().filter_map(|it| TrashedTopic::from_bytes(it).ok()), max);
+    let period_ms = u64::try_from(ctx.rt.config.retention.trash.as_millis()).unwrap_or(u64::MAX);
+    ready(Payload::Trash(TrashPage { topics, more, period_ms }))
+}
+
+/// An id counts only with its own name, because the permissions were checked for that.
+fn find<'a>(meta: &'a Catalog, name: &Str, id: Option<TopicId>) -> Result<(TopicId, &'a Topic), Reason> {
+    let name = TopicName::new(name.as_deref().unwrap_or_default()).map_err(|_| Reason::NoSuchTopic)?;
+    let named = meta.vnode_state(meta.vnode_for_name(&name)).topics_named(&name);
+    let matching = named.filter(|(it, _)| id.is_none_or(|id| id == *it));
+    matching.max_by_key(|(_, row)| row.trashed_at()).ok_or(Reason::NoSuchTopic)
+}
+
+pub(super) fn undelete(ctx: &mut Context, id: RequestId, name: &Str, wanted: Option<TopicId>) -> Outcome {
+    ctx.require_version(Version::V3)?;
+    let (topic, row) = find(&ctx.meta, name, wanted)?;
+    match ctx.meta.topic_by_name(&row.name) {
+        Some((_, live)) if live.state == TopicState::Deleting => Err(Reason::TopicDeleting),
+        // A retry after a lost reply.
+        Some((live, _)) if wanted == Some(live) => ready(Payload::Empty),
+        Some(_) => Err(Reason::AlreadyExists),
+        None => {
+            ctx.emit(InternalEvent::TopicClosed(id, topic, Closure::Undelete));
+            PENDING
+        }
+    }
+}
+
+pub(super) fn purge(ctx: &mut Context, id: RequestId, name: &Str, topic: TopicId) -> Outcome {
+    let (_, row) = find(&ctx.meta, name, Some(topic))?;
+    row.trashed_at().ok_or(Reason::NoSuchTopic)?;
+    let step = TrashStep::Purge { undone: row.ext.deletions.undone };
+    let change = TopicChange::Purge(row.name.clone(), topic);
+    topics::propose(ctx, id, &Command::Trash { topic, step }, change)
+}

@@ -1,0 +1,72 @@
+//! Where a repair looks for records: in other replicas, and last in the location.
+
+use metadata::vnode::Segment;
+use replication::repair::RepairReply;
+use storage::store::{Reply, Request};
+use types::{NodeId, Offset, SegmentId};
+
+use super::{Condition, RepairJob};
+use crate::context::Context;
+use crate::maintenance::repair::backfill::READ_BYTES;
+use crate::metadata::Catalog;
+use crate::replica::LOCATION;
+use crate::runtime::ReplicaResponse;
+use crate::runtime::tags::maintenance::{RepairIo, RepairStep};
+
+/// How many nodes outside the replica set each job probes for stray replicas.
+const STRAY_PROBES_MAX: usize = 8;
+
+/// An evicted segment is healthy as it is. A recall takes only the room that producers do not need.
+pub(crate) fn needs_replicas(ctx: &Context, id: SegmentId, row: &Segment) -> bool {
+    !row.is_evicted()
+        || !row.is_folded() && ctx.rt.space.has_room_for_recall && ctx.meta.is_recalled(id.range.topic)
+}
+
+impl RepairJob {
+    /// Backfill sources, complete replicas first. A damaged replica is the last resort: every frame is
+    /// checksummed in transit, and a read that failed may succeed now.
+    pub(super) fn sources(&self, ctx: &Context, target: NodeId) -> Vec<NodeId> {
+        let others = || self.conditions.keys().copied().filter(move |node| *node != target);
+        let best_first = [Condition::Complete, Condition::Repairable, Condition::Failed, Condition::Damaged];
+        best_first
+            .into_iter()
+            .flat_map(|condition| others().filter(move |node| self.is(*node, condition)))
+            .chain(self.is_uploaded(&ctx.meta).then_some(LOCATION))
+            .collect()
+    }
+
+    pub(super) fn is_uploaded(&self, meta: &Catalog) -> bool {
+        meta.segment(self.segment).is_some_and(Segment::is_uploaded)
+    }
+
+    pub(super) fn read_from(&self, from: Offset) -> Request {
+        Request::Read { segment: self.segment, from, bytes_max: READ_BYTES }
+    }
+
+    /// Verifies the location's copy by reading all of it. Returns `None` while that goes on.
+    pub(super) fn on_location_read(&self, ctx: &mut Context, reply: ReplicaResponse) -> Option<RepairReply> {
+        let Reply::Read(batches) = reply.into_store_reply() else { return Some(RepairReply::NoReply) };
+        let Some(next) = batches.last().map(|it| it.header.end_offset()) else {
+            return Some(RepairReply::NoReply);
+        };
+        if next < self.expected.end {
+            ctx.request_replica(
+                LOCATION,
+                RepairIo::Job(self.segment, RepairStep::Action),
+                self.read_from(next),
+            );
+            return None;
+        }
+        Some(RepairReply::Verified { records: next.since(self.expected.base), bytes: self.expected.bytes })
+    }
+}
+
+/// A random subset of the connected nodes outside the set, so that all are eventually probed for stray
+/// replicas.
+pub(super) fn stray_probe_targets(ctx: &mut Context, replicas: &[NodeId]) -> Vec<NodeId> {
+    let nodes = ctx.meta.cluster().nodes().map(|(node, _)| node);
+    let others: Vec<NodeId> =
+        nodes.filter(|node| !replicas.contains(node) && ctx.rt.liveness.is_up(*node)).collect();
+    let skip = (ctx.rt.random() as usize).checked_rem(others.len()).unwrap_or_default();
+    others.iter().cycle().skip(skip).take(others.len().min(STRAY_PROBES_MAX)).copied().collect()
+}

@@ -1,0 +1,421 @@
+//! Answers `Read` and `SeekTime` from the location, as a replica would.
+//!
+//! A *request* waits for its answer. A fetch must not, so it polls and leaves a *claim*: a request that wakes the
+//! range, and then pins its block until a reader has finished it. Claims may fill only a part of the cache. A
+//! consumer of a thousand ranges thus reads a few at a time, and does not evict its own blocks unread.
+//!
+//! Invariants:
+//! - Only verified data is cached.
+//! - Every attempt starts from the current row, so a request fails only for an object that the row still names.
+//! - Only a gap in a verified index is reported as `Damaged`, the one error that readers may skip.
+
+mod cache;
+mod downloads;
+mod readahead;
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use archive::StoreError;
+use archive::upload::Block;
+use bytes::BytesMut;
+use metadata::vnode::Remote;
+use storage::format::batch::{Batch, Seed};
+use storage::format::portable;
+use storage::store::{Damage, DamageClass, Error, Reply, Request};
+use types::{Instant, Offset, RangeId, SegmentId, TopicId, WallTime};
+
+use self::cache::{Item, Place, Skip};
+use self::downloads::{Downloads, FAILURE_TTL, Target};
+use self::readahead::Readahead;
+use super::{LOCATION, respond, storage_error};
+use crate::api::action::LogEvent;
+use crate::api::tier::TierLog;
+use crate::metadata::{Barriers, Catalog};
+use crate::runtime::tags::Io;
+use crate::runtime::{ReplicaResponse, Runtime};
+
+const TIMEOUT: Duration = Duration::from_secs(8);
+/// How long a claim pins a block that nobody reads.
+const CLAIM_TTL: Duration = Duration::from_secs(3);
+const REQUESTS_MAX: usize = 4096;
+const CLAIMS_MIN: usize = 4;
+const CLAIMS_MAX: usize = 128;
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// How long, and for how many ranges, `explain` reports a failed read.
+const EXPLAINED_FOR: Duration = Duration::from_secs(30);
+const EXPLAINED_MAX: usize = 1024;
+
+#[derive(Debug, Default)]
+pub(crate) struct RemoteReader {
+    downloads: Downloads,
+    readahead: Readahead,
+    /// Requests and claims, oldest first.
+    waiters: Vec<Waiter>,
+    /// By the offset that was polled.
+    claims: BTreeMap<(RangeId, Offset), Claim>,
+    failures: BTreeMap<RangeId, (Instant, Offset, String)>,
+    next_log: Instant,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Query {
+    Read(Offset, usize),
+    SeekTime(WallTime),
+    Claim(Offset),
+}
+
+#[derive(Debug)]
+struct Waiter {
+    tag: Io,
+    segment: SegmentId,
+    query: Query,
+    deadline: Instant,
+    /// The lists and the index above what it awaits.
+    pins: Vec<Item>,
+}
+
+#[derive(Debug, Default)]
+struct Claim {
+    /// `None` while it has a waiter.
+    expires: Option<Instant>,
+    bytes: usize,
+    _pins: Vec<Item>,
+    failure: Option<ReplicaResponse>,
+}
+
+/// How far a query gets with what is cached.
+enum Attempt {
+    Cached(Remote, Block, Arc<[Batch]>),
+    Needs(Target, Offset),
+    Answered(ReplicaResponse),
+}
+
+fn failed(error: Error) -> ReplicaResponse {
+    ReplicaResponse::Store(Reply::Failed(error))
+}
+
+impl RemoteReader {
+    pub(super) fn request(&mut self, rt: &mut Runtime, meta: &Catalog, tag: Io, request: &Request) {
+        let query = match *request {
+            _ if self.waiters.len() >= REQUESTS_MAX => {
+                return respond(rt, LOCATION, tag, failed(Error::Overloaded));
+            }
+            Request::Read { from, bytes_max, .. } => Query::Read(from, bytes_max),
+            Request::SeekTime { at, .. } => Query::SeekTime(at),
+            _ => return respond(rt, LOCATION, tag, ReplicaResponse::Unreachable),
+        };
+        self.enqueue(rt, meta, tag, request.segment(), query);
+    }
+
+    /// Reads from the cache. After a miss it claims the block for `wake` if there is room, and that tag comes back.
+    pub(crate) fn poll(
+        &mut self,
+        rt: &mut Runtime,
+        meta: &Catalog,
+        (segment, from): (SegmentId, Offset),
+        bytes_max: usize,
+        wake: Option<Io>,
+    ) -> Option<ReplicaResponse> {
+        match self.attempt(rt, meta, segment, Query::Claim(from), &mut Vec::new()) {
+            Attempt::Answered(response) => Some(response),
+            Attempt::Cached(remote, block, batches) => {
+                rt.tier_stats.cache_hits += 1;
+                let batches = select(&batches, from, bytes_max, remote.seed, segment);
+                self.on_read(rt, meta, segment, &block, &batches);
+                Some(ReplicaResponse::Store(Reply::Read(batches)))
+            }
+            Attempt::Needs(target, _) => {
+                let (wake, key) = (wake?, (segment.range, from));
+                // A loaded claim misses if its row has been folded or uploaded again.
+                if let Some(claim) =
+                    self.claims.get(&key).filter(|it| it.expires.is_none() || it.failure.is_some())
+                {
+                    return claim.failure.clone();
+                }
+                let bytes = if target.blocks.is_empty() {
+                    meta.segment(segment)?.sealed_bytes().min(rt.config.tier.block_bytes as u64) as usize
+                } else {
+                    target.bytes()
+                };
+                if self.may_claim(rt, target.topic, bytes) {
+                    self.claims.insert(key, Claim { bytes, ..Claim::default() });
+                    self.enqueue(rt, meta, wake, segment, Query::Claim(from));
+                }
+                None
+            }
+        }
+    }
+
+    /// A topic's own claims count twice, which leaves room for other topics.
+    fn may_claim(&self, rt: &Runtime, topic: TopicId, mut bytes: usize) -> bool {
+        let mut count = 0;
+        for ((range, _), claim) in &self.claims {
+            let weight = 1 + usize::from(range.topic == topic);
+            (count, bytes) = (count + weight, bytes + weight * claim.bytes);
+        }
+        self.claims.len() < CLAIMS_MIN
+            || count < CLAIMS_MAX && bytes <= rt.config.budget.remote_cache_bytes / 3 * 2
+    }
+
+    /// The first offset from `from` on that may have a timestamp of at least `floor`, as far as the cache can tell.
+    pub(crate) fn skip_older(
+        &mut self,
+        meta: &Catalog,
+        range: RangeId,
+        mut from: Offset,
+        floor: u64,
+    ) -> Offset {
+        if let Some((_, row)) = meta.state_for(range.topic).segment_at(range, from)
+            && let Some(&remote) = row.remote.as_deref().filter(|_| row.start <= from)
+        {
+            self.downloads.cache.search(
+                (row, remote),
+                &mut from,
+                Skip::TimestampBelow(floor),
+                &mut Vec::new(),
+            );
+        }
+        from
+    }
+
+    /// Where and why a recent read of the range failed.
+    pub(crate) fn last_failure(&self, range: RangeId) -> Option<(Offset, &str)> {
+        self.failures.get(&range).map(|(_, offset, error)| (*offset, error.as_str()))
+    }
+
+    pub(crate) fn on_object(
+        &mut self,
+        rt: &mut Runtime,
+        meta: &Catalog,
+        barriers: &mut Barriers,
+        number: u64,
+        result: Result<archive::Reply, StoreError>,
+    ) {
+        self.downloads.on_object(rt, meta, barriers, number, result);
+    }
+
+    pub(crate) fn on_decoded(
+        &mut self,
+        rt: &mut Runtime,
+        meta: &Catalog,
+        number: u64,
+        output: Arc<dyn Any + Send + Sync>,
+    ) {
+        self.downloads.on_decoded(rt, number, output);
+        self.advance(rt, meta, 0);
+    }
+
+    pub(crate) fn on_barrier(&mut self, rt: &mut Runtime, meta: &Catalog, number: u64, confirmed: bool) {
+        self.downloads.on_barrier(rt, number, confirmed);
+        self.advance(rt, meta, 0);
+    }
+
+    pub(super) fn tick(&mut self, rt: &mut Runtime, meta: &Catalog) {
+        self.claims.retain(|_, claim| claim.expires.is_none_or(|at| rt.now < at));
+        self.failures.retain(|_, (at, ..)| rt.now.since(*at) < EXPLAINED_FOR);
+        self.readahead.forget_idle(rt.now);
+        self.downloads.expire_failures(rt.now);
+        self.advance(rt, meta, 0);
+    }
+
+    fn enqueue(&mut self, rt: &mut Runtime, meta: &Catalog, tag: Io, segment: SegmentId, query: Query) {
+        let deadline = rt.now.plus(TIMEOUT);
+        let older = self.waiters.len();
+        self.waiters.push(Waiter { tag, segment, query, deadline, pins: Vec::new() });
+        self.advance(rt, meta, older);
+        match self.waiters.len() > older {
+            true => rt.tier_stats.cache_misses += 1,
+            false => rt.tier_stats.cache_hits += 1,
+        }
+    }
+
+    /// Answers the waiters from index `first` on, or starts their downloads, oldest first.
+    fn advance(&mut self, rt: &mut Runtime, meta: &Catalog, first: usize) {
+        // A download evicts, so all waiters first pin what they need.
+        let attempts = Vec::from_iter(self.waiters.split_off(first).into_iter().map(|mut waiter| {
+            waiter.pins.clear();
+            (self.attempt(rt, meta, waiter.segment, waiter.query, &mut waiter.pins), waiter)
+        }));
+        self.downloads.is_congested &= first > 0;
+        for (attempt, waiter) in attempts {
+            match (attempt, waiter.query) {
+                (Attempt::Needs(target, _), _) if rt.now < waiter.deadline => {
+                    self.downloads.demand(rt, meta, target);
+                    self.waiters.push(waiter);
+                }
+                (Attempt::Needs(target, offset), _) => {
+                    let cause = rt.tier_stats.error(rt.now, &rt.config.tier).unwrap_or("timed out");
+                    let error = format!("cannot read {}: {cause}", target.path());
+                    self.report(rt, waiter.segment, offset, error, |error| TierLog::StoreFailing { error });
+                    self.answer(rt, &waiter, ReplicaResponse::Unreachable);
+                }
+                (Attempt::Cached(remote, block, batches), Query::Read(from, bytes_max)) => {
+                    let batches = select(&batches, from, bytes_max, remote.seed, waiter.segment);
+                    // Lag measurements do not read on.
+                    if !matches!(waiter.tag, Io::Groups(_)) {
+                        self.on_read(rt, meta, waiter.segment, &block, &batches);
+                    }
+                    self.answer(rt, &waiter, ReplicaResponse::Store(Reply::Read(batches)));
+                }
+                (Attempt::Cached(_, block, batches), Query::SeekTime(at)) => {
+                    let found = batches.iter().find(|batch| batch.header.append_time >= at);
+                    let offset = found.map_or(block.end, |batch| batch.header.base_offset);
+                    self.answer(rt, &waiter, ReplicaResponse::Store(Reply::OffsetForTime(offset)));
+                }
+                (Attempt::Cached(_, block, _), Query::Claim(from)) => {
+                    let (expires, bytes) = (Some(rt.now.plus(CLAIM_TTL)), block.span.len as usize);
+                    let claim = Claim { expires, bytes, _pins: waiter.pins, failure: None };
+                    self.claims.insert((waiter.segment.range, from), claim);
+                    respond(rt, LOCATION, waiter.tag, ReplicaResponse::NoReply);
+                }
+                // The next poll finds the same answer, or another row.
+                (Attempt::Answered(response), Query::Claim(from)) => {
+                    self.claims.remove(&(waiter.segment.range, from));
+                    respond(rt, LOCATION, waiter.tag, response);
+                }
+                (Attempt::Answered(response), _) => self.answer(rt, &waiter, response),
+            }
+        }
+        rt.tier_stats.cache_bytes = (self.downloads.cache.bytes() + self.downloads.running_bytes()) as u64;
+    }
+
+    fn answer(&mut self, rt: &mut Runtime, waiter: &Waiter, response: ReplicaResponse) {
+        if let Query::Claim(from) = waiter.query {
+            let (expires, failure) = (Some(rt.now.plus(FAILURE_TTL)), Some(response.clone()));
+            self.claims.insert((waiter.segment.range, from), Claim { expires, failure, ..Claim::default() });
+        }
+        respond(rt, LOCATION, waiter.tag, response);
+    }
+
+    fn attempt(
+        &mut self,
+        rt: &mut Runtime,
+        meta: &Catalog,
+        segment: SegmentId,
+        query: Query,
+        pins: &mut Vec<Item>,
+    ) -> Attempt {
+        let Some((row, remote)) = meta.segment(segment).and_then(|row| Some((row, *row.remote.as_deref()?)))
+        else {
+            return Attempt::Answered(ReplicaResponse::Unreachable);
+        };
+        let (topic, fail) = (segment.range.topic, |error| Attempt::Answered(failed(error)));
+        let found = |offset| Attempt::Answered(ReplicaResponse::Store(Reply::OffsetForTime(offset)));
+        let (mut offset, skip) = match query {
+            Query::Read(from, _) if from < row.start => return fail(Error::OutOfRange { base: row.start }),
+            Query::Read(from, _) | Query::Claim(from) => (from, Skip::Nothing),
+            Query::SeekTime(WallTime(0)) => return found(row.start),
+            Query::SeekTime(at) => (row.start, Skip::AppendedBefore(at)),
+        };
+        let place = self.downloads.cache.search((row, remote), &mut offset, skip, pins);
+        let is_invalid = matches!(place, Place::Invalid(_));
+        let target = match (place, query) {
+            (Place::Block(_, index, number), Query::SeekTime(at))
+                if index.blocks[number].first_append >= at =>
+            {
+                return found(offset);
+            }
+            // A seek stops before a gap, so that the reader learns of it.
+            (Place::Gap(_) | Place::End, Query::SeekTime(_)) => return found(offset),
+            (Place::Gap(end), _) => {
+                let (class, resume_at) = (DamageClass::Payload, Some(end));
+                return fail(Error::Damaged(Damage { position: 0, offset, class, resume_at }));
+            }
+            (Place::End, _) => return fail(Error::EndOfData { end: row.end().unwrap_or(offset) }),
+            (Place::Block(remote, index, number), _) => {
+                let block = index.blocks[number];
+                if let Some(Item::Block(batches)) = self.downloads.cache.get((remote.upload, block.span)) {
+                    pins.push(Item::Block(batches.clone()));
+                    return Attempt::Cached(remote, block, batches);
+                }
+                Target { topic, remote, blocks: vec![block] }
+            }
+            (Place::Unknown { remote, .. } | Place::Invalid(remote), _) => {
+                Target { topic, remote, blocks: Vec::new() }
+            }
+        };
+        let invalid = is_invalid.then(|| format!("{} does not cover offset {offset}", target.path()));
+        let Some(error) = invalid.or_else(|| self.downloads.damage(target.key())) else {
+            return Attempt::Needs(target, offset);
+        };
+        rt.tier_stats.damaged += 1;
+        let has_replicas = !row.is_evicted();
+        self.report(rt, segment, offset, error.clone(), |error| TierLog::Damaged {
+            segment,
+            error,
+            has_replicas,
+        });
+        fail(storage_error(error))
+    }
+
+    fn report(
+        &mut self,
+        rt: &mut Runtime,
+        segment: SegmentId,
+        offset: Offset,
+        error: String,
+        event: impl FnOnce(String) -> TierLog,
+    ) {
+        if self.next_log <= rt.now {
+            self.next_log = rt.now.plus(LOG_INTERVAL);
+            rt.log(LogEvent::Tier(event(error.clone())));
+        }
+        if self.failures.len() < EXPLAINED_MAX {
+            self.failures.insert(segment.range, (rt.now, offset, error));
+        }
+    }
+
+    /// Renews the claims on a block. At its end, releases them and reads ahead.
+    fn on_read(
+        &mut self,
+        rt: &mut Runtime,
+        meta: &Catalog,
+        segment: SegmentId,
+        block: &Block,
+        read: &[Batch],
+    ) {
+        let (range, offsets) = (segment.range, block.start..block.end);
+        if self.last_failure(range).is_some_and(|(offset, _)| offsets.contains(&offset)) {
+            self.failures.remove(&range);
+        }
+        if read.last().is_some_and(|last| last.header.end_offset() == block.end) {
+            self.claims.retain(|(of, from), _| *of != range || !offsets.contains(from));
+            self.readahead.advance(rt, meta, &mut self.downloads, segment, block);
+        }
+        for (_, claim) in self.claims.range_mut((range, block.start)..(range, block.end)) {
+            claim.expires = Some(rt.now.plus(CLAIM_TTL));
+        }
+    }
+}
+
+/// What a replica of `segment` would return of a block whose checksums are those of `seed`.
+fn select(
+    block: &[Batch],
+    from: Offset,
+    bytes_max: usize,
+    seed: SegmentId,
+    segment: SegmentId,
+) -> Vec<Batch> {
+    let (rest, mut bytes) = (&block[block.partition_point(|it| it.header.end_offset() <= from)..], 0);
+    let fits = |(index, batch): &(usize, &Batch)| {
+        bytes += batch.header.frame_len();
+        *index == 0 || bytes <= bytes_max as u64
+    };
+    let mut batches = rest[..rest.iter().enumerate().take_while(fits).count()].to_vec();
+    // A reader pays only for what it gets, so a small part must not keep the whole block alive.
+    let size = |batches: &[Batch]| batches.iter().map(|batch| batch.payload.len()).sum::<usize>();
+    if 2 * size(&batches) < size(block) {
+        let mut buffer = BytesMut::with_capacity(size(&batches));
+        for batch in &mut batches {
+            buffer.extend_from_slice(&batch.payload);
+            batch.payload = buffer.split().freeze();
+        }
+    }
+    if seed != segment {
+        portable::reseed(&mut batches, Seed::of(seed), Seed::of(segment));
+    }
+    batches
+}

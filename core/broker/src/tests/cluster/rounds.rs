@@ -1,0 +1,448 @@
+//! Backup rounds, the sweep, and the ownership of a location.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use ::metadata::cluster::{Tier, TierState};
+use ::metadata::vnode::Settings;
+use archive::exports::Topic;
+use archive::manifest::{self, Manifest, Origin};
+use archive::{Memory, upload};
+use wire::tier::{Request as Step, Response};
+
+use super::races::make_leader;
+use super::*;
+
+const A_WHILE: Duration = Duration::from_secs(3);
+/// Kinds of [`peer::Message::Tier`].
+const EXPORT: u8 = 21;
+const ENDS: u8 = 23;
+
+/// Rounds run only on request, and each one sweeps. Node 0 coordinates, and the last node leads the vnode.
+fn tiered(nodes: usize, configure: impl Fn(&mut Config)) -> Cluster {
+    let mut cluster = Cluster::tiered(InMemory, nodes, |config| {
+        (config.segment_bytes, config.tier.backup_interval) = (1 << 20, Duration::from_secs(3600));
+        (config.tier.sweep_interval, config.tier.kept_period) = (Duration::ZERO, Duration::ZERO);
+        configure(config);
+    });
+    cluster.wait_until("the first round is over", |cluster| state(cluster).last.is_some());
+    if nodes > 1 {
+        make_leader(&mut cluster, CLUSTER, 0);
+        make_leader(&mut cluster, FIRST_VNODE, nodes - 1);
+    }
+    cluster
+}
+
+fn with_upload() -> Cluster {
+    let mut cluster = tiered(1, |config| config.segment_bytes = 180);
+    write(&mut cluster, "t", 3);
+    cluster.wait_until("a segment is uploaded", |cluster| cluster.segments(0, "t")[0].1.is_uploaded());
+    back_up(&mut cluster);
+    cluster
+}
+
+fn state(cluster: &Cluster) -> &Tier {
+    cluster.nodes[0].node.ctx.meta.cluster().tier()
+}
+
+fn write(cluster: &mut Cluster, topic: &'static str, count: usize) {
+    (0..count).for_each(|_| assert_eq!(cluster.call(0, produce(topic, &["v"])), produced(1)));
+}
+
+fn step(cluster: &mut Cluster, step: Step) -> Response {
+    match cluster.call(0, wire::Request::Tier(step)) {
+        Reply::Ok(Payload::Tier(response)) => response,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[track_caller]
+fn assert_refused(cluster: &mut Cluster, request: Step, words: &str) {
+    let response = step(cluster, request);
+    assert!(matches!(&response, Response::Refused(it) if it[0].detail.contains(words)), "{response:?}");
+}
+
+fn enable() -> Step {
+    Step::Enable { location: "s3://bucket/prefix".into(), without_delete: false }
+}
+
+fn take_over(cluster: &mut Cluster) -> Response {
+    step(cluster, Step::TakeOver { location: None, without_delete: false })
+}
+
+fn latest() -> Manifest {
+    Memory::run(manifest::latest(&*location::store())).unwrap().unwrap()
+}
+
+fn finish_round(cluster: &mut Cluster) -> Manifest {
+    cluster.wait_until("the round is over", |cluster| !state(cluster).is_round_wanted());
+    latest()
+}
+
+fn back_up(cluster: &mut Cluster) -> Manifest {
+    assert!(matches!(step(cluster, Step::BackUpNow), Response::Round(_)));
+    finish_round(cluster)
+}
+
+/// Starts a round, and stops it at a request of this kind.
+fn pause_round(cluster: &mut Cluster, at: u8) {
+    cluster.hold(move |_, _, message| matches!(message, peer::Message::Tier { kind, .. } if *kind == at));
+    step(cluster, Step::BackUpNow);
+    cluster.wait_until("the round is paused", |cluster| !cluster.held.is_empty());
+}
+
+fn topics(manifest: &Manifest) -> Vec<Topic> {
+    Memory::run(manifest.topics(&*location::store())).unwrap().into_values().collect()
+}
+
+fn pieces(manifest: &Manifest) -> Vec<upload::Piece> {
+    topics(manifest).iter().flat_map(Topic::segments).flat_map(|(.., content)| content.pieces).collect()
+}
+
+/// Verifies every object. Returns the number of records, and of topics that are behind.
+fn verified(manifest: &Manifest) -> (u64, u64) {
+    pieces(manifest)
+        .iter()
+        .for_each(|it| Memory::run(upload::verify(&*location::store(), &it.remote)).unwrap());
+    (manifest.totals().records, manifest.totals().behind)
+}
+
+fn put(manifest: &Manifest) {
+    location::store().objects().insert(manifest::path(manifest.round), manifest.encode());
+}
+
+fn foreign_successor() -> Manifest {
+    latest().taken_over(types::ControlPlaneId(9), 9, &[])
+}
+
+/// Records the PUTs whose paths start with `prefix`.
+fn record_puts(prefix: &'static str, refuses: bool) -> Rc<RefCell<Vec<archive::Request>>> {
+    let puts = Rc::<RefCell<Vec<_>>>::default();
+    let seen = puts.clone();
+    location::refuse(move |request| {
+        let is_put = matches!(request, archive::Request::Put { path, .. } if path.starts_with(prefix));
+        seen.borrow_mut().extend(is_put.then(|| request.clone()));
+        is_put && refuses
+    });
+    puts
+}
+
+fn add_topics(cluster: &mut Cluster) {
+    for topic in ["a", "b", "c", "d", "e", "f", "g", "h"] {
+        assert_eq!(cluster.call(0, create(topic)), Reply::DONE);
+        write(cluster, topic, 1);
+    }
+}
+
+#[test]
+fn round_writes_one_pack_and_only_changed_exports() {
+    let mut cluster = tiered(1, |_| {});
+    cluster.reshard(4);
+    add_topics(&mut cluster);
+    let puts = record_puts("", false);
+    assert_eq!((verified(&back_up(&mut cluster)), puts.take().len()), ((8, 0), 3));
+    cluster.restart(0);
+    cluster.advance(A_WHILE);
+    assert_eq!(verified(&back_up(&mut cluster)), (8, 0));
+    puts.take();
+    assert_eq!((verified(&back_up(&mut cluster)), puts.take().len()), ((8, 0), 1));
+    assert!(
+        latest().users.values().any(|it| it.permissions.contains("admin") && !it.password_hash.is_empty())
+    );
+}
+
+#[test]
+fn pieces_are_absorbed_and_old_packs_are_replaced_and_swept() {
+    let mut cluster = tiered(1, |_| {});
+    for records in 1..=8 {
+        write(&mut cluster, "t", 1);
+        assert_eq!(verified(&back_up(&mut cluster)), (records, 0));
+        assert!(pieces(&latest()).len() <= 3);
+    }
+    let old = location::store().objects().clone();
+    (0..12).for_each(|_| assert_eq!(verified(&back_up(&mut cluster)), (8, 0)));
+    assert!(location::store().objects().keys().all(|path| !old.contains_key(path)));
+    cluster.succeed(0, deletion::delete());
+    (0..3).for_each(|_| drop(back_up(&mut cluster)));
+    assert_eq!(location::store().objects().len(), 4, "three manifests and their empty exports");
+}
+
+#[test]
+fn sealed_segments_are_packed_until_their_upload() {
+    let mut cluster = tiered(1, |config| (config.segment_bytes, config.tier.small_bytes) = (180, 1 << 20));
+    write(&mut cluster, "t", 5);
+    assert_eq!(verified(&back_up(&mut cluster)), (5, 0));
+}
+
+#[test]
+fn sweep_keeps_the_uploads_of_trashed_and_untiered_topics() {
+    let mut cluster = with_upload();
+    cluster.configure_topic(Settings::REMOTE_STORAGE, "false");
+    write(&mut cluster, "t", 2);
+    cluster.enable_trash();
+    cluster.succeed(0, deletion::delete());
+    (0..5).for_each(|_| assert_eq!(verified(&back_up(&mut cluster)), (3, 0)));
+    assert_refused(&mut cluster, Step::Disable, "trash");
+}
+
+#[test]
+fn next_round_heals_damaged_objects() {
+    let mut cluster = with_upload();
+    let paths: [fn(&Manifest) -> String; 3] = [
+        |it| manifest::path(it.round),
+        |it| upload::path(it.shards[0].exports.upload, 0),
+        |it| upload::path(pieces(it).pop().unwrap().remote.upload, 0),
+    ];
+    for (path, is_missing) in paths.into_iter().flat_map(|path| [(path, false), (path, true)]) {
+        let path = path(&latest());
+        location::store().objects().remove(&path).unwrap();
+        location::store().objects().extend((!is_missing).then(|| (path, Bytes::from("damaged"))));
+        assert_eq!(verified(&back_up(&mut cluster)), (3, 0));
+    }
+    location::store().objects().clear();
+    assert_eq!(verified(&back_up(&mut cluster)), (0, 1));
+    cluster.advance(A_WHILE);
+    assert_eq!(verified(&back_up(&mut cluster)), (3, 0));
+
+    let path = upload::path(pieces(&latest())[0].remote.upload, 0);
+    location::store().objects().remove(&path);
+    (0..2).for_each(|_| drop(back_up(&mut cluster)));
+    assert!(state(&cluster).last_sweep.unwrap().missing > 0);
+    cluster.advance(A_WHILE);
+    assert_eq!(verified(&back_up(&mut cluster)), (3, 0));
+}
+
+#[test]
+fn manifest_of_an_earlier_attempt_does_not_fence() {
+    let mut cluster = with_upload();
+    let puts = record_puts("manifests", true);
+    step(&mut cluster, Step::BackUpNow);
+    cluster.wait_until("the failure is reported", |cluster| state(cluster).round_error.is_some());
+    location::store().apply(puts.take().remove(0)).unwrap();
+    write(&mut cluster, "t", 1);
+    location::refuse(|_| false);
+    assert_eq!((verified(&back_up(&mut cluster)), &state(&cluster).round_error), ((4, 0), &None));
+}
+
+#[test]
+fn fenced_cluster_changes_nothing_until_it_takes_over() {
+    let mut cluster = with_upload();
+    // The cluster has tried the same number, so only the nonce tells the manifests apart.
+    let (puts, foreign) = (record_puts("manifests", true), foreign_successor());
+    step(&mut cluster, Step::BackUpNow);
+    cluster.wait_until("an attempt has failed", |_| !puts.borrow().is_empty());
+    put(&foreign);
+    let puts = record_puts("", false);
+    cluster.wait_until("the cluster is fenced", |cluster| state(cluster).state == TierState::Fenced);
+    write(&mut cluster, "t", 2);
+    cluster.configure_topic(Settings::LOCAL_RETENTION_MS, "0");
+    cluster.advance(A_WHILE);
+    assert_refused(&mut cluster, enable(), "take-over");
+    assert_eq!(puts.take(), []);
+
+    let old = cluster.segments(0, "t").remove(0).1.remote;
+    for _ in 0..2 {
+        assert_eq!(take_over(&mut cluster), Response::TakenOver { pinned: Some(foreign.round) });
+        cluster.advance(A_WHILE);
+        assert_eq!((latest().round, latest().origin), (foreign.round + 1, Origin::TakeOver));
+    }
+    step(&mut cluster, Step::FinishTakeOver);
+    (0..6).for_each(|_| drop(back_up(&mut cluster)));
+    let row = cluster.segments(0, "t").remove(0).1;
+    assert!(row.is_evicted() && row.remote != old, "the other owner may still delete the old upload");
+    assert_eq!((verified(&foreign), verified(&latest())), ((3, 0), (5, 0)));
+    let is_kept = || location::store().objects().contains_key(&manifest::path(foreign.round));
+    assert!(is_kept());
+    step(&mut cluster, Step::DropManifest { round: foreign.round });
+    back_up(&mut cluster);
+    assert!(!is_kept());
+}
+
+#[test]
+fn take_over_shares_no_piece_with_the_other_owner() {
+    let mut cluster = with_upload();
+    let foreign = foreign_successor();
+    put(&foreign);
+    take_over(&mut cluster);
+    step(&mut cluster, Step::FinishTakeOver);
+    assert_ne!(pieces(&finish_round(&mut cluster)).pop(), pieces(&foreign).pop());
+}
+
+#[test]
+fn paused_owner_is_fenced_although_its_number_is_free() {
+    for has_skipped in [false, true] {
+        location::store().objects().clear();
+        let (mut cluster, mut foreign) = (tiered(3, |_| {}), foreign_successor());
+        if has_skipped {
+            assert_eq!(
+                [Step::Disable, enable()].map(|it| step(&mut cluster, it)),
+                [Response::Done, Response::Done]
+            );
+        } else {
+            foreign.round += 5;
+        }
+        pause_round(&mut cluster, EXPORT);
+        let round = state(&cluster).round;
+        put(&foreign);
+        cluster.release();
+        cluster.advance(A_WHILE);
+        assert_eq!((state(&cluster).state, state(&cluster).round), (TierState::Fenced, round));
+    }
+}
+
+#[test]
+fn enable_needs_every_node_and_an_unowned_location() {
+    let mut cluster = tiered(3, |_| {});
+    assert_eq!([enable(), Step::Disable].map(|it| step(&mut cluster, it)), [Response::Done, Response::Done]);
+    let foreign = foreign_successor();
+    for (origin, words) in [(Origin::Round, "another cluster"), (Origin::Create, "backup create")] {
+        put(&Manifest { origin, ..foreign.clone() });
+        assert_refused(&mut cluster, enable(), words);
+    }
+    location::store().objects().clear();
+    location::refuse(|it| matches!(it, archive::Request::Delete { .. }));
+    assert_refused(&mut cluster, enable(), "cannot delete");
+    location::refuse(|_| false);
+    cluster.isolate(1);
+    let Response::Refused(problems) = step(&mut cluster, enable()) else { panic!("n1 was not asked") };
+    assert_eq!(Vec::from_iter(problems.iter().map(|it| it.node.as_deref())), [Some("n1")]);
+    cluster.reconnect(1);
+    cluster.advance(A_WHILE);
+    assert_eq!(step(&mut cluster, enable()), Response::Done);
+    write(&mut cluster, "t", 1);
+    assert_eq!(verified(&back_up(&mut cluster)), (1, 0));
+    let user = Permissions { admin: false, produce: true, consume: true };
+    assert_eq!(
+        cluster.call_as(0, user, wire::Request::Tier(Step::Disable)),
+        failed(Reason::PermissionDenied)
+    );
+}
+
+#[test]
+fn cluster_that_has_lost_its_location_accepts_no_other() {
+    use ::metadata::cluster::{Command, TierChange};
+    let mut cluster = with_upload();
+    for change in [TierChange::Fence, TierChange::Disable] {
+        let command = Command::ChangeTier { epoch: state(&cluster).epoch, change };
+        cluster.nodes[0].node.ctx.propose_bytes(CLUSTER, None, &command.encode());
+        cluster.advance(A_WHILE);
+    }
+    location::store().objects().clear();
+    assert_refused(&mut cluster, enable(), "tier take-over LOCATION");
+}
+
+#[test]
+fn vnode_refuses_an_upload_that_began_before_disable() {
+    let mut cluster = tiered(1, |_| {});
+    let name = ::metadata::vnode::UploadName { random: 1, round: state(&cluster).next_round() };
+    assert_eq!(step(&mut cluster, Step::Disable), Response::Done);
+    assert!(cluster.nodes[0].node.ctx.meta.vnode_state(FIRST_VNODE).check_upload(name).is_err());
+}
+
+#[test]
+fn positions_are_read_before_any_end() {
+    let mut cluster = tiered(3, |_| {});
+    write(&mut cluster, "t", 1);
+    pause_round(&mut cluster, EXPORT);
+    skip::consume(&mut cluster, 0, 1);
+    cluster.release();
+    let groups = |manifest| topics(&manifest).remove(0).export.into_vnode().position_usage().groups;
+    assert_eq!([finish_round(&mut cluster), back_up(&mut cluster)].map(groups), [0, 1]);
+}
+
+#[test]
+fn topics_that_move_during_a_round_are_in_its_manifest() {
+    let mut cluster = tiered(3, |_| {});
+    add_topics(&mut cluster);
+    pause_round(&mut cluster, EXPORT);
+    cluster.reshard(2);
+    cluster.release();
+    assert_eq!(verified(&finish_round(&mut cluster)), (8, 0));
+}
+
+#[test]
+fn unavailable_vnode_keeps_its_topics_and_stops_the_sweep() {
+    let mut cluster = tiered(3, |_| {});
+    add_topics(&mut cluster);
+    back_up(&mut cluster);
+    cluster.reshard(2);
+    // Each vnode moves to its preferred leader, and a call within one node cannot be held.
+    cluster.advance(3 * A_WHILE);
+    let (added, swept) = (types::VnodeId(1), state(&cluster).last_sweep);
+    let other = (cluster.leader(added).unwrap() + 1) % 3;
+    make_leader(&mut cluster, CLUSTER, other);
+    cluster.hold(
+        move |_, _, it| matches!(it, peer::Message::Tier { leader_of, .. } if *leader_of == Some(added)),
+    );
+    step(&mut cluster, Step::BackUpNow);
+    time_out_round(&mut cluster);
+    assert!(matches!(verified(&latest()), (8, 1..)), "{:?}", latest());
+    assert!(state(&cluster).last_sweep == swept && state(&cluster).round_error.is_some());
+}
+
+/// Fails the held requests until the round is over.
+fn time_out_round(cluster: &mut Cluster) {
+    for _ in 0..100 {
+        if state(cluster).is_round_wanted() {
+            for (from, action) in std::mem::take(&mut cluster.held) {
+                let Action::SendRequest { to, rpc, .. } = action else { continue };
+                cluster.in_flight.push_back((from, to, PeerEvent::RpcFailed { rpc }));
+            }
+            cluster.advance(Duration::from_millis(300));
+        }
+    }
+    assert!(!state(cluster).is_round_wanted());
+}
+
+fn with_remote_primary() -> Cluster {
+    let mut cluster = tiered(3, |_| {});
+    write(&mut cluster, "t", 1);
+    let primary = repair::node_index(cluster.segments(0, "t")[0].1.replicas[0]);
+    make_leader(&mut cluster, FIRST_VNODE, (primary + 1) % 3);
+    cluster
+}
+
+#[test]
+fn unavailable_range_keeps_its_pieces_and_is_behind() {
+    let mut cluster = with_remote_primary();
+    assert_eq!(verified(&back_up(&mut cluster)), (1, 0));
+    write(&mut cluster, "t", 1);
+    pause_round(&mut cluster, ENDS);
+    time_out_round(&mut cluster);
+    assert_eq!(verified(&latest()), (1, 1));
+}
+
+#[test]
+fn transaction_that_begins_after_the_export_has_a_ledger() {
+    let mut cluster = with_remote_primary();
+    let client = transactions::Client::new(&mut cluster, "x");
+    pause_round(&mut cluster, ENDS);
+    client.write(&mut cluster, "t", 0, "open");
+    cluster.release();
+    assert_eq!(verified(&finish_round(&mut cluster)), (2, 0));
+    assert_eq!(topics(&latest())[0].export.topic().1.ext.ledgers.len(), 1);
+}
+
+#[test]
+fn round_that_compaction_overtakes_starts_again() {
+    let mut cluster = tiered(3, |config| {
+        (config.segment_bytes, config.tier.small_bytes) = (180, 1 << 20);
+        config.compaction.interval = Duration::from_millis(200);
+    });
+    (0..3).for_each(|_| assert_eq!(cluster.call(0, produce_keyed("t", &[("k", "v")])), produced(1)));
+    cluster.nodes[2].holds_objects = true;
+    step(&mut cluster, Step::BackUpNow);
+    cluster.wait_until("the topic is exported", |cluster| !cluster.nodes[2].objects.is_empty());
+    cluster.configure_topic(types::topic_settings::CLEANUP_POLICY, "compact");
+    cluster.wait_until("a segment is replaced", |cluster| cluster.segments(0, "t")[0].0.seq.revision() > 0);
+    cluster.nodes[2].holds_objects = false;
+    assert_eq!(verified(&finish_round(&mut cluster)), (3, 0));
+}
+
+#[test]
+fn no_manifest_expires_while_the_clock_is_in_doubt() {
+    let mut cluster = tiered(1, |_| {});
+    let first = latest().round;
+    cluster.nodes[0].step(Event::Clock(Default::default()));
+    (0..4).for_each(|_| assert!(back_up(&mut cluster).kept.contains_key(&first)));
+}

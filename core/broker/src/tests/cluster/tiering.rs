@@ -1,0 +1,342 @@
+//! Uploads, eviction, recall, and repair between the tiers.
+
+use ::metadata::vnode::{Segment, Settings};
+use types::SegmentId;
+
+use super::*;
+use crate::api::event::VolumeSpace;
+use crate::tests::idempotence::Producer;
+
+/// Several scans and backup rounds.
+const A_WHILE: Duration = Duration::from_secs(4);
+const FIRST_LOG: &str = "s0/00000000000000000000.log";
+
+impl Cluster {
+    /// A cluster with a location and the topic `t`. Two short batches fill a segment, which is uploaded at once.
+    pub(super) fn tiered(backend: Backend, nodes: usize, configure: impl Fn(&mut Config)) -> Self {
+        let mut cluster = Self::with_nodes_on(backend, nodes);
+        for node in 0..nodes {
+            let config = &mut cluster.nodes[node].config;
+            (config.segment_bytes, config.store.tail_cache_bytes) = (180, 0);
+            let tier = &mut config.tier;
+            (tier.scan_interval, tier.backup_interval) = (Duration::from_millis(200), Duration::from_secs(1));
+            (tier.small_bytes, tier.producer_state_bytes, tier.scrub_interval) = (0, 0, None);
+            configure(config);
+            cluster.restart(node);
+        }
+        cluster.wait_until("the nodes are ready at version 3", |cluster| {
+            cluster
+                .nodes
+                .iter()
+                .all(|it| it.ready && it.node.ctx.require_version(::metadata::machine::Version::V3).is_ok())
+        });
+        let enable =
+            wire::tier::Request::Enable { location: "s3://bucket/prefix".into(), without_delete: false };
+        assert_eq!(
+            cluster.call(0, wire::Request::Tier(enable)),
+            Reply::Ok(Payload::Tier(wire::tier::Response::Done))
+        );
+        assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+        cluster
+    }
+
+    /// Sets one of the settings of `t`.
+    pub(super) fn configure_topic(&mut self, setting: &str, value: &str) {
+        let alteration = ::metadata::vnode::Alteration {
+            adopt: None,
+            changes: [(setting.to_owned(), Some(value.to_owned()))].into(),
+        };
+        let topic = self.nodes[0].root_range().topic;
+        self.nodes[0].apply_command(&Command::AlterTopic { topic, alteration });
+        self.deliver_all();
+    }
+}
+
+fn write(cluster: &mut Cluster, values: &[&str]) {
+    values.iter().for_each(|value| assert_eq!(cluster.call(0, produce("t", &[value])), produced(1)));
+}
+
+fn first(cluster: &Cluster) -> (SegmentId, Segment) {
+    cluster.segments(0, "t").remove(0)
+}
+
+fn with_upload(backend: Backend, nodes: usize, configure: impl Fn(&mut Config)) -> Cluster {
+    let mut cluster = Cluster::tiered(backend, nodes, configure);
+    write(&mut cluster, &["a", "b", "c"]);
+    cluster.wait_until("the segment is uploaded", |cluster| first(cluster).1.is_uploaded());
+    cluster
+}
+
+fn evict(cluster: &mut Cluster) {
+    cluster.configure_topic(Settings::LOCAL_RETENTION_MS, "0");
+    cluster.wait_until("the segment is evicted", |cluster| first(cluster).1.is_evicted());
+}
+
+fn files(cluster: &Cluster) -> usize {
+    (0..cluster.nodes.len()).filter_map(|node| cluster.extent(node, first(cluster).0)).count()
+}
+
+fn fill_volume(cluster: &mut Cluster, node: usize, percent: u64) {
+    cluster.nodes[node].step(Event::VolumeMeasured(
+        Volume::Log,
+        VolumeSpace { total_bytes: 100, free_bytes: 100 - percent },
+    ));
+}
+
+fn recall(cluster: &mut Cluster) {
+    let reply = cluster.call(0, wire::Request::Tier(wire::tier::Request::Recall { topic: Some("t".into()) }));
+    assert_eq!(reply, Reply::Ok(Payload::Tier(wire::tier::Response::Done)));
+}
+
+#[test]
+fn evicted_segment_leaves_every_disk_and_a_recall_brings_it_back() {
+    let mut cluster = with_upload(InMemory, 3, |_| {});
+    cluster.isolate(2);
+    cluster.advance(A_WHILE);
+    assert_eq!(files(&cluster), 3, "within the local limits");
+    evict(&mut cluster);
+    cluster.restart(2);
+    cluster.wait_until("the files are gone", |cluster| files(cluster) == 0);
+    assert_eq!(cluster.read_all(2, "t"), ["a", "b", "c"]);
+
+    fill_volume(&mut cluster, 1, 81);
+    cluster.advance(2 * A_WHILE);
+    assert!(cluster.nodes.iter().all(|it| it.node.maintenance.repair().under_replicated() == 0));
+    recall(&mut cluster);
+    cluster.advance(2 * A_WHILE);
+    assert_eq!(files(&cluster), 0, "a recall must not fill the disks");
+    fill_volume(&mut cluster, 1, 79);
+    cluster.restart(cluster.leader(FIRST_VNODE).unwrap());
+    cluster.advance(A_WHILE);
+    cluster.wait_until("no row has an upload", |cluster| {
+        cluster.segments(0, "t").iter().all(|(_, row)| row.remote.is_none())
+    });
+    cluster.advance(A_WHILE);
+    assert_eq!((files(&cluster), first(&cluster).1.remote), (3, None));
+    location::store().objects().clear();
+    assert_eq!(cluster.read_all(1, "t"), ["a", "b", "c"]);
+}
+
+#[test]
+fn cancelled_recall_lists_no_replicas() {
+    let mut cluster = with_upload(InMemory, 3, |_| {});
+    evict(&mut cluster);
+    cluster.wait_until("the files are gone", |cluster| files(cluster) == 0);
+    let created = std::cell::Cell::new(0);
+    cluster.hold(move |_, _, message| {
+        let peer::Message::Replica(it) = message else { return false };
+        matches!(it.request, peer::message::replica::Request::Create { .. }) && created.replace(1) == 1
+    });
+    recall(&mut cluster);
+    cluster.wait_until("some replicas are rebuilt", |cluster| !cluster.held.is_empty() && files(cluster) > 0);
+    cluster.configure_topic(Settings::REMOTE_STORAGE, "true");
+    cluster.configure_topic(Settings::LOCAL_RETENTION_MS, "3600000");
+    cluster.wait_until("they are deleted", |cluster| files(cluster) == 0);
+    cluster.release();
+    cluster.advance(A_WHILE);
+    assert!(first(&cluster).1.is_evicted());
+}
+
+#[test]
+fn node_byte_limit_deletes_nothing_and_evicts_only_after_a_manifest() {
+    let mut cluster = Cluster::tiered(InMemory, 1, |config| {
+        (config.retention.node_bytes_max, config.retention.interval) = (Some(1), Duration::from_secs(1));
+        (config.tier.small_bytes, config.tier.backup_interval) = (1 << 20, Duration::from_secs(3600));
+    });
+    cluster.advance(A_WHILE);
+    location::refuse(|it| matches!(it, archive::Request::Put { path, .. } if path.starts_with("manifests")));
+    write(&mut cluster, &["a", "b", "c"]);
+    cluster.advance(A_WHILE);
+    assert!(first(&cluster).1.is_uploaded() && files(&cluster) == 1);
+    location::refuse(|_| false);
+    cluster.wait_until("an early round allows the eviction", |cluster| files(cluster) == 0);
+    assert_eq!(cluster.read_all(0, "t"), ["a", "b", "c"]);
+}
+
+#[test]
+fn small_segments_share_an_upload_and_a_full_volume_evicts_the_oldest() {
+    let mut cluster = Cluster::tiered(InMemory, 1, |config| {
+        (config.tier.small_bytes, config.tier.producer_state_bytes) = (300, 1);
+    });
+    write(&mut cluster, &["a", "b", "c"]);
+    cluster.advance(A_WHILE);
+    assert_eq!(first(&cluster).1.remote, None);
+    write(&mut cluster, &["d", "e"]);
+    fill_volume(&mut cluster, 0, 81);
+    cluster.advance(A_WHILE);
+    let [older, newer] = [0, 1].map(|at| cluster.segments(0, "t").remove(at).1);
+    assert_eq!([older.is_evicted(), newer.is_evicted()], [true, false], "producer state stays");
+    assert_eq!(older.remote.unwrap().upload, newer.remote.unwrap().upload);
+}
+
+#[test]
+fn upload_that_outlasts_several_rounds_is_attached() {
+    upload_slowly(false);
+}
+
+#[test]
+fn upload_that_sweeps_overtake_is_attached_in_the_end() {
+    upload_slowly(true);
+}
+
+fn upload_slowly(sweeps: bool) {
+    let mut cluster = Cluster::tiered(InMemory, 1, |_| {});
+    write(&mut cluster, &["a"]);
+    cluster.advance(A_WHILE);
+    cluster.nodes[0].holds_objects = true;
+    write(&mut cluster, &["b", "c"]);
+    // Each request takes two rounds.
+    for _ in 0..if sweeps { 16 } else { 8 } {
+        cluster.advance(Duration::from_millis(400));
+        let node = &mut cluster.nodes[0];
+        let tier = node.node.ctx.meta.cluster().tier();
+        let (epoch, round) = (tier.epoch, tier.round + 2);
+        let skip = ::metadata::cluster::Command::ChangeTier {
+            epoch,
+            change: ::metadata::cluster::TierChange::Skip { round },
+        };
+        node.node.ctx.propose_bytes(CLUSTER, None, &skip.encode());
+        node.apply_command(&Command::BeginRound { round });
+        let is_stale =
+            |path: &str| archive::upload::parse(path).is_some_and(|(name, _)| name.round < round - 1);
+        if sweeps && node.node.ctx.meta.vnode_state(FIRST_VNODE).all_tier_totals().remote_rows == 0 {
+            location::store().objects().retain(|path, _| !is_stale(path));
+        }
+        for (id, request) in std::mem::take(&mut node.objects) {
+            node.step(Event::Object { id, result: location::perform(request) });
+        }
+    }
+    assert!(first(&cluster).1.is_uploaded());
+}
+
+#[test]
+fn missing_or_corrupt_upload_is_replaced_before_its_replicas_go() {
+    let mut cluster = with_upload(InMemory, 1, |config| config.tier.part_bytes = 1);
+    let part = |cluster: &Cluster| first(cluster).1.remote.map(|it| archive::upload::path(it.upload, 0));
+    cluster.advance(A_WHILE);
+    location::store().objects().remove(&part(&cluster).unwrap());
+    evict(&mut cluster);
+    assert_eq!(cluster.read_all(0, "t"), ["a", "b", "c"]);
+
+    location::store().objects().clear();
+    let mut cluster =
+        with_upload(InMemory, 1, |config| config.tier.scrub_interval = Some(Duration::from_secs(1)));
+    let path = part(&cluster).unwrap();
+    location::store()
+        .objects()
+        .entry(path.clone())
+        .and_modify(|it| *it = [&[!it[0]], &it[1..]].concat().into());
+    cluster.wait_until("the scrub has it replaced", |cluster| part(cluster).is_some_and(|it| it != path));
+}
+
+#[test]
+fn recall_keeps_the_upload_until_it_has_repaired_the_only_replica() {
+    let mut cluster = with_upload(OnDisk, 1, |_| {});
+    cluster.nodes[0].log.flip(FIRST_LOG, 170);
+    recall(&mut cluster);
+    cluster.wait_until("the recall ends", |cluster| first(cluster).1.remote.is_none());
+    assert_eq!(cluster.read_all(0, "t"), ["a", "b", "c"]);
+}
+
+#[test]
+fn batch_becomes_a_gap_only_if_no_replica_can_have_it() {
+    for is_intact_somewhere in [true, false] {
+        location::store().objects().clear();
+        let mut cluster = Cluster::tiered(OnDisk, 3, |config| config.tier.local_age_max = Duration::ZERO);
+        cluster.configure_topic(Settings::REMOTE_STORAGE, "false");
+        write(&mut cluster, &["a", "b", "c"]);
+        cluster.advance(Duration::from_secs(1));
+        (0..3 - usize::from(is_intact_somewhere))
+            .for_each(|node| cluster.nodes[node].log.flip(FIRST_LOG, 80));
+        cluster.isolate(2);
+        cluster.advance(A_WHILE);
+        cluster.configure_topic(Settings::REMOTE_STORAGE, "true");
+        cluster.advance(A_WHILE);
+        assert_eq!(first(&cluster).1.remote, None);
+        cluster.reconnect(2);
+        cluster.wait_until("the segment is uploaded", |cluster| first(cluster).1.remote.is_some());
+        cluster.advance(2 * A_WHILE);
+        assert_eq!(first(&cluster).1.is_evicted(), is_intact_somewhere);
+        assert_eq!(cluster.read_all(0, "t"), ["a", "b", "c"][usize::from(!is_intact_somewhere)..]);
+    }
+}
+
+#[test]
+fn segment_whose_files_are_all_gone_does_not_end_the_backups() {
+    let mut cluster = Cluster::tiered(InMemory, 1, |config| config.tier.local_age_max = Duration::ZERO);
+    cluster.configure_topic(Settings::REMOTE_STORAGE, "false");
+    write(&mut cluster, &["a", "b", "c", "d"]);
+    let delete = storage::store::Request::Delete { segment: first(&cluster).0 };
+    cluster.nodes[0].node.ctx.submit_to_store(crate::runtime::tags::JobTag(u64::MAX), delete);
+    cluster.configure_topic(Settings::REMOTE_STORAGE, "true");
+    cluster
+        .wait_until("the segment is a gap", |cluster| first(cluster).1.remote.is_some_and(|it| it.has_gaps));
+    cluster.advance(A_WHILE);
+    assert_eq!(cluster.nodes[0].node.ctx.meta.cluster().tier().last.unwrap().behind, 0);
+    assert!(!first(&cluster).1.is_evicted());
+}
+
+#[test]
+fn producers_do_not_wait_for_a_hung_location() {
+    let mut cluster = Cluster::tiered(InMemory, 1, |_| {});
+    let old = Producer::new(&mut cluster.nodes[0]);
+    assert_eq!(cluster.call(0, old.send(0, &["a"])), produced(1));
+    cluster.restart(0);
+    evict(&mut cluster);
+    cluster.nodes[0].holds_objects = true;
+    let new = Producer::new(&mut cluster.nodes[0]);
+    assert_eq!(cluster.call(0, new.send(0, &["b"])), produced(1));
+    assert!(matches!(cluster.call(0, old.send(0, &["a"])), Reply::Failed(_)), "it cannot be proved new");
+}
+
+#[test]
+fn resharding_carries_the_round_along() {
+    let mut cluster = Cluster::tiered(InMemory, 1, |_| {});
+    cluster.advance(A_WHILE);
+    cluster.nodes[0].holds_objects = true;
+    cluster.reshard(2);
+    let rounds = Vec::from_iter(cluster.nodes[0].node.ctx.meta.vnodes().map(|state| state.round()));
+    assert!(rounds[0] > 0 && rounds[0] == rounds[1], "{rounds:?}");
+}
+
+#[test]
+fn fenced_cluster_neither_uploads_nor_evicts() {
+    let mut cluster = with_upload(InMemory, 1, |_| {});
+    cluster.advance(A_WHILE);
+    let ctx = &mut cluster.nodes[0].node.ctx;
+    let (epoch, change) = (ctx.meta.cluster().tier().epoch, ::metadata::cluster::TierChange::Fence);
+    ctx.propose_bytes(CLUSTER, None, &::metadata::cluster::Command::ChangeTier { epoch, change }.encode());
+    cluster.configure_topic(Settings::LOCAL_RETENTION_MS, "0");
+    let objects = location::store().objects().len();
+    write(&mut cluster, &["d", "e"]);
+    cluster.advance(A_WHILE);
+    assert_eq!((files(&cluster), location::store().objects().len()), (1, objects));
+}
+
+#[test]
+fn active_segments_that_fill_the_volume_are_sealed_and_evicted() {
+    let mut cluster = Cluster::tiered(InMemory, 1, |config| config.tier.block_bytes = 1);
+    write(&mut cluster, &["a"]);
+    let roomy = VolumeSpace { total_bytes: 1 << 20, free_bytes: 1 << 19 };
+    cluster.nodes[0].step(Event::VolumeMeasured(Volume::Log, roomy));
+    cluster.advance(A_WHILE);
+    assert!(first(&cluster).1.is_active());
+    fill_volume(&mut cluster, 0, 81);
+    cluster.wait_until("the segment is evicted", |cluster| first(cluster).1.is_evicted());
+}
+
+#[test]
+fn node_byte_limit_evicts_the_trash_instead_of_purging_it() {
+    let mut cluster = Cluster::tiered(InMemory, 1, |config| config.retention.node_bytes_max = Some(1));
+    cluster.enable_trash();
+    write(&mut cluster, &["a"]);
+    location::refuse(|_| true);
+    cluster.succeed(0, super::deletion::delete());
+    cluster.advance(A_WHILE);
+    location::refuse(|_| false);
+    cluster.wait_until("the trash is evicted", |cluster| {
+        cluster.nodes[0].node.ctx.meta.vnodes().all(|it| it.all_tier_totals().local_bytes == 0)
+    });
+    cluster.succeed(0, super::trash::undelete());
+    assert_eq!(cluster.read_all(0, "t"), ["a"]);
+}

@@ -1,0 +1,265 @@
+//! A deleted topic waits in the trash, from which it is undeleted or purged.
+
+use metadata::vnode::{Command, TrashStep};
+use wire::Request as R;
+use wire::trash::TrashedTopic;
+
+use super::deletion::{delete, with_record};
+use super::kafka_produce::{numbered, offset};
+use super::members::fetch_page;
+use super::partial_views::{read, with_non_member};
+use super::regressions::SECOND;
+use super::transactions::Client;
+use super::*;
+use crate::api::event::{Volume, VolumeSpace};
+
+const PERIOD: Duration = Duration::from_secs(3600);
+
+impl Cluster {
+    pub(super) fn enable_trash(&mut self) {
+        self.nodes.iter_mut().for_each(|it| it.node.ctx.rt.config.retention.trash = PERIOD);
+    }
+
+    #[track_caller]
+    pub(super) fn succeed(&mut self, node: usize, request: impl Into<Request>) {
+        assert_eq!(self.call(node, request), Reply::DONE);
+    }
+}
+
+pub(super) fn undelete() -> R {
+    R::UndeleteTopic { topic: name("t"), id: None }
+}
+
+fn list() -> R {
+    R::ListTrash { topic: None, after: None, max: 0 }
+}
+
+fn listed(reply: Reply) -> Vec<TrashedTopic> {
+    let Reply::Ok(Payload::Trash(page)) = reply else { panic!("{reply:?}") };
+    page.topics
+}
+
+fn names(broker: &mut TestBroker) -> Vec<Bytes> {
+    listed(broker.call(list())).into_iter().map(|it| it.name).collect()
+}
+
+/// A sealed topic `t`, and then a trash of `empty`, `old` and `young`. All but `empty` have the same record.
+fn with_trash() -> TestBroker {
+    let mut broker = TestBroker::with(|config| {
+        (config.retention.trash, config.retention.interval) = (PERIOD, SECOND / 10)
+    });
+    for topic in ["t", "empty", "old", "young"] {
+        broker.call(create(topic));
+        if topic != "empty" {
+            broker.call(produce(topic, &["a"]));
+        }
+        let close = if topic == "t" {
+            R::SealTopic { topic: name(topic) }
+        } else {
+            R::DeleteTopic { topic: name(topic) }
+        };
+        assert_eq!(broker.call(close), Reply::DONE);
+        broker.wall.0 += 5000;
+    }
+    broker
+}
+
+#[test]
+fn undeleted_topic_continues_on_every_node_after_a_namesake_and_a_reshard() {
+    let (mut cluster, leader, outsider) = with_non_member();
+    cluster.enable_trash();
+    cluster.succeed(leader, create("t"));
+    assert_eq!(offset(cluster.call(leader, numbered(0, &["a"]))), Ok(0));
+    let cursor = fetch_page(&mut cluster, outsider, &fetch("t")).cursor;
+    cluster.succeed(outsider, commit("t", "g", &cursor));
+    cluster.succeed(outsider, delete());
+    let id = Some(listed(cluster.call(outsider, list()))[0].id);
+    cluster.succeed(outsider, create("t"));
+    assert_eq!(cluster.call(outsider, undelete()), failed(Reason::AlreadyExists));
+    let resume = Request::Fetch(Fetch { cursor: Some(cursor), ..fetch("t") });
+    assert_eq!(cluster.call(outsider, resume), failed(Reason::InvalidCursor));
+    cluster.reshard(3);
+    cluster.succeed(leader, delete());
+    cluster.restart(outsider);
+    cluster.advance(10 * SECOND);
+    for node in [outsider, leader] {
+        cluster.succeed(node, R::UndeleteTopic { topic: name("t"), id });
+    }
+    assert_eq!(offset(cluster.call(outsider, numbered(0, &["a"]))), Ok(0), "a retry is recognized");
+    for node in 0..4_u8 {
+        assert_eq!(
+            offset(cluster.call(node.into(), numbered(i32::from(node) + 1, &["b"]))),
+            Ok(u64::from(node) + 1)
+        );
+    }
+    assert_eq!(read(&mut cluster, outsider), ["a", "b", "b", "b", "b"]);
+    assert_eq!(
+        fetch_page(&mut cluster, outsider, &Fetch { group: name("g"), ..fetch("t") }).values,
+        ["b"; 4]
+    );
+}
+
+#[test]
+fn view_that_loads_a_name_gets_its_trash() {
+    let (mut cluster, leader, outsider) = with_non_member();
+    cluster.enable_trash();
+    cluster.succeed(leader, create("t"));
+    cluster.succeed(leader, delete());
+    cluster.succeed(outsider, undelete());
+    cluster.succeed(leader, delete());
+    cluster.advance(3 * SECOND);
+    assert_eq!(cluster.nodes[outsider].node.ctx.meta.vnode_state(FIRST_VNODE).trash_counts().0, 0);
+}
+
+#[test]
+fn transactions_keep_the_outcome_that_they_got_in_the_trash() {
+    let (mut cluster, leader, _) = with_record(3, 3, 3);
+    cluster.enable_trash();
+    let [commits, aborts, outlasts] = ["commits", "aborts", "outlasts"].map(|id| {
+        let client = Client::new(&mut cluster, id);
+        client.write(&mut cluster, "t", 0, id);
+        client
+    });
+    cluster.succeed(leader, delete());
+    commits.end(&mut cluster, true).unwrap();
+    aborts.end(&mut cluster, false).unwrap();
+    // The coordinator finishes the transaction, and forgets it.
+    Client::new(&mut cluster, "commits");
+    for request in [undelete(), delete(), undelete()] {
+        cluster.succeed(leader, request);
+    }
+    outlasts.write(&mut cluster, "t", 1, "more");
+    outlasts.end(&mut cluster, true).unwrap();
+    cluster.advance(3 * SECOND);
+    assert_eq!(read(&mut cluster, leader), ["old", "commits", "outlasts", "more"]);
+}
+
+#[test]
+fn primary_that_missed_the_deletion_aborts_no_committed_transaction() {
+    let (mut cluster, leader, set) = with_record(3, 1, 3);
+    cluster.enable_trash();
+    let (client, primary) = (Client::new(&mut cluster, "x"), set[0]);
+    client.write(&mut cluster, "t", 0, "new");
+    cluster.hold(move |_, to, it| {
+        to == primary && (admin_order::is_update(it) || matches!(it, peer::Message::Replica(_)))
+    });
+    cluster.nodes[leader].send(delete());
+    cluster.deliver_all();
+    client.end(&mut cluster, true).unwrap();
+    cluster.advance(8 * SECOND);
+    cluster.release();
+    cluster.wait_until("the name is free", |it| !it.has_topic(leader, "t"));
+    cluster.succeed(leader, undelete());
+    cluster.advance(3 * SECOND);
+    assert_eq!(read(&mut cluster, leader), ["old", "new"]);
+}
+
+#[test]
+fn forced_deletion_is_undone_once_its_segments_can_be_sealed() {
+    let (mut cluster, leader, set) = with_record(3, 1, 3);
+    cluster.enable_trash();
+    cluster.isolate(set[0]);
+    cluster.succeed(leader, R::ForceDeleteTopic { topic: name("t") });
+    assert_eq!(cluster.call(leader, undelete()), failed(Reason::TopicDeleting));
+    cluster.reconnect(set[0]);
+    cluster.succeed(leader, undelete());
+    assert_eq!(cluster.call(set[0], produce("t", &["new"])), produced(1));
+    assert_eq!(read(&mut cluster, leader), ["old", "new"]);
+}
+
+#[test]
+fn each_shortage_purges_only_the_oldest_trash_that_helps() {
+    for (case, left) in ["empty", "empty", "old", "old"].into_iter().enumerate() {
+        let mut broker = with_trash();
+        let (bytes, config) = (broker.node.gauges().trash_bytes, &mut broker.node.ctx.rt.config);
+        match case {
+            0 => broker
+                .step(Event::VolumeMeasured(Volume::Log, VolumeSpace { total_bytes: 2000, free_bytes: 99 })),
+            1 => config.retention.node_bytes_max = Some(bytes),
+            2 => config.retention.trash = 15 * SECOND,
+            _ => {
+                config.budget.topics = 4;
+                assert_eq!(broker.call(create("new")), Reply::DONE);
+            }
+        }
+        broker.advance(4 * SECOND);
+        assert_eq!(names(&mut broker), [left, "young"], "case {case}");
+        assert_eq!(broker.fetch_page(fetch("t")).values, ["a"]);
+    }
+}
+
+#[test]
+fn late_purge_spares_an_undeleted_topic() {
+    let mut broker = with_trash();
+    let topic = listed(broker.call(list()))[1].id;
+    assert_eq!(broker.call(R::UndeleteTopic { topic: name("old"), id: None }), Reply::DONE);
+    assert_eq!(
+        broker.call(R::PurgeTopic { topic: name("old"), id: Some(topic), force: false }),
+        failed(Reason::NoSuchTopic)
+    );
+    assert_eq!(broker.call(R::DeleteTopic { topic: name("old") }), Reply::DONE);
+    let late = Command::Trash { topic, step: TrashStep::Purge { undone: 0 } };
+    broker.node.ctx.propose(&late, crate::runtime::tags::Proposal::Ignore);
+    assert_eq!(broker.call(create("next")), Reply::DONE);
+    assert_eq!(names(&mut broker).len(), 3);
+}
+
+#[test]
+fn trash_needs_permission_on_the_name_that_the_topic_had() {
+    let mut broker = with_trash();
+    let (id, user) =
+        (Some(listed(broker.call(list()))[1].id), Permissions { admin: false, produce: true, consume: true });
+    let grant = wire::request::Acl {
+        username: Some(user_with(user).into()),
+        operation: name("manage"),
+        pattern: name("young"),
+    };
+    assert_eq!(broker.call(R::GrantAcl(grant)), Reply::DONE);
+    assert_eq!(listed(broker.call_as(user, list().into())).len(), 1);
+    for (topic, reason) in [("old", Reason::PermissionDenied), ("young", Reason::NoSuchTopic)] {
+        for request in [
+            R::UndeleteTopic { topic: name(topic), id },
+            R::PurgeTopic { topic: name(topic), id, force: false },
+        ] {
+            assert_eq!(broker.call_as(user, request.into()), failed(reason));
+        }
+    }
+    assert_eq!(broker.call_as(user, R::UndeleteTopic { topic: name("young"), id: None }.into()), Reply::DONE);
+}
+
+#[test]
+fn deleted_policy_stays_defined_while_a_trashed_topic_has_it() {
+    let mut broker = TestBroker::with(|config| config.retention.trash = PERIOD);
+    let define = Request::DefinePolicy { name: "p".into(), policy: Default::default() };
+    let (bind, remove) = (
+        R::BindTopicPolicy { topic: name("t"), name: name("p") },
+        R::DeletePolicy { name: name("p"), force: false },
+    );
+    for request in [define, create("t"), bind.into(), delete().into(), remove.into()] {
+        assert_eq!(broker.call(request), Reply::DONE);
+    }
+    for is_defined in [true, false] {
+        broker.advance(430 * SECOND);
+        assert_eq!(broker.node.ctx.meta.cluster().policy("p").is_some(), is_defined);
+        broker.wall.0 += 3_600_000;
+    }
+}
+
+#[test]
+fn preview_of_a_policy_counts_what_the_trash_would_lose() {
+    let (mut cluster, leader, outsider) = with_non_member();
+    cluster.enable_trash();
+    cluster.succeed(leader, Request::DefinePolicy { name: "p".into(), policy: Default::default() });
+    cluster.succeed(leader, create("t"));
+    cluster.succeed(leader, R::BindTopicPolicy { topic: name("t"), name: name("p") });
+    assert_eq!(cluster.call(leader, produce("t", &["a"])), produced(1));
+    cluster.succeed(leader, delete());
+    cluster.advance(SECOND);
+    let reply = cluster.call(
+        outsider,
+        R::PreviewPolicy { name: name("p"), json: r#"{"retention.max_age_ms":1000}"#.into() },
+    );
+    let Reply::Ok(Payload::Policies(json)) = reply else { panic!("{reply:?}") };
+    let json: serde_json::Value = serde_json::from_slice(&json).unwrap();
+    assert_eq!(json["trash"].as_object().unwrap().values().next().unwrap()["records"], 1);
+}

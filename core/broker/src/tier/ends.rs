@@ -1,0 +1,127 @@
+//! Finds where a round's backup of each active segment ends, without pausing producers.
+//!
+//! A segment that is active in an export has no successor or descendant with records in it. Any committed end of it
+//! therefore leaves each key with a prefix of its history.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use archive::Result;
+use futures_util::future::join_all;
+use storage::store;
+use types::codec::Codec;
+use types::{NodeId, Offset, SegmentId, VnodeId, WallTime};
+
+use super::calls::Call;
+use super::export::{States, states};
+use super::pack::Draft;
+use super::round::CALL_TIMEOUT;
+use super::{Env, Job};
+use crate::read::high_watermark::locate::Location;
+
+const SEGMENTS_PER_CALL: usize = 1024;
+/// With their backoff, these last about ten seconds: longer than a failover.
+const RETRIES_MAX: u32 = 6;
+
+/// Asks a primary for the end of what it has acknowledged, including the records of open transactions.
+#[derive(Codec)]
+pub(super) struct Ends {
+    #[codec(len = ..=SEGMENTS_PER_CALL)]
+    segments: Vec<SegmentId>,
+}
+
+enum End {
+    At(Offset),
+    /// A previous process wrote the only replica.
+    OfReplica(NodeId),
+}
+
+impl Call for Ends {
+    const KIND: u8 = 23;
+    type Reply = BTreeMap<SegmentId, Offset>;
+
+    async fn serve(self, job: &Job) -> Self::Reply {
+        let mut ends = BTreeMap::new();
+        for segment in self.segments {
+            let mut stored = None;
+            if let Some(End::OfReplica(node)) = job.with_env(move |env| end_of(env, segment)).await
+                && let store::Reply::Inspected(extent) =
+                    job.replica(node, store::Request::Inspect { segment }).await.into_store_reply()
+            {
+                stored = Some(extent.end);
+            }
+            // A produce may have reopened the segment meanwhile.
+            let end = match job.with_env(move |env| end_of(env, segment)).await {
+                Some(End::At(end)) => Some(end),
+                other => other.and(stored),
+            };
+            ends.extend(end.map(|end| (segment, end)));
+        }
+        ends
+    }
+}
+
+fn end_of(Env { ctx, writer, reader, .. }: &mut Env<'_>, id: SegmentId) -> Option<End> {
+    ctx.follower.want_topic(&ctx.meta, id.range.topic);
+    let row = ctx.meta.segment(id).filter(|row| row.is_active() && ctx.serves_topic(id.range.topic))?;
+    let published = match reader.locate(ctx, writer, id.range, row.start) {
+        Location::End => row.start,
+        Location::Segment { end: None, known: false, .. } => return Some(End::OfReplica(ctx.rt.config.node)),
+        Location::Segment { end, .. } => end?,
+        Location::Unknown => return None,
+    };
+    Some(End::At(writer.unpublished(id.range).map_or(published, |offsets| offsets.end)))
+}
+
+/// Fills in the drafts' ends. Those of unavailable ranges stay unknown.
+pub(super) async fn find(job: &Job, vnodes: &[VnodeId], mut drafts: Vec<Draft>) -> Result<Vec<Draft>> {
+    let (now, interval) = job.with(|ctx| (ctx.rt.wall, ctx.rt.config.tier.backup_interval)).await;
+    for retries in 0..=RETRIES_MAX {
+        let mut by_primary = BTreeMap::<_, Vec<_>>::new();
+        for (segment, primary) in drafts.iter().flat_map(|draft| &draft.open) {
+            by_primary.entry(*primary).or_default().push(*segment);
+        }
+        if by_primary.is_empty() {
+            break;
+        }
+        if retries > 0 {
+            job.back_off(retries, interval.min(Duration::from_secs(3))).await;
+        }
+        let ends = join_all(by_primary.into_iter().map(|(node, segments)| ask(job, node, segments))).await;
+        let later = states(job, vnodes).await?;
+        let apply = move || {
+            let ends = ends.into_iter().flatten().collect();
+            drafts.iter_mut().for_each(|draft| set_ends(draft, &ends, &later, now));
+            drafts
+        };
+        drafts = job.compute(apply).await;
+    }
+    Ok(drafts)
+}
+
+async fn ask(job: &Job, node: NodeId, segments: Vec<SegmentId>) -> BTreeMap<SegmentId, Offset> {
+    let mut ends = BTreeMap::new();
+    for chunk in segments.chunks(SEGMENTS_PER_CALL) {
+        let Some(found) = job.call(node, Ends { segments: chunk.to_vec() }, CALL_TIMEOUT).await else {
+            break;
+        };
+        ends.extend(found);
+    }
+    ends
+}
+
+/// `later` is newer than `ends`. A range's end lies in a segment only if that is still active there.
+fn set_ends(draft: &mut Draft, ends: &BTreeMap<SegmentId, Offset>, later: &States, now: WallTime) {
+    let later = &later[&draft.vnode];
+    for (id, primary) in std::mem::take(&mut draft.open) {
+        let Some(row) = later.segment(id) else { continue };
+        match row.end().or(ends.get(&id).copied()) {
+            Some(end) => _ = draft.ends.insert(id, end),
+            None => draft.open.push((id, primary)),
+        }
+        // Without its ledger, a restored range would show the records of aborted transactions.
+        if later.ledger(id.range).is_some_and(|ledger| ledger.provisional_end.is_none()) {
+            draft.export.recover_ledger(id.range, now);
+        }
+    }
+}

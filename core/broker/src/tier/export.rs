@@ -1,0 +1,324 @@
+//! A node's part in a backup round: one pack and one upload of exports, for all the vnodes that it leads.
+//!
+//! All group positions are read before any end. A program that consumes one topic, produces to another and then
+//! commits therefore finds its output in the backup for every input that it has committed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use archive::Result;
+use archive::exports::{self, Topic};
+use archive::manifest::{Manifest, Shard};
+use metadata::vnode::{Command, UploadName, Vnode};
+use types::codec::Codec;
+use types::keyspace::KeyHash;
+use types::{TopicId, VnodeId, WallTime};
+
+use super::calls::Call;
+use super::jobs::JobStore;
+use super::ownership::{current, failure, intact};
+use super::pack::{self, Draft, Rules};
+use super::{Job, copy, ends, scrub};
+use crate::api::tier::TierConfig;
+
+/// Missing uploads that one round follows up on.
+const CHECKS_MAX: usize = 64;
+
+pub(super) type States = BTreeMap<VnodeId, Vnode>;
+
+/// The latest attempt that has reached this node.
+#[derive(Debug, Default)]
+pub(super) struct Attempt {
+    pub(super) nonce: u128,
+    pub(super) epoch: u64,
+    /// The states that provide the group positions.
+    begun: States,
+    pub(super) exported: States,
+}
+
+/// Asks a vnode's leader to commit the round's number. The reply is the vnode's round.
+#[derive(Codec)]
+pub(super) struct Begin {
+    pub(super) nonce: u128,
+    pub(super) round: u64,
+    pub(super) vnode: VnodeId,
+}
+
+/// Follows every [`Begin`] of an attempt.
+#[derive(Clone, Codec)]
+pub(super) struct Export {
+    pub(super) nonce: u128,
+    pub(super) epoch: u64,
+    pub(super) round: u64,
+    /// Whether the coordinator prefers another attempt to a backup that is behind.
+    pub(super) is_strict: bool,
+    pub(super) vnodes: Vec<VnodeId>,
+    /// Those of all vnodes, because topics move.
+    pub(super) previous: Vec<Shard>,
+    /// What the last sweep did not find.
+    pub(super) missing: BTreeSet<UploadName>,
+}
+
+#[derive(Codec)]
+#[repr(u8)]
+pub(super) enum Exported {
+    Shards(Vec<Shard>) = 0,
+    /// A topic may be in no vnode's exports.
+    Moved = 1,
+    Failed(String) = 2,
+}
+
+/// The attempt's manifest is confirmed, and has this node's shards.
+#[derive(Codec)]
+pub(super) struct Written {
+    pub(super) nonce: u128,
+}
+
+impl Call for Begin {
+    const KIND: u8 = 20;
+    type Reply = Option<u64>;
+
+    async fn serve(self, job: &Job) -> Option<u64> {
+        let Self { nonce, round, vnode } = self;
+        let state = begin_round(job, vnode, round).await?;
+        let round = state.round();
+        job.with_env(move |env| {
+            let attempt = &mut env.state.rounds.attempt;
+            if attempt.nonce != nonce {
+                *attempt = Attempt { nonce, ..Attempt::default() };
+            }
+            attempt.begun.insert(vnode, state);
+        })
+        .await;
+        Some(round)
+    }
+}
+
+impl Call for Export {
+    const KIND: u8 = 21;
+    type Reply = Exported;
+
+    async fn serve(self, job: &Job) -> Exported {
+        let limit = job.with(|ctx| time_limit(&ctx.rt.config.tier)).await;
+        let result = job.timeout(limit, Box::pin(self.run(job))).await;
+        let result = result.unwrap_or_else(|| Err(failure("the location is too slow")));
+        result.unwrap_or_else(|error| Exported::Failed(error.detail))
+    }
+}
+
+impl Call for Written {
+    const KIND: u8 = 22;
+    type Reply = ();
+
+    async fn serve(self, job: &Job) {
+        job.with_env(move |env| {
+            let rounds = &mut env.state.rounds;
+            if rounds.attempt.nonce == self.nonce {
+                env.ctx
+                    .rt
+                    .discard(std::mem::replace(&mut rounds.written, std::mem::take(&mut rounds.attempt)));
+            }
+        })
+        .await;
+    }
+}
+
+/// Leaves time to read the pack back.
+pub(super) fn time_limit(config: &TierConfig) -> Duration {
+    pack::time_limit(config).saturating_mul(4)
+}
+
+/// Returns a state that refuses uploads from before `round - 1`.
+pub(super) async fn begin_round(job: &Job, vnode: VnodeId, round: u64) -> Option<Vnode> {
+    job.propose_to(vnode, Command::BeginRound { round }).await.ok()?;
+    states(job, &[vnode]).await.ok()?.remove(&vnode)
+}
+
+/// The vnodes' complete states after a read barrier.
+pub(super) async fn states(job: &Job, vnodes: &[VnodeId]) -> Result<States> {
+    let (is_current, vnodes) = (job.barrier(vnodes.to_vec()).await, vnodes.to_vec());
+    let states = job.with(move |ctx| {
+        let state =
+            |id| ctx.meta.vnode(id).filter(|it| is_current && ctx.meta.is_loaded(id) && !it.is_partial());
+        vnodes.into_iter().map(|id| Some((id, state(id)?.clone()))).collect::<Option<States>>()
+    });
+    states.await.ok_or_else(|| failure("a vnode has lost its quorum, or has moved to other nodes"))
+}
+
+/// Whether a topic may have left or arrived between two states of a vnode. To do both takes a new lease token.
+fn has_moved(before: &Vnode, after: &Vnode) -> bool {
+    before.lease() != after.lease()
+        || before.topic_ids().any(|id| after.topic(id).is_none() && !after.has_deleted(id))
+        || after.all_topics().any(|(id, topic)| topic.last_migration.is_some() && before.topic(id).is_none())
+}
+
+/// Has the scrub check the local rows whose uploads are `missing`, so that they are uploaded again.
+async fn report_missing(job: &Job, states: States, missing: BTreeSet<UploadName>) {
+    let find = move || {
+        let rows =
+            states.iter().flat_map(|(vnode, state)| state.segments().map(|(id, row)| (*vnode, id, row)));
+        let local = rows.filter(|(.., row)| !row.is_evicted());
+        let lost =
+            local.filter(|(.., row)| row.remote.as_ref().is_some_and(|it| missing.contains(&it.upload)));
+        Vec::from_iter(lost.map(|(vnode, id, _)| (vnode, id)).take(CHECKS_MAX))
+    };
+    for (vnode, segment) in job.compute(find).await {
+        scrub::check(job, vnode, segment).await;
+    }
+}
+
+/// Collects the topics of `shards` that `is_wanted` selects. Damaged exports have none.
+async fn read_topics<'a>(
+    job: &Job,
+    store: &JobStore,
+    shards: impl IntoIterator<Item = &'a Shard>,
+    is_wanted: impl Fn(&Topic) -> bool + Clone + Send + Sync + 'static,
+) -> Result<BTreeMap<TopicId, Topic>> {
+    let (mut shards, mut topics) = (Vec::from_iter(shards), BTreeMap::new());
+    shards.sort_by_key(|shard| (shard.behind_since.is_none(), shard.behind_since));
+    for shard in shards {
+        let read = intact(|| exports::read(store, &shard.exports)).await?.unwrap_or_default();
+        let is_wanted = is_wanted.clone();
+        let add = move || {
+            topics.extend(read.into_iter().filter(is_wanted).map(|it| (it.export.topic().0, it)));
+            topics
+        };
+        topics = job.compute(add).await;
+    }
+    Ok(topics)
+}
+
+impl Export {
+    async fn run(self, job: &Job) -> Result<Exported> {
+        let Self { nonce, epoch, round, .. } = self;
+        let begun = job.with_env(move |env| {
+            let attempt = &mut env.state.rounds.attempt;
+            (attempt.nonce == nonce).then(|| std::mem::take(&mut attempt.begun))
+        });
+        let begun = begun.await.filter(|begun| self.vnodes.iter().all(|it| begun.contains_key(it)));
+        let begun = begun.ok_or_else(|| failure("another attempt has begun"))?;
+        let (exported, tier) = (states(job, &self.vnodes).await?, current(job).await?);
+        let location = tier.location().filter(|_| tier.epoch == epoch);
+        let store = job.store(location.ok_or_else(|| failure("the location has changed"))?);
+
+        let (cluster, now) = (job.with(|ctx| ctx.meta.cluster().clone()).await, exported.clone());
+        let drafts = job.compute(move || {
+            let is_complete = now.iter().all(|(vnode, state)| !has_moved(&begun[vnode], state));
+            let drafts =
+                now.iter().flat_map(|(vnode, state)| Draft::all(&cluster, *vnode, &begun[vnode], state));
+            is_complete.then(|| Vec::from_iter(drafts))
+        });
+        let Some(drafts) = drafts.await else { return Ok(Exported::Moved) };
+        let drafts = ends::find(job, &self.vnodes, drafts).await?;
+        let (drafts, unchanged) = self.add_previous(job, &store, drafts).await?;
+        let rules = Rules::new(job, &self, tier.first_round).await;
+        let mut topics = pack::write(job, &store, &rules, drafts).await?;
+
+        let (mut writer, mut shards) = (copy::writer(job, &store, round).await, Vec::new());
+        for &vnode in &self.vnodes {
+            let (new, old) = (topics.remove(&vnode).unwrap_or_default(), unchanged.get(&vnode).cloned());
+            let (is_same, new) = job.compute(move || (old == Some(new.to_bytes()), new)).await;
+            let exports = match self.shard_of(vnode) {
+                Some(old) if is_same && old.exports.upload.round >= rules.rewrite_before => {
+                    old.exports.clone()
+                }
+                _ => exports::append(&mut writer, new).await?,
+            };
+            shards.push(Shard { vnode: Some(vnode), exports, behind_since: None });
+        }
+        if writer.bytes() > 0 {
+            writer.finish().await?;
+        }
+        report_missing(job, exported.clone(), self.missing).await;
+        job.with_env(move |env| {
+            let attempt = &mut env.state.rounds.attempt;
+            if attempt.nonce == nonce {
+                (attempt.epoch, attempt.exported) = (epoch, exported);
+            }
+        })
+        .await;
+        Ok(Exported::Shards(shards))
+    }
+
+    fn shard_of(&self, vnode: VnodeId) -> Option<&Shard> {
+        self.previous.iter().find(|shard| shard.vnode == Some(vnode))
+    }
+
+    /// Gives each draft its previous backup. Also returns the encoding of each vnode's intact previous exports.
+    async fn add_previous(
+        &self,
+        job: &Job,
+        store: &JobStore,
+        mut drafts: Vec<Draft>,
+    ) -> Result<(Vec<Draft>, BTreeMap<VnodeId, bytes::Bytes>)> {
+        let mut encodings = BTreeMap::new();
+        for &vnode in &self.vnodes {
+            let Some(shard) = self.shard_of(vnode) else { continue };
+            let Some(topics) = intact(|| exports::read(store, &shard.exports)).await? else { continue };
+            let encoding;
+            (encoding, drafts) =
+                job.compute(move || (topics.to_bytes(), with_previous(drafts, topics))).await;
+            encodings.insert(vnode, encoding);
+        }
+        let new = drafts.iter().filter(|it| it.previous.is_none()).map(|it| it.export.topic());
+        let moved =
+            BTreeSet::from_iter(new.filter(|(_, row)| row.last_migration.is_some()).map(|(id, _)| id));
+        if !moved.is_empty() {
+            let moved = Arc::new(moved);
+            let topics =
+                read_topics(job, store, &self.previous, move |it| moved.contains(&it.export.topic().0));
+            let topics = topics.await?;
+            drafts = job.compute(move || with_previous(drafts, topics.into_values())).await;
+        }
+        Ok((drafts, encodings))
+    }
+}
+
+fn with_previous(mut drafts: Vec<Draft>, topics: impl IntoIterator<Item = Topic>) -> Vec<Draft> {
+    let mut topics = BTreeMap::from_iter(topics.into_iter().map(|it| (it.export.topic().0, it)));
+    for draft in drafts.iter_mut().filter(|it| it.previous.is_none()) {
+        draft.previous = topics.remove(&draft.export.topic().0);
+    }
+    drafts
+}
+
+/// Gives the vnodes that have not answered the previous backups of their topics. It selects those by name, because
+/// they may have been on other vnodes then.
+pub(super) async fn carry_over(
+    job: &Job,
+    store: &JobStore,
+    manifest: &mut Manifest,
+    mut vnodes: Vec<VnodeId>,
+    (previous, time): (&[Shard], WallTime),
+) -> Result<()> {
+    let answered = BTreeSet::from_iter(manifest.shards.iter().filter_map(|shard| shard.vnode));
+    vnodes.retain(|vnode| !answered.contains(vnode));
+    if vnodes.is_empty() {
+        return Ok(());
+    }
+    let rings =
+        job.with(|ctx| ctx.meta.cluster().topology().map(|it| [it.ring.clone(), it.ring_after()])).await;
+    let absent = vnodes.clone();
+    let home = move |topic: &Topic| {
+        let token = KeyHash::Xxh32.of(topic.export.topic().1.name.as_str().as_bytes());
+        rings.iter().flatten().filter_map(|ring| ring.route(token)).find(|it| absent.contains(it))
+    };
+    let (home_of, mut topics) = (home.clone(), BTreeMap::<_, Vec<_>>::new());
+    for topic in read_topics(job, store, previous, move |it| home(it).is_some()).await?.into_values() {
+        topics.entry(home_of(&topic)).or_default().push(topic);
+    }
+    let mut writer = copy::writer(job, store, manifest.round).await;
+    for vnode in vnodes {
+        let Some(topics) = topics.remove(&Some(vnode)) else {
+            manifest
+                .omitted
+                .push(format!("vnode {vnode} was unavailable, so any topics that it has are missing"));
+            continue;
+        };
+        let since = previous.iter().find(|it| it.vnode == Some(vnode)).and_then(|it| it.behind_since);
+        let exports = exports::append(&mut writer, topics).await?;
+        manifest.shards.push(Shard { vnode: Some(vnode), exports, behind_since: since.or(Some(time)) });
+    }
+    writer.finish().await.map(drop)
+}

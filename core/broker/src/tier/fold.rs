@@ -1,0 +1,106 @@
+//! Folds and unfolds the rows of the vnodes that this node leads. `metadata::vnode` decides which.
+
+use archive::{ErrorKind, StoreError, list};
+use metadata::vnode::{Command, CompactionStep, Fold, Remote, UploadName};
+use types::{RangeId, SegmentId, VnodeId};
+
+use super::Job;
+use crate::api::action::LogEvent;
+use crate::api::tier::TierLog;
+use crate::context::Context;
+use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
+
+/// The longest pause after a failure, in scan intervals.
+const BACKOFF_SCANS_MAX: u32 = 12;
+
+enum Work {
+    Fold(UploadName, list::List),
+    Unfold(SegmentId, Remote),
+}
+
+pub(super) async fn run(job: Job) {
+    let (interval, mut failures) = (job.with(|ctx| ctx.rt.config.tier.scan_interval).await, 0_u32);
+    loop {
+        job.sleep(interval).await;
+        let Some((range, error)) = pass(&job).await else {
+            failures = 0;
+            continue;
+        };
+        failures = failures.saturating_add(1);
+        if failures.is_power_of_two() {
+            job.with(move |ctx| ctx.log(LogEvent::Tier(TierLog::FoldFailed { range, error: error.detail })))
+                .await;
+        }
+        job.back_off(failures, interval.saturating_mul(BACKOFF_SCANS_MAX)).await;
+    }
+}
+
+/// Returns the last failure. A damaged list holds up only its own range.
+async fn pass(job: &Job) -> Option<(RangeId, StoreError)> {
+    let (mut next, mut failure) = (Some(Scan::default()), None);
+    while let Some(scan) = next {
+        let ranges;
+        (ranges, next) = job.with(|ctx| candidates(ctx, scan)).await;
+        for range in ranges {
+            match settle(job, range).await {
+                Err(error) if error.kind == ErrorKind::Unavailable => return Some((range, error)),
+                Err(error) => failure = Some((range, error)),
+                Ok(()) => {}
+            }
+        }
+        job.sleep(STEP_PAUSE).await;
+    }
+    failure
+}
+
+type RangeScan = Scan<(VnodeId, RangeId)>;
+
+fn candidates(ctx: &Context, mut scan: RangeScan) -> (Vec<RangeId>, Option<RangeScan>) {
+    let (mut budget, mut found) = (ctx.rt.config.scan_batch_max, Vec::new());
+    let ranges = |after| ctx.raft.led_ranges_after(&ctx.meta, after);
+    let is_finished = scan.step(&mut budget, ranges, |(vnode, range), _| {
+        let rows = ctx.meta.vnode_state(vnode).range_tier_totals(range).remote_rows;
+        found.extend((rows > 0).then_some(range));
+        Visit::Cost(1 + rows)
+    });
+    (found, (!is_finished).then_some(scan))
+}
+
+async fn settle(job: &Job, range: RangeId) -> Result<(), StoreError> {
+    while let Some((location, work)) = job.with(move |ctx| plan(ctx, range)).await {
+        let store = job.store(location);
+        let step = match work {
+            Work::Fold(name, rows) => CompactionStep::Fold(Box::new(Fold {
+                list: list::write(&store, name, range, &rows).await?,
+                rows,
+            })),
+            Work::Unfold(id, list) => CompactionStep::Unfold(
+                id.seq,
+                Box::new(Fold { rows: list::read(&store, &list).await?, list }),
+            ),
+        };
+        // The next pass plans again from the current rows.
+        if job.propose(Command::Compact { range, step }).await.is_err() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Unfolding only reads the location, so a fenced cluster does it too.
+fn plan(ctx: &mut Context, range: RangeId) -> Option<(String, Work)> {
+    ctx.raft.topic_leadership(&ctx.meta, range.topic)?;
+    let (tier, vnode) = (ctx.meta.cluster().tier(), ctx.meta.state_for(range.topic));
+    let is_paused = ctx.rt.compaction_pauses.get(&range.topic).is_some_and(|until| ctx.rt.now < *until);
+    if is_paused || vnode.range(range)?.compaction().staged.is_some() {
+        return None;
+    }
+    if let Some((id, list)) = vnode.next_unfold(range) {
+        return Some((tier.location()?.to_owned(), Work::Unfold(id, list)));
+    }
+    let (location, count) = (tier.upload_location(vnode.round())?, ctx.rt.config.tier.fold_rows);
+    let rows =
+        (vnode.range_tier_totals(range).remote_rows > count).then(|| vnode.next_fold(range, count))??;
+    let name = UploadName { random: ctx.rt.random(), round: vnode.round() };
+    Some((location.as_str().to_owned(), Work::Fold(name, rows)))
+}

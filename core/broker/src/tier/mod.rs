@@ -1,0 +1,116 @@
+//! Tiered storage's background work: uploads, eviction, backup rounds, the sweep and folding.
+//!
+//! Each is an async function, which [`jobs`] runs. Reads of remote data are in `replica`.
+
+pub(crate) mod calls;
+mod copy;
+mod detach;
+mod ends;
+mod evict;
+mod export;
+mod fold;
+pub(crate) mod jobs;
+mod ownership;
+mod pack;
+mod roll;
+mod round;
+mod scan;
+mod scrub;
+pub(crate) mod status;
+pub(crate) mod steps;
+mod upload;
+
+use std::any::Any;
+
+use peer::Message;
+use peer::message::ForwardReply;
+use send_wrapper::SendWrapper;
+use types::NodeId;
+
+use crate::api::event::CallId;
+use crate::context::Context;
+use crate::read::Reader;
+use crate::runtime::InternalEvent;
+use crate::runtime::tags::JobTag;
+use crate::write::Writer;
+pub(crate) use jobs::Job;
+
+#[derive(Debug, Default)]
+pub(crate) struct Tier {
+    /// Created on first use, after which the node must stay on its thread.
+    executor: Option<SendWrapper<jobs::Executor>>,
+    is_runnable: bool,
+    has_started: bool,
+    pub(crate) state: State,
+}
+
+/// What jobs share with each other and with `admin`.
+#[derive(Debug, Default)]
+pub(crate) struct State {
+    uploads: upload::Uploads,
+    damaged: scrub::Damaged,
+    status_queries: usize,
+    rounds: round::Rounds,
+    /// The number of operator's steps that are running.
+    pub(crate) steps: usize,
+}
+
+/// The lower owners that a job may call, and the state of the jobs.
+pub(crate) struct Env<'a> {
+    pub(crate) ctx: &'a mut Context,
+    pub(crate) writer: &'a mut Writer,
+    pub(crate) reader: &'a mut Reader,
+    pub(crate) state: &'a mut State,
+}
+
+impl Tier {
+    /// Starts the endless jobs when the cluster first has a location.
+    pub(crate) fn on_event(&mut self, ctx: &mut Context, event: &InternalEvent) {
+        let may_start = matches!(event, InternalEvent::Serving | InternalEvent::MetadataAdvanced);
+        if may_start
+            && !self.has_started
+            && ctx.rt.is_serving()
+            && ctx.meta.cluster().tier().location().is_some()
+        {
+            self.has_started = true;
+            self.spawn(fold::run);
+            self.spawn(scan::run);
+            self.spawn(round::run);
+            self.spawn(evict::purge);
+            self.spawn(scrub::run);
+            self.spawn(roll::run);
+        }
+    }
+
+    pub(crate) fn on_request(&mut self, ctx: &mut Context, node: NodeId, call: CallId, message: Message) {
+        let Message::Tier { leader_of, kind, body } = message else { return };
+        if ctx.rt.is_serving() && leader_of.is_none_or(|group| ctx.raft.leads(group)) {
+            return self.spawn(|job| calls::respond(job, (node, call), kind, body));
+        }
+        let hint = leader_of.and_then(|group| ctx.raft.leader_hint(&ctx.meta, group));
+        ctx.rt.respond(node, call, Message::TierReply(ForwardReply::NotServed { hint }));
+    }
+
+    /// Starts a job within this step. The caller bounds their number.
+    pub(crate) fn spawn<F: Future<Output = ()> + 'static>(&mut self, job: impl FnOnce(Job) -> F) {
+        self.executor().job.spawn(job);
+    }
+
+    pub(crate) fn complete(&mut self, tag: JobTag, result: impl Any) {
+        self.executor().complete(tag, Box::new(result));
+    }
+
+    fn executor(&mut self) -> &jobs::Executor {
+        self.is_runnable = true;
+        self.executor.get_or_insert_with(|| SendWrapper::new(jobs::Executor::default()))
+    }
+
+    /// Continues the jobs that can, and returns whether there were any. Nothing may be evicted or deleted because
+    /// of metadata that no longer advances, so jobs stop with the node's service.
+    pub(crate) fn run(&mut self, ctx: &mut Context, writer: &mut Writer, reader: &mut Reader) -> bool {
+        let is_due = std::mem::take(&mut self.is_runnable) && ctx.rt.is_serving();
+        let Some(executor) = self.executor.as_mut().filter(|_| is_due) else { return false };
+        executor.run(&mut Env { ctx, writer, reader, state: &mut self.state });
+        true
+    }
+}

@@ -1,0 +1,276 @@
+//! Writes a *pack*: one upload with the batches that are new in a round and have no upload of their own yet.
+//!
+//! A piece from an earlier round is given up only for one that covers it, or because it is damaged. A topic that
+//! is behind therefore has at least what it had before.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::time::Duration;
+
+use archive::exports::{Content, Topic};
+use archive::upload::{self, Piece, Writer};
+use archive::{ErrorKind, Result, cut};
+use metadata::cluster::Cluster;
+use metadata::vnode::{Command, CompactionStep, Export, Remote, Segment, SegmentState, UploadName, Vnode};
+use types::{NodeId, Offset, SegmentId, VnodeId, WallTime};
+
+use super::jobs::JobStore;
+use super::ownership::{failure, intact};
+use super::{Job, copy, export};
+use crate::api::tier::TierConfig;
+
+/// Earlier pieces of which each round checks one block.
+const SAMPLES: usize = 8;
+/// One live piece keeps a whole pack, and the deleted records in it, for at most this many kept periods.
+const LIFETIME_PERIODS: u128 = 7;
+const LIFETIME_ROUNDS_MIN: u64 = 8;
+
+/// A topic's backup in the making.
+#[derive(Clone)]
+pub(super) struct Draft {
+    pub(super) vnode: VnodeId,
+    pub(super) export: Export,
+    pub(super) previous: Option<Topic>,
+    /// The active segments whose ends are not known yet, with their primaries.
+    pub(super) open: Vec<(SegmentId, NodeId)>,
+    pub(super) ends: BTreeMap<SegmentId, Offset>,
+    is_tiered: bool,
+    packed: BTreeMap<SegmentId, Content>,
+}
+
+/// What decides about the pieces of one attempt.
+#[derive(Clone)]
+pub(super) struct Rules {
+    request: export::Export,
+    config: TierConfig,
+    now: WallTime,
+    random: u128,
+    /// Earlier pieces may be another owner's, with other records under the same ids.
+    first_round: u64,
+    /// Uploads from earlier rounds are replaced.
+    pub(super) rewrite_before: u64,
+}
+
+/// A piece to write, which replaces those within its offsets.
+struct Task {
+    draft: usize,
+    segment: SegmentId,
+    offsets: Range<Offset>,
+    /// Lower ones come first.
+    rank: (bool, bool, u128),
+}
+
+/// How long a round begins new pieces. The topics that it does not reach are behind.
+pub(super) fn time_limit(config: &TierConfig) -> Duration {
+    config.backup_interval.max(Duration::from_secs(15))
+}
+
+impl Rules {
+    pub(super) async fn new(job: &Job, request: &export::Export, first_round: u64) -> Self {
+        let (config, now, random) = job.with(|ctx| (ctx.rt.config.tier, ctx.rt.wall, ctx.rt.random())).await;
+        let rounds =
+            LIFETIME_PERIODS * config.kept_period.as_millis() / config.backup_interval.as_millis().max(1);
+        let lifetime = u64::try_from(rounds).unwrap_or(u64::MAX).max(LIFETIME_ROUNDS_MIN);
+        let rewrite_before = request.round.saturating_sub(lifetime);
+        Self { request: request.clone(), config, now, random, first_round, rewrite_before }
+    }
+
+    /// Whether the segment's own upload is a whole interval late. Packing it would slow the uploads further.
+    fn is_overdue(&self, row: &Segment) -> bool {
+        let SegmentState::Sealed(sealed) = &row.state else { return false };
+        let age = Duration::from_millis(self.now.0.saturating_sub(sealed.at.0));
+        sealed.byte_size >= self.config.small_bytes
+            && age > time_limit(&self.config) + self.config.scan_interval
+    }
+
+    /// Where the new piece starts, which is `end` if there is none.
+    fn next_start(&self, row: &Segment, pieces: &[Piece], end: Offset) -> Offset {
+        let end_of = |pieces: &[Piece]| pieces.last().map_or(row.start, |it| it.offsets.end);
+        // Only a replica knows the size of the new batches, so assume records like the earlier ones.
+        let bytes = pieces.iter().map(|it| it.bytes).fold(0, u64::saturating_add);
+        let record_bytes = bytes.div_ceil(end_of(pieces).0.saturating_sub(row.start.0).max(1));
+        let new_bytes = record_bytes.saturating_mul(end.0.saturating_sub(end_of(pieces).0));
+        let recent = pieces.iter().take_while(|it| it.remote.upload.round >= self.rewrite_before).count();
+        end_of(&pieces[..recent.min(cut::pieces_to_keep(pieces, new_bytes))])
+    }
+}
+
+impl Draft {
+    /// The topics of `state`, with the group positions of `begun`. The sweep needs even those that are not tiered.
+    pub(super) fn all(cluster: &Cluster, vnode: VnodeId, begun: &Vnode, state: &Vnode) -> Vec<Self> {
+        let draft = |id| {
+            let topic = state.topic(id).filter(|it| !it.name.is_internal())?;
+            let (mut export, is_tiered) = (state.export(id)?, cluster.tiering_of(topic).is_enabled());
+            export.use_positions_in(begun);
+            let active = state.active_segments_of(id).filter(|_| is_tiered);
+            let open = active.filter_map(|(id, row)| Some((id, *row.replicas.first()?))).collect();
+            let (ends, packed) = Default::default();
+            Some(Self { vnode, export, previous: None, open, ends, is_tiered, packed })
+        };
+        state.topic_ids().filter_map(draft).collect()
+    }
+
+    /// Starts each segment from its earlier pieces.
+    fn inherit(&mut self, rules: &Rules) {
+        let previous = self.previous.as_ref().filter(|_| !self.export.topic().1.ext.settings.is_recalled());
+        for (id, row) in self.export.segments().filter(|(_, row)| !row.is_uploaded()) {
+            let earlier = previous.and_then(|it| it.contents.get(&id)).into_iter().flat_map(|it| &it.pieces);
+            let pieces = earlier.filter(|it| it.remote.upload.round >= rules.first_round).cloned().collect();
+            let Content { end, pieces, .. } = cut::prefix(row, Content::new(row.start, pieces));
+            self.packed.insert(id, Content::new(end, pieces));
+        }
+    }
+
+    /// Drops the damaged pieces, and lists what to write.
+    fn plan(&mut self, draft: usize, rules: &Rules, damaged: &BTreeSet<UploadName>) -> Vec<Task> {
+        let (mut tasks, mut overdue) = (Vec::new(), BTreeSet::new());
+        // A prefix of a compacted topic is of no use.
+        let is_compacted = cut::compacted(&self.export).next().is_some();
+        for (range, entry) in self.export.ranges() {
+            let mut is_overdue = entry.parents.iter().any(|parent| overdue.contains(parent));
+            for (segment, row) in self.export.segments_of(range) {
+                let Some(content) = self.packed.get_mut(&segment) else { continue };
+                let (had, known) = (content.end, row.end().or(self.ends.get(&segment).copied()));
+                let is_wanted = self.is_tiered && row.remote.is_none();
+                is_overdue |= is_wanted && !is_compacted && known > Some(had) && rules.is_overdue(row);
+                let end = known.filter(|_| is_wanted && !is_overdue).map_or(had, |end| end.max(had));
+                let intact =
+                    content.pieces.iter().take_while(|it| !damaged.contains(&it.remote.upload)).count();
+                content.pieces.truncate(intact);
+                content.end = known.unwrap_or(Offset(u64::MAX));
+                let offsets = rules.next_start(row, &content.pieces, end)..end;
+                // Compaction may overtake the round, and a large segment may get its own upload meanwhile.
+                let is_large = row.sealed_bytes() >= rules.config.small_bytes;
+                let rank = (!is_compacted, is_large, range.topic.0 ^ rules.random);
+                // A new piece would have the same gaps as the row's upload.
+                if !offsets.is_empty() && row.remote.is_none() {
+                    tasks.push(Task { draft, segment, offsets, rank });
+                }
+            }
+            overdue.extend(is_overdue.then_some(range.seq));
+        }
+        tasks
+    }
+
+    fn finish(mut self, first_round: u64) -> Topic {
+        let served = self.previous.iter().flat_map(Topic::segments).flat_map(|(.., content)| content.pieces);
+        let served = BTreeSet::from_iter(served.map(|piece| piece.remote));
+        // The previous owner may have swept such an upload. The topic ends there until the row has a new one.
+        let is_in_doubt = |it: &Remote| it.upload.round < first_round && !served.contains(it);
+        for (id, row) in self.export.segments() {
+            if !row.is_evicted() && row.remote.as_deref().is_some_and(is_in_doubt) {
+                self.packed.insert(id, Content { end: row.start, pieces: Vec::new(), is_cut: true });
+            }
+        }
+        let topic = cut::topic(self.export, self.packed, self.previous.as_ref().filter(|_| self.is_tiered));
+        Topic { is_behind: self.is_tiered && topic.is_behind, ..topic }
+    }
+}
+
+/// Packs what the drafts lack, and cuts each at what the location then has.
+pub(super) async fn write(
+    job: &Job,
+    store: &JobStore,
+    rules: &Rules,
+    drafts: Vec<Draft>,
+) -> Result<BTreeMap<VnodeId, Vec<Topic>>> {
+    let (mut drafts, tasks) = plan(job, store, rules, drafts).await?;
+    let export::Export { nonce, round, is_strict, .. } = rules.request;
+    let mut writer = copy::writer(job, store, round).await;
+    let deadline = job.with(|ctx| ctx.rt.now.plus(time_limit(&ctx.rt.config.tier))).await;
+    for Task { draft, segment, offsets, .. } in tasks {
+        let (now, latest) = job.with_env(|env| (env.ctx.rt.now, env.state.rounds.attempt.nonce)).await;
+        if latest != nonce {
+            return Err(failure("another attempt has begun"));
+        } else if now >= deadline {
+            break;
+        }
+        let (draft, start) = (&mut drafts[draft], offsets.start);
+        let vnode = draft.vnode;
+        let pieces = &mut draft.packed.get_mut(&segment).expect("a task has its content").pieces;
+        let new = pieces.last().map_or(start, |it| it.offsets.end)..offsets.end;
+        let mut written = piece(job, &mut writer, segment, offsets).await?;
+        // The earlier pieces may hold what the replicas have lost.
+        if written.take_if(|it| it.remote.has_gaps && start < new.start).is_some() && !new.is_empty() {
+            written = piece(job, &mut writer, segment, new).await?;
+        }
+        if let Some(piece) = written {
+            pieces.retain(|it| it.offsets.end <= piece.offsets.start);
+            pieces.push(piece);
+        } else if is_strict
+            && job.with(move |ctx| ctx.meta.vnode_state(vnode).is_replaced(segment, start)).await
+        {
+            // Compaction of a busy topic could otherwise overtake every round.
+            _ = job.propose(Command::Compact { range: segment.range, step: CompactionStep::Pause }).await;
+            return Err(failure("compaction has replaced a segment during the round"));
+        }
+    }
+    if writer.bytes() > 0 {
+        writer.finish().await?;
+    }
+    let first_round = rules.first_round;
+    let finish = move || {
+        let mut topics = BTreeMap::<_, Vec<_>>::new();
+        drafts.into_iter().for_each(|it| topics.entry(it.vnode).or_default().push(it.finish(first_round)));
+        topics
+    };
+    Ok(job.compute(finish).await)
+}
+
+async fn plan(
+    job: &Job,
+    store: &JobStore,
+    rules: &Rules,
+    mut drafts: Vec<Draft>,
+) -> Result<(Vec<Draft>, Vec<Task>)> {
+    let (first, second) = (rules.clone(), rules.clone());
+    let inherit = move || {
+        drafts.iter_mut().for_each(|draft| draft.inherit(&first));
+        let pieces = drafts.iter().flat_map(|it| it.packed.values()).flat_map(|it| &it.pieces);
+        let mut samples = Vec::from_iter(pieces.map(|piece| piece.remote));
+        let start = first.random.checked_rem(samples.len() as u128).unwrap_or(0);
+        samples.rotate_left(start as usize);
+        samples.truncate(SAMPLES);
+        (drafts, samples)
+    };
+    let (mut drafts, samples) = job.compute(inherit).await;
+    let mut damaged = rules.request.missing.clone();
+    for remote in samples {
+        if intact(|| sample(store, &remote, rules.random >> 64)).await?.is_none() {
+            damaged.insert(remote.upload);
+        }
+    }
+    let plan = move || {
+        let tasks =
+            drafts.iter_mut().enumerate().flat_map(|(index, draft)| draft.plan(index, &second, &damaged));
+        let mut tasks = Vec::from_iter(tasks);
+        tasks.sort_by_key(|task| task.rank);
+        (drafts, tasks)
+    };
+    Ok(job.compute(plan).await)
+}
+
+async fn sample(store: &JobStore, remote: &Remote, random: u128) -> Result<()> {
+    let blocks = upload::read_index(store, remote).await?.blocks;
+    let Some(chosen) = random.checked_rem(blocks.len() as u128) else { return Ok(()) };
+    upload::read_block(store, remote, &blocks[chosen as usize], remote.seed).await.map(drop)
+}
+
+/// Returns a piece that covers `offsets`, or `None` if no replica serves them.
+async fn piece(
+    job: &Job,
+    writer: &mut Writer<'_, JobStore>,
+    segment: SegmentId,
+    offsets: Range<Offset>,
+) -> Result<Option<Piece>> {
+    let Some(row) = job.with(move |ctx| ctx.meta.segment(segment).cloned()).await else { return Ok(None) };
+    if row.is_uploaded() && row.end() == Some(offsets.end) {
+        return Ok(Content::of_row(&row).pieces.pop());
+    }
+    writer.begin(segment, row.opened_at, offsets.start);
+    match copy::copy(job, writer, segment, &row.replicas, offsets, false).await {
+        Ok(()) => writer.end().await.map(Some),
+        Err(error) if error.kind == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}

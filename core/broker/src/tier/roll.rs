@@ -1,0 +1,53 @@
+//! Keeps active segments from filling the log volume. Only sealed ones can be evicted, and with many ranges the
+//! volume is full before any segment is.
+
+use storage::store::Status;
+use types::SegmentId;
+
+use super::{Env, Job};
+use crate::api::action::SealCause;
+use crate::metadata::retention_rules::ROLL_DIVISOR;
+use crate::runtime::scan::STEP_PAUSE;
+
+/// One pass over this node's replicas. It counts the active ones of tiered topics that fill at least a block.
+#[derive(Default)]
+struct Pass {
+    /// Larger ones are sealed. Set if the previous pass found too much.
+    share: Option<u64>,
+    after: Option<SegmentId>,
+    count: u64,
+    bytes: u64,
+}
+
+pub(super) async fn run(job: Job) {
+    let (interval, mut pass) = (job.with(|ctx| ctx.rt.config.tier.scan_interval).await, Pass::default());
+    loop {
+        pass = job.with_env(move |env| pass.step(env)).await;
+        job.sleep(pass.after.map_or(interval, |_| STEP_PAUSE)).await;
+    }
+}
+
+impl Pass {
+    fn step(mut self, Env { ctx, writer, .. }: &mut Env<'_>) -> Self {
+        let Some(volume) = ctx.rt.space.log_volume else { return Self::default() };
+        let page_max = ctx.rt.config.scan_batch_max;
+        let page = Vec::from_iter(ctx.replicas.store().replicas_after(self.after).take(page_max));
+        self.after = page.last().map(|(id, _)| *id).filter(|_| page.len() == page_max);
+        for (id, status) in page {
+            let (Some(row), Status::Present(extent)) = (ctx.meta.segment(id), status) else { continue };
+            let is_large = extent.bytes >= ctx.rt.config.tier.block_bytes as u64;
+            if row.is_active() && is_large && ctx.meta.is_tiered(id.range.topic) {
+                (self.count, self.bytes) = (self.count + 1, self.bytes.saturating_add(extent.bytes));
+                let is_primary = row.replicas.first() == Some(&ctx.rt.config.node);
+                if is_primary && self.share.is_some_and(|share| extent.bytes > share) {
+                    writer.roll_active_segment(ctx, id.range, SealCause::Size);
+                }
+            }
+        }
+        if self.after.is_some() {
+            return self;
+        }
+        let limit = volume.total_bytes / ROLL_DIVISOR;
+        Self { share: (limit > 0 && self.bytes > limit).then(|| limit / self.count), ..Self::default() }
+    }
+}

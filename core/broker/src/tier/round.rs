@@ -1,0 +1,301 @@
+//! Runs backup rounds and sweeps on the leader of the cluster Raft group. `export` is the other nodes' side.
+//!
+//! ```text
+//! check ownership ─▶ Begin on each vnode ─▶ Export on each node ─▶ commit the nonce ─▶ manifest ─▶ sweep
+//! ```
+//!
+//! Safety needs no single coordinator: of two attempts at one round, only one can create the manifest.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use archive::Result;
+use archive::manifest::{Keep, Manifest, Origin, Shard, Users};
+use futures_util::future::join_all;
+use metadata::cluster::{Cluster, Command, LastSweep, Tier, TierChange, TierState};
+use metadata::vnode::{Remote, UploadName};
+use types::{Instant, NodeId, SegmentId, VnodeId, WallTime};
+
+use super::Job;
+use super::export::{self, Attempt, Begin, Export, Exported, Written};
+use super::jobs::JobStore;
+use super::ownership::{self, Survey, change, current, failure, log};
+use crate::api::session::{permission_names, role_name};
+use crate::api::tier::TierLog;
+use crate::context::Context;
+use crate::metadata::{CLUSTER, Catalog};
+use crate::runtime::tags::ClusterProposal;
+
+const TICK: Duration = Duration::from_millis(500);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+/// Calls to vnode leaders that are in flight at once.
+pub(super) const CALLS_MAX: usize = 64;
+/// This many attempts fail if a vnode does not answer, so that an election does not make a backup partial.
+const STRICT_ATTEMPTS: u32 = 2;
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
+const EARLY_ROUND_INTERVAL: Duration = Duration::from_secs(10);
+/// After this long, the node that ran `tier disable` has presumably stopped.
+const CLOSING_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// This node's part in backup rounds. A restart loses nothing that the next round does not rebuild.
+#[derive(Debug, Default)]
+pub(crate) struct Rounds {
+    pub(super) attempt: Attempt,
+    /// The last attempt whose exports from this node are in a confirmed manifest.
+    pub(super) written: Attempt,
+    /// What this node's last sweep did not find.
+    missing: BTreeSet<UploadName>,
+    is_sweeping: bool,
+    requested_at: Option<Instant>,
+}
+
+impl Rounds {
+    /// Whether a confirmed manifest of this cluster names the row's upload. After an election, the vnode's new
+    /// leader knows that only from the next round on.
+    pub(crate) fn is_backed_up(
+        &self,
+        meta: &Catalog,
+        vnode: VnodeId,
+        segment: SegmentId,
+        remote: &Remote,
+    ) -> bool {
+        let (tier, written) = (meta.cluster().tier(), &self.written);
+        let row = written.exported.get(&vnode).and_then(|state| state.segment(segment));
+        tier.epoch == written.epoch
+            && remote.upload.round >= tier.first_round
+            && row.is_some_and(|row| row.remote.as_deref() == Some(remote))
+    }
+
+    /// Asks for a round, because an eviction waits for one. May be called at any rate.
+    pub(crate) fn request_early(&mut self, ctx: &mut Context) {
+        let (tier, now) = (ctx.meta.cluster().tier(), ctx.rt.now);
+        let is_due = self.requested_at.is_none_or(|at| now.since(at) >= EARLY_ROUND_INTERVAL);
+        if is_due && tier.is_owner() && !tier.is_round_wanted() {
+            self.requested_at = Some(now);
+            let command = Command::ChangeTier { epoch: tier.epoch, change: TierChange::RequestRound };
+            ctx.propose_cluster(&command, ClusterProposal::Ignore);
+        }
+    }
+}
+
+/// A time in the future came from a wrong clock, and delays nothing for more than two periods.
+fn has_passed(ctx: &Context, since: Option<WallTime>, period: Duration) -> bool {
+    since.is_none_or(|at| Duration::from_millis(at.0.abs_diff(ctx.rt.wall.0)) >= period)
+}
+
+fn is_round_due(ctx: &mut Context) -> bool {
+    let tier = ctx.meta.cluster().tier();
+    let is_old = has_passed(ctx, tier.last.map(|it| it.at), ctx.rt.config.tier.backup_interval);
+    ctx.raft.leads(CLUSTER) && tier.is_owner() && (is_old || tier.is_round_wanted())
+}
+
+pub(super) async fn run(job: Job) {
+    let interval = job.with(|ctx| ctx.rt.config.tier.backup_interval).await;
+    let (tick, mut failures, mut seen) = (TICK.min(interval), 0, (0, Duration::ZERO));
+    loop {
+        let (state, epoch, round) = job
+            .with(|ctx| {
+                let tier = ctx.meta.cluster().tier();
+                (tier.state, tier.epoch, tier.next_round())
+            })
+            .await;
+        seen = (epoch, if seen.0 == epoch { seen.1 + tick } else { Duration::ZERO });
+        if state == TierState::Closing && seen.1 >= CLOSING_TIMEOUT {
+            _ = change(&job, epoch, TierChange::Resume).await;
+        }
+        let is_strict = failures < STRICT_ATTEMPTS;
+        if job.with(is_round_due).await
+            && let Err(error) = Box::pin(attempt(&job, is_strict)).await
+        {
+            if !is_strict {
+                report(&job, epoch, round, error.detail).await;
+            }
+            failures = failures.saturating_add(1);
+            job.back_off(failures, interval.min(BACKOFF_MAX)).await;
+        } else {
+            failures = 0;
+            job.sleep(tick).await;
+        }
+    }
+}
+
+async fn report(job: &Job, epoch: u64, round: u64, error: String) {
+    log(job, TierLog::BackupFailed { round, error: error.clone() }).await;
+    _ = change(job, epoch, TierChange::RoundFailed(error)).await;
+}
+
+async fn attempt(job: &Job, is_strict: bool) -> Result<()> {
+    let tier = current(job).await?;
+    let Some(location) = tier.location().filter(|_| tier.is_owner()) else { return Ok(()) };
+    let (store, epoch, round) = (job.store(location), tier.epoch, tier.next_round());
+    let Some(survey) = ownership::check(job, &store, &tier).await? else { return Ok(()) };
+    change(job, epoch, TierChange::Begin { round }).await?;
+    let (mut manifest, previous) = new_manifest(job, &tier, &survey).await;
+    let nonce = manifest.nonce;
+
+    let vnodes = job.with(|ctx| ctx.meta.all_vnodes()).await;
+    let (leaders, mut problem) = begin(job, &tier, nonce, &vnodes).await?;
+    if let Some(problem) = problem.take_if(|_| is_strict) {
+        return Err(failure(problem));
+    }
+    let missing = job.with_env(|env| env.state.rounds.missing.clone()).await;
+    let request = Export { nonce, epoch, round, is_strict, vnodes: Vec::new(), previous, missing };
+    let timeout = job.with(|ctx| export::time_limit(&ctx.rt.config.tier) + CALL_TIMEOUT).await;
+    let calls = leaders
+        .iter()
+        .map(|(node, vnodes)| job.call(*node, Export { vnodes: vnodes.clone(), ..request.clone() }, timeout));
+    let mut exporters = Vec::new();
+    for (&node, reply) in leaders.keys().zip(join_all(calls).await) {
+        match reply.unwrap_or_else(|| Exported::Failed("no answer".to_owned())) {
+            Exported::Shards(shards) => {
+                manifest.shards.extend(shards);
+                exporters.push(node);
+            }
+            Exported::Moved => return Err(failure("topics moved between vnodes during the round")),
+            Exported::Failed(error) => problem = Some(format!("{}: {error}", name_of(job, node).await)),
+        }
+    }
+    if let Some(problem) = problem.take_if(|_| is_strict || exporters.is_empty()) {
+        return Err(failure(problem));
+    }
+    let since = survey.intact.as_ref().map_or(manifest.time, |it| it.time);
+    export::carry_over(job, &store, &mut manifest, vnodes, (&request.previous, since)).await?;
+
+    if !ownership::write(job, &store, epoch, survey.newest(), &manifest).await? {
+        return Err(failure("another manifest was written first"));
+    }
+    let summary = ownership::summary(&manifest);
+    change(job, epoch, TierChange::Confirm(summary)).await?;
+    log(job, TierLog::BackedUp { round, behind: summary.behind as usize }).await;
+    join_all(exporters.into_iter().map(|node| job.call(node, Written { nonce }, CALL_TIMEOUT))).await;
+    match problem {
+        Some(problem) => report(job, epoch, round, problem).await,
+        None => job.spawn(|job| sweep(job, store, epoch, manifest)),
+    }
+    Ok(())
+}
+
+pub(super) async fn name_of(job: &Job, node: NodeId) -> String {
+    job.with(move |ctx| ctx.meta.cluster().node(node).map_or(node.to_string(), |it| it.name.to_string()))
+        .await
+}
+
+/// Returns the vnodes that have begun the round, by leader, and describes one that has not.
+async fn begin(
+    job: &Job,
+    tier: &Tier,
+    nonce: u128,
+    vnodes: &[VnodeId],
+) -> Result<(BTreeMap<NodeId, Vec<VnodeId>>, Option<String>)> {
+    let (round, mut leaders, mut problem) = (tier.next_round(), BTreeMap::<_, Vec<_>>::new(), None);
+    for chunk in vnodes.chunks(CALLS_MAX) {
+        let calls =
+            chunk.iter().map(|&vnode| job.call_leader(vnode, Begin { nonce, round, vnode }, CALL_TIMEOUT));
+        for (vnode, reply) in chunk.iter().zip(join_all(calls).await) {
+            match reply {
+                // A recovery has lost entries of the cluster Raft group.
+                Some((_, Some(higher))) if higher > round => {
+                    change(job, tier.epoch, TierChange::Skip { round: higher - 1 }).await?;
+                    return Err(failure(format!("vnode {vnode} is in round {higher}")));
+                }
+                Some((node, Some(_))) => leaders.entry(node).or_default().push(*vnode),
+                _ => problem = Some(format!("vnode {vnode} has no quorum")),
+            }
+        }
+    }
+    // Every topic is on one of these vnodes now. Each of them notices if one leaves before its export.
+    current(job).await?;
+    if job.with(|ctx| ctx.meta.all_vnodes()).await != vnodes {
+        return Err(failure("the ring changed during the round"));
+    }
+    Ok((leaders, problem))
+}
+
+/// Returns a manifest without topics, and the shards whose objects it may share.
+async fn new_manifest(job: &Job, tier: &Tier, survey: &Survey) -> (Manifest, Vec<Shard>) {
+    let round = tier.next_round();
+    let (mut manifest, cluster) = job
+        .with(move |ctx| {
+            let new =
+                Manifest::new(round, ctx.rt.random(), ctx.rt.wall, ctx.rt.config.cluster, Origin::Round);
+            (new, ctx.meta.cluster().clone())
+        })
+        .await;
+    let mut shards = Vec::new();
+    if let Some(previous) = &survey.intact {
+        let times: Vec<_> = previous.kept.values().copied().chain([previous.time]).collect();
+        let mut keep = job.with(move |ctx| keep_rule(ctx, &times)).await;
+        // The sweep of a manifest that was damaged since may still be deleting what that did not keep.
+        let lost = survey.newest().max(tier.last.map_or(0, |it| it.round)) - previous.round;
+        keep.last = keep.last.saturating_sub(usize::try_from(lost).unwrap_or(usize::MAX));
+        manifest.keep_after(previous, keep);
+        manifest.kept.retain(|round, _| survey.listed.binary_search(round).is_ok());
+        shards.extend(previous.shards.iter().filter(|it| it.vnode.is_some() && keep.last > 0).cloned());
+    }
+    manifest.pinned = cluster.tier().pinned.clone();
+    let describe = move || {
+        let json = |policy| serde_json::Value::from(crate::api::policy::settings(policy)).to_string();
+        let policies = cluster.policies().map(|(name, policy)| (name.to_string(), json(policy))).collect();
+        Manifest { users: users(&cluster), policies, ..manifest }
+    };
+    (job.compute(describe).await, shards)
+}
+
+/// Lengthens the kept period by any jump of the clock, which would otherwise expire every manifest.
+fn keep_rule(ctx: &Context, times: &[WallTime]) -> Keep {
+    let jump = |at: &WallTime| {
+        let age = ctx.rt.confirmed_age_ms(*at);
+        age.map_or(u64::MAX, |age| ctx.rt.wall.0.saturating_sub(at.0).saturating_sub(age))
+    };
+    let (config, jump) = (ctx.rt.config.tier, times.iter().map(jump).max().unwrap_or(0));
+    let period = config.kept_period.saturating_add(Duration::from_millis(jump));
+    Keep { every: config.kept_spacing, period, ..Keep::default() }
+}
+
+fn users(cluster: &Cluster) -> Users {
+    let mut users = Users::new();
+    for (name, row) in cluster.users() {
+        let user = users.entry(name.to_string()).or_default();
+        let permissions = permission_names(row.permissions).into_iter().flatten();
+        user.permissions = permissions.map(|it| String::from_utf8_lossy(&it).into_owned()).collect();
+        user.password_hash = row.hash.shared().to_string();
+        user.role = row.role.map(|role| role_name(role).to_owned());
+    }
+    for name in cluster.grantees() {
+        let acls =
+            cluster.grants_of(name).map(|(operation, it)| (operation.name().to_owned(), it.to_string()));
+        users.entry(name.to_owned()).or_default().acls = acls.collect();
+    }
+    users
+}
+
+/// Runs beside later rounds, if a sweep is due.
+async fn sweep(job: Job, store: JobStore, epoch: u64, manifest: Manifest) {
+    let may_start = job.with_env(move |env| {
+        let tier = env.ctx.meta.cluster().tier();
+        has_passed(env.ctx, tier.last_sweep.map(|it| it.at), env.ctx.rt.config.tier.sweep_interval)
+            && tier.epoch == epoch
+            && !tier.without_delete
+            && !std::mem::replace(&mut env.state.rounds.is_sweeping, true)
+    });
+    if !may_start.await {
+        return;
+    }
+    let error = match archive::sweep::sweep(&store, &manifest).await {
+        Ok(report) => {
+            let uploads = report.missing.iter().map(|(upload, _)| *upload).collect();
+            job.with_env(|env| env.state.rounds.missing = uploads).await;
+            let (deleted, missing) =
+                (report.manifests.deleted + report.parts.deleted, report.missing_count as u64);
+            log(&job, TierLog::Swept { deleted, missing }).await;
+            _ = change(&job, epoch, TierChange::Swept(LastSweep { at: manifest.time, missing })).await;
+            report.parts.last_denial.or(report.manifests.last_denial)
+        }
+        Err(error) => Some(error),
+    };
+    if let Some(error) = error {
+        log(&job, TierLog::SweepFailed { error: error.detail.clone() }).await;
+        _ = change(&job, epoch, TierChange::SweepFailed(error.detail)).await;
+    }
+    job.with_env(|env| env.state.rounds.is_sweeping = false).await;
+}

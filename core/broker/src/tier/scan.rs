@@ -1,0 +1,252 @@
+//! Derives uploads, evictions and detachments from the rows of the vnodes that this node leads.
+//!
+//! A scan walks a clone of each state in small steps. What it finds may be stale, so every command is a
+//! compare-and-set. It never waits for the location, or for the work that it has started.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use metadata::vnode::{RangeState, Segment, Vnode};
+use types::{RangeId, SegmentId, TopicId, VnodeId, WallTime};
+
+use super::evict::{self, Excess};
+use super::{Job, detach, scrub, upload};
+use crate::api::action::LogEvent;
+use crate::api::tier::{TierConfig, TierLog};
+use crate::context::Context;
+use crate::metadata::CLUSTER;
+use crate::runtime::scan::STEP_PAUSE;
+
+/// Items of each kind that one scan keeps. The next one finds the rest.
+const FOUND_MAX: usize = 1024;
+const SHARING_SEGMENTS_MAX: usize = 128;
+/// After this many failures, a segment no longer holds back its neighbours.
+const SHARED_FAILURES_MAX: u32 = 3;
+/// How long producer state stays on a node that is short of room: librdkafka's default `delivery.timeout.ms`.
+const PRODUCER_STATE_AGE_MIN: Duration = Duration::from_secs(300);
+
+pub(super) type Row = (SegmentId, Segment);
+type SealOrder = (Option<WallTime>, SegmentId);
+
+/// What applies to one topic.
+struct Rules {
+    is_tiered: bool,
+    is_recalled: bool,
+    local_age: Duration,
+    local_bytes: u64,
+    first_round: u64,
+    now: WallTime,
+}
+
+impl Rules {
+    fn of(ctx: &Context, topic: TopicId) -> Option<Self> {
+        let tiering = ctx.meta.cluster().tiering_of(ctx.meta.state_for(topic).topic(topic)?);
+        let local_age = tiering.local_age_ms_max.map(|ms| Duration::from_millis(*ms));
+        Some(Self {
+            is_tiered: tiering.is_enabled(),
+            is_recalled: ctx.meta.is_recalled(topic),
+            local_age: local_age.or(Some(ctx.rt.config.tier.local_age_max)).unwrap_or(Duration::MAX),
+            local_bytes: tiering.local_bytes_max.or(None).unwrap_or(u64::MAX),
+            first_round: ctx.meta.cluster().tier().first_round,
+            now: ctx.rt.wall,
+        })
+    }
+
+    /// A segment that a wrong clock dated far ahead must not stay local until then.
+    fn age(&self, row: &Segment) -> Duration {
+        Duration::from_millis(row.sealed_at().map_or(0, |at| at.0.abs_diff(self.now.0)))
+    }
+
+    /// An earlier owner of the location may have deleted the uploads from before the first round.
+    fn needs_upload(&self, row: &Segment) -> bool {
+        self.is_tiered
+            && row.next_start() > Some(row.start)
+            && row.remote.as_ref().is_none_or(|it| it.upload.round < self.first_round)
+    }
+}
+
+#[derive(Default)]
+struct Scan {
+    job: Job,
+    config: TierConfig,
+    step_items: usize,
+    visited: usize,
+    excess: Excess,
+    failures: BTreeMap<SegmentId, u32>,
+    damaged: scrub::Damaged,
+    /// By number of failures, so that those which keep failing block no others.
+    uploads: BTreeMap<(u32, SealOrder), Vec<SegmentId>>,
+    backlog_bytes: u64,
+    /// The flag marks those that are within their topic's local limits.
+    evictions: BTreeMap<(bool, SealOrder), Row>,
+    detachments: BTreeMap<SegmentId, Segment>,
+    is_recalling: bool,
+}
+
+pub(super) fn led_states(ctx: &Context) -> Vec<(VnodeId, Vnode)> {
+    let led = ctx.raft.led_groups().filter(|it| *it != CLUSTER && ctx.raft.is_ready_leader(*it));
+    let led = led.filter(|_| ctx.meta.cluster().tier().location().is_some());
+    led.map(|vnode| (vnode, ctx.meta.vnode_state(vnode).clone())).collect()
+}
+
+pub(super) async fn run(job: Job) {
+    let (evicting, detaching, mut was_recall_paused) = (Rc::new(()), Rc::new(()), false);
+    loop {
+        let scan = Scan::complete(&job).await;
+        let Scan { excess, backlog_bytes, evictions, detachments, .. } = scan;
+        let has_room = excess.is_empty();
+        let is_recall_paused = scan.is_recalling && !has_room;
+        job.with(move |ctx| {
+            (ctx.rt.tier_stats.backlog_bytes, ctx.rt.space.has_room_for_recall) = (backlog_bytes, has_room);
+            if is_recall_paused && !was_recall_paused {
+                ctx.log(LogEvent::Tier(TierLog::RecallPaused));
+            }
+        })
+        .await;
+        was_recall_paused = is_recall_paused;
+        upload::start(&job, scan.uploads.into_values().collect()).await;
+        let evictions = evictions.into_iter().map(|((is_early, _), row)| (is_early, row)).collect();
+        spawn_unless_running(&job, &evicting, evict::evict(job.clone(), evictions, excess));
+        spawn_unless_running(&job, &detaching, detach::detach_all(job.clone(), detachments));
+        job.sleep(scan.config.scan_interval).await;
+    }
+}
+
+fn spawn_unless_running(job: &Job, token: &Rc<()>, work: impl Future<Output = ()> + 'static) {
+    if Rc::strong_count(token) == 1 {
+        let token = Rc::clone(token);
+        job.spawn(|_| async move {
+            work.await;
+            drop(token);
+        });
+    }
+}
+
+fn keep_lowest<K: Ord, T>(found: &mut BTreeMap<K, T>, key: K, item: T) {
+    found.insert(key, item);
+    if found.len() > FOUND_MAX {
+        found.pop_last();
+    }
+}
+
+impl Scan {
+    async fn complete(job: &Job) -> Self {
+        let (states, mut scan) = job
+            .with_env(|env| {
+                let (meta, config) = (&env.ctx.meta, &env.ctx.rt.config);
+                env.state
+                    .uploads
+                    .failures
+                    .retain(|id, _| meta.segment(*id).is_some_and(|it| !it.is_evicted()));
+                env.state.damaged.retain(|id, remote| {
+                    meta.segment(*id).is_some_and(|it| it.remote.as_deref() == Some(&*remote))
+                });
+                let (failures, damaged) = (env.state.uploads.failures.clone(), env.state.damaged.clone());
+                (
+                    led_states(env.ctx),
+                    Self {
+                        config: config.tier,
+                        step_items: config.scan_batch_max,
+                        failures,
+                        damaged,
+                        ..Self::default()
+                    },
+                )
+            })
+            .await;
+        scan.job = job.clone();
+        if !states.is_empty() {
+            scan.excess = evict::measure(job).await;
+        }
+        for (_, state) in &states {
+            for topic in state.topic_ids() {
+                scan.pace().await;
+                let Some(rules) = job.with(move |ctx| Rules::of(ctx, topic)).await else { continue };
+                let has_uploads = state.tier_totals(topic).remote_rows > 0;
+                scan.is_recalling |= rules.is_recalled && has_uploads;
+                for (range, _) in state.ranges_of(topic).take_while(|_| rules.is_tiered || has_uploads) {
+                    scan.visit_range(state, range, &rules).await;
+                }
+            }
+        }
+        scan
+    }
+
+    async fn pace(&mut self) {
+        self.visited += 1;
+        if self.visited >= self.step_items {
+            self.visited = 0;
+            self.job.sleep(STEP_PAUSE).await;
+        }
+    }
+
+    async fn visit_range(&mut self, state: &Vnode, range: RangeId, rules: &Rules) {
+        self.pace().await;
+        let (config, mut later_bytes) = (self.config, state.range_tier_totals(range).local_bytes);
+        let is_retired = state.range(range).is_some_and(|it| it.state != RangeState::Active);
+        let (mut sharing, mut sharing_bytes, mut is_due) = (Vec::new(), 0_u64, false);
+        for (id, row) in state.segments_of(range) {
+            self.pace().await;
+            if row.is_active() || row.is_evicted() {
+                is_due |= row.is_evicted() && !sharing.is_empty();
+                continue;
+            }
+            let age = rules.age(row);
+            let exceeds_limits = age >= rules.local_age || later_bytes > rules.local_bytes;
+            let lacks_room = row.replicas.iter().any(|node| self.excess.contains_key(node));
+            later_bytes = later_bytes.saturating_sub(row.sealed_bytes());
+            if !rules.needs_upload(row) {
+                // No more neighbours will join the small segments before this one.
+                is_due |= row.remote.is_some() && !sharing.is_empty();
+                let state_age = config.producer_state_age.min(if lacks_room {
+                    PRODUCER_STATE_AGE_MIN
+                } else {
+                    Duration::MAX
+                });
+                let has_producer_state = later_bytes < config.producer_state_bytes && age < state_age;
+                let awaits_ledger = state.ledger(range).is_some_and(|it| Some(it.through) < row.next_start());
+                if row.remote.is_some() && (rules.is_recalled || self.damaged.contains_key(&id)) {
+                    keep_lowest(&mut self.detachments, id, row.clone());
+                } else if row.is_uploaded()
+                    // With tiering off, an older upload is never replaced, and would crowd out the other candidates.
+                    && row.remote.as_ref().is_some_and(|it| it.upload.round >= rules.first_round)
+                    && (exceeds_limits || lacks_room)
+                    && !has_producer_state
+                    && !awaits_ledger
+                {
+                    keep_lowest(
+                        &mut self.evictions,
+                        (!exceeds_limits, (row.sealed_at(), id)),
+                        (id, row.clone()),
+                    );
+                }
+            } else if self.failures.get(&id) >= Some(&SHARED_FAILURES_MAX) {
+                self.add_upload(&[(id, row)]);
+            } else {
+                sharing.push((id, row));
+                sharing_bytes = sharing_bytes.saturating_add(row.sealed_bytes());
+                is_due |= is_retired
+                    || exceeds_limits
+                    || lacks_room
+                    || age >= config.small_age
+                    || row.remote.is_some();
+                if sharing_bytes >= config.small_bytes || sharing.len() == SHARING_SEGMENTS_MAX {
+                    self.add_upload(&std::mem::take(&mut sharing));
+                    (sharing_bytes, is_due) = (0, false);
+                }
+            }
+        }
+        if is_due {
+            self.add_upload(&sharing);
+        }
+    }
+
+    fn add_upload(&mut self, rows: &[(SegmentId, &Segment)]) {
+        let Some(&(first, oldest)) = rows.first() else { return };
+        self.backlog_bytes =
+            rows.iter().map(|(_, row)| row.sealed_bytes()).fold(self.backlog_bytes, u64::saturating_add);
+        let key = (self.failures.get(&first).copied().unwrap_or(0), (oldest.sealed_at(), first));
+        keep_lowest(&mut self.uploads, key, rows.iter().map(|(id, _)| *id).collect());
+    }
+}

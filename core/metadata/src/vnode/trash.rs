@@ -1,0 +1,195 @@
+//! The trash: deleted topics whose rows are kept for a while. Needs machine version 3.
+//!
+//! A trashed topic stays in the state `Deleting`, but has no entry in the index of names.
+//!
+//! Invariants:
+//! - No command of a client changes a trashed topic.
+//! - A command that was decided before an undelete neither trashes nor purges the topic after it.
+//! - An undeleted topic has no active segment, so a primary that missed the deletion cannot write to it.
+
+use std::collections::BTreeMap;
+
+use types::codec::Codec;
+use types::{NodeId, TopicId, TopicName, WallTime};
+
+use super::tables::Tables;
+use super::{Command, Export, RangeState, Refusal, Reply, Topic, TopicState, TransactionKey, Vnode};
+
+/// Transaction outcomes that one topic stores.
+const OUTCOMES_MAX: usize = 1 << 18;
+
+/// What a topic's row says about its deletions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+pub struct Deletions {
+    /// When the topic entered the trash, and its number of leaf ranges.
+    pub(super) trashed: Option<(WallTime, u32)>,
+    pub(super) was_sealed: bool,
+    /// How many were undone.
+    pub undone: u64,
+    pub(super) undone_at: WallTime,
+    /// The transactions that ended while the ranges accepted no markers, and whether each has committed.
+    pub outcomes: BTreeMap<TransactionKey, bool>,
+}
+
+/// One step of [`Command::Trash`]. `undone` is the proposer's view of [`Deletions::undone`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+#[repr(u8)]
+pub enum TrashStep {
+    /// Frees the name of a fenced topic.
+    Enter { undone: u64, at: WallTime } = 0,
+    /// Removes a trashed or fenced topic.
+    Purge { undone: u64 } = 1,
+    /// Returns a trashed topic to its former state.
+    Undelete { undone: u64, at: WallTime } = 2,
+    /// Takes the place of a transaction's markers, and ends its pending offsets. Idempotent.
+    EndTransaction { transaction: TransactionKey, is_commit: bool, at: WallTime } = 3,
+}
+
+impl Topic {
+    #[must_use]
+    pub fn trashed_at(&self) -> Option<WallTime> {
+        self.ext.deletions.trashed.map(|(at, _)| at)
+    }
+
+    #[must_use]
+    pub fn is_trashed(&self) -> bool {
+        self.trashed_at().is_some()
+    }
+
+    /// Rises with every seal, deletion and undelete.
+    #[must_use]
+    pub fn life_stage(&self) -> (u64, TopicState, bool) {
+        (self.ext.deletions.undone, self.state, self.is_trashed())
+    }
+}
+
+impl Export {
+    /// Gives a trashed topic a whole period in the trash, so that an old backup's is not purged at once.
+    pub fn restart_trash_period(&mut self, now: WallTime) {
+        self.tables.restart_trash_period(self.topic().0, now);
+    }
+}
+
+impl Vnode {
+    /// Like [`Vnode::topic`], but `None` for a trashed one. For code that serves clients.
+    #[must_use]
+    pub fn live_topic(&self, id: TopicId) -> Option<&Topic> {
+        self.topic(id).filter(|topic| !topic.is_trashed())
+    }
+
+    #[must_use]
+    pub fn is_trashed(&self, id: TopicId) -> bool {
+        self.topic(id).is_some_and(Topic::is_trashed)
+    }
+
+    /// The trashed topics, oldest first.
+    pub fn trash(&self) -> impl Iterator<Item = (WallTime, TopicId)> {
+        self.tables.topics.trash_by_age.iter().copied()
+    }
+
+    /// The trashed topics from `first` on, sorted by name and id.
+    pub fn trash_from(&self, first: Option<(TopicName, TopicId)>) -> impl Iterator<Item = (TopicId, &Topic)> {
+        use std::ops::Bound::{Included, Unbounded};
+        let keys = self.tables.topics.trash_by_name.range((first.map_or(Unbounded, Included), Unbounded));
+        keys.filter_map(|(_, id)| Some((*id, self.topic(*id)?)))
+    }
+
+    /// The topic with this name, and the trashed ones that had it.
+    pub fn topics_named(&self, name: &TopicName) -> impl Iterator<Item = (TopicId, &Topic)> + use<'_> {
+        let (live, name) = (self.topic_by_name(name), name.clone());
+        let trashed = self.trash_from(Some((name.clone(), TopicId(0))));
+        live.into_iter().chain(trashed.take_while(move |(_, topic)| topic.name == name))
+    }
+
+    /// The number of trashed topics, and of their leaf ranges.
+    #[must_use]
+    pub fn trash_counts(&self) -> (usize, usize) {
+        (self.tables.topics.trash_by_age.len(), self.tables.topics.trashed_leaves)
+    }
+
+    /// The sealed bytes of the topic's replicas on `node`. `None` if it has no replica there.
+    #[must_use]
+    pub fn bytes_on(&self, node: NodeId, topic: TopicId) -> Option<u64> {
+        self.tables
+            .segments
+            .totals_on(node, topic)
+            .map(|it| u64::try_from(it.sealed_bytes).unwrap_or(u64::MAX))
+    }
+
+    /// Refuses a client's command from a node that has resolved a name to a trashed topic.
+    pub(super) fn check_not_trashed(&self, command: &Command) -> Result<(), Refusal> {
+        let topic = match command {
+            Command::SealTopic { topic }
+            | Command::BeginDeletion { topic }
+            | Command::BindTopicPolicy { topic, .. }
+            | Command::FinishImport { topic }
+            | Command::AlterTopic { topic, .. }
+            | Command::PinTopic { topic, .. }
+            | Command::UnpinTopic { topic }
+            | Command::AddPartitions { topic, .. }
+            | Command::TrimRanges { topic, .. }
+            | Command::BeginReplay { topic, .. } => *topic,
+            Command::ResetGroup(it) => it.topic,
+            Command::SkipRecord(it) => it.topic,
+            Command::ExpireGroup(it) => it.topic,
+            _ => return Ok(()),
+        };
+        if self.is_trashed(topic) { Err(Refusal::NoSuchTopic) } else { Ok(()) }
+    }
+
+    pub(super) fn trash_step(&mut self, id: TopicId, step: TrashStep) -> Result<Reply, Refusal> {
+        let tables = self.writable_tables(id)?;
+        let (current, state, is_trashed) = tables.topics.get(id).ok_or(Refusal::NoSuchTopic)?.life_stage();
+        match step {
+            _ if state != TopicState::Deleting => Err(Refusal::DeletionChanged),
+            TrashStep::Enter { undone, at } if undone == current && !is_trashed => {
+                let leaves = u32::try_from(tables.ranges.leaf_count(id)).unwrap_or(u32::MAX);
+                tables.topics.update(id, |topic| topic.ext.deletions.trashed = Some((at, leaves)));
+                Ok(Reply::TopicAltered)
+            }
+            TrashStep::Purge { undone } if undone == current => self.delete_topic(id),
+            TrashStep::Undelete { undone, at } if undone == current && is_trashed => tables.undelete(id, at),
+            TrashStep::EndTransaction { transaction, is_commit, at } => {
+                let outcomes =
+                    &mut tables.topics.get_mut(id).expect("looked up above").ext.deletions.outcomes;
+                if outcomes.len() >= OUTCOMES_MAX {
+                    return Err(Refusal::TopicTooLarge);
+                }
+                outcomes.insert(transaction, is_commit);
+                self.end_pending_offsets((id, None), transaction, is_commit, at);
+                Ok(Reply::TopicAltered)
+            }
+            _ => Err(Refusal::DeletionChanged),
+        }
+    }
+}
+
+impl Tables {
+    pub(super) fn undelete(&mut self, id: TopicId, at: WallTime) -> Result<Reply, Refusal> {
+        let topic = self.topics.get(id).ok_or(Refusal::NoSuchTopic)?;
+        self.topics.check_name_is_free(&topic.name)?;
+        if self.segments.totals(id).active > 0 {
+            return Err(Refusal::SegmentActive);
+        }
+        let Deletions { was_sealed, undone, mut outcomes, .. } = topic.ext.deletions.clone();
+        let ledgers = || self.ranges.leaves(id).filter_map(|(id, range)| Some((self.ledger(id)?, range)));
+        if ledgers().all(|(ledger, range)| ledger.through == range.sealed_end) {
+            let open = ledgers().flat_map(|(ledger, _)| &ledger.open);
+            let open = open.map(|it| TransactionKey { producer: it.producer, number: it.number });
+            outcomes = open.filter_map(|key| Some((key, *outcomes.get(&key)?))).collect();
+        }
+        self.topics.update(id, |topic| {
+            topic.state = if was_sealed { TopicState::Sealed } else { TopicState::Active };
+            let undone = undone.saturating_add(1);
+            topic.ext.deletions = Deletions { trashed: None, was_sealed, undone, undone_at: at, outcomes };
+        });
+        if !was_sealed {
+            self.ranges.set_leaf_states(id, RangeState::Active);
+        }
+        Ok(Reply::TopicAltered)
+    }
+
+    pub(super) fn restart_trash_period(&mut self, id: TopicId, now: WallTime) {
+        self.topics.update(id, |topic| topic.ext.deletions.trashed.iter_mut().for_each(|(at, _)| *at = now));
+    }
+}

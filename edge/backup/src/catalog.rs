@@ -1,0 +1,320 @@
+//! Finds and loads the backups in a location, whether rounds, `backup create` or release 0.2 wrote them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::ops::Range;
+use std::time::{Duration, UNIX_EPOCH};
+
+use archive::exports::{Topic, Totals};
+use archive::manifest::{self, Manifest, Origin};
+use archive::object::{Listing, is_damage};
+use archive::restore::Damage;
+use archive::{Reply, Request, Store, StoreError, upload};
+use serde::Serialize;
+use types::{Offset, SegmentId, WallTime};
+
+use crate::repair::Marks;
+use crate::{Error, Location, Result, legacy};
+
+/// The last millisecond of the year 9999.
+const TIME_MAX: u64 = 253_402_300_799_999;
+
+/// Names a backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Id {
+    Round(u64),
+    /// Release 0.2's name, and the time that it spells.
+    Legacy(String, WallTime),
+}
+
+/// A location with some paths changed.
+#[derive(Debug)]
+pub(crate) enum View<'a> {
+    Plain(&'a Location),
+    /// The second copies of the manifests and exports that `backup create` writes.
+    Copies(&'a Location),
+    /// The data objects of release 0.2. An upload's round is an index into these paths.
+    Legacy(&'a Location, Vec<String>),
+}
+
+#[derive(Debug)]
+pub(crate) struct Backup<'a> {
+    pub(crate) id: Id,
+    pub(crate) manifest: Manifest,
+    /// By name. That of a trashed topic is followed by its id.
+    pub(crate) topics: BTreeMap<String, Topic>,
+    pub(crate) store: View<'a>,
+}
+
+/// The totals of a backup.
+#[derive(Debug, Serialize)]
+pub struct Summary {
+    /// The manifest's number. Release 0.2 used a time, such as `20260131T120000.000Z`.
+    pub id: String,
+    /// When the backup began, in RFC 3339.
+    pub time: String,
+    /// The id of the cluster that was backed up.
+    pub cluster: String,
+    pub topics: usize,
+    pub users: usize,
+    pub policies: usize,
+    pub records: u64,
+    /// Whether `records` also counts those that compaction has removed.
+    pub compacted: bool,
+    /// Size of the records, including those shared with other backups.
+    pub bytes: u64,
+    /// Describes the records that the backup lacks.
+    pub gaps: Vec<String>,
+    /// Describes what an outage kept out of the backup. Empty unless the backup is partial.
+    pub partial: Vec<String>,
+    /// Describes the vnodes and topics that are consistent, but older than the backup.
+    pub behind: Vec<String>,
+}
+
+/// The totals of the readable backups, oldest first, and what is wrong with the others. Checks no records.
+pub async fn list(location: &Location) -> Result<(Vec<Summary>, Vec<String>)> {
+    let (mut backups, mut damaged) = (Vec::new(), Vec::new());
+    for id in ids(location).await? {
+        match Backup::load(location, &id).await {
+            // A sweep may have deleted it since the listing.
+            Err(Error::Damaged(_)) if !ids(location).await?.contains(&id) => {}
+            Err(Error::Damaged(objects)) => damaged.extend(objects),
+            backup => backups.push(backup?.summary()),
+        }
+    }
+    Ok((backups, damaged))
+}
+
+/// The paths below `directory`, relative to it.
+pub(crate) async fn names(location: &Location, directory: &'static str) -> Result<Vec<String>> {
+    let (mut listing, mut names) = (Listing::new(directory, None), Vec::new());
+    while let Some(page) = listing.next_page(location).await? {
+        names.extend(page.iter().filter_map(|(path, _)| path.get(directory.len() + 1..)).map(str::to_owned));
+    }
+    Ok(names)
+}
+
+pub(crate) async fn rounds(location: &Location) -> Result<BTreeSet<u64>> {
+    let mut rounds = BTreeSet::from_iter(manifest::list(location).await?);
+    let copies =
+        BTreeSet::from_iter(names(location, "copies").await?.iter().filter_map(|it| manifest::parse(it)));
+    // After a take-over, copies outlast the manifests that the sweep deletes.
+    if copies.last() >= rounds.last() {
+        rounds.extend(copies);
+    }
+    Ok(rounds)
+}
+
+/// `None` if no copy is intact.
+pub(crate) async fn manifest(location: &Location, round: u64) -> Result<Option<Manifest>> {
+    for view in View::both(location) {
+        if let Some(found) = upload::unless_damaged(manifest::read(&view, round).await.map(Some))? {
+            return Ok(Some(found));
+        }
+    }
+    Ok(None)
+}
+
+/// The newest intact manifest.
+pub(crate) async fn newest(location: &Location) -> Result<Option<Manifest>> {
+    for round in rounds(location).await?.into_iter().rev() {
+        if let Some(found) = manifest(location, round).await? {
+            return Ok(Some(found));
+        }
+    }
+    Ok(None)
+}
+
+/// Whether a cluster uses the location for tiered storage.
+pub(crate) async fn is_owned(location: &Location) -> Result<bool> {
+    Ok(newest(location).await?.is_some_and(|newest| newest.origin != Origin::Create))
+}
+
+/// The finished backups, oldest first.
+pub(crate) async fn ids(location: &Location) -> Result<Vec<Id>> {
+    let mut ids = legacy::ids(location).await?;
+    // After a rollback, release 0.2 has written the newest ones.
+    let last = if ids.is_empty() { None } else { newest(location).await?.map(|newest| newest.time) };
+    let at =
+        ids.partition_point(|id| matches!(id, Id::Legacy(_, time) if last.is_none_or(|last| *time <= last)));
+    let rounds = rounds(location).await?;
+    ids.splice(at..at, rounds.into_iter().map(Id::Round));
+    Ok(ids)
+}
+
+/// The backup `wanted` and those before it, newest first. The default is the first one that began after `time`, or
+/// else the latest.
+pub(crate) async fn up_to(
+    location: &Location,
+    wanted: Option<&str>,
+    time: Option<WallTime>,
+) -> Result<Vec<Id>> {
+    let mut ids = ids(location).await?;
+    if let Some(wanted) = wanted {
+        while ids.pop_if(|id| id.to_string() != wanted.trim_start_matches('0')).is_some() {}
+    } else if let Some(time) = time {
+        for (index, id) in ids.clone().into_iter().enumerate().rev() {
+            let began = match id {
+                Id::Round(round) => manifest(location, round).await?.map(|it| it.time),
+                Id::Legacy(_, began) => Some(began),
+            };
+            match began {
+                Some(began) if began > time => ids.truncate(index + 1),
+                Some(_) => break,
+                None => {}
+            }
+        }
+    }
+    if ids.is_empty() {
+        let wanted = wanted.unwrap_or("that was finished");
+        return Err(Error::NotFound(format!("{} has no backup {wanted}", location.name())));
+    }
+    ids.reverse();
+    Ok(ids)
+}
+
+impl fmt::Display for Id {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Round(round) => round.fmt(f),
+            Self::Legacy(name, _) => name.fmt(f),
+        }
+    }
+}
+
+impl<'a> View<'a> {
+    pub(crate) fn both(location: &'a Location) -> [Self; 2] {
+        [Self::Plain(location), Self::Copies(location)]
+    }
+
+    fn path(&self, path: &str) -> String {
+        match self {
+            Self::Plain(_) => path.to_owned(),
+            Self::Copies(_) => format!("copies/{path}"),
+            Self::Legacy(_, paths) => {
+                let found =
+                    upload::parse(path).and_then(|(name, _)| paths.get(usize::try_from(name.round).ok()?));
+                found.map_or(path, String::as_str).to_owned()
+            }
+        }
+    }
+
+    /// Reads a manifest and its exports.
+    pub(crate) async fn read(&self, round: u64) -> Result<(Manifest, Vec<Topic>)> {
+        let read = async {
+            let manifest = manifest::read(self, round).await?;
+            let topics = manifest.topics(self).await?;
+            Ok::<_, StoreError>((manifest, topics.into_values().collect()))
+        };
+        let place = if matches!(self, Self::Copies(_)) { " in copies/" } else { "" };
+        match Box::pin(read).await {
+            Err(error) if is_damage(&error) => {
+                Err(Error::Damaged(vec![format!("backup {round}: {error}{place}")]))
+            }
+            result => Ok(result?),
+        }
+    }
+}
+
+impl Store for View<'_> {
+    async fn perform(&self, mut request: Request) -> archive::Result<Reply> {
+        if let Request::Get { path, .. } | Request::Put { path, .. } | Request::Delete { path } = &mut request
+        {
+            *path = self.path(path);
+        }
+        let (Self::Plain(location) | Self::Copies(location) | Self::Legacy(location, _)) = self;
+        Box::pin(location.perform(request)).await
+    }
+}
+
+impl<'a> Backup<'a> {
+    pub(crate) async fn load(location: &'a Location, id: &Id) -> Result<Self> {
+        let round = match id {
+            Id::Round(round) => *round,
+            Id::Legacy(_, time) => return legacy::load(location, id, *time).await,
+        };
+        let [store, copies] = View::both(location);
+        let (manifest, mut found) = match store.read(round).await {
+            Err(error @ Error::Damaged(_)) => copies.read(round).await.map_err(|_| error)?,
+            read => read?,
+        };
+        if manifest.shards.iter().all(|shard| shard.vnode.is_none()) {
+            Marks::read(location).await?.redirect(&mut found);
+        }
+        // The old exports of an unavailable vnode can have a deleted topic whose name is in use again.
+        found.sort_by_key(|topic| !topic.is_behind);
+        let label = |topic: Topic| match topic.export.topic() {
+            (id, row) if row.is_trashed() => (format!("{} (trashed, {id})", row.name), topic),
+            (_, row) => (row.name.to_string(), topic),
+        };
+        Ok(Self { id: id.clone(), manifest, topics: found.into_iter().map(label).collect(), store })
+    }
+
+    /// The key of the topic with this name, or else of the one that was trashed last.
+    pub(crate) fn find(&self, name: &str) -> Option<String> {
+        let rows = self.topics.iter().map(|(label, topic)| (label, topic.export.topic().1));
+        let named = rows.filter(|(_, row)| row.name.as_str() == name);
+        named.max_by_key(|(_, row)| (!row.is_trashed(), row.trashed_at())).map(|(label, _)| label.clone())
+    }
+
+    pub(crate) fn summary(&self) -> Summary {
+        let Manifest { time, cluster, users, policies, shards, omitted, .. } = &self.manifest;
+        let (mut gaps, mut partial) = (Vec::new(), omitted.clone());
+        let mut behind = Vec::from_iter(shards.iter().filter_map(|shard| {
+            let (vnode, since) = (shard.vnode?, time_text(shard.behind_since?));
+            Some(format!("vnode {vnode} was unavailable, so its topics are as of {since}"))
+        }));
+        for (name, topic) in &self.topics {
+            let mut is_cut = false;
+            for (id, row, content) in topic.segments() {
+                gaps.extend(content.gaps(row.start).map(|gap| describe_gap(name, id, &gap)));
+                let holed = content.pieces.iter().filter(|piece| piece.remote.has_gaps);
+                gaps.extend(holed.map(|piece| format!("some of {}", describe_gap(name, id, &piece.offsets))));
+                is_cut |= content.is_cut;
+            }
+            if topic.is_end_unconfirmed {
+                partial.push(format!(
+                    "topic {name} had an unavailable range, so it may lack its latest records or end with \
+                     unacknowledged ones"
+                ));
+            } else if topic.is_behind {
+                behind.push(format!("topic {name} was behind, and may lack its latest records"));
+            } else if is_cut {
+                behind
+                    .push(format!("topic {name} has tiering off, so only its uploaded records are included"));
+            }
+        }
+        let totals = self.topics.values().map(Topic::totals).fold(Totals::default(), Totals::plus);
+        Summary {
+            id: self.id.to_string(),
+            time: time_text(*time),
+            cluster: cluster.to_string(),
+            topics: self.topics.len(),
+            users: users.len(),
+            policies: policies.len(),
+            records: totals.records,
+            compacted: totals.is_compacted,
+            bytes: totals.bytes,
+            gaps,
+            partial,
+            behind,
+        }
+    }
+
+    pub(crate) fn describe(&self, topic: &str, Damage { segment, remote, parts, lost }: &Damage) -> String {
+        let paths =
+            Vec::from_iter(parts.iter().map(|part| self.store.path(&upload::path(remote.upload, *part))));
+        let lost = Vec::from_iter(lost.iter().map(|gap| describe_gap(topic, *segment, gap)));
+        let lost = if lost.is_empty() { "no records".to_owned() } else { crate::join(&lost) };
+        format!("{} is missing or corrupt (lost: {lost})", paths.join(", "))
+    }
+}
+
+fn describe_gap(topic: &str, segment: SegmentId, gap: &Range<Offset>) -> String {
+    let (range, last) = (segment.range.seq.0, gap.end.0.saturating_sub(1));
+    format!("topic {topic}, range {range}, offsets {} to {last}", gap.start.0)
+}
+
+fn time_text(time: WallTime) -> String {
+    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(time.0.min(TIME_MAX))).to_string()
+}

@@ -1,0 +1,180 @@
+//! `malachi topic delete`, `trash`, `undelete` and `purge`.
+
+use std::io::{BufRead, IsTerminal};
+
+use client::{Client, Error, Reason, TopicId};
+use views::topic::TopicDeleted;
+use views::trash::{TopicUndeleted, Trash, parse_id};
+
+use super::topic::{TopicArgs, print_result};
+use crate::connect::{self, ConnectArgs};
+use crate::failure::{self, Code};
+use crate::print::{self, Table};
+use crate::units;
+
+/// Arguments of `topic delete`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Delete {
+    /// Skip the confirmation prompt (required when standard input is not a terminal)
+    #[arg(long, short, short_alias = 'f')]
+    yes: bool,
+    /// Free the name after 10 s even if nodes do not answer. A node that is cut off but running can then still
+    /// acknowledge records into the deleted topic, and those are lost
+    #[arg(long)]
+    force: bool,
+    /// Delete permanently, without the trash
+    #[arg(long)]
+    purge: bool,
+    #[command(flatten)]
+    target: TopicArgs,
+}
+
+/// Arguments of `topic trash`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct List {
+    /// List only the topics that had this name
+    topic: Option<String>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+/// One topic in the trash.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Selection {
+    /// The id from `topic trash`, if several deleted topics had this name
+    #[arg(long, value_parser = parse_id)]
+    id: Option<TopicId>,
+    #[command(flatten)]
+    target: TopicArgs,
+}
+
+/// Arguments of `topic purge`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Purge {
+    /// Skip the confirmation prompt (required when standard input is not a terminal)
+    #[arg(long, short)]
+    yes: bool,
+    #[command(flatten)]
+    selection: Selection,
+}
+
+pub(super) async fn delete(Delete { target, yes, force, purge }: Delete) -> anyhow::Result<()> {
+    if force {
+        print::note(
+            &"warning: with --force, a node that is cut off but running can still acknowledge records into \
+              the deleted topic, and those are lost",
+        );
+    }
+    let (client, topic) = (target.connect.open(connect::ADMIN).await?, &target.topic);
+    let undo = if purge { None } else { Some(how_to_undo(&client, topic).await) };
+    if !yes {
+        // Report a misspelt name before asking to type it again.
+        client.describe_topic(topic, 0, 1).await?;
+        confirm(topic, undo.as_deref())?;
+    }
+    match (purge, force) {
+        (true, _) => client.purge_topic(topic, force).await?,
+        (false, true) => client.force_delete_topic(topic).await?,
+        (false, false) => client.delete_topic(topic).await?,
+    }
+    let action = undo.map_or("permanently deleted".to_owned(), |undo| format!("deleted. {undo}"));
+    print_result(&target, &action, &TopicDeleted { topic: topic.clone(), deleted: true })
+}
+
+async fn how_to_undo(client: &Client, topic: &str) -> String {
+    match client.trash(Some(topic)).await.map(|trash| trash.period_ms) {
+        Ok(0) => "This cannot be undone: MALACHI_TRASH_RETENTION_MS is 0.".to_owned(),
+        Ok(ms) => {
+            format!(
+                "`malachi topic undelete {topic}` undoes this for up to {}.",
+                humantime::format_duration(std::time::Duration::from_millis(ms))
+            )
+        }
+        Err(Error::Refused(Reason::UpgradePending | Reason::UnknownApiKey)) => {
+            "This cannot be undone: the trash needs a finalized upgrade to 0.3.".to_owned()
+        }
+        Err(_) => "This may be permanent: the trash is unavailable.".to_owned(),
+    }
+}
+
+fn confirm(topic: &str, undo: Option<&str>) -> anyhow::Result<()> {
+    if !std::io::stdin().is_terminal() {
+        anyhow::bail!(failure::usage(
+            "deleting a topic requires --yes when standard input is not a terminal"
+        ));
+    }
+    let undo = undo.unwrap_or("This cannot be undone.");
+    print::note(&format_args!(
+        "All records in \"{topic}\" will be deleted. {undo}\nType the topic name to confirm:"
+    ));
+    let mut line = String::new();
+    std::io::stdin().lock().read_line(&mut line)?;
+    if line.trim_end_matches(['\r', '\n']) != topic {
+        anyhow::bail!(failure::error(
+            Code::CANCELLED,
+            "confirmation did not match; the topic was not deleted"
+        ));
+    }
+    Ok(())
+}
+
+pub(super) async fn list(args: List) -> anyhow::Result<()> {
+    let client = args.connect.open(connect::ADMIN).await?;
+    let topics = Trash::from(client.trash(args.topic.as_deref()).await?).items;
+    if args.json {
+        return Ok(print::json(&topics)?);
+    }
+    let mut table = Table::new(&["TOPIC", "ID", "SIZE", "DELETED AT", "PURGED AT"]);
+    for it in topics {
+        let [deleted, purged] =
+            [it.deleted_at_ms, it.purged_at_ms].map(|ms| units::time_cell(ms).unwrap_or_default());
+        table.row(vec![it.topic, it.id, units::size_cell(it.bytes), deleted, purged]);
+    }
+    Ok(table.print("(the trash is empty)")?)
+}
+
+pub(super) async fn undelete(selection: Selection) -> anyhow::Result<()> {
+    let ((client, id), topic) = (selection.resolve().await?, selection.target.topic.clone());
+    client.undelete_topic(&topic, Some(id)).await.map_err(|error| match error {
+        Error::Refused(Reason::AlreadyExists) => {
+            let cause = "another topic has this name now. Delete that one first; it moves to the trash too";
+            failure::error(Reason::AlreadyExists, cause)
+        }
+        error => error.into(),
+    })?;
+    print_result(&selection.target, "undeleted", &TopicUndeleted { topic, undeleted: true })
+}
+
+pub(super) async fn purge(Purge { yes, selection }: Purge) -> anyhow::Result<()> {
+    let ((client, id), topic) = (selection.resolve().await?, selection.target.topic.clone());
+    if !yes {
+        confirm(&topic, Some("Only the topic in the trash is affected. This cannot be undone."))?;
+    }
+    client.purge_trashed_topic(&topic, id).await?;
+    print_result(&selection.target, "purged from the trash", &TopicDeleted { topic, deleted: true })
+}
+
+impl Selection {
+    /// Does not guess: the last topic of a name is often an empty one that a client has recreated.
+    async fn resolve(&self) -> anyhow::Result<(Client, TopicId)> {
+        let (client, topic) = (self.target.connect.open(connect::ADMIN).await?, &self.target.topic);
+        if let Some(id) = self.id {
+            return Ok((client, id));
+        }
+        let found = client.trash(Some(topic)).await?.topics;
+        match &found[..] {
+            [only] => Ok((client, only.id)),
+            [] => Err(failure::error(
+                Reason::NoSuchTopic,
+                format!("the trash has no topic \"{topic}\" that you may manage"),
+            )),
+            _ => Err(failure::usage(format!(
+                "{} deleted topics had this name; pass an --id from `malachi topic trash {topic}`",
+                found.len()
+            ))),
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Restores from, into and in place of a cluster's own location.
+
+use super::{Fixture, edit, files, fs, history, history_of, json, ok, produce, refused, wait_for};
+use crate::process::Broker;
+
+/// Uploads, evicts and folds at once. Rounds run only on request.
+fn start() -> (Broker, Fixture) {
+    let fixture = Fixture::new()
+        .with("MALACHI_SEGMENT_MAX_BYTES", "25000")
+        .with("MALACHI_TIER_SCAN_INTERVAL_MS", "100")
+        .with("MALACHI_TIER_SWEEP_INTERVAL_MS", "100")
+        .with("MALACHI_TIER_SMALL_SEGMENT_BYTES", "0")
+        .with("MALACHI_TIER_PRODUCER_STATE_AGE_MS", "0")
+        .with("MALACHI_TIER_LOCAL_MAX_AGE_MS", "1")
+        .with("MALACHI_TIER_FOLD_ROWS", "2");
+    (fixture.start(), fixture)
+}
+
+fn enable(fixture: &Fixture) -> String {
+    let dir = fixture.dir.path().join("location").display().to_string();
+    fs::create_dir(&dir).unwrap();
+    ok(fixture, &format!("tier enable {dir}"));
+    dir
+}
+
+fn fill(source: &Fixture) {
+    for line in ["topic create t", "produce t --sample 3", "topic delete t --yes", "topic create t"] {
+        ok(source, line);
+    }
+    produce(source, 0..25);
+    ok(source, "consume t --group g --limit 123");
+}
+
+fn rows(fixture: &Fixture) -> usize {
+    ok(fixture, "segment ls t").lines().count()
+}
+
+/// Returns the location, whose last backup has folded rows.
+fn fold(source: &Fixture) -> String {
+    let (unfolded, dir) = (rows(source), enable(source));
+    wait_for("folding", || {
+        ok(source, "tier backup");
+        rows(source) + 4 <= unfolded
+    });
+    ok(source, "tier backup");
+    dir
+}
+
+#[track_caller]
+fn assert_same(target: &Fixture, source: &Fixture) {
+    for group in [None, Some("g")] {
+        assert_eq!(history(target, group), history(source, group));
+    }
+}
+
+#[test]
+fn remote_and_folded_segments_are_backed_up_and_restored_beside_their_owner() {
+    let ((_first, source), (_second, target)) = &(start(), start());
+    fill(source);
+    let [early, late] = ["early", "late"].map(|name| source.dir.path().join(name).display().to_string());
+    ok(source, &format!("backup create {early}"));
+    let (unfolded, dir) = (rows(source), fold(source));
+    refused(target, &format!("backup create {dir}"), &["backup_location", "tier backup"]);
+    assert_eq!(json(source, &format!("backup create {early}"))["new_records"], 0);
+    assert_eq!(json(source, &format!("backup create {late}"))["new_records"], 250);
+    assert_eq!(json(target, &format!("backup verify {dir}"))["records"], 253);
+
+    let restore = format!("restore {dir} --backup {}", json(source, "tier status")["last_backup"]["round"]);
+    for topics in [2, 0] {
+        assert_eq!(json(target, &restore)["restored"]["topics"], topics);
+    }
+    assert_same(target, source);
+    assert_eq!(rows(target), unfolded);
+    ok(target, "topic delete t --purge --yes");
+    ok(target, "topic undelete t");
+    assert_eq!(ok(target, "consume t").lines().count(), 3);
+    ok(target, "topic delete t --purge --yes");
+
+    let own = enable(target);
+    ok(target, &format!("restore {late}"));
+    assert_eq!(json(target, "tier status")["local_bytes"], 0);
+    assert!(ok(target, "segment ls t").contains("-2018.0"), "no sweep may delete the uploads for seven days");
+    fs::remove_dir_all(late).unwrap();
+    assert_same(target, source);
+    ok(target, "topic delete t --yes");
+    ok(target, "tier backup");
+    ok(target, &format!("restore {own} --topic t --as copy"));
+    assert_eq!(history_of(target, "copy", Some("g")), history(source, Some("g")));
+    assert_eq!(json(source, "tier status")["state"], "owner");
+}
+
+#[test]
+fn a_take_over_checks_first_and_then_fences_the_owner_and_adopts_its_uploads() {
+    let ((first, source), (second, target)) = &mut (start(), start());
+    first.allow_log("another cluster owns");
+    ["object store", "will retry"].into_iter().for_each(|line| second.allow_log(line));
+    fill(source);
+    ok(source, "user create ann a-long-enough-secret");
+    ok(source, "acl grant ann consume t");
+    let dir = fold(source);
+    let take_over = format!("restore {dir} --take-over");
+    refused(target, &format!("{take_over} --topic t"), &["cannot be used with"]);
+    refused(source, &take_over, &["already owns"]);
+    ok(target, &format!("{take_over} --dry-run"));
+    let copy = target.dir.path().join("copy");
+    ok(source, &format!("backup create {}", copy.display()));
+    let largest = files(&copy).into_iter().max_by_key(|file| file.metadata().unwrap().len()).unwrap();
+    edit(&largest, |bytes| bytes.truncate(100));
+    refused(target, &format!("restore {} --take-over", copy.display()), &["backup_damaged"]);
+    assert_eq!(json(target, "tier status")["state"], "off");
+
+    assert!(json(target, &take_over)["copied_bytes"].as_u64().unwrap() < 40_000);
+    refused(source, "tier backup", &["another cluster owns"]);
+    ok(target, "tier backup");
+    assert_same(target, source);
+    assert_eq!(ok(target, "acl list ann"), ok(source, "acl list ann"));
+    let old = json(source, "consume t --limit 1")["id"].take();
+    refused(target, &format!("consume t --from-id {}", old.as_str().unwrap()), &["invalid_record_id"]);
+    fs::rename(&dir, format!("{dir}-moved")).unwrap();
+    ok(target, "produce t --sample 1");
+}

@@ -1,0 +1,200 @@
+//! The state of tiered storage, and what is wrong with it.
+
+use serde::Serialize;
+use utoipa::ToSchema;
+use wire::tier::Problem;
+use wire::tier_status::{Backup, NodeStatus, Status};
+
+/// Time for a round itself, beyond two intervals, before the last backup counts as overdue.
+const ROUND_MS: u64 = 60_000;
+
+wire_enum! {
+    /// Only the `owner` of a location uploads, evicts and backs up. A `fenced` cluster still reads.
+    TierState: Off, Owner, Fenced, TakingOver, Disabling
+}
+
+/// The cluster's location and its backups. Without a location, all figures are 0.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct TierStatus {
+    #[schema(required, example = "s3://bucket/prefix")]
+    pub location: Option<String>,
+    pub state: TierState,
+    /// Size of one replica of the sealed segments on the nodes' disks.
+    pub local_bytes: u64,
+    /// Size of the uploaded segments, which may be local too.
+    pub remote_bytes: u64,
+    /// Size of the segments whose upload is due.
+    pub backlog_bytes: u64,
+    pub trash_topics: u64,
+    pub trash_bytes: u64,
+    pub backup_interval_ms: u64,
+    #[schema(required)]
+    pub last_backup: Option<LastBackup>,
+    /// The previous owners' last backups, which stay until they are dropped.
+    pub pinned: Vec<u64>,
+    /// Time since unused objects were last deleted.
+    #[schema(required)]
+    pub sweep_age_ms: Option<u64>,
+    /// Objects that a kept backup needs, and that the last sweep did not find.
+    pub missing_objects: u64,
+    /// Those that answered.
+    pub nodes: Vec<TierNode>,
+    /// Empty if all is well.
+    pub problems: Vec<TierProblem>,
+}
+
+/// The newest backup in the cluster's location.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct LastBackup {
+    pub round: u64,
+    /// Time since it began.
+    pub age_ms: u64,
+    /// Number of topics and vnodes whose recent records it lacks.
+    pub behind: u32,
+    /// Number of backups that are kept, including this one.
+    pub kept: u32,
+}
+
+/// One node's requests to the location since it started.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct TierNode {
+    pub name: String,
+    pub puts: u64,
+    pub gets: u64,
+    pub lists: u64,
+    pub deletes: u64,
+    pub failed: u64,
+    /// The store's current error.
+    #[schema(required)]
+    pub error: Option<String>,
+    /// Time until the log volume is full at its recent growth. Null beyond 30 days.
+    #[schema(required)]
+    pub full_in_ms: Option<u64>,
+}
+
+/// Something that needs an operator's attention.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct TierProblem {
+    /// Whether records are unreadable or are not being backed up.
+    pub critical: bool,
+    pub detail: String,
+    pub fix: &'static str,
+}
+
+/// The backup is written once `last_backup` has at least this round.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct BackupRequested {
+    pub round: u64,
+}
+
+impl From<Status> for TierStatus {
+    fn from(status: Status) -> Self {
+        let sum =
+            |of: fn(&NodeStatus) -> u64| answers(&status).map(|(_, it)| of(it)).fold(0, u64::saturating_add);
+        let nodes = answers(&status).map(|(name, node)| {
+            let NodeStatus { puts, gets, lists, deletes, failed, error, full_in_ms, .. } = node.clone();
+            TierNode { name: name.to_owned(), puts, gets, lists, deletes, failed, error, full_in_ms }
+        });
+        Self {
+            local_bytes: sum(|it| it.local_bytes),
+            remote_bytes: sum(|it| it.remote_bytes),
+            backlog_bytes: sum(|it| it.backlog_bytes),
+            trash_topics: sum(|it| it.trash_topics),
+            trash_bytes: sum(|it| it.trash_bytes),
+            nodes: nodes.collect(),
+            problems: problems(&status),
+            location: status.location,
+            state: status.state.into(),
+            backup_interval_ms: status.backup_interval_ms,
+            last_backup: status.last_backup.map(|Backup { round, age_ms, behind, kept }| LastBackup {
+                round,
+                age_ms,
+                behind,
+                kept,
+            }),
+            pinned: status.pinned,
+            sweep_age_ms: status.sweep_age_ms,
+            missing_objects: status.missing_objects,
+        }
+    }
+}
+
+fn answers(status: &Status) -> impl Iterator<Item = (&str, &NodeStatus)> {
+    status.nodes.iter().filter_map(|(name, node)| Some((name.as_str(), node.as_ref()?)))
+}
+
+fn problems(status: &Status) -> Vec<TierProblem> {
+    const CHECK_STORE: &str =
+        "check the store, the network and the nodes' credentials; the cluster keeps trying";
+    const RESTORE: &str =
+        "restore the objects that the nodes' logs name, such as from the bucket's old versions";
+    let mut all = Vec::new();
+    let mut add =
+        |critical, detail: &str, fix| all.push(TierProblem { critical, detail: detail.to_owned(), fix });
+    match TierState::from(status.state) {
+        TierState::Off => return Vec::new(),
+        TierState::Owner => {}
+        TierState::Fenced => add(
+            true,
+            "the cluster no longer owns its location, so it neither uploads nor backs up",
+            "if no other cluster should own it, run `malachi tier take-over`",
+        ),
+        TierState::TakingOver => add(
+            true,
+            "uploads and backups wait for a take-over to finish",
+            "if `malachi restore --take-over` or `malachi tier take-over` was interrupted, run it again",
+        ),
+        TierState::Disabling => {
+            add(true, "uploads and backups have stopped", "finish with `malachi tier disable`");
+        }
+    }
+    let failing: Vec<_> = answers(status).filter_map(|(name, it)| Some((name, it.error.as_ref()?))).collect();
+    if let Some((name, error)) = failing.first() {
+        add(true, &format!("requests fail on {} node(s); {name}: {error}", failing.len()), CHECK_STORE);
+    }
+    let age_ms_max = status.backup_interval_ms.saturating_mul(2).saturating_add(ROUND_MS);
+    match (&status.backup_error, status.last_backup) {
+        (Some(error), _) => add(true, &format!("the latest backup failed: {error}"), CHECK_STORE),
+        (None, None) => add(false, "there is no backup yet", "wait for it with `malachi tier backup`"),
+        (None, Some(Backup { age_ms, .. })) if age_ms > age_ms_max => {
+            add(true, &format!("the last backup is {} s old", age_ms / 1000), "run `malachi tier backup`");
+        }
+        (None, Some(Backup { behind: count @ 1.., .. })) => add(
+            false,
+            &format!("the last backup lacks recent records of {count} topic(s) or vnode(s)"),
+            "let the backlog drain, and bring back missing nodes; `malachi backup verify` names what is behind",
+        ),
+        (None, Some(_)) => {}
+    }
+    if status.missing_objects > 0 {
+        add(true, &format!("{} object(s) were missing at the last sweep", status.missing_objects), RESTORE);
+    }
+    for (name, _) in answers(status).filter(|(_, node)| node.damaged > 0) {
+        add(false, &format!("{name} has found a missing or corrupt object since it started"), RESTORE);
+    }
+    if status.without_delete {
+        let fix = "allow the nodes to delete, and repeat `malachi tier enable`";
+        add(false, "unused objects are never deleted", fix);
+    } else if let Some(error) = &status.sweep_error {
+        add(false, &format!("unused objects cannot be deleted: {error}"), CHECK_STORE);
+    }
+    for round in &status.pinned {
+        let fix = "once this cluster has all that you need, run `malachi tier drop-manifest ROUND`";
+        add(false, &format!("a previous owner's backup {round} keeps its objects from being deleted"), fix);
+    }
+    let (silent, vnodes) = (status.nodes.len() - answers(status).count(), status.uncounted_vnodes);
+    if silent > 0 || vnodes > 0 {
+        let detail = format!("{silent} node(s) did not answer, and the sizes lack {vnodes} vnode(s)");
+        add(false, &detail, "see `malachi cluster status`");
+    }
+    all
+}
+
+/// Why a step was refused. The nodes that have the same problem are named together.
+pub fn describe_refusal(problems: &[Problem]) -> String {
+    let describe = |same: &[Problem]| {
+        let nodes = Vec::from_iter(same.iter().filter_map(|it| it.node.as_deref())).join(", ");
+        if nodes.is_empty() { same[0].detail.clone() } else { format!("on {nodes}: {}", same[0].detail) }
+    };
+    Vec::from_iter(problems.chunk_by(|a, b| a.detail == b.detail).map(describe)).join("; ")
+}

@@ -1,0 +1,259 @@
+//! The rules of tiered storage.
+//!
+//! - TIER-COPY: the upload or list that a row names holds exactly the batches that the disks had at the seal.
+//! - TIER-SWEEP: no sweep deletes an object that a row or a kept manifest needs. Another cluster's may delete only
+//!   the uploads of rows that have replicas.
+//! - TIER-SAME: seeks, lag and retention do not depend on where a segment is. The usual rules cover reads.
+//! - TIER-RESTORE: a manifest restores a prefix of each key, and no position beyond it. Unless it marks a topic as
+//!   behind, it has all that was acknowledged before its round.
+//! - TIER-OWNER: a cluster confirms only its own manifest, and none after a rival's until it has taken over.
+//! - UNDELETE: a trashed topic stays until its period ends. The usual rules then cover its records.
+//! - TIER-DONE: without faults and writes, nothing is left to upload, evict, recall or sweep.
+//!
+//! An object is *needed* if reading the row or restoring the manifest requests it, whatever the sweep believes.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use archive::exports::Topic;
+use archive::manifest::{self, Manifest};
+use archive::restore::{self, Mode};
+use archive::{Memory, Reply, Request, Store, StoreError, list, upload};
+use metadata::vnode::{Export, Segment, UploadName, Vnode};
+use storage::format::batch::Batch;
+use types::{NodeId, Offset, RangeId, SegmentId, TopicId, VnodeId};
+
+use super::{Violation, ensure};
+
+type Paths = BTreeSet<String>;
+
+/// What the location must hold.
+#[derive(Debug, Default)]
+pub(crate) struct Checker {
+    /// Every segment that was ever sealed.
+    pub(crate) sealed: BTreeMap<SegmentId, Rc<[Batch]>>,
+    /// The most that any manifest has restored of each segment before its seal.
+    packed: BTreeMap<SegmentId, Vec<Batch>>,
+    /// The sealed end of each range.
+    pub(crate) ends: BTreeMap<RangeId, Offset>,
+    /// The current rows that have a `remote`.
+    rows: BTreeMap<VnodeId, BTreeMap<SegmentId, (Segment, Paths)>>,
+    /// The newest intact manifest, and those that it keeps.
+    pub(crate) kept: BTreeMap<u64, Paths>,
+    swept_by_rival: BTreeSet<UploadName>,
+}
+
+/// What a manifest restores of one topic.
+pub(crate) struct Restored {
+    pub(crate) state: Vnode,
+    pub(crate) batches: Vec<Batch>,
+    /// It is tiered, and not marked as behind.
+    pub(crate) is_complete: bool,
+}
+
+/// Notes the objects that a procedure reads.
+struct Recorder<'a>(&'a Memory, RefCell<Paths>);
+
+impl Store for Recorder<'_> {
+    async fn perform(&self, request: Request) -> Result<Reply, StoreError> {
+        if let Request::Get { path, .. } = &request {
+            self.1.borrow_mut().insert(path.clone());
+        }
+        self.0.apply(request)
+    }
+}
+
+fn run<T>(invariant: &'static str, read: impl Future<Output = archive::Result<T>>) -> Result<T, Violation> {
+    Memory::run(read).map_err(|error| Violation::new(invariant, error.detail))
+}
+
+/// Ignores the checksums, which depend on the segment's id.
+fn starts_with(whole: &[Batch], prefix: &[Batch]) -> bool {
+    let fields = |it: &Batch| (it.header.base_offset, it.header.record_count, it.header.append_time);
+    prefix.len() <= whole.len()
+        && prefix.iter().zip(whole).all(|(a, b)| fields(a) == fields(b) && a.payload == b.payload)
+}
+
+fn about(subject: impl std::fmt::Display) -> impl FnOnce(Violation) -> Violation {
+    move |it| Violation::new(it.invariant, format!("{subject}: {}", it.detail))
+}
+
+/// The rows of the topics that the vnode owns. Another vnode may have changed the others.
+pub(crate) fn owned_rows(state: &Vnode) -> impl Iterator<Item = (SegmentId, &Segment)> {
+    let topics = state.all_topics().filter(|(_, it)| state.owns(&it.name) && !it.name.is_internal());
+    topics.flat_map(|(id, _)| state.ranges_of(id)).flat_map(|(range, _)| state.segments_of(range))
+}
+
+impl Checker {
+    pub(crate) fn on_sealed(&mut self, segment: SegmentId, batches: Vec<Batch>) -> Result<(), Violation> {
+        let packed = self.packed.remove(&segment).unwrap_or_default();
+        ensure(starts_with(&batches, &packed), "TIER-RESTORE", || {
+            format!("a manifest has batches of {segment} that its seal excludes")
+        })?;
+        self.sealed.insert(segment, batches.into());
+        Ok(())
+    }
+
+    /// Takes the newest state of a vnode. Returns the new and changed rows that have a `remote`.
+    pub(crate) fn observe(
+        &mut self,
+        store: &Memory,
+        (vnode, state): (VnodeId, &Vnode),
+    ) -> Result<Vec<(SegmentId, Segment)>, Violation> {
+        let mut before = self.rows.remove(&vnode).unwrap_or_default();
+        let (mut rows, mut changed) = (BTreeMap::new(), Vec::new());
+        for (id, row) in owned_rows(state) {
+            let end = self.ends.entry(id.range).or_default();
+            *end = row.end().unwrap_or(row.start).max(*end);
+            let Some(remote) = row.remote.as_deref() else { continue };
+            if let Some(same) = before.remove(&id).filter(|(known, _)| known == row) {
+                rows.insert(id, same);
+            } else if row.is_evicted() || !self.swept_by_rival.contains(&remote.upload) {
+                let recorder = Recorder(store, RefCell::default());
+                self.check_row(&recorder, row).map_err(about(id))?;
+                // Unfolding gives a segment a new id.
+                if !row.is_folded() {
+                    self.sealed.insert(id, self.sealed[&remote.seed].clone());
+                }
+                rows.insert(id, (row.clone(), recorder.1.take()));
+                changed.push((id, row.clone()));
+            }
+        }
+        self.rows.insert(vnode, rows);
+        Ok(changed)
+    }
+
+    fn check_row(&self, store: &Recorder<'_>, row: &Segment) -> Result<(), Violation> {
+        let remote = row.remote.as_deref().expect("a list that decodes has only remote rows");
+        let mut spans = Vec::new();
+        if row.is_folded() {
+            for (_, inner) in run("TIER-COPY", list::read(store, remote))? {
+                self.check_row(store, &inner)?;
+                spans.push((inner.start, inner.end()));
+            }
+        } else {
+            let mut batches = Vec::new();
+            for block in run("TIER-COPY", upload::read_index(store, remote))?.blocks {
+                batches.extend(run("TIER-COPY", upload::read_block(store, remote, &block, remote.seed))?);
+            }
+            let is_same = self.sealed.get(&remote.seed).is_some_and(|it| starts_with(it, &batches));
+            ensure(is_same, "TIER-COPY", || format!("{remote:?} differs from the replicas"))?;
+            spans.extend(batches.iter().map(|it| (it.header.base_offset, Some(it.header.end_offset()))));
+        }
+        let end = spans.iter().try_fold(row.start, |next, (start, end)| end.filter(|_| *start == next));
+        ensure(end == row.end(), "TIER-COPY", || format!("{row:?} has only {spans:?}"))
+    }
+
+    pub(crate) fn on_deleted(&mut self, path: &str, is_by_rival: bool) -> Result<(), Violation> {
+        self.swept_by_rival.extend(upload::parse(path).filter(|_| is_by_rival).map(|(name, _)| name));
+        for (id, (row, paths)) in self.rows.values().flatten() {
+            ensure(!paths.contains(path) || is_by_rival && !row.is_evicted(), "TIER-SWEEP", || {
+                format!("{path} was deleted (by a rival: {is_by_rival}), but {id} needs it: {row:?}")
+            })?;
+        }
+        let round = self.kept.iter().find(|(_, paths)| paths.contains(path)).map(|(round, _)| round);
+        ensure(round.is_none(), "TIER-SWEEP", || {
+            format!("{path} was deleted (by a rival: {is_by_rival}), but manifest {round:?} needs it")
+        })
+    }
+
+    /// Restores a manifest that has become the newest. Objects never change, so once is enough.
+    pub(crate) fn on_manifest(
+        &mut self,
+        store: &Memory,
+        new: &Manifest,
+    ) -> Result<BTreeMap<TopicId, Restored>, Violation> {
+        let retained = new.retained();
+        self.kept.retain(|round, _| retained.contains(round));
+        for round in retained {
+            if !self.kept.contains_key(&round) {
+                self.keep(store, round).map_err(about(format!("manifest {} keeps {round}", new.round)))?;
+            }
+        }
+        self.keep(store, new.round).map_err(about(format!("manifest {}", new.round)))
+    }
+
+    fn keep(&mut self, store: &Memory, round: u64) -> Result<BTreeMap<TopicId, Restored>, Violation> {
+        let (store, mut all) = (Recorder(store, RefCell::default()), BTreeMap::new());
+        let manifest = run("TIER-RESTORE", manifest::read(&store, round))?;
+        for (id, topic) in run("TIER-RESTORE", manifest.topics(&store))? {
+            let name = &topic.export.topic().1.name;
+            if !name.is_internal() {
+                all.insert(id, self.restore(&store, &topic).map_err(about(name.as_str()))?);
+            }
+        }
+        self.kept.insert(round, store.1.take());
+        Ok(all)
+    }
+
+    fn restore(&mut self, store: &Recorder<'_>, topic: &Topic) -> Result<Restored, Violation> {
+        let ((id, listed), mut all) = (topic.export.topic(), Vec::new());
+        let mut plan =
+            run("TIER-RESTORE", restore::plan(store, topic, Mode::COPY_ALL, &async |_: &[Batch]| {}))?;
+        ensure(plan.damaged.is_empty(), "TIER-RESTORE", || format!("{:?}", plan.damaged))?;
+        for row in &mut plan.rows {
+            row.segment.replicas = vec![NodeId(1)];
+            ensure(row.segment.lost() == 0, "TIER-RESTORE", || format!("{row:?} has a gap"))?;
+            let (mut reader, mut batches) = (row.reader(store, row.segment.start, id), Vec::new());
+            while let Some(read) = run("TIER-RESTORE", reader.read())? {
+                batches.extend(read);
+            }
+            let source = row.pieces[0].remote.seed;
+            let known: &[Batch] = if let Some(sealed) = self.sealed.get(&source) {
+                sealed
+            } else {
+                let packed = self.packed.entry(source).or_default();
+                packed.extend(batches.iter().skip(packed.len()).cloned());
+                packed
+            };
+            ensure(starts_with(known, &batches), "TIER-RESTORE", || format!("{row:?} differs from the log"))?;
+            all.extend(batches);
+        }
+        let export =
+            Export::decode(topic.export.encode_restored(id, None, &restore::segments(&plan.rows, id)));
+        let state = export.map_err(|error| Violation::new("TIER-RESTORE", error.to_string()))?.into_vnode();
+        let is_complete = !topic.is_behind && !listed.ext.settings.is_recalled();
+        // Only a topic that is behind may need its positions moved.
+        self.check_prefix(
+            id,
+            &state,
+            &if is_complete { topic.export.clone().into_vnode() } else { state.clone() },
+        )?;
+        Ok(Restored { state, batches: all, is_complete })
+    }
+
+    fn check_prefix(&self, topic: TopicId, state: &Vnode, groups: &Vnode) -> Result<(), Violation> {
+        let mut short = BTreeSet::new();
+        for (id, range) in state.ranges_of(topic) {
+            let follows_cut = range.parents.iter().any(|parent| short.contains(parent));
+            ensure(!follows_cut || state.segments_of(id).next().is_none(), "TIER-RESTORE", || {
+                format!("{id:?} has records, but an ancestor lacks its last ones")
+            })?;
+            short.extend((follows_cut || Some(&range.sealed_end) < self.ends.get(&id)).then_some(id.seq));
+        }
+        for position in groups.groups_of(topic).flat_map(|group| groups.positions(topic, group)) {
+            let end = state.range(RangeId { topic, seq: position.range }).map(|it| it.sealed_end);
+            ensure(end.is_none_or(|end| position.next <= end), "TIER-RESTORE", || {
+                format!("{position:?} is beyond {end:?}")
+            })?;
+        }
+        Ok(())
+    }
+
+    /// The bytes that the range has had from `first` on. Assumes that it is not compacted.
+    pub(crate) fn bytes_from(&self, first: SegmentId) -> u64 {
+        let later = self.sealed.range(first..).take_while(|(id, _)| id.range == first.range);
+        let batches = later.filter(|(id, _)| id.seq.revision() == 0).flat_map(|(_, batches)| batches.iter());
+        batches.map(|batch| batch.header.frame_len()).sum()
+    }
+
+    /// An object of which nothing is needed. A list stays as long as the upload that it is named after.
+    pub(crate) fn find_garbage(&self, store: &Memory) -> Option<String> {
+        let needed = self.rows.values().flatten().map(|(_, (_, paths))| paths).chain(self.kept.values());
+        let key =
+            |path: &String| upload::parse(path).map(|(name, _)| upload::family(name)).ok_or(path.clone());
+        let needed = BTreeSet::from_iter(needed.flatten().map(key));
+        store.objects().keys().find(|path| !needed.contains(&key(path))).cloned()
+    }
+}
