@@ -1,4 +1,4 @@
-//! Retention keeps the same records whether or not rows are folded.
+//! Retention enforces its limits on folded rows, and deletes nothing that it would otherwise keep.
 
 use std::collections::BTreeMap;
 
@@ -124,6 +124,7 @@ impl Log {
                 }
             }
             if self.applied == before {
+                assert!(self.vnode.topic_totals(TOPIC).1 <= bounds.budgets.topic.unwrap_or(u64::MAX));
                 return RANGES.map(|range| self.vnode.segments_of(range).next().map(|(_, row)| row.clone()));
             }
         }
@@ -143,7 +144,14 @@ proptest! {
     ) {
         let bounds = Bounds { age_max, read_age_max: age_max, bytes_max, budgets: Limits { topic, node: None } };
         let log = Log::new(&segments);
-        prop_assert_eq!(log.clone().retained(count, bounds), log.retained(usize::MAX, bounds));
+        let [folded, plain] = [count, usize::MAX].map(|count| log.clone().retained(count, bounds));
+        if topic.is_none() {
+            prop_assert_eq!(folded, plain);
+        } else {
+            // By the time a segment is unfolded, deletions in the other range may have made room for it.
+            let start = |row: &Option<Segment>| row.as_ref().map_or(u64::MAX, |row| row.start.0);
+            prop_assert!(folded.iter().zip(&plain).all(|(folded, plain)| start(folded) <= start(plain)));
+        }
     }
 }
 

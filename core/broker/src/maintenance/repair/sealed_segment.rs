@@ -317,7 +317,7 @@ impl RepairJob {
             set.sort_by_key(|node| !self.is(*node, Condition::Complete));
             return self.propose(ctx, set);
         }
-        let sources = self.sources(ctx, target);
+        let sources = self.sources(&ctx.meta, target);
         let repair = Repair::new(self.expected, target, sources, EPOCH_FIRST.next());
         let mut repair = if self.rebuilt.contains(&target) { repair.rebuild_in_place() } else { repair };
         let action = repair.start();

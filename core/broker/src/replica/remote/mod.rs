@@ -405,10 +405,9 @@ fn select(
         *index == 0 || bytes <= bytes_max as u64
     };
     let mut batches = rest[..rest.iter().enumerate().take_while(fits).count()].to_vec();
-    // A reader pays only for what it gets, so a small part must not keep the whole block alive.
-    let size = |batches: &[Batch]| batches.iter().map(|batch| batch.payload.len()).sum::<usize>();
-    if 2 * size(&batches) < size(block) {
-        let mut buffer = BytesMut::with_capacity(size(&batches));
+    // A reader pays only for what it gets, so that must not keep the whole block alive.
+    if batches.len() < block.len() {
+        let mut buffer = BytesMut::with_capacity(batches.iter().map(|batch| batch.payload.len()).sum());
         for batch in &mut batches {
             buffer.extend_from_slice(&batch.payload);
             batch.payload = buffer.split().freeze();

@@ -14,10 +14,10 @@ use super::downloads::{Downloads, Target};
 use crate::metadata::Catalog;
 use crate::runtime::Runtime;
 
-const WINDOW_BYTES_MAX: u64 = 64 * 1024 * 1024;
-const REQUESTS_PER_WINDOW: u64 = 8;
+const WINDOW_BYTES_MAX: u64 = 32 * 1024 * 1024;
+const REQUESTS_PER_WINDOW: u64 = 4;
 /// Bounds the work for a window of small segments.
-const STEPS_MAX: usize = 96;
+const STEPS_MAX: usize = 64;
 const READERS_MAX: usize = 4096;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 

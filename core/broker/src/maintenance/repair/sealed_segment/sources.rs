@@ -25,13 +25,13 @@ pub(crate) fn needs_replicas(ctx: &Context, id: SegmentId, row: &Segment) -> boo
 impl RepairJob {
     /// Backfill sources, complete replicas first. A damaged replica is the last resort: every frame is
     /// checksummed in transit, and a read that failed may succeed now.
-    pub(super) fn sources(&self, ctx: &Context, target: NodeId) -> Vec<NodeId> {
+    pub(super) fn sources(&self, meta: &Catalog, target: NodeId) -> Vec<NodeId> {
         let others = || self.conditions.keys().copied().filter(move |node| *node != target);
         let best_first = [Condition::Complete, Condition::Repairable, Condition::Failed, Condition::Damaged];
         best_first
             .into_iter()
             .flat_map(|condition| others().filter(move |node| self.is(*node, condition)))
-            .chain(self.is_uploaded(&ctx.meta).then_some(LOCATION))
+            .chain(self.is_uploaded(meta).then_some(LOCATION))
             .collect()
     }
 
