@@ -34,6 +34,9 @@
 //! | [`payload`] | Record encodings: partitioning, slicing and filtering. |
 //! | [`probe`] | Counts how often the simulator reaches a rare branch. |
 
+// Each test has its own thread, and a thread-local location. Clippy honours this only at the crate root.
+#![cfg_attr(test, allow(clippy::disallowed_macros))]
+
 mod admin;
 pub mod api;
 mod auth;

@@ -1,7 +1,5 @@
 //! The in-memory location that all nodes of one test share.
 
-#![allow(clippy::disallowed_macros, reason = "each test has its own thread")]
-
 use std::cell::RefCell;
 use std::rc::Rc;
 
