@@ -542,7 +542,7 @@ impl Node {
                 }
                 Barrier::Name(scope) => self.intake.names.on_barrier(ctx, scope, confirmed),
                 Barrier::Login(scope) => self.auth.logins.on_barrier(ctx, scope, confirmed),
-                Barrier::Report(scope) => self.admin.on_report_barrier(deps!(self, admin), scope),
+                Barrier::Report(scope) => self.admin.on_report_barrier(deps!(self, admin), scope, confirmed),
                 Barrier::DeferredFetch(scope) => {
                     self.consumers.on_barrier(deps!(self, consume), scope, confirmed)
                 }

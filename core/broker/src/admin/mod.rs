@@ -209,11 +209,14 @@ impl Admin {
         self.drain_census(deps);
     }
 
-    pub(crate) fn on_report_barrier(&mut self, deps: &mut Deps<'_>, scope: Scope) {
-        let waiting = self.reports.on_barrier(deps.ctx, scope, false);
-        for (id, (session, request), _) in waiting {
+    pub(crate) fn on_report_barrier(&mut self, deps: &mut Deps<'_>, scope: Scope, confirmed: bool) {
+        for (id, (session, request), is_fresh) in self.reports.on_barrier(deps.ctx, scope, confirmed) {
             let checked = requirements::check_after_wait(deps.ctx, &session, &request);
-            let outcome = checked.and_then(|()| self.dispatch(deps, id, &session, request));
+            let outcome = match checked.and_then(|()| self.dispatch(deps, id, &session, request)) {
+                // During the wait, this node may have applied a deletion but not the creation after it.
+                Err(Reason::NoSuchTopic) if !is_fresh => Err(Reason::Unavailable),
+                outcome => outcome,
+            };
             finish(deps.ctx, id, outcome);
         }
         self.drain_census(deps);
