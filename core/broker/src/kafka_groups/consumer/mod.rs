@@ -140,8 +140,17 @@ impl Consumer {
         &self,
         by: &mut Committer,
         topic: &TopicName,
-        numbers: impl Iterator<Item = u32>,
+        mut numbers: impl Iterator<Item = u32>,
     ) {
+        // A member that must release more stays in its epoch, which then does not fence what it has released.
+        if let Some((member, &(id, _))) = self.members.get(&by.member).zip(self.header.topics.get(topic))
+            && member.released_in == member.epoch
+            && by.generation == member.visible_epoch()
+        {
+            let holds = |it| member.assigned.contains(&(id, it)) || member.revoking.contains(&(id, it));
+            by.generation -= i32::from(!numbers.all(holds));
+            return;
+        }
         if let (Some(member), Some(&(id, _))) = (self.members.get(&by.member), self.header.topics.get(topic))
             && (member.granted_in.cast_signed()..member.visible_epoch()).contains(&by.generation)
             && numbers
