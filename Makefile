@@ -3,16 +3,17 @@
 define HELP
 make run            Start a development broker and its web console, with its data in ./data
 make check          Quick check: formatting, clippy and the unit tests of changed crates
-make test           Everything that CI runs. Lists the tests that this machine cannot run as skipped
+make test           All tests and lints. Lists the tests that this machine cannot run as skipped
                     Or only some stages: STAGES=name,name
 make test-console   All browser tests of the web console; make test runs a short form
 make test-python    Only the Python package's checks and tests: ARGS="-k name"
 make test-kafka     Kafka clients' own test suites and Kafka's tools (see compat/README.md for what they need):
                     ALL=1 ONLY=name,name TESTS=pattern BINARY=path RECORD=kafka|malachi|page
 make screenshots    Capture every page of the console in both themes, into console/screenshots
-make certify        Fresh seeds in every world, the mutants, all drills and rustdoc (needs root and minio):
+make certify        Fresh seeds in every world, the mutants, all drills and the docs (needs root, minio, mdbook):
                     SIM_SECONDS=n DRILL_SECONDS=n. Continue a run: RESUME=1, or STAGES=name,name
 make fix            Apply clippy's fixes and format the code
+make docs           Build the searchable documentation site and check its links (needs mdbook and Python 3)
 make dist           Build a stripped binary and a separate symbols file
 make check-deploy   Run the image and the Helm chart (needs root, Podman and Kubernetes binaries): BINARY=path
 make sim            Simulate every world, for about ten minutes: FROM=n
@@ -27,13 +28,15 @@ make drill-kafka    Run Kafka's verifiable clients on five nodes through faults:
 make drill-restore  Back up to S3 under load, and restore to one node and five (needs minio): DRILL_SECONDS=n
 make drill-tier     Outgrow the disks, then rebuild from S3 (needs minio): SEED=n DRILL_MB=n DRILL_BINARY=path
 make drill-overload Run hostile clients against a broker with 512 MB: DRILL_SECONDS=n DRILL_BINARY=path
+make soak           An hour of every feature on five nodes, with a fault every minute (needs root, minio and Python):
+                    SEED=n DRILL_SECONDS=n FAULT_SECONDS=n DRILL_BINARY=path
 make audit          Check the dependencies' licences and security advisories (needs cargo-deny)
 make fuzz           Run the coverage-guided fuzz targets (needs a C++ compiler): ONLY=name SECONDS_EACH=n
                     Replay a failure: ONLY=name INPUT=file
 make proptest       Run the decoders' property tests with many more cases: CASES=n
 make fuzz-http      Run Schemathesis against a real broker (needs Python 3): CASES=n
-make compare        Install Kafka and NATS, and compare with them (needs Maven, a JDK, Go and perf):
-                    ROUNDS=n SECONDS_EACH=n ARGS=--help
+make compare        Install Kafka and compare with it, continuing the saved run (needs Maven and a JDK):
+                    SECONDS_EACH=n ARGS=--help
 make bench          Run a benchmark, built with the dist profile:
                       NAME=speed     throughput and latency (default): ROUNDS=n SECONDS_EACH=n ONLY=name
                       NAME=failover  producer pause when a primary is killed: ROUNDS=n
@@ -49,9 +52,9 @@ endef
 CARGO ?= cargo
 NAME = speed
 
-.PHONY: help run check check-deploy test test-console screenshots certify fix dist sim mutants
+.PHONY: help run check check-deploy test test-console screenshots certify fix docs dist sim mutants
 .PHONY: drill-overload drill-chaos drill-storage drill-disks fuzz fuzz-http proptest audit bench
-.PHONY: compare test-python test-kafka drill-kafka drill-restore drill-tier drill-config drill-upgrade
+.PHONY: soak compare test-python test-kafka drill-kafka drill-restore drill-tier drill-config drill-upgrade
 
 help:
 	@:$(info $(HELP))
@@ -59,7 +62,7 @@ help:
 run check test test-console screenshots certify fix dist drill-chaos drill-storage drill-disks fuzz fuzz-http:
 	@$(CARGO) xtask $@
 
-proptest audit drill-overload drill-kafka drill-restore drill-tier drill-config drill-upgrade:
+soak docs proptest audit drill-overload drill-kafka drill-restore drill-tier drill-config drill-upgrade:
 	@$(CARGO) xtask $@
 
 test-python:

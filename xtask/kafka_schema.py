@@ -22,11 +22,12 @@ SOURCE_APIS = {
     "Metadata": (4, 12),
     "OffsetFetch": (2, 7),
     "DescribeGroups": (0, 4),
-    "ListGroups": (0, 4),
+    "ListGroups": (0, 5),
     "SaslHandshake": (1, 1),
     "ApiVersions": (0, 0),
     "DescribeConfigs": (1, 2),
     "SaslAuthenticate": (0, 1),
+    "ConsumerGroupDescribe": (0, 0),
 }
 
 
@@ -64,10 +65,11 @@ def shapes(fields, versions, indent):
         if "tag" in field:
             yield f"{start}Tagged({field['tag']})), // {name}"
         elif field["fields"]:
-            assert field["array"], name
-            yield f"{start}Array(&Struct(&[ // {name}"
+            assert field["array"] or "nullableVersions" not in field, name
+            before, after = ("Array(&", ")") if field["array"] else ("", "")
+            yield f"{start}{before}Struct(&[ // {name}"
             yield from shapes(field["fields"], present, indent + "    ")
-            yield f"{indent}]))),"
+            yield f"{indent}]){after}),"
         else:
             element = field["element"]
             shape = {"string": "Text", "bytes": "Blob", "records": "Blob"}.get(element)

@@ -23,10 +23,10 @@ jobs:
           # The upgrade drill builds the previous release.
           fetch-depth: 0
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile default
-      - name: Install MinIO, for the restore and tier drills
+      - name: Install MinIO, for the restore and tier drills, and mdBook
         run: |
-          conda create --yes --prefix "$RUNNER_TEMP/minio" --override-channels -c conda-forge minio-server
-          echo "$RUNNER_TEMP/minio/bin" >> "$GITHUB_PATH"
+          conda create --yes --prefix "$RUNNER_TEMP/tools" --override-channels -c conda-forge minio-server mdbook=0.5.2
+          echo "$RUNNER_TEMP/tools/bin" >> "$GITHUB_PATH"
       - name: Run as root, for network namespaces and loop devices
         run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" make certify
       - if: always()

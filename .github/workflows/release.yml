@@ -1,4 +1,4 @@
-# See docs/operators/releases.md. A manual run does everything except publish.
+# See docs/internals/certification.md. A manual run does everything except publish.
 name: release
 
 on:

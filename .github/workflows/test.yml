@@ -1,4 +1,4 @@
-# Runs `make test`. `.ci/run` first installs the tools without which some tests would be skipped.
+# Runs `make test` and `make docs`. `.ci/run` installs the tools without which some tests would be skipped.
 name: test
 
 on:
@@ -25,3 +25,19 @@ jobs:
       - if: failure()
         uses: actions/upload-artifact@v4
         with: { name: test-logs, path: target/test/*.log }
+
+  docs:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v5
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - name: Install mdBook
+        run: |
+          conda create --yes --prefix "$RUNNER_TEMP/tools" --override-channels -c conda-forge mdbook=0.5.2
+          echo "$RUNNER_TEMP/tools/bin" >> "$GITHUB_PATH"
+      - run: make docs
+      # The release workflow publishes every artifact file whose name starts with malachi-.
+      - run: tar -czf malachi-docs.tar.gz -C target/docs site
+      - uses: actions/upload-artifact@v4
+        with: { name: docs, path: malachi-docs.tar.gz }

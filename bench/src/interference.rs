@@ -33,7 +33,7 @@ enum Interference {
     ColdReader(u32),
 }
 
-pub(crate) async fn measure(program: &str, table: &mut Ratios) -> Result<(), Error> {
+pub(crate) async fn measure(program: &str, only_cold_reader: bool, table: &mut Ratios) -> Result<(), Error> {
     for (interference, name) in [
         (Interference::FirstRecords, "first writes to 3,000 topics"),
         (Interference::Rolls, "100 segment rolls per second"),
@@ -41,7 +41,10 @@ pub(crate) async fn measure(program: &str, table: &mut Ratios) -> Result<(), Err
         (Interference::ColdReader(0), "a read from disk at full speed"),
         (Interference::ColdReader(200), "a read from disk at 200 MB/s"),
     ] {
-        let [alone, contended] = run_pair(program, interference).await?;
+        if only_cold_reader && interference != Interference::ColdReader(0) {
+            continue;
+        }
+        let [alone, contended] = run_pair(program, interference, table).await?;
         for percentile in ["p90", "p99"] {
             let ms = |report: &Report| report.number(&format!("/latency_ms/{percentile}"));
             table.add(
@@ -55,7 +58,11 @@ pub(crate) async fn measure(program: &str, table: &mut Ratios) -> Result<(), Err
     Ok(())
 }
 
-async fn run_pair(program: &str, interference: Interference) -> Result<[Report; 2], Error> {
+async fn run_pair(
+    program: &str,
+    interference: Interference,
+    table: &mut Ratios,
+) -> Result<[Report; 2], Error> {
     let mut broker = Broker::new(program);
     if interference == Interference::Rolls {
         broker.set(&[("MALACHI_SEGMENT_MAX_BYTES", "1048576")]);
@@ -73,14 +80,27 @@ async fn run_pair(program: &str, interference: Interference) -> Result<[Report; 
     let alone = report(run(SECONDS, format!("{PRODUCER} --topic alone --warmup 2"))).await;
     let contended = run(SECONDS, format!("{PRODUCER} --topic beside --warmup 0"));
     tokio::time::sleep(HEAD_START).await;
+    let mut reader = None;
     match interference {
         // Skip verification, because its reads would add interference.
         Interference::FirstRecords => {
             drop(report(run(1, format!("{FIRST_RECORDS} --warmup 0 --no-verify"))).await)
         }
         Interference::Rolls => drop(report(run(SECONDS, format!("{ROLLING} --warmup 0 --no-verify"))).await),
-        Interference::ColdReader(rate) => drop(report(run(2, format!("{COLD_READER} --rate {rate}"))).await),
+        Interference::ColdReader(rate) => {
+            reader = Some(report(run(SECONDS, format!("{COLD_READER} --rate {rate}"))).await)
+        }
         Interference::Deletion => client.purge_topic("old", false).await?,
     }
-    Ok([alone, report(contended).await])
+    let contended = report(contended).await;
+    // A low latency is worth little if it starves the reader.
+    if let (Some(reader), Interference::ColdReader(0)) = (reader, interference) {
+        // Without a restart, the broker would cache the files for their second reader.
+        broker.kill();
+        broker.start().await;
+        load::baseline::disk::evict(broker.dir());
+        let limit = report(run(1, COLD_READER.to_owned())).await.number("/mb_per_s");
+        table.add("a read from disk beside the producer, MB/s", reader.number("/mb_per_s"), "alone", limit);
+    }
+    Ok([alone, contended])
 }

@@ -5,7 +5,8 @@
 //! because a shared device's performance changes within seconds. The output is the median, minimum and
 //! maximum of `ROUNDS` rounds of `SECONDS_EACH` seconds.
 //!
-//! `ONLY` selects one of `small`, `large`, `tail`, `catch-up`, `replicated` and `interference`.
+//! `ONLY` selects one of `small`, `large`, `tail`, `catch-up`, `replicated` and `interference`, or
+//! `cold-reader`, which is one case of the last.
 
 use std::time::{Duration, Instant};
 
@@ -60,8 +61,9 @@ pub(crate) async fn run(program: &str) -> Result<(), Error> {
         if is_selected("catch-up") && round < LONG_ROUNDS {
             catch_up(program, &mut table).await?;
         }
-        if is_selected("interference") && round < LONG_ROUNDS {
-            interference::measure(program, &mut table).await?;
+        let only_cold_reader = only == "cold-reader";
+        if only_cold_reader || (is_selected("interference") && round < LONG_ROUNDS) {
+            interference::measure(program, only_cold_reader, &mut table).await?;
         }
     }
     print_line(&table);

@@ -18,9 +18,9 @@ fn a_failed_benchmark_removes_its_data_directories() -> std::io::Result<()> {
 #[test]
 fn comparison_reports_a_missing_server_keeps_other_cells_and_cleans_up() {
     let dir = tempfile::tempdir().unwrap();
-    for selection in ["--cells single,small", "--cells small,batches --keep"] {
+    for selection in ["--cells single,small", "--cells small,batches"] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_malachi-compare"));
-        command.args(format!("--dir . --seconds 0.01 --nodes 1 --arms malachi {selection}").split(' '));
+        command.args(format!("--dir . --arms malachi {selection}").split(' '));
         assert_eq!(command.current_dir(&dir).output().unwrap().status.code(), Some(1));
     }
     let read = |name| fs::read_to_string(dir.path().join("docs/performance").join(name)).unwrap();

@@ -159,7 +159,7 @@ def remove_containers():
 def main():
     binary = Path(sys.argv[1]).resolve()
     if missing := [tool for tool in [*TOOLS, str(binary)] if not shutil.which(tool)]:
-        sys.exit(f"error: not found: {', '.join(missing)}; see docs/operators/releases.md")
+        sys.exit(f"error: not found: {', '.join(missing)}; see docs/internals/certification.md")
     if run("ip address show up").strip():
         sys.exit("error: this needs a new network namespace; run `make check-deploy`")
     work = Path(tempfile.mkdtemp(prefix="malachi-"))

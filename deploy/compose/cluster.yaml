@@ -1,5 +1,5 @@
 # Three brokers without TLS, Prometheus and Grafana, published only on this machine.
-# See docs/operators/compose.md.
+# See docs/operators/containers.md.
 name: malachi-cluster
 
 x-broker: &broker
@@ -14,9 +14,9 @@ x-broker: &broker
 
 x-settings: &settings
   MALACHI_SEED_NODES: n1@n1,n2@n2,n3@n3
-  MALACHI_ADMIN_PASS: ${ADMIN_PASSWORD:?see docs/operators/compose.md}
-  MALACHI_CLUSTER_SECRET: ${CLUSTER_SECRET:?see docs/operators/compose.md}
-  MALACHI_METRICS_TOKEN: ${METRICS_TOKEN:?see docs/operators/compose.md}
+  MALACHI_ADMIN_PASS: ${ADMIN_PASSWORD:?see docs/operators/containers.md}
+  MALACHI_CLUSTER_SECRET: ${CLUSTER_SECRET:?see docs/operators/containers.md}
+  MALACHI_METRICS_TOKEN: ${METRICS_TOKEN:?see docs/operators/containers.md}
   MALACHI_REQUIRE_TLS: "false"
   MALACHI_PEER_TLS: "false"
   # For Kafka clients in other containers, which cannot reach the published ports.

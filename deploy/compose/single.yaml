@@ -1,4 +1,4 @@
-# One broker without TLS, published only on this machine. See docs/operators/compose.md.
+# One broker without TLS, published only on this machine. See docs/operators/containers.md.
 name: malachi
 
 services:
@@ -7,7 +7,7 @@ services:
     # The host name is the node's name, so it must outlast the container.
     hostname: malachi
     environment:
-      MALACHI_ADMIN_PASS: ${ADMIN_PASSWORD:?see docs/operators/compose.md}
+      MALACHI_ADMIN_PASS: ${ADMIN_PASSWORD:?see docs/operators/containers.md}
       MALACHI_REQUIRE_TLS: "false"
       MALACHI_ADVERTISED_ADDRESS: 127.0.0.1:4040
       # For Kafka clients in other containers, which cannot reach the published ports.

@@ -25,7 +25,7 @@ const STAGES: [Stage; 12] = [
     Stage::new("drill-tier", "certify drill-tier"),
     Stage::new("drill-overload", "certify drill-overload"),
     Stage::new("drill-upgrade", "certify drill-upgrade"),
-    Stage::new("rustdoc", "certify rustdoc"),
+    Stage::new("docs", "certify docs"),
 ];
 const SIM_SECONDS: &str = "600";
 /// A drill always injects each of its faults once, even if that takes longer.
@@ -90,8 +90,11 @@ pub(crate) fn stage(name: &str) -> Result {
                 .args(["--from", &or_default("FROM", &fresh.to_string())])
                 .args(["--seconds", &or_default("SIM_SECONDS", SIM_SECONDS)]))
         }
-        "rustdoc" => run(cargo("doc --locked --workspace --no-deps --document-private-items")
-            .env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links")),
+        "docs" => {
+            crate::docs()?;
+            run(cargo("doc --locked --workspace --no-deps --document-private-items")
+                .env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links"))
+        }
         // `FROM` is a seed here, but a commit to the upgrade drill.
         drill => run(cargo("xtask")
             .arg(drill)

@@ -23,6 +23,17 @@ pub(crate) fn tier() -> Result {
     under("tiering", &environment)
 }
 
+/// Runs the soak, by default for an hour and with a release build.
+pub(crate) fn soak() -> Result {
+    let mut binary = binary()?;
+    if binary.is_empty() {
+        crate::build_broker()?;
+        binary = format!("{}/release/malachi", crate::target_dir()?);
+    }
+    let seconds = variable("DRILL_SECONDS").unwrap_or_else(|| "3600".to_owned());
+    under("a_soak", &[("DRILL_SECONDS", &seconds), ("DRILL_BINARY", &binary)])
+}
+
 /// `DRILL_BINARY` as an absolute path, because the test runs in another directory.
 fn binary() -> Result<String> {
     let path = variable("DRILL_BINARY").map(std::path::absolute).transpose()?;

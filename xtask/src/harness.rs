@@ -87,7 +87,8 @@ impl Binary {
             // A drill takes minutes and needs the whole machine.
             let is_drill = name.starts_with("drills::");
             let reason = if is_drill {
-                Some("runs in `make certify`".to_owned())
+                let target = if name.ends_with("soak") { "`make soak`" } else { "`make certify`" };
+                Some(format!("runs in {target}"))
             } else {
                 skip_reason(&name, &needs)?
             };

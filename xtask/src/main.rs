@@ -47,6 +47,7 @@ fn dispatch(arguments: &[&str]) -> Result {
         ["mutants"] => mutants::check_all(target_dir()?.as_ref()),
         ["fix"] => fix(),
         ["dist"] => dist(),
+        ["docs"] => docs(),
         ["drill-chaos"] => drill::under("process_and_network_faults", &[]),
         ["drill-storage"] => drill::under("storage_faults", &[]),
         ["drill-kafka"] => drill::under("faults_with_kafka_clients", &[]),
@@ -56,6 +57,7 @@ fn dispatch(arguments: &[&str]) -> Result {
         ["drill-tier"] => drill::tier(),
         ["drill-restore"] => drill::under("backup_and_restore", &[]),
         ["drill-disks"] => drill::under("power_cuts_and_disk_failures", &[]),
+        ["soak"] => drill::soak(),
         ["fuzz"] => fuzz::targets(),
         ["proptest"] => proptest(),
         ["audit"] => audit(),
@@ -128,6 +130,12 @@ fn dist() -> Result {
     Ok(())
 }
 
+fn docs() -> Result {
+    output(&mut command("mdbook", "--version"))
+        .map_err(|_| "mdbook is missing; run `cargo install --locked mdbook@0.5.2` first")?;
+    run(command("python3", "xtask/docs.py").arg(format!("{}/docs", target_dir()?)))
+}
+
 /// Checks the dependencies against `deny.toml`. The advisories are downloaded, so this is not in `make test`.
 fn audit() -> Result {
     output(&mut cargo("deny --version")).map_err(|_| "run `cargo install --locked cargo-deny` first")?;
@@ -168,7 +176,6 @@ fn bench(name: &str, arguments: &[&str]) -> Result {
         let tools = format!("{target}/compare");
         run(Command::new("bench/compare/install").arg(&tools))?;
         benchmark.args(["--malachi", &malachi, "--dir", &target, "--tools", &tools]);
-        benchmark.args(variable("ROUNDS").map(|rounds| format!("--rounds={rounds}")));
         benchmark.args(variable("SECONDS_EACH").map(|seconds| format!("--seconds={seconds}")));
     } else {
         benchmark.args([&malachi, name]);

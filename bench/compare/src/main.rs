@@ -1,4 +1,4 @@
-//! `malachi-compare`: runs the same loads on Malachi, Kafka and NATS, and writes the comparison page.
+//! `malachi-compare`: runs the same loads on Malachi and Kafka, and writes the comparison page.
 //!
 //! Exit status: 0 on success, 1 if a measurement failed, 2 for invalid flags. A failed measurement does not
 //! stop the others, and the page shows it. Losing to another broker is not a failure.
@@ -11,10 +11,9 @@ mod report;
 mod results;
 mod workload;
 
-use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 use std::path::{PathBuf, absolute};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Parser, ValueEnum as _};
@@ -22,10 +21,10 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::host::Programs;
 use crate::plan::Plan;
-use crate::results::Results;
+use crate::results::{Effort, Results, WARM_UP_SECONDS};
 use crate::workload::{Arm, Cell};
 
-/// Runs the same loads on Malachi, Kafka and NATS, and writes the comparison page.
+/// Runs the same loads on Malachi and Kafka, and writes the comparison page.
 #[derive(Debug, Parser)]
 #[command(name = "malachi-compare", version)]
 struct Cli {
@@ -35,37 +34,31 @@ struct Cli {
     /// The directory that bench/compare/install filled
     #[arg(long, default_value = "target/compare")]
     tools: PathBuf,
-    /// A directory on the disk under test, with 20 GB free
+    /// A directory on the disk under test, with 25 GB free
     #[arg(long, default_value = "target")]
     dir: PathBuf,
-    /// Where to write the results, the page and the charts
+    /// Where to write the results, the page and the chart
     #[arg(long, default_value = "docs")]
     docs: PathBuf,
-    /// Measurements of each cell on each arm
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
-    rounds: u8,
-    /// The length of a measurement
-    #[arg(long, default_value_t = 1.5)]
-    seconds: f64,
-    /// Load on Kafka before its first measurement, multiplied by the number of nodes
-    #[arg(long, default_value_t = 60.0)]
-    jvm_warm_up_seconds: f64,
-    /// Seed for the order of measurements
-    #[arg(long, default_value_t = 1)]
-    seed: u64,
-    /// What to measure
+    /// The length of every measurement [default: 60 for the main loads, less for the others]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=200))]
+    seconds: Option<u64>,
+    /// Load on a new Kafka cluster before its first measurement
+    #[arg(long, default_value_t = WARM_UP_SECONDS, value_parser = clap::value_parser!(u64).range(..=600))]
+    jvm_warm_up_seconds: u64,
+    /// Start with empty topics and default segment sizes, and delete nothing
+    #[arg(long)]
+    no_retention: bool,
+    /// What to measure, in this order. "-slow" adds 2 ms to each fsync
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = Cell::value_variants().to_vec())]
     cells: Vec<Cell>,
     /// What to compare
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = Arm::value_variants().to_vec())]
     arms: Vec<Arm>,
-    /// Cluster sizes: 1, 3 or both
-    #[arg(long, value_delimiter = ',', default_values_t = [1, 3])]
-    nodes: Vec<usize>,
-    /// Keep the saved results that this run does not measure again
+    /// Also repeat the selected measurements that are saved already
     #[arg(long)]
-    keep: bool,
-    /// Only write the page and the charts, from the saved results
+    again: bool,
+    /// Only write the page and the chart, from the saved results
     #[arg(long)]
     render: bool,
     /// Act as Malachi's driver
@@ -74,6 +67,11 @@ struct Cli {
 }
 
 impl Cli {
+    fn effort(&self, cell: Cell) -> Effort {
+        let seconds = self.seconds.unwrap_or(cell.seconds());
+        Effort { seconds, warm_up_seconds: self.jvm_warm_up_seconds, retention: !self.no_retention }
+    }
+
     fn results_file(&self) -> PathBuf {
         self.docs.join("performance/comparison.json")
     }
@@ -103,36 +101,21 @@ async fn main() -> Result<()> {
 }
 
 async fn run(cli: &Cli) -> Result<()> {
-    ensure!(cli.nodes.iter().all(|nodes| [1, 3].contains(nodes)), "--nodes takes 1 and 3");
-    ensure!((0.01..=60.0).contains(&cli.seconds), "--seconds takes 0.01 to 60");
     std::fs::create_dir_all(cli.docs.join("performance"))?;
     let scratch = tempfile::TempDir::with_prefix_in("compare-", absolute(&cli.dir)?)?;
-    let (dir, Cli { seconds, jvm_warm_up_seconds, .. }) = (scratch.path(), cli);
-    let results = if cli.keep {
+    let (dir, file) = (scratch.path(), cli.results_file());
+    let machine = load::Machine::detect(dir);
+    let results = if file.exists() {
         let saved = cli.saved()?;
-        let same = (&saved.seconds, &saved.jvm_warm_up_seconds) == (seconds, jvm_warm_up_seconds);
-        ensure!(same, "--keep needs the durations of the saved run");
+        let same = (saved.machine.cores, &saved.machine.processor) == (machine.cores, &machine.processor);
+        ensure!(same, "{} is from another machine: delete it, or choose other --docs", file.display());
         saved
     } else {
-        let fsync = |bytes| load::baseline::fsync(dir, bytes, Duration::from_secs_f64(*seconds));
-        Results {
-            machine: load::Machine::detect(dir),
-            disk: [fsync(1 << 10)?, fsync(1 << 20)?],
-            versions: BTreeMap::new(),
-            seconds: *seconds,
-            jvm_warm_up_seconds: *jvm_warm_up_seconds,
-            entries: Vec::new(),
-        }
+        let fsync = |bytes| load::baseline::fsync(dir, bytes, Duration::from_millis(300));
+        Results { machine, disk: [fsync(1 << 10)?, fsync(1 << 20)?], entries: Vec::new() }
     };
     let programs = Programs { malachi: absolute(&cli.malachi)?, tools: absolute(&cli.tools)? };
-    let mut plan = Plan { cli, dir, programs, results, drivers: BTreeMap::new(), started: Instant::now() };
-    for &nodes in &cli.nodes {
-        plan.run(nodes).await?;
-    }
-    report::write(&plan.results, &cli.docs)?;
-    let failed = plan.results.entries.iter().filter(|entry| entry.figures.is_err()).count();
-    ensure!(failed == 0, "{failed} measurements failed");
-    Ok(())
+    Plan::new(cli, dir, programs).run(results).await
 }
 
 fn progress(text: &str) {

@@ -1,236 +1,207 @@
-//! One cell on one deployment. Every load is read back before its figures count.
+//! One cell on one arm. Figures count only if the records were verified, and the conditions really applied.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
-use std::path::Path;
-use std::rc::Rc;
+use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
-use load::{Process, Summary};
-use tokio::time::{sleep, timeout};
+use anyhow::{Context as _, Result, ensure};
+use futures_util::future::try_join;
+use load::{Process, Summary, device_written_bytes, ms};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::driver::{Driver, Job, UNLIMITED};
+use crate::driver::{Driver, Job};
 use crate::host::{Deployment, RETRY_INTERVAL, START_TIMEOUT, jit_seconds};
-use crate::results::{Figures, Metric};
-use crate::workload::{Arm, Cell, System};
+use crate::progress;
+use crate::results::{Effort, Metric, Outcome};
+use crate::workload::{Arm, Cell, NODES, Shape};
 
-/// Unmeasured load at the start of a measurement.
-const RAMP_MICROS: u64 = 500_000;
-const TOPICS_RAMP_MICROS: u64 = 4_000_000;
-/// Kafka's rate on new replicated topics keeps rising for about this long, even in a warm JVM.
-const REPLICATED_TOPICS_RAMP_MICROS: u64 = 30_000_000;
-const BACKLOG_RECORDS: usize = 256_000;
-/// Idle time before memory is measured.
-const REST: Duration = Duration::from_secs(2);
-const KILL_AFTER: Duration = Duration::from_secs(1);
-
-/// An arm and its cluster. Kafka's two arms share one, and so are equally warm.
-#[derive(Clone)]
-pub(crate) struct Contender {
-    pub(crate) arm: Arm,
-    pub(crate) tunings: BTreeMap<Cell, &'static str>,
-    pub(crate) servers: Rc<Deployment>,
-}
+const SECOND: u64 = 1_000_000;
+const MIB: f64 = (1 << 20) as f64;
+/// A load stops before it fills the disk.
+const FREE_BYTES_MIN: u64 = 4 << 30;
+/// Well above what any load retains, so a cluster with more is not removing its expired files.
+const DISK_MIB_MAX: f64 = 20_000.0;
 
 pub(crate) struct Trial<'a> {
+    pub(crate) cell: Cell,
     pub(crate) arm: Arm,
-    pub(crate) tunings: &'a BTreeMap<Cell, &'static str>,
-    pub(crate) servers: &'a Rc<Deployment>,
-    pub(crate) driver: &'a mut Driver,
-    pub(crate) dir: &'a Path,
-    /// The length of a measurement.
-    pub(crate) micros: u64,
-}
-
-struct Produced {
-    records: f64,
-    samples: Vec<u64>,
-    costs: Figures,
+    pub(crate) effort: Effort,
+    /// Seconds of load before the measurement.
+    pub(crate) ramp: u64,
+    pub(crate) servers: &'a Deployment,
 }
 
 impl Trial<'_> {
-    /// Returns the figures of `rounds` consecutive rounds. [`Cell::Lifecycle`] needs a new deployment, and
-    /// like [`Cell::Topics`] leaves it unfit for other cells.
-    pub(crate) async fn run(&mut self, cell: Cell, rounds: usize) -> Result<Vec<Figures>> {
-        if cell == Cell::Lifecycle {
-            return Ok(vec![self.lifecycle().await?]);
+    /// The Java driver manages the topics of every arm.
+    pub(crate) async fn run(&self, java: &mut Driver) -> Result<Outcome> {
+        let job = self.job();
+        java.call("create", &job).await?;
+        if job.shape.segment > 0 {
+            // What the fill made expire must not count as deleted under load.
+            sleep(Duration::from_millis(1200)).await;
         }
-        let mut job = self.job(cell);
-        self.driver.call("create", &job).await?;
         self.settle().await?;
-        let figures = match cell {
-            Cell::CatchUp => vec![self.catch_up(&mut job).await?],
-            Cell::Fsyncs => vec![self.fsyncs(&mut job).await?],
-            Cell::Topics if self.servers.processes().count() > 1 => {
-                self.load(&mut job, REPLICATED_TOPICS_RAMP_MICROS, rounds).await?
-            }
-            Cell::Topics => self.load(&mut job, TOPICS_RAMP_MICROS, rounds).await?,
-            _ => self.load(&mut job, RAMP_MICROS, rounds).await?,
+        let outcome = match self.cell {
+            Cell::Backlog => backlog(java, "backlog", &job).await?,
+            Cell::KafkaTools => backlog(java, "tools", &job).await?,
+            _ => self.steady_state(java, &job).await?,
         };
-        if cell == Cell::Topics && Rc::strong_count(self.servers) == 1 {
-            // Removing the whole deployment is faster.
-            return Ok(figures);
+        // Other clusters are not used again.
+        if self.arm.is_kafka() && self.cell != Cell::Failover {
+            java.call("delete", &job).await?;
+            let deleted = async {
+                while self.servers.holds(&job.prefix) {
+                    sleep(RETRY_INTERVAL).await;
+                }
+            };
+            timeout(START_TIMEOUT, deleted).await.context("delete")?;
         }
-        self.driver.call("delete", &job).await?;
-        let deleted = async {
-            while self.servers.holds(&job.prefix) {
-                sleep(5 * RETRY_INTERVAL).await;
-            }
-        };
-        timeout(START_TIMEOUT, deleted).await.context("delete")?;
-        self.settle().await?;
-        Ok(figures)
+        Ok(outcome)
     }
 
-    /// Waits until a new deployment can create a topic on all its nodes.
-    pub(crate) async fn first_topic(&mut self) -> Result<Job> {
-        let job = Job { faults: true, ..self.job(Cell::Lifecycle) };
-        self.retry("create", &job).await?;
-        Ok(job)
-    }
-
-    async fn retry(&mut self, command: &str, job: &Job) -> Result<Vec<u64>> {
-        loop {
-            match self.driver.call(command, job).await {
-                Err(_) if self.servers.launched.elapsed() < START_TIMEOUT => sleep(RETRY_INTERVAL).await,
-                result => return result,
-            }
-        }
-    }
-
-    fn job(&self, cell: Cell) -> Job {
+    fn job(&self) -> Job {
         static NEXT: AtomicU64 = AtomicU64::new(0);
-        let shape = cell.shape();
+        let shape = self.cell.shape();
         Job {
-            addresses: self.servers.addresses(),
+            addresses: self.servers.addresses(|ports| ports.kafka),
+            native_addresses: self.servers.addresses(|ports| ports.native),
             prefix: format!("t{}-", NEXT.fetch_add(1, Ordering::Relaxed)),
-            shape,
-            micros: UNLIMITED,
-            batches: UNLIMITED,
-            tuning: self.tunings.get(&cell.tuned_as()).copied().unwrap_or("default").into(),
-            fsync: self.arm.fsyncs(),
-            transactional: cell.is_transactional(),
-            faults: false,
-            counts: String::new(),
+            shape: Shape { segment: if self.effort.retention { shape.segment } else { 0 }, ..shape },
+            micros: (self.ramp + self.effort.seconds) * SECOND,
+            lag: if shape.batch == 1 { 10_000 } else { 50_000 },
+            records: self.effort.seconds.min(10) * 192_000,
+            arm: self.arm,
+            transactional: self.cell.is_transactional(),
         }
     }
 
-    /// Gives the servers up to 3 s to finish deleting and compiling, then writes dirty pages back.
+    /// Writes dirty pages back, and gives the servers up to 3 s to finish deleting and compiling.
     async fn settle(&self) -> Result<()> {
+        load::baseline::sync_file_system(&self.servers.dir)?;
         for _ in 0..30 {
-            let [before, ..] = self.cpu_seconds();
+            let before = self.servers.sum(Process::cpu_seconds);
             sleep(Duration::from_millis(100)).await;
-            if self.cpu_seconds()[0] - before < 0.025 {
+            if self.servers.sum(Process::cpu_seconds) - before < 0.025 {
                 break;
             }
         }
-        Ok(load::baseline::sync_file_system(self.dir)?)
+        Ok(())
     }
 
-    /// Of the servers, of the driver, and of the JIT compilers in both.
-    fn cpu_seconds(&self) -> [f64; 3] {
-        let driver = self.driver.group.process();
-        let jvms = self.servers.processes().chain([driver]).filter(|_| self.arm.client() == System::Kafka);
-        [
-            self.servers.processes().map(Process::cpu_seconds).sum(),
-            driver.cpu_seconds(),
-            jvms.map(jit_seconds).sum(),
-        ]
-    }
+    async fn steady_state(&self, java: &mut Driver, job: &Job) -> Result<Outcome> {
+        let (servers, shape) = (self.servers, job.shape);
+        let victim = match self.cell {
+            Cell::Failover => Some(java.number("victim", job).await? as usize),
+            _ => None,
+        };
+        let expired = java.number("expired", job).await?;
+        let mut native = match self.arm {
+            Arm::Native => Some(Driver::start(Command::new(std::env::current_exe()?).arg("--driver")).await?),
+            _ => None,
+        };
+        let driver = native.as_mut().unwrap_or(&mut *java);
+        let written = device_written_bytes(&servers.dir)?;
+        driver.call("load", job).await?;
+        servers.fsyncs.reset(self.cell.delay())?;
+        let usage = self.observe(driver.group.process(), victim);
+        let (acknowledgements, ([server, jit, client], resident)) = try_join(driver.reply(), usage).await?;
+        let (deliveries, mut rates) = (driver.reply().await?, driver.reply().await?);
+        let (fsyncs, added) = servers.fsyncs.counters()?;
+        servers.fsyncs.reset(Duration::ZERO)?;
 
-    /// Waits for the end of a `produce` command, and notes in `job` what to read back.
-    async fn finish(&mut self, job: &mut Job) -> Result<Produced> {
-        let before = self.cpu_seconds();
-        let counts = self.driver.reply().await?;
-        let (after, records) = (self.cpu_seconds(), counts.iter().sum::<u64>() as f64);
-        job.counts = counts.iter().map(|count| count.to_string() + ",").collect();
-        let cost = |side: usize| (after[side] - before[side]) * 1e6 / records;
-        let mut costs: Figures = [(Metric::ServerMicros, cost(0)), (Metric::ClientMicros, cost(1))].into();
-        if self.arm.client() == System::Kafka {
-            costs.insert(Metric::JitPercent, (100.0 * cost(2) / (cost(0) + cost(1))).max(0.0));
+        let time = self.ramp * SECOND..job.micros;
+        rates.drain(..self.ramp as usize);
+        let (latency, end_to_end) = (latency(&acknowledgements, &time), latency(&deliveries, &time));
+        let pauses = [(Metric::PauseMs, ms(latency.max)), (Metric::EndToEndPauseMs, ms(end_to_end.max))];
+        let mut outcome = Outcome { figures: pauses.into(), rates };
+        if victim.is_some() {
+            return Ok(outcome);
         }
-        Ok(Produced { records, samples: self.driver.reply().await?, costs })
+        let measured = outcome.rates.iter().sum::<u64>() as f64;
+        ensure!(measured > 0.0, "no record was acknowledged in time");
+        // The ramp counts for the disk's figures, because write-back cannot be assigned to a moment.
+        let (records, bytes) = ((acknowledgements.len() / 2 * shape.batch) as f64, shape.bytes as f64);
+        let expired = java.number("expired", job).await?.saturating_sub(expired);
+        let written = device_written_bytes(&servers.dir)? - written;
+        outcome.figures.extend([
+            (Metric::RecordsPerSecond, measured / self.effort.seconds as f64),
+            (Metric::MinMs, ms(latency.min)),
+            (Metric::P50Ms, ms(latency.p50)),
+            (Metric::P99Ms, ms(latency.p99)),
+            (Metric::EndToEndP99Ms, ms(end_to_end.p99)),
+            (Metric::ServerNanosPerByte, server * 1e9 / (measured * bytes)),
+            (Metric::ClientNanosPerByte, client * 1e9 / (measured * bytes)),
+            (Metric::JitPercent, (100.0 * jit / server).max(0.0)),
+            (Metric::DeviceBytesPerByte, written as f64 / (records * bytes)),
+            (Metric::MemoryMib, resident / MIB),
+            (Metric::Deleted, expired as f64 / records),
+            (Metric::DiskMib, servers.disk_bytes() as f64 / MIB),
+            (Metric::FsyncsPerRecord, fsyncs as f64 / records),
+            (Metric::AddedMs, added.as_secs_f64() * 1e3 / fsyncs.max(1) as f64),
+        ]);
+        check_retention(&outcome, shape)?;
+        if self.arm.fsyncs() {
+            check_fsyncs(&outcome, self.cell.delay())?;
+        }
+        Ok(outcome)
     }
 
-    async fn load(&mut self, job: &mut Job, ramp: u64, rounds: usize) -> Result<Vec<Figures>> {
-        let (shape, micros) = (job.shape, self.micros);
-        let start = |round: usize| ramp + round as u64 * micros;
-        match shape.period {
-            0 => job.micros = start(rounds),
-            period => job.batches = start(rounds).div_ceil(period * shape.lanes as u64),
+    /// Follows a load that has just started, and kills `victim` after the ramp. Returns the CPU seconds since the
+    /// ramp of the servers, their JIT compilers and the driver, and the peak of the resident bytes per node.
+    async fn observe(&self, driver: Process, victim: Option<usize>) -> Result<([f64; 3], f64)> {
+        let (servers, start) = (self.servers, Instant::now());
+        let cpu = || [servers.sum(Process::cpu_seconds), servers.sum(jit_seconds), driver.cpu_seconds()];
+        let (mut before, mut resident) = ([0.0; 3], 0.0_f64);
+        for second in 0..=self.ramp + self.effort.seconds {
+            sleep_until(start + Duration::from_secs(second)).await;
+            if second == self.ramp {
+                progress(&format!("        measuring processes {}", servers.process_ids()));
+                before = cpu();
+                if let Some(node) = victim {
+                    servers.kill(node);
+                }
+            } else if second > self.ramp {
+                resident = resident.max(servers.sum(|node| node.resident_bytes() as f64) / NODES as f64);
+            }
+            let disk = rustix::fs::statvfs(&servers.dir)?;
+            ensure!(disk.f_bavail * disk.f_frsize > FREE_BYTES_MIN, "the disk is almost full");
         }
-        self.driver.call("produce", job).await?;
-        let Produced { samples, costs, .. } = self.finish(job).await?;
-        // Otherwise the driver's consumer has verified the records already.
-        if shape.period == 0 {
-            self.driver.call("read", job).await?;
-        }
-        let unit = if job.transactional { Metric::TransactionsPerSecond } else { Metric::RecordsPerSecond };
-        let windows =
-            (0..rounds).map(|round| window(&samples, start(round)..start(round + 1), shape.batch, unit));
-        Ok(windows.map(|figures| figures.into_iter().chain(costs.clone()).collect()).collect())
-    }
-
-    async fn catch_up(&mut self, job: &mut Job) -> Result<Figures> {
-        job.batches = (BACKLOG_RECORDS / job.shape.lanes / job.shape.batch) as u64;
-        self.driver.call("produce", job).await?;
-        let backlog = self.finish(job).await?.records;
-        self.settle().await?;
-        let (mut records, mut micros) = (0.0, 0);
-        while micros < self.micros {
-            micros += self.driver.call("read", job).await?.first().context("no time")?;
-            records += backlog;
-        }
-        Ok([(Metric::RecordsPerSecond, records * 1e6 / micros as f64)].into())
-    }
-
-    async fn fsyncs(&mut self, job: &mut Job) -> Result<Figures> {
-        job.batches = 500;
-        let counter = self.servers.count_syncs().await?;
-        self.driver.call("produce", job).await?;
-        let records = self.finish(job).await?.records;
-        let calls = counter.stop().await?;
-        self.driver.call("read", job).await?;
-        Ok([(Metric::FsyncsPerRecord, calls as f64 / records)].into())
-    }
-
-    async fn lifecycle(&mut self) -> Result<Figures> {
-        let mut job = self.first_topic().await?;
-        let start_ms = self.servers.launched.elapsed().as_secs_f64() * 1e3;
-        sleep(REST).await;
-        let nodes = self.servers.processes().count();
-        let resident: u64 = self.servers.processes().map(Process::resident_bytes).sum();
-        let mib = resident as f64 / (nodes << 20) as f64;
-        let mut figures = Figures::from([(Metric::StartMs, start_ms), (Metric::MemoryMib, mib)]);
-        if nodes > 1 {
-            // The load outlasts the kill, and its last record waits however long the pause is.
-            job.micros = 3 * KILL_AFTER.as_micros() as u64;
-            let leader = *self.driver.call("produce", &job).await?.first().context("no leader")?;
-            sleep(KILL_AFTER).await;
-            self.servers.kill(leader as usize);
-            let samples = self.finish(&mut job).await?.samples;
-            self.retry("read", &job).await?;
-            let after = samples.chunks_exact(2).filter(|pair| u128::from(pair[1]) > KILL_AFTER.as_micros());
-            let pause = after.map(|pair| pair[1] - pair[0]).max().context("no samples")?;
-            figures.insert(Metric::PauseMs, pause as f64 / 1e3);
-        }
-        Ok(figures)
+        let after = cpu();
+        Ok(([0, 1, 2].map(|side| after[side] - before[side]), resident))
     }
 }
 
-/// The rate of the batches that ended during `time`, and the latency of those that started during it.
-fn window(samples: &[u64], time: Range<u64>, batch: usize, unit: Metric) -> Figures {
-    let ended = samples.chunks_exact(2).filter(|pair| time.contains(&pair[1])).count();
-    let started = samples.chunks_exact(2).filter(|pair| time.contains(&pair[0]));
-    let latency: Summary = started.map(|pair| Duration::from_micros(pair[1] - pair[0])).collect();
-    let rate = (ended * batch) as f64 * 1e6 / (time.end - time.start) as f64;
-    let mut figures = Figures::from([(unit, rate)]);
-    if latency.count > 0 {
-        figures.extend([(Metric::P50Ms, load::ms(latency.p50)), (Metric::P99Ms, load::ms(latency.p99))]);
+async fn backlog(java: &mut Driver, command: &str, job: &Job) -> Result<Outcome> {
+    let rates = java.call(command, job).await?.into_iter().map(|rate| rate as f64);
+    let figures = [Metric::RecordsPerSecond, Metric::ReadPerSecond].into_iter().zip(rates).collect();
+    Ok(Outcome { figures, rates: Vec::new() })
+}
+
+fn check_retention(outcome: &Outcome, shape: Shape) -> Result<()> {
+    if let Some(segments) =
+        (outcome.rates.iter().sum::<u64>() as usize * shape.bytes).checked_div(shape.segment)
+    {
+        // A very slow arm may not fill a segment. The page then shows that it deleted nothing.
+        let is_due = segments > 2 + shape.all_partitions() / 4;
+        ensure!(!is_due || outcome.figures[&Metric::Deleted] > 0.0, "retention deleted nothing");
+        ensure!(outcome.figures[&Metric::DiskMib] < DISK_MIB_MAX, "retention did not free the disk");
     }
-    figures
+    Ok(())
+}
+
+/// Fails if the broker got around the preloaded library, as a static binary or `O_DSYNC` would.
+fn check_fsyncs(outcome: &Outcome, delay: Duration) -> Result<()> {
+    ensure!(outcome.figures[&Metric::FsyncsPerRecord] > 0.0, "no fsync was intercepted");
+    let fastest = outcome.figures[&Metric::MinMs];
+    ensure!(fastest >= delay.as_secs_f64() * 1e3, "an acknowledgement took {fastest} ms, less than an fsync");
+    Ok(())
+}
+
+/// Of the batches that were in flight at any moment of `time`.
+fn latency(samples: &[u64], time: &Range<u64>) -> Summary {
+    let overlapping = samples.chunks_exact(2).filter(|pair| pair[0] < time.end && pair[1] >= time.start);
+    overlapping.map(|pair| Duration::from_micros(pair[1] - pair[0])).collect()
 }
 
 #[cfg(test)]
@@ -238,9 +209,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stall_past_the_window_counts_as_latency_but_not_as_throughput() {
-        let figures = window(&[0, 900, 1000, 1500, 1500, 9500], 1000..2000, 10, Metric::RecordsPerSecond);
-        assert_eq!(figures[&Metric::RecordsPerSecond], 10_000.0);
-        assert_eq!(figures[&Metric::P99Ms].round(), 8.0);
+    fn a_stall_across_either_end_of_the_window_counts_as_latency() {
+        let (samples, time) = ([0, 1, 1, 3, 3, 11].map(|second| second * SECOND), 2 * SECOND..4 * SECOND);
+        let latency = latency(&samples, &time);
+        assert_eq!((latency.count, (ms(latency.max) / 1e3).round()), (2, 8.0));
+    }
+
+    #[test]
+    fn retention_must_delete_records_and_files() {
+        let passes = |(records, deleted, mib)| {
+            let figures = [(Metric::Deleted, deleted), (Metric::DiskMib, mib)].into();
+            check_retention(&Outcome { figures, rates: vec![records] }, Cell::Batches.shape()).is_ok()
+        };
+        let cases = [(1 << 20, 1.0, 3e3), (100, 0.0, 3e3), (1 << 20, 0.0, 3e3), (1 << 20, 1.0, 3e4)];
+        assert_eq!(cases.map(passes), [true, true, false, false]);
+    }
+
+    #[test]
+    fn acknowledgements_must_wait_for_the_delayed_fsync() {
+        let passes = |(calls, fastest)| {
+            let figures = [(Metric::FsyncsPerRecord, calls), (Metric::MinMs, fastest)].into();
+            check_fsyncs(&Outcome { figures, rates: Vec::new() }, Cell::SingleSlow.delay()).is_ok()
+        };
+        assert_eq!([(3.0, 2.4), (0.0, 2.4), (3.0, 0.4)].map(passes), [true, false, false]);
     }
 }

@@ -3,6 +3,8 @@
 //! Each panel has its own linear scale, which starts at zero. A bar shows the median of the rounds, and a
 //! whisker their minimum and maximum. Every bar has a label and a figure, so nothing depends on colour alone.
 
+pub mod lines;
+
 use std::fmt::{self, Formatter};
 
 use crate::{Stat, number};
@@ -58,11 +60,7 @@ impl fmt::Display for Chart {
             |row: &[Panel]| LINE * (3 + row.iter().map(|panel| panel.bars.len()).max().unwrap_or(0)) as f64;
         let mut top = LINE * (2.5 + subtitle.len() as f64);
         let height = top + self.panels.chunks(columns).map(height_of).sum::<f64>();
-        let size = format!(r#"width="{WIDTH}" height="{height}""#);
-        writeln!(f, r#"<svg xmlns="http://www.w3.org/2000/svg" {size} viewBox="0 0 {WIDTH} {height}">"#)?;
-        writeln!(f, "<title>{}</title>\n<style>{STYLE}</style>", escape(&self.title))?;
-        writeln!(f, r#"<rect class="page" {size} rx="6"/>"#)?;
-        text(f, "title", [MARGIN, LINE * 1.3], &self.title)?;
+        begin(f, &self.title, height)?;
         for (index, line) in subtitle.iter().enumerate() {
             text(f, "note", [MARGIN, LINE * (2.4 + index as f64)], line)?;
         }
@@ -117,6 +115,15 @@ impl Bar {
         let stat = self.value.as_ref().map_err(String::as_str)?;
         if (stat.min + stat.max).is_finite() { Ok(*stat) } else { Err("not measured") }
     }
+}
+
+/// Opens the document, and draws its background and title.
+fn begin(f: &mut Formatter<'_>, title: &str, height: f64) -> fmt::Result {
+    let size = format!(r#"width="{WIDTH}" height="{height}""#);
+    writeln!(f, r#"<svg xmlns="http://www.w3.org/2000/svg" {size} viewBox="0 0 {WIDTH} {height}">"#)?;
+    writeln!(f, "<title>{}</title>\n<style>{STYLE}</style>", escape(title))?;
+    writeln!(f, r#"<rect class="page" {size} rx="6"/>"#)?;
+    text(f, "title", [MARGIN, LINE * 1.3], title)
 }
 
 /// Writes one line, vertically centred on `y`.

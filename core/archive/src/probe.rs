@@ -54,7 +54,7 @@ pub async fn check_marker(store: &impl Store, marker: UploadName) -> Result<()> 
     Listing::new(manifest::DIRECTORY, None).next_page(store).await.map(drop).map_err(cannot("list manifests"))
 }
 
-/// Deletes the marker. An error is only a warning: the location works, but never shrinks.
+/// Deletes the marker. An error is only a warning: the location works, but may never shrink.
 pub async fn end(store: &impl Store, marker: UploadName) -> Result<()> {
     store
         .perform(Request::Delete { path: upload::path(marker, 0) })

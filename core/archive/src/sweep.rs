@@ -189,7 +189,9 @@ async fn sweep_manifests(
     let (retained, rounds) = (newest.retained(), manifest::list(store).await?);
     let expired = rounds.into_iter().filter(|round| *round < newest.round && !retained.contains(round));
     let mut expired: Vec<_> = expired.map(|round| (manifest::path(round), round)).collect();
-    let first = newest.nonce.checked_rem(expired.len() as u128).unwrap_or(0);
+    // A retention lock frees only the few oldest, so half of the sweeps start there.
+    let random = if newest.nonce & 1 == 0 { 0 } else { newest.nonce >> 1 };
+    let first = random.checked_rem(expired.len() as u128).unwrap_or(0);
     expired.rotate_left(first as usize);
     let remaining = deletions.delete(store, &expired).await?;
     // Where deletion is forbidden, manifests accumulate without bound, and reading them would free nothing.

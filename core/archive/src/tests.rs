@@ -177,12 +177,11 @@ proptest! {
         assert_eq!(piece.remote.has_gaps, next > expected.len() as u64);
         let index = ok(upload::read_index(&store, &piece.remote));
         for offset in (0..=next).map(Offset) {
-            let found = index.block_at(offset).map(|at| {
-                let block = index.blocks[at];
-                let batches = ok(upload::read_block(&store, &piece.remote, &block, id(9, 9)));
+            let found = index.blocks.iter().find(|it| (it.start..it.end).contains(&offset)).map(|&block| {
+let batches = ok(upload::read_block(&store, &piece.remote, &block, id(9, 9)));
                 assert!(block.span.len <= 150 && upload::byte_range(block.span).end <= 300);
                 assert_eq!(block.timestamp_max, batches.iter().map(|it| it.payload.len() as u64).max());
-                assert_eq!(index.block_at_time(WallTime(offset.0)), Some(at));
+                assert_eq!((block.first_append.0, block.last_append.0), (block.start.0, block.end.0 - 1));
                 batches[offset.since(block.start) as usize].clone()
             });
             assert_eq!(found.as_ref(), expected.iter().find(|it| it.header.base_offset == offset));
@@ -397,6 +396,20 @@ fn locked_objects_cost_few_requests_and_shield_no_others() {
     assert!(ok(sweep(&locking, &newest)).garbage_bytes > 200 && denied.get() < 50);
     assert_eq!(ok(sweep(&locking, &Manifest { nonce: 1, ..newest })).garbage_bytes, 200);
     assert_eq!(uploads(&store), (0..=7).collect(), "the locked manifest keeps its upload");
+}
+
+#[test]
+fn sweep_finds_the_few_manifests_whose_retention_lock_has_ended() {
+    let (store, newest) = history();
+    store.objects().extend((11..200).map(|round| (manifest::path(round), "x".into())));
+    let locking = Faulty(|request| match request {
+        Request::Delete { path } if upload::parse(&path).is_none() && path != manifest::path(4) => {
+            refuse(ErrorKind::Denied)
+        }
+        request => store.apply(request),
+    });
+    assert_eq!(ok(sweep(&locking, &Manifest { round: 200, nonce: 100, ..newest })).manifests.deleted, 1);
+    assert_eq!(uploads(&store), (1..=3).collect());
 }
 
 #[test]

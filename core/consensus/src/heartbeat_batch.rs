@@ -9,13 +9,12 @@
 
 use bytes::{BufMut, BytesMut};
 use raft::{Body, Member, Message, ReplicaId};
-use types::codec::{Error, Reader};
+use types::codec::{Error, Reader, Writer};
 use types::{NodeId, RaftIndex, Term, VnodeId};
 
 /// Maximum number per envelope. Keeps a batch small enough to stay off the bulk stream.
 pub(crate) const HEARTBEATS_MAX: usize = 1024;
 const HEARTBEAT_BYTES_MIN: usize = 6;
-const VARINT_BYTES_MAX: u32 = 10;
 
 /// A heartbeat or heartbeat reply in compact form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,20 +56,20 @@ impl Heartbeat {
 }
 
 pub(crate) fn encode(heartbeats: &[Heartbeat], out: &mut BytesMut) {
-    put_varint(out, heartbeats.len() as u64);
+    out.put_varint(heartbeats.len() as u64);
     for heartbeat in heartbeats {
         out.put_u8(heartbeat.is_reply.into());
         for number in
             [heartbeat.group.0, heartbeat.from.0, heartbeat.to.0, heartbeat.term.0, heartbeat.commit.0]
         {
-            put_varint(out, number);
+            out.put_varint(number);
         }
     }
 }
 
 /// Decodes a batch, which must use all remaining bytes.
 pub(crate) fn decode(mut reader: Reader) -> Result<Vec<Heartbeat>, Error> {
-    let count = usize::try_from(read_varint(&mut reader)?).unwrap_or(usize::MAX);
+    let count = usize::try_from(reader.varint()?).unwrap_or(usize::MAX);
     if count > HEARTBEATS_MAX || count.saturating_mul(HEARTBEAT_BYTES_MIN) > reader.remaining() {
         return Err(Error::Invalid("heartbeat count"));
     }
@@ -81,7 +80,7 @@ pub(crate) fn decode(mut reader: Reader) -> Result<Vec<Heartbeat>, Error> {
             1 => true,
             _ => return Err(Error::Invalid("heartbeat kind")),
         };
-        let mut next = || read_varint(&mut reader);
+        let mut next = || reader.varint();
         let (group, from, to) = (VnodeId(next()?), ReplicaId(next()?), ReplicaId(next()?));
         let (term, commit) = (Term(next()?), RaftIndex(next()?));
         heartbeats.push(Heartbeat { group, from, to, term, commit, is_reply });
@@ -90,57 +89,10 @@ pub(crate) fn decode(mut reader: Reader) -> Result<Vec<Heartbeat>, Error> {
     Ok(heartbeats)
 }
 
-fn put_varint(out: &mut BytesMut, mut number: u64) {
-    while number >= 0x80 {
-        out.put_u8(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.put_u8(number as u8);
-}
-
-/// Reads an LEB128 integer and rejects non-canonical encodings.
-fn read_varint(reader: &mut Reader) -> Result<u64, Error> {
-    let mut number = 0;
-    for at in 0..VARINT_BYTES_MAX {
-        let byte = reader.u8()?;
-        let bits = u64::from(byte & 0x7f);
-        if bits << (7 * at) >> (7 * at) != bits || (byte == 0 && at > 0) {
-            break;
-        }
-        number |= bits << (7 * at);
-        if byte & 0x80 == 0 {
-            return Ok(number);
-        }
-    }
-    Err(Error::Invalid("heartbeat varint"))
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
-
-    #[test]
-    fn varints_have_one_canonical_encoding() {
-        for expected in [0, 1, 0x7f, 0x80, 0x3fff, 0x4000, u64::from(u32::MAX), u64::MAX - 1, u64::MAX] {
-            let mut bytes = BytesMut::new();
-            put_varint(&mut bytes, expected);
-            let mut reader = Reader::new(bytes.freeze());
-            assert_eq!(read_varint(&mut reader), Ok(expected));
-            reader.finish().unwrap();
-        }
-        let invalid: [&'static [u8]; 4] = [
-            &[0x80, 0],
-            &[0xff, 0x80, 0],
-            &[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2],
-            &[0x80; 11],
-        ];
-        for bytes in invalid {
-            assert!(read_varint(&mut Reader::new(Bytes::from_static(bytes))).is_err(), "{bytes:?}");
-        }
-    }
 
     #[test]
     fn only_heartbeats_without_a_read_round_are_batched() {

@@ -79,9 +79,8 @@ fn large_vnode_round_trips_and_can_be_described() {
     assert!(bytes.len() / rows < 300, "{} bytes for {rows} ranges", bytes.len());
     let overview = vnode.overview();
     assert_eq!(overview.len() as u64, TOPICS + 1);
-    let detail = vnode.topic_detail(WIDE).unwrap();
-    assert_eq!(detail.ranges.len(), RANGES * 2 - 1);
-    assert_eq!(detail.ranges.iter().map(|range| range.ancestor_count).max(), Some(14));
+    let counts = vnode.ancestor_counts(WIDE);
+    assert_eq!((counts.len(), counts.values().max()), (RANGES * 2 - 1, Some(&14)));
 }
 
 #[test]

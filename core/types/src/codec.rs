@@ -320,7 +320,8 @@ mod tests {
             assert_eq!(reader.varint(), Ok(value));
             assert_eq!(reader.finish(), Ok(()));
         }
-        let invalid: [&'static [u8]; 4] = [&[0x80, 0], &[0xff, 0x80, 0], &[0xff; 11], &[0xff; 9]];
+        let overflow = &[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2];
+        let invalid: [&'static [u8]; 5] = [&[0x80, 0], &[0xff, 0x80, 0], &[0x80; 11], &[0xff; 9], overflow];
         for bytes in invalid {
             assert!(Reader::new(Bytes::from_static(bytes)).varint().is_err(), "{bytes:?}");
         }

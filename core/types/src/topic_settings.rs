@@ -18,6 +18,8 @@ pub const COMPACTION_LAG_MS_MIN: &str = "min.compaction.lag.ms";
 pub const COMPACTION_LAG_MS_MAX: &str = "max.compaction.lag.ms";
 /// The token, from `explain`, of a segment whose lost batches compaction may remove.
 pub const COMPACTION_ACCEPT_LOSS: &str = "compaction.accept.loss";
+/// A backup round. Missing or corrupt objects up to it count as lost, so nothing waits for them.
+pub const REMOTE_ACCEPT_LOSS: &str = "remote.accept.loss";
 /// The share of a range's bytes that must be uncompacted before a pass starts.
 pub const DIRTY_RATIO_MIN: &str = "min.cleanable.dirty.ratio";
 /// Size of a Kafka producer's batch, as compressed.
@@ -76,6 +78,7 @@ pub const ALL: &[Definition] = &[
     kafka(COMPACTION_LAG_MS_MIN, Kind::Long(0), "0"),
     kafka(MIN_INSYNC_REPLICAS, Kind::Int(1, i32::MAX), "1"),
     kafka("preallocate", Kind::Boolean, "false"),
+    native(REMOTE_ACCEPT_LOSS, Kind::Long(-1), OFF),
     kafka("remote.copy.lag.bytes", Kind::Long(-1), "-1"),
     kafka("remote.copy.lag.ms", Kind::Long(-1), "0"),
     kafka("remote.log.copy.disable", Kind::Boolean, "false"),

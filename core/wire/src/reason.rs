@@ -266,8 +266,8 @@ reasons! {
         "Retry. The broker's log has the object store's error; see also `malachi tier status`.",
     /// The next records are in an object that is missing or corrupt in the cluster's object store.
     ObjectUnreadable = "object_unreadable", Retry::BackOff, Effect::None, closes: false =>
-        "Restore the object that the broker's log names, or move past it with `malachi group reset \
-         --to-time`.",
+        "Restore the object that the broker's log names, or give it up with the topic setting \
+         `remote.accept.loss`.",
     /// Token authentication is disabled.
     OidcAuthDisabled = "oidc_auth_disabled", Retry::Never, Effect::None, closes: true =>
         "Log in with a user name and password, or set the broker's `MALACHI_OIDC_AUTH`.",

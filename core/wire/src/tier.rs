@@ -9,7 +9,7 @@ pub enum Request {
     /// Tries the location from every node, sets it, and starts the first round.
     Enable {
         location: String,
-        /// Accepts credentials that cannot delete, and turns the sweep off.
+        /// Accepts a store that denies deletions.
         without_delete: bool,
     } = 1,
     /// Removes the location, unless a segment uses it. Deletes no object.

@@ -15,7 +15,7 @@ pub struct Status {
     pub backup_error: Option<String>,
     /// The previous owners' last manifests.
     pub pinned: Vec<u64>,
-    /// Whether the sweep is off, because the credentials cannot delete.
+    /// Whether the operator has accepted that the store denies deletions.
     pub without_delete: bool,
     pub sweep_age_ms: Option<u64>,
     pub sweep_error: Option<String>,
@@ -74,6 +74,8 @@ pub struct NodeStatus {
     pub remote_bytes: u64,
     /// The uploads that are due.
     pub backlog_bytes: u64,
+    /// The live topics whose new records are not backed up.
+    pub untiered_topics: u64,
     pub trash_topics: u64,
     pub trash_bytes: u64,
     pub error: Option<String>,

@@ -171,7 +171,7 @@ fn cli_reference_is_up_to_date() {
         let about = command.get_about().expect("every command has a help text");
         page += &wrap(&format!("- [`{0}`](#malachi-{0}): {about}.", command.get_name()), "  ");
     }
-    page += "\n## Connection options\n\nEvery command that connects accepts these. A [profile](../operators/profiles.md) saves them.\n\n";
+    page += "\n## Connection options\n\nEvery command that connects accepts these. A [profile](../operators/running.md#connection-profiles) saves them.\n\n";
     page += &arguments(cli.find_subcommand("produce").expect("the command exists"), true);
     page.extend(cli.get_subcommands().map(|command| section(command, 2)));
     check("cli.md", &page);

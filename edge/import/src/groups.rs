@@ -7,7 +7,9 @@ use kafka::ErrorCode;
 use kafka::consumer::assigned_partitions;
 use kafka::messages::list_groups_response::ListedGroup;
 use kafka::messages::offset_fetch_response::OffsetFetchResponsePartition;
-use kafka::messages::{DescribeGroupsRequest, ListGroupsRequest, OffsetFetchRequest};
+use kafka::messages::{
+    ConsumerGroupDescribeRequest, DescribeGroupsRequest, ListGroupsRequest, OffsetFetchRequest,
+};
 
 use crate::source::check;
 use crate::topic::{State, Topic};
@@ -103,6 +105,8 @@ impl Importer<'_> {
     async fn has_members(&self, broker: &str, group: &ListedGroup, subject: &str) -> Result<bool> {
         if matches!(group.group_state.as_str(), "Empty" | "Dead") {
             return Ok(false);
+        } else if group.group_type.eq_ignore_ascii_case("consumer") {
+            return self.check_consumers(broker, group, subject).await.map(|()| true);
         }
         let request = DescribeGroupsRequest::default().with_groups(vec![group.group_id.clone()]);
         let found = self.source.call(broker, |_| request).await?.groups.pop().unwrap_or_default();
@@ -113,8 +117,27 @@ impl Importer<'_> {
         if let Some(topic) = assigned.flatten().find_map(|it| self.unfinished_topic(it.0)) {
             return Err(active(subject, topic));
         }
-        // Before Kafka 2.6, the list has no states. This description has no KIP-848 members.
+        // Before Kafka 2.6, the list has no states.
         Ok(!group.group_state.is_empty() || !found.members.is_empty())
+    }
+
+    /// `DescribeGroups` omits the members of a KIP-848 group.
+    async fn check_consumers(&self, broker: &str, group: &ListedGroup, subject: &str) -> Result<()> {
+        let request = ConsumerGroupDescribeRequest::default().with_group_ids(vec![group.group_id.clone()]);
+        let found = self.source.call(broker, |_| request).await?.groups.pop().unwrap_or_default();
+        match ErrorCode::try_from_code(found.error_code) {
+            Some(ErrorCode::GroupIdNotFound) => {}
+            // Another application's group must not block the import.
+            Some(ErrorCode::TopicAuthorizationFailed) => {
+                self.warn(format!("{subject} has members, but this user may not describe all their topics"));
+            }
+            _ => check(found.error_code, &subject)?,
+        }
+        let assignments = found.members.iter().flat_map(|it| [&it.assignment, &it.target_assignment]);
+        let topic = assignments
+            .flat_map(|it| &it.topic_partitions)
+            .find_map(|it| self.unfinished_topic(&it.topic_name));
+        topic.map_or(Ok(()), |topic| Err(active(subject, topic)))
     }
 
     fn unfinished_topic(&self, name: &str) -> Option<&Topic> {

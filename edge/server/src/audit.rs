@@ -1,7 +1,7 @@
 //! The audit log: one event per login, session change or administrative request, including denied ones.
 //!
 //! This file lists the event types and describes requests. Events never contain passwords or whole tokens.
-//! Like the log stream, the outputs are global to the process. See `docs/operators/audit-log.md`.
+//! Like the log stream, the outputs are global to the process. See `docs/operators/security.md`.
 
 mod event;
 mod output;

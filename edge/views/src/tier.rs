@@ -7,6 +7,8 @@ use wire::tier_status::{Backup, NodeStatus, Status};
 
 /// Time for a round itself, beyond two intervals, before the last backup counts as overdue.
 const ROUND_MS: u64 = 60_000;
+/// The fix of the problem that counts the topics without backups.
+pub const TURN_TIER_ON: &str = "`malachi doctor` names them; set `--tier on` on the topic or its policy";
 
 wire_enum! {
     /// Only the `owner` of a location uploads, evicts and backs up. A `fenced` cluster still reads.
@@ -166,6 +168,14 @@ fn problems(status: &Status) -> Vec<TierProblem> {
         ),
         (None, Some(_)) => {}
     }
+    let untiered = answers(status).map(|(_, it)| it.untiered_topics).fold(0, u64::saturating_add);
+    if untiered > 0 {
+        add(
+            false,
+            &format!("{untiered} topic(s) are not backed up, because their tiering is off"),
+            TURN_TIER_ON,
+        );
+    }
     if status.missing_objects > 0 {
         add(true, &format!("{} object(s) were missing at the last sweep", status.missing_objects), RESTORE);
     }
@@ -173,9 +183,10 @@ fn problems(status: &Status) -> Vec<TierProblem> {
         add(false, &format!("{name} has found a missing or corrupt object since it started"), RESTORE);
     }
     if status.without_delete {
-        let fix = "allow the nodes to delete, and repeat `malachi tier enable`";
-        add(false, "unused objects are never deleted", fix);
-    } else if let Some(error) = &status.sweep_error {
+        let fix = "unless a retention lock is the cause, allow the nodes to delete, and repeat `malachi tier enable`";
+        add(false, "unused objects stay for as long as the store denies their deletion", fix);
+    }
+    if let Some(error) = &status.sweep_error {
         add(false, &format!("unused objects cannot be deleted: {error}"), CHECK_STORE);
     }
     for round in &status.pinned {

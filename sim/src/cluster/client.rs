@@ -569,16 +569,5 @@ pub(super) fn one_record(topic: &str, value: &str) -> Produce {
     let mut records = BytesMut::new();
     let value = bytes(value);
     Record { key: None, value, timestamp: 0, headers: Vec::new() }.encode(&mut records);
-    let records = records.freeze();
-    let crc = crc32fast::hash(&records);
-    Produce {
-        compression: types::Compression::None,
-        topic: Some(bytes(topic)),
-        records,
-        count: 1,
-        crc,
-        sequence: None,
-        partitioned: None,
-        wants_ids: false,
-    }
+    Produce::new(Some(bytes(topic)), records.freeze(), 1)
 }

@@ -6,7 +6,7 @@ use storage::disk::ErrorKind;
 use types::NodeId;
 
 use super::world::{SimEvent, World};
-use crate::disk::{Chance, EntryKind, INODE_BYTES, Injection, Layer, StepClass};
+use crate::disk::{Chance, Injection, StepClass};
 use crate::harness::shrink::FaultKind;
 use crate::invariants::Violation;
 
@@ -154,15 +154,7 @@ impl World {
         self.operator.faulty.insert(id, boot_id);
         let disk = &mut self.node(id).disks[1];
         match kind {
-            0 | 1 => {
-                let bytes = |entry: &EntryKind| match entry {
-                    EntryKind::Dir => 0,
-                    EntryKind::File(bytes) => *bytes,
-                };
-                let used: u64 =
-                    disk.list(Layer::Cached).values().map(|entry| bytes(entry) + INODE_BYTES).sum();
-                disk.faults_mut().capacity_bytes = Some(used + free_bytes);
-            }
+            0 | 1 => disk.faults_mut().capacity_bytes = Some(disk.listed_bytes() + free_bytes),
             2 => disk.faults_mut().write_error = Chance::one_in(60),
             _ => disk.inject(Injection { skip, ..Injection::next(class, ErrorKind::Io) }),
         }

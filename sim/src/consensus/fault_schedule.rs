@@ -6,7 +6,7 @@ use storage::disk::{Disk, ErrorKind};
 use types::{NodeId, VnodeId, quorum};
 
 use super::world::{SimEvent, World};
-use crate::disk::{Chance, DirEntryLoss, EntryKind, Faults, INODE_BYTES, Injection, Layer, StepClass};
+use crate::disk::{Chance, DirEntryLoss, Faults, Injection, StepClass};
 use crate::invariants::{Violation, ensure};
 
 /// Disk steps after which an unfinished startup counts as a livelock.
@@ -91,15 +91,7 @@ impl World {
         node.disk.faults_mut().dir_entry_loss = dir_entry_loss;
         let boot_id = node.boot_id;
         match kind {
-            0 => {
-                let bytes = |entry: &EntryKind| match entry {
-                    EntryKind::Dir => 0,
-                    EntryKind::File(bytes) => *bytes,
-                };
-                let used: u64 =
-                    node.disk.list(Layer::Cached).values().map(|entry| bytes(entry) + INODE_BYTES).sum();
-                node.disk.faults_mut().capacity_bytes = Some(used + free_bytes);
-            }
+            0 => node.disk.faults_mut().capacity_bytes = Some(node.disk.listed_bytes() + free_bytes),
             1 => node.disk.faults_mut().write_error = Chance::one_in(60),
             _ => node.disk.inject(Injection { skip, ..Injection::next(class, ErrorKind::Io) }),
         }

@@ -15,6 +15,16 @@ pub enum EntryKind {
 }
 
 impl SimDisk {
+    /// The space that the entries in the page cache take. Excludes open files without a name.
+    #[must_use]
+    pub fn listed_bytes(&self) -> u64 {
+        let bytes = |kind: &EntryKind| match kind {
+            EntryKind::Dir => 0,
+            EntryKind::File(bytes) => *bytes,
+        };
+        self.list(Layer::Cached).values().map(|kind| bytes(kind) + super::INODE_BYTES).sum()
+    }
+
     /// Lists every entry, as `name` or `dir/name`.
     #[must_use]
     pub fn list(&self, layer: Layer) -> BTreeMap<String, EntryKind> {

@@ -94,18 +94,7 @@ impl World {
             self.readers.next_record += 1;
             Record { key: None, value, timestamp: 0, headers: Vec::new() }.encode(&mut records);
         }
-        let records = records.freeze();
-        let crc = crc32fast::hash(&records);
-        let id = self.send(Request::Produce(Produce {
-            compression: types::Compression::None,
-            topic: name(topic),
-            records,
-            count,
-            crc,
-            sequence: None,
-            partitioned: None,
-            wants_ids: false,
-        }))?;
+        let id = self.send(Request::Produce(Produce::new(name(topic), records.freeze(), count)))?;
         self.readers.in_flight.insert(id);
         let pending: Vec<RequestId> = self.readers.in_flight.iter().copied().collect();
         for id in pending {

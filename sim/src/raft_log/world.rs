@@ -11,9 +11,7 @@ use types::VnodeId;
 
 use super::model::{Change, Groups, State, snapshot_data};
 use super::{Summary, workload};
-use crate::disk::{
-    Chance, DirEntryLoss, EntryKind, Faults, INODE_BYTES, Injection, Layer, SimDisk, StepClass,
-};
+use crate::disk::{Chance, DirEntryLoss, Faults, Injection, Layer, SimDisk, StepClass};
 use crate::harness::shrink::FaultKind;
 use crate::harness::{Clock, Options, Report, Simulation};
 use crate::invariants::Violation;
@@ -457,7 +455,7 @@ impl World {
         match rng.random_range(0..4) {
             0 => {
                 let free_bytes = rng.random_range(0..8000);
-                self.disk.faults_mut().capacity_bytes = Some(self.used_bytes() + free_bytes);
+                self.disk.faults_mut().capacity_bytes = Some(self.disk.listed_bytes() + free_bytes);
             }
             1 => self.disk.faults_mut().write_error = Chance::one_in(60),
             _ => {
@@ -475,14 +473,6 @@ impl World {
                 self.disk.inject(injection);
             }
         }
-    }
-
-    fn used_bytes(&self) -> u64 {
-        let bytes = |kind: &EntryKind| match kind {
-            EntryKind::Dir => 0,
-            EntryKind::File(bytes) => *bytes,
-        };
-        self.disk.list(Layer::Cached).values().map(|kind| bytes(kind) + INODE_BYTES).sum()
     }
 
     fn clear_faults(&mut self) {

@@ -6,8 +6,8 @@ use broker::{Fetch, FetchFormat, Fetched, Produce, Reply, Request};
 use bytes::{Bytes, BytesMut};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
+use types::NodeId;
 use types::record::Record;
-use types::{Compression, NodeId};
 use wire::Payload;
 use wire::request::Commit;
 
@@ -80,18 +80,7 @@ impl Workload {
     fn produce(&mut self, cluster: &mut Cluster) {
         let requests = self.topics.iter().map(|topic| {
             let records = topic.records(self.produced..self.produced + 1);
-            let (name, crc, compression) = (topic.name.clone(), crc32fast::hash(&records), Compression::None);
-            let produce = Produce {
-                topic: name,
-                records,
-                compression,
-                count: 1,
-                crc,
-                sequence: None,
-                partitioned: None,
-                wants_ids: false,
-            };
-            (topic.producer, Request::Produce(produce))
+            (topic.producer, Request::Produce(Produce::new(topic.name.clone(), records, 1)))
         });
         expect_all(&cluster.call_all(PHASE_MS, requests), &Payload::Stored(1).into());
         self.produced += 1;

@@ -1,34 +1,38 @@
 //! Drives Malachi with the Rust client and its default options.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, Write as _};
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::{Buf as _, BufMut as _};
-use client::{Batch, Client, Depth, Error, Fetch, Options, Producer, Reason};
-use futures_util::future::try_join_all;
+use client::{
+    Batch, BufferedProducer, Client, Error, Event, Options, Producer, Record, Start, StreamConsumer,
+};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use load::pacer::Timer;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
 
 use super::Job;
+use crate::workload::NODES;
 
 const HEADER_BYTES: usize = 16;
 /// Room for a record's lengths and timestamp.
 const FRAMING_BYTES: usize = 32;
 const FILLER_OFFSETS: usize = 1 << 20;
+const KEYS_PER_LANE: usize = 1024;
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 static POOL: LazyLock<Vec<u8>> = LazyLock::new(|| load::random_bytes(2 * FILLER_OFFSETS));
 
 pub(crate) async fn serve() -> Result<()> {
     writeln!(io::stdout(), "Rust client {}", env!("CARGO_PKG_VERSION"))?;
-    // Waits on another thread, so that the last job's connections can close.
-    while let Some(line) = tokio::task::spawn_blocking(|| io::stdin().lines().next()).await? {
-        match Box::pin(run(&line?)).await {
-            Ok(numbers) => reply(&numbers)?,
-            Err(error) => writeln!(io::stdout(), "error {}", format!("{error:#}").replace('\n', " "))?,
-        }
+    let job = Job::decode(&io::stdin().lines().next().context("no command")??)?;
+    if let Err(error) = Box::pin(run(job)).await {
+        writeln!(io::stdout(), "error {}", format!("{error:#}").replace('\n', " "))?;
     }
     Ok(())
 }
@@ -37,197 +41,222 @@ fn reply(numbers: &[u64]) -> io::Result<()> {
     writeln!(io::stdout(), "{}", numbers.iter().map(u64::to_string).collect::<Vec<_>>().join(" "))
 }
 
-async fn run(line: &str) -> Result<Vec<u64>> {
-    let (command, job) = &Job::decode(line)?;
-    let client = &connect(job, 0).await?;
-    let topics = stream::iter(0..job.shape.topics).map(|number| Ok(topic(job, number)));
-    match command.as_str() {
-        "create" => {
-            let members = client.ring().await?.vnodes.first().map_or(0, |vnode| vnode.members.len());
-            ensure!(members == nodes(job), "the cluster has not formed");
-            let create = |name: String| async move {
-                match client.create_topic(&name, 0).await {
-                    Err(Error::Refused(Reason::AlreadyExists)) => Ok(()),
-                    result => result,
-                }
-            };
-            topics.try_for_each_concurrent(16, create).await?;
-        }
-        "delete" => topics.try_for_each(|name| async move { client.purge_topic(&name, false).await }).await?,
-        "produce" => return produce(job, client).await,
-        "read" => {
-            let mut first = None;
-            for (number, count) in job.counts.split_terminator(',').enumerate() {
-                read(job, client, number, count.parse()?, |_| _ = first.get_or_insert_with(Instant::now))
-                    .await?;
-            }
-            return Ok(vec![first.map_or(0, micros)]);
-        }
-        _ => bail!("unknown command"),
-    }
-    Ok(Vec::new())
+/// What the lanes and the consumers share.
+struct Load {
+    job: Job,
+    state: Mutex<State>,
 }
 
-fn nodes(job: &Job) -> usize {
-    job.addresses.split(',').count()
+struct State {
+    origin: Instant,
+    /// Acknowledged minus delivered records. A delivery can overtake its acknowledgement.
+    unread: i64,
+    /// Each stream's next sequence number.
+    expected: Vec<u32>,
+    acknowledgements: Vec<u64>,
+    deliveries: Vec<u64>,
+    /// Empty until the start.
+    rates: Vec<u64>,
+}
+
+impl Load {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn on_acknowledged(&self, records: usize) {
+        let state = &mut *self.state();
+        state.unread += records as i64;
+        if let Some(rate) = state.rates.get_mut(state.origin.elapsed().as_secs() as usize) {
+            *rate += records as u64;
+        }
+    }
+
+    async fn wait_for_consumers(&self, lag: u64) -> Result<()> {
+        let start = Instant::now();
+        while self.state().unread > lag as i64 {
+            ensure!(start.elapsed() < READ_TIMEOUT, "acknowledged records were not delivered");
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+}
+
+async fn run(job: Job) -> Result<()> {
+    let (shape, origin) = (job.shape, Instant::now());
+    let expected = vec![0; shape.lanes * KEYS_PER_LANE];
+    let state = State {
+        origin,
+        unread: 0,
+        expected,
+        acknowledgements: Vec::new(),
+        deliveries: Vec::new(),
+        rates: Vec::new(),
+    };
+    let load = Arc::new(Load { job, state: Mutex::new(state) });
+    let clients = stream::iter(0..shape.producers).map(|number| connect(&load.job, number % NODES));
+    let clients: Vec<Client> = clients.buffered(4).try_collect().await?;
+    let mut consumers = JoinSet::new();
+    for number in 0..shape.topics {
+        let builder = clients[number % clients.len()].stream_consumer(&topic(&load.job, number));
+        consumers.spawn(consume(load.clone(), Box::pin(builder.start(Start::End).open()).await?));
+    }
+    tokio::select! {
+        result = produce(&load, &clients) => result?,
+        Some(result) = consumers.join_next() => result??,
+    }
+    let state = load.state();
+    ensure!(state.unread == 0, "more records were delivered than acknowledged");
+    reply(&state.acknowledgements)?;
+    reply(&state.deliveries)?;
+    Ok(reply(&state.rates)?)
 }
 
 fn topic(job: &Job, number: usize) -> String {
     format!("{}{number}", job.prefix)
 }
 
-/// Never 0, which marks the records sent before the start.
+/// Never 0, which marks the records that are not sampled.
 fn micros(origin: Instant) -> u64 {
     origin.elapsed().as_micros() as u64 + 1
 }
 
 async fn connect(job: &Job, node: usize) -> Result<Client, Error> {
-    let mut fallback_addresses: Vec<String> = job.addresses.split(',').map(str::to_owned).collect();
+    let mut fallback_addresses: Vec<String> = job.native_addresses.split(',').map(str::to_owned).collect();
     let options = Options::new(fallback_addresses.remove(node), "admin", "admin123");
     Box::pin(Client::connect_with(Options { fallback_addresses, ..options })).await
 }
 
-/// The node that is the first topic's primary.
-async fn primary(job: &Job, client: &Client) -> Result<u64> {
-    let segment = client.segments(&topic(job, 0), Depth::Metadata).await?.pop().context("no segment")?;
-    ensure!(segment.replicas.len() == nodes(job), "the topic is under-replicated");
-    for node in 1..nodes(job) {
-        if connect(job, node).await?.cluster().await?.responder == segment.replicas[0].node {
-            return Ok(node as u64);
+async fn produce(load: &Arc<Load>, clients: &[Client]) -> Result<()> {
+    let (job, shape) = (&load.job, load.job.shape);
+    let keyed = clients.iter().filter(|_| shape.partitions > 1);
+    let keyed: Vec<BufferedProducer> = keyed.map(|client| client.buffered_producer(&topic(job, 0))).collect();
+    let mut lanes = Vec::new();
+    for id in 0..shape.lanes {
+        let topics = (id % shape.topics..shape.topics).step_by(shape.lanes);
+        let producers =
+            topics.map(|number| clients[id % clients.len()].producer(&topic(job, number), 1)).collect();
+        let keyed = keyed.get(id % clients.len()).cloned();
+        let mut lane = Lane { load: load.clone(), id, producers, keyed, sequences: vec![0; KEYS_PER_LANE] };
+        for turn in 0..lane.producers.len() {
+            lane.send(turn, 1, 0).await?;
         }
+        lanes.push(lane);
     }
-    Ok(0)
-}
-
-/// One lane's records to one topic.
-struct Writer {
-    producer: Producer,
-    lane: u32,
-    topic: usize,
-    sequence: u32,
-}
-
-impl Writer {
-    async fn send(&mut self, records: usize, bytes: usize, sent: u64) -> Result<(), Error> {
-        let mut batch = Batch::with_capacity(records * (bytes + FRAMING_BYTES));
-        let mut value = Vec::with_capacity(bytes);
-        for _ in 0..records {
-            fill(&mut value, self.lane, self.sequence, sent, bytes);
-            batch.push_parts(None, &value, 0);
-            self.sequence += 1;
-        }
-        self.producer.send(batch).await?;
-        self.producer.flush().await
+    load.wait_for_consumers(0).await?;
+    reply(&[])?;
+    load.state().origin = Instant::now();
+    load.state().rates = vec![0; Duration::from_micros(job.micros).as_secs() as usize];
+    let mut lanes: JoinSet<_> = lanes.into_iter().map(Lane::run).collect();
+    while let Some(result) = lanes.join_next().await {
+        result??;
     }
+    load.wait_for_consumers(0).await
 }
 
-async fn produce(job: &Job, control: &Client) -> Result<Vec<u64>> {
-    let shape = job.shape;
-    let clients = stream::iter(0..shape.connections).map(|number| connect(job, number % nodes(job)));
-    let clients: Vec<Client> = clients.buffered(4).try_collect().await?;
-    let primed = stream::iter(0..shape.lanes).map(|lane| prime(job, &clients[lane % clients.len()], lane));
-    let lanes: Vec<Vec<Writer>> = primed.buffered(4).try_collect().await?;
-    reply(&[primary(job, control).await?])?;
-    let (origin, mut samples) = (Instant::now(), Vec::new());
-    let tasks = try_join_all(lanes.into_iter().map(|lane| tokio::spawn(run_lane(job.clone(), lane, origin))));
-    if shape.period > 0 {
-        let count = shape.lanes as u64 * (1 + job.batches * shape.batch as u64);
-        let delivered = |sent| {
-            if sent > 0 {
-                samples.extend([sent, micros(origin)]);
+struct Lane {
+    load: Arc<Load>,
+    id: usize,
+    /// One for each of the lane's topics.
+    producers: Vec<Producer>,
+    /// Takes the records instead if they have keys. It batches those of many lanes, as Kafka's producer does.
+    keyed: Option<BufferedProducer>,
+    sequences: Vec<u32>,
+}
+
+impl Lane {
+    async fn run(mut self) -> Result<()> {
+        let Job { shape, lag, micros: end, .. } = self.load.job;
+        let origin = self.load.state().origin;
+        let mut timer = Timer::new()?;
+        for turn in 0.. {
+            self.load.wait_for_consumers(lag).await?;
+            let (due, now) = ((turn * shape.lanes + self.id + 1) as u64 * shape.period, micros(origin));
+            let mut sent = if shape.period > 0 { due } else { now };
+            if sent >= end {
+                break;
+            } else if due > now {
+                timer.sleep_until(origin + Duration::from_micros(due)).await?;
+                sent = micros(origin);
             }
+            self.send(turn, shape.batch, sent).await?;
+            self.load.state().acknowledgements.extend([sent, micros(origin)]);
+        }
+        Ok(())
+    }
+
+    async fn send(&mut self, turn: usize, records: usize, sent: u64) -> Result<(), Error> {
+        let shape = self.load.job.shape;
+        let mut next = |value: &mut Vec<u8>, slot: usize, number: usize| {
+            let stream = (self.id + slot * shape.lanes) as u32;
+            fill(value, stream, self.sequences[slot], if number == records { sent } else { 0 }, shape.bytes);
+            self.sequences[slot] += 1;
         };
-        read(job, control, 0, count, delivered).await?;
+        if let Some(producer) = &self.keyed {
+            let (random, mut receipts) = (RandomState::new(), Vec::new());
+            for number in 1..=records {
+                let mut value = Vec::with_capacity(shape.bytes);
+                next(&mut value, random.hash_one(number) as usize % KEYS_PER_LANE, number);
+                let value = bytes::Bytes::from(value);
+                let record = Record { key: Some(value.slice(..4)), value, timestamp: 0, headers: Vec::new() };
+                receipts.push(producer.send(record).await?);
+            }
+            for receipt in receipts {
+                receipt.stored().await?;
+                self.load.on_acknowledged(1);
+            }
+        } else {
+            let (slot, mut value) = (turn % self.producers.len(), Vec::with_capacity(shape.bytes));
+            let mut batch = Batch::with_capacity(records * (shape.bytes + FRAMING_BYTES));
+            for number in 1..=records {
+                next(&mut value, slot, number);
+                batch.push_parts(None, &value, 0);
+            }
+            self.producers[slot].send(batch).await?;
+            self.producers[slot].flush().await?;
+            self.load.on_acknowledged(records);
+        }
+        Ok(())
     }
-    let mut counts = vec![0; shape.topics];
-    for lane in tasks.await? {
-        let (writers, acknowledgements) = lane?;
-        writers.iter().for_each(|writer| counts[writer.topic] += u64::from(writer.sequence));
-        if shape.period == 0 {
-            samples.extend(acknowledgements);
+}
+
+/// Verifies a topic's records. Returns only on failure.
+async fn consume(load: Arc<Load>, mut consumer: StreamConsumer) -> Result<()> {
+    loop {
+        let records = match consumer.next().await.context("the consumer ended")?? {
+            Event::Records(records) => records,
+            lost @ Event::Lost(_) => bail!("{lost}"),
+            _ => continue,
+        };
+        let state = &mut *load.state();
+        for record in records.iter() {
+            let sent = verify(&record.value, load.job.shape.bytes, &mut state.expected);
+            if let sent @ 1.. = sent.context("a record is corrupt or out of sequence")? {
+                state.deliveries.extend([sent, micros(state.origin)]);
+            }
+            state.unread -= 1;
         }
     }
-    reply(&counts)?;
-    Ok(samples)
 }
 
-async fn prime(job: &Job, client: &Client, lane: usize) -> Result<Vec<Writer>> {
-    let mut writers = Vec::new();
-    for number in (lane % job.shape.topics..job.shape.topics).step_by(job.shape.lanes) {
-        let producer = client.producer(&topic(job, number), 1);
-        let mut writer = Writer { producer, lane: lane as u32, topic: number, sequence: 0 };
-        writer.send(1, job.shape.bytes, 0).await?;
-        writers.push(writer);
-    }
-    Ok(writers)
+fn filler(stream: u32, sequence: u32, bytes: usize) -> &'static [u8] {
+    &POOL[(stream as usize * 7919 + sequence as usize * 1031) % FILLER_OFFSETS..][..bytes - HEADER_BYTES]
 }
 
-async fn run_lane(job: Job, mut writers: Vec<Writer>, origin: Instant) -> Result<(Vec<Writer>, Vec<u64>)> {
-    let (shape, slots) = (job.shape, writers.len());
-    let (mut timer, mut samples) = (Timer::new()?, Vec::new());
-    for turn in 0..job.batches {
-        let writer = &mut writers[turn as usize % slots];
-        let due = (turn * shape.lanes as u64 + u64::from(writer.lane) + 1) * shape.period;
-        let mut sent = micros(origin);
-        if sent >= job.micros {
-            break;
-        } else if due > sent {
-            timer.sleep_until(origin + Duration::from_micros(due)).await?;
-            sent = micros(origin);
-        } else if shape.period > 0 {
-            sent = due;
-        }
-        writer.send(shape.batch, shape.bytes, sent).await?;
-        samples.extend([sent, micros(origin)]);
-    }
-    Ok((writers, samples))
-}
-
-/// Verifies a topic's first `count` records, and passes on the time at which each was sent.
-async fn read(
-    job: &Job,
-    client: &Client,
-    number: usize,
-    mut count: u64,
-    mut delivered: impl FnMut(u64),
-) -> Result<()> {
-    let topic = Some(topic(job, number).into());
-    let mut fetch = Fetch { topic, max: 1000, wait_ms: 1000, ..Fetch::default() };
-    let (mut expected, mut progressed) = (vec![0; job.shape.lanes], Instant::now());
-    while count > 0 {
-        let page = client.fetch(fetch.clone()).await?;
-        for record in page.decode_records().ok().context("malformed page")? {
-            let sent = verify(&record.value, job.shape.bytes, &mut expected);
-            delivered(sent.context("a record is corrupt or out of sequence")?);
-        }
-        if page.count > 0 {
-            progressed = Instant::now();
-        }
-        ensure!(progressed.elapsed() < READ_TIMEOUT, "{count} acknowledged records are missing");
-        count = count.checked_sub(page.count.into()).context("more records than were acknowledged")?;
-        fetch.cursor = Some(page.next_cursor);
-    }
-    Ok(())
-}
-
-fn filler(lane: u32, sequence: u32, bytes: usize) -> &'static [u8] {
-    &POOL[(lane as usize * 7919 + sequence as usize * 1031) % FILLER_OFFSETS..][..bytes - HEADER_BYTES]
-}
-
-fn fill(value: &mut Vec<u8>, lane: u32, sequence: u32, sent: u64, bytes: usize) {
+fn fill(value: &mut Vec<u8>, stream: u32, sequence: u32, sent: u64, bytes: usize) {
     value.clear();
-    value.put_u32(lane);
+    value.put_u32(stream);
     value.put_u32(sequence);
     value.put_u64(sent);
-    value.put_slice(filler(lane, sequence, bytes));
+    value.put_slice(filler(stream, sequence, bytes));
 }
 
-/// Returns the time of sending if the value is intact and the next of its lane.
+/// Returns the time of sending if the value is intact and the next of its stream.
 fn verify(value: &[u8], bytes: usize, expected: &mut [u32]) -> Option<u64> {
     let (mut header, rest) = value.split_at_checked(HEADER_BYTES)?;
-    let (lane, sequence, sent) = (header.get_u32(), header.get_u32(), header.get_u64());
-    let next = expected.get_mut(lane as usize)?;
-    (*next == sequence && rest == filler(lane, sequence, bytes)).then(|| {
+    let (stream, sequence, sent) = (header.get_u32(), header.get_u32(), header.get_u64());
+    let next = expected.get_mut(stream as usize)?;
+    (*next == sequence && rest == filler(stream, sequence, bytes)).then(|| {
         *next += 1;
         sent
     })

@@ -1,23 +1,30 @@
-//! Drivers: one process per system, which generates load with that system's own client.
+//! Drivers: the processes that generate load, one with Kafka's Java client and one with our Rust client.
 //!
 //! A driver prints its version, then reads one command per line: `do=COMMAND` and the fields of a [`Job`], as
 //! `name=value` words. A reply is a line of integers, or `error` and a message.
 //!
 //! | command | replies |
 //! |---|---|
-//! | `create`, `delete` | an empty line |
-//! | `produce` | at the start, the first topic's leader; at the end, the records per topic; the samples |
-//! | `read` | microseconds from the first to the last of `counts` records per topic |
+//! | `load` | an empty line at the start; at the end, acknowledgement samples, delivery samples, and rates |
+//! | `create`, `delete` | an empty line. New topics are filled up to their retention limit |
+//! | `expired` | the sum of the partitions' first offsets |
+//! | `victim` | the node to kill |
+//! | `backlog`, `tools` | the rates of writing `records` and then reading them, with our code or Kafka's tools |
 //!
-//! Each lane has one batch in flight, on connection `lane % connections`. It writes in turn to topic
-//! `lane % topics` and every `lanes`-th after it, having sent one record to each before the start.
+//! The Rust driver has only `load`. The rates count the records that were acknowledged in each second. Counting
+//! batches would understate a slow arm, where a batch with random keys waits many seconds for its last record.
 //!
-//! A sample is two times in microseconds from the start: a batch's sending and its acknowledgement. With a
-//! `period`, it ends at delivery to a consumer instead, and starts when the batch was due if its lane was
-//! still busy then.
+//! Each lane has one batch in flight, on producer `lane % producers`. It writes in turn to topic
+//! `lane % topics` and every `lanes`-th after it, having sent one record to each before the start. If its topic
+//! has several partitions, each record gets one of the lane's 1,024 keys at random instead. The lane's `n`-th
+//! topic or key is *stream* `lane + n * lanes`.
 //!
-//! A value is `lane:u32 sequence:u32 sent:u64`, then random filler that the first two select. Readers check
-//! the filler, and that each lane's sequence in a topic has no gap or repetition.
+//! A sample is two times in microseconds from the start: a batch's sending, and its acknowledgement or the
+//! delivery of its last record. With a `period`, it starts when the batch was due if its lane was busy then.
+//!
+//! A value is `stream:u32 sequence:u32 sent:u64`, then random filler that the first two select. `sent` is 0
+//! except in a batch's last record. Consumers check the filler, that no stream has a gap or a repetition, and
+//! that they have received as many records as were acknowledged.
 
 pub(crate) mod malachi;
 
@@ -31,32 +38,28 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 
 use crate::host::ProcessGroup;
-use crate::workload::Shape;
+use crate::workload::{Arm, Shape};
 
-const REPLY_TIMEOUT: Duration = Duration::from_secs(300);
-/// The largest number that every driver can parse.
-pub(crate) const UNLIMITED: u64 = i32::MAX as u64;
+const REPLY_TIMEOUT: Duration = Duration::from_secs(480);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Job {
-    /// Every node's address, comma separated. Topics have a replica on each.
+    /// Every node's Kafka address, comma separated. Topics have a replica on each.
     pub(crate) addresses: String,
+    pub(crate) native_addresses: String,
     /// A topic's name is this and its number.
     pub(crate) prefix: String,
     #[serde(flatten)]
     pub(crate) shape: Shape,
-    /// A lane stops after this time, or after `batches`.
+    /// The length of a load.
     pub(crate) micros: u64,
-    pub(crate) batches: u64,
-    pub(crate) tuning: String,
-    /// Only Kafka sets this per topic.
-    pub(crate) fsync: bool,
+    /// Lanes wait while more acknowledged records than this are unread, so consumers must sustain the rate too.
+    pub(crate) lag: u64,
+    /// The size of a backlog.
+    pub(crate) records: u64,
+    pub(crate) arm: Arm,
     /// Whether a batch is a transaction, with a record for each topic. Needs the Java driver, and one lane.
     pub(crate) transactional: bool,
-    /// Whether nodes may be starting or killed.
-    pub(crate) faults: bool,
-    /// The acknowledged records of each topic, each followed by a comma.
-    pub(crate) counts: String,
 }
 
 impl Job {
@@ -66,11 +69,11 @@ impl Job {
         Ok(format!("do={command}{}\n", words.collect::<String>().replace('"', "")))
     }
 
-    fn decode(line: &str) -> Result<(String, Self)> {
+    fn decode(line: &str) -> Result<Self> {
         let pairs = line.split_whitespace().filter_map(|word| word.split_once('='));
         let fields: Value =
             pairs.map(|(name, text)| (name, text.parse().unwrap_or(Value::from(text)))).collect();
-        Ok((String::deserialize(&fields["do"])?, Self::deserialize(&fields)?))
+        Ok(Self::deserialize(&fields)?)
     }
 }
 
@@ -98,6 +101,10 @@ impl Driver {
     pub(crate) async fn call(&mut self, command: &str, job: &Job) -> Result<Vec<u64>> {
         self.commands.write_all(job.encode(command)?.as_bytes())?;
         self.reply().await.with_context(|| command.to_owned())
+    }
+
+    pub(crate) async fn number(&mut self, command: &str, job: &Job) -> Result<u64> {
+        self.call(command, job).await?.pop().context("empty reply")
     }
 
     pub(crate) async fn reply(&mut self) -> Result<Vec<u64>> {

@@ -3,14 +3,15 @@
 //! Each node has its own directory, loopback ports and process group, so killing it kills its children and
 //! nothing else.
 
+mod fsyncs;
 mod removal;
 mod servers;
-mod syncs;
 
 use std::fs::File;
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
@@ -19,44 +20,48 @@ use anyhow::{Context as _, Result, bail};
 use load::Process;
 use rustix::process::{Pid, Signal, kill_process_group};
 
+use fsyncs::Fsyncs;
 pub(crate) use servers::Programs;
-use syncs::SyncCounter;
 
-use crate::workload::Arm;
+use crate::workload::{Arm, NODES};
 
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(180);
-pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(crate) struct Ports {
+    pub(crate) kafka: u16,
+    pub(crate) native: u16,
+    peer: u16,
+    metrics: u16,
+}
 
 /// The nodes of one cluster. Dropping it kills them and removes their data.
 pub(crate) struct Deployment {
-    pub(crate) launched: Instant,
-    dir: PathBuf,
-    /// Each node's ports. The first is for clients.
-    ports: Vec<[u16; 3]>,
-    /// One for each node.
+    pub(crate) dir: PathBuf,
+    pub(crate) fsyncs: Fsyncs,
+    ports: Vec<Ports>,
     groups: Vec<ProcessGroup>,
 }
 
 impl Deployment {
-    /// Starts the nodes on empty directories and waits until they listen.
-    pub(crate) async fn start(programs: &Programs, arm: Arm, nodes: usize, dir: PathBuf) -> Result<Self> {
-        let ports = (0..nodes).map(|_| Ok([port()?, port()?, port()?])).collect::<Result<_>>()?;
-        let mut this = Self { launched: Instant::now(), dir, ports, groups: Vec::new() };
-        let mut commands = Vec::new();
-        for node in 0..nodes {
-            commands.push(programs.server(arm, &this.ports, node, &this.dir.join(node.to_string()))?);
-        }
-        let log = this.dir.join("output");
-        let output = File::create(&log)?;
-        this.launched = Instant::now();
-        for mut command in commands {
+    /// Starts the nodes on empty directories under `parent`, and waits until they listen.
+    pub(crate) async fn start(programs: &Programs, arm: Arm, parent: &Path) -> Result<Self> {
+        let ports = (0..NODES)
+            .map(|_| Ok(Ports { kafka: port()?, native: port()?, peer: port()?, metrics: port()? }));
+        let (dir, ports) = (parent.join(format!("{arm:?}")), ports.collect::<Result<_>>()?);
+        let mut this = Self { dir, fsyncs: Fsyncs::new()?, ports, groups: Vec::new() };
+        std::fs::create_dir_all(&this.dir)?;
+        let (output, launched) = (File::create(this.dir.join("output"))?, Instant::now());
+        for node in 0..NODES {
+            let mut command = programs.server(arm, &this.ports, node, &this.dir.join(node.to_string()))?;
+            this.fsyncs.preload(&programs.tools, &mut command);
             command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output.try_clone()?);
             this.groups.push(ProcessGroup::spawn(&mut command)?);
         }
-        for (ports, group) in this.ports.iter().zip(&mut this.groups) {
-            while TcpStream::connect((Ipv4Addr::LOCALHOST, ports[0])).is_err() {
-                if group.0.try_wait()?.is_some() || this.launched.elapsed() > START_TIMEOUT {
-                    crate::progress(&std::fs::read_to_string(log)?);
+        for node in 0..NODES {
+            while TcpStream::connect((Ipv4Addr::LOCALHOST, this.ports[node].kafka)).is_err() {
+                if this.groups[node].0.try_wait()?.is_some() || launched.elapsed() > START_TIMEOUT {
+                    this.print_log();
                     bail!("the server did not start");
                 }
                 tokio::time::sleep(RETRY_INTERVAL).await;
@@ -65,12 +70,27 @@ impl Deployment {
         Ok(this)
     }
 
-    pub(crate) fn addresses(&self) -> String {
-        self.ports.iter().map(|ports| format!("127.0.0.1:{}", ports[0])).collect::<Vec<_>>().join(",")
+    /// Prints the end of the nodes' output.
+    pub(crate) fn print_log(&self) {
+        let log = std::fs::read_to_string(self.dir.join("output")).unwrap_or_default();
+        log.lines().skip(log.lines().count().saturating_sub(20)).for_each(crate::progress);
     }
 
-    pub(crate) fn processes(&self) -> impl Iterator<Item = Process> {
-        self.groups.iter().map(ProcessGroup::process)
+    pub(crate) fn addresses(&self, port: fn(&Ports) -> u16) -> String {
+        self.ports.iter().map(|ports| format!("127.0.0.1:{}", port(ports))).collect::<Vec<_>>().join(",")
+    }
+
+    /// Comma separated, as a profiler takes them.
+    pub(crate) fn process_ids(&self) -> String {
+        self.groups.iter().map(|group| group.0.id().to_string()).collect::<Vec<_>>().join(",")
+    }
+
+    pub(crate) fn sum(&self, figure: fn(Process) -> f64) -> f64 {
+        self.groups.iter().map(ProcessGroup::process).map(figure).sum()
+    }
+
+    pub(crate) fn disk_bytes(&self) -> u64 {
+        allocated_bytes(&self.dir)
     }
 
     /// Whether Kafka, which deletes in the background, still has a directory for a topic with this prefix.
@@ -82,17 +102,20 @@ impl Deployment {
     pub(crate) fn kill(&self, node: usize) {
         self.groups[node].kill();
     }
-
-    pub(crate) async fn count_syncs(&self) -> Result<SyncCounter> {
-        let ids: Vec<String> = self.processes().map(|process| process.0.to_string()).collect();
-        SyncCounter::start(&ids.join(","), self.dir.join("syncs")).await
-    }
 }
 
 impl Drop for Deployment {
     fn drop(&mut self) {
         self.groups.clear();
         removal::remove(&self.dir);
+    }
+}
+
+/// Ignores the files that are deleted meanwhile.
+fn allocated_bytes(path: &Path) -> u64 {
+    match path.read_dir() {
+        Ok(entries) => entries.flatten().map(|entry| allocated_bytes(&entry.path())).sum(),
+        Err(_) => path.metadata().map_or(0, |file| file.blocks() * 512),
     }
 }
 
@@ -110,7 +133,9 @@ pub(crate) fn jit_seconds(process: Process) -> f64 {
 /// A free port below the ephemeral range, where no outgoing connection takes it while a JVM starts.
 fn port() -> Result<u16> {
     static NEXT: AtomicU16 = AtomicU16::new(0);
-    let mut candidates = (0..1000).map(|_| 11_000 + NEXT.fetch_add(1, Ordering::Relaxed) % 4096);
+    // Keeps concurrent runs apart.
+    let first = 11_000 + (std::process::id() % 200) as u16 * 100;
+    let mut candidates = (0..1000).map(|_| first + NEXT.fetch_add(1, Ordering::Relaxed) % 1000);
     candidates.find(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok()).context("no port is free")
 }
 

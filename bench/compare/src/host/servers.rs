@@ -6,7 +6,8 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use crate::workload::{Arm, System};
+use super::Ports;
+use crate::workload::Arm;
 
 /// The options of Kafka's `kafka-server-start.sh`, without JMX and the GC log.
 const KAFKA_JVM: &str = "-Xms1G -Xmx1G -XX:+UseG1GC -XX:MaxGCPauseMillis=20 \
@@ -25,47 +26,44 @@ fn command(program: impl AsRef<Path>, arguments: &str) -> Command {
 }
 
 /// Lists the nodes' peer addresses, each after `prefix(node)`.
-fn peers(ports: &[[u16; 3]], prefix: impl Fn(usize) -> String) -> String {
+fn peers(ports: &[Ports], prefix: impl Fn(usize) -> String) -> String {
     let peers =
-        ports.iter().enumerate().map(|(node, ports)| format!("{}127.0.0.1:{}", prefix(node), ports[1]));
+        ports.iter().enumerate().map(|(node, ports)| format!("{}127.0.0.1:{}", prefix(node), ports.peer));
     peers.collect::<Vec<_>>().join(",")
 }
 
 impl Programs {
-    pub(crate) fn driver(&self, system: System) -> Result<Command> {
-        Ok(match system {
-            System::Malachi => command(std::env::current_exe()?, "--driver"),
-            System::Kafka => self.java("off", "-Xms1G -Xmx1G -XX:+UseParallelGC Driver"),
-            System::Nats => Command::new(self.tools.join("go-driver")),
-        })
+    pub(crate) fn java_driver(&self) -> Command {
+        self.java("off", "-Xms2G -Xmx2G -XX:+UseParallelGC Driver")
     }
 
-    /// The server's version, unless the driver reports it.
-    pub(crate) fn version(&self, system: System) -> Option<String> {
-        let program = match system {
-            System::Kafka => return None,
-            System::Malachi => self.malachi.clone(),
-            System::Nats => self.tools.join("nats-server"),
+    /// The binary's version and checksum, and the commit of the working directory.
+    pub(crate) fn malachi_build(&self) -> String {
+        let output = |command: &mut Command| match command.output() {
+            Ok(output) if output.status.success() => {
+                String::from_utf8_lossy(&output.stdout).trim().replace('\n', " ")
+            }
+            _ => "unknown".to_owned(),
         };
-        let text = String::from_utf8(command(program, "--version").output().ok()?.stdout).ok()?;
-        text.split([' ', '\n']).find(|word| word.contains('.')).map(str::to_owned)
+        format!(
+            "{}, SHA-256 `{:.12}`, checkout `{}`",
+            output(&mut command(&self.malachi, "-V")),
+            output(Command::new("sha256sum").arg(&self.malachi)),
+            output(&mut command("git", "describe --always --dirty --exclude=*")),
+        )
     }
 
     /// Prepares a node's directory. Returns the node's command.
-    pub(super) fn server(&self, arm: Arm, ports: &[[u16; 3]], node: usize, dir: &Path) -> Result<Command> {
+    pub(super) fn server(&self, arm: Arm, ports: &[Ports], node: usize, dir: &Path) -> Result<Command> {
         fs::create_dir_all(dir)?;
-        let mut command = match arm.system() {
-            System::Malachi => self.malachi(arm, ports, node, dir)?,
-            System::Kafka => self.kafka(ports, node, dir)?,
-            System::Nats => self.nats(arm, ports, node, dir)?,
-        };
+        let mut command =
+            if arm.is_kafka() { self.kafka(ports, node, dir)? } else { self.malachi(ports, node, dir) };
         command.current_dir(dir);
         Ok(command)
     }
 
-    fn malachi(&self, arm: Arm, ports: &[[u16; 3]], node: usize, dir: &Path) -> Result<Command> {
-        let [client, peer, metrics] = ports[node];
-        let (native, kafka) = if arm == Arm::MalachiKafka { (super::port()?, client) } else { (client, 0) };
+    fn malachi(&self, ports: &[Ports], node: usize, dir: &Path) -> Command {
+        let Ports { kafka, native, peer, metrics } = ports[node];
         let mut command = command(&self.malachi, "server");
         command
             .env("MALACHI_CONFIG_ENV", "dev")
@@ -74,19 +72,17 @@ impl Programs {
             .env("MALACHI_CONSOLE_ENABLED", "false")
             .env("MALACHI_DASHBOARD_PORT", metrics.to_string())
             .env("MALACHI_LOG_DATA_DIR", dir.join("log"))
-            .env("MALACHI_RA_DATA_DIR", dir.join("raft"))
+            .env("MALACHI_RAFT_DATA_DIR", dir.join("raft"))
             .env("MALACHI_AUTO_SPLIT", "false")
             .env("MALACHI_MAX_CONN_PER_IP", "5000")
-            .env("MALACHI_AUTH_RATE_LIMIT", "100000");
-        if ports.len() > 1 {
-            command
-                .env("MALACHI_NODE_NAME", format!("n{node}"))
-                .env("MALACHI_LOG_NODES", peers(ports, |node| format!("n{node}@")))
-                .env("MALACHI_CLUSTER_SECRET", "secret of the benchmark cluster")
-                .env("MALACHI_PEER_PORT", peer.to_string())
-                .env("MALACHI_PEER_ADDRESS", format!("127.0.0.1:{peer}"));
-        }
-        Ok(command)
+            .env("MALACHI_AUTH_RATE_LIMIT", "100000")
+            .env("MALACHI_RETENTION_INTERVAL_MS", "1000")
+            .env("MALACHI_NODE_NAME", format!("n{node}"))
+            .env("MALACHI_LOG_NODES", peers(ports, |node| format!("n{node}@")))
+            .env("MALACHI_CLUSTER_SECRET", "secret of the benchmark cluster")
+            .env("MALACHI_PEER_PORT", peer.to_string())
+            .env("MALACHI_PEER_ADDRESS", format!("127.0.0.1:{peer}"));
+        command
     }
 
     fn java(&self, log_level: &str, arguments: &str) -> Command {
@@ -98,8 +94,8 @@ impl Programs {
         command
     }
 
-    fn kafka(&self, ports: &[[u16; 3]], node: usize, dir: &Path) -> Result<Command> {
-        let [client, peer, _] = ports[node];
+    fn kafka(&self, ports: &[Ports], node: usize, dir: &Path) -> Result<Command> {
+        let Ports { kafka: client, peer, .. } = ports[node];
         let (voters, majority) = (peers(ports, |node| format!("{node}@")), ports.len() / 2 + 1);
         let nodes = ports.len();
         let settings = format!(
@@ -114,6 +110,9 @@ impl Programs {
             transaction.state.log.replication.factor={nodes}
             transaction.state.log.num.partitions={nodes}
             add.partitions.to.txn.retry.backoff.ms=1
+            offsets.topic.num.partitions={nodes}
+            num.replica.fetchers=2
+            log.retention.check.interval.ms=1000
             auto.create.topics.enable=false
             socket.send.buffer.bytes=-1
             socket.receive.buffer.bytes=-1
@@ -127,20 +126,5 @@ impl Programs {
         let output = self.java("warn", format).current_dir(dir).output()?;
         ensure!(output.status.success(), "cannot format: {}", String::from_utf8_lossy(&output.stderr));
         Ok(self.java("warn", &format!("{KAFKA_JVM} kafka.Kafka settings")))
-    }
-
-    fn nats(&self, arm: Arm, ports: &[[u16; 3]], node: usize, dir: &Path) -> Result<Command> {
-        let [client, peer, _] = ports[node];
-        let sync = if arm.fsyncs() { ", sync_interval: always" } else { "" };
-        let mut settings = format!(
-            "server_name: n{node}\nlisten: 127.0.0.1:{client}\njetstream {{ store_dir: data{sync} }}\n"
-        );
-        if ports.len() > 1 {
-            let routes = peers(ports, |_| "nats://".into());
-            settings +=
-                &format!("cluster {{ name: compare, listen: \"127.0.0.1:{peer}\", routes: [{routes}] }}\n");
-        }
-        fs::write(dir.join("settings"), settings)?;
-        Ok(command(self.tools.join("nats-server"), "-c settings"))
     }
 }

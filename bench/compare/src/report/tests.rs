@@ -2,62 +2,83 @@ use load::baseline::Measurement;
 use load::{Machine, Summary};
 
 use super::*;
-use crate::results::Entry;
+use crate::results::Effort;
 
-/// The page for small records on three nodes. A rate of 0 stands for a failed round.
-fn page(rates: &[(Arm, usize, f64)]) -> String {
-    let entry = |&(arm, round, rate): &(Arm, usize, f64)| {
-        let figures = [(Metric::RecordsPerSecond, rate), (Metric::P99Ms, 1000.0 / rate)].into();
-        let figures = if rate > 0.0 { Ok(figures) } else { Err("1 missing".to_owned()) };
-        Entry { cell: Cell::Small, nodes: 3, arm, round, figures }
-    };
-    let dir = tempfile::tempdir().unwrap();
-    let results = Results {
-        machine: Machine::detect(dir.path()),
-        disk: [Measurement { per_second: 1.0, latency: Summary::default() }; 2],
-        versions: [].into(),
-        seconds: 1.0,
-        jvm_warm_up_seconds: 1.0,
-        entries: rates.iter().map(entry).collect(),
-    };
-    write(&results, dir.path()).unwrap();
-    fs::read_to_string(dir.path().join("performance/comparison.md")).unwrap()
+/// Every figure is better the higher `rate` is. A rate of 0 stands for a failure.
+fn entry(cell: Cell, arm: Arm, rate: f64) -> Entry {
+    let figures =
+        columns(cell).iter().map(|&metric| (metric, if metric.is_rate() { rate } else { 1e3 / rate }));
+    let outcome = Outcome { figures: figures.collect(), rates: vec![80, 80, 40, 0] };
+    let outcome = if rate > 0.0 { Ok(outcome) } else { Err("1 missing".to_owned()) };
+    Entry {
+        cell,
+        arm,
+        build: "a build".into(),
+        finished_unix_seconds: 0,
+        effort: Effort::full(cell),
+        outcome,
+    }
+}
+
+fn results(entries: impl Iterator<Item = Entry>) -> Results {
+    let disk = [Measurement { per_second: 1.0, latency: Summary::default() }; 2];
+    Results { machine: Machine::detect(Path::new(".")), disk, entries: entries.collect() }
+}
+
+fn small(rates: &[(Arm, f64)]) -> Results {
+    results(rates.iter().map(|&(arm, rate)| entry(Cell::Small, arm, rate)))
 }
 
 #[track_caller]
-fn assert_has(page: &str, expected: &str) {
+fn assert_has(results: &Results, expected: &str) {
+    let page = page(results);
     assert!(page.contains(expected), "{expected}\nis not in\n{page}");
 }
 
 #[test]
 fn targets_and_losses_follow_the_direction_of_each_metric() {
-    let page = page(&[(Arm::Malachi, 0, 400.0), (Arm::KafkaFsync, 0, 200.0), (Arm::Kafka, 0, 500.0)]);
-    assert_has(&page, "| Kafka, fsync | Small records | records/s | ≥ 2 | met: 2.00");
-    assert_has(&page, "| Kafka, fsync | Small records | p99, ms | ≤ 1 | met: 0.50");
-    assert_has(&page, "| Kafka, no fsync | Small records | records/s | ≥ 1 | **missed**: 0.80");
-    assert_has(&page, "| NATS, fsync | Small records | records/s | ≥ 2 | not run |");
-    assert_has(&page, "| Small records | 3 | records/s |  | Kafka 0.80 |");
-    assert_has(&page, "| Small records | 3 | p99, ms |  | Kafka 1.25 |");
-    assert_has(&page, "mean little");
+    let results = small(&[(Arm::Kafka, 500.0), (Arm::KafkaFsync, 200.0), (Arm::Malachi, 400.0)]);
+    assert_has(&results, "| Small records | met: 2.00 | met: 0.50 | **missed**: 0.80 | **missed**: 1.25 |");
+    assert_has(&results, "| Small records, native | not run |");
+    assert_has(&results, "- Small records: rate, p99, end-to-end, CPU, device, memory\n");
+    assert_has(&results, "| Malachi | **400** | **2.50** |");
+    assert_has(&results, "| ██▄▁ |");
+    assert_has(&results, "Only 3 of");
+    assert_has(&small(&[(Arm::Kafka, 300.0), (Arm::Malachi, 400.0)]), "None among");
 }
 
 #[test]
-fn the_kafka_client_has_its_own_targets() {
-    let page = page(&[(Arm::Malachi, 0, 400.0), (Arm::MalachiKafka, 0, 280.0), (Arm::KafkaFsync, 0, 200.0)]);
-    assert_has(&page, "| Kafka, fsync | Small records | records/s | ≥ 1.5 | **missed**: 1.40");
+fn a_failure_meets_no_target_counts_as_a_loss_and_is_repeated() {
+    let results = small(&[(Arm::Kafka, 100.0), (Arm::Malachi, 0.0)]);
+    assert_has(&results, "| Small records | failed | failed | failed |");
+    assert_has(&results, "- Small records: rate");
+    assert_has(&results, "Small records (Malachi): `1 missing`");
+    let is_saved = |arm| results.has(Cell::Small, arm, Effort::full(Cell::Small));
+    assert_eq!([Arm::Kafka, Arm::Malachi, Arm::Native].map(is_saved), [true, false, false]);
 }
 
 #[test]
-fn ratios_pair_equal_rounds() {
-    let page = page(&[(Arm::Malachi, 0, 100.0), (Arm::Malachi, 1, 600.0), (Arm::Kafka, 1, 200.0)]);
-    assert_has(&page, "met: 3.00 (3.00 to 3.00)");
+fn a_shortened_run_is_marked_and_a_full_run_repeats_it() {
+    let (mut results, full) =
+        (small(&[(Arm::Kafka, 100.0), (Arm::Malachi, 200.0)]), Effort::full(Cell::Small));
+    assert!(!page(&results).contains('†'));
+    for effort in [
+        Effort { seconds: 10, ..full },
+        Effort { warm_up_seconds: 0, ..full },
+        Effort { retention: false, ..full },
+    ] {
+        results.entries[0].effort = effort;
+        assert_has(&results, "met: 2.00†");
+        assert!(charts::overview(&results).to_string().contains("Kafka†"));
+        assert_eq!([effort, full].map(|wanted| results.has(Cell::Small, Arm::Kafka, wanted)), [true, false]);
+    }
 }
 
 #[test]
-fn a_failed_round_meets_no_target_and_counts_as_a_loss() {
-    let page = page(&[(Arm::Malachi, 0, 900.0), (Arm::Malachi, 1, 0.0), (Arm::Kafka, 0, 100.0)]);
-    assert_has(&page, "| records/s | ≥ 1 | Malachi failed |");
-    assert_has(&page, "| records/s |  | Kafka (Malachi failed) |");
-    assert_has(&page, "| Malachi | failed | failed |");
-    assert_has(&page, "Malachi: round 2 failed with `1 missing`");
+fn the_page_stays_short_even_if_every_cell_is_lost() {
+    let lost = |&cell: &Cell| {
+        cell.arms().iter().map(move |&arm| entry(cell, arm, if arm.is_kafka() { 2.0 } else { 1.0 }))
+    };
+    let words = page(&results(Cell::value_variants().iter().flat_map(lost))).split_whitespace().count();
+    assert!(words <= 3150, "{words} words");
 }

@@ -53,19 +53,6 @@ impl Index {
             && self.blocks.iter().all(|block| block.start < block.end && block.span.len > 0)
     }
 
-    /// The number of the block that holds `offset`. `None` in a gap, and outside the index.
-    #[must_use]
-    pub fn block_at(&self, offset: Offset) -> Option<usize> {
-        let at = self.blocks.partition_point(|block| block.end <= offset);
-        (self.blocks.get(at)?.start <= offset).then_some(at)
-    }
-
-    /// The number of the block with the first batch that was appended at or after `time`.
-    #[must_use]
-    pub fn block_at_time(&self, time: WallTime) -> Option<usize> {
-        self.blocks.iter().position(|block| block.last_append >= time)
-    }
-
     /// The offsets that no block holds.
     pub fn gaps(&self) -> impl Iterator<Item = Range<Offset>> {
         crate::gaps(self.start..self.end, self.blocks.iter().map(|block| block.start..block.end))

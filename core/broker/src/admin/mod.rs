@@ -212,8 +212,11 @@ impl Admin {
     pub(crate) fn on_report_barrier(&mut self, deps: &mut Deps<'_>, scope: Scope, confirmed: bool) {
         for (id, (session, request), is_fresh) in self.reports.on_barrier(deps.ctx, scope, confirmed) {
             let checked = requirements::check_after_wait(deps.ctx, &session, &request);
+            // During the wait, this node may have applied a deletion but not the creation after it.
+            // Some handlers would send their own reply.
+            let is_gone = requirements::reported_metadata(&deps.ctx.meta, &request).is_none();
+            let checked = checked.and(if is_gone && !is_fresh { Err(Reason::NoSuchTopic) } else { Ok(()) });
             let outcome = match checked.and_then(|()| self.dispatch(deps, id, &session, request)) {
-                // During the wait, this node may have applied a deletion but not the creation after it.
                 Err(Reason::NoSuchTopic) if !is_fresh => Err(Reason::Unavailable),
                 outcome => outcome,
             };

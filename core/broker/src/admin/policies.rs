@@ -194,12 +194,16 @@ fn effective_policy(ctx: &Context, topic: &Topic) -> TopicPolicy {
         min_domains: count(&placement.min_domains, config.placement.min_domains.map(|min| min.count)),
         max_skew: count(&placement.max_skew, None),
         strict_domains: switch(&placement.strict_domains, config.placement.is_strict()),
-        tier: switch(&policy.tiering.enabled, true),
-        local_age_ms_max: effective(
+        tier: match is_undefined {
+            true => EffectiveSetting { value: Some(false), source: SettingSource::Undefined },
+            false => switch(&policy.tiering.enabled, true),
+        },
+        local_age_ms_max: limit(
             &policy.tiering.local_age_ms_max,
             Some(config.tier.local_age_max.as_millis() as u64),
+            None,
         ),
-        local_bytes_max: effective(&policy.tiering.local_bytes_max, None),
+        local_bytes_max: limit(&policy.tiering.local_bytes_max, None, None),
         warnings,
         overridden: Vec::new(),
     };

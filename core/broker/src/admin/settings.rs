@@ -25,6 +25,8 @@ use crate::runtime::tags::admin::TopicChange;
 
 /// A preview includes the records that would expire before an operator could undo the change.
 const PREVIEW_AHEAD_MIN: Duration = Duration::from_secs(60);
+/// A restore names its uploads with the round that is this far ahead.
+const RESTORE_HORIZON_MS: u128 = 7 * 24 * 3600 * 1000;
 
 /// What a request creates its topic with.
 pub(super) fn initial(request: &wire::Request) -> Result<Setup, Reason> {
@@ -88,7 +90,15 @@ pub(super) fn row_of(meta: &Catalog, name: &Str) -> Result<(TopicId, Topic), Rea
 /// An `auto.*` policy is replaced in the same entry, or it would override the change and later overwrite it.
 fn alteration(ctx: &Context, row: &Topic, changes: &SettingChanges) -> Result<Alteration, Reason> {
     ctx.require_version(Version::V3)?;
-    Ok(Alteration { changes: parse(changes)?, ..Alteration::adopting(ctx.meta.cluster(), row) })
+    let changes = parse(changes)?;
+    // A round that no object can have yet would give up all future ones.
+    let round =
+        changes.get(topic_settings::REMOTE_ACCEPT_LOSS).and_then(|it| it.as_ref()?.parse::<u128>().ok());
+    let ahead = RESTORE_HORIZON_MS.div_ceil(ctx.rt.config.tier.backup_interval.as_millis().max(1));
+    if round.is_some_and(|round| round > u128::from(ctx.meta.cluster().tier().next_round()) + ahead) {
+        return Err(Reason::InvalidTopicSetting);
+    }
+    Ok(Alteration { changes, ..Alteration::adopting(ctx.meta.cluster(), row) })
 }
 
 pub(super) fn parse(changes: &SettingChanges) -> Result<BTreeMap<String, Option<String>>, Reason> {

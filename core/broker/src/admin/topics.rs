@@ -143,7 +143,11 @@ pub(super) fn seal(ctx: &mut Context, id: RequestId, topic: &Str) -> Outcome {
 pub(super) fn delete(ctx: &mut Context, id: RequestId, topic: &Str, deletion: Deletion) -> Outcome {
     let topic = resolve_topic(&ctx.meta, topic)?;
     let can_mark = ctx.meta.cluster().version() >= Version::V3;
-    let command = if can_mark { Command::BeginDeletion { topic } } else { Command::SealTopic { topic } };
+    let command = if can_mark {
+        Command::BeginDeletion { topic, purges: deletion.purges }
+    } else {
+        Command::SealTopic { topic }
+    };
     let closure = if can_mark { Closure::Delete(deletion) } else { Closure::DeleteSealed(deletion) };
     propose(ctx, id, &command, TopicChange::Close(topic, closure))
 }

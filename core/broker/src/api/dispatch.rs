@@ -64,17 +64,7 @@ impl Dispatch {
         use wire::Request as Wire;
         Ok(Self::Core(match request {
             Wire::Produce(wire::request::Produce { topic, records, count }) => {
-                let (compression, crc) = (Compression::None, checksum(&records));
-                Request::Produce(Produce {
-                    topic,
-                    records,
-                    compression,
-                    count,
-                    crc,
-                    sequence: None,
-                    partitioned: None,
-                    wants_ids: false,
-                })
+                Request::Produce(Produce::new(topic, records, count))
             }
             Wire::ProduceBatch(batch) => verify_batch(batch, None)?,
             Wire::ProduceIdempotent(produce) => verify_batch(produce.batch, Some(produce.sequence))?,
@@ -129,6 +119,13 @@ impl Dispatch {
 }
 
 impl Produce {
+    /// An uncompressed request without a producer sequence. Computes the checksum.
+    #[must_use]
+    pub fn new(topic: Option<Bytes>, records: Bytes, count: u32) -> Self {
+        let (compression, crc) = (Compression::None, checksum(&records));
+        Self { topic, records, compression, count, crc, sequence: None, partitioned: None, wants_ids: false }
+    }
+
     /// The declared size of the records once they are decompressed. A compressed batch must also fit an
     /// uncompressed request, because clients without compression support receive it decompressed.
     pub fn uncompressed_len(&self, frame_bytes_max: usize) -> Result<usize, Reason> {

@@ -96,7 +96,7 @@ pub enum TierLog {
     Recalled {
         segment: SegmentId,
     },
-    /// A recall rebuilds no more replicas while a node is above `eviction_percent` or its byte limit.
+    /// A recall rebuilds no segment that could take a node above `eviction_percent` or its byte limit.
     RecallPaused,
     /// A segment's object is missing or corrupt. With `has_replicas`, it is uploaded again.
     Damaged {
@@ -159,6 +159,8 @@ pub struct TierStats {
     pub requests: [RequestStats; 4],
     /// The uploads that were due at the last scan of the vnodes that this node leads.
     pub backlog_bytes: u64,
+    /// The live topics of those vnodes whose tiering was off.
+    pub untiered_topics: u64,
     pub uploaded_segments: u64,
     pub evicted_segments: u64,
     /// How often a read or scrub found an object missing or corrupt.

@@ -136,8 +136,8 @@ impl KafkaGroups {
             // The connection's next commit may have passed this one meanwhile.
             GroupOp::Commit { .. } if is_permitted && has_fresh_grants => Err(GroupError::Unavailable),
             GroupOp::Commit { mut by, topic, offsets } => {
-                if let Some(group) = self.consumers(name) {
-                    group.update_epoch(&mut by, &topic, offsets.keys().copied());
+                if let Some(group) = self.consumers(name).filter(|_| is_permitted) {
+                    by.generation = group.epoch_of_commit(&by, &topic, offsets.keys().copied())?;
                 }
                 self.commit_offsets(ctx, id, session, (name, &by), (&topic, offsets))
             }

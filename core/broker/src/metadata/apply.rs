@@ -402,7 +402,7 @@ fn event_for(command: &Bytes, audience: Option<Audience>, reply: &Reply) -> Opti
             InternalEvent::TopicCreated(export.topic().1.name.as_str().to_owned().into())
         }
         Command::SealTopic { topic } => InternalEvent::TopicSealed(topic),
-        Command::BeginDeletion { topic } => InternalEvent::TopicDeleting(topic),
+        Command::BeginDeletion { topic, .. } => InternalEvent::TopicDeleting(topic),
         Command::DeleteTopic { topic } | Command::Trash { topic, step: TrashStep::Purge { .. } } => {
             InternalEvent::TopicDeleted { topic, name: name(), segments: removed }
         }

@@ -27,7 +27,7 @@ use super::leader_calls::LeaderCalls;
 use super::origin::Origin;
 use super::raft_groups::{Env, incarnation_of};
 use super::redirect::{
-    is_in_transit, is_misrouted, misrouted_command, name_of, topic_of, writable_vnode_for_command,
+    is_in_transit, is_misrouted, misrouted_command, name_of, writable_vnode_for_command,
     writable_vnode_for_topic,
 };
 use super::skipped_proposals::{Outcome, infer_result};
@@ -104,7 +104,7 @@ impl Proposals {
     /// Proposes to the vnode of the command's topic, and follows the topic if it migrates. An unknown topic
     /// goes to the first vnode, since any vnode will refuse it.
     pub(crate) fn propose(&mut self, env: &mut Env<'_>, command: &Command, tag: impl Into<tags::Proposal>) {
-        let topic = topic_of(command);
+        let topic = command.topic();
         if topic.is_some_and(|topic| is_in_transit(env.meta, topic)) {
             self.redirect(env.rt, command.clone(), tag.into(), None);
         } else {
@@ -142,7 +142,7 @@ impl Proposals {
         tag: impl Into<tags::Proposal>,
     ) {
         let by_name = name_of(command).map(|name| env.meta.vnode_for_name(&name));
-        let vnode = by_name.or_else(|| env.meta.owner_of(topic_of(command)?));
+        let vnode = by_name.or_else(|| env.meta.owner_of(command.topic()?));
         match vnode.and_then(|vnode| Some((vnode, env.raft.leader_term(vnode)?))) {
             Some((vnode, term)) => {
                 self.submit(env, vnode, Some(term), &command.encode(), Pending::Pinned(tag.into()))

@@ -18,7 +18,7 @@ pub(super) fn misrouted_command(
     refusal: Refusal,
 ) -> Option<Command> {
     let command = Command::read(command)?;
-    is_misrouted(meta, group, topic_of(&command), refusal).then_some(command)
+    is_misrouted(meta, group, command.topic(), refusal).then_some(command)
 }
 
 /// A "no such topic" refusal also counts, if the topic is known to have migrated away from `group`.
@@ -40,7 +40,7 @@ pub(super) fn is_in_transit(meta: &Catalog, topic: TopicId) -> bool {
 pub(super) fn writable_vnode_for_command(meta: &Catalog, command: &Command) -> Option<VnodeId> {
     match name_of(command) {
         Some(name) => Some(meta.vnode_for_name(&name)).filter(|owner| accepts_name(meta, *owner, &name)),
-        None => writable_vnode_for_topic(meta, topic_of(command)?),
+        None => writable_vnode_for_topic(meta, command.topic()?),
     }
 }
 
@@ -56,62 +56,6 @@ pub(super) fn writable_vnode_for_topic(meta: &Catalog, topic: TopicId) -> Option
 fn accepts_name(meta: &Catalog, vnode: VnodeId, name: &TopicName) -> bool {
     let state: &Vnode = meta.vnode_state(vnode);
     state.ownership() == Ownership::All || meta.covers(vnode, token_of(name))
-}
-
-/// The id of the one topic that `command` targets, if it has one.
-pub(super) fn topic_of(command: &Command) -> Option<TopicId> {
-    match command {
-        Command::OpenLedger { range } => Some(range.topic),
-        Command::AttachRemote(it) => Some(it.range.topic),
-        Command::AdvanceLedger(it) => Some(it.range.topic),
-        Command::SealTopic { topic }
-        | Command::BeginDeletion { topic }
-        | Command::DeleteTopic { topic }
-        | Command::Trash { topic, .. }
-        | Command::RemoveRanges { topic, .. }
-        | Command::TrimRanges { topic, .. }
-        | Command::BeginReplay { topic, .. }
-        | Command::AlterTopic { topic, .. }
-        | Command::PinTopic { topic, .. }
-        | Command::UnpinTopic { topic }
-        | Command::FinishImport { topic }
-        | Command::AddPartitions { topic, .. }
-        | Command::BindTopicPolicy { topic, .. } => Some(*topic),
-        Command::SplitRange { range }
-        | Command::MergeRanges { a: range, .. }
-        | Command::SplitByLoad { range }
-        | Command::ForceSplit { range }
-        | Command::Compact { range, .. }
-        | Command::EvictSegments { range, .. }
-        | Command::MergeByLoad { a: range, .. } => Some(range.topic),
-        Command::RegisterSegment(register) => Some(register.segment.range.topic),
-        Command::PrepareSegment(prepare) => Some(prepare.segment.range.topic),
-        Command::SummarizeSegment { segment, .. } => Some(segment.range.topic),
-        Command::SealSegment(seal) => Some(seal.segment.range.topic),
-        Command::SetSegmentReplicas(set) => Some(set.segment.range.topic),
-        Command::DeleteSegment { segment } | Command::ExpireSegment { segment, .. } => {
-            Some(segment.range.topic)
-        }
-        Command::ResetGroup(to) => Some(to.topic),
-        Command::SkipRecord(skip) => Some(skip.topic),
-        Command::StoreGroup(store) => Some(store.topic),
-        Command::ExpireGroup(expire) => Some(expire.topic),
-        Command::CreateTopic(_)
-        | Command::CreateTopicWith { .. }
-        | Command::BeginImport { .. }
-        | Command::PoliciesChanged
-        | Command::BeginRound { .. }
-        | Command::OpenCoordinator(_)
-        | Command::CommitPositions { .. }
-        | Command::CommitWithEpochs { .. }
-        | Command::BeginMigration(_)
-        | Command::EndMigration(_)
-        | Command::ExtractTopic(_)
-        | Command::RestoreTopic(_)
-        | Command::InsertTopic { .. }
-        | Command::SetOwnership(_)
-        | Command::Upgrade { .. } => None,
-    }
 }
 
 /// The name of the topic that `command` creates, if any.

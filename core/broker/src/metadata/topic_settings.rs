@@ -31,24 +31,27 @@ pub(crate) fn effective(config: &Config, cluster: &Cluster, topic: Option<&Topic
         topic.map_or_else(|| policy_bounds(defaults, policy), |topic| bounds(defaults, cluster, topic));
     let replicas =
         settings.under(policy).placement.replicas.or(None).map_or(config.segment_replicas, usize::from);
-    let (tiering, has_location) = (settings.tiering(policy), cluster.tier().location.is_some());
+    let tiering = topic.map_or_else(|| settings.tiering(policy), |topic| cluster.tiering_of(topic));
+    let (has_location, is_undefined) = (cluster.tier().location.is_some(), matches!(bound, Some(None)));
     let describe = |definition: &'static Definition| {
         let own = settings.get(definition.name).map(str::to_owned);
         let is_own = own.is_some();
         let limit = |limit: Option<u64>, of_policy: &Setting<u64>| {
-            let is_overridden = matches!(bound, Some(None)) || limit.is_some() || *of_policy == Setting::Off;
+            let is_overridden = is_undefined || limit.is_some() || *of_policy == Setting::Off;
             let text = || limit.map_or(OFF.to_owned(), |limit| limit.min(i64::MAX as u64).to_string());
             Some(own.clone().filter(|_| !is_overridden).unwrap_or_else(text))
         };
-        let is_overridden =
-            |of_policy: &Setting<u64>| has_location && (!is_own || *of_policy != Setting::Inherit);
+        let is_overridden = |of_policy: &Setting<u64>| {
+            has_location && (!is_own || is_undefined || *of_policy != Setting::Inherit)
+        };
         let value = match definition.name {
             RETENTION_MS => limit(limits.age_max, &policy.age_ms_max),
             RETENTION_BYTES => limit(limits.bytes_max, &policy.bytes_max),
             RETENTION_TOPIC_BYTES => limit(limits.budgets.topic, &policy.topic_bytes_max),
             REPLICAS => Some(replicas.to_string()),
             Settings::REMOTE_STORAGE
-                if has_location && (!is_own || policy.tiering.enabled != Setting::Inherit) =>
+                if has_location
+                    && (!is_own || is_undefined || policy.tiering.enabled != Setting::Inherit) =>
             {
                 Some(tiering.is_enabled().to_string())
             }

@@ -166,9 +166,9 @@ impl Node {
         stats::topic_stats(self, first, max)
     }
 
-    /// The name, applied index and state hash of each Raft group that it holds in full. Equal indexes must
+    /// The name, applied index, state hash and size of each Raft group that it holds in full. Equal indexes must
     /// have equal hashes on all nodes. The iterator does the hashing, so consume it off the core thread.
-    pub fn state_hashes(&self) -> impl Iterator<Item = (String, types::RaftIndex, u64)> + use<> {
+    pub fn state_hashes(&self) -> impl Iterator<Item = (String, types::RaftIndex, u64, usize)> + use<> {
         stats::state_hashes(&self.ctx.meta)
     }
 

@@ -51,12 +51,13 @@ pub(super) fn topic_stats(node: &Node, first: TopicId, max: usize) -> (Vec<Topic
     (stats.collect(), ids.get(max).copied())
 }
 
-pub(super) fn state_hashes(meta: &Catalog) -> impl Iterator<Item = (String, RaftIndex, u64)> + use<> {
+pub(super) fn state_hashes(meta: &Catalog) -> impl Iterator<Item = (String, RaftIndex, u64, usize)> + use<> {
     let cluster = meta.cluster();
     let vnodes = cluster.topology().into_iter().flat_map(|ring| ring.placements.keys());
     let vnodes = vnodes.map(|id| (id, meta.vnode_state(*id))).filter(|(_, state)| !state.is_partial());
     Vec::from_iter(vnodes.map(|(id, state)| (*id, state.clone())))
         .into_iter()
-        .map(|(id, state)| (format!("vnode {id}"), state.applied(), state.state_hash()))
-        .chain([("cluster".to_owned(), cluster.applied(), cluster.state_hash())])
+        .map(|(id, state)| (format!("vnode {id}"), state.applied(), state.encode_snapshot()))
+        .chain([("cluster".to_owned(), cluster.applied(), cluster.encode_snapshot())])
+        .map(|(name, applied, state)| (name, applied, metadata::machine::digest(&state), state.len()))
 }

@@ -55,6 +55,10 @@ pub(super) struct EndWaiter {
 }
 
 impl EndWaiter {
+    pub(super) fn new(tag: ReadTag, topic: TopicId) -> Self {
+        Self { tag, topic, is_read: false, attempts: 0 }
+    }
+
     pub(super) fn read(tag: ReadTag, topic: TopicId) -> Self {
         Self { tag, topic, is_read: true, attempts: 0 }
     }
@@ -107,10 +111,10 @@ impl Reader {
                 self.ranges.watermarks.query_watermark(ctx, range);
             }
         }
-        self.await_end_barrier(ctx, EndWaiter { tag, topic, is_read: false, attempts: 0 });
+        self.await_end_barrier(ctx, EndWaiter::new(tag, topic));
     }
 
-    fn await_end_barrier(&mut self, ctx: &mut Context, waiter: EndWaiter) {
+    pub(super) fn await_end_barrier(&mut self, ctx: &mut Context, waiter: EndWaiter) {
         if let Err(error) = self.ranges.end_checks.start(ctx, waiter) {
             self.finish_end_check(ctx, waiter, Err(error));
         }
@@ -140,6 +144,9 @@ impl Reader {
     }
 
     fn finish_end_check(&mut self, ctx: &mut Context, waiter: EndWaiter, result: Result<(), ReadError>) {
+        if let Some(outcome) = self.searches.on_barrier(&ctx.meta, waiter.tag, result) {
+            return complete(ctx, waiter.tag, outcome);
+        }
         match waiter.is_read {
             true => self.ranges.answer(ctx, waiter.tag, Answer::Barrier { confirmed: result.is_ok() }),
             false => complete(ctx, waiter.tag, ReadOutcome::Confirmed(result)),

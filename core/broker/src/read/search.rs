@@ -16,13 +16,14 @@ use metadata::vnode::Segment;
 use storage::store;
 use types::{NodeId, Offset, RangeId, SegmentId, TopicId, WallTime};
 
-use super::end_check::WATERMARK_WAIT;
+use super::end_check::{EndWaiter, WATERMARK_WAIT};
 use super::high_watermark::locate::Location;
 use super::high_watermark::{WatermarkWaiter, Watermarks};
 use super::range_reader::remote::location_error;
 use super::{Reader, complete};
 use crate::api::action::LogEvent;
 use crate::context::Context;
+use crate::metadata::Catalog;
 use crate::probe::probe;
 use crate::replica::{LOCATION, is_data_corruption, storage_error};
 use crate::runtime::ReplicaResponse;
@@ -60,11 +61,26 @@ pub(super) struct Searches {
     waiting: BTreeMap<ReadTag, Search>,
     /// The searches that wait for a local high watermark to reach an offset.
     awaiting_fsync: BTreeMap<ReadTag, (RangeId, Offset)>,
+    /// The searches that wait for a read barrier, each with the row whose replicas seem lost, and its result.
+    confirming: BTreeMap<ReadTag, (SegmentId, Option<Segment>, Offset)>,
 }
 
 impl Searches {
     pub(super) fn topics(&self) -> impl Iterator<Item = TopicId> {
         self.waiting.values().map(|search| search.range.topic)
+    }
+
+    /// `None` if the barrier was not for a search. A changed row means that the records were evicted or moved.
+    pub(super) fn on_barrier(
+        &mut self,
+        meta: &Catalog,
+        tag: ReadTag,
+        result: Result<(), ReadError>,
+    ) -> Option<ReadOutcome> {
+        let (segment, row, next) = self.confirming.remove(&tag)?;
+        let is_lost = meta.segment(segment) == row.as_ref();
+        let found = is_lost.then_some(TimeOffset::At(next)).ok_or(ReadError::Unavailable);
+        Some(ReadOutcome::Searched(result.and(found)))
     }
 }
 
@@ -204,7 +220,12 @@ impl Reader {
             // This node may not have seen the swap yet.
             Err(_) if search.is_lost && is_swapping => Err(ReadError::Unavailable),
             // Stop before the lost segment, so that the reader learns of it.
-            Err(_) if search.is_lost => Ok(search.next),
+            Err(_) if search.is_lost => {
+                self.searches
+                    .confirming
+                    .insert(tag, (segment, ctx.meta.segment(segment).cloned(), search.next));
+                return self.await_end_barrier(ctx, EndWaiter::new(tag, segment.range.topic));
+            }
             // This is backpressure, not a storage failure.
             Err(store::Error::Overloaded) => Err(ReadError::Overloaded),
             Err(_) if search.tried.is_none() && node != ctx.rt.config.node => Err(ReadError::Unavailable),

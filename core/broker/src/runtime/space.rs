@@ -4,10 +4,10 @@
 //! This only names the cause of a failed write and shortens its wait. Every write is still attempted, so
 //! writes resume when space returns, and an outdated report blocks nothing.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use types::NodeId;
+use types::{NodeId, SegmentId};
 
 /// How long a write waits on a full cluster, where no failover can help it.
 const FULL_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -26,13 +26,35 @@ pub(crate) struct Space {
     pub(crate) was_cluster_full: bool,
     /// The driver's latest measurement.
     pub(crate) log_volume: Option<crate::api::event::VolumeSpace>,
-    /// No node was above its threshold for eviction when `tier` last asked.
-    pub(crate) has_room_for_recall: bool,
+    pub(crate) recall: RecallBudget,
 }
 
 impl Space {
     /// The limit on a write's wait, if the cluster is full.
     pub(crate) fn full_wait_max(&self) -> Option<Duration> {
         self.was_cluster_full.then_some(FULL_WAIT_MAX)
+    }
+}
+
+/// Keeps the recalls that this node leads within the room that `tier` last measured.
+#[derive(Debug, Default)]
+pub(crate) struct RecallBudget {
+    /// What the fullest node could take before its threshold for eviction.
+    pub(crate) room: u64,
+    /// The sizes of the segments that are being rebuilt.
+    pub(crate) running: BTreeMap<SegmentId, u64>,
+    /// The size of those that were rebuilt since the measurement began.
+    pub(crate) finished: u64,
+}
+
+impl RecallBudget {
+    /// Each of the `nodes` may lead a recall, so each stops after its share of the room.
+    pub(crate) fn allows(&self, bytes: u64, nodes: usize) -> bool {
+        let taken = self.running.values().copied().fold(self.finished, u64::saturating_add);
+        taken.saturating_add(bytes) <= self.room && taken.saturating_mul(nodes as u64) <= self.room
+    }
+
+    pub(crate) fn on_repair_ended(&mut self, segment: SegmentId) {
+        self.finished = self.finished.saturating_add(self.running.remove(&segment).unwrap_or(0));
     }
 }

@@ -93,6 +93,18 @@ fn hot_range_is_split_and_merged_again_when_idle() {
 }
 
 #[test]
+fn waves_of_load_add_no_ranges_to_a_compacted_topic() {
+    let (mut broker, (low, high)) = (new_broker(), low_and_high_keys());
+    assert_eq!(broker.call(policies::alter("t", "cleanup.policy", "compact")), Reply::DONE);
+    for _ in 0..2 {
+        broker.load(50, 12, &[&low, &high]);
+        broker.load(120, 1, &[&low, &high]);
+    }
+    let changes = broker.take_split_merge_events();
+    assert!(matches!(&changes[..], [MaintenanceEvent::RangeSplit { .. }]), "{changes:?}");
+}
+
+#[test]
 fn single_hot_key_is_reported_and_not_split() {
     let mut broker = new_broker();
     broker.load(60, 12, &["only"]);

@@ -1,7 +1,5 @@
 //! Fair shares of reply memory, consumers and topics, and the consume quota.
 
-use crate::api::request::Subscribe;
-
 use super::*;
 
 const MIB: usize = 1024 * 1024;
@@ -17,14 +15,7 @@ fn send_greedy(broker: &mut TestBroker, request: Request) -> RequestId {
 
 fn stream() -> Request {
     let consumer = Membership { member: None, ..member("g", "") };
-    Request::Subscribe(Subscribe {
-        consumer,
-        window: 0,
-        max: 1,
-        notices: false,
-        stops_at_loss: false,
-        process: None,
-    })
+    Request::Subscribe(subscription(consumer, 0, 1))
 }
 
 #[test]

@@ -5,11 +5,11 @@ use std::rc::Rc;
 
 use archive::{ErrorKind, Memory, Reply, Request, StoreError};
 
-type Filter = Box<dyn Fn(&Request) -> bool>;
+type Filter = Box<dyn Fn(&Request) -> Option<ErrorKind>>;
 
 thread_local! {
     static STORE: Rc<Memory> = Rc::default();
-    static REFUSED: RefCell<Filter> = RefCell::new(Box::new(|_| false));
+    static REFUSED: RefCell<Filter> = RefCell::new(Box::new(|_| None));
 }
 
 pub(super) fn store() -> Rc<Memory> {
@@ -18,12 +18,16 @@ pub(super) fn store() -> Rc<Memory> {
 
 /// Makes the matching requests fail as unavailable, in place of any earlier filter.
 pub(super) fn refuse(filter: impl Fn(&Request) -> bool + 'static) {
-    REFUSED.set(Box::new(filter));
+    refuse_as(ErrorKind::Unavailable, filter);
+}
+
+pub(super) fn refuse_as(kind: ErrorKind, filter: impl Fn(&Request) -> bool + 'static) {
+    REFUSED.set(Box::new(move |request| filter(request).then_some(kind)));
 }
 
 pub(super) fn perform(request: Request) -> Result<Reply, StoreError> {
-    if REFUSED.with_borrow(|filter| filter(&request)) {
-        return Err(StoreError::new(ErrorKind::Unavailable, "refused by the test"));
+    if let Some(kind) = REFUSED.with_borrow(|filter| filter(&request)) {
+        return Err(StoreError::new(kind, "refused by the test"));
     }
     store().apply(request)
 }

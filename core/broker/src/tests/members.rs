@@ -1,8 +1,6 @@
 //! Long polls and streams of consumer group members. Each request gets exactly one reply, or none if its
 //! connection closed.
 
-use crate::api::request::Subscribe;
-
 use super::regressions::two_members;
 use super::*;
 
@@ -50,14 +48,7 @@ fn delete() -> Request {
 }
 
 fn subscribe(member_id: &'static str) -> Request {
-    Request::Subscribe(Subscribe {
-        consumer: member("g", member_id),
-        window: 100,
-        max: 10,
-        notices: false,
-        stops_at_loss: false,
-        process: None,
-    })
+    Request::Subscribe(subscription(member("g", member_id), 100, 10))
 }
 
 /// Sets up a member fetch that is blocked on reading the topic's only record from disk.

@@ -1,8 +1,6 @@
 //! Misbehaving consumers: how the broker handles and explains each case. The table is in
 //! `docs/developers/consumer-groups.md`.
 
-use crate::api::request::Subscribe;
-
 use wire::request::{ResetGroup, Subject};
 
 use super::*;
@@ -52,14 +50,7 @@ fn reset_to(cursor: Option<Bytes>, source_group: Option<Bytes>) -> ResetGroup {
 #[test]
 fn a_stream_that_never_acknowledges_gets_its_window_and_no_more() {
     let mut broker = broker_with_six_records();
-    let stream = broker.send(Request::Subscribe(Subscribe {
-        consumer: member("g", "m"),
-        window: 2,
-        max: 2,
-        notices: false,
-        stops_at_loss: false,
-        process: None,
-    }));
+    let stream = broker.send(Request::Subscribe(subscription(member("g", "m"), 2, 2)));
     broker.run_to_idle();
     assert_eq!(broker.pushes.len(), 1);
     broker.step(Event::Pushed { stream });
@@ -86,14 +77,7 @@ fn member_that_never_commits_gets_the_same_records_again() {
 #[test]
 fn an_acknowledgement_without_reading_counts_as_read() {
     let mut broker = broker_with_six_records();
-    let stream = broker.send(Request::Subscribe(Subscribe {
-        consumer: member("g", "m"),
-        window: 2,
-        max: 2,
-        notices: false,
-        stops_at_loss: false,
-        process: None,
-    }));
+    let stream = broker.send(Request::Subscribe(subscription(member("g", "m"), 2, 2)));
     broker.run_to_idle();
     broker.step(Event::Pushed { stream });
     let (end, membership) = (broker.cursor_at(u64::MAX), member("g", "m"));

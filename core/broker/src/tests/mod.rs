@@ -440,18 +440,7 @@ fn produce(topic: &'static str, values: &[&str]) -> Request {
         let value = Bytes::copy_from_slice(value.as_bytes());
         Record { key: None, value, timestamp: 0, headers: Vec::new() }.encode(&mut records);
     }
-    let records = records.freeze();
-    let crc = crc32fast::hash(&records);
-    Request::Produce(Produce {
-        compression: types::Compression::None,
-        topic: name(topic),
-        records,
-        count: u32::try_from(values.len()).unwrap(),
-        crc,
-        sequence: None,
-        partitioned: None,
-        wants_ids: false,
-    })
+    Request::Produce(Produce::new(name(topic), records.freeze(), u32::try_from(values.len()).unwrap()))
 }
 
 /// Records with keys, as (key, value).
@@ -462,18 +451,11 @@ fn produce_keyed(topic: &'static str, records: &[(&str, &str)]) -> Request {
         Record { key: Some(key), value, timestamp: 0, headers: Vec::new() }.encode(&mut out);
     }
     let count = u32::try_from(records.len()).unwrap();
-    let records = out.freeze();
-    let crc = crc32fast::hash(&records);
-    Request::Produce(Produce {
-        compression: types::Compression::None,
-        topic: name(topic),
-        records,
-        count,
-        crc,
-        sequence: None,
-        partitioned: None,
-        wants_ids: false,
-    })
+    Request::Produce(Produce::new(name(topic), out.freeze(), count))
+}
+
+fn subscription(consumer: Membership, window: u32, max: u32) -> crate::Subscribe {
+    crate::Subscribe { consumer, window, max, notices: false, stops_at_loss: false, process: None }
 }
 
 fn split(range: u64) -> Request {

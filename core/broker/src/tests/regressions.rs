@@ -1,7 +1,5 @@
 //! Minimal reproductions of bugs that the simulator found. Each test's comment describes the original bug.
 
-use crate::api::request::Subscribe;
-
 use types::cursor::{Cursor, SpanPosition};
 use types::{KeySpan, Offset, RangeSeq};
 
@@ -179,14 +177,7 @@ fn registered_but_unused_segment_does_not_rewind_timestamps() {
 fn member_stream_cursors_carry_the_generation() {
     let mut broker = TestBroker::with_topic();
     broker.call(produce("t", &["0"]));
-    broker.send(Request::Subscribe(Subscribe {
-        consumer: member("g", "m"),
-        window: 0,
-        max: 0,
-        notices: false,
-        stops_at_loss: false,
-        process: None,
-    }));
+    broker.send(Request::Subscribe(subscription(member("g", "m"), 0, 0)));
     broker.run_to_idle();
     let (_, pushed) = broker.pushes.remove(0);
     let tag = Cursor::decode(&pushed.cursor).unwrap().member.unwrap();
@@ -200,14 +191,7 @@ fn stream_on_an_invalid_topic_name_accepts_acks() {
     for topic in [name("a/b"), None] {
         let mut broker = TestBroker::new();
         let membership = Membership { topic, group: name("g"), member: None };
-        let stream = broker.send(Request::Subscribe(Subscribe {
-            consumer: membership.clone(),
-            window: 0,
-            max: 0,
-            notices: false,
-            stops_at_loss: false,
-            process: None,
-        }));
+        let stream = broker.send(Request::Subscribe(subscription(membership.clone(), 0, 0)));
         assert_eq!(broker.reply(stream), Some(Reply::Subscribed));
         assert_eq!(broker.call(stream_ack(membership, None, 0)), Reply::Acked);
     }

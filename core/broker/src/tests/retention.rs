@@ -467,14 +467,8 @@ fn only_readers_with_a_position_are_told_of_expired_records() {
     broker.age(5 * MINUTE);
     for (group, expired) in [("old", 7), ("new", 0)] {
         let consumer = member(group, "m");
-        let stream = broker.send(Request::OpenStream(crate::Subscribe {
-            consumer,
-            window: 0,
-            max: 0,
-            notices: true,
-            stops_at_loss: false,
-            process: None,
-        }));
+        let stream = broker
+            .send(Request::OpenStream(crate::Subscribe { notices: true, ..subscription(consumer, 0, 0) }));
         (0..3).for_each(|_| broker.step(Event::Pushed { stream }));
         assert!(broker.pushes.last().unwrap().1.notices.at_end);
         assert_eq!(broker.pushes.drain(..).map(|(_, push)| push.notices.expired).sum::<u64>(), expired);

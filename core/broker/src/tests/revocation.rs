@@ -5,7 +5,6 @@ use types::cursor::Cursor;
 use wire::request::{Acl, ResetGroup};
 
 use super::*;
-use crate::Subscribe;
 use crate::api::request::NewPassword;
 
 const CONSUMER: Permissions = Permissions { consume: true, ..NO_PERMISSIONS };
@@ -55,14 +54,7 @@ fn fetch_fails_if_it_loses_its_permission_while_it_reads_or_waits() {
 #[test]
 fn stream_ends_if_it_loses_its_permission_while_it_reads_or_waits() {
     for mut broker in [with_cold_record(), TestBroker::with_topic()] {
-        let request = Subscribe {
-            consumer: member("g", "m"),
-            window: 0,
-            max: 0,
-            notices: false,
-            stops_at_loss: false,
-            process: None,
-        };
+        let request = subscription(member("g", "m"), 0, 0);
         let id = revoke_during(&mut broker, Request::OpenStream(request));
         assert_eq!(broker.ended_streams, [(id, Reason::PermissionDenied)]);
         assert!(broker.pushes.is_empty());
@@ -118,14 +110,7 @@ fn cursor_of_a_higher_generation_commits_nothing() {
 #[test]
 fn stream_of_a_revoked_session_gets_no_more_records() {
     let mut broker = TestBroker::with_topic();
-    let request = Subscribe {
-        consumer: member("g", "m"),
-        window: 0,
-        max: 0,
-        notices: false,
-        stops_at_loss: false,
-        process: None,
-    };
+    let request = subscription(member("g", "m"), 0, 0);
     let id = broker.send_as(CONSUMER, Request::OpenStream(request));
     let change = NewPassword::Change { username: user_with(CONSUMER).into() };
     assert_eq!(broker.call(Request::SetPassword { change, hash: "$new$".into() }), Reply::DONE);

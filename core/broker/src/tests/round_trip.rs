@@ -46,17 +46,7 @@ fn stored(requests: &[Vec<Record>], segment_bytes: u64, restarted: bool) -> Test
     assert_eq!(broker.call(create("t")), Reply::DONE);
     for request in requests {
         let (records, count) = (encode(request), u32::try_from(request.len()).unwrap());
-        let crc = crc32fast::hash(&records);
-        let produce = Request::Produce(Produce {
-            compression: types::Compression::None,
-            topic: name("t"),
-            records,
-            count,
-            crc,
-            sequence: None,
-            partitioned: None,
-            wants_ids: false,
-        });
+        let produce = Request::Produce(Produce::new(name("t"), records, count));
         assert_eq!(broker.call(produce), produced(count));
     }
     if restarted {

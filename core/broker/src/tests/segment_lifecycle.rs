@@ -322,3 +322,19 @@ fn segment_registered_by_an_earlier_process_is_sealed() {
     assert_eq!(broker.call(produce("t", &["b"])), produced(1));
     assert_eq!(broker.fetch_page(fetch("t")).values, ["a", "b"]);
 }
+
+#[test]
+fn only_a_range_with_large_segments_gets_preallocated_files() {
+    for (value_bytes, is_preallocated) in [(100, false), (10_000, true)] {
+        let mut broker = TestBroker::new_on(OnDisk, |config| {
+            (config.segment_bytes, config.prepare_segments) = (1, false);
+            config.store.prealloc_file_bytes = 64 * 1024;
+        });
+        assert_eq!(broker.call(create("t")), Reply::DONE);
+        for _ in 0..3 {
+            assert_eq!(broker.call(produce("t", &[&"v".repeat(value_bytes)])), produced(1));
+            broker.advance(Duration::from_secs(2));
+        }
+        assert_eq!(broker.node.gauges().store.preallocated_files > 0, is_preallocated);
+    }
+}

@@ -78,18 +78,7 @@ impl World {
             self.produced.push(value);
         }
         let count = u32::try_from(keys.len()).unwrap();
-        let records = out.freeze();
-        let crc = crc32fast::hash(&records);
-        let reply = self.broker.call(Request::Produce(Produce {
-            compression: types::Compression::None,
-            topic: name("t"),
-            records,
-            count,
-            crc,
-            sequence: None,
-            partitioned: None,
-            wants_ids: false,
-        }));
+        let reply = self.broker.call(Request::Produce(Produce::new(name("t"), out.freeze(), count)));
         assert_eq!(reply, produced(count));
     }
 

@@ -1,19 +1,10 @@
 //! Push streams: credit, flow control, acknowledgements and termination.
 
-use crate::api::request::Subscribe;
-
 use super::*;
 
 impl TestBroker {
     pub(super) fn subscribe(&mut self, membership: Membership, window: u32, max: u32) -> RequestId {
-        let id = self.send(Request::Subscribe(Subscribe {
-            consumer: membership,
-            window,
-            max,
-            notices: false,
-            stops_at_loss: false,
-            process: None,
-        }));
+        let id = self.send(Request::Subscribe(subscription(membership, window, max)));
         self.run_to_idle();
         assert_eq!(self.reply(id), Some(Reply::Subscribed));
         id
@@ -86,27 +77,10 @@ fn a_stream_waits_for_its_topic_and_ends_with_it() {
     assert_eq!(broker.call(wire::Request::DeleteTopic { topic: name("t") }), Reply::DONE);
     assert_eq!(broker.ended_streams, [(stream, Reason::NoSuchTopic)]);
     assert_eq!(broker.node.gauges().streams, 0);
-    let denied = broker.call_as(
-        NO_PERMISSIONS,
-        Request::Subscribe(Subscribe {
-            consumer: without_member(),
-            window: 0,
-            max: 0,
-            notices: false,
-            stops_at_loss: false,
-            process: None,
-        }),
-    );
+    let denied = broker.call_as(NO_PERMISSIONS, Request::Subscribe(subscription(without_member(), 0, 0)));
     assert_eq!(denied, failed(Reason::PermissionDenied));
     let null = Membership { group: None, ..without_member() };
-    let reply = broker.call(Request::Subscribe(Subscribe {
-        consumer: null,
-        window: 0,
-        max: 0,
-        notices: false,
-        stops_at_loss: false,
-        process: None,
-    }));
+    let reply = broker.call(Request::Subscribe(subscription(null, 0, 0)));
     assert_eq!(reply, failed(Reason::InvalidGroup));
 }
 

@@ -348,7 +348,6 @@ fn acl_change_applies_to_the_next_request() {
 
 #[test]
 fn group_grant_excludes_other_users_from_every_operation() {
-    use crate::Subscribe;
     let mut broker = TestBroker::with_topic();
     let consumer = Permissions { consume: true, ..NO_PERMISSIONS };
     broker.call(produce("t", &["a"]));
@@ -369,14 +368,7 @@ fn group_grant_excludes_other_users_from_every_operation() {
         Request::Fetch(Fetch { group: name("g"), ..fetch("t") }),
         Request::Fetch(Fetch { group: name("g"), member: name("m"), ..fetch("t") }),
         commit("t", "g", &cursor),
-        Request::Subscribe(Subscribe {
-            consumer: member("g", "m"),
-            window: 0,
-            max: 0,
-            notices: false,
-            stops_at_loss: false,
-            process: None,
-        }),
+        Request::Subscribe(subscription(member("g", "m"), 0, 0)),
         leave("m"),
         Request::Wire(wire::Request::DescribeGroup { topic: name("t"), group: name("g") }),
         Request::Wire(wire::Request::GroupLag { topic: name("t"), group: name("g"), from_range: 0, max: 0 }),

@@ -1,7 +1,5 @@
 //! The metadata is upgraded to a version that this build does not support.
 
-use crate::api::request::Subscribe;
-
 use metadata::machine::Version;
 
 use super::*;
@@ -17,14 +15,7 @@ fn unsupported_version_suspends_the_node_and_logs_once() {
     let cursor = broker.fetch_page(fetch("t")).cursor;
     let waiting = broker.send(Request::Fetch(Fetch { cursor: Some(cursor), wait_ms: 9000, ..fetch("t") }));
     let membership = Membership { topic: name("t"), group: name("g"), member: None };
-    let stream = broker.send(Request::Subscribe(Subscribe {
-        consumer: membership,
-        window: 0,
-        max: 0,
-        notices: false,
-        stops_at_loss: false,
-        process: None,
-    }));
+    let stream = broker.send(Request::Subscribe(subscription(membership, 0, 0)));
     broker.run_to_idle();
     assert_eq!(broker.reply(stream), Some(Reply::Subscribed));
     assert_eq!(broker.reply(waiting), None);

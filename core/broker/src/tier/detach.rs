@@ -6,15 +6,16 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt as _};
 use metadata::vnode::{AttachRemote, Command, RemoteChange, Segment};
-use storage::store::{Reply, Request};
-use types::SegmentId;
+use storage::store::{Error, Reply, Request};
 use types::codec::Codec;
+use types::{SegmentId, limits};
 
 use super::Job;
 use super::calls::Call;
 use crate::api::action::LogEvent;
 use crate::api::tier::TierLog;
 use crate::maintenance::quarantine_replica;
+use crate::replica::LOCATION;
 
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(120);
 const CONCURRENCY: usize = 2;
@@ -65,8 +66,10 @@ pub(super) async fn detach(job: &Job, segment: SegmentId, row: Segment) {
         join_all(row.replicas.iter().map(|node| job.call(*node, Confirm(segment), VERIFY_TIMEOUT))).await;
     let mut replies = replies.into_iter().map(Option::flatten);
     let is_safe = match is_recalled {
+        true if replies.clone().any(|reply| reply.is_none()) => false,
         // An upload with gaps was made from these replicas, and they never left.
-        true => replies.all(|reply| reply.is_some_and(|is_intact| is_intact || !row.is_uploaded())),
+        true if !row.is_uploaded() || replies.clone().all(|reply| reply == Some(true)) => true,
+        true => check_survivors(job, segment, &row).await.is_some(),
         false => replies.any(|reply| reply == Some(true)),
     };
     let rows = [(segment.seq, RemoteChange { expected: row.remote.map(|it| *it), remote: None })].into();
@@ -74,4 +77,24 @@ pub(super) async fn detach(job: &Job, segment: SegmentId, row: Segment) {
     if is_safe && job.propose(command).await.is_ok() && is_recalled {
         job.with(move |ctx| ctx.log(LogEvent::Tier(TierLog::Recalled { segment }))).await;
     }
+}
+
+/// Passes if the replicas lack only batches that the upload has lost too, and that an operator has given up.
+async fn check_survivors(job: &Job, segment: SegmentId, row: &Segment) -> Option<()> {
+    let remote = *row.remote.as_deref()?;
+    job.with(move |ctx| ctx.meta.accepts_loss_in(segment.range.topic, &remote)).await.then_some(())?;
+    for &node in &row.replicas {
+        let mut from = row.start;
+        while from < row.end()? {
+            let read = move || Request::Read { segment, from, bytes_max: limits::BACKFILL_READ_BYTES };
+            from = match job.replica(node, read()).await.into_store_reply() {
+                Reply::Read(batches) => batches.last()?.header.end_offset(),
+                _ => match job.replica(LOCATION, read()).await.into_store_reply() {
+                    Reply::Failed(Error::Damaged(damage)) => damage.resume_at?,
+                    _ => return None,
+                },
+            };
+        }
+    }
+    Some(())
 }

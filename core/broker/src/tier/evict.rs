@@ -25,7 +25,7 @@ const PURGE_STEP_PAUSE: Duration = Duration::from_millis(20);
 /// The nodes that are short of room, and the bytes that each should free.
 pub(super) type Excess = BTreeMap<NodeId, u64>;
 
-/// Asks a node by how much it exceeds its byte limit, or the threshold of its volume.
+/// Asks a node by how much it exceeds its byte limit or the threshold of its volume, and how much room they leave.
 #[derive(Debug, Codec)]
 #[repr(u8)]
 pub(super) enum Measure {
@@ -34,33 +34,45 @@ pub(super) enum Measure {
 
 impl Call for Measure {
     const KIND: u8 = 2;
-    type Reply = u64;
+    type Reply = (u64, u64);
 
-    async fn serve(self, job: &Job) -> u64 {
+    async fn serve(self, job: &Job) -> (u64, u64) {
         job.with(|Context { rt, meta, .. }| {
             let totals =
                 meta.vnodes().flat_map(|state| state.node_totals()).filter(|it| it.0 == rt.config.node);
             let stored = totals.map(|(.., bytes)| bytes).fold(0, u64::saturating_add);
-            let over_limit = stored.saturating_sub(rt.config.retention.node_bytes_max.unwrap_or(u64::MAX));
+            let limit = rt.config.retention.node_bytes_max.unwrap_or(u64::MAX);
             let free_percent = u64::from(100_u8.saturating_sub(rt.config.tier.eviction_percent));
-            let lacking = rt
+            let (free, reserve) = rt
                 .space
                 .log_volume
-                .map_or(0, |it| (it.total_bytes / 100 * free_percent).saturating_sub(it.free_bytes));
+                .map_or((u64::MAX, 0), |it| (it.free_bytes, it.total_bytes / 100 * free_percent));
+            let excess = stored.saturating_sub(limit).max(reserve.saturating_sub(free));
             // A quota can refuse writes while the volume reports free space.
-            over_limit.max(lacking).max(if rt.space.is_log_volume_full { rt.config.segment_bytes } else { 0 })
+            match rt.space.is_log_volume_full {
+                true => (excess.max(rt.config.segment_bytes), 0),
+                false => (excess, limit.saturating_sub(stored).min(free.saturating_sub(reserve))),
+            }
         })
         .await
     }
 }
 
+/// Also renews the budget for recalls.
 pub(super) async fn measure(job: &Job) -> Excess {
+    let counted = job.with(|ctx| ctx.rt.space.recall.finished).await;
     let nodes = job.with(|ctx| Vec::from_iter(ctx.meta.cluster().nodes().map(|(node, _)| node))).await;
     let replies = join_all(nodes.iter().map(|node| job.call(*node, Measure::Excess, MEASURE_TIMEOUT))).await;
+    let room = replies.iter().flatten().map(|(_, room)| *room).min().unwrap_or(0);
+    job.with(move |ctx| {
+        let recall = &mut ctx.rt.space.recall;
+        (recall.room, recall.finished) = (room, recall.finished - counted);
+    })
+    .await;
     nodes
         .into_iter()
         .zip(replies)
-        .filter_map(|(node, bytes)| Some((node, bytes.filter(|it| *it > 0)?)))
+        .filter_map(|(node, reply)| Some((node, reply.filter(|(excess, _)| *excess > 0)?.0)))
         .collect()
 }
 

@@ -1,13 +1,15 @@
 //! Folds and unfolds the rows of the vnodes that this node leads. `metadata::vnode` decides which.
 
-use archive::{ErrorKind, StoreError, list};
-use metadata::vnode::{Command, CompactionStep, Fold, Remote, UploadName};
+use archive::{ErrorKind, StoreError, list, object, upload};
+use metadata::vnode::{Command, CompactionStep, Fold, Remote, Segment, Span, UploadName};
 use types::{RangeId, SegmentId, VnodeId};
 
 use super::Job;
+use super::ownership::intact;
 use crate::api::action::LogEvent;
 use crate::api::tier::TierLog;
 use crate::context::Context;
+use crate::metadata::Catalog;
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 
 /// The longest pause after a failure, in scan intervals.
@@ -74,10 +76,15 @@ async fn settle(job: &Job, range: RangeId) -> Result<(), StoreError> {
                 list: list::write(&store, name, range, &rows).await?,
                 rows,
             })),
-            Work::Unfold(id, list) => CompactionStep::Unfold(
-                id.seq,
-                Box::new(Fold { rows: list::read(&store, &list).await?, list }),
-            ),
+            Work::Unfold(id, list) => {
+                let damage =
+                    || object::corrupt(&upload::path(list.upload, list.index.part), "is missing or corrupt");
+                let rows = match intact(|| list::read(&store, &list)).await? {
+                    Some(rows) => rows,
+                    None => job.with(move |ctx| give_up(&ctx.meta, id, list)).await.ok_or_else(damage)?,
+                };
+                CompactionStep::Unfold(id.seq, Box::new(Fold { rows, list }))
+            }
         };
         // The next pass plans again from the current rows.
         if job.propose(Command::Compact { range, step }).await.is_err() {
@@ -85,6 +92,15 @@ async fn settle(job: &Job, range: RangeId) -> Result<(), StoreError> {
         }
     }
     Ok(())
+}
+
+/// Replaces a lost list by one segment without a readable index. That cannot be undone, so it takes a recall.
+fn give_up(meta: &Catalog, id: SegmentId, list: Remote) -> Option<list::List> {
+    let is_allowed = meta.is_recalled(id.range.topic) && meta.accepts_loss_in(id.range.topic, &list);
+    let row = meta.segment(id).filter(|_| is_allowed)?.clone();
+    // Under its own span, the list may still be cached.
+    let remote = Remote { depth: 0, index: Span { len: 1, ..list.index }, ..list };
+    Some(vec![(id.seq, Segment { remote: Some(Box::new(remote)), ..row })])
 }
 
 /// Unfolding only reads the location, so a fenced cluster does it too.

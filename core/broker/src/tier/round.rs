@@ -275,7 +275,6 @@ async fn sweep(job: Job, store: JobStore, epoch: u64, manifest: Manifest) {
         let tier = env.ctx.meta.cluster().tier();
         has_passed(env.ctx, tier.last_sweep.map(|it| it.at), env.ctx.rt.config.tier.sweep_interval)
             && tier.epoch == epoch
-            && !tier.without_delete
             && !std::mem::replace(&mut env.state.rounds.is_sweeping, true)
     });
     if !may_start.await {
@@ -289,7 +288,9 @@ async fn sweep(job: Job, store: JobStore, epoch: u64, manifest: Manifest) {
                 (report.manifests.deleted + report.parts.deleted, report.missing_count as u64);
             log(&job, TierLog::Swept { deleted, missing }).await;
             _ = change(&job, epoch, TierChange::Swept(LastSweep { at: manifest.time, missing })).await;
-            report.parts.last_denial.or(report.manifests.last_denial)
+            // A retention lock denies the deletion of every young object.
+            let expects_denials = job.with(|ctx| ctx.meta.cluster().tier().without_delete).await;
+            report.parts.last_denial.or(report.manifests.last_denial).filter(|_| !expects_denials)
         }
         Err(error) => Some(error),
     };

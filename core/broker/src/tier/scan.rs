@@ -78,10 +78,12 @@ struct Scan {
     /// By number of failures, so that those which keep failing block no others.
     uploads: BTreeMap<(u32, SealOrder), Vec<SegmentId>>,
     backlog_bytes: u64,
+    untiered_topics: u64,
     /// The flag marks those that are within their topic's local limits.
     evictions: BTreeMap<(bool, SealOrder), Row>,
     detachments: BTreeMap<SegmentId, Segment>,
-    is_recalling: bool,
+    /// The size of the largest segment that awaits its recall.
+    recall_bytes_max: u64,
 }
 
 pub(super) fn led_states(ctx: &Context) -> Vec<(VnodeId, Vnode)> {
@@ -94,17 +96,18 @@ pub(super) async fn run(job: Job) {
     let (evicting, detaching, mut was_recall_paused) = (Rc::new(()), Rc::new(()), false);
     loop {
         let scan = Scan::complete(&job).await;
-        let Scan { excess, backlog_bytes, evictions, detachments, .. } = scan;
-        let has_room = excess.is_empty();
-        let is_recall_paused = scan.is_recalling && !has_room;
-        job.with(move |ctx| {
-            (ctx.rt.tier_stats.backlog_bytes, ctx.rt.space.has_room_for_recall) = (backlog_bytes, has_room);
+        let Scan { excess, backlog_bytes, untiered_topics, recall_bytes_max, evictions, detachments, .. } =
+            scan;
+        let report = job.with(move |ctx| {
+            (ctx.rt.tier_stats.backlog_bytes, ctx.rt.tier_stats.untiered_topics) =
+                (backlog_bytes, untiered_topics);
+            let is_recall_paused = recall_bytes_max > ctx.rt.space.recall.room;
             if is_recall_paused && !was_recall_paused {
                 ctx.log(LogEvent::Tier(TierLog::RecallPaused));
             }
-        })
-        .await;
-        was_recall_paused = is_recall_paused;
+            is_recall_paused
+        });
+        was_recall_paused = report.await;
         upload::start(&job, scan.uploads.into_values().collect()).await;
         let evictions = evictions.into_iter().map(|((is_early, _), row)| (is_early, row)).collect();
         spawn_unless_running(&job, &evicting, evict::evict(job.clone(), evictions, excess));
@@ -163,8 +166,9 @@ impl Scan {
             for topic in state.topic_ids() {
                 scan.pace().await;
                 let Some(rules) = job.with(move |ctx| Rules::of(ctx, topic)).await else { continue };
+                let is_listed = state.live_topic(topic).is_some_and(|it| !it.name.is_internal());
+                scan.untiered_topics += u64::from(is_listed && !rules.is_tiered);
                 let has_uploads = state.tier_totals(topic).remote_rows > 0;
-                scan.is_recalling |= rules.is_recalled && has_uploads;
                 for (range, _) in state.ranges_of(topic).take_while(|_| rules.is_tiered || has_uploads) {
                     scan.visit_range(state, range, &rules).await;
                 }
@@ -188,6 +192,9 @@ impl Scan {
         let (mut sharing, mut sharing_bytes, mut is_due) = (Vec::new(), 0_u64, false);
         for (id, row) in state.segments_of(range) {
             self.pace().await;
+            if rules.is_recalled && row.is_evicted() && !row.is_folded() {
+                self.recall_bytes_max = self.recall_bytes_max.max(row.sealed_bytes());
+            }
             if row.is_active() || row.is_evicted() {
                 is_due |= row.is_evicted() && !sharing.is_empty();
                 continue;

@@ -102,6 +102,7 @@ pub(crate) fn of_node(ctx: &Context) -> NodeStatus {
     let [puts, gets, lists, deletes] = stats.requests.each_ref().map(|it| it.sent);
     let mut node = NodeStatus {
         backlog_bytes: if has_location { stats.backlog_bytes } else { 0 },
+        untiered_topics: stats.untiered_topics,
         error: stats.error(ctx.rt.now, &ctx.rt.config.tier).filter(|_| has_location).map(str::to_owned),
         full_in_ms: stats.full_in_ms(ctx.rt.now),
         puts,

@@ -142,7 +142,7 @@ impl Call for Probe {
             match probe::end(&store, own).await {
                 Err(error) if error.kind == ErrorKind::Denied && self.without_delete => Ok(()),
                 Err(error) if error.kind == ErrorKind::Denied => Err(failure(format!(
-                    "deleted records would stay in the location for ever, which --without-delete accepts: {error}"
+                    "deleted records would stay in the location, which --without-delete accepts: {error}"
                 ))),
                 result => result,
             }

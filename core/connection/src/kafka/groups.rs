@@ -7,6 +7,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use broker::api::kafka::admin;
 use broker::api::kafka::groups::{
     Client, GroupError, GroupOp, GroupReply, GroupRequest, Identity, Join, Listed, Request, SyncGroup,
 };
@@ -64,7 +65,7 @@ async fn find(cx: &Call, key_type: i8, key: &StrBytes) -> Coordinator {
         _ => Request::FindTransactionCoordinator { id: key, listener },
     };
     let (error, message) = match key_type {
-        0 | 1 => match send(cx, request).await {
+        0 | 1 => match locate(cx, request).await {
             GroupReply::Coordinator(it) => {
                 return found
                     .with_node_id(BrokerId(it.id))
@@ -92,6 +93,22 @@ async fn find(cx: &Call, key_type: i8, key: &StrBytes) -> Coordinator {
         .with_port(-1)
         .with_error_code(error.code())
         .with_error_message(Some(string(message)))
+}
+
+/// After three `COORDINATOR_NOT_AVAILABLE`, librdkafka's `send_offsets_to_transaction` hangs until one of its
+/// connections opens or closes. During an election it therefore gets this node, whose `NOT_COORDINATOR` it retries.
+async fn locate(cx: &Call, request: Request) -> GroupReply {
+    let may_hang =
+        matches!(request, Request::FindCoordinator { .. }) && cx.state(|state| state.is_librdkafka);
+    let reply = send(cx, request).await;
+    if may_hang
+        && matches!(reply, GroupReply::Failed(GroupError::Unavailable | GroupError::NotCoordinator))
+        && let Ok(admin::Reply::Cluster(cluster)) = cx.send(admin::Request::Cluster(cx.listener)).await
+        && let Some(local) = cluster.brokers.get(&cluster.local)
+    {
+        return GroupReply::Coordinator(local.clone());
+    }
+    reply
 }
 
 pub(super) async fn join_group(cx: &Call, request: JoinGroupRequest) -> JoinGroupResponse {

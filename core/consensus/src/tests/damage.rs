@@ -20,8 +20,8 @@ fn three_with_snapshots() -> (World, NodeId) {
 
 fn damage_snapshot(world: &mut World, id: NodeId) {
     let disk = &mut world.node(id).disk;
-    let name = disk.names("snap").pop().unwrap();
-    let bytes = disk.bytes(&name);
+    let name = disk.read_all().into_keys().rfind(|name| name.contains("snap")).unwrap();
+    let bytes = disk.content_mut(&name);
     let last = bytes.len() - 1;
     bytes[last] ^= 3;
 }
@@ -118,11 +118,11 @@ fn snapshot_install_is_retried_after_disk_full() {
     for number in 0..20 {
         world.propose(&number.to_string());
     }
-    world.node(laggard).disk.refuses_snapshots = true;
+    world.node(laggard).disk.fail_creates_matching = Some("snap");
     world.partitioned.clear();
     world.ticks(60);
     assert!(!world.has_event(laggard, "failed"), "a failed snapshot file does not fail the log");
-    world.node(laggard).disk.refuses_snapshots = false;
+    world.node(laggard).disk.fail_creates_matching = None;
     world.ticks(80);
     world.propose("last");
     world.ticks(5);
@@ -138,7 +138,7 @@ fn log_failure_stops_all_replicas_and_is_reported_once() {
         world.with_host(node(1), |host| host.create_group(VnodeId(group), &[node(1)]));
     }
     world.run_until_idle();
-    world.node(node(1)).disk.is_broken = true;
+    world.node(node(1)).disk.fail_writes = Some(storage::disk::ErrorKind::Io);
     let proposal = world.propose_at(node(1), "a");
     world.run_until_idle();
     assert_eq!(world.event_count(node(1), "failed"), 1);

@@ -178,7 +178,8 @@ fn registry_is_snapshotted_periodically() {
         world.with_host(node(1), |host| host.create_group(VnodeId(group), &[node(1)]));
         world.run_until_idle();
     }
-    assert!(world.node(node(1)).disk.names("snap").len() == 1, "only the registry has a snapshot");
+    let snapshots = world.node(node(1)).disk.read_all().into_keys().filter(|name| name.contains("snap"));
+    assert_eq!(snapshots.count(), 1, "only the registry has a snapshot");
     world.restart(node(1));
     assert_eq!(world.node(node(1)).host.groups().count(), 600);
     world.ticks(1);

@@ -4,10 +4,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use raft::{Change, ProposalId, ReadId, ReplicaId, Role};
-use storage::disk::Job;
 use types::{NodeId, VnodeId};
 
-use super::disk::MemoryDisk;
+use super::disk::Disk;
 use crate::{Action, Config, Host, RaftEnvelope};
 
 pub(super) const GROUP: VnodeId = VnodeId(7);
@@ -18,8 +17,7 @@ pub(super) fn node(number: u128) -> NodeId {
 
 pub(super) struct Node {
     pub(super) host: Host,
-    pub(super) disk: MemoryDisk,
-    jobs: VecDeque<Job>,
+    pub(super) disk: Disk,
     /// A text log of the host's actions, excluding disk jobs.
     pub(super) events: Vec<String>,
     /// The commands applied to each group's state machine.
@@ -54,20 +52,20 @@ impl World {
             snapshot_entries,
         };
         for number in 1..=count {
-            world.start_on(node(number), MemoryDisk::default());
+            world.start_on(node(number), Disk::default());
         }
         world.run_until_idle();
         world
     }
 
-    fn start_on(&mut self, id: NodeId, disk: MemoryDisk) {
+    fn start_on(&mut self, id: NodeId, disk: Disk) {
         self.counter += 1;
         let config = Config { snapshot_entries: self.snapshot_entries, ..Config::new(id, self.counter) };
         let log = storage::raft_log::Config { file_bytes: 4096, files_max: 3, ..config.log.clone() };
         let mut host = Host::new(Config { log, ..config });
         host.start();
-        let (jobs, events, machines) = (VecDeque::new(), Vec::new(), BTreeMap::new());
-        self.nodes.insert(id, Node { host, disk, jobs, events, machines, auto_start: true });
+        let (events, machines) = (Vec::new(), BTreeMap::new());
+        self.nodes.insert(id, Node { host, disk, events, machines, auto_start: true });
         self.drain(id);
     }
 
@@ -78,8 +76,8 @@ impl World {
     }
 
     /// Restarts a node from an older backup of its disk.
-    pub(super) fn restart_from(&mut self, id: NodeId, mut older: MemoryDisk) {
-        older.close();
+    pub(super) fn restart_from(&mut self, id: NodeId, mut older: Disk) {
+        older.crash();
         self.start_on(id, older);
         self.run_until_idle();
     }
@@ -87,7 +85,7 @@ impl World {
     /// Restarts a node without running any disk job.
     pub(super) fn restart_without_loading(&mut self, id: NodeId) {
         let mut disk = self.nodes[&id].disk.clone();
-        disk.close();
+        disk.crash();
         self.start_on(id, disk);
     }
 
@@ -128,7 +126,7 @@ impl World {
     fn handle_action(&mut self, id: NodeId, action: Action) {
         let node = self.node(id);
         match action {
-            Action::Disk(job) => node.jobs.push_back(job),
+            Action::Disk(job) => node.disk.jobs.push_back(job),
             Action::ReplicaLoaded { group, state, is_blank } => {
                 let text = |state: Bytes| String::from_utf8(state.to_vec()).unwrap();
                 let machine = state.map(text).unwrap_or_default();
@@ -183,9 +181,7 @@ impl World {
 
     /// Runs one job of a node's disk; `false` when there is none.
     pub(super) fn run_job(&mut self, id: NodeId) -> bool {
-        let node = self.node(id);
-        let Some(job) = node.jobs.pop_front() else { return false };
-        let completion = node.disk.run(job);
+        let Some(completion) = self.node(id).disk.run_one() else { return false };
         self.with_host(id, |host| host.complete(completion));
         true
     }

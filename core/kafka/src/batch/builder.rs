@@ -94,10 +94,11 @@ impl Builder {
     ///
     /// With `append_time`, in epoch milliseconds, consumers see that time on every record (`LogAppendTime`).
     #[must_use]
-    pub fn finish(mut self, append_time: Option<i64>) -> Bytes {
-        if self.is_empty() {
-            return Bytes::new();
-        }
+    pub fn finish(self, append_time: Option<i64>) -> Bytes {
+        if self.is_empty() { Bytes::new() } else { self.encode(append_time) }
+    }
+
+    fn encode(mut self, append_time: Option<i64>) -> Bytes {
         let header = append_time.map_or(self.header, |time| self.header.with_append_time(time));
         let (head, records) = self.out.split_at_mut(HEADER_BYTES);
         super::write_prefix(head, self.base_offset, STORED_HEADER_BYTES + records.len());
@@ -123,6 +124,15 @@ impl Builder {
 pub fn gap_marker(offset: i64) -> Bytes {
     // The key is a version and the marker's type. The value is a version and the coordinator's epoch.
     control_batch(offset, (0, 0), &Record::new(0, Some(&[0, 0, 0, 1]), Some(&[0; 6])))
+}
+
+/// A [`gap_marker`] without its record, as Kafka's compaction leaves one. Not every client gets past it.
+#[must_use]
+pub fn empty_gap_marker(offset: i64) -> Bytes {
+    let mut builder = Builder::new(offset, 0);
+    (builder.header.attributes, builder.header.max_timestamp) = (TRANSACTIONAL | CONTROL, 0);
+    builder.header.producer = Some(Producer { id: 0, epoch: 0, base_sequence: -1 });
+    builder.encode(None)
 }
 
 pub(super) fn control_batch(offset: i64, (id, epoch): (i64, i16), record: &Record<'_>) -> Bytes {

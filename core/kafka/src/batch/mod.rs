@@ -21,7 +21,7 @@ mod tests;
 
 use bytes::{BufMut, Bytes};
 
-pub use builder::{Builder, gap_marker};
+pub use builder::{Builder, empty_gap_marker, gap_marker};
 pub use compression::kafka::Codec;
 pub(crate) use import::{DECOMPRESSED_BYTES_MAX, is_empty_batch};
 pub use import::{Imported, import};

@@ -104,13 +104,14 @@ pub(crate) const SOURCE_RESPONSES: &[(i16, RangeInclusive<i16>, &[Field])] = &[
             (3..=4, Fixed(4)), // AuthorizedOperations
         ]))),
     ]),
-    (16, 0..=4, &[ // ListGroups
-        (1..=4, Fixed(4)), // ThrottleTimeMs
-        (0..=4, Fixed(2)), // ErrorCode
-        (0..=4, Array(&Struct(&[ // Groups
-            (0..=4, Text), // GroupId
-            (0..=4, Text), // ProtocolType
-            (4..=4, Text), // GroupState
+    (16, 0..=5, &[ // ListGroups
+        (1..=5, Fixed(4)), // ThrottleTimeMs
+        (0..=5, Fixed(2)), // ErrorCode
+        (0..=5, Array(&Struct(&[ // Groups
+            (0..=5, Text), // GroupId
+            (0..=5, Text), // ProtocolType
+            (4..=5, Text), // GroupState
+            (5..=5, Text), // GroupType
         ]))),
     ]),
     (17, 1..=1, &[ // SaslHandshake
@@ -151,5 +152,42 @@ pub(crate) const SOURCE_RESPONSES: &[(i16, RangeInclusive<i16>, &[Field])] = &[
         (0..=1, Text), // ErrorMessage
         (0..=1, Blob), // AuthBytes
         (1..=1, Fixed(8)), // SessionLifetimeMs
+    ]),
+    (69, 0..=0, &[ // ConsumerGroupDescribe
+        (0..=0, Fixed(4)), // ThrottleTimeMs
+        (0..=0, Array(&Struct(&[ // Groups
+            (0..=0, Fixed(2)), // ErrorCode
+            (0..=0, Text), // ErrorMessage
+            (0..=0, Text), // GroupId
+            (0..=0, Text), // GroupState
+            (0..=0, Fixed(4)), // GroupEpoch
+            (0..=0, Fixed(4)), // AssignmentEpoch
+            (0..=0, Text), // AssignorName
+            (0..=0, Array(&Struct(&[ // Members
+                (0..=0, Text), // MemberId
+                (0..=0, Text), // InstanceId
+                (0..=0, Text), // RackId
+                (0..=0, Fixed(4)), // MemberEpoch
+                (0..=0, Text), // ClientId
+                (0..=0, Text), // ClientHost
+                (0..=0, Array(&Text)), // SubscribedTopicNames
+                (0..=0, Text), // SubscribedTopicRegex
+                (0..=0, Struct(&[ // Assignment
+                    (0..=0, Array(&Struct(&[ // TopicPartitions
+                        (0..=0, Fixed(16)), // TopicId
+                        (0..=0, Text), // TopicName
+                        (0..=0, Array(&Fixed(4))), // Partitions
+                    ]))),
+                ])),
+                (0..=0, Struct(&[ // TargetAssignment
+                    (0..=0, Array(&Struct(&[ // TopicPartitions
+                        (0..=0, Fixed(16)), // TopicId
+                        (0..=0, Text), // TopicName
+                        (0..=0, Array(&Fixed(4))), // Partitions
+                    ]))),
+                ])),
+            ]))),
+            (0..=0, Fixed(4)), // AuthorizedOperations
+        ]))),
     ]),
 ];

@@ -6,7 +6,7 @@ use types::{NodeId, RaftIndex, WallTime};
 
 use super::{
     Address, Cluster, FlagName, Lease, Lockout, Node, NodesRevision, Operation, Pattern, Policy, PolicyName,
-    Topology, User, UserName, UserRevision,
+    Topology, User, UserName,
 };
 use crate::machine::{self, Version};
 
@@ -54,12 +54,6 @@ impl Cluster {
     #[must_use]
     pub fn user_count(&self) -> usize {
         self.users.len()
-    }
-
-    /// The next user revision. All revisions issued so far are lower.
-    #[must_use]
-    pub fn next_revision(&self) -> UserRevision {
-        self.users.next_revision
     }
 
     /// Whether an ACL grant allows the operation on the topic or group. Ignores global permissions.

@@ -93,7 +93,7 @@ pub struct Tier {
     /// The previous owners' last manifests, which are kept until an operator drops them.
     #[codec(len = ..=PINNED_MAX)]
     pub pinned: BTreeSet<u64>,
-    /// Whether the operator has accepted credentials that cannot delete. There is then no sweep.
+    /// Whether the operator has accepted that the store denies deletions.
     pub without_delete: bool,
     /// Oldest first.
     #[codec(len = ..=NONCES_MAX)]

@@ -25,8 +25,8 @@ pub enum Command {
     /// Removes a topic, its ranges, segments and positions.
     DeleteTopic { topic: TopicId } = 3,
     /// Closes a topic like `SealTopic`, and marks it for `DeleteTopic` once no primary can write to it.
-    /// Idempotent. Needs machine version 3.
-    BeginDeletion { topic: TopicId } = 23,
+    /// With `purges`, it skips the trash. Idempotent. Needs machine version 3.
+    BeginDeletion { topic: TopicId, purges: bool } = 23,
     /// Finishes or undoes a deletion that has begun.
     Trash { topic: TopicId, step: super::TrashStep } = 170,
     /// Sets or clears a topic's storage policy binding. The policy need not be defined.
@@ -146,6 +146,63 @@ impl Command {
         Envelope::write_header(self.version(), self.kind().number(), &mut out);
         self.encode_fields(&mut out);
         out.freeze()
+    }
+
+    /// The id of the topic by which the command is routed to its vnode, if there is one.
+    #[must_use]
+    pub fn topic(&self) -> Option<TopicId> {
+        match self {
+            Self::OpenLedger { range } => Some(range.topic),
+            Self::AttachRemote(it) => Some(it.range.topic),
+            Self::AdvanceLedger(it) => Some(it.range.topic),
+            Self::SealTopic { topic }
+            | Self::BeginDeletion { topic, .. }
+            | Self::DeleteTopic { topic }
+            | Self::Trash { topic, .. }
+            | Self::RemoveRanges { topic, .. }
+            | Self::TrimRanges { topic, .. }
+            | Self::BeginReplay { topic, .. }
+            | Self::AlterTopic { topic, .. }
+            | Self::PinTopic { topic, .. }
+            | Self::UnpinTopic { topic }
+            | Self::FinishImport { topic }
+            | Self::AddPartitions { topic, .. }
+            | Self::BindTopicPolicy { topic, .. } => Some(*topic),
+            Self::SplitRange { range }
+            | Self::MergeRanges { a: range, .. }
+            | Self::SplitByLoad { range }
+            | Self::ForceSplit { range }
+            | Self::Compact { range, .. }
+            | Self::EvictSegments { range, .. }
+            | Self::MergeByLoad { a: range, .. } => Some(range.topic),
+            Self::RegisterSegment(register) => Some(register.segment.range.topic),
+            Self::PrepareSegment(prepare) => Some(prepare.segment.range.topic),
+            Self::SummarizeSegment { segment, .. } => Some(segment.range.topic),
+            Self::SealSegment(seal) => Some(seal.segment.range.topic),
+            Self::SetSegmentReplicas(set) => Some(set.segment.range.topic),
+            Self::DeleteSegment { segment } | Self::ExpireSegment { segment, .. } => {
+                Some(segment.range.topic)
+            }
+            Self::ResetGroup(to) => Some(to.topic),
+            Self::SkipRecord(skip) => Some(skip.topic),
+            Self::StoreGroup(store) => Some(store.topic),
+            Self::ExpireGroup(expire) => Some(expire.topic),
+            Self::CreateTopic(_)
+            | Self::CreateTopicWith { .. }
+            | Self::BeginImport { .. }
+            | Self::PoliciesChanged
+            | Self::BeginRound { .. }
+            | Self::OpenCoordinator(_)
+            | Self::CommitPositions { .. }
+            | Self::CommitWithEpochs { .. }
+            | Self::BeginMigration(_)
+            | Self::EndMigration(_)
+            | Self::ExtractTopic(_)
+            | Self::RestoreTopic(_)
+            | Self::InsertTopic { .. }
+            | Self::SetOwnership(_)
+            | Self::Upgrade { .. } => None,
+        }
     }
 
     /// Decodes an entry without applying the version gate. Returns `None` if this build cannot decode it.

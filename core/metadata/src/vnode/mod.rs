@@ -93,7 +93,7 @@ pub use kafka_offsets::{CommitOrder, CommittedOffset, OffsetChanges};
 pub use kind::{Pin, TopicKind};
 pub use ledger::{Aborts, AdvanceLedger, Ledger, Ledgers};
 pub use migration::{Export, Migration, MigrationId};
-pub use overview::{RangeDetail, SegmentDetail, TopicDetail, TopicOverview};
+pub use overview::TopicOverview;
 pub use ownership::{Ownership, SetOwnership};
 pub use partial::Audience;
 pub use partitions::Partition;
@@ -261,7 +261,9 @@ impl Vnode {
             Command::SealTopic { topic } => {
                 self.writable_tables(topic)?.without_ledgers(topic)?.seal_topic(topic)
             }
-            Command::BeginDeletion { topic } => self.writable_tables(topic)?.begin_deletion(topic),
+            Command::BeginDeletion { topic, purges } => {
+                self.writable_tables(topic)?.begin_deletion(topic, purges)
+            }
             Command::DeleteTopic { topic } => self.delete_topic(topic),
             Command::Trash { topic, step } => self.trash_step(topic, step),
             Command::CreateTopicWith { create, ranges, settings } => {

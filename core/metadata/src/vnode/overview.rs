@@ -1,14 +1,11 @@
-//! Topic summaries and details for administrative queries.
-//!
-//! A summary comes from running totals, and a detail takes time proportional to the topic's ranges and
-//! segments. The caller handles authorization.
+//! Topic summaries, which come from running totals, and ancestor counts. The caller handles authorization.
 
 use std::collections::BTreeMap;
 
-use types::{GroupName, KeySpan, RangeId, RangeSeq, SegmentSeq, TopicId, TopicName};
+use types::{GroupName, RangeId, RangeSeq, TopicId, TopicName};
 
 use super::range::Ranges;
-use super::{RangeState, Segment, TopicState, Vnode};
+use super::{TopicState, Vnode};
 use crate::cluster::PolicyName;
 
 /// A topic's state and totals.
@@ -33,35 +30,6 @@ pub struct TopicOverview {
     pub total_bytes: u64,
     /// The consumer groups with committed positions, sorted bytewise.
     pub groups: Vec<GroupName>,
-}
-
-/// A topic with all its ranges and segments.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TopicDetail {
-    pub id: TopicId,
-    pub name: TopicName,
-    /// Sorted by range number.
-    pub ranges: Vec<RangeDetail>,
-}
-
-/// One range of a topic.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RangeDetail {
-    pub seq: RangeSeq,
-    /// The key positions that the range covers.
-    pub span: KeySpan,
-    pub state: RangeState,
-    /// Number of distinct ancestors.
-    pub ancestor_count: usize,
-    /// Sorted by offset.
-    pub segments: Vec<SegmentDetail>,
-}
-
-/// One segment of a range.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SegmentDetail {
-    pub seq: SegmentSeq,
-    pub segment: Segment,
 }
 
 impl Vnode {
@@ -98,28 +66,6 @@ impl Vnode {
     #[must_use]
     pub fn ancestor_counts(&self, topic: TopicId) -> BTreeMap<RangeSeq, usize> {
         ancestor_counts(&self.tables.ranges, topic)
-    }
-
-    /// Returns `None` for an unknown topic.
-    #[must_use]
-    pub fn topic_detail(&self, id: TopicId) -> Option<TopicDetail> {
-        let topic = self.topic(id)?;
-        let counts = ancestor_counts(&self.tables.ranges, id);
-        let segments = |range| {
-            let segment = |(id, segment): (types::SegmentId, &Segment)| SegmentDetail {
-                seq: id.seq,
-                segment: segment.clone(),
-            };
-            self.segments_of(range).map(segment).collect()
-        };
-        let ranges = self.ranges_of(id).map(|(id, range)| RangeDetail {
-            seq: id.seq,
-            span: range.span,
-            state: range.state,
-            ancestor_count: counts[&id.seq],
-            segments: segments(id),
-        });
-        Some(TopicDetail { id, name: topic.name.clone(), ranges: ranges.collect() })
     }
 }
 

@@ -107,20 +107,11 @@ impl Vnode {
             return None;
         }
         let topic = match Command::read(entry)? {
-            Command::ResetGroup(to) => to.topic,
-            Command::OpenLedger { range } => range.topic,
-            Command::AdvanceLedger(it) => it.range.topic,
-            Command::SkipRecord(skip) => skip.topic,
             Command::OpenCoordinator(open) => return Some(Audience::Topic(open.id, open.name)),
-            Command::StoreGroup(store) => store.topic,
             Command::CommitPositions { .. } | Command::CommitWithEpochs { .. } | Command::ExpireGroup(_) => {
                 return None;
             }
             Command::PoliciesChanged => return None,
-            Command::AttachRemote(it) => it.range.topic,
-            Command::BeginRound { .. } | Command::SetOwnership(_) | Command::Upgrade { .. } => {
-                return Some(Audience::All);
-            }
             Command::CreateTopic(create)
             | Command::CreateTopicWith { create, .. }
             | Command::BeginImport { create, .. } => {
@@ -130,34 +121,10 @@ impl Vnode {
                 return Some(Audience::Topic(export.topic().0, export.topic().1.name.clone()));
             }
             Command::BeginMigration(it) | Command::EndMigration(it) | Command::ExtractTopic(it) => it.topic,
-            Command::SealTopic { topic }
-            | Command::BeginDeletion { topic }
-            | Command::DeleteTopic { topic }
-            | Command::Trash { topic, .. }
-            | Command::RemoveRanges { topic, .. }
-            | Command::TrimRanges { topic, .. }
-            | Command::BeginReplay { topic, .. }
-            | Command::AlterTopic { topic, .. }
-            | Command::PinTopic { topic, .. }
-            | Command::UnpinTopic { topic }
-            | Command::FinishImport { topic }
-            | Command::AddPartitions { topic, .. }
-            | Command::BindTopicPolicy { topic, .. } => topic,
-            Command::SplitRange { range }
-            | Command::SplitByLoad { range }
-            | Command::ForceSplit { range }
-            | Command::Compact { range, .. }
-            | Command::EvictSegments { range, .. }
-            | Command::MergeRanges { a: range, .. }
-            | Command::MergeByLoad { a: range, .. } => range.topic,
-            Command::RegisterSegment(it) => it.segment.range.topic,
-            Command::PrepareSegment(it) => it.segment.range.topic,
-            Command::SummarizeSegment { segment, .. } => segment.range.topic,
-            Command::SealSegment(it) => it.segment.range.topic,
-            Command::SetSegmentReplicas(it) => it.segment.range.topic,
-            Command::DeleteSegment { segment } | Command::ExpireSegment { segment, .. } => {
-                segment.range.topic
-            }
+            other => match other.topic() {
+                Some(topic) => topic,
+                None => return Some(Audience::All),
+            },
         };
         Some(Audience::Topic(topic, self.topic(topic)?.name.clone()))
     }

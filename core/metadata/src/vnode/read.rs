@@ -155,12 +155,6 @@ impl Vnode {
         self.tables.ranges.children(id)
     }
 
-    /// The number of distinct ancestors. O(ancestors).
-    #[must_use]
-    pub fn ancestor_count(&self, id: RangeId) -> usize {
-        self.tables.ranges.ancestors(id, |_| true).count()
-    }
-
     /// The active range that covers a key position. `None` if the topic is sealed.
     #[must_use]
     pub fn active_range_at(&self, topic: TopicId, position: Position) -> Option<(RangeId, &Range)> {

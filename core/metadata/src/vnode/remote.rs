@@ -66,7 +66,6 @@ pub struct TierTotals {
     /// Not uploaded, whether or not the topic is tiered.
     pub pending_bytes: u64,
     pub remote_rows: usize,
-    pub pending_rows: usize,
 }
 
 impl From<Totals> for TierTotals {
@@ -77,7 +76,6 @@ impl From<Totals> for TierTotals {
             remote_bytes: narrow(totals.remote_bytes),
             pending_bytes: narrow(totals.sealed_bytes - totals.remote_bytes),
             remote_rows: totals.remote,
-            pending_rows: totals.count - totals.active - totals.remote,
         }
     }
 }

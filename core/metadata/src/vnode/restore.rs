@@ -138,6 +138,7 @@ impl Export {
             }
         }
         let row = tables.topics.get_mut(topic).expect("inserted above");
+        row.ext.deletions.purges = false;
         if row.is_fixed() || row.ext.was_pinned {
             row.ext.restored_ends = tables.ranges.iter().map(|(id, it)| (id.seq, it.sealed_end)).collect();
         }

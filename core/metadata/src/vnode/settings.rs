@@ -182,10 +182,17 @@ fn fill<T>(setting: &mut Setting<T>, own: Setting<T>) {
 
 impl Cluster {
     /// The topic's tiering from its policy and its own settings, whether or not there is a location.
+    /// An undefined policy may have forbidden uploads, so it turns them off, and sets no local limit.
     #[must_use]
     pub fn tiering_of(&self, topic: &Topic) -> Tiering {
-        let policy = topic.policy.as_ref().and_then(|name| self.policy(name.as_str()));
-        topic.ext.settings.tiering(policy.unwrap_or(Policy::inherit()))
+        match topic.policy.as_ref().map_or(Some(Policy::inherit()), |name| self.policy(name.as_str())) {
+            Some(policy) => topic.ext.settings.tiering(policy),
+            None => Tiering {
+                enabled: Setting::Value(false),
+                local_age_ms_max: Setting::Off,
+                local_bytes_max: Setting::Off,
+            },
+        }
     }
 
     /// See [`Settings::of_auto_policy`]. Before machine version 3, every policy is an ordinary one.

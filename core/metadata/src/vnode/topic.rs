@@ -211,9 +211,10 @@ impl Tables {
         Ok(Reply::TopicSealed)
     }
 
-    pub(super) fn begin_deletion(&mut self, id: TopicId) -> Result<Reply, Refusal> {
+    pub(super) fn begin_deletion(&mut self, id: TopicId, purges: bool) -> Result<Reply, Refusal> {
         let topic = self.topics.get_mut(id).ok_or(Refusal::NoSuchTopic)?;
         topic.ext.deletions.was_sealed |= topic.state == TopicState::Sealed;
+        topic.ext.deletions.purges |= purges;
         topic.state = TopicState::Deleting;
         self.seal_topic(id)
     }

@@ -24,6 +24,8 @@ pub struct Deletions {
     /// When the topic entered the trash, and its number of leaf ranges.
     pub(super) trashed: Option<(WallTime, u32)>,
     pub(super) was_sealed: bool,
+    /// The deletion in progress skips the trash, even if its request has timed out.
+    pub purges: bool,
     /// How many were undone.
     pub undone: u64,
     pub(super) undone_at: WallTime,
@@ -120,7 +122,7 @@ impl Vnode {
     pub(super) fn check_not_trashed(&self, command: &Command) -> Result<(), Refusal> {
         let topic = match command {
             Command::SealTopic { topic }
-            | Command::BeginDeletion { topic }
+            | Command::BeginDeletion { topic, .. }
             | Command::BindTopicPolicy { topic, .. }
             | Command::FinishImport { topic }
             | Command::AlterTopic { topic, .. }
@@ -181,7 +183,8 @@ impl Tables {
         self.topics.update(id, |topic| {
             topic.state = if was_sealed { TopicState::Sealed } else { TopicState::Active };
             let undone = undone.saturating_add(1);
-            topic.ext.deletions = Deletions { trashed: None, was_sealed, undone, undone_at: at, outcomes };
+            topic.ext.deletions =
+                Deletions { trashed: None, was_sealed, purges: false, undone, undone_at: at, outcomes };
         });
         if !was_sealed {
             self.ranges.set_leaf_states(id, RangeState::Active);

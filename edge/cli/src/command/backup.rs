@@ -115,7 +115,7 @@ pub(crate) struct Restore {
     /// Fence the cluster that owns LOCATION, and use its objects in place; restores everything, into a new cluster
     #[arg(long, conflicts_with_all = ["topics", "to_time", "into_replicas"])]
     take_over: bool,
-    /// Take over with credentials that cannot delete; nothing is then removed from LOCATION
+    /// Accept a store that denies deletions; unused objects are still deleted if it allows
     #[arg(long, requires = "take_over")]
     without_delete: bool,
     /// Check the backup and the cluster, and write nothing

@@ -126,7 +126,7 @@ pub(crate) struct Define {
 pub(crate) struct Delete {
     /// Policy name
     name: String,
-    /// Delete even if topics are bound to the policy; their records stop expiring, and placement uses the defaults
+    /// Delete even if topics are bound to it; their expiry and backups stop, and placement uses the defaults
     #[arg(long)]
     force: bool,
     #[command(flatten)]

@@ -28,7 +28,7 @@ pub(crate) enum Command {
     Enable {
         /// `s3://BUCKET/PREFIX`, or the absolute path of a directory that all nodes share
         location: String,
-        /// Accept credentials that cannot delete; the location then only grows
+        /// Accept a store that denies deletions; unused objects are still deleted if it allows
         #[arg(long)]
         without_delete: bool,
         #[command(flatten)]

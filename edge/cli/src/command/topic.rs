@@ -35,7 +35,8 @@ pub(crate) enum Command {
     /// Create a topic
     ///
     /// By default, a topic starts with one range, which splits automatically under load, and has the cluster's
-    /// retention and replication factor. Setting any of these needs the admin permission.
+    /// retention and replication factor. That needs the `produce` or `create` grant, and setting any of these needs
+    /// `manage`. The partition count of a fixed topic does not, up to 1,024.
     #[command(alias = "add")]
     Create(Create),
     /// Change a topic's number of ranges, pin, retention or other settings

@@ -14,11 +14,11 @@ use serde_json::Value;
 
 use crate::process::node::runtime;
 use crate::process::{Fixture, wait_for};
+use crate::shell::signal;
 
 pub(crate) fn command(fixture: &Fixture, line: &str) -> Command {
-    let mut command = fixture.command(&line.split(' ').collect::<Vec<_>>());
+    let mut command = fixture.client(&line.split(' ').collect::<Vec<_>>());
     command.env("MALACHI_USER", "admin").env("MALACHI_PASS", "admin123");
-    command.env("MALACHI_HOST", &fixture.host).env("MALACHI_PORT", fixture.port.to_string());
     command
 }
 
@@ -479,14 +479,11 @@ fn interrupt(fixture: &Fixture, line: &str, phase: &str, meanwhile: impl FnOnce(
         .spawn()
         .unwrap();
     let mut stderr = BufReader::new(child.stderr.take().unwrap());
-    let signal = |name: &str| {
-        assert!(Command::new("kill").args([name, &child.id().to_string()]).status().unwrap().success())
-    };
     let is_under_way = |line: String| line.starts_with(phase) && !line.contains(" 0%");
     assert!(stderr.by_ref().lines().map(Result::unwrap).any(is_under_way), "{line} showed no progress");
-    signal("-STOP");
+    signal(&child, "-STOP");
     meanwhile();
-    signal(then);
+    signal(&child, then);
     let rest = std::io::read_to_string(stderr).unwrap();
     child.wait().unwrap();
     rest

@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Output, Stdio};
 
 use crate::process::{Fixture, wait_for};
+use crate::shell::interrupt;
 use serde_json::Value;
 
 fn malachi(fixture: &Fixture, args: &[&str]) -> Command {
@@ -68,15 +69,6 @@ fn in_order(range: std::ops::Range<u32>) -> BTreeMap<String, Vec<u32>> {
     let mut values: BTreeMap<String, Vec<u32>> = BTreeMap::new();
     range.for_each(|n| values.entry(format!("k{}", n % 10)).or_default().push(n));
     values
-}
-
-#[track_caller]
-fn interrupt(child: Child) -> Output {
-    let killed = Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap();
-    assert!(killed.success());
-    let output = child.wait_with_output().unwrap();
-    assert!(output.status.success(), "{output:?}");
-    output
 }
 
 #[test]

@@ -1,15 +1,7 @@
 //! Tests the cluster admin commands against a real single-node cluster.
 
-use std::process::Output;
-
 use crate::process::{Fixture, wait_for};
 use serde_json::Value;
-
-fn run(fixture: &Fixture, args: &[&str]) -> Output {
-    let mut command = fixture.command(args);
-    command.env("MALACHI_HOST", "127.0.0.1").env("MALACHI_PORT", fixture.port.to_string());
-    command.output().unwrap()
-}
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).unwrap()
@@ -17,7 +9,7 @@ fn text(bytes: &[u8]) -> String {
 
 #[track_caller]
 fn run_ok(fixture: &Fixture, args: &[&str]) -> String {
-    let output = run(fixture, args);
+    let output = fixture.client(args).output().unwrap();
     assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
     text(&output.stdout)
 }
@@ -25,7 +17,7 @@ fn run_ok(fixture: &Fixture, args: &[&str]) -> String {
 /// Runs a command that must fail, and returns its stdout and stderr.
 #[track_caller]
 fn run_err(fixture: &Fixture, args: &[&str]) -> (String, String) {
-    let output = run(fixture, args);
+    let output = fixture.client(args).output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     (text(&output.stdout), text(&output.stderr))
 }
@@ -196,8 +188,7 @@ fn cluster_commands_require_admin() {
         &["flag", "list"],
         &["flag", "enable", "later"],
     ] {
-        let mut command = fixture.command(args);
-        command.env("MALACHI_HOST", "127.0.0.1").env("MALACHI_PORT", fixture.port.to_string());
+        let mut command = fixture.client(args);
         command.env("MALACHI_USER", "producer").env("MALACHI_PASS", "producer123");
         let output = command.output().unwrap();
         assert_eq!(output.status.code(), Some(1));

@@ -1,10 +1,9 @@
 //! Tests the input, output and exit status of `produce` and `consume` against a scripted broker.
 
 use std::io::{BufRead, BufReader, Write};
-use std::process::Command;
 
 use crate::shell::fake::{FakeBroker, ScriptAction};
-use crate::shell::{assert_ok, malachi, run, text};
+use crate::shell::{assert_ok, interrupt, malachi, run, text};
 use wire::{ApiKey, Reason, Request};
 
 #[test]
@@ -244,9 +243,7 @@ fn interrupt_stops_follow_gracefully() {
     let mut line = String::new();
     BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
     assert_eq!(line, "a\n");
-    let killed = Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap();
-    assert!(killed.success());
-    assert_ok(&child.wait_with_output().unwrap());
+    interrupt(child);
     let state = fake.state.lock().unwrap();
     assert_eq!(state.positions.get(&("t".into(), "g".into())), Some(&1));
 }

@@ -8,9 +8,7 @@ use crate::shell::text;
 
 /// Returns the exit status and all output.
 fn run(fixture: &Fixture, arguments: &str) -> (i32, String) {
-    let mut command = fixture.command(&arguments.split(' ').collect::<Vec<_>>());
-    command.env("MALACHI_HOST", "127.0.0.1").env("MALACHI_PORT", fixture.port.to_string());
-    let output = command.current_dir(fixture.dir.path()).output().unwrap();
+    let output = fixture.cli(arguments).output().unwrap();
     (output.status.code().unwrap(), text(&output.stdout) + &text(&output.stderr))
 }
 

@@ -60,6 +60,12 @@ fn nothing_acknowledged_is_lost_under_bucket_protections() {
 }
 
 #[test]
+#[ignore = "needs netns, minio, python"]
+fn nothing_acknowledged_is_lost_under_a_soak() {
+    crate::drill::soak::run(DrillConfig::from_env());
+}
+
+#[test]
 fn a_well_behaved_client_is_served_under_overload() {
     crate::drill::overload::run();
 }

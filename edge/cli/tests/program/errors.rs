@@ -1,13 +1,12 @@
 //! Tests that errors name the operation, its target, the broker, the cause and the next step.
 
 use std::io::{BufRead, BufReader, Read};
-use std::process::Command;
 
 use serde_json::{Value, json};
 use wire::{Reason, Request, features};
 
 use crate::shell::fake::{FakeBroker, ScriptAction};
-use crate::shell::{assert_ok, malachi, run, run_err, text};
+use crate::shell::{assert_ok, malachi, run, run_err, signal, text};
 
 fn refusing(reason: Reason) -> FakeBroker {
     FakeBroker::scripted(move |_| ScriptAction::Refuse(reason))
@@ -162,7 +161,7 @@ fn interrupt_ends_the_retries_on_a_full_cluster() {
     let mut child = malachi(&fake, &["produce", "t", "--sample", "3"]).spawn().unwrap();
     let (mut stderr, mut output) = (BufReader::new(child.stderr.take().unwrap()), String::new());
     stderr.read_line(&mut output).unwrap();
-    assert!(Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap().success());
+    signal(&child, "-INT");
     stderr.read_to_string(&mut output).unwrap();
     assert_eq!(child.wait().unwrap().code(), Some(1));
     assert!(output.contains("storage_full: The cluster is full"), "{output}");

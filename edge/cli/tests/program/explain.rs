@@ -1,7 +1,5 @@
 //! Tests `explain` and `segment` against a real three-node cluster.
 
-use std::process::Output;
-
 use crate::process::node::{Node, create_topic, runtime, start_cluster, three_nodes, wait_for_topic};
 use crate::process::wait_for;
 use client::Record;
@@ -10,15 +8,9 @@ use serde_json::Value;
 /// The value of the record that the test corrupts.
 const MARKER: &[u8] = b"to be corrupted!";
 
-fn run(node: &Node, args: &[&str]) -> Output {
-    let mut command = node.fixture.command(args);
-    command.env("MALACHI_HOST", "127.0.0.1").env("MALACHI_PORT", node.fixture.port.to_string());
-    command.output().unwrap()
-}
-
 #[track_caller]
 fn run_ok(node: &Node, args: &[&str]) -> String {
-    let output = run(node, args);
+    let output = node.fixture.client(args).output().unwrap();
     assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
@@ -77,13 +69,13 @@ fn explain_and_segment_report_replica_health_and_stalls() {
     );
     assert_eq!(replica_health(&run_ok(b, &["segment", "ls", "t", "--metadata-only"])), ["not_checked"; 3]);
     for (args, error) in [(["0/7"], "has no segment 0/7"), (["x"], "expected RANGE/NUMBER")] {
-        let output = run(b, &[&["segment", "verify", "t"][..], &args].concat());
+        let output = b.fixture.client(&[&["segment", "verify", "t"][..], &args].concat()).output().unwrap();
         assert!(!output.status.success());
         assert!(String::from_utf8(output.stderr).unwrap().contains(error));
     }
 
     c.fixture.corrupt_record(MARKER);
-    let output = run(a, &["segment", "verify", "t", "0/0", "--json"]);
+    let output = a.fixture.client(&["segment", "verify", "t", "0/0", "--json"]).output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     let health_of = |name: &str| {

@@ -1,27 +1,15 @@
 //! `malachi import`, with a second broker's Kafka port as the source. `compat/` imports from real Kafka.
 
 use std::ops::Range;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use client::{Client, ImportedOffset, TopicImport};
 use kafka::batch::{Builder, Record};
+use kafka::messages::ConsumerGroupHeartbeatRequest;
 use serde_json::{Value, json};
 
 use crate::process::{Fixture, ports, wait_for, write};
-use crate::shell::text;
-
-fn command(fixture: &Fixture, line: &str) -> Command {
-    let mut command = fixture.command(&line.split_whitespace().collect::<Vec<_>>());
-    command.env("MALACHI_HOST", &fixture.host).env("MALACHI_PORT", fixture.port.to_string());
-    command.current_dir(&fixture.dir);
-    command
-}
-
-/// Returns a command's output, or its error report.
-fn cli(fixture: &Fixture, line: &str) -> Result<String, String> {
-    let output = command(fixture, line).output().unwrap();
-    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
-}
+use crate::security::authentication::kafka_port;
 
 #[track_caller]
 fn assert_fails(result: Result<String, String>, code: &str, cause: &str) {
@@ -47,7 +35,7 @@ async fn import_resumes_and_stops_where_the_clusters_differ() {
     let (source, target) = (Fixture::new().with("MALACHI_KAFKA_PORT", &port.to_string()), Fixture::new());
     let (kafka, _broker) = (source.start(), target.start());
     let line = |options: &str| format!("import kafka 127.0.0.1:{port} --json {options}");
-    let import = |options: &str| cli(&target, &line(options));
+    let import = |options: &str| target.run(&line(options));
     let connect = async |it: &Fixture| Client::connect(&it.address(), "admin", "admin123").await.unwrap();
     let (theirs, ours) = (connect(&source).await, connect(&target).await);
     // The import operations give the source's topics their starts, holes and groups.
@@ -75,12 +63,11 @@ async fn import_resumes_and_stops_where_the_clusters_differ() {
     bad.finish().await.unwrap();
     theirs.delete_topic("bad").await.unwrap();
     assert_fails(import("--finish"), "import_source_changed", "no longer in Kafka");
-    wait_for("the name to be free", || cli(&source, "topic create bad --partitions 2").is_ok());
+    wait_for("the name to be free", || source.run("topic create bad --partitions 2").is_ok());
     assert_fails(import(""), "import_source_changed", "recreated");
 
-    let mut follower =
-        command(&target, &line("--topics good --follow")).stderr(Stdio::null()).spawn().unwrap();
-    let consume = |options: &str| cli(&target, &format!("consume good {options}")).unwrap();
+    let mut follower = target.cli(&line("--topics good --follow")).stderr(Stdio::null()).spawn().unwrap();
+    let consume = |options: &str| target.run(&format!("consume good {options}")).unwrap();
     append(&good, 15..16, "second").await;
     wait_for("the follower to copy", || consume("").contains("second"));
     kafka.kill();
@@ -108,14 +95,37 @@ async fn import_resumes_and_stops_where_the_clusters_differ() {
     kafka.kill();
     assert_fails(import("--finish"), "import_source_failed", "refused");
     for (option, topics) in [("--dry-run", json!(["bad"])), ("--yes", json!(["bad"])), ("--yes", json!([]))] {
-        assert_eq!(parse(cli(&target, &format!("import force-finish --json {option}")))["topics"], topics);
+        assert_eq!(parse(target.run(&format!("import force-finish --json {option}")))["topics"], topics);
     }
+}
+
+#[test]
+fn finish_waits_for_a_kip_848_member_that_has_never_committed() {
+    let ((source, port), target) = (kafka_port::with_kafka(Fixture::new()), Fixture::new());
+    let _brokers = (source.start(), target.start());
+    source.run("topic create t --partitions 1").unwrap();
+    let beat = ConsumerGroupHeartbeatRequest::default()
+        .with_group_id(kafka::string("g").into())
+        .with_member_id("m".into());
+    let join = beat
+        .clone()
+        .with_rebalance_timeout_ms(60_000)
+        .with_topic_partitions(Some(Vec::new()))
+        .with_subscribed_topic_names(Some(vec![kafka::string("t").into()]));
+    let mut member = kafka_port::connect(port);
+    wait_for("an assignment", || {
+        member.call(join.clone()).unwrap().assignment.is_some_and(|it| !it.topic_partitions.is_empty())
+    });
+    let finish = || target.run(&format!("import kafka 127.0.0.1:{port} --json --finish"));
+    assert_fails(finish(), "import_source_active", "still consumes");
+    assert_eq!(member.call(beat.with_member_epoch(-1)).unwrap().error_code, 0);
+    assert_eq!(parse(finish())["finished"], true);
 }
 
 #[test]
 fn importer_logs_in_over_tls() {
     let (mut fixture, [port]) = (Fixture::new(), ports::allocate());
-    cli(&fixture, "cert init --dir . n1=127.0.0.1").unwrap();
+    fixture.run("cert init --dir . n1=127.0.0.1").unwrap();
     for (name, file) in [("MALACHI_TLS_CERTFILE", "n1.pem"), ("MALACHI_TLS_KEYFILE", "n1-key.pem")] {
         fixture.env.push((name.to_owned(), fixture.dir.path().join(file).display().to_string()));
     }
@@ -127,24 +137,21 @@ fn importer_logs_in_over_tls() {
         .with("MALACHI_KAFKA_SCRAM", "true")
         .with("KAFKA_SASL_PASSWORD", "admin123");
     let _broker = fixture.start();
-    cli(&fixture, "topic create t --partitions 1 --ca ca.pem").unwrap();
+    fixture.run("topic create t --partitions 1 --ca ca.pem").unwrap();
     write(
         &fixture.dir.path().join("login"),
         "security.protocol=SASL_SSL\nssl.ca.location=ca.pem\nsasl.username=admin",
     );
     let import = |mechanism: &str| {
-        cli(
-            &fixture,
-            &format!(
-                "import kafka 127.0.0.1:{port} --ca ca.pem --source-config login -Xsasl.mechanism={mechanism}"
-            ),
-        )
+        fixture.run(&format!(
+            "import kafka 127.0.0.1:{port} --ca ca.pem --source-config login -Xsasl.mechanism={mechanism}"
+        ))
     };
     // The broker is its own source, so an importer that has read the topic finds its name taken.
     for mechanism in ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"] {
         assert_fails(import(mechanism), "import_refused", "already exists here");
     }
     assert_fails(import("SCRAM-SHA-256 -Xsasl.password=wrong"), "import_source_failed", "cannot log in");
-    cli(&fixture, "cert init --dir foreign n1=127.0.0.1").unwrap();
+    fixture.run("cert init --dir foreign n1=127.0.0.1").unwrap();
     assert_fails(import("PLAIN -Xssl.ca.location=foreign/ca.pem"), "import_source_failed", "certificate");
 }

@@ -11,15 +11,11 @@ use serde_json::{Value, json};
 use crate::process::consume::without_ids;
 use crate::process::node::{Node, create_topic, runtime, start_cluster, three_nodes, wait_ready};
 use crate::process::{Broker, Fixture, wait_for};
-use crate::shell::{assert_ok, text};
+use crate::shell::text;
 
 /// Runs a client command that must succeed.
 fn online(fixture: &Fixture, command: &str) -> String {
-    let mut command = fixture.command(&command.split(' ').collect::<Vec<_>>());
-    let output =
-        command.current_dir(&fixture.dir).env("MALACHI_PORT", fixture.port.to_string()).output().unwrap();
-    assert_ok(&output);
-    text(&output.stdout)
+    fixture.run(command).unwrap()
 }
 
 /// Every file below `dir`, with its modification time.
@@ -326,8 +322,7 @@ fn survivor_becomes_a_new_cluster_that_grows_and_refuses_former_members() {
     let _replacement = spawn_tolerant(&replacement.fixture);
     wait_ready(&[&replacement]);
     // The exit status may report the possible gap after the old active segment.
-    let mut consume = replacement.fixture.command(&["consume", "orders", "--json"]);
-    let output = consume.env("MALACHI_PORT", replacement.fixture.port.to_string()).output().unwrap();
+    let output = replacement.fixture.cli("consume orders --json").output().unwrap();
     assert_eq!(without_ids(&text(&output.stdout)), records(0..20), "{output:?}");
     assert!(!a.is_ready());
 }

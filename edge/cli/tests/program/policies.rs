@@ -84,8 +84,7 @@ fn constraints_are_checked_when_defined_and_explained_when_unmet() {
     let fixture = Fixture::new().with("MALACHI_LOG_ATTRIBUTES", "disk=ssd");
     let _broker = fixture.start();
     let printed = |line: &str| {
-        let mut command = fixture.command(&line.split(' ').collect::<Vec<_>>());
-        let output = command.env("MALACHI_PORT", fixture.port.to_string()).output().unwrap();
+        let output = fixture.cli(line).output().unwrap();
         String::from_utf8([output.stderr, output.stdout].concat()).unwrap()
     };
     assert_eq!(printed("policy define p --require disk=ssd,!spot"), "Policy \"p\" defined\n");

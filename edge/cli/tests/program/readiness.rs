@@ -21,15 +21,7 @@ fn wait_unready(node: &Node, cause: &str, text: &str) -> String {
 
 /// Runs a command against `node` as the administrator, and returns its stdout or its failure.
 fn malachi(node: &Node, line: &str) -> Result<String, String> {
-    let mut command = node.fixture.command(&line.split(' ').collect::<Vec<_>>());
-    command.env("MALACHI_PORT", node.fixture.port.to_string());
-    command.env("MALACHI_USER", "admin").env("MALACHI_PASS", "admin123");
-    let output = command.current_dir(node.fixture.dir.path()).output().unwrap();
-    if output.status.success() {
-        Ok(String::from_utf8(output.stdout).unwrap())
-    } else {
-        Err(format!("{output:?}"))
-    }
+    crate::shell::outcome(node.fixture.cli(line).env("MALACHI_USER", "admin").env("MALACHI_PASS", "admin123"))
 }
 
 /// Starts a node that may warn about the peers that the test kills.

@@ -10,8 +10,7 @@ use crate::process::{Fixture, wait_for};
 use crate::shell::{assert_ok, text};
 
 fn run(fixture: &Fixture, command: &str) -> Output {
-    let mut command = fixture.command(&command.split(' ').collect::<Vec<_>>());
-    command.current_dir(&fixture.dir).env("MALACHI_PORT", fixture.port.to_string()).output().unwrap()
+    fixture.cli(command).output().unwrap()
 }
 
 /// Waits until every replica's `copy.meta` has what the state log has.

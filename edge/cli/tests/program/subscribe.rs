@@ -1,22 +1,15 @@
 //! Tests `malachi subscribe` against a scripted broker.
 
 use std::io::{BufRead, BufReader};
-use std::process::{Child, Command};
+use std::process::Child;
 
 use crate::shell::fake::{FakeBroker, ScriptAction};
-use crate::shell::{assert_ok, malachi, run, run_err, run_ok, text};
+use crate::shell::{assert_ok, interrupt, malachi, run, run_err, run_ok, text};
 use wire::{Reason, Request};
 
 fn lines(child: &mut Child, count: usize) -> Vec<String> {
     let reader = BufReader::new(child.stdout.as_mut().unwrap());
     reader.lines().take(count).map(|line| line.unwrap()).collect()
-}
-
-#[track_caller]
-fn interrupt(child: Child) {
-    let killed = Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap();
-    assert!(killed.success());
-    assert_ok(&child.wait_with_output().unwrap());
 }
 
 fn committed(fake: &FakeBroker, group: &'static str) -> Option<usize> {

@@ -8,19 +8,8 @@ use crate::process::{Fixture, wait_for};
 
 const PIN: &str = "MALACHI_RA_MACHINE_VERSION";
 
-/// Returns standard output, or standard error if the command fails.
-fn run(fixture: &Fixture, line: &str) -> Result<String, String> {
-    let output = fixture
-        .command(&line.split(' ').collect::<Vec<_>>())
-        .env("MALACHI_PORT", fixture.port.to_string())
-        .output()
-        .unwrap();
-    let text = |bytes| String::from_utf8(bytes).unwrap();
-    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
-}
-
 fn status(fixture: &Fixture) -> Value {
-    serde_json::from_str(&run(fixture, "upgrade status --json").unwrap()).unwrap()
+    serde_json::from_str(&fixture.run("upgrade status --json").unwrap()).unwrap()
 }
 
 fn markers_start_with(fixture: &Fixture, prefix: &str) -> bool {
@@ -47,18 +36,18 @@ fn format_rises_only_when_the_operator_asks() {
     }
     let broker = fixture.start();
     wait_for("the format to be registered", || status(&fixture)["nodes"][0]["format"] == 1);
-    let output = run(&fixture, "upgrade status").unwrap();
+    let output = fixture.run("upgrade status").unwrap();
     assert!(output.contains("upgrade finalize") && output.contains("flag enable format-3"), "{output}");
     assert!(markers_start_with(&fixture, "malachi 1\n"));
-    run(&fixture, "flag enable format-2").unwrap();
+    fixture.run("flag enable format-2").unwrap();
     wait_for("the new format", || status(&fixture)["nodes"][0]["format"] == 2);
     assert_eq!(status(&fixture)["rollback_floor"], "0.2.0");
-    let output = run(&fixture, "upgrade finalize --yes").unwrap();
+    let output = fixture.run("upgrade finalize --yes").unwrap();
     assert!(output.contains("from 2 to 3") && output.contains("flag enable format-3"), "{output}");
     assert!(markers_start_with(&fixture, "format=2\n"));
-    run(&fixture, "flag enable format-3").unwrap();
+    fixture.run("flag enable format-3").unwrap();
     wait_for("the last format", || markers_start_with(&fixture, "format=3\n"));
-    assert!(!run(&fixture, "upgrade status").unwrap().contains("next:"));
+    assert!(!fixture.run("upgrade status").unwrap().contains("next:"));
     assert!(broker.stop().success());
     assert!(fixture.start().stop().success());
 }
@@ -72,8 +61,8 @@ fn data_of_the_previous_release_is_served_once_it_is_finalized() {
     std::fs::write(&input, RECORDS).unwrap();
     install(&mut fixture, "DRILL_OLD_BINARY");
     let broker = fixture.start();
-    run(&fixture, &format!("produce t --create --file {input}")).unwrap();
-    run(&fixture, &format!("backup create {backup}")).unwrap();
+    fixture.run(&format!("produce t --create --file {input}")).unwrap();
+    fixture.run(&format!("backup create {backup}")).unwrap();
     assert!(broker.stop().success());
 
     let old = fixture.binary.take();
@@ -82,29 +71,29 @@ fn data_of_the_previous_release_is_served_once_it_is_finalized() {
     assert!(code == Some(78) && line.contains("run `malachi upgrade finalize`"), "{code:?}: {line}");
     fixture.binary.clone_from(&old);
     let broker = fixture.start();
-    wait_for("the pin to be lifted", || run(&fixture, "upgrade check").is_ok());
-    run(&fixture, "upgrade finalize --yes").unwrap();
+    wait_for("the pin to be lifted", || fixture.run("upgrade check").is_ok());
+    fixture.run("upgrade finalize --yes").unwrap();
     assert!(broker.stop().success());
 
     fixture.binary = None;
     let broker = fixture.start();
     // From here on, the previous release is the client.
     fixture.binary = old;
-    run(&fixture, &format!("produce t --file {input}")).unwrap();
-    assert_eq!(run(&fixture, "consume t --group g").unwrap(), RECORDS.repeat(2));
+    fixture.run(&format!("produce t --file {input}")).unwrap();
+    assert_eq!(fixture.run("consume t --group g").unwrap(), RECORDS.repeat(2));
     assert!(markers_start_with(&fixture, "malachi 1\n"));
-    run(&fixture, "flag enable format-2").unwrap();
+    fixture.run("flag enable format-2").unwrap();
     wait_for("the new format", || markers_start_with(&fixture, "format=2\n"));
     assert!(broker.stop().success());
     let rolled_back = fixture.start();
-    assert_eq!(run(&fixture, "consume t").unwrap(), RECORDS.repeat(2));
+    assert_eq!(fixture.run("consume t").unwrap(), RECORDS.repeat(2));
     assert!(rolled_back.stop().success());
 
     let old = fixture.binary.take();
     let broker = fixture.start();
-    wait_for("the new release to be registered", || run(&fixture, "upgrade check").is_ok());
+    wait_for("the new release to be registered", || fixture.run("upgrade check").is_ok());
     for line in ["upgrade finalize --yes", "flag enable format-3", &format!("produce t --file {input}")] {
-        run(&fixture, line).unwrap();
+        fixture.run(line).unwrap();
     }
     assert!(broker.stop().success());
     fixture.binary = old;
@@ -113,13 +102,13 @@ fn data_of_the_previous_release_is_served_once_it_is_finalized() {
     let old = fixture.binary.take();
     let _upgraded = fixture.start();
     fixture.binary = old;
-    assert_eq!(run(&fixture, "consume t").unwrap(), RECORDS.repeat(3));
-    assert_eq!(run(&fixture, "consume t --group g").unwrap(), RECORDS);
+    assert_eq!(fixture.run("consume t").unwrap(), RECORDS.repeat(3));
+    assert_eq!(fixture.run("consume t --group g").unwrap(), RECORDS);
 
     let target = Fixture::new();
     let _broker = target.start();
-    run(&target, &format!("restore {backup}")).unwrap();
-    assert_eq!(run(&target, "consume t").unwrap(), RECORDS);
+    target.run(&format!("restore {backup}")).unwrap();
+    assert_eq!(target.run("consume t").unwrap(), RECORDS);
 }
 
 #[test]
@@ -130,9 +119,9 @@ fn version_rises_only_when_the_operator_asks() {
     install(&mut fixture, "DRILL_NEW_BINARY");
     let broker = fixture.start();
     wait_for("the pin to be registered", || status(&fixture)["nodes"][0]["pin"] == 2);
-    assert!(run(&fixture, "upgrade finalize --yes").unwrap_err().contains("is pinned to 2"));
+    assert!(fixture.run("upgrade finalize --yes").unwrap_err().contains("is pinned to 2"));
     for line in [COMMAND, "flag enable canary"] {
-        assert!(run(&fixture, line).unwrap_err().contains("upgrade_pending"));
+        assert!(fixture.run(line).unwrap_err().contains("upgrade_pending"));
     }
     let refused = http.login("admin", "admin123").post("/api/v1/upgrade/finalize", json!({})).error();
     assert!(refused.starts_with("409") && refused.contains("upgrade_pending"), "{refused}");
@@ -140,16 +129,16 @@ fn version_rises_only_when_the_operator_asks() {
 
     let fixture = fixture.with(PIN, "99");
     let _broker = fixture.start();
-    wait_for("the pin to be lifted", || run(&fixture, "upgrade check").is_ok());
+    wait_for("the pin to be lifted", || fixture.run("upgrade check").is_ok());
     let canary = concat!(env!("CARGO_PKG_VERSION"), "-canary");
     for line in ["upgrade finalize --dry-run", "flag enable canary --dry-run"] {
-        assert!(run(&fixture, line).unwrap().contains(&format!("floor: 0.2.0 before, {canary} after")));
+        assert!(fixture.run(line).unwrap().contains(&format!("floor: 0.2.0 before, {canary} after")));
     }
-    assert!(run(&fixture, "upgrade finalize").unwrap_err().contains("requires --yes"));
+    assert!(fixture.run("upgrade finalize").unwrap_err().contains("requires --yes"));
     assert_eq!(status(&fixture)["rollback_free"], true);
-    assert!(run(&fixture, "upgrade finalize --yes").unwrap().contains("flag enable canary"));
+    assert!(fixture.run("upgrade finalize --yes").unwrap().contains("flag enable canary"));
     assert_eq!(status(&fixture)["rollback_floor"], canary);
-    run(&fixture, COMMAND).unwrap();
+    fixture.run(COMMAND).unwrap();
 }
 
 #[test]
@@ -159,11 +148,11 @@ fn second_node_of_three_cannot_be_stopped() {
     let a = &nodes[0].fixture;
     assert!(nodes.iter().all(|node| markers_start_with(&node.fixture, "format=3\n")));
     assert_eq!(nodes[0].metric("malachi_machine_version"), Some(3));
-    assert!(run(a, "upgrade check x").unwrap_err().contains("no_such_node"));
-    wait_for("b to be dispensable", || run(a, "upgrade check b").is_ok());
+    assert!(a.run("upgrade check x").unwrap_err().contains("no_such_node"));
+    wait_for("b to be dispensable", || a.run("upgrade check b").is_ok());
     brokers[2].take().unwrap().kill();
     wait_for("b to be needed", || {
-        run(a, "upgrade check b").is_err_and(|error| error.contains("vnode 0 would have 1 of 3 voters"))
+        a.run("upgrade check b").is_err_and(|error| error.contains("vnode 0 would have 1 of 3 voters"))
     });
-    wait_for("c to be dispensable", || run(a, "upgrade check c").is_ok());
+    wait_for("c to be dispensable", || a.run("upgrade check c").is_ok());
 }

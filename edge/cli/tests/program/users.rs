@@ -180,11 +180,7 @@ fn login_and_produce_rate_limits_apply() {
 
 /// Runs the CLI as an administrator. Returns stdout on success, or stderr.
 fn malachi(fixture: &Fixture, args: &[&str]) -> Result<String, String> {
-    let mut command = fixture.command(args);
-    command.env("MALACHI_HOST", "127.0.0.1").env("MALACHI_PORT", fixture.port.to_string());
-    let output = command.output().unwrap();
-    let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
-    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+    crate::shell::outcome(&mut fixture.client(args))
 }
 
 #[test]

@@ -61,6 +61,7 @@ pub(super) fn kafka(
             consumer_session_timeout: values.millis("KAFKA_GROUP_CONSUMER_SESSION_TIMEOUT_MS"),
             group_retention: values.millis("KAFKA_GROUP_RETENTION_MS"),
             transactional_id_retention: values.millis("KAFKA_TRANSACTIONAL_ID_RETENTION_MS"),
+            producer_retention_ms: values.millis("KAFKA_PRODUCER_RETENTION_MS").as_millis() as u64,
             ..kafka::Config::default()
         },
     }

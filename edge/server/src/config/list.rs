@@ -132,6 +132,7 @@ const KAFKA: &[Setting] = &[
     advanced("KAFKA_GROUP_MAX_SESSION_TIMEOUT_MS", MILLIS_FROM_1, "30m", "Highest `session.timeout.ms` of a member of a classic Kafka group."),
     advanced("KAFKA_GROUP_CONSUMER_SESSION_TIMEOUT_MS", Millis(3000, MILLIS_MAX), "45s", "Time without a heartbeat after which a member with `group.protocol=consumer` loses its partitions. Members send 15 in that time, 1 to 5 s apart."),
     advanced("KAFKA_GROUP_RETENTION_MS", MILLIS_FROM_1, "7d", "Time after which an empty Kafka group is deleted with its offsets."),
+    advanced("KAFKA_PRODUCER_RETENTION_MS", MILLIS_FROM_1, "24h", "Time after which a partition forgets an idle idempotent producer, like `producer.id.expiration.ms`. Keep it above the producers' delivery timeout, or a retry can be stored twice."),
     advanced("KAFKA_TRANSACTIONAL_ID_RETENTION_MS", MILLIS_FROM_1, "7d", "Time after which an unused transactional id is deleted."),
     advanced("KAFKA_IDLE_TIMEOUT_MS", MILLIS_FROM_1, "10m", "Time without a request in progress after which a Kafka connection is closed."),
 ];

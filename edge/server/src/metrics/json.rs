@@ -1,4 +1,4 @@
-//! The JSON form of `/metrics` and `/stream`. `docs/operators/monitoring.md` describes its keys.
+//! The JSON form of `/metrics` and `/stream`.
 
 use std::sync::Arc;
 

@@ -162,7 +162,7 @@ fn report_failure(
                 "a listed address belongs to another cluster; check MALACHI_SEED_NODES and the data \
                  directories of both nodes"
             );
-        } else if is_transient_refusal(cause) {
+        } else if cause.refusal().is_some_and(Refusal::is_transient) {
             tracing::info!(node, node_name, address = target.address, reason, "failed to connect to peer");
         } else {
             tracing::warn!(node, node_name, address = target.address, reason, "failed to connect to peer");
@@ -185,42 +185,11 @@ fn is_refused(cause: &CloseCause) -> bool {
     matches!(cause, CloseCause::Protocol(Error::RefusedByPeer(refusal)) if *refusal != Refusal::Closing)
 }
 
-/// Whether the cause is a refusal that resolves by itself.
-fn is_transient_refusal(cause: &CloseCause) -> bool {
-    match cause {
-        CloseCause::Protocol(Error::Refused { refusal, .. } | Error::RefusedByPeer(refusal)) => {
-            refusal.is_transient()
-        }
-        CloseCause::Protocol(
-            Error::UnknownRefusal(_)
-            | Error::BadPath
-            | Error::HandshakeTimeout
-            | Error::IdleTimeout
-            | Error::Malformed(_),
-        )
-        | CloseCause::Transport(_)
-        | CloseCause::ShuttingDown => false,
-    }
-}
-
 /// Whether the cause is a refusal that needs operator action.
 fn is_permanent_refusal(cause: &CloseCause) -> bool {
-    match cause {
-        // An empty node at a member's address must be dialed before it creates a cluster of its own.
-        CloseCause::Protocol(Error::RefusedByPeer(Refusal::UnexpectedNode)) => false,
-        CloseCause::Protocol(Error::Refused { refusal, .. } | Error::RefusedByPeer(refusal)) => {
-            !refusal.is_transient()
-        }
-        CloseCause::Protocol(
-            Error::UnknownRefusal(_)
-            | Error::BadPath
-            | Error::HandshakeTimeout
-            | Error::IdleTimeout
-            | Error::Malformed(_),
-        )
-        | CloseCause::Transport(_)
-        | CloseCause::ShuttingDown => false,
-    }
+    // An empty node at a member's address must be dialed before it creates a cluster of its own.
+    *cause != CloseCause::Protocol(Error::RefusedByPeer(Refusal::UnexpectedNode))
+        && cause.refusal().is_some_and(|refusal| !refusal.is_transient())
 }
 
 /// Runs the TLS handshake and creates a link whose hello has the additional bits in `features`.

@@ -125,17 +125,8 @@ async fn handle_connection(
 
 /// Whether the failure suggests a misconfigured node rather than a port scanner.
 fn is_misconfiguration(cause: &CloseCause) -> bool {
-    match cause {
-        CloseCause::Protocol(Error::Refused { refusal, .. } | Error::RefusedByPeer(refusal)) => {
-            !refusal.is_transient()
-        }
-        CloseCause::Protocol(Error::UnknownRefusal(_)) => true,
-        CloseCause::Protocol(
-            Error::BadPath | Error::HandshakeTimeout | Error::IdleTimeout | Error::Malformed(_),
-        )
-        | CloseCause::Transport(_)
-        | CloseCause::ShuttingDown => false,
-    }
+    matches!(cause, CloseCause::Protocol(Error::UnknownRefusal(_)))
+        || cause.refusal().is_some_and(|refusal| !refusal.is_transient())
 }
 
 async fn open(stream: TcpStream, shared: &Shared) -> std::io::Result<(Link, Box<dyn Transport>)> {

@@ -121,6 +121,16 @@ pub enum CloseCause {
 }
 
 impl CloseCause {
+    /// The refusal by either side, if that was the cause.
+    fn refusal(&self) -> Option<peer::Refusal> {
+        match self {
+            Self::Protocol(peer::Error::Refused { refusal, .. } | peer::Error::RefusedByPeer(refusal)) => {
+                Some(*refusal)
+            }
+            Self::Protocol(_) | Self::Transport(_) | Self::ShuttingDown => None,
+        }
+    }
+
     /// Whether the network path failed its test.
     pub(crate) fn is_bad_path(&self) -> bool {
         *self == Self::Protocol(peer::Error::BadPath)

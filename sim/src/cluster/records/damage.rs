@@ -16,7 +16,7 @@ use types::{NodeId, Offset, SegmentId};
 
 use super::audit::DiskImages;
 use crate::cluster::world::{SimEvent, World};
-use crate::disk::{Chance, EntryKind, INODE_BYTES, Injection, Layer, StepClass};
+use crate::disk::{Chance, EntryKind, Injection, Layer, StepClass};
 use crate::harness::shrink::FaultKind;
 use crate::invariants::Violation;
 
@@ -87,15 +87,7 @@ impl World {
         }
         let disk = &mut self.node(id).disks[0];
         match kind {
-            0 => {
-                let bytes = |entry: &EntryKind| match entry {
-                    EntryKind::Dir => 0,
-                    EntryKind::File(bytes) => *bytes,
-                };
-                let used: u64 =
-                    disk.list(Layer::Cached).values().map(|entry| bytes(entry) + INODE_BYTES).sum();
-                disk.faults_mut().capacity_bytes = Some(used + free_bytes);
-            }
+            0 => disk.faults_mut().capacity_bytes = Some(disk.listed_bytes() + free_bytes),
             1 => disk.faults_mut().write_error = Chance::one_in(40),
             2 => disk.faults_mut().read_error = Chance::one_in(20),
             3 | 4 => {

@@ -151,18 +151,8 @@ impl World {
             Some(compressed) => (compressed, compression),
             None => (encoded.freeze(), Compression::None),
         };
-        let crc = crc32fast::hash(&records);
         let topic = Some(bytes(&self.records.topics[topic]));
-        let mut produce = Produce {
-            topic,
-            records,
-            compression,
-            count,
-            crc,
-            sequence: None,
-            partitioned: None,
-            wants_ids: false,
-        };
+        let mut produce = Produce { compression, ..Produce::new(topic, records, count) };
         if request.is_multiple_of(11) {
             self.records.producers[client].routes = self.route_table(id, produce.topic.as_deref());
         }

@@ -10,7 +10,7 @@ use bytes::BytesMut;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use types::record::Record;
-use types::{Compression, NodeId, TopicName};
+use types::{NodeId, TopicName};
 
 use super::model::value_of;
 use super::{RequestKind, bytes};
@@ -149,16 +149,8 @@ impl World {
         let Some(records) = self.record_per_range(topic, request, padding) else { return Ok(None) };
         let mut encoded = BytesMut::new();
         records.iter().for_each(|record| record.encode(&mut encoded));
-        let produce = Produce {
-            topic: Some(bytes(&self.records.topics[topic])),
-            compression: Compression::None,
-            count: u32::try_from(records.len()).unwrap_or(u32::MAX),
-            crc: crc32fast::hash(&encoded),
-            records: encoded.freeze(),
-            sequence: None,
-            partitioned: None,
-            wants_ids: false,
-        };
+        let count = u32::try_from(records.len()).unwrap_or(u32::MAX);
+        let produce = Produce::new(Some(bytes(&self.records.topics[topic])), encoded.freeze(), count);
         self.records.model.send(request, topic, records, false, true);
         self.records.producers[0].on_send(via);
         self.send_record_request(

@@ -188,6 +188,8 @@ pub struct Config {
     pub group_retention: Duration,
     /// How long an unused transactional id is kept.
     pub transactional_id_retention: Duration,
+    /// How long a partition recognizes the retries of an idle producer.
+    pub producer_retention_ms: u64,
 }
 
 impl Config {
@@ -211,6 +213,7 @@ impl Default for Config {
             group_session_timeouts: Duration::from_secs(6)..=Duration::from_secs(1800),
             consumer_session_timeout: Duration::from_secs(45),
             group_retention: Duration::from_secs(7 * 24 * 3600),
+            producer_retention_ms: types::limits::KAFKA_PRODUCER_IDLE_MS,
             transactional_id_retention: Duration::from_secs(7 * 24 * 3600),
         }
     }

@@ -134,32 +134,30 @@ impl Consumer {
         self.check_epoch(&by.member, by.generation)
     }
 
-    /// Gives a commit the member's current epoch, if the member has held its partitions since the epoch that
-    /// it carries. Otherwise releasing one partition would fail the commits in flight for the others.
-    pub(super) fn update_epoch(
+    /// The epoch by which [`Self::check_commit`] must judge a commit for these partitions.
+    ///
+    /// That is the member's current one, if it has held them since the epoch that the commit carries. Otherwise
+    /// releasing one partition would fail the commits in flight for the others.
+    pub(super) fn epoch_of_commit(
         &self,
-        by: &mut Committer,
+        by: &Committer,
         topic: &TopicName,
         mut numbers: impl Iterator<Item = u32>,
-    ) {
+    ) -> Result<i32, GroupError> {
+        let Some((member, &(id, _))) = self.members.get(&by.member).zip(self.header.topics.get(topic)) else {
+            return Ok(by.generation);
+        };
+        let holds_all =
+            numbers.all(|it| member.assigned.contains(&(id, it)) || member.revoking.contains(&(id, it)));
         // A member that must release more stays in its epoch, which then does not fence what it has released.
-        if let Some((member, &(id, _))) = self.members.get(&by.member).zip(self.header.topics.get(topic))
-            && member.released_in == member.epoch
-            && by.generation == member.visible_epoch()
-        {
-            let holds = |it| member.assigned.contains(&(id, it)) || member.revoking.contains(&(id, it));
-            by.generation -= i32::from(!numbers.all(holds));
-            return;
+        if !holds_all && member.released_in == member.epoch {
+            return Err(GroupError::StaleEpoch);
         }
-        if let (Some(member), Some(&(id, _))) = (self.members.get(&by.member), self.header.topics.get(topic))
-            && (member.granted_in.cast_signed()..member.visible_epoch()).contains(&by.generation)
-            && numbers
-                .map(|number| (id, number))
-                .all(|it| member.assigned.contains(&it) || member.revoking.contains(&it))
-        {
+        if holds_all && (member.granted_in.cast_signed()..member.visible_epoch()).contains(&by.generation) {
             probe!("kafka: a commit crosses its member's new epoch");
-            by.generation = member.visible_epoch();
+            return Ok(member.visible_epoch());
         }
+        Ok(by.generation)
     }
 
     pub(super) fn check_fetch(&self, member: Option<&str>, epoch: i32) -> Result<(), GroupError> {

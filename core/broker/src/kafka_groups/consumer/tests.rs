@@ -124,7 +124,7 @@ impl World {
             knows_member_epochs: true,
             transaction: None,
         };
-        self.group.update_epoch(&mut by, &topic(0), [partition].into_iter());
+        by.generation = self.group.epoch_of_commit(&by, &topic(0), [partition].into_iter())?;
         self.group.check_commit(&by)
     }
 }
@@ -155,6 +155,18 @@ fn partition_moves_only_after_its_release() {
     world.send(&Heartbeat { epoch: LEAVING, ..b }).unwrap();
     assert_eq!(world.beat(&mut a), [0, 1]);
     assert_eq!(world.commit("a", 1, 1), Err(StaleEpoch), "another member had it in between");
+}
+
+#[test]
+fn member_that_keeps_its_epoch_cannot_commit_what_it_has_released() {
+    let ((mut world, [mut a]), mut b) = (World::stable(3, ["a"]), client("b", &[0]));
+    world.beat(&mut b);
+    assert_eq!(world.beat(&mut a), [0, 1]);
+    world.beat(&mut client("c", &[0]));
+    assert_eq!((world.beat(&mut a), a.epoch), (vec![0], 1));
+    assert_eq!(world.beat(&mut b), [2]);
+    world.fail_over();
+    assert_eq!([0, 1, 2].map(|it| world.commit("a", 1, it)), [Ok(()), Ok(()), Err(StaleEpoch)]);
 }
 
 #[test]

@@ -51,7 +51,7 @@ pub(super) struct Leaf {
     pub(super) keys: (Vec<Position>, u16),
     /// Stored bytes in its key span, including those in ancestor ranges.
     pub(super) stored_bytes: u64,
-    /// Whether an automatic split created the range.
+    /// Whether an automatic split created the range, and its topic's cleanup policy has `delete`.
     pub(super) may_merge: bool,
 }
 

@@ -262,13 +262,16 @@ fn is_enabled_for(ctx: &Context, topic: TopicId) -> bool {
 /// The active ranges, without loads. Each is charged its key span's share of its ancestors' bytes. A split
 /// does not shrink the data that consumers of those keys must read.
 fn leaves_of(vnode: &Vnode, topic: TopicId) -> Vec<Leaf> {
+    // Without retention, compaction never frees retired ranges, and each pass reads them all. Merging would add
+    // more with every wave of load, although the topic's data does not grow.
+    let frees_ranges = vnode.topic(topic).is_some_and(|row| row.ext.settings.expires_records());
     let leaves = vnode.active_ranges_of(topic).map(|(id, range)| Leaf {
         seq: id.seq,
         span: range.span,
         rate: None,
         keys: Default::default(),
         stored_bytes: 0,
-        may_merge: range.load_splits > 0,
+        may_merge: range.load_splits > 0 && frees_ranges,
     });
     let mut leaves: Vec<Leaf> = leaves.collect();
     for (id, range) in vnode.ranges_of(topic) {

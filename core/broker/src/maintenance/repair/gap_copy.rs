@@ -32,7 +32,7 @@ use crate::runtime::tags::maintenance::{RepairIo, RepairStep};
 pub(super) struct Plan {
     /// Where the copy goes. A replica that is already there stays if the check passes with it.
     pub(super) target: NodeId,
-    /// The replica set, without removed nodes.
+    /// The replica set, without removed nodes. In a recall, the location.
     pub(super) members: Vec<NodeId>,
     /// Other nodes that have a replica.
     pub(super) strays: Vec<NodeId>,

@@ -104,6 +104,7 @@ impl RepairQueue {
             self.under_replicated.remove(&segment);
         }
         self.jobs.remove(&segment);
+        ctx.rt.space.recall.on_repair_ended(segment);
         self.start_jobs(ctx);
         if progress == Progress::Healthy {
             self.healthy.insert(segment, self.connections);

@@ -165,6 +165,7 @@ impl RepairJob {
         let replicas = entry.replicas.clone();
         let others = stray_probe_targets(ctx, &replicas);
         replicas.first().or(others.first())?;
+        ctx.rt.space.recall.running.extend(replicas.is_empty().then_some((segment, expected.bytes)));
         for node in replicas.iter().chain(&others) {
             ctx.request_replica(
                 *node,

@@ -21,10 +21,11 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use metadata::cluster::Cluster;
 use metadata::machine::Version;
-use metadata::vnode::{Ownership, RangeState, Segment, Topic, TopicState, Vnode};
+use metadata::vnode::{Ownership, RangeState, Remote, Segment, Topic, TopicState, Vnode};
 use peer::message::group::GroupKey;
 use types::cursor::SpanPosition;
 use types::keyspace::KeyHash;
+use types::topic_settings::REMOTE_ACCEPT_LOSS;
 use types::{NodeId, RaftIndex, RangeId, ResetEpoch, SegmentId, TokenRange, TopicId, TopicName, VnodeId};
 
 use super::FIRST_VNODE;
@@ -385,6 +386,12 @@ impl Catalog {
     pub(crate) fn is_recalled(&self, topic: TopicId) -> bool {
         self.cluster().tier().location.is_some()
             && self.state_for(topic).topic(topic).is_some_and(|topic| topic.ext.settings.is_recalled())
+    }
+
+    /// Whether an operator has given up what is missing or corrupt in this upload.
+    pub(crate) fn accepts_loss_in(&self, topic: TopicId, remote: &Remote) -> bool {
+        let round = self.state_for(topic).topic(topic).map(|it| it.ext.settings.limit(REMOTE_ACCEPT_LOSS));
+        round.is_some_and(|round| round.value() >= Some(&remote.upload.round))
     }
 
     /// The node's byte limit deletes nothing of a topic that uses the location. Even with tiering off, the deletion

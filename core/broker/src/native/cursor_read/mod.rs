@@ -5,6 +5,7 @@
 //! - A failed read leaves its position unchanged, and fails the fetch unless other ranges returned records.
 //! - A position enters a range's children only at the range's final end.
 //! - A range that is being downloaded delays no other, and never looks like the end.
+//! - If the location fails a range, the records of other ranges do not hide that.
 
 mod page;
 
@@ -70,6 +71,10 @@ pub(crate) struct CursorRead {
     pub(super) unavailable: BTreeSet<RangeSeq>,
     /// The keys of the positions that wait for the location, and since when.
     downloads: BTreeMap<KeySpan, Instant>,
+    /// One of those whose download has failed.
+    stalled: Option<KeySpan>,
+    /// Whether the current position has just moved. The records before a failure are delivered first.
+    has_advanced: bool,
 }
 
 impl CursorRead {
@@ -107,6 +112,8 @@ impl CursorRead {
             failed: None,
             unavailable: BTreeSet::new(),
             downloads: BTreeMap::new(),
+            stalled: None,
+            has_advanced: false,
         };
         read.rescan_all();
         read
@@ -129,6 +136,7 @@ impl CursorRead {
         while let Some((range, position)) = self.current().or_else(|| self.recheck()) {
             let found = ready!(self.read_range(deps, range, position.next));
             let since = self.downloads.remove(&position.span).unwrap_or(deps.ctx.rt.now);
+            self.stalled.take_if(|span| found.is_ok() && *span == position.span);
             match found {
                 Ok(Found::Batches(batches)) => self.take_batches(deps, range, batches),
                 Ok(Found::Gap(gap)) => self.skip(deps.ctx, skips, gap),
@@ -145,9 +153,15 @@ impl CursorRead {
                     self.unavailable.insert(range.seq);
                     self.next_position();
                 }
-                Err(ReadError::Downloading | ReadError::ObjectStoreUnavailable)
+                Err(error @ (ReadError::Downloading | ReadError::ObjectStoreUnavailable))
                     if self.caller.skips_downloads =>
                 {
+                    if !self.has_advanced
+                        && (deps.ctx.replicas.remote.take_failure(range, position.next)
+                            || error == ReadError::ObjectStoreUnavailable)
+                    {
+                        self.stalled = Some(position.span);
+                    }
                     self.downloads.insert(position.span, since);
                     self.caller.await_download();
                     // A pass that keeps waiting for failed replicas repeats until it has an error.
@@ -157,8 +171,14 @@ impl CursorRead {
                     self.next_position();
                 }
                 Err(ReadError::BeyondEnd) => self.abort(Reason::PositionBeyondEnd),
+                Err(ReadError::ObjectUnreadable) if !self.has_advanced => {
+                    self.abort(Reason::ObjectUnreadable)
+                }
                 Err(error) => self.fail_range(reason_of(error)),
             }
+        }
+        if !self.is_empty() && self.stalled.is_some_and(|span| self.downloads.contains_key(&span)) {
+            self.abort(Reason::ObjectStoreUnavailable);
         }
         Poll::Ready(())
     }
@@ -301,6 +321,7 @@ impl CursorRead {
         let position = &mut self.positions[self.index];
         assert!(next >= position.next, "{position:?} cannot move back to {next:?}");
         position.next = next;
+        self.has_advanced = true;
     }
 
     /// Records an error and moves on, leaving the current position unchanged.
@@ -315,6 +336,7 @@ impl CursorRead {
     }
 
     fn next_position(&mut self) {
+        self.has_advanced = false;
         self.remaining = self.remaining.saturating_sub(self.positions[self.index].span.size());
         self.index = (self.index + 1) % self.positions.len();
     }

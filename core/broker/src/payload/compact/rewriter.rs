@@ -27,6 +27,7 @@ pub(crate) struct Rules {
     /// supersede must be gone already, also from the range's ancestors.
     pub(crate) expire_below: Offset,
     pub(crate) now: WallTime,
+    pub(crate) kafka_producer_retention_ms: u64,
     /// That of the segment that is being written.
     pub(crate) seed: Seed,
 }
@@ -175,7 +176,7 @@ impl Rewriter {
         &mut self,
         map: &KeyMap,
         batch: &Batch,
-        Rules { now, seed, .. }: Rules,
+        Rules { now, kafka_producer_retention_ms, seed, .. }: Rules,
         out: &mut Vec<Batch>,
     ) -> Result<bool, MalformedBatch> {
         let is_new = !batch.header.flags.has(Flags::CONTROL);
@@ -189,7 +190,7 @@ impl Rewriter {
             Some((Producer::Native(_), _)) if age_ms > limits::PRODUCER_IDLE_MS => {
                 removed.native_forgotten = header.append_time;
             }
-            Some((Producer::Kafka(_), _)) if age_ms > limits::KAFKA_PRODUCER_IDLE_MS => {
+            Some((Producer::Kafka(_), _)) if age_ms > kafka_producer_retention_ms => {
                 removed.kafka_forgotten = header.append_time;
             }
             Some(_) => {

@@ -28,7 +28,12 @@ fn source() -> Source {
 }
 
 fn rules(expire_below: u64) -> Rules {
-    Rules { expire_below: Offset(expire_below), now: APPENDED_AT, seed: Seed::of(SEGMENT) }
+    Rules {
+        expire_below: Offset(expire_below),
+        now: APPENDED_AT,
+        kafka_producer_retention_ms: 5000,
+        seed: Seed::of(SEGMENT),
+    }
 }
 
 fn record(key: u32, value_len: usize) -> Record {
@@ -251,7 +256,7 @@ fn aborted_records_supersede_nothing_and_markers_outlast_their_records() {
 #[test]
 fn latest_headers_of_a_producer_stay_until_it_is_forgotten() {
     for (codec, kept, idle_ms) in
-        [(PLAIN, 257, limits::PRODUCER_IDLE_MS), (KAFKA, 20, limits::KAFKA_PRODUCER_IDLE_MS)]
+        [(PLAIN, 257, limits::PRODUCER_IDLE_MS), (KAFKA, 20, rules(0).kafka_producer_retention_ms)]
     {
         let mut log = Log::default();
         (0..300).for_each(|_| log.append(codec, 8, &[record(1, 1), record(1, 2)]));

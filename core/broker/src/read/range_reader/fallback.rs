@@ -5,7 +5,8 @@
 //! - Readers also skip records if each replica lacks them or is missing, once a read barrier confirms the
 //!   replica set. The metadata keeps the segment, so files that an operator restores are served again.
 //! - A replica on a removed node lacks every record: the operator has declared it lost.
-//! - The location is the last source. It lacks only the records that its index lists as gaps.
+//! - The location is the last source. It lacks only the records that its index lists as gaps, or that an operator
+//!   has given up.
 
 use std::collections::{BTreeSet, VecDeque};
 

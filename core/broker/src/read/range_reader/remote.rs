@@ -67,7 +67,7 @@ impl RangeReader {
     }
 }
 
-/// `None` for a success, and for batches that were already lost when their segment was uploaded. No other
+/// `None` for a success, and for batches that were lost before their upload, or given up since. No other
 /// response of the location proves a loss, because an operator can bring an object back.
 pub(crate) fn location_error(response: &ReplicaResponse) -> Option<ReadError> {
     match response {

@@ -67,7 +67,7 @@ impl Skip {
 }
 
 /// Where a search has ended.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Place {
     /// In the block with this number, which need not be cached.
     Block(Remote, Arc<Index>, usize),

@@ -7,7 +7,8 @@
 //! Invariants:
 //! - Only verified data is cached.
 //! - Every attempt starts from the current row, so a request fails only for an object that the row still names.
-//! - Only a gap in a verified index is reported as `Damaged`, the one error that readers may skip.
+//! - `Damaged`, the one error that readers may skip, means a gap in a verified index, or a missing or corrupt object
+//!   that an operator has given up.
 
 mod cache;
 mod downloads;
@@ -22,7 +23,7 @@ use archive::StoreError;
 use archive::upload::Block;
 use bytes::BytesMut;
 use metadata::vnode::Remote;
-use storage::format::batch::{Batch, Seed};
+use storage::format::batch::{Batch, HEADER_BYTES, SHARED_BYTES, Seed};
 use storage::format::portable;
 use storage::store::{Damage, DamageClass, Error, Reply, Request};
 use types::{Instant, Offset, RangeId, SegmentId, TopicId, WallTime};
@@ -56,7 +57,8 @@ pub(crate) struct RemoteReader {
     waiters: Vec<Waiter>,
     /// By the offset that was polled.
     claims: BTreeMap<(RangeId, Offset), Claim>,
-    failures: BTreeMap<RangeId, (Instant, Offset, String)>,
+    /// The flag marks those that no reader has taken yet.
+    failures: BTreeMap<RangeId, (Instant, Offset, String, bool)>,
     next_log: Instant,
 }
 
@@ -183,7 +185,14 @@ impl RemoteReader {
 
     /// Where and why a recent read of the range failed.
     pub(crate) fn last_failure(&self, range: RangeId) -> Option<(Offset, &str)> {
-        self.failures.get(&range).map(|(_, offset, error)| (*offset, error.as_str()))
+        self.failures.get(&range).map(|(_, offset, error, _)| (*offset, error.as_str()))
+    }
+
+    /// True once for each recent failure at `from`. A slow reader polls only after the failed claim has expired.
+    pub(crate) fn take_failure(&mut self, range: RangeId, from: Offset) -> bool {
+        self.failures
+            .get_mut(&range)
+            .is_some_and(|(_, offset, _, is_new)| *offset == from && std::mem::take(is_new))
     }
 
     pub(crate) fn on_object(
@@ -312,7 +321,7 @@ impl RemoteReader {
         };
         let place = self.downloads.cache.search((row, remote), &mut offset, skip, pins);
         let is_invalid = matches!(place, Place::Invalid(_));
-        let target = match (place, query) {
+        let target = match (place.clone(), query) {
             (Place::Block(_, index, number), Query::SeekTime(at))
                 if index.blocks[number].first_append >= at =>
             {
@@ -341,6 +350,16 @@ impl RemoteReader {
         let Some(error) = invalid.or_else(|| self.downloads.damage(target.key())) else {
             return Attempt::Needs(target, offset);
         };
+        if meta.accepts_loss_in(topic, &target.remote)
+            && let Some(loss) = loss_at(&place, offset)
+        {
+            self.failures.remove(&segment.range);
+            return if matches!(query, Query::SeekTime(_)) {
+                found(offset)
+            } else {
+                fail(Error::Damaged(loss))
+            };
+        }
         rt.tier_stats.damaged += 1;
         let has_replicas = !row.is_evicted();
         self.report(rt, segment, offset, error.clone(), |error| TierLog::Damaged {
@@ -364,7 +383,7 @@ impl RemoteReader {
             rt.log(LogEvent::Tier(event(error.clone())));
         }
         if self.failures.len() < EXPLAINED_MAX {
-            self.failures.insert(segment.range, (rt.now, offset, error));
+            self.failures.insert(segment.range, (rt.now, offset, error, true));
         }
     }
 
@@ -389,6 +408,21 @@ impl RemoteReader {
             claim.expires = Some(rt.now.plus(CLAIM_TTL));
         }
     }
+}
+
+/// What is lost with the block, index or list at `place`. A recall needs a block's position in a replica.
+fn loss_at(place: &Place, offset: Offset) -> Option<Damage> {
+    let stored =
+        |it: &Block| u64::from(it.span.len) + u64::from(it.batches) * (HEADER_BYTES - SHARED_BYTES) as u64;
+    let (position, offset, end) = match *place {
+        Place::Block(_, ref index, number) => {
+            let Block { start, end, .. } = index.blocks[number];
+            (index.blocks[..number].iter().map(stored).sum(), start, end)
+        }
+        Place::Unknown { end, .. } => (0, offset, end),
+        _ => return None,
+    };
+    Some(Damage { position, offset, class: DamageClass::Payload, resume_at: Some(end) })
 }
 
 /// What a replica of `segment` would return of a block whose checksums are those of `seed`.

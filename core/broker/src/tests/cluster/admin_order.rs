@@ -8,7 +8,7 @@ use super::members::fetch_page;
 use super::races::carries_entries;
 use super::regressions::SECOND;
 use super::*;
-use crate::{Credentials, Login, Subscribe};
+use crate::{Credentials, Login};
 
 /// Returns a cluster, its leader and a node that is a Raft member among 3 nodes, but not among 4.
 fn cluster_of(count: usize) -> (Cluster, usize, usize) {
@@ -40,14 +40,7 @@ fn topic_requests() -> Vec<Request> {
         force: false,
         dry_run: true,
     };
-    let stream = Subscribe {
-        consumer: member("g", "m"),
-        window: 0,
-        max: 0,
-        notices: false,
-        stops_at_loss: false,
-        process: None,
-    };
+    let stream = subscription(member("g", "m"), 0, 0);
     let operations = [
         R::NewProducer { topic: t() },
         R::Routes { topic: t() },

@@ -7,7 +7,6 @@ use wire::request::{ResetGroup, Subject};
 use super::forwarding::primary;
 use super::members::fetch_page;
 use super::*;
-use crate::api::request::Subscribe;
 
 /// Three records, the cursor after them, their primary, and a node that is neither primary nor leader.
 fn start() -> (Cluster, Bytes, usize, usize) {
@@ -44,14 +43,7 @@ fn unread(cluster: &mut Cluster, node: usize) -> Vec<String> {
 /// Opens a stream, and returns a function that makes its acknowledgements.
 fn open(cluster: &mut Cluster, node: usize, member: wire::Str) -> impl Fn(Bytes) -> Request + use<> {
     let consumer = Membership { topic: name("t"), group: name("g"), member };
-    let request = Request::OpenStream(Subscribe {
-        consumer,
-        window: 1,
-        max: 1,
-        notices: false,
-        stops_at_loss: false,
-        process: None,
-    });
+    let request = Request::OpenStream(subscription(consumer, 1, 1));
     let stream = cluster.nodes[node].send(request).number;
     cluster.advance(Duration::from_secs(2));
     move |cursor| Request::AckStream { stream, cursor: Some(cursor), count: 0, held_ms: 0 }

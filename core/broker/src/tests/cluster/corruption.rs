@@ -5,16 +5,7 @@ use super::*;
 
 /// A sealed segment with the records `a` and `b` on three nodes. Also returns its replica nodes.
 fn with_sealed_segment() -> (Cluster, Vec<usize>) {
-    let mut cluster = Cluster::with_nodes_on(OnDisk, 3);
-    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
-    for value in ["a", "b"] {
-        assert_eq!(cluster.call(0, produce("t", &[value])), produced(1));
-    }
-    let split = Request::Wire(wire::Request::SplitRange { topic: name("t"), range: 0 });
-    assert!(matches!(cluster.call(0, split), Reply::Ok(Payload::Split { .. })));
-    cluster.wait_until("the segment is sealed and fully replicated", |cluster| {
-        cluster.is_fully_replicated(0, "t", 3)
-    });
+    let mut cluster = super::repair::with_sealed_segment(OnDisk, 3, 3);
     let (_, segment_meta) = cluster.segments(0, "t").remove(0);
     let replica_nodes = segment_meta.replicas.iter().map(|node| node_index(*node)).collect();
     // Restart to empty the caches, so that reads go to disk.

@@ -3,6 +3,7 @@
 use membership::Status;
 use types::VnodeId;
 
+use super::repair::gossip_status;
 use super::*;
 
 const BOTH: [VnodeId; 2] = [CLUSTER, FIRST_VNODE];
@@ -14,15 +15,6 @@ fn cluster_with_timeout(count: usize, replace_after: Duration) -> Cluster {
         node.node.ctx.rt.config.replace_after = replace_after;
     }
     cluster
-}
-
-/// Reports `node`'s membership status to all other nodes.
-fn gossip_status(cluster: &mut Cluster, node: usize, status: Status) {
-    let incarnation = cluster.nodes[node].config.identity.incarnation;
-    for other in (0..cluster.nodes.len()).filter(|other| *other != node) {
-        let event = PeerEvent::StatusChanged { incarnation, status };
-        cluster.nodes[other].step(Event::Peer(id(node), event));
-    }
 }
 
 /// The members of a Raft group, according to its leader.

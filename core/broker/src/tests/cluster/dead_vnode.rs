@@ -7,7 +7,6 @@ use super::explain::{as_explanation, text};
 use super::repair::node_index;
 use super::*;
 use crate::api::config::OrphanPolicy;
-use crate::api::request::Subscribe;
 use crate::runtime::{InternalEvent, Phase};
 
 const UNAVAILABLE: Reply = Reply::Failed(Reason::Unavailable);
@@ -105,14 +104,7 @@ impl Outage {
             group_fetch(topic),
             Request::Wire(wire::Request::Routes { topic: name(topic) }),
             Request::Wire(wire::Request::NewProducer { topic: name(topic) }),
-            Request::OpenStream(Subscribe {
-                consumer: Membership { topic: name(topic), ..member("g", "m") },
-                window: 1,
-                max: 1,
-                notices: false,
-                stops_at_loss: false,
-                process: None,
-            }),
+            Request::OpenStream(subscription(Membership { topic: name(topic), ..member("g", "m") }, 1, 1)),
             Request::Wire(wire::Request::DescribeTopic { topic: name(topic), from_range: 0, max: 1 }),
             Request::Wire(wire::Request::DeleteTopic { topic: name(topic) }),
         ];

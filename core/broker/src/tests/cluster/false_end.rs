@@ -1,7 +1,5 @@
 //! A node that may lack acknowledged records never reports the end of a topic.
 
-use crate::api::request::Subscribe;
-
 use super::*;
 
 const UNAVAILABLE: Reply = Reply::Failed(Reason::Unavailable);
@@ -60,14 +58,7 @@ fn idle_readers_fail_on_the_minority_side_only() {
         let minority: Vec<usize> = outsider.into_iter().chain([member]).collect();
         let start = |broker: &mut TestBroker| {
             let consumer = Membership { topic: name("t"), group: name("g"), member: None };
-            let stream = broker.send(Request::OpenStream(Subscribe {
-                consumer,
-                window: 10,
-                max: 10,
-                notices: false,
-                stops_at_loss: false,
-                process: None,
-            }));
+            let stream = broker.send(Request::OpenStream(subscription(consumer, 10, 10)));
             (stream, broker.send(Request::Fetch(Fetch { wait_ms: 30_000, ..at_end.clone() })))
         };
         let readers: Vec<_> = cluster.nodes.iter_mut().map(start).collect();

@@ -154,14 +154,7 @@ fn long_poll_on_an_empty_topic_works_on_any_node() {
 fn stream_survives_a_restart_of_the_remote_primary() {
     let (mut cluster, primary, other) = setup(InMemory);
     let membership = Membership { topic: name("t"), group: name("g"), member: None };
-    let subscribe = Request::Subscribe(crate::api::request::Subscribe {
-        consumer: membership,
-        window: 100,
-        max: 10,
-        notices: false,
-        stops_at_loss: false,
-        process: None,
-    });
+    let subscribe = Request::Subscribe(subscription(membership, 100, 10));
     let stream = cluster.nodes[other].send(subscribe);
     cluster.advance(Duration::from_millis(100));
     let pushed = |cluster: &mut Cluster| {

@@ -24,14 +24,7 @@ fn no_node_reports_an_end_while_the_primary_cannot_read_an_acknowledged_record()
     let requests = [Request::Fetch(at_end), seek(u64::MAX), seek(u64::MAX - 1)];
     let ids = [0, 1, 2].map(|node| requests.clone().map(|request| cluster.nodes[node].send(request)));
     let consumer = Membership { member: None, ..member("g", "") };
-    let stream = Request::OpenStream(Subscribe {
-        consumer,
-        window: 0,
-        max: 0,
-        notices: true,
-        stops_at_loss: false,
-        process: None,
-    });
+    let stream = Request::OpenStream(Subscribe { notices: true, ..subscription(consumer, 0, 0) });
     cluster.nodes.iter_mut().for_each(|broker| _ = broker.send(stream.clone()));
     cluster.advance(3 * SECOND);
     for (broker, ids) in cluster.nodes.iter_mut().zip(ids) {
@@ -86,6 +79,22 @@ fn lagging_node_does_not_deny_a_new_topic() {
     assert!(matches!(replies, [Some(Reply::Fetched(_)), Some(Reply::Ok(_))]), "{replies:?}");
 }
 
+#[test]
+fn report_denies_a_topic_only_after_a_confirmed_barrier() {
+    for is_confirmed in [true, false] {
+        let (mut cluster, leader, set) = super::deletion::with_record(3, 3, 3);
+        let node = set[0];
+        cluster.hold(move |from, _, message| from == node && matches!(message, Message::ReadIndex { .. }));
+        let id = cluster.nodes[node].send(wire::Request::DescribeLayout { topic: name("t") });
+        cluster.succeed(leader, super::deletion::delete());
+        if is_confirmed {
+            cluster.release();
+        }
+        let reason = if is_confirmed { Reason::NoSuchTopic } else { Reason::Unavailable };
+        assert_eq!(cluster.await_reply(node, id), failed(reason));
+    }
+}
+
 /// The followers open the segment while the primary's disk is paused, and it never gets a record.
 #[test]
 fn empty_segment_of_a_split_range_is_sealed_once_the_primary_has_its_replica() {
@@ -134,14 +143,7 @@ fn restarted_primary_does_not_serve_an_uncommitted_record() {
 }
 
 fn open(cluster: &mut Cluster, node: usize, name: &'static str) -> RequestId {
-    let request = Subscribe {
-        consumer: member("g", name),
-        window: 1000,
-        max: 1000,
-        notices: false,
-        stops_at_loss: false,
-        process: None,
-    };
+    let request = subscription(member("g", name), 1000, 1000);
     let stream = cluster.nodes[node].send(Request::OpenStream(request));
     cluster.advance(SECOND);
     stream

@@ -81,7 +81,7 @@ impl Subscriber {
 
 pub(super) fn stream_of(name: &'static str) -> Subscribe {
     let consumer = member("g", name);
-    Subscribe { consumer, window: 1000, max: 1000, notices: true, stops_at_loss: false, process: None }
+    Subscribe { notices: true, ..subscription(consumer, 1000, 1000) }
 }
 
 pub(super) fn describe(cluster: &mut Cluster, node: usize) -> wire::response::GroupInfo {

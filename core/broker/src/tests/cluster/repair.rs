@@ -89,7 +89,7 @@ pub(super) fn gossip_status(cluster: &mut Cluster, node: usize, status: Status) 
 }
 
 /// A topic with one sealed, fully replicated segment of two records.
-fn with_sealed_segment(backend: Backend, count: usize, replica_count: usize) -> Cluster {
+pub(super) fn with_sealed_segment(backend: Backend, count: usize, replica_count: usize) -> Cluster {
     let mut cluster = Cluster::with_nodes_on(backend, count);
     assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     for value in ["a", "b"] {

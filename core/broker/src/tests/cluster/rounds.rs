@@ -446,3 +446,18 @@ fn no_manifest_expires_while_the_clock_is_in_doubt() {
     cluster.nodes[0].step(Event::Clock(Default::default()));
     (0..4).for_each(|_| assert!(back_up(&mut cluster).kept.contains_key(&first)));
 }
+
+#[test]
+fn location_that_denied_deletions_is_swept_once_it_allows_them() {
+    let mut cluster = tiered(1, |_| {});
+    let enable = Step::Enable { location: "s3://bucket/prefix".into(), without_delete: true };
+    assert_eq!(step(&mut cluster, enable), Response::Done);
+    location::refuse_as(archive::ErrorKind::Denied, |it| matches!(it, archive::Request::Delete { .. }));
+    let oldest = manifest::path(latest().round);
+    (0..5).for_each(|_| drop(back_up(&mut cluster)));
+    cluster.advance(A_WHILE);
+    assert!(state(&cluster).sweep_error.is_none() && location::store().objects().contains_key(&oldest));
+    location::refuse(|_| false);
+    back_up(&mut cluster);
+    cluster.wait_until("the manifest is deleted", |_| !location::store().objects().contains_key(&oldest));
+}

@@ -12,7 +12,6 @@ use super::regressions::{SECOND, TOPICS, drain};
 use super::remote_positions::{OUTSIDER, cluster_with_outsider};
 use super::repair::node_index;
 use super::*;
-use crate::Subscribe;
 
 #[test]
 fn barrier_on_a_topics_former_vnode_does_not_confirm_its_end() {
@@ -111,8 +110,7 @@ fn stream_does_not_start_at_positions_in_ranges_that_its_node_has_not_seen() {
     let mut cluster = cluster_with_outsider();
     cluster.hold(|_, _, message| matches!(message, Message::Positions(_)));
     let consumer = Membership { member: None, ..member("g", "") };
-    let request =
-        Subscribe { consumer, window: 0, max: 0, notices: false, stops_at_loss: false, process: None };
+    let request = subscription(consumer, 0, 0);
     let stream = cluster.nodes[OUTSIDER].send(Request::OpenStream(request));
     cluster.wait_until("the node asks for the positions", |cluster| !cluster.held.is_empty());
     let (from, query) = cluster.held.remove(0);
@@ -149,14 +147,7 @@ fn former_coordinator_does_not_start_a_stream_at_positions_that_it_fetched_earli
     let streams = TOPICS.map(|topic| {
         ["owner", "next"].map(|it| {
             let consumer = Membership { topic: name(topic), ..member("g", it) };
-            broker.send(Request::OpenStream(Subscribe {
-                consumer,
-                window: 0,
-                max: 0,
-                notices: false,
-                stops_at_loss: false,
-                process: None,
-            }))
+            broker.send(Request::OpenStream(subscription(consumer, 0, 0)))
         })
     });
     cluster.advance(SECOND);

@@ -1,20 +1,11 @@
 //! Streams in a cluster. A stream has no timeout, so a missed wake-up would stall it forever.
 
-use crate::api::request::Subscribe;
-
 use super::members::{cluster_with_four_ranges, coordinator, produce_numbered};
 use super::*;
 
 fn open(cluster: &mut Cluster, node: usize, member: wire::Str) -> RequestId {
     let membership = Membership { topic: name("t"), group: name("g"), member };
-    let stream = cluster.nodes[node].send(Request::OpenStream(Subscribe {
-        consumer: membership,
-        window: 100,
-        max: 100,
-        notices: false,
-        stops_at_loss: false,
-        process: None,
-    }));
+    let stream = cluster.nodes[node].send(Request::OpenStream(subscription(membership, 100, 100)));
     cluster.advance(Duration::from_secs(1));
     stream
 }

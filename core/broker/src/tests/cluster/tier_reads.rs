@@ -1,6 +1,7 @@
 //! Reads from the location: the same results as from replicas, and errors instead of skips.
 
 use ::metadata::vnode::Settings;
+use archive::ErrorKind;
 use storage::format::batch::Seed;
 use storage::format::portable;
 
@@ -220,4 +221,59 @@ fn stale_node_takes_neither_an_eviction_nor_a_sweep_for_a_loss() {
         matches!(reply, Reply::Failed(Reason::Unavailable | Reason::ObjectStoreUnavailable)),
         "{reply:?}"
     );
+}
+
+#[test]
+fn busy_range_does_not_hide_a_stalled_one() {
+    use Reason::{ObjectStoreUnavailable, ObjectUnreadable};
+    // The slow reader never meets the failed claim.
+    for (reason, pause_ms) in
+        [(ObjectStoreUnavailable, 500), (ObjectStoreUnavailable, 15_000), (ObjectUnreadable, 100)]
+    {
+        location::store().objects().clear();
+        let mut cluster = Cluster::tiered(InMemory, 1, |_| {});
+        cluster.call(0, split(0));
+        write(&mut cluster, 3);
+        evict(&mut cluster);
+        cluster.configure_topic(Settings::LOCAL_RETENTION_MS, "3600000");
+        cluster.call(0, produce_keyed("t", &["a", "b", "c", "d", "e", "f"].map(|key| (key, "new"))));
+        let kind = if reason == ObjectUnreadable { ErrorKind::NotFound } else { ErrorKind::Unavailable };
+        location::refuse_as(kind, |_| true);
+        let replies = Vec::from_iter((0..24).map(|_| {
+            cluster.advance(Duration::from_millis(pause_ms));
+            cluster.call(0, Request::Fetch(fetch("t")))
+        }));
+        assert!(
+            matches!(replies[0], Reply::Fetched(_)) && replies.contains(&failed(reason)),
+            "{pause_ms}: {replies:?}"
+        );
+        assert!(pause_ms != 500 || matches!(replies[23], Reply::Fetched(_)), "the other range goes on");
+        location::refuse(|_| false);
+    }
+}
+
+#[test]
+fn seek_does_not_take_an_eviction_that_it_has_missed_for_a_loss() {
+    let mut cluster = Cluster::tiered(InMemory, 3, |config| config.segment_replicas = 1);
+    [CLUSTER, FIRST_VNODE].into_iter().for_each(|group| races::make_leader(&mut cluster, group, 0));
+    cluster.configure_topic(Settings::REMOTE_STORAGE, "false");
+    write(&mut cluster, 1);
+    let second = seek(cluster.nodes[0].wall.0 - 10);
+    write(&mut cluster, 2);
+    let stale = if cluster.segments(0, "t")[0].1.replicas == [id(1)] { 2 } else { 1 };
+    let expected = cluster.call(stale, second.clone());
+    let is_query = move |from, it: &peer::Message| from == stale && matches!(it, peer::Message::Replica(_));
+    cluster.hold(move |from, _, message| is_query(from, message));
+    let request = cluster.nodes[stale].send(second.clone());
+    cluster.wait_until("the seek has passed its barrier", |it| !it.held.is_empty());
+    let (from, query) = cluster.held.remove(0);
+    admin_order::lag(&mut cluster, stale);
+    cluster.configure_topic(Settings::REMOTE_STORAGE, "true");
+    evict(&mut cluster);
+    cluster.route(from, query);
+    cluster.deliver_all();
+    assert_eq!(cluster.nodes[stale].reply(request), None);
+    cluster.release();
+    assert_eq!(cluster.await_reply(stale, request), failed(Reason::Unavailable));
+    assert_eq!(cluster.call(stale, second), expected);
 }

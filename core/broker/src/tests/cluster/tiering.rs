@@ -1,11 +1,17 @@
 //! Uploads, eviction, recall, and repair between the tiers.
 
+use ::metadata::cluster::{Policy, Setting};
 use ::metadata::vnode::{Segment, Settings};
 use types::SegmentId;
+use types::topic_settings::{CLEANUP_POLICY, COMPACTION_ACCEPT_LOSS, REMOTE_ACCEPT_LOSS};
 
 use super::*;
 use crate::api::event::VolumeSpace;
+use crate::api::tier::TierLog;
 use crate::tests::idempotence::Producer;
+use crate::tests::kafka_fetch::{at, kafka_fetch, results};
+use crate::tests::policies::{alter, bind, define};
+use crate::tier::status;
 
 /// Several scans and backup rounds.
 const A_WHILE: Duration = Duration::from_secs(4);
@@ -105,7 +111,8 @@ fn evicted_segment_leaves_every_disk_and_a_recall_brings_it_back() {
     recall(&mut cluster);
     cluster.advance(2 * A_WHILE);
     assert_eq!(files(&cluster), 0, "a recall must not fill the disks");
-    fill_volume(&mut cluster, 1, 79);
+    let roomy = VolumeSpace { total_bytes: 100_000, free_bytes: 21_000 };
+    cluster.nodes[1].step(Event::VolumeMeasured(Volume::Log, roomy));
     cluster.restart(cluster.leader(FIRST_VNODE).unwrap());
     cluster.advance(A_WHILE);
     cluster.wait_until("no row has an upload", |cluster| {
@@ -115,6 +122,58 @@ fn evicted_segment_leaves_every_disk_and_a_recall_brings_it_back() {
     assert_eq!((files(&cluster), first(&cluster).1.remote), (3, None));
     location::store().objects().clear();
     assert_eq!(cluster.read_all(1, "t"), ["a", "b", "c"]);
+}
+
+#[test]
+fn recall_stops_below_the_node_byte_limit() {
+    let mut cluster = Cluster::tiered(InMemory, 1, |_| {});
+    write(&mut cluster, &["a"; 13]);
+    evict(&mut cluster);
+    cluster.advance(A_WHILE);
+    let bytes = first(&cluster).1.sealed_bytes();
+    cluster.nodes[0].node.ctx.rt.config.retention.node_bytes_max = Some(bytes * 5 / 2);
+    cluster.advance(A_WHILE);
+    recall(&mut cluster);
+    cluster.advance(4 * A_WHILE);
+    let broker = &cluster.nodes[0];
+    assert_eq!(status::of_node(&broker.node.ctx).local_bytes, 2 * bytes);
+    assert!(broker.log_events.iter().any(|it| matches!(it, LogEvent::Tier(TierLog::RecallPaused))));
+}
+
+#[test]
+fn list_that_is_damaged_in_transit_is_read_again() {
+    let mut cluster = Cluster::tiered(InMemory, 1, |config| config.tier.fold_rows = 2);
+    write(&mut cluster, &["a"; 13]);
+    evict(&mut cluster);
+    cluster.advance(A_WHILE);
+    let folded = |it: &Cluster| it.segments(0, "t").into_iter().find(|(_, row)| row.is_folded());
+    let list = archive::upload::path(folded(&cluster).unwrap().1.remote.unwrap().upload, 0);
+    let is_first = std::cell::Cell::new(true);
+    location::refuse_as(archive::ErrorKind::Corrupt, move |it| {
+        matches!(it, archive::Request::Get { path, .. } if *path == list) && is_first.take()
+    });
+    recall(&mut cluster);
+    cluster.wait_until("all rows are unfolded", |it| folded(it).is_none());
+    let events = &cluster.nodes[0].log_events;
+    assert!(!events.iter().any(|it| matches!(it, LogEvent::Tier(TierLog::FoldFailed { .. }))));
+}
+
+#[test]
+fn undefined_policy_uploads_nothing_and_the_status_says_so() {
+    let mut cluster = Cluster::tiered(InMemory, 1, |_| {});
+    let untiered = |it: &Cluster| status::of_node(&it.nodes[0].node.ctx).untiered_topics;
+    let mut policy = Policy::default();
+    policy.tiering.enabled = Setting::Value(false);
+    cluster.call(0, define("p", policy));
+    cluster.call(0, bind("t", Some("p")));
+    write(&mut cluster, &["a", "b", "c"]);
+    cluster.succeed(0, wire::Request::DeletePolicy { name: name("p"), force: true });
+    cluster.advance(A_WHILE);
+    assert_eq!((first(&cluster).1.remote, untiered(&cluster)), (None, 1));
+    let reply = cluster.call(0, wire::Request::GetPolicy { topic: name("t") });
+    assert!(matches!(reply, Reply::Policy(it) if !it.is_defined && it.tier.value == Some(false)));
+    cluster.call(0, bind("t", None));
+    cluster.wait_until("the topic is tiered", |it| first(it).1.is_uploaded() && untiered(it) == 0);
 }
 
 #[test]
@@ -231,11 +290,117 @@ fn missing_or_corrupt_upload_is_replaced_before_its_replicas_go() {
 
 #[test]
 fn recall_keeps_the_upload_until_it_has_repaired_the_only_replica() {
-    let mut cluster = with_upload(OnDisk, 1, |_| {});
-    cluster.nodes[0].log.flip(FIRST_LOG, 170);
+    for accepted_round in ["-1", "1000"] {
+        location::store().objects().clear();
+        let mut cluster = with_upload(OnDisk, 1, |_| {});
+        cluster.configure_topic(REMOTE_ACCEPT_LOSS, accepted_round);
+        cluster.nodes[0].log.flip(FIRST_LOG, 170);
+        recall(&mut cluster);
+        cluster.wait_until("the recall ends", |cluster| first(cluster).1.remote.is_none());
+        assert_eq!(cluster.read_all(0, "t"), ["a", "b", "c"]);
+    }
+}
+
+/// Deletes a part of the row's upload, and returns the upload's round.
+fn lose(row: &Segment, part: u32) -> u64 {
+    let upload = row.remote.as_ref().unwrap().upload;
+    location::store().objects().remove(&archive::upload::path(upload, part)).unwrap();
+    upload.round
+}
+
+/// Unlike `read_all`, this goes on after a page that has only a gap.
+fn read_survivors(cluster: &mut Cluster) -> String {
+    let (mut values, mut cursor) = (String::new(), None);
+    for _ in 0..20 {
+        let reply = cluster.call(0, Request::Fetch(Fetch { cursor, ..fetch("t") }));
+        let Reply::Fetched(fetched) = reply else { panic!("{reply:?}") };
+        let page = Page::decode(fetched);
+        values.extend(page.values);
+        cursor = Some(page.cursor);
+    }
+    values
+}
+
+#[test]
+fn loss_is_not_accepted_for_a_round_that_no_object_can_have() {
+    let mut cluster = Cluster::tiered(InMemory, 1, |_| {});
+    for (round, reply) in [("9999999999", failed(Reason::InvalidTopicSetting)), ("2016", Reply::DONE)] {
+        assert_eq!(cluster.call(0, alter("t", REMOTE_ACCEPT_LOSS, round)), reply);
+    }
+}
+
+#[test]
+fn lost_objects_become_reported_gaps_once_their_round_is_accepted() {
+    for is_recall_stuck in [false, true] {
+        location::store().objects().clear();
+        let mut cluster = Cluster::tiered(OnDisk, 3, |config| {
+            (config.segment_bytes, config.tier.block_bytes, config.tier.part_bytes) = (540, 1, 1);
+        });
+        cluster.advance(A_WHILE);
+        write(&mut cluster, &["a", "b", "c", "d", "e", "f", "g", "h"]);
+        evict(&mut cluster);
+        cluster.wait_until("the files are gone", |it| files(it) == 0);
+        let [round, _] = [1, 3].map(|part| lose(&first(&cluster).1, part));
+        cluster.configure_topic(REMOTE_ACCEPT_LOSS, &(round - 1).to_string());
+        if is_recall_stuck {
+            recall(&mut cluster);
+            cluster.advance(4 * A_WHILE);
+        }
+        let fetch_lost = |cluster: &mut Cluster| {
+            let request = kafka_fetch(&[at(&cluster.nodes[0], 1)], 500);
+            results(cluster.call(0, request))[0]
+        };
+        assert!(fetch_lost(&mut cluster).is_err() && first(&cluster).1.is_evicted());
+
+        cluster.configure_topic(REMOTE_ACCEPT_LOSS, &round.to_string());
+        assert_eq!(read_survivors(&mut cluster), "acefgh");
+        assert_eq!(cluster.nodes[0].skipped_offsets(), [(1, 2), (3, 4)]);
+        assert!(fetch_lost(&mut cluster).is_ok_and(|(_, next, _)| next > 1));
+        recall(&mut cluster);
+        cluster.wait_until("the recall ends", |it| first(it).1.remote.is_none());
+        cluster.wait_until("the survivors are replicated", |it| first(it).1.replicas.len() == 3);
+        assert_eq!(read_survivors(&mut cluster), "acefgh");
+    }
+}
+
+#[test]
+fn lost_list_is_given_up_for_good_only_by_a_recall() {
+    let mut cluster = Cluster::tiered(OnDisk, 1, |config| config.tier.fold_rows = 2);
+    write(&mut cluster, &["a", "b", "c", "d", "e", "f", "g", "h", "i"]);
+    evict(&mut cluster);
+    cluster.advance(A_WHILE);
+    let second = |it: &Cluster| it.segments(0, "t").remove(1).1;
+    let round = lose(&second(&cluster), 0);
     recall(&mut cluster);
-    cluster.wait_until("the recall ends", |cluster| first(cluster).1.remote.is_none());
-    assert_eq!(cluster.read_all(0, "t"), ["a", "b", "c"]);
+    cluster.advance(A_WHILE);
+    assert!(second(&cluster).is_folded());
+    cluster.configure_topic(Settings::DELETE_ON_DISABLE, "false");
+    cluster.configure_topic(REMOTE_ACCEPT_LOSS, &round.to_string());
+    assert_eq!(read_survivors(&mut cluster), "abghi");
+    // The oldest row is due to be unfolded.
+    let segment = first(&cluster).0;
+    cluster.nodes[0].apply_command(&Command::DeleteSegment { segment });
+    cluster.advance(A_WHILE);
+    assert!(first(&cluster).1.is_folded());
+    recall(&mut cluster);
+    cluster.wait_until("the recall ends", |it| it.segments(0, "t").iter().all(|it| it.1.remote.is_none()));
+    assert_eq!(read_survivors(&mut cluster), "ghi");
+}
+
+#[test]
+fn compaction_drops_a_lost_object_once_that_is_accepted() {
+    let mut cluster = with_upload(OnDisk, 1, |_| {});
+    evict(&mut cluster);
+    let (segment, row) = first(&cluster);
+    let (round, token) = (lose(&row, 0), crc32fast::hash(&types::Codec::to_bytes(&segment)));
+    cluster.configure_topic(COMPACTION_ACCEPT_LOSS, &token.to_string());
+    cluster.configure_topic(CLEANUP_POLICY, "compact");
+    cluster.advance(2 * A_WHILE);
+    assert_eq!(first(&cluster).0, segment);
+    cluster.configure_topic(REMOTE_ACCEPT_LOSS, &round.to_string());
+    cluster.advance(2 * A_WHILE);
+    cluster.wait_until("the segment is replaced", |it| first(it).0 != segment);
+    assert_eq!(read_survivors(&mut cluster), "c");
 }
 
 #[test]

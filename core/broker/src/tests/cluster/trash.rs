@@ -263,3 +263,20 @@ fn preview_of_a_policy_counts_what_the_trash_would_lose() {
     let json: serde_json::Value = serde_json::from_slice(&json).unwrap();
     assert_eq!(json["trash"].as_object().unwrap().values().next().unwrap()["records"], 1);
 }
+
+#[test]
+fn purge_outlasts_its_request_but_not_a_restore() {
+    let (mut cluster, leader, set) = with_record(3, 1, 3);
+    cluster.enable_trash();
+    let topic = cluster.nodes[leader].root_range().topic;
+    cluster.isolate(set[0]);
+    let purge = R::PurgeTopic { topic: name("t"), id: None, force: false };
+    assert_eq!(cluster.call(leader, purge), failed(Reason::TopicDeleting));
+    let export = cluster.nodes[leader].node.ctx.meta.state_for(topic).export(topic).unwrap();
+    let restored =
+        ::metadata::vnode::Export::decode(export.encode_restored(topic, None, &[].into())).unwrap();
+    assert!(!restored.topic().1.ext.deletions.purges);
+    cluster.reconnect(set[0]);
+    cluster
+        .wait_until("the topic is purged", |it| it.nodes[leader].node.ctx.meta.topic_state(topic).is_none());
+}

@@ -7,8 +7,8 @@ use super::members::{as_member, commit_cursor, coordinator, fetch_page};
 use super::races::carries_entries;
 use super::regressions::SECOND;
 use super::*;
+use crate::SealCause;
 use crate::tests::ranges::low_and_high_keys;
-use crate::{SealCause, Subscribe};
 
 const LOW: RangeSeq = RangeSeq(1);
 const HIGH: RangeSeq = RangeSeq(2);
@@ -47,14 +47,7 @@ impl Fixture {
         let reader = cluster.nodes[node].send(match kind {
             Kind::LongPoll => Request::Fetch(Fetch { cursor: Some(cursor), wait_ms: 20_000, ..fetch("t") }),
             Kind::MemberPoll => Request::Fetch(Fetch { wait_ms: 20_000, ..as_member("a") }),
-            Kind::Stream => Request::OpenStream(Subscribe {
-                consumer,
-                window: 0,
-                max: 0,
-                notices: false,
-                stops_at_loss: false,
-                process: None,
-            }),
+            Kind::Stream => Request::OpenStream(subscription(consumer, 0, 0)),
         });
         cluster.advance(SECOND);
         assert_eq!(cluster.nodes[node].node.gauges().pending_fetches, 1);

@@ -203,12 +203,23 @@ pub(super) fn create_replicas(
     replicas: Vec<types::NodeId>,
 ) -> Box<ReplicaSet> {
     let replica_set = Box::new(ReplicaSet::start(ctx, segment, base, replicas));
-    ctx.submit_to_store(WriteIo(segment, WriteStep::Create), create_request(segment, base, false));
+    let request = create_request(ctx, segment, base, false);
+    ctx.submit_to_store(WriteIo(segment, WriteStep::Create), request);
     replica_set
 }
 
-pub(super) fn create_request(segment: SegmentId, base: Offset, rebuilding: bool) -> store::Request {
-    store::Request::Create { segment, base, epoch: EPOCH_FIRST, expect_full: base > Offset::ZERO, rebuilding }
+pub(super) fn create_request(
+    ctx: &Context,
+    segment: SegmentId,
+    base: Offset,
+    rebuilding: bool,
+) -> store::Request {
+    // A range that rolls small segments would have a whole file zero-filled for each.
+    let rows = ctx.meta.state_for(segment.range.topic).segments_of(segment.range);
+    let last = rows.rev().find_map(|(_, row)| row.end().map(|_| row.sealed_bytes()));
+    let is_small = last.is_some_and(|bytes| bytes < ctx.rt.config.store.prealloc_file_bytes / 8);
+    let expect_full = base > Offset::ZERO && !is_small;
+    store::Request::Create { segment, base, epoch: EPOCH_FIRST, expect_full, rebuilding }
 }
 
 /// Backs off after a local storage failure and steers new segments to other nodes.

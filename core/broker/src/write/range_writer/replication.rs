@@ -144,7 +144,7 @@ impl ReplicaSet {
                 PrimaryAction::Request { follower, round, request } => {
                     let request = match request {
                         FollowerRequest::Create { rebuilding } => {
-                            open::create_request(segment, self.base, rebuilding)
+                            open::create_request(ctx, segment, self.base, rebuilding)
                         }
                         FollowerRequest::Inspect => store::Request::Inspect { segment },
                         FollowerRequest::MarkRebuilt => store::Request::Rebuilt { segment },

@@ -134,7 +134,11 @@ fn deliver(cx: &Call, topic: &mut Topic, asked: &FetchPartition, result: Convert
     let mut position = end.unwrap_or(asked.fetch_offset.cast_unsigned());
     // Without a marker, a client never reaches an end that follows lost records, or another partition's.
     if position < data.next && cx.version >= GAP_MARKER_VERSION {
-        parts.push(kafka::batch::gap_marker((data.next - 1).cast_signed()));
+        // When librdkafka closes, it drops the records that it has prefetched, but commits the offset of a
+        // control record behind them (its issue 3400). The group would skip those records.
+        let is_librdkafka = cx.state(|state| state.is_librdkafka);
+        let marker = if is_librdkafka { kafka::batch::empty_gap_marker } else { kafka::batch::gap_marker };
+        parts.push(marker((data.next - 1).cast_signed()));
         position = data.next;
     }
     topic.on_delivered(partition, position, &data);

@@ -528,3 +528,22 @@ fn large_responses_are_paid_for_until_they_are_written() {
         assert!(client.asked.len() == 1 && account.held() > 0);
     }
 }
+
+#[test]
+fn librdkafka_is_sent_to_this_node_while_its_group_has_no_coordinator() {
+    use kafka::messages::FindCoordinatorRequest;
+    let mut node = crate::kafka::testing::Broker::start();
+    let session = node.session("admin");
+    let request = broker::api::kafka::admin::Request::Cluster(SETTINGS.listener).into();
+    let cluster = node.ask(|id| Event::Request { id, session, request });
+    for (software, port) in [("librdkafka", 9092), ("java", -1)] {
+        let mut client = Client::logged_in(None);
+        let hello = ApiVersionsRequest::default().with_client_software_name(software.into());
+        client.send(3, hello.with_client_software_version("1".into()));
+        client.answered();
+        client.send(2, FindCoordinatorRequest::default().with_key("g".into()));
+        client.reply(0, Reply::Failed(Reason::Unavailable));
+        (1..client.asked.len()).for_each(|index| client.reply(index, cluster.clone()));
+        assert_eq!(client.response::<FindCoordinatorRequest>(2).port, port);
+    }
+}

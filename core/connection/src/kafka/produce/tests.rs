@@ -207,3 +207,14 @@ fn producer_ids_are_new() {
         assert_eq!((response.error_code, response.producer_id.0), (error.code(), -1));
     }
 }
+
+#[test]
+fn idle_producer_is_forgotten_after_its_retention() {
+    let mut broker = Broker::with(|config| config.kafka.producer_retention_ms = 20_000);
+    create(&mut broker, &[]);
+    let client = broker.connect("producer");
+    for (idle_seconds, offset) in [(0, 0), (10, 0), (30, 1)] {
+        broker.advance(std::time::Duration::from_secs(idle_seconds));
+        assert_eq!(offsets(&broker.call(client, 11, numbered(0, 0))), [Ok(offset)]);
+    }
+}

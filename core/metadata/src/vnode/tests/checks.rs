@@ -65,17 +65,13 @@ fn check_partition(vnode: &Vnode, topic: &ModelTopic) {
 
 /// M-14, and the parent and child relations.
 fn check_ancestry(vnode: &Vnode, topic: &ModelTopic) {
-    let detail = vnode.topic_detail(topic.id).unwrap();
+    let counts = vnode.ancestor_counts(topic.id);
     for (seq, range) in (0..).zip(&topic.ranges) {
         let id = RangeId { topic: topic.id, seq: RangeSeq(seq) };
         let ancestors = topic.ancestors(seq);
         assert!(ancestors.iter().all(|ancestor| *ancestor < seq));
-        assert_eq!(vnode.ancestor_count(id), ancestors.len());
-        let range_detail = &detail.ranges[usize::try_from(seq).unwrap()];
-        assert_eq!(
-            (range_detail.seq.0, range_detail.state, range_detail.ancestor_count),
-            (seq, range.state, ancestors.len())
-        );
+        assert_eq!(vnode.tables.ranges.ancestors(id, |_| true).count(), ancestors.len());
+        assert_eq!((vnode.range(id).unwrap().state, counts[&id.seq]), (range.state, ancestors.len()));
         let is_child = |(_, child): &(u64, &ModelRange)| child.parents.contains(&seq);
         let mut children: Vec<(u64, u64)> =
             (0..).zip(&topic.ranges).filter(is_child).map(|(seq, child)| (child.start, seq)).collect();

@@ -42,7 +42,7 @@ fn exercise(mut vnode: Vnode) {
     assert_eq!(vnode.overview().len(), vnode.topic_count());
     let topics: Vec<TopicId> = vnode.topics().map(|(id, _)| id).collect();
     for topic in topics {
-        assert!(vnode.topic_detail(topic).is_some());
+        assert_eq!(vnode.ancestor_counts(topic).len(), vnode.ranges_of(topic).count());
         assert!(vnode.export(topic).is_some());
         assert!(vnode.leaf_ranges_of(topic).count() > 0);
         let ranges: Vec<RangeId> = vnode.ranges_of(topic).map(|(id, _)| id).collect();

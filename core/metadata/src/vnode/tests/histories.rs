@@ -84,7 +84,12 @@ fn histories_cover_every_outcome() {
                 *seen.entry(outcome).or_insert(0) += 1;
             }
         }
-        let ancestors = vnode.tables.ranges.iter().map(|(id, _)| vnode.ancestor_count(id)).max();
+        let ancestors = vnode
+            .tables
+            .ranges
+            .iter()
+            .map(|(id, _)| vnode.tables.ranges.ancestors(id, |_| true).count())
+            .max();
         max_ancestors = max_ancestors.max(ancestors.unwrap_or(0));
     }
     let expected = "TopicCreated TopicSealed TopicDeleted RangeSplit RangesMerged SegmentRegistered SegmentPrepared \

@@ -53,7 +53,7 @@ fn segment_stays_until_the_ledger_has_passed_it_and_takes_its_aborts_along() {
 fn restore_keeps_the_aborts_or_has_a_shortened_range_scanned() {
     let mut vnode = with_ledger();
     run(&mut vnode, &advance(0, 5));
-    run(&mut vnode, &Command::BeginDeletion { topic: TOPIC });
+    run(&mut vnode, &Command::BeginDeletion { topic: TOPIC, purges: false });
     let export = Export { tables: vnode.tables.copy_topic(TOPIC) };
     for (length, expected) in [(5, vnode.ledger(ROOT)), (2, Some(&Ledger::default()))] {
         let mut row = vnode.segment(segment(0)).unwrap().clone();

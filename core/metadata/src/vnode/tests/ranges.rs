@@ -59,7 +59,7 @@ fn split_replaces_a_range_with_its_halves() {
     assert_eq!(split(&mut vnode, 1), (3, 4));
     assert_eq!(active(&vnode), [3, 4, 2], "in the order of their spans");
     assert_eq!(vnode.active_range_at(TOPIC, Position(7)).map(|(id, _)| id.seq.0), Some(4));
-    assert_eq!([0, 2, 4].map(|seq| vnode.ancestor_count(range(seq))), [0, 1, 2]);
+    assert_eq!([0, 2, 4].map(|seq| vnode.ancestor_counts(TOPIC)[&range(seq).seq]), [0, 1, 2]);
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn merge_replaces_buddies_in_either_argument_order() {
         assert_eq!(parents(&vnode, 3), [1, 2], "in the order of their spans");
         assert_eq!((children(&vnode, 1), children(&vnode, 2)), (vec![3], vec![3]));
         assert_eq!(vnode.range(range(3)).unwrap().span, KeySpan::new(0, 16).unwrap());
-        assert_eq!(vnode.ancestor_count(range(3)), 3, "the root counts once");
+        assert_eq!(vnode.ancestor_counts(TOPIC)[&range(3).seq], 3, "the root counts once");
     }
 }
 
@@ -173,9 +173,7 @@ fn total_ranges_per_topic_are_bounded() {
     let merge = Command::MergeRanges { a: range(left), b: range(right) };
     assert_refusal_reply(&mut vnode, &merge, Refusal::TooManyRanges);
     // All ranges except itself, its sibling, range 1 and that range's two children.
-    assert_eq!(vnode.ancestor_count(range(right)), limits::RANGES_PER_TOPIC_MAX - 5);
-    let detail = vnode.topic_detail(TOPIC).unwrap();
-    assert_eq!(detail.ranges.last().unwrap().ancestor_count, limits::RANGES_PER_TOPIC_MAX - 5);
+    assert_eq!(vnode.ancestor_counts(TOPIC)[&range(right).seq], limits::RANGES_PER_TOPIC_MAX - 5);
 }
 
 #[test]

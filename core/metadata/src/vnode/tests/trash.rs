@@ -6,7 +6,7 @@ use super::*;
 const PURGE: Command = step(TrashStep::Purge { undone: 0 });
 const ENTER: Command = step(TrashStep::Enter { undone: 0, at: WallTime(50) });
 const UNDELETE: Command = step(TrashStep::Undelete { undone: 0, at: WallTime(90) });
-const BEGIN: Command = Command::BeginDeletion { topic: TOPIC };
+const BEGIN: Command = Command::BeginDeletion { topic: TOPIC, purges: false };
 
 const fn step(step: TrashStep) -> Command {
     Command::Trash { topic: TOPIC, step }

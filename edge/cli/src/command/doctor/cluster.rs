@@ -49,6 +49,8 @@ async fn tier(client: &Client, topics: &Topics) -> Vec<Finding> {
     status
         .problems
         .into_iter()
+        // Those topics are named below.
+        .filter(|it| it.fix != views::tier::TURN_TIER_ON || topics.is_err())
         .for_each(|it| check.add(if it.critical { Fail } else { Warn }, it.detail, it.fix));
     if let Some(names) = matching(topics, |it| it.settings.tier.value != Some(true)) {
         check.add(Warn, format!("not backed up: {names}"), "set `--tier on` on the topic or its policy");

@@ -9,6 +9,7 @@ use super::relay::{Direction, Relay};
 use super::{SESSION_TIMEOUT, Topic};
 use crate::process::node::{start_cluster, three_nodes};
 use crate::process::{Fixture, wait_for, wait_until};
+use crate::shell::signal;
 
 const MEMBER: &str = "consume t --group g --follow";
 
@@ -230,11 +231,9 @@ fn a_frozen_member_is_evicted_after_the_session_timeout_and_rejoins() {
     broker.allow_log("member");
     let members = [MEMBER; 2].map(|line| Process::start(&fixture, line));
     balanced(&members);
-    let signal =
-        |name: &str| Command::new("kill").args([name, &members[0].child.id().to_string()]).status().unwrap();
-    signal("-STOP");
+    signal(&members[0].child, "-STOP");
     topic.wait_for_members(&[4]);
-    signal("-CONT");
+    signal(&members[0].child, "-CONT");
     members[0].says("lost the assignment");
     topic.wait_for_members(&[2, 2]);
 }

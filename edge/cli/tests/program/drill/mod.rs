@@ -17,6 +17,7 @@ pub(crate) mod replicas;
 pub(crate) mod report;
 pub(crate) mod restore;
 pub(crate) mod rig;
+pub(crate) mod soak;
 pub(crate) mod storage;
 pub(crate) mod tier;
 pub(crate) mod upgrade;

@@ -139,13 +139,17 @@ impl<const N: usize> Rig<N> {
 
     /// Starts all of `nodes` before waiting for any, because each may need the others for a quorum.
     pub(crate) fn start_nodes(&mut self, nodes: &[usize]) {
+        self.spawn_nodes(nodes);
+        for index in nodes {
+            wait_for(&format!("{} to be ready", self.nodes[*index].name), || self.nodes[*index].is_ready());
+        }
+    }
+
+    pub(crate) fn spawn_nodes(&mut self, nodes: &[usize]) {
         for index in nodes {
             let mut broker = self.nodes[*index].spawn();
             self.expected.iter().for_each(|pattern| broker.allow_log(pattern));
             self.brokers[*index] = Some(broker);
-        }
-        for index in nodes {
-            wait_for(&format!("{} to be ready", self.nodes[*index].name), || self.nodes[*index].is_ready());
         }
     }
 

@@ -31,9 +31,7 @@ impl Rig {
 
     #[track_caller]
     pub(super) fn cli(&self, line: &str) {
-        let mut command = self.fixture.command(&line.split(' ').collect::<Vec<_>>());
-        let output = command.env("MALACHI_PORT", self.fixture.port.to_string()).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
+        self.fixture.run(line).unwrap();
     }
 
     /// Stores each list of values as one compressed batch.

@@ -96,6 +96,7 @@ fn readers_get_the_same_from_either_tier_and_an_outage_is_named() {
     refused(&fixture, "tier recall t", &["--yes"]);
     ok(&fixture, "tier recall t --yes");
     wait_for("the recall", || status()["remote_bytes"] == 0);
+    assert!(ok(&fixture, "tier status").contains("1 topic(s) are not backed up"));
     assert_eq!(backup::json(&fixture, "tier disable --yes")["state"], "off");
     std::fs::rename(&location, &moved).unwrap();
     assert_eq!(observe(), local);

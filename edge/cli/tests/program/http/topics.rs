@@ -35,12 +35,7 @@ pub(super) fn records(count: u32) -> Vec<Record> {
 }
 
 fn cli(fixture: &Fixture, arguments: &str) -> Value {
-    let mut command = fixture.command(&arguments.split(' ').chain(["--json"]).collect::<Vec<_>>());
-    let output = command
-        .env("MALACHI_HOST", "127.0.0.1")
-        .env("MALACHI_PORT", fixture.port.to_string())
-        .output()
-        .unwrap();
+    let output = fixture.cli(arguments).arg("--json").output().unwrap();
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
 }
 

@@ -23,7 +23,7 @@ pub(crate) fn java() -> Command {
 }
 
 /// An interpreter that has `confluent_kafka`. Needs the capability `python`.
-pub(super) fn python() -> Command {
+pub(crate) fn python() -> Command {
     static PYTHON: LazyLock<PathBuf> = LazyLock::new(|| {
         let _lock = lock("confluent-kafka");
         let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("confluent-kafka");

@@ -96,6 +96,12 @@ fn transactions_commit_abort_and_fence() {
 
 #[test]
 #[ignore = "needs python"]
+fn consumer_that_closes_before_a_gap_commits_only_what_it_has_read() {
+    python(Fixture::new(), "close_before_a_gap");
+}
+
+#[test]
+#[ignore = "needs python"]
 fn groups_follow_splits_and_merges_in_key_order() {
     python(Fixture::new(), "splits_and_merges");
 }

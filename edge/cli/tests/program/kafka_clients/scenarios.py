@@ -239,6 +239,20 @@ def splits_and_merges():
     equal(len(replay.read), writer.counts.total())
 
 
+def close_before_a_gap():
+    """Both partitions share their history, so one of them ends with offsets of the other."""
+    malachi("topic create t")
+    NativeWriter().write()
+    malachi("range split t 0")
+    for partition in range(2):
+        consumer = Consumer(BROKER | {"group.id": "g"})
+        consumer.assign([TopicPartition("t", partition, 0)])
+        first = consumer.poll(DEADLINE_SECONDS).offset()
+        consumer.close()
+        consumer = Consumer(BROKER | {"group.id": "g"})
+        equal(consumer.committed([TopicPartition("t", partition)], DEADLINE_SECONDS)[0].offset, first + 1)
+
+
 def split_before_a_commit():
     def start(prefix, partitions):
         """Returns `latest` groups that have found the end, and read nothing."""

@@ -199,7 +199,7 @@ impl Hosts {
     }
 
     /// The test's and the host's addresses on the link between them.
-    fn test_addresses(&self, index: usize) -> (String, String) {
+    pub(crate) fn test_addresses(&self, index: usize) -> (String, String) {
         let id = std::process::id();
         let net = format!("fd6d:{:x}:{:x}:{}{index:02x}", id >> 16, id & 0xffff, self.instance_id());
         (format!("{net}::1"), format!("{net}::2"))

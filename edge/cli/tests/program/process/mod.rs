@@ -1,7 +1,5 @@
 //! Runs a real broker process with its own ports and directories.
 
-#![allow(dead_code)]
-
 pub(crate) mod consume;
 pub(crate) mod ext4;
 pub(crate) mod hostile;
@@ -16,6 +14,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
+
+use crate::shell;
 
 /// Timeout for every wait. It allows for a dozen tests and a compiler on two cores.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
@@ -130,6 +130,25 @@ impl Fixture {
         command
     }
 
+    /// Builds a `malachi` command that connects to this broker.
+    pub(crate) fn client(&self, arguments: &[&str]) -> Command {
+        let mut command = self.command(arguments);
+        command.env("MALACHI_HOST", &self.host).env("MALACHI_PORT", self.port.to_string());
+        command
+    }
+
+    /// Like [`Self::client`], for the words of `line` and in this fixture's directory.
+    pub(crate) fn cli(&self, line: &str) -> Command {
+        let mut command = self.client(&line.split_whitespace().collect::<Vec<_>>());
+        command.current_dir(&self.dir);
+        command
+    }
+
+    /// Runs [`Self::cli`]. Returns its stdout if it succeeds, and else its stderr.
+    pub(crate) fn run(&self, line: &str) -> Result<String, String> {
+        shell::outcome(&mut self.cli(line))
+    }
+
     /// Flips one bit in the record that contains `marker`, directly on disk, in every local replica.
     pub(crate) fn corrupt_record(&self, marker: &[u8]) {
         let dirs = std::fs::read_dir(self.log_dir()).unwrap().flatten();
@@ -237,8 +256,7 @@ impl Broker {
     }
 
     pub(crate) fn signal(&self, signal: &str) {
-        let id = self.child.id().to_string();
-        assert!(Command::new("kill").args([signal, &id]).status().unwrap().success());
+        shell::signal(&self.child, signal);
     }
 
     pub(crate) fn has_exited(&mut self) -> bool {

@@ -15,8 +15,7 @@ const STRONG: &str = "correct-horse-battery";
 
 /// Runs the CLI and returns its stdout followed by its stderr.
 fn run(fixture: &Fixture, (user, password): (&str, &str), line: &str) -> Result<String, String> {
-    let mut command = fixture.command(&line.split(' ').collect::<Vec<_>>());
-    command.env("MALACHI_HOST", "127.0.0.1").env("MALACHI_PORT", fixture.port.to_string());
+    let mut command = fixture.client(&line.split(' ').collect::<Vec<_>>());
     let output = command.env("MALACHI_USER", user).env("MALACHI_PASS", password).output().unwrap();
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     if output.status.success() { Ok(text) } else { Err(text) }

@@ -5,8 +5,7 @@ use crate::process::node::{Node, wait_ready};
 
 /// Runs a client command against the fixture's broker. Returns its success and standard error.
 fn list_topics(fixture: &Fixture, variables: &[(&str, &str)]) -> (bool, String) {
-    let mut command = fixture.command(&["topic", "list"]);
-    command.env("MALACHI_HOST", "127.0.0.1").env("MALACHI_PORT", fixture.port.to_string());
+    let mut command = fixture.client(&["topic", "list"]);
     let output = command.envs(variables.iter().copied()).output().unwrap();
     (output.status.success(), String::from_utf8(output.stderr).unwrap())
 }

@@ -1,12 +1,10 @@
 //! Runs the `malachi` binary against a scripted broker.
 
-#![allow(dead_code)]
-
 #[path = "../../../../client/tests/scripted/fake/mod.rs"]
 pub(crate) mod fake;
 
 use std::io::Write;
-use std::process::{Command, Output, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 
 use fake::FakeBroker;
 
@@ -56,6 +54,27 @@ pub(crate) fn run_err(fake: &FakeBroker, args: &[&str]) -> String {
     let output = run(fake, args, None);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     text(&output.stderr)
+}
+
+/// Runs a command. Returns its stdout if it succeeds, and else its stderr.
+#[cfg(feature = "server")]
+pub(crate) fn outcome(command: &mut Command) -> Result<String, String> {
+    let output = command.output().unwrap();
+    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+}
+
+/// Sends a signal such as `-TERM`.
+pub(crate) fn signal(child: &Child, signal: &str) {
+    assert!(Command::new("kill").args([signal, &child.id().to_string()]).status().unwrap().success());
+}
+
+/// Sends SIGINT, on which the command must exit successfully.
+#[track_caller]
+pub(crate) fn interrupt(child: Child) -> Output {
+    signal(&child, "-INT");
+    let output = child.wait_with_output().unwrap();
+    assert_ok(&output);
+    output
 }
 
 pub(crate) fn text(bytes: &[u8]) -> String {

@@ -29,7 +29,7 @@ struct EnableTier {
     /// A bucket and prefix, or a directory that all nodes share.
     #[schema(example = "s3://bucket/prefix")]
     location: String,
-    /// Accept credentials that cannot delete. The location then only grows.
+    /// Accept a store that denies deletions; unused objects are still deleted if it allows.
     #[serde(default)]
     without_delete: bool,
 }

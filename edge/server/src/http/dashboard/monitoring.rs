@@ -78,8 +78,8 @@ pub(super) async fn state_hashes(
     let groups = tokio::task::spawn_blocking(|| Vec::from_iter(groups))
         .await
         .map_err(|_| wire::Reason::Unavailable)?;
-    let groups = groups.into_iter().map(|(name, applied, hash)| {
-        (name, serde_json::json!({ "applied": applied.0, "hash": format!("{hash:016x}") }))
+    let groups = groups.into_iter().map(|(name, applied, hash, bytes)| {
+        (name, serde_json::json!({ "applied": applied.0, "hash": format!("{hash:016x}"), "bytes": bytes }))
     });
     Ok(Json(groups.collect::<serde_json::Value>()).into_response())
 }

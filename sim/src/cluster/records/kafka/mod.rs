@@ -89,12 +89,17 @@ pub fn run(seed: u64, options: Options) -> Outcome {
     }
     records.topics.iter().for_each(|topic| world.model.topic(topic).may_be_pinned = true);
     world.records = records;
+    run_world(world, seed.is_multiple_of(2))
+}
+
+/// Starts the Kafka clients on at least three nodes, injects faults and heals.
+fn run_world(mut world: World, has_long_faults: bool) -> Outcome {
     while world.nodes.len() < 3 {
         world.add_node();
     }
     world.clock.schedule_in(1_500_000, SimEvent::KafkaTick);
     world.run_script(|world| {
-        if seed.is_multiple_of(2) { world.run_fault_phase() } else { world.run_brief_faults() }?;
+        if has_long_faults { world.run_fault_phase() } else { world.run_brief_faults() }?;
         world.heal()
     })
 }

@@ -25,7 +25,9 @@ impl World {
         let Some(via) = self.random_serving_node() else { return Ok(()) };
         if self.healing || self.is_scenario {
             self.tiering.weather = Weather::default();
-            self.fill_volume(via, 10)?;
+            // A recall advances by a share of the free space per repair pass.
+            let space = VolumeSpace { total_bytes: 1 << 30, free_bytes: 1 << 29 };
+            self.step(via, Event::VolumeMeasured(Volume::Log, space))?;
         } else {
             self.disturb_tiering(via)?;
         }

@@ -19,7 +19,9 @@ const STRAY_PROBES_MAX: usize = 8;
 /// An evicted segment is healthy as it is. A recall takes only the room that producers do not need.
 pub(crate) fn needs_replicas(ctx: &Context, id: SegmentId, row: &Segment) -> bool {
     !row.is_evicted()
-        || !row.is_folded() && ctx.rt.space.has_room_for_recall && ctx.meta.is_recalled(id.range.topic)
+        || !row.is_folded()
+            && ctx.meta.is_recalled(id.range.topic)
+            && ctx.rt.space.recall.allows(row.sealed_bytes(), ctx.meta.cluster().nodes().count())
 }
 
 impl RepairJob {

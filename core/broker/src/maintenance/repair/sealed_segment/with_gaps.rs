@@ -7,6 +7,7 @@ use super::{Condition, Limits, Progress, RepairJob};
 use crate::context::Context;
 use crate::maintenance::repair::gap_copy::{GapCopy, Outcome, Plan};
 use crate::metadata::{nodes, placement_rules};
+use crate::replica::LOCATION;
 use crate::runtime::ReplicaResponse;
 
 impl RepairJob {
@@ -18,6 +19,9 @@ impl RepairJob {
         keep: &[NodeId],
         missing: &[NodeId],
     ) -> Option<Progress> {
+        if self.replicas.is_empty() {
+            return self.recall_with_gaps(ctx, *missing.first()?);
+        }
         let members = Vec::from_iter(self.replicas.iter().copied().filter(|node| !ctx.is_node_gone(*node)));
         let any = |condition| members.iter().any(|node| self.is(*node, condition));
         let view = nodes::node_view(&ctx.rt, &ctx.meta);
@@ -59,6 +63,19 @@ impl RepairJob {
         };
         self.tried.insert(target);
         let plan = Plan { target, members, strays: self.strays.iter().copied().collect(), remaining, set };
+        self.gap_copy = Some(GapCopy::start(ctx, self.segment, self.expected, plan));
+        Some(Progress::Waiting)
+    }
+
+    /// Copies what is left of an upload whose loss is accepted. If it is intact, an ordinary recall follows.
+    fn recall_with_gaps(&mut self, ctx: &mut Context, target: NodeId) -> Option<Progress> {
+        let remote = ctx.meta.segment(self.segment)?.remote.as_deref()?;
+        if self.skips_gap_copy || !ctx.meta.accepts_loss_in(self.segment.range.topic, remote) {
+            return None;
+        }
+        self.tried.insert(target);
+        let (strays, set) = (self.strays.iter().copied().collect(), vec![target]);
+        let plan = Plan { target, members: vec![LOCATION], strays, remaining: set.clone(), set };
         self.gap_copy = Some(GapCopy::start(ctx, self.segment, self.expected, plan));
         Some(Progress::Waiting)
     }

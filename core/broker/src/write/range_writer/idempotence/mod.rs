@@ -22,7 +22,6 @@ use std::collections::BTreeSet;
 use std::task::Poll;
 
 use metadata::vnode::Segment;
-use types::limits::KAFKA_PRODUCER_IDLE_MS;
 use types::{
     Encoding, KeySpan, Offset, ProducerSequence, RangeId, SegmentId, SegmentSeq, TopicId, WallTime, limits,
 };
@@ -356,7 +355,8 @@ impl Ranges {
             let range = self.writers.get_mut(id).expect("the range was listed in this step");
             let idle_cutoff = range.appended_at.max(ctx.rt.wall).0.saturating_sub(limits::PRODUCER_IDLE_MS);
             range.producers.table.evict_until(WallTime(idle_cutoff));
-            range.producers.kafka.evict_until(WallTime(ctx.rt.wall.0.saturating_sub(KAFKA_PRODUCER_IDLE_MS)));
+            let kafka_cutoff = ctx.rt.wall.0.saturating_sub(ctx.rt.config.kafka.producer_retention_ms);
+            range.producers.kafka.evict_until(WallTime(kafka_cutoff));
             requests += range.producers.len().1;
         }
         if !is_last {

@@ -13,7 +13,6 @@ use kafka::messages::{
 };
 use ring::{digest, hmac, pbkdf2};
 
-use super::cli;
 use crate::process::{DEADLINE, Fixture, ports, wait_for};
 
 pub(crate) fn with_kafka(fixture: Fixture) -> (Fixture, u16) {
@@ -112,7 +111,7 @@ fn passwords_have_the_lockouts_audit_and_revocation_of_the_client_port() {
     assert!(late.authenticate(right_proof).unwrap_err().contains("locked out"));
     assert!(broker.wait_for_output("user_not_found").contains("kafka:scram"));
 
-    cli(&fixture, "user delete consumer").unwrap();
+    fixture.run("user delete consumer").unwrap();
     assert_eq!([plain, scram].map(|mut it| it.0.read(&mut [0]).unwrap()), [0, 0]);
 }
 
@@ -131,10 +130,10 @@ fn ports_open_after_the_upgrade_and_each_advertises_its_own_address() {
     assert!(start(&fixture).stop().success());
     fixture.env.pop();
     let broker = start(&fixture);
-    wait_for("the new version", || cli(&fixture, "upgrade finalize --yes").is_ok());
+    wait_for("the new version", || fixture.run("upgrade finalize --yes").is_ok());
     assert_eq!(connect(port).address(), None);
     broker.wait_for_output("the upgrade is incomplete");
-    cli(&fixture, "flag enable format-3").unwrap();
+    fixture.run("flag enable format-3").unwrap();
     broker.wait_for_output("accepting Kafka clients");
     let [mut outside, mut inside] = [port, internal].map(connect);
     assert_eq!(outside.address().unwrap(), "outside.test:1");

@@ -20,17 +20,9 @@ fn path(fixture: &Fixture, name: &str) -> String {
     fixture.dir.path().join(name).display().to_string()
 }
 
-/// Runs a command in the fixture's directory. Returns its output, or its error report.
-fn cli(fixture: &Fixture, line: &str) -> Result<String, String> {
-    let mut command = fixture.command(&line.split(' ').collect::<Vec<_>>());
-    command.env("MALACHI_HOST", &fixture.host).env("MALACHI_PORT", fixture.port.to_string());
-    let output = command.current_dir(&fixture.dir).output().unwrap();
-    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
-}
-
 #[track_caller]
 fn assert_cli_fails(fixture: &Fixture, line: &str, code: &str) {
-    let report = cli(fixture, line).unwrap_err();
+    let report = fixture.run(line).unwrap_err();
     assert!(report.contains(code), "{report}");
 }
 
@@ -56,7 +48,7 @@ fn a_verified_certificate_logs_in_as_its_user() {
         "init --dir foreign n1=127.0.0.1",
         "client --dir foreign consumer",
     ] {
-        cli(&fixture, &format!("cert {line}")).unwrap();
+        fixture.run(&format!("cert {line}")).unwrap();
     }
     for (name, file) in [
         ("TLS_CACERTFILE", "ca.pem"),
@@ -76,7 +68,7 @@ fn a_verified_certificate_logs_in_as_its_user() {
     broker.allow_log("locked");
     let by =
         |name: &str, line: &str| format!("{line} --ca ca.pem --cert {name}.pem --cert-key {name}-key.pem");
-    wait_for("a login", || cli(&fixture, &by("consumer", "topic list")).is_ok());
+    wait_for("a login", || fixture.run(&by("consumer", "topic list")).is_ok());
     assert_cli_fails(&fixture, &by("consumer", "user list"), "permission_denied");
     assert_cli_fails(&fixture, &by("stranger", "topic list"), "invalid_credentials");
     broker.wait_for_output("unknown_identity");
@@ -85,10 +77,10 @@ fn a_verified_certificate_logs_in_as_its_user() {
     // With a user, the password counts. A certificate neither feels nor clears that password's lockout.
     let wrong_password = by("consumer", "user list --user consumer");
     assert_cli_fails(&fixture, &wrong_password, "invalid_credentials");
-    cli(&fixture, &by("consumer", "topic list")).unwrap();
+    fixture.run(&by("consumer", "topic list")).unwrap();
     assert_cli_fails(&fixture, &wrong_password, "account_locked");
 
-    cli(&fixture, "user role consumer viewer --ca ca.pem").unwrap();
+    fixture.run("user role consumer viewer --ca ca.pem").unwrap();
     let secure = |stream, name: Option<&str>| {
         let load =
             |name: &str| CertificateDer::from_pem_file(path(&fixture, &format!("{name}.pem"))).unwrap();
@@ -163,7 +155,7 @@ fn no_password_reaches_a_broker_that_it_is_not_meant_for() {
     assert_cli_fails(&fixture, &format!("user list --cluster-id {:032}", 1), "wrong_cluster");
     // Any of those passwords would have locked the account.
     fixture = fixture.with("MALACHI_PASS", PASSWORD);
-    cli(&fixture, "user list").unwrap();
+    fixture.run("user list").unwrap();
 
     let hello = |features| Request::Hello { client: Some("test".into()), features };
     assert_eq!(log_in(&fixture, &hello(0)).err(), Some(Reason::AuthRequired));

@@ -7,7 +7,7 @@ use client::{Batch, Client, Credentials, Options, Record, TokenSource};
 use wire::{Reason, Request};
 
 use super::provider::Provider;
-use super::{assert_cli_fails, cli, kafka_port, log_in, path};
+use super::{assert_cli_fails, kafka_port, log_in, path};
 use crate::http::client::{Http, with_console};
 use crate::process::consume::next_records;
 use crate::process::raw::{self, text};
@@ -40,7 +40,7 @@ fn tokens_work_everywhere_and_a_new_key_is_fetched_on_demand() {
     let [admin, consumer, stranger] =
         ["admin", "consumer", "stranger"].map(|user| provider.ask(&format!("token {user} 600")));
     write(&fixture.dir.path().join("token"), &format!("{admin}\n"));
-    cli(&fixture, "user role consumer viewer --token-file token").unwrap();
+    fixture.run("user role consumer viewer --token-file token").unwrap();
     assert_cli_fails(&fixture, "user list --token-file missing", "cannot read missing");
     assert_cli_fails(&fixture, &format!("user list --token {consumer}"), "permission_denied");
     assert_cli_fails(&fixture, &format!("user list --token {stranger}"), "invalid_credentials");
@@ -101,7 +101,7 @@ fn cached_keys_outlast_an_outage_but_not_their_withdrawal() {
 fn only_the_configured_source_and_algorithm_are_trusted() {
     let (mut provider, mut fixture) = Provider::start();
     let token = provider.ask("token admin 600");
-    cli(&fixture, "cert init --dir foreign n1=127.0.0.1").unwrap();
+    fixture.run("cert init --dir foreign n1=127.0.0.1").unwrap();
     write(&fixture.dir.path().join("rsa.pem"), &provider.ask("pem rsa"));
     let issuer = fixture.env.iter().find(|(name, _)| name == "MALACHI_OIDC_ISSUER").unwrap().1.clone();
     for (name, value, expected) in [
@@ -126,7 +126,7 @@ fn everything_ends_with_the_token_and_the_client_logs_in_again() {
     let broker = start(&fixture);
     broker.wait_for_output("loaded the OIDC provider's keys");
     for topic in ["quiet", "busy"] {
-        cli(&fixture, &format!("topic create {topic}")).unwrap();
+        fixture.run(&format!("topic create {topic}")).unwrap();
     }
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let (file, fresh) = (fixture.dir.path().join("token"), provider.ask("token admin 600"));

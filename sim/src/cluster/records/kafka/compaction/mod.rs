@@ -33,7 +33,7 @@ use crate::cluster::client::Op;
 use crate::cluster::fault_schedule::CLOCK_STEP_MS;
 use crate::cluster::records::{Records, RequestKind, bytes, durable_image, topic_name};
 use crate::cluster::world::{SimEvent, World};
-use crate::harness::{Options, Outcome, Simulation};
+use crate::harness::{Options, Outcome};
 use crate::invariants::compaction::Log;
 use crate::invariants::{Violation, ensure};
 
@@ -80,14 +80,7 @@ pub fn run(seed: u64, options: Options) -> Outcome {
     (kafka.compaction, kafka.remaps_keys) = (Some(compaction), seed.is_multiple_of(3));
     kafka.groups.push(Group::default());
     world.model.topic(&topic_name(0)).may_be_pinned = true;
-    while world.nodes.len() < 3 {
-        world.add_node();
-    }
-    world.clock.schedule_in(1_500_000, SimEvent::KafkaTick);
-    world.run_script(|world| {
-        if seed.is_multiple_of(2) { world.run_fault_phase() } else { world.run_brief_faults() }?;
-        world.heal()
-    })
+    super::run_world(world, seed.is_multiple_of(2))
 }
 
 pub(super) fn settings(pairs: &[(&str, &str)]) -> SettingChanges {

@@ -87,9 +87,8 @@ impl World {
             first_sent_at,
             after: None,
         });
-        let crc = crc32fast::hash(&records);
         let produce =
-            Produce { topic, records, compression, count, crc, sequence, partitioned: None, wants_ids: true };
+            Produce { compression, sequence, wants_ids: true, ..Produce::new(topic, records, count) };
         self.send_native(client, node, Request::Produce(produce))
     }
 

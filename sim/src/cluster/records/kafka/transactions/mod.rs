@@ -29,7 +29,7 @@ use crate::cluster::client::Op;
 use crate::cluster::records::targeted_faults::TargetedFaults;
 use crate::cluster::records::{Records, topic_name};
 use crate::cluster::world::{SimEvent, World};
-use crate::harness::{Options, Outcome, Simulation};
+use crate::harness::{Options, Outcome};
 use crate::invariants::Violation;
 use crate::invariants::transactions::{History, Partition};
 
@@ -69,14 +69,7 @@ pub fn run(seed: u64, options: Options) -> Outcome {
         [None, Some((RETENTION_MS, "6000")), Some((RETENTION_BYTES, "4000")), None, None][seed as usize % 5];
     transactions.removes_aborts = seed % 4 < 2;
     world.records = records;
-    while world.nodes.len() < 3 {
-        world.add_node();
-    }
-    world.clock.schedule_in(1_500_000, SimEvent::KafkaTick);
-    world.run_script(|world| {
-        if seed % 3 == 2 { world.run_fault_phase() } else { world.run_brief_faults() }?;
-        world.heal()
-    })
+    super::run_world(world, seed % 3 == 2)
 }
 
 impl Transactions {

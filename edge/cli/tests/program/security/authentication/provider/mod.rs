@@ -34,7 +34,7 @@ impl Provider {
     /// Starts a provider, and returns it with the settings of a broker that trusts it.
     pub(super) fn start() -> (Self, Fixture) {
         let fixture = Fixture::new();
-        super::cli(&fixture, "cert init --dir . n1=127.0.0.1").unwrap();
+        fixture.run("cert init --dir . n1=127.0.0.1").unwrap();
         let ca = super::path(&fixture, "ca.pem");
         let mut node = Command::new("node");
         node.arg(&*SCRIPT).current_dir(&fixture.dir).env("NODE_EXTRA_CA_CERTS", &ca);
