@@ -19,6 +19,7 @@ mod tests;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use metadata::vnode::StoredGroup;
@@ -35,6 +36,11 @@ use crate::api::kafka::groups::{
 use crate::probe::probe;
 use member::{Member, Row};
 
+/// The wait before a rebalance is repeated for an unassigned partition. It doubles each time.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// These take 21 minutes. An assignor that still leaves the partition out does so on purpose.
+const RETRIES_MAX: u32 = 8;
+
 #[derive(Debug, Default)]
 pub(super) struct Classic {
     header: Header,
@@ -49,6 +55,9 @@ pub(super) struct Classic {
     deadline: Option<Instant>,
     /// A group that was empty waits until then, so that members that start together cause one rebalance.
     delay_until: Option<Instant>,
+    /// When to repeat a rebalance that left a topic's last partition unassigned, and how often that was done.
+    retry_at: Option<Instant>,
+    retries: u32,
     pub(super) roster: Roster,
 }
 
@@ -111,6 +120,8 @@ impl Classic {
         }
         self.header.partitions.retain(|topic, known| *known > 0 && self.roster.has_topic(topic));
         self.header.partitions.iter().for_each(|(topic, known)| step.assign(topic, *known));
+        self.plan_retry(step.now);
+        self.retry_at.into_iter().for_each(|at| step.wake_at(at));
         step.store();
         let took = step.now.since(self.started_at);
         step.log(Change::Stable { generation: self.generation(), members: self.members.len(), took });
@@ -203,9 +214,10 @@ impl Classic {
             self.evict(step, &id, cause, None);
         }
         self.try_complete_join(step);
+        self.retry_if_due(step);
         let sessions = self.members.values().filter_map(|member| member.expires_at);
         let others = self.offered.values().copied().chain(self.deadline).chain(self.delay_until);
-        sessions.chain(others).for_each(|at| step.wake_at(at));
+        sessions.chain(others).chain(self.retry_at).for_each(|at| step.wake_at(at));
     }
 
     /// Starts the clocks that did not run while members waited for their replies.
@@ -217,7 +229,7 @@ impl Classic {
     }
 
     /// A split moves keys to a partition that nobody reads, and some clients look for new partitions only every
-    /// few minutes. One rebalance makes them look. Partitions that are added to a fixed topic can wait.
+    /// few minutes. A rebalance makes them look. Partitions that are added to a fixed topic can wait.
     pub(super) fn on_topics_changed(&mut self, step: &mut Step<'_>) {
         if self.state() != Stable {
             return;
@@ -234,8 +246,39 @@ impl Classic {
             *known = shape.partitions;
         }
         if let Some(subject) = grown {
+            self.retries = 0;
             self.rebalance(step, Cause::PartitionsChanged, subject, None);
         }
+    }
+
+    /// The leader may have asked a node that had not heard of the split yet.
+    fn plan_retry(&mut self, now: Instant) {
+        let must_retry = self.retries < RETRIES_MAX && self.partly_assigned_topics().next().is_some();
+        self.retry_at = must_retry.then(|| now.plus(RETRY_DELAY * (1 << self.retries)));
+    }
+
+    fn retry_if_due(&mut self, step: &mut Step<'_>) {
+        if self.retry_at.take_if(|at| *at <= step.now).is_none() || self.state() != Stable {
+            return;
+        }
+        let may_split = |topic: &TopicName| {
+            !step.topics.is_known(topic) || step.topics.get(topic).is_some_and(|shape| shape.is_elastic)
+        };
+        if let Some(topic) = self.partly_assigned_topics().find(may_split) {
+            self.retries += 1;
+            self.rebalance(step, Cause::PartitionsChanged, format!("topic {topic}"), None);
+        }
+    }
+
+    /// The topics whose last known partition no member has.
+    fn partly_assigned_topics(&self) -> impl Iterator<Item = TopicName> + use<> {
+        let mut topics = self.header.partitions.clone();
+        for (topic, partitions) in self.members.values().flat_map(|it| self.header.partitions_of(&it.row)) {
+            if topics.get(&topic).is_some_and(|known| partitions.iter().any(|it| it + 1 >= *known)) {
+                topics.remove(&topic);
+            }
+        }
+        topics.into_keys()
     }
 }
 
@@ -283,6 +326,7 @@ impl Classic {
             group.insert(id, Member { row, parked: None, expires_at, is_new: false, owes_sync });
         }
         group.deadline = Some(now.plus(group.rebalance_timeout()));
+        group.plan_retry(now);
         Some(group)
     }
 

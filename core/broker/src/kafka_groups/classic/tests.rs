@@ -319,6 +319,34 @@ fn split_causes_one_rebalance_even_if_it_happens_during_a_failover() {
 }
 
 #[test]
+fn rebalance_is_repeated_while_a_new_partition_is_unassigned() {
+    // The leader learns of the split in its nth rebalance, or never.
+    for (learns_in, fails_over, expected) in [(1, true, 1), (3, false, 3), (3, true, 3), (99, false, 9)] {
+        let (mut world, [mut member]) = World::stable([new()]);
+        world.topics.set(topic(), Some(Shape { id: TopicId(1), partitions: 2, is_elastic: true }));
+        world.run(Classic::on_topics_changed);
+        for _ in 0..3600 {
+            if world.heartbeat(&member).is_err() {
+                member = world.join_now(again(&member));
+                let last = i32::from(world.causes.len() >= learns_in);
+                let sync = SyncGroup {
+                    member: who(&member),
+                    generation: member.generation,
+                    assignments: vec![(member.member.clone(), assignment(last))],
+                    ..SyncGroup::default()
+                };
+                world.send(|group, step, id| group.sync(step, id, sync));
+                if fails_over {
+                    world.fail_over();
+                }
+            }
+            world.advance(1);
+        }
+        assert_eq!(world.causes, vec![Cause::PartitionsChanged; expected]);
+    }
+}
+
+#[test]
 fn any_history_answers_every_request_reuses_no_generation_and_leaks_nothing() {
     for seed in 0..100 {
         let (mut world, mut rng, mut sent) = (World::default(), Rng::new(seed), Vec::new());

@@ -101,8 +101,10 @@ impl Scan {
     /// Adds a gap starting at `at`, and the record that follows it, if any. Returns the position after both.
     fn push_gap(&mut self, identity: FileIdentity, at: usize, bytes: &Bytes) -> Result<usize, u8> {
         let start = LogPosition { file: identity.sequence, at: at as u64 };
+        // The usual gap is the file's preallocated rest, which needs no search.
+        let zero = is_zero(&bytes[at..]);
         let mut from = at + 1;
-        while let Some(found) = memmem::find(&bytes[from..], &MAGIC) {
+        while !zero && let Some(found) = memmem::find(&bytes[from..], &MAGIC) {
             let candidate = from + found;
             let later = |header: &Header| self.last_serial.is_none_or(|last| header.serial > last);
             if let Some(header) = header_at(identity, candidate, bytes)?.filter(later) {
@@ -111,7 +113,7 @@ impl Scan {
             }
             from = candidate + 1;
         }
-        self.items.push(Item::Gap { start, zero: is_zero(&bytes[at..]) });
+        self.items.push(Item::Gap { start, zero });
         Ok(bytes.len())
     }
 }
@@ -125,5 +127,6 @@ fn header_at(identity: FileIdentity, at: usize, bytes: &Bytes) -> Result<Option<
 }
 
 fn is_zero(bytes: &[u8]) -> bool {
-    bytes.iter().all(|b| *b == 0)
+    const ZEROS: &[u8] = &[0; 4096];
+    bytes.chunks(ZEROS.len()).all(|chunk| ZEROS.starts_with(chunk))
 }
