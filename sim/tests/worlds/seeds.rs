@@ -185,10 +185,10 @@ fn fault_sweep() {
 #[test]
 #[expect(clippy::disallowed_types, reason = "runs the simulator as a subprocess")]
 fn every_world_is_deterministic_across_processes() {
-    for World(name, _) in WORLDS {
-        let is_slow = ["cluster", "records", "pipelines", "groups", "reads", "loss", "kafka", "transactions"]
-            .contains(name);
-        let seeds = if is_slow || ["compaction", "tiering"].contains(name) { 2 } else { 20 };
+    // From here on, each seed runs a whole cluster, and takes seconds.
+    let first_slow = WORLDS.iter().position(|World(name, _)| *name == "cluster").unwrap();
+    for (index, World(name, _)) in WORLDS.iter().enumerate() {
+        let seeds = if index < first_slow || *name == "fault-sweep" { 20 } else { 2 };
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_malachi-sim"));
         let output = command.args(["--world", name, "--seeds", &seeds.to_string()]).output().unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
