@@ -16,6 +16,12 @@ impl Group {
                 self.process_ready(out);
             }
             self.report_role(out);
+            if let Some(message) = self.timeout_now.take()
+                && self.is_running()
+                && self.engine.raft.lead_transferee == Some(message.to)
+            {
+                self.send(message, false, out);
+            }
             if self.phase != Phase::Running || !self.start_read_round() {
                 return;
             }
@@ -86,6 +92,15 @@ impl Group {
         let to = ReplicaId(message.to);
         if message.msg_type == eraftpb::MessageType::MsgSnapshot {
             return self.send_snapshot(to, out);
+        }
+        // The target may have entries that this leader has not applied yet, and stepping down would leave their
+        // outcome unknown. The wait is limited, because a slow disk is one reason to transfer.
+        if message.msg_type == eraftpb::MessageType::MsgTimeoutNow
+            && !self.proposals.is_empty()
+            && self.engine.raft.election_elapsed < self.config.election_ticks as usize / 2
+        {
+            self.timeout_now = Some(message);
+            return;
         }
         let Some(node) = self.node_of(to) else { return };
         let Some(message) = message_from_engine(&message, self.me) else { return };

@@ -32,7 +32,7 @@ use std::collections::BTreeMap;
 
 use types::{NodeId, RaftIndex, Term, limits, quorum};
 
-use crate::engine::{Engine, StateRole};
+use crate::engine::{Engine, StateRole, eraftpb};
 use crate::event::{Action, Entry, EntryId, Event, HardState, ProposalId, Refusal, Role, SnapshotMark};
 use crate::members::{Member, MemberRole, Members, ReplicaId};
 use election::Election;
@@ -168,6 +168,8 @@ pub struct Group {
     persists: PersistQueue,
     /// Pending proposals by log index. Empty unless this member is the leader.
     proposals: BTreeMap<RaftIndex, ProposalId>,
+    /// The message that completes a leadership transfer, while it waits for `proposals`.
+    timeout_now: Option<eraftpb::Message>,
     reads: Reads,
     election: Election,
     snapshots: Snapshots,

@@ -58,6 +58,7 @@ impl Group {
             bootstrap_entry,
             persists: PersistQueue::new(durable),
             proposals: BTreeMap::new(),
+            timeout_now: None,
             reads: Reads::default(),
             election: Election::new(config.seed, config.election_ticks),
             snapshots: Snapshots::new(snapshot),

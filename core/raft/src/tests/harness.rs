@@ -173,6 +173,8 @@ pub(super) struct Cluster {
     pub(super) nodes: BTreeMap<NodeId, Node>,
     /// Nodes whose incoming and outgoing messages are dropped.
     pub(super) isolated: Vec<NodeId>,
+    /// A node whose writes do not complete in [`Cluster::run_until_idle`].
+    pub(super) stalled: Option<NodeId>,
 }
 
 pub(super) fn node(number: u128) -> NodeId {
@@ -195,7 +197,8 @@ impl Cluster {
         let voters: Vec<NodeId> = (1..=count).map(node).collect();
         let config = |number| Config { voters: voters.clone(), ..settings(number) };
         let member = |number| (node(number), Node::new(config(number), Recovered::default()));
-        let mut cluster = Self { nodes: (1..=count).map(member).collect(), isolated: Vec::new() };
+        let mut cluster =
+            Self { nodes: (1..=count).map(member).collect(), isolated: Vec::new(), stalled: None };
         for member in cluster.nodes.values_mut() {
             member.step(Event::Start);
         }
@@ -219,14 +222,21 @@ impl Cluster {
         for _ in 0..10_000 {
             let mut idle = true;
             for id in self.nodes.keys().copied().collect::<Vec<_>>() {
-                self.at(id).write_all();
+                if self.stalled != Some(id) {
+                    self.at(id).write_all();
+                }
                 self.at(id).load_snapshot();
                 while let Some((to, message)) = self.at(id).sent.pop_front() {
                     idle = false;
                     self.deliver(id, to, message);
                 }
             }
-            if idle && self.nodes.values().all(|node| node.pending_writes.is_empty()) {
+            if idle
+                && self
+                    .nodes
+                    .iter()
+                    .all(|(id, node)| node.pending_writes.is_empty() || self.stalled == Some(*id))
+            {
                 return;
             }
         }

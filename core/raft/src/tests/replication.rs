@@ -115,6 +115,25 @@ fn leadership_transfers_to_the_target() {
 }
 
 #[test]
+fn transfer_waits_for_the_outcome_of_proposals_unless_the_disk_hangs() {
+    for (count, hangs) in [(2, false), (3, false), (5, false), (3, true)] {
+        let (mut cluster, leader) = Cluster::with_leader(count);
+        let next = cluster.others(leader)[0];
+        cluster.at(leader).propose(1, "a");
+        cluster.at(leader).step(Event::Transfer { to: next });
+        cluster.stalled = Some(leader);
+        cluster.ticks(if hangs { 6 } else { 2 });
+        assert_eq!(cluster.leader() == Some(next), hangs);
+        cluster.stalled = None;
+        cluster.run_until_idle();
+        assert_eq!(cluster.leader(), Some(next));
+        let outcome = outcome(&cluster.at(leader).actions, 1).unwrap();
+        assert_eq!(matches!(outcome, Action::Apply { .. }), !hangs, "{count} voters: {outcome:?}");
+        cluster.assert_applied(&["a"]);
+    }
+}
+
+#[test]
 fn proposals_are_refused_during_transfer_to_an_unreachable_member() {
     let (mut cluster, leader) = Cluster::with_leader(3);
     let next = cluster.others(leader)[0];
