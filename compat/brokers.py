@@ -36,7 +36,8 @@ def malachi_binary() -> str:
     """The binary that `BINARY` names, or else a new debug build."""
     binary = os.environ.get("BINARY")
     if not binary:
-        call([os.environ.get("CARGO", "cargo"), "build", "--locked", "--bin", "malachi"], ROOT)
+        # With the examples, cargo resolves the same features as `make test`, and reuses its build.
+        call([os.environ.get("CARGO", "cargo"), "build", "--locked", "--bins", "--examples"], ROOT)
         binary = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "debug/malachi"
     return str(Path(binary).resolve())
 

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::tree::{read, root};
+use crate::tree::{files, read, root};
 
 /// A workspace package.
 #[derive(Clone, Debug, Default)]
@@ -99,6 +99,20 @@ fn every_package_inherits_workspace_lints() {
     }
     assert!(!has_lints("[package]\nname = \"malachi-x\"\n"), "the rule can fail");
     assert!(!has_lints("[lints]\n\n[package]\n"), "the rule can fail");
+}
+
+#[test]
+fn simulator_skips_no_debug_assertion() {
+    let (manifest, files) = (read("Cargo.toml"), files());
+    for Package { name, dir, .. } in packages() {
+        if !manifest.contains(&format!("malachi-{name}.debug-assertions = false")) {
+            continue;
+        }
+        for file in files.iter().filter(|file| file.is_rust() && file.path.starts_with(&dir)) {
+            let code = file.text.replace(r#"any(debug_assertions, feature = "test-hooks")"#, "");
+            assert!(!code.contains("debug_assert"), "the simulator skips an assertion in {}", file.path);
+        }
+    }
 }
 
 #[test]

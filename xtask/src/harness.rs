@@ -15,7 +15,7 @@ use crate::shell::{Result, cargo, check_status, command, json_path, output, vari
 pub(crate) const WORKSPACE: &str = "--locked --workspace --exclude malachi-sim";
 pub(crate) const SIMULATOR: &str = "--locked --profile sim -p malachi-sim";
 /// `--lib` adds the native module of the Python package.
-pub(crate) const TARGETS: &str = "--lib --bins --tests --examples";
+const TARGETS: &str = "--lib --bins --tests --examples";
 
 pub(crate) struct Binary {
     path: String,

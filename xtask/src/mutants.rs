@@ -58,7 +58,7 @@ fn build(dir: &Path, patches: &[PathBuf]) -> Result<Programs> {
     remove_deleted(Path::new("."), &tree)?;
     let in_tree = |arguments: &str| {
         let mut cargo = cargo(arguments);
-        cargo.arg("--target-dir").arg(dir).current_dir(&tree);
+        cargo.arg("--target-dir").arg(dir).current_dir(&tree).env("CARGO_PROFILE_DEV_DEBUG", "false");
         cargo
     };
     run(&mut in_tree(&format!("build {SIMULATOR}")))?;

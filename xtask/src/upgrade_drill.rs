@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::harness::{TARGETS, WORKSPACE};
+use crate::harness::WORKSPACE;
 use crate::shell::{Result, cargo, command, output, run, variable};
 use crate::{drill, target_dir};
 
@@ -18,8 +18,8 @@ pub(crate) fn build_and_run() -> Result {
         Some(path) => std::path::absolute(path)?.to_string_lossy().into_owned(),
         None => build_commit(&dir, &variable("FROM").unwrap_or_else(|| PREVIOUS_RELEASE.to_owned()))?,
     };
-    // The same packages as the tests, so that only the top crate is built again.
-    run(&mut cargo(&format!("build {WORKSPACE} {TARGETS} --features canary")))?;
+    // With the examples, cargo resolves the same features as for the tests, and builds only the top crate again.
+    run(&mut cargo(&format!("build {WORKSPACE} --bins --examples --features canary")))?;
     let new = format!("{dir}/malachi-canary");
     std::fs::copy(format!("{target}/debug/malachi"), &new)?;
     // Each of these first builds the workspace again, which puts back the binary without the canary.
@@ -46,6 +46,7 @@ fn build_commit(dir: &str, from: &str) -> Result<String> {
                 "--target-dir",
                 &format!("{source}/target"),
             ])
+            .envs([("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_DEBUG", "false")])
             .current_dir("/"))?;
         std::fs::rename(format!("{source}/target/debug/malachi"), &binary)?;
         std::fs::remove_dir_all(&source)?;

@@ -1,13 +1,27 @@
 //! Runs a block of seeds in every world, and requires enough activity for a pass to be meaningful. `make certify`
 //! runs many more.
 
+use std::collections::BTreeMap;
+
 use malachi_sim::cluster::records::fault_sweep::SEEDS_PER_ROUND;
 use malachi_sim::harness::shrink::{FaultKind, RunScope};
 use malachi_sim::harness::{Options, Report};
 use malachi_sim::{WORLDS, World};
 
+/// Remembers each seed's report, because the test of determinism needs the same seeds as the worlds' own tests.
+#[expect(clippy::disallowed_types, reason = "shared between tests, outside any simulation")]
 pub(crate) fn run(world: &str, seeds: impl Iterator<Item = u64>) -> Report {
-    run_with(world, seeds, Options::default())
+    use std::sync::Mutex;
+    static REPORTS: Mutex<BTreeMap<(String, u64), Report>> = Mutex::new(BTreeMap::new());
+    let mut total = Report::default();
+    for seed in seeds {
+        let key = (world.to_owned(), seed);
+        let known = REPORTS.lock().unwrap().get(&key).cloned();
+        let report = known.unwrap_or_else(|| run_with(world, seed..=seed, Options::default()));
+        REPORTS.lock().unwrap().insert(key, report.clone());
+        total.add(report);
+    }
+    total
 }
 
 fn run_with(world: &str, seeds: impl Iterator<Item = u64>, options: Options) -> Report {
