@@ -87,7 +87,7 @@ pub use api::request::{
 };
 pub use api::session::{LockedUser, Operation, Permissions, Role, Session, UserInfo};
 pub use api::stats::{
-    ClusterGauges, DedupStats, DomainViolations, Gauges, QuorumStats, StorageFailures, TopicStats,
+    ClusterGauges, DedupStats, DomainViolations, Gauges, QuorumStats, StateHash, StorageFailures, TopicStats,
 };
 pub use api::task::{Task, TaskOutput};
 pub use api::tier::{TierConfig, TierGauges, TierLog, TierStats};

@@ -6,6 +6,7 @@
 //! Invariants:
 //! - A skip is counted once per consumer group, and once for all readers without a group, however often it
 //!   repeats before a commit. If more records expire in between, only the new ones are added.
+//! - A Kafka client cannot be told of lost records and names no group, so its loss is counted and logged per user.
 //! - Skipped corruption is reported to the reader every time, or stops it if `stop_at_loss` is set.
 //! - The history is bounded, so a skip that was evicted from it is counted again.
 
@@ -19,11 +20,13 @@ use crate::api::maintenance_config::{LogEvent, SkipOrigin};
 use crate::context::Context;
 use crate::read::Gap;
 
+/// Who skips: a topic, and a consumer group or a Kafka user, if any.
+type Skipper = (TopicId, Option<GroupName>, Option<String>);
+
 /// Identifies a skip by its reader and starting position.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct SkipKey {
-    topic: TopicId,
-    group: Option<GroupName>,
+    skipper: Skipper,
     range: RangeSeq,
     /// Start and end of the reader's key span.
     span: (u64, u64),
@@ -37,7 +40,7 @@ pub(crate) struct SkipTracker {
     counted: BTreeMap<SkipKey, Offset>,
     /// Keys of `counted`, oldest first.
     order: VecDeque<SkipKey>,
-    throttles: BTreeMap<(TopicId, Option<GroupName>), LogThrottle>,
+    throttles: BTreeMap<Skipper, LogThrottle>,
 }
 
 #[derive(Debug)]
@@ -67,13 +70,7 @@ impl SkipTracker {
     }
 
     /// If a message about `read` may be logged now, returns the number suppressed since the previous one.
-    fn throttle_log(
-        &mut self,
-        read: (TopicId, Option<GroupName>),
-        now: Instant,
-        interval: Duration,
-        max: usize,
-    ) -> Option<u64> {
+    fn throttle_log(&mut self, read: Skipper, now: Instant, interval: Duration, max: usize) -> Option<u64> {
         if let Some(throttle) = self.throttles.get_mut(&read) {
             if now.since(throttle.logged_at) < interval {
                 throttle.suppressed = throttle.suppressed.saturating_add(1);
@@ -99,7 +96,7 @@ impl SkipTracker {
     pub(crate) fn log_stop(&mut self, ctx: &mut Context, range: RangeId, offset: Offset) {
         let config = &ctx.rt.config.retention;
         if self
-            .throttle_log((range.topic, None), ctx.rt.now, config.skip_log_interval, config.skips_max)
+            .throttle_log((range.topic, None, None), ctx.rt.now, config.skip_log_interval, config.skips_max)
             .is_none()
         {
             return;
@@ -114,14 +111,15 @@ impl SkipTracker {
     pub(crate) fn log_skip(
         &mut self,
         ctx: &mut Context,
-        (topic, group): (TopicId, Option<GroupName>),
+        skipper: Skipper,
         origin: SkipOrigin,
         position: SpanPosition,
         Gap { next: to, lost, reserved, .. }: Gap,
     ) {
+        let (topic, group, user) = skipper.clone();
         let range = RangeId { topic, seq: position.range };
         let span = (position.span.start(), position.span.end());
-        let key = SkipKey { topic, group: group.clone(), range: position.range, span, from: position.next };
+        let key = SkipKey { skipper: skipper.clone(), range: position.range, span, from: position.next };
         let (skips_max, interval) =
             (ctx.rt.config.retention.skips_max, ctx.rt.config.retention.skip_log_interval);
         let offsets = self.count(key, to, skips_max);
@@ -134,10 +132,11 @@ impl SkipTracker {
         let whole =
             vnode.range(range).map(|it| it.span).or_else(|| vnode.topic(topic)?.removed_span(range.seq));
         let exact = whole == Some(position.span);
-        let suppressed = self.throttle_log((topic, group.clone()), ctx.rt.now, interval, skips_max);
+        let suppressed = self.throttle_log(skipper, ctx.rt.now, interval, skips_max);
         ctx.rt.log_maintenance(LogEvent::Skipped {
             topic: ctx.meta.topic_display_name(topic),
             group: group.map(|group| types::name::escape(group.as_bytes())),
+            user,
             range,
             to,
             offsets,
@@ -158,7 +157,7 @@ mod tests {
     const TOPIC: TopicId = TopicId(1);
 
     fn key(from: u64) -> SkipKey {
-        SkipKey { topic: TOPIC, group: None, range: RangeSeq(0), span: (0, 4), from: Offset(from) }
+        SkipKey { skipper: (TOPIC, None, None), range: RangeSeq(0), span: (0, 4), from: Offset(from) }
     }
 
     #[test]
@@ -168,7 +167,7 @@ mod tests {
         assert_eq!(skips.count(key(3), Offset(10), 8), 0);
         assert_eq!(skips.count(key(3), Offset(12), 8), 2);
         assert_eq!(skips.count(key(3), Offset(11), 8), 0, "stale metadata does not cause double counting");
-        let other = SkipKey { group: Some(GroupName::new(b"g").unwrap()), ..key(3) };
+        let other = SkipKey { skipper: (TOPIC, Some(GroupName::new(b"g").unwrap()), None), ..key(3) };
         assert_eq!(skips.count(other, Offset(10), 8), 7, "another reader");
     }
 
@@ -187,7 +186,7 @@ mod tests {
     fn log_is_throttled_per_reader() {
         let (mut skips, interval) = (SkipTracker::default(), Duration::from_secs(1));
         let mut try_log = |at: u64, topic: u128| {
-            skips.throttle_log((TopicId(topic), None), Instant(at * 1000), interval, 2)
+            skips.throttle_log((TopicId(topic), None, None), Instant(at * 1000), interval, 2)
         };
         assert_eq!(try_log(0, 1), Some(0));
         assert_eq!((try_log(10, 1), try_log(999, 1)), (None, None));

@@ -53,6 +53,16 @@ impl Envelope {
     }
 }
 
+/// The size of a list that only its cap shortens, because what needs an entry can be of any age.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CappedList {
+    pub name: &'static str,
+    pub entries: usize,
+    pub entries_max: usize,
+    /// In a snapshot.
+    pub bytes: usize,
+}
+
 /// Hashes a canonical encoding, to compare members at the same applied index. The digest is not cryptographic
 /// and is never stored.
 #[must_use]

@@ -1,7 +1,7 @@
 //! The node-to-node protocol: a sans-I/O state machine for one connection, and the messages it carries.
 //!
 //! This crate implements the mutual authentication handshake, framing, multiplexed streams with flow control
-//! and scheduling, RPC deadlines, and the encoding of every message (`docs/internals/peer-protocol.md` lists
+//! and scheduling, RPC deadlines, and the encoding of every message (`docs/internals/peer-protocol.md` links to
 //! them). Raft messages, metadata commands and forwarded requests are opaque bytes here. The driver of a
 //! [`Link`] supplies the socket, the clock and randomness.
 //!

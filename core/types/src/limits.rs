@@ -26,6 +26,8 @@ pub const FRAME_BYTES_UNAUTHENTICATED_MAX: usize = 64 * 1024;
 pub const FETCH_RECORDS_DEFAULT: u32 = 100;
 /// Maximum records per fetch.
 pub const FETCH_RECORDS_MAX: u32 = 1000;
+/// Maximum records per `fetch_compressed` without a group. Such a consumer gets one page per round trip.
+pub const CURSOR_FETCH_RECORDS_MAX: u32 = 4000;
 /// Batch bytes that one fetch scans while filtering for a key span before it returns its progress so far.
 pub const FETCH_FILTERED_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// Members of one consumer group on one topic.
@@ -340,7 +342,7 @@ pub const INDEX_INTERVAL_BYTES: u64 = 4096;
 /// Entries per sparse index. When the index is full, every second entry is dropped and the interval doubles.
 pub const INDEX_ENTRIES_MAX: usize = 1024;
 /// Bytes of recently written batches kept in memory, over all segments of a node.
-pub const TAIL_CACHE_BYTES_DEFAULT: usize = 64 * 1024 * 1024;
+pub const TAIL_CACHE_BYTES_DEFAULT: usize = 32 * 1024 * 1024;
 /// Segment files open at one time.
 pub const OPEN_REPLICAS_DEFAULT: usize = 512;
 /// Lower bound of the open segment file limit, which the broker derives from its file descriptor limit.

@@ -17,7 +17,7 @@ pub enum Event {
     Records(Records),
     /// The next record. Only [`StreamConsumer::next_record`](crate::StreamConsumer::next_record) returns this.
     Record(Consumed),
-    /// There is nothing more to read for now.
+    /// There is nothing more to read for now. Without a group, it recurs only after 100 ms without records.
     CaughtUp,
     /// The member's ranges have changed. With manual commits, commit now: a range moves to its new owner once
     /// the records that were read from it are committed.

@@ -475,6 +475,8 @@ fn start_core(
     node.follower_lag_bytes_max = config.cluster.follower_lag_bytes_max;
     node.repair_bytes_per_second = config.cluster.repair_bytes_per_second;
     node.replace_after = config.cluster.replace_after;
+    node.snapshot_bytes = config.storage.snapshot_bytes;
+    node.raft_log.file_bytes = 4 * node.snapshot_bytes;
     node.segment_bytes = config.storage.segment_bytes;
     node.prepare_segments = config.storage.prepares_segments;
     node.primary_balance_delay = Some(config.cluster.primary_balance_delay).filter(|it| !it.is_zero());

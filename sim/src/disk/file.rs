@@ -117,7 +117,7 @@ impl File {
         for change in std::mem::take(&mut self.pending) {
             apply(self.durable_mut(), &change);
         }
-        debug_assert!(self.diverged || self.cached.len() > 4096 || self.cached == self.durable);
+        assert!(self.diverged || self.cached.len() > 4096 || self.cached == self.durable);
     }
 
     /// Simulates a failed fsync: some changes become durable, the pages are marked clean, and the cache holds
@@ -171,7 +171,7 @@ impl File {
         self.cached.truncate(clean_len);
         self.cached.extend_from_slice(&self.durable[clean_len..]);
         self.diverged = false;
-        debug_assert!(self.cached.len() > 4096 || self.cached == self.durable);
+        assert!(self.cached.len() > 4096 || self.cached == self.durable);
     }
 
     /// XORs `mask` into the durable image at `at`. Returns false if `at` is past its end.

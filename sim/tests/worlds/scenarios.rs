@@ -23,6 +23,37 @@ fn every_scenario_passes() {
     }
 }
 
+/// `make certify` requires these probes, and may have time for only one seed of a scenario. Their counts are
+/// global, so each seed gets a process.
+#[test]
+#[expect(clippy::disallowed_types, reason = "runs the simulator as a subprocess")]
+fn one_seed_of_a_scenario_reaches_its_rare_probes() {
+    let of_retries = [
+        "a batch waits for the base of its range",
+        "a batch has waited for a range that is now retired",
+        "a duplicate's original is in an ancestor",
+        "a batch arrives after its producer's next epoch",
+    ];
+    let cases: [(&str, &[&str]); 3] = [
+        ("kafka-late-retries", &of_retries),
+        ("kafka-missed-epoch", &["a member has missed its new epoch"]),
+        ("kafka-sync-at-successor", &["the coordinator changes between a join and its sync"]),
+    ];
+    for (world, probes) in cases {
+        for seed in ["6", "7"] {
+            let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_malachi-sim"));
+            command.args(["--world", world, "--from", seed, "--seeds", "1", "--probes"]);
+            let output = command.output().expect("the simulator starts");
+            let text = String::from_utf8_lossy(&output.stdout);
+            assert!(output.status.success(), "{text}");
+            for probe in probes {
+                // The line of a probe that was not reached ends with a warning.
+                assert!(text.lines().any(|line| line.ends_with(*probe)), "{world}, seed {seed}: {probe}");
+            }
+        }
+    }
+}
+
 #[test]
 fn partial_partition_keeps_a_leader() {
     for seed in 0..4 {

@@ -33,7 +33,7 @@ pub(super) fn initial(request: &wire::Request) -> Result<Setup, Reason> {
     use wire::Request as R;
     let own = |changes: &SettingChanges| {
         let mut own = Settings::default();
-        own.merge(parse(changes)?);
+        own.merge(parse_initial(changes)?);
         Ok::<_, Reason>(own)
     };
     Ok(match *request {
@@ -60,7 +60,7 @@ fn propose(
     tag: TopicChange,
 ) -> Outcome {
     let (topic, row) = row_of(&ctx.meta, topic)?;
-    let alteration = alteration(ctx, &row, changes)?;
+    let alteration = alteration(ctx, topic, &row, changes)?;
     require_version(ctx, &row.name)?;
     topics::propose(ctx, id, &Command::AlterTopic { topic, alteration }, tag)
 }
@@ -88,20 +88,40 @@ pub(super) fn row_of(meta: &Catalog, name: &Str) -> Result<(TopicId, Topic), Rea
 }
 
 /// An `auto.*` policy is replaced in the same entry, or it would override the change and later overwrite it.
-fn alteration(ctx: &Context, row: &Topic, changes: &SettingChanges) -> Result<Alteration, Reason> {
+fn alteration(
+    ctx: &Context,
+    topic: TopicId,
+    row: &Topic,
+    changes: &SettingChanges,
+) -> Result<Alteration, Reason> {
     ctx.require_version(Version::V3)?;
     let changes = parse(changes)?;
-    // A round that no object can have yet would give up all future ones.
-    let round =
-        changes.get(topic_settings::REMOTE_ACCEPT_LOSS).and_then(|it| it.as_ref()?.parse::<u128>().ok());
-    let ahead = RESTORE_HORIZON_MS.div_ceil(ctx.rt.config.tier.backup_interval.as_millis().max(1));
-    if round.is_some_and(|round| round > u128::from(ctx.meta.cluster().tier().next_round()) + ahead) {
+    if accepted_round(&changes).is_some_and(|round| round > upload_round_max(ctx, topic)) {
         return Err(Reason::InvalidTopicSetting);
     }
     Ok(Alteration { changes, ..Alteration::adopting(ctx.meta.cluster(), row) })
 }
 
-pub(super) fn parse(changes: &SettingChanges) -> Result<BTreeMap<String, Option<String>>, Reason> {
+fn accepted_round(changes: &BTreeMap<String, Option<String>>) -> Option<u128> {
+    changes.get(topic_settings::REMOTE_ACCEPT_LOSS)?.as_ref()?.parse().ok()
+}
+
+/// Accepting the loss of a later round than this would give up only objects that are not written yet.
+fn upload_round_max(ctx: &Context, topic: TopicId) -> u128 {
+    let (vnode, next) = (ctx.meta.state_for(topic), ctx.meta.cluster().tier().next_round());
+    // Folded rows hide their uploads' rounds. Restored rows are the oldest, though, and the oldest is unfolded.
+    let mut rows = vnode.ranges_of(topic).flat_map(|(range, _)| vnode.segments_of(range));
+    let is_ahead = rows.any(|(_, row)| row.remote.as_ref().is_some_and(|it| it.upload.round > next));
+    let ahead = RESTORE_HORIZON_MS.div_ceil(ctx.rt.config.tier.backup_interval.as_millis().max(1));
+    u128::from(next) + if is_ahead { ahead } else { 0 }
+}
+
+/// The settings of a new topic, which has no objects to give up.
+pub(super) fn parse_initial(changes: &SettingChanges) -> Result<BTreeMap<String, Option<String>>, Reason> {
+    Some(parse(changes)?).filter(|it| accepted_round(it).is_none()).ok_or(Reason::InvalidTopicSetting)
+}
+
+fn parse(changes: &SettingChanges) -> Result<BTreeMap<String, Option<String>>, Reason> {
     let mut parsed = BTreeMap::new();
     for (name, value) in &changes.0 {
         let (name, value) = (lossy(name), value.as_ref().map(|it| lossy(it).trim().to_owned()));
@@ -145,7 +165,8 @@ pub(super) fn preview(ctx: &mut Context, request: PreviewRetention, export: Opti
     let before = limits(&row);
     let lowered = match request.change {
         RetentionChange::Alter(changes) => {
-            alteration(ctx, &row, &changes)?.apply_to(&mut row).map_err(|_| Reason::InvalidTopicSetting)?;
+            let alteration = alteration(ctx, topic, &row, &changes)?;
+            alteration.apply_to(&mut row).map_err(|_| Reason::InvalidTopicSetting)?;
             limits(&row).below(before)
         }
         RetentionChange::Bind(name) => {

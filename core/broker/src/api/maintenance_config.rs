@@ -261,6 +261,8 @@ pub enum LogEvent {
         topic: String,
         /// The reader's consumer group, if any.
         group: Option<String>,
+        /// The user of a Kafka client that skipped lost records.
+        user: Option<String>,
         range: RangeId,
         /// The offset at which the reader continues.
         to: Offset,

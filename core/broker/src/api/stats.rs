@@ -164,3 +164,14 @@ pub struct CompactionGauges {
     /// Ranges whose last pass was incomplete.
     pub stalled_ranges: usize,
 }
+
+/// The hash and size of one Raft group's state.
+#[derive(Debug)]
+pub struct StateHash {
+    pub group: String,
+    pub applied: types::RaftIndex,
+    pub hash: u64,
+    /// Includes `capped_lists`.
+    pub bytes: usize,
+    pub capped_lists: Vec<metadata::machine::CappedList>,
+}

@@ -62,6 +62,7 @@ pub(crate) fn registration(ctx: &Context) -> Registration {
     }
     match state.node(config.node).map(|entry| entry.state) {
         Some(NodeState::Active | NodeState::Draining) => Registration::Member,
+        // An older state may list the node that this one replaced. A removal, in contrast, is final.
         None if ctx.meta.is_cluster_recovered() => state
             .node_by_name(&config.identity.name)
             .map_or(Registration::Pending, |(by, _)| Registration::NameTaken { by }),
@@ -70,14 +71,14 @@ pub(crate) fn registration(ctx: &Context) -> Registration {
 }
 
 fn registration_conflict(ctx: &Context) -> Option<RegistrationConflict> {
-    let (node, local, state) = (ctx.rt.config.node, &ctx.rt.config.identity, ctx.meta.cluster());
-    if state.is_node_removed(node) {
-        return Some(RegistrationConflict::Removed);
-    }
-    match state.node(node) {
-        Some(entry) if entry.name.as_str() == &*local.name => None,
-        Some(entry) => Some(RegistrationConflict::Renamed { registered: entry.name.as_str().to_owned() }),
-        None => state.node_by_name(&local.name).map(|(by, _)| RegistrationConflict::NameTaken { by }),
+    match registration(ctx) {
+        Registration::Removed => Some(RegistrationConflict::Removed),
+        Registration::NameTaken { by } => Some(RegistrationConflict::NameTaken { by }),
+        Registration::Member | Registration::Pending => {
+            let name = ctx.meta.cluster().node(ctx.rt.config.node)?.name.as_str();
+            let is_renamed = name != &*ctx.rt.config.identity.name;
+            is_renamed.then(|| RegistrationConflict::Renamed { registered: name.to_owned() })
+        }
     }
 }
 

@@ -28,7 +28,7 @@ pub(crate) fn count_skips_at_start(
     let removed = vnode.topic(topic).into_iter().flat_map(|row| row.unread_removed(&start));
     let skips = removed.map(|(from, to)| (from, Gap::expired(from.next..to))).chain(skips);
     for (from, gap) in skips.collect::<Vec<_>>() {
-        tracker.log_skip(ctx, (topic, group.clone()), SkipOrigin::Start, from, gap);
+        tracker.log_skip(ctx, (topic, group.clone(), None), SkipOrigin::Start, from, gap);
     }
 }
 

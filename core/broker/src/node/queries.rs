@@ -14,7 +14,7 @@ use super::{Node, stats};
 use crate::admin::{self, RangeOutline};
 use crate::api::event::Volume;
 use crate::api::session::{LockedUser, Permissions, Session, UserInfo};
-use crate::api::stats::{Gauges, QuorumStats, TopicStats};
+use crate::api::stats::{Gauges, QuorumStats, StateHash, TopicStats};
 use crate::api::tier::TierGauges;
 use crate::api::trace::TraceEvent;
 use crate::auth;
@@ -168,7 +168,7 @@ impl Node {
 
     /// The name, applied index, state hash and size of each Raft group that it holds in full. Equal indexes must
     /// have equal hashes on all nodes. The iterator does the hashing, so consume it off the core thread.
-    pub fn state_hashes(&self) -> impl Iterator<Item = (String, types::RaftIndex, u64, usize)> + use<> {
+    pub fn state_hashes(&self) -> impl Iterator<Item = StateHash> + use<> {
         stats::state_hashes(&self.ctx.meta)
     }
 

@@ -1,9 +1,10 @@
 //! Collects the driver's statistics from the owners.
 
-use types::{RaftIndex, TopicId};
+use metadata::machine::digest;
+use types::TopicId;
 
 use super::Node;
-use crate::api::stats::{Gauges, TopicStats};
+use crate::api::stats::{Gauges, StateHash, TopicStats};
 use crate::context::Context;
 use crate::metadata::{Catalog, cluster_gauges};
 
@@ -51,13 +52,22 @@ pub(super) fn topic_stats(node: &Node, first: TopicId, max: usize) -> (Vec<Topic
     (stats.collect(), ids.get(max).copied())
 }
 
-pub(super) fn state_hashes(meta: &Catalog) -> impl Iterator<Item = (String, RaftIndex, u64, usize)> + use<> {
+pub(super) fn state_hashes(meta: &Catalog) -> impl Iterator<Item = StateHash> + use<> {
     let cluster = meta.cluster();
+    let nonces = cluster.tier().capped_list();
     let vnodes = cluster.topology().into_iter().flat_map(|ring| ring.placements.keys());
     let vnodes = vnodes.map(|id| (id, meta.vnode_state(*id))).filter(|(_, state)| !state.is_partial());
     Vec::from_iter(vnodes.map(|(id, state)| (*id, state.clone())))
         .into_iter()
-        .map(|(id, state)| (format!("vnode {id}"), state.applied(), state.encode_snapshot()))
-        .chain([("cluster".to_owned(), cluster.applied(), cluster.encode_snapshot())])
-        .map(|(name, applied, state)| (name, applied, metadata::machine::digest(&state), state.len()))
+        .map(|(id, state)| {
+            (format!("vnode {id}"), state.applied(), state.encode_snapshot(), state.capped_lists())
+        })
+        .chain([("cluster".to_owned(), cluster.applied(), cluster.encode_snapshot(), vec![nonces])])
+        .map(|(group, applied, state, capped_lists)| StateHash {
+            group,
+            applied,
+            hash: digest(&state),
+            bytes: state.len(),
+            capped_lists,
+        })
 }

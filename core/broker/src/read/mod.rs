@@ -266,7 +266,7 @@ impl Reader {
         self.publisher.on_watermark_request(ctx, writer, node, call, request);
     }
 
-    /// Rotates the range that reads start with, so that a busy range cannot starve the others.
+    /// Rotates the range that a read starts with if it does not follow a full page of the same consumer.
     pub(crate) fn next_rotation(&mut self) -> usize {
         self.rotation = self.rotation.wrapping_add(1);
         self.rotation

@@ -45,6 +45,46 @@ fn page_size_defaults_to_100_records() {
 }
 
 #[test]
+fn only_fetch_compressed_without_a_group_exceeds_1000_records() {
+    let mut broker = TestBroker::with_topic();
+    (0..5).for_each(|_| assert_eq!(broker.call(produce("t", &["a"; 900])), produced(900)));
+    let (old, new) = (FetchFormat::Records, FetchFormat::Compressed);
+    let counts = [(old, None), (new, name("g")), (new, None)].map(|(format, group)| {
+        broker.fetch_page(Fetch { max: u32::MAX, format, group, ..fetch("t") }).values.len()
+    });
+    assert_eq!(counts, [1000, 1000, 4000]);
+}
+
+/// Eight ranges get a record each before every page, and a page has room for four.
+#[test]
+fn ranges_take_turns_whatever_other_consumers_read() {
+    let keyspace = types::Keyspace::from_bits(16).unwrap();
+    let eighth = |key: &str| keyspace.position(types::keyspace::KeyHash::Xxh32, key.as_bytes()).0 >> 13;
+    let key_in = |range| (0..1000).map(|n| format!("k{n}")).find(|key| eighth(key) == range).unwrap();
+    let keys: Vec<String> = (0..8).map(key_in).collect();
+    let records: Vec<(&str, &str)> = keys.iter().map(|key| (&**key, &**key)).collect();
+    let mut broker = TestBroker::with_topic();
+    (0..7).for_each(|range| assert!(matches!(broker.call(split(range)), Reply::Ok(_))));
+    let mut cursor = broker.fetch_page(fetch("t")).cursor;
+    assert_eq!(broker.call(commit("t", "g", &cursor)), Reply::DONE);
+    assert_eq!(broker.call(produce_keyed("t", &records)), produced(8));
+    let stream = broker.subscribe(Membership { member: None, ..member("g", "") }, 100, 4);
+    let (mut fetched, mut pushed) = (Vec::new(), Vec::new());
+    for _ in 0..4 {
+        let page = broker.fetch_page(Fetch { max: 4, ..fetch_from("t", &cursor) });
+        cursor = page.cursor;
+        fetched.extend(page.values);
+        pushed.extend(broker.take_push().unwrap().values);
+        assert_eq!(broker.call(produce_keyed("t", &records)), produced(8));
+        broker.complete_push(stream);
+    }
+    for mut turns in [fetched, pushed] {
+        turns.dedup();
+        assert!(keys.iter().all(|key| turns[..8].contains(key)), "{turns:?}");
+    }
+}
+
+#[test]
 fn a_response_stays_below_the_frame_limit_but_never_empty() {
     let mut broker = TestBroker::with(|config| config.frame_bytes_max = 1300);
     assert_eq!(broker.call(create("t")), Reply::DONE);

@@ -65,6 +65,23 @@ fn lost_records_stop_a_consumer_or_are_counted() {
 }
 
 #[test]
+fn each_user_that_skips_lost_records_is_logged_once() {
+    use crate::api::maintenance_config::LogEvent::Skipped;
+    let mut broker = broker_with_sealed_segment();
+    broker.corrupt_batch(2, 80);
+    let users = [true, false].map(|admin| Permissions { admin, produce: false, consume: true });
+    for user in users.into_iter().chain(users) {
+        let request = kafka_fetch(&[at(&broker, 4)], 0);
+        assert_eq!(results(broker.call_as(user, request.into())), [Ok((5, 11, 11))]);
+    }
+    let logged = broker.log_events.iter().filter_map(|event| match event {
+        LogEvent::Maintenance(Skipped { user, suppressed: Some(_), .. }) => user.clone(),
+        _ => None,
+    });
+    assert_eq!(Vec::from_iter(logged), users.map(user_with));
+}
+
+#[test]
 fn search_summarizes_only_a_segment_that_it_has_read_completely() {
     for is_intact in [true, false] {
         let mut broker = broker_with_sealed_segment();

@@ -338,3 +338,18 @@ fn only_a_range_with_large_segments_gets_preallocated_files() {
         assert_eq!(broker.node.gauges().store.preallocated_files > 0, is_preallocated);
     }
 }
+
+/// A prepared second segment is created before the first one's size is in the metadata.
+#[test]
+fn small_segment_limit_needs_no_preallocated_files() {
+    let mut broker = TestBroker::new_on(OnDisk, |config| {
+        (config.segment_bytes, config.prepare_segments) = (4000, true);
+        config.store.prealloc_file_bytes = 256 * 1024;
+    });
+    assert_eq!(broker.call(create("t")), Reply::DONE);
+    for _ in 0..50 {
+        assert_eq!(broker.call(produce("t", &[&"v".repeat(100)])), produced(1));
+    }
+    broker.advance(Duration::from_secs(2));
+    assert_eq!(broker.node.gauges().store.preallocated_files, 0);
+}

@@ -14,7 +14,7 @@ impl TestBroker {
         if self.pushes.is_empty() { None } else { Some(Page::decode(self.pushes.remove(0).1)) }
     }
 
-    fn complete_push(&mut self, stream: RequestId) {
+    pub(super) fn complete_push(&mut self, stream: RequestId) {
         self.step(Event::Pushed { stream });
         self.run_to_idle();
     }

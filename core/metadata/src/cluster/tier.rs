@@ -12,6 +12,7 @@ use types::codec::Codec;
 
 use super::text::text;
 use super::{Cluster, Refusal, Reply};
+use crate::machine::CappedList;
 
 /// Covers the attempts whose writes may still arrive, and some days of manifests.
 const NONCES_MAX: usize = 1024;
@@ -188,6 +189,13 @@ impl Tier {
     #[must_use]
     pub fn has_nonce(&self, nonce: u128) -> bool {
         self.nonces.contains(&nonce) || self.last.is_some_and(|last| last.nonce == nonce)
+    }
+
+    /// The nonces.
+    #[must_use]
+    pub fn capped_list(&self) -> CappedList {
+        let (entries, bytes) = (self.nonces.len(), self.nonces.encoded_len());
+        CappedList { name: "backup_nonces", entries, entries_max: NONCES_MAX, bytes }
     }
 
     /// The state after a forced recovery. Rows may be lost, and a sweep would delete their uploads.

@@ -16,6 +16,7 @@ use types::{KeySpan, Offset, RangeSeq, limits};
 
 use super::kind::fixed_span;
 use super::{Range, SpanPosition, Topic};
+use crate::machine::CappedList;
 
 /// A key span with one order and one offset counter, as in Kafka.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
@@ -77,6 +78,14 @@ impl Table {
             && self.partitions.first().is_some_and(|first| first.span.start() == 0)
             && self.partitions.is_sorted_by(|low, high| low.span.end() == high.span.start())
             && self.partitions.iter().filter_map(|it| it.last_written).all(|seq| self.ends.contains_key(&seq))
+    }
+}
+
+impl History {
+    pub(super) fn capped_list(&self) -> Option<CappedList> {
+        let Table { ends, partitions, .. } = self.0.as_deref().filter(|table| table.removed_ranges > 0)?;
+        let entries_max = limits::REMOVED_RANGE_ENDS_MAX + partitions.len();
+        Some(CappedList { name: "range_ends", entries: ends.len(), entries_max, bytes: ends.encoded_len() })
     }
 }
 

@@ -11,6 +11,7 @@ use types::codec::{self, Codec, Format, Reader, Writer};
 use types::{GroupName, ResetEpoch, TopicId, WallTime};
 
 use super::{Commit, ExpireGroup, Refusal, Reply, SpanPosition, Vnode};
+use crate::machine::CappedList;
 
 /// Deleted consumer groups that one topic remembers.
 pub(super) const DELETED_GROUPS_MAX: usize = 1024;
@@ -34,6 +35,12 @@ struct Table {
 }
 
 impl Resets {
+    pub(super) fn capped_list(&self) -> Option<CappedList> {
+        let deleted = &self.0.as_ref()?.deleted;
+        let (entries, bytes) = (deleted.len(), deleted.encoded_len());
+        Some(CappedList { name: "deleted_groups", entries, entries_max: DELETED_GROUPS_MAX, bytes })
+    }
+
     fn record(&mut self, group: GroupName, is_deletion: bool) {
         let Table { epoch, reset, deleted, skips } = Arc::make_mut(self.0.get_or_insert_default());
         epoch.0 = epoch.0.saturating_add(1);

@@ -16,8 +16,8 @@ use bytes::{Bytes, BytesMut};
 use types::codec::{self, Codec, Reader};
 
 use super::tables::Tables;
-use super::{Export, Vnode, extension};
-use crate::machine::Version;
+use super::{Export, TOMBSTONES_MAX, Vnode, extension};
+use crate::machine::{CappedList, Version};
 
 const MAGIC: [u8; 3] = *b"MVN";
 const FORMAT: u8 = 1;
@@ -58,6 +58,19 @@ impl Vnode {
             }
         }
         out.freeze()
+    }
+
+    /// The vnode's deleted topics, and each topic's deleted groups and removed ranges.
+    #[must_use]
+    pub fn capped_lists(&self) -> Vec<CappedList> {
+        let (entries, bytes) = (self.tombstones.len(), self.tombstones.encoded_len());
+        let mut lists =
+            vec![CappedList { name: "deleted_topics", entries, entries_max: TOMBSTONES_MAX, bytes }];
+        for (_, topic) in self.tables.topics.iter() {
+            lists.extend(topic.ext.resets.capped_list());
+            lists.extend(topic.ext.history.capped_list());
+        }
+        lists
     }
 
     /// Decodes and validates a snapshot.

@@ -18,8 +18,6 @@ pub(super) const MESSAGE_HEADER_BYTES: usize = 4 + 4;
 pub(super) const CONTINUATION: u16 = 0;
 /// The stream number of connection-level frames.
 pub(super) const CONNECTION_STREAM: u32 = 0;
-/// Bodies up to this size are copied, because a shared slice would pin the whole read buffer.
-const COPIED_BYTES_MAX: usize = 2 * 1024;
 
 const HELLO: u16 = 1;
 const PROOF: u16 = 2;
@@ -57,13 +55,7 @@ pub(super) fn take(buffer: &mut BytesMut, limit: usize) -> Result<Option<Frame>,
     }
     buffer.advance(4);
     let (stream, kind) = (buffer.get_u32(), buffer.get_u16());
-    let body = if length > COPIED_BYTES_MAX {
-        buffer.split_to(length).freeze()
-    } else {
-        let body = Bytes::copy_from_slice(&buffer[..length]);
-        buffer.advance(length);
-        body
-    };
+    let body = buffer.split_to(length).freeze();
     Ok(Some(Frame { stream, kind, body }))
 }
 

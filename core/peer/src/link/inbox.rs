@@ -92,10 +92,10 @@ impl Inbox {
             return Err("message exceeds its declared length");
         }
         let is_complete = partial.received == partial.total;
-        // Most messages fit in one frame and need no copy.
+        // Even a single frame is copied. In the tail cache, a slice would pin the whole read buffer.
         let bytes = match &mut partial.bytes {
             None => Bytes::new(),
-            Some(bytes) if is_complete && bytes.is_empty() => chunk,
+            Some(bytes) if is_complete && bytes.is_empty() => Bytes::copy_from_slice(&chunk),
             Some(bytes) => {
                 if bytes.is_empty() {
                     bytes.reserve(partial.total.min(CHUNKS_RESERVED_MAX * chunk.len()));

@@ -93,7 +93,7 @@ pub struct StreamAck {
 }
 
 impl Fetch {
-    /// The record limit, after applying the default (for 0) and the cap.
+    /// The record limit, after applying the default (for 0) and the cap that every fetch operation supports.
     #[must_use]
     pub fn max_effective(&self) -> u32 {
         match self.max {

@@ -244,6 +244,15 @@ fn select(backup: &mut Backup<'_>, options: &RestoreOptions) -> Result<Vec<Strin
     warnings.extend(behind);
     warnings.extend(gaps.iter().map(|gap| format!("the backup lacks {gap}")));
     warnings.extend(partial.iter().map(|text| format!("the backup is partial: {text}")));
+    let transactional = backup.topics.iter().filter(|(_, it)| !it.export.topic().1.ext.ledgers.is_empty());
+    let transactional = Vec::from_iter(transactional.map(|(name, _)| name.clone()));
+    if !transactional.is_empty() {
+        warnings.push(format!(
+            "a Kafka transaction may be restored in only some of its partitions or without its offsets, and \
+             open ones are aborted; these topics have transactions: {}",
+            join(&transactional)
+        ));
+    }
     if options.until.is_some_and(|time| time > backup.manifest.time) {
         warnings.push("the backup began before the chosen time, and lacks the records in between".to_owned());
     }

@@ -6,6 +6,7 @@ use metadata::cluster::{Policy, PolicyName};
 use metadata::vnode::{Export, Remote, Settings};
 use ring::digest::{SHA256, digest};
 use serde_json::Value;
+use types::topic_settings::REMOTE_ACCEPT_LOSS;
 use types::{NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
 use wire::Reason;
 use wire::backup::{Request, Response};
@@ -111,7 +112,10 @@ impl Plan {
     ) -> Result<Self> {
         let id = ids.with_gaps(&rows).first_unused(cluster, &original).await?;
         let (row, policy) = (original.topic().1, policy_of(&original).map(str::to_owned));
-        let (settings, undeletes) = (row.ext.settings.clone(), row.is_trashed() && row.name.as_str() == name);
+        let mut settings = row.ext.settings.clone();
+        // The operator gave up objects of the original. Here, that round may still be to come.
+        settings.merge([(REMOTE_ACCEPT_LOSS.to_owned(), None)]);
+        let undeletes = row.is_trashed() && row.name.as_str() == name;
         Ok(Self { name: name.to_owned(), original, id, policy, settings, rows, undeletes })
     }
 

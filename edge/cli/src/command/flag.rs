@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use client::{Client, Reason};
 use views::change::{FlagEnabled, Flags};
 
+use super::consent;
 use crate::connect::{self, ConnectArgs};
 use crate::failure;
 use crate::print::{self, Table};
@@ -37,6 +38,9 @@ pub(crate) struct Enable {
     /// Only show the rollback floor before and after; exit with status 1 if the flag cannot be enabled
     #[arg(long)]
     dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -99,6 +103,10 @@ async fn enable(args: Enable) -> anyhow::Result<ExitCode> {
             print::line(&format_args!("would permanently enable flag {}", args.flag))?;
         }
         return Ok(ExitCode::SUCCESS);
+    }
+    if !args.yes {
+        print::note(&"A flag cannot be disabled, and enabling it can end rollback to an older release.");
+        consent::ask("enabling a flag")?;
     }
     enable_flag(&client, &args).await?;
     if !args.json {

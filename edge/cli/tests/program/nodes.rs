@@ -150,10 +150,12 @@ fn feature_flag_requires_support_from_every_node() {
         run_ok(&fake, &["flag", "enable", "new", "--dry-run"])
             .ends_with("\nwould permanently enable flag new\n")
     );
-    assert!(!fake.with(|state| state.cluster.flags[1].enabled), "a dry run changes nothing");
+    assert!(run_err(&fake, &["flag", "enable", "new"]).contains("requires --yes"));
+    assert!(!fake.with(|state| state.cluster.flags[1].enabled), "neither changes anything");
     // Enabling is idempotent.
     for _ in 0..2 {
-        assert!(run_ok(&fake, &["flag", "enable", "new"]).ends_with("\npermanently enabled flag new\n"));
+        let output = run_ok(&fake, &["flag", "enable", "new", "--yes"]);
+        assert!(output.ends_with("\npermanently enabled flag new\n"));
     }
     let json: serde_json::Value = serde_json::from_str(&run_ok(&fake, &["flag", "list", "--json"])).unwrap();
     let new = serde_json::json!({ "name": "new", "supported": true, "enabled": true, "unsupported_by": [] });

@@ -39,13 +39,13 @@ fn format_rises_only_when_the_operator_asks() {
     let output = fixture.run("upgrade status").unwrap();
     assert!(output.contains("upgrade finalize") && output.contains("flag enable format-3"), "{output}");
     assert!(markers_start_with(&fixture, "malachi 1\n"));
-    fixture.run("flag enable format-2").unwrap();
+    fixture.run("flag enable format-2 --yes").unwrap();
     wait_for("the new format", || status(&fixture)["nodes"][0]["format"] == 2);
     assert_eq!(status(&fixture)["rollback_floor"], "0.2.0");
     let output = fixture.run("upgrade finalize --yes").unwrap();
     assert!(output.contains("from 2 to 3") && output.contains("flag enable format-3"), "{output}");
     assert!(markers_start_with(&fixture, "format=2\n"));
-    fixture.run("flag enable format-3").unwrap();
+    fixture.run("flag enable format-3 --yes").unwrap();
     wait_for("the last format", || markers_start_with(&fixture, "format=3\n"));
     assert!(!fixture.run("upgrade status").unwrap().contains("next:"));
     assert!(broker.stop().success());
@@ -92,7 +92,7 @@ fn data_of_the_previous_release_is_served_once_it_is_finalized() {
     let old = fixture.binary.take();
     let broker = fixture.start();
     wait_for("the new release to be registered", || fixture.run("upgrade check").is_ok());
-    for line in ["upgrade finalize --yes", "flag enable format-3", &format!("produce t --file {input}")] {
+    for line in ["upgrade finalize --yes", "flag enable format-3 -y", &format!("produce t --file {input}")] {
         fixture.run(line).unwrap();
     }
     assert!(broker.stop().success());
@@ -114,13 +114,13 @@ fn data_of_the_previous_release_is_served_once_it_is_finalized() {
 #[test]
 #[ignore = "needs two-releases"]
 fn version_rises_only_when_the_operator_asks() {
-    const COMMAND: &str = "flag enable canary-command";
+    const COMMAND: &str = "flag enable canary-command --yes";
     let (mut fixture, http) = with_console(Fixture::new().with(PIN, "2"));
     install(&mut fixture, "DRILL_NEW_BINARY");
     let broker = fixture.start();
     wait_for("the pin to be registered", || status(&fixture)["nodes"][0]["pin"] == 2);
     assert!(fixture.run("upgrade finalize --yes").unwrap_err().contains("is pinned to 2"));
-    for line in [COMMAND, "flag enable canary"] {
+    for line in [COMMAND, "flag enable canary --yes"] {
         assert!(fixture.run(line).unwrap_err().contains("upgrade_pending"));
     }
     let refused = http.login("admin", "admin123").post("/api/v1/upgrade/finalize", json!({})).error();

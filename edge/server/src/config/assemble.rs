@@ -189,6 +189,7 @@ fn storage(values: &mut Values, environment: Environment) -> Storage {
     Storage {
         log_dir,
         raft_dir,
+        snapshot_bytes: values.number("RAFT_SNAPSHOT_BYTES"),
         segment_bytes: values.number("SEGMENT_MAX_BYTES"),
         prepares_segments: values.flag("SEGMENT_PREPARE"),
         adopt_orphaned_log_dir: values.flag("ADOPT_ORPHANED_LOG_DIR"),

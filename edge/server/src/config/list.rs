@@ -243,6 +243,7 @@ const AUDIT: &[Setting] = &[
 const STORAGE: &[Setting] = &[
     basic("LOG_DATA_DIR", Text, "data/log", "Directory for segment replicas. Must be an absolute path if set in production."),
     basic("RAFT_DATA_DIR", Text, "data/raft", "Directory for the Raft log, which stores topics, users and consumer group positions. Neither data directory may contain the other.").alias("RA_DATA_DIR"),
+    advanced("RAFT_SNAPSHOT_BYTES", Bytes(1 << 16, 1 << 24), "4MiB", "Bytes of entries after which a Raft group takes a snapshot and frees their memory. A Raft log file has four times this size."),
     advanced("SEGMENT_MAX_BYTES", Bytes(1, 1 << 40), "64MiB", "Size at which an active segment is sealed."),
     advanced("SEGMENT_PREPARE", Bool, "true", "Registers the next segment before the active one is full, which shortens the write pause of a segment roll."),
     advanced("SEGMENT_BALANCE", Bool, "true", "Moves sealed replicas to nodes that store much less than the others, throttled by `MALACHI_REPAIR_BYTES_PER_SECOND`."),
@@ -308,7 +309,7 @@ const TIER: &[Setting] = &[
     advanced("TIER_SCAN_INTERVAL_MS", MILLIS_FROM_1, "5s", "Time between searches for segments to upload or evict."),
     advanced("TIER_SMALL_SEGMENT_BYTES", BYTES, "8MiB", "Smaller segments wait to share an upload of this size. Backups cover them meanwhile."),
     advanced("TIER_SMALL_SEGMENT_AGE_MS", MILLIS, "24h", "The longest that a small segment waits for its upload."),
-    advanced("TIER_PRODUCER_STATE_BYTES", BYTES, "64MiB", "A range's newest bytes that stay local. With less, a Kafka producer's retry after a failover can be stored twice."),
+    advanced("TIER_PRODUCER_STATE_BYTES", BYTES, "64MiB", "A range's newest bytes that stay local. With less, Kafka producers can wait for the location after a failover."),
     advanced("TIER_PRODUCER_STATE_AGE_MS", MILLIS, "15m", "How long `MALACHI_TIER_PRODUCER_STATE_BYTES` stay local. At most 5 minutes on a node that lacks room."),
     advanced("TIER_CACHE_BYTES", Bytes(8 << 20, 1 << 40), "256MiB", "Memory for remote reads, up to a sixteenth of `MALACHI_MEMORY_LIMIT`."),
     advanced("TIER_SCRUB_INTERVAL_MS", MILLIS, "1m", "Time between a node's checks of a remote block. 0 turns them off."),

@@ -167,6 +167,8 @@ pub(crate) struct Storage {
     pub(crate) log_dir: PathBuf,
     /// Directory for the Raft log.
     pub(crate) raft_dir: PathBuf,
+    /// Bytes of entries between the snapshots of a Raft group.
+    pub(crate) snapshot_bytes: u64,
     /// Size at which an active segment is sealed, bytes.
     pub(crate) segment_bytes: u64,
     /// Whether to register the next segment before the active one is full.

@@ -23,6 +23,8 @@ use types::limits::{BLOCK_BYTES, DIRECT_BUFFER_BYTES, DIRECT_DESCRIPTORS_MAX};
 use super::file::OpenFile;
 
 const BLOCK: usize = BLOCK_BYTES as usize;
+/// For a smaller buffer, mimalloc sets aside up to 4 MiB per thread and size, which huge pages make resident.
+const BUFFER_BYTES_MIN: usize = 512 * 1024;
 
 thread_local! {
     /// Grows to this thread's largest write, up to `DIRECT_BUFFER_BYTES`.
@@ -73,22 +75,26 @@ fn reopen(file: &OpenFile) -> Option<Arc<OwnedFd>> {
 pub(super) fn write(fd: &OwnedFd, call: WriteCall<'_>) -> rustix::io::Result<usize> {
     let len = (call.end - call.at).min(DIRECT_BUFFER_BYTES as u64) as usize;
     BUFFER.with_borrow_mut(|buffer| {
-        let (chunk, mut filled) = (aligned(buffer, len), 0);
-        for slice in call.data() {
-            let fitting = slice.len().min(len - filled);
-            chunk[filled..filled + fitting].copy_from_slice(&slice[..fitting]);
-            filled += fitting;
+        if buffer.capacity() < len + BLOCK {
+            let size = len.next_power_of_two().clamp(BUFFER_BYTES_MIN, DIRECT_BUFFER_BYTES);
+            *buffer = Vec::with_capacity(size + BLOCK);
         }
-        chunk[filled..].fill(0);
-        rustix::io::pwritev(fd, &[IoSlice::new(chunk)], call.at)
+        // The buffer stays within its capacity, so `start` stays aligned.
+        let start = buffer.as_ptr().addr().wrapping_neg() % BLOCK;
+        let end = start + len;
+        buffer.resize(start, 0);
+        for slice in call.data() {
+            let fitting = slice.len().min(end - buffer.len());
+            buffer.extend_from_slice(&slice[..fitting]);
+        }
+        buffer.resize(end, 0);
+        rustix::io::pwritev(fd, &[IoSlice::new(&buffer[start..])], call.at)
     })
 }
 
-/// Returns a block-aligned slice of `len` bytes, growing `buffer` if needed.
-fn aligned(buffer: &mut Vec<u8>, len: usize) -> &mut [u8] {
-    if buffer.len() < len + BLOCK {
-        *buffer = vec![0; len.next_power_of_two().min(DIRECT_BUFFER_BYTES) + BLOCK];
+/// Frees this thread's buffer if a large write grew it. Otherwise every fsync helper would end up with one.
+pub(super) fn release_large_buffer() {
+    if BUFFER.with_borrow(Vec::capacity) > BUFFER_BYTES_MIN + BLOCK {
+        BUFFER.set(Vec::new());
     }
-    let skipped = buffer.as_ptr().addr().wrapping_neg() % BLOCK;
-    &mut buffer[skipped..skipped + len]
 }

@@ -12,6 +12,7 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
 use storage::disk::scheduler::SyncTask;
 
+use super::direct;
 use super::volume::Volume;
 
 #[derive(Debug, Default)]
@@ -70,7 +71,9 @@ impl SyncPool {
             if state.stopped {
                 return;
             }
-            state = self.drain(state, volume);
+            drop(self.drain(state, volume));
+            direct::release_large_buffer();
+            state = self.lock();
         }
     }
 

@@ -11,6 +11,8 @@
 
 use std::time::{Duration, Instant};
 
+use broker::api::kafka::Request as KafkaRequest;
+use broker::api::kafka::produce::Request::Append;
 use broker::{Event, Request};
 
 /// A batch stops polling for more input after this long.
@@ -39,8 +41,10 @@ impl EventBatch {
 
     pub(super) fn record(&mut self, event: &Event) {
         self.events += 1;
-        if let Event::Request { request: Request::Produce(produce), .. } = event {
-            self.bytes += produce.records.len();
+        if let Event::Request { request, .. } = event
+            && let Some(bytes) = produced_bytes(request)
+        {
+            self.bytes += bytes;
             self.has_new_records = true;
         }
     }
@@ -62,6 +66,18 @@ impl EventBatch {
     /// Time the core has spent on this batch, excluding yields.
     pub(super) fn busy_time(&self) -> Duration {
         self.started_at.elapsed().saturating_sub(self.yielded)
+    }
+}
+
+/// The record bytes of a produce request of either protocol.
+fn produced_bytes(request: &Request) -> Option<usize> {
+    match request {
+        Request::Produce(produce) => Some(produce.records.len()),
+        Request::Kafka(request) => {
+            let KafkaRequest::Produce(Append { batches, .. }) = &**request else { return None };
+            Some(batches.iter().map(|(_, batch)| batch.stored.len()).sum())
+        }
+        _ => None,
     }
 }
 
@@ -103,6 +119,16 @@ mod tests {
         assert!(batch.should_poll_again(now));
         batch.record(&Event::Timer);
         assert!(!batch.should_poll_again(now));
+    }
+
+    #[test]
+    fn kafka_append_counts_the_bytes_of_every_partition() {
+        use kafka::batch::{Codec, Record, validate};
+        let sent = kafka::client::batch(&[Record::new(0, None, Some(&[0; 100]))], Codec::None, None);
+        let batch = broker::payload::KafkaBatch::new(validate(&sent, 11, 1000).expect("a valid batch"));
+        let (bytes, topic) = (batch.stored.len(), types::TopicName::new(b"t").expect("a valid name"));
+        let append = Append { topic, batches: vec![(0, batch.clone()), (1, batch)] };
+        assert_eq!(produced_bytes(&append.into()), Some(2 * bytes));
     }
 
     #[test]

@@ -87,6 +87,7 @@ pub(super) fn log(event: &LogEvent, names: &mut Names<'_>) {
         LogEvent::Skipped {
             topic,
             group,
+            user,
             range,
             to,
             offsets,
@@ -99,7 +100,8 @@ pub(super) fn log(event: &LogEvent, names: &mut Names<'_>) {
             let group = group.as_deref().map(truncate);
             if *lost > 0 || *lost_unknown {
                 return tracing::warn!(
-                    topic, group, %range, offset = %to, records = (!lost_unknown).then_some(*lost), suppressed,
+                    topic, group, user = user.as_deref().map(truncate), %range, offset = %to,
+                    records = (!lost_unknown).then_some(*lost), suppressed,
                     "consumer skipped records that have no intact replica"
                 );
             }

@@ -107,8 +107,8 @@ impl Plan {
         let has_ids = plan.summary.risks.iter().any(|(kind, _)| *kind == "transaction");
         if unread > 0 && (has_ids || !evidence.ranges.is_empty()) {
             let detail = format!(
-                "commits whose only markers are in {unread} replica(s) that were not searched to their end; \
-                 each dry run within a minute searches further"
+                "commits whose only markers are in {unread} replica(s) that were not searched to their end, \
+                 and which then commit only in part; each dry run within a minute searches further"
             );
             plan.summary.risks.push(("transaction", detail));
         }

@@ -69,6 +69,8 @@ struct Stream {
     state: StreamState,
     /// Present in the state `Reading`, once the stream has started.
     read: Option<Box<CursorRead>>,
+    /// The position that filled the last push.
+    filled_by: Option<SpanPosition>,
     /// Whether it waits for new records, or for its topic to be created.
     is_waiting: bool,
     /// When `state` last changed.
@@ -300,6 +302,7 @@ impl Streams {
         let caller = Caller::new(tag(id), stream.session.user.clone(), stream.frame_bytes);
         let mut read =
             CursorRead::new(topic, group, positions.clone(), deps.reader.next_rotation(), count, caller);
+        read.continue_after(stream.filled_by);
         (read.member, read.reset_epoch) = (member.clone(), *reset_epoch);
         read.stops_at_loss = stream.stops_at_loss;
         if let Some(notifier) = &stream.notifier {
@@ -535,6 +538,7 @@ impl Streams {
         read: CursorRead,
         notices: Option<Notices>,
     ) {
+        let filled_by = read.filled_by();
         let Some((mut fetched, positions)) = read.into_fetched() else {
             return self.end_stream(deps, members, id, Reason::InternalError);
         };
@@ -547,6 +551,7 @@ impl Streams {
         } else {
             stream.in_flight = stream.in_flight.saturating_add(fetched.count);
             stream.pushed_at = Some(deps.ctx.rt.now);
+            stream.filled_by = filled_by;
             if let Some(member) = &progress.member {
                 stream.ack_state = AckState::Awaiting(fetched.cursor.clone(), member.generation);
                 members.record_member_delivery(deps.ctx, &progress.key, &member.member, &progress.positions);
@@ -597,6 +602,7 @@ fn open_stream(
         in_flight: 0,
         progress: None,
         fetched: None,
+        filled_by: None,
         state: StreamState::Reading,
         read: None,
         is_waiting: false,

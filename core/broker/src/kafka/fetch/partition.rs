@@ -270,7 +270,7 @@ impl Partition {
         let chain = vnode.chain(topic, self.asked.partition).filter(|it| next < start && is_replayed(it));
         let Some(at) = chain.map(|chain| chain.position_at(next)) else { return false };
         let gap = Gap::expired(at.next..Offset(at.next.0 + (start - next)));
-        skips.log_skip(deps.ctx, (topic, None), SkipOrigin::Cursor, at, gap);
+        skips.log_skip(deps.ctx, (topic, None, None), SkipOrigin::Cursor, at, gap);
         self.next = start;
         true
     }
@@ -331,7 +331,8 @@ impl Partition {
             }
             Ok(Found::Gap(gap)) => {
                 let at = SpanPosition { range: range.seq, span: selected, next: from };
-                skips.log_skip(deps.ctx, (range.topic, None), SkipOrigin::Cursor, at, gap);
+                let user = gap.is_loss().then(|| self.caller.allowance.user().to_owned());
+                skips.log_skip(deps.ctx, (range.topic, None, user), SkipOrigin::Cursor, at, gap);
                 self.next = place.link.partition_offset(gap.next);
                 return ControlFlow::Continue(());
             }

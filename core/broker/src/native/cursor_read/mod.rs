@@ -119,6 +119,14 @@ impl CursorRead {
         read
     }
 
+    /// Starts after the position that filled the consumer's previous page, so that ranges take turns. A cursor
+    /// without that position is another consumer's.
+    pub(crate) fn continue_after(&mut self, filled_by: Option<SpanPosition>) {
+        if let Some(index) = filled_by.and_then(|last| self.positions.iter().position(|at| *at == last)) {
+            self.index = (index + 1) % self.positions.len();
+        }
+    }
+
     /// Collects records until the response is full or the data ends. After `Pending`, the owner calls this again
     /// when its tag comes back.
     pub(crate) fn collect(&mut self, deps: &mut Deps<'_>, skips: &mut SkipTracker) -> Poll<()> {
@@ -401,7 +409,7 @@ impl CursorRead {
         self.page.add_gap(gap);
         // With `until`, someone is browsing. No consumer has missed these records, so no alert should fire.
         if self.scan.until.is_none() {
-            skips.log_skip(ctx, (self.topic, self.group.clone()), self.origin, from, gap);
+            skips.log_skip(ctx, (self.topic, self.group.clone(), None), self.origin, from, gap);
         }
     }
 }

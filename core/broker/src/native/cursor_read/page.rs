@@ -123,6 +123,12 @@ impl CursorRead {
         Some((SpanPosition { range, span, next: batch.first }, batch.append_time))
     }
 
+    /// The position that gave the last records, if the page was full before the pass was complete.
+    pub(crate) fn filled_by(&self) -> Option<SpanPosition> {
+        let last = self.page.slices.last().filter(|_| self.has_advanced || self.remaining > 0)?;
+        self.positions[positions::overlapping(&self.positions, last.span)].last().copied()
+    }
+
     /// Returns the response and the final positions, or `None` if there are too many positions for a cursor.
     pub(crate) fn into_fetched(self) -> Option<(Fetched, Vec<SpanPosition>)> {
         let Self { name, topic, member, reset_epoch, positions, page, caller, .. } = self;

@@ -145,7 +145,10 @@ impl Fetches {
 
     /// Must directly follow the `read` that returned `next`.
     pub(crate) fn proceed(&mut self, deps: &mut Deps<'_>, mut fetch: Box<ActiveFetch>, next: Next) {
-        let Next::Wait(deadline) = next else { return self.reply(deps, *fetch) };
+        let Next::Wait(deadline) = next else {
+            self.authorized.entry(fetch.id.connection).and_modify(|it| it.filled_by = fetch.read.filled_by());
+            return self.reply(deps, *fetch);
+        };
         fetch.read.wait(deps, Some(deadline));
         self.pending.insert(fetch.id, Pending::Polling(fetch));
     }

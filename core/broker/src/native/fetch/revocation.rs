@@ -2,6 +2,7 @@
 //!
 //! Long polls fail at once. A fetch that is waiting for a disk or a peer fails when it resumes.
 
+use types::cursor::SpanPosition;
 use types::{Instant, limits};
 use wire::Reason;
 
@@ -22,6 +23,8 @@ pub(super) struct AuthorizedFetch {
     topic: Box<[u8]>,
     group: Option<Box<[u8]>>,
     is_revoked: bool,
+    /// The position that filled the connection's last page.
+    pub(super) filled_by: Option<SpanPosition>,
 }
 
 impl Fetches {
@@ -35,7 +38,9 @@ impl Fetches {
     ) -> Instant {
         let topic = request.topic.as_deref().filter(|topic| topic.len() <= limits::TOPIC_NAME_BYTES_MAX);
         let (topic, group) = (topic.unwrap_or_default().into(), request.group.as_deref().map(Box::from));
-        let fetch = AuthorizedFetch { id, session: session.clone(), topic, group, is_revoked: false };
+        let filled_by = self.authorized.get(&id.connection).and_then(|previous| previous.filled_by);
+        let session = session.clone();
+        let fetch = AuthorizedFetch { id, session, topic, group, is_revoked: false, filled_by };
         if self.authorized.insert(id.connection, fetch).is_none() {
             ctx.emit(InternalEvent::FirstFetch(id.connection));
         }

@@ -129,7 +129,8 @@ impl Fetches {
         spans: &[KeySpan],
     ) -> Option<Box<ActiveFetch>> {
         let Deps { ctx, reader, .. } = deps;
-        let (user, group) = (self.authorized.get(&id.connection)?.session.user.clone(), named_group(request));
+        let authorized = self.authorized.get(&id.connection)?;
+        let (user, group) = (authorized.session.user.clone(), named_group(request));
         if saved.is_empty() && takes_notices(request) {
             count_skips_at_start(&mut self.skips, ctx, topic, group.clone());
         }
@@ -141,6 +142,7 @@ impl Fetches {
         let count = match request.max {
             0 => limits::FETCH_RECORDS_DEFAULT,
             max if request.scan.is_some() => max.min(Scan::RECORDS_MAX),
+            max if takes_notices(request) && group.is_none() => max.min(limits::CURSOR_FETCH_RECORDS_MAX),
             max => max.min(limits::FETCH_RECORDS_MAX),
         };
         let frame_bytes = request.scan.map_or(ctx.rt.config.frame_bytes_max, |_| Scan::BYTES_MAX);
@@ -148,6 +150,7 @@ impl Fetches {
         (caller.ticket, caller.waits) = (reader.next_ticket(), deadline > ctx.rt.now);
         let mut read =
             CursorRead::new((name, topic), group, positions, reader.next_rotation(), count, caller);
+        read.continue_after(authorized.filled_by);
         // A member that does not commit the gap would get it again at once.
         read.reports_gaps = takes_notices(request) && request.member.is_none();
         read.stops_at_loss = request.stops_at_loss;

@@ -32,6 +32,8 @@ const POLL_WAIT_MS: u32 = 20_000;
 const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Backoff before readers retry an unavailable range.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
+/// The first backoff if a primary does not know its new segment yet. It doubles up to [`RETRY_AFTER`].
+const NEW_SEGMENT_RETRY_AFTER: Duration = Duration::from_millis(5);
 
 /// The high watermarks of remote ranges that have local readers.
 #[derive(Debug, Default)]
@@ -52,6 +54,7 @@ struct RangeWatermark {
     reported: Option<Box<stable::Reported>>,
     query: Option<RpcId>,
     poll: Option<RpcId>,
+    retry_after: Duration,
     waiters: Vec<WatermarkWaiter>,
 }
 
@@ -191,6 +194,14 @@ impl Watermarks {
             watermark.poll = None;
             Vec::new()
         };
+        // This node can apply a registration before the primary does, and no event says when that has followed.
+        if before.is_none()
+            && let Some(Message::WatermarkReply(WatermarkReply::NotPrimary { .. } | WatermarkReply::Sealed)) =
+                reply
+        {
+            self.unavailable.entry(segment.range).or_insert(ctx.rt.now.plus(watermark.retry_after));
+            watermark.retry_after = RETRY_AFTER.min(2 * watermark.retry_after);
+        }
         if end.is_none() {
             self.mark_range_unavailable(ctx, segment.range);
         }
@@ -246,8 +257,15 @@ impl Watermarks {
     }
 
     fn entry_mut(&mut self, segment: SegmentId) -> &mut RangeWatermark {
-        let new =
-            |waiters| RangeWatermark { segment, end: None, reported: None, query: None, poll: None, waiters };
+        let new = |waiters| RangeWatermark {
+            segment,
+            end: None,
+            reported: None,
+            query: None,
+            poll: None,
+            retry_after: NEW_SEGMENT_RETRY_AFTER,
+            waiters,
+        };
         let watermark = self.ranges.entry(segment.range).or_insert_with(|| new(Vec::new()));
         if watermark.segment != segment {
             // Carry the waiters over to the new segment. They locate their offset again when resumed.

@@ -183,6 +183,65 @@ fn retry_is_recognized_after_a_long_outage_or_much_other_data() {
     }
 }
 
+/// A restarted node, an hour after it stored the returned batch at offset 4. Only the location has that batch.
+fn with_evicted_batch(configure: impl Fn(&mut Config)) -> (Cluster, Request) {
+    location::store().objects().clear();
+    let mut cluster = Cluster::tiered(InMemory, 1, configure);
+    let request = to(0, batch_at(cluster.nodes[0].wall.0, Some(0), &["a"]));
+    for at in 0..16 {
+        let next = if at == 4 { request.clone() } else { to(0, batch_of(None, &["other"])) };
+        assert_eq!(offset(cluster.call(0, next)), Ok(at));
+    }
+    cluster.restart(0);
+    cluster.configure_topic(::metadata::vnode::Settings::LOCAL_RETENTION_MS, "0");
+    cluster.wait_until("all records are evicted", |it| {
+        it.segments(0, "t").iter().all(|(_, row)| row.is_evicted() || row.start.0 == 16)
+    });
+    cluster.advance(Duration::from_secs(4));
+    cluster.nodes[0].wall.0 += 3_600_000;
+    (cluster, request)
+}
+
+fn refuse_downloads() {
+    location::refuse(|it| matches!(it, archive::Request::Get { .. }));
+}
+
+#[test]
+fn retry_is_recognized_after_its_original_was_evicted() {
+    for fold_rows in [64, 2] {
+        let (mut cluster, request) = with_evicted_batch(|config| config.tier.fold_rows = fold_rows);
+        let (_, row) = cluster.segments(0, "t").into_iter().rfind(|(_, row)| row.start.0 <= 4).unwrap();
+        assert_eq!(row.is_folded(), fold_rows == 2);
+        assert_eq!(offset(cluster.call(0, request)), Ok(4));
+        assert_eq!(offset(cluster.call(0, numbered(1, &["b"]))), Ok(16));
+    }
+}
+
+#[test]
+fn retry_fails_until_the_location_returns_its_original() {
+    let (mut cluster, request) = with_evicted_batch(|_| {});
+    refuse_downloads();
+    assert_eq!(offset(cluster.call(0, request.clone())), Err(Error::Transient(Reason::Unavailable)));
+    location::refuse(|_| false);
+    cluster.advance(Duration::from_secs(4));
+    assert_eq!(offset(cluster.call(0, request)), Ok(4));
+}
+
+#[test]
+fn batch_that_is_newer_than_the_evicted_records_needs_no_location() {
+    let (mut cluster, _) = with_evicted_batch(|_| {});
+    refuse_downloads();
+    let request = to(0, batch_at(cluster.nodes[0].wall.0 - 55 * 60_000, Some(1), &["b"]));
+    assert_eq!(offset(cluster.call(0, request)), Ok(16));
+}
+
+#[test]
+fn location_is_not_searched_for_expired_producers() {
+    let (mut cluster, _) = with_evicted_batch(|config| config.kafka.producer_retention_ms = 1_800_000);
+    refuse_downloads();
+    assert_eq!(offset(cluster.call(0, numbered(1, &["b"]))), Ok(16));
+}
+
 #[test]
 fn segment_of_tiny_records_stays_within_the_offsets_that_its_loss_reserves() {
     let count = NATIVE_BYTES_MAX / types::limits::RECORD_BYTES_MIN;

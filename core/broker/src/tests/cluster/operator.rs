@@ -536,6 +536,27 @@ fn registration_conflicts_are_logged_once() {
 }
 
 #[test]
+fn replacement_node_reports_no_conflict_from_metadata_that_may_be_stale() {
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.hold(|from, _, message| from == 3 && matches!(message, peer::Message::ReadIndex { .. }));
+    cluster.nodes.push(TestBroker::started(cluster.nodes[0].backend(), |config| {
+        set_identity(config, 3);
+        config.identity.name = "n1".into();
+        config.bootstrap = BootstrapMode::Join;
+    }));
+    cluster.reconnect(3);
+    cluster.wait_until("it sees its predecessor", |it| {
+        it.nodes[3].node.ctx.meta.cluster().node(id(1)).is_some()
+    });
+    cluster.advance(Duration::from_secs(1));
+    as_changed(cluster.call(0, change_node(1, NodeChange::ForceRemove, false)));
+    cluster.release();
+    cluster.wait_until("it joins", |it| it.nodes[3].node.registration() == crate::Registration::Member);
+    let mut events = cluster.nodes[3].log_events.iter();
+    assert!(!events.any(|it| matches!(it, crate::LogEvent::RegistrationConflict(_))));
+}
+
+#[test]
 fn non_member_reports_the_current_leader_of_a_vnode() {
     let mut cluster = cluster_with_outsider();
     let leader = cluster.leader(FIRST_VNODE).unwrap();

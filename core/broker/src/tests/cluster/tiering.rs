@@ -1,7 +1,7 @@
 //! Uploads, eviction, recall, and repair between the tiers.
 
 use ::metadata::cluster::{Policy, Setting};
-use ::metadata::vnode::{Segment, Settings};
+use ::metadata::vnode::{AttachRemote, RemoteChange, Segment, Settings};
 use types::SegmentId;
 use types::topic_settings::{CLEANUP_POLICY, COMPACTION_ACCEPT_LOSS, REMOTE_ACCEPT_LOSS};
 
@@ -10,7 +10,7 @@ use crate::api::event::VolumeSpace;
 use crate::api::tier::TierLog;
 use crate::tests::idempotence::Producer;
 use crate::tests::kafka_fetch::{at, kafka_fetch, results};
-use crate::tests::policies::{alter, bind, define};
+use crate::tests::policies::{alter, bind, create_with, define};
 use crate::tier::status;
 
 /// Several scans and backup rounds.
@@ -323,10 +323,20 @@ fn read_survivors(cluster: &mut Cluster) -> String {
 
 #[test]
 fn loss_is_not_accepted_for_a_round_that_no_object_can_have() {
-    let mut cluster = Cluster::tiered(InMemory, 1, |_| {});
-    for (round, reply) in [("9999999999", failed(Reason::InvalidTopicSetting)), ("2016", Reply::DONE)] {
-        assert_eq!(cluster.call(0, alter("t", REMOTE_ACCEPT_LOSS, round)), reply);
-    }
+    let (mut cluster, refused) = (with_upload(InMemory, 1, |_| {}), failed(Reason::InvalidTopicSetting));
+    assert_eq!(cluster.call(0, create_with("u", 1, REMOTE_ACCEPT_LOSS, "1")), refused);
+    assert_eq!(cluster.call(0, alter("t", REMOTE_ACCEPT_LOSS, "2016")), refused);
+    assert_eq!(cluster.call(0, alter("t", REMOTE_ACCEPT_LOSS, "1")), Reply::DONE);
+
+    // A restore names its uploads with a future round.
+    let (segment, row) = first(&cluster);
+    let [old, mut new] = [*row.remote.unwrap(); 2];
+    new.upload.round = 2016;
+    let rows = [(segment.seq, RemoteChange { expected: Some(old), remote: Some(new) })].into();
+    let attach = AttachRemote { round: 2016, range: segment.range, rows };
+    cluster.nodes[0].apply_command(&Command::AttachRemote(attach));
+    assert_eq!(cluster.call(0, alter("t", REMOTE_ACCEPT_LOSS, "2016")), Reply::DONE);
+    assert_eq!(cluster.call(0, alter("t", REMOTE_ACCEPT_LOSS, "9999999999")), refused);
 }
 
 #[test]

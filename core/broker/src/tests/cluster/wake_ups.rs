@@ -1,6 +1,7 @@
 //! A reader must not miss a wake-up for one range while it is busy with another.
 
 use peer::Message;
+use peer::message::primary::WatermarkReply;
 use types::{RangeId, RangeSeq};
 
 use super::members::{as_member, commit_cursor, coordinator, fetch_page};
@@ -156,6 +157,24 @@ fn failed_watermark_query_is_repeated_only_after_a_backoff() {
     fixture.fail_watermark_query();
     assert!(fixture.cluster.held.is_empty());
     fixture.cluster.wait_until("the query is repeated", |cluster| cluster.held.len() == 1);
+}
+
+#[test]
+fn primary_that_has_yet_to_learn_of_its_segment_is_asked_again_soon_and_then_less_often() {
+    let mut fixture = Fixture::new(Kind::Stream);
+    fixture.suspend_reader();
+    let cluster = &mut fixture.cluster;
+    let steps = [(); 8].map(|()| {
+        let Some((from, Action::SendRequest { to, rpc, .. })) = cluster.held.pop() else { panic!() };
+        let message = Message::WatermarkReply(WatermarkReply::NotPrimary { hint: None });
+        cluster.in_flight.push_back((from, to, PeerEvent::Response { rpc, message }));
+        cluster.deliver_all();
+        (1..100).find(|_| {
+            cluster.advance(SECOND / 50);
+            !cluster.held.is_empty()
+        })
+    });
+    assert_eq!(steps, [1, 1, 1, 2, 4, 8, 13, 13].map(Some));
 }
 
 /// The late reply says that the segment is sealed, which is not true of the range's new one.

@@ -217,7 +217,7 @@ pub(super) fn create_request(
     // A range that rolls small segments would have a whole file zero-filled for each.
     let rows = ctx.meta.state_for(segment.range.topic).segments_of(segment.range);
     let last = rows.rev().find_map(|(_, row)| row.end().map(|_| row.sealed_bytes()));
-    let is_small = last.is_some_and(|bytes| bytes < ctx.rt.config.store.prealloc_file_bytes / 8);
+    let is_small = last.unwrap_or(ctx.rt.config.segment_bytes) < ctx.rt.config.store.prealloc_file_bytes / 8;
     let expect_full = base > Offset::ZERO && !is_small;
     store::Request::Create { segment, base, epoch: EPOCH_FIRST, expect_full, rebuilding }
 }

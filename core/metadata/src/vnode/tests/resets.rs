@@ -55,6 +55,22 @@ fn only_the_oldest_deleted_groups_are_forgotten() {
 }
 
 #[test]
+fn deleted_topics_and_groups_leave_nothing_outside_the_capped_lists() {
+    let mut vnode = upgraded();
+    let [first, second] = [1_u128, 2].map(|round| {
+        let (name, topic) = (round.to_string(), TopicId(0x1000 + round));
+        run(&mut vnode, &create("brief", topic, 4));
+        run(&mut vnode, &Command::DeleteTopic { topic });
+        run(&mut vnode, &Command::ResetGroup(to(&name, Some(0))));
+        run(&mut vnode, &Command::ResetGroup(to(&name, None)));
+        vnode.encode_snapshot().len() - vnode.capped_lists().iter().map(|it| it.bytes).sum::<usize>()
+    });
+    assert_eq!(first, second);
+    let entries = Vec::from_iter(vnode.capped_lists().iter().map(|it| (it.name, it.entries)));
+    assert_eq!(entries, [("deleted_topics", 2), ("deleted_groups", 2)]);
+}
+
+#[test]
 fn skip_needs_the_expected_position_and_only_a_later_read_can_undo_it() {
     let mut vnode = upgraded();
     let group = types::GroupName::new(b"g").unwrap();

@@ -296,6 +296,10 @@ impl Log {
         while self.cache.front().is_some_and(|batch| batch.header.base_offset < end) {
             self.cache.pop_front();
         }
+        // The cache's budget does not count empty slots, and a sealed log never fills them again.
+        if self.cache.is_empty() {
+            self.cache.shrink_to_fit();
+        }
     }
 
     /// Reads durable batches from memory, starting with the one that contains `from`. Returns `None` on a

@@ -17,7 +17,7 @@ const CURRENT: &str = env!("CARGO_BIN_EXE_malachi");
 const PIN: &str = "MALACHI_RA_MACHINE_VERSION";
 const CURRENT_FLAG: &str = "flag enable format-3";
 const CANARY_RELEASE: &str = concat!(env!("CARGO_PKG_VERSION"), "-canary");
-const CANARY_COMMAND: &str = "flag enable canary-command";
+const CANARY_COMMAND: &str = "flag enable canary-command --yes";
 const CANARY_FLAG: &str = "flag enable canary";
 
 pub(crate) fn run(config: DrillConfig) {
@@ -98,7 +98,7 @@ fn finalize(rig: &mut Rig, load: &Load, via: usize, enable_flag: &str, release: 
     assert!(rig.cli(via, "upgrade finalize --yes").unwrap().contains(enable_flag));
     wait_for("the new machine version", || status(rig)["machine_version"].as_u64() > version);
     assert_eq!(formats(rig), original_formats, "finalizing changes no format");
-    rig.cli(via, enable_flag).unwrap();
+    rig.cli(via, &format!("{enable_flag} --yes")).unwrap();
     let is_raised = |marker: &String| marker.ends_with(&format!("requires={release}\n"));
     wait_for("every marker to require the new release", || markers(rig).iter().all(is_raised));
     let description = format!("finalized {release}, and raised the format");

@@ -167,6 +167,8 @@ def transactions():
     new.flush()
     malachi("produce t", "6\n")
     equal(json.loads(malachi("backup create backup --json"))["new_records"], 11)
+    plan = malachi("restore backup --topic t --as copy --dry-run --json")
+    assert "these topics have transactions: copy" in plan, plan
 
 
 def restored_topic():

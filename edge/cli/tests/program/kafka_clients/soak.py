@@ -189,6 +189,7 @@ def churn_topics(name, session):
     admin, topic = AdminClient(BROKER), f"kafka-{session}"
     for old in admin.list_topics(timeout=10).topics:
         if old.startswith("kafka-"):
+            call("count", "topic deletions requested")
             admin.delete_topics([old])[old].result()
             call("count", "Kafka topics deleted")
     admin.create_topics([NewTopic(topic, 2)])[topic].result()

@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Poll, Waker};
 
 use bytes::Bytes;
+use types::limits;
 use wire::response::{Assignment, Notices};
 use wire::{Page, Payload, Reason};
 
@@ -134,6 +135,7 @@ impl Inbox {
             return Poll::Ready(None);
         }
         let max = max.min(self.pace.event_records_max());
+        let max = if self.config.group.is_none() { max.min(self.config.max) } else { max };
         if let Some((Event::Records(records), _)) = self.queue.front_mut()
             && records.page.count > max
         {
@@ -226,8 +228,16 @@ impl Inbox {
     pub(crate) fn fetch_size(&self) -> Option<u32> {
         let is_begun =
             |(event, _): &(Event, _)| matches!(event, Event::Records(it) if it.page.count < it.end.done);
-        let size = at_most(self.config.max, self.remaining.saturating_sub(self.buffered.into()));
+        let size = at_most(self.page_max(), self.remaining.saturating_sub(self.buffered.into()));
         (self.queue.iter().all(is_begun) && !self.has_ended && size > 0).then_some(size)
+    }
+
+    /// Without a group, a page holds several events, unless the application has asked for small ones.
+    fn page_max(&self) -> u32 {
+        match self.config.max {
+            limits::FETCH_RECORDS_MAX => limits::CURSOR_FETCH_RECORDS_MAX,
+            max => max,
+        }
     }
 
     /// Starts the accounting for a new stream, and returns its initial credit.
@@ -251,7 +261,7 @@ impl Inbox {
             }
         }
         let allowed =
-            if self.config.group.is_some() { self.window.size() } else { self.buffered + self.config.max };
+            if self.config.group.is_some() { self.window.size() } else { self.buffered + self.page_max() };
         if self.buffered.saturating_add(page.count) > at_most(allowed, self.remaining) {
             return Err(Error::Protocol("more records than requested".to_owned()));
         }

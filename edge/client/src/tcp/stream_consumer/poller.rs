@@ -19,7 +19,9 @@ pub(super) async fn run(mut poller: Poller, options: Arc<Options>, shared: Arc<S
             shared.changed.notified().await;
             continue;
         };
-        let fetched = fetch(&mut client, &options, request).await;
+        let wait = Duration::from_millis(request.wait_ms.into());
+        let limit = if poller.is_idle() { wait + SILENCE_MAX } else { Duration::MAX };
+        let fetched = fetch(&mut client, &options, request, limit).await;
         if let Err(error) = fetched.and_then(|delivery| poller.on_page(delivery, &mut shared.inbox())) {
             let delay = poller.on_failure(error, &mut shared.inbox(), clock.now())?;
             sleep(delay).await;
@@ -27,13 +29,16 @@ pub(super) async fn run(mut poller: Poller, options: Arc<Options>, shared: Arc<S
     }
 }
 
-async fn fetch(client: &mut Option<Client>, options: &Arc<Options>, fetch: Fetch) -> Result<Delivery, Error> {
+async fn fetch(
+    client: &mut Option<Client>,
+    options: &Arc<Options>,
+    fetch: Fetch,
+    limit: Duration,
+) -> Result<Delivery, Error> {
     let client = match client {
         Some(client) => client,
         None => client.insert(Client::open(Arc::clone(options)).await?),
     };
-    let wait = Duration::from_millis(fetch.wait_ms.into());
-    let limit = if wait.is_zero() { Duration::MAX } else { wait + SILENCE_MAX };
     let fetched = timeout(limit, client.fetch_with_notices(fetch)).await.unwrap_or(Err(Error::TimedOut));
     if matches!(fetched, Err(Error::TimedOut)) {
         client.reset_connection();

@@ -78,8 +78,17 @@ pub(super) async fn state_hashes(
     let groups = tokio::task::spawn_blocking(|| Vec::from_iter(groups))
         .await
         .map_err(|_| wire::Reason::Unavailable)?;
-    let groups = groups.into_iter().map(|(name, applied, hash, bytes)| {
-        (name, serde_json::json!({ "applied": applied.0, "hash": format!("{hash:016x}"), "bytes": bytes }))
+    let groups = groups.into_iter().map(|broker::StateHash { group, applied, hash, bytes, capped_lists }| {
+        let lists = Vec::from_iter(capped_lists.iter().map(|it| {
+            serde_json::json!({
+                "name": it.name, "entries": it.entries, "entries_max": it.entries_max, "bytes": it.bytes,
+            })
+        }));
+        let hash = format!("{hash:016x}");
+        let state = serde_json::json!({
+            "applied": applied.0, "hash": hash, "bytes": bytes, "capped_lists": lists,
+        });
+        (group, state)
     });
     Ok(Json(groups.collect::<serde_json::Value>()).into_response())
 }

@@ -32,13 +32,16 @@ pub(super) struct Member {
     pub(super) coordinator: Option<NodeId>,
     id: StrBytes,
     /// Or the member epoch. 0 while it must join.
-    generation: i32,
+    pub(super) generation: i32,
     heartbeat_at: u64,
     /// The partitions that the coordinator knows it to own. While they stay, a KIP-848 heartbeat omits them.
     reported: Option<Vec<i32>>,
     committed: BTreeMap<i32, i64>,
     /// A commit of its previous assignment, which it sometimes sends late.
     former: Option<Commit>,
+    /// It leaves its next generation and that one's members in `unsynced`, for a scenario to assign.
+    pub(super) delays_sync: bool,
+    pub(super) unsynced: Option<(i32, Vec<JoinGroupResponseMember>)>,
 }
 
 #[derive(Clone, Debug)]
@@ -49,6 +52,11 @@ pub(super) struct Commit {
 }
 
 impl Member {
+    /// Goes back to `epoch`, as if the last heartbeat had got no response.
+    pub(super) fn miss_response(&mut self, epoch: i32) {
+        (self.generation, self.reported) = (epoch, None);
+    }
+
     pub(super) fn is_settled(&self, offsets: &BTreeMap<i32, i64>) -> bool {
         self.generation > 0 && (offsets.is_empty() || self.committed == *offsets)
     }
@@ -172,6 +180,9 @@ impl World {
             }
             if !consumer.accepts(joined.error_code)? {
                 return Ok(());
+            } else if std::mem::take(&mut consumer.member.delays_sync) {
+                consumer.member.unsynced = Some((generation, joined.members));
+                return Ok(());
             } else if joined.members.is_empty() || joined.skip_assignment {
                 return world.sync_group(index, node, generation, Vec::new());
             }
@@ -180,7 +191,7 @@ impl World {
     }
 
     /// Assigns the topic of the first member that is left, and syncs after the last. Each member reads one topic.
-    fn assign_next_topic(
+    pub(super) fn assign_next_topic(
         &mut self,
         index: usize,
         (node, any_node): (NodeId, NodeId),

@@ -42,7 +42,7 @@ pub(super) enum Client {
     Producer(usize),
     Consumer(usize),
     Transactional(usize),
-    /// Repeats the requests of a transactional producer.
+    /// Repeats the requests of a producer.
     Echo(usize),
     /// Reads committed records.
     Committed(usize),

@@ -64,6 +64,18 @@ impl Producer {
         Self { topic, idle_until, ..Self::default() }
     }
 
+    /// The oldest unacknowledged batch of partition 0.
+    pub(super) fn first_batch(&self) -> Bytes {
+        self.partitions[&0].window[0].bytes.clone()
+    }
+
+    /// Starts the next epoch, with no batch outstanding.
+    pub(super) fn raise_epoch(&mut self) {
+        self.id_and_epoch = self.id_and_epoch.map(|(id, epoch)| (id, epoch + 1));
+        self.partitions.clear();
+        self.has_last_batch = false;
+    }
+
     pub(super) fn is_finished(&self) -> bool {
         self.has_last_batch && self.partitions.values().all(|partition| partition.window.is_empty())
     }

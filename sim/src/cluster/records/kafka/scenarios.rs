@@ -1,12 +1,18 @@
 //! Scripted situations that the `kafka` world rarely reaches, or soon covers up with the next rebalance or commit.
 //!
 //! The clients and checks are that world's, but a client acts only when the script lets it, and never misbehaves.
-//! Even seeds have a classic group, and odd ones a KIP-848 group.
+//! Even seeds have a classic group, and odd ones a KIP-848 group, unless the script chooses.
+
+use std::cell::Cell;
+use std::rc::Rc;
 
 use broker::test_hooks::TestHooks;
 use broker::{Event, Request, Volume};
-use kafka::messages::DeleteRecordsRequest;
+use bytes::Bytes;
+use kafka::ErrorCode;
 use kafka::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
+use kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use kafka::messages::{DeleteRecordsRequest, ProduceRequest};
 use types::keyspace::KeyHash;
 use types::{GroupName, NodeId, VnodeId};
 
@@ -27,6 +33,9 @@ const TIMEOUT: u64 = 60 * SECOND;
 const READER: usize = 0;
 const MEMBER: usize = 1;
 const OTHER_MEMBER: usize = 2;
+
+/// A batch's offset or error.
+type Stored = Result<i64, ErrorCode>;
 
 /// Where things are when a script starts.
 #[derive(Clone, Copy)]
@@ -143,22 +152,92 @@ pub fn missed_split(seed: u64, options: Options) -> Outcome {
 /// A new producer's second batch reaches the range while its first is held up on another node.
 pub fn overtaken_batch(seed: u64, options: Options) -> Outcome {
     run(seed, options, 3, |world, Roles { topic_leader, follower, .. }| {
-        let producer = Producer::new(0, &mut world.records.rng);
-        world.kafka().producers.push(producer);
-        let mut id = None;
-        world.repeat_until("a producer id", |world| {
-            id = world.kafka().producers[0].id_and_epoch;
-            world.run_kafka_producer(0, topic_leader).map(|()| id.is_some())
-        })?;
+        let id = world.start_kafka_producer(topic_leader)?;
         world.node(follower).paused_until = world.clock.now + SECOND;
         for node in [follower, topic_leader] {
-            world.add_batch(0, id.expect("awaited above"));
+            world.add_batch(0, id);
             world.send_batches(0, (Client::Producer(0), node))?;
         }
         world.await_responses()?;
-        world.records.is_draining = true;
-        world.repeat_until("the acknowledgements", |world| {
-            world.run_kafka_producer(0, topic_leader).map(|()| world.kafka().producers[0].is_finished())
+        world.drain_kafka_producer(topic_leader)
+    })
+}
+
+/// Copies of a stored batch arrive during a split, at a node that has missed it, after it, and in the next epoch.
+pub fn late_retries(seed: u64, options: Options) -> Outcome {
+    run(seed, options, 3, |world, Roles { topic_vnode, topic_leader, follower, .. }| {
+        world.kafka().remaps_keys = true;
+        let id = world.start_kafka_producer(topic_leader)?;
+        world.add_batch(0, id);
+        let batch = world.kafka().producers[0].first_batch();
+        world.drain_kafka_producer(topic_leader)?;
+        let before = world.retry_batch(follower, &batch)?;
+
+        world.network.cut_replica = Some((follower, topic_vnode));
+        let (name, range) = (topic_name(0), world.pipeline_ranges()[0].0.seq.0);
+        let split = wire::Request::ForceSplitRange { topic: Some(name.clone().into()), range };
+        world.send_request(topic_leader, Op::Split(name), Request::Wire(split))?;
+        // The parent's seal follows the split in less than a step.
+        let deadline = world.clock.now + TIMEOUT;
+        while world.pipeline_ranges().len() < 2 {
+            ensure(world.clock.now < deadline, "LIVENESS", || "the range does not split".to_owned())?;
+            world.run_until(world.clock.now + STEP / 100)?;
+        }
+        // These two may fail, and the consumers find out if one is stored.
+        world.echo_batch(topic_leader, &batch)?;
+        world.run_until(world.clock.now + 20 * STEP)?;
+        world.echo_batch(follower, &batch)?;
+        world.run_until(world.clock.now + STEP)?;
+        world.network.cut_replica = None;
+        world.await_responses()?;
+        let after = world.retry_batch(follower, &batch)?;
+
+        world.kafka().producers[0].raise_epoch();
+        world.drain_kafka_producer(topic_leader)?;
+        let results = [after, world.retry_batch(follower, &batch)?];
+        let expected = [before, Err(ErrorCode::InvalidProducerEpoch)];
+        ensure(before.is_ok() && results == expected, "KAFKA-OFFSET", || {
+            format!("the retries of a batch got {results:?} instead of {expected:?}")
+        })
+    })
+}
+
+/// A KIP-848 member misses the response with its new epoch. It must get that epoch without joining again.
+pub fn missed_epoch(seed: u64, options: Options) -> Outcome {
+    run(seed, options, 3, |world, Roles { coordinator, .. }| {
+        world.set_group_protocol(Protocol::Consumer);
+        world.consumer(MEMBER).is_paused = true;
+        world.take_partition(MEMBER, coordinator)?;
+        let old = world.consumer(MEMBER).member.generation;
+        let next_epoch = |world: &mut World| -> Result<i32, Violation> {
+            world.run_consumers(&[MEMBER, OTHER_MEMBER], coordinator, "another epoch", |world| {
+                world.consumer(MEMBER).member.generation != old
+            })?;
+            Ok(world.consumer(MEMBER).member.generation)
+        };
+        let missed = next_epoch(world)?;
+        world.consumer(MEMBER).member.miss_response(old);
+        let repeated = next_epoch(world)?;
+        world.consumer(MEMBER).is_paused = false;
+        ensure(old < missed && missed <= repeated, "KAFKA-OWNER", || {
+            format!("a member of epoch {old} missed epoch {missed}, and then got {repeated}")
+        })
+    })
+}
+
+/// A classic group's leader joins at one coordinator, and syncs that generation at its successor.
+pub fn sync_at_successor(seed: u64, options: Options) -> Outcome {
+    run(seed, options, 3, |world, roles @ Roles { topic_leader, coordinator, .. }| {
+        world.set_group_protocol(Protocol::Classic);
+        world.consumer(MEMBER).member.delays_sync = true;
+        world.run_consumers(&[MEMBER], coordinator, "a generation", |world| {
+            world.consumer(MEMBER).member.unsynced.is_some()
+        })?;
+        let (generation, members) = world.consumer(MEMBER).member.unsynced.take().expect("awaited above");
+        world.repeat_until("the assignment", |world| {
+            let nodes = (world.depose_coordinator(roles)?, topic_leader);
+            world.assign_next_topic(MEMBER, nodes, generation, (members.clone(), Vec::new()))?;
+            world.await_responses().map(|()| !world.consumer(MEMBER).positions.is_empty())
         })
     })
 }
@@ -389,6 +468,55 @@ impl World {
         *self.consumer(index) = member;
         (self.consumer(index).resets_to_end, self.consumer(index).is_paused) = (true, true);
         Ok(())
+    }
+
+    fn start_kafka_producer(&mut self, via: NodeId) -> Result<(i64, i16), Violation> {
+        let producer = Producer::new(0, &mut self.records.rng);
+        self.kafka().producers.push(producer);
+        let mut id = None;
+        self.repeat_until("a producer id", |world| {
+            id = world.kafka().producers[0].id_and_epoch;
+            world.run_kafka_producer(0, via).map(|()| id.is_some())
+        })?;
+        Ok(id.expect("awaited above"))
+    }
+
+    /// Stores the producer's batches, and a last one.
+    fn drain_kafka_producer(&mut self, via: NodeId) -> Checked {
+        self.records.is_draining = true;
+        self.repeat_until("the acknowledgements", |world| {
+            world.run_kafka_producer(0, via).map(|()| world.kafka().producers[0].is_finished())
+        })
+    }
+
+    /// Sends a batch of partition 0 again, on another connection. The result is a timeout until the response arrives.
+    fn echo_batch(&mut self, via: NodeId, batch: &Bytes) -> Result<Rc<Cell<Stored>>, Violation> {
+        let data = PartitionProduceData::default().with_records(Some(batch.clone()));
+        let topic = TopicProduceData::default().with_name(name_of(0)).with_partition_data(vec![data]);
+        let request = ProduceRequest::default().with_acks(-1).with_topic_data(vec![topic]);
+        let result: Rc<Cell<Stored>> = Rc::new(Cell::new(Err(ErrorCode::RequestTimedOut)));
+        let slot = Rc::clone(&result);
+        self.ask((Client::Echo(0), via), 9, request, move |_, response| {
+            let found = &response.responses[0].partition_responses[0];
+            slot.set(ErrorCode::try_from_code(found.error_code).map_or(Ok(found.base_offset), Err));
+            Ok(())
+        })?;
+        Ok(result)
+    }
+
+    fn retry_batch(&mut self, via: NodeId, batch: &Bytes) -> Result<Stored, Violation> {
+        let mut result = Err(ErrorCode::RequestTimedOut);
+        self.repeat_until("a retry's final result", |world| {
+            let slot = world.echo_batch(via, batch)?;
+            world.await_responses()?;
+            result = slot.get();
+            Ok(!matches!(result, Err(ErrorCode::RequestTimedOut | ErrorCode::NotEnoughReplicas)))
+        })?;
+        Ok(result)
+    }
+
+    fn set_group_protocol(&mut self, protocol: Protocol) {
+        [MEMBER, OTHER_MEMBER].into_iter().for_each(|member| self.consumer(member).protocol = protocol);
     }
 
     fn take_partition(&mut self, member: usize, via: NodeId) -> Checked {

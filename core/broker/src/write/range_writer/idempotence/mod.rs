@@ -238,8 +238,9 @@ impl RangeWriter {
         if kafka.needs_older_frames(&sequence) {
             recovery.advance_frontiers(&env.ctx.meta, self.id);
             let timestamp = request.records.kafka_timestamp_max();
+            let retention_ms = env.ctx.rt.config.kafka.producer_retention_ms;
             // An earlier batch of this producer may be waiting for the current read.
-            if recovery.is_reading() || recovery.may_find_original(timestamp, env.ctx.rt.wall) {
+            if recovery.is_reading() || recovery.may_find_original(timestamp, env.ctx.rt.wall, retention_ms) {
                 if recovery.has_failed() {
                     stats.unreadable += 1;
                     env.complete(&request, Err(Error::Unavailable));

@@ -9,11 +9,12 @@
 //!   recovery reads all that it can before any request counts as new.
 //! - Only frames below a segment's sealed end count, even if a replica holds more.
 //! - Each range has a budget of bytes and reads. Recovery stops when it is spent.
-//! - It never reads the location, for which no produce may wait. Eviction spares the recent records.
+//! - Only a Kafka batch starts a read of an evicted segment. A native request can be refused for good instead,
+//!   but a Kafka client would store its batch again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use metadata::vnode::{Segment, Vnode};
+use metadata::vnode::Vnode;
 use storage::format::batch::{Batch, Flags};
 use storage::store;
 use types::{
@@ -34,6 +35,8 @@ use crate::runtime::tags::write::{WriteIo, WriteStep};
 const LIKELY_RETRY_BUDGETS: u32 = 16;
 /// How far a Kafka producer's clock is taken to be ahead.
 const KAFKA_CLOCK_LEAD_MS: u64 = 2000;
+/// The same, for evicted segments. Eviction takes longer than this, so no new batch waits for the location.
+const REMOTE_CLOCK_LEAD_MS: u64 = 60_000;
 
 /// Recovery progress for one range. The default value means that nothing is known and nothing can be read.
 #[derive(Debug)]
@@ -61,10 +64,16 @@ struct Frontier {
     bound: WallTime,
     /// The remaining data cannot be read, because it expired or was lost.
     exhausted: bool,
+    /// Only the location has the next chunk.
+    is_remote: bool,
 }
 
 impl Frontier {
-    /// A seal time bounds the append times of frames that cannot be read.
+    fn new(range: RangeId, end: Offset, bound: WallTime) -> Self {
+        Self { range, end, bound, exhausted: false, is_remote: false }
+    }
+
+    /// A seal time bounds the append times of frames that have not been read.
     fn lower_bound(&mut self, sealed_at: Option<WallTime>) {
         if let Some(at) = sealed_at {
             self.bound = self.bound.min(at);
@@ -92,7 +101,7 @@ impl Default for StateRecovery {
     fn default() -> Self {
         let placeholder = RangeId { topic: types::TopicId(0), seq: types::RangeSeq(0) };
         let frontier =
-            Frontier { range: placeholder, end: Offset::ZERO, bound: WallTime(u64::MAX), exhausted: true };
+            Frontier { exhausted: true, ..Frontier::new(placeholder, Offset::ZERO, WallTime(u64::MAX)) };
         Self { frontiers: vec![frontier], ..Self::complete() }
     }
 }
@@ -114,7 +123,7 @@ impl StateRecovery {
 
     /// Starts recovery for a segment that opens at `end`. No earlier record has an append time after `bound`.
     pub(super) fn before(segment: SegmentId, end: Offset, bound: WallTime, is_rewound: bool) -> Self {
-        let frontier = Frontier { range: segment.range, end, bound, exhausted: false };
+        let frontier = Frontier::new(segment.range, end, bound);
         Self { frontiers: vec![frontier], attempt: Some(segment), is_rewound, ..Self::complete() }
     }
 
@@ -128,25 +137,36 @@ impl StateRecovery {
         self.frontiers.iter().map(|frontier| frontier.bound).max().unwrap_or_default()
     }
 
-    /// Whether reading another chunk is allowed and could lower the bound.
+    /// Whether a native request may read another chunk, and that could lower the bound.
     pub(super) fn has_more(&self) -> bool {
-        self.has_more_within(1)
+        self.has_more_within(1) && !self.needs_location()
+    }
+
+    fn needs_location(&self) -> bool {
+        self.latest().is_some_and(|index| self.frontiers[index].is_remote)
     }
 
     /// Whether another chunk could hold the original of a Kafka batch with this largest timestamp.
     ///
     /// That is usually when the batch was made. Applications may set any other, so it only extends the search.
-    pub(super) fn may_find_original(&self, timestamp: WallTime, now: WallTime) -> bool {
+    pub(super) fn may_find_original(&self, timestamp: WallTime, now: WallTime, retention_ms: u64) -> bool {
+        // No batch waits for the location to find a producer that has expired.
+        let is_expired = self.bound().0.saturating_add(retention_ms) <= now.0;
+        let is_newer = self.bound().0.saturating_add(REMOTE_CLOCK_LEAD_MS) < timestamp.0;
+        if self.needs_location() && (is_expired || is_newer) {
+            return false;
+        }
         let made_at = WallTime(timestamp.0.saturating_sub(KAFKA_CLOCK_LEAD_MS));
         let recent = WallTime(now.0.saturating_sub(limits::PRODUCER_IDLE_MS));
         let budgets = if made_at > recent { LIKELY_RETRY_BUDGETS } else { 1 };
-        // An unreachable old segment must not block a producer of old timestamps for good.
-        let gives_up = self.failed && made_at <= recent;
+        // An unreachable old segment must not block a producer of old timestamps for good. The location is
+        // awaited, because it fails while all nodes are healthy.
+        let gives_up = self.failed && made_at <= recent && !self.needs_location();
         // After an outage, or by a fast clock, the original is not recent. Its timestamp may be ahead too, and
         // one far in the future says nothing.
         let earliest = WallTime(timestamp.0.saturating_sub(limits::PRODUCER_IDLE_MS));
         let is_plausible = (earliest > now || self.bound() >= earliest) && !gives_up;
-        ((self.unknown_until() > recent || is_plausible) && self.has_more())
+        ((self.is_rewound || self.bound() > recent || is_plausible) && self.has_more_within(1))
             || (self.bound() >= made_at && self.has_more_within(budgets) && !gives_up)
     }
 
@@ -165,10 +185,10 @@ impl StateRecovery {
         self.failed
     }
 
-    /// Index of the readable frontier with the latest bound.
+    /// Index of the readable frontier with the latest bound, preferably a local one.
     fn latest(&self) -> Option<usize> {
         let readable = self.frontiers.iter().enumerate().filter(|(_, frontier)| !frontier.exhausted);
-        readable.max_by_key(|(_, frontier)| frontier.bound).map(|(index, _)| index)
+        readable.max_by_key(|(_, it)| (it.bound, !it.is_remote)).map(|(index, _)| index)
     }
 }
 
@@ -180,8 +200,6 @@ enum NextChunk {
     RangeStart,
     /// Data that is no longer stored.
     Expired,
-    /// A segment without replicas, and its seal time.
-    Evicted(Option<WallTime>),
 }
 
 /// Lost offsets hold no request. Stopping at them would refuse the first new requests after a lossy seal.
@@ -216,9 +234,6 @@ fn next_chunk(vnode: &Vnode, frontier: &Frontier) -> NextChunk {
     let Some((id, segment)) = before.filter(|(_, segment)| segment.end() >= Some(frontier.end)) else {
         return NextChunk::Expired;
     };
-    if segment.is_evicted() {
-        return NextChunk::Evicted(segment.sealed_at());
-    }
     let (records, chunk_bytes) = (frontier.end.since(segment.start), limits::PRODUCER_READ_CHUNK_BYTES);
     let length = segment.end().map_or(records, |end| end.since(segment.start)).max(1);
     let bytes = u128::from(segment.sealed_bytes()) * u128::from(records) / u128::from(length);
@@ -236,6 +251,11 @@ impl StateRecovery {
             && let NextChunk::Read(segment, from) =
                 next_chunk(env.ctx.meta.state_for(id.topic), &self.frontiers[frontier])
         {
+            // A folded row may stand for thousands of small segments, and each takes its own downloads.
+            let row = env.ctx.meta.segment(segment).expect("the chunk is in this row");
+            let segments = (env.ctx.rt.config.tier.fold_rows as u64).saturating_pow(row.fold_depth().into());
+            let length = row.end().map_or(1, |end| end.since(row.start)).div_ceil(segments.max(1));
+            let from = from.max(Offset(self.frontiers[frontier].end.0.saturating_sub(length)));
             self.pending = Some(ChunkRead {
                 permanent_failures: 0,
                 frontier,
@@ -245,7 +265,7 @@ impl StateRecovery {
                 first: None,
                 kafka: Vec::new(),
             });
-            assert!(self.send_read(env), "a segment has at least one replica");
+            assert!(self.send_read(env), "a segment has a replica or an upload");
         }
     }
 
@@ -253,9 +273,7 @@ impl StateRecovery {
     fn send_read(&self, env: &mut Env<'_>) -> bool {
         let (pending, attempt) = self.pending.as_ref().zip(self.attempt).expect("a chunk is being read");
         let ChunkRead { segment, from, ref tried, .. } = *pending;
-        let Some(node) = env.ctx.next_read_replica(segment, from, tried).filter(|it| *it != LOCATION) else {
-            return false;
-        };
+        let Some(node) = env.ctx.next_read_replica(segment, from, tried) else { return false };
         env.shared.dedup.reads += 1;
         let request =
             store::Request::Read { segment, from, bytes_max: limits::PRODUCER_READ_CHUNK_BYTES as usize };
@@ -287,10 +305,11 @@ impl StateRecovery {
                         }
                     }
                 }
-                NextChunk::Read(..) => self.frontiers.push(frontier),
-                NextChunk::Evicted(sealed_at) => {
-                    frontier.lower_bound(sealed_at);
-                    self.frontiers.push(Frontier { exhausted: true, ..frontier });
+                NextChunk::Read(segment, _) => {
+                    // The seal time spares new requests the location.
+                    let evicted = vnode.segment(segment).filter(|row| row.is_evicted());
+                    frontier.lower_bound(evicted.and_then(|row| row.sealed_at()));
+                    self.frontiers.push(Frontier { is_remote: evicted.is_some(), ..frontier });
                 }
                 _ => {
                     // The request that opens a segment is older than that segment, and would be refused.
@@ -346,10 +365,11 @@ impl RangeWriter {
         if std::mem::take(&mut pending.permanent_failures) > 0 {
             pending.tried.clear();
         }
+        // The location returns one block at a time, which must not shorten the search.
+        recovery.reads += u32::from(node != LOCATION || pending.first.is_none());
         pending.first.get_or_insert((first.header.base_offset, first.header.append_time));
         pending.from = last.header.end_offset();
         recovery.bytes_read += batches.iter().map(|batch| batch.header.frame_len()).sum::<u64>();
-        recovery.reads += 1;
         let frontier = recovery.frontiers[pending.frontier];
         pending.kafka.extend(kafka_batches(&env.ctx.meta, self.id, frontier.range, &batches));
         for removed in batches.iter().filter_map(payload::Removed::of) {
@@ -411,10 +431,6 @@ impl RangeWriter {
         let recovery = &mut self.producers.recovery;
         let vnode = env.ctx.meta.state_for(self.id.topic);
         if recovery.pending.take_if(|it| vnode.is_replaced(it.segment, it.from)).is_some() {
-            return self.append_waiting(env);
-        }
-        if recovery.pending.take_if(|it| vnode.segment(it.segment).is_some_and(Segment::is_evicted)).is_some()
-        {
             return self.append_waiting(env);
         }
         if recovery.send_read(env) {

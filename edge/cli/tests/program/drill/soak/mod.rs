@@ -4,6 +4,7 @@ mod checker;
 mod faults;
 mod kafka;
 mod ledger;
+mod lists;
 mod native;
 mod samples;
 
@@ -44,11 +45,13 @@ const TOPICS: [(&str, &str); 6] = [
 const COMPACTED: [&str; 2] = ["state", "accounts"];
 const TRANSACTIONAL: [&str; 2] = ["payments", "accounts"];
 
-const SETTINGS: [(&str, &str); 29] = [
+const SETTINGS: [(&str, &str); 30] = [
     ("CONNECTION_THREADS", "2"),
     // Small caches fill early in the run.
     ("MEMORY_LIMIT", "256MiB"),
     ("TIER_CACHE_BYTES", "8MiB"),
+    // With the default, the Raft log would grow for most of the hour, in memory and on disk.
+    ("RAFT_SNAPSHOT_BYTES", "256KiB"),
     ("SEGMENT_MAX_BYTES", "512KiB"),
     ("SCRUB_INTERVAL_MS", "2s"),
     ("SCRUB_SEGMENTS_PER_TICK", "1"),
@@ -118,6 +121,8 @@ struct Soak {
     random: Random,
     shared: Shared,
     samples: Samples,
+    /// Each node's metadata at the last sample.
+    states: Vec<Option<lists::States>>,
     /// The last value of each node's counters.
     counters: BTreeMap<(usize, &'static str), u64>,
 }
@@ -178,7 +183,8 @@ impl Soak {
         rig.start_nodes(&Vec::from_iter(0..NODES));
         let shared = Shared::new(seed, File::create(dir.join("journal.log")).unwrap());
         let (random, samples, counters) = (Random::new(seed), Samples::default(), BTreeMap::new());
-        let soak = Self { rig, minio, minio_dir, proxy, dir, random, shared, samples, counters };
+        let soak =
+            Self { rig, minio, minio_dir, proxy, dir, random, shared, samples, states: Vec::new(), counters };
         soak.command(&format!("tier enable s3://{BUCKET}/cluster"));
         let compact = format!(
             " --compact --set max.compaction.lag.ms=30000 --set delete.retention.ms={}",
@@ -227,7 +233,8 @@ impl Soak {
 
     fn observe(&mut self, elapsed: Duration) {
         if let Some(scrapes) = self.scrapes() {
-            self.samples.take(elapsed.as_secs_f64() / 60.0, &self.rig.nodes, &scrapes, self.bucket_mib());
+            self.states =
+                self.samples.take(elapsed.as_secs_f64() / 60.0, &self.rig.nodes, &scrapes, self.bucket_mib());
             self.samples.write(&self.dir);
             for (node, scrape) in scrapes.iter().enumerate() {
                 let file = format!("metrics/{}-{:03}.txt", self.rig.nodes[node].name, elapsed.as_secs() / 60);
@@ -301,6 +308,15 @@ impl Soak {
                 }
             };
             text += &format!("| {resource} | {medians:.0?} | {verdict} |\n");
+        }
+        text += "\n| capped list | entries | possible causes |\n|---|---:|---:|\n";
+        for (list, events) in lists::CAUSES {
+            let causes: u64 = events.iter().filter_map(|event| checker.counts.get(*event)).sum();
+            let (entries, is_explained) = lists::judge(&self.states, list, causes);
+            if !is_explained {
+                checker.check(list, Err(format!("{entries} entries do not fit its cap or {causes} causes")));
+            }
+            text += &format!("| {list} | {entries} | {causes} |\n");
         }
         text += "\n| event | count |\n|---|---:|\n";
         text.extend(checker.counts.iter().map(|(event, count)| format!("| {event} | {count} |\n")));

@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 use super::TOMBSTONE_RETENTION;
 use super::checker::Shared;
 use super::ledger::{Id, Outcome};
+use super::lists::{GROUP_DELETIONS, TOPIC_DELETIONS};
 
 const VALUE_BYTES: usize = 512;
 const ROUND: Duration = Duration::from_millis(500);
@@ -135,12 +136,15 @@ impl Worker {
             Job::Topics => {
                 // Those that a failed session has left.
                 for topic in client.topics("native-").await? {
+                    self.shared.lock().count(TOPIC_DELETIONS, 1);
                     client.purge_topic(std::str::from_utf8(&topic.name)?, false).await?;
                 }
                 let topic = &format!("native-{session}");
                 client.create_topic(topic, 0).await?;
                 self.write(&mut client.producer(topic, 8), topic, 25).await?;
                 self.scan_until_done(&client, topic).await;
+                // Only one of the two deletions can last.
+                self.shared.lock().count(TOPIC_DELETIONS, 1);
                 client.delete_topic(topic).await?;
                 sleep(SESSION / 4).await;
                 client.undelete_topic(topic, None).await?;
@@ -151,6 +155,7 @@ impl Worker {
             Job::Groups => {
                 // Native groups never expire.
                 for group in client.groups("state").await? {
+                    self.shared.lock().count(GROUP_DELETIONS, 1);
                     client.delete_group("state", &group).await?;
                     self.shared.lock().count("native groups deleted", 1);
                 }

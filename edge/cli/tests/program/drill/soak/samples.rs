@@ -8,6 +8,7 @@ use std::process::Command;
 use ::load::Stat;
 use ::load::chart::lines::{LineChart, LinePanel};
 
+use super::lists::{self, State, States};
 use crate::process::node::Node;
 
 pub(super) const MIB: f64 = 1024.0 * 1024.0;
@@ -18,20 +19,24 @@ const SURVIVOR: &str = "a";
 /// The sum over the nodes, for what moves between them.
 const ALL: &str = "all";
 const BUCKET: &str = "Bucket (MiB)";
+/// Plotted here, and judged by [`lists::judge`].
+const LISTS: &str = "Capped lists in the metadata (KiB)";
 
 enum Source {
     /// With the unit.
     Metric(&'static str, f64),
-    Metadata,
+    /// With the bytes that count.
+    Metadata(fn(&State) -> f64),
     Disk,
     Bucket,
 }
 
 /// The title, the source, the line that is judged, and the growth that counts as noise beyond [`GROWTH_MAX`].
-const RESOURCES: [(&str, Source, &str, f64); 10] = [
+const RESOURCES: [(&str, Source, &str, f64); 11] = [
     ("Memory (MiB)", Source::Metric("malachi_memory_bytes", MIB), SURVIVOR, 0.0),
     ("File descriptors", Source::Metric("malachi_open_descriptors", 1.0), SURVIVOR, 20.0),
-    ("Metadata (KiB)", Source::Metadata, ALL, 0.0),
+    (LISTS, Source::Metadata(State::list_bytes), ALL, 0.0),
+    ("Other metadata (KiB)", Source::Metadata(|it| it.bytes - it.list_bytes()), ALL, 0.0),
     ("Disk (MiB)", Source::Disk, ALL, 0.0),
     (BUCKET, Source::Bucket, ALL, 0.0),
     ("Segment replicas", Source::Metric("malachi_store_replicas", 1.0), ALL, 50.0),
@@ -48,17 +53,18 @@ pub(super) fn sum(scrape: &str, name: &str) -> f64 {
     series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).fold(0.0, |sum, it| sum + it)
 }
 
-fn metadata_kib(node: &Node) -> Option<f64> {
-    let response = node.fixture.http("/state_hashes")?;
-    let groups: serde_json::Value = serde_json::from_str(response.split_once("\r\n\r\n")?.1).ok()?;
-    groups.as_object()?.values().map(|group| Some(group["bytes"].as_f64()? / 1024.0)).sum()
+fn metadata_kib(states: Option<&States>, bytes: fn(&State) -> f64) -> Option<f64> {
+    Some(states?.values().map(bytes).sum::<f64>() / 1024.0)
 }
 
+/// Counts the journal's two files from the start, because chance decides when a node first needs them.
 fn disk_mib(node: &Node) -> Option<f64> {
     let output =
         Command::new("du").arg("-skc").args([node.fixture.log_dir(), node.fixture.raft_dir()]).output();
     let text = String::from_utf8(output.ok()?.stdout).ok()?;
-    Some(text.lines().last()?.split('\t').next()?.parse::<f64>().ok()? / 1024.0)
+    let reserved =
+        if node.fixture.log_dir().join("journal").exists() { 0 } else { 2 * types::limits::JOURNAL_BYTES };
+    Some(text.lines().last()?.split('\t').next()?.parse::<f64>().ok()? / 1024.0 + reserved as f64 / MIB)
 }
 
 /// Minutes and values, by resource and node.
@@ -66,20 +72,29 @@ fn disk_mib(node: &Node) -> Option<f64> {
 pub(super) struct Samples(BTreeMap<(&'static str, &'static str), Vec<[f64; 2]>>);
 
 impl Samples {
-    pub(super) fn take(&mut self, minute: f64, nodes: &[Node], scrapes: &[String], bucket_mib: Option<f64>) {
+    /// Returns each node's metadata.
+    pub(super) fn take(
+        &mut self,
+        minute: f64,
+        nodes: &[Node],
+        scrapes: &[String],
+        bucket_mib: Option<f64>,
+    ) -> Vec<Option<States>> {
+        let states = Vec::from_iter(nodes.iter().map(lists::read));
         for (title, source, ..) in &RESOURCES {
             let mut add = |line, value: Option<f64>| {
                 self.0.entry((*title, line)).or_default().extend(value.map(|value| [minute, value]));
                 value
             };
-            let values = Vec::from_iter(nodes.iter().zip(scrapes).map(|(node, scrape)| match source {
-                Source::Metric(name, unit) => add(node.name, Some(sum(scrape, name) / unit)),
-                Source::Metadata => add(node.name, metadata_kib(node)),
+            let values = Vec::from_iter(nodes.iter().enumerate().map(|(at, node)| match source {
+                Source::Metric(name, unit) => add(node.name, Some(sum(&scrapes[at], name) / unit)),
+                Source::Metadata(bytes) => add(node.name, metadata_kib(states[at].as_ref(), *bytes)),
                 Source::Disk => add(node.name, disk_mib(node)),
                 Source::Bucket => None,
             }));
             add(ALL, if matches!(source, Source::Bucket) { bucket_mib } else { values.into_iter().sum() });
         }
+        states
     }
 
     pub(super) fn write(&self, dir: &Path) {
@@ -111,7 +126,7 @@ impl Samples {
 
     /// For each resource, its medians in each quarter of the run, and whether they level off.
     pub(super) fn levels(&self) -> impl Iterator<Item = (String, [f64; 4], bool)> {
-        RESOURCES.into_iter().map(|(title, _, judged, noise)| {
+        RESOURCES.into_iter().filter(|it| it.0 != LISTS).map(|(title, _, judged, noise)| {
             let (medians, is_level) = judge(self.0.get(&(title, judged)).map_or(&[], Vec::as_slice), noise);
             (format!("{title} of {judged}"), medians, is_level)
         })

@@ -133,7 +133,7 @@ fn ports_open_after_the_upgrade_and_each_advertises_its_own_address() {
     wait_for("the new version", || fixture.run("upgrade finalize --yes").is_ok());
     assert_eq!(connect(port).address(), None);
     broker.wait_for_output("the upgrade is incomplete");
-    fixture.run("flag enable format-3").unwrap();
+    fixture.run("flag enable format-3 --yes").unwrap();
     broker.wait_for_output("accepting Kafka clients");
     let [mut outside, mut inside] = [port, internal].map(connect);
     assert_eq!(outside.address().unwrap(), "outside.test:1");
