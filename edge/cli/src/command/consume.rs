@@ -3,7 +3,6 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::bail;
 use client::Selection;
@@ -11,9 +10,6 @@ use client::Selection;
 use super::reading::{ReadArgs, Reading};
 use crate::connect::ConnectArgs;
 use crate::{failure, units};
-
-/// How long to retry without `--follow`: enough for an election, or to move to another broker.
-const FAILOVER_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Arguments of `consume`.
 #[derive(Debug, clap::Args)]
@@ -75,9 +71,6 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         let consumer = reading.consumer().select(selection);
         return reading.consume(consumer).await;
     }
-    let mut consumer = reading.consumer().follow(follow);
-    if !follow {
-        consumer = consumer.reconnect_timeout(FAILOVER_TIMEOUT);
-    }
+    let consumer = reading.consumer().follow(follow);
     reading.consume(consumer).await
 }

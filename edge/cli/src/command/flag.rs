@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use client::{Client, Reason};
+use client::Reason;
 use views::change::{FlagEnabled, Flags};
 
 use super::consent;
@@ -81,16 +81,32 @@ async fn enable(args: Enable) -> anyhow::Result<ExitCode> {
     let client = args.connect.open(connect::ADMIN).await?;
     let check = client.enable_flag(&args.flag, true).await?;
     let before = client.upgrade_status(None).await?;
+    let flags = client.list_flags().await?.flags;
+    let listed = flags.iter().find(|flag| flag.name == args.flag);
+    let is_unsupported = check.refusal.as_deref() == Some(Reason::FlagUnsupported.as_str().as_bytes());
+    // During an upgrade, other nodes may support a flag that this broker does not list.
+    if is_unsupported
+        && listed.is_none()
+        && before.nodes.iter().all(|node| check.unsupported_by.contains(&node.name))
+    {
+        let valid: Vec<String> = flags.iter().map(|flag| print::lossy(&flag.name)).collect();
+        let cause =
+            format!("no live node knows the flag \"{}\". Valid names: {}.", args.flag, valid.join(", "));
+        return Err(failure::error(Reason::InvalidFlag, cause));
+    }
+    let is_enabled = listed.is_some_and(|flag| flag.enabled);
     let view = FlagEnabled::new(&args.flag, args.dry_run, &check, Some(&before));
-    if args.json {
+    if args.json && args.dry_run {
         print::json(&view)?;
-    } else if let Some(floor) = &view.rollback_floor
+    } else if !args.json
+        && !is_enabled
+        && let Some(floor) = &view.rollback_floor
         && (check.refusal.is_none() || view.format.is_some())
     {
         let format = view.format.map_or("unchanged".to_owned(), |format| format!("rises to {format}"));
         print::line(&format_args!("on-disk format: {format}\n{floor}"))?;
     }
-    if check.refusal.as_deref() == Some(Reason::FlagUnsupported.as_str().as_bytes()) {
+    if is_unsupported {
         let nodes = names(&check.unsupported_by).join(", ");
         let cause = format!("these nodes are not alive or do not support that flag: {nodes}.");
         return Err(failure::error(Reason::FlagUnsupported, cause));
@@ -98,28 +114,31 @@ async fn enable(args: Enable) -> anyhow::Result<ExitCode> {
     if let Some(token) = check.refusal {
         return Err(failure::refusal(&token));
     }
+    let outcome = match (is_enabled, args.dry_run) {
+        (true, _) => format!("flag {} is already enabled", args.flag),
+        (false, true) => format!("would permanently enable flag {}", args.flag),
+        (false, false) => format!("permanently enabled flag {}", args.flag),
+    };
     if args.dry_run {
         if !args.json {
-            print::line(&format_args!("would permanently enable flag {}", args.flag))?;
+            print::line(&outcome)?;
         }
         return Ok(ExitCode::SUCCESS);
     }
-    if !args.yes {
+    if !args.yes && !is_enabled {
         print::note(&"A flag cannot be disabled, and enabling it can end rollback to an older release.");
         consent::ask("enabling a flag")?;
     }
-    enable_flag(&client, &args).await?;
-    if !args.json {
-        print::line(&format_args!("permanently enabled flag {}", args.flag))?;
+    client.enable_flag(&args.flag, false).await?;
+    if args.json {
+        print::json(&view)?;
+    } else {
+        print::line(&outcome)?;
         if before.machine_version < before.target_version {
             print::line(&"next: the upgrade is not finalized yet; see `malachi upgrade status`")?;
         }
     }
     Ok(ExitCode::SUCCESS)
-}
-
-async fn enable_flag(client: &Client, args: &Enable) -> Result<(), client::Error> {
-    client.enable_flag(&args.flag, false).await.map(drop)
 }
 
 fn names(names: &[bytes::Bytes]) -> Vec<String> {

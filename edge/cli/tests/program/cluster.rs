@@ -166,7 +166,8 @@ fn single_node_has_no_moves_and_refuses_unknown_flags() {
     assert!(flags.starts_with("format-2\t"), "{flags}");
     for args in [&["flag", "enable", "later"][..], &["flag", "enable", "later", "--dry-run"]] {
         let (out, error) = run_err(&fixture, args);
-        assert!(out.is_empty() && error.contains("do not support that flag: n1."), "{error}");
+        let start = "Error: invalid_flag: no live node knows the flag \"later\". Valid names: format-2, ";
+        assert!(out.is_empty() && error.starts_with(start) && !error.contains("remove"), "{error}");
     }
     let (_, error) = run_err(&fixture, &["flag", "enable", "no such name"]);
     assert!(error.starts_with("Error: invalid_flag: "), "{error}");

@@ -2,7 +2,7 @@
 
 use crate::shell::fake::FakeBroker;
 use crate::shell::fake::cluster::healthy_follower;
-use crate::shell::{run_err, run_ok};
+use crate::shell::{run, run_err, run_ok};
 use types::{NodeId, VnodeId};
 use wire::response::{Flag, RaftGroupStatus, RaftMemberInfo, RaftMemberState, VnodeInfo, VnodeMove};
 
@@ -145,18 +145,22 @@ fn feature_flag_requires_support_from_every_node() {
         let line = "Error: flag_unsupported: these nodes are not alive or do not support that flag: n2.\n";
         assert!(error.starts_with(line), "{error}");
     }
-    assert!(run_err(&fake, &["flag", "enable", "none"]).contains("do not support that flag: n1, n2."));
+    assert!(run_err(&fake, &["flag", "enable", "none"]).contains("Valid names: late, new."));
     assert!(
         run_ok(&fake, &["flag", "enable", "new", "--dry-run"])
             .ends_with("\nwould permanently enable flag new\n")
     );
     assert!(run_err(&fake, &["flag", "enable", "new"]).contains("requires --yes"));
-    assert!(!fake.with(|state| state.cluster.flags[1].enabled), "neither changes anything");
-    // Enabling is idempotent.
-    for _ in 0..2 {
-        let output = run_ok(&fake, &["flag", "enable", "new", "--yes"]);
-        assert!(output.ends_with("\npermanently enabled flag new\n"));
+    for name in ["new", "late", "none"] {
+        let output = run(&fake, &["flag", "enable", name, "--json"], None);
+        assert!(!output.status.success() && output.stdout.is_empty(), "{output:?}");
     }
+    assert!(!fake.with(|state| state.cluster.flags[1].enabled), "nothing changed");
+    assert!(run_ok(&fake, &["flag", "enable", "new", "--yes"]).ends_with("\npermanently enabled flag new\n"));
+    // Enabling it again changes nothing, so it needs no confirmation.
+    assert_eq!(run_ok(&fake, &["flag", "enable", "new"]), "flag new is already enabled\n");
+    let output = run_ok(&fake, &["flag", "enable", "new", "--json"]);
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&output).unwrap()["dry_run"], false);
     let json: serde_json::Value = serde_json::from_str(&run_ok(&fake, &["flag", "list", "--json"])).unwrap();
     let new = serde_json::json!({ "name": "new", "supported": true, "enabled": true, "unsupported_by": [] });
     assert_eq!((json["flags"].as_array().unwrap().len(), &json["flags"][1]), (2, &new));

@@ -143,6 +143,8 @@ impl Client {
 
     /// Fetches one page of records in one request, without retries. A long poll delays the requests that are
     /// queued after it. To read a topic, use [`stream_consumer`](Self::stream_consumer).
+    ///
+    /// An empty page is the end only if its cursor has not moved.
     pub async fn fetch(&self, fetch: Fetch) -> Result<Page, Error> {
         Ok(self.fetch_with_notices(fetch).await?.page)
     }

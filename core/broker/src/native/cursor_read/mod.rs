@@ -6,6 +6,7 @@
 //! - A position enters a range's children only at the range's final end.
 //! - A range that is being downloaded delays no other, and never looks like the end.
 //! - If the location fails a range, the records of other ranges do not hide that.
+//! - An empty page is cut short for time only if its cursor has moved, and its client does not take it for the end.
 
 mod page;
 
@@ -35,6 +36,10 @@ use crate::skips::SkipTracker;
 const OVERHEAD_BYTES: usize = 128;
 /// How long a read without records waits for the location.
 const DOWNLOAD_WAIT: Duration = Duration::from_secs(9);
+/// How long a page grows after its first record. Many slow reads would outlast the client's timeout on every retry.
+const FILL_TIME: Duration = Duration::from_secs(1);
+/// How long an empty page passes batches without a record for it, for the same reason.
+const PASS_TIME: Duration = Duration::from_secs(4);
 
 /// A read in progress: the consumer's positions and the records collected so far.
 #[derive(Debug)]
@@ -56,9 +61,13 @@ pub(crate) struct CursorRead {
     /// Size of the keyspace still to visit in this pass, including the current position's span.
     remaining: u64,
     page: Page,
+    first_record_at: Option<Instant>,
     count_max: u32,
     /// The bytes that the key filter may scan before the read returns its progress even without records.
     pub(super) filtered_bytes_max: u64,
+    /// When the empty page began or last passed batches. `None` if the client would take it for the end.
+    pub(super) passed_at: Option<Instant>,
+    pass_time: Duration,
     /// Whether skipped offsets are reported at once, even without records.
     pub(super) reports_gaps: bool,
     /// Whether the client cannot be told of lost records, and so must not pass them.
@@ -73,6 +82,8 @@ pub(crate) struct CursorRead {
     downloads: BTreeMap<KeySpan, Instant>,
     /// One of those whose download has failed.
     stalled: Option<KeySpan>,
+    /// Whether the client has just been told of a failed download, so that records now come first.
+    pub(super) knows_stall: bool,
     /// Whether the current position has just moved. The records before a failure are delivered first.
     has_advanced: bool,
 }
@@ -103,8 +114,11 @@ impl CursorRead {
             keys: None,
             remaining: 0,
             page: Page::default(),
+            first_record_at: None,
             count_max,
             filtered_bytes_max: u64::MAX,
+            passed_at: None,
+            pass_time: Duration::ZERO,
             reports_gaps: false,
             stops_at_loss: false,
             scan: Scan::default(),
@@ -113,6 +127,7 @@ impl CursorRead {
             unavailable: BTreeSet::new(),
             downloads: BTreeMap::new(),
             stalled: None,
+            knows_stall: false,
             has_advanced: false,
         };
         read.rescan_all();
@@ -127,8 +142,8 @@ impl CursorRead {
         }
     }
 
-    /// Collects records until the response is full or the data ends. After `Pending`, the owner calls this again
-    /// when its tag comes back.
+    /// Collects records until the response is full or due, or the data ends. After `Pending`, the owner calls this
+    /// again when its tag comes back.
     pub(crate) fn collect(&mut self, deps: &mut Deps<'_>, skips: &mut SkipTracker) -> Poll<()> {
         if self.scan.until == Some(Offset::ZERO) {
             self.leave_removed_ranges(deps.ctx, skips);
@@ -146,7 +161,13 @@ impl CursorRead {
             let since = self.downloads.remove(&position.span).unwrap_or(deps.ctx.rt.now);
             self.stalled.take_if(|span| found.is_ok() && *span == position.span);
             match found {
-                Ok(Found::Batches(batches)) => self.take_batches(deps, range, batches),
+                Ok(Found::Batches(batches)) => {
+                    let index = self.index;
+                    self.take_batches(deps, range, batches);
+                    if self.is_empty() && self.positions[index].next > position.next {
+                        self.add_pass_time(deps.ctx.rt.now);
+                    }
+                }
                 Ok(Found::Gap(gap)) => self.skip(deps.ctx, skips, gap),
                 Ok(Found::End) => self.next_position(),
                 Ok(Found::Replaced) if self.lookup.is_some() => self.next_position(),
@@ -165,6 +186,7 @@ impl CursorRead {
                     if self.caller.skips_downloads =>
                 {
                     if !self.has_advanced
+                        && !self.knows_stall
                         && (deps.ctx.replicas.remote.take_failure(range, position.next)
                             || error == ReadError::ObjectStoreUnavailable)
                     {
@@ -184,11 +206,22 @@ impl CursorRead {
                 }
                 Err(error) => self.fail_range(reason_of(error)),
             }
+            let now = deps.ctx.rt.now;
+            if !self.is_empty() && now.since(*self.first_record_at.get_or_insert(now)) >= FILL_TIME {
+                break;
+            }
         }
         if !self.is_empty() && self.stalled.is_some_and(|span| self.downloads.contains_key(&span)) {
             self.abort(Reason::ObjectStoreUnavailable);
         }
         Poll::Ready(())
+    }
+
+    /// Each step is capped, so that one failover or one wait for new records does not end the read.
+    fn add_pass_time(&mut self, now: Instant) {
+        if let Some(previous) = &mut self.passed_at {
+            self.pass_time += now.since(std::mem::replace(previous, now)).min(FILL_TIME);
+        }
     }
 
     /// Until when the read waits for the location, whatever wait the client has asked for.
@@ -304,10 +337,11 @@ impl CursorRead {
         }
     }
 
-    /// Whether the key filter has scanned so much that the fetch should return its progress even without
-    /// records.
+    /// Whether the fetch has passed so many bytes, or for so long, that it returns its progress even without records.
     pub(crate) fn hit_filter_limit(&self) -> bool {
-        self.page.filtered_bytes > self.filtered_bytes_max
+        // After a failure, an empty page becomes an error, which would discard the progress.
+        let is_due = self.pass_time >= PASS_TIME && self.failed.is_none() && self.unavailable.is_empty();
+        is_due || self.page.filtered_bytes > self.filtered_bytes_max
     }
 
     pub(crate) fn positions(&self) -> &[SpanPosition] {

@@ -123,7 +123,7 @@ impl CursorRead {
         Some((SpanPosition { range, span, next: batch.first }, batch.append_time))
     }
 
-    /// The position that gave the last records, if the page was full before the pass was complete.
+    /// The position that gave the last records, if the page was full or due before the pass was complete.
     pub(crate) fn filled_by(&self) -> Option<SpanPosition> {
         let last = self.page.slices.last().filter(|_| self.has_advanced || self.remaining > 0)?;
         self.positions[positions::overlapping(&self.positions, last.span)].last().copied()

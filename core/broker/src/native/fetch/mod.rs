@@ -146,7 +146,9 @@ impl Fetches {
     /// Must directly follow the `read` that returned `next`.
     pub(crate) fn proceed(&mut self, deps: &mut Deps<'_>, mut fetch: Box<ActiveFetch>, next: Next) {
         let Next::Wait(deadline) = next else {
-            self.authorized.entry(fetch.id.connection).and_modify(|it| it.filled_by = fetch.read.filled_by());
+            self.authorized
+                .entry(fetch.id.connection)
+                .and_modify(|it| (it.filled_by, it.knows_stall) = (fetch.read.filled_by(), false));
             return self.reply(deps, *fetch);
         };
         fetch.read.wait(deps, Some(deadline));
@@ -188,6 +190,8 @@ impl Fetches {
     /// Ends a fetch that has no records and will not wait for new ones. It reports no end that is not confirmed.
     fn finish_empty(&mut self, deps: &mut Deps<'_>, fetch: Box<ActiveFetch>) {
         let read = &fetch.read;
+        let is_stalled = read.failed() == Some(Reason::ObjectStoreUnavailable);
+        self.authorized.entry(fetch.id.connection).and_modify(|it| it.knows_stall = is_stalled);
         if read.caller.final_deadline().is_some() || read.failed().is_some() || read.hit_filter_limit() {
             return self.reply(deps, *fetch);
         }

@@ -25,6 +25,8 @@ pub(super) struct AuthorizedFetch {
     is_revoked: bool,
     /// The position that filled the connection's last page.
     pub(super) filled_by: Option<SpanPosition>,
+    /// Whether the location failed the connection's previous fetch.
+    pub(super) knows_stall: bool,
 }
 
 impl Fetches {
@@ -38,9 +40,10 @@ impl Fetches {
     ) -> Instant {
         let topic = request.topic.as_deref().filter(|topic| topic.len() <= limits::TOPIC_NAME_BYTES_MAX);
         let (topic, group) = (topic.unwrap_or_default().into(), request.group.as_deref().map(Box::from));
-        let filled_by = self.authorized.get(&id.connection).and_then(|previous| previous.filled_by);
+        let previous = self.authorized.get(&id.connection);
+        let (filled_by, knows_stall) = previous.map_or((None, false), |it| (it.filled_by, it.knows_stall));
         let session = session.clone();
-        let fetch = AuthorizedFetch { id, session, topic, group, is_revoked: false, filled_by };
+        let fetch = AuthorizedFetch { id, session, topic, group, is_revoked: false, filled_by, knows_stall };
         if self.authorized.insert(id.connection, fetch).is_none() {
             ctx.emit(InternalEvent::FirstFetch(id.connection));
         }

@@ -151,8 +151,11 @@ impl Fetches {
         let mut read =
             CursorRead::new((name, topic), group, positions, reader.next_rotation(), count, caller);
         read.continue_after(authorized.filled_by);
+        read.knows_stall = authorized.knows_stall;
         // A member that does not commit the gap would get it again at once.
         read.reports_gaps = takes_notices(request) && request.member.is_none();
+        // Only these readers continue after an empty page whose cursor has moved.
+        read.passed_at = read.reports_gaps.then_some(ctx.rt.now);
         read.stops_at_loss = request.stops_at_loss;
         read.filtered_bytes_max = limits::FETCH_FILTERED_BYTES_MAX;
         (read.scan, read.reset_epoch) = (request.scan.unwrap_or_default(), reset_epoch);

@@ -77,6 +77,67 @@ fn fetch_needs_no_round_trip_per_range() {
     assert!(first <= 12 && advanced <= 12, "{first} and {advanced} round trips");
 }
 
+/// Each round trip to a replica takes half a second.
+fn fetch_slowly(cluster: &mut Cluster, node: usize, request: Fetch) -> Page {
+    let request = cluster.nodes[node].send(Request::Fetch(request));
+    loop {
+        cluster.hold(move |from, _, it| from == node && matches!(it, Message::Replica(_)));
+        cluster.advance(SECOND / 2);
+        if let Some(reply) = cluster.nodes[node].reply(request) {
+            let Reply::Fetched(fetched) = reply else { panic!("{reply:?}") };
+            return Page::decode(fetched);
+        }
+        cluster.release();
+    }
+}
+
+#[test]
+fn slow_reads_give_short_pages_that_take_turns_and_skip_nothing() {
+    let (mut cluster, primary, [node, _]) = stored_on_one_node(RANGES);
+    let mut cursor = None;
+    let mut next_page = |cluster: &mut Cluster| {
+        let page = fetch_slowly(cluster, node, Fetch { cursor: cursor.take(), max: 1000, ..fetch("t") });
+        cursor = Some(page.cursor);
+        page.values
+    };
+    produce_to_all_ranges(&mut cluster, primary);
+    let mut values = next_page(&mut cluster);
+    assert!((1..RECORDS).contains(&values.len()), "{} records", values.len());
+    produce_to_all_ranges(&mut cluster, primary);
+    let mut page = next_page(&mut cluster);
+    assert!(!values.contains(&page[0]), "an unread range comes next");
+    while !page.is_empty() {
+        values.extend(page);
+        page = next_page(&mut cluster);
+    }
+    let mut expected = Vec::from_iter((0..2 * RECORDS).map(|it| format!("k{}", it / 2)));
+    values.sort();
+    expected.sort();
+    assert_eq!(values, expected);
+}
+
+#[test]
+fn slow_aborted_segments_give_empty_pages_only_to_readers_that_continue() {
+    let (mut cluster, primary, [node, other]) = stored_on_one_node(1);
+    cluster.nodes[primary].node.ctx.rt.config.segment_bytes = 1;
+    let client = super::transactions::Client::new(&mut cluster, "billing");
+    (0..40).for_each(|sequence| client.write(&mut cluster, "t", sequence, "aborted"));
+    client.end(&mut cluster, false).unwrap();
+    cluster.advance(SECOND);
+    assert_eq!(cluster.call(primary, produce("t", &["last"])), produced(1));
+    let mut read =
+        |node, format, cursor| fetch_slowly(&mut cluster, node, Fetch { format, cursor, ..fetch("t") });
+    let mut page = read(node, crate::FetchFormat::Compressed, None);
+    assert!(page.values.is_empty(), "the progress comes first");
+    while page.values.is_empty() {
+        let cursor = page.cursor;
+        page = read(node, crate::FetchFormat::Compressed, Some(cursor.clone()));
+        assert_ne!(page.cursor, cursor, "this is not the end");
+    }
+    assert_eq!(page.values, ["last"]);
+    assert_eq!(read(other, crate::FetchFormat::Records, None).values, ["last"]);
+}
+
 #[test]
 fn seek_needs_no_round_trip_per_range() {
     let (mut cluster, primary, [node, _]) = stored_on_one_node(RANGES);

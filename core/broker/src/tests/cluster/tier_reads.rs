@@ -248,6 +248,10 @@ fn busy_range_does_not_hide_a_stalled_one() {
             "{pause_ms}: {replies:?}"
         );
         assert!(pause_ms != 500 || matches!(replies[23], Reply::Fetched(_)), "the other range goes on");
+        let is_stall = |reply: &&Reply| **reply == failed(ObjectStoreUnavailable);
+        let stalls = |replies: &[Reply]| replies.iter().filter(is_stall).count();
+        assert!(replies.windows(2).all(|pair| stalls(pair) < 2), "a retry gets the other range's records");
+        assert!(pause_ms != 15_000 || stalls(&replies) > 1, "the error is repeated");
         location::refuse(|_| false);
     }
 }

@@ -20,13 +20,15 @@ pub(crate) fn run(config: DrillConfig) {
     let mut random = Random::new(config.seed);
     let mut rig = Rig::start(&[], Volumes::Plain);
     let load = rig.load();
-    let has_new_limit = |rig: &Rig, index| rig.cli(index, "policy get drill-0").unwrap().contains("86400000");
+    // Five days, which is no default of another limit in the output.
+    let has_new_limit =
+        |rig: &Rig, index| rig.cli(index, "policy get drill-0").unwrap().contains("432000000");
     for index in 0..3 {
         assert!(
             !(0..3).any(|node| has_new_limit(&rig, node)),
             "{index} of 3 nodes changed the cluster's value"
         );
-        rig.nodes[index].fixture.env.push(("MALACHI_RETENTION_MAX_AGE_MS".to_owned(), "1d".to_owned()));
+        rig.nodes[index].fixture.env.push(("MALACHI_RETENTION_MAX_AGE_MS".to_owned(), "5d".to_owned()));
         rig.restart(&load, index, "with a new setting");
     }
     wait_for("every node to use the new value", || (0..3).all(|node| has_new_limit(&rig, node)));

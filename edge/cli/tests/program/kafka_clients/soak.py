@@ -82,8 +82,8 @@ def retry(operation, *arguments):
             call("note", f"retrying {operation.__name__}: {error}")
 
 
-def transactional_producer(name):
-    producer = Producer(BROKER | {"transactional.id": name, "transaction.timeout.ms": 15_000})
+def transactional_producer(name, settings):
+    producer = Producer(BROKER | settings | {"transactional.id": name, "transaction.timeout.ms": 15_000})
     retry(producer.init_transactions)
     return producer
 
@@ -142,7 +142,7 @@ def write_orders(name, session):
 
 def transact(name, session):
     """Ends with an open transaction. The next session fences it, or has a new id and lets it time out."""
-    producer = transactional_producer(f"payer-{session // 2}")
+    producer = transactional_producer(f"payer-{session // 2}", {})
     for number in rounds(name, 20, 1):
         producer.begin_transaction()
         sent = {topic: send(producer, topic, "kafka", 15) for topic in ["payments", "accounts"]}
@@ -159,7 +159,9 @@ def transact(name, session):
 
 def copy_orders(name, _session):
     """Copies exactly once. Each session ends with an abort, so the next must resume at the last commit."""
-    producer = transactional_producer("copier")
+    # When all brokers are down, librdkafka 2.16 drops them and bootstraps again, but keeps one as the group's
+    # coordinator. `send_offsets_to_transaction` then hangs, with Kafka too (its issues 5511 and 5456).
+    producer = transactional_producer("copier", {"metadata.recovery.strategy": "none"})
     with consumer("copier", CLASSIC | {"enable.auto.commit": False}) as client:
         revoked = []
         client.subscribe(["orders"], on_revoke=lambda *_: revoked.append(True))
