@@ -20,7 +20,8 @@ use archive::exports::Topic;
 use archive::manifest::{self, Manifest};
 use archive::restore::{self, Mode};
 use archive::{Memory, Reply, Request, Store, StoreError, list, upload};
-use metadata::vnode::{Export, Segment, UploadName, Vnode};
+use metadata::cluster::Cluster;
+use metadata::vnode::{self, Export, Segment, UploadName, Vnode};
 use storage::format::batch::Batch;
 use types::{NodeId, Offset, RangeId, SegmentId, TopicId, VnodeId};
 
@@ -42,6 +43,8 @@ pub(crate) struct Checker {
     /// The newest intact manifest, and those that it keeps.
     pub(crate) kept: BTreeMap<u64, Paths>,
     swept_by_rival: BTreeSet<UploadName>,
+    /// The newest state of the cluster Raft group.
+    pub(crate) cluster: Option<Cluster>,
 }
 
 /// What a manifest restores of one topic.
@@ -174,6 +177,12 @@ impl Checker {
         self.keep(store, new.round).map_err(about(format!("manifest {}", new.round)))
     }
 
+    /// Whether the topic's policy was deleted by force, which turns its tiering off. No name is defined twice.
+    pub(crate) fn lacks_policy(&self, topic: &vnode::Topic) -> bool {
+        let bound = self.cluster.as_ref().zip(topic.policy.as_ref());
+        bound.is_some_and(|(cluster, name)| cluster.policy(name.as_str()).is_none())
+    }
+
     fn keep(&mut self, store: &Memory, round: u64) -> Result<BTreeMap<TopicId, Restored>, Violation> {
         let (store, mut all) = (Recorder(store, RefCell::default()), BTreeMap::new());
         let manifest = run("TIER-RESTORE", manifest::read(&store, round))?;
@@ -213,7 +222,8 @@ impl Checker {
         let export =
             Export::decode(topic.export.encode_restored(id, None, &restore::segments(&plan.rows, id)));
         let state = export.map_err(|error| Violation::new("TIER-RESTORE", error.to_string()))?.into_vnode();
-        let is_complete = !topic.is_behind && !listed.ext.settings.is_recalled();
+        let is_complete =
+            !topic.is_behind && !listed.ext.settings.is_recalled() && !self.lacks_policy(listed);
         // Only a topic that is behind may need its positions moved.
         self.check_prefix(
             id,

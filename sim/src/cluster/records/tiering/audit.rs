@@ -86,7 +86,8 @@ impl World {
 
     /// Takes the newest state of the cluster Raft group, which is on node `id`.
     pub(in crate::cluster) fn audit_ownership(&mut self, id: NodeId) -> Checked {
-        let tier = self.process(id).node.cluster_metadata().tier().clone();
+        let cluster = self.process(id).node.cluster_metadata().clone();
+        let tier = self.tiering.checker.cluster.insert(cluster).tier().clone();
         let before = std::mem::replace(&mut self.tiering.tier, tier);
         let (tier, rival) = (&self.tiering.tier, self.tiering.rival.as_ref().map_or(0, |it| it.round));
         if tier.epoch != before.epoch {
@@ -195,12 +196,10 @@ impl World {
             return Some("the cluster does not own the location".to_owned());
         }
         self.latest_vnode_states().into_iter().find_map(|state| {
-            let is_due = |(id, row): &(SegmentId, &Segment)| match state
-                .topic(id.range.topic)
-                .is_some_and(|it| it.ext.settings.is_recalled())
-            {
-                true => row.remote.is_some(),
-                false => row.end() > Some(row.start) && !row.is_evicted(),
+            let is_due = |(id, row): &(SegmentId, &Segment)| match state.topic(id.range.topic) {
+                Some(it) if it.ext.settings.is_recalled() => row.remote.is_some(),
+                Some(it) if self.tiering.checker.lacks_policy(it) => false,
+                _ => row.end() > Some(row.start) && !row.is_evicted(),
             };
             owned_rows(state).find(is_due).map(|(id, row)| format!("{id} is still {row:?}"))
         })
