@@ -45,6 +45,8 @@ pub(crate) struct Checker {
     swept_by_rival: BTreeSet<UploadName>,
     /// The newest state of the cluster Raft group.
     pub(crate) cluster: Option<Cluster>,
+    /// The transactions workload commits each transaction's number, which may be beyond any end.
+    pub(crate) has_arbitrary_commits: bool,
 }
 
 /// What a manifest restores of one topic.
@@ -244,9 +246,11 @@ impl Checker {
         }
         for position in groups.groups_of(topic).flat_map(|group| groups.positions(topic, group)) {
             let end = state.range(RangeId { topic, seq: position.range }).map(|it| it.sealed_end);
-            ensure(end.is_none_or(|end| position.next <= end), "TIER-RESTORE", || {
-                format!("{position:?} is beyond {end:?}")
-            })?;
+            ensure(
+                self.has_arbitrary_commits || end.is_none_or(|end| position.next <= end),
+                "TIER-RESTORE",
+                || format!("{position:?} is beyond {end:?}"),
+            )?;
         }
         Ok(())
     }

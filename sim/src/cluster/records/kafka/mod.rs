@@ -109,6 +109,10 @@ impl Kafka {
         !self.groups.is_empty() || self.transactions.is_enabled()
     }
 
+    pub(super) fn has_transactions(&self) -> bool {
+        self.transactions.is_enabled()
+    }
+
     pub(in crate::cluster) fn is_fixed(&self, topic: &str) -> bool {
         self.is_enabled() && topic == topic_name(FIXED_TOPIC)
     }

@@ -118,6 +118,7 @@ impl World {
         let Some(Ok(new)) = round.map(|it| Memory::run(manifest::read(&tiering.store, it))) else {
             return Ok(());
         };
+        tiering.checker.has_arbitrary_commits = self.records.kafka.has_transactions();
         let restored = tiering.checker.on_manifest(&tiering.store, &new)?;
         self.summary.manifests += 1;
         if new.origin == Origin::Round { self.audit_backup(&new, &restored) } else { Ok(()) }
