@@ -13,8 +13,8 @@ pub(crate) struct Stage {
     pub(crate) name: &'static str,
     /// The arguments of `cargo xtask`.
     pub(crate) task: &'static str,
-    /// Whether the stage yields the processors to the others. Tests with deadlines can then overlap it.
-    pub(crate) background: bool,
+    /// How far the stage yields the processors to the others, from 0 to 19.
+    niceness: u8,
 }
 
 pub(crate) struct Outcome {
@@ -26,11 +26,12 @@ pub(crate) struct Outcome {
 
 impl Stage {
     pub(crate) const fn new(name: &'static str, task: &'static str) -> Self {
-        Self { name, task, background: false }
+        Self { name, task, niceness: 0 }
     }
 
-    pub(crate) const fn in_background(self) -> Self {
-        Self { background: true, ..self }
+    /// Lowers the stage's priority, so that tests with deadlines can overlap it.
+    pub(crate) const fn in_background(self, niceness: u8) -> Self {
+        Self { niceness, ..self }
     }
 
     /// Runs the stage with its output in `NAME.log` in `dir`. Prints its time, and its output if it fails.
@@ -53,7 +54,7 @@ impl Stage {
         let file = File::create(log)?;
         // Not `current_exe`, which names a deleted file once a stage has rebuilt this program.
         let program = std::env::args().next().ok_or("this program has no name")?;
-        let mut child = command("nice", if self.background { "-n 19" } else { "-n 0" });
+        let mut child = command("nice", &format!("-n {}", self.niceness));
         child.arg(program).args(self.task.split_whitespace()).stdin(Stdio::null());
         Ok(child.stdout(file.try_clone()?).stderr(file).status()?.success())
     }

@@ -13,15 +13,17 @@ use crate::{check, console, python, target_dir};
 const FORMAT: Stage = Stage::new("format", "test format");
 const BUILD: Stage = Stage::new("build", "test build");
 /// Has its own build directory, so it needs no other stage, and uses whatever processor time they leave.
-const SIMULATION: Stage = Stage::new("simulator", "test simulator").in_background();
+/// Its largest crates compile on one processor each, in turn. It therefore goes before the other background stages,
+/// which can fill the remaining processors meanwhile.
+const SIMULATION: Stage = Stage::new("simulator", "test simulator").in_background(11);
 /// The sequences of stages that start together after `BUILD`.
 const AFTER_BUILD: [&[Stage]; 3] = [
     &[Stage::new("processes", "test processes"), Stage::new("edge", "test edge")],
     &[Stage::new("python", "test python"), Stage::new("console", "test console")],
     &[
-        Stage::new("core", "test core").in_background(),
-        Stage::new("doctests", "test doctests").in_background(),
-        Stage::new("clippy", "test clippy").in_background(),
+        Stage::new("core", "test core").in_background(19),
+        Stage::new("doctests", "test doctests").in_background(19),
+        Stage::new("clippy", "test clippy").in_background(19),
     ],
 ];
 /// A process test uses about a fifth of a processor.
