@@ -532,6 +532,7 @@ impl Node {
             Completion::Commit(id, result) => self.groups.on_commit(deps!(self, groups), id, result),
             Completion::Barrier { tag, confirmed } => match tag {
                 Barrier::Quorum(_) => {}
+                Barrier::ProducerState(range) => self.writer.on_barrier(ctx, range, confirmed),
                 Barrier::Access(scope) => self.intake.access.on_barrier(ctx, scope, confirmed),
                 Barrier::KafkaCommit(scope) => self.kafka_groups.on_commit_barrier(ctx, scope, confirmed),
                 Barrier::KafkaSequence(scope) => self.kafka.produces.on_barrier(ctx, scope, confirmed),

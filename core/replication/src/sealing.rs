@@ -21,12 +21,15 @@
 //! - The last resort applies when every replica has replied, so no more data can turn up. The end is then the
 //!   highest surviving offset. If the replicas that may have lost their last records form a quorum, the
 //!   decision is marked lossy. Corruption below a known end does not affect the choice of the end.
+//! - A torn tail may have been an acknowledged write that was damaged later. A replica that dropped one counts
+//!   only once every replica has replied, or the caller has stopped waiting. It never makes a decision lossy,
+//!   because any power loss tears writes.
 //! - The end is committed only after `R` replicas hold everything below it or, as a last resort, all replicas
 //!   that can.
 //! - The fence epoch never decreases. Repeated or concurrent attempts are safe: the first committed seal
 //!   wins.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use types::{Epoch, NodeId, Offset, quorum};
 
@@ -50,6 +53,10 @@ pub struct QuorumSealer {
     states: BTreeMap<NodeId, ReplicaState>,
     /// Wait for all outstanding replies even after `R` replicas are fenced.
     waits_for_all: bool,
+    /// The replicas that dropped a torn tail.
+    torn: BTreeSet<NodeId>,
+    trusts_torn: bool,
+    passed_over: Vec<NodeId>,
     stage: Stage,
 }
 
@@ -140,6 +147,8 @@ pub struct NoQuorum {
 pub enum FenceReply {
     /// The fence is durable.
     Fenced(ReplicaStatus),
+    /// The fence is durable. The replica dropped a torn tail, which it may have acknowledged.
+    Torn(ReplicaStatus),
     /// The fence is durable. The replica is corrupt, but it acknowledged nothing beyond its end.
     CorruptWithin(ReplicaStatus),
     /// The replica has already accepted this higher epoch.
@@ -186,6 +195,9 @@ impl QuorumSealer {
             epoch_bumps: 0,
             states,
             waits_for_all: false,
+            torn: BTreeSet::new(),
+            trusts_torn: false,
+            passed_over: Vec::new(),
             stage,
         }
     }
@@ -198,6 +210,18 @@ impl QuorumSealer {
     pub fn wait_for_all(mut self) -> Self {
         self.waits_for_all = true;
         self
+    }
+
+    /// Counts replicas that dropped a torn tail, even if another replica does not reply.
+    pub fn trust_torn_replicas(&mut self) {
+        self.trusts_torn = true;
+    }
+
+    /// The replicas that may hold acknowledged records beyond the end that was last considered. Empty unless
+    /// that end depends on a replica that dropped a torn tail.
+    #[must_use]
+    pub fn passed_over(&self) -> &[NodeId] {
+        &self.passed_over
     }
 
     /// Stops waiting for stragglers and proceeds as soon as `R` replicas are fenced.
@@ -242,6 +266,10 @@ impl QuorumSealer {
         let epoch = self.epoch;
         let state = match reply {
             FenceReply::Fenced(status) => replica_state(status),
+            FenceReply::Torn(status) => {
+                self.torn.insert(node);
+                replica_state(status)
+            }
             FenceReply::CorruptWithin(ReplicaStatus { end, bytes, .. }) => {
                 ReplicaState::Corrupt { end, bytes, knows_end: true }
             }
@@ -331,6 +359,18 @@ impl QuorumSealer {
         };
         if !is_last_resort && !self.has_pending_replies() {
             source = self.highest_reachable_end(candidates).unwrap_or(source);
+        }
+        self.passed_over.clear();
+        let confirmed =
+            candidates.iter().filter(|it| it.end <= source.end && !self.torn.contains(&it.node)).count();
+        if confirmed < self.needed() {
+            let replied = self.candidates(|_| true);
+            self.passed_over.clone_from(&self.replicas);
+            self.passed_over
+                .retain(|node| !replied.iter().any(|it| it.node == *node && it.end <= source.end));
+            if replied.len() < self.replicas.len() && !self.trusts_torn {
+                return if self.has_pending_replies() { Vec::new() } else { self.give_up(confirmed) };
+            }
         }
         let (end, bytes) = (source.end, source.bytes);
         let is_complete = |candidate: &&Candidate| candidate.end >= end;

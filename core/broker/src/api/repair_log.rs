@@ -23,6 +23,11 @@ pub enum RepairLogEvent {
         /// Similar events suppressed since the last one logged.
         suppressed: u64,
     },
+    /// A seal relies on a replica that dropped a torn tail. If that tail had been acknowledged, the records
+    /// from `end` on are lost, although `nodes` may have them.
+    UnconfirmedEnd { segment: SegmentId, end: Offset, nodes: Vec<NodeId> },
+    /// The local replica discards its records beyond the sealed end.
+    Truncating { segment: SegmentId, end: Offset, records: u64 },
     /// A replica of a sealed segment was repaired or created.
     Repaired { segment: SegmentId, node: NodeId },
     /// A replica could not be repaired. The repair will be retried.

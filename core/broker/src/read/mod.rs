@@ -12,6 +12,7 @@
 //! no I/O returns its result at once, because in a topic with many ranges nearly all of them are such.
 
 mod caller;
+mod empty_intervals;
 mod end_check;
 mod gap;
 pub(crate) mod high_watermark;
@@ -29,6 +30,7 @@ use peer::Message;
 use peer::message::primary::WatermarkRequest;
 use types::{Instant, NodeId, Offset, RangeId, TopicId};
 
+use self::empty_intervals::EmptyIntervals;
 use self::high_watermark::locate::Location;
 use self::high_watermark::publisher::Publisher;
 use self::long_poll::LongPolls;
@@ -44,6 +46,7 @@ use crate::runtime::{Completion, InternalEvent, ReplicaResponse};
 use crate::write::Writer;
 
 pub(crate) use caller::Caller;
+pub(crate) use empty_intervals::EmptyInterval;
 pub(crate) use gap::Gap;
 pub(crate) use high_watermark::stable::Stable;
 pub(crate) use long_poll::Keys;
@@ -61,6 +64,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(1);
 #[derive(Debug)]
 pub(crate) struct Reader {
     ranges: RangeReader,
+    pub(crate) empty_intervals: EmptyIntervals,
     publisher: Publisher,
     searches: Searches,
     long_polls: LongPolls<ReadTag>,
@@ -84,6 +88,7 @@ impl Reader {
     pub(crate) fn new(config: &Config) -> Self {
         Self {
             ranges: RangeReader::new(&config.budget),
+            empty_intervals: EmptyIntervals::default(),
             publisher: Publisher::default(),
             searches: Searches::default(),
             long_polls: LongPolls::new(config.long_polls_max),

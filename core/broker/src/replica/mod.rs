@@ -23,6 +23,7 @@ use types::{Epoch, NodeId, SegmentId, limits};
 
 use crate::api::action::{Action, LogEvent, StopReason};
 use crate::api::event::Volume;
+use crate::api::repair_log::RepairLogEvent;
 use crate::metadata::Catalog;
 use crate::probe::probe;
 use crate::runtime::tags::Io;
@@ -37,6 +38,9 @@ pub(crate) use translate::storage_error;
 pub(crate) const LOCATION: NodeId = wire::response::ReplicaInfo::LOCATION;
 /// The epoch of a newly registered segment.
 pub(crate) const EPOCH_FIRST: Epoch = Epoch(1);
+/// Replaces the epoch in the reply to a fence if the replica still lacks a tail that it dropped as torn. The
+/// sender knows the real epoch. Release 0.2.0 ignores this value, whereas it could not decode a new field.
+pub(crate) const EPOCH_TORN: Epoch = Epoch(0);
 /// Timeout for a request that needs at most one write.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for creating the replica of a new segment on a disk that is busy with other writes.
@@ -54,7 +58,9 @@ pub(crate) struct Replicas {
     store: Box<dyn SegmentStore>,
     /// Empty between calls. Kept for its capacity.
     store_actions: Vec<store::Action>,
-    waiters: BTreeMap<store::RequestId, Io>,
+    waiters: BTreeMap<store::RequestId, (Io, SegmentId)>,
+    /// The log position at which each dropped torn tail ended. Only replicas found at startup have one.
+    torn_ends: BTreeMap<SegmentId, u64>,
     next_request: u64,
     /// Appends to send at the end of the event batch.
     appends: BTreeMap<(NodeId, SegmentId), append_batcher::AppendGroup>,
@@ -74,6 +80,7 @@ impl Replicas {
             store,
             store_actions: Vec::new(),
             waiters: BTreeMap::new(),
+            torn_ends: BTreeMap::new(),
             next_request: 0,
             appends: BTreeMap::new(),
             inbound: BTreeMap::new(),
@@ -170,9 +177,17 @@ impl Replicas {
         {
             self.submit(rt, tag, append);
         }
+        if let Request::Seal { segment, end, .. } = request
+            && let Some(store::Status::Present(extent)) = self.local(segment)
+            && matches!(extent.state, store::State::Active | store::State::Stopped(_))
+            && extent.end > end
+        {
+            let records = extent.end.since(end);
+            rt.log(LogEvent::Repair(RepairLogEvent::Truncating { segment, end, records }));
+        }
         let id = store::RequestId(self.next_request);
         self.next_request += 1;
-        self.waiters.insert(id, tag);
+        self.waiters.insert(id, (tag, request.segment()));
         self.disk_health.on_request(rt.now, id, &request);
         self.store.request(rt.now, id, request, &mut self.store_actions);
         self.drain(rt);
@@ -182,7 +197,7 @@ impl Replicas {
         for action in self.store_actions.drain(..) {
             match action {
                 store::Action::Disk(job) => rt.out.push(Action::Disk(Volume::Log, job)),
-                store::Action::Reply(id, reply) => {
+                store::Action::Reply(id, mut reply) => {
                     self.disk_health.on_reply(rt.now, id, &reply);
                     if is_write(&reply) {
                         self.written_at.insert(rt.config.node, rt.now);
@@ -191,7 +206,13 @@ impl Replicas {
                     if matches!(reply, store::Reply::Deleted) {
                         rt.emit(InternalEvent::ReplicaDeleted);
                     }
-                    let tag = self.waiters.remove(&id).expect("the store answers a request once");
+                    let (tag, segment) = self.waiters.remove(&id).expect("the store answers a request once");
+                    // A batch has the same position in every replica, so catching up restores the tail.
+                    if let store::Reply::Fenced(extent) = &mut reply
+                        && self.torn_ends.get(&segment).is_some_and(|end| extent.bytes < *end)
+                    {
+                        extent.epoch = EPOCH_TORN;
+                    }
                     respond(rt, rt.config.node, tag, ReplicaResponse::Store(reply));
                 }
                 store::Action::Started { replicas, foreign } => {
@@ -209,6 +230,11 @@ impl Replicas {
                     probe!("replica: one state log file stands in for the other", event == StateLogDegraded);
                     probe!("replica: a lost state log fences the replicas", event == StateLogLost);
                     probe!("replica: a write to the state log fails", matches!(event, StateLogFailed { .. }));
+                    if let store::LogEvent::TornTail { segment, position, bytes } = event {
+                        // The journal and the log can each have one.
+                        let end = self.torn_ends.entry(segment).or_default();
+                        *end = (position + bytes).max(*end);
+                    }
                     self.disk_health.on_log_event(&event);
                     rt.log(LogEvent::Store(event));
                 }

@@ -63,6 +63,7 @@ mod streams;
 mod tier_reads;
 mod tiering;
 mod topic_limits;
+mod torn_tail;
 mod transactions;
 mod trash;
 mod upgrade;

@@ -121,6 +121,11 @@ impl Writer {
         self.drain(ctx);
     }
 
+    pub(crate) fn on_barrier(&mut self, ctx: &mut Context, id: RangeId, confirmed: bool) {
+        self.ranges.on_barrier(ctx, id, confirmed);
+        self.drain(ctx);
+    }
+
     /// Sends the sub-batches forwarded during this batch of events.
     pub(crate) fn flush(&mut self, ctx: &mut Context) {
         self.forwarders.flush(&mut ctx.rt);

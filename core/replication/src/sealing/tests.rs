@@ -91,6 +91,27 @@ fn wait_for_all_waits_until_stopped() {
 }
 
 #[test]
+fn torn_replica_counts_only_once_all_have_replied() {
+    let torn = FenceReply::Torn(status(7, Health::Open));
+    assert_eq!(actions_after(3, &[torn, ends_at(7)]), []);
+    assert!(gave_up(&actions_after(3, &[torn, ends_at(7), FenceReply::NoReply])));
+    assert_eq!(end_of(&actions_after(3, &[torn, ends_at(7), FenceReply::Unreadable])), Some(7));
+    assert_eq!(end_of(&actions_after(5, &[torn, ends_at(7), ends_at(7), ends_at(7)])), Some(7));
+}
+
+#[test]
+fn power_loss_that_tears_every_replica_is_no_data_loss() {
+    for n in 1..=5 {
+        let (mut sealer, mut last) = (sealer(n), Vec::new());
+        for replica in 0..n {
+            last = sealer.on_reply(1, node(replica), FenceReply::Torn(status(7, Health::Open)));
+        }
+        assert!(matches!(&last[..], [SealAction::Commit(decision)] if !decision.is_lossy), "{last:?}");
+        assert!(sealer.passed_over().is_empty());
+    }
+}
+
+#[test]
 fn unresponsive_or_corrupt_replicas_do_not_count() {
     for reply in [
         FenceReply::NoReply,

@@ -265,7 +265,7 @@ impl TailSearch {
     }
 
     /// Whether the tail starts with the remains of the frame at `offset`, and not with padding or the old
-    /// bytes of a recycled file. This only decides whether dropping it is logged.
+    /// bytes of a recycled file. A false match loses nothing, but is logged and can delay a failover.
     #[must_use]
     pub fn resembles_header_of(&self, offset: Offset) -> bool {
         !self.clean && self.base_offset.is_some_and(|found| (found ^ offset.0).count_ones() <= 1)

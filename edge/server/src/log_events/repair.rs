@@ -19,6 +19,20 @@ pub(super) fn log(event: &RepairLogEvent, names: &mut Names<'_>) {
                 "cannot seal segment: too few replicas reported their end offset; will retry"
             );
         }
+        RepairLogEvent::UnconfirmedEnd { segment, end, nodes } => {
+            let node_names = join(nodes.iter().map(|node| names.node(*node)));
+            let nodes = join(nodes.iter().map(|node| Some(node.to_string())));
+            tracing::warn!(
+                topic = names.topic(segment.range), %segment, offset = %end, nodes, node_names,
+                "sealing a segment after a torn write without a replica that may have more records"
+            );
+        }
+        RepairLogEvent::Truncating { segment, end, records } => {
+            tracing::info!(
+                topic = names.topic(segment.range), %segment, offset = %end, records,
+                "discarding records beyond the sealed end"
+            );
+        }
         RepairLogEvent::Repaired { segment, node } => {
             tracing::info!(
                 topic = names.topic(segment.range), %segment, %node, node_name = names.node(*node),
@@ -71,6 +85,8 @@ pub(super) fn kind(event: &RepairLogEvent) -> &'static str {
     match event {
         RepairLogEvent::Sealed { .. } => "segment_failover",
         RepairLogEvent::Unavailable { .. } => "segment_unavailable",
+        RepairLogEvent::UnconfirmedEnd { .. } => "segment_end_unconfirmed",
+        RepairLogEvent::Truncating { .. } => "replica_truncated",
         RepairLogEvent::Repaired { .. } => "replica_repaired",
         RepairLogEvent::RepairFailed { .. } => "replica_repair_failed",
         RepairLogEvent::RepairInterrupted { .. } => "replica_repair_interrupted",

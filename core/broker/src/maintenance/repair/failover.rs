@@ -10,7 +10,7 @@ use metadata::vnode::{Command, SealSegment, Segment};
 use replication::sealing::{FenceReply, QuorumSealer, SealAction, SealDecision};
 use replication::status::{Health, ReplicaStatus};
 use storage::store::{self, Extent, FailReason, State};
-use types::{Epoch, Instant, NodeId, SegmentId, WallTime};
+use types::{Epoch, Instant, NodeId, Offset, SegmentId, WallTime};
 
 use super::backfill::{Backfill, BackfillPurpose};
 use super::log_throttle::{LogThrottle, ThrottleKey};
@@ -18,7 +18,7 @@ use crate::api::action::{LogEvent, SealCause};
 use crate::api::repair_log::RepairLogEvent;
 use crate::context::Context;
 use crate::metadata::Catalog;
-use crate::replica::EPOCH_FIRST;
+use crate::replica::{EPOCH_FIRST, EPOCH_TORN};
 use crate::runtime::ReplicaResponse;
 use crate::runtime::concurrency::ConcurrencyLimit;
 use crate::runtime::tags::maintenance::{FailoverStep, MaintenanceProposal, RepairIo, RepairTimer};
@@ -29,6 +29,9 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// How long to wait for all replicas to reply, even if enough already have.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(200);
+/// How long to wait for a replica that may have records which another dropped as a torn tail. Nearly every
+/// torn tail is unacknowledged, so a dead node must not stop the range for good.
+const TORN_TAIL_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(super) struct Failover {
@@ -65,6 +68,10 @@ struct Attempt {
     /// Number of earlier attempts.
     failures: u32,
     epoch: Epoch,
+    /// When an attempt first failed because of a torn tail.
+    torn_since: Option<Instant>,
+    /// The unconfirmed end that was last logged. A proposal can fail any number of times.
+    logged_end: Option<Offset>,
 }
 
 /// The state of a failover seal, for diagnostics.
@@ -105,7 +112,9 @@ impl Failover {
             return;
         }
         if self.free_slots() > 0 {
-            self.attempt(ctx, writer, segment, Attempt { cause, failures: 0, epoch: EPOCH_FIRST.next() });
+            let epoch = EPOCH_FIRST.next();
+            let attempt = Attempt { cause, failures: 0, epoch, torn_since: None, logged_end: None };
+            self.attempt(ctx, writer, segment, attempt);
         } else {
             self.queued.insert(segment, cause);
         }
@@ -115,6 +124,9 @@ impl Failover {
         let Some(entry) = ctx.meta.segment(segment).filter(|entry| entry.is_active()) else { return };
         let mut sealing =
             QuorumSealer::new(entry.start, entry.replicas.clone(), attempt.epoch).wait_for_all();
+        if attempt.torn_since.is_some_and(|since| ctx.rt.now.since(since) >= TORN_TAIL_TIMEOUT) {
+            sealing.trust_torn_replicas();
+        }
         let actions = sealing.start();
         self.last_number += 1;
         let (number, last_append) = (self.last_number, WallTime::default());
@@ -149,6 +161,9 @@ impl Failover {
                 }
                 SealAction::Commit(decision) => job.commit(ctx, writer, segment, decision),
                 SealAction::GiveUp(shortfall) => {
+                    if !job.sealing.passed_over().is_empty() {
+                        job.attempt.torn_since.get_or_insert(ctx.rt.now);
+                    }
                     let (counted, needed) = (shortfall.counted, shortfall.needed);
                     let event =
                         |suppressed| RepairLogEvent::Unavailable { segment, counted, needed, suppressed };
@@ -308,6 +323,12 @@ impl SealJob {
             sealed_at: ctx.rt.wall.max(self.last_append).max(writer.append_time_floor(ctx, segment.range)),
             activate_prepared: false,
         });
+        // Logged before the proposal, whose outcome this node may never learn.
+        if !self.sealing.passed_over().is_empty() && self.attempt.logged_end != Some(decision.end) {
+            self.attempt.logged_end = Some(decision.end);
+            let (end, nodes) = (decision.end, self.sealing.passed_over().to_vec());
+            ctx.rt.log(LogEvent::Repair(RepairLogEvent::UnconfirmedEnd { segment, end, nodes }));
+        }
         self.committing = Some(decision);
         // A primary may always seal its own segment. Any other node must be the vnode leader.
         if entry.replicas.first() == Some(&ctx.rt.config.node) {
@@ -332,6 +353,9 @@ fn end_check_reply(status: ReplicaStatus, reply: &ReplicaResponse) -> FenceReply
 fn to_sealing_reply(reply: ReplicaResponse) -> FenceReply {
     use store::{Error as E, Reply as R};
     match reply {
+        ReplicaResponse::Store(R::Fenced(extent)) if extent.epoch == EPOCH_TORN => {
+            FenceReply::Torn(replica_status(&extent))
+        }
         ReplicaResponse::Store(R::Fenced(extent)) => FenceReply::Fenced(replica_status(&extent)),
         ReplicaResponse::Store(R::Created) => FenceReply::Created,
         ReplicaResponse::Store(R::Failed(E::NoSuchSegment)) => FenceReply::Missing,

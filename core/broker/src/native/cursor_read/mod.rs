@@ -9,6 +9,7 @@
 //! - An empty page is cut short for time only if its cursor has moved, and its client does not take it for the end.
 
 mod page;
+mod passing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::task::{Poll, ready};
@@ -28,7 +29,7 @@ use crate::api::request::Scan;
 use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::probe::probe;
-use crate::read::{Caller, Found, Gap, Keys};
+use crate::read::{Caller, EmptyInterval, Found, Gap, Keys};
 use crate::runtime::tags::read::ReadError;
 use crate::skips::SkipTracker;
 
@@ -65,9 +66,13 @@ pub(crate) struct CursorRead {
     count_max: u32,
     /// The bytes that the key filter may scan before the read returns its progress even without records.
     pub(super) filtered_bytes_max: u64,
-    /// When the empty page began or last passed batches. `None` if the client would take it for the end.
+    /// When the empty page began or last passed batches. `None` for a stream, which has no timeout.
     pub(super) passed_at: Option<Instant>,
     pass_time: Duration,
+    /// What the empty page has passed, and not yet saved for a retry.
+    passed: Vec<EmptyInterval>,
+    /// Whether the reader has yet to return the result for the current position.
+    is_pending: bool,
     /// Whether skipped offsets are reported at once, even without records.
     pub(super) reports_gaps: bool,
     /// Whether the client cannot be told of lost records, and so must not pass them.
@@ -119,6 +124,8 @@ impl CursorRead {
             filtered_bytes_max: u64::MAX,
             passed_at: None,
             pass_time: Duration::ZERO,
+            passed: Vec::new(),
+            is_pending: false,
             reports_gaps: false,
             stops_at_loss: false,
             scan: Scan::default(),
@@ -157,6 +164,10 @@ impl CursorRead {
         }
         self.caller.skips_downloads = self.scan.until.is_none();
         while let Some((range, position)) = self.current().or_else(|| self.recheck()) {
+            if let Some(end) = self.passed_end(deps, range, position) {
+                self.move_to(end);
+                continue;
+            }
             let found = ready!(self.read_range(deps, range, position.next));
             let since = self.downloads.remove(&position.span).unwrap_or(deps.ctx.rt.now);
             self.stalled.take_if(|span| found.is_ok() && *span == position.span);
@@ -164,8 +175,9 @@ impl CursorRead {
                 Ok(Found::Batches(batches)) => {
                     let index = self.index;
                     self.take_batches(deps, range, batches);
-                    if self.is_empty() && self.positions[index].next > position.next {
-                        self.add_pass_time(deps.ctx.rt.now);
+                    let next = self.positions[index].next;
+                    if self.is_empty() && next > position.next {
+                        self.on_passed(deps, range, position, next);
                     }
                 }
                 Ok(Found::Gap(gap)) => self.skip(deps.ctx, skips, gap),
@@ -206,6 +218,7 @@ impl CursorRead {
                 }
                 Err(error) => self.fail_range(reason_of(error)),
             }
+            self.save_passed(deps);
             let now = deps.ctx.rt.now;
             if !self.is_empty() && now.since(*self.first_record_at.get_or_insert(now)) >= FILL_TIME {
                 break;
@@ -215,13 +228,6 @@ impl CursorRead {
             self.abort(Reason::ObjectStoreUnavailable);
         }
         Poll::Ready(())
-    }
-
-    /// Each step is capped, so that one failover or one wait for new records does not end the read.
-    fn add_pass_time(&mut self, now: Instant) {
-        if let Some(previous) = &mut self.passed_at {
-            self.pass_time += now.since(std::mem::replace(previous, now)).min(FILL_TIME);
-        }
     }
 
     /// Until when the read waits for the location, whatever wait the client has asked for.
@@ -252,7 +258,8 @@ impl CursorRead {
         }
         let until = self.scan.until.unwrap_or(Offset(u64::MAX));
         let result = deps.reader.read(deps.ctx, deps.writer, &mut self.caller, range, from..until);
-        if result.is_pending() {
+        self.is_pending = result.is_pending();
+        if self.is_pending {
             let (before, after) = self.positions.split_at(self.index);
             let mut remaining = self.remaining;
             let rest_of_pass = after.iter().chain(before).map_while(|at| {
@@ -341,7 +348,8 @@ impl CursorRead {
     pub(crate) fn hit_filter_limit(&self) -> bool {
         // After a failure, an empty page becomes an error, which would discard the progress.
         let is_due = self.pass_time >= PASS_TIME && self.failed.is_none() && self.unavailable.is_empty();
-        is_due || self.page.filtered_bytes > self.filtered_bytes_max
+        // Only these readers continue after an empty page whose cursor has moved.
+        (is_due && self.reports_gaps) || self.page.filtered_bytes > self.filtered_bytes_max
     }
 
     pub(crate) fn positions(&self) -> &[SpanPosition] {

@@ -154,10 +154,12 @@ impl Fetches {
         read.knows_stall = authorized.knows_stall;
         // A member that does not commit the gap would get it again at once.
         read.reports_gaps = takes_notices(request) && request.member.is_none();
-        // Only these readers continue after an empty page whose cursor has moved.
-        read.passed_at = read.reports_gaps.then_some(ctx.rt.now);
+        read.passed_at = Some(ctx.rt.now);
         read.stops_at_loss = request.stops_at_loss;
-        read.filtered_bytes_max = limits::FETCH_FILTERED_BYTES_MAX;
+        // A scan's caller takes an empty page for the end.
+        if request.scan.is_none() {
+            read.filtered_bytes_max = limits::FETCH_FILTERED_BYTES_MAX;
+        }
         (read.scan, read.reset_epoch) = (request.scan.unwrap_or_default(), reset_epoch);
         let since = Instant(deadline.0.saturating_sub(wait_time(request).as_micros() as u64));
         Some(Box::new(ActiveFetch { id, read, since, deadline, request: None }))

@@ -12,7 +12,7 @@ pub(crate) mod replica;
 pub(crate) mod transactions;
 pub(crate) mod write;
 
-use types::VnodeId;
+use types::{RangeId, VnodeId};
 
 /// Declares enums with one variant per owner, and converts each owner's tag into its variant.
 macro_rules! by_owner {
@@ -181,6 +181,8 @@ pub(crate) enum Barrier {
     Report(Scope),
     /// None of the listed replicas appears to have the requested records.
     ReplicaLookup,
+    /// The same, for this range's producer state recovery.
+    ProducerState(RangeId),
     /// The download with this number has not found its object.
     Download(u64),
     /// A reply is about to report the end of a topic of this vnode.

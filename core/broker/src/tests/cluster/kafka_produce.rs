@@ -218,6 +218,55 @@ fn retry_is_recognized_after_its_original_was_evicted() {
 }
 
 #[test]
+fn retry_is_recognized_by_a_primary_that_has_missed_the_eviction() {
+    use ::metadata::vnode::Settings;
+    let prefer = |cluster: &mut Cluster, primary: usize| {
+        for broker in &mut cluster.nodes {
+            for node in 0..3 {
+                let duration = Duration::from_secs(if node == primary { 0 } else { 60 });
+                broker.node.ctx.replicas.avoid(broker.node.ctx.rt.now, id(node), duration);
+            }
+        }
+    };
+    for barrier_fails in [false, true] {
+        location::store().objects().clear();
+        let mut cluster =
+            Cluster::tiered(InMemory, 3, |it| (it.segment_replicas, it.segment_bytes) = (1, 1 << 20));
+        [CLUSTER, FIRST_VNODE].into_iter().for_each(|group| races::make_leader(&mut cluster, group, 0));
+        cluster.configure_topic(Settings::REMOTE_STORAGE, "false");
+        let (old, stale, retry) = (1, 2, numbered(0, &["a"]));
+        prefer(&mut cluster, old);
+        assert_eq!(offset(cluster.call(old, retry.clone())), Ok(0));
+        cluster.restart(old);
+        cluster.wait_until("the segment is sealed", |it| !it.segments(stale, "t")[0].1.is_active());
+        prefer(&mut cluster, stale);
+        cluster.hold(move |from, _, message| from == stale && matches!(message, Message::Replica(_)));
+        let request = cluster.nodes[stale].send(retry.clone());
+        cluster.wait_until("the new primary reads the segment", |it| !it.held.is_empty());
+        let reads = std::mem::take(&mut cluster.held);
+
+        admin_order::lag(&mut cluster, stale);
+        cluster.configure_topic(Settings::REMOTE_STORAGE, "true");
+        cluster.configure_topic(Settings::LOCAL_RETENTION_MS, "0");
+        let segment = cluster.segments(0, "t")[0].0;
+        cluster.wait_until("the replica is deleted", |it| it.extent(old, segment).is_none());
+        assert_eq!(cluster.segments(stale, "t")[0].1.remote, None);
+        reads.into_iter().for_each(|(from, read)| cluster.route(from, read));
+        cluster.deliver_all();
+        assert_eq!(cluster.nodes[stale].reply(request), None);
+        if barrier_fails {
+            assert!(matches!(offset(cluster.await_reply(stale, request)), Err(Error::Transient(_))));
+            cluster.release();
+            cluster.advance(Duration::from_secs(4));
+            assert_eq!(offset(cluster.call(stale, retry)), Ok(0));
+        } else {
+            cluster.release();
+            assert_eq!(offset(cluster.await_reply(stale, request)), Ok(0));
+        }
+    }
+}
+
+#[test]
 fn retry_fails_until_the_location_returns_its_original() {
     let (mut cluster, request) = with_evicted_batch(|_| {});
     refuse_downloads();

@@ -4,7 +4,7 @@ use peer::Message;
 use peer::message::replica;
 use types::Offset;
 
-use super::members::{coordinator, fetch_page};
+use super::members::{as_member, coordinator, fetch_page};
 use super::regressions::SECOND;
 use super::*;
 
@@ -116,15 +116,21 @@ fn slow_reads_give_short_pages_that_take_turns_and_skip_nothing() {
     assert_eq!(values, expected);
 }
 
-#[test]
-fn slow_aborted_segments_give_empty_pages_only_to_readers_that_continue() {
-    let (mut cluster, primary, [node, other]) = stored_on_one_node(1);
+/// Returns a cluster with 40 aborted segments before the record `last`, and the nodes that store none of them.
+fn with_aborted_segments() -> (Cluster, [usize; 2]) {
+    let (mut cluster, primary, others) = stored_on_one_node(1);
     cluster.nodes[primary].node.ctx.rt.config.segment_bytes = 1;
     let client = super::transactions::Client::new(&mut cluster, "billing");
     (0..40).for_each(|sequence| client.write(&mut cluster, "t", sequence, "aborted"));
     client.end(&mut cluster, false).unwrap();
     cluster.advance(SECOND);
     assert_eq!(cluster.call(primary, produce("t", &["last"])), produced(1));
+    (cluster, others)
+}
+
+#[test]
+fn slow_aborted_segments_give_empty_pages_only_to_readers_that_continue() {
+    let (mut cluster, [node, other]) = with_aborted_segments();
     let mut read =
         |node, format, cursor| fetch_slowly(&mut cluster, node, Fetch { format, cursor, ..fetch("t") });
     let mut page = read(node, crate::FetchFormat::Compressed, None);
@@ -135,7 +141,74 @@ fn slow_aborted_segments_give_empty_pages_only_to_readers_that_continue() {
         assert_ne!(page.cursor, cursor, "this is not the end");
     }
     assert_eq!(page.values, ["last"]);
-    assert_eq!(read(other, crate::FetchFormat::Records, None).values, ["last"]);
+    for _ in 0..2 {
+        assert_eq!(read(other, crate::FetchFormat::Records, None).values, ["last"]);
+    }
+}
+
+/// Like `fetch_slowly`, but the client disconnects after six round trips.
+fn fetch_or_time_out(cluster: &mut Cluster, node: usize, request: &Fetch) -> Option<Vec<String>> {
+    let request = cluster.nodes[node].send(Request::Fetch(request.clone()));
+    for _ in 0..6 {
+        cluster.hold(move |from, _, it| from == node && matches!(it, Message::Replica(_)));
+        cluster.advance(SECOND / 2);
+        if !cluster.held.is_empty() {
+            cluster.release();
+        }
+        if let Some(reply) = cluster.nodes[node].reply(request) {
+            let Reply::Fetched(fetched) = reply else { panic!("{reply:?}") };
+            return Some(Page::decode(fetched).values);
+        }
+    }
+    cluster.nodes[node].step(Event::Disconnected(request.connection));
+    cluster.advance(SECOND);
+    None
+}
+
+#[test]
+fn every_kind_of_read_gets_further_after_a_timeout() {
+    let format = crate::FetchFormat::Compressed;
+    for kind in ["old", "member", "log order", "span", "window"] {
+        let (mut cluster, [node, _]) = with_aborted_segments();
+        let meta = &cluster.nodes[node].node.ctx.meta;
+        let (topic, _) = meta.topic_by_name(&TopicName::new(b"t").unwrap()).unwrap();
+        let span = meta.state_for(topic).full_span_of(topic);
+        let scan = |span, until| Fetch { format, scan: Some(crate::Scan { span, until }), ..fetch("t") };
+        let request = match kind {
+            "old" => fetch("t"),
+            "member" => Fetch { format, ..as_member("a") },
+            "log order" => scan(None, None),
+            "span" => scan(span, None),
+            _ => scan(span, Some(Offset(100))),
+        };
+        assert_eq!(fetch_or_time_out(&mut cluster, node, &request), None, "{kind}");
+        let values = (0..40).find_map(|_| fetch_or_time_out(&mut cluster, node, &request));
+        assert_eq!(values.expect(kind), ["last"], "{kind}");
+        let window = fetch_slowly(&mut cluster, node, scan(span, Some(Offset(2))));
+        assert_eq!(types::cursor::Cursor::decode(&window.cursor).unwrap().positions[0].next, Offset(2));
+    }
+}
+
+#[test]
+fn fetch_that_fails_keeps_its_progress_for_the_retry() {
+    let (mut cluster, [node, _]) = with_aborted_segments();
+    cluster.hold(move |sender, _, it| {
+        let Message::Replica(it) = it else { return false };
+        sender == node && matches!(it.request, replica::Request::Read { from, .. } if from >= Offset(39))
+    });
+    let request = cluster.nodes[node].send(Request::Fetch(fetch("t")));
+    let reply = (0..100).find_map(|_| {
+        for (_, action) in std::mem::take(&mut cluster.held) {
+            let Action::SendRequest { to, rpc, .. } = action else { panic!() };
+            cluster.in_flight.push_back((node, to, PeerEvent::RpcFailed { rpc }));
+        }
+        cluster.advance(SECOND / 10);
+        cluster.nodes[node].reply(request)
+    });
+    assert_eq!(reply, Some(Reply::Failed(Reason::Unavailable)));
+    cluster.hold = None;
+    cluster.advance(10 * SECOND);
+    assert_eq!(fetch_or_time_out(&mut cluster, node, &fetch("t")).unwrap(), ["last"]);
 }
 
 #[test]

@@ -267,6 +267,11 @@ impl Ranges {
         self.run_follow_ups(ctx);
     }
 
+    pub(super) fn on_barrier(&mut self, ctx: &mut Context, id: RangeId, confirmed: bool) {
+        self.update(ctx, id, |range, env| range.on_recovery_barrier(env, confirmed));
+        self.run_follow_ups(ctx);
+    }
+
     pub(super) fn seal_quarantined(&mut self, ctx: &mut Context, ids: &[RangeId]) {
         ids.iter().for_each(|id| self.update(ctx, *id, RangeWriter::seal_if_quarantined));
         self.run_follow_ups(ctx);

@@ -11,10 +11,11 @@
 //! - Each range has a budget of bytes and reads. Recovery stops when it is spent.
 //! - Only a Kafka batch starts a read of an evicted segment. A native request can be refused for good instead,
 //!   but a Kafka client would store its batch again.
+//! - A chunk is lost only if its row is unchanged after a read barrier. Stale metadata may hide an eviction or a move.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use metadata::vnode::Vnode;
+use metadata::vnode::{Segment, Vnode};
 use storage::format::batch::{Batch, Flags};
 use storage::store;
 use types::{
@@ -23,12 +24,13 @@ use types::{
 };
 
 use super::table::FoundIn;
-use super::{Env, RangeWriter};
+use super::{Env, Error, RangeWriter};
 use crate::api::append::StoredBatch;
 use crate::metadata::Catalog;
 use crate::payload;
 use crate::probe::probe;
 use crate::replica::LOCATION;
+use crate::runtime::tags::Barrier;
 use crate::runtime::tags::write::{WriteIo, WriteStep};
 
 /// Multiplies the budget for a Kafka batch that is recent, and yet older than all recovered frames.
@@ -88,6 +90,10 @@ struct ChunkRead {
     permanent_failures: usize,
     frontier: usize,
     segment: SegmentId,
+    /// The segment's row when the read started.
+    row: Segment,
+    /// Every source has failed, and a read barrier was started.
+    has_barrier: bool,
     from: Offset,
     tried: Vec<NodeId>,
     /// Offset and append time of the chunk's first frame.
@@ -260,6 +266,8 @@ impl StateRecovery {
                 permanent_failures: 0,
                 frontier,
                 segment,
+                row: row.clone(),
+                has_barrier: false,
                 from,
                 tried: Vec::new(),
                 first: None,
@@ -425,20 +433,37 @@ impl RangeWriter {
         }
     }
 
+    pub(in crate::write::range_writer) fn on_recovery_barrier(&mut self, env: &mut Env<'_>, confirmed: bool) {
+        let recovery = &mut self.producers.recovery;
+        let Some(pending) = recovery.pending.as_ref().filter(|it| it.has_barrier) else { return };
+        if confirmed {
+            return self.continue_chunk(env);
+        }
+        // The retries of newer requests need not wait for another barrier.
+        recovery.frontiers[pending.frontier].lower_bound(pending.row.sealed_at());
+        recovery.pending = None;
+        self.fail_waiting(env, Error::Unavailable);
+    }
+
     /// Reads on. A chunk that no replica can serve is treated as expired if it is permanently lost. Otherwise
     /// the waiting requests fail with a retryable error.
     fn continue_chunk(&mut self, env: &mut Env<'_>) {
         let recovery = &mut self.producers.recovery;
         let vnode = env.ctx.meta.state_for(self.id.topic);
-        if recovery.pending.take_if(|it| vnode.is_replaced(it.segment, it.from)).is_some() {
+        // After a swap, a move, an eviction or a fold, the chunk starts again from its current row.
+        if recovery.pending.take_if(|it| vnode.segment(it.segment) != Some(&it.row)).is_some() {
             return self.append_waiting(env);
         }
         if recovery.send_read(env) {
             return;
         }
-        if let Some(pending) = &recovery.pending {
-            let sealed_at = env.ctx.meta.segment(pending.segment).and_then(|segment| segment.sealed_at());
-            recovery.frontiers[pending.frontier].lower_bound(sealed_at);
+        if let Some(pending) = &mut recovery.pending {
+            if pending.permanent_failures > 0 && !pending.has_barrier {
+                pending.has_barrier = true;
+                let owner = env.ctx.meta.owner_of(self.id.topic);
+                return env.ctx.barriers.start(&mut env.ctx.rt, Barrier::ProducerState(self.id), owner);
+            }
+            recovery.frontiers[pending.frontier].lower_bound(pending.row.sealed_at());
         }
         match recovery.pending.take().filter(|pending| {
             pending.permanent_failures > 0 && pending.permanent_failures == pending.tried.len()
