@@ -85,6 +85,10 @@ class Scenarios {
         member.consumer.close();
         // A static member does not leave.
         fails(GroupNotEmptyException.class, () -> admin.deleteConsumerGroups(List.of("static")).all().get());
+        // Its session would otherwise expire during a slow run, which the broker logs as a warning.
+        var only = new RemoveMembersFromConsumerGroupOptions(List.of(new MemberToRemove("only")));
+        admin.removeMembersFromConsumerGroup("static", only).all().get();
+        admin.deleteConsumerGroups(List.of("static")).all().get();
     }
 
     static void groupsFollowASplitAndAMerge(Admin admin) throws Exception {
