@@ -51,6 +51,7 @@ pub const SCENARIOS: &[World] = &[
     World("lagging-and-deleted-replicas", records::scenarios::lagging_and_deleted_replicas),
     World("lagging-and-rebuilding-replicas", records::scenarios::lagging_and_rebuilding_replicas),
     World("lagging-and-corrupt-replicas", records::scenarios::lagging_and_corrupt_replicas),
+    World("lagging-and-torn-replicas", records::scenarios::lagging_and_torn_replicas),
     World("repair-on-full-volume", records::scenarios::repair_on_full_volume),
     World("stale-primary-of-deleted-topic", records::scenarios::stale_primary_of_deleted_topic),
     World("stale-primary-of-empty-segment", records::scenarios::stale_primary_of_empty_segment),

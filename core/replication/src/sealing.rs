@@ -19,11 +19,12 @@
 //! - A replica that never existed acknowledged nothing, so it counts once created. A replica that was deleted
 //!   does not count, because it may have acknowledged records. Its node can tell the two cases apart.
 //! - The last resort applies when every replica has replied, so no more data can turn up. The end is then the
-//!   highest surviving offset. If the replicas that may have lost their last records form a quorum, the
-//!   decision is marked lossy. Corruption below a known end does not affect the choice of the end.
-//! - A torn tail may have been an acknowledged write that was damaged later. A replica that dropped one counts
-//!   only once every replica has replied, or the caller has stopped waiting. It never makes a decision lossy,
-//!   because any power loss tears writes.
+//!   highest surviving offset. Corruption below a known end does not affect the choice of the end.
+//! - The decision is lossy if the replicas that may have held records beyond the end form a quorum. That
+//!   includes those that dropped a torn tail, which may have been acknowledged and damaged later.
+//!   Torn tails alone do not make it lossy, because any power loss tears writes.
+//! - Before a lossy decision, torn replicas are backfilled and fenced again, because that may restore their
+//!   tails. Every replica must also have replied, unless the caller has stopped waiting.
 //! - The end is committed only after `R` replicas hold everything below it or, as a last resort, all replicas
 //!   that can.
 //! - The fence epoch never decreases. Repeated or concurrent attempts are safe: the first committed seal
@@ -53,9 +54,11 @@ pub struct QuorumSealer {
     states: BTreeMap<NodeId, ReplicaState>,
     /// Wait for all outstanding replies even after `R` replicas are fenced.
     waits_for_all: bool,
-    /// The replicas that dropped a torn tail.
+    /// The replicas that reported a torn tail in this round.
     torn: BTreeSet<NodeId>,
-    trusts_torn: bool,
+    /// Torn replicas are fenced again only once per attempt, because their backfill may keep failing.
+    has_rechecked: bool,
+    accepts_loss: bool,
     passed_over: Vec<NodeId>,
     stage: Stage,
 }
@@ -91,6 +94,8 @@ struct BackfillGoal {
     /// Number of replicas that must reach `end`.
     needed: usize,
     is_lossy: bool,
+    /// Another round of fences follows instead of the commit.
+    is_recheck: bool,
 }
 
 /// Work for the caller.
@@ -129,7 +134,7 @@ pub struct SealDecision {
     pub replicas: Vec<NodeId>,
     /// Number of complete replicas. At least `R`, except as a last resort.
     pub complete: usize,
-    /// A quorum of replicas lost data, so records beyond `end` may have been acknowledged.
+    /// A quorum of replicas may have held records beyond `end`, and so may have acknowledged them.
     pub is_lossy: bool,
 }
 
@@ -147,7 +152,8 @@ pub struct NoQuorum {
 pub enum FenceReply {
     /// The fence is durable.
     Fenced(ReplicaStatus),
-    /// The fence is durable. The replica dropped a torn tail, which it may have acknowledged.
+    /// The fence is durable. The replica dropped a torn tail, which it may have acknowledged. If it is also
+    /// corrupt, that is below its end.
     Torn(ReplicaStatus),
     /// The fence is durable. The replica is corrupt, but it acknowledged nothing beyond its end.
     CorruptWithin(ReplicaStatus),
@@ -196,7 +202,8 @@ impl QuorumSealer {
             states,
             waits_for_all: false,
             torn: BTreeSet::new(),
-            trusts_torn: false,
+            has_rechecked: false,
+            accepts_loss: false,
             passed_over: Vec::new(),
             stage,
         }
@@ -212,9 +219,9 @@ impl QuorumSealer {
         self
     }
 
-    /// Counts replicas that dropped a torn tail, even if another replica does not reply.
-    pub fn trust_torn_replicas(&mut self) {
-        self.trusts_torn = true;
+    /// Allows a lossy decision if a torn replica is needed to reach `R`, and another one does not reply.
+    pub fn accept_loss(&mut self) {
+        self.accepts_loss = true;
     }
 
     /// The replicas that may hold acknowledged records beyond the end that was last considered. Empty unless
@@ -247,12 +254,14 @@ impl QuorumSealer {
     #[must_use]
     pub fn start(&mut self) -> Vec<SealAction> {
         self.epoch_bumps = 0;
+        self.has_rechecked = false;
         self.fence()
     }
 
     fn fence(&mut self) -> Vec<SealAction> {
         self.round += 1;
         self.stage = Stage::Fencing;
+        self.torn.clear();
         self.states.values_mut().for_each(|state| *state = ReplicaState::Pending);
         let epoch = self.epoch;
         self.replicas.iter().map(|node| SealAction::Fence { node: *node, epoch }).collect()
@@ -268,7 +277,12 @@ impl QuorumSealer {
             FenceReply::Fenced(status) => replica_state(status),
             FenceReply::Torn(status) => {
                 self.torn.insert(node);
-                replica_state(status)
+                match replica_state(status) {
+                    ReplicaState::Corrupt { end, bytes, .. } => {
+                        ReplicaState::Corrupt { end, bytes, knows_end: true }
+                    }
+                    state => state,
+                }
             }
             FenceReply::CorruptWithin(ReplicaStatus { end, bytes, .. }) => {
                 ReplicaState::Corrupt { end, bytes, knows_end: true }
@@ -360,16 +374,23 @@ impl QuorumSealer {
         if !is_last_resort && !self.has_pending_replies() {
             source = self.highest_reachable_end(candidates).unwrap_or(source);
         }
+        let not_beyond = self.known_to_end_by(source.end);
+        let confirmed = not_beyond.iter().filter(|it| !self.torn.contains(&it.node)).count();
+        let is_lossy = confirmed < self.needed() && not_beyond.len() < self.replicas.len();
+        let may_regain_tail =
+            |it: &Candidate| self.torn.contains(&it.node) && it.end < source.end && it.writable;
+        let is_recheck = is_lossy && !self.has_rechecked && candidates.iter().any(may_regain_tail);
         self.passed_over.clear();
-        let confirmed =
-            candidates.iter().filter(|it| it.end <= source.end && !self.torn.contains(&it.node)).count();
-        if confirmed < self.needed() {
+        if is_lossy && !is_recheck {
             let replied = self.candidates(|_| true);
             self.passed_over.clone_from(&self.replicas);
             self.passed_over
                 .retain(|node| !replied.iter().any(|it| it.node == *node && it.end <= source.end));
-            if replied.len() < self.replicas.len() && !self.trusts_torn {
-                return if self.has_pending_replies() { Vec::new() } else { self.give_up(confirmed) };
+            if self.has_pending_replies() {
+                return Vec::new();
+            }
+            if replied.len() < self.replicas.len() && !self.accepts_loss {
+                return self.give_up(confirmed);
             }
         }
         let (end, bytes) = (source.end, source.bytes);
@@ -388,12 +409,8 @@ impl QuorumSealer {
         }
         let pending = lagging.iter().map(|candidate| candidate.node).collect();
         let (epoch, from) = (self.epoch, source.node);
-        let lost_data = |state: &&ReplicaState| {
-            matches!(state, ReplicaState::Rebuilding { .. } | ReplicaState::Corrupt { knows_end: false, .. })
-        };
-        let lost_data_count = self.states.values().filter(lost_data).count();
-        let is_lossy = is_last_resort && lost_data_count >= quorum::ack_count(self.replicas.len());
-        let goal = BackfillGoal { end, bytes, needed, is_lossy };
+        let needed = if is_recheck { can_hold } else { needed };
+        let goal = BackfillGoal { end, bytes, needed, is_lossy, is_recheck };
         self.stage = Stage::Backfilling { goal, source: from, complete, pending };
         self.backfill_round += 1;
         let commit = self.commit_if_replicated();
@@ -410,6 +427,15 @@ impl QuorumSealer {
             round,
         };
         lagging.iter().map(backfill).collect()
+    }
+
+    /// The replicas that never held a record beyond `end`, except in a torn tail.
+    fn known_to_end_by(&self, end: Offset) -> Vec<Candidate> {
+        let mut known = self.candidates(|state| {
+            matches!(state, ReplicaState::Intact { .. } | ReplicaState::Corrupt { knows_end: true, .. })
+        });
+        known.retain(|candidate| candidate.end <= end);
+        known
     }
 
     /// The highest safe end offset that `R` replicas have or can be backfilled to.
@@ -468,6 +494,10 @@ impl QuorumSealer {
         let Stage::Backfilling { goal, complete, .. } = &self.stage else { return Vec::new() };
         if complete.len() < goal.needed {
             return Vec::new();
+        }
+        if goal.is_recheck {
+            self.has_rechecked = true;
+            return self.fence();
         }
         let (BackfillGoal { end, bytes, is_lossy, .. }, count) = (*goal, complete.len());
         let mut replicas: Vec<NodeId> = self.replicas.clone();

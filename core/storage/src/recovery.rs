@@ -24,6 +24,7 @@
 //!   fsync or the fsync failed. They are rewritten and fsynced before the end is reported.
 //! - A dropped tail is zeroed and fsynced before the replica accepts appends. Otherwise a later recovery
 //!   could mistake its remains for frames that follow the new ones.
+//! - The end of a dropped tail is recorded before the tail is erased, because it may have been acknowledged.
 //! - If the journal has the frames that follow the end of the log, they are replayed first.
 //! - A corrupt or quarantined log keeps its bytes, except that frames found only in the journal are
 //!   written back so that they can be salvaged with the rest.
@@ -59,8 +60,6 @@ pub(crate) struct RecoveryResult {
     pub(crate) last_time: WallTime,
     /// Sparse index of the intact frames.
     pub(crate) index: SparseIndex,
-    /// Bytes of torn frames that were dropped.
-    pub(crate) torn_bytes: u64,
     /// Corruption that must be preserved. If set, the replica must be taken out of service.
     pub(crate) damage: Option<Damage>,
     /// Records beyond `end` may have been acknowledged.
@@ -74,6 +73,8 @@ pub(crate) enum RecoveryStep {
     Read(u64, usize),
     /// Run these steps as one job.
     Run(Vec<Step>),
+    /// Record the torn tail between these positions, which the next steps may erase.
+    RecordTorn(u64, u64),
     /// The result is ready.
     Done,
 }
@@ -91,6 +92,8 @@ pub(crate) struct Recovery {
     /// Journaled frames of this replica that have not been written back to its log.
     replay: JournalReplay,
     patched: bool,
+    /// Where the torn frames in the log or the journal end, until that has been reported.
+    torn_end: Option<u64>,
     result: RecoveryResult,
 }
 
@@ -130,7 +133,6 @@ impl Recovery {
             position: 0,
             last_time: WallTime::default(),
             index: SparseIndex::default(),
-            torn_bytes: 0,
             damage: None,
             end_unknown: false,
         };
@@ -146,6 +148,7 @@ impl Recovery {
             synced_watermark,
             // A previous process may have replayed some patches and been killed before its fsync.
             patched: !replay.patches.is_empty(),
+            torn_end: None,
             replay,
             result,
         };
@@ -156,6 +159,11 @@ impl Recovery {
     /// Returns the next step. Call again after each [`on_read`](Self::on_read) and each successful job.
     #[must_use]
     pub(crate) fn advance(&mut self) -> RecoveryStep {
+        // The end of a corrupt log is known only after its second scan.
+        let has_end = !matches!(self.stage, Stage::Salvage | Stage::Scan) && !self.result.end_unknown;
+        if let Some(end) = self.torn_end.take_if(|_| has_end).filter(|end| *end > self.result.position) {
+            return RecoveryStep::RecordTorn(self.result.position, end);
+        }
         let file = self.file;
         match &mut self.stage {
             Stage::Scan => read_step(self.scan.next_read()),
@@ -323,15 +331,12 @@ impl Recovery {
         };
         let journal_watermark = self.journal_watermark();
         let corrupt = position < synced.max(journal_watermark);
+        self.torn_end = Some(self.replay.torn_end.max(search.torn_end));
         if corrupt || class == DamageClass::Unsupported {
             self.result.damage = Some(Damage { position, offset: self.result.end, class, resume_at: None });
             self.synced_watermark = synced.max(journal_watermark);
             self.stage = Stage::Salvage;
             return;
-        }
-        self.result.torn_bytes = search.frames_end - position;
-        if self.result.torn_bytes == 0 && search.resembles_header_of(self.result.end) {
-            self.result.torn_bytes = HEADER_BYTES as u64;
         }
         if self.meta.quarantined.is_some() {
             self.stage = self.salvage_stage();

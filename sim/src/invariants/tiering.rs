@@ -38,6 +38,8 @@ pub(crate) struct Checker {
     packed: BTreeMap<SegmentId, Vec<Batch>>,
     /// The sealed end of each range.
     pub(crate) ends: BTreeMap<RangeId, Offset>,
+    /// The first offset and the size of each gap that a seal reserved after a torn tail.
+    pub(crate) torn_gaps: BTreeSet<(RangeId, Offset, u64)>,
     /// The current rows that have a `remote`.
     rows: BTreeMap<VnodeId, BTreeMap<SegmentId, (Segment, Paths)>>,
     /// The newest intact manifest, and those that it keeps.
@@ -205,7 +207,11 @@ impl Checker {
         ensure(plan.damaged.is_empty(), "TIER-RESTORE", || format!("{:?}", plan.damaged))?;
         for row in &mut plan.rows {
             row.segment.replicas = vec![NodeId(1)];
-            ensure(row.segment.lost() == 0, "TIER-RESTORE", || format!("{row:?} has a gap"))?;
+            let is_torn = self.torn_gaps.contains(&(row.id.range, row.end(), row.segment.lost()));
+            ensure(row.segment.lost() == 0 || is_torn, "TIER-RESTORE", || format!("{row:?} has a gap"))?;
+            if is_torn && row.end() == row.segment.start {
+                continue;
+            }
             let (mut reader, mut batches) = (row.reader(store, row.segment.start, id), Vec::new());
             while let Some(read) = run("TIER-RESTORE", reader.read())? {
                 batches.extend(read);

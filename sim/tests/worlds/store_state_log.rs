@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use malachi_sim::disk::{Faults, Injection, Layer, SimDisk, StepClass};
 use malachi_sim::store::harness::{StoreHarness, batch};
-use storage::disk::{ErrorKind, Name, Path};
+use storage::disk::{Disk, ErrorKind, Name, Path};
 use storage::format::meta::Meta;
 use storage::format::state_log::{FILES, RECORD_BYTES};
 use storage::segment::layout;
-use storage::store::{Config, Error, LogEvent, Reply, Request, State};
-use types::{Epoch, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
+use storage::store::{
+    Action, Config, Error, LogEvent, Reply, Request, RequestId, SegmentStore, State, Store,
+};
+use types::{Epoch, Instant, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
 
 const TICK: Duration = Duration::from_millis(250);
 /// The size of every frame.
@@ -142,7 +144,141 @@ fn dropping_a_write_without_a_checkpoint_is_logged() {
         let mut store = store.after_power_loss();
         assert_eq!(recovered(&mut store, 0), (0, false));
         assert!(matches!(store.log_events[..], [LogEvent::TornTail { position: 0, .. }]), "byte {at}");
+        assert_eq!(torn_end(&mut store.after_power_loss(), 0), Some(FRAME), "byte {at}");
     }
+}
+
+fn torn_end(store: &mut StoreHarness, range: u64) -> Option<u64> {
+    assert!(!recovered(store, range).1);
+    store.store.torn_end(segment(range))
+}
+
+/// Replica 0 has three frames, of which the last two are torn.
+fn with_torn_log() -> SimDisk {
+    let mut store = with_one_frame_each(1);
+    store.call_batch([append(0, 1), append(0, 2)]);
+    store.disk.crash();
+    assert!(store.disk.corrupt(&log(0), FRAME + 80, &[1]));
+    store.disk
+}
+
+/// The third frame of four replicas is only in the journal, whose first record is damaged at byte `at`.
+fn with_torn_journal(at: u64) -> SimDisk {
+    let mut store = with_one_frame_each(4);
+    (1..3).for_each(|offset| drop(store.call_batch((0..4).map(|range| append(range, offset)))));
+    store.disk.crash();
+    assert!(store.disk.corrupt("journal/a.log", 1024 + at, &[1]));
+    store.disk
+}
+
+#[test]
+fn torn_end_of_a_journal_record_outlives_the_journal() {
+    for at in 0..80 + FRAME {
+        let mut store = start(with_torn_journal(at)).after_power_loss();
+        (0..4).for_each(|range| assert_eq!(torn_end(&mut store, range), Some(3 * FRAME), "byte {at}"));
+    }
+}
+
+/// Starts a store and opens replica 0, but stops after `steps` disk steps. Returns whether that was too few.
+fn interrupt_recovery(disk: &mut SimDisk, steps: usize) -> bool {
+    let (mut store, mut out) = (Store::new(config()), Vec::new());
+    store.start(&mut out);
+    (0..steps).all(|_| {
+        while let Some(completion) = disk.pop_completion() {
+            store.complete(Instant(0), completion, &mut out);
+        }
+        if out.iter().any(|action| matches!(action, Action::Started { .. })) {
+            store.request(Instant(0), RequestId(0), Request::Inspect { segment: segment(0) }, &mut out);
+        }
+        for action in out.drain(..) {
+            if let Action::Disk(job) = action {
+                disk.submit(job);
+            }
+        }
+        disk.step().is_some() || disk.outstanding() > 0
+    })
+}
+
+#[test]
+fn torn_end_survives_a_crash_at_every_step_of_recovery() {
+    for torn in [with_torn_log(), with_torn_journal(170)] {
+        for stop in [SimDisk::crash, SimDisk::kill] {
+            let is_finished = (0..2000).any(|steps| {
+                let mut disk = torn.clone();
+                let is_interrupted = interrupt_recovery(&mut disk, steps);
+                stop(&mut disk);
+                let mut store = start(disk);
+                assert_eq!(torn_end(&mut store, 0), Some(3 * FRAME), "step {steps}");
+                assert_eq!(torn_end(&mut store.after_power_loss(), 0), Some(3 * FRAME), "step {steps}");
+                !is_interrupted
+            });
+            assert!(is_finished);
+        }
+    }
+}
+
+#[test]
+fn corrupt_log_has_a_torn_end_only_if_its_last_write_is_damaged_too() {
+    for is_torn in [true, false] {
+        let mut store = with_one_frame_each(1);
+        (1..3).for_each(|offset| drop(store.call(append(0, offset))));
+        store.disk.crash();
+        assert!(store.disk.corrupt(&log(0), 80, &[1]));
+        assert!(!is_torn || store.disk.corrupt(&log(0), 2 * FRAME + 80, &[1]));
+        let mut store = start(store.disk);
+        assert!(recovered(&mut store, 0).1);
+        assert_eq!(store.store.torn_end(segment(0)), is_torn.then_some(3 * FRAME));
+    }
+}
+
+#[test]
+fn torn_end_lasts_until_the_replica_has_caught_up_or_is_sealed() {
+    for last in [append(0, 2), seal(0, 2)] {
+        let mut store = start(with_torn_log());
+        assert_eq!(store.call(append(0, 1)), Reply::Appended { end: Offset(2) });
+        let mut store = store.after_power_loss();
+        assert_eq!(torn_end(&mut store, 0), Some(3 * FRAME));
+        store.call(last);
+        assert_eq!(torn_end(&mut store, 0), None);
+        assert_eq!(torn_end(&mut store.after_power_loss(), 0), None);
+    }
+}
+
+#[test]
+fn state_log_keeps_the_torn_end_before_format_3_and_on_a_full_volume() {
+    for allows_rollback in [true, false] {
+        let mut store = StoreHarness::start(with_torn_log(), &Config { allows_rollback, ..config() });
+        store.disk.faults_mut().capacity_bytes = (!allows_rollback).then_some(0);
+        assert_eq!(torn_end(&mut store, 0), Some(3 * FRAME));
+        store.tick(TICK);
+        assert_eq!(meta_file(&store.disk, 0).unwrap().torn_end, 0);
+        assert_eq!(torn_end(&mut store.after_power_loss(), 0), Some(3 * FRAME));
+    }
+}
+
+#[test]
+fn frames_of_an_earlier_replica_or_another_segment_are_not_a_torn_tail() {
+    let mut store = with_one_frame_each(2);
+    let old = [0, 1].map(|range| store.disk.bytes(&log(range), Layer::Durable).unwrap().to_vec());
+    assert_eq!(store.call(Request::Delete { segment: segment(0) }), Reply::Deleted);
+    assert_eq!(store.call(create(0)), Reply::Created);
+    let stopped = store.stop([]);
+    for bytes in old {
+        let mut disk = stopped.clone();
+        assert!(disk.put_file(&log(0), bytes));
+        assert_eq!(torn_end(&mut start(disk), 0), None);
+    }
+}
+
+#[test]
+fn torn_journal_record_does_not_count_if_the_log_has_its_frames() {
+    let mut store = with_one_frame_each(4);
+    (1..3).for_each(|offset| drop(store.call_batch((0..4).map(|range| append(range, offset)))));
+    // A flush of its own writes the journaled frame back.
+    store.call(append(0, 3));
+    assert!(store.disk.corrupt("journal/a.log", 1024 + 170, &[1]));
+    let mut store = store.after_power_loss();
+    assert_eq!([0, 1].map(|range| torn_end(&mut store, range)), [None, Some(3 * FRAME)]);
 }
 
 #[test]

@@ -59,8 +59,6 @@ pub(crate) struct Replicas {
     /// Empty between calls. Kept for its capacity.
     store_actions: Vec<store::Action>,
     waiters: BTreeMap<store::RequestId, (Io, SegmentId)>,
-    /// The log position at which each dropped torn tail ended. Only replicas found at startup have one.
-    torn_ends: BTreeMap<SegmentId, u64>,
     next_request: u64,
     /// Appends to send at the end of the event batch.
     appends: BTreeMap<(NodeId, SegmentId), append_batcher::AppendGroup>,
@@ -80,7 +78,6 @@ impl Replicas {
             store,
             store_actions: Vec::new(),
             waiters: BTreeMap::new(),
-            torn_ends: BTreeMap::new(),
             next_request: 0,
             appends: BTreeMap::new(),
             inbound: BTreeMap::new(),
@@ -207,9 +204,8 @@ impl Replicas {
                         rt.emit(InternalEvent::ReplicaDeleted);
                     }
                     let (tag, segment) = self.waiters.remove(&id).expect("the store answers a request once");
-                    // A batch has the same position in every replica, so catching up restores the tail.
                     if let store::Reply::Fenced(extent) = &mut reply
-                        && self.torn_ends.get(&segment).is_some_and(|end| extent.bytes < *end)
+                        && self.store.torn_end(segment).is_some()
                     {
                         extent.epoch = EPOCH_TORN;
                     }
@@ -230,11 +226,6 @@ impl Replicas {
                     probe!("replica: one state log file stands in for the other", event == StateLogDegraded);
                     probe!("replica: a lost state log fences the replicas", event == StateLogLost);
                     probe!("replica: a write to the state log fails", matches!(event, StateLogFailed { .. }));
-                    if let store::LogEvent::TornTail { segment, position, bytes } = event {
-                        // The journal and the log can each have one.
-                        let end = self.torn_ends.entry(segment).or_default();
-                        *end = (position + bytes).max(*end);
-                    }
                     self.disk_health.on_log_event(&event);
                     rt.log(LogEvent::Store(event));
                 }

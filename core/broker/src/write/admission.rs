@@ -2,6 +2,8 @@
 //!
 //! - Success is reported only when every sub-batch is durable.
 //! - A request counts against the limits from acceptance until its single completion.
+//! - Forwarded sub-batches have their own limits. Otherwise two nodes that are full of requests for each other
+//!   would refuse them all.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -17,20 +19,21 @@ use crate::runtime::Completion;
 /// Admission control and completion tracking for in-flight produce requests.
 #[derive(Debug, Default)]
 pub(super) struct Admission {
-    requests: usize,
-    bytes: usize,
+    local: InFlight,
+    forwarded: InFlight,
     /// Set if the operator also limits the number of in-flight records.
-    record_limit: Option<RecordLimit>,
+    records_max: Option<u64>,
+    /// Empty without that limit.
+    records_by_requester: BTreeMap<Requester, u64>,
     /// Requests that have more than one sub-batch.
     split_requests: BTreeMap<Requester, SplitRequest>,
 }
 
-/// Counts in-flight records against a limit.
-#[derive(Debug)]
-struct RecordLimit {
-    by_requester: BTreeMap<Requester, u64>,
-    total: u64,
-    max: u64,
+#[derive(Debug, Default)]
+struct InFlight {
+    requests: usize,
+    bytes: usize,
+    records: u64,
 }
 
 /// Progress of a request with several sub-batches.
@@ -47,29 +50,33 @@ struct SplitRequest {
 
 impl Admission {
     pub(super) fn new(records_max: Option<u64>) -> Self {
-        let record_limit =
-            records_max.map(|max| RecordLimit { by_requester: BTreeMap::new(), total: 0, max });
-        Self { record_limit, ..Self::default() }
+        Self { records_max, ..Self::default() }
     }
 
     /// Number and total bytes of in-flight requests.
     pub(super) fn in_flight(&self) -> (usize, usize) {
-        (self.requests, self.bytes)
+        (self.local.requests + self.forwarded.requests, self.local.bytes + self.forwarded.bytes)
+    }
+
+    fn pool_of(&mut self, requester: Requester) -> &mut InFlight {
+        let is_forwarded = matches!(requester, Requester::Peer { .. });
+        if is_forwarded { &mut self.forwarded } else { &mut self.local }
     }
 
     pub(super) fn admit(&mut self, requester: Requester, count: u32, bytes: usize) -> Result<(), Error> {
-        let fits = self.requests < limits::PRODUCES_IN_FLIGHT_MAX
-            && self.bytes.saturating_add(bytes) <= limits::PRODUCE_BYTES_IN_FLIGHT_MAX
-            && self.record_limit.as_ref().is_none_or(|limit| limit.total + u64::from(count) <= limit.max);
-        // An idle node admits even a request that exceeds the limits by itself.
-        if !fits && self.requests > 0 {
+        let (records_max, pool) = (self.records_max, self.pool_of(requester));
+        let fits = pool.requests < limits::PRODUCES_IN_FLIGHT_MAX
+            && pool.bytes.saturating_add(bytes) <= limits::PRODUCE_BYTES_IN_FLIGHT_MAX
+            && records_max.is_none_or(|max| pool.records + u64::from(count) <= max);
+        // An empty pool admits even a request that exceeds the limits by itself.
+        if !fits && pool.requests > 0 {
             return Err(Error::Overloaded);
         }
-        self.requests += 1;
-        self.bytes += bytes;
-        if let Some(limit) = &mut self.record_limit {
-            *limit.by_requester.entry(requester).or_default() += u64::from(count);
-            limit.total += u64::from(count);
+        pool.requests += 1;
+        pool.bytes += bytes;
+        if records_max.is_some() {
+            pool.records += u64::from(count);
+            *self.records_by_requester.entry(requester).or_default() += u64::from(count);
         }
         Ok(())
     }
@@ -95,8 +102,9 @@ impl Admission {
         bytes: usize,
         result: Result<Appended, Error>,
     ) -> Option<Result<Appended, Failure>> {
-        assert!(self.bytes >= bytes, "released more bytes than were admitted");
-        self.bytes -= bytes;
+        let pool = self.pool_of(requester);
+        assert!(pool.bytes >= bytes, "released more bytes than were admitted");
+        pool.bytes -= bytes;
         let result = match self.split_requests.entry(requester) {
             Entry::Vacant(_) => result.map_err(Failure::from),
             Entry::Occupied(mut entry) => {
@@ -121,11 +129,11 @@ impl Admission {
                 }
             }
         };
-        assert!(self.requests > 0, "a request completed twice");
-        self.requests -= 1;
-        if let Some(limit) = &mut self.record_limit {
-            limit.total -= limit.by_requester.remove(&requester).unwrap_or_default();
-        }
+        let records = self.records_by_requester.remove(&requester).unwrap_or_default();
+        let pool = self.pool_of(requester);
+        assert!(pool.requests > 0, "a request completed twice");
+        pool.requests -= 1;
+        pool.records -= records;
         Some(result)
     }
 
@@ -145,8 +153,10 @@ impl Admission {
 
 #[cfg(test)]
 mod tests {
+    use types::NodeId;
+
     use super::*;
-    use crate::api::event::{ConnectionId, RequestId};
+    use crate::api::event::{CallId, ConnectionId, RequestId};
 
     fn appended(count: u32) -> Appended {
         Appended { count, batches: Vec::new() }
@@ -179,6 +189,20 @@ mod tests {
     }
 
     #[test]
+    fn node_that_is_full_of_its_own_requests_admits_forwarded_ones() {
+        let peer = |index| Requester::Peer { node: NodeId(2), call: CallId(1), index };
+        for (count, bytes) in [(18, 1), (1, limits::PRODUCE_BYTES_IN_FLIGHT_MAX)] {
+            let mut admission = Admission::new(Some(20));
+            assert_eq!(admission.admit(client(1), count, bytes), Ok(()));
+            assert_eq!(admission.admit(peer(0), count, bytes), Ok(()));
+            assert_eq!(admission.admit(peer(1), count, bytes), Err(Error::Overloaded));
+            assert!(admission.complete(peer(0), bytes, Ok(appended(count))).is_some());
+            assert_eq!(admission.admit(client(2), count, bytes), Err(Error::Overloaded));
+            assert_eq!(admission.admit(peer(1), count, bytes), Ok(()));
+        }
+    }
+
+    #[test]
     fn split_request_completes_last_and_reports_first_error() {
         let mut admission = Admission::default();
         assert_eq!(admission.admit(client(1), 1, 10), Ok(()));
@@ -191,7 +215,7 @@ mod tests {
             admission.complete(client(1), 3, Err(Error::Unroutable)),
             Some(Err(Error::Storage.into()))
         );
-        assert!(admission.split_requests.is_empty() && admission.requests == 0 && admission.bytes == 0);
+        assert!(admission.split_requests.is_empty() && admission.in_flight() == (0, 0));
         assert_eq!(admission.admit(client(1), 1, 10), Ok(()));
         admission.split(client(1), 2);
         assert_eq!(admission.complete(client(1), 5, Ok(appended(3))), None);

@@ -100,6 +100,48 @@ fn torn_replica_counts_only_once_all_have_replied() {
 }
 
 #[test]
+fn torn_tail_is_lossy_if_it_forms_a_quorum_with_an_absent_or_lost_replica() {
+    let (torn, intact) = (FenceReply::Torn(status(7, Health::Open)), ends_at(7));
+    let is_lossy = |replies: &[FenceReply]| {
+        let (mut sealer, mut last) = (sealer(replies.len()).wait_for_all(), Vec::new());
+        sealer.accept_loss();
+        for (replica, reply) in replies.iter().enumerate() {
+            last = sealer.on_reply(1, node(replica), *reply);
+        }
+        decision_of(&last).is_lossy
+    };
+    for gone in [FenceReply::NoReply, FenceReply::Unreadable, fenced(0, Health::Rebuilding)] {
+        assert!(is_lossy(&[torn, gone]));
+        assert!(is_lossy(&[torn, intact, gone]));
+        assert!(is_lossy(&[torn, torn, gone]));
+        assert!(is_lossy(&[torn, intact, intact, gone, gone]));
+        assert!(!is_lossy(&[torn, intact, intact, intact, gone]));
+    }
+    assert!(!is_lossy(&[torn, torn, intact]));
+    assert!(!is_lossy(&[torn, intact, FenceReply::Torn(status(7, Health::Damaged))]));
+    // Two full volumes force an end below the longest replica.
+    let full = status(5, Health::Stopped);
+    assert!(is_lossy(&[FenceReply::Torn(full), FenceReply::Fenced(full), intact]));
+}
+
+#[test]
+fn torn_replica_is_backfilled_and_fenced_again_before_any_wait() {
+    let after_backfill = |reply| {
+        let mut sealer = sealer(3);
+        let _ = sealer.on_reply(1, node(0), FenceReply::Torn(status(5, Health::Open)));
+        let actions = sealer.on_reply(1, node(1), ends_at(7));
+        let [SealAction::Backfill { round, .. }] = actions[..] else { panic!("{actions:?}") };
+        let fences = sealer.on_backfilled(round, node(0), BackfillResult::Complete(status(7, Health::Open)));
+        assert_eq!(fences, [0, 1, 2].map(|at| SealAction::Fence { node: node(at), epoch: Epoch(2) }));
+        let _ = sealer.on_reply(2, node(2), FenceReply::NoReply);
+        let _ = sealer.on_reply(2, node(1), ends_at(7));
+        sealer.on_reply(2, node(0), reply)
+    };
+    assert!(!decision_of(&after_backfill(ends_at(7))).is_lossy);
+    assert!(gave_up(&after_backfill(FenceReply::Torn(status(7, Health::Open)))));
+}
+
+#[test]
 fn power_loss_that_tears_every_replica_is_no_data_loss() {
     for n in 1..=5 {
         let (mut sealer, mut last) = (sealer(n), Vec::new());

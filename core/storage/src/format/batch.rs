@@ -28,7 +28,7 @@
 use bytes::{BufMut, Bytes};
 use types::{Encoding, Epoch, Offset, SegmentId, WallTime, limits};
 
-use super::correction::rewind;
+use super::correction::{correct_header, rewind};
 use super::crc_shift::shift;
 
 /// Size of the frame header, including the replica-local fields.
@@ -267,6 +267,20 @@ impl Header {
             return Err(Undecodable::NotAHeader);
         }
         Ok((Self::parse(shared)?, durable_before))
+    }
+
+    /// The length of the frame that a damaged header began, or a lower bound. `None` unless a checksum ties it
+    /// to this replica, which rules out the old bytes of a recycled file.
+    pub(crate) fn damaged_frame_len(mut bytes: [u8; HEADER_BYTES], identity: Identity) -> Option<u64> {
+        correct_header(&mut bytes[..SHARED_BYTES], |fields| identity.seed.crc(fields));
+        let header_crc = u32::from_be_bytes(field(&bytes, HEADER_CRC_AT));
+        let crc = |local: &[u8]| local_crc(identity, header_crc, u64::from_be_bytes(field(local, 0)));
+        let is_own = crc(&bytes[DURABLE_AT..]) == u32::from_be_bytes(field(&bytes, LOCAL_CRC_AT));
+        correct_header(&mut bytes[DURABLE_AT..], crc);
+        match Self::decode(&bytes, identity) {
+            Ok((header, _)) => Some(header.frame_len()),
+            Err(_) => is_own.then_some(HEADER_BYTES as u64),
+        }
     }
 
     /// Decodes a shared header prefix received from another node.

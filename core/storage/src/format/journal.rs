@@ -33,6 +33,7 @@ use types::codec::Reader;
 use types::{RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId};
 
 use super::batch::Nonce;
+use super::correction::correct_header;
 
 /// Position of the duplicate file header.
 pub const SECOND_HEADER_AT: u64 = 512;
@@ -162,6 +163,17 @@ impl Header {
         };
         let in_range = payload_len > 0 && header.position.checked_add(u64::from(payload_len)).is_some();
         Some((header, reader.u32().ok()?)).filter(|_| in_range)
+    }
+
+    /// Decodes a record header that has one damaged byte.
+    pub(crate) fn decode_damaged(bytes: &[u8], file_header: FileHeader, at: u64) -> Option<Self> {
+        let mut bytes: [u8; HEADER_BYTES] = *bytes.first_chunk()?;
+        correct_header(&mut bytes, |fields| {
+            let mut hasher = file_header.hasher(at);
+            hasher.update(fields);
+            hasher.finalize()
+        })?;
+        Self::decode(&bytes, file_header, at).map(|(header, _)| header)
     }
 
     /// Whether `payload` matches the `crc` from the record header at `at`.

@@ -12,7 +12,7 @@
 //! 56  epoch                   u64      highest accepted; appends below it are rejected
 //! 64  durable position        u64      log bytes known to be fsynced
 //! 72  durable end             u64      offset at that position
-//! 80  sealed at               u64      ms; 0 unless sealed
+//! 80  sealed at               u64      ms; until then the torn end, or 0
 //! 88  first journal sequence  u64      lowest journal generation that can hold the replica's frames
 //! 96  quarantine reason       u32      0 unless quarantined
 //! 100 CRC                     u32      over bytes 0..100
@@ -70,6 +70,9 @@ pub struct Meta {
     pub deleting: bool,
     /// The replica is quarantined, and may have acknowledged records beyond the end of its log.
     pub end_unknown: bool,
+    /// The log position at which the frames ended that recovery dropped as torn, or 0. A seal replaces it in
+    /// the file. Needs format 3.
+    pub torn_end: u64,
 }
 
 /// Why a `copy.meta` file does not decode.
@@ -107,6 +110,7 @@ impl Meta {
             repair_intent: false,
             deleting: false,
             end_unknown: false,
+            torn_end: 0,
         }
     }
 
@@ -141,7 +145,7 @@ impl Meta {
         out.put_u64(self.epoch.0);
         out.put_u64(self.durable_position);
         out.put_u64(self.durable_end.0);
-        out.put_u64(self.sealed_at.map_or(0, |at| at.0));
+        out.put_u64(self.sealed_at.map_or(self.torn_end, |at| at.0));
         out.put_u64(self.first_journal_sequence);
         out.put_u32(self.quarantined.map_or(0, reason_code));
         let crc = crc32fast::hash(&out);
@@ -190,21 +194,25 @@ impl Meta {
             return Err(Undecodable::Damaged);
         }
         let range = RangeId { topic: TopicId(reader.u128()?), seq: RangeSeq(reader.u64()?) };
-        let meta = Self {
+        let mut meta = Self {
             segment: SegmentId { range, seq: SegmentSeq(reader.u64()?) },
             base: Offset(reader.u64()?),
             nonce: Nonce(reader.u64()?),
             epoch: Epoch(reader.u64()?),
             durable_position: reader.u64()?,
             durable_end: Offset(reader.u64()?),
-            sealed_at: Some(WallTime(reader.u64()?)).filter(|_| flags & SEALED != 0),
+            sealed_at: Some(WallTime(reader.u64()?)),
             first_journal_sequence: reader.u64()?,
             quarantined: reason_from_code(reader.u32()?).filter(|_| flags & QUARANTINED != 0),
             rebuilding: flags & REBUILDING != 0,
             repair_intent: flags & REPAIR_INTENT != 0,
             deleting: flags & DELETING != 0,
             end_unknown: flags & END_UNKNOWN != 0,
+            torn_end: 0,
         };
+        if flags & SEALED == 0 {
+            meta.torn_end = meta.sealed_at.take().map_or(0, |field| field.0);
+        }
         debug_assert_eq!(reader.remaining(), META_BYTES - CRC_AT);
         // Accept only the canonical encoding.
         if meta.encode() == *bytes && meta.durable_end >= meta.base {
@@ -297,7 +305,7 @@ mod tests {
             let meta = Meta {
                 durable_position: position, durable_end: Offset(end), epoch: Epoch(epoch),
                 sealed_at: sealed.map(WallTime), first_journal_sequence, quarantined: reason_from_code(reason), rebuilding: flags[0],
-                repair_intent: flags[1], deleting: flags[2], ..meta()
+                repair_intent: flags[1], deleting: flags[2], torn_end: sealed.map_or(!position, |_| 0), ..meta()
             };
             prop_assert_eq!(Meta::decode(&meta.encode()), Ok(meta));
         }

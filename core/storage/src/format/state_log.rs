@@ -99,14 +99,17 @@ impl Entry {
         Checkpoint { nonce, position, end, written: self.written }
     }
 
-    /// Adds the entry's fence and seal to the contents of `copy.meta`. Either may be the newer one. A fence
-    /// holds for any replica of the segment, but a seal only for the one whose log it measured.
+    /// Adds the entry's fence, seal and torn end to the contents of `copy.meta`. Either may be the newer one. A
+    /// fence holds for any replica of the segment, but the others only for the one whose log they measured.
     #[must_use]
     pub fn apply_to(&self, mut meta: Meta) -> Meta {
         meta.epoch = meta.epoch.max(self.meta.epoch.min(EPOCH_MAX));
         let Meta { nonce, sealed_at, durable_position, durable_end, .. } = self.meta;
         if nonce == meta.nonce && sealed_at.is_some() && meta.sealed_at.is_none() {
             return Meta { sealed_at, durable_position, durable_end, ..meta };
+        }
+        if nonce == meta.nonce {
+            meta.torn_end = meta.torn_end.max(self.meta.torn_end);
         }
         meta
     }

@@ -242,8 +242,8 @@ pub struct TailSearch {
     pub frames_end: u64,
     /// Whether the bytes where the next header would be are all zero.
     pub clean: bool,
-    /// What those bytes have in place of a base offset.
-    base_offset: Option<u64>,
+    /// Like `frames_end`, but not capped, and including a first frame whose header is damaged.
+    pub torn_end: u64,
 }
 
 impl TailSearch {
@@ -260,15 +260,8 @@ impl TailSearch {
             synced_watermark: 0,
             frames_end: start,
             clean: true,
-            base_offset: None,
+            torn_end: start,
         }
-    }
-
-    /// Whether the tail starts with the remains of the frame at `offset`, and not with padding or the old
-    /// bytes of a recycled file. A false match loses nothing, but is logged and can delay a failover.
-    #[must_use]
-    pub fn resembles_header_of(&self, offset: Offset) -> bool {
-        !self.clean && self.base_offset.is_some_and(|found| (found ^ offset.0).count_ones() <= 1)
     }
 
     /// The next read, or `None` once the whole tail has been searched.
@@ -282,7 +275,8 @@ impl TailSearch {
     pub fn feed(&mut self, data: &[u8]) {
         if self.read_at == self.start {
             self.clean = data.iter().take(HEADER_BYTES).all(|byte| *byte == 0);
-            self.base_offset = data.get(12..).and_then(<[u8]>::first_chunk).copied().map(u64::from_be_bytes);
+            let header = data.first_chunk::<HEADER_BYTES>().filter(|_| !self.clean);
+            self.torn_end += header.and_then(|it| Header::damaged_frame_len(*it, self.identity)).unwrap_or(0);
         }
         for at in self.finder.find_iter(data) {
             let Some(bytes) = data[at..].first_chunk::<HEADER_BYTES>() else { break };
@@ -290,6 +284,7 @@ impl TailSearch {
                 let end = self.read_at.saturating_add(at as u64).saturating_add(header.frame_len());
                 self.synced_watermark = self.synced_watermark.max(durable_before);
                 self.frames_end = self.frames_end.max(end.min(self.file_len));
+                self.torn_end = self.torn_end.max(end);
             }
         }
         // Overlap the windows so that a header that spans both is found.

@@ -70,6 +70,12 @@ pub trait SegmentStore: Any + Debug + Send {
     /// Clears [`Config::allows_rollback`](super::Config::allows_rollback), once the directory has format 3.
     fn end_rollback(&mut self) {}
 
+    /// The log position at which a tail ended that an opened, unsealed replica dropped as torn and still lacks.
+    /// The tail may have been acknowledged and then damaged. Restarts do not clear this.
+    fn torn_end(&self, _segment: SegmentId) -> Option<u64> {
+        None
+    }
+
     /// Segments whose replica was created here but has disappeared without a `Delete` request.
     fn missing_replicas(&self) -> Box<dyn Iterator<Item = SegmentId> + '_> {
         Box::new(std::iter::empty())

@@ -165,6 +165,10 @@ impl SegmentStore for Store {
         self.replicas.get(&segment).is_some_and(Replica::knows_end)
     }
 
+    fn torn_end(&self, segment: SegmentId) -> Option<u64> {
+        self.replicas.get(&segment).and_then(Replica::torn_end)
+    }
+
     fn missing_replicas(&self) -> Box<dyn Iterator<Item = SegmentId> + '_> {
         let markers = &self.shared.markers;
         let unmarked = self.shared.state_log.entries().keys().filter(|segment| !markers.contains(segment));

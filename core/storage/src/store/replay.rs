@@ -29,6 +29,8 @@ pub(crate) struct JournalReplay {
     pub(crate) patches: Vec<Patch>,
     /// The log was once durable up to this byte position.
     pub(crate) durable_end: u64,
+    /// Frames up to this byte position were dropped from the journal as a torn write.
+    pub(crate) torn_end: u64,
 }
 
 /// Consecutive frames and their byte position in a replica's log.
@@ -47,8 +49,8 @@ pub(crate) struct JournalContents {
     pub(crate) segments: BTreeMap<SegmentId, ReplaysByNonce>,
     /// Generations up to this one have lost frames of unknown replicas.
     pub(crate) unknown_loss: Option<u64>,
-    /// The log position and size of the frames that were dropped as a torn write.
-    pub(super) torn: BTreeMap<SegmentId, (u64, u64)>,
+    /// The log position at which each replica's frames ended that were dropped as a torn write.
+    pub(super) torn: BTreeMap<(SegmentId, Nonce), u64>,
     /// The highest sequence seen.
     pub(super) sequence: u64,
 }
@@ -111,6 +113,11 @@ impl JournalContents {
         if file.gaps.iter().any(|at| is_corruption(*at)) {
             self.unknown_loss = self.unknown_loss.max(Some(file.file_header.sequence));
         }
+        for &at in file.gaps.iter().filter(|at| !is_corruption(**at)) {
+            if let Some(header) = Header::decode_damaged(&file.bytes[at as usize..], file.file_header, at) {
+                self.add_torn(&header);
+            }
+        }
         for (at, header, payload) in file.records {
             let len = u64::from(header.payload_len);
             if payload.is_none() && !is_corruption(at) {
@@ -119,11 +126,12 @@ impl JournalContents {
             let checkpoint =
                 entries.get(&header.segment).map(Entry::checkpoint).filter(|it| it.nonce == header.nonce);
             if at >= torn_at && checkpoint.is_none_or(|it| header.position >= it.position) {
-                self.torn.entry(header.segment).or_insert((header.position, 0)).1 += len;
+                self.add_torn(&header);
                 continue;
             }
             // The log file has these bytes, or those that a later process wrote in their place.
             if at >= torn_at && checkpoint.is_some_and(|it| header.position < it.written) {
+                self.add_torn(&header);
                 continue;
             }
             let replay = self.segments.entry(header.segment).or_default().entry(header.nonce).or_default();
@@ -132,6 +140,11 @@ impl JournalContents {
                 None => replay.durable_end = replay.durable_end.max(header.position + len),
             }
         }
+    }
+
+    fn add_torn(&mut self, header: &Header) {
+        let end = self.torn.entry((header.segment, header.nonce)).or_default();
+        *end = (header.position + u64::from(header.payload_len)).max(*end);
     }
 }
 

@@ -118,6 +118,10 @@ impl World {
             // The fetch may have skipped records that expired in this same step.
             self.check_node(id)?;
         }
+        let topic = &self.records.topics[self.records.readers[index].topic];
+        let may_skip = may_skip
+            || matches!(reply, Reply::Fetched(it) if self.reports_torn_gap(topic, it))
+            || matches!(reply, Reply::Fetched(it) if self.records.loss.reports_destroyed(it));
         let reader = &mut self.records.readers[index];
         reader.last_reply = format!("node {id}: {}", summarize(reply));
         let was_trashed = self.tiering.trashed_until.get(&reader.topic) >= Some(&reader.sent_at);

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use broker::api::maintenance_config;
-use broker::{Config, LogEvent};
-use metadata::vnode::Vnode;
+use broker::{Config, Fetched, LogEvent};
+use metadata::vnode::{Segment, Vnode};
 use rand::Rng;
 use types::{Offset, RangeId, SegmentId};
 
@@ -37,6 +37,11 @@ pub(in crate::cluster) struct Loss {
     dropped_from: BTreeMap<RecordId, RangeId>,
     /// Ranges for which a node reported that a reader skipped records.
     skip_reported: BTreeSet<RangeId>,
+    /// Segments of which a replica dropped a torn tail. In any world, their seal may reserve offsets. That
+    /// excuses no missing record.
+    torn: BTreeSet<SegmentId>,
+    /// The topics that have had such a gap.
+    torn_topics: BTreeSet<String>,
 }
 
 impl Loss {
@@ -78,7 +83,31 @@ impl Loss {
     pub(in crate::cluster) fn on_log_event(&mut self, log_event: &LogEvent) {
         if let LogEvent::Maintenance(maintenance_config::LogEvent::Skipped { range, .. }) = log_event {
             self.skip_reported.insert(*range);
+        } else if let LogEvent::Store(storage::store::LogEvent::TornTail { segment, .. }) = log_event {
+            self.torn.insert(*segment);
         }
+    }
+
+    /// Whether the page reports a loss in a topic of which the simulator has destroyed records.
+    pub(super) fn reports_destroyed(&self, fetched: &Fetched) -> bool {
+        fetched.lost > 0 && self.destroyed.iter().any(|id| Some(id.range.topic) == fetched.topic_id)
+    }
+
+    /// The segments that were sealed with reserved offsets after a torn tail.
+    pub(super) fn torn_gaps<'a>(&self, state: &'a Vnode) -> Vec<(SegmentId, &'a Segment)> {
+        let rows = self.torn.iter().filter_map(|id| Some((*id, state.segment(*id)?)));
+        rows.filter(|(_, row)| row.lost() >= types::limits::RESERVED_OFFSETS_MIN).collect()
+    }
+
+    fn topics_with_torn_gaps(&self, state: &Vnode) -> BTreeSet<String> {
+        let topics = self.torn_gaps(state).into_iter().filter_map(|(id, _)| state.topic(id.range.topic));
+        topics.map(|topic| topic.name.as_str().to_owned()).collect()
+    }
+
+    /// Compaction keeps a gap, but gives its segment another id.
+    pub(super) fn remember_torn_gaps(&mut self, state: &Vnode) {
+        let topics = self.topics_with_torn_gaps(state);
+        self.torn_topics.extend(topics);
     }
 
     /// Removes and returns the sealed segments that this state has seen sealed but no longer lists.
@@ -95,6 +124,18 @@ impl Loss {
 }
 
 impl World {
+    pub(super) fn has_torn_gap(&self, topic: &str) -> bool {
+        let loss = &self.records.loss;
+        // The seal may have been applied in this same step.
+        loss.torn_topics.contains(topic)
+            || self.latest_vnode_states().into_iter().any(|it| loss.topics_with_torn_gaps(it).contains(topic))
+    }
+
+    /// Such a page moves the cursor, so it does not mean the end even if it has no records.
+    pub(super) fn reports_torn_gap(&self, topic: &str, fetched: &Fetched) -> bool {
+        fetched.lost == wire::response::Page::LOST_UNKNOWN && self.has_torn_gap(topic)
+    }
+
     /// Returns the records of a segment found on any disk, below `end` if given.
     fn record_ids_in(
         &self,

@@ -9,6 +9,7 @@ use rand::{Rng, SeedableRng};
 use storage::segment::layout;
 use types::{NodeId, SegmentId};
 
+use super::consume::Reader;
 use super::idempotent::IdempotentProducers;
 use super::model::Model;
 use super::produce::Producer;
@@ -178,6 +179,47 @@ pub fn lagging_and_corrupt_replicas(seed: u64, options: Options) -> Outcome {
         world.run_until(until)?;
         world.clock.schedule_in(1, SimEvent::Boot(primary));
         world.heal()
+    })
+}
+
+/// One follower misses the last write. The other's copy is damaged before its checkpoint and dropped as torn, and
+/// the primary loses power. If the primary returns within the failover's wait, nothing is lost. Otherwise
+/// readers are told.
+pub fn lagging_and_torn_replicas(seed: u64, options: Options) -> Outcome {
+    let mut world = three_node_world(seed, options);
+    if let Some(settings) = &mut world.records.settings {
+        // The journal would restore the damaged write.
+        (settings.split_rate, settings.journal_bytes) = (None, 0);
+    }
+    world.run_script(|world| {
+        let (segment, [primary, torn, lagging]) = world.setup_segment()?;
+        // No checkpoint of an earlier write is pending after this.
+        world.run_until(world.clock.now + 3_000_000)?;
+        let earlier = world.summary.records_acknowledged as usize;
+        world.network.links.cut.extend([(primary, lagging), (lagging, primary)]);
+        world.produce_acked(primary, 1)?;
+        [primary, torn].into_iter().for_each(|id| world.stop_process(id, true));
+        let image = durable_image::replica(&world.nodes[&torn], segment)?.expect("it has acknowledged");
+        let last = image.batches.last().expect("it has acknowledged");
+        let at = image.extent.bytes - world.fault_rng.random_range(1..=last.header.frame_len());
+        world.node(torn).disks[0].flip_bit(&layout::log(segment, image.extent.base), at, 0);
+        world.records.damaged.insert((torn, segment));
+        let returns_in_time = seed.is_multiple_of(2);
+        if !returns_in_time {
+            world.mark_dropped(segment, image.record_ids[earlier..].iter().copied().collect());
+        }
+        world.heal_network();
+        // The second start no longer finds the tail in the log.
+        world.boot(torn)?;
+        world.run_until(world.clock.now + 15_000_000)?;
+        world.stop_process(torn, true);
+        world.boot(torn)?;
+        world.run_until(world.clock.now + if returns_in_time { 30_000_000 } else { 100_000_000 })?;
+        world.boot(primary)?;
+        world.records.readers.push(Reader::pinned_to(0, lagging));
+        world.heal()?;
+        let has_gap = world.has_torn_gap("r0");
+        ensure(has_gap != returns_in_time, "DAMAGE", || format!("whether {segment} has a gap: {has_gap}"))
     })
 }
 

@@ -100,6 +100,7 @@ impl World {
             self.records.history.replica_counts.retain(|id, _| is_kept(id));
         }
         check_segment_chains(state)?;
+        self.records.loss.remember_torn_gaps(state);
         self.summary.ranges_removed = self.model.observe_ranges(state);
         if let Some(compaction) = &mut self.records.kafka.compaction {
             self.summary.records_dropped += compaction.observe(state, self.clock.now)?;

@@ -30,7 +30,7 @@ const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// How long to wait for all replicas to reply, even if enough already have.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long to wait for a replica that may have records which another dropped as a torn tail. Nearly every
-/// torn tail is unacknowledged, so a dead node must not stop the range for good.
+/// torn tail is unacknowledged, so a dead node must not stop the range for good. The seal then leaves a gap.
 const TORN_TAIL_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
@@ -125,7 +125,7 @@ impl Failover {
         let mut sealing =
             QuorumSealer::new(entry.start, entry.replicas.clone(), attempt.epoch).wait_for_all();
         if attempt.torn_since.is_some_and(|since| ctx.rt.now.since(since) >= TORN_TAIL_TIMEOUT) {
-            sealing.trust_torn_replicas();
+            sealing.accept_loss();
         }
         let actions = sealing.start();
         self.last_number += 1;
@@ -343,7 +343,11 @@ impl SealJob {
 fn end_check_reply(status: ReplicaStatus, reply: &ReplicaResponse) -> FenceReply {
     match reply {
         ReplicaResponse::Store(store::Reply::Failed(store::Error::EndOfData { .. })) => {
-            FenceReply::CorruptWithin(status)
+            if status.epoch == EPOCH_TORN {
+                FenceReply::Torn(status)
+            } else {
+                FenceReply::CorruptWithin(status)
+            }
         }
         ReplicaResponse::Store(_) => FenceReply::Fenced(status),
         ReplicaResponse::Unreachable | ReplicaResponse::NoReply => FenceReply::NoReply,
@@ -353,7 +357,7 @@ fn end_check_reply(status: ReplicaStatus, reply: &ReplicaResponse) -> FenceReply
 fn to_sealing_reply(reply: ReplicaResponse) -> FenceReply {
     use store::{Error as E, Reply as R};
     match reply {
-        ReplicaResponse::Store(R::Fenced(extent)) if extent.epoch == EPOCH_TORN => {
+        ReplicaResponse::Store(R::Fenced(extent)) if extent.epoch == EPOCH_TORN && !extent.rebuilding => {
             FenceReply::Torn(replica_status(&extent))
         }
         ReplicaResponse::Store(R::Fenced(extent)) => FenceReply::Fenced(replica_status(&extent)),

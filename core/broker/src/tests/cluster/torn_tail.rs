@@ -2,10 +2,15 @@
 
 use types::{Offset, SegmentId};
 
+use super::kafka_produce::{numbered, offset};
 use super::repair::node_index;
 use super::*;
+use crate::api::kafka::produce::Error::WrongSequence;
 use crate::api::repair_log::RepairLogEvent;
+use crate::tests::kafka_fetch::{at, kafka_fetch, results};
 
+/// A byte in a batch's payload, counted from the start of the batch.
+const IN_PAYLOAD: usize = 80;
 /// A byte in the second batch's payload. Each batch has a 72-byte header and an 18-byte record.
 const IN_B: usize = 170;
 
@@ -17,17 +22,28 @@ fn has_logged(cluster: &Cluster, is_match: impl Fn(&RepairLogEvent) -> bool) -> 
 /// The primary and one follower acknowledge `b`. One of them then drops it as torn, and the other is cut off.
 /// Returns those two nodes, in that order, while the failover waits.
 fn with_waiting_failover(tears_primary: bool) -> (Cluster, SegmentId, [usize; 2]) {
+    with_waiting_failover_after(tears_primary, |cluster, node, _, value| {
+        assert_eq!(cluster.call(node, produce("t", &[value])), produced(1));
+    })
+}
+
+/// `write` gets a node, a sequence number and a value.
+fn with_waiting_failover_after(
+    tears_primary: bool,
+    write: fn(&mut Cluster, usize, i32, &'static str),
+) -> (Cluster, SegmentId, [usize; 2]) {
     let mut cluster = Cluster::with_nodes_on(OnDisk, 3);
     assert_eq!(cluster.call(0, create("t")), Reply::DONE);
-    assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
+    write(&mut cluster, 0, 0, "a");
     cluster.advance(Duration::from_secs(3));
     let (segment, row) = cluster.segments(0, "t").remove(0);
     let [primary, follower, lagging] = [0, 1, 2].map(|at: usize| node_index(row.replicas[at]));
     cluster.hold(move |_, to, message| to == lagging && matches!(message, peer::Message::Replica(_)));
-    assert_eq!(cluster.call(primary, produce("t", &["b"])), produced(1));
+    let b_start = usize::try_from(cluster.extent(primary, segment).unwrap().bytes).unwrap();
+    write(&mut cluster, primary, 1, "b");
     cluster.hold = None;
     let [torn, silent] = if tears_primary { [primary, follower] } else { [follower, primary] };
-    cluster.nodes[torn].log.flip("s0/00000000000000000000.log", IN_B);
+    cluster.nodes[torn].log.flip("s0/00000000000000000000.log", b_start + IN_PAYLOAD);
     cluster.restart_without_recovery(torn);
     cluster.isolate(silent);
     cluster.wait_until("an attempt to seal fails", |cluster| {
@@ -63,4 +79,88 @@ fn failover_that_stops_waiting_reports_what_it_leaves_out() {
     cluster.reconnect(silent);
     let truncating = RepairLogEvent::Truncating { segment, end, records: 1 };
     cluster.wait_until("the count is logged", |cluster| has_logged(cluster, |event| *event == truncating));
+    cluster.wait_until("all replicas are complete", |cluster| cluster.is_fully_replicated(torn, "t", 3));
+    let Reply::Fetched(fetched) = cluster.call(torn, Request::Fetch(fetch("t"))) else { panic!("no page") };
+    let (lost, cursor) = (fetched.lost, Some(fetched.cursor));
+    let request = Request::Fetch(crate::Fetch { cursor, ..fetch("t") });
+    let Reply::Fetched(next) = cluster.call(torn, request) else { panic!("no page") };
+    assert_eq!(lost.max(next.lost), wire::response::Page::LOST_UNKNOWN);
+    assert_eq!(cluster.read_all(torn, "t"), ["a", "c"]);
+    assert!(cluster.segments(torn, "t")[1].1.start > Offset(2), "the offset of b is not reused");
+}
+
+#[test]
+fn torn_write_that_a_survivor_has_leaves_no_gap() {
+    let mut cluster = Cluster::with_nodes_on(OnDisk, 3);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
+    cluster.advance(Duration::from_secs(3));
+    let (_, row) = cluster.segments(0, "t").remove(0);
+    let [torn, silent, survivor] = [0, 1, 2].map(|at: usize| node_index(row.replicas[at]));
+    assert_eq!(cluster.call(torn, produce("t", &["b"])), produced(1));
+    cluster.nodes[torn].log.flip("s0/00000000000000000000.log", IN_B);
+    cluster.restart_without_recovery(torn);
+    cluster.isolate(silent);
+    cluster.advance(Duration::from_secs(30));
+    assert_eq!(cluster.segments(survivor, "t")[0].1.next_start(), Some(Offset(2)));
+}
+
+#[test]
+fn failover_still_waits_after_a_second_restart() {
+    let (mut cluster, segment, [torn, silent]) = with_waiting_failover(true);
+    cluster.restart_without_recovery(torn);
+    cluster.isolate(silent);
+    cluster.advance(Duration::from_secs(5));
+    assert!(cluster.nodes[torn].node.ctx.replicas.store().torn_end(segment).is_some());
+    cluster.reconnect(silent);
+    cluster.wait_until("all replicas are complete", |cluster| cluster.is_fully_replicated(torn, "t", 3));
+    assert_eq!(cluster.read_all(torn, "t"), ["a", "b"]);
+}
+
+#[test]
+fn torn_first_write_leaves_an_empty_segment_with_a_gap() {
+    let mut cluster = Cluster::with_nodes_on(OnDisk, 3);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
+    let (segment, row) = cluster.segments(0, "t").remove(0);
+    let [torn, also_torn, silent] = [0, 1, 2].map(|at: usize| node_index(row.replicas[at]));
+    for node in [torn, also_torn] {
+        cluster.nodes[node].log.flip("s0/00000000000000000000.log", IN_PAYLOAD);
+        cluster.restart_without_recovery(node);
+    }
+    cluster.isolate(silent);
+    cluster.advance(Duration::from_secs(40));
+    cluster.wait_until("the seal", |cluster| cluster.segments(torn, "t")[0].1.end() == Some(Offset::ZERO));
+    assert_eq!(cluster.call(torn, produce("t", &["b"])), produced(1));
+    cluster.reconnect(silent);
+    cluster.wait_until("all replicas are complete", |cluster| cluster.is_fully_replicated(torn, "t", 3));
+    let rows = cluster.segments(torn, "t");
+    assert!(rows[0].0 == segment && rows[1].1.start > Offset(1), "{rows:?}");
+    let Reply::Fetched(fetched) = cluster.call(torn, Request::Fetch(fetch("t"))) else { panic!("no page") };
+    assert_eq!(fetched.lost, wire::response::Page::LOST_UNKNOWN);
+    assert_eq!(Page::decode(fetched).values, ["b"]);
+}
+
+#[test]
+fn kafka_producer_and_consumer_continue_across_the_gap() {
+    for tears_primary in [true, false] {
+        let (mut cluster, _, [torn, silent]) =
+            with_waiting_failover_after(tears_primary, |cluster, node, first, value| {
+                assert!(offset(cluster.call(node, numbered(first, &[value]))).is_ok());
+            });
+        cluster.wait_until("the seal", |cluster| cluster.segments(torn, "t")[0].1.end() == Some(Offset(1)));
+        let next = cluster.segments(torn, "t")[0].1.next_start().unwrap().0;
+        cluster.reconnect(silent);
+        cluster.wait_until("all is repaired", |cluster| cluster.is_fully_replicated(silent, "t", 3));
+        // A primary that was only cut off still has `b` in its producer table.
+        let primary = if tears_primary { torn } else { silent };
+        let replies = [(0, "a"), (2, "c"), (1, "b"), (1, "b"), (2, "c")]
+            .map(|(first, value)| offset(cluster.call(primary, numbered(first, &[value]))));
+        assert_eq!(replies, [Ok(0), Err(WrongSequence), Ok(next), Ok(next), Ok(next + 1)]);
+        // A consumer that had read `b` is at offset 2, inside the gap.
+        for from in [1, 2] {
+            let request = kafka_fetch(&[at(&cluster.nodes[primary], from)], 0);
+            assert_eq!(results(cluster.call(primary, request)), [Ok((2, next + 2, next + 2))]);
+        }
+    }
 }

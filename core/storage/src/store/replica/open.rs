@@ -40,6 +40,8 @@ enum Stage {
     Recreate,
     /// An unsealed log is being recovered.
     Recover(Box<Recovery>),
+    /// The end of a torn tail is being written to `copy.meta`.
+    RecordTorn(Box<Recovery>),
     /// The index file of a sealed replica is being opened, then read.
     IndexOpen(FileId),
     IndexRead(FileId),
@@ -129,6 +131,11 @@ impl Replica {
                 if let Output::Data(data) = output {
                     recovery.on_read(data);
                 }
+                self.recover(shared, context, recovery);
+            }
+            (Stage::RecordTorn(recovery), result) => {
+                // A full volume must stay readable. The next checkpoint has the torn end too.
+                self.meta_tmp_absent &= result.is_ok();
                 self.recover(shared, context, recovery);
             }
             (Stage::IndexOpen(index), Ok(output)) => {
@@ -236,6 +243,14 @@ impl Replica {
         let steps = match recovery.advance() {
             RecoveryStep::Read(at, len) => vec![Step::Read { file: context.file, at, len }],
             RecoveryStep::Run(steps) => steps,
+            RecoveryStep::RecordTorn(position, end) => {
+                let segment = self.meta.segment;
+                shared.log_event(LogEvent::TornTail { segment, position, bytes: end - position });
+                self.meta.torn_end = self.meta.torn_end.max(end);
+                let stage = Stage::RecordTorn(recovery);
+                self.task = Some(Box::new(Task::Open(OpenTask { context, stage })));
+                return self.replace_meta(shared, JobOwner::Task(segment));
+            }
             RecoveryStep::Done => return self.on_recovered(shared, context, *recovery),
         };
         self.submit_open_step(shared, context, Stage::Recover(recovery), steps);
@@ -259,13 +274,6 @@ impl Replica {
                 self.quarantine(shared, "the end of the log is lost".to_owned());
             }
             return self.quarantine_damaged(shared, damage);
-        }
-        if result.torn_bytes > 0 {
-            shared.log_event(LogEvent::TornTail {
-                segment,
-                position: result.position,
-                bytes: result.torn_bytes,
-            });
         }
         self.record_checkpoint(shared);
         shared.needs_checkpoint.insert(segment, shared.now);

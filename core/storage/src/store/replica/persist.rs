@@ -70,7 +70,7 @@ impl Replica {
     /// Queues the durable end for the state log.
     pub(super) fn record_checkpoint(&self, shared: &mut SharedState) {
         let has_frames = self.log.as_ref().is_some_and(|log| log.synced.position > 0);
-        if has_frames && !self.meta.deleting && !self.must_preserve_watermark() {
+        if (has_frames || self.meta.torn_end > 0) && !self.meta.deleting && !self.must_preserve_watermark() {
             let logged = shared.state_log.get(self.meta.segment);
             let mut entry = self.entry(logged.map_or(MetaFile::Current, |it| it.meta_file));
             // The epoch in memory may come from a fence that has failed.

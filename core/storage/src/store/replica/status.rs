@@ -40,6 +40,11 @@ impl Replica {
         self.meta.sealed_at.is_some() || !(self.meta.end_unknown || self.meta.rebuilding || device_failed)
     }
 
+    pub(in crate::store) fn torn_end(&self) -> Option<u64> {
+        // A batch has the same position in every replica, so catching up restores the tail.
+        (!self.is_sealed() && self.extent().bytes < self.meta.torn_end).then_some(self.meta.torn_end)
+    }
+
     fn state(&self) -> State {
         let stopped = self.log.as_ref().and_then(|log| log.stopped);
         match (self.meta.quarantined, self.meta.sealed_at, stopped) {

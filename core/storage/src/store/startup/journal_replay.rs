@@ -2,7 +2,7 @@
 //!
 //! - Both files are read in full, and their contents ([`JournalContents`]) are distributed to the replicas.
 //! - If frames of unknown replicas were lost, every replica that may be affected is durably quarantined.
-//! - Replicas with journaled frames are recovered, which writes the frames back.
+//! - Replicas with journaled frames are recovered, which writes the frames back or records them as torn.
 //! - If all of that succeeds, the journal is reset. Otherwise it is disabled and kept for the next startup.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -17,7 +17,7 @@ use crate::store::journal::Journal;
 use crate::store::replay::JournalContents;
 use crate::store::replica::Replica;
 use crate::store::shared_state::JobOwner;
-use crate::store::{Action, LogEvent, Store};
+use crate::store::{Action, Store};
 
 /// Read limit for a journal file. The store never creates a larger one.
 const FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
@@ -94,10 +94,10 @@ impl Store {
     /// Parses the journal and hands each replica its frames.
     fn replay_journal(&mut self) {
         let files = std::mem::take(&mut self.startup.replay.bytes);
-        let contents = JournalContents::read(files, self.shared.state_log.entries());
+        let mut contents = JournalContents::read(files, self.shared.state_log.entries());
         self.adopt_undescribed(&contents);
-        for (&segment, &(position, bytes)) in &contents.torn {
-            self.shared.log_event(LogEvent::TornTail { segment, position, bytes });
+        for (&(segment, nonce), &end) in &contents.torn {
+            contents.segments.entry(segment).or_default().entry(nonce).or_default().torn_end = end;
         }
         let progress = &mut self.startup.replay;
         progress.sequence = progress.sequence.max(contents.sequence);

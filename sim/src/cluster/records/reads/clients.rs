@@ -388,6 +388,7 @@ impl World {
     /// Checks a page of the fetch or stream that was requested at `sent_at`.
     fn on_read_page(&mut self, index: usize, sent_at: u64, fetched: &Fetched) -> Result<(), Violation> {
         let (received_at, is_calm) = (self.next_number(), self.is_calm());
+        let is_empty = fetched.count == 0 && !self.reports_torn_gap(TOPIC, fetched);
         let Records { reads, model, .. } = &mut self.records;
         let (Client { role, session, pages }, checker) = (&mut reads.clients[index], &mut reads.checker);
         let session = session.as_mut().expect("the client has a session");
@@ -416,8 +417,7 @@ impl World {
             }
         }
         self.summary.delivered += u64::from(fetched.count);
-        let is_end =
-            if session.stream.is_some() { fetched.notices.at_end && is_calm } else { ids.is_empty() };
+        let is_end = if session.stream.is_some() { fetched.notices.at_end && is_calm } else { is_empty };
         if is_end && *role != Role::Member {
             checker.check_end(&caller, sent_at, |id| {
                 session.progress.seen.contains(&id)

@@ -54,6 +54,9 @@ impl World {
     /// Takes the newest state of a vnode.
     pub(in crate::cluster) fn audit_rows(&mut self, vnode: VnodeId, state: &Vnode) -> Checked {
         let (tiering, records) = (&mut self.tiering, &self.records);
+        for (id, row) in records.loss.torn_gaps(state) {
+            tiering.checker.torn_gaps.extend(row.end().map(|end| (id.range, end, row.lost())));
+        }
         for (id, row) in tiering.checker.observe(&tiering.store, (vnode, state))? {
             self.clock.log(|| format!("row {id} is {row:?}"));
             self.summary.fold_depth_max = self.summary.fold_depth_max.max(row.fold_depth().into());

@@ -106,6 +106,11 @@ impl RangeWriter {
                 || ctx.meta.segment(last).and_then(Segment::end) == Some(base)
         };
         if producers.last.replace(segment).is_some_and(ends_at_base) {
+            // The appends that a lossy failover dropped are in its gap, and so below `base`.
+            let rows = ctx.meta.state_for(self.id.topic).segments_of(self.id);
+            let previous = rows.rev().map(|(_, row)| row).find(|row| row.start < base);
+            let lossy = previous.filter(|row| row.lost() >= limits::RESERVED_OFFSETS_MIN);
+            let base = lossy.and_then(Segment::end).unwrap_or(base);
             producers.kafka.truncate(self.id.seq, base);
             return producers.table.truncate(base);
         }

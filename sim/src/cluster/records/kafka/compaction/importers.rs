@@ -14,7 +14,7 @@ use crate::cluster::records::kafka::unexpected;
 use crate::cluster::world::World;
 use crate::invariants::ensure;
 
-const TOPIC: &str = "imported";
+pub(super) const TOPIC: &str = "imported";
 pub(super) const COUNT: usize = 2;
 /// The offsets of one batch of the source.
 const SPAN: u64 = 8;
@@ -26,6 +26,8 @@ pub(super) struct Importers {
     each: [Importer; COUNT],
     /// The highest end that was acknowledged, or 0 until the topic is known to exist.
     acknowledged: u64,
+    /// A seal has reserved offsets after a torn tail, so the operator must delete the topic and start over.
+    pub(super) is_abandoned: bool,
 }
 
 #[derive(Debug, Default)]
@@ -54,7 +56,8 @@ fn source_batch(number: u64) -> bytes::Bytes {
 
 impl Importers {
     pub(super) fn are_done(&self) -> bool {
-        self.each.iter().all(|it| it.has_stopped && START + it.compared >= self.acknowledged)
+        self.is_abandoned
+            || self.each.iter().all(|it| it.has_stopped && START + it.compared >= self.acknowledged)
     }
 
     pub(super) fn on_reply(&mut self, client: usize, reply: &Reply, is_healing: bool) -> Checked {

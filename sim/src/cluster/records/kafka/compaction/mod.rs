@@ -164,9 +164,11 @@ impl World {
     pub(in crate::cluster) fn on_compaction_reply(&mut self, client: usize, reply: &Reply) -> Checked {
         self.clock.log(|| format!("client {client} receives {reply:?}"));
         let is_healing = self.healing;
+        let has_gap = client >= WRITERS + READERS && self.has_torn_gap(importers::TOPIC);
         if let Some(importers) = self.compaction().importers.as_mut().filter(|_| client >= WRITERS + READERS)
         {
-            return importers.on_reply(client, reply, is_healing);
+            importers.is_abandoned |= has_gap;
+            return if has_gap { Ok(()) } else { importers.on_reply(client, reply, is_healing) };
         }
         if client < WRITERS { self.on_keys_written(client, reply) } else { self.on_keys_read(client, reply) }
     }

@@ -73,8 +73,8 @@ impl World {
             }
             _ => return unexpected(reply),
         };
-        let is_honest =
-            fetched.lost == 0 && (fetched.notices.expired == 0 || self.compaction().has_retention);
+        let is_honest = (fetched.lost == 0 || self.reports_torn_gap(&topic_name(0), fetched))
+            && (fetched.notices.expired == 0 || self.compaction().has_retention);
         ensure(is_honest, "COMPACT-READ", || format!("a fetch has reported loss: {fetched:?}"))?;
         let mut ids = fetched.runs().into_iter().flat_map(Run::ids);
         for slice in &fetched.slices {
@@ -86,7 +86,8 @@ impl World {
             }
         }
         self.key_reader(client).cursor = fetched.topic_id.map(|_| fetched.cursor.clone());
-        if fetched.count == 0 && fetched.notices.expired == 0 { self.end_pass(client) } else { Ok(()) }
+        let is_end = fetched.count == 0 && fetched.notices.expired == 0 && fetched.lost == 0;
+        if is_end { self.end_pass(client) } else { Ok(()) }
     }
 
     fn read_partition(&mut self, client: usize, node: NodeId) -> Checked {
