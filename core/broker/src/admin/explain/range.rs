@@ -537,7 +537,19 @@ fn cause_of_failover(view: &View<'_>, segment: SegmentId, reason: &str) -> Cause
             format!("{reason}: the failover is queued behind other segments{unreachable_note}"),
             next,
         ),
-        Some(SealProgress::Backoff { attempts, at }) => {
+        Some(SealProgress::Backoff { torn_until: Some(until), .. }) if until > view.ctx.rt.now => {
+            Cause::stalled(
+                "torn_tail",
+                format!(
+                    "{reason}: a replica dropped a torn write that may have been acknowledged{unreachable_note}"
+                ),
+                format!(
+                    "bring the other replicas back within {} s, or the segment is sealed with a gap",
+                    until.since(view.ctx.rt.now).as_secs()
+                ),
+            )
+        }
+        Some(SealProgress::Backoff { attempts, at, .. }) => {
             let text = format!(
                 "{reason}: sealing the segment requires {needed} of {total} replicas, and too few \
                  were usable in {attempts} attempts{unreachable_note}"

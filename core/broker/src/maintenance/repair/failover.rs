@@ -84,7 +84,12 @@ pub(crate) enum SealProgress {
     /// Committing the seal to the metadata.
     Committing,
     /// Failed `attempts` times and will be retried at `at`.
-    Backoff { attempts: u32, at: Instant },
+    Backoff {
+        attempts: u32,
+        at: Instant,
+        /// When the wait ends for replicas that may have a write which another dropped as torn.
+        torn_until: Option<Instant>,
+    },
 }
 
 impl Failover {
@@ -96,7 +101,8 @@ impl Failover {
             return Some(if committing { SealProgress::Committing } else { SealProgress::Fencing(awaiting) });
         }
         if let Some((at, attempt)) = self.retries.get(&segment) {
-            return Some(SealProgress::Backoff { attempts: attempt.failures, at: *at });
+            let torn_until = attempt.torn_since.map(|since| since.plus(TORN_TAIL_TIMEOUT));
+            return Some(SealProgress::Backoff { attempts: attempt.failures, at: *at, torn_until });
         }
         self.queued.contains_key(&segment).then_some(SealProgress::Queued)
     }

@@ -69,6 +69,17 @@ fn failover_waits_for_the_replica_that_has_the_torn_write() {
 }
 
 #[test]
+fn explain_names_the_torn_tail_and_the_deadline() {
+    let (mut cluster, _, [torn, _]) = with_waiting_failover(true);
+    let subject = wire::request::Subject::Range { topic: Some(Bytes::from_static(b"t")), range: 0 };
+    let reply = format!("{:?}", cluster.call(torn, wire::Request::Explain(subject)));
+    assert!(
+        reply.contains("torn_tail") && reply.contains("s, or the segment is sealed with a gap"),
+        "{reply}"
+    );
+}
+
+#[test]
 fn failover_that_stops_waiting_reports_what_it_leaves_out() {
     let (mut cluster, segment, [torn, silent]) = with_waiting_failover(true);
     let end = Offset(1);
