@@ -268,12 +268,12 @@ impl Checker {
         batches.map(|batch| batch.header.frame_len()).sum()
     }
 
-    /// An object of which nothing is needed. A list stays as long as the upload that it is named after.
-    pub(crate) fn find_garbage(&self, store: &Memory) -> Option<String> {
+    /// The objects of which nothing is needed. A list stays as long as the upload that it is named after.
+    pub(crate) fn garbage(&self, store: &Memory) -> BTreeSet<String> {
         let needed = self.rows.values().flatten().map(|(_, (_, paths))| paths).chain(self.kept.values());
         let key =
             |path: &String| upload::parse(path).map(|(name, _)| upload::family(name)).ok_or(path.clone());
         let needed = BTreeSet::from_iter(needed.flatten().map(key));
-        store.objects().keys().find(|path| !needed.contains(&key(path))).cloned()
+        store.objects().keys().filter(|path| !needed.contains(&key(path))).cloned().collect()
     }
 }

@@ -175,7 +175,12 @@ impl World {
             let behind = tiering.tier.last.filter(|it| it.behind > 0);
             old.map(|it| format!("manifest {it} is still kept"))
                 .or(behind.map(|it| format!("{it:?} is behind")))
-                .or_else(|| tiering.checker.find_garbage(&tiering.store).map(|it| format!("{it} is garbage")))
+        })?;
+        // Each round makes more. If a sweep takes longer than a round, the location is never free of garbage.
+        let garbage = |world: &Self| world.tiering.checker.garbage(&world.tiering.store);
+        let old = garbage(self);
+        self.await_tiering(|world| {
+            garbage(world).intersection(&old).next().map(|it| format!("{it} is garbage"))
         })?;
         self.wait_for(|world| world.replication_blocker(1))?;
         let processes = self.nodes.values().filter_map(|node| node.process.as_ref());
