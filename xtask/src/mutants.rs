@@ -1,4 +1,4 @@
-//! `make mutants`: shows that the simulator, or a named unit test, detects each deliberate bug in
+//! `make mutants`: shows that the simulator, or a named test, detects each deliberate bug in
 //! `sim/mutants`.
 //!
 //! All patches go into one copy of the tree. The variable `MUTANT` enables one of them at run time.
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::harness::{self, Binary, SIMULATOR};
-use crate::shell::{Result, cargo, command, output, run, variable};
+use crate::shell::{Result, cargo, command, output, variable};
 use crate::stage::{in_parallel, processors};
 
 const PATCHES: &str = "sim/mutants";
@@ -16,7 +16,7 @@ const PATCHES: &str = "sim/mutants";
 /// What is built from the patched tree.
 struct Programs {
     simulator: PathBuf,
-    /// The unit tests of the broker and of the client.
+    /// The simulator's tests, and the unit tests of the archive, the broker and the client.
     tests: Vec<Binary>,
 }
 
@@ -61,8 +61,10 @@ fn build(dir: &Path, patches: &[PathBuf]) -> Result<Programs> {
         cargo.arg("--target-dir").arg(dir).current_dir(&tree).env("CARGO_PROFILE_DEV_DEBUG", "false");
         cargo
     };
-    run(&mut in_tree(&format!("build {SIMULATOR}")))?;
-    let messages = harness::build(&mut in_tree(
+    // This builds the simulator's binary too.
+    let mut messages = harness::build(&mut in_tree(&format!("test --no-run --test worlds {SIMULATOR}")))?;
+    messages.push('\n');
+    messages += &harness::build(&mut in_tree(
         "test --no-run --locked --lib -p malachi-archive -p malachi-broker -p malachi-client",
     ))?;
     Ok(Programs { simulator: dir.join("sim/malachi-sim"), tests: harness::binaries(&messages) })

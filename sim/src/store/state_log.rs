@@ -58,13 +58,17 @@ impl World {
         Ok(())
     }
 
-    /// Makes the next writes or fsyncs of one file fail. No request may fail because of that.
+    /// Makes the next writes or fsyncs of one file fail. No request may fail because of that, except a first
+    /// open before format 3, which has no other place for a torn end.
     pub(super) fn inject_state_log_fault(&mut self, rng: &mut SmallRng) {
         let class = [StepClass::Write, StepClass::Sync][rng.random_range(0..2)];
         let kind = [ErrorKind::Io, ErrorKind::Full][rng.random_range(0..2)];
         let path = Name::new(FILES[rng.random_range(0..2)]).map(|name| Path { dir: None, name });
         self.clock.log(|| format!("!! {class:?} of {path:?} will fail: {kind:?}"));
         self.disk.inject(Injection { class, path, skip: 0, times: rng.random_range(1..5), kind });
+        for replica in self.model.values_mut().filter(|it| !it.audited) {
+            replica.may_fail |= self.config.allows_rollback;
+        }
         self.state_log = StateLogModel { is_complete: false, may_be_stale: true, is_faulty: true };
     }
 

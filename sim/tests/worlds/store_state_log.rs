@@ -180,8 +180,8 @@ fn torn_end_of_a_journal_record_outlives_the_journal() {
 }
 
 /// Starts a store and opens replica 0, but stops after `steps` disk steps. Returns whether that was too few.
-fn interrupt_recovery(disk: &mut SimDisk, steps: usize) -> bool {
-    let (mut store, mut out) = (Store::new(config()), Vec::new());
+fn interrupt_recovery(disk: &mut SimDisk, config: &Config, steps: usize) -> bool {
+    let (mut store, mut out) = (Store::new(config.clone()), Vec::new());
     store.start(&mut out);
     (0..steps).all(|_| {
         while let Some(completion) = disk.pop_completion() {
@@ -190,6 +190,7 @@ fn interrupt_recovery(disk: &mut SimDisk, steps: usize) -> bool {
         if out.iter().any(|action| matches!(action, Action::Started { .. })) {
             store.request(Instant(0), RequestId(0), Request::Inspect { segment: segment(0) }, &mut out);
         }
+        store.flush(Instant(0), &mut out);
         for action in out.drain(..) {
             if let Action::Disk(job) = action {
                 disk.submit(job);
@@ -199,22 +200,76 @@ fn interrupt_recovery(disk: &mut SimDisk, steps: usize) -> bool {
     })
 }
 
-#[test]
-fn torn_end_survives_a_crash_at_every_step_of_recovery() {
-    for torn in [with_torn_log(), with_torn_journal(170)] {
+fn assert_torn_end_survives_every_crash(config: &Config, prepare: impl Fn(&mut SimDisk)) {
+    let mut corrupt = with_torn_journal(170);
+    assert!(corrupt.corrupt(&log(0), 80, &[1]));
+    for (mut torn, is_corrupt) in [(with_torn_log(), false), (with_torn_journal(170), false), (corrupt, true)]
+    {
+        prepare(&mut torn);
         for stop in [SimDisk::crash, SimDisk::kill] {
             let is_finished = (0..2000).any(|steps| {
                 let mut disk = torn.clone();
-                let is_interrupted = interrupt_recovery(&mut disk, steps);
+                let is_interrupted = interrupt_recovery(&mut disk, config, steps);
                 stop(&mut disk);
-                let mut store = start(disk);
-                assert_eq!(torn_end(&mut store, 0), Some(3 * FRAME), "step {steps}");
-                assert_eq!(torn_end(&mut store.after_power_loss(), 0), Some(3 * FRAME), "step {steps}");
+                for _ in 0..2 {
+                    let mut store = StoreHarness::start(disk, config);
+                    assert_eq!(recovered(&mut store, 0).1, is_corrupt, "step {steps}");
+                    assert_eq!(store.store.torn_end(segment(0)), Some(3 * FRAME), "step {steps}");
+                    disk = store.disk;
+                    disk.crash();
+                }
+                // Release 0.2.0 would reject the file.
+                assert!(!config.allows_rollback || meta_file(&disk, 0).unwrap().torn_end == 0);
                 !is_interrupted
             });
             assert!(is_finished);
         }
     }
+}
+
+#[test]
+fn torn_end_survives_a_crash_at_every_step_of_recovery() {
+    assert_torn_end_survives_every_crash(&config(), |_| {});
+}
+
+#[test]
+fn torn_end_survives_every_crash_on_a_full_volume() {
+    assert_torn_end_survives_every_crash(&config(), |disk| disk.faults_mut().capacity_bytes = Some(0));
+}
+
+#[test]
+fn torn_end_survives_every_crash_before_format_3() {
+    let config = Config { allows_rollback: true, ..config() };
+    assert_torn_end_survives_every_crash(&config, |_| {});
+    // Release 0.2.0 leaves no state log.
+    assert_torn_end_survives_every_crash(&config, |disk| FILES.iter().for_each(|path| disk.remove_all(path)));
+}
+
+#[test]
+fn torn_tail_is_kept_until_its_end_can_be_recorded() {
+    for mut disk in [with_torn_log(), with_torn_journal(170)] {
+        FILES.iter().for_each(|path| disk.remove_all(path));
+        disk.faults_mut().capacity_bytes = Some(0);
+        let mut store = start(disk);
+        let reply = store.call(Request::Inspect { segment: segment(0) });
+        assert!(matches!(reply, Reply::Failed(Error::Storage(_))), "{reply:?}");
+        let mut store = store.after_power_loss();
+        store.disk.faults_mut().capacity_bytes = None;
+        assert_eq!(torn_end(&mut store, 0), Some(3 * FRAME));
+    }
+}
+
+#[test]
+fn torn_end_in_the_state_log_keeps_the_checkpoint() {
+    let mut store = with_one_frame_each(1);
+    store.tick(TICK);
+    store.call(append(0, 1));
+    assert!(store.disk.corrupt(&log(0), FRAME + 80, &[1]));
+    store.disk.faults_mut().capacity_bytes = Some(0);
+    let mut store = store.after_power_loss();
+    assert_eq!(torn_end(&mut store, 0), Some(2 * FRAME));
+    assert!(store.disk.corrupt(&log(0), 80, &[1]));
+    assert_eq!(recovered(&mut store.after_power_loss(), 0), (1, true));
 }
 
 #[test]
@@ -241,18 +296,6 @@ fn torn_end_lasts_until_the_replica_has_caught_up_or_is_sealed() {
         store.call(last);
         assert_eq!(torn_end(&mut store, 0), None);
         assert_eq!(torn_end(&mut store.after_power_loss(), 0), None);
-    }
-}
-
-#[test]
-fn state_log_keeps_the_torn_end_before_format_3_and_on_a_full_volume() {
-    for allows_rollback in [true, false] {
-        let mut store = StoreHarness::start(with_torn_log(), &Config { allows_rollback, ..config() });
-        store.disk.faults_mut().capacity_bytes = (!allows_rollback).then_some(0);
-        assert_eq!(torn_end(&mut store, 0), Some(3 * FRAME));
-        store.tick(TICK);
-        assert_eq!(meta_file(&store.disk, 0).unwrap().torn_end, 0);
-        assert_eq!(torn_end(&mut store.after_power_loss(), 0), Some(3 * FRAME));
     }
 }
 

@@ -113,9 +113,7 @@ impl SegmentStore for Store {
             }
             Some(JobOwner::StateLog(write)) => {
                 for segment in self.shared.on_state_written(write, &result) {
-                    self.with_replica(segment, |replica, shared| {
-                        replica.on_task_completed(shared, result.clone())
-                    });
+                    self.on_task_completed(segment, result.clone());
                 }
                 self.announce_startup();
             }
@@ -127,12 +125,7 @@ impl SegmentStore for Store {
             Some(JobOwner::Recheck(segment, task)) => {
                 self.with_replica(segment, |replica, shared| replica.on_recheck_step(shared, task, result));
             }
-            Some(JobOwner::Task(segment)) => {
-                self.with_replica(segment, |replica, shared| replica.on_task_completed(shared, result));
-                if !self.startup.done {
-                    self.on_replay_step(segment);
-                }
-            }
+            Some(JobOwner::Task(segment)) => self.on_task_completed(segment, result),
             Some(JobOwner::CreateRollback(segment)) if result.is_ok() => {
                 self.shared.half_created.remove(&segment);
             }
@@ -222,6 +215,13 @@ impl Store {
     #[must_use]
     pub fn new(config: Config) -> Self {
         Self { shared: SharedState::new(config), startup: Startup::default(), replicas: BTreeMap::new() }
+    }
+
+    fn on_task_completed(&mut self, segment: SegmentId, result: Result<disk::Output, disk::Error>) {
+        self.with_replica(segment, |replica, shared| replica.on_task_completed(shared, result));
+        if !self.startup.done {
+            self.on_replay_step(segment);
+        }
     }
 
     /// Retries a few failed `copy.meta` reads.

@@ -76,7 +76,6 @@ impl StateLog {
     pub(super) fn resume(&mut self, contents: Contents, files: Option<[FileId; 2]>, file_bytes: u64) {
         (self.entries, self.generation, self.worse) = (contents.entries, contents.generation, contents.worse);
         (self.files, self.capacity) = (files, file_bytes / RECORD);
-        self.is_complete = contents.health.is_complete();
     }
 
     pub(super) fn entries(&self) -> &Entries {

@@ -42,6 +42,8 @@ enum Stage {
     Recover(Box<Recovery>),
     /// The end of a torn tail is being written to `copy.meta`.
     RecordTorn(Box<Recovery>),
+    /// It is being written to the state log instead, which needs no free space.
+    CommitTorn(Box<Recovery>),
     /// The index file of a sealed replica is being opened, then read.
     IndexOpen(FileId),
     IndexRead(FileId),
@@ -133,11 +135,19 @@ impl Replica {
                 }
                 self.recover(shared, context, recovery);
             }
-            (Stage::RecordTorn(recovery), result) => {
-                // A full volume must stay readable. The next checkpoint has the torn end too.
-                self.meta_tmp_absent &= result.is_ok();
+            (Stage::RecordTorn(recovery) | Stage::CommitTorn(recovery), Ok(_)) => {
                 self.recover(shared, context, recovery);
             }
+            (Stage::RecordTorn(recovery), Err(error)) => {
+                self.meta_tmp_absent = false;
+                // A lost state log is repaired only after the journal's replay, which waits for this open.
+                if !shared.state_log.is_complete {
+                    return self.on_open_failed(shared, context, error);
+                }
+                self.commit_torn_end(shared, context, recovery);
+            }
+            // The torn tail stays in the log or the journal, where the next attempt finds it.
+            (Stage::CommitTorn(_), Err(error)) => self.on_open_failed(shared, context, error),
             (Stage::IndexOpen(index), Ok(output)) => {
                 // Bound the read: a file larger than the largest possible index is invalid anyway.
                 let len =
@@ -247,6 +257,9 @@ impl Replica {
                 let segment = self.meta.segment;
                 shared.log_event(LogEvent::TornTail { segment, position, bytes: end - position });
                 self.meta.torn_end = self.meta.torn_end.max(end);
+                if shared.config.allows_rollback {
+                    return self.commit_torn_end(shared, context, recovery);
+                }
                 let stage = Stage::RecordTorn(recovery);
                 self.task = Some(Box::new(Task::Open(OpenTask { context, stage })));
                 return self.replace_meta(shared, JobOwner::Task(segment));
@@ -254,6 +267,11 @@ impl Replica {
             RecoveryStep::Done => return self.on_recovered(shared, context, *recovery),
         };
         self.submit_open_step(shared, context, Stage::Recover(recovery), steps);
+    }
+
+    fn commit_torn_end(&mut self, shared: &mut SharedState, context: OpenContext, recovery: Box<Recovery>) {
+        self.task = Some(Box::new(Task::Open(OpenTask { context, stage: Stage::CommitTorn(recovery) })));
+        shared.state_log.commit(self.checkpoint_entry(shared));
     }
 
     fn on_recovered(&mut self, shared: &mut SharedState, context: OpenContext, recovery: Recovery) {

@@ -13,7 +13,7 @@ use types::Epoch;
 use super::{Replica, Task};
 use crate::disk::{self, Output, Step};
 use crate::format::meta::Meta;
-use crate::format::state_log::{EPOCH_MAX, Entry, MetaFile};
+use crate::format::state_log::{Checkpoint, EPOCH_MAX, Entry, MetaFile};
 use crate::segment::layout;
 use crate::store::shared_state::{JobOwner, SharedState};
 
@@ -59,9 +59,13 @@ impl Replica {
         }
     }
 
-    /// The state log entry of a replica that is open or empty.
+    /// The state log entry of this replica. Until the log is open, it repeats the last checkpoint.
     pub(super) fn entry(&self, meta_file: MetaFile) -> Entry {
-        let Some(log) = &self.log else { return Entry { meta: self.meta, written: 0, meta_file } };
+        let Some(log) = &self.log else {
+            let Checkpoint { position, end, written, .. } = self.last_checkpoint();
+            let meta = Meta { durable_position: position, durable_end: end, ..self.meta };
+            return Entry { meta, written, meta_file };
+        };
         let durable = log.synced;
         let meta = Meta { durable_position: durable.position, durable_end: durable.end, ..self.meta };
         Entry { meta, written: log.written.position, meta_file }
@@ -70,13 +74,18 @@ impl Replica {
     /// Queues the durable end for the state log.
     pub(super) fn record_checkpoint(&self, shared: &mut SharedState) {
         let has_frames = self.log.as_ref().is_some_and(|log| log.synced.position > 0);
-        if (has_frames || self.meta.torn_end > 0) && !self.meta.deleting && !self.must_preserve_watermark() {
-            let logged = shared.state_log.get(self.meta.segment);
-            let mut entry = self.entry(logged.map_or(MetaFile::Current, |it| it.meta_file));
-            // The epoch in memory may come from a fence that has failed.
-            entry.meta.epoch = logged.map_or(Epoch(1), |it| it.meta.epoch.max(Epoch(1))).min(self.meta.epoch);
-            shared.state_log.record(shared.now, entry);
+        if has_frames && !self.meta.deleting && !self.must_preserve_watermark() {
+            shared.state_log.record(shared.now, self.checkpoint_entry(shared));
         }
+    }
+
+    /// An entry with the durable end and the torn end, which adds no fence.
+    pub(super) fn checkpoint_entry(&self, shared: &SharedState) -> Entry {
+        let logged = shared.state_log.get(self.meta.segment);
+        let mut entry = self.entry(logged.map_or(MetaFile::Current, |it| it.meta_file));
+        // The epoch in memory may come from a fence that has failed.
+        entry.meta.epoch = logged.map_or(Epoch(1), |it| it.meta.epoch.max(Epoch(1))).min(self.meta.epoch);
+        entry
     }
 
     /// Takes a failed seal out of the replica's entry. The files may have it until the next write.

@@ -75,6 +75,7 @@ impl Store {
             self.shared.submit(JobOwner::BestEffort, files.map(Step::Close).into());
         }
         self.shared.state_log.resume(contents, (!progress.has_failed).then_some(files), file_bytes);
+        self.shared.state_log.is_complete = !self.may_have_lost_changes();
         self.shared.submit(JobOwner::Startup(StartupJob::Root), vec![Step::SyncDir(None), Step::List(None)]);
     }
 
