@@ -156,7 +156,8 @@ impl Outcomes {
                 topic.has_recovered_commit(producer, number)
                     || rows_of(topic).any(|(_, row)| row.has_committed(producer, number))
             };
-            let ledger = vnode.ledger(range).filter(|it| first < it.stable_end());
+            let ledger =
+                vnode.ledger(range).filter(|it| first < it.stable_end() && !it.aborts.is_unscanned(first));
             // A ledger forgets the aborts of an expired or replaced segment, whose replica may still be here.
             let is_listed = vnode.segment(segment).is_some();
             if ledger.is_some_and(|it| it.aborts.covers(producer, first)) {

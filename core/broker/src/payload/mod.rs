@@ -41,7 +41,7 @@ pub use slice::BatchSlice;
 pub(crate) use slice::{Budget, KeyFilter, Remainder, Selection};
 use sparse::Offsets;
 pub(crate) use sparse::{Removed, first_record, needs_decoding};
-pub(crate) use transaction::{TransactionTracker, transaction_fields, transaction_of};
+pub(crate) use transaction::{TransactionTracker, has_unknown_outcome, transaction_fields, transaction_of};
 
 /// A key sample comes from this many leading records of a batch, which bounds the decoding cost.
 pub(crate) const SAMPLE_PREFIX_RECORDS: u32 = 16;

@@ -67,6 +67,12 @@ pub(crate) fn transaction_of(Batch { header, payload }: &Batch) -> Option<(OpenT
     Some((transaction, kafka.control))
 }
 
+/// Whether the batch is transactional, and was lost when the ledger passed it. It must then stay lost for
+/// committed reads: its records may be aborted, or its marker may have committed records that are now hidden.
+pub(crate) fn has_unknown_outcome(batch: &Batch, aborts: &Aborts) -> bool {
+    aborts.is_unscanned(batch.header.base_offset) && transaction_of(batch).is_some()
+}
+
 /// The producer fields of a frame in the transaction with this number.
 pub(crate) fn transaction_fields(producer: ProducerId, number: u64) -> Producer {
     Producer { id: producer.0, epoch: (number >> 32) as u32, first_sequence: number as u32 }

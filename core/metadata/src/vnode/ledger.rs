@@ -34,6 +34,9 @@ pub struct Ledger {
     pub provisional_end: Option<Offset>,
 }
 
+/// Owns the unscanned offsets in [`Aborts`], which thus expire like aborts. It is Kafka's -1, for "no producer".
+const UNKNOWN_PRODUCER: ProducerId = ProducerId(u64::MAX);
+
 /// Aborted transactions: the first offset of each, by producer and marker. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Aborts(OrdMap<(ProducerId, Offset), Offset>);
@@ -74,6 +77,17 @@ impl Aborts {
     pub fn covers(&self, producer: ProducerId, offset: Offset) -> bool {
         let next = self.0.get_next(&(producer, offset.plus(1)));
         next.is_some_and(|((owner, _), first)| *owner == producer && *first <= offset)
+    }
+
+    /// Records offsets that a scan found lost, but that a restored replica may bring back.
+    pub fn insert_unscanned(&mut self, offsets: std::ops::Range<Offset>) {
+        self.insert(Aborted { producer: UNKNOWN_PRODUCER, first: offsets.start, marker: offsets.end });
+    }
+
+    /// Whether the outcome of a transactional batch at `offset` is unknown.
+    #[must_use]
+    pub fn is_unscanned(&self, offset: Offset) -> bool {
+        self.covers(UNKNOWN_PRODUCER, offset)
     }
 
     pub fn iter(&self) -> impl Iterator<Item = Aborted> {
@@ -213,8 +227,10 @@ impl Tables {
         }
         let mut aborts = ledger.aborts.clone();
         to.aborts.iter().for_each(|aborted| aborts.insert(aborted));
-        let provisional_end = ledger.provisional_end.filter(|_| to.open.is_empty() && aborts.count() == 0);
-        if provisional_end.is_some_and(|end| end <= to.through) {
+        // Unscanned offsets prove no transaction, but keep the ledger until they expire.
+        let may_be_plain = to.open.is_empty() && aborts.iter().all(|it| it.producer == UNKNOWN_PRODUCER);
+        let provisional_end = ledger.provisional_end.filter(|_| may_be_plain);
+        if provisional_end.is_some_and(|end| end <= to.through) && aborts.count() == 0 {
             self.remove_ledger(id);
         } else {
             let loss_end = ledger.loss_end.max(to.loss_end);

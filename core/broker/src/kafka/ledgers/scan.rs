@@ -11,6 +11,7 @@ use types::{Offset, RangeId, limits};
 use crate::api::action::LogEvent;
 use crate::context::Context;
 use crate::kafka::Deps;
+use crate::metadata::Catalog;
 use crate::payload::{TransactionTracker, transaction_of};
 use crate::probe::probe;
 use crate::read::{Caller, Found};
@@ -50,6 +51,11 @@ pub(super) fn is_due(ctx: &Context, range: RangeId) -> bool {
     vnode.ledger(range).is_some_and(|it| Some(it.through) < vnode.sealed_end_of(range))
         && leads(ctx, range)
         && ctx.serves_topic(range.topic)
+}
+
+/// Whether a restored replica could fill a loss at this offset. Nothing can after a sealed end.
+fn is_restorable(meta: &Catalog, range: RangeId, at: Offset) -> bool {
+    meta.state_for(range.topic).segment_at(range, at).is_some_and(|(_, it)| it.start <= at)
 }
 
 impl Scans {
@@ -122,11 +128,19 @@ impl Scans {
                     }
                     scan.next = batches.offsets.end;
                 }
-                // An operator who has readers stop at a loss may yet bring the markers back.
                 Poll::Ready(Ok(Found::Gap(gap)))
-                    if !(gap.is_loss() && deps.ctx.rt.config.retention.stop_at_loss)
-                        || scan.is_provisional && scan.tracker.open.is_empty() =>
+                    if gap.is_loss() && is_restorable(&deps.ctx.meta, range, scan.next) =>
                 {
+                    // An operator who has readers stop at a loss may yet bring the markers back.
+                    let may_be_plain = scan.is_provisional && scan.tracker.open.is_empty();
+                    if !deps.ctx.rt.config.retention.stop_at_loss || may_be_plain {
+                        scan.tracker.aborts.insert_unscanned(scan.next..gap.next);
+                        (scan.next, scan.loss_end) = (gap.next, gap.next);
+                    }
+                    // One loss for each proposal bounds its size.
+                    break;
+                }
+                Poll::Ready(Ok(Found::Gap(gap))) => {
                     scan.next = gap.next;
                     scan.loss_end = if gap.is_loss() { gap.next } else { scan.loss_end };
                 }

@@ -24,6 +24,7 @@ use super::work::{Step, Work};
 use crate::api::task;
 use crate::context::Context;
 use crate::metadata::nodes;
+use crate::payload::has_unknown_outcome;
 use crate::payload::{KeyMap, Rewriter, Rules};
 use crate::replica::is_data_corruption;
 use crate::runtime::tags::maintenance::{MaintenanceIo, MaintenanceProposal, MaintenanceTimer};
@@ -349,6 +350,7 @@ impl Pass {
         let (reading, work) = self.reading.as_mut().zip(self.work.as_mut()).expect("a read was sent");
         match reply.into_store_reply() {
             Reply::Read(batches) => {
+                let ledger = ctx.meta.state_for(self.range.topic).ledger(self.current);
                 // A replica that was never sealed may hold more, which is not part of the log.
                 let mut next = work.next;
                 work.input.extend(batches.into_iter().take_while(|batch| {
@@ -356,6 +358,11 @@ impl Pass {
                     let from = std::mem::replace(&mut next, offsets.end);
                     let is_aligned =
                         offsets.start == from || work.rewriter.is_none() && offsets.contains(&from);
+                    // It must neither supersede a committed record nor vanish without an operator's consent.
+                    if is_aligned && ledger.is_some_and(|it| has_unknown_outcome(batch, &it.aborts)) {
+                        reading.resumes = reading.resumes.min(offsets.end);
+                        return false;
+                    }
                     is_aligned && offsets.end <= reading.end && !batch.is_gap()
                 }));
             }

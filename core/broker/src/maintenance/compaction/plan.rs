@@ -207,7 +207,8 @@ pub(crate) fn describe_stall(meta: &Catalog, stall: Stall) -> (String, &'static 
                 place(segment),
                 loss_token(segment)
             ),
-            "tombstones are kept until you restore a replica, or give up the segment's lost records with \
+            "tombstones are kept until you restore a replica, or give up the segment's lost records (which may \
+             include restored transactions) with \
              `malachi topic alter TOPIC --set compaction.accept.loss=TOKEN`",
         ),
         Stall::Unreachable { segment } if meta.segment(segment).is_some_and(Segment::is_evicted) => (

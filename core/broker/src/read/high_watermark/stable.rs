@@ -40,6 +40,10 @@ impl Stable {
             self.aborts.iter().flatten().any(|aborts| aborts.covers(it.producer, it.first))
         })
     }
+
+    pub(crate) fn has_unknown_outcome(&self, batch: &Batch) -> bool {
+        self.aborts[0].as_ref().is_some_and(|aborts| payload::has_unknown_outcome(batch, aborts))
+    }
 }
 
 impl Watermarks {

@@ -90,6 +90,18 @@ impl Batches {
         !self.offsets.is_empty()
     }
 
+    /// Ends the batches before the first with an unknown outcome. If they start with such, returns their end.
+    pub(super) fn stop_at_unknown_outcome(&mut self) -> Option<Offset> {
+        let (stable, end) = (self.stable.as_ref()?, self.offsets.end);
+        let first = self.stored.iter().position(|batch| stable.has_unknown_outcome(batch))?;
+        if first > 0 {
+            self.offsets.end = end.min(self.stored[first - 1].header.end_offset());
+            return None;
+        }
+        let last = self.stored.iter().take_while(|batch| stable.has_unknown_outcome(batch)).last()?;
+        Some(end.min(last.header.end_offset()))
+    }
+
     /// Whether the caller must drop a batch that it has taken whole. As a slice, that would have no records.
     pub(crate) fn is_aborted(&self, batch: &Batch) -> bool {
         self.stable.as_ref().is_some_and(|stable| stable.is_aborted(batch))

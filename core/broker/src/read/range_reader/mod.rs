@@ -86,6 +86,11 @@ impl Reader {
             // The segment was sealed during the read, and the ledger has yet to follow.
             result = Poll::Ready(Err(ReadError::Unavailable));
         }
+        if let Poll::Ready(Ok(Found::Batches(batches))) = &mut result
+            && let Some(end) = batches.stop_at_unknown_outcome()
+        {
+            result = Poll::Ready(Ok(Found::Gap(Gap::lost(at.from..end.min(at.until)))));
+        }
         match &result {
             Poll::Pending => _ = self.ranges.suspended.insert(caller.tag, (at, None)),
             Poll::Ready(Err(ReadError::Unavailable)) => self.retry_later(ctx, range),

@@ -11,7 +11,9 @@ use types::topic_settings::{
 
 use super::explain::{as_explanation, explain_range, text};
 use super::*;
+use crate::api::kafka::fetch as reads;
 use crate::tests::idempotence::Producer;
+use crate::tests::kafka_fetch;
 use crate::tests::policies::alter;
 
 const TOMBSTONE: &str = "";
@@ -361,6 +363,13 @@ fn frequent_passes_keep_only_the_latest_headers_of_a_producer() {
     assert!(bytes < 260 * 92, "{bytes} bytes");
 }
 
+fn accept_loss(cluster: &mut Cluster) {
+    cluster.wait_until("the stall shows", |it| state(&it.nodes[0]).stall.is_some());
+    let report = as_explanation(cluster.call(0, explain_range(0)));
+    let token = text(&report.text).split("token ").nth(1).and_then(|it| it.split(')').next());
+    set(cluster, COMPACTION_ACCEPT_LOSS, token.unwrap_or_else(|| panic!("{report:?}")).to_owned().leak());
+}
+
 #[test]
 fn lost_batch_goes_only_with_the_token_of_its_segment() {
     let cluster = &mut new_cluster(OnDisk, 1);
@@ -374,13 +383,50 @@ fn lost_batch_goes_only_with_the_token_of_its_segment() {
     set(cluster, DELETE_RETENTION_MS, "0");
     set(cluster, COMPACTION_ACCEPT_LOSS, "1");
     set(cluster, CLEANUP_POLICY, "compact");
-    cluster.wait_until("the stall shows", |it| state(&it.nodes[0]).stall.is_some());
-    let report = as_explanation(cluster.call(0, explain_range(0)));
-    let token = text(&report.text).split("token ").nth(1).and_then(|it| it.split(')').next());
-    set(cluster, COMPACTION_ACCEPT_LOSS, token.unwrap_or_else(|| panic!("{report:?}")).to_owned().leak());
+    accept_loss(cluster);
     cluster.wait_until("the tombstone expires", |it| state(&it.nodes[0]).expired.0 == 5);
     settle(cluster);
     assert_eq!(cluster.read_all(0, "t"), ["a1", "c1"]);
+}
+
+#[test]
+fn aborted_batch_that_returns_after_the_scan_stays_a_loss() {
+    let cluster = &mut new_cluster(OnDisk, 1);
+    configure(cluster, |config| config.segment_bytes = 1 << 20);
+    let client = transactions::Client::new(cluster, "x");
+    for (sequence, value) in [(0, "committed"), (1, "aborted")] {
+        client.write(cluster, "t", sequence, value);
+        client.end(cluster, value == "committed").unwrap();
+        cluster.advance(Duration::from_secs(1));
+    }
+    write(cluster, "z1");
+    cluster.advance(Duration::from_secs(3));
+    let (segment, row) = cluster.segments(0, "t").remove(0);
+    let path = layout::log(segment, row.start).to_string();
+    let at = cluster.nodes[0].log.content_mut(&path).windows(7).position(|it| it == b"aborted").unwrap();
+    // The second round restores the batch.
+    for _ in 0..2 {
+        cluster.nodes[0].log.flip(&path, at);
+        cluster.restart(0);
+        cluster.advance(Duration::from_secs(12));
+        assert_eq!(cluster.read_all(0, "t"), ["committed", "z1"]);
+    }
+    configure(cluster, |config| config.retention.stop_at_loss = true);
+    let counts = [true, false].map(|is_committed| {
+        let from = kafka_fetch::at(&cluster.nodes[0], 2);
+        let reads::Request::Fetch(all) = kafka_fetch::kafka_fetch(&[from], 0) else { panic!() };
+        let request = reads::Request::Fetch(reads::Fetch { is_committed, ..all });
+        kafka_fetch::results(cluster.call(0, request))[0].map(|(count, ..)| count)
+    });
+    assert_eq!(counts, [Err(reads::Error::Storage), Ok(2)]);
+    let vnode = cluster.nodes[0].node.ctx.meta.state_for(segment.range.topic);
+    let exported = ledgers::exported(vnode, segment.range, 2);
+    assert!(matches!(exported, crate::metadata::recovery::Outcome::Unknown(..)));
+    // Both transactions have the same key.
+    set(cluster, CLEANUP_POLICY, "compact");
+    accept_loss(cluster);
+    settle(cluster);
+    assert_eq!(cluster.read_all(0, "t"), ["committed", "z1"]);
 }
 
 #[test]

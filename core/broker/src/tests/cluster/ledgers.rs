@@ -160,7 +160,7 @@ fn readers_see_only_committed_records_through_a_roll_and_a_failover() {
 }
 
 /// What `data export` makes of a batch in the original of its segment, on a node that lacks the marker.
-fn exported(vnode: &::metadata::vnode::Vnode, range: types::RangeId, at: u64) -> Outcome {
+pub(super) fn exported(vnode: &::metadata::vnode::Vnode, range: types::RangeId, at: u64) -> Outcome {
     use storage::format::batch::{Batch, Flags, Seed};
     let (at, mut outcomes) = (types::Offset(at), Outcomes::default());
     let (mut segment, _) = vnode.segment_at(range, at).unwrap();
@@ -298,5 +298,31 @@ fn lost_marker_is_written_again_if_the_coordinator_knows_of_the_commit_and_else_
         let is_loss =
             |it: &LogEvent| matches!(it, LogEvent::TransactionLost { offset: types::Offset(0), .. });
         assert_eq!(cluster.nodes[0].log_events.iter().any(is_loss), !is_commit);
+    }
+}
+
+#[test]
+fn stop_at_loss_holds_only_the_readers_before_a_sealed_gap() {
+    for is_commit in [true, false] {
+        let cluster = &mut Cluster::new_on(OnDisk, |config| config.retention.stop_at_loss = true);
+        assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+        let client = Client::new(cluster, "x");
+        client.write(cluster, "t", 0, "a");
+        cluster.restart(0);
+        cluster.advance(Duration::from_secs(2));
+        client.end(cluster, is_commit).unwrap();
+        cluster.advance(Duration::from_secs(4));
+        let (with_marker, _) = cluster.segments(0, "t")[1];
+        cluster.nodes[0].log.remove(&with_marker.to_string());
+        cluster.restart(0);
+        cluster.advance(Duration::from_secs(12));
+        assert_eq!(cluster.call(0, produce("t", &["b"])), produced(1));
+        let after_gap = cluster.segments(0, "t")[1].1.next_start().unwrap().0;
+        let counts = [0, 1, after_gap].map(|from| {
+            let reads::Request::Fetch(all) = kafka_fetch(&[at(&cluster.nodes[0], from)], 0) else { panic!() };
+            let request = reads::Request::Fetch(reads::Fetch { is_committed: true, ..all });
+            results(cluster.call(0, request))[0].map(|(count, ..)| count)
+        });
+        assert_eq!(counts, [Ok(u32::from(is_commit)), Err(reads::Error::Storage), Ok(1)]);
     }
 }

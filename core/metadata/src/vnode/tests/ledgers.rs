@@ -71,10 +71,14 @@ fn provisional_ledger_stays_only_if_it_hides_records_or_a_primary_uses_it() {
         let to = Ledger { through: Offset(through), ..Ledger::default() };
         Command::AdvanceLedger(AdvanceLedger { range: ROOT, from: Offset(from), to })
     };
-    for (commands, stays) in [
-        ([empty(0, 1), empty(1, 5)], false),
-        ([empty(0, 1), advance(1, 5)], true),
-        ([Command::OpenLedger { range: ROOT }, empty(0, 5)], true),
+    let mut to = Ledger { through: Offset(1), ..Ledger::default() };
+    to.aborts.insert_unscanned(Offset(0)..Offset(1));
+    let lost = Command::AdvanceLedger(AdvanceLedger { range: ROOT, from: Offset(0), to });
+    for (commands, expected) in [
+        ([empty(0, 1), empty(1, 5)], None),
+        ([empty(0, 1), advance(1, 5)], Some(None)),
+        ([Command::OpenLedger { range: ROOT }, empty(0, 5)], Some(None)),
+        ([lost, empty(1, 5)], Some(Some(Offset(5)))),
     ] {
         let mut vnode = vnode();
         for command in [Command::Upgrade { to: Version::V3 }, register(0, 0), seal(0, 5)] {
@@ -85,7 +89,7 @@ fn provisional_ledger_stays_only_if_it_hides_records_or_a_primary_uses_it() {
         vnode.tables.pin_for_recovery(TOPIC, WallTime(7));
         vnode.recover_ledger(ROOT, Offset(0), Some(Offset(5)), WallTime(7));
         commands.iter().for_each(|command| assert!(!matches!(run(&mut vnode, command), Reply::Refused(_))));
-        assert_eq!(vnode.ledger(ROOT).map(|it| it.provisional_end), stays.then_some(None));
+        assert_eq!(vnode.ledger(ROOT).map(|it| it.provisional_end), expected);
         assert_eq!(Vnode::decode_snapshot(vnode.encode_snapshot()).unwrap(), vnode);
     }
 }
