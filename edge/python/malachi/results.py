@@ -53,7 +53,7 @@ class RangeLag(TypedDict):
 
 
 class Group(TypedDict):
-    """A consumer group. `lag` counts uncommitted records, and is an upper bound unless `lag_exact`."""
+    """A consumer group. `lag` counts uncommitted records, and is an estimate unless `lag_exact`."""
 
     topic: str
     group: str

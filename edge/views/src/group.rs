@@ -78,7 +78,7 @@ pub struct Group {
     pub generation: u64,
     /// Records that are stored and that the group has not committed.
     pub lag: u64,
-    /// If false, `lag` is an upper bound.
+    /// If false, `lag` is an estimate.
     pub lag_exact: bool,
     /// The lag in time: the age of the oldest uncommitted record. Null if there is none, or it was not read.
     #[schema(required)]

@@ -7,7 +7,7 @@ type Lag = Pick<Schema<"GroupSummary">, "lag" | "lag_exact" | "oldest_age_ms" | 
 
 const HOUR_MS = 3_600_000;
 
-export const formatLag = ({ lag, lag_exact }: Lag) => `${lag && !lag_exact ? "≤ " : ""}${formatCount(lag)}`;
+export const formatLag = ({ lag, lag_exact }: Lag) => `${lag && !lag_exact ? "≈ " : ""}${formatCount(lag)}`;
 
 /** The age of the oldest uncommitted record in milliseconds, or null if it is unknown. */
 export const timeLag = ({ lag, oldest_age_ms }: Pick<Lag, "lag" | "oldest_age_ms">) =>

@@ -96,6 +96,8 @@ pub struct Config {
     pub segment_age: Option<Duration>,
     /// Maximum size of a response body.
     pub frame_bytes_max: usize,
+    /// Bytes of other keys' records after which a fetch returns an empty page. Only tests change it.
+    pub filtered_bytes_max: u64,
     /// Produce requests are refused above this many unacknowledged records. With `None`, only the byte limit
     /// applies.
     pub records_in_flight_max: Option<u64>,
@@ -264,6 +266,7 @@ impl Config {
             scan_batch_max: limits::SCAN_STEP_ITEMS_MAX,
             segment_age: None,
             frame_bytes_max: limits::FRAME_BYTES_DEFAULT,
+            filtered_bytes_max: limits::FETCH_FILTERED_BYTES_MAX,
             records_in_flight_max: None,
             long_polls_max: limits::PENDING_FETCHES_MAX,
             position_bytes_max: 256 * 1024 * 1024,

@@ -146,6 +146,8 @@ fn reason_of(Failure { cause, outcome }: Failure) -> Reason {
         Cause::Unroutable => Reason::Sealed,
         Cause::OutOfOrder => Reason::Unavailable,
         Cause::ProducerForgotten | Cause::ClockAhead(_) | Cause::Fenced => Reason::OutOfWindow,
+        // This points the operator to a slow node, not to a failed disk.
+        Cause::Overloaded => Reason::Timeout,
         _ => Reason::Storage,
     }
 }
@@ -206,7 +208,7 @@ mod tests {
     #[test]
     fn partial_write_never_reports_not_stored() {
         for (cause, partial) in [
-            (Cause::Overloaded, Reason::Storage),
+            (Cause::Overloaded, Reason::Timeout),
             (Cause::TooLarge, Reason::Storage),
             (Cause::Unroutable, Reason::Sealed),
             (Cause::OutOfOrder, Reason::Unavailable),

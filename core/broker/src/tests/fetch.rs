@@ -336,3 +336,30 @@ fn long_poll_parks_at_the_end_of_a_segment_that_is_not_sealed_yet() {
     broker.run_jobs(100);
     assert_eq!(broker.node.gauges().pending_fetches, 1);
 }
+
+/// The HTTP API takes a scan's empty page for the end.
+#[test]
+fn filter_limit_ends_a_fetch_but_not_a_scan() {
+    use types::cursor::{Cursor, SpanPosition};
+
+    let mut broker = TestBroker::with_topic();
+    broker.node.ctx.rt.config.filtered_bytes_max = 0;
+    let keyspace = types::Keyspace::from_bits(16).unwrap();
+    let (low, high) = keyspace.full_span().split().unwrap();
+    let position = |key: &str| keyspace.position(types::keyspace::KeyHash::Xxh32, key.as_bytes());
+    for (span, value) in [(high, "read"), (low, "unread")] {
+        let key = (0..100).map(|key| format!("k{key}")).find(|key| span.contains(position(key))).unwrap();
+        assert_eq!(broker.call(produce_keyed("t", &[(key.as_str(), value)])), produced(1));
+    }
+    let mut cursor = Cursor::decode(&broker.fetch_page(fetch("t")).cursor).unwrap();
+    assert!(matches!(broker.call(split(0)), Reply::Ok(_)));
+    let end = SpanPosition { span: high, ..cursor.positions[0] };
+    cursor.positions = vec![SpanPosition { span: low, next: types::Offset::ZERO, ..end }, end];
+    let request = fetch_from("t", &cursor.encode());
+    // The scan goes first, because the node remembers what the fetch has passed.
+    let scan = Fetch { scan: Some(crate::Scan::default()), ..request.clone() };
+    assert_eq!(broker.fetch_page(scan).values, ["unread"]);
+    let page = broker.fetch_page(request);
+    assert!(page.values.is_empty(), "{page:?}");
+    assert_eq!(broker.fetch_page(fetch_from("t", &page.cursor)).values, ["unread"]);
+}

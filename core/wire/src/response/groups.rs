@@ -26,7 +26,7 @@ pub struct GroupInfo {
     pub members: Vec<MemberInfo>,
     /// Records stored and not yet committed by the group.
     pub lag: u64,
-    /// If false, `lag` is an upper bound.
+    /// See [`GroupLag::exact`].
     pub lag_exact: bool,
     /// One for each member, in the same order. Empty until the cluster is upgraded to release 0.3.
     #[codec(trailing)]
@@ -94,7 +94,7 @@ pub struct KafkaMember {
 pub struct GroupLag {
     /// Records stored and not committed by the group, over all ranges.
     pub records: u64,
-    /// If false, `records` is an upper bound.
+    /// If false, `records` is an estimate: an upper bound for the ranges whose primary has answered.
     pub exact: bool,
     /// Age of the oldest uncommitted record, in milliseconds. `None` if there is no lag or no such record
     /// could be read.

@@ -226,7 +226,7 @@ pub(super) async fn measure(
 }
 
 fn lag_cell(records: u64, is_exact: bool) -> String {
-    format!("{}{records}", if is_exact { "" } else { "at most " })
+    format!("{}{records}", if is_exact { "" } else { "about " })
 }
 
 pub(super) fn or_dash(cell: Option<String>) -> String {

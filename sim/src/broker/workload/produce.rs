@@ -186,6 +186,8 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
                     })?;
                     false
                 }
+                // A tiny store queue refused only some of the sub-batches.
+                Reason::Timeout if op.count > 1 && world.config.store.queue_max < 100 => true,
                 // A blocked segment directory fails with "no space".
                 Reason::StorageFull if has_blocked_replica(world, index) => true,
                 other => world.is_expected_failure(*other),

@@ -1,7 +1,7 @@
 //! One measurement of a consumer group's lag.
 //!
 //! It gets high watermarks from remote primaries, reads the records that it needs, in several ranges at once, and
-//! reports the result. Where a step fails, it reports an upper bound.
+//! reports the result. Where a step fails, it reports an estimate.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

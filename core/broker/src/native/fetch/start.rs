@@ -158,7 +158,7 @@ impl Fetches {
         read.stops_at_loss = request.stops_at_loss;
         // A scan's caller takes an empty page for the end.
         if request.scan.is_none() {
-            read.filtered_bytes_max = limits::FETCH_FILTERED_BYTES_MAX;
+            read.filtered_bytes_max = ctx.rt.config.filtered_bytes_max;
         }
         (read.scan, read.reset_epoch) = (request.scan.unwrap_or_default(), reset_epoch);
         let since = Instant(deadline.0.saturating_sub(wait_time(request).as_micros() as u64));
