@@ -184,10 +184,10 @@ fn retry_is_recognized_after_a_long_outage_or_much_other_data() {
 }
 
 /// A restarted node, an hour after it stored the returned batch at offset 4. Only the location has that batch.
-fn with_evicted_batch(configure: impl Fn(&mut Config)) -> (Cluster, Request) {
+fn with_evicted_batch(lead_ms: u64, configure: impl Fn(&mut Config)) -> (Cluster, Request) {
     location::store().objects().clear();
     let mut cluster = Cluster::tiered(InMemory, 1, configure);
-    let request = to(0, batch_at(cluster.nodes[0].wall.0, Some(0), &["a"]));
+    let request = to(0, batch_at(cluster.nodes[0].wall.0 + lead_ms, Some(0), &["a"]));
     for at in 0..16 {
         let next = if at == 4 { request.clone() } else { to(0, batch_of(None, &["other"])) };
         assert_eq!(offset(cluster.call(0, next)), Ok(at));
@@ -208,8 +208,8 @@ fn refuse_downloads() {
 
 #[test]
 fn retry_is_recognized_after_its_original_was_evicted() {
-    for fold_rows in [64, 2] {
-        let (mut cluster, request) = with_evicted_batch(|config| config.tier.fold_rows = fold_rows);
+    for (fold_rows, lead_ms) in [(64, 0), (2, 0), (64, 86_400_000), (2, 1 << 50)] {
+        let (mut cluster, request) = with_evicted_batch(lead_ms, |config| config.tier.fold_rows = fold_rows);
         let (_, row) = cluster.segments(0, "t").into_iter().rfind(|(_, row)| row.start.0 <= 4).unwrap();
         assert_eq!(row.is_folded(), fold_rows == 2);
         assert_eq!(offset(cluster.call(0, request)), Ok(4));
@@ -268,7 +268,7 @@ fn retry_is_recognized_by_a_primary_that_has_missed_the_eviction() {
 
 #[test]
 fn retry_fails_until_the_location_returns_its_original() {
-    let (mut cluster, request) = with_evicted_batch(|_| {});
+    let (mut cluster, request) = with_evicted_batch(0, |_| {});
     refuse_downloads();
     assert_eq!(offset(cluster.call(0, request.clone())), Err(Error::Transient(Reason::Unavailable)));
     location::refuse(|_| false);
@@ -278,7 +278,7 @@ fn retry_fails_until_the_location_returns_its_original() {
 
 #[test]
 fn batch_that_is_newer_than_the_evicted_records_needs_no_location() {
-    let (mut cluster, _) = with_evicted_batch(|_| {});
+    let (mut cluster, _) = with_evicted_batch(0, |_| {});
     refuse_downloads();
     let request = to(0, batch_at(cluster.nodes[0].wall.0 - 55 * 60_000, Some(1), &["b"]));
     assert_eq!(offset(cluster.call(0, request)), Ok(16));
@@ -286,7 +286,7 @@ fn batch_that_is_newer_than_the_evicted_records_needs_no_location() {
 
 #[test]
 fn location_is_not_searched_for_expired_producers() {
-    let (mut cluster, _) = with_evicted_batch(|config| config.kafka.producer_retention_ms = 1_800_000);
+    let (mut cluster, _) = with_evicted_batch(0, |config| config.kafka.producer_retention_ms = 1_800_000);
     refuse_downloads();
     assert_eq!(offset(cluster.call(0, numbered(1, &["b"]))), Ok(16));
 }

@@ -158,7 +158,9 @@ impl StateRecovery {
     pub(super) fn may_find_original(&self, timestamp: WallTime, now: WallTime, retention_ms: u64) -> bool {
         // No batch waits for the location to find a producer that has expired.
         let is_expired = self.bound().0.saturating_add(retention_ms) <= now.0;
-        let is_newer = self.bound().0.saturating_add(REMOTE_CLOCK_LEAD_MS) < timestamp.0;
+        // A timestamp from the future, such as one in microseconds, does not say when the batch was made.
+        let made_after = WallTime(timestamp.0.saturating_sub(REMOTE_CLOCK_LEAD_MS));
+        let is_newer = self.bound() < made_after && made_after <= now;
         if self.needs_location() && (is_expired || is_newer) {
             return false;
         }
