@@ -200,10 +200,16 @@ impl Admin {
             return PENDING;
         }
         let Fetch { session, group, mut so_far, selected, related, .. } = *fetch;
+        // Clients repeat the whole request, and a deleted topic must not hold up a live one.
+        let is_live = |row: &Row| !row.committed.is_empty() || !row.starts.is_empty();
+        let has_live = rows.values().any(is_live);
         for (name, mut row) in rows.into_iter().filter(|(name, _)| !related.contains(name)) {
             if !is_visible(ctx, &session, &name) {
                 so_far.hidden.insert(name);
                 continue;
+            }
+            if has_live && !is_live(&row) {
+                row.unstable.clear();
             }
             if selected.is_some() && !row.starts.is_empty() && replays(&name, &row) {
                 self.log_replay(ctx, &group, &name, row.partition_count);
@@ -284,7 +290,7 @@ impl Progress {
                             stored.map(splits_of).unwrap_or_default().to_bytes()
                         }
                         Some((topic, _)) => row(state, topic, group, partitions.iter().copied()),
-                        None => Row::default().to_bytes(),
+                        None => row_of_deleted(state, &name, group, partitions),
                     };
                     found.rows.insert(text(name.as_str()), row);
                     Visit::Cost(1 + partitions.len())
@@ -326,6 +332,16 @@ impl Progress {
 fn led_coordinators(ctx: &Context) -> BTreeSet<TopicName> {
     let all = (0..limits::COORDINATOR_TOPICS).map(TopicName::coordinator);
     all.filter(|name| ctx.raft.leads(ctx.meta.vnode_for_name(name))).collect()
+}
+
+/// An undelete brings the offsets back. A consumer that was told of none would by then have chosen to reset them.
+fn row_of_deleted(state: &Vnode, name: &TopicName, group: &GroupName, partitions: &BTreeSet<u32>) -> Bytes {
+    let mut row = Row::default();
+    for (id, topic) in state.topics_named(name) {
+        let existing = partitions.range(..topic.partition_count() as u32);
+        row.unstable.extend(existing.filter(|it| state.committed_offset(id, group, **it).is_some()));
+    }
+    row.to_bytes()
 }
 
 fn row(state: &Vnode, topic: TopicId, group: &GroupName, partitions: impl Iterator<Item = u32>) -> Bytes {

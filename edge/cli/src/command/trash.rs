@@ -145,6 +145,10 @@ pub(super) async fn undelete(selection: Selection) -> anyhow::Result<()> {
         }
         error => error.into(),
     })?;
+    print::note(
+        &"Note: a Kafka consumer that uses assign() and started after the deletion may follow auto.offset.reset \
+          instead of its committed offsets",
+    );
     print_result(&selection.target, "undeleted", &TopicUndeleted { topic, undeleted: true })
 }
 

@@ -169,8 +169,10 @@ impl Catalog {
     }
 
     pub(crate) fn topic_by_name(&self, name: &TopicName) -> Option<(TopicId, &Topic)> {
-        let at_owner = self.vnode_state(self.vnode_for_name(name)).topic_by_name(name);
-        let anywhere = || self.vnodes().find_map(|vnode| vnode.topic_by_name(name));
+        // The stale state of a former owner still has the name of a topic that has been trashed since.
+        let is_live = |(id, _): &(TopicId, &Topic)| !self.state_for(*id).is_trashed(*id);
+        let at_owner = self.vnode_state(self.vnode_for_name(name)).topic_by_name(name).filter(is_live);
+        let anywhere = || self.vnodes().find_map(|vnode| vnode.topic_by_name(name).filter(is_live));
         let in_transit = || self.in_transit().find_map(|state| state.topic_by_name(name));
         at_owner.or_else(anywhere).or_else(in_transit)
     }

@@ -81,8 +81,8 @@ pub(crate) struct CursorRead {
     /// Set if the scan is for one record that the client has named by its id.
     pub(super) lookup: Option<Lookup>,
     failed: Option<Reason>,
-    /// Ranges that were unavailable on the last attempt.
-    pub(super) unavailable: BTreeSet<RangeSeq>,
+    /// The positions that were unavailable on the last attempt. Another one in the same range may be readable.
+    pub(super) unavailable: BTreeSet<(RangeSeq, KeySpan)>,
     /// The keys of the positions that wait for the location, and since when.
     downloads: BTreeMap<KeySpan, Instant>,
     /// One of those whose download has failed.
@@ -168,7 +168,7 @@ impl CursorRead {
                 self.move_to(end);
                 continue;
             }
-            let found = ready!(self.read_range(deps, range, position.next));
+            let found = ready!(self.read_range(deps, range, position));
             let since = self.downloads.remove(&position.span).unwrap_or(deps.ctx.rt.now);
             self.stalled.take_if(|span| found.is_ok() && *span == position.span);
             match found {
@@ -191,7 +191,7 @@ impl CursorRead {
                 },
                 Ok(Found::OverBudget) => break,
                 Err(ReadError::Unavailable) => {
-                    self.unavailable.insert(range.seq);
+                    self.unavailable.insert((range.seq, position.span));
                     self.next_position();
                 }
                 Err(error @ (ReadError::Downloading | ReadError::ObjectStoreUnavailable))
@@ -249,10 +249,16 @@ impl CursorRead {
         &mut self,
         deps: &mut Deps<'_>,
         range: RangeId,
-        from: Offset,
+        SpanPosition { span, next: from, .. }: SpanPosition,
     ) -> Poll<Result<Found, ReadError>> {
+        // The name was resolved before this node saw the deletion. A new read would find the same records in
+        // every recheck, and never end.
+        let is_trashed = deps.ctx.meta.state_for(self.topic).is_trashed(self.topic);
+        if is_trashed && !self.is_pending {
+            return Poll::Ready(Ok(Found::End));
+        }
         // Its retry has a backoff.
-        if self.unavailable.remove(&range.seq) && self.caller.is_recheck() {
+        if self.unavailable.remove(&(range.seq, span)) && self.caller.is_recheck() {
             deps.reader.retry_later(deps.ctx, range);
             return Poll::Ready(Err(ReadError::Unavailable));
         }
@@ -268,8 +274,7 @@ impl CursorRead {
                 more.then_some((RangeId { seq: at.range, ..range }, at.next, at.span))
             });
             deps.reader.prefetch(deps.ctx, deps.writer, &mut self.caller, rest_of_pass.skip(1));
-        } else if deps.ctx.meta.state_for(self.topic).is_trashed(self.topic) {
-            // The name was resolved before this node saw the deletion.
+        } else if is_trashed {
             return Poll::Ready(Ok(Found::End));
         }
         result
@@ -327,7 +332,7 @@ impl CursorRead {
 
     /// Why a range could not be read.
     pub(crate) fn failed(&self) -> Option<Reason> {
-        let is_unavailable = |position: &SpanPosition| self.unavailable.contains(&position.range);
+        let is_unavailable = |at: &SpanPosition| self.unavailable.contains(&(at.range, at.span));
         let unavailable = !self.unavailable.is_empty() && self.positions.iter().any(is_unavailable);
         let unavailable = unavailable || self.download_deadline().is_some();
         self.failed.or(unavailable.then_some(Reason::Unavailable))
@@ -409,7 +414,7 @@ impl CursorRead {
     fn enter_added_partitions(&mut self, meta: &Catalog) {
         let vnode = meta.state_for(self.topic);
         if vnode
-            .topic(self.topic)
+            .live_topic(self.topic)
             .is_some_and(|it| it.is_fixed() && it.partition_count() > self.positions.len())
         {
             self.restart_at(positions::complete(vnode, self.topic, &self.positions));

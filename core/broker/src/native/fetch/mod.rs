@@ -6,7 +6,7 @@
 mod revocation;
 mod start;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use peer::message::group::GroupKey;
 use types::cursor::CursorMember;
@@ -104,7 +104,7 @@ impl ActiveFetch {
             member: self.read.member.as_ref().map(|it| it.member.clone()),
             since: self.since,
             deadline: self.read.caller.final_deadline().unwrap_or(self.deadline),
-            unavailable: self.read.unavailable.iter().copied().collect(),
+            unavailable: Vec::from_iter(BTreeSet::from_iter(self.read.unavailable.iter().map(|it| it.0))),
             has_ranges: !self.read.positions().is_empty(),
         }
     }
@@ -212,6 +212,10 @@ impl Fetches {
         }
         // The end of a deleted topic must not pass for the end of its successor.
         if read.is_empty() && ctx.meta.topic(&read.name).is_some_and(|topic| topic != read.topic) {
+            return ctx.reply(id, Err(Reason::Unavailable));
+        }
+        // Nor may the trash pass for the end. The older operations cannot tell a missing topic from an empty one.
+        if read.is_empty() && read.reports_gaps && ctx.meta.state_for(read.topic).is_trashed(read.topic) {
             return ctx.reply(id, Err(Reason::Unavailable));
         }
         let reply = match read.into_fetched() {

@@ -159,8 +159,8 @@ fn barrier_on_a_topics_former_vnode_does_not_invalidate_a_cursor() {
     assert!(fetch_page(&mut cluster, stale, &resume).values.is_empty());
 }
 
-#[test]
-fn topic_whose_deletion_is_seen_before_its_departure_is_forgotten() {
+/// Two vnodes, and an observer whose state of the first is from before the reshard.
+fn with_stale_source() -> (Cluster, usize) {
     let (mut cluster, observer) = with_observer();
     // The setting is cluster-wide, so it outlasts a restart only if every node has been started with it.
     for node in 0..=observer {
@@ -171,6 +171,29 @@ fn topic_whose_deletion_is_seen_before_its_departure_is_forgotten() {
     cluster.unobservable = Some(FIRST_VNODE);
     cluster.advance(6 * SECOND);
     cluster.reshard(2);
+    (cluster, observer)
+}
+
+#[test]
+fn cursor_survives_a_deletion_that_is_seen_before_the_topics_departure() {
+    let (mut cluster, observer) = with_stale_source();
+    cluster.enable_trash();
+    let topic = moved_topic(&cluster);
+    let deleted = topic_id(&cluster, topic);
+    let cursor = fetch_page(&mut cluster, 0, &fetch(topic)).cursor;
+    cluster.succeed(0, wire::Request::DeleteTopic { topic: name(topic) });
+    cluster.wait_until("it has seen the deletion", |cluster| {
+        meta(cluster, observer).state_for(deleted).is_trashed(deleted)
+    });
+    assert!(meta(&cluster, observer).vnode_state(FIRST_VNODE).live_topic(deleted).is_some());
+    assert!(!cluster.has_topic(observer, topic));
+    let resume = Fetch { cursor: Some(cursor.clone()), ..fetch(topic) };
+    assert_eq!(fetch_page(&mut cluster, observer, &resume).cursor, cursor);
+}
+
+#[test]
+fn topic_whose_deletion_is_seen_before_its_departure_is_forgotten() {
+    let (mut cluster, observer) = with_stale_source();
     let topic = moved_topic(&cluster);
     let deleted = topic_id(&cluster, topic);
     assert_eq!(cluster.call(0, wire::Request::DeleteTopic { topic: name(topic) }), Reply::DONE);

@@ -280,3 +280,63 @@ fn purge_outlasts_its_request_but_not_a_restore() {
     cluster
         .wait_until("the topic is purged", |it| it.nodes[leader].node.ctx.meta.topic_state(topic).is_none());
 }
+
+#[test]
+fn long_poll_stops_reading_a_topic_that_is_deleted_under_it() {
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.enable_trash();
+    compaction::configure(&mut cluster, |config| config.segment_replicas = 1);
+    cluster.succeed(0, create("t"));
+    assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
+    // With a local replica, the repeated reads would hang this test instead of failing it.
+    let primary = forwarding::primary(&mut cluster, "t");
+    let reader = (primary + 1) % 3;
+    cluster.hold(|_, _, message| {
+        use peer::message::replica::Request::Read;
+        matches!(message, peer::Message::Replica(it) if matches!(it.request, Read { .. }))
+    });
+    let poll = cluster.nodes[reader].send(Request::Fetch(Fetch {
+        wait_ms: 2000,
+        format: FetchFormat::Compressed,
+        ..fetch("t")
+    }));
+    cluster.wait_until("the read starts", |it| !it.held.is_empty());
+    cluster.succeed(reader, delete());
+    let hold = cluster.hold.take();
+    cluster.release();
+    cluster.hold = hold;
+    cluster.deliver_all();
+    assert!(cluster.held.is_empty(), "the read is repeated");
+    assert_eq!(cluster.await_reply(reader, poll), failed(Reason::Unavailable));
+}
+
+#[test]
+fn kafka_offsets_in_the_trash_are_unstable_unless_a_live_topic_would_wait() {
+    use crate::api::kafka::{Exchange, offsets};
+    let fetch_offset = |cluster: &mut Cluster, group: &[u8]| {
+        let topics = Some([b"t", b"u"].map(|it| (TopicName::new(it).unwrap(), [0].into())).into());
+        let request = offsets::Request::Fetch { group: types::GroupName::new(group).unwrap(), topics };
+        let Some(offsets::Reply::Fetched(it)) = offsets::Request::reply(cluster.call(0, request)) else {
+            panic!("no answer")
+        };
+        it.unstable.is_empty().then(|| it.topics["t"].get(&0).map(|it| it.offset))
+    };
+    for (decision, expected) in [
+        (Some(undelete().into()), Some(1)),
+        (Some(create("t")), None),
+        (Some(create("u")), None),
+        (None, None),
+    ] {
+        let cluster = &mut Cluster::with_nodes(1);
+        cluster.enable_trash();
+        cluster.succeed(0, create("t"));
+        assert_eq!(offset(cluster.call(0, numbered(0, &["a"]))), Ok(0));
+        let cursor = fetch_page(cluster, 0, &fetch("t")).cursor;
+        cluster.succeed(0, commit("t", "g", &cursor));
+        cluster.succeed(0, delete());
+        assert_eq!([fetch_offset(cluster, b"g"), fetch_offset(cluster, b"other")], [None, Some(None)]);
+        let id = Some(listed(cluster.call(0, list()))[0].id);
+        cluster.succeed(0, decision.unwrap_or(R::PurgeTopic { topic: name("t"), id, force: false }.into()));
+        assert_eq!(fetch_offset(cluster, b"g"), Some(expected));
+    }
+}

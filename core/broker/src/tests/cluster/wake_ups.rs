@@ -207,3 +207,28 @@ fn primary_does_not_answer_for_a_sealed_segment_with_the_next_ones_watermark() {
     fixture.cluster.release();
     assert_eq!(fixture.received(), ["new"]);
 }
+
+#[test]
+fn position_at_the_end_does_not_hide_an_unavailable_one_in_the_same_range() {
+    use types::cursor::{Cursor, SpanPosition};
+    let mut cluster = Cluster::with_nodes(3);
+    compaction::configure(&mut cluster, |config| config.segment_replicas = 1);
+    cluster.succeed(0, create("t"));
+    cluster.call(0, split(0));
+    cluster.call(0, merge(1, 2));
+    assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
+    let primary = forwarding::primary(&mut cluster, "t");
+    let mut cursor = Cursor::decode(&members::fetch_page(&mut cluster, primary, &fetch("t")).cursor).unwrap();
+    cluster.succeed(0, wire::Request::SealTopic { topic: name("t") });
+    cluster.wait_until("the seal", |it| !it.segments(0, "t")[0].1.is_active());
+    cluster.isolate(primary);
+    cluster.advance(5 * SECOND);
+    let end = cursor.positions[0];
+    let (low, high) = end.span.split().unwrap();
+    for behind in [low, high] {
+        let at = |span| SpanPosition { span, next: types::Offset((span != behind).into()), ..end };
+        cursor.positions = vec![at(low), at(high)];
+        let request = Request::Fetch(Fetch { cursor: Some(cursor.encode()), ..fetch("t") });
+        assert_eq!(cluster.call((primary + 1) % 3, request), Reply::Failed(Reason::Unavailable));
+    }
+}
