@@ -264,7 +264,7 @@ impl Case {
         let mut fetch = Fetch { topic: Some(TOPIC.into()), max: 1000, wait_ms: 1000, ..Fetch::default() };
         loop {
             let page = self.client.fetch(fetch.clone()).await?;
-            if page.count == 0 {
+            if page.count == 0 && fetch.cursor.as_ref() == Some(&page.next_cursor) {
                 assert_eq!(expected.next(), None, "a record is missing");
                 return Ok(count);
             }

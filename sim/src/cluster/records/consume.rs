@@ -29,6 +29,7 @@ pub(super) struct Reader {
     /// The node of the latest fetch.
     node: NodeId,
     sent_at: u64,
+    is_compressed: bool,
     pub(super) progress: Progress,
     /// A fetch is awaiting its reply.
     pub(super) in_flight: bool,
@@ -49,6 +50,7 @@ impl Reader {
             inbox: Inbox::new(Config::new(&super::topic_name(topic))),
             node: NodeId(0),
             sent_at: 0,
+            is_compressed: false,
             progress: Progress::default(),
             in_flight: false,
             pinned_node: None,
@@ -99,7 +101,9 @@ impl World {
         let fetch = reader.poller.next_fetch(&reader.inbox).expect("the application has taken every event");
         // The consumer must cope with any shorter page or other wait.
         let fetch = wire::request::Fetch { max, wait_ms, ..fetch };
-        let request = if rng.random() { Request::FetchCompressed(fetch) } else { Request::Fetch(fetch) };
+        reader.is_compressed = rng.random();
+        let request =
+            if reader.is_compressed { Request::FetchCompressed(fetch) } else { Request::Fetch(fetch) };
         self.records.sockets.drop_broken(Client::Reader(index));
         self.with_link((Client::Reader(index), id), |link| link.send(&request, 0));
         Ok(())
@@ -129,7 +133,10 @@ impl World {
             // The protocol's answer for a topic that does not exist is an empty page.
             Reply::Fetched(_) if was_trashed => Ok(()),
             Reply::Fetched(fetched) => {
-                let known_backlog = reader.known_backlog.take().filter(|_| fetched.count == 0 && !may_skip);
+                let took_us = self.clock.now - reader.sent_at;
+                let is_cut_short = may_be_cut_short(reader.poller.cursor(), &fetched.cursor, took_us);
+                let is_empty = fetched.count == 0 && !(reader.is_compressed && is_cut_short);
+                let known_backlog = reader.known_backlog.take().filter(|_| is_empty && !may_skip);
                 recovery::check_empty_page(format_args!("reader {index} on node {id}"), known_backlog)?;
                 if fetched.notices.expired > 0
                     && let Ok(cursor) = Cursor::decode(&fetched.cursor)
@@ -140,7 +147,7 @@ impl World {
                     return Err(Violation::new("READS", detail));
                 }
                 // A gap is reported at once. That page moves the cursor, so it does not mean the end.
-                let is_end = fetched.count == 0 && fetched.notices.expired == 0 && fetched.lost == 0;
+                let is_end = is_empty && fetched.notices.expired == 0 && fetched.lost == 0;
                 let unread = reader.unread.filter(|id| is_end && !self.records.model.is_dropped(*id));
                 if let Some(record) = unread.map(record_label) {
                     let detail = format!("node {id} told reader {index} that the topic ends before {record}");
@@ -219,6 +226,12 @@ impl World {
             has_backlog.then(|| format!("{position:?} of a range that is sealed up to {}", range.sealed_end))
         })
     }
+}
+
+/// Whether an empty page of `fetch_compressed` may only report progress. The protocol allows that after 4 s, and
+/// only with a cursor that has moved. Any other empty page is checked as the end.
+pub(super) fn may_be_cut_short(sent: Option<&Bytes>, received: &Bytes, took_us: u64) -> bool {
+    took_us >= 4_000_000 && sent != Some(received)
 }
 
 /// Decodes a stored batch as a native reader sees it.

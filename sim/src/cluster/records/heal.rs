@@ -55,6 +55,13 @@ impl World {
                 self.records.readers.push(Reader::pinned_to(topic, id));
             }
         }
+        // A page from the location may be one tiny block, so the time limit is for every thousand records.
+        let read =
+            |world: &Self| world.records.readers.iter().map(|it| it.progress.seen.len()).sum::<usize>();
+        while self.options.is_tiered && self.find_unread().is_some() {
+            let goal = read(self) + 1000;
+            self.wait_for(|world| Ok(world.find_unread().filter(|_| read(world) < goal)))?;
+        }
         self.wait_for(|world| Ok(world.find_unread()))?;
         self.wait_for(|world| Ok(world.find_unreported_loss()))?;
         self.heal_groups()?;

@@ -16,7 +16,7 @@ use wire::response::Run;
 
 use super::super::{Checked, Client, name_of, unexpected};
 use super::{Compaction, WRITERS};
-use crate::cluster::records::consume::decode_records;
+use crate::cluster::records::consume::{decode_records, may_be_cut_short};
 use crate::cluster::records::{bytes, topic_name};
 use crate::cluster::world::World;
 use crate::invariants::compaction::Place;
@@ -28,6 +28,7 @@ const EARLIEST: i64 = -2;
 #[derive(Debug, Default)]
 pub(super) struct Reader {
     cursor: Option<Bytes>,
+    sent_at: u64,
     /// A Kafka reader takes one partition after the other.
     partition: i32,
     offset: Option<i64>,
@@ -61,6 +62,7 @@ impl World {
             scan: None,
             stops_at_loss: false,
         };
+        self.key_reader(client).sent_at = self.clock.now;
         self.send_native(client, node, Request::Fetch(fetch))
     }
 
@@ -85,9 +87,11 @@ impl World {
                 self.summary.records_read += 1;
             }
         }
-        self.key_reader(client).cursor = fetched.topic_id.map(|_| fetched.cursor.clone());
+        let (now, reader) = (self.clock.now, self.key_reader(client));
+        let is_cut_short = may_be_cut_short(reader.cursor.as_ref(), &fetched.cursor, now - reader.sent_at);
+        reader.cursor = fetched.topic_id.map(|_| fetched.cursor.clone());
         let is_end = fetched.count == 0 && fetched.notices.expired == 0 && fetched.lost == 0;
-        if is_end { self.end_pass(client) } else { Ok(()) }
+        if is_end && !is_cut_short { self.end_pass(client) } else { Ok(()) }
     }
 
     fn read_partition(&mut self, client: usize, node: NodeId) -> Checked {
