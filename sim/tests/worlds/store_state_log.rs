@@ -283,6 +283,7 @@ fn corrupt_log_has_a_torn_end_only_if_its_last_write_is_damaged_too() {
         let mut store = start(store.disk);
         assert!(recovered(&mut store, 0).1);
         assert_eq!(store.store.torn_end(segment(0)), is_torn.then_some(3 * FRAME));
+        assert_eq!(store.log_events.iter().any(|it| matches!(it, LogEvent::TornTail { .. })), is_torn);
     }
 }
 

@@ -225,7 +225,8 @@ fn position_at_the_end_does_not_hide_an_unavailable_one_in_the_same_range() {
     cluster.advance(5 * SECOND);
     let end = cursor.positions[0];
     let (low, high) = end.span.split().unwrap();
-    for behind in [low, high] {
+    // Successive fetches start at alternate positions.
+    for behind in [low, low, high, high] {
         let at = |span| SpanPosition { span, next: types::Offset((span != behind).into()), ..end };
         cursor.positions = vec![at(low), at(high)];
         let request = Request::Fetch(Fetch { cursor: Some(cursor.encode()), ..fetch("t") });

@@ -103,12 +103,11 @@ fn every_node_sorts_searches_and_charts_the_whole_cluster_and_names_what_is_miss
     eventually(&apis[4], "/metrics/history?scope=cluster", produced);
     assert!(!produced(&apis[4].get("/api/v1/metrics/history").ok()));
 
-    // Stops all members of a vnode that the first node does not hold. The others then report the outage.
+    // Stops all members of a vnode. The others then report the outage.
     brokers.iter_mut().flatten().for_each(|broker| broker.allow_log(" WARN "));
     let ring = all(&apis[0], "/cluster/ring?", 100);
     let status = apis[0].get("/api/v1/cluster").ok();
-    let own = &status["reported_by"];
-    let remote = ring.iter().find(|vnode| !vnode["members"].as_array().unwrap().contains(own)).unwrap();
+    let remote = &ring[0];
     let mut stopped = Vec::new();
     for node in status["nodes"].as_array().unwrap() {
         if remote["members"].as_array().unwrap().contains(&node["id"]) {
@@ -119,11 +118,12 @@ fn every_node_sorts_searches_and_charts_the_whole_cluster_and_names_what_is_miss
         }
     }
     stopped.sort_unstable();
+    let survivor = &apis[brokers.iter().position(Option::is_some).unwrap()];
     for list in ["/topics?sort=name", "/topics?sort=size", "/groups?sort=lag"] {
-        eventually(&apis[0], &format!("{list}&partial=true"), |page| {
+        eventually(survivor, &format!("{list}&partial=true"), |page| {
             page["missing"]["nodes"] == json!(stopped)
                 && page["missing"]["vnodes"].as_array().unwrap().contains(&remote["vnode"])
         });
-        assert_eq!(apis[0].get(&format!("/api/v1{list}")).status, 503, "{list}");
+        assert_eq!(survivor.get(&format!("/api/v1{list}")).status, 503, "{list}");
     }
 }
