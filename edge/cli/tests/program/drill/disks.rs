@@ -94,7 +94,10 @@ impl Fault {
                 "all nodes: power cut".to_owned()
             }
             Self::PowerCutAfterFences => {
-                let (topic, others) = (fill_wide_topic(rig), [(target + 1) % 3, (target + 2) % 3]);
+                let topic = fill_wide_topic(rig);
+                // A node that has just failed gets no primaries, so its loss would fence nothing.
+                let target = rig.busiest();
+                let others = [(target + 1) % 3, (target + 2) % 3];
                 cut_power(rig, &[target]);
                 let count = cut_power_before_copy_meta(rig, &others, &topic, |meta| meta.epoch > Epoch(1));
                 format!("all nodes: power cut with {count} fences only in a state log")
