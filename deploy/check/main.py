@@ -17,7 +17,7 @@ import cluster
 from tools import get, run, wait
 
 ROOT = Path(__file__).resolve().parents[2]
-TOOLS = """podman runc helm kubectl etcd kube-apiserver kube-controller-manager kube-scheduler promtool
+TOOLS = """ps podman runc helm kubectl etcd kube-apiserver kube-controller-manager kube-scheduler promtool
     curl openssl ip strip kcat""".split()
 # These settings also work inside a container, without systemd or the right to raise limits.
 CONTAINERS_CONF = """
@@ -169,6 +169,8 @@ def main():
         cleanup.callback(remove_containers)
         check_image()
         check_chart(cleanup)
+    # Each container's monitor runs `podman container cleanup` as it exits, which creates files there again.
+    wait(lambda: str(work) not in run("ps -eww -o args"))
     shutil.rmtree(work)
     print("passed")
 
