@@ -225,6 +225,27 @@ fn marker_voids_a_confirmation_that_is_in_flight() {
 }
 
 #[test]
+fn refusal_of_a_late_batch_is_not_final_for_the_next_transaction() {
+    let mut it = Fixture::new();
+    it.begin(1, 0, "a");
+    it.end(1, true);
+    let late = it.cluster.nodes[it.primary].send(transactional(0, "a"));
+    it.await_question();
+    let next = it.cluster.nodes[it.other].send(transactional(1, "b"));
+    let (primary, range) = (it.primary, it.cluster.nodes[it.primary].root_range());
+    it.cluster.wait_until("both batches wait", |cluster| {
+        cluster.nodes[primary].node.writer.range(range).unwrap().waiting.len() == 2
+    });
+    it.answer(Answer::NotIncluded);
+    assert_eq!(offset(it.cluster.await_reply(it.primary, late)), Err(Error::NotInTransaction));
+    let result = offset(it.cluster.await_reply(it.other, next));
+    assert!(matches!(result, Err(Error::Transient(_))), "{result:?}");
+    it.begin(2, 1, "b");
+    it.end(2, true);
+    it.expect(&["first", "a", "b"], 5);
+}
+
+#[test]
 fn grant_serves_only_the_user_who_got_it() {
     let mut it = Fixture::new();
     it.begin(1, 0, "a");

@@ -20,6 +20,7 @@ use types::transaction::OpenTransaction;
 use types::{Offset, ProducerId, RangeId, SegmentId, limits};
 
 use super::{Env, Error, RangeWriter, Ranges};
+use crate::api::trace::Requester;
 use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::metadata::leader_calls::{Retry, Target};
@@ -48,12 +49,13 @@ pub(crate) struct Transactions {
 enum Grant {
     Requested {
         ticket: u64,
+        asker: Requester,
     },
     Given {
         number: u64,
     },
     /// Lasts only while the waiting batches are failed.
-    Refused(Error),
+    Refused(Error, Requester),
 }
 
 impl Transactions {
@@ -116,6 +118,7 @@ impl RangeWriter {
     pub(super) fn admit_step(
         &mut self,
         env: &mut Env<'_>,
+        requester: Requester,
         step: &TransactionStep,
     ) -> Poll<Result<(), Error>> {
         if self.ledger(&env.ctx.meta).is_none() {
@@ -128,7 +131,7 @@ impl RangeWriter {
         }
         let (producer, number) = match step {
             TransactionStep::Write(producer, write) => {
-                (*producer, ready!(self.confirm(env, *producer, write))?)
+                (*producer, ready!(self.confirm(env, requester, *producer, write))?)
             }
             TransactionStep::End(marker) => (marker.producer, marker.number),
         };
@@ -152,12 +155,15 @@ impl RangeWriter {
     fn confirm(
         &mut self,
         env: &mut Env<'_>,
+        requester: Requester,
         producer: ProducerId,
         write: &Write,
     ) -> Poll<Result<u64, Error>> {
         match self.transactions.grant(producer, write) {
             Some(Grant::Given { number }) => return Poll::Ready(Ok(number)),
-            Some(Grant::Refused(error)) => return Poll::Ready(Err(error)),
+            Some(Grant::Refused(error, asker)) if asker == requester => return Poll::Ready(Err(error)),
+            // The answer may be older than this batch, whose producer may have added the partition since.
+            Some(Grant::Refused(..)) => return Poll::Ready(Err(TRY_LATER)),
             Some(Grant::Requested { .. }) => {}
             None => {
                 env.shared.last_ticket += 1;
@@ -166,7 +172,7 @@ impl RangeWriter {
                     .grants
                     .entry(producer)
                     .or_default()
-                    .push((write.clone(), Grant::Requested { ticket }));
+                    .push((write.clone(), Grant::Requested { ticket, asker: requester }));
                 ask_coordinator(
                     env.ctx,
                     range,
@@ -182,22 +188,25 @@ impl RangeWriter {
     fn on_confirmation(&mut self, env: &mut Env<'_>, call: ConfirmCall, answer: &Answer) {
         let ConfirmCall { producer, ticket, .. } = call;
         let mut grants = self.transactions.grants.get_mut(&producer).into_iter().flatten();
-        let asked = grants.find(|(_, grant)| *grant == Grant::Requested { ticket });
+        let asked = grants.find_map(|(_, grant)| match *grant {
+            Grant::Requested { ticket: its, asker } if its == ticket => Some((grant, asker)),
+            _ => None,
+        });
         probe!("transactions: a marker or a seal voids a confirmation", asked.is_none());
-        if let Some((_, grant)) = asked {
-            let refused = |refusal| Grant::Refused(Error::Transaction(refusal));
+        if let Some((grant, asker)) = asked {
+            let refused = |refusal| Grant::Refused(Error::Transaction(refusal), asker);
             *grant = match *answer {
                 Answer::Open { number, .. } => Grant::Given { number },
-                Answer::Fenced => Grant::Refused(Error::Fenced),
+                Answer::Fenced => Grant::Refused(Error::Fenced, asker),
                 Answer::NotIncluded => refused(TransactionRefusal::NotIncluded),
                 Answer::UnknownProducer => refused(TransactionRefusal::UnknownProducer),
                 Answer::Denied => refused(TransactionRefusal::Denied),
-                _ => Grant::Refused(TRY_LATER),
+                _ => Grant::Refused(TRY_LATER, asker),
             };
         }
         self.append_waiting(env);
         let mut grants = self.transactions.grants.remove(&producer).unwrap_or_default();
-        grants.retain(|(_, grant)| !matches!(grant, Grant::Refused(_)));
+        grants.retain(|(_, grant)| !matches!(grant, Grant::Refused(..)));
         self.transactions.grants.extend((!grants.is_empty()).then_some((producer, grants)));
     }
 

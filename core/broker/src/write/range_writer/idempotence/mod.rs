@@ -134,7 +134,9 @@ impl RangeWriter {
         request: PendingAppend,
     ) -> Option<PendingAppend> {
         if let Some(step) = &request.records.transaction {
-            let Poll::Ready(admitted) = self.admit_step(env, step) else { return Some(request) };
+            let Poll::Ready(admitted) = self.admit_step(env, request.requester, step) else {
+                return Some(request);
+            };
             if let Err(error) = admitted {
                 env.complete(&request, Err(error));
                 return None;
