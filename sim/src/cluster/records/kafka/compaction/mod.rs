@@ -40,6 +40,8 @@ use crate::invariants::{Violation, ensure};
 /// The first clients write, and the others read. Those with odd numbers use Kafka's protocol.
 const WRITERS: usize = 5;
 const READERS: usize = 3;
+/// A key map of this size takes any backlog in one pass.
+const AMPLE_MAP_BYTES: usize = 1 << 20;
 
 #[derive(Default)]
 pub(in crate::cluster) struct Compaction {
@@ -70,7 +72,7 @@ pub fn run(seed: u64, options: Options) -> Outcome {
         has_retention: seed % 7 == 6,
         tombstone_ms: world.pick(&[0, 1000, 5000]),
         dirty_ratio: world.pick(&["0", "0.1", "0.5"]),
-        map_bytes_max: world.pick(&[1500, 4000, 1 << 20]),
+        map_bytes_max: world.pick(&[1500, 4000, AMPLE_MAP_BYTES]),
         key_count: world.pick(&[6, 30, 120]),
         ..Compaction::default()
     };
@@ -127,6 +129,10 @@ impl Compaction {
         ensure(expired == 0 || self.has_retention, "COMPACT-LAST", || format!("{expired} records expired"))?;
         Ok(expired)
     }
+}
+
+fn state(world: &World) -> &Compaction {
+    world.records.kafka.compaction.as_ref().expect("this is the compaction world")
 }
 
 impl World {
@@ -214,11 +220,26 @@ impl World {
         self.audit_added(segment, listed, &listed.replicas)
     }
 
+    /// A small key map takes some 20 offsets a pass, and each pass reads all earlier segments, so the time grows
+    /// with the square of the backlog. The deadline then starts again whenever the clean offsets advance. That
+    /// ends, because nobody writes.
+    fn wait_until_compacted(&mut self) -> Checked {
+        let clean_offsets = |world: &Self| -> u64 {
+            let vnode = world.latest_state_of(&topic_name(0));
+            state(world).ranges.keys().filter_map(|id| Some(vnode?.range(*id)?.compaction().clean.0)).sum()
+        };
+        let is_map_ample = state(self).map_bytes_max == AMPLE_MAP_BYTES;
+        while state(self).log.find_dirty().is_some() {
+            let before = clean_offsets(self);
+            self.wait_for(|world| {
+                Ok(state(world).log.find_dirty().filter(|_| is_map_ample || clean_offsets(world) <= before))
+            })?;
+        }
+        Ok(())
+    }
+
     /// Waits until the topic is fully compacted and replicated, and reads it once more in both protocols.
     pub(in crate::cluster) fn heal_compaction(&mut self) -> Checked {
-        fn state(world: &World) -> &Compaction {
-            world.records.kafka.compaction.as_ref().expect("this is the compaction world")
-        }
         self.wait_for(|world| {
             Ok(state(world).writers.iter().find(|it| it.is_busy()).map(|it| format!("{it:?} is stuck")))
         })?;
@@ -236,7 +257,7 @@ impl World {
         if self.seed.is_multiple_of(2) {
             self.nodes.values_mut().for_each(|node| node.skew_ms = CLOCK_STEP_MS);
         }
-        if let Err(violation) = self.wait_for(|world| Ok(state(world).log.find_dirty())) {
+        if let Err(violation) = self.wait_until_compacted() {
             let row = |id: &RangeId| {
                 let range = self.latest_state_of(&topic_name(0))?.range(*id)?;
                 Some(format!("; range {} to {}: {:?}", id.seq.0, range.sealed_end, range.compaction()))
