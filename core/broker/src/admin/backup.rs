@@ -130,7 +130,7 @@ pub(super) fn on_read(
     response: ReplicaResponse,
 ) -> Outcome {
     use store::Error as E;
-    if let Some(error) = location_error(&response).filter(|_| node == LOCATION) {
+    if let Some(error) = location_error(&response, !read.may_recover).filter(|_| node == LOCATION) {
         ctx.meta.segment(read.segment).ok_or(Reason::NoSuchRange)?;
         return Err(reason_of(error));
     }

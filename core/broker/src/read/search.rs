@@ -182,7 +182,7 @@ impl Reader {
         }
         let row = ctx.meta.state_for(segment.range.topic).range(segment.range);
         let is_swapping = row.is_some_and(|row| row.compaction().staged.is_some());
-        let location_error = location_error(&response).filter(|_| node == LOCATION);
+        let location_error = location_error(&response, search.is_lost).filter(|_| node == LOCATION);
         let result = match response.into_store_reply() {
             store::Reply::OffsetForTime(offset) => Ok(offset),
             store::Reply::Failed(error) => Err(error),

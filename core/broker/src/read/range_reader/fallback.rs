@@ -20,6 +20,7 @@ use super::RangeReader;
 use super::remote::location_error;
 use crate::api::action::LogEvent;
 use crate::context::Context;
+use crate::metadata::Catalog;
 use crate::read::readahead::Key;
 use crate::replica::{LOCATION, is_data_corruption, storage_error};
 use crate::runtime::tags::Barrier;
@@ -48,6 +49,7 @@ pub(crate) struct FailedReplicas {
     nodes: Vec<NodeId>,
     /// A replica did not reply, and it may have the records.
     any_unreachable: bool,
+    any_overloaded: bool,
     /// A replica failed in a way that may be temporary or fixable.
     may_recover: bool,
     /// Number of replicas that do not exist.
@@ -79,6 +81,7 @@ impl FailedReplicas {
     fn record(&mut self, replica: NodeId, failure: &StoreFailure) {
         use store::Error as E;
         self.nodes.push(replica);
+        self.any_overloaded |= matches!(failure, StoreFailure::Store(E::Overloaded));
         match failure {
             StoreFailure::Unavailable => self.any_unreachable = true,
             StoreFailure::Store(E::Damaged(Damage { resume_at: Some(resumes), .. })) => {
@@ -171,7 +174,7 @@ impl RangeReader {
         let key = (segment, from);
         let remote = ctx.meta.segment(segment).and_then(|row| row.remote.as_deref().copied());
         if replica == LOCATION
-            && let Some(error) = location_error(&response)
+            && let Some(error) = location_error(&response, self.is_last_copy(&ctx.meta, key))
         {
             self.attempts.remove(&key);
             return Some(Err(remote.map_or(StoreFailure::Moved, |_| StoreFailure::Location(error))));
@@ -222,7 +225,7 @@ impl RangeReader {
         }
         // A gap in the upload is a loss only together with the failures of the replicas.
         if next == LOCATION && remote.is_some_and(|remote| !remote.has_gaps) {
-            return Some(Err(self.fall_back(ctx, segment)));
+            return Some(Err(self.fall_back(ctx, key, tried)));
         }
         self.attempts.insert(key, tried);
         let bytes_max = limits::READ_WINDOW_BYTES;
@@ -232,6 +235,16 @@ impl RangeReader {
             store::Request::Read { segment, from, bytes_max },
         );
         None
+    }
+
+    /// Whether the segment is evicted, or each of its replicas has answered that it cannot serve the read.
+    pub(super) fn is_last_copy(&self, meta: &Catalog, key @ (segment, from): Key) -> bool {
+        let Some(row) = meta.segment(segment).filter(|row| !row.is_evicted()) else { return true };
+        let earlier = self.fallbacks.get(&segment).filter(|(_, at, _)| *at == from);
+        let tried = self.attempts.get(&key).or(earlier.map(|(.., tried)| tried));
+        tried
+            .filter(|tried| !tried.any_unreachable && !tried.any_overloaded)
+            .is_some_and(|tried| row.replicas.iter().all(|node| tried.nodes.contains(node)))
     }
 
     fn has_waiters(&self, key: Key) -> bool {

@@ -138,8 +138,9 @@ pub(super) struct RangeReader {
     /// The failures so far of each in-flight store read.
     attempts: BTreeMap<Key, FailedReplicas>,
     missing_replicas: MissingReplicas,
-    /// Until when each of these segments is read from the location although it has replicas.
-    fallbacks: BTreeMap<SegmentId, Instant>,
+    /// Until when each of these segments is read from the location although it has replicas, and where and how
+    /// those failed.
+    fallbacks: BTreeMap<SegmentId, (Instant, Offset, FailedReplicas)>,
     readahead: Readahead,
     partial_batches: PartialBatchCache,
     budget: ReadBudget,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use storage::store::{Error, Reply, Request};
 use types::SegmentId;
 
-use super::fallback::StoreFailure;
+use super::fallback::{FailedReplicas, StoreFailure};
 use super::{Found, RangeReader, ReadResult, stored_bytes};
 use crate::context::Context;
 use crate::read::Caller;
@@ -22,13 +22,19 @@ const FALLBACK_PERIOD: Duration = Duration::from_secs(2);
 impl RangeReader {
     pub(super) fn reads_location(&self, ctx: &Context, segment: SegmentId) -> bool {
         let row = ctx.meta.segment(segment).filter(|row| row.remote.is_some());
-        row.is_some_and(|row| row.is_evicted() || self.fallbacks.get(&segment) > Some(&ctx.rt.now))
+        let falls_back = || self.fallbacks.get(&segment).is_some_and(|(until, ..)| *until > ctx.rt.now);
+        row.is_some_and(|row| row.is_evicted() || falls_back())
     }
 
     /// Has the waiting reads start again, at the location.
-    pub(super) fn fall_back(&mut self, ctx: &Context, segment: SegmentId) -> StoreFailure {
-        self.fallbacks.retain(|_, until| *until > ctx.rt.now);
-        self.fallbacks.insert(segment, ctx.rt.now.plus(FALLBACK_PERIOD));
+    pub(super) fn fall_back(
+        &mut self,
+        ctx: &Context,
+        (segment, from): Key,
+        tried: FailedReplicas,
+    ) -> StoreFailure {
+        self.fallbacks.retain(|_, (until, ..)| *until > ctx.rt.now);
+        self.fallbacks.insert(segment, (ctx.rt.now.plus(FALLBACK_PERIOD), from, tried));
         StoreFailure::Moved
     }
 
@@ -50,7 +56,7 @@ impl RangeReader {
                 return Poll::Ready(found.unwrap_or(Err(ReadError::Unavailable)));
             }
             Some(response) => {
-                if let Some(error) = location_error(&response) {
+                if let Some(error) = location_error(&response, self.is_last_copy(&ctx.meta, key)) {
                     return Poll::Ready(Err(error));
                 }
             }
@@ -69,12 +75,15 @@ impl RangeReader {
 
 /// `None` for a success, and for batches that were lost before their upload, or given up since. No other
 /// response of the location proves a loss, because an operator can bring an object back.
-pub(crate) fn location_error(response: &ReplicaResponse) -> Option<ReadError> {
+///
+/// `ObjectUnreadable` ends consumers and suggests giving the records up, so it is only for their last copy.
+pub(crate) fn location_error(response: &ReplicaResponse, is_last_copy: bool) -> Option<ReadError> {
     match response {
         ReplicaResponse::Store(
             Reply::Read(_) | Reply::OffsetForTime(_) | Reply::Failed(Error::Damaged(_)),
         ) => None,
         ReplicaResponse::Store(Reply::Failed(Error::Overloaded)) => Some(ReadError::Overloaded),
+        ReplicaResponse::Store(_) if !is_last_copy => Some(ReadError::Unavailable),
         ReplicaResponse::Store(_) => Some(ReadError::ObjectUnreadable),
         ReplicaResponse::Unreachable | ReplicaResponse::NoReply => Some(ReadError::ObjectStoreUnavailable),
     }

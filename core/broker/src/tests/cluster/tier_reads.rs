@@ -186,8 +186,34 @@ fn damage_on_every_replica_falls_back_to_the_location() {
         .ctx
         .submit_to_store(MaintenanceIo::Quarantine(segment), storage::store::Request::Delete { segment });
     assert_eq!(cluster.call(0, Request::Fetch(fetch("t"))), failed(Reason::ObjectStoreUnavailable));
+    location::refuse_as(ErrorKind::NotFound, |_| true);
+    cluster.advance(ANSWER_TIME);
+    assert_eq!(cluster.call(0, Request::Fetch(fetch("t"))), failed(Reason::ObjectUnreadable));
     location::refuse(|_| false);
+    cluster.advance(Duration::from_secs(2));
     assert_eq!(cluster.read_all(0, "t"), values);
+}
+
+#[test]
+fn missing_object_is_unreadable_only_if_no_replica_may_have_its_records() {
+    let mut cluster = Cluster::tiered(InMemory, 3, |config| config.segment_replicas = 1);
+    let since = cluster.nodes[0].wall.0;
+    let values = write(&mut cluster, 3);
+    cluster.wait_until("the segment is uploaded", |it| it.segments(0, "t")[0].1.is_uploaded());
+    let (segment, row) = cluster.segments(0, "t").remove(0);
+    let holder = (0..3).find(|node| row.replicas == [id(*node)]).unwrap();
+    let reader = (holder + 1) % 3;
+    [CLUSTER, FIRST_VNODE].into_iter().for_each(|group| races::make_leader(&mut cluster, group, reader));
+    location::refuse_as(ErrorKind::NotFound, |_| true);
+    cluster.isolate(holder);
+    let read = wire::Request::Backup(wire::backup::Request::Read { segment, from: row.start });
+    for request in [Request::Fetch(fetch("t")), seek(since + 10).into(), read.into()] {
+        assert_eq!(cluster.call(reader, request), failed(Reason::Unavailable));
+    }
+    assert!(cluster.nodes[reader].node.ctx.rt.tier_stats.damaged > 0);
+    cluster.reconnect_without_catching_up(holder);
+    cluster.advance(Duration::from_secs(3));
+    assert_eq!(cluster.read_all(reader, "t"), values);
 }
 
 #[test]

@@ -69,7 +69,10 @@ impl World {
     pub(super) fn on_keys_read(&mut self, client: usize, reply: &Reply) -> Checked {
         let fetched = match reply {
             Reply::Fetched(fetched) => fetched,
-            Reply::Failed(Reason::Unavailable | Reason::Storage | Reason::Overloaded) => {
+            // A read falls back to the location while the replicas are unreachable.
+            Reply::Failed(
+                Reason::Unavailable | Reason::Storage | Reason::Overloaded | Reason::ObjectStoreUnavailable,
+            ) => {
                 self.summary.reads_failed += 1;
                 return Ok(());
             }
