@@ -51,6 +51,20 @@ test("a topic is split, merged, given a policy, deleted and undeleted", async ({
   await expect(dialog).toBeHidden();
   await expect(trashed).toBeHidden();
   await cluster.api("DELETE", "/topics/life.cycle");
+
+  // There is no Kafka client here to cause the refusal. Only a forced request reaches the broker.
+  const json = { reason: "errors.topic.consumers_may_skip", message: "Consumers could skip records." };
+  await page.route(/\/undelete(?!\?force=true)/, (route) => route.fulfill({ status: 409, json }));
+  await trashed.getByRole("button", { name: "Undelete" }).click();
+  await dialog.getByRole("button", { name: "Undelete" }).click();
+  await expect(dialog).toContainText(json.message);
+  await expect(dialog.getByRole("button", { name: "Undelete" })).toBeDisabled();
+  await dialog.getByLabel("Kafka consumers are stopped").check();
+  await dialog.getByRole("button", { name: "Undelete" }).click();
+  await expect(dialog).toBeHidden();
+  await expect(trashed).toBeHidden();
+
+  await cluster.api("DELETE", "/topics/life.cycle");
   await trashed.getByRole("button", { name: "Purge" }).click();
   await dialog.getByRole("textbox").fill("life.cycle");
   await dialog.getByRole("button", { name: "Purge" }).click();

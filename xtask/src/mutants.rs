@@ -16,7 +16,7 @@ const PATCHES: &str = "sim/mutants";
 /// What is built from the patched tree.
 struct Programs {
     simulator: PathBuf,
-    /// The simulator's tests, and the unit tests of the archive, the broker and the client.
+    /// The simulator's tests, and the unit tests of the archive, the broker, the client and the metadata.
     tests: Vec<Binary>,
 }
 
@@ -65,7 +65,7 @@ fn build(dir: &Path, patches: &[PathBuf]) -> Result<Programs> {
     let mut messages = harness::build(&mut in_tree(&format!("test --no-run --test worlds {SIMULATOR}")))?;
     messages.push('\n');
     messages += &harness::build(&mut in_tree(
-        "test --no-run --locked --lib -p malachi-archive -p malachi-broker -p malachi-client",
+        "test --no-run --locked --lib -p malachi-archive -p malachi-broker -p malachi-client -p malachi-metadata",
     ))?;
     Ok(Programs { simulator: dir.join("sim/malachi-sim"), tests: harness::binaries(&messages) })
 }

@@ -56,7 +56,10 @@ pub fn prefix(row: &Segment, Content { end, mut pieces, .. }: Content) -> Conten
 /// The rows from which compaction may have removed records.
 pub fn compacted(export: &Export) -> impl Iterator<Item = (SegmentId, &Segment)> {
     let ranges = export.ranges().filter(|(_, range)| range.compaction().has_rewritten());
-    ranges.flat_map(|(id, _)| export.segments_of(id)).filter(|(id, _)| id.seq.revision() > 0)
+    ranges.flat_map(|(id, range)| {
+        let restored_end = range.compaction().restored_end;
+        export.segments_of(id).filter(move |(id, row)| id.seq.revision() > 0 || row.start < restored_end)
+    })
 }
 
 /// How many of a segment's `pieces` stay when about `new_bytes` follow them. The new piece starts where these end.

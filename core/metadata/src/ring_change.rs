@@ -129,7 +129,7 @@ impl Transfer {
         // owns nothing.
         let source_narrowed = ownership(&new, source).unwrap_or(Ownership::Nothing);
         let target_narrowed = ownership(old, target).unwrap_or(Ownership::Nothing);
-        let id = |rollback: bool| MigrationId(u128::from(intent.start_version) * 2 + u128::from(rollback));
+        let id = |rollback: bool| migration_id(intent.start_version, rollback);
         let start_version = intent.start_version;
         Some(match direction {
             Direction::Forward => Self {
@@ -179,6 +179,10 @@ impl Transfer {
             SetOwnership { ring_version: self.start_version, expected: state.ownership(), ownership, lease };
         propose(vnode, vec![Command::SetOwnership(set)])
     }
+}
+
+pub(crate) fn migration_id(start_version: u64, rollback: bool) -> MigrationId {
+    MigrationId(u128::from(start_version) * 2 + u128::from(rollback))
 }
 
 fn propose(vnode: VnodeId, commands: Vec<Command>) -> NextStep {
@@ -285,7 +289,9 @@ fn copy_and_remove(transfer: &Transfer, lease: FenceToken, donor: &Vnode, recipi
     for (topic, row) in transfer.topics(donor) {
         let Some(export) = donor.export(topic) else { return NextStep::Conflict(topic) };
         match recipient.export(topic) {
-            None if recipient.topic_by_name(&row.name).is_some() => return NextStep::Conflict(topic),
+            None if !row.is_trashed() && recipient.topic_by_name(&row.name).is_some() => {
+                return NextStep::Conflict(topic);
+            }
             // The donor's version shows that the cluster has finalized it.
             None if recipient.version() < export.version() => {
                 return propose(transfer.recipient, vec![Command::Upgrade { to: export.version() }]);

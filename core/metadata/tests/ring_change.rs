@@ -10,8 +10,9 @@ use bytes::Bytes;
 use malachi_metadata::cluster::{
     self, AcquireLease, AddNode, ChangeRing, Cluster, NodesRevision, RingAction,
 };
+use malachi_metadata::machine::Version;
 use malachi_metadata::ring_change::{Direction, NextStep, next_step};
-use malachi_metadata::vnode::{Command, CreateTopic, Refusal, Reply, Vnode};
+use malachi_metadata::vnode::{Command, CreateTopic, Refusal, Reply, TrashStep, Vnode};
 use proptest::prelude::*;
 use types::keyspace::KeyHash;
 use types::{FenceToken, NodeId, TopicId, TopicName, VnodeId, WallTime};
@@ -417,4 +418,25 @@ fn redelivered_commands_do_not_resurrect_deleted_topics() {
         world.deliver(&proposal);
     }
     world.check_quiescent();
+}
+
+#[test]
+fn trashed_topic_follows_its_successor_in_a_later_batch() {
+    let mut world = World::new();
+    for name in NAMES {
+        world.client(name, 0);
+        let (topic, _) = world.topics.remove(name).unwrap();
+        for command in [
+            Command::Upgrade { to: Version::V3 },
+            Command::BeginDeletion { topic, purges: false },
+            Command::Trash { topic, step: TrashStep::Enter { undone: 0, at: WallTime(1) } },
+        ] {
+            apply(world.owner(name), &command);
+        }
+        world.client(name, 0);
+    }
+    world.begin(RingAction::BeginSplit { token: u32::MAX / 2, nodes: vec![NODES[1]] });
+    assert!((0..500).any(|_| !world.step(world.holder, 1)));
+    world.check_quiescent();
+    assert!(world.vnodes.values().all(|it| it.topic_count() > 0 && it.trash_counts().0 == it.topic_count()));
 }

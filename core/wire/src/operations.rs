@@ -397,7 +397,8 @@ operations! {
         max: u32,
     } -> Trash;
     /// Takes a topic out of the trash. Without an id, it takes the last one that was deleted under that name.
-    152 "undelete_topic" UndeleteTopic { topic: Str, id: Option<TopicId> } -> Empty;
+    /// `force` overrides `consumers_may_skip`.
+    152 "undelete_topic" UndeleteTopic { topic: Str, id: Option<TopicId>, force: bool } -> Empty;
     /// Permanently removes the trashed topic with this id, or without an id the topic that has the name.
     153 "purge_topic" PurgeTopic { topic: Str, id: Option<TopicId>, force: bool } -> Empty;
     /// Returns the state of tiered storage and of its backups. It sends no request to the location.

@@ -180,7 +180,9 @@ fn request() -> impl Strategy<Value = Request> {
         ApiKey::ListTrash => {
             Request::ListTrash { topic: a, after: b.zip(Some(types::TopicId(x.into()))), max: n }
         }
-        ApiKey::UndeleteTopic => Request::UndeleteTopic { topic: a, id: b.map(|_| types::TopicId(x.into())) },
+        ApiKey::UndeleteTopic => {
+            Request::UndeleteTopic { topic: a, id: b.map(|_| types::TopicId(x.into())), force: m % 2 == 0 }
+        }
         ApiKey::PurgeTopic => Request::PurgeTopic { topic: a, id: None, force: m % 2 == 0 },
         ApiKey::UpgradeStatus => Request::UpgradeStatus { stop: a.map(|_| NodeId(x.into())) },
         ApiKey::FinalizeUpgrade => Request::FinalizeUpgrade,

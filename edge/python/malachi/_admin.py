@@ -102,9 +102,12 @@ class Admin:
         delete = self._native().purge_topic if purge else self._native().delete_topic
         await self._result(delete(topic), topic=topic)
 
-    async def undelete_topic(self, topic: str) -> None:
-        """Takes the last topic that had this name out of the trash."""
-        await self._result(self._native().undelete_topic(topic), topic=topic)
+    async def undelete_topic(self, topic: str, *, force: bool = False) -> None:
+        """Takes the last topic that had this name out of the trash.
+
+        If it fails with the code `consumers_may_skip`, stop the topic's Kafka consumers and pass `force`.
+        """
+        await self._result(self._native().undelete_topic(topic, force), topic=topic)
 
     async def list_topics(self, prefix: str = "") -> list[str]:
         """Returns the names that start with `prefix`, sorted."""

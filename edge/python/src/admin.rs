@@ -80,7 +80,10 @@ impl Admin {
         self.run(|client| async move { Ok(client.purge_topic(&topic, false).await?) })
     }
 
-    fn undelete_topic(&self, topic: String) -> Result<Call> {
+    fn undelete_topic(&self, topic: String, force: bool) -> Result<Call> {
+        if force {
+            return self.run(|client| async move { Ok(client.force_undelete_topic(&topic, None).await?) });
+        }
         self.run(|client| async move { Ok(client.undelete_topic(&topic, None).await?) })
     }
 

@@ -37,6 +37,8 @@ def test_topics(client):
     admin.delete_topic("managed")
     assert admin.list_topics("manage") == []
     admin.undelete_topic("managed")
+    admin.delete_topic("managed")
+    admin.undelete_topic("managed", force=True)
     admin.delete_topic("managed", purge=True)
 
 

@@ -298,9 +298,9 @@ impl Change {
                 Self::named(Kind::RangeSplit, topic).with("range", range.to_string()).with("force", true)
             }
             Wire::SealTopic { topic } => Self::named(Kind::TopicSealed, topic),
-            Wire::UndeleteTopic { topic, id } => {
-                Self::named(Kind::TopicUndeleted, topic).with("id", id.map(|id| id.to_string()))
-            }
+            Wire::UndeleteTopic { topic, id, force } => Self::named(Kind::TopicUndeleted, topic)
+                .with("id", id.map(|id| id.to_string()))
+                .with("force", *force),
             Wire::PurgeTopic { topic, id, force } => Self::named(Kind::TopicPurged, topic)
                 .with("id", id.map(|id| id.to_string()))
                 .with("force", *force),

@@ -284,6 +284,9 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
         LogEvent::Health(HealthLogEvent::VnodeLoaded { vnode }) => {
             tracing::info!(%vnode, "vnode loaded")
         }
+        LogEvent::ReshardStalled { topic, id } => {
+            tracing::warn!(topic, %id, "resharding is stalled: two vnodes disagree about a topic");
+        }
         LogEvent::MetadataStopped { detail } => {
             tracing::error!(reason = detail, "metadata is read-only until the node restarts");
         }
@@ -464,6 +467,7 @@ fn kind(event: &LogEvent) -> &'static str {
         LogEvent::KafkaGroup { change, .. } => kafka_groups::kind(change),
         LogEvent::TransactionLost { .. } => "kafka_transaction_lost",
         LogEvent::KafkaTransaction { change, .. } => kafka_transactions::kind(change),
+        LogEvent::ReshardStalled { .. } => "reshard_stalled",
         LogEvent::Health(_) => "node_health",
         LogEvent::RegistrationConflict(_) => "registration_conflict",
         LogEvent::Store(event) => match event {

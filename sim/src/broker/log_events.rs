@@ -93,7 +93,7 @@ impl World {
                     format!("a single node disagrees with its own node list: {mismatch:?}"),
                 ));
             }
-            LogEvent::OffsetsExpired { .. } => {}
+            LogEvent::OffsetsExpired { .. } | LogEvent::ReshardStalled { .. } => {}
             LogEvent::TopicTrashed { .. }
             | LogEvent::TopicUndeleted { .. }
             | LogEvent::TrashPurged { .. }

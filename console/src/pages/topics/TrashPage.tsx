@@ -1,9 +1,9 @@
-import { Code, Group } from "@mantine/core";
+import { Checkbox, Code, Group } from "@mantine/core";
 import { useMutation, useQuery } from "@tanstack/react-query";
 import type { ColumnDef } from "@tanstack/react-table";
 import { Trash2 } from "lucide-react";
 import { useMemo, useState } from "react";
-import { api, POLL_MS, unwrap, type Schema } from "@/api/client";
+import { api, ApiError, POLL_MS, unwrap, type Schema } from "@/api/client";
 import { ActionButton, Confirm, DataTable, Empty, numberColumn, Page, Pager, Panel } from "@/components";
 import { formatBytes, formatTime } from "@/lib/format";
 import { usePaging } from "@/lib/url";
@@ -78,11 +78,18 @@ export function TrashPage() {
 function ConfirmChoice({ row, action, onClose }: Choice & { onClose: () => void }) {
   const purges = action === "Purge";
   const params = { path: { topic: row.topic, id: row.id } };
+  const [maySkip, setMaySkip] = useState(false);
+  const [force, setForce] = useState(false);
   const change = useMutation<unknown>({
     mutationFn: () =>
       purges
         ? unwrap(api.DELETE("/api/v1/trash/{topic}/{id}", { params }))
-        : unwrap(api.POST("/api/v1/trash/{topic}/{id}/undelete", { params })),
+        : unwrap(
+            api.POST("/api/v1/trash/{topic}/{id}/undelete", { params: { ...params, query: { force } } }),
+          ),
+    onError: (error) => {
+      if (error instanceof ApiError && error.reason === "errors.topic.consumers_may_skip") setMaySkip(true);
+    },
     meta: { success: purges ? "Topic purged" : "Topic undeleted" },
   });
   return (
@@ -90,6 +97,7 @@ function ConfirmChoice({ row, action, onClose }: Choice & { onClose: () => void 
       title={`${action} ${row.topic}`}
       confirmLabel={action}
       typeToConfirm={purges ? row.topic : undefined}
+      disabled={maySkip && !force}
       mutation={change}
       onConfirm={change.mutate}
       onClose={onClose}
@@ -99,6 +107,14 @@ function ConfirmChoice({ row, action, onClose }: Choice & { onClose: () => void 
           ? `This deletes ${formatBytes(row.bytes)} from all replicas. It cannot be undone.`
           : "The topic returns with its records, settings and positions. Its name must be free."}
       </div>
+      {maySkip && (
+        <Checkbox
+          label="Force: the topic's Kafka consumers are stopped"
+          description="Any that still run may skip records. Start them afterwards, and they resume at their committed offsets."
+          checked={force}
+          onChange={(event) => setForce(event.target.checked)}
+        />
+      )}
     </Confirm>
   );
 }

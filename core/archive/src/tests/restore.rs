@@ -59,3 +59,26 @@ fn a_folded_row_is_adopted_only_with_all_its_parts_and_keeps_its_numbers() {
     ok(store.perform(Request::Delete { path: upload::path(name(1, 1), 0) }));
     assert_eq!(adopt(), [(1, None), (0, None), (2, None), (0, Some(0))]);
 }
+
+#[test]
+fn restored_compacted_topic_is_not_cut_after_a_rewritten_segment() {
+    let store = Memory::default();
+    let (mut log, range) = (uploaded(&store, 2), id(0, 0).range);
+    let (seq, limits) = (SegmentSeq(0).with_revision(1), log.export().topic().1.limits_digest());
+    let replacement =
+        Replacement { seq, expected: vec![SegmentSeq(0)], byte_size: 73, replicas: vec![NodeId(1)], limits };
+    for step in [CompactionStep::Stage(seq), CompactionStep::Replace(replacement)] {
+        log.apply(&Command::Compact { range, step });
+    }
+    let remote = ok(write(&store, name(9, 1), 0..2)).remote;
+    log.attach(SegmentId { range, seq }, Some(remote));
+    let rows = plan(&store, &Topic::new(log.export(), BTreeMap::new()), Mode::COPY_ALL).rows;
+    let bytes = log.export().encode_restored(TOPIC, None, &restore::segments(&rows, TOPIC));
+    let mut restored = Log(Vnode::new(Version::BUILD));
+    restored.apply(&Command::RestoreTopic(Export::decode(bytes).unwrap().into()));
+    restored.attach(id(0, 0), Some(remote));
+    restored.open(id(0, 2));
+    let export = restored.export();
+    assert_eq!(Vec::from_iter(cut::compacted(&export).map(|(id, _)| id)), [id(0, 0), id(0, 1)]);
+    assert_eq!(ends(&cut::topic(export, BTreeMap::new(), None)), [0]);
+}

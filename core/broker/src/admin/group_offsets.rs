@@ -9,7 +9,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use metadata::vnode::Vnode;
+use metadata::vnode::{Command, TrashStep, Vnode};
 use types::{Codec, GroupName, TopicId, TopicName, VnodeId, limits};
 use wire::Reason;
 
@@ -29,11 +29,14 @@ use crate::kafka::fetch::start_of;
 use crate::kafka_groups::{Splits, group_name, splits_of};
 use crate::runtime::InternalEvent;
 use crate::runtime::scan::{Scan, Visit};
+use crate::runtime::tags::Proposal;
 use crate::runtime::tags::kafka_groups::GroupTopics;
 
 /// Groups with their topics and those topics' partition counts. Monitoring tools repeat their queries.
 pub(super) type LoggedRewinds = BTreeSet<(GroupName, TopicName, u32)>;
 const LOGGED_REWINDS_MAX: usize = 1024;
+/// The proposals that one request may cause.
+const HIDDEN_AT_ONCE: usize = 64;
 
 /// Offsets are answered with one [`Row`] per topic, and groups with their names. The row of a coordinator topic
 /// has the group's [`Splits`].
@@ -57,6 +60,8 @@ struct Row {
     partition_count: u32,
     has_partial_commit: bool,
     unstable: BTreeSet<u32>,
+    /// From [`Vnode::offsets_to_hide`].
+    trashed: BTreeMap<TopicId, u64>,
 }
 
 #[derive(Debug, Default)]
@@ -200,16 +205,11 @@ impl Admin {
             return PENDING;
         }
         let Fetch { session, group, mut so_far, selected, related, .. } = *fetch;
-        // Clients repeat the whole request, and a deleted topic must not hold up a live one.
-        let is_live = |row: &Row| !row.committed.is_empty() || !row.starts.is_empty();
-        let has_live = rows.values().any(is_live);
+        hide_offsets(ctx, &group, &rows)?;
         for (name, mut row) in rows.into_iter().filter(|(name, _)| !related.contains(name)) {
             if !is_visible(ctx, &session, &name) {
                 so_far.hidden.insert(name);
                 continue;
-            }
-            if has_live && !is_live(&row) {
-                row.unstable.clear();
             }
             if selected.is_some() && !row.starts.is_empty() && replays(&name, &row) {
                 self.log_replay(ctx, &group, &name, row.partition_count);
@@ -271,9 +271,12 @@ impl Progress {
         budget: &mut usize,
         found: &mut Findings,
     ) -> bool {
+        // A stranger who took the group's name meanwhile would keep its consumers out after an undelete.
+        let includes_trash = matches!(question, OffsetsQuestion::Topics(_));
         let groups = |first, last: Option<_>| {
             let keys = state.groups_by_name(last.map_or(first, Bound::Excluded));
             keys.filter_map(|key| Some((key.clone(), state.topic(key.1)?)))
+                .filter(move |(_, topic)| includes_trash || !topic.is_trashed())
         };
         match question {
             OffsetsQuestion::Selected(group, topics) => {
@@ -289,8 +292,15 @@ impl Progress {
                             let stored = state.coordinator(&name).and_then(|(_, rows)| rows.group(group));
                             stored.map(splits_of).unwrap_or_default().to_bytes()
                         }
-                        Some((topic, _)) => row(state, topic, group, partitions.iter().copied()),
-                        None => row_of_deleted(state, &name, group, partitions),
+                        live => {
+                            let row =
+                                live.map(|(topic, _)| row(state, topic, group, partitions.iter().copied()));
+                            let mut row = row.unwrap_or_default();
+                            if !partitions.is_empty() {
+                                row.trashed.extend(state.offsets_to_hide(&name, group).take(HIDDEN_AT_ONCE));
+                            }
+                            row.to_bytes()
+                        }
                     };
                     found.rows.insert(text(name.as_str()), row);
                     Visit::Cost(1 + partitions.len())
@@ -302,13 +312,17 @@ impl Progress {
                     if name != *group {
                         return Visit::Finish;
                     } else if matches!(question, OffsetsQuestion::Topics(_)) {
-                        found
-                            .rows
-                            .insert(text(topic.name.as_str()), state.has_kafka_commit(id, group).to_bytes());
+                        let (key, is_kafka) = (text(topic.name.as_str()), state.has_kafka_commit(id, group));
+                        // Topics that have had the same name share a row.
+                        if is_kafka || !found.rows.contains_key(&key) {
+                            found.rows.insert(key, is_kafka.to_bytes());
+                        }
                         return Visit::Cost(1);
                     }
                     let partitions = topic.partitions().map(|partition| partition.number);
-                    found.rows.insert(text(topic.name.as_str()), row(state, id, group, partitions));
+                    found
+                        .rows
+                        .insert(text(topic.name.as_str()), row(state, id, group, partitions).to_bytes());
                     Visit::Cost(topic.partition_count())
                 })
             }
@@ -334,17 +348,21 @@ fn led_coordinators(ctx: &Context) -> BTreeSet<TopicName> {
     all.filter(|name| ctx.raft.leads(ctx.meta.vnode_for_name(name))).collect()
 }
 
-/// An undelete brings the offsets back. A consumer that was told of none would by then have chosen to reset them.
-fn row_of_deleted(state: &Vnode, name: &TopicName, group: &GroupName, partitions: &BTreeSet<u32>) -> Bytes {
-    let mut row = Row::default();
-    for (id, topic) in state.topics_named(name) {
-        let existing = partitions.range(..topic.partition_count() as u32);
-        row.unstable.extend(existing.filter(|it| state.committed_offset(id, group, **it).is_some()));
+/// Makes an undelete ask for confirmation. The group learns nothing until that is durable, and asks again.
+fn hide_offsets(ctx: &mut Context, group: &GroupName, rows: &BTreeMap<TopicName, Row>) -> Result<(), Reason> {
+    let trashed = rows.iter().flat_map(|(name, row)| row.trashed.iter().map(move |it| (name, it)));
+    let mut result = Ok(());
+    for (name, (&topic, &undone)) in trashed.take(HIDDEN_AT_ONCE) {
+        let command = Command::Trash { topic, step: TrashStep::HideOffsets { undone } };
+        ctx.propose_to(ctx.meta.vnode_for_name(name), &command, Proposal::Ignore);
+        let change = Box::new(Change::OffsetsTrashed { topic: name.clone() });
+        ctx.log(LogEvent::KafkaGroup { group: group.clone(), change });
+        result = Err(Reason::Unavailable);
     }
-    row.to_bytes()
+    result
 }
 
-fn row(state: &Vnode, topic: TopicId, group: &GroupName, partitions: impl Iterator<Item = u32>) -> Bytes {
+fn row(state: &Vnode, topic: TopicId, group: &GroupName, partitions: impl Iterator<Item = u32>) -> Row {
     let splittable = state.topic(topic).filter(|it| !it.is_fixed());
     let partition_count = splittable.map_or(0, |it| it.partition_count() as u32);
     let mut row =
@@ -357,7 +375,7 @@ fn row(state: &Vnode, topic: TopicId, group: &GroupName, partitions: impl Iterat
             row.starts.insert(partition, start_of(state, chain));
         }
     }
-    row.to_bytes()
+    row
 }
 
 fn is_visible(ctx: &Context, session: &Session, topic: &TopicName) -> bool {

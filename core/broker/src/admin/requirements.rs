@@ -109,10 +109,10 @@ fn managed_topic(request: &R) -> Option<&[u8]> {
         R::CreateTopicWith { topic, .. }
         | R::AlterTopic { topic, .. }
         | R::SplitRange { topic, .. }
-| R::CreateFixedTopic { topic, .. }
-| R::AddPartitions { topic, .. }
-| R::PinTopic { topic, .. }
-| R::ForceSplitRange { topic, .. }
+        | R::CreateFixedTopic { topic, .. }
+        | R::AddPartitions { topic, .. }
+        | R::PinTopic { topic, .. }
+        | R::ForceSplitRange { topic, .. }
         | R::DeleteTopic { topic }
         | R::PurgeTopic { topic, force: false, .. }
         | R::UndeleteTopic { topic, .. }

@@ -87,7 +87,13 @@ fn find<'a>(meta: &'a Catalog, name: &Str, id: Option<TopicId>) -> Result<(Topic
     matching.max_by_key(|(_, row)| row.trashed_at()).ok_or(Reason::NoSuchTopic)
 }
 
-pub(super) fn undelete(ctx: &mut Context, id: RequestId, name: &Str, wanted: Option<TopicId>) -> Outcome {
+pub(super) fn undelete(
+    ctx: &mut Context,
+    id: RequestId,
+    name: &Str,
+    wanted: Option<TopicId>,
+    forces: bool,
+) -> Outcome {
     ctx.require_version(Version::V3)?;
     let (topic, row) = find(&ctx.meta, name, wanted)?;
     match ctx.meta.topic_by_name(&row.name) {
@@ -96,7 +102,7 @@ pub(super) fn undelete(ctx: &mut Context, id: RequestId, name: &Str, wanted: Opt
         Some((live, _)) if wanted == Some(live) => ready(Payload::Empty),
         Some(_) => Err(Reason::AlreadyExists),
         None => {
-            ctx.emit(InternalEvent::TopicClosed(id, topic, Closure::Undelete));
+            ctx.emit(InternalEvent::TopicClosed(id, topic, Closure::Undelete { forces }));
             PENDING
         }
     }

@@ -201,6 +201,11 @@ pub enum LogEvent {
         /// Number of segments whose replicas will be deleted.
         segments: usize,
     },
+    /// The two vnodes of a ring change disagree about a topic. Logged once per lease.
+    ReshardStalled {
+        topic: String,
+        id: types::TopicId,
+    },
     /// A range was split or merged.
     RangeReplaced {
         range: RangeId,

@@ -24,12 +24,13 @@ use metadata::ring_change::{self, Direction, NextStep};
 use metadata::vnode::{Command, Ownership, Refusal, SetOwnership};
 use placement::rank::{self, Item};
 use placement::reshard;
-use types::{FenceToken, NodeId, VnodeId};
+use types::{FenceToken, NodeId, TopicId, VnodeId};
 use wire::Reason;
 
 use super::lease::Lease;
 use super::vnode_placer::choose_vnode_members;
 use super::{RECONCILE_INTERVAL, schedule_pass};
+use crate::api::action::LogEvent;
 use crate::context::Context;
 use crate::metadata::{CLUSTER, Catalog, nodes};
 use crate::runtime::tags::control::{ControlClusterProposal, ControlProposal, RingStage};
@@ -56,6 +57,7 @@ pub(super) struct RingChanger {
     steps_in_flight: usize,
     /// Whether a proposal to the cluster Raft group is in flight.
     proposal_in_flight: bool,
+    logged_conflict: Option<(FenceToken, TopicId)>,
 }
 
 impl RingChanger {
@@ -155,7 +157,13 @@ impl RingChanger {
                 self.propose_ring_change(ctx, change, stage);
             }
             // Lagging metadata can cause this briefly. If it persists, an operator must investigate.
-            Some(NextStep::Conflict(_)) => {}
+            Some(NextStep::Conflict(id)) => {
+                let previous = self.logged_conflict.replace((fence, id));
+                if previous != self.logged_conflict {
+                    let topic = ctx.meta.topic_display_name(id);
+                    ctx.log(LogEvent::ReshardStalled { topic, id });
+                }
+            }
             Some(NextStep::CreateGroup { .. } | NextStep::Read(_)) | None => {}
         }
     }

@@ -119,15 +119,15 @@ impl Closer {
         job.requests.retain(|&(id, closure, deadline)| {
             let reply = match closure {
                 // The vnode refuses it if the wait was in vain.
-                Closure::Undelete if is_sealed || now >= deadline => {
-                    let command = Command::Trash { topic, step: TrashStep::Undelete { undone, at } };
+                Closure::Undelete { forces } if is_sealed || now >= deadline => {
+                    let command = Command::Trash { topic, step: TrashStep::Undelete { undone, at, forces } };
                     ctx.propose(&command, AdminProposal(id, TopicChange::Undelete(topic)));
                     return false;
                 }
                 _ if is_gone => Reply::DONE,
                 Closure::Seal if is_fenced => Reply::DONE,
                 Closure::Seal if now >= deadline => Reply::Failed(Reason::Timeout),
-                Closure::Seal | Closure::Undelete => return true,
+                Closure::Seal | Closure::Undelete { .. } => return true,
                 Closure::Delete(it) if is_trashed && !it.purges => Reply::DONE,
                 Closure::Delete(it) | Closure::DeleteSealed(it) if now >= deadline && !it.forces => {
                     Reply::Failed(Reason::TopicDeleting)
@@ -215,10 +215,8 @@ impl Job {
     fn follow_undelete(&mut self, ctx: &mut Context, topic: TopicId) {
         if undone(&ctx.meta, topic) > self.undone {
             for (id, closure, _) in std::mem::replace(self, Self::new(ctx, topic)).requests {
-                ctx.reply(
-                    id,
-                    if closure == Closure::Undelete { Reply::DONE } else { Reply::Failed(Reason::Timeout) },
-                );
+                let is_done = matches!(closure, Closure::Undelete { .. });
+                ctx.reply(id, if is_done { Reply::DONE } else { Reply::Failed(Reason::Timeout) });
             }
         }
     }

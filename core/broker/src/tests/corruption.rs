@@ -183,3 +183,16 @@ fn repair_does_not_keep_reporting_the_only_replica() {
     assert!(!broker.log_events.iter().any(|it| matches!(it, LogEvent::Repair(_))), "{:?}", broker.log_events);
     assert_eq!(broker.read_concatenated(), "abcdghijk");
 }
+
+#[test]
+fn consumer_gets_the_records_before_a_gap_in_a_page_of_their_own() {
+    let mut broker = broker_with_sealed_segment();
+    broker.corrupt_batch(2, 80);
+    let mut cursor = None;
+    for expected in [(4, 0), (5, 2)] {
+        let request = Fetch { cursor, format: crate::FetchFormat::Compressed, ..fetch("t") };
+        let Reply::Fetched(page) = broker.call(Request::Fetch(request)) else { panic!("no page") };
+        assert_eq!((page.count, page.lost), expected);
+        cursor = Some(page.cursor);
+    }
+}

@@ -90,3 +90,16 @@ fn transaction_grant_reserves_its_ids_and_no_group_grant_opens_them() {
         broker.call(init.clone());
     }
 }
+
+#[test]
+fn finding_a_transaction_coordinator_needs_a_grant_on_the_id() {
+    for (operation, is_allowed) in [("group", false), ("describe_transaction", true), ("transaction", true)] {
+        let broker = &mut TestBroker::with_topic();
+        grant(broker, "owner".to_owned(), "group", "x*");
+        grant(broker, "owner".to_owned(), "transaction", "x*");
+        grant(broker, user_with(MONITOR), operation, "x*");
+        let (id, listener) = ("x1".into(), Default::default());
+        let find = groups::Request::FindTransactionCoordinator { id, listener };
+        assert_eq!(is_denied(broker, find), !is_allowed, "{operation}");
+    }
+}

@@ -73,7 +73,7 @@ async fn find(cx: &Call, key_type: i8, key: &StrBytes) -> Coordinator {
                     .with_port(it.port.into());
             }
             GroupReply::Failed(GroupError::Denied) if key_type == 1 => {
-                (ErrorCode::TransactionalIdAuthorizationFailed, "the user needs a `group` grant for this id")
+                (ErrorCode::TransactionalIdAuthorizationFailed, "this id needs a `transaction` grant")
             }
             GroupReply::Failed(GroupError::InvalidGroup) if key_type == 1 => {
                 (ErrorCode::InvalidRequest, "a transactional id has at most 255 bytes of printable UTF-8")

@@ -23,6 +23,8 @@ pub struct Compaction {
     pub revision: u32,
     /// How many of the revisions only folded or unfolded rows.
     pub folds: u32,
+    /// A restore has reset the revisions of the rows below this offset, so any of them may be a replacement.
+    pub restored_end: Offset,
     /// The replacement that is being written.
     pub staged: Option<SegmentSeq>,
     /// No record below this offset has an older one with its key, in this range or in an ancestor.
@@ -105,6 +107,7 @@ impl Range {
         static NONE: Compaction = Compaction {
             revision: 0,
             folds: 0,
+            restored_end: Offset::ZERO,
             staged: None,
             clean: Offset::ZERO,
             tombstones: Vec::new(),

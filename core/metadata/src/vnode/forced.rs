@@ -13,6 +13,7 @@ use super::split_merge::Trigger;
 use super::tables::Tables;
 use super::{LocalReplica, Ownership, Vnode};
 use crate::cluster::Topology;
+use crate::ring_change::migration_id;
 
 /// The segment replicas on all surviving nodes.
 #[derive(Debug)]
@@ -69,18 +70,31 @@ impl Vnode {
         };
         let intent = topology.pending.as_ref().filter(|_| partner.is_some());
         let ring_version = intent.map_or(topology.version, |intent| intent.start_version);
+        let is_source = topology.transfer().is_some_and(|[source, _]| source == id);
         if intent.is_none() || self.ring_view.ring_version < ring_version {
             // Earlier changes have moved the other topics. A pending one resumes with no owner for its tokens.
             self.remove_topics(|_, name| !covers(old, name));
             self.migrating.clear();
-            let is_source = topology.transfer().is_some_and(|[source, _]| source == id);
             self.ring_view = RingView { ring_version, ownership: if is_source { new } else { old } };
+        }
+        let moved = self.moved_names(ring_version, in_transit.iter().chain(partner));
+        if is_source {
+            // All topics are fenced before any moves, so a lost entry has deleted an unfenced namesake. A
+            // partial view can have advanced the ring version past that entry.
+            let namesakes =
+                moved.iter().filter_map(|(name, id)| self.tables.topics.id_of(name).filter(|it| it != id));
+            let deleted = BTreeSet::from_iter(namesakes.filter(|it| self.migration_of(*it).is_none()));
+            self.remove_topics(|topic, _| deleted.contains(&topic));
         }
         for (state, (topic, row)) in
             in_transit.iter().flat_map(|it| it.all_topics().map(move |row| (it, row)))
         {
-            let is_replaced =
-                !row.is_trashed() && self.topic_by_name(&row.name).is_some_and(|(other, _)| other != topic);
+            // The source would yield its own topic to a namesake that the target adopts.
+            let source = partner.filter(|_| !is_source && !self.owns(&row.name));
+            let holder = self.tables.topics.id_of(&row.name);
+            let holder = holder.or_else(|| source?.tables.topics.id_of(&row.name));
+            let holder = holder.or(moved.get(&row.name).copied());
+            let is_replaced = !row.is_trashed() && holder.is_some_and(|other| other != topic);
             let belongs = (covers(old, &row.name) || covers(new, &row.name)) && !self.has_deleted(topic);
             if belongs && !is_replaced && state.progress(topic) > self.progress(topic) {
                 self.version = self.version.max(state.version);
@@ -94,13 +108,65 @@ impl Vnode {
             }
         }
         let Some(partner) = partner.filter(|it| it.ring_view.ring_version >= ring_version) else { return };
+        if is_source && topology.transfer().is_some_and(|[_, it]| partner.owns_moving_tokens(it, topology)) {
+            // Two owners would each yield their topics to the other.
+            self.ring_view.ownership = new;
+        }
         // Two different copies of a topic would block the change. One that the partner has fenced stays in
         // both, because its extraction there may be in flight.
         let fenced = partner.migrating.keys().filter(|topic| self.topic(**topic).is_some());
         let copies: Vec<_> = fenced.filter_map(|topic| partner.export(*topic)).collect();
         self.remove_topics(|topic, name| partner.topic(topic).is_some() || partner.owns(name));
-        self.version = copies.iter().map(super::Export::version).fold(self.version, Ord::max);
-        copies.into_iter().for_each(|export| self.tables.extend(export.tables));
+        for copy in copies.into_iter().map(super::Export::into_vnode) {
+            // A name that this vnode owns again was reused after the partner's fence.
+            if !copy.all_topics().any(|(_, it)| self.owns(&it.name) && self.tables.topics.conflicts_with(it))
+            {
+                self.yield_names(&copy);
+                self.version = self.version.max(copy.version);
+                self.tables.extend(copy.tables);
+            }
+        }
+    }
+
+    /// Failed vnodes follow the ring in this order, and the first of a pair yields its topics to the second.
+    /// The target's copies are the newer ones, unless a rollback has returned the tokens to the source.
+    #[must_use]
+    pub fn recovery_order(&self, id: VnodeId, topology: &Topology) -> impl Ord + use<> {
+        (self.owns_moving_tokens(id, topology), topology.transfer().is_none_or(|[source, _]| source != id))
+    }
+
+    /// Whether the pending change, or its rollback, has assigned the tokens to this vnode.
+    fn owns_moving_tokens(&self, id: VnodeId, topology: &Topology) -> bool {
+        let is_source = topology.transfer().is_some_and(|[source, _]| source == id);
+        let tokens =
+            if is_source { topology.ring.token_range(id) } else { topology.ring_after().token_range(id) };
+        topology.pending.as_ref().is_some_and(|it| self.ring_view.ring_version >= it.start_version)
+            && tokens.is_ok_and(|it| self.ring_view.ownership == Ownership::Tokens(it))
+    }
+
+    /// Drops the live topics whose names `partner` has for others, which would block the ring change. Call it
+    /// once both have followed the ring: until then, the partner can have topics that it will not keep.
+    pub fn yield_names(&mut self, partner: &Self) {
+        for (id, row) in partner.tables.topics.by_name() {
+            if let Some(namesake) = self.tables.topics.id_of(&row.name).filter(|it| *it != id) {
+                self.remove_topics(|topic, _| topic == namesake);
+            }
+        }
+    }
+
+    /// The live topics in `others` that the change begun at `ring_version` has moved, unless this state is newer.
+    fn moved_names<'a>(
+        &self,
+        ring_version: u64,
+        others: impl Iterator<Item = &'a Self>,
+    ) -> BTreeMap<TopicName, TopicId> {
+        let moved = others.flat_map(|it| it.tables.topics.by_name()).filter(|(id, row)| {
+            row.last_migration == Some(migration_id(ring_version, false))
+                && !self.owns(&row.name)
+                && !self.has_deleted(*id)
+                && self.topic(*id).is_none_or(|own| own.life_stage() <= row.life_stage())
+        });
+        moved.map(|(id, row)| (row.name.clone(), id)).collect()
     }
 
     /// Orders two copies of a topic by age, and then by whether they have its positions.
@@ -264,7 +330,7 @@ mod tests {
 
     use super::*;
     use crate::cluster::{Intent, RingChange};
-    use crate::vnode::CreateTopic;
+    use crate::vnode::{CreateTopic, MigrationId, TrashStep};
 
     const TOPIC: TopicId = TopicId(1);
 
@@ -280,13 +346,121 @@ mod tests {
         vnode
     }
 
-    #[test]
-    fn interrupted_migration_is_left_with_the_newest_copy_only() {
+    fn merging() -> Topology {
         let ring = Ring::initial(2).unwrap();
         let vnode = ring.route(KeyHash::Xxh32.of(b"t")).unwrap();
         let pending = Some(Intent { start_version: 5, change: RingChange::Merge { vnode } });
-        let topology =
-            Topology { version: 5, ring, placements: BTreeMap::new(), pending, next_vnode: VnodeId(2) };
+        Topology { version: 5, ring, placements: BTreeMap::new(), pending, next_vnode: VnodeId(2) }
+    }
+
+    #[test]
+    fn stale_source_yields_a_name_to_the_topic_that_has_moved() {
+        let (topology, mut stale) = (merging(), with_splits(0));
+        for id in [1, 2] {
+            stale.begin_deletion(TopicId(id), false).unwrap();
+            stale.trash_step(TopicId(id), TrashStep::Enter { undone: 0, at: WallTime(1) }).unwrap();
+            let (id, key_hash) = (TopicId(id + 1), KeyHash::Xxh32.id());
+            let create = CreateTopic { name: "t".into(), id, keyspace_bits: 8, key_hash };
+            stale.tables.create_topic(create).unwrap();
+        }
+        // Lost entries have deleted topic 3 and undeleted topic 1. A rollback fences that in the target.
+        for (fence, expected) in [(None, vec![2]), (Some((TOPIC, MigrationId(11))), vec![1, 2])] {
+            let ring_view = RingView { ring_version: 5, ownership: Ownership::Nothing };
+            let target = Vnode { ring_view, migrating: BTreeMap::from_iter(fence), ..with_splits(0) };
+            let mut source = stale.clone();
+            source.follow_ring(topology.transfer().unwrap()[0], &topology, Some(&target), &[]);
+            source.yield_names(&target);
+            assert_eq!(Vec::from_iter(source.topic_ids().map(|id| id.0)), expected);
+        }
+    }
+
+    /// A topic named like `TOPIC`, as moved by the change begun at `ring_version`.
+    fn moved_at(id: TopicId, ring_version: u64) -> Vnode {
+        let (mut vnode, key_hash) = (Vnode::default(), KeyHash::Xxh32.id());
+        vnode.tables.create_topic(CreateTopic { name: "t".into(), id, keyspace_bits: 8, key_hash }).unwrap();
+        vnode.migrating.insert(id, migration_id(ring_version, false));
+        vnode.export(id).unwrap().into_vnode()
+    }
+
+    /// Rebuilds the `failed` ones of a source and a target as the broker does. Returns their live topics.
+    fn recover(pair: [&Vnode; 2], failed: &[usize], in_transit: &[Vnode]) -> Vec<TopicId> {
+        let (topology, mut pair) = (merging(), pair.map(Vnode::clone));
+        for &side in failed {
+            let partner = pair[1 - side].clone();
+            pair[side].follow_ring(topology.transfer().unwrap()[side], &topology, Some(&partner), in_transit);
+        }
+        for &side in failed {
+            let partner = pair[1 - side].clone();
+            pair[side].yield_names(&partner);
+        }
+        pair.iter().flat_map(|it| it.tables.topics.by_name()).map(|(id, _)| id).collect()
+    }
+
+    #[test]
+    fn name_goes_to_the_topic_that_the_pending_change_has_moved() {
+        let (id, empty, both) = (TopicId(2), &Vnode::default(), &[0, 1]);
+        let ring_view = RingView { ring_version: 5, ownership: Ownership::Nothing };
+        for source in &[with_splits(0), Vnode { ring_view, ..with_splits(0) }] {
+            assert_eq!(recover([source, empty], both, &[with_splits(1), moved_at(id, 5)]), [id]);
+            assert_eq!(recover([source, &Vnode { ring_view, ..moved_at(id, 5) }], both, &[]), [id]);
+            assert_eq!(recover([source, empty], both, &[moved_at(id, 3)]), [TOPIC]);
+            assert_eq!(recover([source, &moved_at(id, 3)], both, &[]), [TOPIC]);
+        }
+    }
+
+    #[test]
+    fn name_is_never_left_to_two_topics() {
+        let states = |id, other| {
+            let mut reused = moved_at(other, 3);
+            reused.ring_view = RingView::default();
+            reused.begin_deletion(other, false).unwrap();
+            reused.trash_step(other, TrashStep::Enter { undone: 0, at: WallTime(1) }).unwrap();
+            reused.tables.extend(moved_at(id, 3).tables);
+            let mut states = Vec::new();
+            for state in [Vnode::default(), moved_at(id, 3), moved_at(id, 5), reused] {
+                let fences = BTreeMap::from_iter(state.topic_ids().map(|it| (it, migration_id(5, false))));
+                for (ring_version, ownership) in
+                    [(0, Ownership::All), (5, Ownership::Nothing), (5, Ownership::All)]
+                {
+                    let state = Vnode { ring_view: RingView { ring_version, ownership }, ..state.clone() };
+                    states.extend([Vnode { migrating: fences.clone(), ..state.clone() }, state]);
+                }
+            }
+            states
+        };
+        let (sources, targets) = (states(TOPIC, TopicId(2)), states(TopicId(2), TOPIC));
+        let copies = (1..=3).flat_map(|id| [3, 5].map(|at| vec![moved_at(TopicId(id), at)]));
+        for in_transit in copies.chain([vec![]]) {
+            for pair in sources.iter().flat_map(|source| targets.iter().map(move |target| [source, target])) {
+                for failed in [&[0][..], &[1], &[0, 1], &[1, 0]] {
+                    let live = BTreeSet::from_iter(recover(pair, failed, &in_transit));
+                    assert!(live.len() <= 1, "{failed:?} of {pair:?} with {in_transit:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn topic_survives_when_both_vnodes_fail_at_the_end_of_a_rollback() {
+        let topology = merging();
+        let [source, target] = topology.transfer().unwrap();
+        let state = |id, ring: &Ring, splits| {
+            let ownership = Ownership::Tokens(ring.token_range(id).unwrap());
+            (id, Vnode { ring_view: RingView { ring_version: 5, ownership }, ..with_splits(splits) })
+        };
+        for (ring, ranges) in [(&topology.ring, 2), (&topology.ring_after(), 1)] {
+            let mut pair = [state(source, &topology.ring, 1), state(target, ring, 0)];
+            pair.sort_by_key(|(id, it)| it.recovery_order(*id, &topology));
+            let [(a, mut first), (b, mut second)] = pair;
+            first.follow_ring(a, &topology, Some(&second), &[]);
+            second.follow_ring(b, &topology, Some(&first), &[]);
+            assert_eq!([first, second].map(|it| it.leaf_ranges_of(TOPIC).count()), [0, ranges]);
+        }
+    }
+
+    #[test]
+    fn interrupted_migration_is_left_with_the_newest_copy_only() {
+        let topology = merging();
         let [source, target] = topology.transfer().unwrap();
         let ranges_after = |id, mut stale: Vnode, partner: Vnode, in_transit: &[Vnode]| {
             let ring_view = RingView { ring_version: 5, ownership: Ownership::Nothing };

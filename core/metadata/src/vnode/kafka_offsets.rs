@@ -258,11 +258,12 @@ impl Vnode {
     }
 
     /// The consumer groups with committed positions that sort after `after`, by name and then topic id.
+    /// Includes those of trashed topics.
     pub fn groups_by_name(
         &self,
         after: std::ops::Bound<(GroupName, TopicId)>,
     ) -> impl Iterator<Item = &(GroupName, TopicId)> {
-        self.tables.positions.by_name(after).filter(|(_, topic)| !self.is_trashed(*topic))
+        self.tables.positions.by_name(after)
     }
 
     pub(super) fn commit_offsets(&mut self, commit: &Commit, changes: OffsetChanges) -> Result<(), Refusal> {

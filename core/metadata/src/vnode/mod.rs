@@ -261,9 +261,7 @@ impl Vnode {
             Command::SealTopic { topic } => {
                 self.writable_tables(topic)?.without_ledgers(topic)?.seal_topic(topic)
             }
-            Command::BeginDeletion { topic, purges } => {
-                self.writable_tables(topic)?.begin_deletion(topic, purges)
-            }
+            Command::BeginDeletion { topic, purges } => self.begin_deletion(topic, purges),
             Command::DeleteTopic { topic } => self.delete_topic(topic),
             Command::Trash { topic, step } => self.trash_step(topic, step),
             Command::CreateTopicWith { create, ranges, settings } => {

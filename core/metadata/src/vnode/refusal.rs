@@ -164,6 +164,9 @@ pub enum Refusal {
     /// The topic was trashed or undeleted since the proposer saw it.
     #[error("deletion_changed")]
     DeletionChanged = 170,
+    /// The undelete is not forced, and Kafka consumers may no longer start from the topic's committed offsets.
+    #[error("consumers_may_skip")]
+    ConsumersMaySkip = 171,
     /// The consumer group was reset or deleted after the commit's read had started.
     #[error("group_reset")]
     GroupReset = 60,

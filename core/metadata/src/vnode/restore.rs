@@ -71,11 +71,9 @@ impl Export {
         self.tables.positions.copy_topic(&earlier.tables.positions, id);
     }
 
-    /// Takes the group positions of an earlier export, unless that is of another topic.
+    /// Takes the group positions of an earlier export, or none if that is of another topic.
     pub fn use_positions_of(&mut self, earlier: Self) {
-        if earlier.topic().0 == self.topic().0 {
-            self.tables.positions = earlier.tables.positions;
-        }
+        self.use_positions_in(&earlier.into_vnode());
     }
 
     /// Encodes this topic under the id `topic`, with `policy` and `segments` in place of its own. The segments
@@ -125,7 +123,8 @@ impl Export {
                     prepared: None,
                     // A cut may lie below the clean offset, so compaction starts over.
                     compaction: row.compaction.as_ref().map(|it| {
-                        super::Compaction { revision: it.revision, folds: it.folds, ..Default::default() }
+                        let (revision, folds) = (it.revision, it.folds);
+                        super::Compaction { revision, folds, restored_end: sealed_end, ..Default::default() }
                             .into()
                     }),
                     ..row.clone()

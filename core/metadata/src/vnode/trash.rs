@@ -6,11 +6,12 @@
 //! - No command of a client changes a trashed topic.
 //! - A command that was decided before an undelete neither trashes nor purges the topic after it.
 //! - An undeleted topic has no active segment, so a primary that missed the deletion cannot write to it.
+//! - Only a forced undelete returns a topic to Kafka consumers that may have lost their place in it.
 
 use std::collections::BTreeMap;
 
 use types::codec::Codec;
-use types::{NodeId, TopicId, TopicName, WallTime};
+use types::{GroupName, NodeId, TopicId, TopicName, WallTime};
 
 use super::tables::Tables;
 use super::{Command, Export, RangeState, Refusal, Reply, Topic, TopicState, TransactionKey, Vnode};
@@ -31,6 +32,10 @@ pub struct Deletions {
     pub(super) undone_at: WallTime,
     /// The transactions that ended while the ranges accepted no markers, and whether each has committed.
     pub outcomes: BTreeMap<TransactionKey, bool>,
+    /// Another topic has had the name since the deletion. Kafka consumers keep their positions by name.
+    was_name_reused: bool,
+    /// See [`TrashStep::HideOffsets`].
+    has_hidden_offsets: bool,
 }
 
 /// One step of [`Command::Trash`]. `undone` is the proposer's view of [`Deletions::undone`].
@@ -42,9 +47,12 @@ pub enum TrashStep {
     /// Removes a trashed or fenced topic.
     Purge { undone: u64 } = 1,
     /// Returns a trashed topic to its former state.
-    Undelete { undone: u64, at: WallTime } = 2,
+    Undelete { undone: u64, at: WallTime, forces: bool } = 2,
     /// Takes the place of a transaction's markers, and ends its pending offsets. Idempotent.
     EndTransaction { transaction: TransactionKey, is_commit: bool, at: WallTime } = 3,
+    /// Precedes an answer to a Kafka client that leaves out its group's offsets in this topic. A consumer does not
+    /// ask again after an undelete, but follows `auto.offset.reset`. Idempotent.
+    HideOffsets { undone: u64 } = 4,
 }
 
 impl Topic {
@@ -118,6 +126,45 @@ impl Vnode {
             .map(|it| u64::try_from(it.sealed_bytes).unwrap_or(u64::MAX))
     }
 
+    /// The trashed topics that need [`TrashStep::HideOffsets`] before `group` is told its offsets in `name`, each
+    /// with its [`Deletions::undone`].
+    pub fn offsets_to_hide(
+        &self,
+        name: &TopicName,
+        group: &GroupName,
+    ) -> impl Iterator<Item = (TopicId, u64)> {
+        let is_taken = self.topic_by_name(name).is_some();
+        self.topics_named(name).filter(|(_, topic)| topic.is_trashed()).filter_map(move |(id, topic)| {
+            let Deletions { undone, was_name_reused, has_hidden_offsets, .. } = topic.ext.deletions;
+            let has_offsets = self.tables.positions.get(id, group).is_some()
+                || !self.unstable_partitions(id, group).is_empty();
+            let needs_force =
+                has_hidden_offsets || (is_taken || was_name_reused) && self.has_kafka_commit(id, group);
+            (has_offsets && !needs_force).then_some((id, undone))
+        })
+    }
+
+    /// A partial state has no groups, so it accepts every undelete that its vnode has accepted.
+    fn consumers_may_skip(&self, id: TopicId) -> bool {
+        self.topic(id).map(|topic| &topic.ext.deletions).is_some_and(|it| {
+            it.has_hidden_offsets
+                || it.was_name_reused && self.groups_of(id).any(|group| self.has_kafka_commit(id, group))
+        })
+    }
+
+    /// However a topic got its name, it passes here before a trashed one can have that name back.
+    pub(super) fn begin_deletion(&mut self, id: TopicId, purges: bool) -> Result<Reply, Refusal> {
+        let namesakes = self.topic(id).into_iter().flat_map(|topic| self.topics_named(&topic.name));
+        let earlier = namesakes.filter(|(_, it)| it.is_trashed() && !it.ext.deletions.was_name_reused);
+        let earlier = Vec::from_iter(earlier.map(|(id, _)| id));
+        earlier.iter().try_for_each(|it| self.writable_tables(*it).map(drop))?;
+        let reply = self.writable_tables(id)?.begin_deletion(id, purges)?;
+        for id in earlier {
+            self.tables.topics.update(id, |topic| topic.ext.deletions.was_name_reused = true);
+        }
+        Ok(reply)
+    }
+
     /// Refuses a client's command from a node that has resolved a name to a trashed topic.
     pub(super) fn check_not_trashed(&self, command: &Command) -> Result<(), Refusal> {
         let topic = match command {
@@ -140,6 +187,8 @@ impl Vnode {
     }
 
     pub(super) fn trash_step(&mut self, id: TopicId, step: TrashStep) -> Result<Reply, Refusal> {
+        let is_unsafe =
+            matches!(step, TrashStep::Undelete { forces: false, .. }) && self.consumers_may_skip(id);
         let tables = self.writable_tables(id)?;
         let (current, state, is_trashed) = tables.topics.get(id).ok_or(Refusal::NoSuchTopic)?.life_stage();
         match step {
@@ -150,7 +199,17 @@ impl Vnode {
                 Ok(Reply::TopicAltered)
             }
             TrashStep::Purge { undone } if undone == current => self.delete_topic(id),
-            TrashStep::Undelete { undone, at } if undone == current && is_trashed => tables.undelete(id, at),
+            TrashStep::Undelete { undone, at, .. } if undone == current && is_trashed => {
+                if is_unsafe {
+                    Err(Refusal::ConsumersMaySkip)
+                } else {
+                    tables.undelete(id, at)
+                }
+            }
+            TrashStep::HideOffsets { undone } if undone == current && is_trashed => {
+                tables.topics.update(id, |topic| topic.ext.deletions.has_hidden_offsets = true);
+                Ok(Reply::TopicAltered)
+            }
             TrashStep::EndTransaction { transaction, is_commit, at } => {
                 let outcomes =
                     &mut tables.topics.get_mut(id).expect("looked up above").ext.deletions.outcomes;
@@ -184,7 +243,7 @@ impl Tables {
             topic.state = if was_sealed { TopicState::Sealed } else { TopicState::Active };
             let undone = undone.saturating_add(1);
             topic.ext.deletions =
-                Deletions { trashed: None, was_sealed, purges: false, undone, undone_at: at, outcomes };
+                Deletions { was_sealed, undone, undone_at: at, outcomes, ..Deletions::default() };
         });
         if !was_sealed {
             self.ranges.set_leaf_states(id, RangeState::Active);

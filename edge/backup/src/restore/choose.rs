@@ -1,6 +1,7 @@
 //! Chooses the backup to restore when the operator names none.
 
-use types::{ControlPlaneId, Offset};
+use archive::exports::Topic;
+use types::ControlPlaneId;
 
 use super::RestoreOptions;
 use crate::catalog::{self, Backup};
@@ -61,12 +62,7 @@ fn deleted_since(previous: &Backup<'_>, chosen: &Backup<'_>, wanted: &[String]) 
     topics
         .filter_map(|(name, topic)| {
             let later = chosen.topics.get(name).or_else(|| chosen.topics.get(&chosen.find(name)?));
-            let mut records = 0_u64;
-            for (id, row, content) in topic.segments() {
-                let oldest = later.and_then(|later| later.export.segments_of(id.range).next());
-                let Offset(end) = oldest.map_or(content.end, |(_, oldest)| oldest.start.min(content.end));
-                records = records.saturating_add(end.saturating_sub(row.start.0));
-            }
+            let records = count_deleted(topic, later);
             (records > 0).then(|| {
                 format!(
                     "{records} records of topic {name} are not in this backup; `--backup {}` has them",
@@ -75,4 +71,46 @@ fn deleted_since(previous: &Backup<'_>, chosen: &Backup<'_>, wanted: &[String]) 
             })
         })
         .collect()
+}
+
+/// A trimmed range may still have its segments, but a restore keeps its start.
+fn count_deleted(earlier: &Topic, later: Option<&Topic>) -> u64 {
+    let state = |topic: &Topic| topic.export.clone().into_vnode();
+    let (before, after) = (state(earlier), later.map(state));
+    let counts = earlier.segments().map(|(id, row, content)| {
+        let after = after.as_ref().filter(|it| it.range(id.range).is_some());
+        let end = after.map_or(content.end, |it| it.start_of(id.range).min(content.end));
+        end.0.saturating_sub(before.start_of(id.range).max(row.start).0)
+    });
+    counts.fold(0, u64::saturating_add)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use archive::exports::Content;
+    use metadata::machine::Version;
+    use metadata::vnode::{Command, CreateTopic, RegisterSegment, Vnode};
+    use types::{NodeId, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
+
+    use super::{Topic, count_deleted};
+
+    #[test]
+    fn records_trimmed_between_backups_count_as_deleted() {
+        let (mut vnode, topic, seq) = (Vnode::new(Version::BUILD), TopicId(1), RangeSeq(0));
+        let segment = SegmentId { range: RangeId { topic, seq }, seq: SegmentSeq(0) };
+        let (start, replicas, opened_at) = (Offset::ZERO, vec![NodeId(1)], WallTime(0));
+        let commands = [
+            Command::CreateTopic(CreateTopic { name: "t".into(), id: topic, keyspace_bits: 4, key_hash: 1 }),
+            Command::RegisterSegment(RegisterSegment { segment, start, replicas, opened_at }),
+            Command::TrimRanges { topic, starts: vec![(seq, Offset(7))] },
+        ];
+        let [_, whole, trimmed] = commands.map(|command| {
+            _ = vnode.apply(vnode.applied().next(), &command.encode());
+            Topic::new(vnode.export(topic).unwrap(), [(segment, Content::new(Offset(10), Vec::new()))].into())
+        });
+        assert_eq!(count_deleted(&whole, Some(&trimmed)), 7);
+        assert_eq!(count_deleted(&trimmed, Some(&trimmed)), 0);
+        assert_eq!(count_deleted(&trimmed, None), 3);
+    }
 }

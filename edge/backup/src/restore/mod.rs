@@ -253,6 +253,17 @@ fn select(backup: &mut Backup<'_>, options: &RestoreOptions) -> Result<Vec<Strin
             join(&transactional)
         ));
     }
+    // The record that superseded a removed one may lie beyond the cut.
+    let is_compacted = |it: &Topic| archive::cut::compacted(&it.export).next().is_some();
+    let compacted = backup.topics.iter().filter(|(_, it)| is_compacted(it));
+    let compacted = Vec::from_iter(compacted.map(|(name, _)| name.clone()));
+    if options.until.is_some() && !compacted.is_empty() {
+        warnings.push(format!(
+            "a key that was written again after the chosen time may be missing, unless `--backup` names a \
+             backup that finished before it; these topics are compacted: {}",
+            join(&compacted)
+        ));
+    }
     if options.until.is_some_and(|time| time > backup.manifest.time) {
         warnings.push("the backup began before the chosen time, and lacks the records in between".to_owned());
     }

@@ -55,7 +55,7 @@ pub(crate) enum Command {
     /// List the deleted topics that can be undeleted
     Trash(trash::List),
     /// Take a topic out of the trash
-    Undelete(trash::Selection),
+    Undelete(trash::Undelete),
     /// Permanently remove a deleted topic from the trash
     Purge(trash::Purge),
 }

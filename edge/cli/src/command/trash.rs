@@ -43,12 +43,22 @@ pub(crate) struct List {
 
 /// One topic in the trash.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Selection {
+struct Selection {
     /// The id from `topic trash`, if several deleted topics had this name
     #[arg(long, value_parser = parse_id)]
     id: Option<TopicId>,
     #[command(flatten)]
     target: TopicArgs,
+}
+
+/// Arguments of `topic undelete`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Undelete {
+    /// Confirm that the topic's Kafka consumers are stopped. Any that still run may skip records
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    selection: Selection,
 }
 
 /// Arguments of `topic purge`.
@@ -136,19 +146,24 @@ pub(super) async fn list(args: List) -> anyhow::Result<()> {
     Ok(table.print("(the trash is empty)")?)
 }
 
-pub(super) async fn undelete(selection: Selection) -> anyhow::Result<()> {
+pub(super) async fn undelete(Undelete { force, selection }: Undelete) -> anyhow::Result<()> {
     let ((client, id), topic) = (selection.resolve().await?, selection.target.topic.clone());
-    client.undelete_topic(&topic, Some(id)).await.map_err(|error| match error {
+    let result = if force {
+        client.force_undelete_topic(&topic, Some(id)).await
+    } else {
+        client.undelete_topic(&topic, Some(id)).await
+    };
+    result.map_err(|error| match error {
         Error::Refused(Reason::AlreadyExists) => {
             let cause = "another topic has this name now. Delete that one first; it moves to the trash too";
             failure::error(Reason::AlreadyExists, cause)
         }
+        Error::Refused(reason @ Reason::ConsumersMaySkip) => {
+            let command = format!("malachi topic undelete {topic} --id {id} --force");
+            failure::error(reason, format!("{} Once they are stopped, run `{command}`", reason.description()))
+        }
         error => error.into(),
     })?;
-    print::note(
-        &"Note: a Kafka consumer that uses assign() and started after the deletion may follow auto.offset.reset \
-          instead of its committed offsets",
-    );
     print_result(&selection.target, "undeleted", &TopicUndeleted { topic, undeleted: true })
 }
 

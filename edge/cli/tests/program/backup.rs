@@ -520,6 +520,7 @@ fn compaction_during_a_backup_moves_its_cut() {
     let dir = source.dir.path().join("backup").display().to_string();
     ok(&source, "topic create t");
     produce(&source, 0..400);
+    let time = humantime::format_rfc3339_millis(std::time::SystemTime::now());
     let compact = || {
         produce(&source, 400..420);
         ok(&source, "topic alter t --compact --yes");
@@ -530,6 +531,11 @@ fn compaction_during_a_backup_moves_its_cut() {
     ok(&source, &format!("restore {dir} --topic t --as copy"));
     let last = |topic| Vec::from_iter(history_of(&source, topic, None).into_values().map(|mut it| it.pop()));
     assert_eq!(last("copy"), last("t"));
+    let warns = |flags: &str| {
+        let plan = json(&source, &format!("restore {dir} --topic t --as earlier --dry-run{flags}"));
+        plan["restored"]["warnings"].to_string().contains("these topics are compacted: earlier")
+    };
+    assert!(warns(&format!(" --to-time {time}")) && !warns(""));
 }
 
 #[test]

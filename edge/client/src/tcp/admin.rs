@@ -197,7 +197,13 @@ impl Client {
     /// Takes a topic out of the trash: without `id`, the last one that had this name. Fails with `already_exists` if
     /// the name is taken, and with `topic_deleting` while unreachable nodes keep a segment from being sealed.
     pub async fn undelete_topic(&self, topic: &str, id: Option<TopicId>) -> Result<(), Error> {
-        self.call_empty(Request::UndeleteTopic { topic: text(topic), id }).await
+        self.call_empty(Request::UndeleteTopic { topic: text(topic), id, force: false }).await
+    }
+
+    /// Like [`undelete_topic`](Self::undelete_topic), but never fails with `consumers_may_skip`. Stop the
+    /// topic's Kafka consumers first: any that still run may skip records.
+    pub async fn force_undelete_topic(&self, topic: &str, id: Option<TopicId>) -> Result<(), Error> {
+        self.call_empty(Request::UndeleteTopic { topic: text(topic), id, force: true }).await
     }
 
     /// Returns all deleted topics that can be undeleted, or those that had the name `topic`.

@@ -124,6 +124,7 @@ fn next_step(reason: Reason) -> &'static str {
         Reason::GroupActive => {
             "Stop its consumers first. If all are native members, a reset can set `force`."
         }
+        Reason::ConsumersMaySkip => "Stop those consumers, undelete with `force`, and start them again.",
         Reason::InvalidAcl => "Use a topic or group name, or a prefix followed by `*`.",
         Reason::InvalidCredentials => "Check both and try again.",
         Reason::InvalidPermissions | Reason::InvalidRole => "Use one of the allowed values.",
@@ -171,7 +172,8 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
         R::AlreadyExists | R::TooManyTopics | R::TopicDeleting | R::TopicTooLarge | R::Unroutable => {
             ("topic", StatusCode::CONFLICT)
         }
-        R::NotImporting
+        R::ConsumersMaySkip
+        | R::NotImporting
         | R::TopicImporting
         | R::TopicFixed
         | R::TopicHasTransactions

@@ -53,6 +53,13 @@ pub(super) fn log(group: &GroupName, change: &Change) {
                 "a topic split under a kafka group, which reads this topic's partitions without a commit from the start"
             );
         }
+        Change::OffsetsTrashed { topic } => {
+            tracing::warn!(
+                group,
+                topic = topic.as_str(),
+                "kafka group asked for its offsets in a deleted topic; stop its consumers before an undelete"
+            );
+        }
         Change::Full => {
             tracing::warn!(
                 group,
@@ -69,6 +76,7 @@ pub(super) fn kind(change: &Change) -> &'static str {
         Change::Stable { .. } => "kafka_group_stable",
         Change::Replaced { .. } => "kafka_member_replaced",
         Change::Rewound { .. } => "kafka_group_rewound",
+        Change::OffsetsTrashed { .. } => "kafka_group_offsets_trashed",
         Change::Full => "kafka_group_full",
     }
 }

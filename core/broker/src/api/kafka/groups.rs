@@ -51,8 +51,10 @@ impl Request {
             Self::Group(GroupRequest { group, op: GroupOp::DeleteOffsets { topic, partitions } }) => {
                 of_offsets(group, topic, partitions.last())
             }
+            Self::FindTransactionCoordinator { id, .. } => {
+                Needs { access: Access::DescribeTransaction(id), ..Needs::default() }
+            }
             Self::FindCoordinator { group, .. }
-            | Self::FindTransactionCoordinator { id: group, .. }
             | Self::Group(GroupRequest {
                 group,
                 op: GroupOp::Describe | GroupOp::DescribeConsumers | GroupOp::CheckFetch { .. },
@@ -338,6 +340,10 @@ pub enum Change {
     },
     /// A split has interrupted the group, which gets this topic's first retained offset where it has no commit.
     Rewound {
+        topic: TopicName,
+    },
+    /// The group asked for offsets that are in the trash, so an undelete of this topic must be forced.
+    OffsetsTrashed {
         topic: TopicName,
     },
     /// A request got [`GroupError::Full`].

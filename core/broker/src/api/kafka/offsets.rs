@@ -58,7 +58,7 @@ pub struct Fetched {
     pub topics: BTreeMap<TopicName, Offsets>,
     /// The offsets in `topics` that are no commits. Each needs a [`super::fetch::Request::BeginReplay`].
     pub replays: BTreeMap<TopicName, BTreeMap<u32, u64>>,
-    /// The partitions whose offset an unfinished transaction or an undelete may change.
+    /// The partitions whose offset an unfinished transaction may change.
     pub unstable: Selection,
     /// The topics that were left out because the session may not see them.
     pub hidden: BTreeSet<TopicName>,

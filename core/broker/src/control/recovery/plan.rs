@@ -247,13 +247,18 @@ fn follow_ring(
     let snapshots = reports.values().flat_map(|report| report.in_transit.iter().cloned());
     let in_transit = Result::<Vec<_>, _>::from_iter(snapshots.map(Vnode::decode_snapshot))
         .map_err(|error| Halt::Refused(format!("cannot decode a migrating topic: {error}")))?;
-    // The source goes first and yields to the target, whose copies can only be newer.
     let mut order = Vec::from_iter(failed.iter().copied());
-    order.sort_by_key(|group| topology.transfer().is_none_or(|[source, _]| source != *group));
-    for group in order {
+    order.sort_by_key(|group| vnodes.get(group).map(|it| it.recovery_order(*group, topology)));
+    for &group in &order {
         let Some(mut vnode) = vnodes.remove(&group) else { continue };
         let partner = partner_of(topology, group).map(|partner| &vnodes[&partner]);
         vnode.follow_ring(group, topology, partner, &in_transit);
+        vnodes.insert(group, vnode);
+    }
+    for group in order {
+        let Some(partner) = partner_of(topology, group) else { continue };
+        let Some(mut vnode) = vnodes.remove(&group) else { continue };
+        vnode.yield_names(&vnodes[&partner]);
         vnodes.insert(group, vnode);
     }
     Ok(())

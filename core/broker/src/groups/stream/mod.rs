@@ -349,11 +349,15 @@ impl Streams {
             return;
         };
         probe!("groups: a stream drops its records after a rebalance", stream.reassigned && !read.is_empty());
+        let (meta, topic) = (&deps.ctx.meta, read.topic);
+        let is_deleted = meta.has_tombstone(topic) || meta.state_for(topic).is_trashed(topic);
         let reason = match read.failed() {
             _ if !read.is_empty() && stream.is_denied(deps.ctx) => Reason::PermissionDenied,
             // The assignment changed during the read, so these records may now belong to another member.
             _ if stream.reassigned => return self.continue_stream(deps, members, id),
             _ if read.has_news() => return self.push(deps, members, id, *read, None),
+            // The event that ends the stream may still be queued.
+            None if is_deleted => Reason::NoSuchTopic,
             None if stream
                 .notifier
                 .as_ref()

@@ -236,6 +236,10 @@ impl Partition {
             return Err(State::Unconfirmed);
         }
         let vnode = deps.ctx.meta.state_for(self.asked.topic);
+        // A client that fetches by name may have its offset from the topic that has the name now.
+        if vnode.is_trashed(self.asked.topic) {
+            return Err(State::Failed(Error::Unresolved));
+        }
         let chain =
             vnode.chain(self.asked.topic, self.asked.partition).ok_or(State::Failed(Error::Unresolved))?;
         if *self.span.get_or_insert(chain.span()) != chain.span() {

@@ -75,6 +75,8 @@ pub(crate) struct CursorRead {
     is_pending: bool,
     /// Whether skipped offsets are reported at once, even without records.
     pub(super) reports_gaps: bool,
+    /// Unset for the older operations, which read a missing topic as an empty one.
+    pub(super) reports_deletion: bool,
     /// Whether the client cannot be told of lost records, and so must not pass them.
     pub(crate) stops_at_loss: bool,
     pub(super) scan: Scan,
@@ -127,6 +129,7 @@ impl CursorRead {
             passed: Vec::new(),
             is_pending: false,
             reports_gaps: false,
+            reports_deletion: false,
             stops_at_loss: false,
             scan: Scan::default(),
             lookup: None,
@@ -180,6 +183,7 @@ impl CursorRead {
                         self.on_passed(deps, range, position, next);
                     }
                 }
+                Ok(Found::Gap(_)) if self.ends_before_gap() => break,
                 Ok(Found::Gap(gap)) => self.skip(deps.ctx, skips, gap),
                 Ok(Found::End) => self.next_position(),
                 Ok(Found::Replaced) if self.lookup.is_some() => self.next_position(),
@@ -442,6 +446,13 @@ impl CursorRead {
         for (from, to) in unread {
             self.report_gap(ctx, skips, from, Gap::expired(from.next..to));
         }
+    }
+
+    /// A page does not say where its gaps are, so a consumer that fails at one takes none of the page's records.
+    fn ends_before_gap(&self) -> bool {
+        let is_intact = self.page.expired == 0 && self.page.lost == 0;
+        // A position that starts at the gap reports it, or a busy range could hide it for good.
+        self.reports_gaps && self.has_advanced && !self.is_empty() && is_intact
     }
 
     fn skip(&mut self, ctx: &mut Context, skips: &mut SkipTracker, gap: Gap) {

@@ -207,15 +207,16 @@ impl Fetches {
         if self.is_revoked(id) {
             return ctx.reply(id, Err(Reason::PermissionDenied));
         }
+        // A deletion must not pass for the end, or for a missing record. The retry confirms it with a barrier.
+        let is_deleted = || ctx.meta.state_for(read.topic).live_topic(read.topic).is_none();
+        if read.is_empty() && read.reports_deletion && is_deleted() {
+            return ctx.reply(id, Err(Reason::Unavailable));
+        }
         if let Some(error) = read.error_if_empty().filter(|_| read.is_empty()) {
             return ctx.reply(id, Err(error));
         }
         // The end of a deleted topic must not pass for the end of its successor.
         if read.is_empty() && ctx.meta.topic(&read.name).is_some_and(|topic| topic != read.topic) {
-            return ctx.reply(id, Err(Reason::Unavailable));
-        }
-        // Nor may the trash pass for the end. The older operations cannot tell a missing topic from an empty one.
-        if read.is_empty() && read.reports_gaps && ctx.meta.state_for(read.topic).is_trashed(read.topic) {
             return ctx.reply(id, Err(Reason::Unavailable));
         }
         let reply = match read.into_fetched() {

@@ -154,6 +154,7 @@ impl Fetches {
         read.knows_stall = authorized.knows_stall;
         // A member that does not commit the gap would get it again at once.
         read.reports_gaps = takes_notices(request) && request.member.is_none();
+        read.reports_deletion = request.format == FetchFormat::Compressed;
         read.passed_at = Some(ctx.rt.now);
         read.stops_at_loss = request.stops_at_loss;
         // A scan's caller takes an empty page for the end.
@@ -231,14 +232,12 @@ pub(crate) fn takes_notices(request: &Fetch) -> bool {
     request.format == FetchFormat::Compressed && request.scan.is_none()
 }
 
-/// Whether a missing topic is an error, because the cursor shows that it was deleted. The older operations
-/// answer with an empty page instead.
+/// Whether a missing topic is an error, because a scan or a cursor shows that it was deleted. The older
+/// operations answer with an empty page instead.
 fn expects_topic(request: &Fetch) -> bool {
+    let has_topic = |token: &Bytes| Cursor::decode(token).is_ok_and(|cursor| !cursor.is_for_missing_topic());
     request.format == FetchFormat::Compressed
-        && request
-            .cursor
-            .as_ref()
-            .is_some_and(|token| Cursor::decode(token).is_ok_and(|cursor| !cursor.is_for_missing_topic()))
+        && (request.scan.is_some() || request.cursor.as_ref().is_some_and(has_topic))
 }
 
 /// Deep-copies a request so that it does not pin the receive buffer while it waits. Invalid names become

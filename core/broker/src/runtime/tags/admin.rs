@@ -124,7 +124,9 @@ pub(crate) enum Closure {
     Delete(Deletion),
     /// Below machine version 3, the metadata shows only a seal, and there is no trash.
     DeleteSealed(Deletion),
-    Undelete,
+    Undelete {
+        forces: bool,
+    },
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

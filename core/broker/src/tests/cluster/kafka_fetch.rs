@@ -57,6 +57,28 @@ fn node_that_has_missed_a_split_serves_no_new_reader_until_it_knows() {
 }
 
 #[test]
+fn node_that_has_missed_a_recreation_does_not_answer_from_the_trash() {
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.enable_trash();
+    cluster.succeed(0, create("t"));
+    assert_eq!(cluster.call(0, produce("t", &["old"])), produced(1));
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    let primary = forwarding::primary(&mut cluster, "t");
+    let stale = (0..3).find(|node| ![leader, primary].contains(node)).unwrap();
+    cluster.hold(move |_, to, message| to == stale && carries_entries(message));
+    cluster.succeed(leader, super::deletion::delete());
+    cluster.succeed(leader, create("t"));
+    // The deleted topic has a record at the first offset, and ends before the second.
+    let requests = [0, 2].map(|offset| kafka_fetch(&[at(&cluster.nodes[stale], offset)], 0));
+    let ids = requests.map(|request| cluster.nodes[stale].send(request));
+    cluster.deliver_all();
+    cluster.release();
+    for id in ids {
+        assert_eq!(results(cluster.await_reply(stale, id)), [Err(Error::Unresolved)]);
+    }
+}
+
+#[test]
 fn every_node_wakes_its_fetch_and_knows_of_acknowledged_records() {
     for node in 0..3 {
         let (mut cluster, _) = read_to_the_end(OnDisk, 3);

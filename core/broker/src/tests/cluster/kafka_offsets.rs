@@ -313,6 +313,26 @@ fn empty_group_is_only_for_the_consumers_of_its_topics() {
 }
 
 #[test]
+fn offsets_in_the_trash_keep_strangers_out_of_their_group() {
+    let mut cluster = cluster_with_outsider();
+    cluster.enable_trash();
+    let (owner, stranger) = (Permissions::default(), Permissions { produce: true, ..Permissions::default() });
+    for (user, topic) in [(owner, "t"), (stranger, "u")] {
+        let (username, operation) = (Some(user_with(user).into()), name("consume"));
+        let grant = wire::request::Acl { username, operation, pattern: name(topic) };
+        cluster.succeed(0, wire::Request::GrantAcl(grant));
+    }
+    let node = coordinator(&cluster, "restored");
+    assert_eq!(commit_offset(&mut cluster, "restored", 1), STORED);
+    assert_eq!(ask(&mut cluster, node, request("restored", GroupOp::Delete)), GroupReply::Done);
+    cluster.succeed(node, super::deletion::delete());
+    let reply = cluster.call_as(node, stranger, request("restored", join(Default::default())));
+    assert_eq!(reply, GroupReply::Failed(GroupError::Denied).into());
+    cluster.succeed(node, super::trash::undelete());
+    assert_eq!(cluster.call_as(node, owner, commit_of("restored", 2)), STORED.into());
+}
+
+#[test]
 fn any_node_shows_native_members_to_those_who_may_see_their_topic() {
     let mut cluster = cluster_with_kafka_port();
     fetch_page(&mut cluster, 0, &as_member("a"));

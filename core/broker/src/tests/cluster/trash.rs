@@ -27,7 +27,7 @@ impl Cluster {
 }
 
 pub(super) fn undelete() -> R {
-    R::UndeleteTopic { topic: name("t"), id: None }
+    R::UndeleteTopic { topic: name("t"), id: None, force: false }
 }
 
 fn list() -> R {
@@ -83,7 +83,7 @@ fn undeleted_topic_continues_on_every_node_after_a_namesake_and_a_reshard() {
     cluster.restart(outsider);
     cluster.advance(10 * SECOND);
     for node in [outsider, leader] {
-        cluster.succeed(node, R::UndeleteTopic { topic: name("t"), id });
+        cluster.succeed(node, R::UndeleteTopic { topic: name("t"), id, force: false });
     }
     assert_eq!(offset(cluster.call(outsider, numbered(0, &["a"]))), Ok(0), "a retry is recognized");
     for node in 0..4_u8 {
@@ -192,7 +192,7 @@ fn each_shortage_purges_only_the_oldest_trash_that_helps() {
 fn late_purge_spares_an_undeleted_topic() {
     let mut broker = with_trash();
     let topic = listed(broker.call(list()))[1].id;
-    assert_eq!(broker.call(R::UndeleteTopic { topic: name("old"), id: None }), Reply::DONE);
+    assert_eq!(broker.call(R::UndeleteTopic { topic: name("old"), id: None, force: false }), Reply::DONE);
     assert_eq!(
         broker.call(R::PurgeTopic { topic: name("old"), id: Some(topic), force: false }),
         failed(Reason::NoSuchTopic)
@@ -218,13 +218,16 @@ fn trash_needs_permission_on_the_name_that_the_topic_had() {
     assert_eq!(listed(broker.call_as(user, list().into())).len(), 1);
     for (topic, reason) in [("old", Reason::PermissionDenied), ("young", Reason::NoSuchTopic)] {
         for request in [
-            R::UndeleteTopic { topic: name(topic), id },
+            R::UndeleteTopic { topic: name(topic), id, force: false },
             R::PurgeTopic { topic: name(topic), id, force: false },
         ] {
             assert_eq!(broker.call_as(user, request.into()), failed(reason));
         }
     }
-    assert_eq!(broker.call_as(user, R::UndeleteTopic { topic: name("young"), id: None }.into()), Reply::DONE);
+    assert_eq!(
+        broker.call_as(user, R::UndeleteTopic { topic: name("young"), id: None, force: false }.into()),
+        Reply::DONE
+    );
 }
 
 #[test]
@@ -282,6 +285,37 @@ fn purge_outlasts_its_request_but_not_a_restore() {
 }
 
 #[test]
+fn scan_and_lag_query_fail_if_their_topic_is_deleted_under_them() {
+    let scan = Some(crate::Scan { span: None, until: None });
+    let scan = || Request::Fetch(Fetch { scan, format: FetchFormat::Compressed, ..fetch("t") });
+    let lag = || Request::Wire(R::GroupLag { topic: name("t"), group: name("g"), from_range: 0, max: 0 });
+    for has_trash in [true, false] {
+        for (request, retry) in [(scan(), scan()), (lag(), lag())] {
+            let mut cluster = Cluster::with_nodes(3);
+            if has_trash {
+                cluster.enable_trash();
+            }
+            compaction::configure(&mut cluster, |config| config.segment_replicas = 1);
+            cluster.succeed(0, create("t"));
+            let cursor = fetch_page(&mut cluster, 0, &fetch("t")).cursor;
+            cluster.succeed(0, commit("t", "g", &cursor));
+            assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
+            let reader = (forwarding::primary(&mut cluster, "t") + 1) % 3;
+            cluster.hold(|_, _, message| {
+                use peer::message::replica::Request::Read;
+                matches!(message, peer::Message::Replica(it) if matches!(it.request, Read { .. }))
+            });
+            let racing = cluster.nodes[reader].send(request);
+            cluster.wait_until("the read starts", |it| !it.held.is_empty());
+            cluster.succeed(reader, delete());
+            cluster.release();
+            assert_eq!(cluster.await_reply(reader, racing), failed(Reason::Unavailable));
+            assert_eq!(cluster.call(reader, retry), failed(Reason::NoSuchTopic));
+        }
+    }
+}
+
+#[test]
 fn long_poll_stops_reading_a_topic_that_is_deleted_under_it() {
     let mut cluster = Cluster::with_nodes(3);
     cluster.enable_trash();
@@ -311,32 +345,42 @@ fn long_poll_stops_reading_a_topic_that_is_deleted_under_it() {
 }
 
 #[test]
-fn kafka_offsets_in_the_trash_are_unstable_unless_a_live_topic_would_wait() {
+fn undelete_is_refused_once_a_kafka_group_was_told_of_no_offset() {
     use crate::api::kafka::{Exchange, offsets};
+    let (mut cluster, leader, outsider) = with_non_member();
+    let cluster = &mut cluster;
     let fetch_offset = |cluster: &mut Cluster, group: &[u8]| {
-        let topics = Some([b"t", b"u"].map(|it| (TopicName::new(it).unwrap(), [0].into())).into());
+        let topics = Some([(TopicName::new(b"t").unwrap(), [0].into())].into());
         let request = offsets::Request::Fetch { group: types::GroupName::new(group).unwrap(), topics };
-        let Some(offsets::Reply::Fetched(it)) = offsets::Request::reply(cluster.call(0, request)) else {
-            panic!("no answer")
+        let offsets::Reply::Fetched(it) = offsets::Request::reply(cluster.call(outsider, request))? else {
+            panic!("wrong reply")
         };
-        it.unstable.is_empty().then(|| it.topics["t"].get(&0).map(|it| it.offset))
+        Some(it.topics["t"].get(&0).map(|it| it.offset))
     };
-    for (decision, expected) in [
-        (Some(undelete().into()), Some(1)),
-        (Some(create("t")), None),
-        (Some(create("u")), None),
-        (None, None),
-    ] {
-        let cluster = &mut Cluster::with_nodes(1);
-        cluster.enable_trash();
-        cluster.succeed(0, create("t"));
-        assert_eq!(offset(cluster.call(0, numbered(0, &["a"]))), Ok(0));
-        let cursor = fetch_page(cluster, 0, &fetch("t")).cursor;
-        cluster.succeed(0, commit("t", "g", &cursor));
-        cluster.succeed(0, delete());
-        assert_eq!([fetch_offset(cluster, b"g"), fetch_offset(cluster, b"other")], [None, Some(None)]);
-        let id = Some(listed(cluster.call(0, list()))[0].id);
-        cluster.succeed(0, decision.unwrap_or(R::PurgeTopic { topic: name("t"), id, force: false }.into()));
-        assert_eq!(fetch_offset(cluster, b"g"), Some(expected));
-    }
+    cluster.enable_trash();
+    cluster.succeed(leader, create("t"));
+    assert_eq!(offset(cluster.call(leader, numbered(0, &["a"]))), Ok(0));
+    let cursor = fetch_page(cluster, leader, &fetch("t")).cursor;
+    cluster.succeed(leader, commit("t", "g", &cursor));
+    cluster.succeed(leader, delete());
+    assert_eq!(fetch_offset(cluster, b"other"), Some(None));
+    cluster.succeed(leader, undelete());
+
+    cluster.succeed(leader, delete());
+    assert_eq!(fetch_offset(cluster, b"g"), None, "an undelete could still overtake the proposal");
+    cluster.advance(SECOND);
+    assert_eq!(fetch_offset(cluster, b"g"), Some(None));
+    assert_eq!(cluster.call(outsider, undelete()), failed(Reason::ConsumersMaySkip));
+    cluster.succeed(outsider, R::UndeleteTopic { topic: name("t"), id: None, force: true });
+    assert_eq!(fetch_offset(cluster, b"g"), Some(Some(1)));
+}
+
+#[test]
+fn undelete_is_refused_once_a_kafka_group_may_have_read_a_successor() {
+    let (mut cluster, leader, _) = super::kafka_offsets::cluster_with_remote_coordinator();
+    cluster.enable_trash();
+    cluster.succeed(leader, delete());
+    cluster.succeed(leader, create("t"));
+    cluster.succeed(leader, R::PurgeTopic { topic: name("t"), id: None, force: false });
+    assert_eq!(cluster.call(leader, undelete()), failed(Reason::ConsumersMaySkip));
 }

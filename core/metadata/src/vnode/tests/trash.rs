@@ -5,7 +5,9 @@ use super::*;
 
 const PURGE: Command = step(TrashStep::Purge { undone: 0 });
 const ENTER: Command = step(TrashStep::Enter { undone: 0, at: WallTime(50) });
-const UNDELETE: Command = step(TrashStep::Undelete { undone: 0, at: WallTime(90) });
+const UNDELETE: Command = step(TrashStep::Undelete { undone: 0, at: WallTime(90), forces: false });
+const FORCE: Command = step(TrashStep::Undelete { undone: 0, at: WallTime(90), forces: true });
+const HIDE: Command = step(TrashStep::HideOffsets { undone: 0 });
 const BEGIN: Command = Command::BeginDeletion { topic: TOPIC, purges: false };
 
 const fn step(step: TrashStep) -> Command {
@@ -54,11 +56,41 @@ fn trashed_topic_is_restored_and_migrated_beside_its_successor() {
         &[Command::RestoreTopic(Export::decode(copy).unwrap().into()), Command::BeginMigration(migration)],
     );
     let insert = Command::InsertTopic { lease: migration.lease, export: vnode.export(TOPIC).unwrap().into() };
+    // The export would not show that the name was reused.
+    assert_refused(&mut vnode, &Command::BeginDeletion { topic: OTHER, purges: false }, Refusal::Migrating);
     run_all(&mut vnode, &[Command::ExtractTopic(migration), insert]);
     let view = vnode.restricted_to(vnode.topic_ids());
     assert_eq!((view.topic_count(), view.trash_counts()), (1, (2, 2)));
     run_all(&mut vnode, &[PURGE]);
     assert!(vnode.has_deleted(TOPIC) && vnode.topics().map(|(id, _)| id).eq([OTHER]));
+}
+
+#[test]
+fn undelete_needs_force_once_kafka_consumers_may_have_lost_their_place() {
+    let reuse = [
+        create("orders", OTHER, 4),
+        Command::BeginDeletion { topic: OTHER, purges: true },
+        Command::Trash { topic: OTHER, step: TrashStep::Purge { undone: 0 } },
+    ];
+    let to_hide = |vnode: &Vnode| vnode.offsets_to_hide(&vnode.topic(TOPIC).unwrap().name, &g()).count();
+    for cause in [&[HIDE][..], &reuse] {
+        let mut vnode = upgraded();
+        change(&mut vnode, 0, sent(7));
+        run_all(&mut vnode, &[BEGIN, ENTER]);
+        assert_eq!(to_hide(&vnode), 1);
+        run_all(&mut vnode, cause);
+        assert_eq!(to_hide(&vnode), 0);
+        assert_refused(&mut vnode, &UNDELETE, Refusal::ConsumersMaySkip);
+        let (undone, at) = (1, WallTime(99));
+        run_all(&mut vnode, &[FORCE, BEGIN, step(TrashStep::Enter { undone, at })]);
+        run_all(&mut vnode, &[step(TrashStep::Undelete { undone, at, forces: false })]);
+    }
+    // A native cursor names its topic by id.
+    let mut vnode = upgraded();
+    run_all(&mut vnode, &[commit("g", vec![span_position(0, 16, 0)]), BEGIN, ENTER]);
+    run_all(&mut vnode, &reuse);
+    assert_eq!(to_hide(&vnode), 1);
+    run_all(&mut vnode, &[UNDELETE]);
 }
 
 #[test]
@@ -69,8 +101,22 @@ fn undelete_needs_sealed_segments_and_voids_earlier_steps() {
     run_all(&mut vnode, &[seal(0, 3), UNDELETE]);
     for next in [register(1, 3), BEGIN] {
         run_all(&mut vnode, &[next]);
-        for late in [ENTER, PURGE, UNDELETE] {
+        for late in [ENTER, PURGE, UNDELETE, HIDE] {
             assert_refused(&mut vnode, &late, Refusal::DeletionChanged);
         }
     }
+}
+
+#[test]
+fn topic_that_replaces_another_during_a_backup_has_no_positions() {
+    let (mut replaced, mut vnode) = (Vnode::default(), vnode());
+    run(&mut replaced, &create("orders", OTHER, 4));
+    let [earlier, mut later] = [3, 7].map(|next| {
+        run(&mut vnode, &commit("g", vec![span_position(0, 16, next)]));
+        vnode.export(TOPIC).unwrap()
+    });
+    later.use_positions_of(earlier);
+    assert_eq!(later.clone().into_vnode().positions(TOPIC, &g()), [span_position(0, 16, 3)]);
+    later.use_positions_of(replaced.export(OTHER).unwrap());
+    assert_eq!(later.into_vnode().groups_of(TOPIC).count(), 0);
 }

@@ -15,3 +15,4 @@ mod skip;
 mod tier;
 mod topics;
 mod traces;
+mod undelete;

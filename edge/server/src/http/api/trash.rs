@@ -61,20 +61,30 @@ async fn list_trash(
     }
 }
 
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct UndeleteOptions {
+    /// Confirm that the topic's Kafka consumers are stopped. Any that still run may skip records.
+    #[serde(default)]
+    force: bool,
+}
+
 /// Undelete a topic
 ///
 /// Restores its records, settings and consumer groups' positions. Fails with `already_exists` if the name is taken.
+/// Without `force`, fails with `consumers_may_skip` if running Kafka consumers could skip records.
 #[utoipa::path(
     post, path = "/api/v1/trash/{topic}/{id}/undelete", tag = "topics",
-    params(TrashPath),
+    params(TrashPath, UndeleteOptions),
     responses((status = 200, description = "The topic exists again", body = TopicUndeleted)),
 )]
 async fn undelete_topic(
     mut caller: Caller,
     Path(TrashPath { topic, id }): Path<TrashPath>,
+    Query(UndeleteOptions { force }): Query<UndeleteOptions>,
 ) -> Result<Json<TopicUndeleted>, ApiError> {
     let id = Some(parse_id(&id).map_err(ApiError::invalid)?);
-    caller.request(Request::UndeleteTopic { topic: wire_name(&topic), id }).await?;
+    caller.request(Request::UndeleteTopic { topic: wire_name(&topic), id, force }).await?;
     Ok(Json(TopicUndeleted { topic, undeleted: true }))
 }
 

@@ -47,7 +47,8 @@ impl World {
     fn next_remedy(&mut self) -> Option<Request> {
         let is_prompt = self.healing || self.tiering.rng.random_bool(0.3);
         if let Some(topic) = self.trashed_topic(true).filter(|_| is_prompt && !self.is_scenario) {
-            return Some(Request::UndeleteTopic { topic: Some(bytes(&topic.0)), id: Some(topic.1) });
+            let (topic, id) = (Some(bytes(&topic.0)), Some(topic.1));
+            return Some(Request::UndeleteTopic { topic, id, force: true });
         }
         let (state, without_delete) = (&self.tiering.tier, false);
         Some(Request::Tier(match state.state {

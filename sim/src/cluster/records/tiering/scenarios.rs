@@ -65,7 +65,7 @@ pub fn every_state(seed: u64, options: Options) -> Outcome {
         world.settle_tiering()?;
         let enable = (bytes(metadata::vnode::Settings::REMOTE_STORAGE), Some(bytes("true")));
         for request in [
-            Request::UndeleteTopic { topic: topic(), id },
+            Request::UndeleteTopic { topic: topic(), id, force: true },
             Request::Tier(tier::Request::Recall { topic: topic() }),
             Request::Tier(tier::Request::Disable),
             Request::AlterTopic { topic: topic(), settings: SettingChanges(vec![enable]) },

@@ -31,7 +31,14 @@ pub(crate) fn connect(port: u16) -> Client<TcpStream> {
 impl<S: Read + Write> Client<S> {
     /// Returns `None` if the broker closes the connection.
     pub(crate) fn call<R: kafka::client::Request>(&mut self, request: R) -> Option<R::Response> {
-        let version = R::VERSIONS.min.max(1);
+        self.call_in(R::VERSIONS.min.max(1), request)
+    }
+
+    pub(crate) fn call_in<R: kafka::client::Request>(
+        &mut self,
+        version: i16,
+        request: R,
+    ) -> Option<R::Response> {
         self.0.write_all(&kafka::client::request(version, 7, &request)).ok()?;
         let mut length = [0; 4];
         let read = self.0.read_exact(&mut length);
