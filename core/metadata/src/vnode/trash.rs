@@ -126,7 +126,7 @@ impl Vnode {
             .map(|it| u64::try_from(it.sealed_bytes).unwrap_or(u64::MAX))
     }
 
-    /// The trashed topics that need [`TrashStep::HideOffsets`] before `group` is told its offsets in `name`, each
+    /// The trashed topics that need [`TrashStep::HideOffsets`] before `group` receives its offsets in `name`, each
     /// with its [`Deletions::undone`].
     pub fn offsets_to_hide(
         &self,

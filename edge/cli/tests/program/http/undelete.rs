@@ -1,4 +1,4 @@
-//! An undelete after a Kafka consumer was told that it has no offsets.
+//! An undelete after a Kafka consumer has found no offsets.
 
 use kafka::messages::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use kafka::messages::offset_fetch_request::OffsetFetchRequestTopic;
