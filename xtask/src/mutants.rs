@@ -1,5 +1,4 @@
-//! `make mutants`: shows that the simulator, or a named test, detects each deliberate bug in
-//! `sim/mutants`.
+//! `make mutants`: shows that the simulator detects each deliberate bug in `sim/mutants`.
 //!
 //! All patches go into one copy of the tree. The variable `MUTANT` enables one of them at run time.
 
@@ -7,18 +6,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::harness::{self, Binary, SIMULATOR};
-use crate::shell::{Result, cargo, command, output, variable};
+use crate::harness::SIMULATOR;
+use crate::shell::{Result, cargo, command, output, run, variable};
 use crate::stage::{in_parallel, processors};
 
 const PATCHES: &str = "sim/mutants";
-
-/// What is built from the patched tree.
-struct Programs {
-    simulator: PathBuf,
-    /// The simulator's tests, and the unit tests of the archive, the broker, the client and the metadata.
-    tests: Vec<Binary>,
-}
 
 pub(crate) fn check_all(target: &Path) -> Result {
     let mut patches = Vec::new();
@@ -26,7 +18,7 @@ pub(crate) fn check_all(target: &Path) -> Result {
         patches.push(entry?.path());
     }
     patches.sort();
-    let programs = build(&target.join("mutants"), &patches)?;
+    let simulator = build(&target.join("mutants"), &patches)?;
     let only = variable("ONLY");
     let names: Vec<&str> = match &only {
         Some(names) => names.split(',').collect(),
@@ -35,7 +27,8 @@ pub(crate) fn check_all(target: &Path) -> Result {
         }
     };
     let is_caught = |name: &&str| {
-        let (started, result) = (std::time::Instant::now(), check(&programs, name));
+        let started = std::time::Instant::now();
+        let result = check(&simulator, name);
         let text = result.as_ref().map_or_else(|error| format!("FAILED: {error}"), String::clone);
         println!("{name:36} {:3} s  {text}", started.elapsed().as_secs());
         result.is_ok()
@@ -45,7 +38,8 @@ pub(crate) fn check_all(target: &Path) -> Result {
     if caught == names.len() { Ok(()) } else { Err("not every mutant was caught".into()) }
 }
 
-fn build(dir: &Path, patches: &[PathBuf]) -> Result<Programs> {
+/// Builds the simulator from a patched copy of the tree, and returns the path of its binary.
+fn build(dir: &Path, patches: &[PathBuf]) -> Result<PathBuf> {
     let (staging, tree) = (dir.join("staging"), dir.join("tree"));
     let listing = output(&mut command("git", "ls-files -z --cached --others --exclude-standard"))?;
     let files: Vec<&Path> = listing.split('\0').map(Path::new).filter(|file| file.is_file()).collect();
@@ -56,18 +50,8 @@ fn build(dir: &Path, patches: &[PathBuf]) -> Result<Programs> {
     // Patching in place would touch every patched crate, and cargo would rebuild all of them on each run.
     copy_changed(&files, &staging, &tree)?;
     remove_deleted(Path::new("."), &tree)?;
-    let in_tree = |arguments: &str| {
-        let mut cargo = cargo(arguments);
-        cargo.arg("--target-dir").arg(dir).current_dir(&tree).env("CARGO_PROFILE_DEV_DEBUG", "false");
-        cargo
-    };
-    // This builds the simulator's binary too.
-    let mut messages = harness::build(&mut in_tree(&format!("test --no-run --test worlds {SIMULATOR}")))?;
-    messages.push('\n');
-    messages += &harness::build(&mut in_tree(
-        "test --no-run --locked --lib -p malachi-archive -p malachi-broker -p malachi-client -p malachi-metadata",
-    ))?;
-    Ok(Programs { simulator: dir.join("sim/malachi-sim"), tests: harness::binaries(&messages) })
+    run(cargo(&format!("build {SIMULATOR}")).arg("--target-dir").arg(dir).current_dir(&tree))?;
+    Ok(dir.join("sim/malachi-sim"))
 }
 
 fn copy_changed(files: &[&Path], from: &Path, to: &Path) -> Result {
@@ -95,34 +79,11 @@ fn remove_deleted(original: &Path, copy: &Path) -> Result {
     Ok(())
 }
 
-fn check(programs: &Programs, name: &str) -> Result<String> {
+fn check(simulator: &Path, name: &str) -> Result<String> {
     let patch = fs::read_to_string(format!("{PATCHES}/{name}.patch"))?;
     let header =
         |key| patch.lines().find_map(|line| line.strip_prefix(key)).ok_or(format!("no `{key}` line"));
-    match header("Test: ") {
-        Ok(test) => check_test(&programs.tests, name, test),
-        Err(_) => check_world(&programs.simulator, name, header("World: ")?, header("Seeds: ")?),
-    }
-}
-
-/// Checks that the test fails with the mutant, and passes without it.
-fn check_test(tests: &[Binary], name: &str, test: &str) -> Result<String> {
-    let reports = |mutant: &str, totals: &str| -> Result<bool> {
-        for binary in tests {
-            let run = binary.command().args(["--exact", test]).env("MUTANT", mutant).output()?;
-            if String::from_utf8_lossy(&run.stdout).contains(totals) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    };
-    if !reports("", "ok. 1 passed")? {
-        return Err(format!("{test} does not exist, or fails without it").into());
-    }
-    if !reports(name, "0 passed; 1 failed")? {
-        return Err(format!("it survives {test}").into());
-    }
-    Ok(format!("{:12} {test}", "test"))
+    check_world(simulator, name, header("World: ")?, header("Seeds: ")?)
 }
 
 /// Finds the first seed that fails with the mutant, which must pass without it.
