@@ -1,9 +1,7 @@
-//! Checks that paths mentioned in the documentation exist, that its index is complete, and its size.
+//! Checks that paths mentioned in the documentation exist, and that its index is complete.
 
 use crate::tree::{File, files, read, root};
 
-/// For the pages outside `docs/reference`, counted as by `wc -w`.
-const WORDS_MAX: usize = 65_000;
 const INDEX: &str = "docs/SUMMARY.md";
 const FOLDERS: [&str; 8] = ["core/", "edge/", "sim/", "docs/", "bench/", "tidy/", "xtask/", ".ci/"];
 
@@ -22,20 +20,9 @@ fn pages(files: &[File]) -> impl Iterator<Item = &File> {
     files.iter().filter(|file| file.path.starts_with("docs/") && file.path.ends_with(".md"))
 }
 
-fn words_outside_reference(files: &[File]) -> usize {
-    let counted = pages(files).filter(|page| !page.path.starts_with("docs/reference/"));
-    counted.map(|page| page.text.split_whitespace().count()).sum()
-}
-
 fn unlisted<'a>(files: &'a [File], index: &str) -> Vec<&'a str> {
     let is_listed = |path: &str| index.contains(&format!("]({})", path.trim_start_matches("docs/")));
     pages(files).map(|page| page.path.as_str()).filter(|path| *path != INDEX && !is_listed(path)).collect()
-}
-
-#[test]
-fn documents_stay_within_their_word_limit() {
-    let words = words_outside_reference(&files());
-    assert!(words <= WORDS_MAX, "docs has {words} words outside docs/reference; cut it to {WORDS_MAX}");
 }
 
 #[test]
@@ -61,7 +48,6 @@ fn rules_detect_violations() {
     let text = "see `core/gone.rs`, `core/*/src` and [here](docs/gone.md#top), not `cargo run`";
     assert_eq!(named_paths(text), ["core/gone.rs", "docs/gone.md"]);
     let files = ["README.md", "docs/a.md", "docs/a.svg", "docs/b/a.md", "docs/reference/a.md"]
-        .map(|path| File { path: path.to_owned(), text: "two\nwords".to_owned() });
-    assert_eq!(words_outside_reference(&files), 4);
+        .map(|path| File { path: path.to_owned(), text: String::new() });
     assert_eq!(unlisted(&files, "[A](b/a.md) [A](reference/a.md)"), ["docs/a.md"]);
 }

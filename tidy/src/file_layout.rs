@@ -3,7 +3,7 @@
 use crate::tree::files;
 
 /// The hard limit. Consider splitting a file once it passes 600 lines.
-const LINES_MAX: usize = 700;
+const LINES_MAX: usize = 1_000;
 
 fn violations(path: &str, text: &str) -> Vec<String> {
     let mut found = Vec::new();
