@@ -18,11 +18,12 @@ pub struct Version(pub u16);
 
 impl Version {
     /// The version of an empty state. It must never change, because existing logs are replayed from there.
-    pub const FIRST: Self = Self(1);
-    /// The version of release 0.3.0. Below it, a cluster can still roll back to release 0.2.0.
-    pub const V3: Self = Self(3);
+    /// Lower numbers belong to formats that no build reads any longer.
+    pub const FIRST: Self = Self(4);
+    /// An alias, until its last user is gone.
+    pub const V3: Self = Self::FIRST;
     /// The highest version this build supports.
-    pub const BUILD: Self = Self::V3;
+    pub const BUILD: Self = Self::FIRST;
 }
 
 /// A command as stored in the Raft log.

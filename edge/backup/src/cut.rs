@@ -174,7 +174,7 @@ async fn topic(cluster: &Cluster, name: &str, is_outage: bool) -> Result<Option<
 async fn committed_ends(cluster: &Cluster, export: &Export) -> Result<BTreeMap<SegmentId, Offset>> {
     let name = export.topic().1.name.as_str();
     // Release 0.2.0 knows neither ledgers nor that time.
-    let at = if export.topic().1.ext.ledgers.is_empty() { u64::MAX } else { SEEK_HIGH_WATERMARK };
+    let at = if export.topic().1.ledgers.is_empty() { u64::MAX } else { SEEK_HIGH_WATERMARK };
     let cursor = match cluster.client.seek_time(name, at).await {
         Err(client::Error::Refused(Reason::NoSuchTopic)) => return Ok(BTreeMap::new()),
         cursor => Cursor::decode(&cursor?).map_err(|_| Error::bad_response())?,
@@ -183,7 +183,7 @@ async fn committed_ends(cluster: &Cluster, export: &Export) -> Result<BTreeMap<S
     // A range's end lies in a segment only if that is still active afterwards.
     let later = cluster.export(name).await?;
     // Without its ledger, a restored range would show the records of aborted transactions.
-    let later = later.filter(|it| it.topic().1.ext.ledgers.len() == export.topic().1.ext.ledgers.len());
+    let later = later.filter(|it| it.topic().1.ledgers.len() == export.topic().1.ledgers.len());
     let end = |(id, row): (SegmentId, &Segment)| {
         let committed = leaves.get(&id.range.seq).copied().filter(|end| *end >= row.start);
         Some((id, row.end().or(committed)?))

@@ -119,7 +119,7 @@ impl Model {
             for (_, topic) in vnode.topics() {
                 let is_known = self.topics.contains_key(topic.name.as_str())
                     || topic.name.as_str() == super::records::recreation::TOPIC
-                    || topic.ext.import.is_some();
+                    || topic.import.is_some();
                 ensure(is_known, "OUTCOME", || {
                     format!("topic {} exists but was never requested", topic.name.as_str())
                 })?;

@@ -90,13 +90,9 @@ pub(super) fn describe_setup(ctx: &mut Context, session: &Session, topic: &Str) 
         kind: kind(topic),
         remote: remote_bytes(&ctx.meta, ctx.meta.state_for(id), id),
         partitions: count(topic.partition_count()),
-        pin: topic.ext.pin.as_deref().map(pin),
-        import: topic
-            .ext
-            .import
-            .clone()
-            .map(|it| ImportInfo { source: it.source, is_finished: it.is_finished }),
-        settings: topic.ext.settings.iter().map(|(name, value)| (name.into(), value.into())).collect(),
+        pin: topic.pin.as_deref().map(pin),
+        import: topic.import.clone().map(|it| ImportInfo { source: it.source, is_finished: it.is_finished }),
+        settings: topic.settings.iter().map(|(name, value)| (name.into(), value.into())).collect(),
     })))
 }
 

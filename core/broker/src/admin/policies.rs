@@ -104,7 +104,7 @@ pub(super) fn bind(ctx: &mut Context, id: RequestId, topic: &Str, policy: Str) -
     let (topic, row) = settings::row_of(&ctx.meta, topic)?;
     let name = policy.as_ref().map(|name| policy_to_bind(&ctx.meta, name)).transpose()?;
     // A repeated unbind must not remove limits, and such a client must not believe that it has.
-    if name.is_none() && row.policy.is_none() && row.ext.settings != Settings::default() {
+    if name.is_none() && row.policy.is_none() && row.settings != Settings::default() {
         return Err(Reason::TopicHasOwnLimits);
     }
     let command = match name.and_then(|name| ctx.meta.cluster().auto_policy(name.as_str())) {
@@ -158,7 +158,7 @@ fn effective_policy(ctx: &Context, topic: &Topic) -> TopicPolicy {
     let name = topic.policy.as_ref().map(ToString::to_string);
     let definition = name.as_ref().and_then(|name| cluster.policy(name));
     let policy = definition.unwrap_or(Policy::inherit());
-    let mut warnings = placement_rules::placement_warnings(&ctx.meta, &topic.ext.settings.under(policy));
+    let mut warnings = placement_rules::placement_warnings(&ctx.meta, &topic.settings.under(policy));
     if definition.is_some() && name.as_ref().is_some_and(|name| !cluster.is_policy_bindable(name)) {
         let text = "the policy was deleted, but applies until you unbind the topic or force the deletion";
         warnings.push(text.to_owned());
@@ -207,10 +207,10 @@ fn effective_policy(ctx: &Context, topic: &Topic) -> TopicPolicy {
         warnings,
         overridden: Vec::new(),
     };
-    if topic.ext.settings.is_recalled() {
+    if topic.settings.is_recalled() {
         resolved.tier = EffectiveSetting { value: Some(false), source: SettingSource::Topic };
     }
-    with_own_settings(resolved, &topic.ext.settings.under(Policy::inherit()))
+    with_own_settings(resolved, &topic.settings.under(Policy::inherit()))
 }
 
 fn with_own_settings(mut all: TopicPolicy, own: &Policy) -> TopicPolicy {

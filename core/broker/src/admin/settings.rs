@@ -194,11 +194,7 @@ pub(super) fn preview(ctx: &mut Context, request: PreviewRetention, export: Opti
 /// The limits of a topic that a new definition of its policy lowers.
 pub(super) fn lowered_by(ctx: &Context, topic: &Topic, policy: &Policy) -> Bounds {
     let defaults = &ctx.rt.config.retention;
-    policy_bounds(defaults, &topic.ext.settings.under(policy)).below(bounds(
-        defaults,
-        ctx.meta.cluster(),
-        topic,
-    ))
+    policy_bounds(defaults, &topic.settings.under(policy)).below(bounds(defaults, ctx.meta.cluster(), topic))
 }
 
 /// Whether a new definition could lower the limits of any topic, whatever that topic's own settings.

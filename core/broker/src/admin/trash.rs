@@ -111,7 +111,7 @@ pub(super) fn undelete(
 pub(super) fn purge(ctx: &mut Context, id: RequestId, name: &Str, topic: TopicId) -> Outcome {
     let (_, row) = find(&ctx.meta, name, Some(topic))?;
     row.trashed_at().ok_or(Reason::NoSuchTopic)?;
-    let step = TrashStep::Purge { undone: row.ext.deletions.undone };
+    let step = TrashStep::Purge { undone: row.deletions.undone };
     let change = TopicChange::Purge(row.name.clone(), topic);
     topics::propose(ctx, id, &Command::Trash { topic, step }, change)
 }

@@ -51,7 +51,7 @@ fn start(
     request: Request,
 ) -> Result<(), Reason> {
     let (topic, row) = resolve(&deps.ctx.meta, &request)?;
-    let (count, can_trim) = (row.partition_count() as u32, row.ext.settings.expires_records());
+    let (count, can_trim) = (row.partition_count() as u32, row.settings.expires_records());
     let chain = |partition| deps.ctx.meta.state_for(topic).chain(topic, partition).ok_or(Reason::NoSuchRange);
     match request.op {
         Op::Append(_, it) if it.frames.is_empty() => deps.ctx.reply(id, Ok(Payload::Stored(0))),

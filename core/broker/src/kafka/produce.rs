@@ -267,7 +267,7 @@ fn locate(meta: &Catalog, (topic, number): Partition, appended: &Appended) -> Op
     Some(Stored {
         base: chain.link(batch.range)?.partition_offset(batch.base),
         log_start: super::fetch::start_of(vnode, chain),
-        append_time: vnode.topic(topic)?.ext.settings.uses_append_time().then_some(batch.time),
+        append_time: vnode.topic(topic)?.settings.uses_append_time().then_some(batch.time),
     })
 }
 
@@ -301,7 +301,7 @@ struct Rules {
 
 impl Rules {
     fn of(topic: &Topic, now: WallTime) -> Self {
-        let (settings, now) = (&topic.ext.settings, now.0.cast_signed());
+        let (settings, now) = (&topic.settings, now.0.cast_signed());
         let limit = |name| settings.get(name).filter(|_| !settings.uses_append_time())?.parse::<i64>().ok();
         Self {
             state: topic.state,

@@ -32,7 +32,7 @@ pub(crate) struct Loss {
 pub(crate) fn preview_expiry(ctx: &Context, export: Export, policy: Option<&Policy>) -> Expiry {
     let (defaults, (topic, row)) = (&ctx.rt.config.retention, export.topic());
     let limits = match policy {
-        Some(policy) => policy_bounds(defaults, &row.ext.settings.under(policy)),
+        Some(policy) => policy_bounds(defaults, &row.settings.under(policy)),
         None => bounds(defaults, ctx.meta.cluster(), row),
     };
     let vnode = export.into_vnode();

@@ -160,7 +160,7 @@ impl Retention {
         self.future_since.retain(|segment, _| ctx.meta.contains_segment(*segment));
         if confirmed {
             let has_budget =
-                |(_, topic): (_, &Topic)| topic.ext.settings.limit(RETENTION_TOPIC_BYTES).value().is_some();
+                |(_, topic): (_, &Topic)| topic.settings.limit(RETENTION_TOPIC_BYTES).value().is_some();
             self.has_own_budgets =
                 self.policy_epochs.keys().any(|it| ctx.meta.vnode_state(*it).all_topics().any(has_budget));
             self.measure(ctx, Scan::default());

@@ -72,7 +72,7 @@ impl Trash {
         // A proposal may apply other entries, such as an undelete.
         let rows = topics.into_iter().filter_map(|topic| {
             let row = ctx.meta.state_for(topic).topic(topic).filter(|row| row.is_trashed())?;
-            Some((topic, row.name.as_str().to_owned(), TrashStep::Purge { undone: row.ext.deletions.undone }))
+            Some((topic, row.name.as_str().to_owned(), TrashStep::Purge { undone: row.deletions.undone }))
         });
         for (topic, name, step) in Vec::from_iter(rows) {
             self.purging.insert(topic, (name, cause));

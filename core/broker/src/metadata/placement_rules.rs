@@ -28,7 +28,7 @@ use crate::runtime::liveness::Liveness;
 pub(crate) fn policy_of(meta: &Catalog, topic: TopicId) -> Cow<'_, Policy> {
     let Some(row) = meta.state_for(topic).topic(topic) else { return Cow::Borrowed(Policy::inherit()) };
     let policy = row.policy.as_ref().and_then(|name| meta.cluster().policy(name.as_str()));
-    row.ext.settings.under(policy.unwrap_or(Policy::inherit()))
+    row.settings.under(policy.unwrap_or(Policy::inherit()))
 }
 
 pub(crate) fn replication_factor(meta: &Catalog, topic: TopicId) -> usize {

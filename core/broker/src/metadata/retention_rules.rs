@@ -41,10 +41,10 @@ pub(crate) struct Bounds {
 /// overridden either, so only the fallback applies then.
 pub(crate) fn bounds(defaults: &RetentionConfig, cluster: &Cluster, topic: &Topic) -> Bounds {
     match topic.policy.as_ref().map(|name| cluster.policy(name.as_str())) {
-        None => policy_bounds(defaults, &topic.ext.settings.under(Policy::inherit())),
-        Some(Some(policy)) => policy_bounds(defaults, &topic.ext.settings.under(policy)),
+        None => policy_bounds(defaults, &topic.settings.under(Policy::inherit())),
+        Some(Some(policy)) => policy_bounds(defaults, &topic.settings.under(policy)),
         Some(None) => {
-            let age_max = defaults.unresolved_age_ms_max.filter(|_| topic.ext.settings.expires_records());
+            let age_max = defaults.unresolved_age_ms_max.filter(|_| topic.settings.expires_records());
             Bounds { age_max, read_age_max: age_max, ..Bounds::NONE }
         }
     }
@@ -124,13 +124,13 @@ pub(crate) fn roll_limits(meta: &Catalog, config: &Config, topic: TopicId) -> Op
     let budget = bounds.budgets.topic.into_iter().chain(bounds.budgets.node).min();
     let bytes =
         budget.map_or(u64::MAX, |budget| budget / ROLL_DIVISOR / vnode.leaf_count_of(topic).max(1) as u64);
-    let own_bytes = vnode.topic(topic)?.ext.settings.limit(SEGMENT_BYTES).or(None).unwrap_or(u64::MAX);
+    let own_bytes = vnode.topic(topic)?.settings.limit(SEGMENT_BYTES).or(None).unwrap_or(u64::MAX);
     Some((own_segment_age(meta, config, topic).or(config.segment_age)?.min(age), bytes.min(own_bytes)))
 }
 
 /// The topic's `segment.ms`, which replaces the node's setting, or its maximum compaction lag if that is lower.
 pub(crate) fn own_segment_age(meta: &Catalog, config: &Config, topic: TopicId) -> Option<Duration> {
-    let settings = &meta.state_for(topic).topic(topic)?.ext.settings;
+    let settings = &meta.state_for(topic).topic(topic)?.settings;
     let own = settings.limit(SEGMENT_MS).or(None);
     let age = own.map(Duration::from_millis).or(config.segment_age);
     let applies =

@@ -24,7 +24,7 @@ pub(crate) struct Effective {
 /// All of Kafka's settings and those of ours that the topic sets, by name. Without a topic, the defaults.
 pub(crate) fn effective(config: &Config, cluster: &Cluster, topic: Option<&Topic>) -> Vec<Effective> {
     let (none, defaults) = (Settings::default(), &config.retention);
-    let settings = topic.map_or(&none, |topic| &topic.ext.settings);
+    let settings = topic.map_or(&none, |topic| &topic.settings);
     let bound = topic.and_then(|topic| Some(cluster.policy(topic.policy.as_ref()?.as_str())));
     let policy = bound.flatten().unwrap_or(Policy::inherit());
     let limits =

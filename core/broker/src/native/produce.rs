@@ -64,7 +64,7 @@ fn submit(
     if row.is_some_and(Topic::is_importing) {
         return Err(Reason::TopicImporting);
     }
-    if row.is_some_and(|row| row.ext.settings.is_compacted()) {
+    if row.is_some_and(|row| row.settings.is_compacted()) {
         let scan = || records.decode().is_ok_and(|decoded| decoded.has_null_key());
         if partitioned.as_ref().map_or_else(scan, |it| it.has_null_key) {
             return Err(Reason::KeyRequired);

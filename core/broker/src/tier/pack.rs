@@ -112,7 +112,7 @@ impl Draft {
 
     /// Starts each segment from its earlier pieces.
     fn inherit(&mut self, rules: &Rules) {
-        let previous = self.previous.as_ref().filter(|_| !self.export.topic().1.ext.settings.is_recalled());
+        let previous = self.previous.as_ref().filter(|_| !self.export.topic().1.settings.is_recalled());
         for (id, row) in self.export.segments().filter(|(_, row)| !row.is_uploaded()) {
             let earlier = previous.and_then(|it| it.contents.get(&id)).into_iter().flat_map(|it| &it.pieces);
             let pieces = earlier.filter(|it| it.remote.upload.round >= rules.first_round).cloned().collect();

@@ -191,7 +191,7 @@ impl Call for Usage {
                 name if topic.is_trashed() => {
                     format!("deleted topic {name} uses the location; purge it from the trash")
                 }
-                name if topic.ext.settings.is_recalled() => format!("topic {name} is still being recalled"),
+                name if topic.settings.is_recalled() => format!("topic {name} is still being recalled"),
                 name => format!("topic {name} uses the location; run `malachi tier recall {name}`"),
             }))
         };

@@ -126,7 +126,7 @@ pub enum Command {
     DeclareSettings { node: NodeId, incarnation: Incarnation, settings: Declaration } = 144,
     /// Changes the state of tiered storage. Refused as `StaleRevision` unless the epoch and the state fit.
     ChangeTier { epoch: u64, change: super::TierChange } = 160,
-    /// Changes nothing, and is refused below `version`, which must be at least 2. Tests the version gate.
+    /// Changes nothing, and is refused below `version`. Tests the version gate.
     Noop {
         #[codec(absent = Version::FIRST)]
         version: Version,
@@ -185,45 +185,19 @@ impl Command {
     #[must_use]
     pub fn version(&self) -> Version {
         match self {
-            Self::DefinePolicy { policy, .. } if policy.tiering.is_set() => Version::V3,
-            Self::DefinePolicy { policy, .. } if policy.is_extended() => Version(2),
-            Self::RetirePolicy { .. } | Self::PurgePolicy { .. } => Version(2),
-            Self::Grant(grant) | Self::Revoke(grant) if grant.operation == Operation::Group => {
-                let pattern = super::Pattern::new(grant.operation, &grant.pattern);
-                if pattern.is_ok_and(|it| it.is_extended()) { Version::V3 } else { Version(2) }
-            }
-            Self::Grant(grant) | Self::Revoke(grant) if grant.operation >= Operation::Manage => Version::V3,
-            Self::DeclareSettings { .. } | Self::SetVerifiers { .. } | Self::SetKafkaAddresses { .. } => {
-                Version::V3
-            }
-            Self::SetRoleAt { .. } | Self::ChangeTier { .. } => Version::V3,
             Self::Noop { version } => *version,
-            _ => Version(1),
+            _ => Version::FIRST,
         }
     }
 
     /// Decodes the command in an envelope that passed the version gate.
     pub(super) fn decode(Envelope { version, kind, body }: Envelope) -> Result<Self, Refusal> {
-        let kind = Kind::from_number(kind).filter(|kind| kind.has_layout(version));
+        let kind = Kind::from_number(kind).filter(|_| version >= Version::FIRST);
         match Self::decode_fields(kind.ok_or(Refusal::UnknownCommand)?, body) {
             Ok(Self::Noop { .. }) => Ok(Self::Noop { version }),
             // A newer argument under an older version would pass the gate, and older builds cannot decode it.
             Ok(command) if command.version() == version => Ok(command),
             _ => Err(Refusal::InvalidCommand),
-        }
-    }
-}
-
-impl Kind {
-    /// Whether this machine version introduced a layout of the command.
-    fn has_layout(self, Version(version): Version) -> bool {
-        match self {
-            Self::Grant | Self::Revoke | Self::DefinePolicy => matches!(version, 1..=3),
-            Self::RetirePolicy | Self::PurgePolicy => version == 2,
-            Self::DeclareSettings | Self::SetVerifiers | Self::SetKafkaAddresses => version == 3,
-            Self::SetRoleAt | Self::ChangeTier => version == 3,
-            Self::Noop => version >= 2,
-            _ => version == 1,
         }
     }
 }

@@ -99,7 +99,7 @@ impl Constraints {
     }
 }
 
-/// How a topic uses the cluster's location. Needs machine version 3.
+/// How a topic uses the cluster's location.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub struct Tiering {
     /// Whether new records are uploaded and backed up. `Off` means false, and the default is true.

@@ -9,7 +9,7 @@ use types::{FenceToken, RangeId, RangeSeq, SegmentId, TopicId};
 
 use super::{
     Alteration, Commit, CreateTopic, ExpireGroup, ExpiryBasis, Export, Migration, PrepareSegment, Refusal,
-    RegisterSegment, SealSegment, SetOwnership, SetSegmentReplicas, Settings, extension,
+    RegisterSegment, SealSegment, SetOwnership, SetSegmentReplicas, Settings,
 };
 use crate::machine::{Envelope, Version};
 
@@ -25,7 +25,7 @@ pub enum Command {
     /// Removes a topic, its ranges, segments and positions.
     DeleteTopic { topic: TopicId } = 3,
     /// Closes a topic like `SealTopic`, and marks it for `DeleteTopic` once no primary can write to it.
-    /// With `purges`, it skips the trash. Idempotent. Needs machine version 3.
+    /// With `purges`, it skips the trash. Idempotent.
     BeginDeletion { topic: TopicId, purges: bool } = 23,
     /// Finishes or undoes a deletion that has begun.
     Trash { topic: TopicId, step: super::TrashStep } = 170,
@@ -127,7 +127,7 @@ pub enum Command {
         lease: FenceToken,
         export: Box<Export>,
     } = 16,
-    /// Creates a topic with its ranges, sealed segments and positions. Needs machine version 2.
+    /// Creates a topic with its ranges, sealed segments and positions.
     RestoreTopic(Box<Export>) = 22,
     /// Sets the token range that the vnode owns.
     SetOwnership(SetOwnership) = 17,
@@ -213,11 +213,8 @@ impl Command {
 
     /// Decodes the command in an envelope that passed the version gate.
     pub(super) fn decode(Envelope { version, kind, body }: Envelope) -> Result<Self, Refusal> {
-        let is_known = |kind: &Kind| {
-            kind.version() == version
-                || version == extension::VERSION && matches!(kind, Kind::InsertTopic | Kind::RestoreTopic)
-        };
-        let kind = Kind::from_number(kind).filter(is_known).ok_or(Refusal::UnknownCommand)?;
+        let kind = Kind::from_number(kind).filter(|_| version >= Version::FIRST);
+        let kind = kind.ok_or(Refusal::UnknownCommand)?;
         let command = Self::decode_fields(kind, body).ok();
         command.filter(|command| command.version() == version).ok_or(Refusal::InvalidCommand)
     }
@@ -225,20 +222,9 @@ impl Command {
     /// The lowest machine version that applies this command.
     #[must_use]
     pub fn version(&self) -> Version {
-        if let Self::InsertTopic { export, .. } | Self::RestoreTopic(export) = self {
-            return self.kind().version().max(export.version());
-        }
-        self.kind().version()
-    }
-}
-
-impl Kind {
-    /// The machine version that introduced the command.
-    fn version(self) -> Version {
-        match self.number() {
-            ..=21 => Version(1),
-            22 => Version(2),
-            23.. => Version(3),
+        match self {
+            Self::InsertTopic { export, .. } | Self::RestoreTopic(export) => export.version(),
+            _ => Version::FIRST,
         }
     }
 }

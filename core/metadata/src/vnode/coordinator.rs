@@ -1,4 +1,4 @@
-//! Coordinator topics, which store Kafka consumer groups and transactional ids. Needs machine version 3.
+//! Coordinator topics, which store Kafka consumer groups and transactional ids.
 //!
 //! A Kafka group spans topics, so its name hashes to one of [`limits::COORDINATOR_TOPICS`] internal ones. Such
 //! a topic has no ranges, and no client can name it. It is a topic so that routing, resharding and recovery
@@ -13,9 +13,9 @@ use bytes::Bytes;
 use imbl::OrdMap;
 use types::codec::{self, Codec, Reader, Writer};
 use types::keyspace::KeyHash;
-use types::{GroupName, ProducerId, RangeSeq, TopicId, TopicName, WallTime, limits};
+use types::{GroupName, ProducerId, TopicId, TopicName, WallTime, limits};
 
-use super::{Refusal, Reply, Topic, TopicExtension, TopicState, Vnode};
+use super::{Refusal, Reply, Topic, Vnode};
 
 /// The encoded groups of one coordinator topic, which must migrate in one Raft entry.
 const BYTES_MAX: usize = limits::RAFT_COMMAND_BYTES_MAX / 4 * 3;
@@ -141,13 +141,13 @@ impl Vnode {
     #[must_use]
     pub fn coordinator(&self, name: &TopicName) -> Option<(TopicId, &Coordinator)> {
         let (id, topic) = self.topic_by_name(name)?;
-        Some((id, topic.ext.coordinator.as_deref()?))
+        Some((id, topic.coordinator.as_deref()?))
     }
 
     /// The coordinator topics. Their names are adjacent, so this visits no others.
     pub fn coordinators(&self) -> impl Iterator<Item = (&TopicName, &Coordinator)> {
         let topics = self.tables.topics.by_name_from("@");
-        topics.map_while(|(_, topic)| Some((&topic.name, topic.ext.coordinator.as_deref()?)))
+        topics.map_while(|(_, topic)| Some((&topic.name, topic.coordinator.as_deref()?)))
     }
 
     /// Replaces the `rows` of transactional ids and adds `commits`. No Raft command reaches this.
@@ -162,10 +162,9 @@ impl Vnode {
         let id = self.tables.topics.id_of(&name).unwrap_or(TopicId(unused));
         if self.topic(id).is_none() && !commits.is_empty() {
             self.tables.topics.insert(id, new_topic(name));
-            self.version = self.version.max(super::extension::VERSION);
         }
         let topic = self.tables.topics.get_mut(id);
-        let Some(table) = topic.and_then(|it| it.ext.coordinator.as_deref_mut()) else { return };
+        let Some(table) = topic.and_then(|it| it.coordinator.as_deref_mut()) else { return };
         Arc::make_mut(&mut table.commits).extend(commits);
         for (group, header) in rows {
             let Some(row) = table.groups.get_mut(&group) else { continue };
@@ -197,21 +196,13 @@ impl Vnode {
 
     fn coordinator_mut(&mut self, id: TopicId) -> Result<&mut Coordinator, Refusal> {
         let topic = self.writable_tables(id)?.topics.get_mut(id);
-        topic.and_then(|topic| topic.ext.coordinator.as_deref_mut()).ok_or(Refusal::NoSuchTopic)
+        topic.and_then(|topic| topic.coordinator.as_deref_mut()).ok_or(Refusal::NoSuchTopic)
     }
 }
 
 fn new_topic(name: TopicName) -> Topic {
-    Topic {
-        name,
-        keyspace: types::Keyspace::from_bits(1).expect("the smallest keyspace"),
-        key_hash: KeyHash::Xxh32,
-        state: TopicState::Active,
-        next_range_seq: RangeSeq(0),
-        policy: None,
-        last_migration: None,
-        ext: TopicExtension { coordinator: Some(Box::default()), ..TopicExtension::default() },
-    }
+    let keyspace = types::Keyspace::from_bits(1).expect("the smallest keyspace");
+    Topic { coordinator: Some(Box::default()), ..Topic::new(name, keyspace, KeyHash::Xxh32) }
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Counts the records that were deleted before a consumer group committed them.
 //!
 //! The positions show such records only until the group moves past them, which a running consumer does at once.
-//! From machine version 3, the commit that passes them therefore adds them to the group's row.
+//! The commit that passes them therefore adds them to the group's row.
 //!
 //! - Records that were already gone when a position was placed before them are no loss. A new group's first
 //!   cursor has such positions, for the ranges that its fetch did not reach.
@@ -12,7 +12,7 @@ use types::codec::Codec;
 use types::lineage::Walk;
 use types::{GroupName, KeySpan, Offset, RangeId, TopicId, WallTime};
 
-use super::{Commit, Refusal, SpanPosition, Vnode, extension};
+use super::{Commit, Refusal, SpanPosition, Vnode};
 
 /// How long a loss is reported after the group has moved past it, in milliseconds.
 const REPORTED_MS: u64 = 3_600_000;
@@ -62,8 +62,7 @@ impl Vnode {
         store: impl FnOnce(&mut Self, Commit) -> Result<(), Refusal>,
     ) -> Result<(), Refusal> {
         let (topic, at) = (commit.topic, commit.at);
-        let Some(group) = GroupName::new(&commit.group).ok().filter(|_| self.version >= extension::VERSION)
-        else {
+        let Ok(group) = GroupName::new(&commit.group) else {
             return store(self, commit);
         };
         let partitions = commit.kafka.iter().flat_map(|changes| changes.offsets.keys());

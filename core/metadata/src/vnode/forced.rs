@@ -174,13 +174,7 @@ impl Vnode {
         let ranges = self.leaf_ranges_of(topic).map(|(_, it)| (it.next_segment_seq, it.sealed_end));
         let has_positions = self.tables.positions.groups(topic).next().is_some();
         let row = self.topic(topic)?;
-        Some((
-            row.next_range_seq,
-            Vec::from_iter(ranges),
-            row.ext.was_pinned,
-            row.life_stage(),
-            has_positions,
-        ))
+        Some((row.next_range_seq, Vec::from_iter(ranges), row.was_pinned, row.life_stage(), has_positions))
     }
 
     fn remove_topics(&mut self, is_gone: impl Fn(TopicId, &TopicName) -> bool) {
@@ -209,25 +203,23 @@ impl Vnode {
         for (id, _) in own.filter(|(_, replica)| replica.has_kafka_batch) {
             self.tables.recover_pin(id.range.topic, inventory.now);
         }
-        self.version = self.version.max(self.tables.version());
         contradictions
     }
 
     /// Whether a segment can have Kafka batches that follow a first pin which this state lacks.
     #[must_use]
     pub fn may_hide_pin(&self, id: SegmentId) -> bool {
-        self.topic(id.range.topic).is_none_or(|topic| !topic.is_fixed() && !topic.ext.was_pinned)
+        self.topic(id.range.topic).is_none_or(|topic| !topic.is_fixed() && !topic.was_pinned)
             && self.segment(id).is_none_or(|segment| segment.end().is_none())
     }
 
     /// Makes reads by key search all ranges of a topic that may have Kafka batches. A pin could stop a native
     /// topic from scaling, and is left to the next Kafka write. Returns the name unless the topic was ever pinned.
     pub fn allow_for_lost_pin(&mut self, id: TopicId) -> Option<TopicName> {
-        let topic = self.tables.topics.get_mut(id).filter(|topic| !topic.ext.was_pinned)?;
+        let topic = self.tables.topics.get_mut(id).filter(|topic| !topic.was_pinned)?;
         // With one partition, every key is in its own range.
         if topic.partition_count() > 1 {
-            topic.ext.was_pinned = true;
-            self.version = self.version.max(super::extension::VERSION);
+            topic.was_pinned = true;
         }
         Some(topic.name.clone())
     }

@@ -1,4 +1,4 @@
-//! Topics that are copied from a Kafka cluster with their offsets. Needs machine version 3.
+//! Topics that are copied from a Kafka cluster with their offsets.
 //!
 //! A topic is importing from its creation, and never again once it has finished. A node with stale metadata can
 //! therefore refuse a producer wrongly, but never admit one.
@@ -21,13 +21,13 @@ impl Topic {
     /// Whether only the importer may append. Retention and compaction wait too, so that it can compare the records.
     #[must_use]
     pub fn is_importing(&self) -> bool {
-        self.ext.import.as_ref().is_some_and(|import| !import.is_finished)
+        self.import.as_ref().is_some_and(|import| !import.is_finished)
     }
 
     /// Whether the topic is or was imported from `source`.
     #[must_use]
     pub fn comes_from(&self, source: &str) -> bool {
-        self.ext.import.as_ref().is_some_and(|import| import.source == source)
+        self.import.as_ref().is_some_and(|import| import.source == source)
     }
 }
 
@@ -51,7 +51,7 @@ impl Vnode {
             (range.sealed_end, range.removed_until) = (*start, WallTime(1));
         }
         let row = self.tables.topics.get_mut(topic).expect("created above");
-        row.ext.import = Some(Box::new(Import { source, is_finished: false }));
+        row.import = Some(Box::new(Import { source, is_finished: false }));
         Ok(reply)
     }
 }
@@ -59,7 +59,7 @@ impl Vnode {
 impl Tables {
     pub(super) fn finish_import(&mut self, topic: TopicId) -> Result<Reply, Refusal> {
         let row = self.topics.get_mut(topic).ok_or(Refusal::NoSuchTopic)?;
-        row.ext.import.iter_mut().for_each(|import| import.is_finished = true);
+        row.import.iter_mut().for_each(|import| import.is_finished = true);
         Ok(Reply::TopicAltered)
     }
 }

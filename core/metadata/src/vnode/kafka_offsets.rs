@@ -1,4 +1,4 @@
-//! The offsets that Kafka clients commit. Needs machine version 3.
+//! The offsets that Kafka clients commit.
 //!
 //! A commit sets the group's position, which both protocols read. Beside it, the offset and its metadata are
 //! kept as they were sent, because Kafka accepts offsets that no position has: negative or expired ones.
@@ -253,7 +253,7 @@ impl Vnode {
     pub fn expirable_since(&self, topic: TopicId, group: &GroupName) -> Option<WallTime> {
         let row = self.tables.positions.get(topic, group)?;
         // No group can commit while its topic is in the trash.
-        let since = row.committed_at.max(self.live_topic(topic)?.ext.deletions.undone_at);
+        let since = row.committed_at.max(self.live_topic(topic)?.deletions.undone_at);
         row.kafka.as_ref()?.expires.then_some(since)
     }
 
@@ -274,12 +274,12 @@ impl Vnode {
         let skips: Vec<_> = self.skips_since(topic, &group, commit.reset_epoch).map(|(_, to)| to).collect();
         let tables = self.writable_tables(topic)?;
         let row = tables.topics.get(topic).ok_or(Refusal::NoSuchTopic)?;
-        let deleted_at = row.ext.offset_deletions.last(&group);
-        let seen = changes.partitions_seen.max(row.ext.initial_splits.saturating_add(1));
+        let deleted_at = row.offset_deletions.last(&group);
+        let seen = changes.partitions_seen.max(row.initial_splits.saturating_add(1));
         let (has_split, mut is_partial) = (!row.is_fixed() && row.partition_count() > seen as usize, false);
         let (old, order) = (tables.positions.get(topic, &group), changes.order);
         let epoch = old.and_then(|row| row.kafka.as_ref()).map_or(0, |kafka| kafka.coordinator_epoch);
-        let is_import = order.coordinator_epoch == 0 && row.ext.import.is_some();
+        let is_import = order.coordinator_epoch == 0 && row.import.is_some();
         if is_import && epoch > 0 {
             return Err(Refusal::GroupHasCommits);
         }
@@ -320,7 +320,7 @@ impl Vnode {
         }
         let is_new = old.is_none();
         if changes.is_deletion() {
-            tables.topics.get_mut(topic).expect("looked up above").ext.offset_deletions.record(&group, order);
+            tables.topics.get_mut(topic).expect("looked up above").offset_deletions.record(&group, order);
         }
         if sent.is_empty() {
             return Ok(());
@@ -348,5 +348,14 @@ impl Vnode {
                 && kafka.offsets.values().any(|(_, offset, _)| *offset != CommittedOffset::none());
         });
         Ok(())
+    }
+}
+
+impl super::tables::Tables {
+    pub(super) fn forget_offset_deletions(&mut self) {
+        let used = self.topics.iter().filter(|(_, topic)| topic.offset_deletions.0.is_some());
+        for id in Vec::from_iter(used.map(|(id, _)| id)) {
+            self.topics.get_mut(id).expect("listed above").offset_deletions = OffsetDeletions::default();
+        }
     }
 }

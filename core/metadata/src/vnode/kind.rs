@@ -40,7 +40,7 @@ pub struct Pin {
 impl Topic {
     #[must_use]
     pub fn kind(&self) -> TopicKind {
-        match self.ext.pin {
+        match self.pin {
             _ if self.is_fixed() => TopicKind::Fixed,
             Some(_) => TopicKind::Pinned,
             None => TopicKind::Elastic,
@@ -55,7 +55,7 @@ impl Topic {
     /// Whether a Kafka producer may have put a key in another range than the one that it hashes to.
     #[must_use]
     pub fn has_unrouted_keys(&self) -> bool {
-        self.is_fixed() || self.ext.was_pinned && self.partition_count() > 1
+        self.is_fixed() || self.was_pinned && self.partition_count() > 1
     }
 
     /// The number of key positions, from 0, that the topic's ranges cover.
@@ -101,7 +101,7 @@ impl Vnode {
             self.execute(Command::CreateTopic(CreateTopic { key_hash: KeyHash::Xxh32.id(), ..create }))?;
         self.tables.ranges.remove_topic(id);
         let topic = self.tables.topics.get_mut(id).expect("created above");
-        (topic.key_hash, topic.ext.settings, topic.next_range_seq.0) = (hash, settings, 0);
+        (topic.key_hash, topic.settings, topic.next_range_seq.0) = (hash, settings, 0);
         self.tables.add_partitions(id, partitions).expect("the count was checked above");
         Ok(reply)
     }
@@ -125,7 +125,7 @@ impl Tables {
     /// Redoes the lost first pin of a topic that has Kafka batches. Without it, the topic could split under its
     /// producers, and reads by key would search only one range.
     pub(super) fn recover_pin(&mut self, id: TopicId, at: WallTime) {
-        if self.topics.get(id).is_some_and(|topic| !topic.is_fixed() && !topic.ext.was_pinned) {
+        if self.topics.get(id).is_some_and(|topic| !topic.is_fixed() && !topic.was_pinned) {
             self.pin_for_recovery(id, at);
         }
     }
@@ -133,7 +133,7 @@ impl Tables {
     pub(super) fn pin_for_recovery(&mut self, id: TopicId, at: WallTime) {
         _ = self.pin_topic(id, Pin { user: "(recovery)".to_owned(), at, is_implicit: false });
         // The keys are misplaced even if the topic is sealed, or has no room for the pin's splits.
-        self.topics.get_mut(id).expect("the caller has found it").ext.was_pinned = true;
+        self.topics.get_mut(id).expect("the caller has found it").was_pinned = true;
     }
 
     pub(super) fn pin_topic(&mut self, id: TopicId, pin: Pin) -> Result<Reply, Refusal> {
@@ -158,8 +158,9 @@ impl Tables {
                 shared.extend([right, left].into_iter().filter(|half| self.is_shared(*half)));
             }
         }
-        let ext = &mut self.topics.get_mut(id).expect("looked up above").ext;
-        (ext.pin, ext.was_pinned) = (Some(Box::new(pin)), true);
+        let topic = self.topics.get_mut(id).expect("looked up above");
+        topic.pin = Some(Box::new(pin));
+        topic.was_pinned = true;
         Ok(Reply::TopicPinned { replaced })
     }
 
@@ -168,7 +169,7 @@ impl Tables {
         if topic.is_fixed() {
             return Err(Refusal::Fixed);
         }
-        topic.ext.pin = None;
+        topic.pin = None;
         Ok(Reply::TopicAltered)
     }
 
@@ -182,9 +183,7 @@ impl Tables {
     pub(super) fn fits_kind(&self, id: TopicId, topic: &Topic) -> bool {
         match topic.kind() {
             TopicKind::Elastic => true,
-            TopicKind::Pinned => {
-                topic.ext.was_pinned && self.ranges.leaf_count(id) == topic.partition_count()
-            }
+            TopicKind::Pinned => topic.was_pinned && self.ranges.leaf_count(id) == topic.partition_count(),
             TopicKind::Fixed => {
                 topic.keyspace == Keyspace::FIXED
                     && topic.removed_ranges() == 0

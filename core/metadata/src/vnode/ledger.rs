@@ -136,7 +136,7 @@ impl Vnode {
         topics.filter_map(|id| Some((*id, self.topic(*id)?))).flat_map(move |(topic, row)| {
             let from =
                 last.filter(|it| it.topic == topic).map_or(Bound::Unbounded, |it| Bound::Excluded(it.seq));
-            let ledgers = row.ext.ledgers.ranges.range((from, Bound::Unbounded));
+            let ledgers = row.ledgers.ranges.range((from, Bound::Unbounded));
             ledgers.map(move |(seq, ledger)| (RangeId { topic, seq: *seq }, &**ledger))
         })
     }
@@ -156,9 +156,6 @@ impl Vnode {
         now: WallTime,
     ) {
         self.tables.recover_ledger(range, from, provisional_end, now);
-        if self.ledger(range).is_some() {
-            self.version = self.version.max(super::extension::VERSION);
-        }
     }
 }
 
@@ -171,12 +168,12 @@ impl Export {
 
 impl Tables {
     pub(super) fn ledger(&self, range: RangeId) -> Option<&Ledger> {
-        self.topics.get(range.topic)?.ext.ledgers.ranges.get(&range.seq).map(Arc::as_ref)
+        self.topics.get(range.topic)?.ledgers.ranges.get(&range.seq).map(Arc::as_ref)
     }
 
     fn set_ledger(&mut self, range: RangeId, ledger: Ledger) {
         self.topics.with_ledgers.insert(range.topic);
-        self.topics.get_mut(range.topic).expect("a range's topic exists").ext.ledgers.set(range.seq, ledger);
+        self.topics.get_mut(range.topic).expect("a range's topic exists").ledgers.set(range.seq, ledger);
     }
 
     pub(super) fn open_ledger(&mut self, id: RangeId) -> Result<Reply, Refusal> {
@@ -212,7 +209,7 @@ impl Tables {
 
     /// Only for a ledger without aborts.
     fn remove_ledger(&mut self, id: RangeId) {
-        let ledgers = &mut self.topics.get_mut(id.topic).expect("a range's topic exists").ext.ledgers;
+        let ledgers = &mut self.topics.get_mut(id.topic).expect("a range's topic exists").ledgers;
         ledgers.ranges.remove(&id.seq);
         if ledgers.is_empty() {
             self.topics.with_ledgers.remove(&id.topic);

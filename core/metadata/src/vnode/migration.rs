@@ -18,6 +18,7 @@ use types::{FenceToken, TopicId, limits};
 use super::ownership::RingView;
 use super::tables::Tables;
 use super::{Ownership, Refusal, Reply, Topic, Vnode};
+use crate::machine::Version;
 
 /// Overhead of an `InsertTopic` entry (envelope, length, lease token, migration id), rounded up.
 const INSERT_OVERHEAD_BYTES: usize = 64;
@@ -44,6 +45,13 @@ pub struct Export {
 }
 
 impl Export {
+    /// The lowest machine version of a vnode that accepts this export. A version that adds a table must raise it
+    /// for the topics that have rows there.
+    #[must_use]
+    pub fn version(&self) -> Version {
+        Version::FIRST
+    }
+
     /// Whether two exports are identical apart from their migration ids.
     #[must_use]
     pub fn is_same_topic(&self, other: &Self) -> bool {
@@ -65,7 +73,7 @@ impl Export {
     #[must_use]
     pub fn into_vnode(self) -> Vnode {
         let ring_view = RingView { ring_version: 0, ownership: Ownership::Nothing };
-        Vnode { version: self.version(), tables: self.tables, ring_view, ..Vnode::default() }
+        Vnode { tables: self.tables, ring_view, ..Vnode::default() }
     }
 
     /// The migration that the topic was fenced for. For an unfenced topic, the migration that brought it to

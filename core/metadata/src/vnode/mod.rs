@@ -33,7 +33,6 @@ mod command;
 mod compaction;
 mod coordinator;
 mod expired;
-mod extension;
 mod fold;
 mod forced;
 mod import;
@@ -85,7 +84,6 @@ pub use command::Command;
 pub use compaction::{Compaction, CompactionStep, Replacement, Stall};
 pub use coordinator::{Coordinator, OpenCoordinator, StoreGroup, StoredGroup};
 pub use cursor::SpanPosition;
-pub use extension::TopicExtension;
 pub use fold::Fold;
 pub use forced::Inventory;
 pub use import::Import;
@@ -142,7 +140,7 @@ pub struct Vnode {
     /// The fenced topics and their migrations. All of them are present in `tables`.
     migrating: BTreeMap<TopicId, MigrationId>,
     tables: tables::Tables,
-    /// The most recently deleted topics, with the log index of each deletion. Empty before machine version 2.
+    /// The most recently deleted topics, with the log index of each deletion.
     tombstones: BTreeMap<TopicId, RaftIndex>,
     /// See [`Vnode::policy_epoch`].
     policy_epoch: u64,
@@ -229,9 +227,7 @@ impl Vnode {
 
     fn delete_topic(&mut self, topic: TopicId) -> Result<Reply, Refusal> {
         let reply = self.writable_tables(topic)?.delete_topic(topic)?;
-        if self.version >= Version(2) {
-            self.tombstones.insert(topic, self.applied);
-        }
+        self.tombstones.insert(topic, self.applied);
         if self.tombstones.len() > TOMBSTONES_MAX {
             let oldest = self.tombstones.values().min().copied();
             self.tombstones.retain(|_, index| Some(*index) != oldest);

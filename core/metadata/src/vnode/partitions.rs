@@ -288,12 +288,12 @@ impl Topic {
     }
 
     fn table(&self) -> Option<&Table> {
-        self.ext.history.0.as_deref()
+        self.history.0.as_deref()
     }
 
     fn table_mut(&mut self) -> &mut Table {
         let sole = Partition::undivided(0, self.keyspace.full_span());
         let unsplit = || Arc::new(Table { partitions: vec![sole], starts: vec![0], ..Table::default() });
-        Arc::make_mut(self.ext.history.0.get_or_insert_with(unsplit))
+        Arc::make_mut(self.history.0.get_or_insert_with(unsplit))
     }
 }

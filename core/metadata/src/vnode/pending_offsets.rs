@@ -1,4 +1,4 @@
-//! The offsets that Kafka transactions have sent, but neither committed nor aborted. Needs machine version 3.
+//! The offsets that Kafka transactions have sent, but neither committed nor aborted.
 //!
 //! Invariants:
 //! - Limits apply when offsets are held. Their commit is decided elsewhere, and cannot be refused.
@@ -62,10 +62,6 @@ pub(super) struct PendingOffsets {
 }
 
 impl PendingOffsets {
-    pub(super) fn is_empty(&self) -> bool {
-        self.rows.is_empty()
-    }
-
     pub(super) fn topics(&self) -> impl Iterator<Item = TopicId> {
         self.rows.keys().map(|((topic, _), ..)| *topic)
     }
@@ -113,7 +109,6 @@ impl Codec for PendingOffsets {
             let (key, row): (Key, Row) = row?;
             table.insert(key, Arc::new(row));
         }
-        codec::ensure(!table.is_empty(), "an empty table of pending offsets")?;
         Ok(table)
     }
 }

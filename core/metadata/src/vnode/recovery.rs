@@ -69,7 +69,6 @@ impl Vnode {
         if replicas.values().any(|replica| replica.has_kafka_batch) {
             tables.recover_pin(topic, survivor.now);
         }
-        self.version = self.version.max(tables.version());
         self.tables.extend(tables);
         true
     }

@@ -49,7 +49,7 @@ impl Tables {
         let row = self.topics.get_mut(topic).ok_or(Refusal::NoSuchTopic)?;
         let by_span = partitions.iter().map(|(number, it)| Some((row.partition(*number)?.span, *it)));
         let by_span: Vec<_> = by_span.collect::<Option<_>>().ok_or(Refusal::InvalidPosition)?;
-        let users = Arc::make_mut(row.ext.replays.0.get_or_insert_default());
+        let users = Arc::make_mut(row.replays.0.get_or_insert_default());
         let before = users.iter().position(|it| it.user == user).map(|index| users.remove(index));
         let mut spans = before.map(|it| it.spans).unwrap_or_default();
         for (span, new) in by_span {
@@ -73,7 +73,7 @@ impl Vnode {
     /// Whether one of the user's replays has all these offsets of a partition.
     #[must_use]
     pub fn is_replayed(&self, chain: Chain<'_>, user: &str, offsets: Range<u64>) -> bool {
-        let users = self.topic(chain.leaf().topic).and_then(|topic| topic.ext.replays.0.as_deref());
+        let users = self.topic(chain.leaf().topic).and_then(|topic| topic.replays.0.as_deref());
         let Some(UserReplays { spans, .. }) = users.and_then(|all| all.iter().find(|it| *it.user == *user))
         else {
             return false;

@@ -1,4 +1,4 @@
-//! Resets and deletions of consumer groups that no earlier read can undo. Needs machine version 3.
+//! Resets and deletions of consumer groups that no earlier read can undo.
 //!
 //! Each raises the topic's *reset epoch*. A commit carries the epoch in which its consumer started to read,
 //! and is refused if its group was reset later. The epochs are in the topic's row, so partial states have
@@ -93,7 +93,7 @@ impl Vnode {
     }
 
     fn resets(&self, topic: TopicId) -> Option<&Table> {
-        self.topic(topic)?.ext.resets.0.as_deref()
+        self.topic(topic)?.resets.0.as_deref()
     }
 
     /// Whether the group has been reset since it was last deleted.
@@ -125,13 +125,7 @@ impl Vnode {
         } else if !is_partial {
             tables.commit(to)?;
         }
-        tables
-            .topics
-            .get_mut(topic)
-            .ok_or(Refusal::NoSuchTopic)?
-            .ext
-            .resets
-            .record(group.clone(), is_deletion);
+        tables.topics.get_mut(topic).ok_or(Refusal::NoSuchTopic)?.resets.record(group.clone(), is_deletion);
         self.forget_expired(topic, &group);
         Ok(Reply::GroupReset)
     }

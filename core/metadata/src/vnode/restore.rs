@@ -61,7 +61,7 @@ impl Export {
     /// Replaces the topic's own settings.
     pub fn set_settings(&mut self, settings: super::Settings) {
         let (id, _) = self.topic();
-        self.tables.topics.get_mut(id).expect("an export has its topic").ext.settings = settings;
+        self.tables.topics.get_mut(id).expect("an export has its topic").settings = settings;
     }
 
     /// Takes the group positions that the topic had in an earlier state, which may be none.
@@ -89,7 +89,7 @@ impl Export {
         // A deletion that began during the backup must not go on in the restored topic.
         // One with transactions must accept the markers that abort the open ones.
         let is_trashed = self.topic().1.is_trashed();
-        let has_ledgers = !self.topic().1.ext.ledgers.is_empty() && !is_trashed;
+        let has_ledgers = !self.topic().1.ledgers.is_empty() && !is_trashed;
         let state =
             self.topic().1.state.min(if has_ledgers { TopicState::Active } else { TopicState::Sealed });
         let state = if is_trashed { TopicState::Deleting } else { state };
@@ -133,13 +133,13 @@ impl Export {
             tables.rewind_ledger(range, sealed_end);
             if sealed_end < row.sealed_end {
                 // The cut may have left a part of a committed transaction.
-                tables.topics.update(topic, |it| it.ext.deletions.outcomes.clear());
+                tables.topics.update(topic, |it| it.deletions.outcomes.clear());
             }
         }
         let row = tables.topics.get_mut(topic).expect("inserted above");
-        row.ext.deletions.purges = false;
-        if row.is_fixed() || row.ext.was_pinned {
-            row.ext.restored_ends = tables.ranges.iter().map(|(id, it)| (id.seq, it.sealed_end)).collect();
+        row.deletions.purges = false;
+        if row.is_fixed() || row.was_pinned {
+            row.restored_ends = tables.ranges.iter().map(|(id, it)| (id.seq, it.sealed_end)).collect();
         }
         for (_, group, committed) in self.tables.positions.iter().take(limits::GROUPS_PER_TOPIC_MAX) {
             let mut row = committed.rewound(topic, |range| Some(tables.ranges.get(range)?.sealed_end));

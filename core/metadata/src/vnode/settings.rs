@@ -186,7 +186,7 @@ impl Cluster {
     #[must_use]
     pub fn tiering_of(&self, topic: &Topic) -> Tiering {
         match topic.policy.as_ref().map_or(Some(Policy::inherit()), |name| self.policy(name.as_str())) {
-            Some(policy) => topic.ext.settings.tiering(policy),
+            Some(policy) => topic.settings.tiering(policy),
             None => Tiering {
                 enabled: Setting::Value(false),
                 local_age_ms_max: Setting::Off,
@@ -220,7 +220,7 @@ impl Alteration {
 
     /// Changes the row, unless its settings would exceed their bounds or change the timestamps of stored records.
     pub fn apply_to(self, topic: &mut Topic) -> Result<(), Refusal> {
-        let (mut policy, mut settings) = (topic.policy.clone(), topic.ext.settings.clone());
+        let (mut policy, mut settings) = (topic.policy.clone(), topic.settings.clone());
         if let Some((_, adopted)) = self.adopt.filter(|(name, _)| topic.policy.as_ref() == Some(name)) {
             policy = None;
             settings.0.extend(adopted.0);
@@ -229,10 +229,10 @@ impl Alteration {
         if !settings.is_bounded() {
             return Err(Refusal::InvalidSettings);
         }
-        if settings.uses_append_time() != topic.ext.settings.uses_append_time() {
+        if settings.uses_append_time() != topic.settings.uses_append_time() {
             return Err(Refusal::ImmutableSetting);
         }
-        (topic.policy, topic.ext.settings) = (policy, settings);
+        (topic.policy, topic.settings) = (policy, settings);
         Ok(())
     }
 }
@@ -241,7 +241,7 @@ impl Topic {
     /// Changes with the topic's settings and with its binding.
     #[must_use]
     pub fn limits_digest(&self) -> u64 {
-        machine::digest(&(self.policy.clone(), self.ext.settings.clone()).to_bytes())
+        machine::digest(&(self.policy.clone(), self.settings.clone()).to_bytes())
     }
 }
 
@@ -267,8 +267,9 @@ impl Vnode {
             return self.create_fixed_topic(create, ranges, settings);
         }
         let reply = self.execute(Command::CreateTopic(create))?;
-        let ext = &mut self.tables.topics.get_mut(topic).expect("created above").ext;
-        (ext.settings, ext.initial_splits) = (settings, ranges as u32 - 1);
+        let row = self.tables.topics.get_mut(topic).expect("created above");
+        row.settings = settings;
+        row.initial_splits = ranges as u32 - 1;
         // The oldest active range is always one of the widest.
         for range in (0..ranges - 1).map(|seq| RangeId { topic, seq: RangeSeq(seq) }) {
             self.execute(Command::SplitRange { range }).expect("the count was checked above");

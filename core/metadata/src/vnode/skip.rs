@@ -1,4 +1,4 @@
-//! Moves a consumer group past one record while its consumers run. Needs machine version 3.
+//! Moves a consumer group past one record while its consumers run.
 //!
 //! A skip raises the topic's reset epoch too, but fences only the keys of its span: a commit from an earlier
 //! read is stored without the positions that would undo the skip.
@@ -51,7 +51,7 @@ impl Vnode {
             let commit = Commit::new(topic, group.as_bytes().to_vec().into(), vec![to], at);
             self.count_expired(commit, |vnode, commit| vnode.tables.commit(commit))?;
         }
-        self.tables.topics.get_mut(topic).ok_or(Refusal::NoSuchTopic)?.ext.resets.record_skip(group, to);
+        self.tables.topics.get_mut(topic).ok_or(Refusal::NoSuchTopic)?.resets.record_skip(group, to);
         Ok(Reply::RecordSkipped)
     }
 

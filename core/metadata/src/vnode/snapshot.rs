@@ -16,7 +16,7 @@ use bytes::{Bytes, BytesMut};
 use types::codec::{self, Codec, Reader};
 
 use super::tables::Tables;
-use super::{Export, TOMBSTONES_MAX, Vnode, extension};
+use super::{Export, TOMBSTONES_MAX, Vnode};
 use crate::machine::{CappedList, Version};
 
 const MAGIC: [u8; 3] = *b"MVN";
@@ -48,15 +48,8 @@ impl Vnode {
         (self.ring_view, self.lease).encode_to(&mut out);
         self.migrating.encode_to(&mut out);
         self.tables.encode(&mut out);
-        if self.version >= Version(2) {
-            self.tombstones.encode_to(&mut out);
-        }
-        if self.version >= Version::V3 {
-            self.policy_epoch.encode_to(&mut out);
-            if self.round > 0 {
-                self.round.encode_to(&mut out);
-            }
-        }
+        self.tombstones.encode_to(&mut out);
+        (self.policy_epoch, self.round).encode_to(&mut out);
         out.freeze()
     }
 
@@ -67,8 +60,8 @@ impl Vnode {
         let mut lists =
             vec![CappedList { name: "deleted_topics", entries, entries_max: TOMBSTONES_MAX, bytes }];
         for (_, topic) in self.tables.topics.iter() {
-            lists.extend(topic.ext.resets.capped_list());
-            lists.extend(topic.ext.history.capped_list());
+            lists.extend(topic.resets.capped_list());
+            lists.extend(topic.history.capped_list());
         }
         lists
     }
@@ -97,20 +90,8 @@ impl Vnode {
         (state.applied, state.ring_view, state.lease) = reader.read()?;
         state.migrating = reader.read()?;
         state.tables = Tables::decode(&mut reader)?;
-        if version >= Version(2) {
-            state.tombstones = reader.read()?;
-        }
-        if version >= Version::V3 {
-            state.policy_epoch = reader.read()?;
-            if reader.remaining() > 0 {
-                state.round = reader.read()?;
-                codec::ensure(state.round > 0, "a backup round of zero")?;
-            }
-        }
+        (state.tombstones, state.policy_epoch, state.round) = reader.read()?;
         reader.finish()?;
-        if version < extension::VERSION && state.tables.is_extended() {
-            return Err(Error::Inconsistent("the rows need a newer machine version"));
-        }
         if state.migrating.keys().any(|topic| state.tables.topics.get(*topic).is_none()) {
             return Err(Error::Inconsistent("fence on an unknown topic"));
         }

@@ -1,14 +1,6 @@
 //! The topic, range, segment and position tables as one value. A vnode uses it for all its topics, and an
 //! export for one.
 //!
-//! ```text
-//! tables     = [ffffffff extensions] topics ranges segments positions      each count:u32 and its rows
-//! extensions = length:u32, then the extension of each topic, in row order, then any pending offsets
-//! ```
-//!
-//! The extensions are present only if the rows need machine version 3. Older builds refuse the marker, as an
-//! impossible number of topics.
-//!
 //! Rows are in strictly increasing key order and the decoder requires it, so equal tables give equal bytes.
 //! Derived indexes are not stored. The decoder also checks consistency between rows, so that no later command
 //! runs on invalid state.
@@ -25,8 +17,6 @@ use super::segment_table::{RemovedSegments, Segments};
 use super::snapshot::Error;
 use super::topic::{TopicState, Topics};
 use super::{Range, Removed, Sealed, Segment, SegmentState, Topic};
-
-const EXTENSION_MARKER: [u8; 4] = [0xff; 4];
 
 /// The rows of a set of topics, with their indexes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -91,50 +81,31 @@ impl Tables {
     }
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        if self.is_extended() {
-            let mut extensions = BytesMut::new();
-            self.topics.iter().for_each(|(_, topic)| topic.ext.encode_to(&mut extensions));
-            if !self.pending_offsets.is_empty() {
-                self.pending_offsets.encode_to(&mut extensions);
-            }
-            out.put_raw(&EXTENSION_MARKER);
-            out.put_blob(&extensions);
-        }
         out.put_rows(self.topics.len(), self.topics.iter());
         out.put_rows(self.ranges.len(), self.ranges.iter());
         out.put_rows(self.segments.len(), self.segments.iter());
         let positions = self.positions.iter().map(|(topic, group, row)| ((topic, group.clone()), row));
         out.put_rows(self.positions.iter().count(), positions);
+        self.pending_offsets.encode_to(out);
     }
 
     pub(super) fn decode(reader: &mut Reader) -> Result<Self, Error> {
         let mut tables = Self::default();
-        let mut extensions = None;
-        if reader.rest().starts_with(&EXTENSION_MARKER) {
-            reader.take(EXTENSION_MARKER.len())?;
-            extensions = Some(Reader::new(reader.blob()?));
-        }
-        tables.decode_topics(reader, &mut extensions)?;
+        tables.decode_topics(reader)?;
         tables.decode_ranges(reader)?;
         tables.decode_segments(reader)?;
         tables.decode_positions(reader)?;
-        if let Some(rest) = extensions.as_mut().filter(|it| it.remaining() > 0) {
-            tables.pending_offsets = rest.read()?;
-        }
+        tables.pending_offsets = reader.read()?;
         if tables.pending_offsets.topics().any(|topic| tables.topics.get(topic).is_none()) {
             return Err(Error::Inconsistent("pending offsets have no topic"));
-        }
-        if extensions.map(Reader::finish).transpose()?.is_some() != tables.is_extended() {
-            return Err(Error::Inconsistent("the rows do not fit their encoding"));
         }
         Ok(tables)
     }
 
-    fn decode_topics(&mut self, reader: &mut Reader, extensions: &mut Option<Reader>) -> Result<(), Error> {
+    fn decode_topics(&mut self, reader: &mut Reader) -> Result<(), Error> {
         for row in reader.rows()? {
-            let (id, mut topic): (_, Topic) = row?;
-            topic.ext = extensions.as_mut().map(Reader::read).transpose()?.unwrap_or_default();
-            if topic.name.is_internal() != topic.ext.coordinator.is_some() {
+            let (id, topic): (_, Topic) = row?;
+            if topic.name.is_internal() != topic.coordinator.is_some() {
                 return Err(Error::Inconsistent("a topic's name does not fit its kind"));
             }
             if topic.is_trashed() && topic.state != TopicState::Deleting {
@@ -164,7 +135,7 @@ impl Tables {
                 && self.ranges.of_topic(id).all(|(range, _)| range.seq < topic.next_range_seq)
                 && roots.map(|(_, root)| root.span.size()).sum::<u64>() == topic.covered_size()
                 && self.fits_kind(id, topic)
-                && self.fits_ledgers(id, &topic.ext.ledgers)
+                && self.fits_ledgers(id, &topic.ledgers)
                 && partitions.enumerate().last().map(|(at, last)| (at + 1, last.span.end()))
                     == Some((topic.partition_count(), topic.covered_size()))
         };

@@ -1,5 +1,6 @@
 //! The topic table and the commands that create, seal, delete and configure topics.
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use types::{Keyspace, RangeId, RangeSeq, TopicId, TopicName, WallTime, limits};
 
 use super::range::Range;
 use super::tables::Tables;
-use super::{MigrationId, Refusal, Reply, TopicExtension};
+use super::{MigrationId, Refusal, Reply};
 use crate::cluster::PolicyName;
 
 /// A row of the topic table.
@@ -29,8 +30,56 @@ pub struct Topic {
     pub policy: Option<PolicyName>,
     /// The migration that brought the topic to this vnode. In an export, the migration it was exported for.
     pub last_migration: Option<MigrationId>,
-    #[codec(absent = TopicExtension::default())]
-    pub ext: TopicExtension,
+    pub settings: super::Settings,
+    /// Keeps earlier reads from undoing a consumer group's reset or deletion.
+    pub resets: super::Resets,
+    /// Like the positions, these are in no partial state.
+    pub(super) offset_deletions: super::kafka_offsets::OffsetDeletions,
+    pub(super) replays: super::replays::Replays,
+    /// The splits that were part of the creation, and so preceded every reader.
+    pub(super) initial_splits: u32,
+    /// Present while the topic is pinned.
+    pub pin: Option<Box<super::Pin>>,
+    /// Outlasts the pin, as the records of Kafka producers do.
+    pub(super) was_pinned: bool,
+    /// Follows from the rows until one is removed.
+    pub(super) history: super::partitions::History,
+    /// Not empty once the topic has had a Kafka transaction.
+    pub ledgers: super::Ledgers,
+    pub import: Option<Box<super::Import>>,
+    pub deletions: super::Deletions,
+    /// Where the restored records of each range end. Their Kafka producers numbered them for another topic.
+    pub restored_ends: BTreeMap<types::RangeSeq, types::Offset>,
+    /// Present exactly in the topics with an internal name.
+    pub(super) coordinator: Option<Box<super::Coordinator>>,
+}
+
+impl Topic {
+    /// An active topic that has no range yet.
+    pub(super) fn new(name: TopicName, keyspace: Keyspace, key_hash: KeyHash) -> Self {
+        Self {
+            name,
+            keyspace,
+            key_hash,
+            state: TopicState::Active,
+            next_range_seq: RangeSeq(0),
+            policy: None,
+            last_migration: None,
+            settings: Default::default(),
+            resets: Default::default(),
+            offset_deletions: Default::default(),
+            replays: Default::default(),
+            initial_splits: 0,
+            pin: None,
+            was_pinned: false,
+            history: Default::default(),
+            ledgers: Default::default(),
+            import: None,
+            deletions: Default::default(),
+            restored_ends: Default::default(),
+            coordinator: None,
+        }
+    }
 }
 
 /// Arguments of [`Command::CreateTopic`](super::Command::CreateTopic).
@@ -135,8 +184,8 @@ impl Topics {
         if free {
             self.internal_count += usize::from(topic.name.is_internal());
             self.closed.extend((topic.state != TopicState::Active).then_some(id));
-            self.with_ledgers.extend((!topic.ext.ledgers.is_empty()).then_some(id));
-            if let Some((at, leaves)) = topic.ext.deletions.trashed {
+            self.with_ledgers.extend((!topic.ledgers.is_empty()).then_some(id));
+            if let Some((at, leaves)) = topic.deletions.trashed {
                 self.trash_by_name.insert((topic.name.clone(), id));
                 self.trash_by_age.insert((at, id));
                 self.trashed_leaves += leaves as usize;
@@ -163,7 +212,7 @@ impl Topics {
 
     pub(super) fn remove(&mut self, id: TopicId) -> Option<Topic> {
         let topic = self.by_id.remove(&id)?;
-        if let Some((at, leaves)) = topic.ext.deletions.trashed {
+        if let Some((at, leaves)) = topic.deletions.trashed {
             self.trash_by_name.remove(&(topic.name.clone(), id));
             self.trash_by_age.remove(&(at, id));
             self.trashed_leaves -= leaves as usize;
@@ -191,10 +240,7 @@ impl Tables {
             return Err(Refusal::TooManyTopics);
         }
         let root = RangeId { topic: create.id, seq: RangeSeq(0) };
-        let next_range_seq = RangeSeq(1);
-        let state = TopicState::Active;
-        let (policy, last_migration, ext) = (None, None, TopicExtension::default());
-        let topic = Topic { name, keyspace, key_hash, state, next_range_seq, policy, last_migration, ext };
+        let topic = Topic { next_range_seq: RangeSeq(1), ..Topic::new(name, keyspace, key_hash) };
         assert!(self.topics.insert(create.id, topic), "both the id and the name were looked up above");
         self.ranges.insert(root, Range::root(keyspace));
         Ok(Reply::TopicCreated { root })
@@ -213,8 +259,8 @@ impl Tables {
 
     pub(super) fn begin_deletion(&mut self, id: TopicId, purges: bool) -> Result<Reply, Refusal> {
         let topic = self.topics.get_mut(id).ok_or(Refusal::NoSuchTopic)?;
-        topic.ext.deletions.was_sealed |= topic.state == TopicState::Sealed;
-        topic.ext.deletions.purges |= purges;
+        topic.deletions.was_sealed |= topic.state == TopicState::Sealed;
+        topic.deletions.purges |= purges;
         topic.state = TopicState::Deleting;
         self.seal_topic(id)
     }

@@ -1,4 +1,4 @@
-//! The trash: deleted topics whose rows are kept for a while. Needs machine version 3.
+//! The trash: deleted topics whose rows are kept for a while.
 //!
 //! A trashed topic stays in the state `Deleting`, but has no entry in the index of names.
 //!
@@ -58,7 +58,7 @@ pub enum TrashStep {
 impl Topic {
     #[must_use]
     pub fn trashed_at(&self) -> Option<WallTime> {
-        self.ext.deletions.trashed.map(|(at, _)| at)
+        self.deletions.trashed.map(|(at, _)| at)
     }
 
     #[must_use]
@@ -69,7 +69,7 @@ impl Topic {
     /// Rises with every seal, deletion and undelete.
     #[must_use]
     pub fn life_stage(&self) -> (u64, TopicState, bool) {
-        (self.ext.deletions.undone, self.state, self.is_trashed())
+        (self.deletions.undone, self.state, self.is_trashed())
     }
 }
 
@@ -135,7 +135,7 @@ impl Vnode {
     ) -> impl Iterator<Item = (TopicId, u64)> {
         let is_taken = self.topic_by_name(name).is_some();
         self.topics_named(name).filter(|(_, topic)| topic.is_trashed()).filter_map(move |(id, topic)| {
-            let Deletions { undone, was_name_reused, has_hidden_offsets, .. } = topic.ext.deletions;
+            let Deletions { undone, was_name_reused, has_hidden_offsets, .. } = topic.deletions;
             let has_offsets = self.tables.positions.get(id, group).is_some()
                 || !self.unstable_partitions(id, group).is_empty();
             let needs_force =
@@ -146,7 +146,7 @@ impl Vnode {
 
     /// A partial state has no groups, so it accepts every undelete that its vnode has accepted.
     fn consumers_may_skip(&self, id: TopicId) -> bool {
-        self.topic(id).map(|topic| &topic.ext.deletions).is_some_and(|it| {
+        self.topic(id).map(|topic| &topic.deletions).is_some_and(|it| {
             it.has_hidden_offsets
                 || it.was_name_reused && self.groups_of(id).any(|group| self.has_kafka_commit(id, group))
         })
@@ -155,12 +155,12 @@ impl Vnode {
     /// However a topic got its name, it passes here before a trashed one can have that name back.
     pub(super) fn begin_deletion(&mut self, id: TopicId, purges: bool) -> Result<Reply, Refusal> {
         let namesakes = self.topic(id).into_iter().flat_map(|topic| self.topics_named(&topic.name));
-        let earlier = namesakes.filter(|(_, it)| it.is_trashed() && !it.ext.deletions.was_name_reused);
+        let earlier = namesakes.filter(|(_, it)| it.is_trashed() && !it.deletions.was_name_reused);
         let earlier = Vec::from_iter(earlier.map(|(id, _)| id));
         earlier.iter().try_for_each(|it| self.writable_tables(*it).map(drop))?;
         let reply = self.writable_tables(id)?.begin_deletion(id, purges)?;
         for id in earlier {
-            self.tables.topics.update(id, |topic| topic.ext.deletions.was_name_reused = true);
+            self.tables.topics.update(id, |topic| topic.deletions.was_name_reused = true);
         }
         Ok(reply)
     }
@@ -195,7 +195,7 @@ impl Vnode {
             _ if state != TopicState::Deleting => Err(Refusal::DeletionChanged),
             TrashStep::Enter { undone, at } if undone == current && !is_trashed => {
                 let leaves = u32::try_from(tables.ranges.leaf_count(id)).unwrap_or(u32::MAX);
-                tables.topics.update(id, |topic| topic.ext.deletions.trashed = Some((at, leaves)));
+                tables.topics.update(id, |topic| topic.deletions.trashed = Some((at, leaves)));
                 Ok(Reply::TopicAltered)
             }
             TrashStep::Purge { undone } if undone == current => self.delete_topic(id),
@@ -207,12 +207,11 @@ impl Vnode {
                 }
             }
             TrashStep::HideOffsets { undone } if undone == current && is_trashed => {
-                tables.topics.update(id, |topic| topic.ext.deletions.has_hidden_offsets = true);
+                tables.topics.update(id, |topic| topic.deletions.has_hidden_offsets = true);
                 Ok(Reply::TopicAltered)
             }
             TrashStep::EndTransaction { transaction, is_commit, at } => {
-                let outcomes =
-                    &mut tables.topics.get_mut(id).expect("looked up above").ext.deletions.outcomes;
+                let outcomes = &mut tables.topics.get_mut(id).expect("looked up above").deletions.outcomes;
                 if outcomes.len() >= OUTCOMES_MAX {
                     return Err(Refusal::TopicTooLarge);
                 }
@@ -232,7 +231,7 @@ impl Tables {
         if self.segments.totals(id).active > 0 {
             return Err(Refusal::SegmentActive);
         }
-        let Deletions { was_sealed, undone, mut outcomes, .. } = topic.ext.deletions.clone();
+        let Deletions { was_sealed, undone, mut outcomes, .. } = topic.deletions.clone();
         let ledgers = || self.ranges.leaves(id).filter_map(|(id, range)| Some((self.ledger(id)?, range)));
         if ledgers().all(|(ledger, range)| ledger.through == range.sealed_end) {
             let open = ledgers().flat_map(|(ledger, _)| &ledger.open);
@@ -242,7 +241,7 @@ impl Tables {
         self.topics.update(id, |topic| {
             topic.state = if was_sealed { TopicState::Sealed } else { TopicState::Active };
             let undone = undone.saturating_add(1);
-            topic.ext.deletions =
+            topic.deletions =
                 Deletions { was_sealed, undone, undone_at: at, outcomes, ..Deletions::default() };
         });
         if !was_sealed {
@@ -252,6 +251,6 @@ impl Tables {
     }
 
     pub(super) fn restart_trash_period(&mut self, id: TopicId, now: WallTime) {
-        self.topics.update(id, |topic| topic.ext.deletions.trashed.iter_mut().for_each(|(at, _)| *at = now));
+        self.topics.update(id, |topic| topic.deletions.trashed.iter_mut().for_each(|(at, _)| *at = now));
     }
 }

@@ -244,7 +244,7 @@ fn select(backup: &mut Backup<'_>, options: &RestoreOptions) -> Result<Vec<Strin
     warnings.extend(behind);
     warnings.extend(gaps.iter().map(|gap| format!("the backup lacks {gap}")));
     warnings.extend(partial.iter().map(|text| format!("the backup is partial: {text}")));
-    let transactional = backup.topics.iter().filter(|(_, it)| !it.export.topic().1.ext.ledgers.is_empty());
+    let transactional = backup.topics.iter().filter(|(_, it)| !it.export.topic().1.ledgers.is_empty());
     let transactional = Vec::from_iter(transactional.map(|(name, _)| name.clone()));
     if !transactional.is_empty() {
         warnings.push(format!(

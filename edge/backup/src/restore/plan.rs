@@ -112,7 +112,7 @@ impl Plan {
     ) -> Result<Self> {
         let id = ids.with_gaps(&rows).first_unused(cluster, &original).await?;
         let (row, policy) = (original.topic().1, policy_of(&original).map(str::to_owned));
-        let mut settings = row.ext.settings.clone();
+        let mut settings = row.settings.clone();
         // The operator gave up objects of the original. Here, that round may still be to come.
         settings.merge([(REMOTE_ACCEPT_LOSS.to_owned(), None)]);
         let undeletes = row.is_trashed() && row.name.as_str() == name;

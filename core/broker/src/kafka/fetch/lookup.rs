@@ -267,7 +267,7 @@ fn plan_trim(
 ) -> Result<Vec<(RangeSeq, Offset)>, Error> {
     let (row, chain) =
         vnode.live_topic(topic).zip(vnode.chain(topic, partition)).ok_or(Error::Unavailable)?;
-    let settings = &row.ext.settings;
+    let settings = &row.settings;
     if settings.is_compacted() && settings.get(CLEANUP_POLICY).is_some_and(|it| !it.contains("delete")) {
         return Err(Error::NotDeletable);
     } else if below > end {

@@ -179,7 +179,7 @@ fn projection(vnode: &Vnode, chain: Chain<'_>, link: Link, from: Offset) -> Proj
         selected: chain.span(),
         stored: range.span,
         hash: topic.key_hash,
-        uses_append_time: topic.ext.settings.uses_append_time(),
+        uses_append_time: topic.settings.uses_append_time(),
     }
 }
 

@@ -264,7 +264,7 @@ fn is_enabled_for(ctx: &Context, topic: TopicId) -> bool {
 fn leaves_of(vnode: &Vnode, topic: TopicId) -> Vec<Leaf> {
     // Without retention, compaction never frees retired ranges, and each pass reads them all. Merging would add
     // more with every wave of load, although the topic's data does not grow.
-    let frees_ranges = vnode.topic(topic).is_some_and(|row| row.ext.settings.expires_records());
+    let frees_ranges = vnode.topic(topic).is_some_and(|row| row.settings.expires_records());
     let leaves = vnode.active_ranges_of(topic).map(|(id, range)| Leaf {
         seq: id.seq,
         span: range.span,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::str::FromStr;
 
-use metadata::vnode::{Ledger, RangeState, Segment, Settings, Stall, TopicExtension, Vnode};
+use metadata::vnode::{Ledger, RangeState, Segment, Settings, Stall, Topic, Vnode};
 use types::topic_settings::{
     self, COMPACTION_ACCEPT_LOSS, COMPACTION_LAG_MS_MAX, COMPACTION_LAG_MS_MIN, DELETE_RETENTION_MS,
     DIRTY_RATIO_MIN, SEGMENT_BYTES,
@@ -43,8 +43,7 @@ impl Backlog {
     /// `None` unless the topic is compacted, or has too many aborted transactions.
     pub(crate) fn of(ctx: &Context, id: RangeId) -> Option<Self> {
         let vnode = ctx.meta.state_for(id.topic);
-        let TopicExtension { settings, ledgers, .. } =
-            &vnode.live_topic(id.topic).filter(|it| !it.is_importing())?.ext;
+        let Topic { settings, ledgers, .. } = vnode.live_topic(id.topic).filter(|it| !it.is_importing())?;
         // Otherwise they would reach the limit at which the topic refuses transactions.
         let has_many_aborts = ledgers.abort_count() >= ctx.rt.config.compaction.aborts_max;
         if !settings.is_compacted() {
@@ -145,7 +144,7 @@ fn loss_token(segment: types::SegmentId) -> u32 {
 /// Whether an operator has given up the lost batches of this segment.
 pub(super) fn is_loss_accepted(meta: &Catalog, segment: types::SegmentId) -> bool {
     let topic = meta.state_for(segment.range.topic).topic(segment.range.topic);
-    topic.and_then(|it| value(&it.ext.settings, COMPACTION_ACCEPT_LOSS)) == Some(loss_token(segment))
+    topic.and_then(|it| value(&it.settings, COMPACTION_ACCEPT_LOSS)) == Some(loss_token(segment))
 }
 
 pub(super) fn source(vnode: &Vnode, id: RangeId) -> Option<Source> {
@@ -183,7 +182,7 @@ pub(super) fn should_merge(
 ) -> bool {
     let Some((before, at)) = last.sealed_at().zip(next.sealed_at()) else { return false };
     let (vnode, bounds) = (ctx.meta.state_for(topic), retention_bounds(&ctx.meta, &ctx.rt.config, topic));
-    let own = vnode.topic(topic).and_then(|row| row.ext.settings.limit(SEGMENT_BYTES).or(None));
+    let own = vnode.topic(topic).and_then(|row| row.settings.limit(SEGMENT_BYTES).or(None));
     let budgets = bounds.budgets.topic.into_iter().chain(bounds.budgets.node);
     let limits = budgets.map(|it| it / vnode.leaf_count_of(topic).max(1) as u64).chain(bounds.bytes_max);
     let size = own.unwrap_or(u64::MAX).min(ctx.rt.config.segment_bytes);

@@ -388,12 +388,12 @@ impl Catalog {
 
     pub(crate) fn is_recalled(&self, topic: TopicId) -> bool {
         self.cluster().tier().location.is_some()
-            && self.state_for(topic).topic(topic).is_some_and(|topic| topic.ext.settings.is_recalled())
+            && self.state_for(topic).topic(topic).is_some_and(|topic| topic.settings.is_recalled())
     }
 
     /// Whether an operator has given up what is missing or corrupt in this upload.
     pub(crate) fn accepts_loss_in(&self, topic: TopicId, remote: &Remote) -> bool {
-        let round = self.state_for(topic).topic(topic).map(|it| it.ext.settings.limit(REMOTE_ACCEPT_LOSS));
+        let round = self.state_for(topic).topic(topic).map(|it| it.settings.limit(REMOTE_ACCEPT_LOSS));
         round.is_some_and(|round| round.value() >= Some(&remote.upload.round))
     }
 

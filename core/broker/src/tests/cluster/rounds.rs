@@ -420,7 +420,7 @@ fn transaction_that_begins_after_the_export_has_a_ledger() {
     client.write(&mut cluster, "t", 0, "open");
     cluster.release();
     assert_eq!(verified(&finish_round(&mut cluster)), (2, 0));
-    assert_eq!(topics(&latest())[0].export.topic().1.ext.ledgers.len(), 1);
+    assert_eq!(topics(&latest())[0].export.topic().1.ledgers.len(), 1);
 }
 
 #[test]

@@ -278,7 +278,7 @@ fn purge_outlasts_its_request_but_not_a_restore() {
     let export = cluster.nodes[leader].node.ctx.meta.state_for(topic).export(topic).unwrap();
     let restored =
         ::metadata::vnode::Export::decode(export.encode_restored(topic, None, &[].into())).unwrap();
-    assert!(!restored.topic().1.ext.deletions.purges);
+    assert!(!restored.topic().1.deletions.purges);
     cluster.reconnect(set[0]);
     cluster
         .wait_until("the topic is purged", |it| it.nodes[leader].node.ctx.meta.topic_state(topic).is_none());

@@ -136,7 +136,7 @@ impl RangeWriter {
             TransactionStep::End(marker) => (marker.producer, marker.number),
         };
         let topic = env.ctx.meta.state_for(self.id.topic).topic(self.id.topic);
-        let aborts = topic.map_or(0, |row| row.ext.ledgers.abort_count());
+        let aborts = topic.map_or(0, |row| row.ledgers.abort_count());
         let open = &ready!(self.tracker(env.ctx)).open;
         Poll::Ready(match open.get(&producer) {
             // Either the marker is late, or the coordinator has lost the open transaction, which becomes overdue.

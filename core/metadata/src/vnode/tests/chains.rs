@@ -31,7 +31,7 @@ fn restored(vnode: &Vnode) -> Vnode {
     let mut export =
         Export::decode(vnode.export(TOPIC).unwrap().encode_restored(TOPIC, None, &segments)).unwrap();
     // Only these differ from the original.
-    for (seq, end) in std::mem::take(&mut export.tables.topics.get_mut(TOPIC).unwrap().ext.restored_ends) {
+    for (seq, end) in std::mem::take(&mut export.tables.topics.get_mut(TOPIC).unwrap().restored_ends) {
         assert_eq!(vnode.sealed_end_of(RangeId { topic: TOPIC, seq }), Some(end));
     }
     export.into_vnode()

@@ -350,9 +350,7 @@ impl RangeWriter {
         // The replica may be gone because of a swap that this node has not seen yet.
         let topic = env.ctx.meta.state_for(self.id.topic).topic(self.id.topic);
         let may_be_swapped = matches!(reply, store::Reply::Failed(NoSuchSegment))
-            && topic.is_some_and(|topic| {
-                topic.ext.settings.is_compacted() || topic.ext.ledgers.abort_count() > 0
-            });
+            && topic.is_some_and(|topic| topic.settings.is_compacted() || topic.ledgers.abort_count() > 0);
         let is_permanent = is_permanent && !may_be_swapped;
         let mut batches = if let store::Reply::Read(batches) = reply { batches } else { Vec::new() };
         let recovery = &mut self.producers.recovery;
@@ -491,8 +489,7 @@ fn kafka_batches(
     let batches = if start_of(id) == start_of(source) { batches } else { &[] };
     // A running producer counts from 0 in a restored copy, and its new batches would pass for retries.
     let topic = meta.state_for(id.topic).topic(id.topic);
-    let restored_end =
-        topic.and_then(|it| it.ext.restored_ends.get(&source.seq)).copied().unwrap_or_default();
+    let restored_end = topic.and_then(|it| it.restored_ends.get(&source.seq)).copied().unwrap_or_default();
     let batches = &batches[batches.partition_point(|it| it.header.base_offset < restored_end)..];
     batches.iter().filter_map(move |batch @ Batch { header, .. }| {
         let (base, count, time) = (header.base_offset, header.record_count, header.append_time);
