@@ -13,15 +13,7 @@ const FOLD_ROWS: usize = 64;
 pub(super) fn bytes(segments: u64) -> f64 {
     let (vnode, range) = (&mut Vnode::new(Version::V3), RangeId { topic: TopicId(1), seq: RangeSeq(0) });
     let (length, byte_size) = (1 << 16, 64 << 20);
-    apply(
-        vnode,
-        &Command::CreateTopic(CreateTopic {
-            name: "log".into(),
-            id: range.topic,
-            keyspace_bits: 16,
-            key_hash: 1,
-        }),
-    );
+    apply(vnode, &Command::CreateTopic(CreateTopic::new("log".into(), range.topic, 16)));
     for number in 0..segments {
         let (seq, start, at) = (SegmentSeq(number), Offset(number * length), WallTime(number));
         let (segment, upload) = (SegmentId { range, seq }, UploadName { random: number.into(), round: 0 });

@@ -83,12 +83,7 @@ struct Log(Vnode);
 impl Log {
     fn new() -> Self {
         let mut log = Self(Vnode::new(Version::BUILD));
-        log.apply(&Command::CreateTopic(CreateTopic {
-            name: "t".into(),
-            id: TOPIC,
-            keyspace_bits: 4,
-            key_hash: 1,
-        }));
+        log.apply(&Command::CreateTopic(CreateTopic::new("t".into(), TOPIC, 4)));
         log
     }
 

@@ -195,7 +195,7 @@ impl World {
         let command = match (known, operation) {
             (None, _) => {
                 let name = Bytes::from_static(name.as_bytes());
-                Command::CreateTopic(CreateTopic { name, id, keyspace_bits: 8, key_hash: 1 })
+                Command::CreateTopic(CreateTopic::new(name, id, 8))
             }
             (Some((topic, _)), 0) => Command::DeleteTopic { topic },
             (Some((topic, _)), _) => {

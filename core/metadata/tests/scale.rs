@@ -20,7 +20,7 @@ fn run(vnode: &mut Vnode, command: &Command) -> Reply {
 
 fn create(vnode: &mut Vnode, id: TopicId, name: &str, keyspace_bits: u8) {
     let name = Bytes::copy_from_slice(name.as_bytes());
-    let reply = run(vnode, &Command::CreateTopic(CreateTopic { name, id, keyspace_bits, key_hash: 1 }));
+    let reply = run(vnode, &Command::CreateTopic(CreateTopic::new(name, id, keyspace_bits)));
     assert!(matches!(reply, Reply::TopicCreated { .. }), "{reply:?}");
 }
 

@@ -61,7 +61,7 @@ impl Ring {
         self.last_topic_id += 1;
         let id = TopicId(self.last_topic_id);
         let name_bytes = Bytes::from_static(name.as_bytes());
-        let create = CreateTopic { name: name_bytes, id, keyspace_bits: 4, key_hash: 1 };
+        let create = CreateTopic::new(name_bytes, id, 4);
         run(self.owner(name), &Command::CreateTopic(create))
     }
 

@@ -82,12 +82,11 @@ impl World {
         let name = format!("{}{}", control::STALE_TERM_PREFIX, self.next_number());
         self.clock.log(|| format!("proposing {name} as the leader of {vnode} in stale {stale_term:?}"));
         self.summary.probes += 1;
-        let create = metadata::vnode::Command::CreateTopic(CreateTopic {
-            name: Bytes::from(name),
-            id: TopicId(u128::from(self.next_number()) << 64 | 13),
-            keyspace_bits: 8,
-            key_hash: 1,
-        });
+        let create = metadata::vnode::Command::CreateTopic(CreateTopic::new(
+            Bytes::from(name),
+            TopicId(u128::from(self.next_number()) << 64 | 13),
+            8,
+        ));
         self.drive_node(via, |node, _, actions| {
             node.propose_as_leader(vnode, stale_term, &create.encode(), actions)
         })

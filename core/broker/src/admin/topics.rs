@@ -1,7 +1,9 @@
 //! Creates, pins, seals and deletes topics, and adds, splits and merges their ranges.
 
 use metadata::machine::Version;
-use metadata::vnode::{Command, CreateTopic, Pin, Refusal, Reply as Applied, Settings, TopicState};
+use metadata::vnode::{
+    Command, CreateTopic, ImportStart, Pin, Refusal, Reply as Applied, Settings, TopicState,
+};
 use types::keyspace::{KeyHash, Keyspace};
 use types::{RangeId, RangeSeq, TopicId, TopicName};
 use wire::{Payload, Reason, Str};
@@ -70,33 +72,26 @@ pub(super) fn create(
     if !is_admitted {
         return Err(Reason::TooManyTopics);
     }
-    let (bits, key_hash, setup) = match setup {
-        _ if is_dry_run => return ready(Payload::Empty),
-        Setup::Plain { bits } => (bits, KeyHash::Xxh32.id(), None),
-        Setup::Elastic { bits, ranges, settings } => {
-            (bits, KeyHash::Xxh32.id(), Some((ranges, settings, None)))
-        }
-        Setup::Fixed { partitions, settings, import, .. } => {
-            (Keyspace::FIXED.bits(), KeyHash::MURMUR2_ID, Some((partitions, settings, import)))
-        }
-    };
-    let create = CreateTopic {
-        name: text(name.as_str()),
-        // Zero is reserved for cursors of topics that do not exist yet (`Cursor::for_missing_topic`).
-        id: TopicId(ctx.rt.random().max(1)),
+    // Zero is reserved for cursors of topics that do not exist yet (`Cursor::for_missing_topic`).
+    let topic = TopicId(ctx.rt.random().max(1));
+    let plain = |bits| {
         // An invalid width does not fail, because existing clients send arbitrary values.
-        keyspace_bits: Keyspace::requested(bits).map_or(Keyspace::DEFAULT_BITS, Keyspace::bits),
-        key_hash,
+        let bits = Keyspace::requested(bits).map_or(Keyspace::DEFAULT_BITS, Keyspace::bits);
+        CreateTopic::new(text(name.as_str()), topic, bits)
     };
-    let Some((ranges, settings, import)) = setup else {
-        return propose(ctx, id, &Command::CreateTopic(create), TopicChange::Create(name));
+    let create = match setup {
+        _ if is_dry_run => return ready(Payload::Empty),
+        Setup::Plain { bits } => plain(bits),
+        Setup::Elastic { bits, ranges, settings } => CreateTopic { ranges, settings, ..plain(bits) },
+        Setup::Fixed { partitions, settings, import, .. } => CreateTopic {
+            key_hash: KeyHash::MURMUR2_ID,
+            ranges: partitions,
+            settings,
+            import: import.map(|(source, starts)| ImportStart { source, starts }),
+            ..plain(Keyspace::FIXED.bits())
+        },
     };
-    settings::require_version(ctx, &name)?;
-    let command = match import {
-        Some((source, starts)) => Command::BeginImport { create, settings, source, starts },
-        None => Command::CreateTopicWith { create, ranges, settings },
-    };
-    propose(ctx, id, &command, TopicChange::Create(name))
+    propose(ctx, id, &Command::CreateTopic(create), TopicChange::Create(name))
 }
 
 fn admit_partitions(ctx: &Context, session: &Session, current: usize, total: u32) -> Result<(), Reason> {

@@ -30,12 +30,7 @@ impl Log {
     fn new(segments: &[(usize, u64)]) -> Self {
         let mut log = Self::default();
         log.apply(&Command::Upgrade { to: Version::V3 });
-        log.apply(&Command::CreateTopic(CreateTopic {
-            name: "t".into(),
-            id: TOPIC,
-            keyspace_bits: 8,
-            key_hash: 1,
-        }));
+        log.apply(&Command::CreateTopic(CreateTopic::new("t".into(), TOPIC, 8)));
         log.apply(&Command::SplitRange { range: RangeId { topic: TOPIC, seq: RangeSeq(0) } });
         log.apply(&Command::BeginRound { round: 1 });
         for (at, &(range, byte_size)) in (0..).map(WallTime).zip(segments) {

@@ -395,9 +395,7 @@ fn event_for(command: &Bytes, audience: Option<Audience>, reply: &Reply) -> Opti
         _ => None,
     };
     Some(match Command::read(command)? {
-        Command::CreateTopic(create)
-        | Command::CreateTopicWith { create, .. }
-        | Command::BeginImport { create, .. } => InternalEvent::TopicCreated(create.name),
+        Command::CreateTopic(create) => InternalEvent::TopicCreated(create.name),
         Command::RestoreTopic(export) => {
             InternalEvent::TopicCreated(export.topic().1.name.as_str().to_owned().into())
         }

@@ -27,7 +27,7 @@ use super::leader_calls::LeaderCalls;
 use super::origin::Origin;
 use super::raft_groups::{Env, incarnation_of};
 use super::redirect::{
-    is_in_transit, is_misrouted, misrouted_command, name_of, writable_vnode_for_command,
+    is_in_transit, is_misrouted, misrouted_command, owner_of, writable_vnode_for_command,
     writable_vnode_for_topic,
 };
 use super::skipped_proposals::{Outcome, infer_result};
@@ -104,13 +104,11 @@ impl Proposals {
     /// Proposes to the vnode of the command's topic, and follows the topic if it migrates. An unknown topic
     /// goes to the first vnode, since any vnode will refuse it.
     pub(crate) fn propose(&mut self, env: &mut Env<'_>, command: &Command, tag: impl Into<tags::Proposal>) {
-        let topic = command.topic();
-        if topic.is_some_and(|topic| is_in_transit(env.meta, topic)) {
+        let scope = command.scope();
+        if scope.routed_topic().is_some_and(|topic| is_in_transit(env.meta, topic)) {
             self.redirect(env.rt, command.clone(), tag.into(), None);
         } else {
-            let vnode = name_of(command)
-                .map(|name| env.meta.vnode_for_name(&name))
-                .or_else(|| env.meta.owner_of(topic?));
+            let vnode = owner_of(env.meta, &scope);
             self.submit(
                 env,
                 vnode.unwrap_or(FIRST_VNODE),
@@ -141,8 +139,7 @@ impl Proposals {
         command: &Command,
         tag: impl Into<tags::Proposal>,
     ) {
-        let by_name = name_of(command).map(|name| env.meta.vnode_for_name(&name));
-        let vnode = by_name.or_else(|| env.meta.owner_of(command.topic()?));
+        let vnode = owner_of(env.meta, &command.scope());
         match vnode.and_then(|vnode| Some((vnode, env.raft.leader_term(vnode)?))) {
             Some((vnode, term)) => {
                 self.submit(env, vnode, Some(term), &command.encode(), Pending::Pinned(tag.into()))
@@ -421,13 +418,7 @@ impl Proposals {
         let count = fitting.count().max(1);
         let (ids, commits): (_, Vec<Commit>) =
             queue.drain(..count).map(|(id, commit, deadline)| ((id, deadline), commit)).unzip();
-        let command = match commits
-            .iter()
-            .any(|commit| commit.reset_epoch > ResetEpoch::ZERO || commit.kafka.is_some())
-        {
-            true => Command::CommitWithEpochs { commits },
-            false => Command::CommitPositions { commits },
-        };
+        let command = Command::CommitPositions { commits };
         self.submit(env, vnode, None, &command.encode(), Pending::Commits(ids));
         true
     }
@@ -445,13 +436,7 @@ impl Proposals {
         let refused = results.iter().any(Result::is_err);
         let decoded = if refused { Command::read(command) } else { None };
         let commits =
-            if let Some(Command::CommitPositions { commits } | Command::CommitWithEpochs { commits }) =
-                decoded
-            {
-                commits
-            } else {
-                Vec::new()
-            };
+            if let Some(Command::CommitPositions { commits }) = decoded { commits } else { Vec::new() };
         let mut commits = commits.into_iter();
         for ((id, deadline), result) in waiting.into_iter().zip(results) {
             match (result, commits.next()) {

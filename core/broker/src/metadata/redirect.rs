@@ -4,7 +4,7 @@
 //! redirected.
 
 use bytes::Bytes;
-use metadata::vnode::{Command, Ownership, Refusal, Vnode};
+use metadata::vnode::{Command, Ownership, Refusal, Scope, Vnode};
 use types::{TopicId, TopicName, VnodeId};
 
 use super::FIRST_VNODE;
@@ -18,7 +18,7 @@ pub(super) fn misrouted_command(
     refusal: Refusal,
 ) -> Option<Command> {
     let command = Command::read(command)?;
-    is_misrouted(meta, group, command.topic(), refusal).then_some(command)
+    is_misrouted(meta, group, command.scope().routed_topic(), refusal).then_some(command)
 }
 
 /// A "no such topic" refusal also counts, if the topic is known to have migrated away from `group`.
@@ -38,9 +38,11 @@ pub(super) fn is_in_transit(meta: &Catalog, topic: TopicId) -> bool {
 
 /// The vnode that accepts `command` according to the local metadata, or `None` during a migration.
 pub(super) fn writable_vnode_for_command(meta: &Catalog, command: &Command) -> Option<VnodeId> {
-    match name_of(command) {
-        Some(name) => Some(meta.vnode_for_name(&name)).filter(|owner| accepts_name(meta, *owner, &name)),
-        None => writable_vnode_for_topic(meta, command.topic()?),
+    match command.scope() {
+        Scope::Creates(name, _) => {
+            Some(meta.vnode_for_name(&name)).filter(|owner| accepts_name(meta, *owner, &name))
+        }
+        other => writable_vnode_for_topic(meta, other.routed_topic()?),
     }
 }
 
@@ -58,14 +60,10 @@ fn accepts_name(meta: &Catalog, vnode: VnodeId, name: &TopicName) -> bool {
     state.ownership() == Ownership::All || meta.covers(vnode, token_of(name))
 }
 
-/// The name of the topic that `command` creates, if any.
-pub(super) fn name_of(command: &Command) -> Option<TopicName> {
-    match command {
-        Command::CreateTopic(create)
-        | Command::CreateTopicWith { create, .. }
-        | Command::BeginImport { create, .. } => TopicName::new(&create.name).ok(),
-        Command::OpenCoordinator(open) => Some(open.name.clone()),
-        Command::RestoreTopic(export) => Some(export.topic().1.name.clone()),
-        _ => None,
+/// The vnode that owns what a command acts on. `None` if the topic is unknown, or the proposer must name the vnode.
+pub(super) fn owner_of(meta: &Catalog, scope: &Scope) -> Option<VnodeId> {
+    match scope {
+        Scope::Creates(name, _) => Some(meta.vnode_for_name(name)),
+        other => meta.owner_of(other.routed_topic()?),
     }
 }

@@ -85,12 +85,7 @@ impl SalvagedCatalog {
             let entry = raft::command_of(data).and_then(|entry| Origin::decode_entry(&entry).ok());
             let Some((origin, command)) = entry else { continue };
             // After a lost entry the state machine may refuse this command, but the name is still right.
-            if let Some(
-                Command::CreateTopic(create)
-                | Command::CreateTopicWith { create, .. }
-                | Command::BeginImport { create, .. },
-            ) = Command::read(&command).filter(|_| id != CLUSTER)
-            {
+            if let Some(Command::CreateTopic(create)) = Command::read(&command).filter(|_| id != CLUSTER) {
                 self.names.extend(TopicName::new(&create.name).map(|name| (create.id, name)));
             }
             if *index > covered && !origin.has_stale_term(*term) {

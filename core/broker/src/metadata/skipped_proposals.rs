@@ -47,22 +47,14 @@ pub(super) fn infer_result(state: &Vnode, outcome: Option<Outcome>, entry: &Byte
     };
     let reply = match (outcome, Command::read(&command)) {
         (Some(Outcome::Refused(refusal)), _) => Reply::Refused(refusal),
-        (
-            Some(Outcome::PositionsCommitted(refusals)),
-            Some(Command::CommitPositions { commits } | Command::CommitWithEpochs { commits }),
-        ) if refusals.len() == commits.len() => {
+        (Some(Outcome::PositionsCommitted(refusals)), Some(Command::CommitPositions { commits }))
+            if refusals.len() == commits.len() =>
+        {
             Reply::PositionsCommitted(refusals.into_iter().map(|it| it.map_or(Ok(()), Err)).collect())
         }
         (Some(Outcome::PolicyEpochRaised), Some(Command::PoliciesChanged)) => Reply::PolicyEpochRaised,
         (Some(Outcome::GroupExpired), Some(Command::ExpireGroup(_))) => Reply::GroupExpired,
-        (
-            None,
-            Some(
-                Command::CreateTopic(create)
-                | Command::CreateTopicWith { create, .. }
-                | Command::BeginImport { create, .. },
-            ),
-        ) => created(create.id)?,
+        (None, Some(Command::CreateTopic(create))) => created(create.id)?,
         (None, Some(Command::RestoreTopic(export))) => created(export.topic().0)?,
         _ => return None,
     };

@@ -9,7 +9,7 @@ use types::{FenceToken, RangeId, RangeSeq, SegmentId, TopicId};
 
 use super::{
     Alteration, Commit, CreateTopic, ExpireGroup, ExpiryBasis, Export, Migration, PrepareSegment, Refusal,
-    RegisterSegment, SealSegment, SetOwnership, SetSegmentReplicas, Settings,
+    RegisterSegment, SealSegment, SetOwnership, SetSegmentReplicas,
 };
 use crate::machine::{Envelope, Version};
 
@@ -18,7 +18,7 @@ use crate::machine::{Envelope, Version};
 #[codec(kind = Kind)]
 #[repr(u16)]
 pub enum Command {
-    /// Adds a topic with one range over its whole keyspace.
+    /// Adds a topic with its settings and its first ranges.
     CreateTopic(CreateTopic) = 1,
     /// Makes every range of a topic permanently read-only. Idempotent.
     SealTopic { topic: TopicId } = 2,
@@ -31,10 +31,6 @@ pub enum Command {
     Trash { topic: TopicId, step: super::TrashStep } = 170,
     /// Sets or clears a topic's storage policy binding. The policy need not be defined.
     BindTopicPolicy { topic: TopicId, policy: Option<Bytes> } = 11,
-    /// Adds a topic with its settings, split into `ranges` active ranges. Key hash 2 makes a fixed topic.
-    CreateTopicWith { create: CreateTopic, ranges: u32, settings: Settings } = 26,
-    /// Adds a fixed topic that is importing, whose partitions begin at `starts`.
-    BeginImport { create: CreateTopic, settings: Settings, source: String, starts: Vec<types::Offset> } = 150,
     /// Opens an imported topic to producers. Idempotent.
     FinishImport { topic: TopicId } = 151,
     /// Changes some of a topic's own settings.
@@ -96,11 +92,6 @@ pub enum Command {
         /// Applied in this order.
         commits: Vec<Commit>,
     } = 7,
-    /// Like `CommitPositions`, which encodes neither reset epochs nor Kafka's offsets.
-    CommitWithEpochs {
-        #[codec(with = Vec<super::reset::WithEpoch>)]
-        commits: Vec<Commit>,
-    } = 32,
     /// Sets a consumer group's positions, or deletes it if there are none. Earlier reads can no longer commit.
     ResetGroup(Commit) = 33,
     /// Moves a consumer group past one record, unless it has moved since the proposer found that record.
@@ -146,63 +137,6 @@ impl Command {
         Envelope::write_header(self.version(), self.kind().number(), &mut out);
         self.encode_fields(&mut out);
         out.freeze()
-    }
-
-    /// The id of the topic by which the command is routed to its vnode, if there is one.
-    #[must_use]
-    pub fn topic(&self) -> Option<TopicId> {
-        match self {
-            Self::OpenLedger { range } => Some(range.topic),
-            Self::AttachRemote(it) => Some(it.range.topic),
-            Self::AdvanceLedger(it) => Some(it.range.topic),
-            Self::SealTopic { topic }
-            | Self::BeginDeletion { topic, .. }
-            | Self::DeleteTopic { topic }
-            | Self::Trash { topic, .. }
-            | Self::RemoveRanges { topic, .. }
-            | Self::TrimRanges { topic, .. }
-            | Self::BeginReplay { topic, .. }
-            | Self::AlterTopic { topic, .. }
-            | Self::PinTopic { topic, .. }
-            | Self::UnpinTopic { topic }
-            | Self::FinishImport { topic }
-            | Self::AddPartitions { topic, .. }
-            | Self::BindTopicPolicy { topic, .. } => Some(*topic),
-            Self::SplitRange { range }
-            | Self::MergeRanges { a: range, .. }
-            | Self::SplitByLoad { range }
-            | Self::ForceSplit { range }
-            | Self::Compact { range, .. }
-            | Self::EvictSegments { range, .. }
-            | Self::MergeByLoad { a: range, .. } => Some(range.topic),
-            Self::RegisterSegment(register) => Some(register.segment.range.topic),
-            Self::PrepareSegment(prepare) => Some(prepare.segment.range.topic),
-            Self::SummarizeSegment { segment, .. } => Some(segment.range.topic),
-            Self::SealSegment(seal) => Some(seal.segment.range.topic),
-            Self::SetSegmentReplicas(set) => Some(set.segment.range.topic),
-            Self::DeleteSegment { segment } | Self::ExpireSegment { segment, .. } => {
-                Some(segment.range.topic)
-            }
-            Self::ResetGroup(to) => Some(to.topic),
-            Self::SkipRecord(skip) => Some(skip.topic),
-            Self::StoreGroup(store) => Some(store.topic),
-            Self::ExpireGroup(expire) => Some(expire.topic),
-            Self::CreateTopic(_)
-            | Self::CreateTopicWith { .. }
-            | Self::BeginImport { .. }
-            | Self::PoliciesChanged
-            | Self::BeginRound { .. }
-            | Self::OpenCoordinator(_)
-            | Self::CommitPositions { .. }
-            | Self::CommitWithEpochs { .. }
-            | Self::BeginMigration(_)
-            | Self::EndMigration(_)
-            | Self::ExtractTopic(_)
-            | Self::RestoreTopic(_)
-            | Self::InsertTopic { .. }
-            | Self::SetOwnership(_)
-            | Self::Upgrade { .. } => None,
-        }
     }
 
     /// Decodes an entry without applying the version gate. Returns `None` if this build cannot decode it.

@@ -327,11 +327,8 @@ mod tests {
     const TOPIC: TopicId = TopicId(1);
 
     fn with_splits(splits: u64) -> Vnode {
-        let (mut vnode, key_hash) = (Vnode::default(), KeyHash::Xxh32.id());
-        vnode
-            .tables
-            .create_topic(CreateTopic { name: "t".into(), id: TOPIC, keyspace_bits: 8, key_hash })
-            .unwrap();
+        let mut vnode = Vnode::default();
+        vnode.tables.create_topic(CreateTopic::new("t".into(), TOPIC, 8)).unwrap();
         for seq in (0..splits).map(RangeSeq) {
             vnode.tables.split_range(RangeId { topic: TOPIC, seq }, Trigger::Manual).unwrap();
         }
@@ -351,8 +348,8 @@ mod tests {
         for id in [1, 2] {
             stale.begin_deletion(TopicId(id), false).unwrap();
             stale.trash_step(TopicId(id), TrashStep::Enter { undone: 0, at: WallTime(1) }).unwrap();
-            let (id, key_hash) = (TopicId(id + 1), KeyHash::Xxh32.id());
-            let create = CreateTopic { name: "t".into(), id, keyspace_bits: 8, key_hash };
+            let id = TopicId(id + 1);
+            let create = CreateTopic::new("t".into(), id, 8);
             stale.tables.create_topic(create).unwrap();
         }
         // Lost entries have deleted topic 3 and undeleted topic 1. A rollback fences that in the target.
@@ -368,8 +365,8 @@ mod tests {
 
     /// A topic named like `TOPIC`, as moved by the change begun at `ring_version`.
     fn moved_at(id: TopicId, ring_version: u64) -> Vnode {
-        let (mut vnode, key_hash) = (Vnode::default(), KeyHash::Xxh32.id());
-        vnode.tables.create_topic(CreateTopic { name: "t".into(), id, keyspace_bits: 8, key_hash }).unwrap();
+        let mut vnode = Vnode::default();
+        vnode.tables.create_topic(CreateTopic::new("t".into(), id, 8)).unwrap();
         vnode.migrating.insert(id, migration_id(ring_version, false));
         vnode.export(id).unwrap().into_vnode()
     }

@@ -13,7 +13,7 @@ use types::{KeySpan, Keyspace, RangeId, TopicId, WallTime};
 
 use super::split_merge::Trigger;
 use super::tables::Tables;
-use super::{Command, CreateTopic, Range, Refusal, Reply, Settings, Topic, TopicState, Vnode};
+use super::{Range, Refusal, Reply, Topic, TopicState};
 
 /// How a topic's ranges may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +64,7 @@ impl Topic {
         if self.is_fixed() { self.next_range_seq.0.min(Keyspace::FIXED.size()) } else { self.keyspace.size() }
     }
 
-    /// Whether [`Command::AddPartitions`] would succeed.
+    /// Whether [`Command::AddPartitions`](super::Command::AddPartitions) would succeed.
     pub fn check_growth(&self, total: u64) -> Result<(), Refusal> {
         if !self.is_fixed() {
             Err(Refusal::NotFixed)
@@ -83,28 +83,6 @@ impl Topic {
 /// The span of a fixed topic's partition.
 pub(super) fn fixed_span(number: u64) -> KeySpan {
     KeySpan::new(number, number + 1).expect("a single position is an aligned block")
-}
-
-impl Vnode {
-    pub(super) fn create_fixed_topic(
-        &mut self,
-        create: CreateTopic,
-        partitions: u64,
-        settings: Settings,
-    ) -> Result<Reply, Refusal> {
-        let (id, hash) = (create.id, KeyHash::murmur2(partitions).ok_or(Refusal::InvalidPartitions)?);
-        if create.keyspace_bits != Keyspace::FIXED.bits() {
-            return Err(Refusal::InvalidKeyspaceBits);
-        }
-        // `CreateTopic` is older than this hash and must go on refusing it, so its root is replaced here.
-        let reply =
-            self.execute(Command::CreateTopic(CreateTopic { key_hash: KeyHash::Xxh32.id(), ..create }))?;
-        self.tables.ranges.remove_topic(id);
-        let topic = self.tables.topics.get_mut(id).expect("created above");
-        (topic.key_hash, topic.settings, topic.next_range_seq.0) = (hash, settings, 0);
-        self.tables.add_partitions(id, partitions).expect("the count was checked above");
-        Ok(reply)
-    }
 }
 
 impl Tables {

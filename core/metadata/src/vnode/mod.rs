@@ -32,6 +32,7 @@ mod chain;
 mod command;
 mod compaction;
 mod coordinator;
+mod create;
 mod expired;
 mod fold;
 mod forced;
@@ -59,6 +60,7 @@ mod reply;
 mod reset;
 mod restore;
 mod rows;
+mod scope;
 mod segment;
 mod segment_table;
 mod settings;
@@ -83,6 +85,7 @@ pub use chain::{Chain, Link};
 pub use command::Command;
 pub use compaction::{Compaction, CompactionStep, Replacement, Stall};
 pub use coordinator::{Coordinator, OpenCoordinator, StoreGroup, StoredGroup};
+pub use create::{CreateTopic, ImportStart};
 pub use cursor::SpanPosition;
 pub use fold::Fold;
 pub use forced::Inventory;
@@ -104,6 +107,7 @@ pub use remote::{AttachRemote, Remote, RemoteChange, Span, TierTotals, UploadNam
 pub use replays::Replay;
 pub use reply::{Removed, Reply};
 pub use reset::Resets;
+pub use scope::Scope;
 pub use segment::{
     PrepareSegment, REPLICAS_MAX, RegisterSegment, SealSegment, Sealed, Segment, SegmentState,
     SetSegmentReplicas,
@@ -113,7 +117,7 @@ pub use settings::{Alteration, ExpiryBasis, Settings};
 pub use skip::SkipRecord;
 pub use snapshot::Error as SnapshotError;
 pub use summary::Summary;
-pub use topic::{CreateTopic, Topic, TopicState};
+pub use topic::{Topic, TopicState};
 pub use trash::{Deletions, TrashStep};
 pub use types::TokenRange;
 pub use usage::Usage;
@@ -243,15 +247,17 @@ impl Vnode {
     }
 
     fn execute(&mut self, command: Command) -> Result<Reply, Refusal> {
-        self.check_not_trashed(&command)?;
+        // The proposer may have resolved a name before its topic was deleted.
+        if let Scope::Client(topic) | Scope::Positions(Some(topic)) = command.scope()
+            && self.is_trashed(topic)
+        {
+            return Err(Refusal::NoSuchTopic);
+        }
         match command {
             Command::CreateTopic(create) => {
                 // Only ownership of the name is checked: another topic's migration does not block creation.
                 let is_owned = self.ring_view.covers(&create.name);
                 if is_owned { self.tables.create_topic(create) } else { Err(Refusal::NotOwner) }
-            }
-            Command::BeginImport { create, settings, source, starts } => {
-                self.begin_import(create, settings, source, &starts)
             }
             Command::FinishImport { topic } => self.writable_tables(topic)?.finish_import(topic),
             Command::SealTopic { topic } => {
@@ -260,9 +266,6 @@ impl Vnode {
             Command::BeginDeletion { topic, purges } => self.begin_deletion(topic, purges),
             Command::DeleteTopic { topic } => self.delete_topic(topic),
             Command::Trash { topic, step } => self.trash_step(topic, step),
-            Command::CreateTopicWith { create, ranges, settings } => {
-                self.create_topic_with(create, ranges, settings)
-            }
             Command::AlterTopic { topic, alteration } => self.alter_topic(topic, alteration),
             Command::ExpireSegment { segment, basis } => self.expire_segment(segment, basis),
             Command::PoliciesChanged => {
@@ -331,7 +334,7 @@ impl Vnode {
             Command::AdvanceLedger(it) => self.writable_tables(it.range.topic)?.advance_ledger(it),
             Command::ResetGroup(to) => self.reset_group(to),
             Command::SkipRecord(skip) => self.skip_record(skip),
-            Command::CommitPositions { commits } | Command::CommitWithEpochs { commits } => {
+            Command::CommitPositions { commits } => {
                 let commit = |commit: Commit| self.commit_or_hold(commit);
                 Ok(Reply::PositionsCommitted(commits.into_iter().map(commit).collect()))
             }

@@ -11,7 +11,7 @@ use types::{NodeId, RaftIndex, TopicId, TopicName};
 
 use super::command::Kind;
 use super::tables::Tables;
-use super::{Command, TOMBSTONES_MAX, Vnode};
+use super::{Command, Scope, TOMBSTONES_MAX, Vnode};
 use crate::machine::Envelope;
 
 /// The partial states that need an entry.
@@ -33,7 +33,7 @@ impl Vnode {
     #[must_use]
     pub fn restricted_to(&self, topics: impl IntoIterator<Item = TopicId>) -> Self {
         let (migrating, tables, tombstones) = (BTreeMap::new(), Tables::default(), BTreeMap::new());
-        let mut partial = Self { is_partial: true, migrating, tables, tombstones, policy_epoch: 0, ..*self };
+        let mut partial = Self { is_partial: true, migrating, tables, tombstones, ..*self };
         for topic in topics {
             partial.copy_rows(self, topic);
             partial.tombstones.extend(self.tombstones.get_key_value(&topic));
@@ -47,6 +47,7 @@ impl Vnode {
         (self.version, self.applied) = (rows.version, rows.applied);
         (self.ring_view, self.lease) = (rows.ring_view, rows.lease);
         self.round = rows.round;
+        self.policy_epoch = rows.policy_epoch;
         rows.topic_ids().for_each(|topic| self.copy_rows(rows, topic));
         self.tombstones.extend(&rows.tombstones);
         while self.tombstones.len() > TOMBSTONES_MAX {
@@ -100,32 +101,17 @@ impl Vnode {
     /// Who needs `entry` if it is applied next and succeeds. `None` if it changes no partial state.
     #[must_use]
     pub fn audience_of(&self, entry: &Bytes) -> Option<Audience> {
-        if matches!(
-            Kind::from_number(Envelope::decode(entry).ok()?.kind)?,
-            Kind::CommitPositions | Kind::CommitWithEpochs
-        ) {
+        // Commits are most of the log, so they are not decoded twice.
+        if Envelope::decode(entry).ok()?.kind == Kind::CommitPositions.number() {
             return None;
         }
-        let topic = match Command::read(entry)? {
-            Command::OpenCoordinator(open) => return Some(Audience::Topic(open.id, open.name)),
-            Command::CommitPositions { .. } | Command::CommitWithEpochs { .. } | Command::ExpireGroup(_) => {
-                return None;
+        match Command::read(entry)?.scope() {
+            Scope::Creates(name, id) | Scope::Arrives(name, id) => Some(Audience::Topic(id, name)),
+            Scope::Client(id) | Scope::Upkeep(id) | Scope::Migration(id) => {
+                Some(Audience::Topic(id, self.tables.topics.get(id)?.name.clone()))
             }
-            Command::PoliciesChanged => return None,
-            Command::CreateTopic(create)
-            | Command::CreateTopicWith { create, .. }
-            | Command::BeginImport { create, .. } => {
-                return Some(Audience::Topic(create.id, TopicName::new(&create.name).ok()?));
-            }
-            Command::InsertTopic { export, .. } | Command::RestoreTopic(export) => {
-                return Some(Audience::Topic(export.topic().0, export.topic().1.name.clone()));
-            }
-            Command::BeginMigration(it) | Command::EndMigration(it) | Command::ExtractTopic(it) => it.topic,
-            other => match other.topic() {
-                Some(topic) => topic,
-                None => return Some(Audience::All),
-            },
-        };
-        Some(Audience::Topic(topic, self.topic(topic)?.name.clone()))
+            Scope::Positions(_) => None,
+            Scope::Vnode => Some(Audience::All),
+        }
     }
 }

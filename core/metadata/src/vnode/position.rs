@@ -35,10 +35,8 @@ pub struct Commit {
     /// The proposer's clock, used to expire idle groups.
     pub at: WallTime,
     /// The epoch in which the consumer started to read, or a Kafka coordinator accepted the commit.
-    #[codec(absent = ResetEpoch::ZERO)]
     pub reset_epoch: ResetEpoch,
     /// Takes the place of `positions`.
-    #[codec(absent = None)]
     pub kafka: Option<Box<OffsetChanges>>,
 }
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use types::codec::{self, Codec, Format, Reader, Writer};
+use types::codec::Codec;
 use types::{GroupName, ResetEpoch, TopicId, WallTime};
 
 use super::{Commit, ExpireGroup, Refusal, Reply, SpanPosition, Vnode};
@@ -128,23 +128,5 @@ impl Vnode {
         tables.topics.get_mut(topic).ok_or(Refusal::NoSuchTopic)?.resets.record(group.clone(), is_deletion);
         self.forget_expired(topic, &group);
         Ok(Reply::GroupReset)
-    }
-}
-
-/// A commit, its epoch, and Kafka's offsets if it has any.
-pub(super) struct WithEpoch;
-
-impl Format<Commit> for WithEpoch {
-    const BYTES_MIN: usize = <(Commit, ResetEpoch, bool)>::BYTES_MIN;
-
-    fn encode_to(commit: &Commit, out: &mut impl Writer) {
-        commit.encode_to(out);
-        commit.reset_epoch.encode_to(out);
-        commit.kafka.encode_to(out);
-    }
-
-    fn decode_from(reader: &mut Reader) -> codec::Result<Commit> {
-        let (commit, reset_epoch, kafka) = reader.read()?;
-        Ok(Commit { reset_epoch, kafka, ..commit })
     }
 }

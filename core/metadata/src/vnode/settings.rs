@@ -6,14 +6,13 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use types::codec::Codec;
-use types::keyspace::KeyHash;
 use types::topic_settings::{
     self, BYTES_MAX, CLEANUP_POLICY, COUNT_MAX, MESSAGE_BYTES, MESSAGE_BYTES_DEFAULT, OFF, REPLICAS,
     RETENTION_BYTES, RETENTION_MS, RETENTION_TOPIC_BYTES, TIMESTAMP_TYPE,
 };
-use types::{Keyspace, RangeId, RangeSeq, SegmentId, TopicId, limits};
+use types::{SegmentId, TopicId};
 
-use super::{Command, CreateTopic, Refusal, Reply, Topic, Vnode};
+use super::{Command, Refusal, Reply, Topic, Vnode};
 use crate::cluster::{Cluster, Policy, PolicyName, Setting, Tiering};
 use crate::machine;
 
@@ -246,35 +245,10 @@ impl Topic {
 }
 
 impl Vnode {
-    /// The number of [`Command::PoliciesChanged`] that were applied. Zero in a partial state.
+    /// The number of [`Command::PoliciesChanged`] that were applied.
     #[must_use]
     pub fn policy_epoch(&self) -> u64 {
         self.policy_epoch
-    }
-
-    pub(super) fn create_topic_with(
-        &mut self,
-        create: CreateTopic,
-        ranges: u32,
-        settings: Settings,
-    ) -> Result<Reply, Refusal> {
-        let keyspace = Keyspace::from_bits(create.keyspace_bits).ok_or(Refusal::InvalidKeyspaceBits)?;
-        let (topic, ranges) = (create.id, u64::from(ranges));
-        if !(1..=keyspace.size().min(limits::ACTIVE_RANGES_PER_TOPIC_MAX as u64)).contains(&ranges) {
-            return Err(Refusal::InvalidSettings);
-        }
-        if create.key_hash == KeyHash::MURMUR2_ID {
-            return self.create_fixed_topic(create, ranges, settings);
-        }
-        let reply = self.execute(Command::CreateTopic(create))?;
-        let row = self.tables.topics.get_mut(topic).expect("created above");
-        row.settings = settings;
-        row.initial_splits = ranges as u32 - 1;
-        // The oldest active range is always one of the widest.
-        for range in (0..ranges - 1).map(|seq| RangeId { topic, seq: RangeSeq(seq) }) {
-            self.execute(Command::SplitRange { range }).expect("the count was checked above");
-        }
-        Ok(reply)
     }
 
     pub(super) fn alter_topic(&mut self, topic: TopicId, alteration: Alteration) -> Result<Reply, Refusal> {

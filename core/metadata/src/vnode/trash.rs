@@ -14,7 +14,7 @@ use types::codec::Codec;
 use types::{GroupName, NodeId, TopicId, TopicName, WallTime};
 
 use super::tables::Tables;
-use super::{Command, Export, RangeState, Refusal, Reply, Topic, TopicState, TransactionKey, Vnode};
+use super::{Export, RangeState, Refusal, Reply, Topic, TopicState, TransactionKey, Vnode};
 
 /// Transaction outcomes that one topic stores.
 const OUTCOMES_MAX: usize = 1 << 18;
@@ -38,7 +38,7 @@ pub struct Deletions {
     has_hidden_offsets: bool,
 }
 
-/// One step of [`Command::Trash`]. `undone` is the proposer's view of [`Deletions::undone`].
+/// One step of [`Command::Trash`](super::Command::Trash). `undone` is the proposer's view of [`Deletions::undone`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
 #[repr(u8)]
 pub enum TrashStep {
@@ -163,27 +163,6 @@ impl Vnode {
             self.tables.topics.update(id, |topic| topic.deletions.was_name_reused = true);
         }
         Ok(reply)
-    }
-
-    /// Refuses a client's command from a node that has resolved a name to a trashed topic.
-    pub(super) fn check_not_trashed(&self, command: &Command) -> Result<(), Refusal> {
-        let topic = match command {
-            Command::SealTopic { topic }
-            | Command::BeginDeletion { topic, .. }
-            | Command::BindTopicPolicy { topic, .. }
-            | Command::FinishImport { topic }
-            | Command::AlterTopic { topic, .. }
-            | Command::PinTopic { topic, .. }
-            | Command::UnpinTopic { topic }
-            | Command::AddPartitions { topic, .. }
-            | Command::TrimRanges { topic, .. }
-            | Command::BeginReplay { topic, .. } => *topic,
-            Command::ResetGroup(it) => it.topic,
-            Command::SkipRecord(it) => it.topic,
-            Command::ExpireGroup(it) => it.topic,
-            _ => return Ok(()),
-        };
-        if self.is_trashed(topic) { Err(Refusal::NoSuchTopic) } else { Ok(()) }
     }
 
     pub(super) fn trash_step(&mut self, id: TopicId, step: TrashStep) -> Result<Reply, Refusal> {

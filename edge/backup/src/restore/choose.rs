@@ -101,7 +101,7 @@ mod tests {
         let segment = SegmentId { range: RangeId { topic, seq }, seq: SegmentSeq(0) };
         let (start, replicas, opened_at) = (Offset::ZERO, vec![NodeId(1)], WallTime(0));
         let commands = [
-            Command::CreateTopic(CreateTopic { name: "t".into(), id: topic, keyspace_bits: 4, key_hash: 1 }),
+            Command::CreateTopic(CreateTopic::new("t".into(), topic, 4)),
             Command::RegisterSegment(RegisterSegment { segment, start, replicas, opened_at }),
             Command::TrimRanges { topic, starts: vec![(seq, Offset(7))] },
         ];

@@ -35,12 +35,7 @@ impl Cluster {
 }
 
 fn create_topic_command(number: u128, name: &'static str) -> Command {
-    Command::CreateTopic(CreateTopic {
-        name: name.into(),
-        id: TopicId(number),
-        keyspace_bits: 4,
-        key_hash: types::keyspace::KeyHash::Xxh32.id(),
-    })
+    Command::CreateTopic(CreateTopic::new(name.into(), TopicId(number), 4))
 }
 
 #[test]

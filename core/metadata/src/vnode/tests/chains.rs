@@ -12,8 +12,7 @@ fn pin(is_implicit: bool) -> Command {
 }
 
 fn create_fixed(ranges: u32) -> Command {
-    let create = CreateTopic { name: "orders".into(), id: TOPIC, keyspace_bits: 14, key_hash: 2 };
-    Command::CreateTopicWith { create, ranges, settings: Settings::default() }
+    Command::CreateTopic(CreateTopic { key_hash: 2, ranges, ..CreateTopic::new("orders".into(), TOPIC, 14) })
 }
 
 fn fixed(partitions: u32) -> Vnode {

@@ -41,7 +41,7 @@ fn apply_changes(vnode: &mut Vnode, changes: OffsetChanges) -> Result<(), Refusa
     let reset_epoch = vnode.reset_epoch(TOPIC);
     let commits =
         vec![Commit { kafka, reset_epoch, ..Commit::new(TOPIC, "g".into(), Vec::new(), WallTime(3)) }];
-    let Reply::PositionsCommitted(results) = run(vnode, &Command::CommitWithEpochs { commits }) else {
+    let Reply::PositionsCommitted(results) = run(vnode, &Command::CommitPositions { commits }) else {
         panic!()
     };
     assert_eq!(Vnode::decode_snapshot(vnode.encode_snapshot()).as_ref(), Ok(&*vnode));
@@ -198,7 +198,7 @@ fn commit_that_was_accepted_before_a_skip_does_not_undo_it() {
         transaction: None,
     }));
     let commits = vec![Commit { kafka, ..Commit::new(TOPIC, "g".into(), Vec::new(), WallTime(3)) }];
-    run(&mut vnode, &Command::CommitWithEpochs { commits });
+    run(&mut vnode, &Command::CommitPositions { commits });
     assert_eq!(offsets(&vnode), [Some(CommittedOffset::new(5)), None]);
 }
 

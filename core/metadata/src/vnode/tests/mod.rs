@@ -45,7 +45,7 @@ fn run(vnode: &mut Vnode, command: &Command) -> Reply {
 
 fn create(name: &str, id: TopicId, keyspace_bits: u8) -> Command {
     let name = Bytes::copy_from_slice(name.as_bytes());
-    Command::CreateTopic(CreateTopic { name, id, keyspace_bits, key_hash: 1 })
+    Command::CreateTopic(CreateTopic::new(name, id, keyspace_bits))
 }
 
 fn segment(seq: u64) -> SegmentId {
@@ -142,7 +142,7 @@ fn a_bad_topic_is_refused() {
     assert_refused(&mut vnode, &create("other", OTHER, 0), Refusal::InvalidKeyspaceBits);
     assert_refused(&mut vnode, &create("other", OTHER, 33), Refusal::InvalidKeyspaceBits);
     let Command::CreateTopic(good) = create("other", OTHER, 32) else { unreachable!() };
-    let unknown_hash = Command::CreateTopic(CreateTopic { key_hash: 2, ..good });
+    let unknown_hash = Command::CreateTopic(CreateTopic { key_hash: 3, ..good });
     assert_refused(&mut vnode, &unknown_hash, Refusal::InvalidKeyHash);
 }
 

@@ -105,7 +105,7 @@ impl Model {
             }
             Command::DeleteSegment { segment } => self.delete_segment(*segment)?,
             Command::ResetGroup(_) | Command::SkipRecord(_) => unreachable!("no step resets a group"),
-            Command::CommitPositions { commits } | Command::CommitWithEpochs { commits } => {
+            Command::CommitPositions { commits } => {
                 Reply::PositionsCommitted(commits.iter().map(|commit| self.commit(commit)).collect())
             }
             Command::ExpireGroup(expire) => {
@@ -160,11 +160,9 @@ impl Model {
                 Reply::OwnershipSet
             }
             Command::RemoveRanges { .. } | Command::RestoreTopic(_) => return Err(Refusal::UnknownCommand),
-            Command::CreateTopicWith { .. }
-            | Command::AlterTopic { .. }
+            Command::AlterTopic { .. }
             | Command::PinTopic { .. }
             | Command::UnpinTopic { .. }
-            | Command::BeginImport { .. }
             | Command::FinishImport { .. }
             | Command::AddPartitions { .. }
             | Command::ForceSplit { .. }

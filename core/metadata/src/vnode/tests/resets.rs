@@ -16,7 +16,7 @@ fn to(group: &str, next: Option<u64>) -> Commit {
 
 fn accepts(vnode: &mut Vnode, group: &str, epoch: u64) -> bool {
     let commits = vec![Commit { reset_epoch: types::ResetEpoch(epoch), ..to(group, Some(9)) }];
-    run(vnode, &Command::CommitWithEpochs { commits }) == Reply::PositionsCommitted(vec![Ok(())])
+    run(vnode, &Command::CommitPositions { commits }) == Reply::PositionsCommitted(vec![Ok(())])
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn skip_needs_the_expected_position_and_only_a_later_read_can_undo_it() {
         [(0, 7, halves(10, 7)), (0, 12, whole(12)), (0, 9, halves(12, 9)), (1, 2, whole(2))]
     {
         let commits = vec![Commit { reset_epoch: types::ResetEpoch(epoch), ..to("g", Some(next)) }];
-        run(&mut vnode, &Command::CommitWithEpochs { commits });
+        run(&mut vnode, &Command::CommitPositions { commits });
         assert_eq!(vnode.positions(TOPIC, &group), expected);
     }
 }

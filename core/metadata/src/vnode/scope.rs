@@ -1,0 +1,107 @@
+//! Says once what each command acts on. Its routing, the partial states that need it, and whether it may touch a
+//! trashed topic all follow from that.
+
+use types::{TopicId, TopicName};
+
+use super::Command;
+
+/// What a command acts on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// A topic that need not exist yet. The command goes to the owner of the name.
+    Creates(TopicName, TopicId),
+    /// A topic, at a client's request. The command is refused if the topic is trashed.
+    Client(TopicId),
+    /// A topic, for the broker's own work, which goes on in the trash.
+    Upkeep(TopicId),
+    /// The positions on one topic, which must not be trashed, or a batch whose commits are routed and checked one
+    /// by one. Partial states have no positions.
+    Positions(Option<TopicId>),
+    /// A topic that leaves the vnode which the proposer names. The command must not follow the topic.
+    Migration(TopicId),
+    /// A topic that arrives in the vnode which the proposer names, before that owns the name.
+    Arrives(TopicName, TopicId),
+    /// The vnode which the proposer names.
+    Vnode,
+}
+
+impl Scope {
+    /// The existing topic whose owner receives the command.
+    #[must_use]
+    pub fn routed_topic(&self) -> Option<TopicId> {
+        match *self {
+            Self::Client(topic) | Self::Upkeep(topic) => Some(topic),
+            Self::Positions(topic) => topic,
+            Self::Creates(..) | Self::Migration(_) | Self::Arrives(..) | Self::Vnode => None,
+        }
+    }
+}
+
+impl Command {
+    #[must_use]
+    pub fn scope(&self) -> Scope {
+        match self {
+            Self::CreateTopic(create) => match TopicName::new(&create.name) {
+                Ok(name) => Scope::Creates(name, create.id),
+                // Any vnode refuses it.
+                Err(_) => Scope::Vnode,
+            },
+            Self::OpenCoordinator(open) => Scope::Creates(open.name.clone(), open.id),
+            Self::RestoreTopic(export) => {
+                let (id, topic) = export.topic();
+                Scope::Creates(topic.name.clone(), id)
+            }
+
+            Self::SealTopic { topic }
+            | Self::BeginDeletion { topic, .. }
+            | Self::BindTopicPolicy { topic, .. }
+            | Self::FinishImport { topic }
+            | Self::AlterTopic { topic, .. }
+            | Self::PinTopic { topic, .. }
+            | Self::UnpinTopic { topic }
+            | Self::AddPartitions { topic, .. }
+            | Self::TrimRanges { topic, .. }
+            | Self::BeginReplay { topic, .. } => Scope::Client(*topic),
+            Self::SplitRange { range } | Self::ForceSplit { range } | Self::MergeRanges { a: range, .. } => {
+                Scope::Client(range.topic)
+            }
+            Self::ResetGroup(to) => Scope::Client(to.topic),
+            Self::SkipRecord(skip) => Scope::Client(skip.topic),
+            Self::StoreGroup(store) => Scope::Client(store.topic),
+
+            Self::DeleteTopic { topic } | Self::Trash { topic, .. } | Self::RemoveRanges { topic, .. } => {
+                Scope::Upkeep(*topic)
+            }
+            Self::SplitByLoad { range }
+            | Self::MergeByLoad { a: range, .. }
+            | Self::Compact { range, .. }
+            | Self::EvictSegments { range, .. }
+            | Self::OpenLedger { range } => Scope::Upkeep(range.topic),
+            Self::SummarizeSegment { segment, .. }
+            | Self::DeleteSegment { segment }
+            | Self::ExpireSegment { segment, .. } => Scope::Upkeep(segment.range.topic),
+            Self::RegisterSegment(register) => Scope::Upkeep(register.segment.range.topic),
+            Self::PrepareSegment(prepare) => Scope::Upkeep(prepare.segment.range.topic),
+            Self::SealSegment(seal) => Scope::Upkeep(seal.segment.range.topic),
+            Self::SetSegmentReplicas(set) => Scope::Upkeep(set.segment.range.topic),
+            Self::AttachRemote(attach) => Scope::Upkeep(attach.range.topic),
+            Self::AdvanceLedger(advance) => Scope::Upkeep(advance.range.topic),
+
+            Self::CommitPositions { .. } => Scope::Positions(None),
+            Self::ExpireGroup(expire) => Scope::Positions(Some(expire.topic)),
+
+            Self::BeginMigration(migration)
+            | Self::EndMigration(migration)
+            | Self::ExtractTopic(migration) => Scope::Migration(migration.topic),
+            Self::InsertTopic { export, .. } => {
+                let (id, topic) = export.topic();
+                Scope::Arrives(topic.name.clone(), id)
+            }
+
+            Self::PoliciesChanged
+            | Self::BeginRound { .. }
+            | Self::SetOwnership(_)
+            | Self::Upgrade { .. } => Scope::Vnode,
+        }
+    }
+}
