@@ -130,7 +130,7 @@ impl SkipTracker {
         // For a reader of part of a range, the count is only an upper bound.
         let vnode = ctx.meta.state_for(topic);
         let whole =
-            vnode.range(range).map(|it| it.span).or_else(|| vnode.topic(topic)?.removed_span(range.seq));
+            vnode.range(range).map(|it| it.span).or_else(|| vnode.stored(topic)?.removed_span(range.seq));
         let exact = whole == Some(position.span);
         let suppressed = self.throttle_log(skipper, ctx.rt.now, interval, skips_max);
         ctx.rt.log_maintenance(LogEvent::Skipped {

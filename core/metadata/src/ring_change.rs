@@ -241,7 +241,7 @@ fn finish(
     }
     let fenced = recipient
         .migrating()
-        .filter(|(id, _)| recipient.topic(*id).is_some_and(|topic| transfer.contains(topic)));
+        .filter(|(id, _)| recipient.stored(*id).is_some_and(|topic| transfer.contains(topic)));
     let unfence = |(topic, id)| Command::EndMigration(Migration { topic, id, lease: fence });
     let commands: Vec<Command> = fenced.take(COMMANDS_MAX).map(unfence).collect();
     if !commands.is_empty() {

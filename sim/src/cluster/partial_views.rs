@@ -30,9 +30,9 @@ impl PartialViews {
         let newest = || self.complete.values().filter_map(|states| states.values().next_back());
         let has_taken_over = |state: &Vnode| {
             state.ring_version() > former.ring_version()
-                && former.topic(topic).is_some_and(|row| state.owns(&row.name))
+                && former.stored(topic).is_some_and(|row| state.owns(&row.name))
         };
-        newest().any(has_taken_over) && newest().all(|state| state.topic(topic).is_none())
+        newest().any(has_taken_over) && newest().all(|state| state.stored(topic).is_none())
     }
 }
 
@@ -73,8 +73,10 @@ impl World {
         let after = states.range(index..).next().map_or(before, |(_, state)| state);
         let is_exact = before.applied() == after.applied();
         let wrong = differences(&process.node, vnode, view, before)
-            .filter(|topic| view.topic(*topic).is_some() || !views.was_deleted_after_moving(before, *topic))
-            .find(|topic| is_exact || before.topic(*topic).is_some() && is_same_topic(before, after, *topic));
+            .filter(|topic| view.stored(*topic).is_some() || !views.was_deleted_after_moving(before, *topic))
+            .find(|topic| {
+                is_exact || before.stored(*topic).is_some() && is_same_topic(before, after, *topic)
+            });
         self.summary.compared += 1;
         ensure(wrong.is_none(), "INV-45", || {
             let [own, member] = [view, before].map(|state| state.export(wrong?));
@@ -102,7 +104,7 @@ fn differences(
 ) -> impl Iterator<Item = TopicId> {
     let changed = view.topics().filter(|(topic, _)| !is_same_topic(view, complete, *topic));
     let denied = complete.topics().filter(move |(topic, row)| {
-        view.topic(*topic).is_none()
+        view.stored(*topic).is_none()
             && complete.owns(&row.name)
             && node.denies_topic(vnode, *topic, &row.name)
     });
@@ -110,7 +112,7 @@ fn differences(
 }
 
 fn is_same_topic(one: &Vnode, other: &Vnode, topic: TopicId) -> bool {
-    one.topic(topic) == other.topic(topic)
+    one.stored(topic) == other.stored(topic)
         && one.ranges_of(topic).eq(other.ranges_of(topic))
         && one.ranges_of(topic).all(|(range, _)| one.segments_of(range).eq(other.segments_of(range)))
 }

@@ -235,7 +235,7 @@ impl World {
     ) -> Option<String> {
         let (leader, _) = self.leader(CLUSTER_GROUP)?;
         let cluster = self.nodes[&leader].process.as_ref()?.node.cluster_metadata();
-        let policy = cluster.policy(state.topic(segment.range.topic)?.policy.as_ref()?.as_str())?;
+        let policy = cluster.policy(state.stored(segment.range.topic)?.policy.as_ref()?.as_str())?;
         // Constraints take priority over spreading.
         if policy.has_constraints() {
             return None;

@@ -111,7 +111,7 @@ impl World {
         let same_ownership =
             before.ownership == current.ownership && before.ring_version == current.ring_version;
         for (topic, name) in current.topics.iter().filter(|(topic, _)| !before.topics.contains_key(topic)) {
-            let is_created = state.topic(*topic).is_some_and(|row| row.last_migration.is_none());
+            let is_created = state.stored(*topic).is_some_and(|row| row.last_migration.is_none());
             if is_created && same_ownership && !may_return {
                 let token = KeyHash::Xxh32.of(name.as_bytes());
                 control::created_on_owner(name, token, vnode, current.ownership, self.ring.vnodes_peak)?;
@@ -199,7 +199,7 @@ impl World {
                     // A migrated topic may be deleted on its new vnode while the old one still lists it.
                     let is_live =
                         |topic: &metadata::vnode::Topic| !self.is_delete_requested(topic.name.as_str());
-                    state.topic(segment.range.topic).is_some_and(is_live)
+                    state.stored(segment.range.topic).is_some_and(is_live)
                         && state.segment(segment).is_some_and(|listed| listed.replicas.contains(&id))
                 })
             });

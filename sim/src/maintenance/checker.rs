@@ -197,5 +197,5 @@ pub(super) fn limits_of(
     vnode: &Vnode,
     topic: TopicId,
 ) -> Option<RetentionLimits> {
-    vnode.topic(topic).map(|topic| effective_limits(config, cluster, topic))
+    vnode.stored(topic).map(|topic| effective_limits(config, cluster, topic))
 }

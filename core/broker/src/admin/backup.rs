@@ -159,9 +159,7 @@ pub(super) fn on_read(
 fn check_restorable(ctx: &mut Context, topic: TopicId) -> Result<(), Reason> {
     ctx.follower.want_topic(&ctx.meta, topic);
     let meta = &ctx.meta;
-    let is_used = meta.owner_of(topic).is_some()
-        || meta.state_for(topic).topic(topic).is_some()
-        || meta.has_tombstone(topic);
+    let is_used = meta.owner_of(topic).is_some() || meta.stored(topic).is_some() || meta.has_tombstone(topic);
     if is_used || topic == TopicId(0) {
         Err(Reason::AlreadyExists)
     } else if !meta.is_topic_loaded(topic) {

@@ -275,7 +275,7 @@ impl Progress {
         let includes_trash = matches!(question, OffsetsQuestion::Topics(_));
         let groups = |first, last: Option<_>| {
             let keys = state.groups_by_name(last.map_or(first, Bound::Excluded));
-            keys.filter_map(|key| Some((key.clone(), state.topic(key.1)?)))
+            keys.filter_map(|key| Some((key.clone(), state.stored(key.1)?)))
                 .filter(move |(_, topic)| includes_trash || !topic.is_trashed())
         };
         match question {
@@ -363,7 +363,7 @@ fn hide_offsets(ctx: &mut Context, group: &GroupName, rows: &BTreeMap<TopicName,
 }
 
 fn row(state: &Vnode, topic: TopicId, group: &GroupName, partitions: impl Iterator<Item = u32>) -> Row {
-    let splittable = state.topic(topic).filter(|it| !it.is_fixed());
+    let splittable = state.stored(topic).filter(|it| !it.is_fixed());
     let partition_count = splittable.map_or(0, |it| it.partition_count() as u32);
     let mut row =
         Row { partition_count, has_partial_commit: state.has_partial_commit(topic, group), ..Row::default() };

@@ -69,7 +69,7 @@ pub(super) fn describe_topic(
 ) -> Outcome {
     let topic = accessible_topic(deps.ctx, session, topic)?;
     let vnode = deps.ctx.meta.state_for(topic);
-    let entry = vnode.topic(topic).ok_or(Reason::NoSuchTopic)?;
+    let entry = vnode.stored(topic).ok_or(Reason::NoSuchTopic)?;
     let ranges = vnode.ranges_of(topic).filter(|(id, _)| id.seq >= RangeSeq(from_range));
     let ranges = ranges.map(|(id, range)| range_info(deps.ctx, deps.writer, deps.reader, id, range));
     let (ranges, more) = page::take(ranges, max);
@@ -83,7 +83,7 @@ pub(super) fn describe_setup(ctx: &mut Context, session: &Session, topic: &Str) 
         return Err(Reason::PermissionDenied);
     }
     let id = accessible_topic(ctx, session, topic)?;
-    let topic = ctx.meta.state_for(id).topic(id).ok_or(Reason::NoSuchTopic)?;
+    let topic = ctx.meta.stored(id).ok_or(Reason::NoSuchTopic)?;
     let pin =
         |pin: &vnode::Pin| PinInfo { user: pin.user.clone(), at_ms: pin.at.0, is_implicit: pin.is_implicit };
     ready(Payload::Setup(Box::new(TopicSetup {

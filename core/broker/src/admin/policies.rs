@@ -129,7 +129,7 @@ pub(super) fn policy_to_bind(meta: &Catalog, name: &[u8]) -> Result<PolicyName, 
 
 pub(super) fn get(ctx: &mut Context, topic: &Str) -> Outcome {
     let topic = resolve_topic(&ctx.meta, topic)?;
-    let topic = ctx.meta.state_for(topic).topic(topic).ok_or(Reason::NoSuchTopic)?;
+    let topic = ctx.meta.stored(topic).ok_or(Reason::NoSuchTopic)?;
     ready(Reply::Policy(Box::new(effective_policy(ctx, topic))))
 }
 

@@ -225,7 +225,7 @@ pub(crate) fn lacks_topic_or_range<'a>(
     };
     let is_missing = match resolve_topic(&ctx.meta, name) {
         Ok(topic) if matches!(request, Request::Produce(_) | Request::Wire(R::NewProducer { .. })) => {
-            let row = ctx.meta.state_for(topic).topic(topic);
+            let row = ctx.meta.stored(topic);
             row.is_none_or(|row| row.state != TopicState::Active || row.is_importing())
         }
         Ok(topic) => range.is_some_and(|seq| !ctx.meta.knows_range(RangeId { topic, seq })),

@@ -33,7 +33,7 @@ pub(super) fn describe(ctx: &mut Context, writer: &Writer, session: &Session, to
     }
     let topic = resolve_topic(&ctx.meta, topic)?;
     let vnode = ctx.meta.state_for(topic);
-    let entry = vnode.topic(topic).ok_or(Reason::NoSuchTopic)?;
+    let entry = vnode.stored(topic).ok_or(Reason::NoSuchTopic)?;
     let mut routes =
         Routes { keyspace_bits: entry.keyspace.bits(), key_hash: entry.key_hash.id(), ..Routes::default() };
     let mut nodes: Vec<NodeId> = Vec::new();

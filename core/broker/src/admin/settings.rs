@@ -84,7 +84,7 @@ pub(super) fn require_version(ctx: &mut Context, topic: &TopicName) -> Result<()
 
 pub(super) fn row_of(meta: &Catalog, name: &Str) -> Result<(TopicId, Topic), Reason> {
     let topic = resolve_topic(meta, name)?;
-    Ok((topic, meta.state_for(topic).topic(topic).ok_or(Reason::NoSuchTopic)?.clone()))
+    Ok((topic, meta.stored(topic).ok_or(Reason::NoSuchTopic)?.clone()))
 }
 
 /// An `auto.*` policy is replaced in the same entry, or it would override the change and later overwrite it.
@@ -215,7 +215,7 @@ pub(super) fn loss_in_trash(
     id: TopicId,
     policy: &Policy,
 ) -> Option<(Bytes, Bytes)> {
-    let (row, ahead) = (state.topic(id)?, ctx.rt.config.retention.interval.max(PREVIEW_AHEAD_MIN));
+    let (row, ahead) = (state.stored(id)?, ctx.rt.config.retention.interval.max(PREVIEW_AHEAD_MIN));
     let mut lowered = lowered_by(ctx, row, policy);
     lowered.budgets.node = None;
     let loss = preview_loss(ctx, state, id, lowered, &BTreeMap::new(), ahead);

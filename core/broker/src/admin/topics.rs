@@ -214,7 +214,7 @@ fn log_change(ctx: &mut Context, change: TopicChange, applied: &Applied) {
             ctx.log(LogEvent::TopicCreated { topic: name.as_str().to_owned(), range: *root });
         }
         (TopicChange::Close(topic, closure), _) => {
-            if let Some(topic) = ctx.meta.state_for(topic).topic(topic) {
+            if let Some(topic) = ctx.meta.stored(topic) {
                 let topic = topic.name.as_str().to_owned();
                 ctx.log(match closure {
                     Closure::Seal => LogEvent::TopicSealed { topic },

@@ -64,7 +64,7 @@ impl Violations {
         let segments = |after| meta.segments_after(after, |vnode| !meta.is_partial(vnode));
         let is_finished = self.scan.step(&mut budget, segments, |(vnode, id), segment| {
             let topic = id.range.topic;
-            let policy = meta.state_for(topic).topic(topic).and_then(|row| row.policy.as_ref());
+            let policy = meta.stored(topic).and_then(|row| row.policy.as_ref());
             let rules = rules.entry(policy).or_insert_with(|| placement_rules::segment_rules(meta, topic));
             let is_violation = !segment.is_evicted()
                 && rules.can_be_violated()

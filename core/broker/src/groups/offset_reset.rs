@@ -341,7 +341,7 @@ fn reset_positions_from_cursor(
 ) -> Result<Vec<SpanPosition>, Reason> {
     let cursor = Cursor::decode(token).map_err(|_| Reason::InvalidCursor)?;
     let vnode = meta.state_for(topic);
-    let row = vnode.topic(topic).ok_or(Reason::NoSuchTopic)?;
+    let row = vnode.stored(topic).ok_or(Reason::NoSuchTopic)?;
     let covered: u64 = cursor.positions.iter().map(|position| position.span.size()).sum();
     // A cursor of a fixed topic lacks the partitions that were added after it.
     let is_whole = covered >= row.keyspace.routed_size(row.key_hash)

@@ -35,7 +35,7 @@ pub(crate) struct Pins(BTreeMap<TopicId, (PinState, Option<Instant>)>);
 impl Pins {
     /// Starts to pin an elastic topic, to which `session` must be allowed to produce.
     pub(crate) fn ensure(&mut self, ctx: &mut Context, topic: TopicId, session: &Session) -> PinState {
-        if ctx.meta.state_for(topic).topic(topic).is_some_and(|row| row.kind() != TopicKind::Elastic) {
+        if ctx.meta.stored(topic).is_some_and(|row| row.kind() != TopicKind::Elastic) {
             return PinState::Ready;
         }
         if let Some(&(state, expiry)) = self.0.get(&topic)

@@ -267,7 +267,7 @@ fn locate(meta: &Catalog, (topic, number): Partition, appended: &Appended) -> Op
     Some(Stored {
         base: chain.link(batch.range)?.partition_offset(batch.base),
         log_start: super::fetch::start_of(vnode, chain),
-        append_time: vnode.topic(topic)?.settings.uses_append_time().then_some(batch.time),
+        append_time: vnode.stored(topic)?.settings.uses_append_time().then_some(batch.time),
     })
 }
 

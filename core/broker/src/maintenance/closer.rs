@@ -115,7 +115,7 @@ impl Closer {
         let (mut deletes, mut forces) = (state == Some(TopicState::Deleting) && !is_trashed, false);
         let (undone, at) = (job.undone, ctx.rt.wall);
         let (mut purges, mut is_unmarked) = (ctx.rt.config.retention.trash.is_zero(), false);
-        purges |= ctx.meta.state_for(topic).topic(topic).is_some_and(|row| row.deletions.purges);
+        purges |= ctx.meta.stored(topic).is_some_and(|row| row.deletions.purges);
         job.requests.retain(|&(id, closure, deadline)| {
             let reply = match closure {
                 // The vnode refuses it if the wait was in vain.
@@ -199,7 +199,7 @@ impl Closer {
 }
 
 fn undone(meta: &Catalog, topic: TopicId) -> u64 {
-    meta.state_for(topic).topic(topic).map_or(0, |row| row.deletions.undone)
+    meta.stored(topic).map_or(0, |row| row.deletions.undone)
 }
 
 impl Job {

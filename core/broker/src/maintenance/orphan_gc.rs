@@ -368,7 +368,7 @@ fn classify(meta: &Catalog, segment: SegmentId, status: Status) -> ReplicaClass 
         Status::Present(_) | Status::Creating | Status::MetaPending | Status::Deleting => {}
     }
     // Topic ids are never reused.
-    if vnode.was_allocated(segment) || vnode.topic(segment.range.topic).is_none() {
+    if vnode.was_allocated(segment) || vnode.stored(segment.range.topic).is_none() {
         ReplicaClass::Removed
     } else {
         ReplicaClass::Unregistered
@@ -399,7 +399,7 @@ fn find_unregistered(
             .filter(|vnode| !meta.is_removed(*vnode) && meta.is_topic_loaded(topic))
             .filter(|vnode| only.is_none_or(|only| only == *vnode))
             .map(|vnode| meta.vnode_state(vnode));
-        vnode.is_some_and(|state| state.topic(topic).is_some_and(|row| state.owns(&row.name)))
+        vnode.is_some_and(|state| state.stored(topic).is_some_and(|row| state.owns(&row.name)))
     };
     let unregistered =
         replicas.filter(|(segment, status)| classify(meta, *segment, *status) == ReplicaClass::Unregistered);
@@ -447,7 +447,7 @@ fn is_left_by_compaction(ctx: &Context, segment: SegmentId) -> bool {
 /// Whether `topic` has a tombstone, or a vnode that passed the read barrier lists and owns it.
 fn has_confirmed_owner(meta: &Catalog, unavailable: &BTreeSet<VnodeId>, topic: TopicId) -> bool {
     meta.has_tombstone(topic)
-        || meta.owner_of(topic).zip(meta.state_for(topic).topic(topic)).is_some_and(|(vnode, row)| {
+        || meta.owner_of(topic).zip(meta.stored(topic)).is_some_and(|(vnode, row)| {
             !unavailable.contains(&vnode)
                 && meta.vnode_for_name(&row.name) == vnode
                 && meta.is_authoritative_for(vnode, &row.name)

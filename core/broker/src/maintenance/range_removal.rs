@@ -47,7 +47,7 @@ impl RangeRemoval {
             if self.in_flight + commands.len() >= PROPOSALS_MAX {
                 return Visit::Again;
             }
-            let row = vnode.topic(topic).expect("a range's topic exists");
+            let row = vnode.stored(topic).expect("a range's topic exists");
             if self.seen.insert(topic, row.next_range_seq).is_none() {
                 commands.extend(self.removal(&ctx.meta, topic).map(|command| (command, Some(topic))));
             }

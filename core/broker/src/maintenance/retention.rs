@@ -201,7 +201,7 @@ impl Retention {
         let mut budget = ctx.rt.config.scan_batch_max;
         let segments = |after| meta.segments_after(after, include);
         let is_finished = scan.step(&mut budget, segments, |(_, id), segment| {
-            let topic = meta.state_for(id.range.topic).topic(id.range.topic);
+            let topic = meta.stored(id.range.topic);
             if let Some(topic) = topic.filter(|topic| !self.awaits_policy(topic)) {
                 let bounds =
                     meta.spare_tiered(id.range.topic, enforced_bounds(defaults, meta.cluster(), topic));
@@ -261,7 +261,7 @@ impl Retention {
     fn deletion(&self, meta: &Catalog, segment: SegmentId) -> Command {
         let (topic, state) = (segment.range.topic, meta.state_for(segment.range.topic));
         let Some(row) =
-            state.topic(topic).filter(|_| state.version().max(meta.cluster().version()) >= Version::V3)
+            state.stored(topic).filter(|_| state.version().max(meta.cluster().version()) >= Version::V3)
         else {
             return Command::DeleteSegment { segment };
         };
@@ -297,7 +297,7 @@ impl Retention {
         to_expire: &mut Vec<(SegmentId, u64)>,
     ) -> Option<usize> {
         let (vnode, defaults) = (ctx.meta.state_for(range.topic), &ctx.rt.config.retention);
-        let Some(topic) = vnode.topic(range.topic) else { return Some(0) };
+        let Some(topic) = vnode.stored(range.topic) else { return Some(0) };
         let bounds = enforced_bounds(defaults, ctx.meta.cluster(), topic);
         let bounds = ctx.meta.spare_tiered(range.topic, bounds);
         let start = vnode.range(range).map(|row| row.start).filter(|start| *start > Offset::ZERO);
@@ -342,7 +342,7 @@ impl Retention {
     }
 
     fn log_unresolved_policy(&mut self, ctx: &mut Context, id: TopicId) {
-        let Some(topic) = ctx.meta.state_for(id).topic(id) else { return };
+        let Some(topic) = ctx.meta.stored(id) else { return };
         let policy = topic.policy.as_ref().filter(|name| ctx.meta.cluster().policy(name.as_str()).is_none());
         let Some(policy) = policy.map(ToString::to_string) else {
             self.unresolved.remove(&id);

@@ -71,7 +71,7 @@ impl Trash {
         let (cause, topics) = self.choose(ctx).unwrap_or_default();
         // A proposal may apply other entries, such as an undelete.
         let rows = topics.into_iter().filter_map(|topic| {
-            let row = ctx.meta.state_for(topic).topic(topic).filter(|row| row.is_trashed())?;
+            let row = ctx.meta.stored(topic).filter(|row| row.is_trashed())?;
             Some((topic, row.name.as_str().to_owned(), TrashStep::Purge { undone: row.deletions.undone }))
         });
         for (topic, name, step) in Vec::from_iter(rows) {

@@ -333,8 +333,11 @@ impl Applier<'_> {
             self.apply_observed(vnode, Entry { index, term, data });
         }
         let state = self.meta.machine_mut(vnode).state_mut();
-        let added: Vec<TopicId> =
-            rows.all_topics().map(|(topic, _)| topic).filter(|topic| state.topic(*topic).is_none()).collect();
+        let added: Vec<TopicId> = rows
+            .all_topics()
+            .map(|(topic, _)| topic)
+            .filter(|topic| state.stored(*topic).is_none())
+            .collect();
         let before = is_reset.then(|| {
             let tombstones = state.restricted_to(state.deleted_after(RaftIndex::ZERO));
             std::mem::replace(state, tombstones)

@@ -182,11 +182,11 @@ impl Feed {
                 .loaded
                 .range(TopicKey::Id(TopicId(0))..)
                 .flat_map(ids_of)
-                .filter(|id| state.topic(*id).is_some()),
+                .filter(|id| state.stored(*id).is_some()),
         );
         topics = with_namesakes(state, topics);
         if !is_reset {
-            topics.retain(|id| state.topic(*id).is_none_or(|row| !selects(&request.loaded, *id, &row.name)));
+            topics.retain(|id| state.stored(*id).is_none_or(|row| !selects(&request.loaded, *id, &row.name)));
             entries.extend(self.entries_for(poll).map(|entry| (entry.index, entry.term, entry.data.clone())));
         } else if !request.loaded.is_empty() {
             topics.extend(request.loaded.iter().flat_map(ids_of).chain(state.deleted_after(poll.checked)));
@@ -214,7 +214,7 @@ pub(super) fn selected_by(state: &Vnode, key: &TopicKey) -> Vec<TopicId> {
 
 /// A view goes on to select each of its topics by name, and so needs all that have or had that name.
 pub(super) fn with_namesakes(state: &Vnode, mut topics: BTreeSet<TopicId>) -> BTreeSet<TopicId> {
-    let names: BTreeSet<_> = topics.iter().filter_map(|id| state.topic(*id)).map(|row| &row.name).collect();
+    let names: BTreeSet<_> = topics.iter().filter_map(|id| state.stored(*id)).map(|row| &row.name).collect();
     topics.extend(names.into_iter().flat_map(|name| state.topics_named(name)).map(|(id, _)| id));
     topics
 }

@@ -172,7 +172,7 @@ impl Follower {
     pub(super) fn select_by_name(&mut self, meta: &mut Catalog, vnode: VnodeId, added: &[TopicId]) {
         let ids = meta.selections()[&vnode].loaded.range(TopicKey::Id(TopicId(0))..);
         let ids = ids.filter_map(|key| if let TopicKey::Id(id) = key { Some(id) } else { None });
-        let rows = ids.chain(added).filter_map(|topic| meta.vnode_state(vnode).topic(*topic));
+        let rows = ids.chain(added).filter_map(|topic| meta.vnode_state(vnode).stored(*topic));
         for name in rows.map(|row| row.name.clone()).collect::<Vec<_>>() {
             if selection_mut(meta, vnode).loaded.insert(TopicKey::Name(name.clone())) {
                 self.want_name(meta, &name);
@@ -363,7 +363,7 @@ impl Follower {
         self.observer.remove(vnode);
         self.select_by_name(meta, vnode, &[]);
         for topic in complete.topic_ids() {
-            if meta.vnode_state(vnode).topic(topic).is_none() {
+            if meta.vnode_state(vnode).stored(topic).is_none() {
                 meta.on_evicted(rt, vnode, topic);
             }
         }

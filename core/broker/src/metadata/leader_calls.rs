@@ -262,7 +262,7 @@ impl Call {
         match self.target {
             Target::Group(group) => env.meta.is_removed(group),
             Target::Topic(topic) => {
-                env.meta.state_for(topic).topic(topic).is_none()
+                env.meta.stored(topic).is_none()
                     || env.meta.owner_of(topic).is_some_and(|vnode| env.raft.is_cut_off_from(vnode))
             }
         }

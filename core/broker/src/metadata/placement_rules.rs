@@ -26,7 +26,7 @@ use crate::runtime::liveness::Liveness;
 
 /// The policy that the topic is bound to, if any, on top of the topic's own settings.
 pub(crate) fn policy_of(meta: &Catalog, topic: TopicId) -> Cow<'_, Policy> {
-    let Some(row) = meta.state_for(topic).topic(topic) else { return Cow::Borrowed(Policy::inherit()) };
+    let Some(row) = meta.stored(topic) else { return Cow::Borrowed(Policy::inherit()) };
     let policy = row.policy.as_ref().and_then(|name| meta.cluster().policy(name.as_str()));
     row.settings.under(policy.unwrap_or(Policy::inherit()))
 }

@@ -27,13 +27,13 @@ pub(super) fn is_misrouted(meta: &Catalog, group: VnodeId, topic: Option<TopicId
         return true;
     }
     let is_unknown = matches!(refusal, Refusal::NoSuchTopic | Refusal::NoSuchRange | Refusal::NoSuchSegment);
-    let is_known = |topic: TopicId| meta.state_for(topic).topic(topic).is_some();
+    let is_known = |topic: TopicId| meta.stored(topic).is_some();
     is_unknown && topic.is_some_and(|topic| is_known(topic) && meta.owner_of(topic) != Some(group))
 }
 
 /// Whether the topic exists but is currently in no vnode's local state.
 pub(super) fn is_in_transit(meta: &Catalog, topic: TopicId) -> bool {
-    meta.owner_of(topic).is_none() && meta.state_for(topic).topic(topic).is_some()
+    meta.owner_of(topic).is_none() && meta.stored(topic).is_some()
 }
 
 /// The vnode that accepts `command` according to the local metadata, or `None` during a migration.
@@ -50,7 +50,7 @@ pub(super) fn writable_vnode_for_command(meta: &Catalog, command: &Command) -> O
 /// will refuse it.
 pub(super) fn writable_vnode_for_topic(meta: &Catalog, topic: TopicId) -> Option<VnodeId> {
     let state = meta.state_for(topic);
-    let Some(row) = state.topic(topic) else { return Some(FIRST_VNODE) };
+    let Some(row) = state.stored(topic) else { return Some(FIRST_VNODE) };
     let owner = meta.owner_of(topic)?;
     (accepts_name(meta, owner, &row.name) && state.migration_of(topic).is_none()).then_some(owner)
 }

@@ -107,7 +107,7 @@ impl Bounds {
 
 /// The limits of a topic, or none if it is unknown.
 pub(crate) fn retention_bounds(meta: &Catalog, config: &Config, topic: TopicId) -> Bounds {
-    let entry = meta.state_for(topic).topic(topic);
+    let entry = meta.stored(topic);
     entry.map_or(Bounds::NONE, |entry| {
         meta.spare_tiered(topic, enforced_bounds(&config.retention, meta.cluster(), entry))
     })
@@ -117,20 +117,20 @@ pub(crate) fn retention_bounds(meta: &Catalog, config: &Config, topic: TopicId) 
 /// in time, or because the topic's settings ask for it. `None` if segments do not roll by age.
 pub(crate) fn roll_limits(meta: &Catalog, config: &Config, topic: TopicId) -> Option<(Duration, u64)> {
     let vnode = meta.state_for(topic);
-    let bounds = bounds(&config.retention, meta.cluster(), vnode.topic(topic)?);
+    let bounds = bounds(&config.retention, meta.cluster(), vnode.stored(topic)?);
     let share = |limit: Option<u64>| limit.map_or(u64::MAX, |limit| limit / ROLL_DIVISOR);
     let age =
         Duration::from_millis(share(bounds.age_max).min(share(bounds.read_age_max).max(READ_ROLL_MS_MIN)));
     let budget = bounds.budgets.topic.into_iter().chain(bounds.budgets.node).min();
     let bytes =
         budget.map_or(u64::MAX, |budget| budget / ROLL_DIVISOR / vnode.leaf_count_of(topic).max(1) as u64);
-    let own_bytes = vnode.topic(topic)?.settings.limit(SEGMENT_BYTES).or(None).unwrap_or(u64::MAX);
+    let own_bytes = vnode.stored(topic)?.settings.limit(SEGMENT_BYTES).or(None).unwrap_or(u64::MAX);
     Some((own_segment_age(meta, config, topic).or(config.segment_age)?.min(age), bytes.min(own_bytes)))
 }
 
 /// The topic's `segment.ms`, which replaces the node's setting, or its maximum compaction lag if that is lower.
 pub(crate) fn own_segment_age(meta: &Catalog, config: &Config, topic: TopicId) -> Option<Duration> {
-    let settings = &meta.state_for(topic).topic(topic)?.settings;
+    let settings = &meta.stored(topic)?.settings;
     let own = settings.limit(SEGMENT_MS).or(None);
     let age = own.map(Duration::from_millis).or(config.segment_age);
     let applies =

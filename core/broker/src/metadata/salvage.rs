@@ -128,12 +128,12 @@ impl SalvagedCatalog {
     /// Whether a vnode lists the topic as existing.
     #[must_use]
     pub fn has_topic(&self, topic: TopicId) -> bool {
-        self.vnodes.values().any(|vnode| vnode.topic(topic).is_some())
+        self.vnodes.values().any(|vnode| vnode.stored(topic).is_some())
     }
 
     #[must_use]
     pub fn is_trashed(&self, topic: TopicId) -> bool {
-        self.vnodes.values().any(|vnode| vnode.topic(topic).is_some_and(|row| row.is_trashed()))
+        self.vnodes.values().any(|vnode| vnode.stored(topic).is_some_and(|row| row.is_trashed()))
     }
 
     /// Whether the segment is known to be deleted or discarded. A damaged log proves neither.

@@ -43,7 +43,7 @@ pub(super) fn infer_result(state: &Vnode, outcome: Option<Outcome>, entry: &Byte
     let (_, command) = Origin::decode_entry(entry).ok()?;
     let created = |topic| {
         let root = RangeId { topic, seq: RangeSeq(0) };
-        state.topic(topic).map(|_| Reply::TopicCreated { root })
+        state.stored(topic).map(|_| Reply::TopicCreated { root })
     };
     let reply = match (outcome, Command::read(&command)) {
         (Some(Outcome::Refused(refusal)), _) => Reply::Refused(refusal),

@@ -49,7 +49,7 @@ pub(crate) fn resolve_in(
     spans: &[KeySpan],
 ) -> Vec<SpanPosition> {
     let positions = resolve(preferred, fallback, spans);
-    let Some(row) = vnode.topic(topic).filter(|row| row.is_fixed()) else { return positions };
+    let Some(row) = vnode.stored(topic).filter(|row| row.is_fixed()) else { return positions };
     let divide = |at: SpanPosition| {
         row.partitions_in(at.span).map(move |it| SpanPosition {
             range: it.root,
@@ -68,7 +68,7 @@ pub(crate) fn complete(vnode: &Vnode, topic: TopicId, known: &[SpanPosition]) ->
 /// Whether some of the topic's keys have no position.
 pub(crate) fn is_partial(vnode: &Vnode, topic: TopicId, positions: &[SpanPosition]) -> bool {
     let covered: u64 = positions.iter().map(|position| position.span.size()).sum();
-    vnode.topic(topic).is_some_and(|row| covered < row.covered_size())
+    vnode.stored(topic).is_some_and(|row| covered < row.covered_size())
 }
 
 /// Appends the parts of `known` that lie in `span`, and calls `missing` for each uncovered block.

@@ -60,7 +60,7 @@ fn submit(
         transaction: None,
         import: None,
     };
-    let row = ctx.meta.state_for(topic).topic(topic);
+    let row = ctx.meta.stored(topic);
     if row.is_some_and(Topic::is_importing) {
         return Err(Reason::TopicImporting);
     }
@@ -73,7 +73,7 @@ fn submit(
     let tag = Requester::Client(id);
     if wants_ids
         && count > 0
-        && let Some(row) = ctx.meta.state_for(topic).topic(topic)
+        && let Some(row) = ctx.meta.stored(topic)
     {
         wanted.0.insert(id, (topic, KeyLayout::of(row)));
     }

@@ -26,7 +26,7 @@ pub(crate) fn describe_layout(ctx: &mut Context, id: RequestId, session: &Sessio
 }
 
 fn layout(vnode: &Vnode, topic: TopicId) -> Option<Layout> {
-    let entry = vnode.topic(topic)?;
+    let entry = vnode.stored(topic)?;
     let ranges = vnode.ranges_of(topic).map(|(id, range)| {
         let layout = RangeLayout {
             span: range.span,

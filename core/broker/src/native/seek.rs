@@ -110,7 +110,7 @@ impl Seeks {
         let beginning = positions::resolve_in((vnode, seek.topic), &[], &[], &[all]);
         match seek.at {
             // A cursor with offset 0 in a later partition would pass for one that retention has overtaken.
-            WallTime(0) if vnode.topic(seek.topic).is_some_and(Topic::is_fixed) => {
+            WallTime(0) if vnode.stored(seek.topic).is_some_and(Topic::is_fixed) => {
                 seek.found = earliest_positions(vnode, seek.topic);
             }
             WallTime(0) => seek.found = beginning,

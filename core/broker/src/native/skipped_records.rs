@@ -25,7 +25,7 @@ pub(crate) fn count_skips_at_start(
         (to > from.next).then(|| (from, Gap::absent(vnode, id, from.next..to)))
     });
     let start = positions::resolve(&[], &[], vnode.full_span_of(topic).as_slice());
-    let removed = vnode.topic(topic).into_iter().flat_map(|row| row.unread_removed(&start));
+    let removed = vnode.stored(topic).into_iter().flat_map(|row| row.unread_removed(&start));
     let skips = removed.map(|(from, to)| (from, Gap::expired(from.next..to))).chain(skips);
     for (from, gap) in skips.collect::<Vec<_>>() {
         tracker.log_skip(ctx, (topic, group.clone(), None), SkipOrigin::Start, from, gap);

@@ -214,7 +214,7 @@ impl Node {
 
     /// The topic's name in the local metadata. `None` if the topic was deleted or is not known here yet.
     pub fn lookup_topic_name(&self, id: TopicId) -> Option<&str> {
-        self.ctx.meta.state_for(id).topic(id).map(|topic| topic.name.as_str())
+        self.ctx.meta.stored(id).map(|topic| topic.name.as_str())
     }
 
     /// The node's registered name. `None` if the node was removed or is not known here yet.

@@ -86,7 +86,7 @@ impl TestHooks for Node {
 
     fn denies_topic(&self, vnode: VnodeId, id: TopicId, name: &types::TopicName) -> bool {
         let meta = &self.ctx.meta;
-        meta.is_topic_loaded(id) && meta.state_for(id).topic(id).is_none()
+        meta.is_topic_loaded(id) && meta.stored(id).is_none()
             || meta.vnode_for_name(name) == vnode
                 && meta.is_name_loaded(name)
                 && meta.topic_by_name(name).is_none()

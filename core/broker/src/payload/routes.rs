@@ -43,7 +43,7 @@ impl RouteTable {
     #[must_use]
     pub fn of_topic(vnode: &Vnode, topic: TopicId) -> Option<Self> {
         let ranges = vnode.active_ranges_of(topic).map(|(id, range)| (range.span, id.seq));
-        let layout = KeyLayout::of(vnode.topic(topic)?);
+        let layout = KeyLayout::of(vnode.stored(topic)?);
         let end = layout.keyspace.routed_size(layout.hash);
         Self::new(topic, layout, ranges.take_while(|(span, _)| span.start() < end).collect())
     }
@@ -139,7 +139,7 @@ impl Partitioned {
         let is_active = |(sub_batch, span): (&SubBatch, &KeySpan)| {
             vnode.range(sub_batch.range).is_some_and(|it| it.state == RangeState::Active && it.span == *span)
         };
-        let entry = vnode.topic(topic).filter(|entry| entry.state == TopicState::Active);
+        let entry = vnode.stored(topic).filter(|entry| entry.state == TopicState::Active);
         self.topic == topic
             && entry.map(KeyLayout::of) == Some(self.layout)
             && self.sub_batches.iter().zip(&self.spans).all(is_active)

@@ -68,7 +68,7 @@ impl EndChecks {
     pub(super) fn start(&mut self, ctx: &mut Context, waiter: EndWaiter) -> Result<(), ReadError> {
         let topic = waiter.topic;
         // For a deleted topic, the barrier shows whether its name has been reused.
-        let by_name = || Some(ctx.meta.vnode_for_name(&ctx.meta.state_for(topic).topic(topic)?.name));
+        let by_name = || Some(ctx.meta.vnode_for_name(&ctx.meta.stored(topic)?.name));
         let vnode = ctx.meta.owner_of(topic).or_else(by_name).ok_or(ReadError::Unavailable)?;
         if self.waiter_count >= limits::PENDING_FETCHES_MAX {
             return Err(ReadError::Overloaded);

@@ -62,7 +62,7 @@ impl Reader {
             return;
         }
         let vnode = ctx.meta.state_for(range.topic);
-        let Some(topic) = vnode.topic(range.topic) else { return };
+        let Some(topic) = vnode.stored(range.topic) else { return };
         // One batch of entries may both seal a range and remove it.
         let span = vnode.range(range).map_or(topic.keyspace.full_span(), |entry| entry.span);
         let tags = self.long_polls.of_span(topic.name.as_str().as_bytes(), span);

@@ -54,7 +54,7 @@ fn is_sealed_or_deleted(meta: &Catalog, segment: SegmentId) -> bool {
 /// Whether the topic is unlisted, although this node may have known it. A restart can lose the route and the
 /// tombstone, so a former replica counts too. Any other unlisted topic is taken to be new.
 fn may_be_deleted(meta: &Catalog, topic: TopicId, had_replica: bool) -> bool {
-    meta.state_for(topic).topic(topic).is_none()
+    meta.stored(topic).is_none()
         && (had_replica
             || meta.owner_of(topic).is_some()
             || meta.has_tombstone(topic)

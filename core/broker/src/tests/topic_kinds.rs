@@ -220,7 +220,7 @@ fn effective_value_comes_from_the_policy_the_topic_or_the_cluster() {
     ] {
         assert_eq!(broker.call(request), Reply::DONE);
         let (ctx, topic) = (&broker.node.ctx, broker.root_range().topic);
-        let all = effective(&ctx.rt.config, ctx.meta.cluster(), ctx.meta.state_for(topic).topic(topic));
+        let all = effective(&ctx.rt.config, ctx.meta.cluster(), ctx.meta.stored(topic));
         let found = all.iter().find(|it| it.definition.name == RETENTION_MS).unwrap();
         assert_eq!((found.value.as_str(), found.is_own), expected);
     }

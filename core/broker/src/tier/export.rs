@@ -149,8 +149,8 @@ pub(super) async fn states(job: &Job, vnodes: &[VnodeId]) -> Result<States> {
 /// Whether a topic may have left or arrived between two states of a vnode. To do both takes a new lease token.
 fn has_moved(before: &Vnode, after: &Vnode) -> bool {
     before.lease() != after.lease()
-        || before.topic_ids().any(|id| after.topic(id).is_none() && !after.has_deleted(id))
-        || after.all_topics().any(|(id, topic)| topic.last_migration.is_some() && before.topic(id).is_none())
+        || before.topic_ids().any(|id| after.stored(id).is_none() && !after.has_deleted(id))
+        || after.all_topics().any(|(id, topic)| topic.last_migration.is_some() && before.stored(id).is_none())
 }
 
 /// Has the scrub check the local rows whose uploads are `missing`, so that they are uploaded again.

@@ -99,7 +99,7 @@ impl Draft {
     /// The topics of `state`, with the group positions of `begun`. The sweep needs even those that are not tiered.
     pub(super) fn all(cluster: &Cluster, vnode: VnodeId, begun: &Vnode, state: &Vnode) -> Vec<Self> {
         let draft = |id| {
-            let topic = state.topic(id).filter(|it| !it.name.is_internal())?;
+            let topic = state.stored(id).filter(|it| !it.name.is_internal())?;
             let (mut export, is_tiered) = (state.export(id)?, cluster.tiering_of(topic).is_enabled());
             export.use_positions_in(begun);
             let active = state.active_segments_of(id).filter(|_| is_tiered);

@@ -41,7 +41,7 @@ struct Rules {
 
 impl Rules {
     fn of(ctx: &Context, topic: TopicId) -> Option<Self> {
-        let tiering = ctx.meta.cluster().tiering_of(ctx.meta.state_for(topic).topic(topic)?);
+        let tiering = ctx.meta.cluster().tiering_of(ctx.meta.stored(topic)?);
         let local_age = tiering.local_age_ms_max.map(|ms| Duration::from_millis(*ms));
         Some(Self {
             is_tiered: tiering.is_enabled(),

@@ -192,7 +192,7 @@ impl Delivery {
     /// Whether nothing of the transaction can be there, if the metadata is up to date. A topic with
     /// transactional records can be neither sealed nor unpinned.
     fn is_gone(&self, meta: &Catalog) -> bool {
-        meta.state_for(self.topic).topic(self.topic).is_none_or(|row| match self.part {
+        meta.stored(self.topic).is_none_or(|row| match self.part {
             Part::Offsets(_) => false,
             Part::Partition(number) => {
                 row.state == TopicState::Sealed

@@ -123,7 +123,7 @@ fn partition(
         return Ok(vec![SubBatch { range, records }]);
     }
     // The topic may have been deleted or sealed while the request was queued.
-    let layout = KeyLayout::of(vnode.topic(topic).ok_or(Error::NoSuchTopic)?);
+    let layout = KeyLayout::of(vnode.stored(topic).ok_or(Error::NoSuchTopic)?);
     vnode.active_ranges_of(topic).next().ok_or(Error::Unroutable)?;
     let rotate = || {
         let position = *rotation % layout.keyspace.routed_size(layout.hash);

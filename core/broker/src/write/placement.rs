@@ -39,7 +39,7 @@ pub(super) fn avoid_not_serving(ctx: &mut Context, node: NodeId) {
 /// The node that should open a range's next segment. Nodes with the same view of the cluster agree on it.
 pub(crate) fn preferred_primary(ctx: &Context, id: RangeId) -> NodeId {
     let candidates = primary_candidates(ctx, id.topic);
-    if ctx.meta.state_for(id.topic).topic(id.topic).is_some_and(metadata::vnode::Topic::is_fixed) {
+    if ctx.meta.stored(id.topic).is_some_and(metadata::vnode::Topic::is_fixed) {
         // Nodes that are down keep their turns, so that an outage moves no other range.
         let active = ctx.meta.cluster().nodes().filter(|(_, node)| node.state == NodeState::Active);
         let active: Vec<_> = active.map(|(node, _)| node).collect();

@@ -160,7 +160,7 @@ impl Vnode {
     ) {
         let unused = u128::from(KeyHash::Xxh32.of(name.as_str().as_bytes())) << 64 | u128::from(now.0);
         let id = self.tables.topics.id_of(&name).unwrap_or(TopicId(unused));
-        if self.topic(id).is_none() && !commits.is_empty() {
+        if self.stored(id).is_none() && !commits.is_empty() {
             self.tables.topics.insert(id, new_topic(name));
         }
         let topic = self.tables.topics.get_mut(id);

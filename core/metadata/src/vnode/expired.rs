@@ -94,7 +94,7 @@ impl Vnode {
 
     /// The deleted offsets that readers at `positions` have yet to pass, in [`UNIT`]s.
     fn expired_ahead(&self, topic: TopicId, positions: impl Iterator<Item = SpanPosition>) -> u64 {
-        let Some(row) = self.topic(topic) else { return 0 };
+        let Some(row) = self.stored(topic) else { return 0 };
         let (mut walk, mut total) = (Walk::default(), 0_u128);
         let mut add = |at: SpanPosition, end: Offset, range: KeySpan| {
             let offsets = u128::from(end.0.saturating_sub(at.next.0)) * u128::from(UNIT);

@@ -114,9 +114,9 @@ impl Vnode {
         }
         // Two different copies of a topic would block the change. One that the partner has fenced stays in
         // both, because its extraction there may be in flight.
-        let fenced = partner.migrating.keys().filter(|topic| self.topic(**topic).is_some());
+        let fenced = partner.migrating.keys().filter(|topic| self.stored(**topic).is_some());
         let copies: Vec<_> = fenced.filter_map(|topic| partner.export(*topic)).collect();
-        self.remove_topics(|topic, name| partner.topic(topic).is_some() || partner.owns(name));
+        self.remove_topics(|topic, name| partner.stored(topic).is_some() || partner.owns(name));
         for copy in copies.into_iter().map(super::Export::into_vnode) {
             // A name that this vnode owns again was reused after the partner's fence.
             if !copy.all_topics().any(|(_, it)| self.owns(&it.name) && self.tables.topics.conflicts_with(it))
@@ -164,7 +164,7 @@ impl Vnode {
             row.last_migration == Some(migration_id(ring_version, false))
                 && !self.owns(&row.name)
                 && !self.has_deleted(*id)
-                && self.topic(*id).is_none_or(|own| own.life_stage() <= row.life_stage())
+                && self.stored(*id).is_none_or(|own| own.life_stage() <= row.life_stage())
         });
         moved.map(|(id, row)| (row.name.clone(), id)).collect()
     }
@@ -173,7 +173,7 @@ impl Vnode {
     fn progress(&self, topic: TopicId) -> Option<impl Ord + use<>> {
         let ranges = self.leaf_ranges_of(topic).map(|(_, it)| (it.next_segment_seq, it.sealed_end));
         let has_positions = self.tables.positions.groups(topic).next().is_some();
-        let row = self.topic(topic)?;
+        let row = self.stored(topic)?;
         Some((row.next_range_seq, Vec::from_iter(ranges), row.was_pinned, row.life_stage(), has_positions))
     }
 
@@ -192,9 +192,9 @@ impl Vnode {
         let own = inventory
             .best
             .iter()
-            .filter(|(id, _)| partner.is_none_or(|it| it.topic(id.range.topic).is_none()));
+            .filter(|(id, _)| partner.is_none_or(|it| it.stored(id.range.topic).is_none()));
         for (id, _) in own.clone() {
-            if self.topic(id.range.topic).is_some() && self.tables.adopt_found(*id, inventory).is_none() {
+            if self.stored(id.range.topic).is_some() && self.tables.adopt_found(*id, inventory).is_none() {
                 contradictions.insert(*id);
             }
         }
@@ -209,7 +209,7 @@ impl Vnode {
     /// Whether a segment can have Kafka batches that follow a first pin which this state lacks.
     #[must_use]
     pub fn may_hide_pin(&self, id: SegmentId) -> bool {
-        self.topic(id.range.topic).is_none_or(|topic| !topic.is_fixed() && !topic.was_pinned)
+        self.stored(id.range.topic).is_none_or(|topic| !topic.is_fixed() && !topic.was_pinned)
             && self.segment(id).is_none_or(|segment| segment.end().is_none())
     }
 

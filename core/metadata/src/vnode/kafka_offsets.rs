@@ -230,7 +230,7 @@ impl Vnode {
     #[must_use]
     pub fn native_offsets(&self, topic: TopicId, group: &GroupName) -> BTreeMap<u32, u64> {
         let row = self.tables.positions.get(topic, group);
-        let partitions = 0..self.topic(topic).map_or(0, |it| it.partition_count() as u32);
+        let partitions = 0..self.stored(topic).map_or(0, |it| it.partition_count() as u32);
         partitions.filter_map(|it| Some((it, row?.native_offset(self.chain(topic, it)?)?))).collect()
     }
 

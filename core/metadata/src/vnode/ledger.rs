@@ -133,7 +133,7 @@ impl Vnode {
     /// The ranges with a ledger that follow `last`, in order.
     pub fn ledgers_after(&self, last: Option<RangeId>) -> impl Iterator<Item = (RangeId, &Ledger)> {
         let topics = self.tables.topics.with_ledgers.range(last.map_or(TopicId(0), |it| it.topic)..);
-        topics.filter_map(|id| Some((*id, self.topic(*id)?))).flat_map(move |(topic, row)| {
+        topics.filter_map(|id| Some((*id, self.stored(*id)?))).flat_map(move |(topic, row)| {
             let from =
                 last.filter(|it| it.topic == topic).map_or(Bound::Unbounded, |it| Bound::Excluded(it.seq));
             let ledgers = row.ledgers.ranges.range((from, Bound::Unbounded));

@@ -56,7 +56,7 @@ impl Vnode {
     }
 
     fn copy_rows(&mut self, from: &Self, topic: TopicId) {
-        let Some(row) = from.topic(topic) else { return };
+        let Some(row) = from.stored(topic) else { return };
         let replaced = self.tables.topics.id_of(&row.name).filter(|_| !row.is_trashed());
         replaced.into_iter().chain([topic]).for_each(|old| self.evict(old));
         self.add_tables(from.tables.copy_topic(topic));

@@ -121,7 +121,7 @@ impl Vnode {
     /// The `sealed_end` of a range that has a row or was removed recently.
     #[must_use]
     pub fn sealed_end_of(&self, id: RangeId) -> Option<Offset> {
-        let removed = || self.topic(id.topic).filter(|_| self.is_range_removed(id))?.removed_end(id.seq);
+        let removed = || self.stored(id.topic).filter(|_| self.is_range_removed(id))?.removed_end(id.seq);
         self.range(id).map(|range| range.sealed_end).or_else(removed)
     }
 

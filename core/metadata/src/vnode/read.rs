@@ -34,8 +34,9 @@ impl Vnode {
         self.tables.topics.get(id).map(|topic| (id, topic))
     }
 
+    /// The topic's row, even if it is in the trash. For repair, retention, backup and recovery.
     #[must_use]
-    pub fn topic(&self, id: TopicId) -> Option<&Topic> {
+    pub fn stored(&self, id: TopicId) -> Option<&Topic> {
         self.tables.topics.get(id)
     }
 
@@ -88,7 +89,7 @@ impl Vnode {
     /// boundaries only, so anything finer is forged.
     #[must_use]
     pub fn are_at_range_boundaries(&self, topic: TopicId, positions: &[SpanPosition]) -> bool {
-        let topic = self.topic(topic);
+        let topic = self.stored(topic);
         positions.iter().all(|position| topic.is_some_and(|topic| topic.has_span(position.span)))
     }
 
@@ -121,14 +122,14 @@ impl Vnode {
 
     /// The writable ranges, sorted by span. Empty if the topic is sealed.
     pub fn active_ranges_of(&self, topic: TopicId) -> impl Iterator<Item = (RangeId, &Range)> {
-        let is_writable = self.topic(topic).is_some_and(|topic| topic.state == TopicState::Active);
+        let is_writable = self.stored(topic).is_some_and(|topic| topic.state == TopicState::Active);
         is_writable.then(|| self.leaf_ranges_of(topic)).into_iter().flatten()
     }
 
     /// The topic's only writable range. `None` if it has several or is sealed.
     #[must_use]
     pub fn only_active_range_of(&self, topic: TopicId) -> Option<RangeId> {
-        self.topic(topic).filter(|topic| topic.state == TopicState::Active)?;
+        self.stored(topic).filter(|topic| topic.state == TopicState::Active)?;
         self.tables.ranges.only_leaf(topic)
     }
 

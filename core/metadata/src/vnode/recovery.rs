@@ -56,8 +56,8 @@ impl Vnode {
         survivor: Survivor,
     ) -> bool {
         let mut tables = source.tables.copy_topic(topic);
-        let is_new = self.topic(topic).is_none()
-            && source.topic(topic).is_some_and(|row| !self.tables.topics.conflicts_with(row));
+        let is_new = self.stored(topic).is_none()
+            && source.stored(topic).is_some_and(|row| !self.tables.topics.conflicts_with(row));
         if !is_new || replicas.keys().any(|id| tables.adopt(*id, replicas, survivor).is_none()) {
             return false;
         }

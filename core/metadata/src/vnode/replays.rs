@@ -73,7 +73,7 @@ impl Vnode {
     /// Whether one of the user's replays has all these offsets of a partition.
     #[must_use]
     pub fn is_replayed(&self, chain: Chain<'_>, user: &str, offsets: Range<u64>) -> bool {
-        let users = self.topic(chain.leaf().topic).and_then(|topic| topic.replays.0.as_deref());
+        let users = self.stored(chain.leaf().topic).and_then(|topic| topic.replays.0.as_deref());
         let Some(UserReplays { spans, .. }) = users.and_then(|all| all.iter().find(|it| *it.user == *user))
         else {
             return false;

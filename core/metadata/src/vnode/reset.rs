@@ -93,7 +93,7 @@ impl Vnode {
     }
 
     fn resets(&self, topic: TopicId) -> Option<&Table> {
-        self.topic(topic)?.resets.0.as_deref()
+        self.stored(topic)?.resets.0.as_deref()
     }
 
     /// Whether the group has been reset since it was last deleted.

@@ -163,7 +163,7 @@ impl Vnode {
         if !topic.is_trashed() {
             self.tables.topics.check_name_is_free(&topic.name)?;
         }
-        if self.topic(id).is_some() || self.has_deleted(id) {
+        if self.stored(id).is_some() || self.has_deleted(id) {
             return Err(Refusal::AlreadyExists);
         }
         if export.segments().any(|(_, segment)| segment.is_active()) {

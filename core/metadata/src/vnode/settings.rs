@@ -265,7 +265,7 @@ impl Vnode {
             let has_new_policy = topic.policy.is_some() && basis.policy_epoch < self.policy_epoch;
             has_new_policy || topic.limits_digest() != basis.limits
         };
-        if self.topic(segment.range.topic).is_some_and(is_stale) {
+        if self.stored(segment.range.topic).is_some_and(is_stale) {
             return Err(Refusal::LimitsChanged);
         }
         self.execute(Command::DeleteSegment { segment })

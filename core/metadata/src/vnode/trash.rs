@@ -81,15 +81,15 @@ impl Export {
 }
 
 impl Vnode {
-    /// Like [`Vnode::topic`], but `None` for a trashed one. For code that serves clients.
+    /// Like [`Vnode::stored`], but `None` for a trashed one. For code that serves clients.
     #[must_use]
     pub fn live_topic(&self, id: TopicId) -> Option<&Topic> {
-        self.topic(id).filter(|topic| !topic.is_trashed())
+        self.stored(id).filter(|topic| !topic.is_trashed())
     }
 
     #[must_use]
     pub fn is_trashed(&self, id: TopicId) -> bool {
-        self.topic(id).is_some_and(Topic::is_trashed)
+        self.stored(id).is_some_and(Topic::is_trashed)
     }
 
     /// The trashed topics, oldest first.
@@ -101,7 +101,7 @@ impl Vnode {
     pub fn trash_from(&self, first: Option<(TopicName, TopicId)>) -> impl Iterator<Item = (TopicId, &Topic)> {
         use std::ops::Bound::{Included, Unbounded};
         let keys = self.tables.topics.trash_by_name.range((first.map_or(Unbounded, Included), Unbounded));
-        keys.filter_map(|(_, id)| Some((*id, self.topic(*id)?)))
+        keys.filter_map(|(_, id)| Some((*id, self.stored(*id)?)))
     }
 
     /// The topic with this name, and the trashed ones that had it.
@@ -146,7 +146,7 @@ impl Vnode {
 
     /// A partial state has no groups, so it accepts every undelete that its vnode has accepted.
     fn consumers_may_skip(&self, id: TopicId) -> bool {
-        self.topic(id).map(|topic| &topic.deletions).is_some_and(|it| {
+        self.stored(id).map(|topic| &topic.deletions).is_some_and(|it| {
             it.has_hidden_offsets
                 || it.was_name_reused && self.groups_of(id).any(|group| self.has_kafka_commit(id, group))
         })
@@ -154,7 +154,7 @@ impl Vnode {
 
     /// However a topic got its name, it passes here before a trashed one can have that name back.
     pub(super) fn begin_deletion(&mut self, id: TopicId, purges: bool) -> Result<Reply, Refusal> {
-        let namesakes = self.topic(id).into_iter().flat_map(|topic| self.topics_named(&topic.name));
+        let namesakes = self.stored(id).into_iter().flat_map(|topic| self.topics_named(&topic.name));
         let earlier = namesakes.filter(|(_, it)| it.is_trashed() && !it.deletions.was_name_reused);
         let earlier = Vec::from_iter(earlier.map(|(id, _)| id));
         earlier.iter().try_for_each(|it| self.writable_tables(*it).map(drop))?;

@@ -57,7 +57,7 @@ impl World {
             if state.has_deleted(segment.range.topic) {
                 return true;
             }
-            state.topic(segment.range.topic).is_some_and(|topic| state.owns(&topic.name))
+            state.stored(segment.range.topic).is_some_and(|topic| state.owns(&topic.name))
                 && state.was_allocated(segment)
                 && !state.references_segment(segment)
         })

@@ -100,7 +100,7 @@ impl Loss {
     }
 
     fn topics_with_torn_gaps(&self, state: &Vnode) -> BTreeSet<String> {
-        let topics = self.torn_gaps(state).into_iter().filter_map(|(id, _)| state.topic(id.range.topic));
+        let topics = self.torn_gaps(state).into_iter().filter_map(|(id, _)| state.stored(id.range.topic));
         topics.map(|topic| topic.name.as_str().to_owned()).collect()
     }
 

@@ -91,7 +91,7 @@ impl World {
         if is_forced {
             // The number of a segment that only lost nodes knew is free again.
             let is_kept = |id: &SegmentId| {
-                state.topic(id.range.topic).is_none()
+                state.stored(id.range.topic).is_none()
                     || state.segment(*id).is_some_and(|it| {
                         it.replicas.iter().any(|node| self.nodes.contains_key(node)) || !it.is_active()
                     })
@@ -106,7 +106,7 @@ impl World {
             self.summary.records_dropped += compaction.observe(state, self.clock.now)?;
         }
         // A migrated topic may be deleted on its new vnode before the old one drops it.
-        let owned = |topic| state.topic(topic).is_some_and(|topic| state.owns(&topic.name));
+        let owned = |topic| state.stored(topic).is_some_and(|topic| state.owns(&topic.name));
         let segments = state.segments().map(|(segment, _)| segment);
         let listed = segments.filter(|segment| owned(segment.range.topic)).collect();
         self.records.history.listed.insert(group, listed);

@@ -404,7 +404,7 @@ impl World {
             state.segments().any(|(segment, listed)| {
                 let topic = segment.range.topic;
                 listed.replicas.contains(&id)
-                    && own.iter().all(|state| state.topic(topic).is_none())
+                    && own.iter().all(|state| state.stored(topic).is_none())
                     && disk.has_dir(layout::dir(segment).as_str())
             })
         })

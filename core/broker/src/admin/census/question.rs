@@ -232,7 +232,7 @@ impl Question {
                 });
             }
             Self::Topic { topic } => {
-                if let Some(row) = state.topic(*topic) {
+                if let Some(row) = state.stored(*topic) {
                     found.add_topic(self, inspect::summary(state, *topic, row));
                 }
             }

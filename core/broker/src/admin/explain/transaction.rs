@@ -49,7 +49,7 @@ pub(super) fn cause_of_unstable_records(view: &View<'_>, id: RangeId) -> Option<
 }
 
 pub(super) fn cause_of_refused_transactions(view: &View<'_>, id: RangeId) -> Option<Cause> {
-    let count = view.ctx.meta.state_for(id.topic).topic(id.topic)?.ledgers.abort_count();
+    let count = view.ctx.meta.stored(id.topic)?.ledgers.abort_count();
     (count >= types::limits::ABORTS_PER_TOPIC_MAX).then(|| {
         let text = format!("the topic refuses new transactions, because it retains {count} aborted ones");
         let next =

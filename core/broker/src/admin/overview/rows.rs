@@ -41,7 +41,7 @@ impl RowScan {
                 Vec::from_iter(groups.map(|(topic, group)| ((topic, group.clone()), ()))).into_iter()
             };
             return self.groups.step(budget, groups, |(topic, group), ()| {
-                let name = state.topic(topic).map(|topic| &topic.name);
+                let name = state.stored(topic).map(|topic| &topic.name);
                 let name =
                     name.filter(|name| !name.is_internal() && only.as_ref().is_none_or(|it| it == *name));
                 let key = name.map(|name| group_key(name.as_str(), group.as_bytes()));

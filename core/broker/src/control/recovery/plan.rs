@@ -65,7 +65,7 @@ impl Plan {
         }
         follow_ring(topology, reports, &failed, &mut vnodes)?;
         unknown
-            .retain(|topic| vnodes.values().all(|it| it.topic(*topic).is_none() && !it.has_deleted(*topic)));
+            .retain(|topic| vnodes.values().all(|it| it.stored(*topic).is_none() && !it.has_deleted(*topic)));
         let replicas = reports.values().flat_map(|report| &report.replicas);
         let sealed = replicas.filter(|it| it.is_sealed).map(|it| it.segment).collect();
         let mut evidence = Evidence::default();
@@ -155,7 +155,7 @@ impl Plan {
 
     /// Keeps reads by key complete in the `topics` that may have Kafka batches.
     fn allow_for_lost_pins(&mut self, vnode: &mut Vnode, partner: Option<&Vnode>, topics: BTreeSet<TopicId>) {
-        for topic in topics.into_iter().filter(|topic| partner.is_none_or(|it| it.topic(*topic).is_none())) {
+        for topic in topics.into_iter().filter(|topic| partner.is_none_or(|it| it.stored(*topic).is_none())) {
             if let Some(name) = vnode.allow_for_lost_pin(topic) {
                 let detail = format!(
                     "{name}: its pin and aborts, if Kafka producers have only just begun to write to it"
@@ -172,7 +172,7 @@ impl Plan {
         inventory: &Inventory,
         sealed: &BTreeSet<SegmentId>,
     ) {
-        let own = vnode.topics().filter(|(topic, _)| partner.is_none_or(|it| it.topic(*topic).is_none()));
+        let own = vnode.topics().filter(|(topic, _)| partner.is_none_or(|it| it.stored(*topic).is_none()));
         for (topic, name) in Vec::from_iter(own.map(|(topic, row)| (topic, row.name.clone()))) {
             if let count @ 1.. = vnode.reserve_unknown_tails(topic, inventory, sealed) {
                 let detail =
@@ -222,7 +222,7 @@ fn recover_ledgers(
     let doubted = unread.iter().map(|id| (id.range, Some(inventory.best[id].end)));
     for (range, end) in evidence.ranges.keys().map(|range| (*range, None)).chain(doubted) {
         let from = stale.sealed_end_of(range).unwrap_or_default();
-        if end.is_none_or(|end| from < end) && partner.is_none_or(|it| it.topic(range.topic).is_none()) {
+        if end.is_none_or(|end| from < end) && partner.is_none_or(|it| it.stored(range.topic).is_none()) {
             vnode.recover_ledger(range, from, end, inventory.now);
         }
     }

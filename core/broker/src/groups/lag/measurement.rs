@@ -500,7 +500,7 @@ fn send_lag_read(ctx: &mut Context, number: u64, replica: NodeId, segment: Segme
 
 fn key_layout(meta: &Catalog, range: RangeId) -> Option<KeyLayout> {
     let vnode = meta.state_for(range.topic);
-    let topic = vnode.topic(range.topic)?;
+    let topic = vnode.stored(range.topic)?;
     let span = vnode.range(range)?.span;
     Some(KeyLayout { span, keyspace: topic.keyspace, hash: topic.key_hash })
 }
@@ -519,7 +519,7 @@ impl Measurement {
                     && deps.reader.high_watermark(ctx, deps.writer, id).is_some();
             is_known.then(|| deps.reader.bounds(ctx, deps.writer, id).committed.0)
         };
-        let removed = vnode.topic(*topic).map(|row| row.removed_offsets());
+        let removed = vnode.stored(*topic).map(|row| row.removed_offsets());
         let add = |sum: u64, (id, _)| Some(sum.saturating_add(end_of(id)?));
         let committed_at = ctx.positions.committed_at(&ctx.meta, &self.key);
         self.seen = Observation {

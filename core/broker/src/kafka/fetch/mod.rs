@@ -172,7 +172,7 @@ pub(crate) fn start_of(vnode: &Vnode, chain: Chain<'_>) -> u64 {
 
 fn projection(vnode: &Vnode, chain: Chain<'_>, link: Link, from: Offset) -> Projection {
     let (topic, range) =
-        vnode.topic(link.range.topic).zip(vnode.range(link.range)).expect("a link has its rows");
+        vnode.stored(link.range.topic).zip(vnode.range(link.range)).expect("a link has its rows");
     Projection {
         base: link.base,
         from,

@@ -256,7 +256,7 @@ fn summary_of(
     end: Offset,
 ) -> Option<Summary> {
     // Imported batches have the append times of their source.
-    let topic = || deps.ctx.meta.state_for(id.range.topic).topic(id.range.topic);
+    let topic = || deps.ctx.meta.stored(id.range.topic);
     if projection.uses_append_time && topic().is_some_and(|it| it.import.is_none()) {
         return Some(Summary { timestamp_max: row.sealed_at().unwrap_or(Search::END).0, lead_ms_max: 0 });
     }

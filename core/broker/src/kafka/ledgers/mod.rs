@@ -247,7 +247,7 @@ impl Ledgers {
 /// The marker of a transaction that ended while its topic was deleted.
 fn stored_marker(meta: &Catalog, range: RangeId, open: OpenTransaction) -> Option<Marker> {
     let OpenTransaction { producer, epoch, number, .. } = open;
-    let outcomes = &meta.state_for(range.topic).topic(range.topic)?.deletions.outcomes;
+    let outcomes = &meta.stored(range.topic)?.deletions.outcomes;
     let is_commit = *outcomes.get(&TransactionKey { producer, number })?;
     Some(Marker { producer, epoch, number, is_commit })
 }

@@ -125,7 +125,7 @@ impl AutoSplitter {
         }
         let has_load = self.loads.range(ranges_of(id)).next().is_some();
         let vnode = ctx.meta.state_for(id);
-        let row = vnode.topic(id).expect("an enabled topic exists");
+        let row = vnode.stored(id).expect("an enabled topic exists");
         let (kind, ranges_kept) = (row.kind(), row.range_count());
         if !has_load && (row.is_fixed() || vnode.active_ranges_of(id).nth(1).is_none()) {
             self.histories.remove(&id);
@@ -255,7 +255,7 @@ fn is_in_use(ctx: &Context) -> bool {
 
 /// Whether the topic exists, and its policy or else the cluster's setting enables auto split.
 fn is_enabled_for(ctx: &Context, topic: TopicId) -> bool {
-    ctx.meta.state_for(topic).topic(topic).is_some()
+    ctx.meta.stored(topic).is_some()
         && placement_rules::policy_of(&ctx.meta, topic).auto_split_enabled(ctx.rt.config.auto_split.enabled)
 }
 
@@ -264,7 +264,7 @@ fn is_enabled_for(ctx: &Context, topic: TopicId) -> bool {
 fn leaves_of(vnode: &Vnode, topic: TopicId) -> Vec<Leaf> {
     // Without retention, compaction never frees retired ranges, and each pass reads them all. Merging would add
     // more with every wave of load, although the topic's data does not grow.
-    let frees_ranges = vnode.topic(topic).is_some_and(|row| row.settings.expires_records());
+    let frees_ranges = vnode.stored(topic).is_some_and(|row| row.settings.expires_records());
     let leaves = vnode.active_ranges_of(topic).map(|(id, range)| Leaf {
         seq: id.seq,
         span: range.span,

@@ -114,7 +114,7 @@ struct Reading {
 }
 
 fn basis(ctx: &Context, range: RangeId) -> Option<Basis> {
-    let topic = ctx.meta.state_for(range.topic).topic(range.topic)?;
+    let topic = ctx.meta.stored(range.topic)?;
     // Release 0.2.0 cannot read what compaction writes.
     let may_run = ctx.rt.is_serving()
         && ctx

@@ -143,12 +143,12 @@ fn loss_token(segment: types::SegmentId) -> u32 {
 
 /// Whether an operator has given up the lost batches of this segment.
 pub(super) fn is_loss_accepted(meta: &Catalog, segment: types::SegmentId) -> bool {
-    let topic = meta.state_for(segment.range.topic).topic(segment.range.topic);
+    let topic = meta.stored(segment.range.topic);
     topic.and_then(|it| value(&it.settings, COMPACTION_ACCEPT_LOSS)) == Some(loss_token(segment))
 }
 
 pub(super) fn source(vnode: &Vnode, id: RangeId) -> Option<Source> {
-    let (layout, span) = (KeyLayout::of(vnode.topic(id.topic)?), vnode.range(id)?.span);
+    let (layout, span) = (KeyLayout::of(vnode.stored(id.topic)?), vnode.range(id)?.span);
     let aborts = vnode.settled_transactions(id).into_iter().flat_map(|(_, aborts)| aborts);
     let aborted = aborts.map(|it| Aborted { producer: it.producer.0, first: it.first, marker: it.marker });
     Some(Source { range: id.seq, span, layout, aborted: aborted.collect() })
@@ -182,7 +182,7 @@ pub(super) fn should_merge(
 ) -> bool {
     let Some((before, at)) = last.sealed_at().zip(next.sealed_at()) else { return false };
     let (vnode, bounds) = (ctx.meta.state_for(topic), retention_bounds(&ctx.meta, &ctx.rt.config, topic));
-    let own = vnode.topic(topic).and_then(|row| row.settings.limit(SEGMENT_BYTES).or(None));
+    let own = vnode.stored(topic).and_then(|row| row.settings.limit(SEGMENT_BYTES).or(None));
     let budgets = bounds.budgets.topic.into_iter().chain(bounds.budgets.node);
     let limits = budgets.map(|it| it / vnode.leaf_count_of(topic).max(1) as u64).chain(bounds.bytes_max);
     let size = own.unwrap_or(u64::MAX).min(ctx.rt.config.segment_bytes);

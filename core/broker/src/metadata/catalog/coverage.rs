@@ -72,7 +72,7 @@ impl Catalog {
     pub(crate) fn is_topic_loaded(&self, topic: TopicId) -> bool {
         self.is_fully_loaded() && self.has_id(topic)
             || self.owner_of(topic).is_some_and(|vnode| self.is_loaded(vnode))
-                && self.state_for(topic).topic(topic).is_some_and(|row| self.is_name_loaded(&row.name))
+                && self.stored(topic).is_some_and(|row| self.is_name_loaded(&row.name))
     }
 
     /// Whether `vnode` covers `name` and local lookups of that name read its state.
@@ -114,7 +114,7 @@ impl Catalog {
     }
 
     pub(in crate::metadata) fn name_of(&self, topic: TopicId) -> Option<TopicName> {
-        let row = self.state_for(topic).topic(topic);
+        let row = self.stored(topic);
         row.map(|row| row.name.clone()).or_else(|| self.peer_names.get(&topic).cloned())
     }
 

@@ -138,6 +138,11 @@ impl Catalog {
         self.owner_of(topic).map_or(&self.empty_vnode, |owner| self.vnode_state(owner))
     }
 
+    /// The topic's row, even if it is in the trash. For repair, retention, backup and recovery.
+    pub(crate) fn stored(&self, topic: TopicId) -> Option<&Topic> {
+        self.state_for(topic).stored(topic)
+    }
+
     /// The vnode that owns, or last owned, `topic`. `None` if it is unknown or in transit.
     pub(crate) fn owner_of(&self, topic: TopicId) -> Option<VnodeId> {
         self.topics.get(&topic).copied()
@@ -184,12 +189,12 @@ impl Catalog {
 
     /// The topic's name for log messages, or its id if the topic is unknown.
     pub(crate) fn topic_display_name(&self, id: TopicId) -> String {
-        let topic = self.state_for(id).topic(id);
+        let topic = self.stored(id);
         topic.map_or_else(|| id.to_string(), |topic| topic.name.as_str().to_owned())
     }
 
     pub(crate) fn topic_state(&self, topic: TopicId) -> Option<TopicState> {
-        self.state_for(topic).topic(topic).map(|row| row.state)
+        self.stored(topic).map(|row| row.state)
     }
 
     /// Whether some vnode has a tombstone for the topic. A deletion is final, so stale metadata can answer.
@@ -204,7 +209,7 @@ impl Catalog {
 
     /// Whether the local metadata has seen the range's creation. Its row may have been removed since.
     pub(crate) fn knows_range(&self, id: RangeId) -> bool {
-        self.state_for(id.topic).topic(id.topic).is_some_and(|topic| id.seq < topic.next_range_seq)
+        self.stored(id.topic).is_some_and(|topic| id.seq < topic.next_range_seq)
     }
 
     /// Whether the range has an active segment whose primary is another node.
@@ -283,7 +288,7 @@ impl Catalog {
     pub(crate) fn active_segments(&self) -> impl Iterator<Item = (SegmentId, &Segment, &TopicName)> {
         self.all_states().flat_map(move |(vnode, state)| {
             let owned = state.active_segments().filter(move |(id, _)| self.owner_of(id.range.topic) == vnode);
-            owned.filter_map(|(id, segment)| Some((id, segment, &state.topic(id.range.topic)?.name)))
+            owned.filter_map(|(id, segment)| Some((id, segment, &state.stored(id.range.topic)?.name)))
         })
     }
 
@@ -383,17 +388,17 @@ pub(super) fn token_of(name: &TopicName) -> u32 {
 impl Catalog {
     /// Whether the topic's records belong in a location, even if the cluster may not write there now.
     pub(crate) fn is_tiered(&self, topic: TopicId) -> bool {
-        self.state_for(topic).topic(topic).is_some_and(|topic| is_tiered(self.cluster(), topic))
+        self.stored(topic).is_some_and(|topic| is_tiered(self.cluster(), topic))
     }
 
     pub(crate) fn is_recalled(&self, topic: TopicId) -> bool {
         self.cluster().tier().location.is_some()
-            && self.state_for(topic).topic(topic).is_some_and(|topic| topic.settings.is_recalled())
+            && self.stored(topic).is_some_and(|topic| topic.settings.is_recalled())
     }
 
     /// Whether an operator has given up what is missing or corrupt in this upload.
     pub(crate) fn accepts_loss_in(&self, topic: TopicId, remote: &Remote) -> bool {
-        let round = self.state_for(topic).topic(topic).map(|it| it.settings.limit(REMOTE_ACCEPT_LOSS));
+        let round = self.stored(topic).map(|it| it.settings.limit(REMOTE_ACCEPT_LOSS));
         round.is_some_and(|round| round.value() >= Some(&remote.upload.round))
     }
 

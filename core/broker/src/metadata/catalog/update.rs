@@ -131,7 +131,7 @@ impl Catalog {
                 let live_topics: usize = self.vnodes().map(|it| it.topic_count() + it.trash_counts().0).sum();
                 if self.topics.len() > 2 * live_topics + DELETED_TOPICS_MAX {
                     let mut topics = std::mem::take(&mut self.topics);
-                    topics.retain(|topic, owner| self.vnode_state(*owner).topic(*topic).is_some());
+                    topics.retain(|topic, owner| self.vnode_state(*owner).stored(*topic).is_some());
                     self.topics = topics;
                 }
             }
@@ -163,9 +163,9 @@ impl Catalog {
         let current = self.vnode_state(vnode);
         let missing = before
             .topic_ids()
-            .filter(|topic| current.topic(*topic).is_none() && self.owner_of(*topic) == Some(vnode));
+            .filter(|topic| current.stored(*topic).is_none() && self.owner_of(*topic) == Some(vnode));
         let (deleted, migrated): (Vec<_>, Vec<_>) =
-            missing.partition(|topic| before.topic(*topic).is_some_and(|row| current.owns(&row.name)));
+            missing.partition(|topic| before.stored(*topic).is_some_and(|row| current.owns(&row.name)));
         deleted.into_iter().for_each(|topic| self.on_topic_vanished(rt, before, topic));
         self.on_topics_migrated_out(rt, vnode, before, &migrated);
         self.prune_in_transit(rt);
@@ -179,7 +179,7 @@ impl Catalog {
     /// Records `vnode` as the owner of `topic`, unless a more recent state of the topic is known.
     pub(in crate::metadata) fn on_topic_seen(&mut self, rt: &mut Runtime, topic: TopicId, vnode: VnodeId) {
         self.last_lookup.take();
-        let Some(name) = self.vnode_state(vnode).topic(topic).map(|row| row.name.clone()) else { return };
+        let Some(name) = self.vnode_state(vnode).stored(topic).map(|row| row.name.clone()) else { return };
         if self
             .in_transit
             .get(&topic)
@@ -188,7 +188,7 @@ impl Catalog {
             return;
         }
         let current_owner =
-            self.owner_of(topic).filter(|owner| self.vnode_state(*owner).topic(topic).is_some());
+            self.owner_of(topic).filter(|owner| self.vnode_state(*owner).stored(topic).is_some());
         let stays = current_owner.is_some_and(|current_owner| {
             current_owner == vnode || !self.is_newer_owner(vnode, current_owner, token_of(&name))
         });
@@ -264,7 +264,7 @@ impl Catalog {
         vnodes.iter().any(|vnode| {
             self.covers(*vnode, in_transit.token)
                 && in_transit.state.all_topics().all(|(_, row)| self.selects_name(*vnode, &row.name))
-                && self.vnode_state(*vnode).topic(topic).is_none()
+                && self.vnode_state(*vnode).stored(topic).is_none()
                 && self.vnode_state(*vnode).ring_version() >= in_transit.ring_version
         })
     }
@@ -296,7 +296,7 @@ impl Catalog {
 
     fn on_topic_vanished(&self, rt: &mut Runtime, before: &Vnode, topic: TopicId) {
         if self.is_recovered() {
-            let name = before.topic(topic).map(|row| row.name.as_str().to_owned().into());
+            let name = before.stored(topic).map(|row| row.name.as_str().to_owned().into());
             rt.report_metadata(InternalEvent::TopicDeleted { topic, name, segments: None });
         }
     }
@@ -328,10 +328,10 @@ impl Catalog {
 /// Whether `state` has every range and segment of `topic` that `known` has. Prevents the stale state of a
 /// former owner from rolling the topic back.
 fn is_at_least_as_recent(state: &Vnode, known: &Vnode, topic: TopicId) -> bool {
-    if state.topic(topic).map(Topic::life_stage) < known.topic(topic).map(Topic::life_stage) {
+    if state.stored(topic).map(Topic::life_stage) < known.stored(topic).map(Topic::life_stage) {
         return false;
     }
-    let removed = |vnode: &Vnode| vnode.topic(topic).map_or(0, Topic::removed_ranges);
+    let removed = |vnode: &Vnode| vnode.stored(topic).map_or(0, Topic::removed_ranges);
     removed(state) >= removed(known)
         && known.ranges_of(topic).all(|(id, known)| {
             state.is_range_removed(id)

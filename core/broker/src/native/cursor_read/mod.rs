@@ -438,7 +438,7 @@ impl CursorRead {
     /// Starts a new pass outside all removed ranges. The offsets that were not read there count as expired.
     fn leave_removed_ranges(&mut self, ctx: &mut Context, skips: &mut SkipTracker) {
         let vnode = ctx.meta.state_for(self.topic);
-        let unread = vnode.topic(self.topic).into_iter().flat_map(|row| row.unread_removed(&self.positions));
+        let unread = vnode.stored(self.topic).into_iter().flat_map(|row| row.unread_removed(&self.positions));
         let unread: Vec<_> = unread.collect();
         probe!("read: a reader has missed records of a removed range", !unread.is_empty());
         let positions = positions::leave_removed(vnode, self.topic, &self.positions);

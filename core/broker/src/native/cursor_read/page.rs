@@ -153,7 +153,7 @@ impl CursorRead {
 
 /// The filter for a position that covers only part of its range, or `None` if it covers all of it.
 fn key_filter(vnode: &Vnode, range: RangeId, selected: KeySpan) -> Option<KeyFilter> {
-    let (topic, entry) = (vnode.topic(range.topic)?, vnode.range(range)?);
+    let (topic, entry) = (vnode.stored(range.topic)?, vnode.range(range)?);
     let (keyspace, hash, stored) = (topic.keyspace, topic.key_hash, entry.span);
     (selected != stored).then_some(KeyFilter { selected, stored, keyspace, hash })
 }

@@ -109,7 +109,7 @@ impl Fetches {
         };
         // A search by key that began before the pin would miss what Kafka producers write to other ranges.
         if let Some(Scan { span: Some(span), until: None }) = request.scan
-            && let Some(row) = ctx.meta.state_for(topic).topic(topic).filter(|row| row.has_unrouted_keys())
+            && let Some(row) = ctx.meta.stored(topic).filter(|row| row.has_unrouted_keys())
             && row.partitions_in(span).any(|partition| !span.covers(partition.span))
         {
             return Err(Obstacle::Refused(Reason::TopicPinned));

@@ -97,7 +97,7 @@ fn deletion_decided_before_an_acknowledged_change_is_refused() {
     ] {
         let state = cluster.nodes[leader].node.ctx.meta.state_for(topic);
         let basis = ExpiryBasis {
-            limits: state.topic(topic).unwrap().limits_digest(),
+            limits: state.stored(topic).unwrap().limits_digest(),
             policy_epoch: state.policy_epoch(),
         };
         run(cluster, outsider.unwrap(), [change.clone()]);

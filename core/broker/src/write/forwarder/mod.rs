@@ -404,7 +404,7 @@ impl Forwarders {
     fn has_retired(&mut self, meta: &Catalog, topic: TopicId) -> bool {
         // Only active ranges get a forwarder. While a topic has any, only a split or merge retires one, and
         // both take a range number. An undelete voids what was found while the topic was closed.
-        let row = meta.state_for(topic).topic(topic);
+        let row = meta.stored(topic);
         let next_seq =
             row.filter(|it| it.state == metadata::vnode::TopicState::Active).map(|it| it.next_range_seq);
         if self.retired.get(&topic).is_none_or(|(scanned_at, _)| *scanned_at != next_seq) {

@@ -283,7 +283,7 @@ impl RangeWriter {
 
 /// The hash slot of a sampled record, if it has a key.
 fn key_position(meta: &Catalog, topic: TopicId, records: &Records, index: usize) -> Option<Position> {
-    records.sample_key(KeyLayout::of(meta.state_for(topic).topic(topic)?), index)
+    records.sample_key(KeyLayout::of(meta.stored(topic)?), index)
 }
 
 /// The producer fields of a batch header.

@@ -76,7 +76,7 @@ impl RangeWriter {
             // A registration result can arrive late, from a vnode that the topic has left, after the segment
             // was sealed and deleted.
             let error =
-                if vnode.topic(self.id.topic).is_some() { Error::Unavailable } else { Error::NoSuchTopic };
+                if vnode.stored(self.id.topic).is_some() { Error::Unavailable } else { Error::NoSuchTopic };
             return self.on_registration_failed(env, error);
         };
         let replica_set = create_replicas(env.ctx, segment, base, replicas);

@@ -33,7 +33,7 @@ impl RunningSummary {
     ) {
         let header = &batch.header;
         if header.base_offset == base {
-            let topic = meta.state_for(segment.range.topic).topic(segment.range.topic);
+            let topic = meta.stored(segment.range.topic);
             let uses_append_time = topic.is_some_and(|it| it.settings.uses_append_time());
             *running =
                 Some(Box::new(Self { segment, end: base, summary: Summary::default(), uses_append_time }));

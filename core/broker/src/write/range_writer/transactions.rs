@@ -135,7 +135,7 @@ impl RangeWriter {
             }
             TransactionStep::End(marker) => (marker.producer, marker.number),
         };
-        let topic = env.ctx.meta.state_for(self.id.topic).topic(self.id.topic);
+        let topic = env.ctx.meta.stored(self.id.topic);
         let aborts = topic.map_or(0, |row| row.ledgers.abort_count());
         let open = &ready!(self.tracker(env.ctx)).open;
         Poll::Ready(match open.get(&producer) {
@@ -286,7 +286,7 @@ pub(crate) fn ask_coordinator(
     tag: Call,
 ) {
     let (topic, vnode) = (range.topic, ctx.meta.state_for(range.topic));
-    let question = vnode.topic(topic).zip(vnode.range(range)).and_then(|(row, range)| {
+    let question = vnode.stored(topic).zip(vnode.range(range)).and_then(|(row, range)| {
         let part = Part::Partition(row.partitions_in(range.span).next()?.number);
         Some(Box::new(Question { producer, topic, name: row.name.clone(), part, write, overdue }))
     });

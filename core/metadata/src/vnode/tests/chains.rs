@@ -59,7 +59,7 @@ fn close(vnode: &mut Vnode, log: &Log, range: RangeId) {
 }
 
 fn check_offsets(vnode: &Vnode, log: &Log) {
-    let topic = vnode.topic(TOPIC).unwrap();
+    let topic = vnode.stored(TOPIC).unwrap();
     assert!(vnode.chain(TOPIC, topic.partition_count() as u32).is_none());
     for Partition { number, span, .. } in topic.partitions() {
         let chain = vnode.chain(TOPIC, number).unwrap();
@@ -149,7 +149,7 @@ fn pin_undoes_merges_and_yields_only_to_force() {
     assert_eq!([0, 1, 2].map(|number| target(vnode, number)), [(6, 5), (5, 7), (7, 5)].map(Some));
     apply(vnode, UNPIN);
     apply(vnode, Command::MergeRanges { a: id(6), b: id(7) });
-    assert!(vnode.topic(TOPIC).unwrap().has_unrouted_keys());
+    assert!(vnode.stored(TOPIC).unwrap().has_unrouted_keys());
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn fixed_topic_only_grows() {
     assert!(!vnode.is_valid_position(TOPIC, &fourth));
     apply(vnode, add(5));
     assert_eq!(vnode.chain(TOPIC, 3).unwrap().position_at(0), fourth);
-    let topic = vnode.topic(TOPIC).unwrap();
+    let topic = vnode.stored(TOPIC).unwrap();
     assert_eq!((topic.partition_count(), topic.keyspace.routed_size(topic.key_hash)), (5, 3));
     apply(vnode, Command::SealTopic { topic: TOPIC });
     assert_refused(vnode, &add(6), Refusal::Sealed);
@@ -229,7 +229,7 @@ fn recovery_redoes_a_lost_pin_but_keeps_an_unpin() {
         let replicas = [(SegmentId { range: id(0), seq: SegmentSeq(0) }, replica)].into();
         let survivor = Survivor { node: NodeId(1), former_peers: [None; 2], now: WallTime(9) };
         assert!(recovered.recover_topic(&stale, TOPIC, &replicas, survivor));
-        assert_eq!(recovered.topic(TOPIC).unwrap().kind(), expected);
+        assert_eq!(recovered.stored(TOPIC).unwrap().kind(), expected);
     }
 }
 
@@ -243,7 +243,7 @@ fn topic_that_may_have_lost_its_pin_stays_elastic_and_is_searched_whole() {
         }
         assert!(vnode.allow_for_lost_pin(TOPIC).is_some());
         let decoded = Vnode::decode_snapshot(vnode.encode_snapshot()).unwrap();
-        let topic = decoded.topic(TOPIC).unwrap();
+        let topic = decoded.stored(TOPIC).unwrap();
         assert_eq!((topic.kind(), topic.has_unrouted_keys()), (TopicKind::Elastic, is_split));
     }
 }

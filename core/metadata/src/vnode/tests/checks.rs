@@ -59,7 +59,7 @@ fn check_partition(vnode: &Vnode, topic: &ModelTopic) {
         let found = vnode.active_range_at(topic.id, position).map(|(id, _)| id.seq.0);
         assert_eq!(found, owners.first().copied());
     }
-    let next = vnode.topic(topic.id).unwrap().next_range_seq.0;
+    let next = vnode.stored(topic.id).unwrap().next_range_seq.0;
     assert_eq!(next, topic.ranges.len() as u64);
 }
 

@@ -11,7 +11,7 @@ fn seq(number: u64, revision: u32) -> SegmentSeq {
 }
 
 fn replacement(vnode: &Vnode, seq: SegmentSeq, expected: &[SegmentSeq]) -> Replacement {
-    let limits = vnode.topic(TOPIC).unwrap().limits_digest();
+    let limits = vnode.stored(TOPIC).unwrap().limits_digest();
     Replacement { seq, expected: expected.to_vec(), byte_size: 7, replicas: vec![NodeId(1)], limits }
 }
 

@@ -46,7 +46,7 @@ fn segment_stays_until_the_ledger_has_passed_it_and_takes_its_aborts_along() {
     assert_eq!([(7, 0), (7, 1), (7, 2), (7, 3), (6, 2)].map(covers), [false, true, true, false, false]);
     assert_eq!(Vnode::decode_snapshot(vnode.encode_snapshot()).unwrap(), vnode);
     run(&mut vnode, &delete);
-    assert_eq!(vnode.topic(TOPIC).unwrap().ledgers.abort_count(), 0);
+    assert_eq!(vnode.stored(TOPIC).unwrap().ledgers.abort_count(), 0);
 }
 
 #[test]

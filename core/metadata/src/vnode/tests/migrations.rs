@@ -258,7 +258,7 @@ fn a_policy_is_bound_by_name_and_unbound() {
     }
     for policy in [Some(&b"cold"[..]), Some(b"hot"), None] {
         assert_eq!(run(&mut vnode, &bind(TOPIC, policy)), Reply::PolicyBound);
-        let bound = vnode.topic(TOPIC).unwrap().policy.as_ref().map(|name| name.as_str().as_bytes());
+        let bound = vnode.stored(TOPIC).unwrap().policy.as_ref().map(|name| name.as_str().as_bytes());
         assert_eq!(bound, policy);
     }
 }

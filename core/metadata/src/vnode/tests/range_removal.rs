@@ -41,7 +41,7 @@ pub(super) fn leaves(vnode: &Vnode) -> Vec<RangeId> {
 }
 
 fn unread(vnode: &Vnode, at: SpanPosition) -> u64 {
-    vnode.topic(TOPIC).unwrap().unread_removed(&[at]).map(|(from, end)| end.since(from.next)).sum()
+    vnode.stored(TOPIC).unwrap().unread_removed(&[at]).map(|(from, end)| end.since(from.next)).sum()
 }
 
 fn overlaps(a: KeySpan, b: KeySpan) -> bool {
@@ -49,7 +49,7 @@ fn overlaps(a: KeySpan, b: KeySpan) -> bool {
 }
 
 fn check_against_full_history(vnode: &Vnode, full: &Vnode) {
-    let (topic, all) = (vnode.topic(TOPIC).unwrap(), full.full_span_of(TOPIC).unwrap());
+    let (topic, all) = (vnode.stored(TOPIC).unwrap(), full.full_span_of(TOPIC).unwrap());
     let mut spans = vec![all];
     for (_, half) in full.ranges_of(TOPIC).filter(|(_, range)| range.parents.len() == 1) {
         if let Some(number) = spans.iter().position(|span| Some(*span) == half.span.parent()) {
@@ -147,11 +147,11 @@ fn ten_years_of_daily_splits_and_merges_use_bounded_metadata() {
         }
         expire(&mut vnode, |(_, segment)| segment.opened_at.0 + 7 <= day);
         apply(&mut vnode, REMOVE);
-        assert!(vnode.topic(TOPIC).unwrap().range_count() <= 8 * 189);
+        assert!(vnode.stored(TOPIC).unwrap().range_count() <= 8 * 189);
         sizes.extend((day % 365 == 364).then(|| vnode.encode_snapshot().len()));
     }
     assert!(sizes[9] < 150_000 && sizes[9] < sizes[1] + 1000, "{sizes:?}");
-    let topic = vnode.topic(TOPIC).unwrap();
+    let topic = vnode.stored(TOPIC).unwrap();
     assert_eq!((topic.next_range_seq.0, topic.partition_count()), (1 + 3650 * 189, 64));
     assert_eq!([caught_up, span_position(0, 1024, 0)].map(|at| unread(&vnode, at)), [0, 1]);
     // A forgotten offset becomes an earlier one, so that the consumer still learns of what it has missed.

@@ -262,7 +262,7 @@ pub(super) fn entry_of(step: &Step, vnode: &Vnode, context: &mut HistoryContext)
             Some(Command::ExtractTopic(migration))
         }
         Step::Insert { export, lease } => {
-            let absent = context.exports.iter().filter(|export| vnode.topic(export.topic().0).is_none());
+            let absent = context.exports.iter().filter(|export| vnode.stored(export.topic().0).is_none());
             let absent = choose(absent, *export).filter(|_| !export.is_multiple_of(4));
             absent.or_else(|| choose(context.exports.iter(), *export)).map(|export| {
                 let lease = FenceToken(u64::from(*lease));

@@ -72,7 +72,7 @@ fn undelete_needs_force_once_kafka_consumers_may_have_lost_their_place() {
         Command::BeginDeletion { topic: OTHER, purges: true },
         Command::Trash { topic: OTHER, step: TrashStep::Purge { undone: 0 } },
     ];
-    let to_hide = |vnode: &Vnode| vnode.offsets_to_hide(&vnode.topic(TOPIC).unwrap().name, &g()).count();
+    let to_hide = |vnode: &Vnode| vnode.offsets_to_hide(&vnode.stored(TOPIC).unwrap().name, &g()).count();
     for cause in [&[HIDE][..], &reuse] {
         let mut vnode = upgraded();
         change(&mut vnode, 0, sent(7));

@@ -115,7 +115,7 @@ pub(super) fn observe(vnode: &Vnode) -> Model {
 }
 
 pub(super) fn observe_topic(vnode: &Vnode, id: TopicId) -> ModelTopic {
-    let topic = vnode.topic(id).unwrap();
+    let topic = vnode.stored(id).unwrap();
     ModelTopic {
         id,
         name: topic.name.as_str().as_bytes().to_vec(),

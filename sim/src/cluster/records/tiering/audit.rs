@@ -71,7 +71,7 @@ impl World {
                 .extend(records.topics.iter().position(|it| it == topic.name.as_str()).zip(Some(id)));
         }
         for (index, id) in &tiering.topics {
-            let Some(topic) = state.topic(*id).filter(|it| state.owns(&it.name)) else { continue };
+            let Some(topic) = state.stored(*id).filter(|it| state.owns(&it.name)) else { continue };
             let until = tiering.trashed_until.entry(*index).or_default();
             *until = if topic.is_trashed() { u64::MAX } else { self.clock.now.min(*until) };
         }
@@ -205,7 +205,7 @@ impl World {
             return Some("the cluster does not own the location".to_owned());
         }
         self.latest_vnode_states().into_iter().find_map(|state| {
-            let is_due = |(id, row): &(SegmentId, &Segment)| match state.topic(id.range.topic) {
+            let is_due = |(id, row): &(SegmentId, &Segment)| match state.stored(id.range.topic) {
                 Some(it) if it.settings.is_recalled() => row.remote.is_some(),
                 Some(it) if self.tiering.checker.lacks_policy(it) => false,
                 _ => row.end() > Some(row.start) && !row.is_evicted(),

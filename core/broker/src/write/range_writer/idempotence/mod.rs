@@ -350,7 +350,7 @@ fn records_outside(
     records: &Records,
     spans: &[KeySpan],
 ) -> Option<Records> {
-    let metadata = meta.state_for(topic).topic(topic)?;
+    let metadata = meta.stored(topic)?;
     let keyless = sequence.keyless_position(metadata.keyspace, metadata.key_hash);
     records.outside(spans, KeyLayout::of(metadata), keyless).ok()
 }

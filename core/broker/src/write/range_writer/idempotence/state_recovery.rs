@@ -224,7 +224,7 @@ fn skip_lost_offsets(vnode: &Vnode, frontier: &Frontier) -> Offset {
 
 /// Whether the range's ancestors were removed, and may have held the original of a retry.
 fn follows_removed_records(vnode: &Vnode, id: RangeId) -> bool {
-    vnode.topic(id.topic).is_some_and(|topic| match vnode.range(id) {
+    vnode.stored(id.topic).is_some_and(|topic| match vnode.range(id) {
         Some(range) => range.parents.is_empty() && topic.partitions_in(range.span).any(|it| it.base > 0),
         None => topic.removed_offsets() > 0,
     })
@@ -348,7 +348,7 @@ impl RangeWriter {
             matches!(reply, store::Reply::Failed(Damaged(_) | EndOfData { .. } | NoSuchSegment))
                 || env.ctx.is_node_gone(node);
         // The replica may be gone because of a swap that this node has not seen yet.
-        let topic = env.ctx.meta.state_for(self.id.topic).topic(self.id.topic);
+        let topic = env.ctx.meta.stored(self.id.topic);
         let may_be_swapped = matches!(reply, store::Reply::Failed(NoSuchSegment))
             && topic.is_some_and(|topic| topic.settings.is_compacted() || topic.ledgers.abort_count() > 0);
         let is_permanent = is_permanent && !may_be_swapped;
@@ -488,7 +488,7 @@ fn kafka_batches(
     let start_of = |id: RangeId| meta.state_for(id.topic).range(id).map(|range| range.span.start());
     let batches = if start_of(id) == start_of(source) { batches } else { &[] };
     // A running producer counts from 0 in a restored copy, and its new batches would pass for retries.
-    let topic = meta.state_for(id.topic).topic(id.topic);
+    let topic = meta.stored(id.topic);
     let restored_end = topic.and_then(|it| it.restored_ends.get(&source.seq)).copied().unwrap_or_default();
     let batches = &batches[batches.partition_point(|it| it.header.base_offset < restored_end)..];
     batches.iter().filter_map(move |batch @ Batch { header, .. }| {
