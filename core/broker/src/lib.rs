@@ -68,7 +68,7 @@ mod write;
 
 pub use ::metadata::cluster::{Constraints, LockoutRules, Policy, Setting};
 pub use ::metadata::machine::Version as MachineVersion;
-pub use ::metadata::vnode::TopicState;
+pub use ::metadata::vnode::Life;
 pub use ::placement::place::Policy as PlacementPolicy;
 pub use admin::RangeOutline;
 pub use api::action::{Action, Actions, LogEvent, RegistrationConflict, SealCause, StopReason};

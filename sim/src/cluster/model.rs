@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use metadata::cluster::{Address, Cluster};
-use metadata::vnode::{TopicState, Vnode};
+use metadata::vnode::{Life, Vnode};
 use types::{TopicName, VnodeId};
 
 use crate::invariants::{Violation, ensure};
@@ -119,7 +119,7 @@ impl Model {
             for (_, topic) in vnode.topics() {
                 let is_known = self.topics.contains_key(topic.name.as_str())
                     || topic.name.as_str() == super::records::recreation::TOPIC
-                    || topic.import.is_some();
+                    || topic.origin.is_some();
                 ensure(is_known, "OUTCOME", || {
                     format!("topic {} exists but was never requested", topic.name.as_str())
                 })?;
@@ -161,7 +161,7 @@ impl Model {
         let is_valid = topic.created.possibly_applied() && topic.deleted.acked == 0;
         ensure(is_valid, "OUTCOME", || format!("{name} should not exist; {topic:?}"))?;
         ensure(vnode.owns(&key), "INV-47", || format!("{name} is on {owner}, which does not own it"))?;
-        let is_sealed = row.state == TopicState::Sealed;
+        let is_sealed = row.life == Life::Sealed;
         // Below version 3, an unfinished deletion leaves the topic sealed.
         let may_be_sealed = topic.sealed.possibly_applied() || topic.deleted.possibly_applied();
         let is_valid = if is_sealed { may_be_sealed } else { topic.sealed.acked == 0 };

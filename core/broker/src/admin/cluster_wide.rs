@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use metadata::cluster::PolicyName;
-use metadata::vnode::TopicState;
 use types::{Instant, TopicName, VnodeId, limits};
 use wire::backup::{Request as Step, Response};
 use wire::request::{NodeChange, Subject};
@@ -62,7 +61,7 @@ type Inquiry = (Question, Barriers, Option<Vec<VnodeId>>);
 pub(super) fn inquiry(ctx: &mut Context, session: &Session, request: &R) -> Result<Option<Inquiry>, Reason> {
     // A backup leaves out a topic that is being deleted, whose replicas may be unreachable.
     if let R::Backup(Step::Export { topic }) = request
-        && ctx.meta.topic(topic).and_then(|topic| ctx.meta.topic_state(topic)) == Some(TopicState::Deleting)
+        && ctx.meta.resolve(topic).is_ok_and(|topic| topic.life.is_deleted())
     {
         return Err(Reason::NoSuchTopic);
     }

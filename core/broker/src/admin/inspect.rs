@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use metadata::vnode::{self, Sealed, SegmentState, Topic, Vnode};
+use metadata::vnode::{self, Life, Sealed, SegmentState, Topic, Vnode};
 use types::{GroupName, Offset, RangeId, RangeSeq, TopicId, TopicName};
 use wire::response::{
     GroupNames, ImportInfo, PinInfo, RangeInfo, RangeState, TopicInfo, TopicKind, TopicSetup, TopicState,
@@ -91,7 +91,10 @@ pub(super) fn describe_setup(ctx: &mut Context, session: &Session, topic: &Str) 
         remote: remote_bytes(&ctx.meta, ctx.meta.state_for(id), id),
         partitions: count(topic.partition_count()),
         pin: topic.pin.as_deref().map(pin),
-        import: topic.import.clone().map(|it| ImportInfo { source: it.source, is_finished: it.is_finished }),
+        import: topic
+            .origin
+            .as_ref()
+            .map(|origin| ImportInfo { source: origin.source.clone(), is_finished: !topic.is_importing() }),
         settings: topic.settings.iter().map(|(name, value)| (name.into(), value.into())).collect(),
     })))
 }
@@ -205,13 +208,13 @@ pub(super) fn accessible_topic(ctx: &mut Context, session: &Session, topic: &Str
 }
 
 pub(super) fn summary(vnode: &Vnode, id: TopicId, topic: &Topic) -> TopicSummary {
-    let ((segments, bytes), is_sealed) = (vnode.topic_totals(id), topic.state != vnode::TopicState::Active);
+    let ((segments, bytes), is_sealed) = (vnode.topic_totals(id), !topic.life.accepts_appends());
     TopicSummary {
         name: text(topic.name.as_str()),
-        state: match topic.state {
-            vnode::TopicState::Active => TopicState::Active,
-            vnode::TopicState::Sealed => TopicState::Sealed,
-            vnode::TopicState::Deleting => TopicState::Deleting,
+        state: match topic.life {
+            Life::Following | Life::Open => TopicState::Active,
+            Life::Sealed => TopicState::Sealed,
+            Life::Deleting { .. } | Life::Trashed { .. } => TopicState::Deleting,
         },
         keyspace_bits: topic.keyspace.bits(),
         // Ranges are numbered from 0 and never deleted.

@@ -1,7 +1,5 @@
 //! The counterpart of `requirements` for Kafka requests, each of which declares its own [`Needs`].
 
-use metadata::vnode::TopicState;
-
 use crate::api::kafka::{Access, Needs};
 use crate::api::session::{Operation, Session};
 use crate::auth;
@@ -34,7 +32,7 @@ pub(crate) fn is_permitted(ctx: &Context, session: &Session, needs: Needs<'_>) -
 pub(super) fn lacks_topic<'a>(ctx: &Context, session: &Session, needs: Needs<'a>) -> Option<Freshness<'a>> {
     let name = needs.topic.filter(|_| needs.existing)?;
     let is_present = ctx.meta.topic_by_name(name).is_some_and(|(_, topic)| {
-        topic.state == TopicState::Active
+        topic.life.accepts_appends()
             && !(matches!(needs.access, Access::Topic(Operation::Produce)) && topic.is_importing())
             && needs.importing.is_none_or(|source| topic.is_importing() && topic.comes_from(source))
             && needs.partition.is_none_or(|partition| (partition as usize) < topic.partition_count())

@@ -4,7 +4,7 @@
 //! since it started. Of a loaded vnode without a quorum, it serves what needs no leader.
 
 use metadata::machine::Version;
-use metadata::vnode::TopicState;
+use metadata::vnode::Life;
 use peer::message::Forward;
 use peer::message::follow::TopicKey;
 use types::codec::Codec;
@@ -225,8 +225,7 @@ pub(crate) fn lacks_topic_or_range<'a>(
     };
     let is_missing = match resolve_topic(&ctx.meta, name) {
         Ok(topic) if matches!(request, Request::Produce(_) | Request::Wire(R::NewProducer { .. })) => {
-            let row = ctx.meta.stored(topic);
-            row.is_none_or(|row| row.state != TopicState::Active || row.is_importing())
+            !ctx.meta.resolve(topic).is_ok_and(|topic| topic.life == Life::Open)
         }
         Ok(topic) => range.is_some_and(|seq| !ctx.meta.knows_range(RangeId { topic, seq })),
         // A request for an unavailable vnode is refused as such, or gets an explanation of the outage.

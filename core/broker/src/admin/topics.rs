@@ -1,9 +1,7 @@
 //! Creates, pins, seals and deletes topics, and adds, splits and merges their ranges.
 
 use metadata::machine::Version;
-use metadata::vnode::{
-    Command, CreateTopic, ImportStart, Pin, Refusal, Reply as Applied, Settings, TopicState,
-};
+use metadata::vnode::{Command, CreateTopic, ImportStart, Life, Pin, Refusal, Reply as Applied, Settings};
 use types::keyspace::{KeyHash, Keyspace};
 use types::{RangeId, RangeSeq, TopicId, TopicName};
 use wire::{Payload, Reason, Str};
@@ -57,8 +55,8 @@ pub(super) fn create(
     let name = TopicName::new(name).map_err(|_| Reason::InvalidTopicName)?;
     if let Setup::Fixed { partitions, .. } = setup {
         ctx.require_version(Version::V3)?;
-        match resolve_topic(&ctx.meta, topic).ok().and_then(|topic| ctx.meta.topic_state(topic)) {
-            Some(TopicState::Deleting) => return Err(Reason::TopicDeleting),
+        match resolve_topic(&ctx.meta, topic).ok().and_then(|topic| ctx.meta.life(topic)) {
+            Some(Life::Deleting { .. }) => return Err(Reason::TopicDeleting),
             Some(_) => return Err(Reason::AlreadyExists),
             None => admit_partitions(ctx, session, 0, partitions)?,
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use metadata::machine::Version;
-use metadata::vnode::{Command, Topic, TopicState, TrashStep, Vnode};
+use metadata::vnode::{Command, Topic, TrashStep, Vnode};
 use types::{Codec, TopicId, TopicName};
 use wire::trash::{TrashPage, TrashedTopic};
 use wire::{Payload, Reason, Str};
@@ -97,7 +97,7 @@ pub(super) fn undelete(
     ctx.require_version(Version::V3)?;
     let (topic, row) = find(&ctx.meta, name, wanted)?;
     match ctx.meta.topic_by_name(&row.name) {
-        Some((_, live)) if live.state == TopicState::Deleting => Err(Reason::TopicDeleting),
+        Some((_, live)) if live.life.is_deleted() => Err(Reason::TopicDeleting),
         // A retry after a lost reply.
         Some((live, _)) if wanted == Some(live) => ready(Payload::Empty),
         Some(_) => Err(Reason::AlreadyExists),

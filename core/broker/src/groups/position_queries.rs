@@ -162,7 +162,7 @@ impl Groups {
 
     pub(super) fn on_positions_reply(&mut self, deps: &mut Deps<'_>, key: GroupKey, result: CallResult) {
         let (ctx, query) = (&mut *deps.ctx, &self.members.proxy.positions.queries[&key]);
-        if ctx.meta.state_for(key.topic).live_topic(key.topic).is_none() {
+        if ctx.meta.resolve(key.topic).is_err() {
             return self.finish_query(deps, &key, Err(Reason::NoSuchTopic));
         }
         let Ok((_, Message::PositionsReply(Some(committed)))) = result else {
@@ -265,7 +265,7 @@ pub(super) fn request_positions(ctx: &mut Context, key: GroupKey) {
 /// What this node stores of the group. `None` if it does not store the topic's positions.
 pub(super) fn stored_positions(ctx: &Context, key: &GroupKey) -> Option<Committed> {
     let meta = &ctx.meta;
-    meta.state_for(key.topic).live_topic(key.topic).filter(|_| meta.holds_positions(key.topic))?;
+    meta.resolve(key.topic).ok().filter(|_| meta.holds_positions(key.topic))?;
     let (topic_groups, charged_bytes) = ctx.positions.position_load(meta, key)?;
     Some(Committed {
         positions: ctx.positions.committed(meta, key)?.to_vec(),

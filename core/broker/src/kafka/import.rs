@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use metadata::vnode::{Topic, TopicState};
+use metadata::vnode::Topic;
 use types::TopicId;
 use wire::import::Step;
 use wire::{Payload, Reason};
@@ -22,11 +22,10 @@ const READ_BYTES: usize = 1024 * 1024;
 
 /// The request's topic, if it comes from the request's source. After the import, the importer changes nothing.
 pub(crate) fn resolve<'a>(meta: &'a Catalog, request: &Request) -> Result<(TopicId, &'a Topic), Reason> {
-    let found = meta.topic_by_name(&request.topic).filter(|(_, row)| row.state != TopicState::Deleting);
-    let (topic, row) = found.ok_or(Reason::NoSuchTopic)?;
+    let topic = meta.resolve_for_kafka(&request.topic).map_err(|_| Reason::NoSuchTopic)?;
     let is_harmless = matches!(request.op, Op::Step(Step::Ends | Step::Read { .. } | Step::Finish));
-    let is_allowed = row.comes_from(&request.source) && (row.is_importing() || is_harmless);
-    if is_allowed { Ok((topic, row)) } else { Err(Reason::NotImporting) }
+    let is_allowed = topic.comes_from(&request.source) && (topic.is_importing() || is_harmless);
+    if is_allowed { Ok((topic.id(), topic.row())) } else { Err(Reason::NotImporting) }
 }
 
 impl Kafka {

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::task::Poll;
 use std::time::Duration;
 
-use metadata::vnode::{Topic, TopicState};
+use metadata::vnode::{Life, Topic};
 use types::{Instant, ProducerId, RangeId, SegmentId, TopicId, TopicName, WallTime, limits};
 use wire::Reason;
 
@@ -146,7 +146,7 @@ impl Produces {
         (topic, number): Partition,
         session: &Session,
     ) -> Poll<Result<RangeId, Error>> {
-        if ctx.meta.topic_state(topic) != Some(TopicState::Active) {
+        if !ctx.meta.resolve(topic).is_ok_and(|topic| topic.life == Life::Open) {
             // It has changed while the batch was held. The retry passes a read barrier, and learns how.
             return Poll::Ready(Err(UNAVAILABLE));
         }
@@ -290,8 +290,7 @@ fn error_of(ctx: &Context, Failure { cause, outcome }: Failure) -> Error {
 
 /// What a topic demands of a batch.
 struct Rules {
-    state: TopicState,
-    is_importing: bool,
+    life: Life,
     partitions: usize,
     bytes_max: usize,
     needs_keys: bool,
@@ -304,8 +303,7 @@ impl Rules {
         let (settings, now) = (&topic.settings, now.0.cast_signed());
         let limit = |name| settings.get(name).filter(|_| !settings.uses_append_time())?.parse::<i64>().ok();
         Self {
-            state: topic.state,
-            is_importing: topic.is_importing(),
+            life: topic.life,
             partitions: topic.partition_count(),
             bytes_max: settings.message_bytes_max(),
             needs_keys: settings.is_compacted(),
@@ -318,11 +316,11 @@ impl Rules {
 
     fn check(&self, partition: u32, batch: &KafkaBatch) -> Result<(), Error> {
         let [min, max] = self.timestamps;
-        if self.state == TopicState::Deleting || partition as usize >= self.partitions {
+        if self.life.is_deleted() || partition as usize >= self.partitions {
             Err(Error::NoSuchPartition)
-        } else if self.state != TopicState::Active {
+        } else if self.life == Life::Sealed {
             Err(Error::NotWritable("The topic is sealed, and accepts no more records."))
-        } else if self.is_importing {
+        } else if self.life == Life::Following {
             Err(Error::NotWritable("The topic accepts no producers until `malachi import kafka --finish`."))
         } else if batch.wire_len() > self.bytes_max {
             Err(Error::TooLarge { bytes: batch.wire_len(), max: self.bytes_max })

@@ -19,7 +19,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use metadata::vnode::{CommitOrder, CommittedOffset, OffsetChanges, OffsetsStep, TopicState, TransactionKey};
+use metadata::vnode::{CommitOrder, CommittedOffset, OffsetChanges, OffsetsStep, TransactionKey};
 use peer::Message;
 use peer::message::group::{CommitReply, GroupKey, KafkaGroupReply, OffsetCommit, Refusal};
 use peer::message::transaction::{Answer, Part, Question, Write};
@@ -328,8 +328,7 @@ impl KafkaGroups {
 
 /// The topic's id and partition count, if it has the `lowest` partition of a request.
 fn resolve(meta: &Catalog, name: &TopicName, lowest: Option<&u32>) -> Result<(TopicId, u32), GroupError> {
-    let topic = meta.topic_by_name(name).filter(|(_, topic)| topic.state != TopicState::Deleting);
-    let topic = topic.map(|(id, topic)| (id, topic.partition_count() as u32));
+    let topic = meta.resolve_for_kafka(name).ok().map(|topic| (topic.id(), topic.partition_count() as u32));
     topic.filter(|(_, count)| lowest.is_some_and(|lowest| lowest < count)).ok_or(GroupError::UnknownPartition)
 }
 

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use metadata::vnode::{TopicKind, TopicState};
+use metadata::vnode::TopicKind;
 use peer::message::follow::TopicKey;
 use types::{GroupName, TopicId, TopicName};
 
@@ -128,9 +128,9 @@ fn look_up(ctx: &mut Context, name: &TopicName) -> Option<Option<Shape>> {
         ctx.follower.load(&mut ctx.rt, &ctx.meta, &ctx.raft, &TopicKey::Name(name.clone()), None);
     }
     ctx.meta.is_name_loaded(name).then(|| {
-        let (id, topic) = ctx.meta.topic_by_name(name).filter(|(_, it)| it.state != TopicState::Deleting)?;
+        let topic = ctx.meta.resolve_for_kafka(name).ok()?;
         Some(Shape {
-            id,
+            id: topic.id(),
             partitions: topic.partition_count() as u32,
             is_elastic: topic.kind() != TopicKind::Fixed,
         })

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use metadata::vnode::{Command, Reply as Applied, Segment, TopicState, TrashStep};
+use metadata::vnode::{Absent, Command, Life, Reply as Applied, Segment, TrashStep};
 use peer::Message;
 use peer::message::primary::{Append, AppendReply, Outcome, Refusal, SubBatch};
 use types::{Encoding, Instant, NodeId, SegmentId, TopicId};
@@ -105,14 +105,16 @@ impl Closer {
         let unfenced = self.unfenced(ctx, topic).into_iter().map(|(id, segment)| (id, segment.replicas[0]));
         let unfenced: Vec<_> = unfenced.collect();
         let Some(job) = self.jobs.get_mut(&topic) else { return };
-        let (now, state) = (ctx.rt.now, ctx.meta.topic_state(topic));
-        let is_gone = state.is_none() && (ctx.meta.has_tombstone(topic) || ctx.meta.is_topic_loaded(topic));
+        let now = ctx.rt.now;
+        let life = ctx.meta.life(topic);
+        let is_gone = life.is_none() && matches!(ctx.meta.resolve(topic), Err(Absent::Gone));
         // During a migration, the local rows can be older than the applied command, and lack segments.
-        let is_closed = state > Some(TopicState::Active) && ctx.serves_topic(topic);
+        let is_closed = life.is_some_and(|life| !life.accepts_appends()) && ctx.serves_topic(topic);
         let is_fenced = is_closed && unfenced.is_empty();
-        let is_trashed = ctx.meta.state_for(topic).is_trashed(topic);
+        let is_trashed = matches!(life, Some(Life::Trashed { .. }));
         let is_sealed = ctx.meta.state_for(topic).active_segments_of(topic).next().is_none();
-        let (mut deletes, mut forces) = (state == Some(TopicState::Deleting) && !is_trashed, false);
+        let mut deletes = matches!(life, Some(Life::Deleting { .. }));
+        let mut forces = false;
         let (undone, at) = (job.undone, ctx.rt.wall);
         let (mut purges, mut is_unmarked) = (ctx.rt.config.retention.trash.is_zero(), false);
         purges |= ctx.meta.stored(topic).is_some_and(|row| row.deletions.purges);
@@ -237,7 +239,7 @@ impl Job {
 
 fn is_leader_of_closed(ctx: &Context, topic: TopicId) -> bool {
     ctx.raft.topic_leadership(&ctx.meta, topic).is_some()
-        && ctx.meta.topic_state(topic) > Some(TopicState::Active)
+        && ctx.meta.life(topic).is_some_and(|life| !life.accepts_appends())
 }
 
 /// An append that is never stored, because its checksum is wrong. Its range has no children, so a node refuses it

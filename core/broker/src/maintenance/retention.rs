@@ -273,8 +273,8 @@ impl Retention {
     /// One entry copies the values and unbinds the topic. After a failure, the next sweep finds the topic again.
     fn adopt_auto_policy(&mut self, ctx: &mut Context, topic: TopicId) {
         let state = ctx.meta.state_for(topic);
-        let Some(row) = state.live_topic(topic).filter(|row| !self.awaits_policy(row)) else { return };
-        let alteration = Alteration::adopting(ctx.meta.cluster(), row);
+        let Some(row) = state.resolve(topic).ok().filter(|row| !self.awaits_policy(row)) else { return };
+        let alteration = Alteration::adopting(ctx.meta.cluster(), &row);
         self.adoptions += usize::from(alteration.adopt.is_some());
         if alteration.adopt.is_some() && self.adoptions <= ADOPTIONS_MAX && state.version() >= Version::V3 {
             ctx.propose_as_leader(&Command::AlterTopic { topic, alteration }, Proposal::Ignore);

@@ -54,7 +54,7 @@ pub(crate) fn bounds(defaults: &RetentionConfig, cluster: &Cluster, topic: &Topi
 pub(crate) fn enforced_bounds(defaults: &RetentionConfig, cluster: &Cluster, topic: &Topic) -> Bounds {
     let mut bounds = if topic.is_importing() { Bounds::NONE } else { bounds(defaults, cluster, topic) };
     // The trash must not push live records out. It is purged instead.
-    bounds.budgets.node.take_if(|_| topic.state == metadata::vnode::TopicState::Deleting);
+    bounds.budgets.node.take_if(|_| topic.life.is_deleted());
     bounds
 }
 

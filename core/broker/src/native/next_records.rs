@@ -117,7 +117,7 @@ impl Search {
         batches: &mut Batches,
     ) -> Result<usize, MalformedBatch> {
         let (vnode, at) = (deps.ctx.meta.state_for(self.topic), self.positions[self.index]);
-        let Some((topic, stored)) = vnode.live_topic(self.topic).zip(vnode.range(range)) else {
+        let Some((topic, stored)) = vnode.resolve(self.topic).ok().zip(vnode.range(range)) else {
             self.fail(Reason::Unavailable);
             return Ok(0);
         };

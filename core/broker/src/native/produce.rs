@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use metadata::vnode::{Topic, TopicState};
+use metadata::vnode::Topic;
 use types::{RangeId, RecordId, TopicId};
 use wire::response::{Run, StoredAt};
 use wire::{Effect, Payload, Reason};
@@ -194,7 +194,7 @@ fn writable_topic(
         return Err(Reason::PermissionDenied);
     }
     match ctx.meta.topic_and_only_range(name).ok_or(Reason::NoSuchTopic)? {
-        (topic, None) if ctx.meta.topic_state(topic) == Some(TopicState::Deleting) => {
+        (topic, None) if ctx.meta.resolve(topic).is_ok_and(|topic| topic.life.is_deleted()) => {
             Err(Reason::TopicDeleting)
         }
         found => Ok(found),

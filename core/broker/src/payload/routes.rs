@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
 use std::sync::{Arc, Weak};
 
-use metadata::vnode::{RangeState, TopicState, Vnode};
+use metadata::vnode::{RangeState, Vnode};
 use types::{KeySpan, Position, RangeId, RangeSeq, TopicId};
 
 use super::{Decoded, KeyLayout, Records, SubBatch, partition};
@@ -139,7 +139,7 @@ impl Partitioned {
         let is_active = |(sub_batch, span): (&SubBatch, &KeySpan)| {
             vnode.range(sub_batch.range).is_some_and(|it| it.state == RangeState::Active && it.span == *span)
         };
-        let entry = vnode.stored(topic).filter(|entry| entry.state == TopicState::Active);
+        let entry = vnode.stored(topic).filter(|entry| entry.life.accepts_appends());
         self.topic == topic
             && entry.map(KeyLayout::of) == Some(self.layout)
             && self.sub_batches.iter().zip(&self.spans).all(is_active)

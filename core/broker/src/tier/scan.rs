@@ -166,7 +166,7 @@ impl Scan {
             for topic in state.topic_ids() {
                 scan.pace().await;
                 let Some(rules) = job.with(move |ctx| Rules::of(ctx, topic)).await else { continue };
-                let is_listed = state.live_topic(topic).is_some_and(|it| !it.name.is_internal());
+                let is_listed = state.resolve(topic).is_ok_and(|it| !it.name.is_internal());
                 scan.untiered_topics += u64::from(is_listed && !rules.is_tiered);
                 let has_uploads = state.tier_totals(topic).remote_rows > 0;
                 for (range, _) in state.ranges_of(topic).take_while(|_| rules.is_tiered || has_uploads) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use metadata::vnode::{
-    Command, CommitOrder, OffsetChanges, OffsetsStep, TopicKind, TopicState, TransactionKey, TrashStep,
+    Command, CommitOrder, Life, OffsetChanges, OffsetsStep, TopicKind, TransactionKey, TrashStep,
 };
 use peer::Message;
 use peer::message::follow::TopicKey;
@@ -133,7 +133,7 @@ impl Transactions {
             return self.barriers.defer(ctx, NO_REQUEST, needs, AfterBarrier::Marker(number));
         }
         let transaction = TransactionKey { producer: marker.producer, number: marker.number };
-        if ctx.meta.topic_state(to.topic) == Some(TopicState::Deleting) {
+        if ctx.meta.life(to.topic).is_some_and(Life::is_deleted) {
             // Its ranges accept no marker, and this row will have forgotten the outcome by an undelete.
             let step =
                 TrashStep::EndTransaction { transaction, is_commit: marker.is_commit, at: ctx.rt.wall };
@@ -195,7 +195,7 @@ impl Delivery {
         meta.stored(self.topic).is_none_or(|row| match self.part {
             Part::Offsets(_) => false,
             Part::Partition(number) => {
-                row.state == TopicState::Sealed
+                row.life == Life::Sealed
                     || row.kind() == TopicKind::Elastic
                     || number as usize >= row.partition_count()
             }

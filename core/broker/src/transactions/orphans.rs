@@ -47,7 +47,7 @@ impl Orphans {
             for ((topic, group), transaction, at) in state.pending_offsets() {
                 let key = GroupKey { topic: *topic, group: group.clone() };
                 if Duration::from_millis(ctx.rt.wall.0.abs_diff(at.0)) >= INTERVAL
-                    && let Some(row) = state.live_topic(*topic)
+                    && let Ok(row) = state.resolve(*topic)
                 {
                     self.suspects.insert((key, transaction), row.name.clone());
                 }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::time::Duration;
 
-use metadata::vnode::TopicState;
+use metadata::vnode::Life;
 use peer::Message;
 use peer::message::transaction::{Answer, Overdue, Part, Question};
 use types::keyspace::KeyHash;
@@ -282,11 +282,11 @@ fn prepare(
     name: &TopicName,
     is_output: bool,
 ) -> Result<Reply, Error> {
-    let found = ctx.meta.topic_by_name(name).filter(|(_, row)| row.state != TopicState::Deleting);
-    let (id, row) = found.ok_or(Error::UnknownPartition)?;
+    let row = ctx.meta.resolve_for_kafka(name).map_err(|_| Error::UnknownPartition)?;
+    let id = row.id();
     let reply = Ok(Reply::Topic { id, partitions: row.partition_count() as u32 });
     // Even the marker of an empty transaction would take an offset that belongs to an import.
-    if row.state != TopicState::Active || row.is_importing() {
+    if row.life != Life::Open {
         return if is_output { Err(Error::NotWritable) } else { reply };
     } else if !is_producer(ctx, session) {
         // A user who has no output to protect must not stop a topic's scaling.

@@ -8,7 +8,7 @@ use types::{Keyspace, Offset, RangeId, RangeSeq, TopicId, TopicName, WallTime, l
 use super::kind::fixed_span;
 use super::split_merge::Trigger;
 use super::tables::Tables;
-use super::{Import, Range, Refusal, Reply, Settings, Topic};
+use super::{Life, Origin, Range, Refusal, Reply, Settings, Topic};
 
 /// Arguments of [`Command::CreateTopic`](super::Command::CreateTopic).
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
@@ -87,7 +87,8 @@ impl Tables {
         let mut topic = Topic { settings: create.settings, ..Topic::new(name, keyspace, key_hash) };
         let mut starts = Vec::new();
         if let Some(import) = create.import {
-            topic.import = Some(Box::new(Import { source: import.source, is_finished: false }));
+            topic.life = Life::Following;
+            topic.origin = Some(Box::new(Origin { source: import.source }));
             starts = import.starts;
         }
         assert!(self.topics.insert(id, topic), "both the id and the name were looked up above");

@@ -164,7 +164,7 @@ impl Vnode {
             row.last_migration == Some(migration_id(ring_version, false))
                 && !self.owns(&row.name)
                 && !self.has_deleted(*id)
-                && self.stored(*id).is_none_or(|own| own.life_stage() <= row.life_stage())
+                && self.stored(*id).is_none_or(|own| own.life_progress() <= row.life_progress())
         });
         moved.map(|(id, row)| (row.name.clone(), id)).collect()
     }
@@ -174,7 +174,7 @@ impl Vnode {
         let ranges = self.leaf_ranges_of(topic).map(|(_, it)| (it.next_segment_seq, it.sealed_end));
         let has_positions = self.tables.positions.groups(topic).next().is_some();
         let row = self.stored(topic)?;
-        Some((row.next_range_seq, Vec::from_iter(ranges), row.was_pinned, row.life_stage(), has_positions))
+        Some((row.next_range_seq, Vec::from_iter(ranges), row.was_pinned, row.life_progress(), has_positions))
     }
 
     fn remove_topics(&mut self, is_gone: impl Fn(TopicId, &TopicName) -> bool) {

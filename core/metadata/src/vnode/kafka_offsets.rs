@@ -253,7 +253,7 @@ impl Vnode {
     pub fn expirable_since(&self, topic: TopicId, group: &GroupName) -> Option<WallTime> {
         let row = self.tables.positions.get(topic, group)?;
         // No group can commit while its topic is in the trash.
-        let since = row.committed_at.max(self.live_topic(topic)?.deletions.undone_at);
+        let since = row.committed_at.max(self.resolve(topic).ok()?.deletions.undone_at);
         row.kafka.as_ref()?.expires.then_some(since)
     }
 
@@ -279,7 +279,7 @@ impl Vnode {
         let (has_split, mut is_partial) = (!row.is_fixed() && row.partition_count() > seen as usize, false);
         let (old, order) = (tables.positions.get(topic, &group), changes.order);
         let epoch = old.and_then(|row| row.kafka.as_ref()).map_or(0, |kafka| kafka.coordinator_epoch);
-        let is_import = order.coordinator_epoch == 0 && row.import.is_some();
+        let is_import = order.coordinator_epoch == 0 && row.origin.is_some();
         if is_import && epoch > 0 {
             return Err(Refusal::GroupHasCommits);
         }

@@ -13,7 +13,7 @@ use types::{KeySpan, Keyspace, RangeId, TopicId, WallTime};
 
 use super::split_merge::Trigger;
 use super::tables::Tables;
-use super::{Range, Refusal, Reply, Topic, TopicState};
+use super::{Range, Refusal, Reply, Topic};
 
 /// How a topic's ranges may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +68,7 @@ impl Topic {
     pub fn check_growth(&self, total: u64) -> Result<(), Refusal> {
         if !self.is_fixed() {
             Err(Refusal::NotFixed)
-        } else if self.state != TopicState::Active {
+        } else if !self.life.accepts_appends() {
             Err(Refusal::Sealed)
         } else if self.is_importing() {
             Err(Refusal::Importing)
@@ -119,7 +119,7 @@ impl Tables {
         if topic.kind() != TopicKind::Elastic {
             return Ok(Reply::TopicAltered);
         }
-        if topic.state != TopicState::Active {
+        if !topic.life.accepts_appends() {
             return Err(Refusal::Sealed);
         }
         // One stray Kafka write must not stop the scaling that a topic relies on.

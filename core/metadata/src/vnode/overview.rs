@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use types::{GroupName, RangeId, RangeSeq, TopicId, TopicName};
 
 use super::range::Ranges;
-use super::{TopicState, Vnode};
+use super::{Life, Vnode};
 use crate::cluster::PolicyName;
 
 /// A topic's state and totals.
@@ -13,7 +13,7 @@ use crate::cluster::PolicyName;
 pub struct TopicOverview {
     pub id: TopicId,
     pub name: TopicName,
-    pub state: TopicState,
+    pub life: Life,
     /// Number of key positions.
     pub keyspace_size: u64,
     /// The bound storage policy.
@@ -42,19 +42,16 @@ impl Vnode {
     /// Returns `None` for an unknown topic.
     #[must_use]
     pub fn topic_overview(&self, id: TopicId) -> Option<TopicOverview> {
-        let topic = self.live_topic(id).filter(|topic| !topic.name.is_internal())?;
+        let topic = self.resolve(id).ok().filter(|topic| !topic.name.is_internal())?;
         let segments = self.tables.segments.totals(id);
         Some(TopicOverview {
             id,
             name: topic.name.clone(),
-            state: topic.state,
+            life: topic.life,
             keyspace_size: topic.keyspace.size(),
             policy: topic.policy.clone(),
             range_count: usize::try_from(topic.range_count()).unwrap_or(usize::MAX),
-            active_range_count: match topic.state {
-                TopicState::Active => self.tables.ranges.leaf_count(id),
-                TopicState::Sealed | TopicState::Deleting => 0,
-            },
+            active_range_count: if topic.life.accepts_appends() { topic.leaf_count() } else { 0 },
             segment_count: segments.count,
             active_segment_count: segments.active,
             total_bytes: u64::try_from(segments.sealed_bytes).unwrap_or(u64::MAX),

@@ -5,7 +5,7 @@ use types::{
     TopicName, WallTime,
 };
 
-use super::{Range, RangeState, Segment, SpanPosition, Topic, TopicState, Vnode};
+use super::{Life, Range, RangeState, Segment, SpanPosition, Topic, Vnode};
 use crate::machine::{self, Version};
 
 impl Vnode {
@@ -52,8 +52,8 @@ impl Vnode {
 
     /// The topics that are being deleted, or are sealed but still have an active segment. Uses an index.
     pub fn closing_topics(&self) -> impl Iterator<Item = TopicId> {
-        self.tables.topics.closed().filter_map(|(id, state)| {
-            let is_deleting = state == TopicState::Deleting && !self.is_trashed(id);
+        self.tables.topics.closed().filter_map(|(id, life)| {
+            let is_deleting = matches!(life, Life::Deleting { .. });
             (is_deleting || self.active_segments_of(id).next().is_some()).then_some(id)
         })
     }
@@ -122,14 +122,14 @@ impl Vnode {
 
     /// The writable ranges, sorted by span. Empty if the topic is sealed.
     pub fn active_ranges_of(&self, topic: TopicId) -> impl Iterator<Item = (RangeId, &Range)> {
-        let is_writable = self.stored(topic).is_some_and(|topic| topic.state == TopicState::Active);
+        let is_writable = self.stored(topic).is_some_and(|topic| topic.life.accepts_appends());
         is_writable.then(|| self.leaf_ranges_of(topic)).into_iter().flatten()
     }
 
     /// The topic's only writable range. `None` if it has several or is sealed.
     #[must_use]
     pub fn only_active_range_of(&self, topic: TopicId) -> Option<RangeId> {
-        self.stored(topic).filter(|topic| topic.state == TopicState::Active)?;
+        self.stored(topic).filter(|topic| topic.life.accepts_appends())?;
         self.tables.ranges.only_leaf(topic)
     }
 
@@ -308,13 +308,13 @@ impl Vnode {
         &self,
         after: Option<&(TopicId, GroupName)>,
     ) -> impl Iterator<Item = (TopicId, &GroupName)> {
-        self.tables.positions.groups_after(after).filter(|(topic, _)| !self.is_trashed(*topic))
+        self.tables.positions.groups_after(after).filter(|(topic, _)| self.resolve(*topic).is_ok())
     }
 
     /// The span of a topic's entire keyspace; `None` for an unknown or trashed topic.
     #[must_use]
     pub fn full_span_of(&self, topic: TopicId) -> Option<KeySpan> {
-        self.live_topic(topic).map(|topic| topic.keyspace.full_span())
+        self.resolve(topic).ok().map(|topic| topic.keyspace.full_span())
     }
 
     /// Digest of the canonical encoding, for comparing members at the same applied index.

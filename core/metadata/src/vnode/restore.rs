@@ -9,7 +9,7 @@ use bytes::Bytes;
 use types::{NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, TopicName, WallTime, limits};
 
 use super::tables::Tables;
-use super::{Export, Range, RangeState, Refusal, Reply, Segment, Topic, TopicState, Vnode};
+use super::{Export, Life, Range, Refusal, Reply, Segment, Topic, Vnode};
 use crate::cluster::PolicyName;
 
 impl Segment {
@@ -88,12 +88,13 @@ impl Export {
         let mut tables = Tables::default();
         // A deletion that began during the backup must not go on in the restored topic.
         // One with transactions must accept the markers that abort the open ones.
-        let is_trashed = self.topic().1.is_trashed();
-        let has_ledgers = !self.topic().1.ledgers.is_empty() && !is_trashed;
-        let state =
-            self.topic().1.state.min(if has_ledgers { TopicState::Active } else { TopicState::Sealed });
-        let state = if is_trashed { TopicState::Deleting } else { state };
-        tables.topics.insert(topic, Topic { state, policy, last_migration: None, ..self.topic().1.clone() });
+        let (_, backed_up) = self.topic();
+        let life = match backed_up.life.undeleted() {
+            _ if backed_up.is_trashed() => backed_up.life,
+            Life::Sealed if !backed_up.ledgers.is_empty() => Life::Open,
+            undeleted => undeleted,
+        };
+        tables.topics.insert(topic, Topic { life, policy, last_migration: None, ..backed_up.clone() });
         for (original, row) in self.ranges() {
             let range = RangeId { topic, ..original };
             let mut sealed_end =
@@ -116,7 +117,7 @@ impl Export {
             tables.ranges.insert(
                 range,
                 Range {
-                    state: if has_ledgers && row.is_leaf() { RangeState::Active } else { row.state },
+                    state: if row.is_leaf() { life.leaf_state() } else { row.state },
                     start: row.start.min(sealed_end),
                     sealed_end,
                     next_segment_seq,

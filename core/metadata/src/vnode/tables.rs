@@ -15,7 +15,7 @@ use super::position::{GroupPositions, Positions};
 use super::range::{Prepared, RangeState, Ranges};
 use super::segment_table::{RemovedSegments, Segments};
 use super::snapshot::Error;
-use super::topic::{TopicState, Topics};
+use super::topic::Topics;
 use super::{Range, Removed, Sealed, Segment, SegmentState, Topic};
 
 /// The rows of a set of topics, with their indexes.
@@ -108,9 +108,7 @@ impl Tables {
             if topic.name.is_internal() != topic.coordinator.is_some() {
                 return Err(Error::Inconsistent("a topic's name does not fit its kind"));
             }
-            if topic.is_trashed() && topic.state != TopicState::Deleting {
-                return Err(Error::Inconsistent("a trashed topic is not deleted"));
-            }
+
             if !self.topics.insert(id, topic) {
                 return Err(Error::Inconsistent("duplicate topic name"));
             }
@@ -168,8 +166,8 @@ impl Tables {
             _ => false,
         };
         let state_valid = match range.state {
-            RangeState::Active => topic.state == TopicState::Active,
-            RangeState::Sealed => topic.state != TopicState::Active,
+            RangeState::Active => topic.life.accepts_appends(),
+            RangeState::Sealed => !topic.life.accepts_appends(),
             RangeState::Replaced => true,
         };
         // Stored partitions already reflect every split.

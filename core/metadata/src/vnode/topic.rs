@@ -1,4 +1,4 @@
-//! The topic table and the commands that seal, delete and configure topics.
+//! The topic table and the commands that remove a topic or bind its policy.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -10,7 +10,7 @@ use types::keyspace::KeyHash;
 use types::{Keyspace, RangeSeq, TopicId, TopicName, WallTime};
 
 use super::tables::Tables;
-use super::{MigrationId, Refusal, Reply};
+use super::{Life, MigrationId, Refusal, Reply};
 use crate::cluster::PolicyName;
 
 /// A row of the topic table.
@@ -22,7 +22,7 @@ pub struct Topic {
     pub keyspace: Keyspace,
     /// Maps keys to positions. Immutable.
     pub key_hash: KeyHash,
-    pub state: TopicState,
+    pub life: Life,
     /// The next range number to allocate.
     pub next_range_seq: RangeSeq,
     /// The bound storage policy, which need not be defined.
@@ -45,7 +45,8 @@ pub struct Topic {
     pub(super) history: super::partitions::History,
     /// Not empty once the topic has had a Kafka transaction.
     pub ledgers: super::Ledgers,
-    pub import: Option<Box<super::Import>>,
+    /// Outlasts [`Life::Following`].
+    pub origin: Option<Box<super::Origin>>,
     pub deletions: super::Deletions,
     /// Where the restored records of each range end. Their Kafka producers numbered them for another topic.
     pub restored_ends: BTreeMap<types::RangeSeq, types::Offset>,
@@ -54,13 +55,13 @@ pub struct Topic {
 }
 
 impl Topic {
-    /// An active topic that has no range yet.
+    /// An open topic that has no range yet.
     pub(super) fn new(name: TopicName, keyspace: Keyspace, key_hash: KeyHash) -> Self {
         Self {
             name,
             keyspace,
             key_hash,
-            state: TopicState::Active,
+            life: Life::Open,
             next_range_seq: RangeSeq(0),
             policy: None,
             last_migration: None,
@@ -73,23 +74,12 @@ impl Topic {
             was_pinned: false,
             history: Default::default(),
             ledgers: Default::default(),
-            import: None,
+            origin: None,
             deletions: Default::default(),
             restored_ends: Default::default(),
             coordinator: None,
         }
     }
-}
-
-/// Whether a topic accepts writes. Only an undelete moves it to a lesser state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Codec)]
-pub enum TopicState {
-    /// Its leaf ranges are active.
-    Active = 1,
-    /// Permanently read-only.
-    Sealed = 2,
-    /// Read-only, and trashed or removed once no primary can write to it. Only that frees its name.
-    Deleting = 3,
 }
 
 /// The topic table, with an index by name.
@@ -100,7 +90,7 @@ pub(super) struct Topics {
     pub(super) trash_by_name: OrdSet<(TopicName, TopicId)>,
     pub(super) trash_by_age: OrdSet<(WallTime, TopicId)>,
     pub(super) trashed_leaves: usize,
-    /// The topics that are not active.
+    /// The topics that accept no appends.
     closed: OrdSet<TopicId>,
     pub(super) with_ledgers: OrdSet<TopicId>,
     /// The XOR of the ids in `by_name`, which are random.
@@ -120,14 +110,14 @@ impl Topics {
     /// The name of a deleting topic is refused differently, so that no client settles for that topic.
     pub(super) fn check_name_is_free(&self, name: &TopicName) -> Result<(), Refusal> {
         match self.id_of(name) {
-            Some(id) if self.by_id[&id].state == TopicState::Deleting => Err(Refusal::Deleting),
+            Some(id) if self.by_id[&id].life.is_deleted() => Err(Refusal::Deleting),
             Some(_) => Err(Refusal::AlreadyExists),
             None => Ok(()),
         }
     }
 
-    pub(super) fn closed(&self) -> impl Iterator<Item = (TopicId, TopicState)> {
-        self.closed.iter().map(|id| (*id, self.by_id[id].state))
+    pub(super) fn closed(&self) -> impl Iterator<Item = (TopicId, Life)> {
+        self.closed.iter().map(|id| (*id, self.by_id[id].life))
     }
 
     /// Sorted by id.
@@ -169,9 +159,9 @@ impl Topics {
         let free = !self.by_id.contains_key(&id) && !self.conflicts_with(&topic);
         if free {
             self.internal_count += usize::from(topic.name.is_internal());
-            self.closed.extend((topic.state != TopicState::Active).then_some(id));
+            self.closed.extend((!topic.life.accepts_appends()).then_some(id));
             self.with_ledgers.extend((!topic.ledgers.is_empty()).then_some(id));
-            if let Some((at, leaves)) = topic.deletions.trashed {
+            if let Life::Trashed { at, leaves, .. } = topic.life {
                 self.trash_by_name.insert((topic.name.clone(), id));
                 self.trash_by_age.insert((at, id));
                 self.trashed_leaves += leaves as usize;
@@ -184,7 +174,7 @@ impl Topics {
         free
     }
 
-    /// The caller must not change the name, which is indexed.
+    /// The caller must not change the name or the stage, which are indexed.
     pub(super) fn get_mut(&mut self, id: TopicId) -> Option<&mut Topic> {
         self.by_id.get_mut(&id)
     }
@@ -198,7 +188,7 @@ impl Topics {
 
     pub(super) fn remove(&mut self, id: TopicId) -> Option<Topic> {
         let topic = self.by_id.remove(&id)?;
-        if let Some((at, leaves)) = topic.deletions.trashed {
+        if let Life::Trashed { at, leaves, .. } = topic.life {
             self.trash_by_name.remove(&(topic.name.clone(), id));
             self.trash_by_age.remove(&(at, id));
             self.trashed_leaves -= leaves as usize;
@@ -214,25 +204,6 @@ impl Topics {
 }
 
 impl Tables {
-    pub(super) fn seal_topic(&mut self, id: TopicId) -> Result<Reply, Refusal> {
-        let topic = self.topics.get_mut(id).ok_or(Refusal::NoSuchTopic)?;
-        if topic.is_importing() && topic.state == TopicState::Active {
-            return Err(Refusal::Importing);
-        }
-        topic.state = topic.state.max(TopicState::Sealed);
-        self.topics.closed.insert(id);
-        self.ranges.set_leaf_states(id, super::RangeState::Sealed);
-        Ok(Reply::TopicSealed)
-    }
-
-    pub(super) fn begin_deletion(&mut self, id: TopicId, purges: bool) -> Result<Reply, Refusal> {
-        let topic = self.topics.get_mut(id).ok_or(Refusal::NoSuchTopic)?;
-        topic.deletions.was_sealed |= topic.state == TopicState::Sealed;
-        topic.deletions.purges |= purges;
-        topic.state = TopicState::Deleting;
-        self.seal_topic(id)
-    }
-
     pub(super) fn delete_topic(&mut self, id: TopicId) -> Result<Reply, Refusal> {
         self.topics.get(id).ok_or(Refusal::NoSuchTopic)?;
         Ok(Reply::TopicDeleted { segments: self.remove_topic(id) })

@@ -1,6 +1,6 @@
 //! The trash: deleted topics whose rows are kept for a while.
 //!
-//! A trashed topic stays in the state `Deleting`, but has no entry in the index of names.
+//! A trashed topic has no entry in the index of names.
 //!
 //! Invariants:
 //! - No command of a client changes a trashed topic.
@@ -14,7 +14,7 @@ use types::codec::Codec;
 use types::{GroupName, NodeId, TopicId, TopicName, WallTime};
 
 use super::tables::Tables;
-use super::{Export, RangeState, Refusal, Reply, Topic, TopicState, TransactionKey, Vnode};
+use super::{Export, Life, Refusal, Reply, Topic, TransactionKey, Vnode};
 
 /// Transaction outcomes that one topic stores.
 const OUTCOMES_MAX: usize = 1 << 18;
@@ -22,9 +22,6 @@ const OUTCOMES_MAX: usize = 1 << 18;
 /// What a topic's row says about its deletions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub struct Deletions {
-    /// When the topic entered the trash, and its number of leaf ranges.
-    pub(super) trashed: Option<(WallTime, u32)>,
-    pub(super) was_sealed: bool,
     /// The deletion in progress skips the trash, even if its request has timed out.
     pub purges: bool,
     /// How many were undone.
@@ -55,24 +52,6 @@ pub enum TrashStep {
     HideOffsets { undone: u64 } = 4,
 }
 
-impl Topic {
-    #[must_use]
-    pub fn trashed_at(&self) -> Option<WallTime> {
-        self.deletions.trashed.map(|(at, _)| at)
-    }
-
-    #[must_use]
-    pub fn is_trashed(&self) -> bool {
-        self.trashed_at().is_some()
-    }
-
-    /// Rises with every seal, deletion and undelete.
-    #[must_use]
-    pub fn life_stage(&self) -> (u64, TopicState, bool) {
-        (self.deletions.undone, self.state, self.is_trashed())
-    }
-}
-
 impl Export {
     /// Gives a trashed topic a whole period in the trash, so that an old backup's is not purged at once.
     pub fn restart_trash_period(&mut self, now: WallTime) {
@@ -81,12 +60,6 @@ impl Export {
 }
 
 impl Vnode {
-    /// Like [`Vnode::stored`], but `None` for a trashed one. For code that serves clients.
-    #[must_use]
-    pub fn live_topic(&self, id: TopicId) -> Option<&Topic> {
-        self.stored(id).filter(|topic| !topic.is_trashed())
-    }
-
     #[must_use]
     pub fn is_trashed(&self, id: TopicId) -> bool {
         self.stored(id).is_some_and(Topic::is_trashed)
@@ -169,27 +142,29 @@ impl Vnode {
         let is_unsafe =
             matches!(step, TrashStep::Undelete { forces: false, .. }) && self.consumers_may_skip(id);
         let tables = self.writable_tables(id)?;
-        let (current, state, is_trashed) = tables.topics.get(id).ok_or(Refusal::NoSuchTopic)?.life_stage();
-        match step {
-            _ if state != TopicState::Deleting => Err(Refusal::DeletionChanged),
-            TrashStep::Enter { undone, at } if undone == current && !is_trashed => {
+        let topic = tables.topics.get(id).ok_or(Refusal::NoSuchTopic)?;
+        let life = topic.life;
+        let current = topic.deletions.undone;
+        match (step, life) {
+            (_, Life::Following | Life::Open | Life::Sealed) => Err(Refusal::DeletionChanged),
+            (TrashStep::Enter { undone, at }, Life::Deleting { was }) if undone == current => {
                 let leaves = u32::try_from(tables.ranges.leaf_count(id)).unwrap_or(u32::MAX);
-                tables.topics.update(id, |topic| topic.deletions.trashed = Some((at, leaves)));
+                tables.set_life(id, Life::Trashed { was, at, leaves });
                 Ok(Reply::TopicAltered)
             }
-            TrashStep::Purge { undone } if undone == current => self.delete_topic(id),
-            TrashStep::Undelete { undone, at, .. } if undone == current && is_trashed => {
+            (TrashStep::Purge { undone }, _) if undone == current => self.delete_topic(id),
+            (TrashStep::Undelete { undone, at, .. }, Life::Trashed { .. }) if undone == current => {
                 if is_unsafe {
                     Err(Refusal::ConsumersMaySkip)
                 } else {
                     tables.undelete(id, at)
                 }
             }
-            TrashStep::HideOffsets { undone } if undone == current && is_trashed => {
+            (TrashStep::HideOffsets { undone }, Life::Trashed { .. }) if undone == current => {
                 tables.topics.update(id, |topic| topic.deletions.has_hidden_offsets = true);
                 Ok(Reply::TopicAltered)
             }
-            TrashStep::EndTransaction { transaction, is_commit, at } => {
+            (TrashStep::EndTransaction { transaction, is_commit, at }, _) => {
                 let outcomes = &mut tables.topics.get_mut(id).expect("looked up above").deletions.outcomes;
                 if outcomes.len() >= OUTCOMES_MAX {
                     return Err(Refusal::TopicTooLarge);
@@ -210,7 +185,8 @@ impl Tables {
         if self.segments.totals(id).active > 0 {
             return Err(Refusal::SegmentActive);
         }
-        let Deletions { was_sealed, undone, mut outcomes, .. } = topic.deletions.clone();
+        let life = topic.life.undeleted();
+        let Deletions { undone, mut outcomes, .. } = topic.deletions.clone();
         let ledgers = || self.ranges.leaves(id).filter_map(|(id, range)| Some((self.ledger(id)?, range)));
         if ledgers().all(|(ledger, range)| ledger.through == range.sealed_end) {
             let open = ledgers().flat_map(|(ledger, _)| &ledger.open);
@@ -218,18 +194,16 @@ impl Tables {
             outcomes = open.filter_map(|key| Some((key, *outcomes.get(&key)?))).collect();
         }
         self.topics.update(id, |topic| {
-            topic.state = if was_sealed { TopicState::Sealed } else { TopicState::Active };
             let undone = undone.saturating_add(1);
-            topic.deletions =
-                Deletions { was_sealed, undone, undone_at: at, outcomes, ..Deletions::default() };
+            topic.deletions = Deletions { undone, undone_at: at, outcomes, ..Deletions::default() };
         });
-        if !was_sealed {
-            self.ranges.set_leaf_states(id, RangeState::Active);
-        }
+        self.set_life(id, life);
         Ok(Reply::TopicAltered)
     }
 
     pub(super) fn restart_trash_period(&mut self, id: TopicId, now: WallTime) {
-        self.topics.update(id, |topic| topic.deletions.trashed.iter_mut().for_each(|(at, _)| *at = now));
+        if let Ok(Life::Trashed { was, leaves, .. }) = self.life(id) {
+            self.set_life(id, Life::Trashed { was, at: now, leaves });
+        }
     }
 }

@@ -6,7 +6,7 @@
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-use broker::{TopicState, TopicStats};
+use broker::{Life, TopicStats};
 use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
 use types::TopicId;
@@ -99,10 +99,10 @@ impl From<TopicStats> for TopicRow {
         let groups = overview.groups.iter().map(|group| types::name::escape(group.as_bytes()));
         Self {
             name: overview.name.as_str().to_owned(),
-            state: match overview.state {
-                TopicState::Active => "active",
-                TopicState::Sealed => "sealed",
-                TopicState::Deleting => "deleting",
+            state: match overview.life {
+                Life::Following | Life::Open => "active",
+                Life::Sealed => "sealed",
+                Life::Deleting { .. } | Life::Trashed { .. } => "deleting",
             },
             keyspace_size: overview.keyspace_size,
             policy: overview.policy.map(|policy| policy.as_str().to_owned()),

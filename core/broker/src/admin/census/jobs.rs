@@ -110,8 +110,7 @@ impl Job {
             let state = ctx.meta.vnode_state(vnode);
             let coverage = Coverage { tokens: ctx.meta.token_range_of(vnode), fence: Some(state.lease()) };
             let (at_start, progress) = self.current.get_or_insert_with(|| (coverage, Progress::default()));
-            if !can_answer(ctx, vnode)
-                || question.topic().is_some_and(|topic| state.live_topic(topic).is_none())
+            if !can_answer(ctx, vnode) || question.topic().is_some_and(|topic| state.resolve(topic).is_err())
             {
                 self.response = Response::default();
                 break;

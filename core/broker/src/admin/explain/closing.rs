@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use metadata::vnode::TopicState;
+use metadata::vnode::Life;
 use types::{TopicId, quorum};
 
 use super::cause::Cause;
 use super::view::View;
 
 pub(super) fn cause_of_closing(view: &View<'_>, topic: TopicId) -> Option<Cause> {
-    let state = view.ctx.meta.topic_state(topic).filter(|state| *state != TopicState::Active)?;
+    let life = view.ctx.meta.life(topic).filter(|life| !life.accepts_appends())?;
     let unfenced = view.maintenance.closer().unfenced(view.ctx, topic);
-    let (code, is) = match state {
-        TopicState::Deleting => ("topic_deleting", "is being deleted"),
+    let (code, is) = match life {
+        Life::Deleting { .. } | Life::Trashed { .. } => ("topic_deleting", "is being deleted"),
         _ if unfenced.is_empty() => return None,
         _ => ("topic_not_fenced", "is sealed"),
     };

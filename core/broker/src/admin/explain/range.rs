@@ -66,7 +66,7 @@ pub(super) fn explain_range(view: &View<'_>, id: RangeId) -> Explanation {
 
 fn cause_of_import(view: &View<'_>, id: RangeId) -> Option<Cause> {
     let topic = view.ctx.meta.stored(id.topic).filter(|topic| topic.is_importing())?;
-    let source = &topic.import.as_ref()?.source;
+    let source = &topic.origin.as_ref()?.source;
     let text = format!("the topic is importing from {source}; producers, retention and compaction must wait");
     Some(Cause::progressing("topic_importing", text, "to switch over, run `malachi import kafka --finish`"))
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metadata::cluster::{NodeState, Policy};
-use metadata::vnode::{self, TopicState, Vnode};
+use metadata::vnode::{self, Vnode};
 use storage::store::Status;
 use types::{SegmentId, TopicId, TopicName};
 use wire::Reason;
@@ -56,8 +56,8 @@ impl Admin {
                 topics::delete(ctx, id, &Some(text(name.as_str())), Deletion::default())
             }
             Request::Settings { topic, .. } => {
-                let row = ctx.meta.topic_by_name(&topic).filter(|(_, row)| row.state != TopicState::Deleting);
-                ready(settings(ctx, Some(row.ok_or(Reason::NoSuchTopic)?.1)))
+                let topic = ctx.meta.resolve_for_kafka(&topic).map_err(|_| Reason::NoSuchTopic)?;
+                ready(settings(ctx, Some(topic.row())))
             }
             Request::DefaultSettings => ready(settings(ctx, None)),
             Request::BrokerSettings => ready(broker_settings(ctx, session)?),
@@ -141,7 +141,7 @@ fn allowed(ctx: &Context, session: &Session, topic: &str) -> [Option<Operation>;
 
 /// `None` for a topic that is being deleted, which Kafka does not show.
 fn describe(meta: &Catalog, state: &Vnode, id: TopicId, row: &vnode::Topic) -> Option<Topic> {
-    if row.state == TopicState::Deleting {
+    if row.life.is_deleted() {
         return None;
     }
     let partition = |number| {
@@ -189,7 +189,7 @@ fn log_dir(ctx: &Context, session: &Session, after: Option<SegmentId>, space: Op
     let page: Vec<_> = ctx.replicas.store().replicas_after(after).take(max).collect();
     let replica = |(SegmentId { range, .. }, status): &(SegmentId, Status)| {
         let (state, Status::Present(extent)) = (ctx.meta.state_for(range.topic), status) else { return None };
-        let topic = state.live_topic(range.topic)?;
+        let topic = state.resolve(range.topic).ok()?;
         let partition = topic.partitions_in(state.range(*range)?.span).next()?;
         let is_visible = auth::can_access_topic(ctx, session, topic.name.as_str().as_bytes());
         is_visible.then(|| (topic.name.clone(), partition.number, extent.bytes))

@@ -102,7 +102,7 @@ pub(in crate::admin) fn answer(deps: &mut Deps<'_>, node: NodeId, call: CallId, 
     }
     let (state, mut bytes) = (ctx.meta.vnode_state(vnode), 0);
     let rows = coordinator.with_members().filter_map(|key| -> Option<Row> {
-        let topic = state.live_topic(key.topic)?;
+        let topic = state.resolve(key.topic).ok()?;
         let members = match &wanted {
             Wanted::Members(groups) if groups.contains(&key.group) => {
                 coordinator.member_statuses(ctx.rt.now, &key)

@@ -132,7 +132,7 @@ fn local_name(meta: &Catalog, topic: TopicId) -> Option<Bytes> {
 }
 
 fn name_in(state: &Vnode, topic: TopicId) -> Option<Bytes> {
-    state.live_topic(topic).filter(|row| !row.name.is_internal()).map(|row| text(row.name.as_str()))
+    state.resolve(topic).ok().filter(|row| !row.name.is_internal()).map(|row| text(row.name.as_str()))
 }
 
 /// Answers [`Question::Names`].

@@ -148,7 +148,7 @@ fn load(deps: &Deps<'_>, range: RangeId) -> Option<(TopicId, Load)> {
 }
 
 fn add_group(deps: &Deps<'_>, key: &GroupKey, is_new: bool, out: &mut BytesMut) {
-    let Some(topic) = deps.ctx.meta.state_for(key.topic).live_topic(key.topic) else { return };
+    let Ok(topic) = deps.ctx.meta.resolve(key.topic) else { return };
     let progress = deps.groups.group_progress(key).cloned().or_else(|| estimate(deps, key));
     let figures = GroupFigures {
         key: group_key(topic.name.as_str(), key.group.as_bytes()),

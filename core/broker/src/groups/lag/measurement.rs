@@ -422,7 +422,7 @@ impl LagTracker {
             let sample = LagSample { at: ctx.rt.wall, records: lag.records, oldest_ms };
             self.charts.add(&key, sample, ctx.rt.config.lag.interval);
         }
-        let is_deleted = ctx.meta.state_for(key.topic).live_topic(key.topic).is_none();
+        let is_deleted = ctx.meta.resolve(key.topic).is_err();
         match requester {
             // A lag of 0 would say that the group has read everything. The retry confirms the deletion.
             LagRequester::Client { id, .. } if is_deleted => ctx.reply(id, Err(Reason::Unavailable)),

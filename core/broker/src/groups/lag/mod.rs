@@ -177,7 +177,7 @@ fn total_of(meta: &Catalog, topic: TopicId, backlog: &[backlog::RangeBacklog]) -
 /// Whether some of the topic's stored offsets may have no record.
 fn is_sparse(meta: &Catalog, topic: TopicId) -> bool {
     meta.stored(topic)
-        .is_some_and(|row| row.settings.is_compacted() || !row.ledgers.is_empty() || row.import.is_some())
+        .is_some_and(|row| row.settings.is_compacted() || !row.ledgers.is_empty() || row.origin.is_some())
         || meta.state_for(topic).ranges_of(topic).any(|(_, range)| range.compaction().has_rewritten())
 }
 

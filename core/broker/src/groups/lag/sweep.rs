@@ -134,9 +134,7 @@ impl LagTracker {
 
     fn measure_next_lagging_group(&mut self, deps: &mut Deps<'_>, coordinator: &Coordinator) {
         while let Some((.., key)) = self.sweep.top.pop_last() {
-            if deps.ctx.meta.state_for(key.topic).live_topic(key.topic).is_none()
-                || !deps.ctx.meta.holds_positions(key.topic)
-            {
+            if deps.ctx.meta.resolve(key.topic).is_err() || !deps.ctx.meta.holds_positions(key.topic) {
                 continue;
             }
             if self.measure_lag(deps, coordinator, key, LagRequester::Sweep, None).is_ok() {

@@ -150,7 +150,11 @@ impl Lookup {
 
     fn begin(&mut self, deps: &mut Deps<'_>, cache: &mut Cache, index: usize) -> Poll<Outcome> {
         let (vnode, (partition, target)) = (deps.ctx.meta.state_for(self.topic), self.targets[index]);
-        vnode.live_topic(self.topic).filter(|_| deps.ctx.rt.now < self.deadline).ok_or(Error::Unavailable)?;
+        vnode
+            .resolve(self.topic)
+            .ok()
+            .filter(|_| deps.ctx.rt.now < self.deadline)
+            .ok_or(Error::Unavailable)?;
         let chain = vnode.chain(self.topic, partition).ok_or(Error::NoSuchPartition)?;
         if target == Target::Start {
             return Poll::Ready(listed(start_of(vnode, chain)));
@@ -266,7 +270,7 @@ fn plan_trim(
     end: u64,
 ) -> Result<Vec<(RangeSeq, Offset)>, Error> {
     let (row, chain) =
-        vnode.live_topic(topic).zip(vnode.chain(topic, partition)).ok_or(Error::Unavailable)?;
+        vnode.resolve(topic).ok().zip(vnode.chain(topic, partition)).ok_or(Error::Unavailable)?;
     let settings = &row.settings;
     if settings.is_compacted() && settings.get(CLEANUP_POLICY).is_some_and(|it| !it.contains("delete")) {
         return Err(Error::NotDeletable);

@@ -7,7 +7,7 @@ mod time_search;
 
 use std::collections::BTreeMap;
 
-use metadata::vnode::{Chain, Link, TopicState, Vnode};
+use metadata::vnode::{Chain, Link, Vnode};
 use types::{Offset, TopicId, TopicName};
 use wire::Reason;
 
@@ -157,8 +157,8 @@ impl Fetches {
 
 /// The topic's id and partition count.
 fn resolve(meta: &Catalog, name: &TopicName) -> Option<(TopicId, usize)> {
-    let (topic, row) = meta.topic_by_name(name)?;
-    (row.state != TopicState::Deleting).then(|| (topic, row.partition_count()))
+    let topic = meta.resolve_for_kafka(name).ok()?;
+    Some((topic.id(), topic.partition_count()))
 }
 
 /// The partition's first retained offset.

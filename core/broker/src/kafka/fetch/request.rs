@@ -10,7 +10,6 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use metadata::vnode::TopicState;
 use types::{KeySpan, TopicId, limits};
 
 use super::partition::{Partition, State, Totals};
@@ -278,7 +277,7 @@ impl ActiveFetch {
 
 impl Topic {
     fn new(ctx: &mut Context, id: TopicId, partitions: Range<usize>) -> Self {
-        let is_served = ctx.serves_topic(id) && ctx.meta.topic_state(id) != Some(TopicState::Deleting);
+        let is_served = ctx.serves_topic(id) && ctx.meta.resolve_for_kafka(id).is_ok();
         let name = ctx.meta.topic_name(id).filter(|name| is_served && ctx.meta.topic(name) == Some(id));
         if name.is_some() && ctx.follower.tracks_interest() {
             ctx.follower.want_topic(&ctx.meta, id);

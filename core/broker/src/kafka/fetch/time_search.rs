@@ -257,7 +257,7 @@ fn summary_of(
 ) -> Option<Summary> {
     // Imported batches have the append times of their source.
     let topic = || deps.ctx.meta.stored(id.range.topic);
-    if projection.uses_append_time && topic().is_some_and(|it| it.import.is_none()) {
+    if projection.uses_append_time && topic().is_some_and(|it| it.origin.is_none()) {
         return Some(Summary { timestamp_max: row.sealed_at().unwrap_or(Search::END).0, lead_ms_max: 0 });
     }
     row.summary().or_else(|| deps.writer.range(id.range)?.summary(id, end))

@@ -13,7 +13,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use metadata::vnode::{Command, CompactionStep, Refusal, Replacement, Segment, Stall, TopicState};
+use metadata::vnode::{Command, CompactionStep, Refusal, Replacement, Segment, Stall};
 use storage::format::batch::{Batch, Seed};
 use storage::store::{Error, FailReason, Reply, Request};
 use types::{Instant, NodeId, Offset, RangeId, SegmentId, Term, VnodeId, WallTime, limits};
@@ -124,7 +124,7 @@ fn basis(ctx: &Context, range: RangeId) -> Option<Basis> {
             .flags()
             .any(|(flag, format)| format >= 3 && ctx.meta.cluster().is_enabled(flag))
         && !ctx.rt.compaction_pauses.contains_key(&range.topic)
-        && topic.state != TopicState::Deleting;
+        && !topic.life.is_deleted();
     Some((ctx.raft.topic_leadership(&ctx.meta, range.topic).filter(|_| may_run)?, topic.limits_digest()))
 }
 

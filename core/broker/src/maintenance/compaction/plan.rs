@@ -43,7 +43,8 @@ impl Backlog {
     /// `None` unless the topic is compacted, or has too many aborted transactions.
     pub(crate) fn of(ctx: &Context, id: RangeId) -> Option<Self> {
         let vnode = ctx.meta.state_for(id.topic);
-        let Topic { settings, ledgers, .. } = vnode.live_topic(id.topic).filter(|it| !it.is_importing())?;
+        let Topic { settings, ledgers, .. } =
+            vnode.resolve(id.topic).ok().filter(|it| !it.is_importing())?.row();
         // Otherwise they would reach the limit at which the topic refuses transactions.
         let has_many_aborts = ledgers.abort_count() >= ctx.rt.config.compaction.aborts_max;
         if !settings.is_compacted() {

@@ -13,6 +13,7 @@
 //!   migrating topics.
 
 mod coverage;
+mod resolve;
 mod update;
 
 use std::cell::RefCell;
@@ -21,7 +22,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use metadata::cluster::Cluster;
 use metadata::machine::Version;
-use metadata::vnode::{Ownership, RangeState, Remote, Segment, Topic, TopicState, Vnode};
+use metadata::vnode::{Absent, Life, Ownership, RangeState, Remote, Segment, Topic, Vnode};
 use peer::message::group::GroupKey;
 use types::cursor::SpanPosition;
 use types::keyspace::KeyHash;
@@ -174,8 +175,9 @@ impl Catalog {
     }
 
     pub(crate) fn topic_by_name(&self, name: &TopicName) -> Option<(TopicId, &Topic)> {
-        // The stale state of a former owner still has the name of a topic that has been trashed since.
-        let is_live = |(id, _): &(TopicId, &Topic)| !self.state_for(*id).is_trashed(*id);
+        // The stale state of a former owner still has the name of a topic that has been deleted since.
+        let is_live =
+            |(id, _): &(TopicId, &Topic)| !matches!(self.state_for(*id).resolve(*id), Err(Absent::Gone));
         let at_owner = self.vnode_state(self.vnode_for_name(name)).topic_by_name(name).filter(is_live);
         let anywhere = || self.vnodes().find_map(|vnode| vnode.topic_by_name(name).filter(is_live));
         let in_transit = || self.in_transit().find_map(|state| state.topic_by_name(name));
@@ -184,7 +186,7 @@ impl Catalog {
 
     /// `None` for a trashed topic, whose name may belong to another.
     pub(crate) fn topic_name(&self, topic: TopicId) -> Option<Bytes> {
-        Some(Bytes::copy_from_slice(self.state_for(topic).live_topic(topic)?.name.as_str().as_bytes()))
+        Some(Bytes::copy_from_slice(self.resolve(topic).ok()?.name.as_str().as_bytes()))
     }
 
     /// The topic's name for log messages, or its id if the topic is unknown.
@@ -193,8 +195,9 @@ impl Catalog {
         topic.map_or_else(|| id.to_string(), |topic| topic.name.as_str().to_owned())
     }
 
-    pub(crate) fn topic_state(&self, topic: TopicId) -> Option<TopicState> {
-        self.stored(topic).map(|row| row.state)
+    /// The stage of a stored topic, which may be in the trash.
+    pub(crate) fn life(&self, topic: TopicId) -> Option<Life> {
+        self.stored(topic).map(|row| row.life)
     }
 
     /// Whether some vnode has a tombstone for the topic. A deletion is final, so stale metadata can answer.

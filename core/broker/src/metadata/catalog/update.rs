@@ -170,7 +170,7 @@ impl Catalog {
         self.on_topics_migrated_out(rt, vnode, before, &migrated);
         self.prune_in_transit(rt);
         if self.is_recovered() {
-            let trash = self.vnode_state(vnode).trash().filter(|(_, it)| before.live_topic(*it).is_some());
+            let trash = self.vnode_state(vnode).trash().filter(|(_, it)| before.resolve(*it).is_ok());
             trash.for_each(|(_, topic)| self.report_if_trashed(rt, topic));
             rt.report_metadata(InternalEvent::SnapshotInstalled(vnode));
         }
@@ -328,7 +328,7 @@ impl Catalog {
 /// Whether `state` has every range and segment of `topic` that `known` has. Prevents the stale state of a
 /// former owner from rolling the topic back.
 fn is_at_least_as_recent(state: &Vnode, known: &Vnode, topic: TopicId) -> bool {
-    if state.stored(topic).map(Topic::life_stage) < known.stored(topic).map(Topic::life_stage) {
+    if state.stored(topic).map(Topic::life_progress) < known.stored(topic).map(Topic::life_progress) {
         return false;
     }
     let removed = |vnode: &Vnode| vnode.stored(topic).map_or(0, Topic::removed_ranges);

@@ -418,8 +418,8 @@ impl CursorRead {
     fn enter_added_partitions(&mut self, meta: &Catalog) {
         let vnode = meta.state_for(self.topic);
         if vnode
-            .live_topic(self.topic)
-            .is_some_and(|it| it.is_fixed() && it.partition_count() > self.positions.len())
+            .resolve(self.topic)
+            .is_ok_and(|it| it.is_fixed() && it.partition_count() > self.positions.len())
         {
             self.restart_at(positions::complete(vnode, self.topic, &self.positions));
         }

@@ -208,7 +208,7 @@ impl Fetches {
             return ctx.reply(id, Err(Reason::PermissionDenied));
         }
         // A deletion must not pass for the end, or for a missing record. The retry confirms it with a barrier.
-        let is_deleted = || ctx.meta.state_for(read.topic).live_topic(read.topic).is_none();
+        let is_deleted = || ctx.meta.resolve(read.topic).is_err();
         if read.is_empty() && read.reports_deletion && is_deleted() {
             return ctx.reply(id, Err(Reason::Unavailable));
         }
@@ -248,7 +248,7 @@ impl Fetches {
 
 /// Until when a fetch that has found nothing waits, if it does.
 fn wait_deadline(deps: &Deps<'_>, ActiveFetch { read, deadline, .. }: &ActiveFetch) -> Option<Instant> {
-    let exists = deps.ctx.meta.state_for(read.topic).live_topic(read.topic).is_some();
+    let exists = deps.ctx.meta.resolve(read.topic).is_ok();
     let deadline = match (read.caller.final_deadline(), read.failed()) {
         (_, Some(Reason::Unavailable)) if read.download_deadline().is_some() => read.download_deadline()?,
         // An unreachable replica may come back before the deadline.

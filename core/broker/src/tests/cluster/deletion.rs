@@ -1,7 +1,7 @@
 //! Deleting or sealing a topic fences its primaries, and stale nodes do not mistake it for its successor.
 
 use metadata::machine::Version;
-use metadata::vnode::TopicState;
+use metadata::vnode::Life;
 use peer::Message;
 use wire::Request as R;
 use wire::response::Verdict;
@@ -19,9 +19,9 @@ pub(super) fn delete() -> R {
     R::DeleteTopic { topic: name("t") }
 }
 
-fn state(cluster: &Cluster, node: usize) -> Option<TopicState> {
+fn state(cluster: &Cluster, node: usize) -> Option<Life> {
     let found = cluster.nodes[node].node.ctx.meta.topic_by_name(&TopicName::new(b"t").unwrap());
-    found.map(|(_, row)| row.state)
+    found.map(|(_, row)| row.life)
 }
 
 /// Nodes that are all Raft members, and a record in "t". Returns the vnode's leader and the replicas.
@@ -76,7 +76,7 @@ fn quorum_of_stale_replicas_acknowledges_nothing_after_a_deletion_or_seal() {
         } else {
             recreate(&mut cluster, leader);
         }
-        assert_eq!(state(&cluster, set[0]), Some(TopicState::Active));
+        assert_eq!(state(&cluster, set[0]), Some(Life::Open));
         let request = cluster.nodes[set[0]].send(produce("t", &["new"]));
         cluster.advance(SECOND);
         cluster.release();
@@ -98,7 +98,7 @@ fn primary_that_knows_only_of_the_closure_stores_in_the_new_topic() {
         lag(&mut cluster, set[0]);
         assert_eq!(cluster.await_reply(leader, deleted), Reply::DONE);
         assert_eq!(cluster.call(leader, create("t")), Reply::DONE);
-        assert!(state(&cluster, set[0]) > Some(TopicState::Active));
+        assert!(state(&cluster, set[0]).is_some_and(Life::is_deleted));
         let request = cluster.nodes[set[0]].send(produce("t", &["new"]));
         cluster.release();
         assert_eq!(cluster.await_reply(set[0], request), produced(1));

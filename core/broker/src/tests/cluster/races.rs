@@ -185,7 +185,7 @@ fn cursor_survives_a_deletion_that_is_seen_before_the_topics_departure() {
     cluster.wait_until("it has seen the deletion", |cluster| {
         meta(cluster, observer).state_for(deleted).is_trashed(deleted)
     });
-    assert!(meta(&cluster, observer).vnode_state(FIRST_VNODE).live_topic(deleted).is_some());
+    assert!(meta(&cluster, observer).vnode_state(FIRST_VNODE).resolve(deleted).is_ok());
     assert!(!cluster.has_topic(observer, topic));
     let resume = Fetch { cursor: Some(cursor.clone()), ..fetch(topic) };
     assert_eq!(fetch_page(&mut cluster, observer, &resume).cursor, cursor);

@@ -280,8 +280,7 @@ fn purge_outlasts_its_request_but_not_a_restore() {
         ::metadata::vnode::Export::decode(export.encode_restored(topic, None, &[].into())).unwrap();
     assert!(!restored.topic().1.deletions.purges);
     cluster.reconnect(set[0]);
-    cluster
-        .wait_until("the topic is purged", |it| it.nodes[leader].node.ctx.meta.topic_state(topic).is_none());
+    cluster.wait_until("the topic is purged", |it| it.nodes[leader].node.ctx.meta.life(topic).is_none());
 }
 
 #[test]

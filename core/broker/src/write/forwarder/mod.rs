@@ -405,8 +405,7 @@ impl Forwarders {
         // Only active ranges get a forwarder. While a topic has any, only a split or merge retires one, and
         // both take a range number. An undelete voids what was found while the topic was closed.
         let row = meta.stored(topic);
-        let next_seq =
-            row.filter(|it| it.state == metadata::vnode::TopicState::Active).map(|it| it.next_range_seq);
+        let next_seq = row.filter(|it| it.life.accepts_appends()).map(|it| it.next_range_seq);
         if self.retired.get(&topic).is_none_or(|(scanned_at, _)| *scanned_at != next_seq) {
             let retired = self.ranges_of(topic).filter(|id| !meta.is_range_active(*id)).collect();
             self.retired.insert(topic, (next_seq, retired));

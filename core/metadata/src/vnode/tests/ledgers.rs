@@ -61,7 +61,7 @@ fn restore_keeps_the_aborts_or_has_a_shortened_range_scanned() {
         sealed.length = length;
         let restored =
             Export::decode(export.encode_restored(TOPIC, None, &[(segment(0), row)].into())).unwrap();
-        assert_eq!((restored.tables.ledger(ROOT), restored.topic().1.state), (expected, TopicState::Active));
+        assert_eq!((restored.tables.ledger(ROOT), restored.topic().1.life), (expected, Life::Open));
     }
 }
 

@@ -125,7 +125,7 @@ fn assert_refused(vnode: &mut Vnode, command: &Command, refusal: Refusal) {
 fn a_topic_begins_with_one_range_over_its_keyspace() {
     let vnode = vnode();
     let (id, topic) = vnode.topic_by_name(&TopicName::new(b"orders").unwrap()).unwrap();
-    assert_eq!((id, topic.state, topic.next_range_seq), (TOPIC, TopicState::Active, RangeSeq(1)));
+    assert_eq!((id, topic.life, topic.next_range_seq), (TOPIC, Life::Open, RangeSeq(1)));
     let (root, range) = vnode.active_range_at(TOPIC, Position(15)).unwrap();
     assert_eq!((root, range.span), (ROOT, topic.keyspace.full_span()));
     assert_eq!(vnode.active_range_at(TOPIC, Position(16)), None);

@@ -90,9 +90,7 @@ fn ranges_in_an_impossible_state_are_refused() {
     assert_range_inconsistent(BAD_RANGE, 2, |leaf| leaf.state = RangeState::Sealed);
     assert_range_inconsistent(BAD_RANGE, 0, |root| root.state = RangeState::Active);
     assert_range_inconsistent(BAD_RANGE, 3, |quarter| quarter.state = RangeState::Active);
-    assert_inconsistent(BAD_RANGE, |vnode| {
-        vnode.tables.topics.get_mut(TOPIC).unwrap().state = TopicState::Sealed
-    });
+    assert_inconsistent(BAD_RANGE, |vnode| vnode.tables.topics.get_mut(TOPIC).unwrap().life = Life::Sealed);
     for next in [RangeSeq(5), RangeSeq(7), RangeSeq(u64::MAX)] {
         assert_inconsistent("ranges of a topic are missing", |vnode| {
             vnode.tables.topics.get_mut(TOPIC).unwrap().next_range_seq = next;

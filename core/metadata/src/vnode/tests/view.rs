@@ -119,7 +119,7 @@ pub(super) fn observe_topic(vnode: &Vnode, id: TopicId) -> ModelTopic {
     ModelTopic {
         id,
         name: topic.name.as_str().as_bytes().to_vec(),
-        sealed: topic.state == TopicState::Sealed,
+        sealed: topic.life == Life::Sealed,
         policy: topic.policy.as_ref().map(|name| name.as_str().as_bytes().to_vec()),
         last_migration: topic.last_migration,
         ranges: vnode.ranges_of(id).map(|(id, _)| observe_range(vnode, id)).collect(),

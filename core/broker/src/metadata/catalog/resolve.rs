@@ -1,0 +1,53 @@
+//! Finds a topic for a client's request. `tidy` keeps the code that serves clients from looking in other ways.
+
+use bytes::Bytes;
+use metadata::vnode::{Absent, Live};
+use types::{TopicId, TopicName};
+
+use super::Catalog;
+
+/// What a topic is looked up by: its id, its name, or a name that is not validated yet.
+pub(crate) trait Key {
+    fn id_in(self, catalog: &Catalog) -> Result<TopicId, Absent>;
+}
+
+impl Catalog {
+    /// The topic, unless it is in the trash or unknown. The answer is only as fresh as the local metadata.
+    pub(crate) fn resolve(&self, key: impl Key) -> Result<Live<'_>, Absent> {
+        let id = key.id_in(self)?;
+        match self.state_for(id).resolve(id) {
+            Err(Absent::NotLoaded) if self.has_tombstone(id) || self.is_topic_loaded(id) => Err(Absent::Gone),
+            found => found,
+        }
+    }
+
+    /// See [`Live::for_kafka`].
+    pub(crate) fn resolve_for_kafka(&self, key: impl Key) -> Result<Live<'_>, Absent> {
+        self.resolve(key)?.for_kafka()
+    }
+}
+
+impl Key for TopicId {
+    fn id_in(self, _: &Catalog) -> Result<TopicId, Absent> {
+        Ok(self)
+    }
+}
+
+impl Key for &TopicName {
+    fn id_in(self, catalog: &Catalog) -> Result<TopicId, Absent> {
+        match catalog.topic_by_name(self) {
+            Some((id, _)) => Ok(id),
+            None if catalog.is_name_loaded(self) => Err(Absent::Gone),
+            None => Err(Absent::NotLoaded),
+        }
+    }
+}
+
+impl Key for &Bytes {
+    fn id_in(self, catalog: &Catalog) -> Result<TopicId, Absent> {
+        match catalog.topic(self) {
+            Some(id) => Ok(id),
+            None => TopicName::new(self).map_err(|_| Absent::Gone)?.id_in(catalog),
+        }
+    }
+}
