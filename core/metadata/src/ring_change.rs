@@ -222,8 +222,7 @@ fn install_fence_token(
 /// Makes the recipient refuse the uploads that the donor does.
 fn carry_round(transfer: &Transfer, donor: &Vnode, recipient: &Vnode) -> Option<NextStep> {
     let begin = Command::BeginRound { round: donor.round() };
-    (recipient.round() < donor.round())
-        .then(|| propose(transfer.recipient, vec![Command::Upgrade { to: begin.version() }, begin]))
+    (recipient.round() < donor.round()).then(|| propose(transfer.recipient, vec![begin]))
 }
 
 /// Once all topics have moved: unfences them, assigns the token range to the recipient and finishes the

@@ -427,7 +427,6 @@ fn trashed_topic_follows_its_successor_in_a_later_batch() {
         world.client(name, 0);
         let (topic, _) = world.topics.remove(name).unwrap();
         for command in [
-            Command::Upgrade { to: Version::V3 },
             Command::BeginDeletion { topic, purges: false },
             Command::Trash { topic, step: TrashStep::Enter { undone: 0, at: WallTime(1) } },
         ] {

@@ -13,7 +13,7 @@ use types::{TopicName, limits};
 
 use super::{Cluster, Grant, Refusal, Reply, UserName};
 
-/// The operation that a grant allows. Those from `Manage` on need machine version 3.
+/// The operation that a grant allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Codec)]
 pub enum Operation {
     /// Create the topic and append records.
@@ -133,12 +133,6 @@ impl Pattern {
             }
             None | Some(_) => Err(InvalidPattern),
         }
-    }
-
-    /// Whether it has characters that only Kafka's groups can have. Those need machine version 3.
-    pub(super) fn is_extended(&self) -> bool {
-        let (Self::Exact(text) | Self::Prefix(text)) = self;
-        !text.as_bytes().iter().all(types::name::is_allowed_byte)
     }
 }
 
@@ -341,7 +335,7 @@ impl Grants {
 
 impl Cluster {
     pub(super) fn grant(&mut self, grant: &Grant) -> Result<Reply, Refusal> {
-        let user = self.storable_user_name(&grant.user)?;
+        let user = UserName::new(&grant.user).map_err(|_| Refusal::InvalidUserName)?;
         let pattern = Pattern::new(grant.operation, &grant.pattern).map_err(|_| Refusal::InvalidPattern)?;
         let inserted = self.grants.insert(user, grant.operation, pattern);
         if inserted { Ok(Reply::Granted) } else { Err(Refusal::TooManyGrants) }

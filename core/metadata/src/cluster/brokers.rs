@@ -1,6 +1,6 @@
 //! How Kafka clients know the nodes: by a small broker id, and by one address per listener.
 //!
-//! From machine version 3 on, every node has an id, because it can be a replica without having a listener. Ids
+//! Every node has an id, because it can be a replica without having a listener. Ids
 //! start at 1 and are never reused. Addresses may collide here: a node can take over that of a dead one.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,7 +9,6 @@ use types::codec::Codec;
 use types::{Incarnation, NodeId, limits};
 
 use super::{Cluster, NodeAddress, Refusal, Reply};
-use crate::machine::Version;
 
 const LOST_IDS_MAX: u32 = 1000;
 
@@ -32,7 +31,7 @@ impl Brokers {
 }
 
 impl Cluster {
-    /// `None` for an unknown or removed node, and before machine version 3.
+    /// `None` for an unknown or removed node.
     #[must_use]
     pub fn broker_id(&self, node: NodeId) -> Option<i32> {
         self.brokers.by_node.get(&node)?.0.try_into().ok()
@@ -66,16 +65,14 @@ impl Cluster {
 
     /// Passes the ids that lost entries may have assigned, and that clients may remember with another address.
     pub(super) fn skip_lost_broker_ids(&mut self) {
-        if self.version >= Version::V3 {
-            self.brokers.last_id = self.brokers.last_id.saturating_add(LOST_IDS_MAX);
-        }
+        self.brokers.last_id = self.brokers.last_id.saturating_add(LOST_IDS_MAX);
     }
 
-    /// Follows a change of the node table or of the machine version.
+    /// Follows a change of the node table.
     pub(super) fn assign_broker_ids(&mut self) {
         let Brokers { last_id, by_node } = &mut self.brokers;
         by_node.retain(|node, _| self.nodes.by_id.contains_key(node));
-        for node in self.nodes.by_id.keys().filter(|_| self.version >= Version::V3) {
+        for node in self.nodes.by_id.keys() {
             by_node.entry(*node).or_insert_with(|| {
                 *last_id = last_id.saturating_add(1);
                 (*last_id, KafkaAddresses::new())

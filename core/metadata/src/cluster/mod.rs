@@ -192,7 +192,6 @@ impl Cluster {
             Command::Noop { .. } => Ok(Reply::Upgraded(self.version)),
             Command::Upgrade { to } => {
                 self.version = self.version.max(to);
-                self.assign_broker_ids();
                 Ok(Reply::Upgraded(self.version))
             }
         }

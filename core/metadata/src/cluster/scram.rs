@@ -4,8 +4,7 @@
 //! $argon2id$...;SCRAM-SHA-256$4096:salt$stored:server;SCRAM-SHA-512$4096:salt$stored:server
 //! ```
 //!
-//! So whatever copies a hash, such as a backup, copies them too, and a new password replaces them all. Only a
-//! cluster at machine version 3 may be given one.
+//! So whatever copies a hash, such as a backup, copies them too, and a new password replaces them all.
 
 use std::collections::BTreeMap;
 

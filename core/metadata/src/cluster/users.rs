@@ -15,7 +15,6 @@ use types::{WallTime, limits};
 use super::scram::{Mechanism, SEPARATOR};
 use super::text::text;
 use super::{Cluster, CreateUser, Refusal, Reply};
-use crate::machine::Version;
 
 const DELETED_USERS_MAX: usize = 4096;
 
@@ -220,22 +219,14 @@ impl DeletedUsers {
 }
 
 impl Cluster {
-    /// Whether a user of this name was deleted at machine version 3 or later, and not created since.
+    /// Whether a user of this name was deleted, and not created since.
     #[must_use]
     pub fn is_user_deleted(&self, name: &str) -> bool {
         self.deleted_users.created_at.contains_key(name)
     }
 
-    /// Validates a name that is about to enter the state. Below machine version 3, a member that runs 0.2.0
-    /// refuses characters outside `types::name`, and could not read them in a snapshot.
-    pub fn storable_user_name(&self, name: &[u8]) -> Result<UserName, Refusal> {
-        let user = UserName::new(name).map_err(|_| Refusal::InvalidUserName)?;
-        let is_supported = self.version >= Version::V3 || name.iter().all(types::name::is_allowed_byte);
-        if is_supported { Ok(user) } else { Err(Refusal::UnknownCommand) }
-    }
-
     pub(super) fn create_user(&mut self, create: CreateUser) -> Result<Reply, Refusal> {
-        let name = self.storable_user_name(&create.user)?;
+        let name = UserName::new(&create.user).map_err(|_| Refusal::InvalidUserName)?;
         if self.users.get(name.as_str()).is_some() {
             return Err(Refusal::UserExists);
         }
@@ -254,9 +245,7 @@ impl Cluster {
     pub(super) fn delete_user(&mut self, user: &Bytes) -> Reply {
         let user = UserName::new(user).ok();
         if let Some(name) = &user {
-            if let Some(row) = self.users.by_name.remove(name)
-                && self.version >= Version::V3
-            {
+            if let Some(row) = self.users.by_name.remove(name) {
                 self.deleted_users.insert(name.clone(), row.created_at);
             }
             self.grants.remove_user(name.as_str());

@@ -211,7 +211,6 @@ mod tests {
     use types::RaftIndex;
 
     use super::*;
-    use crate::machine::Version;
     use crate::vnode::Command;
 
     const TOPIC: TopicId = TopicId(1);
@@ -238,17 +237,16 @@ mod tests {
 
     #[test]
     fn epoch_rises_whatever_the_clock_says_and_fences_earlier_coordinators() {
-        let mut vnode = Vnode::new(Version::V3);
+        let mut vnode = Vnode::default();
         for (now, epoch) in [(50, 50), (10, 51), (90, 90)] {
             assert_eq!(open(&mut vnode, now), Reply::CoordinatorOpened { topic: TOPIC, epoch });
         }
         assert_eq!(vnode.store_group(change(51, "a", Some(1))), Err(Refusal::CoordinatorReplaced));
-        assert_eq!(open(&mut Vnode::new(Version(2)), 1), Reply::Refused(Refusal::UnknownCommand));
     }
 
     #[test]
     fn groups_survive_a_snapshot_in_a_topic_that_is_neither_listed_nor_restorable() {
-        let (mut vnode, name) = (Vnode::new(Version::V3), TopicName::coordinator(7));
+        let (mut vnode, name) = (Vnode::default(), TopicName::coordinator(7));
         open(&mut vnode, 1);
         for (member, bytes) in [("a", Some(1)), ("b", Some(2)), ("a", None)] {
             assert_eq!(apply(&mut vnode, &Command::StoreGroup(change(1, member, bytes))), Reply::GroupStored);
@@ -261,7 +259,7 @@ mod tests {
         assert_eq!((listed, vnode.topic_count(), vnode.leaf_count()), (0, 0, 0));
         assert!(vnode.topic_overview(TOPIC).is_none() && TopicName::new(name.as_str().as_bytes()).is_err());
         let restore = Command::RestoreTopic(Box::new(vnode.export(TOPIC).unwrap()));
-        assert_eq!(apply(&mut Vnode::new(Version::V3), &restore), Reply::Refused(Refusal::InvalidTopicName));
+        assert_eq!(apply(&mut Vnode::default(), &restore), Reply::Refused(Refusal::InvalidTopicName));
     }
 
     #[test]

@@ -19,7 +19,7 @@ const REPORTED_MS: u64 = 3_600_000;
 /// Counts are in this fraction of a record, so that the shares of a range add up.
 const UNIT: u64 = 1024;
 
-/// What a group's row remembers of deleted records. The default needs no encoding.
+/// What a group's row remembers of deleted records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Codec)]
 pub(super) struct Expired {
     /// The part of what lies ahead of the positions that is no loss.

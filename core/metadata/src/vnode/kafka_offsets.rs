@@ -101,14 +101,8 @@ impl OffsetChanges {
 }
 
 /// Each group's last deletion of offsets on a topic, oldest first. It must outlast the group's row.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub(super) struct OffsetDeletions(Option<Arc<Vec<(GroupName, CommitOrder)>>>);
-
-types::encode_as!(
-    OffsetDeletions => Option<Vec<(GroupName, CommitOrder)>>,
-    |it| it.0.as_deref().cloned(),
-    |it| Some(Self(it.map(Arc::new)))
-);
 
 impl OffsetDeletions {
     fn last(&self, group: &GroupName) -> Option<CommitOrder> {

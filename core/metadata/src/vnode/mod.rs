@@ -61,7 +61,6 @@ mod replays;
 mod reply;
 mod reset;
 mod restore;
-mod rows;
 mod scope;
 mod segment;
 mod segment_table;

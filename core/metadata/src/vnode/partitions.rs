@@ -5,8 +5,7 @@
 //! is its offset in its range, plus the `sealed_end` of all earlier ranges in that chain. `chain` converts
 //! between the two.
 //!
-//! Until a row is removed, all of this follows from the rows and is not encoded. That is how snapshots and
-//! exports of machine version 2 get their partitions.
+//! Until a row is removed, all of this follows from the rows and is not encoded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

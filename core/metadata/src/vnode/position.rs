@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
-use types::codec::{self, Codec, Reader, Writer};
+use types::codec::Codec;
 use types::{GroupName, Offset, RangeId, ResetEpoch, TopicId, WallTime, limits};
 
 use super::expired::Expired;
@@ -58,7 +58,7 @@ pub struct ExpireGroup {
 }
 
 /// A consumer group's committed positions on one topic.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub(super) struct GroupPositions {
     /// The highest timestamp of any commit.
     pub(super) committed_at: WallTime,
@@ -66,37 +66,6 @@ pub(super) struct GroupPositions {
     pub(super) positions: Vec<SpanPosition>,
     pub(super) kafka: Option<Box<KafkaOffsets>>,
     pub(super) expired: Expired,
-}
-
-/// Announces Kafka's offsets, before the positions. Older builds refuse it as an impossible number of those.
-const KAFKA_MARKER: u32 = u32::MAX;
-/// Likewise announces a count of deleted records.
-const EXPIRED_MARKER: u32 = u32::MAX - 1;
-
-impl Codec for GroupPositions {
-    const BYTES_MIN: usize = <(WallTime, Vec<SpanPosition>)>::BYTES_MIN;
-
-    fn encode_to(&self, out: &mut impl Writer) {
-        self.committed_at.encode_to(out);
-        if let Some(kafka) = &self.kafka {
-            KAFKA_MARKER.encode_to(out);
-            kafka.encode_to(out);
-        }
-        if self.expired != Expired::default() {
-            EXPIRED_MARKER.encode_to(out);
-            self.expired.encode_to(out);
-        }
-        self.positions.encode_to(out);
-    }
-
-    fn decode_from(reader: &mut Reader) -> codec::Result<Self> {
-        let committed_at = reader.read()?;
-        let is_marked = reader.rest().starts_with(&KAFKA_MARKER.to_be_bytes());
-        let kafka = is_marked.then(|| reader.u32().and_then(|_| reader.read())).transpose()?;
-        let is_marked = reader.rest().starts_with(&EXPIRED_MARKER.to_be_bytes());
-        let expired = is_marked.then(|| reader.u32().and_then(|_| reader.read())).transpose()?;
-        Ok(Self { committed_at, kafka, expired: expired.unwrap_or_default(), positions: reader.read()? })
-    }
 }
 
 impl GroupPositions {

@@ -15,7 +15,8 @@ use types::codec::Codec;
 use types::{KeySpan, Keyspace, NodeId, Offset, Position, RangeId, RangeSeq, SegmentSeq, TopicId, WallTime};
 
 /// A contiguous slice of a topic's keyspace with its own ordered log. The closest Kafka term is a partition.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+#[codec(valid = Self::is_valid)]
 pub struct Range {
     pub span: KeySpan,
     pub state: RangeState,
@@ -80,6 +81,11 @@ impl Range {
             compaction: None,
             prepared: None,
         }
+    }
+
+    /// Whether the prepared segment, if any, has the last number.
+    fn is_valid(&self) -> bool {
+        self.prepared.as_ref().is_none_or(|next| next.seq.0.checked_add(1) == Some(self.next_segment_seq.0))
     }
 
     /// Whether the range has no children.

@@ -13,7 +13,7 @@ use types::{KeySpan, Offset, RangeId, RangeSeq, SegmentId, TopicId, WallTime};
 use super::tables::Tables;
 use super::{Refusal, Reply, SpanPosition, Vnode};
 
-/// The splits and merges whose parents one command removes. Part of machine version 3.
+/// The splits and merges whose parents one command removes. Changing it needs a new machine version.
 const STEPS_MAX: usize = 256;
 
 impl Tables {

@@ -30,14 +30,8 @@ struct UserReplays {
     spans: BTreeMap<KeySpan, Replay>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub(super) struct Replays(Option<Arc<Vec<UserReplays>>>);
-
-types::encode_as!(
-    Replays => Option<Vec<UserReplays>>,
-    |it| it.0.as_deref().cloned(),
-    |it| Some(Self(it.map(Arc::new)))
-);
 
 impl Tables {
     pub(super) fn begin_replay(

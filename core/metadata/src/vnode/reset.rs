@@ -19,10 +19,8 @@ pub(super) const DELETED_GROUPS_MAX: usize = 1024;
 const SKIPS_MAX: usize = 1024;
 
 /// The last reset of each of a topic's consumer groups.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub struct Resets(Option<Arc<Table>>);
-
-types::encode_as!(Resets => Option<Table>, |resets| resets.0.as_deref().cloned(), |it| Some(Self(it.map(Arc::new))));
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 struct Table {

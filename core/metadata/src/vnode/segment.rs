@@ -13,7 +13,7 @@ use super::{Refusal, Removed, Reply};
 pub const REPLICAS_MAX: usize = 255;
 
 /// A contiguous sequence of records in one range.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct Segment {
     /// Offset of its first record.
     pub start: Offset,
@@ -27,12 +27,13 @@ pub struct Segment {
 }
 
 /// A segment's lifecycle state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+#[repr(u8)]
 pub enum SegmentState {
     /// Accepts writes. Only its replicas know its current end.
-    Active,
+    Active = 1,
     /// Permanently read-only.
-    Sealed(Sealed),
+    Sealed(Sealed) = 2,
 }
 
 /// The values recorded when a segment is sealed. They never change.
@@ -44,12 +45,10 @@ pub struct Sealed {
     pub byte_size: u64,
     /// The number of offsets after the end that may have been acknowledged but are lost, because the only
     /// replica was corrupt. The next segment starts after them.
-    #[codec(absent = 0)]
     pub lost: u64,
     /// The seal time, by the proposer's clock.
     pub at: WallTime,
     /// Added after the seal, at most once.
-    #[codec(absent = None)]
     pub summary: Option<super::Summary>,
 }
 
@@ -79,7 +78,6 @@ pub struct SealSegment {
     /// Whether the prepared successor becomes active. If false, it is discarded.
     pub activate_prepared: bool,
     /// See [`Sealed::lost`].
-    #[codec(trailing)]
     pub lost: u64,
 }
 

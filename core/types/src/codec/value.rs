@@ -140,6 +140,18 @@ impl Codec for Bytes {
     }
 }
 
+impl<T: Codec> Codec for Arc<T> {
+    const BYTES_MIN: usize = T::BYTES_MIN;
+
+    fn encode_to(&self, out: &mut impl Writer) {
+        T::encode_to(self, out);
+    }
+
+    fn decode_from(reader: &mut Reader) -> Result<Self> {
+        reader.read().map(Self::new)
+    }
+}
+
 impl<T: Codec> Codec for Box<T> {
     const BYTES_MIN: usize = T::BYTES_MIN;
 

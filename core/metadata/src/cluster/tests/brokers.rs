@@ -16,10 +16,8 @@ fn advertise(incarnation: u64) -> Command {
 }
 
 #[test]
-fn broker_ids_come_with_version_3_and_are_never_reused() {
-    let mut cluster = three_nodes(Version(2));
-    assert_eq!(ids(&cluster), [None; 4]);
-    run(&mut cluster, &Command::Upgrade { to: Version::V3 });
+fn broker_ids_are_never_reused() {
+    let mut cluster = three_nodes(Version::FIRST);
     assert_eq!(ids(&cluster), [Some(1), Some(2), Some(3), None]);
     let change = ChangeNode { node: NodeId(3), expected: cluster.nodes_revision() };
     run(&mut cluster, &Command::RemoveNode { change, force: true });
@@ -30,8 +28,8 @@ fn broker_ids_come_with_version_3_and_are_never_reused() {
 
 #[test]
 fn recovery_skips_the_ids_that_lost_entries_may_have_assigned() {
-    let stale = three_nodes(Version::V3);
-    let recovered = stale.recovered(NodeId(1), std::iter::empty(), Version::V3, stale.applied());
+    let stale = three_nodes(Version::FIRST);
+    let recovered = stale.recovered(NodeId(1), std::iter::empty(), Version::FIRST, stale.applied());
     for mut cluster in [recovered, stale.forced(&[NodeId(2), NodeId(3)].into(), stale.applied())] {
         add(&mut cluster, 4);
         assert_eq!(cluster.broker_id(NodeId(4)), Some(1004));
@@ -40,7 +38,7 @@ fn recovery_skips_the_ids_that_lost_entries_may_have_assigned() {
 
 #[test]
 fn former_process_cannot_change_the_kafka_address() {
-    let mut cluster = three_nodes(Version::V3);
+    let mut cluster = three_nodes(Version::FIRST);
     assert_refused(&mut cluster, &advertise(1), Refusal::StaleIncarnation);
     run(&mut cluster, &advertise(2));
     let cluster = Cluster::decode_snapshot(cluster.encode_snapshot()).unwrap();
@@ -49,13 +47,8 @@ fn former_process_cannot_change_the_kafka_address() {
 }
 
 #[test]
-fn addresses_and_manage_grants_need_version_3() {
-    let (mut cluster, manage) = (three_nodes(Version(2)), grant("ann", Operation::Manage, "a*"));
-    assert_refused(&mut cluster, &advertise(2), Refusal::UnknownCommand);
-    for operation in &Operation::ALL[3..] {
-        assert_refused(&mut cluster, &grant("ann", *operation, "*"), Refusal::UnknownCommand);
-    }
-    run(&mut cluster, &Command::Upgrade { to: Version::V3 });
+fn manage_grant_allows_nothing_else() {
+    let (mut cluster, manage) = (three_nodes(Version::FIRST), grant("ann", Operation::Manage, "a*"));
     run(&mut cluster, &manage);
     let cluster = Cluster::decode_snapshot(cluster.encode_snapshot()).unwrap();
     assert_eq!(
@@ -65,10 +58,8 @@ fn addresses_and_manage_grants_need_version_3() {
 }
 
 #[test]
-fn group_grants_take_any_printable_name_from_version_3() {
-    let (mut cluster, of) = (three_nodes(Version(2)), |pattern| grant("ann", Operation::Group, pattern));
-    assert_refused(&mut cluster, &of("a b"), Refusal::UnknownCommand);
-    run(&mut cluster, &Command::Upgrade { to: Version::V3 });
+fn group_grants_take_any_printable_name() {
+    let (mut cluster, of) = (three_nodes(Version::FIRST), |pattern| grant("ann", Operation::Group, pattern));
     for bad in ["", "a\n", "a*b"] {
         assert_refused(&mut cluster, &of(bad), Refusal::InvalidPattern);
     }

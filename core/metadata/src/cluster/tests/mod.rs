@@ -111,11 +111,10 @@ fn names_follow_the_allow_list() {
 }
 
 #[test]
-fn names_with_other_punctuation_need_version_3() {
+fn names_with_other_punctuation_are_accepted() {
     let name = "auth0|123";
     for command in [create(name, 1), grant(name, Operation::Produce, "t"), failure(name, "::1", 1)] {
-        assert_refused(&mut Cluster::new(Version(2)), &command, Refusal::UnknownCommand);
-        assert!(!matches!(run(&mut Cluster::new(Version::V3), &command), Reply::Refused(_)));
+        assert!(!matches!(run(&mut Cluster::default(), &command), Reply::Refused(_)));
     }
 }
 
@@ -384,27 +383,11 @@ fn a_command_above_the_effective_version_is_gated() {
 fn the_effective_version_only_grows() {
     let mut cluster = Cluster::default();
     let to = |version| Command::Upgrade { to: crate::machine::Version(version) };
-    assert_eq!(run(&mut cluster, &to(0)), Reply::Upgraded(crate::machine::Version(1)));
+    assert_eq!(run(&mut cluster, &to(0)), Reply::Upgraded(crate::machine::Version::FIRST));
     let before = cluster.clone();
     for command in [to(99), create("ann", 1)] {
         assert_eq!(run(&mut cluster, &command), Reply::Refused(Refusal::UnsupportedVersion));
     }
     assert_eq!(cluster.unsupported_version(), Some(crate::machine::Version(99)));
     assert_eq!(cluster.encode_snapshot(), before.encode_snapshot(), "the applied index must not advance");
-}
-
-#[test]
-fn group_grants_need_version_2() {
-    let mut cluster = Cluster::default();
-    let grant = Grant { user: "ann".into(), operation: Operation::Group, pattern: "g".into() };
-    assert_refused(&mut cluster, &Command::Revoke(grant.clone()), Refusal::UnknownCommand);
-    let grant = Command::Grant(grant);
-    assert_refused(&mut cluster, &grant, Refusal::UnknownCommand);
-    let mislabelled = [&[0, 1], &grant.encode()[2..]].concat();
-    assert_eq!(
-        cluster.apply(cluster.applied().next(), &mislabelled.into()),
-        Reply::Refused(Refusal::InvalidCommand)
-    );
-    run(&mut cluster, &Command::Upgrade { to: crate::machine::Version(2) });
-    assert_eq!(run(&mut cluster, &grant), Reply::Granted);
 }

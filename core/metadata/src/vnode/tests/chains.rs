@@ -16,7 +16,7 @@ fn create_fixed(ranges: u32) -> Command {
 }
 
 fn fixed(partitions: u32) -> Vnode {
-    let mut vnode = Vnode::new(Version::V3);
+    let mut vnode = Vnode::default();
     apply(&mut vnode, create_fixed(partitions));
     vnode
 }
@@ -92,7 +92,7 @@ proptest! {
         is_fixed in prop::bool::weighted(0.1),
         steps in prop::collection::vec((0..20_u8, 0..64_usize), 0..60),
     ) {
-        let (vnode, log) = (&mut if is_fixed { fixed(3) } else { topic_at(Version::V3, 3) }, &mut Log::new());
+        let (vnode, log) = (&mut if is_fixed { fixed(3) } else { topic_at(Version::FIRST, 3) }, &mut Log::new());
         let open = |vnode: &Vnode| Vec::from_iter(vnode.active_segments().map(|(id, _)| id.range));
         for (kind, pick) in steps {
             let (leaves, open) = (leaves(vnode), open(vnode));
@@ -124,7 +124,7 @@ proptest! {
 
 #[test]
 fn pin_undoes_merges_and_yields_only_to_force() {
-    let vnode = &mut topic_at(Version::V3, 4);
+    let vnode = &mut topic_at(Version::FIRST, 4);
     write(vnode, ROOT, 5, 1);
     apply(vnode, Command::SplitRange { range: ROOT });
     write(vnode, id(2), 2, 1);
@@ -154,12 +154,11 @@ fn pin_undoes_merges_and_yields_only_to_force() {
 
 #[test]
 fn automatic_split_prevents_an_implicit_pin_even_after_its_rows_are_gone() {
-    let mut old = topic_at(Version(2), 4);
+    let mut old = topic_at(Version::FIRST, 4);
     apply(&mut old, Command::SplitByLoad { range: ROOT });
     apply(&mut old, Command::MergeByLoad { a: id(1), b: id(2) });
-    assert_refused(&mut old, &pin(false), Refusal::UnknownCommand);
     let mut vnode = old;
-    for command in [Command::Upgrade { to: Version::V3 }, REMOVE] {
+    for command in [Command::PoliciesChanged, REMOVE] {
         apply(&mut vnode, command);
         vnode = Vnode::decode_snapshot(vnode.encode_snapshot()).unwrap();
         assert_refused(&mut vnode, &pin(true), Refusal::SplitByLoad);
@@ -170,7 +169,6 @@ fn automatic_split_prevents_an_implicit_pin_even_after_its_rows_are_gone() {
 #[test]
 fn fixed_topic_only_grows() {
     let vnode = &mut fixed(3);
-    assert_eq!(vnode.export(TOPIC).unwrap().version(), Version::V3);
     for command in [Command::ForceSplit { range: ROOT }, Command::MergeRanges { a: ROOT, b: id(1) }, UNPIN] {
         assert_refused(vnode, &command, Refusal::Fixed);
     }
@@ -200,7 +198,7 @@ fn recovery_adds_lost_partitions() {
         has_kafka_batch: false,
     };
     let (best, holders) = ([(segment, replica)].into(), [(segment, vec![node])].into());
-    let mut recovered = Vnode::new(Version::V3);
+    let mut recovered = Vnode::default();
     assert!(recovered.recover_topic(&vnode, TOPIC, &best, Survivor { node, former_peers: [None; 2], now }));
     let inventory = Inventory { best, holders, gone: Vec::new(), replication_factor: 1, now };
     assert!(vnode.adopt_replicas(&inventory, None).is_empty());
@@ -215,7 +213,7 @@ fn recovery_redoes_a_lost_pin_but_keeps_an_unpin() {
         (false, vec![], TopicKind::Elastic),
         (true, vec![pin(true), UNPIN], TopicKind::Elastic),
     ] {
-        let (mut stale, mut recovered) = (Vnode::new(Version::V3), Vnode::new(Version::V3));
+        let (mut stale, mut recovered) = (Vnode::default(), Vnode::default());
         run(&mut stale, &create("orders", TOPIC, 16));
         commands.iter().for_each(|command| _ = run(&mut stale, command));
         let replica = LocalReplica {
@@ -236,7 +234,7 @@ fn recovery_redoes_a_lost_pin_but_keeps_an_unpin() {
 #[test]
 fn topic_that_may_have_lost_its_pin_stays_elastic_and_is_searched_whole() {
     for is_split in [false, true] {
-        let mut vnode = Vnode::new(Version::V3);
+        let mut vnode = Vnode::default();
         run(&mut vnode, &create("orders", TOPIC, 16));
         if is_split {
             run(&mut vnode, &Command::SplitByLoad { range: id(0) });

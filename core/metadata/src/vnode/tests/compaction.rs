@@ -20,7 +20,7 @@ fn history() -> Vec<Vnode> {
     let mut vnode = vnode();
     let segments = (0..4).flat_map(|at| [register(at, at * 10), seal(at, 10)]);
     let rest = [register(4, 40), step(CompactionStep::Stage(seq(1, 1)))];
-    let commands = [Command::Upgrade { to: Version::V3 }].into_iter().chain(segments).chain(rest);
+    let commands = segments.into_iter().chain(rest);
     let apply = |command| {
         assert!(!matches!(run(&mut vnode, &command), Reply::Refused(_)));
         vnode.clone()

@@ -87,12 +87,12 @@ proptest! {
     fn arbitrary_entries_never_panic(
         steps in any_history(5..40),
         bytes in prop::collection::vec(any::<u8>(), 0..60),
-        kind in 0..20_u8,
+        kind in prop::sample::select(&command::Kind::ALL[..]).prop_map(|kind| kind.number() as u8),
         at in any::<prop::sample::Index>(),
         changes in changes(),
     ) {
         let (vnode, entries) = run_history(&steps);
-        let known_kind = [&[0, 1, 0, kind], &bytes[..]].concat();
+        let known_kind = [&[0, Version::FIRST.0 as u8, 0, kind], &bytes[..]].concat();
         let mutated = mutate(&entries[at.index(entries.len())], &changes);
         for entry in [bytes.into(), known_kind.into(), mutated] {
             let (mut before, mut after) = (vnode.clone(), vnode.clone());

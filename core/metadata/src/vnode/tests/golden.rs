@@ -76,7 +76,7 @@ fn commands() -> Vec<Command> {
             ownership: Ownership::Tokens(TokenRange { after: 5, upto: 3 }),
             lease,
         }),
-        Command::Upgrade { to: Version(1) },
+        Command::Upgrade { to: Version::FIRST },
     ]
 }
 

@@ -12,10 +12,10 @@ use super::view::{Model, ModelReply, observe_export};
 use super::*;
 use crate::machine::Envelope;
 
-/// Decodes an entry as a vnode at version 1 would.
+/// Decodes an entry as a vnode at the first version would.
 fn decode_command(entry: &Bytes) -> Result<Command, Refusal> {
     let envelope = Envelope::decode(entry).map_err(|_| Refusal::UnknownCommand)?;
-    if envelope.version > Version(1) { Err(Refusal::UnknownCommand) } else { Command::decode(envelope) }
+    if envelope.version > Version::FIRST { Err(Refusal::UnknownCommand) } else { Command::decode(envelope) }
 }
 
 /// Applies an entry to the model. Returns the expected reply and the two flags for `check_step`.

@@ -4,7 +4,6 @@ use super::*;
 
 pub(super) fn upgraded() -> Vnode {
     let mut vnode = vnode();
-    run(&mut vnode, &Command::Upgrade { to: Version::V3 });
     vnode
 }
 
@@ -70,7 +69,6 @@ fn any_offset_comes_back_as_sent_and_counts_against_the_budget() {
         assert_eq!(offsets(&vnode), [sent(offset), None]);
     }
     assert_eq!(positions(&vnode, "g"), [span_position(0, 16, 0)]);
-    assert_eq!(vnode.export(TOPIC).unwrap().version(), Version::V3);
     let before = vnode.position_usage().bytes();
     change(
         &mut vnode,
@@ -145,7 +143,7 @@ fn restore_keeps_offsets_within_the_records_and_forgets_the_epoch() {
     let export = Export::decode(vnode.export(TOPIC).unwrap().encode()).unwrap();
     let segments = export.segments().map(|(id, segment)| (id, segment.clone())).collect();
     let restored = Export::decode(export.encode_restored(TOPIC, None, &segments)).unwrap();
-    let mut vnode = Vnode::new(Version::V3);
+    let mut vnode = Vnode::default();
     run(&mut vnode, &Command::RestoreTopic(Box::new(restored)));
     assert_eq!(offsets(&vnode), [sent(4), Some(CommittedOffset::new(10))]);
     assert_eq!(vnode.expirable_since(TOPIC, &g()), None);

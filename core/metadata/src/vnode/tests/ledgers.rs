@@ -16,7 +16,6 @@ fn advance(from: u64, through: u64) -> Command {
 /// A sealed segment of 5 records, which the ledger has yet to pass.
 fn with_ledger() -> Vnode {
     let (mut vnode, open) = (vnode(), Command::OpenLedger { range: ROOT });
-    run(&mut vnode, &Command::Upgrade { to: Version::V3 });
     assert_refused(&mut vnode, &open, Refusal::Sealed);
     let pin = Pin { user: "ann".to_owned(), at: WallTime(7), is_implicit: true };
     for command in [Command::PinTopic { topic: TOPIC, pin }, register(0, 0), open.clone(), seal(0, 5), open] {
@@ -81,7 +80,7 @@ fn provisional_ledger_stays_only_if_it_hides_records_or_a_primary_uses_it() {
         ([lost, empty(1, 5)], Some(Some(Offset(5)))),
     ] {
         let mut vnode = vnode();
-        for command in [Command::Upgrade { to: Version::V3 }, register(0, 0), seal(0, 5)] {
+        for command in [register(0, 0), seal(0, 5)] {
             run(&mut vnode, &command);
         }
         vnode.recover_ledger(ROOT, Offset(0), Some(Offset(5)), WallTime(7));

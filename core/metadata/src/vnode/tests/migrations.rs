@@ -293,7 +293,7 @@ fn a_group_expires_unless_it_committed_meanwhile() {
 fn the_effective_version_only_rises_and_never_past_the_build() {
     let mut vnode = vnode();
     for to in [0, 1] {
-        assert_eq!(run(&mut vnode, &Command::Upgrade { to: Version(to) }), Reply::Upgraded(Version(1)));
+        assert_eq!(run(&mut vnode, &Command::Upgrade { to: Version(to) }), Reply::Upgraded(Version::FIRST));
     }
     let before = vnode.clone();
     let entry = Command::Upgrade { to: Version(Version::BUILD.0 + 1) }.encode();

@@ -179,7 +179,7 @@ impl Model {
             | Command::OpenCoordinator(_)
             | Command::StoreGroup(_)
             | Command::PoliciesChanged => return Err(Refusal::UnknownCommand),
-            Command::Upgrade { .. } => Reply::Upgraded(Version(1)),
+            Command::Upgrade { .. } => Reply::Upgraded(Version::FIRST),
         };
         Ok(ModelReply::Reply(reply))
     }

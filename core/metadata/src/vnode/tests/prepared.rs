@@ -82,9 +82,6 @@ fn deleting_topic_keeps_its_name_and_gets_no_further_segment() {
     let (mut vnode, begin) = (vnode(), Command::BeginDeletion { topic: TOPIC, purges: false });
     run(&mut vnode, &register(0, 0));
     run(&mut vnode, &prepare(1, &[1, 3]));
-    run(&mut vnode, &Command::Upgrade { to: Version(2) });
-    assert_eq!(expect_refusal(&mut vnode, &begin), Refusal::UnknownCommand);
-    run(&mut vnode, &Command::Upgrade { to: Version::V3 });
     run(&mut vnode, &begin);
     run(&mut vnode, &Command::SealTopic { topic: TOPIC });
     assert_eq!(Vnode::decode_snapshot(vnode.encode_snapshot()).unwrap(), vnode);

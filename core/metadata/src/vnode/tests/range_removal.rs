@@ -91,29 +91,28 @@ proptest! {
     fn partitions_and_positions_match_the_full_history(
         steps in prop::collection::vec((0..10_u8, 0..64_usize), 0..70),
     ) {
-        let mut both = [Version::V3, Version(2)].map(|version| topic_at(version, 3));
+        let mut both = [topic_at(Version::FIRST, 3), topic_at(Version::FIRST, 3)];
         for (time, (kind, pick)) in (1..).zip(steps) {
             let leaves = leaves(&both[0]);
             let [a, b] = [pick, pick + 1].map(|at| leaves[at % leaves.len()]);
-            for vnode in &mut both {
+            for (vnode, removes) in both.iter_mut().zip([true, false]) {
                 match kind {
                     0..2 => _ = run(vnode, &Command::SplitRange { range: a }),
                     2..5 => _ = run(vnode, &Command::MergeRanges { a, b }),
                     5..8 => write(vnode, a, pick as u64, time),
                     8 => expire(vnode, |(id, _)| pick >> (id.range.seq.0 % 6) & 1 == 1),
-                    _ => _ = run(vnode, &REMOVE),
+                    _ if removes => _ = run(vnode, &REMOVE),
+                    _ => {}
                 }
             }
         }
         let [mut vnode, full] = both;
         check_against_full_history(&vnode, &full);
-        // An upgraded snapshot of version 2 arrives at the same rows in one step.
-        let mut upgraded = Vnode::decode_snapshot(full.encode_snapshot()).unwrap();
-        prop_assert_eq!(upgraded.export(TOPIC).unwrap().version(), Version::FIRST);
-        apply(&mut upgraded, Command::Upgrade { to: Version::V3 });
-        apply(&mut upgraded, REMOVE);
+        // A snapshot of the full history arrives at the same rows in one step.
+        let mut decoded = Vnode::decode_snapshot(full.encode_snapshot()).unwrap();
+        apply(&mut decoded, REMOVE);
         apply(&mut vnode, REMOVE);
-        prop_assert_eq!(upgraded.export(TOPIC), vnode.export(TOPIC));
+        prop_assert_eq!(decoded.export(TOPIC), vnode.export(TOPIC));
         check_against_full_history(&vnode, &full);
         for (range, _) in full.ranges_of(TOPIC) {
             let is_due = full.children_of(range).first().is_some_and(|child| {
@@ -127,7 +126,7 @@ proptest! {
 
 #[test]
 fn ten_years_of_daily_splits_and_merges_use_bounded_metadata() {
-    let mut vnode = topic_at(Version::V3, 16);
+    let mut vnode = topic_at(Version::FIRST, 16);
     let mut sizes = Vec::new();
     let mut caught_up = span_position(0, 1024, 1);
     for day in 0..3650 {
@@ -163,7 +162,7 @@ fn ten_years_of_daily_splits_and_merges_use_bounded_metadata() {
 
 /// Range 0 had five records and is removed. A group has read three of them.
 fn without_range_zero() -> Vnode {
-    let mut vnode = topic_at(Version::V3, 4);
+    let mut vnode = topic_at(Version::FIRST, 4);
     write(&mut vnode, ROOT, 5, 1);
     apply(&mut vnode, commit("g", vec![span_position(0, 16, 3)]));
     apply(&mut vnode, Command::SplitRange { range: ROOT });
@@ -174,17 +173,12 @@ fn without_range_zero() -> Vnode {
 }
 
 #[test]
-fn only_version_3_takes_a_topic_with_removed_ranges() {
+fn restored_topic_remembers_its_removed_ranges() {
     let export = without_range_zero().export(TOPIC).unwrap();
     let restored = Export::decode(export.encode_restored(TOPIC, None, &BTreeMap::new())).unwrap();
     assert_eq!(restored, export);
-    let (mut target, restore) = (Vnode::new(Version(2)), Command::RestoreTopic(Box::new(restored)));
-    assert_refused(&mut target, &restore, Refusal::UnknownCommand);
-    let mut mislabelled = restore.encode().to_vec();
-    mislabelled[1] = 2;
-    assert_eq!(target.apply(RaftIndex(9), &mislabelled.into()), Reply::Refused(Refusal::InvalidCommand));
-    apply(&mut target, Command::Upgrade { to: Version::V3 });
-    run(&mut target, &restore);
+    let mut target = Vnode::default();
+    run(&mut target, &Command::RestoreTopic(Box::new(restored)));
     assert_eq!(unread(&target, positions(&target, "g")[0]), 2);
     assert_refused(&mut target, &Command::SplitRange { range: ROOT }, Refusal::Sealed);
 }
@@ -201,7 +195,7 @@ fn recovery_ignores_a_leftover_replica_of_a_removed_range() {
         has_kafka_batch: false,
     };
     let (best, holders) = ([(segment(0), replica)].into(), [(segment(0), vec![node])].into());
-    let mut recovered = Vnode::new(Version::V3);
+    let mut recovered = Vnode::default();
     assert!(recovered.recover_topic(&vnode, TOPIC, &best, Survivor { node, former_peers: [None; 2], now }));
     let inventory = Inventory { best, holders, gone: Vec::new(), replication_factor: 1, now };
     assert!(vnode.adopt_replicas(&inventory, None).is_empty());

@@ -19,7 +19,7 @@ fn attach(round: u64, expected: Option<Remote>, remote: Option<Remote>) -> Comma
 fn row_always_keeps_a_complete_copy_that_no_sweep_can_have_deleted() {
     let (mut vnode, gaps, whole) = (vnode(), upload(4, true), upload(9, false));
     let rounds = [5, 2].map(|round| Command::BeginRound { round });
-    for command in [Command::Upgrade { to: Version::V3 }, register(0, 0)].iter().chain(&rounds) {
+    for command in [register(0, 0)].iter().chain(&rounds) {
         run(&mut vnode, command);
     }
     assert_refused(&mut vnode, &attach(5, None, Some(whole)), Refusal::InvalidReplicaSet);

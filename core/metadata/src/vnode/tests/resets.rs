@@ -5,7 +5,6 @@ use crate::vnode::reset::DELETED_GROUPS_MAX;
 
 fn upgraded() -> Vnode {
     let mut vnode = vnode();
-    run(&mut vnode, &Command::Upgrade { to: Version::V3 });
     vnode
 }
 
@@ -23,7 +22,6 @@ fn accepts(vnode: &mut Vnode, group: &str, epoch: u64) -> bool {
 fn reset_refuses_earlier_reads_of_its_group_only_and_reaches_snapshots_and_partial_states() {
     for next in [Some(0), None] {
         let reset = Command::ResetGroup(to("g", next));
-        assert_eq!(run(&mut vnode(), &reset), Reply::Refused(Refusal::UnknownCommand));
         let mut vnode = upgraded();
         assert!(accepts(&mut vnode, "g", 0));
         let mut partial = vnode.restricted_to([TOPIC]);

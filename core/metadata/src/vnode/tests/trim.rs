@@ -9,15 +9,13 @@ fn trim(start: u64) -> Command {
 fn with_active_segment() -> Vnode {
     let mut vnode = vnode();
     run(&mut vnode, &register(0, 0));
-    assert_refused(&mut vnode, &trim(1), Refusal::UnknownCommand);
-    run(&mut vnode, &Command::Upgrade { to: Version::V3 });
     vnode
 }
 
-/// The topic after a trip through its encoding, which version 2 must not accept.
+/// The topic after a trip through its encoding.
 fn exported(vnode: &Vnode) -> Export {
     let export = Export { tables: vnode.tables.copy_topic(TOPIC) };
-    assert_eq!((&Export::decode(export.encode()).unwrap(), export.version()), (&export, Version::V3));
+    assert_eq!(Export::decode(export.encode()).unwrap(), export);
     export
 }
 
