@@ -106,7 +106,7 @@ fn run_step(ctx: &mut Context, id: RequestId, login: Login, is_fresh: bool) {
 
 fn record_failure(ctx: &mut Context, id: RequestId, username: Bytes, address: Arc<str>) {
     // No user can have an invalid name, so its failures are not tracked.
-    let Ok(user) = ctx.meta.cluster().storable_user_name(&username).map(|name| name.shared()) else {
+    let Ok(user) = metadata::cluster::UserName::new(&username).map(|name| name.shared()) else {
         return ctx.reply(id, Reply::DONE);
     };
     if is_locked(ctx, &user, &address) {

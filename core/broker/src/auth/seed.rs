@@ -46,14 +46,7 @@ impl Seeder {
             return;
         }
         ctx.rt.after(RETRY_INTERVAL, Timer::SeedUsers);
-        // A new cluster has its machine version before its ring, and SCRAM verifiers and some names need it.
-        let awaits_version = ctx.meta.cluster().topology().is_none()
-            && self.missing.iter().any(|seed| {
-                *storable_hash(ctx, &seed.hash) != *seed.hash
-                    || ctx.meta.cluster().storable_user_name(seed.name.as_bytes())
-                        == Err(Refusal::UnknownCommand)
-            });
-        if self.in_flight > 0 || awaits_version {
+        if self.in_flight > 0 {
             return;
         }
         self.missing.retain(|seed| {

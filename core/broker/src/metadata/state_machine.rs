@@ -70,12 +70,7 @@ impl ReplicatedState for Vnode {
     }
 
     fn decode_snapshot(supported: Version, bytes: Bytes) -> Result<Self, RestoreError> {
-        use vnode::SnapshotError as E;
-        Vnode::decode_snapshot_up_to(supported, bytes).map_err(|error| match error {
-            E::UnsupportedVersion(version) => RestoreError::NewerVersion(version),
-            E::UnsupportedFormat(_) => RestoreError::NewerFormat(error.to_string()),
-            E::Codec(_) | E::Inconsistent(_) => RestoreError::Damaged(error.to_string()),
-        })
+        Vnode::decode_snapshot_up_to(supported, bytes).map_err(RestoreError::from)
     }
 }
 
@@ -104,14 +99,7 @@ impl ReplicatedState for Cluster {
     }
 
     fn decode_snapshot(supported: Version, bytes: Bytes) -> Result<Self, RestoreError> {
-        use cluster::SnapshotError as E;
-        Cluster::decode_snapshot_up_to(supported, bytes).map_err(|error| match error {
-            E::UnsupportedVersion(version) => RestoreError::NewerVersion(version),
-            E::UnsupportedFormat(_) | E::UnsupportedSection { .. } => {
-                RestoreError::NewerFormat(error.to_string())
-            }
-            E::Codec(_) | E::Inconsistent(_) => RestoreError::Damaged(error.to_string()),
-        })
+        Cluster::decode_snapshot_up_to(supported, bytes).map_err(RestoreError::from)
     }
 }
 
@@ -277,5 +265,16 @@ fn apply<M: ReplicatedState>(
         reply,
         is_replay: false,
         unsupported_version: state.unsupported_version().filter(|_| was_supported),
+    }
+}
+
+impl From<vnode::SnapshotError> for RestoreError {
+    fn from(error: vnode::SnapshotError) -> Self {
+        use vnode::SnapshotError as E;
+        match error {
+            E::UnsupportedVersion(version) => Self::NewerVersion(version),
+            E::UnsupportedFormat(_) | E::UnknownSection(_) => Self::NewerFormat(error.to_string()),
+            E::Codec(_) | E::Inconsistent(_) => Self::Damaged(error.to_string()),
+        }
     }
 }

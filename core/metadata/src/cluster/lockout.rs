@@ -174,7 +174,6 @@ impl Cluster {
         attempt: &Attempt,
         rules: LockoutRules,
     ) -> Result<Reply, Refusal> {
-        UserName::new(&attempt.user).map_err(|_| Refusal::InvalidUserName)?;
         let (user, address) = parse_key(&attempt.user, &attempt.address)?;
         let at = attempt.at;
         let existing = self.lockouts.get(user.as_str(), &address).filter(|existing| existing.expires_at > at);

@@ -2,9 +2,6 @@
 //! members, and hashed to compare members.
 //!
 //! ```text
-//! snapshot = "MCL" format:u8  machine version:u16  applied index:u64  section*
-//! section  = tag:u8  format:u8  length:u32 bytes
-//!
 //! users    = next revision:u64  count:u32 row*        sorted by name
 //! grants   = count:u32 row*                           sorted by user, operation, pattern
 //! lockouts = count:u32 row*                           sorted by user, address
@@ -14,15 +11,13 @@
 //!            change:u8  [start_version:u64  arguments]      change is 0 if none is pending
 //! ```
 //!
-//! Rows, and the node, lease and flag sections, are encoded as their types declare. Format 1 ends after the
-//! policies and decodes with the other tables empty.
+//! Rows, and the node, lease and flag sections, are encoded as their types declare.
 //!
-//! Each section has its own format number, so tables can evolve independently. All sections are required, in
-//! tag order. Derived indexes are not stored and are rebuilt on decoding.
+//! [`crate::sections`] has the framing. All sections are required. Derived indexes are rebuilt on decoding.
 
 use std::collections::BTreeMap;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use types::codec::{self, Codec, Reader, Writer};
 use types::{RaftIndex, Ring, limits};
 
@@ -30,56 +25,29 @@ use super::{
     Cluster, Intent, Lockout, Pattern, Policy, PolicyName, RingChange, Topology, acl, lockout, policy, users,
 };
 use crate::machine::Version;
+pub use crate::sections::Error;
+use crate::sections::{Header, Sections, end_sections, put_section};
 
 const MAGIC: [u8; 3] = *b"MCL";
-const FORMAT: u8 = 2;
-/// The format without the node, ring, lease and flag sections.
-const FORMAT_V1: u8 = 1;
 
-const USERS: u8 = 1;
-const GRANTS: u8 = 2;
-const LOCKOUTS: u8 = 3;
-const POLICIES: u8 = 4;
-const NODES: u8 = 5;
-const RING: u8 = 6;
-const LEASE: u8 = 7;
-const FLAGS: u8 = 8;
-/// This and the later ones exist from machine version 3 on.
-const SETTINGS: u8 = 9;
-const DELETED_USERS: u8 = 10;
-const BROKERS: u8 = 11;
-const TIER: u8 = 12;
-/// The current format of every section.
-const SECTION_FORMAT: u8 = 1;
-
-/// Why a snapshot could not be decoded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Error {
-    /// A newer build wrote the snapshot in an unknown format.
-    #[error("snapshot format {0} is newer than this build's {FORMAT}")]
-    UnsupportedFormat(u8),
-    /// A newer build wrote one section in an unknown format.
-    #[error("format {format} of section {tag} is newer than this build's {SECTION_FORMAT}")]
-    UnsupportedSection { tag: u8, format: u8 },
-    /// The snapshot requires a newer state machine version.
-    #[error("state machine version {} is newer than this build's {}", .0.0, Version::BUILD.0)]
-    UnsupportedVersion(Version),
-    #[error("invalid snapshot: {0}")]
-    Codec(#[from] codec::Error),
-    /// The rows decode but violate an invariant.
-    #[error("invalid snapshot: {0}")]
-    Inconsistent(&'static str),
-}
+const USERS: u16 = 1;
+const GRANTS: u16 = 2;
+const LOCKOUTS: u16 = 3;
+const POLICIES: u16 = 4;
+const NODES: u16 = 5;
+const RING: u16 = 6;
+const LEASE: u16 = 7;
+const FLAGS: u16 = 8;
+const SETTINGS: u16 = 9;
+const DELETED_USERS: u16 = 10;
+const BROKERS: u16 = 11;
+const TIER: u16 = 12;
 
 impl Cluster {
     /// The canonical encoding of the state.
     #[must_use]
     pub fn encode_snapshot(&self) -> Bytes {
-        let mut out = BytesMut::new();
-        out.extend_from_slice(&MAGIC);
-        out.put_u8(FORMAT);
-        out.put_u16(self.version.0);
-        out.put_u64(self.applied.0);
+        let mut out = Header { version: self.version, applied: self.applied }.encode(MAGIC);
         put_section(&mut out, USERS, |out| self.users.encode_to(out));
         put_section(&mut out, GRANTS, |out| put_grants(out, &self.grants));
         put_section(&mut out, LOCKOUTS, |out| put_lockouts(out, &self.lockouts));
@@ -88,13 +56,11 @@ impl Cluster {
         put_section(&mut out, RING, |out| self.topology.encode_to(out));
         put_section(&mut out, LEASE, |out| self.lease.encode_to(out));
         put_section(&mut out, FLAGS, |out| self.flags.encode_to(out));
-        if self.version >= Version::V3 {
-            put_section(&mut out, SETTINGS, |out| self.settings.encode_to(out));
-            put_section(&mut out, DELETED_USERS, |out| self.deleted_users.encode_to(out));
-            put_section(&mut out, BROKERS, |out| self.brokers.encode_to(out));
-            put_section(&mut out, TIER, |out| self.tier.encode_to(out));
-        }
-        out.freeze()
+        put_section(&mut out, SETTINGS, |out| self.settings.encode_to(out));
+        put_section(&mut out, DELETED_USERS, |out| self.deleted_users.encode_to(out));
+        put_section(&mut out, BROKERS, |out| self.brokers.encode_to(out));
+        put_section(&mut out, TIER, |out| self.tier.encode_to(out));
+        end_sections(out)
     }
 
     /// Decodes and validates a snapshot.
@@ -105,65 +71,23 @@ impl Cluster {
     /// Like [`decode_snapshot`](Self::decode_snapshot), for a build whose highest version is `supported`.
     pub fn decode_snapshot_up_to(supported: Version, bytes: Bytes) -> Result<Self, Error> {
         let mut reader = Reader::new(bytes);
-        if reader.take(MAGIC.len())?[..] != MAGIC {
-            return Err(Error::Inconsistent("bad magic number"));
-        }
-        let format = reader.u8()?;
-        match format {
-            FORMAT_V1 | FORMAT => {}
-            0 => return Err(Error::Inconsistent("no format version")),
-            newer => return Err(Error::UnsupportedFormat(newer)),
-        }
-        let version = Version(reader.u16()?);
-        if version > supported {
-            return Err(Error::UnsupportedVersion(version));
-        }
-        let mut state = Self::new(version);
-        state.applied = RaftIndex(reader.u64()?);
-        state.users = read_section(&mut reader, USERS, users)?;
-        state.grants = read_section(&mut reader, GRANTS, grants)?;
-        state.lockouts = read_section(&mut reader, LOCKOUTS, |reader| lockouts(reader, state.applied))?;
-        state.policies = read_section(&mut reader, POLICIES, policies)?;
-        if format > FORMAT_V1 {
-            state.nodes = read_section(&mut reader, NODES, |reader| Ok(reader.read()?))?;
-            state.topology = read_section(&mut reader, RING, |reader| Ok(reader.read()?))?;
-            state.lease = read_section(&mut reader, LEASE, |reader| Ok(reader.read()?))?;
-            state.flags = read_section(&mut reader, FLAGS, |reader| Ok(reader.read()?))?;
-        }
-        if version >= Version::V3 {
-            state.settings = read_section(&mut reader, SETTINGS, |reader| Ok(reader.read()?))?;
-            state.deleted_users = read_section(&mut reader, DELETED_USERS, |reader| Ok(reader.read()?))?;
-            state.brokers = read_section(&mut reader, BROKERS, |reader| Ok(reader.read()?))?;
-            state.tier = read_section(&mut reader, TIER, |reader| Ok(reader.read()?))?;
-        }
-        reader.finish()?;
+        let Header { version, applied } = Header::decode(&mut reader, MAGIC, supported)?;
+        let sections = Sections::split(reader, |number| (USERS..=TIER).contains(&number))?;
+        let mut state = Self { applied, ..Self::new(version) };
+        state.users = sections.read_with(USERS, users)?;
+        state.grants = sections.read_with(GRANTS, grants)?;
+        state.lockouts = sections.read_with(LOCKOUTS, |reader| lockouts(reader, state.applied))?;
+        state.policies = sections.read_with(POLICIES, policies)?;
+        state.nodes = sections.read(NODES)?;
+        state.topology = sections.read(RING)?;
+        state.lease = sections.read(LEASE)?;
+        state.flags = sections.read(FLAGS)?;
+        state.settings = sections.read(SETTINGS)?;
+        state.deleted_users = sections.read(DELETED_USERS)?;
+        state.brokers = sections.read(BROKERS)?;
+        state.tier = sections.read(TIER)?;
         Ok(state)
     }
-}
-
-fn put_section(out: &mut BytesMut, tag: u8, rows: impl FnOnce(&mut BytesMut)) {
-    out.put_u8(tag);
-    out.put_u8(SECTION_FORMAT);
-    let at = out.len();
-    out.put_u32(0);
-    rows(out);
-    let length = u32::try_from(out.len() - at - 4).expect("every table is limited far below 4 GiB");
-    out[at..at + 4].copy_from_slice(&length.to_be_bytes());
-}
-
-fn read_section<T>(
-    reader: &mut Reader,
-    expected: u8,
-    rows: impl FnOnce(&mut Reader) -> Result<T, Error>,
-) -> Result<T, Error> {
-    let (tag, format) = (reader.u8()?, reader.u8()?);
-    if tag != expected || format == 0 {
-        return Err(Error::Inconsistent("unexpected section"));
-    }
-    if format > SECTION_FORMAT {
-        return Err(Error::UnsupportedSection { tag, format });
-    }
-    Reader::read_all(reader.blob()?, rows)
 }
 
 fn users(reader: &mut Reader) -> Result<users::Users, Error> {

@@ -10,6 +10,7 @@ use types::{NodeId, RaftIndex, SegmentId, TopicId, TopicName, VnodeId, WallTime}
 use super::ownership::RingView;
 use super::range::RangeState;
 use super::split_merge::Trigger;
+use super::table::Table;
 use super::tables::Tables;
 use super::{LocalReplica, Ownership, Vnode};
 use crate::cluster::Topology;

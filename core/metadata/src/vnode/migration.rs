@@ -4,7 +4,7 @@
 //! `ring_change` orders these steps and handles failures. This module guarantees:
 //! - A fenced topic does not change until it is unfenced or extracted.
 //! - A fence belongs to one migration and is not exported. No other migration can remove or use it.
-//! - A topic migrates in one Raft entry. If it exceeds [`limits::RAFT_COMMAND_BYTES_MAX`] (about a million
+//! - A topic migrates in one Raft entry. If it exceeds [`limits::RAFT_COMMAND_BYTES_MAX`] (about half a million
 //!   segments), fencing is refused and the source keeps serving it. Using several entries would require
 //!   partial topics in the state, in snapshots and after an aborted migration.
 //! - An insert never overwrites a topic. If the topic is present, it must be identical.
@@ -20,8 +20,8 @@ use super::tables::Tables;
 use super::{Ownership, Refusal, Reply, Topic, Vnode};
 use crate::machine::Version;
 
-/// Overhead of an `InsertTopic` entry (envelope, length, lease token, migration id), rounded up.
-const INSERT_OVERHEAD_BYTES: usize = 64;
+/// Overhead of an `InsertTopic` entry (its proposer, envelope, lease token, migration id and sections), rounded up.
+const INSERT_OVERHEAD_BYTES: usize = 1024;
 
 /// Identifies one migration of topics between vnodes. Chosen by the initiator and never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Codec)]
@@ -108,7 +108,7 @@ impl Vnode {
     /// Checks that the export fits one Raft entry. A fenced topic cannot grow, so it still fits when
     /// inserted.
     fn check_fits(&self, topic: TopicId) -> Result<(), Refusal> {
-        let bytes = self.export(topic).map_or(0, |export| export.encode().len());
+        let bytes = self.tables.bytes_of(topic);
         let limit = limits::RAFT_COMMAND_BYTES_MAX - INSERT_OVERHEAD_BYTES;
         if bytes > limit { Err(Refusal::TopicTooLarge) } else { Ok(()) }
     }

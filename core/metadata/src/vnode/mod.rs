@@ -69,6 +69,7 @@ mod skip;
 mod snapshot;
 mod split_merge;
 mod summary;
+mod table;
 mod tables;
 #[cfg(test)]
 mod tests;

@@ -66,8 +66,7 @@ impl Vnode {
     /// Adds the rows of new topics. A partial state leaves out their positions.
     pub(super) fn add_tables(&mut self, mut tables: Tables) {
         if self.is_partial {
-            tables.positions = Default::default();
-            tables.pending_offsets = Default::default();
+            tables.make_partial();
             tables.forget_offset_deletions();
         }
         self.tables.extend(tables);

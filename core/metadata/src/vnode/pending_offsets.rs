@@ -10,11 +10,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use bytes::BytesMut;
 use imbl::OrdMap;
-use types::codec::{self, Codec, Reader, Writer};
+use types::codec::{Codec, Reader, Writer};
 use types::{GroupName, ProducerId, ResetEpoch, TopicId, WallTime, limits};
 
+use super::table::{Table, row_bytes};
+use super::tables::Tables;
 use super::{Commit, CommitOrder, OffsetChanges, Refusal, Usage, Vnode};
+use crate::sections::Error;
 
 /// Estimated memory of the pending offsets of one vnode, of one group on one topic, and of an empty row.
 const VNODE_BYTES_MAX: usize = 32 * 1024 * 1024;
@@ -62,18 +66,6 @@ pub(super) struct PendingOffsets {
 }
 
 impl PendingOffsets {
-    pub(super) fn topics(&self) -> impl Iterator<Item = TopicId> {
-        self.rows.keys().map(|((topic, _), ..)| *topic)
-    }
-
-    pub(super) fn copy_topic(&mut self, from: &Self, topic: TopicId) {
-        from.of(topic, None).into_iter().for_each(|(key, row)| self.insert(key, row));
-    }
-
-    pub(super) fn remove_topic(&mut self, topic: TopicId) {
-        self.of(topic, None).iter().for_each(|(key, _)| self.remove(key));
-    }
-
     /// The rows of one group, or of all.
     fn of(&self, topic: TopicId, group: Option<&GroupName>) -> Vec<(Key, Arc<Row>)> {
         let name = group.cloned().unwrap_or_else(|| GroupName::new(b"").expect("it is short enough"));
@@ -96,20 +88,42 @@ impl PendingOffsets {
     }
 }
 
-impl Codec for PendingOffsets {
-    const BYTES_MIN: usize = u32::BYTES_MIN;
+impl Table for PendingOffsets {
+    const SECTION: u16 = 20;
+    const IS_IN_PARTIAL_STATES: bool = false;
 
-    fn encode_to(&self, out: &mut impl Writer) {
-        out.put_rows(self.rows.len(), self.rows.iter().map(|(key, row)| (key.clone(), &**row)));
+    fn is_empty(&self) -> bool {
+        self.rows.is_empty()
     }
 
-    fn decode_from(reader: &mut Reader) -> codec::Result<Self> {
-        let mut table = Self::default();
-        for row in reader.rows()? {
-            let (key, row): (Key, Row) = row?;
-            table.insert(key, Arc::new(row));
+    fn copy_topic(&mut self, from: &Self, topic: TopicId) {
+        for (key, row) in from.of(topic, None) {
+            self.insert(key, row);
         }
-        Ok(table)
+    }
+
+    fn remove_topic(&mut self, topic: TopicId) {
+        for (key, _) in self.of(topic, None) {
+            self.remove(&key);
+        }
+    }
+
+    fn bytes_of(&self, topic: TopicId) -> usize {
+        self.of(topic, None).iter().map(|(key, row)| row_bytes(key, row)).sum()
+    }
+
+    fn encode(&self, out: &mut BytesMut) {
+        out.put_rows(self.rows.len(), self.rows.iter().map(|(key, row)| (key.clone(), row)));
+    }
+
+    fn decode(reader: &mut Reader, tables: &mut Tables) -> Result<(), Error> {
+        for row in reader.rows()? {
+            let (key, row): (Key, Arc<Row>) = row?;
+            let ((topic, _), ..) = key;
+            tables.topics.get(topic).ok_or(Error::Inconsistent("pending offsets have no topic"))?;
+            tables.pending_offsets.insert(key, row);
+        }
+        Ok(())
     }
 }
 

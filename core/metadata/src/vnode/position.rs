@@ -13,16 +13,18 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use imbl::{OrdMap, OrdSet};
-use types::codec::Codec;
+use types::codec::{Codec, Reader, Writer};
 use types::{GroupName, Offset, RangeId, ResetEpoch, TopicId, WallTime, limits};
 
 use super::expired::Expired;
 use super::kafka_offsets::{KafkaOffsets, OffsetChanges};
 use super::overlay::overlay;
+use super::table::{Table, row_bytes};
 use super::tables::Tables;
 use super::{Refusal, Reply, SpanPosition};
+use crate::sections::Error;
 
 /// A commit by one consumer group on one topic.
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
@@ -211,19 +213,6 @@ impl Positions {
         }
     }
 
-    pub(super) fn copy_topic(&mut self, from: &Self, topic: TopicId) {
-        for (group, committed) in from.by_topic.get(&topic).into_iter().flatten() {
-            self.set(topic, group.clone(), committed.clone());
-        }
-    }
-
-    pub(super) fn remove_topic(&mut self, topic: TopicId) {
-        for (group, removed) in self.by_topic.remove(&topic).into_iter().flatten() {
-            self.by_name.remove(&(group, topic));
-            self.usage.subtract(&removed);
-        }
-    }
-
     pub(super) fn remove(&mut self, topic: TopicId, group: &GroupName) {
         self.by_name.remove(&(group.clone(), topic));
         if let Some(groups) = self.by_topic.get_mut(&topic) {
@@ -234,6 +223,42 @@ impl Positions {
                 self.by_topic.remove(&topic);
             }
         }
+    }
+}
+
+impl Table for Positions {
+    const SECTION: u16 = 19;
+    const IS_IN_PARTIAL_STATES: bool = false;
+
+    fn is_empty(&self) -> bool {
+        self.by_name.is_empty()
+    }
+
+    fn copy_topic(&mut self, from: &Self, topic: TopicId) {
+        for (group, committed) in from.by_topic.get(&topic).into_iter().flatten() {
+            self.set(topic, group.clone(), committed.clone());
+        }
+    }
+
+    fn remove_topic(&mut self, topic: TopicId) {
+        for (group, removed) in self.by_topic.remove(&topic).into_iter().flatten() {
+            self.by_name.remove(&(group, topic));
+            self.usage.subtract(&removed);
+        }
+    }
+
+    fn bytes_of(&self, topic: TopicId) -> usize {
+        let groups = self.by_topic.get(&topic).into_iter().flatten();
+        groups.map(|(group, row)| topic.encoded_len() + row_bytes(group, row)).sum()
+    }
+
+    fn encode(&self, out: &mut BytesMut) {
+        let rows = self.iter().map(|(topic, group, row)| ((topic, group.clone()), row));
+        out.put_rows(self.by_name.len(), rows);
+    }
+
+    fn decode(reader: &mut Reader, tables: &mut Tables) -> Result<(), Error> {
+        tables.decode_positions(reader)
     }
 }
 

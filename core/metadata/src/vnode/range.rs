@@ -10,9 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use bytes::BytesMut;
 use imbl::{OrdMap, OrdSet};
-use types::codec::Codec;
+use types::codec::{Codec, Reader, Writer};
 use types::{KeySpan, Keyspace, NodeId, Offset, Position, RangeId, RangeSeq, SegmentSeq, TopicId, WallTime};
+
+use super::table::{Table, row_bytes};
+use super::tables::Tables;
+use crate::sections::Error;
 
 /// A contiguous slice of a topic's keyspace with its own ordered log. The closest Kafka term is a partition.
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
@@ -119,6 +124,43 @@ fn prepared_replicas(id: RangeId, range: &Range) -> impl Iterator<Item = (NodeId
     range.prepared.iter().flat_map(|prepared| &prepared.replicas).map(move |node| (*node, id))
 }
 
+impl Table for Ranges {
+    const SECTION: u16 = 17;
+    const IS_IN_PARTIAL_STATES: bool = true;
+
+    fn is_empty(&self) -> bool {
+        self.by_id.is_empty()
+    }
+
+    fn copy_topic(&mut self, from: &Self, topic: TopicId) {
+        for (id, range) in from.of_topic(topic) {
+            self.insert(id, range.clone());
+        }
+    }
+
+    fn remove_topic(&mut self, topic: TopicId) {
+        let ids: Vec<RangeId> = self.of_topic(topic).map(|(id, _)| id).collect();
+        for id in ids {
+            self.set_prepared(id, None);
+            self.by_id.remove(&id);
+            self.children.remove(&id);
+        }
+        self.leaf_count -= self.leaves.remove(&topic).map_or(0, |leaves| leaves.len());
+    }
+
+    fn bytes_of(&self, topic: TopicId) -> usize {
+        self.of_topic(topic).map(|(id, row)| row_bytes(&id, row)).sum()
+    }
+
+    fn encode(&self, out: &mut BytesMut) {
+        out.put_rows(self.len(), self.iter());
+    }
+
+    fn decode(reader: &mut Reader, tables: &mut Tables) -> Result<(), Error> {
+        tables.decode_ranges(reader)
+    }
+}
+
 impl Ranges {
     pub(super) fn get(&self, id: RangeId) -> Option<&Range> {
         self.by_id.get(&id)
@@ -177,16 +219,6 @@ impl Ranges {
         for id in self.leaves(topic).map(|(id, _)| id).collect::<Vec<_>>() {
             self.by_id[&id].state = state;
         }
-    }
-
-    pub(super) fn remove_topic(&mut self, topic: TopicId) {
-        let ids: Vec<RangeId> = self.of_topic(topic).map(|(id, _)| id).collect();
-        for id in ids {
-            self.set_prepared(id, None);
-            self.by_id.remove(&id);
-            self.children.remove(&id);
-        }
-        self.leaf_count -= self.leaves.remove(&topic).map_or(0, |leaves| leaves.len());
     }
 
     /// Sorted by id.

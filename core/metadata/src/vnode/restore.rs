@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use types::{NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, TopicName, WallTime, limits};
 
+use super::table::Table;
 use super::tables::Tables;
 use super::{Export, Life, Range, Refusal, Reply, Segment, Topic, Vnode};
 use crate::cluster::PolicyName;

@@ -6,11 +6,16 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{self, Excluded, Unbounded};
 use std::sync::Arc;
 
+use bytes::BytesMut;
 use imbl::{OrdMap, OrdSet};
+use types::codec::{Reader, Writer};
 use types::{NodeId, Offset, RangeId, SegmentId, SegmentSeq, TopicId};
 
 use super::range::id_bounds;
+use super::table::{Table, row_bytes};
+use super::tables::Tables;
 use super::{Removed, Segment};
+use crate::sections::Error;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Segments {
@@ -256,8 +261,23 @@ impl Segments {
         Some(segment)
     }
 
-    /// Adds the segments of a topic that has none here.
-    pub(super) fn copy_topic(&mut self, from: &Self, topic: TopicId) {
+    /// Returns the topic's segments, merged with the sorted list of `prepared` ones.
+    pub(super) fn to_removed(&self, topic: TopicId, prepared: VecDeque<Removed>) -> RemovedSegments {
+        let ranges = self.by_range.range(id_bounds(topic));
+        let ranges: VecDeque<_> = ranges.map(|(range, segments)| (*range, segments.clone())).collect();
+        RemovedSegments { ranges, others: prepared }
+    }
+}
+
+impl Table for Segments {
+    const SECTION: u16 = 18;
+    const IS_IN_PARTIAL_STATES: bool = true;
+
+    fn is_empty(&self) -> bool {
+        self.by_range.is_empty()
+    }
+
+    fn copy_topic(&mut self, from: &Self, topic: TopicId) {
         let Some(totals) = from.totals.topics.get(&topic) else { return };
         self.totals.add(topic, *totals);
         for (node, totals) in &from.by_node {
@@ -271,11 +291,8 @@ impl Segments {
         }
     }
 
-    /// Returns the topic's segments, merged with the sorted list of `prepared` ones.
-    pub(super) fn remove_topic(&mut self, topic: TopicId, prepared: VecDeque<Removed>) -> RemovedSegments {
-        let ranges = self.by_range.range(id_bounds(topic));
-        let ranges: VecDeque<_> = ranges.map(|(range, segments)| (*range, segments.clone())).collect();
-        for (range, segments) in &ranges {
+    fn remove_topic(&mut self, topic: TopicId) {
+        for (range, segments) in &self.to_removed(topic, VecDeque::new()).ranges {
             self.by_range.remove(range);
             if let Some((id, _)) = segments.active(*range) {
                 self.active.remove(&id);
@@ -286,7 +303,20 @@ impl Segments {
             totals.remove(topic);
             !totals.topics.is_empty()
         });
-        RemovedSegments { ranges, others: prepared }
+    }
+
+    fn bytes_of(&self, topic: TopicId) -> usize {
+        let ranges = self.by_range.range(id_bounds(topic));
+        let rows = ranges.flat_map(|(range, segments)| segments.iter(*range, Unbounded));
+        rows.map(|(id, row)| row_bytes(&id, row)).sum()
+    }
+
+    fn encode(&self, out: &mut BytesMut) {
+        out.put_rows(self.len(), self.iter());
+    }
+
+    fn decode(reader: &mut Reader, tables: &mut Tables) -> Result<(), Error> {
+        tables.decode_segments(reader)
     }
 }
 

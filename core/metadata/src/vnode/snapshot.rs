@@ -1,56 +1,38 @@
 //! The canonical snapshot encoding of a vnode: equal states give equal bytes.
 //!
-//! ```text
-//! snapshot = magic "MVN" format:u8  machine_version:u16  applied:u64
-//!            ring_version:u64 ownership(00 | 01 after:u32 upto:u32 | 02)  lease:u64
-//!            migrating(count:u32 (topic:u128 migration:u128)*)  tables
-//!            tombstones(count:u32 (topic:u128 index:u64)*), from machine version 2
-//!            policy_epoch:u64, from machine version 3
-//!            round:u64, unless it is zero
-//! ```
+//! [`crate::sections`] has the framing. The sections below 16 belong to the vnode as a whole. The others hold its
+//! [tables](super::table), and an export consists of only those.
 //!
 //! The storage layer's checksum detects disk corruption. This decoder checks logical consistency, so that no
 //! later command runs on invalid state.
 
 use bytes::{Bytes, BytesMut};
-use types::codec::{self, Codec, Reader};
+use types::codec::{Codec, Reader};
 
 use super::tables::Tables;
 use super::{Export, TOMBSTONES_MAX, Vnode};
 use crate::machine::{CappedList, Version};
+pub use crate::sections::Error;
+use crate::sections::{Header, Sections, end_sections, put_section};
 
 const MAGIC: [u8; 3] = *b"MVN";
-const FORMAT: u8 = 1;
 
-/// Why a snapshot or export could not be decoded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Error {
-    /// A newer build wrote the snapshot in an unknown format.
-    #[error("snapshot format {0} is newer than this build's {FORMAT}")]
-    UnsupportedFormat(u8),
-    /// The snapshot requires a newer state machine version.
-    #[error("state machine version {} is newer than this build's {}", .0.0, Version::BUILD.0)]
-    UnsupportedVersion(Version),
-    #[error("invalid snapshot: {0}")]
-    Codec(#[from] codec::Error),
-    /// The rows decode but violate an invariant.
-    #[error("invalid snapshot: {0}")]
-    Inconsistent(&'static str),
-}
+const OWNERSHIP: u16 = 1;
+const FENCES: u16 = 2;
+const TOMBSTONES: u16 = 3;
+const COUNTERS: u16 = 4;
 
 impl Vnode {
     /// The canonical encoding of the state.
     #[must_use]
     pub fn encode_snapshot(&self) -> Bytes {
-        let mut out = BytesMut::new();
-        out.extend_from_slice(&MAGIC);
-        (FORMAT, self.version, self.applied).encode_to(&mut out);
-        (self.ring_view, self.lease).encode_to(&mut out);
-        self.migrating.encode_to(&mut out);
+        let mut out = Header { version: self.version, applied: self.applied }.encode(MAGIC);
+        put_section(&mut out, OWNERSHIP, |out| (self.ring_view, self.lease).encode_to(out));
+        put_section(&mut out, FENCES, |out| self.migrating.encode_to(out));
+        put_section(&mut out, TOMBSTONES, |out| self.tombstones.encode_to(out));
+        put_section(&mut out, COUNTERS, |out| (self.policy_epoch, self.round).encode_to(out));
         self.tables.encode(&mut out);
-        self.tombstones.encode_to(&mut out);
-        (self.policy_epoch, self.round).encode_to(&mut out);
-        out.freeze()
+        end_sections(out)
     }
 
     /// The vnode's deleted topics, and each topic's deleted groups and removed ranges.
@@ -74,24 +56,15 @@ impl Vnode {
     /// Like [`decode_snapshot`](Self::decode_snapshot), for a build whose highest version is `supported`.
     pub fn decode_snapshot_up_to(supported: Version, bytes: Bytes) -> Result<Self, Error> {
         let mut reader = Reader::new(bytes);
-        if reader.take(MAGIC.len())?[..] != MAGIC {
-            return Err(Error::Inconsistent("bad magic number"));
-        }
-        match reader.u8()? {
-            FORMAT => {}
-            0 => return Err(Error::Inconsistent("no format version")),
-            newer => return Err(Error::UnsupportedFormat(newer)),
-        }
-        let version = Version(reader.u16()?);
-        if version > supported {
-            return Err(Error::UnsupportedVersion(version));
-        }
-        let mut state = Self::new(version);
-        (state.applied, state.ring_view, state.lease) = reader.read()?;
-        state.migrating = reader.read()?;
-        state.tables = Tables::decode(&mut reader)?;
-        (state.tombstones, state.policy_epoch, state.round) = reader.read()?;
-        reader.finish()?;
+        let Header { version, applied } = Header::decode(&mut reader, MAGIC, supported)?;
+        let is_known = |number| (OWNERSHIP..=COUNTERS).contains(&number) || Tables::has_section(number);
+        let sections = Sections::split(reader, is_known)?;
+        let mut state = Self::empty_at(version, applied);
+        (state.ring_view, state.lease) = sections.read(OWNERSHIP)?;
+        state.migrating = sections.read(FENCES)?;
+        state.tombstones = sections.read(TOMBSTONES)?;
+        (state.policy_epoch, state.round) = sections.read(COUNTERS)?;
+        state.tables = Tables::decode(&sections)?;
         if state.migrating.keys().any(|topic| state.tables.topics.get(*topic).is_none()) {
             return Err(Error::Inconsistent("fence on an unknown topic"));
         }
@@ -105,12 +78,12 @@ impl Export {
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         self.tables.encode(&mut out);
-        out.freeze()
+        end_sections(out)
     }
 
     /// Decodes and validates an export.
     pub fn decode(bytes: Bytes) -> Result<Self, Error> {
-        let tables = Reader::read_all(bytes, Tables::decode)?;
+        let tables = Tables::decode(&Sections::split(Reader::new(bytes), Tables::has_section)?)?;
         if tables.topics.len() != 1 {
             return Err(Error::Inconsistent("export must contain exactly one topic"));
         }

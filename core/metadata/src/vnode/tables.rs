@@ -6,7 +6,7 @@
 //! runs on invalid state.
 
 use bytes::BytesMut;
-use types::codec::{Codec, Reader, Writer};
+use types::codec::Reader;
 use types::{RangeId, SegmentId, TopicId, limits};
 
 use super::overlay::is_canonical;
@@ -14,48 +14,79 @@ use super::pending_offsets::PendingOffsets;
 use super::position::{GroupPositions, Positions};
 use super::range::{Prepared, RangeState, Ranges};
 use super::segment_table::{RemovedSegments, Segments};
-use super::snapshot::Error;
+use super::table::{Table, put_table, read_table};
 use super::topic::Topics;
 use super::{Range, Removed, Sealed, Segment, SegmentState, Topic};
+use crate::sections::{Error, Sections};
 
-/// The rows of a set of topics, with their indexes.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Tables {
-    pub(super) topics: Topics,
-    pub(super) ranges: Ranges,
-    pub(super) segments: Segments,
-    pub(super) positions: Positions,
-    pub(super) pending_offsets: PendingOffsets,
+/// Declares [`Tables`] with the operations that visit every table, so that none of them can miss one.
+macro_rules! tables {
+    ($($name:ident: $table:ty,)*) => {
+        /// The rows of a set of topics, with their indexes.
+        #[derive(Clone, Debug, Default, PartialEq, Eq)]
+        pub(super) struct Tables {
+            $(pub(super) $name: $table,)*
+        }
+
+        impl Tables {
+            pub(super) fn has_section(number: u16) -> bool {
+                [$(<$table>::SECTION),*].contains(&number)
+            }
+
+            pub(super) fn encode(&self, out: &mut BytesMut) {
+                $(put_table(out, &self.$name);)*
+            }
+
+            pub(super) fn decode(sections: &Sections) -> Result<Self, Error> {
+                let mut tables = Self::default();
+                $(read_table::<$table>(sections, &mut tables)?;)*
+                Ok(tables)
+            }
+
+            /// The size of a topic's export, without the framing of its sections.
+            pub(super) fn bytes_of(&self, topic: TopicId) -> usize {
+                [$(self.$name.bytes_of(topic)),*].iter().sum()
+            }
+
+            /// Empties the tables that partial states do not have.
+            pub(super) fn make_partial(&mut self) {
+                $(if !<$table>::IS_IN_PARTIAL_STATES {
+                    self.$name = <$table>::default();
+                })*
+            }
+
+            fn add_rows(&mut self, from: &Self, topic: TopicId) {
+                $(self.$name.copy_topic(&from.$name, topic);)*
+            }
+
+            fn remove_rows(&mut self, topic: TopicId) {
+                $(self.$name.remove_topic(topic);)*
+            }
+        }
+    };
+}
+
+// In the order of their sections.
+tables! {
+    topics: Topics,
+    ranges: Ranges,
+    segments: Segments,
+    positions: Positions,
+    pending_offsets: PendingOffsets,
 }
 
 impl Tables {
     /// Copies one topic's rows. The result is empty for an unknown topic.
     pub(super) fn copy_topic(&self, id: TopicId) -> Self {
         let mut copy = Self::default();
-        if let Some(topic) = self.topics.get(id) {
-            assert!(copy.topics.insert(id, topic.clone()), "the copy was empty");
-        }
-        for (id, range) in self.ranges.of_topic(id) {
-            copy.ranges.insert(id, range.clone());
-        }
-        copy.segments.copy_topic(&self.segments, id);
-        copy.positions.copy_topic(&self.positions, id);
-        copy.pending_offsets.copy_topic(&self.pending_offsets, id);
+        copy.add_rows(self, id);
         copy
     }
 
     /// Adds the rows of `other`. Its topic ids and names must not be in use.
     pub(super) fn extend(&mut self, other: Self) {
-        for (id, topic) in other.topics.iter() {
-            assert!(self.topics.insert(id, topic.clone()), "the caller looked up both the id and the name");
-        }
-        for (id, range) in other.ranges.iter() {
-            self.ranges.insert(id, range.clone());
-        }
         for (id, _) in other.topics.iter() {
-            self.segments.copy_topic(&other.segments, id);
-            self.positions.copy_topic(&other.positions, id);
-            self.pending_offsets.copy_topic(&other.pending_offsets, id);
+            self.add_rows(&other, id);
         }
     }
 
@@ -73,36 +104,12 @@ impl Tables {
         });
         let mut others: Vec<Removed> = prepared.chain(staged).collect();
         others.sort_by_key(|it| it.segment);
-        self.topics.remove(id);
-        self.ranges.remove_topic(id);
-        self.positions.remove_topic(id);
-        self.pending_offsets.remove_topic(id);
-        self.segments.remove_topic(id, others.into())
+        let removed = self.segments.to_removed(id, others.into());
+        self.remove_rows(id);
+        removed
     }
 
-    pub(super) fn encode(&self, out: &mut BytesMut) {
-        out.put_rows(self.topics.len(), self.topics.iter());
-        out.put_rows(self.ranges.len(), self.ranges.iter());
-        out.put_rows(self.segments.len(), self.segments.iter());
-        let positions = self.positions.iter().map(|(topic, group, row)| ((topic, group.clone()), row));
-        out.put_rows(self.positions.iter().count(), positions);
-        self.pending_offsets.encode_to(out);
-    }
-
-    pub(super) fn decode(reader: &mut Reader) -> Result<Self, Error> {
-        let mut tables = Self::default();
-        tables.decode_topics(reader)?;
-        tables.decode_ranges(reader)?;
-        tables.decode_segments(reader)?;
-        tables.decode_positions(reader)?;
-        tables.pending_offsets = reader.read()?;
-        if tables.pending_offsets.topics().any(|topic| tables.topics.get(topic).is_none()) {
-            return Err(Error::Inconsistent("pending offsets have no topic"));
-        }
-        Ok(tables)
-    }
-
-    fn decode_topics(&mut self, reader: &mut Reader) -> Result<(), Error> {
+    pub(super) fn decode_topics(&mut self, reader: &mut Reader) -> Result<(), Error> {
         for row in reader.rows()? {
             let (id, topic): (_, Topic) = row?;
             if topic.name.is_internal() != topic.coordinator.is_some() {
@@ -116,7 +123,7 @@ impl Tables {
         Ok(())
     }
 
-    fn decode_ranges(&mut self, reader: &mut Reader) -> Result<(), Error> {
+    pub(super) fn decode_ranges(&mut self, reader: &mut Reader) -> Result<(), Error> {
         for row in reader.rows()? {
             let (id, range) = row?;
             self.check_range(id, &range)?;
@@ -194,7 +201,7 @@ impl Tables {
         }
     }
 
-    fn decode_segments(&mut self, reader: &mut Reader) -> Result<(), Error> {
+    pub(super) fn decode_segments(&mut self, reader: &mut Reader) -> Result<(), Error> {
         let mut last: Option<(RangeId, Option<types::Offset>)> = None;
         for row in reader.rows()? {
             let (id, segment): (SegmentId, Segment) = row?;
@@ -237,7 +244,7 @@ impl Tables {
         self.ranges.get(range).is_some_and(|range| range.sealed_end == end)
     }
 
-    fn decode_positions(&mut self, reader: &mut Reader) -> Result<(), Error> {
+    pub(super) fn decode_positions(&mut self, reader: &mut Reader) -> Result<(), Error> {
         for row in reader.rows()? {
             let ((topic, group), committed): (_, GroupPositions) = row?;
             if !(1..=limits::CURSOR_POSITIONS_MAX).contains(&committed.positions.len()) {

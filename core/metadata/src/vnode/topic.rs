@@ -3,15 +3,17 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use imbl::{OrdMap, OrdSet};
-use types::codec::Codec;
+use types::codec::{Codec, Reader, Writer};
 use types::keyspace::KeyHash;
 use types::{Keyspace, RangeSeq, TopicId, TopicName, WallTime};
 
+use super::table::{Table, row_bytes};
 use super::tables::Tables;
 use super::{Life, MigrationId, Refusal, Reply};
 use crate::cluster::PolicyName;
+use crate::sections::Error;
 
 /// A row of the topic table.
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
@@ -96,6 +98,37 @@ pub(super) struct Topics {
     /// The XOR of the ids in `by_name`, which are random.
     pub(super) id_digest: u128,
     internal_count: usize,
+}
+
+impl Table for Topics {
+    const SECTION: u16 = 16;
+    const IS_IN_PARTIAL_STATES: bool = true;
+
+    fn is_empty(&self) -> bool {
+        self.by_id.is_empty()
+    }
+
+    fn copy_topic(&mut self, from: &Self, topic: TopicId) {
+        if let Some(row) = from.get(topic) {
+            assert!(self.insert(topic, row.clone()), "the caller looked up both the id and the name");
+        }
+    }
+
+    fn remove_topic(&mut self, topic: TopicId) {
+        self.remove(topic);
+    }
+
+    fn bytes_of(&self, topic: TopicId) -> usize {
+        self.get(topic).map_or(0, |row| row_bytes(&topic, row))
+    }
+
+    fn encode(&self, out: &mut BytesMut) {
+        out.put_rows(self.len(), self.iter());
+    }
+
+    fn decode(reader: &mut Reader, tables: &mut Tables) -> Result<(), Error> {
+        tables.decode_topics(reader)
+    }
 }
 
 impl Topics {

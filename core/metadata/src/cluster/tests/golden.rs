@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::cluster::snapshot::Error;
+use crate::golden::assert_golden;
 
 fn sample() -> Cluster {
     let mut cluster = Cluster::default();
@@ -103,14 +104,10 @@ fn user_commands() -> Vec<Command> {
     ]
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|b| format!("{b:02x}")).collect()
-}
-
 #[test]
 fn snapshot_matches_golden_file() {
     let bytes = sample().encode_snapshot();
-    assert_eq!(hex(&bytes), include_str!("../golden/snapshot-2.hex").trim());
+    assert_golden("cluster/golden/snapshot.hex", [bytes.clone()]);
     assert_eq!(Cluster::decode_snapshot(bytes).unwrap(), sample());
 }
 
@@ -124,21 +121,9 @@ fn sample_populates_every_control_table() {
 }
 
 #[test]
-fn format_1_snapshot_still_decodes() {
-    let text = include_str!("../golden/snapshot-1.hex").trim();
-    let bytes: Vec<u8> =
-        (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect();
-    let mut cluster = Cluster::default();
-    for command in user_commands() {
-        run(&mut cluster, &command);
-    }
-    assert_eq!(Cluster::decode_snapshot(bytes.into()), Ok(cluster));
-}
-
-#[test]
 fn commands_match_golden_file() {
-    let lines: Vec<String> = commands().iter().map(|command| hex(&command.encode())).collect();
-    assert_eq!(lines.join("\n"), include_str!("../golden/commands-1.hex").trim());
+    let lines = commands().into_iter().map(|command| command.encode());
+    assert_golden("cluster/golden/commands.hex", lines);
 }
 
 #[test]
@@ -149,16 +134,11 @@ fn kafka_commands_match_golden_file() {
     let verifiers = [(Mechanism::Sha256, Some("v".into())), (Mechanism::Sha512, None)].into();
     let commands = [
         Command::SetKafkaAddresses { node, incarnation, addresses },
+        Command::SetRoleAt { user: "ann".into(), revision: 9, role: None, at: WallTime(7) },
         Command::SetVerifiers { user: "ann".into(), changes: Changes { verifiers }, at: WallTime(7) },
     ];
-    let lines = commands.map(|command| hex(&command.encode()));
-    assert_eq!(lines.join("\n"), include_str!("../golden/commands-kafka.hex").trim());
-}
-
-#[test]
-fn conditional_role_change_matches_its_golden_bytes() {
-    let command = Command::SetRoleAt { user: "ann".into(), revision: 9, role: None, at: WallTime(7) };
-    assert_eq!(hex(&command.encode()), "0003001600000003616e6e0000000000000009000000000000000007");
+    let lines = commands.map(|command| command.encode());
+    assert_golden("cluster/golden/commands-kafka.hex", lines);
 }
 
 #[test]
@@ -175,7 +155,7 @@ fn truncated_mutated_or_newer_snapshot_is_rejected() {
     assert_eq!(decode_mutated(3, 3), Err(Error::UnsupportedFormat(3)));
     assert_eq!(decode_mutated(5, 9), Err(Error::UnsupportedVersion(crate::machine::Version(9))));
     let first_section = 3 + 1 + 2 + 8;
-    assert_eq!(decode_mutated(first_section + 1, 2), Err(Error::UnsupportedSection { tag: 1, format: 2 }));
+    assert_eq!(decode_mutated(first_section + 1, 99), Err(Error::UnknownSection(99)));
     // Any single-byte change must fail to decode, or survive a round trip.
     for at in 0..good.len() {
         for flip in [0x01, 0x80, 0xff] {

@@ -113,7 +113,7 @@ proptest! {
         changes in changes(),
     ) {
         let (vnode, _) = run_history(&steps);
-        let with_header = [b"MVN\x01\x00\x01", &bytes[..]].concat();
+        let with_header = [b"MVN\x04\x00\x04", &bytes[..]].concat();
         let mutated = mutate(&vnode.encode_snapshot(), &changes);
         for snapshot in [bytes.into(), with_header.into(), mutated] {
             if let Ok(state) = Vnode::decode_snapshot(snapshot.clone()) {

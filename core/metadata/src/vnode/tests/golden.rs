@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use types::transaction::{Aborted, OpenTransaction};
 
 use super::*;
+use crate::golden::assert_golden;
 use crate::vnode::snapshot::Error;
 
 fn sample() -> Vnode {
@@ -90,30 +91,19 @@ fn sample_export() -> Export {
     from.export(topic).unwrap()
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|b| format!("{b:02x}")).collect()
-}
-
 #[test]
 fn snapshot_matches_golden_file() {
     let bytes = sample().encode_snapshot();
-    assert_eq!(hex(&bytes), include_str!("../golden/snapshot-1.hex").trim());
+    assert_golden("vnode/golden/snapshot.hex", [bytes.clone()]);
     assert_eq!(Vnode::decode_snapshot(bytes).unwrap(), sample());
-}
-
-#[test]
-fn snapshot_without_removed_until_still_decodes() {
-    let text = include_str!("../golden/snapshot-1-early.hex").trim();
-    let bytes = (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap());
-    assert_eq!(hex(&Vnode::decode_snapshot(bytes.collect()).unwrap().encode_snapshot()), text);
 }
 
 #[test]
 fn commands_match_golden_file() {
     let kinds: BTreeSet<u8> = commands().iter().map(|command| command.encode()[3]).collect();
     assert_eq!(kinds, (1..=21).collect(), "every kind has a golden entry");
-    let lines: Vec<String> = commands().iter().map(|command| hex(&command.encode())).collect();
-    assert_eq!(lines.join("\n"), include_str!("../golden/commands-1.hex").trim());
+    let lines = commands().into_iter().map(|command| command.encode());
+    assert_golden("vnode/golden/commands.hex", lines);
 }
 
 #[test]
@@ -125,6 +115,8 @@ fn kafka_commands_match_golden_file() {
     let open = vec![OpenTransaction { producer, epoch, number: 4, first, since: WallTime(7) }];
     let mut to = crate::vnode::Ledger { through: Offset(9), open, loss_end: Offset(8), ..Default::default() };
     to.aborts.insert(Aborted { producer, first: Offset(1), marker: Offset(5) });
+    let committed = [span_position(0, 8, 9)];
+    let skip = SkipRecord::new((topic, group.clone()), &committed, span_position(0, 8, 10), WallTime(3));
     let commands = [
         Command::ForceSplit { range },
         Command::PinTopic { topic, pin: Pin { user: "ann".to_owned(), at: WallTime(7), is_implicit: true } },
@@ -143,11 +135,12 @@ fn kafka_commands_match_golden_file() {
             user: "ann".into(),
             partitions: vec![(1, Replay { start: 2, end: 3 })],
         },
+        Command::SkipRecord(skip),
         Command::OpenLedger { range },
         Command::AdvanceLedger(crate::vnode::AdvanceLedger { range, from: Offset(1), to }),
     ];
-    let lines = commands.map(|command| hex(&command.encode()));
-    assert_eq!(lines.join("\n"), include_str!("../golden/commands-kafka.hex").trim());
+    let lines = commands.map(|command| command.encode());
+    assert_golden("vnode/golden/commands-kafka.hex", lines);
 }
 
 #[test]
@@ -174,18 +167,8 @@ fn compaction_commands_match_golden_file() {
         Step::Pause,
         Step::ForgetAborts { below: offset },
     ];
-    let lines = steps.map(|step| hex(&Command::Compact { range, step }.encode()));
-    assert_eq!(lines.join("\n"), include_str!("../golden/commands-compaction.hex").trim());
-}
-
-#[test]
-fn skip_matches_its_golden_bytes() {
-    let key = (OTHER, types::GroupName::new(b"g").unwrap());
-    let skip =
-        crate::vnode::SkipRecord::new(key, &[span_position(0, 8, 9)], span_position(0, 8, 10), WallTime(3));
-    let [to, from] = [10, 9].map(|next| format!("{:032x}{:016x}{next:016x}", 0, 8));
-    let expected = format!("00030078{:032x}0000000167{to}00000001{from}{:016x}", 0xbb, 3);
-    assert_eq!(hex(&Command::SkipRecord(skip).encode()), expected);
+    let lines = steps.map(|step| Command::Compact { range, step }.encode());
+    assert_golden("vnode/golden/commands-compaction.hex", lines);
 }
 
 #[test]

@@ -2,11 +2,6 @@
 
 use super::*;
 
-pub(super) fn upgraded() -> Vnode {
-    let mut vnode = vnode();
-    vnode
-}
-
 pub(super) fn g() -> GroupName {
     GroupName::new(b"g").unwrap()
 }
@@ -63,7 +58,7 @@ fn split_at_ten(vnode: &mut Vnode) {
 
 #[test]
 fn any_offset_comes_back_as_sent_and_counts_against_the_budget() {
-    let mut vnode = upgraded();
+    let mut vnode = vnode();
     for offset in [0, 7, i64::MAX, -1, i64::MIN] {
         change(&mut vnode, 0, sent(offset));
         assert_eq!(offsets(&vnode), [sent(offset), None]);
@@ -77,13 +72,13 @@ fn any_offset_comes_back_as_sent_and_counts_against_the_budget() {
     );
     assert_eq!(vnode.position_usage().bytes(), before + 4095);
     change(&mut vnode, 0, None);
-    assert_eq!(vnode.tables.positions, upgraded().tables.positions);
-    assert_eq!(vnode.restricted_to([TOPIC]).tables, upgraded().restricted_to([TOPIC]).tables);
+    assert_eq!(vnode.tables.positions, vnode().tables.positions);
+    assert_eq!(vnode.restricted_to([TOPIC]).tables, vnode().restricted_to([TOPIC]).tables);
 }
 
 #[test]
 fn new_partition_inherits_the_offset_and_later_commits_leave_it_alone() {
-    let mut vnode = upgraded();
+    let mut vnode = vnode();
     change(&mut vnode, 0, sent(4));
     split_at_ten(&mut vnode);
     assert_eq!(offsets(&vnode), [sent(4), sent(4)]);
@@ -97,7 +92,7 @@ fn new_partition_inherits_the_offset_and_later_commits_leave_it_alone() {
 
 #[test]
 fn native_commit_replaces_the_offsets_that_it_covers_and_ends_expiry() {
-    let mut vnode = upgraded();
+    let mut vnode = vnode();
     change(&mut vnode, 0, sent(4));
     split_at_ten(&mut vnode);
     assert_eq!(vnode.expirable_since(TOPIC, &g()), Some(WallTime(3)));
@@ -109,7 +104,7 @@ fn native_commit_replaces_the_offsets_that_it_covers_and_ends_expiry() {
 
 #[test]
 fn commit_of_a_former_coordinator_or_an_overtaken_one_changes_nothing() {
-    let mut vnode = upgraded();
+    let mut vnode = vnode();
     change_at(&mut vnode, (2, 5), 0, sent(9)).unwrap();
     for (order, result) in [((1, 9), Err(Refusal::StaleCommit)), ((2, 4), Ok(())), ((2, 5), Ok(()))] {
         assert_eq!(change_at(&mut vnode, order, 0, sent(1)), result);
@@ -122,7 +117,7 @@ fn commit_of_a_former_coordinator_or_an_overtaken_one_changes_nothing() {
 #[test]
 fn group_commits_again_after_a_reset_or_a_deletion() {
     for (to, rows_left) in [(vec![span_position(0, 16, 0)], 1), (Vec::new(), 0)] {
-        let mut vnode = upgraded();
+        let mut vnode = vnode();
         change(&mut vnode, 0, sent(4));
         let reset = Command::ResetGroup(Commit::new(TOPIC, "g".into(), to, WallTime(3)));
         assert_eq!(run(&mut vnode, &reset), Reply::GroupReset);
@@ -135,7 +130,7 @@ fn group_commits_again_after_a_reset_or_a_deletion() {
 
 #[test]
 fn restore_keeps_offsets_within_the_records_and_forgets_the_epoch() {
-    let mut vnode = upgraded();
+    let mut vnode = vnode();
     split_at_ten(&mut vnode);
     change(&mut vnode, 0, None);
     change(&mut vnode, 0, sent(4));
@@ -153,7 +148,7 @@ fn restore_keeps_offsets_within_the_records_and_forgets_the_epoch() {
 
 #[test]
 fn commit_applies_in_the_partitions_that_nothing_has_written_since() {
-    let mut vnode = upgraded();
+    let mut vnode = vnode();
     split_at_ten(&mut vnode);
     run(&mut vnode, &commit("g", vec![span_position(0, 16, 2)]));
     let order = CommitOrder { coordinator_epoch: 1, sequence: 1 };
@@ -177,7 +172,7 @@ fn commit_applies_in_the_partitions_that_nothing_has_written_since() {
 
 #[test]
 fn commit_that_was_accepted_before_a_skip_does_not_undo_it() {
-    let mut vnode = upgraded();
+    let mut vnode = vnode();
     change(&mut vnode, 0, sent(4));
     let skip = crate::vnode::SkipRecord::new(
         (TOPIC, g()),
@@ -202,7 +197,7 @@ fn commit_that_was_accepted_before_a_skip_does_not_undo_it() {
 
 #[test]
 fn replay_belongs_to_its_user_and_to_both_halves_of_a_later_split() {
-    let mut vnode = upgraded();
+    let mut vnode = vnode();
     let begin = |vnode: &mut Vnode, user: &str, start, end| {
         let partitions = vec![(0, Replay { start, end })];
         run(vnode, &Command::BeginReplay { topic: TOPIC, user: user.into(), partitions });
@@ -230,7 +225,7 @@ fn replay_belongs_to_its_user_and_to_both_halves_of_a_later_split() {
 #[test]
 fn transaction_commits_its_own_offsets_in_the_order_in_which_they_were_accepted() {
     use crate::vnode::{OffsetsStep::*, TransactionKey};
-    let mut vnode = upgraded();
+    let mut vnode = vnode();
     split_at_ten(&mut vnode);
     let step = |vnode: &mut Vnode, number, step, offsets: &[(u32, i64)]| {
         let order = CommitOrder { coordinator_epoch: 1, sequence: vnode.applied().0 };
@@ -265,7 +260,7 @@ fn user_who_fills_the_pending_offsets_leaves_room_for_others() {
         OffsetsStep::{Abort, Hold},
         TransactionKey,
     };
-    let mut vnode = upgraded();
+    let mut vnode = vnode();
     let large = CommittedOffset { metadata: "m".repeat(3 << 20).into(), ..CommittedOffset::new(1) };
     let mut send = |number: u64, step| {
         let transaction = Some((TransactionKey { producer: types::ProducerId(7), number }, step));

@@ -332,7 +332,7 @@ fn malformed_entries_are_refused() {
     let mut vnode = vnode();
     let mut before = vnode.clone();
     let good = create("other", OTHER, 4).encode();
-    let newer_version = [&[0, 2], &good[2..]].concat();
+    let newer_version = [&[0, good[1] + 1], &good[2..]].concat();
     let unknown_kind = [&good[..2], &[0, 99], &good[4..]].concat();
     let trailing_byte = [&good[..], &[0]].concat();
     for (bytes, refusal) in [

@@ -3,11 +3,6 @@
 use super::*;
 use crate::vnode::reset::DELETED_GROUPS_MAX;
 
-fn upgraded() -> Vnode {
-    let mut vnode = vnode();
-    vnode
-}
-
 fn to(group: &str, next: Option<u64>) -> Commit {
     let positions = next.map(|next| span_position(0, 16, next)).into_iter().collect();
     Commit::new(TOPIC, group.to_owned().into(), positions, WallTime(3))
@@ -22,7 +17,7 @@ fn accepts(vnode: &mut Vnode, group: &str, epoch: u64) -> bool {
 fn reset_refuses_earlier_reads_of_its_group_only_and_reaches_snapshots_and_partial_states() {
     for next in [Some(0), None] {
         let reset = Command::ResetGroup(to("g", next));
-        let mut vnode = upgraded();
+        let mut vnode = vnode();
         assert!(accepts(&mut vnode, "g", 0));
         let mut partial = vnode.restricted_to([TOPIC]);
         assert_eq!(
@@ -39,7 +34,7 @@ fn reset_refuses_earlier_reads_of_its_group_only_and_reaches_snapshots_and_parti
 
 #[test]
 fn only_the_oldest_deleted_groups_are_forgotten() {
-    let mut vnode = upgraded();
+    let mut vnode = vnode();
     run(&mut vnode, &Command::ResetGroup(to("kept", Some(0))));
     for group in 0..=DELETED_GROUPS_MAX {
         for next in [Some(0), None] {
@@ -54,7 +49,7 @@ fn only_the_oldest_deleted_groups_are_forgotten() {
 
 #[test]
 fn deleted_topics_and_groups_leave_nothing_outside_the_capped_lists() {
-    let mut vnode = upgraded();
+    let mut vnode = vnode();
     let [first, second] = [1_u128, 2].map(|round| {
         let (name, topic) = (round.to_string(), TopicId(0x1000 + round));
         run(&mut vnode, &create("brief", topic, 4));
@@ -70,7 +65,7 @@ fn deleted_topics_and_groups_leave_nothing_outside_the_capped_lists() {
 
 #[test]
 fn skip_needs_the_expected_position_and_only_a_later_read_can_undo_it() {
-    let mut vnode = upgraded();
+    let mut vnode = vnode();
     let group = types::GroupName::new(b"g").unwrap();
     assert!(accepts(&mut vnode, "g", 0));
     let skip = |from| {

@@ -174,3 +174,29 @@ fn inconsistent_export_is_rejected() {
     let command = Command::InsertTopic { export: Box::new(export), lease: FenceToken(1) };
     assert_refused(&mut Vnode::default(), &command, Refusal::InvalidCommand);
 }
+
+/// Adds a section without rows after the others.
+fn with_section(encoded: &Bytes, number: u16) -> Bytes {
+    let mut out = bytes::BytesMut::from(&encoded[..encoded.len() - size_of::<u16>()]);
+    crate::sections::put_section(&mut out, number, |out| out.extend_from_slice(&[0; 4]));
+    crate::sections::end_sections(out)
+}
+
+#[test]
+fn unknown_repeated_or_empty_section_is_rejected() {
+    let snapshot = sample().encode_snapshot();
+    let export = sample().export(TOPIC).unwrap().encode();
+    for (number, error) in [
+        (999, Error::UnknownSection(999)),
+        (19, Error::Inconsistent("the sections are out of order")),
+        (20, Error::Inconsistent("a section has no rows")),
+    ] {
+        assert_eq!(Vnode::decode_snapshot(with_section(&snapshot, number)), Err(error));
+        assert_eq!(Export::decode(with_section(&export, number)), Err(error));
+    }
+}
+
+#[test]
+fn missing_section_does_not_escape_its_checks() {
+    assert_inconsistent("ranges of a topic are missing", |vnode| vnode.tables.ranges = Default::default());
+}

@@ -210,7 +210,7 @@ pub(super) fn entry_of(step: &Step, vnode: &Vnode, context: &mut HistoryContext)
     let command = match step {
         Step::Gated(at) => {
             let mut entry = Command::SealTopic { topic: choose_topic(vnode, *at) }.encode().to_vec();
-            entry[1] = 2;
+            entry[1] += 1;
             return Some(entry.into());
         }
         Step::Garbage(bytes) => return Some(bytes.clone().into()),

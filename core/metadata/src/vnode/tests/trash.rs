@@ -1,6 +1,6 @@
 //! The trash: what it hides, what comes back, and which late commands it refuses.
 
-use super::kafka_offsets::{change, g, sent, upgraded};
+use super::kafka_offsets::{change, g, sent};
 use super::*;
 
 const PURGE: Command = step(TrashStep::Purge { undone: 0 });
@@ -24,7 +24,7 @@ fn run_all(vnode: &mut Vnode, commands: &[Command]) {
 #[test]
 fn undelete_restores_the_state_and_restarts_the_expiry_of_offsets() {
     for close in [vec![], vec![Command::SealTopic { topic: TOPIC }]] {
-        let mut vnode = upgraded();
+        let mut vnode = vnode();
         change(&mut vnode, 0, sent(7));
         run_all(&mut vnode, &close);
         let visible =
@@ -46,7 +46,7 @@ fn undelete_restores_the_state_and_restarts_the_expiry_of_offsets() {
 
 #[test]
 fn trashed_topic_is_restored_and_migrated_beside_its_successor() {
-    let mut vnode = upgraded();
+    let mut vnode = vnode();
     run_all(&mut vnode, &[BEGIN, ENTER, create("orders", OTHER, 4)]);
     assert_refused(&mut vnode, &UNDELETE, Refusal::AlreadyExists);
     let copy = vnode.export(TOPIC).unwrap().encode_restored(TopicId(0xcc), None, &BTreeMap::new());
@@ -74,7 +74,7 @@ fn undelete_needs_force_once_kafka_consumers_may_have_lost_their_place() {
     ];
     let to_hide = |vnode: &Vnode| vnode.offsets_to_hide(&vnode.stored(TOPIC).unwrap().name, &g()).count();
     for cause in [&[HIDE][..], &reuse] {
-        let mut vnode = upgraded();
+        let mut vnode = vnode();
         change(&mut vnode, 0, sent(7));
         run_all(&mut vnode, &[BEGIN, ENTER]);
         assert_eq!(to_hide(&vnode), 1);
@@ -86,7 +86,7 @@ fn undelete_needs_force_once_kafka_consumers_may_have_lost_their_place() {
         run_all(&mut vnode, &[step(TrashStep::Undelete { undone, at, forces: false })]);
     }
     // A native cursor names its topic by id.
-    let mut vnode = upgraded();
+    let mut vnode = vnode();
     run_all(&mut vnode, &[commit("g", vec![span_position(0, 16, 0)]), BEGIN, ENTER]);
     run_all(&mut vnode, &reuse);
     assert_eq!(to_hide(&vnode), 1);
@@ -95,7 +95,7 @@ fn undelete_needs_force_once_kafka_consumers_may_have_lost_their_place() {
 
 #[test]
 fn undelete_needs_sealed_segments_and_voids_earlier_steps() {
-    let mut vnode = upgraded();
+    let mut vnode = vnode();
     run_all(&mut vnode, &[register(0, 0), BEGIN, ENTER]);
     assert_refused(&mut vnode, &UNDELETE, Refusal::SegmentActive);
     run_all(&mut vnode, &[seal(0, 3), UNDELETE]);
