@@ -55,7 +55,8 @@ impl Positions {
             let committed = &self.fetched.get(key)?.committed;
             return Some((committed.topic_groups, committed.charged_bytes));
         }
-        let topic = meta.state_for(key.topic).expected_position_usage(key.topic);
-        Some((topic.groups as u64, topic.bytes().saturating_add(meta.position_bytes()) as u64))
+        let vnode = meta.state_for(key.topic);
+        let bytes = vnode.expected_position_usage(key.topic).bytes().saturating_add(meta.position_bytes());
+        Some((vnode.group_load(key.topic) as u64, bytes as u64))
     }
 }

@@ -140,6 +140,13 @@ impl KafkaOffsets {
         TABLE_BYTES + self.bytes as usize
     }
 
+    /// Like `encoded_len`, without visiting the offsets.
+    pub(super) fn encoded_bytes(&self) -> usize {
+        const ENTRY_BYTES: usize = <(u64, (KeySpan, CommittedOffset, CommitOrder))>::BYTES_MIN;
+        let metadata_bytes = self.bytes as usize - self.offsets.len() * OFFSET_BYTES;
+        Self::BYTES_MIN + self.offsets.len() * ENTRY_BYTES + metadata_bytes
+    }
+
     pub(super) fn on_native_commit(&mut self, positions: &[SpanPosition]) {
         self.expires = false;
         positions.iter().for_each(|position| self.remove(position.span));
@@ -321,10 +328,7 @@ impl Vnode {
         } else if positions.is_empty() {
             tables.positions.remove(topic, &group);
             return Ok(());
-        } else if is_new
-            && changes.transaction.is_none()
-            && tables.positions.group_count(topic) >= limits::GROUPS_PER_TOPIC_MAX
-        {
+        } else if is_new && changes.transaction.is_none() && tables.positions.is_full(topic) {
             return Err(Refusal::TooManyGroups);
         } else if is_new {
             tables.positions.set(topic, group.clone(), GroupPositions::default());

@@ -4,7 +4,7 @@
 //! `ring_change` orders these steps and handles failures. This module guarantees:
 //! - A fenced topic does not change until it is unfenced or extracted.
 //! - A fence belongs to one migration and is not exported. No other migration can remove or use it.
-//! - A topic migrates in one Raft entry. If it exceeds [`limits::RAFT_COMMAND_BYTES_MAX`] (about half a million
+//! - A topic migrates in one Raft entry. If it exceeds [`limits::RAFT_COMMAND_BYTES_MAX`] (about 400,000
 //!   segments), fencing is refused and the source keeps serving it. Using several entries would require
 //!   partial topics in the state, in snapshots and after an aborted migration.
 //! - An insert never overwrites a topic. If the topic is present, it must be identical.

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use imbl::OrdMap;
 use types::codec::{Codec, Reader, Writer};
-use types::{GroupName, ProducerId, ResetEpoch, TopicId, WallTime, limits};
+use types::{GroupName, ProducerId, ResetEpoch, TopicId, WallTime};
 
 use super::table::{Table, row_bytes};
 use super::tables::Tables;
@@ -202,8 +202,7 @@ impl Vnode {
         let rows = pending.of(topic, Some(&group));
         if new.bytes() > pending.usage.room(&new.user, VNODE_BYTES_MAX)
             || rows.iter().map(|(_, row)| row.bytes()).sum::<usize>() + new.bytes() > GROUP_BYTES_MAX
-            || positions.get(topic, &group).is_none()
-                && positions.group_count(topic) >= limits::GROUPS_PER_TOPIC_MAX
+            || positions.get(topic, &group).is_none() && positions.is_full(topic)
         {
             return Err(Refusal::TooManyGroups);
         }

@@ -21,7 +21,7 @@ use types::{GroupName, Offset, RangeId, ResetEpoch, TopicId, WallTime, limits};
 use super::expired::Expired;
 use super::kafka_offsets::{KafkaOffsets, OffsetChanges};
 use super::overlay::overlay;
-use super::table::{Table, row_bytes};
+use super::table::Table;
 use super::tables::Tables;
 use super::{Refusal, Reply, SpanPosition};
 use crate::sections::Error;
@@ -91,6 +91,13 @@ impl GroupPositions {
         Ok(())
     }
 
+    /// The encoded size of the row and its key. Every commit needs it, so it visits no position.
+    fn row_bytes(&self, group: &GroupName) -> usize {
+        let positions = self.positions.first().map_or(0, Codec::encoded_len) * self.positions.len();
+        let kafka = self.kafka.as_deref().map_or(0, KafkaOffsets::encoded_bytes);
+        TopicId::BYTES_MIN + group.encoded_len() + Self::BYTES_MIN + positions + kafka
+    }
+
     fn offset_bytes(&self) -> usize {
         self.kafka.as_deref().map_or(0, KafkaOffsets::bytes)
     }
@@ -135,6 +142,8 @@ pub(super) struct Positions {
     /// An index, because a Kafka group spans topics.
     by_name: OrdSet<(GroupName, TopicId)>,
     usage: PositionUsage,
+    /// The encoded size of each topic's rows. No entry is zero.
+    bytes: OrdMap<TopicId, usize>,
 }
 
 impl Positions {
@@ -144,6 +153,27 @@ impl Positions {
 
     pub(super) fn group_count(&self, topic: TopicId) -> usize {
         self.by_topic.get(&topic).map_or(0, OrdMap::len)
+    }
+
+    /// How much of [`limits::GROUPS_PER_TOPIC_MAX`] the topic has used. Large groups count as several.
+    pub(super) fn group_load(&self, topic: TopicId) -> usize {
+        const BYTES_PER_GROUP: usize = limits::POSITION_BYTES_PER_TOPIC_MAX / limits::GROUPS_PER_TOPIC_MAX;
+        self.group_count(topic).max(self.bytes_of(topic) / BYTES_PER_GROUP)
+    }
+
+    /// Whether the topic refuses new groups. The existing ones can always commit.
+    pub(super) fn is_full(&self, topic: TopicId) -> bool {
+        self.group_load(topic) >= limits::GROUPS_PER_TOPIC_MAX
+    }
+
+    fn on_row_resized(&mut self, topic: TopicId, before: usize, after: usize) {
+        if before == after {
+            return;
+        }
+        match self.bytes_of(topic) + after - before {
+            0 => self.bytes.remove(&topic),
+            bytes => self.bytes.insert(topic, bytes),
+        };
     }
 
     pub(super) fn get(&self, topic: TopicId, group: &GroupName) -> Option<&GroupPositions> {
@@ -194,8 +224,11 @@ impl Positions {
     ) -> Option<T> {
         let row = Arc::make_mut(self.by_topic.get_mut(&topic)?.get_mut(group)?);
         self.usage.subtract(row);
+        let before = row.row_bytes(group);
         let result = change(row);
+        let after = row.row_bytes(group);
         self.usage.add(row);
+        self.on_row_resized(topic, before, after);
         Some(result)
     }
 
@@ -206,6 +239,8 @@ impl Positions {
         committed: impl Into<Arc<GroupPositions>>,
     ) {
         let committed = committed.into();
+        let before = self.get(topic, &group).map_or(0, |row| row.row_bytes(&group));
+        self.on_row_resized(topic, before, committed.row_bytes(&group));
         self.usage.add(&committed);
         self.by_name.insert((group.clone(), topic));
         if let Some(replaced) = self.by_topic.entry(topic).or_default().insert(group, committed) {
@@ -214,6 +249,8 @@ impl Positions {
     }
 
     pub(super) fn remove(&mut self, topic: TopicId, group: &GroupName) {
+        let before = self.get(topic, group).map_or(0, |row| row.row_bytes(group));
+        self.on_row_resized(topic, before, 0);
         self.by_name.remove(&(group.clone(), topic));
         if let Some(groups) = self.by_topic.get_mut(&topic) {
             if let Some(removed) = groups.remove(group) {
@@ -241,6 +278,7 @@ impl Table for Positions {
     }
 
     fn remove_topic(&mut self, topic: TopicId) {
+        self.bytes.remove(&topic);
         for (group, removed) in self.by_topic.remove(&topic).into_iter().flatten() {
             self.by_name.remove(&(group, topic));
             self.usage.subtract(&removed);
@@ -248,8 +286,7 @@ impl Table for Positions {
     }
 
     fn bytes_of(&self, topic: TopicId) -> usize {
-        let groups = self.by_topic.get(&topic).into_iter().flatten();
-        groups.map(|(group, row)| topic.encoded_len() + row_bytes(group, row)).sum()
+        self.bytes.get(&topic).copied().unwrap_or(0)
     }
 
     fn encode(&self, out: &mut BytesMut) {
@@ -278,7 +315,7 @@ impl Tables {
         if let Some(merged) = self.positions.update(topic, &group, |row| row.merge(&positions, at)) {
             return merged;
         }
-        if self.positions.group_count(topic) >= limits::GROUPS_PER_TOPIC_MAX {
+        if self.positions.is_full(topic) {
             return Err(Refusal::TooManyGroups);
         }
         let mut committed = GroupPositions::default();

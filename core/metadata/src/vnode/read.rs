@@ -99,6 +99,12 @@ impl Vnode {
         self.tables.positions.usage()
     }
 
+    /// How much of [`types::limits::GROUPS_PER_TOPIC_MAX`] the topic has used. Large groups count as several.
+    #[must_use]
+    pub fn group_load(&self, topic: TopicId) -> usize {
+        self.tables.positions.group_load(topic)
+    }
+
     /// What the topic's groups use once each has a position in every current range.
     #[must_use]
     pub fn expected_position_usage(&self, topic: TopicId) -> super::PositionUsage {

@@ -197,3 +197,15 @@ fn check_range_step(old: &ModelRange, new: &ModelRange) {
         }
     }
 }
+
+/// The tables must account for every byte of an export, apart from its framing.
+pub(super) fn check_sizes(vnode: &Vnode) {
+    for topic in vnode.topic_ids() {
+        let encoded = vnode.export(topic).unwrap().encode();
+        let sections =
+            crate::sections::Sections::split(types::codec::Reader::new(encoded), |_| true).unwrap();
+        let tables = (0..64).filter_map(|number| sections.get(number));
+        let bytes: usize = tables.map(|table| table.len() - size_of::<u32>()).sum();
+        assert_eq!(vnode.tables.bytes_of(topic), bytes);
+    }
+}

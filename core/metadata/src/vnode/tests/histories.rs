@@ -52,6 +52,7 @@ fn run_history(steps: &[Step]) -> (Vnode, Vec<Bytes>) {
         check_step(&expected_before, &model, migrates, expires_group);
         entries.push(entry);
     }
+    checks::check_sizes(&vnode);
     (vnode, entries)
 }
 

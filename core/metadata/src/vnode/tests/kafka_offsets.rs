@@ -39,6 +39,7 @@ fn apply_changes(vnode: &mut Vnode, changes: OffsetChanges) -> Result<(), Refusa
         panic!()
     };
     assert_eq!(Vnode::decode_snapshot(vnode.encode_snapshot()).as_ref(), Ok(&*vnode));
+    checks::check_sizes(vnode);
     results[0]
 }
 

@@ -308,41 +308,71 @@ fn the_effective_version_only_rises_and_never_past_the_build() {
     assert_eq!(Vnode::decode_snapshot(vnode.encode_snapshot()), Ok(before));
 }
 
-/// A topic migrates in one entry, so an oversized topic must be refused before it is fenced.
+/// Commits a Kafka offset with the largest metadata in each of the first `partitions`. 256 of them take 1 MiB.
+fn commit_large(
+    vnode: &mut Vnode,
+    group: usize,
+    partitions: u32,
+    step: Option<OffsetsStep>,
+) -> Result<(), Refusal> {
+    let metadata = "m".repeat(CommittedOffset::METADATA_BYTES_MAX).into();
+    let offset = CommittedOffset { metadata, ..CommittedOffset::new(0) };
+    let changes = OffsetChanges {
+        order: CommitOrder { coordinator_epoch: 1, sequence: partitions.into() },
+        offsets: (0..partitions).map(|partition| (partition, Some(offset.clone()))).collect(),
+        replaces: None,
+        partitions_seen: 0,
+        transaction: step.map(|step| (TransactionKey { producer: types::ProducerId(7), number: 1 }, step)),
+    };
+    let commit = Commit::new(TOPIC, group.to_string().into(), Vec::new(), WallTime(1));
+    vnode.commit_or_hold(Commit { kafka: Some(Box::new(changes)), ..commit })
+}
+
+/// A topic of 512 partitions with as many groups of 1 MiB as it admits.
+fn full_of_groups() -> Vnode {
+    let mut vnode = Vnode::default();
+    let create = CreateTopic { ranges: 512, ..CreateTopic::new("orders".into(), TOPIC, 16) };
+    run(&mut vnode, &Command::CreateTopic(create));
+    for group in 0..32 {
+        commit_large(&mut vnode, group, 256, None).unwrap();
+    }
+    vnode
+}
+
+#[test]
+fn new_groups_cannot_keep_a_topic_from_migrating() {
+    let mut vnode = full_of_groups();
+    for step in [None, Some(OffsetsStep::Hold("ann".into()))] {
+        assert_eq!(commit_large(&mut vnode, 32, 1, step), Err(Refusal::TooManyGroups));
+    }
+    let native = commit("new", vec![span_position(0, 16, 0)]);
+    assert_eq!(run(&mut vnode, &native), Reply::PositionsCommitted(vec![Err(Refusal::TooManyGroups)]));
+
+    assert_eq!(
+        run(&mut vnode, &Command::BeginMigration(migration(TOPIC, MIGRATION, 1))),
+        Reply::MigrationBegun
+    );
+    let entry = insert(&vnode.export(TOPIC).unwrap(), 1).encode();
+    assert!(entry.len() <= limits::RAFT_COMMAND_BYTES_MAX);
+    let mut target = Vnode::default();
+    assert_eq!(target.apply(RaftIndex(1), &entry), Reply::TopicInserted);
+
+    assert_eq!(commit_large(&mut target, 32, 1, None), Err(Refusal::TooManyGroups));
+    run(&mut target, &Command::ResetGroup(Commit::new(TOPIC, "0".into(), Vec::new(), WallTime(1))));
+    assert_eq!(commit_large(&mut target, 32, 1, None), Ok(()));
+}
+
+/// Existing groups may always commit, so they can outgrow the entry.
 #[test]
 fn a_topic_that_does_not_fit_one_entry_is_not_fenced() {
-    let mut vnode = Vnode::default();
-    for command in [create("orders", TOPIC, 8), register(0, 0), seal(0, 3)] {
-        run(&mut vnode, &command);
+    let mut vnode = full_of_groups();
+    for group in 0..32 {
+        commit_large(&mut vnode, group, 512, None).unwrap();
     }
-    let single_key = |n: u64| SpanPosition {
-        range: RangeSeq(0),
-        span: KeySpan::new(n, n + 1).unwrap(),
-        next: Offset(n % 3),
-    };
-    // Offsets vary so that adjacent spans do not coalesce.
-    let positions: Vec<SpanPosition> = (0..64).map(single_key).collect();
-    let group = |n: usize| Bytes::from(format!("{n:0>250}"));
-    let mut fits = true;
-    for n in 0..limits::GROUPS_PER_TOPIC_MAX - 1 {
-        let commit = Commit::new(TOPIC, group(n), positions.clone(), WallTime(1));
-        let committed = run(&mut vnode, &Command::CommitPositions { commits: vec![commit] });
-        assert_eq!(committed, Reply::PositionsCommitted(vec![Ok(())]));
-        // Check only occasionally, because an export copies the whole topic.
-        if n % 8192 == 8191 {
-            let export = vnode.export(TOPIC).unwrap();
-            fits = insert(&export, 1).encode().len() <= limits::RAFT_COMMAND_BYTES_MAX;
-            let reply = run(&mut vnode, &Command::BeginMigration(migration(TOPIC, MIGRATION, 1)));
-            let expected = if fits { Reply::MigrationBegun } else { Reply::Refused(Refusal::TopicTooLarge) };
-            assert_eq!(reply, expected, "{n} groups");
-            assert_eq!(vnode.migration_of(TOPIC).is_some(), fits);
-            run(&mut vnode, &Command::EndMigration(migration(TOPIC, MIGRATION, 1)));
-            if !fits {
-                break;
-            }
-        }
-    }
-    assert!(!fits, "the topic must outgrow one entry");
-    // The topic stays usable on this vnode.
-    run(&mut vnode, &register(1, 3));
+    assert!(vnode.export(TOPIC).unwrap().encode().len() > limits::RAFT_COMMAND_BYTES_MAX);
+    assert_refused(
+        &mut vnode,
+        &Command::BeginMigration(migration(TOPIC, MIGRATION, 1)),
+        Refusal::TopicTooLarge,
+    );
 }
