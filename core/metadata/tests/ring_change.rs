@@ -10,7 +10,6 @@ use bytes::Bytes;
 use malachi_metadata::cluster::{
     self, AcquireLease, AddNode, ChangeRing, Cluster, NodesRevision, RingAction,
 };
-use malachi_metadata::machine::Version;
 use malachi_metadata::ring_change::{Direction, NextStep, next_step};
 use malachi_metadata::vnode::{Command, CreateTopic, Refusal, Reply, TrashStep, Vnode};
 use proptest::prelude::*;

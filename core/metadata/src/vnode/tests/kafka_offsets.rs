@@ -73,8 +73,8 @@ fn any_offset_comes_back_as_sent_and_counts_against_the_budget() {
     );
     assert_eq!(vnode.position_usage().bytes(), before + 4095);
     change(&mut vnode, 0, None);
-    assert_eq!(vnode.tables.positions, vnode().tables.positions);
-    assert_eq!(vnode.restricted_to([TOPIC]).tables, vnode().restricted_to([TOPIC]).tables);
+    assert_eq!(vnode.tables.positions, super::vnode().tables.positions);
+    assert_eq!(vnode.restricted_to([TOPIC]).tables, super::vnode().restricted_to([TOPIC]).tables);
 }
 
 #[test]
