@@ -3,8 +3,10 @@
 define HELP
 make run            Start a development broker and its web console, with its data in ./data
 make check          Quick check: formatting, clippy and the unit tests of changed crates
-make test           All tests and lints. Lists the tests that this machine cannot run as skipped
-                    Or only some stages: STAGES=name,name
+make test           The unit, process, Python and console tests, and a few simulator seeds. Lists the tests that
+                    this machine cannot run as skipped. Or only some stages: STAGES=name,name
+make lint           Check the formatting, and run clippy and ruff
+make test-sim       Fixed seeds of every world and scenario, in the optimised simulator
 make test-console   All browser tests of the web console; make test runs a short form
 make test-python    Only the Python package's checks and tests: ARGS="-k name"
 make test-kafka     Kafka clients' own test suites and Kafka's tools (see compat/README.md for what they need):
@@ -52,14 +54,18 @@ endef
 CARGO ?= cargo
 NAME = speed
 
-.PHONY: help run check check-deploy test test-console screenshots certify fix docs dist sim mutants
+.PHONY: help run check check-deploy test lint test-sim test-console screenshots certify fix docs dist sim mutants
 .PHONY: drill-overload drill-chaos drill-storage drill-disks fuzz fuzz-http proptest audit bench
 .PHONY: soak compare test-python test-kafka drill-kafka drill-restore drill-tier drill-config drill-upgrade
 
 help:
 	@:$(info $(HELP))
 
-run check test test-console screenshots certify fix dist drill-chaos drill-storage drill-disks fuzz fuzz-http:
+run test lint test-sim:
+	@CARGO='$(CARGO)' xtask/check-tools $@
+	@$(CARGO) xtask $@
+
+check test-console screenshots certify fix dist drill-chaos drill-storage drill-disks fuzz fuzz-http:
 	@$(CARGO) xtask $@
 
 soak docs proptest audit drill-overload drill-kafka drill-restore drill-tier drill-config drill-upgrade:

@@ -37,7 +37,8 @@ def malachi_binary() -> str:
     binary = os.environ.get("BINARY")
     if not binary:
         # With the examples, cargo resolves the same features as `make test`, and reuses its build.
-        call([os.environ.get("CARGO", "cargo"), "build", "--locked", "--bins", "--examples"], ROOT)
+        cargo = os.environ.get("CARGO", "cargo")
+        call([cargo, "build", "--locked", "--workspace", "--bins", "--examples"], ROOT)
         binary = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "debug/malachi"
     return str(Path(binary).resolve())
 

@@ -1,4 +1,4 @@
-# Runs `make test` and `make docs`. `.ci/run` installs the tools without which some tests would be skipped.
+# Runs `.ci/run` and `make docs`. The script installs the tools without which some tests would be skipped.
 name: test
 
 on:
@@ -20,7 +20,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile default
-      - name: Run make test as root, for network namespaces and loop devices
+      - name: Run the tests and lints as root, for network namespaces and loop devices
         run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
       - if: failure()
         uses: actions/upload-artifact@v4

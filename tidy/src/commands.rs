@@ -1,6 +1,8 @@
-//! Checks that documented `make` targets exist and that CI runs `make test`.
+//! Checks that documented `make` targets exist, that CI runs every check, and that missing tools are named.
 
-use crate::tree::{files, read};
+use std::process::Command;
+
+use crate::tree::{files, read, root};
 
 /// The targets defined in a Makefile.
 fn targets(makefile: &str) -> Vec<&str> {
@@ -33,7 +35,35 @@ fn commands_in_documents_exist() {
     }
     let readme = read("README.md");
     assert!(documented_targets(&readme).contains(&"run") && documented_targets(&readme).contains(&"test"));
-    assert!(read(".ci/run").lines().any(|line| line.trim() == "make test"), "CI must run `make test`");
+}
+
+#[test]
+fn ci_runs_every_check() {
+    let script = read(".ci/run");
+    for command in ["make test ", "make lint ", "make test-sim "] {
+        let is_run = script.lines().any(|line| !line.starts_with('#') && line.contains(command));
+        assert!(is_run, "CI must run {command}");
+    }
+}
+
+/// The errors of the tool check on a machine that has nothing but this `cargo` command.
+fn missing_tools(target: &str, cargo: &str) -> String {
+    let mut check = Command::new(root().join("xtask/check-tools"));
+    check.arg(target).current_dir(root()).env_clear().env("PATH", "/nonexistent").env("CARGO", cargo);
+    let output = check.output().unwrap();
+    assert!(!output.status.success());
+    String::from_utf8(output.stderr).unwrap()
+}
+
+#[test]
+fn every_missing_tool_is_named_at_once() {
+    let errors = missing_tools("test", "cargo");
+    for tool in ["Rust", "a C compiler", "git", "the kill program"] {
+        assert!(errors.contains(&format!("needs {tool}")), "{errors}");
+    }
+    assert!(missing_tools("run", "echo cargo 1.63.0").contains("but found cargo 1.63.0"));
+    let errors = missing_tools("run", "echo cargo 1.200.1");
+    assert!(!errors.contains("Rust") && !errors.contains("git"), "{errors}");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use crate::harness::{self, SIMULATOR, WORKSPACE};
+use crate::harness::{self, WORKSPACE};
 use crate::shell::{Result, cargo, command, output, run};
 use crate::stage::processors;
 
@@ -30,9 +30,6 @@ pub(crate) fn changed_crates() -> Result {
         if affects_all || changed.contains(&binary.dir) {
             binary.run(processors())?;
         }
-    }
-    if changed.contains(&root.join("sim")) {
-        run(&mut cargo(&format!("test --quiet --lib {SIMULATOR}")))?;
     }
     Ok(())
 }

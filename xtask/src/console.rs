@@ -42,11 +42,17 @@ pub(crate) fn format() -> Result {
     if has_node()? { npm_run("format") } else { Ok(()) }
 }
 
+pub(crate) fn check_format() -> Result {
+    let Some(reason) = skip_reason("console::format", "needs node")? else { return npm_run("format:check") };
+    println!("SKIPPED console::format: {reason}");
+    Ok(())
+}
+
 /// Runs the checks and the short browser test, and prints a line for each part that was skipped. The browser
 /// test starts the `malachi` binary that the Rust tests have built.
 pub(crate) fn test() -> Result {
     for (name, needs, scripts) in [
-        ("console::checks", "needs node", &["format:check", "typecheck", "test"][..]),
+        ("console::checks", "needs node", &["typecheck", "test"][..]),
         ("console::browser", "needs node, chromium", &["e2e:short"]),
     ] {
         match skip_reason(name, needs)? {

@@ -42,7 +42,8 @@ fn binary() -> Result<String> {
 
 pub(crate) fn run_test(name: &str, environment: &[(&str, &str)]) -> Result {
     let binaries = harness::binaries(&harness::build_workspace()?);
-    let program = binaries.iter().find(|binary| binary.is_program()).ok_or("cargo built no process tests")?;
+    let program = binaries.iter().find(|binary| binary.kind() == harness::Kind::Processes);
+    let program = program.ok_or("cargo built no process tests")?;
     // The harness succeeds if no test has the name.
     if !output(program.command().args(["--list", "--exact", name]))?.contains(name) {
         return Err(format!("there is no test {name}").into());

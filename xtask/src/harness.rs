@@ -12,7 +12,8 @@ use crate::capabilities;
 use crate::shell::{Result, cargo, check_status, command, json_path, output, variable};
 
 /// Every task selects the same packages, so that cargo resolves the same features and all share one build.
-pub(crate) const WORKSPACE: &str = "--locked --workspace --exclude malachi-sim";
+/// The simulator is among them, so this build's broker has the `test-hooks` feature.
+pub(crate) const WORKSPACE: &str = "--locked --workspace";
 pub(crate) const SIMULATOR: &str = "--locked --profile sim -p malachi-sim";
 /// `--lib` adds the native module of the Python package.
 const TARGETS: &str = "--lib --bins --tests --examples";
@@ -23,14 +24,34 @@ pub(crate) struct Binary {
     pub(crate) dir: PathBuf,
 }
 
+/// Decides which stage runs a test binary.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Kind {
+    /// The tests in `edge/cli/tests/program`, which start real brokers.
+    Processes,
+    /// Tests that use no clock, and so pass however little processor time they get.
+    Core,
+    /// The simulator's unit tests, and a few seeds of its fast worlds.
+    FewSeeds,
+    /// The tests in `sim/tests/worlds`, which are too slow without optimisation.
+    Worlds,
+    /// All other tests.
+    Edge,
+}
+
 /// Runs a `cargo build` or `cargo test --no-run` command, and returns its JSON messages for [`binaries`].
 pub(crate) fn build(cargo: &mut Command) -> Result<String> {
     output(cargo.arg("--message-format=json-render-diagnostics"))
 }
 
-/// Builds everything except the simulator.
+/// Builds every program and test, without optimisation.
 pub(crate) fn build_workspace() -> Result<String> {
     build(&mut cargo(&format!("build {WORKSPACE} {TARGETS}")))
+}
+
+/// Builds the optimised simulator and the tests that need it.
+pub(crate) fn build_simulator() -> Result<String> {
+    build(&mut cargo(&format!("test --no-run --test worlds {SIMULATOR}")))
 }
 
 /// The test binaries that the messages of a [`build`] name.
@@ -45,14 +66,18 @@ pub(crate) fn binaries(messages: &str) -> Vec<Binary> {
 }
 
 impl Binary {
-    /// Whether these are the tests in `edge/cli/tests/program`, which start real brokers.
-    pub(crate) fn is_program(&self) -> bool {
-        self.dir.ends_with("edge/cli") && self.path.contains("/deps/program-")
-    }
-
-    /// Whether these tests use no clock, and so pass however little processor time they get.
-    pub(crate) fn is_core(&self) -> bool {
-        self.dir.parent().is_some_and(|parent| parent.ends_with("core"))
+    pub(crate) fn kind(&self) -> Kind {
+        if self.dir.ends_with("edge/cli") && self.path.contains("/deps/program-") {
+            Kind::Processes
+        } else if self.dir.ends_with("sim") && self.path.contains("/deps/worlds-") {
+            Kind::Worlds
+        } else if self.dir.ends_with("sim") {
+            Kind::FewSeeds
+        } else if self.dir.parent().is_some_and(|parent| parent.ends_with("core")) {
+            Kind::Core
+        } else {
+            Kind::Edge
+        }
     }
 
     /// A command with the directory and environment that `cargo test` would give it.
@@ -150,5 +175,5 @@ fn only_binaries_built_as_tests_are_listed() {
     let messages =
         [message(false, "\"/t/malachi\""), message(false, "null"), message(true, "\"/t/deps/program-1\"")];
     let found = binaries(&messages.join("\n"));
-    assert!(matches!(&found[..], [binary] if binary.is_program()));
+    assert!(matches!(&found[..], [binary] if binary.kind() == Kind::Processes));
 }

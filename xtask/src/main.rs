@@ -39,6 +39,8 @@ fn dispatch(arguments: &[&str]) -> Result {
         ["check"] => check::changed_crates(),
         ["test"] => test::all(),
         ["test", stage] => test::stage(stage),
+        ["lint"] => test::lint(),
+        ["test-sim"] => test::simulator(),
         ["test-console"] => console::in_browser("e2e"),
         ["test-python", arguments @ ..] => harness::build_workspace().and_then(|_| python::test(arguments)),
         ["screenshots"] => console::in_browser("screenshots"),

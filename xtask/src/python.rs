@@ -30,11 +30,19 @@ pub(crate) fn test(pytest_arguments: &[&str]) -> Result {
     std::fs::copy(format!("{target}/debug/libmalachi_python.so"), format!("{package}/_native.abi3.so"))?;
 
     let tool = tools()?;
-    run(&mut tool(&format!("ruff format --check {RUFF} {PROGRAMS}")))?;
-    run(&mut tool(&format!("ruff check {RUFF} {PROGRAMS}")))?;
     run(&mut tool(&format!("mypy --strict --python-version 3.10 edge/python/malachi {PROGRAMS}")))?;
     run(tool("mypy.stubtest malachi._native").current_dir(format!("{target}/python")))?;
     run(tool("pytest --quiet -p no:cacheprovider edge/python").args(pytest_arguments))
+}
+
+pub(crate) fn lint() -> Result {
+    if let Some(reason) = skip_reason("python::lint", "needs python")? {
+        println!("SKIPPED python::lint: {reason}");
+        return Ok(());
+    }
+    let tool = tools()?;
+    run(&mut tool(&format!("ruff format --check {RUFF} {PROGRAMS}")))?;
+    run(&mut tool(&format!("ruff check {RUFF} {PROGRAMS}")))
 }
 
 pub(crate) fn format() -> Result {

@@ -30,8 +30,8 @@ impl Stage {
     }
 
     /// Lowers the stage's priority, so that tests with deadlines can overlap it.
-    pub(crate) const fn in_background(self, niceness: u8) -> Self {
-        Self { niceness, ..self }
+    pub(crate) const fn in_background(self) -> Self {
+        Self { niceness: 19, ..self }
     }
 
     /// Runs the stage with its output in `NAME.log` in `dir`. Prints its time, and its output if it fails.

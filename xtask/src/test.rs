@@ -1,58 +1,86 @@
-//! `make test`: its stages, and how they overlap.
+//! `make test`, `make lint` and `make test-sim`: their stages, and how they overlap.
 //!
-//! The process, Python and browser tests mostly wait. They therefore run while clippy and the simulator compile.
+//! The process, Python and browser tests mostly wait. They therefore run beside the tests that only compute.
 //! A background stage can get less than 1 % of a processor, so it holds no test with a socket or a deadline.
 
 use std::fs;
+use std::time::Instant;
 
-use crate::harness::{self, SIMULATOR, WORKSPACE};
+use crate::harness::{self, Kind, WORKSPACE};
 use crate::shell::{Result, cargo, run};
 use crate::stage::{self, Outcome, Stage, in_parallel, processors};
 use crate::{check, console, python, target_dir};
 
-const FORMAT: Stage = Stage::new("format", "test format");
 const BUILD: Stage = Stage::new("build", "test build");
-/// Has its own build directory, so it needs no other stage, and uses whatever processor time they leave.
-/// Its largest crates compile on one processor each, in turn. It therefore goes before the other background stages,
-/// which can fill the remaining processors meanwhile.
-const SIMULATION: Stage = Stage::new("simulator", "test simulator").in_background(11);
 /// The sequences of stages that start together after `BUILD`.
 const AFTER_BUILD: [&[Stage]; 3] = [
     &[Stage::new("processes", "test processes"), Stage::new("edge", "test edge")],
     &[Stage::new("python", "test python"), Stage::new("console", "test console")],
     &[
-        Stage::new("core", "test core").in_background(19),
-        Stage::new("doctests", "test doctests").in_background(19),
-        Stage::new("clippy", "test clippy").in_background(19),
+        Stage::new("core", "test core").in_background(),
+        Stage::new("seeds", "test seeds").in_background(),
+        Stage::new("doctests", "test doctests").in_background(),
     ],
+];
+const LINT: [Stage; 2] = [Stage::new("format", "test format"), Stage::new("clippy", "test clippy")];
+const SIMULATION: [Stage; 1] = [Stage::new("simulator", "test simulator")];
+/// The capabilities that are a tool to install, each with what `make test` skips without it.
+const OPTIONAL_TOOLS: [(&str, &str); 9] = [
+    ("node", "npm and Node.js 20.19, 22.12 or later, the console's tests"),
+    ("chromium", "Chromium, the browser tests"),
+    ("python", "Python 3.10 or later and its venv module, the tests with Python clients"),
+    ("java", "JDK 17 or later and Maven, the tests with Kafka's Java client"),
+    ("kcat", "kcat, the tests with that client"),
+    ("faketime", "libfaketime, the tests with wrong clocks"),
+    ("prometheus", "Prometheus and promtool, the tests of the alerts"),
+    ("minio", "MinIO and curl, the tests with S3"),
+    ("haproxy", "HAProxy, the tests behind a proxy"),
 ];
 /// A process test uses about a fifth of a processor.
 const PROCESS_TESTS_PER_PROCESSOR: usize = 4;
 /// More at once would make the tests compete for the disk.
 const PROCESS_TESTS_MAX: usize = 24;
 
+/// `make test`, which compiles the workspace once.
 pub(crate) fn all() -> Result {
     let dir = log_dir()?;
-    fs::create_dir_all(&dir)?;
-    let named = stage::selected([FORMAT, BUILD, SIMULATION].iter().chain(AFTER_BUILD.into_iter().flatten()))?;
-    let is_selected = |stage: &&Stage| named.contains(&stage.name);
-    let run =
-        |stages: &&[Stage]| stages.iter().filter(is_selected).map(|it| it.run(&dir)).collect::<Vec<_>>();
-
-    println!("The output of each stage goes to {dir}. On two cores, the first run takes 30 to 60 minutes.");
-    let started = std::time::Instant::now();
-    let mut outcomes = run(&&[FORMAT][..]);
-    std::thread::scope(|scope| {
-        let simulation = scope.spawn(|| run(&&[SIMULATION][..]));
-        if AFTER_BUILD.into_iter().flatten().chain([&BUILD]).any(|stage| is_selected(&stage)) {
-            let build = BUILD.run(&dir);
-            let lanes = if build.passed { &AFTER_BUILD[..] } else { &[] };
-            outcomes.push(build);
-            outcomes.extend(in_parallel(lanes, lanes.len(), run).into_iter().flatten());
+    let named = stage::selected([BUILD].iter().chain(AFTER_BUILD.into_iter().flatten()))?;
+    let run_lane = |lane: &&[Stage]| -> Vec<Outcome> {
+        lane.iter().filter(|stage| named.contains(&stage.name)).map(|stage| stage.run(&dir)).collect()
+    };
+    for (capability, consequence) in OPTIONAL_TOOLS {
+        if harness::missing_capability(&format!("needs {capability}"), &[])?.is_some() {
+            println!("warning: without {consequence} will be skipped");
         }
-        outcomes.extend(simulation.join().expect("the simulator's stage panicked"));
-    });
-    if summarize(&outcomes, started.elapsed().as_secs()) {
+    }
+    println!("The output of each stage goes to {dir}.");
+    let started = Instant::now();
+    let mut outcomes = vec![BUILD.run(&dir)];
+    if outcomes[0].passed {
+        outcomes.extend(in_parallel(&AFTER_BUILD, AFTER_BUILD.len(), run_lane).into_iter().flatten());
+    }
+    finish(&outcomes, started)
+}
+
+/// `make lint`.
+pub(crate) fn lint() -> Result {
+    in_sequence(&LINT)
+}
+
+/// `make test-sim`. It has its own build directory, so it can run beside the other two.
+pub(crate) fn simulator() -> Result {
+    in_sequence(&SIMULATION)
+}
+
+fn in_sequence(stages: &[Stage]) -> Result {
+    let dir = log_dir()?;
+    let started = Instant::now();
+    let outcomes: Vec<Outcome> = stages.iter().map(|stage| stage.run(&dir)).collect();
+    finish(&outcomes, started)
+}
+
+fn finish(outcomes: &[Outcome], started: Instant) -> Result {
+    if summarize(outcomes, started.elapsed().as_secs()) {
         return Ok(());
     }
     // An error message would follow the totals, which must be the last line.
@@ -61,46 +89,59 @@ pub(crate) fn all() -> Result {
 
 /// Runs the work of one stage in this process.
 pub(crate) fn stage(name: &str) -> Result {
-    // Asking cargo again would wait for clippy's build lock.
     let messages_file = format!("{}/build.json", log_dir()?);
-    let built = || fs::read_to_string(&messages_file).map(|messages| harness::binaries(&messages));
+    let run_built = |kind, threads| run_all(&fs::read_to_string(&messages_file)?, kind, threads);
     match name {
-        "format" => check::format(),
         "build" => {
             console::build()?;
             Ok(fs::write(&messages_file, harness::build_workspace()?)?)
         }
-        "simulator" => {
-            let messages = harness::build(&mut cargo(&format!("test --no-run {SIMULATOR}")))?;
-            run_all(harness::binaries(&messages).iter(), processors())
-        }
         "processes" => {
             let threads = (processors() * PROCESS_TESTS_PER_PROCESSOR).min(PROCESS_TESTS_MAX);
-            run_all(built()?.iter().filter(|binary| binary.is_program()), threads)
+            run_built(Kind::Processes, threads)
         }
+        "edge" => run_built(Kind::Edge, processors()),
+        "core" => run_built(Kind::Core, processors()),
+        "seeds" => run_built(Kind::FewSeeds, processors()),
         "python" => python::test_if_possible(),
         "console" => console::test(),
-        "core" => run_all(built()?.iter().filter(|binary| binary.is_core()), processors()),
-        "edge" => run_all(built()?.iter().filter(|it| !it.is_core() && !it.is_program()), processors()),
         "doctests" => harness::run_quietly(&mut cargo(&format!("test --doc --no-fail-fast {WORKSPACE}"))),
-        "clippy" => {
-            check::lint()?;
-            // The sans-I/O client and the client-only CLI.
-            ["client", "cli"].iter().try_for_each(|package| {
-                let arguments = format!("clippy --locked -p malachi-{package} --no-default-features");
-                run(cargo(&arguments).args(["--", "-D", "warnings"]))
-            })
+        "format" => {
+            check::format()?;
+            python::lint()?;
+            console::check_format()
         }
+        "clippy" => clippy(),
+        "simulator" => run_all(&harness::build_simulator()?, Kind::Worlds, processors()),
         _ => Err("unknown stage".into()),
     }
 }
 
-fn log_dir() -> Result<String> {
-    Ok(format!("{}/test", target_dir()?))
+/// Checks every combination of features that somebody builds.
+fn clippy() -> Result {
+    check::lint()?;
+    for selection in [
+        // The broker as it is shipped, without the simulator's hooks. With the examples, cargo resolves the
+        // other features as above, and checks no dependency again.
+        "--workspace --exclude malachi-sim --bins --examples",
+        // The sans-I/O client and the client-only CLI.
+        "-p malachi-client --no-default-features",
+        "-p malachi-cli --no-default-features",
+    ] {
+        run(&mut cargo(&format!("clippy --locked {selection} -- -D warnings")))?;
+    }
+    Ok(())
 }
 
-/// Runs every binary, also after a failure.
-fn run_all<'a>(binaries: impl Iterator<Item = &'a harness::Binary>, threads: usize) -> Result {
+fn log_dir() -> Result<String> {
+    let dir = format!("{}/test", target_dir()?);
+    fs::create_dir_all(&dir)?;
+    Ok(dir)
+}
+
+/// Runs every binary of one kind that the messages of a build name, also after a failure.
+fn run_all(messages: &str, kind: Kind, threads: usize) -> Result {
+    let binaries = harness::binaries(messages).into_iter().filter(|binary| binary.kind() == kind);
     let results: Vec<Result> = binaries.map(|binary| binary.run(threads)).collect();
     if results.is_empty() {
         return Err("cargo reported no test binary".into());

@@ -57,12 +57,7 @@ impl Applier<'_> {
             let audience = machine.state().audience_of(&command);
             let applied = machine.apply(self.supported, index, (!is_stale).then_some(&command));
             #[cfg(any(test, feature = "test-hooks"))]
-            self.raft.history.leader_decisions.extend(super::LeaderDecision::of(
-                group,
-                &entry,
-                origin,
-                &applied.reply,
-            ));
+            self.raft.history.record(super::LeaderDecision::of(group, &entry, origin, &applied.reply));
             outcome = proposal.and_then(|_| Outcome::of(&applied.reply));
             self.end_view_if_complete(group);
             self.journal(group, &entry, audience.as_ref(), &applied);

@@ -6,6 +6,9 @@ use types::{NodeId, RaftIndex, Term, VnodeId};
 
 use super::origin::Origin;
 
+/// The simulator takes the decisions after every step. The server that `make test` builds never takes them.
+const DECISIONS_MAX: usize = 65_536;
+
 /// An applied command that only the vnode leader may propose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaderDecision {
@@ -31,4 +34,12 @@ pub(crate) struct History {
     pub(crate) leader_decisions: Vec<LeaderDecision>,
     /// Commands applied in any Raft group, as a member or not.
     pub(crate) applied_count: u64,
+}
+
+impl History {
+    pub(super) fn record(&mut self, decision: Option<LeaderDecision>) {
+        if self.leader_decisions.len() < DECISIONS_MAX {
+            self.leader_decisions.extend(decision);
+        }
+    }
 }
