@@ -3,6 +3,8 @@
 use crate::tree::{files, strip_comments_and_strings};
 
 pub(crate) const ROOT: &str = "core/broker/src/";
+/// Holds the lowest layers, which the broker re-exports.
+const INTERFACE_ROOT: &str = "core/interface/src/";
 /// Lowest first. Modules of one layer do not import each other. ARCHITECTURE.md draws the same order.
 const LAYERS: &[&[&str]] = &[
     &["budget", "cluster_clock", "payload", "probe"],
@@ -44,7 +46,12 @@ pub(crate) fn layer(module: &str) -> Option<usize> {
     LAYERS.iter().position(|modules| modules.contains(&module))
 }
 
-/// `path` is relative to `ROOT`.
+/// The rest of `path`, if it is a source file of the broker or its interface.
+pub(crate) fn module_path(path: &str) -> Option<&str> {
+    path.strip_prefix(ROOT).or_else(|| path.strip_prefix(INTERFACE_ROOT))
+}
+
+/// `path` is a result of [`module_path`].
 fn violations(path: &str, text: &str) -> Vec<String> {
     let (code, mut found) = (strip_comments_and_strings(text), Vec::new());
     for (name, home) in CLOSED_TYPES {
@@ -76,7 +83,7 @@ fn violations(path: &str, text: &str) -> Vec<String> {
 
 #[test]
 fn broker_imports_point_down() {
-    let check = |file: &crate::tree::File| Some(violations(file.path.strip_prefix(ROOT)?, &file.text));
+    let check = |file: &crate::tree::File| Some(violations(module_path(&file.path)?, &file.text));
     let found: Vec<String> =
         files().iter().filter(|file| file.is_rust()).filter_map(check).flatten().collect();
     assert!(found.is_empty(), "{}", found.join("\n"));

@@ -4,8 +4,9 @@
 //! - The crates in `SIBLINGS` depend only on `types`. The broker passes messages between them.
 //! - `kafka` also depends on `compression`.
 //! - `archive` also depends on `storage` and `metadata`.
-//! - `consensus` also depends on `storage` and `raft`, and `broker` on all of these.
-//! - `connection` speaks the client protocol to `broker`.
+//! - `consensus` also depends on `storage` and `raft`.
+//! - `interface` depends on all of these except `consensus`, and `broker` on both.
+//! - `connection` speaks the client protocols to `broker`, of which it knows only `interface`.
 //! - The server and the simulator drive the core.
 //! - The client depends on `types`, `compression` and `wire`, and the CLI on the server and the client.
 //! - The server and the CLI share their JSON shapes through `views`. The server also runs the client's
@@ -37,16 +38,24 @@ const IO_CRATES: [&str; 14] = [
 /// The crates that `name` may depend on, or `None` for an unknown crate.
 fn allowed(name: &str) -> Option<Vec<&'static str>> {
     let core = || {
-        ["types"].into_iter().chain(SIBLINGS).chain(["kafka", "archive", "consensus", "broker", "connection"])
+        ["types"].into_iter().chain(SIBLINGS).chain([
+            "kafka",
+            "archive",
+            "consensus",
+            "interface",
+            "broker",
+            "connection",
+        ])
     };
     let allowed = match name {
         "derive" | "load" | "tidy" | "xtask" => vec![],
         "types" => vec!["derive"],
         "broker" => core().filter(|name| !["broker", "connection"].contains(name)).collect(),
+        "interface" => ["types", "kafka", "archive"].into_iter().chain(SIBLINGS).collect(),
         "archive" => vec!["types", "storage", "metadata"],
         "kafka" => vec!["types", "compression"],
-        // Only its tests use `storage`, to run a node.
-        "connection" => vec!["types", "wire", "storage", "kafka", "broker"],
+        // Only its tests use `storage` and `broker`, to run a node.
+        "connection" => vec!["types", "wire", "storage", "kafka", "interface", "broker"],
         "location" => vec!["types", "archive"],
         "views" => vec!["types", "wire"],
         "server" => core().chain(["views", "client", "location"]).collect(),
@@ -81,6 +90,9 @@ fn violations(package: &Package) -> Vec<String> {
         }
         if !allowed.contains(&dependency.name.as_str()) {
             found.push(format!("{name} must not depend on {}", dependency.name));
+        }
+        if name == "connection" && dependency.name == "broker" && !dependency.dev {
+            found.push("only the tests of connection may depend on broker".to_owned());
         }
         let has_tcp =
             dependency.default_features || dependency.features.iter().any(|feature| feature == "tcp");
@@ -151,6 +163,10 @@ fn rules_detect_violations() {
     assert_eq!(violations(&package("wire", "core/wire", vec![dependency("storage", true)])).len(), 1);
     assert_eq!(violations(&package("types", "core/types", vec![dependency("wire", false)])).len(), 1);
     assert_eq!(violations(&package("client", "edge/client", vec![dependency("broker", false)])).len(), 1);
+    assert_eq!(
+        violations(&package("connection", "core/connection", vec![dependency("broker", false)])).len(),
+        1
+    );
     assert_eq!(violations(&package("sim", "sim", vec![dependency("client", false)])).len(), 1);
     assert_eq!(violations(&package("utilities", "core/utilities", vec![])).len(), 1);
     assert!(violations(&package("cli", "edge/cli", vec![dependency("wire", true)])).is_empty());

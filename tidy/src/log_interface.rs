@@ -1,6 +1,6 @@
 //! Keeps client protocols out of the broker's `write` and `read`, which know only ranges and offsets.
 
-use crate::broker_layers::{ROOT, layer};
+use crate::broker_layers::{layer, module_path};
 use crate::tree::{files, strip_comments_and_strings};
 
 /// Modules of protocol, session and consumer group types, wherever they appear in a path.
@@ -46,7 +46,7 @@ fn disguises(code: &str) -> Vec<&str> {
     exports.filter(|it| is_forbidden_path(it) || words(it).any(|word| tainted.contains(&word))).collect()
 }
 
-/// `path` is relative to `ROOT`.
+/// `path` is a result of [`module_path`].
 fn violations(path: &str, text: &str) -> Vec<String> {
     let (code, module) = (strip_comments_and_strings(text), words(path).next().unwrap());
     let mut found = Vec::new();
@@ -66,7 +66,7 @@ fn violations(path: &str, text: &str) -> Vec<String> {
 
 #[test]
 fn write_and_read_know_no_client_protocol() {
-    let check = |file: &crate::tree::File| Some(violations(file.path.strip_prefix(ROOT)?, &file.text));
+    let check = |file: &crate::tree::File| Some(violations(module_path(&file.path)?, &file.text));
     let found: Vec<String> =
         files().iter().filter(|file| file.is_rust()).filter_map(check).flatten().collect();
     assert!(found.is_empty(), "{}", found.join("\n"));

@@ -28,20 +28,15 @@
 //! | `replica` | The segment store, and one interface to local and remote replicas. |
 //! | [`metadata`](mod@crate::metadata) | The read-only catalog, Raft groups, proposals and read barriers. |
 //! | `runtime` | Timers, RPCs, scans, the event queue and peer liveness. |
-//! | [`api`] | Events, actions, configuration and statistics. Start here. |
-//! | [`budget`] | Fair shares of memory, and byte-rate quotas. |
-//! | [`cluster_clock`] | The time that a majority of nodes supports, which the server passes to the node. |
-//! | [`payload`] | Record encodings: partitioning, slicing and filtering. |
 //! | [`probe`] | Counts how often the simulator reaches a rare branch. |
+//!
+//! Below them all is the crate [`interface`], which this one re-exports. Start at its module [`api`].
 
 // Each test has its own thread, and a thread-local location. Clippy honours this only at the crate root.
 #![cfg_attr(test, allow(clippy::disallowed_macros))]
 
 mod admin;
-pub mod api;
 mod auth;
-pub mod budget;
-pub mod cluster_clock;
 mod context;
 pub mod control;
 mod deferred;
@@ -53,7 +48,6 @@ mod maintenance;
 pub mod metadata;
 mod native;
 mod node;
-pub mod payload;
 pub mod probe;
 mod read;
 mod replica;
@@ -71,29 +65,9 @@ pub use ::metadata::machine::Version as MachineVersion;
 pub use ::metadata::vnode::Life;
 pub use ::placement::place::Policy as PlacementPolicy;
 pub use admin::RangeOutline;
-pub use api::action::{Action, Actions, LogEvent, RegistrationConflict, SealCause, StopReason};
-pub use api::build::Build;
-pub use api::cluster_settings::OverriddenSetting;
-pub use api::config::{
-    BootstrapMode, Config, MinDomains, NodeIdentity, OrphanPolicy, Placement, Rebalance, SeedUser, Timing,
-};
-pub use api::dispatch::Dispatch;
-pub use api::event::{CallId, ConnectionId, Event, PeerEvent, RequestId, RpcId, Volume, VolumeSpace};
-pub use api::health_log::HealthLogEvent;
-pub use api::policy::{EffectiveSetting, ListedPolicy, SettingSource, TopicPolicy};
-pub use api::reply::{Credentials, Fetched, RecordSlice, Reply};
-pub use api::request::{
-    Fetch, FetchFormat, Login, Membership, NewPassword, Produce, Request, Scan, Subscribe,
-};
-pub use api::session::{LockedUser, Operation, Permissions, Role, Session, UserInfo};
-pub use api::stats::{
-    ClusterGauges, DedupStats, DomainViolations, Gauges, QuorumStats, StateHash, StorageFailures, TopicStats,
-};
-pub use api::task::{Task, TaskOutput};
-pub use api::tier::{TierConfig, TierGauges, TierLog, TierStats};
-pub use api::trace::{Requester, TraceEvent};
 pub use control::{JoinCheck, Registration};
 pub use groups::lag::{GroupLags, LaggingGroup};
+pub use interface::*;
 pub use node::Node;
 #[cfg(any(test, feature = "test-hooks"))]
 pub use node::test_hooks;

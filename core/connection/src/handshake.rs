@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use broker::{RequestId, Session};
 use bytes::{Bytes, BytesMut};
+use interface::{RequestId, Session};
 use types::{Instant, limits};
 use wire::request::Envelope;
 use wire::response::LoginRefusal;

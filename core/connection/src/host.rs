@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::budget::Charge;
-use broker::{Fetched, NewPassword, Reply, Request};
 use bytes::Bytes;
+use interface::budget::Charge;
+use interface::{Fetched, NewPassword, Reply, Request};
 use types::Instant;
 use wire::ApiKey;
 

@@ -4,9 +4,9 @@
 
 use std::collections::VecDeque;
 
-use broker::budget::Charge;
-use broker::{FetchFormat, NewPassword, Request};
 use bytes::Bytes;
+use interface::budget::Charge;
+use interface::{FetchFormat, NewPassword, Request};
 use types::Instant;
 use wire::{ApiKey, Reason};
 

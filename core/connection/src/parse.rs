@@ -1,9 +1,9 @@
 //! The part of decoding whose time grows with the request: checksums, decompression and partitioning.
 
-use broker::budget::Charge;
-use broker::payload::Routes;
-use broker::{Dispatch, Produce};
 use bytes::Bytes;
+use interface::budget::Charge;
+use interface::payload::Routes;
+use interface::{Dispatch, Produce};
 use types::codec::Reader;
 use types::{ProducerSequence, limits};
 use wire::request::Envelope;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use broker::{FetchFormat, Request};
+use interface::{FetchFormat, Request};
 use types::limits;
 use wire::Reason;
 

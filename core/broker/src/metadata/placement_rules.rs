@@ -11,7 +11,6 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use metadata::cluster::{Node, NodeState, Policy, Setting};
 use placement::domains::Domains;
-use placement::place;
 use placement::rank::{Item, rank};
 use placement::rules::{MaxSkew, Rules};
 use types::selector::Selector;
@@ -204,11 +203,4 @@ pub(crate) fn group_domains(meta: &Catalog) -> Option<Domains> {
 fn domains_by(meta: &Catalog, key: &str) -> Domains {
     let value = |node: &Node| node.attributes.get(key).map(|value| Bytes::copy_from_slice(value.as_bytes()));
     Domains::new(meta.cluster().nodes().filter_map(|(id, node)| Some((id, value(node)?))))
-}
-
-impl Placement {
-    /// Whether a new segment is refused if it spans too few domains.
-    pub(crate) fn is_strict(&self) -> bool {
-        self.min_domains.is_some_and(|min| min.policy == place::Policy::Hard)
-    }
 }

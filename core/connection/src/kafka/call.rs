@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use broker::api::kafka::{Exchange, Listener};
-use broker::budget::{Account, Charge};
-use broker::{Reply, Request};
 use bytes::Bytes;
+use interface::api::kafka::{Exchange, Listener};
+use interface::budget::{Account, Charge};
+use interface::{Reply, Request};
 use types::{Instant, TopicName};
 use wire::Reason;
 

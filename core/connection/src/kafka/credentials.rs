@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use broker::api::kafka::scram::{Changes, Mechanism, Reply, Request};
+use interface::api::kafka::scram::{Changes, Mechanism, Reply, Request};
 use kafka::messages::alter_user_scram_credentials_request::ScramCredentialUpsertion;
 use kafka::messages::alter_user_scram_credentials_response::AlterUserScramCredentialsResult;
 use kafka::messages::describe_user_scram_credentials_response::{
@@ -104,7 +104,7 @@ async fn alter(cx: &Call, user: &str, changes: Vec<Change>) -> Result<(), Refusa
         }
     }
     let request = Request::Alter { user: user.to_owned().into(), changes: Changes { verifiers } };
-    cx.send(broker::Request::from(request)).await.map(drop).map_err(refusal)
+    cx.send(interface::Request::from(request)).await.map(drop).map_err(refusal)
 }
 
 fn refusal(reason: Reason) -> Refusal {

@@ -7,12 +7,12 @@ mod tests;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use broker::api::kafka::admin;
-use broker::api::kafka::groups::{
-    Client, GroupError, GroupOp, GroupReply, GroupRequest, Identity, Join, Listed, Request, SyncGroup,
-};
 use bytes::Bytes;
 use futures_util::future::join_all;
+use interface::api::kafka::admin;
+use interface::api::kafka::groups::{
+    Client, GroupError, GroupOp, GroupReply, GroupRequest, Identity, Join, Listed, Request, SyncGroup,
+};
 use kafka::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
 use kafka::messages::find_coordinator_response::Coordinator;
 use kafka::messages::join_group_response::JoinGroupResponseMember;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::budget::{Account, Charge};
-use broker::{Reply, Request};
+use interface::budget::{Account, Charge};
+use interface::{Reply, Request};
 use kafka::{ApiKey, ErrorCode};
 use types::TopicName;
 

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use broker::budget::Charge;
-use broker::{Reply, Request};
+use interface::budget::Charge;
+use interface::{Reply, Request};
 use types::{Instant, TopicName};
 
 use super::call::State;

@@ -6,8 +6,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-pub use broker::api::kafka::scram::Mechanism;
 use hmac::{Hmac, KeyInit, Mac};
+pub use interface::api::kafka::scram::Mechanism;
 use sha2::{Digest, Sha256, Sha512};
 use subtle::ConstantTimeEq;
 

@@ -19,10 +19,10 @@ mod requests;
 
 use std::collections::BTreeMap;
 
-use broker::budget::Charge;
-use broker::payload::Routes;
-use broker::{ConnectionId, Event, RequestId, Session};
 use bytes::{Bytes, BytesMut};
+use interface::budget::Charge;
+use interface::payload::Routes;
+use interface::{ConnectionId, Event, RequestId, Session};
 use types::{Instant, limits};
 use wire::frame::{self, PREFIX_BYTES};
 use wire::{Payload, Reason, Response, Str, VectoredBuf, features};

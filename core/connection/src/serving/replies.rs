@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use broker::{Fetched, Reply, Request, Session};
+use interface::{Fetched, Reply, Request, Session};
 use types::Instant;
 use wire::response::{TopicState, TopicSummary};
 use wire::{ApiKey, BatchPage, Payload, Reason, Response, features};

@@ -10,10 +10,10 @@
 
 use std::time::Duration;
 
-use broker::budget::Charge;
-use broker::payload::Routes;
-use broker::{Dispatch, Event, FetchFormat, NewPassword, Produce, Reply, Request, RequestId};
 use bytes::BytesMut;
+use interface::budget::Charge;
+use interface::payload::Routes;
+use interface::{Dispatch, Event, FetchFormat, NewPassword, Produce, Reply, Request, RequestId};
 use wire::request::Envelope;
 use wire::{ApiKey, Payload, Reason, Response, Str, features, frame};
 
@@ -153,7 +153,7 @@ impl<H: Host> Connection<H> {
 
     fn send(&mut self, number: u64, request: Request) {
         let id = RequestId { connection: self.id, number };
-        let session = broker::Session { address: self.host.address(), ..self.session.clone() };
+        let session = interface::Session { address: self.host.address(), ..self.session.clone() };
         self.events.push(Event::Request { id, session, request });
     }
 

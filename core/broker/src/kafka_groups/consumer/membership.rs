@@ -134,7 +134,7 @@ impl Consumer {
     ) -> Result<(), GroupError> {
         let (id, former) = (&beat.member.id, self.members.get(former_id));
         let before = former.map(|member| &member.profile);
-        let profile = beat.applied_to(before, user);
+        let profile = profile_after(beat, before, user);
         // Members with the same pattern and permissions share its matches, so that they rebalance once.
         let shares = |other: &Profile| {
             beat.matched.is_some() && other.user == profile.user && other.pattern == profile.pattern
@@ -185,32 +185,20 @@ impl Consumer {
     }
 }
 
-impl Heartbeat {
-    pub(super) fn updates_profile(&self) -> bool {
-        self.epoch == JOINING
-            || self.rack.is_some()
-            || self.rebalance_timeout_ms.is_some()
-            || self.topics.is_some()
-            || self.pattern.is_some()
-            || self.assignor.is_some()
-            || self.matched.is_some()
-    }
-
-    /// A join inherits nothing.
-    fn applied_to(&self, before: Option<&Profile>, user: &Arc<str>) -> Profile {
-        let before = before.filter(|_| self.epoch != JOINING).cloned().unwrap_or_default();
-        let pattern = self.pattern.clone().or(before.pattern).filter(|pattern| !pattern.is_empty());
-        let matched = self.matched.as_ref().map_or(before.matched, |(_, topics)| topics.clone());
-        Profile {
-            user: user.clone(),
-            instance: self.member.instance.clone().or(before.instance),
-            client: self.client.clone(),
-            rack: self.rack.clone().or(before.rack),
-            rebalance_timeout_ms: self.rebalance_timeout_ms.unwrap_or(before.rebalance_timeout_ms),
-            assignor: self.assignor.or(before.assignor),
-            topics: self.topics.clone().unwrap_or(before.topics),
-            matched: if pattern.is_some() { matched } else { Default::default() },
-            pattern,
-        }
+/// A join inherits nothing.
+fn profile_after(heartbeat: &Heartbeat, before: Option<&Profile>, user: &Arc<str>) -> Profile {
+    let before = before.filter(|_| heartbeat.epoch != JOINING).cloned().unwrap_or_default();
+    let pattern = heartbeat.pattern.clone().or(before.pattern).filter(|pattern| !pattern.is_empty());
+    let matched = heartbeat.matched.as_ref().map_or(before.matched, |(_, topics)| topics.clone());
+    Profile {
+        user: user.clone(),
+        instance: heartbeat.member.instance.clone().or(before.instance),
+        client: heartbeat.client.clone(),
+        rack: heartbeat.rack.clone().or(before.rack),
+        rebalance_timeout_ms: heartbeat.rebalance_timeout_ms.unwrap_or(before.rebalance_timeout_ms),
+        assignor: heartbeat.assignor.or(before.assignor),
+        topics: heartbeat.topics.clone().unwrap_or(before.topics),
+        matched: if pattern.is_some() { matched } else { Default::default() },
+        pattern,
     }
 }

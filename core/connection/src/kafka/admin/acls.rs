@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use broker::api::kafka::admin::{Cluster, Grant, Pattern, Request};
-use broker::api::session::Operation;
+use interface::api::kafka::admin::{Cluster, Grant, Pattern, Request};
+use interface::api::session::Operation;
 use kafka::messages::create_acls_request::AclCreation;
 use kafka::messages::create_acls_response::AclCreationResult;
 use kafka::messages::delete_acls_request::DeleteAclsFilter as Filter;

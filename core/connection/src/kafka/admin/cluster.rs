@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use broker::api::kafka::admin::Request;
+use interface::api::kafka::admin::Request;
 use kafka::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,

@@ -1,6 +1,6 @@
 //! DescribeConfigs, AlterConfigs and IncrementalAlterConfigs. Only topics have settings that clients can change.
 
-use broker::api::kafka::admin::{Broker, Request, Setting};
+use interface::api::kafka::admin::{Broker, Request, Setting};
 use kafka::messages::describe_configs_request::DescribeConfigsResource;
 use kafka::messages::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsResult, DescribeConfigsSynonym,

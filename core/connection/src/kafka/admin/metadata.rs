@@ -1,7 +1,7 @@
 //! Metadata. Only a topic that the request names can have an error, and a partition never has one: some
 //! clients fail the whole response on any.
 
-use broker::api::kafka::admin::{Cluster, Reply, Request, VisibleTopic};
+use interface::api::kafka::admin::{Cluster, Reply, Request, VisibleTopic};
 use kafka::messages::metadata_request::MetadataRequestTopic;
 use kafka::messages::metadata_response::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,

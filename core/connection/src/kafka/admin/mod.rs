@@ -11,10 +11,10 @@ mod topics;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use broker::api::kafka::Exchange;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
+use interface::api::kafka::Exchange;
 use kafka::{ErrorCode, StrBytes};
 use types::Instant;
 use wire::Reason;
@@ -40,7 +40,7 @@ const MESSAGE_CHARS_MAX: usize = 1000;
 macro_rules! ask {
     ($cx:expr, $request:expr, $variant:ident) => {
         $cx.send($request).await.and_then(|reply| match reply {
-            broker::api::kafka::admin::Reply::$variant(it) => Ok(it),
+            interface::api::kafka::admin::Reply::$variant(it) => Ok(it),
             _ => Err(wire::Reason::InternalError),
         })
     };

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use broker::api::kafka::admin::{Cluster, Request, Setting};
+use interface::api::kafka::admin::{Cluster, Request, Setting};
 use kafka::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka::messages::create_partitions_response::CreatePartitionsTopicResult;
 use kafka::messages::create_topics_request::CreatableTopic;
@@ -163,7 +163,7 @@ async fn delete_topic(
     let id = TopicId(topic.topic_id.as_u128());
     let name = name_of(cx, id).await.map_err(failure)?;
     topic.name = Some(kafka::string(name.as_str()).into());
-    change(cx, deadline, broker::Request::from(Request::DeleteTopic(name, id))).await.map_err(failure)
+    change(cx, deadline, interface::Request::from(Request::DeleteTopic(name, id))).await.map_err(failure)
 }
 
 pub(in crate::kafka) async fn create_partitions(

@@ -7,12 +7,12 @@ mod tests;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use broker::api::kafka::admin;
-use broker::api::kafka::consumer_groups::{
+use futures_util::future::join_all;
+use interface::api::kafka::admin;
+use interface::api::kafka::consumer_groups::{
     Assignor, Heartbeat, JOINING, Membership, Partitions, RESTARTING, Unmatched, by_topic,
 };
-use broker::api::kafka::groups::{GroupError, GroupOp, GroupReply};
-use futures_util::future::join_all;
+use interface::api::kafka::groups::{GroupError, GroupOp, GroupReply};
 use kafka::messages::{
     self, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, ConsumerGroupHeartbeatRequest,
     ConsumerGroupHeartbeatResponse, GroupId, consumer_group_describe_response as described,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use broker::api::kafka::fetch::{Listed, Reply, Request, Target};
+use interface::api::kafka::fetch::{Listed, Reply, Request, Target};
 use kafka::messages::delete_records_response::{DeleteRecordsPartitionResult, DeleteRecordsTopicResult};
 use kafka::messages::list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsTopicResponse};
 use kafka::messages::offset_for_leader_epoch_response::{EpochEndOffset, OffsetForLeaderTopicResult};

@@ -13,8 +13,8 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use broker::api::kafka::fetch::{Error, Fetch, PartitionData, PartitionFetch, Reply, Request};
-use broker::payload::Served;
+use interface::api::kafka::fetch::{Error, Fetch, PartitionData, PartitionFetch, Reply, Request};
+use interface::payload::Served;
 use kafka::messages::FetchRequest;
 use kafka::messages::fetch_request::FetchPartition;
 use kafka::{ErrorCode, LEADER_EPOCH};

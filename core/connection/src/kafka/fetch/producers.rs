@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use broker::api::kafka::fetch::{ActiveProducer, Reply, Request};
+use interface::api::kafka::fetch::{ActiveProducer, Reply, Request};
 use kafka::ErrorCode;
 use kafka::messages::describe_producers_response::{PartitionResponse, ProducerState, TopicResponse};
 use kafka::messages::{DescribeProducersRequest, DescribeProducersResponse};

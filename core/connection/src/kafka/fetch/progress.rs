@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
-use broker::api::kafka::admin;
-use broker::api::kafka::fetch::{Error, PartitionData, PartitionFetch, Reply, Request};
 use futures_util::StreamExt;
 use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
+use interface::api::kafka::admin;
+use interface::api::kafka::fetch::{Error, PartitionData, PartitionFetch, Reply, Request};
 use kafka::ErrorCode;
 use kafka::messages::fetch_request::FetchTopic;
 use types::{KeySpan, TopicId, TopicName};

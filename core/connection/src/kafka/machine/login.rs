@@ -2,9 +2,9 @@
 //!
 //! A failed login always closes the connection, so it never falls back to a certificate or the anonymous user.
 
-use broker::api::kafka::scram;
-use broker::{ConnectionId, Session};
 use bytes::{BufMut, Bytes};
+use interface::api::kafka::scram;
+use interface::{ConnectionId, Session};
 use kafka::messages::{SaslAuthenticateResponse, SaslHandshakeResponse};
 use kafka::{ErrorCode, Header, string};
 use types::Instant;

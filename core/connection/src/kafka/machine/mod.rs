@@ -18,10 +18,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::Event;
-use broker::api::kafka::Listener;
-use broker::budget::Charge;
 use bytes::BytesMut;
+use interface::Event;
+use interface::api::kafka::Listener;
+use interface::budget::Charge;
 use kafka::{ApiKey, ErrorCode};
 use types::Instant;
 use wire::frame::{self, PREFIX_BYTES};

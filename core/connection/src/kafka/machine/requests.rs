@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use broker::budget::Charge;
 use bytes::{Bytes, BytesMut};
+use interface::budget::Charge;
 use kafka::{ApiKey, Decoded, ErrorCode, Request};
 use types::{Instant, limits};
 use wire::Reason;

@@ -2,9 +2,9 @@
 
 use std::task::Poll;
 
-use broker::budget::Charge;
-use broker::{Event, Reply, RequestId};
 use bytes::{Buf, Bytes};
+use interface::budget::Charge;
+use interface::{Event, Reply, RequestId};
 use kafka::{ApiKey, Header, Request};
 use types::Instant;
 use wire::Reason;

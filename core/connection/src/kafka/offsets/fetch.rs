@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use broker::api::kafka::groups::{GroupError, GroupOp, GroupReply};
-use broker::api::kafka::offsets::{CommittedOffset, Fetched, Reply, Request, Selection};
 use futures_util::future::join_all;
+use interface::api::kafka::groups::{GroupError, GroupOp, GroupReply};
+use interface::api::kafka::offsets::{CommittedOffset, Fetched, Reply, Request, Selection};
 use kafka::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
 use kafka::messages::offset_fetch_response::{
     OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,

@@ -8,10 +8,10 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-use broker::api::kafka::fetch::Request::Resolve;
-use broker::api::kafka::groups::{Committer, GroupError, GroupOp, GroupReply, GroupRequest, Request};
-use broker::api::kafka::offsets::{CommittedOffset, Selection};
 use futures_util::future::join_all;
+use interface::api::kafka::fetch::Request::Resolve;
+use interface::api::kafka::groups::{Committer, GroupError, GroupOp, GroupReply, GroupRequest, Request};
+use interface::api::kafka::offsets::{CommittedOffset, Selection};
 use kafka::messages::delete_groups_response::DeletableGroupResult;
 use kafka::messages::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use kafka::messages::offset_commit_response::{OffsetCommitResponsePartition, OffsetCommitResponseTopic};

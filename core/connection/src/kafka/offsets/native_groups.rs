@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use broker::api::kafka::groups::{
+use futures_util::future::join_all;
+use interface::api::kafka::groups::{
     Client, DescribedMember, Description, GroupError, GroupOp, GroupReply, GroupState, Listed, NativeGroups,
 };
-use broker::api::kafka::offsets::{Fetched, Reply, Request, Selection};
-use futures_util::future::join_all;
+use interface::api::kafka::offsets::{Fetched, Reply, Request, Selection};
 use kafka::consumer;
 use kafka::messages::GroupId;
 use types::{GroupName, MemberName, TopicName};

@@ -8,9 +8,9 @@
 mod tests;
 mod unacknowledged;
 
-use broker::api::kafka::produce::{Error, Reply, Request, Stored};
-use broker::payload::KafkaBatch;
 use bytes::Bytes;
+use interface::api::kafka::produce::{Error, Reply, Request, Stored};
+use interface::payload::KafkaBatch;
 use kafka::ErrorCode;
 use kafka::batch::{self, NATIVE_BYTES_MAX, Record, Records};
 use kafka::messages::produce_request::TopicProduceData;

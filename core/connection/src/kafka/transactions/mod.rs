@@ -7,9 +7,9 @@ mod tests;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use broker::api::kafka::groups::{Committer, GroupError};
-use broker::api::kafka::transactions::{Description, Error, InTransaction, Op, Producer, Reply, Request};
 use futures_util::future::join_all;
+use interface::api::kafka::groups::{Committer, GroupError};
+use interface::api::kafka::transactions::{Description, Error, InTransaction, Op, Producer, Reply, Request};
 use kafka::messages::add_partitions_to_txn_response::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnTopicResult,
 };

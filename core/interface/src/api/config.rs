@@ -1,0 +1,303 @@
+//! Node configuration.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::time::Duration;
+
+use metadata::cluster::LockoutRules;
+pub use placement::lease::Timing;
+pub use placement::place::{MinDomains, Policy};
+use types::{Incarnation, NodeId, limits};
+
+use crate::api::build::Build;
+use crate::api::maintenance_config::{
+    AutoSplitConfig, CompactionConfig, LagConfig, OrphanSweepConfig, RetentionConfig, ScrubConfig,
+};
+use crate::api::session::Permissions;
+
+/// Default lockout rules: five failures lock for five minutes, and repeated lockouts last progressively
+/// longer.
+pub(crate) const LOCKOUT_RULES: LockoutRules = LockoutRules {
+    attempts_max: NonZeroU32::new(5).expect("five is not zero"),
+    duration_ms: 300_000,
+    progressive: true,
+    retention_ms: 3_600_000,
+};
+
+const SNAPSHOT_BYTES_DEFAULT: u64 = 4 * 1024 * 1024;
+const SNAPSHOT_ENTRIES_DEFAULT: u64 = 50_000;
+const REPLACE_AFTER_DEFAULT: Duration = Duration::from_secs(300);
+
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(15);
+const FOLLOWER_LAG_MAX: Duration = Duration::from_secs(10);
+/// One default-sized segment. A follower that far behind is unlikely to catch up.
+const FOLLOWER_LAG_BYTES_MAX: u64 = limits::SEGMENT_BYTES_DEFAULT;
+/// A fraction of a typical disk's read throughput.
+const REPAIR_BYTES_PER_SECOND: u64 = 64 * 1024 * 1024;
+
+/// Identity, seed and limits of one node.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// Identifies this node's data directories. A wiped node gets a new id.
+    pub node: NodeId,
+    /// Only labels the manifests of backups.
+    pub cluster: types::ControlPlaneId,
+    /// Seed for generated ids. Must be random and different for every process.
+    pub seed: u128,
+    pub identity: NodeIdentity,
+    /// The machine versions and formats that this node supports.
+    pub build: Build,
+    /// The cluster is not created at, or finalized to, a higher machine version than this. At least 1. A new
+    /// cluster has [`Build::version_min`] regardless.
+    pub machine_version_pin: Option<metadata::machine::Version>,
+    /// The format of the data directories.
+    pub format: u16,
+    /// What to do on a first start, when there is no metadata.
+    pub bootstrap: BootstrapMode,
+    /// Whether other nodes can connect, and so may replace a corrupt Raft replica.
+    pub accepts_peers: bool,
+    /// Number of members in each vnode's Raft group, capped by the number of nodes.
+    pub vnode_replicas: usize,
+    /// A non-member of a vnode evicts a topic that it has not used for one to two times this long.
+    pub topic_idle: Duration,
+    /// How long a node must be dead before its replicas are replaced. Should exceed the duration of a
+    /// restart.
+    pub replace_after: Duration,
+    /// The paths of the log directory and the Raft directory, for diagnostics.
+    pub directories: [String; 2],
+    /// Replication factor for segments, capped by the number of nodes.
+    pub segment_replicas: usize,
+    pub placement: Placement,
+    /// Duration and renewal of the lease that guards ring changes.
+    pub lease: Timing,
+    /// Automatic rebalancing of vnode members. `None` disables it.
+    pub rebalance: Option<Rebalance>,
+    /// How long a write waits for a quorum. On timeout its outcome is unknown and the segment is sealed.
+    pub replication_timeout: Duration,
+    /// How long a follower may lag or be unreachable before the segment is rolled to a healthier replica set.
+    pub follower_lag_max: Duration,
+    /// How many bytes a follower may lag before the segment is rolled to a healthier replica set.
+    pub follower_lag_bytes_max: u64,
+    /// Average read rate limit for repairing and moving replicas. At least 1.
+    pub repair_bytes_per_second: u64,
+    /// Size at which an active segment is sealed, counting stored frames.
+    pub segment_bytes: u64,
+    /// Whether to register the next segment before the current one is full.
+    pub prepare_segments: bool,
+    /// Whether to move sealed replicas to nodes that store much less than the others.
+    pub balance_replicas: bool,
+    /// How long a range's preferred primary must be eligible before the range moves to it. `None` means never.
+    pub primary_balance_delay: Option<Duration>,
+    /// Maximum number of segments or replicas that a background scan visits per step, which bounds append
+    /// latency. At least 1.
+    pub scan_batch_max: usize,
+    /// Age at which an active segment is sealed. `None` disables time-based rolling.
+    pub segment_age: Option<Duration>,
+    /// Maximum size of a response body.
+    pub frame_bytes_max: usize,
+    /// Bytes of other keys' records after which a fetch returns an empty page. Only tests change it.
+    pub filtered_bytes_max: u64,
+    /// Produce requests are refused above this many unacknowledged records. With `None`, only the byte limit
+    /// applies.
+    pub records_in_flight_max: Option<u64>,
+    /// Maximum number of pending long polls.
+    pub long_polls_max: usize,
+    /// Memory for the committed positions of all consumer groups. New groups are refused beyond it.
+    pub position_bytes_max: usize,
+    /// How long a silent member stays in its group.
+    pub group_session_timeout: Duration,
+    /// The longest that a range waits for its previous owner's commit. At least the session timeout.
+    pub group_hand_over_timeout: Duration,
+    pub budget: crate::budget::Limits,
+    /// Snapshot the metadata and compact the Raft log after this many bytes of entries.
+    pub snapshot_bytes: u64,
+    /// Snapshot the metadata and compact the Raft log after this many entries.
+    pub snapshot_entries: u64,
+    /// What to do with orphaned replicas.
+    pub orphans: OrphanPolicy,
+    /// Timing and safety limits of the orphan sweep.
+    pub orphan_sweep: OrphanSweepConfig,
+    pub compaction: CompactionConfig,
+    /// When sealed segments expire.
+    pub retention: RetentionConfig,
+    /// Background verification of sealed replicas.
+    pub scrub: ScrubConfig,
+    /// Automatic splitting and merging of ranges.
+    pub auto_split: AutoSplitConfig,
+    /// Which consumer groups appear in lag metrics.
+    pub lag: LagConfig,
+    /// Users to create at startup if they do not exist.
+    pub seed_users: Vec<SeedUser>,
+    /// Require ACL grants for topic access and ignore the global produce and consume permissions.
+    pub acl_strict: bool,
+    /// Whether every consumer group needs a `group` grant, and not only those that a grant reserves.
+    pub group_acl_strict: bool,
+    /// A node that has not confirmed its users and grants for this long refuses logins.
+    pub permissions_age_max: Duration,
+    /// When failed logins lock an account.
+    pub lockout: LockoutRules,
+    pub kafka: super::kafka::Config,
+    pub tier: super::tier::TierConfig,
+    pub store: storage::store::Config,
+    pub raft_log: storage::raft_log::Config,
+}
+
+/// Placement constraints for Raft members and segment replicas.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Placement {
+    /// Node attribute that defines failure domains. Replicas are spread across as many of its values as
+    /// possible.
+    pub spread_by: Option<Box<str>>,
+    /// Minimum number of failure domains per segment. Without `spread_by`, each node is its own domain.
+    pub min_domains: Option<MinDomains>,
+    /// Failure domain by node name. Overrides the nodes' own attributes when placing Raft members.
+    pub topology: BTreeMap<Box<str>, Box<str>>,
+    /// How many Raft groups a node may host beyond its even share.
+    pub max_skew: Option<usize>,
+    /// Vnode members are placed on matching nodes, unless too few of those are available.
+    pub vnode_require: Option<types::selector::Selector>,
+    /// Nodes that match more of these terms are used first for vnode members.
+    pub vnode_prefer: Option<types::selector::Selector>,
+    /// The number of nodes that the cluster was set up with. If set, vnodes move by themselves to those
+    /// nodes, and whenever their placement breaks a constraint or `max_skew`.
+    pub initial_nodes: Option<usize>,
+}
+
+impl Placement {
+    /// Whether a new segment is refused if it spans too few domains.
+    pub fn is_strict(&self) -> bool {
+        self.min_domains.is_some_and(|min| min.policy == Policy::Hard)
+    }
+}
+
+/// Settings for automatic rebalancing of vnode members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rebalance {
+    /// How often a plan is computed.
+    pub interval: Duration,
+    /// Number of consecutive identical plans required before one is executed. 0 is treated as 1.
+    pub stabilization: u32,
+}
+
+/// The information that a node advertises to the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeIdentity {
+    /// Human-readable name, unique in the cluster.
+    pub name: Arc<str>,
+    /// Address for peers, as `host:port`.
+    pub peer: Arc<str>,
+    /// Address for clients, as `host:port`.
+    pub client: Option<Arc<str>>,
+    /// Labels such as rack or zone.
+    pub attributes: BTreeMap<Arc<str>, Arc<str>>,
+    /// Feature flags that the node supports. It adds those of its [`Build`].
+    pub flags: BTreeSet<Arc<str>>,
+    /// Nonzero, and increases with every restart.
+    pub incarnation: Incarnation,
+}
+
+/// How a node without metadata finds its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BootstrapMode {
+    /// Create a new cluster.
+    Create {
+        /// Initial number of vnodes. 0 is treated as 1.
+        vnodes: u32,
+    },
+    /// Wait for a connection to an existing cluster and join it.
+    Join,
+}
+
+/// What to do with replicas on disk that are not in the metadata.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OrphanPolicy {
+    /// Log and delete them.
+    Delete,
+    /// Log them, and delete only those whose topic or offsets the metadata is known to have deleted. This
+    /// protects topics that are newer than the metadata.
+    Known,
+    /// Log them only.
+    Report,
+    /// Do not search for them.
+    Off,
+}
+
+/// A user to create at startup if the name does not exist.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SeedUser {
+    pub name: Arc<str>,
+    /// PHC string.
+    pub hash: Arc<str>,
+    /// Permissions that apply to all topics.
+    pub permissions: Permissions,
+}
+
+impl Config {
+    /// Creates a configuration with default settings.
+    #[must_use]
+    pub fn new(node: NodeId, seed: u128) -> Self {
+        Self {
+            node,
+            cluster: types::ControlPlaneId(0),
+            seed,
+            identity: NodeIdentity {
+                name: "node".into(),
+                peer: "localhost:4043".into(),
+                client: None,
+                attributes: BTreeMap::new(),
+                flags: BTreeSet::new(),
+                incarnation: Incarnation(1),
+            },
+            build: Build::CURRENT,
+            machine_version_pin: None,
+            format: Build::CURRENT.format(),
+            bootstrap: BootstrapMode::Create { vnodes: 1 },
+            accepts_peers: false,
+            vnode_replicas: 3,
+            topic_idle: Duration::from_secs(60),
+            replace_after: REPLACE_AFTER_DEFAULT,
+            directories: ["log", "raft"].map(str::to_owned),
+            segment_replicas: 3,
+            placement: Placement::default(),
+            lease: Timing::default(),
+            rebalance: None,
+            replication_timeout: REPLICATION_TIMEOUT,
+            follower_lag_max: FOLLOWER_LAG_MAX,
+            follower_lag_bytes_max: FOLLOWER_LAG_BYTES_MAX,
+            repair_bytes_per_second: REPAIR_BYTES_PER_SECOND,
+            segment_bytes: limits::SEGMENT_BYTES_DEFAULT,
+            prepare_segments: false,
+            balance_replicas: true,
+            primary_balance_delay: None,
+            scan_batch_max: limits::SCAN_STEP_ITEMS_MAX,
+            segment_age: None,
+            frame_bytes_max: limits::FRAME_BYTES_DEFAULT,
+            filtered_bytes_max: limits::FETCH_FILTERED_BYTES_MAX,
+            records_in_flight_max: None,
+            long_polls_max: limits::PENDING_FETCHES_MAX,
+            position_bytes_max: 256 * 1024 * 1024,
+            group_hand_over_timeout: Duration::from_millis(limits::MEMBER_SESSION_MS),
+            group_session_timeout: Duration::from_millis(limits::MEMBER_SESSION_MS),
+            budget: crate::budget::Limits::default(),
+            snapshot_bytes: SNAPSHOT_BYTES_DEFAULT,
+            snapshot_entries: SNAPSHOT_ENTRIES_DEFAULT,
+            orphans: OrphanPolicy::Delete,
+            orphan_sweep: OrphanSweepConfig::default(),
+            compaction: CompactionConfig::default(),
+            retention: RetentionConfig::default(),
+            scrub: ScrubConfig::default(),
+            auto_split: AutoSplitConfig::default(),
+            lag: LagConfig::default(),
+            seed_users: Vec::new(),
+            acl_strict: false,
+            group_acl_strict: false,
+            kafka: super::kafka::Config::default(),
+            tier: super::tier::TierConfig::default(),
+            permissions_age_max: Duration::from_secs(30),
+            lockout: LOCKOUT_RULES,
+            store: storage::store::Config::default(),
+            raft_log: storage::raft_log::Config::default(),
+        }
+    }
+}

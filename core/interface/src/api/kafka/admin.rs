@@ -1,0 +1,218 @@
+//! What Kafka's Metadata and administration requests read from a node. Their changes are native requests.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+pub use metadata::cluster::Pattern;
+use placement::rank::{Item, rank, round_robin};
+use types::{Codec, NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, TopicName};
+use wire::Reason;
+
+use super::{Access, Listener, Needs};
+use crate::api::event::VolumeSpace;
+use crate::api::session::Operation;
+
+/// Unless noted, each has the [`Reply`] of the same name.
+#[derive(Clone, Debug)]
+pub enum Request {
+    Cluster(Listener),
+    /// Answered with [`Reply::Missing`] if a read barrier confirms that.
+    Topic(TopicName),
+    /// Loads no topic. Lists those of an unavailable vnode as this node last knew them.
+    AllTopics,
+    /// Ids that this node does not know cost a query of every vnode, so a user's requests may have to queue.
+    TopicNames(Vec<TopicId>),
+    /// Deletes the topic only if its name still has this id. Answered like the native request.
+    DeleteTopic(TopicName, TopicId),
+    /// The values in effect. With `to_change`, needs the permission to change them.
+    Settings {
+        topic: TopicName,
+        to_change: bool,
+    },
+    /// The [`Reply::Settings`] of a new topic.
+    DefaultSettings,
+    /// The [`Reply::Settings`] of this node that are not defaults for topics.
+    BrokerSettings,
+    /// One page of the local replicas.
+    LogDir {
+        after: Option<SegmentId>,
+    },
+    /// Of these users, or of all. Fails with `Unsupported` if there are too many.
+    Grants(Option<BTreeSet<String>>),
+}
+
+impl Request {
+    #[must_use]
+    pub fn needs(&self) -> Needs<'_> {
+        match self {
+            Self::Settings { topic, to_change: false } => Needs::topic(topic, Access::Settings),
+            Self::Topic(topic) => Needs::topic(topic, Access::Describe),
+            Self::DeleteTopic(topic, _) | Self::Settings { topic, to_change: true } => {
+                Needs { leader: true, ..Needs::topic(topic, Access::Topic(Operation::Manage)) }
+            }
+            Self::Grants(_) => Needs { access: Access::DescribeCluster, ..Needs::default() },
+            Self::Cluster(_) | Self::DefaultSettings | Self::BrokerSettings => Needs::default(),
+            // The replies leave out the topics that the session may not see.
+            Self::AllTopics | Self::TopicNames(_) | Self::LogDir { .. } => Needs::default(),
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Reply {
+    Cluster(Cluster),
+    Topic(VisibleTopic),
+    /// The topic does not exist, or is being deleted.
+    Missing {
+        /// Whether the node's settings allow creating it automatically. The creation checks the session's grants.
+        may_create: bool,
+    },
+    /// Sorted by name.
+    AllTopics(Vec<VisibleTopic>),
+    /// In request order. Errors other than `NoSuchTopic` and `PermissionDenied` are transient.
+    TopicNames(Vec<Result<Bytes, Reason>>),
+    Settings(Vec<Setting>),
+    LogDir(LogDir),
+    Grants(BTreeSet<Grant>),
+}
+
+/// A node as the clients of one listener reach it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Broker {
+    pub id: i32,
+    pub host: String,
+    pub port: u16,
+    pub rack: Option<String>,
+}
+
+/// The cluster as one node sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Cluster {
+    /// The broker id of that node.
+    pub local: i32,
+    /// The nodes that it reaches and that have a Kafka address, by id.
+    pub brokers: BTreeMap<i32, Broker>,
+    /// The other nodes with a Kafka address that a client may still have cached as a coordinator.
+    pub recently_down: Vec<Broker>,
+    pub nodes: BTreeMap<NodeId, Member>,
+    /// The partition count of a new topic.
+    pub partitions: u32,
+    /// The replication factor of a new topic, capped by the number of nodes.
+    pub replication_factor: usize,
+    /// Whether the session is an administrator's.
+    pub is_admin: bool,
+    /// Whether the session may list ACLs.
+    pub may_describe: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Member {
+    pub id: i32,
+    pub is_up: bool,
+    pub is_draining: bool,
+}
+
+/// A topic, with the operations that the session may perform on it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VisibleTopic {
+    pub topic: Arc<Topic>,
+    pub allowed: [Option<Operation>; 6],
+}
+
+/// What a vnode knows of a topic's partitions. It stays valid while nodes go down and come back.
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+pub struct Topic {
+    pub name: TopicName,
+    pub id: TopicId,
+    pub replication_factor: u8,
+    pub is_fixed: bool,
+    /// Indexed by number.
+    pub partitions: Vec<Partition>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+pub struct Partition {
+    /// The newest range.
+    pub range: RangeSeq,
+    /// The broker ids of its newest segment, primary first. That may be a sealed one, so that the leader does
+    /// not change back and forth between two segments.
+    pub replicas: Vec<u32>,
+}
+
+/// The broker ids of a partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Replicas {
+    /// The leader first. Equally many for all partitions of a topic, as Kafka's tools expect.
+    pub all: Vec<i32>,
+    pub in_sync: Vec<i32>,
+    pub offline: Vec<i32>,
+}
+
+impl Cluster {
+    /// Whether a node has this broker id. It may be down.
+    #[must_use]
+    pub fn has_broker(&self, id: i32) -> bool {
+        self.nodes.values().any(|node| node.id == id)
+    }
+
+    /// The leader is the primary, if clients can reach it. Otherwise it is the broker that is likeliest to open
+    /// the next segment. Nodes that reach the same nodes agree.
+    #[must_use]
+    pub fn replicas(&self, topic: &Topic, partition: &Partition) -> Replicas {
+        let count = usize::from(topic.replication_factor).min(self.nodes.len()).max(1);
+        let stored: Vec<i32> = partition.replicas.iter().map(|id| id.cast_signed()).collect();
+        let is_listed = |id: &i32| self.brokers.contains_key(id);
+        if stored.len() == count && stored.iter().all(is_listed) {
+            return Replicas { all: stored.clone(), in_sync: stored, offline: Vec::new() };
+        }
+        let range = RangeId { topic: topic.id, seq: partition.range };
+        let nodes: Vec<NodeId> = self.nodes.keys().copied().collect();
+        let mut ranked = rank(Item::Segment(SegmentId { range, seq: SegmentSeq(0) }), &nodes);
+        let active: Vec<_> = nodes.into_iter().filter(|node| !self.nodes[node].is_draining).collect();
+        let preferred = round_robin(range, &active).filter(|_| topic.is_fixed);
+        ranked.sort_by_key(|node| {
+            (self.nodes[node].is_draining, !self.nodes[node].is_up, Some(*node) != preferred)
+        });
+        let ranked = ranked.iter().map(|node| self.nodes[node].id);
+        let leader =
+            stored.iter().copied().take(1).chain(ranked.clone()).find(is_listed).unwrap_or(self.local);
+        let mut all = vec![leader];
+        for id in stored.iter().copied().filter(|id| self.has_broker(*id)).chain(ranked) {
+            if all.len() < count && !all.contains(&id) {
+                all.push(id);
+            }
+        }
+        let is_up = |id: &i32| self.nodes.values().any(|node| node.id == *id && node.is_up);
+        let (mut in_sync, offline): (Vec<i32>, Vec<i32>) = all.iter().copied().partition(is_up);
+        in_sync.retain(|id| *id == leader || stored.is_empty() || stored.contains(id));
+        Replicas { all, in_sync, offline }
+    }
+}
+
+/// A setting under Kafka's name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Setting {
+    pub name: &'static str,
+    pub value: String,
+    /// Whether it was set on the topic.
+    pub is_own: bool,
+}
+
+/// A node's log directory. Only an administrator sees its real path and its space.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogDir {
+    pub path: String,
+    pub space: Option<VolumeSpace>,
+    /// The topic, partition and bytes of each replica. A range counts toward the first partition that it covers.
+    pub replicas: Vec<(TopicName, u32, u64)>,
+    /// Where the next page continues, if there is one.
+    pub next: Option<SegmentId>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Grant {
+    pub user: Arc<str>,
+    pub pattern: Pattern,
+    pub operation: Operation,
+}

@@ -1,0 +1,220 @@
+//! What the Kafka listener asks of a node, in the node's own types.
+//!
+//! A connection divides each Kafka request by topic, because a node loads one topic per request. Any request
+//! can also get [`Reply::Failed`](crate::Reply::Failed): see [`Needs`].
+
+pub mod admin;
+pub mod consumer_groups;
+pub mod fetch;
+pub mod groups;
+pub mod import;
+pub mod offsets;
+pub mod produce;
+pub mod scram;
+pub mod transactions;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use types::TopicName;
+
+use crate::api::session::{Operation, Role};
+
+/// Declares [`Request`] and [`Reply`], with one variant and the conversions for each family.
+macro_rules! families {
+    ($($variant:ident($module:ident)),* $(,)?) => {
+        #[derive(Clone, Debug)]
+        #[allow(clippy::large_enum_variant, reason = "it is always boxed")]
+        pub enum Request {
+            $($variant($module::Request)),*
+        }
+
+        #[derive(Clone, Debug, PartialEq, Eq)]
+        #[allow(clippy::large_enum_variant, reason = "it is always boxed")]
+        pub enum Reply {
+            $($variant($module::Reply)),*
+        }
+
+        impl Request {
+            #[must_use]
+            pub fn needs(&self) -> Needs<'_> {
+                match self {
+                    $(Self::$variant(request) => request.needs()),*
+                }
+            }
+        }
+
+        $(
+            impl From<$module::Request> for super::request::Request {
+                fn from(request: $module::Request) -> Self {
+                    Self::Kafka(Box::new(Request::$variant(request)))
+                }
+            }
+
+            impl From<$module::Reply> for super::reply::Reply {
+                fn from(reply: $module::Reply) -> Self {
+                    Self::Kafka(Box::new(Reply::$variant(reply)))
+                }
+            }
+
+            impl Exchange for $module::Request {
+                type Reply = $module::Reply;
+
+                fn reply(reply: super::reply::Reply) -> Option<Self::Reply> {
+                    let super::reply::Reply::Kafka(reply) = reply else { return None };
+                    if let Reply::$variant(reply) = *reply { Some(reply) } else { None }
+                }
+            }
+        )*
+    };
+}
+
+families!(
+    Produce(produce),
+    Fetch(fetch),
+    Groups(groups),
+    Offsets(offsets),
+    Admin(admin),
+    Scram(scram),
+    Import(import),
+    Transactions(transactions)
+);
+
+/// A request, paired with the type of its successful reply.
+pub trait Exchange: Into<super::request::Request> {
+    type Reply;
+
+    /// Returns `None` for a reply of another type.
+    fn reply(reply: super::reply::Reply) -> Option<Self::Reply>;
+}
+
+impl Exchange for super::request::Request {
+    type Reply = super::reply::Reply;
+
+    fn reply(reply: super::reply::Reply) -> Option<Self::Reply> {
+        Some(reply)
+    }
+}
+
+impl Exchange for wire::Request {
+    type Reply = wire::Payload;
+
+    fn reply(reply: super::reply::Reply) -> Option<Self::Reply> {
+        if let super::reply::Reply::Ok(payload) = reply { Some(payload) } else { None }
+    }
+}
+
+/// What the node establishes before a request reaches its handler. A connection's requests for one topic keep
+/// their order meanwhile.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Needs<'a> {
+    /// Otherwise the request fails with `PermissionDenied`, or with the retriable `StalePermissions` if no read
+    /// barrier confirms that.
+    pub access: Access<'a>,
+    /// The topic to load. The request fails with `Unavailable` if that is not possible.
+    pub topic: Option<&'a TopicName>,
+    /// Fails the request with `Unavailable` at once if the topic's vnode has no quorum.
+    pub leader: bool,
+    /// If the topic is missing or not active, passes a read barrier first, so that the handler may say so.
+    pub existing: bool,
+    /// With `existing`, does the same if the topic lacks this partition: the highest that the request names.
+    pub partition: Option<u32>,
+    /// With `existing`, does the same unless the topic is being imported from this source.
+    pub importing: Option<&'a str>,
+}
+
+impl<'a> Needs<'a> {
+    /// For a request about a topic that should exist.
+    #[must_use]
+    pub fn topic(topic: &'a TopicName, access: Access<'a>) -> Self {
+        Self { access, topic: Some(topic), existing: true, ..Self::default() }
+    }
+}
+
+/// The permission that a request needs.
+#[derive(Clone, Copy, Debug, Default)]
+pub enum Access<'a> {
+    /// A session that has not been revoked.
+    #[default]
+    Session,
+    Role(Role),
+    /// To see the metadata of [`Needs::topic`].
+    Describe,
+    /// To see the settings of [`Needs::topic`].
+    Settings,
+    DescribeCluster,
+    /// To see this group, whatever its topics.
+    DescribeGroup(&'a [u8]),
+    /// This operation on [`Needs::topic`].
+    Topic(Operation),
+    /// To delete or alter [`Needs::topic`].
+    Manage,
+    /// To consume [`Needs::topic`] as this group.
+    ConsumeAs(&'a [u8]),
+    /// To use this group, whatever its topics.
+    Group(&'a [u8]),
+    /// To use this transactional id, unless it has another owner.
+    Transaction(&'a [u8]),
+    DescribeTransaction(&'a [u8]),
+}
+
+/// The port that a client connected to. It is given the other brokers' addresses for the same one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Listener {
+    #[default]
+    Main,
+    /// For clients in the brokers' own network, which may be unable to reach the main addresses.
+    Internal,
+}
+
+/// A node's settings for Kafka clients.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Config {
+    /// The advertised `host:port` of [`Listener::Main`], if the node has that port.
+    pub address: Option<Arc<str>>,
+    /// The same for [`Listener::Internal`].
+    pub internal_address: Option<Arc<str>>,
+    /// Whether a Metadata request may create the topics that it names.
+    pub auto_create: bool,
+    /// The partition count of a topic whose creator gives none.
+    pub partitions: u32,
+    /// How long the first rebalance of an empty group waits for more members.
+    pub group_initial_delay: Duration,
+    /// The session timeouts that members of classic groups may ask for.
+    pub group_session_timeouts: std::ops::RangeInclusive<Duration>,
+    /// The session timeout in groups of the `consumer` protocol, whose members do not choose one.
+    pub consumer_session_timeout: Duration,
+    /// How long an empty group keeps its offsets.
+    pub group_retention: Duration,
+    /// How long an unused transactional id is kept.
+    pub transactional_id_retention: Duration,
+    /// How long a partition recognizes the retries of an idle producer.
+    pub producer_retention_ms: u64,
+}
+
+impl Config {
+    /// How often members of the `consumer` protocol send a heartbeat: every 3 s by default.
+    ///
+    /// Moving a partition takes up to two intervals. But librdkafka also uses the interval as the heartbeat's
+    /// timeout, and then drops the connection with its other requests, so it must outlast a slow fsync.
+    pub fn consumer_heartbeat_interval(&self) -> Duration {
+        (self.consumer_session_timeout / 15).clamp(Duration::from_secs(1), Duration::from_secs(5))
+    }
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            address: None,
+            internal_address: None,
+            auto_create: false,
+            partitions: 1,
+            group_initial_delay: Duration::from_secs(3),
+            group_session_timeouts: Duration::from_secs(6)..=Duration::from_secs(1800),
+            consumer_session_timeout: Duration::from_secs(45),
+            group_retention: Duration::from_secs(7 * 24 * 3600),
+            producer_retention_ms: types::limits::KAFKA_PRODUCER_IDLE_MS,
+            transactional_id_retention: Duration::from_secs(7 * 24 * 3600),
+        }
+    }
+}

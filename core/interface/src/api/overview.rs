@@ -1,0 +1,141 @@
+//! What the HTTP API's lists and charts gather from the whole cluster.
+//!
+//! Rows and answers stay encoded in a [`Report`], so that the driver decodes, joins and sorts them off the
+//! node's thread.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use types::{Codec, GroupName, TopicId, TopicName, VnodeId, WallTime};
+use wire::response::{GroupProgress, TopicKind, TopicSummary};
+
+/// Samples of its activity that a node keeps.
+pub const ACTIVITY_SAMPLES_MAX: usize = 900;
+
+/// Needs the viewer role.
+#[derive(Clone, Debug)]
+pub enum Request {
+    /// Asks the vnodes. The rows reflect every acknowledged change, and no topic is loaded for them.
+    List(Listing),
+    /// Asks every node.
+    Poll(Poll),
+    /// Asks only this node.
+    Local(Poll),
+}
+
+/// Selects topics or consumer groups. A row's key is the topic's name, or its [`group_key`].
+#[derive(Clone, Debug, Codec)]
+pub struct Listing {
+    pub subject: Subject,
+    /// Of the key.
+    pub prefix: Bytes,
+    /// A part of the key, in any ASCII case.
+    pub search: Bytes,
+    pub after: Bytes,
+    /// The report has at least this many of the first rows, if there are that many.
+    pub max: u32,
+}
+
+#[derive(Clone, Debug, Codec)]
+#[repr(u8)]
+pub enum Subject {
+    /// Each row is a [`TopicRow`].
+    Topics = 0,
+    /// The groups with committed positions, of one topic or of all. The rows are empty.
+    Groups(Option<TopicName>) = 1,
+}
+
+impl Listing {
+    #[must_use]
+    pub fn all(subject: Subject) -> Self {
+        Self { subject, prefix: Bytes::new(), search: Bytes::new(), after: Bytes::new(), max: u32::MAX }
+    }
+
+    #[must_use]
+    pub fn selects(&self, key: &[u8]) -> bool {
+        let has_text = || key.windows(self.search.len()).any(|part| part.eq_ignore_ascii_case(&self.search));
+        key.starts_with(&self.prefix) && key > &self.after[..] && (self.search.is_empty() || has_text())
+    }
+}
+
+/// Sorts by topic and then by group, because no topic's name has the separator or a lower byte.
+#[must_use]
+pub fn group_key(topic: &str, group: &[u8]) -> Bytes {
+    [topic.as_bytes(), group].join(&0).into()
+}
+
+/// The topic and the group of a [`group_key`].
+#[must_use]
+pub fn split_group_key(key: &[u8]) -> (&[u8], &[u8]) {
+    key.iter().position(|byte| *byte == 0).map_or((key, &[]), |at| (&key[..at], &key[at + 1..]))
+}
+
+#[derive(Clone, Debug, Codec)]
+pub struct TopicRow {
+    pub id: TopicId,
+    pub summary: TopicSummary,
+    pub kind: TopicKind,
+    /// The retention limits in effect: an age, and the sizes of the topic and of each range.
+    pub age_ms_max: Option<u64>,
+    pub bytes_max: Option<u64>,
+    pub range_bytes_max: Option<u64>,
+    pub remote: Option<wire::tier_status::RemoteBytes>,
+}
+
+/// A question for each node. Its answer is a sequence of items without a count, whose type is given here.
+#[derive(Clone, Debug, Codec)]
+#[repr(u8)]
+pub enum Poll {
+    /// `(TopicId, Load)` for each range that the node has written to.
+    Loads = 0,
+    /// [`GroupFigures`] for each group that the node coordinates. A Kafka group has two coordinators.
+    Groups = 1,
+    /// The [`LagSample`]s that the node took while it coordinated the group, oldest first.
+    LagHistory { topic: TopicName, group: GroupName } = 2,
+    /// `(WallTime, Bytes)` for each later `Node::record_activity`, oldest first.
+    Activity { after: WallTime } = 3,
+}
+
+/// One range's share of its topic's size and write rate.
+#[derive(Clone, Copy, Debug, Default, Codec)]
+pub struct Load {
+    /// The size of the active segment, if the node is its primary.
+    pub active_bytes: u64,
+    /// In thousandths per second, over the last 10 to 20 s.
+    pub record_rate: u64,
+    pub byte_rate: u64,
+}
+
+#[derive(Clone, Debug, Default, Codec)]
+pub struct GroupFigures {
+    /// A [`group_key`].
+    pub key: Bytes,
+    /// Those of the node's protocol.
+    pub members: u32,
+    /// Whether the node leads the topic's vnode. Only then does it fill in the rest.
+    pub is_led: bool,
+    /// The group has members, but no committed position and so no row.
+    pub is_new: bool,
+    pub progress: Option<GroupProgress>,
+    /// See [`LagSample::oldest_ms`].
+    pub oldest_ms: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+pub struct LagSample {
+    pub at: WallTime,
+    pub records: u64,
+    /// The age of the oldest uncommitted record, if it was read.
+    pub oldest_ms: Option<u64>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    /// The result of a [`Listing`], by key.
+    pub rows: BTreeMap<Bytes, Bytes>,
+    /// The result of a [`Poll`], one for each node that answered.
+    pub answers: Vec<Bytes>,
+    /// Those that did not answer. Nodes go by their names.
+    pub missing_vnodes: Vec<VnodeId>,
+    pub missing_nodes: Vec<String>,
+}

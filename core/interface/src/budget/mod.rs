@@ -1,0 +1,66 @@
+//! Divides memory, table entries and bandwidth among users.
+//!
+//! A [`Pool`] shares a fixed amount, [`Quotas`] limit byte rates, and `Reserve` rations the last entries of a
+//! replicated table. The server uses the first two for the resources that it owns.
+
+mod pool;
+mod quota;
+mod reserve;
+
+use types::limits;
+
+pub use pool::{Account, Charge, Pool, Usage, Waiting};
+pub use quota::{ByteRates, Quotas};
+pub use reserve::Reserve;
+
+/// New partitions are refused once the cluster has this many active ranges for each topic that it may have.
+pub const RANGES_PER_BUDGETED_TOPIC: usize = 8;
+
+/// Large enough never to be reached, and small enough to add to.
+const UNLIMITED: usize = usize::MAX / 8;
+
+/// The sizes of a node's pools, caches and tables. The server derives them from its memory limit.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// Records that are being read for clients or sent to them.
+    pub reply_bytes: usize,
+    /// Each of the two read caches: readahead, and partly delivered batches.
+    pub read_cache_bytes: usize,
+    /// Blocks, indexes and lists from the location, including those being downloaded.
+    pub remote_cache_bytes: usize,
+    /// Batches from one peer that wait for the disk.
+    pub replica_bytes: usize,
+    /// Push streams, plus the group members that fetch through this node.
+    pub consumers: usize,
+    /// Topics in the cluster, beyond which this node creates none.
+    pub topics: usize,
+    /// Requests of idempotent producers that are remembered for deduplication.
+    pub producer_requests: usize,
+    pub consume_rates: ByteRates,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            reply_bytes: UNLIMITED,
+            read_cache_bytes: 128 * 1024 * 1024,
+            remote_cache_bytes: 256 * 1024 * 1024,
+            replica_bytes: limits::REPLICA_CALL_BYTES_PER_NODE_MAX,
+            consumers: limits::STREAMS_MAX,
+            topics: UNLIMITED,
+            producer_requests: limits::PRODUCER_REQUESTS_PER_NODE_MAX,
+            consume_rates: ByteRates::default(),
+        }
+    }
+}
+
+/// The state of the budgets for reading.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ReadGauges {
+    /// See [`Limits::reply_bytes`].
+    pub replies: Usage,
+    /// Bytes in both read caches.
+    pub cached_bytes: usize,
+    /// Fetches and pushes that a quota has delayed since startup.
+    pub throttled: u64,
+}

@@ -1,0 +1,117 @@
+//! The steps of the cluster time, which retention must not mistake for time that has passed.
+//!
+//! Invariant: [`History::age_ms`] never exceeds the true age of a timestamp, if every step since is recorded.
+
+use types::WallTime;
+
+use super::TOLERANCE_MS;
+
+/// Beyond this many steps, the two oldest merge, which can only delay expiry.
+const STEPS_MAX: usize = 64;
+/// Seeks allow for this many corrections of the time.
+const SLOW_PERIODS_MAX: usize = 8;
+/// A single node believes a downtime up to this long. Must exceed the interval at which the driver saves.
+const DOWNTIME_BELIEVED_MS: u64 = 300_000;
+
+/// A forward step of the cluster time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Step {
+    /// The time just after the step. Later timestamps are unaffected.
+    pub to: WallTime,
+    /// How much too old an earlier timestamp can appear.
+    pub by_ms: u64,
+}
+
+/// A stretch of time that ended with a forward step, so that its timestamps may be too early.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SlowPeriod {
+    /// Its first timestamp.
+    pub since: WallTime,
+    pub correction: Step,
+}
+
+/// What a node remembers about time. The driver keeps it across restarts.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct History {
+    /// Oldest first.
+    pub steps: Vec<Step>,
+    /// The most recent cluster time. Zero if there was none.
+    pub last: WallTime,
+    /// The highest time that the node has used or disputed.
+    pub highest: WallTime,
+    /// Since when the time has run without a step, and so with the same error.
+    pub steady_since: WallTime,
+    /// Oldest first. Unlike `steps`, these leave out ordinary downtime.
+    pub slow_periods: Vec<SlowPeriod>,
+}
+
+impl History {
+    /// The milliseconds that have certainly passed since `at`. Zero if `at` is in the future.
+    pub fn age_ms(&self, at: WallTime, now: WallTime) -> u64 {
+        let shift = |at: u64, step: &Step| at.saturating_add(step.by_ms).min(step.to.0).max(at);
+        now.0.saturating_sub(self.steps.iter().fold(at.0, shift))
+    }
+
+    /// Compares the first time of this process with the last one of its predecessor.
+    pub(super) fn resume(&mut self, now: WallTime, is_alone: bool) {
+        if self.last == WallTime(0) {
+            self.steady_since = now;
+            return;
+        }
+        let Some(gap_ms) = now.0.checked_sub(self.last.0) else { return self.step(self.last, now) };
+        // One clock cannot tell downtime from a jump. A majority is believed, except about a stretch of time
+        // that this node has seen before.
+        let doubted_ms = if is_alone && gap_ms > DOWNTIME_BELIEVED_MS {
+            gap_ms
+        } else {
+            gap_ms.min(self.highest.0.saturating_sub(self.last.0))
+        };
+        if doubted_ms > TOLERANCE_MS {
+            self.shift_ages(WallTime(now.0 - doubted_ms), now);
+        }
+        // A predecessor that stopped behind a time that it had seen may have been slow.
+        if self.highest.0 <= self.last.0.saturating_add(TOLERANCE_MS) {
+            self.steady_since = now;
+        } else if now >= self.highest {
+            self.end_slow_period(Step { to: now, by_ms: gap_ms });
+        }
+    }
+
+    pub(super) fn step(&mut self, from: WallTime, to: WallTime) {
+        self.shift_ages(from, to);
+        if to > from {
+            return self.end_slow_period(Step { to, by_ms: to.0 - from.0 });
+        }
+        // Steps into what is now the future corrected nothing.
+        let undone = self.slow_periods.extract_if(.., |period| period.correction.to > to);
+        self.steady_since = undone.map(|period| period.since).fold(to, WallTime::min);
+    }
+
+    fn end_slow_period(&mut self, correction: Step) {
+        let since = std::mem::replace(&mut self.steady_since, correction.to);
+        self.slow_periods.push(SlowPeriod { since, correction });
+        if self.slow_periods.len() > SLOW_PERIODS_MAX {
+            self.slow_periods.remove(0);
+        }
+    }
+
+    fn shift_ages(&mut self, from: WallTime, to: WallTime) {
+        if to > from {
+            self.steps.push(Step { to, by_ms: to.0 - from.0 });
+            if self.steps.len() > STEPS_MAX {
+                let (oldest, next) = (self.steps.remove(0), self.steps[0]);
+                self.steps[0] =
+                    Step { to: oldest.to.max(next.to), by_ms: oldest.by_ms.saturating_add(next.by_ms) };
+            }
+            return;
+        }
+        // Undo the steps into what is now the future, or they would keep new segments from ageing.
+        let mut back_ms = from.0 - to.0;
+        for step in self.steps.iter_mut().rev().take_while(|step| step.to > to) {
+            let undone_ms = back_ms.min(step.by_ms);
+            back_ms -= undone_ms;
+            *step = Step { to, by_ms: step.by_ms - undone_ms };
+        }
+        self.steps.retain(|step| step.by_ms > 0);
+    }
+}

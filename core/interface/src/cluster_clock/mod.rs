@@ -1,0 +1,286 @@
+//! Cluster time: the wall-clock time that a majority of the nodes supports.
+//!
+//! The driver feeds [`ClusterClock`] the local clocks and samples of its peers' clocks, and passes the result
+//! to the node instead of the raw wall clock. Every clock is kept as its offset from the local monotonic
+//! clock, which is constant until somebody sets that clock.
+//!
+//! Invariants:
+//! - Once a majority has confirmed the time, a minority moves it by at most twice [`TOLERANCE_MS`].
+//! - Only raw clocks vote. Otherwise one wrong clock could gain a majority through the nodes that adopt it.
+//! - Without a majority, time continues on the monotonic clock and no segment expires by age.
+//! - A step of the cluster time does not age the segments that were sealed before it. On a single node, neither
+//!   does a long downtime, which looks the same.
+
+mod history;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use peer::message::ClockSample;
+use types::{Instant, NodeId, WallTime};
+
+pub use self::history::{History, SlowPeriod, Step};
+
+/// A timestamp that is more than this ahead of the cluster time came from a wrong clock.
+pub const FUTURE_MS: u64 = 60_000;
+/// Clocks that differ by at most this much agree.
+pub const TOLERANCE_MS: u64 = 5_000;
+/// How often the driver probes each connected peer.
+pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// A slower sample is discarded, because a delay or a paused process would look like skew.
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
+/// How long a sample votes.
+const SAMPLE_LIFETIME: Duration = Duration::from_secs(10);
+/// A single node accepts a jump once it has lasted as long as its size, or this long.
+const JUMP_HOLD_MAX: Duration = Duration::from_secs(3600);
+/// The same for a jump back, which cannot make anything look old.
+const JUMP_BACK_HOLD_MAX: Duration = Duration::from_secs(60);
+/// A smaller change of the local offset waits for the next periodic vote.
+const JITTER_MS: u64 = 100;
+
+/// Derives the cluster time from the clocks of all nodes.
+#[derive(Debug, Default)]
+pub struct ClusterClock {
+    /// The other registered nodes. `None` until the node serves, since it cannot know them earlier.
+    peers: Option<BTreeSet<NodeId>>,
+    samples: BTreeMap<NodeId, PeerClock>,
+    /// The offset of the local wall clock at the last vote.
+    local: i64,
+    /// The offset of the cluster time.
+    offset: i64,
+    /// The offset before the last step, or at which the previous process stopped.
+    previous_offset: Option<i64>,
+    /// Whether this process may have sealed a segment, so that `history` must follow its time.
+    is_resumed: bool,
+    confirmed: bool,
+    ever_confirmed: bool,
+    /// On a single node, since when the wall clock has disagreed with the cluster time.
+    jumped_at: Option<Instant>,
+    history: History,
+    /// The skew and confirmation in the last status. `None` after a step.
+    reported: Option<(i64, bool)>,
+    vote_due: Instant,
+}
+
+/// A peer's [`ClockSample`], as offsets.
+#[derive(Clone, Copy, Debug)]
+struct PeerClock {
+    received_at: Instant,
+    wall: i64,
+    cluster_time: Option<i64>,
+}
+
+/// The cluster time at one instant.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Reading {
+    /// Equals the local wall clock whenever that is within [`TOLERANCE_MS`] of the majority.
+    pub time: WallTime,
+    /// How far the local wall clock is ahead of the majority. Negative if it is behind.
+    pub skew_ms: i64,
+    /// While false, nothing expires by age.
+    pub is_confirmed: bool,
+}
+
+/// How far the node can rely on the time that it is given.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClockStatus {
+    /// See [`Reading::skew_ms`].
+    pub skew_ms: i64,
+    /// See [`Reading::is_confirmed`].
+    pub is_confirmed: bool,
+    /// The time is confirmed, or continues from a confirmed time on the monotonic clock.
+    pub was_confirmed: bool,
+    pub history: History,
+}
+
+impl ClockStatus {
+    /// The timestamps that a slow clock may have given to what really happened at or after `at`, if any are
+    /// before `at`.
+    pub fn slow_dates(&self, at: WallTime, now: WallTime) -> Option<RangeInclusive<WallTime>> {
+        // A client that asks for the future sides with the jump that this node still disputes.
+        let disputed = u64::try_from(self.skew_ms).ok().filter(|ms| *ms > TOLERANCE_MS && !self.is_confirmed);
+        let ongoing =
+            disputed.filter(|_| at.0 > now.0.saturating_add(TOLERANCE_MS)).map(|by_ms| SlowPeriod {
+                since: self.history.steady_since,
+                correction: Step { to: WallTime(now.0.saturating_add(by_ms)), by_ms },
+            });
+        let periods = self.history.slow_periods.iter().copied().chain(ongoing);
+        let dates = periods.filter(|it| it.since < at && at <= it.correction.to).map(|period| {
+            let date = |time: WallTime| WallTime(time.0.saturating_sub(period.correction.by_ms));
+            // The saved time, from which a step across a restart is measured, can be a minute old.
+            (date(at).max(period.since), WallTime(date(period.correction.to).0.saturating_add(FUTURE_MS)))
+        });
+        dates.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1))).map(|(first, last)| first..=last)
+    }
+}
+
+impl ClusterClock {
+    /// Continues the history of the previous process.
+    #[must_use]
+    pub fn new(history: History) -> Self {
+        Self { history, ..Self::default() }
+    }
+
+    /// What the next process must be given.
+    #[must_use]
+    pub fn history(&self) -> &History {
+        &self.history
+    }
+
+    /// The status after the last [`Self::read`], if the node must be told of it.
+    pub fn take_status(&mut self) -> Option<ClockStatus> {
+        let (skew_ms, is_confirmed) = (self.local.saturating_sub(self.offset), self.confirmed);
+        let is_current = |(skew, confirmed): (i64, bool)| {
+            agree(skew, skew_ms) && agree(skew, 0) == agree(skew_ms, 0) && confirmed == is_confirmed
+        };
+        if self.reported.is_some_and(is_current) {
+            return None;
+        }
+        self.reported = Some((skew_ms, is_confirmed));
+        Some(ClockStatus {
+            skew_ms,
+            is_confirmed,
+            was_confirmed: self.ever_confirmed,
+            history: self.history.clone(),
+        })
+    }
+
+    /// Returns the cluster time, given both local clocks. Takes constant time between votes.
+    pub fn read(&mut self, now: Instant, wall: WallTime) -> Reading {
+        let local = offset_of(wall, now);
+        if now >= self.vote_due || local.abs_diff(self.local) > JITTER_MS {
+            (self.local, self.vote_due) = (local, now.plus(PROBE_INTERVAL));
+            self.vote(now);
+        }
+        Reading {
+            time: if agree(local, self.offset) { wall } else { time_at(self.offset, now) },
+            skew_ms: local.saturating_sub(self.offset),
+            is_confirmed: self.confirmed,
+        }
+    }
+
+    /// Sets the other registered nodes. The time is unconfirmed until the first call.
+    pub fn set_peers(&mut self, peers: impl IntoIterator<Item = NodeId>) {
+        self.peers = Some(peers.into_iter().collect());
+        self.vote_due = Instant(0);
+    }
+
+    /// The reply to a peer's probe, based on the last [`Self::read`].
+    #[must_use]
+    pub fn sample(&self, now: Instant, probed_at: Instant) -> ClockSample {
+        let cluster_time = self.ever_confirmed.then(|| time_at(self.offset, now));
+        ClockSample { probed_at, wall: time_at(self.local, now), cluster_time }
+    }
+
+    /// Records a peer's reply to a probe.
+    pub fn on_sample(&mut self, now: Instant, from: NodeId, sample: ClockSample) {
+        let round_trip = now.since(sample.probed_at);
+        if sample.probed_at > now || round_trip > ROUND_TRIP_MAX {
+            return;
+        }
+        let offset = |time| offset_of(time, sample.probed_at.plus(round_trip / 2));
+        let (wall, cluster_time) = (offset(sample.wall), sample.cluster_time.map(offset));
+        self.samples.insert(from, PeerClock { received_at: now, wall, cluster_time });
+        self.vote_due = Instant(0);
+    }
+
+    fn vote(&mut self, now: Instant) {
+        self.samples.retain(|node, sample| {
+            now.since(sample.received_at) <= SAMPLE_LIFETIME
+                && self.peers.as_ref().is_none_or(|peers| peers.contains(node))
+        });
+        let jumped_at = self.jumped_at.take();
+        let supported = match self.peers.as_ref().map(|peers| peers.len() + 1) {
+            None => None,
+            Some(1) => self.single_node_offset(now, jumped_at.unwrap_or(now)),
+            Some(node_count) => self.majority_offset(node_count / 2 + 1),
+        };
+        self.confirmed = supported.is_some();
+        self.ever_confirmed |= self.confirmed;
+        let offset = match supported {
+            Some(offset) => offset,
+            None if self.ever_confirmed => self.offset,
+            None => self.provisional_offset(),
+        };
+        self.move_to(now, offset);
+    }
+
+    /// The middle of the `quorum` clocks that are closest together, if they agree.
+    fn majority_offset(&self, quorum: usize) -> Option<i64> {
+        let clocks = self.sorted_clocks();
+        let closest = clocks.windows(quorum).min_by_key(|group| group[0].abs_diff(group[quorum - 1]))?;
+        lower_median(closest).filter(|_| agree(closest[0], closest[quorum - 1]))
+    }
+
+    /// A single node can check its wall clock only against its monotonic clock. The offset stays fixed while
+    /// they agree, so that many small steps add up to a jump.
+    fn single_node_offset(&mut self, now: Instant, jumped_at: Instant) -> Option<i64> {
+        if !self.ever_confirmed {
+            return Some(self.local);
+        }
+        if agree(self.local, self.offset) {
+            return Some(self.offset);
+        }
+        let hold_max = if self.local < self.offset { JUMP_BACK_HOLD_MAX } else { JUMP_HOLD_MAX };
+        let hold = Duration::from_millis(self.local.abs_diff(self.offset)).min(hold_max);
+        // A jump that undoes most of the previous one is its correction.
+        let returns_to = |previous| self.local.abs_diff(previous) < self.offset.abs_diff(previous) / 2;
+        if self.previous_offset.is_some_and(returns_to) || now.since(jumped_at) >= hold {
+            return Some(self.local);
+        }
+        self.jumped_at = Some(jumped_at);
+        None
+    }
+
+    /// The best guess of a node that has not seen a majority yet: the time that its peers have confirmed, or
+    /// else the median clock. A tie goes to the later clock: nodes that start afterwards would expire
+    /// records that were dated behind, and their seeks would pass them.
+    fn provisional_offset(&self) -> i64 {
+        let mut confirmed: Vec<i64> = self.samples.values().filter_map(|peer| peer.cluster_time).collect();
+        confirmed.sort_unstable();
+        let clocks = self.sorted_clocks();
+        lower_median(&confirmed).unwrap_or(clocks[clocks.len() / 2])
+    }
+
+    fn sorted_clocks(&self) -> Vec<i64> {
+        let mut clocks: Vec<i64> = self.samples.values().map(|peer| peer.wall).chain([self.local]).collect();
+        clocks.sort_unstable();
+        clocks
+    }
+
+    fn move_to(&mut self, now: Instant, offset: i64) {
+        let (before, time) = (std::mem::replace(&mut self.offset, offset), time_at(offset, now));
+        let Some(peers) = &self.peers else { return };
+        if !std::mem::replace(&mut self.is_resumed, true) {
+            let last = self.history.last;
+            self.history.resume(time, peers.is_empty());
+            (self.previous_offset, self.reported) =
+                ((last > WallTime(0)).then(|| offset_of(last, now)), None);
+        } else if !agree(offset, before) {
+            self.history.step(time_at(before, now), time);
+            (self.previous_offset, self.reported) = (Some(before), None);
+        }
+        // A restart may accept the jump that this process still disputes.
+        let highest = if self.confirmed { offset } else { offset.max(self.local) };
+        (self.history.last, self.history.highest) = (time, self.history.highest.max(time_at(highest, now)));
+    }
+}
+
+fn agree(a: i64, b: i64) -> bool {
+    a.abs_diff(b) <= TOLERANCE_MS
+}
+
+fn lower_median(sorted: &[i64]) -> Option<i64> {
+    sorted.get(sorted.len().checked_sub(1)? / 2).copied()
+}
+
+fn offset_of(time: WallTime, now: Instant) -> i64 {
+    i64::try_from(time.0).unwrap_or(i64::MAX).saturating_sub_unsigned(now.0 / 1000)
+}
+
+fn time_at(offset: i64, now: Instant) -> WallTime {
+    WallTime((now.0 / 1000).saturating_add_signed(offset))
+}

@@ -1,0 +1,108 @@
+//! A Kafka producer's batch before it is appended. The connection reads its records, and the node only the
+//! facts that are collected here.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kafka::batch::{HEADER_BYTES, Header, Producer, STORED_HEADER_BYTES, Valid};
+use peer::message::primary::TransactionStep;
+use peer::message::transaction::Write;
+use storage::format::batch::{Batch, Flags};
+use types::{Encoding, ProducerEpoch, ProducerId, ProducerSequence, WallTime};
+
+use super::{Records, Removed};
+
+/// A validated Kafka batch, ready to be appended as one frame. Cheap to clone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KafkaBatch {
+    /// The frame's payload.
+    pub stored: Bytes,
+    pub count: u32,
+    /// Total length of the values.
+    pub value_bytes: usize,
+    /// Set by idempotent producers. The connection adds `after`.
+    pub sequence: Option<ProducerSequence>,
+    /// Whether a transactional batch adds its partition to the transaction. The connection sets it.
+    pub may_add: bool,
+    pub has_null_key: bool,
+    /// The lowest and the highest record timestamp.
+    pub timestamps: [i64; 2],
+    crc: u32,
+}
+
+impl KafkaBatch {
+    /// The timestamp of a record that has none.
+    pub const NO_TIMESTAMP: i64 = -1;
+
+    /// Computes the frame's checksum, so the time that this takes grows with the batch.
+    #[must_use]
+    pub fn new(Valid { stored, header, value_bytes, has_null_key, min_timestamp, .. }: Valid) -> Self {
+        Self {
+            crc: crc32fast::hash(&stored),
+            stored,
+            count: header.count,
+            value_bytes,
+            sequence: header.producer.and_then(sequence_of),
+            may_add: false,
+            has_null_key,
+            timestamps: [min_timestamp, header.max_timestamp],
+        }
+    }
+
+    /// The size that `max.message.bytes` limits.
+    pub fn wire_len(&self) -> usize {
+        self.stored.len() + HEADER_BYTES - STORED_HEADER_BYTES
+    }
+
+    pub fn into_records(self, user: &Arc<str>) -> Records {
+        let Self { stored, count, crc, sequence, may_add, .. } = self;
+        let transaction = sequence.filter(|it| it.producer.is_transactional()).map(|it| {
+            Box::new(TransactionStep::Write(
+                it.producer,
+                Write { epoch: it.epoch, user: user.clone(), may_add },
+            ))
+        });
+        Records {
+            records: stored,
+            encoding: Encoding::Kafka,
+            count,
+            crc,
+            sequence,
+            sample: None,
+            import: None,
+            transaction,
+        }
+    }
+}
+
+impl Records {
+    /// The largest record timestamp of a Kafka batch, at least 0.
+    pub fn kafka_timestamp_max(&self) -> WallTime {
+        WallTime(Header::of(&self.records).map_or(0, |it| it.max_timestamp.max(0).cast_unsigned()))
+    }
+}
+
+/// The sequence of a stored batch, if an idempotent Kafka producer sent it. The frame's header cannot tell
+/// producer 0 from none.
+pub fn kafka_sequence(batch @ Batch { header, payload }: &Batch) -> Option<ProducerSequence> {
+    if let Some(removed) = Removed::of(batch) {
+        return sequence_of(Header::of(&removed.kafka_header).ok()?.producer?);
+    }
+    sequence_of(header.flags.has(Flags::KAFKA).then(|| Header::of(payload))?.ok()?.producer?)
+}
+
+/// Tells stored batches apart by their headers, which include the checksum of their records.
+pub fn kafka_checksum(stored: &[u8]) -> u32 {
+    crc32fast::hash(stored.get(..STORED_HEADER_BYTES).unwrap_or(stored))
+}
+
+/// The [`kafka_checksum`] that a frame had before any compaction.
+pub fn original_kafka_checksum(Batch { header, payload }: &Batch) -> u32 {
+    let is_rewritten = header.flags.has(Flags::SPARSE) || header.flags.has(Flags::CONTROL);
+    if is_rewritten { header.producer.first_sequence } else { kafka_checksum(payload) }
+}
+
+fn sequence_of(Producer { id, epoch, base_sequence }: Producer) -> Option<ProducerSequence> {
+    let (id, epoch) = (ProducerId(id.try_into().ok()?), ProducerEpoch(epoch.try_into().ok()?));
+    Some(ProducerSequence::kafka(id, epoch, base_sequence.try_into().ok()?))
+}

@@ -1,0 +1,200 @@
+//! Stored batches as a Kafka consumer sees them.
+//!
+//! The node only collects and sizes them. The connection passes on a Kafka batch without copying it, and
+//! rebuilds any other as one uncompressed batch.
+
+use bytes::Bytes;
+use kafka::batch::{self, Builder, Codec};
+use storage::format::batch::{Batch, Flags};
+use types::keyspace::KeyHash;
+use types::{Encoding, KeySpan, Offset};
+
+use super::{Decoded, MalformedBatch, is_imported, sparse};
+
+/// What a stored Kafka batch lacks: its base offset and its length.
+const UNSTORED_BYTES: usize = batch::HEADER_BYTES - batch::STORED_HEADER_BYTES;
+
+/// How the records of one range appear in one partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Projection {
+    /// The partition offset of the range's offset 0.
+    pub base: u64,
+    /// Earlier records are not wanted.
+    pub from: Offset,
+    /// The keys of the partition, and those of the range.
+    pub selected: KeySpan,
+    pub stored: KeySpan,
+    pub hash: KeyHash,
+    /// Whether the append time replaces the records' timestamps.
+    pub uses_append_time: bool,
+}
+
+/// The batches of one partition in a reply, in offset order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Frames(Vec<(Projection, Batch)>);
+
+/// [`Frames`] in Kafka's encoding.
+#[derive(Debug, Default)]
+pub struct Served {
+    pub parts: Vec<Bytes>,
+    pub count: u32,
+    /// The partition offset after the last record, if there is one.
+    pub end: Option<u64>,
+}
+
+impl From<batch::Error> for MalformedBatch {
+    fn from(_: batch::Error) -> Self {
+        Self
+    }
+}
+
+pub(super) fn kafka_header(batch: &Batch) -> Option<batch::Header> {
+    (batch.header.flags.encoding() == Encoding::Kafka).then(|| batch::Header::of(&batch.payload).ok())?
+}
+
+/// The largest record timestamp, at least 0, if the batch tells it without being decoded.
+pub fn declared_timestamp_max(batch: &Batch) -> Option<u64> {
+    kafka_header(batch).map(|header| u64::try_from(header.max_timestamp).unwrap_or(0))
+}
+
+impl Projection {
+    /// The size of the batch after its conversion and before filtering, or `None` if it is served as stored.
+    pub fn converted_bytes(self, batch: &Batch, accepts_zstd: bool) -> Option<usize> {
+        // A record is rarely longer in Kafka's encoding than in ours, and then by a few bytes.
+        let native = match kafka_header(batch) {
+            None if sparse::is_empty(batch) => return Some(0),
+            _ if self.from > batch.header.base_offset && self.from >= sparse::records_end(batch) => {
+                return Some(0);
+            }
+            // Some clients never get past a batch whose records all precede their offset.
+            Some(it) if batch.header.flags.has(Flags::SPARSE) && self.from > batch.header.base_offset => {
+                it.native_bytes as usize
+            }
+            Some(it) if self.selected == self.stored && (accepts_zstd || it.codec != Codec::Zstd) => {
+                return None;
+            }
+            Some(header) => header.native_bytes as usize,
+            None => super::decoded_bytes(batch).max(batch.payload.len()),
+        };
+        Some(batch::HEADER_BYTES + native)
+    }
+
+    /// What the batch counts against the limits of a fetch.
+    pub fn served_bytes(self, batch: &Batch, accepts_zstd: bool) -> usize {
+        self.converted_bytes(batch, accepts_zstd).unwrap_or(batch.payload.len() + UNSTORED_BYTES)
+    }
+
+    /// No record of the batch has a larger timestamp. `None` if only [`Self::timestamps`] can tell.
+    pub fn timestamp_max(self, batch: &Batch) -> Option<u64> {
+        if self.uses_append_time && !is_imported(batch) {
+            Some(batch.header.append_time.0)
+        } else {
+            declared_timestamp_max(batch)
+        }
+    }
+
+    /// Visits each timestamp that is not negative, with the record's partition offset if it is wanted.
+    pub fn timestamps(
+        self,
+        batch: &Batch,
+        mut visit: impl FnMut(u64, Option<u64>),
+    ) -> Result<(), MalformedBatch> {
+        self.walk(batch, |offset, record| {
+            let timestamp = match record {
+                Stored::Kafka(record) => record.timestamp,
+                Stored::Native(bytes) => batch::native_timestamp(bytes)?,
+            };
+            if let Ok(timestamp) = u64::try_from(self.append_time(batch).unwrap_or(timestamp)) {
+                visit(timestamp, offset);
+            }
+            Ok(())
+        })
+    }
+
+    fn append_time(self, batch: &Batch) -> Option<i64> {
+        if is_imported(batch) {
+            return kafka_header(batch)?.append_time();
+        }
+        self.uses_append_time.then_some(batch.header.append_time.0.cast_signed())
+    }
+
+    fn walk(
+        self,
+        batch: &Batch,
+        mut visit: impl FnMut(Option<u64>, Stored<'_>) -> Result<(), MalformedBatch>,
+    ) -> Result<(), MalformedBatch> {
+        let wanted = |offset: Offset, key: Option<&[u8]>| {
+            let is_selected = self.selected == self.stored
+                || self.selected.contains(self.stored.stored_position(self.hash, key, offset));
+            (is_selected && offset >= self.from).then_some(self.base + offset.0)
+        };
+        if batch.header.flags.encoding() == Encoding::Kafka && !sparse::is_empty(batch) {
+            for record in batch::Records::of(&batch.payload)?.iter() {
+                let record = record?;
+                let offset = batch.header.base_offset.plus(record.offset_delta.into());
+                visit(wanted(offset, record.key), Stored::Kafka(record))?;
+            }
+        } else {
+            let decoded = Decoded::of_batch(batch)?;
+            for record in decoded.records() {
+                let (offset, record) = record?;
+                visit(wanted(offset, record.key), Stored::Native(&decoded.bytes[record.at]))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn serve(self, batch: &Batch, accepts_zstd: bool, served: &mut Served) -> Result<(), MalformedBatch> {
+        let (header, append_time) = (&batch.header, self.append_time(batch));
+        let Some(capacity) = self.converted_bytes(batch, accepts_zstd) else {
+            let base = (self.base + header.base_offset.0).cast_signed();
+            served.parts.extend(batch::serve(&batch.payload, base, append_time)?);
+            let count = kafka_header(batch).filter(|it| !it.control).map_or(0, |it| it.count);
+            served.count = served.count.saturating_add(count);
+            served.end = Some(self.base + sparse::records_end(batch).0);
+            return Ok(());
+        };
+        let mut builder = None;
+        self.walk(batch, |offset, record| {
+            let Some(offset) = offset else { return Ok(()) };
+            (served.count, served.end) = (served.count.saturating_add(1), Some(offset + 1));
+            let builder = builder.get_or_insert_with(|| Builder::new(offset.cast_signed(), capacity));
+            match record {
+                Stored::Kafka(record) => builder.push(offset.cast_signed(), &record),
+                Stored::Native(bytes) => builder.push_native(offset.cast_signed(), bytes)?,
+            }
+            Ok(())
+        })?;
+        served.parts.extend(builder.map(|builder| builder.finish(append_time)));
+        Ok(())
+    }
+}
+
+enum Stored<'a> {
+    Kafka(batch::Record<'a>),
+    Native(&'a [u8]),
+}
+
+impl Frames {
+    pub fn push(&mut self, projection: Projection, batch: Batch) {
+        self.0.push((projection, batch));
+    }
+
+    /// The bytes that [`serve`](Self::serve) has to convert or checksum.
+    #[must_use]
+    pub fn work_bytes(&self, accepts_zstd: bool) -> usize {
+        let work = |(it, batch): &(Projection, Batch)| {
+            it.converted_bytes(batch, accepts_zstd).or(it.append_time(batch).map(|_| batch.payload.len()))
+        };
+        self.0.iter().filter_map(work).sum()
+    }
+
+    /// A batch that is served as stored may start before the requested offset. No batch is empty.
+    pub fn serve(&self, accepts_zstd: bool) -> Result<Served, MalformedBatch> {
+        let mut served = Served::default();
+        self.0
+            .iter()
+            .try_for_each(|(projection, batch)| projection.serve(batch, accepts_zstd, &mut served))?;
+        Ok(served)
+    }
+}
