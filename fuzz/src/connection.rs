@@ -61,7 +61,8 @@ static SERVER: LazyLock<Server> = LazyLock::new(|| {
     std::fs::write(&file, settings).unwrap();
     let fuzzer_hook = std::panic::take_hook();
     let options = server::Options { config_file: Some(file), ..Default::default() };
-    let (thread, started) = (std::thread::spawn(move || server::run(options)), Instant::now());
+    let thread = std::thread::spawn(move || server::run(options, &http::Ports::default()));
+    let started = Instant::now();
     while TcpStream::connect(("127.0.0.1", port)).is_err() {
         assert!(!thread.is_finished() && started.elapsed().as_secs() < 60, "the server did not start");
         std::thread::sleep(Duration::from_millis(10));

@@ -9,8 +9,8 @@
 //! - `connection` speaks the client protocols to `broker`, of which it knows only `interface`.
 //! - The server and the simulator drive the core.
 //! - The client depends on `types`, `compression` and `wire`, and the CLI on the server and the client.
-//! - The server and the CLI share their JSON shapes through `views`. The server also runs the client's
-//!   `topic_setup` for HTTP callers.
+//! - The server and the CLI share their JSON shapes through `views`.
+//! - `http` serves the server's HTTP ports, and runs the client's `topic_setup` for their callers.
 //! - No core crate depends, even transitively, on an async runtime, sockets or OS randomness.
 
 use crate::manifests::{Package, cargo, packages};
@@ -58,16 +58,17 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
         "connection" => vec!["types", "wire", "storage", "kafka", "interface", "broker"],
         "location" => vec!["types", "archive"],
         "views" => vec!["types", "wire"],
-        "server" => core().chain(["views", "client", "location"]).collect(),
+        "server" => core().chain(["views", "location"]).collect(),
+        "http" => core().chain(["views", "client", "server"]).collect(),
         // Connects Raft groups to their log storage.
         "consensus" => vec!["types", "storage", "raft"],
         "client" => vec!["types", "compression", "wire"],
         // Every crate may use `types`.
-        "cli" => vec!["types", "archive", "views", "server", "client", "backup", "import", "load"],
+        "cli" => vec!["types", "archive", "views", "server", "http", "client", "backup", "import", "load"],
         "import" => vec!["types", "kafka", "client"],
         "backup" => vec!["types", "archive", "wire", "kafka", "storage", "metadata", "client", "location"],
         "sim" => core().chain(["client"]).collect(),
-        "fuzz" => core().chain(["server", "client"]).collect(),
+        "fuzz" => core().chain(["server", "http", "client"]).collect(),
         "bench" => vec!["types", "archive", "metadata", "location", "kafka", "client", "load"],
         "python" => vec!["types", "views", "client"],
         sibling if SIBLINGS.contains(&sibling) => vec!["types"],

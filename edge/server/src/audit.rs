@@ -16,13 +16,14 @@ use serde_json::Value;
 use wire::request::{Acl, NodeChange};
 use wire::{Payload, Reason, Str};
 
-pub(crate) use self::event::{Event, count};
+pub use self::event::Event;
+pub(crate) use self::event::count;
 pub(crate) use self::output::{Settings, dropped_events, flush, start};
 use crate::telemetry::to_bounded_string;
 
 /// The type of an audit event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
     AuthSuccess,
     AuthFailure,
     AuthLockout,
@@ -122,7 +123,7 @@ impl Kind {
     ];
 
     /// The name used in audit records and metric labels.
-    pub(crate) fn as_str(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::AuthSuccess => "auth_success",
             Self::AuthFailure => "auth_failure",
@@ -176,7 +177,7 @@ impl Kind {
 
 /// A requested change, held until its outcome is known and can be audited.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Change {
+pub struct Change {
     kind: Kind,
     object: String,
     details: Vec<(&'static str, Value)>,
@@ -184,7 +185,7 @@ pub(crate) struct Change {
 
 impl Change {
     /// Describes the change that `request` would make, or returns `None` if the request is not audited.
-    pub(crate) fn from_request(request: &Request) -> Option<Self> {
+    pub fn from_request(request: &Request) -> Option<Self> {
         match request {
             Request::Wire(request) => Self::from_wire(request),
             Request::Kafka(request) => Self::from_kafka(request),
@@ -381,7 +382,7 @@ impl Change {
         }
     }
 
-    pub(crate) fn of_password(change: &NewPassword) -> Self {
+    pub fn of_password(change: &NewPassword) -> Self {
         let created =
             |permissions| Self::new(Kind::UserCreated, change.username()).with_permissions(permissions);
         match change {
@@ -422,7 +423,7 @@ impl Change {
     }
 
     /// Writes the audit record for a request that the core replied to.
-    pub(crate) fn log_reply(&self, actor: &str, client: IpAddr, action: &str, reply: &Reply) {
+    pub fn log_reply(&self, actor: &str, client: IpAddr, action: &str, reply: &Reply) {
         let cleared = if let Reply::Ok(Payload::Unlocked(count)) = reply { Some(*count) } else { None };
         let passed = matches!(reply, Reply::Ok(Payload::Skipped(None))).then_some(true);
         let event = self.event(actor, client, action, failure_reason(reply));
@@ -430,7 +431,7 @@ impl Change {
     }
 
     /// Writes the audit record for a request that was refused before it reached the core.
-    pub(crate) fn log_refusal(&self, actor: &str, client: IpAddr, action: &str, reason: Reason) {
+    pub fn log_refusal(&self, actor: &str, client: IpAddr, action: &str, reason: Reason) {
         self.event(actor, client, action, Some(reason)).emit();
     }
 

@@ -11,9 +11,9 @@ use crate::inbox::{self, Inbox};
 
 /// A client registered with the core. It must keep at most `in_flight_max` requests in flight.
 #[derive(Debug)]
-pub(crate) struct CoreClient {
-    pub(crate) core: CoreHandle,
-    pub(crate) id: ConnectionId,
+pub struct CoreClient {
+    pub core: CoreHandle,
+    pub id: ConnectionId,
     /// Number of the next request.
     pub(crate) next_number: u64,
     pub(crate) inbox: Inbox<ClientEvent>,
@@ -25,7 +25,7 @@ const UNSOLICITED_MAX: usize = 2 * types::limits::STREAMS_PER_CONNECTION_MAX + 3
 
 impl CoreClient {
     /// Registers a client with the core. Returns `None` if the core has stopped.
-    pub(crate) async fn open(core: &CoreHandle, in_flight_max: usize) -> Option<Self> {
+    pub async fn open(core: &CoreHandle, in_flight_max: usize) -> Option<Self> {
         let (sender, inbox) = inbox::new(in_flight_max + UNSOLICITED_MAX);
         let id = core.connect(sender).await?;
         Some(Self { core: core.clone(), id, next_number: 0, inbox })
@@ -33,7 +33,7 @@ impl CoreClient {
 
     /// Sends one request and waits for its reply. No other request may be in flight. Returns `None` if the
     /// core has stopped or the session was revoked.
-    pub(crate) async fn request(&mut self, event: impl FnOnce(RequestId) -> Event) -> Option<Reply> {
+    pub async fn request(&mut self, event: impl FnOnce(RequestId) -> Event) -> Option<Reply> {
         let id = RequestId { connection: self.id, number: self.next_number };
         self.next_number += 1;
         if !self.core.send(event(id)).await {

@@ -20,25 +20,25 @@ const SOCKETS_MAX: usize = 1 << 24;
 const SMALL_PORT_SOCKETS_MAX: usize = 1170;
 
 /// The shares of this process. The first use raises the limit.
-pub(crate) static SHARES: LazyLock<Shares> = LazyLock::new(|| Shares::of(raise()));
+pub static SHARES: LazyLock<Shares> = LazyLock::new(|| Shares::of(raise()));
 
 /// How many descriptors each use may hold.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Shares {
-    pub(crate) limit: u64,
-    pub(crate) replicas: usize,
+pub struct Shares {
+    pub limit: u64,
+    pub replicas: usize,
     /// Creations, fences, seals and checkpoints that run together. Each may hold two further descriptors.
     pub(crate) metadata_jobs: usize,
     /// Half of the peers' share. The other half is left for authenticated and outbound connections.
     pub(crate) peer_handshakes: PortShare,
     /// For each of the two ports.
-    pub(crate) http: PortShare,
+    pub http: PortShare,
     pub(crate) clients: PortShare,
 }
 
 /// The number of sockets that a listener may have open.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct PortShare(pub(crate) usize);
+pub struct PortShare(pub(crate) usize);
 
 impl Shares {
     fn of(limit: u64) -> Self {

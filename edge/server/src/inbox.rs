@@ -24,7 +24,7 @@ pub(crate) struct Handle<T>(Arc<Mutex<State<T>>>);
 
 /// The sending half. Dropping it closes the channel.
 #[derive(Debug)]
-pub(crate) struct Sender<T>(Handle<T>);
+pub struct Sender<T>(Handle<T>);
 
 /// The receiving half. Dropping it closes the channel.
 #[derive(Debug)]

@@ -9,36 +9,35 @@
 //!      ◀── replies ──┘        ◀── completions ────────────┘
 //! ```
 
-mod audit;
+pub mod audit;
 mod boot;
-mod budget;
+pub mod budget;
 mod checkup;
 mod clock;
 mod cluster;
 pub mod config;
-mod core_client;
+pub mod core_client;
 pub mod disk;
 mod driver;
-mod fd_limit;
-mod http;
-mod identity;
+pub mod fd_limit;
+pub mod http_ports;
+pub mod identity;
 mod inbox;
 mod log_events;
 mod log_limit;
-mod metrics;
+pub mod metrics;
 pub mod offline;
-mod panics;
+pub mod panics;
 pub mod peer;
-mod readiness;
+pub mod readiness;
 pub mod recovery;
 mod run;
 mod stderr;
-mod tcp;
-mod telemetry;
+pub mod tcp;
+pub mod telemetry;
 mod tls;
 mod traces;
 
 pub use broker::Build;
-pub use http::EmbeddedFiles;
 pub use run::{Options, run};
 pub use tls::survive_sighup;

@@ -30,7 +30,7 @@ pub(crate) fn install_hook() {
 }
 
 /// Wraps the task of one accepted connection, so that a panic closes only that connection.
-pub(crate) fn isolated<F: Future>(task: F) -> impl Future<Output = F::Output> {
+pub fn isolated<F: Future>(task: F) -> impl Future<Output = F::Output> {
     ISOLATED.scope((), task)
 }
 

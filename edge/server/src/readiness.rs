@@ -50,10 +50,10 @@ pub(crate) struct CoreReport {
 
 /// Why a probe fails.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Problem {
+pub struct Problem {
     /// A stable identifier for scripts.
-    pub(crate) cause: &'static str,
-    pub(crate) detail: String,
+    pub cause: &'static str,
+    pub detail: String,
 }
 
 fn problem(cause: &'static str, detail: impl Into<String>) -> Option<Problem> {
@@ -78,7 +78,7 @@ struct StorageReport {
 
 /// The state behind `/ready` and `/health`. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Readiness {
+pub struct Readiness {
     published: Arc<Mutex<Published>>,
     other_brokers: Arc<Mutex<Vec<Bytes>>>,
     /// What a new node is waiting for.
@@ -93,7 +93,7 @@ impl Readiness {
     }
 
     /// Returns why the node is not ready. Of several problems, it names the one that can cause the others.
-    pub(crate) fn problem(&self, now: Instant) -> Option<Problem> {
+    pub fn problem(&self, now: Instant) -> Option<Problem> {
         let Published { phase, core, .. } = *self.lock();
         let fault = || {
             self.disk_problem()
@@ -178,7 +178,7 @@ impl Readiness {
     }
 
     /// Returns a problem that only a restart can fix.
-    pub(crate) fn liveness_problem(&self, now: Instant) -> Option<Problem> {
+    pub fn liveness_problem(&self, now: Instant) -> Option<Problem> {
         self.lock().core?.stall(now, CORE_RESTART_TIMEOUT)
     }
 

@@ -26,7 +26,7 @@ use crate::cluster::{self, Cluster, FatalReceiver, Identity, PeerRouter, Sockets
 use crate::config::{self, Config};
 use crate::driver::{self, DriverDeps, Queues, RunningCore, State};
 use crate::fd_limit;
-use crate::http;
+use crate::http_ports::{Handles, HttpPorts};
 use crate::identity::{Auth, SeedUsers};
 use crate::metrics::{Metrics, history};
 use crate::panics;
@@ -49,8 +49,6 @@ pub struct Options {
     pub config_file: Option<PathBuf>,
     /// Whether to run in development mode, as with `MALACHI_CONFIG_ENV=dev`.
     pub development: bool,
-    /// The web console. If it is empty and `MALACHI_CONSOLE_DIR` is unset, only the API is served.
-    pub console: http::EmbeddedFiles,
     /// The release that the node runs as. Only the upgrade drill changes the default.
     pub build: broker::Build,
 }
@@ -60,14 +58,14 @@ pub struct Options {
 /// The status is 0 after a clean shutdown, 78 if the data directories are unsafe to run on, and 1 for any
 /// other error. Errors are printed to stderr, one line each.
 #[must_use]
-pub fn run(options: Options) -> ExitCode {
+pub fn run(options: Options, http: &dyn HttpPorts) -> ExitCode {
     if let Err(error) = stderr::start() {
         // The process is exiting, so a failed write cannot be reported.
         drop(writeln!(std::io::stderr(), "cannot start the logging thread: {error}"));
         return ExitCode::FAILURE;
     }
     panics::install_hook();
-    let status = match start(&options) {
+    let status = match start(&options, http) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             stderr::write_important(&format!("{error}\n"));
@@ -80,7 +78,7 @@ pub fn run(options: Options) -> ExitCode {
     status
 }
 
-fn start(options: &Options) -> Result<(), FatalError> {
+fn start(options: &Options, http: &dyn HttpPorts) -> Result<(), FatalError> {
     tls::survive_sighup().map_err(signal_error)?;
     let config::LoadedConfig { config, warnings } =
         config::load(options.config_file.as_deref(), options.development)
@@ -104,7 +102,7 @@ fn start(options: &Options) -> Result<(), FatalError> {
     for warning in warnings {
         tracing::warn!(detail = warning, "configuration");
     }
-    let result = runtime.block_on(serve(Arc::new(config), options));
+    let result = runtime.block_on(serve(Arc::new(config), options, http));
     // The grace period is over: do not wait for the remaining tasks.
     runtime.shutdown_background();
     result
@@ -122,7 +120,7 @@ fn config_error(options: &Options, problems: &[config::ConfigError]) -> FatalErr
     FatalError::General(lines.join("\n") + if is_hint_useful { DEVELOPMENT_HINT } else { "" })
 }
 
-async fn serve(config: Arc<Config>, options: &Options) -> Result<(), FatalError> {
+async fn serve(config: Arc<Config>, options: &Options, http: &dyn HttpPorts) -> Result<(), FatalError> {
     let stop = ShutdownSignal::install()?;
     let client = bind(config.bind.client, config.ports.tcp, "MALACHI_TCP_PORT")?;
     let dashboard = bind(config.bind.dashboard, config.ports.dashboard, "MALACHI_DASHBOARD_PORT")?;
@@ -147,7 +145,7 @@ async fn serve(config: Arc<Config>, options: &Options) -> Result<(), FatalError>
     crate::offline::rebuild_lost_metas(&config.storage.log_dir, &config.storage.raft_dir);
     let ready = Readiness::new(&data_dirs.disks.health());
     let (stop_clients, draining) = watch::channel(false);
-    let shared = http::Shared {
+    let shared = Handles {
         ready: ready.clone(),
         auth: auth.clone(),
         metrics: metrics.clone(),
@@ -156,13 +154,13 @@ async fn serve(config: Arc<Config>, options: &Options) -> Result<(), FatalError>
         config: config.clone(),
         tls: http_tls,
         budgets: budgets.clone(),
-        reports: Arc::default(),
         draining,
     };
     let cluster_id = shared.cluster_id.clone();
     let (dashboard_stop, dashboard_stopped) = watch::channel(false);
     let dashboard = listen(dashboard, config.ports.dashboard, "MALACHI_DASHBOARD_PORT")?;
-    let dashboard = http::start(dashboard, options.console, shared, dashboard_stopped)
+    let dashboard = http
+        .start(dashboard, shared, dashboard_stopped)
         .await
         .map_err(|error| FatalError::General(format!("cannot start the HTTP thread: {error}")))?;
     let key_refresher = tokio::spawn(auth.external.clone().run());

@@ -39,13 +39,13 @@ pub(crate) fn init(format: LogFormat) {
 }
 
 /// Converts client-supplied bytes to lossy UTF-8 of at most `FIELD_BYTES_MAX` bytes.
-pub(crate) fn to_bounded_string(bytes: &[u8]) -> String {
+pub fn to_bounded_string(bytes: &[u8]) -> String {
     let end = bytes.len().min(FIELD_BYTES_MAX);
     truncate(&types::name::escape(&bytes[..end])).to_owned()
 }
 
 /// Truncates `text` to `FIELD_BYTES_MAX` bytes at a character boundary.
-pub(crate) fn truncate(text: &str) -> &str {
+pub fn truncate(text: &str) -> &str {
     let max = text.len().min(FIELD_BYTES_MAX);
     let end = (0..=max).rev().find(|end| text.is_char_boundary(*end)).unwrap_or_default();
     &text[..end]

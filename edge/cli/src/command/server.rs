@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// The web console, listed by `build.rs`. Empty if it was not built.
-static CONSOLE: server::EmbeddedFiles = include!(concat!(env!("OUT_DIR"), "/console.rs"));
+static CONSOLE: http::EmbeddedFiles = include!(concat!(env!("OUT_DIR"), "/console.rs"));
 
 /// Arguments of `server`.
 #[derive(Debug, clap::Args)]
@@ -20,10 +20,6 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: Args) -> ExitCode {
     let build = if cfg!(feature = "canary") { server::Build::CANARY } else { server::Build::CURRENT };
-    server::run(server::Options {
-        config_file: args.config_file,
-        development: args.dev,
-        console: CONSOLE,
-        build,
-    })
+    let options = server::Options { config_file: args.config_file, development: args.dev, build };
+    server::run(options, &http::Ports { console: CONSOLE })
 }

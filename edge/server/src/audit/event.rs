@@ -23,7 +23,7 @@ pub(crate) fn count(kind: Kind) -> u64 {
 /// An audit event. Every string is truncated to 256 bytes, so callers may pass client input.
 #[derive(Clone, Debug)]
 #[must_use = "call `emit`"]
-pub(crate) struct Event<'a> {
+pub struct Event<'a> {
     kind: Kind,
     action: &'a str,
     user: &'a str,
@@ -34,27 +34,27 @@ pub(crate) struct Event<'a> {
 
 impl<'a> Event<'a> {
     /// A successful `action` by the user `system`, from an unknown address.
-    pub(crate) fn new(kind: Kind, action: &'a str) -> Self {
+    pub fn new(kind: Kind, action: &'a str) -> Self {
         let (action, metadata) = (truncate(action), Map::new());
         Self { kind, action, user: "system", client: None, reason: None, metadata }
     }
 
     /// Sets the acting user, unless `user` is empty.
-    pub(crate) fn user(self, user: &'a str) -> Self {
+    pub fn user(self, user: &'a str) -> Self {
         if user.is_empty() { self } else { Self { user: truncate(user), ..self } }
     }
 
-    pub(crate) fn client(self, client: impl Into<Option<IpAddr>>) -> Self {
+    pub fn client(self, client: impl Into<Option<IpAddr>>) -> Self {
         Self { client: client.into(), ..self }
     }
 
     /// Marks the action as failed if there is a `reason`.
-    pub(crate) fn failure(self, reason: Option<&'a str>) -> Self {
+    pub fn failure(self, reason: Option<&'a str>) -> Self {
         Self { reason: reason.map(truncate), ..self }
     }
 
     /// Adds a metadata field, unless `value` is `None`. `target` names the affected user, topic or node.
-    pub(crate) fn with(mut self, key: &str, value: impl Into<Value>) -> Self {
+    pub fn with(mut self, key: &str, value: impl Into<Value>) -> Self {
         match value.into() {
             Value::Null => None,
             Value::String(text) => self.metadata.insert(key.to_owned(), truncate(&text).into()),
@@ -64,7 +64,7 @@ impl<'a> Event<'a> {
     }
 
     /// Counts the event and hands it to the outputs. Never waits for I/O and never fails.
-    pub(crate) fn emit(self) {
+    pub fn emit(self) {
         COUNTS[self.kind as usize].fetch_add(1, Ordering::Relaxed);
         // Unit tests start no outputs.
         let Some(settings) = output::settings() else { return self.log(LogFormat::Json, "") };

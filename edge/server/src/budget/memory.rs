@@ -10,7 +10,7 @@ const MIB: usize = 1024 * KIB;
 
 /// The memory that the process may use, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct MemoryLimit(pub(crate) usize);
+pub struct MemoryLimit(pub(crate) usize);
 
 impl MemoryLimit {
     /// One password hash alone takes half of this.
@@ -49,7 +49,7 @@ impl MemoryLimit {
     }
 
     /// An eighth of the limit, at about 32 KiB each.
-    pub(crate) fn connections(self) -> usize {
+    pub fn connections(self) -> usize {
         self.0 / (256 * KIB)
     }
 

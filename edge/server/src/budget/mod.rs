@@ -22,7 +22,7 @@ use crate::fd_limit::SHARES;
 use crate::metrics::BudgetSeries;
 
 /// The account of HTTP and Kafka clients that have not logged in. No user has this name.
-pub(crate) const ANONYMOUS: &str = "";
+pub const ANONYMOUS: &str = "";
 /// Maximum open event streams, over both HTTP ports.
 const EVENT_STREAMS_MAX: usize = 64;
 
@@ -35,7 +35,7 @@ const CONTENTION_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The node's pools and produce quotas.
 #[derive(Debug)]
-pub(crate) struct Budgets {
+pub struct Budgets {
     state: Mutex<State>,
     /// The size of the request pool.
     pub(crate) request_bytes: usize,
@@ -72,7 +72,7 @@ impl Budgets {
     }
 
     /// The budget that all connections of the user share.
-    pub(crate) fn of_user(self: &Arc<Self>, name: &str) -> Arc<UserBudget> {
+    pub fn of_user(self: &Arc<Self>, name: &str) -> Arc<UserBudget> {
         let mut state = self.lock();
         if let Some(user) = state.users.get(name).and_then(Weak::upgrade) {
             return user;
@@ -97,7 +97,7 @@ impl Budgets {
     }
 
     /// Call before the metrics are rendered.
-    pub(crate) fn update_gauges(&self) {
+    pub fn update_gauges(&self) {
         let requests = self.lock().requests.usage();
         self.series.request_bytes.set(requests.used as i64);
         self.series.requests_waiting.set(requests.waiting as i64);
@@ -110,13 +110,13 @@ impl Budgets {
 
 /// One user's shares and produce quota.
 #[derive(Debug)]
-pub(crate) struct UserBudget {
-    pub(crate) node: Arc<Budgets>,
+pub struct UserBudget {
+    pub node: Arc<Budgets>,
     name: Box<str>,
     requests: [Share; 2],
-    pub(crate) http_pages: Share,
-    pub(crate) connections: Account,
-    pub(crate) event_streams: Account,
+    pub http_pages: Share,
+    pub connections: Account,
+    pub event_streams: Account,
     compute_turn: tokio::sync::Mutex<()>,
     denial_turn: tokio::sync::Mutex<()>,
     /// Makes throttled connections take turns. `None` without a quota.
@@ -125,7 +125,7 @@ pub(crate) struct UserBudget {
 
 impl UserBudget {
     /// The share that pays for a request of this size.
-    pub(crate) fn requests(&self, bytes: usize) -> &Share {
+    pub fn requests(&self, bytes: usize) -> &Share {
         &self.requests[usize::from(bytes > ORDINARY_REQUEST_BYTES_MAX)]
     }
 
@@ -141,7 +141,7 @@ impl UserBudget {
     }
 
     /// Waits out denied requests of `bytes`. The user's connections take turns.
-    pub(crate) async fn throttle_denied(&self, bytes: usize) {
+    pub async fn throttle_denied(&self, bytes: usize) {
         let _turn = self.denial_turn.lock().await;
         tokio::time::sleep(Duration::from_secs_f64(bytes as f64 / DENIED_BYTES_PER_SECOND_MAX)).await;
     }
@@ -151,7 +151,7 @@ impl UserBudget {
     }
 
     /// Waits until the quota allows a produce, and counts its `bytes`. A cancelled call counts nothing.
-    pub(crate) async fn throttle_produce(&self, bytes: usize) {
+    pub async fn throttle_produce(&self, bytes: usize) {
         let Some(turn) = &self.quota_turn else { return };
         let _turn = turn.lock().await;
         let delay = self.node.lock().produce_quotas.delay(&self.name, self.node.clock.now());
@@ -176,7 +176,7 @@ impl UserBudget {
 
     /// Resolves, and logs why, once `client` has had long enough to read `bytes`. That is soon if anybody
     /// waits for the reply memory in `account`.
-    pub(crate) async fn slow_reader(&self, client: IpAddr, bytes: usize, account: Option<&Account>) {
+    pub async fn slow_reader(&self, client: IpAddr, bytes: usize, account: Option<&Account>) {
         let blocks_others = async {
             tokio::time::sleep(
                 SEND_GRACE + Duration::from_secs_f64(bytes as f64 / SEND_BYTES_PER_SECOND_MIN),

@@ -8,8 +8,8 @@ use broker::budget::{Account, Charge};
 const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
 #[derive(Debug)]
-pub(crate) struct Share {
-    pub(crate) account: Account,
+pub struct Share {
+    pub account: Account,
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -24,7 +24,7 @@ impl Share {
     }
 
     /// Waits for `bytes`. Cancel safe. To avoid deadlock, the caller must hold no other part of this pool.
-    pub(crate) async fn take(&self, bytes: usize) -> Charge {
+    pub async fn take(&self, bytes: usize) -> Charge {
         if let Some(charge) = self.try_take(bytes) {
             return charge;
         }

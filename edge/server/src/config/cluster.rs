@@ -14,17 +14,17 @@ use super::Values;
 use super::peer::Peer;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Cluster {
+pub struct Cluster {
     /// This node's name, unique in the cluster.
-    pub(crate) name: Arc<str>,
+    pub name: Arc<str>,
     /// The name of the whole cluster, if set.
     pub(crate) cluster_name: Option<String>,
     /// The address advertised to other nodes, as `host:port`.
     pub(crate) peer: Arc<str>,
     /// The address advertised to clients, as `host:port`.
-    pub(crate) client: Arc<str>,
+    pub client: Arc<str>,
     /// Whether the node bootstraps or joins on its first startup.
-    pub(crate) role: Role,
+    pub role: Role,
     /// How many seeds must answer before this node creates a cluster.
     pub(crate) bootstrap_quorum: Quorum,
     /// How long an empty node without seeds listens for an existing cluster.
@@ -34,7 +34,7 @@ pub(crate) struct Cluster {
     /// Whether to open the peer port.
     pub(crate) peering_enabled: bool,
     /// Initial number of vnodes, if this node bootstraps the cluster.
-    pub(crate) vnodes: u32,
+    pub vnodes: u32,
     /// Replication factor of segments.
     pub(crate) segment_replicas: usize,
     /// How long a produce request waits for a quorum.

@@ -10,7 +10,6 @@ use subtle::ConstantTimeEq;
 use super::cluster::Cluster;
 use super::public_url::PublicUrl;
 use super::{Environment, Values, assemble, tls};
-use crate::http::HeadLimits;
 use crate::identity::Rate;
 
 const DASHBOARD_CSP: &str = "default-src 'self'; script-src 'self' 'unsafe-inline'; \
@@ -18,38 +17,46 @@ const DASHBOARD_CSP: &str = "default-src 'self'; script-src 'self' 'unsafe-inlin
 const METRICS_TOKEN_BYTES_MIN: usize = 16;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Http {
+pub struct Http {
     /// Whether the dashboard's read routes need a login.
-    pub(crate) requires_login: bool,
-    pub(crate) metrics_token: Option<MetricsToken>,
-    pub(crate) head_limits: HeadLimits,
+    pub requires_login: bool,
+    pub metrics_token: Option<MetricsToken>,
+    pub head_limits: HeadLimits,
     /// `None` disables the console and `/api/v1`.
-    pub(crate) console_port: Option<u16>,
+    pub console_port: Option<u16>,
     /// Replaces the embedded console.
-    pub(crate) console_dir: Option<PathBuf>,
+    pub console_dir: Option<PathBuf>,
     /// `None` serves plain HTTP.
-    pub(crate) tls: Option<crate::tls::Settings>,
-    pub(crate) public_url: Option<PublicUrl>,
+    pub tls: Option<crate::tls::Settings>,
+    pub public_url: Option<PublicUrl>,
     /// The `Strict-Transport-Security` header, if it is sent.
-    pub(crate) hsts: Option<HeaderValue>,
-    pub(crate) dashboard_csp: HeaderValue,
+    pub hsts: Option<HeaderValue>,
+    pub dashboard_csp: HeaderValue,
     /// The names that `Host` may have, besides `localhost` and IP addresses. `None` allows any.
-    pub(crate) allowed_hosts: Option<Arc<[String]>>,
+    pub allowed_hosts: Option<Arc<[String]>>,
     /// `None` disables CORS.
-    pub(crate) cors_origins: Option<Vec<String>>,
+    pub cors_origins: Option<Vec<String>>,
     /// The configured limit per action, for display.
-    pub(crate) rates: [(&'static str, Rate); 4],
-    pub(crate) rates_enabled: bool,
+    pub rates: [(&'static str, Rate); 4],
+    pub rates_enabled: bool,
+}
+
+/// Limits on the request line and headers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HeadLimits {
+    pub headers_max: usize,
+    /// At least 8192, the smallest buffer that hyper accepts.
+    pub bytes_max: usize,
 }
 
 impl Http {
     /// The console's path prefix, which is empty or starts with a slash.
-    pub(crate) fn prefix(&self) -> &str {
+    pub fn prefix(&self) -> &str {
         self.public_url.as_ref().map_or("", |url| url.prefix.as_str())
     }
 
     /// The console's URL on `host`, unless the console is disabled.
-    pub(crate) fn console_url(&self, host: &str) -> Option<String> {
+    pub fn console_url(&self, host: &str) -> Option<String> {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
         self.console_port.map(|port| format!("{scheme}://{host}:{port}/"))
     }
@@ -57,10 +64,10 @@ impl Http {
 
 /// The digest of the scrape token, so that neither a comparison nor debug output reveals the token.
 #[derive(Clone, Debug)]
-pub(crate) struct MetricsToken([u8; 32]);
+pub struct MetricsToken([u8; 32]);
 
 impl MetricsToken {
-    pub(crate) fn matches(&self, token: &[u8]) -> bool {
+    pub fn matches(&self, token: &[u8]) -> bool {
         self.0.ct_eq(&Sha256::digest(token)).into()
     }
 }

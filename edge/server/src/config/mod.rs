@@ -14,7 +14,7 @@ mod cluster;
 #[cfg(test)]
 mod docs;
 pub(crate) mod drift;
-pub(crate) mod http;
+pub mod http;
 mod ineffective;
 pub(crate) mod kafka;
 mod list;
@@ -23,8 +23,8 @@ mod monitoring;
 pub(crate) mod peer;
 mod peer_tls;
 mod probe;
-pub(crate) mod public_url;
-pub(crate) mod report;
+pub mod public_url;
+pub mod report;
 mod setting;
 mod sources;
 #[cfg(test)]
@@ -79,24 +79,24 @@ pub(crate) enum Environment {
 
 /// The configuration of one process.
 #[derive(Clone, Debug)]
-pub(crate) struct Config {
+pub struct Config {
     pub(crate) log_format: LogFormat,
     /// The limit on repeated log lines; see `log_limit`.
     pub(crate) repeated_log_lines: u64,
-    pub(crate) metrics: crate::metrics::Settings,
+    pub metrics: crate::metrics::Settings,
     /// `None` while tracing is off.
     pub(crate) traces: Option<crate::traces::Settings>,
     pub(crate) ports: Ports,
-    pub(crate) bind: BindAddresses,
-    pub(crate) connections: Connections,
-    pub(crate) memory: crate::budget::MemoryLimit,
+    pub bind: BindAddresses,
+    pub connections: Connections,
+    pub memory: crate::budget::MemoryLimit,
     pub(crate) produce_rates: broker::budget::ByteRates,
     pub(crate) consume_rates: broker::budget::ByteRates,
     /// Worker threads for connections. With 0, connections run on the core thread.
     pub(crate) connection_threads: usize,
     /// `None` serves clients in plaintext.
-    pub(crate) tls: Option<crate::tls::Settings>,
-    pub(crate) http: http::Http,
+    pub tls: Option<crate::tls::Settings>,
+    pub http: http::Http,
     pub(crate) kafka: kafka::Kafka,
     /// Peer port and peer authentication.
     pub(crate) peer: peer::Peer,
@@ -104,14 +104,14 @@ pub(crate) struct Config {
     pub(crate) peer_tls: Option<crate::peer::Tls>,
     pub(crate) audit: crate::audit::Settings,
     /// Node identity, seed nodes and replication.
-    pub(crate) cluster: cluster::Cluster,
+    pub cluster: cluster::Cluster,
     pub(crate) storage: Storage,
-    pub(crate) identity: Identity,
+    pub identity: Identity,
     pub(crate) initial_state: drift::InitialState,
     /// Time allowed for in-flight requests after the listener closes.
     pub(crate) shutdown_grace: Duration,
     /// Every setting as it was read at startup, with secrets masked.
-    pub(crate) settings: Vec<views::setting::Setting>,
+    pub settings: Vec<views::setting::Setting>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,9 +124,9 @@ pub(crate) enum LogFormat {
 
 /// The local address of each listener. `None` means all interfaces.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct BindAddresses {
-    pub(crate) client: Option<IpAddr>,
-    pub(crate) dashboard: Option<IpAddr>,
+pub struct BindAddresses {
+    pub client: Option<IpAddr>,
+    pub dashboard: Option<IpAddr>,
     pub(crate) peer: Option<IpAddr>,
 }
 
@@ -141,7 +141,7 @@ pub(crate) struct Ports {
 
 /// Limits and timeouts for client connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Connections {
+pub struct Connections {
     /// Time allowed from accept to the first complete frame.
     pub(crate) auth_timeout: Duration,
     /// An idle connection is closed after this.
@@ -149,7 +149,7 @@ pub(crate) struct Connections {
     /// A write that takes longer closes the connection.
     pub(crate) send_timeout: Duration,
     /// Maximum request body size. Responses respect it too.
-    pub(crate) frame_bytes_max: usize,
+    pub frame_bytes_max: usize,
     /// Upper bound of the request pool.
     pub(crate) receive_bytes_max: usize,
     /// Maximum connections per client address; `None` is unlimited.
@@ -195,15 +195,15 @@ pub(crate) struct Storage {
 
 /// Users, passwords and sessions.
 #[derive(Clone, Debug)]
-pub(crate) struct Identity {
+pub struct Identity {
     /// Users created at startup if they do not exist.
     pub(crate) defaults: DefaultUsers,
     pub(crate) passwords: PasswordPolicy,
     pub(crate) lockout: Lockout,
-    pub(crate) sessions: SessionPolicy,
+    pub sessions: SessionPolicy,
     /// Whether the node runs outside production, where it may have the default users.
     pub(crate) is_development: bool,
-    pub(crate) external: crate::identity::ExternalLogin,
+    pub external: crate::identity::ExternalLogin,
     /// Per-address rate limit on logins; `None` is unlimited.
     pub(crate) login_rate: Option<Rate>,
     /// Per-address rate limit on failed HTTP logins; `None` is unlimited.
@@ -211,7 +211,7 @@ pub(crate) struct Identity {
     /// Load balancers that send the PROXY protocol to the client port.
     pub(crate) balancers: Vec<ipnet::IpNet>,
     /// Load balancers that send the PROXY protocol to the HTTP ports.
-    pub(crate) http_balancers: Vec<ipnet::IpNet>,
+    pub http_balancers: Vec<ipnet::IpNet>,
     /// Interval between evictions of idle rate-limit buckets.
     pub(crate) sweep_interval: Duration,
     /// Whether topic access requires an ACL grant, ignoring global permissions.

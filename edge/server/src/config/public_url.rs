@@ -6,12 +6,12 @@ use super::Values;
 
 /// None of the parts needs escaping in HTML or in a header.
 #[derive(Clone, Debug)]
-pub(crate) struct PublicUrl {
+pub struct PublicUrl {
     /// As a browser sends it in `Origin`.
-    pub(crate) origin: String,
+    pub origin: String,
     pub(super) domain: Option<String>,
     /// Empty, or a path without a trailing slash.
-    pub(crate) prefix: String,
+    pub prefix: String,
 }
 
 impl PublicUrl {
@@ -37,7 +37,7 @@ impl PublicUrl {
     }
 
     /// The URL of `path`, which starts with a slash.
-    pub(crate) fn of(&self, path: &str) -> String {
+    pub fn of(&self, path: &str) -> String {
         format!("{}{}{path}", self.origin, self.prefix)
     }
 }

@@ -80,7 +80,7 @@ pub fn show(file: Option<&Path>, listing: Listing, out: &mut dyn Write) -> std::
 }
 
 /// The `configured` settings, with the cluster's value in place of each overridden one.
-pub(crate) fn effective(configured: &[Setting], overridden: &[broker::OverriddenSetting]) -> Vec<Setting> {
+pub fn effective(configured: &[Setting], overridden: &[broker::OverriddenSetting]) -> Vec<Setting> {
     let mut settings = configured.to_vec();
     for setting in &mut settings {
         if let Some(found) = overridden.iter().find(|it| setting.name.strip_prefix(PREFIX) == Some(&*it.name))

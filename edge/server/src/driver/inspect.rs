@@ -21,7 +21,7 @@ pub(super) type Inspection = Box<dyn FnOnce(&mut Driver) + Send>;
 
 impl WeakCoreHandle {
     /// Runs `read` on the core thread, so it must be quick. Returns `None` if the core is stopped or stuck.
-    pub(crate) async fn inspect<T: Send + 'static>(
+    pub async fn inspect<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Node) -> T + Send + 'static,
     ) -> Option<T> {
@@ -37,7 +37,7 @@ impl WeakCoreHandle {
     }
 
     /// Calls [`Node::topic_outline`] until the node has loaded the topic.
-    pub(crate) async fn topic_outline(&self, name: &str) -> Result<Option<Vec<RangeOutline>>, Reason> {
+    pub async fn topic_outline(&self, name: &str) -> Result<Option<Vec<RangeOutline>>, Reason> {
         for _ in 0..LOAD_ATTEMPTS {
             let name = name.to_owned();
             match self.read_within(TIMEOUT, move |driver| driver.node.topic_outline(&name)).await {
@@ -64,7 +64,7 @@ impl WeakCoreHandle {
     }
 
     /// Samples the core and disk statistics, in time linear in the number of ranges and replicas.
-    pub(crate) async fn stats(&self) -> Option<CoreStats> {
+    pub async fn stats(&self) -> Option<CoreStats> {
         self.read_within(METRICS_TIMEOUT, |driver| driver.stats()).await
     }
 

@@ -81,7 +81,7 @@ pub(crate) enum PeerInput {
 
 /// The handle through which connection tasks send events to the core.
 #[derive(Clone, Debug)]
-pub(crate) struct CoreHandle {
+pub struct CoreHandle {
     inputs: mpsc::Sender<Input>,
     next_connection_id: Arc<AtomicU64>,
 }
@@ -96,13 +96,13 @@ impl CoreHandle {
     }
 
     /// Registers a connection and its reply channel. Returns `None` if the core has stopped.
-    pub(crate) async fn connect(&self, replies: Sender<ClientEvent>) -> Option<ConnectionId> {
+    pub async fn connect(&self, replies: Sender<ClientEvent>) -> Option<ConnectionId> {
         let id = ConnectionId(self.next_connection_id.fetch_add(1, Ordering::Relaxed));
         self.inputs.send(Input::Connect(id, replies)).await.is_ok().then_some(id)
     }
 
     /// Sends an event, waiting for queue capacity. Returns `false` if the core has stopped.
-    pub(crate) async fn send(&self, event: Event) -> bool {
+    pub async fn send(&self, event: Event) -> bool {
         self.inputs.send(Input::Event(event)).await.is_ok()
     }
 
@@ -120,14 +120,14 @@ impl CoreHandle {
 
 /// A handle that does not keep the core running. Used by the HTTP endpoint.
 #[derive(Clone, Debug)]
-pub(crate) struct WeakCoreHandle {
+pub struct WeakCoreHandle {
     inputs: mpsc::WeakSender<Input>,
     next_connection_id: Arc<AtomicU64>,
 }
 
 impl WeakCoreHandle {
     /// Returns `None` if the core has stopped.
-    pub(crate) fn upgrade(&self) -> Option<CoreHandle> {
+    pub fn upgrade(&self) -> Option<CoreHandle> {
         Some(CoreHandle {
             inputs: self.inputs.upgrade()?,
             next_connection_id: self.next_connection_id.clone(),

@@ -35,18 +35,18 @@ pub(crate) fn password_hashes() -> u64 {
 
 /// The username and password that a client sent. A null value never authenticates.
 #[derive(Clone)]
-pub(crate) struct LoginAttempt {
-    pub(crate) username: Option<Bytes>,
-    pub(crate) password: Option<Bytes>,
+pub struct LoginAttempt {
+    pub username: Option<Bytes>,
+    pub password: Option<Bytes>,
 }
 
 /// A refused login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct LoginError {
+pub struct LoginError {
     /// The error returned to the client.
-    pub(crate) reason: Reason,
+    pub reason: Reason,
     /// The cause for the audit log, which may reveal more.
-    pub(crate) cause: &'static str,
+    pub cause: &'static str,
 }
 
 impl LoginError {
@@ -54,7 +54,7 @@ impl LoginError {
     pub(super) const INVALID_NAME: Self =
         Self { reason: Reason::InvalidCredentials, cause: "user_not_found" };
 
-    pub(crate) fn invalid(cause: &'static str) -> Self {
+    pub fn invalid(cause: &'static str) -> Self {
         Self { reason: Reason::InvalidCredentials, cause }
     }
 }
@@ -68,13 +68,13 @@ impl From<Reason> for LoginError {
 /// The optional per-address limit on wrong passwords. Right ones are free, because all the clients behind
 /// one address reconnect together when a broker fails.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct LoginLimit<'a> {
-    pub(crate) limiter: Option<&'a Arc<RateLimiter<IpAddr>>>,
+pub struct LoginLimit<'a> {
+    pub limiter: Option<&'a Arc<RateLimiter<IpAddr>>>,
 }
 
 impl LoginLimit<'_> {
     /// How long to wait after `reason`, or `None` if a client should not retry by itself.
-    pub(crate) fn retry_delay(self, client: IpAddr, reason: Reason) -> Option<Duration> {
+    pub fn retry_delay(self, client: IpAddr, reason: Reason) -> Option<Duration> {
         match reason {
             Reason::RateLimitExceeded => {
                 Some(self.limiter?.delay(&client, Instant::now()).unwrap_or_default())
@@ -98,7 +98,7 @@ impl LoginLimit<'_> {
 }
 
 /// Authenticates `attempt`. Dropping the future does not keep a wrong password from being counted.
-pub(crate) async fn log_in(
+pub async fn log_in(
     auth: &Arc<Auth>,
     core_client: &mut CoreClient,
     client: IpAddr,

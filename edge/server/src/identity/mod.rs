@@ -25,15 +25,19 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 pub(crate) use defaults::{DefaultUsers, STANDARD_USERS, SeedUsers, defaults};
-pub(crate) use external::{ExternalLogin, Proof, SignOn, SignOnAttempt, Verified};
+pub(crate) use external::{ExternalLogin, Verified};
+pub use external::{Proof, SignOn, SignOnAttempt};
 pub(crate) use generated::GeneratedPassword;
-pub(crate) use login::{LoginAttempt, LoginError, LoginLimit, log_in, open_session, password_hashes, resume};
-pub(crate) use new_password::{PasswordChange, hash_new_password};
-pub(crate) use password::{PasswordPolicy, importable_hash, password_policy};
+pub use login::{LoginAttempt, LoginError, LoginLimit, log_in};
+pub(crate) use login::{open_session, password_hashes, resume};
+pub use new_password::{PasswordChange, hash_new_password};
+pub use password::importable_hash;
+pub(crate) use password::{PasswordPolicy, password_policy};
 pub(crate) use pool::{HashPool, Overloaded};
-pub(crate) use rate::{Rate, RateLimiter};
+pub use rate::{Rate, RateLimiter};
 pub(crate) use scram::ScramLogin;
-pub(crate) use session::{SessionPolicy, Sessions, TokenError, session_policy};
+pub use session::TokenError;
+pub(crate) use session::{SessionPolicy, Sessions, session_policy};
 
 use crate::config::Identity;
 
@@ -42,21 +46,21 @@ const REPEATED_AUDIT_RATE: Rate = Rate { limit: 1, window: std::time::Duration::
 
 /// Authentication state shared by all connections.
 #[derive(Debug)]
-pub(crate) struct Auth {
+pub struct Auth {
     pub(crate) passwords: PasswordPolicy,
     pub(crate) pool: HashPool,
     sources: sources::Sources,
     verified: verified::VerifiedPasswords,
-    pub(crate) sessions: Sessions,
-    pub(crate) external: ExternalLogin,
+    pub sessions: Sessions,
+    pub external: ExternalLogin,
     /// Limits failed logins on the client port, per address.
-    pub(crate) login_limiter: Option<Arc<RateLimiter<IpAddr>>>,
+    pub login_limiter: Option<Arc<RateLimiter<IpAddr>>>,
     /// Limits failed HTTP logins, per address.
-    pub(crate) http_login_limiter: Option<Arc<RateLimiter<IpAddr>>>,
+    pub http_login_limiter: Option<Arc<RateLimiter<IpAddr>>>,
     /// Limits bad single sign-on codes, per address. A broken provider must not block passwords.
-    pub(crate) sign_on_limiter: Option<Arc<RateLimiter<IpAddr>>>,
+    pub sign_on_limiter: Option<Arc<RateLimiter<IpAddr>>>,
     /// Limits produce requests, per user.
-    pub(crate) produce_limiter: Option<RateLimiter<Arc<str>>>,
+    pub produce_limiter: Option<RateLimiter<Arc<str>>>,
     audit_limiter: RateLimiter<String>,
 }
 
@@ -86,7 +90,7 @@ impl Auth {
     }
 
     /// Whether `request` was audited recently. If not, the caller must audit it now.
-    pub(crate) fn is_recently_audited(&self, request: &str) -> bool {
+    pub fn is_recently_audited(&self, request: &str) -> bool {
         let now = tokio::time::Instant::now();
         let is_recent = self.audit_limiter.delay(request, now).is_some();
         if !is_recent {

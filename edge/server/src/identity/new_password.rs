@@ -12,7 +12,7 @@ use super::{Auth, LoginAttempt, LoginLimit, log_in};
 use crate::core_client::CoreClient;
 
 /// A user's request to change their own password. Its `Debug` output omits the passwords.
-pub(crate) struct PasswordChange {
+pub struct PasswordChange {
     current: Bytes,
     new: Bytes,
 }
@@ -26,7 +26,7 @@ impl std::fmt::Debug for PasswordChange {
 impl PasswordChange {
     /// Copies the passwords, so that the request's frame is freed. Null and overlong ones become empty, which
     /// is never valid.
-    pub(crate) fn new(current: Str, new: Str) -> Self {
+    pub fn new(current: Str, new: Str) -> Self {
         let [current, new] = [current, new].map(|password| {
             let password = password.filter(|password| password.len() <= PASSWORD_BYTES_MAX);
             Bytes::copy_from_slice(&password.unwrap_or_default())
@@ -36,7 +36,7 @@ impl PasswordChange {
 
     /// Returns the new hash. The current password is verified as a login, with the same lockout and errors, so
     /// a stolen session gives no extra guesses.
-    pub(crate) async fn verify_and_hash(
+    pub async fn verify_and_hash(
         self,
         auth: &Arc<Auth>,
         mut core_client: CoreClient,
@@ -51,7 +51,7 @@ impl PasswordChange {
 }
 
 /// Fails with `InvalidPassword` if the policy refuses the password, and `Overloaded` if the pool is full.
-pub(crate) async fn hash_new_password(auth: &Auth, user: &[u8], password: Bytes) -> Result<Arc<str>, Reason> {
+pub async fn hash_new_password(auth: &Auth, user: &[u8], password: Bytes) -> Result<Arc<str>, Reason> {
     if !auth.passwords.allows(user, &password) {
         return Err(Reason::InvalidPassword);
     }

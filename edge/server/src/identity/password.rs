@@ -135,7 +135,7 @@ fn is_within_cost_limits(hash: &PasswordHash) -> bool {
 }
 
 /// Returns `hash` if logins can verify all of its parts within the cost limits.
-pub(crate) fn importable_hash(hash: &[u8]) -> Option<&str> {
+pub fn importable_hash(hash: &[u8]) -> Option<&str> {
     let hash = std::str::from_utf8(hash).ok()?;
     let is_usable =
         hash.splitn(1 + Mechanism::ALL.len(), SEPARATOR).enumerate().all(|(index, part)| match index {

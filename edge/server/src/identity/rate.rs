@@ -19,10 +19,10 @@ const REFUSED_KEYS_MAX: usize = 1024;
 
 /// `limit` attempts per `window`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Rate {
+pub struct Rate {
     /// At least 1.
-    pub(crate) limit: u32,
-    pub(crate) window: Duration,
+    pub limit: u32,
+    pub window: Duration,
 }
 
 impl Rate {
@@ -34,7 +34,7 @@ impl Rate {
 
 /// One token bucket per key.
 #[derive(Debug)]
-pub(crate) struct RateLimiter<K> {
+pub struct RateLimiter<K> {
     rate: Rate,
     full_at: Mutex<HashMap<K, Instant>>,
     refusals: Mutex<HashMap<K, u64>>,
@@ -46,7 +46,7 @@ impl<K: Clone + Eq + Hash> RateLimiter<K> {
     }
 
     /// Takes a token, or returns the time until one is available.
-    pub(crate) fn acquire<Q>(&self, key: &Q, now: Instant) -> Result<(), Duration>
+    pub fn acquire<Q>(&self, key: &Q, now: Instant) -> Result<(), Duration>
     where
         K: Borrow<Q>,
         Q: ?Sized + Eq + Hash + ToOwned<Owned = K>,
@@ -88,7 +88,7 @@ impl<K: Clone + Eq + Hash> RateLimiter<K> {
     }
 
     /// The number of refusals per key, highest first.
-    pub(crate) fn refusals(&self) -> Vec<(K, u64)> {
+    pub fn refusals(&self) -> Vec<(K, u64)> {
         let mut refusals =
             Vec::from_iter(self.refusals.lock().unwrap_or_else(PoisonError::into_inner).clone());
         refusals.sort_by_key(|(_, count)| std::cmp::Reverse(*count));

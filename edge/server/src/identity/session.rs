@@ -27,7 +27,7 @@ const AGENT_BYTES_MAX: usize = 256;
 
 /// The lifetime and bindings of session tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SessionPolicy {
+pub struct SessionPolicy {
     lifetime: Duration,
     bind_address: bool,
     bind_agent: bool,
@@ -47,7 +47,7 @@ pub(crate) fn session_policy(values: &Values) -> SessionPolicy {
 
 /// Why a token was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum TokenError {
+pub enum TokenError {
     Unknown,
     Expired,
     /// The token was issued to another address or User-Agent. The session remains valid.
@@ -56,7 +56,7 @@ pub(crate) enum TokenError {
 
 impl TokenError {
     /// The reason code sent to the client.
-    pub(crate) fn as_str(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Unknown => "invalid_session",
             Self::Expired => "session_expired",
@@ -87,7 +87,7 @@ struct Table {
 
 /// Every live session of this node.
 #[derive(Debug)]
-pub(crate) struct Sessions {
+pub struct Sessions {
     policy: SessionPolicy,
     table: Mutex<Table>,
 }
@@ -99,7 +99,7 @@ impl Sessions {
 
     /// Creates a session and returns its token, 43 random base64url characters. `address` must be in
     /// canonical form.
-    pub(crate) fn create(
+    pub fn create(
         &self,
         session: Session,
         address: IpAddr,
@@ -136,7 +136,7 @@ impl Sessions {
     }
 
     /// Returns the session for `token` if it is unexpired and its bindings match.
-    pub(crate) fn validate(
+    pub fn validate(
         &self,
         token: &[u8],
         address: IpAddr,
@@ -190,12 +190,12 @@ impl Sessions {
         }
     }
 
-    pub(crate) fn expires_at(&self, token: &[u8]) -> Option<Instant> {
+    pub fn expires_at(&self, token: &[u8]) -> Option<Instant> {
         self.lock().entries.get(&decode(token)?).map(|entry| entry.expires_at)
     }
 
     /// Revokes one token at the request of `client`.
-    pub(crate) fn remove(&self, token: &[u8], client: IpAddr) {
+    pub fn remove(&self, token: &[u8], client: IpAddr) {
         if let Some((token, entry)) = decode(token).and_then(|token| self.lock().entries.remove_entry(&token))
         {
             entry.event(Kind::SessionRevoked, "revoke_session", &token).client(client).emit();
@@ -223,7 +223,7 @@ impl Sessions {
         connections.retain(|(_, inbox)| !inbox.is_closed());
     }
 
-    pub(crate) fn count(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.lock().entries.len()
     }
 

@@ -16,9 +16,9 @@ use super::totals::Totals;
 use super::{Metrics, family};
 use crate::driver::WeakCoreHandle;
 
-pub(crate) const INTERVAL_MS: u64 = 2000;
+pub const INTERVAL_MS: u64 = 2000;
 /// Nodes sample at different instants, so a sample counts until the next one, but for at most this long.
-pub(crate) const HOLD_MS: u64 = 3 * INTERVAL_MS;
+pub const HOLD_MS: u64 = 3 * INTERVAL_MS;
 
 /// One node's activity in one interval, as peers exchange it. See [`MetricsPoint`].
 #[derive(Clone, Copy, Debug, Default, Codec)]
@@ -47,7 +47,7 @@ pub(crate) async fn record(metrics: Arc<Metrics>, core: WeakCoreHandle) {
 }
 
 /// One point for each multiple of the interval after `since_ms`. Each node's samples ascend in time.
-pub(crate) fn combine(nodes: &[Vec<(WallTime, Bytes)>], since_ms: u64) -> Vec<MetricsPoint> {
+pub fn combine(nodes: &[Vec<(WallTime, Bytes)>], since_ms: u64) -> Vec<MetricsPoint> {
     let last = nodes.iter().filter_map(|samples| samples.last()).map(|(at, _)| at.0 / INTERVAL_MS).max();
     let end = last.map_or(0, |last| last + 1);
     let slots = end.saturating_sub(ACTIVITY_SAMPLES_MAX as u64).max(since_ms / INTERVAL_MS + 1)..end;

@@ -11,19 +11,14 @@ use super::{Metrics, process, unix_time};
 use crate::audit::{self, Kind};
 
 #[derive(Debug, Serialize)]
-pub(crate) struct JsonSnapshot {
+pub struct JsonSnapshot {
     system: Value,
     #[serde(serialize_with = "topic_list::serialize")]
     topics: Arc<TopicList>,
 }
 
 impl Metrics {
-    pub(crate) fn json_snapshot(
-        &self,
-        topics: Arc<TopicList>,
-        sessions: usize,
-        tls_required: bool,
-    ) -> JsonSnapshot {
+    pub fn json_snapshot(&self, topics: Arc<TopicList>, sessions: usize, tls_required: bool) -> JsonSnapshot {
         let totals = self.totals.last();
         let get = |counters: &IntCounterVec, label: &str| counters.with_label_values(&[label]).get();
         let audit_events = Kind::ALL.map(|kind| (kind.as_str().to_owned(), Value::from(audit::count(kind))));

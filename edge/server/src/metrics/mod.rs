@@ -7,7 +7,7 @@ mod budget;
 #[cfg(test)]
 mod docs;
 mod family;
-pub(crate) mod history;
+pub mod history;
 mod json;
 mod kafka;
 mod lag;
@@ -40,12 +40,12 @@ use self::topics::{Count, TopicSeries};
 use self::totals::TotalSeries;
 
 pub(crate) use budget::BudgetSeries;
-pub(crate) use json::JsonSnapshot;
+pub use json::JsonSnapshot;
 pub(crate) use maintenance::MaintenanceSeries;
 pub(crate) use sampled::{CoreStats, SampledMetrics};
 
 /// Content type of the Prometheus text format.
-pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 /// The kinds of log event that operators are advised to alert on. They are exported from the start.
 const ALERTED_LOG_EVENTS: [&str; 12] = [
     "state_log_lost",
@@ -66,7 +66,7 @@ const OPERATIONS: usize = ApiKey::ALL[ApiKey::ALL.len() - 1].number() as usize +
 
 /// The metrics registry and the series that are updated as events happen.
 #[derive(Debug)]
-pub(crate) struct Metrics {
+pub struct Metrics {
     registry: Registry,
     pub(crate) input_bytes: IntCounter,
     pub(crate) output_bytes: IntCounter,
@@ -137,13 +137,13 @@ impl Drop for GaugeGuard {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Settings {
+pub struct Settings {
     /// Topics with a label of their own.
     pub(crate) topics_max: usize,
     /// (topic, consumer group) pairs with their own series of retention skips.
     pub(crate) groups_max: usize,
     /// `MALACHI_REQUIRE_TLS`, which the JSON form reports.
-    pub(crate) tls_required: bool,
+    pub tls_required: bool,
 }
 
 #[cfg(test)]
@@ -319,12 +319,12 @@ impl Metrics {
     }
 
     /// Counts a decoded request.
-    pub(crate) fn record_request(&self, operation: ApiKey) {
+    pub fn record_request(&self, operation: ApiKey) {
         self.requests[usize::from(operation.number())].inc();
     }
 
     /// Counts an error response from the core or the connection.
-    pub(crate) fn record_refusal(&self, operation: ApiKey, reason: Reason) {
+    pub fn record_refusal(&self, operation: ApiKey, reason: Reason) {
         self.responses.with_label_values(&[operation.name(), reason.as_str()]).inc();
         if matches!(reason, Reason::Overloaded | Reason::RateLimited)
             && operation.name().starts_with("produce")
@@ -334,7 +334,7 @@ impl Metrics {
     }
 
     /// Counts a reply that the core sent `elapsed` after the request arrived.
-    pub(crate) fn record_reply(&self, operation: ApiKey, reply: &Reply, elapsed: Duration) {
+    pub fn record_reply(&self, operation: ApiKey, reply: &Reply, elapsed: Duration) {
         if let Reply::Failed(reason) = reply {
             return self.record_refusal(operation, *reason);
         }
@@ -350,7 +350,7 @@ impl Metrics {
     }
 
     /// Counts the bytes and the topic of an acknowledged request, which its reply does not carry.
-    pub(crate) fn record_produced(&self, produced: &Produced, records: u32) {
+    pub fn record_produced(&self, produced: &Produced, records: u32) {
         self.record_produced_to(&produced.topic, records, produced.value_bytes);
     }
 
@@ -391,7 +391,7 @@ impl Metrics {
     }
 
     /// Counts an authentication attempt on the HTTP endpoint.
-    pub(crate) fn record_http_login(&self, result: Result<(), Reason>) {
+    pub fn record_http_login(&self, result: Result<(), Reason>) {
         let outcome = match result {
             Ok(()) => "success",
             Err(Reason::RateLimitExceeded) => "blocked",
@@ -427,7 +427,7 @@ impl Metrics {
         self.handshakes.with_label_values(&[outcome]).inc();
     }
 
-    pub(crate) fn record_rate_limited(&self, action: &str) {
+    pub fn record_rate_limited(&self, action: &str) {
         self.rate_limited.with_label_values(&[action]).inc();
     }
 
@@ -453,7 +453,7 @@ impl Metrics {
 
     /// Renders all metrics in the Prometheus text format. If `stats` is `None`, the previous core sample is
     /// used.
-    pub(crate) fn render(&self, stats: Option<CoreStats>, topics: &[TopicRow], sessions: usize) -> String {
+    pub fn render(&self, stats: Option<CoreStats>, topics: &[TopicRow], sessions: usize) -> String {
         if let Some(stats) = &stats {
             self.maintenance.export_skips_of(&stats.groups);
         }

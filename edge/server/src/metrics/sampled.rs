@@ -20,13 +20,13 @@ use crate::disk::health::Cause;
 
 /// A snapshot of the core and its disks.
 #[derive(Clone, Debug)]
-pub(crate) struct CoreStats {
+pub struct CoreStats {
     pub(crate) gauges: Gauges,
-    pub(crate) tier: broker::TierGauges,
+    pub tier: broker::TierGauges,
     /// The consumer groups with the highest lag, in the vnodes this node leads.
     pub(crate) lags: Arc<GroupLags>,
     /// The (topic, consumer group) pairs whose retention skips are exported before the first one.
-    pub(crate) groups: Arc<[(String, String)]>,
+    pub groups: Arc<[(String, String)]>,
     /// Length of the core's client queue, in batches.
     pub(crate) requests_waiting: usize,
     /// Length of the core's disk completion queue.

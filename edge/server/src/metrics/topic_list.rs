@@ -23,7 +23,7 @@ const WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// One element of `topics` in the JSON metrics.
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct TopicRow {
+pub struct TopicRow {
     pub(super) name: String,
     pub(super) state: &'static str,
     pub(super) keyspace_size: u64,
@@ -41,9 +41,9 @@ pub(crate) struct TopicRow {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct TopicList {
+pub struct TopicList {
     /// Sorted by name.
-    pub(crate) topics: Vec<TopicRow>,
+    pub topics: Vec<TopicRow>,
     /// Encoded once for all streams.
     json: OnceLock<Box<RawValue>>,
 }
@@ -57,7 +57,7 @@ pub(super) struct TopicListCache {
 
 impl Metrics {
     /// The topics of this node's vnodes, or the previous list if the core does not answer in time.
-    pub(crate) async fn list_topics(&self, core: &WeakCoreHandle) -> Arc<TopicList> {
+    pub async fn list_topics(&self, core: &WeakCoreHandle) -> Arc<TopicList> {
         let (cache, started) = (&self.topic_list, Instant::now());
         if let Ok(mut expires_at) = tokio::time::timeout(WAIT_MAX, cache.expires_at.lock()).await
             && expires_at.is_none_or(|at| at <= started)

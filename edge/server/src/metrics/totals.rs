@@ -10,7 +10,7 @@ use super::{Metrics, Registrar};
 use crate::driver::WeakCoreHandle;
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Totals {
+pub struct Totals {
     pub(super) store: store::Totals,
     pub(super) flushes: prometheus::proto::Histogram,
     pub(super) quorums: QuorumStats,
@@ -32,7 +32,7 @@ pub(super) struct TotalSeries {
 
 impl Metrics {
     /// Reads the totals and updates their series. Returns `None` if the core does not answer in time.
-    pub(crate) async fn refresh_totals(&self, core: &WeakCoreHandle) -> Option<Totals> {
+    pub async fn refresh_totals(&self, core: &WeakCoreHandle) -> Option<Totals> {
         let read = core.sample(|node, disks| Totals {
             store: node.store_totals(),
             flushes: disks.log.counters().flush_durations,

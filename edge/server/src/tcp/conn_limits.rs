@@ -33,14 +33,14 @@ const PROTECTED: u64 = 0;
 
 /// The limit that rejected a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LimitExceeded {
+pub enum LimitExceeded {
     Address,
     Total,
 }
 
 /// Counts open connections and enforces the limits.
 #[derive(Debug)]
-pub(crate) struct ConnectionLimiter {
+pub struct ConnectionLimiter {
     per_address_max: Option<usize>,
     total_max: usize,
     counts: Mutex<Counts>,
@@ -71,7 +71,7 @@ pub(crate) type Eviction = oneshot::Receiver<()>;
 
 /// One counted connection. Dropping it frees the slot.
 #[derive(Debug)]
-pub(crate) struct ConnectionSlot {
+pub struct ConnectionSlot {
     limiter: Arc<ConnectionLimiter>,
     address: IpAddr,
     /// Changes only under the limiter's lock.
@@ -82,11 +82,7 @@ pub(crate) struct ConnectionSlot {
 pub(crate) type Descriptor = OwnedSemaphorePermit;
 
 impl ConnectionLimiter {
-    pub(crate) fn new(
-        per_address_max: Option<usize>,
-        total_max: Option<usize>,
-        share: PortShare,
-    ) -> Arc<Self> {
+    pub fn new(per_address_max: Option<usize>, total_max: Option<usize>, share: PortShare) -> Arc<Self> {
         let total_max = share.connections_max(total_max);
         let descriptors = Arc::new(Semaphore::new(share.0));
         let rejections = Arc::new(Semaphore::new(REJECTIONS_MAX.min((share.0 - total_max) / 2)));
@@ -94,7 +90,7 @@ impl ConnectionLimiter {
     }
 
     /// Accepts a connection once the port has a descriptor for it. Cancel safe.
-    pub(crate) async fn accept(
+    pub async fn accept(
         &self,
         listener: &TcpListener,
     ) -> std::io::Result<(TcpStream, SocketAddr, Descriptor)> {
@@ -109,14 +105,14 @@ impl ConnectionLimiter {
     }
 
     /// Acquires a slot for a connection from `address`, which must be in canonical form.
-    pub(crate) fn acquire(self: &Arc<Self>, address: IpAddr) -> Result<ConnectionSlot, LimitExceeded> {
+    pub fn acquire(self: &Arc<Self>, address: IpAddr) -> Result<ConnectionSlot, LimitExceeded> {
         let (slot, _) = self.acquire_evictable(address, Instant::now())?;
         slot.set_authenticated();
         Ok(slot)
     }
 
     /// Like [`acquire`](Self::acquire), for a connection that gives way until it has logged in.
-    pub(crate) fn acquire_evictable(
+    pub fn acquire_evictable(
         self: &Arc<Self>,
         address: IpAddr,
         now: Instant,
@@ -193,7 +189,7 @@ impl ConnectionSlot {
 
     /// Like [`set_authenticated`](Self::set_authenticated), but a quarter of the port's slots stay evictable,
     /// so that users cannot keep out the probes, which never log in.
-    pub(crate) fn set_authenticated_if_room(&self) {
+    pub fn set_authenticated_if_room(&self) {
         self.protect(self.limiter.total_max / 4 * 3);
     }
 
@@ -210,7 +206,7 @@ impl ConnectionSlot {
 
     /// Says whether the client waits for the broker to verify its login. Afterwards it counts as the newest
     /// connection, which gives it time to receive the result.
-    pub(crate) fn set_verifying(&self, is_verifying: bool) {
+    pub fn set_verifying(&self, is_verifying: bool) {
         let mut counts = self.limiter.lock();
         if let Some(pending) = counts.remove_pending(self.address, self.number.load(Relaxed)) {
             let flags = if is_verifying { VERIFYING } else { 0 };

@@ -3,14 +3,14 @@
 //! Each connection runs in its own task (see `connection`), which forwards requests to the core and writes
 //! its replies.
 
-pub(crate) mod conn_limits;
+pub mod conn_limits;
 mod connection;
 mod handshake;
 mod host;
 pub(crate) mod kafka;
-pub(crate) mod proxy;
+pub mod proxy;
 mod recv_budget;
-pub(crate) mod socket;
+pub mod socket;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -77,7 +77,7 @@ impl Shared {
 /// Binds `port` on `ip` without listening yet. `None` means all interfaces, dual-stack if the host has IPv6.
 ///
 /// Binding early detects a port conflict before anything is modified.
-pub(crate) fn bind(ip: Option<IpAddr>, port: u16) -> std::io::Result<TcpSocket> {
+pub fn bind(ip: Option<IpAddr>, port: u16) -> std::io::Result<TcpSocket> {
     if let Some(ip) = ip {
         let socket = if ip.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
         return prepare(socket?, SocketAddr::new(ip, port));
@@ -91,7 +91,7 @@ pub(crate) fn bind(ip: Option<IpAddr>, port: u16) -> std::io::Result<TcpSocket> 
 }
 
 /// Describes a failure to bind the port that `variable` configures.
-pub(crate) fn bind_error(variable: &str, ip: Option<IpAddr>, port: u16, error: &std::io::Error) -> String {
+pub fn bind_error(variable: &str, ip: Option<IpAddr>, port: u16, error: &std::io::Error) -> String {
     let on = ip.map(|ip| format!(" on bind address {ip}")).unwrap_or_default();
     format!("{variable}: cannot use port {port}{on}: {error}")
 }
@@ -103,7 +103,7 @@ fn prepare(socket: TcpSocket, address: SocketAddr) -> std::io::Result<TcpSocket>
     Ok(socket)
 }
 
-pub(crate) fn listen(socket: TcpSocket) -> std::io::Result<TcpListener> {
+pub fn listen(socket: TcpSocket) -> std::io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 

@@ -27,19 +27,19 @@ const V2_BYTES_MAX: usize = 4096;
 
 /// The trusted balancers of one listener.
 #[derive(Debug)]
-pub(crate) struct Balancers {
+pub struct Balancers {
     networks: Vec<IpNet>,
     waiting: Semaphore,
 }
 
 impl Balancers {
-    pub(crate) fn new(networks: &[IpNet], share: PortShare) -> Self {
+    pub fn new(networks: &[IpNet], share: PortShare) -> Self {
         Self { networks: networks.to_vec(), waiting: Semaphore::new(WAITING_MAX.min(share.0 / 2)) }
     }
 
     /// Returns the canonical address of the client on a new connection from `peer`, or `None` if the
     /// connection must close.
-    pub(crate) async fn client_address(&self, stream: &mut TcpStream, peer: IpAddr) -> Option<IpAddr> {
+    pub async fn client_address(&self, stream: &mut TcpStream, peer: IpAddr) -> Option<IpAddr> {
         let peer = peer.to_canonical();
         if !self.networks.iter().any(|network| network.contains(&peer)) {
             return Some(peer);

@@ -25,14 +25,14 @@ const LINGER: Duration = Duration::from_secs(1);
 /// client.
 const KEEPALIVE: (Duration, Duration, u32) = (Duration::from_secs(30), Duration::from_secs(10), 3);
 
-pub(crate) enum Socket {
+pub enum Socket {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
 }
 
 impl Socket {
     /// The client's own certificate, in DER. TLS has one only if it verified it.
-    pub(crate) fn peer_certificate(&self) -> Option<bytes::Bytes> {
+    pub fn peer_certificate(&self) -> Option<bytes::Bytes> {
         let Self::Tls(stream) = self else { return None };
         Some(stream.get_ref().1.peer_certificates()?.first()?.to_vec().into())
     }
@@ -94,7 +94,7 @@ impl AsyncWrite for Socket {
 }
 
 /// Enables `TCP_NODELAY` and keepalive. Errors are ignored, because the connection works without them.
-pub(crate) fn configure(stream: &TcpStream) {
+pub fn configure(stream: &TcpStream) {
     let (idle, interval, probes) = KEEPALIVE;
     let _ = stream.set_nodelay(true);
     let _ = sockopt::set_socket_keepalive(stream, true);

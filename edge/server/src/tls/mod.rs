@@ -29,10 +29,10 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(5000);
 
 /// TLS settings of a listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Settings {
+pub struct Settings {
     pub(crate) listener: Listener,
-    pub(crate) certificate: PathBuf,
-    pub(crate) key: PathBuf,
+    pub certificate: PathBuf,
+    pub key: PathBuf,
     /// Client certificate verification; `None` requests no certificate.
     pub(crate) client_auth: Option<ClientAuth>,
     pub(crate) versions: Vec<Version>,
@@ -99,7 +99,7 @@ pub(crate) struct TlsError(pub(crate) String);
 
 /// A TLS acceptor with reloadable certificates.
 #[derive(Debug)]
-pub(crate) struct Tls {
+pub struct Tls {
     settings: Settings,
     current: RwLock<Arc<Loaded>>,
 }
@@ -130,7 +130,7 @@ impl Tls {
     }
 
     /// Runs the server handshake with a timeout.
-    pub(crate) async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+    pub async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         let config = self.current().server.clone();
         timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(config).accept(stream)).await?
     }

@@ -21,7 +21,7 @@ use wire::Reason;
 
 use self::certificate::NameField;
 use self::jwt::TokenVerifier;
-pub(crate) use self::sign_on::{Attempt as SignOnAttempt, SignOn};
+pub use self::sign_on::{Attempt as SignOnAttempt, SignOn};
 use super::login::{LoginError, request};
 use crate::core_client::CoreClient;
 
@@ -30,7 +30,7 @@ const REFUSAL_DELAY: Duration = Duration::from_millis(100);
 
 /// What a client presented instead of a password.
 #[derive(Clone)]
-pub(crate) enum Proof {
+pub enum Proof {
     /// The DER certificate that the TLS layer verified, if the client sent one.
     Certificate(Option<Bytes>),
     Jwt(Bytes),
@@ -38,7 +38,7 @@ pub(crate) enum Proof {
 
 impl Proof {
     /// The `action` of this login's audit events.
-    pub(crate) fn audit_action(&self) -> &'static str {
+    pub fn audit_action(&self) -> &'static str {
         match self {
             Self::Certificate(_) => "mtls_authenticate",
             Self::Jwt(_) => "token_authenticate",
@@ -47,21 +47,21 @@ impl Proof {
 }
 
 /// A successful login.
-pub(crate) struct Verified {
-    pub(crate) session: Session,
+pub struct Verified {
+    pub session: Session,
     /// When the JWT expires. Everything that the login opened must end then.
-    pub(crate) expires_at: Option<Instant>,
+    pub expires_at: Option<Instant>,
 }
 
 /// The configured mechanisms. One that cannot be used holds the error for its clients. Clones share the keys.
 #[derive(Clone, Debug)]
-pub(crate) struct ExternalLogin {
+pub struct ExternalLogin {
     certificates: Result<NameField, Reason>,
     tokens: Result<Arc<TokenVerifier>, Reason>,
     /// Why `tokens` is `oidc_misconfigured`.
     token_problem: Option<String>,
     /// The console's single sign-on, which is independent of `tokens`.
-    pub(crate) sign_on: Option<Arc<SignOn>>,
+    pub sign_on: Option<Arc<SignOn>>,
 }
 
 impl ExternalLogin {
@@ -69,7 +69,7 @@ impl ExternalLogin {
         self.certificates.is_ok()
     }
 
-    pub(crate) fn is_jwt_enabled(&self) -> bool {
+    pub fn is_jwt_enabled(&self) -> bool {
         !matches!(self.tokens, Err(Reason::OidcAuthDisabled))
     }
 
@@ -85,11 +85,7 @@ impl ExternalLogin {
     }
 
     /// Authenticates `proof`. The order of the checks is part of the protocol.
-    pub(crate) async fn log_in(
-        &self,
-        core_client: &mut CoreClient,
-        proof: &Proof,
-    ) -> Result<Verified, LoginError> {
+    pub async fn log_in(&self, core_client: &mut CoreClient, proof: &Proof) -> Result<Verified, LoginError> {
         let login = async {
             let (name, expires_at) = match proof {
                 Proof::Certificate(der) => {

@@ -58,7 +58,7 @@ struct IdToken {
 impl oauth2::ExtraTokenFields for IdToken {}
 
 #[derive(Debug)]
-pub(crate) struct SignOn {
+pub struct SignOn {
     provider: Arc<Provider>,
     /// Its audience is the client id.
     pub(super) id_tokens: TokenVerifier,
@@ -72,13 +72,13 @@ pub(crate) struct SignOn {
 }
 
 /// One login. Its state, nonce and PKCE verifier derive from `secret`, which binds all three to the browser.
-pub(crate) struct Attempt<'a> {
-    pub(crate) secret: &'a str,
-    pub(crate) callback_url: String,
+pub struct Attempt<'a> {
+    pub secret: &'a str,
+    pub callback_url: String,
 }
 
 impl Attempt<'_> {
-    pub(crate) fn has_state(&self, state: &str) -> bool {
+    pub fn has_state(&self, state: &str) -> bool {
         digest("state", self.secret).as_bytes().ct_eq(state.as_bytes()).into()
     }
 
@@ -155,7 +155,7 @@ impl SignOn {
     }
 
     /// The provider's page to which the browser goes.
-    pub(crate) async fn authorization_url(&self, attempt: &Attempt<'_>) -> Result<String, LoginError> {
+    pub async fn authorization_url(&self, attempt: &Attempt<'_>) -> Result<String, LoginError> {
         let client = self.client(attempt).await?;
         let (url, _) = client
             .authorize_url(|| CsrfToken::new(digest("state", attempt.secret)))
@@ -167,7 +167,7 @@ impl SignOn {
     }
 
     /// Redeems the code that the browser brought back. Anything but success counts against the limit of `client`.
-    pub(crate) async fn identify(
+    pub async fn identify(
         &self,
         attempt: &Attempt<'_>,
         code: String,
@@ -181,7 +181,7 @@ impl SignOn {
     }
 
     /// Opens a session for the subject's account, which the core creates if necessary.
-    pub(crate) async fn log_in(core: &mut CoreClient, subject: Subject) -> Result<Session, LoginError> {
+    pub async fn log_in(core: &mut CoreClient, subject: Subject) -> Result<Session, LoginError> {
         match request(core, Login::SignedOn(Box::new(subject))).await {
             Ok(Reply::Authenticated(session)) => Ok(session),
             Ok(_) => Err(Reason::InternalError.into()),

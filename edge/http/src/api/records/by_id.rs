@@ -1,0 +1,81 @@
+//! Reads one record by its id, and finds the position that commits it.
+
+use axum::Extension;
+use axum::response::Response;
+use broker::{Fetch, Scan};
+use bytes::Bytes;
+use types::cursor::{Cursor, SpanPosition};
+use types::{KeySpan, Offset, RecordId};
+use views::record::JsonRecord;
+use wire::Reason;
+
+use super::page::{Stored, respond};
+use super::topic::Topic;
+use super::{ApiError, Path, RecordCaller};
+use crate::budget::ConnectionBudget;
+
+/// Read one record
+#[utoipa::path(
+    get,
+    path = "/api/v1/topics/{topic}/records/{id}",
+    tag = "records",
+    params(
+        ("topic" = String, Path, description = "The topic's name."),
+        ("id" = String, Path, description = "The record's id."),
+    ),
+    responses((status = 200, description = "The record.", body = JsonRecord)),
+)]
+pub(super) async fn read_record(
+    Extension(connection): Extension<ConnectionBudget>,
+    RecordCaller(caller): RecordCaller,
+    Path((topic, id)): Path<(String, String)>,
+) -> Result<Response, ApiError> {
+    let fetched = Topic::open(caller, topic).await?.fetch_record(id).await?;
+    Ok(respond(&Stored::decode_one(&fetched)?.to_json(), &fetched.memory, &connection))
+}
+
+/// The cursor that moves `group` past the record `id`, or `None` if the group need not move.
+///
+/// It covers only the keys of one current range. A reader may get the records of a split range one half at a
+/// time, so a record says nothing about the earlier ones of the other half.
+pub(super) async fn cursor_after(
+    topic: &mut Topic,
+    group: Bytes,
+    id: String,
+) -> Result<Option<Cursor>, ApiError> {
+    let record = match topic.fetch_record(id.clone()).await {
+        // Compaction may remove a record while its consumer works on it.
+        Err(error) if error.is(Reason::RecordExpired) => None,
+        fetched => Some(Stored::decode_one(&fetched?)?.record),
+    };
+    let no_records = topic.scan(None, 1, Scan { span: None, until: Some(Offset::ZERO) });
+    let committed = topic.fetch(Fetch { group: Some(group), ..no_records }).await?.cursor;
+    let committed = Cursor::decode(&committed).map_err(|_| ApiError::unexpected_reply())?;
+    let layout = topic.layout().await?;
+
+    let id = RecordId::parse(id.as_bytes(), layout.topic).map_err(|_| Reason::InvalidRecordId)?;
+    let range =
+        layout.ranges.get(&id.range).filter(|it| !it.holes.iter().any(|hole| hole.contains(&id.offset)));
+    let stored = range.ok_or(Reason::RecordExpired)?.span;
+    let slot =
+        stored.stored_position(layout.hash, record.as_ref().and_then(|it| it.key.as_deref()), id.offset);
+    let leaf = layout.ranges.values().find(|range| range.children.is_empty() && range.span.contains(slot));
+    let own = committed.positions.iter().find(|at| at.span.contains(slot));
+    let (leaf, own) = leaf.zip(own).ok_or(Reason::Unavailable)?;
+    // Without the record, any of the range's keys must give the same cursor. Otherwise the group stays where it
+    // is: it cannot get this record again, and a guess could skip records of the other half.
+    if record.is_none() && !(leaf.span.covers(stored) && own.span.covers(stored)) {
+        return Ok(None);
+    }
+    // A child range has a higher number than its parents.
+    if (own.range, own.next) > (id.range, id.offset) {
+        return Ok(None);
+    }
+    let narrower = |a: KeySpan, b: KeySpan| if a.covers(b) { b } else { a };
+    let span = narrower(stored, leaf.span);
+    // A reader enters a merged range with all its keys at once, unless some were there before it started.
+    let is_entered = committed.positions.iter().any(|at| span.covers(at.span) && at.range >= id.range);
+    let span = if is_entered { narrower(span, own.span) } else { span };
+    let after = SpanPosition { range: id.range, span, next: id.offset.plus(1) };
+    Ok(Some(Cursor { topic: id.topic, positions: vec![after], ..committed }))
+}

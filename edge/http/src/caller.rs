@@ -1,0 +1,271 @@
+//! Sends the requests of an authenticated HTTP client to the core.
+//!
+//! They pass through the same validation, rate limit, authorization, metrics and audit log as on the client
+//! port. The one difference is that the core also honors the user's role.
+
+use std::sync::Arc;
+
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use broker::api::overview::{self, Report};
+use broker::payload::Routes;
+use broker::{Dispatch, Event, NewPassword, Reply, Request, Role, Session, UserInfo};
+use connection::Produced;
+use server::audit::Change;
+use server::budget::UserBudget;
+use server::core_client::CoreClient;
+use server::identity::{LoginLimit, PasswordChange, TokenError, hash_new_password, importable_hash};
+use tokio::time::Instant;
+use wire::{ApiKey, Payload, Reason, Response};
+
+use super::auth::Visitor;
+use super::budget::ConnectionBudget;
+use super::error::ApiError;
+use super::{Shared, stopped};
+
+/// An authenticated client. As an extractor, it requires at least the viewer role.
+pub(super) struct Caller {
+    pub(super) shared: Shared,
+    pub(super) user: UserInfo,
+    pub(super) visitor: Visitor,
+    pub(super) budget: Arc<UserBudget>,
+    session: Session,
+    /// The role that the route requires.
+    role_min: Option<Role>,
+    /// Kept between requests, but dropped with a cancelled one so that the core abandons it.
+    core_client: Option<CoreClient>,
+    /// From the latest [`check_produce`](Self::check_produce).
+    routes: Routes,
+}
+
+/// Extracts a caller whose role is ignored, for their own account and the routes that topic ACLs protect.
+pub(super) struct RecordCaller(pub(super) Caller);
+
+/// Extracts a caller with the admin role.
+pub(super) struct Admin(pub(super) Caller);
+
+macro_rules! extractor {
+    ($name:ty, $role_min:expr, $wrap:expr) => {
+        impl FromRequestParts<Shared> for $name {
+            type Rejection = ApiError;
+
+            async fn from_request_parts(parts: &mut Parts, shared: &Shared) -> Result<Self, ApiError> {
+                let Ok(visitor) = Visitor::from_request_parts(parts, shared).await;
+                let caller = Caller::admit(visitor, $role_min).await?;
+                if let Some(connection) = parts.extensions.get::<ConnectionBudget>() {
+                    connection.set_user(caller.budget.clone());
+                }
+                Ok($wrap(caller))
+            }
+        }
+    };
+}
+
+extractor!(Caller, Some(Role::Viewer), std::convert::identity);
+extractor!(RecordCaller, None, Self);
+extractor!(Admin, Some(Role::Admin), Self);
+
+impl Caller {
+    /// Authenticates the visitor and checks their role.
+    pub(super) async fn admit(visitor: Visitor, role_min: Option<Role>) -> Result<Self, ApiError> {
+        let session = Session { uses_role: role_min.is_some(), ..visitor.authenticate().await? };
+        let user = authorize(&visitor.shared, session.clone(), role_min).await;
+        visitor.audit_access(&session.user, user.as_ref().err());
+        Ok(Self {
+            shared: visitor.shared.clone(),
+            budget: visitor.shared.budgets.of_user(&session.user),
+            user: user?,
+            visitor,
+            session,
+            role_min,
+            core_client: None,
+            routes: Routes::default(),
+        })
+    }
+
+    /// Fails with 403 below `role`. Only needed for work that does not go through the core.
+    pub(super) async fn require(&self, role: Role) -> Result<(), ApiError> {
+        authorize(&self.shared, self.session.clone(), Some(role)).await.map(drop)
+    }
+
+    /// Fails if the session has ended or lost its role since the request began.
+    pub(super) async fn recheck(&mut self) -> Result<(), ApiError> {
+        self.visitor.expires_at()?;
+        self.user = authorize(&self.shared, self.session.clone(), self.role_min).await?;
+        Ok(())
+    }
+
+    /// Executes a request of the client protocol.
+    pub(super) async fn request(&mut self, request: wire::Request) -> Result<Payload, ApiError> {
+        let operation = request.api_key();
+        let (auth, user, client) = (&self.shared.auth, &self.session.user, self.visitor.address);
+        let request = match Dispatch::from_wire(request)? {
+            Dispatch::Core(request) => request,
+            Dispatch::Hello { .. } => return Err(Reason::UnknownApiKey.into()),
+            Dispatch::Refuse(reason) => return Err(self.refuse(operation, reason)),
+            Dispatch::OwnPassword { current, new } => {
+                let limit = LoginLimit { limiter: auth.http_login_limiter.as_ref() };
+                let (change, core) = (PasswordChange::new(current, new), self.shared.connect().await?);
+                let hash = change.verify_and_hash(auth, core, user, client, limit).await;
+                self.set_password(operation, NewPassword::Own { username: user.to_string().into() }, hash)?
+            }
+            Dispatch::HashPassword(change, password) => {
+                self.require(Role::Admin).await?;
+                let hash = hash_new_password(auth, change.username(), password).await;
+                self.set_password(operation, change, hash)?
+            }
+            Dispatch::ImportHash(change, hash) => match importable_hash(&hash) {
+                Some(hash) => Request::SetPassword { change, hash: hash.into() },
+                None => return Err(self.refuse(operation, Reason::InvalidPassword)),
+            },
+        };
+        let format = request.fetch_format();
+        match self.send(operation, request).await?.into_response(format) {
+            Some(Response::Ok(payload)) => Ok(payload),
+            Some(Response::Error(reason)) => Err(reason.into()),
+            Some(Response::UnknownError(_)) | None => Err(ApiError::unexpected_reply()),
+        }
+    }
+
+    /// Gathers rows or figures from the cluster.
+    pub(super) async fn overview(&mut self, request: overview::Request) -> Result<Report, ApiError> {
+        match self.send_cancellable(Request::Overview(Box::new(request))).await? {
+            Reply::Overview(report) => Ok(*report),
+            Reply::Failed(reason) => Err(reason.into()),
+            _ => Err(ApiError::unexpected_reply()),
+        }
+    }
+
+    /// Builds the request, or audits why there is no hash.
+    fn set_password(
+        &self,
+        operation: ApiKey,
+        change: NewPassword,
+        hash: Result<Arc<str>, Reason>,
+    ) -> Result<Request, ApiError> {
+        let (user, client) = (&self.session.user, self.visitor.address);
+        let hash = hash.map_err(|reason| {
+            Change::of_password(&change).log_refusal(user, client, operation.name(), reason);
+            self.refuse(operation, reason)
+        })?;
+        Ok(Request::SetPassword { change, hash })
+    }
+
+    /// Executes a core request. `operation` names it in the metrics and the audit log.
+    pub(super) async fn send(&mut self, operation: ApiKey, mut request: Request) -> Result<Reply, ApiError> {
+        let started_at = Instant::now();
+        let mut produced = None;
+        if let Request::Produce(produce) = &mut request {
+            self.check_produce_rate(operation)?;
+            self.budget.throttle_produce(produce.records.len()).await;
+            produced = Some(Produced::prepare(produce, &self.routes)?);
+        }
+        self.shared.metrics.record_request(operation);
+        let reply = match Change::from_request(&request) {
+            Some(change) => self.send_audited(operation, request, change).await?,
+            None => self.send_cancellable(request).await?,
+        };
+        self.shared.metrics.record_reply(operation, &reply, started_at.elapsed());
+        if let (Reply::Ok(payload), Some(produced)) = (&reply, &produced)
+            && let Some(count) = payload.stored_count()
+        {
+            self.shared.metrics.record_produced(produced, count);
+        }
+        if let Reply::Failed(reason) = reply { Err(reason.into()) } else { Ok(reply) }
+    }
+
+    async fn send_cancellable(&mut self, request: Request) -> Result<Reply, Reason> {
+        let mut client = match self.core_client.take() {
+            Some(client) => client,
+            None => self.shared.connect().await?,
+        };
+        let is_fetch = matches!(request, Request::Fetch(_));
+        let reply = tokio::select! {
+            reply = call(&mut client, self.session.clone(), request) => reply,
+            () = stopped(self.shared.draining.clone()), if is_fetch => return Err(Reason::ServerShutdown),
+            () = self.visitor.expired(), if is_fetch => return Err(Reason::SessionExpired),
+        };
+        self.core_client = Some(client);
+        Ok(reply)
+    }
+
+    /// Uses a separate task, so that a client cannot avoid the audit record by disconnecting.
+    async fn send_audited(
+        &mut self,
+        operation: ApiKey,
+        request: Request,
+        change: Change,
+    ) -> Result<Reply, Reason> {
+        let mut client = self.shared.connect().await?;
+        let (session, address) = (self.session.clone(), self.visitor.address);
+        let task = tokio::spawn(async move {
+            let reply = call(&mut client, session.clone(), request).await;
+            change.log_reply(&session.user, address, operation.name(), &reply);
+            reply
+        });
+        task.await.map_err(|_| Reason::ServerShutdown)
+    }
+
+    /// Denies a produce of `bytes` before they are parsed. Any other error is left for the produce to meet.
+    pub(super) async fn check_produce(&mut self, topic: &str, bytes: usize) -> Result<(), ApiError> {
+        let check = Request::CheckProduce { topic: Some(topic.to_owned().into()) };
+        let reply = self.send_cancellable(check).await;
+        if let Ok(Reply::Routes(routes)) = &reply {
+            self.routes = routes.clone();
+        }
+        let Ok(Reply::Failed(reason @ (Reason::PermissionDenied | Reason::StalePermissions))) = reply else {
+            return Ok(());
+        };
+        self.budget.throttle_denied(bytes).await;
+        self.check_produce_rate(ApiKey::Produce)?;
+        self.shared.metrics.record_request(ApiKey::Produce);
+        Err(self.refuse(ApiKey::Produce, reason))
+    }
+
+    fn check_produce_rate(&self, operation: ApiKey) -> Result<(), ApiError> {
+        let Some(limiter) = &self.shared.auth.produce_limiter else { return Ok(()) };
+        limiter.acquire(&self.session.user, Instant::now()).map_err(|wait| {
+            self.shared.metrics.record_rate_limited("publish");
+            self.refuse(operation, Reason::RateLimited).retry_after(wait)
+        })
+    }
+
+    fn refuse(&self, operation: ApiKey, reason: Reason) -> ApiError {
+        self.shared.metrics.record_refusal(operation, reason);
+        reason.into()
+    }
+}
+
+async fn call(client: &mut CoreClient, session: Session, request: Request) -> Reply {
+    let reply = client.request(|id| Event::Request { id, session, request }).await;
+    reply.unwrap_or(Reply::Failed(Reason::ServerShutdown))
+}
+
+/// Reads the current user record, so that a change of role applies from the next request.
+async fn authorize(shared: &Shared, session: Session, role_min: Option<Role>) -> Result<UserInfo, ApiError> {
+    let user = current_user(shared, session.clone()).await?;
+    let Some(role) = role_min.filter(|role| require(&user, *role).is_err()) else { return Ok(user) };
+    // Another node may have just assigned the role. The core denies a request only after a read barrier.
+    match call(&mut shared.connect().await?, session.clone(), Request::CheckAdmin).await {
+        Reply::Failed(reason) if reason != Reason::PermissionDenied => Err(reason.into()),
+        _ => current_user(shared, session).await.and_then(|user| require(&user, role).map(|()| user)),
+    }
+}
+
+async fn current_user(shared: &Shared, session: Session) -> Result<UserInfo, ApiError> {
+    let user = shared.core.inspect(move |node| node.user_info(&session)).await.ok_or(Reason::Unavailable)?;
+    Ok(user.ok_or(TokenError::Unknown)?)
+}
+
+fn require(user: &UserInfo, role: Role) -> Result<(), ApiError> {
+    if user.permissions.admin || user.role >= Some(role) {
+        return Ok(());
+    }
+    // The administrator may paste the command into a shell.
+    let user =
+        if user.name.as_bytes().iter().all(types::name::is_allowed_byte) { &*user.name } else { "NAME" };
+    let role = broker::api::session::role_name(role);
+    let message =
+        format!("This needs the {role} role. Ask an administrator to run `malachi user role {user} {role}`.");
+    Err(ApiError::from(Reason::PermissionDenied).with_message(message))
+}

@@ -1,0 +1,129 @@
+//! Accepts HTTP connections: a bounded number, with optional TLS and timeouts for slow clients.
+
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use axum::Router;
+use axum::extract::ConnectInfo;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use server::fd_limit::SHARES;
+use server::tcp::conn_limits::{ConnectionLimiter, ConnectionSlot};
+use server::tcp::proxy::Balancers;
+use server::tcp::socket::{self, Socket};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::budget::ConnectionBudget;
+use super::{Shared, stopped};
+
+/// Maximum concurrent connections. A further one replaces one that has not authenticated, or is closed.
+const CONNECTIONS_MAX: usize = 1024;
+/// Maximum connections per address. Further ones are closed, so that one client cannot block health checks.
+const CONNECTIONS_PER_ADDRESS_MAX: usize = 128;
+/// Time allowed from accept, or from the previous response, to the end of the request headers.
+const HEAD_TIMEOUT: Duration = Duration::from_millis(5000);
+/// A connection closes if its client accepts no data for this long.
+const SEND_TIMEOUT_MS: u32 = 60_000;
+/// Delay after a failed accept, typically caused by running out of file descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+
+/// Serves until `stop` is set, then waits for in-flight requests.
+pub(super) async fn serve(
+    listener: TcpListener,
+    router: Router,
+    shared: Shared,
+    stop: watch::Receiver<bool>,
+) {
+    let balancers = Arc::new(Balancers::new(&shared.config.identity.http_balancers, SHARES.http));
+    let limiter =
+        ConnectionLimiter::new(Some(CONNECTIONS_PER_ADDRESS_MAX), Some(CONNECTIONS_MAX), SHARES.http);
+    let mut tasks = JoinSet::new();
+    loop {
+        tokio::select! {
+            accepted = limiter.accept(&listener) => match accepted {
+                Ok((mut stream, mut peer, descriptor)) => {
+                    let (balancers, limiter) = (balancers.clone(), limiter.clone());
+                    let (router, shared, stop) = (router.clone(), shared.clone(), stop.clone());
+                    tasks.spawn(server::panics::isolated(async move {
+                        let _descriptor = descriptor;
+                        let client = balancers.client_address(&mut stream, peer.ip()).await;
+                        let Some(client) = client else { return };
+                        let Ok((slot, eviction)) = limiter.acquire_evictable(client, Instant::now()) else { return };
+                        peer.set_ip(client);
+                        tokio::select! {
+                            () = connection(stream, peer, Arc::new(slot), router, shared, stop) => {}
+                            Ok(()) = eviction => tracing::info!(%client, "connection evicted before login"),
+                        }
+                    }));
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "accept failed");
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
+                }
+            },
+            Some(_) = tasks.join_next() => {}
+            () = stopped(stop.clone()) => break,
+        }
+    }
+    drop(listener);
+    while tasks.join_next().await.is_some() {}
+}
+
+async fn connection(
+    stream: TcpStream,
+    peer: SocketAddr,
+    slot: Arc<ConnectionSlot>,
+    router: Router,
+    shared: Shared,
+    stop: watch::Receiver<bool>,
+) {
+    socket::configure(&stream);
+    // This fails only if the connection has already closed.
+    let _ = rustix::net::sockopt::set_tcp_user_timeout(&stream, SEND_TIMEOUT_MS);
+    let stream = match &shared.tls {
+        None => Socket::Plain(stream),
+        Some(tls) => match tls.accept(stream).await {
+            Ok(stream) => Socket::Tls(Box::new(stream)),
+            Err(error) => return tracing::debug!(client = %peer.ip(), %error, "TLS handshake failed"),
+        },
+    };
+    let certificate = stream.peer_certificate().map(|der| server::identity::Proof::Certificate(Some(der)));
+    let router = TowerToHyperService::new(router);
+    let budget = &ConnectionBudget::new(shared.budgets.of_user(server::budget::ANONYMOUS));
+    let service = service_fn(move |mut request: hyper::Request<Incoming>| {
+        request.extensions_mut().insert(ConnectInfo(peer));
+        if let Some(certificate) = &certificate {
+            request.extensions_mut().insert(certificate.clone());
+        }
+        request.extensions_mut().insert(slot.clone());
+        request.extensions_mut().insert(budget.clone());
+        let (response, budget) = (router.call(request), budget.clone());
+        async move { response.await.inspect(|_| budget.finish_request()) }
+    });
+    let limits = shared.config.http.head_limits;
+    let connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEAD_TIMEOUT)
+        .max_headers(limits.headers_max)
+        .max_buf_size(limits.bytes_max)
+        .serve_connection(TokioIo::new(stream), service);
+    let mut connection = pin!(connection);
+    let result = tokio::select! {
+        result = connection.as_mut() => result,
+        () = budget.slow_reader(peer.ip()) => return,
+        () = stopped(stop.clone()) => {
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        }
+    };
+    if let Err(error) = result {
+        tracing::debug!(client = %peer.ip(), %error, "HTTP connection failed");
+    }
+}
