@@ -14,7 +14,7 @@
 //! | enum | the explicit discriminant as a `u8`, then the variant's fields |
 //! | `Option` | `00`, or `01` and the value |
 //! | `Bytes`, `String`, names | a blob: `length:u32 bytes` |
-//! | `Vec`, `BTreeMap`, `BTreeSet` | `count:u32`, then the items; keys ascend strictly |
+//! | `Vec`, a map or a set | `count:u32`, then the items; keys ascend strictly |
 //!
 //! | `#[codec(..)]` | meaning |
 //! |---|---|

@@ -8,6 +8,7 @@ extern crate self as types;
 
 mod backoff;
 pub mod codec;
+pub mod collections;
 pub mod compression;
 pub mod counters;
 pub mod cursor;

@@ -9,6 +9,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::{Length, Reader, Result, Writer, ensure};
 use crate::Offset;
+use crate::collections::{SortedMap, SortedSet};
 
 /// A decoded item can be many times larger than its encoding, so a count alone reserves at most this many.
 const RESERVED_ITEMS_MAX: usize = 256;
@@ -202,30 +203,37 @@ impl<T, F: Format<T>> Format<Vec<T>> for Vec<F> {
     }
 }
 
-impl<K: Codec + Ord + Clone, V: Codec> Codec for BTreeMap<K, V> {
-    const BYTES_MIN: usize = u32::BYTES_MIN;
+macro_rules! ordered_collections {
+    ($map:ident, $set:ident) => {
+        impl<K: Codec + Ord + Clone, V: Codec> Codec for $map<K, V> {
+            const BYTES_MIN: usize = u32::BYTES_MIN;
 
-    fn encode_to(&self, out: &mut impl Writer) {
-        out.put_rows(self.len(), self.iter().map(|(key, value)| (key.clone(), value)));
-    }
+            fn encode_to(&self, out: &mut impl Writer) {
+                out.put_rows(self.len(), self.iter().map(|(key, value)| (key.clone(), value)));
+            }
 
-    fn decode_from(reader: &mut Reader) -> Result<Self> {
-        reader.rows()?.collect()
-    }
+            fn decode_from(reader: &mut Reader) -> Result<Self> {
+                reader.rows()?.collect()
+            }
+        }
+
+        impl<K: Codec + Ord + Clone> Codec for $set<K> {
+            const BYTES_MIN: usize = u32::BYTES_MIN;
+
+            fn encode_to(&self, out: &mut impl Writer) {
+                out.put_count(self.len());
+                self.iter().for_each(|key| key.encode_to(out));
+            }
+
+            fn decode_from(reader: &mut Reader) -> Result<Self> {
+                reader.rows()?.map(|row| row.map(|(key, ())| key)).collect()
+            }
+        }
+    };
 }
 
-impl<K: Codec + Ord + Clone> Codec for BTreeSet<K> {
-    const BYTES_MIN: usize = u32::BYTES_MIN;
-
-    fn encode_to(&self, out: &mut impl Writer) {
-        out.put_count(self.len());
-        self.iter().for_each(|key| key.encode_to(out));
-    }
-
-    fn decode_from(reader: &mut Reader) -> Result<Self> {
-        reader.rows()?.map(|row| row.map(|(key, ())| key)).collect()
-    }
-}
+ordered_collections!(SortedMap, SortedSet);
+ordered_collections!(BTreeMap, BTreeSet);
 
 impl Reader {
     pub fn read<T: Codec>(&mut self) -> Result<T> {
