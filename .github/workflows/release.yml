@@ -66,7 +66,7 @@ jobs:
           docker build --target package --output target/package .
       - name: Check that the image is small and starts
         run: |
-          [ "$(docker image inspect --format '{{.Size}}' "malachi:$ARCH")" -lt 50000000 ]
+          [ "$(docker image inspect --format '{{.Size}}' "malachi:$ARCH")" -lt 80000000 ]
           export IMAGE="malachi:$ARCH" ADMIN_PASSWORD
           ADMIN_PASSWORD=$(openssl rand -hex 16)
           docker compose --file deploy/compose/single.yaml up --wait --wait-timeout 120

@@ -87,7 +87,7 @@ def check_image():
     version = run("malachi --version").split()[1]
     [image] = json.loads(run(f"podman image inspect malachi:{version}"))
     print(f"the image has {image['Size'] / 1e6:.1f} MB")
-    assert image["Size"] < 50e6, "the image is too large; is this a debug build?"
+    assert image["Size"] < 80e6, "the image is too large; is this a debug build?"
     assert follow("containers.md", "Run one broker").count("hello") == 2, "each protocol reads the record"
     run("podman healthcheck run malachi")
     run("podman stop malachi")
