@@ -25,5 +25,6 @@ mod markdown;
 mod mutants;
 mod portability;
 mod publishing;
+mod topic_lookups;
 mod tree;
 mod vocabulary;

@@ -371,8 +371,10 @@ fn row(state: &Vnode, topic: TopicId, group: &GroupName, partitions: impl Iterat
     for partition in partitions {
         if let Some(offset) = state.committed_offset(topic, group, partition) {
             row.committed.insert(partition, offset);
-        } else if let Some(chain) = state.chain(topic, partition) {
-            row.starts.insert(partition, start_of(state, chain));
+        } else if let Ok(live) = state.resolve(topic)
+            && let Some(chain) = live.chain(partition)
+        {
+            row.starts.insert(partition, start_of(live, chain));
         }
     }
     row

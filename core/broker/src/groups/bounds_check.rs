@@ -72,8 +72,10 @@ impl BoundsChecks {
             return Err(Error::Overloaded);
         }
         let (meta, mut unmeasured) = (&deps.ctx.meta, Vec::new());
-        if matches!(held, Held::Reset(_)) {
-            let ranges = meta.state_for(key.topic).ranges_of(key.topic).map(|(id, _)| id);
+        if matches!(held, Held::Reset(_))
+            && let Ok(topic) = meta.resolve(key.topic)
+        {
+            let ranges = topic.ranges().map(|(id, _)| id);
             unmeasured.extend(ranges.filter(|id| meta.has_remote_primary(*id)));
         }
         let check = Check {

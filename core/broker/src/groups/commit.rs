@@ -294,8 +294,13 @@ impl Committer {
                 if ctx.meta.holds_positions(key.topic) =>
             {
                 self.forwarded_pending -= 1;
-                let offsets = ctx.meta.state_for(key.topic).native_offsets(key.topic, &key.group);
-                ctx.rt.respond(node, call, Message::OffsetCommitReply(CommitReply::NativeOffsets(offsets)));
+                let reply = match ctx.meta.resolve(key.topic) {
+                    Ok(topic) => {
+                        CommitReply::NativeOffsets(topic.vnode().native_offsets(key.topic, &key.group))
+                    }
+                    Err(_) => error_to_reply(Error::Meta(MetadataError::Unavailable)),
+                };
+                ctx.rt.respond(node, call, Message::OffsetCommitReply(reply));
             }
             (
                 Origin::Peer(node, call, topic)
@@ -374,8 +379,9 @@ fn propose_positions(
         );
         return Ok(true);
     }
+    let live = deps.ctx.meta.resolve(topic).map_err(|_| Error::Meta(MetadataError::NoSuchTopic))?;
     // Checked after forwarding, because the coordinator may assign ranges that this node has not seen.
-    if member.is_some() && !deps.ctx.meta.state_for(topic).are_at_range_boundaries(topic, &positions) {
+    if member.is_some() && !live.vnode().are_at_range_boundaries(topic, &positions) {
         return Err(Error::InvalidCursor);
     }
     if let Some(identity) = &member {

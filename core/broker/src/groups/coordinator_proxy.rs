@@ -14,7 +14,7 @@ use std::time::Duration;
 use metadata::machine::Version;
 use peer::Message;
 use peer::message::group::{AssignmentChanged, Claim, GroupKey, MemberHeartbeat, MemberStatus};
-use types::{Generation, Instant, MemberName, NodeId, RangeId, VnodeId, limits};
+use types::{Generation, Instant, MemberName, NodeId, VnodeId, limits};
 use wire::Reason;
 
 use super::commit::await_metadata;
@@ -282,9 +282,9 @@ impl Proxy {
         };
         // A range missing from the local metadata would be dropped from the assignment, and no member would
         // read it. If it was removed, the next heartbeat brings a newer assignment.
-        let state = ctx.meta.state_for(topic);
+        let live = ctx.meta.resolve(topic);
         let has_ranges =
-            staged.cached.ranges.iter().all(|&seq| state.range(RangeId { topic, seq }).is_some());
+            staged.cached.ranges.iter().all(|&seq| live.is_ok_and(|live| live.range(seq).is_some()));
         let Some(StagedAssignment { cached, .. }) = remote.staged.take_if(|_| has_positions && has_ranges)
         else {
             probe!("groups: an assignment waits for the local metadata", is_local && !has_positions);

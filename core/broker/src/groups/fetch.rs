@@ -103,8 +103,9 @@ pub(super) fn resume_group_fetch(
         Ok(true) => {
             let MemberAssignment { cursor, spans, .. } =
                 members.member_assignment(&deps.ctx.meta, &key, &member);
-            let saved =
-                deps.ctx.positions.committed(&deps.ctx.meta, &key).expect("held or just fetched").to_vec();
+            let Some(saved) = deps.ctx.positions.committed(&deps.ctx.meta, &key).map(<[_]>::to_vec) else {
+                return deps.ctx.reply(id, Err(Reason::Unavailable));
+            };
             let saved = (&saved[..], deps.ctx.positions.committed_epoch(&deps.ctx.meta, &key));
             if let Some(mut fetch) = members.fetches.start_at(deps, &start, (name, topic), saved, &spans) {
                 (fetch.read.member, fetch.request) = (Some(cursor), Some(detach(request)));
@@ -178,10 +179,7 @@ pub(super) fn on_read(deps: &mut Deps<'_>, members: &mut Members, id: RequestId,
 fn on_woken(deps: &mut Deps<'_>, members: &mut Members, fetch: Box<ActiveFetch>) {
     if fetch.member().is_none_or(|(key, it)| members.generation_of(&key, &it.member) == it.generation) {
         run(deps, members, fetch);
-    } else if fetch.request.as_ref().is_some_and(takes_notices)
-        && (deps.ctx.meta.has_tombstone(fetch.read.topic)
-            || deps.ctx.meta.state_for(fetch.read.topic).is_trashed(fetch.read.topic))
-    {
+    } else if fetch.request.as_ref().is_some_and(takes_notices) && deps.ctx.meta.is_gone(fetch.read.topic) {
         deps.ctx.reply(fetch.id, Err(Reason::NoSuchTopic));
     } else {
         restart(deps, members, *fetch);

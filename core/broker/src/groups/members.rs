@@ -11,7 +11,7 @@ use peer::Message;
 use peer::message::group::{GroupKey, MemberHeartbeat, MemberStatus, Profile, Standing};
 use types::cursor::{CursorMember, SpanPosition};
 use types::{
-    Generation, GroupName, Instant, KeySpan, MemberName, NodeId, RangeId, RangeSeq, TopicId, VnodeId, limits,
+    Generation, GroupName, Instant, KeySpan, MemberName, NodeId, RangeSeq, TopicId, VnodeId, limits,
 };
 use wire::Reason;
 
@@ -157,8 +157,8 @@ impl Members {
         member: &MemberName,
         ends: &[SpanPosition],
     ) {
-        if let Some(keyspace) = ctx.meta.state_for(key.topic).full_span_of(key.topic) {
-            self.local.record_delivery(key, member, ends, keyspace);
+        if let Ok(topic) = ctx.meta.resolve(key.topic) {
+            self.local.record_delivery(key, member, ends, topic.full_span());
         }
         if let Some(activity) = self.activity_mut(key, member) {
             activity.last_delivery = Some(ctx.rt.now);
@@ -360,9 +360,8 @@ pub(crate) fn has_positions(ctx: &Context, key: &GroupKey) -> bool {
 
 /// The sorted key spans of the ranges that this node knows.
 pub(super) fn spans_of(meta: &Catalog, topic: TopicId, ranges: &[RangeSeq]) -> Vec<KeySpan> {
-    let vnode = meta.state_for(topic);
-    let mut spans: Vec<_> =
-        ranges.iter().filter_map(|&seq| Some(vnode.range(RangeId { topic, seq })?.span)).collect();
+    let Ok(topic) = meta.resolve(topic) else { return Vec::new() };
+    let mut spans: Vec<_> = ranges.iter().filter_map(|&seq| Some(topic.range(seq)?.span)).collect();
     spans.sort_unstable();
     spans
 }

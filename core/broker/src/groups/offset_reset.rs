@@ -10,7 +10,7 @@
 
 use bytes::Bytes;
 use metadata::machine::Version;
-use metadata::vnode::{Command, ExpireGroup};
+use metadata::vnode::{Command, ExpireGroup, Live};
 use peer::Message;
 use peer::message::group;
 use peer::message::group::{GroupKey, MembersReply};
@@ -208,6 +208,7 @@ impl Groups {
             Ok(_) | Err(CallError::Unknown) => return Err(Reason::Unavailable),
             Err(_) => return Err(Reason::NotOwner),
         };
+        let topic = deps.ctx.meta.resolve(key.topic).map_err(|_| Reason::Unavailable)?;
         let committed = deps.ctx.positions.committed(&deps.ctx.meta, &key).ok_or(Reason::Unavailable)?;
         let exists = !members.is_empty() || !committed.is_empty();
         // An outage of the other coordinator's vnode must not hide a group that is known to exist.
@@ -243,7 +244,7 @@ impl Groups {
                 self.skips.start(deps, id, session, key, task)?;
             }
             GroupOperation::Describe => {
-                let mut info = info(deps.ctx, deps.writer, deps.reader, &key, (generation, members));
+                let mut info = info(deps.ctx, deps.writer, deps.reader, topic, &key, (generation, members));
                 info.clients = profiles.iter().map(super::profile::describe).collect();
                 kafka.into_iter().for_each(|group| add_members(&mut info, *group));
                 deps.ctx.reply(id, Reply::Ok(Payload::Group(info)));
@@ -260,7 +261,7 @@ impl Groups {
             }
             GroupOperation::Reset { positions, dry_run, .. } => {
                 let [lag_before, lag_after] = [positions_of(deps.ctx, &key), &positions]
-                    .map(|at| estimate_lag(deps.ctx, deps.writer, deps.reader, key.topic, at).0);
+                    .map(|at| estimate_lag(deps.ctx, deps.writer, deps.reader, topic, at).0);
                 let origin = (id, Origin::Reset { lag_before, lag_after });
                 if dry_run {
                     deps.ctx.reply(id, Reply::Ok(Payload::GroupReset { lag_before, lag_after }));
@@ -284,7 +285,8 @@ impl Groups {
         reader: &Reader,
         key: &GroupKey,
     ) -> GroupInfo {
-        info(ctx, writer, reader, key, self.members.coordinator.describe(ctx.rt.now, key))
+        let topic = ctx.meta.resolve(key.topic).expect("the test has created the topic");
+        info(ctx, writer, reader, topic, key, self.members.coordinator.describe(ctx.rt.now, key))
     }
 
     /// The answer to a query for the group's members and commit rate.
@@ -340,15 +342,14 @@ fn reset_positions_from_cursor(
     token: &Bytes,
 ) -> Result<Vec<SpanPosition>, Reason> {
     let cursor = Cursor::decode(token).map_err(|_| Reason::InvalidCursor)?;
-    let vnode = meta.state_for(topic);
-    let row = vnode.stored(topic).ok_or(Reason::NoSuchTopic)?;
+    let row = meta.resolve(topic).map_err(|_| Reason::Unavailable)?;
     let covered: u64 = cursor.positions.iter().map(|position| position.span.size()).sum();
     // A cursor of a fixed topic lacks the partitions that were added after it.
     let is_whole = covered >= row.keyspace.routed_size(row.key_hash)
         && cursor.positions.last().is_some_and(|last| last.span.end() == covered);
     let is_valid = cursor.topic == topic && cursor.member.is_none() && is_whole;
     if is_valid && meta.could_issue_positions(topic, &cursor.positions) {
-        Ok(positions::complete(vnode, topic, &cursor.positions))
+        Ok(positions::complete(row, &cursor.positions))
     } else {
         Err(Reason::InvalidCursor)
     }
@@ -362,11 +363,13 @@ fn reset_positions_from_group(
     source: &Bytes,
 ) -> Result<Vec<SpanPosition>, Reason> {
     let source = GroupName::new(source).map_err(|_| Reason::InvalidGroup)?;
-    let vnode = ctx.meta.state_for(topic);
+    let live = ctx.meta.resolve(topic).map_err(|_| Reason::Unavailable)?;
     let committed =
         ctx.positions.committed(&ctx.meta, &GroupKey { topic, group: source }).ok_or(Reason::Unavailable)?;
-    let full_span = vnode.full_span_of(topic).filter(|_| !committed.is_empty()).ok_or(Reason::NoSuchGroup)?;
-    let positions = positions::resolve_in((vnode, topic), committed, &[], &[full_span]);
+    if committed.is_empty() {
+        return Err(Reason::NoSuchGroup);
+    }
+    let positions = positions::complete(live, committed);
     if positions.len() > types::limits::CURSOR_POSITIONS_MAX {
         Err(Reason::InvalidCursor)
     } else {
@@ -378,6 +381,7 @@ fn info(
     ctx: &Context,
     writer: &Writer,
     reader: &Reader,
+    topic: Live<'_>,
     key: &GroupKey,
     (generation, members): (Generation, Vec<group::Member>),
 ) -> GroupInfo {
@@ -386,6 +390,6 @@ fn info(
         ranges: member.ranges,
         idle_ms: member.idle_ms,
     });
-    let (lag, lag_exact) = estimate_lag(ctx, writer, reader, key.topic, positions_of(ctx, key));
+    let (lag, lag_exact) = estimate_lag(ctx, writer, reader, topic, positions_of(ctx, key));
     GroupInfo { generation: generation.0, members: members.collect(), lag, lag_exact, clients: Vec::new() }
 }

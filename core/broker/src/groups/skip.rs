@@ -11,10 +11,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::task::Poll;
 
-use metadata::vnode::{Command, Refusal, SkipRecord};
+use metadata::vnode::{Command, Live, Refusal, SkipRecord};
 use peer::message::group::GroupKey;
 use types::cursor::SpanPosition;
-use types::{KeySpan, RangeId, RangeSeq, RecordId, ResetEpoch, limits};
+use types::{KeySpan, RangeSeq, RecordId, ResetEpoch, limits};
 use wire::response::{NextRecord, NextRecords};
 use wire::{Payload, Reason};
 
@@ -191,12 +191,12 @@ impl Skips {
 
 impl Job {
     fn plan(&mut self, meta: &Catalog) -> Result<(), Reason> {
-        let (vnode, topic) = (meta.state_for(self.key.topic), self.key.topic);
-        let span_of = |seq| Some(vnode.range(RangeId { topic, seq })?.span);
+        let topic = meta.resolve(self.key.topic).map_err(|_| Reason::Unavailable)?;
+        let span_of = |seq| Some(topic.range(seq)?.span);
         match &self.task {
-            Task::Skip { .. } if !stores_resets(meta, topic) => return Err(Reason::UpgradePending),
+            Task::Skip { .. } if !stores_resets(meta, topic.id()) => return Err(Reason::UpgradePending),
             Task::Skip { record, .. } => {
-                let is_removed = vnode.is_range_removed(RangeId { topic, seq: record.range });
+                let is_removed = topic.is_range_removed(record.range);
                 let span = span_of(record.range).ok_or(if is_removed {
                     Reason::RecordExpired
                 } else {
@@ -206,7 +206,7 @@ impl Job {
             }
             Task::List { ranges, from_range } => {
                 let spans: Vec<_> = ranges.iter().filter_map(|seq| span_of(RangeSeq(*seq))).collect();
-                let leaves = vnode.leaf_ranges_of(topic).filter(|(id, range)| {
+                let leaves = topic.leaves().filter(|(id, range)| {
                     id.seq.0 >= *from_range
                         && (ranges.is_empty() || spans.iter().any(|it| overlap(*it, range.span)))
                 });
@@ -214,8 +214,10 @@ impl Job {
                 leaves.sort_unstable();
                 self.page.next_range = leaves.get(NextRecords::RANGES_MAX).map(|(id, _)| id.seq.0);
                 leaves.truncate(NextRecords::RANGES_MAX);
-                self.searches =
-                    leaves.into_iter().map(|(id, span)| Search::new(id, self.start_of(meta, span))).collect();
+                self.searches = leaves
+                    .into_iter()
+                    .map(|(id, span)| Search::new(id, self.start_of(topic, span)))
+                    .collect();
                 self.allowed_bytes = LIST_FILTERED_BYTES_MAX;
             }
         }
@@ -223,13 +225,8 @@ impl Job {
     }
 
     /// Where a member starts to read the keys of `span`.
-    fn start_of(&self, meta: &Catalog, span: KeySpan) -> Vec<SpanPosition> {
-        let (vnode, topic) = (meta.state_for(self.key.topic), self.key.topic);
-        positions::leave_removed(
-            vnode,
-            topic,
-            &positions::resolve_in((vnode, topic), &self.committed, &[], &[span]),
-        )
+    fn start_of(&self, topic: Live<'_>, span: KeySpan) -> Vec<SpanPosition> {
+        positions::leave_removed(topic, &positions::resolve_in(topic, &self.committed, &[], &[span]))
     }
 
     fn start_search(&mut self, id: RequestId) -> Option<(Search, Caller)> {
@@ -281,6 +278,7 @@ impl Job {
         found: Option<Next>,
         failed: Option<Reason>,
     ) -> Result<Option<Outcome>, Reason> {
+        let topic = meta.resolve(self.key.topic).map_err(|_| Reason::Unavailable)?;
         if self.slot.is_some() {
             return found
                 .map(|next| Some(Outcome::IsNext(next)))
@@ -290,12 +288,12 @@ impl Job {
             failed.filter(|reason| *reason != Reason::PositionBeyondEnd).unwrap_or(Reason::NoSuchRecord);
         let slot = *self.slot.insert(found.ok_or(absent)?.slot);
         // A child range has a higher number than its parents.
-        if self.start_of(meta, slot).iter().any(|at| (at.range, at.next) > (record.range, record.offset)) {
+        if self.start_of(topic, slot).iter().any(|at| (at.range, at.next) > (record.range, record.offset)) {
             return Ok(Some(Outcome::Passed));
         }
-        let mut leaves = meta.state_for(record.topic).leaf_ranges_of(record.topic);
-        let (id, leaf) = leaves.find(|(_, range)| range.span.covers(slot)).ok_or(Reason::Unavailable)?;
-        self.searches.push_back(Search::new(id, self.start_of(meta, leaf.span)));
+        let (id, leaf) =
+            topic.leaves().find(|(_, range)| range.span.covers(slot)).ok_or(Reason::Unavailable)?;
+        self.searches.push_back(Search::new(id, self.start_of(topic, leaf.span)));
         Ok(None)
     }
 
@@ -314,11 +312,11 @@ pub(super) fn must_restart(
     positions: &[SpanPosition],
     epoch: &mut ResetEpoch,
 ) -> bool {
-    let vnode = ctx.meta.state_for(key.topic);
+    let Ok(topic) = ctx.meta.resolve(key.topic) else { return false };
     // A restart needs committed positions that include the skip.
-    let known = ctx.positions.committed_epoch(&ctx.meta, key).min(vnode.reset_epoch(key.topic));
-    let is_affected = vnode
-        .skips_since(key.topic, &key.group, *epoch)
+    let known = ctx.positions.committed_epoch(&ctx.meta, key).min(topic.reset_epoch());
+    let is_affected = topic
+        .skips_since(&key.group, *epoch)
         .any(|(at, to)| at <= known && !positions::overlapping(positions, to.span).is_empty());
     if !is_affected {
         *epoch = known.max(*epoch);

@@ -262,12 +262,13 @@ fn active_segment(meta: &Catalog, range: RangeId) -> Option<SegmentId> {
 
 /// Where a batch is in its partition. `None` if its range has meanwhile been deleted.
 fn locate(meta: &Catalog, (topic, number): Partition, appended: &Appended) -> Option<Stored> {
-    let (vnode, batch) = (meta.state_for(topic), appended.batches.first()?);
-    let chain = vnode.chain(topic, number)?;
+    let topic = meta.resolve(topic).ok()?;
+    let batch = appended.batches.first()?;
+    let chain = topic.chain(number)?;
     Some(Stored {
         base: chain.link(batch.range)?.partition_offset(batch.base),
-        log_start: super::fetch::start_of(vnode, chain),
-        append_time: vnode.stored(topic)?.settings.uses_append_time().then_some(batch.time),
+        log_start: super::fetch::start_of(topic, chain),
+        append_time: topic.settings.uses_append_time().then_some(batch.time),
     })
 }
 

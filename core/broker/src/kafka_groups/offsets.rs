@@ -19,7 +19,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use metadata::vnode::{CommitOrder, CommittedOffset, OffsetChanges, OffsetsStep, TransactionKey};
+use metadata::vnode::{CommitOrder, CommittedOffset, Live, OffsetChanges, OffsetsStep, TransactionKey};
 use peer::Message;
 use peer::message::group::{CommitReply, GroupKey, KafkaGroupReply, OffsetCommit, Refusal};
 use peer::message::transaction::{Answer, Part, Question, Write};
@@ -200,12 +200,14 @@ impl KafkaGroups {
             partitions_seen: call.partitions_seen,
             transaction: None,
         };
+        // Without the topic, this is the oldest epoch, which overrides no reset.
+        let reset_epoch = ctx.meta.resolve(call.topic).map(Live::reset_epoch).unwrap_or_default();
         let change = InFlight {
             coordinator: group.coordinator_topic(),
             epoch: coordinator_epoch,
             group: group.clone(),
             user: session.user.clone(),
-            changes: (changes, ctx.meta.state_for(call.topic).reset_epoch(call.topic)),
+            changes: (changes, reset_epoch),
             call,
             is_stored: false,
             may_repeat: true,

@@ -25,10 +25,11 @@ pub(crate) struct Answer {
 }
 
 impl Positions {
-    /// Empty if the group has never committed, and `None` if this node does not know.
+    /// Empty if the group has never committed, and `None` if this node does not know or the topic is absent.
     pub(crate) fn committed<'a>(&'a self, meta: &'a Catalog, key: &GroupKey) -> Option<&'a [SpanPosition]> {
+        let topic = meta.resolve(key.topic).ok()?;
         match meta.holds_positions(key.topic) {
-            true => Some(meta.state_for(key.topic).positions(key.topic, &key.group)),
+            true => Some(topic.positions(&key.group)),
             false => Some(&self.fetched.get(key)?.committed.positions),
         }
     }

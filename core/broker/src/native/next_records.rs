@@ -99,6 +99,9 @@ impl Search {
                     self.missing = self.missing.saturating_add(gap.expired).saturating_add(gap.lost);
                     self.positions[self.index].next = gap.next;
                 }
+                Ok(Found::End) if deps.ctx.meta.resolve(self.topic).is_err() => {
+                    self.fail(Reason::Unavailable)
+                }
                 Ok(Found::End) => self.next_position(),
                 Ok(Found::Replaced) => self.enter_children(deps),
                 Ok(Found::Removed) => self.fail(Reason::Unavailable),
@@ -116,8 +119,9 @@ impl Search {
         range: RangeId,
         batches: &mut Batches,
     ) -> Result<usize, MalformedBatch> {
-        let (vnode, at) = (deps.ctx.meta.state_for(self.topic), self.positions[self.index]);
-        let Some((topic, stored)) = vnode.resolve(self.topic).ok().zip(vnode.range(range)) else {
+        let at = self.positions[self.index];
+        let topic = deps.ctx.meta.resolve(self.topic).ok();
+        let Some((topic, stored)) = topic.and_then(|topic| Some((topic, topic.range(range.seq)?))) else {
             self.fail(Reason::Unavailable);
             return Ok(0);
         };
@@ -181,11 +185,11 @@ impl Search {
     }
 
     fn enter_children(&mut self, deps: &Deps<'_>) {
-        let (vnode, topic) = (deps.ctx.meta.state_for(self.topic), self.topic);
+        let Ok(topic) = deps.ctx.meta.resolve(self.topic) else { return self.fail(Reason::Unavailable) };
         let consumed = |at: SpanPosition| {
-            deps.reader.is_consumed(deps.ctx, deps.writer, RangeId { topic, seq: at.range }, at.next)
+            deps.reader.is_consumed(deps.ctx, deps.writer, topic.range_id(at.range), at.next)
         };
-        match positions::advance_to_children(vnode, topic, &mut self.positions, self.index, consumed) {
+        match positions::advance_to_children(topic, &mut self.positions, self.index, consumed) {
             Some(new) => self.index = new.start,
             None => self.next_position(),
         }

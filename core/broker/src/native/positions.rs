@@ -11,9 +11,9 @@
 //! positions   [range 0, next 7][range 2, next 4]
 //! ```
 
-use metadata::vnode::Vnode;
+use metadata::vnode::Live;
 use types::cursor::SpanPosition;
-use types::{KeySpan, Offset, RangeId, RangeSeq, TopicId};
+use types::{KeySpan, Offset, RangeSeq};
 
 use crate::probe::probe;
 
@@ -43,15 +43,17 @@ pub(crate) fn resolve(
 /// Like [`resolve`], for positions to read from. A fixed topic starts in one range per partition, and has no
 /// range for the rest of its keyspace.
 pub(crate) fn resolve_in(
-    (vnode, topic): (&Vnode, TopicId),
+    topic: Live<'_>,
     preferred: &[SpanPosition],
     fallback: &[SpanPosition],
     spans: &[KeySpan],
 ) -> Vec<SpanPosition> {
     let positions = resolve(preferred, fallback, spans);
-    let Some(row) = vnode.stored(topic).filter(|row| row.is_fixed()) else { return positions };
+    if !topic.is_fixed() {
+        return positions;
+    }
     let divide = |at: SpanPosition| {
-        row.partitions_in(at.span).map(move |it| SpanPosition {
+        topic.partitions_in(at.span).map(move |it| SpanPosition {
             range: it.root,
             span: it.span,
             next: at.next,
@@ -60,15 +62,15 @@ pub(crate) fn resolve_in(
     positions.into_iter().flat_map(divide).collect()
 }
 
-/// `known`, and the start of the topic for all other keys. Empty for an unknown topic.
-pub(crate) fn complete(vnode: &Vnode, topic: TopicId, known: &[SpanPosition]) -> Vec<SpanPosition> {
-    resolve_in((vnode, topic), known, &[], vnode.full_span_of(topic).as_slice())
+/// `known`, and the start of the topic for all other keys.
+pub(crate) fn complete(topic: Live<'_>, known: &[SpanPosition]) -> Vec<SpanPosition> {
+    resolve_in(topic, known, &[], &[topic.full_span()])
 }
 
 /// Whether some of the topic's keys have no position.
-pub(crate) fn is_partial(vnode: &Vnode, topic: TopicId, positions: &[SpanPosition]) -> bool {
+pub(crate) fn is_partial(topic: Live<'_>, positions: &[SpanPosition]) -> bool {
     let covered: u64 = positions.iter().map(|position| position.span.size()).sum();
-    vnode.stored(topic).is_some_and(|row| covered < row.covered_size())
+    covered < topic.covered_size()
 }
 
 /// Appends the parts of `known` that lie in `span`, and calls `missing` for each uncovered block.
@@ -127,11 +129,11 @@ pub(crate) fn overlapping(positions: &[SpanPosition], span: KeySpan) -> std::ops
 }
 
 /// Moves the positions that are in removed ranges to the start of the oldest ranges that remain for their keys.
-pub(crate) fn leave_removed(vnode: &Vnode, topic: TopicId, positions: &[SpanPosition]) -> Vec<SpanPosition> {
+pub(crate) fn leave_removed(topic: Live<'_>, positions: &[SpanPosition]) -> Vec<SpanPosition> {
     let mut moved = Vec::with_capacity(positions.len());
     for position in positions {
-        if vnode.is_range_removed(RangeId { topic, seq: position.range }) {
-            moved.extend(vnode.roots_in(topic, position.span));
+        if topic.is_range_removed(position.range) {
+            moved.extend(topic.roots_in(position.span));
         } else {
             moved.push(*position);
         }
@@ -148,25 +150,22 @@ pub(crate) fn leave_removed(vnode: &Vnode, topic: TopicId, positions: &[SpanPosi
 ///
 /// Returns `None` while waiting, or if the range has no children.
 pub(crate) fn advance_to_children(
-    vnode: &Vnode,
-    topic: TopicId,
+    topic: Live<'_>,
     positions: &mut Vec<SpanPosition>,
     index: usize,
     consumed: impl Fn(SpanPosition) -> bool,
 ) -> Option<std::ops::Range<usize>> {
     let position = positions[index];
-    let id = |seq| RangeId { topic, seq };
-    let children = vnode.children_of(id(position.range));
+    let children = topic.children_of(position.range);
     let (replaced, new) = match *children {
         [] => return None,
         [child] => {
-            let span = vnode.range(id(child))?.span;
+            let span = topic.range(child)?.span;
             let sides = overlapping(positions, span);
             // A child always has a higher number than its parents.
             let is_past = |position: &SpanPosition| position.range >= child;
-            let is_done = |position: &SpanPosition| {
-                vnode.children_of(id(position.range)) == [child] && consumed(*position)
-            };
+            let is_done =
+                |position: &SpanPosition| topic.children_of(position.range) == [child] && consumed(*position);
             if !positions[sides.clone()].iter().all(|position| is_past(position) || is_done(position)) {
                 probe!("read: a reader waits for the other parent of a merge");
                 return None;
@@ -184,7 +183,7 @@ pub(crate) fn advance_to_children(
         }
         [..] => {
             let enter_child = |seq: &RangeSeq| {
-                let child = vnode.range(id(*seq))?.span;
+                let child = topic.range(*seq)?.span;
                 let span = if child.covers(position.span) { position.span } else { child };
                 position.span.covers(span).then_some(SpanPosition { range: *seq, span, next: Offset::ZERO })
             };

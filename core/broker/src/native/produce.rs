@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use metadata::vnode::Topic;
 use types::{RangeId, RecordId, TopicId};
 use wire::response::{Run, StoredAt};
 use wire::{Effect, Payload, Reason};
@@ -60,30 +59,28 @@ fn submit(
         transaction: None,
         import: None,
     };
-    let row = ctx.meta.stored(topic);
-    if row.is_some_and(Topic::is_importing) {
+    let live = ctx.meta.resolve(topic).map_err(|_| Reason::Unavailable)?;
+    if live.is_importing() {
         return Err(Reason::TopicImporting);
     }
-    if row.is_some_and(|row| row.settings.is_compacted()) {
+    if live.settings.is_compacted() {
         let scan = || records.decode().is_ok_and(|decoded| decoded.has_null_key());
         if partitioned.as_ref().map_or_else(scan, |it| it.has_null_key) {
             return Err(Reason::KeyRequired);
         }
     }
     let tag = Requester::Client(id);
-    if wants_ids
-        && count > 0
-        && let Some(row) = ctx.meta.stored(topic)
-    {
-        wanted.0.insert(id, (topic, KeyLayout::of(row)));
+    if wants_ids && count > 0 {
+        wanted.0.insert(id, (topic, KeyLayout::of(&live)));
     }
     if count == 0 {
         ctx.reply(id, Reply::Ok(Payload::Stored(0)));
     } else if let (Some(range), None) = (only_range, &partitioned) {
         writer.append(ctx, range, records, tag);
     } else {
-        let (vnode, partitioned) = (ctx.meta.state_for(topic), partitioned.map(|boxed| *boxed));
-        let sub_batches = writer.partition(vnode, topic, records, partitioned).map_err(Cause::reason)?;
+        let partitioned = partitioned.map(|boxed| *boxed);
+        let sub_batches =
+            writer.partition(live.vnode(), topic, records, partitioned).map_err(Cause::reason)?;
         writer.append_all(ctx, sub_batches, tag);
     }
     Ok(())
@@ -124,9 +121,9 @@ fn locate(
     // After a split, each part of a retry finds the same original.
     batches.sort_unstable_by_key(|batch| (batch.range, batch.base));
     batches.dedup_by_key(|batch| (batch.range, batch.base));
-    let vnode = meta.state_for(topic);
+    let live = meta.resolve(topic).ok()?;
     let run = |StoredBatch { range, base, count, .. }| {
-        let span = vnode.range(RangeId { topic, seq: range }).filter(|_| count > 0)?.span;
+        let span = live.range(range).filter(|_| count > 0)?.span;
         Some(Run { first: RecordId { topic, range, offset: base }, count, span })
     };
     let runs = batches.into_iter().map(run).collect::<Option<_>>()?;
@@ -161,7 +158,10 @@ pub(crate) fn check_produce(
     topic: Option<Bytes>,
 ) {
     let reply = match writable_topic(ctx, session, &topic.unwrap_or_default()) {
-        Ok((topic, _)) => writer.routes(ctx.meta.state_for(topic), topic).map_or(Reply::DONE, Reply::Routes),
+        Ok((topic, _)) => {
+            let routes = ctx.meta.resolve(topic).ok().and_then(|live| writer.routes(live.vnode(), topic));
+            routes.map_or(Reply::DONE, Reply::Routes)
+        }
         Err(denied @ Reason::PermissionDenied) => Reply::Failed(denied),
         Err(_) => Reply::DONE,
     };

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::task::Poll;
 
 use bytes::Bytes;
-use metadata::vnode::{Range, Topic, Vnode};
+use metadata::vnode::{Live, Range};
 use types::cursor::{Cursor, SpanPosition};
 use types::lineage::Walk;
 use types::{KeySpan, Offset, RangeId, RangeSeq, TopicId, WallTime, limits};
@@ -75,7 +75,8 @@ impl Seeks {
         record: Option<SpanPosition>,
     ) {
         let Deps { ctx, reader, .. } = deps;
-        let (vnode, ticket) = (ctx.meta.state_for(topic), reader.next_ticket());
+        let Ok(live) = ctx.meta.resolve(topic) else { return ctx.reply(id, Err(Reason::Unavailable)) };
+        let ticket = reader.next_ticket();
         let is_stable = at == Search::END;
         let at = if at.0 == wire::backup::SEEK_HIGH_WATERMARK { Search::END } else { at };
         self.0.insert(
@@ -95,26 +96,25 @@ impl Seeks {
         if at == WallTime(0) {
             return self.on_confirmed(deps, id, Ok(()));
         }
-        let leaves: Vec<_> = vnode.leaf_ranges_of(topic).map(|(range, _)| range.seq).collect();
+        let leaves: Vec<_> = live.leaves().map(|(range, _)| range.seq).collect();
         reader.confirm_end(ctx, topic, leaves, ticket, ReadTag::Native(NativeRead::Seek(id)));
     }
 
     pub(super) fn on_confirmed(&mut self, deps: &mut Deps<'_>, id: RequestId, result: Result<(), ReadError>) {
         let mut seek = self.0.remove(&id).expect("a seek waits for its end check");
-        let vnode = deps.ctx.meta.state_for(seek.topic);
         // The name of a deleted topic may belong to a new one, which the retry finds.
-        let all = match result.and(vnode.full_span_of(seek.topic).ok_or(ReadError::Unavailable)) {
-            Ok(all) => all,
+        let topic = match result.and(deps.ctx.meta.resolve(seek.topic).map_err(ReadError::from)) {
+            Ok(topic) => topic,
             Err(error) => return deps.ctx.reply(id, Err(reason_of(error))),
         };
-        let beginning = positions::resolve_in((vnode, seek.topic), &[], &[], &[all]);
+        let beginning = positions::complete(topic, &[]);
         match seek.at {
             // A cursor with offset 0 in a later partition would pass for one that retention has overtaken.
-            WallTime(0) if vnode.stored(seek.topic).is_some_and(Topic::is_fixed) => {
-                seek.found = earliest_positions(vnode, seek.topic);
+            WallTime(0) if topic.is_fixed() => {
+                seek.found = earliest_positions(topic);
             }
             WallTime(0) => seek.found = beginning,
-            Search::END => seek.pending.extend(writable_positions(vnode, seek.topic)),
+            Search::END => seek.pending.extend(writable_positions(topic)),
             _ => seek.pending.extend(beginning),
         }
         self.advance(deps, id, seek);
@@ -130,9 +130,8 @@ impl Seeks {
         // Another of its searches may have failed the seek.
         let Some(mut seek) = self.0.remove(&id) else { return };
         seek.in_flight -= 1;
-        match seek.limit(deps, searched.0, result) {
-            Ok(found) => seek.record(deps.ctx.meta.state_for(seek.topic), searched, found),
-            Err(error) => return deps.ctx.reply(id, Err(reason_of(error))),
+        if let Err(error) = result.and_then(|found| seek.record(deps, searched, found)) {
+            return deps.ctx.reply(id, Err(reason_of(error)));
         }
         self.advance(deps, id, seek);
     }
@@ -143,12 +142,10 @@ impl Seeks {
         {
             let search = Search::new(RangeId { topic: seek.topic, seq: range }, seek.at, seek.ticket);
             let tag = ReadTag::Native(NativeRead::Search(id, range, span));
-            match deps.reader.search(deps.ctx, deps.writer, search, tag).map(|it| seek.limit(deps, range, it))
-            {
+            let result = deps.reader.search(deps.ctx, deps.writer, search, tag);
+            match result.map(|found| seek.record(deps, (range, span), found?)) {
                 Poll::Pending => seek.in_flight += 1,
-                Poll::Ready(Ok(found)) => {
-                    seek.record(deps.ctx.meta.state_for(seek.topic), (range, span), found)
-                }
+                Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(error)) => return deps.ctx.reply(id, Err(reason_of(error))),
             }
         }
@@ -163,33 +160,41 @@ impl Seek {
     fn limit(
         &self,
         deps: &Deps<'_>,
+        topic: Live<'_>,
         seq: RangeSeq,
-        found: Result<TimeOffset, ReadError>,
+        found: TimeOffset,
     ) -> Result<TimeOffset, ReadError> {
         let range = RangeId { topic: self.topic, seq };
-        match (found?, deps.reader.stable(deps.ctx, deps.writer, range).filter(|_| self.is_stable)) {
+        match (found, deps.reader.stable(deps.ctx, deps.writer, range).filter(|_| self.is_stable)) {
             (_, Some(stable)) if !stable.is_current => Err(ReadError::Unavailable),
             (TimeOffset::At(end), Some(stable)) => {
-                let start = deps.ctx.meta.state_for(self.topic).start_of(range);
+                let start = topic.start_of(seq);
                 Ok(TimeOffset::At(stable.end.max(start).min(end)))
             }
             (found, _) => Ok(found),
         }
     }
 
-    fn record(&mut self, vnode: &Vnode, (range, span): (RangeSeq, KeySpan), found: TimeOffset) {
-        match found {
+    fn record(
+        &mut self,
+        deps: &Deps<'_>,
+        (range, span): (RangeSeq, KeySpan),
+        found: TimeOffset,
+    ) -> Result<(), ReadError> {
+        let topic = deps.ctx.meta.resolve(self.topic)?;
+        match self.limit(deps, topic, range, found)? {
             TimeOffset::At(next) => self.found.push(SpanPosition { range, span, next }),
-            TimeOffset::Removed => self.pending.extend(vnode.roots_in(self.topic, span)),
+            TimeOffset::Removed => self.pending.extend(topic.roots_in(span)),
             TimeOffset::After(next) => {
                 let mut positions = vec![SpanPosition { range, span, next }];
                 // Each parent of a merge continues independently. The walk joins them again in the child.
-                match positions::advance_to_children(vnode, self.topic, &mut positions, 0, |_| true) {
+                match positions::advance_to_children(topic, &mut positions, 0, |_| true) {
                     Some(_) => self.pending.extend(positions),
                     None => self.found.extend(positions),
                 }
             }
         }
+        Ok(())
     }
 
     fn reply(mut self, ctx: &mut Context, id: RequestId) {
@@ -199,8 +204,8 @@ impl Seek {
         if positions.len() > limits::CURSOR_POSITIONS_MAX {
             return ctx.reply(id, Err(Reason::InternalError));
         }
-        let reset_epoch = ctx.meta.state_for(self.topic).reset_epoch(self.topic);
-        let cursor = Cursor { reset_epoch, ..Cursor::new(self.topic, positions) };
+        let Ok(topic) = ctx.meta.resolve(self.topic) else { return ctx.reply(id, Err(Reason::Unavailable)) };
+        let cursor = Cursor { reset_epoch: topic.reset_epoch(), ..Cursor::new(self.topic, positions) };
         ctx.reply(id, Ok(Payload::Cursor(cursor.encode())));
     }
 }
@@ -212,14 +217,14 @@ pub(super) fn may_seek(ctx: &Context, session: &Session, topic: &[u8]) -> bool {
 
 /// For each key, the first range that may still get records. A parent does until its segment is sealed,
 /// because its primary may not have seen the split or merge.
-fn writable_positions(vnode: &Vnode, topic: TopicId) -> Vec<SpanPosition> {
+fn writable_positions(topic: Live<'_>) -> Vec<SpanPosition> {
     let start =
         |(id, range): (RangeId, &Range)| SpanPosition { range: id.seq, span: range.span, next: Offset::ZERO };
-    let active = vnode.ranges_of(topic).filter(|(id, _)| vnode.active_segment(*id).is_some());
+    let active = topic.ranges().filter(|(id, _)| topic.has_active_segment(id.seq));
     let mut active: Vec<_> = active.map(start).collect();
-    let mut leaves: Vec<_> = vnode.leaf_ranges_of(topic).map(start).collect();
+    let mut leaves: Vec<_> = topic.leaves().map(start).collect();
     active.sort_unstable_by_key(|position| position.span);
     leaves.sort_unstable_by_key(|position| position.span);
     probe!("read: a seek stops in an unsealed parent", active.iter().any(|it| !leaves.contains(it)));
-    positions::resolve_in((vnode, topic), &active, &leaves, vnode.full_span_of(topic).as_slice())
+    positions::resolve_in(topic, &active, &leaves, &[topic.full_span()])
 }

@@ -1,8 +1,8 @@
 //! Where a reader without a position starts, and which expired records it has passed by then.
 
-use metadata::vnode::Vnode;
+use metadata::vnode::Live;
 use types::cursor::SpanPosition;
-use types::{GroupName, Offset, RangeId, TopicId};
+use types::{GroupName, Offset, TopicId};
 
 use super::positions;
 use crate::api::maintenance_config::SkipOrigin;
@@ -18,14 +18,14 @@ pub(crate) fn count_skips_at_start(
     topic: TopicId,
     group: Option<GroupName>,
 ) {
-    let vnode = ctx.meta.state_for(topic);
-    let skips = vnode.ranges_of(topic).filter_map(|(id, range)| {
-        let to = vnode.start_of(id);
+    let Ok(live) = ctx.meta.resolve(topic) else { return };
+    let skips = live.ranges().filter_map(|(id, range)| {
+        let to = live.start_of(id.seq);
         let from = SpanPosition { range: id.seq, span: range.span, next: Offset::ZERO };
-        (to > from.next).then(|| (from, Gap::absent(vnode, id, from.next..to)))
+        (to > from.next).then(|| (from, Gap::absent(live.vnode(), id, from.next..to)))
     });
-    let start = positions::resolve(&[], &[], vnode.full_span_of(topic).as_slice());
-    let removed = vnode.stored(topic).into_iter().flat_map(|row| row.unread_removed(&start));
+    let start = positions::resolve(&[], &[], &[live.full_span()]);
+    let removed = live.row().unread_removed(&start);
     let skips = removed.map(|(from, to)| (from, Gap::expired(from.next..to))).chain(skips);
     for (from, gap) in skips.collect::<Vec<_>>() {
         tracker.log_skip(ctx, (topic, group.clone(), None), SkipOrigin::Start, from, gap);
@@ -33,22 +33,23 @@ pub(crate) fn count_skips_at_start(
 }
 
 /// The start of a topic's retained records. A new reader that starts here has missed nothing.
-pub(crate) fn earliest_positions(vnode: &Vnode, topic: TopicId) -> Vec<SpanPosition> {
+pub(crate) fn earliest_positions(topic: Live<'_>) -> Vec<SpanPosition> {
     let start_of = |position: SpanPosition| {
-        let range = RangeId { topic, seq: position.range };
-        let (trimmed, start) = (vnode.range(range)?.start, vnode.start_of(range));
-        let is_empty = vnode.segments_of(range).next().is_none();
+        let range = position.range;
+        let trimmed = topic.range(range)?.start;
+        let start = topic.start_of(range);
+        let is_empty = topic.segments_of(range).next().is_none();
         // Lost records are reported even to a new reader.
-        (!Gap::absent(vnode, range, trimmed..start).is_loss()).then_some((start, is_empty))
+        (!Gap::absent(topic.vnode(), topic.range_id(range), trimmed..start).is_loss())
+            .then_some((start, is_empty))
     };
     let is_gone = |position| start_of(position).is_some_and(|(_, is_empty)| is_empty);
-    let mut all: Vec<_> =
-        vnode.full_span_of(topic).into_iter().flat_map(|all| vnode.roots_in(topic, all)).collect();
+    let mut all: Vec<_> = topic.roots_in(topic.full_span()).collect();
     let mut index = 0;
     while let Some(&position) = all.get(index) {
         all[index].next = start_of(position).map_or(Offset::ZERO, |(start, _)| start);
         let children = if is_gone(position) {
-            positions::advance_to_children(vnode, topic, &mut all, index, is_gone)
+            positions::advance_to_children(topic, &mut all, index, is_gone)
         } else {
             None
         };

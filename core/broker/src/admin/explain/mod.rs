@@ -174,6 +174,9 @@ impl Explainer {
         (measured, kafka): &(LagReport, KafkaAnswer),
     ) {
         let LagRequester::Explain(node, call) = *requester else { return };
+        if deps.ctx.meta.resolve(key.topic).is_err() {
+            return respond(deps.ctx, node, call, None);
+        }
         // The leadership may have moved during the measurement.
         let reply = self.redirect(deps, key.topic).unwrap_or_else(|| {
             ForwardReply::Response(group::explain_group(&self.view(deps), key, measured, kafka).to_bytes())
@@ -228,6 +231,7 @@ impl Explainer {
             Subject::Group { topic, group } => {
                 let key = group_key(resolve_topic(&deps.ctx.meta, topic)?, group)?;
                 let lag = deps.groups.estimated_group_lag(deps.ctx, deps.writer, deps.reader, &key);
+                let lag = lag.map_err(|_| Reason::Unavailable)?;
                 Ok(group::explain_group(
                     &self.view(deps),
                     &key,

@@ -164,9 +164,10 @@ fn add_group(deps: &Deps<'_>, key: &GroupKey, is_new: bool, out: &mut BytesMut) 
 /// The lag of a group that awaits its first measurement, if that is cheap and needs no other node.
 fn estimate(deps: &Deps<'_>, key: &GroupKey) -> Option<GroupProgress> {
     let meta = &deps.ctx.meta;
-    let mut ranges = meta.state_for(key.topic).ranges_of(key.topic).enumerate();
-    ranges.all(|(index, (range, _))| index < GROUP_COST && !meta.has_remote_primary(range)).then(|| {
-        let lag = deps.groups.estimated_group_lag(deps.ctx, deps.writer, deps.reader, key);
-        GroupProgress { lag: lag.records, lag_exact: lag.exact, ..GroupProgress::default() }
-    })
+    let mut ranges = meta.resolve(key.topic).ok()?.ranges().enumerate();
+    if ranges.any(|(index, (range, _))| index >= GROUP_COST || meta.has_remote_primary(range)) {
+        return None;
+    }
+    let lag = deps.groups.estimated_group_lag(deps.ctx, deps.writer, deps.reader, key).ok()?;
+    Some(GroupProgress { lag: lag.records, lag_exact: lag.exact, ..GroupProgress::default() })
 }

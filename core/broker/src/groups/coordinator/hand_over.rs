@@ -6,8 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use metadata::vnode::Live;
 use peer::message::group::{GroupKey, MemberHeartbeat};
-use types::{Generation, MemberName, NodeId, RangeId, RangeSeq};
+use types::{Generation, MemberName, NodeId, RangeSeq};
 
 use super::{Coordinator, Env, Timer};
 use crate::groups::assignment::{Hold, Owned};
@@ -21,7 +22,7 @@ impl Coordinator {
     /// Starts a new generation for the group's current members and the topic's current ranges.
     pub(super) fn rebalance_group(&mut self, env: &Env<'_>, key: &GroupKey) {
         let Some(group) = self.groups.get_mut(key).filter(|group| !group.is_delayed()) else { return };
-        let leaves = env.meta.state_for(key.topic).leaf_ranges_of(key.topic);
+        let leaves = env.meta.resolve(key.topic).into_iter().flat_map(Live::leaves);
         let mut ranges: Vec<_> = leaves.map(|(id, range)| (range.span, id.seq)).collect();
         ranges.sort_unstable();
         group.generation = group.next_generation();
@@ -100,9 +101,9 @@ impl Coordinator {
         let Some(group) = self.groups.get_mut(key).filter(|group| group.is_delayed()) else { return };
         // A generation from another vnode may be higher than this one's.
         let since = Some(known.min(group.generation));
-        let vnode = env.meta.state_for(key.topic);
+        let Ok(topic) = env.meta.resolve(key.topic) else { return };
         for &range in ranges {
-            if let Some(entry) = vnode.range(RangeId { topic: key.topic, seq: range }) {
+            if let Some(entry) = topic.range(range) {
                 probe!("groups: a new coordinator adopts a range");
                 group.assignment.adopt(Owned { range, span: entry.span, member: member.clone(), since });
             }

@@ -429,8 +429,8 @@ impl Coordinator {
         let Some(group) = self.groups.get(key) else { return };
         // Every split and merge creates a range with a higher number.
         let newest = group.assignment.owners().iter().map(|owned| owned.range).max();
-        let leaves = env.meta.state_for(key.topic).leaf_ranges_of(key.topic);
-        if leaves.map(|(id, _)| id.seq).max().is_some_and(|leaf| Some(leaf) != newest) {
+        let Ok(topic) = env.meta.resolve(key.topic) else { return };
+        if topic.leaves().map(|(id, _)| id.seq).max().is_some_and(|leaf| Some(leaf) != newest) {
             self.rebalance_group(env, key);
         }
     }

@@ -72,7 +72,8 @@ impl Expiry {
 }
 
 fn expired_commit(ctx: &Context, key: &GroupKey) -> Option<WallTime> {
-    ctx.meta.state_for(key.topic).expirable_since(key.topic, &key.group).filter(|at| has_expired(ctx, *at))
+    let topic = ctx.meta.resolve(key.topic).ok()?;
+    topic.vnode().expirable_since(key.topic, &key.group).filter(|at| has_expired(ctx, *at))
 }
 
 /// Whether the retention time of groups has certainly passed since `at`.

@@ -119,7 +119,7 @@ pub(crate) fn serves_kafka(meta: &Catalog) -> bool {
 /// Fills in the members' ranges, which the Kafka coordinator need not know.
 fn with_ranges(meta: &Catalog, topic: TopicId, mut group: Box<KafkaGroup>) -> Box<KafkaGroup> {
     for member in &mut group.members {
-        let chains = member.partitions.iter().filter_map(|it| meta.state_for(topic).chain(topic, *it));
+        let chains = member.partitions.iter().filter_map(|it| meta.resolve(topic).ok()?.chain(*it));
         member.ranges = chains.map(|chain| chain.leaf().seq.0).collect();
     }
     group
@@ -145,7 +145,8 @@ pub(super) fn add_members(info: &mut GroupInfo, kafka: KafkaGroup) {
 fn lacks_room(ctx: &Context, key: &GroupKey, changes: &OffsetChanges) -> bool {
     let growth = changes.offsets.iter().filter_map(|(partition, new)| {
         let new = Some(new.as_ref()?.metadata.len()).filter(|bytes| *bytes > SMALL_METADATA_BYTES)?;
-        let old = ctx.meta.state_for(key.topic).committed_offset(key.topic, &key.group, *partition);
+        let old =
+            ctx.meta.resolve(key.topic).ok()?.vnode().committed_offset(key.topic, &key.group, *partition);
         new.checked_sub(old.map_or(0, |old| old.metadata.len()))
     });
     let growth: usize = growth.sum();

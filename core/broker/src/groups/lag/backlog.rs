@@ -14,10 +14,10 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use metadata::vnode::Vnode;
+use metadata::vnode::Live;
 use types::cursor::SpanPosition;
 use types::lineage::Walk;
-use types::{KeySpan, Offset, RangeId, RangeSeq, TopicId};
+use types::{KeySpan, Offset, RangeId, RangeSeq};
 
 use super::progress::scale;
 use crate::native::positions;
@@ -108,30 +108,28 @@ impl RangeBacklog {
 /// The backlog of every range that the positions are in or will reach, in id order. `stored` returns a
 /// range's readable offsets.
 pub(crate) fn backlog(
-    vnode: &Vnode,
-    topic: TopicId,
+    topic: Live<'_>,
     committed: &[SpanPosition],
     stored: impl Fn(RangeId) -> Range<Offset>,
 ) -> Vec<RangeBacklog> {
     let mut starts: BTreeMap<RangeSeq, Vec<SpanStart>> = BTreeMap::new();
     let mut walk = Walk::default();
-    walk.extend(positions::leave_removed(vnode, topic, &positions::complete(vnode, topic, committed)));
+    walk.extend(positions::leave_removed(topic, &positions::complete(topic, committed)));
     while let Some(position) = walk.pop_oldest() {
-        let id = RangeId { topic, seq: position.range };
         starts
             .entry(position.range)
             .or_default()
             .push(SpanStart { span: position.span, from: position.next });
-        for &seq in vnode.children_of(id) {
-            let Some(child) = vnode.range(RangeId { topic, seq }) else { continue };
+        for &seq in topic.children_of(position.range) {
+            let Some(child) = topic.range(seq) else { continue };
             walk.push_part(SpanPosition { range: seq, span: child.span, next: Offset::ZERO }, position.span);
         }
     }
     let range_backlog = |(seq, starts)| {
-        let id = RangeId { topic, seq };
-        let range = vnode.range(id)?;
+        let id = topic.range_id(seq);
+        let range = topic.range(seq)?;
         let backlog = RangeBacklog::new(seq, range.span, starts, stored(id));
-        let gaps = |offsets: &Range<Offset>| Gaps::between(vnode, id, offsets.clone()).offsets();
+        let gaps = |offsets: &Range<Offset>| Gaps::between(topic.vnode(), id, offsets.clone()).offsets();
         Some(RangeBacklog { gaps: (gaps(&backlog.partial), gaps(&backlog.full)), ..backlog })
     };
     starts.into_iter().filter_map(range_backlog).collect()

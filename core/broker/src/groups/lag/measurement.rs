@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use metadata::vnode::Live;
 use peer::Message;
 use peer::message::ForwardReply;
 use peer::message::group::GroupKey;
@@ -191,7 +192,7 @@ impl LagTracker {
         let number = self.next_id;
         // The groups of a survey share their high watermarks.
         let shared_round = self.sweep.watermark_round.filter(|_| requester == LagRequester::Survey);
-        let is_sparse = super::is_sparse(&deps.ctx.meta, key.topic);
+        let is_sparse = deps.ctx.meta.resolve(key.topic).is_ok_and(super::is_sparse);
         let measurement = Measurement {
             is_sparse,
             seen: Observation::default(),
@@ -241,8 +242,10 @@ impl LagTracker {
     /// Requests the remote high watermarks that predate this measurement, or starts reading if there are
     /// none.
     fn refresh_lag_watermarks(&mut self, deps: &mut Deps<'_>, number: u64, mut measurement: Measurement) {
-        let vnode = deps.ctx.meta.state_for(measurement.key.topic);
-        let ranges = vnode.ranges_of(measurement.key.topic).map(|(id, _)| id);
+        let Ok(topic) = deps.ctx.meta.resolve(measurement.key.topic) else {
+            return self.abandon(deps.ctx, number, measurement.requester);
+        };
+        let ranges = topic.ranges().map(|(id, _)| id);
         let needs_refresh = |id: &RangeId| {
             deps.reader.is_watermark_stale(deps.ctx, *id, measurement.watermark_round)
                 && !measurement.unknown_watermarks.contains(id)
@@ -256,7 +259,8 @@ impl LagTracker {
             }
         }
         if measurement.pending_watermarks == 0 {
-            measurement.observe(deps, self);
+            let topic = deps.ctx.meta.resolve(measurement.key.topic).expect("resolved above");
+            measurement.observe(deps, topic, self);
             if let LagRequester::Client { from_range, .. } = measurement.requester {
                 // Spend the read budget on the requested page first.
                 let page_start = measurement.rows.partition_point(|row| row.backlog.range.0 < from_range);
@@ -403,15 +407,31 @@ impl LagTracker {
         self.continue_lag_reads(deps, number, measurement);
     }
 
+    /// Ends a measurement whose topic is absent. A lag of 0 would say that the group has read everything.
+    fn abandon(&mut self, ctx: &mut Context, number: u64, requester: LagRequester) {
+        ctx.rt.timers.cancel(GroupsTimer::Measurement(number));
+        match requester {
+            LagRequester::Client { id, .. } => ctx.reply(id, Err(Reason::Unavailable)),
+            LagRequester::Explain(node, call) | LagRequester::Progress(node, call) => {
+                ctx.rt.respond(node, call, Message::ForwardReply(ForwardReply::NotServed { hint: None }));
+            }
+            LagRequester::Survey => self.continue_survey(ctx),
+            LagRequester::Sweep => ctx.rt.timers.set(GroupsTimer::LagSweep, ctx.rt.now),
+        }
+    }
+
     fn finish_lag_measurement(&mut self, deps: &mut Deps<'_>, number: u64, mut measurement: Measurement) {
         let (past_end, ctx) = (position_past_end(deps, &measurement), &mut *deps.ctx);
+        let Ok(topic) = ctx.meta.resolve(measurement.key.topic) else {
+            return self.abandon(ctx, number, measurement.requester);
+        };
         ctx.rt.timers.cancel(GroupsTimer::Measurement(number));
         measurement.rows.sort_unstable_by_key(|row| row.backlog.range);
-        measurement.settle_unread(&ctx.meta);
+        measurement.settle_unread(topic);
         let (mut lag, assessment) = self.assess(ctx, &measurement, past_end);
         let Measurement { key, requester, seen, .. } = measurement;
         if requester == LagRequester::Survey
-            && ctx.meta.state_for(key.topic).has_kafka_commit(key.topic, &key.group)
+            && topic.has_kafka_commit(&key.group)
             && self.tracked.get(&key).is_some_and(|tracked| tracked.needs_owners())
         {
             query_kafka_group(ctx, key.clone(), KafkaQuery::Owners);
@@ -422,10 +442,7 @@ impl LagTracker {
             let sample = LagSample { at: ctx.rt.wall, records: lag.records, oldest_ms };
             self.charts.add(&key, sample, ctx.rt.config.lag.interval);
         }
-        let is_deleted = ctx.meta.resolve(key.topic).is_err();
         match requester {
-            // A lag of 0 would say that the group has read everything. The retry confirms the deletion.
-            LagRequester::Client { id, .. } if is_deleted => ctx.reply(id, Err(Reason::Unavailable)),
             LagRequester::Client { id, from_range, page_size } => {
                 lag.ranges.retain(|range| range.range >= from_range);
                 lag.more = lag.ranges.len() > page_size;
@@ -473,9 +490,11 @@ impl LagTracker {
     /// Finishes a measurement with its partial result.
     pub(crate) fn on_measurement_timeout(&mut self, deps: &mut Deps<'_>, number: u64) {
         let mut measurement = self.measurements.remove(&number).expect("its timer ends with it");
-        if measurement.pending_watermarks > 0 {
+        if measurement.pending_watermarks > 0
+            && let Ok(topic) = deps.ctx.meta.resolve(measurement.key.topic)
+        {
             measurement.timed_out = true;
-            measurement.observe(deps, self);
+            measurement.observe(deps, topic, self);
         }
         self.finish_lag_measurement(deps, number, measurement);
     }
@@ -499,52 +518,49 @@ fn send_lag_read(ctx: &mut Context, number: u64, replica: NodeId, segment: Segme
 }
 
 fn key_layout(meta: &Catalog, range: RangeId) -> Option<KeyLayout> {
-    let vnode = meta.state_for(range.topic);
-    let topic = vnode.stored(range.topic)?;
-    let span = vnode.range(range)?.span;
+    let topic = meta.resolve(range.topic).ok()?;
+    let span = topic.range(range.seq)?.span;
     Some(KeyLayout { span, keyspace: topic.keyspace, hash: topic.key_hash })
 }
 
 impl Measurement {
     /// Makes the rows from the current positions and ends.
-    fn observe(&mut self, deps: &Deps<'_>, tracker: &LagTracker) {
-        let (ctx, GroupKey { topic, group }) = (&*deps.ctx, &self.key);
-        let (vnode, round) = (ctx.meta.state_for(*topic), self.watermark_round);
+    fn observe(&mut self, deps: &Deps<'_>, topic: Live<'_>, tracker: &LagTracker) {
+        let ctx = &*deps.ctx;
+        let round = self.watermark_round;
         let positions = ctx.positions.committed(&ctx.meta, &self.key).unwrap_or(&self.positions);
-        let mut backlog = backlog_of(ctx, deps.writer, deps.reader, *topic, positions);
-        tracker.skip_empty_prefixes(*topic, &mut backlog);
+        let mut backlog = backlog_of(ctx, deps.writer, deps.reader, topic, positions);
+        tracker.skip_empty_prefixes(topic.id(), &mut backlog);
         let end_of = |id: RangeId| {
-            let is_known = vnode.active_segment(id).is_none()
+            let is_known = !topic.has_active_segment(id.seq)
                 || !deps.reader.is_watermark_stale(ctx, id, round)
                     && deps.reader.high_watermark(ctx, deps.writer, id).is_some();
             is_known.then(|| deps.reader.bounds(ctx, deps.writer, id).committed.0)
         };
-        let removed = vnode.stored(*topic).map(|row| row.removed_offsets());
         let add = |sum: u64, (id, _)| Some(sum.saturating_add(end_of(id)?));
         let committed_at = ctx.positions.committed_at(&ctx.meta, &self.key);
         self.seen = Observation {
             at: ctx.rt.now,
             since_commit: committed_at.map(|at| Duration::from_millis(ctx.rt.wall.0.saturating_sub(at.0))),
-            appended: removed.and_then(|removed| vnode.ranges_of(*topic).try_fold(removed, add)),
-            lost_records: vnode.lost_records(*topic, group, ctx.rt.wall),
+            appended: topic.ranges().try_fold(topic.removed_offsets(), add),
+            lost_records: topic.vnode().lost_records(topic.id(), &self.key.group, ctx.rt.wall),
             ranges: BTreeMap::new(),
-            epoch: vnode.reset_epoch(*topic),
-            last_reset: vnode.last_reset(*topic, group),
-            skipped: self.skipped_ranges(&ctx.meta, positions),
+            epoch: topic.reset_epoch(),
+            last_reset: ctx.meta.last_reset(&self.key),
+            skipped: self.skipped_ranges(topic, positions),
         };
         self.rows = backlog.into_iter().map(RangeRow::new).collect();
     }
 
     /// The ranges that a skip since the last observation may have moved, unless a consumer has gone on from there.
-    fn skipped_ranges(&self, meta: &Catalog, positions: &[SpanPosition]) -> BTreeSet<RangeSeq> {
-        let (vnode, GroupKey { topic, group }) = (meta.state_for(self.key.topic), &self.key);
+    fn skipped_ranges(&self, topic: Live<'_>, positions: &[SpanPosition]) -> BTreeSet<RangeSeq> {
+        let group = &self.key.group;
         let mut skipped = BTreeSet::new();
-        for (_, to) in self.last_epoch.into_iter().flat_map(|epoch| vnode.skips_since(*topic, group, epoch)) {
+        for (_, to) in self.last_epoch.into_iter().flat_map(|epoch| topic.skips_since(group, epoch)) {
             let now = &positions[positions::overlapping(positions, to.span)];
             if now.iter().any(|at| (at.range, at.next) == (to.range, to.next)) {
-                let passed = vnode
-                    .ranges_of(*topic)
-                    .filter(|(id, it)| id.seq <= to.range && overlap(it.span, to.span));
+                let passed =
+                    topic.ranges().filter(|(id, it)| id.seq <= to.range && overlap(it.span, to.span));
                 skipped.extend(passed.map(|(id, _)| id.seq));
             }
         }
@@ -552,15 +568,15 @@ impl Measurement {
     }
 
     /// Completes the observation with what the reads have found. Parents must precede their children.
-    fn settle_unread(&mut self, meta: &Catalog) {
-        let (vnode, GroupKey { topic, group }) = (meta.state_for(self.key.topic), &self.key);
+    fn settle_unread(&mut self, topic: Live<'_>) {
+        let group = &self.key.group;
         let may_start_at_end =
-            vnode.has_kafka_commit(*topic, group) || self.positions.is_empty() && !self.has_native_members;
+            topic.has_kafka_commit(group) || self.positions.is_empty() && !self.has_native_members;
         // The ranges whose children the group cannot have reached.
         let mut unfinished = BTreeSet::new();
         for row in &self.rows {
             let RangeBacklog { range: seq, position, .. } = row.backlog;
-            let Some(range) = vnode.range(RangeId { topic: *topic, seq }) else { continue };
+            let Some(range) = topic.range(seq) else { continue };
             let has_no_position = positions::overlapping(&self.positions, range.span).is_empty();
             let is_queued = range.parents.iter().any(|parent| unfinished.contains(parent));
             let unread = match row.unread() {
@@ -616,7 +632,7 @@ impl Measurement {
         let consumer = Consumer { next: row.backlog.first(), end: row.backlog.full.end, commit_rate };
         let bounds = retention_rules::retention_bounds(&ctx.meta, &ctx.rt.config, topic);
         let retention = RetentionLimits { age_max: bounds.age_max, bytes_max: bounds.bytes_max };
-        let vnode = ctx.meta.state_for(topic);
+        let vnode = ctx.meta.resolve(topic).ok()?.vnode();
         retention_headroom_ms(vnode, id, consumer, retention, ctx.rt.wall).or_else(|| {
             let record_bytes = sealed_record_bytes(vnode, id).or(self.record_bytes);
             time_to_outgrow_ms(row.records(), trend?, retention, record_bytes)

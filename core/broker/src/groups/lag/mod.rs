@@ -23,6 +23,7 @@ mod sweep;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use metadata::vnode::{Absent, Live};
 use peer::message::group::GroupKey;
 use types::cursor::SpanPosition;
 use types::{Offset, RangeId, TopicId, WallTime, limits};
@@ -33,7 +34,6 @@ use super::members::positions_of;
 use super::{Deps, Groups};
 use crate::api::overview::LagSample;
 use crate::context::Context;
-use crate::metadata::Catalog;
 use crate::read::Reader;
 use crate::runtime::tags::groups::{KafkaAnswer, LagRequester};
 use crate::write::Writer;
@@ -106,11 +106,12 @@ impl Groups {
         writer: &Writer,
         reader: &Reader,
         key: &GroupKey,
-    ) -> GroupLag {
-        let mut backlog = backlog_of(ctx, writer, reader, key.topic, positions_of(ctx, key));
+    ) -> Result<GroupLag, Absent> {
+        let topic = ctx.meta.resolve(key.topic)?;
+        let mut backlog = backlog_of(ctx, writer, reader, topic, positions_of(ctx, key));
         self.lags.skip_empty_prefixes(key.topic, &mut backlog);
-        let (records, exact) = total_of(&ctx.meta, key.topic, &backlog);
-        GroupLag { records, exact, commit_rate: self.lags.commit_rate_of(key), ..GroupLag::default() }
+        let (records, exact) = total_of(topic, &backlog);
+        Ok(GroupLag { records, exact, commit_rate: self.lags.commit_rate_of(key), ..GroupLag::default() })
     }
 
     /// The last measured progress of a group that this node coordinates. It is about one sweep old at most.
@@ -162,23 +163,24 @@ pub(super) fn estimate_lag(
     ctx: &Context,
     writer: &Writer,
     reader: &Reader,
-    topic: TopicId,
+    topic: Live<'_>,
     positions: &[SpanPosition],
 ) -> (u64, bool) {
-    total_of(&ctx.meta, topic, &backlog_of(ctx, writer, reader, topic, positions))
+    total_of(topic, &backlog_of(ctx, writer, reader, topic, positions))
 }
 
-fn total_of(meta: &Catalog, topic: TopicId, backlog: &[backlog::RangeBacklog]) -> (u64, bool) {
+fn total_of(topic: Live<'_>, backlog: &[backlog::RangeBacklog]) -> (u64, bool) {
     let records = backlog.iter().map(backlog::RangeBacklog::upper_bound).sum();
     let is_exact = backlog.iter().all(backlog::RangeBacklog::is_exact);
-    (records, is_exact && (records == 0 || !is_sparse(meta, topic)))
+    (records, is_exact && (records == 0 || !is_sparse(topic)))
 }
 
 /// Whether some of the topic's stored offsets may have no record.
-fn is_sparse(meta: &Catalog, topic: TopicId) -> bool {
-    meta.stored(topic)
-        .is_some_and(|row| row.settings.is_compacted() || !row.ledgers.is_empty() || row.origin.is_some())
-        || meta.state_for(topic).ranges_of(topic).any(|(_, range)| range.compaction().has_rewritten())
+fn is_sparse(topic: Live<'_>) -> bool {
+    topic.settings.is_compacted()
+        || !topic.ledgers.is_empty()
+        || topic.origin.is_some()
+        || topic.ranges().any(|(_, range)| range.compaction().has_rewritten())
 }
 
 /// Whether this node is the coordinator of the topic's groups.
@@ -190,10 +192,10 @@ fn backlog_of(
     ctx: &Context,
     writer: &Writer,
     reader: &Reader,
-    topic: TopicId,
+    topic: Live<'_>,
     positions: &[SpanPosition],
 ) -> Vec<backlog::RangeBacklog> {
-    backlog::backlog(ctx.meta.state_for(topic), topic, positions, |id| {
+    backlog::backlog(topic, positions, |id| {
         let bounds = reader.bounds(ctx, writer, id);
         // A lower bound would hide lag.
         let stable = reader.stable(ctx, writer, id).filter(|stable| stable.is_current);

@@ -109,8 +109,10 @@ impl LagTracker {
         let (mut keys, mut budget) = (Vec::new(), RANGES_PER_STEP);
         self.sweep.is_measuring =
             self.sweep.scan.step(&mut budget, groups_after, |(_, (topic, group)), ()| {
-                let state = ctx.meta.state_for(topic);
-                let cost = state.ranges_of(topic).count() + state.topic_totals(topic).0 / SEGMENTS_PER_RANGE;
+                let Ok(live) = ctx.meta.resolve(topic) else {
+                    return Visit::Cost(RANGES_PER_STEP.div_ceil(GROUPS_PER_STEP));
+                };
+                let cost = live.ranges().count() + live.vnode().topic_totals(topic).0 / SEGMENTS_PER_RANGE;
                 keys.push(GroupKey { topic, group });
                 Visit::Cost(cost.max(RANGES_PER_STEP.div_ceil(GROUPS_PER_STEP)))
             });
@@ -118,7 +120,7 @@ impl LagTracker {
     }
 
     pub(super) fn on_group_surveyed(&mut self, ctx: &mut Context, key: GroupKey, progress: &GroupProgress) {
-        let Sweep { top, results, pending, .. } = &mut self.sweep;
+        let Sweep { top, results, .. } = &mut self.sweep;
         *results.states.entry(progress.state).or_default() += 1;
         top.insert((Some(progress.state).filter(|state| state.is_trouble()), progress.lag, key));
         if top.len() > ctx.rt.config.lag.groups_max
@@ -126,8 +128,13 @@ impl LagTracker {
         {
             results.others = (results.others.0 + 1, results.others.1.saturating_add(smallest));
         }
-        *pending -= 1;
-        if *pending == 0 {
+        self.continue_survey(ctx);
+    }
+
+    /// Notes that one of the survey's measurements has ended.
+    pub(super) fn continue_survey(&mut self, ctx: &mut Context) {
+        self.sweep.pending -= 1;
+        if self.sweep.pending == 0 {
             ctx.rt.after(STEP_INTERVAL, GroupsTimer::LagSweep);
         }
     }

@@ -15,6 +15,7 @@ mod supervision;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use metadata::vnode::Absent;
 use peer::message::group::{GroupKey, Profile};
 use types::cursor::{CursorMember, SpanPosition};
 use types::{Generation, GroupName, Instant, MemberName, ResetEpoch, TopicId, TopicName, limits};
@@ -39,6 +40,7 @@ use crate::api::session::Session;
 use crate::auth;
 use crate::budget::Charge;
 use crate::context::Context;
+use crate::metadata::absent_reason;
 use crate::native::cursor_read::CursorRead;
 use crate::native::positions;
 use crate::native::skipped_records::{count_skips_at_start, earliest_positions};
@@ -349,15 +351,15 @@ impl Streams {
             return;
         };
         probe!("groups: a stream drops its records after a rebalance", stream.reassigned && !read.is_empty());
-        let (meta, topic) = (&deps.ctx.meta, read.topic);
-        let is_deleted = meta.has_tombstone(topic) || meta.state_for(topic).is_trashed(topic);
+        let absent = deps.ctx.meta.resolve(read.topic).err();
         let reason = match read.failed() {
             _ if !read.is_empty() && stream.is_denied(deps.ctx) => Reason::PermissionDenied,
             // The assignment changed during the read, so these records may now belong to another member.
             _ if stream.reassigned => return self.continue_stream(deps, members, id),
             _ if read.has_news() => return self.push(deps, members, id, *read, None),
             // The event that ends the stream may still be queued.
-            None if is_deleted => Reason::NoSuchTopic,
+            _ if absent == Some(Absent::Gone) => Reason::NoSuchTopic,
+            _ if absent == Some(Absent::NotLoaded) => Reason::Unavailable,
             None if stream
                 .notifier
                 .as_ref()
@@ -630,26 +632,26 @@ fn assign(
     kept: &[SpanPosition],
     is_reset: bool,
 ) -> Result<(), Reason> {
-    let (topic, all) = (key.topic, deps.ctx.meta.state_for(key.topic).full_span_of(key.topic));
-    let spans = share.map_or(all.as_slice(), |share| &share.spans);
-    let committed = deps.ctx.positions.committed(&deps.ctx.meta, &key);
-    let is_unknown = committed.is_none() && !spans.is_empty();
-    let mut start = committed.unwrap_or_default().to_vec();
-    let vnode = deps.ctx.meta.state_for(topic);
-    // Finding the earliest positions takes a walk over all expired ranges.
-    if stream.notifier.is_some() && positions::is_partial(vnode, topic, &start) {
-        start = positions::resolve(&start, &earliest_positions(vnode, topic), spans);
-    }
     let member = share.map(|share| share.cursor.clone());
     let continued = stream.progress.as_ref().filter(|_| !is_reset);
     let reset_epoch = continued
         .map_or_else(|| deps.ctx.positions.committed_epoch(&deps.ctx.meta, &key), |old| old.reset_epoch);
-    let positions = positions::resolve_in((vnode, topic), kept, &start, spans);
-    stream.progress = Some(StreamProgress { key, positions, member, reset_epoch, is_outdated: false });
-    // Only now, because ending the stream needs its progress.
-    if is_unknown {
+    // This precedes every failure, because ending the stream needs its progress.
+    let progress = StreamProgress { key, positions: Vec::new(), member, reset_epoch, is_outdated: false };
+    let progress = stream.progress.insert(progress);
+    let topic = deps.ctx.meta.resolve(progress.key.topic).map_err(absent_reason)?;
+    let all = [topic.full_span()];
+    let spans = share.map_or(all.as_slice(), |share| &share.spans);
+    let committed = deps.ctx.positions.committed(&deps.ctx.meta, &progress.key);
+    if committed.is_none() && !spans.is_empty() {
         return Err(Reason::Unavailable);
     }
+    let mut start = committed.unwrap_or_default().to_vec();
+    // Finding the earliest positions takes a walk over all expired ranges.
+    if stream.notifier.is_some() && positions::is_partial(topic, &start) {
+        start = positions::resolve(&start, &earliest_positions(topic), spans);
+    }
+    progress.positions = positions::resolve_in(topic, kept, &start, spans);
     let Some(notifier) = &mut stream.notifier else { return Ok(()) };
     notifier.ticket = deps.reader.next_ticket();
     notifier.note_assignment(deps.ctx, topic, share, is_reset)

@@ -1,6 +1,7 @@
 //! Tells a stream's client what has changed for it, in pushes that have no records and need no credit.
 
-use types::{Generation, Instant, RangeId, TopicId};
+use metadata::vnode::Live;
+use types::{Generation, Instant, RangeId};
 use wire::Reason;
 use wire::response::{Assignment, Notices};
 
@@ -40,14 +41,14 @@ impl Notifier {
     pub(super) fn note_assignment(
         &mut self,
         ctx: &Context,
-        topic: TopicId,
+        topic: Live<'_>,
         share: Option<&MemberAssignment>,
         reset: bool,
     ) -> Result<(), Reason> {
         if share.is_some_and(|share| share.cursor.generation == Generation(0)) {
             return Err(Reason::NotOwner);
         }
-        let ranges = ctx.meta.state_for(topic).leaf_ranges_of(topic).count();
+        let ranges = topic.leaf_count();
         let is_awaited = share.is_some_and(|share| share.standing.must_release);
         let assignment = share.map(|share| Assignment {
             ranges: share.ranges.iter().map(|range| range.0).collect(),

@@ -16,6 +16,7 @@ use crate::api::reply::Reply;
 use crate::groups::Deps;
 use crate::groups::coordinator::is_fenced;
 use crate::groups::members::{Members, positions_of};
+use crate::metadata::absent_reason;
 use crate::native::positions;
 
 #[derive(Debug, Default)]
@@ -53,7 +54,7 @@ impl Streams {
             return Err(Reason::UnexpectedFrame);
         };
         let (key, member, meta) = (key.clone(), member.member.clone(), &deps.ctx.meta);
-        let keyspace = meta.state_for(key.topic).full_span_of(key.topic).ok_or(Reason::NoSuchTopic)?;
+        let keyspace = meta.resolve(key.topic).map_err(absent_reason)?.full_span();
         let share = members.member_assignment(meta, &key, &member);
         let mut returned = None;
         if let Some(token) = token {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
-use metadata::vnode::{Command, Link, Replay, Vnode};
+use metadata::vnode::{Command, Link, Live, Replay};
 use types::topic_settings::CLEANUP_POLICY;
 use types::{Instant, Offset, RangeSeq, TopicId};
 use wire::Reason;
@@ -68,10 +68,10 @@ impl Lookup {
         topic: TopicId,
         targets: Vec<(u32, Target)>,
     ) -> Self {
-        let (vnode, ticket) = (deps.ctx.meta.state_for(topic), deps.reader.next_ticket());
+        let live = deps.ctx.meta.resolve(topic).ok();
+        let ticket = deps.reader.next_ticket();
         let need_end = targets.iter().filter(|(_, target)| *target != Target::Start);
-        let tails: Vec<_> =
-            need_end.filter_map(|(it, _)| Some(vnode.chain(topic, *it)?.tail().range.seq)).collect();
+        let tails: Vec<_> = need_end.filter_map(|(it, _)| Some(live?.chain(*it)?.tail().range.seq)).collect();
         deps.reader.confirm_end(deps.ctx, topic, tails, ticket, ReadTag::Kafka(id, KafkaRead::End(0)));
         let (user, deadline) = (session.user.clone(), deps.ctx.rt.now.plus(TIMEOUT));
         let (is_committed, fails_after_loss, change, results, searches) = Default::default();
@@ -149,15 +149,14 @@ impl Lookup {
     }
 
     fn begin(&mut self, deps: &mut Deps<'_>, cache: &mut Cache, index: usize) -> Poll<Outcome> {
-        let (vnode, (partition, target)) = (deps.ctx.meta.state_for(self.topic), self.targets[index]);
-        vnode
-            .resolve(self.topic)
-            .ok()
-            .filter(|_| deps.ctx.rt.now < self.deadline)
-            .ok_or(Error::Unavailable)?;
-        let chain = vnode.chain(self.topic, partition).ok_or(Error::NoSuchPartition)?;
+        if deps.ctx.rt.now >= self.deadline {
+            return Poll::Ready(Err(Error::Unavailable));
+        }
+        let (partition, target) = self.targets[index];
+        let topic = deps.ctx.meta.resolve(self.topic).map_err(|_| Error::Unavailable)?;
+        let chain = topic.chain(partition).ok_or(Error::NoSuchPartition)?;
         if target == Target::Start {
-            return Poll::Ready(listed(start_of(vnode, chain)));
+            return Poll::Ready(listed(start_of(topic, chain)));
         }
         self.searches.insert(index, Step::End(chain.tail()));
         let search = Search::new(chain.tail().range, Search::END, self.ticket);
@@ -182,7 +181,8 @@ impl Lookup {
         let end = match (&mut *step, found) {
             (Step::Time(search), _) => return search.advance(deps, cache, found),
             (Step::End(tail), Some(TimeOffset::At(end))) => {
-                let start = deps.ctx.meta.state_for(self.topic).start_of(tail.range);
+                let topic = deps.ctx.meta.resolve(self.topic).map_err(|_| Error::Unavailable)?;
+                let start = topic.start_of(tail.range.seq);
                 match deps.reader.stable(deps.ctx, deps.writer, tail.range).filter(|_| self.is_committed) {
                     Some(stable) if !stable.is_current => return Poll::Ready(Err(Error::Unavailable)),
                     Some(stable) => tail.partition_offset(stable.end.max(start).min(end)),
@@ -207,7 +207,9 @@ impl Lookup {
 
     /// Returns whether anything has to change.
     fn propose(&mut self, ctx: &mut Context) -> bool {
-        let (topic, user, vnode) = (self.topic, self.user.clone(), ctx.meta.state_for(self.topic));
+        let topic = self.topic;
+        let Ok(live) = ctx.meta.resolve(topic) else { return false };
+        let user = self.user.clone();
         let ends = self
             .results
             .iter_mut()
@@ -219,7 +221,7 @@ impl Lookup {
                 let mut starts = Vec::new();
                 for (found, below) in ends.zip(offsets) {
                     let Some((partition, end, result)) = found else { continue };
-                    match plan_trim(vnode, (topic, partition), below.unwrap_or(end), end) {
+                    match plan_trim(live, partition, below.unwrap_or(end), end) {
                         Ok(planned) => starts.extend(planned),
                         Err(error) => *result = Err(error),
                     }
@@ -229,8 +231,8 @@ impl Lookup {
             Some(Change::Replay(starts)) => {
                 let partitions = Vec::from_iter(ends.zip(starts).filter_map(|(found, &start)| {
                     let (partition, end, _) = found?;
-                    let is_known = |chain| vnode.is_replayed(chain, &user, start..end);
-                    (start < end && !vnode.chain(topic, partition).is_some_and(is_known))
+                    let is_known = |chain| live.vnode().is_replayed(chain, &user, start..end);
+                    (start < end && !live.chain(partition).is_some_and(is_known))
                         .then_some((partition, Replay { start, end }))
                 }));
                 (!partitions.is_empty()).then_some(Command::BeginReplay { topic, user, partitions })
@@ -241,17 +243,19 @@ impl Lookup {
 
     /// The result of a deletion is the partition's start.
     pub(super) fn reply(&mut self, ctx: &mut Context, succeeded: bool) {
-        let vnode = ctx.meta.state_for(self.topic);
-        let has_gap = |(range, _)| vnode.segments_of(range).any(|(_, segment)| segment.lost() > 0);
-        if self.fails_after_loss && vnode.ranges_of(self.topic).any(has_gap) {
+        let Ok(topic) = ctx.meta.resolve(self.topic) else {
+            return ctx.reply(self.id, Reply::Offsets(vec![Err(Error::Unavailable); self.targets.len()]));
+        };
+        let has_gap = |range| topic.segments_of(range).any(|(_, segment)| segment.lost() > 0);
+        if self.fails_after_loss && topic.ranges().any(|(range, _)| has_gap(range.seq)) {
             return ctx.reply(self.id, Err(Reason::DataLoss));
         }
         for (result, (partition, _)) in self.results.iter_mut().zip(&self.targets) {
             if !succeeded {
                 *result = result.and(Err(Error::Unavailable));
             } else if matches!(self.change, Some(Change::Delete(_))) {
-                let chain = vnode.chain(self.topic, *partition).ok_or(Error::Unavailable);
-                *result = result.and(chain).and_then(|chain| listed(start_of(vnode, chain)));
+                let chain = topic.chain(*partition).ok_or(Error::Unavailable);
+                *result = result.and(chain).and_then(|chain| listed(start_of(topic, chain)));
             }
         }
         ctx.reply(self.id, Reply::Offsets(std::mem::take(&mut self.results)));
@@ -264,14 +268,13 @@ fn listed(offset: u64) -> Outcome {
 
 /// The new start offsets of the partition's ranges.
 fn plan_trim(
-    vnode: &Vnode,
-    (topic, partition): (TopicId, u32),
+    topic: Live<'_>,
+    partition: u32,
     below: u64,
     end: u64,
 ) -> Result<Vec<(RangeSeq, Offset)>, Error> {
-    let (row, chain) =
-        vnode.resolve(topic).ok().zip(vnode.chain(topic, partition)).ok_or(Error::Unavailable)?;
-    let settings = &row.settings;
+    let chain = topic.chain(partition).ok_or(Error::Unavailable)?;
+    let settings = &topic.settings;
     if settings.is_compacted() && settings.get(CLEANUP_POLICY).is_some_and(|it| !it.contains("delete")) {
         return Err(Error::NotDeletable);
     } else if below > end {
@@ -280,7 +283,7 @@ fn plan_trim(
     let links = chain.links().take_while(|link| link.base < below);
     links
         .map(|link| (link, link.range_offset(link.end.map_or(below, |end| end.min(below)))))
-        .filter(|(link, start)| *start > vnode.start_of(link.range))
+        .filter(|(link, start)| *start > topic.start_of(link.range.seq))
         .map(
             |(link, start)| {
                 if link.is_shared { Err(Error::NotDeletable) } else { Ok((link.range.seq, start)) }

@@ -7,7 +7,7 @@ mod time_search;
 
 use std::collections::BTreeMap;
 
-use metadata::vnode::{Chain, Link, Vnode};
+use metadata::vnode::{Chain, Link, Live};
 use types::{Offset, TopicId, TopicName};
 use wire::Reason;
 
@@ -162,17 +162,16 @@ fn resolve(meta: &Catalog, name: &TopicName) -> Option<(TopicId, usize)> {
 }
 
 /// The partition's first retained offset.
-pub(crate) fn start_of(vnode: &Vnode, chain: Chain<'_>) -> u64 {
+pub(crate) fn start_of(topic: Live<'_>, chain: Chain<'_>) -> u64 {
     let retained = |link: Link| {
-        let start = link.partition_offset(vnode.start_of(link.range));
+        let start = link.partition_offset(topic.start_of(link.range.seq));
         link.end.is_none_or(|end| start < end).then_some(start)
     };
     chain.links().find_map(retained).expect("the tail has no end")
 }
 
-fn projection(vnode: &Vnode, chain: Chain<'_>, link: Link, from: Offset) -> Projection {
-    let (topic, range) =
-        vnode.stored(link.range.topic).zip(vnode.range(link.range)).expect("a link has its rows");
+fn projection(topic: Live<'_>, chain: Chain<'_>, link: Link, from: Offset) -> Projection {
+    let range = topic.range(link.range.seq).expect("a link has its row");
     Projection {
         base: link.base,
         from,

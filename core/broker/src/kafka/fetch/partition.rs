@@ -235,13 +235,9 @@ impl Partition {
         if !is_confirmed && (!self.asked.continues || !self.caller.waits) {
             return Err(State::Unconfirmed);
         }
-        let vnode = deps.ctx.meta.state_for(self.asked.topic);
         // A client that fetches by name may have its offset from the topic that has the name now.
-        if vnode.is_trashed(self.asked.topic) {
-            return Err(State::Failed(Error::Unresolved));
-        }
-        let chain =
-            vnode.chain(self.asked.topic, self.asked.partition).ok_or(State::Failed(Error::Unresolved))?;
+        let topic = deps.ctx.meta.resolve(self.asked.topic).map_err(|_| State::Failed(Error::Unresolved))?;
+        let chain = topic.chain(self.asked.partition).ok_or(State::Failed(Error::Unresolved))?;
         if *self.span.get_or_insert(chain.span()) != chain.span() {
             probe!("kafka: a partition splits under its consumer");
             return Err(State::Failed(Error::Split));
@@ -249,7 +245,7 @@ impl Partition {
         let tail = chain.tail();
         let readable = deps.reader.bounds(deps.ctx, deps.writer, tail.range).committed;
         let committed = deps.writer.unpublished(tail.range).map_or(readable, |it| it.end.max(readable));
-        self.bounds = start_of(vnode, chain)..tail.partition_offset(committed);
+        self.bounds = start_of(topic, chain)..tail.partition_offset(committed);
         let stable = deps.reader.stable(deps.ctx, deps.writer, tail.range);
         self.stable = stable.as_ref().map(|it| tail.partition_offset(it.end));
         let is_limited = !self.caller.reads_uncommitted && stable.is_some_and(|it| it.end < readable);
@@ -257,7 +253,7 @@ impl Partition {
         let Some(link) = chain.locate(self.next).filter(|_| self.next >= self.bounds.start) else {
             return Err(if is_confirmed { State::Failed(Error::OutOfRange) } else { State::Unconfirmed });
         };
-        let projection = projection(vnode, chain, link, link.range_offset(self.next));
+        let projection = projection(topic, chain, link, link.range_offset(self.next));
         Ok(Place {
             link,
             tail: tail.range,
@@ -269,9 +265,10 @@ impl Partition {
     /// Moves to the first retained offset if retention has overtaken a replay. Returns whether it has.
     fn pass_expired_replay(&mut self, deps: &mut Deps<'_>, skips: &mut SkipTracker) -> bool {
         let (topic, next, start) = (self.asked.topic, self.next, self.bounds.start);
-        let vnode = deps.ctx.meta.state_for(topic);
-        let is_replayed = |chain: &_| vnode.is_replayed(*chain, self.caller.allowance.user(), next..next + 1);
-        let chain = vnode.chain(topic, self.asked.partition).filter(|it| next < start && is_replayed(it));
+        let Ok(live) = deps.ctx.meta.resolve(topic) else { return false };
+        let is_replayed =
+            |chain: &_| live.vnode().is_replayed(*chain, self.caller.allowance.user(), next..next + 1);
+        let chain = live.chain(self.asked.partition).filter(|it| next < start && is_replayed(it));
         let Some(at) = chain.map(|chain| chain.position_at(next)) else { return false };
         let gap = Gap::expired(at.next..Offset(at.next.0 + (start - next)));
         skips.log_skip(deps.ctx, (topic, None, None), SkipOrigin::Cursor, at, gap);

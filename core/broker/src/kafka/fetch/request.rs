@@ -224,8 +224,8 @@ impl ActiveFetch {
             topic.view = View::Failed;
             return;
         }
-        let vnode = meta.state_for(topic.id);
-        let tail = |it: &Partition| Some(vnode.chain(topic.id, it.asked.partition)?.tail().range.seq);
+        let live = meta.resolve(topic.id).ok();
+        let tail = |it: &Partition| Some(live?.chain(it.asked.partition)?.tail().range.seq);
         let tails: Vec<_> = self.partitions[topic.partitions.clone()].iter().filter_map(tail).collect();
         (topic.view, self.awaited) = (View::Confirming, self.awaited + 1);
         let tag = ReadTag::Kafka(self.id, KafkaRead::End(index));

@@ -100,10 +100,10 @@ impl TimeSearch {
     ) -> Result<Self, Error> {
         (caller.needs_whole_batches, caller.waits) = (true, false);
         let (partition, at) = key;
-        let vnode = deps.ctx.meta.state_for(partition.0);
-        let chain = vnode.chain(partition.0, partition.1).ok_or(Error::Unavailable)?;
+        let topic = deps.ctx.meta.resolve(partition.0).map_err(|_| Error::Unavailable)?;
+        let chain = topic.chain(partition.1).ok_or(Error::Unavailable)?;
         let saved = cache.saved.get(&key).filter(|(at, _)| deps.ctx.rt.now.since(*at) < SAVED_AGE_MAX);
-        let (span, start) = (chain.span(), start_of(vnode, chain));
+        let (span, start) = (chain.span(), start_of(topic, chain));
         let fresh = Progress {
             partition,
             at,
@@ -208,17 +208,18 @@ impl Progress {
 
     /// The next segment that may hold a better record.
     fn next_scan(&mut self, deps: &Deps<'_>, prefixes: &Prefixes) -> Result<Option<Scan>, Error> {
-        let (vnode, (topic, partition)) = (deps.ctx.meta.state_for(self.partition.0), self.partition);
-        let chain = vnode.chain(topic, partition).ok_or(Error::Unavailable)?;
+        let (topic, partition) = self.partition;
+        let topic = deps.ctx.meta.resolve(topic).map_err(|_| Error::Unavailable)?;
+        let chain = topic.chain(partition).ok_or(Error::Unavailable)?;
         let links: Vec<_> = chain
             .links()
-            .map(|it| (it.range, projection(vnode, chain, it, vnode.start_of(it.range))))
+            .map(|it| (it.range, projection(topic, chain, it, topic.start_of(it.range.seq))))
             .collect();
         let (at, unvisited) = (self.at, self.unvisited.clone());
         let floor = at.or(self.best.and_then(|best| best.timestamp)).unwrap_or(0);
         let segments = links
             .into_iter()
-            .flat_map(|(range, it)| vnode.segments_of(range).map(move |segment| (it, segment)));
+            .flat_map(|(range, it)| topic.segments_of(range.seq).map(move |segment| (it, segment)));
         let mut scans = segments.filter_map(|(projection, (segment, row))| {
             let [from, until] =
                 [unvisited.start, unvisited.end].map(|it| Offset(it.saturating_sub(projection.base)));
@@ -256,8 +257,8 @@ fn summary_of(
     end: Offset,
 ) -> Option<Summary> {
     // Imported batches have the append times of their source.
-    let topic = || deps.ctx.meta.stored(id.range.topic);
-    if projection.uses_append_time && topic().is_some_and(|it| it.origin.is_none()) {
+    let topic = || deps.ctx.meta.resolve(id.range.topic);
+    if projection.uses_append_time && topic().is_ok_and(|it| it.origin.is_none()) {
         return Some(Summary { timestamp_max: row.sealed_at().unwrap_or(Search::END).0, lead_ms_max: 0 });
     }
     row.summary().or_else(|| deps.writer.range(id.range)?.summary(id, end))

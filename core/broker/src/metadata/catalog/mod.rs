@@ -37,6 +37,7 @@ use crate::api::config::Config;
 
 pub(crate) use coverage::cover_all;
 pub(super) use coverage::{Loaded, Selection};
+pub(crate) use resolve::absent_reason;
 
 #[derive(Debug)]
 pub(crate) struct Catalog {

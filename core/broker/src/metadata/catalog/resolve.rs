@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use metadata::vnode::{Absent, Live};
 use types::{TopicId, TopicName};
+use wire::Reason;
 
 use super::Catalog;
 
@@ -21,9 +22,23 @@ impl Catalog {
         }
     }
 
+    /// Whether the topic is known to be trashed or purged.
+    pub(crate) fn is_gone(&self, topic: TopicId) -> bool {
+        matches!(self.resolve(topic), Err(Absent::Gone))
+    }
+
     /// See [`Live::for_kafka`].
     pub(crate) fn resolve_for_kafka(&self, key: impl Key) -> Result<Live<'_>, Absent> {
         self.resolve(key)?.for_kafka()
+    }
+}
+
+/// The error for a request that has passed a read barrier if its topic was missing. One that loses its topic later
+/// fails as `Unavailable`, because the name may belong to a new topic by then.
+pub(crate) fn absent_reason(absent: Absent) -> Reason {
+    match absent {
+        Absent::Gone => Reason::NoSuchTopic,
+        Absent::NotLoaded => Reason::Unavailable,
     }
 }
 

@@ -16,6 +16,7 @@ use std::task::{Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use metadata::vnode::Absent;
 use types::cursor::{CursorMember, FIXED_TOKEN_BYTES_MAX, POSITION_TOKEN_BYTES_MAX, SpanPosition};
 use types::{GroupName, Instant, KeySpan, Offset, RangeId, RangeSeq, ResetEpoch, TopicId};
 use wire::Reason;
@@ -129,7 +130,7 @@ impl CursorRead {
             passed: Vec::new(),
             is_pending: false,
             reports_gaps: false,
-            reports_deletion: false,
+            reports_deletion: true,
             stops_at_loss: false,
             scan: Scan::default(),
             lookup: None,
@@ -257,9 +258,11 @@ impl CursorRead {
     ) -> Poll<Result<Found, ReadError>> {
         // The name was resolved before this node saw the deletion. A new read would find the same records in
         // every recheck, and never end.
-        let is_trashed = deps.ctx.meta.state_for(self.topic).is_trashed(self.topic);
-        if is_trashed && !self.is_pending {
-            return Poll::Ready(Ok(Found::End));
+        let absent = deps.ctx.meta.resolve(self.topic).err();
+        if let Some(absent) = absent
+            && !self.is_pending
+        {
+            return Poll::Ready(self.without_topic(absent));
         }
         // Its retry has a backoff.
         if self.unavailable.remove(&(range.seq, span)) && self.caller.is_recheck() {
@@ -278,10 +281,18 @@ impl CursorRead {
                 more.then_some((RangeId { seq: at.range, ..range }, at.next, at.span))
             });
             deps.reader.prefetch(deps.ctx, deps.writer, &mut self.caller, rest_of_pass.skip(1));
-        } else if is_trashed {
-            return Poll::Ready(Ok(Found::End));
+        } else if let Some(absent) = absent {
+            return Poll::Ready(self.without_topic(absent));
         }
         result
+    }
+
+    /// What a read finds once its topic is absent.
+    fn without_topic(&self, absent: Absent) -> Result<Found, ReadError> {
+        match absent {
+            Absent::Gone if !self.reports_deletion => Ok(Found::End),
+            Absent::Gone | Absent::NotLoaded => Err(absent.into()),
+        }
     }
 
     /// Waits for new records. This must directly follow a `collect` that found none.
@@ -402,11 +413,13 @@ impl CursorRead {
 
     /// Follows a split or merge, unless the other parent of a merge is still to be read.
     fn enter_children(&mut self, deps: &Deps<'_>) {
-        let (vnode, topic) = (deps.ctx.meta.state_for(self.topic), self.topic);
-        let consumed = |at: SpanPosition| {
-            deps.reader.is_consumed(deps.ctx, deps.writer, RangeId { topic, seq: at.range }, at.next)
+        let Ok(topic) = deps.ctx.meta.resolve(self.topic) else {
+            return self.fail_range(Reason::Unavailable);
         };
-        let new = positions::advance_to_children(vnode, topic, &mut self.positions, self.index, consumed);
+        let consumed = |at: SpanPosition| {
+            deps.reader.is_consumed(deps.ctx, deps.writer, topic.range_id(at.range), at.next)
+        };
+        let new = positions::advance_to_children(topic, &mut self.positions, self.index, consumed);
         let Some(new) = new else { return self.next_position() };
         // Revisit spans that this pass has already covered, because they now refer to a different range.
         let size: u64 = self.positions[new.clone()].iter().map(|position| position.span.size()).sum();
@@ -416,12 +429,11 @@ impl CursorRead {
     }
 
     fn enter_added_partitions(&mut self, meta: &Catalog) {
-        let vnode = meta.state_for(self.topic);
-        if vnode
-            .resolve(self.topic)
-            .is_ok_and(|it| it.is_fixed() && it.partition_count() > self.positions.len())
+        if let Ok(topic) = meta.resolve(self.topic)
+            && topic.is_fixed()
+            && topic.partition_count() > self.positions.len()
         {
-            self.restart_at(positions::complete(vnode, self.topic, &self.positions));
+            self.restart_at(positions::complete(topic, &self.positions));
         }
     }
 
@@ -437,11 +449,10 @@ impl CursorRead {
 
     /// Starts a new pass outside all removed ranges. The offsets that were not read there count as expired.
     fn leave_removed_ranges(&mut self, ctx: &mut Context, skips: &mut SkipTracker) {
-        let vnode = ctx.meta.state_for(self.topic);
-        let unread = vnode.stored(self.topic).into_iter().flat_map(|row| row.unread_removed(&self.positions));
-        let unread: Vec<_> = unread.collect();
+        let Ok(topic) = ctx.meta.resolve(self.topic) else { return };
+        let unread: Vec<_> = topic.unread_removed(&self.positions).collect();
         probe!("read: a reader has missed records of a removed range", !unread.is_empty());
-        let positions = positions::leave_removed(vnode, self.topic, &self.positions);
+        let positions = positions::leave_removed(topic, &self.positions);
         self.restart_at(positions);
         for (from, to) in unread {
             self.report_gap(ctx, skips, from, Gap::expired(from.next..to));

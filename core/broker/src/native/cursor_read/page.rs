@@ -1,6 +1,6 @@
 //! Fills a response from the batches that the reader returns, up to its limits on records and bytes.
 
-use metadata::vnode::Vnode;
+use metadata::vnode::Live;
 use types::cursor::{Cursor, SpanPosition};
 use types::{KeySpan, RangeId, WallTime, limits};
 use wire::response::{Notices, Run};
@@ -41,7 +41,9 @@ impl Page {
 impl CursorRead {
     /// Takes what fits from `batches`, which start at the current position.
     pub(super) fn take_batches(&mut self, deps: &mut Deps<'_>, range: RangeId, mut batches: Batches) {
-        let filter = key_filter(deps.ctx.meta.state_for(range.topic), range, self.positions[self.index].span);
+        let topic =
+            deps.ctx.meta.resolve(range.topic).expect("`read_range` returns no batches of an absent topic");
+        let filter = key_filter(topic, range, self.positions[self.index].span);
         let (count, mut unpaid, mut rest) = (self.page.count, batches.shared_bytes(), None);
         while let Some((_, position)) = self.current()
             && let Some(slice) = batches.next()
@@ -152,8 +154,12 @@ impl CursorRead {
 }
 
 /// The filter for a position that covers only part of its range, or `None` if it covers all of it.
-fn key_filter(vnode: &Vnode, range: RangeId, selected: KeySpan) -> Option<KeyFilter> {
-    let (topic, entry) = (vnode.stored(range.topic)?, vnode.range(range)?);
-    let (keyspace, hash, stored) = (topic.keyspace, topic.key_hash, entry.span);
-    (selected != stored).then_some(KeyFilter { selected, stored, keyspace, hash })
+fn key_filter(topic: Live<'_>, range: RangeId, selected: KeySpan) -> Option<KeyFilter> {
+    let stored = topic.range(range.seq)?.span;
+    (selected != stored).then_some(KeyFilter {
+        selected,
+        stored,
+        keyspace: topic.keyspace,
+        hash: topic.key_hash,
+    })
 }

@@ -46,7 +46,7 @@ impl CursorRead {
         let (meta, source) = (&deps.ctx.meta, (range, self.selected_keys(at)));
         let end = deps.reader.empty_intervals.end_of(source, at.next, |id, at| segment_at(meta, id, at))?;
         // Expired offsets are reported as a gap.
-        let is_retained = at.next >= meta.state_for(range.topic).start_of(range);
+        let is_retained = at.next >= meta.resolve(range.topic).ok()?.start_of(range.seq);
         is_retained.then_some(self.scan.until.map_or(end, |until| until.min(end)))
     }
 
@@ -57,5 +57,5 @@ impl CursorRead {
 }
 
 fn segment_at(meta: &Catalog, range: RangeId, offset: Offset) -> Option<SegmentId> {
-    meta.state_for(range.topic).segment_at(range, offset).map(|(id, _)| id)
+    meta.resolve(range.topic).ok()?.segment_at(range.seq, offset).map(|(id, _)| id)
 }

@@ -248,11 +248,11 @@ impl Fetches {
 
 /// Until when a fetch that has found nothing waits, if it does.
 fn wait_deadline(deps: &Deps<'_>, ActiveFetch { read, deadline, .. }: &ActiveFetch) -> Option<Instant> {
-    let exists = deps.ctx.meta.resolve(read.topic).is_ok();
+    deps.ctx.meta.resolve(read.topic).ok()?;
     let deadline = match (read.caller.final_deadline(), read.failed()) {
         (_, Some(Reason::Unavailable)) if read.download_deadline().is_some() => read.download_deadline()?,
         // An unreachable replica may come back before the deadline.
-        (None, None | Some(Reason::Unavailable)) if exists && !read.hit_filter_limit() => *deadline,
+        (None, None | Some(Reason::Unavailable)) if !read.hit_filter_limit() => *deadline,
         (Some(deadline), Some(Reason::Unavailable)) => {
             probe!("read: a confirmed fetch waits for an unavailable range", deadline > deps.ctx.rt.now);
             deadline

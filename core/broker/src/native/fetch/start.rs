@@ -86,6 +86,7 @@ impl Fetches {
         if !is_fresh && !from_committed && cursor.is_none() {
             return Err(Obstacle::NeedsBarrier { falls_back: true });
         }
+        let live = ctx.meta.resolve(topic).map_err(|_| Obstacle::Refused(Reason::Unavailable))?;
         let is_known = |positions: &[SpanPosition]| match positions {
             // A search by key has one position, for the key's hash slot.
             [_] if request.scan.is_some() => ctx.meta.knows_positions(topic, positions),
@@ -93,7 +94,7 @@ impl Fetches {
         };
         let (saved, reset_epoch) = match (cursor, named_group(request).map(|group| GroupKey { topic, group }))
         {
-            (None, None) => (Vec::new(), ctx.meta.state_for(topic).reset_epoch(topic)),
+            (None, None) => (Vec::new(), live.reset_epoch()),
             (None, Some(key)) => {
                 let committed =
                     ctx.positions.committed(&ctx.meta, &key).ok_or(Obstacle::Refused(Reason::Unavailable))?;
@@ -109,17 +110,17 @@ impl Fetches {
         };
         // A search by key that began before the pin would miss what Kafka producers write to other ranges.
         if let Some(Scan { span: Some(span), until: None }) = request.scan
-            && let Some(row) = ctx.meta.stored(topic).filter(|row| row.has_unrouted_keys())
-            && row.partitions_in(span).any(|partition| !span.covers(partition.span))
+            && live.has_unrouted_keys()
+            && live.partitions_in(span).any(|partition| !span.covers(partition.span))
         {
             return Err(Obstacle::Refused(Reason::TopicPinned));
         }
-        let span = request.scan.and_then(|scan| scan.span).or(ctx.meta.state_for(topic).full_span_of(topic));
-        Ok(self.start_at(deps, start, (name, topic), (&saved, reset_epoch), span.as_slice()))
+        let span = request.scan.and_then(|scan| scan.span).unwrap_or(live.full_span());
+        Ok(self.start_at(deps, start, (name, topic), (&saved, reset_epoch), &[span]))
     }
 
     /// Starts a fetch of `spans`, given the positions that its client or group has `saved`. Returns `None` if its
-    /// connection has closed.
+    /// connection has closed, or the fetch has failed.
     pub(crate) fn start_at(
         &mut self,
         deps: &mut Deps<'_>,
@@ -134,11 +135,14 @@ impl Fetches {
         if saved.is_empty() && takes_notices(request) {
             count_skips_at_start(&mut self.skips, ctx, topic, group.clone());
         }
-        let vnode = ctx.meta.state_for(topic);
-        let is_partial = positions::is_partial(vnode, topic, saved);
+        let Ok(live) = ctx.meta.resolve(topic) else {
+            ctx.reply(id, Err(Reason::Unavailable));
+            return None;
+        };
+        let is_partial = positions::is_partial(live, saved);
         let fallback =
-            if is_partial && takes_notices(request) { earliest_positions(vnode, topic) } else { Vec::new() };
-        let positions = positions::resolve_in((vnode, topic), saved, &fallback, spans);
+            if is_partial && takes_notices(request) { earliest_positions(live) } else { Vec::new() };
+        let positions = positions::resolve_in(live, saved, &fallback, spans);
         let count = match request.max {
             0 => limits::FETCH_RECORDS_DEFAULT,
             max if request.scan.is_some() => max.min(Scan::RECORDS_MAX),

@@ -1,5 +1,6 @@
 //! What `read` waits for, who waits for `read`, and the outcomes that they get.
 
+use metadata::vnode::Absent;
 use types::{KeySpan, Offset, RangeId, RangeSeq, SegmentId};
 
 use crate::api::event::RequestId;
@@ -155,4 +156,11 @@ pub(crate) enum ReadIo {
     Search(ReadTag, SegmentId),
     /// A read that found `Downloading` is worth repeating.
     Downloaded(RangeId),
+}
+
+/// A topic that vanishes during a read has not ended. The client's retry finds out what has become of it.
+impl From<Absent> for ReadError {
+    fn from(_: Absent) -> Self {
+        Self::Unavailable
+    }
 }
