@@ -396,6 +396,9 @@ impl Node {
             Message::KafkaGroup { group, topic } => {
                 ctx.rt.respond(node, call, self.kafka_groups.report(ctx, &group, &topic))
             }
+            Message::ConfirmClosed { topic, undeletes } => {
+                ctx.rt.respond(node, call, crate::maintenance::confirm_closed(ctx, topic, undeletes))
+            }
             Message::Transaction(question) => self.transactions.on_question(ctx, node, call, question),
             Message::Tier { .. } => self.tier.on_request(ctx, node, call, message),
             Message::Survey(survey) => self.recovery.on_survey(ctx, node, call, &survey),

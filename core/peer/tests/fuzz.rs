@@ -363,6 +363,8 @@ fn message() -> impl Strategy<Value = Message> {
                 changes: short,
             })),
             Kind::OffsetCommitReply => Message::OffsetCommitReply(CommitReply::Unknown),
+            Kind::ConfirmClosed => Message::ConfirmClosed { topic: types::TopicId(a.into()), undeletes: b },
+            Kind::ConfirmClosedReply => Message::ConfirmClosedReply(a < b),
             Kind::KafkaGroup => Message::KafkaGroup {
                 group: key(a, &short).group,
                 topic: types::TopicName::new(b"t").unwrap(),

@@ -494,6 +494,8 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
         (Message::TierReply(ForwardReply::Overloaded), "02".to_owned()),
         (Message::Evict { key: key(), member: member() }, format!("{key_hex}000000016d")),
         (Message::EvictReply(group::EvictReply::NoSuchMember), "02".to_owned()),
+        (Message::ConfirmClosed { topic: types::TopicId(2), undeletes: 3 }, format!("{:032x}{:016x}", 2, 3)),
+        (Message::ConfirmClosedReply(true), "01".to_owned()),
         (Message::Readers(key()), key_hex.clone()),
         (Message::ReadersReply(true), "01".to_owned()),
         (Message::Members(key()), key_hex),

@@ -162,9 +162,7 @@ impl Model {
         ensure(is_valid, "OUTCOME", || format!("{name} should not exist; {topic:?}"))?;
         ensure(vnode.owns(&key), "INV-47", || format!("{name} is on {owner}, which does not own it"))?;
         let is_sealed = row.life == Life::Sealed;
-        // Below version 3, an unfinished deletion leaves the topic sealed.
-        let may_be_sealed = topic.sealed.possibly_applied() || topic.deleted.possibly_applied();
-        let is_valid = if is_sealed { may_be_sealed } else { topic.sealed.acked == 0 };
+        let is_valid = if is_sealed { topic.sealed.possibly_applied() } else { topic.sealed.acked == 0 };
         ensure(is_valid, "DURABILITY", || format!("{name} is sealed: {is_sealed}; {topic:?}"))?;
         // `load_splits` identifies automatic splits and merges. A merge of two automatically split parents
         // whose result has a count of 0 may be either manual or automatic.

@@ -135,14 +135,8 @@ pub(super) fn seal(ctx: &mut Context, id: RequestId, topic: &Str) -> Outcome {
 
 pub(super) fn delete(ctx: &mut Context, id: RequestId, topic: &Str, deletion: Deletion) -> Outcome {
     let topic = resolve_topic(&ctx.meta, topic)?;
-    let can_mark = ctx.meta.cluster().version() >= Version::V3;
-    let command = if can_mark {
-        Command::BeginDeletion { topic, purges: deletion.purges }
-    } else {
-        Command::SealTopic { topic }
-    };
-    let closure = if can_mark { Closure::Delete(deletion) } else { Closure::DeleteSealed(deletion) };
-    propose(ctx, id, &command, TopicChange::Close(topic, closure))
+    let command = Command::BeginDeletion { topic, purges: deletion.purges };
+    propose(ctx, id, &command, TopicChange::Close(topic, Closure::Delete(deletion)))
 }
 
 pub(super) fn split_range(ctx: &mut Context, id: RequestId, topic: &Str, range: u64) -> Outcome {
@@ -177,14 +171,7 @@ pub(crate) fn on_proposal(ctx: &mut Context, AdminProposal(id, change): AdminPro
             log_change(ctx, change, applied);
             return ctx.emit(InternalEvent::TopicClosed(id, topic, closure));
         }
-        // The vnode has not followed the cluster to version 3 yet.
-        (
-            &TopicChange::Close(topic, Closure::Delete(it)),
-            Err(ProposalError::Refused(Refusal::UnknownCommand)),
-        ) => {
-            let change = TopicChange::Close(topic, Closure::DeleteSealed(it));
-            return ctx.propose(&Command::SealTopic { topic }, AdminProposal(id, change));
-        }
+
         // The range is unknown because its topic is.
         (TopicChange::Split(range) | TopicChange::Merge([range, _]), Err(ProposalError::Refused(_)))
             if ctx.meta.topic_name(range.topic).is_none() =>

@@ -12,11 +12,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bytes::Bytes;
-use metadata::vnode::{Absent, Command, Life, Reply as Applied, Segment, TrashStep};
+use metadata::vnode::{Command, Life, Reply as Applied, Segment, TrashStep};
 use peer::Message;
-use peer::message::primary::{Append, AppendReply, Outcome, Refusal, SubBatch};
-use types::{Encoding, Instant, NodeId, SegmentId, TopicId};
+use types::{Instant, NodeId, SegmentId, TopicId};
 use wire::Reason;
 
 use crate::api::action::{LogEvent, SealCause};
@@ -52,7 +50,7 @@ struct Job {
     /// The nodes with an RPC in flight.
     asked: BTreeSet<NodeId>,
     is_proposing: bool,
-    /// Each has a deadline. It outlives its connection, because below version 3 nothing else records a deletion.
+    /// Each has a deadline. It outlives its connection, because nothing else records that a deletion is forced.
     requests: Vec<(RequestId, Closure, Instant)>,
 }
 
@@ -107,16 +105,16 @@ impl Closer {
         let Some(job) = self.jobs.get_mut(&topic) else { return };
         let now = ctx.rt.now;
         let life = ctx.meta.life(topic);
-        let is_gone = life.is_none() && matches!(ctx.meta.resolve(topic), Err(Absent::Gone));
+        let is_gone = life.is_none() && ctx.meta.is_gone(topic);
         // During a migration, the local rows can be older than the applied command, and lack segments.
-        let is_closed = life.is_some_and(|life| !life.accepts_appends()) && ctx.serves_topic(topic);
+        let is_closed = knows_closed(ctx, topic);
         let is_fenced = is_closed && unfenced.is_empty();
         let is_trashed = matches!(life, Some(Life::Trashed { .. }));
         let is_sealed = ctx.meta.state_for(topic).active_segments_of(topic).next().is_none();
         let mut deletes = matches!(life, Some(Life::Deleting { .. }));
         let mut forces = false;
         let (undone, at) = (job.undone, ctx.rt.wall);
-        let (mut purges, mut is_unmarked) = (ctx.rt.config.retention.trash.is_zero(), false);
+        let mut purges = ctx.rt.config.retention.trash.is_zero();
         purges |= ctx.meta.stored(topic).is_some_and(|row| row.deletions.purges);
         job.requests.retain(|&(id, closure, deadline)| {
             let reply = match closure {
@@ -131,14 +129,11 @@ impl Closer {
                 Closure::Seal if now >= deadline => Reply::Failed(Reason::Timeout),
                 Closure::Seal | Closure::Undelete { .. } => return true,
                 Closure::Delete(it) if is_trashed && !it.purges => Reply::DONE,
-                Closure::Delete(it) | Closure::DeleteSealed(it) if now >= deadline && !it.forces => {
-                    Reply::Failed(Reason::TopicDeleting)
-                }
+                Closure::Delete(it) if now >= deadline && !it.forces => Reply::Failed(Reason::TopicDeleting),
                 _ if now >= deadline.plus(WAIT_MAX) => Reply::Failed(Reason::Timeout),
-                Closure::Delete(it) | Closure::DeleteSealed(it) => {
+                Closure::Delete(it) => {
                     deletes = true;
                     purges |= it.purges;
-                    is_unmarked |= matches!(closure, Closure::DeleteSealed(_));
                     forces |= now >= deadline;
                     return true;
                 }
@@ -159,9 +154,7 @@ impl Closer {
         if deletes && (is_fenced || forces) {
             if !std::mem::replace(&mut job.is_proposing, true) {
                 let step = if purges { TrashStep::Purge { undone } } else { TrashStep::Enter { undone, at } };
-                let command =
-                    if is_unmarked { Command::DeleteTopic { topic } } else { Command::Trash { topic, step } };
-                ctx.propose(&command, MaintenanceProposal::DeleteTopic(topic));
+                ctx.propose(&Command::Trash { topic, step }, MaintenanceProposal::DeleteTopic(topic));
             }
         } else if is_closed {
             job.fence(ctx, topic, &unfenced);
@@ -177,8 +170,7 @@ impl Closer {
     ) {
         let Some(job) = self.jobs.get_mut(&topic).filter(|job| job.undone == undone) else { return };
         job.asked.remove(&node);
-        let Some(Message::AppendReply(AppendReply(outcomes))) = response else { return };
-        if outcomes == [Outcome::NotStored(Refusal::Sealed)] {
+        if response == Some(Message::ConfirmClosedReply(true)) {
             job.confirmed.insert(node);
             ctx.rt.timers.set(MaintenanceTimer::Close(topic), ctx.rt.now);
         }
@@ -227,7 +219,7 @@ impl Job {
         let fails_over = is_leader_of_closed(ctx, topic) && ctx.rt.now.since(self.since) >= CONFIRM_TIMEOUT;
         for &(segment, primary) in unfenced {
             if ctx.rt.liveness.is_up(primary) && self.asked.insert(primary) {
-                let message = probe(&ctx.meta, topic);
+                let message = Message::ConfirmClosed { topic, undeletes: self.undone };
                 ctx.rt.call(primary, CloseRpc(topic, self.undone), message, RPC_TIMEOUT);
             }
             if fails_over {
@@ -242,20 +234,11 @@ fn is_leader_of_closed(ctx: &Context, topic: TopicId) -> bool {
         && ctx.meta.life(topic).is_some_and(|life| !life.accepts_appends())
 }
 
-/// An append that is never stored, because its checksum is wrong. Its range has no children, so a node refuses it
-/// as `Sealed` exactly if it knows that the topic is closed. Nodes of release 0.2.0 answer it too.
-fn probe(meta: &Catalog, topic: TopicId) -> Message {
-    let (range, _) = meta.state_for(topic).leaf_ranges_of(topic).next().expect("a topic has a leaf range");
-    let records = Bytes::from_static(&[0; 32]);
-    let crc = !crc32fast::hash(&records);
-    let sub_batch = SubBatch {
-        encoding: Encoding::PLAIN,
-        count: 1,
-        crc,
-        records: records.into(),
-        sequence: None,
-        transaction: None,
-        import: None,
-    };
-    Message::Append(Append { range, sub_batches: vec![sub_batch] })
+fn knows_closed(ctx: &Context, topic: TopicId) -> bool {
+    ctx.serves_topic(topic) && ctx.meta.life(topic).is_some_and(|life| !life.accepts_appends())
+}
+
+/// A primary's answer to [`Message::ConfirmClosed`].
+pub(crate) fn confirm_closed(ctx: &Context, topic: TopicId, undeletes: u64) -> Message {
+    Message::ConfirmClosedReply(knows_closed(ctx, topic) && undone(&ctx.meta, topic) == undeletes)
 }

@@ -23,6 +23,7 @@ use peer::message::load::Load;
 use storage::store::Reply;
 use types::NodeId;
 
+pub(crate) use self::closer::confirm_closed;
 use self::compaction::Input;
 use crate::context::Context;
 use crate::read::Reader;

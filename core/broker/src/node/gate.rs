@@ -54,6 +54,7 @@ impl Inbound {
             Self::Peer(_, _, Message::Replica(request)) => request.segment.range,
             Self::Peer(_, _, Message::Append(append)) => append.range,
             Self::Peer(_, _, Message::Watermark(request)) => request.segment.range,
+            Self::Peer(_, _, Message::ConfirmClosed { topic, .. }) => return Some(TopicKey::Id(*topic)),
             Self::Peer(..) => return None,
         };
         Some(TopicKey::Id(range.topic))

@@ -79,7 +79,7 @@ impl Writer {
             return Err(Refusal::Unavailable);
         }
         // Replicas will store this checksum. A mismatch means that the records were corrupted after leaving
-        // the client, or that `Closer` only asks whether the range is sealed.
+        // the client.
         let (records, actual_crc) = records.into_parts();
         if actual_crc != crc {
             return Err(Refusal::Unavailable);

@@ -68,6 +68,13 @@ pub enum Message {
     /// Long-polls a range's primary for the high watermark.
     Watermark(primary::WatermarkRequest) = 0x2007,
     WatermarkReply(primary::WatermarkReply) = 0x3007,
+    /// Asks a primary whether it has applied a topic's seal or deletion, and so admits no more records.
+    ConfirmClosed {
+        topic: TopicId,
+        /// The undeletes that precede that change. A primary that has applied only an earlier deletion says no.
+        undeletes: u64,
+    } = 0x2022,
+    ConfirmClosedReply(bool) = 0x3022,
     /// Notifies a node that its members of a consumer group must refresh their assignments.
     AssignmentChanged(group::AssignmentChanged) = 0x1004,
     /// A non-empty batch of heartbeats for consumer groups that the receiver coordinates.

@@ -122,11 +122,8 @@ pub(crate) struct PendingNodeChange {
 pub(crate) enum Closure {
     Seal,
     Delete(Deletion),
-    /// Below machine version 3, the metadata shows only a seal, and there is no trash.
-    DeleteSealed(Deletion),
-    Undelete {
-        forces: bool,
-    },
+
+    Undelete { forces: bool },
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,6 +1,5 @@
 //! Deleting or sealing a topic fences its primaries, and stale nodes do not mistake it for its successor.
 
-use metadata::machine::Version;
 use metadata::vnode::Life;
 use peer::Message;
 use wire::Request as R;
@@ -25,10 +24,9 @@ fn state(cluster: &Cluster, node: usize) -> Option<Life> {
 }
 
 /// Nodes that are all Raft members, and a record in "t". Returns the vnode's leader and the replicas.
-pub(super) fn with_record(nodes: usize, replicas: usize, version: u16) -> (Cluster, usize, Vec<usize>) {
+pub(super) fn with_record(nodes: usize, replicas: usize) -> (Cluster, usize, Vec<usize>) {
     let mut cluster = Cluster::new_with(|config| {
         (config.vnode_replicas, config.segment_replicas) = (nodes, replicas);
-        config.machine_version_pin = Some(Version(version));
     });
     for _ in 1..nodes {
         let node = cluster.join();
@@ -44,7 +42,6 @@ pub(super) fn with_record(nodes: usize, replicas: usize, version: u16) -> (Clust
     let set: Vec<usize> = cluster.segments(0, "t")[0].1.replicas.iter().copied().map(node_index).collect();
     let leader = (0..nodes).find(|node| !set.iter().take(2).any(|it| it == node)).unwrap();
     [CLUSTER, FIRST_VNODE].into_iter().for_each(|group| make_leader(&mut cluster, group, leader));
-    assert_eq!(cluster.nodes[leader].node.ctx.meta.vnode_state(FIRST_VNODE).version(), Version(version));
     (cluster, leader, set)
 }
 
@@ -60,10 +57,8 @@ fn assert_retriable(reply: &Reply) {
 
 #[test]
 fn quorum_of_stale_replicas_acknowledges_nothing_after_a_deletion_or_seal() {
-    for (replicas, version, seals) in
-        [(3, 3, false), (1, 3, false), (3, 2, false), (3, 3, true), (1, 2, true)]
-    {
-        let (mut cluster, leader, set) = with_record(5, replicas, version);
+    for (replicas, seals) in [(3, false), (1, false), (3, true), (1, true)] {
+        let (mut cluster, leader, set) = with_record(5, replicas);
         let stale: Vec<usize> = set.iter().copied().take(2).collect();
         cluster.hold(move |_, to, message| stale.contains(&to) && races::carries_entries(message));
         if seals {
@@ -89,56 +84,72 @@ fn quorum_of_stale_replicas_acknowledges_nothing_after_a_deletion_or_seal() {
 
 #[test]
 fn primary_that_knows_only_of_the_closure_stores_in_the_new_topic() {
-    for version in [2, 3] {
-        let (mut cluster, leader, set) = with_record(3, 3, version);
-        cluster.hold(|_, _, message| matches!(message, Message::AppendReply(_) | Message::Propose(_)));
-        let deleted = cluster.nodes[leader].send(delete());
-        cluster.deliver_all();
-        cluster.release();
-        lag(&mut cluster, set[0]);
-        assert_eq!(cluster.await_reply(leader, deleted), Reply::DONE);
-        assert_eq!(cluster.call(leader, create("t")), Reply::DONE);
-        assert!(state(&cluster, set[0]).is_some_and(Life::is_deleted));
-        let request = cluster.nodes[set[0]].send(produce("t", &["new"]));
-        cluster.release();
-        assert_eq!(cluster.await_reply(set[0], request), produced(1));
-        assert_eq!(fetch_page(&mut cluster, leader, &fetch("t")).values, ["new"]);
-    }
+    let (mut cluster, leader, set) = with_record(3, 3);
+    cluster.hold(|_, _, message| matches!(message, Message::ConfirmClosedReply(_) | Message::Propose(_)));
+    let deleted = cluster.nodes[leader].send(delete());
+    cluster.deliver_all();
+    cluster.release();
+    lag(&mut cluster, set[0]);
+    assert_eq!(cluster.await_reply(leader, deleted), Reply::DONE);
+    assert_eq!(cluster.call(leader, create("t")), Reply::DONE);
+    assert!(state(&cluster, set[0]).is_some_and(Life::is_deleted));
+    let request = cluster.nodes[set[0]].send(produce("t", &["new"]));
+    cluster.release();
+    assert_eq!(cluster.await_reply(set[0], request), produced(1));
+    assert_eq!(fetch_page(&mut cluster, leader, &fetch("t")).values, ["new"]);
 }
 
 #[test]
 fn deletion_waits_for_a_cut_off_quorum_and_names_it() {
-    for (version, cause, taken) in
-        [(3, "topic_deleting", Reason::TopicDeleting), (2, "topic_not_fenced", Reason::AlreadyExists)]
-    {
-        let (mut cluster, leader, set) = with_record(5, 3, version);
-        set[..2].iter().for_each(|node| cluster.isolate(*node));
-        cluster.connect(set[0], set[1]);
-        assert_eq!(cluster.call(set[2], delete()), failed(Reason::TopicDeleting));
-        assert_eq!(cluster.call(leader, create("t")), failed(taken));
-        let report = as_explanation(cluster.call(set[2], explain_range(0)));
-        assert_eq!((text(&report.cause), report.verdict), (cause, Verdict::Stalled));
-        assert!(set[..2].iter().all(|node| text(&report.text).contains(&format!("n{node}"))), "{report:?}");
+    let (mut cluster, leader, set) = with_record(5, 3);
+    set[..2].iter().for_each(|node| cluster.isolate(*node));
+    cluster.connect(set[0], set[1]);
+    assert_eq!(cluster.call(set[2], delete()), failed(Reason::TopicDeleting));
+    assert_eq!(cluster.call(leader, create("t")), failed(Reason::TopicDeleting));
+    let report = as_explanation(cluster.call(set[2], explain_range(0)));
+    assert_eq!((text(&report.cause), report.verdict), ("topic_deleting", Verdict::Stalled));
+    assert!(set[..2].iter().all(|node| text(&report.text).contains(&format!("n{node}"))), "{report:?}");
 
-        // A second replica is enough.
-        (0..5).filter(|node| !set[..2].contains(node)).for_each(|node| cluster.connect(node, set[1]));
-        if version == 2 {
-            assert_eq!(cluster.call(leader, delete()), Reply::DONE);
-        }
-        cluster.wait_until("the topic is gone", |cluster| state(cluster, leader).is_none());
-    }
+    // A second replica is enough.
+    (0..5).filter(|node| !set[..2].contains(node)).for_each(|node| cluster.connect(node, set[1]));
+
+    cluster.wait_until("the topic is gone", |cluster| state(cluster, leader).is_none());
+}
+
+#[test]
+fn seal_that_cannot_fence_a_primary_says_so() {
+    let (mut cluster, leader, set) = with_record(3, 1);
+    cluster.isolate(set[0]);
+    assert_eq!(cluster.call(leader, R::SealTopic { topic: name("t") }), failed(Reason::Timeout));
+    let report = as_explanation(cluster.call(leader, explain_range(0)));
+    assert_eq!(text(&report.cause), "topic_not_fenced");
+}
+
+#[test]
+fn node_confirms_only_the_deletion_that_it_has_applied() {
+    let (mut cluster, leader, _) = with_record(3, 3);
+    cluster.enable_trash();
+    let topic = cluster.nodes[leader].root_range().topic;
+    let confirms = |cluster: &Cluster, undeletes| {
+        crate::maintenance::confirm_closed(&cluster.nodes[leader].node.ctx, topic, undeletes)
+            == Message::ConfirmClosedReply(true)
+    };
+    assert!(!confirms(&cluster, 0));
+    cluster.succeed(leader, delete());
+    assert!(confirms(&cluster, 0));
+    assert!(!confirms(&cluster, 1), "it would accept records again before it applies that deletion");
 }
 
 #[test]
 fn deletion_is_resumed_after_an_election_a_restart_and_a_reshard() {
     for interruption in 0..3 {
-        let (mut cluster, leader, _) = with_record(3, 1, 3);
+        let (mut cluster, leader, _) = with_record(3, 1);
         let topics = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
         for topic in topics {
             assert_eq!(cluster.call(leader, create(topic)), Reply::DONE);
             assert_eq!(cluster.call(leader, produce(topic, &["a"])), produced(1));
         }
-        cluster.hold(|_, _, message| matches!(message, Message::Append(_) | Message::Replica(_)));
+        cluster.hold(|_, _, message| matches!(message, Message::ConfirmClosed { .. } | Message::Replica(_)));
         for topic in topics {
             cluster.nodes[leader].send(R::DeleteTopic { topic: name(topic) });
         }
@@ -161,7 +172,7 @@ fn deletion_is_resumed_after_an_election_a_restart_and_a_reshard() {
 
 #[test]
 fn deletion_takes_no_replica_request_however_many_ranges_there_are() {
-    let (mut cluster, leader, _) = with_record(3, 3, 3);
+    let (mut cluster, leader, _) = with_record(3, 3);
     (0..31).for_each(|range| drop(cluster.call(leader, split(range))));
     (0..32).for_each(|_| assert_eq!(cluster.call(leader, produce("t", &["a"])), produced(1)));
     cluster.advance(SECOND);
@@ -169,14 +180,15 @@ fn deletion_takes_no_replica_request_however_many_ranges_there_are() {
     let started = cluster.nodes[leader].now;
     assert_eq!(cluster.call(leader, delete()), Reply::DONE);
     assert!(cluster.nodes[leader].now.since(started) < SECOND / 5);
-    let sent = cluster.rpc_log.iter().filter(|it| matches!(it, Message::Append(_) | Message::Replica(_)));
+    let sent =
+        cluster.rpc_log.iter().filter(|it| matches!(it, Message::ConfirmClosed { .. } | Message::Replica(_)));
     assert!((2..=4).contains(&sent.count()));
 }
 
 #[test]
 fn stale_node_does_not_answer_for_the_old_topic() {
     for (case, keeps) in (0..6).flat_map(|case| [(case, false), (case, true)]) {
-        let (mut cluster, leader, set) = with_record(3, 3, 3);
+        let (mut cluster, leader, set) = with_record(3, 3);
         if keeps {
             cluster.enable_trash();
         }

@@ -82,7 +82,7 @@ fn lagging_node_does_not_deny_a_new_topic() {
 #[test]
 fn report_denies_a_topic_only_after_a_confirmed_barrier() {
     for is_confirmed in [true, false] {
-        let (mut cluster, leader, set) = super::deletion::with_record(3, 3, 3);
+        let (mut cluster, leader, set) = super::deletion::with_record(3, 3);
         let node = set[0];
         cluster.hold(move |from, _, message| from == node && matches!(message, Message::ReadIndex { .. }));
         let id = cluster.nodes[node].send(wire::Request::DescribeLayout { topic: name("t") });

@@ -113,7 +113,7 @@ fn view_that_loads_a_name_gets_its_trash() {
 
 #[test]
 fn transactions_keep_the_outcome_that_they_got_in_the_trash() {
-    let (mut cluster, leader, _) = with_record(3, 3, 3);
+    let (mut cluster, leader, _) = with_record(3, 3);
     cluster.enable_trash();
     let [commits, aborts, outlasts] = ["commits", "aborts", "outlasts"].map(|id| {
         let client = Client::new(&mut cluster, id);
@@ -136,7 +136,7 @@ fn transactions_keep_the_outcome_that_they_got_in_the_trash() {
 
 #[test]
 fn primary_that_missed_the_deletion_aborts_no_committed_transaction() {
-    let (mut cluster, leader, set) = with_record(3, 1, 3);
+    let (mut cluster, leader, set) = with_record(3, 1);
     cluster.enable_trash();
     let (client, primary) = (Client::new(&mut cluster, "x"), set[0]);
     client.write(&mut cluster, "t", 0, "new");
@@ -156,7 +156,7 @@ fn primary_that_missed_the_deletion_aborts_no_committed_transaction() {
 
 #[test]
 fn forced_deletion_is_undone_once_its_segments_can_be_sealed() {
-    let (mut cluster, leader, set) = with_record(3, 1, 3);
+    let (mut cluster, leader, set) = with_record(3, 1);
     cluster.enable_trash();
     cluster.isolate(set[0]);
     cluster.succeed(leader, R::ForceDeleteTopic { topic: name("t") });
@@ -269,7 +269,7 @@ fn preview_of_a_policy_counts_what_the_trash_would_lose() {
 
 #[test]
 fn purge_outlasts_its_request_but_not_a_restore() {
-    let (mut cluster, leader, set) = with_record(3, 1, 3);
+    let (mut cluster, leader, set) = with_record(3, 1);
     cluster.enable_trash();
     let topic = cluster.nodes[leader].root_range().topic;
     cluster.isolate(set[0]);
