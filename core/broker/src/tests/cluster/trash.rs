@@ -1,6 +1,6 @@
 //! A deleted topic waits in the trash, from which it is undeleted or purged.
 
-use metadata::vnode::{Command, TrashStep};
+use metadata::vnode::{Absent, Command, TrashStep};
 use wire::Request as R;
 use wire::trash::TrashedTopic;
 
@@ -283,35 +283,81 @@ fn purge_outlasts_its_request_but_not_a_restore() {
     cluster.wait_until("the topic is purged", |it| it.nodes[leader].node.ctx.meta.life(topic).is_none());
 }
 
+/// Deletes a topic with one unread record while `request` waits for the only replica. Returns the request's node.
+fn delete_under(request: Request, has_trash: bool) -> (Cluster, usize, RequestId) {
+    let (mut cluster, leader, _) = with_record(3, 1);
+    if has_trash {
+        cluster.enable_trash();
+    }
+    let start = cluster.call(leader, R::SeekTime { topic: name("t"), at_ms: 0 });
+    let Reply::Ok(Payload::Cursor(start)) = start else { panic!("{start:?}") };
+    cluster.hold(|_, _, message| matches!(message, peer::Message::Replica(_)));
+    cluster.succeed(leader, commit("t", "g", &start));
+    let held_before = cluster.held.len();
+    let racing = cluster.nodes[leader].send(request);
+    cluster.wait_until("the read starts", |cluster| cluster.held.len() > held_before);
+    cluster.succeed(leader, delete());
+    cluster.release();
+    (cluster, leader, racing)
+}
+
 #[test]
-fn scan_and_lag_query_fail_if_their_topic_is_deleted_under_them() {
+fn query_fails_if_its_topic_is_deleted_under_it() {
     let scan = Some(crate::Scan { span: None, until: None });
-    let scan = || Request::Fetch(Fetch { scan, format: FetchFormat::Compressed, ..fetch("t") });
-    let lag = || Request::Wire(R::GroupLag { topic: name("t"), group: name("g"), from_range: 0, max: 0 });
+    let requests = || {
+        [
+            Request::Fetch(Fetch { scan, format: FetchFormat::Compressed, ..fetch("t") }),
+            R::GroupLag { topic: name("t"), group: name("g"), from_range: 0, max: 0 }.into(),
+            R::GroupProgress { topic: name("t"), group: name("g") }.into(),
+            R::SeekTime { topic: name("t"), at_ms: 1 }.into(),
+        ]
+    };
     for has_trash in [true, false] {
-        for (request, retry) in [(scan(), scan()), (lag(), lag())] {
-            let mut cluster = Cluster::with_nodes(3);
-            if has_trash {
-                cluster.enable_trash();
-            }
-            compaction::configure(&mut cluster, |config| config.segment_replicas = 1);
-            cluster.succeed(0, create("t"));
-            let cursor = fetch_page(&mut cluster, 0, &fetch("t")).cursor;
-            cluster.succeed(0, commit("t", "g", &cursor));
-            assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
-            let reader = (forwarding::primary(&mut cluster, "t") + 1) % 3;
-            cluster.hold(|_, _, message| {
-                use peer::message::replica::Request::Read;
-                matches!(message, peer::Message::Replica(it) if matches!(it.request, Read { .. }))
-            });
-            let racing = cluster.nodes[reader].send(request);
-            cluster.wait_until("the read starts", |it| !it.held.is_empty());
-            cluster.succeed(reader, delete());
-            cluster.release();
-            assert_eq!(cluster.await_reply(reader, racing), failed(Reason::Unavailable));
-            assert_eq!(cluster.call(reader, retry), failed(Reason::NoSuchTopic));
+        for (request, retry) in requests().into_iter().zip(requests()) {
+            let (mut cluster, node, racing) = delete_under(request, has_trash);
+            assert_eq!(cluster.await_reply(node, racing), failed(Reason::Unavailable), "{retry:?}");
+            assert_eq!(cluster.call(node, retry), failed(Reason::NoSuchTopic));
         }
     }
+}
+
+#[test]
+fn explanation_shows_no_lag_of_a_topic_that_is_deleted_under_it() {
+    for has_trash in [true, false] {
+        let (mut cluster, node, racing) = delete_under(explain::explain_group("g"), has_trash);
+        assert_eq!(cluster.await_reply(node, racing), failed(Reason::NoSuchTopic));
+    }
+}
+
+#[test]
+fn stream_is_not_told_of_an_end_if_its_topic_is_deleted_under_it() {
+    for has_trash in [true, false] {
+        let (mut cluster, node, stream) =
+            delete_under(Request::Subscribe(hand_over::stream_of("m")), has_trash);
+        cluster.advance(SECOND);
+        let broker = &cluster.nodes[node];
+        assert_eq!(broker.ended_streams, [(stream, Reason::NoSuchTopic)]);
+        assert!(broker.pushes.iter().all(|(_, push)| push.count == 0 && !push.notices.at_end));
+    }
+}
+
+#[test]
+fn only_the_metadata_that_would_have_a_topic_says_that_it_is_gone() {
+    let (mut cluster, leader, outsider) = with_non_member();
+    cluster.enable_trash();
+    cluster.succeed(leader, create("t"));
+    let topic = cluster.nodes[leader].root_range().topic;
+    let absence = |cluster: &Cluster, node: usize| {
+        let meta = &cluster.nodes[node].node.ctx.meta;
+        [meta.resolve(topic).err(), meta.resolve(&Bytes::from_static(b"t")).err()]
+    };
+    assert_eq!(absence(&cluster, leader), [None; 2]);
+    assert_eq!(absence(&cluster, outsider), [Some(Absent::NotLoaded); 2]);
+    cluster.succeed(leader, delete());
+    assert_eq!(absence(&cluster, leader), [Some(Absent::Gone); 2]);
+    assert!(cluster.nodes[leader].node.ctx.meta.stored(topic).is_some());
+    cluster.succeed(leader, create("t"));
+    assert_eq!(absence(&cluster, leader), [Some(Absent::Gone), None]);
 }
 
 #[test]

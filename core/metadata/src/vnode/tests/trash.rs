@@ -45,6 +45,28 @@ fn undelete_restores_the_state_and_restarts_the_expiry_of_offsets() {
 }
 
 #[test]
+fn undelete_and_restore_return_to_the_stage_before_the_deletion() {
+    for life in [Life::Following, Life::Open, Life::Sealed] {
+        let mut vnode = vnode();
+        vnode.tables.set_life(TOPIC, life);
+        let mut progress = vnode.stored(TOPIC).unwrap().life_progress();
+        for (command, is_live) in [(BEGIN, true), (ENTER, false), (UNDELETE, true)] {
+            run_all(&mut vnode, &[command]);
+            assert_eq!(vnode.resolve(TOPIC).is_ok(), is_live);
+            let row = vnode.stored(TOPIC).unwrap();
+            assert_eq!(row.is_importing(), life == Life::Following);
+            assert!(row.life_progress() > progress);
+            progress = row.life_progress();
+
+            let restored = vnode.export(TOPIC).unwrap().encode_restored(OTHER, None, &BTreeMap::new());
+            let expected = if is_live { life } else { row.life };
+            assert_eq!(Export::decode(restored).unwrap().topic().1.life, expected);
+        }
+        assert_eq!(vnode.resolve(TOPIC).unwrap().life, life);
+    }
+}
+
+#[test]
 fn trashed_topic_is_restored_and_migrated_beside_its_successor() {
     let mut vnode = vnode();
     run_all(&mut vnode, &[BEGIN, ENTER, create("orders", OTHER, 4)]);
