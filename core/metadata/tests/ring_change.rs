@@ -196,7 +196,10 @@ impl World {
                 let name = Bytes::from_static(name.as_bytes());
                 Command::CreateTopic(CreateTopic::new(name, id, 8))
             }
-            (Some((topic, _)), 0) => Command::DeleteTopic { topic },
+            (Some((topic, _)), 0) => {
+                apply(self.owner(name), &Command::BeginDeletion { topic, purges: true });
+                Command::Trash { topic, step: TrashStep::Purge { undone: 0 } }
+            }
             (Some((topic, _)), _) => {
                 let vnode = self.owner(name);
                 // The topic has already migrated away from this vnode.

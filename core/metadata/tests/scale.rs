@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use malachi_metadata::vnode::{
-    Command, Commit, CreateTopic, RegisterSegment, Reply, SealSegment, SpanPosition, Vnode,
+    Command, Commit, CreateTopic, RegisterSegment, Reply, SealSegment, SpanPosition, TrashStep, Vnode,
 };
 use types::{
     GroupName, NodeId, Offset, Position, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime,
@@ -149,9 +149,9 @@ fn long_range_is_searched_in_both_directions_and_its_clone_is_unaffected_by_chan
         assert!(vnode.segments_after(Some(id(seq))).map(|(id, _)| id.seq.0).eq(first.max(seq + 1)..600));
     }
     assert_eq!(vnode.range_totals(range), (350, 350 * 7));
-    let Reply::TopicDeleted { segments } = run(&mut vnode, &Command::DeleteTopic { topic: WIDE }) else {
-        panic!("the topic exists")
-    };
+    run(&mut vnode, &Command::BeginDeletion { topic: WIDE, purges: true });
+    let purge = Command::Trash { topic: WIDE, step: TrashStep::Purge { undone: 0 } };
+    let Reply::TopicDeleted { segments } = run(&mut vnode, &purge) else { panic!("the topic exists") };
     assert!(segments.map(|removed| removed.segment).eq((250..600).map(id)));
     assert_eq!(clone.encode_snapshot(), encoded);
 }

@@ -177,7 +177,7 @@ fn check_during_migration(from: &Vnode, to: &Vnode, names: &[&str]) {
                 continue;
             };
             let mut vnode = vnode.clone();
-            let refused = run(&mut vnode, &Command::DeleteTopic { topic });
+            let refused = run(&mut vnode, &Command::BeginDeletion { topic, purges: true });
             assert_eq!(refused, Reply::Refused(Refusal::NotOwner));
         }
     }

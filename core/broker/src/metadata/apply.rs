@@ -399,7 +399,7 @@ fn event_for(command: &Bytes, audience: Option<Audience>, reply: &Reply) -> Opti
         }
         Command::SealTopic { topic } => InternalEvent::TopicSealed(topic),
         Command::BeginDeletion { topic, .. } => InternalEvent::TopicDeleting(topic),
-        Command::DeleteTopic { topic } | Command::Trash { topic, step: TrashStep::Purge { .. } } => {
+        Command::Trash { topic, step: TrashStep::Purge { .. } } => {
             InternalEvent::TopicDeleted { topic, name: name(), segments: removed }
         }
         Command::Trash { topic, step: TrashStep::Enter { .. } } => {

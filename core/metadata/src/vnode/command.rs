@@ -22,11 +22,9 @@ pub enum Command {
     CreateTopic(CreateTopic) = 1,
     /// Makes every range of a topic permanently read-only. Idempotent.
     SealTopic { topic: TopicId } = 2,
-    /// Removes a topic, its ranges, segments and positions.
-    DeleteTopic { topic: TopicId } = 3,
-    /// Closes a topic like `SealTopic`, and marks it for `DeleteTopic` once no primary can write to it.
+    /// Closes a topic like `SealTopic`, and marks it for the trash, which it enters once no primary can write to it.
     /// With `purges`, it skips the trash. Idempotent.
-    BeginDeletion { topic: TopicId, purges: bool } = 23,
+    BeginDeletion { topic: TopicId, purges: bool } = 3,
     /// Finishes or undoes a deletion that has begun.
     Trash { topic: TopicId, step: super::TrashStep } = 170,
     /// Sets or clears a topic's storage policy binding. The policy need not be defined.

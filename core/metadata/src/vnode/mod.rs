@@ -268,7 +268,6 @@ impl Vnode {
                 self.writable_tables(topic)?.without_ledgers(topic)?.seal_topic(topic)
             }
             Command::BeginDeletion { topic, purges } => self.begin_deletion(topic, purges),
-            Command::DeleteTopic { topic } => self.delete_topic(topic),
             Command::Trash { topic, step } => self.trash_step(topic, step),
             Command::AlterTopic { topic, alteration } => self.alter_topic(topic, alteration),
             Command::ExpireSegment { segment, basis } => self.expire_segment(segment, basis),

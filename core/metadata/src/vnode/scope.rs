@@ -69,9 +69,7 @@ impl Command {
             Self::SkipRecord(skip) => Scope::Client(skip.topic),
             Self::StoreGroup(store) => Scope::Client(store.topic),
 
-            Self::DeleteTopic { topic } | Self::Trash { topic, .. } | Self::RemoveRanges { topic, .. } => {
-                Scope::Upkeep(*topic)
-            }
+            Self::Trash { topic, .. } | Self::RemoveRanges { topic, .. } => Scope::Upkeep(*topic),
             Self::SplitByLoad { range }
             | Self::MergeByLoad { a: range, .. }
             | Self::Compact { range, .. }

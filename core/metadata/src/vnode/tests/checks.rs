@@ -152,7 +152,7 @@ fn check_overview(vnode: &Vnode, topic: &ModelTopic) {
     assert_eq!(summary.total_bytes, segments.iter().map(bytes).sum::<u64>());
     let groups: Vec<&[u8]> = summary.groups.iter().map(GroupName::as_bytes).collect();
     assert_eq!(groups, topic.groups.iter().map(|group| &group.name[..]).collect::<Vec<_>>());
-    assert_eq!((summary.keyspace_size, summary.life == Life::Sealed), (SLOTS as u64, topic.sealed));
+    assert_eq!((summary.keyspace_size, !summary.life.accepts_appends()), (SLOTS as u64, topic.sealed));
 }
 
 /// Checks one transition against M-5, M-9, M-10, M-11, M-13, M-14 and M-17. `migrates` marks a command that

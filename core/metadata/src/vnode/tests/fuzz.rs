@@ -77,7 +77,7 @@ fn exercise(mut vnode: Vnode) {
             }
         }
         run(&mut vnode, &Command::SealTopic { topic });
-        run(&mut vnode, &Command::DeleteTopic { topic });
+        delete_topic(&mut vnode, topic);
     }
     assert!(vnode.export(TopicId(0)).is_none_or(|export| export.topic().0 == TopicId(0)));
 }

@@ -25,7 +25,8 @@ fn commands() -> Vec<Command> {
     vec![
         create("other", OTHER, 16),
         Command::SealTopic { topic: OTHER },
-        Command::DeleteTopic { topic: OTHER },
+        Command::BeginDeletion { topic: OTHER, purges: true },
+        purge(OTHER),
         register(0, 0),
         seal(0, 5),
         register(1, 5),
@@ -101,7 +102,7 @@ fn snapshot_matches_golden_file() {
 #[test]
 fn commands_match_golden_file() {
     let kinds: BTreeSet<u8> = commands().iter().map(|command| command.encode()[3]).collect();
-    assert_eq!(kinds, (1..=21).collect(), "every kind has a golden entry");
+    assert_eq!(kinds, (1..=21).chain([170]).collect(), "every kind has a golden entry");
     let lines = commands().into_iter().map(|command| command.encode());
     assert_golden("vnode/golden/commands.hex", lines);
 }

@@ -251,7 +251,7 @@ fn transaction_commits_its_own_offsets_in_the_order_in_which_they_were_accepted(
     assert_eq!((offsets(&vnode), vnode.pending_offsets().count()), ([sent(4), sent(5)], 0));
     assert_eq!(change_at(&mut vnode, (1, 99), 0, sent(6)), Err(Refusal::StaleCommit));
     step(&mut vnode, 3, Hold("ann".into()), &[(0, 7)]).unwrap();
-    run(&mut vnode, &Command::DeleteTopic { topic: TOPIC });
+    delete_topic(&mut vnode, TOPIC);
     assert_eq!(vnode.pending_offsets().count(), 0);
 }
 

@@ -28,7 +28,8 @@ fn mutating_commands() -> Vec<Command> {
     let expire = ExpireGroup { topic: TOPIC, group: Bytes::from_static(b"g"), idle_since: WallTime(99) };
     vec![
         Command::SealTopic { topic: TOPIC },
-        Command::DeleteTopic { topic: TOPIC },
+        Command::BeginDeletion { topic: TOPIC, purges: true },
+        purge(TOPIC),
         Command::BindTopicPolicy { topic: TOPIC, policy: Some(Bytes::from_static(b"p")) },
         Command::SplitRange { range: ROOT },
         Command::MergeRanges { a: ROOT, b: RangeId { topic: OTHER, seq: RangeSeq(0) } },

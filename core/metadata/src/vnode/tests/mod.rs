@@ -121,6 +121,15 @@ fn assert_refused(vnode: &mut Vnode, command: &Command, refusal: Refusal) {
     assert_eq!(*vnode, before, "a refusal must not change the state");
 }
 
+fn purge(topic: TopicId) -> Command {
+    Command::Trash { topic, step: TrashStep::Purge { undone: 0 } }
+}
+
+fn delete_topic(vnode: &mut Vnode, topic: TopicId) -> Reply {
+    run(vnode, &Command::BeginDeletion { topic, purges: true });
+    run(vnode, &purge(topic))
+}
+
 #[test]
 fn a_topic_begins_with_one_range_over_its_keyspace() {
     let vnode = vnode();
@@ -168,8 +177,8 @@ fn recreated_topic_starts_empty() {
     run(&mut vnode, &commit("g", vec![span_position(0, 16, 7)]));
     let replicas = vec![NodeId(1), NodeId(2)];
     let segments = vec![Removed { segment: segment(0), replicas }].into();
-    assert_eq!(run(&mut vnode, &Command::DeleteTopic { topic: TOPIC }), Reply::TopicDeleted { segments });
-    assert_refused(&mut vnode, &Command::DeleteTopic { topic: TOPIC }, Refusal::NoSuchTopic);
+    assert_eq!(delete_topic(&mut vnode, TOPIC), Reply::TopicDeleted { segments });
+    assert_refused(&mut vnode, &purge(TOPIC), Refusal::NoSuchTopic);
     assert!(vnode.segments().next().is_none());
     run(&mut vnode, &create("orders", OTHER, 4));
     assert_eq!(vnode.positions(OTHER, &GroupName::new(b"g").unwrap()), []);

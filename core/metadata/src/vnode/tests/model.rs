@@ -61,19 +61,18 @@ impl Model {
     fn run(&mut self, command: &Command, exported: Option<&ModelTopic>) -> Result<ModelReply, Refusal> {
         let reply = match command {
             Command::CreateTopic(create) => self.create(create)?,
-            Command::SealTopic { topic } => {
+            Command::SealTopic { topic } | Command::BeginDeletion { topic, .. } => {
                 self.admit(*topic)?;
                 let topic = self.topic_mut(*topic).ok_or(Refusal::NoSuchTopic)?;
                 topic.sealed = true;
+                topic.deleting |= matches!(command, Command::BeginDeletion { .. });
                 for range in topic.ranges.iter_mut().filter(|range| range.state == RangeState::Active) {
                     range.state = RangeState::Sealed;
                 }
                 Reply::TopicSealed
             }
-            Command::BeginDeletion { .. } | Command::Trash { .. } => {
-                unreachable!("no step begins a deletion")
-            }
-            Command::DeleteTopic { topic } => self.delete(*topic)?,
+            Command::Trash { topic, step: TrashStep::Purge { .. } } => self.delete(*topic)?,
+            Command::Trash { .. } => unreachable!("no step uses the trash"),
             Command::BindTopicPolicy { topic, policy } => {
                 self.admit(*topic)?;
                 let topic = self.topic_mut(*topic).ok_or(Refusal::NoSuchTopic)?;
@@ -222,6 +221,8 @@ impl Model {
             return Err(Refusal::NotOwner);
         } else if create.name.is_empty() || create.name.len() > 200 || !create.name.iter().all(allowed) {
             return Err(Refusal::InvalidTopicName);
+        } else if self.topics.iter().any(|topic| topic.name == create.name[..] && topic.deleting) {
+            return Err(Refusal::Deleting);
         } else if self.topics.iter().any(|t| t.name == create.name[..] || t.id == create.id) {
             return Err(Refusal::AlreadyExists);
         } else if create.keyspace_bits != BITS {
@@ -231,7 +232,8 @@ impl Model {
         }
         let (id, name) = (create.id, create.name.to_vec());
         let (policy, last_migration, ranges, groups) = (None, None, Vec::new(), Vec::new());
-        let mut topic = ModelTopic { id, name, sealed: false, policy, last_migration, ranges, groups };
+        let mut topic =
+            ModelTopic { id, name, sealed: false, deleting: false, policy, last_migration, ranges, groups };
         let root = topic.add((0, SLOTS as u64), vec![], 0);
         self.topics.push(topic);
         self.topics.sort_by_key(|topic| topic.id);
@@ -241,6 +243,9 @@ impl Model {
     fn delete(&mut self, id: TopicId) -> Result<Reply, Refusal> {
         self.admit(id)?;
         let topic = self.topic(id).ok_or(Refusal::NoSuchTopic)?;
+        if !topic.deleting {
+            return Err(Refusal::DeletionChanged);
+        }
         let mut segments = Vec::new();
         for (range, seq) in topic.ranges.iter().zip(0..) {
             for (number, segment) in &range.segments {

@@ -70,7 +70,7 @@ fn prepare_checks_its_preconditions() {
     );
     run(&mut vnode, &prepare(1, &[1, 2]));
     assert_eq!(expect_refusal(&mut vnode, &prepare(2, &[1, 2])), Refusal::SegmentExists);
-    let Reply::TopicDeleted { segments } = run(&mut vnode, &Command::DeleteTopic { topic: TOPIC }) else {
+    let Reply::TopicDeleted { segments } = delete_topic(&mut vnode, TOPIC) else {
         panic!("the topic must exist")
     };
     let ids: Vec<SegmentId> = segments.map(|removed| removed.segment).collect();
@@ -92,6 +92,6 @@ fn deleting_topic_keeps_its_name_and_gets_no_further_segment() {
     assert_eq!(expect_refusal(&mut vnode, &register(2, 7)), Refusal::Sealed);
     assert_eq!(expect_refusal(&mut vnode, &Command::SplitRange { range: ROOT }), Refusal::Sealed);
     assert_eq!(expect_refusal(&mut vnode, &create("orders", TopicId(99), 4)), Refusal::Deleting);
-    run(&mut vnode, &Command::DeleteTopic { topic: TOPIC });
+    delete_topic(&mut vnode, TOPIC);
     assert_eq!(vnode.closing_topics().count(), 0);
 }

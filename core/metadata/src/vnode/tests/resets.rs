@@ -53,7 +53,7 @@ fn deleted_topics_and_groups_leave_nothing_outside_the_capped_lists() {
     let [first, second] = [1_u128, 2].map(|round| {
         let (name, topic) = (round.to_string(), TopicId(0x1000 + round));
         run(&mut vnode, &create("brief", topic, 4));
-        run(&mut vnode, &Command::DeleteTopic { topic });
+        delete_topic(&mut vnode, topic);
         run(&mut vnode, &Command::ResetGroup(to(&name, Some(0))));
         run(&mut vnode, &Command::ResetGroup(to(&name, None)));
         vnode.encode_snapshot().len() - vnode.capped_lists().iter().map(|it| it.bytes).sum::<usize>()

@@ -133,7 +133,7 @@ fn any_step() -> impl Strategy<Value = Step> {
     let tables = prop_oneof![
         4 => (0..4_u8, bits, known).prop_map(|(name, bits, known_id)| Step::Create { name, bits, known_id }),
         1 => pick().prop_map(Step::SealTopic),
-        1 => pick().prop_map(Step::DeleteTopic),
+        2 => pick().prop_map(Step::DeleteTopic),
         1 => (pick(), policy).prop_map(|(topic, policy)| Step::Bind { topic, policy }),
         8 => pick().prop_map(Step::Split),
         2 => pick().prop_map(Step::SplitAny),
@@ -227,7 +227,16 @@ pub(super) fn entry_of(step: &Step, vnode: &Vnode, context: &mut HistoryContext)
             Some(create(["a", "b", "c", "no name"][usize::from(*name)], id, *bits))
         }
         Step::SealTopic(at) => Some(Command::SealTopic { topic: choose_topic(vnode, *at) }),
-        Step::DeleteTopic(at) => Some(Command::DeleteTopic { topic: choose_topic(vnode, *at) }),
+        Step::DeleteTopic(at) => {
+            let topic = choose_topic(vnode, *at);
+            let has_begun = vnode.stored(topic).is_some_and(|row| row.life.is_deleted());
+            let is_early = at % 7 == 0;
+            Some(if has_begun || is_early {
+                purge(topic)
+            } else {
+                Command::BeginDeletion { topic, purges: true }
+            })
+        }
         Step::Bind { topic, policy } => {
             let policy = policy.map(|name| Bytes::from_static(name.as_bytes()));
             Some(Command::BindTopicPolicy { topic: choose_topic(vnode, *topic), policy })

@@ -22,6 +22,7 @@ pub(super) struct ModelTopic {
     pub(super) id: TopicId,
     pub(super) name: Vec<u8>,
     pub(super) sealed: bool,
+    pub(super) deleting: bool,
     pub(super) policy: Option<Vec<u8>>,
     pub(super) last_migration: Option<MigrationId>,
     /// Indexed by range number.
@@ -119,7 +120,8 @@ pub(super) fn observe_topic(vnode: &Vnode, id: TopicId) -> ModelTopic {
     ModelTopic {
         id,
         name: topic.name.as_str().as_bytes().to_vec(),
-        sealed: topic.life == Life::Sealed,
+        sealed: !topic.life.accepts_appends(),
+        deleting: topic.life.is_deleted(),
         policy: topic.policy.as_ref().map(|name| name.as_str().as_bytes().to_vec()),
         last_migration: topic.last_migration,
         ranges: vnode.ranges_of(id).map(|(id, _)| observe_range(vnode, id)).collect(),
