@@ -11,7 +11,7 @@ const FOLD_ROWS: usize = 64;
 
 /// The size of the snapshot with that many segments.
 pub(super) fn bytes(segments: u64) -> f64 {
-    let (vnode, range) = (&mut Vnode::new(Version::V3), RangeId { topic: TopicId(1), seq: RangeSeq(0) });
+    let (vnode, range) = (&mut Vnode::new(Version::BUILD), RangeId { topic: TopicId(1), seq: RangeSeq(0) });
     let (length, byte_size) = (1 << 16, 64 << 20);
     apply(vnode, &Command::CreateTopic(CreateTopic::new("log".into(), range.topic, 16)));
     for number in 0..segments {

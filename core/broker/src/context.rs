@@ -1,11 +1,9 @@
 //! The three lowest layers, which every owner above them needs, bundled into one argument.
 
-use metadata::machine::Version;
 use metadata::{cluster, vnode};
 use peer::Message;
 use storage::store::{self, SegmentStore};
 use types::{NodeId, Offset, SegmentId, TopicId, VnodeId};
-use wire::Reason;
 
 use crate::api::action::LogEvent;
 use crate::api::config::Config;
@@ -172,11 +170,6 @@ impl Context {
 
     pub(crate) fn are_replicas_removed(&self, segment: &vnode::Segment) -> bool {
         segment.remote.is_none() && segment.replicas.iter().all(|node| self.is_node_gone(*node))
-    }
-
-    /// Fails until the cluster is finalized to `version`. Its vnodes follow one by one.
-    pub(crate) fn require_version(&self, version: Version) -> Result<(), Reason> {
-        if self.meta.cluster().version() >= version { Ok(()) } else { Err(Reason::UpgradePending) }
     }
 
     pub(crate) fn serves_topic(&self, topic: TopicId) -> bool {

@@ -104,8 +104,7 @@ macro_rules! deps {
 impl Node {
     /// Creates a node that keeps its replicas on disk. Recovery begins with [`Event::Start`].
     pub fn new(config: Config) -> Self {
-        let store =
-            Store::new(storage::store::Config { allows_rollback: config.format < 3, ..config.store.clone() });
+        let store = Store::new(config.store.clone());
         Self::with_store(config, Box::new(store))
     }
 
@@ -322,9 +321,7 @@ impl Node {
     }
 
     fn on_kafka_request(&mut self, id: RequestId, session: &Session, request: KafkaRequest) {
-        if !self.serves_kafka() {
-            return self.ctx.reply(id, Err(Reason::UpgradePending));
-        } else if !admin::kafka_needs::is_permitted(&self.ctx, session, request.needs()) {
+        if !admin::kafka_needs::is_permitted(&self.ctx, session, request.needs()) {
             return self.ctx.reply(id, Err(Reason::PermissionDenied));
         }
         match request {

@@ -153,12 +153,12 @@ fn damage_class(number: u64) -> DamageClass {
 fn outcome(variant: u8, hint: Option<NodeId>) -> Outcome {
     let batch = StoredBatch { range: RangeSeq(1), base: Offset(variant.into()), count: 3, time: WallTime(9) };
     match variant % 14 {
-        12 => Outcome::StoredAt { count: 2, batch },
-        13 => Outcome::StoredInParts { count: 2, batches: vec![batch; 2] },
+        12 => Outcome::Stored { count: 2, batches: vec![batch] },
+        13 => Outcome::Stored { count: 2, batches: vec![batch; 2] },
         9 => Outcome::NotStored(Refusal::ProducerForgotten),
         11 => Outcome::NotStored(Refusal::ClockAhead { now_ms: variant.into() }),
         10 => Outcome::NotStored(Refusal::Fenced),
-        0 => Outcome::Stored { count: u32::from(variant) },
+        0 => Outcome::Stored { count: u32::from(variant), batches: Vec::new() },
         1 => Outcome::NotStored(Refusal::NotPrimary { hint }),
         2 => Outcome::NotStored(Refusal::Sealed),
         3 => Outcome::NotStored(Refusal::NoSuchTopic),

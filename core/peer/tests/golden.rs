@@ -271,18 +271,11 @@ fn primary_vectors() -> Vec<(Message, String)> {
         (not_stored(Refusal::Transaction(TransactionRefusal::Denied)), "00000001011b02".to_owned()),
         (not_stored(Refusal::WrongSequence), "00000001010b".to_owned()),
         (
-            Message::AppendReply(AppendReply(vec![Outcome::Stored { count: 2 }; 2])),
-            "0000000200000000020000000002".to_owned(),
+            Message::AppendReply(AppendReply(vec![Outcome::Stored { count: 2, batches: Vec::new() }; 2])),
+            "00000002000000000200000000000000000200000000".to_owned(),
         ),
         (
-            reply(Outcome::StoredAt {
-                count: 2,
-                batch: StoredBatch { range: RangeSeq(1), base: Offset(7), count: 3, time: WallTime(9) },
-            }),
-            format!("000000010300000002{}{}00000003{}", n(1), n(7), n(9)),
-        ),
-        (
-            reply(Outcome::StoredInParts {
+            reply(Outcome::Stored {
                 count: 2,
                 batches: vec![StoredBatch {
                     range: RangeSeq(1),
@@ -291,7 +284,7 @@ fn primary_vectors() -> Vec<(Message, String)> {
                     time: WallTime(9),
                 }],
             }),
-            format!("00000001040000000200000001{}{}00000003{}", n(1), n(7), n(9)),
+            format!("00000001000000000200000001{}{}00000003{}", n(1), n(7), n(9)),
         ),
         (not_stored(Refusal::NotPrimary { hint }), format!("000000010100{NODE}")),
         (not_stored(Refusal::Sealed), "000000010101".to_owned()),

@@ -583,8 +583,7 @@ fn describe_stop(log_dir: &Path, raft_dir: &Path, stop: &StopReason) -> FatalErr
             FatalError::UnsafeData(format!("{stop}; upgrade to a release that supports it"))
         }
         StopReason::NotFinalized { .. } => FatalError::UnsafeData(format!(
-            "{stop}; start release {} on every node, run `malachi upgrade finalize`, and then upgrade",
-            broker::Build::PREVIOUS.release
+            "{stop}; start the previous release on every node, run `malachi upgrade finalize`, and then upgrade"
         )),
         StopReason::Expelled => FatalError::UnsafeData(format!(
             "{stop}; keep {log_dir} and {raft_dir} for `malachi data export`, and rejoin with new directories"
@@ -640,7 +639,10 @@ mod tests {
         let flag = StopReason::UnknownFlag { flag: "later".to_owned(), known: vec!["old".to_owned()] };
         for (stop, parts) in [
             (flag, ["later", "old", "upgrade to a release that supports it"]),
-            (StopReason::NotFinalized { version: 1, needed: 2 }, ["version 1", "0.2.0", "upgrade finalize"]),
+            (
+                StopReason::NotFinalized { version: 4, needed: 5 },
+                ["version 4", "previous release", "upgrade finalize"],
+            ),
             (StopReason::Orphans { replicas: 3 }, ["3", "/nowhere", "restore the matching Raft directory"]),
             (StopReason::Damaged { detail: "d".to_owned() }, ["d", "/nowhere", "malachi data recover"]),
         ] {

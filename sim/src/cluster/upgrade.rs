@@ -21,16 +21,11 @@ use super::policies::{Change, FLAG};
 use super::world::{SimEvent, World};
 use crate::invariants::{Violation, control, ensure};
 
-/// The old and the new build of each kind of upgrade.
-const PATHS: [(Build, Build); 3] =
-    [(Build::PREVIOUS, Build::CANARY), (Build::PREVIOUS, Build::CURRENT), (Build::CURRENT, Build::CANARY)];
-
 /// Tracks which build each node has.
 #[derive(Debug, Default)]
 pub(super) struct Upgrade {
     is_enabled: bool,
-    /// Both are the current build unless the upgrade is enabled.
-    old: Build,
+    /// The canary if the upgrade is enabled. The old build is always the current one.
     new: Build,
     has_rolled_back: bool,
     /// Whether any node has applied the new machine version.
@@ -48,8 +43,8 @@ impl Upgrade {
     pub(super) fn new(seed: u64, nodes: Vec<NodeId>) -> Self {
         let is_enabled = seed % 9 == 8;
         let old_installed: BTreeSet<NodeId> = nodes.into_iter().filter(|_| is_enabled).collect();
-        let (old, new) = if is_enabled { PATHS[(seed / 9 % 3) as usize] } else { Default::default() };
-        Self { is_enabled, old, new, old_running: old_installed.clone(), old_installed, ..Self::default() }
+        let new = if is_enabled { Build::CANARY } else { Build::CURRENT };
+        Self { is_enabled, new, old_running: old_installed.clone(), old_installed, ..Self::default() }
     }
 
     /// Records a boot and returns the feature flags that the node's build supports.
@@ -62,9 +57,9 @@ impl Upgrade {
         BTreeSet::from([FLAG.into()])
     }
 
-    /// The format of the node's directories. New ones have that of the previous release, as in the server.
+    /// The format of the node's directories. New ones have the oldest, as in the server.
     pub(super) fn format_of(&self, id: NodeId) -> u16 {
-        self.formats.get(&id).copied().unwrap_or(Build::PREVIOUS.format())
+        self.formats.get(&id).copied().unwrap_or(Build::FORMAT_MIN)
     }
 
     pub(super) fn runs_old_build(&self, id: NodeId) -> bool {
@@ -73,14 +68,9 @@ impl Upgrade {
 }
 
 impl World {
-    /// Whether the upgrade brings a machine version as well as the flag.
-    fn mixes_versions(&self) -> bool {
-        self.upgrade.new.version() > self.upgrade.old.version()
-    }
-
     /// The build of the node's last boot.
     pub(super) fn build_of(&self, id: NodeId) -> Build {
-        if self.upgrade.runs_old_build(id) { self.upgrade.old } else { self.upgrade.new }
+        if self.upgrade.runs_old_build(id) { Build::CURRENT } else { self.upgrade.new }
     }
 
     /// Upgrades the next node once the previous one has restarted.
@@ -117,11 +107,9 @@ impl World {
         if !self.upgrade.is_enabled || self.upgrade.runs_old_build(id) {
             return Ok(());
         }
-        if self.upgrade.new == Build::CANARY {
-            self.request(id, Op::Administer(Change::CanaryCommand))?;
-        }
+        self.request(id, Op::Administer(Change::CanaryCommand))?;
         self.request(id, Op::Administer(Change::Finalize))?;
-        let (flag, _) = self.upgrade.new.flags().last().expect("every build has a format flag");
+        let (flag, _) = self.upgrade.new.flags().last().expect("the canary has a format flag");
         self.request(id, Op::Administer(Change::RaiseFormat(flag)))
     }
 
@@ -137,12 +125,14 @@ impl World {
 
     /// Checks INV-48 against one node's metadata.
     pub(super) fn check_machine_versions(&mut self, id: NodeId) -> Result<(), Violation> {
-        let Some(process) =
-            self.nodes[&id].process.as_ref().filter(|_| self.mixes_versions() && !self.upgrade.is_finalized)
+        let Some(process) = self.nodes[&id]
+            .process
+            .as_ref()
+            .filter(|_| self.upgrade.is_enabled && !self.upgrade.is_finalized)
         else {
             return Ok(());
         };
-        let (node, old) = (&process.node, self.upgrade.old.version());
+        let (node, old) = (&process.node, Build::CURRENT.version());
         let state = node.cluster_metadata();
         if state.version() > old {
             self.upgrade.is_finalized = true;

@@ -181,7 +181,7 @@ fn loss() {
     exceeds(&run("loss", 0..8), &[("records_dropped", 1000), ("damaged", 10)]);
 }
 
-/// These seeds upgrade, roll back and finalize under faults, from the previous release and to the canary.
+/// These seeds upgrade to the canary, roll back and finalize under faults.
 #[test]
 fn mixed_versions() {
     assert_eq!(run("cluster", (503..600).step_by(9))["upgrades"], 11);

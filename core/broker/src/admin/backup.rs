@@ -9,9 +9,8 @@ use std::time::Duration;
 use archive::object;
 use bytes::Bytes;
 use metadata::cluster::TierState;
-use metadata::machine::Version;
 use metadata::vnode::{Command, Export};
-use storage::format::batch::{Flags, Seed};
+use storage::format::batch::Seed;
 use storage::format::portable;
 use storage::store;
 use types::{NodeId, RangeId, SegmentId, TopicId, TopicName, limits};
@@ -23,7 +22,6 @@ use crate::api::config::OrphanPolicy;
 use crate::api::event::RequestId;
 use crate::api::policy;
 use crate::context::Context;
-use crate::control::upgrade::enabled_format;
 use crate::maintenance::preview_expiry;
 use crate::metadata::{Catalog, placement_rules};
 use crate::native::consume::reason_of;
@@ -33,8 +31,6 @@ use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::admin::{AdminIo, BackupRead, TopicChange};
 use crate::tier::Tier;
 
-/// The version that introduced `RestoreTopic`.
-const RESTORE_VERSION: Version = Version(2);
 const OBJECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves an authorized request from the local metadata.
@@ -84,7 +80,6 @@ pub(super) fn serve(ctx: &mut Context, tier: &mut Tier, id: RequestId, request: 
         Request::Stage { segment, node, write } => stage(ctx, id, segment, node, write),
         Request::Publish { topic, export } => publish(ctx, id, &topic, export),
         Request::PauseCompaction { range } => {
-            ctx.require_version(Version::V3)?;
             ctx.meta.state_for(range.topic).range(range).ok_or(Reason::NoSuchRange)?;
             let step = metadata::vnode::CompactionStep::Pause;
             topics::propose(ctx, id, &Command::Compact { range, step }, TopicChange::Configure)
@@ -182,13 +177,6 @@ fn stage(ctx: &mut Context, id: RequestId, segment: SegmentId, node: NodeId, wri
         Write::Append { source, frames } => {
             let old = Seed::of(SegmentId { range: RangeId { topic: source, ..segment.range }, ..segment });
             let mut batches = portable::decode(frames, old).ok_or(Reason::MalformedRequest)?;
-            // Release 0.2.0 could not open this replica after a rollback.
-            let is_used = |flag| batches.iter().any(|batch| batch.header.flags.has(flag));
-            if [Flags::KAFKA, Flags::SPARSE, Flags::CONTROL].into_iter().any(is_used)
-                && enabled_format(ctx) < 3
-            {
-                return Err(Reason::UpgradePending);
-            }
             portable::reseed(&mut batches, old, Seed::of(segment));
             store::Request::Append { segment, epoch, batches }
         }
@@ -235,12 +223,6 @@ fn publish(ctx: &mut Context, id: RequestId, name: &[u8], export: Bytes) -> Outc
     }
     if !row.is_trashed() && ctx.summaries.cluster_topic_count(&ctx.meta) >= ctx.rt.config.budget.topics {
         return Err(Reason::TooManyTopics);
-    }
-    // A new vnode starts at version 1, and follows the cluster's version after a short delay.
-    let needed = RESTORE_VERSION.max(export.version());
-    ctx.require_version(needed)?;
-    if ctx.meta.vnode_state(ctx.meta.vnode_for_name(&row.name)).version() < needed {
-        return Err(Reason::Unavailable);
     }
     let change = TopicChange::Create(row.name.clone());
     topics::propose(ctx, id, &Command::RestoreTopic(Box::new(export)), change)

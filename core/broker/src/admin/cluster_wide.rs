@@ -75,7 +75,6 @@ pub(super) fn inquiry(ctx: &mut Context, session: &Session, request: &R) -> Resu
     };
     Ok(match request {
         R::ListTrash { topic, after, max } => {
-            ctx.require_version(metadata::machine::Version::V3)?;
             let parse = |name: &Bytes| TopicName::new(name).map_err(|_| Reason::InvalidTopicName);
             let name = topic.as_ref().map(parse).transpose()?;
             let after = after.as_ref().map(|(name, id)| parse(name).map(|name| (name, *id))).transpose()?;

@@ -16,7 +16,7 @@ use crate::runtime::CallResult;
 use crate::runtime::tags::admin::AdminCall;
 use crate::runtime::tags::groups::LagRequester;
 
-/// First byte of the forwarded body, followed by the group's key. Release 0.2 declines it.
+/// First byte of the forwarded body, followed by the group's key.
 pub(super) const TAG: u8 = 0x91;
 
 pub(super) fn start(ctx: &mut Context, id: RequestId, key: GroupKey) -> Outcome {

@@ -63,7 +63,7 @@ pub(super) fn define(ctx: &mut Context, id: RequestId, name: Bytes, policy: Poli
 pub(super) fn announce(ctx: &mut Context, id: RequestId) -> Outcome {
     let mut vnodes = ctx.meta.all_vnodes();
     vnodes.retain(|vnode| !ctx.raft.lacks_quorum(*vnode));
-    if vnodes.is_empty() || ctx.require_version(Version::V3).is_err() {
+    if vnodes.is_empty() {
         return ready(Payload::Empty);
     }
     let has_failed = Arc::new(AtomicBool::new(false));
@@ -109,7 +109,6 @@ pub(super) fn bind(ctx: &mut Context, id: RequestId, topic: &Str, policy: Str) -
     }
     let command = match name.and_then(|name| ctx.meta.cluster().auto_policy(name.as_str())) {
         Some(own) => {
-            settings::require_version(ctx, &row.name)?;
             let adopt = row.policy.map(|bound| (bound, Settings::default()));
             vnode::Command::AlterTopic {
                 topic,

@@ -3,7 +3,6 @@
 //! A vnode's outage is confined to its own topics. A node serves nothing of a vnode that it has not loaded
 //! since it started. Of a loaded vnode without a quorum, it serves what needs no leader.
 
-use metadata::machine::Version;
 use metadata::vnode::Life;
 use peer::message::Forward;
 use peer::message::follow::TopicKey;
@@ -305,14 +304,6 @@ pub(super) fn freshness<'a>(ctx: &mut Context, request: &'a Request) -> Option<F
         | R::AlterTopic { topic, .. }
         | R::PreviewRetention(PreviewRetention { topic, .. }) => {
             Some(Freshness::ClusterAndTopic(topic.as_deref()))
-        }
-        R::CreateTopicWith { .. }
-        | R::CreateFixedTopic { .. }
-        | R::PinTopic { .. }
-        | R::ForceSplitRange { .. }
-            if ctx.require_version(Version::V3).is_err() =>
-        {
-            Some(Freshness::Cluster)
         }
         // These are refused, or pass a dry run, by the local state.
         R::CreateFixedTopic { topic, .. } | R::AddPartitions { topic, .. } => {

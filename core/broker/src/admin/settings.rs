@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use metadata::cluster::{Policy, Setting};
-use metadata::machine::Version;
 use metadata::vnode::{Alteration, Command, Export, Settings, Topic, Vnode};
 use serde_json::{Value, json};
-use types::{TopicId, TopicName, topic_settings};
+use types::{TopicId, topic_settings};
 use wire::request::{PreviewRetention, RetentionChange, SettingChanges};
 use wire::{Payload, Reason, Str};
 
@@ -20,7 +19,6 @@ use crate::context::Context;
 use crate::maintenance::preview_loss;
 use crate::metadata::Catalog;
 use crate::metadata::retention_rules::{Bounds, bounds, policy_bounds};
-use crate::runtime::tags::Proposal;
 use crate::runtime::tags::admin::TopicChange;
 
 /// A preview includes the records that would expire before an operator could undo the change.
@@ -61,7 +59,6 @@ fn propose(
 ) -> Outcome {
     let (topic, row) = row_of(&ctx.meta, topic)?;
     let alteration = alteration(ctx, topic, &row, changes)?;
-    require_version(ctx, &row.name)?;
     topics::propose(ctx, id, &Command::AlterTopic { topic, alteration }, tag)
 }
 
@@ -70,16 +67,6 @@ pub(super) fn recall(ctx: &mut Context, id: RequestId, topic: &Str) -> Outcome {
     let changes = [(Settings::REMOTE_STORAGE, "false"), (Settings::DELETE_ON_DISABLE, "true")];
     let changes = changes.into_iter().map(|(name, value)| (name.into(), Some(value.into())));
     propose(ctx, id, topic, &SettingChanges(changes.collect()), TopicChange::Recall)
-}
-
-/// A vnode follows the cluster's version after a delay, in which `upgrade_pending` would be untrue.
-pub(super) fn require_version(ctx: &mut Context, topic: &TopicName) -> Result<(), Reason> {
-    ctx.require_version(Version::V3)?;
-    let vnode = ctx.meta.vnode_for_name(topic);
-    if ctx.meta.vnode_state(vnode).version() < Version::V3 {
-        ctx.propose_to(vnode, &Command::Upgrade { to: Version::V3 }, Proposal::Ignore);
-    }
-    Ok(())
 }
 
 pub(super) fn row_of(meta: &Catalog, name: &Str) -> Result<(TopicId, Topic), Reason> {
@@ -94,7 +81,6 @@ fn alteration(
     row: &Topic,
     changes: &SettingChanges,
 ) -> Result<Alteration, Reason> {
-    ctx.require_version(Version::V3)?;
     let changes = parse(changes)?;
     if accepted_round(&changes).is_some_and(|round| round > upload_round_max(ctx, topic)) {
         return Err(Reason::InvalidTopicSetting);

@@ -1,6 +1,5 @@
 //! Starts the steps of the `tier` operation.
 
-use metadata::machine::Version;
 use wire::tier::Request;
 use wire::{Payload, Reason};
 
@@ -11,7 +10,6 @@ use crate::tier::steps;
 const STEPS_MAX: usize = 8;
 
 pub(super) fn serve(deps: &mut Deps<'_>, id: RequestId, request: Request) -> Outcome {
-    deps.ctx.require_version(Version::V3)?;
     if let Request::Recall { topic } = request {
         return settings::recall(deps.ctx, id, &topic);
     }

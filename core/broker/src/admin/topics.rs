@@ -54,7 +54,6 @@ pub(super) fn create(
     }
     let name = TopicName::new(name).map_err(|_| Reason::InvalidTopicName)?;
     if let Setup::Fixed { partitions, .. } = setup {
-        ctx.require_version(Version::V3)?;
         match resolve_topic(&ctx.meta, topic).ok().and_then(|topic| ctx.meta.life(topic)) {
             Some(Life::Deleting { .. }) => return Err(Reason::TopicDeleting),
             Some(_) => return Err(Reason::AlreadyExists),
@@ -121,8 +120,7 @@ pub(super) fn add_partitions(
 }
 
 pub(super) fn pin(ctx: &mut Context, id: RequestId, session: &Session, topic: &Str, pinned: bool) -> Outcome {
-    let (topic, row) = settings::row_of(&ctx.meta, topic)?;
-    settings::require_version(ctx, &row.name)?;
+    let topic = resolve_topic(&ctx.meta, topic)?;
     let pin = Pin { user: session.user.to_string(), at: ctx.rt.wall, is_implicit: false };
     let command = if pinned { Command::PinTopic { topic, pin } } else { Command::UnpinTopic { topic } };
     propose(ctx, id, &command, TopicChange::Configure)
@@ -145,8 +143,7 @@ pub(super) fn split_range(ctx: &mut Context, id: RequestId, topic: &Str, range: 
 }
 
 pub(super) fn force_split(ctx: &mut Context, id: RequestId, topic: &Str, range: u64) -> Outcome {
-    let (topic, row) = settings::row_of(&ctx.meta, topic)?;
-    settings::require_version(ctx, &row.name)?;
+    let topic = resolve_topic(&ctx.meta, topic)?;
     let range = RangeId { topic, seq: RangeSeq(range) };
     propose(ctx, id, &Command::ForceSplit { range }, TopicChange::Split(range))
 }

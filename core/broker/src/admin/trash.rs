@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use metadata::machine::Version;
 use metadata::vnode::{Command, Topic, TrashStep, Vnode};
 use types::{Codec, TopicId, TopicName};
 use wire::trash::{TrashPage, TrashedTopic};
@@ -94,7 +93,6 @@ pub(super) fn undelete(
     wanted: Option<TopicId>,
     forces: bool,
 ) -> Outcome {
-    ctx.require_version(Version::V3)?;
     let (topic, row) = find(&ctx.meta, name, wanted)?;
     match ctx.meta.topic_by_name(&row.name) {
         Some((_, live)) if live.life.is_deleted() => Err(Reason::TopicDeleting),

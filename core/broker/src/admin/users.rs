@@ -15,7 +15,6 @@ use crate::api::event::RequestId;
 use crate::api::kafka::scram::{self, Mechanism};
 use crate::api::request::NewPassword;
 use crate::api::session::{Operation, Role, Session, parse_permissions};
-use crate::auth;
 use crate::context::Context;
 use crate::runtime::InternalEvent;
 use crate::runtime::tags::admin::ClusterChange;
@@ -27,7 +26,6 @@ pub(super) fn set_password(
     change: NewPassword,
     hash: &str,
 ) -> Outcome {
-    let hash = auth::storable_hash(ctx, hash);
     let (user, permissions, role) = match change {
         NewPassword::Create { username, permissions } => (username, permissions, None),
         NewPassword::Import { username, permissions, role } => (username, permissions, role),

@@ -11,8 +11,7 @@ mod sign_on;
 use std::sync::Arc;
 use std::time::Duration;
 
-use metadata::cluster::{Command, scram};
-use metadata::machine::Version;
+use metadata::cluster::Command;
 
 use crate::api::action::Action;
 use crate::api::reply::Reply;
@@ -31,11 +30,6 @@ pub(crate) use access::{
 pub(crate) use login::locked_users;
 
 const LOCKOUT_SWEEP_INTERVAL: Duration = Duration::from_secs(60);
-
-/// Drops the SCRAM verifiers while the cluster may have nodes that would take them for a corrupt hash.
-pub(crate) fn storable_hash<'a>(ctx: &Context, hash: &'a str) -> &'a str {
-    if ctx.require_version(Version::V3).is_ok() { hash } else { scram::without_verifiers(hash) }
-}
 
 #[derive(Debug)]
 pub(crate) struct Auth {

@@ -10,7 +10,6 @@ use metadata::cluster::scram::without_verifiers;
 use metadata::cluster::{Command, CreateUser, PasswordHash, Refusal, Role};
 use types::Instant;
 
-use super::storable_hash;
 use crate::api::action::{Action, LogEvent};
 use crate::api::config::SeedUser;
 use crate::context::Context;
@@ -58,7 +57,7 @@ impl Seeder {
                 log_failure(ctx, &seed.name, "it was deleted; only `malachi user create` brings it back");
                 return false;
             }
-            let Ok(hash) = PasswordHash::new(storable_hash(ctx, &seed.hash).as_bytes()) else {
+            let Ok(hash) = PasswordHash::new(seed.hash.as_bytes()) else {
                 log_failure(ctx, &seed.name, "its password hash is not a PHC string");
                 return false;
             };

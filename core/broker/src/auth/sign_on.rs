@@ -6,7 +6,6 @@
 
 use bytes::Bytes;
 use metadata::cluster::{self, Command, CreateUser, PasswordHash, Permissions, User, UserName, scram};
-use metadata::machine::Version;
 use wire::Reason;
 
 use super::login::session_of;
@@ -61,8 +60,6 @@ fn next_step(ctx: &Context, subject: &Subject) -> Result<Step, Reason> {
     }
     let Some(account) = ctx.meta.cluster().user(&subject.username) else {
         role.ok_or(Reason::PermissionDenied)?;
-        // 0.2.0 would take the account for a local one.
-        ctx.require_version(Version::V3)?;
         let hash = format!("{}{}", Subject::HASH_PREFIX, subject.id);
         let hash = PasswordHash::new(hash.as_bytes()).map_err(|_| Reason::InternalError)?;
         let create = CreateUser { user, hash, permissions: Permissions::default(), role, at };
@@ -72,7 +69,6 @@ fn next_step(ctx: &Context, subject: &Subject) -> Result<Step, Reason> {
         None if subject.may_be_local => account.role.is_some() || account.permissions.admin,
         id if id != Some(subject.id.as_str()) => return Err(Reason::UserExists),
         _ if account.role != role => {
-            ctx.require_version(Version::V3)?;
             // By the time that the command applies, the name may be somebody else's.
             let command = Command::SetRoleAt { user, revision: account.revision.0, role, at };
             return Ok(Step::Propose(Box::new(command)));

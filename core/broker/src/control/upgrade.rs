@@ -1,6 +1,6 @@
 //! Raises machine versions and the on-disk format.
 //!
-//! - Every Raft group starts at version 1 and rises only through an entry of its own log.
+//! - Every Raft group starts at the first version and rises only through an entry of its own log.
 //! - The cluster Raft group rises when the cluster is created and when an operator finalizes. Each vnode's
 //!   leader then follows it, so finalizing is one atomic decision, and completes by itself after any failure.
 //! - Finalizing needs every registered node, not only Raft members, because any node may apply any command.
@@ -88,9 +88,6 @@ pub(super) fn raise_format(ctx: &mut Context) {
     if format > ctx.rt.config.format && ctx.meta.left_behind().is_none() {
         ctx.rt.config.format = format;
         ctx.rt.out.push(Action::RaiseFormat(format));
-        if format >= 3 {
-            ctx.replicas.end_rollback();
-        }
     }
 }
 

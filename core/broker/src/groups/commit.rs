@@ -13,7 +13,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use metadata::machine::Version;
 use metadata::vnode::{self, Command};
 use peer::Message;
 use peer::message::group::{CommitReply, GroupKey, MemberCommit, Refusal};
@@ -391,7 +390,7 @@ fn propose_positions(
         return Ok(false);
     }
     let commit = new_commit(deps.ctx, &key, positions);
-    if is_reset && stores_resets(&deps.ctx.meta, topic) {
+    if is_reset {
         deps.ctx.propose(&Command::ResetGroup(commit), GroupsProposal(id));
     } else {
         deps.ctx.proposals.commit_positions(
@@ -409,11 +408,6 @@ fn propose_positions(
 
 pub(super) fn new_commit(ctx: &Context, key: &GroupKey, positions: Vec<SpanPosition>) -> vnode::Commit {
     vnode::Commit::new(key.topic, Bytes::copy_from_slice(key.group.as_bytes()), positions, ctx.rt.wall)
-}
-
-/// Whether the topic's vnode has reset epochs.
-pub(super) fn stores_resets(meta: &Catalog, topic: TopicId) -> bool {
-    meta.state_for(topic).version() >= Version::V3
 }
 
 fn refusal_to_error(refusal: Refusal) -> Error {

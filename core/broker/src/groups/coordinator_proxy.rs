@@ -11,7 +11,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use metadata::machine::Version;
 use peer::Message;
 use peer::message::group::{AssignmentChanged, Claim, GroupKey, MemberHeartbeat, MemberStatus};
 use types::{Generation, Instant, MemberName, NodeId, VnodeId, limits};
@@ -87,8 +86,7 @@ impl Proxy {
             self.schedule_heartbeat(&key, &member, now.plus(RETRY_BACKOFF));
             return None;
         };
-        let profile =
-            local.profile(&key, &member).filter(|_| ctx.require_version(Version::V3).is_ok()).cloned();
+        let profile = local.profile(&key, &member).cloned();
         Some((to, HeartbeatEntry { key, member, idle, leaving, profile }))
     }
 

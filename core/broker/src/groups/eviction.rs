@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use metadata::machine::Version;
 use peer::Message;
 use peer::message::group::{EvictReply, GroupKey};
 use types::{Generation, MemberName, NodeId, limits};
@@ -33,7 +32,6 @@ pub(super) fn evict_member(
     Membership { topic, group, member }: &Membership,
 ) -> Result<(), Reason> {
     let key = authorize_group(ctx, session, topic.as_ref(), group.as_ref(), false)?;
-    ctx.require_version(Version::V3)?;
     let member = member.as_ref().and_then(|name| MemberName::new(name).ok()).ok_or(Reason::NoSuchMember)?;
     let to = Target::Topic(key.topic);
     ctx.call_leader(to, Message::Evict { key, member }, Retry::IfNotExecuted, GroupsCall::Evict(id));

@@ -9,20 +9,19 @@
 //! - Each request gets exactly one reply.
 
 use bytes::Bytes;
-use metadata::machine::Version;
-use metadata::vnode::{Command, ExpireGroup, Live};
+use metadata::vnode::{Command, Live};
 use peer::Message;
 use peer::message::group;
 use peer::message::group::{GroupKey, MembersReply};
 use types::cursor::{Cursor, SpanPosition};
-use types::{Generation, GroupName, TopicId, WallTime};
+use types::{Generation, GroupName, TopicId};
 use wire::request::ResetGroup;
 use wire::response::{GroupInfo, MemberInfo};
 use wire::{Payload, Reason};
 
 use super::admission::check_group_names;
 use super::bounds_check::Held;
-use super::commit::{Error, Origin, new_commit, stores_resets};
+use super::commit::{Error, Origin, new_commit};
 use super::kafka::{add_members, query_kafka_group, serves_kafka};
 use super::lag::estimate_lag;
 use super::members::positions_of;
@@ -249,15 +248,9 @@ impl Groups {
                 kafka.into_iter().for_each(|group| add_members(&mut info, *group));
                 deps.ctx.reply(id, Reply::Ok(Payload::Group(info)));
             }
-            GroupOperation::Delete if stores_resets(&deps.ctx.meta, key.topic) => {
+            GroupOperation::Delete => {
                 let delete = Command::ResetGroup(new_commit(deps.ctx, &key, Vec::new()));
                 deps.ctx.propose(&delete, GroupsProposal(id));
-            }
-            GroupOperation::Delete => {
-                self.members.coordinator.fence_deleted_group(&deps.ctx.meta, &key);
-                let group = Bytes::copy_from_slice(key.group.as_bytes());
-                let expire = ExpireGroup { topic: key.topic, group, idle_since: WallTime(u64::MAX) };
-                deps.ctx.propose(&Command::ExpireGroup(expire), GroupsProposal(id));
             }
             GroupOperation::Reset { positions, dry_run, .. } => {
                 let [lag_before, lag_after] = [positions_of(deps.ctx, &key), &positions]
@@ -295,8 +288,8 @@ impl Groups {
             return MembersReply::NotCoordinator { hint };
         }
         let (generation, members) = self.members.coordinator.describe(ctx.rt.now, key);
-        let profiles = ctx.require_version(Version::V3).map(|()| self.members.coordinator.profiles(key));
-        let (commit_rate, profiles) = (self.lags.commit_rate_of(key), profiles.unwrap_or_default());
+        let profiles = self.members.coordinator.profiles(key);
+        let commit_rate = self.lags.commit_rate_of(key);
         MembersReply::Members { generation, members, commit_rate, profiles }
     }
 }

@@ -33,8 +33,7 @@ pub(super) fn new(session: &Session, process: Option<Process>, now: Instant) -> 
     }
 }
 
-/// Whether `challenger` replaces `incumbent`. Clients that do not name their process share a name, as they did
-/// in release 0.2.0.
+/// Whether `challenger` replaces `incumbent`. Clients that do not name their process share a name.
 pub(super) fn replaces(challenger: &Profile, incumbent: &Profile) -> Result<bool, Dismissal> {
     match challenger.process.zip(incumbent.process) {
         Some((new, old)) if new != old && challenger.user != incumbent.user => Err(Dismissal::NameTaken),

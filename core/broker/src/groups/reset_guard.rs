@@ -4,7 +4,7 @@
 //! commit nothing, and their streams start again. The cursors of other consumers have no generation, so every
 //! node is asked for such consumers first, and the request is refused if there is one.
 //!
-//! Both are soft state. From machine version 3, the vnode also refuses every commit whose cursor has an earlier
+//! Both are soft state. The vnode also refuses every commit whose cursor has an earlier
 //! reset epoch, which covers disconnected consumers and a change of coordinator.
 
 use std::collections::BTreeMap;

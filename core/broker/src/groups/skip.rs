@@ -18,7 +18,7 @@ use types::{KeySpan, RangeSeq, RecordId, ResetEpoch, limits};
 use wire::response::{NextRecord, NextRecords};
 use wire::{Payload, Reason};
 
-use super::commit::{Error, stores_resets};
+use super::commit::Error;
 use super::members::positions_of;
 use super::offset_reset::GroupOperation;
 use super::{Deps, Groups};
@@ -194,7 +194,6 @@ impl Job {
         let topic = meta.resolve(self.key.topic).map_err(|_| Reason::Unavailable)?;
         let span_of = |seq| Some(topic.range(seq)?.span);
         match &self.task {
-            Task::Skip { .. } if !stores_resets(meta, topic.id()) => return Err(Reason::UpgradePending),
             Task::Skip { record, .. } => {
                 let is_removed = topic.is_range_removed(record.range);
                 let span = span_of(record.range).ok_or(if is_removed {

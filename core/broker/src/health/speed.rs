@@ -56,7 +56,7 @@ impl Speed {
         let is_fast = |peer: &&DiskSpeed| peer.fsync_ms <= own / FACTOR;
         let fast = peers.iter().flatten().filter(is_fast).count();
         let slow = 1 + peers.iter().flatten().count() - fast;
-        // A peer without a report runs release 0.2.0, and would hand the work straight back.
+        // A peer without a report may be as slow, and would then hand the work straight back.
         let is_outlier = is_long && slow <= SLOW_NODES_MAX && fast > slow && !peers.contains(&None);
         self.is_shared = is_long && slow > fast.max(1);
         if is_long {

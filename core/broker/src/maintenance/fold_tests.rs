@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use metadata::machine::Version;
 use metadata::vnode::{
     AttachRemote, Command, CompactionStep, CreateTopic, Fold, Refusal, RegisterSegment, Remote, RemoteChange,
     Reply, SealSegment, Segment, Span, UploadName, Vnode,
@@ -29,7 +28,6 @@ impl Log {
     /// Each of `segments` is a range's index and a size. All are evicted, and hold one record.
     fn new(segments: &[(usize, u64)]) -> Self {
         let mut log = Self::default();
-        log.apply(&Command::Upgrade { to: Version::V3 });
         log.apply(&Command::CreateTopic(CreateTopic::new("t".into(), TOPIC, 8)));
         log.apply(&Command::SplitRange { range: RangeId { topic: TOPIC, seq: RangeSeq(0) } });
         log.apply(&Command::BeginRound { round: 1 });

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use metadata::machine::Version;
 use metadata::vnode::Command;
 use types::{RangeId, RangeSeq, TopicId, VnodeId};
 
@@ -41,7 +40,7 @@ impl RangeRemoval {
         let ranges = |after| ctx.raft.led_ranges_after(&ctx.meta, after);
         let is_finished = scan.step(&mut budget, ranges, |(group, id), range| {
             let (vnode, topic) = (ctx.meta.vnode_state(group), id.topic);
-            if range.is_leaf() || vnode.version() < Version::V3 {
+            if range.is_leaf() {
                 return Visit::Cost(1);
             }
             if self.in_flight + commands.len() >= PROPOSALS_MAX {

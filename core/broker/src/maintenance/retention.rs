@@ -260,9 +260,7 @@ impl Retention {
 
     fn deletion(&self, meta: &Catalog, segment: SegmentId) -> Command {
         let (topic, state) = (segment.range.topic, meta.state_for(segment.range.topic));
-        let Some(row) =
-            state.stored(topic).filter(|_| state.version().max(meta.cluster().version()) >= Version::V3)
-        else {
+        let Some(row) = state.stored(topic) else {
             return Command::DeleteSegment { segment };
         };
         let epoch = meta.owner_of(topic).and_then(|vnode| self.policy_epochs.get(&vnode));

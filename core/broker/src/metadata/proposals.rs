@@ -12,12 +12,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use metadata::cluster;
-use metadata::machine::Version;
 use metadata::vnode::{Command, Commit, Refusal, Reply, SpanPosition};
 use peer::Message;
 use peer::message::ProposeReply;
 use raft::{ProposalId, Role};
-use types::{Instant, NodeId, RaftIndex, ResetEpoch, Term, VnodeId, limits};
+use types::{Instant, NodeId, RaftIndex, Term, VnodeId, limits};
 
 use super::barriers::Barriers;
 use super::catalog::Catalog;
@@ -382,12 +381,8 @@ impl Proposals {
         rt: &mut Runtime,
         meta: &Catalog,
         id: RequestId,
-        mut commit: Commit,
+        commit: Commit,
     ) {
-        // A forged epoch must not make an older vnode refuse the whole batch.
-        if meta.state_for(commit.topic).version() < Version::V3 {
-            commit.reset_epoch = ResetEpoch::ZERO;
-        }
         let has_earlier = self.redirects.commits.iter().any(|(_, other, _)| other.topic == commit.topic);
         if has_earlier || is_in_transit(meta, commit.topic) {
             self.redirect_commit(rt, id, commit, None);

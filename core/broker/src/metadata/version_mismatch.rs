@@ -5,8 +5,8 @@
 //! snapshots. The process keeps running, so that it can withdraw like a node with a failed disk. A newer
 //! build can take over the same directories.
 //!
-//! Below that range, the node stops before it proposes or serves anything. Every log starts at version 1, so
-//! only metadata that has passed the startup barrier shows the cluster's version.
+//! Below that range, the node stops before it proposes or serves anything. Every log starts at the first
+//! version, so only metadata that has passed the startup barrier shows the cluster's version.
 
 use std::time::Duration;
 

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use metadata::machine::Version;
 use peer::Message;
 use storage::store;
 use types::{NodeId, TopicId, VnodeId};
@@ -70,11 +69,6 @@ impl Node {
         self.health.is_withdrawn()
     }
 
-    /// Whether the cluster has the machine version and the format that Kafka's state needs.
-    pub fn serves_kafka(&self) -> bool {
-        self.ctx.require_version(Version::V3).is_ok() && control::upgrade::enabled_format(&self.ctx) >= 3
-    }
-
     /// Why the driver must close its Kafka connections and refuse new ones. Their clients would keep asking this
     /// node for metadata, however stale. `without_quorum` is the time since [`Self::has_cluster_leader`] last held
     /// or a [`Self::QUORUM_PROBE`] succeeded.
@@ -92,10 +86,6 @@ impl Node {
             Some("this node has withdrawn because of its storage")
         } else if without_quorum >= CUT_OFF_TIMEOUT && is_apart() {
             Some("this node is cut off from the cluster")
-        } else if !self.serves_kafka() {
-            Some(
-                "the upgrade is incomplete; run `malachi upgrade finalize` and `malachi flag enable format-3`",
-            )
         } else {
             None
         }

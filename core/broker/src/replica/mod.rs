@@ -39,7 +39,7 @@ pub(crate) const LOCATION: NodeId = wire::response::ReplicaInfo::LOCATION;
 /// The epoch of a newly registered segment.
 pub(crate) const EPOCH_FIRST: Epoch = Epoch(1);
 /// Replaces the epoch in the reply to a fence if the replica still lacks a tail that it dropped as torn. The
-/// sender knows the real epoch. Release 0.2.0 ignores this value, whereas it could not decode a new field.
+/// sender knows the real epoch.
 pub(crate) const EPOCH_TORN: Epoch = Epoch(0);
 /// Timeout for a request that needs at most one write.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -122,11 +122,6 @@ impl Replicas {
         rt.timers.set(ReplicaTimer::StoreTick, rt.now);
         self.store.start(&mut self.store_actions);
         self.drain(rt);
-    }
-
-    /// Tells the store that release 0.2.0 can no longer open the directory.
-    pub(crate) fn end_rollback(&mut self) {
-        self.store.end_rollback();
     }
 
     pub(crate) fn checkpoint_for_shutdown(&mut self, rt: &mut Runtime) {

@@ -154,10 +154,15 @@ impl Cluster {
 
     /// Adds a node that is connected to all others.
     fn join(&mut self) -> usize {
+        self.join_with(|_| {})
+    }
+
+    fn join_with(&mut self, configure: impl FnOnce(&mut Config)) -> usize {
         let at = self.nodes.len();
         self.nodes.push(TestBroker::started(self.nodes[0].backend(), |config| {
             set_identity(config, at);
             config.bootstrap = BootstrapMode::Join;
+            configure(config);
         }));
         for other in 0..at {
             self.connect(other, at);
@@ -415,7 +420,7 @@ fn set_identity(config: &mut Config, node: usize) {
     // A low threshold makes lagging nodes catch up by snapshot.
     config.snapshot_entries = 10;
     // As in the server, the cluster's flags raise the format of new directories.
-    config.format = crate::Build::PREVIOUS.format();
+    config.format = crate::Build::FORMAT_MIN;
 }
 
 #[test]

@@ -48,6 +48,8 @@ pub(super) struct Disk {
     pub(super) at_reserve: bool,
     /// Creating a path that contains this string fails with `Full`.
     pub(super) fail_creates_matching: Option<&'static str>,
+    /// Listing a directory whose name contains this string fails.
+    pub(super) fail_lists_matching: Option<&'static str>,
     /// Read-only jobs stay queued.
     pub(super) hold_reads: bool,
     /// No job runs.
@@ -234,6 +236,11 @@ impl Disk {
                 let data = Bytes::copy_from_slice(&contents[start..end]);
                 let Step::ReadFrames { payload_left, .. } = step else { return Ok(Output::Data(data)) };
                 Ok(Output::Frames(storage::format::window::Window::checksummed(data, payload_left).into()))
+            }
+            Step::List(Some(dir))
+                if self.fail_lists_matching.is_some_and(|pattern| dir.as_str().contains(pattern)) =>
+            {
+                Err(ErrorKind::Io)
             }
             Step::List(dir) => {
                 let entry = |name: &Name, is_dir| Entry { name: name.as_str().to_owned(), is_dir };

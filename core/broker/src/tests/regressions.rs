@@ -107,13 +107,12 @@ fn failed_segment_create_does_not_block_split_children() {
 /// INV-52: a parent whose segment cannot be sealed blocks no other range of the topic.
 #[test]
 fn unsealable_parent_blocks_only_its_own_keys() {
-    // In format 2, the fence after a restart must write a file of this replica alone.
-    let mut broker =
-        TestBroker::new_on(OnDisk, |config| (config.build, config.format) = (crate::Build::PREVIOUS, 2));
-    assert_eq!(broker.call(create("t")), Reply::DONE);
+    let mut broker = TestBroker::with_topic_on(OnDisk);
     let (low, high) = low_and_high_keys();
     assert_eq!(broker.call(split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 }));
     assert_eq!(broker.call(produce_keyed("t", &[(&low, "0"), (&high, "0")])), produced(2));
+    // Without its listing, the fence after a restart must write a file of this replica alone.
+    broker.log.fail_lists_matching = Some("r1-s0");
     broker.log.fail_creates_matching = Some("r1-s0/copy.meta");
     broker.restart();
     assert_eq!(broker.call(split(1)), Reply::Ok(Payload::Split { left: 3, right: 4 }));

@@ -17,16 +17,6 @@ fn with_cold_record() -> TestBroker {
     broker
 }
 
-/// A topic with one record, at machine version 2.
-fn without_reset_epochs() -> TestBroker {
-    let mut broker = TestBroker::new_on(OnDisk, |config| {
-        (config.machine_version_pin, config.format) = (Some(metadata::machine::Version(2)), 2);
-    });
-    assert_eq!(broker.call(create("t")), Reply::DONE);
-    assert_eq!(broker.call(produce("t", &["a"])), produced(1));
-    broker
-}
-
 /// Sends a request of [`CONSUMER`], and reserves its group for another user before any disk read.
 fn revoke_during(broker: &mut TestBroker, request: Request) -> RequestId {
     let id = broker.send_as(CONSUMER, request);
@@ -67,32 +57,30 @@ fn as_member() -> Fetch {
 
 #[test]
 fn commit_does_not_follow_a_reset_into_the_log() {
-    for mut broker in [with_cold_record(), without_reset_epochs()] {
-        let seek = wire::Request::SeekTime { topic: name("t"), at_ms: 0 };
-        let Reply::Ok(Payload::Cursor(start)) = broker.call(seek) else { panic!("no cursor") };
-        let page = broker.fetch_page(as_member());
-        let (topic, group, cursor) = (name("t"), name("g"), Some(start));
-        let reset = ResetGroup { topic, group, cursor, source_group: None, force: true, dry_run: false };
-        let reset = broker.send(wire::Request::ResetGroup(reset));
-        assert_eq!(broker.reply(reset), None);
-        assert_eq!(broker.call(commit("t", "g", &page.cursor)), Reply::DONE);
-        assert!(matches!(broker.reply(reset), Some(Reply::Ok(_))));
-        assert_eq!(broker.call(commit("t", "g", &page.cursor)), Reply::DONE);
-        assert_eq!(broker.fetch_page(as_member()).values, ["a"]);
-    }
+    let mut broker = with_cold_record();
+    let seek = wire::Request::SeekTime { topic: name("t"), at_ms: 0 };
+    let Reply::Ok(Payload::Cursor(start)) = broker.call(seek) else { panic!("no cursor") };
+    let page = broker.fetch_page(as_member());
+    let (topic, group, cursor) = (name("t"), name("g"), Some(start));
+    let reset = ResetGroup { topic, group, cursor, source_group: None, force: true, dry_run: false };
+    let reset = broker.send(wire::Request::ResetGroup(reset));
+    assert_eq!(broker.reply(reset), None);
+    assert_eq!(broker.call(commit("t", "g", &page.cursor)), Reply::DONE);
+    assert!(matches!(broker.reply(reset), Some(Reply::Ok(_))));
+    assert_eq!(broker.call(commit("t", "g", &page.cursor)), Reply::DONE);
+    assert_eq!(broker.fetch_page(as_member()).values, ["a"]);
 }
 
 #[test]
 fn late_commit_does_not_bring_a_deleted_group_back() {
-    for mut broker in [with_cold_record(), without_reset_epochs()] {
-        let page = broker.fetch_page(as_member());
-        let delete = wire::Request::DeleteGroup { topic: name("t"), group: name("g"), force: false };
-        let late = commit("t", "g", &page.cursor);
-        for request in [late.clone(), leave("m"), delete.into(), late] {
-            assert_eq!(broker.call(request), Reply::DONE);
-        }
-        assert_eq!(broker.fetch_page(as_member()).values, ["a"]);
+    let mut broker = with_cold_record();
+    let page = broker.fetch_page(as_member());
+    let delete = wire::Request::DeleteGroup { topic: name("t"), group: name("g"), force: false };
+    let late = commit("t", "g", &page.cursor);
+    for request in [late.clone(), leave("m"), delete.into(), late] {
+        assert_eq!(broker.call(request), Reply::DONE);
     }
+    assert_eq!(broker.fetch_page(as_member()).values, ["a"]);
 }
 
 /// A topic that returns to its vnode brings cursors of the other vnode, whose term may be higher.

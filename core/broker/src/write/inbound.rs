@@ -1,6 +1,5 @@
 //! Appends the sub-batches that peers forward to this primary, and responds with their outcomes.
 
-use metadata::machine::Version;
 use metadata::vnode::RangeState;
 use peer::message::primary::{
     Append, AppendReply, Outcome, Refusal, SubBatch as ForwardedSubBatch, UnknownOutcome,
@@ -99,14 +98,8 @@ impl Writer {
         index: u32,
         result: Result<Appended, Failure>,
     ) {
-        // Release 0.2.0 cannot decode `StoredAt`.
-        let sends_offsets = ctx.meta.cluster().version() >= Version::V3;
         let outcome = match result {
-            Ok(Appended { count, batches }) => match batches[..] {
-                [batch] if sends_offsets => Outcome::StoredAt { count, batch },
-                [_, _, ..] if sends_offsets => Outcome::StoredInParts { count, batches },
-                _ => Outcome::Stored { count },
-            },
+            Ok(Appended { count, batches }) => Outcome::Stored { count, batches },
             Err(Failure { cause, outcome }) => {
                 assert_eq!(outcome, cause.outcome(), "only its sender splits a forwarded sub-batch");
                 to_peer_outcome(cause)

@@ -120,7 +120,7 @@ fn refusal(reason: Reason) -> Refusal {
 
 #[cfg(test)]
 mod tests {
-    use broker::{ConnectionId, MachineVersion, NewPassword};
+    use broker::{ConnectionId, NewPassword};
     use kafka::messages::alter_user_scram_credentials_request::ScramCredentialDeletion;
     use kafka::messages::describe_user_scram_credentials_request::UserName;
 
@@ -186,21 +186,12 @@ mod tests {
     }
 
     #[test]
-    fn verifiers_are_stored_only_from_machine_version_3() {
+    fn verifiers_are_stored_with_the_hash() {
         const HASH: &str = "$hash;SCRAM-SHA-256$4096:a$b:c";
-        for (version, stored) in [(2, "$hash"), (3, HASH)] {
-            let mut broker = Broker::with(|config| {
-                config.machine_version_pin = Some(MachineVersion(version));
-                config.seed_users[0].hash = HASH.into();
-            });
-            let (session, change) =
-                (broker.session("admin"), NewPassword::Change { username: "nobody".into() });
-            let request = broker::Request::SetPassword { change, hash: HASH.into() };
-            assert_eq!(broker.ask(|id| broker::Event::Request { id, session, request }), broker::Reply::DONE);
-            assert_eq!(
-                ["admin", "nobody"].map(|user| broker.node.lookup_password_hash(user)),
-                [Some(stored); 2]
-            );
-        }
+        let mut broker = Broker::with(|config| config.seed_users[0].hash = HASH.into());
+        let (session, change) = (broker.session("admin"), NewPassword::Change { username: "nobody".into() });
+        let request = broker::Request::SetPassword { change, hash: HASH.into() };
+        assert_eq!(broker.ask(|id| broker::Event::Request { id, session, request }), broker::Reply::DONE);
+        assert_eq!(["admin", "nobody"].map(|user| broker.node.lookup_password_hash(user)), [Some(HASH); 2]);
     }
 }

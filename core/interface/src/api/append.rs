@@ -9,8 +9,6 @@ pub struct Appended {
     pub count: u32,
     /// One batch for each range that the records reached. A duplicate gets the batch of its original, which
     /// may be in an ancestor of that range.
-    ///
-    /// A batch that a peer stored before machine version 3 is left out.
     pub batches: Vec<StoredBatch>,
 }
 

@@ -9,7 +9,7 @@ use metadata::machine::Version;
 pub struct Build {
     /// The release's name, in characters from `a-z 0-9 . _ -`.
     pub release: &'static str,
-    /// The lowest machine version of a cluster that the build serves. It still replays logs from version 1.
+    /// The lowest machine version of a cluster that the build serves. It still replays logs from the first.
     pub version_min: Version,
     /// Oldest first; never empty. The build supports all that the last one does.
     milestones: &'static [Milestone],
@@ -25,10 +25,7 @@ struct Milestone {
     flag: Option<&'static str>,
 }
 
-const V0_2: Milestone =
-    Milestone { release: "0.2.0", version: Version(2), format: 2, flag: Some("format-2") };
-const V0_3: Milestone =
-    Milestone { release: "0.3.0", version: Version::V3, format: 3, flag: Some("format-3") };
+const V0_4: Milestone = Milestone { release: "0.4.0", version: Version::FIRST, format: 4, flag: None };
 const CANARY: Milestone = Milestone {
     release: concat!(env!("CARGO_PKG_VERSION"), "-canary"),
     version: Version(Version::BUILD.0 + 1),
@@ -38,18 +35,14 @@ const CANARY: Milestone = Milestone {
 const _: () = assert!(Build::CURRENT.version().0 == Version::BUILD.0, "a new version needs a milestone");
 
 impl Build {
-    /// The only release that this one upgrades from, and rolls back to. Tests run it in place of that binary.
-    pub const PREVIOUS: Self =
-        Self { release: V0_2.release, version_min: Version::FIRST, milestones: &[V0_2] };
+    /// The oldest on-disk format that the build reads. New directories have it until their cluster's flags raise it,
+    /// so that adding a node does not end rollback.
+    pub const FORMAT_MIN: u16 = V0_4.format;
     /// This source tree.
-    pub const CURRENT: Self = Self {
-        release: env!("CARGO_PKG_VERSION"),
-        version_min: Self::PREVIOUS.version(),
-        milestones: &[V0_2, V0_3],
-    };
+    pub const CURRENT: Self =
+        Self { release: env!("CARGO_PKG_VERSION"), version_min: V0_4.version, milestones: &[V0_4] };
     /// Stands in for the next release in the upgrade drill. No real release can open data that it has raised.
-    pub const CANARY: Self =
-        Self { release: CANARY.release, milestones: &[V0_2, V0_3, CANARY], ..Self::CURRENT };
+    pub const CANARY: Self = Self { release: CANARY.release, milestones: &[V0_4, CANARY], ..Self::CURRENT };
 
     /// The highest machine version that the build applies.
     #[must_use]
@@ -68,10 +61,10 @@ impl Build {
         self.milestones.iter().filter_map(|milestone| Some((milestone.flag?, milestone.format)))
     }
 
-    /// The flag that a cluster created at `version` enables. New directories need none for the previous release.
+    /// The flag that a cluster created at `version` enables, unless new directories have its format.
     pub fn initial_flag(self, version: Version) -> Option<&'static str> {
         let milestone = self.milestones.iter().rfind(|milestone| milestone.version <= version)?;
-        milestone.flag.filter(|_| milestone.format > Self::PREVIOUS.format())
+        milestone.flag.filter(|_| milestone.format > Self::FORMAT_MIN)
     }
 
     /// The oldest release that supports both `version` and `format`, or `None` if it is newer than this build.

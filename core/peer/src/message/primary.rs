@@ -18,7 +18,6 @@ pub struct Append {
 /// The records of one produce request that belong to one range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SubBatch {
-    /// `Kafka` is sent from machine version 3.
     pub encoding: Encoding,
     /// Number of records, at least 1.
     pub count: u32,
@@ -91,16 +90,13 @@ pub struct AppendReply(#[codec(len = 1..=limits::FORWARD_SUB_BATCHES_MAX)] pub V
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
 #[repr(u8)]
 pub enum Outcome {
-    /// All `count` records are durable on a quorum.
-    Stored { count: u32 } = 0,
+    /// All `count` records are durable on a quorum. They are in one batch, except for a retry of which the parents
+    /// of a merge hold parts.
+    Stored { count: u32, batches: Vec<StoredBatch> } = 0,
     /// No record was stored, and none will be.
     NotStored(Refusal) = 1,
     /// The records may have been stored, or may still be.
     Unknown(UnknownOutcome) = 2,
-    /// As `Stored`, with the batch that holds the records. Sent from machine version 3.
-    StoredAt { count: u32, batch: StoredBatch } = 3,
-    /// As `StoredAt`, for a retry of which the parents of a merge hold parts.
-    StoredInParts { count: u32, batches: Vec<StoredBatch> } = 4,
 }
 
 /// Where and when a topic stored one batch.

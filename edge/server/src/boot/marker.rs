@@ -22,9 +22,6 @@ use super::{FatalError, MARKER, atomic_file};
 pub(crate) const NODE_FILE: &str = "malachi.node";
 const LEGACY_PREFIX: &str = "malachi 1\nnode ";
 const LEGACY_FORMAT: u16 = 1;
-/// The format of new directories. The node raises them to that of its cluster's flags before it serves.
-pub(super) const BASELINE_FORMAT: u16 = 2;
-const _: () = assert!(BASELINE_FORMAT <= Build::PREVIOUS.format(), "adding a node must not end rollback");
 
 /// The markers of a running node's two directories.
 #[derive(Clone, Debug)]
@@ -65,7 +62,7 @@ pub(super) fn check(dir: &Path, build: Build) -> Result<Option<u16>, FatalError>
         )));
     }
     // Checked last, because a newer format may add lines.
-    if format < BASELINE_FORMAT || text.lines().count() != 3 {
+    if format < Build::FORMAT_MIN || text.lines().count() != 3 {
         return Err(unparsable(&path));
     }
     Ok(Some(format))
@@ -121,7 +118,7 @@ pub(super) fn both_missing(raft_dir: &Path) -> FatalError {
     FatalError::UnsafeData(format!(
         "{MARKER} is missing from both data directories; keep the data, and unless a newer release has run on \
          it, restore one file with `printf '{}' > {}` as the broker's user, and start again",
-        encode(BASELINE_FORMAT, Build::CURRENT).escape_default(),
+        encode(Build::FORMAT_MIN, Build::CURRENT).escape_default(),
         quoted_marker(raft_dir)
     ))
 }

@@ -112,7 +112,7 @@ pub(crate) fn open(config: &Config, build: Build, queues: &Queues) -> Result<Dat
         adoption::adopt(log_dir, raft_dir)?;
     }
     let node = load_or_create_node_id(log_dir, raft_dir, build)?;
-    let format = check_format()?.unwrap_or(marker::BASELINE_FORMAT);
+    let format = check_format()?.unwrap_or(Build::FORMAT_MIN);
     let markers = marker::Markers { dirs: [raft_dir.clone(), log_dir.clone()], node, build };
     // Check again now that the directories are locked.
     let has_log = has_raft_log(raft_dir)?;
@@ -183,11 +183,11 @@ fn load_or_create_node_id(log_dir: &Path, raft_dir: &Path, build: Build) -> Resu
             getrandom::fill(&mut bytes)
                 .map_err(|error| FatalError::General(format!("cannot generate random bytes: {error}")))?;
             let node = NodeId(u128::from_be_bytes(bytes));
-            marker::write(raft_dir, node, marker::BASELINE_FORMAT, build)?;
+            marker::write(raft_dir, node, Build::FORMAT_MIN, build)?;
             node
         }
     };
-    marker::write(log_dir, node, marker::BASELINE_FORMAT, build)?;
+    marker::write(log_dir, node, Build::FORMAT_MIN, build)?;
     Ok(node)
 }
 
@@ -316,7 +316,7 @@ mod tests {
         let (log, raft) = dirs();
         super::load_or_create_node_id(log.path(), raft.path(), Build::CANARY).unwrap();
         for dir in [log, raft] {
-            assert!(marker::check(dir.path(), Build::PREVIOUS).unwrap().is_some());
+            assert!(marker::check(dir.path(), Build::CURRENT).unwrap().is_some());
         }
     }
 

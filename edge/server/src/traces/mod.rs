@@ -215,9 +215,7 @@ impl Traces {
             Action::SendResponse { to, call, message: Message::AppendReply(reply) } => {
                 for (index, outcome) in (0..).zip(&reply.0) {
                     let error = match outcome {
-                        Outcome::Stored { .. } | Outcome::StoredAt { .. } | Outcome::StoredInParts { .. } => {
-                            None
-                        }
+                        Outcome::Stored { .. } => None,
                         Outcome::NotStored(_) => Some("not_stored"),
                         Outcome::Unknown(_) => Some("outcome_unknown"),
                     };

@@ -53,13 +53,13 @@ pub(crate) enum Question {
     Export {
         topic: TopicId,
     } = 7,
-    /// The topics with segments whose limits this definition of their policy lowers. Release 0.2 declines it.
+    /// The topics with segments whose limits this definition of their policy lowers.
     Lowered {
         name: PolicyName,
         json: Bytes,
     } = 20,
     Offsets(OffsetsQuestion) = 40,
-    /// Rows of the HTTP API's lists. Release 0.2 declines it.
+    /// Rows of the HTTP API's lists.
     Listing(Listing) = 57,
     Trash(trash::Query) = 170,
     /// Whether each vnode's topics have changed. Only Kafka requests ask this and the later questions.
@@ -82,8 +82,7 @@ pub(crate) struct Findings {
     pub(crate) names: BTreeSet<Bytes>,
     pub(crate) usage: Usage,
     pub(crate) export: Option<Bytes>,
-    /// Keys and values in the question's own encoding. Empty, and so not sent, for those of release 0.2.
-    #[codec(trailing)]
+    /// Keys and values in the question's own encoding.
     pub(crate) rows: BTreeMap<Bytes, Bytes>,
 }
 

@@ -4,17 +4,13 @@ use types::RangeId;
 
 use super::cause::{Cause, Facts};
 use super::view::View;
-use crate::control::upgrade::enabled_format;
 use crate::maintenance::compaction::{Backlog, describe_stall};
 
 /// Adds the backlog to `facts`, and returns the cause of a stall.
 pub(super) fn explain_compaction(view: &View<'_>, id: RangeId, facts: &mut Facts) -> Option<Cause> {
     let (meta, backlog) = (&view.ctx.meta, Backlog::of(view.ctx, id)?);
     let state = meta.state_for(id.topic).range(id)?.compaction();
-    let stall = match enabled_format(view.ctx) >= 3 {
-        true => state.stall.map(|stall| describe_stall(meta, stall)),
-        false => Some(("the flag format-3 is off".to_owned(), "run `malachi flag enable format-3`")),
-    };
+    let stall = state.stall.map(|stall| describe_stall(meta, stall));
     let status = match &stall {
         Some((text, _)) => text,
         None if view.ctx.rt.compaction_pauses.contains_key(&id.topic) => {

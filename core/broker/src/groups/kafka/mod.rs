@@ -14,7 +14,7 @@ use wire::response::{GroupInfo, KafkaGroup, MemberClient, MemberInfo};
 use wire::{Payload, Reason};
 
 use super::Groups;
-use super::commit::{new_commit, stores_resets};
+use super::commit::new_commit;
 use crate::api::event::CallId;
 use crate::api::reply::Reply;
 use crate::context::Context;
@@ -52,9 +52,6 @@ impl Groups {
         let OffsetCommit { key, user, is_from_member, changes } = commit;
         let (changes, reset_epoch): (OffsetChanges, types::ResetEpoch) =
             Codec::from_bytes(changes.clone()).map_err(|_| Refusal::InvalidCursor)?;
-        if !stores_resets(&ctx.meta, key.topic) {
-            return Err(Refusal::Unavailable);
-        }
         // Kafka's tools reset a group with such a commit, which running consumers would undo.
         if !is_from_member && self.members.coordinator.has_members(key) {
             return Err(Refusal::GroupActive);
@@ -103,7 +100,7 @@ impl Groups {
 pub(crate) fn query_kafka_group(ctx: &mut Context, key: GroupKey, query: KafkaQuery) {
     let topic = ctx.meta.resolve(key.topic).ok().map(|topic| topic.name.clone());
     let (group, tag) = (key.group.clone(), GroupsCall::Kafka(Box::new((key, query))));
-    // A cluster without Kafka clients must not depend on a second vnode, nor send this to older nodes.
+    // A cluster without Kafka clients must not depend on a second vnode.
     let Some(topic) = topic.filter(|_| serves_kafka(&ctx.meta)) else {
         let reply = (ctx.rt.config.node, Message::KafkaGroupReply(KafkaGroupReply::NoSuchGroup));
         return ctx.rt.complete(Completion::Call(Box::new((tag.into(), Ok(reply)))));

@@ -115,14 +115,7 @@ struct Reading {
 
 fn basis(ctx: &Context, range: RangeId) -> Option<Basis> {
     let topic = ctx.meta.stored(range.topic)?;
-    // Release 0.2.0 cannot read what compaction writes.
     let may_run = ctx.rt.is_serving()
-        && ctx
-            .rt
-            .config
-            .build
-            .flags()
-            .any(|(flag, format)| format >= 3 && ctx.meta.cluster().is_enabled(flag))
         && !ctx.rt.compaction_pauses.contains_key(&range.topic)
         && !topic.life.is_deleted();
     Some((ctx.raft.topic_leadership(&ctx.meta, range.topic).filter(|_| may_run)?, topic.limits_digest()))

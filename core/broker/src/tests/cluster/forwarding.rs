@@ -461,11 +461,15 @@ fn each_sub_batch_gets_its_own_outcome() {
     };
     let first = take(&mut cluster);
     assert_eq!(first.len(), 1);
-    respond(&mut cluster, &first[0], &[Outcome::Stored { count: 1 }]);
+    respond(&mut cluster, &first[0], &[Outcome::Stored { count: 1, batches: Vec::new() }]);
     let rest = take(&mut cluster);
     assert!(rest.len() == 1 && rest[0].2 == [2, 3, 4], "the rest share one message: {rest:?}");
     let refused = Outcome::NotStored(Refusal::NoSuchTopic);
-    let outcomes = [refused, Outcome::Stored { count: 3 }, Outcome::Stored { count: 4 }];
+    let outcomes = [
+        refused,
+        Outcome::Stored { count: 3, batches: Vec::new() },
+        Outcome::Stored { count: 4, batches: Vec::new() },
+    ];
     respond(&mut cluster, &rest[0], &outcomes);
     let replies: Vec<_> = ids.iter().map(|id| cluster.nodes[other].reply(*id)).collect();
     let stored = |count| Some(produced(count));

@@ -359,7 +359,7 @@ fn batch_for_a_retired_range_is_not_repartitioned() {
 }
 
 #[test]
-fn restore_stages_no_kafka_frame_before_the_upgrade_is_finalized() {
+fn restore_stages_a_kafka_frame() {
     use storage::format::batch::{Batch, Flags, Header, Seed};
     use wire::backup::{Request::Stage, Response::End, Write};
     let range = types::RangeId { topic: types::TopicId(7), seq: types::RangeSeq(0) };
@@ -369,15 +369,12 @@ fn restore_stages_no_kafka_frame_before_the_upgrade_is_finalized() {
     let header =
         Header { flags: Flags::KAFKA, epoch: types::Epoch(1), payload_crc: seed.crc(&payload), ..blank };
     let frames = storage::format::portable::encode(&[Batch { header, payload }], seed);
-    for (build, expected) in [
-        (crate::Build::PREVIOUS, failed(Reason::UpgradePending)),
-        (crate::Build::CURRENT, Payload::Backup(End(base.plus(1))).into()),
-    ] {
-        let mut broker =
-            TestBroker::with(|config| (config.build, config.orphans) = (build, crate::OrphanPolicy::Known));
-        let node = broker.config.node;
-        let mut stage = |write| broker.call(wire::Request::Backup(Stage { segment, node, write }));
-        assert_eq!(stage(Write::Open { base }), Payload::Backup(End(base)).into());
-        assert_eq!(stage(Write::Append { source: range.topic, frames: frames.clone() }), expected);
-    }
+    let mut broker = TestBroker::with(|config| config.orphans = crate::OrphanPolicy::Known);
+    let node = broker.config.node;
+    let mut stage = |write| broker.call(wire::Request::Backup(Stage { segment, node, write }));
+    assert_eq!(stage(Write::Open { base }), Payload::Backup(End(base)).into());
+    assert_eq!(
+        stage(Write::Append { source: range.topic, frames }),
+        Payload::Backup(End(base.plus(1))).into()
+    );
 }

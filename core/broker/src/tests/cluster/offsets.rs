@@ -5,10 +5,10 @@ use types::{RangeId, RangeSeq};
 
 use super::forwarding::primary;
 use super::*;
+use crate::TraceEvent;
 use crate::api::append::StoredBatch;
 use crate::tests::idempotence::Producer;
 use crate::tests::ranges::low_and_high_keys;
-use crate::{Build, TraceEvent};
 
 /// Sends `requests` in one event batch, and returns the batches of all their appends.
 fn append(cluster: &mut Cluster, node: usize, requests: &[Request]) -> Vec<StoredBatch> {
@@ -47,8 +47,8 @@ fn values_at(cluster: &mut Cluster, batches: &[StoredBatch]) -> Vec<String> {
 }
 
 /// A cluster whose topic has a record, so that no later batch starts at 0. Also returns its primary.
-fn with_record(nodes: usize, build: Build) -> (Cluster, usize) {
-    let mut cluster = Cluster::new_with(|config| (config.build, config.segment_replicas) = (build, nodes));
+fn with_record(nodes: usize) -> (Cluster, usize) {
+    let mut cluster = Cluster::new_with(|config| config.segment_replicas = nodes);
     for _ in 1..nodes {
         cluster.join();
     }
@@ -65,7 +65,7 @@ fn with_record(nodes: usize, build: Build) -> (Cluster, usize) {
 #[test]
 fn local_and_forwarded_appends_return_their_batches() {
     for nodes in [1, 3] {
-        let (mut cluster, _) = with_record(nodes, Build::CURRENT);
+        let (mut cluster, _) = with_record(nodes);
         for node in 0..nodes {
             let own = node.to_string();
             let batches = append(&mut cluster, node, &[produce("t", &["a", &own]), produce("t", &[&own])]);
@@ -76,7 +76,7 @@ fn local_and_forwarded_appends_return_their_batches() {
 
 #[test]
 fn duplicate_returns_the_batch_of_its_original() {
-    let (mut cluster, primary) = with_record(3, Build::CURRENT);
+    let (mut cluster, primary) = with_record(3);
     let other = (primary + 1) % 3;
     let request = [Producer::new(&mut cluster.nodes[other]).send(0, &["a", "b"])];
     let both = append(&mut cluster, primary, &[request[0].clone(), request[0].clone()]);
@@ -93,7 +93,7 @@ fn duplicate_returns_the_batch_of_its_original() {
 
 #[test]
 fn append_that_a_split_reroutes_returns_a_batch_per_child() {
-    let (mut cluster, primary) = with_record(3, Build::CURRENT);
+    let (mut cluster, primary) = with_record(3);
     let sender = (0..3).find(|it| *it != primary && Some(*it) != cluster.leader(FIRST_VNODE)).unwrap();
     cluster.hold(move |_, to, message| to == sender && matches!(message, peer::Message::Raft(_)));
     assert_eq!(cluster.call(primary, split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 }));
@@ -105,17 +105,4 @@ fn append_that_a_split_reroutes_returns_a_batch_per_child() {
     batches.sort_by_key(|batch| batch.range);
     assert_eq!(values_at(&mut cluster, &batches), ["ac", "b"]);
     assert_eq!([batches[0].range, batches[1].range], [1, 2].map(RangeSeq));
-}
-
-#[test]
-fn peers_get_no_offsets_until_the_upgrade_is_finalized() {
-    let (mut cluster, _) = with_record(3, Build::PREVIOUS);
-    (0..3).for_each(|node| upgrade::install(&mut cluster, node, Build::CURRENT, None));
-    let known = |cluster: &mut Cluster| {
-        (0..3).flat_map(|node| append(cluster, node, &[produce("t", &["a"])])).count()
-    };
-    assert_eq!(known(&mut cluster), 1, "only the primary's own append");
-    assert!(matches!(cluster.call(0, upgrade::FINALIZE), Reply::Ok(_)));
-    cluster.advance(Duration::from_secs(1));
-    assert_eq!(known(&mut cluster), 3);
 }

@@ -1,6 +1,6 @@
 //! Settings that must be equal on all nodes.
 
-use super::upgrade::{FINALIZE, install};
+use super::upgrade::install;
 use super::*;
 use crate::Build;
 
@@ -47,21 +47,6 @@ fn joining_node_enforces_strict_acls_from_its_first_request() {
     let request = cluster.nodes[node].send_as(producer, produce("t", &["a"]));
     cluster.advance(Duration::from_secs(5));
     assert_eq!(cluster.nodes[node].reply(request), Some(failed(Reason::PermissionDenied)));
-}
-
-#[test]
-fn finalizing_takes_the_safest_values() {
-    let mut cluster = Cluster::new_with(|config| config.build = Build::PREVIOUS);
-    assert_eq!([cluster.join(), cluster.join()], [1, 2]);
-    cluster.wait_until("all nodes vote", |cluster| cluster.voters(CLUSTER) == 3);
-    let limits = [Some(1), None, Some(1)];
-    for (node, limit) in limits.into_iter().enumerate() {
-        restart_with(&mut cluster, node, |it| (it.retention.age_ms_max, it.acl_strict) = (limit, node == 2));
-    }
-    assert_eq!(age_limits(&cluster), limits);
-    assert_eq!(cluster.call(0, FINALIZE), Reply::DONE);
-    cluster.wait_until("the nodes agree", |cluster| age_limits(cluster) == [None; 3]);
-    assert!(cluster.nodes.iter().all(|node| node.node.ctx.rt.config.acl_strict));
 }
 
 #[test]

@@ -30,12 +30,7 @@ impl Cluster {
             configure(config);
             cluster.restart(node);
         }
-        cluster.wait_until("the nodes are ready at version 3", |cluster| {
-            cluster
-                .nodes
-                .iter()
-                .all(|it| it.ready && it.node.ctx.require_version(::metadata::machine::Version::V3).is_ok())
-        });
+        cluster.wait_until("the nodes are ready", |cluster| cluster.nodes.iter().all(|node| node.ready));
         let enable =
             wire::tier::Request::Enable { location: "s3://bucket/prefix".into(), without_delete: false };
         assert_eq!(

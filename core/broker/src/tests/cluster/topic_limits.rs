@@ -1,12 +1,9 @@
 //! A topic's own limits in a cluster: the replacement of `auto.*` policies, and changes that race a sweep.
 
-use metadata::cluster::{Policy, Setting};
-use metadata::machine::Version;
 use metadata::vnode::{Alteration, ExpiryBasis};
 use types::topic_settings::{RETENTION_MS, RETENTION_TOPIC_BYTES};
 
 use super::*;
-use crate::api::policy::SettingSource;
 use crate::runtime::tags::Proposal;
 use crate::runtime::tags::maintenance::MaintenanceTimer;
 use crate::tests::policies::{alter, bind, create_with, define, max_age};
@@ -26,49 +23,6 @@ fn five_nodes(configure: impl FnOnce(&mut Config)) -> Cluster {
 #[track_caller]
 fn run<const N: usize>(cluster: &mut Cluster, node: usize, requests: [Request; N]) {
     assert_eq!(requests.map(|request| cluster.call(node, request)), [Reply::DONE; N]);
-}
-
-fn age_of(cluster: &mut Cluster, topic: &'static str) -> (Option<u64>, SettingSource) {
-    let reply = cluster.call(4, wire::Request::GetPolicy { topic: name(topic) });
-    let Reply::Policy(policy) = reply else { panic!("{reply:?}") };
-    (policy.age_ms_max.value, policy.age_ms_max.source)
-}
-
-#[test]
-fn finalizing_moves_the_current_values_of_auto_policies_to_their_topics() {
-    const AUTO: &str = "auto.age-90ms";
-    let topics = ["a", "b", "c", "d", "e", "f"];
-    let cluster =
-        &mut five_nodes(|config| (config.machine_version_pin, config.format) = (Some(Version(2)), 2));
-    assert_eq!(cluster.call(0, create_with("a", 1, RETENTION_MS, "1")), failed(Reason::UpgradePending));
-    let extended = Policy { bytes_max: Setting::Off, ..max_age(7) };
-    run(cluster, 0, [define(AUTO, max_age(90)), define(AUTO, max_age(365)), define("auto.x", extended)]);
-    run(cluster, 0, [create("x"), bind("x", Some("auto.x"))]);
-    topics.into_iter().for_each(|topic| run(cluster, 0, [create(topic), bind(topic, Some(AUTO))]));
-    assert_eq!(cluster.call(0, alter("a", RETENTION_MS, "1")), failed(Reason::UpgradePending));
-
-    for node in 0..5 {
-        cluster.nodes[node].config.machine_version_pin = None;
-        cluster.restart(node);
-        cluster.advance(Duration::from_secs(3));
-    }
-    run(cluster, 0, [wire::Request::FinalizeUpgrade.into()]);
-    assert_eq!(cluster.call(1, define(AUTO, max_age(90))), failed(Reason::PolicyInUse));
-    run(cluster, 2, [alter("a", RETENTION_MS, "500"), alter("b", RETENTION_TOPIC_BYTES, "9")]);
-    for _ in 0..20 {
-        assert_eq!(topics.map(|topic| age_of(cluster, topic).0), [500, 365, 365, 365, 365, 365].map(Some));
-        cluster.advance(Duration::from_millis(300));
-    }
-    assert_eq!(topics.map(|topic| age_of(cluster, topic).1), [SettingSource::Topic; 6]);
-    assert!(!cluster.nodes[0].node.ctx.meta.cluster().is_policy_bindable(AUTO));
-    assert_eq!(age_of(cluster, "x"), (Some(7), SettingSource::Policy), "no field is dropped");
-
-    // What a client of release 0.2 sends for `topic create late --retention 90ms`.
-    run(cluster, 3, [define(AUTO, max_age(90)), create("late"), bind("late", Some(AUTO))]);
-    assert_eq!(
-        ["late", "c"].map(|it| age_of(cluster, it)),
-        [90, 365].map(|ms| (Some(ms), SettingSource::Topic))
-    );
 }
 
 #[test]

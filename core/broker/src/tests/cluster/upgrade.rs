@@ -1,4 +1,4 @@
-//! Rolling upgrades from the previous release to this build and to the canary, and back.
+//! Rolling upgrades from this build to the canary, and back.
 
 use wire::response::{UpgradeBlocker, UpgradeStatus};
 
@@ -8,7 +8,15 @@ use crate::{Build, MachineVersion, StopReason};
 const OLD: MachineVersion = Build::CURRENT.version();
 pub(super) const FINALIZE: Request = Request::Wire(wire::Request::FinalizeUpgrade);
 
-const NOT_FINALIZED: Option<StopReason> = Some(StopReason::NotFinalized { version: 1, needed: 2 });
+const NEW: MachineVersion = Build::CANARY.version();
+/// Stands in for the release after the canary, which no longer serves this build's machine version.
+const LATER: Build = {
+    let mut build = Build::CANARY;
+    build.release = "later";
+    build.version_min = NEW;
+    build
+};
+const NOT_FINALIZED: Option<StopReason> = Some(StopReason::NotFinalized { version: OLD.0, needed: NEW.0 });
 
 fn set_build(config: &mut Config, build: Build, pin: Option<MachineVersion>) {
     (config.build, config.machine_version_pin) = (build, pin);
@@ -25,21 +33,19 @@ pub(super) fn install(cluster: &mut Cluster, node: usize, build: Build, pin: Opt
     cluster.advance(Duration::from_secs(10));
 }
 
-/// A cluster of the previous release at machine version 1 and format 1, with a record in topic `t`.
+/// A cluster of the canary at this build's machine version and format, with a record in topic `t`.
 fn unfinalized(nodes: usize) -> Cluster {
-    let mut cluster =
-        Cluster::new_with(|config| set_build(config, Build::PREVIOUS, Some(MachineVersion::FIRST)));
+    let mut cluster = Cluster::new_with(|config| set_build(config, Build::CANARY, Some(OLD)));
     for node in 0..nodes {
         if node > 0 {
             cluster.join();
         }
-        cluster.nodes[node].config.format = 1;
-        install(&mut cluster, node, Build::PREVIOUS, None);
+        install(&mut cluster, node, Build::CANARY, None);
     }
     cluster.wait_until("all nodes vote", |cluster| cluster.voters(CLUSTER) == nodes);
     assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
-    assert!(all_run(&cluster, MachineVersion::FIRST));
+    assert!(all_run(&cluster, OLD));
     cluster
 }
 
@@ -73,34 +79,34 @@ fn unfinalized_cluster_is_refused_unchanged_until_the_previous_release_finalizes
         };
         cluster.advance(Duration::from_secs(1));
         let before = hashes(&cluster);
-        (0..nodes).for_each(|node| restart_as(&mut cluster, node, Build::CURRENT, None));
+        (0..nodes).for_each(|node| restart_as(&mut cluster, node, LATER, None));
         cluster.advance(Duration::from_secs(20));
         assert!(cluster.nodes.iter().all(|node| !node.ready && node.stop == NOT_FINALIZED));
         assert_eq!(hashes(&cluster), before);
 
-        (0..nodes).for_each(|node| install(&mut cluster, node, Build::PREVIOUS, None));
+        (0..nodes).for_each(|node| install(&mut cluster, node, Build::CANARY, None));
         assert_eq!(cluster.call(0, FINALIZE), Reply::DONE);
-        (0..nodes).for_each(|node| install(&mut cluster, node, Build::CURRENT, None));
-        assert!(all_run(&cluster, Build::PREVIOUS.version()) && cluster.nodes.iter().all(|node| node.ready));
+        (0..nodes).for_each(|node| install(&mut cluster, node, LATER, None));
+        assert!(all_run(&cluster, Build::CANARY.version()) && cluster.nodes.iter().all(|node| node.ready));
         assert_eq!(cluster.read_all(0, "t"), ["a"]);
-        assert_eq!(status(&mut cluster, None).flags[0].name, "format-2");
+        assert_eq!(status(&mut cluster, None).flags[0].name, "canary");
     }
 }
 
 #[test]
 fn node_that_is_upgraded_or_added_too_early_does_not_block_finalizing() {
     let mut cluster = unfinalized(3);
-    let added = cluster.join();
-    install(&mut cluster, 2, Build::CURRENT, None);
+    let added = cluster.join_with(|config| config.build = LATER);
+    install(&mut cluster, 2, LATER, None);
     for node in [2, added] {
         assert!(!cluster.nodes[node].ready && cluster.nodes[node].stop == NOT_FINALIZED);
         cluster.isolate(node);
     }
     let releases: Vec<_> = status(&mut cluster, None).nodes.into_iter().map(|node| node.release).collect();
-    assert_eq!(releases, [Build::PREVIOUS.release; 3]);
-    install(&mut cluster, 2, Build::PREVIOUS, None);
+    assert_eq!(releases, [Build::CANARY.release; 3]);
+    install(&mut cluster, 2, Build::CANARY, None);
     assert_eq!(cluster.call(0, FINALIZE), Reply::DONE);
-    install(&mut cluster, added, Build::CURRENT, None);
+    install(&mut cluster, added, LATER, None);
     assert_eq!(cluster.read_all(added, "t"), ["a"]);
 }
 
@@ -110,9 +116,9 @@ fn node_that_missed_the_finalization_waits_and_catches_up() {
     let behind = (cluster.leader(CLUSTER).unwrap() + 1) % 3;
     cluster.hold(move |_, to, message| to == behind && !matches!(message, peer::Message::Heartbeat(_)));
     assert_eq!(cluster.call(cluster.leader(CLUSTER).unwrap(), FINALIZE), Reply::DONE);
-    install(&mut cluster, behind, Build::CURRENT, None);
+    install(&mut cluster, behind, LATER, None);
     let node = &cluster.nodes[behind];
-    assert!(node.node.ctx.meta.cluster().version() == MachineVersion::FIRST && node.stop.is_none());
+    assert!(node.node.ctx.meta.cluster().version() == OLD && node.stop.is_none());
     (cluster.hold, cluster.held) = (None, Vec::new());
     cluster.isolate(behind);
     cluster.reconnect(behind);
@@ -122,7 +128,7 @@ fn node_that_missed_the_finalization_waits_and_catches_up() {
 
 #[test]
 fn first_start_of_either_release_can_be_interrupted_anywhere() {
-    for first in [Build::PREVIOUS, Build::CURRENT] {
+    for first in [Build::CURRENT, Build::CANARY] {
         for jobs in 0.. {
             let mut cluster = Cluster::new_with(|config| set_build(config, first, None));
             let node = &mut cluster.nodes[0];
@@ -135,7 +141,7 @@ fn first_start_of_either_release_can_be_interrupted_anywhere() {
                 node.now = node.now.plus(Duration::from_millis(10));
                 node.step(Event::Timer);
             }
-            install(&mut cluster, 0, Build::CURRENT, None);
+            install(&mut cluster, 0, Build::CANARY, None);
             let node = &cluster.nodes[0];
             assert!(node.ready && node.node.vnode_count() == Some(1), "after {jobs} jobs: {:?}", node.stop);
             let state = node.node.ctx.meta.cluster();
@@ -143,7 +149,7 @@ fn first_start_of_either_release_can_be_interrupted_anywhere() {
                 state.version() >= first.version() && all_run(&cluster, state.version()),
                 "after {jobs} jobs"
             );
-            assert_eq!(state.is_enabled("format-3"), state.version() == OLD, "after {jobs} jobs");
+            assert_eq!(state.is_enabled("canary"), state.version() == NEW, "after {jobs} jobs");
             if left > 0 {
                 assert!(jobs > 10, "the first start took only {jobs} disk jobs");
                 break;
@@ -153,20 +159,16 @@ fn first_start_of_either_release_can_be_interrupted_anywhere() {
 }
 
 #[test]
-fn previous_release_upgrades_rolls_back_and_upgrades_to_the_canary() {
-    let mut cluster = Cluster::new_with(|config| set_build(config, Build::PREVIOUS, None));
-    for _ in 1..3 {
-        let node = cluster.join();
-        install(&mut cluster, node, Build::PREVIOUS, None);
-    }
+fn cluster_upgrades_rolls_back_and_upgrades_again() {
+    let mut cluster = Cluster::with_nodes(3);
     assert_eq!(cluster.call(0, create("t")), Reply::DONE);
-    let builds = [Build::CURRENT, Build::PREVIOUS, Build::CURRENT, Build::CANARY];
+    let builds = [Build::CANARY, Build::CURRENT, Build::CANARY];
     for build in builds {
         (0..3).for_each(|node| install(&mut cluster, node, build, None));
         assert_eq!(cluster.call(0, produce("t", &[build.release])), produced(1));
         let status = status(&mut cluster, None);
         assert!(status.nodes.iter().all(|node| node.release == build.release));
-        assert_eq!(status.floor, Build::PREVIOUS.release);
+        assert_eq!(status.floor, "0.4.0");
     }
     assert_eq!(cluster.call(0, FINALIZE), Reply::DONE);
     cluster.wait_until("all groups follow", |cluster| all_run(cluster, Build::CANARY.version()));
@@ -254,14 +256,14 @@ fn flag_raises_the_format_and_the_floor() {
 
 #[test]
 fn joining_node_takes_the_format_of_the_enabled_flags() {
-    let mut cluster = Cluster::new_with(|config| set_build(config, Build::PREVIOUS, None));
-    install(&mut cluster, 0, Build::CURRENT, None);
-    for expected in [Build::PREVIOUS, Build::CURRENT] {
-        let node = cluster.join();
+    let mut cluster = Cluster::with_nodes(1);
+    install(&mut cluster, 0, Build::CANARY, None);
+    for (expected, floor) in [(Build::CURRENT, "0.4.0"), (Build::CANARY, Build::CANARY.release)] {
+        let node = cluster.join_with(|config| config.build = Build::CANARY);
         cluster.advance(Duration::from_secs(10));
         let status = status(&mut cluster, None);
-        assert_eq!((status.nodes[node].format, status.floor), (expected.format(), expected.release.into()));
-        assert!(matches!(cluster.call(0, enable("format-3")), Reply::Ok(Payload::FlagEnabled(_))));
+        assert_eq!((status.nodes[node].format, status.floor), (expected.format(), floor.into()));
+        assert!(matches!(cluster.call(0, enable("canary")), Reply::Ok(Payload::FlagEnabled(_))));
     }
 }
 
@@ -279,9 +281,13 @@ fn second_stopped_replica_puts_a_segment_at_risk() {
 #[test]
 fn new_cluster_has_its_version_and_format_before_it_serves() {
     for vnodes in [1, 3] {
-        let mut cluster = Cluster::new_with(|config| config.bootstrap = BootstrapMode::Create { vnodes });
+        let mut cluster = Cluster::new_with(|config| {
+            config.build = Build::CANARY;
+            config.bootstrap = BootstrapMode::Create { vnodes };
+        });
         let node = &mut cluster.nodes[0];
-        (node.raft, node.config.format) = (Disk::default(), Build::PREVIOUS.format());
+        node.raft = Disk::default();
+        node.config.format = Build::FORMAT_MIN;
         node.restart_and_run_jobs(0);
         let deadline = node.now.plus(Duration::from_secs(30));
         while !node.ready {
@@ -291,14 +297,14 @@ fn new_cluster_has_its_version_and_format_before_it_serves() {
                 node.step(Event::Timer);
             }
         }
-        assert_eq!(node.config.format, Build::CURRENT.format());
-        assert!(all_run(&cluster, OLD), "{vnodes} vnode(s)");
+        assert_eq!(node.config.format, Build::CANARY.format());
+        assert!(all_run(&cluster, NEW), "{vnodes} vnode(s)");
     }
 }
 
 #[test]
 fn new_vnode_has_the_version_before_it_owns_topics() {
-    let mut cluster = Cluster::with_nodes(1);
+    let mut cluster = Cluster::new_with(|config| config.build = Build::CANARY);
     let node = &mut cluster.nodes[0];
     node.node.control.set_target_vnode_count(&mut node.node.ctx, 2).unwrap();
     for _ in 0..3000 {
@@ -307,7 +313,7 @@ fn new_vnode_has_the_version_before_it_owns_topics() {
             node.step(Event::Timer);
         }
         let mut vnodes = node.node.ctx.meta.vnodes();
-        assert!(vnodes.all(|it| it.ownership() == metadata::vnode::Ownership::All || it.version() == OLD));
+        assert!(vnodes.all(|it| it.ownership() == metadata::vnode::Ownership::All || it.version() == NEW));
     }
     assert_eq!(node.node.vnode_count(), Some(2));
 }

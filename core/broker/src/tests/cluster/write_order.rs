@@ -5,7 +5,7 @@ use peer::message::primary::{AppendReply, Outcome, Refusal, UnknownOutcome};
 
 use super::*;
 
-const STORED: Outcome = Outcome::Stored { count: 1 };
+const STORED: Outcome = Outcome::Stored { count: 1, batches: Vec::new() };
 const REFUSED: Outcome = Outcome::NotStored(Refusal::Unavailable);
 
 /// A cluster with the record `first` in topic `t`, and the topic's primary.
@@ -153,7 +153,7 @@ fn rpc_that_fails_before_it_is_sent_is_dropped() {
 #[test]
 fn sub_batch_with_another_stored_count_is_not_acknowledged() {
     let (mut sender, request, rpc) = Sender::pipelining();
-    sender.respond(rpc, &[Outcome::Stored { count: 2 }]);
+    sender.respond(rpc, &[Outcome::Stored { count: 2, batches: Vec::new() }]);
     assert_eq!(sender.broker().reply(request), Some(failed(Reason::Storage)));
 }
 

@@ -317,16 +317,10 @@ impl Forwarder {
     fn on_outcome(&mut self, ctx: &mut Context, admission: &mut Admission, index: usize, outcome: &Outcome) {
         let sent = &mut self.sent[index];
         let result = match *outcome {
-            Outcome::Stored { count }
-            | Outcome::StoredAt { count, .. }
-            | Outcome::StoredInParts { count, .. }
-                if count != sent.queued.request.records.count =>
-            {
+            Outcome::Stored { count, .. } if count != sent.queued.request.records.count => {
                 Err(Error::Storage)
             }
-            Outcome::Stored { count } => Ok(Appended { count, batches: Vec::new() }),
-            Outcome::StoredAt { count, batch } => Ok(Appended { count, batches: vec![batch] }),
-            Outcome::StoredInParts { count, ref batches } => Ok(Appended { count, batches: batches.clone() }),
+            Outcome::Stored { count, ref batches } => Ok(Appended { count, batches: batches.clone() }),
             Outcome::Unknown(UnknownOutcome::Storage) => Err(Error::Storage),
             Outcome::Unknown(UnknownOutcome::Timeout) => Err(Error::Timeout),
             Outcome::NotStored(refusal) => Err(match refusal {

@@ -4,10 +4,8 @@ use std::time::Duration;
 
 use archive::manifest::{self, Keep, Manifest, Origin};
 use archive::{Memory, sweep};
-use broker::test_hooks::TestHooks;
 use broker::{Event, Volume, VolumeSpace};
 use metadata::cluster::TierState;
-use metadata::machine::Version;
 use metadata::vnode::Settings;
 use rand::Rng;
 use types::NodeId;
@@ -99,12 +97,6 @@ impl World {
             30..33 => Request::Tier(tier::Request::BackUpNow),
             33..35 if !self.tiering.has_rival => Request::Tier(tier::Request::Disable),
             35..39 if self.records.has_undeletes => {
-                // There is no trash until the upgrade is finalized.
-                let vnodes = self.latest_vnode_states().into_iter().map(|state| state.version());
-                let oldest = vnodes.min().min(Some(self.process(via).node.cluster_metadata().version()));
-                if oldest < Some(Version::V3) {
-                    return Ok(());
-                }
                 // A late creation could take the name.
                 let known = self.model.topic(&name);
                 if known.created.acked == 0 || known.create_requests > 1 {
