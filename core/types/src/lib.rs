@@ -47,3 +47,7 @@ pub use ring::{Ring, TokenRange};
 pub use rng::Rng;
 pub use time::{Instant, WallTime};
 pub use vectored::VectoredBuf;
+
+/// Follows the name of a data directory, a location or a peer whose format is too old.
+pub const TOO_OLD: &str = "is from a release before 0.4, whose formats this release cannot read; nothing was changed. \
+    Keep using that release for it, and copy the records to a new cluster as docs/operators/upgrading.md describes";

@@ -72,7 +72,7 @@ fn has_replicas(log_dir: &Path) -> bool {
     entries.any(|entry| entry.file_name().to_str().and_then(layout::parse_dir).is_some())
 }
 
-/// The slow periods take the form of steps of size 0, which have no effect in release 0.2.0.
+/// The slow periods take the form of steps of size 0.
 fn encode(history: &History) -> String {
     let periods = history
         .slow_periods

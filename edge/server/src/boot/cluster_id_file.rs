@@ -5,7 +5,7 @@
 //! text, and its last line is a CRC-32 of the others:
 //!
 //! ```text
-//! malachi cluster 1
+//! malachi cluster 2
 //! id 0123456789abcdef0123456789abcdef
 //! formed begun
 //! crc 0123abcd
@@ -24,7 +24,7 @@ use super::{FatalError, atomic_file};
 
 pub(crate) const FILE: &str = "malachi.cluster";
 const HEADER: &str = "malachi cluster ";
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
 
 /// Generates a random identity for a cluster that this node bootstraps.
 pub(crate) fn generate() -> Result<ClusterIdentity, FatalError> {
@@ -68,6 +68,16 @@ fn is_intact(bytes: &[u8]) -> bool {
     str::from_utf8(bytes).ok().and_then(decode).is_some()
 }
 
+fn version_of(text: &str) -> Option<u32> {
+    text.lines().next()?.strip_prefix(HEADER)?.parse().ok()
+}
+
+/// Whether the directory has an intact file of an earlier version.
+pub(super) fn is_too_old(dir: &Path) -> bool {
+    let Ok(Some(bytes)) = atomic_file::read(&dir.join(FILE)) else { return false };
+    is_intact(&bytes) && version_of(&String::from_utf8_lossy(&bytes)).is_some_and(|version| version < VERSION)
+}
+
 /// Corrects one flipped bit in memory only, because the directory may not be locked.
 pub(crate) fn read(dir: &Path) -> Result<Option<ClusterIdentity>, FatalError> {
     let path = dir.join(FILE);
@@ -79,7 +89,7 @@ pub(crate) fn read(dir: &Path) -> Result<Option<ClusterIdentity>, FatalError> {
     };
     atomic_file::correct(&mut bytes, is_intact);
     let text = String::from_utf8_lossy(&bytes);
-    let version = text.lines().next().and_then(|line| line.strip_prefix(HEADER)?.parse::<u32>().ok());
+    let version = version_of(&text);
     if let Some(newer) = version.filter(|version| *version > VERSION) {
         return refuse(format!(
             "has version {newer}, but this build supports {VERSION}; run the release that wrote it or a \
@@ -146,7 +156,7 @@ mod tests {
 
     #[test]
     fn file_round_trips_and_matches_golden_bytes() {
-        let text = "malachi cluster 1\nid 0123456789abcdef0123456789abcdef\nformed begun\ncrc 4b856146\n";
+        let text = "malachi cluster 2\nid 0123456789abcdef0123456789abcdef\nformed begun\ncrc ceb773b2\n";
         assert_eq!(encode(UNINITIALIZED), text);
         for (founded, initialized) in [(true, true), (true, false), (false, true), (false, false)] {
             let identity = ClusterIdentity { control_plane: ID, founded, initialized };
@@ -184,10 +194,10 @@ mod tests {
         atomic_file::replace(raft, FILE, encode(other).as_bytes()).unwrap();
         let (status, line) = code(load(log, raft, true).unwrap_err());
         assert!(status == 78 && line.contains("directories from the same node"), "{line}");
-        std::fs::write(raft.join(FILE), "malachi cluster 2\n").unwrap();
+        std::fs::write(raft.join(FILE), "malachi cluster 3\n").unwrap();
         let (status, line) = code(load(log, raft, true).unwrap_err());
-        assert!(status == 78 && line.contains("version 2"), "{line}");
-        std::fs::write(raft.join(FILE), "malachi cluster 1\nid").unwrap();
+        assert!(status == 78 && line.contains("version 3"), "{line}");
+        std::fs::write(raft.join(FILE), "malachi cluster 2\nid").unwrap();
         let (status, line) = code(load(log, raft, true).unwrap_err());
         assert!(status == 78 && line.contains("corrupt"), "{line}");
     }

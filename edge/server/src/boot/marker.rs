@@ -1,27 +1,24 @@
 //! The format marker of a data directory, `malachi.format`:
 //!
 //! ```text
-//! format=2
-//! written_by=0.3.0
-//! requires=0.2.0
+//! format=4
+//! written_by=0.4.1
+//! requires=0.4.0
 //! ```
 //!
 //! `requires` is the oldest release that reads the format. The owning node's id is in `malachi.node`, which is
 //! written first and means nothing without a marker.
-//!
-//! In format 1 the marker has the lines `malachi 1` and `node ID` instead. Such a marker stays until a
-//! feature flag raises the format.
 
 use std::path::{Path, PathBuf};
 
 use broker::{Build, MachineVersion};
 use types::NodeId;
 
-use super::{FatalError, MARKER, atomic_file};
+use super::{FatalError, MARKER, atomic_file, cluster_id_file};
 
 pub(crate) const NODE_FILE: &str = "malachi.node";
-const LEGACY_PREFIX: &str = "malachi 1\nnode ";
-const LEGACY_FORMAT: u16 = 1;
+/// Format 1 had no `format=` line.
+const FORMAT_1_PREFIX: &str = "malachi 1\n";
 
 /// The markers of a running node's two directories.
 #[derive(Clone, Debug)]
@@ -46,11 +43,11 @@ impl Markers {
 
 /// Returns the directory's format, or `None` without a marker. Fails unless `build` can open the directory.
 pub(super) fn check(dir: &Path, build: Build) -> Result<Option<u16>, FatalError> {
+    if is_too_old(dir) {
+        return Err(FatalError::UnsafeData(too_old(dir)));
+    }
     let path = dir.join(MARKER);
     let Some(text) = read(&path)? else { return Ok(None) };
-    if text.strip_prefix(LEGACY_PREFIX).and_then(parse_node).is_some() {
-        return Ok(Some(LEGACY_FORMAT));
-    }
     let (format, written_by, requires) = parse(&text).ok_or_else(|| unparsable(&path))?;
     if format > build.format() {
         return Err(FatalError::UnsafeData(format!(
@@ -62,20 +59,32 @@ pub(super) fn check(dir: &Path, build: Build) -> Result<Option<u16>, FatalError>
         )));
     }
     // Checked last, because a newer format may add lines.
-    if format < Build::FORMAT_MIN || text.lines().count() != 3 {
+    if text.lines().count() != 3 {
         return Err(unparsable(&path));
     }
     Ok(Some(format))
 }
 
+/// Whether the directory has a format below [`Build::FORMAT_MIN`]. The cluster id file tells even if the marker was
+/// lost or edited.
+pub(crate) fn is_too_old(dir: &Path) -> bool {
+    let text = read(&dir.join(MARKER)).ok().flatten().unwrap_or_default();
+    text.starts_with(FORMAT_1_PREFIX)
+        || parse(&text).is_some_and(|(format, ..)| format < Build::FORMAT_MIN)
+        || cluster_id_file::is_too_old(dir)
+}
+
+pub(crate) fn too_old(dir: &Path) -> String {
+    format!("the data directory {} {}", dir.display(), types::TOO_OLD)
+}
+
 /// The node that owns a directory which has passed [`check`], or `None` without a marker.
 pub(super) fn owner(dir: &Path) -> Result<Option<NodeId>, FatalError> {
-    let Some(marker) = read(&dir.join(MARKER))? else { return Ok(None) };
+    if read(&dir.join(MARKER))?.is_none() {
+        return Ok(None);
+    }
     let path = dir.join(NODE_FILE);
-    let node = match marker.strip_prefix(LEGACY_PREFIX) {
-        Some(digits) => parse_node(digits),
-        None => read(&path)?.as_deref().and_then(parse_node),
-    };
+    let node = read(&path)?.as_deref().and_then(parse_node);
     node.map(Some).ok_or_else(|| {
         FatalError::UnsafeData(format!(
             "{} is missing or holds no node id; copy it from this node's other data directory, or \
@@ -116,7 +125,7 @@ pub(super) fn missing(dir: &Path, other: &Path) -> FatalError {
 /// The error for a Raft log without a marker in either directory. Enabled flags raise the new marker again.
 pub(super) fn both_missing(raft_dir: &Path) -> FatalError {
     FatalError::UnsafeData(format!(
-        "{MARKER} is missing from both data directories; keep the data, and unless a newer release has run on \
+        "{MARKER} is missing from both data directories; keep the data, and unless another release has run on \
          it, restore one file with `printf '{}' > {}` as the broker's user, and start again",
         encode(Build::FORMAT_MIN, Build::CURRENT).escape_default(),
         quoted_marker(raft_dir)
@@ -170,14 +179,14 @@ mod tests {
         let paths = dirs.each_ref().map(|dir| dir.path().to_owned());
         let markers = Markers { dirs: paths.clone(), node: NodeId(7), build: Build::CANARY };
         for dir in &paths {
-            std::fs::write(dir.join(MARKER), "malachi 1\nnode 00000000000000000000000000000007\n").unwrap();
-            assert_eq!((check(dir, Build::CURRENT), owner(dir)), (Ok(Some(1)), Ok(Some(NodeId(7)))));
+            write(dir, NodeId(7), 4, Build::CANARY).unwrap();
+            assert_eq!((check(dir, Build::CURRENT), owner(dir)), (Ok(Some(4)), Ok(Some(NodeId(7)))));
         }
         let text = || std::fs::read_to_string(paths[0].join(MARKER)).unwrap();
-        markers.raise(2).unwrap();
-        assert_eq!(text(), format!("format=2\nwritten_by={}\nrequires=0.2.0\n", Build::CANARY.release));
+        markers.raise(4).unwrap();
+        assert_eq!(text(), format!("format=4\nwritten_by={}\nrequires=0.4.0\n", Build::CANARY.release));
         markers.raise(Build::CANARY.format()).unwrap();
-        markers.raise(2).unwrap();
+        markers.raise(4).unwrap();
         for dir in &paths {
             assert_eq!(owner(dir), Ok(Some(NodeId(7))));
             let line = check(dir, Build::CURRENT).unwrap_err().to_string();
@@ -186,18 +195,35 @@ mod tests {
     }
 
     #[test]
+    fn every_older_format_gets_the_same_refusal() {
+        let dir = tempfile::tempdir().unwrap();
+        let refusal = Err(FatalError::UnsafeData(too_old(dir.path())));
+        for older in [
+            "malachi 1\nnode 00000000000000000000000000000007\n",
+            "format=2\nwritten_by=a\nrequires=a\n",
+            "format=3\nwritten_by=a\nrequires=a\n",
+        ] {
+            std::fs::write(dir.path().join(MARKER), older).unwrap();
+            assert_eq!(check(dir.path(), Build::CURRENT), refusal, "{older:?}");
+        }
+        let cluster = "malachi cluster 1\nid 0123456789abcdef0123456789abcdef\nformed begun\ncrc 4b856146\n";
+        std::fs::write(dir.path().join(cluster_id_file::FILE), cluster).unwrap();
+        write(dir.path(), NodeId(7), Build::FORMAT_MIN, Build::CURRENT).unwrap();
+        assert_eq!(check(dir.path(), Build::CURRENT), refusal, "with an edited marker");
+        std::fs::remove_file(dir.path().join(MARKER)).unwrap();
+        assert_eq!(check(dir.path(), Build::CURRENT), refusal, "without a marker");
+    }
+
+    #[test]
     fn malformed_marker_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         for garbage in [
             "",
             "\0\0",
-            "malachi 1\nnode 12\n",
-            "malachi 1\nnode 00000000000000000000000000000007\nmore\n",
-            "format=2\n",
-            "format=1\nwritten_by=a\nrequires=a\n",
+            "format=4\n",
             "format=x\nwritten_by=a\nrequires=a\n",
-            "format=2\nwritten_by=a\nrequires=\n",
-            "format=2\nwritten_by=a\nrequires=a\nformat=3\n",
+            "format=4\nwritten_by=a\nrequires=\n",
+            "format=4\nwritten_by=a\nrequires=a\nformat=3\n",
         ] {
             std::fs::write(dir.path().join(MARKER), garbage).unwrap();
             assert_eq!(

@@ -119,7 +119,7 @@ pub(crate) fn open(config: &Config, build: Build, queues: &Queues) -> Result<Dat
     let known = cluster_id_file::load(log_dir, raft_dir, has_log)?;
     let incarnations = incarnation::reserve(log_dir)?;
     let cluster_identity = match known {
-        // The data predates the cluster id file, so it belongs to a single-node cluster.
+        // Both copies of the cluster id file are lost. A single node can go on under a new id.
         None if has_log => Some(cluster_id_file::generate()?),
         known => known,
     };
@@ -325,7 +325,9 @@ mod tests {
     fn inconsistent_markers_and_data_are_refused() {
         let replica = "0123456789abcdef0123456789abcdef-r0-s0";
         let wal = "00000000000000000001-0000abcd.wal";
-        let (marker, none, node) = ("malachi 1\nnode 00000000000000000000000000000007\n", "", NodeId(7));
+        let marker = true;
+        let none = false;
+        let node = NodeId(7);
         // Columns: log marker, has a replica, Raft marker, has a Raft log, expected result.
         let cases = [
             (none, false, none, false, Ok(Ownership::Unclaimed)),
@@ -347,10 +349,10 @@ mod tests {
         ];
         for (log_marker, has_replica, raft_marker, has_wal, expected) in cases {
             let (log, raft) = dirs();
-            for (dir, text) in [(&log, log_marker), (&raft, raft_marker)] {
+            for (dir, has_marker) in [(&log, log_marker), (&raft, raft_marker)] {
                 std::fs::create_dir(dir.path().join("lost+found")).unwrap();
-                if !text.is_empty() {
-                    std::fs::write(dir.path().join(MARKER), text).unwrap();
+                if has_marker {
+                    marker::write(dir.path(), node, Build::FORMAT_MIN, Build::CURRENT).unwrap();
                 }
             }
             if has_replica {

@@ -9,6 +9,8 @@ use bytes::Bytes;
 use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 
+use crate::boot::marker;
+
 /// The unit in which a failed read is retried.
 const BLOCK_BYTES: u64 = 4096;
 /// Limit for a file that is loaded in full. The largest valid one is a snapshot.
@@ -25,8 +27,13 @@ pub(super) fn lock_exclusively(dirs: [&Path; 2]) -> io::Result<[Option<File>; 2]
     Ok([log?, raft?])
 }
 
+/// Every tool starts here, so this also refuses a format that it would mistake for damage.
+///
 /// A copy without a lock file needs no lock, and a failing disk must stay readable without one.
 fn flock(dir: &Path, operation: FlockOperation) -> io::Result<Option<File>> {
+    if marker::is_too_old(dir) {
+        return Err(io::Error::other(marker::too_old(dir)));
+    }
     let refuse =
         |kind, reason| Err(io::Error::new(kind, format!("the data directory {} {reason}", dir.display())));
     match File::open(dir.join(crate::disk::root::LOCK_NAME)) {

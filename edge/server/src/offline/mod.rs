@@ -75,7 +75,7 @@ impl NodeData {
         }
         match state.health {
             Health::Intact => {}
-            // Release 0.2.0 has no state log, and a partial copy of a directory needs none.
+            // A partial copy of a directory needs no state log.
             Health::Absent if !state_log::FILES.iter().any(|name| entries.contains(*name)) => {}
             Health::Degraded => {
                 problems
