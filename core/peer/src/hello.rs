@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The identity is untrusted until the peer has authenticated. `extensions` is empty, or starts with
-//! `cluster_name:opt<blob>`. This version skips the rest, and release 0.2.0 skips all of it.
+//! `cluster_name:opt<blob>`. This version skips the rest.
 
 use bytes::{Bytes, BytesMut};
 use types::codec::{Codec, Error, Reader, Writer};
@@ -17,9 +17,8 @@ use crate::auth::Authentication;
 
 /// The first bytes of every hello.
 const MAGIC: &[u8; 8] = b"malachi\x01";
-/// Inclusive range of supported protocol versions. Version 1 is excluded because its nodes would serve
-/// compressed batches to consumers as plain records.
-pub(crate) const VERSIONS: (u16, u16) = (2, 2);
+/// Inclusive range of supported protocol versions.
+pub(crate) const VERSIONS: (u16, u16) = (4, 4);
 pub(crate) const NONCE_BYTES: usize = 32;
 
 /// The identity that a node presents in the handshake.
@@ -52,9 +51,6 @@ impl PeerIdentity {
     pub const WANTS_TUNNEL: u64 = 1 << 2;
     /// Feature bit of a dialer: this connection runs through a relay.
     pub const RELAYED: u64 = 1 << 3;
-    /// Feature bit: the node sends and receives gossip on this connection instead of over UDP. All
-    /// nodes with TLS do, but release 0.2.0 checks for it.
-    pub const CARRIES_GOSSIP: u64 = 1 << 4;
     /// Feature bit: the node tests the network path after the handshake, if its peer does too.
     pub const TESTS_PATH: u64 = 1 << 5;
 
@@ -184,7 +180,7 @@ mod tests {
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         let expected = [
             "6d616c6163686901",
-            "00020002",
+            "00040004",
             "01",
             &"ab".repeat(32),
             "0100000000000000000000000000000005",
@@ -204,10 +200,10 @@ mod tests {
     #[test]
     fn version_mismatch_is_detected_before_other_fields() {
         let mut bytes = BytesMut::from(&hello().encode()[..12]);
-        bytes[9] = 3;
-        bytes[11] = 4;
+        bytes[9] = 5;
+        bytes[11] = 6;
         bytes.extend_from_slice(b"whatever that version says");
-        assert_eq!(Hello::decode(bytes.freeze()), Err(HelloError::NoCommonVersion(3, 4)));
+        assert_eq!(Hello::decode(bytes.freeze()), Err(HelloError::NoCommonVersion(5, 6)));
         assert_eq!(common_version((1, 3), (2, 5)), Some(3));
         assert_eq!(common_version((4, 5), (2, 3)), None);
     }

@@ -287,11 +287,11 @@ fn message() -> impl Strategy<Value = Message> {
                     leaving: variant == 0,
                     waiting_ms: (variant == 1).then_some(b),
                     since_delivery_ms: (variant == 2).then_some(offset),
-                    claim: hint.map(|_| group::Claim {
+                    claim: group::Claim {
                         ranges: vec![RangeSeq(b)],
                         has_released: variant == 1,
                         is_relocating: variant == 2
-                    }),
+                    },
                     profile: hint
                         .filter(|_| variant > 0)
                         .map(|_| group::Profile { process: Some((b, offset)), ..group::Profile::default() })

@@ -335,7 +335,7 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
         leaving: true,
         waiting_ms: Some(10),
         since_delivery_ms: None,
-        claim: None,
+        claim: group::Claim::default(),
         profile: None,
     };
     let assignment = MemberStatus::Assignment {
@@ -363,14 +363,14 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
         joined_at: Instant(5),
     };
     let profile_hex = format!("0000000175000000016101{}{}0000000300000004{}", n(1), n(2), n(5));
-    let claim = Some(group::Claim { ranges: vec![RangeSeq(2)], has_released: true, is_relocating: false });
+    let claim = group::Claim { ranges: vec![RangeSeq(2)], has_released: true, is_relocating: false };
     let with_profile = MemberHeartbeat { claim, profile: Some(profile.clone()), ..heartbeat.clone() };
     let dismissals = [group::Dismissal::Fenced, group::Dismissal::NameTaken, group::Dismissal::Evicted];
     vec![
         (
             Message::MemberHeartbeats(vec![with_profile]),
             format!(
-                "00000001{key_hex}000000016d{}{}0101{}000100000001{}010001{profile_hex}",
+                "00000001{key_hex}000000016d{}{}0101{}0000000001{}010001{profile_hex}",
                 n(6),
                 n(9),
                 n(10),
@@ -398,7 +398,7 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
         ),
         (
             Message::MemberHeartbeats(vec![heartbeat]),
-            format!("00000001{key_hex}000000016d{}{}0101{}00", n(6), n(9), n(10)),
+            format!("00000001{key_hex}000000016d{}{}0101{}0000000000000000", n(6), n(9), n(10)),
         ),
         (
             Message::MemberHeartbeatReply(statuses),
@@ -441,8 +441,8 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
                 leader: Some(NodeId(5)),
             })),
             format!(
-                "0100000001{:016x}{:016x}{:016x}{:016x}01{:016x}{:016x}{:016x}{NODE}",
-                1, 4, 8, 7, 9, 2, 3
+                "0100000001{:016x}{:016x}{:016x}{:016x}01{:016x}{:016x}{:016x}{NODE}{:016x}",
+                1, 4, 8, 7, 9, 2, 3, 0
             ),
         ),
         (
@@ -499,7 +499,7 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
                 commit_rate: Some(5),
                 profiles: Vec::new(),
             }),
-            format!("00{}00000001000000016d00000003{}01{}", n(7), n(4), n(5)),
+            format!("00{}00000001000000016d00000003{}01{}00000000", n(7), n(4), n(5)),
         ),
         (Message::MembersReply(MembersReply::NotCoordinator { hint }), format!("01{NODE}")),
         (Message::Loads(vec![load()]), format!("00000001{LOAD}")),

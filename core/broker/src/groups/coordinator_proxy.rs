@@ -141,12 +141,12 @@ impl Proxy {
             cached.into_iter().flat_map(|cached| &cached.ranges).copied().take(*budget).collect();
         *budget -= ranges.len();
         let asked = cached.filter(|cached| cached.standing.must_release);
-        let claim = Some(Claim {
+        let claim = Claim {
             ranges,
             is_relocating: ctx.rt.is_shutting_down() && waiting_since.is_none(),
             has_released: asked
                 .is_some_and(|cached| local.env(ctx).has_released(&entry.key, &entry.member, &cached.ranges)),
-        });
+        };
         MemberHeartbeat {
             key: entry.key.clone(),
             member: entry.member.clone(),

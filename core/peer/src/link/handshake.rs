@@ -82,6 +82,9 @@ impl Handshake {
     fn on_hello(&mut self, bytes: Bytes) -> Result<Step, Error> {
         let remote = Hello::decode(bytes.clone()).map_err(|error| match error {
             HelloError::Malformed(_) => Error::Malformed("undecodable hello"),
+            HelloError::NoCommonVersion(_, highest) if highest < VERSIONS.0 => {
+                refusal_error(Refusal::Version, format!("the peer {}", types::TOO_OLD))
+            }
             HelloError::NoCommonVersion(lowest, highest) => {
                 let (local, remote) = (format_versions(VERSIONS), format_versions((lowest, highest)));
                 refusal_error(

@@ -50,7 +50,7 @@ impl Pair {
         pair.run(START);
         assert_eq!(pair.errors, [None, None]);
         for (side, peer) in [(0, 2), (1, 1)] {
-            let up = Received::Up(Peer { identity: setup(peer).identity, version: 2 });
+            let up = Received::Up(Peer { identity: setup(peer).identity, version: 4 });
             assert_eq!(std::mem::take(&mut pair.events[side]), [up]);
         }
         pair
@@ -175,7 +175,19 @@ fn version_mismatch_reports_both_ranges() {
     pair.feed(1, &hello, START);
     let (refusal, detail) = pair.refusal();
     assert_eq!(refusal, Refusal::Version);
-    assert!(detail.contains("7 to 9") && detail.contains("this build 2"), "{detail}");
+    assert!(detail.contains("7 to 9") && detail.contains("this build 4"), "{detail}");
+}
+
+#[test]
+fn peer_of_an_older_release_is_refused() {
+    let mut pair = Pair::new(setup(1), setup(2));
+    let mut hello = BytesMut::from(&take_all(&mut pair.links[0])[..]);
+    hello[frame::HEADER_BYTES + 9] = 2;
+    hello[frame::HEADER_BYTES + 11] = 2;
+    pair.feed(1, &hello, START);
+    let (refusal, detail) = pair.refusal();
+    assert_eq!(refusal, Refusal::Version);
+    assert!(detail.contains(types::TOO_OLD), "{detail}");
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use types::codec::{self, Codec, Format, Reader, Writer};
+use types::codec::Codec;
 use types::cursor::SpanPosition;
 use types::{
     Generation, GroupName, Instant, MemberName, NodeId, RaftIndex, RangeSeq, ResetEpoch, TopicId, WallTime,
@@ -33,11 +33,7 @@ pub struct MemberHeartbeat {
     pub waiting_ms: Option<u64>,
     /// Milliseconds since the member last received records on this node; `None` if it never has.
     pub since_delivery_ms: Option<u64>,
-    /// `None` only from a node of release 0.2.0 that has yet to apply the upgrade to machine version 2.
-    #[codec(absent = None)]
-    pub claim: Option<Claim>,
-    /// `None` below machine version 3.
-    #[codec(absent = None)]
+    pub claim: Claim,
     pub profile: Option<Profile>,
 }
 
@@ -82,7 +78,7 @@ pub enum EvictReply {
 }
 
 /// What a member holds in its known generation.
-#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub struct Claim {
     /// In ascending order. A new coordinator leaves them with the member.
     #[codec(valid = are_assignable)]
@@ -232,8 +228,8 @@ pub enum MembersReply {
         members: Vec<Member>,
         /// Recent commit rate in thousandths of a record per second, if known.
         commit_rate: Option<u64>,
-        /// One for each member, in the same order. Empty below machine version 3.
-        #[codec(trailing, len = ..=limits::MEMBERS_PER_GROUP_MAX)]
+        /// One for each member, in the same order.
+        #[codec(len = ..=limits::MEMBERS_PER_GROUP_MAX)]
         profiles: Vec<Profile>,
     } = 0,
     /// The receiver does not coordinate groups on this topic.
@@ -267,8 +263,7 @@ pub struct Committed {
     pub charged_bytes: u64,
     /// The vnode's leader, if known.
     pub leader: Option<NodeId>,
-    /// The topic's epoch at these positions. Zero below machine version 3.
-    #[codec(trailing)]
+    /// The topic's epoch at these positions.
     pub reset_epoch: ResetEpoch,
 }
 
@@ -282,39 +277,4 @@ fn are_assignable(ranges: &[RangeSeq]) -> bool {
 
 fn are_sorted(members: &[Member]) -> bool {
     members.is_sorted_by(|a, b| a.name < b.name)
-}
-
-/// A list of heartbeats and then, if any has a claim, the optional claim of each. Profiles follow the claims
-/// in the same way.
-pub(super) struct WithClaims;
-
-impl Format<Vec<MemberHeartbeat>> for WithClaims {
-    const BYTES_MIN: usize = u32::BYTES_MIN;
-
-    fn encode_to(heartbeats: &Vec<MemberHeartbeat>, out: &mut impl Writer) {
-        heartbeats.encode_to(out);
-        if heartbeats.iter().any(|heartbeat| heartbeat.claim.is_some()) {
-            heartbeats.iter().for_each(|heartbeat| heartbeat.claim.encode_to(out));
-            if heartbeats.iter().any(|heartbeat| heartbeat.profile.is_some()) {
-                heartbeats.iter().for_each(|heartbeat| heartbeat.profile.encode_to(out));
-            }
-        }
-    }
-
-    fn decode_from(reader: &mut Reader) -> codec::Result<Vec<MemberHeartbeat>> {
-        let mut heartbeats: Vec<MemberHeartbeat> = reader.read()?;
-        if reader.remaining() > 0 {
-            for heartbeat in &mut heartbeats {
-                heartbeat.claim = reader.read()?;
-            }
-            codec::ensure(heartbeats.iter().any(|it| it.claim.is_some()), "an empty list of claims")?;
-        }
-        if reader.remaining() > 0 {
-            for heartbeat in &mut heartbeats {
-                heartbeat.profile = reader.read()?;
-            }
-            codec::ensure(heartbeats.iter().any(|it| it.profile.is_some()), "an empty list of profiles")?;
-        }
-        Ok(heartbeats)
-    }
 }

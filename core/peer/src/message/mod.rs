@@ -78,10 +78,7 @@ pub enum Message {
     /// Notifies a node that its members of a consumer group must refresh their assignments.
     AssignmentChanged(group::AssignmentChanged) = 0x1004,
     /// A non-empty batch of heartbeats for consumer groups that the receiver coordinates.
-    MemberHeartbeats(
-        #[codec(len = 1..=limits::HEARTBEAT_MEMBERS_MAX, with = group::WithClaims)]
-        Vec<group::MemberHeartbeat>,
-    ) = 0x2008,
+    MemberHeartbeats(#[codec(len = 1..=limits::HEARTBEAT_MEMBERS_MAX)] Vec<group::MemberHeartbeat>) = 0x2008,
     /// One status per heartbeat, in the same order.
     MemberHeartbeatReply(#[codec(len = ..=limits::HEARTBEAT_MEMBERS_MAX)] Vec<group::MemberStatus>) = 0x3008,
     /// Asks a consumer group's coordinator to commit a member's positions.
@@ -157,8 +154,6 @@ pub struct Heartbeat {
 }
 
 impl Heartbeat {
-    /// The hello feature bit of a node that sends heartbeats. All do, but release 0.2.0 checks for it.
-    pub const FEATURE: u64 = 1;
     pub const FAULT_BYTES_MAX: usize = 4096;
 
     fn is_valid(&self) -> bool {
@@ -166,7 +161,7 @@ impl Heartbeat {
     }
 }
 
-/// How fast the sender's disks are. Follows each [`Heartbeat`]. Release 0.2.0 neither sends nor reads it.
+/// How fast the sender's disks are. Follows each [`Heartbeat`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
 pub struct DiskSpeed {
     /// The duration of the latest test write on the slower volume.

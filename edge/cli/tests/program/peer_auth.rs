@@ -181,7 +181,7 @@ fn inbound_version_mismatch_is_rejected_and_logged() {
     let a = Node::new("a");
     let mut first = a.start();
     first.allow_log("peer connection refused");
-    for (versions, shown) in [((1, 1), "version 1,"), ((3, 7), "version 3 to 7")] {
+    for (versions, shown) in [((2, 2), "from a release before 0.4"), ((5, 7), "version 5 to 7")] {
         let mut stream = TcpStream::connect(("127.0.0.1", a.peer_port)).unwrap();
         stream.set_read_timeout(Some(DEADLINE)).unwrap();
         stream.write_all(&hello(versions)).unwrap();
@@ -203,7 +203,7 @@ fn inbound_version_mismatch_is_rejected_and_logged() {
 
 #[test]
 fn outbound_version_mismatch_is_rejected_and_logged() {
-    for versions in [(1, 1), (3, 7)] {
+    for versions in [(2, 2), (5, 7)] {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let b = Node::new("b").with_seeds(&format!("other@{}", listener.local_addr().unwrap()));
         let broker = b.spawn();

@@ -120,16 +120,12 @@ impl Cluster {
             (None, Some(_)) => Trust::Certificate,
             (None, None) => Trust::Insecure,
         };
-        let gossip = if config.peer_tls.is_some() { PeerIdentity::CARRIES_GOSSIP } else { 0 };
         let claim = PeerIdentity {
             control_plane: known.map(|known| known.control_plane),
             cluster_name: config.cluster.cluster_name.clone(),
             node: data_dirs.node,
             incarnation: data_dirs.incarnations.first,
-            features: peer::message::Heartbeat::FEATURE
-                | PeerIdentity::RELAYS
-                | PeerIdentity::TESTS_PATH
-                | gossip,
+            features: PeerIdentity::RELAYS | PeerIdentity::TESTS_PATH,
             name: config.cluster.name.to_string(),
             build: env!("CARGO_PKG_VERSION").to_owned(),
             address: config.cluster.peer.to_string(),

@@ -66,9 +66,7 @@ impl Coordinator {
     /// Applies what `proxy` reports about its member's ranges.
     pub(super) fn apply_claim(&mut self, env: &Env<'_>, proxy: NodeId, heartbeat: &MemberHeartbeat) {
         let MemberHeartbeat { key, member, known_generation: known, claim, .. } = heartbeat;
-        if let Some(claim) = claim {
-            self.adopt_ranges(env, key, member, *known, &claim.ranges);
-        }
+        self.adopt_ranges(env, key, member, *known, &claim.ranges);
         let Some(current) = self.groups.get(key).map(|group| group.generation) else { return };
         probe!(
             "groups: a heartbeat predates its member's revocation",
@@ -79,10 +77,7 @@ impl Coordinator {
                 .any(|hold| hold.member == *member && *known < hold.revoked)
         );
         let is_over = |hold: &Hold| {
-            hold.member == *member
-                && claim
-                    .as_ref()
-                    .is_some_and(|claim| claim.has_released && (hold.revoked..=current).contains(known))
+            hold.member == *member && claim.has_released && (hold.revoked..=current).contains(known)
         };
         if self.proxy_of(key, member) == Some(proxy) && self.release_holds(env, key, is_over) {
             self.on_assignment_changed(env, key);

@@ -62,8 +62,7 @@ impl Coordinator {
             if let Some(existing) = group.members.get_mut(member) {
                 if !has_moved {
                     existing.proxy = Some((node, now));
-                    existing.is_relocating =
-                        heartbeat.claim.as_ref().is_some_and(|claim| claim.is_relocating);
+                    existing.is_relocating = heartbeat.claim.is_relocating;
                 }
                 existing.waiting_at = waiting_at.or(existing.waiting_at);
                 existing.has_assignment |= has_assignment;
