@@ -8,9 +8,11 @@ use types::{Codec, ControlPlaneId, TopicId, VnodeId, WallTime};
 
 use crate::exports::{self, Exports, Topic, Totals};
 use crate::object::{self, Listing, corrupt};
-use crate::{ErrorKind, Result, Store, StoreError};
+use crate::{ErrorKind, Result, Store, StoreError, upload};
 
 pub const DIRECTORY: &str = "manifests";
+/// Held the manifests of the first format.
+pub const OBSOLETE_DIRECTORY: &str = "backups";
 /// Enough for the most users and ACL entries that a cluster can have.
 const BYTES_MAX: u64 = 512 * 1024 * 1024;
 /// A name with a higher number is not a manifest, so arithmetic on rounds cannot overflow.
@@ -224,6 +226,24 @@ pub async fn list_after(store: &impl Store, after: Option<u64>) -> Result<Vec<u6
 pub async fn read(store: &impl Store, round: u64) -> Result<Manifest> {
     let bytes = object::get(store, &path(round), 0..BYTES_MAX).await?;
     store.compute(move || Manifest::decode(&bytes, round)).await
+}
+
+/// Whether the location has a format that this release no longer reads. Ask before writing to a location: such
+/// manifests would pass for damaged ones, and a sweep would delete their uploads.
+///
+/// The oldest intact manifest decides, so one stray backup by an old binary does not lock away all the others.
+pub async fn is_too_old(store: &impl Store) -> Result<bool> {
+    if Listing::new(OBSOLETE_DIRECTORY, None).next_page(store).await?.is_some_and(|page| !page.is_empty()) {
+        return Ok(true);
+    }
+    for path in list(store).await?.into_iter().map(path) {
+        let bytes = upload::unless_damaged(object::get(store, &path, 0..BYTES_MAX).await)?;
+        let version = move || object::split_frame(&path, 0, &bytes).map(|(version, _)| version);
+        if let Some(version) = store.compute(version).await {
+            return Ok(version < object::VERSION);
+        }
+    }
+    Ok(false)
 }
 
 /// The newest manifest. If that is damaged, this fails instead of choosing an older one.

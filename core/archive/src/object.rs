@@ -6,7 +6,7 @@ use bytes::{BufMut as _, Bytes};
 
 use crate::{ErrorKind, LIST_PAGE_MAX, Reply, Request, Result, Store, StoreError};
 
-const VERSION: u8 = 1;
+pub(crate) const VERSION: u8 = 2;
 /// A frame is the version, the body and a CRC-32.
 pub(crate) const FRAME_OVERHEAD_BYTES: usize = 5;
 
@@ -98,10 +98,17 @@ pub(crate) fn frame(path: &str, position: u32, body: &[u8]) -> Bytes {
     out.into()
 }
 
+/// The version and the body of an intact frame.
+pub(crate) fn split_frame<'a>(path: &str, position: u32, frame: &'a [u8]) -> Option<(u8, &'a [u8])> {
+    let (covered, crc) = frame.split_last_chunk()?;
+    let (version, body) = covered.split_first()?;
+    (checksum(path, position, covered).to_be_bytes() == *crc).then_some((*version, body))
+}
+
 pub(crate) fn unframe(path: &str, position: u32, frame: &Bytes) -> Result<Bytes> {
-    match frame.split_last_chunk().filter(|(rest, crc)| checksum(path, position, rest).to_be_bytes() == **crc)
-    {
-        Some(([VERSION, body @ ..], _)) => Ok(frame.slice_ref(body)),
+    match split_frame(path, position, frame) {
+        Some((VERSION, body)) => Ok(frame.slice_ref(body)),
+        Some((..VERSION, _)) => Err(corrupt(path, "is from an older release")),
         Some(_) => Err(corrupt(path, "is from a newer release")),
         None => Err(corrupt(path, "is corrupt")),
     }

@@ -429,3 +429,25 @@ fn probe_names_what_is_lacking() {
         assert!(result.unwrap_err().detail.contains(lack), "{lack}");
     }
 }
+
+#[test]
+fn the_oldest_intact_manifest_tells_whether_a_location_is_too_old() {
+    let older = |round| {
+        let crc = crate::object::crc_of([manifest::path(round).as_bytes(), &[0; 4], &[1]]);
+        Bytes::from_iter([1].into_iter().chain(crc.to_be_bytes()))
+    };
+    let damaged = || Bytes::from_static(&[1; 9]);
+    for (manifests, expected) in [
+        (vec![], false),
+        (vec![older(1)], true),
+        (vec![damaged(), older(2)], true),
+        (vec![damaged(), empty(2).encode()], false),
+        (vec![empty(1).encode(), older(2)], false),
+    ] {
+        let store = Memory::default();
+        for (round, bytes) in (1..).zip(&manifests) {
+            ok(crate::object::put(&store, &manifest::path(round), vec![bytes.clone()]));
+        }
+        assert_eq!(ok(manifest::is_too_old(&store)), expected, "{manifests:?}");
+    }
+}

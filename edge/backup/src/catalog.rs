@@ -1,7 +1,6 @@
-//! Finds and loads the backups in a location, whether rounds, `backup create` or release 0.2 wrote them.
+//! Finds and loads the backups in a location, whether rounds or `backup create` wrote them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::ops::Range;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -14,18 +13,10 @@ use serde::Serialize;
 use types::{Offset, SegmentId, WallTime};
 
 use crate::repair::Marks;
-use crate::{Error, Location, Result, legacy};
+use crate::{Error, Location, Result};
 
 /// The last millisecond of the year 9999.
 const TIME_MAX: u64 = 253_402_300_799_999;
-
-/// Names a backup.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Id {
-    Round(u64),
-    /// Release 0.2's name, and the time that it spells.
-    Legacy(String, WallTime),
-}
 
 /// A location with some paths changed.
 #[derive(Debug)]
@@ -33,23 +24,20 @@ pub(crate) enum View<'a> {
     Plain(&'a Location),
     /// The second copies of the manifests and exports that `backup create` writes.
     Copies(&'a Location),
-    /// The data objects of release 0.2. An upload's round is an index into these paths.
-    Legacy(&'a Location, Vec<String>),
 }
 
 #[derive(Debug)]
 pub(crate) struct Backup<'a> {
-    pub(crate) id: Id,
     pub(crate) manifest: Manifest,
     /// By name. That of a trashed topic is followed by its id.
     pub(crate) topics: BTreeMap<String, Topic>,
-    pub(crate) store: View<'a>,
+    pub(crate) store: &'a Location,
 }
 
 /// The totals of a backup.
 #[derive(Debug, Serialize)]
 pub struct Summary {
-    /// The manifest's number. Release 0.2 used a time, such as `20260131T120000.000Z`.
+    /// The manifest's number.
     pub id: String,
     /// When the backup began, in RFC 3339.
     pub time: String,
@@ -73,11 +61,12 @@ pub struct Summary {
 
 /// The totals of the readable backups, oldest first, and what is wrong with the others. Checks no records.
 pub async fn list(location: &Location) -> Result<(Vec<Summary>, Vec<String>)> {
+    check_format(location).await?;
     let (mut backups, mut damaged) = (Vec::new(), Vec::new());
-    for id in ids(location).await? {
-        match Backup::load(location, &id).await {
+    for id in rounds(location).await? {
+        match Backup::load(location, id).await {
             // A sweep may have deleted it since the listing.
-            Err(Error::Damaged(_)) if !ids(location).await?.contains(&id) => {}
+            Err(Error::Damaged(_)) if !rounds(location).await?.contains(&id) => {}
             Err(Error::Damaged(objects)) => damaged.extend(objects),
             backup => backups.push(backup?.summary()),
         }
@@ -130,16 +119,12 @@ pub(crate) async fn is_owned(location: &Location) -> Result<bool> {
     Ok(newest(location).await?.is_some_and(|newest| newest.origin != Origin::Create))
 }
 
-/// The finished backups, oldest first.
-pub(crate) async fn ids(location: &Location) -> Result<Vec<Id>> {
-    let mut ids = legacy::ids(location).await?;
-    // After a rollback, release 0.2 has written the newest ones.
-    let last = if ids.is_empty() { None } else { newest(location).await?.map(|newest| newest.time) };
-    let at =
-        ids.partition_point(|id| matches!(id, Id::Legacy(_, time) if last.is_none_or(|last| *time <= last)));
-    let rounds = rounds(location).await?;
-    ids.splice(at..at, rounds.into_iter().map(Id::Round));
-    Ok(ids)
+/// Refuses a location that this release cannot read.
+pub(crate) async fn check_format(location: &Location) -> Result<()> {
+    if manifest::is_too_old(location).await? {
+        return Err(Error::Location(format!("the location {} {}", location.name(), types::TOO_OLD)));
+    }
+    Ok(())
 }
 
 /// The backup `wanted` and those before it, newest first. The default is the first one that began after `time`, or
@@ -148,17 +133,14 @@ pub(crate) async fn up_to(
     location: &Location,
     wanted: Option<&str>,
     time: Option<WallTime>,
-) -> Result<Vec<Id>> {
-    let mut ids = ids(location).await?;
+) -> Result<Vec<u64>> {
+    check_format(location).await?;
+    let mut ids = Vec::from_iter(rounds(location).await?);
     if let Some(wanted) = wanted {
         while ids.pop_if(|id| id.to_string() != wanted.trim_start_matches('0')).is_some() {}
     } else if let Some(time) = time {
         for (index, id) in ids.clone().into_iter().enumerate().rev() {
-            let began = match id {
-                Id::Round(round) => manifest(location, round).await?.map(|it| it.time),
-                Id::Legacy(_, began) => Some(began),
-            };
-            match began {
+            match manifest(location, id).await?.map(|found| found.time) {
                 Some(began) if began > time => ids.truncate(index + 1),
                 Some(_) => break,
                 None => {}
@@ -173,15 +155,6 @@ pub(crate) async fn up_to(
     Ok(ids)
 }
 
-impl fmt::Display for Id {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Round(round) => round.fmt(f),
-            Self::Legacy(name, _) => name.fmt(f),
-        }
-    }
-}
-
 impl<'a> View<'a> {
     pub(crate) fn both(location: &'a Location) -> [Self; 2] {
         [Self::Plain(location), Self::Copies(location)]
@@ -191,11 +164,6 @@ impl<'a> View<'a> {
         match self {
             Self::Plain(_) => path.to_owned(),
             Self::Copies(_) => format!("copies/{path}"),
-            Self::Legacy(_, paths) => {
-                let found =
-                    upload::parse(path).and_then(|(name, _)| paths.get(usize::try_from(name.round).ok()?));
-                found.map_or(path, String::as_str).to_owned()
-            }
         }
     }
 
@@ -222,17 +190,13 @@ impl Store for View<'_> {
         {
             *path = self.path(path);
         }
-        let (Self::Plain(location) | Self::Copies(location) | Self::Legacy(location, _)) = self;
+        let (Self::Plain(location) | Self::Copies(location)) = self;
         Box::pin(location.perform(request)).await
     }
 }
 
 impl<'a> Backup<'a> {
-    pub(crate) async fn load(location: &'a Location, id: &Id) -> Result<Self> {
-        let round = match id {
-            Id::Round(round) => *round,
-            Id::Legacy(_, time) => return legacy::load(location, id, *time).await,
-        };
+    pub(crate) async fn load(location: &'a Location, round: u64) -> Result<Self> {
         let [store, copies] = View::both(location);
         let (manifest, mut found) = match store.read(round).await {
             Err(error @ Error::Damaged(_)) => copies.read(round).await.map_err(|_| error)?,
@@ -247,7 +211,7 @@ impl<'a> Backup<'a> {
             (id, row) if row.is_trashed() => (format!("{} (trashed, {id})", row.name), topic),
             (_, row) => (row.name.to_string(), topic),
         };
-        Ok(Self { id: id.clone(), manifest, topics: found.into_iter().map(label).collect(), store })
+        Ok(Self { manifest, topics: found.into_iter().map(label).collect(), store: location })
     }
 
     /// The key of the topic with this name, or else of the one that was trashed last.
@@ -286,7 +250,7 @@ impl<'a> Backup<'a> {
         }
         let totals = self.topics.values().map(Topic::totals).fold(Totals::default(), Totals::plus);
         Summary {
-            id: self.id.to_string(),
+            id: self.manifest.round.to_string(),
             time: time_text(*time),
             cluster: cluster.to_string(),
             topics: self.topics.len(),
@@ -301,9 +265,8 @@ impl<'a> Backup<'a> {
         }
     }
 
-    pub(crate) fn describe(&self, topic: &str, Damage { segment, remote, parts, lost }: &Damage) -> String {
-        let paths =
-            Vec::from_iter(parts.iter().map(|part| self.store.path(&upload::path(remote.upload, *part))));
+    pub(crate) fn describe(topic: &str, Damage { segment, remote, parts, lost }: &Damage) -> String {
+        let paths = Vec::from_iter(parts.iter().map(|part| upload::path(remote.upload, *part)));
         let lost = Vec::from_iter(lost.iter().map(|gap| describe_gap(topic, *segment, gap)));
         let lost = if lost.is_empty() { "no records".to_owned() } else { crate::join(&lost) };
         format!("{} is missing or corrupt (lost: {lost})", paths.join(", "))

@@ -68,11 +68,6 @@ impl Cluster {
         batches.ok_or_else(Error::bad_response)
     }
 
-    /// Whether the broker is of release 0.2, which has no steps after `Publish`.
-    pub(crate) fn is_previous_release(&self) -> bool {
-        self.client.server_info().server.starts_with(b"malachi/0.2.")
-    }
-
     pub(crate) async fn topics(&self) -> Result<BTreeSet<String>> {
         let Response::Topics(names) = self.step(Request::Topics).await? else {
             return Err(Error::bad_response());
@@ -83,7 +78,11 @@ impl Cluster {
     /// A topic's current metadata, or `None` if it does not exist.
     pub(crate) async fn export(&self, topic: &str) -> Result<Option<Export>> {
         match self.step(Request::Export { topic: topic.to_owned().into() }).await {
-            Ok(Response::Export(bytes)) => Export::decode(bytes).map(Some).map_err(|_| Error::bad_response()),
+            Ok(Response::Export(bytes)) => Export::decode(bytes).map(Some).map_err(|error| {
+                Error::Target(format!(
+                    "cannot read topic {topic} ({error}); use the binary of the broker's release"
+                ))
+            }),
             Ok(_) => Err(Error::bad_response()),
             Err(error) if error.is(Reason::NoSuchTopic) => Ok(None),
             Err(error) => Err(error),

@@ -15,7 +15,7 @@ use types::{Offset, SegmentId, WallTime};
 use wire::Reason;
 use wire::backup::{Request, Response};
 
-use crate::catalog::{self, Backup, Id, Summary, View};
+use crate::catalog::{self, Backup, Summary};
 use crate::cluster::RETRY_TIMEOUT;
 use crate::repair::{self, Marks};
 use crate::uploader::{UPLOAD_BYTES_MIN, Uploader};
@@ -65,6 +65,7 @@ pub async fn create(
     }
     // A dry run creates no directory.
     if !options.dry_run || location.name().starts_with("s3://") || manifest::list(location).await.is_ok() {
+        catalog::check_format(location).await?;
         uploader.round = next_round(location).await?;
         (stored, marks) = Box::pin(inventory(&uploader)).await?;
     }
@@ -76,7 +77,7 @@ pub async fn create(
     let (topics, omitted) = Box::pin(cut::topics(cluster)).await?;
     policies.extend(access::policies(cluster).await?);
     (manifest.policies, manifest.omitted) = (access::encode_policies(policies), omitted);
-    let mut backup = Backup { id: Id::Round(uploader.round), manifest, topics, store: View::Plain(location) };
+    let mut backup = Backup { manifest, topics, store: location };
     let copier = Copier { uploader: &uploader, meter, is_outage: !backup.summary().partial.is_empty() };
     let mut replaced = BTreeSet::new();
     if !options.dry_run {
@@ -145,7 +146,7 @@ async fn inventory(uploader: &Uploader) -> Result<(Stored, Marks)> {
         if catalog::manifest(location, round).await?.is_none_or(|it| it.cluster != uploader.cluster) {
             continue;
         }
-        let backup = match Backup::load(location, &Id::Round(round)).await {
+        let backup = match Backup::load(location, round).await {
             Err(Error::Damaged(_)) => continue,
             backup => backup?,
         };
@@ -322,7 +323,6 @@ impl Copier<'_> {
                     return if batches.is_empty() { Err(Error::bad_response()) } else { Ok(Some(batches)) };
                 }
                 Err(error) if !is_gap(&error) => return Err(error),
-                Err(_) if cluster.is_previous_release() => break,
                 Err(_) => {}
             }
             match cluster.step_within(gap_timeout, Request::GapEnd { segment, from: rest.start }).await {

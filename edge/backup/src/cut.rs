@@ -104,9 +104,6 @@ pub(crate) async fn without_compaction<T>(
 
 /// Lists the topics of the vnodes that have a quorum, and describes the rest.
 async fn names(cluster: &Cluster) -> Result<(BTreeSet<String>, Vec<String>)> {
-    if cluster.is_previous_release() {
-        return Ok((cluster.topics().await?, Vec::new()));
-    }
     let deadline = Instant::now() + OUTAGE_TIMEOUT;
     let (names, missing) = loop {
         // An attempt from the outage's first seconds also misses the vnodes that shared a read barrier.
@@ -173,9 +170,7 @@ async fn topic(cluster: &Cluster, name: &str, is_outage: bool) -> Result<Option<
 /// The committed ends of the segments that existed before this call.
 async fn committed_ends(cluster: &Cluster, export: &Export) -> Result<BTreeMap<SegmentId, Offset>> {
     let name = export.topic().1.name.as_str();
-    // Release 0.2.0 knows neither ledgers nor that time.
-    let at = if export.topic().1.ledgers.is_empty() { u64::MAX } else { SEEK_HIGH_WATERMARK };
-    let cursor = match cluster.client.seek_time(name, at).await {
+    let cursor = match cluster.client.seek_time(name, SEEK_HIGH_WATERMARK).await {
         Err(client::Error::Refused(Reason::NoSuchTopic)) => return Ok(BTreeMap::new()),
         cursor => Cursor::decode(&cursor?).map_err(|_| Error::bad_response())?,
     };

@@ -13,7 +13,6 @@ mod catalog;
 mod cluster;
 mod create;
 mod cut;
-mod legacy;
 mod meter;
 mod repair;
 mod restore;

@@ -5,15 +5,16 @@ use archive::restore::{self, Mode, Plan};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use storage::format::batch::Batch;
 
-use crate::catalog::{self, Backup, Id, Summary, View};
+use crate::catalog::{self, Backup, Summary, View};
 use crate::{Error, Location, Meter, Result, WORKERS, repair};
 
 /// Checks every record of the backup `id`, by default the latest. [`Error::Damaged`] names the bad objects. Those
 /// of `backup create` are marked for the next backup to replace.
 pub async fn verify(location: &Location, id: Option<&str>, meter: &Meter) -> Result<Summary> {
-    let backup = Backup::load(location, &catalog::up_to(location, id, None).await?[0]).await?;
+    let backup = Backup::load(location, catalog::up_to(location, id, None).await?[0]).await?;
     let (plans, mut problems) = scan(location, &backup, Mode::COPY_ALL, meter).await?;
-    if let (&Id::Round(round), Origin::Create) = (&backup.id, backup.manifest.origin) {
+    let round = backup.manifest.round;
+    if backup.manifest.origin == Origin::Create {
         let damaged = plans.iter().flat_map(|plan| &plan.damaged);
         let mut marks = Vec::from_iter(damaged.map(|damage| repair::name(&damage.remote)));
         for view in View::both(location) {
@@ -46,15 +47,15 @@ pub(crate) async fn scan(
     meter.begin("verifying", if matches!(mode, Mode::Adopt(_)) { 0 } else { backup.summary().records });
     let progress = async |batches: &[Batch]| meter.transfer(batches).await;
     let plans =
-        backup.topics.values().map(|topic| Box::pin(restore::plan(&backup.store, topic, mode, &progress)));
+        backup.topics.values().map(|topic| Box::pin(restore::plan(backup.store, topic, mode, &progress)));
     let plans: Vec<_> = stream::iter(plans).buffered(WORKERS).try_collect().await?;
     let mut problems = Vec::new();
     for (name, plan) in backup.topics.keys().zip(&plans) {
-        problems.extend(plan.damaged.iter().map(|damage| backup.describe(name, damage)));
+        problems.extend(plan.damaged.iter().map(|damage| Backup::describe(name, damage)));
     }
-    if !problems.is_empty() && !catalog::ids(location).await?.contains(&backup.id) {
+    if !problems.is_empty() && !catalog::rounds(location).await?.contains(&backup.manifest.round) {
         let advice = "choose one with --backup that its cluster keeps longer: the first of each hour";
-        return Err(Error::NotFound(format!("backup {} has just expired; {advice}", backup.id)));
+        return Err(Error::NotFound(format!("backup {} has just expired; {advice}", backup.manifest.round)));
     }
     Ok((plans, problems))
 }

@@ -17,8 +17,8 @@ use bytes::Bytes;
 
 use crate::{denied, unavailable};
 
-/// A location has one of these, unlike the mount point of a missing volume. The last is from release 0.2.
-const MARKERS: [&str; 3] = ["objects", "manifests", "backups"];
+/// A location has one of these, unlike the mount point of a missing volume.
+const MARKERS: [&str; 3] = ["objects", "manifests", archive::manifest::OBSOLETE_DIRECTORY];
 const TEMPORARY: &str = ".incoming";
 /// Far beyond any request's deadline.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
@@ -47,6 +47,9 @@ impl Directory {
     }
 
     pub(crate) fn create(&self) -> Result<(), StoreError> {
+        if self.check_mounted().is_ok() {
+            return Ok(());
+        }
         let marker = std::path::absolute(self.root.join(MARKERS[0]));
         marker.and_then(|marker| create_below(Path::new("/"), &marker)).map_err(|error| convert(&error))
     }

@@ -24,7 +24,6 @@ pub struct Damage {
     pub lost: Vec<Range<Offset>>,
 }
 
-/// A piece with an empty index span has no index: its part is a data object of release 0.2.
 #[derive(Debug)]
 pub struct Reader<'a, S> {
     store: &'a S,
@@ -95,7 +94,7 @@ impl<'a, S: Store> Reader<'a, S> {
             open.blocks.retain(|block| block.end > self.offsets.start && block.start < end);
         } else {
             open.parts = 0..remote.index.part.min(PARTS_MAX) + 1;
-            open.damage.parts.extend((remote.index.len > 0).then_some(remote.index.part));
+            open.damage.parts.insert(remote.index.part);
         }
         Ok(open)
     }

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use archive::manifest::{Manifest, Origin};
-use archive::object::Listing;
+use archive::manifest::{self, Manifest, Origin};
 use archive::{ErrorKind, StoreError, probe};
 use futures_util::future::join_all;
 use metadata::cluster::{LocationName, PINNED_MAX, Tier, TierChange, TierState};
@@ -35,6 +34,10 @@ impl From<StoreError> for Refused {
 
 fn refusal(detail: impl Into<String>) -> Refused {
     Refused(vec![Problem { node: None, detail: detail.into() }])
+}
+
+fn too_old() -> Refused {
+    refusal(format!("the location {}", types::TOO_OLD))
 }
 
 pub(crate) async fn run(job: &Job, request: Request) -> Response {
@@ -102,12 +105,18 @@ async fn enable(job: &Job, tier: &Tier, location: &str, without_delete: bool) ->
             "topics still use the location that a recovery has lost; run `malachi tier take-over LOCATION`",
         ));
     }
-    probe_all(job, tier, &location, without_delete).await?;
     let store = job.store(location.as_str());
+    // The probe writes, so it comes second. But only the probe sets up a new directory, and says what a store lacks.
+    let listed = manifest::is_too_old(&store).await;
+    if listed == Ok(true) {
+        return Err(too_old());
+    }
+    probe_all(job, tier, &location, without_delete).await?;
+    if listed.is_err() && manifest::is_too_old(&store).await? {
+        return Err(too_old());
+    }
     let survey = Survey::of(&store).await?;
-    let of_release_2 =
-        Listing::new("backups", None).next_page(&store).await?.is_some_and(|it| !it.is_empty());
-    if of_release_2 || survey.intact.as_ref().is_some_and(|it| it.origin == Origin::Create) {
+    if survey.intact.as_ref().is_some_and(|it| it.origin == Origin::Create) {
         return Err(refusal("the location has backups from `malachi backup create`; choose an empty prefix"));
     }
     if survey.is_foreign(&current(job).await?) {
@@ -242,6 +251,9 @@ async fn check_unused(job: &Job, round: u64) -> Result<()> {
 async fn take_over(job: &Job, tier: &Tier, named: Option<&str>, without_delete: bool) -> Result<()> {
     let location = parse(tier, named.or(tier.location()).ok_or_else(|| refusal(NO_LOCATION))?)?;
     let (store, without_delete) = (job.store(location.as_str()), without_delete || tier.without_delete);
+    if manifest::is_too_old(&store).await? {
+        return Err(too_old());
+    }
     let survey = Survey::of(&store).await?;
     let has_claimed = matches!(tier.state, TierState::Owner | TierState::TakingOver);
     if has_claimed && !survey.is_foreign(&current(job).await?) {

@@ -14,7 +14,8 @@ pub(super) async fn backup<'a>(
     options: &RestoreOptions,
 ) -> Result<(Backup<'a>, Vec<String>)> {
     let ids = catalog::up_to(location, options.backup.as_deref(), options.until).await?;
-    let (first, mut candidates) = (&ids[0], ids.iter());
+    let first = ids[0];
+    let mut candidates = ids.into_iter();
     if options.backup.is_some() {
         return Ok((Backup::load(location, first).await?, Vec::new()));
     }
@@ -38,14 +39,19 @@ pub(super) async fn backup<'a>(
         }
     };
     if !damaged.is_empty() {
-        damaged
-            .push(format!("the earlier backup {} is readable, but lacks the records since then", chosen.id));
+        damaged.push(format!(
+            "the earlier backup {} is readable, but lacks the records since then",
+            chosen.manifest.round
+        ));
         if !options.allow_gaps {
             return Err(Error::Damaged(damaged));
         }
         warnings = damaged;
-    } else if chosen.id != *first {
-        warnings.push(format!("using backup {}, because backup {first} has nothing to restore", chosen.id));
+    } else if chosen.manifest.round != first {
+        warnings.push(format!(
+            "using backup {}, because backup {first} has nothing to restore",
+            chosen.manifest.round
+        ));
     }
     if let (Some(_), Some(id)) = (options.until, candidates.next()) {
         match Backup::load(location, id).await {
@@ -66,7 +72,7 @@ fn deleted_since(previous: &Backup<'_>, chosen: &Backup<'_>, wanted: &[String]) 
             (records > 0).then(|| {
                 format!(
                     "{records} records of topic {name} are not in this backup; `--backup {}` has them",
-                    previous.id
+                    previous.manifest.round
                 )
             })
         })

@@ -183,7 +183,7 @@ impl Prepared<'_> {
     }
 
     async fn write(&mut self, cluster: &Cluster, meter: &Meter) -> Result<()> {
-        let (source, bytes_max) = (&self.backup.store, self.bytes_max);
+        let (source, bytes_max) = (self.backup.store, self.bytes_max);
         if let Some(destination) = &self.destination {
             destination.copy(cluster, source, &mut self.plans, meter).await?;
         }
@@ -215,7 +215,7 @@ impl Prepared<'_> {
 fn select(backup: &mut Backup<'_>, options: &RestoreOptions) -> Result<Vec<String>> {
     let (mut chosen, mut warnings) = (BTreeMap::new(), Vec::new());
     for name in &options.topics {
-        let missing = || Error::NotFound(format!("backup {} has no topic {name}", backup.id));
+        let missing = || Error::NotFound(format!("backup {} has no topic {name}", backup.manifest.round));
         let mut topic = backup.topics[&backup.find(name).ok_or_else(missing)?].clone();
         if let Some(new) = options.new_name.as_ref().filter(|new| new.as_str() != name) {
             warnings.push(format!(

@@ -10,9 +10,9 @@ use metadata::machine::Version;
 use metadata::vnode::{Export, Segment};
 use serde_json::Value;
 use types::NodeId;
-use types::topic_settings::{REPLICAS, RETENTION_MS, RETENTION_TOPIC_BYTES};
+use types::topic_settings::{RETENTION_MS, RETENTION_TOPIC_BYTES};
+use wire::Payload;
 use wire::backup::{Expiry, Request, Response};
-use wire::{Payload, Reason};
 
 use super::plan::policy_of;
 use super::{Plan, RestoreOptions};
@@ -31,17 +31,8 @@ pub(super) async fn check(
     else {
         return Err(Error::bad_response());
     };
-    let has_own_limits = Version(status.machine_version) >= Version::V3;
-    if has_own_limits {
-        adopt_auto_policies(plans, policies);
-    } else if plans.iter().any(|plan| plan.settings != Default::default()) {
-        return Err(client::Error::Refused(Reason::UpgradePending).into());
-    }
-    if cluster.is_previous_release() {
-        let has_limits = options.retention_ms.or(options.retention_bytes).is_some();
-        let text = "a broker of release 0.2 cannot tell which records would expire; upgrade it, or check its \
-                    retention yourself and use only --allow-expiry";
-        return (options.allow_expiry && !has_limits).then(Vec::new).ok_or(Error::Target(text.to_owned()));
+    if Version(status.machine_version) < Version::FIRST {
+        return Err(Error::Target(format!("the cluster {}", types::TOO_OLD)));
     }
     let mut target = Target { cluster, existing: access::policies(cluster).await?, policies, topics: None };
     let mut warnings = Vec::new();
@@ -51,11 +42,9 @@ pub(super) async fn check(
         let age = options.retention_ms.filter(|_| expiry.by_age > 0);
         let size = options.retention_bytes.filter(|_| is_too_large);
         if age.or(size).is_some() {
-            if has_own_limits {
-                let limits = [(RETENTION_MS, age), (RETENTION_TOPIC_BYTES, size)].into_iter();
-                plan.settings.merge(limits.filter_map(|(key, it)| Some((key.to_owned(), it?.to_setting()))));
-            }
-            plan.policy = target.derive_policy(plan.policy.as_deref(), [age, size], expiry, has_own_limits);
+            let limits = [(RETENTION_MS, age), (RETENTION_TOPIC_BYTES, size)].into_iter();
+            plan.settings.merge(limits.filter_map(|(key, it)| Some((key.to_owned(), it?.to_setting()))));
+            plan.policy = target.derive_policy(plan.policy.as_deref(), [age, size], expiry);
             let policy = plan.policy.as_deref().unwrap_or("none");
             warnings.push(format!("topic {} gets the new retention (policy: {policy})", plan.name));
         }
@@ -82,30 +71,6 @@ pub(super) async fn check(
     }
     warnings.extend(losses.iter().map(|loss| format!("retention will delete {loss}")));
     Ok(warnings)
-}
-
-/// Gives each topic the values that its `auto.*` policy had in the backup. One with other fields stays a policy.
-fn adopt_auto_policies(plans: &mut [Plan], policies: &mut Policies) {
-    let change = |(key, value): (&String, &Value)| {
-        let name = match key.as_str() {
-            "retention.max_age_ms" => RETENTION_MS,
-            "retention.max_topic_bytes" => RETENTION_TOPIC_BYTES,
-            "replication_factor" => REPLICAS,
-            _ => return None,
-        };
-        Some((name.to_owned(), value.as_u64().map_or(Limit::Off, Limit::Max).to_setting()))
-    };
-    policies.retain(|name, definition| {
-        let fields = definition.as_object().filter(|_| name.starts_with("auto."));
-        let Some(changes) = fields.and_then(|it| it.iter().map(change).collect::<Option<Vec<_>>>()) else {
-            return true;
-        };
-        for plan in plans.iter_mut().filter(|plan| plan.policy.as_ref() == Some(name)) {
-            plan.policy = None;
-            plan.settings.merge(changes.clone());
-        }
-        false
-    });
 }
 
 fn describe(topic: &str, expiry: Expiry) -> Vec<String> {
@@ -209,17 +174,16 @@ impl Target<'_> {
     }
 
     /// Adds a policy like `base` with other limits, and returns its name. Other topics may use `base` itself.
-    /// If the topic has the new limits itself, the policy only has to stop overriding them.
+    /// The topic has the new limits itself, so the policy only has to stop overriding them.
     fn derive_policy(
         &mut self,
         base: Option<&str>,
         [age, size]: [Option<Limit>; 2],
         expiry: &Expiry,
-        are_own: bool,
     ) -> Option<String> {
         let mut settings = self.definition(base).and_then(Value::as_object).cloned().unwrap_or_default();
         let range_size = size.map(|size| if size == Limit::Default { size } else { Limit::Off });
-        let [age, size] = [age, size].map(|limit| limit.map(|it| if are_own { Limit::Default } else { it }));
+        let [age, size] = [age, size].map(|limit| limit.and(Some(Limit::Default)));
         for (key, limit) in [
             ("retention.max_age_ms", age),
             ("retention.read_max_age_ms", age.and(Some(Limit::Default))),

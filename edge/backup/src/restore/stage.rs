@@ -6,8 +6,7 @@ use storage::format::portable;
 use types::{NodeId, Offset, SegmentId};
 use wire::backup::{Request, Response, Write};
 
-use crate::catalog::View;
-use crate::{Cluster, Error, Meter, Result};
+use crate::{Cluster, Error, Location, Meter, Result};
 
 pub(super) struct Job<'a> {
     pub(super) segment: SegmentId,
@@ -17,7 +16,7 @@ pub(super) struct Job<'a> {
 
 /// Reads the batches that the plan found at `next`, and advances it.
 pub(super) async fn read(
-    reader: &mut Reader<'_, View<'_>>,
+    reader: &mut Reader<'_, Location>,
     row: &Row,
     next: &mut Offset,
     meter: &Meter,
@@ -38,7 +37,7 @@ impl Job<'_> {
     pub(super) async fn run(
         &self,
         cluster: &Cluster,
-        source: &View<'_>,
+        source: &Location,
         bytes_max: usize,
         meter: &Meter,
     ) -> Result<()> {

@@ -7,12 +7,11 @@ use archive::restore::Row;
 use archive::upload::{self, Piece};
 use metadata::vnode::Remote;
 use types::{SegmentId, TopicId};
-use wire::Reason;
 use wire::tier::{Request, Response};
 use wire::tier_status::{Status, TierState};
 
 use super::{Plan, stage};
-use crate::catalog::{self, Backup, Id, View};
+use crate::catalog::{self, Backup};
 use crate::cluster::retry;
 use crate::uploader::{UPLOAD_BYTES_MIN, Uploader};
 use crate::{Cluster, Error, Location, Meter, Result, join};
@@ -22,13 +21,7 @@ use crate::{Cluster, Error, Location, Meter, Result, join};
 const HORIZON_MS: u64 = 7 * 24 * 3600 * 1000;
 
 pub(super) async fn status(cluster: &Cluster) -> Result<Status> {
-    if cluster.is_previous_release() {
-        return Ok(Status::default());
-    }
-    match retry(async || cluster.client.tier_status().await).await {
-        Err(error) if error.is(Reason::UpgradePending) => Ok(Status::default()),
-        status => status,
-    }
+    retry(async || cluster.client.tier_status().await).await
 }
 
 /// The target's own location.
@@ -66,7 +59,7 @@ impl Destination {
     pub(super) async fn copy(
         &self,
         cluster: &Cluster,
-        source: &View<'_>,
+        source: &Location,
         plans: &mut [Plan],
         meter: &Meter,
     ) -> Result<()> {
@@ -106,7 +99,7 @@ impl Destination {
         Ok(())
     }
 
-    async fn upload(&self, source: &View<'_>, topic: TopicId, rows: &mut [Row], meter: &Meter) -> Result<()> {
+    async fn upload(&self, source: &Location, topic: TopicId, rows: &mut [Row], meter: &Meter) -> Result<()> {
         let mut writer = self.uploader.writer();
         for row in rows.iter_mut().filter(|row| row.segment.is_evicted()) {
             let mut next = row.segment.start;
@@ -158,9 +151,7 @@ pub(super) fn check_target(status: &Status) -> Result<()> {
 
 /// Refuses a backup whose uploads cannot be adopted, because a sweep of the old owner may be deleting them.
 pub(super) async fn check_kept(location: &Location, backup: &Backup<'_>) -> Result<()> {
-    let Id::Round(round) = backup.id else {
-        return Err(Error::Target("a backup of release 0.2 cannot be taken over; restore it".to_owned()));
-    };
+    let round = backup.manifest.round;
     // A live owner may have finished another round, which keeps this one.
     let newest = catalog::newest(location).await?;
     if newest

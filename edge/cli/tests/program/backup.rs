@@ -255,30 +255,6 @@ fn a_topic_deleted_between_backups_is_reported_and_can_be_restored() {
 }
 
 #[test]
-fn a_backup_of_release_0_2_is_read_beside_newer_ones() {
-    let fixture = &Fixture::new();
-    let _broker = fixture.start();
-    let path = fixture.dir.path().join("backup");
-    let (dir, old) =
-        (path.display(), concat!(env!("CARGO_MANIFEST_DIR"), "/tests/program/backup/release-0.2"));
-    assert!(Command::new("cp").args(["-R", old]).arg(&path).status().unwrap().success());
-    let summary = json(fixture, &format!("backup verify {dir}"));
-    refused(fixture, &format!("restore {dir} --take-over"), &["release 0.2"]);
-    ok(fixture, &format!("restore {dir}"));
-    assert_eq!(ok(fixture, "consume t --group g"), "b\nc\n");
-    assert!(ok(fixture, "acl list ann").contains("consume"));
-    let new = json(fixture, &format!("backup create {dir}"))["backup"].take();
-    let mut both = [summary.clone(), new];
-    both.sort_by_key(|backup| backup["time"].to_string());
-    assert_eq!(json(fixture, &format!("backup list {dir}")), serde_json::json!(both));
-
-    let restore = format!("restore {dir} --topic t --as old --backup {}", summary["id"].as_str().unwrap());
-    edit(files(&path.join("data")).iter().max().unwrap(), |bytes| bytes[5] ^= 1);
-    refused(fixture, &restore, &["backup_damaged", "data/", "offsets 2 to 2"]);
-    assert_eq!(json(fixture, &format!("{restore} --allow-gaps"))["restored"]["records"], 2);
-}
-
-#[test]
 fn malformed_s3_variables_are_named() {
     for (name, value) in [
         ("AWS_ACCESS_KEY_ID", "key\n"),
@@ -449,27 +425,6 @@ fn a_restore_that_retention_would_undo_needs_a_limit_or_consent() {
         &format!("restore {dir} --topic big"),
         &["restore_would_expire", "30 records of topic t"],
     );
-}
-
-#[test]
-fn auto_policies_in_a_backup_become_the_limits_of_their_topics() {
-    let (old, new) = (Fixture::new().with("MALACHI_RA_MACHINE_VERSION", "2"), Fixture::new());
-    let _brokers = (old.start(), new.start());
-    let [first, second] = ["first", "second"].map(|name| old.dir.path().join(name).display().to_string());
-    refused(&old, "topic create t --retention 90d", &["upgrade_pending"]);
-    for line in ["topic create t", "policy define auto.age-90d --max-age 100d", "policy bind t auto.age-90d"]
-    {
-        ok(&old, line);
-    }
-    produce(&old, 0..1);
-    ok(&old, &format!("backup create {first}"));
-    ok(&new, &format!("restore {first}"));
-    let age = json(&new, "policy get t")["settings"]["retention.max_age_ms"].take();
-    assert_eq!(age, serde_json::json!({ "value": 8_640_000_000_u64, "from": "topic" }));
-    assert_eq!(json(&new, "policy ls"), serde_json::json!([]));
-    ok(&new, &format!("backup create {second}"));
-    ok(&old, "topic delete t --yes");
-    refused(&old, &format!("restore {second}"), &["upgrade_pending"]);
 }
 
 /// Starts a slow transfer and freezes it once `phase` has made progress. Then runs `meanwhile` and sends the signal
