@@ -18,9 +18,6 @@ impl World {
     pub(super) fn check_reply(&mut self, pending: &PendingRequest, reply: &Reply) -> Result<(), Violation> {
         let segment = pending.segment;
         let log_exists = self.disk.bytes(&self.log_path(segment).to_string(), Layer::Cached).is_some();
-        if self.config.allows_rollback {
-            self.check_meta_file(segment, reply)?;
-        }
         let both_headers_corrupt = self.journal_headers_flipped == [true; 2];
         let Some(replica) = self.model.get_mut(&segment) else { return Ok(()) };
         if matches!(reply, Reply::Deleted) && !replica.half_created {
@@ -56,6 +53,9 @@ impl World {
                 }
                 _ => {
                     replica.half_created = true;
+                    // Without its entry in the state log, the new replica is stopped.
+                    replica.may_fail |=
+                        self.state_log.is_faulty && matches!(reply, Reply::Failed(Error::Storage(_)));
                     if replica.exists == Exists::No {
                         replica.exists = Exists::Maybe;
                     }
@@ -143,18 +143,6 @@ impl World {
             Request::Inspect { .. } | Request::Patch { .. } => {}
         }
         Ok(())
-    }
-
-    /// Release 0.2.0 reads only `copy.meta` and the markers.
-    fn check_meta_file(&self, segment: SegmentId, reply: &Reply) -> Result<(), Violation> {
-        let file = || self.meta_file(segment, Layer::Durable);
-        let is_recorded = match reply {
-            Reply::Created => file().is_some() && self.disk.has_dir(layout::marker(segment).as_str()),
-            Reply::Fenced(extent) => file().is_some_and(|meta| meta.epoch == extent.epoch),
-            Reply::Sealed(_) => file().is_some_and(|meta| meta.sealed_at.is_some()),
-            _ => true,
-        };
-        ensure(is_recorded, "STATE-LOG", || format!("{segment}: a rollback would undo {reply:?}"))
     }
 
     fn check_append_reply(

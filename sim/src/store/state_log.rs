@@ -25,7 +25,7 @@ pub(super) struct StateLogModel {
     /// A fault may have cost the record of a deletion.
     pub(super) may_be_stale: bool,
     /// The volume has random faults in this boot.
-    is_faulty: bool,
+    pub(super) is_faulty: bool,
 }
 
 impl StateLogModel {
@@ -58,17 +58,13 @@ impl World {
         Ok(())
     }
 
-    /// Makes the next writes or fsyncs of one file fail. No request may fail because of that, except a first
-    /// open before format 3, which has no other place for a torn end.
+    /// Makes the next writes or fsyncs of one file fail. No request may fail because of that, except a creation.
     pub(super) fn inject_state_log_fault(&mut self, rng: &mut SmallRng) {
         let class = [StepClass::Write, StepClass::Sync][rng.random_range(0..2)];
         let kind = [ErrorKind::Io, ErrorKind::Full][rng.random_range(0..2)];
         let path = Name::new(FILES[rng.random_range(0..2)]).map(|name| Path { dir: None, name });
         self.clock.log(|| format!("!! {class:?} of {path:?} will fail: {kind:?}"));
         self.disk.inject(Injection { class, path, skip: 0, times: rng.random_range(1..5), kind });
-        for replica in self.model.values_mut().filter(|it| !it.audited) {
-            replica.may_fail |= self.config.allows_rollback;
-        }
         self.state_log = StateLogModel { is_complete: false, may_be_stale: true, is_faulty: true };
     }
 
@@ -132,7 +128,7 @@ impl World {
         self.state_log.is_faulty = self.model.values().any(|replica| replica.may_fail);
         self.state_log.may_be_stale |= may_lose || self.state_log.is_faulty;
         self.state_log.is_complete &= !may_lose && !self.state_log.is_faulty;
-        if is_lost && !self.config.allows_rollback {
+        if is_lost {
             Vec::from_iter(self.model.keys().copied())
                 .into_iter()
                 .for_each(|id| self.expect_fence_for_seal(id));
@@ -174,8 +170,7 @@ impl World {
 
     /// Only the store deletes replicas in this world, so no entry may outlive its replica.
     pub(super) fn check_missing(&self) -> Result<(), Violation> {
-        let is_unmarked = |segment: &_| !self.disk.has_dir(layout::marker(*segment).as_str());
-        let stale = self.store.missing_replicas().filter(|id| self.model.contains_key(id)).find(is_unmarked);
+        let stale = self.store.missing_replicas().find(|id| self.model.contains_key(id));
         ensure(stale.is_none() || self.state_log.may_be_stale, "STATE-LOG", || {
             format!("{stale:?} was deleted, and is reported as lost")
         })

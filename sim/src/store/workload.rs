@@ -4,7 +4,7 @@ use bytes::Bytes;
 use rand::Rng;
 use rand::rngs::SmallRng;
 use storage::format::batch::{Batch, Flags, Header, Producer, Seed};
-use storage::store::{FailReason, Request, SegmentStore};
+use storage::store::{FailReason, Request};
 use types::{Epoch, Offset, SegmentId, WallTime};
 
 use super::model::{Exists, Frame};
@@ -207,10 +207,6 @@ impl World {
             89..=91 => self.tick([300, 1100][rng.random_range(0..2)])?,
             92 | 93 => self.inject_fault(rng, segment),
             96 if rng.random_bool(0.3) => self.inject_state_log_fault(rng),
-            97 if rng.random_bool(0.2) => {
-                self.config.allows_rollback = false;
-                self.store.end_rollback();
-            }
             94 | 95 => self.damage_index(rng, segment),
             _ => {
                 self.send(Request::Inspect { segment })?;

@@ -98,7 +98,6 @@ impl World {
             recycled_files_max: rng.random_range(0..3),
             recycled_bytes_min: 100,
             state_log_bytes_min: 0,
-            allows_rollback: seed % 5 == 2,
             // No journal, one that rotates every few records, or a larger one.
             journal_bytes: match rng.random_range(0..10) {
                 0..=3 => 0,
@@ -274,7 +273,7 @@ impl World {
         self.now = self.now.plus(Duration::from_millis(millis));
         let mut out = Vec::new();
         self.store.tick(self.now, &mut out);
-        self.store.release_markers(&|segment| segment.seq.0 % 2 == 0, &mut out);
+        self.store.release_entries(&|segment| segment.seq.0 % 2 == 0, &mut out);
         self.perform_actions(out)
     }
 

@@ -37,9 +37,14 @@ fn fresh(seed: u64, config: &Config) -> StoreHarness {
     store
 }
 
-/// Like `fresh`, but each creation writes `copy.meta` and the marker itself.
-fn fresh_before_format_3(seed: u64) -> StoreHarness {
-    fresh(seed, &Config { allows_rollback: true, ..config() })
+/// Like `fresh`, but the first segments have had replicas before, so that their creations write `copy.meta` at once.
+fn with_predecessors(seed: u64) -> StoreHarness {
+    let mut store = fresh(seed, &config());
+    for seq in 0..9 {
+        create(&mut store, seq);
+        store.call(Request::Delete { segment: segment(seq) });
+    }
+    store
 }
 
 fn log_of(segment: SegmentId) -> Path {
@@ -162,7 +167,7 @@ fn journaled_frame_proves_earlier_frames_durable() {
 /// created after the damage.
 #[test]
 fn retained_corrupt_journal_does_not_affect_newer_replicas() {
-    let mut store = fresh_before_format_3(3);
+    let mut store = with_predecessors(3);
     for seq in 0..3 {
         create(&mut store, seq);
         store.append(segment(seq), b"to the journal").expect("a healthy disk");
@@ -222,7 +227,7 @@ fn journal_sequence_never_restarts() {
 /// Regression: a failed read of `copy.meta` at startup disabled the replica until the next restart.
 #[test]
 fn unreadable_meta_is_retried_on_the_next_request() {
-    let mut store = fresh_before_format_3(5);
+    let mut store = with_predecessors(5);
     create(&mut store, 0);
     store.append(segment(0), b"to the journal").expect("a healthy disk");
     store.disk.kill();
@@ -241,7 +246,7 @@ fn unreadable_meta_is_retried_on_the_next_request() {
 
 #[test]
 fn unreadable_meta_is_retried_in_the_background() {
-    let mut store = fresh_before_format_3(6);
+    let mut store = with_predecessors(6);
     for seq in 0..9 {
         create(&mut store, seq);
     }
@@ -267,7 +272,7 @@ fn unreadable_meta_is_retried_in_the_background() {
 /// A replica that was unreadable while a damaged journal was scanned is quarantined once it loads.
 #[test]
 fn replica_loaded_late_is_quarantined_for_journal_damage() {
-    let mut store = fresh_before_format_3(7);
+    let mut store = with_predecessors(7);
     for seq in 0..2 {
         create(&mut store, seq);
         store.append(segment(seq), b"to the journal").expect("a healthy disk");
@@ -295,7 +300,7 @@ fn partial_create_is_removed_and_logged_once() {
     };
     let (mut cleared, mut completed) = (0, 0);
     for seed in 0..600 {
-        let mut store = if seed < 300 { fresh_before_format_3(seed) } else { fresh(seed, &config()) };
+        let mut store = if seed < 300 { with_predecessors(seed) } else { fresh(seed, &config()) };
         store.send(create_request());
         let mut store = if seed % 2 == 0 { store.after_kill() } else { store.after_power_loss() };
         assert!(store.foreign.is_empty(), "seed {seed}: {:?}", store.foreign);

@@ -113,11 +113,11 @@ fn deletion_is_atomic_under_power_loss() {
     }
 }
 
-/// Fails each of the create's directory fsyncs in turn. The last one covers the marker file.
+/// Fails each of the create's directory fsyncs in turn.
 #[test]
-fn create_on_a_full_volume_leaves_no_stray_marker() {
-    for (seed, skip) in (0..100).zip((0..3).cycle()) {
-        let config = Config { allows_rollback: skip == 2 || seed % 2 == 0, ..Config::default() };
+fn create_on_a_full_volume_leaves_no_missing_replica() {
+    for (seed, skip) in (0..100).zip((0..2).cycle()) {
+        let config = Config::default();
         let mut store = StoreHarness::start(SimDisk::new(seed, Faults::none()), &config);
         store.disk.inject(Injection { skip, ..Injection::next(StepClass::SyncDir, ErrorKind::Full) });
         assert!(matches!(store.create(LIVE), Reply::Failed(_)));

@@ -1,9 +1,9 @@
 //! Single-store scenarios: minimal reproductions of bugs found by seeds, and the classification of every
 //! truncation and bit flip (P-30).
 
-use malachi_sim::disk::{DirEntryLoss, Faults, Injection, Layer, SimDisk, StepClass};
+use malachi_sim::disk::{DirEntryLoss, Faults, Layer, SimDisk};
 use malachi_sim::store::harness::StoreHarness;
-use storage::disk::{ErrorKind, Name, Path};
+use storage::disk::{Name, Path};
 use storage::format::meta::META_BYTES;
 use storage::segment::layout;
 use storage::store::{Config, DamageClass, Error, FailReason, LogEvent, Reply, Request, State};
@@ -19,11 +19,6 @@ fn config() -> Config {
 
 fn fresh(seed: u64) -> StoreHarness {
     StoreHarness::start(SimDisk::new(seed, Faults::none()), &config())
-}
-
-/// A store whose creations write `copy.meta` and the marker themselves.
-fn fresh_before_format_3(seed: u64) -> StoreHarness {
-    StoreHarness::start(SimDisk::new(seed, Faults::none()), &Config { allows_rollback: true, ..config() })
 }
 
 fn log_of(segment: SegmentId) -> String {
@@ -260,12 +255,16 @@ fn startup_syncs_dir_entries_left_by_a_killed_process() {
 #[test]
 fn recreated_log_is_unusable_until_its_dir_entry_is_durable() {
     for seed in 0..50 {
-        let mut store = fresh_before_format_3(seed);
+        let mut store = fresh(seed);
+        let before = store.disk.clone();
         store.create(segment(0));
+        store.write_meta_files();
         store.disk.crash();
         let mut disk = store.disk;
         disk.remove_all(&log_of(segment(0)));
-        disk.remove_all(layout::marker(segment(0)).as_str());
+        for path in storage::format::state_log::FILES {
+            assert!(disk.put_file(path, before.bytes(path, Layer::Durable).unwrap().into()));
+        }
         let mut store = StoreHarness::start(disk, &config());
         store.disk.inject(malachi_sim::disk::Injection {
             class: malachi_sim::disk::StepClass::SyncDir,
@@ -464,21 +463,5 @@ fn verify_rewrites_corrupt_or_missing_meta() {
             store.log_events.iter().filter(|log_event| matches!(log_event, LogEvent::MetaRewritten { .. }));
         assert_eq!(logged.count(), 1);
         assert_eq!(store.after_power_loss().read_all(segment(0)).0, PAYLOADS);
-    }
-}
-
-/// The fsync of the creation marker fails, so a retry cannot remove the marker durably. If the retry removed
-/// the log, a power loss could leave a marker without a log, which looks like lost records.
-#[test]
-fn retried_creation_keeps_the_log_while_its_marker_may_survive() {
-    for seed in 0..100 {
-        let mut store = fresh_before_format_3(seed);
-        let failure = Injection::next(StepClass::SyncDir, ErrorKind::Io);
-        store.disk.inject(Injection { skip: 2, times: u32::MAX, ..failure });
-        assert!(matches!(store.create(segment(0)), Reply::Failed(_)));
-        assert!(store.disk.has_dir(layout::marker(segment(0)).as_str()));
-        assert!(matches!(store.create(segment(0)), Reply::Failed(_)));
-        store.disk.clear_injections();
-        assert_eq!(store.after_power_loss().inspect(segment(0)).unwrap().state, State::Active, "seed {seed}");
     }
 }

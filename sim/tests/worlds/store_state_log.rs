@@ -218,8 +218,6 @@ fn assert_torn_end_survives_every_crash(config: &Config, prepare: impl Fn(&mut S
                     disk = store.disk;
                     disk.crash();
                 }
-                // Release 0.2.0 would reject the file.
-                assert!(!config.allows_rollback || meta_file(&disk, 0).unwrap().torn_end == 0);
                 !is_interrupted
             });
             assert!(is_finished);
@@ -235,14 +233,6 @@ fn torn_end_survives_a_crash_at_every_step_of_recovery() {
 #[test]
 fn torn_end_survives_every_crash_on_a_full_volume() {
     assert_torn_end_survives_every_crash(&config(), |disk| disk.faults_mut().capacity_bytes = Some(0));
-}
-
-#[test]
-fn torn_end_survives_every_crash_before_format_3() {
-    let config = Config { allows_rollback: true, ..config() };
-    assert_torn_end_survives_every_crash(&config, |_| {});
-    // Release 0.2.0 leaves no state log.
-    assert_torn_end_survives_every_crash(&config, |disk| FILES.iter().for_each(|path| disk.remove_all(path)));
 }
 
 #[test]
@@ -376,33 +366,21 @@ fn replica_removed_or_emptied_is_missing_until_it_is_deleted() {
     assert_eq!(start(crash_after_tick(store)).store.missing_replicas().count(), 0);
 }
 
-/// Release 0.2.0 changes replicas and leaves the state log as it was.
+/// Damage to the files can bring old entries back.
 #[test]
-fn old_entries_do_not_apply_to_truncated_rebuilt_or_deleted_replicas() {
+fn old_entries_do_not_apply_to_truncated_or_rebuilt_replicas() {
     let old = with_one_frame_each(3).stop([]);
-    let mut store = StoreHarness::start(old.clone(), &Config { allows_rollback: true, seed: 1, ..config() });
+    let mut store = StoreHarness::start(old.clone(), &Config { seed: 1, ..config() });
     store.call(Request::Seal { segment: segment(0), end: Offset::ZERO, at: WallTime(1) });
-    store.call_batch([1, 2].map(|range| Request::Delete { segment: segment(range) }));
+    store.call(Request::Delete { segment: segment(1) });
     store.create(segment(1));
     let mut disk = store.stop([]);
     FILES
         .iter()
         .for_each(|path| assert!(disk.put_file(path, old.bytes(path, Layer::Durable).unwrap().into())));
-    let upgraded = StoreHarness::start(disk, &Config { allows_rollback: true, ..config() });
-    let mut store = start(crash_after_tick(upgraded));
+    let mut store = start(crash_after_tick(start(disk)));
     assert_eq!([0, 1].map(|range| recovered(&mut store, range)), [(0, false); 2]);
     assert_eq!(store.store.missing_replicas().count(), 0);
-}
-
-#[test]
-fn stop_before_format_3_checkpoints_every_copy_meta() {
-    let disk = with_one_frame_each(300).stop([]);
-    let mut store = StoreHarness::start(disk, &Config { allows_rollback: true, ..config() });
-    store.call_batch((0..300).map(|range| Request::Inspect { segment: segment(range) }));
-    let mut disk = store.stop([]);
-    FILES.iter().for_each(|path| disk.remove_all(path));
-    assert!(disk.corrupt(&log(299), 80, &[1]));
-    assert_eq!(recovered(&mut start(disk), 299), (1, true));
 }
 
 #[test]
@@ -445,7 +423,7 @@ fn files_shrink_when_replicas_are_deleted_or_released() {
         at: WallTime(1),
     }));
     store.write_meta_files();
-    store.store.release_markers(&|_| true, &mut Vec::new());
+    store.store.release_entries(&|_| true, &mut Vec::new());
     for offset in 1..200 {
         store.call(append(0, offset));
         store.tick(TICK);
@@ -472,7 +450,7 @@ fn restart_fences_and_seals_share_their_fsyncs_and_copy_meta_waits_for_the_burst
     store.tick(TICK);
     assert_eq!(sealed(&store.disk), 4);
     // No entry may go before `copy.meta` has its seal.
-    store.store.release_markers(&|_| true, &mut Vec::new());
+    store.store.release_entries(&|_| true, &mut Vec::new());
     let mut store = start(crash_after_tick(store));
     store.write_meta_files();
     assert_eq!(sealed(&store.disk), 200);
@@ -522,7 +500,7 @@ fn replica_that_only_a_lost_log_described_never_passes_for_an_empty_one() {
 
 #[test]
 fn changes_fall_back_on_copy_meta_when_the_log_fails() {
-    for (request, range) in [(fence(0), 0), (seal(0, 1), 0), (create(1), 1)] {
+    for (request, range) in [(fence(0), 0), (seal(0, 1), 0)] {
         let mut store = with_one_frame_each(1);
         let (before, path) =
             (meta_file(&store.disk, range), Name::new(FILES[1]).map(|name| Path { dir: None, name }));
@@ -534,4 +512,22 @@ fn changes_fall_back_on_copy_meta_when_the_log_fails() {
         assert!(!matches!(store.call(request), Reply::Failed(_)));
         assert_ne!(meta_file(&store.disk, range), before);
     }
+}
+
+/// Nothing else would tell a replica that was removed by hand from one that never existed.
+#[test]
+fn no_creation_succeeds_without_its_entry() {
+    let mut store = with_one_frame_each(1);
+    let path = Name::new(FILES[1]).map(|name| Path { dir: None, name });
+    store.disk.inject(Injection { path, times: u32::MAX, ..Injection::next(StepClass::Sync, ErrorKind::Io) });
+    for range in [1, 2] {
+        assert!(matches!(store.call(create(range)), Reply::Failed(Error::Storage(_))));
+        assert!(matches!(store.call(append(range, 0)), Reply::Failed(_)));
+    }
+    store.disk.clear_injections();
+    assert!(matches!(store.call(create(3)), Reply::Created));
+    assert!(meta_file(&store.disk, 3).is_some(), "the log still counted as failing");
+    store.disk.crash();
+    store.disk.remove_all(layout::dir(segment(3)).as_str());
+    assert!(start(store.disk).store.is_missing(segment(3)));
 }

@@ -142,7 +142,7 @@ impl Replicas {
             self.remote.tick(rt, meta);
             self.store.tick(rt.now, &mut self.store_actions);
             let is_sealed = |id| meta.segment(id).is_some_and(|segment| !segment.is_active());
-            self.store.release_markers(&is_sealed, &mut self.store_actions);
+            self.store.release_entries(&is_sealed, &mut self.store_actions);
             self.drain(rt);
         }
     }

@@ -10,7 +10,7 @@ fn delete(topic: &'static str) -> Request {
 impl TestBroker {
     /// The number of replica directories.
     fn replica_dirs(&self) -> usize {
-        self.log.dirs().into_iter().filter(|name| !name.starts_with("made-") && *name != "recycle").count()
+        self.log.dirs().into_iter().filter(|name| *name != "recycle").count()
     }
 
     fn orphan_reports(&self) -> Vec<(usize, bool)> {

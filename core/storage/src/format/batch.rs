@@ -123,9 +123,9 @@ impl Flags {
     pub const KEYLESS: Self = Self(0b0000_1000);
     /// The frame holds no records: they were removed, or it is a [`Batch::gap`].
     pub const CONTROL: Self = Self(0b0001_0000);
-    /// Compaction has removed some of the records. Needs format 3.
+    /// Compaction has removed some of the records.
     pub const SPARSE: Self = Self(0b0010_0000);
-    /// The payload is a Kafka record batch. Needs format 3.
+    /// The payload is a Kafka record batch.
     pub const KAFKA: Self = Self(Encoding::Kafka.id());
 
     /// The stored byte.
@@ -510,7 +510,7 @@ mod tests {
 
     #[test]
     fn flags_name_the_encoding() {
-        assert_eq!(Flags::KAFKA.bits(), 0x40, "a bit that release 0.2.0 refuses");
+        assert_eq!(Flags::KAFKA.bits(), 0x40);
         for encoding in types::Compression::ALL.map(Encoding::Native).into_iter().chain([Encoding::Kafka]) {
             let flags = Flags::of(encoding).with(Flags::KEYLESS);
             assert_eq!((flags.encoding(), flags.has(Flags::KEYLESS)), (encoding, true));

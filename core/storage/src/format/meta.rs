@@ -71,7 +71,7 @@ pub struct Meta {
     /// The replica is quarantined, and may have acknowledged records beyond the end of its log.
     pub end_unknown: bool,
     /// The log position at which the frames ended that recovery dropped as torn, or 0. A seal replaces it in
-    /// the file. Needs format 3.
+    /// the file.
     pub torn_end: u64,
 }
 

@@ -27,7 +27,7 @@ use types::{Epoch, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId};
 use super::batch::Nonce;
 use super::meta::Meta;
 
-/// The two files, which are directly in the data directory. Release 0.2.0 ignores them there.
+/// The two files, which are directly in the data directory.
 pub const FILES: [&str; 2] = ["malachi.state-a", "malachi.state-b"];
 /// Size of every record. It divides a sector, so a device with atomic sectors tears no record.
 pub const RECORD_BYTES: usize = 128;

@@ -5,7 +5,6 @@
 //!     <base, 20 digits>.log    frames
 //!     <base, 20 digits>.idx    sparse index, once sealed
 //!     copy.meta                identity and state; copy.meta.tmp while it is replaced
-//! made-<replica directory>/    empty marker: the replica was created here and its seal may not be recorded yet
 //! ```
 
 use types::{Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId};
@@ -36,21 +35,6 @@ pub fn parse_dir(name: &str) -> Option<SegmentId> {
     // Accept only the canonical form: no signs, leading zeros or upper case.
     (segment.to_string() == name).then_some(segment)
 }
-
-/// The creation marker: an empty directory recording that a replica of the segment was created. It is outside
-/// the replica's directory, so a manually deleted replica is not mistaken for one that never existed.
-#[must_use]
-pub fn marker(segment: SegmentId) -> Name {
-    name(&format!("{MARKER_PREFIX}{segment}"))
-}
-
-/// The inverse of [`marker`]. Returns `None` for any other name.
-#[must_use]
-pub fn parse_marker(name: &str) -> Option<SegmentId> {
-    parse_dir(name.strip_prefix(MARKER_PREFIX)?)
-}
-
-const MARKER_PREFIX: &str = "made-";
 
 /// The log file.
 #[must_use]
@@ -128,10 +112,5 @@ mod tests {
         ] {
             assert_eq!(parse_dir(&bad), None, "{bad}");
         }
-        let marker = marker(segment).as_str().to_owned();
-        assert_eq!(
-            (parse_marker(&marker), parse_dir(&marker), parse_marker(&good)),
-            (Some(segment), None, None)
-        );
     }
 }

@@ -56,9 +56,6 @@ pub struct Config {
     pub journal_write_bytes_max: u64,
     /// Minimum size of each of the two state log files.
     pub state_log_bytes_min: u64,
-    /// Release 0.2.0, which ignores the state log, may have used the directory last and may use it next. Replies
-    /// then wait for `copy.meta` and the creation marker, and a shutdown checkpoints every `copy.meta`.
-    pub allows_rollback: bool,
 }
 
 impl Default for Config {
@@ -86,7 +83,6 @@ impl Default for Config {
             journal_replicas_min: limits::JOURNAL_REPLICAS_MIN,
             journal_write_bytes_max: limits::JOURNAL_WRITE_BYTES_MAX,
             state_log_bytes_min: limits::STATE_LOG_BYTES_MIN,
-            allows_rollback: false,
         }
     }
 }

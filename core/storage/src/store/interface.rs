@@ -67,9 +67,6 @@ pub trait SegmentStore: Any + Debug + Send {
     /// submitted jobs, but need not report their completions.
     fn checkpoint_for_shutdown(&mut self, _out: &mut Vec<Action>) {}
 
-    /// Clears [`Config::allows_rollback`](super::Config::allows_rollback), once the directory has format 3.
-    fn end_rollback(&mut self) {}
-
     /// The log position at which a tail ended that an opened, unsealed replica dropped as torn and still lacks.
     /// The tail may have been acknowledged and then damaged. Restarts do not clear this.
     fn torn_end(&self, _segment: SegmentId) -> Option<u64> {
@@ -88,5 +85,5 @@ pub trait SegmentStore: Any + Debug + Send {
 
     /// Stops tracking the existence of sealed replicas whose seal is recorded in the metadata. From then on,
     /// the metadata is enough to detect a missing replica.
-    fn release_markers(&mut self, _is_recorded: &dyn Fn(SegmentId) -> bool, _out: &mut Vec<Action>) {}
+    fn release_entries(&mut self, _is_recorded: &dyn Fn(SegmentId) -> bool, _out: &mut Vec<Action>) {}
 }

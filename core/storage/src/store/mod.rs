@@ -6,8 +6,7 @@
 //!
 //! - Replicas are independent: a failure takes only that replica out of service (INV-27).
 //! - Everything a reply reports is durable before the reply is sent.
-//! - A creation marker (`layout::marker`) or an entry in the state log distinguishes a manually deleted
-//!   replica from one that never existed.
+//! - An entry in the state log distinguishes a manually deleted replica from one that never existed.
 //! - An idle replica uses no file descriptor and a few hundred bytes of memory.
 
 mod config;
@@ -49,7 +48,7 @@ use self::startup::Startup;
 use crate::disk;
 use crate::format::meta::Meta;
 
-/// Creation markers removed per call. This bounds the delay for a concurrent append.
+/// State log entries released per call. This bounds the delay for a concurrent append.
 const RELEASES_MAX: usize = 32;
 
 /// Failed `copy.meta` reads retried per tick.
@@ -163,36 +162,24 @@ impl SegmentStore for Store {
     }
 
     fn missing_replicas(&self) -> Box<dyn Iterator<Item = SegmentId> + '_> {
-        let markers = &self.shared.markers;
-        let unmarked = self.shared.state_log.entries().keys().filter(|segment| !markers.contains(segment));
-        Box::new(
-            markers.iter().chain(unmarked).copied().filter(|segment| !self.replicas.contains_key(segment)),
-        )
+        let logged = self.shared.state_log.entries().keys().copied();
+        Box::new(logged.filter(|segment| !self.replicas.contains_key(segment)))
     }
 
     fn is_missing(&self, segment: SegmentId) -> bool {
         let has_entry = self.shared.state_log.entries().contains_key(&segment);
-        (has_entry || self.shared.markers.contains(&segment)) && !self.replicas.contains_key(&segment)
+        has_entry && !self.replicas.contains_key(&segment)
     }
 
-    fn release_markers(&mut self, is_recorded: &dyn Fn(SegmentId) -> bool, out: &mut Vec<Action>) {
+    fn release_entries(&mut self, is_recorded: &dyn Fn(SegmentId) -> bool, out: &mut Vec<Action>) {
         let is_present = |segment: &SegmentId| matches!(self.status(*segment), Some(Status::Present(_)));
-        let due = self
-            .shared
-            .sealed_markers
-            .iter()
-            .copied()
-            .filter(is_present)
-            .filter(|segment| is_recorded(*segment));
+        let due =
+            self.shared.releasable.iter().copied().filter(is_present).filter(|segment| is_recorded(*segment));
         for segment in due.take(RELEASES_MAX).collect::<Vec<_>>() {
             self.shared.state_log.forget(self.shared.now, segment);
-            self.shared.remove_marker(segment);
+            self.shared.releasable.remove(&segment);
         }
         self.finish_step(out);
-    }
-
-    fn end_rollback(&mut self) {
-        self.shared.config.allows_rollback = false;
     }
 
     fn checkpoint_for_shutdown(&mut self, out: &mut Vec<Action>) {
@@ -255,7 +242,7 @@ impl Store {
             }
             Request::Delete { .. } => {
                 self.shared.state_log.forget(self.shared.now, segment);
-                self.shared.remove_marker(segment);
+                self.shared.releasable.remove(&segment);
                 self.shared.reply(id, Reply::Deleted);
             }
             // A missing replica may have acknowledged records, so it must not look like one that never

@@ -19,7 +19,6 @@ use crate::disk::{FileId, Job, JobId, Name, Path, Step};
 use crate::format::batch::Nonce;
 use crate::format::journal::JournalPosition;
 use crate::format::meta::Meta;
-use crate::segment::layout;
 
 /// Maximum files closed at once for replicas that are waiting to open theirs.
 const EVICTIONS_FOR_WAITERS_MAX: usize = 64;
@@ -70,10 +69,8 @@ pub(super) struct SharedState {
     /// Replicas whose creation failed partway in this process, with their base offsets. Their directories are
     /// safe to overwrite.
     pub(super) half_created: BTreeMap<SegmentId, Offset>,
-    /// Segments with a creation marker, including those whose replica is missing.
-    pub(super) markers: BTreeSet<SegmentId>,
-    /// Segments with a marker or a state log entry whose `copy.meta` is sealed.
-    pub(super) sealed_markers: BTreeSet<SegmentId>,
+    /// Segments with a state log entry whose `copy.meta` is sealed.
+    pub(super) releasable: BTreeSet<SegmentId>,
     /// Open files by last use.
     open_lru: BTreeMap<u64, SegmentId>,
     /// Number of log files being opened or created.
@@ -128,8 +125,7 @@ impl SharedState {
             next_file: 0,
             rng,
             half_created: BTreeMap::new(),
-            markers: BTreeSet::new(),
-            sealed_markers: BTreeSet::new(),
+            releasable: BTreeSet::new(),
             open_lru: BTreeMap::new(),
             opening: 0,
             open_waiters: VecDeque::new(),
@@ -164,20 +160,12 @@ impl SharedState {
         self.actions.push(Action::Disk(Job { id, steps }));
     }
 
-    /// Records that a replica is sealed. Its marker and entry stay until it is released, because so far only
+    /// Records that a replica is sealed. Its entry stays until it is released, because so far only
     /// the replica knows where the segment ends.
     pub(super) fn on_sealed(&mut self, segment: SegmentId) {
-        let is_tracked = self.markers.contains(&segment) || self.state_log.get(segment).is_some();
+        let is_tracked = self.state_log.get(segment).is_some();
         if is_tracked && !self.is_meta_deferred(segment) {
-            self.sealed_markers.insert(segment);
-        }
-    }
-
-    /// Removes the creation marker of a released or deleted replica.
-    pub(super) fn remove_marker(&mut self, segment: SegmentId) {
-        self.sealed_markers.remove(&segment);
-        if self.markers.remove(&segment) {
-            self.submit(JobOwner::BestEffort, vec![Step::RemoveDir(layout::marker(segment))]);
+            self.releasable.insert(segment);
         }
     }
 

@@ -8,7 +8,8 @@
 //!   in one file after the other. Neither needs free space, unless the number of entries has grown.
 //! - The first write of a process, and the first after a failure, is a snapshot. So nothing is ever appended
 //!   behind a torn or failed write.
-//! - A failure is logged and retried, and the entries stay in memory. Meanwhile replicas use `copy.meta`.
+//! - A failure is logged and retried, and the entries stay in memory. Meanwhile replicas use `copy.meta`, and a
+//!   creation succeeds only if its own retry does.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -166,7 +167,7 @@ impl StateLog {
 impl SharedState {
     /// Whether a creation, fence or seal may be acknowledged before `copy.meta` has it.
     pub(super) fn may_defer_meta(&self) -> bool {
-        !self.config.allows_rollback && !self.state_log.is_failing
+        !self.state_log.is_failing
     }
 
     /// Starts a write that requests wait for, unless one is in flight: they then share the next. Checkpoints

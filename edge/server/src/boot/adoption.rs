@@ -42,7 +42,7 @@ fn archive(log_dir: &Path, raft_dir: &Path, archive_dir: &Path) -> io::Result<()
     fs::create_dir_all(archive_dir)?;
     for entry in fs::read_dir(log_dir)?.collect::<io::Result<Vec<_>>>()? {
         let name = entry.file_name().to_string_lossy().into_owned();
-        if layout::parse_dir(&name).or_else(|| layout::parse_marker(&name)).is_some() || name == "journal" {
+        if layout::parse_dir(&name).is_some() || name == "journal" {
             fs::rename(entry.path(), archive_dir.join(&name))?;
             tracing::warn!(directory = name, "moved orphaned directory");
         }

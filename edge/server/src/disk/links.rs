@@ -189,21 +189,10 @@ impl Links {
         }
         // Read the flag after the lookup, because another disk thread may be removing the file right now.
         if !link.is_released.load(Ordering::SeqCst) {
-            result.inspect_err(|_| self.restore_marker(&link.key))?;
+            result?;
         }
         *lock(&link.checked_at) = Some(now);
         Ok(())
-    }
-
-    /// Recreates a creation marker that was removed with its replica. Without it, a restart would seal the
-    /// segment as one that never existed, and tell readers of no gap.
-    fn restore_marker(&self, key: &Key) {
-        if let Key::SegmentLog(segment) = key
-            && std::fs::create_dir(self.root.join(layout::marker(*segment).as_str())).is_ok()
-        {
-            // The caller reports a failure in any case.
-            drop(std::fs::File::open(&self.root).and_then(|root| root.sync_all()));
-        }
     }
 }
 

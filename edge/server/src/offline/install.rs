@@ -109,9 +109,7 @@ fn set_aside(log_dir: &Path, backup: &Path, names: &str) -> io::Result<()> {
 /// replicas for lost.
 fn move_entries(log_dir: &Path, backup: &Path, names: &str) -> io::Result<()> {
     let [mut kept, mut moved] = [log_dir, backup].map(super::read_state_log);
-    for segment in
-        names.lines().filter_map(|name| layout::parse_dir(name).or_else(|| layout::parse_marker(name)))
-    {
+    for segment in names.lines().filter_map(layout::parse_dir) {
         moved.entries.extend(kept.entries.remove_entry(&segment));
     }
     // Only the broker may repair a log that has lost records, because it must fence the replicas too.

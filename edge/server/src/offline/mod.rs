@@ -153,7 +153,7 @@ impl NodeData {
         let local = self
             .entries
             .iter()
-            .filter_map(|name| layout::parse_dir(name).or_else(|| layout::parse_marker(name)))
+            .filter_map(|name| layout::parse_dir(name))
             .chain(self.journal.entries().keys().copied());
         for id in local.filter(|id| !catalog.is_deleted(*id)).chain(catalog.segments.keys().copied()) {
             segments.entry(id.range.topic).or_default().insert(id);

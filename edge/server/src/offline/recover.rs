@@ -79,7 +79,7 @@ impl Recovery {
     /// Carries out the plan. Returns the name of the backup, a subdirectory of the data directories.
     pub fn apply(self) -> io::Result<String> {
         let is_unknown = |name: &&str| {
-            let segment = layout::parse_dir(name).or_else(|| layout::parse_marker(name));
+            let segment = layout::parse_dir(name);
             segment.is_some_and(|segment| !self.recovered.segments.contains(&segment))
         };
         // A missing replica has only its entry in the state log.

@@ -402,10 +402,7 @@ impl NodeData {
         let is_assigned = self.node.is_some_and(|node| holders.contains(&node));
         let sealed_end = listed.and_then(Segment::end);
         if replica.is_none() && sealed_end.is_none() {
-            let exists = |name: storage::disk::Name| self.entries.contains(name.as_str());
-            if !report.problems.is_empty()
-                || (is_assigned && self.journal.entries().contains_key(&report.id))
-                || (exists(layout::marker(report.id)) && !exists(layout::dir(report.id)))
+            if !report.problems.is_empty() || (is_assigned && self.journal.entries().contains_key(&report.id))
             {
                 report.add_gap(Cause::Missing, reached, *successor_start);
             } else if holders.len() > usize::from(is_assigned) {

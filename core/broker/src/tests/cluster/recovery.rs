@@ -40,7 +40,7 @@ fn recover_from(old: &TestBroker, catalog: &SalvagedCatalog, key: Option<&'stati
     let new = &mut cluster.nodes[0];
     (new.log, new.raft, new.wall) = (old.log.clone(), Disk::with_files(&recovered.files), old.wall);
     for dir in old.log.dirs() {
-        let segment = layout::parse_dir(dir).or_else(|| layout::parse_marker(dir));
+        let segment = layout::parse_dir(dir);
         if segment.is_some_and(|segment| !recovered.segments.contains(&segment)) {
             new.log.remove(dir);
         }

@@ -4,8 +4,8 @@
 //! empty until then, so an earlier crash leaves nothing that looks like a replica, and foreign files are never
 //! touched.
 //!
-//! Most creations make the directory and an empty log durable, and then the entry. The others write
-//! `copy.meta` first and a creation marker last.
+//! A creation makes the directory and its log durable, and then the entry, which proves that the replica existed.
+//! Most leave `copy.meta` for later. The others write it first.
 
 use types::WallTime;
 
@@ -24,9 +24,9 @@ pub(super) struct CreateTask {
     request: RequestId,
     file: FileId,
     recycled: Option<Name>,
-    /// Index of the job step that creates the marker, if any.
-    marker_step: Option<usize>,
-    /// The job leaves `copy.meta` and the marker to the state log.
+    /// The length of the recycled log, once it is open.
+    allocated: u64,
+    /// The job leaves `copy.meta` to the state log.
     defers_meta: bool,
     stage: CreateStage,
 }
@@ -43,8 +43,6 @@ enum CreateStage {
     Files,
     /// Writing the entry to the state log.
     Entry,
-    /// Writing `copy.meta` and the marker after all, because the state log has failed.
-    Fallback,
 }
 
 impl Replica {
@@ -62,7 +60,7 @@ impl Replica {
             request,
             file: shared.new_file(),
             recycled: None,
-            marker_step: None,
+            allocated: 0,
             defers_meta: false,
             stage,
         };
@@ -91,7 +89,7 @@ impl Replica {
             request: *request,
             file: *file,
             recycled,
-            marker_step: None,
+            allocated: 0,
             defers_meta: false,
             stage: CreateStage::All,
         };
@@ -107,31 +105,19 @@ impl Replica {
         if task.stage == CreateStage::All {
             steps.push(Step::CreateDir(dir.clone()));
         } else {
-            if !shared.markers.contains(&segment) {
-                // A marker that outlived the failed attempt's log would indicate lost records. The last step
-                // names the directory, which orders this job before the removals below.
-                let marker = Step::RemoveDir(layout::marker(segment));
-                shared.submit(
-                    JobOwner::BestEffort,
-                    vec![marker, Step::SyncDir(None), Step::SyncDir(Some(dir.clone()))],
-                );
-                // If that removal cannot be made durable, the log and `copy.meta` must stay as they are.
-                steps.push(Step::SyncDir(None));
-            }
             shared.submit(JobOwner::BestEffort, vec![Step::Remove(layout::meta_tmp(segment))]);
             // The failed attempt may have been for another base.
             let failed = shared.half_created.get(&segment).copied();
             for base in failed.into_iter().chain([self.meta.base]) {
                 let remove = Step::Remove(layout::log(segment, base));
-                shared.submit(JobOwner::BestEffort, [&steps[..], &[remove]].concat());
+                shared.submit(JobOwner::BestEffort, vec![remove]);
             }
         }
         // Without `copy.meta`, an earlier replica's entry could pass this log off as its own.
         let is_new = task.stage == CreateStage::All
             && task.recycled.is_none()
             && !shared.state_log.may_mention(segment);
-        let has_marker = shared.markers.contains(&segment);
-        let is_ordinary = !has_marker && self.meta.is_in_service() && self.meta.epoch <= EPOCH_MAX;
+        let is_ordinary = self.meta.is_in_service() && self.meta.epoch <= EPOCH_MAX;
         task.defers_meta = is_new && is_ordinary && shared.may_defer_meta();
         if !task.defers_meta {
             steps.extend(self.meta_steps(shared));
@@ -150,13 +136,6 @@ impl Replica {
         }
         steps.push(Step::SyncDir(Some(dir)));
         steps.push(Step::SyncDir(None));
-        // Create the marker only after the replica's directory is durable. Otherwise a power loss could leave
-        // a marker for a replica that never existed.
-        if !has_marker && !task.defers_meta {
-            task.marker_step = Some(steps.len());
-            steps.push(Step::CreateDir(layout::marker(segment)));
-            steps.push(Step::SyncDir(None));
-        }
         if task.recycled.is_some() {
             steps.push(Step::Open { file: task.file, path: log });
         }
@@ -172,23 +151,19 @@ impl Replica {
     ) {
         let segment = self.meta.segment;
         match (task.stage, result) {
-            (CreateStage::All, Ok(_)) if task.defers_meta => {
-                self.task = Some(Box::new(Task::Create(CreateTask { stage: CreateStage::Entry, ..task })));
-                shared.defer_meta(segment);
-                shared.state_log.commit(self.entry(MetaFile::Unwritten));
+            (CreateStage::All | CreateStage::Files, Ok(output)) => {
+                let meta_file = if task.defers_meta {
+                    shared.defer_meta(segment);
+                    MetaFile::Unwritten
+                } else {
+                    MetaFile::Current
+                };
+                shared.state_log.commit(self.entry(meta_file));
+                let allocated = if let Output::Length(len) = output { len } else { 0 };
+                let task = CreateTask { stage: CreateStage::Entry, allocated, ..task };
+                self.task = Some(Box::new(Task::Create(task)));
             }
-            (CreateStage::All | CreateStage::Files | CreateStage::Fallback, Ok(output)) => {
-                shared.markers.insert(segment);
-                shared.state_log.forget(shared.now, segment);
-                self.on_created(shared, &task, Ok(output));
-            }
-            (CreateStage::Entry, Err(_)) => {
-                let mut steps = self.meta_steps(shared);
-                steps.extend([Step::CreateDir(layout::marker(segment)), Step::SyncDir(None)]);
-                self.task = Some(Box::new(Task::Create(CreateTask { stage: CreateStage::Fallback, ..task })));
-                shared.submit(JobOwner::Task(segment), steps);
-            }
-            (CreateStage::Entry | CreateStage::Fallback, result) => self.on_created(shared, &task, result),
+            (CreateStage::Entry, result) => self.on_created(shared, &task, result),
             (CreateStage::All, Err(error)) if error.kind == ErrorKind::Exists && error.step == 0 => {
                 if shared.half_created.contains_key(&segment) {
                     return self.submit_create(shared, CreateTask { stage: CreateStage::Files, ..task });
@@ -227,12 +202,11 @@ impl Replica {
                 }
                 let created_nothing = task.stage == CreateStage::ListDir
                     || (is_full && task.stage == CreateStage::All && error.step == 0);
-                let created_marker = task.marker_step.is_some_and(|step| step < error.step);
                 self.fail_create(shared, &task, Error::Storage(error));
                 if !created_nothing {
                     shared.half_created.insert(segment, self.meta.base);
                     if is_full {
-                        self.roll_back_create(shared, created_marker);
+                        self.roll_back_create(shared);
                     }
                 }
             }
@@ -248,12 +222,11 @@ impl Replica {
         result: Result<Output, disk::Error>,
     ) {
         let segment = self.meta.segment;
-        let allocated = if let Ok(Output::Length(len)) = result { len } else { 0 };
         shared.half_created.remove(&segment);
         self.meta_tmp_absent = result.is_ok();
         let boundary = FrameBoundary { end: self.meta.base, position: 0 };
         let path = layout::log(segment, self.meta.base);
-        let mut log = Log::new(path, boundary, SparseIndex::default(), allocated, WallTime::default());
+        let mut log = Log::new(path, boundary, SparseIndex::default(), task.allocated, WallTime::default());
         log.set_file(shared, segment, task.file);
         log.stopped = result.as_ref().err().map(reason_of);
         self.log = Some(Box::new(log));
@@ -265,16 +238,12 @@ impl Replica {
 
     /// Cleans up after a creation that failed with `ENOSPC`. The node keeps running, so startup cleanup would
     /// not do it.
-    fn roll_back_create(&self, shared: &mut SharedState, created_marker: bool) {
+    fn roll_back_create(&self, shared: &mut SharedState) {
         let (segment, dir) = (self.meta.segment, layout::dir(self.meta.segment));
         // Any of these files may be absent.
         shared.submit(JobOwner::BestEffort, vec![Step::Remove(layout::log(segment, self.meta.base))]);
         shared.submit(JobOwner::BestEffort, vec![Step::Remove(layout::meta_tmp(segment))]);
-        // Remove the marker first, in the same job as the replica. A marker on its own would indicate lost
-        // records.
-        let mut steps = Vec::from_iter(created_marker.then(|| Step::RemoveDir(layout::marker(segment))));
-        steps.extend((!shared.markers.contains(&segment)).then_some(Step::SyncDir(None)));
-        steps.extend([Step::SyncDir(Some(dir.clone())), Step::Remove(layout::meta(segment))]);
+        let steps = vec![Step::SyncDir(Some(dir.clone())), Step::Remove(layout::meta(segment))];
         shared.submit(JobOwner::BestEffort, steps);
         shared.submit(
             JobOwner::CreateRollback(segment),

@@ -340,11 +340,9 @@ impl Replica {
     fn meta_steps(&self, shared: &mut SharedState) -> Vec<Step> {
         let segment = self.meta.segment;
         let (tmp, file) = (layout::meta_tmp(segment), shared.new_file());
-        // Release 0.2.0 would reject the file. It ignores the state log, which keeps the torn end meanwhile.
-        let torn_end = if shared.config.allows_rollback { 0 } else { self.meta.torn_end };
         vec![
             Step::Create { file, path: tmp.clone() },
-            Step::Write { file, at: 0, data: vec![Meta { torn_end, ..self.meta }.encode()] },
+            Step::Write { file, at: 0, data: vec![self.meta.encode()] },
             Step::Sync(file),
             Step::Close(file),
             Step::Rename { from: tmp, to: layout::meta(segment) },

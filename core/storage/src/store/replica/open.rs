@@ -200,11 +200,9 @@ impl Replica {
     fn on_log_missing(&mut self, shared: &mut SharedState, context: OpenContext) {
         let segment = self.meta.segment;
         let path = layout::log(segment, self.meta.base);
-        // The entry and the marker are created after the log, which may have acknowledged records before its
-        // first checkpoint. A rebuilding replica can have inherited its marker.
+        // The entry is written after the log, which may have acknowledged records before its first checkpoint.
         let existed = self.meta.durable_position > 0
-            || self.logged.as_ref().is_some_and(|logged| logged.nonce == self.meta.nonce)
-            || shared.markers.contains(&segment) && !self.meta.rebuilding;
+            || self.logged.as_ref().is_some_and(|logged| logged.nonce == self.meta.nonce);
         if !existed && self.meta.sealed_at.is_none() && self.meta.quarantined.is_none() {
             let create = Step::Create { file: context.file, path };
             self.needs_dir_sync = true;
@@ -257,9 +255,6 @@ impl Replica {
                 let segment = self.meta.segment;
                 shared.log_event(LogEvent::TornTail { segment, position, bytes: end - position });
                 self.meta.torn_end = self.meta.torn_end.max(end);
-                if shared.config.allows_rollback {
-                    return self.commit_torn_end(shared, context, recovery);
-                }
                 let stage = Stage::RecordTorn(recovery);
                 self.task = Some(Box::new(Task::Open(OpenTask { context, stage })));
                 return self.replace_meta(shared, JobOwner::Task(segment));

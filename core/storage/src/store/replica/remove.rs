@@ -113,10 +113,7 @@ impl Replica {
             (DeleteStage::Meta, Err(error)) if error.kind == ErrorKind::NotFound => {
                 self.remove_dir(shared, request)
             }
-            (DeleteStage::Dir, Ok(_)) => {
-                shared.markers.remove(&segment);
-                self.finish_delete(shared, request);
-            }
+            (DeleteStage::Dir, Ok(_)) => self.finish_delete(shared, request),
             // Foreign files may keep the directory alive, but without `copy.meta` it is no longer a replica.
             (DeleteStage::Dir, Err(error))
                 if matches!(error.kind, ErrorKind::NotEmpty | ErrorKind::NotFound) =>
@@ -212,10 +209,7 @@ impl Replica {
 
     fn remove_dir(&mut self, shared: &mut SharedState, request: Option<RequestId>) {
         let segment = self.meta.segment;
-        let mut steps = vec![Step::RemoveDir(layout::dir(segment))];
-        // Remove the marker under the same fsync, so that a deleted replica is not reported as missing.
-        steps.extend(shared.markers.contains(&segment).then(|| Step::RemoveDir(layout::marker(segment))));
-        steps.push(Step::SyncDir(None));
+        let steps = vec![Step::RemoveDir(layout::dir(segment)), Step::SyncDir(None)];
         self.submit_delete_step(shared, request, DeleteStage::Dir, steps);
     }
 
@@ -233,7 +227,7 @@ impl Replica {
     fn finish_delete(&mut self, shared: &mut SharedState, request: Option<RequestId>) {
         self.deleted = true;
         shared.needs_checkpoint.remove(&self.meta.segment);
-        shared.remove_marker(self.meta.segment);
+        shared.releasable.remove(&self.meta.segment);
         if let Some(request) = request {
             shared.reply(request, Reply::Deleted);
         }

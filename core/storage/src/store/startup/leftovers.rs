@@ -70,13 +70,7 @@ impl Store {
                 self.shared.submit(JobOwner::BestEffort, vec![Step::Close(file)]);
                 self.keep_leftover(segment);
             }
-            (Leftover::Remove, Ok(_)) => {
-                self.startup.leftovers_removed += 1;
-                // An entry proves that the directory had a replica, and that the store did not empty it.
-                if self.shared.state_log.get(segment).is_none() {
-                    self.shared.remove_marker(segment);
-                }
-            }
+            (Leftover::Remove, Ok(_)) => self.startup.leftovers_removed += 1,
             // A directory that cannot be inspected or removed now is left for the next startup.
             (Leftover::List | Leftover::Remove, Ok(_) | Err(_)) => self.keep_leftover(segment),
         }

@@ -68,15 +68,12 @@ pub(super) struct Startup {
     /// Number of directories removed that interrupted creations had left.
     leftovers_removed: usize,
     has_journal: bool,
-    /// Release 0.2.0 may have used the directory last, even if rollback has ended since.
-    allows_rollback: bool,
     replay: ReplayProgress,
     state: StateProgress,
 }
 
 impl Store {
     pub(super) fn begin_startup(&mut self) {
-        self.startup.allows_rollback = self.shared.config.allows_rollback;
         self.open_state_file();
     }
 
@@ -111,10 +108,6 @@ impl Store {
     fn on_root_listed(&mut self, entries: Vec<Entry>) {
         let recycle = self.shared.recycle_dir();
         for entry in entries.into_iter().filter(|entry| entry.is_dir) {
-            if let Some(segment) = layout::parse_marker(&entry.name) {
-                self.shared.markers.insert(segment);
-                continue;
-            }
             match layout::parse_dir(&entry.name) {
                 Some(segment) => self.startup.waiting.push_back(segment),
                 None if entry.name == recycle.as_str() => {
@@ -131,7 +124,7 @@ impl Store {
     fn continue_startup(&mut self) {
         while self.startup.in_flight < PARALLEL {
             let Some(segment) = self.startup.waiting.pop_front() else { break };
-            self.read_meta(segment, self.startup.allows_rollback || !self.shared.state_log.is_complete);
+            self.read_meta(segment, !self.shared.state_log.is_complete);
         }
         if self.startup.in_flight == 0 && self.startup.waiting.is_empty() && !self.startup.done {
             if std::mem::take(&mut self.startup.has_journal) {

@@ -67,7 +67,7 @@ impl Store {
         let contents = Contents::read(&[a_bytes, b_bytes].map(std::mem::take));
         progress.health = contents.health;
         // The file may hold state that exists nowhere else, and the next attempt may be able to read it.
-        let is_needed = !contents.health.is_complete() && !self.startup.allows_rollback;
+        let is_needed = !contents.health.is_complete();
         if let Some(error) = progress.error.take().filter(|_| is_needed) {
             return self.shared.actions.push(Action::StartFailed(error));
         }
@@ -89,19 +89,18 @@ impl Store {
                     && (meta.sealed_at.is_none()
                         || (logged.sealed_at.is_some() && logged.durable_end == meta.durable_end))
             }
-            // A replica keeps its entry or marker until its seal is durable.
-            None => meta.sealed_at.is_some() && !self.shared.markers.contains(&meta.segment),
+            // A replica keeps its entry until its seal is durable.
+            None => meta.sealed_at.is_some(),
         };
         is_covered && meta.is_in_service()
     }
 
     fn may_have_lost_changes(&self) -> bool {
-        !self.startup.state.health.is_complete() && !self.startup.allows_rollback
+        !self.startup.state.health.is_complete()
     }
 
     pub(super) fn may_have_lost_entry(&self, segment: SegmentId) -> bool {
-        let is_known = self.shared.state_log.get(segment).is_some() || self.shared.markers.contains(&segment);
-        self.may_have_lost_changes() && !is_known
+        self.may_have_lost_changes() && self.shared.state_log.get(segment).is_none()
     }
 
     /// Turns undescribed directories into replicas. Journaled frames may belong to an earlier replica of the
@@ -132,18 +131,12 @@ impl Store {
                 replica.assume_fenced();
                 (entry.meta.epoch, entry.meta_file) = (EPOCH_MAX, shared.defer_meta(segment));
             }
-            if must_fence || !(shared.markers.contains(&segment) || replica.is_meta_unavailable()) {
+            if must_fence || !replica.is_meta_unavailable() {
                 shared.state_log.record(shared.now, entry);
             }
         }
-        // Release 0.2.0 may have deleted the replica.
-        let is_obsolete =
-            |segment: &SegmentId| self.startup.allows_rollback && !self.replicas.contains_key(segment);
-        let obsolete: Vec<_> = shared.state_log.entries().keys().copied().filter(is_obsolete).collect();
-        obsolete.iter().for_each(|segment| shared.state_log.forget(shared.now, *segment));
         match self.startup.state.health {
             Health::Intact => {}
-            Health::Absent if self.startup.allows_rollback => {}
             // The directory is new, or its first startup was interrupted.
             _ if self.replicas.is_empty() && shared.state_log.entries().is_empty() => {}
             Health::Degraded => shared.log_event(LogEvent::StateLogDegraded),

@@ -80,8 +80,6 @@ fn lost_log_fails_only_its_own_appends_direct_or_journaled() {
         fault(&fixture.root.path().join(log(A).to_string())).unwrap();
         let jobs = vec![append(A), append(B), vec![Step::Close(A)], journal(&[B]), journal(&[B, A])];
         assert_eq!(fixture.run(jobs), [GONE, DONE, DONE, DONE, GONE], "fault {index}");
-        let has_marker = |file| fixture.root.path().join(layout::marker(segment(file)).as_str()).exists();
-        assert_eq!([A, B].map(has_marker), [true, false], "fault {index}");
     }
 }
 
