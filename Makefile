@@ -24,7 +24,7 @@ make mutants        Show that the simulator detects each bug in sim/mutants: ONL
 make drill-chaos    Kill, pause and partition real brokers under load: SEED=n DRILL_SECONDS=n
 make drill-storage  Corrupt replicas and fill a volume under load: SEED=n DRILL_SECONDS=n
 make drill-config   Roll out a good setting and several bad ones under load: SEED=n
-make drill-upgrade  Upgrade, roll back and finalize under load: FROM=commit SEED=n
+make drill-upgrade  Upgrade, roll back and finalize under load: SEED=n
 make drill-disks    Cut the power, fail and freeze disks under load: SEED=n DRILL_SECONDS=n
 make drill-kafka    Run Kafka's verifiable clients on five nodes through faults: SEED=n DRILL_SECONDS=n
 make drill-restore  Back up to S3 under load, and restore to one node and five (needs minio): DRILL_SECONDS=n
@@ -47,7 +47,7 @@ make bench          Run a benchmark, built with the dist profile:
                       NAME=ranges    many ranges against few: ROUNDS=n ONLY=name BASELINE=binary
                       NAME=console   page loads with many topics and groups: SCALE=divisor ROUNDS=n BINARY=path
                       NAME=compaction  its disk use, memory and effect on producers: SCALE=divisor ONLY=name BINARY=path
-                      NAME=tier      tiered storage, with MinIO: SCALE=divisor ONLY=rows BINARY=path OLD_BINARY=path
+                      NAME=tier      tiered storage, with MinIO: SCALE=divisor ONLY=rows BINARY=path
                       NAME=costs     the cost of idle topics, groups and connections: SCALE=divisor ONLY=name
 endef
 

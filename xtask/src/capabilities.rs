@@ -20,7 +20,7 @@ const PROBES: &[(&str, &str)] = &[
     ("python", "python3 -c 'import ensurepip, lzma, sys; sys.exit(sys.version_info < (3, 10))'"),
     ("strace", "sleep 1 & strace -qq -e trace=fsync -e inject=fsync:delay_exit=1s -p $!"),
     ("tmpfs", r#"dir=$(mktemp -d); trap 'rmdir "$dir"' EXIT; mount -t tmpfs probe "$dir"; umount "$dir""#),
-    ("two-releases", r#": "${DRILL_OLD_BINARY:?run make drill-upgrade}""#),
+    ("two-releases", r#": "${DRILL_NEW_BINARY:?run make drill-upgrade}""#),
 ];
 
 /// Vite needs `require` for ES modules, which Node.js has from 20.19 and 22.12.

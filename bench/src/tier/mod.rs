@@ -1,6 +1,6 @@
 //! Measures tiered storage on one broker, against MinIO with 30 ms of added latency: `make bench NAME=tier`.
 //!
-//! `ONLY` lists the rows to run, and `SCALE` divides the sizes. The row `puts` needs release 0.2.0 as `OLD_BINARY`.
+//! `ONLY` lists the rows to run, and `SCALE` divides the sizes.
 
 mod case;
 mod snapshot;
@@ -204,22 +204,11 @@ impl Bench<'_> {
 
     /// Includes the probe of the store, and two backup rounds.
     async fn puts(&mut self) -> Result<(), Error> {
-        let Ok(old) = std::env::var("OLD_BINARY") else {
-            print_line("puts: not measured, because OLD_BINARY is not set");
-            return Ok(());
-        };
         let records = self.records(1024);
         let (case, bytes) = self.evicted("puts", &records).await?;
         let ours = self.bucket.proxy.counts().puts;
         assert_eq!(case.read(TOPIC).await?, records);
-        drop(case);
-        let case = Case::start(&old, &self.bucket, &[]).await;
-        case.write(TOPIC, records).await?;
-        let before = self.bucket.proxy.counts().puts;
-        case.command(&format!("backup create {}", url("old")));
-        let [ours, theirs] =
-            [ours, self.bucket.proxy.counts().puts - before].map(|puts| (puts << 30) as f64 / bytes);
-        self.table.add("PUTs per GiB (target ≤ 0.35)", ours, "0.2.0's backup", theirs);
+        self.table.add("PUTs (target ≤ 0.072)", ours as f64, "MiB uploaded", bytes / f64::from(1 << 20));
         Ok(())
     }
 

@@ -86,6 +86,16 @@ impl Refusal {
         }
     }
 
+    /// Follows the name in the log of the refused node, which gets no detail from its peer.
+    pub(crate) fn advice(self) -> &'static str {
+        match self {
+            Self::Version => {
+                "; it runs an incompatible release, such as one before 0.4; see docs/operators/upgrading.md"
+            }
+            _ => "",
+        }
+    }
+
     /// Whether a retry may succeed without operator action.
     #[must_use]
     pub fn is_transient(self) -> bool {

@@ -65,7 +65,7 @@ pub enum Error {
         detail: String,
     },
     /// The peer refused this node.
-    #[error("refused by the peer: {0}")]
+    #[error("refused by the peer: {0}{advice}", advice = .0.advice())]
     RefusedByPeer(Refusal),
     /// The peer refused this node with a reason introduced by a newer build.
     #[error("refused by the peer with unknown reason code {0}")]

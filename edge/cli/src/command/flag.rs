@@ -90,8 +90,8 @@ async fn enable(args: Enable) -> anyhow::Result<ExitCode> {
         && before.nodes.iter().all(|node| check.unsupported_by.contains(&node.name))
     {
         let valid: Vec<String> = flags.iter().map(|flag| print::lossy(&flag.name)).collect();
-        let cause =
-            format!("no live node knows the flag \"{}\". Valid names: {}.", args.flag, valid.join(", "));
+        let valid = if valid.is_empty() { "none in this release".to_owned() } else { valid.join(", ") };
+        let cause = format!("no live node knows the flag \"{}\". Valid names: {valid}.", args.flag);
         return Err(failure::error(Reason::InvalidFlag, cause));
     }
     let is_enabled = listed.is_some_and(|flag| flag.enabled);

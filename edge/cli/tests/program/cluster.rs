@@ -163,10 +163,11 @@ fn single_node_has_no_moves_and_refuses_unknown_flags() {
     assert_eq!(plan, serde_json::json!({ "move_count": 0, "moves": [], "refusal": null }));
     assert!(run_ok(&fixture, &["rebalance"]).starts_with("rebalanced: 0 vnode(s) reassigned"));
     let flags = run_ok(&fixture, &["flag", "list"]);
-    assert!(flags.starts_with("format-2\t"), "{flags}");
+    assert!(!flags.contains('\t'), "{flags}");
     for args in [&["flag", "enable", "later"][..], &["flag", "enable", "later", "--dry-run"]] {
         let (out, error) = run_err(&fixture, args);
-        let start = "Error: invalid_flag: no live node knows the flag \"later\". Valid names: format-2, ";
+        let start =
+            "Error: invalid_flag: no live node knows the flag \"later\". Valid names: none in this release.";
         assert!(out.is_empty() && error.starts_with(start) && !error.contains("remove"), "{error}");
     }
     let (_, error) = run_err(&fixture, &["flag", "enable", "no such name"]);

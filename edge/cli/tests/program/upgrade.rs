@@ -1,4 +1,8 @@
-//! `malachi upgrade` on real processes. `make drill-upgrade` runs the tests that need other binaries.
+//! `malachi upgrade` on real processes. `make drill-upgrade` runs the tests that need the canary.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use serde_json::{Value, json};
 
@@ -18,35 +22,90 @@ fn markers_start_with(fixture: &Fixture, prefix: &str) -> bool {
         .all(|dir| std::fs::read_to_string(dir.join("malachi.format")).unwrap().starts_with(prefix))
 }
 
-/// Makes `fixture` run the binary that an environment variable names.
-fn install(fixture: &mut Fixture, variable: &str) {
-    fixture.binary = Some(std::env::var(variable).expect(variable));
+fn canary() -> String {
+    std::env::var("DRILL_NEW_BINARY").expect("run `make drill-upgrade`")
+}
+
+/// The modification time and the content of everything at and below `path`.
+fn contents(path: &Path) -> BTreeMap<PathBuf, (SystemTime, Vec<u8>)> {
+    let modified = path.metadata().unwrap().modified().unwrap();
+    let mut found = BTreeMap::from([(path.to_owned(), (modified, std::fs::read(path).unwrap_or_default()))]);
+    for entry in path.read_dir().into_iter().flatten() {
+        found.extend(contents(&entry.unwrap().path()));
+    }
+    found
 }
 
 #[test]
-fn format_rises_only_when_the_operator_asks() {
-    let mut fixture = Fixture::new().with(PIN, "2");
-    assert!(fixture.start().stop().success());
-    assert!(markers_start_with(&fixture, "format=2\n"));
-    fixture.env.pop();
-    for dir in [fixture.log_dir(), fixture.raft_dir()] {
-        let node = std::fs::read_to_string(dir.join("malachi.node")).unwrap();
-        std::fs::write(dir.join("malachi.format"), format!("malachi 1\nnode {node}")).unwrap();
-        std::fs::remove_file(dir.join("malachi.node")).unwrap();
+fn either_directory_of_an_older_release_is_refused_unchanged() {
+    for directory in [Fixture::log_dir, Fixture::raft_dir] {
+        let fixture = Fixture::new();
+        let broker = fixture.start();
+        fixture.run("produce t --create --sample 3").unwrap();
+        assert!(broker.stop().success());
+        let older = directory(&fixture);
+        std::fs::write(older.join("malachi.format"), "format=3\nwritten_by=0.3.0\nrequires=0.3.0\n").unwrap();
+        std::fs::remove_file(older.join("lock")).unwrap();
+        let both = || [fixture.log_dir(), fixture.raft_dir()].map(|dir| contents(&dir));
+        let before = both();
+        let refusal = format!("{} {}", older.display(), types::TOO_OLD);
+
+        let (code, line) = fixture.start_expecting_failure();
+        assert!(code == Some(78) && line.contains(&refusal), "{code:?}: {line}");
+        let dirs =
+            format!("--log-dir {} --raft-dir {}", fixture.log_dir().display(), fixture.raft_dir().display());
+        let export = format!("export t --output {}/exported", fixture.dir.path().display());
+        for tool in ["inspect", "verify", &export, "recover --force", "rebuild-meta any"] {
+            let error = fixture.run(&format!("data {tool} {dirs}")).unwrap_err();
+            assert!(error.contains(&refusal), "{tool}: {error}");
+        }
+        assert!(both() == before, "a refusal changed a directory");
     }
+}
+
+#[test]
+fn location_of_an_older_release_is_refused_unchanged() {
+    /// Frame version 1 and its checksum as the first manifest.
+    const MANIFEST: &[u8] = b"\x01\xa4\x90\x96\x1e";
+    let fixture = Fixture::new();
+    let _broker = fixture.start();
+    for manifest in ["manifests/000000000001", "backups/20261231T031706.274Z"] {
+        let location = tempfile::tempdir().unwrap();
+        let path = location.path().join(manifest);
+        std::fs::create_dir(path.parent().unwrap()).unwrap();
+        std::fs::write(path, MANIFEST).unwrap();
+        let before = contents(location.path());
+        for command in [
+            "backup list",
+            "backup verify",
+            "backup create",
+            "restore",
+            "restore --take-over",
+            "tier enable",
+            "tier take-over --yes",
+        ] {
+            let error = fixture.run(&format!("{command} {}", location.path().display())).unwrap_err();
+            assert!(error.contains(types::TOO_OLD), "{command}: {error}");
+            assert_eq!(contents(location.path()), before, "{command}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs two-releases"]
+fn format_rises_only_when_the_operator_asks() {
+    let mut fixture = Fixture::new();
+    assert!(fixture.start().stop().success());
+    fixture.binary = Some(canary());
     let broker = fixture.start();
-    wait_for("the format to be registered", || status(&fixture)["nodes"][0]["format"] == 1);
+    wait_for("the canary to be registered", || fixture.run("upgrade check").is_ok());
     let output = fixture.run("upgrade status").unwrap();
-    assert!(output.contains("upgrade finalize") && output.contains("flag enable format-3"), "{output}");
-    assert!(markers_start_with(&fixture, "malachi 1\n"));
-    fixture.run("flag enable format-2 --yes").unwrap();
-    wait_for("the new format", || status(&fixture)["nodes"][0]["format"] == 2);
-    assert_eq!(status(&fixture)["rollback_floor"], "0.2.0");
+    assert!(output.contains("upgrade finalize") && output.contains("flag enable canary"), "{output}");
     let output = fixture.run("upgrade finalize --yes").unwrap();
-    assert!(output.contains("from 2 to 3") && output.contains("flag enable format-3"), "{output}");
-    assert!(markers_start_with(&fixture, "format=2\n"));
-    fixture.run("flag enable format-3 --yes").unwrap();
-    wait_for("the last format", || markers_start_with(&fixture, "format=3\n"));
+    assert!(output.contains("from 4 to 5") && output.contains("flag enable canary"), "{output}");
+    assert!(markers_start_with(&fixture, "format=4\n"));
+    fixture.run("flag enable canary --yes").unwrap();
+    wait_for("the new format", || markers_start_with(&fixture, "format=5\n"));
     assert!(!fixture.run("upgrade status").unwrap().contains("next:"));
     assert!(broker.stop().success());
     assert!(fixture.start().stop().success());
@@ -54,72 +113,13 @@ fn format_rises_only_when_the_operator_asks() {
 
 #[test]
 #[ignore = "needs two-releases"]
-fn data_of_the_previous_release_is_served_once_it_is_finalized() {
-    const RECORDS: &str = "a\nb\nc\n";
-    let mut fixture = Fixture::new().with(PIN, "1");
-    let [input, backup] = ["input", "backup"].map(|name| fixture.dir.path().join(name).display().to_string());
-    std::fs::write(&input, RECORDS).unwrap();
-    install(&mut fixture, "DRILL_OLD_BINARY");
-    let broker = fixture.start();
-    fixture.run(&format!("produce t --create --file {input}")).unwrap();
-    fixture.run(&format!("backup create {backup}")).unwrap();
-    assert!(broker.stop().success());
-
-    let old = fixture.binary.take();
-    fixture.env.pop();
-    let (code, line) = fixture.start_expecting_failure();
-    assert!(code == Some(78) && line.contains("run `malachi upgrade finalize`"), "{code:?}: {line}");
-    fixture.binary.clone_from(&old);
-    let broker = fixture.start();
-    wait_for("the pin to be lifted", || fixture.run("upgrade check").is_ok());
-    fixture.run("upgrade finalize --yes").unwrap();
-    assert!(broker.stop().success());
-
-    fixture.binary = None;
-    let broker = fixture.start();
-    // From here on, the previous release is the client.
-    fixture.binary = old;
-    fixture.run(&format!("produce t --file {input}")).unwrap();
-    assert_eq!(fixture.run("consume t --group g").unwrap(), RECORDS.repeat(2));
-    assert!(markers_start_with(&fixture, "malachi 1\n"));
-    fixture.run("flag enable format-2").unwrap();
-    wait_for("the new format", || markers_start_with(&fixture, "format=2\n"));
-    assert!(broker.stop().success());
-    let rolled_back = fixture.start();
-    assert_eq!(fixture.run("consume t").unwrap(), RECORDS.repeat(2));
-    assert!(rolled_back.stop().success());
-
-    let old = fixture.binary.take();
-    let broker = fixture.start();
-    wait_for("the new release to be registered", || fixture.run("upgrade check").is_ok());
-    for line in ["upgrade finalize --yes", "flag enable format-3 -y", &format!("produce t --file {input}")] {
-        fixture.run(line).unwrap();
-    }
-    assert!(broker.stop().success());
-    fixture.binary = old;
-    let (code, line) = fixture.start_expecting_failure();
-    assert!(code == Some(78) && line.contains("0.3.0 or newer"), "{code:?}: {line}");
-    let old = fixture.binary.take();
-    let _upgraded = fixture.start();
-    fixture.binary = old;
-    assert_eq!(fixture.run("consume t").unwrap(), RECORDS.repeat(3));
-    assert_eq!(fixture.run("consume t --group g").unwrap(), RECORDS);
-
-    let target = Fixture::new();
-    let _broker = target.start();
-    target.run(&format!("restore {backup}")).unwrap();
-    assert_eq!(target.run("consume t").unwrap(), RECORDS);
-}
-
-#[test]
-#[ignore = "needs two-releases"]
 fn version_rises_only_when_the_operator_asks() {
     const COMMAND: &str = "flag enable canary-command --yes";
-    let (mut fixture, http) = with_console(Fixture::new().with(PIN, "2"));
-    install(&mut fixture, "DRILL_NEW_BINARY");
+    let (mut fixture, http) = with_console(Fixture::new().with(PIN, "4"));
+    fixture.binary = Some(canary());
     let broker = fixture.start();
-    wait_for("the pin to be registered", || status(&fixture)["nodes"][0]["pin"] == 2);
-    assert!(fixture.run("upgrade finalize --yes").unwrap_err().contains("is pinned to 2"));
+    wait_for("the pin to be registered", || status(&fixture)["nodes"][0]["pin"] == 4);
+    assert!(fixture.run("upgrade finalize --yes").unwrap_err().contains("is pinned to 4"));
     for line in [COMMAND, "flag enable canary --yes"] {
         assert!(fixture.run(line).unwrap_err().contains("upgrade_pending"));
     }
@@ -132,7 +132,7 @@ fn version_rises_only_when_the_operator_asks() {
     wait_for("the pin to be lifted", || fixture.run("upgrade check").is_ok());
     let canary = concat!(env!("CARGO_PKG_VERSION"), "-canary");
     for line in ["upgrade finalize --dry-run", "flag enable canary --dry-run"] {
-        assert!(fixture.run(line).unwrap().contains(&format!("floor: 0.2.0 before, {canary} after")));
+        assert!(fixture.run(line).unwrap().contains(&format!("floor: 0.4.0 before, {canary} after")));
     }
     assert!(fixture.run("upgrade finalize").unwrap_err().contains("requires --yes"));
     assert_eq!(status(&fixture)["rollback_free"], true);
@@ -146,8 +146,8 @@ fn second_node_of_three_cannot_be_stopped() {
     let nodes = three_nodes();
     let mut brokers = start_cluster(&nodes);
     let a = &nodes[0].fixture;
-    assert!(nodes.iter().all(|node| markers_start_with(&node.fixture, "format=3\n")));
-    assert_eq!(nodes[0].metric("malachi_machine_version"), Some(3));
+    assert!(nodes.iter().all(|node| markers_start_with(&node.fixture, "format=4\n")));
+    assert_eq!(nodes[0].metric("malachi_machine_version"), Some(4));
     assert!(a.run("upgrade check x").unwrap_err().contains("no_such_node"));
     wait_for("b to be dispensable", || a.run("upgrade check b").is_ok());
     brokers[2].take().unwrap().kill();

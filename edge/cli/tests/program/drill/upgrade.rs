@@ -1,7 +1,7 @@
-//! The upgrade drill: from the previous release to this build, back and forward again, and then to the canary.
-//! After each of the two upgrades it finalizes, raises the format, and expects a rollback to be refused.
+//! The upgrade drill: from this build to the canary, back and forward again. It then finalizes, raises the format,
+//! and expects a rollback to be refused.
 //!
-//! `make drill-upgrade` builds the other two binaries. The `canary` feature adds a machine version, a
+//! `make drill-upgrade` builds the other binary. The `canary` feature adds a machine version, a
 //! command, a cluster flag and an on-disk format.
 
 use std::time::{Duration, Instant};
@@ -15,50 +15,28 @@ use crate::process::wait_for;
 
 const CURRENT: &str = env!("CARGO_BIN_EXE_malachi");
 const PIN: &str = "MALACHI_RA_MACHINE_VERSION";
-const CURRENT_FLAG: &str = "flag enable format-3";
 const CANARY_RELEASE: &str = concat!(env!("CARGO_PKG_VERSION"), "-canary");
 const CANARY_COMMAND: &str = "flag enable canary-command --yes";
 const CANARY_FLAG: &str = "flag enable canary";
 
 pub(crate) fn run(config: DrillConfig) {
-    let [old, new] = ["DRILL_OLD_BINARY", "DRILL_NEW_BINARY"].map(|name| std::env::var(name).expect(name));
+    let new = std::env::var("DRILL_NEW_BINARY").expect("run `make drill-upgrade`");
     let mut order = [0, 1, 2];
     Random::new(config.seed).shuffle(&mut order);
-    let mut rig = Rig::start_with(&[], Volumes::Plain, |fixture| fixture.binary = Some(old.clone()));
+    let mut rig = Rig::start_with(&[], Volumes::Plain, |fixture| fixture.binary = Some(CURRENT.to_owned()));
     let load = rig.load();
-    upgrade_to_current(&mut rig, &load, order, &old);
     upgrade_to_canary(&mut rig, &load, order, &new);
     rig.finish(load, "Upgrade", config);
-}
-
-fn upgrade_to_current(rig: &mut Rig, load: &Load, order: [usize; 3], old: &str) {
-    let [first, second, last] = order;
-    let original_formats = formats(rig);
-    let version = status(rig)["machine_version"].as_u64().unwrap();
-    rig.cli(first, "topic create limited --retention 90d --retention-size 1GiB").unwrap();
-
-    roll(rig, load, &[first, second], CURRENT);
-    assert_blocked_by(rig, second, last, CURRENT_FLAG);
-    roll(rig, load, &[last], CURRENT);
-    assert_rollback_is_free(rig, version, &original_formats);
-    await_limits(rig);
-    roll(rig, load, &order, old);
-    await_limits(rig);
-    roll(rig, load, &order, CURRENT);
-
-    finalize(rig, load, first, CURRENT_FLAG, env!("CARGO_PKG_VERSION"));
-    wait_for("the topic to own its limits", || !rig.cli(first, "policy list").unwrap().contains("auto."));
-    assert_rollback_is_refused(rig, load, last, old, env!("CARGO_PKG_VERSION"));
-    await_limits(rig);
 }
 
 fn upgrade_to_canary(rig: &mut Rig, load: &Load, order: [usize; 3], new: &str) {
     let [first, second, last] = order;
     let original_formats = formats(rig);
     let version = status(rig)["machine_version"].as_u64().unwrap();
+    rig.cli(first, "topic create limited --retention 90d --retention-size 1GiB").unwrap();
     rig.nodes[first].fixture.env.push((PIN.to_owned(), version.to_string()));
     roll(rig, load, &[first, second], new);
-    assert_blocked_by(rig, second, last, CANARY_FLAG);
+    assert_blocked_by(rig, second, last);
     // The old node now receives a command and a peer message that it does not know.
     assert!(rig.cli(second, CANARY_COMMAND).is_err());
     roll(rig, load, &[last], new);
@@ -69,21 +47,25 @@ fn upgrade_to_canary(rig: &mut Rig, load: &Load, order: [usize; 3], new: &str) {
         }
     }
     assert_rollback_is_free(rig, version, &original_formats);
+    roll(rig, load, &order, CURRENT);
+    await_limits(rig);
+    roll(rig, load, &order, new);
 
     rig.nodes[first].fixture.env.pop();
     wait_for("a safe moment to stop", || {
         rig.cli(second, &format!("upgrade check {}", rig.nodes[first].name)).is_ok()
     });
     rig.restart(load, first, "without its version pin");
-    finalize(rig, load, first, CANARY_FLAG, CANARY_RELEASE);
+    finalize(rig, load, first);
     rig.cli(second, CANARY_COMMAND).unwrap();
-    assert_rollback_is_refused(rig, load, last, CURRENT, CANARY_RELEASE);
+    assert_rollback_is_refused(rig, load, last);
+    await_limits(rig);
 }
 
-fn assert_blocked_by(rig: &Rig, via: usize, old_node: usize, enable_flag: &str) {
+fn assert_blocked_by(rig: &Rig, via: usize, old_node: usize) {
     let old_node = &rig.nodes[old_node].name;
     for (command, cause) in [
-        (enable_flag, format!("that flag: {old_node}.")),
+        (CANARY_FLAG, format!("that flag: {old_node}.")),
         ("upgrade finalize --yes", format!("{old_node} runs release")),
     ] {
         let refusal = rig.cli(via, command).unwrap_err();
@@ -91,25 +73,25 @@ fn assert_blocked_by(rig: &Rig, via: usize, old_node: usize, enable_flag: &str) 
     }
 }
 
-/// Raises the machine version and then the format, to those of `release`.
-fn finalize(rig: &mut Rig, load: &Load, via: usize, enable_flag: &str, release: &str) {
+/// Raises the machine version and then the format, to those of the canary.
+fn finalize(rig: &mut Rig, load: &Load, via: usize) {
     let (version, original_formats) = (status(rig)["machine_version"].as_u64(), formats(rig));
     wait_for("nothing to block the upgrade", || rig.cli(via, "upgrade check").is_ok());
-    assert!(rig.cli(via, "upgrade finalize --yes").unwrap().contains(enable_flag));
+    assert!(rig.cli(via, "upgrade finalize --yes").unwrap().contains(CANARY_FLAG));
     wait_for("the new machine version", || status(rig)["machine_version"].as_u64() > version);
     assert_eq!(formats(rig), original_formats, "finalizing changes no format");
-    rig.cli(via, &format!("{enable_flag} --yes")).unwrap();
-    let is_raised = |marker: &String| marker.ends_with(&format!("requires={release}\n"));
+    rig.cli(via, &format!("{CANARY_FLAG} --yes")).unwrap();
+    let is_raised = |marker: &String| marker.ends_with(&format!("requires={CANARY_RELEASE}\n"));
     wait_for("every marker to require the new release", || markers(rig).iter().all(is_raised));
-    let description = format!("finalized {release}, and raised the format");
+    let description = format!("finalized {CANARY_RELEASE}, and raised the format");
     rig.await_recovery(load, description, Duration::ZERO, Duration::ZERO);
 }
 
-fn assert_rollback_is_refused(rig: &mut Rig, load: &Load, index: usize, older: &str, release: &str) {
+fn assert_rollback_is_refused(rig: &mut Rig, load: &Load, index: usize) {
     let began = Instant::now();
     rig.stop(index);
-    let installed = rig.nodes[index].fixture.binary.replace(older.to_owned());
-    rig.assert_refuses_to_start(index, 78, &format!("{release} or newer"));
+    let installed = rig.nodes[index].fixture.binary.replace(CURRENT.to_owned());
+    rig.assert_refuses_to_start(index, 78, &format!("{CANARY_RELEASE} or newer"));
     assert_available_during(load, Duration::from_secs(1), "a rollback is refused");
     rig.nodes[index].fixture.binary = installed;
     rig.start_node(index);

@@ -288,13 +288,8 @@ impl Drop for Broker {
         }
         let is_problem =
             |line: &&str| line.contains(" WARN ") || line.contains(" ERROR ") || line.contains("panicked");
-        let mut is_previous_release = false;
-        let mut is_allowed = |line: &str| {
-            if line.contains(": starting node=") {
-                is_previous_release = line.contains(r#"release="0.2.0""#);
-            }
-            // Release 0.2.0 also gives this reason when the target merely restarts.
-            if line.contains(TARGET_FAILED) && !is_previous_release {
+        let is_allowed = |line: &str| {
+            if line.contains(TARGET_FAILED) {
                 return self.allowed_logs.contains(&TARGET_FAILED);
             }
             self.allowed_logs.iter().any(|pattern| line.contains(pattern))

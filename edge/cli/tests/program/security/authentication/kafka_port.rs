@@ -13,7 +13,7 @@ use kafka::messages::{
 };
 use ring::{digest, hmac, pbkdf2};
 
-use crate::process::{DEADLINE, Fixture, ports, wait_for};
+use crate::process::{DEADLINE, Fixture, ports};
 
 pub(crate) fn with_kafka(fixture: Fixture) -> (Fixture, u16) {
     let [port] = ports::allocate();
@@ -123,25 +123,12 @@ fn passwords_have_the_lockouts_audit_and_revocation_of_the_client_port() {
 }
 
 #[test]
-fn ports_open_after_the_upgrade_and_each_advertises_its_own_address() {
+fn each_port_advertises_its_own_address() {
     let ((fixture, port), [internal]) = (with_kafka(Fixture::new().with_shared_thread()), ports::allocate());
-    let mut fixture = fixture
+    let fixture = fixture
         .with("MALACHI_KAFKA_ADVERTISED_ADDRESS", "outside.test:1")
-        .with("MALACHI_KAFKA_INTERNAL_PORT", &internal.to_string())
-        .with("MALACHI_RA_MACHINE_VERSION", "2");
-    let start = |fixture: &Fixture| {
-        let mut broker = fixture.start();
-        broker.allow_log("refusing Kafka clients");
-        broker
-    };
-    assert!(start(&fixture).stop().success());
-    fixture.env.pop();
-    let broker = start(&fixture);
-    wait_for("the new version", || fixture.run("upgrade finalize --yes").is_ok());
-    assert_eq!(connect(port).address(), None);
-    broker.wait_for_output("the upgrade is incomplete");
-    fixture.run("flag enable format-3 --yes").unwrap();
-    broker.wait_for_output("accepting Kafka clients");
+        .with("MALACHI_KAFKA_INTERNAL_PORT", &internal.to_string());
+    let broker = fixture.start();
     let [mut outside, mut inside] = [port, internal].map(connect);
     assert_eq!(outside.address().unwrap(), "outside.test:1");
     assert!(inside.address().unwrap().ends_with(&format!(":{internal}")));
