@@ -11,7 +11,7 @@ pub(crate) fn full(frame_bytes_max: usize) -> Hello {
     let server = concat!("malachi/", env!("CARGO_PKG_VERSION"));
     Hello {
         server: Bytes::from_static(server.as_bytes()),
-        features: features::BASELINE | features::MEMBER_PROGRESS,
+        features: features::BASELINE,
         cluster_id: None,
         brokers: Vec::new(),
         frame_bytes_max: u32::try_from(frame_bytes_max).unwrap_or(u32::MAX),

@@ -66,7 +66,6 @@ impl Encoding {
     pub const PLAIN: Self = Self::Native(Compression::None);
     /// The bits of a batch's flags that hold the encoding's id.
     pub const MASK: u8 = Compression::MASK | Self::KAFKA_ID;
-    /// Bit 5 is free, but release 0.2.0 ignores it and would misread the batch.
     const KAFKA_ID: u8 = 1 << 6;
 
     /// The id between nodes and on disk.

@@ -15,8 +15,8 @@
 //! A topic may have ten thousand ranges, so positions are delta-encoded. `start` is omitted when it equals
 //! the end of the previous span (0 for the first), and `range` is relative to the previous position's range.
 //!
-//! A reset epoch other than 0 counts as part of the name, so that clients of release 0.2.0 can decode the
-//! token. No member's name has the bytes 00 or 01. Without a member, the name is empty and the generation 0.
+//! A reset epoch other than 0 counts as part of the name. No member's name has the bytes 00 or 01.
+//! Without a member, the name is empty and the generation 0.
 //!
 //! Invariants:
 //! - A cursor has exactly one encoding, and nothing else decodes.

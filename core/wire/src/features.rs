@@ -88,8 +88,8 @@ pub const MEMBER_PROGRESS: u64 = 1 << 55;
 /// get `unavailable` and `storage` instead.
 pub const OBJECT_STORE: u64 = 1 << 56;
 
-/// What every broker since release 0.2.0 announces after the login, and so what our clients require. Do not add
-/// to it: a client must check for each later bit.
+/// What every broker announces after the login, and so what our clients require. A client must check for each bit
+/// that a later release adds.
 pub const BASELINE: u64 = TOPIC_ADMIN
     | BATCHES
     | SEEK_TIME
@@ -117,6 +117,7 @@ pub const BASELINE: u64 = TOPIC_ADMIN
     | ACCESS_CONTROL
     | LOGIN_RETRY
     | STORAGE_FULL
+    | MEMBER_PROGRESS
     | BROKER_DISCOVERY;
 
 /// Time between keepalive frames. Each is an empty success response with correlation id 0.

@@ -24,7 +24,7 @@ impl views::Source for Remote<'_> {
     }
 
     async fn group_progress(&mut self, topic: &str, group: &[u8]) -> Option<client::GroupProgress> {
-        self.0.group_progress(topic, group).await.ok()?
+        self.0.group_progress(topic, group).await.ok()
     }
 
     async fn segments(

@@ -41,8 +41,8 @@ pub enum Error {
     /// Either side refused a certificate, or the broker does not use TLS. The request was not sent.
     #[error("TLS: {0}")]
     Tls(Arc<io::Error>),
-    /// The broker at this address lacks `hello` or a feature of release 0.2.0. The request was not sent.
-    #[error("the broker at {0} is older than release 0.2.0; upgrade it, or use a client of its release")]
+    /// The broker at this address lacks `hello` or a feature that this client needs. The request was not sent.
+    #[error("the broker at {0} is too old for this client; upgrade it, or use a client of its release")]
     BrokerTooOld(String),
     /// The broker belongs to another cluster. The request was not sent.
     #[error("{0}")]

@@ -187,7 +187,7 @@ impl Records {
 pub struct Consumed {
     /// The key, value, timestamp and headers.
     pub record: Record,
-    /// The record's id, whose `Display` form is its text. Brokers of release 0.2.0 give none.
+    /// The record's id, whose `Display` form is its text.
     pub id: Option<RecordId>,
     pub(crate) end: Checkpoint,
 }
@@ -200,7 +200,7 @@ impl Consumed {
     }
 
     /// The position after this record, for [`Start::Cursor`](crate::Start::Cursor). The records of a selection
-    /// have none. With brokers of release 0.2.0 it may be earlier, or missing at first.
+    /// have none.
     #[must_use]
     pub fn cursor(&self) -> Option<Bytes> {
         self.end.cursor()

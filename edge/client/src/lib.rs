@@ -11,7 +11,7 @@
 //! | manage topics, ranges, groups, users and the cluster | [`Client`] |
 //!
 //! `examples/` has runnable programs. Records, cursors and group names are bytes; topic and user
-//! names are strings. The broker must run release 0.2.0 or later.
+//! names are strings. The broker must run release 0.4 or later.
 //!
 //! [`Error::effect`] reports whether a failed request may have been applied. After [`Effect::None`], a retry
 //! cannot create duplicates.

@@ -1,7 +1,6 @@
 //! Creates and alters a topic with a range count, retention and a replication factor.
 //!
-//! A topic is created with all of these in one request. Adding ranges later takes one request each, as does
-//! creating them in a cluster that has not finished its upgrade from release 0.2. A failure among those is
+//! A topic is created with all of these in one request. Adding ranges later takes one request each. A failure among those is
 //! [`SetupError::Incomplete`] and is not rolled back, because producers may already have written to the topic.
 
 use std::cmp::Reverse;
@@ -180,14 +179,12 @@ impl TopicSettings {
     }
 }
 
-/// Creates a topic. Any setting but a single range or fixed partitions needs an administrator. `on_split`
-/// receives the range count after each split.
+/// Creates a topic. Any setting but a single range or fixed partitions needs an administrator.
 pub async fn create<R: Requester>(
     broker: &mut R,
     topic: &str,
     keyspace_bits: u8,
     settings: TopicSettings,
-    on_split: impl FnMut(u32),
 ) -> Result<(), SetupError<R::Error>> {
     settings.check::<R::Error>(keyspace_bits)?;
     let (ranges, mut changes) = (settings.ranges.unwrap_or(1), settings.changes());
@@ -202,39 +199,20 @@ pub async fn create<R: Requester>(
             settings: changes,
             dry_run: false,
         };
-        return Ok(send_new(broker, request).await.map(drop)?);
+        return Ok(broker.send(request).await.map(drop)?);
     }
     let has_limits = !changes.0.is_empty();
     if ranges > 1 || has_limits {
         let request =
             Request::CreateTopicWith { topic: text(topic), keyspace_bits, ranges, settings: changes };
-        match send_new(broker, request).await {
-            Err(error) if !has_limits && R::is_refusal(&error, Reason::UpgradePending) => {}
-            result => return Ok(result.map(drop)?),
-        }
-        // This stops a producer, who could create the topic but not split it.
-        match broker.send(Request::GetPolicy { topic: text(topic) }).await {
-            Err(error) if !R::is_refusal(&error, Reason::NoSuchTopic) => return Err(error.into()),
-            Ok(_) | Err(_) => {}
-        }
+        return Ok(broker.send(request).await.map(drop)?);
     }
     broker.send(Request::CreateTopic { topic: text(topic), keyspace_bits }).await?;
-    if ranges > 1 {
-        split(broker, topic, ranges, on_split).await.map_err(SetupError::Incomplete)?;
-    }
     Ok(())
 }
 
-/// Sends a request that brokers of release 0.2 do not know.
-async fn send_new<R: Requester>(broker: &mut R, request: Request) -> Result<Payload, R::Error> {
-    match broker.send(request).await {
-        Err(error) if R::is_refusal(&error, Reason::UnknownApiKey) => Err(R::refusal(Reason::UpgradePending)),
-        result => result,
-    }
-}
-
 /// Changes the given settings and keeps the others. Refuses fewer ranges than the topic has. After a change of
-/// limits, returns a sentence for each that the topic's policy overrides. `on_split` is as in [`create`].
+/// limits, returns a sentence for each that the topic's policy overrides. `on_split` is as in [`split`].
 pub async fn alter<R: Requester>(
     broker: &mut R,
     topic: &str,
@@ -259,7 +237,7 @@ pub async fn alter<R: Requester>(
         // A missing permission is not a partial change.
         broker.send(get).await?;
     } else {
-        send_new(broker, Request::AlterTopic { topic: text(topic), settings: changes }).await?;
+        broker.send(Request::AlterTopic { topic: text(topic), settings: changes }).await?;
         // The topic is altered, even if it cannot be read back.
         overridden = strings(&read_json(broker, get).await.unwrap_or_default()["overridden"]);
     }
@@ -268,7 +246,7 @@ pub async fn alter<R: Requester>(
     };
     let pin = |pinned| Request::PinTopic { topic: text(topic), pinned };
     if settings.pinned == Some(false) {
-        send_new(broker, pin(false)).await.map_err(|error| failure(error, has_limits))?;
+        broker.send(pin(false)).await.map_err(|error| failure(error, has_limits))?;
     }
     let total = settings.ranges.filter(|count| *count > summary.active_ranges);
     match total {
@@ -286,13 +264,13 @@ pub async fn alter<R: Requester>(
         None => {}
     }
     if settings.pinned == Some(true) {
-        send_new(broker, pin(true)).await.map_err(|error| failure(error, has_limits || total.is_some()))?;
+        broker.send(pin(true)).await.map_err(|error| failure(error, has_limits || total.is_some()))?;
     }
     Ok(overridden)
 }
 
 /// Splits the widest range until the topic has at least `count` active ones, and returns how many it has.
-/// `on_split` is as in [`create`].
+/// `on_split` receives the range count after each split.
 pub async fn split<R: Requester>(
     broker: &mut R,
     topic: &str,

@@ -346,7 +346,7 @@ async fn unfinished(client: &Client, selection: &Selection) -> Result<BTreeMap<S
     {
         let setup = match client.describe_setup(&name).await {
             Err(error) if error.reason() == Some(Reason::NoSuchTopic) => None,
-            result => result.map_err(cannot("describe the topic", &name))?,
+            result => Some(result.map_err(cannot("describe the topic", &name))?),
         };
         let import = setup.and_then(|it| it.import).filter(|it| !it.is_finished);
         found.extend(import.map(|it| (name.into_owned(), it.source)));

@@ -90,7 +90,7 @@ impl Topic {
                 topic.read_ends(client).await?;
                 // Either side may have been changed on purpose, so neither overwrites the other.
                 let setup = client.describe_setup(&topic.name).await.map_err(cannot("describe", &topic))?;
-                let own = setup.map(|it| it.settings).unwrap_or_default();
+                let own = setup.settings;
                 for (name, value) in topic.settings.iter().filter(|it| !own.contains(it)) {
                     warnings.push(format!("{topic} has {name}={value} in Kafka, but another value here"));
                 }

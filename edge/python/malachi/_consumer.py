@@ -34,7 +34,7 @@ _RECORDS_PER_TURN = 256
 class Record:
     """A record that was read. `timestamp_ms` is the producer's Unix time.
 
-    `id` names the record within its topic for as long as it is stored. Brokers of release 0.2.0 give none.
+    `id` names the record within its topic for as long as it is stored.
     """
 
     key: bytes | None
@@ -220,7 +220,7 @@ class Consumer(Closing):
             raise ValueError("a consumer without a group cannot commit; save its cursor instead")
         last = record.id if isinstance(record, Record) else record
         if last is None and record is not None:
-            raise ValueError("the record has no id; with brokers of release 0.2.0, call commit() without it")
+            raise ValueError("the record has no id; pass one that this consumer returned")
         self._in_hand = 0
         await complete(self._wait, self._native.commit(last), deadline_after(timeout), "the commit")
 

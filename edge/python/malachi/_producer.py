@@ -41,8 +41,8 @@ class Delivery:
     async def result(self, timeout: float | None = None) -> str | None:
         """Waits until the record is stored durably and returns its id, or raises its `MalachiError`.
 
-        After `timeout` seconds it raises `TimedOutError`, and the delivery continues. The id may be `None`
-        until the cluster's upgrade from release 0.2.0 is finalized.
+        After `timeout` seconds it raises `TimedOutError`, and the delivery continues. The id is `None`
+        in the rare case that the node does not know the range that stored the record.
         """
         stored = self._native.stored(self._producer._native)
         return await complete(

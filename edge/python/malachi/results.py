@@ -19,7 +19,7 @@ class Range(TypedDict):
 class Topic(TypedDict):
     """A topic. `range_list` includes the ranges that were split or merged.
 
-    `partitions` is the number that Kafka clients see. Brokers of release 0.2 omit it, `kind` and `settings`.
+    `partitions` is the number that Kafka clients see.
     """
 
     topic: str

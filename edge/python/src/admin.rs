@@ -96,7 +96,7 @@ impl Admin {
     fn describe_topic(&self, topic: String) -> Result<Call> {
         self.run(|client| async move {
             let (summary, ranges) = client.topic(&topic).await?;
-            let setup = client.describe_setup(&topic).await?.map(Into::into);
+            let setup = client.describe_setup(&topic).await?.into();
             let range_list = Range::gather(&mut Remote(client), &topic, &ranges).await;
             Ok(TopicWithRanges { topic: Topic::from(&summary), setup, range_list })
         })
@@ -234,7 +234,7 @@ impl views::Source for Remote {
     }
 
     async fn group_progress(&mut self, topic: &str, group: &[u8]) -> Option<client::GroupProgress> {
-        self.0.group_progress(topic, group).await.ok()?
+        self.0.group_progress(topic, group).await.ok()
     }
 
     async fn segments(

@@ -26,7 +26,7 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// The wire has only the three verdicts that release 0.2 decodes, so the others travel as cause codes.
+    /// The wire has only three verdicts, so the others travel as cause codes.
     pub fn of(explanation: &response::Explanation) -> Self {
         match (&explanation.cause[..], explanation.verdict) {
             (b"falling_behind", _) => Self::FallingBehind,

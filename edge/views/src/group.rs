@@ -132,14 +132,14 @@ pub struct Member {
     pub assignment: Option<Vec<u64>>,
     /// Time since the member's last heartbeat.
     pub idle_ms: u64,
-    /// The user that it is logged in as; null until the cluster is upgraded to release 0.3.
+    /// The user that it is logged in as; null if unknown.
     #[schema(required)]
     pub user: Option<String>,
     /// Its IP address; null if unknown.
     #[schema(required)]
     pub address: Option<String>,
     /// How long it has held records without finishing one; 0 while it has none. Null for clients that do not
-    /// report it: Kafka's, those of release 0.2.0, and those that poll.
+    /// report it: Kafka's, and those that poll.
     #[schema(required)]
     pub held_ms: Option<u64>,
     /// Whether `held_ms` has reached 20 s, or half of the member's processing timeout.

@@ -118,25 +118,16 @@ pub struct ListedTopic {
     pub kind: Option<TopicKind>,
 }
 
-/// A row of the HTTP API's topic list. The nullable fields are null only during an upgrade from release 0.2.
+/// A row of the HTTP API's topic list.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct MeasuredTopic {
     #[serde(flatten)]
     pub listed: ListedTopic,
     /// Records appended per second, over the last 10 to 20 s.
-    #[schema(required)]
-    pub records_per_s: Option<f64>,
+    pub records_per_s: f64,
     /// Their stored bytes, before replication.
-    #[schema(required)]
-    pub bytes_per_s: Option<f64>,
-    #[schema(required)]
-    pub retention: Option<Retention>,
-}
-
-impl From<ListedTopic> for MeasuredTopic {
-    fn from(listed: ListedTopic) -> Self {
-        Self { listed, records_per_s: None, bytes_per_s: None, retention: None }
-    }
+    pub bytes_per_s: f64,
+    pub retention: Retention,
 }
 
 /// The limits in effect on a topic, from its policy, its own settings or the defaults. Null is no limit.
@@ -199,9 +190,8 @@ impl From<wire::response::TopicSetup> for TopicSetup {
 pub struct TopicWithRanges {
     #[serde(flatten)]
     pub topic: Topic,
-    /// `None` from a broker of release 0.2.
     #[serde(flatten)]
-    pub setup: Option<TopicSetup>,
+    pub setup: TopicSetup,
     pub range_list: Vec<Range>,
 }
 

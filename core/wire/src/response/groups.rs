@@ -28,7 +28,7 @@ pub struct GroupInfo {
     pub lag: u64,
     /// See [`GroupLag::exact`].
     pub lag_exact: bool,
-    /// One for each member, in the same order. Empty until the cluster is upgraded to release 0.3.
+    /// One for each member, in the same order. Empty for a client without `MEMBER_PROGRESS`.
     #[codec(trailing)]
     pub clients: Vec<MemberClient>,
 }

@@ -47,10 +47,6 @@ impl Consent {
                     InvalidPolicy | NoSuchPolicy | NoSuchTopic | PermissionDenied | UpgradePending,
                 )),
             ) => return Ok(()),
-            Err(SetupError::Failed(Error::Refused(Reason::UnknownApiKey))) => {
-                print::note(&"warning: a broker of release 0.2 cannot tell which records a change deletes");
-                return Ok(());
-            }
             Err(SetupError::Failed(error) | SetupError::Incomplete(error)) => {
                 let problem = "cannot tell which records this change deletes";
                 if !self.yes {
@@ -69,7 +65,7 @@ async fn starts_compaction(client: &Client, change: Change<'_>) -> bool {
     let is_compacted =
         |setup: TopicSetup| setup.settings.get(CLEANUP_POLICY).is_some_and(|it| it.contains("compact"));
     settings.compacts()
-        && !client.describe_setup(topic).await.ok().flatten().map(TopicSetup::from).is_some_and(is_compacted)
+        && !client.describe_setup(topic).await.map(TopicSetup::from).is_ok_and(is_compacted)
         && !client.describe_topic(topic, 0, 1).await.is_ok_and(|it| it.summary.segments == 0)
 }
 

@@ -169,12 +169,7 @@ async fn list(args: List) -> anyhow::Result<()> {
     }
     let mut measured = stream::iter(&groups)
         .map(|(topic, name)| async move {
-            (
-                topic,
-                name,
-                measure(client, topic, name).await,
-                client.group_progress(topic, name).await.ok().flatten(),
-            )
+            (topic, name, measure(client, topic, name).await, client.group_progress(topic, name).await.ok())
         })
         .buffered(QUERIES_IN_FLIGHT);
     while let Some((topic, name, result, state)) = measured.next().await {

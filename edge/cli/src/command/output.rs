@@ -160,7 +160,6 @@ impl<W: Write> Output<W> {
         self.write(&Page { count: 1, records, ..Page::default() }, std::iter::once(id), None)
     }
 
-    /// A broker of release 0.2.0 gives no `ids`.
     fn write(
         &mut self,
         page: &Page,

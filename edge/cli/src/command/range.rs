@@ -97,8 +97,8 @@ async fn list(args: List) -> anyhow::Result<()> {
     if args.json {
         return Ok(print::json(&ranges)?);
     }
-    let setup = client.describe_setup(&args.topic).await?.map(Into::into);
-    let counted = if super::topic::counts_offsets(setup.as_ref()) { "OFFSETS" } else { "RECORDS" };
+    let setup = client.describe_setup(&args.topic).await?.into();
+    let counted = if super::topic::counts_offsets(&setup) { "OFFSETS" } else { "RECORDS" };
     let headings = ["RANGE", "STATE", "KEY START", "KEY END", "PARENTS", "SEGMENTS", counted, "SIZE"];
     let mut table = Table::new(&headings);
     for range in &ranges {

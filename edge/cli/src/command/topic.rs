@@ -249,7 +249,7 @@ async fn list(args: List) -> anyhow::Result<()> {
 async fn with_kinds(client: &Client, topics: Vec<Topic>) -> Vec<ListedTopic> {
     let mut rows: Vec<_> = topics.into_iter().map(|topic| ListedTopic { topic, kind: None }).collect();
     let queries = stream::iter(&mut rows).for_each_concurrent(QUERIES_IN_FLIGHT, |row| async move {
-        if let Ok(Some(setup)) = client.describe_setup(&row.topic.topic).await {
+        if let Ok(setup) = client.describe_setup(&row.topic.topic).await {
             row.kind = Some(setup.kind.into());
             row.topic.set_tiers(setup.remote);
         }
@@ -281,9 +281,9 @@ async fn describe(args: TopicArgs) -> anyhow::Result<()> {
     let mut topic = measure(&client, &[topic]).await.remove(0);
     let policy = policy(&client, &args.topic).await;
     let setup = client.describe_setup(&args.topic).await?;
-    topic.set_tiers(setup.as_ref().and_then(|it| it.remote));
-    let setup = setup.map(TopicSetup::from);
-    let counted = if counts_offsets(setup.as_ref()) { "offsets" } else { "records" };
+    topic.set_tiers(setup.remote);
+    let setup = TopicSetup::from(setup);
+    let counted = if counts_offsets(&setup) { "offsets" } else { "records" };
     if args.json {
         let mut view = serde_json::to_value(TopicWithRanges { topic, setup, range_list: ranges })?;
         view["policy"] = serde_json::to_value(policy)?;
@@ -293,16 +293,15 @@ async fn describe(args: TopicArgs) -> anyhow::Result<()> {
     let mut field = |name: &str, value: String| table.row(vec![name.to_owned(), value]);
     field("topic", topic.topic.clone());
     field("state", topic.state.name().to_owned());
-    if let Some(TopicSetup { kind, partitions, pin, importing_from, .. }) = &setup {
-        if let Some(source) = importing_from {
-            field("importing_from", source.clone());
-        }
-        field("kind", kind.name().to_owned());
-        field("partitions", partitions.to_string());
-        if let Some(pin) = pin {
-            let cause = if pin.implicit { "a Kafka write" } else { "request" };
-            field("pinned_by", format!("{} (by {cause})", pin.user));
-        }
+    let TopicSetup { kind, partitions, pin, importing_from, .. } = &setup;
+    if let Some(source) = importing_from {
+        field("importing_from", source.clone());
+    }
+    field("kind", kind.name().to_owned());
+    field("partitions", partitions.to_string());
+    if let Some(pin) = pin {
+        let cause = if pin.implicit { "a Kafka write" } else { "request" };
+        field("pinned_by", format!("{} (by {cause})", pin.user));
     }
     field("keyspace_bits", topic.keyspace_bits.to_string());
     field("active_ranges", topic.active_ranges.to_string());
@@ -330,13 +329,15 @@ async fn describe(args: TopicArgs) -> anyhow::Result<()> {
         field("replicas_from", source_cell(settings.replication_factor.from, policy.as_deref()));
         field("policy", policy.unwrap_or_else(|| "-".to_owned()));
     }
-    setup.into_iter().flat_map(|setup| setup.settings).for_each(|(name, value)| field(&name, value));
+    for (name, value) in setup.settings {
+        field(&name, value);
+    }
     Ok(table.print("")?)
 }
 
 /// Whether the count of a range includes records that compaction has removed.
-pub(super) fn counts_offsets(setup: Option<&TopicSetup>) -> bool {
-    let policy = setup.and_then(|it| it.settings.get(types::topic_settings::CLEANUP_POLICY));
+pub(super) fn counts_offsets(setup: &TopicSetup) -> bool {
+    let policy = setup.settings.get(types::topic_settings::CLEANUP_POLICY);
     policy.is_some_and(|it| it.contains("compact"))
 }
 
@@ -403,8 +404,7 @@ async fn create(args: Create) -> anyhow::Result<()> {
     let settings = TopicSettings { fixed: args.fixed, ..args.settings.into() };
     let has_settings = settings != TopicSettings::default();
     let mut client = args.connect.open(if has_settings { connect::ADMIN } else { connect::PRODUCER }).await?;
-    let progress = split_progress(settings.ranges);
-    let setup = topic_setup::create(&mut client, &args.topic, args.keyspace_bits, settings.clone(), progress);
+    let setup = topic_setup::create(&mut client, &args.topic, args.keyspace_bits, settings.clone());
     let exists =
         |error: &anyhow::Error| matches!(error.downcast_ref(), Some(Error::Refused(Reason::AlreadyExists)));
     let created = match set_up(&args.topic, Box::pin(setup)).await {

@@ -103,9 +103,6 @@ async fn how_to_undo(client: &Client, topic: &str) -> String {
                 humantime::format_duration(std::time::Duration::from_millis(ms))
             )
         }
-        Err(Error::Refused(Reason::UpgradePending | Reason::UnknownApiKey)) => {
-            "This cannot be undone: the trash needs a finalized upgrade to 0.3.".to_owned()
-        }
         Err(_) => "This may be permanent: the trash is unavailable.".to_owned(),
     }
 }

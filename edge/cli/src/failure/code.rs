@@ -55,7 +55,7 @@ codes! {
     BAD_RESPONSE = "bad_response" =>
         "Check that `--port` is a Malachi client port and that the versions match. If the broker requires \
          TLS, use `--tls`.",
-    /// The broker is older than release 0.2.0.
+    /// The broker is too old for this client.
     BROKER_TOO_OLD = "broker_too_old" => "Upgrade the broker, or use the `malachi` binary of its release.",
     /// The operation was cancelled before it completed.
     CANCELLED = "cancelled" => "Run the command again if you still want the change.",

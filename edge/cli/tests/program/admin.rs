@@ -12,16 +12,16 @@ fn topics_are_listed_described_sealed_and_deleted() {
     let listed = run_ok(&fake, &["topic", "list"]);
     assert_eq!(
         listed,
-        "orders\tactive\t1\t1\t36\t0\t-\norders.old\tactive\t1\t1\t0\t0\t-\nusers\tactive\t1\t1\t0\t0\t-\n"
+        "orders\tactive\t1\t1\t36\t0\telastic\norders.old\tactive\t1\t1\t0\t0\telastic\nusers\tactive\t1\t1\t0\t0\telastic\n"
     );
-    assert_eq!(run_ok(&fake, &["topic", "list", "orders."]), "orders.old\tactive\t1\t1\t0\t0\t-\n");
+    assert_eq!(run_ok(&fake, &["topic", "list", "orders."]), "orders.old\tactive\t1\t1\t0\t0\telastic\n");
     assert_eq!(run_ok(&fake, &["topic", "list", "nothing"]), "");
     let json: serde_json::Value = serde_json::from_str(&run_ok(&fake, &["topic", "list", "--json"])).unwrap();
     assert_eq!((json[0]["topic"].as_str(), json[2]["topic"].as_str()), (Some("orders"), Some("users")));
     assert_eq!(run_ok(&fake, &["topic", "list", "nothing", "--json"]), "[]\n");
 
     let described = run_ok(&fake, &["topic", "describe", "orders"]);
-    assert!(described.starts_with("topic\torders\nstate\tactive\nkeyspace_bits\t16\n"), "{described}");
+    assert!(described.starts_with("topic\torders\nstate\tactive\nkind\telastic\n"), "{described}");
     let json = run_ok(&fake, &["topic", "describe", "orders", "--json"]);
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!((&json["active_ranges"], &json["range_list"][0]["key_end"]), (&1.into(), &65536.into()));
@@ -42,14 +42,13 @@ fn topics_are_listed_described_sealed_and_deleted() {
 }
 
 #[test]
-fn a_half_created_topic_is_reported() {
+fn a_half_altered_topic_is_reported() {
     let fake = FakeBroker::scripted(|request| match request {
-        Request::CreateTopicWith { .. } => ScriptAction::Refuse(Reason::UpgradePending),
-        Request::GetPolicy { .. } => ScriptAction::Refuse(Reason::NoSuchTopic),
         Request::SplitRange { range: 2, .. } => ScriptAction::Refuse(Reason::NoQuorum),
         _ => ScriptAction::Serve,
-    });
-    let error = run_err(&fake, &["topic", "create", "t", "--ranges", "4", "--if-not-exists"]);
+    })
+    .topic("t");
+    let error = run_err(&fake, &["topic", "alter", "t", "--ranges", "4"]);
     assert!(error.contains("no_quorum: the topic is only partly set up (`malachi topic alter t`"), "{error}");
 }
 

@@ -94,7 +94,7 @@ fn a_broker_before_release_0_2_is_named() {
     let fake = FakeBroker::start();
     fake.with(|state| state.missing_features = features::SCANS);
     let error = error_of(&fake, "topic list");
-    let line = format!("Error: broker_too_old: The broker is older than release 0.2.0: {}\n", fake.address);
+    let line = format!("Error: broker_too_old: The broker is too old for this client: {}\n", fake.address);
     assert!(error.starts_with(&line), "{error}");
 }
 

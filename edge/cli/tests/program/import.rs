@@ -48,7 +48,7 @@ async fn import_resumes_and_stops_where_the_clusters_differ() {
     assert_eq!(parse(import("--dry-run"))["remaining_offsets"], 10);
     assert!(ours.topics("").await.unwrap().is_empty());
     assert_eq!(parse(import(""))["copied_records"], 2);
-    let setup = ours.describe_setup("bad").await.unwrap().unwrap();
+    let setup = ours.describe_setup("bad").await.unwrap();
     assert!(setup.settings.contains(&retention[0]));
 
     let copy = ours.import("bad", &setup.import.unwrap().source);

@@ -11,7 +11,7 @@ use std::time::Duration;
 use types::cursor::Cursor;
 use types::{Instant, TopicId};
 use wire::request::{Fetch, Subscribe};
-use wire::{Payload, Reason, Request, features};
+use wire::{Payload, Reason, Request};
 
 use super::inbox::Ack;
 use super::{ACK_INTERVAL, Checkpoint, Config, Delivery, Inbox, Outage, SILENCE_MAX};
@@ -42,8 +42,6 @@ pub struct Stream {
     /// Whether the broker has accepted the stream.
     is_open: bool,
     is_leaving: bool,
-    /// Whether the broker has [`features::MEMBER_PROGRESS`].
-    reports_progress: bool,
     /// Set from the loss of a range until the broker has confirmed the rewind. Pushes are dropped meanwhile.
     is_rewinding: bool,
     has_pushed: bool,
@@ -157,7 +155,7 @@ impl Member {
         self.outage.end(inbox);
         if let Some(assignment) = &delivery.notices.assignment {
             stream.pending_since = (assignment.pending > 0).then_some(now);
-            stream.is_rewinding |= stream.reports_progress && inbox.would_lose(&assignment.ranges);
+            stream.is_rewinding |= inbox.would_lose(&assignment.ranges);
         }
         inbox.deliver(delivery)?;
         if stream.is_rewinding {
@@ -204,10 +202,9 @@ impl Member {
 }
 
 impl Stream {
-    /// Joins the group on a new connection, to a broker with these feature bits.
-    pub fn open<T>(link: &mut Link<T>, features: u64, inbox: &mut Inbox, now: Instant) -> Self {
+    /// Joins the group on a new connection.
+    pub fn open<T>(link: &mut Link<T>, inbox: &mut Inbox, now: Instant) -> Self {
         let Config { topic, group, member, max, process, .. } = inbox.config.clone();
-        let process = (features & features::MEMBER_PROGRESS != 0).then_some(process);
         let window = inbox.open_window();
         Self {
             id: link.open_stream(Subscribe {
@@ -216,11 +213,10 @@ impl Stream {
                 member,
                 window,
                 max,
-                process,
+                process: Some(process),
             }),
             is_open: false,
             is_leaving: false,
-            reports_progress: process.is_some(),
             is_rewinding: false,
             has_pushed: false,
             needs_topic_check: true,
@@ -272,8 +268,7 @@ impl Stream {
         } else {
             let ack = inbox.next_ack(self.commit_at <= now);
             let cursor = ack.checkpoint.as_ref().and_then(Checkpoint::cursor);
-            let held_ms =
-                if self.reports_progress { held.as_millis().try_into().unwrap_or(u32::MAX) } else { 0 };
+            let held_ms = held.as_millis().try_into().unwrap_or(u32::MAX);
             let limit = if cursor.is_some() { COMMIT_TIMEOUT } else { SILENCE_MAX };
             (
                 Request::AckStream { stream: self.id, cursor, count: ack.credit, held_ms },

@@ -81,7 +81,7 @@ impl Client {
         keyspace_bits: u8,
         settings: TopicSettings,
     ) -> Result<(), SetupError<Error>> {
-        topic_setup::create(&mut self.clone(), topic, keyspace_bits, settings, drop).await
+        topic_setup::create(&mut self.clone(), topic, keyspace_bits, settings).await
     }
 
     /// Changes the given settings of a topic and keeps the others. See [`topic_setup::alter`].
@@ -148,13 +148,11 @@ impl Client {
         }
     }
 
-    /// Returns a topic's kind, partition count, pin and own settings, or `None` from a broker of release 0.2.
-    pub async fn describe_setup(&self, topic: &str) -> Result<Option<wire::response::TopicSetup>, Error> {
-        match self.call(Request::DescribeSetup { topic: text(topic) }).await {
-            Ok(Payload::Setup(setup)) => Ok(Some(*setup)),
-            Ok(_) => Err(unexpected_payload()),
-            Err(Error::Refused(wire::Reason::UnknownApiKey)) => Ok(None),
-            Err(error) => Err(error),
+    /// Returns a topic's kind, partition count, pin and own settings.
+    pub async fn describe_setup(&self, topic: &str) -> Result<wire::response::TopicSetup, Error> {
+        match self.call(Request::DescribeSetup { topic: text(topic) }).await? {
+            Payload::Setup(setup) => Ok(*setup),
+            _ => Err(unexpected_payload()),
         }
     }
 
@@ -173,20 +171,12 @@ impl Client {
     /// Like [`delete_topic`](Self::delete_topic), but frees the name after 10 s in any case. A node that is
     /// cut off but running can then still acknowledge records into the deleted topic, and those are lost.
     pub async fn force_delete_topic(&self, topic: &str) -> Result<(), Error> {
-        match self.call_empty(Request::ForceDeleteTopic { topic: text(topic) }).await {
-            // A broker of release 0.2.0 never waits.
-            Err(Error::Refused(wire::Reason::UnknownApiKey)) => self.delete_topic(topic).await,
-            result => result,
-        }
+        self.call_empty(Request::ForceDeleteTopic { topic: text(topic) }).await
     }
 
     /// Deletes a topic permanently. For `force`, see [`force_delete_topic`](Self::force_delete_topic).
     pub async fn purge_topic(&self, topic: &str, force: bool) -> Result<(), Error> {
-        match self.call_empty(Request::PurgeTopic { topic: text(topic), id: None, force }).await {
-            // A broker of release 0.2.0 has no trash.
-            Err(Error::Refused(Reason::UnknownApiKey)) => self.delete_topic(topic).await,
-            result => result,
-        }
+        self.call_empty(Request::PurgeTopic { topic: text(topic), id: None, force }).await
     }
 
     /// Permanently removes a topic from the trash.
@@ -282,21 +272,17 @@ impl Client {
     /// Returns a consumer group's Kafka state and its Kafka members on `topic`, or `None` if Kafka clients do
     /// not use the group.
     pub async fn describe_kafka_group(&self, topic: &str, group: &[u8]) -> Result<Option<KafkaGroup>, Error> {
-        match self.call(Request::DescribeKafkaGroup { topic: text(topic), group: string(group) }).await {
-            Ok(Payload::KafkaGroup(group)) => Ok(group.map(|group| *group)),
-            Ok(_) => Err(unexpected_payload()),
-            Err(Error::Refused(wire::Reason::UnknownApiKey)) => Ok(None),
-            Err(error) => Err(error),
+        match self.call(Request::DescribeKafkaGroup { topic: text(topic), group: string(group) }).await? {
+            Payload::KafkaGroup(group) => Ok(group.map(|group| *group)),
+            _ => Err(unexpected_payload()),
         }
     }
 
-    /// Returns a consumer group's measured state and rates, or `None` if the broker is older than release 0.3.
-    pub async fn group_progress(&self, topic: &str, group: &[u8]) -> Result<Option<GroupProgress>, Error> {
-        match self.call(Request::GroupProgress { topic: text(topic), group: string(group) }).await {
-            Ok(Payload::GroupProgress(progress)) => Ok(Some(*progress)),
-            Ok(_) => Err(unexpected_payload()),
-            Err(Error::Refused(wire::Reason::UnknownApiKey)) => Ok(None),
-            Err(error) => Err(error),
+    /// Returns a consumer group's measured state and rates.
+    pub async fn group_progress(&self, topic: &str, group: &[u8]) -> Result<GroupProgress, Error> {
+        match self.call(Request::GroupProgress { topic: text(topic), group: string(group) }).await? {
+            Payload::GroupProgress(progress) => Ok(*progress),
+            _ => Err(unexpected_payload()),
         }
     }
 

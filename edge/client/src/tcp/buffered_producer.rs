@@ -55,8 +55,8 @@ impl Receipt {
         (sender, Self { stored })
     }
 
-    /// Waits until the record is stored durably or its delivery fails, and returns its id. The id may be
-    /// missing until the cluster's upgrade from release 0.2.0 is finalized.
+    /// Waits until the record is stored durably or its delivery fails, and returns its id. The id is missing in
+    /// the rare case that the node does not know the range that stored the record.
     pub async fn stored(self) -> Result<Option<RecordId>, Error> {
         // The sender is dropped if the producer task has exited.
         self.stored.await.unwrap_or(Err(Error::Closed))

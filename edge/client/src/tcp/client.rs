@@ -93,8 +93,8 @@ impl Client {
         stored_count(&self.produce_once(&batch.into_produce(string(topic.as_bytes()))).await?)
     }
 
-    /// Like [`produce`](Self::produce), but returns each record's id. They may all be missing until the
-    /// cluster's upgrade from release 0.2.0 is finalized.
+    /// Like [`produce`](Self::produce), but returns each record's id. All are missing in the rare case that the node
+    /// does not know a range that stored some.
     pub async fn produce_with_ids(&self, topic: &str, records: &[Record]) -> Result<Vec<RecordId>, Error> {
         let produce = Produce::new(topic.as_bytes(), records);
         let payload = self.produce_once(&produce).await?;
@@ -309,8 +309,7 @@ pub(super) async fn in_cluster_time(
         Ok(Payload::Time(time_ms)) if asked_ms.saturating_sub(time_ms) > TOLERANCE_MS => {
             Ok(at_ms.saturating_sub(now_ms().saturating_sub(time_ms)))
         }
-        // Release 0.2.0 does not tell its time.
-        Ok(_) | Err(Error::Refused(wire::Reason::UnknownApiKey)) => Ok(at_ms),
+        Ok(_) => Ok(at_ms),
         Err(error) => Err(error),
     }
 }

@@ -94,10 +94,6 @@ impl Lister {
         Ok(Self { listing, order, is_paged, is_by_name, after, limit, accepts_partial })
     }
 
-    pub(super) fn is_paged(&self) -> bool {
-        self.is_paged
-    }
-
     /// A superset of the page's rows, and the nodes' figures for them.
     pub(super) async fn gather(&self, caller: &mut Caller) -> Result<[Arc<Report>; 2], ApiError> {
         let (cache, subject) = (caller.shared.reports.clone(), &self.listing.subject);

@@ -7,14 +7,12 @@ use types::{Codec, TopicId};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
+use views::SortedPage;
 use views::group::per_second;
 use views::topic::{ListedTopic, MeasuredTopic, Retention, Topic};
-use views::{SortedPage, wire_name};
-use wire::Request;
 
 use super::listing::{Lister, Order, Selection, SortKey, merge, missing};
 use super::params::{Paging, Prefix};
-use super::source::ask;
 use super::{ApiError, Caller, Json, Query, Shared};
 
 pub(super) fn routes() -> OpenApiRouter<Shared> {
@@ -59,20 +57,9 @@ async fn list_topics(
     let scope = (Subject::Topics, prefix.as_deref().unwrap_or_default(), true);
     let lister = Lister::new(scope, &selection, sort_key, &paging, |name| name.to_owned().into())?;
     let [rows, loads] = lister.gather(&mut caller).await?;
-    let mut missing = missing(&[&rows, &loads]);
+    let missing = missing(&[&rows, &loads]);
 
-    // The members of a vnode that all run release 0.2 answer only the older question.
     let listing = &lister.listing;
-    if !missing.vnodes.is_empty() && lister.is_paged() && listing.search.is_empty() {
-        let (prefix, after) = (wire_name(&listing.prefix), wire_name(&listing.after));
-        if let Ok(page) = ask!(caller, Request::ListTopics { prefix, after, max: paging.limit()? }, Topics) {
-            let unmeasured = |summary| ListedTopic { topic: Topic::from(summary), kind: None }.into();
-            let items: Vec<MeasuredTopic> = page.topics.iter().map(unmeasured).collect();
-            let next = items.last().filter(|_| page.more).map(|last| last.listed.topic.topic.clone());
-            missing.vnodes.clear();
-            return Ok(Json(SortedPage { items, next, total: None, missing }));
-        }
-    }
 
     let add = |sum: &mut Load, (_, load): (TopicId, Load)| {
         sum.active_bytes = sum.active_bytes.saturating_add(load.active_bytes);
@@ -109,9 +96,9 @@ fn view(row: &TopicRow, load: &Load) -> (String, MeasuredTopic) {
     let name = topic.topic.clone();
     let view = MeasuredTopic {
         listed: ListedTopic { topic, kind: Some(row.kind.into()) },
-        records_per_s: Some(per_second(load.record_rate)),
-        bytes_per_s: Some(per_second(load.byte_rate)),
-        retention: Some(retention),
+        records_per_s: per_second(load.record_rate),
+        bytes_per_s: per_second(load.byte_rate),
+        retention: retention,
     };
     (name, view)
 }

@@ -214,7 +214,7 @@ async fn create_topic(
         settings,
     };
     let settings = TopicSettings { fixed, ..settings.parse()? };
-    match topic_setup::create(&mut caller, &topic, keyspace_bits, settings, drop).await {
+    match topic_setup::create(&mut caller, &topic, keyspace_bits, settings).await {
         Ok(()) => Ok((StatusCode::CREATED, Json(TopicCreated { topic, created: true }))),
         Err(SetupError::Failed(error)) if if_not_exists && error.is(Reason::AlreadyExists) => {
             Ok((StatusCode::OK, Json(TopicCreated { topic, created: false })))

@@ -7,8 +7,7 @@ use utoipa_axum::routes;
 use views::topic::TopicDeleted;
 use views::trash::{TopicUndeleted, Trash, parse_id};
 use views::wire_name;
-use wire::trash::TrashPage;
-use wire::{Reason, Request};
+use wire::Request;
 
 use super::params::Paging;
 use super::source::ask;
@@ -55,10 +54,7 @@ async fn list_trash(
         Some(wire_name(name).zip(Some(parse_id(id).ok()?)))
     })?;
     let request = Request::ListTrash { topic: topic.and_then(wire_name), after, max: paging.limit()? };
-    match ask!(caller, request, Trash) {
-        Err(error) if error.is(Reason::UpgradePending) => Ok(Json(TrashPage::default().into())),
-        page => Ok(Json(page?.into())),
-    }
+    Ok(Json(ask!(caller, request, Trash)?.into()))
 }
 
 #[derive(Deserialize, IntoParams)]

@@ -180,7 +180,7 @@ impl Evidence<'_> {
         Cause::progressing("reading", format!("the group {}, and {outlook}", self.rates()), NO_ACTION)
     }
 
-    /// Release 0.2 knows no other verdict for this. The cause code tells later clients to show it as its own.
+    /// The wire has no other verdict for this. The cause code tells clients to show it as its own.
     fn falling_behind(&self) -> Cause {
         let place =
             if self.progress().ranges.is_empty() { String::new() } else { format!(" in {}", self.ranges()) };

@@ -23,7 +23,7 @@ pub(super) async fn run(args: Status) -> anyhow::Result<()> {
     fields.extend(degraded.into_iter().map(|description| ("degraded", description)));
     fields.extend(sick.into_iter().map(|description| ("sick", description)));
     fields.extend(warnings.into_iter().map(|warning| ("warning", warning)));
-    // A broker of release 0.2 refuses the request.
+    // The rest is worth showing even if this request fails.
     let tier = views::tier::TierStatus::from(client.tier_status().await.unwrap_or_default());
     fields.extend(crate::command::tier::summary(&tier));
     fields.extend(tier.problems.iter().map(|it| ("warning", format!("tiered storage: {}", it.detail))));

@@ -39,7 +39,6 @@ pub(super) async fn check(client: &Client, status: &ClusterStatus, nodes: &[Exam
 async fn tier(client: &Client, topics: &Topics) -> Vec<Finding> {
     let status = match client.tier_status().await {
         Ok(status) => views::tier::TierStatus::from(status),
-        Err(error) if error.reason() == Some(Reason::UnknownApiKey) => return Vec::new(),
         Err(error) => {
             return Check::single("tier", Unknown, format!("cannot read the status: {error}"), "retry");
         }

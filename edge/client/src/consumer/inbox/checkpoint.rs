@@ -28,7 +28,7 @@ pub(crate) struct Origin {
     pub(super) runs: Vec<Run>,
     /// The cursor after the last record. Empty for a selection.
     pub(super) cursor: Bytes,
-    /// The cursor of the page before. It stands in for the others if a 0.2.0 broker has sent no runs.
+    /// The cursor of the page before. It stands in for a place within this page that no cursor can express.
     pub(super) previous: Bytes,
 }
 

@@ -30,7 +30,7 @@ pub(super) struct Run {
     pub(super) index: u32,
     pub(super) count: u32,
     records: Bytes,
-    /// `None` from a broker of release 0.2.0.
+    /// `None` if the response has no run for these records.
     pub(super) stored: Option<response::Run>,
 }
 

@@ -184,7 +184,7 @@ impl StreamConsumerBuilder {
             if self.selection.is_some() || matches!(self.start, Start::Cursor(_) | Start::Record(_)) {
                 return Err(Error::InvalidUsage("a selection, a cursor or a record id needs a single topic"));
             }
-            // The topics share the limit, and a broker of release 0.2.0 cannot commit part of a page.
+            // The topics share the limit, so none may take a page that exceeds it.
             self.config.max = if self.config.limit < u64::MAX { 1 } else { self.config.max };
         }
         // A scanner follows by itself.
@@ -219,10 +219,8 @@ impl StreamConsumerBuilder {
     /// of the clients' hosts may differ.
     async fn rank(&self) -> Result<(u64, u64), Error> {
         let local = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        let started_ms = match self.retry(|| self.client.call(Request::ClusterTime)).await {
-            Ok(Payload::Time(now_ms)) => now_ms,
-            Ok(_) | Err(Error::Refused(Reason::UnknownApiKey)) => local.as_millis() as u64,
-            Err(error) => return Err(error),
+        let Payload::Time(started_ms) = self.retry(|| self.client.call(Request::ClusterTime)).await? else {
+            return Err(crate::link::unexpected_payload());
         };
         Ok((started_ms, local.as_nanos() as u64))
     }

@@ -60,10 +60,9 @@ impl Task {
         if self.shared.inbox().is_finished() {
             return std::future::pending().await;
         }
-        let (mut socket, hello) = self.brokers.connect().await?;
+        let (mut socket, _) = self.brokers.connect().await?;
         self.brokers.advance();
-        let stream =
-            Stream::open(&mut socket.link, hello.features, &mut self.shared.inbox(), self.clock.now());
+        let stream = Stream::open(&mut socket.link, &mut self.shared.inbox(), self.clock.now());
         let (socket, stream) = joined.insert((socket, stream));
         while !self.shared.inbox().may_leave() {
             self.step(socket, stream).await?;

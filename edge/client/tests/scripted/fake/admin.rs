@@ -6,7 +6,7 @@ use bytes::Bytes;
 use wire::request::{Acl, list_max_effective};
 use wire::response::{
     Grant, GroupInfo, GroupLag, GroupNames, MemberInfo, RangeInfo, RangeLag, RangeState, TopicInfo,
-    TopicState, TopicSummaries, TopicSummary, UserPage, UserV2,
+    TopicKind, TopicSetup, TopicState, TopicSummaries, TopicSummary, UserPage, UserV2,
 };
 use wire::{Payload, Reason, Request, Response, Str};
 
@@ -70,7 +70,20 @@ fn execute(request: Request, state: &mut State) -> Result<Payload, Reason> {
             state.admin.sealed.insert(topic);
             Ok(Payload::Empty)
         }
-        Request::ListTrash { .. } => Err(Reason::UpgradePending),
+        Request::ListTrash { .. } => Ok(Payload::Trash(Default::default())),
+        Request::GetPolicy { .. } => Ok(Payload::Policies("{}".into())),
+        Request::DescribeKafkaGroup { .. } => Ok(Payload::KafkaGroup(None)),
+        Request::DescribeSetup { topic } => {
+            let partitions = summary(existing_topic(topic, state)?, state).active_ranges;
+            Ok(Payload::Setup(Box::new(TopicSetup {
+                kind: TopicKind::Elastic,
+                partitions,
+                pin: None,
+                settings: Vec::new(),
+                import: None,
+                remote: None,
+            })))
+        }
         Request::DeleteTopic { topic } => {
             let topic = existing_topic(topic, state)?;
             state.topics.remove(&topic);

@@ -52,7 +52,7 @@ pub struct State {
     pub logins: usize,
     /// Requests in arrival order, excluding the handshake.
     pub seen: Vec<ApiKey>,
-    /// Features of release 0.2.0 that `hello` omits.
+    /// Required features that `hello` omits.
     pub missing_features: u64,
     /// The error that answers `hello`, before and after the login.
     pub hello_refusal: Option<Reason>,
@@ -303,7 +303,10 @@ fn handle(request: Request, state: &mut State) -> Response {
             .map_or_else(Response::Error, |()| {
                 Response::Ok(Payload::GroupReset { lag_before: 0, lag_after: 0 })
             }),
-        Request::ClusterTime => Response::Error(Reason::UnknownApiKey),
+        Request::ClusterTime => {
+            let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+            Response::Ok(Payload::Time(now.as_millis() as u64))
+        }
         Request::SeekTime { topic, at_ms } => {
             let Some(len) = state.topics.get(&topic.unwrap_or_default()).map(Vec::len) else {
                 return Response::Error(Reason::NoSuchTopic);
@@ -334,14 +337,12 @@ fn handle(request: Request, state: &mut State) -> Response {
         | Request::TierStatus
         | Request::Import { .. }
         | Request::ImportAppend(_)
-        | Request::DescribeKafkaGroup { .. }
         | Request::RewindStream { .. }
         | Request::EvictMember { .. }
         | Request::GroupProgress { .. }
         | Request::DescribeLayout { .. }
         | Request::FetchRecord { .. }
         | Request::SeekRecord { .. }
-        | Request::DescribeSetup { .. }
         | Request::CreateFixedTopic { .. }
         | Request::AddPartitions { .. }
         | Request::PinTopic { .. }
@@ -351,7 +352,6 @@ fn handle(request: Request, state: &mut State) -> Response {
         | Request::ResetGroup(_)
         | Request::NextRecords { .. }
         | Request::SkipRecord { .. }
-        | Request::GetPolicy { .. }
         | Request::DeleteGroup { .. } => Response::Error(Reason::UnknownApiKey),
         Request::ClusterStatus { .. }
         | Request::ChangeNode { .. }

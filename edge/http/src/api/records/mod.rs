@@ -55,7 +55,7 @@ struct ProduceRecords {
 struct RecordsStored {
     /// The number of records in the request.
     stored: u32,
-    /// The id of each record, in the request's order. Null if a node of release 0.2 stored some of them.
+    /// The id of each record, in the request's order. Null if the broker could not tell all of them.
     #[schema(required)]
     ids: Option<Vec<String>>,
 }

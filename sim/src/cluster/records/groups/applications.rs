@@ -19,7 +19,7 @@ use wire::request::Process;
 
 use super::checker::{Page, Responder};
 use crate::cluster::records::model::RecordId;
-use crate::cluster::records::sockets::{Client, FEATURES, Socket, check_error};
+use crate::cluster::records::sockets::{Client, Socket, check_error};
 use crate::cluster::world::World;
 use crate::invariants::{Violation, ensure};
 
@@ -239,8 +239,7 @@ impl World {
             && let Some(node) = self.random_serving_node()
         {
             self.records.sockets.drop_broken(client);
-            let stream =
-                self.with_link((client, node), |link| Stream::open(link, FEATURES, &mut app.inbox, now));
+            let stream = self.with_link((client, node), |link| Stream::open(link, &mut app.inbox, now));
             (app.joined, app.responder) = (Some(((client, node), stream)), Some(self.responder(node)));
         }
         let outcome = self.exchange(&mut app, now);
