@@ -198,10 +198,10 @@ fn check_range_step(old: &ModelRange, new: &ModelRange) {
     }
 }
 
-/// The tables must account for every byte of an export, apart from its framing.
+/// The tables must account for every byte of an export, apart from its framing and its migration id.
 pub(super) fn check_sizes(vnode: &Vnode) {
     for topic in vnode.topic_ids() {
-        let encoded = vnode.export(topic).unwrap().encode();
+        let encoded = Export { tables: vnode.tables.copy_topic(topic) }.encode();
         let sections =
             crate::sections::Sections::split(types::codec::Reader::new(encoded), |_| true).unwrap();
         let tables = (0..64).filter_map(|number| sections.get(number));

@@ -136,6 +136,7 @@ fn kafka_commands_match_golden_file() {
             user: "ann".into(),
             partitions: vec![(1, Replay { start: 2, end: 3 })],
         },
+        Command::CreateTopic(import(&[5, 7])),
         Command::SkipRecord(skip),
         Command::OpenLedger { range },
         Command::AdvanceLedger(crate::vnode::AdvanceLedger { range, from: Offset(1), to }),

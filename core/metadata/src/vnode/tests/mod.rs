@@ -140,6 +140,35 @@ fn a_topic_begins_with_one_range_over_its_keyspace() {
     assert_eq!(vnode.active_range_at(TOPIC, Position(16)), None);
 }
 
+/// An imported topic of two partitions.
+fn import(starts: &[u64]) -> CreateTopic {
+    let start =
+        ImportStart { source: "old".to_owned(), starts: starts.iter().copied().map(Offset).collect() };
+    CreateTopic {
+        key_hash: 2,
+        ranges: 2,
+        import: Some(start),
+        ..CreateTopic::new("orders".into(), TOPIC, 14)
+    }
+}
+
+#[test]
+fn import_needs_a_fixed_topic_with_one_start_for_each_partition() {
+    let mut vnode = Vnode::default();
+    for (create, refusal) in [
+        (import(&[5]), Refusal::InvalidPartitions),
+        (import(&[5, u64::MAX]), Refusal::InvalidLength),
+        (CreateTopic { key_hash: 1, ..import(&[5, 7]) }, Refusal::NotFixed),
+        (CreateTopic { keyspace_bits: 4, ..import(&[5, 7]) }, Refusal::InvalidKeyspaceBits),
+        (CreateTopic { ranges: 0, ..import(&[]) }, Refusal::InvalidSettings),
+    ] {
+        assert_refused(&mut vnode, &Command::CreateTopic(create), refusal);
+    }
+    run(&mut vnode, &Command::CreateTopic(import(&[5, 7])));
+    assert_eq!(Vec::from_iter(vnode.ranges_of(TOPIC).map(|(_, range)| range.sealed_end.0)), [5, 7]);
+    assert_eq!(Vnode::decode_snapshot(vnode.encode_snapshot()), Ok(vnode));
+}
+
 #[test]
 fn a_bad_topic_is_refused() {
     let mut vnode = vnode();
