@@ -226,7 +226,7 @@ impl KafkaGroups {
 
     pub(super) fn on_confirmed(&mut self, ctx: &mut Context, sequence: u64, result: CallResult) {
         let change = self.commits.in_flight.get_mut(&sequence).expect("a change ends once");
-        let producer = change.call.question.as_ref().expect("it was asked").producer;
+        let Question { producer, name, .. } = *change.call.question.clone().expect("it was asked");
         let answer =
             if let Ok((_, Message::TransactionReply(it))) = result { it } else { Answer::Unavailable };
         let error = match answer {
@@ -234,7 +234,12 @@ impl KafkaGroups {
                 let hold = OffsetsStep::Hold(change.user.clone());
                 change.changes.0.transaction = Some((TransactionKey { producer, number }, hold));
                 let (target, tag) = (Target::Topic(change.call.topic), KafkaGroupsCall::Commit(sequence));
-                return ctx.call_leader(target, change.message(), Retry::IfNotExecuted, tag);
+                ctx.call_leader(target, change.message(), Retry::IfNotExecuted, tag);
+                let group = change.group.clone();
+                if Some(change.epoch) == self.epoch(&group) {
+                    self.accept_commit(ctx, &group, &name);
+                }
+                return;
             }
             Answer::NotIncluded => transactions::Error::InvalidState,
             Answer::Fenced => transactions::Error::Fenced,

@@ -251,14 +251,27 @@ impl KafkaGroups {
             });
         }
         self.ensure_group(ctx, session, name)?;
+        let number = self.groups.get_mut(name).expect("ensured above").begin_commit();
+        let ticket = CommitTicket { epoch, group: name.clone(), number };
+        if let Err(error) = self.update(ctx, name, |machine, step| machine.check_commit(step, by)) {
+            self.end_commit(ctx, &ticket);
+            return Err(error);
+        }
+        // The coordinator of a transaction may yet refuse the commit.
+        if by.transaction.is_none() {
+            self.accept_commit(ctx, name, topic);
+        }
+        Ok(ticket)
+    }
+
+    /// Stores that the group of a commit in flight exists, and uses the topic.
+    pub(super) fn accept_commit(&mut self, ctx: &mut Context, name: &GroupName, topic: &TopicName) {
         let room = self.room(ctx, &self.groups[name].topic, &self.groups[name].payer);
-        let is_new_topic = self.groups.get_mut(name).expect("ensured above").used.add([topic], room);
-        self.update(ctx, name, |machine, step| {
-            step.effects.must_store |= is_new_topic && !is_new;
-            machine.check_commit(step, by).map(|()| step.effects.must_store |= is_new)
-        })?;
-        let number = self.groups.get_mut(name).expect("it exists now").begin_commit();
-        Ok(CommitTicket { epoch, group: name.clone(), number })
+        let group = self.groups.get_mut(name).expect("a commit keeps its group");
+        let is_new_topic = group.used.add([topic], room);
+        if is_new_topic || !group.exists() {
+            self.update(ctx, name, |_, step| step.effects.must_store = true);
+        }
     }
 
     pub(crate) fn end_commit(&mut self, ctx: &mut Context, ticket: &CommitTicket) {
