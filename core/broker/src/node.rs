@@ -334,7 +334,7 @@ impl Node {
             KafkaRequest::Offsets(it) => self.admin.on_offsets_request(deps!(self, admin), id, session, it),
             KafkaRequest::Groups(it) => self.kafka_groups.on_request(&mut self.ctx, id, session, it),
             KafkaRequest::Transactions(it) => {
-                self.transactions.on_request(&mut self.ctx, &mut self.kafka.produces.pins, (id, session), it)
+                self.transactions.on_request(&mut self.ctx, &mut self.kafka.produces.kinds, (id, session), it)
             }
             KafkaRequest::Admin(it) => self.admin.on_request(deps!(self, admin), id, session, it.into()),
             KafkaRequest::Fetch(it) => self.kafka.fetches.on_request(deps!(self, kafka), id, session, it),
@@ -495,7 +495,7 @@ impl Node {
                 Proposal::Ledger(tag) => {
                     self.kafka.ledgers.scans.on_proposal(deps!(self, kafka), tag.0, result.is_ok())
                 }
-                Proposal::Pin(tag) => self.kafka.produces.pins.on_proposal(ctx, tag, result),
+                Proposal::Mark(tag) => self.kafka.produces.kinds.on_proposal(ctx, tag, result),
                 Proposal::Groups(tag) => self.groups.on_proposal(deps!(self, groups), tag, result),
                 Proposal::Maintenance(tag) => {
                     self.maintenance.on_proposal(deps!(self, maintenance), tag, result)
@@ -517,6 +517,7 @@ impl Node {
                 (Call::Metadata(tag), result) => ctx.dispatcher().on_call(tag, result),
                 (Call::KafkaGroups(tag), result) => self.kafka_groups.on_call(ctx, tag, result),
                 (Call::Confirm(tag), result) => self.writer.on_call(ctx, tag, result),
+                (Call::HeldBatch(tag), result) => self.kafka.produces.on_confirmation(ctx, tag, result),
                 (Call::Overdue(tag), result) => self.kafka.ledgers.on_call(deps!(self, kafka), tag, result),
                 (Call::Transactions(tag), result) => self.transactions.on_call(ctx, tag, result),
                 (Call::Groups(tag), result) => self.groups.on_call(deps!(self, groups), tag, result),

@@ -234,8 +234,7 @@ impl KeySpan {
     /// The position of a record that is stored at `offset` of the range with this span. All inputs are
     /// persistent, so after a split exactly one descendant range owns the record.
     ///
-    /// A Kafka producer chooses the range itself, so its key may hash outside the span and is folded into it.
-    /// For any other key, this is [`Keyspace::position`].
+    /// In an elastic topic, a key has its [`Keyspace::position`]. A fixed topic's partition has only one position.
     #[must_use]
     pub fn stored_position(self, hash: KeyHash, key: Option<&[u8]>, offset: crate::Offset) -> Position {
         let slot = u64::from(hash.of(key.unwrap_or(&offset.0.to_be_bytes()))) & (self.size() - 1);

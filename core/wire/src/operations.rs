@@ -347,14 +347,16 @@ operations! {
         settings: SettingChanges,
         dry_run: bool,
     } -> Empty;
-    /// Adds empty partitions to a fixed topic, until it has `total`.
+    /// Adds empty partitions until a topic has `total`. An elastic one that has never split becomes fixed.
     115 "add_partitions" AddPartitions { topic: Str, total: u32, dry_run: bool } -> Empty;
-    /// Pins a topic's ranges, or makes the topic elastic again.
+    /// Stops a topic's splits and merges, or allows them again.
     116 "pin_topic" PinTopic { topic: Str, pinned: bool } -> Empty;
     /// Like `split_range`, also in a pinned topic.
     117 "force_split_range" ForceSplitRange { topic: Str, range: u64 } -> Split;
     /// Returns a topic's kind, partition count, pin and own settings.
     118 "describe_setup" DescribeSetup { topic: Str } -> Setup;
+    /// Makes a topic elastic again that has become fixed, unless it has grown or holds a transaction.
+    119 "make_elastic" MakeElastic { topic: Str } -> Empty;
     /// Returns what a consumer group's Kafka coordinator knows of it.
     120 "describe_kafka_group" DescribeKafkaGroup { topic: Str, group: Str } -> KafkaGroup;
     /// Reads exactly the record with this id.

@@ -368,23 +368,23 @@ reasons! {
          `malachi topic delete TOPIC --force` is safe.",
     /// The topic has fixed partitions, which neither split nor merge.
     TopicFixed = "topic_fixed", Retry::Never, Effect::None, closes: false =>
-        "Add partitions with `malachi topic alter TOPIC --partitions N`.",
+        "Add partitions with `malachi topic alter TOPIC --partitions N`. `--elastic` works only for a topic \
+         that was created elastic and has not grown. Start a read by key again.",
     /// The topic has no policy to unbind, and keeps its own limits.
     TopicHasOwnLimits = "topic_has_own_limits", Retry::Never, Effect::None, closes: false =>
         "Remove a limit with `malachi topic alter TOPIC --retention default`, in release 0.3 or later.",
     /// The topic has had Kafka transactions, whose markers must be able to follow their records.
     TopicHasTransactions = "topic_has_transactions", Retry::Never, Effect::None, closes: false =>
-        "It cannot be split, unpinned or sealed. Create a topic with more partitions, or revoke `produce`.",
+        "It cannot be sealed or made elastic. To stop writes, revoke `produce`.",
     /// The topic is being imported from Kafka, so it cannot be written to, sealed or given more partitions.
     TopicImporting = "topic_importing", Retry::AfterChange, Effect::None, closes: false =>
         "Stop the source's clients, and run `malachi import kafka --finish`.",
-    /// Only a fixed topic can be given empty partitions.
+    /// The topic is elastic and has had several ranges, so it cannot be given empty partitions.
     TopicNotFixed = "topic_not_fixed", Retry::Never, Effect::None, closes: false =>
-        "Divide a partition with `malachi range split TOPIC RANGE`.",
-    /// The topic's ranges are pinned for Kafka producers, which choose the range of each key themselves.
+        "Split its ranges with `malachi topic alter TOPIC --ranges N`, or create a topic with `--partitions`.",
+    /// The topic is pinned, so its ranges neither split nor merge.
     TopicPinned = "topic_pinned", Retry::Never, Effect::None, closes: false =>
-        "Use `malachi range split --force` or `malachi topic alter TOPIC --unpin`; a split remaps those \
-         producers' keys. Start a read by key again.",
+        "Use `malachi range split --force` or `malachi topic alter TOPIC --unpin`.",
     /// A topic's metadata does not fit in one Raft entry, so it cannot move to another metadata shard.
     TopicTooLarge = "topic_too_large", Retry::AfterChange, Effect::None, closes: false =>
         "Delete unused consumer groups or shorten retention on the largest topics in `malachi topic list`.",

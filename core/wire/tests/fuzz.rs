@@ -65,6 +65,7 @@ fn request() -> impl Strategy<Value = Request> {
         ApiKey::AddPartitions => Request::AddPartitions { topic: a, total: m, dry_run: n % 2 == 0 },
         ApiKey::PinTopic => Request::PinTopic { topic: a, pinned: n % 2 == 0 },
         ApiKey::ForceSplitRange => Request::ForceSplitRange { topic: a, range: x },
+        ApiKey::MakeElastic => Request::MakeElastic { topic: a },
         ApiKey::DescribeSetup => Request::DescribeSetup { topic: a },
         ApiKey::AlterTopic => {
             Request::AlterTopic { topic: a, settings: SettingChanges(vec![(b.unwrap_or_default(), c)]) }

@@ -16,9 +16,9 @@ use wire::request::{
     ProduceIdempotent, ResetGroup, RetentionChange, SettingChanges, StreamAck, Subject, Subscribe,
 };
 use wire::response::{
-    Batch, BatchPage, ClusterNode, ClusterStatus, Explanation, Flag, FlagEnabled, Flags, Grant, GroupInfo,
-    GroupLag, GroupNames, Hello, KafkaGroup, KafkaMember, MemberInfo, NodeChanged, NodeHealth, NodeState,
-    Page, PinInfo, RaftGroupStatus, RaftMemberInfo, RaftMemberState, RangeInfo, RangeLag, RangeState,
+    Attribution, Batch, BatchPage, ClusterNode, ClusterStatus, Explanation, Flag, FlagEnabled, Flags, Grant,
+    GroupInfo, GroupLag, GroupNames, Hello, KafkaGroup, KafkaMember, MemberInfo, NodeChanged, NodeHealth,
+    NodeState, Page, RaftGroupStatus, RaftMemberInfo, RaftMemberState, RangeInfo, RangeLag, RangeState,
     Rebalancing, ReplicaHealth, ReplicaInfo, Reply, Resharding, RingPage, RingStep, Route, Routes,
     SegmentInfo, SegmentPage, TopicInfo, TopicKind, TopicSetup, TopicState, TopicSummaries, TopicSummary,
     User, UserPage, UserV2, Verdict, VnodeInfo, VnodeMove,
@@ -180,10 +180,12 @@ fn policies() {
     check_request("PS6", 29, Request::AddPartitions { topic: topic(), total: 5, dry_run: false });
     check_request("PS7", 29, Request::PinTopic { topic: topic(), pinned: true });
     check_request("PS8", 29, Request::ForceSplitRange { topic: topic(), range: 2 });
+    check_request("PK1", 29, Request::MakeElastic { topic: topic() });
     check_request("PS9", 29, Request::DescribeSetup { topic: topic() });
-    let pin = Some(PinInfo { user: "u".into(), at_ms: 7, is_implicit: true });
+    let pin = Some(Attribution { user: "u".into(), at_ms: 7 });
     let setup = TopicSetup {
-        kind: TopicKind::Pinned,
+        kind: TopicKind::Fixed,
+        fixed_by: None,
         partitions: 3,
         pin,
         settings: vec![("a".into(), "b".into())],

@@ -14,14 +14,14 @@ use types::topic_settings::{
     self, CLEANUP_POLICY, OFF, REPLICAS, RETENTION_BYTES, RETENTION_MS, RETENTION_TOPIC_BYTES,
 };
 use wire::request::{Depth, PreviewRetention, RetentionChange, SettingChanges};
-use wire::response::{RangeState, TopicState, TopicSummary};
+use wire::response::{RangeState, TopicKind, TopicState, TopicSummary};
 use wire::{Payload, Reason, Request, Str};
 
 /// What to set on a topic. `None` leaves a setting as it is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopicSettings {
-    /// Number of active ranges, from 1 to 16,384. Ranges split in half, so unless this is a power of two,
-    /// some are twice as wide as others.
+    /// Number of an elastic topic's active ranges, from 1 to 16,384. Ranges split in half, so unless this is a
+    /// power of two, some are twice as wide as others.
     pub ranges: Option<u32>,
     /// Age at which records are deleted, in milliseconds.
     pub retention_ms: Option<Limit>,
@@ -31,9 +31,12 @@ pub struct TopicSettings {
     pub replicas: Option<u8>,
     /// Returns to the cluster's replication factor.
     pub default_replicas: bool,
-    /// Creates the ranges as Kafka's partitions, which can be added but neither split nor merge.
-    pub fixed: bool,
-    /// Pins the ranges of an existing topic for Kafka producers, or makes it elastic again.
+    /// Number of a fixed topic's partitions, which can be added but neither split nor merge. Adding some makes an
+    /// elastic topic fixed, if it has only ever had one range.
+    pub partitions: Option<u32>,
+    /// Makes a topic elastic again that has become fixed, unless it has grown or holds a transaction.
+    pub elastic: bool,
+    /// Stops an existing topic's splits and merges, for readers that store their own offsets, or allows them again.
     pub pinned: Option<bool>,
     /// Whether to keep only the last record of each key. A compacted topic expires no records, unless a
     /// retention limit is given together with this.
@@ -163,8 +166,10 @@ impl TopicSettings {
             "keyspace_bits must be between 0 and 32".to_owned()
         } else if self.ranges.is_some_and(|count| !(1..=max).contains(&count.into())) {
             format!("this topic can have 1 to {max} ranges")
-        } else if self.fixed && keyspace_bits != 0 {
-            "only a new topic without keyspace_bits can be fixed".to_owned()
+        } else if self.partitions.is_some_and(|count| !(1..=Keyspace::FIXED.size()).contains(&count.into())) {
+            format!("a topic can have 1 to {} partitions", Keyspace::FIXED.size())
+        } else if self.partitions.is_some() && (self.ranges.is_some() || self.elastic) {
+            "a topic is either fixed, with partitions, or elastic, with ranges".to_owned()
         } else if self.replicas.is_some_and(|count| !(1..=16).contains(&count)) {
             "a topic can have 1 to 16 replicas".to_owned()
         } else if self.compact.is_some() && self.named.iter().any(|(name, _)| name == CLEANUP_POLICY) {
@@ -192,13 +197,12 @@ pub async fn create<R: Requester>(
     if settings.pinned.is_some() {
         return Err(SetupError::Invalid("only an existing topic can be pinned".to_owned()));
     }
-    if settings.fixed {
-        let request = Request::CreateFixedTopic {
-            topic: text(topic),
-            partitions: ranges,
-            settings: changes,
-            dry_run: false,
-        };
+    if let Some(partitions) = settings.partitions {
+        if keyspace_bits != 0 {
+            return Err(SetupError::Invalid("only an elastic topic has keyspace_bits".to_owned()));
+        }
+        let request =
+            Request::CreateFixedTopic { topic: text(topic), partitions, settings: changes, dry_run: false };
         return Ok(broker.send(request).await.map(drop)?);
     }
     let has_limits = !changes.0.is_empty();
@@ -219,11 +223,12 @@ pub async fn alter<R: Requester>(
     settings: TopicSettings,
     on_split: impl FnMut(u32),
 ) -> Result<Vec<String>, SetupError<R::Error>> {
-    let (summary, ranges) = active_ranges(broker, topic).await?;
+    let (summary, _) = active_ranges(broker, topic).await?;
     settings.check::<R::Error>(summary.keyspace_bits)?;
     if (settings.ranges.is_some() || settings.pinned == Some(true)) && summary.state != TopicState::Active {
         return Err(SetupError::Invalid("a sealed topic cannot be split or pinned".to_owned()));
     }
+    let added = check_kind(broker, topic, summary.active_ranges, &settings).await?;
     if settings.ranges.is_some_and(|count| count < summary.active_ranges) {
         let count = summary.active_ranges;
         return Err(SetupError::Invalid(format!(
@@ -232,41 +237,77 @@ pub async fn alter<R: Requester>(
     }
     let (changes, get) = (settings.changes(), Request::GetPolicy { topic: text(topic) });
     let mut overridden = Vec::new();
-    let has_limits = !changes.0.is_empty();
+    let failure = |error, is_partial| {
+        if is_partial { SetupError::Incomplete(error) } else { SetupError::Failed(error) }
+    };
+    // This comes first, because only the attempt shows whether the topic holds a transaction.
+    if settings.elastic {
+        broker.send(Request::MakeElastic { topic: text(topic) }).await?;
+    }
+    let has_changed = settings.elastic || !changes.0.is_empty();
     if changes.0.is_empty() {
         // A missing permission is not a partial change.
         broker.send(get).await?;
     } else {
-        broker.send(Request::AlterTopic { topic: text(topic), settings: changes }).await?;
+        broker
+            .send(Request::AlterTopic { topic: text(topic), settings: changes })
+            .await
+            .map_err(|error| failure(error, settings.elastic))?;
         // The topic is altered, even if it cannot be read back.
         overridden = strings(&read_json(broker, get).await.unwrap_or_default()["overridden"]);
     }
-    let failure = |error, is_partial| {
-        if is_partial { SetupError::Incomplete(error) } else { SetupError::Failed(error) }
-    };
     let pin = |pinned| Request::PinTopic { topic: text(topic), pinned };
     if settings.pinned == Some(false) {
-        broker.send(pin(false)).await.map_err(|error| failure(error, has_limits))?;
+        broker.send(pin(false)).await.map_err(|error| failure(error, has_changed))?;
     }
-    let total = settings.ranges.filter(|count| *count > summary.active_ranges);
-    match total {
-        // Only a fixed topic has room for more ranges although none can split.
-        Some(total) if ranges.peek().is_some_and(|(width, _)| *width == 1) => {
-            let request = Request::AddPartitions { topic: text(topic), total, dry_run: false };
-            broker.send(request).await.map_err(|error| failure(error, has_limits))?;
-        }
-        Some(total) => {
-            split(broker, topic, total, on_split).await.map_err(|error| {
-                let is_partial = has_limits || !R::is_refusal(&error, Reason::TopicPinned);
-                failure(error, is_partial)
-            })?;
-        }
-        None => {}
+    if let Some(total) = added {
+        let request = Request::AddPartitions { topic: text(topic), total, dry_run: false };
+        broker.send(request).await.map_err(|error| failure(error, has_changed))?;
+    }
+    let ranges = settings.ranges.filter(|count| *count > summary.active_ranges);
+    if let Some(total) = ranges {
+        split(broker, topic, total, on_split).await.map_err(SetupError::Incomplete)?;
     }
     if settings.pinned == Some(true) {
-        broker.send(pin(true)).await.map_err(|error| failure(error, has_limits || total.is_some()))?;
+        let is_partial = has_changed || added.or(ranges).is_some();
+        broker.send(pin(true)).await.map_err(|error| failure(error, is_partial))?;
     }
     Ok(overridden)
+}
+
+/// Refuses a count that the topic cannot have, before anything changes. Returns the partition count if it rises.
+async fn check_kind<R: Requester>(
+    broker: &mut R,
+    topic: &str,
+    active_ranges: u32,
+    settings: &TopicSettings,
+) -> Result<Option<u32>, SetupError<R::Error>> {
+    if settings.ranges.is_none() && settings.partitions.is_none() {
+        return Ok(None);
+    }
+    let Payload::Setup(setup) = broker.send(Request::DescribeSetup { topic: text(topic) }).await? else {
+        return Err(R::refusal(Reason::InternalError).into());
+    };
+    let is_fixed = setup.kind == TopicKind::Fixed;
+    match settings.partitions {
+        None if is_fixed && !settings.elastic => Err(R::refusal(Reason::TopicFixed).into()),
+        None if setup.pin.is_some()
+            && settings.pinned != Some(false)
+            && settings.ranges > Some(active_ranges) =>
+        {
+            Err(R::refusal(Reason::TopicPinned).into())
+        }
+        None => Ok(None),
+        Some(total) if is_fixed && total == setup.partitions => Ok(None),
+        Some(total) if total <= setup.partitions => Err(SetupError::Invalid(format!(
+            "partitions can only be added, and the topic already has {}",
+            setup.partitions
+        ))),
+        Some(total) => {
+            broker.send(Request::AddPartitions { topic: text(topic), total, dry_run: true }).await?;
+            Ok(Some(total))
+        }
+    }
 }
 
 /// Splits the widest range until the topic has at least `count` active ones, and returns how many it has.

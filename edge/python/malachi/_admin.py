@@ -54,23 +54,23 @@ class Admin:
         topic: str,
         *,
         ranges: int | None = None,
+        partitions: int | None = None,
         retention: Age = None,
         retention_bytes: Size = None,
         replicas: int | None = None,
         compact: bool | None = None,
         settings: Named = None,
-        fixed: bool = False,
         exist_ok: bool = False,
     ) -> None:
         """Creates a topic, with the cluster's defaults for what is left out. `"off"` lifts a retention limit.
 
-        `settings` has Kafka's names. The ranges of a `fixed` topic are Kafka's kind of partitions.
+        `settings` has Kafka's names. With `partitions` the topic is fixed, and otherwise elastic.
         A `compact` topic keeps each key's last record, and expires it only if this call gives a limit.
         An existing topic is left as it is, and raises `AlreadyExistsError` unless `exist_ok`.
         """
         values = _topic_settings(ranges, retention, retention_bytes, replicas, compact, settings)
         try:
-            await self._result(self._native().create_topic(topic, values, fixed), topic=topic)
+            await self._result(self._native().create_topic(topic, values, partitions), topic=topic)
         except AlreadyExistsError:
             if not exist_ok:
                 raise
@@ -80,21 +80,26 @@ class Admin:
         topic: str,
         *,
         ranges: int | None = None,
+        partitions: int | None = None,
         retention: Age = None,
         retention_bytes: Size = None,
         replicas: int | None = None,
         compact: bool | None = None,
         settings: Named = None,
         pinned: bool | None = None,
+        elastic: bool = False,
     ) -> None:
         """Changes the given settings. `ranges` splits the topic until it has that many.
 
+        `partitions` grows a fixed topic, or makes one of an elastic topic that has never split.
+        `elastic` makes a topic elastic again that a Kafka write made fixed.
         `None` in `settings` removes that one. The ranges of a `pinned` topic neither split nor merge.
         A lower limit, or `compact`, also deletes existing records.
         Warns of each limit that the topic's policy overrides.
         """
         values = _topic_settings(ranges, retention, retention_bytes, replicas, compact, settings)
-        for note in await self._result(self._native().alter_topic(topic, values, pinned), topic=topic):
+        call = self._native().alter_topic(topic, values, partitions, pinned, elastic)
+        for note in await self._result(call, topic=topic):
             warnings.warn(note, stacklevel=2)
 
     async def delete_topic(self, topic: str, *, purge: bool = False) -> None:

@@ -16,6 +16,13 @@ class Range(TypedDict):
     primary: str | None
 
 
+class Attribution(TypedDict):
+    """Who pinned a topic or made it fixed, and when."""
+
+    user: str
+    at_ms: int
+
+
 class Topic(TypedDict):
     """A topic. `range_list` includes the ranges that were split or merged.
 
@@ -24,7 +31,9 @@ class Topic(TypedDict):
 
     topic: str
     state: Literal["active", "sealed", "deleting"]
-    kind: Literal["elastic", "pinned", "fixed"]
+    kind: Literal["elastic", "fixed"]
+    pin: Attribution | None
+    fixed_by: Attribution | None
     partitions: int
     settings: dict[str, str]
     active_ranges: int

@@ -62,13 +62,20 @@ impl Admin {
 
 #[pymethods]
 impl Admin {
-    fn create_topic(&self, topic: String, settings: Settings, fixed: bool) -> Result<Call> {
-        let settings = TopicSettings { fixed, ..settings.into() };
+    fn create_topic(&self, topic: String, settings: Settings, partitions: Option<u32>) -> Result<Call> {
+        let settings = TopicSettings { partitions, ..settings.into() };
         self.run(|client| async move { Ok(client.create_topic_with(&topic, 0, settings).await?) })
     }
 
-    fn alter_topic(&self, topic: String, settings: Settings, pinned: Option<bool>) -> Result<Call> {
-        let settings = TopicSettings { pinned, ..settings.into() };
+    fn alter_topic(
+        &self,
+        topic: String,
+        settings: Settings,
+        partitions: Option<u32>,
+        pinned: Option<bool>,
+        elastic: bool,
+    ) -> Result<Call> {
+        let settings = TopicSettings { partitions, pinned, elastic, ..settings.into() };
         self.run(|client| async move { Ok(client.alter_topic(&topic, settings).await?) })
     }
 

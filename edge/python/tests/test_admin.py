@@ -44,11 +44,13 @@ def test_topics(client):
 
 def test_topic_kinds_and_settings(client, topic):
     admin = client.admin
-    for pinned, kind in [(True, "pinned"), (False, "elastic")]:
+    for pinned in [True, False]:
         admin.alter_topic(topic, pinned=pinned)
-        assert admin.describe_topic(topic)["kind"] == kind
-    admin.create_topic("fixed", ranges=3, fixed=True, settings={"segment.ms": "5000", "flush.ms": "1"})
-    admin.alter_topic("fixed", ranges=5, settings={"flush.ms": None})
+        assert bool(admin.describe_topic(topic)["pin"]) == pinned
+    admin.alter_topic(topic, partitions=2)
+    assert admin.describe_topic(topic)["kind"] == "fixed"
+    admin.create_topic("fixed", partitions=3, settings={"segment.ms": "5000", "flush.ms": "1"})
+    admin.alter_topic("fixed", partitions=5, settings={"flush.ms": None})
     fixed = admin.describe_topic("fixed")
     assert (fixed["kind"], fixed["partitions"], fixed["settings"]) == ("fixed", 5, {"segment.ms": "5000"})
 

@@ -85,16 +85,16 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
             tracing::info!(topic, %range, "topic created");
         }
         LogEvent::TopicSealed { topic } => tracing::info!(topic, "topic sealed"),
-        LogEvent::TopicPinned { topic, user } => {
-            tracing::info!(topic, user, "a Kafka write pinned the topic, which no longer splits or merges");
-            audit::Event::new(Kind::TopicAltered, "kafka_produce")
+        LogEvent::TopicFixed { topic, user, cause } => {
+            tracing::info!(topic, user, cause, "the topic is now fixed, and no longer splits");
+            audit::Event::new(Kind::TopicAltered, cause)
                 .user(user)
                 .with("target", topic.as_str())
-                .with("pinned", true)
+                .with("kind", "fixed")
                 .emit();
         }
-        LogEvent::PinRefused { topic, user, reason } => {
-            tracing::warn!(topic, user, reason, "refused a Kafka write")
+        LogEvent::ElasticTopicRefused { topic, user, reason } => {
+            tracing::warn!(topic, user, reason, "refused a Kafka producer")
         }
         LogEvent::TopicDeleting { topic } => tracing::info!(topic, "topic deletion started"),
         LogEvent::TopicDeleted { topic, segments } => tracing::info!(topic, segments, "topic deleted"),
@@ -431,8 +431,8 @@ fn kind(event: &LogEvent) -> &'static str {
     match event {
         LogEvent::TopicCreated { .. } => "topic_created",
         LogEvent::TopicSealed { .. } => "topic_sealed",
-        LogEvent::TopicPinned { .. } => "topic_pinned",
-        LogEvent::PinRefused { .. } => "pin_refused",
+        LogEvent::TopicFixed { .. } => "topic_fixed",
+        LogEvent::ElasticTopicRefused { .. } => "elastic_topic_refused",
         LogEvent::TopicDeleting { .. } => "topic_deleting",
         LogEvent::TopicDeleted { .. } => "topic_deleted",
         LogEvent::TopicTrashed { .. } => "topic_trashed",

@@ -6,7 +6,7 @@ use serde::Serialize;
 use types::limits::LIST_ITEMS_MAX;
 use utoipa::ToSchema;
 use wire::request::Depth;
-use wire::response::{PinInfo, RangeInfo, SegmentInfo, TopicSummary};
+use wire::response::{RangeInfo, SegmentInfo, TopicSummary};
 
 use crate::{Source, lossy};
 
@@ -104,8 +104,8 @@ async fn segment_bounds(source: &mut impl Source, topic: &str, first: u64, last:
 }
 
 wire_enum! {
-    /// Ranges split and merge if `elastic`, split only by force if `pinned`, and can only be added if `fixed`.
-    TopicKind: Elastic, Pinned, Fixed
+    /// Ranges split and merge if `elastic`, and can only be added if `fixed`.
+    TopicKind: Elastic, Fixed
 }
 
 /// A row of a topic list.
@@ -151,7 +151,10 @@ pub struct TopicSetup {
     pub partitions: u32,
     /// Null unless the topic is pinned.
     #[schema(required)]
-    pub pin: Option<Pin>,
+    pub pin: Option<Attribution>,
+    /// Null unless the topic is fixed, and was created elastic.
+    #[schema(required)]
+    pub fixed_by: Option<Attribution>,
     /// The Kafka topic from which this one is being imported. Absent once the topic accepts producers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub importing_from: Option<String>,
@@ -159,14 +162,18 @@ pub struct TopicSetup {
     pub settings: BTreeMap<String, String>,
 }
 
-/// Who pinned a topic, and when.
+/// Who made a change, and when.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Pin {
+pub struct Attribution {
     pub user: String,
     /// Unix milliseconds.
     pub at_ms: u64,
-    /// Whether a Kafka write caused it, and not an operator's request.
-    pub implicit: bool,
+}
+
+impl From<wire::response::Attribution> for Attribution {
+    fn from(by: wire::response::Attribution) -> Self {
+        Self { user: by.user, at_ms: by.at_ms }
+    }
 }
 
 impl From<wire::response::TopicSetup> for TopicSetup {
@@ -174,11 +181,8 @@ impl From<wire::response::TopicSetup> for TopicSetup {
         Self {
             kind: setup.kind.into(),
             partitions: setup.partitions,
-            pin: setup.pin.map(|PinInfo { user, at_ms, is_implicit }| Pin {
-                user,
-                at_ms,
-                implicit: is_implicit,
-            }),
+            pin: setup.pin.map(Into::into),
+            fixed_by: setup.fixed_by.map(Into::into),
             importing_from: setup.import.filter(|it| !it.is_finished).map(|it| it.source),
             settings: setup.settings.into_iter().collect(),
         }

@@ -149,8 +149,8 @@ impl World {
             | LogEvent::KafkaTransaction { .. }
             | LogEvent::TransactionLost { .. }
             | LogEvent::MemberInTrouble { .. }
-            | LogEvent::TopicPinned { .. }
-            | LogEvent::PinRefused { .. } => {
+            | LogEvent::TopicFixed { .. }
+            | LogEvent::ElasticTopicRefused { .. } => {
                 return Err(Violation::new("P-37", format!("unexpected log event: {log_event:?}")));
             }
             LogEvent::ReplicaDeleteFailed { segment, detail } => {

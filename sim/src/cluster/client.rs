@@ -235,6 +235,7 @@ impl World {
                 known.delete_requested = true;
                 Request::Wire(wire::Request::DeleteTopic { topic: Some(bytes(topic)) })
             }
+            Op::Split(topic) if self.records.kafka.awaits_first_write(topic, self.clock.now) => return Ok(()),
             Op::Split(topic) => {
                 let Some(range) = self.random_range(topic) else {
                     return self.request(id, Op::Describe(topic.clone()));

@@ -53,8 +53,6 @@ pub(super) struct Topic {
     pub(super) deleted: OutcomeCount,
     pub(super) delete_requested: bool,
     pub(super) splits: OutcomeCount,
-    /// A pin splits any number of merged ranges.
-    pub(super) may_be_pinned: bool,
     pub(super) merges: OutcomeCount,
     /// Ranges created by acknowledged splits and merges.
     pub(super) children: BTreeSet<u64>,
@@ -187,8 +185,7 @@ impl Model {
             }
         }
         let merged = (merges..=merges + ambiguous).any(|merges| topic.merges.allows(merges));
-        let requested = if topic.may_be_pinned { topic.splits.acked.min(splits / 2) } else { splits / 2 };
-        let is_valid = splits % 2 == 0 && topic.splits.allows(requested) && merged;
+        let is_valid = splits % 2 == 0 && topic.splits.allows(splits / 2) && merged;
         ensure(is_valid, "EXACTLY-ONCE", || {
             format!("{name} has {splits} ranges from splits and {merges} from merges; {topic:?}")
         })?;

@@ -1,4 +1,4 @@
-//! The rules of a compacted topic. A key is its bytes and its position, because each partition compacts alone.
+//! The rules of a compacted topic. A key is its bytes and its partition, because each partition compacts alone.
 //!
 //! - COMPACT-LAST: compaction removes a value only if its key has a later record.
 //! - COMPACT-DELETED: it removes a key's last record, a tombstone, only after all its earlier records, and no
@@ -12,13 +12,13 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use types::record::Record;
-use types::{Offset, Position, RangeSeq};
+use types::{Offset, RangeSeq};
 
 use super::{Violation, ensure};
 
 /// Orders the records of one key.
 pub(crate) type Place = (RangeSeq, Offset);
-type Key = (Position, Option<Bytes>);
+type Key = (u64, Option<Bytes>);
 
 /// Everything that is known of the topic. A record's timestamp is its id.
 #[derive(Debug, Default)]
@@ -52,14 +52,9 @@ impl Log {
     }
 
     /// Notes a record of a newly listed sealed segment.
-    pub(crate) fn store(
-        &mut self,
-        record: &Record,
-        place: Place,
-        position: Position,
-    ) -> Result<(), Violation> {
+    pub(crate) fn store(&mut self, record: &Record, place: Place, partition: u64) -> Result<(), Violation> {
         self.observe(record, Some(place))?;
-        let (id, key) = (record.timestamp, (position, record.key.clone()));
+        let (id, key) = (record.timestamp, (partition, record.key.clone()));
         self.histories.entry(key.clone()).or_default().insert(place, id);
         self.stored.insert(place, key);
         ensure(!self.removed.contains_key(&id), "COMPACT-DELETED", || format!("record {id} is back"))

@@ -29,9 +29,8 @@ fn every_scenario_passes() {
 #[expect(clippy::disallowed_types, reason = "runs the simulator as a subprocess")]
 fn one_seed_of_a_scenario_reaches_its_rare_probes() {
     let of_retries = [
-        "a batch waits for the base of its range",
+        "a batch waits for its topic to become fixed",
         "a batch has waited for a range that is now retired",
-        "a duplicate's original is in an ancestor",
         "a batch arrives after its producer's next epoch",
     ];
     let cases: [(&str, &[&str]); 3] = [

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use metadata::vnode::{self, Life, Sealed, SegmentState, Topic, Vnode};
 use types::{GroupName, Offset, RangeId, RangeSeq, TopicId, TopicName};
 use wire::response::{
-    GroupNames, ImportInfo, PinInfo, RangeInfo, RangeState, TopicInfo, TopicKind, TopicSetup, TopicState,
+    Attribution, GroupNames, ImportInfo, RangeInfo, RangeState, TopicInfo, TopicKind, TopicSetup, TopicState,
     TopicSummary,
 };
 use wire::tier_status::RemoteBytes;
@@ -84,13 +84,13 @@ pub(super) fn describe_setup(ctx: &mut Context, session: &Session, topic: &Str) 
     }
     let id = accessible_topic(ctx, session, topic)?;
     let topic = ctx.meta.stored(id).ok_or(Reason::NoSuchTopic)?;
-    let pin =
-        |pin: &vnode::Pin| PinInfo { user: pin.user.clone(), at_ms: pin.at.0, is_implicit: pin.is_implicit };
+    let attribution = |by: &vnode::Attribution| Attribution { user: by.user.clone(), at_ms: by.at.0 };
     ready(Payload::Setup(Box::new(TopicSetup {
         kind: kind(topic),
         remote: remote_bytes(&ctx.meta, ctx.meta.state_for(id), id),
         partitions: count(topic.partition_count()),
-        pin: topic.pin.as_deref().map(pin),
+        pin: topic.pin.as_deref().map(attribution),
+        fixed_by: topic.fixed_by.as_deref().map(attribution),
         import: topic
             .origin
             .as_ref()
@@ -107,11 +107,7 @@ pub(super) fn remote_bytes(meta: &Catalog, state: &vnode::Vnode, topic: TopicId)
 }
 
 pub(super) fn kind(topic: &Topic) -> TopicKind {
-    match topic.kind() {
-        vnode::TopicKind::Elastic => TopicKind::Elastic,
-        vnode::TopicKind::Pinned => TopicKind::Pinned,
-        vnode::TopicKind::Fixed => TopicKind::Fixed,
-    }
+    if topic.is_fixed() { TopicKind::Fixed } else { TopicKind::Elastic }
 }
 
 fn range_info(

@@ -33,7 +33,9 @@ pub(super) fn lacks_topic<'a>(ctx: &Context, session: &Session, needs: Needs<'a>
     let name = needs.topic.filter(|_| needs.existing)?;
     let is_present = ctx.meta.topic_by_name(name).is_some_and(|(_, topic)| {
         topic.life.accepts_appends()
-            && !(matches!(needs.access, Access::Topic(Operation::Produce)) && topic.is_importing())
+            && !(matches!(needs.access, Access::Topic(Operation::Produce))
+                && (topic.is_importing() || !topic.can_be_fixed()))
+            && !(needs.stable && topic.can_split())
             && needs.importing.is_none_or(|source| topic.is_importing() && topic.comes_from(source))
             && needs.partition.is_none_or(|partition| (partition as usize) < topic.partition_count())
     });

@@ -281,6 +281,7 @@ impl Admin {
                 topics::add_partitions(ctx, id, session, &topic, total, dry_run)
             }
             R::PinTopic { topic, pinned } => topics::pin(ctx, id, session, &topic, pinned),
+            R::MakeElastic { topic } => topics::make_elastic(ctx, id, &topic),
             R::ForceSplitRange { topic, range } => topics::force_split(ctx, id, &topic, range),
             R::DescribeSetup { topic } => inspect::describe_setup(ctx, session, &topic),
             R::SealTopic { topic } => topics::seal(ctx, id, &topic),

@@ -78,6 +78,7 @@ fn required_role(request: &R) -> Option<Role> {
         | R::SplitRange { .. }
         | R::ForceSplitRange { .. }
         | R::PinTopic { .. }
+        | R::MakeElastic { .. }
         | R::AddPartitions { .. }
         | R::MergeRanges { .. }
         | R::BindTopicPolicy { .. }
@@ -111,6 +112,7 @@ fn managed_topic(request: &R) -> Option<&[u8]> {
         | R::CreateFixedTopic { topic, .. }
         | R::AddPartitions { topic, .. }
         | R::PinTopic { topic, .. }
+        | R::MakeElastic { topic, .. }
         | R::ForceSplitRange { topic, .. }
         | R::DeleteTopic { topic }
         | R::PurgeTopic { topic, force: false, .. }
@@ -458,6 +460,7 @@ fn need_of(request: &Request) -> Need<'_> {
             | R::CreateFixedTopic { topic, .. }
             | R::AddPartitions { topic, .. }
             | R::PinTopic { topic, .. }
+            | R::MakeElastic { topic, .. }
             | R::ForceSplitRange { topic, .. }
             | R::MergeRanges { topic, .. }
             | R::SeekTime { topic, .. }

@@ -1,7 +1,8 @@
 //! Creates, pins, seals and deletes topics, and adds, splits and merges their ranges.
 
-use metadata::machine::Version;
-use metadata::vnode::{Command, CreateTopic, ImportStart, Life, Pin, Refusal, Reply as Applied, Settings};
+use metadata::vnode::{
+    Attribution, Command, CreateTopic, ImportStart, Life, Refusal, Reply as Applied, Settings,
+};
 use types::keyspace::{KeyHash, Keyspace};
 use types::{RangeId, RangeSeq, TopicId, TopicName};
 use wire::{Payload, Reason, Str};
@@ -116,14 +117,27 @@ pub(super) fn add_partitions(
     if dry_run {
         return ready(Payload::Empty);
     }
-    propose(ctx, id, &Command::AddPartitions { topic, total }, TopicChange::Configure)
+    propose(
+        ctx,
+        id,
+        &Command::AddPartitions { topic, total, by: attribution(ctx, session) },
+        TopicChange::Configure,
+    )
 }
 
 pub(super) fn pin(ctx: &mut Context, id: RequestId, session: &Session, topic: &Str, pinned: bool) -> Outcome {
     let topic = resolve_topic(&ctx.meta, topic)?;
-    let pin = Pin { user: session.user.to_string(), at: ctx.rt.wall, is_implicit: false };
-    let command = if pinned { Command::PinTopic { topic, pin } } else { Command::UnpinTopic { topic } };
-    propose(ctx, id, &command, TopicChange::Configure)
+    let pin = pinned.then(|| attribution(ctx, session));
+    propose(ctx, id, &Command::SetPin { topic, pin }, TopicChange::Configure)
+}
+
+pub(super) fn make_elastic(ctx: &mut Context, id: RequestId, topic: &Str) -> Outcome {
+    let topic = resolve_topic(&ctx.meta, topic)?;
+    propose(ctx, id, &Command::MakeElastic { topic }, TopicChange::Configure)
+}
+
+fn attribution(ctx: &Context, session: &Session) -> Attribution {
+    Attribution { user: session.user.to_string(), at: ctx.rt.wall }
 }
 
 pub(super) fn seal(ctx: &mut Context, id: RequestId, topic: &Str) -> Outcome {
@@ -203,6 +217,10 @@ fn log_change(ctx: &mut Context, change: TopicChange, applied: &Applied) {
                     _ => LogEvent::TopicDeleting { topic },
                 });
             }
+        }
+        (_, Applied::TopicFixed { topic, user }) => {
+            let topic = ctx.meta.topic_display_name(*topic);
+            ctx.log(LogEvent::TopicFixed { topic, user: user.clone(), cause: "add_partitions" });
         }
         (TopicChange::Undelete(id), _) => {
             ctx.log(LogEvent::TopicUndeleted { topic: ctx.meta.topic_display_name(id), id })

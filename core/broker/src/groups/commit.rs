@@ -329,7 +329,7 @@ pub(super) fn await_metadata(ctx: &mut Context, deadline: Instant) {
 
 /// Whether the cursor names a topic or range that the local metadata does not know yet.
 pub(super) fn commit_needs_fresh_metadata(meta: &Catalog, request: &Commit) -> bool {
-    let cursor = request.cursor.as_ref().and_then(|token| Cursor::decode(token).ok());
+    let cursor = request.cursor.as_ref().and_then(|token| meta.decode_cursor(token).ok());
     let Some(cursor) = cursor.filter(|cursor| !cursor.is_for_missing_topic()) else { return false };
     let topic = request.topic.as_ref().and_then(|name| meta.topic(name));
     topic.is_none_or(|topic| cursor.topic != topic || !meta.could_issue_positions(topic, &cursor.positions))
@@ -346,7 +346,7 @@ fn propose_positions(
 ) -> Result<bool, Error> {
     let Some(token) = token else { return Ok(false) };
     let topic = key.topic;
-    let cursor = Cursor::decode(token).map_err(|_| Error::InvalidCursor)?;
+    let cursor = deps.ctx.meta.decode_cursor(token).map_err(|_| Error::InvalidCursor)?;
     if cursor.is_for_missing_topic() {
         return Ok(false);
     }

@@ -137,7 +137,12 @@ impl Env<'_> {
         let committed = self.positions.committed(self.meta, key).unwrap_or_default();
         let has_released = [&local.delivered, &local.before_rewind].into_iter().all(|ends| {
             let exempt = positions::resolve(ends, &[], &kept);
-            ends.iter().all(|sent| {
+            ends.iter().all(|&(mut sent)| {
+                // The first growth has left range 0 only the start of its span.
+                self.meta.narrow(key.topic, std::slice::from_mut(&mut sent));
+                if !self.meta.knows_positions(key.topic, &[sent]) {
+                    return true;
+                }
                 // Child ranges have higher numbers than their parents.
                 let has_reached = |done: &SpanPosition| (done.range, done.next) >= (sent.range, sent.next);
                 positions::resolve(&exempt, committed, &[sent.span]).iter().all(has_reached)

@@ -177,9 +177,15 @@ impl Members {
         key: &GroupKey,
         member: &MemberName,
     ) -> MemberAssignment {
+        let is_fixed = meta.resolve(key.topic).is_ok_and(|row| row.is_fixed());
         let (spans, (generation, ranges, standing)) =
             match (self.coordinator.share(key, member), self.proxy.assignment(key, member)) {
                 (Some(share), _) => (spans_of(meta, key.topic, &share.1), share),
+                // The cached span may predate the first growth.
+                (None, Some(cached)) if is_fixed => (
+                    spans_of(meta, key.topic, &cached.ranges),
+                    (cached.generation, cached.ranges.clone(), cached.standing),
+                ),
                 (None, Some(it)) => (it.spans.clone(), (it.generation, it.ranges.clone(), it.standing)),
                 (None, None) => Default::default(),
             };

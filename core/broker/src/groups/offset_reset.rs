@@ -334,11 +334,11 @@ fn reset_positions_from_cursor(
     topic: TopicId,
     token: &Bytes,
 ) -> Result<Vec<SpanPosition>, Reason> {
-    let cursor = Cursor::decode(token).map_err(|_| Reason::InvalidCursor)?;
+    let cursor = meta.decode_cursor(token).map_err(|_| Reason::InvalidCursor)?;
     let row = meta.resolve(topic).map_err(|_| Reason::Unavailable)?;
     let covered: u64 = cursor.positions.iter().map(|position| position.span.size()).sum();
     // A cursor of a fixed topic lacks the partitions that were added after it.
-    let is_whole = covered >= row.keyspace.routed_size(row.key_hash)
+    let is_whole = (row.has_partition_slots() || covered == row.keyspace.size())
         && cursor.positions.last().is_some_and(|last| last.span.end() == covered);
     let is_valid = cursor.topic == topic && cursor.member.is_none() && is_whole;
     if is_valid && meta.could_issue_positions(topic, &cursor.positions) {

@@ -165,13 +165,15 @@ impl Groups {
         if ctx.meta.resolve(key.topic).is_err() {
             return self.finish_query(deps, &key, Err(Reason::NoSuchTopic));
         }
-        let Ok((_, Message::PositionsReply(Some(committed)))) = result else {
+        let Ok((_, Message::PositionsReply(Some(mut committed)))) = result else {
             return self.finish_query(deps, &key, Err(Reason::Unavailable));
         };
         if let Some((vnode, leader)) = ctx.meta.owner_of(key.topic).zip(committed.leader) {
             ctx.raft.note_leader(vnode, leader);
         }
-        if !ctx.meta.knows_positions(key.topic, &committed.positions) {
+        // Either node may have missed the topic's first growth.
+        ctx.meta.narrow(key.topic, &mut committed.positions);
+        if !ctx.meta.could_issue_positions(key.topic, &committed.positions) {
             if query.deadline <= ctx.rt.now {
                 return self.finish_query(deps, &key, Err(Reason::Unavailable));
             }

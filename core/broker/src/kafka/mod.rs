@@ -4,8 +4,8 @@
 
 pub(crate) mod fetch;
 pub(crate) mod import;
+pub(crate) mod kinds;
 pub(crate) mod ledgers;
-pub(crate) mod pins;
 pub(crate) mod produce;
 
 use crate::context::Context;

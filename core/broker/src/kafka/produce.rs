@@ -1,22 +1,25 @@
 //! Kafka's produce requests: checks each batch against its topic, and appends it to its partition's range.
 //!
-//! - A batch is held until the topic is pinned and the local metadata has the final base of that range, so an
-//!   acknowledged offset is never a guess.
+//! - A batch is held until the topic is fixed.
+//! - A refused batch neither makes its topic fixed nor gives its range a ledger. A transactional batch that would
+//!   is therefore held until its coordinator has confirmed it.
 //! - A partition's batches reach the writer in arrival order.
 //! - A batch is out of sequence only if a read barrier shows that its segment is still active. A deposed primary
 //!   lacks the producer's latest batches, and that error is fatal to some clients.
 //! - A held batch outlasts its connection, which a producer with `acks=0` may close at once.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::task::Poll;
+use std::task::{Poll, ready};
 use std::time::Duration;
 
 use metadata::vnode::{Life, Topic};
-use types::{Instant, ProducerId, RangeId, SegmentId, TopicId, TopicName, WallTime, limits};
+use peer::message::primary::TransactionStep;
+use peer::message::transaction::Answer;
+use types::{Instant, ProducerId, RangeId, RangeSeq, SegmentId, TopicId, TopicName, WallTime, limits};
 use wire::Reason;
 
 use super::Deps;
-use super::pins::{PinState, Pins};
+use super::kinds::Kinds;
 use crate::api::append::{Appended, Cause, Failure, Outcome, TransactionRefusal};
 use crate::api::event::RequestId;
 use crate::api::kafka::produce::{Error, Reply, Request, Stored};
@@ -27,11 +30,13 @@ use crate::deferred::{Deferred, Freshness};
 use crate::metadata::{Catalog, nodes};
 use crate::payload::{KafkaBatch, Records};
 use crate::probe::probe;
-use crate::runtime::InternalEvent;
+use crate::runtime::tags::write::HeldBatchCall;
 use crate::runtime::tags::{Barrier, Scope, Timer};
+use crate::runtime::{CallResult, InternalEvent};
+use crate::write::{answer_of, ask_coordinator};
 
 const HOLD_TIMEOUT: Duration = Duration::from_secs(10);
-/// Interval between the checks for timeouts, and for pins that must be proposed again.
+/// Interval between the checks for timeouts, and for marks that must be proposed again.
 const HOLD_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const HELD_BYTES_MAX: usize = limits::PRODUCE_BYTES_IN_FLIGHT_MAX / 4;
 const UNAVAILABLE: Error = Error::Transient(Reason::Unavailable);
@@ -48,13 +53,13 @@ pub(crate) struct Produces {
     held_bytes: usize,
     /// The indexes of the batches that a primary has found out of sequence.
     out_of_sequence: Deferred<u32>,
-    pub(crate) pins: Pins,
+    pub(crate) kinds: Kinds,
 }
 
 impl Default for Produces {
     fn default() -> Self {
-        let (requests, held, held_bytes, pins) = Default::default();
-        Self { requests, held, held_bytes, out_of_sequence: Deferred::new(Barrier::KafkaSequence), pins }
+        let (requests, held, held_bytes, kinds) = Default::default();
+        Self { requests, held, held_bytes, out_of_sequence: Deferred::new(Barrier::KafkaSequence), kinds }
     }
 }
 
@@ -70,6 +75,8 @@ struct Slot {
     partition: u32,
     /// The segment that was active when the batch reached the writer.
     segment: Option<SegmentId>,
+    /// What the coordinator of a held batch's transaction says. `None` until it is asked.
+    confirmation: Option<Poll<Result<(), Error>>>,
     result: Option<Result<Stored, Error>>,
 }
 
@@ -118,17 +125,20 @@ impl Produces {
             return deps.ctx.reply(id, Reply::Appended(vec![Err(Error::NoSuchPartition); batches.len()]));
         };
         let rules = Rules::of(row, deps.ctx.rt.wall);
-        let unanswered =
-            batches.iter().map(|it| Slot { partition: it.0, segment: None, result: None }).collect();
+        let unanswered = batches
+            .iter()
+            .map(|it| Slot { partition: it.0, segment: None, confirmation: None, result: None })
+            .collect();
         self.requests.insert(id, Progress { topic, batches: unanswered, remaining: batches.len() });
         for (index, (number, batch)) in (0..).zip(batches) {
             let (id, partition) = ((id, index), (topic, number));
-            let target = match rules.check(number, &batch) {
+            let checked = rules.check(number, &batch);
+            let records = batch.into_records(&session.user);
+            let target = match checked {
                 Err(error) => Poll::Ready(Err(error)),
                 Ok(()) if self.held.contains_key(&partition) => Poll::Pending,
-                Ok(()) => self.target(deps.ctx, partition, session),
+                Ok(()) => self.target(deps.ctx, partition, id, &records, session),
             };
-            let records = batch.into_records(&session.user);
             match target {
                 Poll::Ready(target) => self.submit(deps, id, records, target),
                 Poll::Pending => {
@@ -139,26 +149,70 @@ impl Produces {
         }
     }
 
-    /// The range that takes a partition's batches. Starts to pin the topic if necessary.
+    /// The range that takes a partition's batches. Starts to make the topic fixed if necessary.
     fn target(
         &mut self,
         ctx: &mut Context,
         (topic, number): Partition,
+        id: BatchId,
+        records: &Records,
         session: &Session,
     ) -> Poll<Result<RangeId, Error>> {
         if !ctx.meta.resolve(topic).is_ok_and(|topic| topic.life == Life::Open) {
             // It has changed while the batch was held. The retry passes a read barrier, and learns how.
             return Poll::Ready(Err(UNAVAILABLE));
         }
-        match self.pins.ensure(ctx, topic, session) {
-            PinState::Refused(message) => Poll::Ready(Err(Error::NotWritable(message))),
-            PinState::Pending => Poll::Pending,
-            PinState::Ready => {
-                let link = ctx.meta.state_for(topic).chain(topic, number).and_then(|it| it.write_target());
-                probe!("kafka: a batch waits for the base of its range", link.is_none());
-                link.map_or(Poll::Pending, |link| Poll::Ready(Ok(link.range)))
-            }
+        self.kinds.check_output(ctx, topic, session).map_err(Error::NotWritable)?;
+        let range = RangeId { topic, seq: RangeSeq(number.into()) };
+        ready!(self.confirm(ctx, range, id, records))?;
+        if ctx.meta.resolve(topic).is_ok_and(|row| row.is_fixed()) {
+            return Poll::Ready(Ok(range));
         }
+        probe!("kafka: a batch waits for its topic to become fixed");
+        self.kinds.mark(ctx, topic, session);
+        Poll::Pending
+    }
+
+    /// Checks a batch that would be its range's first transactional one. The primary still needs a grant for it.
+    fn confirm(
+        &mut self,
+        ctx: &mut Context,
+        range: RangeId,
+        (request, index): BatchId,
+        records: &Records,
+    ) -> Poll<Result<(), Error>> {
+        let Some(TransactionStep::Write(producer, write)) = records.transaction.as_deref() else {
+            return Poll::Ready(Ok(()));
+        };
+        if ctx
+            .meta
+            .state_for(range.topic)
+            .ledger(range)
+            .is_some_and(|ledger| ledger.provisional_end.is_none())
+        {
+            return Poll::Ready(Ok(()));
+        }
+        let progress = self.requests.get_mut(&request).expect("a request stays until its last result");
+        let confirmation = &mut progress.batches[index as usize].confirmation;
+        if confirmation.is_none() {
+            let tag = HeldBatchCall { request, index };
+            ask_coordinator(ctx, range, *producer, (Some(write.clone()), None), tag.into());
+        }
+        *confirmation.get_or_insert(Poll::Pending)
+    }
+
+    pub(crate) fn on_confirmation(&mut self, ctx: &mut Context, call: HeldBatchCall, result: CallResult) {
+        let Some(progress) = self.requests.get_mut(&call.request) else { return };
+        let verdict = match answer_of(result) {
+            Answer::Open { .. } => Ok(()),
+            Answer::Fenced => Err(Error::Fenced),
+            Answer::NotIncluded => Err(Error::NotInTransaction),
+            Answer::UnknownProducer => Err(Error::UnknownProducer),
+            Answer::Denied => Err(Error::ForeignProducer),
+            _ => Err(UNAVAILABLE),
+        };
+        progress.batches[call.index as usize].confirmation = Some(Poll::Ready(verdict));
+        ctx.rt.timers.set(Timer::KafkaProduce, ctx.rt.now);
     }
 
     fn submit(
@@ -197,7 +251,8 @@ impl Produces {
     pub(crate) fn on_timer(&mut self, deps: &mut Deps<'_>) {
         for (partition, mut queue) in std::mem::take(&mut self.held) {
             while let Some(first) = queue.front() {
-                let target = match self.target(deps.ctx, partition, &first.session) {
+                let target = match self.target(deps.ctx, partition, first.id, &first.records, &first.session)
+                {
                     _ if first.deadline <= deps.ctx.rt.now || !deps.ctx.rt.is_serving() => Err(UNAVAILABLE),
                     Poll::Ready(target) => target,
                     Poll::Pending => break,
@@ -266,7 +321,7 @@ fn locate(meta: &Catalog, (topic, number): Partition, appended: &Appended) -> Op
     let batch = appended.batches.first()?;
     let chain = topic.chain(number)?;
     Some(Stored {
-        base: chain.link(batch.range)?.partition_offset(batch.base),
+        base: batch.base.0,
         log_start: super::fetch::start_of(topic, chain),
         append_time: topic.settings.uses_append_time().then_some(batch.time),
     })

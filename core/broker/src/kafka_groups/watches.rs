@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use metadata::vnode::TopicKind;
 use peer::message::follow::TopicKey;
 use types::{GroupName, TopicId, TopicName};
 
@@ -132,7 +131,7 @@ fn look_up(ctx: &mut Context, name: &TopicName) -> Option<Option<Shape>> {
         Some(Shape {
             id: topic.id(),
             partitions: topic.partition_count() as u32,
-            is_elastic: topic.kind() != TopicKind::Fixed,
+            is_elastic: !topic.is_fixed(),
         })
     })
 }

@@ -379,9 +379,6 @@ impl Applier<'_> {
 fn event_for(command: &Bytes, audience: Option<Audience>, reply: &Reply) -> Option<InternalEvent> {
     let removed = match reply {
         Reply::Refused(_) | Reply::PositionsCommitted(_) => return None,
-        Reply::TopicPinned { replaced } if !replaced.is_empty() => {
-            return Some(InternalEvent::RangesReplaced(replaced.clone()));
-        }
         Reply::Compacted { removed } if !removed.is_empty() => {
             return Some(InternalEvent::SegmentsReplaced(removed.clone()));
         }

@@ -77,7 +77,9 @@ fn timeouts(tag: &tags::Call) -> (Duration, Duration) {
         // Outlasts most elections. The heartbeats of the connection wait meanwhile.
         tags::Call::KafkaGroups(KafkaGroupsCall::Commit(_)) => (seconds(2), seconds(5)),
         // The coordinator holds a confirmation while it ends the producer's previous transaction.
-        tags::Call::Confirm(_) | tags::Call::Overdue(_) => (seconds(2), seconds(5)),
+        tags::Call::Confirm(_) | tags::Call::HeldBatch(_) | tags::Call::Overdue(_) => {
+            (seconds(2), seconds(5))
+        }
         tags::Call::KafkaGroups(KafkaGroupsCall::Confirm(_)) | tags::Call::Transactions(_) => {
             (seconds(2), seconds(5))
         }

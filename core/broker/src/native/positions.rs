@@ -48,15 +48,18 @@ pub(crate) fn resolve_in(
     fallback: &[SpanPosition],
     spans: &[KeySpan],
 ) -> Vec<SpanPosition> {
-    let positions = resolve(preferred, fallback, spans);
-    if !topic.is_fixed() {
+    let mut preferred = preferred.to_vec();
+    topic.narrow(&mut preferred);
+    let positions = resolve(&preferred, fallback, spans);
+    if !topic.has_partition_slots() {
         return positions;
     }
     let divide = |at: SpanPosition| {
         topic.partitions_in(at.span).map(move |it| SpanPosition {
             range: it.root,
             span: it.span,
-            next: at.next,
+            // A position from before the first growth spans the added partitions too.
+            next: if it.root == at.range { at.next } else { Offset::ZERO },
         })
     };
     positions.into_iter().flat_map(divide).collect()

@@ -43,7 +43,7 @@ fn layout(topic: Live<'_>) -> Layout {
         keyspace: topic.keyspace,
         hash: topic.key_hash,
         ranges: ranges.collect(),
-        has_unrouted_keys: topic.has_unrouted_keys(),
+        has_unrouted_keys: topic.is_fixed(),
     }
 }
 

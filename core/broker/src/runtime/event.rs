@@ -61,7 +61,7 @@ pub(crate) enum InternalEvent {
     TopicLoaded(TopicId),
     /// This node no longer keeps the topic's metadata. The topic still exists.
     TopicEvicted(TopicId),
-    /// One range was split, two were merged, or a pin split several. Never empty.
+    /// One range was split, or two were merged. Never empty.
     RangesReplaced(Vec<RangeId>),
     /// A fixed topic has more ranges.
     PartitionsAdded(TopicId),

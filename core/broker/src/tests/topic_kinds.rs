@@ -1,4 +1,4 @@
-//! Native clients on pinned and fixed topics, and the settings that Kafka has.
+//! Fixed topics, elastic ones that become fixed, and the settings that Kafka has.
 
 use ::kafka::batch;
 use types::cursor::{Cursor, SpanPosition};
@@ -13,7 +13,6 @@ use super::route_tables::{records_per_range, routes};
 use super::*;
 use crate::api::kafka::produce as kafka_produce;
 use crate::api::request::Scan;
-use crate::kafka::pins::PinState;
 use crate::metadata::topic_settings::effective;
 use crate::payload::KafkaBatch;
 
@@ -35,12 +34,12 @@ fn fixed(partitions: u32) -> TestBroker {
     broker
 }
 
-fn append_to(broker: &mut TestBroker, partition: u32, value: &str) {
+fn append_to(broker: &mut TestBroker, partition: u32, value: &str) -> Reply {
     let records = [batch::Record::new(0, None, Some(value.as_bytes()))];
     let sent = ::kafka::client::batch(&records, batch::Codec::None, None);
     let batches =
         vec![(partition, KafkaBatch::new(batch::validate(&sent, 11, batch::NATIVE_BYTES_MAX).unwrap()))];
-    broker.call(kafka_produce::Request::Append { topic: types::TopicName::new(b"t").unwrap(), batches });
+    broker.call(kafka_produce::Request::Append { topic: types::TopicName::new(b"t").unwrap(), batches })
 }
 
 fn seek(broker: &mut TestBroker, at_ms: u64) -> Option<Bytes> {
@@ -135,6 +134,7 @@ fn producer_creates_a_limited_topic_and_changes_none() {
         (create_fixed(2), Reply::DONE),
         (create(changes(&[]), true), failed(Reason::AlreadyExists)),
         (add(3), failed(Reason::PermissionDenied)),
+        (R::MakeElastic { topic: name("t") }.into(), failed(Reason::PermissionDenied)),
         (pin(true), failed(Reason::PermissionDenied)),
         (R::ForceSplitRange { topic: name("t"), range: 0 }.into(), failed(Reason::PermissionDenied)),
     ] {
@@ -150,41 +150,112 @@ fn producer_creates_a_limited_topic_and_changes_none() {
     assert_eq!([add(3), add(3)].map(|it| broker.call(it)), [Reply::DONE, failed(Reason::InvalidPartitions)]);
 }
 
-#[test]
-fn pin_seals_a_merged_range_and_ends_the_search_of_one_slot() {
-    let broker = &mut TestBroker::with_topic_on(InMemory);
-    [split(0), merge(1, 2), produce("t", &["a"])].into_iter().for_each(|request| _ = broker.call(request));
-    let slot = |broker: &mut TestBroker| match broker.call(R::DescribeLayout { topic: name("t") }) {
-        Reply::Ok(Payload::Layout(layout)) => layout.slot_of(b"k"),
-        reply => panic!("{reply:?}"),
-    };
-    let (topic, span) = (broker.root_range().topic, slot(broker).unwrap());
-    let cursor =
-        Some(Cursor::new(topic, vec![SpanPosition { range: RangeSeq(3), span, next: Offset(0) }]).encode());
-    let search = Fetch { cursor, scan: Some(Scan { span: Some(span), until: None }), ..fetch("t") };
-    broker.fetch_page(search.clone());
-    assert_eq!(broker.call(pin(true)), Reply::DONE);
-    let target = broker.node.ctx.meta.state_for(topic).chain(topic, 1).unwrap().write_target();
-    assert_eq!(target.map(|link| link.base), Some(1));
-    assert_eq!((slot(broker), broker.call(Request::Fetch(search))), (None, failed(Reason::TopicPinned)));
+fn is_fixed(broker: &TestBroker) -> bool {
+    broker.node.ctx.meta.resolve(broker.root_range().topic).unwrap().is_fixed()
 }
 
 #[test]
-fn refused_pin_is_logged_once_and_an_operator_overrides_it() {
+fn only_a_valid_write_or_growth_makes_a_topic_fixed() {
     let broker = &mut TestBroker::with_topic_on(InMemory);
-    let (range, session) = (broker.root_range(), broker.session(&user_with(NO_PERMISSIONS)));
-    broker.apply_command(&Command::SplitByLoad { range });
-    let ensure = |broker: &mut TestBroker| {
-        let state = broker.node.kafka.produces.pins.ensure(&mut broker.node.ctx, range.topic, &session);
-        broker.step(Event::Timer);
-        broker.run_to_idle();
-        state
+    assert_eq!(broker.call(R::AddPartitions { topic: name("t"), total: 2, dry_run: true }), Reply::DONE);
+    assert_eq!(broker.call(add(1)), failed(Reason::InvalidPartitions));
+    assert_eq!(broker.call_as(NO_PERMISSIONS, add(2)), failed(Reason::PermissionDenied));
+    append_to(broker, 1, "no such partition");
+    assert!(!is_fixed(broker));
+    append_to(broker, 0, "v");
+    assert_eq!(broker.call(split(0)), failed(Reason::TopicFixed));
+    assert_eq!(broker.call(R::MakeElastic { topic: name("t") }), Reply::DONE);
+    assert!(!is_fixed(broker));
+    assert_eq!(broker.call(add(2)), Reply::DONE);
+    assert_eq!(broker.call(R::MakeElastic { topic: name("t") }), failed(Reason::TopicFixed));
+    let causes = broker.log_events.iter().filter_map(|event| match event {
+        LogEvent::TopicFixed { cause, .. } => Some(*cause),
+        _ => None,
+    });
+    assert_eq!(Vec::from_iter(causes), ["kafka_produce", "add_partitions"]);
+}
+
+#[test]
+fn cursor_from_before_the_first_growth_means_partition_0() {
+    let broker = &mut TestBroker::with_topic_on(InMemory);
+    broker.call(produce("t", &["read", "read"]));
+    let cursor = broker.fetch_page(fetch("t")).cursor;
+    assert_eq!(broker.call(commit("t", "early", &cursor)), Reply::DONE);
+    assert_eq!(broker.call(add(3)), Reply::DONE);
+    for partition in 0..3 {
+        append_to(broker, partition, "new");
+    }
+    assert_eq!(broker.call(commit("t", "late", &cursor)), Reply::DONE);
+    let cursor = Some(cursor);
+    let reset = ResetGroup {
+        topic: name("t"),
+        group: name("reset"),
+        cursor: cursor.clone(),
+        source_group: None,
+        force: true,
+        dry_run: false,
     };
-    assert_eq!(ensure(broker), PinState::Pending, "the local metadata may be stale");
-    assert!(matches!(ensure(broker), PinState::Refused(text) if text.contains("topic alter --pin")));
-    assert_eq!(broker.log_events.iter().filter(|it| matches!(it, LogEvent::PinRefused { .. })).count(), 1);
-    assert_eq!(broker.call(pin(true)), Reply::DONE);
-    assert_eq!(ensure(broker), PinState::Ready);
+    assert_eq!(broker.call(commit("t", "reset", cursor.as_ref().unwrap())), Reply::DONE);
+    assert_eq!(broker.call(R::ResetGroup(reset)), Payload::GroupReset { lag_before: 3, lag_after: 3 }.into());
+    assert_eq!(broker.fetch_page(Fetch { cursor, ..fetch("t") }).values, ["new"; 3]);
+    for group in ["early", "late", "reset"] {
+        assert_eq!(
+            broker.fetch_page(Fetch { group: name(group), ..fetch("t") }).values,
+            ["new"; 3],
+            "{group}"
+        );
+    }
+}
+
+#[test]
+fn waiting_readers_follow_the_first_growth() {
+    for member in [None, name("m")] {
+        let broker = &mut TestBroker::with_topic_on(InMemory);
+        append_to(broker, 0, "old");
+        let stream = broker.subscribe(Membership { topic: name("t"), group: name("g"), member }, 0, 0);
+        assert_eq!(broker.take_push().unwrap().values, ["old"]);
+        broker.step(Event::Pushed { stream });
+        let cursor = seek(broker, u64::MAX);
+        let poll = broker.send(Request::Fetch(Fetch { cursor, wait_ms: 10_000, ..fetch("t") }));
+        broker.run_to_idle();
+        assert_eq!(broker.call(add(3)), Reply::DONE);
+        append_to(broker, 2, "new");
+        assert_eq!(broker.take_push().unwrap().values, ["new"]);
+        assert!(matches!(broker.reply(poll), Some(Reply::Fetched(fetched)) if fetched.count == 1));
+    }
+}
+
+#[test]
+fn first_growth_ends_a_search_that_follows_one_slot() {
+    let broker = &mut TestBroker::with_topic_on(InMemory);
+    let Reply::Ok(Payload::Layout(layout)) = broker.call(R::DescribeLayout { topic: name("t") }) else {
+        panic!()
+    };
+    let span = layout.slot_of(b"k").unwrap();
+    let cursor = Cursor::new(layout.topic, vec![SpanPosition { range: RangeSeq(0), span, next: Offset(0) }]);
+    let search = |until| Fetch {
+        cursor: Some(cursor.encode()),
+        scan: Some(Scan { span: Some(span), until }),
+        ..fetch("t")
+    };
+    append_to(broker, 0, "v");
+    assert_eq!(broker.fetch_page(search(None)).values, ["v"]);
+    assert_eq!(broker.call(add(2)), Reply::DONE);
+    assert_eq!(broker.call(Request::Fetch(search(None))), failed(Reason::TopicFixed));
+    assert_eq!(broker.fetch_page(search(Some(Offset(1)))).values, ["v"]);
+}
+
+#[test]
+fn topic_that_has_split_refuses_kafka_writes_even_if_pinned() {
+    let broker = &mut TestBroker::with_topic_on(InMemory);
+    for request in [split(0), merge(1, 2), pin(true)] {
+        broker.call(request);
+        let reply = format!("{:?}", append_to(broker, 0, "v"));
+        assert!(reply.contains("NotWritable") && reply.contains("--partitions"), "{reply}");
+    }
+    let is_refusal = |event: &&LogEvent| matches!(event, LogEvent::ElasticTopicRefused { .. });
+    assert_eq!(broker.log_events.iter().filter(is_refusal).count(), 1);
+    assert!(broker.fetch_page(fetch("t")).values.is_empty());
 }
 
 #[test]

@@ -3,14 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use metadata::vnode::{
-    Command, CommitOrder, Life, OffsetChanges, OffsetsStep, TopicKind, TransactionKey, TrashStep,
-};
+use metadata::vnode::{Command, CommitOrder, Life, OffsetChanges, OffsetsStep, TransactionKey, TrashStep};
 use peer::Message;
 use peer::message::follow::TopicKey;
 use peer::message::group::{CommitReply, GroupKey, OffsetCommit};
 use peer::message::transaction::{Marker, Part};
-use types::{Codec, GroupName, Instant, ResetEpoch, TopicId, TopicName};
+use types::{Codec, GroupName, Instant, RangeId, RangeSeq, ResetEpoch, TopicId, TopicName};
 
 use super::{AfterBarrier, COMPLETION_DELAY, NO_REQUEST, Transactions, wake};
 use crate::api::kafka::transactions::{Change, coordinator_topic};
@@ -142,10 +140,7 @@ impl Transactions {
         }
         match to.part {
             Part::Partition(partition) => {
-                let chain = ctx.meta.state_for(to.topic).chain(to.topic, partition);
-                let Some(range) = chain.and_then(|it| it.write_target()).map(|link| link.range) else {
-                    return false;
-                };
+                let range = RangeId { topic: to.topic, seq: RangeSeq(partition.into()) };
                 writer.append_marker(ctx, range, marker, Requester::Marker(number));
             }
             Part::Offsets(group) => {
@@ -190,14 +185,12 @@ impl Transactions {
 
 impl Delivery {
     /// Whether nothing of the transaction can be there, if the metadata is up to date. A topic with
-    /// transactional records can be neither sealed nor unpinned.
+    /// transactional records can be neither sealed nor made elastic.
     fn is_gone(&self, meta: &Catalog) -> bool {
         meta.stored(self.topic).is_none_or(|row| match self.part {
             Part::Offsets(_) => false,
             Part::Partition(number) => {
-                row.life == Life::Sealed
-                    || row.kind() == TopicKind::Elastic
-                    || number as usize >= row.partition_count()
+                row.life == Life::Sealed || !row.is_fixed() || number as usize >= row.partition_count()
             }
         })
     }

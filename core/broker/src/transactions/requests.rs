@@ -19,7 +19,7 @@ use crate::api::session::{Operation, Session};
 use crate::auth;
 use crate::context::Context;
 use crate::deferred::Freshness;
-use crate::kafka::pins::{PinState, Pins};
+use crate::kafka::kinds::Kinds;
 use crate::kafka_groups::group_name;
 use crate::kafka_groups::leadership::{TopicOwner, WAITING_MAX};
 use crate::metadata::transaction_row::{ID_BYTES, Row, State};
@@ -58,12 +58,12 @@ impl Transactions {
     pub(crate) fn on_request(
         &mut self,
         ctx: &mut Context,
-        pins: &mut Pins,
+        kinds: &mut Kinds,
         (request_id, session): (RequestId, &Session),
         request: Request,
     ) {
         let result = match request {
-            Request::Prepare { topic, group, .. } => prepare(ctx, pins, session, &topic, group.is_none()),
+            Request::Prepare { topic, group, .. } => prepare(ctx, kinds, session, &topic, group.is_none()),
             Request::List { after } => self.list(ctx, session, after),
             Request::Coordinator(id, _) if id.as_bytes().is_empty() || group_name(id.as_bytes()).is_err() => {
                 Err(Error::InvalidId)
@@ -274,10 +274,10 @@ impl Transactions {
     }
 }
 
-/// An input is pinned too, because a split would deliver its uncommitted records to a second transaction.
+/// Changes nothing, because the request may yet be refused. An output becomes fixed with its first batch.
 fn prepare(
     ctx: &mut Context,
-    pins: &mut Pins,
+    kinds: &mut Kinds,
     session: &Session,
     name: &TopicName,
     is_output: bool,
@@ -288,15 +288,11 @@ fn prepare(
     // Even the marker of an empty transaction would take an offset that belongs to an import.
     if row.life != Life::Open {
         return if is_output { Err(Error::NotWritable) } else { reply };
-    } else if !is_producer(ctx, session) {
-        // A user who has no output to protect must not stop a topic's scaling.
-        return reply;
     }
-    match pins.ensure(ctx, id, session) {
-        PinState::Ready => reply,
-        PinState::Pending => Err(Error::Concurrent),
-        PinState::Refused(_) => Err(Error::NotWritable),
-    }
+    let checked =
+        if is_output { kinds.check_output(ctx, id, session) } else { kinds.check_input(ctx, id, session) };
+    checked.map_err(|_| Error::NotWritable)?;
+    reply
 }
 
 fn describe(ctx: &Context, session: &Session, id: &GroupName, row: &Row) -> Result<Reply, Error> {

@@ -167,13 +167,14 @@ pub enum LogEvent {
     TopicSealed {
         topic: String,
     },
-    /// A Kafka producer's write has pinned the topic's ranges.
-    TopicPinned {
+    /// An elastic topic has become fixed.
+    TopicFixed {
         topic: String,
         user: String,
+        cause: &'static str,
     },
-    /// A Kafka producer cannot write, because the topic cannot be pinned.
-    PinRefused {
+    /// A Kafka producer's records or offsets were refused, because the topic is elastic.
+    ElasticTopicRefused {
         topic: String,
         user: String,
         reason: &'static str,

@@ -132,7 +132,7 @@ pub enum SplitLimit {
     Cluster,
     /// The topic keeps so many ranges that the remaining ones are reserved for manual splits.
     History,
-    /// The topic is pinned for Kafka producers.
+    /// An operator has pinned the topic.
     Pinned,
     /// The topic has fixed partitions.
     Fixed,

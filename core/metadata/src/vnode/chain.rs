@@ -16,7 +16,7 @@
 use types::{KeySpan, Offset, Position, RangeId, RangeSeq, TopicId};
 
 use super::tables::Tables;
-use super::{Partition, Range, SpanPosition, Topic, TopicKind, Vnode};
+use super::{Partition, Range, SpanPosition, Topic, Vnode};
 
 /// The ranges that have covered one partition, in one state of the vnode.
 #[derive(Clone, Copy, Debug)]
@@ -123,12 +123,6 @@ impl<'a> Chain<'a> {
     #[must_use]
     pub fn locate(self, offset: u64) -> Option<Link> {
         self.last_where(|link| link.base <= offset)
-    }
-
-    /// Where a Kafka producer appends. `None` until the topic is pinned and the range's ancestors are sealed.
-    #[must_use]
-    pub fn write_target(self) -> Option<Link> {
-        Some(self.tail()).filter(|tail| tail.range == self.leaf() && self.topic.kind() != TopicKind::Elastic)
     }
 
     /// The position of a reader whose next offset is `offset`. It is valid for every offset: one that is too old

@@ -41,12 +41,14 @@ pub enum Command {
     SplitRange { range: RangeId } = 8,
     /// Like `SplitRange`, also in a pinned topic.
     ForceSplit { range: RangeId } = 40,
-    /// Gives each partition a range of its own, and keeps it so. Changes nothing unless the topic is elastic.
-    PinTopic { topic: TopicId, pin: super::Pin } = 41,
-    /// Makes a pinned topic elastic. Idempotent.
-    UnpinTopic { topic: TopicId } = 42,
-    /// Adds empty partitions to a fixed topic, until it has `total`.
-    AddPartitions { topic: TopicId, total: u32 } = 43,
+    /// Stops splits and merges, or with `None` allows them again. Idempotent.
+    SetPin { topic: TopicId, pin: Option<super::Attribution> } = 41,
+    /// Marks an elastic topic that has only ever had one range as fixed. Idempotent.
+    MakeFixed { topic: TopicId, by: super::Attribution } = 44,
+    /// Undoes `MakeFixed`, unless the topic has grown or holds a transaction. Idempotent.
+    MakeElastic { topic: TopicId } = 45,
+    /// Like `MakeFixed`, and adds empty partitions until the topic has `total`.
+    AddPartitions { topic: TopicId, total: u32, by: super::Attribution } = 43,
     /// Merges two active buddy ranges into one.
     MergeRanges { a: RangeId, b: RangeId } = 9,
     /// An automatic split. Its children are eligible for `MergeByLoad`.
@@ -100,7 +102,7 @@ pub enum Command {
     OpenCoordinator(super::OpenCoordinator) = 110,
     /// Creates, changes or deletes a Kafka group in a coordinator topic.
     StoreGroup(super::StoreGroup) = 111,
-    /// Precedes the first transactional batch in a range of a pinned or fixed topic. Idempotent.
+    /// Precedes the first transactional batch in a range of a fixed topic. Idempotent.
     OpenLedger { range: RangeId } = 135,
     /// Adds the transactions of further sealed records to a range's ledger.
     AdvanceLedger(super::AdvanceLedger) = 136,

@@ -44,9 +44,10 @@ impl Vnode {
             self.tombstones.remove(&topic);
             self.tables.pending_offsets.copy_topic(&pending_offsets, topic);
             for group in positions.groups(topic) {
-                let committed = positions.get(topic, group).expect("the group is listed");
+                let mut committed = positions.get(topic, group).expect("the group is listed").clone();
+                committed.narrow(self.tables.topics.get(topic).expect("merged above"));
                 if self.tables.are_valid_positions(topic, &committed.positions) {
-                    self.tables.positions.set(topic, group.clone(), committed.clone());
+                    self.tables.positions.set(topic, group.clone(), committed);
                 }
             }
         }
@@ -175,7 +176,7 @@ impl Vnode {
         let ranges = self.leaf_ranges_of(topic).map(|(_, it)| (it.next_segment_seq, it.sealed_end));
         let has_positions = self.tables.positions.groups(topic).next().is_some();
         let row = self.stored(topic)?;
-        Some((row.next_range_seq, Vec::from_iter(ranges), row.was_pinned, row.life_progress(), has_positions))
+        Some((row.next_range_seq, Vec::from_iter(ranges), row.is_fixed(), row.life_progress(), has_positions))
     }
 
     fn remove_topics(&mut self, is_gone: impl Fn(TopicId, &TopicName) -> bool) {
@@ -194,35 +195,24 @@ impl Vnode {
             .best
             .iter()
             .filter(|(id, _)| partner.is_none_or(|it| it.stored(id.range.topic).is_none()));
+        // The kind comes first, because it tells a lost growth from a lost split.
+        for (id, replica) in own.clone() {
+            self.tables.recover_mark(id.range, replica, inventory.now);
+        }
         for (id, _) in own.clone() {
             if self.stored(id.range.topic).is_some() && self.tables.adopt_found(*id, inventory).is_none() {
                 contradictions.insert(*id);
             }
         }
         own.clone().for_each(|(id, found)| self.tables.use_up(*id, found));
-        // A pin can split ranges, whose numbers no replica may claim.
-        for (id, _) in own.filter(|(_, replica)| replica.has_kafka_batch) {
-            self.tables.recover_pin(id.range.topic, inventory.now);
-        }
         contradictions
     }
 
-    /// Whether a segment can have Kafka batches that follow a first pin which this state lacks.
+    /// Whether a segment can have Kafka batches that follow a mark which this state lacks.
     #[must_use]
-    pub fn may_hide_pin(&self, id: SegmentId) -> bool {
-        self.stored(id.range.topic).is_none_or(|topic| !topic.is_fixed() && !topic.was_pinned)
+    pub fn may_hide_mark(&self, id: SegmentId) -> bool {
+        self.tables.topics.get(id.range.topic).is_some_and(|topic| !topic.is_fixed() && topic.can_be_fixed())
             && self.segment(id).is_none_or(|segment| segment.end().is_none())
-    }
-
-    /// Makes reads by key search all ranges of a topic that may have Kafka batches. A pin could stop a native
-    /// topic from scaling, and is left to the next Kafka write. Returns the name unless the topic was ever pinned.
-    pub fn allow_for_lost_pin(&mut self, id: TopicId) -> Option<TopicName> {
-        let topic = self.tables.topics.get_mut(id).filter(|topic| !topic.was_pinned)?;
-        // With one partition, every key is in its own range.
-        if topic.partition_count() > 1 {
-            topic.was_pinned = true;
-        }
-        Some(topic.name.clone())
     }
 
     /// If a whole replica set is gone, so may be every trace of a range's last segment. Its offsets would then be
@@ -281,9 +271,9 @@ impl Tables {
         if self.is_removed(id.range) {
             return Some(());
         }
-        self.recover_partition(id.range);
+        self.recover_partition(id.range, inventory.now);
         if self.ranges.get(id.range).is_none() {
-            // A sole range can only have been split. With more, a guess could reorder keys.
+            // An elastic topic's sole range was split. With more, a guess could reorder keys.
             self.split_range(self.ranges.only_leaf(id.range.topic)?, Trigger::Forced).ok()?;
         }
         if self.is_part_of_swap(id, found) {

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use types::codec::Codec;
 use types::{GroupName, KeySpan, TopicId, WallTime, limits};
 
+use super::kind::fixed_span;
 use super::overlay::{overlay, without};
 use super::position::GroupPositions;
 use super::reset::DELETED_GROUPS_MAX;
@@ -156,6 +157,14 @@ impl KafkaOffsets {
     pub(super) fn on_restored(&mut self) {
         (self.coordinator_epoch, self.expires) = (0, false);
         self.offsets.values_mut().for_each(|(.., order)| *order = CommitOrder::default());
+    }
+
+    /// Keeps only the offset of partition 0, which the partitions of the first growth must not inherit.
+    pub(super) fn narrow(&mut self) {
+        self.bytes = 0;
+        if let Some((_, offset, order)) = std::mem::take(&mut self.offsets).remove(&0) {
+            self.insert(fixed_span(0), offset, order);
+        }
     }
 
     fn last_overlapping(&self, span: KeySpan) -> Option<&(KeySpan, CommittedOffset, CommitOrder)> {

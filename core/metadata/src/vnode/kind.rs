@@ -1,82 +1,124 @@
-//! Elastic, pinned and fixed topics.
+//! Elastic and fixed topics, and how an elastic one becomes fixed.
 //!
-//! A Kafka producer chooses the partition itself, by `hash % count`, and needs consecutive offsets. So each
-//! partition that it writes to has a range of its own, and the count does not change unasked.
+//! A Kafka producer chooses the partition itself, so it writes only to fixed topics. An elastic topic that has only
+//! ever had one range becomes fixed in two steps:
+//!
+//! ```text
+//! elastic   range 0: [0, 65536)
+//! marked    range 0: [0, 65536)                 no span has changed, so this can be undone
+//! grown     range 0: [0, 1)   range 1: [1, 2)   like a topic that was created fixed
+//! ```
 //!
 //! Invariants:
-//! - In a pinned or fixed topic, the leaf ranges have exactly the spans of the partitions.
-//! - In a fixed topic, range `p` has the span `[p, p + 1)`, and neither parents nor children.
+//! - A range of an elastic topic holds no key outside its span.
+//! - A range of a fixed topic has neither parents nor children, and range `p` is partition `p`.
+//! - A position from before the first growth says nothing about the added partitions.
 
 use types::codec::Codec;
 use types::keyspace::KeyHash;
-use types::{KeySpan, Keyspace, RangeId, TopicId, WallTime};
+use types::{KeySpan, Keyspace, RangeId, RangeSeq, TopicId, WallTime};
 
-use super::split_merge::Trigger;
 use super::tables::Tables;
-use super::{Range, Refusal, Reply, Topic};
+use super::{LocalReplica, Range, Refusal, Reply, SpanPosition, Topic, Vnode};
 
-/// How a topic's ranges may change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TopicKind {
-    /// They split and merge.
-    Elastic,
-    /// They split only by force.
-    Pinned,
-    /// They can only be added.
-    Fixed,
-}
+const ROOT: RangeSeq = RangeSeq(0);
 
-/// Who pinned a topic, and when.
+/// Who made a change, and when.
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
-pub struct Pin {
+pub struct Attribution {
     /// The name of an authenticated user.
     pub user: String,
     /// The proposer's clock.
     pub at: WallTime,
-    /// Whether a Kafka write caused it, and not an operator's request.
-    pub is_implicit: bool,
+}
+
+impl Attribution {
+    pub(super) fn recovery(at: WallTime) -> Self {
+        Self { user: "(recovery)".to_owned(), at }
+    }
 }
 
 impl Topic {
-    #[must_use]
-    pub fn kind(&self) -> TopicKind {
-        match self.pin {
-            _ if self.is_fixed() => TopicKind::Fixed,
-            Some(_) => TopicKind::Pinned,
-            None => TopicKind::Elastic,
-        }
-    }
-
+    /// Whether the ranges are Kafka's kind of partitions, which can be added but neither split nor merge.
     #[must_use]
     pub fn is_fixed(&self) -> bool {
+        self.fixed_by.is_some() || self.has_partition_slots()
+    }
+
+    /// Whether partition `p` has the span `[p, p + 1)`. That holds for every fixed topic, except one that was
+    /// elastic and has not grown yet.
+    #[must_use]
+    pub fn has_partition_slots(&self) -> bool {
         matches!(self.key_hash, KeyHash::Murmur2 { .. })
     }
 
-    /// Whether a Kafka producer may have put a key in another range than the one that it hashes to.
+    /// Whether the topic is fixed, or has only ever had one range. Once this is false, it stays so.
     #[must_use]
-    pub fn has_unrouted_keys(&self) -> bool {
-        self.is_fixed() || self.was_pinned && self.partition_count() > 1
+    pub fn can_be_fixed(&self) -> bool {
+        self.has_partition_slots() || self.next_range_seq == RangeSeq(1)
+    }
+
+    /// Whether a range can split without force.
+    #[must_use]
+    pub fn can_split(&self) -> bool {
+        !self.is_fixed() && self.pin.is_none() && self.life.accepts_appends()
     }
 
     /// The number of key positions, from 0, that the topic's ranges cover.
     #[must_use]
     pub fn covered_size(&self) -> u64 {
-        if self.is_fixed() { self.next_range_seq.0.min(Keyspace::FIXED.size()) } else { self.keyspace.size() }
+        if self.has_partition_slots() {
+            self.next_range_seq.0.min(Keyspace::FIXED.size())
+        } else {
+            self.keyspace.size()
+        }
     }
 
     /// Whether [`Command::AddPartitions`](super::Command::AddPartitions) would succeed.
     pub fn check_growth(&self, total: u64) -> Result<(), Refusal> {
-        if !self.is_fixed() {
+        if !self.can_be_fixed() {
             Err(Refusal::NotFixed)
         } else if !self.life.accepts_appends() {
             Err(Refusal::Sealed)
         } else if self.is_importing() {
             Err(Refusal::Importing)
-        } else if total <= self.covered_size() || total > self.keyspace.size() {
+        } else if total <= self.partition_count() as u64 || total > Keyspace::FIXED.size() {
             Err(Refusal::InvalidPartitions)
         } else {
             Ok(())
         }
+    }
+
+    /// Whether the position has a span that range 0 lost in the topic's first growth.
+    #[must_use]
+    pub fn predates_growth(&self, at: &SpanPosition) -> bool {
+        self.has_grown_from_elastic() && at.range == ROOT && at.span != fixed_span(0)
+    }
+
+    /// Restricts a cursor from before the first growth to partition 0. Returns whether it was one.
+    pub fn narrow(&self, positions: &mut [SpanPosition]) -> bool {
+        match positions {
+            [at] if self.predates_growth(at) && at.span.start() == 0 => {
+                at.span = fixed_span(0);
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// Whether a native record with this key shows that `range` is no half of the topic's first range.
+    #[must_use]
+    pub fn rules_out_split(&self, range: RangeSeq, key: &[u8]) -> bool {
+        let half = match (self.keyspace.full_span().split(), range.0) {
+            (Some((low, _)), 1) => low,
+            (Some((_, high)), 2) => high,
+            _ => return false,
+        };
+        !half.contains(self.keyspace.position(self.key_hash, key))
+    }
+
+    fn has_grown_from_elastic(&self) -> bool {
+        self.fixed_by.is_some() && self.has_partition_slots()
     }
 }
 
@@ -85,89 +127,112 @@ pub(super) fn fixed_span(number: u64) -> KeySpan {
     KeySpan::new(number, number + 1).expect("a single position is an aligned block")
 }
 
+impl Vnode {
+    /// [`Topic::narrow`] by id.
+    pub fn narrow(&self, topic: TopicId, positions: &mut [SpanPosition]) -> bool {
+        self.tables.topics.get(topic).is_some_and(|row| row.narrow(positions))
+    }
+}
+
 impl Tables {
-    pub(super) fn add_partitions(&mut self, id: TopicId, total: u64) -> Result<Reply, Refusal> {
-        let topic = self.topics.get(id).ok_or(Refusal::NoSuchTopic)?;
-        topic.check_growth(total)?;
-        for number in topic.covered_size()..total {
-            self.add_range(id, Range::new(fixed_span(number), Vec::new()));
-        }
-        Ok(Reply::TopicAltered)
-    }
-
-    /// Redoes a lost `AddPartitions`, if that is the only way in which the range can have been created.
-    pub(super) fn recover_partition(&mut self, id: RangeId) {
-        _ = self.add_partitions(id.topic, id.seq.0.saturating_add(1));
-    }
-
-    /// Redoes the lost first pin of a topic that has Kafka batches. Without it, the topic could split under its
-    /// producers, and reads by key would search only one range.
-    pub(super) fn recover_pin(&mut self, id: TopicId, at: WallTime) {
-        if self.topics.get(id).is_some_and(|topic| !topic.is_fixed() && !topic.was_pinned) {
-            self.pin_for_recovery(id, at);
-        }
-    }
-
-    pub(super) fn pin_for_recovery(&mut self, id: TopicId, at: WallTime) {
-        _ = self.pin_topic(id, Pin { user: "(recovery)".to_owned(), at, is_implicit: false });
-        // The keys are misplaced even if the topic is sealed, or has no room for the pin's splits.
-        self.topics.get_mut(id).expect("the caller has found it").was_pinned = true;
-    }
-
-    pub(super) fn pin_topic(&mut self, id: TopicId, pin: Pin) -> Result<Reply, Refusal> {
-        let topic = self.topics.get(id).ok_or(Refusal::NoSuchTopic)?;
-        if topic.kind() != TopicKind::Elastic {
+    pub(super) fn make_fixed(&mut self, id: TopicId, by: Attribution) -> Result<Reply, Refusal> {
+        let topic = self.topics.get_mut(id).ok_or(Refusal::NoSuchTopic)?;
+        if topic.is_fixed() {
             return Ok(Reply::TopicAltered);
+        }
+        if !topic.can_be_fixed() {
+            return Err(Refusal::NotFixed);
         }
         if !topic.life.accepts_appends() {
             return Err(Refusal::Sealed);
         }
-        // One stray Kafka write must not stop the scaling that a topic relies on.
-        if pin.is_implicit && topic.has_split_by_load() {
-            return Err(Refusal::SplitByLoad);
-        }
-        let splits = topic.partition_count().saturating_sub(self.ranges.leaf_count(id));
-        self.check_range_limits(id, 2 * splits as u64, splits)?;
-        let leaves = self.ranges.leaves(id).map(|(range, _)| range);
-        let replaced: Vec<RangeId> = leaves.filter(|range| self.is_shared(*range)).collect();
-        let mut shared = replaced.clone();
-        while let Some(range) = shared.pop() {
-            if let Reply::RangeSplit { left, right } = self.split_range(range, Trigger::Manual)? {
-                shared.extend([right, left].into_iter().filter(|half| self.is_shared(*half)));
-            }
-        }
-        let topic = self.topics.get_mut(id).expect("looked up above");
-        topic.pin = Some(Box::new(pin));
-        topic.was_pinned = true;
-        Ok(Reply::TopicPinned { replaced })
+        let user = by.user.clone();
+        topic.fixed_by = Some(Box::new(by));
+        Ok(Reply::TopicFixed { topic: id, user })
     }
 
-    pub(super) fn unpin_topic(&mut self, id: TopicId) -> Result<Reply, Refusal> {
+    pub(super) fn make_elastic(&mut self, id: TopicId) -> Result<Reply, Refusal> {
         let topic = self.topics.get_mut(id).ok_or(Refusal::NoSuchTopic)?;
-        if topic.is_fixed() {
+        if topic.has_partition_slots() {
             return Err(Refusal::Fixed);
         }
-        topic.pin = None;
+        let has_offsets = self.pending_offsets.has_topic(id);
+        if topic.is_fixed() && (has_offsets || !topic.ledgers.is_empty()) {
+            return Err(Refusal::Transactional);
+        }
+        topic.fixed_by = None;
         Ok(Reply::TopicAltered)
     }
 
-    /// Whether the range covers several partitions.
-    fn is_shared(&self, id: RangeId) -> bool {
-        let rows = self.topics.get(id.topic).zip(self.ranges.get(id));
-        rows.is_some_and(|(topic, range)| topic.partitions_in(range.span).nth(1).is_some())
+    pub(super) fn add_partitions(
+        &mut self,
+        id: TopicId,
+        total: u64,
+        by: Attribution,
+    ) -> Result<Reply, Refusal> {
+        self.topics.get(id).ok_or(Refusal::NoSuchTopic)?.check_growth(total)?;
+        let key_hash = KeyHash::murmur2(total).ok_or(Refusal::InvalidPartitions)?;
+        let reply = self.make_fixed(id, by)?;
+        let topic = self.topics.get_mut(id).expect("looked up above");
+        let count = topic.partition_count() as u64;
+        if !topic.has_partition_slots() {
+            topic.key_hash = key_hash;
+            topic.keyspace = Keyspace::FIXED;
+            topic.resets.narrow_skips();
+            topic.replays = Default::default();
+            // The index of leaves has only the start of the span, which stays.
+            self.ranges.get_mut(RangeId { topic: id, seq: ROOT }).expect("it is the only range").span =
+                fixed_span(0);
+            // Pending offsets are stored by partition number, and get their span when they commit.
+            self.narrow_positions(id);
+        }
+        for number in count..total {
+            self.add_range(id, Range::new(fixed_span(number), Vec::new()));
+        }
+        Ok(reply)
+    }
+
+    /// Restricts the stored positions that predate the topic's first growth to partition 0.
+    pub(super) fn narrow_positions(&mut self, id: TopicId) {
+        let Some(topic) = self.topics.get(id).filter(|topic| topic.has_grown_from_elastic()) else { return };
+        for group in Vec::from_iter(self.positions.groups(id).cloned()) {
+            self.positions.update(id, &group, |row| row.narrow(topic));
+        }
+    }
+
+    pub(super) fn set_pin(&mut self, id: TopicId, pin: Option<Attribution>) -> Result<Reply, Refusal> {
+        let topic = self.topics.get_mut(id).ok_or(Refusal::NoSuchTopic)?;
+        if topic.pin.is_some() != pin.is_some() {
+            topic.pin = pin.map(Box::new);
+        }
+        Ok(Reply::TopicAltered)
+    }
+
+    /// Redoes the lost mark of a topic whose replicas show that it was fixed.
+    pub(super) fn recover_mark(&mut self, id: RangeId, replica: &LocalReplica, now: WallTime) {
+        let Some(topic) = self.topics.get(id.topic) else { return };
+        let is_partition = replica.sample_key.as_ref().is_some_and(|key| topic.rules_out_split(id.seq, key));
+        if replica.has_kafka_batch || is_partition {
+            _ = self.make_fixed(id.topic, Attribution::recovery(now));
+        }
+    }
+
+    /// Redoes the lost `AddPartitions` that has created a range of a fixed topic.
+    pub(super) fn recover_partition(&mut self, id: RangeId, now: WallTime) {
+        if self.topics.get(id.topic).is_some_and(Topic::is_fixed) {
+            _ = self.add_partitions(id.topic, id.seq.0.saturating_add(1), Attribution::recovery(now));
+        }
     }
 
     /// Checks the invariants of a decoded topic.
     pub(super) fn fits_kind(&self, id: TopicId, topic: &Topic) -> bool {
-        match topic.kind() {
-            TopicKind::Elastic => true,
-            TopicKind::Pinned => topic.was_pinned && self.ranges.leaf_count(id) == topic.partition_count(),
-            TopicKind::Fixed => {
-                topic.keyspace == Keyspace::FIXED
-                    && topic.removed_ranges() == 0
-                    && topic.keyspace.routed_size(topic.key_hash) <= topic.covered_size()
-                    && self.ranges.of_topic(id).all(|(_, range)| range.parents.is_empty())
-            }
+        if !topic.is_fixed() {
+            return true;
         }
+        topic.can_be_fixed()
+            && (topic.keyspace == Keyspace::FIXED || !topic.has_partition_slots())
+            && topic.removed_ranges() == 0
+            && topic.keyspace.routed_size(topic.key_hash) <= topic.covered_size()
+            && self.ranges.of_topic(id).all(|(_, range)| range.parents.is_empty())
     }
 }

@@ -18,7 +18,7 @@ use types::transaction::{Aborted, OpenTransaction};
 use types::{Offset, ProducerId, RangeId, RangeSeq, TopicId, WallTime};
 
 use super::tables::Tables;
-use super::{Export, RangeState, Refusal, Reply, TopicKind, Vnode};
+use super::{Attribution, Export, RangeState, Refusal, Reply, Vnode};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub struct Ledger {
@@ -179,7 +179,7 @@ impl Tables {
     pub(super) fn open_ledger(&mut self, id: RangeId) -> Result<Reply, Refusal> {
         let (topic, range) =
             self.topics.get(id.topic).zip(self.ranges.get(id)).ok_or(Refusal::NoSuchRange)?;
-        if range.state != RangeState::Active || topic.kind() == TopicKind::Elastic {
+        if range.state != RangeState::Active || !topic.is_fixed() {
             return Err(Refusal::Sealed);
         }
         self.ensure_ledger(id, range.sealed_end, None);
@@ -197,12 +197,11 @@ impl Tables {
     fn recover_ledger(&mut self, id: RangeId, from: Offset, provisional_end: Option<Offset>, now: WallTime) {
         let Some(range) = self.ranges.get(id).filter(|it| it.state == RangeState::Active) else { return };
         let through = from.min(range.sealed_end);
-        if self.topics.get(id.topic).is_some_and(|topic| topic.kind() == TopicKind::Elastic) {
+        if self.topics.get(id.topic).is_some_and(|topic| !topic.is_fixed()) {
             // A mere doubt must not stop a native topic's scaling.
-            if provisional_end.is_some() {
+            if provisional_end.is_some() || self.make_fixed(id.topic, Attribution::recovery(now)).is_err() {
                 return;
             }
-            self.pin_for_recovery(id.topic, now);
         }
         self.ensure_ledger(id, through, provisional_end);
     }

@@ -93,7 +93,7 @@ pub use fold::Fold;
 pub use forced::Inventory;
 pub use import::Origin;
 pub use kafka_offsets::{CommitOrder, CommittedOffset, OffsetChanges};
-pub use kind::{Pin, TopicKind};
+pub use kind::Attribution;
 pub use ledger::{Aborts, AdvanceLedger, Ledger, Ledgers};
 pub use life::{Former, Life, LifeProgress};
 pub use live::{Absent, Live};
@@ -281,16 +281,14 @@ impl Vnode {
             Command::SplitRange { range } => {
                 self.writable_tables(range.topic)?.split_range(range, Trigger::Manual)
             }
-            Command::ForceSplit { range } => self
-                .writable_tables(range.topic)?
-                .without_ledgers(range.topic)?
-                .split_range(range, Trigger::Forced),
-            Command::PinTopic { topic, pin } => self.writable_tables(topic)?.pin_topic(topic, pin),
-            Command::UnpinTopic { topic } => {
-                self.writable_tables(topic)?.without_ledgers(topic)?.unpin_topic(topic)
+            Command::ForceSplit { range } => {
+                self.writable_tables(range.topic)?.split_range(range, Trigger::Forced)
             }
-            Command::AddPartitions { topic, total } => {
-                self.writable_tables(topic)?.add_partitions(topic, total.into())
+            Command::SetPin { topic, pin } => self.writable_tables(topic)?.set_pin(topic, pin),
+            Command::MakeFixed { topic, by } => self.writable_tables(topic)?.make_fixed(topic, by),
+            Command::MakeElastic { topic } => self.writable_tables(topic)?.make_elastic(topic),
+            Command::AddPartitions { topic, total, by } => {
+                self.writable_tables(topic)?.add_partitions(topic, total.into(), by)
             }
             Command::MergeRanges { a, b } => {
                 self.writable_tables(a.topic)?.merge_ranges(a, b, Trigger::Manual)

@@ -58,7 +58,6 @@ struct Table {
     ends: BTreeMap<RangeSeq, (KeySpan, Offset)>,
     /// The highest range that was dropped from `ends`.
     forgotten: Option<RangeSeq>,
-    has_split_by_load: bool,
     /// The start of each partition's span, by number. It never changes.
     #[codec(absent = Vec::new())]
     starts: Vec<u64>,
@@ -114,7 +113,7 @@ impl Topic {
         let stored = self.table().map(|table| &table.partitions[table.overlapping(span)]);
         let numbers = match stored {
             Some(_) => 0..0,
-            None if self.is_fixed() => span.start()..span.end().min(self.covered_size()),
+            None if self.has_partition_slots() => span.start()..span.end().min(self.covered_size()),
             None => 0..u64::from(span.start() < self.keyspace.size()),
         };
         stored
@@ -135,20 +134,15 @@ impl Topic {
             let start = *table.starts.get(number as usize)?;
             return Some(table.partitions[table.partitions.partition_point(|it| it.span.start() < start)]);
         }
-        let span = if self.is_fixed() { fixed_span(number.into()) } else { self.keyspace.full_span() };
+        let span =
+            if self.has_partition_slots() { fixed_span(number.into()) } else { self.keyspace.full_span() };
         ((number as usize) < self.partition_count()).then(|| Partition::undivided(number.into(), span))
-    }
-
-    /// Whether any range of the topic has ever split automatically.
-    #[must_use]
-    pub fn has_split_by_load(&self) -> bool {
-        self.table().is_some_and(|table| table.has_split_by_load)
     }
 
     /// The number of partitions, which never falls.
     #[must_use]
     pub fn partition_count(&self) -> usize {
-        let undivided = if self.is_fixed() { self.covered_size() as usize } else { 1 };
+        let undivided = if self.has_partition_slots() { self.covered_size() as usize } else { 1 };
         self.table().map_or(undivided, |table| table.partitions.len())
     }
 
@@ -215,20 +209,17 @@ impl Topic {
     /// Whether a range has, or had, exactly this span.
     pub(super) fn has_span(&self, span: KeySpan) -> bool {
         self.keyspace.full_span().covers(span)
-            && (!self.is_fixed() || span.size() == 1)
+            && (!self.has_partition_slots() || span.size() == 1)
             && self.partitions_in(span).next().is_some_and(|first| span.covers(first.span))
     }
 
     /// Accounts for a new or decoded range.
     pub(super) fn on_range_added(&mut self, range: &Range) {
-        if self.is_fixed() {
+        if self.has_partition_slots() {
             return;
         }
         if !self.has_span(range.span) {
             self.divide(range.span);
-        }
-        if range.load_splits > 0 {
-            self.table_mut().has_split_by_load = true;
         }
         if !range.is_leaf() {
             self.count_retired(range.span, range.sealed_end.0);

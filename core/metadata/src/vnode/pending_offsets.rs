@@ -66,6 +66,10 @@ pub(super) struct PendingOffsets {
 }
 
 impl PendingOffsets {
+    pub(super) fn has_topic(&self, topic: TopicId) -> bool {
+        !self.of(topic, None).is_empty()
+    }
+
     /// The rows of one group, or of all.
     fn of(&self, topic: TopicId, group: Option<&GroupName>) -> Vec<(Key, Arc<Row>)> {
         let name = group.cloned().unwrap_or_else(|| GroupName::new(b"").expect("it is short enough"));

@@ -20,10 +20,11 @@ use types::{GroupName, Offset, RangeId, ResetEpoch, TopicId, WallTime, limits};
 
 use super::expired::Expired;
 use super::kafka_offsets::{KafkaOffsets, OffsetChanges};
+use super::kind::fixed_span;
 use super::overlay::overlay;
 use super::table::Table;
 use super::tables::Tables;
-use super::{Refusal, Reply, SpanPosition};
+use super::{Refusal, Reply, SpanPosition, Topic};
 use crate::sections::Error;
 
 /// A commit by one consumer group on one topic.
@@ -80,6 +81,17 @@ impl GroupPositions {
         let (mut row, moved) = (self.clone(), self.positions.iter().filter_map(rewind).collect::<Vec<_>>());
         row.merge(&moved, self.committed_at).expect("the group has committed the same spans before");
         row
+    }
+
+    /// Restricts a row from before the topic's first growth to partition 0, where the slowest key decides.
+    pub(super) fn narrow(&mut self, topic: &Topic) {
+        let is_old = self.positions.iter().any(|at| topic.predates_growth(at));
+        if is_old && let Some(&slowest) = self.positions.iter().min_by_key(|at| at.next) {
+            self.positions = vec![SpanPosition { span: fixed_span(0), ..slowest }];
+            if let Some(kafka) = &mut self.kafka {
+                kafka.narrow();
+            }
+        }
     }
 
     fn merge(&mut self, positions: &[SpanPosition], at: WallTime) -> Result<(), Refusal> {

@@ -56,6 +56,9 @@ impl Vnode {
         survivor: Survivor,
     ) -> bool {
         let mut tables = source.tables.copy_topic(topic);
+        for (id, replica) in replicas {
+            tables.recover_mark(id.range, replica, survivor.now);
+        }
         let is_new = self.stored(topic).is_none()
             && source.stored(topic).is_some_and(|row| !self.tables.topics.conflicts_with(row));
         if !is_new || replicas.keys().any(|id| tables.adopt(*id, replicas, survivor).is_none()) {
@@ -66,9 +69,6 @@ impl Vnode {
         }
         replicas.iter().for_each(|(id, found)| tables.use_up(*id, found));
         tables.rewind_positions(replicas);
-        if replicas.values().any(|replica| replica.has_kafka_batch) {
-            tables.recover_pin(topic, survivor.now);
-        }
         self.tables.extend(tables);
         true
     }
@@ -81,11 +81,11 @@ impl Tables {
             return Some(());
         }
         let local = replicas.get(&id)?;
-        self.recover_partition(id.range);
+        self.recover_partition(id.range, survivor.now);
         let (topic, range) = (self.topics.get(id.range.topic)?, self.ranges.get(id.range)?);
         // After a lost split or merge, later ones give their range numbers to other spans.
         let position = local.sample_key.as_ref().map(|key| topic.keyspace.position(topic.key_hash, key));
-        if position.is_some_and(|position| !range.span.contains(position)) {
+        if !topic.is_fixed() && position.is_some_and(|position| !range.span.contains(position)) {
             return None;
         }
         if self.is_part_of_swap(id, local) {

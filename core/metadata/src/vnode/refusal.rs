@@ -140,15 +140,12 @@ pub enum Refusal {
     /// The topic is fixed, so its ranges neither split nor merge.
     #[error("fixed")]
     Fixed = 71,
-    /// Only a fixed topic can be given more partitions.
+    /// The topic is elastic, and cannot become fixed because it has had several ranges.
     #[error("not_fixed")]
     NotFixed = 72,
     /// The partition count is not above the current one, or is above the limit.
     #[error("invalid_partitions")]
     InvalidPartitions = 73,
-    /// The topic has split automatically, so only an operator may pin it.
-    #[error("split_by_load")]
-    SplitByLoad = 74,
     /// The topic must keep the shape of its source until its import is finished.
     #[error("importing")]
     Importing = 150,

@@ -50,9 +50,9 @@ pub enum Reply {
     PolicyBound,
     TopicAltered,
     /// The topic was elastic until now.
-    TopicPinned {
-        /// The merged ranges that were split again.
-        replaced: Vec<RangeId>,
+    TopicFixed {
+        topic: types::TopicId,
+        user: String,
     },
     PolicyEpochRaised,
     /// One result per commit, in command order.

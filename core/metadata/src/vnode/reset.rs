@@ -10,6 +10,7 @@ use std::sync::Arc;
 use types::codec::Codec;
 use types::{GroupName, ResetEpoch, TopicId, WallTime};
 
+use super::kind::fixed_span;
 use super::{Commit, ExpireGroup, Refusal, Reply, SpanPosition, Vnode};
 use crate::machine::CappedList;
 
@@ -51,6 +52,15 @@ impl Resets {
         }
         let table = if is_deletion { deleted } else { reset };
         table.insert(group, *epoch);
+    }
+
+    /// Restricts all skips to partition 0, in the topic's first growth.
+    pub(super) fn narrow_skips(&mut self) {
+        if let Some(table) = &mut self.0 {
+            for (.., to) in &mut Arc::make_mut(table).skips {
+                to.span = fixed_span(0);
+            }
+        }
     }
 
     pub(super) fn record_skip(&mut self, group: GroupName, to: SpanPosition) {
@@ -100,6 +110,7 @@ impl Vnode {
     }
 
     pub(super) fn commit_unless_reset(&mut self, mut commit: Commit) -> Result<(), Refusal> {
+        self.narrow(commit.topic, &mut commit.positions);
         if self.resets(commit.topic).is_some()
             && let Ok(group) = GroupName::new(&commit.group)
         {
@@ -114,7 +125,8 @@ impl Vnode {
         })
     }
 
-    pub(super) fn reset_group(&mut self, to: Commit) -> Result<Reply, Refusal> {
+    pub(super) fn reset_group(&mut self, mut to: Commit) -> Result<Reply, Refusal> {
+        self.narrow(to.topic, &mut to.positions);
         let (topic, is_deletion, is_partial) = (to.topic, to.positions.is_empty(), self.is_partial);
         let tables = self.writable_tables(topic)?;
         let group = GroupName::new(&to.group).map_err(|_| Refusal::InvalidGroup)?;

@@ -70,6 +70,7 @@ impl Export {
         let (id, _) = self.topic();
         self.tables.positions = Default::default();
         self.tables.positions.copy_topic(&earlier.tables.positions, id);
+        self.tables.narrow_positions(id);
     }
 
     /// Takes the group positions of an earlier export, or none if that is of another topic.
@@ -140,7 +141,7 @@ impl Export {
         }
         let row = tables.topics.get_mut(topic).expect("inserted above");
         row.deletions.purges = false;
-        if row.is_fixed() || row.was_pinned {
+        if row.can_be_fixed() {
             row.restored_ends = tables.ranges.iter().map(|(id, it)| (id.seq, it.sealed_end)).collect();
         }
         for (_, group, committed) in self.tables.positions.iter().take(limits::GROUPS_PER_TOPIC_MAX) {

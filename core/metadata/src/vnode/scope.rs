@@ -57,8 +57,9 @@ impl Command {
             | Self::BindTopicPolicy { topic, .. }
             | Self::FinishImport { topic }
             | Self::AlterTopic { topic, .. }
-            | Self::PinTopic { topic, .. }
-            | Self::UnpinTopic { topic }
+            | Self::SetPin { topic, .. }
+            | Self::MakeFixed { topic, .. }
+            | Self::MakeElastic { topic }
             | Self::AddPartitions { topic, .. }
             | Self::TrimRanges { topic, .. }
             | Self::BeginReplay { topic, .. } => Scope::Client(*topic),

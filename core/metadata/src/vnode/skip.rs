@@ -40,7 +40,9 @@ impl SkipRecord {
 }
 
 impl Vnode {
-    pub(super) fn skip_record(&mut self, skip: SkipRecord) -> Result<Reply, Refusal> {
+    pub(super) fn skip_record(&mut self, mut skip: SkipRecord) -> Result<Reply, Refusal> {
+        self.narrow(skip.topic, std::slice::from_mut(&mut skip.to));
+        self.narrow(skip.topic, &mut skip.expected);
         let (SkipRecord { topic, group, to, expected, at }, is_partial) = (skip, self.is_partial);
         let has_moved = !within(self.positions(topic, &group), to.span).eq(expected);
         self.writable_tables(topic)?;

@@ -11,7 +11,7 @@ use types::{RangeId, RangeSeq, TopicId, limits};
 
 use super::range::{Range, RangeState};
 use super::tables::Tables;
-use super::{Refusal, Reply, TopicKind};
+use super::{Refusal, Reply};
 
 /// What triggered a split or merge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,11 +85,14 @@ impl Tables {
         Ok(Reply::RangesMerged { child })
     }
 
-    fn check_kind(&self, topic: TopicId, trigger: Trigger) -> Result<(), Refusal> {
-        match self.topics.get(topic).expect("a range's topic exists").kind() {
-            TopicKind::Fixed => Err(Refusal::Fixed),
-            TopicKind::Pinned if trigger != Trigger::Forced => Err(Refusal::Pinned),
-            TopicKind::Pinned | TopicKind::Elastic => Ok(()),
+    fn check_kind(&self, id: TopicId, trigger: Trigger) -> Result<(), Refusal> {
+        let topic = self.topics.get(id).expect("a range's topic exists");
+        if topic.is_fixed() {
+            Err(Refusal::Fixed)
+        } else if topic.pin.is_some() && trigger != Trigger::Forced {
+            Err(Refusal::Pinned)
+        } else {
+            Ok(())
         }
     }
 

@@ -178,8 +178,7 @@ impl Tables {
             RangeState::Replaced => true,
         };
         // Stored partitions already reflect every split.
-        let partitions_valid = topic.removed_ranges() == 0
-            || topic.has_span(range.span) && (range.load_splits == 0 || topic.has_split_by_load());
+        let partitions_valid = topic.removed_ranges() == 0 || topic.has_span(range.span);
         if span_valid && state_valid && partitions_valid {
             Ok(())
         } else {

@@ -20,7 +20,7 @@ use crate::sections::Error;
 pub struct Topic {
     /// Unique among the topics that are not trashed.
     pub name: TopicName,
-    /// Immutable.
+    /// Changes only in the first growth of a topic that was elastic.
     pub keyspace: Keyspace,
     /// Maps keys to positions. Immutable.
     pub key_hash: KeyHash,
@@ -39,10 +39,10 @@ pub struct Topic {
     pub(super) replays: super::replays::Replays,
     /// The splits that were part of the creation, and so preceded every reader.
     pub(super) initial_splits: u32,
-    /// Present while the topic is pinned.
-    pub pin: Option<Box<super::Pin>>,
-    /// Outlasts the pin, as the records of Kafka producers do.
-    pub(super) was_pinned: bool,
+    /// Present while an operator has stopped splits and merges.
+    pub pin: Option<Box<super::Attribution>>,
+    /// The mark of a fixed topic that was created elastic.
+    pub fixed_by: Option<Box<super::Attribution>>,
     /// Follows from the rows until one is removed.
     pub(super) history: super::partitions::History,
     /// Not empty once the topic has had a Kafka transaction.
@@ -73,7 +73,7 @@ impl Topic {
             replays: Default::default(),
             initial_splits: 0,
             pin: None,
-            was_pinned: false,
+            fixed_by: None,
             history: Default::default(),
             ledgers: Default::default(),
             origin: None,

@@ -45,8 +45,8 @@ pub use raft_status::{RaftGroupReport, RaftGroupStatus, RaftMemberInfo, RaftMemb
 pub use routes::{Route, Routes};
 pub use runs::{Run, StoredAt};
 pub use topics::{
-    ImportInfo, PinInfo, RangeInfo, RangeState, TopicInfo, TopicKind, TopicSetup, TopicState, TopicSummaries,
-    TopicSummary,
+    Attribution, ImportInfo, RangeInfo, RangeState, TopicInfo, TopicKind, TopicSetup, TopicState,
+    TopicSummaries, TopicSummary,
 };
 pub use upgrade::{FormatFlag, NodeBuild, UpgradeBlocker, UpgradeStatus};
 pub use users::{Grant, User, UserDetails, UserDetailsPage, UserPage, UserV2};

@@ -50,7 +50,9 @@ pub struct TopicSetup {
     pub kind: TopicKind,
     /// The number that Kafka clients see. It never falls.
     pub partitions: u32,
-    pub pin: Option<PinInfo>,
+    pub pin: Option<Attribution>,
+    /// Present if the topic is fixed, and was created elastic.
+    pub fixed_by: Option<Attribution>,
     /// The topic's own settings and their values, sorted by name.
     pub settings: Vec<(String, String)>,
     pub import: Option<ImportInfo>,
@@ -71,10 +73,8 @@ pub struct ImportInfo {
 pub enum TopicKind {
     /// They split and merge.
     Elastic = 0,
-    /// They split only by force.
-    Pinned = 1,
     /// They can only be added.
-    Fixed = 2,
+    Fixed = 1,
 }
 
 impl TopicKind {
@@ -83,20 +83,17 @@ impl TopicKind {
     pub fn name(self) -> &'static str {
         match self {
             Self::Elastic => "elastic",
-            Self::Pinned => "pinned",
             Self::Fixed => "fixed",
         }
     }
 }
 
-/// Who pinned a topic, and when.
+/// Who made a change, and when.
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
-pub struct PinInfo {
+pub struct Attribution {
     pub user: String,
     /// Unix milliseconds.
     pub at_ms: u64,
-    /// Whether a Kafka write caused it, and not an operator's request.
-    pub is_implicit: bool,
 }
 
 /// A range of a topic.

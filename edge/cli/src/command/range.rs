@@ -52,7 +52,7 @@ pub(crate) struct Split {
     /// Split the range that owns this key; run the command repeatedly to isolate a hot key
     #[arg(long, conflicts_with = "range")]
     key: Option<String>,
-    /// Split even if the topic is pinned. Like adding a partition in Kafka, this remaps Kafka producers' keys
+    /// Split even if the topic is pinned. A reader that stores its own offsets then rereads the moved keys
     #[arg(long)]
     force: bool,
     /// Print JSON

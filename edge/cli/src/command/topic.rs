@@ -39,7 +39,7 @@ pub(crate) enum Command {
     /// `manage`. The partition count of a fixed topic does not, up to 1,024.
     #[command(alias = "add")]
     Create(Create),
-    /// Change a topic's number of ranges, pin, retention or other settings
+    /// Change a topic's ranges, partitions, kind, pin, retention or other settings
     ///
     /// Settings that you omit stay as they are. If a lower limit deletes existing records, the command shows
     /// how many and asks first. A bound policy overrides the settings that it has itself.
@@ -95,9 +95,6 @@ pub(crate) struct Create {
     /// Size of the key hash space in bits, which limits how often a range can split (1 to 32; 0 means 16)
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=32))]
     keyspace_bits: u8,
-    /// Create Kafka's kind of partitions, which can be added but neither split nor merge
-    #[arg(long, conflicts_with = "keyspace_bits")]
-    fixed: bool,
     /// Succeed if the topic already exists, and leave it as it is
     #[arg(long)]
     if_not_exists: bool,
@@ -113,12 +110,15 @@ pub(crate) struct Create {
 pub(crate) struct Alter {
     #[command(flatten)]
     settings: SettingArgs,
-    /// Give each partition a range of its own and stop splits and merges, as Kafka producers need
+    /// Stop splits and merges, for readers that store their own offsets or commit them in Kafka transactions
     #[arg(long, conflicts_with = "unpin")]
     pin: bool,
-    /// Let the ranges split and merge again, until the next Kafka write
+    /// Let the ranges split and merge again
     #[arg(long)]
     unpin: bool,
+    /// Make a topic elastic again that a Kafka write made fixed, unless it has grown or holds a transaction
+    #[arg(long, conflicts_with = "partitions")]
+    elastic: bool,
     #[command(flatten)]
     consent: Consent,
     #[command(flatten)]
@@ -127,8 +127,11 @@ pub(crate) struct Alter {
 
 #[derive(Debug, clap::Args)]
 struct SettingArgs {
-    /// Number of ranges, like Kafka's partitions (1 to 16384). A power of two makes them equally wide
-    #[arg(long, short = 'p', alias = "partitions", value_name = "N")]
+    /// Number of partitions of a fixed topic, which Kafka producers can write to (1 to 16384)
+    #[arg(long, short, value_name = "N", conflicts_with = "ranges")]
+    partitions: Option<u32>,
+    /// Number of ranges of an elastic topic, which split under load (1 to 16384). A power of two makes them equally wide
+    #[arg(long, value_name = "N")]
     ranges: Option<u32>,
     /// Delete records older than this, such as 7d ("off" for no limit, "default" for the cluster's)
     #[arg(long, alias = "max-age", value_name = "DURATION", value_parser = parse_age, allow_negative_numbers = true)]
@@ -168,6 +171,7 @@ impl From<SettingArgs> for TopicSettings {
         };
         Self {
             ranges,
+            partitions: args.partitions,
             retention_ms: retention,
             retention_bytes: retention_size,
             replicas,
@@ -293,15 +297,17 @@ async fn describe(args: TopicArgs) -> anyhow::Result<()> {
     let mut field = |name: &str, value: String| table.row(vec![name.to_owned(), value]);
     field("topic", topic.topic.clone());
     field("state", topic.state.name().to_owned());
-    let TopicSetup { kind, partitions, pin, importing_from, .. } = &setup;
+    let TopicSetup { kind, partitions, pin, fixed_by, importing_from, .. } = &setup;
     if let Some(source) = importing_from {
         field("importing_from", source.clone());
     }
     field("kind", kind.name().to_owned());
     field("partitions", partitions.to_string());
     if let Some(pin) = pin {
-        let cause = if pin.implicit { "a Kafka write" } else { "request" };
-        field("pinned_by", format!("{} (by {cause})", pin.user));
+        field("pinned_by", pin.user.clone());
+    }
+    if let Some(by) = fixed_by {
+        field("fixed_by", by.user.clone());
     }
     field("keyspace_bits", topic.keyspace_bits.to_string());
     field("active_ranges", topic.active_ranges.to_string());
@@ -361,7 +367,7 @@ async fn note_uneven_ranges(client: &Client, topic: &str) {
     {
         print::note(&format_args!(
             "note: the ranges differ in width: {} of {} will get {} times as many keys as the narrowest, so load \
-             may be uneven; {} ranges would be equal, as are any number in a --fixed topic",
+             may be uneven; {} ranges would be equal, as are any number of --partitions",
             widths.iter().filter(|width| *width == max).count(),
             widths.len(),
             max / min,
@@ -401,7 +407,7 @@ async fn set_up<T>(
 }
 
 async fn create(args: Create) -> anyhow::Result<()> {
-    let settings = TopicSettings { fixed: args.fixed, ..args.settings.into() };
+    let settings = TopicSettings::from(args.settings);
     let has_settings = settings != TopicSettings::default();
     let mut client = args.connect.open(if has_settings { connect::ADMIN } else { connect::PRODUCER }).await?;
     let setup = topic_setup::create(&mut client, &args.topic, args.keyspace_bits, settings.clone());
@@ -430,9 +436,9 @@ async fn create(args: Create) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn alter(Alter { settings, pin, unpin, consent, target }: Alter) -> anyhow::Result<()> {
+async fn alter(Alter { settings, pin, unpin, elastic, consent, target }: Alter) -> anyhow::Result<()> {
     let (settings, topic) =
-        (TopicSettings { pinned: (pin || unpin).then_some(pin), ..settings.into() }, &target.topic);
+        (TopicSettings { pinned: (pin || unpin).then_some(pin), elastic, ..settings.into() }, &target.topic);
     anyhow::ensure!(
         settings != TopicSettings::default(),
         failure::usage(

@@ -165,7 +165,7 @@ fn a_restore_keeps_the_kind_partitions_and_settings_that_the_command_line_set() 
     let (source, target) = (Fixture::new(), Fixture::new());
     let _brokers = (source.start(), target.start());
     let dir = source.dir.path().join("backup").display().to_string();
-    ok(&source, "topic create t --fixed --partitions 3 --set cleanup.policy=compact --set flush.ms=1");
+    ok(&source, "topic create t --partitions 3 --set cleanup.policy=compact --set flush.ms=1");
     ok(&source, "topic alter t --partitions 5 --retention 1d --set flush.ms=default");
     // The restored segments are sealed, so compaction could otherwise run before they are compared.
     ok(&source, "topic alter t --set min.compaction.lag.ms=3600000");
@@ -189,7 +189,7 @@ fn a_restore_keeps_the_kind_partitions_and_settings_that_the_command_line_set() 
         setup("t"),
         r#""fixed" 5 null {"cleanup.policy":"compact","min.compaction.lag.ms":"3600000","retention.ms":"86400000"}"#
     );
-    assert_eq!(setup("p"), r#""pinned" 3 "admin" {}"#);
+    assert_eq!(setup("p"), r#""elastic" 3 "admin" {}"#);
     ok(&target, "topic alter p --unpin");
     assert_eq!(setup("p"), r#""elastic" 3 null {}"#);
 }

@@ -74,8 +74,7 @@ fn ranges_of_different_widths_get_a_note() {
     let _broker = fixture.start();
     prints(fixture, "topic create t --ranges 3", "1 of 3 will get 2 times as many keys");
     prints(fixture, "topic alter t --ranges 6", "8 ranges would be equal");
-    for line in ["topic alter t --ranges 8", "topic create u --ranges 4", "topic create v --ranges 3 --fixed"]
-    {
+    for line in ["topic alter t --ranges 8", "topic create u --ranges 4", "topic create v --partitions 3"] {
         assert!(!run(fixture, line).unwrap().contains("width"), "{line}");
     }
 }

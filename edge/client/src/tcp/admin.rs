@@ -215,8 +215,7 @@ impl Client {
         self.call_split(Request::SplitRange { topic: text(topic), range }).await
     }
 
-    /// Like [`split_range`](Self::split_range), also in a pinned topic. That adds a partition, which remaps the
-    /// keys of Kafka producers.
+    /// Like [`split_range`](Self::split_range), also in a pinned topic.
     pub async fn force_split_range(&self, topic: &str, range: u64) -> Result<(u64, u64), Error> {
         self.call_split(Request::ForceSplitRange { topic: text(topic), range }).await
     }

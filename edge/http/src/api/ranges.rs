@@ -86,7 +86,7 @@ struct SplitRange {
     range: Option<u64>,
     /// Split the range that owns this key. Repeat the request to isolate a hot key.
     key: Option<String>,
-    /// Split even if the topic is pinned, which remaps the keys of Kafka producers.
+    /// Split even if the topic is pinned. A reader that stores its own offsets then rereads the moved keys.
     #[serde(default)]
     force: bool,
 }

@@ -40,7 +40,10 @@ struct CreateTopic {
     /// Succeed if the topic already exists.
     #[serde(default)]
     if_not_exists: bool,
-    /// Number of active ranges. It can only grow.
+    /// Number of partitions of a fixed topic, which Kafka producers can write to. It can only grow.
+    #[schema(minimum = 1, maximum = 16384)]
+    partitions: Option<u32>,
+    /// Number of active ranges of an elastic topic. It can only grow.
     #[schema(minimum = 1, maximum = 16384)]
     ranges: Option<u32>,
     /// Age at which records are deleted: a duration with a unit, `off` or `default`. Needs `admin` or `manage`.
@@ -52,9 +55,6 @@ struct CreateTopic {
     /// Replicas of each segment. Needs `admin` or `manage`.
     #[schema(minimum = 1, maximum = 16)]
     replicas: Option<u8>,
-    /// Create Kafka's kind of partitions, which can be added but neither split nor merge.
-    #[serde(default)]
-    fixed: bool,
     /// Keep only the last record of each key. Records then expire only if this request also has a retention
     /// limit. Needs `admin` or `manage`.
     compact: Option<bool>,
@@ -73,7 +73,10 @@ struct CreateTopic {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct AlterTopic {
-    /// Number of active ranges. It can only grow.
+    /// Number of partitions of a fixed topic, which Kafka producers can write to. It can only grow.
+    #[schema(minimum = 1, maximum = 16384)]
+    partitions: Option<u32>,
+    /// Number of active ranges of an elastic topic. It can only grow.
     #[schema(minimum = 1, maximum = 16384)]
     ranges: Option<u32>,
     /// Age at which records are deleted: a duration with a unit, `off` or `default`. Needs `admin` or `manage`.
@@ -88,7 +91,10 @@ struct AlterTopic {
     /// Return to the cluster's replication factor. Needs `admin` or `manage`.
     #[serde(default)]
     default_replicas: bool,
-    /// Stop splits and merges, as Kafka producers need, or allow them again.
+    /// Make a topic elastic again that a Kafka write made fixed, unless it has grown or holds a transaction.
+    #[serde(default)]
+    elastic: bool,
+    /// Stop splits and merges, for readers that store their own offsets, or allow them again.
     pinned: Option<bool>,
     /// Keep only the last record of each key. Records then expire only if this request also has a retention
     /// limit. Needs `admin` or `manage`.
@@ -124,7 +130,8 @@ impl AlterTopic {
             )?,
             replicas: self.replicas,
             default_replicas: self.default_replicas,
-            fixed: false,
+            partitions: self.partitions,
+            elastic: self.elastic,
             pinned: self.pinned,
             compact: self.compact,
             tier: self.tier,
@@ -193,7 +200,7 @@ async fn create_topic(
         retention,
         retention_size,
         replicas,
-        fixed,
+        partitions,
         compact,
         tier,
         local_max_age,
@@ -206,6 +213,8 @@ async fn create_topic(
         retention_size,
         replicas,
         default_replicas: false,
+        partitions,
+        elastic: false,
         pinned: None,
         compact,
         tier,
@@ -213,7 +222,7 @@ async fn create_topic(
         local_max_bytes,
         settings,
     };
-    let settings = TopicSettings { fixed, ..settings.parse()? };
+    let settings = settings.parse()?;
     match topic_setup::create(&mut caller, &topic, keyspace_bits, settings).await {
         Ok(()) => Ok((StatusCode::CREATED, Json(TopicCreated { topic, created: true }))),
         Err(SetupError::Failed(error)) if if_not_exists && error.is(Reason::AlreadyExists) => {
@@ -255,7 +264,7 @@ async fn preview_alter_topic(
     preview(caller, Change::Alter(&path.topic, &body.parse()?)).await
 }
 
-/// Change a topic's range count, pin, retention or other settings
+/// Change a topic's ranges, partitions, kind, pin, retention or other settings
 #[utoipa::path(
     patch, path = "/api/v1/topics/{topic}", tag = "topics",
     params(TopicPath),

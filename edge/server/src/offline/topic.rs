@@ -26,7 +26,7 @@ type Sink<'a> = dyn FnMut(SegmentId, &Batch, &[(Offset, Record)]) -> io::Result<
 pub enum Depth {
     /// Takes the length of sealed replicas from `copy.meta`.
     Unsealed,
-    /// Also reads the sealed replicas that can show a lost pin, ledger or commit.
+    /// Also reads the sealed replicas that can show a lost mark, ledger or commit.
     UnsealedInMetadata,
     All,
 }

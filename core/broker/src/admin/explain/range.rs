@@ -400,10 +400,9 @@ fn cause_of_split_limit(view: &View<'_>, id: RangeId) -> Option<Cause> {
             "use a topic with a wider keyspace; this range is already as small as possible"
         }
         SplitLimit::Pinned => {
-            "run `malachi range split --force`, which remaps the keys of Kafka producers, or `malachi topic \
-             alter --unpin` if there are none"
+            "run `malachi topic alter --unpin`, unless a reader of the topic stores its own offsets"
         }
-        SplitLimit::Fixed => "add partitions for Kafka producers with `malachi topic alter --partitions`",
+        SplitLimit::Fixed => "add partitions with `malachi topic alter --partitions`",
         SplitLimit::Topic => "raise MALACHI_AUTO_SPLIT_TOPIC_RANGES_MAX, or split the range manually",
         SplitLimit::Cluster => "raise MALACHI_AUTO_SPLIT_CLUSTER_RANGES_MAX, or split the range manually",
         SplitLimit::History => {

@@ -73,7 +73,7 @@ pub(super) fn describe_limit(limit: SplitLimit) -> &'static str {
     match limit {
         SplitLimit::OneKey => "most writes have one key, or keys in the same hash slot",
         SplitLimit::SingleSlot => "the range covers a single hash slot",
-        SplitLimit::Pinned => "the topic is pinned for Kafka producers",
+        SplitLimit::Pinned => "the topic is pinned",
         SplitLimit::Fixed => "the topic has fixed partitions",
         SplitLimit::Topic => "the topic has reached its auto split range limit",
         SplitLimit::Cluster => "the cluster has reached its auto split range limit",

@@ -84,8 +84,8 @@ impl Plan {
                 let has_kafka = cluster.nodes().any(|(node, _)| cluster.kafka_address(node, 0).is_some());
                 let unread = Vec::from_iter(unsearched(&inventory, reports).filter(|_| has_kafka));
                 recover_ledgers(&mut vnode, (&vnodes[&group], partner), &inventory, &evidence, &unread);
-                let unpinned = unread.iter().filter(|id| vnodes[&group].may_hide_pin(**id));
-                plan.allow_for_lost_pins(&mut vnode, partner, unpinned.map(|id| id.range.topic).collect());
+                let unmarked = unread.iter().filter(|id| vnodes[&group].may_hide_mark(**id));
+                plan.note_lost_marks(&vnode, partner, unmarked.map(|id| id.range.topic).collect());
                 // A healthy partner's copy has lost nothing. If both have failed, their copies change alike.
                 let healthy =
                     partner.filter(|_| partner_of(topology, group).is_some_and(|it| !failed.contains(&it)));
@@ -153,12 +153,13 @@ impl Plan {
         Ok(())
     }
 
-    /// Keeps reads by key complete in the `topics` that may have Kafka batches.
-    fn allow_for_lost_pins(&mut self, vnode: &mut Vnode, partner: Option<&Vnode>, topics: BTreeSet<TopicId>) {
+    /// Names the elastic `topics` that may have Kafka batches. Their next Kafka write makes them fixed again.
+    fn note_lost_marks(&mut self, vnode: &Vnode, partner: Option<&Vnode>, topics: BTreeSet<TopicId>) {
         for topic in topics.into_iter().filter(|topic| partner.is_none_or(|it| it.stored(*topic).is_none())) {
-            if let Some(name) = vnode.allow_for_lost_pin(topic) {
+            if let Some(row) = vnode.stored(topic).filter(|row| !row.is_fixed()) {
+                let name = &row.name;
                 let detail = format!(
-                    "{name}: its pin and aborts, if Kafka producers have only just begun to write to it"
+                    "{name}: its kind and aborts, if Kafka producers have only just begun to write to it"
                 );
                 self.summary.risks.push(("recent_changes", detail));
             }
@@ -318,7 +319,10 @@ fn inventory(ctx: &Context, reports: &Reports, gone: &[NodeId]) -> Inventory {
             end: it.end,
             bytes: it.bytes,
             is_sealed: it.is_sealed,
-            sample_key: None,
+            sample_key: reports
+                .values()
+                .find_map(|report| report.batches.stray_keys.get(&it.segment))
+                .cloned(),
             has_kafka_batch: reports.values().any(|report| report.batches.with_kafka.contains(&it.segment)),
         });
         holders.entry(it.segment).or_default().push(node);

@@ -7,7 +7,7 @@
 //! Invariant: the reply precedes every record that is read after the rewind, so the client knows which to drop.
 
 use bytes::Bytes;
-use types::cursor::{Cursor, SpanPosition};
+use types::cursor::SpanPosition;
 use wire::Reason;
 
 use super::{AckState, Stream, StreamProgress, StreamState, Streams, assign};
@@ -58,7 +58,7 @@ impl Streams {
         let share = members.member_assignment(meta, &key, &member);
         let mut returned = None;
         if let Some(token) = token {
-            let cursor = Cursor::decode(&token).map_err(|_| Reason::InvalidCursor)?;
+            let cursor = meta.decode_cursor(&token).map_err(|_| Reason::InvalidCursor)?;
             let generation = cursor.member.ok_or(Reason::InvalidCursor)?.generation;
             if cursor.topic != key.topic || !meta.could_issue_positions(key.topic, &cursor.positions) {
                 // The node's own cursors pass, unless their ranges have been removed since.

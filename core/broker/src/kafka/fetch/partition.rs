@@ -238,6 +238,10 @@ impl Partition {
         // A client that fetches by name may have its offset from the topic that has the name now.
         let topic = deps.ctx.meta.resolve(self.asked.topic).map_err(|_| State::Failed(Error::Unresolved))?;
         let chain = topic.chain(self.asked.partition).ok_or(State::Failed(Error::Unresolved))?;
+        // The first growth changes the span of partition 0, but takes none of its records.
+        if topic.is_fixed() {
+            self.span = Some(chain.span());
+        }
         if *self.span.get_or_insert(chain.span()) != chain.span() {
             probe!("kafka: a partition splits under its consumer");
             return Err(State::Failed(Error::Split));

@@ -21,7 +21,6 @@
 
 use std::collections::BTreeMap;
 
-use metadata::vnode::TopicKind;
 use types::{Instant, KeySpan, Position, RangeSeq, limits};
 
 use crate::api::maintenance_config::{AutoSplitConfig, SplitLimit};
@@ -58,7 +57,8 @@ pub(super) struct Leaf {
 /// A topic at one instant.
 #[derive(Debug)]
 pub(super) struct Topic<'a> {
-    pub(super) kind: TopicKind,
+    /// Why the topic neither splits nor merges.
+    pub(super) limit: Option<SplitLimit>,
     /// Sorted by span. Together they cover the keyspace.
     pub(super) leaves: &'a [Leaf],
     /// Number of ranges that have a row, including retired ones.
@@ -111,10 +111,9 @@ pub(super) fn plan_split(
     topic: &Topic<'_>,
     leaf: &Leaf,
 ) -> Result<KeySpan, SplitLimit> {
-    let block = match topic.kind {
-        TopicKind::Elastic => find_balanced_block(leaf.span, &leaf.keys.0, leaf.keys.1)?,
-        TopicKind::Pinned => return Err(SplitLimit::Pinned),
-        TopicKind::Fixed => return Err(SplitLimit::Fixed),
+    let block = match topic.limit {
+        None => find_balanced_block(leaf.span, &leaf.keys.0, leaf.keys.1)?,
+        Some(limit) => return Err(limit),
     };
     let added = (leaf.span.size() / block.size()).ilog2() as usize + 1;
     if topic.leaves.len() + added > config.ranges_per_topic.min(limits::ACTIVE_RANGES_PER_TOPIC_MAX) {
@@ -162,7 +161,7 @@ impl History {
         topic: &Topic<'_>,
     ) -> (Option<Change>, Vec<(RangeSeq, SplitLimit)>) {
         let split = self.split_candidates(config, now, topic);
-        let merge = self.merge_candidate(config, now, topic).filter(|_| topic.kind == TopicKind::Elastic);
+        let merge = self.merge_candidate(config, now, topic).filter(|_| topic.limit.is_none());
         let mut limits = Vec::new();
         let mut change = None;
         for leaf in split {
@@ -231,4 +230,9 @@ impl History {
         }
         longest.map(|(_, change)| change)
     }
+}
+
+/// Why a topic neither splits nor merges, if it does not.
+pub(super) fn limit_of(topic: &metadata::vnode::Topic) -> Option<SplitLimit> {
+    if topic.is_fixed() { Some(SplitLimit::Fixed) } else { topic.pin.is_some().then_some(SplitLimit::Pinned) }
 }

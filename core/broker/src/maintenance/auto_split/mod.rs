@@ -126,14 +126,15 @@ impl AutoSplitter {
         let has_load = self.loads.range(ranges_of(id)).next().is_some();
         let vnode = ctx.meta.state_for(id);
         let row = vnode.stored(id).expect("an enabled topic exists");
-        let (kind, ranges_kept) = (row.kind(), row.range_count());
+        let limit = decide::limit_of(row);
+        let ranges_kept = row.range_count();
         if !has_load && (row.is_fixed() || vnode.active_ranges_of(id).nth(1).is_none()) {
             self.histories.remove(&id);
             return;
         }
         let leaves = self.leaf_loads(ctx, id);
         let ranges_in_cluster = self.ranges_in_cluster(ctx);
-        let topic = Topic { kind, leaves: &leaves, ranges_kept, ranges_in_cluster };
+        let topic = Topic { limit, leaves: &leaves, ranges_kept, ranges_in_cluster };
         let history = self.histories.entry(id).or_default();
         let (change, limited) = history.evaluate(&ctx.rt.config.auto_split, ctx.rt.now, &topic);
         if history.is_empty() {

@@ -41,7 +41,7 @@ pub(crate) fn auto_split_status(ctx: &Context, writer: &Writer, id: RangeId) -> 
     } else {
         let ranges_in_cluster = ctx.summaries.cluster_leaf_count(&ctx.meta);
         let topic = Topic {
-            kind: topic.kind(),
+            limit: super::decide::limit_of(topic),
             leaves: &leaves,
             ranges_kept: topic.range_count(),
             ranges_in_cluster,

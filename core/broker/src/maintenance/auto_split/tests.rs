@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use metadata::vnode::TopicKind;
 use proptest::prelude::*;
 use types::{Instant, KeySpan, Position, RangeSeq};
 
@@ -96,8 +95,7 @@ impl Model {
         self.now = self.now.plus(SCAN_INTERVAL);
         let leaves = self.leaves();
         let ranges_in_cluster = self.ranges.len() + self.other_ranges;
-        let topic =
-            Topic { kind: TopicKind::Elastic, leaves: &leaves, ranges_kept: self.next, ranges_in_cluster };
+        let topic = Topic { limit: None, leaves: &leaves, ranges_kept: self.next, ranges_in_cluster };
         let (change, limits) = self.history.evaluate(&self.config, self.now, &topic);
         self.limits = limits.into_iter().map(|(seq, limit)| (seq.0, limit)).collect();
         match change {
@@ -251,12 +249,8 @@ fn small_samples_are_ignored_and_keyless_records_spread_evenly() {
             stored_bytes: 0,
             may_merge: false,
         };
-        let topic = Topic {
-            kind: TopicKind::Elastic,
-            leaves: std::slice::from_ref(&leaf),
-            ranges_kept: 1,
-            ranges_in_cluster: 1,
-        };
+        let topic =
+            Topic { limit: None, leaves: std::slice::from_ref(&leaf), ranges_kept: 1, ranges_in_cluster: 1 };
         super::decide::plan_split(&config(), &topic, &leaf)
     };
     assert_eq!(plan(vec![Position(3); 15], 0), Ok(root));

@@ -24,7 +24,7 @@ use metadata::cluster::Cluster;
 use metadata::machine::Version;
 use metadata::vnode::{Absent, Life, Ownership, RangeState, Remote, Segment, Topic, Vnode};
 use peer::message::group::GroupKey;
-use types::cursor::SpanPosition;
+use types::cursor::{Cursor, SpanPosition};
 use types::keyspace::KeyHash;
 use types::topic_settings::REMOTE_ACCEPT_LOSS;
 use types::{NodeId, RaftIndex, RangeId, ResetEpoch, SegmentId, TokenRange, TopicId, TopicName, VnodeId};
@@ -229,6 +229,18 @@ impl Catalog {
     /// Whether the segment is registered or prepared.
     pub(crate) fn contains_segment(&self, segment: SegmentId) -> bool {
         self.state_for(segment.range.topic).references_segment(segment)
+    }
+
+    /// Restricts a cursor from before its topic's first growth to partition 0. Returns whether it was one.
+    pub(crate) fn narrow(&self, topic: TopicId, positions: &mut [SpanPosition]) -> bool {
+        self.state_for(topic).narrow(topic, positions)
+    }
+
+    /// Decodes a client's cursor, with the meaning that it has now.
+    pub(crate) fn decode_cursor(&self, token: &[u8]) -> Result<Cursor, types::cursor::Invalid> {
+        let mut cursor = Cursor::decode(token)?;
+        self.narrow(cursor.topic, &mut cursor.positions);
+        Ok(cursor)
     }
 
     /// Whether every position names a known range of the topic and lies within that range's key span.

@@ -159,6 +159,9 @@ impl CursorRead {
         if self.scan.until == Some(Offset::ZERO) {
             self.leave_removed_ranges(deps.ctx, skips);
         }
+        if self.scan.span.is_none() {
+            self.follow_first_growth(&deps.ctx.meta);
+        }
         // Of a fixed topic, each position has one slot. The coordinator gives a member its new partitions.
         if self.member.is_none()
             && self.scan.span.is_none()
@@ -426,6 +429,14 @@ impl CursorRead {
         let total: u64 = self.positions.iter().map(|position| position.span.size()).sum();
         self.index = new.start;
         self.remaining = (self.remaining + size).min(total);
+    }
+
+    /// Restricts a read that began before its topic's first growth to partition 0.
+    fn follow_first_growth(&mut self, meta: &Catalog) {
+        if meta.narrow(self.topic, &mut self.positions) {
+            self.page.set_span(self.positions[0].span);
+            self.restart_at(self.positions.clone());
+        }
     }
 
     fn enter_added_partitions(&mut self, meta: &Catalog) {

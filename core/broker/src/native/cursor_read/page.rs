@@ -31,6 +31,13 @@ pub(super) struct Page {
 }
 
 impl Page {
+    /// Follows a change in the span of the only position.
+    pub(super) fn set_span(&mut self, span: KeySpan) {
+        for slice in &mut self.slices {
+            slice.span = span;
+        }
+    }
+
     pub(super) fn add_gap(&mut self, gap: Gap) {
         let lost = if gap.reserved > 0 { wire::response::Page::LOST_UNKNOWN } else { gap.lost };
         self.lost = self.lost.saturating_add(lost);

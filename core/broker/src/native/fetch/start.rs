@@ -79,7 +79,7 @@ impl Fetches {
             return Err(Obstacle::NoTopic);
         }
         let cursor = request.cursor.as_ref().map(|token| Cursor::decode(token)).transpose();
-        let cursor = cursor.map_err(|_| Obstacle::Refused(Reason::InvalidCursor))?;
+        let mut cursor = cursor.map_err(|_| Obstacle::Refused(Reason::InvalidCursor))?;
         let entry = request.topic.as_ref().and_then(|name| ctx.meta.topic_entry(name));
         let (name, topic) = entry.ok_or(Obstacle::NoTopic)?;
         // Nothing ties this reader to the local topic, whose name may belong to a new one by now.
@@ -87,6 +87,20 @@ impl Fetches {
             return Err(Obstacle::NeedsBarrier { falls_back: true });
         }
         let live = ctx.meta.resolve(topic).map_err(|_| Obstacle::Refused(Reason::Unavailable))?;
+        let mut scanned = request.scan.and_then(|scan| scan.span);
+        if let Some(cursor) = cursor.as_mut().filter(|cursor| cursor.topic == topic) {
+            match (request.scan, &mut cursor.positions[..]) {
+                (Some(Scan { span: Some(_), until }), [at]) if live.predates_growth(at) => {
+                    if until.is_none() {
+                        // The key that it follows may be in any partition from now on.
+                        return Err(Obstacle::Refused(Reason::TopicFixed));
+                    }
+                    at.span = live.partition(0).expect("the topic has grown").span;
+                    scanned = Some(at.span);
+                }
+                (_, positions) => _ = live.narrow(positions),
+            }
+        }
         let is_known = |positions: &[SpanPosition]| match positions {
             // A search by key has one position, for the key's hash slot.
             [_] if request.scan.is_some() => ctx.meta.knows_positions(topic, positions),
@@ -108,14 +122,7 @@ impl Fetches {
             }
             (Some(_), _) => return Err(Obstacle::Refused(Reason::InvalidCursor)),
         };
-        // A search by key that began before the pin would miss what Kafka producers write to other ranges.
-        if let Some(Scan { span: Some(span), until: None }) = request.scan
-            && live.has_unrouted_keys()
-            && live.partitions_in(span).any(|partition| !span.covers(partition.span))
-        {
-            return Err(Obstacle::Refused(Reason::TopicPinned));
-        }
-        let span = request.scan.and_then(|scan| scan.span).unwrap_or(live.full_span());
+        let span = scanned.unwrap_or(live.full_span());
         Ok(self.start_at(deps, start, (name, topic), (&saved, reset_epoch), &[span]))
     }
 

@@ -78,7 +78,7 @@ pub(crate) enum TopicChange {
     Close(TopicId, Closure),
     Undelete(TopicId),
     Purge(TopicName, TopicId),
-    /// Changes the topic's settings, binding, pin or partition count.
+    /// Changes the topic's settings, binding, pin, kind or partition count.
     Configure,
     Recall,
     /// One vnode learns of a changed policy. The request's proposals share whether any has failed.

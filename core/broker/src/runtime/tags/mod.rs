@@ -48,7 +48,7 @@ by_owner! {
         Recovery(control::RecoveryTimer),
         /// Releases the requests that waited for a topic to load, or for the barrier before a refusal.
         Gate,
-    /// Checks the Kafka batches that wait for a pin or a seal.
+    /// Checks the Kafka batches that wait for a mark or a coordinator.
     KafkaProduce,
         /// The next step of the pass over the ranges with transactions.
         Ledgers,
@@ -76,6 +76,7 @@ by_owner! {
     enum Call {
         Metadata(metadata::MetadataCall),
         Confirm(write::ConfirmCall),
+        HeldBatch(write::HeldBatchCall),
         Overdue(write::OverdueCall),
         Groups(groups::GroupsCall),
         KafkaGroups(kafka_groups::KafkaGroupsCall),
@@ -110,7 +111,7 @@ by_owner! {
         /// The proposer watches the state instead of waiting for the result.
         Ignore,
         Write(write::WriteProposal),
-        Pin(write::PinProposal),
+        Mark(write::MarkProposal),
         Ledger(write::LedgerProposal),
         Lookup(read::LookupProposal),
         Groups(groups::GroupsProposal),

@@ -1,7 +1,5 @@
 //! What `write` waits for.
 
-use std::sync::Arc;
-
 use types::{Offset, ProducerId, RangeId, SegmentId, TopicId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,9 +44,18 @@ pub(crate) enum WriteProposal {
     Seal(SegmentId),
 }
 
-/// Pins a topic for this user's write.
+/// Makes a topic fixed for a Kafka write.
 #[derive(Debug)]
-pub(crate) struct PinProposal(pub(crate) TopicId, pub(crate) Arc<str>);
+pub(crate) struct MarkProposal {
+    pub(crate) topic: TopicId,
+}
+
+/// Asks whether a held Kafka batch belongs to an open transaction.
+#[derive(Debug)]
+pub(crate) struct HeldBatchCall {
+    pub(crate) request: crate::api::event::RequestId,
+    pub(crate) index: u32,
+}
 
 /// A request on behalf of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

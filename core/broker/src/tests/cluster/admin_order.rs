@@ -47,6 +47,7 @@ fn topic_requests() -> Vec<Request> {
         R::DescribeTopic { topic: t(), from_range: 0, max: 0 },
         R::DescribeLayout { topic: t() },
         R::DescribeSetup { topic: t() },
+        R::MakeElastic { topic: t() },
         R::PinTopic { topic: t(), pinned: false },
         R::AddPartitions { topic: t(), total: 2, dry_run: true },
         R::ForceSplitRange { topic: t(), range: 7 },

@@ -196,8 +196,7 @@ fn replicas_supply_what_the_survivor_missed_after_all_nodes_restarted() {
 }
 
 #[test]
-fn kafka_batch_restores_a_pin_that_no_survivor_remembers() {
-    use metadata::vnode::TopicKind::{Elastic, Pinned};
+fn kafka_batch_restores_a_mark_that_no_survivor_remembers() {
     let mut disaster = Disaster::new(6, 1);
     disaster.lose(&[disaster.members[2]]);
     disaster.cluster.advance(Duration::from_secs(10));
@@ -206,13 +205,14 @@ fn kafka_batch_restores_a_pin_that_no_survivor_remembers() {
     disaster.write();
     let survivor = disaster.lose_majority();
     disaster.restart(&disaster.running());
-    let kinds = |it: &Disaster| {
+    let are_fixed = |it: &Disaster| {
         let vnode = it.meta(survivor).vnode_state(FIRST_VNODE);
-        ["t", "t1"].map(|name| vnode.topics().find(|(_, row)| row.name.as_str() == name).unwrap().1.kind())
+        ["t", "t1"]
+            .map(|name| vnode.topics().find(|(_, row)| row.name.as_str() == name).unwrap().1.is_fixed())
     };
-    assert_eq!(kinds(&disaster), [Elastic, Elastic]);
+    assert_eq!(are_fixed(&disaster), [false, false]);
     disaster.recover(survivor);
-    assert_eq!(kinds(&disaster), [Pinned, Elastic]);
+    assert_eq!(are_fixed(&disaster), [true, false]);
 }
 
 #[test]

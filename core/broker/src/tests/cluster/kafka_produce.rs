@@ -1,4 +1,4 @@
-//! Kafka batches keep their order and their offsets through pins, forwarding, splits and failovers.
+//! Kafka batches keep their order and their offsets through marks, forwarding, growth and failovers.
 
 use ::kafka::batch::{self, Codec, NATIVE_BYTES_MAX};
 use peer::Message;
@@ -44,12 +44,8 @@ fn values(cluster: &mut Cluster, node: usize) -> Vec<String> {
     Page::decode(fetched).values
 }
 
-fn force_split(range: u64) -> wire::Request {
-    wire::Request::ForceSplitRange { topic: name("t"), range }
-}
-
 #[test]
-fn pipelined_batches_keep_their_order_through_a_pin_and_forwarding() {
+fn pipelined_batches_keep_their_order_through_a_mark_and_forwarding() {
     let (mut cluster, primary) = with_primary();
     let node = (primary + 1) % 3;
     let ids = ["a", "b", "c"].map(|value| cluster.nodes[node].send(to(0, batch_of(None, &[value]))));
@@ -58,23 +54,23 @@ fn pipelined_batches_keep_their_order_through_a_pin_and_forwarding() {
 }
 
 #[test]
-fn batch_that_arrives_with_the_pin_does_not_overtake_a_held_one() {
+fn batch_that_arrives_with_the_mark_does_not_overtake_a_held_one() {
     let mut broker = TestBroker::with_topic();
     let held = broker.send(to(0, batch_of(None, &["a"])));
-    // Apply the pin without the flush that releases the held batch.
+    // Apply the mark without the flush that releases the held batch.
     while let Some(completion) = broker.raft.run_one() {
         let mut actions = Actions::new();
         broker.node.step(broker.now, Event::Disk(Volume::Raft, completion), &mut actions);
         broker.perform(actions);
     }
     let topic = broker.root_range().topic;
-    assert!(broker.node.ctx.meta.state_for(topic).chain(topic, 0).unwrap().write_target().is_some());
+    assert!(broker.node.ctx.meta.resolve(topic).unwrap().is_fixed());
     assert_eq!(offset(broker.call(to(0, batch_of(None, &["b"])))), Ok(1));
     assert_eq!(broker.reply(held).map(offset), Some(Ok(0)));
 }
 
 #[test]
-fn batch_whose_pin_does_not_arrive_fails_and_is_never_stored() {
+fn batch_whose_mark_does_not_arrive_fails_and_is_never_stored() {
     let (mut cluster, _) = with_primary();
     let node = (cluster.leader(FIRST_VNODE).unwrap() + 1) % 3;
     cluster.hold(|_, _, message| matches!(message, Message::Propose { .. }));
@@ -86,7 +82,7 @@ fn batch_whose_pin_does_not_arrive_fails_and_is_never_stored() {
 }
 
 #[test]
-fn retry_gets_its_original_offset_after_a_failover_and_a_split() {
+fn retry_gets_its_original_offset_after_a_failover_and_the_first_growth() {
     let (mut cluster, primary) = with_primary();
     let node = (primary + 1) % 3;
     assert_eq!(offset(cluster.call(node, numbered(0, &["a", "b"]))), Ok(1));
@@ -95,13 +91,12 @@ fn retry_gets_its_original_offset_after_a_failover_and_a_split() {
     cluster.advance(Duration::from_secs(10));
     assert_eq!(offset(cluster.call(node, numbered(0, &["a", "b"]))), Ok(1));
     assert_eq!(offset(cluster.call(node, numbered(2, &["c"]))), Ok(3));
-    assert!(matches!(cluster.call(node, force_split(0)), Reply::Ok(_)));
-    // The seal of a segment with two replicas does not prove that both have the original, so they are asked first.
-    assert!(matches!(offset(cluster.call(node, numbered(2, &["c"]))), Err(Error::Unknown(_))));
+    let grow = wire::Request::AddPartitions { topic: name("t"), total: 2, dry_run: false };
+    assert_eq!(cluster.call(node, grow), Reply::DONE);
     assert_eq!(offset(cluster.call(node, numbered(2, &["c"]))), Ok(3));
     assert_eq!(offset(cluster.call(node, numbered(3, &["d"]))), Ok(4));
-    let upper = to(1, batch_of(Some(0), &["e", "f"]));
-    assert_eq!(offset(cluster.call(node, upper)), Ok(4), "a new partition has sequences of its own");
+    let added = to(1, batch_of(Some(0), &["e", "f"]));
+    assert_eq!(offset(cluster.call(node, added)), Ok(0), "a new partition has sequences of its own");
 }
 
 #[test]
@@ -352,10 +347,25 @@ fn batch_for_a_retired_range_is_not_repartitioned() {
     cluster.hold(|_, _, message| matches!(message, Message::Append(_)));
     let (low, high) = low_and_high_keys();
     let id = cluster.nodes[node].send(numbered(1, &[&low, &high]));
-    assert!(matches!(cluster.call(primary, force_split(0)), Reply::Ok(_)));
+    assert_eq!(cluster.call(primary, wire::Request::MakeElastic { topic: name("t") }), Reply::DONE);
+    assert!(matches!(cluster.call(primary, split(0)), Reply::Ok(_)));
     cluster.release();
     assert_eq!(offset(cluster.await_reply(node, id)), Err(Error::Transient(Reason::Unavailable)));
-    assert_eq!(offset(cluster.call(node, numbered(1, &[&low, &high]))), Ok(2));
+    assert!(matches!(offset(cluster.call(node, numbered(1, &[&low, &high]))), Err(Error::NotWritable(_))));
+    assert_eq!(values(&mut cluster, node), ["first", "a"]);
+}
+
+#[test]
+fn batch_whose_mark_loses_to_a_split_is_refused() {
+    let (mut cluster, _) = with_primary();
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    let node = (leader + 1) % 3;
+    cluster.hold(|_, _, message| matches!(message, Message::Propose { .. }));
+    let id = cluster.nodes[node].send(numbered(0, &["a"]));
+    assert!(matches!(cluster.call(leader, split(0)), Reply::Ok(_)));
+    cluster.release();
+    assert!(matches!(offset(cluster.await_reply(node, id)), Err(Error::NotWritable(_))));
+    assert_eq!(values(&mut cluster, node), ["first"]);
 }
 
 #[test]

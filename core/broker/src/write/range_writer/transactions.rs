@@ -123,7 +123,7 @@ impl RangeWriter {
     ) -> Poll<Result<(), Error>> {
         if self.ledger(&env.ctx.meta).is_none() {
             let is_provisional = env.ctx.meta.state_for(self.id.topic).ledger(self.id).is_some();
-            // No grant precedes the ledger. The topic could be unpinned, and then gets no marker to void it.
+            // No grant precedes the ledger. The topic could become elastic, and then gets no marker to void it.
             return match step {
                 TransactionStep::End(_) if !is_provisional => Poll::Ready(Ok(())),
                 _ => self.tracker(env.ctx).map(|_| Err(TRY_LATER)),

@@ -206,7 +206,7 @@ async fn grow_topic(
     change(cx, deadline, add).await.map_err(|reason| match reason {
         Reason::TopicNotFixed => Failure::new(
             ErrorCode::InvalidPartitions,
-            "This topic's partitions follow its ranges. Add one with `malachi range split`.",
+            "This elastic topic's partitions follow its ranges. Add one with `malachi range split`.",
         ),
         _ => reason.into(),
     })

@@ -5,7 +5,6 @@
 mod tests;
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use interface::api::kafka::groups::{Committer, GroupError};
@@ -26,15 +25,12 @@ use kafka::messages::{
     ListTransactionsResponse, TxnOffsetCommitRequest, TxnOffsetCommitResponse, list_transactions_response,
 };
 use kafka::{ErrorCode, string};
-use types::{GroupName, Instant, ProducerEpoch, ProducerId, TopicId, TopicName};
+use types::{GroupName, ProducerEpoch, ProducerId, TopicId, TopicName};
 use wire::Reason;
 
 use super::groups::{self, FAN_OUT, text};
 use super::{Call, offsets, produce};
 
-/// How long and how often a request looks whether its topics have been pinned.
-const PIN_TIMEOUT: Duration = Duration::from_secs(5);
-const PIN_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// Kafka's names. The last two never occur here.
 const STATES: [&str; 8] = [
     "Empty",
@@ -65,12 +61,10 @@ pub(super) async fn add_partitions_to_txn(
     cx: &Call,
     request: AddPartitionsToTxnRequest,
 ) -> AddPartitionsToTxnResponse {
-    let (topics, mut prepared, deadline) =
-        (request.v3_and_below_topics, Vec::new(), cx.now().plus(PIN_TIMEOUT));
+    let topics = request.v3_and_below_topics;
+    let mut prepared = Vec::new();
     for topics in topics.chunks(FAN_OUT) {
-        let all = topics
-            .iter()
-            .map(|it| prepare(cx, &it.name, it.partitions.iter().copied().max(), None, deadline));
+        let all = topics.iter().map(|it| prepare(cx, &it.name, it.partitions.iter().copied().max(), None));
         prepared.extend(join_all(all).await);
     }
     let own_code = |found: &Result<Prepared, ErrorCode>, partition: i32| {
@@ -137,9 +131,9 @@ pub(super) async fn txn_offset_commit(cx: &Call, request: TxnOffsetCommitRequest
         knows_member_epochs: true,
         transaction: Some(InTransaction { producer, may_add: cx.version >= 5 }),
     };
-    let (mut response, deadline) = (TxnOffsetCommitResponse::default(), cx.now().plus(PIN_TIMEOUT));
+    let mut response = TxnOffsetCommitResponse::default();
     for topics in request.topics.chunks(FAN_OUT) {
-        let all = topics.iter().map(|topic| send_offsets(cx, &request.group_id, &by, topic, deadline));
+        let all = topics.iter().map(|topic| send_offsets(cx, &request.group_id, &by, topic));
         response.topics.extend(join_all(all).await);
     }
     response
@@ -150,7 +144,6 @@ async fn send_offsets(
     group: &GroupId,
     by: &Committer,
     topic: &TxnOffsetCommitRequestTopic,
-    deadline: Instant,
 ) -> TxnOffsetCommitResponseTopic {
     let partitions = topic.partitions.iter().map(|it| {
         OffsetCommitRequestPartition::default()
@@ -162,7 +155,7 @@ async fn send_offsets(
     let topic = OffsetCommitRequestTopic::default()
         .with_name(topic.name.clone())
         .with_partitions(partitions.collect());
-    let codes = match prepare(cx, &topic.name, None, Some(group), deadline).await {
+    let codes = match prepare(cx, &topic.name, None, Some(group)).await {
         // The commit tells which permission is missing.
         Ok(_) | Err(ErrorCode::TopicAuthorizationFailed) => {
             offsets::commit(cx, group, by, &topic).await.partitions.iter().map(|it| it.error_code).collect()
@@ -253,7 +246,6 @@ async fn prepare(
     name: &str,
     highest_partition: Option<i32>,
     group: Option<&GroupId>,
-    deadline: Instant,
 ) -> Result<Prepared, ErrorCode> {
     let name = TopicName::new(name.as_bytes()).map_err(|_| ErrorCode::UnknownTopicOrPartition)?;
     let request = Request::Prepare {
@@ -261,14 +253,11 @@ async fn prepare(
         highest_partition: highest_partition.unwrap_or(0).max(0).cast_unsigned(),
         group: group.map(|it| it.0.clone().into_bytes()),
     };
-    loop {
-        match cx.send(request.clone()).await {
-            Ok(Reply::Topic { id, partitions }) => return Ok(Prepared { id, name, partitions }),
-            Ok(Reply::Failed(error)) if error != Error::Concurrent => return Err(code(error)),
-            Ok(_) if cx.now() < deadline => cx.sleep_until(cx.now().plus(PIN_CHECK_INTERVAL)).await,
-            Err(Reason::PermissionDenied) => return Err(ErrorCode::TopicAuthorizationFailed),
-            _ => return Err(code(Error::Unavailable)),
-        }
+    match cx.send(request).await {
+        Ok(Reply::Topic { id, partitions }) => Ok(Prepared { id, name, partitions }),
+        Ok(Reply::Failed(error)) => Err(code(error)),
+        Err(Reason::PermissionDenied) => Err(ErrorCode::TopicAuthorizationFailed),
+        _ => Err(code(Error::Unavailable)),
     }
 }
 

@@ -1,8 +1,12 @@
 //! The error codes and descriptions that clients get, in each version.
 
+use std::time::Duration;
+
 use broker::ConnectionId;
+use kafka::batch;
 use kafka::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use kafka::messages::offset_fetch_request::OffsetFetchRequestTopic;
+use kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka::messages::txn_offset_commit_request::TxnOffsetCommitRequestPartition;
 
 use super::*;
@@ -21,15 +25,27 @@ fn x() -> messages::TransactionalId {
     string("x").into()
 }
 
+fn t() -> wire::Str {
+    Some("t".into())
+}
+
 fn init(timeout_ms: i32) -> InitProducerIdRequest {
     InitProducerIdRequest::default().with_transactional_id(Some(x())).with_transaction_timeout_ms(timeout_ms)
 }
 
 impl Fixture {
     fn new() -> Self {
+        let settings = wire::request::SettingChanges(Default::default());
+        Self::with(wire::Request::CreateFixedTopic { topic: t(), partitions: 2, settings, dry_run: false })
+    }
+
+    fn elastic() -> Self {
+        Self::with(wire::Request::CreateTopic { topic: t(), keyspace_bits: 0 })
+    }
+
+    fn with(create: wire::Request) -> Self {
         let mut broker = Broker::with(|config| config.kafka.transactional_id_retention = 3 * DAY);
-        let (topic, settings) = (Some("t".into()), wire::request::SettingChanges(Default::default()));
-        broker.native(wire::Request::CreateFixedTopic { topic, partitions: 2, settings, dry_run: false });
+        broker.native(create);
         let client = broker.connect("admin");
         let first = broker.call(client, 5, init(60_000));
         assert_eq!((first.error_code, first.producer_epoch), (0, 0));
@@ -75,6 +91,27 @@ impl Fixture {
         let request = request.with_topics(Some(vec![topic])).with_require_stable(must_be_stable);
         let topic = self.broker.call(self.client, 7, request).topics.remove(0);
         topic.partitions.iter().map(|it| (it.committed_offset, it.error_code)).collect()
+    }
+
+    fn produce(&mut self, version: i16, epoch: i16) -> Option<ErrorCode> {
+        let producer = batch::Producer { id: self.id.0, epoch, base_sequence: 0 };
+        let records = kafka::client::batch(
+            &[batch::Record::new(0, None, Some(b"v"))],
+            batch::Codec::None,
+            Some(producer),
+        );
+        let data = PartitionProduceData::default().with_records(Some(records));
+        let topic = TopicProduceData::default().with_name(string("t").into()).with_partition_data(vec![data]);
+        let request = messages::ProduceRequest::default()
+            .with_transactional_id(Some(x()))
+            .with_acks(-1)
+            .with_topic_data(vec![topic]);
+        let response = self.broker.call(self.client, version, request);
+        ErrorCode::try_from_code(response.responses[0].partition_responses[0].error_code)
+    }
+
+    fn setup(&mut self) -> broker::Reply {
+        self.broker.native(wire::Request::DescribeSetup { topic: t() })
     }
 
     fn describe(&mut self) -> TransactionState {
@@ -151,4 +188,53 @@ fn unused_id_expires_after_its_retention() {
     assert_eq!(it.add(3, &[0]), [Some(ErrorCode::InvalidProducerIdMapping)]);
     let again = it.broker.call(it.client, 4, init(1000).with_producer_id(it.id).with_producer_epoch(0));
     assert!(again.producer_id != it.id && again.producer_epoch == 0);
+}
+
+#[test]
+fn plain_topic_grows_after_a_transaction() {
+    let mut fixture = Fixture::elastic();
+    assert_eq!(fixture.add(3, &[0]), [None]);
+    assert_eq!(fixture.produce(9, 0), None);
+    assert_eq!(fixture.send_offset(5, -1), None);
+    let commit =
+        EndTxnRequest::default().with_transactional_id(x()).with_producer_id(fixture.id).with_committed(true);
+    assert_eq!(fixture.broker.call(fixture.client, 3, commit).error_code, 0);
+    fixture.broker.advance(Duration::from_millis(10));
+    assert_eq!(
+        fixture.broker.native(wire::Request::MakeElastic { topic: t() }),
+        broker::Reply::Failed(Reason::TopicHasTransactions)
+    );
+    let topic = messages::create_partitions_request::CreatePartitionsTopic::default()
+        .with_name(string("t").into())
+        .with_count(2);
+    let grow = messages::CreatePartitionsRequest::default().with_topics(vec![topic]);
+    assert_eq!(fixture.broker.call(fixture.client, 3, grow).results[0].error_code, 0);
+    assert_eq!(fixture.offsets(true), [(7, 0), (-1, 0)]);
+    assert_eq!(fixture.add(3, &[1]), [None]);
+}
+
+#[test]
+fn refused_requests_leave_an_elastic_topic_as_it_is() {
+    let mut fixture = Fixture::elastic();
+    let before = fixture.setup();
+    for user in ["consumer", "producer", "admin"] {
+        fixture.client = fixture.broker.connect(user);
+        assert!(fixture.send_offset(5, -1).is_some(), "{user}");
+        assert!(fixture.add(3, &[0, 1]).iter().all(Option::is_some), "{user}");
+        assert!(fixture.produce(9, 0).is_some(), "{user} has not added the partition");
+        assert!(fixture.produce(12, 5).is_some(), "{user} has a wrong epoch");
+        assert_eq!(fixture.setup(), before, "{user}");
+    }
+    assert_eq!(fixture.send_offset(5, -1), Some(ErrorCode::InvalidTopicException));
+    fixture.broker.native(wire::Request::PinTopic { topic: t(), pinned: true });
+    assert_eq!(fixture.send_offset(5, -1), None);
+}
+
+#[test]
+fn refused_requests_leave_no_group_and_no_ledger() {
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.send_offset(4, -1), Some(ErrorCode::InvalidTxnState));
+    assert_eq!(fixture.broker.call(fixture.client, 4, messages::ListGroupsRequest::default()).groups, []);
+    assert!(fixture.produce(9, 0).is_some());
+    assert_eq!(fixture.broker.native(wire::Request::SealTopic { topic: t() }), broker::Reply::DONE);
 }

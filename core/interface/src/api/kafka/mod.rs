@@ -119,6 +119,8 @@ pub struct Needs<'a> {
     pub existing: bool,
     /// With `existing`, does the same if the topic lacks this partition: the highest that the request names.
     pub partition: Option<u32>,
+    /// With `existing`, does the same if the topic can split.
+    pub stable: bool,
     /// With `existing`, does the same unless the topic is being imported from this source.
     pub importing: Option<&'a str>,
 }

@@ -20,8 +20,8 @@ pub fn coordinator_topic(id: &GroupName) -> TopicName {
 
 #[derive(Clone, Debug)]
 pub enum Request {
-    /// Checks that the session may write to the topic, or commit there as `group`, and pins it. Any node answers
-    /// this, with [`Reply::Topic`], or with [`Error::Concurrent`] while the pin is in progress.
+    /// Checks that the session may write to the topic, or commit there as `group`. Any node answers this, with
+    /// [`Reply::Topic`].
     Prepare { topic: TopicName, highest_partition: u32, group: Option<Bytes> },
     /// The ids that this node coordinates and the session may see, in pages. An empty page is the last.
     List { after: Option<GroupName> },
@@ -35,7 +35,11 @@ impl Request {
         let access = match self {
             Self::Prepare { topic, highest_partition, group } => {
                 let access = group.as_deref().map_or(Access::Topic(Operation::Produce), Access::ConsumeAs);
-                return Needs { partition: Some(*highest_partition), ..Needs::topic(topic, access) };
+                return Needs {
+                    partition: Some(*highest_partition),
+                    stable: group.is_some(),
+                    ..Needs::topic(topic, access)
+                };
             }
             Self::List { .. } => Access::Session,
             Self::Coordinator(id, Op::Describe) => Access::DescribeTransaction(id.as_bytes()),
@@ -112,7 +116,7 @@ pub enum Error {
     Fenced,
     InvalidState,
     UnknownPartition,
-    /// The topic is sealed, or cannot be pinned.
+    /// The topic is sealed, or is an elastic one that the transaction cannot use.
     NotWritable,
 }
 

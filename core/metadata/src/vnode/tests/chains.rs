@@ -1,14 +1,19 @@
-//! Partition offsets, and the three kinds of topic.
+//! Partition offsets, and the two kinds of topic.
 
 use proptest::prelude::*;
 
 use super::range_removal::{REMOVE, apply, expire, id, leaves, topic_at, write};
 use super::*;
 
-const UNPIN: Command = Command::UnpinTopic { topic: TOPIC };
+const UNPIN: Command = Command::SetPin { topic: TOPIC, pin: None };
+const UNMARK: Command = Command::MakeElastic { topic: TOPIC };
 
-fn pin(is_implicit: bool) -> Command {
-    Command::PinTopic { topic: TOPIC, pin: Pin { user: "ann".to_owned(), at: WallTime(7), is_implicit } }
+fn pin() -> Command {
+    Command::SetPin { topic: TOPIC, pin: Some(by_ann()) }
+}
+
+fn mark() -> Command {
+    Command::MakeFixed { topic: TOPIC, by: by_ann() }
 }
 
 fn create_fixed(ranges: u32) -> Command {
@@ -22,7 +27,7 @@ fn fixed(partitions: u32) -> Vnode {
 }
 
 fn add(total: u32) -> Command {
-    Command::AddPartitions { topic: TOPIC, total }
+    Command::AddPartitions { topic: TOPIC, total, by: by_ann() }
 }
 
 fn restored(vnode: &Vnode) -> Vnode {
@@ -76,7 +81,6 @@ fn check_offsets(vnode: &Vnode, log: &Log) {
         assert_eq!(chain.links().last(), Some(tail));
         assert!(chain.links().all(|link| chain.link(link.range.seq) == Some(link)));
         assert_eq!(chain.link(chain.leaf().seq).is_some(), chain.leaf() == tail.range);
-        assert!(chain.write_target().is_none_or(|link| !link.is_shared && link.range == chain.leaf()));
         for offset in [0, end, end + 9] {
             let position = chain.position_at(offset);
             assert!(vnode.is_valid_position(TOPIC, &position));
@@ -107,7 +111,7 @@ proptest! {
                 6..9 => append(vnode, log, a),
                 9 => append(vnode, log, writing),
                 10..14 => close(vnode, log, writing),
-                14 => _ = run(vnode, &pin(pick % 2 == 0)),
+                14 => _ = run(vnode, &pin()),
                 15..17 => _ = run(vnode, &UNPIN),
                 17 => expire(vnode, |(_, segment)| !segment.is_active()),
                 _ => apply(vnode, REMOVE),
@@ -123,19 +127,11 @@ proptest! {
 }
 
 #[test]
-fn pin_undoes_merges_and_yields_only_to_force() {
-    let vnode = &mut topic_at(Version::FIRST, 4);
-    write(vnode, ROOT, 5, 1);
+fn pin_changes_no_range_and_yields_only_to_force() {
+    let vnode = &mut vnode();
     apply(vnode, Command::SplitRange { range: ROOT });
-    write(vnode, id(2), 2, 1);
-    apply(vnode, Command::MergeRanges { a: id(1), b: id(2) });
-    let target = |vnode: &Vnode, number| {
-        vnode.chain(TOPIC, number)?.write_target().map(|link| (link.range.seq.0, link.base))
-    };
-    assert_eq!(target(vnode, 0), None);
-    assert_eq!(run(vnode, &pin(true)), Reply::TopicPinned { replaced: vec![id(3)] });
-    assert_eq!(run(vnode, &pin(false)), Reply::TopicAltered);
-    let (a, b) = (id(4), id(5));
+    apply(vnode, pin());
+    let [a, b] = [1, 2].map(id);
     for command in [
         Command::SplitRange { range: a },
         Command::SplitByLoad { range: a },
@@ -144,32 +140,90 @@ fn pin_undoes_merges_and_yields_only_to_force() {
     ] {
         assert_refused(vnode, &command, Refusal::Pinned);
     }
-    assert_refused(vnode, &add(3), Refusal::NotFixed);
     apply(vnode, Command::ForceSplit { range: a });
-    assert_eq!([0, 1, 2].map(|number| target(vnode, number)), [(6, 5), (5, 7), (7, 5)].map(Some));
     apply(vnode, UNPIN);
-    apply(vnode, Command::MergeRanges { a: id(6), b: id(7) });
-    assert!(vnode.stored(TOPIC).unwrap().has_unrouted_keys());
+    apply(vnode, Command::MergeRanges { a: id(3), b: id(4) });
+    apply(vnode, pin());
+    assert_eq!(leaves(vnode), [id(5), b]);
 }
 
 #[test]
-fn automatic_split_prevents_an_implicit_pin_even_after_its_rows_are_gone() {
-    let mut old = topic_at(Version::FIRST, 4);
-    apply(&mut old, Command::SplitByLoad { range: ROOT });
-    apply(&mut old, Command::MergeByLoad { a: id(1), b: id(2) });
-    let mut vnode = old;
-    for command in [Command::PoliciesChanged, REMOVE] {
-        apply(&mut vnode, command);
-        vnode = Vnode::decode_snapshot(vnode.encode_snapshot()).unwrap();
-        assert_refused(&mut vnode, &pin(true), Refusal::SplitByLoad);
+fn of_a_mark_and_a_split_the_later_one_is_refused() {
+    let vnode = &mut vnode();
+    let elastic = vnode.export(TOPIC);
+    assert_eq!(run(vnode, &mark()), Reply::TopicFixed { topic: TOPIC, user: "ann".to_owned() });
+    assert_eq!(run(vnode, &mark()), Reply::TopicAltered);
+    assert_refused(vnode, &Command::SplitByLoad { range: ROOT }, Refusal::Fixed);
+    assert_refused(vnode, &Command::ForceSplit { range: ROOT }, Refusal::Fixed);
+    apply(vnode, UNMARK);
+    assert_eq!(vnode.export(TOPIC), elastic);
+    assert_refused(vnode, &add(1), Refusal::InvalidPartitions);
+    for command in [Command::SplitRange { range: ROOT }, Command::MergeRanges { a: id(1), b: id(2) }, REMOVE]
+    {
+        apply(vnode, command);
+        assert_refused(vnode, &mark(), Refusal::NotFixed);
+        assert_refused(vnode, &add(3), Refusal::NotFixed);
     }
-    assert_eq!(run(&mut vnode, &pin(false)), Reply::TopicPinned { replaced: vec![id(3)] });
+}
+
+#[test]
+fn first_growth_restricts_every_kind_of_position_to_partition_0() {
+    const GROUPS: [&str; 6] = ["native", "kafka", "skipped", "pending", "late", "reset"];
+    let name = |group: &str| types::GroupName::new(group.as_bytes()).unwrap();
+    let store = |commit| Command::CommitPositions { commits: vec![commit] };
+    let offset = |group: &'static str, step: Option<OffsetsStep>| {
+        let changes = OffsetChanges {
+            order: CommitOrder { coordinator_epoch: 1, sequence: 1 },
+            offsets: [(0, Some(CommittedOffset::new(4)))].into(),
+            replaces: None,
+            partitions_seen: 1,
+            transaction: step
+                .map(|step| (TransactionKey { producer: types::ProducerId(1), number: 1 }, step)),
+        };
+        store(Commit {
+            kafka: Some(changes.into()),
+            ..Commit::new(TOPIC, group.into(), Vec::new(), WallTime(1))
+        })
+    };
+    for bits in [1, 14, 32] {
+        let vnode = &mut Vnode::default();
+        apply(vnode, create("orders", TOPIC, bits));
+        write(vnode, ROOT, 5, 1);
+        let old = span_position(0, 1 << bits, 4);
+        let native = |group: &'static str| Commit::new(TOPIC, group.into(), vec![old], WallTime(1));
+        apply(vnode, mark());
+        apply(vnode, store(native("native")));
+        apply(vnode, offset("kafka", None));
+        apply(vnode, Command::SkipRecord(SkipRecord::new((TOPIC, name("skipped")), &[], old, WallTime(1))));
+        apply(vnode, offset("pending", Some(OffsetsStep::Hold("ann".into()))));
+        assert_refused(vnode, &UNMARK, Refusal::Transactional);
+        let mut stale = vnode.clone();
+
+        apply(vnode, add(3));
+        apply(vnode, offset("pending", Some(OffsetsStep::Commit)));
+        apply(vnode, store(native("late")));
+        apply(vnode, Command::ResetGroup(native("reset")));
+        assert_refused(vnode, &UNMARK, Refusal::Fixed);
+        let mut backup = vnode.export(TOPIC).unwrap();
+        backup.use_positions_in(&stale);
+        stale.update_from_view(&vnode.restricted_to([TOPIC]));
+        for (state, groups) in
+            [(&*vnode, &GROUPS[..]), (&stale, &GROUPS[..3]), (&backup.into_vnode(), &GROUPS[..3])]
+        {
+            for group in groups {
+                assert_eq!(state.positions(TOPIC, &name(group)), [span_position(0, 1, 4)], "{group}");
+                let offsets = [0, 1].map(|partition| state.committed_offset(TOPIC, &name(group), partition));
+                assert_eq!(offsets, [Some(CommittedOffset::new(4)), None], "{group}");
+            }
+            assert_eq!(&Vnode::decode_snapshot(state.encode_snapshot()).unwrap(), state);
+        }
+    }
 }
 
 #[test]
 fn fixed_topic_only_grows() {
     let vnode = &mut fixed(3);
-    for command in [Command::ForceSplit { range: ROOT }, Command::MergeRanges { a: ROOT, b: id(1) }, UNPIN] {
+    for command in [Command::ForceSplit { range: ROOT }, Command::MergeRanges { a: ROOT, b: id(1) }, UNMARK] {
         assert_refused(vnode, &command, Refusal::Fixed);
     }
     [0, 3, 16_385]
@@ -207,42 +261,43 @@ fn recovery_adds_lost_partitions() {
 }
 
 #[test]
-fn recovery_redoes_a_lost_pin_but_keeps_an_unpin() {
-    for (has_kafka_batch, commands, expected) in [
-        (true, vec![], TopicKind::Pinned),
-        (false, vec![], TopicKind::Elastic),
-        (true, vec![pin(true), UNPIN], TopicKind::Elastic),
+fn recovery_tells_a_lost_growth_from_a_lost_split() {
+    let node = NodeId(1);
+    let mut keys = (0..=255).map(|byte| Bytes::from(vec![byte]));
+    let stray = keys.find(|key| vnode().stored(TOPIC).unwrap().rules_out_split(RangeSeq(1), key));
+    for (range, has_kafka_batch, sample_key, is_fixed) in [
+        (0, false, None, false),
+        (0, true, None, true),
+        (1, false, None, false),
+        (1, true, None, true),
+        (1, false, stray, true),
     ] {
-        let (mut stale, mut recovered) = (Vnode::default(), Vnode::default());
-        run(&mut stale, &create("orders", TOPIC, 16));
-        commands.iter().for_each(|command| _ = run(&mut stale, command));
+        let segment = SegmentId { range: id(range), seq: SegmentSeq(0) };
         let replica = LocalReplica {
             base: Offset(0),
             end: Offset(5),
             bytes: 1,
             is_sealed: false,
-            sample_key: None,
+            sample_key,
             has_kafka_batch,
         };
-        let replicas = [(SegmentId { range: id(0), seq: SegmentSeq(0) }, replica)].into();
-        let survivor = Survivor { node: NodeId(1), former_peers: [None; 2], now: WallTime(9) };
-        assert!(recovered.recover_topic(&stale, TOPIC, &replicas, survivor));
-        assert_eq!(recovered.stored(TOPIC).unwrap().kind(), expected);
-    }
-}
-
-#[test]
-fn topic_that_may_have_lost_its_pin_stays_elastic_and_is_searched_whole() {
-    for is_split in [false, true] {
-        let mut vnode = Vnode::default();
-        run(&mut vnode, &create("orders", TOPIC, 16));
-        if is_split {
-            run(&mut vnode, &Command::SplitByLoad { range: id(0) });
+        let inventory = Inventory {
+            best: [(segment, replica)].into(),
+            holders: [(segment, vec![node])].into(),
+            gone: Vec::new(),
+            replication_factor: 1,
+            now: WallTime(9),
+        };
+        let mut forced = vnode();
+        assert!(forced.adopt_replicas(&inventory, None).is_empty());
+        let topic = forced.stored(TOPIC).unwrap();
+        assert_eq!((topic.is_fixed(), topic.partition_count() as u64), (is_fixed, range + 1));
+        if is_fixed {
+            let mut offline = Vnode::default();
+            let survivor = Survivor { node, former_peers: [None; 2], now: inventory.now };
+            assert!(offline.recover_topic(&vnode(), TOPIC, &inventory.best, survivor));
+            assert_eq!(offline.export(TOPIC), forced.export(TOPIC));
         }
-        assert!(vnode.allow_for_lost_pin(TOPIC).is_some());
-        let decoded = Vnode::decode_snapshot(vnode.encode_snapshot()).unwrap();
-        let topic = decoded.stored(TOPIC).unwrap();
-        assert_eq!((topic.kind(), topic.has_unrouted_keys()), (TopicKind::Elastic, is_split));
     }
 }
 

@@ -120,9 +120,10 @@ fn kafka_commands_match_golden_file() {
     let skip = SkipRecord::new((topic, group.clone()), &committed, span_position(0, 8, 10), WallTime(3));
     let commands = [
         Command::ForceSplit { range },
-        Command::PinTopic { topic, pin: Pin { user: "ann".to_owned(), at: WallTime(7), is_implicit: true } },
-        Command::UnpinTopic { topic },
-        Command::AddPartitions { topic, total: 5 },
+        Command::SetPin { topic, pin: Some(by_ann()) },
+        Command::MakeFixed { topic, by: by_ann() },
+        Command::MakeElastic { topic },
+        Command::AddPartitions { topic, total: 5, by: by_ann() },
         Command::TrimRanges { topic, starts: vec![(seq, Offset(9))] },
         Command::SummarizeSegment { segment: SegmentId { range, seq: SegmentSeq(2) }, summary },
         Command::OpenCoordinator(OpenCoordinator {

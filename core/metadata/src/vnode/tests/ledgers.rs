@@ -17,8 +17,9 @@ fn advance(from: u64, through: u64) -> Command {
 fn with_ledger() -> Vnode {
     let (mut vnode, open) = (vnode(), Command::OpenLedger { range: ROOT });
     assert_refused(&mut vnode, &open, Refusal::Sealed);
-    let pin = Pin { user: "ann".to_owned(), at: WallTime(7), is_implicit: true };
-    for command in [Command::PinTopic { topic: TOPIC, pin }, register(0, 0), open.clone(), seal(0, 5), open] {
+    for command in
+        [Command::MakeFixed { topic: TOPIC, by: by_ann() }, register(0, 0), open.clone(), seal(0, 5), open]
+    {
         assert!(!matches!(run(&mut vnode, &command), Reply::Refused(_)));
     }
     vnode
@@ -27,9 +28,7 @@ fn with_ledger() -> Vnode {
 #[test]
 fn markers_can_always_follow_their_records() {
     let (mut vnode, topic) = (with_ledger(), TOPIC);
-    for command in
-        [Command::UnpinTopic { topic }, Command::SealTopic { topic }, Command::ForceSplit { range: ROOT }]
-    {
+    for command in [Command::MakeElastic { topic }, Command::SealTopic { topic }] {
         assert_refused(&mut vnode, &command, Refusal::Transactional);
     }
 }
@@ -85,7 +84,7 @@ fn provisional_ledger_stays_only_if_it_hides_records_or_a_primary_uses_it() {
         }
         vnode.recover_ledger(ROOT, Offset(0), Some(Offset(5)), WallTime(7));
         assert_eq!(vnode.ledger(ROOT), None, "an elastic topic");
-        vnode.tables.pin_for_recovery(TOPIC, WallTime(7));
+        vnode.tables.make_fixed(TOPIC, by_ann()).unwrap();
         vnode.recover_ledger(ROOT, Offset(0), Some(Offset(5)), WallTime(7));
         commands.iter().for_each(|command| assert!(!matches!(run(&mut vnode, command), Reply::Refused(_))));
         assert_eq!(vnode.ledger(ROOT).map(|it| it.provisional_end), expected);
@@ -94,7 +93,7 @@ fn provisional_ledger_stays_only_if_it_hides_records_or_a_primary_uses_it() {
 }
 
 #[test]
-fn backup_that_predates_its_pin_and_ledger_is_scanned_after_a_restore() {
+fn backup_that_predates_its_mark_and_ledger_is_scanned_after_a_restore() {
     let mut vnode = vnode();
     run(&mut vnode, &register(0, 0));
     let mut export = Export { tables: vnode.tables.copy_topic(TOPIC) };
@@ -103,5 +102,5 @@ fn backup_that_predates_its_pin_and_ledger_is_scanned_after_a_restore() {
     let segments = [(segment(0), vnode.segment(segment(0)).unwrap().clone())].into();
     let restored = Export::decode(export.encode_restored(TOPIC, None, &segments)).unwrap();
     assert_eq!(restored.tables.ledger(ROOT), Some(&Ledger::default()));
-    assert_eq!(restored.topic().1.kind(), TopicKind::Pinned);
+    assert!(restored.topic().1.is_fixed());
 }

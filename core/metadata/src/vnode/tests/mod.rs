@@ -419,3 +419,7 @@ fn a_command_above_the_effective_version_is_gated() {
     let mut vnode = Vnode::new(crate::machine::Version(0));
     assert_refused(&mut vnode, &create("orders", TOPIC, 4), Refusal::UnknownCommand);
 }
+
+fn by_ann() -> Attribution {
+    Attribution { user: "ann".to_owned(), at: WallTime(7) }
+}

@@ -160,8 +160,9 @@ impl Model {
             }
             Command::RemoveRanges { .. } | Command::RestoreTopic(_) => return Err(Refusal::UnknownCommand),
             Command::AlterTopic { .. }
-            | Command::PinTopic { .. }
-            | Command::UnpinTopic { .. }
+            | Command::SetPin { .. }
+            | Command::MakeFixed { .. }
+            | Command::MakeElastic { .. }
             | Command::FinishImport { .. }
             | Command::AddPartitions { .. }
             | Command::ForceSplit { .. }

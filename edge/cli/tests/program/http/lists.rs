@@ -22,7 +22,7 @@ fn fill(api: &Http) {
     for (topic, count) in TOPICS.into_iter().zip(RECORDS) {
         let body = match topic {
             "audit" => json!({ "topic": topic, "ranges": 4, "retention": "2d", "retention_size": "1GiB" }),
-            _ => json!({ "topic": topic, "fixed": topic == "web" }),
+            _ => json!({ "topic": topic, "partitions": (topic == "web").then_some(1) }),
         };
         change(api, "/topics", &body);
         change(api, &format!("/topics/{topic}/groups/{count}-behind"), &json!({ "to": "start" }));

@@ -510,10 +510,10 @@ fn cursor_of_a_fixed_topic_outlasts_added_partitions() {
     let rig = Rig::start(Fixture::new());
     let api = &rig.admin;
     api.delete("/api/v1/topics/t").ok();
-    api.post("/api/v1/topics", json!({ "topic": "t", "fixed": true, "ranges": 3 })).ok();
+    api.post("/api/v1/topics", json!({ "topic": "t", "partitions": 3 })).ok();
     produce(api, 0..3 * KEYS).ok();
     let firsts = ORDERS.map(|order| get(api, &format!("order={order}&key=k1&limit=1")).ok());
-    assert_eq!(api.send("PATCH", "/api/v1/topics/t", r#"{"ranges":5}"#).ok()["partitions"], 5);
+    assert_eq!(api.send("PATCH", "/api/v1/topics/t", r#"{"partitions":5}"#).ok()["partitions"], 5);
     for (order, first) in ORDERS.iter().zip(&firsts) {
         let rest = get(api, &format!("order={order}&key=k1&cursor={}", cursor(first))).ok();
         assert_eq!(rest["records"].as_array().unwrap().len(), 2, "{order}");

@@ -68,7 +68,7 @@ fn roles_decide_who_skips_and_permissions_who_sees_contents() {
 fn every_partition_of_a_wide_fixed_topic_is_listed_and_the_worst_come_first() {
     let rig = Rig::start(Fixture::new());
     rig.admin.delete("/api/v1/topics/t").ok();
-    rig.admin.post("/api/v1/topics", json!({ "topic": "t", "fixed": true, "ranges": 150 })).ok();
+    rig.admin.post("/api/v1/topics", json!({ "topic": "t", "partitions": 150 })).ok();
     rig.cli("group create t g");
     let record = |n: u32| json!({ "key": n.max(50).to_string(), "value": n.to_string() });
     rig.admin.post(RECORDS, json!({ "records": (0..250).map(record).collect::<Value>() })).ok();

@@ -55,7 +55,7 @@ fn operator_manages_a_topic_and_the_api_agrees_with_the_cli() {
     }
     assert_eq!(post("/topics", json!({ "topic": "t", "if_not_exists": true }))["created"], false);
     assert_eq!(column(&all(&api, "/topics?prefix=t&", 1), "topic"), json!(["t", "t2"]));
-    post("/topics", json!({ "topic": "u2", "fixed": true }));
+    post("/topics", json!({ "topic": "u2", "partitions": 1 }));
     let kinds = || column(&all(&api, "/topics?prefix=u&", 1), "kind");
     wait_for("the kinds", || kinds() == json!(["elastic", "fixed"]));
 

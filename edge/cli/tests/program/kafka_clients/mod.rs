@@ -20,6 +20,7 @@ fn run(fixture: Fixture, client: &mut Command) -> Fixture {
         .with("MALACHI_KAFKA_GROUP_INITIAL_DELAY_MS", "0");
     let mut broker = fixture.start();
     broker.allow_log(" split under a ");
+    broker.allow_log("refused a Kafka producer");
     broker.allow_log("out of range because of retention");
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("MALACHI_")) {
         client.env_remove(name);
@@ -86,6 +87,12 @@ fn every_kind_of_group_hands_over_partitions_with_their_offsets() {
 #[ignore = "needs python"]
 fn running_producer_loses_nothing_in_a_restored_topic() {
     python(Fixture::new(), "restored_topic");
+}
+
+#[test]
+#[ignore = "needs python"]
+fn plain_topic_becomes_fixed_and_grows_and_a_split_one_refuses_producers() {
+    python(Fixture::new(), "kinds");
 }
 
 #[test]

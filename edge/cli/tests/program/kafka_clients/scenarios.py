@@ -171,6 +171,45 @@ def transactions():
     assert "these topics have transactions: copy" in plan, plan
 
 
+def kinds():
+    def describe(topic):
+        view = json.loads(malachi(f"topic describe {topic} --json"))
+        return view["kind"], view["partitions"], view["pin"]
+
+    def send(topic, value, partition=0):
+        producer, errors = Producer(BROKER), []
+        producer.produce(topic, value, partition=partition, on_delivery=lambda error, _: errors.append(error))
+        equal(producer.flush(DEADLINE_SECONDS), 0)
+        return errors[0] and errors[0].code()
+
+    malachi("topic create wide --ranges 2")
+    equal(send("wide", "v"), KafkaError.TOPIC_EXCEPTION)
+    malachi("topic create t")
+    equal(send("t", "a"), None)
+    equal(describe("t"), ("fixed", 1, None))
+    malachi("topic alter t --elastic")
+    equal(describe("t"), ("elastic", 1, None))
+
+    producer = Producer(BROKER | {"transactional.id": "x"})
+    producer.init_transactions()
+    producer.begin_transaction()
+    producer.produce("t", "b")
+    producer.commit_transaction()
+    group = Group("reader", {})
+    metadata = group.join().consumer_group_metadata()
+    poll_until([group], lambda reader: len(reader.read) == 2)
+    equal(malachi("consume t -g g").split(), ["a", "b"])
+    malachi("topic alter t --partitions 3")
+    equal(send("t", "c", partition=2), None)
+    equal(malachi("consume t -g g").split(), ["c"])
+
+    producer.begin_transaction()
+    offsets = [TopicPartition("wide", 0, 0)]
+    fails(KafkaError.TOPIC_EXCEPTION, lambda: producer.send_offsets_to_transaction(offsets, metadata))
+    equal(describe("wide"), ("elastic", 2, None))
+    poll_until([group], lambda _: "--pin" in Path(os.environ["BROKER_LOG"]).read_text())
+
+
 def restored_topic():
     producer = Producer(BROKER | {"enable.idempotence": True})
 
@@ -206,7 +245,7 @@ def groups():
             for member in group.members:
                 member.commit(asynchronous=False)
 
-    malachi("topic create t --fixed -p 4")
+    malachi("topic create t -p 4")
     writer = NativeWriter()
     all_groups = [Group(name, settings | {"enable.auto.commit": False}) for name, settings in GROUPS.items()]
     static = {"group.instance.id": "second"}
@@ -289,7 +328,7 @@ def split_beside_another_topic():
 
     admin, assigned = AdminClient(BROKER), []
     malachi("topic create t")
-    malachi("topic create other --fixed")
+    malachi("topic create other -p 1")
     malachi("produce other", "history\n")
     latest = {"auto.offset.reset": "latest", "enable.auto.commit": False, "enable.partition.eof": True}
     consumer = Consumer(BROKER | latest | {"group.id": "g", "fetch.wait.max.ms": 50})

@@ -27,8 +27,8 @@ const WAIT: Duration = Duration::from_secs(2);
 /// Times are the broker's append times in Unix milliseconds, not the producer's timestamps.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selection {
-    /// Only records with exactly this key. Ranges that cannot hold it are not read, but any range of a topic for
-    /// Kafka producers can. A following scan fails with `topic_pinned` when its topic becomes one.
+    /// Only records with exactly this key. Ranges that cannot hold it are not read, but any range of a fixed
+    /// topic can. A scan that follows an elastic topic fails with `topic_fixed` if that gets more partitions.
     pub key: Option<Bytes>,
     /// Only records appended at or after this time.
     pub since_ms: Option<u64>,
@@ -63,7 +63,7 @@ impl Client {
             plan = Merge::new(layout.clone(), plan, Direction::Backward).last(&mut source, count).await?;
         }
         let tail = follows.then(|| end_of(&layout, source.selection.key.as_deref())).transpose()?;
-        source.follows_slot = source.selection.key.is_some() && !layout.has_unrouted_keys;
+        source.follows_slot = source.selection.key.as_ref().is_some_and(|key| layout.slot_of(key).is_some());
         Ok(Scanner { source, stored: Merge::new(layout, plan, Direction::Forward), tail })
     }
 }
@@ -133,8 +133,8 @@ async fn plan(source: &mut Source, start: &Cursor) -> Result<(Layout, Plan), Err
     if layout.topic != start.topic {
         return Err(Error::TopicDeleted);
     }
-    if source.follows_slot && layout.has_unrouted_keys {
-        return Err(Error::Refused(wire::Reason::TopicPinned));
+    if source.follows_slot && layout.has_unrouted_keys && layout.ranges.len() > 1 {
+        return Err(Error::Refused(wire::Reason::TopicFixed));
     }
     let slot = source.selection.key.as_ref().and_then(|key| layout.slot_of(key));
     let mut plan = Plan::new();

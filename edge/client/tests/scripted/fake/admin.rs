@@ -79,6 +79,7 @@ fn execute(request: Request, state: &mut State) -> Result<Payload, Reason> {
                 kind: TopicKind::Elastic,
                 partitions,
                 pin: None,
+                fixed_by: None,
                 settings: Vec::new(),
                 import: None,
                 remote: None,

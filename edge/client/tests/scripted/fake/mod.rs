@@ -345,6 +345,7 @@ fn handle(request: Request, state: &mut State) -> Response {
         | Request::SeekRecord { .. }
         | Request::CreateFixedTopic { .. }
         | Request::AddPartitions { .. }
+        | Request::MakeElastic { .. }
         | Request::PinTopic { .. }
         | Request::ForceSplitRange { .. }
         | Request::FetchSpan(_)

@@ -209,7 +209,7 @@ impl Read {
             let scan = Scan { span: self.key_slot(&layout), until: Some(Offset::ZERO) };
             let mut fetched = topic.fetch(topic.scan(Some(cursor.encode()), 1, scan)).await?;
             if is_newest_first {
-                let removed = cursor.positions.iter().filter(|at| !is_known(at));
+                let removed = cursor.positions.iter().filter(|at| !layout.ranges.contains_key(&at.range));
                 fetched.notices.expired = removed.fold(0, |sum, at| at.next.0.saturating_add(sum));
             }
             page.count(&fetched, &[]);
@@ -250,7 +250,8 @@ impl Read {
         };
         let mut selected: Vec<_> = cursor.positions.iter().enumerate().filter_map(narrow).collect();
         let covered: u64 = selected.iter().map(|progress| progress.position.span.size()).sum();
-        if covered < wanted.size().min(layout.keyspace.routed_size(layout.hash)) {
+        let is_prefix = selected.last().is_some_and(|last| last.position.span.end() == covered);
+        if covered < wanted.size() && !(layout.has_unrouted_keys && is_prefix) {
             return Err(invalid_cursor());
         }
         if covered < wanted.size() {

@@ -4,9 +4,10 @@
 //! connection machine ([`port`]). They use any node, whatever the leader. Their records pass through
 //! [`super::model`] like the native ones, and [`crate::invariants::kafka`] adds the rules for offsets and commits.
 //!
-//! - Topic 0 splits and merges all the time, until a Kafka producer pins it. Topic 1 is fixed, and grows.
+//! - Topic 0 splits and merges all the time, and so refuses Kafka producers. Topic 1 is fixed, and grows.
 //! - Even seeds have the faults of `records`, and odd ones the brief faults of `pipelines`.
-//! - In one seed in three, the operator also unpins topics and forces splits.
+//! - In one seed in three, topic 0 keeps its range until a Kafka write makes it fixed. The operator undoes that,
+//!   rarely with a split that races the next write, and later adds partitions.
 //! - In one seed in seven, records expire and ranges are removed. There are no Kafka producers then, because a
 //!   batch that has expired may be stored again.
 
@@ -22,7 +23,7 @@ pub mod transactions;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use broker::{Config, ConnectionId, Request};
+use broker::{Config, ConnectionId};
 use kafka::messages::metadata_request::MetadataRequestTopic;
 use kafka::messages::{MetadataRequest, TopicName};
 use kafka::{ErrorCode, Uuid};
@@ -44,6 +45,9 @@ use crate::invariants::Violation;
 use crate::invariants::kafka::Offsets;
 
 const FIXED_TOPIC: usize = 1;
+/// When topic 0 may have its first Kafka write, and its first growth, in microseconds.
+const FIRST_WRITE: std::ops::Range<u64> = 4_000_000..12_000_000;
+const FIRST_GROWTH: u64 = 15_000_000;
 const BRIEF_FAULTS: usize = 30;
 
 type Checked = Result<(), Violation>;
@@ -57,8 +61,8 @@ pub(in crate::cluster) struct Kafka {
     transactions: transactions::Transactions,
     pub(super) offsets: Offsets,
     pub(in crate::cluster) compaction: Option<compaction::Compaction>,
-    /// Whether a topic may split after a Kafka write, which moves the keys of Kafka producers.
-    remaps_keys: bool,
+    /// Whether topic 0 is meant to become fixed.
+    converts_topic: bool,
     has_long_sessions: bool,
     /// When each process last reached a quorum of the cluster Raft group.
     quorum_at: BTreeMap<ProcessId, u64>,
@@ -76,7 +80,7 @@ struct View {
 pub fn run(seed: u64, options: Options) -> Outcome {
     let (mut world, mut records) = (World::new(seed, options), Records::new(seed));
     let (rng, kafka, topics) = (&mut records.rng, &mut records.kafka, records.topics.len());
-    kafka.remaps_keys = seed.is_multiple_of(3);
+    kafka.converts_topic = seed.is_multiple_of(3);
     if seed % 7 == 6 {
         records.loss = Loss::with_long_history(seed);
     } else {
@@ -87,7 +91,6 @@ pub fn run(seed: u64, options: Options) -> Outcome {
         let topic = if rng.random() { 0 } else { rng.random_range(0..topics) };
         kafka.add_group(topic, protocol, rng);
     }
-    records.topics.iter().for_each(|topic| world.model.topic(topic).may_be_pinned = true);
     world.records = records;
     run_world(world, seed.is_multiple_of(2))
 }
@@ -96,6 +99,11 @@ pub fn run(seed: u64, options: Options) -> Outcome {
 fn run_world(mut world: World, has_long_faults: bool) -> Outcome {
     while world.nodes.len() < 3 {
         world.add_node();
+    }
+    if world.kafka().converts_topic
+        && let Some(settings) = &mut world.records.settings
+    {
+        settings.split_rate = None;
     }
     world.clock.schedule_in(1_500_000, SimEvent::KafkaTick);
     world.run_script(|world| {
@@ -115,6 +123,11 @@ impl Kafka {
 
     pub(in crate::cluster) fn is_fixed(&self, topic: &str) -> bool {
         self.is_enabled() && topic == topic_name(FIXED_TOPIC)
+    }
+
+    /// Whether a split would keep a topic that is meant to become fixed from doing so.
+    pub(in crate::cluster) fn awaits_first_write(&self, topic: &str, now: u64) -> bool {
+        self.converts_topic && topic == topic_name(0) && now < FIRST_WRITE.end
     }
 
     pub(in crate::cluster) fn fixed_topic_settings(&self) -> SettingChanges {
@@ -200,32 +213,27 @@ impl World {
     }
 
     fn change_partitions(&mut self, via: NodeId) -> Checked {
-        let (name, ranges) = (topic_name(0), self.pipeline_ranges());
+        let converts = self.kafka().converts_topic;
         match self.records.rng.random_range(0..20) {
             0 => {
                 let (topic, total) = (Some(bytes(&topic_name(FIXED_TOPIC))), self.pick(&[3, 4]));
                 self.request(via, Op::Alter(wire::Request::AddPartitions { topic, total, dry_run: false }))
             }
-            1..6 if self.kafka().remaps_keys => {
-                // A pause lets the ranges merge before the next write pins them again.
-                let until = self.clock.now + self.pick(&[0, 0, 2_000_000]);
-                self.kafka().producers.iter_mut().for_each(|it| it.idle_until = it.idle_until.max(until));
-                self.set_pinned(via, 0, false)
-            }
-            6..8 if self.kafka().remaps_keys && (1..6).contains(&ranges.len()) => {
-                let (topic, range) = (Some(bytes(&name)), self.pick(&ranges).0.seq.0);
-                let split = wire::Request::ForceSplitRange { topic, range };
-                self.send_request(via, Op::Split(name), Request::Wire(split))
-            }
+            1 if converts && self.clock.now > FIRST_WRITE.end => self.split_or_merge(),
+            _ if converts => self.change_kind(via),
             _ => self.split_or_merge(),
         }
     }
 
-    fn set_pinned(&mut self, via: NodeId, topic: usize, pinned: bool) -> Checked {
-        self.request(
-            via,
-            Op::Alter(wire::Request::PinTopic { topic: Some(bytes(&topic_name(topic))), pinned }),
-        )
+    /// Makes topic 0 elastic again, or adds partitions to it.
+    fn change_kind(&mut self, via: NodeId) -> Checked {
+        let topic = Some(bytes(&topic_name(0)));
+        let request = if self.clock.now > FIRST_GROWTH && self.is_unlucky(0.4) {
+            wire::Request::AddPartitions { topic, total: self.pick(&[2, 3]), dry_run: false }
+        } else {
+            wire::Request::MakeElastic { topic }
+        };
+        self.request(via, Op::Alter(request))
     }
 
     /// Calls `then` only if the node describes the topic.

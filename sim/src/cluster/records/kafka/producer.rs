@@ -15,7 +15,7 @@ use types::NodeId;
 use types::record::Record;
 use wire::Reason;
 
-use super::{Checked, Client, FIXED_TOPIC, name_of, unexpected};
+use super::{Checked, Client, FIRST_WRITE, FIXED_TOPIC, name_of, unexpected};
 use crate::cluster::model::Outcome;
 use crate::cluster::records::produce::sample;
 use crate::cluster::world::World;
@@ -30,8 +30,9 @@ pub(super) struct Producer {
     /// It makes no new batch until then.
     pub(super) idle_until: u64,
     pub(super) must_retry: bool,
-    /// The topic has split automatically, so only the operator can pin it.
-    needs_pin: bool,
+    /// Its topic is elastic and has split. It moves to the fixed one, or stops if there is none.
+    is_refused: bool,
+    has_stopped: bool,
     /// It has made a batch since the cluster healed.
     has_last_batch: bool,
     node: Option<NodeId>,
@@ -60,7 +61,7 @@ struct Batch {
 
 impl Producer {
     pub(super) fn new(topic: usize, rng: &mut SmallRng) -> Self {
-        let idle_until = if topic == FIXED_TOPIC { 0 } else { rng.random_range(0..35_000_000) };
+        let idle_until = if topic == FIXED_TOPIC { 0 } else { rng.random_range(FIRST_WRITE) };
         Self { topic, idle_until, ..Self::default() }
     }
 
@@ -77,7 +78,8 @@ impl Producer {
     }
 
     pub(super) fn is_finished(&self) -> bool {
-        self.has_last_batch && self.partitions.values().all(|partition| partition.window.is_empty())
+        self.has_stopped
+            || self.has_last_batch && self.partitions.values().all(|partition| partition.window.is_empty())
     }
 }
 
@@ -91,6 +93,9 @@ impl World {
         let is_idle = self.requests_in_flight(client) == 0;
         if is_idle && (self.producer(index).must_retry || self.is_unlucky(0.1)) {
             self.rewind_producer(index, any_node)?;
+        }
+        if self.producer(index).has_stopped {
+            return Ok(());
         }
         let socket = (client, *self.producer(index).node.get_or_insert(any_node));
         let Producer { topic, partition_count, id_and_epoch, idle_until, .. } = *self.producer(index);
@@ -135,8 +140,8 @@ impl World {
         for batch in producer.partitions.values_mut().flat_map(|partition| &mut partition.window) {
             batch.is_sent = batch.offset.is_some();
         }
-        let (topic, needs_pin) = (producer.topic, std::mem::take(&mut producer.needs_pin));
-        if gives_up || needs_pin {
+        let is_refused = producer.is_refused;
+        if gives_up || is_refused {
             producer.id_and_epoch =
                 producer.id_and_epoch.filter(|_| keeps_id).map(|(id, epoch)| (id, epoch + 1));
             producer.has_last_batch = false;
@@ -147,7 +152,11 @@ impl World {
                 self.settle_produce(batch.request, outcome, Some(Reason::Overloaded))?;
             }
         }
-        if needs_pin { self.set_pinned(node, topic, true) } else { Ok(()) }
+        if is_refused {
+            let has_stopped = self.records.topics.len() <= FIXED_TOPIC;
+            *self.producer(index) = Producer { topic: FIXED_TOPIC, has_stopped, ..Producer::default() };
+        }
+        Ok(())
     }
 
     pub(super) fn add_batch(&mut self, index: usize, (id, epoch): (i64, i16)) {
@@ -160,8 +169,7 @@ impl World {
         if partition.window.len() == WINDOW {
             return;
         }
-        // A remapped key has no order beyond its batch.
-        let scope = if kafka.remaps_keys { request } else { number as u64 };
+        let scope = format!("{}-{number}", producer.topic);
         let records = Vec::from_iter((0..rng.random_range(1..4)).map(|at| {
             let key = rng.random_bool(0.85).then(|| format!("p{index}-{scope}-{}", rng.random_range(0..3)));
             let record = sample(rng, (request, at), key.map(Bytes::from));
@@ -204,7 +212,6 @@ impl World {
     }
 
     fn on_batch_result(&mut self, index: usize, request: u64, result: &PartitionProduceResponse) -> Checked {
-        let splits_by_load = self.records.splits_by_load();
         let producer = self.producer(index);
         let partition = producer.partitions.entry(result.index).or_default();
         let Some(batch) = partition.window.iter_mut().find(|batch| batch.request == request) else {
@@ -214,7 +221,9 @@ impl World {
             match error {
                 ErrorCode::RequestTimedOut => {}
                 ErrorCode::NotEnoughReplicas => batch.attempts -= 1,
-                ErrorCode::InvalidTopicException if splits_by_load => producer.needs_pin = true,
+                ErrorCode::InvalidTopicException if producer.topic != FIXED_TOPIC => {
+                    producer.is_refused = true
+                }
                 _ => return unexpected(&(request, result)),
             }
             producer.must_retry = true;

@@ -163,39 +163,30 @@ pub fn overtaken_batch(seed: u64, options: Options) -> Outcome {
     })
 }
 
-/// Copies of a stored batch arrive during a split, at a node that has missed it, after it, and in the next epoch.
+/// Copies of a stored batch arrive in the next epoch, and at a node that has missed the topic's undo and split.
 pub fn late_retries(seed: u64, options: Options) -> Outcome {
     run(seed, options, 3, |world, Roles { topic_vnode, topic_leader, follower, .. }| {
-        world.kafka().remaps_keys = true;
         let id = world.start_kafka_producer(topic_leader)?;
         world.add_batch(0, id);
         let batch = world.kafka().producers[0].first_batch();
         world.drain_kafka_producer(topic_leader)?;
         let before = world.retry_batch(follower, &batch)?;
+        world.kafka().producers[0].raise_epoch();
+        world.drain_kafka_producer(topic_leader)?;
+        let fenced = world.retry_batch(follower, &batch)?;
 
         world.network.cut_replica = Some((follower, topic_vnode));
-        let (name, range) = (topic_name(0), world.pipeline_ranges()[0].0.seq.0);
-        let split = wire::Request::ForceSplitRange { topic: Some(name.clone().into()), range };
-        world.send_request(topic_leader, Op::Split(name), Request::Wire(split))?;
-        // The parent's seal follows the split in less than a step.
-        let deadline = world.clock.now + TIMEOUT;
-        while world.pipeline_ranges().len() < 2 {
-            ensure(world.clock.now < deadline, "LIVENESS", || "the range does not split".to_owned())?;
-            world.run_until(world.clock.now + STEP / 100)?;
-        }
-        // These two may fail, and the consumers find out if one is stored.
-        world.echo_batch(topic_leader, &batch)?;
+        let undo = wire::Request::MakeElastic { topic: Some(topic_name(0).into()) };
+        world.request(topic_leader, Op::Alter(undo))?;
+        world.repeat_until("an elastic topic", |world| Ok(world.clients.is_idle()))?;
+        world.split_partition(topic_leader)?;
         world.run_until(world.clock.now + 20 * STEP)?;
         world.echo_batch(follower, &batch)?;
         world.run_until(world.clock.now + STEP)?;
         world.network.cut_replica = None;
         world.await_responses()?;
-        let after = world.retry_batch(follower, &batch)?;
-
-        world.kafka().producers[0].raise_epoch();
-        world.drain_kafka_producer(topic_leader)?;
-        let results = [after, world.retry_batch(follower, &batch)?];
-        let expected = [before, Err(ErrorCode::InvalidProducerEpoch)];
+        let results = [fenced, world.retry_batch(follower, &batch)?];
+        let expected = [ErrorCode::InvalidProducerEpoch, ErrorCode::InvalidTopicException].map(Err);
         ensure(before.is_ok() && results == expected, "KAFKA-OFFSET", || {
             format!("the retries of a batch got {results:?} instead of {expected:?}")
         })
@@ -362,7 +353,6 @@ fn run(
     (settings.replication_factor, settings.split_rate) = (nodes, None);
     (3..nodes).for_each(|_| _ = world.add_node());
     world.records.kafka.add_group(0, Protocol::None, &mut world.records.rng);
-    world.model.topic(&topic_name(0)).may_be_pinned = true;
     (world.healing, world.records.kafka.has_long_sessions) = (true, true);
     world.run_script(|world| {
         let roles = world.set_up_kafka_scenario()?;

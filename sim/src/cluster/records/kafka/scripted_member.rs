@@ -4,7 +4,7 @@ use types::NodeId;
 
 use super::consumer::{Consumer, Group, Protocol};
 use super::{Checked, Client};
-use crate::cluster::records::{TIMEOUT, topic_name};
+use crate::cluster::records::TIMEOUT;
 use crate::cluster::world::World;
 use crate::invariants::ensure;
 
@@ -18,7 +18,6 @@ impl World {
         self.kafka().consumers.push(member);
         self.kafka().groups.push(Group::default());
         self.kafka().has_long_sessions = true;
-        self.model.topic(&topic_name(0)).may_be_pinned = true;
     }
 
     /// Joins if necessary, and commits each partition's offset. With `None` it keeps the offset that it has, and

@@ -261,17 +261,13 @@ impl RangeWriter {
             Status::New => self.append_batch(env, request, None),
             Status::Duplicate(original) => {
                 stats.duplicates += 1;
-                let range = RangeId { seq: original.range, ..self.id };
-                let at = env.ctx.meta.state_for(range.topic).segment_at(range, original.base);
+                let at = env.ctx.meta.state_for(self.id.topic).segment_at(self.id, original.base);
                 let sealed = at.filter(|(_, entry)| !entry.is_active()).map(|(segment, _)| segment);
                 probe!("kafka: a duplicate's original is in a sealed segment", sealed.is_some());
-                probe!("kafka: a duplicate's original is in an ancestor", range != self.id);
                 if sealed.is_some_and(|it| !env.shared.quorum_checks.is_stored_on_quorum(env.ctx, it)) {
                     env.complete(&request, Err(Error::NoQuorum));
-                } else if range == self.id {
-                    self.wait_for_original(env, original, request);
                 } else {
-                    env.complete(&request, Ok(vec![original]));
+                    self.wait_for_original(env, original, request);
                 }
             }
             Status::Fenced => {

@@ -477,16 +477,14 @@ impl RangeWriter {
     }
 }
 
-/// The idempotent Kafka batches of `source` that were sent to the partition of the range `id`. Of a split
-/// partition, the lower half keeps the number and the sequences.
+/// The idempotent Kafka batches of `source`, if that is the range `id`. A fixed topic has no ancestors.
 fn kafka_batches(
     meta: &Catalog,
     id: RangeId,
     source: RangeId,
     batches: &[Batch],
 ) -> impl Iterator<Item = (ProducerSequence, (StoredBatch, u32))> {
-    let start_of = |id: RangeId| meta.state_for(id.topic).range(id).map(|range| range.span.start());
-    let batches = if start_of(id) == start_of(source) { batches } else { &[] };
+    let batches = if id == source { batches } else { &[] };
     // A running producer counts from 0 in a restored copy, and its new batches would pass for retries.
     let topic = meta.stored(id.topic);
     let restored_end = topic.and_then(|it| it.restored_ends.get(&source.seq)).copied().unwrap_or_default();

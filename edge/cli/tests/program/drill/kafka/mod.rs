@@ -90,11 +90,11 @@ impl Drill {
                 .or_else(|| (members() < NODES as u64 + 3).then(|| "a Raft group is short".to_owned()))
         })
         .unwrap();
-        // The first Kafka write pins the second topic. Segments also roll between the faults.
-        for topic in ["fixed --fixed", "pinned"] {
-            rig.cli(0, &format!("topic create {topic} -p {PARTITIONS} --set segment.ms=20000")).unwrap();
-        }
-        let workloads = [("fixed", "classic"), ("pinned", "consumer")]
+        // The second topic starts elastic. Segments also roll between the faults.
+        rig.cli(0, &format!("topic create fixed -p {PARTITIONS} --set segment.ms=20000")).unwrap();
+        rig.cli(0, "topic create grown --set segment.ms=20000").unwrap();
+        rig.cli(0, &format!("topic alter grown -p {PARTITIONS}")).unwrap();
+        let workloads = [("fixed", "classic"), ("grown", "consumer")]
             .map(|(topic, protocol)| Workload::start(&addresses.join(","), topic, protocol));
         let mut drill = Self { workloads, rig, random, rows: String::new() };
         drill.await_progress("at the start");

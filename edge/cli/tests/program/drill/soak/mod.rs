@@ -37,10 +37,10 @@ const TOMBSTONE_RETENTION: Duration = Duration::from_secs(45);
 const TOPICS: [(&str, &str); 6] = [
     ("events", ""),
     ("state", ""),
-    ("orders", " --fixed -p 3"),
-    ("copies", " --fixed -p 2"),
-    ("payments", " --fixed -p 2"),
-    ("accounts", " --fixed -p 2"),
+    ("orders", " -p 3"),
+    ("copies", " -p 2"),
+    ("payments", " -p 2"),
+    ("accounts", " -p 2"),
 ];
 const COMPACTED: [&str; 2] = ["state", "accounts"];
 const TRANSACTIONAL: [&str; 2] = ["payments", "accounts"];

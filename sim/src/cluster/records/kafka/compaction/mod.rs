@@ -4,8 +4,8 @@
 //! checked by [`crate::invariants::compaction`].
 //!
 //! - Even seeds have the faults of `records`, and odd ones the brief faults of `pipelines`.
-//! - In one seed in five the topic is fixed. Otherwise it splits and merges until a Kafka producer pins it, and in
-//!   one seed in three the operator then unpins it and forces splits.
+//! - In one seed in five the topic is fixed. Otherwise it splits and merges, or in one seed in three becomes fixed
+//!   and grows.
 //! - In one seed in seven, records also expire.
 //! - In two seeds in five, a second topic is imported from Kafka.
 
@@ -19,11 +19,10 @@ use std::time::Duration;
 use broker::{Config, Reply};
 use metadata::vnode::{Segment, Vnode};
 use rand::Rng;
-use types::keyspace::KeyHash;
 use types::topic_settings::{
     CLEANUP_POLICY, COMPACTION_LAG_MS_MAX, DELETE_RETENTION_MS, DIRTY_RATIO_MIN, RETENTION_MS,
 };
-use types::{KeySpan, NodeId, RangeId, SegmentId, TopicName};
+use types::{NodeId, RangeId, SegmentId, TopicName};
 use wire::request::SettingChanges;
 
 use self::readers::Reader;
@@ -49,8 +48,8 @@ pub(in crate::cluster) struct Compaction {
     writers: [Writer; WRITERS],
     readers: [Reader; READERS],
     importers: Option<importers::Importers>,
-    /// How the keys of each range map to positions.
-    ranges: std::collections::BTreeMap<RangeId, (KeySpan, KeyHash)>,
+    /// The partition of each range. An elastic topic counts as one, because each key has one chain of ranges.
+    ranges: std::collections::BTreeMap<RangeId, u64>,
     is_fixed: bool,
     has_retention: bool,
     tombstone_ms: u64,
@@ -76,12 +75,11 @@ pub fn run(seed: u64, options: Options) -> Outcome {
         key_count: world.pick(&[6, 30, 120]),
         ..Compaction::default()
     };
-    let pins_at = if compaction.is_fixed { 0 } else { world.records.rng.random_range(0..25_000_000) };
-    compaction.writers.iter_mut().skip(1).step_by(2).for_each(|writer| writer.idle_until = pins_at);
+    let starts_at = if compaction.is_fixed { 0 } else { world.records.rng.random_range(super::FIRST_WRITE) };
+    compaction.writers.iter_mut().skip(1).step_by(2).for_each(|writer| writer.idle_until = starts_at);
     let kafka = world.kafka();
-    (kafka.compaction, kafka.remaps_keys) = (Some(compaction), seed.is_multiple_of(3));
+    (kafka.compaction, kafka.converts_topic) = (Some(compaction), seed.is_multiple_of(3));
     kafka.groups.push(Group::default());
-    world.model.topic(&topic_name(0)).may_be_pinned = true;
     super::run_world(world, seed.is_multiple_of(2))
 }
 
@@ -117,7 +115,8 @@ impl Compaction {
         let Some((topic, row)) = state.topic_by_name(&name).filter(|_| state.owns(&name)) else {
             return Ok(0);
         };
-        self.ranges.extend(state.ranges_of(topic).map(|(id, range)| (id, (range.span, row.key_hash))));
+        self.ranges
+            .extend(state.ranges_of(topic).map(|(id, _)| (id, if row.is_fixed() { id.seq.0 } else { 0 })));
         let is_listed = |(seq, offset)| {
             let range = RangeId { topic, seq };
             // A former owner of the topic may not know the record yet.
@@ -186,7 +185,7 @@ impl World {
     /// Reads a sealed segment or a replacement that the metadata has just listed.
     pub(in crate::cluster) fn audit_compacted(&mut self, segment: SegmentId, listed: &Segment) -> Checked {
         let Some(compaction) = &mut self.records.kafka.compaction else { return Ok(()) };
-        let Some((&(span, hash), end)) = compaction.ranges.get(&segment.range).zip(listed.end()) else {
+        let Some((&partition, end)) = compaction.ranges.get(&segment.range).zip(listed.end()) else {
             return Ok(());
         };
         let (range, mut kept, mut next) = (segment.range.seq, BTreeSet::new(), listed.start);
@@ -198,8 +197,7 @@ impl World {
             for batch in image.batches.iter().filter(|batch| batch.header.base_offset < end) {
                 let records = broker::payload::records_of(batch);
                 for (offset, record) in records.map_err(|error| Violation::new("CODEC", error.to_string()))? {
-                    let position = span.stored_position(hash, record.key.as_deref(), offset);
-                    compaction.log.store(&record, (range, offset), position)?;
+                    compaction.log.store(&record, (range, offset), partition)?;
                     kept.insert((range, offset));
                 }
                 next = next.max(batch.header.end_offset());

@@ -152,10 +152,9 @@ impl World {
                     }
                 }
                 Some(ErrorCode::RequestTimedOut | ErrorCode::NotEnoughReplicas) => {}
-                Some(ErrorCode::InvalidTopicException) if world.records.splits_by_load() => {
+                Some(ErrorCode::InvalidTopicException) if !world.compaction().is_fixed => {
                     *world.writer(client) =
                         Writer { idle_until: world.clock.now + 1_000_000, ..Writer::default() };
-                    return world.set_pinned(node, 0, true);
                 }
                 Some(_) => return unexpected(result),
             }

@@ -3,6 +3,7 @@
 //!
 //! - Two producers share each transactional id, so one is often a zombie.
 //! - Client requests, and the messages between coordinators, primaries and vnodes, are delayed and repeated.
+//! - Topic 0 becomes fixed with its first batch. The operator tries to undo that, and later adds partitions.
 //! - In odd seeds the fixed topic is compacted. In two seeds in five its records expire, by age or by size.
 //! - In half of the seeds, compaction removes the aborted records of both topics.
 //! - One seed in three has the faults of `cluster`, and the others the brief ones of `pipelines`, with reshards.
@@ -60,7 +61,6 @@ pub fn run(seed: u64, options: Options) -> Outcome {
     (records.targeted, records.is_closed) = (TargetedFaults::ring_only(seed), true);
     records.settings.iter_mut().for_each(|settings| settings.split_rate = None);
     records.topics = vec![topic_name(0), topic_name(FIXED_TOPIC)];
-    records.topics.iter().for_each(|topic| world.model.topic(topic).may_be_pinned = true);
     let transactions = &mut records.kafka.transactions;
     transactions.producers = (0..2 * IDS).map(|index| Producer::new(index, &mut records.rng)).collect();
     transactions.readers.extend(Reader::of_each_kind());
@@ -137,6 +137,9 @@ impl World {
         }
         if self.is_unlucky(0.002) {
             self.request_reshard()?;
+        }
+        if self.is_unlucky(0.01) {
+            self.change_kind(node)?;
         }
         for index in 0..2 * IDS {
             if self.records.rng.random_bool(0.5) {

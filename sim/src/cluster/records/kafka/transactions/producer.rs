@@ -26,6 +26,7 @@ use types::NodeId;
 
 use super::super::{Checked, Client, name_of, unexpected};
 use super::{IDS, PARTITIONS};
+use crate::cluster::client::Op;
 use crate::cluster::world::World;
 use crate::invariants::transactions::{Partition, Transaction, key_of};
 
@@ -394,6 +395,11 @@ impl World {
             let restart_at = world.clock.now + world.pick(&[0, 1_000_000, 10_000_000]);
             let producer = world.transactor(index);
             match (E::try_from_code(code_of(&response)), &producer.steps[0]) {
+                // Topic 0 is elastic until its first batch.
+                (Some(E::InvalidTopicException), Step::CommitOffsets) => {
+                    let topic = Some(name_of(0).0.into_bytes());
+                    return world.request(node, Op::Alter(wire::Request::PinTopic { topic, pinned: true }));
+                }
                 (None, step) => {
                     match step {
                         Step::Produce(..) => {}
