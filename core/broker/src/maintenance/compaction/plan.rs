@@ -13,7 +13,7 @@ use types::{NodeId, Offset, RangeId, TopicId, WallTime};
 use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::metadata::retention_rules::{ROLL_DIVISOR, retention_bounds};
-use crate::payload::{Aborted, KeyLayout, Source};
+use crate::payload::{Aborted, Source};
 
 /// Segments below this size are merged whatever the segment size. A row costs about as much.
 const MERGED_BYTES_MIN: u64 = 512;
@@ -149,10 +149,10 @@ pub(super) fn is_loss_accepted(meta: &Catalog, segment: types::SegmentId) -> boo
 }
 
 pub(super) fn source(vnode: &Vnode, id: RangeId) -> Option<Source> {
-    let (layout, span) = (KeyLayout::of(vnode.stored(id.topic)?), vnode.range(id)?.span);
+    vnode.range(id)?;
     let aborts = vnode.settled_transactions(id).into_iter().flat_map(|(_, aborts)| aborts);
     let aborted = aborts.map(|it| Aborted { producer: it.producer.0, first: it.first, marker: it.marker });
-    Some(Source { range: id.seq, span, layout, aborted: aborted.collect() })
+    Some(Source { range: id.seq, aborted: aborted.collect() })
 }
 
 /// The earlier ranges that have covered some of the range's keys, newest first.

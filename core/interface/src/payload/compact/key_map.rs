@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher as _;
 
 use storage::format::batch::{Batch, Flags};
-use types::{Offset, Position, RangeSeq};
+use types::{Offset, RangeSeq};
 
 use super::{Contents, Entry, Producer, Source};
 use crate::payload::{MalformedBatch, sparse};
@@ -61,7 +61,7 @@ impl KeyMap {
         }
         let mut has_tombstone = false;
         Contents::of(batch)?.for_each(|Entry { offset, key, is_tombstone }| {
-            let Some((shard, key)) = key.map(|key| self.locate(source, key)) else { return };
+            let Some((shard, key)) = key.map(|key| self.locate(key)) else { return };
             let shard = &mut self.shards[shard];
             self.bytes -= shard.bytes();
             shard.insert(key, (source.range, offset));
@@ -92,7 +92,7 @@ impl KeyMap {
 
     /// Whether a later record has the same key.
     pub(super) fn supersedes(&self, source: &Source, key: &[u8], offset: Offset) -> bool {
-        let (shard, key) = self.locate(source, key);
+        let (shard, key) = self.locate(key);
         let shard = &self.shards[shard];
         shard.find(key).is_some_and(|index| shard.items[index].last > (source.range, offset))
     }
@@ -103,19 +103,18 @@ impl KeyMap {
         ranks.is_some_and(|ranks| ranks.len() == producer.frames_kept() && ranks.first() > Some(&rank))
     }
 
-    fn locate<'a>(&self, source: &Source, bytes: &'a [u8]) -> (usize, Key<'a>) {
+    fn locate<'a>(&self, bytes: &'a [u8]) -> (usize, Key<'a>) {
         #[allow(deprecated, reason = "its replacement takes no key")]
         let mut hasher = std::hash::SipHasher::new_with_keys((self.salt >> 64) as u64, self.salt as u64);
         hasher.write(bytes);
         let hash = hasher.finish();
-        ((hash >> 32) as usize % SHARDS, Key { hash: hash as u32, position: source.position(bytes), bytes })
+        ((hash >> 32) as usize % SHARDS, Key { hash: hash as u32, bytes })
     }
 }
 
 #[derive(Clone, Copy)]
 struct Key<'a> {
     hash: u32,
-    position: Position,
     bytes: &'a [u8],
 }
 
@@ -132,7 +131,6 @@ struct Shard {
 struct Item {
     last: Place,
     hash: u32,
-    position: Position,
     key_at: u32,
     key_len: u32,
 }
@@ -149,20 +147,19 @@ impl Shard {
 
     fn find(&self, key: Key<'_>) -> Option<usize> {
         self.probe(key.hash).map_while(|slot| (self.slots[slot] as usize).checked_sub(1)).find(|index| {
-            let Item { hash, position, key_at, key_len, .. } = self.items[*index];
-            (hash, position) == (key.hash, key.position)
-                && self.keys[key_at as usize..][..key_len as usize] == *key.bytes
+            let Item { hash, key_at, key_len, .. } = self.items[*index];
+            hash == key.hash && self.keys[key_at as usize..][..key_len as usize] == *key.bytes
         })
     }
 
-    fn insert(&mut self, key @ Key { hash, position, bytes }: Key<'_>, last: Place) {
+    fn insert(&mut self, key @ Key { hash, bytes }: Key<'_>, last: Place) {
         if let Some(index) = self.find(key) {
             self.items[index].last = self.items[index].last.max(last);
             return;
         }
         let (key_at, key_len) = (self.keys.len() as u32, bytes.len() as u32);
         let mut unplaced = self.items.len();
-        append(&mut self.items, &[Item { last, hash, position, key_at, key_len }]);
+        append(&mut self.items, &[Item { last, hash, key_at, key_len }]);
         append(&mut self.keys, bytes);
         if self.items.len() * 2 > self.slots.len() {
             (self.slots, unplaced) = (vec![0; (self.slots.len() * 2).max(2)], 0);
@@ -188,7 +185,7 @@ mod tests {
 
     #[test]
     fn keys_with_the_same_hash_stay_apart() {
-        let key = |len: usize| Key { hash: u32::MAX, position: Position(0), bytes: &[7; 50][..len] };
+        let key = |len: usize| Key { hash: u32::MAX, bytes: &[7; 50][..len] };
         let mut shard = Shard::default();
         (0..40).for_each(|len| shard.insert(key(len), (RangeSeq(0), Offset::ZERO)));
         assert!((0..50).all(|len| shard.find(key(len)) == (len < 40).then_some(len)));

@@ -1,9 +1,8 @@
 //! Compaction as a function of frames: a [`KeyMap`] finds each key's last record, and a [`Rewriter`] drops the
 //! earlier ones. `sparse` describes the resulting frames.
 //!
-//! A key is identified by its bytes and its stored position. The ranges that cover one position form a chain
-//! with ascending numbers, so a record is superseded only by one that each of its readers meets later. Kafka
-//! producers can send one key to several partitions, and each then keeps its own last record.
+//! The ranges that hold one key of an elastic topic form a chain with ascending numbers, so a record is superseded
+//! only by one that each of its readers meets later. Each partition of a fixed topic is compacted on its own.
 
 mod key_map;
 mod rewriter;
@@ -13,20 +12,18 @@ mod tests;
 
 use storage::format::batch::{Batch, Flags};
 use types::codec::Reader;
-use types::{KeySpan, Offset, Position, RangeSeq, limits};
+use types::{Offset, RangeSeq, limits};
 
 pub use key_map::KeyMap;
 pub use rewriter::{Rewriter, Rules};
 
 use super::kafka_read::kafka_header;
-use super::{Decoded, KeyLayout, MalformedBatch, kafka_sequence};
+use super::{Decoded, MalformedBatch, kafka_sequence};
 
 /// The range that stores some frames.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Source {
     pub range: RangeSeq,
-    pub span: KeySpan,
-    pub layout: KeyLayout,
     /// Sorted by producer, and then by marker.
     pub aborted: Vec<Aborted>,
 }
@@ -49,10 +46,6 @@ impl Source {
         let from = if super::sparse::is_empty(batch) { base } else { base.plus(1) };
         let next = self.aborted.partition_point(|it| (it.producer, it.marker) < (id, from));
         self.aborted.get(next).is_some_and(|it| it.producer == id && it.first <= base)
-    }
-
-    fn position(&self, key: &[u8]) -> Position {
-        self.span.stored_position(self.layout.hash, Some(key), Offset::ZERO)
     }
 }
 

@@ -23,8 +23,7 @@ const PLAIN: usize = 0;
 const KAFKA: usize = 3;
 
 fn source() -> Source {
-    let layout = KeyLayout { keyspace: Keyspace::from_bits(3).unwrap(), hash: KeyHash::Xxh32 };
-    Source { range: RangeSeq(0), span: layout.keyspace.full_span(), layout, aborted: Vec::new() }
+    Source { range: RangeSeq(0), aborted: Vec::new() }
 }
 
 fn rules(expire_below: u64) -> Rules {
@@ -148,7 +147,7 @@ impl Log {
     }
 
     fn read_kafka(&self, from: Offset) -> Vec<(Offset, Record)> {
-        let (span, hash, mut frames) = (source().span, KeyHash::Xxh32, Frames::default());
+        let (span, hash, mut frames) = (Keyspace::FIXED.full_span(), KeyHash::Xxh32, Frames::default());
         let projection =
             Projection { base: 0, from, selected: span, stored: span, hash, uses_append_time: false };
         self.after(from).for_each(|batch| frames.push(projection, batch.clone()));
@@ -223,15 +222,12 @@ proptest! {
 }
 
 #[test]
-fn key_supersedes_only_the_records_of_its_own_partition() {
+fn key_supersedes_only_the_records_of_earlier_ranges() {
     let mut log = Log::default();
     log.append(KAFKA, 0, &[record(1, 1)]);
-    let children = <[KeySpan; 2]>::from(source().span.split().unwrap());
-    for child in children.map(|span| Source { range: RangeSeq(1), span, ..source() }) {
-        let parent = log.rewrite(Rewriter::new(source()), &log.map(&child), rules(0));
-        assert_eq!(parent.kept().is_empty(), child.span.contains(source().position(b"1")));
-        assert_eq!(log.rewrite(Rewriter::new(child), &log.map(&source()), rules(0)).kept(), [0]);
-    }
+    let child = Source { range: RangeSeq(1), ..source() };
+    assert!(log.rewrite(Rewriter::new(source()), &log.map(&child), rules(0)).kept().is_empty());
+    assert_eq!(log.rewrite(Rewriter::new(child), &log.map(&source()), rules(0)).kept(), [0]);
 }
 
 #[test]
