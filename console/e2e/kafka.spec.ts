@@ -32,17 +32,22 @@ test("a fixed topic is created, grown and configured", async ({ page, cluster })
   await cluster.api("DELETE", "/topics/kafka.fixed");
 });
 
-test("a Kafka client's pin, group and brokers are shown", async ({ page, cluster }) => {
-  const [topic, group] = ["kafka.pinned", "night shift/é"];
+test("a Kafka client's first write, group and brokers are shown", async ({ page, cluster }) => {
+  const [topic, group] = ["kafka.written", "night shift/é"];
   await cluster.api("POST", "/topics", { topic });
   cluster.kcat("-P", "-t", topic).stdin!.end("one\n");
   await page.goto(`/topics/${topic}/`);
-  await expect(page.getByText("Pinned at 1 partition by a Kafka write of admin")).toBeVisible();
+  await expect(page.getByText("Fixed at 1 partition. It was elastic until admin")).toBeVisible();
+  await button(page, "Make elastic").click();
+  await confirm(page, "Change kind");
+  await button(page, "Pin topic").click();
+  await confirm(page, "Pin");
+  await expect(page.getByText("pinned at 1 partition by admin")).toBeVisible();
   await button(page, "Split range").click();
-  await confirm(page, "Split and remap keys");
+  await confirm(page, "Split anyway");
   await button(page, "Unpin topic").click();
   await confirm(page, "Unpin");
-  await expect(page.getByText(/^Elastic.* 2 partitions/)).toBeVisible();
+  await expect(page.getByText(/^Elastic:.* 2 partitions/)).toBeVisible();
 
   const consumer = cluster.kcat("-G", group, "-Xclient.id=till-7", "-Xauto.offset.reset=earliest", topic);
   await page.goto(`/topics/${topic}/groups`);

@@ -3,7 +3,7 @@ import type { Cluster } from "./cluster";
 export const VIEWER = { username: "vera", password: "look-but-do-not-touch" };
 
 const TOPICS = ["orders", "payments", "inventory.updates", "shipments", "web.clicks", "audit.log"];
-const FIXED = { fixed: true, ranges: 3, settings: { "max.message.bytes": "65536" } };
+const FIXED = { partitions: 3, settings: { "max.message.bytes": "65536" } };
 
 /** A small shop. `orders` has been split unevenly and merged, and its group `billing` lags behind. */
 export async function seed(cluster: Cluster) {

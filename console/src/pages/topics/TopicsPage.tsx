@@ -136,9 +136,8 @@ function CreateTopic({ onClose }: { onClose: () => void }) {
   const [compact, setCompact] = useState(false);
   const body = {
     topic,
-    fixed,
     compact: compact || undefined,
-    ranges: Number(ranges) || undefined,
+    ...(fixed ? { partitions: Number(ranges) || 1 } : { ranges: Number(ranges) || undefined }),
     retention: retention.trim() || undefined,
   };
   const navigate = useNavigate();

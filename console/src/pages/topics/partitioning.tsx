@@ -9,74 +9,96 @@ type Topic = Schema<"TopicDescription">;
 
 export const RANGES_MAX = 16_384;
 
-export function describeKind({ kind, partitions, pin, importing_from }: Topic): string {
+export function describeKind({ kind, partitions, pin, fixed_by, importing_from }: Topic): string {
   const count = plural(partitions, "partition");
   if (importing_from) return `Importing ${count} from Kafka (${importing_from}). Producers are refused.`;
+  if (fixed_by) {
+    return `Fixed at ${count}. It was elastic until ${fixed_by.user} changed that, ${formatAgo(fixed_by.at_ms)}.`;
+  }
   if (kind === "fixed") return `Fixed at ${count}, as in Kafka. Each is one range.`;
   if (!pin) return `Elastic: its ranges split and merge. Kafka clients see ${count}.`;
-  return `Pinned at ${count} by ${pin.implicit ? "a Kafka write of " : ""}${pin.user}, ${formatAgo(pin.at_ms)}.`;
+  return `Elastic, and pinned at ${count} by ${pin.user}, ${formatAgo(pin.at_ms)}.`;
 }
 
-/** The change that each kind of topic allows. */
 const CHANGES = {
-  elastic: {
+  pin: {
     label: "Pin topic",
     confirm: "Pin",
     effect:
-      "Each partition gets a range of its own, and the topic stops splitting and merging under load. Kafka producers, and readers that store their own offsets, need this.",
+      "The topic stops splitting and merging. Readers need this if they store their own offsets, or commit them in Kafka transactions.",
   },
-  pinned: {
+  unpin: {
     label: "Unpin topic",
     confirm: "Unpin",
-    effect:
-      "Its ranges can split and merge again. The next Kafka write pins it again, unless it has ever split automatically: then Kafka producers fail until you pin it.",
+    effect: "Its ranges can split and merge again. Kafka transactions can then no longer commit its offsets.",
   },
-  fixed: {
+  grow: {
     label: "Add partitions",
     confirm: "Add",
     effect:
-      "Kafka producers then send most keys to other partitions, which breaks their order. Native producers do not use the new ones. Partitions cannot be removed.",
+      "Producers then send most keys to other partitions, which breaks their order. The topic is fixed for good, and partitions cannot be removed.",
+  },
+  elastic: {
+    label: "Make elastic",
+    confirm: "Change kind",
+    effect:
+      "Its range can split again, after which Kafka producers are refused. A Kafka write before that makes it fixed again.",
   },
 };
 
+type Action = keyof typeof CHANGES;
+
+function actionsOf({ kind, partitions, pin, fixed_by }: Topic): Action[] {
+  if (kind === "fixed") return fixed_by && partitions === 1 ? ["elastic", "grow"] : ["grow"];
+  const toggle = pin ? "unpin" : "pin";
+  return partitions === 1 ? [toggle, "grow"] : [toggle];
+}
+
 export function ChangePartitioning({ topic }: { topic: Topic }) {
-  // The topic as it was when the dialog opened, so that a poll cannot turn one change into its opposite.
-  const [opened, setOpened] = useState<Topic>();
+  const [opened, setOpened] = useState<Action>();
   return (
     <>
-      <ActionButton
-        needs="operator"
-        variant="default"
-        disabledReason={topic.state !== "active" && `The topic is ${topic.state}.`}
-        onClick={() => setOpened(topic)}
-      >
-        {CHANGES[topic.kind].label}
-      </ActionButton>
-      {opened && <Dialog {...opened} onClose={() => setOpened(undefined)} />}
+      {actionsOf(topic).map((action) => (
+        <ActionButton
+          key={action}
+          needs="operator"
+          variant="default"
+          disabledReason={topic.state !== "active" && `The topic is ${topic.state}.`}
+          onClick={() => setOpened(action)}
+        >
+          {CHANGES[action].label}
+        </ActionButton>
+      ))}
+      {opened && <Dialog {...topic} action={opened} onClose={() => setOpened(undefined)} />}
     </>
   );
 }
 
-function Dialog({ topic, kind, partitions, onClose }: Topic & { onClose: () => void }) {
+function Dialog({ topic, partitions, action, onClose }: Topic & { action: Action; onClose: () => void }) {
   const [count, setCount] = useState<string | number>(partitions + 1);
-  const body = kind === "fixed" ? { ranges: Number(count) } : { pinned: kind === "elastic" };
+  const body = {
+    pin: { pinned: true },
+    unpin: { pinned: false },
+    grow: { partitions: Number(count) },
+    elastic: { elastic: true },
+  }[action];
   const change = useMutation({
     mutationFn: () => unwrap(api.PATCH("/api/v1/topics/{topic}", { params: { path: { topic } }, body })),
     meta: { success: "Topic changed" },
   });
-  const { label, confirm, effect } = CHANGES[kind];
+  const { label, confirm, effect } = CHANGES[action];
   return (
     <Confirm
       title={label}
       confirmLabel={confirm}
-      destructive={kind !== "elastic"}
-      disabled={Number(count) <= partitions}
+      destructive={action !== "pin"}
+      disabled={action === "grow" && Number(count) <= partitions}
       mutation={change}
       onConfirm={change.mutate}
       onClose={onClose}
     >
       {effect}
-      {kind === "fixed" && (
+      {action === "grow" && (
         <NumberInput
           label="New total"
           min={partitions + 1}

@@ -113,6 +113,7 @@ export function KeyspaceTab() {
           key={selected.range}
           topic={topic}
           kind={kind}
+          isPinned={Boolean(setup?.pin)}
           range={selected}
           ranges={ranges}
           onSelect={select}

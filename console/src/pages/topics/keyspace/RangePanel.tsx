@@ -10,7 +10,7 @@ import { enclosing, mergePartner, widthOf, type Range, type Span } from "./model
 const EFFECT =
   "No record moves or is lost, and each key keeps its order. Writes to these keys pause briefly.";
 const FORCED_EFFECT =
-  "The topic is pinned. Kafka producers see one more partition and send most keys elsewhere, which breaks their order.";
+  "The topic is pinned. Kafka consumers see one more partition, and one that stores its own offsets rereads the moved keys.";
 
 export const describeKeys = (span: Span) =>
   `${formatCount(span.key_start)} – ${formatCount(span.key_end - 1)}`;
@@ -23,13 +23,14 @@ export function describeOrigin({ parents }: Range): string {
 interface Props {
   topic: string;
   kind?: Schema<"TopicKind">;
+  isPinned: boolean;
   range: Range;
   ranges: Range[];
   onSelect: (range: number) => void;
 }
 
 /** The diagnosis of the selected range, and the controls that split and merge it. */
-export function RangePanel({ topic, kind, range, ranges, onSelect }: Props) {
+export function RangePanel({ topic, kind, isPinned, range, ranges, onSelect }: Props) {
   const id = range.range;
   // Decided when the dialog opens, so that a pin that arrives meanwhile is not overridden unseen.
   const [splitting, setSplitting] = useState<{ force: boolean }>();
@@ -85,7 +86,7 @@ export function RangePanel({ topic, kind, range, ranges, onSelect }: Props) {
             <ActionButton
               {...button}
               leftSection={<Split size={14} />}
-              onClick={() => setSplitting({ force: kind === "pinned" })}
+              onClick={() => setSplitting({ force: isPinned })}
               disabledReason={unchangeable || (widthOf(range) < 2 && "This range holds a single key hash.")}
             >
               Split range
@@ -96,7 +97,7 @@ export function RangePanel({ topic, kind, range, ranges, onSelect }: Props) {
               onClick={() => setMergingWith(partner?.range)}
               disabledReason={
                 unchangeable ||
-                (kind === "pinned" && "The topic is pinned.") ||
+                (isPinned && "The topic is pinned.") ||
                 (!partner && "A range merges only with its other half, which must be a single range.")
               }
             >
@@ -110,7 +111,7 @@ export function RangePanel({ topic, kind, range, ranges, onSelect }: Props) {
       {splitting && (
         <Confirm
           title={`Split range ${id}`}
-          confirmLabel={splitting.force ? "Split and remap keys" : "Split"}
+          confirmLabel={splitting.force ? "Split anyway" : "Split"}
           destructive={splitting.force}
           mutation={split}
           onConfirm={split.mutate}
