@@ -47,7 +47,7 @@ fn requests_match_their_golden_bytes() {
 
 #[test]
 fn responses_match_their_golden_bytes() {
-    assert_golden(&Response::default(), &"00".repeat(4 * 4 + 4 * 8 + 1));
+    assert_golden(&Response::default(), &"00".repeat(5 * 4 + 4 * 8 + 1));
     let covered = Coverage { tokens: Some(TokenRange { after: 3, upto: 4 }), fence: Some(FenceToken(5)) };
     let vnodes = [(VnodeId(1), covered), (VnodeId(2), Coverage { tokens: None, fence: None })].into();
     let summary = Summary { topics: 2, leaf_ranges: 3, nodes: vec![(NodeId(5), 6, 7)] };
@@ -75,7 +75,7 @@ fn responses_match_their_golden_bytes() {
          00000001 0000000174 010000000174 01 02 00000003 00000004 00000005 0000000000000006 00000007 \
          00000001 0000000167 \
          0000000000000001 0000000000000002 0000000000000003 0000000000000004 \
-         010000000178"
+         010000000178 00000000"
     );
     assert_golden(&Response { vnodes, found }, &hex);
 }
