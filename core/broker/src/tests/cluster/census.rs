@@ -88,7 +88,9 @@ fn listing_omits_no_topic_while_the_ring_changes() {
                     cluster.release();
                 }
                 cluster.hold(move |_, to, message| {
-                    to == tick % 5 && matches!(message, peer::Message::Forward(_))
+                    // Undelayed, all steps of a change can run within one tick, and no request meets the gap.
+                    races::carries_entries(message)
+                        || (to == tick % 5 && matches!(message, peer::Message::Forward(_)))
                 });
             }
             let has_gap = !cluster.nodes[leader].node.ctx.meta.covers_ring();
