@@ -26,8 +26,8 @@ pub mod replica;
 pub mod ring;
 mod rng;
 pub mod selector;
+pub mod settings;
 pub mod time;
-pub mod topic_settings;
 pub mod transaction;
 mod vectored;
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde_json::Value;
 use types::Keyspace;
 use types::limits::{ACTIVE_RANGES_PER_TOPIC_MAX, LIST_ITEMS_MAX};
-use types::topic_settings::{
+use types::settings::{
     self, CLEANUP_POLICY, OFF, REPLICAS, RETENTION_BYTES, RETENTION_MS, RETENTION_TOPIC_BYTES,
 };
 use wire::request::{Depth, PreviewRetention, RetentionChange, SettingChanges};
@@ -157,8 +157,7 @@ impl TopicSettings {
 
     fn check<E>(&self, keyspace_bits: u8) -> Result<(), SetupError<E>> {
         for (name, value) in &self.named {
-            topic_settings::check(name, value.as_deref())
-                .map_err(|it| SetupError::<E>::Invalid(it.to_string()))?;
+            settings::check(name, value.as_deref()).map_err(|it| SetupError::<E>::Invalid(it.to_string()))?;
         }
         let keyspace = Keyspace::requested(keyspace_bits);
         let max = keyspace.map_or(0, |keyspace| keyspace.size().min(ACTIVE_RANGES_PER_TOPIC_MAX as u64));

@@ -5,7 +5,7 @@ use std::fmt::{self, Display};
 use std::rc::Rc;
 
 use client::{Client, ImportState, TopicImport};
-use types::topic_settings::{self as settings, CLEANUP_POLICY};
+use types::settings::{self, CLEANUP_POLICY};
 
 use crate::source::{Log, Original};
 use crate::{Error, Result, Source, TopicReport, cannot};

@@ -15,7 +15,7 @@ pub(super) struct RetentionLimits {
 
 /// Resolves a topic's limits from its policy, its own settings and the node's defaults.
 pub(super) fn effective_limits(config: &broker::Config, cluster: &Cluster, topic: &Topic) -> RetentionLimits {
-    let own_age = topic.settings.limit(types::topic_settings::RETENTION_MS);
+    let own_age = topic.settings.limit(types::settings::RETENTION_MS);
     let defaults = (resolve(&own_age, config.retention.age_ms_max), config.retention.bytes_max);
     let plain = |(age, bytes)| RetentionLimits { age, read_age: age, bytes };
     let Some(name) = &topic.policy else { return plain(defaults) };

@@ -107,7 +107,7 @@ impl World {
 
     fn own_limit(&mut self) -> SettingChanges {
         let age = ["-1", "0", "2000", "20000"].get(self.rng.random_range(0..6_usize)).copied();
-        SettingChanges(vec![(types::topic_settings::RETENTION_MS.into(), age.map(Bytes::from))])
+        SettingChanges(vec![(types::settings::RETENTION_MS.into(), age.map(Bytes::from))])
     }
 
     fn change_policy(&mut self) -> Result<(), Violation> {

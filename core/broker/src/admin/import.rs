@@ -6,7 +6,7 @@
 use metadata::vnode::{Command, CommitOrder, CommittedOffset, OffsetChanges, Settings};
 use peer::Message;
 use peer::message::group::{CommitReply, GroupKey, KafkaGroupReply, OffsetCommit, Refusal};
-use types::topic_settings::{OFF, RETENTION_BYTES, RETENTION_MS, RETENTION_TOPIC_BYTES};
+use types::settings::{OFF, RETENTION_BYTES, RETENTION_MS, RETENTION_TOPIC_BYTES};
 use types::{Codec, Offset};
 use wire::import::{ImportedOffset, Step};
 use wire::response::KafkaGroup;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use metadata::cluster::{Policy, Setting};
 use metadata::vnode::{Alteration, Command, Export, Settings, Topic, Vnode};
 use serde_json::{Value, json};
-use types::{TopicId, topic_settings};
+use types::{TopicId, settings};
 use wire::request::{PreviewRetention, RetentionChange, SettingChanges};
 use wire::{Payload, Reason, Str};
 
@@ -89,7 +89,7 @@ fn alteration(
 }
 
 fn accepted_round(changes: &BTreeMap<String, Option<String>>) -> Option<u128> {
-    changes.get(topic_settings::REMOTE_ACCEPT_LOSS)?.as_ref()?.parse().ok()
+    changes.get(settings::REMOTE_ACCEPT_LOSS)?.as_ref()?.parse().ok()
 }
 
 /// Accepting the loss of a later round than this would give up only objects that are not written yet.
@@ -111,7 +111,7 @@ fn parse(changes: &SettingChanges) -> Result<BTreeMap<String, Option<String>>, R
     let mut parsed = BTreeMap::new();
     for (name, value) in &changes.0 {
         let (name, value) = (lossy(name), value.as_ref().map(|it| lossy(it).trim().to_owned()));
-        if topic_settings::check(&name, value.as_deref()).is_err() || parsed.insert(name, value).is_some() {
+        if settings::check(&name, value.as_deref()).is_err() || parsed.insert(name, value).is_some() {
             return Err(Reason::InvalidTopicSetting);
         }
     }
@@ -125,15 +125,15 @@ pub(super) fn are_open_to_creators(ctx: &Context, changes: &SettingChanges) -> b
     let Ok(changes) = parse(changes) else { return true };
     let (config, mut own) = (&ctx.rt.config, Settings::default());
     own.merge(changes);
-    let is_kafka = |name: &str| topic_settings::definition(name).is_some_and(|it| it.is_kafka);
+    let is_kafka = |name: &str| settings::definition(name).is_some_and(|it| it.is_kafka);
     let is_within = |name: &str, default: Option<u64>| {
         own.get(name).is_none() || own.limit(name).or(None).is_some_and(|it| it <= default.unwrap_or(it))
     };
     own.iter().all(|(name, _)| config.kafka.address.is_some() && is_kafka(name))
         && own.expires_records()
         && !own.is_recalled()
-        && is_within(topic_settings::RETENTION_MS, config.retention.age_ms_max)
-        && is_within(topic_settings::RETENTION_BYTES, config.retention.bytes_max)
+        && is_within(settings::RETENTION_MS, config.retention.age_ms_max)
+        && is_within(settings::RETENTION_BYTES, config.retention.bytes_max)
 }
 
 fn lossy(bytes: &Bytes) -> String {

@@ -23,7 +23,7 @@ use metadata::machine::Version;
 use metadata::vnode::{
     Alteration, Command, ExpiryBasis, Refusal, Reply, Sealed, Segment, SegmentState, Topic,
 };
-use types::topic_settings::RETENTION_TOPIC_BYTES;
+use types::settings::RETENTION_TOPIC_BYTES;
 use types::{Instant, Offset, RangeId, SegmentId, TopicId, VnodeId, WallTime};
 
 use super::byte_budgets::Budgets;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use metadata::cluster::{Cluster, Policy, Setting};
 use metadata::vnode::Topic;
 use types::TopicId;
-use types::topic_settings::{COMPACTION_LAG_MS_MAX, SEGMENT_BYTES, SEGMENT_MS};
+use types::settings::{COMPACTION_LAG_MS_MAX, SEGMENT_BYTES, SEGMENT_MS};
 
 use super::catalog::Catalog;
 use crate::api::config::Config;

@@ -5,7 +5,7 @@
 
 use metadata::cluster::{Cluster, Policy, Setting};
 use metadata::vnode::{Settings, Topic};
-use types::topic_settings::{
+use types::settings::{
     ALL, Definition, MIN_INSYNC_REPLICAS, OFF, REPLICAS, RETENTION_BYTES, RETENTION_MS,
     RETENTION_TOPIC_BYTES, SEGMENT_BYTES, SEGMENT_MS,
 };

@@ -3,7 +3,7 @@
 use crate::api::policy::{EffectiveSetting, SettingSource, TopicPolicy};
 
 use metadata::cluster::{Policy, Setting};
-use types::topic_settings::{REPLICAS, RETENTION_MS, RETENTION_TOPIC_BYTES};
+use types::settings::{REPLICAS, RETENTION_MS, RETENTION_TOPIC_BYTES};
 
 use super::*;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use metadata::cluster::{Policy, Setting};
 use types::GroupName;
-use types::topic_settings::{RETENTION_MS, RETENTION_TOPIC_BYTES};
+use types::settings::{RETENTION_MS, RETENTION_TOPIC_BYTES};
 
 use super::*;
 use crate::api::maintenance_config::{LogEvent as MaintenanceEvent, SkipOrigin};
@@ -532,7 +532,7 @@ fn undefined_policy_suspends_the_own_limits_too() {
 
 #[test]
 fn compact_topic_is_exempt_from_each_limit_until_it_also_deletes() {
-    use types::topic_settings::{CLEANUP_POLICY, RETENTION_BYTES};
+    use types::settings::{CLEANUP_POLICY, RETENTION_BYTES};
     let check = |configure: fn(&mut Config), own: Option<&'static str>| {
         let mut broker = new_broker(InMemory, configure);
         own.into_iter().for_each(|key| assert_eq!(broker.call(policies::alter("t", key, "1")), Reply::DONE));

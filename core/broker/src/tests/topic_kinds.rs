@@ -2,7 +2,7 @@
 
 use ::kafka::batch;
 use types::cursor::{Cursor, SpanPosition};
-use types::topic_settings::{RETENTION_MS, SEGMENT_BYTES, SEGMENT_MS, TIMESTAMP_TYPE};
+use types::settings::{RETENTION_MS, SEGMENT_BYTES, SEGMENT_MS, TIMESTAMP_TYPE};
 use types::{Offset, RangeSeq};
 use wire::Request as R;
 use wire::request::ResetGroup;

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use types::codec::Codec;
-use types::topic_settings::{
+use types::settings::{
     self, BYTES_MAX, CLEANUP_POLICY, COUNT_MAX, MESSAGE_BYTES, MESSAGE_BYTES_DEFAULT, OFF, REPLICAS,
     RETENTION_BYTES, RETENTION_MS, RETENTION_TOPIC_BYTES, TIMESTAMP_TYPE,
 };
@@ -16,7 +16,7 @@ use super::{Command, Refusal, Reply, Topic, Vnode};
 use crate::cluster::{Cluster, Policy, PolicyName, Setting, Tiering};
 use crate::machine;
 
-/// Values as text, by the names in [`types::topic_settings`]. The state machine only bounds them.
+/// Values as text, by the names in [`types::settings`]. The state machine only bounds them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 #[codec(valid = Self::is_bounded)]
 pub struct Settings(BTreeMap<String, String>);
@@ -90,13 +90,13 @@ impl Settings {
     /// Whether the cleanup policy has `compact`.
     #[must_use]
     pub fn is_compacted(&self) -> bool {
-        self.get(CLEANUP_POLICY).is_some_and(|list| topic_settings::items(list).any(|it| it == "compact"))
+        self.get(CLEANUP_POLICY).is_some_and(|list| settings::items(list).any(|it| it == "compact"))
     }
 
     /// Whether the cleanup policy has `delete`. If not, neither the topic's limits nor the defaults apply.
     #[must_use]
     pub fn expires_records(&self) -> bool {
-        self.get(CLEANUP_POLICY).is_none_or(|list| topic_settings::items(list).any(|it| it == "delete"))
+        self.get(CLEANUP_POLICY).is_none_or(|list| settings::items(list).any(|it| it == "delete"))
     }
 
     /// A limit. Whatever is not a number turns it off, which deletes nothing.
@@ -136,7 +136,7 @@ impl Settings {
     /// The replication factor, if one is set.
     #[must_use]
     pub fn replicas(&self) -> Option<u8> {
-        self.get(REPLICAS).filter(|text| topic_settings::check(REPLICAS, Some(text)).is_ok())?.parse().ok()
+        self.get(REPLICAS).filter(|text| settings::check(REPLICAS, Some(text)).is_ok())?.parse().ok()
     }
 
     /// `policy`, with these settings where it sets nothing.

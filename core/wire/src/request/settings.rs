@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use types::codec::Codec;
-use types::{limits, topic_settings};
+use types::{limits, settings};
 
 use crate::Str;
 
-/// Names from [`types::topic_settings`] with their values as text. Null removes a setting.
+/// Names from [`types::settings`] with their values as text. Null removes a setting.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
-pub struct SettingChanges(#[codec(len = ..=topic_settings::COUNT_MAX)] pub Vec<(Bytes, Str)>);
+pub struct SettingChanges(#[codec(len = ..=settings::COUNT_MAX)] pub Vec<(Bytes, Str)>);
 
 /// A change that may lower a topic's retention limits.
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]

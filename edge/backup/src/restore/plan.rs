@@ -6,7 +6,7 @@ use metadata::cluster::{Policy, PolicyName};
 use metadata::vnode::{Export, Remote, Settings};
 use ring::digest::{SHA256, digest};
 use serde_json::Value;
-use types::topic_settings::REMOTE_ACCEPT_LOSS;
+use types::settings::REMOTE_ACCEPT_LOSS;
 use types::{NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
 use wire::Reason;
 use wire::backup::{Request, Response};

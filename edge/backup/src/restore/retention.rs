@@ -10,7 +10,7 @@ use metadata::machine::Version;
 use metadata::vnode::{Export, Segment};
 use serde_json::Value;
 use types::NodeId;
-use types::topic_settings::{RETENTION_MS, RETENTION_TOPIC_BYTES};
+use types::settings::{RETENTION_MS, RETENTION_TOPIC_BYTES};
 use wire::Payload;
 use wire::backup::{Expiry, Request, Response};
 

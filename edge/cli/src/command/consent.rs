@@ -4,7 +4,7 @@ use std::io::IsTerminal;
 
 use client::topic_setup::{self, Change, Loss, SetupError};
 use client::{Client, Error, Reason};
-use types::topic_settings::CLEANUP_POLICY;
+use types::settings::CLEANUP_POLICY;
 use views::topic::TopicSetup;
 
 use crate::failure::{self, Code};

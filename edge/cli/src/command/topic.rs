@@ -343,7 +343,7 @@ async fn describe(args: TopicArgs) -> anyhow::Result<()> {
 
 /// Whether the count of a range includes records that compaction has removed.
 pub(super) fn counts_offsets(setup: &TopicSetup) -> bool {
-    let policy = setup.settings.get(types::topic_settings::CLEANUP_POLICY);
+    let policy = setup.settings.get(types::settings::CLEANUP_POLICY);
     policy.is_some_and(|it| it.contains("compact"))
 }
 

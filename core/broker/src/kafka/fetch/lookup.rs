@@ -7,7 +7,7 @@ use std::task::{Poll, ready};
 use std::time::Duration;
 
 use metadata::vnode::{Command, Link, Live, Replay};
-use types::topic_settings::CLEANUP_POLICY;
+use types::settings::CLEANUP_POLICY;
 use types::{Instant, Offset, RangeSeq, TopicId};
 use wire::Reason;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::str::FromStr;
 
 use metadata::vnode::{Ledger, RangeState, Segment, Settings, Stall, Topic, Vnode};
-use types::topic_settings::{
+use types::settings::{
     self, COMPACTION_ACCEPT_LOSS, COMPACTION_LAG_MS_MAX, COMPACTION_LAG_MS_MIN, DELETE_RETENTION_MS,
     DIRTY_RATIO_MIN, SEGMENT_BYTES,
 };
@@ -116,7 +116,7 @@ impl Backlog {
 
 fn value<T: FromStr>(settings: &Settings, name: &str) -> Option<T> {
     let own = settings.get(name).and_then(|text| text.trim().parse().ok());
-    own.or_else(|| topic_settings::definition(name)?.default.parse().ok())
+    own.or_else(|| settings::definition(name)?.default.parse().ok())
 }
 
 fn share(bytes: u64, part: u64, whole: u64) -> u64 {

@@ -26,7 +26,7 @@ use metadata::vnode::{Absent, Life, Ownership, RangeState, Remote, Segment, Topi
 use peer::message::group::GroupKey;
 use types::cursor::{Cursor, SpanPosition};
 use types::keyspace::KeyHash;
-use types::topic_settings::REMOTE_ACCEPT_LOSS;
+use types::settings::REMOTE_ACCEPT_LOSS;
 use types::{NodeId, RaftIndex, RangeId, ResetEpoch, SegmentId, TokenRange, TopicId, TopicName, VnodeId};
 
 use super::FIRST_VNODE;

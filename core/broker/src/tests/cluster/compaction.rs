@@ -4,7 +4,7 @@ use metadata::vnode::{Compaction, Stall};
 use peer::message::replica::Request as ToReplica;
 use storage::disk::ErrorKind;
 use storage::segment::layout;
-use types::topic_settings::{
+use types::settings::{
     CLEANUP_POLICY, COMPACTION_ACCEPT_LOSS, COMPACTION_LAG_MS_MAX, COMPACTION_LAG_MS_MIN,
     DELETE_RETENTION_MS, DIRTY_RATIO_MIN, REPLICAS,
 };

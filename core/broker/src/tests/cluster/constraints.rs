@@ -154,7 +154,7 @@ fn excluded_node_opens_no_segment() {
 fn own_replication_factor_applies_to_old_and_new_segments() {
     let mut racked = RackedCluster::with_records();
     for (text, count) in [("4", 4), ("1", 1)] {
-        let alter = crate::tests::policies::alter("t", types::topic_settings::REPLICAS, text);
+        let alter = crate::tests::policies::alter("t", types::settings::REPLICAS, text);
         assert_eq!(racked.cluster.call(4, alter), Reply::DONE);
         racked.cluster.advance(Duration::from_secs(40));
         assert_eq!(racked.cluster.call(0, produce("t", &["x"])), produced(1));

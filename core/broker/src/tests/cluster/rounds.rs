@@ -433,7 +433,7 @@ fn round_that_compaction_overtakes_starts_again() {
     cluster.nodes[2].holds_objects = true;
     step(&mut cluster, Step::BackUpNow);
     cluster.wait_until("the topic is exported", |cluster| !cluster.nodes[2].objects.is_empty());
-    cluster.configure_topic(types::topic_settings::CLEANUP_POLICY, "compact");
+    cluster.configure_topic(types::settings::CLEANUP_POLICY, "compact");
     cluster.wait_until("a segment is replaced", |cluster| cluster.segments(0, "t")[0].0.seq.revision() > 0);
     cluster.nodes[2].holds_objects = false;
     assert_eq!(verified(&finish_round(&mut cluster)), (3, 0));

@@ -3,7 +3,7 @@
 use ::metadata::cluster::{Policy, Setting};
 use ::metadata::vnode::{AttachRemote, RemoteChange, Segment, Settings};
 use types::SegmentId;
-use types::topic_settings::{CLEANUP_POLICY, COMPACTION_ACCEPT_LOSS, REMOTE_ACCEPT_LOSS};
+use types::settings::{CLEANUP_POLICY, COMPACTION_ACCEPT_LOSS, REMOTE_ACCEPT_LOSS};
 
 use super::*;
 use crate::api::event::VolumeSpace;

@@ -1,7 +1,7 @@
 //! A topic's own limits in a cluster: the replacement of `auto.*` policies, and changes that race a sweep.
 
 use metadata::vnode::{Alteration, ExpiryBasis};
-use types::topic_settings::{RETENTION_MS, RETENTION_TOPIC_BYTES};
+use types::settings::{RETENTION_MS, RETENTION_TOPIC_BYTES};
 
 use super::*;
 use crate::runtime::tags::Proposal;

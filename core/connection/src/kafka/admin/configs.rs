@@ -11,7 +11,7 @@ use kafka::messages::{
     incremental_alter_configs_response,
 };
 use kafka::{ErrorCode, StrBytes};
-use types::topic_settings::{self, Kind};
+use types::settings::{self, Kind};
 use types::{Instant, TopicName};
 use wire::Reason;
 use wire::request::SettingChanges;
@@ -82,7 +82,7 @@ pub(super) fn topic_source(is_own: bool) -> i8 {
 
 /// Reserves the memory to list all settings of `topics`, and returns the defaults.
 pub(super) async fn defaults_for(cx: &Call, topics: usize) -> Result<Vec<Setting>, Reason> {
-    cx.reserve(topics * topic_settings::ALL.len() * SETTING_BYTES).await?;
+    cx.reserve(topics * settings::ALL.len() * SETTING_BYTES).await?;
     ask!(cx, Request::DefaultSettings, Settings)
 }
 
@@ -157,7 +157,7 @@ fn topic_config(setting: &Setting, defaults: &[Setting]) -> DescribeConfigsResou
     config.synonyms.retain(|_| default != Some(setting));
     config.synonyms.extend(default.and_then(|it| Some(synonym(broker_name(it)?, it, FROM_DEFAULT))));
     // MirrorMaker copies every setting that is not read-only, and Kafka refuses a topic with an unknown one.
-    config.with_read_only(topic_settings::definition(setting.name).is_some_and(|it| !it.is_kafka))
+    config.with_read_only(settings::definition(setting.name).is_some_and(|it| !it.is_kafka))
 }
 
 fn broker_name(setting: &Setting) -> Option<&'static str> {
@@ -181,7 +181,7 @@ fn synonym(name: &'static str, setting: &Setting, source: i8) -> DescribeConfigs
 }
 
 fn type_of(name: &str) -> Type {
-    match topic_settings::definition(name).map(|definition| &definition.kind) {
+    match settings::definition(name).map(|definition| &definition.kind) {
         Some(Kind::Boolean) => Type::Boolean,
         Some(Kind::Long(..)) => Type::Long,
         Some(Kind::Ratio) => Type::Double,
@@ -201,8 +201,7 @@ pub(super) struct Changes(Vec<(String, Option<String>)>);
 impl Changes {
     pub(super) fn set(&mut self, name: &str, value: Option<&str>) -> Result<(), Failure> {
         let value = value.map(str::trim);
-        topic_settings::check(name, value)
-            .map_err(|it| Failure::new(ErrorCode::InvalidConfig, &it.to_string()))?;
+        settings::check(name, value).map_err(|it| Failure::new(ErrorCode::InvalidConfig, &it.to_string()))?;
         self.0.retain(|(other, _)| other != name);
         self.0.push((name.to_owned(), value.map(str::to_owned)));
         Ok(())
@@ -290,8 +289,8 @@ impl Alteration {
         }
         let changes = self.changes(&current)?;
         if dry_run {
-            let name = topic_settings::TIMESTAMP_TYPE;
-            let new = changes.value_of(name).or(topic_settings::definition(name).map(|it| it.default));
+            let name = settings::TIMESTAMP_TYPE;
+            let new = changes.value_of(name).or(settings::definition(name).map(|it| it.default));
             let old = current.iter().find(|it| it.name == name).map(|it| it.value.as_str());
             return if changes.contains(name) && new != old {
                 Err(Reason::ImmutableTopicSetting.into())
@@ -311,7 +310,7 @@ impl Alteration {
             match (*operation, value.as_deref()) {
                 _ if changes.contains(name) => invalid("appears twice"),
                 // As in Kafka. MirrorMaker resets every default of its source, which may be of another version.
-                (DELETE, _) if topic_settings::definition(name).is_none() => Ok(()),
+                (DELETE, _) if settings::definition(name).is_none() => Ok(()),
                 (DELETE, _) => changes.set(name, None),
                 (_, None) => invalid("cannot be null"),
                 (SET, value) => changes.set(name, value),
@@ -321,7 +320,7 @@ impl Alteration {
                 _ => invalid("has an unknown operation"),
             }?;
         }
-        for definition in topic_settings::ALL.iter().filter(|it| self.resets_others && it.is_kafka) {
+        for definition in settings::ALL.iter().filter(|it| self.resets_others && it.is_kafka) {
             if !changes.contains(definition.name) {
                 changes.set(definition.name, None)?;
             }
@@ -335,7 +334,7 @@ fn edit_list(current: &[Setting], name: &str, operation: i8, items: &str) -> Res
         list.split(',').map(str::trim).filter(|item| !item.is_empty())
     }
     ensure(matches!(type_of(name), Type::List), ErrorCode::InvalidConfig, &format!("{name} is not a list."))?;
-    ensure(items.len() <= topic_settings::BYTES_MAX, ErrorCode::InvalidConfig, "The value is too long.")?;
+    ensure(items.len() <= settings::BYTES_MAX, ErrorCode::InvalidConfig, "The value is too long.")?;
     let mut list: Vec<&str> =
         current.iter().filter(|it| it.name == name).flat_map(|it| split(&it.value)).collect();
     for item in split(items) {
