@@ -60,10 +60,9 @@ mod tier;
 mod transactions;
 mod write;
 
-pub use ::metadata::cluster::{Constraints, LockoutRules, Policy, Setting};
+pub use ::metadata::cluster::{LockoutRules, Policy};
 pub use ::metadata::machine::Version as MachineVersion;
 pub use ::metadata::vnode::Life;
-pub use ::placement::place::Policy as PlacementPolicy;
 pub use admin::RangeOutline;
 pub use control::{JoinCheck, Registration};
 pub use groups::lag::{GroupLags, LaggingGroup};

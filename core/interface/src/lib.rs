@@ -17,19 +17,19 @@ pub mod payload;
 
 pub use api::action::{Action, Actions, LogEvent, RegistrationConflict, SealCause, StopReason};
 pub use api::build::Build;
-pub use api::cluster_settings::OverriddenSetting;
 pub use api::config::{
-    BootstrapMode, Config, MinDomains, NodeIdentity, OrphanPolicy, Placement, Rebalance, SeedUser, Timing,
+    BootstrapMode, Config, NodeIdentity, OrphanPolicy, Placement, Rebalance, SeedUser, Timing,
 };
 pub use api::dispatch::Dispatch;
 pub use api::event::{CallId, ConnectionId, Event, PeerEvent, RequestId, RpcId, Volume, VolumeSpace};
 pub use api::health_log::HealthLogEvent;
-pub use api::policy::{EffectiveSetting, ListedPolicy, SettingSource, TopicPolicy};
+pub use api::policy::{ListedPolicy, TopicPolicy};
 pub use api::reply::{Credentials, Fetched, RecordSlice, Reply};
 pub use api::request::{
     Fetch, FetchFormat, Login, Membership, NewPassword, Produce, Request, Scan, Subscribe,
 };
 pub use api::session::{LockedUser, Operation, Permissions, Role, Session, UserInfo};
+pub use api::settings::OverriddenSetting;
 pub use api::stats::{
     ClusterGauges, DedupStats, DomainViolations, Gauges, QuorumStats, StateHash, StorageFailures, TopicStats,
 };

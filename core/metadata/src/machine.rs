@@ -20,8 +20,6 @@ impl Version {
     /// The version of an empty state. It must never change, because existing logs are replayed from there.
     /// Lower numbers belong to formats that no build reads any longer.
     pub const FIRST: Self = Self(4);
-    /// An alias, until its last user is gone.
-    pub const V3: Self = Self::FIRST;
     /// The highest version this build supports.
     pub const BUILD: Self = Self::FIRST;
 }

@@ -6,6 +6,7 @@
 // Derived code names this crate as its dependents do.
 extern crate self as types;
 
+mod accepted_loss;
 mod backoff;
 pub mod codec;
 pub mod collections;
@@ -31,6 +32,7 @@ pub mod time;
 pub mod transaction;
 mod vectored;
 
+pub use accepted_loss::AcceptedLoss;
 pub use backoff::Backoff;
 pub use codec::Codec;
 pub use compression::{Compression, Encoding};

@@ -13,8 +13,8 @@ use types::codec::Variants;
 use types::{NodeId, TopicId};
 
 use crate::request::{
-    Acl, Commit, Depth, Fetch, NodeChange, PERMISSIONS_MAX, PreviewRetention, Produce, ProduceBatch,
-    ProduceIdempotent, ResetGroup, SettingChanges, StreamAck, Subject, Subscribe,
+    Acl, Commit, ConfigScope, Depth, Fetch, NodeChange, PERMISSIONS_MAX, PreviewRetention, Produce,
+    ProduceBatch, ProduceIdempotent, ResetGroup, SettingChanges, StreamAck, Subject, Subscribe,
 };
 use crate::response::PayloadKind;
 use crate::scan::FetchSpan;
@@ -334,12 +334,20 @@ operations! {
         ranges: u32,
         settings: SettingChanges,
     } -> Empty;
-    /// Changes the named settings of a topic, and keeps the others.
+    /// Changes the named settings of a topic, as `configure` does.
     111 "alter_topic" AlterTopic { topic: Str, settings: SettingChanges } -> Empty, ADMIN;
     /// Predicts what a change would make retention delete of one topic.
     112 "preview_retention" PreviewRetention(PreviewRetention) -> Policies, ADMIN;
     /// Lists the topics with records whose limits a `define_policy` would lower.
     113 "preview_policy" PreviewPolicy { name: Str, json: Bytes } -> Policies, ADMIN;
+    /// Changes the named settings of the cluster, a policy or a topic, and keeps the others.
+    180 "configure" Configure { scope: ConfigScope, settings: SettingChanges, dry_run: bool } -> Empty, ADMIN;
+    /// Lists the values in effect for the cluster, a policy or a topic, with their sources.
+    181 "describe_config" DescribeConfig { scope: ConfigScope } -> Policies, ADMIN;
+    /// Lists the topics with records whose limits a `configure` of the cluster or a policy would lower.
+    182 "preview_configure" PreviewConfigure { scope: ConfigScope, settings: SettingChanges } -> Policies, ADMIN;
+    /// Gives up unreadable records of a topic.
+    183 "accept_loss" AcceptLoss { topic: Str, loss: types::AcceptedLoss } -> Empty, ADMIN;
     /// Creates a topic whose ranges are Kafka's partitions, and neither split nor merge.
     114 "create_fixed_topic" CreateFixedTopic {
         topic: Str,

@@ -169,6 +169,9 @@ reasons! {
     /// The request has an invalid role (allowed: viewer, operator, admin, none).
     InvalidRole = "invalid_role", Retry::Never, Effect::None, closes: false =>
         "Assign an allowed role with `malachi user role USER ROLE`.",
+    /// The cluster has no such setting, or the value is invalid or contradicts another.
+    InvalidSetting = "invalid_setting", Retry::Never, Effect::None, closes: false =>
+        "List the settings with `malachi config get`. Keep `placement.min.domains` within `replication.factor`.",
     /// The topic name is invalid.
     InvalidTopicName = "invalid_topic_name", Retry::Never, Effect::None, closes: false =>
         "Use 1 to 200 characters from `A-Z a-z 0-9 . _ -`, other than `.` and `..`.",
@@ -226,6 +229,9 @@ reasons! {
     NoSuchGroup = "no_such_group", Retry::AfterChange, Effect::None, closes: false =>
         "See `malachi group list TOPIC`. If its consumers stop before their first commit, use `malachi group \
          create`.",
+    /// No object of the topic can have that round, or no segment has that token.
+    NoSuchLoss = "no_such_loss", Retry::Never, Effect::None, closes: false =>
+        "Take the round or the token from `malachi explain`.",
     /// The consumer group has no native member of that name.
     NoSuchMember = "no_such_member", Retry::AfterChange, Effect::None, closes: false =>
         "See `malachi group describe TOPIC GROUP`. A Kafka member cannot be evicted; stop its process.",
@@ -271,8 +277,7 @@ reasons! {
         "Retry. The broker's log has the object store's error; see also `malachi tier status`.",
     /// The next records are in an object that is missing or corrupt in the cluster's object store.
     ObjectUnreadable = "object_unreadable", Retry::BackOff, Effect::None, closes: false =>
-        "Restore the object that the broker's log names, or give it up with the topic setting \
-         `remote.accept.loss`.",
+        "Restore the object that the broker's log names, or give it up with `malachi topic accept-loss`.",
     /// Token authentication is disabled.
     OidcAuthDisabled = "oidc_auth_disabled", Retry::Never, Effect::None, closes: true =>
         "Log in with a user name and password, or set the broker's `MALACHI_OIDC_AUTH`.",
@@ -300,6 +305,9 @@ reasons! {
     /// A topic is bound to the storage policy.
     PolicyInUse = "policy_in_use", Retry::AfterChange, Effect::None, closes: false =>
         "Run `malachi policy unbind` for each such topic, or use `--force`.",
+    /// The topic is bound to a storage policy that would override this setting.
+    PolicyViolation = "policy_violation", Retry::AfterChange, Effect::None, closes: false =>
+        "See what it sets with `malachi config get --topic TOPIC`. Change the policy, or unbind the topic.",
     /// The cursor or committed position is beyond the end of a range, where new records would be skipped.
     PositionBeyondEnd = "position_beyond_end", Retry::AfterChange, Effect::None, closes: false =>
         "Seek by time instead of using the saved cursor, or set a group's position with `malachi group \
@@ -370,9 +378,6 @@ reasons! {
     TopicFixed = "topic_fixed", Retry::Never, Effect::None, closes: false =>
         "Add partitions with `malachi topic alter TOPIC --partitions N`. `--elastic` works only for a topic \
          that was created elastic and has not grown. Start a read by key again.",
-    /// The topic has no policy to unbind, and keeps its own limits.
-    TopicHasOwnLimits = "topic_has_own_limits", Retry::Never, Effect::None, closes: false =>
-        "Remove a limit with `malachi topic alter TOPIC --retention default`, in release 0.3 or later.",
     /// The topic has had Kafka transactions, whose markers must be able to follow their records.
     TopicHasTransactions = "topic_has_transactions", Retry::Never, Effect::None, closes: false =>
         "It cannot be sealed or made elastic. To stop writes, revoke `produce`.",

@@ -75,6 +75,19 @@ fn request() -> impl Strategy<Value = Request> {
             change: RetentionChange::Bind(b),
             active: vec![(x, y, n.into())],
         }),
+        ApiKey::Configure => Request::Configure {
+            scope: wire::request::ConfigScope::Topic(a),
+            settings: wire::request::SettingChanges(vec![("name".into(), b)]),
+            dry_run: true,
+        },
+        ApiKey::DescribeConfig => Request::DescribeConfig { scope: wire::request::ConfigScope::Policy(a) },
+        ApiKey::PreviewConfigure => Request::PreviewConfigure {
+            scope: wire::request::ConfigScope::Cluster,
+            settings: wire::request::SettingChanges(vec![(a.unwrap_or_default(), b)]),
+        },
+        ApiKey::AcceptLoss => {
+            Request::AcceptLoss { topic: a, loss: types::AcceptedLoss::Objects { round: 7 } }
+        }
         ApiKey::PreviewPolicy => Request::PreviewPolicy { name: a, json: b.unwrap_or_default() },
         ApiKey::Produce => Request::Produce(produce),
         ApiKey::Fetch => {

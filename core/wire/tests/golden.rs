@@ -172,6 +172,19 @@ fn policies() {
     let (change, active) = (RetentionChange::Alter(settings()), vec![(1, 2, 3)]);
     check_request("PS3", 29, Request::PreviewRetention(PreviewRetention { topic: topic(), change, active }));
     check_request("PS4", 29, Request::PreviewPolicy { name: name(), json: "{}".into() });
+    let scope = wire::request::ConfigScope::Topic(topic());
+    check_request("CF1", 29, Request::Configure { scope, settings: settings(), dry_run: true });
+    check_request("CF2", 29, Request::DescribeConfig { scope: wire::request::ConfigScope::Policy(name()) });
+    check_request(
+        "CF3",
+        29,
+        Request::PreviewConfigure { scope: wire::request::ConfigScope::Cluster, settings: settings() },
+    );
+    check_request(
+        "CF4",
+        29,
+        Request::AcceptLoss { topic: topic(), loss: types::AcceptedLoss::Objects { round: 7 } },
+    );
     check_request(
         "PS5",
         29,

@@ -13,7 +13,8 @@ use types::limits::{ACTIVE_RANGES_PER_TOPIC_MAX, LIST_ITEMS_MAX};
 use types::settings::{
     self, CLEANUP_POLICY, OFF, REPLICAS, RETENTION_BYTES, RETENTION_MS, RETENTION_TOPIC_BYTES,
 };
-use wire::request::{Depth, PreviewRetention, RetentionChange, SettingChanges};
+pub use wire::request::{ConfigScope, SettingChanges};
+use wire::request::{Depth, PreviewRetention, RetentionChange};
 use wire::response::{RangeState, TopicKind, TopicState, TopicSummary};
 use wire::{Payload, Reason, Request, Str};
 
@@ -126,8 +127,8 @@ impl TopicSettings {
             (RETENTION_MS, self.retention_ms),
             (RETENTION_TOPIC_BYTES, self.retention_bytes),
             (REPLICAS, replicas),
-            ("local.retention.ms", self.local_max_age_ms),
-            ("local.retention.bytes", self.local_max_bytes),
+            (settings::LOCAL_RETENTION_MS, self.local_max_age_ms),
+            (settings::LOCAL_RETENTION_BYTES, self.local_max_bytes),
         ];
         let given = all
             .into_iter()
@@ -137,11 +138,11 @@ impl TopicSettings {
             [self.retention_ms, self.retention_bytes].iter().any(|it| matches!(it, Some(Limit::Max(_))));
         let policy = Bytes::from(if has_limit { "compact,delete" } else { "compact" });
         let policy = self.compact.map(|compact| (CLEANUP_POLICY.into(), compact.then_some(policy)));
-        // A recall sets the second one, which would turn a later `tier: false` into another recall.
+        // The second one would turn `tier: false` into a recall.
         let tier = self.tier.into_iter().flat_map(|is_on| {
             [
-                ("remote.storage.enable".into(), Some(is_on.to_string().into())),
-                ("remote.log.delete.on.disable".into(), None),
+                (settings::REMOTE_STORAGE.into(), Some(is_on.to_string().into())),
+                (settings::DELETE_ON_DISABLE.into(), None),
             ]
         });
         SettingChanges(given.chain(named).chain(policy).chain(tier).collect())
@@ -157,7 +158,8 @@ impl TopicSettings {
 
     fn check<E>(&self, keyspace_bits: u8) -> Result<(), SetupError<E>> {
         for (name, value) in &self.named {
-            settings::check(name, value.as_deref()).map_err(|it| SetupError::<E>::Invalid(it.to_string()))?;
+            settings::check(settings::Scope::Topic, name, value.as_deref())
+                .map_err(|it| SetupError::<E>::Invalid(it.to_string()))?;
         }
         let keyspace = Keyspace::requested(keyspace_bits);
         let max = keyspace.map_or(0, |keyspace| keyspace.size().min(ACTIVE_RANGES_PER_TOPIC_MAX as u64));
@@ -215,7 +217,8 @@ pub async fn create<R: Requester>(
 }
 
 /// Changes the given settings and keeps the others. Refuses fewer ranges than the topic has. After a change of
-/// limits, returns a sentence for each that the topic's policy overrides. `on_split` is as in [`split`].
+/// limits, returns a sentence for each earlier one that the topic's policy overrides. A new one that it would
+/// override is refused. `on_split` is as in [`split`].
 pub async fn alter<R: Requester>(
     broker: &mut R,
     topic: &str,
@@ -370,6 +373,8 @@ pub enum Change<'a> {
     Bind(&'a str, Option<&'a str>),
     /// Defines the named policy from this JSON.
     Define(&'a str, &'a str),
+    /// Changes settings of the cluster, a policy or a topic.
+    Configure(&'a ConfigScope, &'a SettingChanges),
 }
 
 /// The records of one topic that are beyond a lowered limit. An active segment counts as a whole.
@@ -403,15 +408,20 @@ pub async fn preview<R: Requester>(
         Change::Bind(topic, policy) => (vec![topic.to_owned()], RetentionChange::Bind(policy.and_then(text))),
         Change::Define(name, json) => {
             let json = Bytes::copy_from_slice(json.as_bytes());
-            let lowered =
-                read_json(broker, Request::PreviewPolicy { name: text(name), json: json.clone() }).await?;
-            for (label, loss) in lowered["trash"].as_object().into_iter().flatten() {
-                losses.push(parse_loss::<R>(label.clone(), loss)?);
-            }
-            (strings(&lowered["topics"]), RetentionChange::Define(json))
+            let request = Request::PreviewPolicy { name: text(name), json: json.clone() };
+            (lowered_topics(broker, request, &mut losses).await?, RetentionChange::Define(json))
+        }
+        Change::Configure(ConfigScope::Topic(topic), changes) => {
+            let topic = String::from_utf8_lossy(topic.as_deref().unwrap_or_default()).into_owned();
+            (vec![topic], RetentionChange::Alter(changes.clone()))
+        }
+        Change::Configure(scope, changes) => {
+            let request = Request::PreviewConfigure { scope: scope.clone(), settings: changes.clone() };
+            let topics = lowered_topics(broker, request, &mut losses).await?;
+            (topics, RetentionChange::Configure(scope.clone(), changes.clone()))
         }
     };
-    let is_listed = matches!(change, RetentionChange::Define(_));
+    let is_listed = matches!(change, RetentionChange::Define(_) | RetentionChange::Configure(..));
     for topic in topics {
         match loss_of(broker, topic, &change).await {
             Err(error) if is_listed && R::is_refusal(&error, Reason::NoSuchTopic) => {}
@@ -420,6 +430,19 @@ pub async fn preview<R: Requester>(
     }
     losses.retain(|loss| loss.records > 0 || loss.may_be_more);
     Ok(losses)
+}
+
+/// Returns the topics whose limits a change lowers. Adds the losses of trashed ones, which have no name to ask by.
+async fn lowered_topics<R: Requester>(
+    broker: &mut R,
+    request: Request,
+    losses: &mut Vec<Loss>,
+) -> Result<Vec<String>, R::Error> {
+    let lowered = read_json(broker, request).await?;
+    for (label, loss) in lowered["trash"].as_object().into_iter().flatten() {
+        losses.push(parse_loss::<R>(label.clone(), loss)?);
+    }
+    Ok(strings(&lowered["topics"]))
 }
 
 async fn loss_of<R: Requester>(

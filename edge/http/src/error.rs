@@ -136,6 +136,9 @@ fn next_step(reason: Reason) -> &'static str {
         Reason::PermissionDenied => {
             "Ask an administrator for a higher role or for an ACL entry on the topic and the consumer group."
         }
+        Reason::PolicyViolation => "Change the policy, or unbind the topic.",
+        Reason::InvalidSetting => "Keep `placement.min.domains` within `replication.factor`.",
+        Reason::NoSuchLoss => "Take the round or the token from the explanation of the range.",
         Reason::PolicyInUse => "Unbind those topics first, or set `force`.",
         Reason::RateLimitExceeded => "Wait a minute and retry.",
         _ => reason.next_step(),
@@ -163,8 +166,10 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
         R::UserExists => ("user", StatusCode::CONFLICT),
         R::InvalidAcl | R::InvalidOperation => ("acl", StatusCode::BAD_REQUEST),
         R::InvalidPolicy => ("policy", StatusCode::BAD_REQUEST),
+        R::InvalidSetting => ("cluster", StatusCode::BAD_REQUEST),
+        R::NoSuchLoss => ("topic", StatusCode::BAD_REQUEST),
         R::NoSuchPolicy => ("policy", StatusCode::NOT_FOUND),
-        R::PolicyInUse | R::TopicHasOwnLimits => ("policy", StatusCode::CONFLICT),
+        R::PolicyInUse | R::PolicyViolation => ("policy", StatusCode::CONFLICT),
         R::InvalidTopicName | R::InvalidTopicSetting | R::ImmutableTopicSetting | R::InvalidPartitions => {
             ("topic", StatusCode::BAD_REQUEST)
         }

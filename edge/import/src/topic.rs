@@ -118,7 +118,7 @@ impl Topic {
             if config.config_source == TOPIC_CONFIG && !name.ends_with(".throttled.replicas")
                 || INHERITED.contains(&name)
             {
-                match settings::check(name, Some(value)) {
+                match settings::check(settings::Scope::Topic, name, Some(value)) {
                     Ok(()) => self.settings.push((name.to_owned(), value.to_owned())),
                     Err(error) => warnings.push(format!("a setting of {self} is not copied: {error}")),
                 }

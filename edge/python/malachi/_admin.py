@@ -95,7 +95,7 @@ class Admin:
         `elastic` makes a topic elastic again that a Kafka write made fixed.
         `None` in `settings` removes that one. The ranges of a `pinned` topic neither split nor merge.
         A lower limit, or `compact`, also deletes existing records.
-        Warns of each limit that the topic's policy overrides.
+        Refuses a setting that the topic's policy would override, and warns of earlier ones that it does.
         """
         values = _topic_settings(ranges, retention, retention_bytes, replicas, compact, settings)
         call = self._native().alter_topic(topic, values, partitions, pinned, elastic)

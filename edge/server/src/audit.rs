@@ -13,7 +13,7 @@ use broker::api::kafka::{Reply as KafkaReply, Request as KafkaRequest, admin, fe
 use broker::api::session::{parse_permissions, permission_names};
 use broker::{NewPassword, Reply, Request};
 use serde_json::Value;
-use wire::request::{Acl, NodeChange};
+use wire::request::{Acl, ConfigScope, NodeChange};
 use wire::{Payload, Reason, Str};
 
 pub use self::event::Event;
@@ -54,6 +54,9 @@ pub enum Kind {
     PolicyDefined,
     PolicyDeleted,
     PolicyBound,
+    PolicyAltered,
+    ClusterConfigured,
+    LossAccepted,
     GroupReset,
     RecordSkipped,
     GroupDeleted,
@@ -73,7 +76,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 46] = [
+    pub(crate) const ALL: [Self; 49] = [
         Self::AuthSuccess,
         Self::AuthFailure,
         Self::AuthLockout,
@@ -104,6 +107,9 @@ impl Kind {
         Self::PolicyDefined,
         Self::PolicyDeleted,
         Self::PolicyBound,
+        Self::PolicyAltered,
+        Self::ClusterConfigured,
+        Self::LossAccepted,
         Self::GroupReset,
         Self::RecordSkipped,
         Self::GroupDeleted,
@@ -155,6 +161,9 @@ impl Kind {
             Self::PolicyDefined => "policy_defined",
             Self::PolicyDeleted => "policy_deleted",
             Self::PolicyBound => "policy_bound",
+            Self::PolicyAltered => "policy_altered",
+            Self::ClusterConfigured => "cluster_configured",
+            Self::LossAccepted => "loss_accepted",
             Self::GroupReset => "group_moved",
             Self::RecordSkipped => "record_skipped",
             Self::GroupDeleted => "group_deleted",
@@ -337,6 +346,22 @@ impl Change {
             Wire::UnlockUser { username, address: None } => Self::named(Kind::AccountUnlocked, username),
             Wire::UnlockUser { username, address } => {
                 Self::named(Kind::AccountUnlocked, username).with("address", text(address))
+            }
+            Wire::Configure { scope, settings, dry_run: false } if !settings.0.is_empty() => {
+                let action = match scope {
+                    ConfigScope::Cluster => Self::new(Kind::ClusterConfigured, b""),
+                    ConfigScope::Policy(name) => Self::named(Kind::PolicyAltered, name),
+                    ConfigScope::Topic(topic) => Self::named(Kind::TopicAltered, topic),
+                };
+                action.with("settings", changes(settings))
+            }
+            Wire::AcceptLoss { topic, loss } => {
+                let action = Self::named(Kind::LossAccepted, topic);
+                match *loss {
+                    types::AcceptedLoss::Nothing => action.with("withdrawn", true),
+                    types::AcceptedLoss::Objects { round } => action.with("round", round),
+                    types::AcceptedLoss::Batches { token } => action.with("token", token),
+                }
             }
             Wire::DeletePolicy { name, force } => {
                 Self::named(Kind::PolicyDeleted, name).with("force", *force)

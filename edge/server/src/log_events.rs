@@ -155,14 +155,27 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
                 .with("locked_until", until.0)
                 .emit();
         }
+        LogEvent::SettingOverridden(setting) if setting.is_live && setting.has_default => {
+            tracing::info!(
+                setting = setting.name,
+                effective = &*setting.effective,
+                "using a live value of a setting"
+            );
+        }
+        LogEvent::SettingOverridden(setting) if setting.is_live => tracing::warn!(
+            setting = format!("MALACHI_{}", setting.variable),
+            configured = &*setting.configured,
+            effective = &*setting.effective,
+            "a live value overrides this node's environment until `malachi config unset` removes it"
+        ),
         LogEvent::SettingOverridden(setting) => tracing::warn!(
-            setting = format!("MALACHI_{}", setting.name),
+            setting = format!("MALACHI_{}", setting.variable),
             configured = &*setting.configured,
             effective = &*setting.effective,
             "using the cluster's value of a setting until every node is started with the same new one"
         ),
-        LogEvent::SettingAgreed { name } => {
-            tracing::info!(setting = format!("MALACHI_{name}"), "cluster-wide setting changed");
+        LogEvent::SettingAgreed { variable } => {
+            tracing::info!(setting = format!("MALACHI_{variable}"), "cluster-wide setting changed");
         }
         LogEvent::OffsetsExpired { topic, group } => {
             tracing::info!(topic, group, "deleting the offsets of an expired Kafka group")

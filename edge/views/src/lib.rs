@@ -37,6 +37,7 @@ pub mod access;
 pub mod change;
 pub mod checkup;
 pub mod cluster;
+pub mod config;
 pub mod explain;
 pub mod group;
 pub mod history;

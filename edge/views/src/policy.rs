@@ -107,14 +107,9 @@ pub struct TopicPolicy {
 }
 
 impl TopicPolicy {
-    /// Parses the response to `GetPolicy`, which marks the topic's own values with `own` for older clients' sake.
+    /// Parses the response to `GetPolicy`.
     pub fn parse(json: &[u8]) -> serde_json::Result<Self> {
-        let mut json: serde_json::Value = serde_json::from_slice(json)?;
-        let settings = json.get_mut("settings").and_then(serde_json::Value::as_object_mut);
-        for (_, setting) in settings.into_iter().flatten().filter(|(_, setting)| setting["own"] == true) {
-            setting["from"] = "topic".into();
-        }
-        serde_json::from_value(json)
+        serde_json::from_slice(json)
     }
 }
 
@@ -144,15 +139,10 @@ pub struct EffectivePolicy {
     pub max_skew: EffectiveNumber,
     #[serde(rename = "placement.strict_domains")]
     pub strict_domains: EffectiveSwitch,
-    /// A broker of release 0.2 omits this and the local limits.
-    #[serde(default)]
-    #[schema(required)]
     pub tier: EffectiveSwitch,
-    #[serde(rename = "retention.local_max_age_ms", default)]
-    #[schema(required)]
+    #[serde(rename = "retention.local_max_age_ms")]
     pub local_max_age_ms: EffectiveNumber,
-    #[serde(rename = "retention.local_max_bytes", default)]
-    #[schema(required)]
+    #[serde(rename = "retention.local_max_bytes")]
     pub local_max_bytes: EffectiveNumber,
 }
 
@@ -160,7 +150,7 @@ pub struct EffectivePolicy {
 macro_rules! effective {
     ($name:ident, $value:ident) => {
         /// One setting in effect.
-        #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+        #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
         pub struct $name {
             /// Null if the setting is off.
             #[schema(required)]

@@ -10,10 +10,11 @@ use broker::Request;
 use broker::test_hooks::CLUSTER_GROUP;
 use broker::test_hooks::TestHooks;
 use bytes::Bytes;
-use metadata::cluster::{Cluster, Policy, Setting};
+use metadata::cluster::{Cluster, Policy};
 use metadata::vnode::Vnode;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
+use types::settings::{RETENTION_BYTES, SPREAD_BY};
 use types::{NodeId, SegmentId, TopicName, VnodeId};
 
 use super::client::Op;
@@ -113,8 +114,9 @@ impl Administrators {
             count if count > 0 && rng.random_bool(0.5) => record_topics[rng.random_range(0..count)],
             _ => &topics[rng.random_range(0..topics.len())],
         };
-        let fits =
-            |history: &PolicyHistory| !is_record_topic(topic) || history.policy.bytes_max == Setting::Inherit;
+        let fits = |history: &PolicyHistory| {
+            !is_record_topic(topic) || history.policy.get(RETENTION_BYTES).is_none()
+        };
         let names: Vec<&String> =
             self.policies.iter().filter(|(_, history)| fits(history)).map(|(name, _)| name).collect();
         let name = names.get(rng.random_range(0..=names.len())).map(|name| (*name).clone());
@@ -203,13 +205,13 @@ impl Administrators {
 
 fn random_policy(rng: &mut SmallRng) -> Policy {
     let spread_by = match rng.random_range(0..6) {
-        0 => Setting::Off,
+        0 => "",
         // This attribute changes on every boot.
-        1 => Setting::Value(Bytes::from_static(b"odd")),
-        _ => Setting::Value(Bytes::from_static(RACK.as_bytes())),
+        1 => "odd",
+        _ => RACK,
     };
-    let bytes_max = if rng.random_bool(0.3) { Setting::Value(0) } else { Setting::Inherit };
-    Policy { spread_by, bytes_max, ..Policy::default() }
+    let policy = Policy::default().with(SPREAD_BY, spread_by);
+    if rng.random_bool(0.3) { policy.with(RETENTION_BYTES, 0) } else { policy }
 }
 
 impl World {
@@ -242,7 +244,7 @@ impl World {
         }
         let racks = |nodes: &[NodeId]| nodes.iter().copied().map(rack).collect::<BTreeSet<_>>().len();
         let (actual, possible) = (racks(replicas), racks(&self.ids()).min(replicas.len()));
-        (policy.spread_by == Setting::Value(Bytes::from_static(RACK.as_bytes())) && actual < possible)
+        (policy.get(SPREAD_BY) == Some(RACK) && actual < possible)
             .then(|| format!("{segment} spans {actual} racks on {replicas:?}, but could span {possible}"))
     }
 }

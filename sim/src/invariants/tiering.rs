@@ -230,7 +230,7 @@ impl Checker {
         let export =
             Export::decode(topic.export.encode_restored(id, None, &restore::segments(&plan.rows, id)));
         let state = export.map_err(|error| Violation::new("TIER-RESTORE", error.to_string()))?.into_vnode();
-        let is_complete = !topic.is_behind && !listed.settings.is_recalled() && !self.lacks_policy(listed);
+        let is_complete = !topic.is_behind && !listed.is_recalled && !self.lacks_policy(listed);
         // Only a topic that is behind may need its positions moved.
         self.check_prefix(
             id,

@@ -1,8 +1,9 @@
 //! An independent implementation of the retention rules.
 
-use metadata::cluster::{Cluster, Policy, Setting};
+use metadata::cluster::Cluster;
 use metadata::vnode::{Segment, Topic, Vnode};
 use types::TopicId;
+use types::settings::{READ_RETENTION_MS, RETENTION_BYTES, RETENTION_MS, UNREAD_RETENTION_MS};
 
 /// A topic's retention limits. `read_age` applies to segments that every group has consumed and `age` to all
 /// others, both in milliseconds.
@@ -13,22 +14,26 @@ pub(super) struct RetentionLimits {
     pub(super) bytes: Option<u64>,
 }
 
-/// Resolves a topic's limits from its policy, its own settings and the node's defaults.
+/// Resolves a topic's limits from its policy, its own settings and the cluster's.
 pub(super) fn effective_limits(config: &broker::Config, cluster: &Cluster, topic: &Topic) -> RetentionLimits {
-    let own_age = topic.settings.limit(types::settings::RETENTION_MS);
-    let defaults = (resolve(&own_age, config.retention.age_ms_max), config.retention.bytes_max);
+    let live = cluster.live_settings();
+    let cluster_age = resolve(live.get(RETENTION_MS), config.retention.age_ms_max);
+    let cluster_bytes = resolve(live.get(RETENTION_BYTES), config.retention.bytes_max);
+    let defaults = (resolve(topic.settings.get(RETENTION_MS), cluster_age), cluster_bytes);
     let plain = |(age, bytes)| RetentionLimits { age, read_age: age, bytes };
     let Some(name) = &topic.policy else { return plain(defaults) };
     let Some(policy) = cluster.policy(name.as_str()) else {
         return plain((config.retention.unresolved_age_ms_max, None));
     };
-    let Policy { age_ms_max, bytes_max, read_age_ms_max, unread_age_ms_max, .. } = policy;
-    let mut limits = plain((resolve(age_ms_max, defaults.0), resolve(bytes_max, defaults.1)));
-    if let Setting::Value(unread) = unread_age_ms_max {
-        limits.age = Some(*unread);
-        limits.read_age = Some(limits.read_age.map_or(*unread, |age| age.min(*unread)));
-        if let Setting::Value(read) = read_age_ms_max {
-            limits.read_age = limits.read_age.map(|age| age.min(*read));
+    let mut limits = plain((
+        resolve(policy.get(RETENTION_MS), defaults.0),
+        resolve(policy.get(RETENTION_BYTES), defaults.1),
+    ));
+    if let Some(unread) = policy.number(UNREAD_RETENTION_MS) {
+        limits.age = Some(unread);
+        limits.read_age = Some(limits.read_age.map_or(unread, |age| age.min(unread)));
+        if let Some(read) = policy.number(READ_RETENTION_MS) {
+            limits.read_age = limits.read_age.map(|age| age.min(read));
         }
     }
     limits
@@ -43,12 +48,8 @@ pub(super) fn read_by_all(vnode: &Vnode, topic: TopicId) -> u64 {
     vnode.groups_of(topic).map(committed_offset).min().unwrap_or(0)
 }
 
-fn resolve(setting: &Setting<u64>, default: Option<u64>) -> Option<u64> {
-    match setting {
-        Setting::Inherit => default,
-        Setting::Off => None,
-        Setting::Value(value) => Some(*value),
-    }
+fn resolve(setting: Option<&str>, default: Option<u64>) -> Option<u64> {
+    setting.map_or(default, |text| text.parse().ok())
 }
 
 impl RetentionLimits {

@@ -6,10 +6,11 @@ use std::time::Duration;
 use broker::test_hooks::TestHooks;
 use broker::{Fetch, FetchFormat, Fetched, Produce, Reply, Request, RequestId};
 use bytes::{Bytes, BytesMut};
-use metadata::cluster::{Command, Policy, Setting};
+use metadata::cluster::{Command, Policy};
 use rand::Rng;
 use types::cursor::Cursor;
 use types::record::{Record, RecordScanner};
+use types::settings::{OFF, READ_RETENTION_MS, RETENTION_BYTES, RETENTION_MS, UNREAD_RETENTION_MS};
 use types::{Offset, RangeId, RangeSeq, TopicId};
 use wire::request::{Commit, SettingChanges};
 
@@ -107,35 +108,34 @@ impl World {
 
     fn own_limit(&mut self) -> SettingChanges {
         let age = ["-1", "0", "2000", "20000"].get(self.rng.random_range(0..6_usize)).copied();
-        SettingChanges(vec![(types::settings::RETENTION_MS.into(), age.map(Bytes::from))])
+        SettingChanges(vec![(RETENTION_MS.into(), age.map(Bytes::from))])
     }
 
     fn change_policy(&mut self) -> Result<(), Violation> {
         let name = Bytes::from_static(POLICIES[self.rng.random_range(0..POLICIES.len())].as_bytes());
-        let mut setting = |values: [u64; 3]| match self.rng.random_range(0..5) {
-            0 => Setting::Inherit,
-            1 => Setting::Off,
-            n => Setting::Value(values[n - 2]),
+        let mut setting = |name: &str, values: [u64; 3]| {
+            let value = match self.rng.random_range(0..5) {
+                0 => None,
+                1 => Some(OFF.to_owned()),
+                n => Some(values[n - 2].to_string()),
+            };
+            (name.to_owned(), value)
         };
-        let policy = Policy {
-            age_ms_max: setting([0, 2000, 20_000]),
-            bytes_max: setting([0, 400, 3000]),
-            read_age_ms_max: setting([0, 500, 5000]),
-            unread_age_ms_max: setting([0, 5000, 40_000]),
-            spread_by: Setting::Inherit,
-            auto_split: Setting::Inherit,
-            ..Policy::default()
-        };
-        let read_is_set = matches!(policy.read_age_ms_max, Setting::Value(_));
-        let policy = match policy.unread_age_ms_max {
-            // A policy that sets the read age must also set the unread age.
-            Setting::Inherit | Setting::Off if read_is_set => {
-                Policy { unread_age_ms_max: Setting::Value(20_000), ..policy }
-            }
-            Setting::Inherit | Setting::Off | Setting::Value(_) => policy,
-        };
+        let limits = [setting(RETENTION_MS, [0, 2000, 20_000]), setting(RETENTION_BYTES, [0, 400, 3000])];
+        let mut policy = Policy::default();
+        policy.merge(limits.clone());
+        policy.merge([
+            setting(READ_RETENTION_MS, [0, 500, 5000]),
+            setting(UNREAD_RETENTION_MS, [0, 5000, 40_000]),
+        ]);
+        // A policy that sets the read age must also set the unread age.
+        if policy.number(READ_RETENTION_MS).is_some() && policy.number(UNREAD_RETENTION_MS).is_none() {
+            policy = policy.with(UNREAD_RETENTION_MS, 20_000);
+        }
         let command = if self.rng.random_bool(0.3) {
             Command::DeletePolicy { name }
+        } else if self.rng.random_bool(0.2) {
+            Command::Configure { scope: metadata::cluster::Scope::Cluster, changes: limits.into() }
         } else {
             Command::DefinePolicy { name, policy }
         };

@@ -51,7 +51,7 @@ export function LimitsEditor({ topic, effective, onClose }: Props) {
           <TextInput
             key={name}
             label={setting?.label}
-            description={isOverridden ? `${hint}. The policy ${effective.policy} overrides this` : hint}
+            description={isOverridden ? `${hint}. The policy ${effective.policy} decides this` : hint}
             placeholder={setting?.format(value)}
             onChange={(event) => setValues({ ...values, [name]: event.target.value.trim() || undefined })}
           />

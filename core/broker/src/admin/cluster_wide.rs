@@ -15,8 +15,8 @@ use wire::{Payload, Reason, Request as R, Str};
 use super::census::{Barriers, Question, Tally, sources};
 use super::raft_status::PartialReply;
 use super::{
-    Admin, Deps, Outcome, PENDING, cluster, finish, inspect, page, policies, ready, ring, settings, trash,
-    upgrade,
+    Admin, Deps, Outcome, PENDING, cluster, finish, inspect, page, policies, preview, ready, ring, settings,
+    trash, upgrade,
 };
 use crate::api::event::RequestId;
 use crate::api::session::Session;
@@ -102,11 +102,11 @@ pub(super) fn inquiry(ctx: &mut Context, session: &Session, request: &R) -> Resu
         R::PreviewPolicy { name, json } => {
             let name =
                 PolicyName::new(name.as_deref().unwrap_or_default()).map_err(|_| Reason::InvalidPolicy)?;
-            let new = settings::parse_policy(json)?;
-            let may_lower =
-                ctx.meta.cluster().policy(name.as_str()).is_none_or(|old| settings::may_lower(old, &new));
-            let json = serde_json::Value::from(crate::api::policy::settings(&new)).to_string().into();
-            of_ring(Question::Lowered { name, json }, Barriers::All).filter(|_| may_lower)
+            lowered(ctx, settings::Shared::Policy(name, policies::parse(json)?))
+        }
+        R::PreviewConfigure { scope, settings: changes } => {
+            let changes = settings::parse(scope.kind(), changes)?;
+            lowered(ctx, settings::Shared::after(&ctx.meta, scope, changes)?)
         }
         R::PreviewRetention(preview) => {
             return of_topic(&preview.topic, Barriers::All, &|topic| Question::Export { topic });
@@ -216,9 +216,13 @@ impl Admin {
                 // Only a forced deletion leaves topics on an undefined name. An outage must not block new policies.
                 let is_new = policies::bindable_policy(&ctx.meta, &name.unwrap_or_default()).is_err();
                 let found = if is_new { tally.found } else { tally.complete()? };
-                settings::list_lowered(ctx, &found.names, &found.rows)
+                preview::list_lowered(ctx, &found.names, &found.rows)
             }
-            R::PreviewRetention(preview) => settings::preview(ctx, preview, tally.complete()?.export),
+            R::PreviewConfigure { .. } => {
+                let found = tally.complete()?;
+                preview::list_lowered(ctx, &found.names, &found.rows)
+            }
+            R::PreviewRetention(preview) => preview::of_topic(ctx, preview, tally.complete()?.export),
             R::ChangeNode { node, change, dry_run } => {
                 let (usage, failure) = (cluster::node_usage(ctx, node, &tally), tally.failure);
                 let request = cluster::NodeChangeRequest { node, change, dry_run, usage, failure };
@@ -299,4 +303,9 @@ impl Admin {
         self.summaries_asked.extend(vnodes.iter().map(|vnode| (*vnode, now)));
         self.census.start(ctx, Waiter::Summaries, Question::Summary, Barriers::None, Some(vnodes));
     }
+}
+
+/// Asks for the topics whose limits `new` lowers, unless there can be none.
+fn lowered(ctx: &Context, new: settings::Shared) -> Option<Inquiry> {
+    preview::may_lower(&ctx.meta, &new).then_some((Question::Lowered(new), Barriers::All, None))
 }

@@ -42,7 +42,7 @@ impl Admin {
                 let mut settings = Settings::default();
                 let limits = [RETENTION_MS, RETENTION_BYTES, RETENTION_TOPIC_BYTES];
                 settings.merge(limits.map(|name| (name.to_owned(), Some(OFF.to_owned()))));
-                settings.merge(super::settings::parse_initial(&changes)?);
+                settings.merge(super::settings::parse(types::settings::Scope::Topic, &changes)?);
                 let (owner, partitions) = (ctx.meta.vnode_for_name(&name), starts.len() as u32);
                 self.refresh_summaries(ctx, |vnode| vnode == owner);
                 let setup = Setup::Fixed { partitions, settings, dry_run, import: Some((source, starts)) };

@@ -4,6 +4,7 @@
 //! handler that changes something only proposes and replies: the effects follow from the applied command, on
 //! every node.
 
+mod accept_loss;
 mod backup;
 mod census;
 mod cluster;
@@ -21,6 +22,7 @@ mod overview;
 mod page;
 mod policies;
 mod policy_purge;
+mod preview;
 mod raft_status;
 mod requirements;
 mod ring;
@@ -276,7 +278,14 @@ impl Admin {
                 self.refresh_summaries(ctx, |vnode| Some(vnode) == owner);
                 topics::create(ctx, &mut self.topic_reserve, id, session, topic, setup)
             }
-            R::AlterTopic { topic, settings } => settings::alter(ctx, id, &topic, &settings),
+            R::AlterTopic { topic, settings } => {
+                settings::configure(ctx, id, &wire::request::ConfigScope::Topic(topic), &settings, false)
+            }
+            R::Configure { scope, settings, dry_run } => {
+                settings::configure(ctx, id, &scope, &settings, dry_run)
+            }
+            R::DescribeConfig { scope } => settings::describe(&ctx.meta, &scope),
+            R::AcceptLoss { topic, loss } => accept_loss::serve(ctx, id, &topic, loss),
             R::AddPartitions { topic, total, dry_run } => {
                 topics::add_partitions(ctx, id, session, &topic, total, dry_run)
             }
@@ -380,8 +389,10 @@ impl Admin {
             }
             R::BindTopicPolicy { topic, name } => policies::bind(ctx, id, &topic, name),
             R::GetPolicy { topic } => policies::get(ctx, &topic),
-            R::PreviewRetention(preview) => settings::preview(ctx, preview, None),
-            R::PreviewPolicy { .. } => settings::list_lowered(ctx, &Default::default(), &Default::default()),
+            R::PreviewRetention(preview) => preview::of_topic(ctx, preview, None),
+            R::PreviewPolicy { .. } | R::PreviewConfigure { .. } => {
+                preview::list_lowered(ctx, &Default::default(), &Default::default())
+            }
             R::ListPolicies => policies::list(ctx),
 
             R::ClusterStatus { after, max } => {
@@ -409,9 +420,6 @@ impl Admin {
     }
 
     pub(crate) fn on_event(&mut self, deps: &mut Deps<'_>, event: &InternalEvent) {
-        if let InternalEvent::ClusterChanged = event {
-            policy_purge::hasten(deps.ctx);
-        }
         match event {
             InternalEvent::ClientDisconnected(connection) => {
                 self.deferred.forget(*connection);
@@ -535,7 +543,7 @@ pub(crate) fn on_cluster_proposal(ctx: &mut Context, tag: AdminClusterProposal, 
         (C::Flag, Ok(_)) => {
             ready(Payload::FlagEnabled(FlagEnabled { refusal: None, unsupported_by: Vec::new() }))
         }
-        (C::Policy, Ok(_)) => policies::announce(ctx, id),
+        (C::Limits, Ok(_)) => policies::announce(ctx, id),
         (C::UpgradeBarrier, Ok(_)) => upgrade::raise_version(ctx, id),
         (_, Ok(_)) => ready(Payload::Empty),
     };

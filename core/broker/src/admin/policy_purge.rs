@@ -3,8 +3,6 @@
 //! A deleted policy takes no new bindings, but one that was accepted just before may still be in flight. The
 //! leader of the cluster Raft group therefore looks twice, minutes apart, each time behind a read barrier on
 //! every vnode.
-//!
-//! The same census deletes each `auto.*` policy once retention has copied its values to all its topics.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,16 +21,6 @@ use crate::runtime::tags::admin::AdminTimer;
 
 /// Far longer than any proposal's deadline.
 const GRACE: Duration = Duration::from_secs(300);
-/// A restore by release 0.2 defines its `auto.*` policies long before it publishes their topics.
-const AUTO_GRACE: Duration = Duration::from_secs(86_400);
-const AUTO_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Brings the next census forward while there are `auto.*` policies.
-pub(super) fn hasten(ctx: &mut Context) {
-    if ctx.rt.is_serving() && ctx.meta.cluster().auto_policies().next().is_some() {
-        ctx.rt.timers.set_earliest(AdminTimer::PolicyPurge, ctx.rt.now.plus(AUTO_INTERVAL));
-    }
-}
 
 #[derive(Debug, Default)]
 pub(super) struct PolicyPurge {
@@ -45,11 +33,9 @@ pub(super) struct PolicyPurge {
 impl PolicyPurge {
     pub(super) fn start(&mut self, ctx: &mut Context, census: &mut Census<Waiter>) {
         ctx.rt.after(ctx.rt.config.retention.interval, AdminTimer::PolicyPurge);
-        hasten(ctx);
         let retired = ctx.meta.cluster().retired_policies();
         let retired: Vec<_> = retired.map(|(name, index)| (text(name.as_str()), index)).collect();
-        let has_work = !retired.is_empty() || ctx.meta.cluster().auto_policies().next().is_some();
-        if ctx.raft.leads(CLUSTER) && has_work && self.pending.is_none() {
+        if ctx.raft.leads(CLUSTER) && !retired.is_empty() && self.pending.is_none() {
             self.pending = Some((ctx.rt.now, retired));
             census.start(ctx, Waiter::PolicyPurge, Question::Policies, Barriers::All, None);
         }
@@ -58,17 +44,12 @@ impl PolicyPurge {
     pub(super) fn on_tally(&mut self, ctx: &mut Context, tally: Tally) {
         let (started_at, mut unused) = self.pending.take().expect("a census is pending");
         let Ok(found) = tally.complete() else { return };
-        let replaced = ctx.meta.cluster().auto_policies().map(|name| text(name.as_str()));
-        for name in replaced.filter(|name| !found.names.contains(name)).collect::<Vec<_>>() {
-            ctx.propose_cluster(&Command::RetirePolicy { name }, ClusterProposal::Ignore);
-        }
         // A trashed topic does not prevent the deletion of its policy, but keeps the definition.
         unused.retain(|(name, _)| !found.names.contains(name) && !found.rows.contains_key(name));
         let since = |index| (index, self.unused_since.get(&index).copied().unwrap_or(ctx.rt.now));
         self.unused_since = unused.iter().map(|(_, index)| since(*index)).collect();
         for (name, retired_at) in unused {
-            let is_auto = ctx.meta.cluster().auto_policy(&String::from_utf8_lossy(&name)).is_some();
-            if started_at >= self.unused_since[&retired_at].plus(if is_auto { AUTO_GRACE } else { GRACE }) {
+            if started_at >= self.unused_since[&retired_at].plus(GRACE) {
                 ctx.propose_cluster(&Command::PurgePolicy { name, retired_at }, ClusterProposal::Ignore);
             }
         }

@@ -9,7 +9,7 @@ use peer::message::follow::TopicKey;
 use types::codec::Codec;
 use types::{RangeId, RangeSeq, TopicName};
 use wire::backup::Request as Step;
-use wire::request::{Commit, Depth, PreviewRetention, ResetGroup, Subject};
+use wire::request::{Commit, ConfigScope, Depth, PreviewRetention, ResetGroup, Subject};
 use wire::{Reason, Request as R, Str};
 
 use super::{group_key, kafka_needs, resolve_topic};
@@ -90,6 +90,8 @@ fn required_role(request: &R) -> Option<Role> {
         R::GetPolicy { .. }
         | R::ListPolicies
         | R::PreviewRetention(_)
+        | R::DescribeConfig { .. }
+        | R::PreviewConfigure { .. }
         | R::PreviewPolicy { .. }
         | R::ClusterStatus { .. }
         | R::DescribeRing { .. }
@@ -108,6 +110,9 @@ fn managed_topic(request: &R) -> Option<&[u8]> {
         R::ListSegments { depth: Depth::Verify, .. } => None,
         R::CreateTopicWith { topic, .. }
         | R::AlterTopic { topic, .. }
+| R::Configure { scope: ConfigScope::Topic(topic), .. }
+| R::DescribeConfig { scope: ConfigScope::Topic(topic) }
+| R::AcceptLoss { topic, .. }
         | R::SplitRange { topic, .. }
         | R::CreateFixedTopic { topic, .. }
         | R::AddPartitions { topic, .. }
@@ -270,6 +275,7 @@ pub(super) fn reported_metadata<'a>(meta: &Catalog, request: &'a Request) -> Opt
         | R::ListUsersPage { .. }
         | R::DescribeUsers { .. }
         | R::ListAcls { .. }
+        | R::DescribeConfig { .. }
         | R::ListFlags => Some(Freshness::Cluster),
         _ => None,
     }
@@ -304,6 +310,9 @@ pub(super) fn freshness<'a>(ctx: &mut Context, request: &'a Request) -> Option<F
         | R::GetPolicy { topic }
         | R::Tier(wire::tier::Request::Recall { topic })
         | R::AlterTopic { topic, .. }
+        | R::Configure { scope: ConfigScope::Topic(topic), .. }
+        | R::DescribeConfig { scope: ConfigScope::Topic(topic) }
+        | R::AcceptLoss { topic, .. }
         | R::PreviewRetention(PreviewRetention { topic, .. }) => {
             Some(Freshness::ClusterAndTopic(topic.as_deref()))
         }
@@ -316,7 +325,7 @@ pub(super) fn freshness<'a>(ctx: &mut Context, request: &'a Request) -> Option<F
         | R::FetchRecord { topic, .. }
         | R::SeekRecord { topic, .. } => Some(Freshness::Topic(topic.as_deref())),
         R::PreviewPolicy { .. } | R::DeletePolicy { .. } | R::ListPolicies => Some(Freshness::Cluster),
-        R::Tier(_) => Some(Freshness::Cluster),
+        R::Configure { .. } | R::PreviewConfigure { .. } | R::Tier(_) => Some(Freshness::Cluster),
         R::Backup(step) => match step {
             Step::Topics | Step::Place { .. } | Step::Stage { .. } | Step::Publish { .. } => None,
             Step::ReachableTopics { .. } | Step::PreviewExpiry { .. } | Step::PauseCompaction { .. } => None,
@@ -447,6 +456,9 @@ fn need_of(request: &Request) -> Need<'_> {
             | R::BindTopicPolicy { topic, .. }
             | R::CreateTopicWith { topic, .. }
             | R::AlterTopic { topic, .. }
+            | R::Configure { scope: ConfigScope::Topic(topic), .. }
+            | R::DescribeConfig { scope: ConfigScope::Topic(topic) }
+            | R::AcceptLoss { topic, .. }
             | R::PreviewRetention(PreviewRetention { topic, .. })
             | R::GetPolicy { topic }
             | R::Tier(wire::tier::Request::Recall { topic })

@@ -1,37 +1,131 @@
-//! Admin requests that change a topic's own settings, or predict what a change of limits would delete.
-
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+//! Admin requests that show and change the settings of the cluster, a policy or a topic.
+//!
+//! A topic cannot be given a value that its policy would defeat. That is checked before the proposal, because the
+//! two are in different Raft groups. A binding or definition that overtakes the change has the effect of one that
+//! follows it: the policy wins, and the topic's value is reported as overridden.
 
 use bytes::Bytes;
-use metadata::cluster::{Policy, Setting};
-use metadata::vnode::{Alteration, Command, Export, Settings, Topic, Vnode};
-use serde_json::{Value, json};
-use types::{TopicId, settings};
-use wire::request::{PreviewRetention, RetentionChange, SettingChanges};
+use metadata::cluster::{self, Policy, PolicyName};
+use metadata::vnode::{Command, Refusal, Topic};
+use serde_json::json;
+use types::settings::{self, Binding, Changes, Layers, Scope, Settings, Source};
+use types::{Codec, TopicId};
+use wire::request::{ConfigScope, SettingChanges};
 use wire::{Payload, Reason, Str};
 
 use super::topics::Setup;
-use super::{Outcome, policies, ready, resolve_topic, topics};
+use super::{Outcome, policies, propose_cluster, ready, resolve_topic, topics};
 use crate::api::event::RequestId;
-use crate::api::policy;
+use crate::api::settings::ReportedSetting;
 use crate::context::Context;
-use crate::maintenance::preview_loss;
 use crate::metadata::Catalog;
-use crate::metadata::retention_rules::{Bounds, bounds, policy_bounds};
-use crate::runtime::tags::admin::TopicChange;
+use crate::runtime::tags::admin::{ClusterChange, TopicChange};
 
-/// A preview includes the records that would expire before an operator could undo the change.
-const PREVIEW_AHEAD_MIN: Duration = Duration::from_secs(60);
-/// A restore names its uploads with the round that is this far ahead.
-const RESTORE_HORIZON_MS: u128 = 7 * 24 * 3600 * 1000;
+/// Settings that many topics inherit, as a change would leave them.
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+#[repr(u8)]
+pub(crate) enum Shared {
+    Cluster(Settings) = 0,
+    Policy(PolicyName, Policy) = 1,
+}
+
+impl Shared {
+    /// Checks a change of the cluster or a policy.
+    pub(super) fn after(meta: &Catalog, scope: &ConfigScope, changes: Changes) -> Result<Self, Reason> {
+        match scope {
+            ConfigScope::Cluster => meta
+                .cluster()
+                .changed_settings(changes)
+                .map(Self::Cluster)
+                .map_err(|_| Reason::InvalidSetting),
+            ConfigScope::Policy(name) => {
+                let name = policies::bindable_policy(meta, name.as_deref().unwrap_or_default())?;
+                let policy =
+                    meta.cluster().changed_policy(&name, changes).map_err(|_| Reason::InvalidPolicy)?;
+                Ok(Self::Policy(name, policy))
+            }
+            ConfigScope::Topic(_) => Err(Reason::Unsupported),
+        }
+    }
+}
+
+pub(super) fn configure(
+    ctx: &mut Context,
+    id: RequestId,
+    scope: &ConfigScope,
+    changes: &SettingChanges,
+    dry_run: bool,
+) -> Outcome {
+    let changes = parse(scope.kind(), changes)?;
+    if let ConfigScope::Topic(name) = scope {
+        let (topic, mut row) = row_of(&ctx.meta, name)?;
+        change_row(&ctx.meta, &mut row, &changes)?;
+        if dry_run {
+            return ready(Payload::Empty);
+        }
+        return topics::propose(ctx, id, &Command::Configure { topic, changes }, TopicChange::Configure);
+    }
+    let scope = match Shared::after(&ctx.meta, scope, changes.clone())? {
+        Shared::Cluster(_) => cluster::Scope::Cluster,
+        Shared::Policy(name, _) => cluster::Scope::Policy(name),
+    };
+    if dry_run {
+        return ready(Payload::Empty);
+    }
+    let changes_limits = changes.keys().any(|name| settings::is_retention_limit(name));
+    let tag = if changes_limits { ClusterChange::Limits } else { ClusterChange::Plain };
+    propose_cluster(ctx, id, &cluster::Command::Configure { scope, changes }, tag)
+}
+
+/// Applies `changes` to a copy of a topic's row, or says why the topic cannot have them.
+pub(super) fn change_row(meta: &Catalog, row: &mut Topic, changes: &Changes) -> Result<(), Reason> {
+    let was_recalled = row.is_recalled;
+    row.configure(changes.clone()).map_err(|refusal| match refusal {
+        Refusal::ImmutableSetting => Reason::ImmutableTopicSetting,
+        _ => Reason::InvalidTopicSetting,
+    })?;
+    // A recall beats the policy, so the settings that start one must not.
+    let layers = Layers { is_recalled: was_recalled && row.is_recalled, ..meta.layers(row) };
+    let starts_recall = row.is_recalled && !was_recalled;
+    let mut names =
+        changes.keys().map(String::as_str).chain(starts_recall.then_some(settings::REMOTE_STORAGE));
+    if names.any(|name| layers.is_defeated(name)) { Err(Reason::PolicyViolation) } else { Ok(()) }
+}
+
+pub(super) fn describe(meta: &Catalog, scope: &ConfigScope) -> Outcome {
+    let none = Settings::default();
+    let row;
+    let (policy, layers) = match scope {
+        ConfigScope::Cluster => (None, meta.defaults().layers(Binding::None, &none)),
+        ConfigScope::Policy(name) => {
+            let name = policies::bindable_policy(meta, name.as_deref().unwrap_or_default())?;
+            let policy = meta.cluster().policy(name.as_str()).ok_or(Reason::NoSuchPolicy)?;
+            (Some(name), meta.defaults().layers(Binding::Defined(policy), &none))
+        }
+        ConfigScope::Topic(name) => {
+            row = row_of(meta, name)?.1;
+            (row.policy.clone(), meta.layers(&row))
+        }
+    };
+    let entry = |ReportedSetting { definition, value, source }| {
+        let name = definition.name;
+        let overridden = match source {
+            Source::Cluster => meta.defaults().environment.get(name),
+            _ => layers.own.get(name).filter(|_| layers.is_defeated(name)),
+        };
+        json!({ "name": name, "value": value, "source": source.as_str(), "overridden": overridden })
+    };
+    let entries = Vec::from_iter(meta.report(scope.kind(), layers).into_iter().map(entry));
+    let json = json!({ "policy": policy.as_ref().map(PolicyName::as_str), "settings": entries });
+    ready(Payload::Policies(json.to_string().into()))
+}
 
 /// What a request creates its topic with.
 pub(super) fn initial(request: &wire::Request) -> Result<Setup, Reason> {
     use wire::Request as R;
     let own = |changes: &SettingChanges| {
         let mut own = Settings::default();
-        own.merge(parse_initial(changes)?);
+        own.merge(parse(Scope::Topic, changes)?);
         Ok::<_, Reason>(own)
     };
     Ok(match *request {
@@ -46,73 +140,18 @@ pub(super) fn initial(request: &wire::Request) -> Result<Setup, Reason> {
     })
 }
 
-pub(super) fn alter(ctx: &mut Context, id: RequestId, topic: &Str, changes: &SettingChanges) -> Outcome {
-    propose(ctx, id, topic, changes, TopicChange::Configure)
-}
-
-fn propose(
-    ctx: &mut Context,
-    id: RequestId,
-    topic: &Str,
-    changes: &SettingChanges,
-    tag: TopicChange,
-) -> Outcome {
-    let (topic, row) = row_of(&ctx.meta, topic)?;
-    let alteration = alteration(ctx, topic, &row, changes)?;
-    topics::propose(ctx, id, &Command::AlterTopic { topic, alteration }, tag)
-}
-
-/// The settings outlast any leader. Repair then rebuilds the replicas, and `tier` detaches the uploads.
-pub(super) fn recall(ctx: &mut Context, id: RequestId, topic: &Str) -> Outcome {
-    let changes = [(Settings::REMOTE_STORAGE, "false"), (Settings::DELETE_ON_DISABLE, "true")];
-    let changes = changes.into_iter().map(|(name, value)| (name.into(), Some(value.into())));
-    propose(ctx, id, topic, &SettingChanges(changes.collect()), TopicChange::Recall)
-}
-
 pub(super) fn row_of(meta: &Catalog, name: &Str) -> Result<(TopicId, Topic), Reason> {
     let topic = resolve_topic(meta, name)?;
     Ok((topic, meta.stored(topic).ok_or(Reason::NoSuchTopic)?.clone()))
 }
 
-/// An `auto.*` policy is replaced in the same entry, or it would override the change and later overwrite it.
-fn alteration(
-    ctx: &Context,
-    topic: TopicId,
-    row: &Topic,
-    changes: &SettingChanges,
-) -> Result<Alteration, Reason> {
-    let changes = parse(changes)?;
-    if accepted_round(&changes).is_some_and(|round| round > upload_round_max(ctx, topic)) {
-        return Err(Reason::InvalidTopicSetting);
-    }
-    Ok(Alteration { changes, ..Alteration::adopting(ctx.meta.cluster(), row) })
-}
-
-fn accepted_round(changes: &BTreeMap<String, Option<String>>) -> Option<u128> {
-    changes.get(settings::REMOTE_ACCEPT_LOSS)?.as_ref()?.parse().ok()
-}
-
-/// Accepting the loss of a later round than this would give up only objects that are not written yet.
-fn upload_round_max(ctx: &Context, topic: TopicId) -> u128 {
-    let (vnode, next) = (ctx.meta.state_for(topic), ctx.meta.cluster().tier().next_round());
-    // Folded rows hide their uploads' rounds. Restored rows are the oldest, though, and the oldest is unfolded.
-    let mut rows = vnode.ranges_of(topic).flat_map(|(range, _)| vnode.segments_of(range));
-    let is_ahead = rows.any(|(_, row)| row.remote.as_ref().is_some_and(|it| it.upload.round > next));
-    let ahead = RESTORE_HORIZON_MS.div_ceil(ctx.rt.config.tier.backup_interval.as_millis().max(1));
-    u128::from(next) + if is_ahead { ahead } else { 0 }
-}
-
-/// The settings of a new topic, which has no objects to give up.
-pub(super) fn parse_initial(changes: &SettingChanges) -> Result<BTreeMap<String, Option<String>>, Reason> {
-    Some(parse(changes)?).filter(|it| accepted_round(it).is_none()).ok_or(Reason::InvalidTopicSetting)
-}
-
-fn parse(changes: &SettingChanges) -> Result<BTreeMap<String, Option<String>>, Reason> {
-    let mut parsed = BTreeMap::new();
+pub(super) fn parse(scope: Scope, changes: &SettingChanges) -> Result<Changes, Reason> {
+    let mut parsed = Changes::new();
     for (name, value) in &changes.0 {
-        let (name, value) = (lossy(name), value.as_ref().map(|it| lossy(it).trim().to_owned()));
-        if settings::check(&name, value.as_deref()).is_err() || parsed.insert(name, value).is_some() {
-            return Err(Reason::InvalidTopicSetting);
+        let name = lossy(name);
+        let value = value.as_ref().map(|value| lossy(value).trim().to_owned());
+        if settings::check(scope, &name, value.as_deref()).is_err() || parsed.insert(name, value).is_some() {
+            return Err(Reason::invalid_setting(scope));
         }
     }
     Ok(parsed)
@@ -122,104 +161,20 @@ fn parse(changes: &SettingChanges) -> Result<BTreeMap<String, Option<String>>, R
 /// above the default, would let a producer fill the disks, so that is kept for those who manage the topic.
 pub(super) fn are_open_to_creators(ctx: &Context, changes: &SettingChanges) -> bool {
     // Invalid ones are refused as such.
-    let Ok(changes) = parse(changes) else { return true };
+    let Ok(changes) = parse(Scope::Topic, changes) else { return true };
     let (config, mut own) = (&ctx.rt.config, Settings::default());
     own.merge(changes);
     let is_kafka = |name: &str| settings::definition(name).is_some_and(|it| it.is_kafka);
     let is_within = |name: &str, default: Option<u64>| {
-        own.get(name).is_none() || own.limit(name).or(None).is_some_and(|it| it <= default.unwrap_or(it))
+        own.get(name).is_none() || own.number(name).is_some_and(|it| it <= default.unwrap_or(it))
     };
     own.iter().all(|(name, _)| config.kafka.address.is_some() && is_kafka(name))
         && own.expires_records()
-        && !own.is_recalled()
+        && !own.asks_for_recall()
         && is_within(settings::RETENTION_MS, config.retention.age_ms_max)
         && is_within(settings::RETENTION_BYTES, config.retention.bytes_max)
 }
 
-fn lossy(bytes: &Bytes) -> String {
+pub(super) fn lossy(bytes: &Bytes) -> String {
     String::from_utf8_lossy(bytes).into_owned()
-}
-
-pub(super) fn parse_policy(json: &[u8]) -> Result<Policy, Reason> {
-    policy::parse(json).ok().filter(Policy::is_valid).ok_or(Reason::InvalidPolicy)
-}
-
-/// `export` comes from a member of the vnode if this node lacks the topic's positions.
-pub(super) fn preview(ctx: &mut Context, request: PreviewRetention, export: Option<Bytes>) -> Outcome {
-    let (topic, mut row) = row_of(&ctx.meta, &request.topic)?;
-    let limits = |row: &Topic| bounds(&ctx.rt.config.retention, ctx.meta.cluster(), row);
-    let before = limits(&row);
-    let lowered = match request.change {
-        RetentionChange::Alter(changes) => {
-            let alteration = alteration(ctx, topic, &row, &changes)?;
-            alteration.apply_to(&mut row).map_err(|_| Reason::InvalidTopicSetting)?;
-            limits(&row).below(before)
-        }
-        RetentionChange::Bind(name) => {
-            row.policy = name.map(|name| policies::policy_to_bind(&ctx.meta, &name)).transpose()?;
-            limits(&row).below(before)
-        }
-        RetentionChange::Define(json) => lowered_by(ctx, &row, &parse_policy(&json)?),
-    };
-    let exported =
-        export.map(Export::decode).transpose().map_err(|_| Reason::Unavailable)?.map(Export::into_vnode);
-    let state = exported.as_ref().unwrap_or(ctx.meta.state_for(topic));
-    let active = request.active.into_iter().map(|(range, end, bytes)| (range, (end, bytes))).collect();
-    let loss = preview_loss(
-        ctx,
-        state,
-        topic,
-        lowered,
-        &active,
-        ctx.rt.config.retention.interval.max(PREVIEW_AHEAD_MIN),
-    );
-    let json = json!({ "records": loss.records, "bytes": loss.bytes, "may_be_more": loss.may_be_more });
-    ready(Payload::Policies(json.to_string().into()))
-}
-
-/// The limits of a topic that a new definition of its policy lowers.
-pub(super) fn lowered_by(ctx: &Context, topic: &Topic, policy: &Policy) -> Bounds {
-    let defaults = &ctx.rt.config.retention;
-    policy_bounds(defaults, &topic.settings.under(policy)).below(bounds(defaults, ctx.meta.cluster(), topic))
-}
-
-/// Whether a new definition could lower the limits of any topic, whatever that topic's own settings.
-pub(super) fn may_lower(old: &Policy, new: &Policy) -> bool {
-    let limits = |it: &Policy| {
-        [&it.age_ms_max, &it.bytes_max, &it.topic_bytes_max, &it.read_age_ms_max, &it.unread_age_ms_max]
-            .map(Setting::clone)
-    };
-    let is_raised =
-        |old: &Setting<u64>, new: &Setting<u64>| old.value().is_some() && new.value() > old.value();
-    limits(old).iter().zip(&limits(new)).any(|(old, new)| old != new && !is_raised(old, new))
-}
-
-/// A label and the JSON of what a trashed topic would lose to `policy`. No request can preview it by name.
-pub(super) fn loss_in_trash(
-    ctx: &Context,
-    state: &Vnode,
-    id: TopicId,
-    policy: &Policy,
-) -> Option<(Bytes, Bytes)> {
-    let (row, ahead) = (state.stored(id)?, ctx.rt.config.retention.interval.max(PREVIEW_AHEAD_MIN));
-    let mut lowered = lowered_by(ctx, row, policy);
-    lowered.budgets.node = None;
-    let loss = preview_loss(ctx, state, id, lowered, &BTreeMap::new(), ahead);
-    let json = json!({ "records": loss.records, "bytes": loss.bytes, "may_be_more": loss.may_be_more });
-    (loss.records > 0 || loss.may_be_more)
-        .then(|| (format!("{} (trashed, {id})", row.name).into(), json.to_string().into()))
-}
-
-pub(super) fn list_lowered(
-    ctx: &Context,
-    names: &BTreeSet<Bytes>,
-    trash: &BTreeMap<Bytes, Bytes>,
-) -> Outcome {
-    let trash = trash.iter().map(|(label, loss)| (lossy(label), serde_json::from_slice::<Value>(loss).ok()));
-    let (topics, trash) = (Vec::from_iter(names.iter().map(lossy)), BTreeMap::from_iter(trash));
-    let json = json!({ "topics": topics, "trash": trash }).to_string();
-    if json.len() + policies::LIST_BYTES > ctx.rt.config.frame_bytes_max {
-        return Err(Reason::Unsupported);
-    }
-    ready(Payload::Policies(json.into()))
 }

@@ -3,15 +3,23 @@
 use wire::tier::Request;
 use wire::{Payload, Reason};
 
-use super::{Deps, Outcome, PENDING, settings};
+use super::{Deps, Outcome, PENDING, resolve_topic, topics};
 use crate::api::event::RequestId;
+use crate::runtime::tags::admin::TopicChange;
 use crate::tier::steps;
 
 const STEPS_MAX: usize = 8;
 
 pub(super) fn serve(deps: &mut Deps<'_>, id: RequestId, request: Request) -> Outcome {
     if let Request::Recall { topic } = request {
-        return settings::recall(deps.ctx, id, &topic);
+        // The mark outlasts any leader. Repair then rebuilds the replicas, and `tier` detaches the uploads.
+        let topic = resolve_topic(&deps.ctx.meta, &topic)?;
+        return topics::propose(
+            deps.ctx,
+            id,
+            &metadata::vnode::Command::Recall { topic },
+            TopicChange::Recall,
+        );
     }
     if deps.tier.state.steps >= STEPS_MAX {
         return Err(Reason::Overloaded);

@@ -32,9 +32,7 @@ struct Counts {
 impl Violations {
     /// Rules that cannot be met count as at least one.
     pub(crate) fn of_topic(&self, meta: &Catalog, topic: TopicId) -> usize {
-        let is_unmet = || {
-            !placement_rules::placement_warnings(meta, &placement_rules::policy_of(meta, topic)).is_empty()
-        };
+        let is_unmet = || !placement_rules::placement_warnings(meta, &meta.config(topic)).is_empty();
         self.counted.by_topic.get(&topic).copied().unwrap_or_else(|| is_unmet().into())
     }
 

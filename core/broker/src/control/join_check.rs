@@ -193,8 +193,8 @@ fn check_segments(
         // A cluster that has only grown has lost nothing, so it is enough that no record depends on one disk.
         let may_have_lost = !segment.is_active() && meta.cluster().has_removed_nodes();
         let needed = if may_have_lost { factor } else { placement_rules::replicas_min(meta, factor) };
-        let is_allowed = !placement_rules::policy_of(meta, topic).has_constraints()
-            || placement_rules::segment_rules(meta, topic).allows(node);
+        let is_allowed =
+            !meta.config(topic).has_constraints || placement_rules::segment_rules(meta, topic).allows(node);
         let is_short = left < needed && !replicas.contains(&node);
         let is_empty = segment.end() == Some(segment.start);
         if is_allowed && left > 0 && !is_empty && (left < replicas.len() || is_short) {

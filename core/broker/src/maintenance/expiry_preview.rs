@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use metadata::cluster::Policy;
 use metadata::vnode::{Export, Sealed, Segment, SegmentState, Vnode};
+use types::settings::Binding;
 use types::{Offset, SegmentId, TopicId, WallTime};
 use wire::backup::Expiry;
 
@@ -14,7 +15,7 @@ use super::byte_budgets::Budgets;
 use super::consumed::consumed_by_all;
 use super::retention::count_expired;
 use crate::context::Context;
-use crate::metadata::retention_rules::{Bounds, Limits, bounds, policy_bounds};
+use crate::metadata::retention_rules::{Bounds, Limits, bounds};
 
 /// The end offset and the bytes of active segments, by range number.
 type ActiveSizes = BTreeMap<u64, (u64, u64)>;
@@ -32,8 +33,10 @@ pub(crate) struct Loss {
 pub(crate) fn preview_expiry(ctx: &Context, export: Export, policy: Option<&Policy>) -> Expiry {
     let (defaults, (topic, row)) = (&ctx.rt.config.retention, export.topic());
     let limits = match policy {
-        Some(policy) => policy_bounds(defaults, &row.settings.under(policy)),
-        None => bounds(defaults, ctx.meta.cluster(), row),
+        Some(policy) => {
+            Bounds::of(&ctx.meta.defaults().layers(Binding::Defined(policy), &row.settings).resolve())
+        }
+        None => bounds(&ctx.meta, row),
     };
     let vnode = export.into_vnode();
     let records =

@@ -105,7 +105,7 @@ impl Maintenance {
     pub(crate) fn on_event(&mut self, Deps { ctx, writer, .. }: &mut Deps<'_>, event: &InternalEvent) {
         self.repair.on_event(ctx, writer, event);
         if let InternalEvent::ClusterChanged = event {
-            retention::hasten_adoption(ctx);
+            self.retention.on_cluster_changed(ctx);
         }
         self.closer.on_event(ctx, event);
         self.trash.on_event(ctx, event);

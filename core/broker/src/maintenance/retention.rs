@@ -5,32 +5,29 @@
 //!
 //! Invariants:
 //! - Only the oldest sealed segments of a range expire, so the remaining log has no holes.
-//! - Every sweep starts with a read barrier. If the policies cannot be confirmed, only topics without a
-//!   policy expire.
+//! - Every sweep starts with a read barrier. If the policies and the cluster's settings cannot be confirmed, only
+//!   topics without a policy expire, and only by their own limits.
 //! - An undefined policy does not mean "no policy". Its topics retain all data, up to a dedicated fallback
 //!   limit.
 //! - A policy may keep unconsumed segments longer, but only up to its own limit. A topic without consumer
 //!   groups counts as unconsumed.
-//! - The vnode refuses a deletion if the topic's limits or any policy have changed since it was decided.
+//! - The vnode refuses a deletion if the limits of the topic, the cluster or any policy have changed since it was
+//!   decided.
 //! - A folded row expires only if all its segments have. Otherwise it becomes the oldest row, and is unfolded.
 //! - A replica is removed only after the segment's deletion has committed.
 //! - Ages count only the time that the driver has confirmed (see `cluster_clock`). Size limits always apply.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
-use metadata::machine::Version;
-use metadata::vnode::{
-    Alteration, Command, ExpiryBasis, Refusal, Reply, Sealed, Segment, SegmentState, Topic,
-};
-use types::settings::RETENTION_TOPIC_BYTES;
+use metadata::vnode::{Command, ExpiryBasis, Refusal, Reply, Sealed, Segment, SegmentState, Topic};
+use types::settings::{Binding, Defaults, RETENTION_TOPIC_BYTES, Settings, is_retention_limit};
 use types::{Instant, Offset, RangeId, SegmentId, TopicId, VnodeId, WallTime};
 
 use super::byte_budgets::Budgets;
 use super::consumed::consumed_by_all;
 use crate::api::maintenance_config::{ExpiryRefusal, LogEvent};
 use crate::context::Context;
-use crate::metadata::retention_rules::{Bounds, enforced_bounds};
+use crate::metadata::retention_rules::{Bounds, retention_bounds};
 use crate::metadata::{CLUSTER, Catalog, MetadataError};
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 use crate::runtime::tags::maintenance::{MaintenanceProposal, MaintenanceTimer};
@@ -46,9 +43,6 @@ const ITEMS_PER_STEP: usize = 2_000;
 const WINDOW: usize = 2 * EXPIRING_MAX;
 /// Limit on in-flight deletion proposals.
 const EXPIRING_MAX: usize = 256;
-/// Topics that take over the values of their `auto.*` policy in one sweep, and the pause until the next.
-const ADOPTIONS_MAX: usize = 512;
-const ADOPTION_PAUSE: Duration = Duration::from_millis(500);
 
 /// Progress of the retention sweep.
 #[derive(Debug, Default)]
@@ -68,8 +62,8 @@ pub(crate) struct Retention {
     without_policies: bool,
     /// The policy epoch of each vnode when the sweep's read barrier began.
     policy_epochs: BTreeMap<VnodeId, u64>,
-    /// Topics with an `auto.*` policy that this sweep has found.
-    adoptions: usize,
+    /// The limits in the nodes' environment, when the cluster's metadata last changed.
+    agreed_limits: Settings,
     /// Whether a topic of a led vnode has its own size limit.
     has_own_budgets: bool,
     budgets: Budgets,
@@ -138,9 +132,6 @@ impl Retention {
         ctx.rt
             .timers
             .set(MaintenanceTimer::RetentionSweep, self.started_at.plus(ctx.rt.config.retention.interval));
-        if std::mem::take(&mut self.adoptions) > 0 {
-            hasten_adoption(ctx);
-        }
     }
 
     fn start_barrier(&mut self, ctx: &mut Context, without_policies: bool) {
@@ -159,8 +150,7 @@ impl Retention {
         self.refused.clear();
         self.future_since.retain(|segment, _| ctx.meta.contains_segment(*segment));
         if confirmed {
-            let has_budget =
-                |(_, topic): (_, &Topic)| topic.settings.limit(RETENTION_TOPIC_BYTES).value().is_some();
+            let has_budget = |(_, topic): (_, &Topic)| topic.settings.number(RETENTION_TOPIC_BYTES).is_some();
             self.has_own_budgets =
                 self.policy_epochs.keys().any(|it| ctx.meta.vnode_state(*it).all_topics().any(has_budget));
             self.measure(ctx, Scan::default());
@@ -168,10 +158,6 @@ impl Retention {
             self.end_sweep(ctx);
         } else {
             ctx.rt.log_maintenance(LogEvent::RetentionSkipped);
-            // The other nodes may meanwhile have agreed on this node's defaults.
-            if ctx.meta.settings().overridden().iter().any(|setting| setting.name.starts_with("RETENTION_")) {
-                return self.end_sweep(ctx);
-            }
             self.start_barrier(ctx, true);
         }
     }
@@ -183,16 +169,25 @@ impl Retention {
         }
     }
 
-    /// Whether the topic has a policy that this sweep could not confirm.
-    fn awaits_policy(&self, topic: &Topic) -> bool {
-        self.without_policies && topic.policy.is_some()
+    /// The topic's limits that this sweep has confirmed.
+    fn confirmed_bounds(&self, meta: &Catalog, topic: TopicId) -> Bounds {
+        let bounds = retention_bounds(meta, topic);
+        if !self.without_policies || bounds == Bounds::NONE {
+            return bounds;
+        }
+        match meta.stored(topic) {
+            Some(row) if row.policy.is_none() => {
+                Bounds::of(&Defaults::default().layers(Binding::None, &row.settings).resolve())
+            }
+            _ => Bounds::NONE,
+        }
     }
 
     fn measure(&mut self, ctx: &mut Context, mut scan: Scan<(VnodeId, SegmentId)>) {
         let (meta, defaults) = (&ctx.meta, &ctx.rt.config.retention);
         let has_topic_budgets = defaults.topic_bytes_max.is_some()
             || self.has_own_budgets
-            || meta.cluster().policies().any(|(_, policy)| policy.topic_bytes_max.value().is_some());
+            || meta.cluster().policies().any(|(_, policy)| policy.number(RETENTION_TOPIC_BYTES).is_some());
         // Leaving out a vnode whose state may be stale can only keep more.
         let include = |vnode| match defaults.node_bytes_max {
             Some(_) => meta.is_loaded(vnode) && !ctx.raft.lacks_quorum(vnode),
@@ -201,12 +196,8 @@ impl Retention {
         let mut budget = ctx.rt.config.scan_batch_max;
         let segments = |after| meta.segments_after(after, include);
         let is_finished = scan.step(&mut budget, segments, |(_, id), segment| {
-            let topic = meta.stored(id.range.topic);
-            if let Some(topic) = topic.filter(|topic| !self.awaits_policy(topic)) {
-                let bounds =
-                    meta.spare_tiered(id.range.topic, enforced_bounds(defaults, meta.cluster(), topic));
-                self.budgets.measure(id, segment, bounds.budgets);
-            }
+            let limits = self.confirmed_bounds(meta, id.range.topic).budgets;
+            self.budgets.measure(id, segment, limits);
             Visit::Cost(1)
         });
         if !is_finished {
@@ -248,7 +239,6 @@ impl Retention {
         }
         for topic in topics {
             self.log_unresolved_policy(ctx, topic);
-            self.adopt_auto_policy(ctx, topic);
         }
         if is_finished {
             ctx.rt.log_maintenance(LogEvent::RetentionSwept { elapsed: ctx.rt.now.since(self.started_at) });
@@ -259,23 +249,27 @@ impl Retention {
     }
 
     fn deletion(&self, meta: &Catalog, segment: SegmentId) -> Command {
-        let (topic, state) = (segment.range.topic, meta.state_for(segment.range.topic));
-        let Some(row) = state.stored(topic) else {
-            return Command::DeleteSegment { segment };
-        };
+        let topic = segment.range.topic;
+        let limits = meta.stored(topic).map_or(0, Topic::limits_digest);
         let epoch = meta.owner_of(topic).and_then(|vnode| self.policy_epochs.get(&vnode));
-        let basis = ExpiryBasis { limits: row.limits_digest(), policy_epoch: epoch.copied().unwrap_or(0) };
+        let basis = ExpiryBasis { limits, policy_epoch: epoch.copied().unwrap_or(0) };
         Command::ExpireSegment { segment, basis }
     }
 
-    /// One entry copies the values and unbinds the topic. After a failure, the next sweep finds the topic again.
-    fn adopt_auto_policy(&mut self, ctx: &mut Context, topic: TopicId) {
-        let state = ctx.meta.state_for(topic);
-        let Some(row) = state.resolve(topic).ok().filter(|row| !self.awaits_policy(row)) else { return };
-        let alteration = Alteration::adopting(ctx.meta.cluster(), &row);
-        self.adoptions += usize::from(alteration.adopt.is_some());
-        if alteration.adopt.is_some() && self.adoptions <= ADOPTIONS_MAX && state.version() >= Version::V3 {
-            ctx.propose_as_leader(&Command::AlterTopic { topic, alteration }, Proposal::Ignore);
+    /// Voids the pending expiries once the nodes have agreed on other limits in their environment. No request
+    /// does that, and the node that completes the change has not seen the old limits. So each member does.
+    pub(super) fn on_cluster_changed(&mut self, ctx: &mut Context) {
+        let mut agreed = Settings::default();
+        for (name, value) in ctx.meta.cluster().agreed_settings().filter(|(name, _)| is_retention_limit(name))
+        {
+            agreed = agreed.with(name, value);
+        }
+        let has_changed = self.agreed_limits != agreed && self.agreed_limits != Settings::default();
+        self.agreed_limits = agreed;
+        if has_changed && ctx.rt.is_serving() && ctx.raft.group(CLUSTER).is_some() {
+            for vnode in ctx.meta.all_vnodes() {
+                ctx.propose_to(vnode, &Command::PoliciesChanged, Proposal::Ignore);
+            }
         }
     }
 
@@ -294,15 +288,10 @@ impl Retention {
         range: RangeId,
         to_expire: &mut Vec<(SegmentId, u64)>,
     ) -> Option<usize> {
-        let (vnode, defaults) = (ctx.meta.state_for(range.topic), &ctx.rt.config.retention);
-        let Some(topic) = vnode.stored(range.topic) else { return Some(0) };
-        let bounds = enforced_bounds(defaults, ctx.meta.cluster(), topic);
-        let bounds = ctx.meta.spare_tiered(range.topic, bounds);
+        let vnode = ctx.meta.state_for(range.topic);
+        let bounds = self.confirmed_bounds(&ctx.meta, range.topic);
         let start = vnode.range(range).map(|row| row.start).filter(|start| *start > Offset::ZERO);
-        if (bounds == Bounds::NONE && start.is_none())
-            || self.refused.contains(&range)
-            || self.awaits_policy(topic)
-        {
+        if (bounds == Bounds::NONE && start.is_none()) || self.refused.contains(&range) {
             return Some(0);
         }
         let evicted_end =
@@ -392,23 +381,13 @@ impl Retention {
     }
 }
 
-/// Brings the next sweep forward while `auto.*` policies are to be replaced.
-pub(super) fn hasten_adoption(ctx: &mut Context) {
-    let is_between_sweeps = ctx.rt.timers.deadline(MaintenanceTimer::RetentionSweep).is_some();
-    if is_between_sweeps && ctx.meta.cluster().auto_policies().next().is_some() {
-        ctx.rt.timers.set_earliest(MaintenanceTimer::RetentionSweep, ctx.rt.now.plus(ADOPTION_PAUSE));
-    }
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::api::maintenance_config::RetentionConfig;
-    use crate::metadata::retention_rules::policy_bounds;
-    use metadata::cluster::{Policy, Setting};
     use proptest::prelude::*;
     use types::NodeId;
+    use types::settings::{READ_RETENTION_MS, RETENTION_MS, UNREAD_RETENTION_MS};
 
     fn segments(rows: &[(u64, u64)], active: bool) -> Vec<Segment> {
         let segment = |state| Segment {
@@ -438,15 +417,13 @@ mod tests {
 
     #[test]
     fn unread_segments_have_their_own_age_limit() {
-        let policy = |age: Option<u64>, read: Option<u64>, unread: Option<u64>| {
-            let setting = |value: Option<u64>| value.map_or(Setting::Inherit, Setting::Value);
-            let (age_ms_max, read_age_ms_max) = (setting(age), setting(read));
-            let unread_age_ms_max = setting(unread);
-            Policy { age_ms_max, read_age_ms_max, unread_age_ms_max, ..Policy::default() }
-        };
-        let defaults = RetentionConfig { age_ms_max: Some(500), ..RetentionConfig::default() };
-        let ages = |age, read, unread| {
-            let bounds = policy_bounds(&defaults, &policy(age, read, unread));
+        let defaults = Defaults { live: Settings::default().with(RETENTION_MS, 500), ..Defaults::default() };
+        let ages = |age: Option<u64>, read, unread| {
+            let limits = [(RETENTION_MS, age), (READ_RETENTION_MS, read), (UNREAD_RETENTION_MS, unread)];
+            let mut policy = Settings::default();
+            policy.merge(limits.map(|(name, limit)| (name.to_owned(), limit.map(|ms| ms.to_string()))));
+            let bounds =
+                Bounds::of(&defaults.layers(Binding::Defined(&policy), &Settings::default()).resolve());
             (bounds.read_age_max, bounds.age_max)
         };
         assert_eq!(ages(None, None, None), (Some(500), Some(500)));

@@ -132,7 +132,10 @@ impl Applier<'_> {
         if matches!(reply, R::UserChanged | R::UserDeleted { .. } | R::Granted | R::Revoked) {
             self.rt.report_metadata(InternalEvent::AccessChanged);
         }
-        if matches!(reply, R::NodesChanged(_) | R::RingChanged { .. } | R::FlagEnabled | R::Upgraded(_)) {
+        if matches!(
+            reply,
+            R::NodesChanged(_) | R::RingChanged { .. } | R::FlagEnabled | R::SettingsChanged | R::Upgraded(_)
+        ) {
             self.meta.mark_cluster_changed();
         }
         self.meta.report_unsupported_version(self.rt, CLUSTER, unsupported_version);

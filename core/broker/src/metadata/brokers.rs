@@ -21,7 +21,7 @@ pub(crate) fn broker_at(
 ) -> Option<Broker> {
     let address = addresses.get(&listener).or(addresses.get(&(Listener::Main as u8)))?;
     let (host, port) = address.as_str().rsplit_once(':')?;
-    let rack = meta.settings().defaults.placement.spread_by.as_deref().unwrap_or("rack");
+    let rack = meta.settings().placement.spread_by.as_deref().unwrap_or("rack");
     Some(Broker {
         id: meta.cluster().broker_id(node)?,
         // Clients add the brackets of an IPv6 address themselves.

@@ -113,6 +113,7 @@ fn refusal_reason(refusal: cluster::Refusal) -> Reason {
         Refusal::UnsupportedVersion => Reason::Unavailable,
         Refusal::UnknownCommand => Reason::UpgradePending,
         Refusal::InvalidPolicy => Reason::InvalidPolicy,
+        Refusal::InvalidSettings => Reason::InvalidSetting,
         Refusal::InvalidFlag => Reason::InvalidFlag,
         Refusal::FlagUnsupported | Refusal::CapabilitiesChanged => Reason::FlagUnsupported,
         Refusal::NoSuchPolicy => Reason::NoSuchPolicy,

@@ -6,14 +6,13 @@
 //! | Domain attribute | Topic policy, else `spread_by` | `spread_by` |
 //! | A node's domain | Its own attribute | `topology`, else its own attribute |
 
-use std::borrow::Cow;
-
 use bytes::Bytes;
-use metadata::cluster::{Node, NodeState, Policy, Setting};
+use metadata::cluster::{Node, NodeState};
 use placement::domains::Domains;
 use placement::rank::{Item, rank};
 use placement::rules::{MaxSkew, Rules};
 use types::selector::Selector;
+use types::settings::{Binding, REPLICAS, Settings, TopicConfig};
 use types::{NodeId, SegmentId, TopicId, VnodeId, quorum};
 use wire::Reason;
 
@@ -23,23 +22,8 @@ use super::raft_groups::RaftGroups;
 use crate::api::config::Placement;
 use crate::runtime::liveness::Liveness;
 
-/// The policy that the topic is bound to, if any, on top of the topic's own settings.
-pub(crate) fn policy_of(meta: &Catalog, topic: TopicId) -> Cow<'_, Policy> {
-    let Some(row) = meta.stored(topic) else { return Cow::Borrowed(Policy::inherit()) };
-    let policy = row.policy.as_ref().and_then(|name| meta.cluster().policy(name.as_str()));
-    row.settings.under(policy.unwrap_or(Policy::inherit()))
-}
-
 pub(crate) fn replication_factor(meta: &Catalog, topic: TopicId) -> usize {
-    factor_of(meta, &policy_of(meta, topic))
-}
-
-pub(crate) fn factor_of(meta: &Catalog, policy: &Policy) -> usize {
-    policy
-        .placement
-        .replicas
-        .value()
-        .map_or(meta.settings().defaults.segment_replicas.max(1), |count| (*count).into())
+    meta.config(topic).replicas.value
 }
 
 /// The smallest replica set allowed: a majority of the replication factor that the cluster can support.
@@ -55,7 +39,7 @@ fn active_nodes(meta: &Catalog) -> impl Iterator<Item = NodeId> {
 }
 
 pub(crate) fn segment_rules(meta: &Catalog, topic: TopicId) -> Rules {
-    rules_of(meta, &policy_of(meta, topic))
+    rules_of(meta, &meta.config(topic))
 }
 
 /// Chooses the replicas of a segment whose topic does not exist yet, and will be bound to `policy`.
@@ -67,13 +51,13 @@ pub(crate) fn place_restored(
     own_replicas: Option<u8>,
 ) -> Result<Vec<NodeId>, Reason> {
     let policy = policy.and_then(|name| meta.cluster().policy(std::str::from_utf8(name).ok()?));
-    let policy = policy.unwrap_or(Policy::inherit());
-    let factor = policy
-        .placement
-        .replicas
-        .or(own_replicas.filter(|count| *count > 0))
-        .map_or(factor_of(meta, policy), usize::from);
-    let rules = rules_of(meta, policy);
+    let own = match own_replicas {
+        Some(count @ 1..) => Settings::default().with(REPLICAS, count),
+        _ => Settings::default(),
+    };
+    let config = meta.defaults().layers(policy.map_or(Binding::None, Binding::Defined), &own).resolve();
+    let factor = config.replicas.value;
+    let rules = rules_of(meta, &config);
     let choose = |nodes: &[NodeId]| {
         let set = rules.choose(&rank(Item::Segment(segment), nodes), factor);
         (rules.accepts(&set) && set.len() >= replicas_min(meta, factor)).then_some(set)
@@ -84,29 +68,23 @@ pub(crate) fn place_restored(
     choose(&nodes).ok_or(Reason::Unavailable)
 }
 
-fn rules_of(meta: &Catalog, policy: &Policy) -> Rules {
-    let (defaults, placement) = (&meta.settings().defaults.placement, &policy.placement);
-    let mut rules = selector_rules(meta, placement.require.value(), placement.prefer.value());
-    rules.domains = match &policy.spread_by {
-        Setting::Off => None,
-        Setting::Value(key) => Some(domains_by(meta, std::str::from_utf8(key).unwrap_or_default())),
-        Setting::Inherit => defaults.spread_by.as_deref().map(|key| domains_by(meta, key)),
-    };
-    let min_domains = placement.min_domains.map(|count| usize::from(*count));
-    rules.min_domains = min_domains.or(defaults.min_domains.map(|min| min.count)).unwrap_or(0);
-    rules.strict_domains = placement.strict_domains.or(Some(defaults.is_strict())).unwrap_or(false);
-    rules.max_skew = placement.max_skew.value().zip(rules.domains.as_ref()).map(|(skew, domains)| {
+fn rules_of(meta: &Catalog, config: &TopicConfig) -> Rules {
+    let mut rules = selector_rules(meta, config.require.value.as_ref(), config.prefer.value.as_ref());
+    rules.domains = config.spread_by.value.as_deref().map(|key| domains_by(meta, key));
+    rules.min_domains = config.min_domains.value.unwrap_or(0);
+    rules.strict_domains = config.strict_domains.value;
+    rules.max_skew = config.max_skew.value.zip(rules.domains.as_ref()).map(|(skew, domains)| {
         let allowed: Vec<NodeId> = active_nodes(meta).filter(|node| rules.allows(*node)).collect();
-        MaxSkew { replicas: (*skew).into(), domains: domains.count(&allowed) }
+        MaxSkew { replicas: skew, domains: domains.count(&allowed) }
     });
     rules
 }
 
 pub(crate) fn vnode_rules(meta: &Catalog) -> Rules {
-    let Placement { vnode_require, vnode_prefer, min_domains, .. } = &meta.settings().defaults.placement;
+    let Placement { vnode_require, vnode_prefer, min_domains, .. } = &meta.settings().placement;
     let domains = group_domains(meta);
     Rules {
-        min_domains: min_domains.filter(|_| domains.is_some()).map_or(0, |min| min.count),
+        min_domains: min_domains.filter(|_| domains.is_some()).unwrap_or(0),
         domains,
         ..selector_rules(meta, vnode_require.as_ref(), vnode_prefer.as_ref())
     }
@@ -127,12 +105,14 @@ fn selector_rules(meta: &Catalog, require: Option<&Selector>, prefer: Option<&Se
     }
 }
 
-/// One sentence for each of the policy's own rules that the active nodes cannot meet.
-pub(crate) fn placement_warnings(meta: &Catalog, policy: &Policy) -> Vec<String> {
-    if !policy.affects_placement() {
+/// One sentence for each rule of a topic or policy that the active nodes cannot meet.
+pub(crate) fn placement_warnings(meta: &Catalog, config: &TopicConfig) -> Vec<String> {
+    let own_spread = config.spread_by.value.as_ref().filter(|_| config.spread_by.is_chosen());
+    if !config.has_constraints && own_spread.is_none() {
         return Vec::new();
     }
-    let (rules, factor) = (rules_of(meta, policy), factor_of(meta, policy));
+    let rules = rules_of(meta, config);
+    let factor = config.replicas.value;
     let active: Vec<NodeId> = active_nodes(meta).collect();
     let best = rules.choose(&active, factor);
     let (cost, mut warnings) = (rules.cost(&best), Vec::new());
@@ -141,18 +121,16 @@ pub(crate) fn placement_warnings(meta: &Catalog, policy: &Policy) -> Vec<String>
         0 => format!("no node satisfies \"{selector}\""),
         _ => format!("the nodes that satisfy \"{selector}\" can hold only {count} of {factor} replicas"),
     };
-    if let Some(selector) = policy.placement.require.value().filter(|_| best.len() < factor.min(active.len()))
-    {
+    if let Some(selector) = config.require.value.as_ref().filter(|_| best.len() < factor.min(active.len())) {
         warnings.push(too_few(best.len(), selector) + effect(best.len() < replicas_min(meta, factor)));
-    } else if policy.placement.replicas.value().is_some() && best.len() < factor {
+    } else if config.replicas.is_chosen() && best.len() < factor {
         warnings.push(format!("the cluster can hold only {} of {factor} replicas", best.len()));
     }
     let preferred = active.iter().filter(|node| rules.allows(**node) && rules.penalty(**node) == 0).count();
-    if let Some(selector) = policy.placement.prefer.value().filter(|_| preferred < best.len()) {
+    if let Some(selector) = config.prefer.value.as_ref().filter(|_| preferred < best.len()) {
         warnings.push(too_few(preferred, selector) + "; other nodes are used");
     }
-    if let Some(key) = policy.spread_by.value().filter(|_| rules.domains == Some(Domains::default())) {
-        let key = String::from_utf8_lossy(key);
+    if let Some(key) = own_spread.filter(|_| rules.domains == Some(Domains::default())) {
         warnings.push(format!("no node has the attribute \"{key}\", so replicas are not spread"));
     }
     let (min, effect) = (rules.min_domains, effect(rules.strict_domains));
@@ -163,7 +141,7 @@ pub(crate) fn placement_warnings(meta: &Catalog, policy: &Policy) -> Vec<String>
     if cost.excess_skew > 0 {
         warnings.push(format!("some domain has too few nodes for the maximum skew{effect}"));
     }
-    if rules.domains.is_none() && policy.placement.max_skew.value().is_some() {
+    if rules.domains.is_none() && config.max_skew.value.is_some() {
         warnings.push("the maximum skew has no effect without spread_by".to_owned());
     }
     warnings
@@ -171,7 +149,7 @@ pub(crate) fn placement_warnings(meta: &Catalog, policy: &Policy) -> Vec<String>
 
 /// Whether any segment could break a placement rule.
 pub(crate) fn has_segment_rules(meta: &Catalog) -> bool {
-    meta.settings().defaults.placement.min_domains.is_some() || meta.cluster().any_policy_constrains()
+    meta.settings().placement.min_domains.is_some() || meta.cluster().any_policy_constrains()
 }
 
 /// Counts the vnodes that this node leads whose members break a rule.
@@ -187,7 +165,7 @@ pub(crate) fn vnode_violations(meta: &Catalog, raft: &RaftGroups) -> usize {
 
 /// The failure domains for Raft members, or `None` if spreading is off.
 pub(crate) fn group_domains(meta: &Catalog) -> Option<Domains> {
-    let Placement { spread_by, topology, .. } = &meta.settings().defaults.placement;
+    let Placement { spread_by, topology, .. } = &meta.settings().placement;
     if topology.is_empty() {
         return Some(domains_by(meta, spread_by.as_deref()?));
     }

@@ -107,7 +107,7 @@ impl Node {
     }
 
     /// The settings for which this node uses the cluster's value instead of its own.
-    pub fn overridden_settings(&self) -> Vec<crate::api::cluster_settings::OverriddenSetting> {
+    pub fn overridden_settings(&self) -> Vec<crate::api::settings::OverriddenSetting> {
         self.ctx.meta.settings().overridden().to_vec()
     }
 

@@ -1,5 +1,6 @@
 //! Automatic splits and merges driven by produce load, on a single node.
 
+use types::settings::AUTO_SPLIT;
 use wire::request::Subject;
 
 use super::ranges::low_and_high_keys;
@@ -162,7 +163,7 @@ fn policy_overrides_the_cluster_auto_split_setting() {
 
     let mut broker = new_broker();
     let define = |on| {
-        let policy = Policy { auto_split: crate::Setting::Value(on), ..Policy::default() };
+        let policy = Policy::default().with(AUTO_SPLIT, on);
         Request::DefinePolicy { name: Bytes::from_static(b"p"), policy }
     };
     let bind = Request::Wire(wire::Request::BindTopicPolicy { topic: name("t"), name: name("p") });

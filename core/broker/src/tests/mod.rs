@@ -36,6 +36,7 @@ mod route_tables;
 mod salvage;
 mod scrub;
 mod segment_lifecycle;
+mod settings;
 mod sign_on;
 mod split_merge_model;
 mod streams;

@@ -1,11 +1,13 @@
 //! Storage policies: defining, binding, validation, permissions and effective settings.
 
-use crate::api::policy::{EffectiveSetting, SettingSource, TopicPolicy};
-
-use metadata::cluster::{Policy, Setting};
-use types::settings::{REPLICAS, RETENTION_MS, RETENTION_TOPIC_BYTES};
+use metadata::cluster::Policy;
+use types::settings::{
+    LOCAL_RETENTION_BYTES, MAX_SKEW, OFF, PREFER, READ_RETENTION_MS, REPLICAS, RETENTION_BYTES, RETENTION_MS,
+    RETENTION_TOPIC_BYTES, SPREAD_BY, Source, UNREAD_RETENTION_MS,
+};
 
 use super::*;
+use crate::api::policy::TopicPolicy;
 
 pub(super) fn define(policy_name: &'static str, policy: Policy) -> Request {
     Request::DefinePolicy { name: name(policy_name).unwrap(), policy }
@@ -36,7 +38,7 @@ pub(super) fn create_with(
 }
 
 pub(super) fn max_age(ms: u64) -> Policy {
-    Policy { age_ms_max: Setting::Value(ms), ..Policy::default() }
+    Policy::default().with(RETENTION_MS, ms)
 }
 
 fn delete(policy_name: &'static str, force: bool) -> Request {
@@ -50,8 +52,9 @@ fn get(broker: &mut TestBroker, topic: &'static str) -> TopicPolicy {
     }
 }
 
-fn effective<T>(value: Option<T>, source: SettingSource) -> EffectiveSetting<T> {
-    EffectiveSetting { value, source }
+pub(super) fn effective<'a>(policy: &'a TopicPolicy, name: &str) -> (&'a str, Source) {
+    let found = policy.settings.iter().find(|setting| setting.definition.name == name).unwrap();
+    (&found.value, found.source)
 }
 
 #[test]
@@ -62,29 +65,24 @@ fn bound_policy_determines_the_effective_settings() {
     });
     assert_eq!(broker.call(create("t")), Reply::DONE);
     let plain = get(&mut broker, "t");
-    assert_eq!((plain.name, plain.is_defined), (None, false));
-    assert_eq!(plain.age_ms_max, effective(None, SettingSource::Default));
-    assert_eq!(plain.bytes_max, effective(Some(7), SettingSource::Default));
-    assert_eq!(plain.spread_by, effective(Some("zone".into()), SettingSource::Default));
+    assert_eq!((plain.name.as_deref(), plain.is_defined), (None, false));
+    assert_eq!(effective(&plain, RETENTION_MS), ("-1", Source::Default));
+    assert_eq!(effective(&plain, RETENTION_BYTES), ("7", Source::Environment));
+    assert_eq!(effective(&plain, SPREAD_BY), ("zone", Source::Environment));
 
     assert_eq!(broker.call(bind("t", Some("p"))), failed(Reason::NoSuchPolicy));
     assert_eq!(broker.call(bind("t", Some(""))), failed(Reason::NoSuchPolicy));
     assert_eq!(broker.call(bind("u", None)), failed(Reason::NoSuchTopic));
-    let policy = Policy {
-        age_ms_max: Setting::Value(5),
-        bytes_max: Setting::Off,
-        spread_by: Setting::Value("rack".into()),
-        ..Policy::default()
-    };
+    let policy = Policy::default().with(RETENTION_MS, 5).with(RETENTION_BYTES, OFF).with(SPREAD_BY, "rack");
     assert_eq!(broker.call(define("p", policy.clone())), Reply::DONE);
     assert_eq!(broker.call(bind("t", Some("p"))), Reply::DONE);
     broker.restart();
     let bound = get(&mut broker, "t");
     assert_eq!((bound.name.as_deref(), bound.is_defined), (Some("p"), true));
-    assert_eq!(bound.age_ms_max, effective(Some(5), SettingSource::Policy));
-    assert_eq!(bound.bytes_max, effective(None, SettingSource::Policy));
-    assert_eq!(bound.unread_age_ms_max, effective(None, SettingSource::Default));
-    assert_eq!(bound.spread_by, effective(Some("rack".into()), SettingSource::Policy));
+    assert_eq!(effective(&bound, RETENTION_MS), ("5", Source::Policy));
+    assert_eq!(effective(&bound, RETENTION_BYTES), ("-1", Source::Policy));
+    assert_eq!(effective(&bound, UNREAD_RETENTION_MS), ("-1", Source::Default));
+    assert_eq!(effective(&bound, SPREAD_BY), ("rack", Source::Policy));
     assert_eq!(
         broker.call(wire::Request::ListPolicies),
         Reply::Policies(vec![crate::ListedPolicy {
@@ -101,12 +99,16 @@ fn bound_policy_determines_the_effective_settings() {
     let cluster = broker.node.ctx.meta.cluster();
     assert_eq!(metadata::cluster::Cluster::decode_snapshot(cluster.encode_snapshot()).as_ref(), Ok(cluster));
     let unresolved = get(&mut broker, "t");
-    assert_eq!(unresolved.age_ms_max, effective(None, SettingSource::Undefined));
-    assert_eq!(unresolved.bytes_max, effective(None, SettingSource::Undefined), "nor do the defaults apply");
+    assert_eq!(effective(&unresolved, RETENTION_MS), ("-1", Source::UndefinedPolicy));
+    assert_eq!(
+        effective(&unresolved, RETENTION_BYTES),
+        ("-1", Source::UndefinedPolicy),
+        "nor do the defaults apply"
+    );
     assert_eq!(broker.call(wire::Request::ListPolicies), Reply::Policies(Vec::new()));
     assert_eq!(broker.call(bind("t", Some("p"))), failed(Reason::NoSuchPolicy));
     assert_eq!(broker.call(bind("t", None)), Reply::DONE);
-    assert_eq!(get(&mut broker, "t").bytes_max, effective(Some(7), SettingSource::Default));
+    assert_eq!(effective(&get(&mut broker, "t"), RETENTION_BYTES), ("7", Source::Environment));
     assert_eq!(broker.call(define("p", Policy::default())), Reply::DONE);
     assert_eq!(broker.call(delete("p", false)), Reply::DONE, "no topic is bound to it");
     assert!(broker.node.ctx.meta.cluster().policy("p").is_some());
@@ -118,9 +120,9 @@ fn bound_policy_determines_the_effective_settings() {
 fn invalid_or_unauthorized_requests_propose_nothing() {
     let mut broker = TestBroker::with_topic();
     let before = broker.node.ctx.meta.cluster().applied();
-    let zero_read_age = Policy { read_age_ms_max: Setting::Value(0), ..Policy::default() };
-    let empty_attribute = Policy { spread_by: Setting::Value("".into()), ..Policy::default() };
-    for request in [define("p", zero_read_age), define("p", empty_attribute), define("", Policy::default())] {
+    let zero_read_age = Policy::default().with(READ_RETENTION_MS, 0);
+    let bad_attribute = Policy::default().with(SPREAD_BY, "a=b");
+    for request in [define("p", zero_read_age), define("p", bad_attribute), define("", Policy::default())] {
         assert_eq!(broker.call(request), failed(Reason::InvalidPolicy));
     }
     for request in [
@@ -139,29 +141,22 @@ fn invalid_or_unauthorized_requests_propose_nothing() {
 #[test]
 fn bind_that_races_a_delete_keeps_the_policy_in_effect() {
     let mut broker = TestBroker::with_topic();
-    let placement = crate::Constraints {
-        prefer: Setting::Value("!spot".parse().unwrap()),
-        max_skew: Setting::Value(2),
-        ..Default::default()
-    };
-    let tiering = metadata::cluster::Tiering { local_bytes_max: Setting::Value(1), ..Default::default() };
-    let policy = Policy {
-        topic_bytes_max: Setting::Value(5),
-        tiering,
-        placement: placement.into(),
-        ..Policy::default()
-    };
+    let policy = Policy::default()
+        .with(PREFER, "!spot")
+        .with(MAX_SKEW, 2)
+        .with(LOCAL_RETENTION_BYTES, 1)
+        .with(RETENTION_TOPIC_BYTES, 5);
     assert_eq!(broker.call(define("p", policy)), Reply::DONE);
     let requests = [broker.send(delete("p", false)), broker.send(bind("t", Some("p")))];
     broker.run_to_idle();
     assert_eq!(requests.map(|id| broker.reply(id)), [Some(Reply::DONE), Some(Reply::DONE)]);
     broker.restart();
     broker.advance(Duration::from_secs(900));
-    assert_eq!(get(&mut broker, "t").topic_bytes_max, effective(Some(5), SettingSource::Policy));
+    assert_eq!(effective(&get(&mut broker, "t"), RETENTION_TOPIC_BYTES), ("5", Source::Policy));
     let cluster = broker.node.ctx.meta.cluster();
     assert_eq!(metadata::cluster::Cluster::decode_snapshot(cluster.encode_snapshot()).as_ref(), Ok(cluster));
     assert_eq!(broker.call(delete("p", true)), Reply::DONE);
-    assert_eq!(get(&mut broker, "t").topic_bytes_max, effective(None, SettingSource::Undefined));
+    assert_eq!(effective(&get(&mut broker, "t"), RETENTION_TOPIC_BYTES), ("-1", Source::UndefinedPolicy));
 }
 
 #[test]
@@ -184,7 +179,7 @@ fn topic_is_created_with_all_its_settings_or_not_at_all() {
     assert_eq!(broker.call(create_with("t", 5, RETENTION_MS, "90")), Reply::DONE);
     assert_eq!(broker.call(create_with("t", 1, RETENTION_MS, "1")), failed(Reason::AlreadyExists));
     broker.restart();
-    assert_eq!(get(&mut broker, "t").age_ms_max, effective(Some(90), SettingSource::Topic));
+    assert_eq!(effective(&get(&mut broker, "t"), RETENTION_MS), ("90", Source::Topic));
     let (state, topic, _) = broker.node.ctx.meta.all_topics().next().unwrap();
     assert_eq!(state.leaf_count_of(topic), 5);
     assert_eq!(metadata::vnode::Vnode::decode_snapshot(state.encode_snapshot()).as_ref(), Ok(state));
@@ -199,13 +194,13 @@ fn concurrent_changes_are_merged_and_a_policy_overrides_only_its_fields() {
     assert_eq!(broker.call(define("p", max_age(5))), Reply::DONE);
     assert_eq!(broker.call(bind("t", Some("p"))), Reply::DONE);
     let bound = get(&mut broker, "t");
-    assert_eq!(bound.age_ms_max, effective(Some(5), SettingSource::Policy));
-    assert_eq!(bound.topic_bytes_max, effective(Some(7), SettingSource::Topic));
+    assert_eq!(effective(&bound, RETENTION_MS), ("5", Source::Policy));
+    assert_eq!(effective(&bound, RETENTION_TOPIC_BYTES), ("7", Source::Topic));
     assert_eq!(
         bound.overridden,
-        [r#"the policy "p" overrides the topic's own retention until you unbind it"#]
+        [r#"the policy "p" overrides the topic's own retention.ms until you unbind it"#]
     );
     assert_eq!(broker.call(bind("t", None)), Reply::DONE);
-    assert_eq!(broker.call(bind("t", None)), failed(Reason::TopicHasOwnLimits));
-    assert_eq!(get(&mut broker, "t").age_ms_max, effective(Some(7), SettingSource::Topic));
+    assert_eq!(broker.call(bind("t", None)), Reply::DONE);
+    assert_eq!(effective(&get(&mut broker, "t"), RETENTION_MS), ("7", Source::Topic));
 }

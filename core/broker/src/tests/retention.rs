@@ -2,9 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use metadata::cluster::{Policy, Setting};
+use metadata::cluster::Policy;
 use types::GroupName;
-use types::settings::{RETENTION_MS, RETENTION_TOPIC_BYTES};
+use types::settings::{
+    CLEANUP_POLICY, OFF, READ_RETENTION_MS, RETENTION_BYTES, RETENTION_MS, RETENTION_TOPIC_BYTES,
+    UNREAD_RETENTION_MS,
+};
 
 use super::*;
 use crate::api::maintenance_config::{LogEvent as MaintenanceEvent, SkipOrigin};
@@ -158,11 +161,7 @@ fn active_segment_never_expires() {
 #[test]
 fn consumed_segments_expire_before_unread_ones() {
     let mut broker = new_broker(InMemory, |config| config.retention.age_ms_max = Some(300_000));
-    let policy = Policy {
-        read_age_ms_max: Setting::Value(0),
-        unread_age_ms_max: Setting::Value(900_000),
-        ..Policy::default()
-    };
+    let policy = Policy::default().with(READ_RETENTION_MS, 0).with(UNREAD_RETENTION_MS, 900_000);
     assert_eq!(broker.call(policies::define("read", policy)), Reply::DONE);
     assert_eq!(broker.call(policies::bind("t", Some("read"))), Reply::DONE);
     broker.produce_records(4);
@@ -193,10 +192,7 @@ fn size_limit_expires_the_oldest_segments() {
         let (range, _) = vnode.ranges_of(id).next().unwrap();
         vnode.segments_of(range).next().unwrap().1.sealed_bytes()
     });
-    broker.define(
-        "small",
-        Policy { bytes_max: Setting::Value(2 * segment_bytes.unwrap()), ..Policy::default() },
-    );
+    broker.define("small", Policy::default().with(RETENTION_BYTES, 2 * segment_bytes.unwrap()));
     broker.bind(Some("small"));
     broker.age(2 * MINUTE);
     assert_eq!(
@@ -204,7 +200,7 @@ fn size_limit_expires_the_oldest_segments() {
         (4, 2),
         "exactly what fits stays"
     );
-    broker.define("small", Policy { bytes_max: Setting::Value(0), ..Policy::default() });
+    broker.define("small", Policy::default().with(RETENTION_BYTES, 0));
     broker.age(2 * MINUTE);
     assert_eq!((broker.expired(), broker.segment_count()), (6, 0), "zero is a bound");
 }
@@ -212,7 +208,7 @@ fn size_limit_expires_the_oldest_segments() {
 #[test]
 fn policy_overrides_defaults_and_an_undefined_one_keeps_everything() {
     let mut broker = new_broker(InMemory, |config| config.retention.age_ms_max = Some(60_000));
-    broker.define("keep", Policy { age_ms_max: Setting::Off, ..Policy::default() });
+    broker.define("keep", Policy::default().with(RETENTION_MS, OFF));
     broker.bind(Some("keep"));
     broker.produce_records(2);
     broker.age(10 * MINUTE);
@@ -236,10 +232,7 @@ fn policy_overrides_defaults_and_an_undefined_one_keeps_everything() {
 #[test]
 fn forced_deletion_of_a_policy_stops_all_expiry() {
     let mut broker = new_broker(InMemory, |config| config.retention.node_bytes_max = Some(1));
-    broker.define(
-        "p",
-        Policy { age_ms_max: Setting::Value(1), bytes_max: Setting::Value(1), ..Policy::default() },
-    );
+    broker.define("p", Policy::default().with(RETENTION_MS, 1).with(RETENTION_BYTES, 1));
     broker.bind(Some("p"));
     assert_eq!(broker.call(wire::Request::DeletePolicy { name: name("p"), force: true }), Reply::DONE);
     broker.produce_records(2);
@@ -407,7 +400,7 @@ fn record_of_a_quiet_topic_goes_within_a_quarter_more_than_its_limit() {
         (config.segment_bytes, config.segment_age) = (1 << 20, Some(10_080 * MINUTE))
     });
     broker.produce_records(1);
-    broker.define("hour", Policy { age_ms_max: Setting::Value(3_600_000), ..Policy::default() });
+    broker.define("hour", Policy::default().with(RETENTION_MS, 3_600_000));
     broker.bind(Some("hour"));
     (0..60).for_each(|_| broker.age(MINUTE));
     assert_eq!(broker.fetch_page(fetch("t")).values, ["a"]);
@@ -445,7 +438,7 @@ fn topic_budget_does_not_grow_with_splits() {
 #[test]
 fn node_budget_keeps_the_newest_records_and_spares_unlimited_topics() {
     let mut broker = new_broker(InMemory, |config| config.retention.node_bytes_max = Some(3600));
-    broker.define("keep", Policy { bytes_max: Setting::Off, ..Policy::default() });
+    broker.define("keep", Policy::default().with(RETENTION_BYTES, OFF));
     broker.bind(Some("keep"));
     assert_eq!((broker.call(create("u")), broker.call(create("v"))), (Reply::DONE, Reply::DONE));
     (0..9).for_each(|number| produce_large(&mut broker, ["t", "u", "v"][number % 3], number));
@@ -532,7 +525,6 @@ fn undefined_policy_suspends_the_own_limits_too() {
 
 #[test]
 fn compact_topic_is_exempt_from_each_limit_until_it_also_deletes() {
-    use types::settings::{CLEANUP_POLICY, RETENTION_BYTES};
     let check = |configure: fn(&mut Config), own: Option<&'static str>| {
         let mut broker = new_broker(InMemory, configure);
         own.into_iter().for_each(|key| assert_eq!(broker.call(policies::alter("t", key, "1")), Reply::DONE));

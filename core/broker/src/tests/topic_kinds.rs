@@ -2,18 +2,17 @@
 
 use ::kafka::batch;
 use types::cursor::{Cursor, SpanPosition};
-use types::settings::{RETENTION_MS, SEGMENT_BYTES, SEGMENT_MS, TIMESTAMP_TYPE};
+use types::settings::{RETENTION_MS, SEGMENT_BYTES, SEGMENT_MS};
 use types::{Offset, RangeSeq};
 use wire::Request as R;
 use wire::request::ResetGroup;
 
 use super::idempotence::Producer;
-use super::policies::{alter, bind, changes, define, max_age};
+use super::policies::{alter, changes};
 use super::route_tables::{records_per_range, routes};
 use super::*;
 use crate::api::kafka::produce as kafka_produce;
 use crate::api::request::Scan;
-use crate::metadata::topic_settings::effective;
 use crate::payload::KafkaBatch;
 
 pub(super) fn create_fixed(partitions: u32) -> Request {
@@ -276,27 +275,4 @@ fn segments_roll_by_the_settings_of_their_topic() {
         broker.advance(Duration::from_millis(600));
         assert_eq!(sealed(broker), expected, "the age is at least a second");
     }
-}
-
-#[test]
-fn effective_value_comes_from_the_policy_the_topic_or_the_cluster() {
-    let broker = &mut TestBroker::new_on(InMemory, |config| config.retention.age_ms_max = Some(9));
-    broker.call(define("p", max_age(7)));
-    for (request, expected) in [
-        (create("t"), ("9", false)),
-        (alter("t", "cleanup.policy", "compact"), ("-1", false)),
-        (alter("t", RETENTION_MS, " 5"), ("5", true)),
-        (alter("t", TIMESTAMP_TYPE, "CreateTime"), ("5", true)),
-        (bind("t", Some("p")), ("7", true)),
-    ] {
-        assert_eq!(broker.call(request), Reply::DONE);
-        let (ctx, topic) = (&broker.node.ctx, broker.root_range().topic);
-        let all = effective(&ctx.rt.config, ctx.meta.cluster(), ctx.meta.stored(topic));
-        let found = all.iter().find(|it| it.definition.name == RETENTION_MS).unwrap();
-        assert_eq!((found.value.as_str(), found.is_own), expected);
-    }
-    assert_eq!(
-        broker.call(alter("t", TIMESTAMP_TYPE, "LogAppendTime")),
-        failed(Reason::ImmutableTopicSetting)
-    );
 }

@@ -203,10 +203,12 @@ impl Export {
         let store = job.store(location.ok_or_else(|| failure("the location has changed"))?);
 
         let (cluster, now) = (job.with(|ctx| ctx.meta.cluster().clone()).await, exported.clone());
+        let defaults = job.with(|ctx| ctx.meta.defaults().clone()).await;
         let drafts = job.compute(move || {
             let is_complete = now.iter().all(|(vnode, state)| !has_moved(&begun[vnode], state));
-            let drafts =
-                now.iter().flat_map(|(vnode, state)| Draft::all(&cluster, *vnode, &begun[vnode], state));
+            let drafts = now
+                .iter()
+                .flat_map(|(vnode, state)| Draft::all(&cluster, &defaults, *vnode, &begun[vnode], state));
             is_complete.then(|| Vec::from_iter(drafts))
         });
         let Some(drafts) = drafts.await else { return Ok(Exported::Moved) };

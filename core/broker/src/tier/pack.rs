@@ -97,10 +97,17 @@ impl Rules {
 
 impl Draft {
     /// The topics of `state`, with the group positions of `begun`. The sweep needs even those that are not tiered.
-    pub(super) fn all(cluster: &Cluster, vnode: VnodeId, begun: &Vnode, state: &Vnode) -> Vec<Self> {
+    pub(super) fn all(
+        cluster: &Cluster,
+        defaults: &types::settings::Defaults,
+        vnode: VnodeId,
+        begun: &Vnode,
+        state: &Vnode,
+    ) -> Vec<Self> {
         let draft = |id| {
             let topic = state.stored(id).filter(|it| !it.name.is_internal())?;
-            let (mut export, is_tiered) = (state.export(id)?, cluster.tiering_of(topic).is_enabled());
+            let mut export = state.export(id)?;
+            let is_tiered = topic.layers(cluster, defaults).resolve().tier.value;
             export.use_positions_in(begun);
             let active = state.active_segments_of(id).filter(|_| is_tiered);
             let open = active.filter_map(|(id, row)| Some((id, *row.replicas.first()?))).collect();
@@ -112,7 +119,7 @@ impl Draft {
 
     /// Starts each segment from its earlier pieces.
     fn inherit(&mut self, rules: &Rules) {
-        let previous = self.previous.as_ref().filter(|_| !self.export.topic().1.settings.is_recalled());
+        let previous = self.previous.as_ref().filter(|_| !self.export.topic().1.is_recalled);
         for (id, row) in self.export.segments().filter(|(_, row)| !row.is_uploaded()) {
             let earlier = previous.and_then(|it| it.contents.get(&id)).into_iter().flat_map(|it| &it.pieces);
             let pieces = earlier.filter(|it| it.remote.upload.round >= rules.first_round).cloned().collect();

@@ -41,13 +41,12 @@ struct Rules {
 
 impl Rules {
     fn of(ctx: &Context, topic: TopicId) -> Option<Self> {
-        let tiering = ctx.meta.cluster().tiering_of(ctx.meta.stored(topic)?);
-        let local_age = tiering.local_age_ms_max.map(|ms| Duration::from_millis(*ms));
+        let config = ctx.meta.config_of(ctx.meta.stored(topic)?);
         Some(Self {
-            is_tiered: tiering.is_enabled(),
+            is_tiered: config.tier.value,
             is_recalled: ctx.meta.is_recalled(topic),
-            local_age: local_age.or(Some(ctx.rt.config.tier.local_age_max)).unwrap_or(Duration::MAX),
-            local_bytes: tiering.local_bytes_max.or(None).unwrap_or(u64::MAX),
+            local_age: config.local_age_ms_max.value.map_or(Duration::MAX, Duration::from_millis),
+            local_bytes: config.local_bytes_max.value.unwrap_or(u64::MAX),
             first_round: ctx.meta.cluster().tier().first_round,
             now: ctx.rt.wall,
         })

@@ -70,7 +70,7 @@ async fn step(job: &Job, request: Request) -> Result<Response> {
             }
             change(job, tier.epoch, TierChange::Unpin { round }).await?;
         }
-        Request::Recall { .. } => unreachable!("a recall only changes the topic's settings"),
+        Request::Recall { .. } => unreachable!("a recall only changes the topic's row"),
     }
     Ok(Response::Done)
 }
@@ -200,7 +200,7 @@ impl Call for Usage {
                 name if topic.is_trashed() => {
                     format!("deleted topic {name} uses the location; purge it from the trash")
                 }
-                name if topic.settings.is_recalled() => format!("topic {name} is still being recalled"),
+                name if topic.is_recalled => format!("topic {name} is still being recalled"),
                 name => format!("topic {name} uses the location; run `malachi tier recall {name}`"),
             }))
         };

@@ -61,7 +61,7 @@ pub(crate) fn primary_candidates(ctx: &Context, topic: TopicId) -> Vec<NodeId> {
     if ctx.meta.owner_of(topic).is_some_and(|vnode| ctx.follower.is_isolated_from(vnode)) {
         nodes.retain(|node| *node != ctx.rt.config.node);
     }
-    if placement_rules::policy_of(&ctx.meta, topic).has_constraints() {
+    if ctx.meta.config(topic).has_constraints {
         let rules = placement_rules::segment_rules(&ctx.meta, topic);
         nodes.retain(|node| rules.allows(*node));
         prefer_fast(ctx, &mut nodes);
@@ -186,8 +186,7 @@ pub(crate) fn placement_needs(ctx: &Context, topic: TopicId, node: NodeId) -> bo
 
 /// Whether the topic's policy calls for another replica set than this one, whose primary is this node.
 pub(crate) fn is_misplaced(ctx: &Context, segment: SegmentId, replicas: &[NodeId]) -> bool {
-    let policy = placement_rules::policy_of(&ctx.meta, segment.range.topic);
-    if !policy.has_constraints() {
+    if !ctx.meta.config(segment.range.topic).has_constraints {
         return false;
     }
     let rules = placement_rules::segment_rules(&ctx.meta, segment.range.topic);

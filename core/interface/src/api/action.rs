@@ -262,10 +262,10 @@ pub enum LogEvent {
         until: WallTime,
     },
     /// The cluster's value of a setting replaces the one that this node was started with.
-    SettingOverridden(super::cluster_settings::OverriddenSetting),
+    SettingOverridden(super::settings::OverriddenSetting),
     /// The value that this node was started with is no longer overridden.
     SettingAgreed {
-        name: Arc<str>,
+        variable: &'static str,
     },
     /// An abandoned Kafka group is losing its offsets on a topic.
     OffsetsExpired {

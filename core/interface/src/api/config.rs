@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use metadata::cluster::LockoutRules;
 pub use placement::lease::Timing;
-pub use placement::place::{MinDomains, Policy};
 use types::{Incarnation, NodeId, limits};
 
 use crate::api::build::Build;
@@ -148,9 +147,11 @@ pub struct Config {
 pub struct Placement {
     /// Node attribute that defines failure domains. Replicas are spread across as many of its values as
     /// possible.
-    pub spread_by: Option<Box<str>>,
+    pub spread_by: Option<String>,
     /// Minimum number of failure domains per segment. Without `spread_by`, each node is its own domain.
-    pub min_domains: Option<MinDomains>,
+    pub min_domains: Option<usize>,
+    /// Whether a new segment is refused if it spans too few domains.
+    pub strict_domains: bool,
     /// Failure domain by node name. Overrides the nodes' own attributes when placing Raft members.
     pub topology: BTreeMap<Box<str>, Box<str>>,
     /// How many Raft groups a node may host beyond its even share.
@@ -162,13 +163,6 @@ pub struct Placement {
     /// The number of nodes that the cluster was set up with. If set, vnodes move by themselves to those
     /// nodes, and whenever their placement breaks a constraint or `max_skew`.
     pub initial_nodes: Option<usize>,
-}
-
-impl Placement {
-    /// Whether a new segment is refused if it spans too few domains.
-    pub fn is_strict(&self) -> bool {
-        self.min_domains.is_some_and(|min| min.policy == Policy::Hard)
-    }
 }
 
 /// Settings for automatic rebalancing of vnode members.

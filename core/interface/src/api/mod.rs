@@ -3,7 +3,6 @@
 pub mod action;
 pub mod append;
 pub mod build;
-pub mod cluster_settings;
 pub mod config;
 pub mod dispatch;
 pub mod event;
@@ -16,6 +15,7 @@ pub mod repair_log;
 pub mod reply;
 pub mod request;
 pub mod session;
+pub mod settings;
 pub mod stats;
 pub mod task;
 pub mod tier;

@@ -5,7 +5,7 @@
 //! permissions) are validated when decoded.
 
 use bytes::{Bytes, BytesMut};
-use types::codec::{self, Codec, Format, Reader, Variants, Writer};
+use types::codec::{Codec, Variants};
 use types::{FenceToken, Incarnation, NodeId, RaftIndex, WallTime};
 
 use super::users::OptionalRole;
@@ -79,11 +79,7 @@ pub enum Command {
         at: WallTime,
     } = 35,
     /// Creates or replaces a storage policy.
-    DefinePolicy {
-        name: Bytes,
-        #[codec(with = WithExtension)]
-        policy: Policy,
-    } = 48,
+    DefinePolicy { name: Bytes, policy: Policy } = 48,
     /// Deletes a storage policy. Topics may still be bound to its name.
     DeletePolicy { name: Bytes } = 49,
     /// Hides a storage policy and closes it to new bindings. Defining it again undoes this.
@@ -124,6 +120,8 @@ pub enum Command {
     EnableFlag(EnableFlag) = 128,
     /// Records the cluster-wide settings that a node was started with. Proposed by that node.
     DeclareSettings { node: NodeId, incarnation: Incarnation, settings: Declaration } = 144,
+    /// Changes some live settings of the cluster, or some settings of a policy that exists.
+    Configure { scope: super::Scope, changes: types::settings::Changes } = 145,
     /// Changes the state of tiered storage. Refused as `StaleRevision` unless the epoch and the state fit.
     ChangeTier { epoch: u64, change: super::TierChange } = 160,
     /// Changes nothing, and is refused below `version`. Tests the version gate.
@@ -199,28 +197,5 @@ impl Command {
             Ok(command) if command.version() == version => Ok(command),
             _ => Err(Refusal::InvalidCommand),
         }
-    }
-}
-
-/// A policy and then, if it uses any, the settings that machine version 2 added.
-struct WithExtension;
-
-impl Format<Policy> for WithExtension {
-    const BYTES_MIN: usize = Policy::BYTES_MIN;
-
-    fn encode_to(policy: &Policy, out: &mut impl Writer) {
-        policy.encode_to(out);
-        if policy.is_extended() {
-            policy.encode_extension(out);
-        }
-    }
-
-    fn decode_from(reader: &mut Reader) -> codec::Result<Policy> {
-        let mut policy: Policy = reader.read()?;
-        if reader.remaining() > 0 {
-            policy.decode_extension(reader)?;
-            codec::ensure(policy.is_extended(), "a policy extension")?;
-        }
-        Ok(policy)
     }
 }

@@ -50,10 +50,10 @@ pub use nodes::{
     AddNode, ChangeNode, InvalidNodeAddress, InvalidNodeName, Node, NodeAddress, NodeName, NodeState,
     NodesRevision, SetNode,
 };
-pub use policy::{Constraints, InvalidPolicyName, Policy, PolicyName, Setting, Tiering};
+pub use policy::{InvalidPolicyName, Policy, PolicyName};
 pub use reply::{Refusal, Reply};
 pub use ring::{ChangeRing, Intent, RingAction, RingChange, Topology};
-pub use settings::{Declaration, DeclaredValue};
+pub use settings::{Declaration, DeclaredValue, Scope};
 pub use snapshot::Error as SnapshotError;
 pub use tier::{
     InvalidLocationName, LastManifest, LastSweep, LocationName, PINNED_MAX, Tier, TierChange, TierState,
@@ -188,6 +188,7 @@ impl Cluster {
             Command::DeclareSettings { node, incarnation, settings } => {
                 self.declare_settings(node, incarnation, settings)
             }
+            Command::Configure { scope, changes } => self.configure(&scope, changes),
             Command::ChangeTier { epoch, change } => self.change_tier(epoch, change),
             Command::Noop { .. } => Ok(Reply::Upgraded(self.version)),
             Command::Upgrade { to } => {

@@ -5,11 +5,9 @@
 //! still applies to its topics, and is *purged* once it has none.
 
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
 
 use bytes::Bytes;
-use types::codec::{self, Codec, Reader, Writer};
-use types::selector::Selector;
+use types::settings::{AUTO_SPLIT, Changes, Scope, Settings};
 use types::{RaftIndex, limits};
 
 use super::text::text;
@@ -31,125 +29,8 @@ pub(super) fn parse_name(bytes: &[u8]) -> Option<&str> {
     (valid_len && !text.chars().any(char::is_control)).then_some(text)
 }
 
-/// One setting of a policy.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
-#[repr(u8)]
-pub enum Setting<T> {
-    /// Use the cluster's default.
-    #[default]
-    Inherit = 0,
-    /// Disable the rule.
-    Off = 1,
-    /// An explicit value. Zero is a real limit and does not mean unlimited.
-    Value(T) = 2,
-}
-
-impl<T> Setting<T> {
-    /// The explicit value, if there is one.
-    pub fn value(&self) -> Option<&T> {
-        if let Self::Value(value) = self { Some(value) } else { None }
-    }
-
-    /// Converts the explicit value, if there is one.
-    pub fn map<U>(&self, convert: impl FnOnce(&T) -> U) -> Setting<U> {
-        match self {
-            Self::Inherit => Setting::Inherit,
-            Self::Off => Setting::Off,
-            Self::Value(value) => Setting::Value(convert(value)),
-        }
-    }
-
-    /// The value in effect, given the cluster's default.
-    pub fn or(&self, default: Option<T>) -> Option<T>
-    where
-        T: Clone,
-    {
-        if let Self::Inherit = self { default } else { self.value().cloned() }
-    }
-}
-
-/// Where a topic's replicas go.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
-pub struct Constraints {
-    /// The replication factor. It cannot be off.
-    pub replicas: Setting<u8>,
-    /// The number of failure domains that a segment should span.
-    pub min_domains: Setting<u8>,
-    /// The largest difference between a segment's replica counts in any two domains.
-    pub max_skew: Setting<u8>,
-    /// The hard constraint: only matching nodes receive replicas.
-    pub require: Setting<Selector>,
-    /// The soft constraint: nodes that match more terms are used first.
-    pub prefer: Setting<Selector>,
-    /// Whether `min_domains` and `max_skew` are hard.
-    pub strict_domains: Setting<bool>,
-}
-
-impl Constraints {
-    fn is_valid(&self) -> bool {
-        let mut counts =
-            [&self.replicas, &self.min_domains, &self.max_skew].into_iter().filter_map(Setting::value);
-        counts.all(|count| (1..=crate::vnode::REPLICAS_MAX).contains(&usize::from(*count)))
-            && self.replicas != Setting::Off
-            && self
-                .min_domains
-                .value()
-                .zip(self.replicas.value())
-                .is_none_or(|(min, replicas)| min <= replicas)
-    }
-}
-
-/// How a topic uses the cluster's location.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
-pub struct Tiering {
-    /// Whether new records are uploaded and backed up. `Off` means false, and the default is true.
-    pub enabled: Setting<bool>,
-    /// Evict uploaded segments older than this.
-    pub local_age_ms_max: Setting<u64>,
-    /// Evict a range's oldest uploaded segments while its local sealed segments are larger than this.
-    pub local_bytes_max: Setting<u64>,
-}
-
-impl Tiering {
-    /// Announces these settings in a policy's extension. It is no tag of a [`Setting`].
-    const MARKER: u8 = 0xff;
-
-    #[must_use]
-    pub fn is_enabled(&self) -> bool {
-        self.enabled.or(Some(true)) == Some(true)
-    }
-
-    #[must_use]
-    pub fn is_set(&self) -> bool {
-        *self != Self::default()
-    }
-}
-
 /// The settings for the topics bound to a policy.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
-pub struct Policy {
-    /// Delete sealed segments older than this.
-    pub age_ms_max: Setting<u64>,
-    /// Delete a range's oldest sealed segments while the range is larger than this.
-    pub bytes_max: Setting<u64>,
-    /// Delete sealed segments older than this once every consumer group has read them. Applies only if the
-    /// topic has a group. Requires a value for `unread_age_ms_max`.
-    pub read_age_ms_max: Setting<u64>,
-    /// Replaces `age_ms_max` for sealed segments that some consumer group has not read, or that no group ever
-    /// read. This bounds how long a stalled group can retain data.
-    pub unread_age_ms_max: Setting<u64>,
-    /// The node attribute in which a segment's replicas should differ.
-    pub spread_by: Setting<Bytes>,
-    /// Whether ranges are split and merged automatically by load. `Off` means false.
-    pub auto_split: Setting<bool>,
-    /// Delete a topic's oldest sealed segments while all its ranges together are larger than this.
-    #[codec(absent = Setting::Inherit)]
-    pub topic_bytes_max: Setting<u64>,
-    #[codec(absent = Box::default())]
-    pub placement: Box<Constraints>,
-    #[codec(absent = Tiering::default())]
-    pub tiering: Tiering,
-}
+pub type Policy = Settings;
 
 /// The policy table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -179,7 +60,7 @@ impl Policies {
 
     pub(super) fn insert(&mut self, name: PolicyName, policy: Policy) {
         self.remove(&name);
-        self.auto_split_count += usize::from(policy.auto_split_enabled(false));
+        self.auto_split_count += usize::from(policy.switch(AUTO_SPLIT) == Some(true));
         self.constraining_count += usize::from(policy.has_constraints());
         self.by_name.insert(name, policy);
     }
@@ -187,7 +68,7 @@ impl Policies {
     fn remove(&mut self, name: &PolicyName) -> Option<Policy> {
         let policy = self.by_name.remove(name)?;
         self.retired.remove(name);
-        self.auto_split_count -= usize::from(policy.auto_split_enabled(false));
+        self.auto_split_count -= usize::from(policy.switch(AUTO_SPLIT) == Some(true));
         self.constraining_count -= usize::from(policy.has_constraints());
         Some(policy)
     }
@@ -197,80 +78,10 @@ impl Policies {
     }
 }
 
-impl Policy {
-    /// The policy that inherits every setting.
-    #[must_use]
-    pub fn inherit() -> &'static Self {
-        static INHERIT: LazyLock<Policy> = LazyLock::new(Policy::default);
-        &INHERIT
-    }
-
-    /// Whether any placement constraint is set, including the replication factor.
-    #[must_use]
-    pub fn has_constraints(&self) -> bool {
-        *self.placement != Constraints::default()
-    }
-
-    /// Whether the policy has constraints or names its own failure domains.
-    #[must_use]
-    pub fn affects_placement(&self) -> bool {
-        self.has_constraints() || self.spread_by.value().is_some()
-    }
-
-    /// Whether the policy uses a setting that was added after machine version 1.
-    #[must_use]
-    pub fn is_extended(&self) -> bool {
-        self.has_constraints() || self.topic_bytes_max != Setting::Inherit || self.tiering.is_set()
-    }
-
-    /// Writes the settings that later machine versions added, which the derived encoding omits.
-    pub(super) fn encode_extension(&self, out: &mut impl Writer) {
-        if self.tiering.is_set() {
-            (Tiering::MARKER, self.tiering.clone()).encode_to(out);
-        }
-        self.topic_bytes_max.encode_to(out);
-        self.placement.encode_to(out);
-    }
-
-    pub(super) fn decode_extension(&mut self, reader: &mut Reader) -> codec::Result<()> {
-        if reader.rest().starts_with(&[Tiering::MARKER]) {
-            reader.u8()?;
-            self.tiering = reader.read()?;
-            codec::ensure(self.tiering.is_set(), "a policy's tiering")?;
-        }
-        (self.topic_bytes_max, self.placement) = reader.read()?;
-        Ok(())
-    }
-
-    /// Whether auto split is enabled, given the cluster's default.
-    #[must_use]
-    pub fn auto_split_enabled(&self, default: bool) -> bool {
-        match self.auto_split {
-            Setting::Inherit => default,
-            Setting::Off => false,
-            Setting::Value(on) => on,
-        }
-    }
-
-    /// Whether [`Command::DefinePolicy`](super::Command::DefinePolicy) would accept this policy.
-    #[must_use]
-    pub fn is_valid(&self) -> bool {
-        let spread = match &self.spread_by {
-            Setting::Inherit | Setting::Off => true,
-            Setting::Value(key) => parse_name(key).is_some(),
-        };
-        // Consumption-based retention needs an age limit, or a stalled group would retain data forever.
-        let is_set = |setting: &Setting<u64>| matches!(setting, Setting::Value(_));
-        spread
-            && self.placement.is_valid()
-            && (!is_set(&self.read_age_ms_max) || is_set(&self.unread_age_ms_max))
-    }
-}
-
 impl Cluster {
     pub(super) fn define_policy(&mut self, name: &Bytes, policy: Policy) -> Result<Reply, Refusal> {
         let name = PolicyName::new(name).map_err(|_| Refusal::InvalidPolicy)?;
-        if !policy.is_valid() {
+        if !policy.is_valid(Scope::Policy) {
             return Err(Refusal::InvalidPolicy);
         }
         if self.policies.get(name.as_str()).is_none() && self.policies.len() >= limits::POLICIES_MAX {
@@ -278,6 +89,20 @@ impl Cluster {
         }
         self.policies.insert(name, policy);
         Ok(Reply::PolicyDefined)
+    }
+
+    pub(super) fn configure_policy(&mut self, name: &PolicyName, changes: Changes) -> Result<Reply, Refusal> {
+        let policy = self.changed_policy(name, changes)?;
+        self.policies.insert(name.clone(), policy);
+        Ok(Reply::PolicyDefined)
+    }
+
+    /// What [`Command::Configure`](super::Command::Configure) would make of a policy.
+    pub fn changed_policy(&self, name: &PolicyName, changes: Changes) -> Result<Policy, Refusal> {
+        let current = self.policy(name.as_str()).filter(|_| self.is_policy_bindable(name.as_str()));
+        let mut policy = current.ok_or(Refusal::NoSuchPolicy)?.clone();
+        policy.merge(changes);
+        if policy.is_valid(Scope::Policy) { Ok(policy) } else { Err(Refusal::InvalidPolicy) }
     }
 
     pub(super) fn retire_policy(&mut self, name: &Bytes) -> Result<Reply, Refusal> {

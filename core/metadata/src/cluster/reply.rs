@@ -47,6 +47,8 @@ pub enum Reply {
     },
     PolicyDefined,
     PolicyDeleted,
+    /// The cluster's live settings have changed.
+    SettingsChanged,
     /// The node command succeeded. Carries the table's current revision.
     NodesChanged(NodesRevision),
     /// The ring command succeeded.
@@ -115,6 +117,9 @@ pub enum Refusal {
     /// The policy limit has been reached.
     #[error("too_many_policies")]
     TooManyPolicies,
+    /// The cluster cannot have these settings.
+    #[error("invalid_settings")]
+    InvalidSettings,
     /// The node's name, address or attributes are invalid.
     #[error("invalid_node")]
     InvalidNode,

@@ -1,4 +1,4 @@
-//! The settings that must be equal on all nodes. Names and values are opaque here.
+//! The cluster's settings: the values of the nodes' environment, and the live ones that override them.
 //!
 //! Each node declares what it was started with. A stored value changes once all registered nodes, alive or
 //! not, have declared the same new one. If they disagree about a setting that has no value yet, the safest
@@ -8,12 +8,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use types::codec::Codec;
+use types::settings::{self, Changes};
 use types::{Incarnation, NodeId, limits};
 
-use super::{Cluster, Refusal, Reply};
+use super::{Cluster, PolicyName, Refusal, Reply};
 
 /// Limit on one encoded declaration.
 const BYTES_MAX: usize = 128 * 1024;
+
+/// Whose settings a [`Command::Configure`](super::Command::Configure) changes. A topic's are in its vnode.
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+#[repr(u8)]
+pub enum Scope {
+    Cluster = 0,
+    Policy(PolicyName) = 1,
+}
 
 /// The settings that a node was started with, by name.
 pub type Declaration = BTreeMap<Arc<str>, DeclaredValue>;
@@ -28,19 +37,48 @@ pub struct DeclaredValue {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub(super) struct Settings {
+    live: settings::Settings,
     stored: BTreeMap<Arc<str>, Arc<str>>,
     #[codec(len = ..=limits::NODES_MAX)]
     declared: BTreeMap<NodeId, Declaration>,
 }
 
 impl Cluster {
+    /// The values that operators have set for the cluster.
+    #[must_use]
+    pub fn live_settings(&self) -> &settings::Settings {
+        &self.settings.live
+    }
+
+    /// What [`Command::Configure`](super::Command::Configure) would make of the live settings.
+    pub fn changed_settings(&self, changes: Changes) -> Result<settings::Settings, Refusal> {
+        let mut live = self.settings.live.clone();
+        live.merge(changes);
+        if live.is_valid(settings::Scope::Cluster) { Ok(live) } else { Err(Refusal::InvalidSettings) }
+    }
+
+    pub(super) fn configure(&mut self, scope: &Scope, changes: Changes) -> Result<Reply, Refusal> {
+        match scope {
+            Scope::Cluster => {
+                self.settings.live = self.changed_settings(changes)?;
+                Ok(Reply::SettingsChanged)
+            }
+            Scope::Policy(name) => self.configure_policy(name, changes),
+        }
+    }
+
+    /// The names and values of the environment that the nodes have agreed on.
+    pub fn agreed_settings(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.settings.stored.iter().map(|(name, value)| (&**name, &**value))
+    }
+
     /// What `node` last declared.
     #[must_use]
     pub fn declared_settings(&self, node: NodeId) -> Option<&Declaration> {
         self.settings.declared.get(&node)
     }
 
-    /// The value to use on `node`, which was started with `own`.
+    /// The environment's value for `node`, which was started with `own`.
     ///
     /// The node that completes a change does not wait for its declaration to commit. Otherwise a restarted
     /// single node would briefly serve, and expire records, by the value that its operator has just replaced.
@@ -71,7 +109,7 @@ impl Cluster {
 
     /// Updates the stored values after a declaration or the removal of a node.
     pub(super) fn settle_settings(&mut self) {
-        let Settings { stored, declared } = &mut self.settings;
+        let Settings { stored, declared, .. } = &mut self.settings;
         declared.retain(|node, _| self.nodes.by_id.contains_key(node));
         stored.retain(|name, _| declared.values().any(|settings| settings.contains_key(name)));
         let names = self.settings.declared.values().take(1).flat_map(BTreeMap::keys);

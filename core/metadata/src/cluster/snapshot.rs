@@ -5,7 +5,7 @@
 //! users    = next revision:u64  count:u32 row*        sorted by name
 //! grants   = count:u32 row*                           sorted by user, operation, pattern
 //! lockouts = count:u32 row*                           sorted by user, address
-//! policies = count:u32 row* extension*                sorted by name
+//! policies = count:u32 row*  count:u32 retired*       sorted by name
 //! ring     = seeded:u8  then, if seeded:  version:u64  next_vnode:u64
 //!            count:u32 (vnode:u64  token:u32  members)*     sorted by vnode
 //!            change:u8  [start_version:u64  arguments]      change is 0 if none is pending
@@ -21,9 +21,7 @@ use bytes::{Bytes, BytesMut};
 use types::codec::{self, Codec, Reader, Writer};
 use types::{RaftIndex, Ring, limits};
 
-use super::{
-    Cluster, Intent, Lockout, Pattern, Policy, PolicyName, RingChange, Topology, acl, lockout, policy, users,
-};
+use super::{Cluster, Intent, Lockout, Pattern, Policy, RingChange, Topology, acl, lockout, policy, users};
 use crate::machine::Version;
 pub use crate::sections::Error;
 use crate::sections::{Header, Sections, end_sections, put_section};
@@ -144,15 +142,7 @@ fn lockouts(reader: &mut Reader, applied: RaftIndex) -> Result<lockout::Lockouts
 
 fn put_policies(out: &mut BytesMut, policies: &policy::Policies) {
     out.put_rows(policies.len(), policies.iter().map(|(name, policy)| (name.clone(), policy)));
-    // Only machine version 2 has extensions, so older builds can read the snapshot until it is finalized.
-    for (name, policy) in policies.iter() {
-        let retired_at = policies.retired.get(name);
-        if policy.is_extended() || retired_at.is_some() {
-            name.encode_to(out);
-            retired_at.unwrap_or(&RaftIndex::ZERO).encode_to(out);
-            policy.encode_extension(out);
-        }
-    }
+    policies.retired.encode_to(out);
 }
 
 fn policies(reader: &mut Reader) -> Result<policy::Policies, Error> {
@@ -160,23 +150,14 @@ fn policies(reader: &mut Reader) -> Result<policy::Policies, Error> {
     reader.check_len(..=limits::POLICIES_MAX, "the number of policies")?;
     for row in reader.rows()? {
         let (name, policy): (_, Policy) = row?;
-        if !policy.is_valid() {
+        if !policy.is_valid(types::settings::Scope::Policy) {
             return Err(Error::Inconsistent("invalid policy"));
         }
         table.insert(name, policy);
     }
-    let (mut last, invalid) = (None, Error::Inconsistent("invalid policy extension"));
-    while reader.remaining() > 0 {
-        let name: PolicyName = reader.read()?;
-        let retired_at = Some(reader.read()?).filter(|index| *index > RaftIndex::ZERO);
-        let mut policy = table.get(name.as_str()).ok_or(invalid)?.clone();
-        policy.decode_extension(reader)?;
-        let is_sorted = last.replace(name.clone()).is_none_or(|last| last < name);
-        if !is_sorted || !policy.is_valid() || (!policy.is_extended() && retired_at.is_none()) {
-            return Err(invalid);
-        }
-        table.insert(name.clone(), policy);
-        table.retired.extend(retired_at.map(|index| (name, index)));
+    table.retired = reader.read()?;
+    if table.retired.keys().any(|name| table.get(name.as_str()).is_none()) {
+        return Err(Error::Inconsistent("a retired policy has no definition"));
     }
     Ok(table)
 }

@@ -8,7 +8,7 @@ use types::codec::Variants;
 use types::{FenceToken, RangeId, RangeSeq, SegmentId, TopicId};
 
 use super::{
-    Alteration, Commit, CreateTopic, ExpireGroup, ExpiryBasis, Export, Migration, PrepareSegment, Refusal,
+    Commit, CreateTopic, ExpireGroup, ExpiryBasis, Export, Migration, PrepareSegment, Refusal,
     RegisterSegment, SealSegment, SetOwnership, SetSegmentReplicas,
 };
 use crate::machine::{Envelope, Version};
@@ -32,10 +32,14 @@ pub enum Command {
     /// Opens an imported topic to producers. Idempotent.
     FinishImport { topic: TopicId } = 151,
     /// Changes some of a topic's own settings.
-    AlterTopic { topic: TopicId, alteration: Alteration } = 27,
+    Configure { topic: TopicId, changes: types::settings::Changes } = 27,
+    /// Makes the topic leave the location, whatever its policy says.
+    Recall { topic: TopicId } = 180,
+    /// Gives up unreadable records of a topic.
+    AcceptLoss { topic: TopicId, loss: types::AcceptedLoss } = 181,
     /// Like `DeleteSegment`, unless the topic's limits may have changed since retention decided on it.
     ExpireSegment { segment: SegmentId, basis: ExpiryBasis } = 28,
-    /// Voids the decisions that retention has made so far for topics with a policy.
+    /// Voids the expiries that were decided before a policy or the cluster's retention changed.
     PoliciesChanged = 36,
     /// Splits an active range into two halves.
     SplitRange { range: RangeId } = 8,

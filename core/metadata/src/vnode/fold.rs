@@ -56,7 +56,7 @@ impl Segment {
 impl Vnode {
     /// Whether compaction or a recall needs each of the range's segments as a row.
     fn needs_all_rows(&self, range: RangeId) -> bool {
-        self.stored(range.topic).is_none_or(|it| it.settings.is_compacted() || it.settings.is_recalled())
+        self.stored(range.topic).is_none_or(|it| it.settings.is_compacted() || it.is_recalled)
     }
 
     /// The next row to unfold.

@@ -117,13 +117,14 @@ pub use segment::{
     SetSegmentReplicas,
 };
 pub use segment_table::RemovedSegments;
-pub use settings::{Alteration, ExpiryBasis, Settings};
+pub use settings::{AcceptedLosses, ExpiryBasis};
 pub use skip::SkipRecord;
 pub use snapshot::Error as SnapshotError;
 pub use summary::Summary;
 pub use topic::Topic;
 pub use trash::{Deletions, TrashStep};
 pub use types::TokenRange;
+pub use types::settings::Settings;
 pub use usage::Usage;
 
 use crate::machine::{Envelope, Version};
@@ -269,7 +270,9 @@ impl Vnode {
             }
             Command::BeginDeletion { topic, purges } => self.begin_deletion(topic, purges),
             Command::Trash { topic, step } => self.trash_step(topic, step),
-            Command::AlterTopic { topic, alteration } => self.alter_topic(topic, alteration),
+            Command::Configure { topic, changes } => self.configure(topic, changes),
+            Command::Recall { topic } => self.recall(topic),
+            Command::AcceptLoss { topic, loss } => self.accept_loss(topic, loss),
             Command::ExpireSegment { segment, basis } => self.expire_segment(segment, basis),
             Command::PoliciesChanged => {
                 self.policy_epoch = self.policy_epoch.saturating_add(1);

@@ -180,7 +180,7 @@ impl Vnode {
 impl Tables {
     fn check_not_recalled(&self, topic: TopicId) -> Result<(), Refusal> {
         let topic = self.topics.get(topic).ok_or(Refusal::NoSuchTopic)?;
-        if topic.settings.is_recalled() { Err(Refusal::LimitsChanged) } else { Ok(()) }
+        if topic.is_recalled { Err(Refusal::LimitsChanged) } else { Ok(()) }
     }
 
     pub(super) fn evict_segments(

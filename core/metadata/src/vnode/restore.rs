@@ -59,10 +59,13 @@ impl Export {
         self.tables.segments.iter()
     }
 
-    /// Replaces the topic's own settings.
+    /// Gives a restored topic its own settings. Losses were accepted for the original only: here, that round may still
+    /// be to come.
     pub fn set_settings(&mut self, settings: super::Settings) {
         let (id, _) = self.topic();
-        self.tables.topics.get_mut(id).expect("an export has its topic").settings = settings;
+        let topic = self.tables.topics.get_mut(id).expect("an export has its topic");
+        topic.settings = settings;
+        topic.accepted_losses = super::AcceptedLosses::default();
     }
 
     /// Takes the group positions that the topic had in an earlier state, which may be none.

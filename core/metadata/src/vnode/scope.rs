@@ -56,7 +56,9 @@ impl Command {
             | Self::BeginDeletion { topic, .. }
             | Self::BindTopicPolicy { topic, .. }
             | Self::FinishImport { topic }
-            | Self::AlterTopic { topic, .. }
+            | Self::Configure { topic, .. }
+            | Self::Recall { topic }
+            | Self::AcceptLoss { topic, .. }
             | Self::SetPin { topic, .. }
             | Self::MakeFixed { topic, .. }
             | Self::MakeElastic { topic }

@@ -32,6 +32,9 @@ pub struct Topic {
     /// The migration that brought the topic to this vnode. In an export, the migration it was exported for.
     pub last_migration: Option<MigrationId>,
     pub settings: super::Settings,
+    /// Whether the topic must leave the location, and stay out of it.
+    pub is_recalled: bool,
+    pub accepted_losses: super::AcceptedLosses,
     /// Keeps earlier reads from undoing a consumer group's reset or deletion.
     pub resets: super::Resets,
     /// Like the positions, these are in no partial state.
@@ -68,6 +71,8 @@ impl Topic {
             policy: None,
             last_migration: None,
             settings: Default::default(),
+            is_recalled: false,
+            accepted_losses: super::AcceptedLosses::default(),
             resets: Default::default(),
             offset_deletions: Default::default(),
             replays: Default::default(),

@@ -23,7 +23,7 @@ pub use cluster::NodeChange;
 pub use consume::{Commit, Fetch, Process, ResetGroup, StreamAck, Subscribe};
 pub use inspect::{Depth, Subject};
 pub use produce::{Produce, ProduceBatch, ProduceIdempotent, checksum};
-pub use settings::{PreviewRetention, RetentionChange, SettingChanges};
+pub use settings::{ConfigScope, PreviewRetention, RetentionChange, SettingChanges};
 
 use crate::{ApiKey, Malformed, Str};
 

@@ -1,14 +1,49 @@
-//! Fields of the operations that change a topic's settings, or predict what a change would delete.
+//! Fields of the operations that change settings, or predict what a change would delete.
 
 use bytes::Bytes;
 use types::codec::Codec;
 use types::{limits, settings};
 
-use crate::Str;
+use crate::{Reason, Str};
 
 /// Names from [`types::settings`] with their values as text. Null removes a setting.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub struct SettingChanges(#[codec(len = ..=settings::COUNT_MAX)] pub Vec<(Bytes, Str)>);
+
+/// Whose settings an operation reads or changes.
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+#[repr(u8)]
+pub enum ConfigScope {
+    Cluster = 0,
+    /// The policy with this name.
+    Policy(Str) = 1,
+    /// The topic with this name.
+    Topic(Str) = 2,
+}
+
+impl ConfigScope {
+    /// The scope in the table of settings.
+    #[must_use]
+    pub fn kind(&self) -> settings::Scope {
+        match self {
+            Self::Cluster => settings::Scope::Cluster,
+            Self::Policy(_) => settings::Scope::Policy,
+            Self::Topic(_) => settings::Scope::Topic,
+        }
+    }
+}
+
+impl Reason {
+    /// The refusal of a name or value that `scope` cannot have.
+    #[must_use]
+    pub fn invalid_setting(scope: settings::Scope) -> Self {
+        match scope {
+            settings::Scope::Cluster => Self::InvalidSetting,
+            settings::Scope::Policy => Self::InvalidPolicy,
+            settings::Scope::Topic => Self::InvalidTopicSetting,
+        }
+    }
+}
 
 /// A change that may lower a topic's retention limits.
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
@@ -20,6 +55,8 @@ pub enum RetentionChange {
     Bind(Str) = 1,
     /// A new definition of the topic's policy, as in `define_policy`.
     Define(Bytes) = 2,
+    /// As in `configure`, for the cluster or a policy.
+    Configure(ConfigScope, SettingChanges) = 3,
 }
 
 /// Asks which of a topic's records are beyond the limits only after a change.

@@ -2,11 +2,11 @@
 
 use archive::restore::{self, Row};
 use bytes::Bytes;
-use metadata::cluster::{Policy, PolicyName};
+use metadata::cluster::PolicyName;
 use metadata::vnode::{Export, Remote, Settings};
 use ring::digest::{SHA256, digest};
 use serde_json::Value;
-use types::settings::REMOTE_ACCEPT_LOSS;
+use types::settings::{Binding, Defaults, REPLICAS};
 use types::{NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
 use wire::Reason;
 use wire::backup::{Request, Response};
@@ -112,9 +112,7 @@ impl Plan {
     ) -> Result<Self> {
         let id = ids.with_gaps(&rows).first_unused(cluster, &original).await?;
         let (row, policy) = (original.topic().1, policy_of(&original).map(str::to_owned));
-        let mut settings = row.settings.clone();
-        // The operator gave up objects of the original. Here, that round may still be to come.
-        settings.merge([(REMOTE_ACCEPT_LOSS.to_owned(), None)]);
+        let settings = row.settings.clone();
         let undeletes = row.is_trashed() && row.name.as_str() == name;
         Ok(Self { name: name.to_owned(), original, id, policy, settings, rows, undeletes })
     }
@@ -122,8 +120,9 @@ impl Plan {
     /// Sends the records to the target's location, unless tiering is off. The upload replaces each `remote`.
     pub(super) fn drop_replicas(&mut self, policy: Option<&Value>) {
         let by_policy = policy.and_then(|it| it.get("tier")).map(|switch| *switch == true);
-        let is_tiered = by_policy.unwrap_or_else(|| self.settings.tiering(Policy::inherit()).is_enabled());
-        for row in self.rows.iter_mut().filter(|_| is_tiered && !self.settings.is_recalled()) {
+        let own = Defaults::default().layers(Binding::None, &self.settings).resolve();
+        let is_tiered = by_policy.unwrap_or(own.tier.value) && !self.original.topic().1.is_recalled;
+        for row in self.rows.iter_mut().filter(|_| is_tiered) {
             if let Some(piece) = row.pieces.first().filter(|_| row.end() > row.segment.start) {
                 row.segment = row.segment.evicted_to(Remote { has_gaps: false, ..piece.remote });
             }
@@ -132,7 +131,8 @@ impl Plan {
 
     pub(super) async fn place(&mut self, cluster: &Cluster) -> Result<()> {
         for row in self.rows.iter_mut().filter(|row| !row.segment.is_evicted()) {
-            let (policy, count) = (self.policy.as_deref(), self.settings.replicas());
+            let policy = self.policy.as_deref();
+            let count = self.settings.get(REPLICAS).and_then(|text| text.parse().ok());
             row.segment.replicas = place(cluster, &self.original, policy, count, row.id_in(self.id)).await?;
         }
         Ok(())

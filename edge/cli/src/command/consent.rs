@@ -2,7 +2,7 @@
 
 use std::io::IsTerminal;
 
-use client::topic_setup::{self, Change, Loss, SetupError};
+use client::topic_setup::{self, Change, ConfigScope, Loss, SetupError};
 use client::{Client, Error, Reason};
 use types::settings::CLEANUP_POLICY;
 use views::topic::TopicSetup;
@@ -11,7 +11,7 @@ use crate::failure::{self, Code};
 use crate::print::{self, Progress};
 
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub(super) struct Consent {
+pub(crate) struct Consent {
     /// Do not ask before a change that deletes records (required for one when standard input is not a terminal)
     #[arg(long, short)]
     yes: bool,
@@ -44,7 +44,14 @@ impl Consent {
             Err(
                 SetupError::Invalid(_)
                 | SetupError::Failed(Error::Refused(
-                    InvalidPolicy | NoSuchPolicy | NoSuchTopic | PermissionDenied | UpgradePending,
+                    Reason::PolicyViolation
+                    | Reason::InvalidSetting
+                    | Reason::ImmutableTopicSetting
+                    | InvalidPolicy
+                    | NoSuchPolicy
+                    | NoSuchTopic
+                    | PermissionDenied
+                    | UpgradePending,
                 )),
             ) => return Ok(()),
             Err(SetupError::Failed(error) | SetupError::Incomplete(error)) => {
@@ -55,17 +62,33 @@ impl Consent {
                 print::note(&format_args!("warning: {problem}: {error}"));
             }
         }
-        if self.yes { Ok(()) } else { ask("deleting records") }
+        self.confirm("deleting records")
+    }
+
+    /// Asks, unless `--yes` was given.
+    pub(super) fn confirm(self, action: &str) -> anyhow::Result<()> {
+        if self.yes { Ok(()) } else { ask(action) }
     }
 }
 
 /// Whether the change may compact existing records for the first time.
 async fn starts_compaction(client: &Client, change: Change<'_>) -> bool {
-    let Change::Alter(topic, settings) = change else { return false };
+    let compacts = |value: &[u8]| String::from_utf8_lossy(value).contains("compact");
+    let topic = match change {
+        Change::Alter(topic, settings) if settings.compacts() => topic,
+        Change::Configure(ConfigScope::Topic(Some(topic)), changes)
+            if changes
+                .0
+                .iter()
+                .any(|(name, value)| name == CLEANUP_POLICY && value.as_deref().is_some_and(compacts)) =>
+        {
+            str::from_utf8(topic).unwrap_or_default()
+        }
+        _ => return false,
+    };
     let is_compacted =
         |setup: TopicSetup| setup.settings.get(CLEANUP_POLICY).is_some_and(|it| it.contains("compact"));
-    settings.compacts()
-        && !client.describe_setup(topic).await.map(TopicSetup::from).is_ok_and(is_compacted)
+    !client.describe_setup(topic).await.map(TopicSetup::from).is_ok_and(is_compacted)
         && !client.describe_topic(topic, 0, 1).await.is_ok_and(|it| it.summary.segments == 0)
 }
 

@@ -1,11 +1,11 @@
 //! Subcommand dispatch. Each subcommand has its own module.
 
+mod accept_loss;
 mod acl;
 mod backup;
 mod cert;
 mod cluster;
 mod completions;
-#[cfg(feature = "server")]
 mod config;
 mod consent;
 mod consume;
@@ -178,8 +178,7 @@ pub(crate) enum Command {
     /// Works on local files and needs no broker. A node's certificate serves its peer, client and HTTP ports.
     #[command(subcommand)]
     Cert(cert::Command),
-    /// Validate and show broker configuration
-    #[cfg(feature = "server")]
+    /// Show and change live settings, or check a broker's configuration
     #[command(subcommand)]
     Config(config::Command),
     /// Inspect, verify, export or recover the data directories of a stopped node
@@ -224,8 +223,9 @@ impl Command {
             Self::Restore(args) => client_command(backup::restore(args)),
             Self::Import(command) => client_command(import::run(command)),
             Self::Loadtest(args) => run_with_threads(args.threads(), loadtest::run(*args)),
+            Self::Config(config::Command::Live(command)) => client_command(config::live::run(*command)),
             #[cfg(feature = "server")]
-            Self::Config(command) => finish(config::run(command)),
+            Self::Config(config::Command::Local(command)) => finish(config::local::run(command)),
             #[cfg(feature = "server")]
             Self::Data(command) => finish(data::run(&command)),
             Self::Profile(command) => finish(profile::run(command)),

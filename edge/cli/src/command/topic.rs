@@ -42,7 +42,7 @@ pub(crate) enum Command {
     /// Change a topic's ranges, partitions, kind, pin, retention or other settings
     ///
     /// Settings that you omit stay as they are. If a lower limit deletes existing records, the command shows
-    /// how many and asks first. A bound policy overrides the settings that it has itself.
+    /// how many and asks first. A setting that a bound policy would override is refused.
     #[command(aliases = ["edit", "update"])]
     Alter(Alter),
     /// Make a topic permanently read-only
@@ -58,6 +58,10 @@ pub(crate) enum Command {
     Undelete(trash::Undelete),
     /// Permanently remove a deleted topic from the trash
     Purge(trash::Purge),
+    /// Give up records that cannot be read any more, so that readers and compaction go on without them
+    ///
+    /// `malachi explain` shows the round or the token. First try to restore the object or a replica.
+    AcceptLoss(super::accept_loss::Args),
 }
 
 /// Arguments of `topic list`.
@@ -217,6 +221,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Trash(args) => trash::list(args).await,
         Command::Undelete(args) => trash::undelete(args).await,
         Command::Purge(args) => trash::purge(args).await,
+        Command::AcceptLoss(args) => super::accept_loss::run(args).await,
     }?;
     Ok(ExitCode::SUCCESS)
 }

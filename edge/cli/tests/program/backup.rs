@@ -171,8 +171,8 @@ fn a_restore_keeps_the_kind_partitions_and_settings_that_the_command_line_set() 
     ok(&source, "topic alter t --set min.compaction.lag.ms=3600000");
     ok(&source, "topic create p");
     ok(&source, "topic alter p --ranges 2 --pin");
-    // The only setting that a restore drops.
-    ok(&source, "topic alter p --set remote.accept.loss=1");
+    // A restore drops this.
+    ok(&source, "topic accept-loss p --round 1");
     refused(&source, "range split p 1", &["topic_pinned", "--force"]);
     ok(&source, "range split p 1 --force");
     produce(&source, 0..2);

@@ -112,12 +112,10 @@ fn topics_are_created_and_altered_with_settings() {
     assert_eq!(patch(r#"{"retention":"default"}"#).ok()["active_ranges"], 3);
     prints(fixture, "topic describe web", "policy\t-\n");
     prints(fixture, "policy define shared --max-age 1h --max-topic-bytes 1KiB", "defined");
-    prints(fixture, "policy bind web shared", "bound");
-    prints(
-        fixture,
-        "topic alter web --retention 1d",
-        "the policy \"shared\" overrides the topic's own retention",
-    );
+    prints(fixture, "topic alter web --retention 2d", "altered");
+    prints(fixture, "policy bind web shared", "the policy \"shared\" overrides the topic's own retention");
+    fails(fixture, "topic alter web --retention 1d", "policy_violation");
+    assert_eq!(patch(r#"{"retention":"off"}"#).status, 409);
     prints(fixture, "topic describe web", "retention\t3600000\nretention_size\t1024\n");
 
     prints(fixture, "produce orders --sample 10", "10");

@@ -54,6 +54,7 @@ mod idempotence;
 mod import;
 #[cfg(feature = "server")]
 mod kafka_clients;
+mod live_settings;
 mod loadtest;
 mod nodes;
 #[cfg(feature = "server")]

@@ -18,6 +18,7 @@ mod read_retry;
 mod retry_log;
 mod routes;
 mod scan;
+mod settings;
 mod socket;
 mod stream_consumer;
 mod tier;

@@ -3,7 +3,7 @@
 //! Policies are exchanged as JSON text. The broker defines which settings exist.
 
 use bytes::Bytes;
-use wire::{Payload, Reason, Request};
+use wire::{Payload, Request};
 
 use super::Client;
 use super::admin::text;
@@ -25,13 +25,7 @@ impl Client {
 
     /// Binds a topic to a storage policy. `None` unbinds it, and its own settings apply again.
     pub async fn bind_policy(&self, topic: &str, name: Option<&str>) -> Result<(), Error> {
-        match self
-            .call_empty(Request::BindTopicPolicy { topic: text(topic), name: name.and_then(text) })
-            .await
-        {
-            Err(Error::Refused(Reason::TopicHasOwnLimits)) => Ok(()),
-            result => result,
-        }
+        self.call_empty(Request::BindTopicPolicy { topic: text(topic), name: name.and_then(text) }).await
     }
 
     /// Returns a topic's effective settings and the source of each, as JSON text.

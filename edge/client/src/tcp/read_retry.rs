@@ -82,6 +82,8 @@ pub(super) fn applies_to(key: ApiKey) -> bool {
             | ApiKey::ListUsersV2
             | ApiKey::NextRecords
             | ApiKey::PreviewPolicy
+            | ApiKey::PreviewConfigure
+            | ApiKey::DescribeConfig
             | ApiKey::PreviewRetention
             | ApiKey::SeekRecord
             | ApiKey::SeekTime

@@ -1,7 +1,9 @@
 //! `/api/v1`: one module per area, each of which registers its routes with their OpenAPI description.
 
+mod accept_loss;
 mod changes;
 mod cluster;
+mod config;
 mod group_lists;
 mod groups;
 mod history;
@@ -41,6 +43,8 @@ fn routes() -> OpenApiRouter<Shared> {
         .merge(users::routes())
         .merge(user_transfer::routes())
         .merge(policies::routes())
+        .merge(config::routes())
+        .merge(accept_loss::routes())
         .merge(rate_limits::routes())
         .merge(changes::routes())
         .merge(cluster::routes())

@@ -21,7 +21,7 @@ pub(super) fn routes() -> OpenApiRouter<Shared> {
 }
 
 /// Policies are already JSON in the client protocol.
-async fn read<T>(
+pub(super) async fn read<T>(
     mut caller: Caller,
     request: Request,
     parse: fn(&[u8]) -> serde_json::Result<T>,
@@ -154,10 +154,8 @@ pub(crate) async fn unbind_policy(
     mut caller: Caller,
     Path(topic): Path<String>,
 ) -> Result<Json<Acknowledged>, ApiError> {
-    match caller.request(Request::BindTopicPolicy { topic: Some(topic.into()), name: None }).await {
-        Err(error) if !error.is(Reason::TopicHasOwnLimits) => Err(error),
-        Ok(_) | Err(_) => Ok(ACKNOWLEDGED),
-    }
+    caller.request(Request::BindTopicPolicy { topic: Some(topic.into()), name: None }).await?;
+    Ok(ACKNOWLEDGED)
 }
 
 /// The client protocol's refusal has no room for details, such as the position of a syntax error.

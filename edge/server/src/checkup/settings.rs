@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use broker::OverriddenSetting;
-use broker::api::cluster_settings::is_cluster_wide;
+use broker::api::settings::of_variable;
 use views::checkup::Status::{Fail, Warn};
 use views::checkup::{Check, Finding};
 use views::setting::Setting;
@@ -22,7 +22,7 @@ type Shared = BTreeMap<String, Option<String>>;
 pub(super) fn shared(configured: &[Setting], overridden: &[OverriddenSetting]) -> Shared {
     let is_shared = |setting: &Setting| {
         let name = setting.name.trim_start_matches("MALACHI_");
-        is_cluster_wide(name) || COMPARED.iter().any(|prefix| name.starts_with(prefix))
+        of_variable(name).is_some() || COMPARED.iter().any(|prefix| name.starts_with(prefix))
     };
     let settings = report::effective(configured, overridden).into_iter().filter(is_shared);
     settings.map(|setting| (setting.name, setting.value)).collect()
@@ -38,9 +38,16 @@ pub(super) fn check_shared(
     overridden: &[OverriddenSetting],
     requires_login: bool,
 ) -> Vec<Finding> {
-    let differences = overridden.iter().flat_map(|OverriddenSetting { name, configured, effective }| {
+    let differences = overridden.iter().filter(|setting| !(setting.is_live && setting.has_default));
+    let differences = differences.flat_map(|setting| {
+        let OverriddenSetting { name, variable, configured, effective, .. } = setting;
         let [own, used] = [configured, effective].map(|text| if text.is_empty() { "unset" } else { &**text });
-        let detail = format!("MALACHI_{name} is {own}, but the cluster's value applies: {used}");
+        if setting.is_live {
+            let detail = format!("MALACHI_{variable} is {own}, but a live value applies: {used}");
+            let fix = format!("remove the variable, or run `malachi config unset {name}`");
+            return Check::single("settings", Warn, detail, &fix);
+        }
+        let detail = format!("MALACHI_{variable} is {own}, but the cluster's value applies: {used}");
         Check::single("settings", Fail, detail, "start every node with the same value")
     });
     [acls(shared, requires_login), replication(shared), differences.collect()].concat()

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::control::bootstrap::{Quorum, Role};
-use broker::{MinDomains, Placement, PlacementPolicy as Policy, Rebalance, Timing};
+use broker::{Placement, Rebalance, Timing};
 use types::limits;
 
 use super::Values;
@@ -228,13 +228,10 @@ fn placement(values: &mut Values) -> Placement {
         values.pairs("NODE_DOMAINS").into_iter().map(|(node, value)| (node.into(), value.into())).collect();
     let count =
         |name: &str| values.optional_number(name).map(|count| usize::try_from(count).unwrap_or(usize::MAX));
-    let policy = match values.text("PLACEMENT_POLICY") {
-        Some("hard") => Policy::Hard,
-        Some(_) | None => Policy::Soft,
-    };
     Placement {
-        spread_by: text(values, "SPREAD_BY").map(Box::from),
-        min_domains: count("MIN_DOMAINS").map(|count| MinDomains { count, policy }),
+        spread_by: text(values, "SPREAD_BY"),
+        min_domains: count("MIN_DOMAINS"),
+        strict_domains: values.text("PLACEMENT_POLICY") == Some("hard"),
         topology,
         max_skew: count("VNODE_MAX_SKEW"),
         vnode_require,
@@ -309,6 +306,16 @@ mod tests {
     }
 
     #[test]
+    fn variables_have_the_defaults_of_their_live_settings() {
+        let values = Values::resolve(&Sources::read(std::iter::empty::<(String, String)>(), None));
+        for live in types::settings::ALL {
+            let Some(variable) = live.variable else { continue };
+            let default = values.get(variable).display_value().unwrap_or_default();
+            assert_eq!(default, broker::api::settings::variable_text(live.name, live.default), "{variable}");
+        }
+    }
+
+    #[test]
     fn default_is_a_standalone_node() {
         let cluster = load(&[]).unwrap();
         assert_eq!((cluster.role, cluster.peering_enabled, cluster.vnodes), (Role::Standalone, false, 1));
@@ -377,14 +384,15 @@ mod tests {
             all,
             Placement {
                 spread_by: Some("rack".into()),
-                min_domains: Some(MinDomains { count: 2, policy: Policy::Hard }),
+                min_domains: Some(2),
+                strict_domains: true,
                 topology: topology.into(),
                 max_skew: Some(3),
                 ..placement(&[])
             }
         );
         let soft = placement(&[("MIN_DOMAINS", "2")]);
-        assert_eq!(soft.min_domains, Some(MinDomains { count: 2, policy: Policy::Soft }));
+        assert_eq!((soft.min_domains, soft.strict_domains), (Some(2), false));
     }
 
     #[test]

@@ -50,8 +50,12 @@ fn row(setting: &Setting) -> String {
     let default = setting.default.map(|default| format!("`{default}`")).unwrap_or_default();
     let mut doc = setting.doc.to_owned();
     doc.extend(setting.needs.map(|name| format!(" Needs `{PREFIX}{name}`.")));
-    let link = " [Cluster-wide](../operators/configuration.md#cluster-wide-settings).";
-    doc.extend(broker::api::cluster_settings::is_cluster_wide(setting.name).then_some(link));
+    if let Some(live) = broker::api::settings::of_variable(setting.name) {
+        doc += &format!(
+            " [Cluster-wide](../operators/configuration.md#cluster-wide-settings) as `{}`.",
+            live.name
+        );
+    }
     doc.extend(setting.secret.then_some(" Masked in output."));
     doc.extend(setting.alias.map(|name| format!(" *Alias:* `{PREFIX}{name}`.")));
     format!("| `{}` | {} | {default} | {doc} |\n", setting.variable(), accepts(setting.value_type))

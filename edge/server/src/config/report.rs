@@ -83,9 +83,10 @@ pub fn show(file: Option<&Path>, listing: Listing, out: &mut dyn Write) -> std::
 pub fn effective(configured: &[Setting], overridden: &[broker::OverriddenSetting]) -> Vec<Setting> {
     let mut settings = configured.to_vec();
     for setting in &mut settings {
-        if let Some(found) = overridden.iter().find(|it| setting.name.strip_prefix(PREFIX) == Some(&*it.name))
+        if let Some(found) =
+            overridden.iter().find(|other| setting.name.strip_prefix(PREFIX) == Some(other.variable))
         {
-            setting.value = (!found.effective.is_empty()).then(|| found.effective.to_string());
+            setting.value = (!found.effective.is_empty()).then(|| found.effective.clone());
             setting.origin = SettingOrigin::Cluster;
         }
     }

@@ -19,7 +19,9 @@ pub(super) fn log(event: &LogEvent, names: &mut Names<'_>) {
             );
         }
         LogEvent::RetentionSkipped => {
-            tracing::warn!("retention sweep skipped for topics with a policy: could not read the policies");
+            tracing::warn!(
+                "retention sweep skipped except by topics' own limits: could not read the policies"
+            );
         }
         LogEvent::RetentionSwept { elapsed } => {
             tracing::debug!(elapsed_ms = elapsed.as_secs_f64() * 1000.0, "retention sweep completed");

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 
 use broker::test_hooks::CLUSTER_GROUP;
 use broker::test_hooks::TestHooks;
-use metadata::cluster::{Cluster, Command, Constraints, NodeState, Policy, Setting};
+use metadata::cluster::{Cluster, Command, NodeState, Policy};
 use rand::Rng;
 use rand::rngs::SmallRng;
-use types::selector::Selector;
+use types::settings::{MAX_SKEW, PREFER, REPLICAS, REQUIRE, SPREAD_BY};
 use types::{NodeId, SegmentId, TopicId, TopicName};
 
 use super::{Records, bytes, is_record_topic};
@@ -64,28 +64,21 @@ pub fn run(seed: u64, options: Options) -> Outcome {
     })
 }
 
-fn parse(text: &str) -> Selector {
-    text.parse().expect("the listed selectors are valid")
-}
-
 fn random_policy(rng: &mut SmallRng) -> Policy {
-    let mut selector = || Setting::Value(parse(SELECTORS[rng.random_range(0..SELECTORS.len())].0));
-    let placement = Box::new(Constraints {
-        require: selector(),
-        prefer: selector(),
-        replicas: Setting::Value([1, 2, 2, 3, 3, 3, 4][rng.random_range(0..7)]),
-        max_skew: if rng.random() { Setting::Value(1) } else { Setting::Inherit },
-        ..Constraints::default()
-    });
-    let spread_by = if rng.random() { Setting::Value(bytes(RACK)) } else { Setting::Off };
-    Policy { placement, spread_by, ..Policy::default() }
+    let mut selector = || SELECTORS[rng.random_range(0..SELECTORS.len())].0;
+    let mut policy = Policy::default().with(REQUIRE, selector()).with(PREFER, selector());
+    policy = policy.with(REPLICAS, [1, 2, 2, 3, 3, 3, 4][rng.random_range(0..7)]);
+    if rng.random() {
+        policy = policy.with(MAX_SKEW, 1);
+    }
+    policy.with(SPREAD_BY, if rng.random() { RACK } else { "" })
 }
 
 /// The policy's replication factor and allowed racks, if it is defined.
 fn rule_in(cluster: &Cluster) -> Option<(usize, &'static [u128])> {
-    let placement = &cluster.policy(POLICY)?.placement;
-    let (_, racks) = SELECTORS.iter().find(|(text, _)| placement.require.value() == Some(&parse(text)))?;
-    Some((usize::from(*placement.replicas.value()?), racks))
+    let policy = cluster.policy(POLICY)?;
+    let (_, racks) = SELECTORS.iter().find(|(text, _)| policy.get(REQUIRE) == Some(text))?;
+    Some((policy.get(REPLICAS)?.parse().ok()?, racks))
 }
 
 impl World {

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use metadata::cluster::PolicyName;
 use metadata::vnode::{Segment, Vnode};
 use types::{Codec, NodeId, RangeId, SegmentId, TopicId, TopicName, VnodeId, quorum};
 use wire::Str;
@@ -11,7 +10,7 @@ use wire::response::TopicSummary;
 
 use crate::admin::group_offsets::{self, OffsetsQuestion};
 use crate::admin::kafka::{directory, topic_ids};
-use crate::admin::{inspect, overview, page, settings, text, trash};
+use crate::admin::{inspect, overview, page, preview, settings, text, trash};
 use crate::api::overview::Listing;
 use crate::api::session::Session;
 use crate::auth;
@@ -53,11 +52,8 @@ pub(crate) enum Question {
     Export {
         topic: TopicId,
     } = 7,
-    /// The topics with segments whose limits this definition of their policy lowers.
-    Lowered {
-        name: PolicyName,
-        json: Bytes,
-    } = 20,
+    /// The topics with segments whose limits these settings lower.
+    Lowered(settings::Shared) = 20,
     Offsets(OffsetsQuestion) = 40,
     /// Rows of the HTTP API's lists.
     Listing(Listing) = 57,
@@ -120,7 +116,7 @@ impl Question {
             self,
             Self::Topics { .. }
                 | Self::Groups { .. }
-                | Self::Lowered { .. }
+                | Self::Lowered(_)
                 | Self::Listing(_)
                 | Self::Trash(_)
                 | Self::Offsets(OffsetsQuestion::Groups(..))
@@ -193,13 +189,11 @@ impl Question {
                         Visit::Cost(1)
                     });
             }
-            Self::Lowered { name, json } => {
-                let Ok(policy) = settings::parse_policy(json) else { return true };
+            Self::Lowered(new) => {
                 let rows = |last| topics("", last);
                 let has_live = progress.trash.is_some()
                     || progress.topics.step(budget, rows, |_, (id, topic)| {
-                        if topic.policy.as_ref() == Some(name)
-                            && settings::lowered_by(ctx, topic, &policy) != Bounds::NONE
+                        if preview::lowered_by(&ctx.meta, topic, new) != Bounds::NONE
                             && inspect::summary(state, id, topic).segments > 0
                         {
                             found.names.insert(text(topic.name.as_str()));
@@ -209,10 +203,11 @@ impl Question {
                 let rows = |last| trash::rows_after(state, last);
                 return has_live
                     && progress.trash.get_or_insert_default().step(budget, rows, |(_, id), topic| {
-                        if topic.policy.as_ref() != Some(name) {
+                        let lowered = preview::lowered_by(&ctx.meta, topic, new);
+                        if lowered == Bounds::NONE {
                             return Visit::Cost(1);
                         }
-                        found.rows.extend(settings::loss_in_trash(ctx, state, id, &policy));
+                        found.rows.extend(preview::loss_in_trash(ctx, state, id, lowered));
                         Visit::Cost(1 + state.topic_totals(id).0)
                     });
             }

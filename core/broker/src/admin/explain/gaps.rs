@@ -75,8 +75,8 @@ pub(super) fn cause_of_stopped_reads(view: &View<'_>, id: RangeId, from: Offset)
         let text =
             format!("consumers wait for the object store at offset {offset} of range {range}: {error}");
         let next = "make the store reachable (see `malachi tier status`) or restore the object; if \
-                    objects/NAME-ROUND.PART is gone for good, give it up with `malachi topic alter TOPIC \
-                    --set remote.accept.loss=ROUND`";
+                    objects/NAME-ROUND.PART is gone for good, give it up with `malachi topic accept-loss TOPIC \
+                    --round ROUND`";
         return Some(Cause::stalled("remote_read_failed", text, next));
     }
     let is_unreachable = |entry: &Segment| {

@@ -72,10 +72,7 @@ fn cause_of_import(view: &View<'_>, id: RangeId) -> Option<Cause> {
 }
 
 fn cause_of_unmet_placement(view: &View<'_>, id: RangeId) -> Option<Cause> {
-    let warnings = placement_rules::placement_warnings(
-        &view.ctx.meta,
-        &placement_rules::policy_of(&view.ctx.meta, id.topic),
-    );
+    let warnings = placement_rules::placement_warnings(&view.ctx.meta, &view.ctx.meta.config(id.topic));
     let text = format!("the topic's placement cannot be met: {}", warnings.join("; "));
     let next = "add matching nodes, or change the topic or its policy; see `malachi policy get`";
     (!warnings.is_empty()).then(|| match lacks_domains(view.ctx, id.topic) {

@@ -8,9 +8,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use metadata::cluster::{NodeState, Policy};
+use metadata::cluster::NodeState;
 use metadata::vnode::{self, Vnode};
 use storage::store::Status;
+use types::settings::{Binding, Scope, Settings, Source};
 use types::{SegmentId, TopicId, TopicName};
 use wire::Reason;
 
@@ -24,7 +25,7 @@ use crate::api::session::{Operation, Role, Session};
 use crate::auth;
 use crate::context::Context;
 use crate::deferred::Freshness;
-use crate::metadata::{Catalog, brokers, placement_rules, topic_settings};
+use crate::metadata::{Catalog, brokers, placement_rules};
 use crate::runtime::tags::admin::Deletion;
 
 /// Kafka's list of ACLs has no pages.
@@ -85,7 +86,9 @@ pub(super) fn reported_metadata(request: &AnyRequest) -> Option<Freshness<'_>> {
         AnyRequest::Admin(Request::Topic(topic) | Request::Settings { topic, .. }) => {
             Some(Freshness::Topic(Some(topic.as_str().as_bytes())))
         }
-        AnyRequest::Admin(Request::AllTopics | Request::TopicNames(_)) => Some(Freshness::Cluster),
+        AnyRequest::Admin(Request::AllTopics | Request::TopicNames(_) | Request::DefaultSettings) => {
+            Some(Freshness::Cluster)
+        }
         _ => None,
     }
 }
@@ -114,7 +117,7 @@ fn cluster(ctx: &Context, session: &Session, listener: Listener) -> Result<Clust
             .filter_map(|(node, _)| brokers::broker(&ctx.meta, *node, listener as u8))
             .collect(),
         partitions: config.kafka.partitions,
-        replication_factor: placement_rules::factor_of(&ctx.meta, Policy::inherit()).min(nodes.len()),
+        replication_factor: config.segment_replicas.max(1).min(nodes.len()),
         is_admin: auth::has_role(&ctx.meta, session, Role::Admin),
         may_describe: auth::can_describe_cluster(ctx, session),
         nodes,
@@ -159,11 +162,25 @@ fn describe(meta: &Catalog, state: &Vnode, id: TopicId, row: &vnode::Topic) -> O
     })
 }
 
+/// All of Kafka's settings, and those of ours that the topic sets. Without a topic, the defaults.
 fn settings(ctx: &Context, topic: Option<&vnode::Topic>) -> Reply {
-    let all = topic_settings::effective(&ctx.rt.config, ctx.meta.cluster(), topic).into_iter();
-    Reply::Settings(
-        all.map(|it| Setting { name: it.definition.name, value: it.value, is_own: it.is_own }).collect(),
-    )
+    let none = Settings::default();
+    let layers = match topic {
+        Some(topic) => ctx.meta.layers(topic),
+        None => ctx.meta.defaults().layers(Binding::None, &none),
+    };
+    let mut settings = Vec::new();
+    for reported in ctx.meta.report(Scope::Topic, layers) {
+        let name = reported.definition.name;
+        let is_own = layers.own.get(name).is_some();
+        // An inherited limit may exceed Kafka's integers.
+        let overflows = reported.value.parse().is_ok_and(|number: u64| i64::try_from(number).is_err());
+        let value = if overflows { i64::MAX.to_string() } else { reported.value };
+        if reported.definition.is_kafka || is_own {
+            settings.push(Setting { name, value, is_own, is_live: reported.source == Source::Cluster });
+        }
+    }
+    Reply::Settings(settings)
 }
 
 fn broker_settings(ctx: &Context, session: &Session) -> Result<Reply, Reason> {
@@ -181,7 +198,9 @@ fn broker_settings(ctx: &Context, session: &Session) -> Result<Reply, Reason> {
         ("transactional.id.expiration.ms", kafka.transactional_id_retention.as_millis().to_string()),
     ];
     let all = all.into_iter().chain(rack.map(|rack| ("broker.rack", rack)));
-    Ok(Reply::Settings(all.map(|(name, value)| Setting { name, value, is_own: false }).collect()))
+    Ok(Reply::Settings(
+        all.map(|(name, value)| Setting { name, value, is_own: false, is_live: false }).collect(),
+    ))
 }
 
 fn log_dir(ctx: &Context, session: &Session, after: Option<SegmentId>, space: Option<VolumeSpace>) -> Reply {

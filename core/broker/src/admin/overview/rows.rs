@@ -72,7 +72,7 @@ impl RowScan {
 }
 
 fn topic_row(ctx: &Context, state: &Vnode, id: TopicId, topic: &Topic) -> TopicRow {
-    let limits = bounds(&ctx.rt.config.retention, ctx.meta.cluster(), topic);
+    let limits = bounds(&ctx.meta, topic);
     TopicRow {
         id,
         summary: inspect::summary(state, id, topic),

@@ -630,7 +630,7 @@ impl Measurement {
         let (id, topic) = (RangeId { topic: self.key.topic, seq: row.backlog.range }, self.key.topic);
         let commit_rate = trend.map(|rates| rates.commit).or(share);
         let consumer = Consumer { next: row.backlog.first(), end: row.backlog.full.end, commit_rate };
-        let bounds = retention_rules::retention_bounds(&ctx.meta, &ctx.rt.config, topic);
+        let bounds = retention_rules::retention_bounds(&ctx.meta, topic);
         let retention = RetentionLimits { age_max: bounds.age_max, bytes_max: bounds.bytes_max };
         let vnode = ctx.meta.resolve(topic).ok()?.vnode();
         retention_headroom_ms(vnode, id, consumer, retention, ctx.rt.wall).or_else(|| {

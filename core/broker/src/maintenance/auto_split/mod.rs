@@ -29,7 +29,7 @@ use self::decide::{Change, History, Leaf, Topic};
 use self::report::ReportedLoad;
 use crate::api::maintenance_config::{LogEvent, SplitLimit};
 use crate::context::Context;
-use crate::metadata::{MetadataError, placement_rules};
+use crate::metadata::MetadataError;
 use crate::runtime::VnodeResult;
 use crate::runtime::scan::{Scan, Visit};
 use crate::runtime::tags::maintenance::{MaintenanceProposal, MaintenanceTimer};
@@ -256,8 +256,7 @@ fn is_in_use(ctx: &Context) -> bool {
 
 /// Whether the topic exists, and its policy or else the cluster's setting enables auto split.
 fn is_enabled_for(ctx: &Context, topic: TopicId) -> bool {
-    ctx.meta.stored(topic).is_some()
-        && placement_rules::policy_of(&ctx.meta, topic).auto_split_enabled(ctx.rt.config.auto_split.enabled)
+    ctx.meta.stored(topic).is_some() && ctx.meta.config(topic).auto_split.value
 }
 
 /// The active ranges, without loads. Each is charged its key span's share of its ancestors' bytes. A split

@@ -28,7 +28,7 @@ use crate::runtime::tags::Proposal;
 use crate::runtime::tags::maintenance::MaintenanceTimer;
 
 pub(crate) use pass::Input;
-pub(crate) use plan::{Backlog, describe_stall};
+pub(crate) use plan::{Backlog, describe_stall, loss_token};
 
 /// A stalled range is retried after at most this many scan intervals.
 const RETRY_INTERVALS_MAX: u32 = 64;

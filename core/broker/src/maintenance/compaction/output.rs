@@ -38,7 +38,7 @@ impl Output {
         let (rules, factor) =
             (placement_rules::segment_rules(meta, topic), placement_rules::replication_factor(meta, topic));
         // Only the topic or its policy lowers the factor of existing records. A default may be a mistake.
-        let may_shrink = placement_rules::policy_of(meta, topic).placement.replicas.value().is_some();
+        let may_shrink = meta.config(topic).replicas.is_chosen();
         let factor = if may_shrink { factor } else { factor.max(old.len()) };
         let mut ranked =
             rank(Item::Segment(segment), &Vec::from_iter(nodes::node_view(&ctx.rt, meta).eligible));

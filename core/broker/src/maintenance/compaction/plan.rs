@@ -5,8 +5,7 @@ use std::str::FromStr;
 
 use metadata::vnode::{Ledger, RangeState, Segment, Settings, Stall, Topic, Vnode};
 use types::settings::{
-    self, COMPACTION_ACCEPT_LOSS, COMPACTION_LAG_MS_MAX, COMPACTION_LAG_MS_MIN, DELETE_RETENTION_MS,
-    DIRTY_RATIO_MIN, SEGMENT_BYTES,
+    self, COMPACTION_LAG_MS_MAX, COMPACTION_LAG_MS_MIN, DELETE_RETENTION_MS, DIRTY_RATIO_MIN, SEGMENT_BYTES,
 };
 use types::{NodeId, Offset, RangeId, TopicId, WallTime};
 
@@ -138,14 +137,14 @@ pub(super) fn producer_search_start(vnode: &Vnode, id: RangeId, dirty_start: Off
 }
 
 /// It covers the segment's revision, so an operator's consent does not extend to a later loss.
-fn loss_token(segment: types::SegmentId) -> u32 {
+pub(crate) fn loss_token(segment: types::SegmentId) -> u32 {
     crc32fast::hash(&segment.to_bytes())
 }
 
 /// Whether an operator has given up the lost batches of this segment.
 pub(super) fn is_loss_accepted(meta: &Catalog, segment: types::SegmentId) -> bool {
     let topic = meta.stored(segment.range.topic);
-    topic.and_then(|it| value(&it.settings, COMPACTION_ACCEPT_LOSS)) == Some(loss_token(segment))
+    topic.and_then(|row| row.accepted_losses.token) == Some(loss_token(segment))
 }
 
 pub(super) fn source(vnode: &Vnode, id: RangeId) -> Option<Source> {
@@ -182,8 +181,8 @@ pub(super) fn should_merge(
     [first, last, next]: [&Segment; 3],
 ) -> bool {
     let Some((before, at)) = last.sealed_at().zip(next.sealed_at()) else { return false };
-    let (vnode, bounds) = (ctx.meta.state_for(topic), retention_bounds(&ctx.meta, &ctx.rt.config, topic));
-    let own = vnode.stored(topic).and_then(|row| row.settings.limit(SEGMENT_BYTES).or(None));
+    let (vnode, bounds) = (ctx.meta.state_for(topic), retention_bounds(&ctx.meta, topic));
+    let own = vnode.stored(topic).and_then(|row| row.settings.number(SEGMENT_BYTES));
     let budgets = bounds.budgets.topic.into_iter().chain(bounds.budgets.node);
     let limits = budgets.map(|it| it / vnode.leaf_count_of(topic).max(1) as u64).chain(bounds.bytes_max);
     let size = own.unwrap_or(u64::MAX).min(ctx.rt.config.segment_bytes);
@@ -209,7 +208,7 @@ pub(crate) fn describe_stall(meta: &Catalog, stall: Stall) -> (String, &'static 
             ),
             "tombstones are kept until you restore a replica, or give up the segment's lost records (which may \
              include restored transactions) with \
-             `malachi topic alter TOPIC --set compaction.accept.loss=TOKEN`",
+             `malachi topic accept-loss TOPIC --loss-token TOKEN`",
         ),
         Stall::Unreachable { segment } if meta.segment(segment).is_some_and(Segment::is_evicted) => (
             format!("{} cannot be read from the object store", place(segment)),

@@ -426,8 +426,7 @@ impl RepairJob {
         );
         let rules = placement_rules::segment_rules(&ctx.meta, segment.range.topic);
         // Only the topic or its policy lowers the factor of existing segments. A default may be a mistake.
-        let may_shrink =
-            placement_rules::policy_of(&ctx.meta, segment.range.topic).placement.replicas.value().is_some();
+        let may_shrink = ctx.meta.config(segment.range.topic).replicas.is_chosen();
         let replace_failing = self.is_overdue(ctx.rt.now);
         let is_broken = |node: &NodeId| {
             self.is(*node, Condition::Broken)

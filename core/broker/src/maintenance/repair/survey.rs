@@ -99,10 +99,10 @@ impl Survey {
             });
             let staying = set.iter().filter(|node| view.keeps(**node)).count();
             let is_under_replicated = staying < set.len() || staying < *rf;
-            let policy = placement_rules::policy_of(meta, topic);
             let is_misplaced = || {
-                policy.placement.replicas.value().is_some_and(|count| set.len() > usize::from(*count))
-                    || policy.has_constraints()
+                let config = meta.config(topic);
+                config.replicas.is_chosen() && set.len() > config.replicas.value
+                    || config.has_constraints
                         && rules.improve(Item::Segment(id), set, &view.eligible).is_some()
             };
             !entry.is_active() && (is_under_replicated || !queue.is_healthy(id, set) || is_misplaced())

@@ -26,12 +26,11 @@ use metadata::vnode::{Absent, Life, Ownership, RangeState, Remote, Segment, Topi
 use peer::message::group::GroupKey;
 use types::cursor::{Cursor, SpanPosition};
 use types::keyspace::KeyHash;
-use types::settings::REMOTE_ACCEPT_LOSS;
 use types::{NodeId, RaftIndex, RangeId, ResetEpoch, SegmentId, TokenRange, TopicId, TopicName, VnodeId};
 
 use super::FIRST_VNODE;
-use super::cluster_settings::ClusterSettings;
 use super::retention_rules::{Bounds, is_tiered};
+use super::settings::NodeSettings;
 use super::state_machine::StateMachine;
 use crate::api::config::Config;
 
@@ -51,7 +50,7 @@ pub(crate) struct Catalog {
     last_lookup: RefCell<Option<(TopicName, TopicId, Option<RangeId>)>>,
     /// Returned by lookups for a topic that no vnode has.
     empty_vnode: Vnode,
-    settings: ClusterSettings,
+    settings: NodeSettings,
     loaded: Loaded,
     /// The vnodes whose local state is partial.
     selections: BTreeMap<VnodeId, Selection>,
@@ -88,7 +87,7 @@ impl Catalog {
             in_transit: BTreeMap::new(),
             last_lookup: RefCell::default(),
             empty_vnode: Vnode::default(),
-            settings: config.into(),
+            settings: NodeSettings::new(config),
             loaded: Loaded::Nothing,
             selections: BTreeMap::new(),
             peer_names: BTreeMap::new(),
@@ -104,7 +103,7 @@ impl Catalog {
         self.cluster.state()
     }
 
-    pub(crate) fn settings(&self) -> &ClusterSettings {
+    pub(crate) fn settings(&self) -> &NodeSettings {
         &self.settings
     }
 
@@ -404,18 +403,16 @@ pub(super) fn token_of(name: &TopicName) -> u32 {
 impl Catalog {
     /// Whether the topic's records belong in a location, even if the cluster may not write there now.
     pub(crate) fn is_tiered(&self, topic: TopicId) -> bool {
-        self.stored(topic).is_some_and(|topic| is_tiered(self.cluster(), topic))
+        self.stored(topic).is_some_and(|topic| is_tiered(self, topic))
     }
 
     pub(crate) fn is_recalled(&self, topic: TopicId) -> bool {
-        self.cluster().tier().location.is_some()
-            && self.stored(topic).is_some_and(|topic| topic.settings.is_recalled())
+        self.cluster().tier().location.is_some() && self.stored(topic).is_some_and(|topic| topic.is_recalled)
     }
 
     /// Whether an operator has given up what is missing or corrupt in this upload.
     pub(crate) fn accepts_loss_in(&self, topic: TopicId, remote: &Remote) -> bool {
-        let round = self.stored(topic).map(|it| it.settings.limit(REMOTE_ACCEPT_LOSS));
-        round.is_some_and(|round| round.value() >= Some(&remote.upload.round))
+        self.stored(topic).is_some_and(|row| row.accepted_losses.round >= Some(remote.upload.round))
     }
 
     /// The node's byte limit deletes nothing of a topic that uses the location. Even with tiering off, the deletion

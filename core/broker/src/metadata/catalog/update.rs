@@ -19,6 +19,7 @@ const DELETED_TOPICS_MAX: usize = 1024;
 impl Catalog {
     pub(in crate::metadata) fn cluster_machine_mut(&mut self) -> &mut StateMachine<Cluster> {
         self.last_lookup.take();
+        self.settings.forget_resolved();
         &mut self.cluster
     }
 
@@ -36,6 +37,7 @@ impl Catalog {
     ) {
         self.last_lookup.take();
         if group == CLUSTER {
+            self.settings.forget_resolved();
             on_cluster(&mut self.cluster);
         } else if let Some(machine) = self.vnodes.get_mut(&group) {
             on_vnode(machine);
@@ -88,7 +90,7 @@ impl Catalog {
 
     #[cfg(test)]
     pub(in crate::metadata) fn reload_defaults(&mut self, config: &crate::api::config::Config) {
-        self.settings.defaults = config.into();
+        self.settings.reload_if_edited(config);
     }
 
     pub(in crate::metadata) fn take_migrated_out(&mut self) -> Vec<TopicName> {

@@ -94,8 +94,8 @@ pub(crate) struct AdminClusterProposal(pub(crate) RequestId, pub(crate) ClusterC
 pub(crate) enum ClusterChange {
     /// The reply says only whether the command succeeded.
     Plain,
-    /// Replaces or removes a policy under which retention may have decided on deletions.
-    Policy,
+    /// Changes the limits of a policy or the cluster, under which retention may have decided on deletions.
+    Limits,
     User,
     /// This user changes their own password.
     OwnPassword(Arc<str>),

@@ -5,8 +5,8 @@ use peer::message::replica::Request as ToReplica;
 use storage::disk::ErrorKind;
 use storage::segment::layout;
 use types::settings::{
-    CLEANUP_POLICY, COMPACTION_ACCEPT_LOSS, COMPACTION_LAG_MS_MAX, COMPACTION_LAG_MS_MIN,
-    DELETE_RETENTION_MS, DIRTY_RATIO_MIN, REPLICAS,
+    CLEANUP_POLICY, COMPACTION_LAG_MS_MAX, COMPACTION_LAG_MS_MIN, DELETE_RETENTION_MS, DIRTY_RATIO_MIN,
+    REPLICAS,
 };
 
 use super::explain::{as_explanation, explain_range, text};
@@ -367,7 +367,12 @@ fn accept_loss(cluster: &mut Cluster) {
     cluster.wait_until("the stall shows", |it| state(&it.nodes[0]).stall.is_some());
     let report = as_explanation(cluster.call(0, explain_range(0)));
     let token = text(&report.text).split("token ").nth(1).and_then(|it| it.split(')').next());
-    set(cluster, COMPACTION_ACCEPT_LOSS, token.unwrap_or_else(|| panic!("{report:?}")).to_owned().leak());
+    let token = token.unwrap_or_else(|| panic!("{report:?}")).parse().unwrap();
+    assert_eq!(cluster.call(0, accept_token(token)), Reply::DONE);
+}
+
+fn accept_token(token: u32) -> wire::Request {
+    wire::Request::AcceptLoss { topic: name("t"), loss: types::AcceptedLoss::Batches { token } }
 }
 
 #[test]
@@ -381,7 +386,9 @@ fn lost_batch_goes_only_with_the_token_of_its_segment() {
     let (damaged, row) = cluster.segments(0, "t").remove(0);
     cluster.nodes[0].log.flip(&layout::log(damaged, row.start).to_string(), 180);
     set(cluster, DELETE_RETENTION_MS, "0");
-    set(cluster, COMPACTION_ACCEPT_LOSS, "1");
+    assert_eq!(cluster.call(0, accept_token(1)), failed(Reason::NoSuchLoss));
+    let loss = types::AcceptedLoss::Batches { token: 1 };
+    cluster.nodes[0].apply_command(&Command::AcceptLoss { topic: damaged.range.topic, loss });
     set(cluster, CLEANUP_POLICY, "compact");
     accept_loss(cluster);
     cluster.wait_until("the tombstone expires", |it| state(&it.nodes[0]).expired.0 == 5);

@@ -1,14 +1,15 @@
 //! Placement constraints of storage policies and vnodes.
 
-use metadata::cluster::{Constraints, Policy, Setting};
+use metadata::cluster::Policy;
+use types::settings::{PREFER, REPLICAS, REQUIRE};
 use wire::request::NodeChange;
 
 use super::operator::change_node;
 use super::placement::RackedCluster;
 use super::*;
 
-fn require(selector: &str) -> Constraints {
-    Constraints { require: Setting::Value(selector.parse().unwrap()), ..Constraints::default() }
+fn require(selector: &str) -> Policy {
+    Policy::default().with(REQUIRE, selector)
 }
 
 impl RackedCluster {
@@ -21,8 +22,7 @@ impl RackedCluster {
     }
 
     /// Applies the constraints to `t`, and returns the warnings.
-    fn constrain(&mut self, constraints: Constraints) -> Vec<String> {
-        let policy = Policy { placement: Box::new(constraints), ..Policy::default() };
+    fn constrain(&mut self, policy: Policy) -> Vec<String> {
         let mut call = |request: Request| self.cluster.call(0, request);
         assert_eq!(call(Request::DefinePolicy { name: "p".into(), policy }), Reply::DONE);
         assert_eq!(
@@ -53,13 +53,9 @@ fn changing_a_policy_moves_old_and_new_segments() {
     let mut racked = RackedCluster::with_records();
     assert!(racked.constrain(require("rack in (d,e)")).is_empty());
     racked.assert_stored_in(&["d", "e"]);
-    racked.constrain(Constraints { replicas: Setting::Value(3), ..require("rack notin (d,e)") });
+    racked.constrain(require("rack notin (d,e)").with(REPLICAS, 3));
     racked.assert_stored_in(&["a", "b", "c"]);
-    racked.constrain(Constraints {
-        replicas: Setting::Value(1),
-        prefer: require("rack=e").require,
-        ..Constraints::default()
-    });
+    racked.constrain(Policy::default().with(REPLICAS, 1).with(PREFER, "rack=e"));
     racked.assert_stored_in(&["e"]);
     assert_eq!(racked.violations(), 0);
     let Reply::Fetched(fetched) = racked.cluster.call(4, Request::Fetch(fetch("t"))) else { panic!() };
@@ -69,7 +65,7 @@ fn changing_a_policy_moves_old_and_new_segments() {
 #[test]
 fn unsatisfiable_constraint_is_reported_and_drops_no_replica() {
     let mut racked = RackedCluster::with_records();
-    let warnings = racked.constrain(Constraints { prefer: require("gpu").require, ..Constraints::default() });
+    let warnings = racked.constrain(Policy::default().with(PREFER, "gpu"));
     assert_eq!(warnings, ["no node satisfies \"gpu\"; other nodes are used"]);
     assert_eq!(racked.cluster.call(0, produce("t", &["x"])), produced(1));
     assert_eq!(racked.constrain(require("gpu")), ["no node satisfies \"gpu\"; writes are refused"]);
@@ -109,7 +105,7 @@ fn new_cluster_spreads_its_vnodes_over_the_matching_nodes() {
 #[test]
 fn node_that_a_hard_constraint_needs_cannot_be_stopped() {
     let mut racked = RackedCluster::with_records();
-    racked.constrain(Constraints { replicas: Setting::Value(3), ..require("rack in (d,e)") });
+    racked.constrain(require("rack in (d,e)").with(REPLICAS, 3));
     assert_eq!(racked.cluster.call(0, produce("t", &["x"])), produced(1));
     let topic = racked.cluster.segments(0, "t")[0].0.range.topic;
     let ctx = &racked.cluster.nodes[0].node.ctx;
@@ -125,7 +121,7 @@ fn topics_without_a_policy_expire_while_the_policies_are_unreadable() {
         assert_eq!(racked.cluster.call(0, create(topic)), Reply::DONE);
         assert_eq!(racked.cluster.call(0, produce(topic, &["x"])), produced(1));
     }
-    racked.constrain(Constraints::default());
+    racked.constrain(Policy::default());
     racked.cluster.isolate(0);
     racked.cluster.nodes[0].node.ctx.rt.config.retention.bytes_max = Some(0);
     racked.cluster.advance(Duration::from_secs(130));
@@ -154,7 +150,7 @@ fn excluded_node_opens_no_segment() {
 fn own_replication_factor_applies_to_old_and_new_segments() {
     let mut racked = RackedCluster::with_records();
     for (text, count) in [("4", 4), ("1", 1)] {
-        let alter = crate::tests::policies::alter("t", types::settings::REPLICAS, text);
+        let alter = crate::tests::policies::alter("t", REPLICAS, text);
         assert_eq!(racked.cluster.call(4, alter), Reply::DONE);
         racked.cluster.advance(Duration::from_secs(40));
         assert_eq!(racked.cluster.call(0, produce("t", &["x"])), produced(1));

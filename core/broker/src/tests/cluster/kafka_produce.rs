@@ -2,6 +2,7 @@
 
 use ::kafka::batch::{self, Codec, NATIVE_BYTES_MAX};
 use peer::Message;
+use types::settings::{LOCAL_RETENTION_MS, REMOTE_STORAGE};
 
 use super::write_order::with_primary;
 use super::*;
@@ -188,7 +189,7 @@ fn with_evicted_batch(lead_ms: u64, configure: impl Fn(&mut Config)) -> (Cluster
         assert_eq!(offset(cluster.call(0, next)), Ok(at));
     }
     cluster.restart(0);
-    cluster.configure_topic(::metadata::vnode::Settings::LOCAL_RETENTION_MS, "0");
+    cluster.configure_topic(LOCAL_RETENTION_MS, "0");
     cluster.wait_until("all records are evicted", |it| {
         it.segments(0, "t").iter().all(|(_, row)| row.is_evicted() || row.start.0 == 16)
     });
@@ -214,7 +215,6 @@ fn retry_is_recognized_after_its_original_was_evicted() {
 
 #[test]
 fn retry_is_recognized_by_a_primary_that_has_missed_the_eviction() {
-    use ::metadata::vnode::Settings;
     let prefer = |cluster: &mut Cluster, primary: usize| {
         for broker in &mut cluster.nodes {
             for node in 0..3 {
@@ -228,7 +228,7 @@ fn retry_is_recognized_by_a_primary_that_has_missed_the_eviction() {
         let mut cluster =
             Cluster::tiered(InMemory, 3, |it| (it.segment_replicas, it.segment_bytes) = (1, 1 << 20));
         [CLUSTER, FIRST_VNODE].into_iter().for_each(|group| races::make_leader(&mut cluster, group, 0));
-        cluster.configure_topic(Settings::REMOTE_STORAGE, "false");
+        cluster.configure_topic(REMOTE_STORAGE, "false");
         let (old, stale, retry) = (1, 2, numbered(0, &["a"]));
         prefer(&mut cluster, old);
         assert_eq!(offset(cluster.call(old, retry.clone())), Ok(0));
@@ -241,8 +241,8 @@ fn retry_is_recognized_by_a_primary_that_has_missed_the_eviction() {
         let reads = std::mem::take(&mut cluster.held);
 
         admin_order::lag(&mut cluster, stale);
-        cluster.configure_topic(Settings::REMOTE_STORAGE, "true");
-        cluster.configure_topic(Settings::LOCAL_RETENTION_MS, "0");
+        cluster.configure_topic(REMOTE_STORAGE, "true");
+        cluster.configure_topic(LOCAL_RETENTION_MS, "0");
         let segment = cluster.segments(0, "t")[0].0;
         cluster.wait_until("the replica is deleted", |it| it.extent(old, segment).is_none());
         assert_eq!(cluster.segments(stale, "t")[0].1.remote, None);

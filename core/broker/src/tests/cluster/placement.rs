@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::api::config::{MinDomains, Policy, Rebalance};
+use types::settings::SPREAD_BY;
+
+use crate::api::config::Rebalance;
 use types::VnodeId;
 use wire::response::{FlagEnabled, Flags, Rebalancing};
 
@@ -125,7 +127,7 @@ fn domain_violations(racked: &RackedCluster) -> (usize, usize) {
 #[test]
 fn soft_domain_violations_are_counted_once() {
     let mut racked = RackedCluster::new(&["a", "a"], |config| {
-        config.placement.min_domains = Some(MinDomains { count: 2, policy: Policy::Soft });
+        config.placement.min_domains = Some(2);
     });
     for topic in ["t0", "t1"] {
         assert_eq!(racked.cluster.call(0, create(topic)), Reply::DONE);
@@ -145,7 +147,8 @@ fn soft_domain_violations_are_counted_once() {
 #[test]
 fn hard_domain_minimum_refuses_produces() {
     let mut racked = RackedCluster::new(&["a", "a"], |config| {
-        config.placement.min_domains = Some(MinDomains { count: 2, policy: Policy::Hard });
+        config.placement.min_domains = Some(2);
+        config.placement.strict_domains = true;
     });
     for topic in TOPICS {
         assert_eq!(racked.cluster.call(0, create(topic)), Reply::DONE);
@@ -165,14 +168,15 @@ fn hard_domain_minimum_refuses_produces() {
 
 #[test]
 fn topic_policy_overrides_the_spread_attribute() {
-    use metadata::cluster::{Command, Policy, Setting};
+    use metadata::cluster::{Command, Policy};
     let mut racked = RackedCluster::new(&["a", "b"], |config| {
         let hall = Arc::from("one");
         config.identity.attributes.insert(Arc::from("hall"), hall);
-        config.placement.min_domains = Some(MinDomains { count: 2, policy: self::Policy::Hard });
+        config.placement.min_domains = Some(2);
+        config.placement.strict_domains = true;
     });
-    for (topic, spread_by) in [("t0", Setting::Value(Bytes::from_static(b"hall"))), ("t1", Setting::Off)] {
-        let policy = Policy { spread_by, ..Policy::default() };
+    for (topic, spread_by) in [("t0", "hall"), ("t1", "")] {
+        let policy = Policy::default().with(SPREAD_BY, spread_by);
         let define = Command::DefinePolicy { name: Bytes::from(topic), policy };
         let leader = racked.cluster.leader(CLUSTER).unwrap();
         let broker = &mut racked.cluster.nodes[leader];

@@ -4,10 +4,10 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use ::metadata::cluster::{Tier, TierState};
-use ::metadata::vnode::Settings;
 use archive::exports::Topic;
 use archive::manifest::{self, Manifest, Origin};
 use archive::{Memory, upload};
+use types::settings::{LOCAL_RETENTION_MS, REMOTE_STORAGE};
 use wire::tier::{Request as Step, Response};
 
 use super::races::make_leader;
@@ -177,7 +177,7 @@ fn sealed_segments_are_packed_until_their_upload() {
 #[test]
 fn sweep_keeps_the_uploads_of_trashed_and_untiered_topics() {
     let mut cluster = with_upload();
-    cluster.configure_topic(Settings::REMOTE_STORAGE, "false");
+    cluster.configure_topic(REMOTE_STORAGE, "false");
     write(&mut cluster, "t", 2);
     cluster.enable_trash();
     cluster.succeed(0, deletion::delete());
@@ -235,7 +235,7 @@ fn fenced_cluster_changes_nothing_until_it_takes_over() {
     let puts = record_puts("", false);
     cluster.wait_until("the cluster is fenced", |cluster| state(cluster).state == TierState::Fenced);
     write(&mut cluster, "t", 2);
-    cluster.configure_topic(Settings::LOCAL_RETENTION_MS, "0");
+    cluster.configure_topic(LOCAL_RETENTION_MS, "0");
     cluster.advance(A_WHILE);
     assert_refused(&mut cluster, enable(), "take-over");
     assert_eq!(puts.take(), []);

@@ -1,9 +1,9 @@
 //! Reads from the location: the same results as from replicas, and errors instead of skips.
 
-use ::metadata::vnode::Settings;
 use archive::ErrorKind;
 use storage::format::batch::Seed;
 use storage::format::portable;
+use types::settings::{LOCAL_RETENTION_MS, REMOTE_STORAGE};
 
 use super::*;
 use crate::api::kafka::fetch::{Error, PartitionFetch, Target};
@@ -27,7 +27,7 @@ fn write(cluster: &mut Cluster, count: u64) -> Vec<String> {
 }
 
 fn evict(cluster: &mut Cluster) {
-    cluster.configure_topic(Settings::LOCAL_RETENTION_MS, "0");
+    cluster.configure_topic(LOCAL_RETENTION_MS, "0");
     cluster.wait_until("all sealed segments are evicted", |cluster| {
         cluster.segments(0, "t").iter().all(|(_, row)| row.is_active() || row.is_evicted())
     });
@@ -261,7 +261,7 @@ fn busy_range_does_not_hide_a_stalled_one() {
         cluster.call(0, split(0));
         write(&mut cluster, 3);
         evict(&mut cluster);
-        cluster.configure_topic(Settings::LOCAL_RETENTION_MS, "3600000");
+        cluster.configure_topic(LOCAL_RETENTION_MS, "3600000");
         cluster.call(0, produce_keyed("t", &["a", "b", "c", "d", "e", "f"].map(|key| (key, "new"))));
         let kind = if reason == ObjectUnreadable { ErrorKind::NotFound } else { ErrorKind::Unavailable };
         location::refuse_as(kind, |_| true);
@@ -286,7 +286,7 @@ fn busy_range_does_not_hide_a_stalled_one() {
 fn seek_does_not_take_an_eviction_that_it_has_missed_for_a_loss() {
     let mut cluster = Cluster::tiered(InMemory, 3, |config| config.segment_replicas = 1);
     [CLUSTER, FIRST_VNODE].into_iter().for_each(|group| races::make_leader(&mut cluster, group, 0));
-    cluster.configure_topic(Settings::REMOTE_STORAGE, "false");
+    cluster.configure_topic(REMOTE_STORAGE, "false");
     write(&mut cluster, 1);
     let second = seek(cluster.nodes[0].wall.0 - 10);
     write(&mut cluster, 2);
@@ -298,7 +298,7 @@ fn seek_does_not_take_an_eviction_that_it_has_missed_for_a_loss() {
     cluster.wait_until("the seek has passed its barrier", |it| !it.held.is_empty());
     let (from, query) = cluster.held.remove(0);
     admin_order::lag(&mut cluster, stale);
-    cluster.configure_topic(Settings::REMOTE_STORAGE, "true");
+    cluster.configure_topic(REMOTE_STORAGE, "true");
     evict(&mut cluster);
     cluster.route(from, query);
     cluster.deliver_all();

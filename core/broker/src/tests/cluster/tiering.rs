@@ -1,16 +1,17 @@
 //! Uploads, eviction, recall, and repair between the tiers.
 
-use ::metadata::cluster::{Policy, Setting};
-use ::metadata::vnode::{AttachRemote, RemoteChange, Segment, Settings};
+use ::metadata::cluster::Policy;
+use ::metadata::vnode::{AttachRemote, RemoteChange, Segment};
+use types::AcceptedLoss;
 use types::SegmentId;
-use types::settings::{CLEANUP_POLICY, COMPACTION_ACCEPT_LOSS, REMOTE_ACCEPT_LOSS};
+use types::settings::{CLEANUP_POLICY, LOCAL_RETENTION_MS, REMOTE_STORAGE};
 
 use super::*;
 use crate::api::event::VolumeSpace;
 use crate::api::tier::TierLog;
 use crate::tests::idempotence::Producer;
 use crate::tests::kafka_fetch::{at, kafka_fetch, results};
-use crate::tests::policies::{alter, bind, create_with, define};
+use crate::tests::policies::{bind, define};
 use crate::tier::status;
 
 /// Several scans and backup rounds.
@@ -43,12 +44,15 @@ impl Cluster {
 
     /// Sets one of the settings of `t`.
     pub(super) fn configure_topic(&mut self, setting: &str, value: &str) {
-        let alteration = ::metadata::vnode::Alteration {
-            adopt: None,
-            changes: [(setting.to_owned(), Some(value.to_owned()))].into(),
-        };
+        let changes = [(setting.to_owned(), Some(value.to_owned()))].into();
         let topic = self.nodes[0].root_range().topic;
-        self.nodes[0].apply_command(&Command::AlterTopic { topic, alteration });
+        self.nodes[0].apply_command(&Command::Configure { topic, changes });
+        self.deliver_all();
+    }
+
+    fn accept_loss(&mut self, loss: AcceptedLoss) {
+        let topic = self.nodes[0].root_range().topic;
+        self.nodes[0].apply_command(&Command::AcceptLoss { topic, loss });
         self.deliver_all();
     }
 }
@@ -69,7 +73,7 @@ fn with_upload(backend: Backend, nodes: usize, configure: impl Fn(&mut Config)) 
 }
 
 fn evict(cluster: &mut Cluster) {
-    cluster.configure_topic(Settings::LOCAL_RETENTION_MS, "0");
+    cluster.configure_topic(LOCAL_RETENTION_MS, "0");
     cluster.wait_until("the segment is evicted", |cluster| first(cluster).1.is_evicted());
 }
 
@@ -157,8 +161,7 @@ fn list_that_is_damaged_in_transit_is_read_again() {
 fn undefined_policy_uploads_nothing_and_the_status_says_so() {
     let mut cluster = Cluster::tiered(InMemory, 1, |_| {});
     let untiered = |it: &Cluster| status::of_node(&it.nodes[0].node.ctx).untiered_topics;
-    let mut policy = Policy::default();
-    policy.tiering.enabled = Setting::Value(false);
+    let policy = Policy::default().with(REMOTE_STORAGE, false);
     cluster.call(0, define("p", policy));
     cluster.call(0, bind("t", Some("p")));
     write(&mut cluster, &["a", "b", "c"]);
@@ -166,7 +169,9 @@ fn undefined_policy_uploads_nothing_and_the_status_says_so() {
     cluster.advance(A_WHILE);
     assert_eq!((first(&cluster).1.remote, untiered(&cluster)), (None, 1));
     let reply = cluster.call(0, wire::Request::GetPolicy { topic: name("t") });
-    assert!(matches!(reply, Reply::Policy(it) if !it.is_defined && it.tier.value == Some(false)));
+    assert!(
+        matches!(reply, Reply::Policy(it) if !it.is_defined && crate::tests::policies::effective(&it, REMOTE_STORAGE).0 == "false")
+    );
     cluster.call(0, bind("t", None));
     cluster.wait_until("the topic is tiered", |it| first(it).1.is_uploaded() && untiered(it) == 0);
 }
@@ -183,8 +188,8 @@ fn cancelled_recall_lists_no_replicas() {
     });
     recall(&mut cluster);
     cluster.wait_until("some replicas are rebuilt", |cluster| !cluster.held.is_empty() && files(cluster) > 0);
-    cluster.configure_topic(Settings::REMOTE_STORAGE, "true");
-    cluster.configure_topic(Settings::LOCAL_RETENTION_MS, "3600000");
+    cluster.configure_topic(REMOTE_STORAGE, "true");
+    cluster.configure_topic(LOCAL_RETENTION_MS, "3600000");
     cluster.wait_until("they are deleted", |cluster| files(cluster) == 0);
     cluster.release();
     cluster.advance(A_WHILE);
@@ -285,10 +290,10 @@ fn missing_or_corrupt_upload_is_replaced_before_its_replicas_go() {
 
 #[test]
 fn recall_keeps_the_upload_until_it_has_repaired_the_only_replica() {
-    for accepted_round in ["-1", "1000"] {
+    for loss in [AcceptedLoss::Nothing, AcceptedLoss::Objects { round: 1000 }] {
         location::store().objects().clear();
         let mut cluster = with_upload(OnDisk, 1, |_| {});
-        cluster.configure_topic(REMOTE_ACCEPT_LOSS, accepted_round);
+        cluster.accept_loss(loss);
         cluster.nodes[0].log.flip(FIRST_LOG, 170);
         recall(&mut cluster);
         cluster.wait_until("the recall ends", |cluster| first(cluster).1.remote.is_none());
@@ -318,10 +323,12 @@ fn read_survivors(cluster: &mut Cluster) -> String {
 
 #[test]
 fn loss_is_not_accepted_for_a_round_that_no_object_can_have() {
-    let (mut cluster, refused) = (with_upload(InMemory, 1, |_| {}), failed(Reason::InvalidTopicSetting));
-    assert_eq!(cluster.call(0, create_with("u", 1, REMOTE_ACCEPT_LOSS, "1")), refused);
-    assert_eq!(cluster.call(0, alter("t", REMOTE_ACCEPT_LOSS, "2016")), refused);
-    assert_eq!(cluster.call(0, alter("t", REMOTE_ACCEPT_LOSS, "1")), Reply::DONE);
+    let mut cluster = with_upload(InMemory, 1, |_| {});
+    let refused = failed(Reason::NoSuchLoss);
+    let accept =
+        |round| wire::Request::AcceptLoss { topic: name("t"), loss: AcceptedLoss::Objects { round } };
+    assert_eq!(cluster.call(0, accept(2016)), refused);
+    assert_eq!(cluster.call(0, accept(1)), Reply::DONE);
 
     // A restore names its uploads with a future round.
     let (segment, row) = first(&cluster);
@@ -330,8 +337,8 @@ fn loss_is_not_accepted_for_a_round_that_no_object_can_have() {
     let rows = [(segment.seq, RemoteChange { expected: Some(old), remote: Some(new) })].into();
     let attach = AttachRemote { round: 2016, range: segment.range, rows };
     cluster.nodes[0].apply_command(&Command::AttachRemote(attach));
-    assert_eq!(cluster.call(0, alter("t", REMOTE_ACCEPT_LOSS, "2016")), Reply::DONE);
-    assert_eq!(cluster.call(0, alter("t", REMOTE_ACCEPT_LOSS, "9999999999")), refused);
+    assert_eq!(cluster.call(0, accept(2016)), Reply::DONE);
+    assert_eq!(cluster.call(0, accept(9_999_999_999)), refused);
 }
 
 #[test]
@@ -346,7 +353,7 @@ fn lost_objects_become_reported_gaps_once_their_round_is_accepted() {
         evict(&mut cluster);
         cluster.wait_until("the files are gone", |it| files(it) == 0);
         let [round, _] = [1, 3].map(|part| lose(&first(&cluster).1, part));
-        cluster.configure_topic(REMOTE_ACCEPT_LOSS, &(round - 1).to_string());
+        cluster.accept_loss(AcceptedLoss::Objects { round: round - 1 });
         if is_recall_stuck {
             recall(&mut cluster);
             cluster.advance(4 * A_WHILE);
@@ -357,7 +364,7 @@ fn lost_objects_become_reported_gaps_once_their_round_is_accepted() {
         };
         assert!(fetch_lost(&mut cluster).is_err() && first(&cluster).1.is_evicted());
 
-        cluster.configure_topic(REMOTE_ACCEPT_LOSS, &round.to_string());
+        cluster.accept_loss(AcceptedLoss::Objects { round });
         assert_eq!(read_survivors(&mut cluster), "acefgh");
         assert_eq!(cluster.nodes[0].skipped_offsets(), [(1, 2), (3, 4)]);
         assert!(fetch_lost(&mut cluster).is_ok_and(|(_, next, _)| next > 1));
@@ -379,8 +386,9 @@ fn lost_list_is_given_up_for_good_only_by_a_recall() {
     recall(&mut cluster);
     cluster.advance(A_WHILE);
     assert!(second(&cluster).is_folded());
-    cluster.configure_topic(Settings::DELETE_ON_DISABLE, "false");
-    cluster.configure_topic(REMOTE_ACCEPT_LOSS, &round.to_string());
+    cluster.configure_topic(REMOTE_STORAGE, "true");
+    cluster.configure_topic(REMOTE_STORAGE, "false");
+    cluster.accept_loss(AcceptedLoss::Objects { round });
     assert_eq!(read_survivors(&mut cluster), "abghi");
     // The oldest row is due to be unfolded.
     let segment = first(&cluster).0;
@@ -398,11 +406,11 @@ fn compaction_drops_a_lost_object_once_that_is_accepted() {
     evict(&mut cluster);
     let (segment, row) = first(&cluster);
     let (round, token) = (lose(&row, 0), crc32fast::hash(&types::Codec::to_bytes(&segment)));
-    cluster.configure_topic(COMPACTION_ACCEPT_LOSS, &token.to_string());
+    cluster.accept_loss(AcceptedLoss::Batches { token });
     cluster.configure_topic(CLEANUP_POLICY, "compact");
     cluster.advance(2 * A_WHILE);
     assert_eq!(first(&cluster).0, segment);
-    cluster.configure_topic(REMOTE_ACCEPT_LOSS, &round.to_string());
+    cluster.accept_loss(AcceptedLoss::Objects { round });
     cluster.advance(2 * A_WHILE);
     cluster.wait_until("the segment is replaced", |it| first(it).0 != segment);
     assert_eq!(read_survivors(&mut cluster), "c");
@@ -413,14 +421,14 @@ fn batch_becomes_a_gap_only_if_no_replica_can_have_it() {
     for is_intact_somewhere in [true, false] {
         location::store().objects().clear();
         let mut cluster = Cluster::tiered(OnDisk, 3, |config| config.tier.local_age_max = Duration::ZERO);
-        cluster.configure_topic(Settings::REMOTE_STORAGE, "false");
+        cluster.configure_topic(REMOTE_STORAGE, "false");
         write(&mut cluster, &["a", "b", "c"]);
         cluster.advance(Duration::from_secs(1));
         (0..3 - usize::from(is_intact_somewhere))
             .for_each(|node| cluster.nodes[node].log.flip(FIRST_LOG, 80));
         cluster.isolate(2);
         cluster.advance(A_WHILE);
-        cluster.configure_topic(Settings::REMOTE_STORAGE, "true");
+        cluster.configure_topic(REMOTE_STORAGE, "true");
         cluster.advance(A_WHILE);
         assert_eq!(first(&cluster).1.remote, None);
         cluster.reconnect(2);
@@ -434,11 +442,11 @@ fn batch_becomes_a_gap_only_if_no_replica_can_have_it() {
 #[test]
 fn segment_whose_files_are_all_gone_does_not_end_the_backups() {
     let mut cluster = Cluster::tiered(InMemory, 1, |config| config.tier.local_age_max = Duration::ZERO);
-    cluster.configure_topic(Settings::REMOTE_STORAGE, "false");
+    cluster.configure_topic(REMOTE_STORAGE, "false");
     write(&mut cluster, &["a", "b", "c", "d"]);
     let delete = storage::store::Request::Delete { segment: first(&cluster).0 };
     cluster.nodes[0].node.ctx.submit_to_store(crate::runtime::tags::JobTag(u64::MAX), delete);
-    cluster.configure_topic(Settings::REMOTE_STORAGE, "true");
+    cluster.configure_topic(REMOTE_STORAGE, "true");
     cluster
         .wait_until("the segment is a gap", |cluster| first(cluster).1.remote.is_some_and(|it| it.has_gaps));
     cluster.advance(A_WHILE);
@@ -476,7 +484,7 @@ fn fenced_cluster_neither_uploads_nor_evicts() {
     let ctx = &mut cluster.nodes[0].node.ctx;
     let (epoch, change) = (ctx.meta.cluster().tier().epoch, ::metadata::cluster::TierChange::Fence);
     ctx.propose_bytes(CLUSTER, None, &::metadata::cluster::Command::ChangeTier { epoch, change }.encode());
-    cluster.configure_topic(Settings::LOCAL_RETENTION_MS, "0");
+    cluster.configure_topic(LOCAL_RETENTION_MS, "0");
     let objects = location::store().objects().len();
     write(&mut cluster, &["d", "e"]);
     cluster.advance(A_WHILE);

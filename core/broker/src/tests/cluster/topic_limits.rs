@@ -1,12 +1,14 @@
-//! A topic's own limits in a cluster: the replacement of `auto.*` policies, and changes that race a sweep.
+//! A topic's own limits in a cluster: previews, and changes that race a sweep.
 
-use metadata::vnode::{Alteration, ExpiryBasis};
+use metadata::vnode::ExpiryBasis;
 use types::settings::{RETENTION_MS, RETENTION_TOPIC_BYTES};
+use wire::request::ConfigScope;
 
 use super::*;
 use crate::runtime::tags::Proposal;
 use crate::runtime::tags::maintenance::MaintenanceTimer;
 use crate::tests::policies::{alter, bind, create_with, define, max_age};
+use crate::tests::settings::{of_policy, set};
 
 fn five_nodes(configure: impl FnOnce(&mut Config)) -> Cluster {
     let mut cluster = Cluster::new_with(configure);
@@ -43,9 +45,11 @@ fn deletion_decided_before_an_acknowledged_change_is_refused() {
             .is_none()
     });
     for (change, is_kept) in [
+        (set(ConfigScope::Cluster, RETENTION_MS, "9000000"), true),
         (alter("t", RETENTION_MS, "-1"), true),
         (bind("t", Some("p")), true),
         (define("p", max_age(1 << 40)), true),
+        (set(of_policy("p"), RETENTION_MS, "-1"), true),
         (wire::Request::DeletePolicy { name: name("p"), force: true }.into(), true),
         (create_with("other", 1, RETENTION_MS, "1"), false),
     ] {
@@ -80,8 +84,8 @@ fn sweep_deletes_nothing_behind_a_lengthening_that_it_has_not_applied() {
     broker.step(Event::Timer);
     cluster.deliver_all();
     let broker = &mut cluster.nodes[leader];
-    let alteration = Alteration { adopt: None, changes: [(RETENTION_TOPIC_BYTES.to_owned(), None)].into() };
-    broker.node.ctx.propose(&Command::AlterTopic { topic, alteration }, Proposal::Ignore);
+    let changes = [(RETENTION_TOPIC_BYTES.to_owned(), None)].into();
+    broker.node.ctx.propose(&Command::Configure { topic, changes }, Proposal::Ignore);
     broker.advance(Duration::from_millis(20));
     assert!(broker.node.maintenance.retention().expiring().any(|id| id == segment));
     cluster.advance(Duration::from_secs(1));
@@ -114,5 +118,28 @@ fn every_node_previews_a_policy_with_the_committed_positions() {
             active: Vec::new(),
         };
         assert_eq!(ask(wire::Request::PreviewRetention(preview))["records"], 1);
+    }
+}
+
+#[test]
+fn sweep_that_cannot_confirm_the_defaults_expires_only_by_own_limits() {
+    for (scope, is_kept) in [(ConfigScope::Cluster, true), (ConfigScope::Topic(name("t")), false)] {
+        let cluster = &mut five_nodes(|_| {});
+        run(cluster, 0, [create("t"), set(scope, RETENTION_MS, "20000")]);
+        assert_eq!(cluster.call(0, produce("t", &["x"])), produced(1));
+        cluster.advance(Duration::from_secs(1));
+        let segment = cluster.segments(0, "t")[0].0;
+        let vnode = cluster.nodes[0].node.ctx.meta.owner_of(segment.range.topic).unwrap();
+        let leader = cluster.leader(vnode).unwrap();
+        let is_follower =
+            |node: &usize| *node != leader && cluster.nodes[*node].node.ctx.raft.group(vnode).is_some();
+        let follower = (0..5).find(is_follower).unwrap();
+        // The others are a majority of the cluster, and could lengthen its limit unseen.
+        for other in (0..5).filter(|node| ![leader, follower].contains(node)) {
+            cluster.disconnect(leader, other);
+            cluster.disconnect(follower, other);
+        }
+        cluster.advance(Duration::from_secs(130));
+        assert_eq!(cluster.nodes[leader].node.ctx.meta.contains_segment(segment), is_kept);
     }
 }

@@ -370,9 +370,8 @@ impl RangeWriter {
         let lagging: Vec<_> = slow.map(|follower| replicas[follower]).collect();
         // Roll only if the new set would be larger without counting the lagging nodes.
         let healthy = || eligible.iter().filter(|node| !lagging.contains(node));
-        let rules = placement_rules::policy_of(&ctx.meta, topic)
-            .has_constraints()
-            .then(|| placement_rules::segment_rules(&ctx.meta, topic));
+        let rules =
+            ctx.meta.config(topic).has_constraints.then(|| placement_rules::segment_rules(&ctx.meta, topic));
         let usable = healthy().filter(|node| rules.as_ref().is_none_or(|rules| rules.allows(**node))).count();
         let current = healthy().filter(|node| replicas.contains(node)).count();
         let should_move = usable.min(placement_rules::replication_factor(&ctx.meta, topic)) > current
@@ -411,9 +410,7 @@ impl Ranges {
         }
         self.balance_primaries(ctx, &ids, eligible.len());
         let has_choice = ctx.rt.config.segment_replicas > 1 || ctx.meta.cluster().any_policy_constrains();
-        let ids = ids
-            .into_iter()
-            .filter(|id| has_choice || placement_rules::policy_of(&ctx.meta, id.topic).has_constraints());
+        let ids = ids.into_iter().filter(|id| has_choice || ctx.meta.config(id.topic).has_constraints);
         let moves = ids.filter_map(|id| Some((id, self.writers[&id].needs_move(ctx, &eligible)?)));
         let moves: Vec<_> = moves.take(MOVES_PER_CHECK - self.moved).collect();
         self.moved = if is_last { 0 } else { self.moved + moves.len() };

@@ -11,10 +11,10 @@ use kafka::messages::{
     incremental_alter_configs_response,
 };
 use kafka::{ErrorCode, StrBytes};
-use types::settings::{self, Kind};
+use types::settings::{self, Kind, Scope};
 use types::{Instant, TopicName};
 use wire::Reason;
-use wire::request::SettingChanges;
+use wire::request::{ConfigScope, SettingChanges};
 
 use super::{
     Call, Failure, RETRY_MS_MAX, ask, bytes, change, deadline, distinct, each, ensure, ensure_unique, status,
@@ -31,7 +31,8 @@ const CLIENT_METRICS: i8 = 16;
 const GROUP: i8 = 32;
 
 // Sources of a value.
-const FROM_TOPIC: i8 = 1;
+pub(super) const FROM_TOPIC: i8 = 1;
+const FROM_CLUSTER: i8 = 3;
 const FROM_BROKER: i8 = 4;
 const FROM_DEFAULT: i8 = 5;
 
@@ -50,39 +51,17 @@ enum Type {
     List = 7,
 }
 
-/// Topic settings, each with the broker setting that holds its default.
-const BROKER_NAMES: [(&str, &str); 22] = [
-    ("cleanup.policy", "log.cleanup.policy"),
-    ("compression.type", "compression.type"),
-    ("delete.retention.ms", "log.cleaner.delete.retention.ms"),
-    ("file.delete.delay.ms", "log.segment.delete.delay.ms"),
-    ("flush.messages", "log.flush.interval.messages"),
-    ("flush.ms", "log.flush.interval.ms"),
-    ("index.interval.bytes", "log.index.interval.bytes"),
-    ("max.compaction.lag.ms", "log.cleaner.max.compaction.lag.ms"),
-    ("max.message.bytes", "message.max.bytes"),
-    ("message.timestamp.after.max.ms", "log.message.timestamp.after.max.ms"),
-    ("message.timestamp.before.max.ms", "log.message.timestamp.before.max.ms"),
-    ("message.timestamp.type", "log.message.timestamp.type"),
-    ("min.cleanable.dirty.ratio", "log.cleaner.min.cleanable.ratio"),
-    ("min.compaction.lag.ms", "log.cleaner.min.compaction.lag.ms"),
-    ("min.insync.replicas", "min.insync.replicas"),
-    ("preallocate", "log.preallocate"),
-    ("retention.bytes", "log.retention.bytes"),
-    ("retention.ms", "log.retention.ms"),
-    ("segment.bytes", "log.segment.bytes"),
-    ("segment.index.bytes", "log.index.size.max.bytes"),
-    ("segment.ms", "log.roll.ms"),
-    ("unclean.leader.election.enable", "unclean.leader.election.enable"),
-];
-
-pub(super) fn topic_source(is_own: bool) -> i8 {
-    if is_own { FROM_TOPIC } else { FROM_DEFAULT }
+pub(super) fn source(setting: &Setting) -> i8 {
+    match setting {
+        Setting { is_own: true, .. } => FROM_TOPIC,
+        Setting { is_live: true, .. } => FROM_CLUSTER,
+        _ => FROM_DEFAULT,
+    }
 }
 
 /// Reserves the memory to list all settings of `topics`, and returns the defaults.
 pub(super) async fn defaults_for(cx: &Call, topics: usize) -> Result<Vec<Setting>, Reason> {
-    cx.reserve(topics * settings::ALL.len() * SETTING_BYTES).await?;
+    cx.reserve(topics * settings::of_scope(Scope::Topic).count() * SETTING_BYTES).await?;
     ask!(cx, Request::DefaultSettings, Settings)
 }
 
@@ -135,11 +114,19 @@ async fn describe_resource(
             let mut own = ask!(cx, Request::BrokerSettings, Settings)?;
             own.extend(cluster.brokers.get(&cluster.local).map(advertised_listener));
             let own = own.iter().map(|it| config(it.name, it, FROM_BROKER));
-            let defaults = defaults.iter().filter_map(|it| Some(config(broker_name(it)?, it, FROM_DEFAULT)));
+            let defaults = defaults.iter().filter_map(|it| Some(config(broker_name(it)?, it, source(it))));
             Ok(own.chain(defaults).map(|config| config.with_read_only(true)).collect())
         }
+        BROKER => {
+            let live = defaults.iter().filter(|default| default.is_live);
+            Ok(live
+                .filter_map(|default| {
+                    Some(config(broker_name(default)?, default, FROM_CLUSTER).with_read_only(true))
+                })
+                .collect())
+        }
         // These list what clients have set, and they can set nothing.
-        BROKER | BROKER_LOGGER | CLIENT_METRICS | GROUP => Ok(Vec::new()),
+        BROKER_LOGGER | CLIENT_METRICS | GROUP => Ok(Vec::new()),
         _ => Err(Failure::new(ErrorCode::InvalidRequest, "The resource type is unknown.")),
     }
 }
@@ -147,21 +134,26 @@ async fn describe_resource(
 /// Only the listener that the client uses: outside clients need not learn internal addresses.
 fn advertised_listener(Broker { host, port, .. }: &Broker) -> Setting {
     let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
-    Setting { name: "advertised.listeners", value: format!("CLIENT://{host}:{port}"), is_own: false }
+    Setting {
+        name: "advertised.listeners",
+        value: format!("CLIENT://{host}:{port}"),
+        is_own: false,
+        is_live: false,
+    }
 }
 
 fn topic_config(setting: &Setting, defaults: &[Setting]) -> DescribeConfigsResourceResult {
-    let mut config = config(setting.name, setting, topic_source(setting.is_own));
+    let mut config = config(setting.name, setting, source(setting));
     let default = defaults.iter().find(|default| default.name == setting.name);
     // A value from a bound policy also takes precedence over the broker's.
     config.synonyms.retain(|_| default != Some(setting));
-    config.synonyms.extend(default.and_then(|it| Some(synonym(broker_name(it)?, it, FROM_DEFAULT))));
+    config.synonyms.extend(default.and_then(|it| Some(synonym(broker_name(it)?, it, source(it)))));
     // MirrorMaker copies every setting that is not read-only, and Kafka refuses a topic with an unknown one.
     config.with_read_only(settings::definition(setting.name).is_some_and(|it| !it.is_kafka))
 }
 
 fn broker_name(setting: &Setting) -> Option<&'static str> {
-    BROKER_NAMES.iter().find(|(name, _)| *name == setting.name).map(|(_, name)| *name)
+    settings::definition(setting.name)?.broker_name
 }
 
 fn config(name: &'static str, setting: &Setting, source: i8) -> DescribeConfigsResourceResult {
@@ -183,10 +175,10 @@ fn synonym(name: &'static str, setting: &Setting, source: i8) -> DescribeConfigs
 fn type_of(name: &str) -> Type {
     match settings::definition(name).map(|definition| &definition.kind) {
         Some(Kind::Boolean) => Type::Boolean,
-        Some(Kind::Long(..)) => Type::Long,
+        Some(Kind::Long(..) | Kind::Limit(..) | Kind::Millis(..)) => Type::Long,
         Some(Kind::Ratio) => Type::Double,
-        Some(Kind::Choice(_)) => Type::String,
-        Some(Kind::List(_) | Kind::Replicas) => Type::List,
+        Some(Kind::Choice(_) | Kind::Attribute | Kind::Selector) => Type::String,
+        Some(Kind::List(_) | Kind::Replicas | Kind::Pairs) => Type::List,
         None if name.ends_with(".enable") => Type::Boolean,
         None if name == "advertised.listeners" => Type::List,
         None if name == "broker.rack" => Type::String,
@@ -201,7 +193,8 @@ pub(super) struct Changes(Vec<(String, Option<String>)>);
 impl Changes {
     pub(super) fn set(&mut self, name: &str, value: Option<&str>) -> Result<(), Failure> {
         let value = value.map(str::trim);
-        settings::check(name, value).map_err(|it| Failure::new(ErrorCode::InvalidConfig, &it.to_string()))?;
+        settings::check(Scope::Topic, name, value)
+            .map_err(|it| Failure::new(ErrorCode::InvalidConfig, &it.to_string()))?;
         self.0.retain(|(other, _)| other != name);
         self.0.push((name.to_owned(), value.map(str::to_owned)));
         Ok(())
@@ -280,26 +273,16 @@ async fn alter_all(
 impl Alteration {
     async fn run(&self, cx: &Call, deadline: Instant, dry_run: bool) -> Result<(), Failure> {
         let (kind, name) = &self.resource;
-        let message = "Only topics can be configured here. A broker reads its MALACHI_ settings at startup.";
+        let message = "Only topics can be configured here. Change the cluster with `malachi config set`.";
         ensure(*kind == TOPIC, ErrorCode::InvalidRequest, message)?;
         let topic = TopicName::new(name.as_bytes()).map_err(|_| Reason::InvalidTopicName)?;
         let mut current = Vec::new();
-        if dry_run || self.edits.iter().any(|(_, operation, _)| matches!(*operation, APPEND | SUBTRACT)) {
+        if self.edits.iter().any(|(_, operation, _)| matches!(*operation, APPEND | SUBTRACT)) {
             current = ask!(cx, Request::Settings { topic, to_change: true }, Settings)?;
         }
-        let changes = self.changes(&current)?;
-        if dry_run {
-            let name = settings::TIMESTAMP_TYPE;
-            let new = changes.value_of(name).or(settings::definition(name).map(|it| it.default));
-            let old = current.iter().find(|it| it.name == name).map(|it| it.value.as_str());
-            return if changes.contains(name) && new != old {
-                Err(Reason::ImmutableTopicSetting.into())
-            } else {
-                Ok(())
-            };
-        }
-        let alter = wire::Request::AlterTopic { topic: Some(bytes(name)), settings: changes.to_wire() };
-        Ok(change(cx, deadline, alter).await?)
+        let settings = self.changes(&current)?.to_wire();
+        let scope = ConfigScope::Topic(Some(bytes(name)));
+        Ok(change(cx, deadline, wire::Request::Configure { scope, settings, dry_run }).await?)
     }
 
     fn changes(&self, current: &[Setting]) -> Result<Changes, Failure> {
@@ -310,7 +293,7 @@ impl Alteration {
             match (*operation, value.as_deref()) {
                 _ if changes.contains(name) => invalid("appears twice"),
                 // As in Kafka. MirrorMaker resets every default of its source, which may be of another version.
-                (DELETE, _) if settings::definition(name).is_none() => Ok(()),
+                (DELETE, _) if settings::check(Scope::Topic, name, None).is_err() => Ok(()),
                 (DELETE, _) => changes.set(name, None),
                 (_, None) => invalid("cannot be null"),
                 (SET, value) => changes.set(name, value),

@@ -81,6 +81,36 @@ impl Client {
         self.call(1, request.with_validate_only(dry_run)).responses[0].error_code
     }
 
+    /// Replaces all configs of `t` by this one.
+    fn replace(&mut self, name: &str, value: &str, dry_run: bool) -> i16 {
+        let config = alter_configs_request::AlterableConfig::default()
+            .with_name(string(name))
+            .with_value(Some(string(value)));
+        let resource = alter_configs_request::AlterConfigsResource::default()
+            .with_resource_type(TOPIC)
+            .with_resource_name(string("t"));
+        let request =
+            AlterConfigsRequest::default().with_resources(vec![resource.with_configs(vec![config])]);
+        self.call(2, request.with_validate_only(dry_run)).responses[0].error_code
+    }
+
+    /// The settings of `t` as the native protocol shows them.
+    fn native_settings(&mut self) -> String {
+        let scope = wire::request::ConfigScope::Topic(Some("t".into()));
+        match self.broker.native(wire::Request::DescribeConfig { scope }) {
+            broker::Reply::Ok(wire::Payload::Policies(json)) => String::from_utf8(json.into()).unwrap(),
+            reply => panic!("{reply:?}"),
+        }
+    }
+
+    fn bind(&mut self, json: &'static str) {
+        let define = wire::Request::DefinePolicy { name: Some("p".into()), json: json.into() };
+        let bind = wire::Request::BindTopicPolicy { topic: Some("t".into()), name: Some("p".into()) };
+        for request in [define, bind] {
+            assert_eq!(self.broker.native(request), broker::Reply::DONE);
+        }
+    }
+
     fn describe(&mut self, kind: i8, name: &str) -> Vec<DescribeConfigsResourceResult> {
         let resource =
             DescribeConfigsResource::default().with_resource_type(kind).with_resource_name(string(name));
@@ -229,6 +259,54 @@ fn only_what_was_set_has_the_topic_as_its_source() {
     ] {
         assert!(broker.iter().any(|it| it == read_by_tools), "{broker:?}");
     }
+}
+
+#[test]
+fn config_that_a_bound_policy_would_defeat_is_a_policy_violation() {
+    let mut client = Client::start(false);
+    client.create(topic("t"));
+    client.bind(r#"{"retention.max_age_ms":3600000}"#);
+    for dry_run in [true, false] {
+        assert_eq!(client.alter("retention.ms", SET, "-1", dry_run), PolicyViolation.code());
+        assert_eq!(client.replace("retention.ms", "-1", dry_run), PolicyViolation.code());
+        assert_eq!(client.alter("cleanup.policy", SUBTRACT, "delete", dry_run), PolicyViolation.code());
+    }
+    assert!(client.configs(TOPIC, "t", 1).is_empty());
+    assert_eq!(client.replace("retention.ms", "3600000", false), 0);
+    assert_eq!(client.replace("retention.bytes", "5", false), 0);
+}
+
+#[test]
+fn both_protocols_report_the_same_values() {
+    let mut client = Client::start(false);
+    client.create(topic("t"));
+    client.bind(r#"{"retention.max_bytes":7,"retention.local_max_age_ms":8}"#);
+    assert_eq!(client.alter("segment.ms", SET, "9000", false), 0);
+    let settings = wire::request::SettingChanges(vec![("retention.ms".into(), Some("5".into()))]);
+    let scope = wire::request::ConfigScope::Cluster;
+    client.broker.native(wire::Request::Configure { scope, settings, dry_run: false });
+    assert_eq!(client.configs(TOPIC, "t", 3), ["retention.ms=5"]);
+    assert_eq!(client.configs(BROKER, "", 3), ["log.retention.ms=5"]);
+    let native = client.native_settings();
+    for config in client.describe(TOPIC, "t") {
+        let name = format!(r#""name":"{}""#, config.name);
+        let value = format!(r#""value":"{}""#, config.value.unwrap());
+        assert!(
+            native.split('{').any(|entry| entry.contains(&name) && entry.contains(&value)),
+            "{name} {value}"
+        );
+    }
+}
+
+#[test]
+fn replacing_the_configs_does_not_end_a_recall() {
+    let mut client = Client::start(false);
+    client.create(topic("t"));
+    client.broker.native(wire::Request::Tier(wire::tier::Request::Recall { topic: Some("t".into()) }));
+    assert_eq!(client.replace("retention.ms", "5", false), 0);
+    assert!(client.native_settings().contains("recall"));
+    assert_eq!(client.alter("remote.storage.enable", SET, "true", false), 0);
+    assert!(!client.native_settings().contains("recall"));
 }
 
 #[test]

@@ -90,7 +90,7 @@ async fn create_topic(
         CreatableTopicConfigs::default()
             .with_name(kafka::string(default.name))
             .with_value(Some(kafka::string(own.unwrap_or(&default.value))))
-            .with_config_source(configs::topic_source(own.is_some()))
+            .with_config_source(if own.is_some() { configs::FROM_TOPIC } else { configs::source(default) })
     });
     Ok(CreatableTopicResult::default()
         .with_topic_id(Uuid::from_u128(created.map_or(0, |it| it.topic.id.0)))

@@ -197,6 +197,8 @@ pub struct Setting {
     pub value: String,
     /// Whether it was set on the topic.
     pub is_own: bool,
+    /// Whether the value is the cluster's live one.
+    pub is_live: bool,
 }
 
 /// A node's log directory. Only an administrator sees its real path and its space.

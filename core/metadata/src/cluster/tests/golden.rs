@@ -1,5 +1,9 @@
 //! Golden tests that pin the encoding of the snapshot and every command. The hex files are in `../golden`.
 
+use types::settings::{
+    AUTO_SPLIT, OFF, READ_RETENTION_MS, RETENTION_BYTES, RETENTION_MS, SPREAD_BY, UNREAD_RETENTION_MS,
+};
+
 use super::*;
 use crate::cluster::snapshot::Error;
 use crate::golden::assert_golden;
@@ -67,15 +71,13 @@ fn user_commands() -> Vec<Command> {
     let rules = LockoutRules { attempts_max: NonZeroU32::new(2).unwrap(), ..RULES };
     let attempt = Attempt { user: bytes("ann"), address: bytes("::1"), at: WallTime(700) };
     let lock = Command::RecordFailure { attempt, rules };
-    let policy = Policy {
-        age_ms_max: Setting::Value(86_400_000),
-        bytes_max: Setting::Off,
-        read_age_ms_max: Setting::Value(60_000),
-        unread_age_ms_max: Setting::Value(604_800_000),
-        spread_by: Setting::Value(bytes("rack")),
-        auto_split: Setting::Value(true),
-        ..Policy::default()
-    };
+    let policy = Policy::default()
+        .with(RETENTION_MS, 86_400_000)
+        .with(RETENTION_BYTES, OFF)
+        .with(READ_RETENTION_MS, 60_000)
+        .with(UNREAD_RETENTION_MS, 604_800_000)
+        .with(SPREAD_BY, "rack")
+        .with(AUTO_SPLIT, true);
     vec![
         create("ann", 5),
         create("bob@example.com", 6),

@@ -13,6 +13,9 @@ mod settings;
 use std::num::NonZeroU32;
 
 use bytes::Bytes;
+use types::settings::{
+    OFF, READ_RETENTION_MS, RETENTION_BYTES, RETENTION_MS, SPREAD_BY, UNREAD_RETENTION_MS,
+};
 use types::{RaftIndex, TopicName, WallTime, limits};
 
 use super::*;
@@ -301,9 +304,8 @@ fn policies_are_validated_replaced_and_deleted() {
     let name = bytes("short lived");
     let define =
         |policy: &Policy| Command::DefinePolicy { name: bytes("short lived"), policy: policy.clone() };
-    let first = Policy { age_ms_max: Setting::Value(0), ..Policy::default() };
-    let key = |key: &str| Setting::Value(bytes(key));
-    let second = Policy { bytes_max: Setting::Off, spread_by: key("rack"), ..Policy::default() };
+    let first = Policy::default().with(RETENTION_MS, 0);
+    let second = Policy::default().with(RETENTION_BYTES, OFF).with(SPREAD_BY, "rack");
     for policy in [first, second] {
         assert_eq!(run(&mut cluster, &define(&policy)), Reply::PolicyDefined);
         assert_eq!(cluster.policy("short lived"), Some(&policy));
@@ -312,17 +314,15 @@ fn policies_are_validated_replaced_and_deleted() {
         let policy = Policy::default();
         let unnamed = Command::DefinePolicy { name: bytes(bad), policy: policy.clone() };
         assert_refused(&mut cluster, &unnamed, Refusal::InvalidPolicy);
-        assert_refused(
-            &mut cluster,
-            &define(&Policy { spread_by: key(bad), ..policy }),
-            Refusal::InvalidPolicy,
-        );
+        // An empty attribute turns spreading off.
+        if !bad.is_empty() {
+            assert_refused(&mut cluster, &define(&policy.with(SPREAD_BY, bad)), Refusal::InvalidPolicy);
+        }
     }
     // Consumption-based retention requires an age limit for unread data.
-    for (unread_age_ms_max, is_valid) in
-        [(Setting::Inherit, false), (Setting::Off, false), (Setting::Value(0), true)]
-    {
-        let policy = Policy { read_age_ms_max: Setting::Value(0), unread_age_ms_max, ..Policy::default() };
+    for (unread, is_valid) in [(None, false), (Some(OFF), false), (Some("0"), true)] {
+        let mut policy = Policy::default().with(READ_RETENTION_MS, 0);
+        policy.merge([(UNREAD_RETENTION_MS.to_owned(), unread.map(str::to_owned))]);
         assert_eq!(run(&mut cluster, &define(&policy)) == Reply::PolicyDefined, is_valid);
     }
     assert_eq!(run(&mut cluster, &Command::DeletePolicy { name: name.clone() }), Reply::PolicyDeleted);

@@ -4,6 +4,9 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
+use types::settings::{
+    AUTO_SPLIT, READ_RETENTION_MS, RETENTION_BYTES, RETENTION_MS, SPREAD_BY, UNREAD_RETENTION_MS,
+};
 
 use super::*;
 
@@ -57,25 +60,17 @@ fn any_hash() -> impl Strategy<Value = PasswordHash> {
     "[a-z]{1,4}".prop_map(|text| hash(&text))
 }
 
-fn any_setting() -> impl Strategy<Value = Setting<u64>> {
-    prop_oneof![Just(Setting::Inherit), Just(Setting::Off), any::<u64>().prop_map(Setting::Value)]
-}
-
 fn any_policy() -> impl Strategy<Value = Policy> {
-    let key = prop_oneof![Just(Setting::Off), "[a-z]{0,2}".prop_map(|key| Setting::Value(bytes(&key)))];
-    let on = prop_oneof![Just(Setting::Inherit), Just(Setting::Off), any::<bool>().prop_map(Setting::Value)];
-    let settings = ([any_setting(), any_setting(), any_setting(), any_setting()], key, on);
-    settings.prop_map(
-        |([age_ms_max, bytes_max, read_age_ms_max, unread_age_ms_max], spread_by, auto_split)| Policy {
-            age_ms_max,
-            bytes_max,
-            read_age_ms_max,
-            unread_age_ms_max,
-            spread_by,
-            auto_split,
-            ..Policy::default()
-        },
-    )
+    let limit =
+        prop::sample::select(vec![RETENTION_MS, RETENTION_BYTES, READ_RETENTION_MS, UNREAD_RETENTION_MS]);
+    let setting = prop_oneof![
+        4 => (limit, "-1|[0-9]{1,20}"),
+        1 => (Just(SPREAD_BY), "[a-z=]{0,2}"),
+        1 => (Just(AUTO_SPLIT), "true|false"),
+    ];
+    prop::collection::vec(setting, 0..6).prop_map(|settings| {
+        settings.into_iter().fold(Policy::default(), |policy, (name, value)| policy.with(name, value))
+    })
 }
 
 fn any_command() -> impl Strategy<Value = Command> {
@@ -269,7 +264,7 @@ impl Model {
         assert_eq!(policies, self.policies.clone().into_iter().collect::<Vec<_>>());
         assert_eq!(
             cluster.any_policy_auto_splits(),
-            self.policies.values().any(|policy| policy.auto_split_enabled(false))
+            self.policies.values().any(|policy| policy.switch(AUTO_SPLIT) == Some(true))
         );
         // Derived indexes are rebuilt when a snapshot is decoded, so equality checks them against a rescan.
         assert_eq!(Cluster::decode_snapshot(cluster.encode_snapshot()).as_ref(), Ok(cluster));

@@ -34,7 +34,7 @@ fn stored(cluster: &Cluster) -> String {
 #[test]
 fn first_value_is_the_safest_and_then_the_most_common() {
     for (safety, expected) in [(1, "odd"), (0, "common")] {
-        let mut cluster = three_nodes(Version::V3);
+        let mut cluster = three_nodes(Version::FIRST);
         for command in [declare(1, 2, "common", 0), declare(2, 2, "odd", safety), declare(3, 2, "common", 0)]
         {
             assert_eq!(stored(&cluster), "own");
@@ -46,7 +46,7 @@ fn first_value_is_the_safest_and_then_the_most_common() {
 
 #[test]
 fn change_waits_for_every_registered_node_until_it_is_removed() {
-    let mut cluster = three_nodes(Version::V3);
+    let mut cluster = three_nodes(Version::FIRST);
     add(&mut cluster, 4);
     for (id, text) in [(1, "old"), (2, "old"), (3, "old"), (1, "new"), (2, "new")] {
         run(&mut cluster, &declare(id, 2, text, 0));

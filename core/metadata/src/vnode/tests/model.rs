@@ -159,7 +159,9 @@ impl Model {
                 Reply::OwnershipSet
             }
             Command::RemoveRanges { .. } | Command::RestoreTopic(_) => return Err(Refusal::UnknownCommand),
-            Command::AlterTopic { .. }
+            Command::Configure { .. }
+            | Command::Recall { .. }
+            | Command::AcceptLoss { .. }
             | Command::SetPin { .. }
             | Command::MakeFixed { .. }
             | Command::MakeElastic { .. }

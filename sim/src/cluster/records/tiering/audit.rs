@@ -206,7 +206,7 @@ impl World {
         }
         self.latest_vnode_states().into_iter().find_map(|state| {
             let is_due = |(id, row): &(SegmentId, &Segment)| match state.stored(id.range.topic) {
-                Some(it) if it.settings.is_recalled() => row.remote.is_some(),
+                Some(it) if it.is_recalled => row.remote.is_some(),
                 Some(it) if self.tiering.checker.lacks_policy(it) => false,
                 _ => row.end() > Some(row.start) && !row.is_evicted(),
             };

@@ -6,9 +6,9 @@ use archive::manifest::{self, Keep, Manifest, Origin};
 use archive::{Memory, sweep};
 use broker::{Event, Volume, VolumeSpace};
 use metadata::cluster::TierState;
-use metadata::vnode::Settings;
 use rand::Rng;
 use types::NodeId;
+use types::settings::REMOTE_STORAGE;
 use wire::request::SettingChanges;
 use wire::{Request, tier};
 
@@ -91,7 +91,7 @@ impl World {
             }
             20..22 => Request::Tier(tier::Request::Recall { topic }),
             22..30 => {
-                let settings = SettingChanges(vec![(bytes(Settings::REMOTE_STORAGE), Some(bytes("true")))]);
+                let settings = SettingChanges(vec![(bytes(REMOTE_STORAGE), Some(bytes("true")))]);
                 Request::AlterTopic { topic, settings }
             }
             30..33 => Request::Tier(tier::Request::BackUpNow),

@@ -3,6 +3,7 @@
 use broker::Reply;
 use rand::Rng;
 use types::cursor::Cursor;
+use types::settings::REMOTE_STORAGE;
 use types::{Offset, RangeId};
 use wire::request::{Commit, SettingChanges};
 use wire::{Payload, Request, tier};
@@ -63,7 +64,7 @@ pub fn every_state(seed: u64, options: Options) -> Outcome {
         world.model.topic(&topic_name(0)).delete_requested = true;
         world.call_any_node(Request::ForceDeleteTopic { topic: topic() })?;
         world.settle_tiering()?;
-        let enable = (bytes(metadata::vnode::Settings::REMOTE_STORAGE), Some(bytes("true")));
+        let enable = (bytes(REMOTE_STORAGE), Some(bytes("true")));
         for request in [
             Request::UndeleteTopic { topic: topic(), id, force: true },
             Request::Tier(tier::Request::Recall { topic: topic() }),

@@ -1,11 +1,11 @@
-//! `malachi config`: validates and shows the broker configuration without starting a broker.
+//! `malachi config check` and `show`: validate and show the broker configuration without starting a broker.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use server::config::Listing;
 
-/// Subcommands of `config`.
+/// Subcommands of `config` that need no broker.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     /// Validate the configuration as at startup and print all problems

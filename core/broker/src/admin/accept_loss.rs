@@ -1,0 +1,41 @@
+//! The admin request that gives up a topic's unreadable records.
+
+use metadata::vnode::Command;
+use types::{AcceptedLoss, TopicId};
+use wire::{Reason, Str};
+
+use super::{Outcome, resolve_topic, topics};
+use crate::api::event::RequestId;
+use crate::context::Context;
+use crate::maintenance::compaction::loss_token;
+use crate::runtime::tags::admin::TopicChange;
+
+/// A restore names its uploads with the round that is this far ahead.
+const RESTORE_HORIZON_MS: u128 = 7 * 24 * 3600 * 1000;
+
+pub(super) fn serve(ctx: &mut Context, id: RequestId, topic: &Str, loss: AcceptedLoss) -> Outcome {
+    let topic = resolve_topic(&ctx.meta, topic)?;
+    let is_possible = match loss {
+        AcceptedLoss::Nothing => true,
+        AcceptedLoss::Objects { round } => u128::from(round) <= upload_round_max(ctx, topic),
+        AcceptedLoss::Batches { token } => {
+            let vnode = ctx.meta.state_for(topic);
+            let mut segments = vnode.ranges_of(topic).flat_map(|(range, _)| vnode.segments_of(range));
+            segments.any(|(segment, _)| loss_token(segment) == token)
+        }
+    };
+    if !is_possible {
+        return Err(Reason::NoSuchLoss);
+    }
+    topics::propose(ctx, id, &Command::AcceptLoss { topic, loss }, TopicChange::Configure)
+}
+
+/// Accepting the loss of a later round than this would give up only objects that are not written yet.
+fn upload_round_max(ctx: &Context, topic: TopicId) -> u128 {
+    let (vnode, next) = (ctx.meta.state_for(topic), ctx.meta.cluster().tier().next_round());
+    // Folded rows hide their uploads' rounds. Restored rows are the oldest, though, and the oldest is unfolded.
+    let mut rows = vnode.ranges_of(topic).flat_map(|(range, _)| vnode.segments_of(range));
+    let is_ahead = rows.any(|(_, row)| row.remote.as_ref().is_some_and(|it| it.upload.round > next));
+    let ahead = RESTORE_HORIZON_MS.div_ceil(ctx.rt.config.tier.backup_interval.as_millis().max(1));
+    u128::from(next) + if is_ahead { ahead } else { 0 }
+}

@@ -1,0 +1,224 @@
+//! The settings in effect on this node: those of the cluster, and the resolved ones of topics.
+//!
+//! The node's configuration follows the cluster's values, so an owner reads a setting of the cluster there.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use metadata::cluster::{Cluster, Command, Declaration, PolicyName};
+use metadata::vnode::Topic;
+use types::settings::{self, Binding, Defaults, Layers, Scope, Settings, Source, TopicConfig};
+use types::{NodeId, TopicId, quorum};
+
+use super::Catalog;
+use crate::api::action::LogEvent;
+use crate::api::config::{Config, Placement};
+use crate::api::settings::{
+    OverriddenSetting, ReportedSetting, apply, declaration, node_defaults, variable_text,
+};
+use crate::runtime::{InternalEvent, Runtime};
+
+/// The cache starts anew when it has this many entries. Topics with equal settings share one.
+const RESOLVED_MAX: usize = 1024;
+
+#[derive(Debug)]
+pub(crate) struct NodeSettings {
+    node: NodeId,
+    /// What the node was started with.
+    configured: Declaration,
+    overridden: Vec<OverriddenSetting>,
+    defaults: Defaults,
+    /// A copy of the configuration's, for the rules that have only the catalog.
+    pub(super) placement: Placement,
+    /// The key is all that a topic's row contributes, so only a change of the cluster's metadata clears this.
+    resolved: RefCell<BTreeMap<RowKey, Arc<TopicConfig>>>,
+    /// The configuration that `defaults` was last reloaded from.
+    #[cfg(test)]
+    reloaded: Config,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct RowKey {
+    policy: Option<PolicyName>,
+    own: Settings,
+    is_recalled: bool,
+}
+
+impl NodeSettings {
+    pub(super) fn new(config: &Config) -> Self {
+        let configured = declaration(config);
+        let mut environment = node_defaults(config);
+        for (name, value) in &configured {
+            environment = environment.with(name, &value.text);
+        }
+        Self {
+            node: config.node,
+            configured,
+            overridden: Vec::new(),
+            defaults: Defaults { live: Settings::default(), environment },
+            placement: config.placement.clone(),
+            resolved: RefCell::default(),
+            #[cfg(test)]
+            reloaded: config.clone(),
+        }
+    }
+
+    pub(crate) fn overridden(&self) -> &[OverriddenSetting] {
+        &self.overridden
+    }
+
+    /// The command that declares this node's settings, unless the metadata has them.
+    pub(crate) fn missing_declaration(&self, state: &Cluster) -> Option<Command> {
+        let node = self.node;
+        let incarnation = state.node(node)?.incarnation;
+        (state.declared_settings(node) != Some(&self.configured)).then(|| Command::DeclareSettings {
+            node,
+            incarnation,
+            settings: self.configured.clone(),
+        })
+    }
+
+    pub(super) fn forget_resolved(&mut self) {
+        self.resolved.get_mut().clear();
+    }
+
+    /// Runs before any owner hears of a change in the cluster metadata, and so before the node serves.
+    pub(super) fn adopt(&mut self, rt: &mut Runtime, cluster: &Cluster) {
+        let mut environment = node_defaults(&rt.config);
+        for (name, own) in &self.configured {
+            environment = environment.with(name, cluster.effective_setting(self.node, name, &own.text));
+        }
+        let defaults = Defaults { live: cluster.live_settings().clone(), environment };
+        let overridden = self.overridden_by(&defaults);
+        if overridden != self.overridden {
+            apply(&mut rt.config, &defaults);
+            self.log_changes(rt, &overridden);
+            self.overridden = overridden;
+            self.placement = rt.config.placement.clone();
+            rt.report_metadata(InternalEvent::AccessChanged);
+        }
+        self.defaults = defaults;
+        self.forget_resolved();
+        #[cfg(test)]
+        self.reload(&rt.config);
+    }
+
+    fn overridden_by(&self, defaults: &Defaults) -> Vec<OverriddenSetting> {
+        let mut overridden = Vec::new();
+        for definition in settings::ALL {
+            let Some(variable) = definition.variable else { continue };
+            let name = definition.name;
+            let configured = &*self.configured[name].text;
+            let effective = defaults.get(name);
+            if effective.value != configured {
+                overridden.push(OverriddenSetting {
+                    name,
+                    variable,
+                    configured: variable_text(name, configured),
+                    effective: variable_text(name, effective.value),
+                    is_live: effective.source == Source::Cluster,
+                    has_default: configured == definition.default,
+                });
+            }
+        }
+        overridden
+    }
+
+    fn log_changes(&self, rt: &mut Runtime, overridden: &[OverriddenSetting]) {
+        for setting in overridden.iter().filter(|new| !self.overridden.contains(new)) {
+            rt.log(LogEvent::SettingOverridden(setting.clone()));
+        }
+        for setting in self.overridden.iter().filter(|old| overridden.iter().all(|new| new.name != old.name))
+        {
+            rt.log(LogEvent::SettingAgreed { variable: setting.variable });
+        }
+    }
+}
+
+/// Tests edit the configuration of running nodes.
+#[cfg(test)]
+impl NodeSettings {
+    pub(super) fn reload_if_edited(&mut self, config: &Config) {
+        let scalars =
+            |config: &Config| (config.segment_replicas, config.tier.local_age_max, config.auto_split.enabled);
+        if scalars(config) != scalars(&self.reloaded)
+            || config.retention != self.reloaded.retention
+            || config.placement != self.reloaded.placement
+        {
+            self.reload(config);
+        }
+    }
+
+    fn reload(&mut self, config: &Config) {
+        let Defaults { live, environment } = &mut self.defaults;
+        for (name, value) in Self::new(config).defaults.environment.iter() {
+            if live.get(name).is_none() {
+                environment.merge([(name.to_owned(), Some(value.to_owned()))]);
+            }
+        }
+        self.placement = config.placement.clone();
+        self.reloaded = config.clone();
+        self.forget_resolved();
+    }
+}
+
+impl Catalog {
+    /// The values of the cluster.
+    pub(crate) fn defaults(&self) -> &Defaults {
+        &self.settings().defaults
+    }
+
+    pub(crate) fn layers<'a>(&'a self, topic: &'a Topic) -> Layers<'a> {
+        topic.layers(self.cluster(), self.defaults())
+    }
+
+    /// The settings in effect for a topic. One that is unknown has the cluster's.
+    pub(crate) fn config(&self, topic: TopicId) -> Arc<TopicConfig> {
+        match self.stored(topic) {
+            Some(row) => self.config_of(row),
+            None => Arc::new(self.config_under(Binding::None)),
+        }
+    }
+
+    /// The settings in effect for a row, which need not be in the catalog.
+    pub(crate) fn config_of(&self, row: &Topic) -> Arc<TopicConfig> {
+        let key =
+            RowKey { policy: row.policy.clone(), own: row.settings.clone(), is_recalled: row.is_recalled };
+        let mut resolved = self.settings().resolved.borrow_mut();
+        if resolved.len() >= RESOLVED_MAX {
+            resolved.clear();
+        }
+        Arc::clone(resolved.entry(key).or_insert_with(|| Arc::new(self.layers(row).resolve())))
+    }
+
+    /// The settings of a topic that has none of its own.
+    pub(crate) fn config_under(&self, policy: Binding<'_>) -> TopicConfig {
+        self.defaults().layers(policy, &Settings::default()).resolve()
+    }
+
+    /// The settings of `scope`, sorted by name. A topic's include those that only its policy can set.
+    pub(crate) fn report(&self, scope: Scope, layers: Layers<'_>) -> Vec<ReportedSetting> {
+        let is_topic = scope == Scope::Topic;
+        let lacks_location = is_topic && self.cluster().tier().location.is_none();
+        let mut reported = Vec::new();
+        for definition in settings::ALL {
+            if !(definition.has_scope(scope) || is_topic && definition.has_scope(Scope::Policy)) {
+                continue;
+            }
+            let found = if is_topic { layers.reported(definition.name) } else { layers.get(definition.name) };
+            let value = match (definition.name, found.source) {
+                // These defaults wait for a location. Until then, Kafka's are the true ones.
+                (settings::REMOTE_STORAGE, Source::Default) if lacks_location => "false".to_owned(),
+                (settings::LOCAL_RETENTION_MS, Source::Default) if lacks_location => "-2".to_owned(),
+                (settings::MIN_INSYNC_REPLICAS, Source::Default) => {
+                    let replicas = layers.resolve().replicas.value.min(self.cluster().nodes().count());
+                    quorum::ack_count(replicas.max(1)).to_string()
+                }
+                _ => found.value.to_owned(),
+            };
+            reported.push(ReportedSetting { definition, value, source: found.source });
+        }
+        reported
+    }
+}

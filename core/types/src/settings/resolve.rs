@@ -1,0 +1,286 @@
+//! Decides which value is in effect: the bound policy's, else the topic's own, else the cluster's live value, else
+//! the one of the nodes' environment, else the default.
+//!
+//! There are three exceptions:
+//! - A recall turns tiering off, whatever is set.
+//! - An undefined policy may have overridden anything. Its topics neither expire, upload nor evict, except by the
+//!   cluster's age limit for that case.
+//! - Without `delete` in a topic's cleanup policy, only a bound policy expires its records.
+
+use std::str::FromStr;
+
+use super::{
+    AUTO_SPLIT, CLEANUP_POLICY, Kind, LOCAL_RETENTION_BYTES, LOCAL_RETENTION_MS, MAX_SKEW, MIN_DOMAINS, OFF,
+    PREFER, READ_RETENTION_MS, REMOTE_COPY_DISABLE, REMOTE_STORAGE, REPLICAS, REQUIRE, RETENTION_BYTES,
+    RETENTION_MS, RETENTION_NODE_BYTES, RETENTION_TOPIC_BYTES, SPREAD_BY, STRICT_DOMAINS, Settings,
+    UNDEFINED_POLICY_RETENTION_MS, UNREAD_RETENTION_MS, definition, is_retention_limit, is_true,
+};
+use crate::selector::Selector;
+
+/// Kafka's value for a local limit that is not set.
+const LOCAL_UNSET: &str = "-2";
+
+/// Everything that decides a topic's settings.
+#[derive(Clone, Copy, Debug)]
+pub struct Layers<'a> {
+    pub cluster: &'a Defaults,
+    pub policy: Binding<'a>,
+    pub own: &'a Settings,
+    pub is_recalled: bool,
+}
+
+/// The values of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Defaults {
+    /// What an operator has set while the cluster ran.
+    pub live: Settings,
+    /// What the nodes were started with.
+    pub environment: Settings,
+}
+
+/// A topic's policy.
+#[derive(Clone, Copy, Debug)]
+pub enum Binding<'a> {
+    None,
+    Defined(&'a Settings),
+    Undefined,
+}
+
+/// A value in effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sourced<T> {
+    pub value: T,
+    pub source: Source,
+}
+
+/// Where a value comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    Default,
+    Environment,
+    Cluster,
+    Topic,
+    Policy,
+    UndefinedPolicy,
+    Recall,
+}
+
+/// The typed values in effect of the settings that a topic can inherit. `None` means off.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TopicConfig {
+    pub age_ms_max: Sourced<Option<u64>>,
+    pub read_age_ms_max: Sourced<Option<u64>>,
+    pub unread_age_ms_max: Sourced<Option<u64>>,
+    pub bytes_max: Sourced<Option<u64>>,
+    pub topic_bytes_max: Sourced<Option<u64>>,
+    pub node_bytes_max: Sourced<Option<u64>>,
+    pub spread_by: Sourced<Option<String>>,
+    pub require: Sourced<Option<Selector>>,
+    pub prefer: Sourced<Option<Selector>>,
+    pub min_domains: Sourced<Option<usize>>,
+    pub max_skew: Sourced<Option<usize>>,
+    pub strict_domains: Sourced<bool>,
+    pub auto_split: Sourced<bool>,
+    pub tier: Sourced<bool>,
+    pub local_age_ms_max: Sourced<Option<u64>>,
+    pub local_bytes_max: Sourced<Option<u64>>,
+    pub replicas: Sourced<usize>,
+    /// Whether the topic or its policy [has constraints](Settings::has_constraints).
+    pub has_constraints: bool,
+}
+
+impl<'a> Layers<'a> {
+    #[must_use]
+    pub fn resolve(&self) -> TopicConfig {
+        TopicConfig {
+            age_ms_max: self.parse(RETENTION_MS),
+            read_age_ms_max: self.parse(READ_RETENTION_MS),
+            unread_age_ms_max: self.parse(UNREAD_RETENTION_MS),
+            bytes_max: self.parse(RETENTION_BYTES),
+            topic_bytes_max: self.parse(RETENTION_TOPIC_BYTES),
+            node_bytes_max: self.parse(RETENTION_NODE_BYTES),
+            spread_by: self.parse(SPREAD_BY),
+            require: self.parse(REQUIRE),
+            prefer: self.parse(PREFER),
+            min_domains: self.parse(MIN_DOMAINS),
+            max_skew: self.parse(MAX_SKEW),
+            strict_domains: self.get(STRICT_DOMAINS).map(is_true),
+            auto_split: self.get(AUTO_SPLIT).map(is_true),
+            tier: self.get(REMOTE_STORAGE).map(is_true),
+            local_age_ms_max: self.parse(LOCAL_RETENTION_MS),
+            local_bytes_max: self.parse(LOCAL_RETENTION_BYTES),
+
+            replicas: self.parse(REPLICAS).map(|count: Option<usize>| count.unwrap_or(1).max(1)),
+            has_constraints: self.own.has_constraints()
+                || matches!(self.policy, Binding::Defined(policy) if policy.has_constraints()),
+        }
+    }
+
+    /// The value in effect, as text.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Sourced<&'a str> {
+        let exception = match name {
+            REMOTE_STORAGE if self.is_recalled => Some(Source::Recall.of("false")),
+            RETENTION_NODE_BYTES => self.exemption_from_node_limit(),
+            _ => None,
+        };
+        exception
+            .or_else(|| self.of_policy(name))
+            .or_else(|| self.of_topic(name).map(|value| Source::Topic.of(value)))
+            .unwrap_or_else(|| self.cluster.get(name))
+    }
+
+    /// Like [`get`](Self::get), but a value that only the topic's other settings suspend reads back as it was
+    /// written. Tools that manage topics would otherwise see drift, and set it again for ever.
+    #[must_use]
+    pub fn reported(&self, name: &str) -> Sourced<&'a str> {
+        // This limit replaces the general one, and Kafka has no name for it.
+        if name == RETENTION_MS && self.parse::<u64>(UNREAD_RETENTION_MS).value.is_some() {
+            return self.get(UNREAD_RETENTION_MS);
+        }
+        let effective = self.get(name);
+        match (effective.source, self.own.get(name)) {
+            (Source::Policy | Source::UndefinedPolicy | Source::Recall, _) | (_, None) => effective,
+            (_, Some(own)) => Source::Topic.of(own),
+        }
+    }
+
+    /// Whether the topic has this setting, and its policy makes it behave otherwise.
+    #[must_use]
+    pub fn is_defeated(&self, name: &str) -> bool {
+        let Some(own) = self.explicit(name) else { return false };
+        let policy_limit = |name: &str| self.of_policy(name)?.value.parse::<u64>().ok();
+        match name {
+            CLEANUP_POLICY => {
+                let limits = [RETENTION_MS, UNREAD_RETENTION_MS, RETENTION_BYTES, RETENTION_TOPIC_BYTES];
+                !self.own.expires_records() && limits.into_iter().any(|name| policy_limit(name).is_some())
+            }
+            REMOTE_COPY_DISABLE => is_true(own) && is_true(self.get(REMOTE_STORAGE).value),
+            REMOTE_STORAGE if self.is_recalled => false,
+            RETENTION_MS if policy_limit(UNREAD_RETENTION_MS).is_some() => {
+                let config = self.resolve();
+                let wanted = own.parse().ok();
+                config.unread_age_limit() != wanted || config.read_age_limit() != wanted
+            }
+            _ => self.of_policy(name).is_some_and(|imposed| !are_equivalent(name, imposed.value, own)),
+        }
+    }
+
+    fn of_policy(&self, name: &str) -> Option<Sourced<&'a str>> {
+        match self.policy {
+            Binding::None => None,
+            Binding::Defined(policy) => policy.get(name).map(|value| Source::Policy.of(value)),
+            Binding::Undefined => Some(Source::UndefinedPolicy.of(match name {
+                RETENTION_MS if self.own.expires_records() => {
+                    self.cluster.get(UNDEFINED_POLICY_RETENTION_MS).value
+                }
+                REMOTE_STORAGE => "false",
+                LOCAL_RETENTION_MS | LOCAL_RETENTION_BYTES => OFF,
+                _ if is_retention_limit(name) => OFF,
+                _ => return None,
+            })),
+        }
+    }
+
+    fn of_topic(&self, name: &str) -> Option<&'a str> {
+        match name {
+            RETENTION_MS | RETENTION_BYTES | RETENTION_TOPIC_BYTES if !self.own.expires_records() => {
+                Some(OFF)
+            }
+            REMOTE_STORAGE if self.own.switch(REMOTE_COPY_DISABLE) == Some(true) => Some("false"),
+            _ => self.explicit(name),
+        }
+    }
+
+    /// The topic's own value, unless that asks to inherit one.
+    fn explicit(&self, name: &str) -> Option<&'a str> {
+        let is_local_limit = matches!(name, LOCAL_RETENTION_MS | LOCAL_RETENTION_BYTES);
+        self.own.get(name).filter(|value| !(is_local_limit && *value == LOCAL_UNSET))
+    }
+
+    fn exemption_from_node_limit(&self) -> Option<Sourced<&'a str>> {
+        let limits = [RETENTION_BYTES, RETENTION_TOPIC_BYTES].map(|name| self.parse::<u64>(name));
+        let off = limits.iter().find(|limit| limit.value.is_none() && limit.is_chosen())?;
+        Some(off.source.of(OFF))
+    }
+
+    /// Whatever does not parse is off, which for a limit deletes nothing.
+    fn parse<T: FromStr>(&self, name: &str) -> Sourced<Option<T>> {
+        self.get(name).map(|text| if text.is_empty() { None } else { text.parse().ok() })
+    }
+}
+
+fn are_equivalent(name: &str, a: &str, b: &str) -> bool {
+    match definition(name).map(|definition| definition.kind) {
+        Some(Kind::Boolean) => is_true(a) == is_true(b),
+        Some(Kind::Int(..) | Kind::Long(_)) => a.parse::<u64>().ok() == b.parse().ok(),
+        _ => a == b,
+    }
+}
+
+impl Defaults {
+    /// The cluster's value. It is empty for a name that the table lacks.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Sourced<&str> {
+        let default = definition(name).map_or("", |definition| definition.default);
+        match (self.live.get(name), self.environment.get(name)) {
+            (Some(value), _) => Source::Cluster.of(value),
+            (None, Some(value)) if value != default => Source::Environment.of(value),
+            (None, _) => Source::Default.of(default),
+        }
+    }
+
+    /// The layers of a topic that is not recalled.
+    #[must_use]
+    pub fn layers<'a>(&'a self, policy: Binding<'a>, own: &'a Settings) -> Layers<'a> {
+        Layers { cluster: self, policy, own, is_recalled: false }
+    }
+}
+
+impl TopicConfig {
+    /// The age limit of segments that some consumer group has not read, or of a topic without groups.
+    #[must_use]
+    pub fn unread_age_limit(&self) -> Option<u64> {
+        self.unread_age_ms_max.value.or(self.age_ms_max.value)
+    }
+
+    /// The age limit of segments that every group has read. Never above the other one.
+    #[must_use]
+    pub fn read_age_limit(&self) -> Option<u64> {
+        [self.read_age_ms_max, self.unread_age_ms_max, self.age_ms_max]
+            .iter()
+            .filter_map(|limit| limit.value)
+            .min()
+    }
+}
+
+impl<T> Sourced<T> {
+    pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> Sourced<U> {
+        self.source.of(convert(self.value))
+    }
+
+    /// Whether the topic or its policy has decided on it, and not the cluster.
+    pub fn is_chosen(&self) -> bool {
+        !matches!(self.source, Source::Default | Source::Environment | Source::Cluster)
+    }
+}
+
+impl Source {
+    pub fn of<T>(self, value: T) -> Sourced<T> {
+        Sourced { value, source: self }
+    }
+
+    /// Its name in responses.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Default => "default",
+            Self::Environment => "environment",
+            Self::Cluster => "cluster",
+            Self::Topic => "topic",
+            Self::Policy => "policy",
+            Self::UndefinedPolicy => "undefined_policy",
+            Self::Recall => "recall",
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! `malachi config get`, `set` and `unset`: the settings of a running cluster, its policies and its topics.
+
+use std::process::ExitCode;
+
+use client::Client;
+use client::topic_setup::{Change, ConfigScope, SettingChanges};
+use types::settings::{self, Changes, Definition, Scope};
+use views::config::{ConfigSource, ConfigValue, LiveConfig};
+
+use crate::command::consent::Consent;
+use crate::connect::{self, ConnectArgs};
+use crate::print::{self, Table};
+use crate::{failure, units};
+
+/// The periods of the cluster after which something other than a topic's oldest records is deleted.
+const PERIODS: [(&str, &str); 3] = [
+    ("trash.retention.ms", "topics in the trash"),
+    ("tier.kept.period.ms", "backups"),
+    ("kafka.group.retention.ms", "the offsets of empty Kafka groups"),
+];
+
+/// Subcommands of `config` that ask a broker.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Show the settings in effect for the cluster, a topic or a policy, and the source of each
+    Get {
+        /// Show only these settings
+        #[arg(value_name = "NAME")]
+        settings: Vec<String>,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Change settings of the cluster, a topic or a policy without a restart
+    ///
+    /// A value of the cluster overrides the nodes' environment until you unset it. If a lower limit deletes
+    /// existing records, the command shows how many and asks first.
+    Set {
+        /// Such as retention.ms=7d, retention.topic.bytes=10GiB or retention.ms=off
+        #[arg(value_name = "NAME=VALUE", required = true, allow_negative_numbers = true)]
+        settings: Vec<String>,
+        #[command(flatten)]
+        consent: Consent,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Remove values of the cluster, a topic or a policy, so that the inherited ones apply again
+    Unset {
+        /// The settings to remove
+        #[arg(value_name = "NAME", required = true)]
+        settings: Vec<String>,
+        #[command(flatten)]
+        consent: Consent,
+        #[command(flatten)]
+        target: Target,
+    },
+}
+
+/// Whose settings to use.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Target {
+    /// Use this topic's settings instead of the cluster's
+    #[arg(long, conflicts_with = "policy")]
+    topic: Option<String>,
+    /// Use this policy's settings instead of the cluster's
+    #[arg(long)]
+    policy: Option<String>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+impl Target {
+    fn scope(&self) -> ConfigScope {
+        match (self.topic.clone(), self.policy.clone()) {
+            (Some(topic), _) => ConfigScope::Topic(Some(topic.into())),
+            (None, Some(policy)) => ConfigScope::Policy(Some(policy.into())),
+            (None, None) => ConfigScope::Cluster,
+        }
+    }
+}
+
+pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
+    match command {
+        Command::Get { settings, target } => {
+            let names = settings.iter().map(|name| Ok(find(name)?.name));
+            let names: Vec<&str> = names.collect::<anyhow::Result<_>>()?;
+            let client = target.connect.open(connect::ADMIN).await?;
+            show(&client, &target, &names).await?;
+        }
+        Command::Set { settings, consent, target } => {
+            change(&target, consent, assignments(&settings)?).await?
+        }
+        Command::Unset { settings, consent, target } => {
+            let removals = settings.iter().map(|name| Edit { name, value: None });
+            change(&target, consent, removals.collect()).await?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// One change, as it was typed.
+struct Edit<'a> {
+    name: &'a str,
+    value: Option<&'a str>,
+}
+
+/// Reads `NAME=VALUE` pairs, or one `NAME VALUE`.
+fn assignments(words: &[String]) -> anyhow::Result<Vec<Edit<'_>>> {
+    if let [name, value] = words
+        && !name.contains('=')
+    {
+        return Ok(vec![Edit { name, value: Some(value) }]);
+    }
+    let mut edits = Vec::new();
+    for word in words {
+        let (name, value) = word
+            .split_once('=')
+            .ok_or_else(|| failure::usage(format!("expected NAME=VALUE, not {word:?}")))?;
+        edits.push(Edit { name, value: Some(value) });
+    }
+    Ok(edits)
+}
+
+/// Finds a setting by its name, by its variable, or by the name that Kafka's brokers give it.
+fn find(name: &str) -> anyhow::Result<&'static Definition> {
+    let variable = name.strip_prefix("MALACHI_").unwrap_or(name);
+    let is_named = |row: &&Definition| {
+        row.name == name || row.variable == Some(variable) || row.broker_name == Some(name)
+    };
+    settings::ALL.iter().find(is_named).ok_or_else(|| {
+        failure::usage(format!("there is no live setting {name:?}; `malachi config get` lists them"))
+    })
+}
+
+fn wrong_scope(definition: &Definition, scope: Scope) -> anyhow::Error {
+    let advice = if definition.has_scope(Scope::Cluster) {
+        "leave out --topic and --policy"
+    } else if definition.has_scope(Scope::Topic) {
+        "use --topic"
+    } else {
+        "use --policy"
+    };
+    failure::usage(format!("{} is not a {scope} setting; {advice}", definition.name))
+}
+
+/// Replaces `on`, `off` and units by the plain value that the broker stores.
+fn plain_value(definition: &Definition, text: &str) -> String {
+    let plain = match text {
+        "off" => definition.kind.off().map(str::to_owned),
+        "on" if definition.kind == settings::Kind::Boolean => Some("true".to_owned()),
+        _ if text.parse::<i128>().is_ok() => None,
+        _ if definition.name.ends_with(".ms") => units::parse_millis(text).ok().map(|ms| ms.to_string()),
+        _ if definition.name.ends_with(".bytes") => {
+            units::parse_size(text).ok().map(|bytes| bytes.to_string())
+        }
+        _ => None,
+    };
+    plain.unwrap_or_else(|| text.to_owned())
+}
+
+fn checked(scope: Scope, edits: Vec<Edit<'_>>) -> anyhow::Result<Changes> {
+    let mut changes = Changes::new();
+    for edit in edits {
+        let definition = find(edit.name)?;
+        let name = definition.name;
+        anyhow::ensure!(definition.has_scope(scope), wrong_scope(definition, scope));
+        let value = edit.value.map(|text| plain_value(definition, text.trim()));
+        settings::check(scope, name, value.as_deref()).map_err(|error| failure::usage(error.to_string()))?;
+        if changes.insert(name.to_owned(), value).is_some() {
+            return Err(failure::usage(format!("{name} is given twice")));
+        }
+    }
+    Ok(changes)
+}
+
+async fn change(target: &Target, consent: Consent, edits: Vec<Edit<'_>>) -> anyhow::Result<()> {
+    let scope = target.scope();
+    let changes = checked(scope.kind(), edits)?;
+    let pairs = changes.clone().into_iter().map(|(name, value)| (name.into(), value.map(Into::into)));
+    let settings = SettingChanges(pairs.collect());
+    let client = target.connect.open(connect::ADMIN).await?;
+    consent.obtain(&client, Change::Configure(&scope, &settings)).await?;
+    confirm_shorter_periods(&client, consent, &changes).await?;
+    client.configure(scope, settings).await?;
+    let names = Vec::from_iter(changes.keys().map(String::as_str));
+    show(&client, target, &names)
+        .await
+        .map_err(|error| error.context("the change was made, but cannot be shown"))
+}
+
+async fn confirm_shorter_periods(client: &Client, consent: Consent, changes: &Changes) -> anyhow::Result<()> {
+    for (name, subject) in PERIODS {
+        let Some(new) = changes.get(name) else { continue };
+        let config = read(client, ConfigScope::Cluster).await?;
+        let Some(current) = config.settings.iter().find(|setting| setting.name == name) else { continue };
+        let new: u64 = new.as_ref().or(current.overridden.as_ref()).unwrap_or(&current.value).parse()?;
+        if new < current.value.parse()? {
+            print::note(&format_args!(
+                "After this change, {subject} are permanently deleted after {new} ms."
+            ));
+            consent.confirm(&format!("shortening {name}"))?;
+        }
+    }
+    Ok(())
+}
+
+async fn read(client: &Client, scope: ConfigScope) -> anyhow::Result<LiveConfig> {
+    Ok(serde_json::from_slice(&client.describe_config(scope).await?)?)
+}
+
+/// Prints the named settings, or all if none is named.
+async fn show(client: &Client, target: &Target, names: &[&str]) -> anyhow::Result<()> {
+    let mut config = read(client, target.scope()).await?;
+    if let Some(name) = names.iter().find(|name| config.settings.iter().all(|setting| setting.name != **name))
+    {
+        return Err(wrong_scope(find(name)?, target.scope().kind()));
+    }
+    config.settings.retain(|setting| names.is_empty() || names.contains(&setting.name.as_str()));
+    if target.json {
+        return Ok(print::json(&config)?);
+    }
+    let policy = print::printable(config.policy.as_deref().unwrap_or_default());
+    let mut table = Table::new(&["SETTING", "VALUE", "SOURCE"]);
+    for ConfigValue { name, value, source, overridden } in config.settings {
+        if let Some(own) = overridden.filter(|_| source != ConfigSource::Cluster) {
+            let own = print::printable(&own);
+            print::note(&format_args!(
+                "warning: the policy \"{policy}\" overrides the topic's own {name}={own}"
+            ));
+        }
+        let source = match source {
+            ConfigSource::Default => "default".to_owned(),
+            ConfigSource::Environment => "environment".to_owned(),
+            ConfigSource::Cluster => "cluster".to_owned(),
+            ConfigSource::Topic => "topic".to_owned(),
+            ConfigSource::Policy => format!("policy \"{policy}\""),
+            ConfigSource::UndefinedPolicy => format!("policy \"{policy}\" (undefined)"),
+            ConfigSource::Recall => "recall".to_owned(),
+        };
+        let value = if value.is_empty() { "-".to_owned() } else { print::printable(&value) };
+        table.row(vec![name, value, source]);
+    }
+    Ok(table.print("(no settings)")?)
+}

@@ -1,0 +1,81 @@
+//! `malachi config get`, `set` and `unset`, and their HTTP routes, on real brokers.
+
+use serde_json::{Value, json};
+
+use crate::backup::{json, ok, refused};
+use crate::http::client::with_console;
+use crate::process::node::{create_topic, runtime, start_cluster, three_nodes};
+use crate::process::{Fixture, wait_for};
+
+#[test]
+fn every_interface_shows_the_value_in_effect() {
+    let fixture = Fixture::new().with("MALACHI_RETENTION_MAX_AGE_MS", "9d");
+    let audit = fixture.dir.path().join("audit.log");
+    let (fixture, http) = &with_console(fixture.with("MALACHI_AUDIT_LOG_FILE", audit.to_str().unwrap()));
+    let mut broker = fixture.start();
+    broker.allow_log("a live value overrides");
+    let api = http.login("admin", "admin123");
+    ok(fixture, "policy define p --max-age 1h");
+    for (line, ms, source) in [
+        ("topic create t", 777_600_000, "environment"),
+        ("config set retention.ms=2d", 172_800_000, "cluster"),
+        ("config set --topic t retention.ms 1d", 86_400_000, "topic"),
+        ("config unset --topic t retention.ms", 172_800_000, "cluster"),
+        ("config unset MALACHI_RETENTION_MAX_AGE_MS", 777_600_000, "environment"),
+        ("policy bind t p", 3_600_000, "policy \"p\""),
+        ("config set --policy p retention.ms=2h", 7_200_000, "policy \"p\""),
+    ] {
+        ok(fixture, line);
+        assert_eq!(
+            ok(fixture, "config get --topic t retention.ms"),
+            format!("retention.ms\t{ms}\t{source}\n")
+        );
+        assert_eq!(api.get("/api/v1/config?topic=t").ok(), json(fixture, "config get --topic t"));
+        assert_eq!(json(fixture, "policy get t")["settings"]["retention.max_age_ms"]["value"], ms);
+    }
+    broker.wait_for_output("a live value overrides this node's environment");
+    refused(fixture, "config set --topic t retention.ms=-1", &["policy_violation"]);
+    refused(fixture, "config set typo=1", &["no live setting"]);
+    refused(fixture, "config set cleanup.policy=compact", &["--topic"]);
+    refused(fixture, "config set replication.factor=0", &["from 1 to 16"]);
+    refused(fixture, "config set trash.retention.ms=0", &["--yes"]);
+
+    let body = json!({ "settings": { "retention.ms": "-1" } }).to_string();
+    assert_eq!(api.send("PATCH", "/api/v1/config?topic=t", &body).status, 409);
+    let operator = api.new_user("olga", &[], Some("operator"));
+    operator.get("/api/v1/config").ok();
+    assert_eq!(operator.send("PATCH", "/api/v1/config", &body).status, 403);
+    api.send("PATCH", "/api/v1/config", &body).ok();
+    assert_eq!(ok(fixture, "config get retention.ms"), "retention.ms\t-1\tcluster\n");
+    wait_for("the audit event", || {
+        let log = std::fs::read_to_string(&audit).unwrap();
+        log.lines().any(|line| line.contains("cluster_configured") && line.contains("retention.ms=172800000"))
+    });
+}
+
+#[test]
+fn retention_default_changes_without_a_restart_while_a_node_is_down() {
+    let nodes = three_nodes().map(|mut node| {
+        node.fixture = node.fixture.with("MALACHI_RETENTION_INTERVAL_MS", "1000");
+        node
+    });
+    let mut brokers = start_cluster(&nodes);
+    for broker in brokers.iter_mut().flatten() {
+        broker.allow_log(" WARN ");
+    }
+    let fixture = &nodes[0].fixture;
+    create_topic(&nodes[0], "t", &runtime());
+    ok(fixture, "produce t --sample 10");
+    ok(fixture, "topic seal t");
+    refused(fixture, "config set retention.ms=1", &["topic \"t\": 10 records", "--yes"]);
+
+    brokers[2].take().unwrap().kill();
+    wait_for("the change", || fixture.run("config set retention.ms=1 --yes").is_ok());
+    wait_for("the records to expire", || {
+        let topic = fixture.run("topic describe t --json");
+        topic.is_ok_and(|topic| serde_json::from_str::<Value>(&topic).unwrap()["segments"] == 0)
+    });
+    let mut returned = nodes[2].start();
+    returned.allow_log(" WARN ");
+    assert_eq!(ok(&nodes[2].fixture, "config get retention.ms"), "retention.ms\t1\tcluster\n");
+}

@@ -1,0 +1,29 @@
+//! Admin API for the settings of the cluster, of policies and of topics.
+
+use bytes::Bytes;
+use wire::request::{ConfigScope, SettingChanges};
+use wire::{Payload, Request};
+
+use super::Client;
+use super::admin::text;
+use crate::Error;
+use crate::link::unexpected_payload;
+
+impl Client {
+    /// Returns the values in effect and the source of each, as JSON text.
+    pub async fn describe_config(&self, scope: ConfigScope) -> Result<Bytes, Error> {
+        let payload = self.call(Request::DescribeConfig { scope }).await?;
+        let Payload::Policies(json) = payload else { return Err(unexpected_payload()) };
+        Ok(json)
+    }
+
+    /// Changes all of the named settings or none, and keeps the others. A null value removes a setting.
+    pub async fn configure(&self, scope: ConfigScope, settings: SettingChanges) -> Result<(), Error> {
+        self.call_empty(Request::Configure { scope, settings, dry_run: false }).await
+    }
+
+    /// Gives up unreadable records of a topic, so that readers, compaction and recalls go on without them.
+    pub async fn accept_loss(&self, topic: &str, loss: types::AcceptedLoss) -> Result<(), Error> {
+        self.call_empty(Request::AcceptLoss { topic: text(topic), loss }).await
+    }
+}

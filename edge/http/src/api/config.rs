@@ -1,0 +1,101 @@
+//! The live settings of the cluster, of policies and of topics.
+
+use std::collections::BTreeMap;
+
+use client::topic_setup::Change;
+use serde::Deserialize;
+use types::settings::{self, Scope};
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+use views::config::LiveConfig;
+use wire::request::{ConfigScope, SettingChanges};
+use wire::{Reason, Request};
+
+use super::policies::{self, RetentionPreview};
+use super::{ACKNOWLEDGED, Acknowledged, ApiError, Caller, Json, Query, Shared};
+
+pub(super) fn routes() -> OpenApiRouter<Shared> {
+    OpenApiRouter::new().routes(routes!(describe_config, configure)).routes(routes!(preview_configure))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct Target {
+    /// Use this topic's settings instead of the cluster's.
+    topic: Option<String>,
+    /// Use this policy's settings instead of the cluster's.
+    policy: Option<String>,
+}
+
+impl Target {
+    fn scope(self) -> Result<ConfigScope, ApiError> {
+        match (self.topic, self.policy) {
+            (None, None) => Ok(ConfigScope::Cluster),
+            (Some(topic), None) => Ok(ConfigScope::Topic(Some(topic.into()))),
+            (None, Some(policy)) => Ok(ConfigScope::Policy(Some(policy.into()))),
+            (Some(_), Some(_)) => Err(ApiError::from(Reason::InvalidSetting)
+                .with_message("give a topic or a policy, not both".to_owned())),
+        }
+    }
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct ConfigChanges {
+    /// New values by name, such as `retention.ms`. Null removes a value.
+    settings: BTreeMap<String, Option<String>>,
+}
+
+impl ConfigChanges {
+    /// The client protocol's refusal has no room to say which setting is invalid.
+    fn checked(self, scope: Scope) -> Result<SettingChanges, ApiError> {
+        let mut changes = SettingChanges::default();
+        for (name, value) in self.settings {
+            settings::check(scope, &name, value.as_deref()).map_err(|error| {
+                ApiError::from(Reason::invalid_setting(scope)).with_message(error.to_string())
+            })?;
+            changes.0.push((name.into(), value.map(Into::into)));
+        }
+        Ok(changes)
+    }
+}
+
+/// Show the settings in effect for the cluster, a policy or a topic
+#[utoipa::path(get, path = "/api/v1/config", tag = "cluster", params(Target),
+    responses((status = 200, description = "Each setting and its source", body = LiveConfig)))]
+async fn describe_config(caller: Caller, Query(target): Query<Target>) -> Result<Json<LiveConfig>, ApiError> {
+    let request = Request::DescribeConfig { scope: target.scope()? };
+    policies::read(caller, request, |json| serde_json::from_slice(json)).await.map(Json)
+}
+
+/// Change settings of the cluster, a policy or a topic without a restart
+///
+/// Needs the admin role, or for a topic the `manage` grant. The settings that are not named stay.
+#[utoipa::path(patch, path = "/api/v1/config", tag = "cluster", params(Target), request_body = ConfigChanges,
+    responses((status = 200, description = "Changed", body = Acknowledged)))]
+async fn configure(
+    mut caller: Caller,
+    Query(target): Query<Target>,
+    Json(body): Json<ConfigChanges>,
+) -> Result<Json<Acknowledged>, ApiError> {
+    let scope = target.scope()?;
+    let settings = body.checked(scope.kind())?;
+    caller.request(Request::Configure { scope, settings, dry_run: false }).await?;
+    Ok(ACKNOWLEDGED)
+}
+
+/// Predict what a change of settings would make retention delete
+#[utoipa::path(post, path = "/api/v1/config/preview", tag = "cluster", params(Target),
+    request_body = ConfigChanges,
+    responses((status = 200, description = "Nothing has changed", body = RetentionPreview)))]
+async fn preview_configure(
+    caller: Caller,
+    Query(target): Query<Target>,
+    Json(body): Json<ConfigChanges>,
+) -> Result<Json<RetentionPreview>, ApiError> {
+    let scope = target.scope()?;
+    let settings = body.checked(scope.kind())?;
+    policies::preview(caller, Change::Configure(&scope, &settings)).await
+}
