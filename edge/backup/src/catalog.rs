@@ -10,7 +10,7 @@ use archive::object::{Listing, is_damage};
 use archive::restore::Damage;
 use archive::{Reply, Request, Store, StoreError, upload};
 use serde::Serialize;
-use types::{Offset, SegmentId, WallTime};
+use types::{Offset, SegmentId, TopicId, WallTime};
 
 use crate::repair::Marks;
 use crate::{Error, Location, Result};
@@ -29,8 +29,8 @@ pub(crate) enum View<'a> {
 #[derive(Debug)]
 pub(crate) struct Backup<'a> {
     pub(crate) manifest: Manifest,
-    /// By name. That of a trashed topic is followed by its id.
-    pub(crate) topics: BTreeMap<String, Topic>,
+    /// Of those that share a name, all but one are trashed.
+    pub(crate) topics: BTreeMap<TopicId, Topic>,
     pub(crate) store: &'a Location,
 }
 
@@ -205,20 +205,21 @@ impl<'a> Backup<'a> {
         if manifest.shards.iter().all(|shard| shard.vnode.is_none()) {
             Marks::read(location).await?.redirect(&mut found);
         }
-        // The old exports of an unavailable vnode can have a deleted topic whose name is in use again.
-        found.sort_by_key(|topic| !topic.is_behind);
-        let label = |topic: Topic| match topic.export.topic() {
-            (id, row) if row.is_trashed() => (format!("{} (trashed, {id})", row.name), topic),
-            (_, row) => (row.name.to_string(), topic),
-        };
-        Ok(Self { manifest, topics: found.into_iter().map(label).collect(), store: location })
+        Ok(Self { manifest, topics: by_id(found), store: location })
     }
 
-    /// The key of the topic with this name, or else of the one that was trashed last.
-    pub(crate) fn find(&self, name: &str) -> Option<String> {
-        let rows = self.topics.iter().map(|(label, topic)| (label, topic.export.topic().1));
-        let named = rows.filter(|(_, row)| row.name.as_str() == name);
-        named.max_by_key(|(_, row)| (!row.is_trashed(), row.trashed_at())).map(|(label, _)| label.clone())
+    /// The topic with this name, or else the one that was trashed last.
+    pub(crate) fn find(&self, name: &str) -> Option<&Topic> {
+        let named = self.topics.values().filter(|topic| topic.export.topic().1.name.as_str() == name);
+        named.max_by_key(|topic| topic.export.topic().1.trashed_at().unwrap_or(WallTime(u64::MAX)))
+    }
+
+    /// The topics with their names for reports, sorted by those.
+    pub(crate) fn labeled(&self) -> Vec<(String, &Topic)> {
+        let mut all =
+            Vec::from_iter(self.topics.iter().map(|(id, topic)| (topic.export.topic().1.label(*id), topic)));
+        all.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+        all
     }
 
     pub(crate) fn summary(&self) -> Summary {
@@ -228,7 +229,7 @@ impl<'a> Backup<'a> {
             let (vnode, since) = (shard.vnode?, time_text(shard.behind_since?));
             Some(format!("vnode {vnode} was unavailable, so its topics are as of {since}"))
         }));
-        for (name, topic) in &self.topics {
+        for (name, topic) in &self.labeled() {
             let mut is_cut = false;
             for (id, row, content) in topic.segments() {
                 gaps.extend(content.gaps(row.start).map(|gap| describe_gap(name, id, &gap)));
@@ -273,6 +274,20 @@ impl<'a> Backup<'a> {
     }
 }
 
+/// The old exports of an unavailable vnode can have a deleted topic whose name is in use again. It is left out.
+fn by_id(mut found: Vec<Topic>) -> BTreeMap<TopicId, Topic> {
+    found.sort_by_key(|topic| !topic.is_behind);
+    let mut names = BTreeSet::new();
+    let mut topics = BTreeMap::new();
+    for topic in found.into_iter().rev() {
+        let (id, row) = topic.export.topic();
+        if row.is_trashed() || names.insert(row.name.clone()) {
+            topics.insert(id, topic);
+        }
+    }
+    topics
+}
+
 fn describe_gap(topic: &str, segment: SegmentId, gap: &Range<Offset>) -> String {
     let (range, last) = (segment.range.seq.0, gap.end.0.saturating_sub(1));
     format!("topic {topic}, range {range}, offsets {} to {last}", gap.start.0)
@@ -280,4 +295,34 @@ fn describe_gap(topic: &str, segment: SegmentId, gap: &Range<Offset>) -> String 
 
 fn time_text(time: WallTime) -> String {
     humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(time.0.min(TIME_MAX))).to_string()
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use metadata::vnode::{Command, CreateTopic, TrashStep, Vnode};
+
+    use super::*;
+
+    fn named_t(id: u128, is_trashed: bool) -> Topic {
+        let topic = TopicId(id);
+        let mut commands = vec![Command::CreateTopic(CreateTopic::new("t".into(), topic, 4))];
+        if is_trashed {
+            commands.push(Command::BeginDeletion { topic, purges: false });
+            commands.push(Command::Trash { topic, step: TrashStep::Enter { undone: 0, at: WallTime(1) } });
+        }
+        let mut vnode = Vnode::default();
+        for command in commands {
+            _ = vnode.apply(vnode.applied().next(), &command.encode());
+        }
+        Topic::new(vnode.export(topic).unwrap(), BTreeMap::new())
+    }
+
+    #[test]
+    fn backup_keeps_trashed_namesakes_but_no_outdated_one() {
+        let mut outdated = named_t(4, false);
+        outdated.is_behind = true;
+        let topics = by_id(vec![named_t(1, true), named_t(2, false), named_t(3, true), outdated]);
+        assert!(topics.into_keys().eq([1, 2, 3].map(TopicId)));
+    }
 }

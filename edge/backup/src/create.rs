@@ -84,16 +84,18 @@ pub async fn create(
         replaced = Box::pin(copier.repair(cluster, &backup, &marks, &mut stored)).await?;
     }
     stored.values_mut().for_each(|pieces| pieces.retain(|piece| !marks.damaged.contains(&piece.remote)));
-    let (jobs, mut new_records) = jobs_of(backup.topics.values_mut(), &stored);
+    let mut by_name = Vec::from_iter(backup.topics.values_mut());
+    by_name.sort_unstable_by(|one, other| one.export.topic().1.name.cmp(&other.export.topic().1.name));
+    let (jobs, mut new_records) = jobs_of(by_name, &stored);
     if options.dry_run {
         let mut summary = Summary { gaps: Vec::new(), ..backup.summary() };
         summary.records += new_records;
         return Ok(Created { summary, new_records, replaced });
     }
     copier.copy_all(cluster, jobs, new_records).await?;
-    for (name, topic) in &mut backup.topics {
+    for topic in backup.topics.values_mut() {
         for _ in 0..RECUTS_MAX {
-            let Some(later) = cut::after_compaction(cluster, name, topic, copier.is_outage).await? else {
+            let Some(later) = cut::after_compaction(cluster, topic, copier.is_outage).await? else {
                 break;
             };
             add_pieces(&mut stored, &std::mem::replace(topic, later));

@@ -18,7 +18,7 @@ use metadata::vnode::{Export, Segment};
 use storage::format::batch::{Flags, Header};
 use tokio::time::{Instant, sleep};
 use types::cursor::Cursor;
-use types::{Offset, ProducerId, SegmentId, VnodeId};
+use types::{Offset, ProducerId, SegmentId, TopicId, VnodeId};
 use wire::Reason;
 use wire::backup::{Request, Response, SEEK_HIGH_WATERMARK};
 
@@ -29,7 +29,7 @@ use crate::{Error, Result, text};
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the available topics with the ends of their segments and no pieces yet, and describes the others.
-pub(crate) async fn topics(cluster: &Cluster) -> Result<(BTreeMap<String, Topic>, Vec<String>)> {
+pub(crate) async fn topics(cluster: &Cluster) -> Result<(BTreeMap<TopicId, Topic>, Vec<String>)> {
     let (names, omitted) = names(cluster).await?;
     let mut pending = Vec::new();
     for name in names {
@@ -43,7 +43,7 @@ pub(crate) async fn topics(cluster: &Cluster) -> Result<(BTreeMap<String, Topic>
             match retry_within(Duration::ZERO, async || topic(cluster, &name, is_outage).await).await {
                 Ok(Some(mut topic)) => {
                     topic.export.use_positions_of(positions);
-                    topics.insert(name, topic);
+                    topics.insert(topic.export.topic().0, topic);
                 }
                 Ok(None) => {}
                 Err(error) if error.is_temporary_refusal() && !is_outage => pending.push((name, positions)),
@@ -62,7 +62,6 @@ pub(crate) async fn topics(cluster: &Cluster) -> Result<(BTreeMap<String, Topic>
 /// The replacement alone would not do: the records that supersede its missing ones may lie beyond the old cut.
 pub(crate) async fn after_compaction(
     cluster: &Cluster,
-    name: &str,
     old: &Topic,
     is_outage: bool,
 ) -> Result<Option<Topic>> {
@@ -71,12 +70,16 @@ pub(crate) async fn after_compaction(
     if lacking.is_empty() {
         return Ok(None);
     }
+    let (id, row) = old.export.topic();
+    let name = row.name.as_str();
     let is_replaced = |export: &Export| lacking.iter().any(|(id, start)| export.is_replaced(*id, *start));
     let Some(current) = cluster.export(name).await?.filter(is_replaced) else { return Ok(None) };
     pause_compaction(cluster, &current).await;
-    let mut later = retry_within(OUTAGE_TIMEOUT, async || topic(cluster, name, is_outage).await).await?;
-    later.iter_mut().for_each(|later| later.export.use_positions_of(old.export.clone()));
-    Ok(later)
+    let later = retry_within(OUTAGE_TIMEOUT, async || topic(cluster, name, is_outage).await).await?;
+    // The name may belong to a new topic by now.
+    let Some(mut later) = later.filter(|later| later.export.topic().0 == id) else { return Ok(None) };
+    later.export.use_positions_of(old.export.clone());
+    Ok(Some(later))
 }
 
 /// A failure costs at most another cut.

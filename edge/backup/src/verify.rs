@@ -46,11 +46,11 @@ pub(crate) async fn scan(
 ) -> Result<(Vec<Plan>, Vec<String>)> {
     meter.begin("verifying", if matches!(mode, Mode::Adopt(_)) { 0 } else { backup.summary().records });
     let progress = async |batches: &[Batch]| meter.transfer(batches).await;
-    let plans =
-        backup.topics.values().map(|topic| Box::pin(restore::plan(backup.store, topic, mode, &progress)));
+    let topics = backup.labeled();
+    let plans = topics.iter().map(|(_, topic)| Box::pin(restore::plan(backup.store, topic, mode, &progress)));
     let plans: Vec<_> = stream::iter(plans).buffered(WORKERS).try_collect().await?;
     let mut problems = Vec::new();
-    for (name, plan) in backup.topics.keys().zip(&plans) {
+    for ((name, _), plan) in topics.iter().zip(&plans) {
         problems.extend(plan.damaged.iter().map(|damage| Backup::describe(name, damage)));
     }
     if !problems.is_empty() && !catalog::rounds(location).await?.contains(&backup.manifest.round) {

@@ -100,6 +100,12 @@ impl Topic {
         LifeProgress { undeletes: self.deletions.undone, stage }
     }
 
+    /// Names the topic in a report. A trashed one can share its name with others, so its `id` follows.
+    #[must_use]
+    pub fn label(&self, id: TopicId) -> String {
+        if self.is_trashed() { format!("{} (trashed, {id})", self.name) } else { self.name.to_string() }
+    }
+
     #[must_use]
     pub fn trashed_at(&self) -> Option<WallTime> {
         if let Life::Trashed { at, .. } = self.life { Some(at) } else { None }

@@ -64,10 +64,15 @@ pub(super) async fn backup<'a>(
 
 /// Describes the records that were deleted between two backups, and so may have existed at the chosen time.
 fn deleted_since(previous: &Backup<'_>, chosen: &Backup<'_>, wanted: &[String]) -> Vec<String> {
-    let topics = previous.topics.iter().filter(|(name, _)| wanted.is_empty() || wanted.contains(name));
+    let named = Vec::from_iter(wanted.iter().filter_map(|name| Some(previous.find(name)?.export.topic().0)));
+    let is_wanted = |topic: &Topic| wanted.is_empty() || named.contains(&topic.export.topic().0);
+    let topics = previous.labeled().into_iter().filter(|(_, topic)| is_wanted(topic));
     topics
         .filter_map(|(name, topic)| {
-            let later = chosen.topics.get(name).or_else(|| chosen.topics.get(&chosen.find(name)?));
+            let (id, row) = topic.export.topic();
+            // A name restores one topic, even if the backup has trashed namesakes.
+            let later =
+                if wanted.is_empty() { chosen.topics.get(&id) } else { chosen.find(row.name.as_str()) };
             let records = count_deleted(topic, later);
             (records > 0).then(|| {
                 format!(

@@ -12,7 +12,7 @@ use archive::exports::Topic;
 use archive::restore::{Inventory, Mode};
 use client::topic_setup::Limit;
 use serde::Serialize;
-use types::{TopicName, WallTime};
+use types::{TopicId, TopicName, WallTime};
 use wire::tier_status::{Status, TierState};
 
 use crate::access::{self, Policies};
@@ -137,9 +137,12 @@ async fn prepare<'a>(
     warnings.extend(select(&mut backup, options)?);
     let (began, until) = (backup.manifest.time, options.until.unwrap_or(WallTime(u64::MAX)));
     let ids = |topic: &Topic| TopicIds::new(cluster, began, &topic.export, until);
+    // A trashed topic leaves the trash only if the operator has asked for it by name.
+    let is_named = !options.topics.is_empty();
     // A topic that a client has created must not keep a take-over from finishing.
-    let allows_others = !options.topics.is_empty() || status.state == TierState::TakingOver;
-    warnings.extend(skip_restored(cluster, &mut backup.topics, allows_others, ids).await?);
+    let allows_others = is_named || status.state == TierState::TakingOver;
+    let stays_trashed = |topic: &Topic| !is_named && topic.export.topic().1.is_trashed();
+    warnings.extend(skip_restored(cluster, &mut backup.topics, allows_others, stays_trashed, ids).await?);
 
     let (mut inventory, mut destination) = (None, None);
     if options.take_over {
@@ -157,8 +160,8 @@ async fn prepare<'a>(
     let (existing, mut policies) =
         (access::policies(cluster).await?, access::decode_policies(&backup.manifest.policies)?);
     let (mut plans, mut largest) = (Vec::new(), 0);
-    for ((name, topic), scan) in backup.topics.iter().zip(scans) {
-        let mut plan = Plan::new(cluster, name, topic.export.clone(), ids(topic), scan.rows).await?;
+    for ((_, topic), scan) in backup.labeled().into_iter().zip(scans) {
+        let mut plan = Plan::new(cluster, topic.export.clone(), is_named, ids(topic), scan.rows).await?;
         if destination.is_some() {
             plan.drop_replicas(
                 policy_of(&topic.export).and_then(|name| existing.get(name).or(policies.get(name))),
@@ -216,14 +219,14 @@ fn select(backup: &mut Backup<'_>, options: &RestoreOptions) -> Result<Vec<Strin
     let (mut chosen, mut warnings) = (BTreeMap::new(), Vec::new());
     for name in &options.topics {
         let missing = || Error::NotFound(format!("backup {} has no topic {name}", backup.manifest.round));
-        let mut topic = backup.topics[&backup.find(name).ok_or_else(missing)?].clone();
+        let mut topic = backup.find(name).ok_or_else(missing)?.clone();
         if let Some(new) = options.new_name.as_ref().filter(|new| new.as_str() != name) {
             warnings.push(format!(
                 "ACL entries match topics by name, so those for {name} may not apply to {new}"
             ));
             topic.export.rename(new.clone());
         }
-        chosen.insert(topic.export.topic().1.name.to_string(), topic);
+        chosen.insert(topic.export.topic().0, topic);
     }
     if !chosen.is_empty() {
         let manifest = &mut backup.manifest;
@@ -244,8 +247,9 @@ fn select(backup: &mut Backup<'_>, options: &RestoreOptions) -> Result<Vec<Strin
     warnings.extend(behind);
     warnings.extend(gaps.iter().map(|gap| format!("the backup lacks {gap}")));
     warnings.extend(partial.iter().map(|text| format!("the backup is partial: {text}")));
-    let transactional = backup.topics.iter().filter(|(_, it)| !it.export.topic().1.ledgers.is_empty());
-    let transactional = Vec::from_iter(transactional.map(|(name, _)| name.clone()));
+    let transactional =
+        backup.labeled().into_iter().filter(|(_, it)| !it.export.topic().1.ledgers.is_empty());
+    let transactional = Vec::from_iter(transactional.map(|(name, _)| name));
     if !transactional.is_empty() {
         warnings.push(format!(
             "a Kafka transaction may be restored in only some of its partitions or without its offsets, and \
@@ -255,8 +259,8 @@ fn select(backup: &mut Backup<'_>, options: &RestoreOptions) -> Result<Vec<Strin
     }
     // The record that superseded a removed one may lie beyond the cut.
     let is_compacted = |it: &Topic| archive::cut::compacted(&it.export).next().is_some();
-    let compacted = backup.topics.iter().filter(|(_, it)| is_compacted(it));
-    let compacted = Vec::from_iter(compacted.map(|(name, _)| name.clone()));
+    let compacted = backup.labeled().into_iter().filter(|(_, it)| is_compacted(it));
+    let compacted = Vec::from_iter(compacted.map(|(name, _)| name));
     if options.until.is_some() && !compacted.is_empty() {
         warnings.push(format!(
             "a key that was written again after the chosen time may be missing, unless `--backup` names a \
@@ -273,13 +277,18 @@ fn select(backup: &mut Backup<'_>, options: &RestoreOptions) -> Result<Vec<Strin
 /// Removes the topics that an earlier run has published, with a warning each. Fails if others are in the way.
 async fn skip_restored(
     cluster: &Cluster,
-    topics: &mut BTreeMap<String, Topic>,
+    topics: &mut BTreeMap<TopicId, Topic>,
     allows_others: bool,
+    stays_trashed: impl Fn(&Topic) -> bool,
     ids: impl Fn(&Topic) -> TopicIds,
 ) -> Result<Vec<String>> {
     let (mut warnings, mut conflicts) = (Vec::new(), Vec::new());
+    let mut by_name = BTreeMap::new();
+    for (id, topic) in topics.iter().filter(|(_, topic)| !stays_trashed(topic)) {
+        by_name.insert(topic.export.topic().1.name.to_string(), *id);
+    }
     for name in cluster.topics().await? {
-        match topics.remove(&name) {
+        match by_name.get(&name).and_then(|id| topics.remove(id)) {
             Some(topic)
                 if cluster
                     .export(&name)
@@ -292,12 +301,11 @@ async fn skip_restored(
             Some(_) | None => conflicts.push(name),
         }
     }
-    let stays_trashed = |name: &str, topic: &Topic| topic.export.topic().1.name.as_str() != name;
-    if topics.iter().any(|(name, topic)| stays_trashed(name, topic)) {
+    if topics.values().any(&stays_trashed) {
         let trash = retry(async || cluster.client.trash(None).await).await?.topics;
-        topics.retain(|name, topic| {
+        topics.retain(|_, topic| {
             let ids = ids(topic);
-            !stays_trashed(name, topic) || !trash.iter().any(|found| ids.contains(found.id))
+            !stays_trashed(topic) || !trash.iter().any(|found| ids.contains(found.id))
         });
     }
     if conflicts.is_empty() {

@@ -105,16 +105,17 @@ pub(super) struct Plan {
 impl Plan {
     pub(super) async fn new(
         cluster: &Cluster,
-        name: &str,
         original: Export,
+        is_named: bool,
         ids: TopicIds,
         rows: Vec<Row>,
     ) -> Result<Self> {
         let id = ids.with_gaps(&rows).first_unused(cluster, &original).await?;
         let (row, policy) = (original.topic().1, policy_of(&original).map(str::to_owned));
         let settings = row.settings.clone();
-        let undeletes = row.is_trashed() && row.name.as_str() == name;
-        Ok(Self { name: name.to_owned(), original, id, policy, settings, rows, undeletes })
+        let undeletes = row.is_trashed() && is_named;
+        let name = if undeletes { row.name.to_string() } else { row.label(original.topic().0) };
+        Ok(Self { name, original, id, policy, settings, rows, undeletes })
     }
 
     /// Sends the records to the target's location, unless tiering is off. The upload replaces each `remote`.

@@ -194,7 +194,8 @@ impl Plan {
                     open += 1;
                 }
             }
-            let (name, risks) = (&row.name, &mut self.summary.risks);
+            let name = row.label(topic);
+            let risks = &mut self.summary.risks;
             if absent > 0 {
                 risks.push((
                     "no_replica",
