@@ -170,6 +170,7 @@ mod tests {
             count: 0,
             crc: 0,
             sequence: None,
+            routing: wire::request::Routing::Current,
             partitioned: None,
             wants_ids: false,
         })

@@ -6,7 +6,7 @@ use interface::payload::Routes;
 use interface::{Dispatch, Produce};
 use types::codec::Reader;
 use types::{ProducerSequence, limits};
-use wire::request::Envelope;
+use wire::request::{Envelope, Routing};
 use wire::{ApiKey, Reason, Str};
 
 /// Larger requests are parsed on another thread and have a share of memory of their own, so that ordinary
@@ -41,8 +41,9 @@ impl Frame {
         let mut reader = Reader::new(self.payload.clone());
         let topic = match key {
             ApiKey::Produce | ApiKey::ProduceBatch => reader.read().ok()?,
-            ApiKey::ProduceIdempotent => reader.read::<(ProducerSequence, Str)>().ok()?.1,
-            ApiKey::ProduceAfter => reader.read::<(u32, ProducerSequence, Str)>().ok()?.2,
+            ApiKey::ProduceIdempotent => reader.read::<(ProducerSequence, Routing, Str)>().ok()?.2,
+            ApiKey::ProduceAfter => reader.read::<((u32, ProducerSequence), Routing, Str)>().ok()?.2,
+            ApiKey::ProducePartition => reader.read::<(u32, Str)>().ok()?.1,
             _ => return None,
         };
         let is_compressed = key != ApiKey::Produce && reader.read::<u8>().ok()? != 0;

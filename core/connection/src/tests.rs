@@ -89,7 +89,11 @@ fn costly_produce_is_denied_without_validating_its_records() {
         let (producer, epoch, first_sent_at) = (ProducerId(1), ProducerEpoch(0), WallTime(1));
         let sequence =
             ProducerSequence { after, producer, epoch, first: 1, resolved_below: 0, first_sent_at };
-        Request::ProduceIdempotent(ProduceIdempotent { sequence, batch: batch.clone() })
+        Request::ProduceIdempotent(ProduceIdempotent {
+            sequence,
+            routing: wire::request::Routing::Count(1),
+            batch: batch.clone(),
+        })
     };
     let (mut client, mut is_first, table) = (Client::new(), true, route_table());
     for request in [
@@ -98,6 +102,7 @@ fn costly_produce_is_denied_without_validating_its_records() {
         Request::Produce(Produce { count: 1, ..empty_records(1000) }),
         Request::ProduceBatch(batch.clone()),
         Request::ProduceBatch(ProduceBatch { flags: 1, ..ProduceBatch::from_produce(empty_records(1)) }),
+        Request::ProducePartition { partition: 0, batch: batch.clone() },
         idempotent(None),
         idempotent(Some(0)),
     ] {

@@ -11,14 +11,14 @@ use xxhash_rust::xxh32::xxh32;
 
 use crate::codec::{self, Codec, Reader, Writer};
 
-/// The hash function that partitions a topic's keys. It is stored with the topic and never changes.
+/// The hash function that partitions a topic's keys. It changes only when a fixed topic grows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum KeyHash {
     /// xxHash32, seed 0.
     Xxh32,
     /// `(murmur2(key) & 0x7fffffff) % partitions`, which is the partition that Kafka's Java client chooses.
     Murmur2 {
-        /// The count at creation. If it grew with the topic, a retry could reach another range.
+        /// The topic's current count, or the one that an idempotent request was first sent with.
         partitions: NonZeroU16,
     },
 }
@@ -32,6 +32,16 @@ impl KeyHash {
     pub fn murmur2(partitions: u64) -> Option<Self> {
         let count = u16::try_from(partitions).ok().filter(|_| partitions <= Keyspace::FIXED.size())?;
         NonZeroU16::new(count).map(|partitions| Self::Murmur2 { partitions })
+    }
+
+    /// The partition count that a producer routes by. It is 1 for [`Self::Xxh32`], because only a topic with one
+    /// range can change to the other hash, and that range becomes partition 0.
+    #[must_use]
+    pub fn partitions(self) -> u32 {
+        match self {
+            Self::Xxh32 => 1,
+            Self::Murmur2 { partitions } => partitions.get().into(),
+        }
     }
 
     /// The stored identifier.

@@ -235,10 +235,12 @@ operations! {
     } -> Segments, ADMIN;
     /// Diagnoses a range, node or consumer group.
     58 "explain" Explain(Subject) -> Explanation, ADMIN;
-    /// Returns a new producer id and the broker's time, for use in idempotent produce requests.
+    /// Returns a new producer id, the broker's time and the partition count, for idempotent produce requests.
     59 "new_producer" NewProducer { topic: Str } -> Producer;
     /// Appends records unless a request with the same producer sequence already did.
     60 "produce_idempotent" ProduceIdempotent(ProduceIdempotent) -> Stored, PIPELINED;
+    /// Appends records to one partition of a fixed topic.
+    170 "produce_partition" ProducePartition { partition: u32, batch: ProduceBatch } -> Stored, PIPELINED;
     /// Resets a consumer group's committed positions.
     61 "reset_group" ResetGroup(ResetGroup) -> GroupReset;
     /// Deletes a consumer group and its committed positions.

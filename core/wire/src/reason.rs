@@ -238,6 +238,10 @@ reasons! {
     /// The node is unknown or was removed.
     NoSuchNode = "no_such_node", Retry::AfterChange, Effect::None, closes: false =>
         "See `malachi cluster status` for the list of nodes.",
+    /// The topic is not fixed, or has fewer partitions than the request names.
+    NoSuchPartition = "no_such_partition", Retry::Never, Effect::None, closes: false =>
+        "Only a fixed topic has partitions to choose from, and they are numbered from 0. See \
+         `malachi topic describe TOPIC`.",
     /// The storage policy does not exist.
     NoSuchPolicy = "no_such_policy", Retry::AfterChange, Effect::None, closes: false =>
         "See `malachi policy list`, or create the policy with `malachi policy define`.",

@@ -22,7 +22,7 @@ use types::record::{Header, Record};
 use types::{NodeId, ProducerEpoch, ProducerId, ProducerSequence, VnodeId, WallTime};
 use wire::request::{
     Acl, Commit, Depth, Envelope, Fetch, NodeChange, PreviewRetention, Produce, ProduceBatch,
-    ProduceIdempotent, ResetGroup, RetentionChange, SettingChanges, StreamAck, Subject, Subscribe,
+    ProduceIdempotent, ResetGroup, RetentionChange, Routing, SettingChanges, StreamAck, Subject, Subscribe,
 };
 use wire::response::{
     Batch, BatchPage, ClusterStatus, Explanation, Flag, FlagEnabled, Flags, Grant, NodeChanged, Page,
@@ -133,6 +133,7 @@ fn request() -> impl Strategy<Value = Request> {
         ApiKey::SplitRange => Request::SplitRange { topic: a, range: x },
         ApiKey::MergeRanges => Request::MergeRanges { topic: a, a: x, b: y },
         ApiKey::ProduceBatch => Request::ProduceBatch(batch),
+        ApiKey::ProducePartition => Request::ProducePartition { partition: n, batch },
         ApiKey::FetchBatches => {
             Request::FetchBatches(Fetch { topic: a, cursor: b, group: c, member: d, max: n, wait_ms: m })
         }
@@ -227,7 +228,8 @@ fn request() -> impl Strategy<Value = Request> {
             let after = (api_key == ApiKey::ProduceAfter).then_some(first - 1);
             let sequence =
                 ProducerSequence { producer, epoch, first, resolved_below: first / 2, first_sent_at, after };
-            Request::ProduceIdempotent(ProduceIdempotent { sequence, batch })
+            let routing = [Routing::Current, Routing::Count(m.max(1)), Routing::Partition(m)][n as usize % 3];
+            Request::ProduceIdempotent(ProduceIdempotent { sequence, routing, batch })
         }
     })
 }
@@ -304,8 +306,8 @@ fn extension_response() -> impl Strategy<Value = (ApiKey, Response)> {
         any::<[u64; 2]>()
             .prop_map(|[left, right]| Payload::Split { left, right })
             .prop_map(ok(ApiKey::SplitRange)),
-        any::<[u64; 2]>()
-            .prop_map(|[id, now_ms]| Payload::Producer { id, now_ms })
+        any::<(u64, u64, u32)>()
+            .prop_map(|(id, now_ms, partitions)| Payload::Producer { id, now_ms, partitions })
             .prop_map(ok(ApiKey::NewProducer)),
         routes().prop_map(Payload::Routes).prop_map(ok(ApiKey::Routes)),
         any::<[u64; 2]>()
@@ -634,7 +636,9 @@ proptest! {
         // Compressed records extend to the end of the payload, so they absorb the extra byte.
         let compressed = matches!(
             &request,
-            Request::ProduceBatch(batch) | Request::ProduceIdempotent(ProduceIdempotent { batch, .. }) if batch.flags != 0
+            Request::ProduceBatch(batch)
+                | Request::ProducePartition { batch, .. }
+                | Request::ProduceIdempotent(ProduceIdempotent { batch, .. }) if batch.flags != 0
         );
         let ignored = matches!(
             request,

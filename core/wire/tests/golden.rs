@@ -13,7 +13,7 @@ use types::record::{Header, Record};
 use types::{NodeId, ProducerEpoch, ProducerId, ProducerSequence, VnodeId, WallTime};
 use wire::request::{
     Acl, Commit, Depth, Envelope, Fetch, NodeChange, PreviewRetention, Produce, ProduceBatch,
-    ProduceIdempotent, ResetGroup, RetentionChange, SettingChanges, StreamAck, Subject, Subscribe,
+    ProduceIdempotent, ResetGroup, RetentionChange, Routing, SettingChanges, StreamAck, Subject, Subscribe,
 };
 use wire::response::{
     Attribution, Batch, BatchPage, ClusterNode, ClusterStatus, Explanation, Flag, FlagEnabled, Flags, Grant,
@@ -412,7 +412,7 @@ fn diagnostics() {
 #[test]
 fn idempotent_producers() {
     check_request("H53", 24, Request::NewProducer { topic: s("orders") });
-    let payload = Payload::Producer { id: 0xabcd, now_ms: 1_700_000_000_000 };
+    let payload = Payload::Producer { id: 0xabcd, now_ms: 1_700_000_000_000, partitions: 4 };
     check_response("H54", 24, ApiKey::NewProducer, Response::Ok(payload));
     let sequence = ProducerSequence {
         after: None,
@@ -423,7 +423,9 @@ fn idempotent_producers() {
         first_sent_at: WallTime(1_700_000_000_001),
     };
     let batch = ProduceBatch::from_produce(Produce::new(b"orders", &[keyless()]));
-    check_request("H55", 25, Request::ProduceIdempotent(ProduceIdempotent { sequence, batch }));
+    check_request("PP1", 25, Request::ProducePartition { partition: 3, batch: batch.clone() });
+    let routing = Routing::Count(4);
+    check_request("H55", 25, Request::ProduceIdempotent(ProduceIdempotent { sequence, routing, batch }));
 }
 
 #[test]

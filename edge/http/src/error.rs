@@ -183,6 +183,7 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
         | R::TopicFixed
         | R::TopicHasTransactions
         | R::TopicNotFixed
+        | R::NoSuchPartition
         | R::TopicPinned => ("topic", StatusCode::CONFLICT),
         R::NoSuchRange => ("range", StatusCode::NOT_FOUND),
         R::CannotSplit | R::NotBuddies | R::Sealed | R::TooManyRanges => ("range", StatusCode::CONFLICT),

@@ -167,9 +167,17 @@ class Client(Closing):
         """Manages topics, consumer groups and users."""
         return Admin(lambda: self._connection().admin(), self._wait)
 
-    def producer(self, topic: str, *, buffer_bytes: int = 32 * 2**20) -> Producer:
-        """Creates a producer. `buffer_bytes` bounds the unacknowledged records, plus 256 for each."""
-        native = self._connection().producer(topic, integer("buffer_bytes", buffer_bytes, 1, 2**32 - 1))
+    def producer(
+        self, topic: str, *, partition: int | None = None, buffer_bytes: int = 32 * 2**20
+    ) -> Producer:
+        """Creates a producer. `buffer_bytes` bounds the unacknowledged records, plus 256 for each.
+
+        With `partition`, all records go to that partition of a fixed topic, whatever their keys are.
+        """
+        if partition is not None:
+            integer("partition", partition, 0, 2**32 - 1)
+        integer("buffer_bytes", buffer_bytes, 1, 2**32 - 1)
+        native = self._connection().producer(topic, partition, buffer_bytes)
         return Producer(native, self._wait, self._identity)
 
     def consumer(

@@ -111,9 +111,9 @@ impl Connection {
         Ok(Admin::new(self.0.get()?.0.clone()))
     }
 
-    fn producer(&self, topic: &str, buffer_bytes: u32) -> Result<Producer> {
+    fn producer(&self, topic: &str, partition: Option<u32>, buffer_bytes: u32) -> Result<Producer> {
         let (client, notices) = self.0.get()?;
-        Producer::start(client, topic, buffer_bytes, notices.clone())
+        Producer::start(client, topic, partition, buffer_bytes, notices.clone())
     }
 
     fn consumer(&self, topic: &str, settings: consumer::Settings) -> Result<Call> {

@@ -60,6 +60,7 @@ impl Producer {
     pub(crate) fn start(
         client: &Client,
         topic: &str,
+        partition: Option<u32>,
         buffer_bytes: u32,
         notices: mpsc::Sender<Notice>,
     ) -> Result<Self> {
@@ -76,7 +77,8 @@ impl Producer {
             state: Mutex::new(State { queue: Some(queue), ..State::default() }),
         });
         let mut filter = RetryFilter::default();
-        let producer = client.buffered_producer_observed(topic, BufferOptions::default(), move |event| {
+        let options = BufferOptions { partition, ..BufferOptions::default() };
+        let producer = client.buffered_producer_observed(topic, options, move |event| {
             if filter.is_news(event) {
                 drop(notices.try_send(Notice::Warning(format!("{context}: {event}"))));
             }

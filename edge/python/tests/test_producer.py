@@ -99,3 +99,9 @@ def test_threads_share_a_producer(client, topic):
     with client.producer(topic, buffer_bytes=50_000) as producer, ThreadPoolExecutor() as pool:
         list(pool.map(lambda first: [producer.send(str(n)) for n in range(first, 4000, 4)], range(4)))
     assert sorted(stored(client, topic), key=lambda n: n % 4) == sorted(range(4000), key=lambda n: n % 4)
+
+
+def test_only_a_fixed_topic_has_a_partition_to_name(client, topic):
+    with pytest.raises(malachi.MalachiError) as raised, client.producer(topic, partition=0) as producer:
+        producer.send("1")
+    assert raised.value.code == "no_such_partition"

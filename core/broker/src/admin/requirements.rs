@@ -9,7 +9,7 @@ use peer::message::follow::TopicKey;
 use types::codec::Codec;
 use types::{RangeId, RangeSeq, TopicName};
 use wire::backup::Request as Step;
-use wire::request::{Commit, ConfigScope, Depth, PreviewRetention, ResetGroup, Subject};
+use wire::request::{Commit, ConfigScope, Depth, PreviewRetention, ResetGroup, Routing, Subject};
 use wire::{Reason, Request as R, Str};
 
 use super::{group_key, kafka_needs, resolve_topic};
@@ -21,6 +21,7 @@ use crate::context::Context;
 use crate::deferred::Freshness;
 use crate::groups;
 use crate::metadata::Catalog;
+use crate::native::produce::can_route;
 
 pub(super) fn authorize(ctx: &Context, session: &Session, request: &Request) -> Result<(), Reason> {
     let meta = &ctx.meta;
@@ -231,7 +232,9 @@ pub(crate) fn lacks_topic_or_range<'a>(
     };
     let is_missing = match resolve_topic(&ctx.meta, name) {
         Ok(topic) if matches!(request, Request::Produce(_) | Request::Wire(R::NewProducer { .. })) => {
-            !ctx.meta.resolve(topic).is_ok_and(|topic| topic.life == Life::Open)
+            let routing =
+                if let Request::Produce(produce) = request { produce.routing } else { Routing::Current };
+            !ctx.meta.resolve(topic).is_ok_and(|topic| topic.life == Life::Open && can_route(&topic, routing))
         }
         Ok(topic) => range.is_some_and(|seq| !ctx.meta.knows_range(RangeId { topic, seq })),
         // A request for an unavailable vnode is refused as such, or gets an explanation of the outage.

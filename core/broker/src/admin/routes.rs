@@ -38,8 +38,7 @@ pub(super) fn describe(ctx: &mut Context, writer: &Writer, session: &Session, to
         Routes { keyspace_bits: entry.keyspace.bits(), key_hash: entry.key_hash.id(), ..Routes::default() };
     let mut nodes: Vec<NodeId> = Vec::new();
     let end = entry.keyspace.routed_size(entry.key_hash);
-    let routed = vnode.active_ranges_of(topic).take_while(|(_, range)| range.span.start() < end);
-    for (range, entry) in routed.take(limits::ROUTES_MAX) {
+    for (range, entry) in vnode.active_ranges_of(topic).take(limits::ROUTES_MAX) {
         let broker = broker_of(ctx, writer, range).map(|(node, address)| {
             nodes.iter().position(|other| *other == node).unwrap_or_else(|| {
                 nodes.push(node);

@@ -5,7 +5,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use metadata::vnode::Topic;
 use types::{RangeId, RecordId, TopicId};
+use wire::request::Routing;
 use wire::response::{Run, StoredAt};
 use wire::{Effect, Payload, Reason};
 
@@ -47,7 +49,8 @@ fn submit(
     session: &Session,
     request: Produce,
 ) -> Result<(), Reason> {
-    let Produce { topic, records, compression, count, crc, sequence, partitioned, wants_ids } = request;
+    let Produce { topic, records, compression, count, crc, sequence, routing, partitioned, wants_ids } =
+        request;
     let (topic, only_range) = writable_topic(ctx, session, &topic.unwrap_or_default())?;
     let records = Records {
         records,
@@ -63,6 +66,9 @@ fn submit(
     if live.is_importing() {
         return Err(Reason::TopicImporting);
     }
+    if !can_route(&live, routing) {
+        return Err(Reason::NoSuchPartition);
+    }
     if live.settings.is_compacted() {
         let scan = || records.decode().is_ok_and(|decoded| decoded.has_null_key());
         if partitioned.as_ref().map_or_else(scan, |it| it.has_null_key) {
@@ -71,7 +77,7 @@ fn submit(
     }
     let tag = Requester::Client(id);
     if wants_ids && count > 0 {
-        wanted.0.insert(id, (topic, KeyLayout::of(&live)));
+        wanted.0.insert(id, (topic, KeyLayout::of(&live).for_request(routing)));
     }
     if count == 0 {
         ctx.reply(id, Reply::Ok(Payload::Stored(0)));
@@ -80,10 +86,19 @@ fn submit(
     } else {
         let partitioned = partitioned.map(|boxed| *boxed);
         let sub_batches =
-            writer.partition(live.vnode(), topic, records, partitioned).map_err(Cause::reason)?;
+            writer.partition(live.vnode(), topic, records, routing, partitioned).map_err(Cause::reason)?;
         writer.append_all(ctx, sub_batches, tag);
     }
     Ok(())
+}
+
+/// Whether the topic has the partitions that a request relies on.
+pub(crate) fn can_route(topic: &Topic, routing: Routing) -> bool {
+    match routing {
+        Routing::Current => true,
+        Routing::Count(count) => count <= topic.key_hash.partitions(),
+        Routing::Partition(number) => topic.is_fixed() && number < topic.key_hash.partitions(),
+    }
 }
 
 /// Replies to a produce request.
@@ -179,7 +194,8 @@ pub(crate) fn new_producer(
     let result = writable_topic(ctx, session, &topic.unwrap_or_default()).map(|(topic, _)| {
         // Zero marks a batch without a producer.
         let producer = ((ctx.rt.random() >> 64) as u64).max(1);
-        Payload::Producer { id: producer, now_ms: writer.producer_time_base(ctx, topic).0 }
+        let partitions = ctx.meta.resolve(topic).map_or(1, |row| row.key_hash.partitions());
+        Payload::Producer { id: producer, now_ms: writer.producer_time_base(ctx, topic).0, partitions }
     });
     ctx.reply(id, result);
 }

@@ -14,7 +14,7 @@ pub(super) struct Producer {
 
 impl Producer {
     pub(super) fn new(broker: &mut TestBroker) -> Self {
-        let Reply::Ok(Payload::Producer { id, now_ms }) =
+        let Reply::Ok(Payload::Producer { id, now_ms, .. }) =
             broker.call(wire::Request::NewProducer { topic: name("t") })
         else {
             panic!("expected a producer id");

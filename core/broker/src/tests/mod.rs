@@ -10,6 +10,7 @@ mod commit;
 mod corruption;
 mod disk;
 mod fetch;
+mod fixed_writes;
 mod flush_interval;
 mod group_states;
 mod groups;

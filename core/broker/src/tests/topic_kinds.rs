@@ -7,9 +7,7 @@ use types::{Offset, RangeSeq};
 use wire::Request as R;
 use wire::request::ResetGroup;
 
-use super::idempotence::Producer;
 use super::policies::{alter, changes};
-use super::route_tables::{records_per_range, routes};
 use super::*;
 use crate::api::kafka::produce as kafka_produce;
 use crate::api::request::Scan;
@@ -49,31 +47,6 @@ fn seek(broker: &mut TestBroker, at_ms: u64) -> Option<Bytes> {
 }
 
 #[test]
-fn native_producers_keep_to_the_partitions_of_the_creation() {
-    let broker = &mut fixed(3);
-    let producer = Producer::new(broker);
-    let mut requests: Vec<_> = (0..8).map(|first| producer.send(first, &["keyless"])).collect();
-    requests.push(producer.request(8, produce_keyed("t", &[("a", "v")])));
-    let send = |broker: &mut TestBroker| {
-        requests.iter().for_each(|request| assert_eq!(broker.call(request.clone()), produced(1)));
-        records_per_range(broker)
-    };
-    let mut expected = [send(broker), vec![0, 0]].concat();
-    assert_eq!(broker.call(add(5)), Reply::DONE);
-    assert_eq!(send(broker), expected, "retries are recognized");
-
-    // Kafka's Java client puts this key in partition 1 of 3.
-    let plain = std::iter::repeat_n(produce("t", &["v"]), 6).chain([produce_keyed("t", &[("a", "v")])]);
-    for request in plain {
-        let Request::Produce(mut prepared) = request.clone() else { unreachable!() };
-        prepared.prepare(&routes(broker)).unwrap();
-        assert_eq!([request, Request::Produce(prepared)].map(|it| broker.call(it)), [1, 1].map(produced));
-    }
-    expected.iter_mut().zip([4, 6, 4]).for_each(|(count, more)| *count += more);
-    assert_eq!(records_per_range(broker), expected);
-}
-
-#[test]
 fn routes_end_at_the_modulus() {
     for count in [3, 1030] {
         let broker = &mut fixed(count);
@@ -81,7 +54,7 @@ fn routes_end_at_the_modulus() {
         let Reply::Ok(Payload::Routes(routes)) = broker.call(R::Routes { topic: name("t") }) else {
             panic!()
         };
-        assert_eq!(routes.hash(), types::keyspace::KeyHash::murmur2(count.into()));
+        assert_eq!(routes.hash(), types::keyspace::KeyHash::murmur2((count + 1).into()));
     }
 }
 

@@ -4,6 +4,7 @@
 use metadata::vnode::Vnode;
 use peer::message::transaction::Marker;
 use types::{RangeId, TopicId, WallTime};
+use wire::request::Routing;
 
 use super::forwarder::{Queued, Released};
 use super::partitioner::repartition_records;
@@ -61,9 +62,10 @@ impl Writer {
         vnode: &Vnode,
         topic: TopicId,
         records: Records,
+        routing: Routing,
         partitioned: Option<Partitioned>,
     ) -> Result<Vec<SubBatch>, Error> {
-        self.partitioner.partition_records(vnode, topic, records, partitioned)
+        self.partitioner.partition_records(vnode, topic, records, routing, partitioned)
     }
 
     /// The table with which a connection can partition its requests. `None` if the topic accepts no writes.

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use metadata::vnode::Vnode;
 use types::{Encoding, KeySpan, Position, RangeId, TopicId};
+use wire::request::Routing;
 
 use super::Error;
 use crate::payload::{self, KeyLayout, Partitioned, Records, RouteTable, Routes, SubBatch};
@@ -58,6 +59,7 @@ impl Partitioner {
         vnode: &Vnode,
         topic: TopicId,
         records: Records,
+        routing: Routing,
         partitioned: Option<Partitioned>,
     ) -> Result<Vec<SubBatch>, Error> {
         if let Some(partitioned) = partitioned {
@@ -70,7 +72,7 @@ impl Partitioner {
                 self.withdraw(partitioned.topic);
             }
         }
-        partition(vnode, topic, self.keyless_rotation.entry(topic).or_default(), records)
+        partition(vnode, topic, self.keyless_rotation.entry(topic).or_default(), records, routing)
     }
 }
 
@@ -97,7 +99,12 @@ pub(super) fn repartition_records(
     }
     let (is_idempotent, span) = (records.sequence.is_some(), vnode.range(original).map(|range| range.span));
     let mut keyless_at = span.map_or(0, |span| span.start());
-    let sub_batches = partition(vnode, original.topic, &mut keyless_at, records)?;
+    // A fixed topic's ranges are never replaced, and its hash may no longer be the one that chose this one.
+    let routing = match (vnode.stored(original.topic), u32::try_from(original.seq.0)) {
+        (Some(topic), Ok(number)) if topic.is_fixed() => Routing::Partition(number),
+        _ => Routing::Current,
+    };
+    let sub_batches = partition(vnode, original.topic, &mut keyless_at, records, routing)?;
     if is_idempotent {
         let lies_within = |sub_batch: &SubBatch| {
             let inner = vnode.range(sub_batch.range).map(|range| range.span);
@@ -118,12 +125,17 @@ fn partition(
     topic: TopicId,
     rotation: &mut u64,
     records: Records,
+    routing: Routing,
 ) -> Result<Vec<SubBatch>, Error> {
+    if let Routing::Partition(number) = routing {
+        let (range, _) = vnode.active_range_at(topic, Position(number)).ok_or(Error::Unroutable)?;
+        return Ok(vec![SubBatch { range, records }]);
+    }
     if let Some(range) = vnode.only_active_range_of(topic) {
         return Ok(vec![SubBatch { range, records }]);
     }
     // The topic may have been deleted or sealed while the request was queued.
-    let layout = KeyLayout::of(vnode.stored(topic).ok_or(Error::NoSuchTopic)?);
+    let layout = KeyLayout::of(vnode.stored(topic).ok_or(Error::NoSuchTopic)?).for_request(routing);
     vnode.active_ranges_of(topic).next().ok_or(Error::Unroutable)?;
     let rotate = || {
         let position = *rotation % layout.keyspace.routed_size(layout.hash);

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use bytes::Bytes;
 use types::cursor::Cursor;
 use types::{Compression, ProducerSequence};
-use wire::request::{ProduceBatch, checksum};
+use wire::request::{ProduceBatch, Routing, checksum};
 use wire::scan::FetchSpan;
 use wire::{ApiKey, Reason, Str};
 
@@ -66,8 +66,13 @@ impl Dispatch {
             Wire::Produce(wire::request::Produce { topic, records, count }) => {
                 Request::Produce(Produce::new(topic, records, count))
             }
-            Wire::ProduceBatch(batch) => verify_batch(batch, None)?,
-            Wire::ProduceIdempotent(produce) => verify_batch(produce.batch, Some(produce.sequence))?,
+            Wire::ProduceBatch(batch) => verify_batch(batch, None, Routing::Current)?,
+            Wire::ProducePartition { partition, batch } => {
+                verify_batch(batch, None, Routing::Partition(partition))?
+            }
+            Wire::ProduceIdempotent(produce) => {
+                verify_batch(produce.batch, Some(produce.sequence), produce.routing)?
+            }
             Wire::Fetch(request) => fetch(request, FetchFormat::Records),
             Wire::FetchBatches(request) => fetch(request, FetchFormat::Batches),
             Wire::FetchCompressed(request) => fetch(request, FetchFormat::Compressed),
@@ -123,7 +128,17 @@ impl Produce {
     #[must_use]
     pub fn new(topic: Option<Bytes>, records: Bytes, count: u32) -> Self {
         let (compression, crc) = (Compression::None, checksum(&records));
-        Self { topic, records, compression, count, crc, sequence: None, partitioned: None, wants_ids: false }
+        Self {
+            topic,
+            records,
+            compression,
+            count,
+            crc,
+            sequence: None,
+            routing: Routing::Current,
+            partitioned: None,
+            wants_ids: false,
+        }
     }
 
     /// The declared size of the records once they are decompressed. A compressed batch must also fit an
@@ -149,13 +164,17 @@ impl Produce {
             import: None,
         };
         let (decoded, value_bytes) = Decoded::of_request(&records).map_err(|_| Reason::MalformedRequest)?;
-        self.partitioned = routes.partition(&records, &decoded).map(Box::new);
+        self.partitioned = routes.partition(&records, &decoded, self.routing).map(Box::new);
         Ok(value_bytes)
     }
 }
 
 /// Verifies the client's checksum, which is then stored unchanged.
-fn verify_batch(batch: ProduceBatch, sequence: Option<ProducerSequence>) -> Result<Request, Reason> {
+fn verify_batch(
+    batch: ProduceBatch,
+    sequence: Option<ProducerSequence>,
+    routing: Routing,
+) -> Result<Request, Reason> {
     let ProduceBatch { topic, flags, crc, records, count } = batch;
     let compression = Compression::from_id(flags).ok_or(Reason::Unsupported)?;
     if checksum(&records) != crc {
@@ -168,6 +187,7 @@ fn verify_batch(batch: ProduceBatch, sequence: Option<ProducerSequence>) -> Resu
         count,
         crc,
         sequence,
+        routing,
         partitioned: None,
         wants_ids: false,
     }))
@@ -296,12 +316,14 @@ mod tests {
                 60,
                 &payload(&wire::Request::ProduceIdempotent(wire::request::ProduceIdempotent {
                     sequence,
+                    routing: Routing::Count(3),
                     batch,
                 })),
             )
         };
         let Ok(Dispatch::Core(Request::Produce(produce))) = idempotent(good) else { panic!("refused") };
         assert_eq!(produce.sequence, Some(sequence));
+        assert_eq!(produce.routing, Routing::Count(3));
         assert_eq!(idempotent(wrong).unwrap_err(), Reason::MalformedRequest);
     }
 

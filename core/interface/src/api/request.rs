@@ -113,6 +113,7 @@ pub struct Produce {
     pub crc: u32,
     /// Set by idempotent producers. Already checked to be valid for `count` records.
     pub sequence: Option<ProducerSequence>,
+    pub routing: wire::request::Routing,
     /// Set by [`prepare`](Self::prepare). Without it, the node partitions the records.
     pub partitioned: Option<Box<Partitioned>>,
     /// Whether the reply may be [`wire::Payload::StoredAt`].

@@ -27,6 +27,7 @@ use storage::format::batch::Batch;
 use types::keyspace::KeyHash;
 use types::record::RecordScanner;
 use types::{Compression, Encoding, KeySpan, Keyspace, Offset, Position, ProducerSequence, limits};
+use wire::request::Routing;
 
 pub use compact::{Aborted, KeyMap, Rewriter, Rules, Source, work_bytes};
 pub use import::ImportedFrames;
@@ -62,6 +63,17 @@ impl KeyLayout {
     #[must_use]
     pub fn of(topic: &metadata::vnode::Topic) -> Self {
         Self { keyspace: topic.keyspace, hash: topic.key_hash }
+    }
+
+    /// The layout that divides a request, which may have been first sent before the topic grew.
+    #[must_use]
+    pub fn for_request(self, routing: Routing) -> Self {
+        match routing {
+            Routing::Count(count) if count < self.hash.partitions() => {
+                Self { hash: KeyHash::murmur2(count.into()).unwrap_or(self.hash), ..self }
+            }
+            _ => self,
+        }
     }
 
     fn position(self, record: &Record<'_>) -> Option<Position> {

@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 
 use metadata::vnode::{RangeState, Vnode};
 use types::{KeySpan, Position, RangeId, RangeSeq, TopicId};
+use wire::request::Routing;
 
 use super::{Decoded, KeyLayout, Records, SubBatch, partition};
 
@@ -44,8 +45,7 @@ impl RouteTable {
     pub fn of_topic(vnode: &Vnode, topic: TopicId) -> Option<Self> {
         let ranges = vnode.active_ranges_of(topic).map(|(id, range)| (range.span, id.seq));
         let layout = KeyLayout::of(vnode.stored(topic)?);
-        let end = layout.keyspace.routed_size(layout.hash);
-        Self::new(topic, layout, ranges.take_while(|(span, _)| span.start() < end).collect())
+        Self::new(topic, layout, ranges.collect())
     }
 
     #[must_use]
@@ -88,11 +88,16 @@ impl Routes {
     }
 
     /// Returns `None` if the node has to partition the request.
-    pub fn partition(&self, request: &Records, decoded: &Decoded) -> Option<Partitioned> {
+    pub fn partition(&self, request: &Records, decoded: &Decoded, routing: Routing) -> Option<Partitioned> {
         let table = self.table()?;
         let Table { topic, layout, ref ranges, .. } = *table;
         let seed = if request.encoding.is_plain() { 0 } else { table.samples.fetch_add(1, Relaxed) };
-        let (sub_batches, spans) = if let [(span, seq)] = ranges[..] {
+        let only_range = match routing {
+            // If the table lacks the partition, the node either refuses the request or finds the table stale.
+            Routing::Partition(number) => ranges.get(number as usize).or(ranges.last()),
+            _ => ranges.first().filter(|_| ranges.len() == 1),
+        };
+        let (sub_batches, spans) = if let Some(&(span, seq)) = only_range {
             let records = request.sampled(decoded, layout, seed);
             (vec![SubBatch { range: RangeId { topic, seq }, records }], vec![span])
         } else {
@@ -105,7 +110,7 @@ impl Routes {
                 let &(span, seq) = ranges.get(index).filter(|(span, _)| span.contains(position))?;
                 Some((RangeId { topic, seq }, span))
             };
-            partition((request, decoded), layout, seed, rotate, range_at)?
+            partition((request, decoded), layout.for_request(routing), seed, rotate, range_at)?
         };
         Some(Partitioned {
             topic,

@@ -46,7 +46,7 @@ fn request(codec: Compression, records: impl IntoIterator<Item = (Option<u8>, us
 }
 
 fn split(table: &RouteTable, request: &Records) -> Vec<SubBatch> {
-    table.share().partition(request, &request.decode().unwrap()).unwrap().sub_batches
+    table.share().partition(request, &request.decode().unwrap(), Routing::Current).unwrap().sub_batches
 }
 
 proptest! {

@@ -175,8 +175,9 @@ impl Tables {
         let reply = self.make_fixed(id, by)?;
         let topic = self.topics.get_mut(id).expect("looked up above");
         let count = topic.partition_count() as u64;
-        if !topic.has_partition_slots() {
-            topic.key_hash = key_hash;
+        let is_first_growth = !topic.has_partition_slots();
+        topic.key_hash = key_hash;
+        if is_first_growth {
             topic.keyspace = Keyspace::FIXED;
             topic.resets.narrow_skips();
             topic.replays = Default::default();

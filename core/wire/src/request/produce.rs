@@ -40,7 +40,22 @@ pub struct ProduceIdempotent {
     /// Identifies the producer and the request. The decoder checks that it is valid for the batch's record
     /// count.
     pub sequence: ProducerSequence,
+    /// The same in every attempt, because a duplicate is recognized only in the range of its original.
+    pub routing: Routing,
     pub batch: ProduceBatch,
+}
+
+/// How a request's records are divided among the partitions of a fixed topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+#[repr(u8)]
+pub enum Routing {
+    /// By key, over the partitions that the topic has now. For a request that is never retried.
+    Current = 0,
+    /// By key, over this many partitions, even if the topic has grown since. An elastic topic counts as 1, and
+    /// still routes by its ranges.
+    Count(u32) = 1,
+    /// All to this partition, whatever their keys are.
+    Partition(u32) = 2,
 }
 
 impl Produce {
@@ -103,7 +118,7 @@ impl Codec for ProduceBatch {
 
 impl ProduceIdempotent {
     fn is_valid(&self) -> bool {
-        self.sequence.is_valid_for(self.batch.count)
+        self.sequence.is_valid_for(self.batch.count) && self.routing != Routing::Count(0)
     }
 
     /// Decodes the payload of `produce_after`, which starts with the predecessor.

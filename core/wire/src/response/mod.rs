@@ -176,6 +176,8 @@ pub enum Payload {
         id: u64,
         /// The broker's clock, in Unix milliseconds.
         now_ms: u64,
+        /// The topic's count for [`Routing::Count`](crate::request::Routing::Count).
+        partitions: u32,
     },
     /// Routing hints for a topic.
     Routes(Routes),

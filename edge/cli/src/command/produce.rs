@@ -57,6 +57,9 @@ pub(crate) struct Args {
     /// value without the field is an error, unless --key is given
     #[arg(long, value_name = "FIELD")]
     key_field: Option<String>,
+    /// Send every record to this partition of a fixed topic, instead of the one that its key hashes to
+    #[arg(long, value_name = "N")]
+    partition: Option<u32>,
     /// Add a header to every record, as NAME=VALUE or NAME:VALUE. May be repeated
     #[arg(long, short = 'H', value_name = "NAME=VALUE", value_parser = parse_header)]
     header: Vec<Header>,
@@ -64,7 +67,7 @@ pub(crate) struct Args {
     #[arg(long, short = 'Z')]
     tombstones: bool,
     /// Create the topic first; fails if it already exists
-    #[arg(long)]
+    #[arg(long, conflicts_with = "partition")]
     create: bool,
     /// Generate N sample records instead of reading any input
     #[arg(long, value_name = "N", conflicts_with_all = INPUT_FLAGS)]
@@ -182,7 +185,10 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let (receipts, printer) = (Some(receipts).filter(|_| args.print_ids), tokio::spawn(print_ids(awaited)));
     let mut sender = Sender {
         receipts,
-        producer: client.producer(&args.topic, args.in_flight.into()),
+        producer: match args.partition {
+            Some(partition) => client.partition_producer(&args.topic, partition, args.in_flight.into()),
+            None => client.producer(&args.topic, args.in_flight.into()),
+        },
         batcher: args.batcher(client.server_info().frame_bytes_max as usize),
         progress: print::Progress::start(!is_typed && !args.json),
         interrupt: interrupt.clone(),

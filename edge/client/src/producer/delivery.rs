@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use types::{Instant, ProducerSequence};
-use wire::request::Produce;
+use wire::request::{Produce, Routing};
 use wire::{Effect, Reason};
 
 use crate::Error;
@@ -20,6 +20,8 @@ pub(super) struct Delivery<R> {
     pub(super) range: Option<usize>,
     /// Reused by every retry.
     pub(super) sequence: Option<ProducerSequence>,
+    /// Changes only together with `sequence`.
+    pub(super) routing: Routing,
     /// An earlier attempt may have been stored, so a retry must not get a new sequence number.
     pub(super) maybe_stored: bool,
     /// The last attempt failed before sending, for lack of a producer id or a connection.
@@ -56,6 +58,17 @@ impl<R> Failed<R> {
         with_outcome(self.error.clone(), self.delivery.maybe_stored)
     }
 
+    /// Whether the request's count is that of an earlier topic with the same name.
+    pub(super) fn has_excess_count(&self) -> bool {
+        self.error.reason() == Some(Reason::NoSuchPartition)
+            && matches!(self.delivery.routing, Routing::Count(_))
+    }
+
+    /// Whether the records can only be sent as a new request.
+    pub(super) fn needs_new_sequence(&self) -> bool {
+        self.error.reason() == Some(Reason::ProducerForgotten) || self.has_excess_count()
+    }
+
     /// Returns the delay before the next attempt, or `None` to give up. Without a sequence number, only
     /// transient errors that stored nothing are retried.
     pub(super) fn retry_delay(&self, backoff: &mut Backoff, now: Instant) -> Option<Duration> {
@@ -63,9 +76,10 @@ impl<R> Failed<R> {
         if !self.delivery.is_safe_to_repeat() {
             return backoff.retry_delay(reason?);
         }
-        let retriable = match reason {
-            Some(Reason::ProducerForgotten) => !self.delivery.maybe_stored,
-            _ => reason.is_some_and(Reason::is_retriable) || self.error.is_temporary(),
+        let retriable = if self.needs_new_sequence() {
+            !self.delivery.maybe_stored
+        } else {
+            reason.is_some_and(Reason::is_retriable) || self.error.is_temporary()
         };
         (retriable && now < self.delivery.deadline).then(|| backoff.next_delay())
     }

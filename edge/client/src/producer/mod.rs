@@ -18,6 +18,7 @@
 mod accumulator;
 mod delivery;
 mod encoding;
+mod partition_count;
 mod partitioner;
 mod progress;
 mod sequencer;
@@ -27,11 +28,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use types::{Instant, RecordId, limits};
+use wire::request::Routing;
 use wire::{Payload, Reason, Request};
 
 pub use self::accumulator::Accumulator;
 use self::delivery::{Delivery, Failed, with_outcome};
 pub use self::encoding::Encoding;
+use self::partition_count::PartitionCount;
 pub use self::partitioner::Partitioner;
 use self::partitioner::SubBatch;
 pub use self::progress::Progress;
@@ -79,6 +82,9 @@ pub struct Pipeline<R> {
     delivery_timeout: Duration,
     /// With `None`, everything goes to the bootstrap broker.
     routes: Option<Partitioner>,
+    /// The partition that gets all records, if the caller has named one.
+    partition: Option<u32>,
+    count: PartitionCount,
     /// The producer id and when it was issued.
     sequencer: Option<(Sequencer, Instant)>,
     queued: VecDeque<Delivery<R>>,
@@ -113,6 +119,8 @@ impl<R> Pipeline<R> {
             in_flight_max: in_flight_max.clamp(1, limits::PRODUCER_REQUESTS_MAX),
             delivery_timeout,
             routes: None,
+            partition: None,
+            count: PartitionCount::default(),
             sequencer: None,
             queued: VecDeque::new(),
             in_flight: VecDeque::new(),
@@ -138,7 +146,17 @@ impl<R> Pipeline<R> {
 
     pub fn set_routes(&mut self, routes: Option<Partitioner>) {
         assert!(self.is_idle(), "a new route could reorder the records of a key");
-        self.routes = routes;
+        self.count.observe(routes.as_ref().map_or(0, Partitioner::partitions));
+        self.routes = match self.partition {
+            Some(number) => routes.map(|routes| routes.for_partition(number)),
+            None => routes,
+        };
+    }
+
+    /// Sends all records to this partition of a fixed topic. Call it before anything else.
+    #[must_use]
+    pub fn with_partition(self, partition: Option<u32>) -> Self {
+        Self { partition, ..self }
     }
 
     pub fn progress(&self) -> Progress {
@@ -170,6 +188,7 @@ impl<R> Pipeline<R> {
         newest.batch_id - oldest.batch_id + 1 < self.in_flight_max as u64
             && self.in_flight.len() < limits::PRODUCER_REQUESTS_MAX
             && !has_new_routes
+            && !(self.encoding.idempotent && self.count.is_outdated())
             && (can_chain || !self.encoding.idempotent)
     }
 
@@ -189,6 +208,9 @@ impl<R> Pipeline<R> {
 
     /// Queues the requests of one batch, which must be split by the current routes.
     fn push_split(&mut self, sub_batches: Vec<SubBatch<R>>, now: Instant) {
+        let can_grow =
+            self.partition.is_none() && self.routes.as_ref().is_none_or(Partitioner::can_gain_partitions);
+        self.count.on_push(can_grow && self.is_idle(), now);
         let batch_id = self.tracker.register_batch(sub_batches.len());
         for SubBatch { broker_index, range, batch, receipts } in sub_batches {
             self.tracker.dispatched += u64::from(batch.count());
@@ -199,6 +221,7 @@ impl<R> Pipeline<R> {
                 broker: broker_index,
                 range,
                 sequence: None,
+                routing: self.partition.map_or(Routing::Current, Routing::Partition),
                 maybe_stored: false,
                 unsent: false,
                 deadline: now.plus(self.delivery_timeout),
@@ -222,15 +245,16 @@ impl<R> Pipeline<R> {
 
     fn send(&mut self, mut delivery: Delivery<R>, prepared: Result<(), Error>) -> Action<R> {
         delivery.unsent = prepared.is_err();
-        let request =
-            prepared.and_then(|()| self.encoding.request(delivery.produce.clone(), delivery.sequence));
+        let request = prepared.and_then(|()| {
+            self.encoding.request(delivery.produce.clone(), delivery.sequence, delivery.routing)
+        });
         let broker = delivery.broker;
         self.in_flight.push_back(delivery);
         Action::Send { broker, request }
     }
 
     /// Assigns a sequence number, unless the request has one or may already be stored. Returns `false` if the
-    /// producer id is missing or exhausted.
+    /// producer id is missing or exhausted, or if the partition count may be stale.
     fn assign_sequence(&mut self, delivery: &mut Delivery<R>, now: Instant) -> bool {
         if delivery.sequence.is_some()
             || delivery.maybe_stored
@@ -241,10 +265,16 @@ impl<R> Pipeline<R> {
         }
         let Some((sequencer, issued_at)) = &mut self.sequencer else { return false };
         let unacked = self.in_flight.iter().chain(self.failed.iter().map(|failed| &failed.delivery));
+        let has_unresolved = unacked.clone().any(|other| other.sequence.is_some());
+        let Some(count) = self.count.for_request(has_unresolved) else { return false };
+        delivery.routing = self.partition.map_or(Routing::Count(count), Routing::Partition);
         let sequences = unacked.filter_map(|other| other.sequence).filter(|other| sequencer.issued(other));
         let oldest_unacked = sequences.map(|sequence| sequence.first).min();
         delivery.sequence =
             sequencer.next_sequence(delivery.produce.count, oldest_unacked, now.since(*issued_at));
+        if delivery.sequence.is_none() {
+            self.sequencer = None;
+        }
         delivery.sequence.is_some()
     }
 
@@ -265,8 +295,10 @@ impl<R> Pipeline<R> {
     }
 
     pub fn on_producer_id(&mut self, response: Result<Payload, Error>, now: Instant) {
-        if let Ok(Payload::Producer { id, now_ms }) = response {
-            self.sequencer = Some((Sequencer::new(id, now_ms), now));
+        if let Ok(Payload::Producer { id, now_ms, partitions }) = response {
+            // If only the count was wanted, a new id would add to the brokers' tables for nothing.
+            self.sequencer.get_or_insert((Sequencer::new(id, now_ms), now));
+            self.count.confirm(partitions);
             return;
         }
         let delivery = self.queued.pop_front().expect("a request needed the id");
@@ -334,11 +366,16 @@ impl<R> Pipeline<R> {
                 self.actions.extend(matches!(error, Error::TimedOut).then_some(Action::Disconnect(broker)));
             }
         }
-        if self.routes.take_if(|routes| routes.has_direct_route()).is_some() {
-            self.actions.push_back(Action::DropRoutes);
+        if self.routes.as_ref().is_some_and(Partitioner::has_direct_route) {
+            self.drop_routes();
         }
         self.actions.push_back(Action::RefreshRoutes);
         self.retry_oldest(self.failed[0].error.reason() != Some(Reason::OutOfOrder), now);
+    }
+
+    fn drop_routes(&mut self) {
+        self.routes = None;
+        self.actions.push_back(Action::DropRoutes);
     }
 
     fn retry_oldest(&mut self, should_wait: bool, now: Instant) {
@@ -348,6 +385,11 @@ impl<R> Pipeline<R> {
             self.failed.push_front(failed);
             return self.give_up(error);
         };
+        if failed.has_excess_count() {
+            self.count = PartitionCount::default();
+            self.drop_routes();
+        }
+        let needs_new_sequence = failed.needs_new_sequence();
         let Failed { mut delivery, error } = failed;
         if should_wait {
             self.is_reported = true;
@@ -359,7 +401,7 @@ impl<R> Pipeline<R> {
             // No request is in flight for the retry to overtake.
             self.actions.push_back(Action::AllowReconnect);
         }
-        if error.reason() == Some(Reason::ProducerForgotten) {
+        if needs_new_sequence {
             // The batch was never stored, so resend it as a new request with a new producer id and timestamp.
             (self.sequencer, delivery.sequence) = (None, None);
         }
@@ -376,7 +418,7 @@ impl<R> Pipeline<R> {
         let mut ranges = BTreeSet::from([first.range]);
         let can_join = |failed: &&Failed<R>| {
             failed.delivery.sequence.is_some()
-                && failed.error.reason() != Some(Reason::ProducerForgotten)
+                && !failed.needs_new_sequence()
                 && failed.retry_delay(&mut self.backoff.clone(), now).is_some()
                 && ranges.insert(failed.delivery.range)
         };
@@ -432,7 +474,10 @@ mod tests {
         while let Some(action) = pipeline.poll(Instant(0)) {
             match action {
                 Action::RequestId(_) => {
-                    pipeline.on_producer_id(Ok(Payload::Producer { id: 1, now_ms: 1 }), Instant(0));
+                    pipeline.on_producer_id(
+                        Ok(Payload::Producer { id: 1, now_ms: 1, partitions: 1 }),
+                        Instant(0),
+                    );
                 }
                 Action::Send { request: Ok(Request::ProduceIdempotent(it)), .. } => sent.push(it.sequence),
                 _ => {}
@@ -457,6 +502,59 @@ mod tests {
     fn request_names_its_predecessor_in_the_same_range() {
         let named: Vec<_> = send_all(&mut with_requests(6)).iter().map(|it| it.after).collect();
         assert_eq!(named, [None, None, None, None, Some(0), Some(1)]);
+    }
+
+    /// Returns the routing of what the pipeline sends to a topic with `partitions`, and gives each the response.
+    fn routings(
+        pipeline: &mut Pipeline<usize>,
+        partitions: u32,
+        response: &Result<Payload, Error>,
+    ) -> Vec<Routing> {
+        while let Some(action) = pipeline.poll(Instant(0)) {
+            if let Action::RequestId(_) = action {
+                pipeline.on_producer_id(Ok(Payload::Producer { id: 1, now_ms: 1, partitions }), Instant(0));
+            }
+        }
+        let sent: Vec<_> = pipeline.in_flight.iter().map(|delivery| delivery.routing).collect();
+        for _ in &sent {
+            pipeline.on_response(response.clone(), Instant(0));
+        }
+        sent
+    }
+
+    fn push_at(pipeline: &mut Pipeline<usize>, seconds: u64) {
+        let mut batch = Batch::default();
+        batch.push_parts(None, b"v", 0);
+        pipeline.push(batch, Vec::new(), Instant(0).plus(Duration::from_secs(seconds)));
+    }
+
+    const STORED: &Result<Payload, Error> = &Ok(Payload::Stored(1));
+
+    #[test]
+    fn new_count_waits_for_unresolved_requests_and_never_falls() {
+        let pipeline = &mut with_requests(2);
+        let forgotten = Err(Error::Refused(Reason::ProducerForgotten));
+        assert_eq!(routings(pipeline, 2, &forgotten), [Routing::Count(2); 2]);
+        assert_eq!(routings(pipeline, 3, &Err(Error::TimedOut)), [Routing::Count(2)]);
+        assert_eq!(routings(pipeline, 3, STORED), [Routing::Count(2)]);
+        assert_eq!(routings(pipeline, 3, STORED), [Routing::Count(3)]);
+        push_at(pipeline, 10);
+        assert_eq!(routings(pipeline, 5, STORED), [Routing::Count(5)], "it asks after a pause");
+        push_at(pipeline, 20);
+        assert_eq!(routings(pipeline, 3, STORED), [Routing::Count(5)], "this broker lags");
+    }
+
+    #[test]
+    fn producer_follows_a_smaller_namesake_unless_its_partition_is_gone() {
+        let refused = Err(Error::Refused(Reason::NoSuchPartition));
+        let pipeline = &mut with_requests(1);
+        assert_eq!(routings(pipeline, 4, &refused), [Routing::Count(4)]);
+        assert_eq!(routings(pipeline, 2, STORED), [Routing::Count(2)]);
+
+        let pipeline = &mut with_requests(0).with_partition(Some(3));
+        push_at(pipeline, 0);
+        assert_eq!(routings(pipeline, 2, &refused), [Routing::Partition(3)]);
+        assert!(matches!(pipeline.status(), Err(Error::Refused(Reason::NoSuchPartition))));
     }
 
     #[test]

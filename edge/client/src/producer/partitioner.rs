@@ -65,6 +65,22 @@ impl Partitioner {
         Some(Self { keyspace, hash, ranges: Arc::new(ranges), keyless_broker })
     }
 
+    /// The routes of a producer that sends every record to one partition.
+    pub(super) fn for_partition(self, number: u32) -> Self {
+        let index = self.ranges.partition_point(|(end, _)| *end <= number.into());
+        let broker = self.broker_for(Some(index));
+        Self { ranges: Arc::new(vec![(self.keyspace.size(), broker)]), keyless_broker: broker, ..self }
+    }
+
+    pub(super) fn partitions(&self) -> u32 {
+        self.hash.partitions()
+    }
+
+    /// An elastic topic that has split never becomes fixed.
+    pub(super) fn can_gain_partitions(&self) -> bool {
+        self.hash != KeyHash::Xxh32 || self.ranges.len() == 1
+    }
+
     /// Hashes a key to its token in the keyspace.
     pub(crate) fn position(&self, key: &[u8]) -> u64 {
         u64::from(self.keyspace.position(self.hash, key).0)

@@ -28,11 +28,13 @@ pub struct BufferOptions {
     pub batch_bytes: usize,
     /// Maximum rounds in flight, at least 1. While one is in flight, only full rounds are sent. Default: 4.
     pub in_flight_max: usize,
+    /// Sends all records to this partition of a fixed topic. Default: `None`, so that each key chooses.
+    pub partition: Option<u32>,
 }
 
 impl Default for BufferOptions {
     fn default() -> Self {
-        Self { batch_bytes: 256 * 1024, in_flight_max: 4 }
+        Self { batch_bytes: 256 * 1024, in_flight_max: 4, partition: None }
     }
 }
 

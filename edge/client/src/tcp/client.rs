@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::timeout;
 use types::limits;
-use wire::request::{Commit, Fetch, Produce};
+use wire::request::{Commit, Fetch, Produce, Routing};
 use wire::response::{Hello, Page};
 use wire::{Payload, Request, Str};
 
@@ -103,7 +103,7 @@ impl Client {
 
     async fn produce_once(&self, produce: &Produce) -> Result<Payload, Error> {
         across_expiry(|| async {
-            let request = self.encoding().request(produce.clone(), None)?;
+            let request = self.encoding().request(produce.clone(), None, Routing::Current)?;
             self.await_produce(self.submit_produce(request, self.session()).await?).await
         })
         .await
@@ -112,7 +112,14 @@ impl Client {
     /// Creates a producer that keeps up to `in_flight_max` batches in flight (at least 1).
     #[must_use]
     pub fn producer(&self, topic: &str, in_flight_max: usize) -> Producer {
-        Producer::new(self.clone(), topic, in_flight_max)
+        Producer::new(self.clone(), topic, None, in_flight_max)
+    }
+
+    /// Like [`producer`](Self::producer), but all records go to this partition of a fixed topic, whatever their
+    /// keys are. They fail with `no_such_partition` if the topic does not have it.
+    #[must_use]
+    pub fn partition_producer(&self, topic: &str, partition: u32, in_flight_max: usize) -> Producer {
+        Producer::new(self.clone(), topic, Some(partition), in_flight_max)
     }
 
     /// Creates a producer that batches single records automatically.
@@ -136,7 +143,7 @@ impl Client {
         options: BufferOptions,
         hook: impl FnMut(&ProducerEvent) + Send + 'static,
     ) -> BufferedProducer {
-        let mut producer = self.producer(topic, options.in_flight_max);
+        let mut producer = Producer::new(self.clone(), topic, options.partition, options.in_flight_max);
         producer.on_event(hook);
         BufferedProducer::start(self, topic, producer, options)
     }

@@ -70,7 +70,7 @@ impl Producer {
     /// The size of the largest kind of produce request, without its topic name and records.
     pub const REQUEST_OVERHEAD_BYTES: usize = Encoding::OVERHEAD_BYTES_MAX;
 
-    pub(super) fn new(client: Client, topic: &str, in_flight_max: usize) -> Self {
+    pub(super) fn new(client: Client, topic: &str, partition: Option<u32>, in_flight_max: usize) -> Self {
         let topic = Bytes::copy_from_slice(topic.as_bytes());
         let broker = BrokerConnection { client: client.clone(), session: client.session(), address: None };
         let options = client.options();
@@ -84,7 +84,8 @@ impl Producer {
                 in_flight_max,
                 options.delivery_timeout,
                 options.seed,
-            ),
+            )
+            .with_partition(partition),
             client,
             responses: VecDeque::new(),
             clock: Clock::start(),

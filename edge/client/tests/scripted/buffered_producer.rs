@@ -66,7 +66,7 @@ async fn lone_record_is_sent_immediately_and_queued_records_are_batched() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_batch_is_sent_while_another_is_in_flight() {
     let (fake, counts) = counting_broker(|_| ScriptAction::Ignore);
-    let options = BufferOptions { batch_bytes: 100, in_flight_max: 3 };
+    let options = BufferOptions { batch_bytes: 100, in_flight_max: 3, partition: None };
     // Routes that arrive after the first send make the producer wait for its response, which never comes.
     let mut settings = Options::new(&fake.address, "user", "password");
     (settings.idempotent, settings.direct_routing) = (false, false);

@@ -96,6 +96,7 @@ mod tests {
             count: 1,
             crc: 0,
             sequence: None,
+            routing: wire::request::Routing::Current,
             partitioned: None,
             wants_ids: false,
         };

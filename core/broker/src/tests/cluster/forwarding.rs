@@ -575,7 +575,7 @@ fn fast_clock_neither_skews_append_times_nor_blocks_producers() {
     let primary_node = (0..3).find(|node| cluster.nodes[*node].config.node == primary).unwrap();
     cluster.nodes[entry_node].wall.0 += types::limits::PRODUCER_CLOCK_SKEW_MS + 3_600_000;
     let new_producer = |cluster: &mut Cluster| {
-        let Reply::Ok(Payload::Producer { id, now_ms }) =
+        let Reply::Ok(Payload::Producer { id, now_ms, .. }) =
             cluster.call(entry_node, wire::Request::NewProducer { topic: name("t") })
         else {
             panic!("expected a producer id")

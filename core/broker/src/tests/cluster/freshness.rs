@@ -1,6 +1,7 @@
 //! Stale watermarks and stale assignments, in situations that the simulator's `reads` world rarely reaches.
 
 use peer::Message;
+use wire::request::Routing;
 
 use super::false_end::read_to_the_end;
 use super::forwarding::{primary, setup};
@@ -10,6 +11,8 @@ use super::regressions::SECOND;
 use super::remote_positions::{OUTSIDER, cluster_with_outsider};
 use super::*;
 use crate::Subscribe;
+use crate::tests::fixed_writes::{grow, routed};
+use crate::tests::topic_kinds::create_fixed;
 
 fn seek(at_ms: u64) -> Request {
     wire::Request::SeekTime { topic: name("t"), at_ms }.into()
@@ -61,6 +64,27 @@ fn seek_does_not_pass_a_parent_whose_primary_has_missed_the_split() {
         let page = fetch_page(&mut cluster, other, &Fetch { cursor: Some(end), ..fetch("t") });
         assert_eq!(page.values, ["earlier", "later"]);
     }
+}
+
+#[test]
+fn lagging_node_learns_of_a_growth_before_it_routes_by_the_new_count() {
+    let mut cluster = Cluster::with_nodes(3);
+    let leader = coordinator(&cluster);
+    let lagging = (leader + 1) % 3;
+    assert_eq!(cluster.call(lagging, create_fixed(1)), Reply::DONE);
+    cluster.hold(move |_, to, message| to == lagging && carries_entries(message));
+    assert_eq!(cluster.call(leader, grow(3)), Reply::DONE);
+    let requests = [Routing::Count(3), Routing::Partition(2)]
+        .map(|routing| routed(produce_keyed("t", &[("a", "v")]), routing));
+    let ids = requests.map(|request| cluster.nodes[lagging].send(request));
+    cluster.deliver_all();
+    cluster.release();
+    cluster.advance(SECOND);
+    for id in ids {
+        assert_eq!(cluster.await_reply(lagging, id), produced(1));
+    }
+    let written = cluster.segments(leader, "t").into_iter().map(|segment| segment.0.range.seq.0);
+    assert_eq!(Vec::from_iter(written), [1, 2]);
 }
 
 #[test]

@@ -128,6 +128,7 @@ impl Fixture {
             compression: types::Compression::None,
             count,
             sequence: None,
+            routing: wire::request::Routing::Current,
             partitioned: None,
             wants_ids: false,
         });

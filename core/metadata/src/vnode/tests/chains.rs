@@ -234,7 +234,7 @@ fn fixed_topic_only_grows() {
     apply(vnode, add(5));
     assert_eq!(vnode.chain(TOPIC, 3).unwrap().position_at(0), fourth);
     let topic = vnode.stored(TOPIC).unwrap();
-    assert_eq!((topic.partition_count(), topic.keyspace.routed_size(topic.key_hash)), (5, 3));
+    assert_eq!((topic.partition_count(), topic.keyspace.routed_size(topic.key_hash)), (5, 5));
     apply(vnode, Command::SealTopic { topic: TOPIC });
     assert_refused(vnode, &add(6), Refusal::Sealed);
 }

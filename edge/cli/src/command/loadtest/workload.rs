@@ -7,7 +7,7 @@ use std::time::Instant;
 use bytes::{Bytes, BytesMut};
 use client::consumer::Delivery;
 use client::link::into_payload;
-use client::{Error, Fetch, Payload, Produce, ProduceIdempotent, Request, Response, batch_codec};
+use client::{Error, Fetch, Payload, Produce, ProduceIdempotent, Request, Response, Routing, batch_codec};
 use load::{Ledger, Tag};
 use types::record::RecordScanner;
 use types::{ProducerEpoch, ProducerId, ProducerSequence, WallTime};
@@ -113,7 +113,9 @@ impl Workload {
         let produce = Produce { topic, records: records.freeze(), count: args.batch };
         let batch = batch_codec::compress(produce, args.compression);
         let request = match self.producer_sequence(first) {
-            Some(sequence) => Request::ProduceIdempotent(ProduceIdempotent { sequence, batch }),
+            Some(sequence) => {
+                Request::ProduceIdempotent(ProduceIdempotent { sequence, routing: Routing::Current, batch })
+            }
             None => Request::ProduceBatch(batch),
         };
         self.in_flight.insert(first);

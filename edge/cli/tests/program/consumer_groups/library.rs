@@ -168,7 +168,7 @@ fn sequence_numbers_do_not_carry_over_to_a_recreated_topic() {
         batch
     };
     let issued = topic.run(topic.client.call(Request::NewProducer { topic: Some("t".into()) })).unwrap();
-    let Payload::Producer { id, now_ms } = issued else { panic!("{issued:?}") };
+    let Payload::Producer { id, now_ms, .. } = issued else { panic!("{issued:?}") };
     let sequence = ProducerSequence {
         after: None,
         producer: ProducerId(id),
@@ -178,7 +178,11 @@ fn sequence_numbers_do_not_carry_over_to_a_recreated_topic() {
         first_sent_at: WallTime(now_ms),
     };
     let first = ProduceBatch::from_produce(batch(0).into_produce(Some("t".into())));
-    let request = Request::ProduceIdempotent(ProduceIdempotent { sequence, batch: first });
+    let request = Request::ProduceIdempotent(ProduceIdempotent {
+        sequence,
+        routing: client::Routing::Count(1),
+        batch: first,
+    });
     let mut producer = topic.client.producer("t", 4);
     for _ in 0..2 {
         // Only the second of these is a duplicate, in each topic.

@@ -84,6 +84,39 @@ fn every_reader_gets_the_last_values_with_their_ids_and_sees_no_loss() {
 }
 
 #[test]
+fn command_line_deletes_the_keys_that_javas_hash_has_placed() {
+    let java = types::keyspace::KeyHash::murmur2(4).unwrap();
+    for first_count in [4, 2] {
+        let (fixture, api) = with_console(Fixture::new());
+        let _broker = fixture.start();
+        let api = api.login("admin", "admin123");
+        let settings = "--set max.compaction.lag.ms=1000 --set delete.retention.ms=0";
+        ok(&fixture, &format!("topic create t --compact --partitions {first_count} {settings}"));
+        if first_count < 4 {
+            ok(&fixture, "topic alter t --partitions 4 --yes");
+        }
+        let mut tombstones = String::new();
+        for key in (0..100).map(|number| format!("key-{number}")) {
+            let partition = java.of(key.as_bytes());
+            api.post(RECORDS, json!({ "partition": partition, "records": [{ "key": key, "value": "v" }] }))
+                .ok();
+            tombstones += &format!("{key}\t\n");
+        }
+        // No hash leads to all of these.
+        for partition in 0..4 {
+            ok(&fixture, &format!("produce t --sample 1 --key everywhere --partition {partition}"));
+        }
+        refused(&fixture, "produce t --sample 1 --key k --partition 4", &["no_such_partition"]);
+
+        let path = fixture.dir.path().join("tombstones");
+        crate::process::write(&path, &tombstones);
+        ok(&fixture, &format!("produce t --format kv --tombstones --file {}", path.display()));
+        wait_for("the keys to go", || records(&read(&api, "limit=500")).count() == 4);
+        assert_eq!(records(&read(&api, "key=everywhere")).count(), 4);
+    }
+}
+
+#[test]
 fn every_reader_passes_the_holes_of_an_imported_topic() {
     use kafka::batch::{Builder, Record, gap_marker};
     const START: i64 = 3_000_000_000_000;

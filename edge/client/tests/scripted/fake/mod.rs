@@ -275,7 +275,7 @@ fn handle(request: Request, state: &mut State) -> Response {
         Request::ProduceBatch(batch) => append(batch, state),
         Request::NewProducer { .. } => {
             state.producers += 1;
-            Response::Ok(Payload::Producer { id: state.producers, now_ms: 1000 })
+            Response::Ok(Payload::Producer { id: state.producers, now_ms: 1000, partitions: 1 })
         }
         Request::Routes { .. } => {
             let routes = vec![Route { key_end: 16, broker: None }];

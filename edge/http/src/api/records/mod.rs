@@ -24,7 +24,7 @@ use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use views::record::NewRecord;
-use wire::request::{Commit, Produce};
+use wire::request::{Commit, Produce, Routing};
 use wire::{ApiKey, Effect, Payload, Reason};
 
 use self::page::RecordPage;
@@ -49,6 +49,8 @@ pub(super) fn routes() -> OpenApiRouter<Shared> {
 struct ProduceRecords {
     #[schema(min_items = 1)]
     records: Vec<NewRecord>,
+    /// Sends every record to this partition of a fixed topic, instead of the one that its key hashes to.
+    partition: Option<u32>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
@@ -101,7 +103,9 @@ async fn produce_records(
     let Dispatch::Core(broker::Request::Produce(produce)) = Dispatch::from_wire(request)? else {
         return Err(ApiError::unexpected_reply());
     };
-    let (encoded, produce) = (produce.records.clone(), broker::Produce { wants_ids: true, ..produce });
+    let encoded = produce.records.clone();
+    let routing = body.partition.map_or(Routing::Current, Routing::Partition);
+    let produce = broker::Produce { routing, wants_ids: true, ..produce };
     match caller.send(ApiKey::Produce, broker::Request::Produce(produce)).await.map_err(with_outcome)? {
         Reply::Ok(Payload::Stored(stored)) => Ok(Json(RecordsStored { stored, ids: None })),
         Reply::Ok(Payload::StoredAt(at)) => {

@@ -107,7 +107,7 @@ impl World {
 
     pub(super) fn on_keys_written(&mut self, client: usize, reply: &Reply) -> Checked {
         match reply {
-            &Reply::Ok(Payload::Producer { id, now_ms }) => {
+            &Reply::Ok(Payload::Producer { id, now_ms, .. }) => {
                 let clock_base_ms = now_ms - self.clock.now / 1000;
                 *self.writer(client) = Writer { id, clock_base_ms, ..Writer::default() };
             }
