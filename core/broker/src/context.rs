@@ -61,9 +61,32 @@ impl Context {
     /// For `node` and `control`. The catalog can change during any call to it.
     pub(crate) fn dispatcher(&mut self) -> Dispatcher<'_> {
         let Self {
-            rt, meta, raft, calls, proposals, barriers, follower, service, bootstrap, startup, ..
+            rt,
+            meta,
+            raft,
+            calls,
+            proposals,
+            barriers,
+            follower,
+            service,
+            bootstrap,
+            startup,
+            summaries,
+            ..
         } = self;
-        Dispatcher { rt, meta, raft, calls, proposals, barriers, follower, service, bootstrap, startup }
+        Dispatcher {
+            rt,
+            meta,
+            raft,
+            calls,
+            proposals,
+            barriers,
+            follower,
+            service,
+            bootstrap,
+            startup,
+            summaries,
+        }
     }
 
     /// First runs the metadata work that the previous handler has queued.
@@ -103,8 +126,8 @@ impl Context {
     }
 
     pub(crate) fn propose(&mut self, command: &vnode::Command, tag: impl Into<tags::Proposal>) {
-        let (mut env, proposals) = self.proposing();
-        proposals.propose(&mut env, command, tag);
+        let mut env = Env { rt: &mut self.rt, meta: &self.meta, raft: &mut self.raft };
+        self.proposals.propose(&mut env, &self.summaries, command, tag);
     }
 
     pub(crate) fn propose_to(
@@ -124,8 +147,8 @@ impl Context {
     }
 
     pub(crate) fn propose_as_leader(&mut self, command: &vnode::Command, tag: impl Into<tags::Proposal>) {
-        let (mut env, proposals) = self.proposing();
-        proposals.propose_as_leader(&mut env, command, tag);
+        let mut env = Env { rt: &mut self.rt, meta: &self.meta, raft: &mut self.raft };
+        self.proposals.propose_as_leader(&mut env, &self.summaries, command, tag);
     }
 
     pub(crate) fn propose_cluster(

@@ -329,6 +329,11 @@ reasons! {
     /// This IP address has had too many failed logins.
     RateLimitExceeded = "rate_limit_exceeded", Retry::AfterChange, Effect::None, closes: true =>
         "Wait a minute and retry, or raise the broker's `MALACHI_AUTH_RATE_LIMIT`.",
+    /// The cluster would have more ranges (partitions) than its memory limit allows. Those of deleted topics
+    /// count until they are purged.
+    RangeLimit = "range_limit", Retry::AfterChange, Effect::None, closes: false =>
+        "Ask for fewer, delete unused topics and purge them from the trash (`malachi topic purge`), or raise \
+         `MALACHI_MEMORY_LIMIT`.",
     /// The user exceeded its quota; nothing was stored.
     RateLimited = "rate_limited", Retry::AfterChange, Effect::None, closes: false =>
         "Slow down, or raise the broker's `MALACHI_PUBLISH_RATE_LIMIT`.",
@@ -370,10 +375,10 @@ reasons! {
     /// The connection has reached its stream limit.
     TooManyStreams = "too_many_streams", Retry::AfterChange, Effect::None, closes: false =>
         "Close a subscription, or open another connection.",
-    /// A broker or a metadata shard would exceed its topic limit.
+    /// A broker or a metadata shard would exceed its topic limit. Deleted topics count until they are purged.
     TooManyTopics = "too_many_topics", Retry::AfterChange, Effect::None, closes: false =>
-        "Delete unused topics, raise `MALACHI_MEMORY_LIMIT`, or use more metadata shards \
-         (see `malachi reshard`).",
+        "Delete unused topics and purge them from the trash (`malachi topic purge`), raise \
+         `MALACHI_MEMORY_LIMIT`, or use more metadata shards (see `malachi reshard`).",
     /// The topic's deletion is not finished, because a node that may still write to it has not answered.
     TopicDeleting = "topic_deleting", Retry::BackOff, Effect::Unknown, closes: false =>
         "Restore the nodes that `malachi explain range TOPIC RANGE` names, then retry. If they are stopped, \

@@ -174,9 +174,12 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
             ("topic", StatusCode::BAD_REQUEST)
         }
         R::NoSuchTopic => ("topic", StatusCode::NOT_FOUND),
-        R::AlreadyExists | R::TooManyTopics | R::TopicDeleting | R::TopicTooLarge | R::Unroutable => {
-            ("topic", StatusCode::CONFLICT)
-        }
+        R::AlreadyExists
+        | R::TooManyTopics
+        | R::RangeLimit
+        | R::TopicDeleting
+        | R::TopicTooLarge
+        | R::Unroutable => ("topic", StatusCode::CONFLICT),
         R::ConsumersMaySkip
         | R::NotImporting
         | R::TopicImporting

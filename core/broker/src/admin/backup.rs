@@ -221,9 +221,6 @@ fn publish(ctx: &mut Context, id: RequestId, name: &[u8], export: Bytes) -> Outc
     if !is_owner && export.segments().any(|(_, segment)| segment.remote.is_some()) {
         return Err(Reason::ObjectStoreUnavailable);
     }
-    if !row.is_trashed() && ctx.summaries.cluster_topic_count(&ctx.meta) >= ctx.rt.config.budget.topics {
-        return Err(Reason::TooManyTopics);
-    }
     let change = TopicChange::Create(row.name.clone());
     topics::propose(ctx, id, &Command::RestoreTopic(Box::new(export)), change)
 }

@@ -27,6 +27,8 @@ use crate::runtime::tags::admin::AdminTimer;
 /// A node asks one peer for summaries at this interval, so its traffic does not grow with the cluster.
 pub(super) const SUMMARY_INTERVAL: Duration = Duration::from_secs(5);
 const SUMMARY_AGE_MIN: Duration = Duration::from_millis(100);
+/// A request for more ranges than this waits for new summaries, by which it is admitted.
+const RANGES_ON_OLD_SUMMARIES_MAX: u32 = 16;
 
 #[derive(Debug)]
 pub(super) enum Waiter {
@@ -65,6 +67,7 @@ pub(super) fn inquiry(ctx: &mut Context, session: &Session, request: &R) -> Resu
     {
         return Err(Reason::NoSuchTopic);
     }
+    let has_partial_views = ctx.meta.has_partial_views();
     let of_ring = |question, barriers| Some((question, barriers, None));
     // Only a vnode's members have its committed positions.
     let mut of_topic = |name: &Str, barriers, question: &dyn Fn(_) -> Question| {
@@ -121,10 +124,14 @@ pub(super) fn inquiry(ctx: &mut Context, session: &Session, request: &R) -> Resu
             ctx.meta.cluster().node(*node).ok_or(Reason::NoSuchNode)?;
             of_ring(Question::Stop { node: *node }, Barriers::Peers)
         }
-        R::DescribeRing { .. } => {
-            let vnodes = ctx.summaries.summarized_vnodes(&ctx.meta).map(|(vnode, _)| vnode).collect();
-            Some((Question::Summary, Barriers::None, Some(vnodes)))
+        R::CreateTopicWith { ranges: count, .. }
+        | R::CreateFixedTopic { partitions: count, .. }
+        | R::AddPartitions { total: count, .. }
+            if *count > RANGES_ON_OLD_SUMMARIES_MAX && has_partial_views =>
+        {
+            Some(all_summaries(ctx))
         }
+        R::DescribeRing { .. } => Some(all_summaries(ctx)),
         R::DescribeTopic { topic, .. } => {
             return of_topic(topic, Barriers::None, &|topic| Question::Topic { topic });
         }
@@ -148,6 +155,11 @@ pub(super) fn inquiry(ctx: &mut Context, session: &Session, request: &R) -> Resu
 fn shorten(text: &Str) -> Str {
     let max = limits::TOPIC_NAME_BYTES_MAX.max(limits::GROUP_NAME_BYTES_MAX) + 1;
     text.as_ref().map(|text| Bytes::copy_from_slice(&text[..text.len().min(max)]))
+}
+
+fn all_summaries(ctx: &Context) -> Inquiry {
+    let vnodes = ctx.summaries.summarized_vnodes(&ctx.meta).map(|(vnode, _)| vnode).collect();
+    (Question::Summary, Barriers::None, Some(vnodes))
 }
 
 fn backup_page(session: &Session, step: &Step, after: Str) -> Inquiry {
@@ -196,6 +208,10 @@ impl Admin {
         let (ctx, session) = (&mut *deps.ctx, &call.session);
         super::requirements::check_after_wait(ctx, session, &call.request.clone().into())?;
         match call.request {
+            // The outage of one vnode must not stop the others from growing, so its last summary counts.
+            request @ (R::CreateTopicWith { .. } | R::CreateFixedTopic { .. } | R::AddPartitions { .. }) => {
+                self.run(deps, id, session, request)
+            }
             R::ListTrash { max, .. } => trash::list(ctx, tally.complete()?.rows, max),
             R::ListTopics { max, .. } => {
                 let (topics, more) = page::take(tally.complete()?.topics.into_values(), max);

@@ -251,7 +251,6 @@ impl Admin {
         session: &Session,
         request: Request,
     ) -> Outcome {
-        use wire::Request as R;
         let ctx = &mut *deps.ctx;
         let request = match request {
             Request::Wire(request) => request,
@@ -267,6 +266,19 @@ impl Admin {
         if let Some(inquiry) = cluster_wide::inquiry(ctx, session, &request)? {
             return self.ask(ctx, id, cluster_wide::Call::new(session, request), inquiry);
         }
+        self.run(deps, id, session, request)
+    }
+
+    /// Runs a request that needs no census, or has had it.
+    fn run(
+        &mut self,
+        deps: &mut Deps<'_>,
+        id: RequestId,
+        session: &Session,
+        request: wire::Request,
+    ) -> Outcome {
+        use wire::Request as R;
+        let ctx = &mut *deps.ctx;
         match request {
             R::CreateTopic { ref topic, .. }
             | R::CreateTopicWith { ref topic, .. }

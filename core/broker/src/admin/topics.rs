@@ -1,7 +1,7 @@
 //! Creates, pins, seals and deletes topics, and adds, splits and merges their ranges.
 
 use metadata::vnode::{
-    Attribution, Command, CreateTopic, ImportStart, Life, Refusal, Reply as Applied, Settings,
+    Attribution, Command, CreateTopic, Footprint, ImportStart, Life, Refusal, Reply as Applied, Settings,
 };
 use types::keyspace::{KeyHash, Keyspace};
 use types::{RangeId, RangeSeq, TopicId, TopicName};
@@ -12,9 +12,9 @@ use crate::api::action::LogEvent;
 use crate::api::event::RequestId;
 use crate::api::session::{Role, Session};
 use crate::auth;
-use crate::budget::{RANGES_PER_BUDGETED_TOPIC, Reserve};
+use crate::budget::Reserve;
 use crate::context::Context;
-use crate::metadata::{MetadataError, retriable_if_stale};
+use crate::metadata::{MetadataError, admission, retriable_if_stale};
 use crate::runtime::tags::admin::{AdminProposal, Closure, Deletion, TopicChange};
 use crate::runtime::{InternalEvent, ProposalError, VnodeResult};
 
@@ -54,20 +54,21 @@ pub(super) fn create(
         return Err(Reason::PermissionDenied);
     }
     let name = TopicName::new(name).map_err(|_| Reason::InvalidTopicName)?;
-    if let Setup::Fixed { partitions, .. } = setup {
+    if let Setup::Fixed { partitions, dry_run, .. } = setup {
         match resolve_topic(&ctx.meta, topic).ok().and_then(|topic| ctx.meta.life(topic)) {
             Some(Life::Deleting { .. }) => return Err(Reason::TopicDeleting),
             Some(_) => return Err(Reason::AlreadyExists),
-            None => admit_partitions(ctx, session, 0, partitions)?,
+            None => check_partition_count(ctx, session, partitions)?,
+        }
+        if dry_run {
+            return rehearse(ctx, Footprint { topics: 1, ranges: partitions.into() });
         }
     }
-    let is_dry_run = matches!(setup, Setup::Fixed { dry_run: true, .. });
-    // The last quarter of the limit is rationed, except to operators.
-    let (count, max) = (ctx.summaries.cluster_topic_count(&ctx.meta), ctx.rt.config.budget.topics);
-    let is_admitted = count < max / 4 * 3
-        || resolve_topic(&ctx.meta, topic).is_ok()
-        || count < max && (is_operator || is_dry_run || reserve.take(&session.user, &name, ctx.rt.now));
-    if !is_admitted {
+    // The last quarter of the limit is rationed, except to operators. The vnode enforces the limit itself.
+    let max = ctx.rt.config.budget.topics as u64;
+    let is_scarce = ctx.summaries.cluster_footprint(&ctx.meta).topics >= max / 4 * 3;
+    let is_rationed = is_scarce && !is_operator && resolve_topic(&ctx.meta, topic).is_err();
+    if is_rationed && !reserve.take(&session.user, &name, ctx.rt.now) {
         return Err(Reason::TooManyTopics);
     }
     // Zero is reserved for cursors of topics that do not exist yet (`Cursor::for_missing_topic`).
@@ -78,7 +79,6 @@ pub(super) fn create(
         CreateTopic::new(text(name.as_str()), topic, bits)
     };
     let create = match setup {
-        _ if is_dry_run => return ready(Payload::Empty),
         Setup::Plain { bits } => plain(bits),
         Setup::Elastic { bits, ranges, settings } => CreateTopic { ranges, settings, ..plain(bits) },
         Setup::Fixed { partitions, settings, import, .. } => CreateTopic {
@@ -92,14 +92,19 @@ pub(super) fn create(
     propose(ctx, id, &Command::CreateTopic(create), TopicChange::Create(name))
 }
 
-fn admit_partitions(ctx: &Context, session: &Session, current: usize, total: u32) -> Result<(), Reason> {
+fn check_partition_count(ctx: &Context, session: &Session, total: u32) -> Result<(), Reason> {
     let is_allowed = total <= USER_PARTITIONS_MAX || auth::has_role(&ctx.meta, session, Role::Operator);
     if !is_allowed || !(1..=Keyspace::FIXED.size()).contains(&total.into()) {
         return Err(Reason::InvalidPartitions);
     }
-    let ranges = ctx.summaries.cluster_leaf_count(&ctx.meta) + (total as usize).saturating_sub(current);
-    let fits = ranges / RANGES_PER_BUDGETED_TOPIC <= ctx.rt.config.budget.topics;
-    if fits { Ok(()) } else { Err(Reason::TooManyTopics) }
+    Ok(())
+}
+
+/// Answers a dry run.
+fn rehearse(ctx: &Context, growth: Footprint) -> Outcome {
+    admission::predict(&ctx.rt.config, &ctx.meta, &ctx.summaries, growth)
+        .map_err(|refusal| reason(&TopicChange::Configure, ProposalError::Refused(refusal)))?;
+    ready(Payload::Empty)
 }
 
 pub(super) fn add_partitions(
@@ -113,9 +118,10 @@ pub(super) fn add_partitions(
     let (topic, row) = settings::row_of(&ctx.meta, topic)?;
     row.check_growth(total.into())
         .map_err(|it| reason(&TopicChange::Configure, ProposalError::Refused(it)))?;
-    admit_partitions(ctx, session, row.partition_count(), total)?;
+    check_partition_count(ctx, session, total)?;
     if dry_run {
-        return ready(Payload::Empty);
+        let ranges = u64::from(total).saturating_sub(row.partition_count() as u64);
+        return rehearse(ctx, Footprint { topics: 0, ranges });
     }
     propose(
         ctx,
@@ -240,6 +246,8 @@ fn reason(change: &TopicChange, error: ProposalError<Refusal>) -> Reason {
     match error {
         ProposalError::Refused(Refusal::InvalidSettings) => Reason::InvalidTopicSetting,
         ProposalError::Refused(Refusal::ImmutableSetting) => Reason::ImmutableTopicSetting,
+        ProposalError::Refused(Refusal::TopicLimit) => Reason::TooManyTopics,
+        ProposalError::Refused(Refusal::RangeLimit) => Reason::RangeLimit,
         ProposalError::Refused(Refusal::InvalidPartitions) => Reason::InvalidPartitions,
         ProposalError::Refused(Refusal::Pinned) => Reason::TopicPinned,
         ProposalError::Refused(Refusal::Transactional) => Reason::TopicHasTransactions,

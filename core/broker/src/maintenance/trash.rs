@@ -1,5 +1,6 @@
 //! Purges trashed topics. The vnode leader does so when their period ends, and any node when it is short of
-//! space or memory. No limit on live topics counts the trash, so nothing has to wait for a purge.
+//! space, or of memory for positions. The limits on topics and ranges purge nothing: they count the trash, and
+//! refuse what would exceed them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,7 +10,6 @@ use types::{Instant, TopicId};
 
 use crate::api::action::LogEvent;
 use crate::api::event::{Volume, VolumeSpace};
-use crate::budget::RANGES_PER_BUDGETED_TOPIC;
 use crate::context::Context;
 use crate::runtime::InternalEvent;
 use crate::runtime::tags::maintenance::{MaintenanceProposal, MaintenanceTimer};
@@ -100,12 +100,6 @@ impl Trash {
             let own = meta.vnodes().flat_map(Vnode::node_totals).filter(|(node, ..)| *node == config.node);
             let stored = own.map(|(.., bytes)| bytes).fold(0, u64::saturating_add);
             let bytes = stored.saturating_sub(config.retention.node_bytes_max.unwrap_or(u64::MAX));
-            let live = (ctx.summaries.cluster_topic_count(meta), ctx.summaries.cluster_leaf_count(meta));
-            let (topics, ranges) =
-                meta.vnodes().map(Vnode::trash_counts).fold(live, |a, b| (a.0 + b.0, a.1 + b.1));
-            let topics = topics.saturating_sub(config.budget.topics);
-            let ranges =
-                ranges.saturating_sub(config.budget.topics.saturating_mul(RANGES_PER_BUDGETED_TOPIC));
             // Kafka's offsets are refused from half the limit on.
             let positions = meta.position_bytes().saturating_sub(config.position_bytes_max / 16 * 7);
             let position_bytes = |state: &Vnode, topic| state.expected_position_usage(topic).bytes() as u64;
@@ -114,8 +108,6 @@ impl Trash {
                 |state: &Vnode, topic| if meta.is_tiered(topic) { 0 } else { local_bytes(state, topic) };
             found.extend([
                 ("node_byte_limit", oldest(ctx, bytes, untiered_bytes)),
-                ("topic_limit", oldest(ctx, topics as u64, |_, _| 1)),
-                ("range_limit", oldest(ctx, ranges as u64, |state, topic| state.leaf_count_of(topic) as u64)),
                 ("position_limit", oldest(ctx, positions as u64, position_bytes)),
             ]);
         }

@@ -44,6 +44,7 @@ pub(crate) struct Dispatcher<'a> {
     pub(crate) service: &'a mut PeerService,
     pub(crate) bootstrap: &'a mut Bootstrap,
     pub(crate) startup: &'a mut StartupBarrier,
+    pub(crate) summaries: &'a super::summaries::Summaries,
 }
 
 impl Dispatcher<'_> {
@@ -164,7 +165,7 @@ impl Dispatcher<'_> {
                 self.raft.tick(self.meta);
                 self.service.tick(self.rt, self.meta);
                 self.follower.tick(self.rt, self.meta, self.raft);
-                self.proposals.tick(env_of!(self), self.calls, self.barriers);
+                self.proposals.tick(env_of!(self), self.calls, self.barriers, self.summaries);
                 self.startup.report_late_vnodes(self.rt, self.meta, self.raft);
                 self.startup.send_requests(env_of!(self), self.calls);
                 self.barriers.tick(env_of!(self), |vnode| self.follower.is_isolated_from(vnode));

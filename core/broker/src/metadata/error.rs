@@ -68,7 +68,7 @@ impl From<Refusal> for MetadataError {
             Refusal::NoSuchRange => Self::NoSuchRange,
             Refusal::CannotSplit => Self::CannotSplit,
             Refusal::NotBuddies => Self::NotBuddies,
-            Refusal::TooManyRanges => Self::TooManyRanges,
+            Refusal::TooManyRanges | Refusal::RangeLimit => Self::TooManyRanges,
             Refusal::Sealed => Self::Sealed,
             Refusal::NativeOffsets => Self::NativeOffsets,
             Refusal::GroupHasCommits => Self::GroupHasCommits,

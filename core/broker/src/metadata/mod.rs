@@ -14,6 +14,7 @@
 //! A call to an owner only queues work. Once the caller's handler has returned, `Dispatcher` runs that work
 //! and hands committed entries to `Applier`, which emits their events in log order.
 
+pub(crate) mod admission;
 mod apply;
 mod barriers;
 mod bootstrap;

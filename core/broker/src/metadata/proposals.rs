@@ -18,6 +18,7 @@ use peer::message::ProposeReply;
 use raft::{ProposalId, Role};
 use types::{Instant, NodeId, RaftIndex, Term, VnodeId, limits};
 
+use super::admission::Admission;
 use super::barriers::Barriers;
 use super::catalog::Catalog;
 use super::follower::Follower;
@@ -30,6 +31,7 @@ use super::redirect::{
     writable_vnode_for_topic,
 };
 use super::skipped_proposals::{Outcome, infer_result};
+use super::summaries::Summaries;
 use super::{CLUSTER, FIRST_VNODE};
 use crate::api::config::Config;
 use crate::api::event::RequestId;
@@ -52,6 +54,7 @@ pub(crate) struct Proposals {
     pending: BTreeMap<ProposalKey, Pending>,
     forwarder: ProposalForwarder,
     redirects: Redirects,
+    admission: Admission,
     /// Position commits for the next commit entry of each vnode.
     commits: BTreeMap<VnodeId, VecDeque<QueuedCommit>>,
     /// The vnodes with a commit entry in flight.
@@ -95,6 +98,7 @@ impl Proposals {
             pending: BTreeMap::new(),
             forwarder: ProposalForwarder::default(),
             redirects: Redirects::default(),
+            admission: Admission::default(),
             commits: BTreeMap::new(),
             committing: BTreeSet::new(),
         }
@@ -102,19 +106,21 @@ impl Proposals {
 
     /// Proposes to the vnode of the command's topic, and follows the topic if it migrates. An unknown topic
     /// goes to the first vnode, since any vnode will refuse it.
-    pub(crate) fn propose(&mut self, env: &mut Env<'_>, command: &Command, tag: impl Into<tags::Proposal>) {
+    pub(crate) fn propose(
+        &mut self,
+        env: &mut Env<'_>,
+        summaries: &Summaries,
+        command: &Command,
+        tag: impl Into<tags::Proposal>,
+    ) {
         let scope = command.scope();
         if scope.routed_topic().is_some_and(|topic| is_in_transit(env.meta, topic)) {
             self.redirect(env.rt, command.clone(), tag.into(), None);
         } else {
             let vnode = owner_of(env.meta, &scope);
-            self.submit(
-                env,
-                vnode.unwrap_or(FIRST_VNODE),
-                None,
-                &command.encode(),
-                Pending::Routed(tag.into(), None),
-            );
+            let vnode = vnode.unwrap_or(FIRST_VNODE);
+            let entry = self.encode_next(env, summaries, vnode, command);
+            self.submit(env, vnode, None, &entry, Pending::Routed(tag.into(), None));
         }
         env.rt.wake_metadata();
     }
@@ -135,13 +141,15 @@ impl Proposals {
     pub(crate) fn propose_as_leader(
         &mut self,
         env: &mut Env<'_>,
+        summaries: &Summaries,
         command: &Command,
         tag: impl Into<tags::Proposal>,
     ) {
         let vnode = owner_of(env.meta, &command.scope());
         match vnode.and_then(|vnode| Some((vnode, env.raft.leader_term(vnode)?))) {
             Some((vnode, term)) => {
-                self.submit(env, vnode, Some(term), &command.encode(), Pending::Pinned(tag.into()))
+                let entry = self.encode_next(env, summaries, vnode, command);
+                self.submit(env, vnode, Some(term), &entry, Pending::Pinned(tag.into()))
             }
             None => fail(env.rt, tag.into(), ProposalError::Lost(ProposalFailure::NotCommitted)),
         }
@@ -174,6 +182,18 @@ impl Proposals {
         };
         self.submit(env, group, term, command, pending);
         env.rt.wake_metadata();
+    }
+
+    /// Encodes the command of the next proposal, with its ceiling if it needs one.
+    fn encode_next(
+        &mut self,
+        env: &Env<'_>,
+        summaries: &Summaries,
+        vnode: VnodeId,
+        command: &Command,
+    ) -> Bytes {
+        let is_in_flight = |key: &ProposalKey| self.pending.contains_key(key);
+        self.admission.encode(env, summaries, (vnode, self.next_proposal), command, is_in_flight)
     }
 
     fn submit(
@@ -360,7 +380,13 @@ impl Proposals {
     }
 
     /// Times out overdue proposals, and retries redirected ones.
-    pub(super) fn tick(&mut self, env: &mut Env<'_>, calls: &mut LeaderCalls, barriers: &mut Barriers) {
+    pub(super) fn tick(
+        &mut self,
+        env: &mut Env<'_>,
+        calls: &mut LeaderCalls,
+        barriers: &mut Barriers,
+        summaries: &Summaries,
+    ) {
         for (key, error) in self.forwarder.overdue(env.rt.now, calls) {
             barriers.probe_quorum(env.rt, env.meta, env.raft, key.0);
             self.on_proposal_lost(env.rt, key, error);
@@ -369,7 +395,7 @@ impl Proposals {
         {
             self.on_proposal_lost(env.rt, key, ProposalFailure::Unknown);
         }
-        self.retry_redirects(env);
+        self.retry_redirects(env, summaries);
     }
 }
 
@@ -501,12 +527,13 @@ impl Proposals {
     }
 
     /// Proposes the commands whose vnode is now writable, and fails those past their deadline.
-    fn retry_redirects(&mut self, env: &mut Env<'_>) {
+    fn retry_redirects(&mut self, env: &mut Env<'_>, summaries: &Summaries) {
         for redirect in std::mem::take(&mut self.redirects.commands) {
             let Redirect { command, tag, deadline } = redirect;
             match writable_vnode_for_command(env.meta, &command) {
                 Some(vnode) => {
-                    self.submit(env, vnode, None, &command.encode(), Pending::Routed(tag, Some(deadline)))
+                    let entry = self.encode_next(env, summaries, vnode, &command);
+                    self.submit(env, vnode, None, &entry, Pending::Routed(tag, Some(deadline)))
                 }
                 None if deadline <= env.rt.now => fail(env.rt, tag, TIMED_OUT),
                 None => self.redirects.commands.push_back(Redirect { command, tag, deadline }),

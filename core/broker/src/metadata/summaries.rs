@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use metadata::vnode::Vnode;
+use metadata::vnode::{Footprint, Vnode};
 use types::{Codec, Instant, NodeId, VnodeId};
 
 use super::catalog::Catalog;
@@ -15,6 +15,8 @@ use super::catalog::Catalog;
 pub(crate) struct Summary {
     pub(crate) topics: u32,
     pub(crate) leaf_ranges: u32,
+    /// Unlike those counts, this includes the trash.
+    pub(crate) footprint: Footprint,
     /// Each node's segment replicas, and the bytes of the sealed ones.
     pub(crate) nodes: Vec<(NodeId, u64, u64)>,
 }
@@ -23,7 +25,7 @@ impl From<&Vnode> for Summary {
     fn from(state: &Vnode) -> Self {
         let [topics, leaf_ranges] =
             [state.topic_count(), state.leaf_count()].map(|count| u32::try_from(count).unwrap_or(u32::MAX));
-        Self { topics, leaf_ranges, nodes: state.node_totals().collect() }
+        Self { topics, leaf_ranges, footprint: state.footprint(), nodes: state.node_totals().collect() }
     }
 }
 
@@ -68,6 +70,17 @@ impl Summaries {
             self.remote_summary(meta, vnode).map_or(local, |summary| local.max(summary.leaf_ranges as usize))
         };
         meta.all_vnodes().into_iter().map(count).sum()
+    }
+
+    pub(crate) fn vnode_footprint(&self, meta: &Catalog, vnode: VnodeId) -> Footprint {
+        let local = meta.vnode_state(vnode).footprint();
+        let remote = self.remote_summary(meta, vnode).map_or(local, |summary| summary.footprint);
+        Footprint { topics: local.topics.max(remote.topics), ranges: local.ranges.max(remote.ranges) }
+    }
+
+    pub(crate) fn cluster_footprint(&self, meta: &Catalog) -> Footprint {
+        let footprints = meta.all_vnodes().into_iter().map(|vnode| self.vnode_footprint(meta, vnode));
+        footprints.fold(Footprint::default(), Footprint::plus)
     }
 
     /// Each node's segment replicas and sealed bytes in the included vnodes.

@@ -1,6 +1,7 @@
 //! The multi-node test harness, and tests of joining and metadata replication.
 
 mod admin_order;
+mod admission;
 mod census;
 mod commit_bounds;
 mod compaction;

@@ -100,7 +100,7 @@ fn producer_creates_a_limited_topic_and_changes_none() {
     for (request, reply) in [
         (create_fixed(0), failed(Reason::InvalidPartitions)),
         (create_fixed(1025), failed(Reason::InvalidPartitions)),
-        (create_fixed(1024), failed(Reason::TooManyTopics)),
+        (create_fixed(1024), failed(Reason::RangeLimit)),
         (create(changes(&[(RETENTION_MS, Some("-1"))]), false), failed(Reason::PermissionDenied)),
         (create(changes(&[]), true), Reply::DONE),
         (create_fixed(2), Reply::DONE),

@@ -13,9 +13,6 @@ pub use pool::{Account, Charge, Pool, Usage, Waiting};
 pub use quota::{ByteRates, Quotas};
 pub use reserve::Reserve;
 
-/// New partitions are refused once the cluster has this many active ranges for each topic that it may have.
-pub const RANGES_PER_BUDGETED_TOPIC: usize = 8;
-
 /// Large enough never to be reached, and small enough to add to.
 const UNLIMITED: usize = usize::MAX / 8;
 
@@ -32,7 +29,7 @@ pub struct Limits {
     pub replica_bytes: usize,
     /// Push streams, plus the group members that fetch through this node.
     pub consumers: usize,
-    /// Topics in the cluster, beyond which this node creates none.
+    /// Topics in the cluster, including the trash, beyond which this node creates none. It also limits the ranges.
     pub topics: usize,
     /// Requests of idempotent producers that are remembered for deduplication.
     pub producer_requests: usize,

@@ -146,7 +146,9 @@ impl Command {
     /// Decodes an entry without applying the version gate. Returns `None` if this build cannot decode it.
     #[must_use]
     pub fn read(entry: &Bytes) -> Option<Self> {
-        Self::decode(Envelope::decode(entry).ok()?).ok()
+        let mut entry = entry.clone();
+        super::footprint::take_ceiling(&mut entry);
+        Self::decode(Envelope::decode(&entry).ok()?).ok()
     }
 
     /// Decodes the command in an envelope that passed the version gate.

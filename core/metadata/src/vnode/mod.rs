@@ -35,6 +35,7 @@ mod coordinator;
 mod create;
 mod expired;
 mod fold;
+mod footprint;
 mod forced;
 mod import;
 mod kafka_offsets;
@@ -90,6 +91,7 @@ pub use coordinator::{Coordinator, OpenCoordinator, StoreGroup, StoredGroup};
 pub use create::{CreateTopic, ImportStart};
 pub use cursor::SpanPosition;
 pub use fold::Fold;
+pub use footprint::Footprint;
 pub use forced::Inventory;
 pub use import::Origin;
 pub use kafka_offsets::{CommitOrder, CommittedOffset, OffsetChanges};
@@ -201,7 +203,9 @@ impl Vnode {
         if index <= self.applied {
             return Reply::Refused(Refusal::AlreadyApplied);
         }
-        let command = self.decode(entry);
+        let mut entry = entry.clone();
+        let ceiling = footprint::take_ceiling(&mut entry);
+        let command = self.decode(&entry);
         if let Ok(Command::Upgrade { to }) = command
             && to > supported
         {
@@ -209,7 +213,7 @@ impl Vnode {
             return Reply::Refused(Refusal::UnsupportedVersion);
         }
         self.applied = index;
-        command.and_then(|command| self.execute(command)).unwrap_or_else(Reply::Refused)
+        command.and_then(|command| self.execute_within(command, ceiling)).unwrap_or_else(Reply::Refused)
     }
 
     /// Skips the entry at `index`, whose command was decided by a leader of an earlier term than the entry's.

@@ -39,6 +39,12 @@ pub enum Refusal {
     /// The vnode has reached its topic limit.
     #[error("too_many_topics")]
     TooManyTopics = 10,
+    /// The vnode would have more topics than the entry's ceiling.
+    #[error("topic_limit")]
+    TopicLimit = 210,
+    /// The vnode would have more ranges than the entry's ceiling.
+    #[error("range_limit")]
+    RangeLimit = 211,
     #[error("no_such_topic")]
     NoSuchTopic = 11,
     /// The policy name is invalid.

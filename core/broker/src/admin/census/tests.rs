@@ -50,7 +50,12 @@ fn responses_match_their_golden_bytes() {
     assert_golden(&Response::default(), &"00".repeat(5 * 4 + 4 * 8 + 1));
     let covered = Coverage { tokens: Some(TokenRange { after: 3, upto: 4 }), fence: Some(FenceToken(5)) };
     let vnodes = [(VnodeId(1), covered), (VnodeId(2), Coverage { tokens: None, fence: None })].into();
-    let summary = Summary { topics: 2, leaf_ranges: 3, nodes: vec![(NodeId(5), 6, 7)] };
+    let summary = Summary {
+        topics: 2,
+        leaf_ranges: 3,
+        footprint: metadata::vnode::Footprint { topics: 3, ranges: 4 },
+        nodes: vec![(NodeId(5), 6, 7)],
+    };
     let topic = TopicSummary {
         name: "t".into(),
         state: TopicState::Sealed,
@@ -71,7 +76,8 @@ fn responses_match_their_golden_bytes() {
     };
     let hex = format!(
         "00000002 0000000000000001 010000000300000004 010000000000000005 0000000000000002 00 00 \
-         00000001 0000000000000001 00000002 00000003 00000001 {NODE} 0000000000000006 0000000000000007 \
+         00000001 0000000000000001 00000002 00000003 0000000000000003 0000000000000004 \
+         00000001 {NODE} 0000000000000006 0000000000000007 \
          00000001 0000000174 010000000174 01 02 00000003 00000004 00000005 0000000000000006 00000007 \
          00000001 0000000167 \
          0000000000000001 0000000000000002 0000000000000003 0000000000000004 \

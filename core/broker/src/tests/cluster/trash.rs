@@ -169,18 +169,14 @@ fn forced_deletion_is_undone_once_its_segments_can_be_sealed() {
 
 #[test]
 fn each_shortage_purges_only_the_oldest_trash_that_helps() {
-    for (case, left) in ["empty", "empty", "old", "old"].into_iter().enumerate() {
+    for (case, left) in ["empty", "empty", "old"].into_iter().enumerate() {
         let mut broker = with_trash();
         let (bytes, config) = (broker.node.gauges().trash_bytes, &mut broker.node.ctx.rt.config);
         match case {
             0 => broker
                 .step(Event::VolumeMeasured(Volume::Log, VolumeSpace { total_bytes: 2000, free_bytes: 99 })),
             1 => config.retention.node_bytes_max = Some(bytes),
-            2 => config.retention.trash = 15 * SECOND,
-            _ => {
-                config.budget.topics = 4;
-                assert_eq!(broker.call(create("new")), Reply::DONE);
-            }
+            _ => config.retention.trash = 15 * SECOND,
         }
         broker.advance(4 * SECOND);
         assert_eq!(names(&mut broker), [left, "young"], "case {case}");

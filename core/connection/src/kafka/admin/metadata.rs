@@ -106,7 +106,7 @@ fn code(reason: Reason, unknown: ErrorCode) -> ErrorCode {
         Reason::NoSuchTopic => unknown,
         Reason::InvalidTopicName => ErrorCode::InvalidTopicException,
         Reason::PermissionDenied => ErrorCode::TopicAuthorizationFailed,
-        Reason::TooManyTopics | Reason::TooManyRanges | Reason::InvalidPartitions => {
+        Reason::TooManyTopics | Reason::RangeLimit | Reason::TooManyRanges | Reason::InvalidPartitions => {
             ErrorCode::PolicyViolation
         }
         _ => ErrorCode::LeaderNotAvailable,

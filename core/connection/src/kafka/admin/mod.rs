@@ -72,7 +72,7 @@ impl From<Reason> for Failure {
             Reason::InvalidTopicName | Reason::Sealed => ErrorCode::InvalidTopicException,
             Reason::InvalidPartitions | Reason::TopicNotFixed => ErrorCode::InvalidPartitions,
             Reason::InvalidTopicSetting | Reason::ImmutableTopicSetting => ErrorCode::InvalidConfig,
-            Reason::TooManyTopics | Reason::TooManyRanges => ErrorCode::PolicyViolation,
+            Reason::TooManyTopics | Reason::RangeLimit | Reason::TooManyRanges => ErrorCode::PolicyViolation,
             Reason::PolicyViolation => ErrorCode::PolicyViolation,
             Reason::InternalError => ErrorCode::UnknownServerError,
             Reason::TopicDeleting | Reason::Timeout => ErrorCode::RequestTimedOut,

@@ -1,0 +1,65 @@
+//! Gives each command that adds topics or ranges its ceiling: the cluster's limit, less what the other vnodes use.
+//!
+//! The vnode enforces the ceiling when it applies the command, so one vnode never exceeds the limit. Several
+//! together can, but only by what other nodes have added to other vnodes since this node last saw those.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use metadata::vnode::{Command, Footprint, Refusal};
+
+use super::Env;
+use super::catalog::Catalog;
+use super::forwarding::ProposalKey;
+use super::summaries::Summaries;
+use crate::api::config::Config;
+
+/// The cluster may have this many ranges for each topic that it may have.
+const RANGES_PER_TOPIC: u64 = 8;
+
+/// What this node's proposals in flight are expected to add.
+#[derive(Debug, Default)]
+pub(super) struct Admission(BTreeMap<ProposalKey, Footprint>);
+
+impl Admission {
+    /// Encodes the command of the proposal `key`.
+    pub(super) fn encode(
+        &mut self,
+        env: &Env<'_>,
+        summaries: &Summaries,
+        key: ProposalKey,
+        command: &Command,
+        is_in_flight: impl Fn(&ProposalKey) -> bool,
+    ) -> Bytes {
+        let (vnode, _) = key;
+        let Some(growth) = env.meta.vnode_state(vnode).growth_by(command) else { return command.encode() };
+        self.0.retain(|key, _| is_in_flight(key));
+        let mut own = summaries.vnode_footprint(env.meta, vnode);
+        let mut others = summaries.cluster_footprint(env.meta).minus(own);
+        for ((target, _), expected) in &self.0 {
+            let total = if *target == vnode { &mut own } else { &mut others };
+            *total = total.plus(*expected);
+        }
+        let ceiling = limit(&env.rt.config).minus(others);
+        // A command that will be refused must not take the room of those that follow it.
+        if own.admit(growth, ceiling).is_ok() {
+            self.0.insert(key, growth);
+        }
+        command.encode_within(ceiling)
+    }
+}
+
+/// Predicts the outcome without a proposal.
+pub(crate) fn predict(
+    config: &Config,
+    meta: &Catalog,
+    summaries: &Summaries,
+    growth: Footprint,
+) -> Result<(), Refusal> {
+    summaries.cluster_footprint(meta).admit(growth, limit(config))
+}
+
+fn limit(config: &Config) -> Footprint {
+    let topics = config.budget.topics as u64;
+    Footprint { topics, ranges: topics.saturating_mul(RANGES_PER_TOPIC) }
+}
