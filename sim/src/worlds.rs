@@ -21,6 +21,7 @@ pub const WORLDS: &[World] = &[
     World("cluster", cluster::run),
     World("records", records::run),
     World("pipelines", records::pipelines::run),
+    World("growth", records::pipelines::run_growth),
     World("groups", records::run_groups),
     World("reads", records::reads::run),
     World("loss", records::run_loss),

@@ -130,6 +130,8 @@ summary! {
     /// Kafka commits acknowledged, and commits of former owners refused.
     kafka_commits,
     kafka_stale_commits,
+    /// Native records that followed their topic's growth.
+    records_in_added_partitions,
     /// Kafka transactions whose end was acknowledged, and producers that were fenced or timed out.
     transactions_committed,
     transactions_aborted,

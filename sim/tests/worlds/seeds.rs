@@ -136,6 +136,11 @@ fn pipelines() {
 }
 
 #[test]
+fn growth() {
+    exceeds(&run("growth", 0..6), &[("records_in_added_partitions", 1000), ("produce_retries", 50)]);
+}
+
+#[test]
 fn records() {
     let total = run("records", 0..12);
     exceeds(&total, &[("records_acknowledged", 5000), ("records_read", 25_000), ("records_unknown", 100)]);

@@ -10,6 +10,7 @@
 //! - The checks read no broker memory except the metadata state, which is verified separately.
 
 mod audit;
+mod calls;
 mod clock_jumps;
 pub mod constraints;
 mod consume;
@@ -110,6 +111,8 @@ enum RequestKind {
     Other,
     /// A client of the `compaction` world.
     Compaction(usize),
+    /// A client of [`calls`].
+    Call(usize),
     Fetch {
         reader: usize,
     },
@@ -144,6 +147,7 @@ pub(super) struct Records {
     constraints: Option<constraints::ChangingConstraints>,
     armed_fault: Option<fault_sweep::ArmedFault>,
     pending: BTreeMap<(NodeId, RequestId), PendingRequest>,
+    calls: BTreeMap<usize, calls::OnReply>,
     history: SegmentHistory,
     verdicts: verdicts::Verdicts,
     /// Replicas damaged by fault injection and not yet seen repaired.
@@ -188,6 +192,7 @@ impl Default for Records {
             constraints: None,
             armed_fault: None,
             pending: BTreeMap::new(),
+            calls: BTreeMap::new(),
             history: SegmentHistory::default(),
             verdicts: verdicts::Verdicts::default(),
             damaged: BTreeSet::new(),
@@ -450,7 +455,7 @@ impl World {
         let number = self.next_number();
         let connection = match kind {
             RequestKind::Produce { producer, .. } => ConnectionId(100 + producer as u64),
-            RequestKind::Compaction(client) => ConnectionId(100 + client as u64),
+            RequestKind::Compaction(client) | RequestKind::Call(client) => ConnectionId(100 + client as u64),
             RequestKind::Group { consumer, .. } => self.consumer_connection(consumer),
             other => unreachable!("{other:?} uses a socket"),
         };
@@ -477,6 +482,7 @@ impl World {
         self.clock.mix_trace(request.number);
         Some(match pending.kind {
             RequestKind::Produce { producer, request } => self.on_produce_reply(id, producer, request, reply),
+            RequestKind::Call(client) => self.on_call_reply(client, reply),
             RequestKind::Compaction(client) => self.on_compaction_reply(client, reply),
             RequestKind::Group { consumer, op } => {
                 self.on_consumer_reply((id, request), consumer, (op, pending.sent_at), reply)
@@ -495,6 +501,7 @@ impl World {
                 Some(RequestKind::Produce { producer, request }) => {
                     self.on_produce_abandoned(producer, request)
                 }
+                Some(RequestKind::Call(client)) => drop(self.records.calls.remove(&client)),
                 Some(RequestKind::Group { consumer, op }) => self.on_consumer_request_lost(consumer, op),
                 _ => {}
             }

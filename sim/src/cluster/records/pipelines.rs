@@ -8,6 +8,9 @@
 //!
 //! One seed in five has no faults and no in-flight limit. Splits, merges and rolls alone must fail no request
 //! (`SEAMLESS`).
+//!
+//! In the `growth` world, the topic becomes fixed and doubles its partitions instead. A key then moves only to a
+//! higher partition, so the partitions in ascending order must have its records in send order, and each once.
 
 use broker::Request;
 use metadata::vnode::Vnode;
@@ -18,6 +21,7 @@ use types::{NodeId, RangeId, TopicName};
 
 use super::consume::Reader;
 use super::idempotent::IdempotentProducers;
+use super::model::Progress;
 use super::produce::Producer;
 use super::{Records, Settings, bytes, topic_name};
 use crate::cluster::client::Op;
@@ -30,9 +34,26 @@ use crate::invariants::{Violation, ensure};
 const ROUNDS: usize = 14;
 const BURSTS_PER_ROUND: usize = 30;
 const RANGES_MAX: usize = 3;
+const PARTITIONS_MAX: usize = 16;
+
+/// How a world changes its topic's ranges.
+#[derive(Clone, Copy)]
+enum Change {
+    SplitOrMerge,
+    Double,
+}
 
 /// Runs one seed.
 pub fn run(seed: u64, options: Options) -> Outcome {
+    run_with(seed, options, Change::SplitOrMerge)
+}
+
+/// Runs one seed of the `growth` world.
+pub fn run_growth(seed: u64, options: Options) -> Outcome {
+    run_with(seed, options, Change::Double)
+}
+
+fn run_with(seed: u64, options: Options, change: Change) -> Outcome {
     let has_faults = !seed.is_multiple_of(5);
     let mut rng = SmallRng::seed_from_u64(seed ^ 0x7069_7065_6c69_6e65);
     let nodes = rng.random_range(3..=4);
@@ -55,9 +76,9 @@ pub fn run(seed: u64, options: Options) -> Outcome {
         // The rate of splits and merges differs, because a range needs time to build up a queue.
         let change_chance = [0.01, 0.04, 0.12][world.rng.random_range(0..3)];
         for _ in 0..ROUNDS {
-            world.run_pipeline_round(has_faults, change_chance)?;
+            world.run_pipeline_round(has_faults, change, change_chance)?;
         }
-        world.finish_pipelines()?;
+        world.finish_pipelines(change)?;
         let failed = world.summary.records_unknown + world.summary.records_refused;
         ensure(has_faults || failed == 0, "SEAMLESS", || format!("{failed} records failed without a fault"))
     })
@@ -90,14 +111,22 @@ fn workload(seed: u64, nodes: usize, has_faults: bool, rng: &mut SmallRng) -> Re
 }
 
 impl World {
-    fn run_pipeline_round(&mut self, has_faults: bool, change_chance: f64) -> Result<(), Violation> {
+    fn run_pipeline_round(
+        &mut self,
+        has_faults: bool,
+        change: Change,
+        change_chance: f64,
+    ) -> Result<(), Violation> {
         let pause_max = [3000, 15_000, 60_000][self.rng.random_range(0..3)];
         for burst in 0..BURSTS_PER_ROUND {
             if has_faults && (burst == 3 || self.fault_rng.random_bool(0.03)) {
                 self.inject_brief_fault(pause_max * 10);
             }
-            if self.rng.random_bool(change_chance) {
-                self.split_or_merge()?;
+            match change {
+                Change::SplitOrMerge if self.rng.random_bool(change_chance) => self.split_or_merge()?,
+                // Just after the fault, many requests are about to be retried.
+                Change::Double if burst == 5 && self.rng.random_bool(0.4) => self.double_partitions()?,
+                _ => {}
             }
             self.send_burst()?;
             let pause = self.rng.random_range(1..pause_max);
@@ -124,6 +153,25 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    fn double_partitions(&mut self) -> Result<(), Violation> {
+        let Some(via) = self.random_serving_node() else { return Ok(()) };
+        let total = PARTITIONS_MAX.min(2 * self.pipeline_ranges().len()) as u32;
+        let topic = Some(bytes(&topic_name(0)));
+        self.request(via, Op::Alter(wire::Request::AddPartitions { topic, total, dry_run: false }))
+    }
+
+    fn check_partitions_in_order(&mut self) -> Result<(), Violation> {
+        let mut all = self.read_whole_topic(0)?;
+        all.sort_by_key(|stored| stored.range);
+        let mut progress = Progress::default();
+        for stored in &all {
+            self.records.model.read(0, &mut progress, &stored.record)?;
+            self.summary.records_in_added_partitions += u64::from(stored.range.0 > 0);
+        }
+        let missing = self.records.model.required(0).difference(&progress.seen).next();
+        ensure(missing.is_none(), "INV-1", || format!("no partition has the acknowledged record {missing:?}"))
     }
 
     pub(super) fn split_or_merge(&mut self) -> Result<(), Violation> {
@@ -202,13 +250,16 @@ impl World {
     }
 
     /// Waits for every reply, and reads the topic. Repair is left to the `records` world.
-    fn finish_pipelines(&mut self) -> Result<(), Violation> {
+    fn finish_pipelines(&mut self, change: Change) -> Result<(), Violation> {
         self.stop_faults()?;
         self.records.is_draining = true;
         self.wait_for(|world| {
             let busy = world.records.producers.iter().find(|producer| !producer.is_idle());
             Ok(busy.map(|producer| format!("{producer:?} still has requests in flight")))
         })?;
+        if let Change::Double = change {
+            return self.check_partitions_in_order();
+        }
         self.records.readers.push(Reader::new(0));
         self.clock.schedule_in(1, SimEvent::RecordsTick);
         self.wait_for(|world| Ok(world.find_unread()))?;

@@ -27,6 +27,9 @@ pub(super) struct Producer {
     number: usize,
     pub(super) topic: usize,
     keys: u32,
+    /// Set if the topic grows from one or two partitions to at most four, under readers that check each key's order.
+    /// The producer then uses only keys that stay in their partition.
+    pub(super) first_partitions: Option<u32>,
     /// Maximum number of requests in flight.
     pub(super) window: usize,
     pub(super) in_flight: usize,
@@ -46,6 +49,7 @@ impl Producer {
             topic: rng.random_range(0..topics),
             keys: rng.random_range(1..9),
             window: [1, 1, 3, 8][rng.random_range(0..4)],
+            first_partitions: None,
             in_flight: 0,
             node: None,
             routes: None,
@@ -76,11 +80,17 @@ impl Producer {
     /// Picks the keys of a batch. They are private to this producer, and some records have none.
     pub(super) fn keys(&self, rng: &mut SmallRng) -> Vec<Option<Bytes>> {
         let count = rng.random_range(1..=self.batch_max);
-        let key = |_| {
-            rng.random_bool(0.85)
-                .then(|| Bytes::from(format!("k{}-{}", self.number, rng.random_range(0..self.keys))))
-        };
+        let key = |_| rng.random_bool(0.85).then(|| self.key(rng.random_range(0..self.keys)));
         (0..count).map(key).collect()
+    }
+
+    fn key(&self, index: u32) -> Bytes {
+        // A hash that is 0 or 1 modulo 12 is the same modulo 2, 3 and 4.
+        let hash = types::keyspace::KeyHash::murmur2(12).expect("the count is valid");
+        let keys = (0..u32::MAX).map(|number| format!("k{}-{number}", self.number));
+        let mut usable =
+            keys.filter(|key| self.first_partitions.is_none_or(|count| hash.of(key.as_bytes()) < count));
+        usable.nth(index as usize).expect("there are enough keys").into()
     }
 }
 

@@ -91,6 +91,13 @@ pub fn run(seed: u64, options: Options) -> Outcome {
         let topic = if rng.random() { 0 } else { rng.random_range(0..topics) };
         kafka.add_group(topic, protocol, rng);
     }
+    for producer in &mut records.producers {
+        producer.first_partitions = match producer.topic {
+            FIXED_TOPIC => Some(2),
+            0 if records.kafka.converts_topic => Some(1),
+            _ => None,
+        };
+    }
     world.records = records;
     run_world(world, seed.is_multiple_of(2))
 }
