@@ -100,7 +100,8 @@ fn main() -> ExitCode {
 /// A world's part of the time of `--world all`. The worlds with rare code probes and slow seeds get the most.
 fn share(world: World) -> u32 {
     match world.0 {
-        "records" | "groups" | "pipelines" | "growth" | "reads" | "kafka" | "transactions" | "tiering" => 25,
+        "records" | "groups" | "pipelines" | "growth" | "reads" | "kafka" | "transactions" | "namesakes"
+        | "tiering" => 25,
         "cluster" | "loss" | "histories" | "broker" | "fault-sweep" | "compaction" => 12,
         name if WORLDS.iter().any(|world| world.0 == name) => 5,
         _ => 1,

@@ -29,6 +29,7 @@ pub const WORLDS: &[World] = &[
     World("compaction", records::kafka::compaction::run),
     World("kafka", records::kafka::run),
     World("transactions", records::kafka::transactions::run),
+    World("namesakes", records::kafka::namesakes::run),
     World("tiering", records::tiering::run),
     World("fault-sweep", records::fault_sweep::run),
 ];

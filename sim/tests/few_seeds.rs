@@ -8,8 +8,18 @@ use malachi_sim::{WORLDS, World};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Without optimisation, one seed of these worlds takes five seconds or more.
-const TOO_SLOW: &[&str] =
-    &["records", "groups", "reads", "loss", "histories", "compaction", "kafka", "transactions", "tiering"];
+const TOO_SLOW: &[&str] = &[
+    "records",
+    "groups",
+    "reads",
+    "loss",
+    "histories",
+    "compaction",
+    "kafka",
+    "transactions",
+    "namesakes",
+    "tiering",
+];
 const SEEDS: u64 = 3;
 
 #[test]

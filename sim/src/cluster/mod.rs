@@ -136,6 +136,9 @@ summary! {
     transactions_committed,
     transactions_aborted,
     transactions_fenced,
+    /// Topics that shared a name and were read whole, and undeletes that needed force.
+    namesakes,
+    undeletes_refused,
     /// Their messages that were delayed or repeated.
     transaction_messages_delayed,
     /// Their batches that were stored with an earlier one in flight, and the offsets that retention deleted.

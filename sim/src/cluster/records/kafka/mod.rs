@@ -14,6 +14,7 @@
 pub mod compaction;
 mod consumer;
 mod member;
+pub mod namesakes;
 mod port;
 mod producer;
 pub mod scenarios;
@@ -59,6 +60,7 @@ pub(in crate::cluster) struct Kafka {
     consumers: Vec<Consumer>,
     groups: Vec<Group>,
     transactions: transactions::Transactions,
+    namesakes: Option<namesakes::Namesakes>,
     pub(super) offsets: Offsets,
     pub(in crate::cluster) compaction: Option<compaction::Compaction>,
     /// Whether topic 0 is meant to become fixed.
@@ -121,7 +123,7 @@ fn run_world(mut world: World, has_long_faults: bool) -> Outcome {
 
 impl Kafka {
     pub(super) fn is_enabled(&self) -> bool {
-        !self.groups.is_empty() || self.transactions.is_enabled()
+        !self.groups.is_empty() || self.transactions.is_enabled() || self.namesakes.is_some()
     }
 
     pub(super) fn has_transactions(&self) -> bool {
@@ -208,6 +210,8 @@ impl World {
         self.clock.schedule_in(rng.random_range(500..25_000), SimEvent::KafkaTick);
         if kafka.transactions.is_enabled() {
             return self.transactions_tick();
+        } else if kafka.namesakes.is_some() {
+            return self.namesakes_tick();
         }
         // The producers share far fewer turns, because each record costs disk work.
         let producer = Some(rng.random_range(0..20)).filter(|index| *index < kafka.producers.len());

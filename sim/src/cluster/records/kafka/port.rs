@@ -39,6 +39,7 @@ const SETTINGS: Settings = Settings {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Client {
     Compaction(usize),
+    Namesake(usize),
     Producer(usize),
     Consumer(usize),
     Transactional(usize),
@@ -151,7 +152,7 @@ impl World {
     fn on_kafka_disconnect(&mut self, client: Client) {
         self.clock.log(|| format!("Kafka {client:?} loses its connection"));
         match client {
-            Client::Compaction(_) => {}
+            Client::Compaction(_) | Client::Namesake(_) => {}
             Client::Producer(index) => self.kafka().producers[index].must_retry = true,
             Client::Consumer(index) => self.kafka().consumers[index].on_disconnect(),
             Client::Transactional(_) | Client::Echo(_) | Client::Committed(_) | Client::Monitor(_) => {}

@@ -22,6 +22,7 @@ use types::{NodeId, TopicName};
 use wire::request::SettingChanges;
 
 use self::producer::Producer;
+pub(super) use self::producer::{GROUP, TRANSACTION, group_id, transactional_id};
 use self::reader::Reader;
 use super::{Checked, FIXED_TOPIC};
 use crate::cluster::client::Op;

@@ -31,8 +31,8 @@ use crate::cluster::world::World;
 use crate::invariants::transactions::{Partition, Transaction, key_of};
 
 /// The key types of FindCoordinator.
-pub(super) const GROUP: usize = 0;
-const TRANSACTION: usize = 1;
+pub(in super::super) const GROUP: usize = 0;
+pub(in super::super) const TRANSACTION: usize = 1;
 
 #[derive(Debug, Default)]
 pub(super) struct Producer {
@@ -79,11 +79,11 @@ impl Producer {
     }
 }
 
-pub(super) fn group_id(id: usize) -> GroupId {
+pub(in super::super) fn group_id(id: usize) -> GroupId {
     kafka::string(format!("group-{id}")).into()
 }
 
-fn transactional_id(id: usize) -> TransactionalId {
+pub(in super::super) fn transactional_id(id: usize) -> TransactionalId {
     kafka::string(format!("id-{id}")).into()
 }
 
@@ -181,7 +181,7 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn with_coordinator(
+    pub(in super::super) fn with_coordinator(
         &mut self,
         socket: (Client, NodeId),
         kind: usize,
