@@ -188,7 +188,6 @@ pub(crate) fn on_proposal(ctx: &mut Context, AdminProposal(id, change): AdminPro
             log_change(ctx, change, applied);
             return ctx.emit(InternalEvent::TopicClosed(id, topic, closure));
         }
-
         // The range is unknown because its topic is.
         (TopicChange::Split(range) | TopicChange::Merge([range, _]), Err(ProposalError::Refused(_)))
             if ctx.meta.topic_name(range.topic).is_none() =>

@@ -27,6 +27,7 @@ use crate::api::request::{Fetch, Request};
 use crate::api::session::Session;
 use crate::auth;
 use crate::context::Context;
+use crate::metadata::absent_reason;
 use crate::metadata::leader_calls::{Retry, Target};
 use crate::metadata::positions::Answer;
 use crate::native::fetch::Start;
@@ -162,8 +163,8 @@ impl Groups {
 
     pub(super) fn on_positions_reply(&mut self, deps: &mut Deps<'_>, key: GroupKey, result: CallResult) {
         let (ctx, query) = (&mut *deps.ctx, &self.members.proxy.positions.queries[&key]);
-        if ctx.meta.resolve(key.topic).is_err() {
-            return self.finish_query(deps, &key, Err(Reason::NoSuchTopic));
+        if let Err(absent) = ctx.meta.resolve(key.topic) {
+            return self.finish_query(deps, &key, Err(absent_reason(absent)));
         }
         let Ok((_, Message::PositionsReply(Some(mut committed)))) = result else {
             return self.finish_query(deps, &key, Err(Reason::Unavailable));

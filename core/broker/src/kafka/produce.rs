@@ -276,10 +276,9 @@ impl Produces {
         (id, index): BatchId,
         result: Result<Appended, Failure>,
     ) {
-        let Progress { topic, batches, .. } = &self.requests[&id];
+        let Progress { topic, .. } = &self.requests[&id];
         let result = match result {
-            Ok(appended) => locate(&ctx.meta, (*topic, batches[index as usize].partition), &appended)
-                .ok_or(Error::Unknown(Reason::Unavailable)),
+            Ok(appended) => locate(&ctx.meta, *topic, &appended).ok_or(Error::Unknown(Reason::Unavailable)),
             Err(failure) => Err(error_of(ctx, failure)),
         };
         if result != Err(Error::WrongSequence) {
@@ -315,15 +314,15 @@ fn active_segment(meta: &Catalog, range: RangeId) -> Option<SegmentId> {
     meta.state_for(range.topic).active_segment(range).map(|(segment, _)| segment)
 }
 
-/// Where a batch is in its partition. `None` if its range has meanwhile been deleted.
-fn locate(meta: &Catalog, (topic, number): Partition, appended: &Appended) -> Option<Stored> {
-    let topic = meta.resolve(topic).ok()?;
+/// Where a batch is in its partition. `None` if its topic has meanwhile been purged. A batch in the trash is
+/// acknowledged, because a retry would be a duplicate after an undelete.
+fn locate(meta: &Catalog, topic: TopicId, appended: &Appended) -> Option<Stored> {
+    let row = meta.stored(topic)?;
     let batch = appended.batches.first()?;
-    let chain = topic.chain(number)?;
     Some(Stored {
         base: batch.base.0,
-        log_start: super::fetch::start_of(topic, chain),
-        append_time: topic.settings.uses_append_time().then_some(batch.time),
+        log_start: meta.state_for(topic).start_of(RangeId { topic, seq: batch.range }).0,
+        append_time: row.settings.uses_append_time().then_some(batch.time),
     })
 }
 

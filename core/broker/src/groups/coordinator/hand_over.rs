@@ -22,6 +22,7 @@ impl Coordinator {
     /// Starts a new generation for the group's current members and the topic's current ranges.
     pub(super) fn rebalance_group(&mut self, env: &Env<'_>, key: &GroupKey) {
         let Some(group) = self.groups.get_mut(key).filter(|group| !group.is_delayed()) else { return };
+        // The generation must end even if the topic is absent. Nobody then owns a range until `reassign` finds it.
         let leaves = env.meta.resolve(key.topic).into_iter().flat_map(Live::leaves);
         let mut ranges: Vec<_> = leaves.map(|(id, range)| (range.span, id.seq)).collect();
         ranges.sort_unstable();

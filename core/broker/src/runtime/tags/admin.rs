@@ -122,7 +122,6 @@ pub(crate) struct PendingNodeChange {
 pub(crate) enum Closure {
     Seal,
     Delete(Deletion),
-
     Undelete { forces: bool },
 }
 

@@ -338,6 +338,18 @@ fn stream_is_not_told_of_an_end_if_its_topic_is_deleted_under_it() {
 }
 
 #[test]
+fn stored_kafka_batch_is_acknowledged_even_if_its_topic_is_trashed_by_then() {
+    let (mut cluster, leader, _) = with_record(3, 3);
+    cluster.enable_trash();
+    cluster.hold(|_, _, message| matches!(message, peer::Message::AppendReply(_)));
+    let racing = cluster.nodes[leader].send(numbered(0, &["a"]));
+    cluster.wait_until("the batch is stored", |cluster| !cluster.held.is_empty());
+    cluster.succeed(leader, delete());
+    cluster.release();
+    assert_eq!(offset(cluster.await_reply(leader, racing)), Ok(1));
+}
+
+#[test]
 fn only_the_metadata_that_would_have_a_topic_says_that_it_is_gone() {
     let (mut cluster, leader, outsider) = with_non_member();
     cluster.enable_trash();
