@@ -45,11 +45,10 @@ pub struct Export {
 }
 
 impl Export {
-    /// The lowest machine version of a vnode that accepts this export. A version that adds a table must raise it
-    /// for the topics that have rows there.
+    /// The lowest machine version of a vnode that accepts this export.
     #[must_use]
     pub fn version(&self) -> Version {
-        Version::FIRST
+        self.tables.version()
     }
 
     /// Whether two exports are identical apart from their migration ids.

@@ -18,6 +18,7 @@ use types::{GroupName, ProducerId, ResetEpoch, TopicId, WallTime};
 use super::table::{Table, row_bytes};
 use super::tables::Tables;
 use super::{Commit, CommitOrder, OffsetChanges, Refusal, Usage, Vnode};
+use crate::machine::Version;
 use crate::sections::Error;
 
 /// Estimated memory of the pending offsets of one vnode, of one group on one topic, and of an empty row.
@@ -94,6 +95,7 @@ impl PendingOffsets {
 
 impl Table for PendingOffsets {
     const SECTION: u16 = 20;
+    const SINCE: Version = Version::FIRST;
     const IS_IN_PARTIAL_STATES: bool = false;
 
     fn is_empty(&self) -> bool {

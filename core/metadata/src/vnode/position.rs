@@ -25,6 +25,7 @@ use super::overlay::overlay;
 use super::table::Table;
 use super::tables::Tables;
 use super::{Refusal, Reply, SpanPosition, Topic};
+use crate::machine::Version;
 use crate::sections::Error;
 
 /// A commit by one consumer group on one topic.
@@ -277,6 +278,7 @@ impl Positions {
 
 impl Table for Positions {
     const SECTION: u16 = 19;
+    const SINCE: Version = Version::FIRST;
     const IS_IN_PARTIAL_STATES: bool = false;
 
     fn is_empty(&self) -> bool {

@@ -17,6 +17,7 @@ use types::{KeySpan, Keyspace, NodeId, Offset, Position, RangeId, RangeSeq, Segm
 
 use super::table::{Table, row_bytes};
 use super::tables::Tables;
+use crate::machine::Version;
 use crate::sections::Error;
 
 /// A contiguous slice of a topic's keyspace with its own ordered log. The closest Kafka term is a partition.
@@ -126,6 +127,7 @@ fn prepared_replicas(id: RangeId, range: &Range) -> impl Iterator<Item = (NodeId
 
 impl Table for Ranges {
     const SECTION: u16 = 17;
+    const SINCE: Version = Version::FIRST;
     const IS_IN_PARTIAL_STATES: bool = true;
 
     fn is_empty(&self) -> bool {

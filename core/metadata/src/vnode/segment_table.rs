@@ -15,6 +15,7 @@ use super::range::id_bounds;
 use super::table::{Table, row_bytes};
 use super::tables::Tables;
 use super::{Removed, Segment};
+use crate::machine::Version;
 use crate::sections::Error;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -271,6 +272,7 @@ impl Segments {
 
 impl Table for Segments {
     const SECTION: u16 = 18;
+    const SINCE: Version = Version::FIRST;
     const IS_IN_PARTIAL_STATES: bool = true;
 
     fn is_empty(&self) -> bool {

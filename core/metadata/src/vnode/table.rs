@@ -8,12 +8,15 @@ use types::TopicId;
 use types::codec::{Codec, Reader};
 
 use super::tables::Tables;
+use crate::machine::Version;
 use crate::sections::{Error, Sections, put_section};
 
 /// Rows that each belong to one topic.
 pub(super) trait Table: Default {
     /// From 16 on, and above those of the tables that its rows refer to.
     const SECTION: u16;
+    /// The machine version that introduced it.
+    const SINCE: Version;
     /// Whether partial states have its rows.
     const IS_IN_PARTIAL_STATES: bool;
 

@@ -17,6 +17,7 @@ use super::segment_table::{RemovedSegments, Segments};
 use super::table::{Table, put_table, read_table};
 use super::topic::Topics;
 use super::{Range, Removed, Sealed, Segment, SegmentState, Topic};
+use crate::machine::Version;
 use crate::sections::{Error, Sections};
 
 /// Declares [`Tables`] with the operations that visit every table, so that none of them can miss one.
@@ -46,6 +47,15 @@ macro_rules! tables {
             /// The size of a topic's export, without the framing of its sections.
             pub(super) fn bytes_of(&self, topic: TopicId) -> usize {
                 [$(self.$name.bytes_of(topic)),*].iter().sum()
+            }
+
+            /// The lowest machine version that can hold the rows.
+            pub(super) fn version(&self) -> Version {
+                let mut version = Version::FIRST;
+                $(if !self.$name.is_empty() {
+                    version = version.max(<$table>::SINCE);
+                })*
+                version
             }
 
             /// Empties the tables that partial states do not have.

@@ -13,6 +13,7 @@ use super::table::{Table, row_bytes};
 use super::tables::Tables;
 use super::{Life, MigrationId, Refusal, Reply};
 use crate::cluster::PolicyName;
+use crate::machine::Version;
 use crate::sections::Error;
 
 /// A row of the topic table.
@@ -107,6 +108,7 @@ pub(super) struct Topics {
 
 impl Table for Topics {
     const SECTION: u16 = 16;
+    const SINCE: Version = Version::FIRST;
     const IS_IN_PARTIAL_STATES: bool = true;
 
     fn is_empty(&self) -> bool {
