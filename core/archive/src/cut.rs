@@ -1,9 +1,8 @@
 //! Decides where a round's backup of a topic ends, and which pieces a pack replaces.
 
-use std::collections::BTreeMap;
-
 use metadata::vnode::{Export, Segment};
 use types::SegmentId;
+use types::collections::SortedMap;
 
 use crate::exports::{Content, Topic};
 use crate::upload::Piece;
@@ -17,7 +16,7 @@ use crate::upload::Piece;
 /// A prefix of a compacted topic can lack a key altogether, because the record that superseded the removed ones lies
 /// beyond it. Such a topic keeps its previous backup, or else ends before its compacted segments.
 #[must_use]
-pub fn topic(export: Export, mut packed: BTreeMap<SegmentId, Content>, previous: Option<&Topic>) -> Topic {
+pub fn topic(export: Export, mut packed: SortedMap<SegmentId, Content>, previous: Option<&Topic>) -> Topic {
     let content = |(id, row): (SegmentId, &Segment)| {
         let content = match packed.remove(&id)? {
             content if content.is_cut => return Some((id, content)),

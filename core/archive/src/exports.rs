@@ -1,10 +1,10 @@
 //! The topics of a backup: their metadata, and where their records are.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
 use metadata::vnode::{Export, Remote, Segment, Span, UploadName};
+use types::collections::{SortedMap, SortedSet};
 use types::{Codec, Offset, SegmentId};
 
 use crate::object::{FRAME_OVERHEAD_BYTES, corrupt};
@@ -32,7 +32,7 @@ pub struct Topic {
     /// Has all rows, also those beyond a cut.
     pub export: Export,
     /// Omits the segments that their row's `remote` serves.
-    pub contents: BTreeMap<SegmentId, Content>,
+    pub contents: SortedMap<SegmentId, Content>,
     /// If `export` is from an earlier round: what the current rows name, which the sweep must keep too.
     pub attached: Vec<Remote>,
     /// Whether it may lack records that were acknowledged before the round.
@@ -107,13 +107,13 @@ impl Content {
 
 impl Topic {
     #[must_use]
-    pub fn new(export: Export, contents: BTreeMap<SegmentId, Content>) -> Self {
+    pub fn new(export: Export, contents: SortedMap<SegmentId, Content>) -> Self {
         Self { export, contents, attached: Vec::new(), is_behind: false, is_end_unconfirmed: false }
     }
 
     /// The segments to restore, parents first. Nothing follows a cut, so each key keeps a prefix of its history.
     pub fn segments(&self) -> impl Iterator<Item = (SegmentId, &Segment, Content)> {
-        let (mut segments, mut cut) = (Vec::new(), BTreeSet::new());
+        let (mut segments, mut cut) = (Vec::new(), SortedSet::new());
         for (range, entry) in self.export.ranges() {
             let mut is_cut = entry.parents.iter().any(|parent| cut.contains(parent));
             let mut rows = self.export.segments_of(range);

@@ -1,9 +1,9 @@
 //! The object `manifests/ROUND`, which is written last and makes a backup complete.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use types::collections::{SortedMap, SortedSet};
 use types::{Codec, ControlPlaneId, TopicId, VnodeId, WallTime};
 
 use crate::exports::{self, Exports, Topic, Totals};
@@ -18,9 +18,9 @@ const BYTES_MAX: u64 = 512 * 1024 * 1024;
 /// A name with a higher number is not a manifest, so arithmetic on rounds cannot overflow.
 const ROUND_MAX: u64 = 999_999_999_999;
 
-pub type Users = BTreeMap<String, User>;
+pub type Users = SortedMap<String, User>;
 /// Each policy's settings, in the JSON that `list_policies` returns and `define_policy` takes.
-pub type Policies = BTreeMap<String, String>;
+pub type Policies = SortedMap<String, String>;
 
 /// One backup.
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
@@ -38,9 +38,9 @@ pub struct Manifest {
     /// Describes the vnodes and topics that were unavailable and have no earlier exports either.
     pub omitted: Vec<String>,
     /// The earlier manifests that the sweep keeps for now, with their times.
-    pub kept: BTreeMap<u64, WallTime>,
+    pub kept: SortedMap<u64, WallTime>,
     /// The manifests of previous owners, which the sweep keeps until an operator drops them.
-    pub pinned: BTreeSet<u64>,
+    pub pinned: SortedSet<u64>,
 }
 
 /// What wrote a manifest.
@@ -60,10 +60,10 @@ pub enum Origin {
 pub struct User {
     /// Includes the SCRAM verifiers. Empty for a name that has ACL entries but no account.
     pub password_hash: String,
-    pub permissions: BTreeSet<String>,
+    pub permissions: SortedSet<String>,
     pub role: Option<String>,
     /// Operations and patterns.
-    pub acls: BTreeSet<(String, String)>,
+    pub acls: SortedSet<(String, String)>,
 }
 
 impl std::fmt::Debug for User {
@@ -125,7 +125,7 @@ impl Manifest {
         let mut earlier = previous.kept.clone();
         earlier.insert(previous.round, previous.time);
         let (every, period) = (keep.every.as_millis().max(1), keep.period.as_millis());
-        let mut intervals = BTreeSet::new();
+        let mut intervals = SortedSet::new();
         // A time far in the future comes from a wrong clock, and must not keep deleted records until then.
         let is_recent = |time: WallTime| u128::from(time.0.abs_diff(self.time.0)) < period;
         let periodic = earlier
@@ -150,7 +150,7 @@ impl Manifest {
 
     /// The earlier manifests that are kept or pinned.
     #[must_use]
-    pub fn retained(&self) -> BTreeSet<u64> {
+    pub fn retained(&self) -> SortedSet<u64> {
         self.kept.keys().chain(&self.pinned).copied().collect()
     }
 
@@ -173,8 +173,8 @@ impl Manifest {
     }
 
     /// Reads all exports. Resharding can leave a topic in two, and then the newer counts. Names can repeat.
-    pub async fn topics(&self, store: &impl Store) -> Result<BTreeMap<TopicId, Topic>> {
-        let (mut shards, mut topics) = (Vec::from_iter(&self.shards), BTreeMap::new());
+    pub async fn topics(&self, store: &impl Store) -> Result<SortedMap<TopicId, Topic>> {
+        let (mut shards, mut topics) = (Vec::from_iter(&self.shards), SortedMap::new());
         shards.sort_by_key(|shard| (shard.behind_since.is_none(), shard.behind_since));
         for shard in shards {
             for mut topic in exports::read(store, &shard.exports).await? {

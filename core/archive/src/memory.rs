@@ -1,18 +1,18 @@
 //! A location in memory, for tests and the simulator.
 
 use std::cell::{RefCell, RefMut};
-use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use types::collections::SortedMap;
 
 use crate::object::corrupt;
 use crate::{ErrorKind, LIST_PAGE_MAX, Reply, Request, Result, Store, StoreError};
 
 /// A store without faults or delays. A clone is an independent copy.
 #[derive(Clone, Debug, Default)]
-pub struct Memory(RefCell<BTreeMap<String, Bytes>>);
+pub struct Memory(RefCell<SortedMap<String, Bytes>>);
 
 impl Memory {
     /// Runs a procedure on a store that never waits. Panics if it does.
@@ -21,7 +21,7 @@ impl Memory {
     }
 
     /// The objects by path, to inspect or to damage.
-    pub fn objects(&self) -> RefMut<'_, BTreeMap<String, Bytes>> {
+    pub fn objects(&self) -> RefMut<'_, SortedMap<String, Bytes>> {
         self.0.borrow_mut()
     }
 

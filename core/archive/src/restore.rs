@@ -2,12 +2,11 @@
 
 mod reader;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::vnode::{Export, Remote, Sealed, Segment, SegmentState, UploadName};
 use storage::format::batch::Batch;
 use storage::format::portable;
+use types::collections::{SortedMap, SortedSet};
 use types::{Offset, RangeId, SegmentId, SegmentSeq, TopicId, WallTime};
 
 pub use self::reader::{Damage, Reader};
@@ -35,7 +34,7 @@ impl Mode<'_> {
 /// The sizes of a location's parts.
 #[derive(Debug)]
 pub struct Inventory {
-    sizes: BTreeMap<(UploadName, u32), u64>,
+    sizes: SortedMap<(UploadName, u32), u64>,
     /// A row must not name a pack, which would keep the deleted records of other topics.
     has_packs: bool,
 }
@@ -128,7 +127,7 @@ pub async fn plan(
 }
 
 fn assemble(export: &Export, scans: Vec<(SegmentId, Vec<Segment>, Vec<Piece>, Prefix)>) -> Plan {
-    let (mut plan, mut cut, mut scans) = (Plan::default(), BTreeSet::new(), scans.into_iter().peekable());
+    let (mut plan, mut cut, mut scans) = (Plan::default(), SortedSet::new(), scans.into_iter().peekable());
     for (range, entry) in export.ranges() {
         let mut is_cut = entry.parents.iter().any(|parent| cut.contains(parent));
         // Never decreases, because a folded row needs the numbers up to its successor.
@@ -175,7 +174,7 @@ pub async fn unfold(store: &impl Store, id: SegmentId, row: &Segment) -> Result<
 
 /// The argument of [`Export::encode_restored`], which also moves the positions that lie beyond these rows.
 #[must_use]
-pub fn segments(rows: &[Row], topic: TopicId) -> BTreeMap<SegmentId, Segment> {
+pub fn segments(rows: &[Row], topic: TopicId) -> SortedMap<SegmentId, Segment> {
     rows.iter().map(|row| (row.id_in(topic), row.segment.clone())).collect()
 }
 
@@ -199,7 +198,7 @@ impl Row {
 impl Inventory {
     /// Lists the location of `manifest`.
     pub async fn list(store: &impl Store, manifest: &Manifest) -> Result<Self> {
-        let (mut listing, mut sizes) = (Listing::new(upload::DIRECTORY, None), BTreeMap::new());
+        let (mut listing, mut sizes) = (Listing::new(upload::DIRECTORY, None), SortedMap::new());
         while let Some(page) = listing.next_page(store).await? {
             sizes.extend(page.iter().filter_map(|(path, size)| Some((upload::parse(path)?, *size))));
         }

@@ -2,10 +2,9 @@
 //!
 //! No row or later manifest can name such an object again, so a sweep may pause for any time, or run beside another.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use futures_util::future::join_all;
 use metadata::vnode::{Remote, Span, UploadName};
+use types::collections::{SortedMap, SortedSet};
 
 use crate::manifest::{self, Manifest};
 use crate::object::{Listing, is_damage};
@@ -73,9 +72,9 @@ impl Deletions {
 #[derive(Clone, Debug, Default)]
 pub struct Reachable {
     /// The last part of each that is needed.
-    pub uploads: BTreeMap<UploadName, u32>,
-    read_exports: BTreeSet<(UploadName, Vec<Span>)>,
-    read_lists: BTreeSet<Remote>,
+    pub uploads: SortedMap<UploadName, u32>,
+    read_exports: SortedSet<(UploadName, Vec<Span>)>,
+    read_lists: SortedSet<Remote>,
 }
 
 impl Reachable {
@@ -139,11 +138,11 @@ pub async fn sweep(store: &impl Store, newest: &Manifest) -> Result<Report> {
     }
     // First, because an expired manifest may be the last readable one.
     let mut reachable = Reachable::of(store, newest).await?;
-    let mut unseen: BTreeMap<_, _> =
+    let mut unseen: SortedMap<_, _> =
         reachable.uploads.iter().map(|(upload, last)| (*upload, 0..=*last)).collect();
     let mut report = Report::default();
     let may_delete = sweep_manifests(store, newest, &mut reachable, &mut report.manifests).await?;
-    let families = BTreeSet::from_iter(reachable.uploads.keys().copied().map(upload::family));
+    let families = SortedSet::from_iter(reachable.uploads.keys().copied().map(upload::family));
     let start = format!("{}/{:032x}", upload::DIRECTORY, newest.nonce);
     for (after, until) in [(Some(start.clone()), None), (None, Some(start))] {
         let mut listing = Listing::new(upload::DIRECTORY, after);

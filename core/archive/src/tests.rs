@@ -1,7 +1,6 @@
 mod restore;
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -12,6 +11,7 @@ use metadata::vnode::{
 };
 use proptest::prelude::*;
 use storage::format::batch::{Batch, Flags, Header, Producer, Seed};
+use types::collections::{SortedMap, SortedSet};
 use types::{
     Codec as _, ControlPlaneId, Epoch, NodeId, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId,
     VnodeId, WallTime,
@@ -279,7 +279,7 @@ fn compacted_topic_is_not_cut_after_a_rewritten_segment() {
     let (store, mut log) = (Memory::default(), Log::new());
     let [old, new] = [1, 2].map(|random| ok(write(&store, name(random, 1), 0..2)).remote);
     log.add(id(0, 0), Some(old));
-    let previous = cut::topic(log.export(), BTreeMap::new(), None);
+    let previous = cut::topic(log.export(), SortedMap::new(), None);
     log.add(id(0, 1), None);
     let (range, seq, limits) =
         (id(0, 0).range, SegmentSeq(0).with_revision(1), log.export().topic().1.limits_digest());
@@ -289,8 +289,8 @@ fn compacted_topic_is_not_cut_after_a_rewritten_segment() {
         log.apply(&Command::Compact { range, step });
     }
     log.attach(SegmentId { range, seq }, Some(new));
-    assert_eq!(ends(&cut::topic(log.export(), BTreeMap::new(), None)), [0]);
-    let topic = cut::topic(log.export(), BTreeMap::new(), Some(&previous));
+    assert_eq!(ends(&cut::topic(log.export(), SortedMap::new(), None)), [0]);
+    let topic = cut::topic(log.export(), SortedMap::new(), Some(&previous));
     assert!(topic.is_behind && topic.export == previous.export);
     assert_eq!(ok(sweep(&store, &back_up(&store, 9, topic, &[]))).parts.deleted, 0);
 }
@@ -328,11 +328,11 @@ fn history() -> (Memory, Manifest) {
     for (random, round) in [(4, 9), (5, 10), (6, 99), (8, 8)] {
         piece(random, round);
     }
-    let newest = back_up(&store, 10, cut::topic(log.export(), BTreeMap::new(), None), &[5]);
+    let newest = back_up(&store, 10, cut::topic(log.export(), SortedMap::new(), None), &[5]);
     (store, newest)
 }
 
-fn uploads(store: &Memory) -> BTreeSet<u128> {
+fn uploads(store: &Memory) -> SortedSet<u128> {
     store
         .objects()
         .keys()

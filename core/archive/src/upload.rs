@@ -11,13 +11,13 @@
 mod index;
 mod writer;
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
 use metadata::vnode::{Remote, Span, UploadName};
 use storage::format::batch::{Batch, Seed};
 use storage::format::portable;
+use types::collections::SortedMap;
 use types::{Codec, Offset, SegmentId, WallTime};
 
 pub use self::index::{Block, Index};
@@ -170,7 +170,7 @@ pub async fn verify(store: &impl Store, remote: &Remote) -> Result<()> {
 /// The pieces in the `wanted` uploads that have a trailer. Their writer may have stopped before its read-back, so
 /// [`verify`] each one before using it.
 pub async fn discover(store: &impl Store, wanted: impl Fn(UploadName) -> bool) -> Result<Vec<Entry>> {
-    let (mut listing, mut last_parts) = (Listing::new(DIRECTORY, None), BTreeMap::new());
+    let (mut listing, mut last_parts) = (Listing::new(DIRECTORY, None), SortedMap::new());
     while let Some(page) = listing.next_page(store).await? {
         last_parts.extend(page.iter().filter_map(|(path, size)| {
             let (upload, part) = parse(path).filter(|(upload, _)| wanted(*upload))?;

@@ -5,8 +5,7 @@
 //! retries it once. Requests share a barrier only if they need the same Raft groups, so no vnode delays
 //! another.
 
-use std::collections::BTreeMap;
-
+use types::collections::SortedMap;
 use types::{TopicName, VnodeId, limits};
 
 use crate::api::event::{ConnectionId, RequestId};
@@ -31,7 +30,7 @@ pub(crate) enum Freshness<'a> {
 pub(crate) struct Deferred<T> {
     tag: fn(Scope) -> Barrier,
     /// A scope has an entry exactly while its barrier is in progress.
-    rounds: BTreeMap<Scope, Round<T>>,
+    rounds: SortedMap<Scope, Round<T>>,
 }
 
 #[derive(Debug)]
@@ -46,7 +45,7 @@ type Entry<T> = (RequestId, Option<TopicName>, T);
 
 impl<T> Deferred<T> {
     pub(crate) fn new(tag: fn(Scope) -> Barrier) -> Self {
-        Self { tag, rounds: BTreeMap::new() }
+        Self { tag, rounds: SortedMap::new() }
     }
 
     /// Holds a request until the next barrier. Returns `false` if too many are waiting.

@@ -10,9 +10,10 @@
 //! - Skipped corruption is reported to the reader every time, or stops it if `stop_at_loss` is set.
 //! - The history is bounded, so a skip that was evicted from it is counted again.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
+use types::collections::SortedMap;
 use types::cursor::SpanPosition;
 use types::{GroupName, Instant, Offset, RangeId, RangeSeq, TopicId};
 
@@ -37,10 +38,10 @@ struct SkipKey {
 #[derive(Debug, Default)]
 pub(crate) struct SkipTracker {
     /// Exclusive end of the offsets already counted for each skip.
-    counted: BTreeMap<SkipKey, Offset>,
+    counted: SortedMap<SkipKey, Offset>,
     /// Keys of `counted`, oldest first.
     order: VecDeque<SkipKey>,
-    throttles: BTreeMap<Skipper, LogThrottle>,
+    throttles: SortedMap<Skipper, LogThrottle>,
 }
 
 #[derive(Debug)]

@@ -2,16 +2,15 @@
 //!
 //! The client identifies a stream by the correlation id that opened it. The node uses that request's number.
 
-use std::collections::BTreeMap;
-
 use interface::{FetchFormat, Request};
+use types::collections::SortedMap;
 use types::limits;
 use wire::Reason;
 
 #[derive(Debug, Default)]
 pub(crate) struct Streams {
     /// Maps the node's request numbers to correlation ids.
-    open: BTreeMap<u64, u32>,
+    open: SortedMap<u64, u32>,
     /// Whether the connection accepts only stream acknowledgements and closes when its stream ends.
     exclusive: bool,
     /// Streams with a push that has not been written to the socket yet.

@@ -12,11 +12,10 @@
 //!                 └────────────────────┘
 //! ```
 
-use std::collections::BTreeMap;
-
 use bytes::{BufMut, Bytes, BytesMut};
 use raft::ReplicaId;
 use types::codec::{Error, Reader};
+use types::collections::SortedMap;
 use types::{NodeId, VnodeId, limits};
 
 /// This node's latest replica of one group.
@@ -38,7 +37,7 @@ pub(crate) enum ReplicaState {
 
 #[derive(Debug, Default)]
 pub(crate) struct Registry {
-    registrations: BTreeMap<VnodeId, Registration>,
+    registrations: SortedMap<VnodeId, Registration>,
 }
 
 const ACTIVE: u8 = 1;
@@ -86,7 +85,7 @@ impl Registry {
     pub(crate) fn decode(bytes: Bytes) -> Result<Self, Error> {
         let mut reader = Reader::new(bytes);
         let count = reader.u64()?;
-        let mut registrations = BTreeMap::new();
+        let mut registrations = SortedMap::new();
         for _ in 0..count {
             let (group, registration) = decode(&mut reader)?;
             if registrations.insert(group, registration).is_some() {

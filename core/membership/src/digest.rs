@@ -3,12 +3,12 @@
 //! Each packet carries the sender's own digest, recently changed ones, and a random few of the rest. A node
 //! that joins late or misses a packet therefore still converges. The hashes are opaque to this crate.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{BufMut, BytesMut};
 use rand_engine::RngExt;
 use types::codec::{Error, Reader};
+use types::collections::SortedMap;
 use types::{Incarnation, NodeId, limits};
 
 use crate::packet::get_incarnation;
@@ -97,7 +97,7 @@ impl MemberInfo {
 /// The newest entry of each member, with its transmission count.
 #[derive(Debug, Default)]
 pub(crate) struct MemberInfoTable {
-    newest: BTreeMap<NodeId, (MemberInfo, u32)>,
+    newest: SortedMap<NodeId, (MemberInfo, u32)>,
 }
 
 impl MemberInfoTable {
@@ -156,10 +156,10 @@ impl MemberInfoTable {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
 
     use rand_engine::SeedableRng;
     use rand_engine::rngs::SmallRng;
+    use types::collections::SortedSet;
 
     use super::*;
 
@@ -198,7 +198,7 @@ mod tests {
             assert_eq!(sent[0].node, local);
             assert!(sent.iter().map(MemberInfo::len).sum::<usize>() <= BUDGET_BYTES);
         }
-        let mut seen = BTreeSet::new();
+        let mut seen = SortedSet::new();
         for _ in 0..200 {
             let sent = infos.select(local, &mut rng);
             assert_eq!(sent.len(), 1 + OLD_COUNT, "nothing is new");

@@ -4,8 +4,6 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use malachi_metadata::cluster::{
     self, AcquireLease, AddNode, ChangeRing, Cluster, NodesRevision, RingAction,
@@ -13,6 +11,7 @@ use malachi_metadata::cluster::{
 use malachi_metadata::ring_change::{Direction, NextStep, next_step};
 use malachi_metadata::vnode::{Command, CreateTopic, Refusal, Reply, TrashStep, Vnode};
 use proptest::prelude::*;
+use types::collections::SortedMap;
 use types::keyspace::KeyHash;
 use types::{FenceToken, NodeId, TopicId, TopicName, VnodeId, WallTime};
 
@@ -35,16 +34,16 @@ enum Proposal {
 
 struct World {
     cluster: Cluster,
-    vnodes: BTreeMap<VnodeId, Vnode>,
+    vnodes: SortedMap<VnodeId, Vnode>,
     holder: Holder,
     now: u64,
     holder_index: usize,
     last_topic_id: u128,
     /// The topics that clients know to exist, with their number of active ranges.
-    topics: BTreeMap<&'static str, (TopicId, usize)>,
+    topics: SortedMap<&'static str, (TopicId, usize)>,
     history: Vec<Proposal>,
     /// The change that each fence token was used for. As in the broker, a holder uses it for no other.
-    changes: BTreeMap<FenceToken, u64>,
+    changes: SortedMap<FenceToken, u64>,
 }
 
 fn apply(vnode: &mut Vnode, command: &Command) -> Reply {
@@ -63,14 +62,14 @@ impl World {
     fn new() -> Self {
         let mut world = Self {
             cluster: Cluster::default(),
-            vnodes: BTreeMap::from([(VnodeId(0), Vnode::default())]),
+            vnodes: SortedMap::from([(VnodeId(0), Vnode::default())]),
             holder: Holder { fence: FenceToken::ZERO, direction: Direction::Forward },
             now: 0,
             holder_index: 0,
             last_topic_id: 0,
-            topics: BTreeMap::new(),
+            topics: SortedMap::new(),
             history: Vec::new(),
-            changes: BTreeMap::new(),
+            changes: SortedMap::new(),
         };
         for (node, name) in NODES.into_iter().zip(["one", "two"]) {
             let (name, peer) = (Bytes::from_static(name.as_bytes()), Bytes::from_static(b"h:1"));

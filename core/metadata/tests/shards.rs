@@ -6,13 +6,12 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use malachi_metadata::vnode::{
     Command, CreateTopic, Migration, MigrationId, Ownership, Refusal, Reply, SetOwnership, TokenRange, Vnode,
 };
 use proptest::prelude::*;
+use types::collections::SortedMap;
 use types::keyspace::KeyHash;
 use types::{FenceToken, RangeId, TopicId, TopicName};
 
@@ -33,7 +32,7 @@ fn end_of(token: u32) -> u32 {
 struct Ring {
     version: u64,
     /// By token.
-    vnodes: BTreeMap<u32, Vnode>,
+    vnodes: SortedMap<u32, Vnode>,
     last_topic_id: u128,
 }
 
@@ -43,7 +42,7 @@ fn run(vnode: &mut Vnode, command: &Command) -> Reply {
 
 impl Ring {
     fn new() -> Self {
-        Self { version: 0, vnodes: BTreeMap::from([(0, Vnode::default())]), last_topic_id: 0 }
+        Self { version: 0, vnodes: SortedMap::from([(0, Vnode::default())]), last_topic_id: 0 }
     }
 
     /// The token of the vnode that owns a slot: the first at or after it, wrapping around.

@@ -4,8 +4,6 @@
 
 extern crate malachi_peer as peer;
 
-use std::collections::BTreeSet;
-
 use bytes::{Buf, Bytes};
 use peer::Message;
 use peer::message::survey::{Survey, SurveyReply};
@@ -24,6 +22,7 @@ use peer::message::{
     },
     replica::{self, Damage, DamageClass, Extent, FailReason, Frame, ReplicaRequest, State},
 };
+use types::collections::SortedSet;
 use types::{
     Epoch, FenceToken, Generation, GroupName, Instant, MemberName, NodeId, Offset, Position, ProducerEpoch,
     ProducerId, ProducerSequence, RaftIndex, RangeId, RangeSeq, SegmentId, SegmentSeq, Term, TopicId,
@@ -584,7 +583,7 @@ fn load() -> Load {
 
 #[test]
 fn encodings_match_golden_vectors() {
-    let mut kinds = BTreeSet::new();
+    let mut kinds = SortedSet::new();
     for (message, hex) in vectors() {
         let mut out = VectoredBuf::new();
         message.encode(&mut out);

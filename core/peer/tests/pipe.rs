@@ -5,12 +5,11 @@
 
 extern crate malachi_peer as peer;
 
-use std::collections::BTreeMap;
-
 use bytes::{Buf, Bytes};
 use peer::message::{Forward, ForwardReply, RaftGroupMessage};
 use peer::{CallId, Link, Message, PeerIdentity, Received, Secret, Setup, StreamId, Trust, WindowPermit};
 use proptest::prelude::*;
+use types::collections::SortedMap;
 use types::{ControlPlaneId, Incarnation, Instant, NodeId, VnodeId, limits};
 
 fn setup(node: u128) -> Setup {
@@ -60,7 +59,7 @@ struct World {
     links: [Link; 2],
     now: Instant,
     /// Messages each side sent, by stream, that the other has not received.
-    sent: [BTreeMap<StreamId, Vec<Message>>; 2],
+    sent: [SortedMap<StreamId, Vec<Message>>; 2],
     permits: [Vec<WindowPermit>; 2],
     up: [bool; 2],
     calls: [Vec<CallId>; 2],

@@ -3,9 +3,8 @@
 //! After every move, the source is still at or above the mean and the destination at or below it. Nothing
 //! therefore moves back, and repeated balancing converges.
 
-use std::collections::BTreeMap;
-
 use types::NodeId;
+use types::collections::SortedMap;
 
 /// A node receives replicas until it is within `mean / TOLERANCE_DIVISOR` of the mean.
 const TOLERANCE_DIVISOR: u64 = 10;
@@ -28,7 +27,7 @@ impl Move {
 /// The bytes that each node will store once the planned moves are done.
 #[derive(Debug)]
 pub struct Balance {
-    loads: BTreeMap<NodeId, u64>,
+    loads: SortedMap<NodeId, u64>,
     mean: u64,
     /// Nodes below this load receive replicas.
     low_threshold: u64,
@@ -37,7 +36,7 @@ pub struct Balance {
 impl Balance {
     /// Starts from the given bytes per node. A shortfall of up to `slack_bytes` from the mean is tolerated.
     #[must_use]
-    pub fn new(loads: BTreeMap<NodeId, u64>, slack_bytes: u64) -> Self {
+    pub fn new(loads: SortedMap<NodeId, u64>, slack_bytes: u64) -> Self {
         let mean = loads.values().sum::<u64>().checked_div(loads.len() as u64).unwrap_or(0);
         Self { loads, mean, low_threshold: mean.saturating_sub(slack_bytes.max(mean / TOLERANCE_DIVISOR)) }
     }

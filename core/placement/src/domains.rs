@@ -3,10 +3,9 @@
 //! A configurable node attribute, such as the rack, partitions the nodes. Each value names a domain, and all
 //! nodes without a value share one more.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use types::NodeId;
+use types::collections::{SortedMap, SortedSet};
 
 /// A node's value of the attribute; `None` for a node that has none.
 pub type Domain = Option<Bytes>;
@@ -14,7 +13,7 @@ pub type Domain = Option<Bytes>;
 /// The domain attribute of each node that has one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Domains {
-    values: BTreeMap<NodeId, Bytes>,
+    values: SortedMap<NodeId, Bytes>,
 }
 
 impl Domains {
@@ -33,15 +32,15 @@ impl Domains {
     /// The number of distinct domains among `nodes`.
     #[must_use]
     pub fn count(&self, nodes: &[NodeId]) -> usize {
-        nodes.iter().map(|node| self.of(*node)).collect::<BTreeSet<_>>().len()
+        nodes.iter().map(|node| self.of(*node)).collect::<SortedSet<_>>().len()
     }
 
     /// Reorders `nodes` round-robin across domains. Domains are ordered by their first node, and nodes keep
     /// their order within a domain.
     #[must_use]
     pub fn interleave(&self, nodes: &[NodeId]) -> Vec<NodeId> {
-        let mut taken: BTreeMap<Domain, usize> = BTreeMap::new();
-        let mut first_index: BTreeMap<Domain, usize> = BTreeMap::new();
+        let mut taken: SortedMap<Domain, usize> = SortedMap::new();
+        let mut first_index: SortedMap<Domain, usize> = SortedMap::new();
         let mut order: Vec<(usize, usize, NodeId)> = Vec::with_capacity(nodes.len());
         for (index, node) in nodes.iter().enumerate() {
             let domain = self.of(*node);

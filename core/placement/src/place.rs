@@ -4,9 +4,8 @@
 //! replication factor takes priority over balance, and balance over spread. `repair` handles existing replica
 //! sets.
 
-use std::collections::BTreeMap;
-
 use types::NodeId;
+use types::collections::SortedMap;
 
 use crate::domains::Domains;
 use crate::rank::{Item, rank};
@@ -82,7 +81,7 @@ pub fn place_all(
     let Some(max_skew) = max_skew else {
         return items.iter().map(|item| Ok((*item, place(*item, candidates, rf, options)?))).collect();
     };
-    let mut loads: BTreeMap<NodeId, usize> = candidates.iter().map(|node| (*node, 0)).collect();
+    let mut loads: SortedMap<NodeId, usize> = candidates.iter().map(|node| (*node, 0)).collect();
     let cap = load_cap(items.len(), rf, loads.len(), max_skew);
     let mut placed = Vec::with_capacity(items.len());
     for item in items {

@@ -9,8 +9,7 @@
 //!   voters never falls below the smaller of the old and the desired count.
 //! - The last caught-up replica is never removed.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, VnodeId};
 
 /// A node's eligibility for placement.
@@ -26,7 +25,7 @@ pub struct Node {
 #[must_use]
 pub fn candidates(nodes: &[Node]) -> Vec<NodeId> {
     let eligible = nodes.iter().filter(|node| node.is_alive && node.accepts_new);
-    eligible.map(|node| node.id).collect::<BTreeSet<_>>().into_iter().collect()
+    eligible.map(|node| node.id).collect::<SortedSet<_>>().into_iter().collect()
 }
 
 /// The membership change for one vnode.
@@ -46,7 +45,7 @@ pub struct Change {
 /// can never commit again.
 #[must_use]
 pub fn plan(
-    current: &BTreeMap<VnodeId, Vec<NodeId>>,
+    current: &SortedMap<VnodeId, Vec<NodeId>>,
     desired: &[(VnodeId, Vec<NodeId>)],
     rf: usize,
 ) -> Vec<Change> {
@@ -64,10 +63,10 @@ pub fn plan(
 /// A Raft group's membership as its leader sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
-    pub voters: BTreeSet<NodeId>,
-    pub learners: BTreeSet<NodeId>,
+    pub voters: SortedSet<NodeId>,
+    pub learners: SortedSet<NodeId>,
     /// Voters and learners that are reachable and up to date.
-    pub caught_up: BTreeSet<NodeId>,
+    pub caught_up: SortedSet<NodeId>,
 }
 
 /// The next membership step for a group.

@@ -3,8 +3,7 @@
 //! The caller decides which nodes count as alive. A live replica is kept regardless of its rank, because
 //! moving it would copy data for no gain.
 
-use std::collections::BTreeSet;
-
+use types::collections::SortedSet;
 use types::{NodeId, SegmentId};
 
 use crate::domains::Domains;
@@ -17,7 +16,7 @@ use crate::rank::{Item, rank};
 pub fn repaired_set(
     item: Item,
     current: &[NodeId],
-    alive: &BTreeSet<NodeId>,
+    alive: &SortedSet<NodeId>,
     rf: usize,
     spread: Option<&Domains>,
 ) -> Vec<NodeId> {
@@ -46,7 +45,7 @@ pub fn repaired_set(
 #[must_use]
 pub fn under_replicated<'a>(
     segments: impl IntoIterator<Item = (SegmentId, &'a [NodeId])>,
-    alive: &BTreeSet<NodeId>,
+    alive: &SortedSet<NodeId>,
     rf: usize,
 ) -> Vec<SegmentId> {
     let target = rf.min(alive.len());

@@ -2,9 +2,8 @@
 //!
 //! A replica set has a [`Cost`]. A move must lower it, so repeated moves end, and none is undone.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use types::NodeId;
+use types::collections::{SortedMap, SortedSet};
 
 use crate::balance::Move;
 use crate::domains::{Domain, Domains};
@@ -14,9 +13,9 @@ use crate::rank::{Item, rank};
 #[derive(Clone, Debug, Default)]
 pub struct Rules {
     /// Nodes that fail the hard constraint. They never receive a replica.
-    pub excluded: BTreeSet<NodeId>,
+    pub excluded: SortedSet<NodeId>,
     /// Nodes that fail the soft constraint, with the number of terms that each fails.
-    pub penalties: BTreeMap<NodeId, usize>,
+    pub penalties: SortedMap<NodeId, usize>,
     /// Without domains, each node is its own.
     pub domains: Option<Domains>,
     pub min_domains: usize,
@@ -77,7 +76,7 @@ impl Rules {
     #[must_use]
     pub fn cost(&self, set: &[NodeId]) -> Cost {
         let loads: Vec<usize> = self.domains.as_ref().map_or(vec![1; set.len()], |domains| {
-            let mut loads: BTreeMap<Domain, usize> = BTreeMap::new();
+            let mut loads: SortedMap<Domain, usize> = SortedMap::new();
             set.iter().for_each(|node| *loads.entry(domains.of(*node)).or_default() += 1);
             loads.into_values().collect()
         });
@@ -125,7 +124,7 @@ impl Rules {
 
     /// The set after the one move to a candidate that lowers its cost most, or `None` if no move does.
     #[must_use]
-    pub fn improve(&self, item: Item, set: &[NodeId], candidates: &BTreeSet<NodeId>) -> Option<Vec<NodeId>> {
+    pub fn improve(&self, item: Item, set: &[NodeId], candidates: &SortedSet<NodeId>) -> Option<Vec<NodeId>> {
         if self.cost(set) == Cost::default() {
             return None;
         }
@@ -145,7 +144,7 @@ impl Rules {
     fn best_move(&self, set: &[NodeId], movable: &[NodeId], ranked: &[NodeId]) -> Option<Move> {
         let current = Some(self.cost(set)).filter(|cost| *cost != Cost::default())?;
         // Nodes with the same domain and penalty are interchangeable, so one of each kind is enough.
-        let mut kinds = BTreeSet::new();
+        let mut kinds = SortedSet::new();
         let kind = |node: NodeId| (self.domains.as_ref().map(|domains| domains.of(node)), self.penalty(node));
         ranked
             .iter()
@@ -170,8 +169,8 @@ mod tests {
             nodes in prop::collection::vec((0..3_u8, prop::bool::weighted(0.3), 0..3_usize), 5..8),
             (count, min_domains, skew) in (1..6_usize, 0..4_usize, prop::option::of(1..3_usize)),
         ) {
-            let nodes: BTreeMap<NodeId, _> = (0..).map(NodeId).zip(nodes).collect();
-            let usable: BTreeSet<u8> = nodes.values().filter(|node| !node.1).map(|node| node.0).collect();
+            let nodes: SortedMap<NodeId, _> = (0..).map(NodeId).zip(nodes).collect();
+            let usable: SortedSet<u8> = nodes.values().filter(|node| !node.1).map(|node| node.0).collect();
             let rules = Rules {
                 excluded: nodes.iter().filter(|(_, node)| node.1).map(|(id, _)| *id).collect(),
                 penalties: nodes.iter().map(|(id, node)| (*id, node.2)).collect(),
@@ -182,7 +181,7 @@ mod tests {
             };
             let is_valid = |set: &[NodeId]| {
                 let loads = || usable.iter().map(|domain| set.iter().filter(|id| nodes[id].0 == *domain).count());
-                set.iter().collect::<BTreeSet<_>>().len() == count
+                set.iter().collect::<SortedSet<_>>().len() == count
                     && set.iter().all(|id| !nodes[id].1)
                     && loads().filter(|load| *load > 0).count() >= min_domains
                     && skew.is_none_or(|skew| loads().max() <= loads().min().map(|min| min + skew))

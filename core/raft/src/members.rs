@@ -7,10 +7,9 @@
 //! Members join as non-voting learners and are promoted once they have caught up. Only one member changes at
 //! a time, so the quorums of consecutive configurations always intersect.
 
-use std::collections::BTreeMap;
-
 use bytes::{BufMut, BytesMut};
 use types::codec::{Error, Reader, Writer};
+use types::collections::SortedMap;
 use types::{NodeId, limits};
 
 /// Identifies a replica within its Raft group. Ids start at 1 and are never reused.
@@ -70,7 +69,7 @@ pub enum InvalidChange {
 /// A group's members, ordered by replica id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
-    list: BTreeMap<ReplicaId, (NodeId, MemberRole)>,
+    list: SortedMap<ReplicaId, (NodeId, MemberRole)>,
     /// The highest replica id ever allocated.
     last_id: u64,
 }
@@ -97,7 +96,7 @@ impl Members {
         nodes.sort_unstable();
         nodes.dedup();
         let numbered = nodes.into_iter().zip(1..);
-        let list: BTreeMap<_, _> =
+        let list: SortedMap<_, _> =
             numbered.map(|(node, id)| (ReplicaId(id), (node, MemberRole::Voter))).collect();
         Self { last_id: list.len() as u64, list }
     }
@@ -216,7 +215,7 @@ impl Members {
     }
 
     pub(crate) fn decode(reader: &mut Reader) -> Result<Self, Error> {
-        let mut members = Self { last_id: reader.u64()?, list: BTreeMap::new() };
+        let mut members = Self { last_id: reader.u64()?, list: SortedMap::new() };
         let count = reader.count(8 + 16 + 1)?;
         if count > limits::RAFT_MEMBERS_MAX {
             return Err(Error::Invalid("a number of members"));

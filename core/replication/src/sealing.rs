@@ -30,8 +30,7 @@
 //! - The fence epoch never decreases. Repeated or concurrent attempts are safe: the first committed seal
 //!   wins.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use types::collections::{SortedMap, SortedSet};
 use types::{Epoch, NodeId, Offset, quorum};
 
 use crate::status::{Health, ReplicaStatus};
@@ -51,11 +50,11 @@ pub struct QuorumSealer {
     /// A separate round counter for backfills, which can restart within one fencing round.
     backfill_round: u32,
     epoch_bumps: u32,
-    states: BTreeMap<NodeId, ReplicaState>,
+    states: SortedMap<NodeId, ReplicaState>,
     /// Wait for all outstanding replies even after `R` replicas are fenced.
     waits_for_all: bool,
     /// The replicas that reported a torn tail in this round.
-    torn: BTreeSet<NodeId>,
+    torn: SortedSet<NodeId>,
     /// Torn replicas are fenced again only once per attempt, because their backfill may keep failing.
     has_rechecked: bool,
     accepts_loss: bool,
@@ -201,7 +200,7 @@ impl QuorumSealer {
             epoch_bumps: 0,
             states,
             waits_for_all: false,
-            torn: BTreeSet::new(),
+            torn: SortedSet::new(),
             has_rechecked: false,
             accepts_loss: false,
             passed_over: Vec::new(),

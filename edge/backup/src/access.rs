@@ -1,10 +1,9 @@
 //! Reads and restores users, their ACL entries, and storage policies.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use archive::manifest::{self, User, Users};
 use client::UserV2;
 use serde_json::Value;
+use types::collections::{SortedMap, SortedSet};
 use wire::backup::{Request, Response};
 use wire::{Reason, Str};
 
@@ -12,7 +11,7 @@ use crate::cluster::{Cluster, retry};
 use crate::{Error, Result, text};
 
 /// Each policy's settings, as `define_policy` takes them.
-pub(crate) type Policies = BTreeMap<String, Value>;
+pub(crate) type Policies = SortedMap<String, Value>;
 
 pub(crate) fn encode_policies(policies: Policies) -> manifest::Policies {
     policies.into_iter().map(|(name, settings)| (name, settings.to_string())).collect()
@@ -30,7 +29,7 @@ pub(crate) async fn users(cluster: &Cluster) -> Result<Users> {
     let Response::PasswordHashes(hashes) = cluster.step(Request::PasswordHashes).await? else {
         return Err(Error::bad_response());
     };
-    let mut hashes: BTreeMap<_, _> = hashes.iter().map(|(name, hash)| (text(name), text(hash))).collect();
+    let mut hashes: SortedMap<_, _> = hashes.iter().map(|(name, hash)| (text(name), text(hash))).collect();
     let mut users = Users::new();
     for user in retry(async || cluster.client.users().await).await? {
         let name = string(user.username);
@@ -48,7 +47,7 @@ pub(crate) async fn users(cluster: &Cluster) -> Result<Users> {
     Ok(users)
 }
 
-async fn acls(cluster: &Cluster, name: &str) -> Result<BTreeSet<(String, String)>> {
+async fn acls(cluster: &Cluster, name: &str) -> Result<SortedSet<(String, String)>> {
     let grants = retry(async || cluster.client.list_acls(name).await).await?;
     Ok(grants.into_iter().map(|grant| (string(grant.operation), string(grant.pattern))).collect())
 }

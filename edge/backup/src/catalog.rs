@@ -1,6 +1,5 @@
 //! Finds and loads the backups in a location, whether rounds or `backup create` wrote them.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -10,6 +9,7 @@ use archive::object::{Listing, is_damage};
 use archive::restore::Damage;
 use archive::{Reply, Request, Store, StoreError, upload};
 use serde::Serialize;
+use types::collections::{SortedMap, SortedSet};
 use types::{Offset, SegmentId, TopicId, WallTime};
 
 use crate::repair::Marks;
@@ -30,7 +30,7 @@ pub(crate) enum View<'a> {
 pub(crate) struct Backup<'a> {
     pub(crate) manifest: Manifest,
     /// Of those that share a name, all but one are trashed.
-    pub(crate) topics: BTreeMap<TopicId, Topic>,
+    pub(crate) topics: SortedMap<TopicId, Topic>,
     pub(crate) store: &'a Location,
 }
 
@@ -83,10 +83,10 @@ pub(crate) async fn names(location: &Location, directory: &'static str) -> Resul
     Ok(names)
 }
 
-pub(crate) async fn rounds(location: &Location) -> Result<BTreeSet<u64>> {
-    let mut rounds = BTreeSet::from_iter(manifest::list(location).await?);
+pub(crate) async fn rounds(location: &Location) -> Result<SortedSet<u64>> {
+    let mut rounds = SortedSet::from_iter(manifest::list(location).await?);
     let copies =
-        BTreeSet::from_iter(names(location, "copies").await?.iter().filter_map(|it| manifest::parse(it)));
+        SortedSet::from_iter(names(location, "copies").await?.iter().filter_map(|it| manifest::parse(it)));
     // After a take-over, copies outlast the manifests that the sweep deletes.
     if copies.last() >= rounds.last() {
         rounds.extend(copies);
@@ -275,10 +275,10 @@ impl<'a> Backup<'a> {
 }
 
 /// The old exports of an unavailable vnode can have a deleted topic whose name is in use again. It is left out.
-fn by_id(mut found: Vec<Topic>) -> BTreeMap<TopicId, Topic> {
+fn by_id(mut found: Vec<Topic>) -> SortedMap<TopicId, Topic> {
     found.sort_by_key(|topic| !topic.is_behind);
-    let mut names = BTreeSet::new();
-    let mut topics = BTreeMap::new();
+    let mut names = SortedSet::new();
+    let mut topics = SortedMap::new();
     for topic in found.into_iter().rev() {
         let (id, row) = topic.export.topic();
         if row.is_trashed() || names.insert(row.name.clone()) {
@@ -315,7 +315,7 @@ mod tests {
         for command in commands {
             _ = vnode.apply(vnode.applied().next(), &command.encode());
         }
-        Topic::new(vnode.export(topic).unwrap(), BTreeMap::new())
+        Topic::new(vnode.export(topic).unwrap(), SortedMap::new())
     }
 
     #[test]

@@ -1,7 +1,6 @@
 //! Sends backup steps to a broker, and repeats them through failovers.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use archive::{ErrorKind, StoreError};
@@ -11,6 +10,7 @@ use metadata::vnode::Export;
 use storage::format::batch::{Batch, Seed};
 use storage::format::portable;
 use tokio::time::{Instant, sleep};
+use types::collections::SortedSet;
 use types::{Offset, SegmentId};
 use wire::backup::{OBJECT_READ_BYTES_MAX, Request, Response};
 use wire::{Payload, Reason};
@@ -68,7 +68,7 @@ impl Cluster {
         batches.ok_or_else(Error::bad_response)
     }
 
-    pub(crate) async fn topics(&self) -> Result<BTreeSet<String>> {
+    pub(crate) async fn topics(&self) -> Result<SortedSet<String>> {
         let Response::Topics(names) = self.step(Request::Topics).await? else {
             return Err(Error::bad_response());
         };

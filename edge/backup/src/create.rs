@@ -1,6 +1,5 @@
 //! Takes a backup: fixes its ends, copies the batches that the location lacks, and writes the manifest.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
@@ -11,6 +10,7 @@ use archive::upload::{self, Entry, Piece, Sizes, Writer};
 use metadata::vnode::Segment;
 use storage::format::batch::{Batch, Seed};
 use storage::format::portable;
+use types::collections::{SortedMap, SortedSet};
 use types::{Offset, SegmentId, WallTime};
 use wire::Reason;
 use wire::backup::{Request, Response};
@@ -43,11 +43,11 @@ pub struct Created {
     /// Records that were new to the location.
     pub new_records: u64,
     /// The damaged objects whose content was written again.
-    pub replaced: BTreeSet<String>,
+    pub replaced: SortedSet<String>,
 }
 
 /// The location's pieces, by [`seed`] and opening time.
-type Stored = BTreeMap<(SegmentId, WallTime), Vec<Piece>>;
+type Stored = SortedMap<(SegmentId, WallTime), Vec<Piece>>;
 
 /// Backs up everything that was acknowledged before the call. During an outage, it backs up what is available, and
 /// [`Summary::partial`] says so.
@@ -79,7 +79,7 @@ pub async fn create(
     (manifest.policies, manifest.omitted) = (access::encode_policies(policies), omitted);
     let mut backup = Backup { manifest, topics, store: location };
     let copier = Copier { uploader: &uploader, meter, is_outage: !backup.summary().partial.is_empty() };
-    let mut replaced = BTreeSet::new();
+    let mut replaced = SortedSet::new();
     if !options.dry_run {
         replaced = Box::pin(copier.repair(cluster, &backup, &marks, &mut stored)).await?;
     }
@@ -247,9 +247,9 @@ impl Copier<'_> {
         backup: &Backup<'_>,
         marks: &Marks,
         stored: &mut Stored,
-    ) -> Result<BTreeSet<String>> {
+    ) -> Result<SortedSet<String>> {
         self.meter.begin("replacing damaged objects", 0);
-        let (location, mut replaced) = (&self.uploader.location, BTreeSet::new());
+        let (location, mut replaced) = (&self.uploader.location, SortedSet::new());
         for round in &marks.rounds {
             replaced.extend(repair::mirror(location, *round).await?);
         }

@@ -9,7 +9,6 @@
 //!
 //! An outage makes the backup partial instead of failing it, because that is when a backup is needed most.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use archive::exports::{Content, Topic};
@@ -17,6 +16,7 @@ use futures_util::future::select;
 use metadata::vnode::{Export, Segment};
 use storage::format::batch::{Flags, Header};
 use tokio::time::{Instant, sleep};
+use types::collections::{SortedMap, SortedSet};
 use types::cursor::Cursor;
 use types::{Offset, ProducerId, SegmentId, TopicId, VnodeId};
 use wire::Reason;
@@ -29,14 +29,14 @@ use crate::{Error, Result, text};
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the available topics with the ends of their segments and no pieces yet, and describes the others.
-pub(crate) async fn topics(cluster: &Cluster) -> Result<(BTreeMap<TopicId, Topic>, Vec<String>)> {
+pub(crate) async fn topics(cluster: &Cluster) -> Result<(SortedMap<TopicId, Topic>, Vec<String>)> {
     let (names, omitted) = names(cluster).await?;
     let mut pending = Vec::new();
     for name in names {
         pending.extend(cluster.export(&name).await?.map(|export| (name, export)));
     }
     // The topics share one timeout, which starts after each has had an attempt.
-    let (mut topics, mut deadline) = (BTreeMap::new(), None);
+    let (mut topics, mut deadline) = (SortedMap::new(), None);
     while !pending.is_empty() {
         let is_outage = deadline.is_some_and(|deadline| Instant::now() >= deadline);
         for (name, positions) in std::mem::take(&mut pending) {
@@ -106,7 +106,7 @@ pub(crate) async fn without_compaction<T>(
 }
 
 /// Lists the topics of the vnodes that have a quorum, and describes the rest.
-async fn names(cluster: &Cluster) -> Result<(BTreeSet<String>, Vec<String>)> {
+async fn names(cluster: &Cluster) -> Result<(SortedSet<String>, Vec<String>)> {
     let deadline = Instant::now() + OUTAGE_TIMEOUT;
     let (names, missing) = loop {
         // An attempt from the outage's first seconds also misses the vnodes that shared a read barrier.
@@ -128,7 +128,7 @@ async fn names(cluster: &Cluster) -> Result<(BTreeSet<String>, Vec<String>)> {
     Ok((names, omitted))
 }
 
-async fn reachable(cluster: &Cluster, needs_quorum: bool) -> Result<(BTreeSet<String>, Vec<VnodeId>)> {
+async fn reachable(cluster: &Cluster, needs_quorum: bool) -> Result<(SortedSet<String>, Vec<VnodeId>)> {
     match cluster.step(Request::ReachableTopics { needs_quorum }).await? {
         Response::ReachableTopics { names, missing } => {
             Ok((names.iter().map(|name| text(name)).collect(), missing))
@@ -143,9 +143,9 @@ async fn topic(cluster: &Cluster, name: &str, is_outage: bool) -> Result<Option<
     let Some(mut export) = cluster.export(name).await? else { return Ok(None) };
     let active = || export.segments().filter(|(_, row)| row.is_active());
     let ends =
-        if active().next().is_some() { committed_ends(cluster, &export).await } else { Ok(BTreeMap::new()) };
+        if active().next().is_some() { committed_ends(cluster, &export).await } else { Ok(SortedMap::new()) };
     let mut ends = match ends {
-        Err(error) if is_outage && error.is_temporary_refusal() => BTreeMap::new(),
+        Err(error) if is_outage && error.is_temporary_refusal() => SortedMap::new(),
         ends => ends?,
     };
     let unconfirmed: Vec<_> = active()
@@ -171,13 +171,13 @@ async fn topic(cluster: &Cluster, name: &str, is_outage: bool) -> Result<Option<
 }
 
 /// The committed ends of the segments that existed before this call.
-async fn committed_ends(cluster: &Cluster, export: &Export) -> Result<BTreeMap<SegmentId, Offset>> {
+async fn committed_ends(cluster: &Cluster, export: &Export) -> Result<SortedMap<SegmentId, Offset>> {
     let name = export.topic().1.name.as_str();
     let cursor = match cluster.client.seek_time(name, SEEK_HIGH_WATERMARK).await {
-        Err(client::Error::Refused(Reason::NoSuchTopic)) => return Ok(BTreeMap::new()),
+        Err(client::Error::Refused(Reason::NoSuchTopic)) => return Ok(SortedMap::new()),
         cursor => Cursor::decode(&cursor?).map_err(|_| Error::bad_response())?,
     };
-    let leaves: BTreeMap<_, _> = cursor.positions.iter().map(|at| (at.range, at.next)).collect();
+    let leaves: SortedMap<_, _> = cursor.positions.iter().map(|at| (at.range, at.next)).collect();
     // A range's end lies in a segment only if that is still active afterwards.
     let later = cluster.export(name).await?;
     // Without its ledger, a restored range would show the records of aborted transactions.

@@ -6,13 +6,12 @@
 //! damaged/PIECE.NEW   all backups read the piece NEW in its place
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use archive::exports::Topic;
 use archive::{ErrorKind, Request, Store as _, manifest, object, upload};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use metadata::vnode::Remote;
 use types::Codec as _;
+use types::collections::{SortedMap, SortedSet};
 
 use crate::catalog::{self, View};
 use crate::{Error, Location, Result};
@@ -20,8 +19,8 @@ use crate::{Error, Location, Result};
 #[derive(Debug, Default)]
 pub(crate) struct Marks {
     pub(crate) rounds: Vec<u64>,
-    pub(crate) damaged: BTreeSet<Remote>,
-    replaced: BTreeMap<Remote, Remote>,
+    pub(crate) damaged: SortedSet<Remote>,
+    replaced: SortedMap<Remote, Remote>,
 }
 
 impl Marks {

@@ -1,10 +1,9 @@
 //! The nodes, connections and event queue of the bootstrap world.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use broker::control::bootstrap::{self, Bootstrap, ClusterIdentity, Discovery, Quorum, Role, StartupPlan};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
+use types::collections::{SortedMap, SortedSet};
 use types::{ControlPlaneId, NodeId};
 
 use super::Summary;
@@ -47,7 +46,7 @@ struct Process {
     stage: Stage,
     is_creating_log: bool,
     /// The connection number for each peer it believes connected.
-    connections: BTreeMap<usize, u64>,
+    connections: SortedMap<usize, u64>,
 }
 
 #[derive(Debug)]
@@ -57,7 +56,7 @@ struct Node {
     /// The names of the other nodes in its list.
     peer_names: Vec<String>,
     /// The nodes it dials.
-    seeds: BTreeSet<usize>,
+    seeds: SortedSet<usize>,
     boot_id: u64,
     process: Option<Process>,
     /// The cluster identity on disk.
@@ -71,8 +70,8 @@ pub(super) struct World {
     last_id: u64,
     nodes: Vec<Node>,
     /// Open connections by endpoint pair, lower index first.
-    connected: BTreeMap<(usize, usize), u64>,
-    cut: BTreeSet<(usize, usize)>,
+    connected: SortedMap<(usize, usize), u64>,
+    cut: SortedSet<(usize, usize)>,
     lists_differ: bool,
     quorum: Quorum,
     healing: bool,
@@ -105,7 +104,7 @@ impl World {
             let lists = |other: &usize, rng: &mut SmallRng| {
                 *other != index && !(lists_differ && rng.random_bool(0.3))
             };
-            let seeds: BTreeSet<usize> = (0..count).filter(|other| lists(other, &mut rng)).collect();
+            let seeds: SortedSet<usize> = (0..count).filter(|other| lists(other, &mut rng)).collect();
             let role = match seeds.first() {
                 None => Role::Standalone,
                 Some(first) if index < *first => Role::Founder,
@@ -128,8 +127,8 @@ impl World {
             rng,
             last_id: 0,
             nodes,
-            connected: BTreeMap::new(),
-            cut: BTreeSet::new(),
+            connected: SortedMap::new(),
+            cut: SortedSet::new(),
             lists_differ,
             quorum,
             healing: false,
@@ -279,7 +278,7 @@ impl World {
             Stage::Member(_) => (true, None),
         };
         self.nodes[index].process =
-            Some(Process { stage, is_creating_log: false, connections: BTreeMap::new() });
+            Some(Process { stage, is_creating_log: false, connections: SortedMap::new() });
         if let Some(identity) = to_persist {
             self.persist_identity(index, identity);
         }

@@ -3,8 +3,7 @@
 //! Crash safety is only demonstrated at the points where crashes occurred, so tests require minimum counts.
 //! This module checks no invariant.
 
-use std::collections::BTreeSet;
-
+use types::collections::SortedSet;
 use types::{RangeId, TopicId};
 
 use super::world::{SimEvent, World};
@@ -12,9 +11,9 @@ use super::world::{SimEvent, World};
 /// Operations started during this boot.
 #[derive(Debug, Default)]
 pub(super) struct StartedOps {
-    pub(super) topics: BTreeSet<TopicId>,
+    pub(super) topics: SortedSet<TopicId>,
     /// Ranges that were split or merged.
-    pub(super) replaced: BTreeSet<RangeId>,
+    pub(super) replaced: SortedSet<RangeId>,
 }
 
 impl World {

@@ -5,13 +5,13 @@
 //! the name at the limit. Failures never expire in this world, so the model knows exactly when a lock is
 //! allowed and when it is required.
 
-use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use broker::{ConnectionId, Event, LockoutRules, Login, Permissions, Reply, RequestId, SeedUser, Session};
 use bytes::Bytes;
 use rand::Rng;
+use types::collections::SortedMap;
 use wire::Reason;
 
 use super::network::ConnId;
@@ -42,7 +42,7 @@ pub(super) struct Logins {
     guessed: u64,
     attempts: Attempts,
     /// In-flight failed logins, each with the suffix of its username.
-    waiting: BTreeMap<RequestId, u64>,
+    waiting: SortedMap<RequestId, u64>,
 }
 
 /// Failed logins for the username under attack.

@@ -1,12 +1,13 @@
 //! Client connections: ordered byte streams with random latency and fragmentation, which either side may
 //! close.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use broker::{ConnectionId, Event, RequestId};
 use bytes::Bytes;
 use client::link::Link;
 use rand::Rng;
+use types::collections::SortedMap;
 use wire::{Page, features};
 
 use super::model::CallId;
@@ -33,7 +34,7 @@ pub(super) struct Conn {
     /// Pushes in flight to the client, as the node produced them.
     pub(super) pushes: VecDeque<Page>,
     /// Stream acknowledgements by correlation id, for matching error responses.
-    pub(super) acks: BTreeMap<u32, CallId>,
+    pub(super) acks: SortedMap<u32, CallId>,
     client_open: bool,
     pub(super) server_open: bool,
     /// Arrival time of the last bytes sent in each direction.
@@ -67,7 +68,7 @@ impl World {
             undelivered: 0,
             subscribed: None,
             pushes: VecDeque::new(),
-            acks: BTreeMap::new(),
+            acks: SortedMap::new(),
             client_open: true,
             server_open: true,
             to_server_at: self.clock.now,

@@ -3,13 +3,13 @@
 //! Events are ordered by time and then by insertion. An event for a crashed process or closed connection is
 //! dropped when it is dequeued.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use storage::disk::Completion;
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, limits};
 
 use super::Summary;
@@ -72,15 +72,15 @@ pub(super) struct World {
     pub(super) process: Option<Process>,
     pub(super) fault_schedule: FaultSchedule,
     pub(super) clients: Vec<Client>,
-    pub(super) conns: BTreeMap<ConnId, Conn>,
+    pub(super) conns: SortedMap<ConnId, Conn>,
     pub(super) conn_next: u64,
     pub(super) calls: Vec<Call>,
     /// Calls that the node has received but not answered.
-    pub(super) in_flight: BTreeMap<broker::RequestId, CallId>,
+    pub(super) in_flight: SortedMap<broker::RequestId, CallId>,
     /// Fetches whose client disconnected. The node may still reply to each once.
-    pub(super) dropped: BTreeSet<broker::RequestId>,
+    pub(super) dropped: SortedSet<broker::RequestId>,
     /// Unanswered requests that a connection made on its own account.
-    pub(super) permission_checks: BTreeMap<broker::RequestId, broker::Request>,
+    pub(super) permission_checks: SortedMap<broker::RequestId, broker::Request>,
     pub(super) model: Model,
     pub(super) logins: Logins,
     pub(super) audit: Audit,
@@ -133,12 +133,12 @@ impl World {
             process: None,
             fault_schedule: FaultSchedule::default(),
             clients,
-            conns: BTreeMap::new(),
+            conns: SortedMap::new(),
             conn_next: 1,
             calls: Vec::new(),
-            in_flight: BTreeMap::new(),
-            dropped: BTreeSet::new(),
-            permission_checks: BTreeMap::new(),
+            in_flight: SortedMap::new(),
+            dropped: SortedSet::new(),
+            permission_checks: SortedMap::new(),
             model: Model::new(&TOPICS),
             logins: Logins::default(),
             config,

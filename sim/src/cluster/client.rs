@@ -1,7 +1,5 @@
 //! The metadata workload: sends requests to random nodes and records their outcomes.
 
-use std::collections::BTreeMap;
-
 use broker::test_hooks::CLUSTER_GROUP;
 use broker::test_hooks::TestHooks;
 use broker::{
@@ -10,6 +8,7 @@ use broker::{
 };
 use bytes::{Bytes, BytesMut};
 use rand::Rng;
+use types::collections::SortedMap;
 use types::record::Record;
 use types::{NodeId, RaftIndex, TopicName, VnodeId};
 use wire::request::Commit;
@@ -88,9 +87,9 @@ struct PendingRequest {
 /// Client-side state of the metadata workload.
 #[derive(Debug, Default)]
 pub(super) struct Clients {
-    pending: BTreeMap<(NodeId, RequestId), PendingRequest>,
+    pending: SortedMap<(NodeId, RequestId), PendingRequest>,
     /// Each topic's active ranges at its last description, used to pick splits and merges.
-    ranges: BTreeMap<String, Vec<u64>>,
+    ranges: SortedMap<String, Vec<u64>>,
     pub(super) recreation: Recreation,
     /// While set, collects each completed operation with its node and error.
     pub(super) completed: Option<Vec<(NodeId, Op, Option<Reason>)>>,

@@ -11,12 +11,11 @@
 //! - A node becomes ready only after each group has had a leader and the node has applied everything
 //!   acknowledged before it booted.
 
-use std::collections::BTreeMap;
-
 use broker::test_hooks::TestHooks;
 use broker::test_hooks::{CLUSTER_GROUP, LeaderDecision};
 use metadata::cluster::Cluster;
 use raft::{ReplicaId, Role};
+use types::collections::SortedMap;
 use types::{FenceToken, Incarnation, NodeId, RaftIndex, Term, VnodeId};
 
 use super::node::Node;
@@ -30,8 +29,8 @@ struct MonotonicState {
     fence: FenceToken,
     holder: Option<NodeId>,
     ring_version: Option<u64>,
-    tokens: BTreeMap<VnodeId, u32>,
-    incarnations: BTreeMap<NodeId, Incarnation>,
+    tokens: SortedMap<VnodeId, u32>,
+    incarnations: SortedMap<NodeId, Incarnation>,
 }
 
 /// What a node shows of a Raft group. The checks of a follower or observer repeat only when this changes.
@@ -59,10 +58,10 @@ impl GroupStatus {
 
 #[derive(Debug, Default)]
 struct GroupHistory {
-    state_hashes: BTreeMap<RaftIndex, u64>,
-    monotonic: BTreeMap<RaftIndex, MonotonicState>,
-    leaders: BTreeMap<Term, (NodeId, u64)>,
-    replicas: BTreeMap<ReplicaId, NodeId>,
+    state_hashes: SortedMap<RaftIndex, u64>,
+    monotonic: SortedMap<RaftIndex, MonotonicState>,
+    leaders: SortedMap<Term, (NodeId, u64)>,
+    replicas: SortedMap<ReplicaId, NodeId>,
     acknowledged: RaftIndex,
     /// When the group was last seen with a ready leader.
     leader_seen_at: u64,
@@ -70,14 +69,14 @@ struct GroupHistory {
 
 #[derive(Debug, Default)]
 pub(super) struct ConsistencyChecker {
-    groups: BTreeMap<VnodeId, GroupHistory>,
-    fences: BTreeMap<FenceToken, NodeId>,
+    groups: SortedMap<VnodeId, GroupHistory>,
+    fences: SortedMap<FenceToken, NodeId>,
     pub(super) views: PartialViews,
 }
 
 impl ConsistencyChecker {
     /// Returns each group's applied index at its last acknowledged change.
-    pub(super) fn acknowledged(&self) -> BTreeMap<VnodeId, RaftIndex> {
+    pub(super) fn acknowledged(&self) -> SortedMap<VnodeId, RaftIndex> {
         self.groups.iter().map(|(group, history)| (*group, history.acknowledged)).collect()
     }
 
@@ -303,7 +302,7 @@ fn monotonic_state(state: &Cluster) -> MonotonicState {
         fence: state.lease().fence,
         holder: state.lease().holder,
         ring_version: topology.map(|topology| topology.version),
-        tokens: topology.map_or_else(BTreeMap::new, |topology| topology.ring.iter().collect()),
+        tokens: topology.map_or_else(SortedMap::new, |topology| topology.ring.iter().collect()),
         incarnations: state.nodes().map(|(id, node)| (id, node.incarnation)).collect(),
     }
 }

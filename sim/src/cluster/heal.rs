@@ -1,12 +1,11 @@
 //! The heal phase: every Raft group must reach its intended members, every node must catch up, and no request
 //! may remain pending.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use broker::test_hooks::CLUSTER_GROUP;
 use broker::test_hooks::TestHooks;
 use metadata::cluster::NodeState;
 use raft::MemberRole;
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, VnodeId};
 
 use super::client::Op;
@@ -107,7 +106,7 @@ impl World {
             return Some("the cluster Raft group has no leader".to_owned());
         };
         let state = self.nodes[&leader].process.as_ref()?.node.cluster_metadata();
-        let registered: BTreeMap<NodeId, NodeState> =
+        let registered: SortedMap<NodeId, NodeState> =
             state.nodes().map(|(id, node)| (id, node.state)).collect();
         let other = registered
             .iter()
@@ -140,13 +139,13 @@ impl World {
     fn group_blocker(
         &self,
         group: VnodeId,
-        placed: Option<BTreeSet<NodeId>>,
+        placed: Option<SortedSet<NodeId>>,
         target: usize,
     ) -> Option<String> {
         let Some((leader, replica)) = self.leader(group) else {
             return Some(format!("{group} has no leader"));
         };
-        let members: BTreeSet<NodeId> = replica.members().iter().map(|(member, _)| member.node).collect();
+        let members: SortedSet<NodeId> = replica.members().iter().map(|(member, _)| member.node).collect();
         if let Some((learner, _)) = replica.members().iter().find(|(_, part)| *part == MemberRole::Learner) {
             return Some(format!("{learner:?} of {group} is still a learner"));
         }

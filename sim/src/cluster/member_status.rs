@@ -4,10 +4,9 @@
 //! failed unless that member had a disk fault. After healing, every node must report every member as a
 //! caught-up voter.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use broker::Reply;
 use broker::test_hooks::CLUSTER_GROUP;
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, VnodeId};
 use wire::Payload;
 use wire::response::{RaftGroupStatus, RaftMemberState};
@@ -23,7 +22,7 @@ const TIMEOUT: u64 = 60_000_000;
 /// (`false`).
 #[derive(Debug, Default)]
 pub(super) struct StatusReports {
-    degraded: BTreeMap<(NodeId, bool), Option<String>>,
+    degraded: SortedMap<(NodeId, bool), Option<String>>,
 }
 
 impl World {
@@ -42,7 +41,7 @@ impl World {
             }
         };
         for (group, state) in &groups {
-            let nodes: BTreeSet<NodeId> = state.members.iter().map(|member| member.node).collect();
+            let nodes: SortedSet<NodeId> = state.members.iter().map(|member| member.node).collect();
             ensure(nodes.len() == state.members.len(), "MEMBER-STATUS", || {
                 format!("node {id} lists a member of {group} twice: {state:?}")
             })?;

@@ -3,10 +3,9 @@
 //! It knows nothing of nodes, Raft groups or logs. A change with an unknown outcome may be applied at most
 //! once. A refused change must not be applied.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use metadata::cluster::{Address, Cluster};
 use metadata::vnode::{Life, Vnode};
+use types::collections::{SortedMap, SortedSet};
 use types::{TopicName, VnodeId};
 
 use crate::invariants::{Violation, ensure};
@@ -55,8 +54,8 @@ pub(super) struct Topic {
     pub(super) splits: OutcomeCount,
     pub(super) merges: OutcomeCount,
     /// Ranges created by acknowledged splits and merges.
-    pub(super) children: BTreeSet<u64>,
-    pub(super) groups: BTreeMap<String, OutcomeCount>,
+    pub(super) children: SortedSet<u64>,
+    pub(super) groups: SortedMap<String, OutcomeCount>,
 }
 
 /// The history of a user. Usernames are never reused.
@@ -71,10 +70,10 @@ pub(super) struct User {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Model {
     /// Each range as it was first seen, because the metadata removes retired ones.
-    ranges: BTreeMap<types::RangeId, metadata::vnode::Range>,
-    removed_ranges: BTreeMap<types::TopicId, u64>,
-    pub(super) topics: BTreeMap<String, Topic>,
-    pub(super) users: BTreeMap<String, User>,
+    ranges: SortedMap<types::RangeId, metadata::vnode::Range>,
+    removed_ranges: SortedMap<types::TopicId, u64>,
+    pub(super) topics: SortedMap<String, Topic>,
+    pub(super) users: SortedMap<String, User>,
 }
 
 /// The source address of failed logins.
@@ -108,7 +107,7 @@ impl Model {
     pub(super) fn check(
         &self,
         cluster: &Cluster,
-        vnodes: &BTreeMap<VnodeId, &Vnode>,
+        vnodes: &SortedMap<VnodeId, &Vnode>,
     ) -> Result<(), Violation> {
         for (name, topic) in &self.topics {
             self.check_topic(name, topic, vnodes)?;
@@ -146,7 +145,7 @@ impl Model {
         &self,
         name: &str,
         topic: &Topic,
-        vnodes: &BTreeMap<VnodeId, &Vnode>,
+        vnodes: &SortedMap<VnodeId, &Vnode>,
     ) -> Result<(), Violation> {
         let key = TopicName::new(name.as_bytes()).expect("generated topic names are valid");
         let owners: Vec<_> =
@@ -189,7 +188,7 @@ impl Model {
         ensure(is_valid, "EXACTLY-ONCE", || {
             format!("{name} has {splits} ranges from splits and {merges} from merges; {topic:?}")
         })?;
-        let present: BTreeSet<u64> = ranges().map(|(range, _)| range.seq.0).collect();
+        let present: SortedSet<u64> = ranges().map(|(range, _)| range.seq.0).collect();
         ensure(topic.children.is_subset(&present), "DURABILITY", || {
             format!("{name} has ranges {present:?}; {topic:?}")
         })?;

@@ -3,11 +3,10 @@
 //! Frames keep their order only within a stream, which covers every order that a busy link could choose. A
 //! partition buffers frames and delivers them if it heals before the link's idle timeout.
 
-use std::collections::BTreeMap;
-
 use bytes::{Buf, Bytes};
 use rand::Rng;
 use types::NodeId;
+use types::collections::SortedMap;
 
 use super::gray_faults::PathFault;
 use super::peer_link::LinkId;
@@ -27,9 +26,9 @@ const RETRANSMIT_AFTER: u64 = 200_000;
 struct Connection {
     number: u64,
     /// The latest scheduled arrival for each sender and stream.
-    last_arrival: BTreeMap<(NodeId, u32), u64>,
+    last_arrival: SortedMap<(NodeId, u32), u64>,
     /// What each sender has written to a cut link.
-    buffered: BTreeMap<NodeId, Vec<u8>>,
+    buffered: SortedMap<NodeId, Vec<u8>>,
 }
 
 /// The links and connections between nodes.
@@ -38,7 +37,7 @@ pub(super) struct Network {
     /// Two nodes whose connection bypasses their cut link through a third node.
     pub(super) relayed: Option<[NodeId; 2]>,
     /// The faulty links, by sender and receiver.
-    pub(super) bad_paths: BTreeMap<(NodeId, NodeId), PathFault>,
+    pub(super) bad_paths: SortedMap<(NodeId, NodeId), PathFault>,
     /// A vnode whose Raft messages are all lost.
     pub(super) muted: Option<types::VnodeId>,
     /// A node that neither sends nor receives the Raft messages of one vnode.
@@ -50,8 +49,8 @@ pub(super) struct Network {
     /// A node with some slow streams, so that it learns one fact much later than another.
     lagging: Option<NodeId>,
     /// The extra delay by sender, receiver and stream, chosen at the stream's first frame.
-    stream_delays: BTreeMap<(NodeId, NodeId, u32), u64>,
-    connections: BTreeMap<(NodeId, NodeId), Connection>,
+    stream_delays: SortedMap<(NodeId, NodeId, u32), u64>,
+    connections: SortedMap<(NodeId, NodeId), Connection>,
 }
 
 impl Network {
@@ -59,14 +58,14 @@ impl Network {
         Self {
             links: Links::new(3000, true),
             relayed: None,
-            bad_paths: BTreeMap::new(),
+            bad_paths: SortedMap::new(),
             muted: None,
             cut_replica: None,
             held_commits: None,
             held_down: Vec::new(),
             lagging: None,
-            stream_delays: BTreeMap::new(),
-            connections: BTreeMap::new(),
+            stream_delays: SortedMap::new(),
+            connections: SortedMap::new(),
         }
     }
 
@@ -150,7 +149,7 @@ impl World {
 
     fn connect(&mut self, dialer: NodeId, acceptor: NodeId) {
         let number = self.next_number();
-        let connection = Connection { number, last_arrival: BTreeMap::new(), buffered: BTreeMap::new() };
+        let connection = Connection { number, last_arrival: SortedMap::new(), buffered: SortedMap::new() };
         self.network.connections.insert(pair(dialer, acceptor), connection);
         self.open_link(acceptor, dialer, number, false);
         self.open_link(dialer, acceptor, number, true);

@@ -1,7 +1,5 @@
 //! A simulated node: its two disks and its current process.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use broker::api::maintenance_config::LogEvent as MaintenanceLogEvent;
 use broker::{
     Action, Actions, BootstrapMode, Config, Event, LockoutRules, LogEvent, NodeIdentity, Permissions,
@@ -10,6 +8,7 @@ use broker::{
 use connection::ClientEvent;
 use rand::Rng;
 use storage::disk::{Completion, Disk};
+use types::collections::{SortedMap, SortedSet};
 use types::{Incarnation, Instant, NodeId, RaftIndex, VnodeId, WallTime};
 
 use super::consistency::GroupStatus;
@@ -41,19 +40,19 @@ pub(super) struct Process {
     immediate_wakeups: u32,
     busy: [bool; 2],
     /// The peers that the node wants connections to.
-    pub(super) peers: BTreeSet<NodeId>,
+    pub(super) peers: SortedSet<NodeId>,
     /// Number of the current connection to each peer, as this process sees it.
-    pub(super) connections: BTreeMap<NodeId, u64>,
+    pub(super) connections: SortedMap<NodeId, u64>,
     pub(super) links: PeerLinks,
     /// The failure detector's last report on each peer.
-    pub(super) peer_views: BTreeMap<NodeId, PeerView>,
+    pub(super) peer_views: SortedMap<NodeId, PeerView>,
     /// The last observed applied index of each Raft group.
-    pub(super) last_applied: BTreeMap<VnodeId, RaftIndex>,
+    pub(super) last_applied: SortedMap<VnodeId, RaftIndex>,
     /// Each Raft group's status when it was last checked.
-    pub(super) checked: BTreeMap<VnodeId, GroupStatus>,
-    pub(super) led_groups: BTreeSet<VnodeId>,
+    pub(super) checked: SortedMap<VnodeId, GroupStatus>,
+    pub(super) led_groups: SortedSet<VnodeId>,
     /// Each Raft group's highest acknowledged index when this process started.
-    pub(super) acked_at_start: BTreeMap<VnodeId, RaftIndex>,
+    pub(super) acked_at_start: SortedMap<VnodeId, RaftIndex>,
     /// The vnodes without which the process became ready, and which it has not loaded since.
     pub(super) unloaded: Vec<VnodeId>,
     /// An event batch is open, and its buffered work has not been flushed.
@@ -183,13 +182,13 @@ impl World {
             wake_at: None,
             immediate_wakeups: 0,
             busy: [false; 2],
-            peers: BTreeSet::new(),
-            connections: BTreeMap::new(),
+            peers: SortedSet::new(),
+            connections: SortedMap::new(),
             links: PeerLinks::default(),
-            peer_views: BTreeMap::new(),
-            last_applied: BTreeMap::new(),
-            checked: BTreeMap::new(),
-            led_groups: BTreeSet::new(),
+            peer_views: SortedMap::new(),
+            last_applied: SortedMap::new(),
+            checked: SortedMap::new(),
+            led_groups: SortedSet::new(),
             acked_at_start: self.consistency.acknowledged(),
             unloaded: Vec::new(),
             batching: false,

@@ -1,12 +1,11 @@
 //! The simulated operator, who adds, drains and removes nodes and replaces wiped ones.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use broker::test_hooks::CLUSTER_GROUP;
 use broker::test_hooks::TestHooks;
 use metadata::cluster::{ChangeNode, Command, NodeState};
 use raft::Group;
 use rand::Rng;
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, VnodeId};
 
 use super::world::{SimEvent, World};
@@ -16,9 +15,9 @@ use crate::invariants::Violation;
 #[derive(Debug, Default)]
 pub(super) struct Operator {
     /// For each node, the last boot during which disk faults were injected.
-    pub(super) faulty: BTreeMap<NodeId, u64>,
+    pub(super) faulty: SortedMap<NodeId, u64>,
     /// Wiped nodes, which the operator must force-remove.
-    wiped: BTreeSet<NodeId>,
+    wiped: SortedSet<NodeId>,
 }
 
 impl World {
@@ -37,7 +36,7 @@ impl World {
         }
         let Some(via) = self.random_ready_node() else { return Ok(()) };
         let state = self.process(via).node.cluster_metadata();
-        let registered: BTreeMap<NodeId, NodeState> =
+        let registered: SortedMap<NodeId, NodeState> =
             state.nodes().map(|(id, node)| (id, node.state)).collect();
         let expected = state.nodes_revision();
         let wiped = self.operator.wiped.iter().copied().find(|id| registered.contains_key(id));

@@ -4,10 +4,9 @@
 //!   index.
 //! - A node never takes a topic that it has not loaded for one that does not exist.
 
-use std::collections::BTreeMap;
-
 use broker::test_hooks::TestHooks;
 use metadata::vnode::Vnode;
+use types::collections::SortedMap;
 use types::{NodeId, RaftIndex, TopicId, VnodeId};
 
 use super::world::World;
@@ -18,9 +17,9 @@ const STATES_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct PartialViews {
-    complete: BTreeMap<VnodeId, BTreeMap<RaftIndex, Vnode>>,
+    complete: SortedMap<VnodeId, SortedMap<RaftIndex, Vnode>>,
     /// The index and number of topics of each view when it was last compared.
-    compared: BTreeMap<(NodeId, VnodeId), (RaftIndex, usize)>,
+    compared: SortedMap<(NodeId, VnodeId), (RaftIndex, usize)>,
 }
 
 impl PartialViews {

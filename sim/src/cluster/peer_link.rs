@@ -3,7 +3,7 @@
 //! As in the server, links run beside the node's core. They keep answering pings while it is paused, and
 //! return a message's window credit only once the core has taken it.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use broker::{CallId, Event, PeerEvent, RpcId};
@@ -11,6 +11,7 @@ use bytes::{Buf, Bytes};
 use peer::message::Category;
 use peer::{Link, Message, PathTest, PeerIdentity, Received, Secret, Setup, Trust, WindowPermit};
 use rand::Rng;
+use types::collections::{SortedMap, SortedSet};
 use types::{Incarnation, Instant, NodeId, VectoredBuf};
 
 use super::world::{SimEvent, World};
@@ -27,19 +28,19 @@ pub(crate) struct LinkId {
 /// The links of one process.
 #[derive(Default)]
 pub(super) struct PeerLinks {
-    ends: BTreeMap<NodeId, End>,
+    ends: SortedMap<NodeId, End>,
     /// Events that the core has not taken yet.
     events: VecDeque<(LinkId, PeerEvent, Option<WindowPermit>)>,
-    answered: BTreeSet<CallId>,
+    answered: SortedSet<CallId>,
     /// The boot of each peer whose connection has broken before.
-    broken: BTreeMap<NodeId, u64>,
+    broken: SortedMap<NodeId, u64>,
 }
 
 pub(crate) struct End {
     pub(crate) id: LinkId,
     pub(crate) link: Link,
     pub(crate) is_up: bool,
-    pub(crate) rpcs: BTreeMap<peer::CallId, RpcId>,
+    pub(crate) rpcs: SortedMap<peer::CallId, RpcId>,
     /// When its next timer event is scheduled.
     wake_at: u64,
     /// The test that must pass before the peer is up, and the peer's boot.
@@ -62,7 +63,7 @@ impl End {
         let trust = Trust::Secret(Secret::new(b"the secret of the cluster").expect("it is long enough"));
         let setup = Setup { identity, trust, channel_binding: Bytes::new(), nonce };
         let link = if is_dialer { Link::dial(setup, Some(id.peer), now) } else { Link::accept(setup, now) };
-        Self { id, link, is_up: false, rpcs: BTreeMap::new(), wake_at: u64::MAX, test: None }
+        Self { id, link, is_up: false, rpcs: SortedMap::new(), wake_at: u64::MAX, test: None }
     }
 
     pub(crate) fn next_event(

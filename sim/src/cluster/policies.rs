@@ -4,8 +4,6 @@
 //! replicas. Topics of the record workload get only placement policies, because the `loss` world covers
 //! retention.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use broker::Request;
 use broker::test_hooks::CLUSTER_GROUP;
 use broker::test_hooks::TestHooks;
@@ -14,6 +12,7 @@ use metadata::cluster::{Cluster, Policy};
 use metadata::vnode::Vnode;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
+use types::collections::{SortedMap, SortedSet};
 use types::settings::{RETENTION_BYTES, SPREAD_BY};
 use types::{NodeId, SegmentId, TopicName, VnodeId};
 
@@ -92,15 +91,15 @@ struct Binding {
 #[derive(Debug, Default)]
 pub(super) struct Administrators {
     rng: Option<SmallRng>,
-    policies: BTreeMap<String, PolicyHistory>,
-    bindings: BTreeMap<String, Vec<Binding>>,
+    policies: SortedMap<String, PolicyHistory>,
+    bindings: SortedMap<String, Vec<Binding>>,
     flag: OutcomeCount,
 }
 
 impl Administrators {
     pub(super) fn new(seed: u64) -> Self {
         let rng = (seed % 3 == 2).then(|| SmallRng::seed_from_u64(seed ^ 0x706f_6c69_6369_6573));
-        Self { rng, policies: BTreeMap::new(), bindings: BTreeMap::new(), flag: OutcomeCount::default() }
+        Self { rng, policies: SortedMap::new(), bindings: SortedMap::new(), flag: OutcomeCount::default() }
     }
 
     /// Picks the next request, if any.
@@ -165,7 +164,7 @@ impl Administrators {
     pub(super) fn check(
         &self,
         cluster: &Cluster,
-        vnodes: &BTreeMap<VnodeId, &Vnode>,
+        vnodes: &SortedMap<VnodeId, &Vnode>,
     ) -> Result<(), Violation> {
         let is_enabled = cluster.is_enabled(FLAG);
         let is_valid = if is_enabled { self.flag.possibly_applied() } else { self.flag.acked == 0 };
@@ -242,7 +241,7 @@ impl World {
         if policy.has_constraints() {
             return None;
         }
-        let racks = |nodes: &[NodeId]| nodes.iter().copied().map(rack).collect::<BTreeSet<_>>().len();
+        let racks = |nodes: &[NodeId]| nodes.iter().copied().map(rack).collect::<SortedSet<_>>().len();
         let (actual, possible) = (racks(replicas), racks(&self.ids()).min(replicas.len()));
         (policy.get(SPREAD_BY) == Some(RACK) && actual < possible)
             .then(|| format!("{segment} spans {actual} racks on {replicas:?}, but could span {possible}"))

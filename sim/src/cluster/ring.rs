@@ -6,12 +6,11 @@
 //! - C-5: with no ring change in progress, token ranges and topic locations match the ring.
 //! - No node removes a replica that the metadata lists.
 
-use std::collections::BTreeMap;
-
 use broker::test_hooks::CLUSTER_GROUP;
 use broker::test_hooks::TestHooks;
 use metadata::vnode::{Ownership, Vnode};
 use rand::Rng;
+use types::collections::SortedMap;
 use types::keyspace::KeyHash;
 use types::{NodeId, RaftIndex, TokenRange, TopicId, VnodeId};
 
@@ -29,12 +28,12 @@ struct VnodeSnapshot {
     ownership: Ownership,
     ring_version: u64,
     /// Topic names by id.
-    topics: BTreeMap<TopicId, String>,
+    topics: SortedMap<TopicId, String>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct RingChecker {
-    vnodes: BTreeMap<VnodeId, VnodeSnapshot>,
+    vnodes: SortedMap<VnodeId, VnodeSnapshot>,
     /// The highest observed applied index of the cluster Raft group.
     cluster_applied: RaftIndex,
     vnodes_peak: usize,

@@ -1,6 +1,5 @@
 //! Scripted three-node scenarios with long-lasting faults that the random schedule rarely produces.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use broker::test_hooks::CLUSTER_GROUP;
@@ -10,6 +9,7 @@ use peer::Message;
 use peer::message::ReadIndexReply;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
+use types::collections::SortedSet;
 use types::{NodeId, Term};
 
 use super::client::Op;
@@ -240,7 +240,7 @@ pub fn snapshots_lost(seed: u64, delete: bool, options: Options) -> Outcome {
         }
         let until = world.clock.now + 3_000_000;
         world.run_until(until)?;
-        let replicas = |world: &World| -> BTreeSet<String> {
+        let replicas = |world: &World| -> SortedSet<String> {
             let entries = world.nodes[&victim].disks[0].list(Layer::Cached).into_iter();
             entries.filter(|(_, entry)| matches!(entry, EntryKind::Dir)).map(|(name, _)| name).collect()
         };

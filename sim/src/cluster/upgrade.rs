@@ -7,7 +7,6 @@
 //! - Machine versions obey INV-48, and members on different builds keep equal states (INV-45).
 //! - Finalizing and the flag succeed once all nodes are upgraded and the cluster has healed.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use broker::Build;
@@ -15,6 +14,7 @@ use broker::test_hooks::CLUSTER_GROUP;
 use broker::test_hooks::TestHooks;
 use metadata::cluster::{Cluster, NodeState};
 use types::NodeId;
+use types::collections::{SortedMap, SortedSet};
 
 use super::client::Op;
 use super::policies::{Change, FLAG};
@@ -31,30 +31,30 @@ pub(super) struct Upgrade {
     /// Whether any node has applied the new machine version.
     is_finalized: bool,
     /// Nodes that would run the old build on their next boot.
-    old_installed: BTreeSet<NodeId>,
+    old_installed: SortedSet<NodeId>,
     /// Nodes whose last boot ran the old build.
-    old_running: BTreeSet<NodeId>,
+    old_running: SortedSet<NodeId>,
     /// The format markers that have been raised.
-    formats: BTreeMap<NodeId, u16>,
+    formats: SortedMap<NodeId, u16>,
 }
 
 impl Upgrade {
     /// Enables the upgrade in a third of the seeds that have an admin workload.
     pub(super) fn new(seed: u64, nodes: Vec<NodeId>) -> Self {
         let is_enabled = seed % 9 == 8;
-        let old_installed: BTreeSet<NodeId> = nodes.into_iter().filter(|_| is_enabled).collect();
+        let old_installed: SortedSet<NodeId> = nodes.into_iter().filter(|_| is_enabled).collect();
         let new = if is_enabled { Build::CANARY } else { Build::CURRENT };
         Self { is_enabled, new, old_running: old_installed.clone(), old_installed, ..Self::default() }
     }
 
     /// Records a boot and returns the feature flags that the node's build supports.
-    pub(super) fn on_boot(&mut self, id: NodeId) -> BTreeSet<Arc<str>> {
+    pub(super) fn on_boot(&mut self, id: NodeId) -> SortedSet<Arc<str>> {
         if self.old_installed.contains(&id) {
             self.old_running.insert(id);
-            return BTreeSet::new();
+            return SortedSet::new();
         }
         self.old_running.remove(&id);
-        BTreeSet::from([FLAG.into()])
+        SortedSet::from([FLAG.into()])
     }
 
     /// The format of the node's directories. New ones have the oldest, as in the server.

@@ -3,12 +3,11 @@
 //! A voter is reachable while its process runs, it hosts the group and its messages reach the leader. It
 //! counts as reachable slightly longer, because a leader cannot detect a failure instantly.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use broker::test_hooks::CLUSTER_GROUP;
 use broker::test_hooks::TestHooks;
 use metadata::cluster::NodeState;
 use raft::{MemberRole, Role};
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, RaftIndex, Term, VnodeId};
 
 use super::heal::cluster_group_size;
@@ -25,8 +24,8 @@ const SAMPLE_INTERVAL: u64 = 20_000;
 /// A Raft group's members as last observed on its leader.
 #[derive(Debug, Default)]
 struct ObservedMembers {
-    voters: BTreeSet<NodeId>,
-    learners: BTreeSet<NodeId>,
+    voters: SortedSet<NodeId>,
+    learners: SortedSet<NodeId>,
     /// The leader's applied index for this group.
     applied: RaftIndex,
     /// The leader's applied index for the cluster Raft group.
@@ -34,20 +33,20 @@ struct ObservedMembers {
     term: Term,
     observed_at: u64,
     /// The voters that were reachable when the current membership change began.
-    reachable_at_start: Option<BTreeSet<NodeId>>,
+    reachable_at_start: Option<SortedSet<NodeId>>,
     /// Recent target voter counts, each with the time it last applied.
-    recent_targets: BTreeMap<usize, u64>,
+    recent_targets: SortedMap<usize, u64>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct VoterChecker {
-    groups: BTreeMap<VnodeId, ObservedMembers>,
+    groups: SortedMap<VnodeId, ObservedMembers>,
     /// When each member was last reachable from its group's leader.
-    reachable_at: BTreeMap<(VnodeId, NodeId), u64>,
+    reachable_at: SortedMap<(VnodeId, NodeId), u64>,
     /// When each member was last unreachable from its group's leader.
-    unreachable_at: BTreeMap<(VnodeId, NodeId), u64>,
+    unreachable_at: SortedMap<(VnodeId, NodeId), u64>,
     /// Time of the last delivery for each (sender, receiver).
-    last_message_at: BTreeMap<(NodeId, NodeId), u64>,
+    last_message_at: SortedMap<(NodeId, NodeId), u64>,
 }
 
 impl VoterChecker {
@@ -57,7 +56,7 @@ impl VoterChecker {
         self.last_message_at.insert((from, to), now);
     }
 
-    fn recently_reachable(&self, group: VnodeId, voters: &BTreeSet<NodeId>, now: u64) -> BTreeSet<NodeId> {
+    fn recently_reachable(&self, group: VnodeId, voters: &SortedSet<NodeId>, now: u64) -> SortedSet<NodeId> {
         let is_reachable = |node: &&NodeId| {
             self.reachable_at.get(&(group, **node)).is_some_and(|at| at + DETECTION_DELAY >= now)
         };
@@ -80,7 +79,7 @@ impl World {
         }
         let with_role = |role: MemberRole| {
             let members = replica.members().iter().filter(move |(_, member_role)| *member_role == role);
-            members.map(|(member, _)| member.node).collect::<BTreeSet<NodeId>>()
+            members.map(|(member, _)| member.node).collect::<SortedSet<NodeId>>()
         };
         let (voters, learners) = (with_role(MemberRole::Voter), with_role(MemberRole::Learner));
         self.sample_reachability(id, group);
@@ -111,7 +110,7 @@ impl World {
             self.voters.unreachable_at.get(&(group, *node)).is_none_or(|at| at + CHANGE_LATENCY < now)
         };
         let removed = observed.voters.difference(&voters).copied().filter(stayed_reachable);
-        let removed: BTreeSet<NodeId> =
+        let removed: SortedSet<NodeId> =
             removed.filter(|node| self.reaches(id, *node, group) && self.is_reachable(id, *node)).collect();
         // Ignore force-removed nodes, which have just been wiped.
         let state = self.nodes[&id].process.as_ref().map(|process| process.node.cluster_metadata());

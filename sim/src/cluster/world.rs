@@ -1,6 +1,5 @@
 //! World state, the virtual clock and the event queue.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use peer::Message;
@@ -8,6 +7,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use storage::disk::Completion;
 use types::NodeId;
+use types::collections::SortedMap;
 
 use super::Summary;
 use super::client::Clients;
@@ -103,7 +103,7 @@ pub(super) struct World {
     pub(super) fault_rng: SmallRng,
     /// Drives the grouping of events into batches.
     pub(super) batch_rng: SmallRng,
-    pub(super) nodes: BTreeMap<NodeId, Node>,
+    pub(super) nodes: SortedMap<NodeId, Node>,
     pub(super) network: Network,
     pub(super) consistency: ConsistencyChecker,
     pub(super) voters: VoterChecker,
@@ -186,7 +186,7 @@ impl World {
             rng,
             fault_rng,
             batch_rng: batch_rng(!seed),
-            nodes: BTreeMap::new(),
+            nodes: SortedMap::new(),
             network: Network::new(),
             consistency: ConsistencyChecker::default(),
             voters: VoterChecker::default(),

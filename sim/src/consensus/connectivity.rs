@@ -4,11 +4,10 @@
 //! detects that after a delay, and it reconnects once it can. Some connections drop spuriously, so followers
 //! sometimes suspect a healthy leader.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
-
 use rand::Rng;
 use types::NodeId;
+use types::collections::Entry;
+use types::collections::{SortedMap, SortedSet};
 
 use super::world::World;
 
@@ -16,11 +15,11 @@ use super::world::World;
 const DETECTION_TICKS_MAX: u64 = 20;
 
 /// For each disconnected peer, the tick at which the process detects the disconnect.
-pub(super) type Disconnects = BTreeMap<NodeId, u64>;
+pub(super) type Disconnects = SortedMap<NodeId, u64>;
 
 impl World {
     /// Updates a node's connections and returns the peers it believes unreachable.
-    pub(super) fn unreachable_peers(&mut self, id: NodeId) -> BTreeSet<NodeId> {
+    pub(super) fn unreachable_peers(&mut self, id: NodeId) -> SortedSet<NodeId> {
         let ticks = self.process(id).ticks;
         let mut disconnects = std::mem::take(&mut self.process(id).disconnects);
         for other in self.ids() {

@@ -1,10 +1,9 @@
 //! Measures the traffic of idle Raft groups on three nodes with fault-free disks and links.
 
-use std::collections::BTreeMap;
-
 use consensus::{Action, Config, Host};
 use raft::Role;
 use storage::disk::Disk;
+use types::collections::SortedMap;
 use types::{NodeId, VnodeId};
 
 use super::network::EnvelopeBatch;
@@ -14,7 +13,7 @@ use crate::disk::{Faults, SimDisk};
 const TICKS_MAX: u64 = 400;
 
 pub struct IdleCluster {
-    nodes: BTreeMap<NodeId, (Host, SimDisk)>,
+    nodes: SortedMap<NodeId, (Host, SimDisk)>,
     /// Raft envelopes sent so far.
     pub envelopes: u64,
     /// Bytes sent so far, including each envelope's group id.

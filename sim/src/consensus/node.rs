@@ -1,13 +1,12 @@
 //! A simulated node: its disk, and the process that hosts its Raft replicas.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use consensus::{Action, Config, Host, Stop};
 use raft::{Change, EntryId, ProposalId, ReadId, Role};
 use rand::Rng;
 use storage::disk::Disk;
 use storage::raft_log;
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, RaftIndex, Term, VnodeId};
 
 use super::connectivity::Disconnects;
@@ -28,9 +27,9 @@ pub(super) enum Proposed {
 #[derive(Debug, Default)]
 pub(super) struct ReplicaState {
     pub(super) machine: StateMachine,
-    pub(super) proposals: BTreeMap<ProposalId, Proposed>,
+    pub(super) proposals: SortedMap<ProposalId, Proposed>,
     /// The minimum number of commands that each pending read must observe.
-    pub(super) reads: BTreeMap<ReadId, u64>,
+    pub(super) reads: SortedMap<ReadId, u64>,
 }
 
 #[derive(Debug)]
@@ -41,9 +40,9 @@ pub(super) struct Process {
     has_log_gap: bool,
     /// Its log has failed and accepts no more writes.
     pub(super) has_failed: bool,
-    pub(super) replica_states: BTreeMap<VnodeId, ReplicaState>,
+    pub(super) replica_states: SortedMap<VnodeId, ReplicaState>,
     /// Groups whose state machine may have changed since the last check.
-    touched: BTreeSet<VnodeId>,
+    touched: SortedSet<VnodeId>,
     disk_scheduled: bool,
     pub(super) ticks: u64,
     pub(super) disconnects: Disconnects,
@@ -124,8 +123,8 @@ impl World {
             is_recovered: false,
             has_log_gap: false,
             has_failed: false,
-            replica_states: BTreeMap::new(),
-            touched: BTreeSet::new(),
+            replica_states: SortedMap::new(),
+            touched: SortedSet::new(),
             disk_scheduled: false,
             ticks: 0,
             // A new process has no connections.
@@ -177,7 +176,8 @@ impl World {
         let tick_micros = self.nodes[&id].tick_micros;
         self.clock.schedule_in(tick_micros, SimEvent::Tick(id, boot_id));
         self.process(id).ticks += 1;
-        let unreachable = if self.detects_disconnects { self.unreachable_peers(id) } else { BTreeSet::new() };
+        let unreachable =
+            if self.detects_disconnects { self.unreachable_peers(id) } else { SortedSet::new() };
         let process = self.process(id);
         if process.is_recovered {
             process.host.mark_unreachable_leaders(|node| unreachable.contains(&node));

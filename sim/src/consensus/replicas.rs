@@ -3,10 +3,9 @@
 //! An id belongs to one node and is never reused. While it is live, the replica must recover every term, vote
 //! and entry that it reported in a message. Once it is superseded or deleted, it must never return.
 
-use std::collections::BTreeMap;
-
 use raft::{Body, Members, Message, ReplicaId};
 use storage::raft_log::GroupView;
+use types::collections::SortedMap;
 use types::{NodeId, RaftIndex, Term, VnodeId};
 
 use crate::invariants::{Violation, ensure};
@@ -24,7 +23,7 @@ struct Claims {
 
 #[derive(Debug, Default)]
 pub(super) struct ReplicaChecker {
-    claims: BTreeMap<(VnodeId, ReplicaId), Claims>,
+    claims: SortedMap<(VnodeId, ReplicaId), Claims>,
 }
 
 impl ReplicaChecker {

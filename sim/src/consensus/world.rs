@@ -1,9 +1,8 @@
 //! The virtual clock and event queue of the consensus world.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, Term, VnodeId};
 
 use super::Summary;
@@ -41,7 +40,7 @@ pub(super) struct GroupModel {
     pub(super) founders: Vec<NodeId>,
     pub(super) target_members: usize,
     /// Membership changes that may still take effect, with the term in which each was proposed.
-    pub(super) changes_in_flight: BTreeMap<u64, Term>,
+    pub(super) changes_in_flight: SortedMap<u64, Term>,
     /// Too many voters may have lost their files for the group to make progress.
     pub(super) quorum_at_risk: bool,
 }
@@ -52,11 +51,11 @@ pub(super) struct World {
     /// Drives the workload.
     pub(super) rng: SmallRng,
     pub(super) fault_rng: SmallRng,
-    pub(super) nodes: BTreeMap<NodeId, Node>,
-    pub(super) groups: BTreeMap<VnodeId, GroupModel>,
+    pub(super) nodes: SortedMap<NodeId, Node>,
+    pub(super) groups: SortedMap<VnodeId, GroupModel>,
     pub(super) replicas: ReplicaChecker,
     /// Replicas that their nodes have reported as damaged.
-    pub(super) lost: BTreeSet<(NodeId, VnodeId)>,
+    pub(super) lost: SortedSet<(NodeId, VnodeId)>,
     pub(super) snapshot_entries: u64,
     pub(super) snapshot_bytes: u64,
     pub(super) log_file_bytes: u64,
@@ -68,7 +67,7 @@ pub(super) struct World {
     /// Whether this run may destroy files that a group needs for its quorum.
     pub(super) allows_quorum_loss: bool,
     /// Nodes that will not come back.
-    pub(super) replaced: BTreeSet<NodeId>,
+    pub(super) replaced: SortedSet<NodeId>,
     pub(super) detects_disconnects: bool,
     pub(super) healing: bool,
     pub(super) summary: Summary,
@@ -103,14 +102,14 @@ impl World {
             log_file_bytes: [4096, 16 * 1024, 256 * 1024][rng.random_range(0..3)],
             change_every: if rng.random_bool(0.7) { rng.random_range(4..60) } else { 0 },
             allows_quorum_loss: fault_rng.random_bool(0.1),
-            replaced: BTreeSet::new(),
+            replaced: SortedSet::new(),
             detects_disconnects: fault_rng.random_bool(0.7),
             rng,
             fault_rng,
-            nodes: BTreeMap::new(),
-            groups: BTreeMap::new(),
+            nodes: SortedMap::new(),
+            groups: SortedMap::new(),
             replicas: ReplicaChecker::default(),
-            lost: BTreeSet::new(),
+            lost: SortedSet::new(),
             links,
             last_id: 0,
             healing: false,

@@ -383,7 +383,7 @@ mod tests {
 
     #[test]
     fn reopen_after_failed_sync_reads_durable_image() {
-        let mut seen = std::collections::BTreeSet::new();
+        let mut seen = types::collections::SortedSet::new();
         for seed in 0..200 {
             let mut rng = SmallRng::seed_from_u64(seed);
             let mut file = File::default();

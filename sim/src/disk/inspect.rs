@@ -1,6 +1,6 @@
 //! Read-only access to the simulated disk for checkers and tests.
 
-use std::collections::BTreeMap;
+use types::collections::SortedMap;
 
 use super::namespace::{Inode, Layer};
 use super::trace::Trace;
@@ -27,7 +27,7 @@ impl SimDisk {
 
     /// Lists every entry, as `name` or `dir/name`.
     #[must_use]
-    pub fn list(&self, layer: Layer) -> BTreeMap<String, EntryKind> {
+    pub fn list(&self, layer: Layer) -> SortedMap<String, EntryKind> {
         let kind_of = |node| match node {
             Inode::Dir(_) => EntryKind::Dir,
             Inode::File(inode) => {

@@ -6,11 +6,11 @@
 //!
 //! Invariant: applying a directory's `pending` changes in order to `durable` yields `cached`.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rand::Rng;
 use storage::disk::{Dir, Entry, ErrorKind, Name, Path};
+use types::collections::{SortedMap, SortedSet};
 
 use super::faults::DirEntryLoss;
 
@@ -28,7 +28,7 @@ pub(crate) enum Inode {
     Dir(DirInode),
 }
 
-type Entries = BTreeMap<Arc<str>, Inode>;
+type Entries = SortedMap<Arc<str>, Inode>;
 
 /// Entries that are added or removed atomically.
 type Change = Vec<(Arc<str>, Option<Inode>)>;
@@ -87,13 +87,13 @@ const ROOT: DirInode = DirInode(0);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Namespace {
-    directories: BTreeMap<DirInode, Directory>,
+    directories: SortedMap<DirInode, Directory>,
     next_inode: u64,
 }
 
 impl Namespace {
     pub(crate) fn new() -> Self {
-        Self { directories: BTreeMap::from([(ROOT, Directory::default())]), next_inode: 1 }
+        Self { directories: SortedMap::from([(ROOT, Directory::default())]), next_inode: 1 }
     }
 
     fn resolve_dir(&self, dir: &Dir) -> Result<DirInode, ErrorKind> {
@@ -228,8 +228,8 @@ impl Namespace {
     }
 
     /// Frees unreachable directories and returns the reachable files.
-    pub(crate) fn collect_garbage(&mut self) -> BTreeSet<FileInode> {
-        let (mut dirs, mut files, mut todo) = (BTreeSet::from([ROOT]), BTreeSet::new(), vec![ROOT]);
+    pub(crate) fn collect_garbage(&mut self) -> SortedSet<FileInode> {
+        let (mut dirs, mut files, mut todo) = (SortedSet::from([ROOT]), SortedSet::new(), vec![ROOT]);
         while let Some(inode) = todo.pop() {
             let directory = self.get(inode);
             let pending = directory.pending.iter().flatten().filter_map(|(_, node)| node.as_ref());
@@ -266,7 +266,7 @@ impl Namespace {
             Inode::Dir(inode) => Some((*inode, synced_dir(&self.get(*inode).durable))),
             Inode::File(_) => None,
         });
-        let mut directories: BTreeMap<DirInode, Directory> = children.collect();
+        let mut directories: SortedMap<DirInode, Directory> = children.collect();
         directories.insert(ROOT, synced_dir(&root));
         Self { directories, next_inode: self.next_inode }
     }

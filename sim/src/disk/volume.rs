@@ -1,6 +1,5 @@
 //! The simulated [`FileSystem`]: runs single system calls against the directories and files, applying faults.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -8,6 +7,7 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 use storage::disk::scheduler::{Failure, FileSystem, LastBlock, WriteCall};
 use storage::disk::{ErrorKind, FileId, Output, Path, Step};
+use types::collections::SortedMap;
 
 use super::faults::{ContractViolations, Faults, Injection, StepClass};
 use super::file::{FILE_BYTES_MAX, File};
@@ -53,8 +53,8 @@ struct OpenFile {
 #[derive(Clone, Debug)]
 pub(crate) struct Volume {
     pub(crate) namespace: Namespace,
-    pub(crate) files: BTreeMap<FileInode, File>,
-    open: BTreeMap<FileId, OpenFile>,
+    pub(crate) files: SortedMap<FileInode, File>,
+    open: SortedMap<FileId, OpenFile>,
     pub(crate) faults: Faults,
     pub(crate) contract_violations: ContractViolations,
     pub(crate) injections: Vec<Injection>,
@@ -124,8 +124,8 @@ impl Volume {
     pub(crate) fn new(rng: SmallRng, faults: Faults, direct_io: bool) -> Self {
         Self {
             namespace: Namespace::new(),
-            files: BTreeMap::new(),
-            open: BTreeMap::new(),
+            files: SortedMap::new(),
+            open: SortedMap::new(),
             faults,
             contract_violations: ContractViolations::default(),
             injections: Vec::new(),

@@ -1,6 +1,6 @@
 //! The virtual clock, its event queue, and the trace of what happened when.
 
-use std::collections::BTreeMap;
+use types::collections::SortedMap;
 
 use super::{Options, Report};
 use crate::disk::SimDisk;
@@ -14,7 +14,7 @@ pub(crate) struct Clock<E = ()> {
     /// Microseconds.
     pub(crate) now: u64,
     /// Ordered by time and then by insertion.
-    queue: BTreeMap<(u64, u64), Box<E>>,
+    queue: SortedMap<(u64, u64), Box<E>>,
     scheduled: u64,
     events_this_instant: u32,
     trace: u64,
@@ -23,7 +23,7 @@ pub(crate) struct Clock<E = ()> {
 
 impl<E> Clock<E> {
     pub(crate) fn new(Options { verbose, .. }: Options) -> Self {
-        Self { now: 1, queue: BTreeMap::new(), scheduled: 0, events_this_instant: 0, trace: 0, verbose }
+        Self { now: 1, queue: SortedMap::new(), scheduled: 0, events_this_instant: 0, trace: 0, verbose }
     }
 
     pub(crate) fn schedule_in(&mut self, micros: u64, event: E) {

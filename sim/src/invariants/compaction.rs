@@ -7,10 +7,10 @@
 //! - COMPACT-READ: a reader gets every record that is not removed, and no report of loss.
 //! - COMPACT-DONE: without faults and writes, only each key's last value remains.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
+use types::collections::{SortedMap, SortedSet};
 use types::record::Record;
 use types::{Offset, RangeSeq};
 
@@ -23,17 +23,17 @@ type Key = (u64, Option<Bytes>);
 /// Everything that is known of the topic. A record's timestamp is its id.
 #[derive(Debug, Default)]
 pub(crate) struct Log {
-    pub(crate) sent: BTreeMap<u64, Record>,
+    pub(crate) sent: SortedMap<u64, Record>,
     /// The records that were acknowledged, read or sealed.
-    pub(crate) committed: BTreeSet<u64>,
+    pub(crate) committed: SortedSet<u64>,
     /// When each record left the listed segments, in microseconds.
-    pub(crate) removed: BTreeMap<u64, u64>,
-    places: BTreeMap<u64, Place>,
-    ids: BTreeMap<Place, u64>,
+    pub(crate) removed: SortedMap<u64, u64>,
+    places: SortedMap<u64, Place>,
+    ids: SortedMap<Place, u64>,
     /// The records in the listed sealed segments.
-    stored: BTreeMap<Place, Key>,
+    stored: SortedMap<Place, Key>,
     /// Every record that was ever sealed.
-    histories: BTreeMap<Key, BTreeMap<Place, u64>>,
+    histories: SortedMap<Key, SortedMap<Place, u64>>,
 }
 
 impl Log {
@@ -65,7 +65,7 @@ impl Log {
     pub(crate) fn replace(
         &mut self,
         span: Range<Place>,
-        kept: &BTreeSet<Place>,
+        kept: &SortedSet<Place>,
         (now, tombstone_micros): (u64, u64),
     ) -> Result<(u64, u64), Violation> {
         let gone = self.stored.range(span).filter(|(place, _)| !kept.contains(place));

@@ -39,12 +39,12 @@
 //! identifies commands by their effects rather than by what the entry claims. It also proposes recognisable
 //! commands with a stale term and checks that they are rejected.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::sync::Arc;
 
 use metadata::machine::Version;
 use metadata::vnode::Ownership;
+use types::collections::{SortedMap, SortedSet};
 use types::{FenceToken, NodeId, RaftIndex, Term, TokenRange, VnodeId};
 
 use super::{Violation, ensure};
@@ -142,9 +142,9 @@ pub(crate) fn rack(node: NodeId) -> u128 {
 
 /// Returns the attributes that a node announces in a given boot.
 #[must_use]
-pub(crate) fn attributes(node: NodeId, boot_id: u64) -> BTreeMap<Arc<str>, Arc<str>> {
+pub(crate) fn attributes(node: NodeId, boot_id: u64) -> SortedMap<Arc<str>, Arc<str>> {
     let pairs = [("life", boot_id.to_string()), (RACK, rack(node).to_string())];
-    let mut attributes = BTreeMap::from(pairs.map(|(key, value)| (Arc::from(key), Arc::from(value))));
+    let mut attributes = SortedMap::from(pairs.map(|(key, value)| (Arc::from(key), Arc::from(value))));
     if boot_id % 2 == 1 {
         attributes.insert(Arc::from("odd"), Arc::from("yes"));
     }
@@ -155,7 +155,7 @@ pub(crate) fn attributes(node: NodeId, boot_id: u64) -> BTreeMap<Arc<str>, Arc<s
 pub(crate) fn attributes_are_current(
     node: NodeId,
     boot_id: u64,
-    recorded: &BTreeMap<Arc<str>, Arc<str>>,
+    recorded: &SortedMap<Arc<str>, Arc<str>>,
 ) -> Result<(), Violation> {
     ensure(*recorded == attributes(node, boot_id), "INV-50", || {
         format!("node {node} has attributes {recorded:?} recorded for boot {boot_id}")
@@ -165,8 +165,8 @@ pub(crate) fn attributes_are_current(
 /// Compares the reachable voters at the start of a change with those after a voter's removal.
 pub(crate) fn enough_reachable_voters(
     (group, removed): (VnodeId, NodeId),
-    before: &BTreeSet<NodeId>,
-    after: &BTreeSet<NodeId>,
+    before: &SortedSet<NodeId>,
+    after: &SortedSet<NodeId>,
     target: usize,
 ) -> Result<(), Violation> {
     ensure(after.len() >= before.len().min(target), "C-7", || {

@@ -46,10 +46,10 @@
 //!
 //! A consumer group's assignment is balanced, and a rebalance moves no range needlessly.
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use peer::message::primary::{Outcome, Refusal};
+use types::collections::SortedMap;
 use types::{MemberName, RangeSeq};
 use wire::{Effect, Reason};
 
@@ -117,11 +117,11 @@ pub(crate) fn delivered_twice(reader: impl Display, record: impl Display) -> Vio
 }
 
 /// Each member's ranges, with their widths.
-pub(crate) type Shares = BTreeMap<MemberName, BTreeMap<RangeSeq, u64>>;
+pub(crate) type Shares = SortedMap<MemberName, SortedMap<RangeSeq, u64>>;
 
 /// No range would make the shares more even by moving to the smallest one.
 pub(crate) fn balanced(shares: &Shares) -> Result<(), Violation> {
-    let total = |ranges: &BTreeMap<RangeSeq, u64>| ranges.values().sum::<u64>();
+    let total = |ranges: &SortedMap<RangeSeq, u64>| ranges.values().sum::<u64>();
     let smallest = shares.values().map(total).min().unwrap_or(0);
     let is_even =
         shares.values().all(|it| it.values().min().is_none_or(|width| total(it) - width <= smallest));

@@ -14,7 +14,7 @@
 //! KAFKA-ERROR: a fault causes only errors that clients recover from. In particular, a topic or partition that
 //! exists is never unknown, and a producer that retries in order is never out of sequence.
 
-use std::collections::BTreeMap;
+use types::collections::SortedMap;
 
 use super::{Violation, ensure};
 
@@ -25,17 +25,17 @@ type RecordId = (u64, u32);
 
 #[derive(Default)]
 pub(crate) struct Offsets {
-    logs: BTreeMap<Partition, Log>,
-    of_record: BTreeMap<RecordId, i64>,
+    logs: SortedMap<Partition, Log>,
+    of_record: SortedMap<RecordId, i64>,
     /// By request. A native acknowledgement has no offset, so it is checked when its record is fetched.
-    pub(crate) acknowledged_at: BTreeMap<u64, u64>,
+    pub(crate) acknowledged_at: SortedMap<u64, u64>,
 }
 
 #[derive(Default)]
 struct Log {
-    records: BTreeMap<i64, RecordId>,
+    records: SortedMap<i64, RecordId>,
     /// The confirmed ends, by the time of their request.
-    ends: BTreeMap<u64, i64>,
+    ends: SortedMap<u64, i64>,
     /// The highest end that any client knows of.
     end: i64,
 }
@@ -90,16 +90,16 @@ pub(crate) struct Owner {
 #[derive(Default)]
 pub(crate) struct Commits {
     /// By partition and generation.
-    owners: BTreeMap<(i32, i32), usize>,
+    owners: SortedMap<(i32, i32), usize>,
     sent: Vec<Commit>,
     /// The number of each partition's last acknowledged commit.
-    pub(crate) acknowledged: BTreeMap<i32, usize>,
+    pub(crate) acknowledged: SortedMap<i32, usize>,
 }
 
 #[derive(Debug)]
 struct Commit {
     by: Owner,
-    offsets: BTreeMap<i32, i64>,
+    offsets: SortedMap<i32, i64>,
     is_stale: bool,
     /// Until then, it may reach the coordinator after later commits of its client.
     is_answered: bool,
@@ -118,7 +118,7 @@ impl Commits {
     }
 
     /// Returns the commit's number, and whether it must be refused.
-    pub(crate) fn send(&mut self, by: Owner, offsets: &BTreeMap<i32, i64>) -> (usize, bool) {
+    pub(crate) fn send(&mut self, by: Owner, offsets: &SortedMap<i32, i64>) -> (usize, bool) {
         let mut since = offsets.keys().flat_map(|it| self.owners.range((*it, by.generation)..(it + 1, 0)));
         let is_stale = since.any(|(_, client)| *client != by.client);
         self.sent.push(Commit { by, offsets: offsets.clone(), is_stale, is_answered: false });

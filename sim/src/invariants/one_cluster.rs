@@ -6,17 +6,16 @@
 //! lists may form two clusters, which cannot be told from an intended setup, but each must have a single
 //! founder.
 
-use std::collections::BTreeMap;
-
 use types::ControlPlaneId;
+use types::collections::SortedMap;
 
 use super::{Violation, ensure};
 
 /// The cluster of each node that has a Raft log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClusterTracker {
-    cluster_of: BTreeMap<usize, ControlPlaneId>,
-    founders: BTreeMap<ControlPlaneId, usize>,
+    cluster_of: SortedMap<usize, ControlPlaneId>,
+    founders: SortedMap<ControlPlaneId, usize>,
 }
 
 impl ClusterTracker {
@@ -40,7 +39,7 @@ impl ClusterTracker {
     /// Returns the number of distinct clusters.
     #[must_use]
     pub(crate) fn clusters(&self) -> usize {
-        self.cluster_of.values().collect::<std::collections::BTreeSet<_>>().len()
+        self.cluster_of.values().collect::<types::collections::SortedSet<_>>().len()
     }
 
     /// Checks that at most one cluster exists. Applies when all nodes have the same node list.

@@ -13,7 +13,6 @@
 //! An object is *needed* if reading the row or restoring the manifest requests it, whatever the sweep believes.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use archive::exports::Topic;
@@ -23,28 +22,29 @@ use archive::{Memory, Reply, Request, Store, StoreError, list, upload};
 use metadata::cluster::Cluster;
 use metadata::vnode::{self, Export, Segment, UploadName, Vnode};
 use storage::format::batch::Batch;
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, Offset, RangeId, SegmentId, TopicId, VnodeId};
 
 use super::{Violation, ensure};
 
-type Paths = BTreeSet<String>;
+type Paths = SortedSet<String>;
 
 /// What the location must hold.
 #[derive(Debug, Default)]
 pub(crate) struct Checker {
     /// Every segment that was ever sealed.
-    pub(crate) sealed: BTreeMap<SegmentId, Rc<[Batch]>>,
+    pub(crate) sealed: SortedMap<SegmentId, Rc<[Batch]>>,
     /// The most that any manifest has restored of each segment before its seal.
-    packed: BTreeMap<SegmentId, Vec<Batch>>,
+    packed: SortedMap<SegmentId, Vec<Batch>>,
     /// The sealed end of each range.
-    pub(crate) ends: BTreeMap<RangeId, Offset>,
+    pub(crate) ends: SortedMap<RangeId, Offset>,
     /// The first offset and the size of each gap that a seal reserved after a torn tail.
-    pub(crate) torn_gaps: BTreeSet<(RangeId, Offset, u64)>,
+    pub(crate) torn_gaps: SortedSet<(RangeId, Offset, u64)>,
     /// The current rows that have a `remote`.
-    rows: BTreeMap<VnodeId, BTreeMap<SegmentId, (Segment, Paths)>>,
+    rows: SortedMap<VnodeId, SortedMap<SegmentId, (Segment, Paths)>>,
     /// The newest intact manifest, and those that it keeps.
-    pub(crate) kept: BTreeMap<u64, Paths>,
-    swept_by_rival: BTreeSet<UploadName>,
+    pub(crate) kept: SortedMap<u64, Paths>,
+    swept_by_rival: SortedSet<UploadName>,
     /// The newest state of the cluster Raft group.
     pub(crate) cluster: Option<Cluster>,
     /// The transactions workload commits each transaction's number, which may be beyond any end.
@@ -109,7 +109,7 @@ impl Checker {
         (vnode, state): (VnodeId, &Vnode),
     ) -> Result<Vec<(SegmentId, Segment)>, Violation> {
         let mut before = self.rows.remove(&vnode).unwrap_or_default();
-        let (mut rows, mut changed) = (BTreeMap::new(), Vec::new());
+        let (mut rows, mut changed) = (SortedMap::new(), Vec::new());
         for (id, row) in owned_rows(state) {
             let end = self.ends.entry(id.range).or_default();
             *end = row.end().unwrap_or(row.start).max(*end);
@@ -170,7 +170,7 @@ impl Checker {
         &mut self,
         store: &Memory,
         new: &Manifest,
-    ) -> Result<BTreeMap<TopicId, Restored>, Violation> {
+    ) -> Result<SortedMap<TopicId, Restored>, Violation> {
         let retained = new.retained();
         self.kept.retain(|round, _| retained.contains(round));
         for round in retained {
@@ -187,8 +187,8 @@ impl Checker {
         bound.is_some_and(|(cluster, name)| cluster.policy(name.as_str()).is_none())
     }
 
-    fn keep(&mut self, store: &Memory, round: u64) -> Result<BTreeMap<TopicId, Restored>, Violation> {
-        let (store, mut all) = (Recorder(store, RefCell::default()), BTreeMap::new());
+    fn keep(&mut self, store: &Memory, round: u64) -> Result<SortedMap<TopicId, Restored>, Violation> {
+        let (store, mut all) = (Recorder(store, RefCell::default()), SortedMap::new());
         let manifest = run("TIER-RESTORE", manifest::read(&store, round))?;
         for (id, topic) in run("TIER-RESTORE", manifest.topics(&store))? {
             let name = &topic.export.topic().1.name;
@@ -241,7 +241,7 @@ impl Checker {
     }
 
     fn check_prefix(&self, topic: TopicId, state: &Vnode, groups: &Vnode) -> Result<(), Violation> {
-        let mut short = BTreeSet::new();
+        let mut short = SortedSet::new();
         for (id, range) in state.ranges_of(topic) {
             let follows_cut = range.parents.iter().any(|parent| short.contains(parent));
             ensure(!follows_cut || state.segments_of(id).next().is_none(), "TIER-RESTORE", || {
@@ -268,11 +268,11 @@ impl Checker {
     }
 
     /// The objects of which nothing is needed. A list stays as long as the upload that it is named after.
-    pub(crate) fn garbage(&self, store: &Memory) -> BTreeSet<String> {
+    pub(crate) fn garbage(&self, store: &Memory) -> SortedSet<String> {
         let needed = self.rows.values().flatten().map(|(_, (_, paths))| paths).chain(self.kept.values());
         let key =
             |path: &String| upload::parse(path).map(|(name, _)| upload::family(name)).ok_or(path.clone());
-        let needed = BTreeSet::from_iter(needed.flatten().map(key));
+        let needed = SortedSet::from_iter(needed.flatten().map(key));
         store.objects().keys().filter(|path| !needed.contains(&key(path))).cloned().collect()
     }
 }

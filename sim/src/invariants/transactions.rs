@@ -8,7 +8,7 @@
 //! TXN-STABLE: the last stable offset that ListOffsets reports never falls, and never passes a record that later
 //! commits unless the commit was requested. After the faults it reaches the end, and no offset stays pending.
 
-use std::collections::{BTreeMap, BTreeSet};
+use types::collections::{SortedMap, SortedSet};
 
 use super::{Violation, ensure};
 
@@ -24,9 +24,9 @@ pub(crate) struct History {
     /// The index of the compacted topic.
     pub(crate) compacted: Option<usize>,
     /// The offsets below which retention has deleted the records.
-    pub(crate) starts: BTreeMap<Partition, i64>,
+    pub(crate) starts: SortedMap<Partition, i64>,
     /// The highest last stable offsets that were reported.
-    stable: BTreeMap<Partition, i64>,
+    stable: SortedMap<Partition, i64>,
 }
 
 #[derive(Debug, Default)]
@@ -44,9 +44,9 @@ pub(crate) struct Transaction {
 /// What one reader has received.
 #[derive(Default)]
 pub(crate) struct Seen {
-    records: BTreeSet<RecordId>,
+    records: SortedSet<RecordId>,
     /// The offset of the last of them.
-    last: BTreeMap<Partition, i64>,
+    last: SortedMap<Partition, i64>,
 }
 
 /// A third of the records have a key of their own.

@@ -1,10 +1,9 @@
 //! Checks the node's disk jobs and metadata changes against the deletion rules.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use metadata::vnode::{Segment, Vnode};
 use storage::disk::{Job, Step};
 use storage::segment::layout;
+use types::collections::{SortedMap, SortedSet};
 use types::{Offset, RangeId, SegmentId, TopicId};
 
 use super::retention::{RetentionLimits, effective_limits, read_by_all};
@@ -17,25 +16,25 @@ const DECISION_WINDOW: u64 = 20_000_000;
 #[derive(Debug, Default)]
 pub(super) struct Checker {
     /// The segments in the latest metadata.
-    pub(super) listed: BTreeMap<SegmentId, Segment>,
-    topics: BTreeSet<TopicId>,
+    pub(super) listed: SortedMap<SegmentId, Segment>,
+    topics: SortedSet<TopicId>,
     /// Each topic's current retention limits.
-    current: BTreeMap<TopicId, RetentionLimits>,
+    current: SortedMap<TopicId, RetentionLimits>,
     /// Each topic's recent limits, with the time each was last in force.
-    recent: BTreeMap<TopicId, BTreeMap<RetentionLimits, u64>>,
+    recent: SortedMap<TopicId, SortedMap<RetentionLimits, u64>>,
     /// The highest offset that all of a topic's groups had committed at any one time. Positions never rewind
     /// here, but a new group can lower the current minimum.
-    consumed: BTreeMap<TopicId, u64>,
+    consumed: SortedMap<TopicId, u64>,
     /// Segments that were opened. The directory of any other segment never held data.
-    pub(super) created: BTreeSet<SegmentId>,
+    pub(super) created: SortedSet<SegmentId>,
     /// When the current process could first have seen each orphan, in microseconds.
-    pub(super) orphaned_since: BTreeMap<SegmentId, u64>,
+    pub(super) orphaned_since: SortedMap<SegmentId, u64>,
     /// Segments registered in advance as successors of active ones.
-    prepared: BTreeSet<SegmentId>,
+    prepared: SortedSet<SegmentId>,
     /// Replicas with an injected bit flip.
-    pub(super) corrupt: BTreeSet<SegmentId>,
+    pub(super) corrupt: SortedSet<SegmentId>,
     /// Replicas that the node reported as damaged.
-    pub(super) reported: BTreeSet<SegmentId>,
+    pub(super) reported: SortedSet<SegmentId>,
     /// The highest wall-clock time seen, in milliseconds.
     pub(super) wall_max: u64,
 }
@@ -98,7 +97,7 @@ impl Checker {
         now: u64,
         limits_of: impl Fn(TopicId) -> Option<RetentionLimits>,
     ) -> Result<(), Violation> {
-        let topics: BTreeSet<TopicId> = vnode.topics().map(|(id, _)| id).collect();
+        let topics: SortedSet<TopicId> = vnode.topics().map(|(id, _)| id).collect();
         let previous = std::mem::take(&mut self.current);
         for (topic, limits) in previous {
             self.recent.entry(topic).or_default().insert(limits, now);
@@ -113,12 +112,12 @@ impl Checker {
         self.consumed.retain(|topic, _| topics.contains(topic));
         let ranges = topics.iter().flat_map(|topic| vnode.ranges_of(*topic));
         let prepared = ranges.filter_map(|(range, _)| vnode.prepared_segment(range));
-        let prepared: BTreeSet<SegmentId> = prepared.map(|(segment, _)| segment).collect();
+        let prepared: SortedSet<SegmentId> = prepared.map(|(segment, _)| segment).collect();
         for dropped in self.prepared.difference(&prepared) {
             self.orphaned_since.insert(*dropped, now);
         }
         self.prepared = prepared;
-        let listed: BTreeMap<SegmentId, Segment> =
+        let listed: SortedMap<SegmentId, Segment> =
             vnode.segments().map(|(id, segment)| (id, segment.clone())).collect();
         let removed: Vec<SegmentId> =
             self.listed.keys().filter(|id| !listed.contains_key(id)).copied().collect();
@@ -146,7 +145,7 @@ impl Checker {
         deletion::oldest(segment, row.is_active(), is_oldest)?;
         let segments: Vec<Segment> = range.into_iter().map(|(_, segment)| segment.clone()).collect();
         let topic = segment.range.topic;
-        let recent = self.recent.get(&topic).into_iter().flat_map(BTreeMap::keys);
+        let recent = self.recent.get(&topic).into_iter().flat_map(SortedMap::keys);
         let mut candidates = recent.chain(self.current.get(&topic));
         let consumed = self.consumed.get(&topic).copied().unwrap_or_default();
         let allowed = candidates.any(|limits| limits.allows_expiry(&segments, consumed, self.wall_max));
@@ -169,7 +168,7 @@ impl Checker {
     }
 
     /// Starts the grace period of the orphans present at startup.
-    pub(super) fn on_startup_scan(&mut self, on_disk: &BTreeSet<SegmentId>, now: u64) {
+    pub(super) fn on_startup_scan(&mut self, on_disk: &SortedSet<SegmentId>, now: u64) {
         let is_listed =
             |segment: &SegmentId| self.listed.contains_key(segment) || self.prepared.contains(segment);
         let unlisted = on_disk.iter().filter(|segment| !is_listed(segment));

@@ -1,6 +1,5 @@
 //! The requests of the `maintenance` world, and the checks on what its readers receive.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use broker::test_hooks::TestHooks;
@@ -8,6 +7,7 @@ use broker::{Fetch, FetchFormat, Fetched, Produce, Reply, Request, RequestId};
 use bytes::{Bytes, BytesMut};
 use metadata::cluster::{Command, Policy};
 use rand::Rng;
+use types::collections::{SortedMap, SortedSet};
 use types::cursor::Cursor;
 use types::record::{Record, RecordScanner};
 use types::settings::{OFF, READ_RETENTION_MS, RETENTION_BYTES, RETENTION_MS, UNREAD_RETENTION_MS};
@@ -24,17 +24,17 @@ const GROUPS: [&str; 2] = ["g", "h"];
 /// Client state, with one reader per topic.
 #[derive(Debug, Default)]
 pub(super) struct Readers {
-    cursors: BTreeMap<usize, Bytes>,
+    cursors: SortedMap<usize, Bytes>,
     /// The number to put in the next record. Offsets are unknown at produce time, so only order is checked.
     next_record: u64,
     /// The largest number each topic's reader has seen.
-    seen: BTreeMap<TopicId, u64>,
+    seen: SortedMap<TopicId, u64>,
     /// Positions fetched from during this boot, whose skips the node has already counted.
-    visited: BTreeSet<(TopicId, Offset)>,
+    visited: SortedSet<(TopicId, Offset)>,
     /// Topics with a failed or timed-out fetch during this boot, which may still have counted a skip.
-    uncertain: BTreeSet<usize>,
+    uncertain: SortedSet<usize>,
     /// Produce requests in flight.
-    in_flight: BTreeSet<RequestId>,
+    in_flight: SortedSet<RequestId>,
 }
 
 impl Readers {

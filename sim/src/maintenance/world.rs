@@ -1,7 +1,6 @@
 //! The clock, disks and process of the `maintenance` world. All of the node's actions pass through the
 //! checker.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use broker::api::maintenance_config::LogEvent as MaintenanceEvent;
@@ -14,6 +13,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use storage::disk::Disk;
 use storage::segment::layout;
+use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, SegmentId, VnodeId, WallTime};
 
 use super::Summary;
@@ -48,7 +48,7 @@ pub(super) struct World {
     /// Applied indexes of the vnode and the cluster Raft group at the last check.
     applied: (u64, u64),
     request_count: u64,
-    replies: BTreeMap<RequestId, Reply>,
+    replies: SortedMap<RequestId, Reply>,
     pub(super) checker: Checker,
     pub(super) readers: Readers,
     /// Offsets that the node reported as skipped since the last fetch was sent.
@@ -92,7 +92,7 @@ impl World {
             wake_at: None,
             applied: (0, 0),
             request_count: 0,
-            replies: BTreeMap::new(),
+            replies: SortedMap::new(),
             checker: Checker::default(),
             readers: Readers::default(),
             reported_skips: 0,
@@ -143,7 +143,7 @@ impl World {
         self.advance(Duration::from_secs(60) + self.config.scrub.interval.unwrap_or_default() * replicas)?;
         self.read_everything()?;
         let Some(node) = &self.node else { return Ok(()) };
-        let damaged: BTreeSet<SegmentId> = node.damaged().collect();
+        let damaged: SortedSet<SegmentId> = node.damaged().collect();
         let orphans = node.count_orphan_replicas();
         crate::invariants::deletion::no_orphans(orphans)?;
         let on_disk = self.directories();
@@ -156,7 +156,7 @@ impl World {
     }
 
     /// Checks that retention and scrubbing have caught up.
-    fn check_liveness(&mut self, damaged: &BTreeSet<SegmentId>) -> Result<(), Violation> {
+    fn check_liveness(&mut self, damaged: &SortedSet<SegmentId>) -> Result<(), Violation> {
         let Some(node) = &self.node else { return Ok(()) };
         let Some(vnode) = node.vnode_metadata(VNODE) else { return Ok(()) };
         for (topic, _) in vnode.topics() {
@@ -222,14 +222,14 @@ impl World {
 
     /// Silently flips a bit in a sealed replica.
     fn corrupt_replica(&mut self) {
-        let sealed: BTreeSet<String> = self
+        let sealed: SortedSet<String> = self
             .checker
             .listed
             .iter()
             .filter(|(_, segment)| !segment.is_active() && segment.sealed_bytes() > 0)
             .map(|(id, _)| id.to_string())
             .collect();
-        let bytes_of: BTreeMap<String, u64> = self
+        let bytes_of: SortedMap<String, u64> = self
             .checker
             .listed
             .iter()
@@ -367,7 +367,7 @@ impl World {
             match action {
                 Action::Disk(Volume::Log, job) => {
                     if let Some(node) = self.node.as_ref().filter(|_| self.ready) {
-                        let expiring: BTreeSet<SegmentId> = node.expiring().collect();
+                        let expiring: SortedSet<SegmentId> = node.expiring().collect();
                         self.checker.check_job(&job, |segment| expiring.contains(&segment))?;
                     }
                     self.disks[0].submit(job);
@@ -423,7 +423,7 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn directories(&self) -> BTreeSet<SegmentId> {
+    pub(super) fn directories(&self) -> SortedSet<SegmentId> {
         let dirs =
             self.disks[0].list(Layer::Cached).into_iter().filter(|(_, entry)| *entry == EntryKind::Dir);
         dirs.filter_map(|(name, _)| layout::parse_dir(&name)).collect()

@@ -1,8 +1,7 @@
 //! Checks the incarnations that nodes use and observe.
 
-use std::collections::BTreeMap;
-
 use membership::MemberView;
+use types::collections::SortedMap;
 use types::{Incarnation, NodeId};
 
 use crate::invariants::{Violation, ensure};
@@ -10,9 +9,9 @@ use crate::invariants::{Violation, ensure};
 #[derive(Debug, Default)]
 pub(super) struct Checker {
     /// The last incarnation seen of each member, by observer and boot.
-    observed: BTreeMap<(NodeId, u64), BTreeMap<NodeId, Incarnation>>,
+    observed: SortedMap<(NodeId, u64), SortedMap<NodeId, Incarnation>>,
     /// The highest incarnation that each node has used.
-    used: BTreeMap<NodeId, Incarnation>,
+    used: SortedMap<NodeId, Incarnation>,
 }
 
 impl Checker {

@@ -1,11 +1,10 @@
 //! Measures the cost and accuracy of failure detection on a network that only drops packets.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use membership::{Action, Address, Config, Event, Membership, Status, Tuning};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
+use types::collections::SortedMap;
 use types::{Incarnation, Instant, NodeId};
 
 use super::node::{CONTROL_PLANE, address, key};
@@ -57,14 +56,14 @@ struct Run {
     setup: Setup,
     rng: SmallRng,
     now: u64,
-    queue: BTreeMap<(u64, u64), SimEvent>,
+    queue: SortedMap<(u64, u64), SimEvent>,
     number: u64,
     nodes: Vec<Membership>,
     wake_at: Vec<Option<Instant>>,
-    index_by_address: BTreeMap<Address, usize>,
+    index_by_address: SortedMap<Address, usize>,
     dead: Option<(usize, u64)>,
-    detected_at: BTreeMap<usize, u64>,
-    false_deaths: std::collections::BTreeSet<(NodeId, Incarnation)>,
+    detected_at: SortedMap<usize, u64>,
+    false_deaths: types::collections::SortedSet<(NodeId, Incarnation)>,
     measurements: Measurements,
 }
 
@@ -118,12 +117,12 @@ impl Run {
             nodes,
             rng,
             now: 1,
-            queue: BTreeMap::new(),
+            queue: SortedMap::new(),
             number: 0,
             index_by_address,
             dead: None,
-            detected_at: BTreeMap::new(),
-            false_deaths: std::collections::BTreeSet::new(),
+            detected_at: SortedMap::new(),
+            false_deaths: types::collections::SortedSet::new(),
             measurements: Measurements::default(),
         };
         for index in 0..run.nodes.len() {

@@ -1,11 +1,10 @@
 //! A datagram network that delays, drops, duplicates and reorders packets.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use membership::{Address, Event};
 use rand::Rng;
 use types::NodeId;
+use types::collections::SortedSet;
 
 use super::attacker::Captured;
 use super::world::{SimEvent, World};
@@ -17,7 +16,7 @@ const SOCKET_BUFFER_PACKETS: usize = 300;
 #[derive(Debug, Default)]
 pub(super) struct Network {
     /// Partitioned links, as directed `(from, to)` pairs.
-    pub(super) cut: BTreeSet<(NodeId, NodeId)>,
+    pub(super) cut: SortedSet<(NodeId, NodeId)>,
     pub(super) loss: f64,
     pub(super) duplication: f64,
     /// Longest delay, microseconds.

@@ -1,11 +1,10 @@
 //! The virtual clock and event queue of the membership world.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use membership::{Address, Digest, Event, incarnation};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
+use types::collections::SortedMap;
 use types::{Incarnation, Instant, NodeId};
 
 use super::Summary;
@@ -34,7 +33,7 @@ pub(super) struct World {
     /// Drives the workload.
     pub(super) rng: SmallRng,
     pub(super) fault_rng: SmallRng,
-    pub(super) nodes: BTreeMap<NodeId, Node>,
+    pub(super) nodes: SortedMap<NodeId, Node>,
     /// The seed nodes used for discovery.
     pub(super) seeds: Vec<NodeId>,
     pub(super) network: Network,
@@ -65,7 +64,7 @@ impl World {
             92..99 => rng.random_range(13..26),
             _ => 50,
         };
-        let nodes: BTreeMap<NodeId, Node> = (1..=count).map(Node::new).map(|node| (node.id, node)).collect();
+        let nodes: SortedMap<NodeId, Node> = (1..=count).map(Node::new).map(|node| (node.id, node)).collect();
         // One to three seed nodes, not always starting with the first node.
         let seed_count = rng.random_range(1..4);
         let seeds = nodes.keys().copied().skip(rng.random_range(0..2)).take(seed_count).collect();

@@ -3,9 +3,8 @@
 //! The first member to apply an index defines its entry, and all others must match. States are numbered by
 //! the count of applied commands, so checking that a read is linearizable takes one comparison.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use raft::{EntryId, Members};
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, RaftIndex, Term};
 
 use super::state_machine::StateMachine;
@@ -24,15 +23,15 @@ pub(crate) enum CommittedEntry {
 #[derive(Debug, Default)]
 pub(crate) struct Checker {
     /// Excludes the no-op entries that start a term, which are never applied.
-    log: BTreeMap<RaftIndex, (Term, CommittedEntry)>,
+    log: SortedMap<RaftIndex, (Term, CommittedEntry)>,
     /// The term of the first member that applied an entry: it was committed in that term or before.
-    committed_by: BTreeMap<RaftIndex, Term>,
+    committed_by: SortedMap<RaftIndex, Term>,
     /// The state after each index that changed it.
-    states: BTreeMap<RaftIndex, StateMachine>,
-    command_indexes: BTreeMap<CommandId, RaftIndex>,
-    refused: BTreeSet<CommandId>,
-    acknowledged: BTreeSet<CommandId>,
-    leaders: BTreeMap<Term, (NodeId, u64)>,
+    states: SortedMap<RaftIndex, StateMachine>,
+    command_indexes: SortedMap<CommandId, RaftIndex>,
+    refused: SortedSet<CommandId>,
+    acknowledged: SortedSet<CommandId>,
+    leaders: SortedMap<Term, (NodeId, u64)>,
     /// The number of commands that a read starting now must observe.
     read_floor: u64,
 }

@@ -1,10 +1,9 @@
 //! Network links that delay, drop, duplicate and reorder messages, and can be partitioned.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use rand::Rng;
 use rand::rngs::SmallRng;
 use types::NodeId;
+use types::collections::{SortedMap, SortedSet};
 
 /// A scheduled message delivery.
 pub(crate) struct Arrival<P> {
@@ -18,7 +17,7 @@ pub(crate) struct Arrival<P> {
 #[derive(Debug)]
 pub(crate) struct Links<P> {
     /// Partitioned links, as directed `(from, to)` pairs.
-    pub(crate) cut: BTreeSet<(NodeId, NodeId)>,
+    pub(crate) cut: SortedSet<(NodeId, NodeId)>,
     /// Messages waiting for a cut link to heal. Without `buffers_when_cut` they are dropped.
     buffered: Vec<(NodeId, NodeId, P)>,
     pub(crate) buffers_when_cut: bool,
@@ -30,13 +29,13 @@ pub(crate) struct Links<P> {
     pub(crate) straggler_delay: u64,
     /// Messages of a link arrive in order.
     pub(crate) in_order: bool,
-    last_arrival: BTreeMap<(NodeId, NodeId), u64>,
+    last_arrival: SortedMap<(NodeId, NodeId), u64>,
 }
 
 impl<P> Links<P> {
     pub(crate) fn new(delay: u64, in_order: bool) -> Self {
         Self {
-            cut: BTreeSet::new(),
+            cut: SortedSet::new(),
             buffered: Vec::new(),
             buffers_when_cut: false,
             loss: 0.0,
@@ -44,7 +43,7 @@ impl<P> Links<P> {
             delay,
             straggler_delay: 0,
             in_order,
-            last_arrival: BTreeMap::new(),
+            last_arrival: SortedMap::new(),
         }
     }
 }

@@ -1,11 +1,10 @@
 //! A simulated node: its disk, and the process that runs its Raft member.
 
-use std::collections::BTreeMap;
-
 use raft::{
     Action, Change, Config, EntryId, Event, Group, Message, ProposalId, ReadId, ReplicaId, Role, Snapshot,
     SnapshotMark,
 };
+use types::collections::SortedMap;
 use types::{NodeId, RaftIndex, Term};
 
 use super::checker::CommandId;
@@ -27,9 +26,9 @@ pub(super) enum Proposed {
 pub(super) struct Process {
     pub(super) group: Group,
     pub(super) machine: StateMachine,
-    pub(super) proposals: BTreeMap<ProposalId, Proposed>,
+    pub(super) proposals: SortedMap<ProposalId, Proposed>,
     /// The minimum number of commands that each pending read must observe.
-    pub(super) reads: BTreeMap<ReadId, u64>,
+    pub(super) reads: SortedMap<ReadId, u64>,
 }
 
 /// A node. Its disk outlives its processes.
@@ -94,7 +93,7 @@ impl World {
         }
         node.boot_id += 1;
         node.replica = Some(group.replica());
-        node.process = Some(Process { group, machine, proposals: BTreeMap::new(), reads: BTreeMap::new() });
+        node.process = Some(Process { group, machine, proposals: SortedMap::new(), reads: SortedMap::new() });
         let (boot_id, tick_micros) = (node.boot_id, node.tick_micros);
         self.summary.boots += 1;
         self.clock.log(|| format!("node {id} starts"));

@@ -1,12 +1,11 @@
 //! The virtual clock and event queue of the Raft world.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use raft::{Config, Event, SnapshotMark};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use types::NodeId;
+use types::collections::{SortedMap, SortedSet};
 
 use super::Summary;
 use super::checker::Checker;
@@ -36,14 +35,14 @@ pub(super) struct World {
     /// Drives the workload.
     pub(super) rng: SmallRng,
     pub(super) fault_rng: SmallRng,
-    pub(super) nodes: BTreeMap<NodeId, Node>,
+    pub(super) nodes: SortedMap<NodeId, Node>,
     pub(super) founders: Vec<NodeId>,
     pub(super) config: Config,
     pub(super) network: Links<Bytes>,
     /// Crashed nodes that are waiting for their scheduled boot.
-    pub(super) is_down: BTreeSet<NodeId>,
+    pub(super) is_down: SortedSet<NodeId>,
     /// Latency multipliers of slow disks.
-    pub(super) slow: BTreeMap<NodeId, u64>,
+    pub(super) slow: SortedMap<NodeId, u64>,
     pub(super) checker: Checker,
     /// The last id given to a command, proposal, read or event.
     pub(super) last_id: u64,
@@ -78,7 +77,7 @@ impl World {
         let founders: Vec<NodeId> = (1..=founder_count).map(|number| NodeId(number << 64 | number)).collect();
         let ids = (1..=founder_count + spare).map(|number| NodeId(number << 64 | number));
         let node = |id| (id, Node::new(id, founders.contains(&id), fault_rng.random_range(80_000..120_000)));
-        let nodes: BTreeMap<NodeId, Node> = ids.map(node).collect();
+        let nodes: SortedMap<NodeId, Node> = ids.map(node).collect();
         let config = Config {
             snapshot_entries: [8, 30, 200, 1_000_000][rng.random_range(0..4)],
             snapshot_bytes: [200, 2000, 100_000][rng.random_range(0..3)],
@@ -96,8 +95,8 @@ impl World {
             change_every: if rng.random_bool(0.6) { rng.random_range(5..80) } else { 0 },
             rng,
             fault_rng,
-            is_down: BTreeSet::new(),
-            slow: BTreeMap::new(),
+            is_down: SortedSet::new(),
+            slow: SortedMap::new(),
             checker: Checker::default(),
             last_id: 0,
             changes_in_flight: 0,

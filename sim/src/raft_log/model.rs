@@ -4,11 +4,11 @@
 //! its file is finished. A recovered group therefore has all acknowledged changes, followed by any prefix of
 //! those in flight.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
 use storage::raft_log::{Append, GroupView, HardState, RaftLog, SnapshotMark};
+use types::collections::SortedMap;
 use types::{NodeId, RaftIndex, Term, VnodeId};
 
 /// The persistent state of one Raft group.
@@ -248,7 +248,7 @@ fn prefix_states(base: &State, changes: &[&Change], save: Option<&Change>, posit
 }
 
 /// Every group ever used.
-pub(super) type Groups = BTreeMap<VnodeId, GroupModel>;
+pub(super) type Groups = SortedMap<VnodeId, GroupModel>;
 
 /// Snapshot contents that are unique to `group` and `mark`.
 pub(super) fn snapshot_data(group: VnodeId, mark: SnapshotMark) -> Bytes {

@@ -1,13 +1,12 @@
 //! The Raft log world: restarts the log on one disk and checks every reply.
 
-use std::collections::BTreeMap;
-
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use storage::disk::{Disk, ErrorKind};
 use storage::raft_log::{Action, Config, Error, RaftLog, Reply, SnapshotMark, StartError, Status};
 use storage::store::RequestId;
 use types::VnodeId;
+use types::collections::SortedMap;
 
 use super::model::{Change, Groups, State, snapshot_data};
 use super::{Summary, workload};
@@ -29,8 +28,8 @@ pub(super) struct World {
     requests: u64,
     tags: u64,
     /// The group of each in-flight change.
-    pending: BTreeMap<u64, VnodeId>,
-    loads: BTreeMap<u64, VnodeId>,
+    pending: SortedMap<u64, VnodeId>,
+    loads: SortedMap<u64, VnodeId>,
     startup: Startup,
     /// A bit was flipped at some point in this run, so the log may report damage from then on.
     ever_corrupted: bool,
@@ -80,8 +79,8 @@ impl World {
             groups: Groups::new(),
             requests: 0,
             tags: 0,
-            pending: BTreeMap::new(),
-            loads: BTreeMap::new(),
+            pending: SortedMap::new(),
+            loads: SortedMap::new(),
             startup: Startup::Running,
             ever_corrupted: false,
             flipped: false,

@@ -3,8 +3,6 @@
 //! Time advances in steps of one millisecond. A frame or a disk job takes one step, and a node handles each
 //! step's events as one batch.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use broker::cluster_clock::{ClusterClock, PROBE_INTERVAL};
 use broker::test_hooks::TestHooks;
 use broker::{
@@ -15,6 +13,7 @@ use bytes::{Buf, Bytes};
 use peer::Message;
 use storage::disk::Disk;
 use storage::store::MemoryStore;
+use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, WallTime};
 
 use crate::cluster::peer_link::{End, LinkId};
@@ -28,7 +27,7 @@ const WAIT_MS_MAX: u64 = 300_000;
 /// The running nodes. Their ids count from 1.
 #[derive(Default)]
 pub(super) struct Cluster {
-    pub(super) processes: BTreeMap<NodeId, Process>,
+    pub(super) processes: SortedMap<NodeId, Process>,
     pub(super) now_ms: u64,
     requests: u64,
 }
@@ -38,14 +37,14 @@ pub(super) struct Process {
     pub(super) node: Node,
     pub(super) is_ready: bool,
     /// Messages sent, by kind.
-    pub(super) messages: BTreeMap<String, u64>,
+    pub(super) messages: SortedMap<String, u64>,
     pub(super) sent_bytes: u64,
     raft_disk: SimDisk,
     events: Vec<Event>,
-    replies: BTreeMap<RequestId, Reply>,
-    links: BTreeMap<NodeId, End>,
+    replies: SortedMap<RequestId, Reply>,
+    links: SortedMap<NodeId, End>,
     /// The links that may have input or output.
-    busy_links: BTreeSet<NodeId>,
+    busy_links: SortedSet<NodeId>,
     wake_at: Option<Instant>,
     probe_at: Instant,
 }
@@ -75,11 +74,11 @@ impl Cluster {
         let process = Process {
             node: Node::with_store(config, Box::<MemoryStore>::default()),
             is_ready: false,
-            messages: BTreeMap::new(),
+            messages: SortedMap::new(),
             sent_bytes: 0,
             raft_disk: SimDisk::new(number, Faults::none()),
             events: vec![Event::Start],
-            replies: BTreeMap::new(),
+            replies: SortedMap::new(),
             links: self.processes.keys().map(|other| (*other, open(id, *other, true))).collect(),
             busy_links: self.processes.keys().copied().collect(),
             wake_at: None,

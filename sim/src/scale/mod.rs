@@ -6,10 +6,9 @@
 mod cluster;
 mod workload;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use broker::BootstrapMode;
 use broker::test_hooks::TestHooks;
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, VnodeId};
 
 use self::cluster::{Cluster, Process};
@@ -46,7 +45,7 @@ pub struct Rates {
     pub messages: PerNode,
     pub sent_bytes: PerNode,
     /// The mean of each kind of message.
-    pub kinds: BTreeMap<String, f64>,
+    pub kinds: SortedMap<String, f64>,
 }
 
 /// The results of one run.
@@ -134,12 +133,12 @@ fn placements(node: &broker::Node) -> impl Iterator<Item = (&VnodeId, &Vec<NodeI
 fn rates(cluster: &mut Cluster, run: impl FnOnce(&mut Cluster)) -> Rates {
     for process in cluster.processes.values_mut() {
         process.node.take_applied_count();
-        (process.messages, process.sent_bytes) = (BTreeMap::new(), 0);
+        (process.messages, process.sent_bytes) = (SortedMap::new(), 0);
     }
     let start_ms = cluster.now_ms;
     run(cluster);
     let seconds = (cluster.now_ms - start_ms) as f64 / 1000.0;
-    let mut kinds = BTreeMap::<String, f64>::new();
+    let mut kinds = SortedMap::<String, f64>::new();
     for (kind, count) in cluster.processes.values().flat_map(|process| &process.messages) {
         *kinds.entry(kind.clone()).or_default() += *count as f64 / seconds / cluster.processes.len() as f64;
     }
@@ -167,8 +166,8 @@ fn kill_busiest_leader(cluster: &mut Cluster) -> u64 {
     cluster.now_ms - start_ms
 }
 
-fn leaders(cluster: &Cluster) -> BTreeSet<(VnodeId, NodeId)> {
-    let mut leaders = BTreeSet::new();
+fn leaders(cluster: &Cluster) -> SortedSet<(VnodeId, NodeId)> {
+    let mut leaders = SortedSet::new();
     for (id, Process { node, .. }) in &cluster.processes {
         let led = placements(node)
             .filter(|(vnode, _)| node.raft_replica(**vnode).is_some_and(raft::Group::is_ready));

@@ -1,7 +1,6 @@
 //! A synchronous harness around one store and one disk, for scripted tests.
 
 use std::any::Any;
-use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use storage::disk::Disk;
@@ -10,6 +9,7 @@ use storage::store::{
     Action, Config, Error, Extent, Gauges, LogEvent, MemoryStore, Reply, Request, RequestId, SegmentStore,
     Status, Store,
 };
+use types::collections::SortedMap;
 use types::{Epoch, Instant, Offset, SegmentId, WallTime};
 
 use crate::disk::{Faults, SimDisk};
@@ -243,8 +243,8 @@ impl StoreHarness {
         actions
     }
 
-    fn run_to_idle(&mut self, actions: Vec<Action>) -> BTreeMap<RequestId, Reply> {
-        let mut replies = BTreeMap::new();
+    fn run_to_idle(&mut self, actions: Vec<Action>) -> SortedMap<RequestId, Reply> {
+        let mut replies = SortedMap::new();
         let mut queue = actions;
         for _ in 0..COMPLETIONS_MAX {
             for action in queue.drain(..) {

@@ -3,9 +3,8 @@
 //! The model knows no file formats or recovery rules. It knows only that frames are contiguous, and which
 //! replies prove which bytes durable.
 
-use std::collections::BTreeMap;
-
 use storage::format::batch::Batch;
+use types::collections::SortedMap;
 use types::{Epoch, Offset, SegmentId, WallTime};
 
 /// Whether a replica exists.
@@ -250,4 +249,4 @@ impl Replica {
     }
 }
 
-pub(super) type Model = BTreeMap<SegmentId, Replica>;
+pub(super) type Model = SortedMap<SegmentId, Replica>;

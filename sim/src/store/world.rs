@@ -1,12 +1,12 @@
 //! The store world: one volume, one process at a time, and its in-flight requests.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand::Rng;
 use rand::rngs::SmallRng;
 use storage::disk::Disk;
 use storage::store::{Action, Config, LogEvent, Reply, Request, RequestId, SegmentStore, Store};
+use types::collections::SortedMap;
 use types::{Instant, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId};
 
 use super::Summary;
@@ -51,8 +51,8 @@ pub(super) struct World {
     pub(super) model: Model,
     pub(super) state_log: StateLogModel,
     pub(super) now: Instant,
-    pub(super) pending: BTreeMap<RequestId, PendingRequest>,
-    replies: BTreeMap<RequestId, Reply>,
+    pub(super) pending: SortedMap<RequestId, PendingRequest>,
+    replies: SortedMap<RequestId, Reply>,
     next_request: u64,
     started: bool,
     pub(super) foreign_seen: Vec<String>,
@@ -135,8 +135,8 @@ impl World {
             model,
             state_log: StateLogModel::default(),
             now: Instant(1),
-            pending: BTreeMap::new(),
-            replies: BTreeMap::new(),
+            pending: SortedMap::new(),
+            replies: SortedMap::new(),
             next_request: 0,
             started: false,
             foreign_seen: Vec::new(),

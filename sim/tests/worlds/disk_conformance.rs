@@ -22,7 +22,6 @@ mod power_loss {
 
 /// Schedules differ from seed to seed; the contract holds in all of them.
 mod many_schedules {
-    use std::collections::BTreeSet;
 
     use malachi_sim::disk::{Faults, SimDisk};
     use storage::disk::conformance::{
@@ -30,6 +29,7 @@ mod many_schedules {
         only_metadata_jobs_are_bypassed, reads_run_concurrently_with_writes, shared_syncs_over_several_files,
     };
     use storage::disk::{Disk, FileId, Job, JobId, Step};
+    use types::collections::SortedSet;
 
     fn over_seeds(case: fn(&mut Fixture<SimDisk>)) {
         for seed in 0..50 {
@@ -57,7 +57,7 @@ mod many_schedules {
             disk.submit(Job { id: JobId(1), steps: vec![Step::Sync(FileId(1))] });
             disk.wait().map(|completion| completion.job.0)
         };
-        assert_eq!((0..50).filter_map(first_completed).collect::<BTreeSet<_>>(), [0, 1].into());
+        assert_eq!((0..50).filter_map(first_completed).collect::<SortedSet<_>>(), [0, 1].into());
     }
 
     #[test]

@@ -81,7 +81,7 @@ fn failed_sync_cannot_be_retried() {
 
 #[test]
 fn failed_write_may_apply_any_prefix() {
-    let mut lengths = std::collections::BTreeSet::new();
+    let mut lengths = types::collections::SortedSet::new();
     for seed in 0..100 {
         let mut run = healthy(seed);
         let file = run.create(&root_path("f"), b"");

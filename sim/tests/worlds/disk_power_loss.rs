@@ -4,20 +4,19 @@
 //! The tests collect outcomes over many seeds. Without them, a simulated disk that always kept or always lost
 //! everything would let broken recovery code pass.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use malachi_sim::disk::{DirEntryLoss, Faults, Layer, SimDisk};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use storage::disk::{Disk, ErrorKind, FileId, Job, JobId, Name, Output, Path, Step};
+use types::collections::{SortedMap, SortedSet};
 
 use crate::common::{DiskHarness, name, path_in, root_path, write};
 
 const SEEDS: u64 = 5000;
 
 /// The distinct outcomes of a scenario over many seeds.
-fn outcomes(scenario: impl Fn(&mut DiskHarness) -> String) -> BTreeSet<String> {
+fn outcomes(scenario: impl Fn(&mut DiskHarness) -> String) -> SortedSet<String> {
     (0..SEEDS).map(|seed| scenario(&mut DiskHarness::new(SimDisk::new(seed, Faults::none())))).collect()
 }
 
@@ -81,7 +80,7 @@ fn an_unsynced_truncation_is_kept_or_lost() {
         String::from_utf8_lossy(run.disk.bytes("f", Layer::Cached).expect("synced")).into_owned()
     });
     let expected = ["0123456789", "0123", "0123x56789", "0123x"].map(str::to_owned);
-    assert_eq!(found, BTreeSet::from(expected));
+    assert_eq!(found, SortedSet::from(expected));
 }
 
 #[test]
@@ -97,7 +96,7 @@ fn synced_truncation_and_zeroing_survive() {
         run.disk.crash();
         String::from_utf8_lossy(run.disk.bytes("f", Layer::Cached).expect("synced")).into_owned()
     });
-    assert_eq!(found, BTreeSet::from(["x\0\0\0\0".to_owned()]));
+    assert_eq!(found, SortedSet::from(["x\0\0\0\0".to_owned()]));
 }
 
 #[test]
@@ -109,12 +108,12 @@ fn unsynced_dir_entries_are_lost_independently() {
         run.names()
     };
     let expected = ["", "a", "a b", "b"].map(str::to_owned);
-    assert_eq!(outcomes(scenario), BTreeSet::from(expected));
+    assert_eq!(outcomes(scenario), SortedSet::from(expected));
     let prefixes = outcomes(|run| {
         run.disk.faults_mut().dir_entry_loss = DirEntryLoss::Prefix;
         scenario(run)
     });
-    assert_eq!(prefixes, BTreeSet::from(["", "a", "a b"].map(str::to_owned)));
+    assert_eq!(prefixes, SortedSet::from(["", "a", "a b"].map(str::to_owned)));
 }
 
 #[test]
@@ -127,7 +126,7 @@ fn synced_file_can_be_lost_without_a_dir_sync() {
             .bytes("f", Layer::Cached)
             .map_or("gone".into(), |bytes| String::from_utf8_lossy(bytes).into_owned())
     });
-    assert_eq!(found, BTreeSet::from(["gone", "synced"].map(str::to_owned)));
+    assert_eq!(found, SortedSet::from(["gone", "synced"].map(str::to_owned)));
 }
 
 #[test]
@@ -139,7 +138,7 @@ fn lost_directory_loses_its_synced_entries() {
         run.disk.crash();
         run.names()
     });
-    assert_eq!(found, BTreeSet::from(["", "d d/f"].map(str::to_owned)));
+    assert_eq!(found, SortedSet::from(["", "d d/f"].map(str::to_owned)));
 }
 
 #[test]
@@ -152,7 +151,7 @@ fn unsynced_removal_may_be_undone() {
         run.disk.crash();
         run.names()
     });
-    assert_eq!(found, BTreeSet::from(["", "d", "d d/f"].map(str::to_owned)));
+    assert_eq!(found, SortedSet::from(["", "d", "d d/f"].map(str::to_owned)));
 }
 
 /// The target is either the old file or the new one, and is never missing.
@@ -173,8 +172,8 @@ fn rename_within_a_directory_is_atomic() {
         format!("{}: {content}", run.names())
     };
     let unsynced = outcomes(|run| replace(run, false));
-    assert_eq!(unsynced, BTreeSet::from(["meta meta.new: old", "meta: new"].map(str::to_owned)));
-    assert_eq!(outcomes(|run| replace(run, true)), BTreeSet::from(["meta: new".to_owned()]));
+    assert_eq!(unsynced, SortedSet::from(["meta meta.new: old", "meta: new"].map(str::to_owned)));
+    assert_eq!(outcomes(|run| replace(run, true)), SortedSet::from(["meta: new".to_owned()]));
 }
 
 #[test]
@@ -190,8 +189,8 @@ fn a_rename_between_directories_is_two_changes() {
         run.names()
     };
     let all = ["d", "d d/f", "d d/f f", "d f"].map(str::to_owned);
-    assert_eq!(outcomes(|run| scenario(run, &[])), BTreeSet::from(all));
-    let moved = BTreeSet::from(["d d/f".to_owned()]);
+    assert_eq!(outcomes(|run| scenario(run, &[])), SortedSet::from(all));
+    let moved = SortedSet::from(["d d/f".to_owned()]);
     assert_eq!(outcomes(|run| scenario(run, &[Some(name("d")), None])), moved);
     assert!(
         outcomes(|run| scenario(run, &[None])).contains("d"),
@@ -245,7 +244,7 @@ fn a_sync_covers_what_an_earlier_process_wrote() {
         run.disk.crash();
         String::from_utf8_lossy(run.disk.bytes("f", Layer::Cached).expect("synced")).into_owned()
     });
-    assert_eq!(found, BTreeSet::from(["cached".to_owned()]));
+    assert_eq!(found, SortedSet::from(["cached".to_owned()]));
 }
 
 /// The possible contents of a file after a power loss.
@@ -284,7 +283,7 @@ fn synced_data_always_survives() {
         let mut rng = SmallRng::seed_from_u64(seed);
         let mut run = DiskHarness::new(SimDisk::new(seed, Faults::none()));
         let paths = [root_path("a"), root_path("b"), root_path("c")];
-        let mut allowed: BTreeMap<usize, Allowed> = BTreeMap::new();
+        let mut allowed: SortedMap<usize, Allowed> = SortedMap::new();
         for path in &paths {
             run.create(path, b"");
         }
@@ -369,7 +368,7 @@ fn random_run(seed: u64, faults: Faults) -> SimDisk {
 #[test]
 fn the_same_seed_gives_the_same_run() {
     let faults = Faults { sync_error: malachi_sim::disk::Chance::one_in(30), ..Faults::none() };
-    let mut hashes = BTreeSet::new();
+    let mut hashes = SortedSet::new();
     for seed in 0..40 {
         let (mut first, mut second) = (random_run(seed, faults.clone()), random_run(seed, faults.clone()));
         assert_eq!(first.take_trace(), second.take_trace(), "seed {seed}");

@@ -1,11 +1,10 @@
 //! The production disk scheduler under seeded interleavings, short writes, I/O errors and power cuts.
 
-use std::collections::BTreeMap;
-
 use malachi_sim::disk::{Chance, Faults, Layer, SimDisk};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use storage::disk::{FileId, Path, Step};
+use types::collections::SortedMap;
 
 use crate::common::{DiskHarness, name, path_in, write};
 
@@ -65,7 +64,7 @@ fn completed_appends_are_ordered_and_survive_a_power_cut() {
         let mut rng = SmallRng::seed_from_u64(seed);
         let chance = Chance::one_in([0, 10, 40][seed as usize % 3]);
         let faults = Faults { read_error: chance, write_error: chance, sync_error: chance, ..Faults::none() };
-        let (mut run, mut pending) = (DiskHarness::new(SimDisk::new(seed, faults)), BTreeMap::new());
+        let (mut run, mut pending) = (DiskHarness::new(SimDisk::new(seed, faults)), SortedMap::new());
         let mut logs = ["a", "b", "c"].map(|dir| Log {
             path: path_in(dir, "log"),
             file: None,

@@ -1,18 +1,17 @@
 //! Runs a block of seeds in every world, and requires enough activity for a pass to be meaningful. `make certify`
 //! runs many more.
 
-use std::collections::BTreeMap;
-
 use malachi_sim::cluster::records::fault_sweep::SEEDS_PER_ROUND;
 use malachi_sim::harness::shrink::{FaultKind, RunScope};
 use malachi_sim::harness::{Options, Report};
 use malachi_sim::{WORLDS, World};
+use types::collections::SortedMap;
 
 /// Remembers each seed's report, because the test of determinism needs the same seeds as the worlds' own tests.
 #[expect(clippy::disallowed_types, reason = "shared between tests, outside any simulation")]
 pub(crate) fn run(world: &str, seeds: impl Iterator<Item = u64>) -> Report {
     use std::sync::Mutex;
-    static REPORTS: Mutex<BTreeMap<(String, u64), Report>> = Mutex::new(BTreeMap::new());
+    static REPORTS: Mutex<SortedMap<(String, u64), Report>> = Mutex::new(SortedMap::new());
     let mut total = Report::default();
     for seed in seeds {
         let key = (world.to_owned(), seed);

@@ -1,13 +1,12 @@
 //! Journal and startup scenarios: frames that exist only in the journal, transient read errors and
 //! interrupted creates. Several are minimal reproductions of bugs found by seeds.
 
-use std::collections::BTreeSet;
-
 use malachi_sim::disk::{Faults, Injection, Layer, SimDisk, StepClass};
 use malachi_sim::store::harness::StoreHarness;
 use storage::disk::{Disk, ErrorKind, Path, Step};
 use storage::segment::layout;
 use storage::store::{Action, Config, Error, LogEvent, Reply, Request, SegmentStore, State, Status, Store};
+use types::collections::SortedSet;
 use types::{Epoch, Instant, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
 
 fn segment(seq: u64) -> SegmentId {
@@ -356,7 +355,7 @@ fn startup_bounds_its_in_flight_jobs() {
     assert!(disk.corrupt("journal/a.log", 1024 + (REPLICAS - 2) * record + 10, &[1]));
     let mut store = Store::new(config);
     let (mut out, mut peak, mut started) = (Vec::new(), 0, false);
-    let mut in_flight = BTreeSet::new();
+    let mut in_flight = SortedSet::new();
     store.start(&mut out);
     while !started {
         for action in out.drain(..) {

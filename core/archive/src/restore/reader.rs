@@ -1,11 +1,12 @@
 //! Reads the pieces of a segment in order. Damage costs only the batches that it touches.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
 
 use futures_util::future::join_all;
 use metadata::vnode::Remote;
 use storage::format::batch::Batch;
+use types::collections::SortedSet;
 use types::{Offset, SegmentId};
 
 use crate::object::is_damage;
@@ -20,7 +21,7 @@ pub struct Damage {
     pub segment: SegmentId,
     pub remote: Remote,
     /// The parts of its upload that are affected.
-    pub parts: BTreeSet<u32>,
+    pub parts: SortedSet<u32>,
     pub lost: Vec<Range<Offset>>,
 }
 
@@ -82,7 +83,7 @@ impl<'a, S: Store> Reader<'a, S> {
     }
 
     async fn begin(&self, &Piece { remote, .. }: &Piece, end: Offset) -> Result<OpenPiece> {
-        let damage = Damage { segment: self.target, remote, parts: BTreeSet::new(), lost: Vec::new() };
+        let damage = Damage { segment: self.target, remote, parts: SortedSet::new(), lost: Vec::new() };
         let mut open = OpenPiece { blocks: VecDeque::new(), parts: 0..0, damage };
         // A row is still folded only if its list is damaged.
         if self.offsets.start >= end || remote.depth > 0 {

@@ -22,7 +22,7 @@ fn nothing_follows_the_chosen_time_even_if_a_clock_went_backwards() {
     let mut log = uploaded(&store, 2);
     log.apply(&Command::SplitRange { range: id(0, 0).range });
     log.add(id(1, 0), Some(ok(write(&store, name(9, 1), 0..2)).remote));
-    let topic = Topic::new(log.0.export(TOPIC).unwrap(), BTreeMap::new());
+    let topic = Topic::new(log.0.export(TOPIC).unwrap(), SortedMap::new());
     let rows = plan(&store, &topic, Mode::Copy { until: WallTime(2) }).rows;
     assert_eq!(Vec::from_iter(rows.iter().map(|row| (row.id, row.end().0))), [(id(0, 0), 2), (id(0, 1), 3)]);
 }
@@ -72,7 +72,7 @@ fn restored_compacted_topic_is_not_cut_after_a_rewritten_segment() {
     }
     let remote = ok(write(&store, name(9, 1), 0..2)).remote;
     log.attach(SegmentId { range, seq }, Some(remote));
-    let rows = plan(&store, &Topic::new(log.export(), BTreeMap::new()), Mode::COPY_ALL).rows;
+    let rows = plan(&store, &Topic::new(log.export(), SortedMap::new()), Mode::COPY_ALL).rows;
     let bytes = log.export().encode_restored(TOPIC, None, &restore::segments(&rows, TOPIC));
     let mut restored = Log(Vnode::new(Version::BUILD));
     restored.apply(&Command::RestoreTopic(Export::decode(bytes).unwrap().into()));
@@ -80,5 +80,5 @@ fn restored_compacted_topic_is_not_cut_after_a_rewritten_segment() {
     restored.open(id(0, 2));
     let export = restored.export();
     assert_eq!(Vec::from_iter(cut::compacted(&export).map(|(id, _)| id)), [id(0, 0), id(0, 1)]);
-    assert_eq!(ends(&cut::topic(export, BTreeMap::new(), None)), [0]);
+    assert_eq!(ends(&cut::topic(export, SortedMap::new(), None)), [0]);
 }

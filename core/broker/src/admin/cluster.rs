@@ -3,9 +3,8 @@
 //! The final checks before a removal run here. The cluster state machine knows only placements, while a node
 //! can also see actual Raft memberships, and count segment replicas with a census.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use metadata::cluster::{self, ChangeNode, Command, Intent, RingChange, Topology};
+use types::collections::{SortedMap, SortedSet};
 use types::{Codec, NodeId, Ring, VnodeId};
 use wire::request::NodeChange;
 use wire::response::{
@@ -55,7 +54,7 @@ pub(super) fn status_page(ctx: &Context, after: Option<NodeId>, max: u32) -> Res
             Health::Dead => NodeHealth::Dead,
             Health::Unknown => NodeHealth::Unknown,
         },
-        vnodes: count(memberships.get(&id).map_or(0, BTreeSet::len)),
+        vnodes: count(memberships.get(&id).map_or(0, SortedSet::len)),
         attributes: node
             .attributes
             .iter()
@@ -161,9 +160,9 @@ pub(super) fn node_usage(ctx: &Context, node: NodeId, tally: &Tally) -> NodeChan
 
 /// The vnodes of each node: the union of its placements and of the memberships known to local Raft
 /// replicas.
-pub(super) fn vnode_memberships(ctx: &Context) -> BTreeMap<NodeId, BTreeSet<VnodeId>> {
+pub(super) fn vnode_memberships(ctx: &Context) -> SortedMap<NodeId, SortedSet<VnodeId>> {
     let meta = &ctx.meta;
-    let mut memberships: BTreeMap<NodeId, BTreeSet<VnodeId>> = BTreeMap::new();
+    let mut memberships: SortedMap<NodeId, SortedSet<VnodeId>> = SortedMap::new();
     let Some(topology) = meta.cluster().topology() else { return memberships };
     let mut add = |vnode: VnodeId, node: NodeId| {
         memberships.entry(node).or_default().insert(vnode);

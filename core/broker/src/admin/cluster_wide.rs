@@ -1,11 +1,11 @@
 //! The requests and background tasks that need a [`Census`](super::census::Census): what each asks, and what
 //! it does with the answer.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use metadata::cluster::PolicyName;
+use types::collections::{SortedMap, SortedSet};
 use types::{Instant, TopicName, VnodeId, limits};
 use wire::backup::{Request as Step, Response};
 use wire::request::{NodeChange, Subject};
@@ -50,11 +50,11 @@ pub(super) struct Call {
     /// The earlier pages of a backup's list of topics.
     names: Vec<Bytes>,
     /// The vnodes that those pages lack.
-    missing: BTreeSet<VnodeId>,
+    missing: SortedSet<VnodeId>,
 }
 
 /// When each vnode was last asked for its summary.
-pub(super) type SummariesAsked = BTreeMap<VnodeId, Instant>;
+pub(super) type SummariesAsked = SortedMap<VnodeId, Instant>;
 
 /// The arguments of a census.
 type Inquiry = (Question, Barriers, Option<Vec<VnodeId>>);
@@ -171,7 +171,7 @@ fn backup_page(session: &Session, step: &Step, after: Str) -> Inquiry {
 
 impl Call {
     pub(super) fn new(session: &Session, request: R) -> Self {
-        Self { session: session.clone(), request, names: Vec::new(), missing: BTreeSet::new() }
+        Self { session: session.clone(), request, names: Vec::new(), missing: SortedSet::new() }
     }
 }
 
@@ -302,7 +302,7 @@ impl Admin {
         ctx.rt.after(SUMMARY_INTERVAL, AdminTimer::Summaries);
         self.summaries_asked.retain(|vnode, _| !ctx.meta.is_removed(*vnode));
         let source = |(vnode, _)| Some((vnode, sources(ctx, vnode).pop()?));
-        let vnodes: BTreeMap<_, _> = ctx.summaries.summarized_vnodes(&ctx.meta).filter_map(source).collect();
+        let vnodes: SortedMap<_, _> = ctx.summaries.summarized_vnodes(&ctx.meta).filter_map(source).collect();
         // Nodes start at different vnodes, so that they do not all ask the same peer.
         let salt = ctx.rt.config.node.0 as u64;
         let oldest = vnodes.iter().min_by_key(|(vnode, _)| (self.summaries_asked.get(vnode), vnode.0 ^ salt));

@@ -4,12 +4,12 @@
 //!
 //! While a topic migrates, neither vnode accepts commits for it, so whichever has it can answer.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use metadata::vnode::{Command, TrashStep, Vnode};
+use types::collections::{SortedMap, SortedSet};
 use types::{Codec, GroupName, TopicId, TopicName, VnodeId, limits};
 use wire::Reason;
 
@@ -33,7 +33,7 @@ use crate::runtime::tags::Proposal;
 use crate::runtime::tags::kafka_groups::GroupTopics;
 
 /// Groups with their topics and those topics' partition counts. Monitoring tools repeat their queries.
-pub(super) type LoggedRewinds = BTreeSet<(GroupName, TopicName, u32)>;
+pub(super) type LoggedRewinds = SortedSet<(GroupName, TopicName, u32)>;
 const LOGGED_REWINDS_MAX: usize = 1024;
 /// The proposals that one request may cause.
 const HIDDEN_AT_ONCE: usize = 64;
@@ -46,7 +46,7 @@ pub(crate) enum OffsetsQuestion {
     Selected(GroupName, Selection) = 0,
     All(GroupName) = 1,
     /// The groups of these coordinator topics.
-    Groups(Session, BTreeSet<TopicName>) = 2,
+    Groups(Session, SortedSet<TopicName>) = 2,
     /// The topics with positions of the group. Each row says whether a Kafka client has committed there.
     Topics(GroupName) = 3,
 }
@@ -55,13 +55,13 @@ pub(crate) enum OffsetsQuestion {
 struct Row {
     committed: Offsets,
     /// The first retained offsets of the other partitions.
-    starts: BTreeMap<u32, u64>,
+    starts: SortedMap<u32, u64>,
     /// 0 for a fixed topic.
     partition_count: u32,
     has_partial_commit: bool,
-    unstable: BTreeSet<u32>,
+    unstable: SortedSet<u32>,
     /// From [`Vnode::offsets_to_hide`].
-    trashed: BTreeMap<TopicId, u64>,
+    trashed: SortedMap<TopicId, u64>,
 }
 
 #[derive(Debug, Default)]
@@ -85,7 +85,7 @@ pub(super) struct Fetch {
     /// `None` for all committed offsets.
     selected: Option<Selection>,
     /// Other topics of the group, which are only checked for a split.
-    related: BTreeSet<TopicName>,
+    related: SortedSet<TopicName>,
     _slot: Charge,
 }
 
@@ -151,7 +151,7 @@ impl Admin {
                     so_far.hidden.extend(topics.keys().filter(|it| !is_visible(ctx, session, it)).cloned());
                     topics.retain(|name, _| !so_far.hidden.contains(name));
                 }
-                let (session, related) = (session.clone(), BTreeSet::new());
+                let (session, related) = (session.clone(), SortedSet::new());
                 self.ask_for_offsets(
                     ctx,
                     id,
@@ -166,7 +166,7 @@ impl Admin {
         let group = fetch.group.clone();
         let (vnodes, question) = match fetch.topics() {
             Some(topics) => {
-                let vnodes = BTreeSet::from_iter(topics.keys().map(|name| ctx.meta.vnode_for_name(name)));
+                let vnodes = SortedSet::from_iter(topics.keys().map(|name| ctx.meta.vnode_for_name(name)));
                 (Some(Vec::from_iter(vnodes)), OffsetsQuestion::Selected(group, topics))
             }
             None => (None, OffsetsQuestion::All(group)),
@@ -242,12 +242,12 @@ impl Fetch {
         let mut topics = self.selected.clone()?;
         if !topics.is_empty() {
             let others = self.related.iter().cloned().chain([self.group.coordinator_topic()]);
-            topics.extend(others.map(|name| (name, BTreeSet::new())));
+            topics.extend(others.map(|name| (name, SortedSet::new())));
         }
         Some(topics)
     }
 
-    fn decode(&self, tally: Tally) -> Result<(Splits, BTreeMap<TopicName, Row>), Reason> {
+    fn decode(&self, tally: Tally) -> Result<(Splits, SortedMap<TopicName, Row>), Reason> {
         let mut rows = tally.complete()?.rows;
         // A topic has left the vnode that was asked. Reporting no offsets would make the consumer reset them.
         if self.topics().is_some_and(|topics| rows.len() < topics.len()) {
@@ -343,13 +343,17 @@ impl Progress {
     }
 }
 
-fn led_coordinators(ctx: &Context) -> BTreeSet<TopicName> {
+fn led_coordinators(ctx: &Context) -> SortedSet<TopicName> {
     let all = (0..limits::COORDINATOR_TOPICS).map(TopicName::coordinator);
     all.filter(|name| ctx.raft.leads(ctx.meta.vnode_for_name(name))).collect()
 }
 
 /// Makes an undelete ask for confirmation. The group learns nothing until that is durable, and asks again.
-fn hide_offsets(ctx: &mut Context, group: &GroupName, rows: &BTreeMap<TopicName, Row>) -> Result<(), Reason> {
+fn hide_offsets(
+    ctx: &mut Context,
+    group: &GroupName,
+    rows: &SortedMap<TopicName, Row>,
+) -> Result<(), Reason> {
     let trashed = rows.iter().flat_map(|(name, row)| row.trashed.iter().map(move |it| (name, it)));
     let mut result = Ok(());
     for (name, (&topic, &undone)) in trashed.take(HIDDEN_AT_ONCE) {

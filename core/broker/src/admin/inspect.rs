@@ -2,10 +2,9 @@
 //!
 //! Results include only what the session may access, and are paginated to bound the response size.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use metadata::vnode::{self, Life, Sealed, SegmentState, Topic, Vnode};
+use types::collections::SortedSet;
 use types::{GroupName, Offset, RangeId, RangeSeq, TopicId, TopicName};
 use wire::response::{
     Attribution, GroupNames, ImportInfo, RangeInfo, RangeState, TopicInfo, TopicKind, TopicSetup, TopicState,
@@ -156,14 +155,14 @@ pub(super) fn group_names(
     topic: TopicId,
     after: &Str,
     max: u32,
-) -> BTreeSet<Bytes> {
+) -> SortedSet<Bytes> {
     let names = vnode.groups_of(topic).map(GroupName::as_bytes);
     let names =
         names.filter(|name| Some(*name) > after.as_deref() && auth::can_describe_group(ctx, session, name));
     names.take(page::size(max) + 1).map(Bytes::copy_from_slice).collect()
 }
 
-pub(super) fn group_page(names: BTreeSet<Bytes>, max: u32) -> Outcome {
+pub(super) fn group_page(names: SortedSet<Bytes>, max: u32) -> Outcome {
     let (names, more) = page::take(names.into_iter(), max);
     ready(Payload::Groups(GroupNames { names, more }))
 }

@@ -4,11 +4,11 @@
 //! leader of the cluster Raft group therefore looks twice, minutes apart, each time behind a read barrier on
 //! every vnode.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use metadata::cluster::Command;
+use types::collections::SortedMap;
 use types::{Instant, RaftIndex};
 
 use super::census::{Barriers, Census, Question, Tally};
@@ -27,7 +27,7 @@ pub(super) struct PolicyPurge {
     /// When the pending census started, and the policies that had been deleted by then.
     pending: Option<(Instant, Vec<(Bytes, RaftIndex)>)>,
     /// Since when each deleted policy has been unused, by the log index of its deletion.
-    unused_since: BTreeMap<RaftIndex, Instant>,
+    unused_since: SortedMap<RaftIndex, Instant>,
 }
 
 impl PolicyPurge {

@@ -1,12 +1,12 @@
 //! Admin requests that predict what a change of limits would delete.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use metadata::vnode::{Export, Topic, Vnode};
 use serde_json::{Value, json};
 use types::TopicId;
+use types::collections::{SortedMap, SortedSet};
 use types::settings::{ALL, Binding, Defaults, Layers, Scope, is_retention_limit};
 use wire::request::{PreviewRetention, RetentionChange};
 use wire::{Payload, Reason};
@@ -103,7 +103,7 @@ pub(super) fn loss_in_trash(
 ) -> Option<(Bytes, Bytes)> {
     let (row, ahead) = (state.stored(id)?, ctx.rt.config.retention.interval.max(PREVIEW_AHEAD_MIN));
     lowered.budgets.node = None;
-    let loss = preview_loss(ctx, state, id, lowered, &BTreeMap::new(), ahead);
+    let loss = preview_loss(ctx, state, id, lowered, &SortedMap::new(), ahead);
     let json = json!({ "records": loss.records, "bytes": loss.bytes, "may_be_more": loss.may_be_more });
     (loss.records > 0 || loss.may_be_more)
         .then(|| (format!("{} (trashed, {id})", row.name).into(), json.to_string().into()))
@@ -111,11 +111,11 @@ pub(super) fn loss_in_trash(
 
 pub(super) fn list_lowered(
     ctx: &Context,
-    names: &BTreeSet<Bytes>,
-    trash: &BTreeMap<Bytes, Bytes>,
+    names: &SortedSet<Bytes>,
+    trash: &SortedMap<Bytes, Bytes>,
 ) -> Outcome {
     let trash = trash.iter().map(|(label, loss)| (lossy(label), serde_json::from_slice::<Value>(loss).ok()));
-    let (topics, trash) = (Vec::from_iter(names.iter().map(lossy)), BTreeMap::from_iter(trash));
+    let (topics, trash) = (Vec::from_iter(names.iter().map(lossy)), Value::from_iter(trash));
     let json = json!({ "topics": topics, "trash": trash }).to_string();
     if json.len() + policies::LIST_BYTES > ctx.rt.config.frame_bytes_max {
         return Err(Reason::Unsupported);

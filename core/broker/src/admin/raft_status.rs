@@ -7,11 +7,11 @@
 //! - Every RPC gets a reply or a failure, so a query always finishes.
 //! - Concurrent queries are bounded. Beyond the limit, the reply uses local information only.
 
-use std::collections::btree_map::{BTreeMap, Entry};
 use std::time::Duration;
 
 use bytes::Bytes;
 use raft::{MemberRole, Role};
+use types::collections::{Entry, SortedMap};
 use types::{NodeId, VnodeId};
 use wire::response::{
     ClusterStatus, RaftGroupReport, RaftGroupStatus, RaftMemberInfo, RaftMemberState, ReportedStatus,
@@ -43,7 +43,7 @@ pub(super) enum PartialReply {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Queries(BTreeMap<RequestId, Query>);
+pub(super) struct Queries(SortedMap<RequestId, Query>);
 
 #[derive(Debug)]
 struct Query {

@@ -7,11 +7,11 @@
 //! - Every replica request gets a reply or a failure, so an inspection always finishes.
 
 use std::collections::VecDeque;
-use std::collections::btree_map::{BTreeMap, Entry};
 
 use bytes::Bytes;
 use metadata::vnode::Segment;
 use storage::store::{self, Damage, Extent, FailReason, Report, State};
+use types::collections::{Entry, SortedMap};
 use types::{Codec, NodeId, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId};
 use wire::request::Depth;
 use wire::response::{Explanation, ReplicaHealth, ReplicaInfo, SegmentInfo, SegmentPage};
@@ -35,7 +35,7 @@ const DETAIL_BYTES_MAX: usize = 120;
 const PAGE_OVERHEAD_BYTES: usize = 6 + 4 + 1;
 
 #[derive(Debug, Default)]
-pub(super) struct Inspections(BTreeMap<RequestId, Inspection>);
+pub(super) struct Inspections(SortedMap<RequestId, Inspection>);
 
 /// An inspection of the replicas of one page of segments.
 #[derive(Debug)]

@@ -1,9 +1,8 @@
 //! Lists, undeletes and purges trashed topics. The permissions are those on the name that a topic had.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use metadata::vnode::{Command, Topic, TrashStep, Vnode};
+use types::collections::SortedMap;
 use types::{Codec, TopicId, TopicName};
 use wire::trash::{TrashPage, TrashedTopic};
 use wire::{Payload, Reason, Str};
@@ -37,7 +36,7 @@ impl Query {
         state: &Vnode,
         scan: &mut Scan<Key>,
         budget: &mut usize,
-        found: &mut BTreeMap<Bytes, Bytes>,
+        found: &mut SortedMap<Bytes, Bytes>,
     ) -> bool {
         let start = self.after.clone().max(self.name.clone().map(|name| (name, TopicId(0))));
         let rows = |last: Option<Key>| rows_after(state, last.or(start));
@@ -71,7 +70,7 @@ pub(super) fn rows_after(state: &Vnode, last: Option<Key>) -> impl Iterator<Item
     rows.filter(move |(key, _)| Some(key) != last.as_ref())
 }
 
-pub(super) fn list(ctx: &Context, found: BTreeMap<Bytes, Bytes>, max: u32) -> Outcome {
+pub(super) fn list(ctx: &Context, found: SortedMap<Bytes, Bytes>, max: u32) -> Outcome {
     let (topics, more) =
         page::take(found.into_values().filter_map(|it| TrashedTopic::from_bytes(it).ok()), max);
     let period_ms = u64::try_from(ctx.rt.config.retention.trash.as_millis()).unwrap_or(u64::MAX);

@@ -1,8 +1,8 @@
 //! Counts the segments that break their placement rules, in the background, so that a scrape visits none.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use types::collections::SortedMap;
 use types::{SegmentId, TopicId, VnodeId};
 
 use crate::api::stats::DomainViolations;
@@ -25,7 +25,7 @@ pub(crate) struct Violations {
 
 #[derive(Debug, Default)]
 struct Counts {
-    by_topic: BTreeMap<TopicId, usize>,
+    by_topic: SortedMap<TopicId, usize>,
     in_led_vnodes: usize,
 }
 
@@ -58,7 +58,7 @@ impl Violations {
             *self = Self::default();
             return;
         }
-        let mut rules = BTreeMap::new();
+        let mut rules = SortedMap::new();
         let segments = |after| meta.segments_after(after, |vnode| !meta.is_partial(vnode));
         let is_finished = self.scan.step(&mut budget, segments, |(vnode, id), segment| {
             let topic = id.range.topic;

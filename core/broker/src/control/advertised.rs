@@ -3,10 +3,9 @@
 //! The facts travel among the node's supported feature flags, as `build.KEY.VALUE`. Every release stores
 //! those verbatim, so they replicate at any machine version, and a node that is rolled back replaces them.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use metadata::cluster::Node as NodeEntry;
+use types::collections::SortedSet;
 use wire::response::NodeBuild;
 
 use crate::api::config::Config;
@@ -15,7 +14,7 @@ use crate::api::config::Config;
 pub(crate) const PREFIX: &str = "build.";
 
 /// The flags that the node registers.
-pub(super) fn flags(config: &Config) -> BTreeSet<String> {
+pub(super) fn flags(config: &Config) -> SortedSet<String> {
     let build = config.build;
     let facts = [
         format!("{PREFIX}release.{}", build.release),

@@ -14,8 +14,7 @@
 //!   persisted it.
 //! - A node that has a Raft log belongs to its cluster permanently.
 
-use std::collections::BTreeMap;
-
+use types::collections::SortedMap;
 use types::{ControlPlaneId, NodeId};
 
 /// The cluster that a node's data belongs to.
@@ -113,7 +112,7 @@ pub struct Bootstrap {
     /// The cluster that an earlier run started to create.
     pending: Option<ClusterIdentity>,
     /// Connected peers that have no cluster, with their names.
-    connected: BTreeMap<NodeId, String>,
+    connected: SortedMap<NodeId, String>,
 }
 
 impl Bootstrap {
@@ -121,7 +120,7 @@ impl Bootstrap {
     #[must_use]
     pub fn new(role: Role, quorum: Quorum, seeds: Vec<String>, stored: Option<ClusterIdentity>) -> Self {
         let pending = stored.filter(|stored| stored.founded);
-        Self { role, quorum, seeds, pending, connected: BTreeMap::new() }
+        Self { role, quorum, seeds, pending, connected: SortedMap::new() }
     }
 
     /// Records a connected peer and its cluster id. Returns the outcome once discovery is complete.

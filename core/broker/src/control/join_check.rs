@@ -4,13 +4,13 @@
 //! that this node could provide. It skips what waiting cannot repair: a vnode without a leader, and a segment
 //! with no replica left. It only reads the node; the driver runs it and carries its queries.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use metadata::cluster::NodeState;
 use peer::Message;
 use peer::message::{Forward, ForwardReply};
+use types::collections::SortedMap;
 use types::{Codec, NodeId, RaftIndex, SegmentId, VnodeId};
 use wire::response::{RaftGroupReport, ReportedStatus};
 
@@ -32,8 +32,8 @@ const CHECKING: &str = "the segments are being checked";
 pub struct JoinCheck {
     round: u64,
     /// Each group's voters, and the round in which it was last known to have a leader.
-    voters: BTreeMap<VnodeId, (u64, Vec<NodeId>)>,
-    segments: BTreeMap<VnodeId, Progress>,
+    voters: SortedMap<VnodeId, (u64, Vec<NodeId>)>,
+    segments: SortedMap<VnodeId, Progress>,
 }
 
 /// How far the segments of one vnode have been checked.

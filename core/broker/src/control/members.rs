@@ -4,7 +4,6 @@
 //! learners and are promoted once they have caught up. Old members are removed once the rest can do without
 //! them. A leader that must leave transfers leadership first, and so does one with a slow disk.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use placement::domains::Domains;
@@ -12,6 +11,7 @@ use placement::rank::Item;
 use placement::rebalance::{self, Step as MembershipStep};
 use placement::repair;
 use raft::{Change, Group, MemberRole};
+use types::collections::SortedSet;
 use types::{Instant, NodeId, VnodeId};
 
 use crate::context::Context;
@@ -171,7 +171,7 @@ pub(super) fn repair_members(
     let replacements = eligible.iter().filter(|node| !staying.contains(node)).count();
     let kept = rf.saturating_sub(present.len() + replacements).min(dead.len());
     let staying = present.iter().chain(&dead[..kept]).copied();
-    let alive: BTreeSet<NodeId> = staying.chain(eligible.iter().copied()).collect();
+    let alive: SortedSet<NodeId> = staying.chain(eligible.iter().copied()).collect();
     let mut repaired = repair::repaired_set(item, current, &alive, rf, domains);
     repaired.truncate(rf.max(1));
     let departing =
@@ -196,7 +196,7 @@ mod tests {
 
     /// The sorted members after one repair with a replication factor of 3.
     fn after_repair(current: &[u128], eligible: &[u128], lost: &[u128]) -> Vec<NodeId> {
-        let set = |ids: &[u128]| ids.iter().copied().map(NodeId).collect::<BTreeSet<_>>();
+        let set = |ids: &[u128]| ids.iter().copied().map(NodeId).collect::<SortedSet<_>>();
         let members = set(&[1, 2, 3, 4, 5, 6]);
         let view = NodeView {
             members,
@@ -222,7 +222,7 @@ mod tests {
         assert_eq!(after_repair(&[1, 2, 7], &[1, 2], &[]), nodes(&[1, 2, 7]));
         assert_eq!(after_repair(&[1, 7, 8], &[1, 2], &[]), nodes(&[1, 2, 7]));
         // With no other active node, there is no replacement to wait for.
-        let set = |ids: &[u128]| ids.iter().copied().map(NodeId).collect::<BTreeSet<_>>();
+        let set = |ids: &[u128]| ids.iter().copied().map(NodeId).collect::<SortedSet<_>>();
         let (members, eligible, draining) = (set(&[1, 2]), set(&[1, 2]), set(&[7]));
         let view = NodeView { members, eligible, draining, active_count: 2, ..NodeView::default() };
         assert_eq!(repair_members(Item::Cluster, &nodes(&[1, 2, 7]), &view, 3, None), nodes(&[1, 2]));

@@ -5,10 +5,9 @@
 //!   leader then follows it, so finalizing is one atomic decision, and completes by itself after any failure.
 //! - Finalizing needs every registered node, not only Raft members, because any node may apply any command.
 
-use std::collections::BTreeMap;
-
 use metadata::machine::Version;
 use metadata::{cluster, vnode};
+use types::collections::SortedMap;
 use types::{Instant, VnodeId};
 
 use super::RECONCILE_INTERVAL;
@@ -22,7 +21,7 @@ use crate::runtime::tags::{ClusterProposal, Proposal};
 #[derive(Debug, Default)]
 pub(super) struct Upgrader {
     /// When to repeat the proposal for a group that is still behind.
-    retry_at: BTreeMap<VnodeId, Instant>,
+    retry_at: SortedMap<VnodeId, Instant>,
 }
 
 impl Upgrader {

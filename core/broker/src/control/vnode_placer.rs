@@ -12,13 +12,12 @@
 //!   node causes no moves.
 //! - A pending ring change finishes first.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use metadata::cluster::{ChangeRing, Command, RingAction};
 use placement::place::{self, Options};
 use placement::rank::{Item, rank};
 use placement::rebalance::{self, Change, Stabilization};
 use placement::rules::Rules;
+use types::collections::{SortedMap, SortedSet};
 use types::{FenceToken, Instant, NodeId, VnodeId};
 
 use super::members;
@@ -124,7 +123,7 @@ pub(super) fn choose_vnode_members(
     let unconstrained = repair(view);
     let Some(max_skew) = ctx.rt.config.placement.max_skew else { return unconstrained };
     let Some(topology) = ctx.meta.cluster().topology() else { return unconstrained };
-    let mut loads: BTreeMap<NodeId, usize> = BTreeMap::new();
+    let mut loads: SortedMap<NodeId, usize> = SortedMap::new();
     let others = topology.placements.iter().filter(|(other, _)| **other != vnode);
     others.flat_map(|(_, nodes)| nodes).for_each(|node| *loads.entry(*node).or_default() += 1);
     let vnodes = topology.placements.len().max(1);
@@ -156,7 +155,7 @@ pub(crate) fn rebalance_plan(ctx: &Context) -> Vec<(Change, Vec<NodeId>)> {
     };
     let desired: Vec<(VnodeId, Vec<NodeId>)> =
         topology.ring.iter().map(|(vnode, _)| vnode).zip(placed.into_iter().map(meet_rules)).collect();
-    let current: &BTreeMap<VnodeId, Vec<NodeId>> = &topology.placements;
+    let current: &SortedMap<VnodeId, Vec<NodeId>> = &topology.placements;
     let plan = rebalance::plan(current, &desired, rf);
     let with_nodes = |change: Change| {
         let (_, nodes) = desired.iter().find(|(vnode, _)| *vnode == change.vnode)?;
@@ -177,7 +176,7 @@ fn are_vnodes_misplaced(ctx: &Context) -> bool {
         return false;
     }
     let (rules, rf) = (placement_rules::vnode_rules(&ctx.meta), config.vnode_replicas.max(1));
-    let mut loads: BTreeMap<NodeId, usize> =
+    let mut loads: SortedMap<NodeId, usize> =
         best_nodes(&rules, &view.eligible, rf).into_iter().map(|node| (node, 0)).collect();
     for node in ring.placements.values().flatten() {
         loads.entry(*node).and_modify(|load| *load += 1);
@@ -195,7 +194,7 @@ fn are_vnodes_misplaced(ctx: &Context) -> bool {
 }
 
 /// The `rf` nodes that best meet the constraints, and all that meet them equally well.
-fn best_nodes(rules: &Rules, nodes: &BTreeSet<NodeId>, rf: usize) -> Vec<NodeId> {
+fn best_nodes(rules: &Rules, nodes: &SortedSet<NodeId>, rf: usize) -> Vec<NodeId> {
     let mut best: Vec<NodeId> = nodes.iter().copied().collect();
     best.sort_by_key(|node| rules.cost(&[*node]));
     let worst = best.get(rf - 1).map(|node| rules.cost(&[*node]));

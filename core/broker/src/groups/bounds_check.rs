@@ -8,11 +8,11 @@
 //!   cannot be had, the error is retriable.
 //! - A connection's commits for one group stay in order.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use peer::message::group::GroupKey;
+use types::collections::{SortedMap, SortedSet};
 use types::cursor::SpanPosition;
 use types::{Instant, RangeId, TopicId, limits};
 
@@ -32,9 +32,9 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
 pub(super) struct BoundsChecks {
-    waiting: BTreeMap<RequestId, Check>,
+    waiting: SortedMap<RequestId, Check>,
     /// The checks that may be able to go on.
-    pub(super) due: BTreeSet<RequestId>,
+    pub(super) due: SortedSet<RequestId>,
 }
 
 /// The request that waits for a check.

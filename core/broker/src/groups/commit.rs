@@ -9,13 +9,14 @@
 //! - A commit is acknowledged once the local metadata includes it, so the next fetch starts after it.
 //!   A node that stores no positions need not wait, because its next fetch asks a member.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
 use metadata::vnode::{self, Command};
 use peer::Message;
 use peer::message::group::{CommitReply, GroupKey, MemberCommit, Refusal};
+use types::collections::SortedMap;
 use types::cursor::{Cursor, SpanPosition};
 use types::{Generation, Instant, NodeId, RaftIndex, TopicId, limits};
 use wire::request::Commit;
@@ -43,7 +44,7 @@ const LOCAL_APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The commits in progress.
 #[derive(Debug, Default)]
 pub(super) struct Committer {
-    pending: BTreeMap<RequestId, Origin>,
+    pending: SortedMap<RequestId, Origin>,
     pub(super) bounds: BoundsChecks,
     /// How many commits peers have forwarded, and how many of those are in progress.
     forwarded: u64,

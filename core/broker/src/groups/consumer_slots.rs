@@ -2,9 +2,9 @@
 //!
 //! A member outlives the fetch that made it join, so one connection could otherwise create any number.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use types::collections::SortedMap;
 use types::{Instant, limits};
 
 use crate::api::request::Fetch;
@@ -19,13 +19,13 @@ type MemberKey = [Box<[u8]>; 3];
 pub(crate) struct ConsumerSlots {
     pool: Pool,
     /// The expiry, slot and session of each member.
-    members: BTreeMap<MemberKey, (Instant, Charge, Session)>,
+    members: SortedMap<MemberKey, (Instant, Charge, Session)>,
     sweep_at: Instant,
 }
 
 impl ConsumerSlots {
     pub(crate) fn new(capacity: usize) -> Self {
-        Self { pool: Pool::new(capacity), members: BTreeMap::new(), sweep_at: Instant(0) }
+        Self { pool: Pool::new(capacity), members: SortedMap::new(), sweep_at: Instant(0) }
     }
 
     /// Returns `None` if the user has no slot left.

@@ -8,11 +8,11 @@
 //! - A request waiting for an assignment gets a reply in bounded time, even if no coordinator is reachable.
 //! - Leaving always succeeds, because the coordinator evicts members whose heartbeats stop.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use peer::Message;
 use peer::message::group::{AssignmentChanged, Claim, GroupKey, MemberHeartbeat, MemberStatus};
+use types::collections::SortedMap;
 use types::{Generation, Instant, MemberName, NodeId, VnodeId, limits};
 use wire::Reason;
 
@@ -330,7 +330,7 @@ impl Members {
 
     pub(super) fn send_due_heartbeats(&mut self, ctx: &mut Context) {
         let now = ctx.rt.now;
-        let mut batches: BTreeMap<VnodeId, Vec<HeartbeatEntry>> = BTreeMap::new();
+        let mut batches: SortedMap<VnodeId, Vec<HeartbeatEntry>> = SortedMap::new();
         // After a pause, the end of a rebalance delay may be in the past too. A heartbeat that is postponed
         // until then must wait for the next call, or the delay's own timer would never run.
         let due: Vec<_> = std::iter::from_fn(|| self.proxy.take_due(now)).collect();

@@ -1,9 +1,9 @@
 //! What only a consumer's own node knows: its connection, its client, and the records that it was sent.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use peer::message::group::{GroupKey, Profile};
+use types::collections::{SortedMap, SortedSet};
 use types::cursor::SpanPosition;
 use types::{KeySpan, MemberName, RangeSeq};
 
@@ -22,12 +22,12 @@ type MemberKey = (GroupKey, MemberName);
 
 #[derive(Debug, Default)]
 pub(crate) struct LocalConsumers {
-    members: BTreeMap<MemberKey, LocalMember>,
-    by_connection: BTreeMap<ConnectionId, BTreeSet<MemberKey>>,
+    members: SortedMap<MemberKey, LocalMember>,
+    by_connection: SortedMap<ConnectionId, SortedSet<MemberKey>>,
     /// The group that each connection last used without a member name.
-    unnamed: BTreeMap<ConnectionId, GroupKey>,
+    unnamed: SortedMap<ConnectionId, GroupKey>,
     /// The connections that have fetched, with or without a group.
-    pub(super) fetchers: BTreeSet<ConnectionId>,
+    pub(super) fetchers: SortedSet<ConnectionId>,
 }
 
 #[derive(Debug)]
@@ -122,7 +122,7 @@ impl LocalConsumers {
     }
 
     /// Removes and returns the members of a closed connection that have not reconnected to this node.
-    pub(super) fn take_departed(&mut self, connection: ConnectionId) -> BTreeSet<MemberKey> {
+    pub(super) fn take_departed(&mut self, connection: ConnectionId) -> SortedSet<MemberKey> {
         let departed = self.by_connection.remove(&connection).unwrap_or_default();
         departed.iter().for_each(|id| self.remove(id));
         departed

@@ -32,10 +32,9 @@ mod reset_guard;
 mod skip;
 mod stream;
 
-use std::collections::BTreeMap;
-
 use peer::Message;
 use peer::message::group::AssignmentChanged;
+use types::collections::SortedMap;
 use types::{NodeId, TopicId, limits};
 use wire::Reason;
 use wire::request::Commit;
@@ -86,7 +85,7 @@ pub(crate) struct Groups {
     probes: ReaderProbes,
     skips: Skips,
     /// Operations that wait for the coordinators to list the members.
-    operations: BTreeMap<RequestId, (GroupKey, GroupOperation, KafkaAnswer)>,
+    operations: SortedMap<RequestId, (GroupKey, GroupOperation, KafkaAnswer)>,
     expiry: kafka::Expiry,
     deferred: Deferred<DeferredRequest>,
 }
@@ -110,7 +109,7 @@ impl Groups {
             lags: LagTracker::default(),
             probes: ReaderProbes::default(),
             skips: Skips::default(),
-            operations: BTreeMap::new(),
+            operations: SortedMap::new(),
             expiry: kafka::Expiry::default(),
             deferred: Deferred::new(Barrier::DeferredGroups),
         }

@@ -6,11 +6,12 @@
 //! - A read starts at positions from a query that began after the request arrived, or fails.
 //! - An answer is used only once the local metadata has every range that it names.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use peer::Message;
 use peer::message::group::{Committed, GroupKey};
+use types::collections::SortedMap;
 use types::{GroupName, Instant, NodeId, TopicId, limits};
 use wire::Reason;
 use wire::request::{Commit, ResetGroup};
@@ -44,7 +45,7 @@ const ANSWER_TTL: Duration = Duration::from_secs(15);
 #[derive(Debug, Default)]
 pub(super) struct PositionQueries {
     /// Each has either a call in progress or a timer.
-    queries: BTreeMap<GroupKey, Query>,
+    queries: SortedMap<GroupKey, Query>,
     next_ticket: u64,
     waiter_count: usize,
     /// Requests that found no room.

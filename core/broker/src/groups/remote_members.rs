@@ -10,10 +10,11 @@
 //!   positions fetches them instead.
 //! - Each member is either in the heartbeat schedule or in exactly one in-flight heartbeat.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use peer::message::group::{GroupKey, Standing};
+use types::collections::{SortedMap, SortedSet};
 use types::{Generation, Instant, MemberName, RaftIndex, RangeSeq, TopicId, VnodeId, limits};
 use wire::Reason;
 
@@ -35,14 +36,14 @@ pub(super) const METADATA_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// All local members of remotely coordinated groups.
 #[derive(Debug, Default)]
 pub(crate) struct Proxy {
-    groups: BTreeMap<GroupKey, RemoteGroup>,
-    schedule: BTreeSet<(Instant, GroupKey, MemberName)>,
+    groups: SortedMap<GroupKey, RemoteGroup>,
+    schedule: SortedSet<(Instant, GroupKey, MemberName)>,
     /// The number of heartbeats in flight to each vnode's leader.
-    pub(super) in_flight: BTreeMap<VnodeId, usize>,
+    pub(super) in_flight: SortedMap<VnodeId, usize>,
     /// Members whose new assignment is waiting for the local metadata to catch up.
-    pub(super) staged: BTreeSet<(GroupKey, MemberName)>,
+    pub(super) staged: SortedSet<(GroupKey, MemberName)>,
     /// Groups whose local consumers have yet to pick up a new assignment.
-    pub(super) changed: BTreeSet<GroupKey>,
+    pub(super) changed: SortedSet<GroupKey>,
     /// Waiters that are yet to be retried, or failed.
     pub(super) released: VecDeque<(RequestId, Waiter, Result<(), Reason>)>,
     /// Local clients that are yet to be told, whichever node coordinates them.
@@ -56,7 +57,7 @@ pub(crate) struct Proxy {
 struct RemoteGroup {
     /// Time and generation of the coordinator's last change notification.
     last_change: Option<(Instant, Generation)>,
-    members: BTreeMap<MemberName, RemoteMember>,
+    members: SortedMap<MemberName, RemoteMember>,
 }
 
 #[derive(Debug)]

@@ -7,11 +7,11 @@
 //! Both are soft state. The vnode also refuses every commit whose cursor has an earlier
 //! reset epoch, which covers disconnected consumers and a change of coordinator.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use peer::Message;
 use peer::message::group::GroupKey;
+use types::collections::SortedMap;
 use types::limits;
 use wire::Reason;
 
@@ -27,7 +27,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct ReaderProbes {
     rpcs_in_flight: usize,
     /// Each with its number of outstanding replies.
-    waiting: BTreeMap<RequestId, (GroupKey, GroupOperation, usize)>,
+    waiting: SortedMap<RequestId, (GroupKey, GroupOperation, usize)>,
 }
 
 impl Groups {

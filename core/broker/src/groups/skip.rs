@@ -8,11 +8,12 @@
 //! - A skip passes no other record that can be read.
 //! - Only the member that reads the record's keys restarts.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::task::Poll;
 
 use metadata::vnode::{Command, Live, Refusal, SkipRecord};
 use peer::message::group::GroupKey;
+use types::collections::SortedMap;
 use types::cursor::SpanPosition;
 use types::{KeySpan, RangeSeq, RecordId, ResetEpoch, limits};
 use wire::response::{NextRecord, NextRecords};
@@ -53,8 +54,8 @@ pub(crate) enum Task {
 
 #[derive(Debug, Default)]
 pub(super) struct Skips {
-    reading: BTreeMap<RequestId, Job>,
-    proposed: BTreeMap<RequestId, (Job, NextRecord)>,
+    reading: SortedMap<RequestId, Job>,
+    proposed: SortedMap<RequestId, (Job, NextRecord)>,
 }
 
 #[derive(Debug)]
@@ -69,7 +70,7 @@ struct Job {
     /// A skip first reads the record, whose key tells the range, and then searches that range.
     searches: VecDeque<Search>,
     /// The searches that wait for a read.
-    suspended: BTreeMap<RangeSeq, (Search, Caller)>,
+    suspended: SortedMap<RangeSeq, (Search, Caller)>,
     slot: Option<KeySpan>,
     page: NextRecords,
 }
@@ -132,7 +133,7 @@ impl Skips {
             ticket: deps.reader.next_ticket(),
             allowed_bytes: usize::MAX,
             searches: VecDeque::new(),
-            suspended: BTreeMap::new(),
+            suspended: SortedMap::new(),
             slot: None,
             page: NextRecords::default(),
         };

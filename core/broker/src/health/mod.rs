@@ -12,13 +12,13 @@
 mod speed;
 mod volumes;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use peer::Message;
 use peer::message::{DiskSpeed, Heartbeat};
 use storage::disk::{Completion, ErrorKind};
 use types::NodeId;
+use types::collections::SortedMap;
 
 use self::speed::Speed;
 use self::volumes::Volumes;
@@ -52,7 +52,7 @@ pub(crate) struct Health {
     /// What this node tells its peers.
     local: Heartbeat,
     /// Connected and recently connected peers. A stuck core must not escape by reconnecting.
-    peers: BTreeMap<NodeId, Peer>,
+    peers: SortedMap<NodeId, Peer>,
     ticks: u64,
     /// The first and the latest tick that saw the current fault.
     fault_ticks: Option<(u64, u64)>,
@@ -116,7 +116,7 @@ impl Health {
             volumes: Volumes::default(),
             speed: Speed::default(),
             local: Heartbeat::default(),
-            peers: BTreeMap::new(),
+            peers: SortedMap::new(),
             ticks: 0,
             fault_ticks: None,
         }

@@ -1,9 +1,9 @@
 //! Decides whether this node's storage is usable, from its disk jobs and the driver's test writes.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use storage::disk::JobId;
+use types::collections::SortedSet;
 
 use super::speed::SLOW_MS;
 use super::{STALL_TICKS, STALL_TIMEOUT, TICK};
@@ -22,7 +22,7 @@ struct VolumeState {
     /// What the driver's test writes found.
     reported: Option<String>,
     /// Job ids grow, so the first job is the oldest.
-    in_flight: BTreeSet<JobId>,
+    in_flight: SortedSet<JobId>,
     oldest: Option<JobId>,
     /// Ticks since `oldest` changed. A job's age would mistake a long queue that moves for a hang.
     stalled_ticks: u32,

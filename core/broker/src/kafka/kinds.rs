@@ -2,10 +2,10 @@
 //!
 //! The checks change nothing. The vnode orders a mark and a split that race, and refuses the later one.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use metadata::vnode::{Attribution, Command, Reply};
+use types::collections::SortedMap;
 use types::{Instant, TopicId};
 
 use crate::api::action::LogEvent;
@@ -27,9 +27,9 @@ const NOT_PINNED: &str = "A transaction cannot commit offsets of an elastic topi
 #[derive(Debug, Default)]
 pub(crate) struct Kinds {
     /// `None` for a mark in progress, or when a failed one may be proposed again.
-    marks: BTreeMap<TopicId, Option<Instant>>,
+    marks: SortedMap<TopicId, Option<Instant>>,
     /// Until when each refusal is not logged again.
-    logged: BTreeMap<(TopicId, &'static str), Instant>,
+    logged: SortedMap<(TopicId, &'static str), Instant>,
 }
 
 impl Kinds {

@@ -8,13 +8,14 @@
 //!   lacks the producer's latest batches, and that error is fatal to some clients.
 //! - A held batch outlasts its connection, which a producer with `acks=0` may close at once.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
 use metadata::vnode::{Life, Topic};
 use peer::message::primary::TransactionStep;
 use peer::message::transaction::Answer;
+use types::collections::SortedMap;
 use types::{Instant, ProducerId, RangeId, RangeSeq, SegmentId, TopicId, TopicName, WallTime, limits};
 use wire::Reason;
 
@@ -47,9 +48,9 @@ type BatchId = (RequestId, u32);
 
 #[derive(Debug)]
 pub(crate) struct Produces {
-    requests: BTreeMap<RequestId, Progress>,
+    requests: SortedMap<RequestId, Progress>,
     /// No queue is empty.
-    held: BTreeMap<Partition, VecDeque<Held>>,
+    held: SortedMap<Partition, VecDeque<Held>>,
     held_bytes: usize,
     /// The indexes of the batches that a primary has found out of sequence.
     out_of_sequence: Deferred<u32>,

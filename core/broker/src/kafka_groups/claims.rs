@@ -4,9 +4,9 @@
 //! The coordinator's row usually settles this. It may be missing, as after a restore, or list only some topics.
 //! A census then finds those on which the group has positions.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use types::collections::SortedMap;
 use types::{GroupName, TopicName};
 
 use super::requests::Checked;
@@ -26,7 +26,7 @@ type Waiting = Vec<(RequestId, Session, GroupRequest)>;
 
 /// The requests that wait for a census, by group and user.
 #[derive(Debug, Default)]
-pub(super) struct Claims(BTreeMap<(GroupName, Arc<str>), Waiting>);
+pub(super) struct Claims(SortedMap<(GroupName, Arc<str>), Waiting>);
 
 impl Claims {
     pub(super) fn wait(

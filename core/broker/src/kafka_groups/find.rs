@@ -1,8 +1,7 @@
 //! Tells a client which node coordinates a group.
 
-use std::collections::BTreeMap;
-
 use peer::Message;
+use types::collections::SortedMap;
 use types::{NodeId, VnodeId};
 
 use super::fail;
@@ -21,7 +20,7 @@ const WAITING_MAX: usize = 4096;
 #[derive(Debug, Default)]
 pub(super) struct Finder {
     /// A vnode has an entry exactly while a call to its leader is in progress.
-    waiting: BTreeMap<VnodeId, Vec<(RequestId, Listener)>>,
+    waiting: SortedMap<VnodeId, Vec<(RequestId, Listener)>>,
 }
 
 impl Finder {

@@ -1,11 +1,12 @@
 //! A loaded group: its machine, how far that is stored, and the replies that wait.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use metadata::vnode::{Command, StoreGroup, StoredGroup};
 use types::codec::Codec;
+use types::collections::SortedSet;
 use types::{GroupName, TopicName, WallTime};
 
 use super::leadership::Coordinated;
@@ -41,7 +42,7 @@ pub(crate) struct Group {
     proposed: u64,
     stored: u64,
     /// The numbers of the offset commits in flight.
-    commits: BTreeSet<u64>,
+    commits: SortedSet<u64>,
     next_commit: u64,
     held: VecDeque<Held>,
 }
@@ -49,7 +50,7 @@ pub(crate) struct Group {
 /// The first topics that a group has subscribed to or sent a commit to.
 #[derive(Clone, Debug, Default, Codec)]
 pub(super) struct UsedTopics {
-    pub(super) names: BTreeSet<TopicName>,
+    pub(super) names: SortedSet<TopicName>,
     bytes: u32,
 }
 
@@ -111,7 +112,7 @@ impl Group {
             changed: 0,
             proposed: 0,
             stored: 0,
-            commits: BTreeSet::new(),
+            commits: SortedSet::new(),
             next_commit: 0,
             held: VecDeque::new(),
         }

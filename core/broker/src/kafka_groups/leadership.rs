@@ -1,10 +1,10 @@
 //! Opens and closes coordinator topics as this node gains and loses the vnodes that own them. The coordinators
 //! of groups and of transactions share this.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use metadata::vnode::{self, Command, Coordinator, OpenCoordinator, Usage};
+use types::collections::SortedMap;
 use types::{Term, TopicId, TopicName, VnodeId};
 
 use super::group::Group;
@@ -73,7 +73,7 @@ pub(crate) trait TopicOwner {
     /// Must lead to [`Self::follow_leadership`].
     const REOPEN: Timer;
 
-    fn topics(&mut self) -> &mut BTreeMap<TopicName, Coordinated<Self::Waiting>>;
+    fn topics(&mut self) -> &mut SortedMap<TopicName, Coordinated<Self::Waiting>>;
     /// Must lead to [`Self::on_opened`].
     fn open_tag(topic: TopicName, leadership: (VnodeId, Term)) -> Proposal;
     /// Returns whether the rows are usable.
@@ -149,7 +149,7 @@ impl TopicOwner for KafkaGroups {
     const STORES_TRANSACTIONS: bool = false;
     const REOPEN: Timer = Timer::KafkaGroups(KafkaGroupsTimer::Reopen);
 
-    fn topics(&mut self) -> &mut BTreeMap<TopicName, Coordinated> {
+    fn topics(&mut self) -> &mut SortedMap<TopicName, Coordinated> {
         &mut self.topics
     }
 

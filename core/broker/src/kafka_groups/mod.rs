@@ -25,11 +25,11 @@ mod roster;
 mod splits;
 mod watches;
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::time::Duration;
 
 use metadata::vnode::{Refusal, Usage};
+use types::collections::SortedMap;
 use types::{GroupName, Instant, Rng, TopicName, VnodeId, limits};
 
 use crate::api::action::LogEvent;
@@ -54,9 +54,9 @@ const FULL_LOG_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(crate) struct KafkaGroups {
     /// The coordinator topics that this node has opened or is opening.
-    topics: BTreeMap<TopicName, Coordinated>,
+    topics: SortedMap<TopicName, Coordinated>,
     /// The groups of the open ones.
-    groups: BTreeMap<GroupName, Group>,
+    groups: SortedMap<GroupName, Group>,
     watches: watches::Watches,
     finder: find::Finder,
     denials: requests::Denials,
@@ -154,7 +154,7 @@ impl KafkaGroups {
     pub(crate) fn subscribers_after(
         &self,
         after: Option<&GroupName>,
-    ) -> impl Iterator<Item = (GroupName, &BTreeMap<TopicName, usize>)> + use<'_> {
+    ) -> impl Iterator<Item = (GroupName, &SortedMap<TopicName, usize>)> + use<'_> {
         self.groups_after(after).map(|(name, group)| (name.clone(), group.machine.roster().subscribers()))
     }
 

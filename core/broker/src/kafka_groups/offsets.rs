@@ -16,13 +16,13 @@
 //! The offsets of a transaction are only held at the vnode, and a producer that gets an error aborts them. A
 //! confirmation by the transaction's coordinator therefore takes the place of the first barrier.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use metadata::vnode::{CommitOrder, CommittedOffset, Live, OffsetChanges, OffsetsStep, TransactionKey};
 use peer::Message;
 use peer::message::group::{CommitReply, GroupKey, KafkaGroupReply, OffsetCommit, Refusal};
 use peer::message::transaction::{Answer, Part, Question, Write};
+use types::collections::{SortedMap, SortedSet};
 use types::{Codec, GroupName, ResetEpoch, TopicId, TopicName};
 use wire::response::{KafkaGroup, KafkaMember};
 
@@ -53,7 +53,7 @@ const EXPIRY_CHECKS_PER_STEP: usize = 16;
 pub(super) struct Commits {
     last_sequence: u64,
     /// By sequence number. Bounded by the limits on barriers and on calls to leaders.
-    in_flight: BTreeMap<u64, InFlight>,
+    in_flight: SortedMap<u64, InFlight>,
     /// The sequence numbers that wait for a barrier.
     confirming: Deferred<u64>,
     expiry: Scan<GroupName>,
@@ -62,7 +62,7 @@ pub(super) struct Commits {
 impl Default for Commits {
     fn default() -> Self {
         let confirming = Deferred::new(Barrier::KafkaCommit);
-        Self { last_sequence: 0, in_flight: BTreeMap::new(), confirming, expiry: Scan::default() }
+        Self { last_sequence: 0, in_flight: SortedMap::new(), confirming, expiry: Scan::default() }
     }
 }
 
@@ -158,7 +158,7 @@ impl KafkaGroups {
         id: RequestId,
         session: &Session,
         group: &GroupName,
-        (name, deleted): (&TopicName, BTreeSet<u32>),
+        (name, deleted): (&TopicName, SortedSet<u32>),
     ) -> Result<(), GroupError> {
         if !access::has_grant(ctx, session, group) {
             return Err(GroupError::Denied);
@@ -354,7 +354,7 @@ fn describe(ctx: &Context, group: &Group, topic: &TopicName) -> KafkaGroup {
                 .filter(|(name, _)| name == topic)
                 .flat_map(|(_, it)| it)
                 .collect(),
-            ranges: BTreeSet::new(),
+            ranges: Default::default(),
             idle_ms: member.heard_at.map_or(0, |at| ctx.rt.now.since(at).as_millis() as u64),
         });
     KafkaGroup {

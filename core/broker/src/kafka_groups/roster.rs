@@ -1,9 +1,9 @@
 //! Running totals over a group's members, so that permissions, limits and topic loading need not visit them.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use types::TopicName;
+use types::collections::{SortedMap, SortedSet};
 
 /// Estimated memory of a member apart from its strings, of one of its topics, and of watching a topic.
 const MEMBER_BYTES: usize = 512;
@@ -13,11 +13,11 @@ const WATCH_BYTES: usize = 512;
 #[derive(Debug, Default)]
 pub(super) struct Roster {
     /// The number of members of each user, and subscribed to each topic.
-    users: BTreeMap<Arc<str>, usize>,
-    topics: BTreeMap<TopicName, usize>,
+    users: SortedMap<Arc<str>, usize>,
+    topics: SortedMap<TopicName, usize>,
     bytes: usize,
     /// The topics that have entered or left `topics` since [`Self::take_touched`].
-    touched: BTreeSet<TopicName>,
+    touched: SortedSet<TopicName>,
 }
 
 impl Roster {
@@ -82,7 +82,7 @@ impl Roster {
     }
 
     /// Each topic with the number of members that subscribe to it.
-    pub(super) fn subscribers(&self) -> &BTreeMap<TopicName, usize> {
+    pub(super) fn subscribers(&self) -> &SortedMap<TopicName, usize> {
         &self.topics
     }
 
@@ -90,13 +90,13 @@ impl Roster {
         self.topics.contains_key(topic)
     }
 
-    pub(super) fn take_touched(&mut self) -> BTreeSet<TopicName> {
+    pub(super) fn take_touched(&mut self) -> SortedSet<TopicName> {
         std::mem::take(&mut self.touched)
     }
 }
 
 /// Returns whether that removed the key.
-fn count_down<K: Ord>(counts: &mut BTreeMap<K, usize>, key: &K) -> bool {
+fn count_down<K: Ord>(counts: &mut SortedMap<K, usize>, key: &K) -> bool {
     let count = counts.get_mut(key).expect("a member is removed as it was added");
     *count -= 1;
     *count == 0 && counts.remove(key).is_some()

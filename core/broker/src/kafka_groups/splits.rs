@@ -7,8 +7,7 @@
 //! This state is stored with the assignment that changed it, so it is durable before any member reads. A topic
 //! is forgotten with its last subscriber, because a group that stops without a commit starts anew, as in Kafka.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use types::collections::{SortedMap, SortedSet};
 use types::{Codec, TopicName};
 
 use super::roster::Roster;
@@ -19,9 +18,9 @@ const TOPIC_BYTES: usize = 256;
 #[derive(Clone, Debug, Default, Codec)]
 pub(crate) struct Splits {
     /// The subscribed topics that are not known to be fixed. A recreated topic can lower the counts.
-    assigned: BTreeMap<TopicName, Counts>,
+    assigned: SortedMap<TopicName, Counts>,
     /// The topics that had a subscriber when any topic split.
-    interrupted: BTreeSet<TopicName>,
+    interrupted: SortedSet<TopicName>,
 }
 
 /// Partition counts. One that is too low only redelivers records.

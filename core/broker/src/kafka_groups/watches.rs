@@ -3,10 +3,10 @@
 //! The scan is periodic, because a topic stays loaded only while something asks for it. Events only bring the
 //! next scan forward, so a change that arrives in a snapshot is noticed too.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use peer::message::follow::TopicKey;
+use types::collections::{SortedMap, SortedSet};
 use types::{GroupName, TopicId, TopicName};
 
 use super::roster::Roster;
@@ -20,13 +20,13 @@ const EVENT_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
 pub(super) struct Watches {
-    topics: BTreeMap<TopicName, Watch>,
+    topics: SortedMap<TopicName, Watch>,
     scan: Scan<TopicName>,
 }
 
 #[derive(Debug, Default)]
 struct Watch {
-    groups: BTreeSet<GroupName>,
+    groups: SortedSet<GroupName>,
     /// `None` until the name is loaded, and `Some(None)` if no topic has it.
     seen: Option<Option<Shape>>,
     /// Whether some of the groups have yet to hear of `seen`.
@@ -99,11 +99,11 @@ impl Watches {
     }
 
     /// Runs one step of the scan. Returns the groups whose topics have changed.
-    pub(super) fn check(&mut self, ctx: &mut Context) -> BTreeSet<GroupName> {
+    pub(super) fn check(&mut self, ctx: &mut Context) -> SortedSet<GroupName> {
         let (names, is_finished) = self.scan.next_keys(ctx.rt.config.scan_batch_max, |bounds| {
             self.topics.range(bounds).map(|(name, _)| name.clone())
         });
-        let mut affected = BTreeSet::new();
+        let mut affected = SortedSet::new();
         for name in names {
             let watch = self.topics.get_mut(&name).expect("listed above");
             watch.refresh(ctx, &name);

@@ -4,9 +4,8 @@
 //! older. Every vnode leader measures all vnodes, so they agree on a node's cutoff without coordinating. The
 //! cutoff depends only on the segments that stay, so one leader's deletions never make another delete more.
 
-use std::collections::BTreeMap;
-
 use metadata::vnode::{Segment, Vnode};
+use types::collections::SortedMap;
 use types::{NodeId, Offset, RangeId, SegmentId, SegmentSeq, TopicId, WallTime};
 
 use crate::metadata::retention_rules::Limits;
@@ -17,7 +16,7 @@ type SealOrder = (WallTime, SegmentId);
 #[derive(Debug, Default)]
 struct Budget {
     limit: u64,
-    kept: BTreeMap<SealOrder, u64>,
+    kept: SortedMap<SealOrder, u64>,
     kept_bytes: u128,
     /// The newest segment that does not fit.
     cutoff: Option<SealOrder>,
@@ -46,8 +45,8 @@ impl Budget {
 /// The measurements of one sweep.
 #[derive(Debug, Default)]
 pub(super) struct Budgets {
-    topics: BTreeMap<TopicId, Budget>,
-    nodes: BTreeMap<NodeId, Budget>,
+    topics: SortedMap<TopicId, Budget>,
+    nodes: SortedMap<NodeId, Budget>,
     search: Option<Search>,
     /// The range, end and seal time of the segment that was measured last.
     previous: Option<(RangeId, Offset, WallTime)>,

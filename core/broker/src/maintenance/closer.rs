@@ -9,11 +9,11 @@
 //!
 //! The vnode leader and the node with the request both do this work. Any later leader resumes it.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use metadata::vnode::{Command, Life, Reply as Applied, Segment, TrashStep};
 use peer::Message;
+use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, SegmentId, TopicId};
 use wire::Reason;
 
@@ -36,7 +36,7 @@ const RETRY_MAX: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub(crate) struct Closer {
-    jobs: BTreeMap<TopicId, Job>,
+    jobs: SortedMap<TopicId, Job>,
 }
 
 #[derive(Debug, Default)]
@@ -46,9 +46,9 @@ struct Job {
     /// The topic's count of undeletes. What was asked or confirmed before the last one is void.
     undone: u64,
     /// The nodes that know that the topic is closed.
-    confirmed: BTreeSet<NodeId>,
+    confirmed: SortedSet<NodeId>,
     /// The nodes with an RPC in flight.
-    asked: BTreeSet<NodeId>,
+    asked: SortedSet<NodeId>,
     is_proposing: bool,
     /// Each has a deadline. It outlives its connection, because nothing else records that a deletion is forced.
     requests: Vec<(RequestId, Closure, Instant)>,

@@ -2,11 +2,11 @@
 //!
 //! Ages ignore a hold of the cluster time, which only postpones a deletion.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use metadata::cluster::Policy;
 use metadata::vnode::{Export, Sealed, Segment, SegmentState, Vnode};
+use types::collections::SortedMap;
 use types::settings::Binding;
 use types::{Offset, SegmentId, TopicId, WallTime};
 use wire::backup::Expiry;
@@ -18,7 +18,7 @@ use crate::context::Context;
 use crate::metadata::retention_rules::{Bounds, Limits, bounds};
 
 /// The end offset and the bytes of active segments, by range number.
-type ActiveSizes = BTreeMap<u64, (u64, u64)>;
+type ActiveSizes = SortedMap<u64, (u64, u64)>;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Loss {

@@ -1,12 +1,11 @@
 //! Retention enforces its limits on folded rows, and deletes nothing that it would otherwise keep.
 
-use std::collections::BTreeMap;
-
 use metadata::vnode::{
     AttachRemote, Command, CompactionStep, CreateTopic, Fold, Refusal, RegisterSegment, Remote, RemoteChange,
     Reply, SealSegment, Segment, Span, UploadName, Vnode,
 };
 use proptest::prelude::*;
+use types::collections::SortedMap;
 use types::{NodeId, Offset, RaftIndex, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
 
 use super::byte_budgets::Budgets;
@@ -21,7 +20,7 @@ const RANGES: [RangeId; 2] =
 struct Log {
     vnode: Vnode,
     applied: u64,
-    lists: BTreeMap<Remote, Fold>,
+    lists: SortedMap<Remote, Fold>,
 }
 
 impl Log {

@@ -21,11 +21,11 @@
 //!
 //! A replica that was moved to another node is not an orphan. The node that moved it deletes it.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use metadata::vnode::RemovedSegments;
 use storage::store::{self, Status};
+use types::collections::{SortedMap, SortedSet};
 use types::{Backoff, Instant, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, VnodeId};
 
 use crate::api::action::{LogEvent, StopReason};
@@ -47,24 +47,24 @@ const NAMES_MAX: usize = 10;
 #[derive(Debug, Default)]
 pub(crate) struct OrphanGc {
     /// Removals to start or retry.
-    waiting: BTreeSet<SegmentId>,
-    in_flight: BTreeSet<SegmentId>,
+    waiting: SortedSet<SegmentId>,
+    in_flight: SortedSet<SegmentId>,
     /// Consecutive failed rounds of removals.
     failures: u32,
     /// Removals that the orphan scan requested.
-    swept: BTreeSet<SegmentId>,
+    swept: SortedSet<SegmentId>,
     scan: Scan<SegmentId>,
     /// The unreferenced replicas that the current pass has found.
-    suspects: BTreeSet<SegmentId>,
+    suspects: SortedSet<SegmentId>,
     barrier: Option<PendingBarrier>,
     /// Orphans found by the last pass.
-    candidates: BTreeMap<SegmentId, Candidate>,
+    candidates: SortedMap<SegmentId, Candidate>,
     /// The last pass was skipped and that has been logged.
     skip_logged: bool,
     /// Segments of deleted topics that have not been looked up in the store yet.
     deleted_topics: Vec<RemovedSegments>,
     /// The replicas that [`check_stale_metadata`] could not judge, as they were when the node started.
-    unchecked: BTreeMap<TopicId, Vec<(SegmentId, Status)>>,
+    unchecked: SortedMap<TopicId, Vec<(SegmentId, Status)>>,
 }
 
 /// A pass that waits for its read barrier.
@@ -73,7 +73,7 @@ struct PendingBarrier {
     /// The ring version at the start of the barrier.
     version: Option<u64>,
     /// The vnodes that the barrier leaves out.
-    unavailable: BTreeSet<VnodeId>,
+    unavailable: SortedSet<VnodeId>,
     next_pass: Instant,
 }
 
@@ -176,7 +176,7 @@ impl OrphanGc {
             return ctx.rt.timers.set(MaintenanceTimer::OrphanScan, next_pass);
         }
         let topology = ctx.meta.cluster().topology();
-        let (vnodes, unavailable): (BTreeSet<VnodeId>, _) = topology
+        let (vnodes, unavailable): (SortedSet<VnodeId>, _) = topology
             .into_iter()
             .flat_map(|ring| ring.placements.keys().copied())
             .partition(|vnode| ctx.meta.is_loaded(*vnode) && !ctx.raft.lacks_quorum(*vnode));
@@ -214,9 +214,9 @@ impl OrphanGc {
     }
 
     /// Logs new orphans and removes those whose grace period has passed.
-    fn sweep_orphans(&mut self, ctx: &mut Context, suspects: &BTreeSet<SegmentId>) {
+    fn sweep_orphans(&mut self, ctx: &mut Context, suspects: &SortedSet<SegmentId>) {
         let (now, config) = (ctx.rt.now, ctx.rt.config.orphan_sweep.clone());
-        let orphans: BTreeSet<SegmentId> =
+        let orphans: SortedSet<SegmentId> =
             suspects.iter().copied().filter(|segment| self.is_orphan(ctx, *segment)).collect();
         let previous = std::mem::take(&mut self.candidates);
         let is_new = orphans.iter().any(|segment| !previous.contains_key(segment));
@@ -445,7 +445,7 @@ fn is_left_by_compaction(ctx: &Context, segment: SegmentId) -> bool {
 }
 
 /// Whether `topic` has a tombstone, or a vnode that passed the read barrier lists and owns it.
-fn has_confirmed_owner(meta: &Catalog, unavailable: &BTreeSet<VnodeId>, topic: TopicId) -> bool {
+fn has_confirmed_owner(meta: &Catalog, unavailable: &SortedSet<VnodeId>, topic: TopicId) -> bool {
     meta.has_tombstone(topic)
         || meta.owner_of(topic).zip(meta.stored(topic)).is_some_and(|(vnode, row)| {
             !unavailable.contains(&vnode)

@@ -3,9 +3,8 @@
 //! The vnode decides which rows go, so a stale leader can do no harm. A range stays for at least one interval
 //! after its split or merge, for the requests that were in flight to it.
 
-use std::collections::BTreeMap;
-
 use metadata::vnode::Command;
+use types::collections::SortedMap;
 use types::{RangeId, RangeSeq, TopicId, VnodeId};
 
 use crate::context::Context;
@@ -20,9 +19,9 @@ pub(super) struct RangeRemoval {
     /// `None` between passes.
     scan: Option<Scan<(VnodeId, RangeId)>>,
     /// The `next_range_seq` of each topic in which this pass has found retired ranges.
-    seen: BTreeMap<TopicId, RangeSeq>,
+    seen: SortedMap<TopicId, RangeSeq>,
     /// The same for the previous pass.
-    due: BTreeMap<TopicId, RangeSeq>,
+    due: SortedMap<TopicId, RangeSeq>,
     in_flight: usize,
 }
 

@@ -17,9 +17,8 @@
 //! - A replica is removed only after the segment's deletion has committed.
 //! - Ages count only the time that the driver has confirmed (see `cluster_clock`). Size limits always apply.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use metadata::vnode::{Command, ExpiryBasis, Refusal, Reply, Sealed, Segment, SegmentState, Topic};
+use types::collections::{SortedMap, SortedSet};
 use types::settings::{Binding, Defaults, RETENTION_TOPIC_BYTES, Settings, is_retention_limit};
 use types::{Instant, Offset, RangeId, SegmentId, TopicId, VnodeId, WallTime};
 
@@ -51,17 +50,17 @@ pub(crate) struct Retention {
     /// `None` between sweeps, and during the read barrier.
     stage: Option<Stage>,
     /// Segments with a deletion proposal in flight, and their sizes in bytes.
-    expiring: BTreeMap<SegmentId, u64>,
+    expiring: SortedMap<SegmentId, u64>,
     /// Ranges in which a deletion was refused. They are skipped until the next sweep.
-    refused: BTreeSet<RangeId>,
+    refused: SortedSet<RangeId>,
     /// Topics whose policy was undefined at the last check.
-    unresolved: BTreeSet<TopicId>,
+    unresolved: SortedSet<TopicId>,
     /// When a sweep first saw each segment that is dated in the future.
-    future_since: BTreeMap<SegmentId, Instant>,
+    future_since: SortedMap<SegmentId, Instant>,
     /// The sweep's read barrier leaves out the cluster Raft group, which did not answer.
     without_policies: bool,
     /// The policy epoch of each vnode when the sweep's read barrier began.
-    policy_epochs: BTreeMap<VnodeId, u64>,
+    policy_epochs: SortedMap<VnodeId, u64>,
     /// The limits in the nodes' environment, when the cluster's metadata last changed.
     agreed_limits: Settings,
     /// Whether a topic of a led vnode has its own size limit.
@@ -303,7 +302,7 @@ impl Retention {
         let read = row.and_then(|row| consumed_by_all(vnode, range, row)).unwrap_or(Offset::ZERO);
         // A segment that is dated in the future is at least as old as the next one that is not, and as the
         // first sweep that saw it.
-        let (mut next_seal, mut least_ages) = (ctx.rt.wall, BTreeMap::new());
+        let (mut next_seal, mut least_ages) = (ctx.rt.wall, SortedMap::new());
         for (index, (id, segment)) in segments.iter().enumerate().rev() {
             let Some(at) = segment.sealed_at() else { continue };
             if ctx.rt.is_future(at) || self.future_since.contains_key(id) {

@@ -10,11 +10,11 @@
 //! - One replica is verified at a time, within the configured average read rate.
 //! - Replicas are verified round-robin, except that one with a failed read goes first.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use metadata::vnode::SegmentState;
 use storage::store::{self, Report, State, Status};
+use types::collections::SortedSet;
 use types::{Instant, SegmentId};
 
 use crate::api::maintenance_config::{LogEvent, ScrubResult};
@@ -39,9 +39,9 @@ pub(crate) struct Scrubber {
     /// The round-robin position.
     last: Option<SegmentId>,
     /// Replicas to verify ahead of the rotation.
-    priority: BTreeSet<SegmentId>,
+    priority: SortedSet<SegmentId>,
     is_verifying: bool,
-    findings: BTreeSet<SegmentId>,
+    findings: SortedSet<SegmentId>,
 }
 
 impl Scrubber {

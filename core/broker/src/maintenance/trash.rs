@@ -2,10 +2,10 @@
 //! space, or of memory for positions. The limits on topics and ranges purge nothing: they count the trash, and
 //! refuse what would exceed them.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use metadata::vnode::{Command, TrashStep, Vnode};
+use types::collections::{SortedMap, SortedSet};
 use types::{Instant, TopicId};
 
 use crate::api::action::LogEvent;
@@ -25,13 +25,13 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub(crate) struct Trash {
     /// The proposals in flight, with the topic's name and the cause.
-    purging: BTreeMap<TopicId, (String, &'static str)>,
+    purging: SortedMap<TopicId, (String, &'static str)>,
     /// The bytes that the log volume lacked at its last measurement.
     shortfall: u64,
     /// The writes that had failed for lack of space when a purge last freed some.
     failures_seen: u64,
     /// The deleted topics that may still take up space.
-    freeing: BTreeSet<TopicId>,
+    freeing: SortedSet<TopicId>,
     /// Limits the wait for them, so that a stream of small deletions cannot hide a full volume.
     waiting_since: Option<Instant>,
 }
@@ -145,7 +145,7 @@ fn expired(ctx: &Context) -> Vec<TopicId> {
 
 /// The oldest trashed topics that together gain `needed`. Those that gain nothing stay.
 fn oldest(ctx: &Context, mut needed: u64, gain: impl Fn(&Vnode, TopicId) -> u64) -> Vec<TopicId> {
-    let mut useful = BTreeMap::new();
+    let mut useful = SortedMap::new();
     for vnode in ctx.meta.all_vnodes() {
         if needed > 0 && ctx.meta.is_loaded(vnode) && !ctx.raft.lacks_quorum(vnode) {
             let state = ctx.meta.vnode_state(vnode);

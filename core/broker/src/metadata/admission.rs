@@ -3,10 +3,9 @@
 //! The vnode enforces the ceiling when it applies the command, so one vnode never exceeds the limit. Several
 //! together can, but only by what other nodes have added to other vnodes since this node last saw those.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use metadata::vnode::{Command, Footprint, Refusal};
+use types::collections::SortedMap;
 
 use super::Env;
 use super::catalog::Catalog;
@@ -19,7 +18,7 @@ const RANGES_PER_TOPIC: u64 = 8;
 
 /// What this node's proposals in flight are expected to add.
 #[derive(Debug, Default)]
-pub(super) struct Admission(BTreeMap<ProposalKey, Footprint>);
+pub(super) struct Admission(SortedMap<ProposalKey, Footprint>);
 
 impl Admission {
     /// Encodes the command of the proposal `key`.

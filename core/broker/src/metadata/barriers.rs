@@ -13,11 +13,11 @@
 //!   state has reached it. A sole voter is its own quorum, and passes within the step, without I/O.
 //! - Every barrier either succeeds or times out.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use peer::Message;
 use raft::ReadId;
+use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, RaftIndex, VnodeId, WallTime};
 use wire::Reason;
 
@@ -63,9 +63,9 @@ enum Stage {
 
 #[derive(Debug, Default)]
 pub(crate) struct Barriers {
-    pending: BTreeMap<Barrier, BTreeMap<VnodeId, Stage>>,
+    pending: SortedMap<Barrier, SortedMap<VnodeId, Stage>>,
     /// The groups for which the next flush requests a read index.
-    to_request: BTreeSet<VnodeId>,
+    to_request: SortedSet<VnodeId>,
     next_read: u64,
     /// The latest lease renewal that this node has seen.
     renewed_at: WallTime,

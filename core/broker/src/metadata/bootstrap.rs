@@ -3,9 +3,8 @@
 //! An empty vnode writes nothing until the node approves the bootstrap, and the cluster Raft group starts
 //! after that vnode. The node therefore never depends on state that a crash between the two could lose.
 
-use std::collections::BTreeSet;
-
 use types::VnodeId;
+use types::collections::SortedSet;
 
 use super::catalog::Catalog;
 use super::raft_groups::RaftGroups;
@@ -18,7 +17,7 @@ use crate::runtime::{Lifecycle, Runtime};
 pub(crate) struct Bootstrap {
     state: BootstrapState,
     /// Empty groups created by this node, which do not start until the bootstrap is approved.
-    deferred_groups: BTreeSet<VnodeId>,
+    deferred_groups: SortedSet<VnodeId>,
     /// Local replicas whose loss has not been reported yet.
     lost_replicas: Vec<VnodeId>,
 }

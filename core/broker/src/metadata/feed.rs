@@ -3,7 +3,7 @@
 //! Each vnode has a short journal of the entries that succeeded and changed more than positions. A node that
 //! is further behind gets the rows of its topics again. A reply always ends at the member's applied index.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use metadata::vnode::{Audience, Vnode};
 use peer::Message;
 use peer::message::follow::{Changes, Follow, FollowReply, TopicKey};
 use raft::Entry;
+use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, RaftIndex, TopicId, VnodeId};
 
 use super::catalog::Catalog;
@@ -26,9 +27,9 @@ const ROWS_MAX: usize = 16_384;
 
 #[derive(Debug, Default)]
 pub(super) struct Feeds {
-    vnodes: BTreeMap<VnodeId, Feed>,
+    vnodes: SortedMap<VnodeId, Feed>,
     /// Peers whose polls were dropped. One that only seemed down does not know it, and must be told.
-    dropped: BTreeSet<NodeId>,
+    dropped: SortedSet<NodeId>,
 }
 
 #[derive(Debug, Default)]
@@ -37,7 +38,7 @@ struct Feed {
     start: RaftIndex,
     journal: VecDeque<(Entry, Audience)>,
     bytes: usize,
-    polls: BTreeMap<NodeId, Poll>,
+    polls: SortedMap<NodeId, Poll>,
 }
 
 #[derive(Debug)]
@@ -170,7 +171,7 @@ impl Feed {
     fn reply(&self, state: &Vnode, node: NodeId, poll: &Poll, through: RaftIndex) -> FollowReply {
         let (request, is_reset) = (&poll.request, poll.checked < self.start);
         let ids_of = |key: &TopicKey| selected_by(state, key);
-        let mut topics: BTreeSet<TopicId> = request.missing.iter().flat_map(ids_of).collect();
+        let mut topics: SortedSet<TopicId> = request.missing.iter().flat_map(ids_of).collect();
         let mut entries = Vec::new();
         if request.is_starting {
             // Each topic has a range, so a list that is cut short still exceeds the limit below.
@@ -213,12 +214,12 @@ pub(super) fn selected_by(state: &Vnode, key: &TopicKey) -> Vec<TopicId> {
 }
 
 /// A view goes on to select each of its topics by name, and so needs all that have or had that name.
-pub(super) fn with_namesakes(state: &Vnode, mut topics: BTreeSet<TopicId>) -> BTreeSet<TopicId> {
-    let names: BTreeSet<_> = topics.iter().filter_map(|id| state.stored(*id)).map(|row| &row.name).collect();
+pub(super) fn with_namesakes(state: &Vnode, mut topics: SortedSet<TopicId>) -> SortedSet<TopicId> {
+    let names: SortedSet<_> = topics.iter().filter_map(|id| state.stored(*id)).map(|row| &row.name).collect();
     topics.extend(names.into_iter().flat_map(|name| state.topics_named(name)).map(|(id, _)| id));
     topics
 }
 
-fn selects(keys: &BTreeSet<TopicKey>, id: TopicId, name: &types::TopicName) -> bool {
+fn selects(keys: &SortedSet<TopicKey>, id: TopicId, name: &types::TopicName) -> bool {
     keys.contains(&TopicKey::Name(name.clone())) || keys.contains(&TopicKey::Id(id))
 }

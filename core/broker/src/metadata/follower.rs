@@ -8,13 +8,13 @@
 //! - A topic is evicted only after a whole sweep interval without a request, and only if no owner uses it.
 //! - Nothing is evicted while topics may be moving, because the former owner could supply older rows.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::Duration;
 
 use metadata::vnode::{SnapshotError, Vnode};
 use peer::Message;
 use peer::message::follow::{Changes, Follow, FollowReply, TopicKey};
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, RaftIndex, TopicId, TopicName, VnodeId, limits};
 
 use super::CLUSTER;
@@ -39,22 +39,22 @@ pub(crate) struct Follower {
     /// Follows whole groups.
     pub(super) observer: Observer,
     isolation: Isolation,
-    views: BTreeMap<VnodeId, View>,
-    views_to_poll: BTreeSet<VnodeId>,
+    views: SortedMap<VnodeId, View>,
+    views_to_poll: SortedSet<VnodeId>,
     /// Each key, and whether it was used since the last sweep. Includes the topics of complete states, which
     /// can become partial.
-    wanted: BTreeMap<TopicKey, bool>,
+    wanted: SortedMap<TopicKey, bool>,
     /// The unknown ids whose names were asked of a peer since the last sweep.
-    asked: BTreeSet<TopicId>,
+    asked: SortedSet<TopicId>,
     /// Whether this node is, or could soon be, a non-member of some vnode.
     is_tracking: bool,
     /// Vnodes of which this node uses too many topics for a partial view. Reconsidered after each sweep.
-    over_limit: BTreeSet<VnodeId>,
+    over_limit: SortedSet<VnodeId>,
     /// The next vnode whose complete state can be made partial.
     to_restrict: Option<(VnodeId, Tokens)>,
     sweep: Scan<TopicKey>,
     /// The highest index that something waits for in each complete state. A new partial view must reach it.
-    awaited: BTreeMap<VnodeId, RaftIndex>,
+    awaited: SortedMap<VnodeId, RaftIndex>,
 }
 
 /// Whether a request about a topic can run.
@@ -272,8 +272,8 @@ impl Follower {
     /// Decides which vnodes are partial, and which names each is asked for. Called on every tick.
     fn update_views(&mut self, rt: &mut Runtime, meta: &mut Catalog, raft: &RaftGroups) {
         let Some(topology) = meta.cluster().topology() else { return };
-        let current: BTreeMap<_, _> = topology.ring.token_ranges().collect();
-        let next: BTreeMap<_, _> = topology.ring_after().token_ranges().collect();
+        let current: SortedMap<_, _> = topology.ring.token_ranges().collect();
+        let next: SortedMap<_, _> = topology.ring_after().token_ranges().collect();
         self.to_restrict = None;
         for vnode in meta.all_vnodes() {
             let tokens =

@@ -3,14 +3,13 @@
 //! A forced group continues from a snapshot whose index is far above any that the lost members can have
 //! reached. Observers and partial views therefore load it like any newer snapshot, without a restart.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use metadata::cluster::Cluster;
 use metadata::machine::Version;
 use metadata::vnode::Vnode;
 use raft::{Role, SnapshotMark};
 use types::codec::Codec;
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, RaftIndex, Term, VnodeId};
 
 use super::CLUSTER;
@@ -51,7 +50,7 @@ pub(crate) struct RaftReplica {
 }
 
 /// What all surviving nodes have of a Raft group.
-pub(crate) struct Remains<'a>(pub(crate) BTreeMap<NodeId, &'a GroupReport>);
+pub(crate) struct Remains<'a>(pub(crate) SortedMap<NodeId, &'a GroupReport>);
 
 impl Remains<'_> {
     pub(crate) fn replicas(&self) -> impl Iterator<Item = (NodeId, &RaftReplica)> {
@@ -130,8 +129,8 @@ pub(crate) fn in_transit_snapshots(meta: &Catalog) -> Vec<Bytes> {
 pub(crate) fn group_reports(
     meta: &Catalog,
     raft: &RaftGroups,
-    wanted: &BTreeSet<VnodeId>,
-) -> Option<BTreeMap<VnodeId, GroupReport>> {
+    wanted: &SortedSet<VnodeId>,
+) -> Option<SortedMap<VnodeId, GroupReport>> {
     let groups = meta.machines().keys().copied().chain(raft.host.lost_groups()).chain([CLUSTER]);
     let reports = groups.map(|group| (group, group_report(meta, raft, group, wanted.contains(&group))));
     (!raft.host.is_loading()).then(|| reports.collect())

@@ -3,12 +3,11 @@
 //!
 //! A proposal that times out has an unknown outcome, unless no node accepted it.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use peer::Message;
 use peer::message::Propose;
 use types::codec::Codec;
+use types::collections::SortedMap;
 use types::{Instant, RaftIndex, VnodeId};
 
 use super::Env;
@@ -40,7 +39,7 @@ enum Stage {
 #[derive(Debug, Default)]
 pub(super) struct ProposalForwarder {
     queued: Vec<(ProposalKey, Bytes)>,
-    proposals: BTreeMap<ProposalKey, ForwardedProposal>,
+    proposals: SortedMap<ProposalKey, ForwardedProposal>,
 }
 
 impl ProposalForwarder {

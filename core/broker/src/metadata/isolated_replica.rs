@@ -7,9 +7,9 @@
 //!
 //! A follower on a slow node does the same, because its replica applies only the entries that it has fsynced.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use types::collections::SortedMap;
 use types::{Instant, VnodeId};
 
 use super::catalog::Catalog;
@@ -23,7 +23,7 @@ const ISOLATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// When each group's leader became unreachable.
 #[derive(Debug, Default)]
 pub(super) struct Isolation {
-    since: BTreeMap<VnodeId, Instant>,
+    since: SortedMap<VnodeId, Instant>,
     /// The groups that are observed because the local disk is slow.
     bypassed: Vec<VnodeId>,
     checked_at: Instant,
@@ -34,7 +34,7 @@ impl Isolation {
     pub(super) fn check_isolation(&mut self, rt: &Runtime, meta: &mut Catalog, raft: &RaftGroups) {
         self.checked_at = rt.now;
         let local = rt.config.node;
-        let mut cut_off = BTreeMap::new();
+        let mut cut_off = SortedMap::new();
         for (group, replica) in raft.host.groups() {
             let leader_reachable =
                 replica.leader().is_some_and(|leader| leader == local || raft.is_connected(leader));

@@ -8,13 +8,13 @@
 //! - After an attempt with an unknown outcome, only an idempotent request is sent again.
 //! - Retries do not reorder the calls of one [`Lane`]: a call fails once a later one may have been executed.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use peer::Message;
 use peer::message::group::{CommitReply, EvictReply, KafkaGroupReply, MemberStatus, MembersReply};
 use peer::message::transaction::Answer;
 use peer::message::{ForwardReply, ProposeReply, ReadIndexReply};
+use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, ProducerId, TopicId, TopicName, VnodeId, limits};
 
 use super::{Catalog, Env};
@@ -95,15 +95,15 @@ type Lane = (ConnectionId, TopicId);
 
 #[derive(Debug, Default)]
 pub(crate) struct LeaderCalls {
-    calls: BTreeMap<CallNumber, Call>,
+    calls: SortedMap<CallNumber, Call>,
     last: CallNumber,
     /// The calls with no attempt in flight.
-    idle: BTreeSet<CallNumber>,
-    lanes: BTreeSet<(Lane, CallNumber)>,
+    idle: SortedSet<CallNumber>,
+    lanes: SortedSet<(Lane, CallNumber)>,
     /// The number of calls of each message kind, so that a flood of one kind starves no other.
-    counts: BTreeMap<u16, usize>,
+    counts: SortedMap<u16, usize>,
     /// The node that last failed each group's calls. New calls search from the next one.
-    misses: BTreeMap<VnodeId, NodeId>,
+    misses: SortedMap<VnodeId, NodeId>,
 }
 
 #[derive(Debug)]
@@ -271,7 +271,7 @@ impl Call {
     }
 
     /// The node for the next attempt: the leader if it is known and connected, or else each peer in turn.
-    fn route(&mut self, env: &Env<'_>, misses: &BTreeMap<VnodeId, NodeId>) -> Option<NodeId> {
+    fn route(&mut self, env: &Env<'_>, misses: &SortedMap<VnodeId, NodeId>) -> Option<NodeId> {
         let (group, raft) = (self.target.group(env.meta)?, &*env.raft);
         // No node accepts a proposal during a leadership transfer, and a removed vnode would strand it.
         if matches!(self.request, Message::Propose(_))

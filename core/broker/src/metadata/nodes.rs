@@ -1,8 +1,7 @@
 //! Queries that combine the registered nodes with their liveness and free space.
 
-use std::collections::BTreeSet;
-
 use metadata::cluster::NodeState;
+use types::collections::SortedSet;
 use types::{NodeId, VnodeId};
 use wire::Reason;
 
@@ -16,13 +15,13 @@ use crate::runtime::Runtime;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NodeView {
     /// Joining or active nodes, reachable or not. They keep their replicas.
-    pub(crate) members: BTreeSet<NodeId>,
+    pub(crate) members: SortedSet<NodeId>,
     /// Active, healthy nodes, which may receive new replicas.
-    pub(crate) eligible: BTreeSet<NodeId>,
+    pub(crate) eligible: SortedSet<NodeId>,
     /// Nodes that have been dead long enough to be replaced.
-    pub(crate) lost: BTreeSet<NodeId>,
+    pub(crate) lost: SortedSet<NodeId>,
     /// Draining nodes, which keep their replicas until replacements exist.
-    pub(crate) draining: BTreeSet<NodeId>,
+    pub(crate) draining: SortedSet<NodeId>,
     /// Number of active nodes, reachable or not.
     pub(crate) active_count: usize,
 }
@@ -100,8 +99,8 @@ pub(crate) fn raft_status_sources(
     meta: &Catalog,
     raft: &RaftGroups,
     groups: &[VnodeId],
-) -> BTreeSet<NodeId> {
-    let mut nodes = BTreeSet::new();
+) -> SortedSet<NodeId> {
+    let mut nodes = SortedSet::new();
     for group in groups {
         nodes.extend(raft.leader(*group));
         nodes.extend(meta.placement(*group));

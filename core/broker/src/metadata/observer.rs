@@ -4,11 +4,11 @@
 //! order, so observed state may be stale but never diverges. Any command based on it is validated again when
 //! it is applied.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use peer::message::{Observe, ObserveReply};
+use types::collections::SortedMap;
 use types::{Instant, NodeId, RaftIndex, Term, VnodeId, limits};
 
 use crate::api::event::RpcId;
@@ -50,13 +50,13 @@ pub(super) enum Update {
 
 #[derive(Debug, Default)]
 pub(super) struct Observer {
-    groups: BTreeMap<VnodeId, ObservedGroup>,
+    groups: SortedMap<VnodeId, ObservedGroup>,
 }
 
 impl Observer {
     /// Replaces the set of observed groups.
     pub(super) fn set_groups(&mut self, observed: impl Iterator<Item = VnodeId>) {
-        let mut groups = BTreeMap::new();
+        let mut groups = SortedMap::new();
         for group in observed {
             groups.insert(group, self.groups.remove(&group).unwrap_or_default());
         }

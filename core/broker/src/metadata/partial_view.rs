@@ -1,10 +1,10 @@
 //! A non-member's side of one partial view: polls a member for the changes to the topics that this node uses.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use peer::Message;
 use peer::message::follow::{Follow, FollowReply, TopicKey};
+use types::collections::SortedSet;
 use types::{Instant, NodeId, RaftIndex, TokenRange, VnodeId};
 
 use super::catalog::{Catalog, Selection, token_of};
@@ -27,7 +27,7 @@ pub(super) type Tokens = [Option<TokenRange>; 3];
 #[derive(Debug, Default)]
 pub(super) struct View {
     /// Wanted keys that the catalog's selection does not have yet.
-    missing: BTreeSet<TopicKey>,
+    missing: SortedSet<TopicKey>,
     pub(super) tokens: Tokens,
     /// Polling has stopped, and the observer fetches the vnode's snapshot.
     pub(super) needs_snapshot: bool,
@@ -44,7 +44,7 @@ pub(super) struct View {
 pub(super) struct Poll {
     rpc: RpcId,
     node: NodeId,
-    missing: BTreeSet<TopicKey>,
+    missing: SortedSet<TopicKey>,
     until: RaftIndex,
     is_urgent: bool,
 }

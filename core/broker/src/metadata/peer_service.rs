@@ -1,11 +1,10 @@
 //! Answers what other nodes ask of the local Raft replicas: forwarded proposals, read indexes and polls.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use peer::Message;
 use peer::message::{Observe, ObserveReply, Propose, ProposeRefusal, ProposeReply, ReadIndexReply};
 use raft::{ProposalId, ReadId};
+use types::collections::SortedSet;
 use types::{NodeId, RaftIndex, VnodeId};
 
 use super::CLUSTER;
@@ -29,7 +28,7 @@ pub(crate) struct PeerService {
     replies: Vec<(Caller, Message)>,
     /// Groups with newly applied entries whose observers have not been woken. Waking waits until the state
     /// machine has caught up with the Raft replica, or a snapshot could claim entries that it lacks.
-    advanced_groups: BTreeSet<VnodeId>,
+    advanced_groups: SortedSet<VnodeId>,
 }
 
 impl PeerService {

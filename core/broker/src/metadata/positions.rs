@@ -3,9 +3,8 @@
 //! Any other node has just the answers that `groups` has fetched for its own consumers. For every other
 //! consumer group the positions are unknown, which must not be mistaken for "never committed".
 
-use std::collections::BTreeMap;
-
 use peer::message::group::{Committed, GroupKey};
+use types::collections::SortedMap;
 use types::cursor::SpanPosition;
 use types::{Instant, ResetEpoch, WallTime};
 
@@ -13,7 +12,7 @@ use super::catalog::Catalog;
 
 #[derive(Debug, Default)]
 pub(crate) struct Positions {
-    pub(crate) fetched: BTreeMap<GroupKey, Answer>,
+    pub(crate) fetched: SortedMap<GroupKey, Answer>,
 }
 
 /// A member's answer. It includes every commit that was acknowledged before query `ticket` started.

@@ -7,7 +7,7 @@
 //! - A topic's position commits are proposed in arrival order, including those that arrive while others are
 //!   redirected. Those that arrive while a commit entry is in flight are batched into the next entry.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use metadata::vnode::{Command, Commit, Refusal, Reply, SpanPosition};
 use peer::Message;
 use peer::message::ProposeReply;
 use raft::{ProposalId, Role};
+use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, RaftIndex, Term, VnodeId, limits};
 
 use super::admission::Admission;
@@ -51,14 +52,14 @@ pub(crate) struct Proposals {
     /// Tells this process's proposals from those of the node's earlier processes.
     incarnation: u64,
     next_proposal: u64,
-    pending: BTreeMap<ProposalKey, Pending>,
+    pending: SortedMap<ProposalKey, Pending>,
     forwarder: ProposalForwarder,
     redirects: Redirects,
     admission: Admission,
     /// Position commits for the next commit entry of each vnode.
-    commits: BTreeMap<VnodeId, VecDeque<QueuedCommit>>,
+    commits: SortedMap<VnodeId, VecDeque<QueuedCommit>>,
     /// The vnodes with a commit entry in flight.
-    committing: BTreeSet<VnodeId>,
+    committing: SortedSet<VnodeId>,
 }
 
 /// A proposal that waits for its outcome. A deadline is set once a topic migration has redirected it.
@@ -95,12 +96,12 @@ impl Proposals {
             node: config.node,
             incarnation: incarnation_of(config),
             next_proposal: 0,
-            pending: BTreeMap::new(),
+            pending: SortedMap::new(),
             forwarder: ProposalForwarder::default(),
             redirects: Redirects::default(),
             admission: Admission::default(),
-            commits: BTreeMap::new(),
-            committing: BTreeSet::new(),
+            commits: SortedMap::new(),
+            committing: SortedSet::new(),
         }
     }
 

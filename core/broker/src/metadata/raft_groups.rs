@@ -3,7 +3,6 @@
 //! When a peer disconnects, leaderless Raft groups get 7 extra ticks, 25 ms apart, to shorten failover.
 //! Safety does not depend on tick length: members that still hear from a leader ignore an early candidate.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +12,7 @@ use peer::Message;
 use peer::message::RaftGroupMessage;
 use raft::{Group, ProposalId, Role};
 use storage::raft_log;
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, RaftIndex, RangeId, Term, TopicId, VnodeId, limits};
 
 use super::CLUSTER;
@@ -55,16 +55,16 @@ pub(crate) struct RaftGroups {
     /// The other owners of this module give it input. Only `Dispatcher` takes its actions.
     pub(super) host: Host,
     /// This layer tracks connections and ignores the failure detector.
-    connected: BTreeSet<NodeId>,
+    connected: SortedSet<NodeId>,
     /// The latest leader hint for each group.
-    hints: BTreeMap<VnodeId, NodeId>,
+    hints: SortedMap<VnodeId, NodeId>,
     /// Groups whose local role changed. A group stays here while this node is its leader but is not yet
     /// ready.
-    role_changes: BTreeSet<VnodeId>,
+    role_changes: SortedSet<VnodeId>,
     /// The local replicas that have been ready leaders in this process.
-    once_ready: BTreeMap<VnodeId, raft::ReplicaId>,
+    once_ready: SortedMap<VnodeId, raft::ReplicaId>,
     /// Vnodes that failed their last quorum probe.
-    without_quorum: BTreeSet<VnodeId>,
+    without_quorum: SortedSet<VnodeId>,
     /// Ticks left of the current fast election.
     extra_ticks: u8,
     #[cfg(any(test, feature = "test-hooks"))]
@@ -82,11 +82,11 @@ impl RaftGroups {
         Self {
             node: config.node,
             host: Host::new(host),
-            connected: BTreeSet::new(),
-            hints: BTreeMap::new(),
-            role_changes: BTreeSet::new(),
-            once_ready: BTreeMap::new(),
-            without_quorum: BTreeSet::new(),
+            connected: SortedSet::new(),
+            hints: SortedMap::new(),
+            role_changes: SortedSet::new(),
+            once_ready: SortedMap::new(),
+            without_quorum: SortedSet::new(),
             extra_ticks: 0,
             #[cfg(any(test, feature = "test-hooks"))]
             history: Default::default(),
@@ -313,7 +313,7 @@ impl RaftGroups {
         self.connected.contains(&node)
     }
 
-    pub(crate) fn connected_peers(&self) -> &BTreeSet<NodeId> {
+    pub(crate) fn connected_peers(&self) -> &SortedSet<NodeId> {
         &self.connected
     }
 

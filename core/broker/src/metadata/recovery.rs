@@ -4,13 +4,13 @@
 //! case for an interrupted reshard, or for vnodes whose local replicas stopped at different ring versions.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use consensus::host::sole_voter;
 use metadata::cluster::Cluster;
 pub use metadata::vnode::LocalReplica;
 use metadata::vnode::{Survivor, Vnode};
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, RangeId, SegmentId, TopicId, TopicName, VnodeId, WallTime};
 
 use super::CLUSTER;
@@ -24,9 +24,9 @@ use crate::api::build::Build;
 pub struct Recovered {
     /// The name and content of each file of the Raft log.
     pub files: Vec<(String, Bytes)>,
-    pub topics: BTreeSet<TopicId>,
+    pub topics: SortedSet<TopicId>,
     /// Replicas of any other segment must leave the log directory before the broker starts.
-    pub segments: BTreeSet<SegmentId>,
+    pub segments: SortedSet<SegmentId>,
     /// What the operator must know about Kafka transactions.
     pub transactions: Vec<String>,
 }
@@ -42,7 +42,7 @@ impl SalvagedCatalog {
         now: WallTime,
         salt: u32,
     ) -> Result<Recovered, String> {
-        let mut by_topic = BTreeMap::<TopicId, BTreeMap<_, _>>::new();
+        let mut by_topic = SortedMap::<TopicId, SortedMap<_, _>>::new();
         for (id, replica) in replicas {
             by_topic.entry(id.range.topic).or_default().insert(id, replica);
         }
@@ -53,7 +53,7 @@ impl SalvagedCatalog {
         let version = versions.fold(Build::CURRENT.version_min, Ord::max);
         let cluster = self.cluster.recovered(node, peers.into_iter(), version, sole_voter::INDEX);
         let ring = &cluster.topology().ok_or("the ring is empty")?.ring;
-        let mut vnodes: BTreeMap<VnodeId, Vnode> =
+        let mut vnodes: SortedMap<VnodeId, Vnode> =
             ring.iter().map(|(id, _)| (id, Vnode::empty_at(version, sole_voter::INDEX))).collect();
         let mut rows: Vec<_> = self
             .vnodes
@@ -66,7 +66,7 @@ impl SalvagedCatalog {
             let progress = (row.removed_ranges(), progress.sum::<u128>());
             Reverse((progress, source.owns(&row.name) && source.migration_of(*id).is_none()))
         });
-        let mut topics = BTreeSet::new();
+        let mut topics = SortedSet::new();
         for (source, (id, row)) in rows {
             let target = ring.route(token_of(&row.name)).and_then(|vnode| vnodes.get_mut(&vnode));
             let replicas = by_topic.entry(id).or_default();
@@ -107,7 +107,7 @@ impl SalvagedCatalog {
 
     /// The other nodes that are registered or hold replicas, and were not removed.
     #[must_use]
-    pub fn peers_of(&self, node: NodeId) -> BTreeSet<NodeId> {
+    pub fn peers_of(&self, node: NodeId) -> SortedSet<NodeId> {
         let holders = self.vnodes.values().flat_map(Vnode::replica_sets).flat_map(|(_, nodes)| nodes);
         let all = self.cluster.nodes().map(|(id, _)| id).chain(holders.copied());
         all.filter(|id| *id != node && !self.cluster.is_node_removed(*id)).collect()

@@ -3,11 +3,11 @@
 //! Tracks forwarded proposals, read index requests, observers' long polls and snapshots being transferred.
 //! Each kind of request is bounded, and a peer gets `Overloaded` beyond the limit.
 
-use std::collections::BTreeMap;
 use std::ops::RangeBounds;
 use std::time::Duration;
 
 use bytes::Bytes;
+use types::collections::SortedMap;
 use types::{Instant, NodeId, RaftIndex, VnodeId, limits};
 
 use crate::api::event::CallId;
@@ -42,14 +42,14 @@ struct CachedSnapshot {
 /// Incoming RPCs that are waiting for a reply.
 #[derive(Debug, Default)]
 pub(super) struct InboundRpcs {
-    proposals: BTreeMap<u64, Caller>,
-    reads: BTreeMap<u64, Caller>,
+    proposals: SortedMap<u64, Caller>,
+    reads: SortedMap<u64, Caller>,
     next: u64,
-    polls: BTreeMap<VnodeId, Vec<LongPoll>>,
+    polls: SortedMap<VnodeId, Vec<LongPoll>>,
     poll_count: usize,
-    snapshots: BTreeMap<VnodeId, CachedSnapshot>,
+    snapshots: SortedMap<VnodeId, CachedSnapshot>,
     /// A group has an entry while its snapshot is being encoded.
-    snapshot_waiters: BTreeMap<VnodeId, Vec<Caller>>,
+    snapshot_waiters: SortedMap<VnodeId, Vec<Caller>>,
     snapshots_to_encode: Vec<VnodeId>,
 }
 

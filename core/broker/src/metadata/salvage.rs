@@ -3,14 +3,13 @@
 //! Entries above the stored commit index are applied too, because that index lags after a crash. This hides
 //! no acknowledged record: any proposed seal covers all of them.
 
-use std::collections::BTreeMap;
-
 use metadata::cluster::Cluster;
 use metadata::machine::Version;
 pub use metadata::vnode::Segment;
 use metadata::vnode::{Command, Vnode};
 use raft::Image;
 use storage::raft_log::{SalvagedGroup, SalvagedLog};
+use types::collections::SortedMap;
 use types::{RaftIndex, SegmentId, TopicId, TopicName, VnodeId};
 
 use super::origin::Origin;
@@ -21,8 +20,8 @@ use super::{CLUSTER, group_name};
 #[derive(Debug, Default)]
 pub struct SalvagedCatalog {
     /// Every name found, including those of deleted topics.
-    pub names: BTreeMap<TopicId, TopicName>,
-    pub segments: BTreeMap<SegmentId, Segment>,
+    pub names: SortedMap<TopicId, TopicName>,
+    pub segments: SortedMap<SegmentId, Segment>,
     /// One description per fault in the Raft directory.
     pub problems: Vec<String>,
     /// See [`SalvagedLog::corrections`].
@@ -31,7 +30,7 @@ pub struct SalvagedCatalog {
     pub is_newer_format: bool,
     /// Empty if the node had no replica of the cluster Raft group.
     pub cluster: Cluster,
-    pub(crate) vnodes: BTreeMap<VnodeId, Vnode>,
+    pub(crate) vnodes: SortedMap<VnodeId, Vnode>,
 }
 
 impl SalvagedCatalog {

@@ -3,11 +3,11 @@
 //! The node's configuration follows the cluster's values, so an owner reads a setting of the cluster there.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use metadata::cluster::{Cluster, Command, Declaration, PolicyName};
 use metadata::vnode::Topic;
+use types::collections::SortedMap;
 use types::settings::{self, Binding, Defaults, Layers, Scope, Settings, Source, TopicConfig};
 use types::{NodeId, TopicId, quorum};
 
@@ -32,7 +32,7 @@ pub(crate) struct NodeSettings {
     /// A copy of the configuration's, for the rules that have only the catalog.
     pub(super) placement: Placement,
     /// The key is all that a topic's row contributes, so only a change of the cluster's metadata clears this.
-    resolved: RefCell<BTreeMap<RowKey, Arc<TopicConfig>>>,
+    resolved: RefCell<SortedMap<RowKey, Arc<TopicConfig>>>,
     /// The configuration that `defaults` was last reloaded from.
     #[cfg(test)]
     reloaded: Config,

@@ -9,12 +9,12 @@
 //! stays *unloaded*: its local state may be arbitrarily old, so nothing may be answered or deleted because of
 //! it.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use metadata::vnode::Ownership;
 use peer::Message;
 use raft::Group;
+use types::collections::{SortedMap, SortedSet};
 use types::{Instant, RaftIndex, TokenRange, VnodeId};
 
 use super::barriers::Barriers;
@@ -34,9 +34,9 @@ const GRACE: Duration = Duration::from_secs(10);
 /// Progress of the startup barrier in each group.
 #[derive(Debug, Default)]
 pub(crate) struct StartupBarrier {
-    in_flight: BTreeSet<VnodeId>,
-    read_indexes: BTreeMap<VnodeId, RaftIndex>,
-    done: BTreeSet<VnodeId>,
+    in_flight: SortedSet<VnodeId>,
+    read_indexes: SortedMap<VnodeId, RaftIndex>,
+    done: SortedSet<VnodeId>,
     cluster_done_at: Instant,
     version_check: VersionCheck,
     /// The ring version at a partial start, unless the ring was changing.
@@ -121,7 +121,7 @@ impl StartupBarrier {
         required_groups(meta).into_iter().all(is_done) && meta.is_covered(is_done)
     }
 
-    fn loadable_vnodes(&self, meta: &Catalog, is_complete: bool) -> BTreeMap<VnodeId, Option<TokenRange>> {
+    fn loadable_vnodes(&self, meta: &Catalog, is_complete: bool) -> SortedMap<VnodeId, Option<TokenRange>> {
         let is_loadable =
             |vnode: &VnodeId| is_complete || self.done.contains(vnode) && !is_unassigned(meta, *vnode);
         meta.all_vnodes()

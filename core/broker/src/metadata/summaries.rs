@@ -3,9 +3,8 @@
 //! Vnodes with a full local state are counted exactly. The others count as `admin::census` last saw them, so
 //! the totals suit soft limits and balancing, and must never justify deleting anything.
 
-use std::collections::BTreeMap;
-
 use metadata::vnode::{Footprint, Vnode};
+use types::collections::SortedMap;
 use types::{Codec, Instant, NodeId, VnodeId};
 
 use super::catalog::Catalog;
@@ -31,10 +30,10 @@ impl From<&Vnode> for Summary {
 
 /// The latest summary of each vnode, and when it arrived.
 #[derive(Debug, Default)]
-pub(crate) struct Summaries(BTreeMap<VnodeId, (Instant, Summary)>);
+pub(crate) struct Summaries(SortedMap<VnodeId, (Instant, Summary)>);
 
 impl Summaries {
-    pub(crate) fn record(&mut self, meta: &Catalog, now: Instant, new: BTreeMap<VnodeId, Summary>) {
+    pub(crate) fn record(&mut self, meta: &Catalog, now: Instant, new: SortedMap<VnodeId, Summary>) {
         if !new.is_empty() {
             self.0.extend(new.into_iter().map(|(vnode, summary)| (vnode, (now, summary))));
             self.0.retain(|vnode, _| !meta.is_removed(*vnode));
@@ -88,8 +87,8 @@ impl Summaries {
         &self,
         meta: &Catalog,
         include: impl Fn(VnodeId) -> bool,
-    ) -> BTreeMap<NodeId, (u64, u64)> {
-        let mut totals: BTreeMap<NodeId, (u64, u64)> = BTreeMap::new();
+    ) -> SortedMap<NodeId, (u64, u64)> {
+        let mut totals: SortedMap<NodeId, (u64, u64)> = SortedMap::new();
         let mut add = |(node, replicas, bytes): (NodeId, u64, u64)| {
             let total = totals.entry(node).or_default();
             *total = (total.0.saturating_add(replicas), total.1.saturating_add(bytes));

@@ -3,11 +3,10 @@
 //! A COMMIT marker follows a stored decision, so one in any replica proves that its whole transaction commits.
 //! Only a producer's latest transaction can be unfinished.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use kafka::batch::is_commit_marker;
 use metadata::vnode::{Coordinator, Vnode};
 use storage::format::batch::Batch;
+use types::collections::{SortedMap, SortedSet};
 use types::{Codec, GroupName, Offset, ProducerId, RangeId, SegmentId, TopicName, WallTime, limits};
 
 use super::transaction_row::{Row, State};
@@ -20,8 +19,8 @@ const PRODUCERS_MAX: usize = 1 << 17;
 #[derive(Clone, Debug, Default, Codec)]
 pub struct Evidence {
     /// The first transactional record of each range.
-    pub(crate) ranges: BTreeMap<RangeId, Offset>,
-    producers: BTreeMap<ProducerId, Seen>,
+    pub(crate) ranges: SortedMap<RangeId, Offset>,
+    producers: SortedMap<ProducerId, Seen>,
 }
 
 /// The highest transaction numbers of a producer's frames, markers and COMMIT markers. No transaction has 0.
@@ -80,9 +79,9 @@ impl Evidence {
                 continue;
             }
             let own = self.producers.iter().filter(|(id, _)| id.0 % topics == index);
-            let mut seen: BTreeMap<_, _> = own.map(|(id, it)| (*id, *it)).collect();
+            let mut seen: SortedMap<_, _> = own.map(|(id, it)| (*id, *it)).collect();
             let committed = seen.iter().filter(|(_, it)| it.committed > 0);
-            let mut commits: BTreeSet<_> = committed.map(|(id, it)| (*id, it.committed)).collect();
+            let mut commits: SortedSet<_> = committed.map(|(id, it)| (*id, it.committed)).collect();
             let mut changed = Vec::new();
             for (id, mut row) in vnode.coordinator(&name).into_iter().flat_map(|(_, it)| rows_of(it)) {
                 let (producer, number) = (row.producer.id, row.number);
@@ -118,7 +117,7 @@ fn rows_of(topic: &Coordinator) -> impl Iterator<Item = (&GroupName, Row)> {
 #[derive(Debug, Default)]
 pub struct Outcomes {
     /// By range, producer and number. Those with a COMMIT marker take no memory.
-    others: BTreeMap<(RangeId, ProducerId, u64), Outcome>,
+    others: SortedMap<(RangeId, ProducerId, u64), Outcome>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,10 +6,10 @@
 //!
 //! Nothing depends on a connection, so another process can commit with a saved producer id and epoch.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use peer::message::transaction::{Marker, Part};
+use types::collections::{SortedMap, SortedSet};
 use types::{Codec, GroupName, ProducerEpoch, ProducerId, TopicId, TopicName, WallTime, limits};
 
 use crate::api::kafka::transactions::{Description, Error, Producer};
@@ -42,9 +42,9 @@ pub(crate) struct Row {
     last_abort: u64,
     pub(crate) started_at: WallTime,
     pub(crate) used_at: WallTime,
-    pub(crate) topics: BTreeMap<TopicId, (TopicName, BTreeSet<Part>)>,
+    pub(crate) topics: SortedMap<TopicId, (TopicName, SortedSet<Part>)>,
     /// The groups that may send offsets without adding themselves.
-    groups: BTreeSet<GroupName>,
+    groups: SortedSet<GroupName>,
     parts_bytes: u32,
 }
 
@@ -96,8 +96,8 @@ impl Row {
             last_abort: 0,
             started_at: step.now,
             used_at: step.now,
-            topics: BTreeMap::new(),
-            groups: BTreeSet::new(),
+            topics: SortedMap::new(),
+            groups: SortedSet::new(),
             parts_bytes: 0,
         }
     }
@@ -151,7 +151,7 @@ impl Row {
             Part::Offsets(_) => NAME_BYTES,
         };
         self.grow(step, by, bytes + if self.topics.contains_key(&topic) { 0 } else { NAME_BYTES })?;
-        self.topics.entry(topic).or_insert_with(|| (name.clone(), BTreeSet::new())).1.insert(part.clone());
+        self.topics.entry(topic).or_insert_with(|| (name.clone(), SortedSet::new())).1.insert(part.clone());
         Ok(())
     }
 

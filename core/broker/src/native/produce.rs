@@ -2,10 +2,9 @@
 //!
 //! Order, in-flight limits and rerouting belong to `write`, because all protocols share them.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use metadata::vnode::Topic;
+use types::collections::SortedMap;
 use types::{RangeId, RecordId, TopicId};
 use wire::request::Routing;
 use wire::response::{Run, StoredAt};
@@ -26,7 +25,7 @@ use crate::write::Writer;
 
 /// The requests in flight whose clients want record ids, with the key layout that partitioned them.
 #[derive(Debug, Default)]
-pub(crate) struct IdRequests(BTreeMap<RequestId, (TopicId, KeyLayout)>);
+pub(crate) struct IdRequests(SortedMap<RequestId, (TopicId, KeyLayout)>);
 
 /// Handles a produce request. The reply follows once the records are durable, or immediately on refusal.
 pub(crate) fn produce(

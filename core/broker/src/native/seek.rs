@@ -3,11 +3,11 @@
 //! Append times never decrease along a key's chain of ranges. A seek therefore searches each range, and goes on
 //! to its children if all its records are older.
 
-use std::collections::BTreeMap;
 use std::task::Poll;
 
 use bytes::Bytes;
 use metadata::vnode::{Live, Range};
+use types::collections::SortedMap;
 use types::cursor::{Cursor, SpanPosition};
 use types::lineage::Walk;
 use types::{KeySpan, Offset, RangeId, RangeSeq, TopicId, WallTime, limits};
@@ -28,7 +28,7 @@ use crate::runtime::tags::read::{NativeRead, ReadError, ReadTag, TimeOffset};
 const SEARCHES_MAX: usize = 16;
 
 #[derive(Debug, Default)]
-pub(super) struct Seeks(BTreeMap<RequestId, Seek>);
+pub(super) struct Seeks(SortedMap<RequestId, Seek>);
 
 #[derive(Debug)]
 struct Seek {

@@ -3,11 +3,11 @@
 //! The requests of one topic leave in arrival order, and all together. If the topic cannot be loaded, they
 //! leave anyway and are refused like those for an unavailable vnode.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use peer::Message;
 use peer::message::follow::TopicKey;
+use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, limits};
 
 use crate::admin;
@@ -35,7 +35,7 @@ pub(super) enum Inbound {
 
 #[derive(Debug, Default)]
 pub(super) struct Gate {
-    queues: BTreeMap<TopicKey, Queue>,
+    queues: SortedMap<TopicKey, Queue>,
     /// The number of requests. The senders' in-flight limits bound their bytes.
     count: usize,
 }
@@ -139,7 +139,7 @@ impl Gate {
 pub(super) fn evict(ctx: &mut Context, writer: &Writer, reader: &Reader, groups: &Groups, timer: &Timer) {
     reader.want_topics(ctx);
     let store = ctx.replicas.store();
-    let missing: BTreeSet<_> = store.missing_replicas().map(|segment| segment.range.topic).collect();
+    let missing: SortedSet<_> = store.missing_replicas().map(|segment| segment.range.topic).collect();
     let is_in_use = |topic| {
         ctx.replicas.has_topic(topic)
             || missing.contains(&topic)

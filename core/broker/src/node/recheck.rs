@@ -7,9 +7,8 @@
 //! - One barrier per Raft group is in progress, however many names the clients make up. The connections'
 //!   in-flight limits bound the bytes that are held.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use peer::message::follow::TopicKey;
+use types::collections::{SortedMap, SortedSet};
 use wire::Reason;
 
 use super::gate::Inbound;
@@ -32,9 +31,9 @@ pub(super) struct Recheck {
     unconfirmed: Reason,
     barriers: Deferred<Key>,
     /// Each queue is indexed by request number.
-    queues: BTreeMap<Key, BTreeMap<u64, Held>>,
+    queues: SortedMap<Key, SortedMap<u64, Held>>,
     /// The queues for which a barrier has ended since the last release.
-    due: BTreeSet<Key>,
+    due: SortedSet<Key>,
 }
 
 #[derive(Debug)]
@@ -50,8 +49,8 @@ impl Recheck {
             lacks: admin::lacks_access,
             unconfirmed: Reason::StalePermissions,
             barriers: Deferred::new(Barrier::Access),
-            queues: BTreeMap::new(),
-            due: BTreeSet::new(),
+            queues: SortedMap::new(),
+            due: SortedSet::new(),
         }
     }
 

@@ -14,7 +14,8 @@ use crate::node::Node;
 use crate::runtime::tags::Proposal;
 
 /// Each member's ranges, with their widths.
-type Shares = std::collections::BTreeMap<types::MemberName, std::collections::BTreeMap<types::RangeSeq, u64>>;
+type Shares =
+    types::collections::SortedMap<types::MemberName, types::collections::SortedMap<types::RangeSeq, u64>>;
 
 /// The id of the cluster Raft group.
 pub const CLUSTER_GROUP: VnodeId = CLUSTER;

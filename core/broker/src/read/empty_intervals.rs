@@ -4,9 +4,9 @@
 //! An interval stays true: an abort is final, a key keeps its hash, and compaction only removes records. Only an
 //! undetected loss assigns an offset again, and does so in another segment, which invalidates the interval.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
+use types::collections::SortedMap;
 use types::{KeySpan, Offset, RangeId, SegmentId};
 
 /// Above this, the less recently used half is dropped.
@@ -33,7 +33,7 @@ impl EmptyInterval {
 #[derive(Debug, Default)]
 pub(crate) struct EmptyIntervals {
     /// Each with its last use. Those of one source neither overlap nor touch.
-    by_end: BTreeMap<(Source, Offset), (EmptyInterval, u64)>,
+    by_end: SortedMap<(Source, Offset), (EmptyInterval, u64)>,
     uses: u64,
 }
 

@@ -9,10 +9,10 @@
 //! - Each vnode has one barrier in progress, shared by the requests that arrived before it started.
 //! - While a peer is disconnected, waiting polls and streams are checked too, so that their clients can move.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use types::collections::SortedMap;
 use types::{RangeId, RangeSeq, TopicId, TopicName, VnodeId, limits};
 
 use super::range_reader::Answer;
@@ -32,7 +32,7 @@ const ATTEMPTS_MAX: u8 = 4;
 #[derive(Debug, Default)]
 pub(crate) struct EndChecks {
     /// A vnode has an entry exactly while its barrier is in progress.
-    rounds: BTreeMap<VnodeId, Round>,
+    rounds: SortedMap<VnodeId, Round>,
     waiter_count: usize,
 }
 

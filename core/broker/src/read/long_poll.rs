@@ -7,11 +7,11 @@
 //! - Every poll is in the index, and the table never exceeds its limit.
 //! - Polls are returned in the order of their tags.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use types::KeySpan;
+use types::collections::{SortedMap, SortedSet};
 
 /// A poll with more spans is indexed under the entire keyspace, since most appends would wake it anyway.
 const SPANS_MAX: usize = 16;
@@ -20,18 +20,18 @@ const SPANS_MAX: usize = 16;
 pub(crate) type Keys = Option<Arc<[KeySpan]>>;
 
 /// A topic's polls by key span. `None` means the entire keyspace.
-type SpanIndex<T> = BTreeMap<Option<KeySpan>, BTreeSet<T>>;
+type SpanIndex<T> = SortedMap<Option<KeySpan>, SortedSet<T>>;
 
 #[derive(Debug)]
 pub(super) struct LongPolls<T> {
     max: usize,
-    entries: BTreeMap<T, (Bytes, Keys)>,
-    by_topic: BTreeMap<Bytes, SpanIndex<T>>,
+    entries: SortedMap<T, (Bytes, Keys)>,
+    by_topic: SortedMap<Bytes, SpanIndex<T>>,
 }
 
 impl<T: Copy + Ord> LongPolls<T> {
     pub(super) fn new(max: usize) -> Self {
-        Self { max, entries: BTreeMap::new(), by_topic: BTreeMap::new() }
+        Self { max, entries: SortedMap::new(), by_topic: SortedMap::new() }
     }
 
     pub(super) fn has_capacity(&self) -> bool {
@@ -62,7 +62,7 @@ impl<T: Copy + Ord> LongPolls<T> {
     }
 
     pub(super) fn of_topic(&self, topic: &[u8]) -> Vec<T> {
-        sorted(self.by_topic.get(topic).into_iter().flat_map(BTreeMap::values))
+        sorted(self.by_topic.get(topic).into_iter().flat_map(SortedMap::values))
     }
 
     /// The polls on a topic that overlap `span`. In a group of a thousand members, this visits only the one or
@@ -100,7 +100,7 @@ fn index_keys(keys: Option<&[KeySpan]>) -> impl Iterator<Item = Option<KeySpan>>
     listed.iter().copied().map(Some).chain(listed.is_empty().then_some(None))
 }
 
-fn sorted<'a, T: Copy + Ord + 'a>(sets: impl Iterator<Item = &'a BTreeSet<T>>) -> Vec<T> {
+fn sorted<'a, T: Copy + Ord + 'a>(sets: impl Iterator<Item = &'a SortedSet<T>>) -> Vec<T> {
     let mut tags: Vec<T> = sets.flatten().copied().collect();
     tags.sort_unstable();
     tags.dedup();
@@ -140,7 +140,7 @@ mod tests {
             for span in spans {
                 let reads = |keys: &[KeySpan]| keys.iter().any(|keys| keys.covers(span) || span.covers(*keys));
                 let woken;
-                (woken, remaining) = remaining.into_iter().partition::<BTreeMap<_, _>, _>(|(_, keys)| reads(keys));
+                (woken, remaining) = remaining.into_iter().partition(|(_, keys)| reads(keys));
                 prop_assert!(polls.of_span(b"a", span).iter().eq(woken.keys()));
                 prop_assert!(woken.keys().all(|tag| polls.remove(*tag)));
             }

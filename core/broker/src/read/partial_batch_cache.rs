@@ -3,8 +3,7 @@
 //!
 //! The cache is bounded, evicts in FIFO order and never affects results.
 
-use std::collections::BTreeMap;
-
+use types::collections::SortedMap;
 use types::{Offset, SegmentId};
 
 use crate::payload::Remainder;
@@ -15,8 +14,8 @@ const ENTRIES_MAX: usize = 128;
 #[derive(Debug, Default)]
 pub(crate) struct PartialBatchCache {
     /// Each slice with its key in `order`, and the size of the buffer that it keeps alive.
-    slices: BTreeMap<(SegmentId, Offset), (u64, Remainder, usize)>,
-    order: BTreeMap<u64, (SegmentId, Offset)>,
+    slices: SortedMap<(SegmentId, Offset), (u64, Remainder, usize)>,
+    order: SortedMap<u64, (SegmentId, Offset)>,
     bytes: usize,
     bytes_max: usize,
     next: u64,

@@ -7,9 +7,10 @@
 //! - The cache never affects results. A failed or evicted read is repeated on demand, and cached batches pass
 //!   the same visibility checks as any others.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use storage::format::batch::Batch;
+use types::collections::SortedMap;
 use types::{Offset, SegmentId, limits};
 
 /// Number of ticks after which an unused entry expires.
@@ -21,8 +22,8 @@ pub(crate) type Key = (SegmentId, Offset);
 #[derive(Debug, Default)]
 pub(crate) struct Readahead {
     /// The expected size of each read.
-    in_flight: BTreeMap<Key, usize>,
-    completed: BTreeMap<Key, Entry>,
+    in_flight: SortedMap<Key, usize>,
+    completed: SortedMap<Key, Entry>,
     ticks: u64,
     /// Keys of `completed`, oldest first. May include keys that have since been taken.
     order: VecDeque<Key>,

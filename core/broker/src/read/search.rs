@@ -8,12 +8,12 @@
 //! It sends one replica request at a time. It first waits for a high watermark that covers the acknowledged
 //! records: it queries a remote primary, and lets a local one finish its fsync.
 
-use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::task::Poll;
 
 use metadata::vnode::Segment;
 use storage::store;
+use types::collections::SortedMap;
 use types::{NodeId, Offset, RangeId, SegmentId, TopicId, WallTime};
 
 use super::end_check::{EndWaiter, WATERMARK_WAIT};
@@ -58,11 +58,11 @@ impl Search {
 
 #[derive(Debug, Default)]
 pub(super) struct Searches {
-    waiting: BTreeMap<ReadTag, Search>,
+    waiting: SortedMap<ReadTag, Search>,
     /// The searches that wait for a local high watermark to reach an offset.
-    awaiting_fsync: BTreeMap<ReadTag, (RangeId, Offset)>,
+    awaiting_fsync: SortedMap<ReadTag, (RangeId, Offset)>,
     /// The searches that wait for a read barrier, each with the row whose replicas seem lost, and its result.
-    confirming: BTreeMap<ReadTag, (SegmentId, Option<Segment>, Offset)>,
+    confirming: SortedMap<ReadTag, (SegmentId, Option<Segment>, Offset)>,
 }
 
 impl Searches {

@@ -12,17 +12,16 @@
 //! Losing this state, even by a restart, is safe: the deletion is refused and then retried after a new
 //! inspection.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use storage::store::Request;
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, SegmentId, limits};
 
 /// The nodes that have an up-to-date observation of each local replica.
 #[derive(Debug, Default)]
 pub(super) struct DeletePrecondition {
-    recent: BTreeMap<SegmentId, BTreeSet<NodeId>>,
+    recent: SortedMap<SegmentId, SortedSet<NodeId>>,
     /// The older generation, dropped the next time `recent` fills up.
-    previous: BTreeMap<SegmentId, BTreeSet<NodeId>>,
+    previous: SortedMap<SegmentId, SortedSet<NodeId>>,
 }
 
 impl DeletePrecondition {
@@ -31,7 +30,7 @@ impl DeletePrecondition {
     pub(super) fn check(&mut self, node: NodeId, request: &Request) -> bool {
         match request {
             Request::Inspect { segment } => self.observers(*segment).extend([node]),
-            Request::Fence { segment, .. } => *self.observers(*segment) = BTreeSet::from([node]),
+            Request::Fence { segment, .. } => *self.observers(*segment) = SortedSet::from([node]),
             Request::Verify { segment } => self.observers(*segment).retain(|other| *other == node),
             Request::Delete { segment } => return self.observers(*segment).contains(&node),
             Request::Create { .. }
@@ -46,7 +45,7 @@ impl DeletePrecondition {
         true
     }
 
-    fn observers(&mut self, segment: SegmentId) -> &mut BTreeSet<NodeId> {
+    fn observers(&mut self, segment: SegmentId) -> &mut SortedSet<NodeId> {
         if self.recent.len() >= limits::DELETE_PRECONDITIONS_MAX / 2 {
             self.previous = std::mem::take(&mut self.recent);
         }

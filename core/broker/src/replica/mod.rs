@@ -12,13 +12,13 @@ mod remote;
 mod selector;
 mod translate;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use peer::Message;
 use peer::message::replica;
 use storage::disk;
 use storage::store::{self, Damage, DamageClass, Request, SegmentStore};
+use types::collections::SortedMap;
 use types::{Epoch, NodeId, SegmentId, limits};
 
 use crate::api::action::{Action, LogEvent, StopReason};
@@ -58,18 +58,18 @@ pub(crate) struct Replicas {
     store: Box<dyn SegmentStore>,
     /// Empty between calls. Kept for its capacity.
     store_actions: Vec<store::Action>,
-    waiters: BTreeMap<store::RequestId, (Io, SegmentId)>,
+    waiters: SortedMap<store::RequestId, (Io, SegmentId)>,
     next_request: u64,
     /// Appends to send at the end of the event batch.
-    appends: BTreeMap<(NodeId, SegmentId), append_batcher::AppendGroup>,
-    inbound: BTreeMap<NodeId, inbound::InboundLoad>,
+    appends: SortedMap<(NodeId, SegmentId), append_batcher::AppendGroup>,
+    inbound: SortedMap<NodeId, inbound::InboundLoad>,
     delete_precondition: delete_precondition::DeletePrecondition,
     disk_health: DiskHealth,
     pub(crate) remote: remote::RemoteReader,
     /// Until when new segments should not be placed on each node.
-    avoided: BTreeMap<NodeId, types::Instant>,
+    avoided: SortedMap<NodeId, types::Instant>,
     /// When each node last finished a write, if that was recently.
-    written_at: BTreeMap<NodeId, types::Instant>,
+    written_at: SortedMap<NodeId, types::Instant>,
 }
 
 impl Replicas {
@@ -77,15 +77,15 @@ impl Replicas {
         Self {
             store,
             store_actions: Vec::new(),
-            waiters: BTreeMap::new(),
+            waiters: SortedMap::new(),
             next_request: 0,
-            appends: BTreeMap::new(),
-            inbound: BTreeMap::new(),
+            appends: SortedMap::new(),
+            inbound: SortedMap::new(),
             delete_precondition: Default::default(),
             disk_health: DiskHealth::default(),
             remote: remote::RemoteReader::default(),
-            avoided: BTreeMap::new(),
-            written_at: BTreeMap::new(),
+            avoided: SortedMap::new(),
+            written_at: SortedMap::new(),
         }
     }
 

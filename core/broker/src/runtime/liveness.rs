@@ -14,10 +14,10 @@
 //! - Suspect and unknown peers are not treated as dead.
 //! - Reports about an older incarnation do not apply to the current one.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use membership::Status;
+use types::collections::{SortedMap, SortedSet};
 use types::{Incarnation, Instant, NodeId, limits};
 
 use crate::api::event::PeerEvent;
@@ -52,11 +52,11 @@ struct PeerState {
 #[derive(Debug)]
 pub(crate) struct Liveness {
     local: NodeId,
-    peers: BTreeMap<NodeId, PeerState>,
+    peers: SortedMap<NodeId, PeerState>,
     /// The cluster's registered nodes, with the incarnation that each last announced.
-    registered: BTreeMap<NodeId, Incarnation>,
+    registered: SortedMap<NodeId, Incarnation>,
     /// The nodes in service, this one included, whose disks are much slower than those of the others.
-    slow: BTreeSet<NodeId>,
+    slow: SortedSet<NodeId>,
     /// Fsyncs are slow on this node and on most others, so moving work would not help.
     pub(crate) are_most_disks_slow: bool,
 }
@@ -65,9 +65,9 @@ impl Liveness {
     pub(crate) fn new(local: NodeId) -> Self {
         Self {
             local,
-            peers: BTreeMap::new(),
-            registered: BTreeMap::new(),
-            slow: BTreeSet::new(),
+            peers: SortedMap::new(),
+            registered: SortedMap::new(),
+            slow: SortedSet::new(),
             are_most_disks_slow: false,
         }
     }

@@ -13,10 +13,11 @@ mod space;
 pub(crate) mod tags;
 mod timers;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use peer::Message;
+use types::collections::SortedMap;
 use types::{Instant, NodeId, Rng, TopicId, WallTime};
 
 use crate::api::action::{Action, Actions, LogEvent, StopReason};
@@ -59,11 +60,11 @@ pub(crate) struct Runtime {
     pub(crate) space: space::Space,
     pub(crate) tier_stats: crate::api::tier::TierStats,
     /// The topics that a backup keeps from being compacted, and until when.
-    pub(crate) compaction_pauses: BTreeMap<TopicId, Instant>,
+    pub(crate) compaction_pauses: SortedMap<TopicId, Instant>,
     pub(crate) timers: Timers<tags::Timer>,
     pub(crate) rpcs: rpc::RpcTable<tags::Rpc>,
     /// The requests to a location that are in flight.
-    objects: BTreeMap<u64, (tags::Object, crate::api::tier::Operation)>,
+    objects: SortedMap<u64, (tags::Object, crate::api::tier::Operation)>,
     last_object: u64,
     /// Actions for the driver.
     pub(crate) out: Actions,
@@ -88,10 +89,10 @@ impl Runtime {
             liveness: liveness::Liveness::new(config.node),
             space: space::Space::default(),
             tier_stats: crate::api::tier::TierStats::default(),
-            compaction_pauses: BTreeMap::new(),
+            compaction_pauses: SortedMap::new(),
             timers: Timers::default(),
             rpcs: rpc::RpcTable::default(),
-            objects: BTreeMap::new(),
+            objects: SortedMap::new(),
             last_object: 0,
             out: Vec::new(),
             trace_events: None,

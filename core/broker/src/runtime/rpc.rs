@@ -1,20 +1,19 @@
 //! The table of RPCs in flight. The peer link bounds their number and times them out.
 
-use std::collections::BTreeMap;
-
 use types::NodeId;
+use types::collections::SortedMap;
 
 use crate::api::event::RpcId;
 
 #[derive(Debug)]
 pub(crate) struct RpcTable<Tag> {
-    pending: BTreeMap<(NodeId, RpcId), Tag>,
+    pending: SortedMap<(NodeId, RpcId), Tag>,
     last_id: u64,
 }
 
 impl<Tag> Default for RpcTable<Tag> {
     fn default() -> Self {
-        Self { pending: BTreeMap::new(), last_id: 0 }
+        Self { pending: SortedMap::new(), last_id: 0 }
     }
 }
 

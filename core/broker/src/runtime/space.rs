@@ -4,9 +4,9 @@
 //! This only names the cause of a failed write and shortens its wait. Every write is still attempted, so
 //! writes resume when space returns, and an outdated report blocks nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, SegmentId};
 
 /// How long a write waits on a full cluster, where no failover can help it.
@@ -21,7 +21,7 @@ pub(crate) struct Space {
     /// The Raft log has stopped accepting writes.
     pub(crate) has_raft_log_failed: bool,
     /// Connected peers whose latest heartbeat says that they are full.
-    pub(crate) full_peers: BTreeSet<NodeId>,
+    pub(crate) full_peers: SortedSet<NodeId>,
     /// The verdict at the latest health tick, for checks that run for every range.
     pub(crate) was_cluster_full: bool,
     /// The driver's latest measurement.
@@ -42,7 +42,7 @@ pub(crate) struct RecallBudget {
     /// What the fullest node could take before its threshold for eviction.
     pub(crate) room: u64,
     /// The sizes of the segments that are being rebuilt.
-    pub(crate) running: BTreeMap<SegmentId, u64>,
+    pub(crate) running: SortedMap<SegmentId, u64>,
     /// The size of those that were rebuilt since the measurement began.
     pub(crate) finished: u64,
 }

@@ -3,19 +3,18 @@
 //! Timers fire after each batch of events. One that is set for the present or the past therefore means "at
 //! the end of this batch", or "a millisecond later" if another timer's handler sets it.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use types::Instant;
+use types::collections::{SortedMap, SortedSet};
 
 #[derive(Debug)]
 pub(crate) struct Timers<K> {
-    deadlines: BTreeMap<K, Instant>,
-    queue: BTreeSet<(Instant, K)>,
+    deadlines: SortedMap<K, Instant>,
+    queue: SortedSet<(Instant, K)>,
 }
 
 impl<K> Default for Timers<K> {
     fn default() -> Self {
-        Self { deadlines: BTreeMap::new(), queue: BTreeSet::new() }
+        Self { deadlines: SortedMap::new(), queue: SortedSet::new() }
     }
 }
 

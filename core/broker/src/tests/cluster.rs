@@ -72,8 +72,9 @@ mod wake_ups;
 mod write_guards;
 mod write_order;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
+use types::collections::{SortedMap, SortedSet};
 use types::{Incarnation, TopicName};
 
 use super::*;
@@ -91,11 +92,11 @@ type MessageFilter = Box<dyn Fn(usize, usize, &peer::Message) -> bool>;
 struct Cluster {
     nodes: Vec<TestBroker>,
     /// Connected pairs, lower index first.
-    links: BTreeSet<(usize, usize)>,
+    links: SortedSet<(usize, usize)>,
     in_flight: VecDeque<(usize, NodeId, PeerEvent)>,
     /// Every RPC request and reply sent between nodes.
     rpc_log: Vec<peer::Message>,
-    calls: BTreeMap<CallId, (usize, RpcId)>,
+    calls: SortedMap<CallId, (usize, RpcId)>,
     next_call: u64,
     /// A node whose disks are stalled.
     stalled_disk: Option<usize>,
@@ -119,7 +120,7 @@ impl Cluster {
             set_identity(config, 0);
             configure(config);
         });
-        let (links, in_flight, calls) = (BTreeSet::new(), VecDeque::new(), BTreeMap::new());
+        let (links, in_flight, calls) = (SortedSet::new(), VecDeque::new(), SortedMap::new());
         Self {
             nodes: vec![first],
             links,
@@ -279,7 +280,7 @@ impl Cluster {
 
     fn route(&mut self, from: usize, action: Action) {
         let index_of = |to: NodeId| usize::try_from(to.0 - 1).unwrap();
-        let linked = |links: &BTreeSet<_>, to: usize| links.contains(&(from.min(to), from.max(to)));
+        let linked = |links: &SortedSet<_>, to: usize| links.contains(&(from.min(to), from.max(to)));
         if let Action::Send { to, message }
         | Action::SendRequest { to, message, .. }
         | Action::SendResponse { to, message, .. } = &action

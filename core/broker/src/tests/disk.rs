@@ -1,10 +1,11 @@
 //! An in-memory disk that never loses data and fails on demand.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};
 
 use bytes::Bytes;
 use storage::disk::{Completion, Entry, Error, ErrorKind, FileId, Job, Name, Output, Path, Step};
+use types::collections::{SortedMap, SortedSet};
 
 /// Where a node keeps its segments. A test needs `OnDisk` to inject disk faults, to look at files, or to act
 /// while a store request is in flight.
@@ -35,11 +36,11 @@ impl DerefMut for LogDisk {
 /// One data directory.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Disk {
-    files: BTreeMap<Path, usize>,
+    files: SortedMap<Path, usize>,
     contents: Vec<Vec<u8>>,
-    dirs: BTreeSet<Name>,
-    open: BTreeMap<FileId, usize>,
-    poisoned: BTreeSet<FileId>,
+    dirs: SortedSet<Name>,
+    open: SortedMap<FileId, usize>,
+    poisoned: SortedSet<FileId>,
     /// Submitted jobs that have not run.
     pub(super) jobs: VecDeque<Job>,
     /// Every write fails with this.
@@ -96,7 +97,7 @@ impl Disk {
     }
 
     /// Every file's content, by path.
-    pub(super) fn read_all(&self) -> BTreeMap<String, Bytes> {
+    pub(super) fn read_all(&self) -> SortedMap<String, Bytes> {
         self.files.iter().map(|(path, at)| (path.to_string(), self.contents[*at].clone().into())).collect()
     }
 

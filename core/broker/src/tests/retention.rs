@@ -1,9 +1,8 @@
 //! Retention: sealed segments expire oldest first, and readers skip what has expired.
 
-use std::collections::BTreeSet;
-
 use metadata::cluster::Policy;
 use types::GroupName;
+use types::collections::SortedSet;
 use types::settings::{
     CLEANUP_POLICY, OFF, READ_RETENTION_MS, RETENTION_BYTES, RETENTION_MS, RETENTION_TOPIC_BYTES,
     UNREAD_RETENTION_MS,
@@ -415,7 +414,7 @@ fn produce_large(broker: &mut TestBroker, topic: &'static str, number: usize) {
     broker.age(Duration::from_secs(6));
 }
 
-fn retained(broker: &mut TestBroker, topic: &'static str) -> BTreeSet<usize> {
+fn retained(broker: &mut TestBroker, topic: &'static str) -> SortedSet<usize> {
     broker.fetch_page(fetch(topic)).values.iter().map(|value| value.trim().parse().unwrap()).collect()
 }
 

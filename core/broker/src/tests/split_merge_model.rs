@@ -1,7 +1,6 @@
 //! Property test: positions stay exact over any sequence of splits and merges (P-38, INV-10, INV-42).
 
-use std::collections::BTreeMap;
-
+use types::collections::SortedMap;
 use wire::response::TopicInfo;
 
 use proptest::prelude::*;
@@ -140,8 +139,8 @@ impl World {
 }
 
 /// Groups values by key, in order. Keyless records have no defined order, so they are sorted.
-fn by_key(values: &[String]) -> BTreeMap<String, Vec<String>> {
-    let mut keys: BTreeMap<String, Vec<String>> = BTreeMap::new();
+fn by_key(values: &[String]) -> SortedMap<String, Vec<String>> {
+    let mut keys: SortedMap<String, Vec<String>> = SortedMap::new();
     for value in values {
         let (key, _) = value.split_once(':').unwrap();
         keys.entry(key.to_owned()).or_default().push(value.clone());

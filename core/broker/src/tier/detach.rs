@@ -1,6 +1,5 @@
 //! Clears a row's `remote` once its replicas are verified: to finish a recall, or to replace a damaged upload.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -8,6 +7,7 @@ use futures_util::stream::{self, StreamExt as _};
 use metadata::vnode::{AttachRemote, Command, RemoteChange, Segment};
 use storage::store::{Error, Reply, Request};
 use types::codec::Codec;
+use types::collections::SortedMap;
 use types::{SegmentId, limits};
 
 use super::Job;
@@ -48,7 +48,7 @@ impl Call for Confirm {
     }
 }
 
-pub(super) async fn detach_all(job: Job, rows: BTreeMap<SegmentId, Segment>) {
+pub(super) async fn detach_all(job: Job, rows: SortedMap<SegmentId, Segment>) {
     stream::iter(rows).for_each_concurrent(CONCURRENCY, |(id, row)| detach(&job, id, row)).await;
 }
 

@@ -3,13 +3,13 @@
 //! A segment that is active in an export has no successor or descendant with records in it. Any committed end of it
 //! therefore leaves each key with a prefix of its history.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use archive::Result;
 use futures_util::future::join_all;
 use storage::store;
 use types::codec::Codec;
+use types::collections::SortedMap;
 use types::{NodeId, Offset, SegmentId, VnodeId, WallTime};
 
 use super::calls::Call;
@@ -38,10 +38,10 @@ enum End {
 
 impl Call for Ends {
     const KIND: u8 = 23;
-    type Reply = BTreeMap<SegmentId, Offset>;
+    type Reply = SortedMap<SegmentId, Offset>;
 
     async fn serve(self, job: &Job) -> Self::Reply {
-        let mut ends = BTreeMap::new();
+        let mut ends = SortedMap::new();
         for segment in self.segments {
             let mut stored = None;
             if let Some(End::OfReplica(node)) = job.with_env(move |env| end_of(env, segment)).await
@@ -77,7 +77,7 @@ fn end_of(Env { ctx, writer, reader, .. }: &mut Env<'_>, id: SegmentId) -> Optio
 pub(super) async fn find(job: &Job, vnodes: &[VnodeId], mut drafts: Vec<Draft>) -> Result<Vec<Draft>> {
     let (now, interval) = job.with(|ctx| (ctx.rt.wall, ctx.rt.config.tier.backup_interval)).await;
     for retries in 0..=RETRIES_MAX {
-        let mut by_primary = BTreeMap::<_, Vec<_>>::new();
+        let mut by_primary = SortedMap::<_, Vec<_>>::new();
         for (segment, primary) in drafts.iter().flat_map(|draft| &draft.open) {
             by_primary.entry(*primary).or_default().push(*segment);
         }
@@ -99,8 +99,8 @@ pub(super) async fn find(job: &Job, vnodes: &[VnodeId], mut drafts: Vec<Draft>) 
     Ok(drafts)
 }
 
-async fn ask(job: &Job, node: NodeId, segments: Vec<SegmentId>) -> BTreeMap<SegmentId, Offset> {
-    let mut ends = BTreeMap::new();
+async fn ask(job: &Job, node: NodeId, segments: Vec<SegmentId>) -> SortedMap<SegmentId, Offset> {
+    let mut ends = SortedMap::new();
     for chunk in segments.chunks(SEGMENTS_PER_CALL) {
         let Some(found) = job.call(node, Ends { segments: chunk.to_vec() }, CALL_TIMEOUT).await else {
             break;
@@ -111,7 +111,7 @@ async fn ask(job: &Job, node: NodeId, segments: Vec<SegmentId>) -> BTreeMap<Segm
 }
 
 /// `later` is newer than `ends`. A range's end lies in a segment only if that is still active there.
-fn set_ends(draft: &mut Draft, ends: &BTreeMap<SegmentId, Offset>, later: &States, now: WallTime) {
+fn set_ends(draft: &mut Draft, ends: &SortedMap<SegmentId, Offset>, later: &States, now: WallTime) {
     let later = &later[&draft.vnode];
     for (id, primary) in std::mem::take(&mut draft.open) {
         let Some(row) = later.segment(id) else { continue };

@@ -1,12 +1,12 @@
 //! Eviction: the vnode leader empties replica sets, and then each node deletes its own files.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use metadata::vnode::{Command, Remote, Reply};
 use storage::store::{Request, Status};
 use types::codec::Codec;
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, RangeId, SegmentId};
 
 use super::calls::Call;
@@ -23,7 +23,7 @@ const CONCURRENCY: usize = 16;
 const PURGE_STEP_PAUSE: Duration = Duration::from_millis(20);
 
 /// The nodes that are short of room, and the bytes that each should free.
-pub(super) type Excess = BTreeMap<NodeId, u64>;
+pub(super) type Excess = SortedMap<NodeId, u64>;
 
 /// Asks a node by how much it exceeds its byte limit or the threshold of its volume, and how much room they leave.
 #[derive(Debug, Codec)]
@@ -111,7 +111,7 @@ pub(super) async fn evict(job: Job, candidates: Vec<(bool, Row)>, excess: Excess
         );
         let by_range = job
             .with_env(|env| {
-                let mut by_range: BTreeMap<RangeId, BTreeMap<_, _>> = BTreeMap::new();
+                let mut by_range: SortedMap<RangeId, SortedMap<_, _>> = SortedMap::new();
                 for (id, remote) in stored {
                     if is_backed_up(env, id, &remote) && !env.state.damaged.contains_key(&id) {
                         by_range.entry(id.range).or_default().insert(id.seq, remote);
@@ -166,7 +166,7 @@ pub(super) async fn purge(job: Job) {
                 }
                 ids.retain(|id| is_leftover(ctx, *id));
                 let vnodes =
-                    BTreeSet::from_iter(ids.iter().filter_map(|id| ctx.meta.owner_of(id.range.topic)));
+                    SortedSet::from_iter(ids.iter().filter_map(|id| ctx.meta.owner_of(id.range.topic)));
                 (ids, vnodes, last, last.map_or(config.tier.scan_interval, |_| PURGE_STEP_PAUSE))
             })
             .await;

@@ -3,7 +3,6 @@
 //! All group positions are read before any end. A program that consumes one topic, produces to another and then
 //! commits therefore finds its output in the backup for every input that it has committed.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +11,7 @@ use archive::exports::{self, Topic};
 use archive::manifest::{Manifest, Shard};
 use metadata::vnode::{Command, UploadName, Vnode};
 use types::codec::Codec;
+use types::collections::{SortedMap, SortedSet};
 use types::keyspace::KeyHash;
 use types::{TopicId, VnodeId, WallTime};
 
@@ -25,7 +25,7 @@ use crate::api::tier::TierConfig;
 /// Missing uploads that one round follows up on.
 const CHECKS_MAX: usize = 64;
 
-pub(super) type States = BTreeMap<VnodeId, Vnode>;
+pub(super) type States = SortedMap<VnodeId, Vnode>;
 
 /// The latest attempt that has reached this node.
 #[derive(Debug, Default)]
@@ -57,7 +57,7 @@ pub(super) struct Export {
     /// Those of all vnodes, because topics move.
     pub(super) previous: Vec<Shard>,
     /// What the last sweep did not find.
-    pub(super) missing: BTreeSet<UploadName>,
+    pub(super) missing: SortedSet<UploadName>,
 }
 
 #[derive(Codec)]
@@ -154,7 +154,7 @@ fn has_moved(before: &Vnode, after: &Vnode) -> bool {
 }
 
 /// Has the scrub check the local rows whose uploads are `missing`, so that they are uploaded again.
-async fn report_missing(job: &Job, states: States, missing: BTreeSet<UploadName>) {
+async fn report_missing(job: &Job, states: States, missing: SortedSet<UploadName>) {
     let find = move || {
         let rows =
             states.iter().flat_map(|(vnode, state)| state.segments().map(|(id, row)| (*vnode, id, row)));
@@ -174,8 +174,8 @@ async fn read_topics<'a>(
     store: &JobStore,
     shards: impl IntoIterator<Item = &'a Shard>,
     is_wanted: impl Fn(&Topic) -> bool + Clone + Send + Sync + 'static,
-) -> Result<BTreeMap<TopicId, Topic>> {
-    let (mut shards, mut topics) = (Vec::from_iter(shards), BTreeMap::new());
+) -> Result<SortedMap<TopicId, Topic>> {
+    let (mut shards, mut topics) = (Vec::from_iter(shards), SortedMap::new());
     shards.sort_by_key(|shard| (shard.behind_since.is_none(), shard.behind_since));
     for shard in shards {
         let read = intact(|| exports::read(store, &shard.exports)).await?.unwrap_or_default();
@@ -253,8 +253,8 @@ impl Export {
         job: &Job,
         store: &JobStore,
         mut drafts: Vec<Draft>,
-    ) -> Result<(Vec<Draft>, BTreeMap<VnodeId, bytes::Bytes>)> {
-        let mut encodings = BTreeMap::new();
+    ) -> Result<(Vec<Draft>, SortedMap<VnodeId, bytes::Bytes>)> {
+        let mut encodings = SortedMap::new();
         for &vnode in &self.vnodes {
             let Some(shard) = self.shard_of(vnode) else { continue };
             let Some(topics) = intact(|| exports::read(store, &shard.exports)).await? else { continue };
@@ -265,7 +265,7 @@ impl Export {
         }
         let new = drafts.iter().filter(|it| it.previous.is_none()).map(|it| it.export.topic());
         let moved =
-            BTreeSet::from_iter(new.filter(|(_, row)| row.last_migration.is_some()).map(|(id, _)| id));
+            SortedSet::from_iter(new.filter(|(_, row)| row.last_migration.is_some()).map(|(id, _)| id));
         if !moved.is_empty() {
             let moved = Arc::new(moved);
             let topics =
@@ -278,7 +278,7 @@ impl Export {
 }
 
 fn with_previous(mut drafts: Vec<Draft>, topics: impl IntoIterator<Item = Topic>) -> Vec<Draft> {
-    let mut topics = BTreeMap::from_iter(topics.into_iter().map(|it| (it.export.topic().0, it)));
+    let mut topics = SortedMap::from_iter(topics.into_iter().map(|it| (it.export.topic().0, it)));
     for draft in drafts.iter_mut().filter(|it| it.previous.is_none()) {
         draft.previous = topics.remove(&draft.export.topic().0);
     }
@@ -294,7 +294,7 @@ pub(super) async fn carry_over(
     mut vnodes: Vec<VnodeId>,
     (previous, time): (&[Shard], WallTime),
 ) -> Result<()> {
-    let answered = BTreeSet::from_iter(manifest.shards.iter().filter_map(|shard| shard.vnode));
+    let answered = SortedSet::from_iter(manifest.shards.iter().filter_map(|shard| shard.vnode));
     vnodes.retain(|vnode| !answered.contains(vnode));
     if vnodes.is_empty() {
         return Ok(());
@@ -306,7 +306,7 @@ pub(super) async fn carry_over(
         let token = KeyHash::Xxh32.of(topic.export.topic().1.name.as_str().as_bytes());
         rings.iter().flatten().filter_map(|ring| ring.route(token)).find(|it| absent.contains(it))
     };
-    let (home_of, mut topics) = (home.clone(), BTreeMap::<_, Vec<_>>::new());
+    let (home_of, mut topics) = (home.clone(), SortedMap::<_, Vec<_>>::new());
     for topic in read_topics(job, store, previous, move |it| home(it).is_some()).await?.into_values() {
         topics.entry(home_of(&topic)).or_default().push(topic);
     }

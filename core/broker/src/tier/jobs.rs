@@ -6,7 +6,7 @@
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,6 +18,7 @@ use futures_util::future::{Either, LocalBoxFuture, select};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use metadata::{cluster, vnode};
 use storage::store;
+use types::collections::SortedMap;
 use types::{NodeId, VnodeId};
 
 use super::Env;
@@ -32,7 +33,7 @@ type Step = Box<dyn FnOnce(&mut Env<'_>)>;
 struct Queues {
     spawned: RefCell<Vec<LocalBoxFuture<'static, ()>>>,
     steps: RefCell<VecDeque<Step>>,
-    waiting: RefCell<BTreeMap<JobTag, oneshot::Sender<Box<dyn Any>>>>,
+    waiting: RefCell<SortedMap<JobTag, oneshot::Sender<Box<dyn Any>>>>,
     last_tag: Cell<u64>,
 }
 

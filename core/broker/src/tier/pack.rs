@@ -3,7 +3,6 @@
 //! A piece from an earlier round is given up only for one that covers it, or because it is damaged. A topic that
 //! is behind therefore has at least what it had before.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -12,6 +11,7 @@ use archive::upload::{self, Piece, Writer};
 use archive::{ErrorKind, Result, cut};
 use metadata::cluster::Cluster;
 use metadata::vnode::{Command, CompactionStep, Export, Remote, Segment, SegmentState, UploadName, Vnode};
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, Offset, SegmentId, VnodeId, WallTime};
 
 use super::jobs::JobStore;
@@ -33,9 +33,9 @@ pub(super) struct Draft {
     pub(super) previous: Option<Topic>,
     /// The active segments whose ends are not known yet, with their primaries.
     pub(super) open: Vec<(SegmentId, NodeId)>,
-    pub(super) ends: BTreeMap<SegmentId, Offset>,
+    pub(super) ends: SortedMap<SegmentId, Offset>,
     is_tiered: bool,
-    packed: BTreeMap<SegmentId, Content>,
+    packed: SortedMap<SegmentId, Content>,
 }
 
 /// What decides about the pieces of one attempt.
@@ -129,8 +129,8 @@ impl Draft {
     }
 
     /// Drops the damaged pieces, and lists what to write.
-    fn plan(&mut self, draft: usize, rules: &Rules, damaged: &BTreeSet<UploadName>) -> Vec<Task> {
-        let (mut tasks, mut overdue) = (Vec::new(), BTreeSet::new());
+    fn plan(&mut self, draft: usize, rules: &Rules, damaged: &SortedSet<UploadName>) -> Vec<Task> {
+        let (mut tasks, mut overdue) = (Vec::new(), SortedSet::new());
         // A prefix of a compacted topic is of no use.
         let is_compacted = cut::compacted(&self.export).next().is_some();
         for (range, entry) in self.export.ranges() {
@@ -161,7 +161,7 @@ impl Draft {
 
     fn finish(mut self, first_round: u64) -> Topic {
         let served = self.previous.iter().flat_map(Topic::segments).flat_map(|(.., content)| content.pieces);
-        let served = BTreeSet::from_iter(served.map(|piece| piece.remote));
+        let served = SortedSet::from_iter(served.map(|piece| piece.remote));
         // The previous owner may have swept such an upload. The topic ends there until the row has a new one.
         let is_in_doubt = |it: &Remote| it.upload.round < first_round && !served.contains(it);
         for (id, row) in self.export.segments() {
@@ -180,7 +180,7 @@ pub(super) async fn write(
     store: &JobStore,
     rules: &Rules,
     drafts: Vec<Draft>,
-) -> Result<BTreeMap<VnodeId, Vec<Topic>>> {
+) -> Result<SortedMap<VnodeId, Vec<Topic>>> {
     let (mut drafts, tasks) = plan(job, store, rules, drafts).await?;
     let export::Export { nonce, round, is_strict, .. } = rules.request;
     let mut writer = copy::writer(job, store, round).await;
@@ -217,7 +217,7 @@ pub(super) async fn write(
     }
     let first_round = rules.first_round;
     let finish = move || {
-        let mut topics = BTreeMap::<_, Vec<_>>::new();
+        let mut topics = SortedMap::<_, Vec<_>>::new();
         drafts.into_iter().for_each(|it| topics.entry(it.vnode).or_default().push(it.finish(first_round)));
         topics
     };

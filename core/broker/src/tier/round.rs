@@ -6,7 +6,6 @@
 //!
 //! Safety needs no single coordinator: of two attempts at one round, only one can create the manifest.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use archive::Result;
@@ -14,6 +13,7 @@ use archive::manifest::{Keep, Manifest, Origin, Shard, Users};
 use futures_util::future::join_all;
 use metadata::cluster::{Cluster, Command, LastSweep, Tier, TierChange, TierState};
 use metadata::vnode::{Remote, UploadName};
+use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, SegmentId, VnodeId, WallTime};
 
 use super::Job;
@@ -44,7 +44,7 @@ pub(crate) struct Rounds {
     /// The last attempt whose exports from this node are in a confirmed manifest.
     pub(super) written: Attempt,
     /// What this node's last sweep did not find.
-    missing: BTreeSet<UploadName>,
+    missing: SortedSet<UploadName>,
     is_sweeping: bool,
     requested_at: Option<Instant>,
 }
@@ -186,8 +186,8 @@ async fn begin(
     tier: &Tier,
     nonce: u128,
     vnodes: &[VnodeId],
-) -> Result<(BTreeMap<NodeId, Vec<VnodeId>>, Option<String>)> {
-    let (round, mut leaders, mut problem) = (tier.next_round(), BTreeMap::<_, Vec<_>>::new(), None);
+) -> Result<(SortedMap<NodeId, Vec<VnodeId>>, Option<String>)> {
+    let (round, mut leaders, mut problem) = (tier.next_round(), SortedMap::<_, Vec<_>>::new(), None);
     for chunk in vnodes.chunks(CALLS_MAX) {
         let calls =
             chunk.iter().map(|&vnode| job.call_leader(vnode, Begin { nonce, round, vnode }, CALL_TIMEOUT));

@@ -3,11 +3,11 @@
 //! A scan walks a clone of each state in small steps. What it finds may be stale, so every command is a
 //! compare-and-set. It never waits for the location, or for the work that it has started.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use metadata::vnode::{RangeState, Segment, Vnode};
+use types::collections::SortedMap;
 use types::{RangeId, SegmentId, TopicId, VnodeId, WallTime};
 
 use super::evict::{self, Excess};
@@ -72,15 +72,15 @@ struct Scan {
     step_items: usize,
     visited: usize,
     excess: Excess,
-    failures: BTreeMap<SegmentId, u32>,
+    failures: SortedMap<SegmentId, u32>,
     damaged: scrub::Damaged,
     /// By number of failures, so that those which keep failing block no others.
-    uploads: BTreeMap<(u32, SealOrder), Vec<SegmentId>>,
+    uploads: SortedMap<(u32, SealOrder), Vec<SegmentId>>,
     backlog_bytes: u64,
     untiered_topics: u64,
     /// The flag marks those that are within their topic's local limits.
-    evictions: BTreeMap<(bool, SealOrder), Row>,
-    detachments: BTreeMap<SegmentId, Segment>,
+    evictions: SortedMap<(bool, SealOrder), Row>,
+    detachments: SortedMap<SegmentId, Segment>,
     /// The size of the largest segment that awaits its recall.
     recall_bytes_max: u64,
 }
@@ -125,7 +125,7 @@ fn spawn_unless_running(job: &Job, token: &Rc<()>, work: impl Future<Output = ()
     }
 }
 
-fn keep_lowest<K: Ord, T>(found: &mut BTreeMap<K, T>, key: K, item: T) {
+fn keep_lowest<K: Ord, T>(found: &mut SortedMap<K, T>, key: K, item: T) {
     found.insert(key, item);
     if found.len() > FOUND_MAX {
         found.pop_last();

@@ -1,11 +1,10 @@
 //! Finds missing and corrupt uploads. A row that still has replicas is then detached, and uploaded again.
 
-use std::collections::BTreeMap;
-
 use archive::StoreError;
 use archive::object::is_damage;
 use archive::upload::{get, read_block, read_index};
 use metadata::vnode::{Remote, Span};
+use types::collections::SortedMap;
 use types::{SegmentId, VnodeId};
 
 use super::jobs::JobStore;
@@ -16,7 +15,7 @@ use crate::api::tier::TierLog;
 const DAMAGED_MAX: usize = 1024;
 
 /// The damaged uploads of rows that have replicas.
-pub(super) type Damaged = BTreeMap<SegmentId, Remote>;
+pub(super) type Damaged = SortedMap<SegmentId, Remote>;
 
 /// Reads one random block per interval in each vnode that this node leads.
 pub(super) async fn run(job: Job) {
@@ -91,7 +90,7 @@ async fn read(store: &JobStore, mut remote: Remote, sample: Option<usize>) -> Re
         }
     }
     let blocks = read_index(store, &remote).await?.blocks;
-    let mut last_spans = BTreeMap::from_iter(blocks.iter().map(|block| (block.span.part, block.span)));
+    let mut last_spans = SortedMap::from_iter(blocks.iter().map(|block| (block.span.part, block.span)));
     last_spans.remove(&remote.index.part);
     for span in last_spans.into_values() {
         get(

@@ -2,13 +2,14 @@
 //!
 //! Nothing is cleaned up after a failure, because its outcome may be unknown. The sweep finds the leftovers.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use archive::StoreError;
 use archive::object::corrupt;
 use metadata::vnode::{AttachRemote, Command, Refusal, Remote, RemoteChange};
 use types::codec::Codec;
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, SegmentId, TopicId};
 
 use super::calls::Call;
@@ -34,9 +35,9 @@ const BACKOFF_SCANS_MAX: u32 = 6;
 pub(crate) struct Uploads {
     /// The segments of each upload belong to one range.
     queue: VecDeque<Vec<SegmentId>>,
-    in_flight: BTreeSet<SegmentId>,
+    in_flight: SortedSet<SegmentId>,
     workers: usize,
-    pub(super) failures: BTreeMap<SegmentId, u32>,
+    pub(super) failures: SortedMap<SegmentId, u32>,
     consecutive_failures: u32,
     /// By how many rounds uploads are named ahead, so that one which outlasts two rounds can be attached.
     rounds_ahead: u64,
@@ -225,7 +226,7 @@ impl Upload {
 
     fn to_attach(&self, env: &mut Env<'_>, remotes: Vec<Remote>) -> Result<Option<AttachRemote>, String> {
         self.record_duration(env);
-        let (ctx, range, mut rows) = (&*env.ctx, self.rows[0].0.range, BTreeMap::new());
+        let (ctx, range, mut rows) = (&*env.ctx, self.rows[0].0.range, SortedMap::new());
         let Some((_, round)) = permit(ctx, range.topic).filter(|(epoch, _)| *epoch == self.epoch) else {
             return Ok(None);
         };

@@ -1,6 +1,5 @@
 //! Takes a stored decision to every part of its transaction, until each has made it durable or is gone.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use metadata::vnode::{Command, CommitOrder, Life, OffsetChanges, OffsetsStep, TransactionKey, TrashStep};
@@ -8,6 +7,7 @@ use peer::Message;
 use peer::message::follow::TopicKey;
 use peer::message::group::{CommitReply, GroupKey, OffsetCommit};
 use peer::message::transaction::{Marker, Part};
+use types::collections::SortedMap;
 use types::{Codec, GroupName, Instant, RangeId, RangeSeq, ResetEpoch, TopicId, TopicName};
 
 use super::{AfterBarrier, COMPLETION_DELAY, NO_REQUEST, Transactions, wake};
@@ -35,7 +35,7 @@ const STALLED_AFTER: Duration = Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub(super) struct Deliveries {
     last: u64,
-    in_flight: BTreeMap<u64, Delivery>,
+    in_flight: SortedMap<u64, Delivery>,
 }
 
 #[derive(Clone, Debug)]
@@ -211,7 +211,7 @@ pub(super) fn end_offsets(
     end: (TransactionKey, OffsetsStep),
     tag: TransactionsCall,
 ) {
-    let (order, offsets) = (CommitOrder::default(), BTreeMap::new());
+    let (order, offsets) = (CommitOrder::default(), SortedMap::new());
     let changes =
         OffsetChanges { order, offsets, replaces: None, partitions_seen: 0, transaction: Some(end) };
     let (target, changes) = (Target::Topic(key.topic), (changes, ResetEpoch::ZERO).to_bytes());

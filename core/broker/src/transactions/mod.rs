@@ -18,10 +18,10 @@ mod requests;
 #[allow(clippy::unwrap_used)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use metadata::vnode::{Command, Coordinator, StoreGroup, Usage};
+use types::collections::SortedMap;
 use types::{Codec, GroupName, Instant, ProducerId, Term, TopicName, VnodeId, limits};
 
 use crate::api::action::LogEvent;
@@ -51,10 +51,10 @@ const NO_REQUEST: RequestId = RequestId { connection: ConnectionId(u64::MAX), nu
 #[derive(Debug)]
 pub(crate) struct Transactions {
     /// The coordinator topics that this node has opened or is opening.
-    topics: BTreeMap<TopicName, Coordinated<Job>>,
+    topics: SortedMap<TopicName, Coordinated<Job>>,
     /// The ids of the open ones.
-    ids: BTreeMap<GroupName, Entry>,
-    by_producer: BTreeMap<ProducerId, GroupName>,
+    ids: SortedMap<GroupName, Entry>,
+    by_producer: SortedMap<ProducerId, GroupName>,
     barriers: Deferred<AfterBarrier>,
     deliveries: markers::Deliveries,
     orphans: orphans::Orphans,
@@ -339,7 +339,7 @@ impl TopicOwner for Transactions {
     const STORES_TRANSACTIONS: bool = true;
     const REOPEN: Timer = Timer::Transactions(TransactionsTimer::Reopen);
 
-    fn topics(&mut self) -> &mut BTreeMap<TopicName, Coordinated<Job>> {
+    fn topics(&mut self) -> &mut SortedMap<TopicName, Coordinated<Job>> {
         &mut self.topics
     }
 

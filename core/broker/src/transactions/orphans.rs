@@ -3,7 +3,6 @@
 //!
 //! This runs on the leader of the offsets' own vnode.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use metadata::vnode::{OffsetsStep, TransactionKey};
@@ -11,6 +10,7 @@ use peer::Message;
 use peer::message::group::GroupKey;
 use peer::message::transaction::{Answer, Marker, Overdue, Part, Question};
 use types::TopicName;
+use types::collections::SortedMap;
 
 use super::markers::end_offsets;
 use crate::context::Context;
@@ -27,7 +27,7 @@ const IN_FLIGHT_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub(super) struct Orphans {
     /// What the current check has yet to ask about.
-    suspects: BTreeMap<(GroupKey, TransactionKey), TopicName>,
+    suspects: SortedMap<(GroupKey, TransactionKey), TopicName>,
     in_flight: usize,
 }
 

@@ -2,13 +2,13 @@
 //!
 //! A `transaction` grant reserves the ids that it matches. Any other id belongs to the first producer that uses it.
 
-use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::time::Duration;
 
 use metadata::vnode::Life;
 use peer::Message;
 use peer::message::transaction::{Answer, Overdue, Part, Question};
+use types::collections::SortedSet;
 use types::keyspace::KeyHash;
 use types::{GroupName, Instant, NodeId, TopicName};
 
@@ -302,7 +302,7 @@ fn describe(ctx: &Context, session: &Session, id: &GroupName, row: &Row) -> Resu
     let topics = row.topics.values().filter_map(|(name, parts)| {
         let numbers =
             parts.iter().filter_map(|part| if let Part::Partition(it) = part { Some(*it) } else { None });
-        let numbers = BTreeSet::from_iter(numbers);
+        let numbers = SortedSet::from_iter(numbers);
         (!numbers.is_empty() && auth::can_access_topic(ctx, session, name.as_str().as_bytes()))
             .then(|| (name.clone(), numbers))
     });

@@ -5,9 +5,8 @@
 //! - Forwarded sub-batches have their own limits. Otherwise two nodes that are full of requests for each other
 //!   would refuse them all.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
-
+use types::collections::Entry;
+use types::collections::SortedMap;
 use types::limits;
 
 use super::Error;
@@ -24,9 +23,9 @@ pub(super) struct Admission {
     /// Set if the operator also limits the number of in-flight records.
     records_max: Option<u64>,
     /// Empty without that limit.
-    records_by_requester: BTreeMap<Requester, u64>,
+    records_by_requester: SortedMap<Requester, u64>,
     /// Requests that have more than one sub-batch.
-    split_requests: BTreeMap<Requester, SplitRequest>,
+    split_requests: SortedMap<Requester, SplitRequest>,
 }
 
 #[derive(Debug, Default)]

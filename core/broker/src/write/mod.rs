@@ -15,11 +15,11 @@ mod partitioner;
 pub(crate) mod placement;
 mod range_writer;
 
-use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 
 use peer::Message;
 use peer::message::primary::Outcome;
+use types::collections::SortedMap;
 use types::{NodeId, Offset, RangeId, RangeSeq, SegmentId, TopicId, WallTime};
 
 use crate::api::action::SealCause;
@@ -44,7 +44,7 @@ pub(crate) struct Writer {
     forwarders: forwarder::Forwarders,
     ranges: range_writer::Ranges,
     /// RPCs that peers forwarded, with the outcome of each sub-batch so far.
-    peer_calls: BTreeMap<(NodeId, CallId), Vec<Option<Outcome>>>,
+    peer_calls: SortedMap<(NodeId, CallId), Vec<Option<Outcome>>>,
 }
 
 impl Writer {
@@ -54,7 +54,7 @@ impl Writer {
             partitioner: Default::default(),
             forwarders: Default::default(),
             ranges: Default::default(),
-            peer_calls: BTreeMap::new(),
+            peer_calls: SortedMap::new(),
         }
     }
 

@@ -3,9 +3,8 @@
 //! The node partitions only what a connection could not: a small request without a table, a request whose
 //! table was stale, and a sub-batch whose range was retired while it waited.
 
-use std::collections::BTreeMap;
-
 use metadata::vnode::Vnode;
+use types::collections::SortedMap;
 use types::{Encoding, KeySpan, Position, RangeId, TopicId};
 use wire::request::Routing;
 
@@ -19,9 +18,9 @@ const TABLE_BYTES_MAX: usize = 8 * 1024 * 1024;
 #[derive(Debug, Default)]
 pub(super) struct Partitioner {
     /// Per-topic round-robin position for the keyless records that the node partitions.
-    keyless_rotation: BTreeMap<TopicId, u64>,
+    keyless_rotation: SortedMap<TopicId, u64>,
     /// A stale table stays until a request shows that it is.
-    tables: BTreeMap<TopicId, RouteTable>,
+    tables: SortedMap<TopicId, RouteTable>,
     table_bytes: usize,
 }
 
@@ -144,7 +143,7 @@ fn partition(
         position
     };
     // Searching the ranges found so far is much faster than searching the vnode's.
-    let mut found = BTreeMap::<u64, (RangeId, KeySpan)>::new();
+    let mut found = SortedMap::<u64, (RangeId, KeySpan)>::new();
     let range_at = |position: Position| {
         let before = found.range(..=u64::from(position.0)).next_back().map(|(_, route)| *route);
         before.filter(|(_, span)| span.contains(position)).or_else(|| {

@@ -4,7 +4,6 @@
 //! polls it, and it can wait only for what [`Call`] returns. It is dropped when the connection closes.
 
 use std::any::Any;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -13,6 +12,7 @@ use bytes::Bytes;
 use interface::api::kafka::{Exchange, Listener};
 use interface::budget::{Account, Charge};
 use interface::{Reply, Request};
+use types::collections::SortedSet;
 use types::{Instant, TopicName};
 use wire::Reason;
 
@@ -30,7 +30,7 @@ const MEMORY_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Default)]
 pub(super) struct State {
     /// The topics for which the node has confirmed the produce permission since it last denied a request.
-    pub(super) permitted_topics: BTreeSet<TopicName>,
+    pub(super) permitted_topics: SortedSet<TopicName>,
     pub(super) fetches: super::fetch::Progress,
     pub(super) unacknowledged: super::produce::Unacknowledged,
     /// Whether ApiVersions has named librdkafka, or a client that is built on it.

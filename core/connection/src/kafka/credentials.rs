@@ -1,7 +1,5 @@
 //! DescribeUserScramCredentials and AlterUserScramCredentials (KIP-554).
 
-use std::collections::BTreeMap;
-
 use interface::api::kafka::scram::{Changes, Mechanism, Reply, Request};
 use kafka::messages::alter_user_scram_credentials_request::ScramCredentialUpsertion;
 use kafka::messages::alter_user_scram_credentials_response::AlterUserScramCredentialsResult;
@@ -13,6 +11,7 @@ use kafka::messages::{
     DescribeUserScramCredentialsResponse,
 };
 use kafka::{ErrorCode, StrBytes, string};
+use types::collections::SortedMap;
 use wire::Reason;
 
 use super::Call;
@@ -35,7 +34,7 @@ pub(super) async fn describe_user_scram_credentials(
     request: DescribeUserScramCredentialsRequest,
 ) -> DescribeUserScramCredentialsResponse {
     let response = DescribeUserScramCredentialsResponse::default().with_error_message(None);
-    let mut mentions = BTreeMap::<String, usize>::new();
+    let mut mentions = SortedMap::<String, usize>::new();
     for user in request.users.unwrap_or_default() {
         *mentions.entry(user.name.to_string()).or_default() += 1;
     }
@@ -69,7 +68,7 @@ pub(super) async fn alter_user_scram_credentials(
     cx: &Call,
     request: AlterUserScramCredentialsRequest,
 ) -> AlterUserScramCredentialsResponse {
-    let mut users = BTreeMap::<StrBytes, Vec<Change>>::new();
+    let mut users = SortedMap::<StrBytes, Vec<Change>>::new();
     for deletion in request.deletions {
         users.entry(deletion.name).or_default().push((deletion.mechanism, None));
     }
@@ -91,7 +90,7 @@ pub(super) async fn alter_user_scram_credentials(
 
 /// Makes all of one user's changes, or none.
 async fn alter(cx: &Call, user: &str, changes: Vec<Change>) -> Result<(), Refusal> {
-    let mut verifiers = BTreeMap::new();
+    let mut verifiers = SortedMap::new();
     for (number, new) in changes {
         let mechanism = Mechanism::ALL.into_iter().find(|it| *it as i8 == number).ok_or(UNKNOWN_MECHANISM)?;
         let derive = |new: ScramCredentialUpsertion| {

@@ -4,7 +4,6 @@
 #[allow(clippy::unwrap_used)]
 mod tests;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -26,6 +25,7 @@ use kafka::messages::{
 };
 use kafka::{ErrorCode, StrBytes, consumer, string};
 use types::TopicName;
+use types::collections::SortedSet;
 use wire::Reason;
 
 use super::{Call, offsets};
@@ -116,7 +116,7 @@ pub(super) async fn join_group(cx: &Call, request: JoinGroupRequest) -> JoinGrou
         request.protocols.iter().filter(|_| request.protocol_type.as_str() == consumer::PROTOCOL_TYPE);
     let topics = subscriptions.filter_map(|it| consumer::subscribed_topics(&it.metadata)).flatten();
     let topics =
-        BTreeSet::from_iter(topics.take(TOPICS_MAX).filter_map(|name| TopicName::new(name.as_bytes()).ok()));
+        SortedSet::from_iter(topics.take(TOPICS_MAX).filter_map(|name| TopicName::new(name.as_bytes()).ok()));
     let session_timeout_ms = u32::try_from(request.session_timeout_ms).unwrap_or(0);
     let join = Join {
         member: identity(&request.member_id, request.group_instance_id.as_ref()),
@@ -216,7 +216,7 @@ pub(super) async fn leave_group(cx: &Call, request: LeaveGroupRequest) -> LeaveG
 
 pub(super) async fn describe_groups(cx: &Call, mut request: DescribeGroupsRequest) -> DescribeGroupsResponse {
     // Repeating a large group's name would multiply the response.
-    let mut seen = BTreeSet::new();
+    let mut seen = SortedSet::new();
     request.groups.retain(|group| seen.insert(group.clone()));
     let (mut response, with_operations) =
         (DescribeGroupsResponse::default(), request.include_authorized_operations);
@@ -274,8 +274,8 @@ pub(super) async fn list_groups(cx: &Call, request: ListGroupsRequest) -> ListGr
         return ListGroupsResponse::default().with_error_code(code(error));
     }
     let [states, kinds] = [request.states_filter, request.types_filter]
-        .map(|filter| BTreeSet::from_iter(filter.iter().map(|name| name.trim().to_ascii_lowercase())));
-    let passes = |filter: &BTreeSet<String>, name: &str| {
+        .map(|filter| SortedSet::from_iter(filter.iter().map(|name| name.trim().to_ascii_lowercase())));
+    let passes = |filter: &SortedSet<String>, name: &str| {
         filter.is_empty() || filter.contains(&name.to_ascii_lowercase())
     };
     groups.retain(|group| passes(&states, group.state.name()) && passes(&kinds, group.kind));

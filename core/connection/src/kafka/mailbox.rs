@@ -3,7 +3,6 @@
 #![allow(clippy::disallowed_types, reason = "nobody waits for this mutex: it only makes handlers `Send`")]
 
 use std::any::Any;
-use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,6 +11,7 @@ use std::time::Duration;
 
 use interface::budget::Charge;
 use interface::{Reply, Request};
+use types::collections::{SortedMap, SortedSet};
 use types::{Instant, TopicName};
 
 use super::call::State;
@@ -74,15 +74,15 @@ pub(super) struct Contents {
     pub(super) now: Instant,
     pub(super) state: State,
     /// The tasks that have something to do, by number.
-    pub(super) ready: BTreeSet<u64>,
+    pub(super) ready: SortedSet<u64>,
     /// The task that is being polled.
     task: u64,
     /// The task whose response is due next.
     first_task: u64,
     next_number: u64,
     effects: Vec<Effect>,
-    questions: BTreeMap<u64, Question>,
-    alarms: BTreeSet<(Instant, u64)>,
+    questions: SortedMap<u64, Question>,
+    alarms: SortedSet<(Instant, u64)>,
 }
 
 struct Question {
@@ -107,13 +107,13 @@ impl Mailbox {
         let contents = Contents {
             now,
             state: State::default(),
-            ready: BTreeSet::new(),
+            ready: SortedSet::new(),
             task: 0,
             first_task: 0,
             next_number: FIRST_NUMBER,
             effects: Vec::new(),
-            questions: BTreeMap::new(),
-            alarms: BTreeSet::new(),
+            questions: SortedMap::new(),
+            alarms: SortedSet::new(),
         };
         Self { contents: Arc::new(Mutex::new(contents)), woken: Arc::default() }
     }

@@ -1,6 +1,6 @@
 //! Drives Kafka connections against a real node, in memory and in virtual time.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::marker::PhantomData;
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use broker::{
 use bytes::{Buf, Bytes};
 use kafka::client;
 use storage::store::MemoryStore;
+use types::collections::SortedMap;
 use types::{Instant, NodeId, WallTime, limits};
 
 use super::{Connection, Login, Settings, Step, Verdict};
@@ -44,9 +45,9 @@ pub(super) struct Broker {
     raft: Disk,
     events: VecDeque<Event>,
     wake_at: Option<Instant>,
-    connections: BTreeMap<ConnectionId, (Connection<Unlimited>, Session)>,
+    connections: SortedMap<ConnectionId, (Connection<Unlimited>, Session)>,
     /// Frames by correlation id.
-    responses: BTreeMap<i32, Bytes>,
+    responses: SortedMap<i32, Bytes>,
     direct_reply: Option<Reply>,
     last_id: i32,
 }
@@ -82,8 +83,8 @@ impl Broker {
             raft: Disk::default(),
             events: [Event::Start].into(),
             wake_at: None,
-            connections: BTreeMap::new(),
-            responses: BTreeMap::new(),
+            connections: SortedMap::new(),
+            responses: SortedMap::new(),
             direct_reply: None,
             last_id: 0,
         };

@@ -17,12 +17,11 @@
 mod replies;
 mod requests;
 
-use std::collections::BTreeMap;
-
 use bytes::{Bytes, BytesMut};
 use interface::budget::Charge;
 use interface::payload::Routes;
 use interface::{ConnectionId, Event, RequestId, Session};
+use types::collections::SortedMap;
 use types::{Instant, limits};
 use wire::frame::{self, PREFIX_BYTES};
 use wire::{Payload, Reason, Response, Str, VectoredBuf, features};
@@ -53,7 +52,7 @@ pub struct Connection<H: Host> {
     features: u64,
     /// The topics for which the node has confirmed the produce permission since it last denied a request.
     /// This only saves asking again: the node still authorizes every produce, and checks its routing.
-    permitted_topics: BTreeMap<Box<[u8]>, Routes>,
+    permitted_topics: SortedMap<Box<[u8]>, Routes>,
     buffer: BytesMut,
     last_read_at: Instant,
     input: InputState,
@@ -123,7 +122,7 @@ impl<H: Host> Connection<H> {
             id: first.connection,
             session,
             features: 0,
-            permitted_topics: BTreeMap::new(),
+            permitted_topics: SortedMap::new(),
             may_import: false,
             buffer,
             last_read_at: now,

@@ -4,10 +4,9 @@
 //! Outgoing messages queue per peer until [`Host::take_outbox`], with heartbeats coalesced across groups. Any
 //! message may be lost.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use raft::{Members, Message, ReplicaId, Role};
+use types::collections::SortedMap;
 use types::{NodeId, VnodeId};
 
 use super::{Host, Slot, Stage};
@@ -47,8 +46,8 @@ impl PeerOutbox {
 /// Removed replicas that the leader still has to notify.
 #[derive(Debug, Default)]
 pub(super) struct Departed {
-    members: BTreeMap<ReplicaId, NodeId>,
-    removed: BTreeMap<ReplicaId, (NodeId, u32)>,
+    members: SortedMap<ReplicaId, NodeId>,
+    removed: SortedMap<ReplicaId, (NodeId, u32)>,
     ticks: u32,
 }
 
@@ -63,7 +62,7 @@ impl Departed {
     }
 }
 
-fn by_replica(members: &Members) -> BTreeMap<ReplicaId, NodeId> {
+fn by_replica(members: &Members) -> SortedMap<ReplicaId, NodeId> {
     members.iter().map(|(member, _)| (member.replica, member.node)).collect()
 }
 

@@ -8,7 +8,7 @@ mod messaging;
 mod persistence;
 pub mod sole_voter;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use raft::{
@@ -18,6 +18,7 @@ use raft::{
 use storage::disk::Completion;
 use storage::raft_log::{self, RaftLog};
 use storage::store::RequestId;
+use types::collections::SortedMap;
 use types::{NodeId, RaftIndex, Term, VnodeId};
 
 use crate::action::Action;
@@ -69,9 +70,9 @@ pub struct Host {
     config: Config,
     log: RaftLog,
     registry: Registry,
-    slots: BTreeMap<VnodeId, Slot>,
+    slots: SortedMap<VnodeId, Slot>,
     /// In-flight log requests.
-    log_requests: BTreeMap<RequestId, LogRequest>,
+    log_requests: SortedMap<RequestId, LogRequest>,
     next_request: u64,
     /// Incremented for each new slot, to recognize completions meant for an earlier slot of the same group.
     last_incarnation: u64,
@@ -80,7 +81,7 @@ pub struct Host {
     registry_snapshot_index: RaftIndex,
     log_actions: Vec<raft_log::Action>,
     queue: VecDeque<QueuedAction>,
-    outbox: BTreeMap<NodeId, messaging::PeerOutbox>,
+    outbox: SortedMap<NodeId, messaging::PeerOutbox>,
     /// Whether the registry has been read.
     is_loaded: bool,
     /// Whether the log has stopped accepting writes.
@@ -133,15 +134,15 @@ impl Host {
             log: RaftLog::new(config.log.clone()),
             config,
             registry: Registry::default(),
-            slots: BTreeMap::new(),
-            log_requests: BTreeMap::new(),
+            slots: SortedMap::new(),
+            log_requests: SortedMap::new(),
             next_request: 0,
             last_incarnation: 0,
             registry_next: RaftIndex(1),
             registry_snapshot_index: RaftIndex::ZERO,
             log_actions: Vec::new(),
             queue: VecDeque::new(),
-            outbox: BTreeMap::new(),
+            outbox: SortedMap::new(),
             is_loaded: false,
             has_failed: false,
         }

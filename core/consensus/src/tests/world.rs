@@ -1,9 +1,10 @@
 //! A test cluster: one host and disk per node, with instant message delivery.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use raft::{Change, ProposalId, ReadId, ReplicaId, Role};
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, VnodeId};
 
 use super::disk::Disk;
@@ -21,16 +22,16 @@ pub(super) struct Node {
     /// A text log of the host's actions, excluding disk jobs.
     pub(super) events: Vec<String>,
     /// The commands applied to each group's state machine.
-    pub(super) machines: BTreeMap<VnodeId, Vec<String>>,
+    pub(super) machines: SortedMap<VnodeId, Vec<String>>,
     /// Whether loaded replicas are started automatically.
     pub(super) auto_start: bool,
 }
 
 pub(super) struct World {
-    pub(super) nodes: BTreeMap<NodeId, Node>,
+    pub(super) nodes: SortedMap<NodeId, Node>,
     envelopes: VecDeque<(NodeId, NodeId, VnodeId, Bytes)>,
     /// Nodes that can neither send nor receive.
-    pub(super) partitioned: BTreeSet<NodeId>,
+    pub(super) partitioned: SortedSet<NodeId>,
     /// Drops the acknowledgements of snapshot chunks.
     pub(super) drops_chunk_replies: bool,
     counter: u64,
@@ -44,9 +45,9 @@ impl World {
 
     pub(super) fn with_snapshots_after(count: u128, snapshot_entries: u64) -> Self {
         let mut world = Self {
-            nodes: BTreeMap::new(),
+            nodes: SortedMap::new(),
             envelopes: VecDeque::new(),
-            partitioned: BTreeSet::new(),
+            partitioned: SortedSet::new(),
             drops_chunk_replies: false,
             counter: 0,
             snapshot_entries,
@@ -64,7 +65,7 @@ impl World {
         let log = storage::raft_log::Config { file_bytes: 4096, files_max: 3, ..config.log.clone() };
         let mut host = Host::new(Config { log, ..config });
         host.start();
-        let (events, machines) = (Vec::new(), BTreeMap::new());
+        let (events, machines) = (Vec::new(), SortedMap::new());
         self.nodes.insert(id, Node { host, disk, events, machines, auto_start: true });
         self.drain(id);
     }

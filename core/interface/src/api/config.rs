@@ -1,12 +1,12 @@
 //! Node configuration.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
 use metadata::cluster::LockoutRules;
 pub use placement::lease::Timing;
+use types::collections::{SortedMap, SortedSet};
 use types::{Incarnation, NodeId, limits};
 
 use crate::api::build::Build;
@@ -153,7 +153,7 @@ pub struct Placement {
     /// Whether a new segment is refused if it spans too few domains.
     pub strict_domains: bool,
     /// Failure domain by node name. Overrides the nodes' own attributes when placing Raft members.
-    pub topology: BTreeMap<Box<str>, Box<str>>,
+    pub topology: SortedMap<Box<str>, Box<str>>,
     /// How many Raft groups a node may host beyond its even share.
     pub max_skew: Option<usize>,
     /// Vnode members are placed on matching nodes, unless too few of those are available.
@@ -184,9 +184,9 @@ pub struct NodeIdentity {
     /// Address for clients, as `host:port`.
     pub client: Option<Arc<str>>,
     /// Labels such as rack or zone.
-    pub attributes: BTreeMap<Arc<str>, Arc<str>>,
+    pub attributes: SortedMap<Arc<str>, Arc<str>>,
     /// Feature flags that the node supports. It adds those of its [`Build`].
-    pub flags: BTreeSet<Arc<str>>,
+    pub flags: SortedSet<Arc<str>>,
     /// Nonzero, and increases with every restart.
     pub incarnation: Incarnation,
 }
@@ -239,8 +239,8 @@ impl Config {
                 name: "node".into(),
                 peer: "localhost:4043".into(),
                 client: None,
-                attributes: BTreeMap::new(),
-                flags: BTreeSet::new(),
+                attributes: SortedMap::new(),
+                flags: SortedSet::new(),
                 incarnation: Incarnation(1),
             },
             build: Build::CURRENT,

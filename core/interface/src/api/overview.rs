@@ -3,9 +3,8 @@
 //! Rows and answers stay encoded in a [`Report`], so that the driver decodes, joins and sorts them off the
 //! node's thread.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
+use types::collections::SortedMap;
 use types::{Codec, GroupName, TopicId, TopicName, VnodeId, WallTime};
 use wire::response::{GroupProgress, TopicKind, TopicSummary};
 
@@ -132,7 +131,7 @@ pub struct LagSample {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// The result of a [`Listing`], by key.
-    pub rows: BTreeMap<Bytes, Bytes>,
+    pub rows: SortedMap<Bytes, Bytes>,
     /// The result of a [`Poll`], one for each node that answered.
     pub answers: Vec<Bytes>,
     /// Those that did not answer. Nodes go by their names.

@@ -1,11 +1,11 @@
 //! Connects the table of settings with the fields of [`Config`], and describes values to clients.
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::str::FromStr;
 use std::time::Duration;
 
 use metadata::cluster::{Declaration, DeclaredValue};
+use types::collections::SortedMap;
 use types::settings::{self, Definition, OFF, Scope, Settings, Source};
 
 use super::config::Config;
@@ -171,7 +171,7 @@ impl<T: Display + FromStr> Field for Option<T> {
     }
 }
 
-impl Field for BTreeMap<Box<str>, Box<str>> {
+impl Field for SortedMap<Box<str>, Box<str>> {
     fn text(&self) -> Option<String> {
         Some(Vec::from_iter(self.iter().map(|(name, value)| format!("{name}={value}"))).join(","))
     }

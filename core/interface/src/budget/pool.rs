@@ -7,17 +7,18 @@
 //! A [`Charge`] travels with what it pays for and is returned on drop, so no error path can leak it. The
 //! counters are atomic only because the server drops replies on its connection threads.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+
+use types::collections::SortedMap;
 
 /// The accounts of all users of one resource.
 #[derive(Debug)]
 pub struct Pool {
     capacity: usize,
     total: Arc<Counters>,
-    accounts: BTreeMap<Box<str>, Account>,
+    accounts: SortedMap<Box<str>, Account>,
     /// The number of accounts at which the unused ones are removed.
     sweep_at: usize,
 }
@@ -40,7 +41,7 @@ pub struct Usage {
 impl Pool {
     #[must_use]
     pub fn new(capacity: usize) -> Self {
-        Self { capacity, total: Arc::default(), accounts: BTreeMap::new(), sweep_at: 0 }
+        Self { capacity, total: Arc::default(), accounts: SortedMap::new(), sweep_at: 0 }
     }
 
     /// The account of `user`, which is created on first use.

@@ -3,10 +3,10 @@
 //! A transfer of any size may start while its user is less than a second ahead of the rate. Its bytes then
 //! delay the next one. Nothing is ever refused.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use types::Instant;
+use types::collections::SortedMap;
 
 const SECOND_NANOS: u64 = 1_000_000_000;
 /// How far a user may be ahead of the rate.
@@ -17,7 +17,7 @@ const BURST_NANOS: u64 = SECOND_NANOS;
 pub struct ByteRates {
     pub default: u64,
     /// Replaces the default for these users.
-    pub by_user: BTreeMap<Box<str>, u64>,
+    pub by_user: SortedMap<Box<str>, u64>,
 }
 
 /// What each user has transferred recently.
@@ -25,7 +25,7 @@ pub struct ByteRates {
 pub struct Quotas {
     rates: ByteRates,
     /// When the rate will have covered all of a user's transfers, in nanoseconds.
-    paid_at: BTreeMap<Box<str>, u64>,
+    paid_at: SortedMap<Box<str>, u64>,
     /// The number of users at which those without a debt are removed.
     sweep_at: usize,
 }
@@ -33,7 +33,7 @@ pub struct Quotas {
 impl Quotas {
     #[must_use]
     pub fn new(rates: ByteRates) -> Self {
-        Self { rates, paid_at: BTreeMap::new(), sweep_at: 0 }
+        Self { rates, paid_at: SortedMap::new(), sweep_at: 0 }
     }
 
     /// The user's bytes per second, or `None` without a limit.

@@ -15,11 +15,11 @@ mod history;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use peer::message::ClockSample;
+use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, WallTime};
 
 pub use self::history::{History, SlowPeriod, Step};
@@ -45,8 +45,8 @@ const JITTER_MS: u64 = 100;
 #[derive(Debug, Default)]
 pub struct ClusterClock {
     /// The other registered nodes. `None` until the node serves, since it cannot know them earlier.
-    peers: Option<BTreeSet<NodeId>>,
-    samples: BTreeMap<NodeId, PeerClock>,
+    peers: Option<SortedSet<NodeId>>,
+    samples: SortedMap<NodeId, PeerClock>,
     /// The offset of the local wall clock at the last vote.
     local: i64,
     /// The offset of the cluster time.

@@ -3,13 +3,12 @@
 //! A Kafka batch has its own producer fields, so the frame's epoch and sequence fields hold the number of its
 //! transaction instead. A scan thus recovers all that a primary knew, without the coordinator.
 
-use std::collections::BTreeMap;
-
 use kafka::batch::{Header, is_commit_marker, stored_marker};
 use metadata::vnode::{Aborts, Ledger};
 use peer::message::primary::TransactionStep;
 use peer::message::transaction::Marker;
 use storage::format::batch::{Batch, Flags, Producer};
+use types::collections::SortedMap;
 use types::transaction::{Aborted, OpenTransaction};
 use types::{Encoding, Offset, ProducerEpoch, ProducerId, WallTime};
 
@@ -18,7 +17,7 @@ use super::Records;
 /// Follows the transactions through the batches after a ledger.
 #[derive(Debug)]
 pub struct TransactionTracker {
-    pub open: BTreeMap<ProducerId, OpenTransaction>,
+    pub open: SortedMap<ProducerId, OpenTransaction>,
     /// Only those since the ledger.
     pub aborts: Aborts,
 }

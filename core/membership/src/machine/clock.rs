@@ -4,10 +4,10 @@
 //! waiting for are still in its socket buffer. Counting that time would declare all peers dead at once, so
 //! the delay of a late wakeup is subtracted.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use types::Instant;
+use types::collections::SortedMap;
 
 use crate::engine::Timer;
 use crate::event::Action;
@@ -48,7 +48,7 @@ impl Clock {
 /// The engine's pending timers. A new timer replaces any earlier one of the same kind.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
-    due: BTreeMap<(Instant, u64), Timer>,
+    due: SortedMap<(Instant, u64), Timer>,
     sequence: u64,
 }
 

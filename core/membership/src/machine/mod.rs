@@ -9,11 +9,12 @@ mod member;
 mod periodic;
 mod receive;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use foca::{Member, State};
 use rand_engine::rngs::SmallRng;
 use rand_engine::{RngExt, SeedableRng};
+use types::collections::SortedMap;
 use types::{Incarnation, Instant, NodeId, limits};
 
 use self::clock::{Clock, Timers};
@@ -85,7 +86,7 @@ pub struct Membership {
     pending_incarnation: Option<Incarnation>,
     clock: Clock,
     timers: Timers,
-    members: BTreeMap<NodeId, MemberEntry>,
+    members: SortedMap<NodeId, MemberEntry>,
     infos: MemberInfoTable,
     info_version: u32,
     digest: Digest,
@@ -126,7 +127,7 @@ impl Membership {
             pending_incarnation: None,
             clock: Clock::default(),
             timers: Timers::default(),
-            members: BTreeMap::new(),
+            members: SortedMap::new(),
             infos: MemberInfoTable::default(),
             info_version: 0,
             digest: Digest::default(),

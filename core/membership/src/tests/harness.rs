@@ -1,9 +1,9 @@
 //! An in-memory cluster with a controllable network and clock.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use types::collections::{SortedMap, SortedSet};
 use types::{Incarnation, Instant, NodeId};
 
 use crate::{Action, Address, Config, Event, Key, MemberView, Membership, Status, Tuning};
@@ -42,17 +42,17 @@ enum SimEvent {
 #[derive(Default)]
 pub(super) struct Cluster {
     pub(super) now: u64,
-    pub(super) processes: BTreeMap<Address, Membership>,
+    pub(super) processes: SortedMap<Address, Membership>,
     /// The actions that each process emitted, except sends and wakeups.
-    pub(super) actions: BTreeMap<Address, Vec<Action>>,
+    pub(super) actions: SortedMap<Address, Vec<Action>>,
     /// Addresses that can neither send nor receive.
-    pub(super) isolated: BTreeSet<Address>,
+    pub(super) isolated: SortedSet<Address>,
     /// Processes whose events are held back.
-    pub(super) paused: BTreeSet<Address>,
+    pub(super) paused: SortedSet<Address>,
     /// Whether `Action::Reserve` completes immediately.
     pub(super) auto_persist: bool,
-    wake_at: BTreeMap<Address, Instant>,
-    queue: BTreeMap<(u64, u64), SimEvent>,
+    wake_at: SortedMap<Address, Instant>,
+    queue: SortedMap<(u64, u64), SimEvent>,
     sequence: u64,
 }
 

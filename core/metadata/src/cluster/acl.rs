@@ -3,12 +3,12 @@
 //! A grant may name a user or topic that does not exist. The caller decides from the user's global
 //! permissions whether a grant is needed.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use types::codec::Codec;
+use types::collections::{SortedMap, SortedSet};
 use types::{TopicName, limits};
 
 use super::{Cluster, Grant, Refusal, Reply, UserName};
@@ -148,8 +148,8 @@ impl fmt::Display for Pattern {
 /// Patterns of one user for one operation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Patterns {
-    exact: BTreeSet<Arc<str>>,
-    prefixes: BTreeSet<Arc<str>>,
+    exact: SortedSet<Arc<str>>,
+    prefixes: SortedSet<Arc<str>>,
 }
 
 impl Patterns {
@@ -224,7 +224,7 @@ impl UserGrants {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Reserved {
     patterns: Patterns,
-    holder_counts: BTreeMap<Pattern, usize>,
+    holder_counts: SortedMap<Pattern, usize>,
 }
 
 impl Reserved {
@@ -252,7 +252,7 @@ const RESERVING: [Operation; 2] = [Operation::Group, Operation::Transaction];
 /// The ACL table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Grants {
-    by_user: BTreeMap<UserName, UserGrants>,
+    by_user: SortedMap<UserName, UserGrants>,
     /// For each of [`RESERVING`].
     reserved: [Reserved; 2],
     count: usize,

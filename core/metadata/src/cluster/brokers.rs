@@ -3,9 +3,8 @@
 //! Every node has an id, because it can be a replica without having a listener. Ids
 //! start at 1 and are never reused. Addresses may collide here: a node can take over that of a dead one.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use types::codec::Codec;
+use types::collections::{SortedMap, SortedSet};
 use types::{Incarnation, NodeId, limits};
 
 use super::{Cluster, NodeAddress, Refusal, Reply};
@@ -13,19 +12,19 @@ use super::{Cluster, NodeAddress, Refusal, Reply};
 const LOST_IDS_MAX: u32 = 1000;
 
 /// A node's Kafka addresses, by the number of the listener.
-pub type KafkaAddresses = BTreeMap<u8, NodeAddress>;
+pub type KafkaAddresses = SortedMap<u8, NodeAddress>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 #[codec(valid = Self::is_valid)]
 pub(super) struct Brokers {
     last_id: u32,
     #[codec(len = ..=limits::NODES_MAX)]
-    by_node: BTreeMap<NodeId, (u32, KafkaAddresses)>,
+    by_node: SortedMap<NodeId, (u32, KafkaAddresses)>,
 }
 
 impl Brokers {
     fn is_valid(&self) -> bool {
-        let mut ids = BTreeSet::new();
+        let mut ids = SortedSet::new();
         self.by_node.values().all(|(id, _)| *id <= self.last_id && ids.insert(*id))
     }
 }

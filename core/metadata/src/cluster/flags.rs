@@ -3,10 +3,9 @@
 //! This table records only which flags are enabled. Each node registers the flags its build supports. A flag
 //! cannot be disabled, because the feature may already have changed data on disk.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use types::codec::Codec;
+use types::collections::{SortedMap, SortedSet};
 use types::{Incarnation, NodeId, limits};
 
 use super::text::text;
@@ -44,7 +43,7 @@ pub struct NodeCapabilities {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub(super) struct Flags {
     #[codec(len = ..=limits::FLAGS_MAX)]
-    pub(super) enabled: BTreeSet<FlagName>,
+    pub(super) enabled: SortedSet<FlagName>,
 }
 
 impl Cluster {
@@ -53,7 +52,7 @@ impl Cluster {
         if self.flags.enabled.contains(&flag) {
             return Ok(Reply::FlagEnabled);
         }
-        let observed: BTreeMap<NodeId, &NodeCapabilities> =
+        let observed: SortedMap<NodeId, &NodeCapabilities> =
             enable.capabilities.iter().map(|observed| (observed.node, observed)).collect();
         for (id, node) in &self.nodes.by_id {
             let observed = observed.get(id).ok_or(Refusal::CapabilitiesChanged)?;
@@ -77,7 +76,7 @@ impl Cluster {
 }
 
 /// Returns `None` if there are too many names or one is invalid.
-pub(super) fn parse_names(names: &[Bytes]) -> Option<BTreeSet<FlagName>> {
+pub(super) fn parse_names(names: &[Bytes]) -> Option<SortedSet<FlagName>> {
     if names.len() > limits::FLAGS_MAX {
         return None;
     }

@@ -9,13 +9,13 @@
 //!      count 5           ends   count 6                  ends                         count 0
 //! ```
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use types::codec::Codec;
+use types::collections::SortedMap;
 use types::{RaftIndex, WallTime, limits};
 
 use super::{Attempt, Cluster, Refusal, Reply, UserName};
@@ -98,8 +98,8 @@ impl Lockout {
 /// The lockout table, with a derived index for eviction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Lockouts {
-    by_user: BTreeMap<UserName, BTreeMap<Address, Lockout>>,
-    by_age: BTreeMap<RaftIndex, (UserName, Address)>,
+    by_user: SortedMap<UserName, SortedMap<Address, Lockout>>,
+    by_age: SortedMap<RaftIndex, (UserName, Address)>,
 }
 
 impl Lockouts {

@@ -16,11 +16,11 @@
 //! - Membership changes compare and swap on the table's revision, so concurrent changes cannot interleave.
 //! - Once a node has become active, at least one node is always active.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use types::codec::Codec;
+use types::collections::{SortedMap, SortedSet};
 use types::{Incarnation, NodeId, limits};
 
 use super::text::text;
@@ -78,10 +78,10 @@ pub struct Node {
     pub client: Option<NodeAddress>,
     /// Placement attributes, such as the rack.
     #[codec(len = ..=limits::NODE_ATTRIBUTES_MAX)]
-    pub attributes: BTreeMap<Arc<str>, Arc<str>>,
+    pub attributes: SortedMap<Arc<str>, Arc<str>>,
     /// The feature flags that the node's build supports.
     #[codec(len = ..=limits::FLAGS_MAX)]
-    pub flags: BTreeSet<FlagName>,
+    pub flags: SortedSet<FlagName>,
     pub state: NodeState,
     /// The incarnation of the latest registration; 0 before the first.
     pub incarnation: Incarnation,
@@ -136,9 +136,9 @@ pub struct ChangeNode {
 pub(super) struct Nodes {
     pub(super) revision: NodesRevision,
     #[codec(len = ..=limits::NODES_MAX)]
-    pub(super) by_id: BTreeMap<NodeId, Node>,
+    pub(super) by_id: SortedMap<NodeId, Node>,
     #[codec(len = ..=limits::NODES_REMOVED_MAX)]
-    pub(super) removed: BTreeSet<NodeId>,
+    pub(super) removed: SortedSet<NodeId>,
 }
 
 impl Nodes {
@@ -175,7 +175,7 @@ impl Nodes {
     }
 
     fn is_valid(&self) -> bool {
-        let mut names = BTreeSet::new();
+        let mut names = SortedSet::new();
         self.by_id.iter().all(|(id, node)| names.insert(&node.name) && !self.removed.contains(id))
     }
 }
@@ -203,8 +203,8 @@ impl Cluster {
             name,
             peer,
             client: None,
-            attributes: BTreeMap::new(),
-            flags: BTreeSet::new(),
+            attributes: SortedMap::new(),
+            flags: SortedSet::new(),
             state: NodeState::Joining,
             incarnation: Incarnation::ZERO,
         };
@@ -294,7 +294,7 @@ impl Cluster {
 }
 
 /// Returns `None` if there are too many attributes or one is invalid.
-pub(super) fn parse_attributes(pairs: &[(Bytes, Bytes)]) -> Option<BTreeMap<Arc<str>, Arc<str>>> {
+pub(super) fn parse_attributes(pairs: &[(Bytes, Bytes)]) -> Option<SortedMap<Arc<str>, Arc<str>>> {
     if pairs.len() > limits::NODE_ATTRIBUTES_MAX {
         return None;
     }

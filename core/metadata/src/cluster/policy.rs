@@ -4,9 +4,8 @@
 //! the other. Deletion therefore has two phases: a *retired* policy is hidden and takes no new bindings, but
 //! still applies to its topics, and is *purged* once it has none.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
+use types::collections::SortedMap;
 use types::settings::{AUTO_SPLIT, Changes, Scope, Settings};
 use types::{RaftIndex, limits};
 
@@ -35,13 +34,13 @@ pub type Policy = Settings;
 /// The policy table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Policies {
-    by_name: BTreeMap<PolicyName, Policy>,
+    by_name: SortedMap<PolicyName, Policy>,
     /// The number of policies that explicitly enable auto split.
     auto_split_count: usize,
     /// The number of policies with placement constraints.
     pub(super) constraining_count: usize,
     /// The log index at which each retired policy was retired. All of them are in `by_name`.
-    pub(super) retired: BTreeMap<PolicyName, RaftIndex>,
+    pub(super) retired: SortedMap<PolicyName, RaftIndex>,
 }
 
 impl Policies {

@@ -1,7 +1,6 @@
 //! Derives the state of a recovered cluster from a survivor's state. No Raft command reaches this.
 
-use std::collections::BTreeSet;
-
+use types::collections::SortedSet;
 use types::{FenceToken, NodeId, RaftIndex, Ring, VnodeId};
 
 use super::{Cluster, Lease, NodeState, Topology};
@@ -44,7 +43,7 @@ impl Cluster {
 
     /// This state at `applied`, with the `lost` nodes removed as if by force and the lease released.
     #[must_use]
-    pub fn forced(&self, lost: &BTreeSet<NodeId>, applied: RaftIndex) -> Self {
+    pub fn forced(&self, lost: &SortedSet<NodeId>, applied: RaftIndex) -> Self {
         let mut nodes = self.nodes.clone();
         nodes.by_id.retain(|id, _| !lost.contains(id));
         nodes.removed.extend(lost);

@@ -8,9 +8,8 @@
 //! - Tokens never move. Vnode ids are never reused, even after an aborted split.
 //! - While a change is pending, the old ring stays in effect and no other change can begin.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use types::codec::Codec;
+use types::collections::{SortedMap, SortedSet};
 use types::{FenceToken, NodeId, Ring, VnodeId, limits, ring};
 
 use super::{Cluster, Refusal, Reply};
@@ -23,7 +22,7 @@ pub struct Topology {
     /// Vnodes and their tokens.
     pub ring: Ring,
     /// The members of every vnode on the ring, preferred leader first.
-    pub placements: BTreeMap<VnodeId, Vec<NodeId>>,
+    pub placements: SortedMap<VnodeId, Vec<NodeId>>,
     /// The ring change in progress.
     pub pending: Option<Intent>,
     /// The next vnode id to allocate.
@@ -256,6 +255,6 @@ impl Topology {
 
 /// Whether a Raft member list is non-empty, within the size limit and free of duplicates.
 fn is_valid_member_list(nodes: &[NodeId]) -> bool {
-    let distinct: BTreeSet<&NodeId> = nodes.iter().collect();
+    let distinct: SortedSet<&NodeId> = nodes.iter().collect();
     (1..=limits::RAFT_MEMBERS_MAX).contains(&nodes.len()) && distinct.len() == nodes.len()
 }

@@ -6,11 +6,10 @@
 //!
 //! So whatever copies a hash, such as a backup, copies them too, and a new password replaces them all.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use types::WallTime;
 use types::codec::Codec;
+use types::collections::SortedMap;
 
 use super::{Cluster, CreateUser, PasswordHash, Permissions, Refusal, Reply, UserName};
 
@@ -53,7 +52,7 @@ pub fn without_verifiers(hash: &str) -> &str {
 #[derive(Clone, PartialEq, Eq, Codec)]
 pub struct Changes {
     #[codec(len = ..=Mechanism::ALL.len())]
-    pub verifiers: BTreeMap<Mechanism, Option<Bytes>>,
+    pub verifiers: SortedMap<Mechanism, Option<Bytes>>,
 }
 
 impl std::fmt::Debug for Changes {

@@ -4,10 +4,10 @@
 //! not, have declared the same new one. If they disagree about a setting that has no value yet, the safest
 //! declaration wins, and among equally safe ones the most common.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use types::codec::Codec;
+use types::collections::SortedMap;
 use types::settings::{self, Changes};
 use types::{Incarnation, NodeId, limits};
 
@@ -25,7 +25,7 @@ pub enum Scope {
 }
 
 /// The settings that a node was started with, by name.
-pub type Declaration = BTreeMap<Arc<str>, DeclaredValue>;
+pub type Declaration = SortedMap<Arc<str>, DeclaredValue>;
 
 /// One node's value of a setting.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Codec)]
@@ -38,9 +38,9 @@ pub struct DeclaredValue {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub(super) struct Settings {
     live: settings::Settings,
-    stored: BTreeMap<Arc<str>, Arc<str>>,
+    stored: SortedMap<Arc<str>, Arc<str>>,
     #[codec(len = ..=limits::NODES_MAX)]
-    declared: BTreeMap<NodeId, Declaration>,
+    declared: SortedMap<NodeId, Declaration>,
 }
 
 impl Cluster {
@@ -112,13 +112,13 @@ impl Cluster {
         let Settings { stored, declared, .. } = &mut self.settings;
         declared.retain(|node, _| self.nodes.by_id.contains_key(node));
         stored.retain(|name, _| declared.values().any(|settings| settings.contains_key(name)));
-        let names = self.settings.declared.values().take(1).flat_map(BTreeMap::keys);
+        let names = self.settings.declared.values().take(1).flat_map(SortedMap::keys);
         let decided: Vec<_> = names.filter_map(|name| Some((name.clone(), self.decide(name)?))).collect();
         self.settings.stored.extend(decided);
     }
 
     fn decide(&self, name: &str) -> Option<Arc<str>> {
-        let mut counts = BTreeMap::<&Arc<str>, (u64, usize)>::new();
+        let mut counts = SortedMap::<&Arc<str>, (u64, usize)>::new();
         for (_, value) in self.declarations_of(name) {
             let value = value?;
             counts.entry(&value.text).or_insert((value.safety, 0)).1 += 1;

@@ -15,10 +15,9 @@
 //!
 //! [`crate::sections`] has the framing. All sections are required. Derived indexes are rebuilt on decoding.
 
-use std::collections::BTreeMap;
-
 use bytes::{Bytes, BytesMut};
 use types::codec::{self, Codec, Reader, Writer};
+use types::collections::SortedMap;
 use types::{RaftIndex, Ring, limits};
 
 use super::{Cluster, Intent, Lockout, Pattern, Policy, RingChange, Topology, acl, lockout, policy, users};
@@ -185,7 +184,7 @@ impl Codec for Topology {
 
     fn decode_from(reader: &mut Reader) -> codec::Result<Self> {
         let (version, next_vnode) = reader.read()?;
-        let (mut ring, mut placements) = (Ring::default(), BTreeMap::new());
+        let (mut ring, mut placements) = (Ring::default(), SortedMap::new());
         reader.check_len(..=limits::VNODES_MAX, "the number of vnodes")?;
         for row in reader.rows()? {
             let (vnode, (token, members)) = row?;

@@ -5,10 +5,9 @@
 //! - A manifest's nonce is committed before the manifest is written.
 //! - Every change of [`TierState`] raises the epoch, which refuses the commands of jobs that began earlier.
 
-use std::collections::BTreeSet;
-
 use types::WallTime;
 use types::codec::Codec;
+use types::collections::SortedSet;
 
 use super::text::text;
 use super::{Cluster, Refusal, Reply};
@@ -93,7 +92,7 @@ pub struct Tier {
     pub sweep_error: Option<String>,
     /// The previous owners' last manifests, which are kept until an operator drops them.
     #[codec(len = ..=PINNED_MAX)]
-    pub pinned: BTreeSet<u64>,
+    pub pinned: SortedSet<u64>,
     /// Whether the operator has accepted that the store denies deletions.
     pub without_delete: bool,
     /// Oldest first.
@@ -135,7 +134,7 @@ pub enum TierChange {
     Claimed {
         manifest: LastManifest,
         #[codec(len = ..=PINNED_MAX)]
-        pinned: BTreeSet<u64>,
+        pinned: SortedSet<u64>,
     } = 9,
     Unpin {
         round: u64,

@@ -3,13 +3,13 @@
 //! A revision identifies one password of one user. Revisions come from a global counter, so a recreated user
 //! has a higher revision than any session of the deleted one.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use types::codec::{self, Codec, Format, Reader, Writer};
+use types::collections::SortedMap;
 use types::{WallTime, limits};
 
 use super::scram::{Mechanism, SEPARATOR};
@@ -166,7 +166,7 @@ pub struct User {
 pub(super) struct Users {
     pub(super) next_revision: UserRevision,
     #[codec(len = ..=limits::USERS_MAX)]
-    by_name: BTreeMap<UserName, User>,
+    by_name: SortedMap<UserName, User>,
 }
 
 impl Users {
@@ -205,7 +205,7 @@ impl Users {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub(super) struct DeletedUsers {
     #[codec(len = ..=DELETED_USERS_MAX)]
-    created_at: BTreeMap<UserName, WallTime>,
+    created_at: SortedMap<UserName, WallTime>,
 }
 
 impl DeletedUsers {

@@ -84,7 +84,7 @@ pub enum Command {
     /// Sets, replaces or clears the `remote` of sealed segments.
     AttachRemote(super::AttachRemote) = 161,
     /// Empties the replica sets of the rows that still have these copies, without gaps. Skips the others.
-    EvictSegments { range: RangeId, rows: std::collections::BTreeMap<types::SegmentSeq, super::Remote> } =
+    EvictSegments { range: RangeId, rows: types::collections::SortedMap<types::SegmentSeq, super::Remote> } =
         162,
     /// Deletes a sealed segment that is empty or the oldest of its range. Its replicas may be deleted once
     /// this succeeds.

@@ -6,12 +6,12 @@
 //!
 //! Transactional ids have topics of their own, in which each is stored as a group without members.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use imbl::OrdMap;
 use types::codec::{self, Codec, Reader, Writer};
+use types::collections::{SortedMap, SortedSet};
 use types::keyspace::KeyHash;
 use types::{GroupName, ProducerId, TopicId, TopicName, WallTime, limits};
 
@@ -26,7 +26,7 @@ pub struct Coordinator {
     epoch: u64,
     groups: OrdMap<GroupName, Arc<StoredGroup>>,
     /// The transactions, by producer and number, that a forced recovery found committed. Their rows may be lost.
-    commits: Arc<BTreeSet<(ProducerId, u64)>>,
+    commits: Arc<SortedSet<(ProducerId, u64)>>,
     /// Derived from `groups`.
     bytes: usize,
 }
@@ -36,7 +36,7 @@ pub struct Coordinator {
 pub struct StoredGroup {
     pub header: Bytes,
     /// By member id.
-    pub members: BTreeMap<Arc<str>, Bytes>,
+    pub members: SortedMap<Arc<str>, Bytes>,
 }
 
 /// Arguments of [`Command::OpenCoordinator`](super::Command::OpenCoordinator).
@@ -155,7 +155,7 @@ impl Vnode {
         &mut self,
         name: TopicName,
         rows: Vec<(GroupName, Bytes)>,
-        commits: BTreeSet<(ProducerId, u64)>,
+        commits: SortedSet<(ProducerId, u64)>,
         now: WallTime,
     ) {
         let unused = u128::from(KeyHash::Xxh32.of(name.as_str().as_bytes())) << 64 | u128::from(now.0);

@@ -3,8 +3,7 @@
 //! The newest complete state can lag behind the partial views of other nodes, and both can lag behind the
 //! segment replicas. Each source corrects the one before it.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, RaftIndex, SegmentId, TopicId, TopicName, VnodeId, WallTime};
 
 use super::ownership::RingView;
@@ -20,9 +19,9 @@ use crate::ring_change::migration_id;
 #[derive(Debug)]
 pub struct Inventory {
     /// For each segment, a sealed replica if there is one, or else the longest.
-    pub best: BTreeMap<SegmentId, LocalReplica>,
+    pub best: SortedMap<SegmentId, LocalReplica>,
     /// The nodes that have each of those segments, starting with the one that has the best replica.
-    pub holders: BTreeMap<SegmentId, Vec<NodeId>>,
+    pub holders: SortedMap<SegmentId, Vec<NodeId>>,
     /// The nodes that will not return. They stand for the unknown replicas of an unregistered segment.
     pub gone: Vec<NodeId>,
     /// The cluster's default.
@@ -85,7 +84,7 @@ impl Vnode {
             // partial view can have advanced the ring version past that entry.
             let namesakes =
                 moved.iter().filter_map(|(name, id)| self.tables.topics.id_of(name).filter(|it| it != id));
-            let deleted = BTreeSet::from_iter(namesakes.filter(|it| self.migration_of(*it).is_none()));
+            let deleted = SortedSet::from_iter(namesakes.filter(|it| self.migration_of(*it).is_none()));
             self.remove_topics(|topic, _| deleted.contains(&topic));
         }
         for (state, (topic, row)) in
@@ -161,7 +160,7 @@ impl Vnode {
         &self,
         ring_version: u64,
         others: impl Iterator<Item = &'a Self>,
-    ) -> BTreeMap<TopicName, TopicId> {
+    ) -> SortedMap<TopicName, TopicId> {
         let moved = others.flat_map(|it| it.tables.topics.by_name()).filter(|(id, row)| {
             row.last_migration == Some(migration_id(ring_version, false))
                 && !self.owns(&row.name)
@@ -189,8 +188,8 @@ impl Vnode {
 
     /// Makes the metadata refer to the replicas of its topics. Returns the segments that contradict it.
     /// Topics that the `partner` has too must stay identical to its copies.
-    pub fn adopt_replicas(&mut self, inventory: &Inventory, partner: Option<&Self>) -> BTreeSet<SegmentId> {
-        let mut contradictions = BTreeSet::new();
+    pub fn adopt_replicas(&mut self, inventory: &Inventory, partner: Option<&Self>) -> SortedSet<SegmentId> {
+        let mut contradictions = SortedSet::new();
         let own = inventory
             .best
             .iter()
@@ -222,14 +221,14 @@ impl Vnode {
         &mut self,
         topic: TopicId,
         inventory: &Inventory,
-        sealed: &BTreeSet<SegmentId>,
+        sealed: &SortedSet<SegmentId>,
     ) -> usize {
         let tails = self.leaf_ranges_of(topic).filter_map(|(range, row)| {
             let previous = self.segments_of(range).next_back().filter(|(_, it)| !it.is_evicted());
             let previous = previous.map_or(usize::MAX, |(_, it)| it.replicas.len());
             let nodes = inventory.gone.get(..inventory.replication_factor.min(previous))?;
             let active = self.active_segment(range).map(|(id, _)| id);
-            let mut replicas = BTreeMap::new();
+            let mut replicas = SortedMap::new();
             if let Some(id) = active {
                 replicas.insert(id, inventory.best.get(sealed.get(&id)?)?.clone());
             }
@@ -330,7 +329,7 @@ mod tests {
         let ring = Ring::initial(2).unwrap();
         let vnode = ring.route(KeyHash::Xxh32.of(b"t")).unwrap();
         let pending = Some(Intent { start_version: 5, change: RingChange::Merge { vnode } });
-        Topology { version: 5, ring, placements: BTreeMap::new(), pending, next_vnode: VnodeId(2) }
+        Topology { version: 5, ring, placements: SortedMap::new(), pending, next_vnode: VnodeId(2) }
     }
 
     #[test]
@@ -346,7 +345,7 @@ mod tests {
         // Lost entries have deleted topic 3 and undeleted topic 1. A rollback fences that in the target.
         for (fence, expected) in [(None, vec![2]), (Some((TOPIC, MigrationId(11))), vec![1, 2])] {
             let ring_view = RingView { ring_version: 5, ownership: Ownership::Nothing };
-            let target = Vnode { ring_view, migrating: BTreeMap::from_iter(fence), ..with_splits(0) };
+            let target = Vnode { ring_view, migrating: SortedMap::from_iter(fence), ..with_splits(0) };
             let mut source = stale.clone();
             source.follow_ring(topology.transfer().unwrap()[0], &topology, Some(&target), &[]);
             source.yield_names(&target);
@@ -398,7 +397,7 @@ mod tests {
             reused.tables.extend(moved_at(id, 3).tables);
             let mut states = Vec::new();
             for state in [Vnode::default(), moved_at(id, 3), moved_at(id, 5), reused] {
-                let fences = BTreeMap::from_iter(state.topic_ids().map(|it| (it, migration_id(5, false))));
+                let fences = SortedMap::from_iter(state.topic_ids().map(|it| (it, migration_id(5, false))));
                 for (ring_version, ownership) in
                     [(0, Ownership::All), (5, Ownership::Nothing), (5, Ownership::All)]
                 {
@@ -413,7 +412,7 @@ mod tests {
         for in_transit in copies.chain([vec![]]) {
             for pair in sources.iter().flat_map(|source| targets.iter().map(move |target| [source, target])) {
                 for failed in [&[0][..], &[1], &[0, 1], &[1, 0]] {
-                    let live = BTreeSet::from_iter(recover(pair, failed, &in_transit));
+                    let live = SortedSet::from_iter(recover(pair, failed, &in_transit));
                     assert!(live.len() <= 1, "{failed:?} of {pair:?} with {in_transit:?}");
                 }
             }
@@ -465,7 +464,7 @@ mod tests {
                 replication_factor: 3,
                 now,
             };
-            vnode.reserve_unknown_tails(TOPIC, &inventory, &BTreeSet::new());
+            vnode.reserve_unknown_tails(TOPIC, &inventory, &SortedSet::new());
             assert_eq!(vnode.active_segments().next().map(|(_, it)| it.start), expected);
         }
     }

@@ -11,10 +11,10 @@
 //!   and deletions have their [`CommitOrder`], and resets their epoch. A native commit has neither: the change
 //!   must name its offset, which the coordinator learns from a refusal, and so only while its client waits.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use types::codec::Codec;
+use types::collections::SortedMap;
 use types::{GroupName, KeySpan, TopicId, WallTime, limits};
 
 use super::kind::fixed_span;
@@ -79,9 +79,9 @@ pub struct CommitOrder {
 pub struct OffsetChanges {
     pub order: CommitOrder,
     /// By partition. `None` deletes the offset.
-    pub offsets: BTreeMap<u32, Option<CommittedOffset>>,
+    pub offsets: SortedMap<u32, Option<CommittedOffset>>,
     /// [`Vnode::native_offsets`] after the first attempt was refused with [`Refusal::NativeOffsets`].
-    pub replaces: Option<BTreeMap<u32, u64>>,
+    pub replaces: Option<SortedMap<u32, u64>>,
     /// The fewest partitions that the topic may have had when the client began to read. 0 if that is unknown.
     pub partitions_seen: u32,
     pub transaction: Option<(super::TransactionKey, super::OffsetsStep)>,
@@ -133,7 +133,7 @@ pub(super) struct KafkaOffsets {
     /// The sum over `offsets`.
     bytes: u64,
     /// Disjoint, and keyed by the start of the span.
-    offsets: BTreeMap<u64, (KeySpan, CommittedOffset, CommitOrder)>,
+    offsets: SortedMap<u64, (KeySpan, CommittedOffset, CommitOrder)>,
 }
 
 impl KafkaOffsets {
@@ -238,7 +238,7 @@ impl Vnode {
 
     /// A group's offsets in the partitions whose last commit or reset was native.
     #[must_use]
-    pub fn native_offsets(&self, topic: TopicId, group: &GroupName) -> BTreeMap<u32, u64> {
+    pub fn native_offsets(&self, topic: TopicId, group: &GroupName) -> SortedMap<u32, u64> {
         let row = self.tables.positions.get(topic, group);
         let partitions = 0..self.stored(topic).map_or(0, |it| it.partition_count() as u32);
         partitions.filter_map(|it| Some((it, row?.native_offset(self.chain(topic, it)?)?))).collect()

@@ -3,14 +3,13 @@
 //! The segments that such metadata lists are deleted, so their replacement has the only copy of the records. A
 //! sealed replacement is valid whether or not its swap was committed.
 
-use std::collections::BTreeMap;
-
+use types::collections::SortedMap;
 use types::{NodeId, SegmentId, SegmentSeq, WallTime};
 
 use super::tables::Tables;
 use super::{LocalReplica, Sealed, Segment, SegmentState};
 
-type Replicas = BTreeMap<SegmentId, LocalReplica>;
+type Replicas = SortedMap<SegmentId, LocalReplica>;
 
 impl Tables {
     /// Whether a replica without a row is a replacement, or was replaced.

@@ -79,9 +79,8 @@ mod trash;
 mod trim;
 mod usage;
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
+use types::collections::SortedMap;
 use types::{FenceToken, RaftIndex, TopicId, cursor};
 
 pub use chain::{Chain, Link};
@@ -149,10 +148,10 @@ pub struct Vnode {
     /// The highest lease token seen in an ownership or migration command.
     lease: FenceToken,
     /// The fenced topics and their migrations. All of them are present in `tables`.
-    migrating: BTreeMap<TopicId, MigrationId>,
+    migrating: SortedMap<TopicId, MigrationId>,
     tables: tables::Tables,
     /// The most recently deleted topics, with the log index of each deletion.
-    tombstones: BTreeMap<TopicId, RaftIndex>,
+    tombstones: SortedMap<TopicId, RaftIndex>,
     /// See [`Vnode::policy_epoch`].
     policy_epoch: u64,
     /// See [`Vnode::round`].
@@ -170,9 +169,9 @@ impl Vnode {
             applied: RaftIndex::ZERO,
             ring_view: ownership::RingView::default(),
             lease: FenceToken::ZERO,
-            migrating: BTreeMap::new(),
+            migrating: SortedMap::new(),
             tables: tables::Tables::default(),
-            tombstones: BTreeMap::new(),
+            tombstones: SortedMap::new(),
             policy_epoch: 0,
             round: 0,
         }

@@ -1,7 +1,6 @@
 //! Topic summaries, which come from running totals, and ancestor counts. The caller handles authorization.
 
-use std::collections::BTreeMap;
-
+use types::collections::SortedMap;
 use types::{GroupName, RangeId, RangeSeq, TopicId, TopicName};
 
 use super::range::Ranges;
@@ -61,14 +60,14 @@ impl Vnode {
 
     /// The number of distinct ancestors of each range of a topic.
     #[must_use]
-    pub fn ancestor_counts(&self, topic: TopicId) -> BTreeMap<RangeSeq, usize> {
+    pub fn ancestor_counts(&self, topic: TopicId) -> SortedMap<RangeSeq, usize> {
         ancestor_counts(&self.tables.ranges, topic)
     }
 }
 
 /// Counts the distinct ancestors of every range of a topic, without traversing each range's full ancestry.
-fn ancestor_counts(ranges: &Ranges, topic: TopicId) -> BTreeMap<RangeSeq, usize> {
-    let mut counts = BTreeMap::new();
+fn ancestor_counts(ranges: &Ranges, topic: TopicId) -> SortedMap<RangeSeq, usize> {
+    let mut counts = SortedMap::new();
     for (id, range) in ranges.of_topic(topic) {
         let count = match range.parents[..] {
             [] => 0,
@@ -116,7 +115,7 @@ impl Ancestry {
 /// highest entry is final.
 #[derive(Default)]
 struct Frontier {
-    pending: BTreeMap<RangeSeq, Ancestry>,
+    pending: SortedMap<RangeSeq, Ancestry>,
     exclusive: usize,
 }
 

@@ -4,9 +4,8 @@
 //! the complete state has the same effect on a partial state that selects its topic. A refused one might not
 //! be refused again, so it must not be applied.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, RaftIndex, TopicId, TopicName};
 
 use super::command::Kind;
@@ -32,7 +31,7 @@ impl Vnode {
     /// The partial state with the rows or tombstones of `topics`.
     #[must_use]
     pub fn restricted_to(&self, topics: impl IntoIterator<Item = TopicId>) -> Self {
-        let (migrating, tables, tombstones) = (BTreeMap::new(), Tables::default(), BTreeMap::new());
+        let (migrating, tables, tombstones) = (SortedMap::new(), Tables::default(), SortedMap::new());
         let mut partial = Self { is_partial: true, migrating, tables, tombstones, ..*self };
         for topic in topics {
             partial.copy_rows(self, topic);
@@ -81,9 +80,9 @@ impl Vnode {
 
     /// Up to `max` of the topics that list `node` in the replica set of a registered or prepared segment.
     #[must_use]
-    pub fn topics_on(&self, node: NodeId, max: usize) -> BTreeSet<TopicId> {
+    pub fn topics_on(&self, node: NodeId, max: usize) -> SortedSet<TopicId> {
         let prepared = self.tables.ranges.prepared_on(node).map(|range| range.topic);
-        let (mut all, mut topics) = (self.tables.segments.topics_on(node).chain(prepared), BTreeSet::new());
+        let (mut all, mut topics) = (self.tables.segments.topics_on(node).chain(prepared), SortedSet::new());
         while topics.len() < max
             && let Some(topic) = all.next()
         {

@@ -7,10 +7,10 @@
 //!
 //! Until a row is removed, all of this follows from the rows and is not encoded.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use types::codec::{self, Codec, Reader, Writer};
+use types::collections::{SortedMap, SortedSet};
 use types::{KeySpan, Offset, RangeSeq, limits};
 
 use super::kind::fixed_span;
@@ -55,7 +55,7 @@ struct Table {
     removed_offsets: u64,
     /// The span and `sealed_end` of removed ranges that had records. Each partition's last one tells whether a
     /// reader has missed records. Up to [`limits::REMOVED_RANGE_ENDS_MAX`] more tell how many.
-    ends: BTreeMap<RangeSeq, (KeySpan, Offset)>,
+    ends: SortedMap<RangeSeq, (KeySpan, Offset)>,
     /// The highest range that was dropped from `ends`.
     forgotten: Option<RangeSeq>,
     /// The start of each partition's span, by number. It never changes.
@@ -70,7 +70,7 @@ impl Table {
     }
 
     fn is_valid(&self) -> bool {
-        let numbers: BTreeSet<usize> = self.partitions.iter().map(|it| it.number as usize).collect();
+        let numbers: SortedSet<usize> = self.partitions.iter().map(|it| it.number as usize).collect();
         self.removed_ranges > 0
             && numbers.into_iter().eq(0..self.partitions.len())
             && self.partitions.first().is_some_and(|first| first.span.start() == 0)
@@ -270,7 +270,7 @@ impl Topic {
 
     pub(super) fn forget_old_ends(&mut self) {
         let table = self.table_mut();
-        let needed: BTreeSet<RangeSeq> = table.partitions.iter().filter_map(|it| it.last_written).collect();
+        let needed: SortedSet<RangeSeq> = table.partitions.iter().filter_map(|it| it.last_written).collect();
         let mut spare = table.ends.keys().rev().filter(|seq| !needed.contains(seq));
         let Some(&newest) = spare.nth(limits::REMOVED_RANGE_ENDS_MAX) else { return };
         table.ends.retain(|seq, _| *seq > newest || needed.contains(seq));

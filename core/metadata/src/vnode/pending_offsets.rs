@@ -7,12 +7,12 @@
 //! - Only the end of its own transaction releases an offset. One that arrives after that stays until the vnode's
 //!   leader has asked the coordinator, and is aborted.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::BytesMut;
 use imbl::OrdMap;
 use types::codec::{Codec, Reader, Writer};
+use types::collections::SortedSet;
 use types::{GroupName, ProducerId, ResetEpoch, TopicId, WallTime};
 
 use super::table::{Table, row_bytes};
@@ -136,7 +136,7 @@ impl Table for PendingOffsets {
 impl Vnode {
     /// The partitions whose offset an unfinished transaction may change.
     #[must_use]
-    pub fn unstable_partitions(&self, topic: TopicId, group: &GroupName) -> BTreeSet<u32> {
+    pub fn unstable_partitions(&self, topic: TopicId, group: &GroupName) -> SortedSet<u32> {
         let rows = self.tables.pending_offsets.of(topic, Some(group));
         rows.iter().flat_map(|(_, row)| row.changes.offsets.keys().copied()).collect()
     }

@@ -6,13 +6,13 @@
 //! - A range is a leaf if and only if it has no children. A leaf is active if and only if its topic is.
 //! - The indexes match a full scan of the table and are not stored in snapshots.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::BytesMut;
 use imbl::{OrdMap, OrdSet};
 use types::codec::{Codec, Reader, Writer};
+use types::collections::{SortedMap, SortedSet};
 use types::{KeySpan, Keyspace, NodeId, Offset, Position, RangeId, RangeSeq, SegmentSeq, TopicId, WallTime};
 
 use super::table::{Table, row_bytes};
@@ -109,7 +109,7 @@ impl Range {
 pub(super) struct Ranges {
     by_id: OrdMap<RangeId, Range>,
     /// The leaves of each topic by the start of their span.
-    leaves: OrdMap<TopicId, Arc<BTreeMap<u64, RangeSeq>>>,
+    leaves: OrdMap<TopicId, Arc<SortedMap<u64, RangeSeq>>>,
     leaf_count: usize,
     /// The replicas of prepared segments.
     prepared: OrdSet<(NodeId, RangeId)>,
@@ -286,7 +286,7 @@ impl Ranges {
         id: RangeId,
         should_expand: impl Fn(&Range) -> bool,
     ) -> impl Iterator<Item = (RangeId, &Range)> {
-        let mut seen = BTreeSet::new();
+        let mut seen = SortedSet::new();
         let mut stack: Vec<(RangeId, &Range)> = self.parents(id).collect();
         std::iter::from_fn(move || {
             loop {

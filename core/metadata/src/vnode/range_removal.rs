@@ -6,8 +6,7 @@
 //! - Numbers are not reused. A missing range below `next_range_seq` was removed, and any other is not known yet.
 //! - A position in a removed range stays valid. It lies just before the roots of its keys.
 
-use std::collections::BTreeSet;
-
+use types::collections::SortedSet;
 use types::{KeySpan, Offset, RangeId, RangeSeq, SegmentId, TopicId, WallTime};
 
 use super::tables::Tables;
@@ -19,7 +18,7 @@ const STEPS_MAX: usize = 256;
 impl Tables {
     pub(super) fn remove_ranges(&mut self, topic: TopicId, below: RangeSeq) -> Result<Reply, Refusal> {
         let all = self.topics.get(topic).ok_or(Refusal::NoSuchTopic)?.keyspace.full_span();
-        let mut roots: BTreeSet<RangeSeq> = self.roots_in(topic, all).map(|root| root.range).collect();
+        let mut roots: SortedSet<RangeSeq> = self.roots_in(topic, all).map(|root| root.range).collect();
         let (id, mut steps) = (|seq| RangeId { topic, seq }, 0);
         while steps < STEPS_MAX
             && let Some(root) = roots.pop_first()

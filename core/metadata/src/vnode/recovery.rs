@@ -4,9 +4,8 @@
 //! it lacks are registered from the replicas, and the offsets between them are recorded as lost. The last
 //! segment of a range stays active: the broker seals it as after any restart or forced removal.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
+use types::collections::SortedMap;
 use types::{NodeId, Offset, RaftIndex, SegmentId, TopicId, WallTime};
 
 use super::tables::Tables;
@@ -37,7 +36,7 @@ pub struct Survivor {
     pub now: WallTime,
 }
 
-type Replicas = BTreeMap<SegmentId, LocalReplica>;
+type Replicas = SortedMap<SegmentId, LocalReplica>;
 
 impl Vnode {
     /// An empty state that has applied the log up to `applied`.

@@ -1,8 +1,7 @@
 //! Where a sealed segment lies in the cluster's location, and the commands that change that.
 
-use std::collections::BTreeMap;
-
 use types::codec::Codec;
+use types::collections::SortedMap;
 use types::{RangeId, SegmentId, SegmentSeq, TopicId};
 
 use super::segment::is_valid_replica_set;
@@ -48,7 +47,7 @@ pub struct AttachRemote {
     pub round: u64,
     pub range: RangeId,
     /// Rows that are gone are skipped, so that retention cannot void the upload of their neighbours.
-    pub rows: BTreeMap<SegmentSeq, RemoteChange>,
+    pub rows: SortedMap<SegmentSeq, RemoteChange>,
 }
 
 /// A compare-and-set on one row's `remote`.
@@ -186,7 +185,7 @@ impl Tables {
     pub(super) fn evict_segments(
         &mut self,
         range: RangeId,
-        rows: BTreeMap<SegmentSeq, Remote>,
+        rows: SortedMap<SegmentSeq, Remote>,
     ) -> Result<Reply, Refusal> {
         self.check_not_recalled(range.topic)?;
         let mut evicted = Vec::new();

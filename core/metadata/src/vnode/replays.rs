@@ -3,11 +3,11 @@
 //! Retention is about to delete exactly those. `OFFSET_OUT_OF_RANGE` would then make a `latest` consumer jump to
 //! the end, past records that it needs. A Fetch names no group, so these offsets are kept by user.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
 use types::codec::Codec;
+use types::collections::SortedMap;
 use types::{KeySpan, TopicId};
 
 use super::tables::Tables;
@@ -27,7 +27,7 @@ pub struct Replay {
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
 struct UserReplays {
     user: Arc<str>,
-    spans: BTreeMap<KeySpan, Replay>,
+    spans: SortedMap<KeySpan, Replay>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]

@@ -4,10 +4,10 @@
 //! and is refused if its group was reset later. The epochs are in the topic's row, so partial states have
 //! them and they outlast a deleted group.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use types::codec::Codec;
+use types::collections::SortedMap;
 use types::{GroupName, ResetEpoch, TopicId, WallTime};
 
 use super::kind::fixed_span;
@@ -27,8 +27,8 @@ pub struct Resets(Option<Arc<Table>>);
 struct Table {
     epoch: ResetEpoch,
     /// Only groups that exist, which bounds its size.
-    reset: BTreeMap<GroupName, ResetEpoch>,
-    deleted: BTreeMap<GroupName, ResetEpoch>,
+    reset: SortedMap<GroupName, ResetEpoch>,
+    deleted: SortedMap<GroupName, ResetEpoch>,
     /// The position after each skipped record, oldest first.
     skips: Vec<(ResetEpoch, GroupName, SpanPosition)>,
 }

@@ -3,9 +3,8 @@
 //! The topic gets a new id. It continues differently from the original, so the original's cursors and
 //! replicas must not match it.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
+use types::collections::SortedMap;
 use types::{NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, TopicName, WallTime, limits};
 
 use super::table::Table;
@@ -88,7 +87,7 @@ impl Export {
         &self,
         topic: TopicId,
         policy: Option<PolicyName>,
-        segments: &BTreeMap<SegmentId, Segment>,
+        segments: &SortedMap<SegmentId, Segment>,
     ) -> Bytes {
         let mut tables = Tables::default();
         // A deletion that began during the backup must not go on in the restored topic.

@@ -1,8 +1,7 @@
 //! A segment's offsets, replicas and seal, and the commands that change them.
 
-use std::collections::BTreeSet;
-
 use types::codec::Codec;
+use types::collections::SortedSet;
 use types::{NodeId, Offset, RangeId, SegmentId, SegmentSeq, WallTime};
 
 use super::range::{Prepared, Range, RangeState};
@@ -156,7 +155,7 @@ impl Segment {
 const NUMBER_MAX: u64 = u32::MAX as u64;
 
 pub(super) fn is_valid_replica_set(replicas: &[NodeId]) -> bool {
-    let distinct: BTreeSet<&NodeId> = replicas.iter().collect();
+    let distinct: SortedSet<&NodeId> = replicas.iter().collect();
     !replicas.is_empty() && replicas.len() <= REPLICAS_MAX && distinct.len() == replicas.len()
 }
 

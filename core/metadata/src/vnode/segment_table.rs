@@ -2,13 +2,14 @@
 //!
 //! Each range's segments are one shared value, so copying or removing a topic does not visit them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Bound::{self, Excluded, Unbounded};
 use std::sync::Arc;
 
 use bytes::BytesMut;
 use imbl::{OrdMap, OrdSet};
 use types::codec::{Reader, Writer};
+use types::collections::SortedMap;
 use types::{NodeId, Offset, RangeId, SegmentId, SegmentSeq, TopicId};
 
 use super::range::id_bounds;
@@ -25,7 +26,7 @@ pub(super) struct Segments {
     active: OrdSet<SegmentId>,
     totals: TotalsByTopic,
     /// Has an entry for exactly the nodes in some replica set.
-    by_node: BTreeMap<NodeId, TotalsByTopic>,
+    by_node: SortedMap<NodeId, TotalsByTopic>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,11 +1,11 @@
 //! The topic table and the commands that remove a topic or bind its policy.
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::{Bytes, BytesMut};
 use imbl::{OrdMap, OrdSet};
 use types::codec::{Codec, Reader, Writer};
+use types::collections::SortedMap;
 use types::keyspace::KeyHash;
 use types::{Keyspace, RangeSeq, TopicId, TopicName, WallTime};
 
@@ -55,7 +55,7 @@ pub struct Topic {
     pub origin: Option<Box<super::Origin>>,
     pub deletions: super::Deletions,
     /// Where the restored records of each range end. Their Kafka producers numbered them for another topic.
-    pub restored_ends: BTreeMap<types::RangeSeq, types::Offset>,
+    pub restored_ends: SortedMap<types::RangeSeq, types::Offset>,
     /// Present exactly in the topics with an internal name.
     pub(super) coordinator: Option<Box<super::Coordinator>>,
 }

@@ -8,9 +8,8 @@
 //! - An undeleted topic has no active segment, so a primary that missed the deletion cannot write to it.
 //! - Only a forced undelete returns a topic to Kafka consumers that may have lost their place in it.
 
-use std::collections::BTreeMap;
-
 use types::codec::Codec;
+use types::collections::SortedMap;
 use types::{GroupName, NodeId, TopicId, TopicName, WallTime};
 
 use super::tables::Tables;
@@ -28,7 +27,7 @@ pub struct Deletions {
     pub undone: u64,
     pub(super) undone_at: WallTime,
     /// The transactions that ended while the ranges accepted no markers, and whether each has committed.
-    pub outcomes: BTreeMap<TransactionKey, bool>,
+    pub outcomes: SortedMap<TransactionKey, bool>,
     /// Another topic has had the name since the deletion. Kafka consumers keep their positions by name.
     was_name_reused: bool,
     /// See [`TrashStep::HideOffsets`].

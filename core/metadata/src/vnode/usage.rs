@@ -1,13 +1,14 @@
 //! Shares a memory limit fairly between users.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use types::collections::SortedMap;
 
 /// The memory of a table, by user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     total: usize,
-    by_user: BTreeMap<Arc<str>, usize>,
+    by_user: SortedMap<Arc<str>, usize>,
 }
 
 impl Usage {

@@ -3,8 +3,9 @@
 //! Every call has a deadline. A reply to a call that is no longer pending, for example after a timeout or
 //! cancellation, is dropped. A reply of the wrong kind is a protocol violation.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
+use types::collections::{SortedMap, SortedSet};
 use types::{Instant, limits};
 
 use crate::message::{Kind, kind};
@@ -25,8 +26,8 @@ struct PendingCall {
 #[derive(Debug, Default)]
 pub(super) struct Outgoing {
     last_id: u32,
-    pending: BTreeMap<u32, PendingCall>,
-    deadlines: BTreeSet<(Instant, u32)>,
+    pending: SortedMap<u32, PendingCall>,
+    deadlines: SortedSet<(Instant, u32)>,
 }
 
 impl Outgoing {
@@ -90,7 +91,7 @@ impl Outgoing {
 /// Calls the peer made.
 #[derive(Debug, Default)]
 pub(super) struct Incoming {
-    open: BTreeMap<u32, (u16, StreamId)>,
+    open: SortedMap<u32, (u16, StreamId)>,
     /// Unsupported messages still to be reported to the peer, as `(kind, call)`.
     unsupported: VecDeque<(u16, u32)>,
 }

@@ -3,10 +3,9 @@
 //! Starting a message beyond the window, or sending chunks that do not match the declared length, is a
 //! protocol violation.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::{BufMut, Bytes, BytesMut};
 use types::codec::Reader;
+use types::collections::{SortedMap, SortedSet};
 use types::limits;
 
 use super::frame::{CONTINUATION, Frame};
@@ -59,9 +58,9 @@ struct Incoming {
 /// All incoming streams.
 #[derive(Debug, Default)]
 pub(super) struct Inbox {
-    streams: BTreeMap<StreamId, Incoming>,
+    streams: SortedMap<StreamId, Incoming>,
     /// The streams that have enough unsent credit to send it.
-    credit_due: BTreeSet<StreamId>,
+    credit_due: SortedSet<StreamId>,
 }
 
 impl Inbox {

@@ -6,10 +6,11 @@
 //! A stream starts a message only while its in-flight bytes are below the window. A started message is always
 //! finished, so a message larger than the window cannot get stuck.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Bound;
 
 use bytes::{Buf, BufMut};
+use types::collections::{SortedMap, SortedSet};
 use types::{VectoredBuf, limits};
 
 use super::frame::{self, CONTINUATION, HEADER_BYTES, MESSAGE_HEADER_BYTES};
@@ -49,9 +50,9 @@ impl Queue {
 /// All outgoing streams.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
-    queues: BTreeMap<StreamId, Queue>,
+    queues: SortedMap<StreamId, Queue>,
     /// The streams with unsent bytes. Most are idle, and every poll of the link looks for a ready one.
-    backlogged: BTreeSet<StreamId>,
+    backlogged: SortedSet<StreamId>,
     bytes: usize,
     /// Replaces [`limits::PEER_QUEUE_BYTES_MAX`].
     pub(super) bytes_max: Option<usize>,

@@ -2,10 +2,9 @@
 //!
 //! Each request names all its topics, so any member can answer.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use types::codec::Codec;
+use types::collections::SortedSet;
 use types::{NodeId, RaftIndex, Term, TopicId, TopicName, VnodeId, limits};
 
 /// Selects the topic with this name or id, whether it exists now or is created later.
@@ -27,10 +26,10 @@ pub struct Follow {
     #[codec(valid = RaftIndex::is_bounded)]
     pub until: RaftIndex,
     #[codec(len = ..=Follow::KEYS_MAX)]
-    pub loaded: BTreeSet<TopicKey>,
+    pub loaded: SortedSet<TopicKey>,
     /// The topics whose rows the sender needs.
     #[codec(len = ..=Follow::KEYS_MAX)]
-    pub missing: BTreeSet<TopicKey>,
+    pub missing: SortedSet<TopicKey>,
     /// Also asks for the rows of every topic that lists the sender in a replica set.
     pub is_starting: bool,
     /// Long-poll timeout, in milliseconds.

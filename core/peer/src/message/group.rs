@@ -196,7 +196,7 @@ pub enum CommitReply {
     /// The outcome is unknown: the commit may have been applied, or may still be.
     Unknown = 3,
     /// Not committed: an [`OffsetCommit`] must name the native offsets that it replaces. By partition.
-    NativeOffsets(std::collections::BTreeMap<u32, u64>) = 9,
+    NativeOffsets(types::collections::SortedMap<u32, u64>) = 9,
 }
 
 /// Why a commit was refused.

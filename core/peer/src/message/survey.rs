@@ -1,9 +1,8 @@
 //! Messages by which the node that runs `malachi cluster recover` collects what its peers still have.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use types::codec::Codec;
+use types::collections::SortedSet;
 use types::{VnodeId, limits};
 
 /// Asks for a chunk of the receiver's report, which is opaque to this layer.
@@ -11,7 +10,7 @@ use types::{VnodeId, limits};
 pub struct Survey {
     /// The Raft groups whose state the report must include: any vnodes, and the cluster Raft group.
     #[codec(len = ..=limits::VNODES_MAX + 1)]
-    pub groups: BTreeSet<VnodeId>,
+    pub groups: SortedSet<VnodeId>,
     /// The bytes received so far. At 0, the receiver takes a new report.
     pub offset: u64,
 }

@@ -2,11 +2,10 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use proptest::prelude::*;
 use types::VnodeId;
+use types::collections::SortedSet;
 
 use super::*;
 use crate::rank::score;
@@ -46,7 +45,7 @@ fn best(item: Item, nodes: &[NodeId]) -> NodeId {
 /// highest, and takes its best remaining node.
 fn reference_place(item: Item, nodes: &[NodeId], rf: usize, spread: Option<&Domains>) -> Vec<NodeId> {
     let domain = |node: NodeId| spread.map_or_else(|| (None, node.0), |spread| (spread.of(node), 0));
-    let all: Vec<NodeId> = nodes.iter().copied().collect::<BTreeSet<_>>().into_iter().collect();
+    let all: Vec<NodeId> = nodes.iter().copied().collect::<SortedSet<_>>().into_iter().collect();
     let (mut remaining, mut chosen) = (all.clone(), Vec::new());
     while chosen.len() < rf && !remaining.is_empty() {
         let in_domain = |nodes: &[NodeId], target| {
@@ -109,8 +108,8 @@ proptest! {
         let options = Options { spread: domains.as_ref(), min_domains: None };
         let chosen = place(item, &nodes(&ids), rf, options).unwrap();
         prop_assert_eq!(&chosen, &reference_place(item, &nodes(&ids), rf, domains.as_ref()));
-        let distinct: BTreeSet<NodeId> = chosen.iter().copied().collect();
-        let all: BTreeSet<NodeId> = nodes(&ids).into_iter().collect();
+        let distinct: SortedSet<NodeId> = chosen.iter().copied().collect();
+        let all: SortedSet<NodeId> = nodes(&ids).into_iter().collect();
         prop_assert_eq!(distinct.len(), chosen.len());
         prop_assert_eq!(chosen.len(), rf.min(all.len()));
         prop_assert!(distinct.is_subset(&all));
@@ -145,7 +144,7 @@ proptest! {
         domains in prop::option::of(any_domains()),
     ) {
         let items: Vec<Item> = (0..count).map(item).collect();
-        let all: BTreeSet<NodeId> = nodes(&ids).into_iter().collect();
+        let all: SortedSet<NodeId> = nodes(&ids).into_iter().collect();
         let options = Options { spread: domains.as_ref(), min_domains: None };
         let placed = place_all(&items, &nodes(&ids), rf, options, Some(skew)).unwrap();
         prop_assert_eq!(placed.iter().map(|(item, _)| *item).collect::<Vec<_>>(), items.clone());
@@ -154,7 +153,7 @@ proptest! {
         };
         let cap = (items.len() * rf.min(all.len())).div_ceil(all.len()) + skew.max(1) - 1;
         for (i, (item, chosen)) in placed.iter().enumerate() {
-            prop_assert_eq!(chosen.iter().collect::<BTreeSet<_>>().len(), rf.min(all.len()));
+            prop_assert_eq!(chosen.iter().collect::<SortedSet<_>>().len(), rf.min(all.len()));
             // Nodes below the cap are chosen normally. A capped node is used only after all of them.
             let below: Vec<NodeId> = all.iter().copied().filter(|node| load(i, *node) < cap).collect();
             let within_cap = below.len().min(rf);

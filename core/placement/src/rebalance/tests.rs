@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn set(ids: &[u128]) -> BTreeSet<NodeId> {
+fn set(ids: &[u128]) -> SortedSet<NodeId> {
     ids.iter().map(|id| NodeId(*id)).collect()
 }
 
@@ -27,7 +27,7 @@ fn dead_and_draining_nodes_are_not_candidates() {
 
 #[test]
 fn plan_skips_unknown_and_unchanged_vnodes() {
-    let current = BTreeMap::from([
+    let current = SortedMap::from([
         (VnodeId(0), list(&[1, 2])),
         (VnodeId(1), list(&[2, 1])),
         (VnodeId(3), list(&[1, 2, 3])),
@@ -49,7 +49,7 @@ fn plan_skips_unknown_and_unchanged_vnodes() {
 
 #[test]
 fn group_does_not_shrink_while_a_node_is_down() {
-    let current = BTreeMap::from([(VnodeId(0), list(&[1, 2, 3])), (VnodeId(1), list(&[1]))]);
+    let current = SortedMap::from([(VnodeId(0), list(&[1, 2, 3])), (VnodeId(1), list(&[1]))]);
     let desired = [0, 1].map(|vnode| (VnodeId(vnode), list(&[1, 3])));
     assert_eq!(plan(&current, &desired, 3), [Change { vnode: VnodeId(1), add: list(&[3]), remove: vec![] }]);
 }
@@ -99,8 +99,8 @@ proptest! {
         desired in prop::collection::btree_set(0..8_u128, 1..5),
         failing in prop::collection::vec(prop::option::of(0..8_u128), 0..30),
     ) {
-        let voters: BTreeSet<NodeId> = voters.into_iter().map(NodeId).collect();
-        let learners: BTreeSet<NodeId> =
+        let voters: SortedSet<NodeId> = voters.into_iter().map(NodeId).collect();
+        let learners: SortedSet<NodeId> =
             learners.into_iter().map(NodeId).filter(|node| !voters.contains(node)).collect();
         let desired: Vec<NodeId> = desired.into_iter().map(NodeId).collect();
         let mut group = Membership { caught_up: voters.clone(), voters, learners };

@@ -57,7 +57,7 @@ proptest! {
     ) {
         let item = Item::Segment(segment(number));
         let mut set: Vec<NodeId> = current.into_iter().map(NodeId).collect();
-        let alive: BTreeSet<NodeId> = alive.into_iter().map(NodeId).collect();
+        let alive: SortedSet<NodeId> = alive.into_iter().map(NodeId).collect();
         let domains =
             Domains::new(racks.into_iter().map(|(id, rack)| (NodeId(id), Bytes::from(vec![rack]))));
         let all: Vec<NodeId> = alive.iter().chain(&set).copied().collect();
@@ -65,7 +65,7 @@ proptest! {
         let count = set.len();
         while let Some(next) = improve_spread(item, &set, &alive, &domains) {
             prop_assert_eq!(domains.count(&next), domains.count(&set) + 1);
-            prop_assert_eq!(next.iter().collect::<BTreeSet<_>>().len(), count);
+            prop_assert_eq!(next.iter().collect::<SortedSet<_>>().len(), count);
             prop_assert_eq!(next.iter().filter(|node| !set.contains(node)).count(), 1, "one replica moves at a time");
             set = next;
         }
@@ -86,7 +86,7 @@ proptest! {
     ) {
         let item = Item::Vnode(VnodeId(vnode));
         let current: Vec<NodeId> = current.into_iter().map(NodeId).collect();
-        let alive: BTreeSet<NodeId> = alive.into_iter().map(NodeId).collect();
+        let alive: SortedSet<NodeId> = alive.into_iter().map(NodeId).collect();
         let domains = racks.map(|racks| {
             Domains::new(racks.into_iter().map(|(id, rack)| (NodeId(id), Bytes::from(vec![rack]))))
         });
@@ -101,7 +101,7 @@ proptest! {
         prop_assert_eq!(&set[..kept.len()], &kept[..]);
         prop_assert_eq!(set.len(), kept.len().max(rf.min(alive.len())));
         prop_assert!(set.iter().all(|node| alive.contains(node)));
-        prop_assert_eq!(set.iter().collect::<BTreeSet<_>>().len(), set.len());
+        prop_assert_eq!(set.iter().collect::<SortedSet<_>>().len(), set.len());
         prop_assert_eq!(under_replicated([(segment(0), &set[..])], &alive, rf), []);
         // Each added node was the highest-ranked one in the least represented domains.
         for i in kept.len()..set.len() {
@@ -121,7 +121,7 @@ proptest! {
 fn improve_spread(
     item: Item,
     set: &[NodeId],
-    alive: &BTreeSet<NodeId>,
+    alive: &SortedSet<NodeId>,
     domains: &Domains,
 ) -> Option<Vec<NodeId>> {
     crate::rules::Rules { domains: Some(domains.clone()), ..Default::default() }.improve(item, set, alive)

@@ -205,7 +205,7 @@ mod tests {
     #[test]
     fn timeouts_stay_in_range_and_differ() {
         let mut election = Election::new(7, 10);
-        let mut seen = std::collections::BTreeSet::new();
+        let mut seen = types::collections::SortedSet::new();
         for _ in 0..200 {
             election.randomize_timeout();
             assert!((10..20).contains(&election.timeout));

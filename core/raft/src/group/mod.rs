@@ -28,8 +28,7 @@ mod recover;
 mod snapshot_transfer;
 mod snapshots;
 
-use std::collections::BTreeMap;
-
+use types::collections::SortedMap;
 use types::{NodeId, RaftIndex, Term, limits, quorum};
 
 use crate::engine::{Engine, StateRole, eraftpb};
@@ -160,14 +159,14 @@ pub struct Group {
     /// Index of the entry that established `members`, or a later one.
     members_since: RaftIndex,
     /// Nodes of senders that are not in the local membership, which may be out of date.
-    unknown_peers: BTreeMap<ReplicaId, NodeId>,
+    unknown_peers: SortedMap<ReplicaId, NodeId>,
     /// The last entry applied.
     applied: EntryId,
     /// The first entry of a new group, until it is handed to storage.
     bootstrap_entry: Option<Entry>,
     persists: PersistQueue,
     /// Pending proposals by log index. Empty unless this member is the leader.
-    proposals: BTreeMap<RaftIndex, ProposalId>,
+    proposals: SortedMap<RaftIndex, ProposalId>,
     /// The message that completes a leadership transfer, while it waits for `proposals`.
     timeout_now: Option<eraftpb::Message>,
     reads: Reads,

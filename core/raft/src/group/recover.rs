@@ -1,7 +1,6 @@
 //! Creates a member from recovered state, or bootstraps a new group.
 
-use std::collections::BTreeMap;
-
+use types::collections::SortedMap;
 use types::{RaftIndex, Term, limits};
 
 use super::election::Election;
@@ -53,11 +52,11 @@ impl Group {
             engine,
             members,
             members_since: applied.index,
-            unknown_peers: BTreeMap::new(),
+            unknown_peers: SortedMap::new(),
             applied,
             bootstrap_entry,
             persists: PersistQueue::new(durable),
-            proposals: BTreeMap::new(),
+            proposals: SortedMap::new(),
             timeout_now: None,
             reads: Reads::default(),
             election: Election::new(config.seed, config.election_ticks),

@@ -4,9 +4,8 @@
 //! chunk is retransmitted. A stalled transfer is aborted, and the engine starts another when the peer
 //! responds again. The receiver verifies the image once it is complete.
 
-use std::collections::BTreeMap;
-
 use bytes::{Bytes, BytesMut};
+use types::collections::SortedMap;
 use types::{NodeId, Term, limits};
 
 use super::Group;
@@ -23,7 +22,7 @@ const ABORT_AFTER_TIMEOUTS: u32 = 4;
 /// Outgoing and incoming transfers.
 #[derive(Debug, Default)]
 pub(super) struct Transfers {
-    outgoing: BTreeMap<ReplicaId, Outgoing>,
+    outgoing: SortedMap<ReplicaId, Outgoing>,
     incoming: Option<Incoming>,
 }
 

@@ -1,8 +1,9 @@
 //! Test harness: a member with simulated storage, and a cluster of such members with a simulated network.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
+use types::collections::SortedMap;
 use types::{NodeId, RaftIndex};
 
 use crate::*;
@@ -170,7 +171,7 @@ fn decode_machine(image: &Bytes) -> Vec<Bytes> {
 
 /// The members of one group, connected by an in-memory network.
 pub(super) struct Cluster {
-    pub(super) nodes: BTreeMap<NodeId, Node>,
+    pub(super) nodes: SortedMap<NodeId, Node>,
     /// Nodes whose incoming and outgoing messages are dropped.
     pub(super) isolated: Vec<NodeId>,
     /// A node whose writes do not complete in [`Cluster::run_until_idle`].

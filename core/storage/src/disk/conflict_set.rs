@@ -3,7 +3,7 @@
 //!
 //! The scheduler uses this module for the concurrency and bypass rules of the contract.
 
-use std::collections::BTreeSet;
+use types::collections::SortedSet;
 
 use super::{Dir, FileId, Job, Name, Step};
 
@@ -23,14 +23,14 @@ impl Job {
     /// open. Such a file may also be open under another handle, which the steps do not reveal. An fsync of
     /// the data directory conflicts with nothing.
     #[must_use]
-    pub fn conflict_set(&self) -> Option<BTreeSet<Resource>> {
+    pub fn conflict_set(&self) -> Option<SortedSet<Resource>> {
         self.resources(false)
     }
 
     /// Returns `None` if the job touches files directly in the data directory or, unless `may_change_open` is
     /// set, modifies a file it did not open.
-    fn resources(&self, may_change_open: bool) -> Option<BTreeSet<Resource>> {
-        let (mut touched, mut opened) = (BTreeSet::new(), BTreeSet::new());
+    fn resources(&self, may_change_open: bool) -> Option<SortedSet<Resource>> {
+        let (mut touched, mut opened) = (SortedSet::new(), SortedSet::new());
         for step in &self.steps {
             match step {
                 Step::SyncDir(None) => {}
@@ -71,7 +71,7 @@ impl Job {
     /// This excludes jobs with a [`bypass_set`](Self::bypass_set), because appends stay ordered among
     /// themselves, and jobs that touch files directly in the data directory.
     #[must_use]
-    pub fn metadata_set(&self) -> Option<BTreeSet<Resource>> {
+    pub fn metadata_set(&self) -> Option<SortedSet<Resource>> {
         (self.is_close_only() || self.bypass_set().is_none()).then(|| self.resources(true))?
     }
 
@@ -87,7 +87,7 @@ impl Job {
     /// Such a job does not modify, fsync or list directories. It opens a file only to write to it, and never
     /// one directly in the data directory.
     #[must_use]
-    pub fn bypass_set(&self) -> Option<BTreeSet<Resource>> {
+    pub fn bypass_set(&self) -> Option<SortedSet<Resource>> {
         let writes = self.steps.iter().any(|step| matches!(step, Step::Write { .. } | Step::Zero { .. }));
         let is_data_step = |step: &Step| match step {
             Step::Open { .. } => writes,

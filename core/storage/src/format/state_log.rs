@@ -19,9 +19,8 @@
 //! Unused space has checksums too. Damage therefore never looks like the end of the log, even if it hits the
 //! newest records of both files alike.
 
-use std::collections::BTreeMap;
-
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use types::collections::SortedMap;
 use types::{Epoch, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId};
 
 use super::batch::Nonce;
@@ -84,7 +83,7 @@ pub struct Entry {
 }
 
 /// The entry of each replica that the state log tracks.
-pub type Entries = BTreeMap<SegmentId, Entry>;
+pub type Entries = SortedMap<SegmentId, Entry>;
 
 impl Entry {
     /// An entry that proves only that the segment has had a replica here.
@@ -261,7 +260,7 @@ impl Contents {
     #[must_use]
     pub fn read(files: &[Bytes; 2]) -> Self {
         let files = files.each_ref().map(|bytes| bytes.as_chunks().0);
-        let mut generations = BTreeMap::<u64, Generation>::new();
+        let mut generations = SortedMap::<u64, Generation>::new();
         for index in 0..files[0].len().max(files[1].len()) {
             let pair = files.map(|file| Record::decode(file.get(index)?, index as u64));
             for (file, decoded) in pair.iter().enumerate() {

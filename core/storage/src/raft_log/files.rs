@@ -7,9 +7,8 @@
 //! - A file is zero-filled, and its directory entry is durable, before it receives its first record.
 //! - The files that a group pins are determined by its durable state, not by writes in flight.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use types::VnodeId;
+use types::collections::{SortedMap, SortedSet};
 
 use crate::disk::{FileId, Step};
 use crate::format::raft_log::{FileIdentity, LogPosition};
@@ -52,7 +51,7 @@ pub(super) enum NextFile {
 #[derive(Debug)]
 pub(super) struct Files {
     /// Every log file, including the preallocated one.
-    pub(super) all: BTreeMap<u64, FileIdentity>,
+    pub(super) all: SortedMap<u64, FileIdentity>,
     pub(super) current: ActiveFile,
     pub(super) next: NextFile,
     /// Consecutive preallocation failures.
@@ -68,12 +67,12 @@ pub(super) struct Files {
 /// The oldest file each group needs.
 #[derive(Debug, Default)]
 struct FilePins {
-    by_group: BTreeMap<VnodeId, u64>,
-    by_file: BTreeMap<u64, BTreeSet<VnodeId>>,
+    by_group: SortedMap<VnodeId, u64>,
+    by_file: SortedMap<u64, SortedSet<VnodeId>>,
 }
 
 impl Files {
-    pub(super) fn new(all: BTreeMap<u64, FileIdentity>, current: ActiveFile) -> Self {
+    pub(super) fn new(all: SortedMap<u64, FileIdentity>, current: ActiveFile) -> Self {
         Self {
             all,
             current,

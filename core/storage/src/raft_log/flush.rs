@@ -1,9 +1,8 @@
 //! Group commit for the Raft log: pending records are encoded, written and fsynced in one job, and then
 //! acknowledged.
 
-use std::collections::BTreeSet;
-
 use bytes::BytesMut;
+use types::collections::SortedSet;
 use types::{RaftIndex, VnodeId};
 
 use super::files::{ActiveFile, NextFile};
@@ -64,7 +63,7 @@ pub(super) struct Retention {
     group: VnodeId,
     /// The oldest log file needed, or `None` if the group was removed.
     oldest_file: Option<u64>,
-    obsolete_snapshots: BTreeSet<RaftIndex>,
+    obsolete_snapshots: SortedSet<RaftIndex>,
 }
 
 impl Retention {

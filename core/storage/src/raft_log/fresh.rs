@@ -51,7 +51,7 @@ mod tests {
         let mark = SnapshotMark { index: RaftIndex(2), term: types::Term(1) };
         let files = fresh_directory(&[(VnodeId(0), "state".into())], mark, 7);
         let parse = |damaged: &str, positions: &[usize], error: u8| {
-            let files: std::collections::BTreeMap<_, _> = files.iter().cloned().collect();
+            let files: types::collections::SortedMap<_, _> = files.iter().cloned().collect();
             SalvagedLog::parse(files.keys().cloned().collect(), |name| {
                 let mut bytes = files[name].to_vec();
                 positions.iter().filter(|_| name == damaged).for_each(|at| bytes[*at] ^= error);

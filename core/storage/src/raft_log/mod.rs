@@ -48,9 +48,8 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
+use types::collections::{SortedMap, SortedSet};
 use types::{RaftIndex, Term, VnodeId};
 
 pub use fresh::fresh_directory;
@@ -73,11 +72,11 @@ pub struct RaftLog {
     config: Config,
     phase: Phase,
     ids: IdAllocator,
-    tasks: BTreeMap<JobId, Task>,
-    groups: BTreeMap<VnodeId, Group>,
+    tasks: SortedMap<JobId, Task>,
+    groups: SortedMap<VnodeId, Group>,
     /// Removed groups whose records may still be in the log. A recreated group continues from the same
     /// serial.
-    forgotten: BTreeMap<VnodeId, Tombstone>,
+    forgotten: SortedMap<VnodeId, Tombstone>,
     /// Lost records may have belonged to groups that are missing from `groups`.
     unlisted_possible: bool,
     pending: Vec<PendingRecord>,
@@ -149,9 +148,9 @@ impl RaftLog {
             config,
             phase: Phase::New,
             ids: IdAllocator::default(),
-            tasks: BTreeMap::new(),
-            groups: BTreeMap::new(),
-            forgotten: BTreeMap::new(),
+            tasks: SortedMap::new(),
+            groups: SortedMap::new(),
+            forgotten: SortedMap::new(),
             unlisted_possible: false,
             pending: Vec::new(),
             flush: None,
@@ -278,7 +277,7 @@ impl RaftLog {
             files: files.map_or(0, Files::used),
             preallocated_files: files
                 .map_or(0, |files| usize::from(matches!(files.next, NextFile::Ready { .. }))),
-            snapshots: self.snapshots.on_disk.values().map(BTreeSet::len).sum(),
+            snapshots: self.snapshots.on_disk.values().map(SortedSet::len).sum(),
             failed: matches!(self.phase, Phase::Failed(_)),
         }
     }

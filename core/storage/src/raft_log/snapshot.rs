@@ -1,9 +1,8 @@
 //! Saves and loads snapshot files. A snapshot is written to a temporary file, fsynced and renamed. The log
 //! records it only after a directory fsync.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
+use types::collections::{SortedMap, SortedSet};
 use types::{RaftIndex, VnodeId, limits};
 
 use super::file_reader::{FileReader, ReadProgress};
@@ -18,9 +17,9 @@ use crate::store::RequestId;
 #[derive(Debug, Default)]
 pub(super) struct Snapshots {
     /// Files with a durable directory entry, whether or not the log has recorded them.
-    pub(super) on_disk: BTreeMap<VnodeId, BTreeSet<RaftIndex>>,
-    saves: BTreeMap<VnodeId, PendingSave>,
-    loads: BTreeMap<RequestId, PendingLoad>,
+    pub(super) on_disk: SortedMap<VnodeId, SortedSet<RaftIndex>>,
+    saves: SortedMap<VnodeId, PendingSave>,
+    loads: SortedMap<RequestId, PendingLoad>,
 }
 
 #[derive(Debug)]
@@ -133,7 +132,7 @@ impl RaftLog {
                 out.push(Action::Reply(save.id, Reply::Failed(error)));
                 // If the log has failed, keep the file. The next recovery decides whether it is needed.
                 if self.check_open().is_ok() {
-                    self.drop_snapshots(group, &BTreeSet::from([save.mark.index]), out);
+                    self.drop_snapshots(group, &SortedSet::from([save.mark.index]), out);
                 }
             }
         }
@@ -165,7 +164,7 @@ impl RaftLog {
     pub(super) fn drop_snapshots(
         &mut self,
         group: VnodeId,
-        obsolete: &BTreeSet<RaftIndex>,
+        obsolete: &SortedSet<RaftIndex>,
         out: &mut Vec<Action>,
     ) {
         let Some(on_disk) = self.snapshots.on_disk.get_mut(&group) else { return };

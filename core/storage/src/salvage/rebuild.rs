@@ -3,8 +3,7 @@
 //! The lost file may have held a fence, a seal or a checkpoint beyond the log's end. The result is therefore
 //! sealed or quarantined, so that it never accepts an append, and claims an end only if the metadata has it.
 
-use std::collections::BTreeMap;
-
+use types::collections::SortedMap;
 use types::{Epoch, Offset, SegmentId, WallTime};
 
 use super::{Item, Journal, Replica, Salvage};
@@ -56,7 +55,7 @@ pub fn rebuild_meta(
 
 /// The nonce under which most frames decode. Journal replay needs the original one, so that is preferred.
 fn find_nonce(mut log: Salvage<'_, impl FnMut(u64, &mut [u8])>, journaled: &[Nonce]) -> Nonce {
-    let (seed, mut votes) = (Seed::of(log.replica.segment), BTreeMap::<Nonce, usize>::new());
+    let (seed, mut votes) = (Seed::of(log.replica.segment), SortedMap::<Nonce, usize>::new());
     for _ in 0..VOTES_MAX {
         let Some(Item::Batch(batch)) = log.find(|item| matches!(item, Item::Batch(_))) else { break };
         let frame = log.bytes_at(log.position - batch.header.frame_len(), HEADER_BYTES);

@@ -11,9 +11,9 @@
 //! journal.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 
 use types::SegmentId;
+use types::collections::SortedSet;
 
 use super::Store;
 use super::journal::{Journal, JournalRecord, State};
@@ -96,10 +96,10 @@ impl Store {
 
     /// Selects the overdue replicas to write back with this journal write. It prefers those with the most new
     /// bytes, and takes them out of `journaled`: the write-back makes these bytes durable too.
-    fn select_write_backs(&self, journaled: &mut Vec<SegmentId>) -> BTreeSet<SegmentId> {
+    fn select_write_backs(&self, journaled: &mut Vec<SegmentId>) -> SortedSet<SegmentId> {
         let journal = &self.shared.journal;
         if journal.overdue().is_empty() {
-            return BTreeSet::new();
+            return SortedSet::new();
         }
         let bytes =
             journaled.iter().map(|segment| self.unjournaled_bytes(*segment) + HEADER_BYTES as u64).sum();
@@ -113,7 +113,8 @@ impl Store {
         let mut largest: Vec<_> =
             journaled.iter().filter(|segment| journal.overdue().contains(segment)).filter_map(due).collect();
         largest.sort_unstable();
-        let mut selected: BTreeSet<_> = largest.into_iter().take(limit).map(|(_, segment)| segment).collect();
+        let mut selected: SortedSet<_> =
+            largest.into_iter().take(limit).map(|(_, segment)| segment).collect();
         journaled.retain(|segment| !selected.contains(segment));
         let mut others = journal.overdue().iter().filter_map(due);
         while selected.len() < limit

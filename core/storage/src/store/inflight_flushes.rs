@@ -7,9 +7,8 @@
 //! A disk that finds both groups queued runs them as one. Appends that join later then get the next fsync, as
 //! they would have anyway.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use types::SegmentId;
+use types::collections::{SortedMap, SortedSet};
 
 const GROUPS_IN_FLIGHT_MAX: usize = 2;
 
@@ -18,7 +17,7 @@ struct FlushGroup {
     /// Jobs not yet completed.
     jobs: usize,
     /// Replicas whose log files this group appends to.
-    files: BTreeSet<SegmentId>,
+    files: SortedSet<SegmentId>,
     /// Bytes written to those files.
     bytes: u64,
 }
@@ -26,7 +25,7 @@ struct FlushGroup {
 /// In-flight flush groups by id, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct InflightFlushes {
-    groups: BTreeMap<u64, FlushGroup>,
+    groups: SortedMap<u64, FlushGroup>,
     last_id: u64,
 }
 
@@ -65,7 +64,7 @@ impl InflightFlushes {
 
     /// Returns the queued group and a `dirty` replica whose file it already fsyncs, unless the group has
     /// reached `bytes_max`.
-    pub(super) fn joinable(&self, dirty: &BTreeSet<SegmentId>, bytes_max: u64) -> Option<(u64, SegmentId)> {
+    pub(super) fn joinable(&self, dirty: &SortedSet<SegmentId>, bytes_max: u64) -> Option<(u64, SegmentId)> {
         let is_joinable = |(_, group): &(&u64, &FlushGroup)| !self.has_capacity() && group.bytes < bytes_max;
         let (id, group) = self.groups.last_key_value().filter(is_joinable)?;
         Some((*id, *group.files.intersection(dirty).next()?))

@@ -10,10 +10,9 @@
 //! Each generation costs each of its replicas one write-back: an fsync, a rewritten block and file-system
 //! metadata. The files therefore grow when many replicas fill them.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use types::SegmentId;
+use types::collections::SortedSet;
 
 use super::Config;
 use super::replica::FrameBoundary;
@@ -60,7 +59,7 @@ struct JournalFile {
     file: Option<FileId>,
     file_header: Option<FileHeader>,
     /// Replicas with frames in this file that have not been written back.
-    dependents: BTreeSet<SegmentId>,
+    dependents: SortedSet<SegmentId>,
 }
 
 /// The journal of one store.
@@ -283,7 +282,7 @@ impl Journal {
     }
 
     /// Replicas to write back first: those that prevent reuse of the inactive file.
-    pub(super) fn overdue(&self) -> &BTreeSet<SegmentId> {
+    pub(super) fn overdue(&self) -> &SortedSet<SegmentId> {
         &self.slots[self.inactive_file()].dependents
     }
 

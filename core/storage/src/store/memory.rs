@@ -2,9 +2,9 @@
 //!
 //! It answers every request at once, shares the payloads that it is given, and has no background work.
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use types::collections::SortedMap;
 use types::{Epoch, Instant, Offset, SegmentId, WallTime};
 
 use super::replica::is_contiguous;
@@ -17,7 +17,7 @@ use crate::format::batch::Batch;
 /// Segment replicas that last as long as this value. To model a restart, start a clone.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryStore {
-    replicas: BTreeMap<SegmentId, Replica>,
+    replicas: SortedMap<SegmentId, Replica>,
     totals: Totals,
     is_started: bool,
 }

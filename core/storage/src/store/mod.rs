@@ -27,9 +27,9 @@ mod shared_state;
 mod startup;
 mod state_log;
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use types::collections::SortedMap;
 use types::{Instant, SegmentId};
 
 pub use config::Config;
@@ -59,7 +59,7 @@ const META_RETRIES_PER_TICK: usize = 4;
 pub struct Store {
     shared: SharedState,
     startup: Startup,
-    replicas: BTreeMap<SegmentId, Replica>,
+    replicas: SortedMap<SegmentId, Replica>,
 }
 
 impl SegmentStore for Store {
@@ -201,7 +201,7 @@ impl Store {
     /// Creates a store. No I/O happens until [`start`](Self::start).
     #[must_use]
     pub fn new(config: Config) -> Self {
-        Self { shared: SharedState::new(config), startup: Startup::default(), replicas: BTreeMap::new() }
+        Self { shared: SharedState::new(config), startup: Startup::default(), replicas: SortedMap::new() }
     }
 
     fn on_task_completed(&mut self, segment: SegmentId, result: Result<disk::Output, disk::Error>) {

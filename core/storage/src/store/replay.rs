@@ -11,10 +11,9 @@
 //! - Corrupt record header, or both file headers lost: the affected replicas are unknown, so every unsealed
 //!   replica is quarantined unless it was created later. A truncated log is never presented as complete.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use types::SegmentId;
+use types::collections::SortedMap;
 
 use crate::format::batch::Nonce;
 use crate::format::journal::{
@@ -41,16 +40,16 @@ pub(crate) struct Patch {
 }
 
 /// The journal's contents for one segment, by replica incarnation.
-pub(crate) type ReplaysByNonce = BTreeMap<Nonce, JournalReplay>;
+pub(crate) type ReplaysByNonce = SortedMap<Nonce, JournalReplay>;
 
 /// The parsed contents of both journal files.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct JournalContents {
-    pub(crate) segments: BTreeMap<SegmentId, ReplaysByNonce>,
+    pub(crate) segments: SortedMap<SegmentId, ReplaysByNonce>,
     /// Generations up to this one have lost frames of unknown replicas.
     pub(crate) unknown_loss: Option<u64>,
     /// The log position at which each replica's frames ended that were dropped as a torn write.
-    pub(super) torn: BTreeMap<(SegmentId, Nonce), u64>,
+    pub(super) torn: SortedMap<(SegmentId, Nonce), u64>,
     /// The highest sequence seen.
     pub(super) sequence: u64,
 }

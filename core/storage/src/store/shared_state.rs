@@ -1,8 +1,9 @@
 //! State shared by all replicas of a store: id counters, in-flight jobs, the tail cache budget and open
 //! files.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
+use types::collections::{SortedMap, SortedSet};
 use types::{Instant, Offset, Rng, SegmentId};
 
 use super::flush_interval::FlushPacer;
@@ -62,17 +63,17 @@ pub(super) struct SharedState {
     pub(super) config: Config,
     pub(super) now: Instant,
     pub(super) actions: Vec<Action>,
-    jobs: BTreeMap<JobId, JobOwner>,
+    jobs: SortedMap<JobId, JobOwner>,
     next_job: u64,
     next_file: u64,
     rng: Rng,
     /// Replicas whose creation failed partway in this process, with their base offsets. Their directories are
     /// safe to overwrite.
-    pub(super) half_created: BTreeMap<SegmentId, Offset>,
+    pub(super) half_created: SortedMap<SegmentId, Offset>,
     /// Segments with a state log entry whose `copy.meta` is sealed.
-    pub(super) releasable: BTreeSet<SegmentId>,
+    pub(super) releasable: SortedSet<SegmentId>,
     /// Open files by last use.
-    open_lru: BTreeMap<u64, SegmentId>,
+    open_lru: SortedMap<u64, SegmentId>,
     /// Number of log files being opened or created.
     pub(super) opening: usize,
     /// Replicas waiting for a file descriptor, in FIFO order.
@@ -84,7 +85,7 @@ pub(super) struct SharedState {
     cached_bytes: usize,
     /// Replicas whose durable end has advanced since it was written to `copy.meta`, with the time of the
     /// last write.
-    pub(super) needs_checkpoint: BTreeMap<SegmentId, Instant>,
+    pub(super) needs_checkpoint: SortedMap<SegmentId, Instant>,
     pub(super) checkpoints: IdleCheckpoints,
     /// Log files of deleted replicas that are available for reuse, oldest first.
     pub(super) recycled: VecDeque<RecycledFile>,
@@ -101,7 +102,7 @@ pub(super) struct SharedState {
     pub(super) pending_quarantines: usize,
     pub(super) totals: super::Totals,
     /// Replicas with data to flush.
-    pub(super) dirty: BTreeSet<SegmentId>,
+    pub(super) dirty: SortedSet<SegmentId>,
     /// Round-robin cursor: the last replica of a flush group that could not include all dirty replicas.
     pub(super) flushed_last: Option<SegmentId>,
     /// Round-robin cursor: the last replica of a journal write that could not include all candidates.
@@ -120,19 +121,19 @@ impl SharedState {
             config,
             now: Instant::default(),
             actions: Vec::new(),
-            jobs: BTreeMap::new(),
+            jobs: SortedMap::new(),
             next_job: 0,
             next_file: 0,
             rng,
-            half_created: BTreeMap::new(),
-            releasable: BTreeSet::new(),
-            open_lru: BTreeMap::new(),
+            half_created: SortedMap::new(),
+            releasable: SortedSet::new(),
+            open_lru: SortedMap::new(),
             opening: 0,
             open_waiters: VecDeque::new(),
             next_use: 0,
             cached: VecDeque::new(),
             cached_bytes: 0,
-            needs_checkpoint: BTreeMap::new(),
+            needs_checkpoint: SortedMap::new(),
             checkpoints: IdleCheckpoints::default(),
             recycled: VecDeque::new(),
             recycling: 0,
@@ -144,7 +145,7 @@ impl SharedState {
             starting: true,
             pending_quarantines: 0,
             totals: super::Totals::default(),
-            dirty: BTreeSet::new(),
+            dirty: SortedSet::new(),
             flushed_last: None,
             journaled_last: None,
             meta_retries: VecDeque::new(),

@@ -11,9 +11,9 @@
 //! - A failure is logged and retried, and the entries stay in memory. Meanwhile replicas use `copy.meta`, and a
 //!   creation succeeds only if its own retry does.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use types::collections::{SortedMap, SortedSet};
 use types::{Instant, SegmentId, limits};
 
 use super::LogEvent;
@@ -33,11 +33,11 @@ const RECORD: u64 = RECORD_BYTES as u64;
 pub(super) struct StateLog {
     entries: Entries,
     /// Segments whose entry has changed since the last write was submitted.
-    changed: BTreeSet<SegmentId>,
+    changed: SortedSet<SegmentId>,
     /// Replicas whose task waits for the next write.
     waiters: Vec<SegmentId>,
     /// The last generation in which each forgotten entry appears, until the files no longer hold that.
-    forgotten: BTreeMap<SegmentId, u64>,
+    forgotten: SortedMap<SegmentId, u64>,
     /// When the next write is due, if one is needed.
     due: Option<Instant>,
     files: Option<[FileId; 2]>,
@@ -211,7 +211,7 @@ impl SharedState {
             log.generation = log.generation.saturating_add(1 + salt % GENERATION_STEP_MAX);
             second_file_step = Some(log.snapshot_steps(ordered, self.config.state_log_bytes_min, &mut steps));
         }
-        (log.changed, log.due) = (BTreeSet::new(), None);
+        (log.changed, log.due) = (SortedSet::new(), None);
         log.in_flight += 1;
         let (waiters, capacity) = (std::mem::take(&mut log.waiters), capacity.min(log.capacity));
         let write = StateWrite { files, generation: log.generation, waiters, second_file_step, capacity };

@@ -207,7 +207,9 @@ impl<K: Ord, V> SortedMap<K, V> {
 
 impl<K, V> SortedMap<K, V> {
     /// The least size at which a chunk splits. Large rows take longer to shift.
-    const CHUNK_ROWS: usize = if size_of::<(K, V)>() <= 64 { 64 } else { 16 };
+    const CHUNK_ROWS: usize = if size_of::<(K, V)>() <= 64 { 32 } else { 16 };
+    /// The capacity of a new map, which most never outgrow.
+    const FIRST_ROWS: usize = 10;
 
     #[must_use]
     pub const fn new() -> Self {
@@ -311,7 +313,7 @@ impl<K, V> SortedMap<K, V> {
     #[inline(never)]
     pub(super) fn insert_at(&mut self, mut place: Place, row: (K, V)) -> Place {
         if self.chunks.is_empty() {
-            self.chunks.insert(0, Vec::new());
+            self.chunks.insert(0, Vec::with_capacity(Self::FIRST_ROWS));
         }
         let chunk_count = self.chunks.len();
         let rows = &mut self.chunks.as_mut_slice()[place.chunk];

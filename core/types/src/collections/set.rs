@@ -20,6 +20,10 @@ impl<T: Ord> SortedSet<T> {
         self.0.contains_key(item)
     }
 
+    pub fn get(&self, item: &T) -> Option<&T> {
+        Some(self.0.get_key_value(item)?.0)
+    }
+
     pub fn insert(&mut self, item: T) -> bool {
         self.0.insert(item, ()).is_none()
     }

@@ -6,12 +6,11 @@ mod retention;
 mod stage;
 mod tier;
 
-use std::collections::BTreeMap;
-
 use archive::exports::Topic;
 use archive::restore::{Inventory, Mode};
 use client::topic_setup::Limit;
 use serde::Serialize;
+use types::collections::SortedMap;
 use types::{TopicId, TopicName, WallTime};
 use wire::tier_status::{Status, TierState};
 
@@ -216,7 +215,7 @@ impl Prepared<'_> {
 
 /// Narrows the backup to the chosen topics. Returns warnings about what it lacks.
 fn select(backup: &mut Backup<'_>, options: &RestoreOptions) -> Result<Vec<String>> {
-    let (mut chosen, mut warnings) = (BTreeMap::new(), Vec::new());
+    let (mut chosen, mut warnings) = (SortedMap::new(), Vec::new());
     for name in &options.topics {
         let missing = || Error::NotFound(format!("backup {} has no topic {name}", backup.manifest.round));
         let mut topic = backup.find(name).ok_or_else(missing)?.clone();
@@ -277,13 +276,13 @@ fn select(backup: &mut Backup<'_>, options: &RestoreOptions) -> Result<Vec<Strin
 /// Removes the topics that an earlier run has published, with a warning each. Fails if others are in the way.
 async fn skip_restored(
     cluster: &Cluster,
-    topics: &mut BTreeMap<TopicId, Topic>,
+    topics: &mut SortedMap<TopicId, Topic>,
     allows_others: bool,
     stays_trashed: impl Fn(&Topic) -> bool,
     ids: impl Fn(&Topic) -> TopicIds,
 ) -> Result<Vec<String>> {
     let (mut warnings, mut conflicts) = (Vec::new(), Vec::new());
-    let mut by_name = BTreeMap::new();
+    let mut by_name = SortedMap::new();
     for (id, topic) in topics.iter().filter(|(_, topic)| !stays_trashed(topic)) {
         by_name.insert(topic.export.topic().1.name.to_string(), *id);
     }

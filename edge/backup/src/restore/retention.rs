@@ -2,14 +2,13 @@
 //!
 //! The broker applies its own rules to one topic at a time. Only the size limit of a node spans topics.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use client::topic_setup::Limit;
 use metadata::machine::Version;
 use metadata::vnode::{Export, Segment};
 use serde_json::Value;
 use types::NodeId;
+use types::collections::SortedMap;
 use types::settings::{RETENTION_MS, RETENTION_TOPIC_BYTES};
 use wire::Payload;
 use wire::backup::{Expiry, Request, Response};
@@ -119,7 +118,7 @@ impl Target<'_> {
     }
 
     async fn forecast(&mut self, plans: &mut [Plan]) -> Result<Forecast> {
-        let (mut topics, mut by_node, mut unplaced) = (Vec::new(), BTreeMap::<NodeId, u64>::new(), 0);
+        let (mut topics, mut by_node, mut unplaced) = (Vec::new(), SortedMap::<NodeId, u64>::new(), 0);
         let mut add = |row: &Segment| {
             row.replicas.iter().for_each(|node| *by_node.entry(*node).or_default() += row.sealed_bytes());
         };

@@ -1,11 +1,10 @@
 //! Restores into the target's own location: by copying uploads to it, or by taking over the source.
 
-use std::collections::BTreeMap;
-
 use archive::manifest::Origin;
 use archive::restore::Row;
 use archive::upload::{self, Piece};
 use metadata::vnode::Remote;
+use types::collections::SortedMap;
 use types::{SegmentId, TopicId};
 use wire::tier::{Request, Response};
 use wire::tier_status::{Status, TierState};
@@ -28,7 +27,7 @@ pub(super) async fn status(cluster: &Cluster) -> Result<Status> {
 pub(super) struct Destination {
     uploader: Uploader,
     /// What an interrupted run has uploaded.
-    earlier: BTreeMap<SegmentId, Piece>,
+    earlier: SortedMap<SegmentId, Piece>,
 }
 
 fn out_of_reach(cause: impl std::fmt::Display) -> Error {

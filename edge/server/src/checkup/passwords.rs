@@ -2,10 +2,10 @@
 //!
 //! The stored hash is tested directly. That is no login, so it counts toward no lockout or rate limit.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use broker::Node;
+use types::collections::SortedMap;
 use views::checkup::{Check, Finding, Status};
 
 use crate::identity::{Auth, Overloaded, STANDARD_USERS};
@@ -13,7 +13,7 @@ use crate::identity::{Auth, Overloaded, STANDARD_USERS};
 /// Tests each stored hash once, in the hashing pool, with at most one test per user in flight.
 pub(super) struct Passwords {
     auth: Arc<Auth>,
-    tests: BTreeMap<&'static str, Arc<HashTest>>,
+    tests: SortedMap<&'static str, Arc<HashTest>>,
 }
 
 struct HashTest {
@@ -29,7 +29,7 @@ impl std::fmt::Debug for Passwords {
 
 impl Passwords {
     pub(super) fn new(auth: Arc<Auth>) -> Self {
-        Self { auth, tests: BTreeMap::new() }
+        Self { auth, tests: SortedMap::new() }
     }
 
     pub(super) fn check(&mut self, node: &Node) -> Vec<Finding> {

@@ -1,9 +1,9 @@
 //! Forwards peer connection events to the core, with backpressure.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tokio::sync::{mpsc, watch};
+use types::collections::SortedSet;
 use types::{ControlPlaneId, NodeId};
 
 use super::{FatalSender, GossipRoutes, discovery};
@@ -23,7 +23,7 @@ pub(super) async fn run(
     connected_since: watch::Sender<Option<tokio::time::Instant>>,
     fatal_tx: FatalSender,
 ) {
-    let mut admitted = AdmittedPeers { control_plane, nodes: BTreeSet::new() };
+    let mut admitted = AdmittedPeers { control_plane, nodes: SortedSet::new() };
     let mut received = Vec::new();
     while events.recv_many(&mut received, BATCH_MAX).await > 0 {
         let mut accepted = Vec::with_capacity(received.len());
@@ -48,7 +48,7 @@ pub(super) async fn run(
 /// The peers that were reported to the core as connected.
 struct AdmittedPeers {
     control_plane: ControlPlaneId,
-    nodes: BTreeSet<NodeId>,
+    nodes: SortedSet<NodeId>,
 }
 
 impl AdmittedPeers {
@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn events_from_other_clusters_are_dropped() {
-        let mut admitted = AdmittedPeers { control_plane: ControlPlaneId(1), nodes: BTreeSet::new() };
+        let mut admitted = AdmittedPeers { control_plane: ControlPlaneId(1), nodes: SortedSet::new() };
         let up = |node, control_plane: Option<u128>| {
             let identity = PeerIdentity {
                 control_plane: control_plane.map(ControlPlaneId),

@@ -3,7 +3,7 @@
 //! The task owns the socket, the timer and the incarnation file. It starts only after a peer has stayed
 //! connected for `START_DELAY`, so a process that the cluster is about to reject never announces itself.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use membership::{Action, Address, Event, Key, Membership, Status};
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
+use types::collections::{SortedMap, SortedSet};
 use types::{Incarnation, NodeId, limits};
 
 use super::gossip_routes::{GossipRoutes, Route};
@@ -109,8 +110,8 @@ impl Gossip {
             log_dir: self.log_dir,
             clock: self.clock,
             seeds: self.seeds,
-            known: BTreeSet::new(),
-            reported: BTreeMap::new(),
+            known: SortedSet::new(),
+            reported: SortedMap::new(),
             peers: self.peers,
             core: self.core,
             fatal_tx: self.fatal_tx,
@@ -160,9 +161,9 @@ struct GossipLoop {
     clock: Clock,
     seeds: Vec<String>,
     /// The nodes most recently registered in the cluster metadata.
-    known: BTreeSet<NodeId>,
+    known: SortedSet<NodeId>,
     /// The last status reported to the core for each node.
-    reported: BTreeMap<NodeId, (Incarnation, Status)>,
+    reported: SortedMap<NodeId, (Incarnation, Status)>,
     /// Resolves node names: gossip can report a member before it has learned its name.
     peers: Peers,
     core: mpsc::Sender<PeerInput>,
@@ -218,11 +219,11 @@ impl GossipLoop {
 
     /// Sets the gossip seeds to the registered and configured addresses, and forgets removed nodes.
     async fn on_nodes_changed(&mut self, nodes: Vec<(NodeId, String)>) {
-        let known: BTreeSet<NodeId> = nodes.iter().map(|(node, _)| *node).collect();
+        let known: SortedSet<NodeId> = nodes.iter().map(|(node, _)| *node).collect();
         let removed: Vec<NodeId> = self.known.difference(&known).copied().collect();
         self.known = known;
         let addresses = nodes.into_iter().map(|(_, address)| address).chain(self.seeds.iter().cloned());
-        let addresses: BTreeSet<String> = addresses.collect();
+        let addresses: SortedSet<String> = addresses.collect();
         let seeds = addresses.iter().filter_map(|address| Address::new(address.as_bytes()).ok()).collect();
         self.step(Event::SetSeeds(seeds)).await;
         for node in removed {

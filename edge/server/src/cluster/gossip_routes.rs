@@ -1,12 +1,12 @@
 //! Carries gossip inside the peer connections when they use TLS, so that no peer traffic bypasses it.
 
-use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use peer::Message;
 use tokio::sync::mpsc;
 use types::NodeId;
+use types::collections::SortedMap;
 
 use crate::peer::PeerEvent;
 
@@ -23,7 +23,7 @@ pub(super) enum Route {
 pub(super) struct GossipRoutes {
     has_tls: bool,
     /// The advertised address of each connected peer.
-    peers: Mutex<BTreeMap<NodeId, String>>,
+    peers: Mutex<SortedMap<NodeId, String>>,
     packets: mpsc::Sender<Bytes>,
 }
 
@@ -60,7 +60,7 @@ impl GossipRoutes {
         !self.has_tls
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, String>> {
+    fn lock(&self) -> MutexGuard<'_, SortedMap<NodeId, String>> {
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

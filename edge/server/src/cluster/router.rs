@@ -3,12 +3,11 @@
 //!
 //! The router maps the core's call ids to per-connection calls. It runs on the core thread and never blocks.
 
-use std::collections::BTreeMap;
-
 use broker::{CallId, Event, PeerEvent as CorePeerEvent, RpcId};
 use peer::{Message, PeerIdentity};
 use tokio::sync::watch;
 use types::NodeId;
+use types::collections::SortedMap;
 
 use super::FatalSender;
 use crate::driver::PeerInput;
@@ -23,7 +22,7 @@ pub(crate) struct PeerRouter {
     registered_nodes: watch::Sender<Vec<(NodeId, String)>>,
     calls: InboundCalls,
     /// Commands buffered until the end of the current event batch.
-    outgoing: BTreeMap<NodeId, Vec<Command>>,
+    outgoing: SortedMap<NodeId, Vec<Command>>,
     /// RPCs that could not be sent and must be reported to the core as failed.
     unsent: Vec<(NodeId, RpcId)>,
 }
@@ -49,8 +48,8 @@ impl Transport {
 #[derive(Debug, Default)]
 struct InboundCalls {
     last_id: u64,
-    by_id: BTreeMap<CallId, (NodeId, Caller)>,
-    by_caller: BTreeMap<Caller, CallId>,
+    by_id: SortedMap<CallId, (NodeId, Caller)>,
+    by_caller: SortedMap<Caller, CallId>,
 }
 
 impl InboundCalls {
@@ -100,7 +99,7 @@ impl PeerRouter {
         seeds: Vec<String>,
         registered_nodes: watch::Sender<Vec<(NodeId, String)>>,
     ) -> Self {
-        let (outgoing, unsent) = (BTreeMap::new(), Vec::new());
+        let (outgoing, unsent) = (SortedMap::new(), Vec::new());
         Self { transport, seeds, registered_nodes, calls: InboundCalls::default(), outgoing, unsent }
     }
 

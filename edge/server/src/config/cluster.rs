@@ -2,12 +2,12 @@
 //!
 //! The seed list drives discovery on the first startup. After that, the cluster metadata defines membership.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use broker::control::bootstrap::{Quorum, Role};
 use broker::{Placement, Rebalance, Timing};
+use types::collections::SortedMap;
 use types::limits;
 
 use super::Values;
@@ -51,7 +51,7 @@ pub struct Cluster {
     pub(crate) replace_after: Duration,
     pub(crate) machine_version_pin: Option<broker::MachineVersion>,
     /// This node's placement attributes, such as its rack or zone.
-    pub(crate) attributes: BTreeMap<Arc<str>, Arc<str>>,
+    pub(crate) attributes: SortedMap<Arc<str>, Arc<str>>,
     /// Placement constraints for Raft members and segment replicas.
     pub(crate) placement: Placement,
     /// Duration and renewal timing of the cluster lease.
@@ -254,9 +254,9 @@ fn rebalance(values: &Values) -> Option<Rebalance> {
     values.flag("AUTO_REBALANCE").then_some(Rebalance { interval, stabilization })
 }
 
-fn attributes(values: &mut Values) -> BTreeMap<Arc<str>, Arc<str>> {
+fn attributes(values: &mut Values) -> SortedMap<Arc<str>, Arc<str>> {
     let pairs = values.pairs("NODE_ATTRIBUTES").into_iter().map(|(key, value)| (key.into(), value.into()));
-    let attributes: BTreeMap<Arc<str>, Arc<str>> = pairs.collect();
+    let attributes: SortedMap<Arc<str>, Arc<str>> = pairs.collect();
     let has_valid_length = |text: &str| (1..=limits::NODE_ATTRIBUTE_BYTES_MAX).contains(&text.len());
     let all_valid = attributes.iter().all(|(key, value)| has_valid_length(key) && has_valid_length(value));
     if !all_valid || attributes.len() > limits::NODE_ATTRIBUTES_MAX {

@@ -1,7 +1,8 @@
 //! Settings of mutual TLS between nodes, from three variables or from an options file.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+
+use types::collections::SortedMap;
 
 use super::{Environment, Values, cluster, tls};
 use crate::peer::Tls;
@@ -65,7 +66,7 @@ fn check_plaintext(values: &mut Values, production: bool) {
 fn read_options(path: &Path, host: &str) -> Result<Settings, String> {
     let content = files::read(path).map_err(|error| error.0)?;
     let content = String::from_utf8_lossy(&content);
-    let mut options = BTreeMap::new();
+    let mut options = SortedMap::new();
     for (line, number) in content.lines().map(str::trim).zip(1..) {
         match line.split_once('=').map(|(name, value)| (name.trim(), value.trim())) {
             _ if line.is_empty() || line.starts_with('#') => {}

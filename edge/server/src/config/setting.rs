@@ -3,11 +3,11 @@
 //! A [`ValueType`] parses one value in isolation, and never clamps it or falls back to a default. Checks
 //! across settings are in `assemble`.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use types::collections::SortedSet;
 
 use views::quantity;
 
@@ -146,7 +146,7 @@ impl ValueType {
             Self::List => Some(list()),
             Self::Networks => items().all(|item| network(item).is_some()).then(list),
             Self::Pairs => {
-                let mut keys = BTreeSet::new();
+                let mut keys = SortedSet::new();
                 items().all(|item| pair(item).is_some_and(|(key, _)| keys.insert(key))).then(list)
             }
         }

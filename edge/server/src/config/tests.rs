@@ -1,7 +1,7 @@
 //! Tests that hold for every declared setting, and tests of names and sources.
 #![allow(clippy::unwrap_used)]
 
-use std::collections::BTreeSet;
+use types::collections::SortedSet;
 
 use super::setting::{Effect, Setting, ValueType};
 use super::*;
@@ -111,7 +111,7 @@ fn every_value_is_understood_or_refused_with_its_name_and_origin() {
 
 #[test]
 fn declarations_are_consistent() {
-    let mut names: BTreeSet<&str> = list::CLIENT_VARIABLES.iter().copied().collect();
+    let mut names: SortedSet<&str> = list::CLIENT_VARIABLES.iter().copied().collect();
     for setting in list::all() {
         let Setting { name, value_type, .. } = setting;
         assert!(setting.names().all(|name| names.insert(name)), "{name} is declared twice");

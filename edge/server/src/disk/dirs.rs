@@ -4,13 +4,13 @@
 //! The scheduler never fsyncs one directory on two threads at once, which matters because the kernel reports
 //! a failure only once per descriptor.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use rustix::fs::{Mode, OFlags};
 use storage::disk::{Dir, ErrorKind, Name};
+use types::collections::{SortedMap, SortedSet};
 
 use super::counters::Counters;
 use super::failure::{self, Failure};
@@ -23,9 +23,9 @@ const FLAGS: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOE
 
 #[derive(Debug, Default)]
 struct State {
-    open: BTreeMap<Name, Arc<OwnedFd>>,
+    open: SortedMap<Name, Arc<OwnedFd>>,
     /// Directories whose fsync failed with an I/O error. A successful retry would not prove durability.
-    poisoned: BTreeSet<Dir>,
+    poisoned: SortedSet<Dir>,
 }
 
 /// The data directory and its immediate subdirectories.

@@ -10,7 +10,6 @@
 //! - A link outlives its descriptors, because the store journals appends for logs that it has closed. It ends
 //!   when the broker itself removes or renames the file, so there is at most one per file on disk.
 
-use std::collections::BTreeMap;
 use std::fs::Metadata;
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -24,6 +23,7 @@ use storage::disk::{ErrorKind, Name, Path};
 use storage::format::{journal, state_log};
 use storage::segment::layout;
 use types::SegmentId;
+use types::collections::SortedMap;
 
 use super::failure::{self, Failure};
 
@@ -100,7 +100,7 @@ pub(super) struct Link {
 #[derive(Debug)]
 pub(super) struct Links {
     root: PathBuf,
-    links: Mutex<BTreeMap<Key, Arc<Link>>>,
+    links: Mutex<SortedMap<Key, Arc<Link>>>,
 }
 
 impl Links {

@@ -2,7 +2,6 @@
 //!
 //! [`Shared`] holds the directories and open files for all threads. Each thread has its own [`Volume`].
 
-use std::collections::BTreeMap;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
@@ -12,6 +11,7 @@ use rustix::io::Errno;
 use storage::disk::scheduler::{FileSystem, LastBlock, WriteCall};
 use storage::disk::{Dir, Entry, ErrorKind, FileId, Name, Output, Path, Step};
 use storage::segment::layout;
+use types::collections::SortedMap;
 use types::limits::READ_WINDOW_BYTES;
 
 use super::counters::Counters;
@@ -28,7 +28,7 @@ use super::root::{LOCK_NAME, Root};
 #[derive(Debug)]
 pub(super) struct Shared {
     dirs: Dirs,
-    files: RwLock<BTreeMap<FileId, Arc<OpenFile>>>,
+    files: RwLock<SortedMap<FileId, Arc<OpenFile>>>,
     /// `None` if direct I/O is off, which also disables drop-behind.
     direct: Option<DirectFdCache>,
     pub(super) counters: Counters,

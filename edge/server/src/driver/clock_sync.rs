@@ -1,11 +1,11 @@
 //! Drives [`ClusterClock`]: exchanges clock samples with peers, and reports skew and retention holds.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use broker::cluster_clock::{ClusterClock, PROBE_INTERVAL, Reading, Step, TOLERANCE_MS};
 use broker::{Actions, Event, Node, PeerEvent};
 use peer::Message;
+use types::collections::SortedSet;
 use types::{Instant, NodeId, WallTime};
 
 use crate::boot::clock_steps::ClockSteps;
@@ -25,7 +25,7 @@ pub(super) struct ClockSync {
     wall: WallTime,
     /// The reading that the node last received.
     reading: Reading,
-    connected: BTreeSet<NodeId>,
+    connected: SortedSet<NodeId>,
     /// Whether the node has started serving, and so knows the registered nodes.
     is_serving: bool,
     tick_due: Instant,

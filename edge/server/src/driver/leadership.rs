@@ -2,17 +2,17 @@
 //!
 //! Sampling bounds the log to two short lines per interval, however many vnodes change hands.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use broker::Node;
 use types::VnodeId;
+use types::collections::SortedSet;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct LeadershipLog {
-    led: BTreeSet<VnodeId>,
+    led: SortedSet<VnodeId>,
     sampled_at: Option<Instant>,
 }
 

@@ -3,7 +3,6 @@
 //! A member of the cluster Raft group learns of a quorum from its leader's heartbeats. Other nodes get no
 //! heartbeats, so the reporter asks the leader for a read index, which only a quorum can confirm.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -11,6 +10,7 @@ use broker::{Event, JoinCheck, Node, PeerEvent, Registration, RpcId};
 use peer::Message;
 use peer::message::ReadIndexReply;
 use types::NodeId;
+use types::collections::SortedSet;
 
 use super::leadership::LeadershipLog;
 use crate::boot::joining;
@@ -32,7 +32,7 @@ pub(super) struct Reporter {
     probed_at: Instant,
     next_rpc: u64,
     /// The nodes named as leader since the last round of probes.
-    leaders: BTreeSet<NodeId>,
+    leaders: SortedSet<NodeId>,
     /// Where the search for a leader continues in the list of peers.
     search_from: usize,
     leadership: LeadershipLog,
@@ -55,7 +55,7 @@ impl Reporter {
             quorum_at: now,
             probed_at: now,
             next_rpc: PROBE_RPC_BASE,
-            leaders: BTreeSet::new(),
+            leaders: SortedSet::new(),
             search_from: 0,
             leadership: LeadershipLog::default(),
             joining: raft_dir.and_then(joining::find).map(|marker| Joining {

@@ -5,13 +5,13 @@
 //! does not wait behind a backlog from addresses that have not failed yet.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
+use types::collections::SortedMap;
 
 use super::password::{HASH_BYTES_MAX, PasswordPolicy};
 
@@ -42,7 +42,7 @@ type Position = (Priority, Reverse<u64>);
 #[derive(Default)]
 struct State {
     /// A job gets `false` if it is rejected after it was queued.
-    jobs: BTreeMap<Position, Box<dyn FnOnce(bool) + Send>>,
+    jobs: SortedMap<Position, Box<dyn FnOnce(bool) + Send>>,
     submitted: u64,
     is_closed: bool,
 }

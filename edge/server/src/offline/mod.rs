@@ -8,7 +8,6 @@ mod rebuild_meta;
 mod recover;
 mod topic;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -20,6 +19,7 @@ use storage::format::state_log::{self, Health};
 use storage::raft_log::SalvagedLog;
 use storage::salvage::Journal;
 use storage::segment::layout;
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, SegmentId, TopicId};
 
 pub(crate) use install::check_finished;
@@ -38,7 +38,7 @@ pub struct NodeData {
     pub problems: Vec<String>,
     log_dir: PathBuf,
     /// The names in the log directory.
-    entries: BTreeSet<String>,
+    entries: SortedSet<String>,
     catalog: SalvagedCatalog,
     journal: Journal,
     journal_unreadable: bool,
@@ -64,7 +64,7 @@ impl NodeData {
 
     fn load(log_dir: &Path, raft_dir: &Path, _locks: [Option<File>; 2]) -> io::Result<Self> {
         check_finished(raft_dir)?;
-        let entries: BTreeSet<String> = files::list(log_dir)?.into_iter().collect();
+        let entries: SortedSet<String> = files::list(log_dir)?.into_iter().collect();
         let mut problems = Vec::new();
         let state = read_state_log(log_dir);
         let journal =
@@ -149,7 +149,7 @@ impl NodeData {
     pub fn topics(&self) -> Vec<Topic> {
         let catalog = &self.catalog;
         let listed = catalog.names.keys().filter(|id| catalog.has_topic(**id));
-        let mut segments: BTreeMap<_, _> = listed.map(|id| (*id, BTreeSet::new())).collect();
+        let mut segments: SortedMap<_, _> = listed.map(|id| (*id, SortedSet::new())).collect();
         let local = self
             .entries
             .iter()

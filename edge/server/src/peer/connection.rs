@@ -4,7 +4,7 @@
 //! Reading, writing and event delivery proceed independently. A peer that stops reading does not block input
 //! from it, and a full event queue does not block output to it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use peer::{CallId, Error, Link, Peer, PeerIdentity, Received, Refusal, SendError
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep_until, timeout, timeout_at};
+use types::collections::SortedMap;
 use types::{NodeId, VectoredBuf};
 
 use super::table::{CommandReceiver, CommandSender, Entry, LastReceived};
@@ -79,8 +80,8 @@ struct Connection {
     close: (mpsc::Sender<CloseRequest>, mpsc::Receiver<CloseRequest>),
     /// Events waiting for queue capacity, with the flow-control credit they hold. The windows bound its size.
     pending: VecDeque<(PeerEvent, Option<WindowPermit>)>,
-    tokens: BTreeMap<CallId, u64>,
-    calls: BTreeMap<u64, CallId>,
+    tokens: SortedMap<CallId, u64>,
+    calls: SortedMap<u64, CallId>,
     /// A slot in the limit on unauthenticated connections, released after the handshake.
     handshake_slot: Option<(ConnectionSlot, Descriptor)>,
     last_received: LastReceived,
@@ -109,8 +110,8 @@ pub(super) async fn run(
         commands: CommandSender::new(shared.queue_max),
         close: mpsc::channel(1),
         pending: VecDeque::new(),
-        tokens: BTreeMap::new(),
-        calls: BTreeMap::new(),
+        tokens: SortedMap::new(),
+        calls: SortedMap::new(),
         handshake_slot,
         last_received: LastReceived::default(),
         shared,

@@ -3,7 +3,6 @@
 //! Each target has a task that resolves the name on every attempt, tries each address and backs off after a
 //! failure. The task is idle while the node last seen at that address has a direct connection.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +13,7 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use types::collections::SortedMap;
 use types::{Backoff, Instant, Rng, limits};
 
 use super::connection::{self, Transport};
@@ -40,7 +40,7 @@ pub(super) async fn supervise(
 ) {
     let mut tasks = JoinSet::new();
     // Dropping a sender stops that task from dialing, but leaves its connection open.
-    let mut dialers: BTreeMap<Target, watch::Sender<bool>> = BTreeMap::new();
+    let mut dialers: SortedMap<Target, watch::Sender<bool>> = SortedMap::new();
     loop {
         let current = targets.borrow_and_update().clone();
         dialers.retain(|target, _| current.contains(target));

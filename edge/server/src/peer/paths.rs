@@ -3,12 +3,12 @@
 //! A fault of one node's network affects all its links, but shows first on the busiest. Unless the others are
 //! tested at once, the node stays half connected: it keeps its ranges, and some nodes cannot reach them.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use peer::{Error, PathTest, PeerIdentity};
 use tokio::sync::watch;
+use types::collections::SortedMap;
 use types::{Incarnation, NodeId};
 
 use super::{CloseCause, Shared};
@@ -16,7 +16,7 @@ use super::{CloseCause, Shared};
 #[derive(Debug)]
 pub(super) struct Paths {
     /// The process of each registered node whose connection has broken before.
-    broken: Mutex<BTreeMap<NodeId, Incarnation>>,
+    broken: Mutex<SortedMap<NodeId, Incarnation>>,
     /// A connection has broken since a path was last refused.
     has_new_break: AtomicBool,
     /// Each value asks all connections for a test.

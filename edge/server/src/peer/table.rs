@@ -9,13 +9,13 @@
 //! that connection keeps receiving data, two processes are running on clones of one data directory. The newer
 //! process is refused, because its data may be stale.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use peer::Refusal;
 use tokio::sync::{mpsc, watch};
+use types::collections::SortedMap;
 use types::{Incarnation, Instant, NodeId};
 
 use super::{CloseRequest, Command, EnqueueError};
@@ -143,8 +143,8 @@ enum Decision {
 /// The active connection of each connected node.
 #[derive(Debug)]
 pub(super) struct ConnectionTable {
-    entries: Mutex<BTreeMap<NodeId, Entry>>,
-    contenders: Mutex<BTreeMap<NodeId, Contender>>,
+    entries: Mutex<SortedMap<NodeId, Entry>>,
+    contenders: Mutex<SortedMap<NodeId, Contender>>,
     /// Notified on every change to `entries`.
     changes: watch::Sender<()>,
 }
@@ -154,7 +154,7 @@ impl ConnectionTable {
         Self { entries: Mutex::default(), contenders: Mutex::default(), changes: watch::Sender::new(()) }
     }
 
-    fn entries(&self) -> MutexGuard<'_, BTreeMap<NodeId, Entry>> {
+    fn entries(&self) -> MutexGuard<'_, SortedMap<NodeId, Entry>> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -1,6 +1,5 @@
 //! Tests of peer connections, with several nodes in one process over real TCP.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use peer::message::{RaftGroupMessage, ReadIndexReply};
@@ -9,6 +8,7 @@ use rcgen::{CertificateParams, Issuer, KeyPair};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
+use types::collections::{SortedMap, SortedSet};
 use types::{Incarnation, RaftIndex, VnodeId, limits};
 
 use super::*;
@@ -313,8 +313,8 @@ async fn full_mesh_keeps_one_connection_per_pair() {
         node.dial(&nodes.iter().filter(|other| other.address != node.address).collect::<Vec<_>>());
     }
     // `Up` and `Down` must alternate per node, and every node must eventually reach every other.
-    let mut is_up: Vec<BTreeMap<NodeId, bool>> = vec![BTreeMap::new(); 3];
-    let mut received_from: Vec<BTreeSet<NodeId>> = vec![BTreeSet::new(); 3];
+    let mut is_up: Vec<SortedMap<NodeId, bool>> = vec![SortedMap::new(); 3];
+    let mut received_from: Vec<SortedSet<NodeId>> = vec![SortedSet::new(); 3];
     let deadline = Instant::now() + TIMEOUT;
     while received_from.iter().any(|received_from| received_from.len() < 2) {
         assert!(Instant::now() < deadline, "{is_up:?} {received_from:?}");

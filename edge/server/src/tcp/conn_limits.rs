@@ -8,7 +8,7 @@
 //! never stop the port from accepting. Beyond the cap, connections are closed silently.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use types::collections::SortedMap;
 
 use crate::fd_limit::PortShare;
 
@@ -54,7 +55,7 @@ struct Counts {
     protected: usize,
     by_address: HashMap<IpAddr, usize>,
     /// The connections that have not logged in, by address and slot number. No inner map is empty.
-    pending: HashMap<IpAddr, BTreeMap<u64, Pending>>,
+    pending: HashMap<IpAddr, SortedMap<u64, Pending>>,
     last_number: u64,
     /// The arrivals that count toward `FLOOD_ARRIVALS`, and the time of the latest.
     flood: Option<(usize, Instant)>,
@@ -151,7 +152,7 @@ impl Counts {
     fn evict_oldest(&mut self, victim: IpAddr, newcomer: IpAddr, now: Instant) -> Option<()> {
         let slots = self.pending.get(&victim)?;
         let (&number, oldest) = slots.first_key_value()?;
-        let has_more = slots.len() > self.pending.get(&newcomer).map_or(0, BTreeMap::len);
+        let has_more = slots.len() > self.pending.get(&newcomer).map_or(0, SortedMap::len);
         if !has_more && now < oldest.since + LOGIN_GRACE {
             let earlier = self.flood.filter(|&(_, at)| now < at + LOGIN_GRACE).map_or(0, |(count, _)| count);
             self.flood = Some((earlier + 1, now));

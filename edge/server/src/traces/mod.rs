@@ -9,7 +9,7 @@
 
 mod export;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::time::{Duration, SystemTime};
 
 use broker::{
@@ -23,6 +23,7 @@ use opentelemetry::{Context, KeyValue};
 use opentelemetry_sdk::trace::{SdkTracer, SdkTracerProvider, Span};
 use peer::Message;
 use peer::message::primary::{Outcome, TraceParent};
+use types::collections::SortedMap;
 use types::{NodeId, RangeId};
 
 pub(crate) use self::export::{Settings, start};
@@ -38,9 +39,9 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Traces {
     provider: SdkTracerProvider,
     tracer: SdkTracer,
-    open: BTreeMap<Requester, OpenRequest>,
+    open: SortedMap<Requester, OpenRequest>,
     /// The requester of each sub-batch in the forwarding RPCs of the current event batch.
-    forwarded: BTreeMap<RpcId, Vec<Requester>>,
+    forwarded: SortedMap<RpcId, Vec<Requester>>,
     /// Parents that wait for their append, by sender, range and index.
     announced: HashMap<(NodeId, RangeId, u32), TraceParent>,
 }
@@ -52,7 +53,7 @@ struct OpenRequest {
     parent: SpanContext,
     root: Option<Span>,
     /// For each local range, `malachi.broker.produce` and then its commits.
-    ranges: BTreeMap<RangeId, Vec<Span>>,
+    ranges: SortedMap<RangeId, Vec<Span>>,
 }
 
 impl Traces {
@@ -62,8 +63,8 @@ impl Traces {
         Self {
             provider,
             tracer,
-            open: BTreeMap::new(),
-            forwarded: BTreeMap::new(),
+            open: SortedMap::new(),
+            forwarded: SortedMap::new(),
             announced: HashMap::new(),
         }
     }
@@ -121,7 +122,7 @@ impl Traces {
                             true,
                             TraceState::NONE,
                         );
-                        let request = OpenRequest { parent, root: None, ranges: BTreeMap::new() };
+                        let request = OpenRequest { parent, root: None, ranges: SortedMap::new() };
                         self.open.insert(Requester::Peer { node, call: *call, index }, request);
                     }
                 }
@@ -246,7 +247,7 @@ impl Traces {
         }
         let span = self.sample(name, topic)?;
         let request =
-            OpenRequest { parent: span.span_context().clone(), root: Some(span), ranges: BTreeMap::new() };
+            OpenRequest { parent: span.span_context().clone(), root: Some(span), ranges: SortedMap::new() };
         self.open.entry(Requester::Client(id)).or_insert(request).root.as_mut()
     }
 

@@ -3,9 +3,8 @@
 //! Clients cannot fetch a single range, but they may present any cursor. A synthetic cursor points at the
 //! start of one range and at the end of all others.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
+use types::collections::SortedMap;
 use types::cursor::{Cursor, SpanPosition};
 use types::{KeySpan, Offset, RangeSeq};
 use wire::{Payload, Request, Response};
@@ -118,8 +117,8 @@ impl World {
     fn check_placement(&mut self, name: usize, logs: &[Vec<RecordId>]) -> Result<(), Violation> {
         let Some(topic) = self.model.current(name) else { return Ok(()) };
         let log = &topic.log;
-        let mut occurrences: BTreeMap<RecordId, usize> = BTreeMap::new();
-        let mut next: BTreeMap<usize, usize> = BTreeMap::new();
+        let mut occurrences: SortedMap<RecordId, usize> = SortedMap::new();
+        let mut next: SortedMap<usize, usize> = SortedMap::new();
         // Children have higher numbers than their parents, so this visits each key's records in order.
         for (number, range) in topic.ranges.iter() {
             let id = topic.range_id(number);

@@ -7,10 +7,10 @@
 //! The model learns assignments from the cursors that members receive. Once a later generation assigns a span
 //! to another member, an older cursor no longer commits that span.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use bytes::Bytes;
+use types::collections::{SortedMap, SortedSet};
 
 use super::keyspace::{Span, contains};
 use super::position::{CommitEffect, Position};
@@ -145,15 +145,15 @@ pub(in super::super) struct Members {
     /// Generation and member count of the last logged assignment.
     pub(in super::super) assignment: Option<(u64, usize)>,
     /// Each member's key spans, by generation.
-    assignments: BTreeMap<u64, BTreeMap<Bytes, Vec<Span>>>,
+    assignments: SortedMap<u64, SortedMap<Bytes, Vec<Span>>>,
     /// Time of each member's last activity, in microseconds.
-    last_seen: BTreeMap<Bytes, u64>,
+    last_seen: SortedMap<Bytes, u64>,
     /// Members whose last request was to leave.
-    left: BTreeSet<Bytes>,
+    left: SortedSet<Bytes>,
     /// Whether a range waits for its previous owner, so that nobody reads it.
     pub(in super::super) is_handing_over: bool,
     /// The connection on which each member last fetched or subscribed.
-    connections: BTreeMap<Bytes, u64>,
+    connections: SortedMap<Bytes, u64>,
     /// The last logged assignment, unless it was replaced within the same step.
     pub(in super::super) shares: Option<crate::invariants::delivery::Shares>,
 }

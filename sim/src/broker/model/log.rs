@@ -4,10 +4,10 @@
 //! records for one key are stored atomically, as are its keyless records, because each set goes to one range.
 //! A request that spans several ranges may fail partially.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
+use types::collections::SortedMap;
 use wire::{Effect, Reason};
 
 use super::{BootId, CallId, keyspace};
@@ -92,13 +92,13 @@ pub(in super::super) struct Log {
     pub(super) topic: &'static str,
     pub(super) size: u64,
     pub(in super::super) keys: Vec<Key>,
-    pub(super) key_indexes: BTreeMap<Bytes, usize>,
+    pub(super) key_indexes: SortedMap<Bytes, usize>,
     /// The hash of each key, indexed like `keys`.
     pub(in super::super) key_hashes: Vec<u64>,
     pub(in super::super) keyless: Vec<Entry>,
     pub(in super::super) batches: Vec<Batch>,
     /// Record ids by encoded bytes.
-    pub(super) by_bytes: BTreeMap<Bytes, RecordId>,
+    pub(super) by_bytes: SortedMap<Bytes, RecordId>,
 }
 
 impl Log {
@@ -107,11 +107,11 @@ impl Log {
             topic,
             size,
             keys: Vec::new(),
-            key_indexes: BTreeMap::new(),
+            key_indexes: SortedMap::new(),
             key_hashes: Vec::new(),
             keyless: Vec::new(),
             batches: Vec::new(),
-            by_bytes: BTreeMap::new(),
+            by_bytes: SortedMap::new(),
         }
     }
 

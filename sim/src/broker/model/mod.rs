@@ -21,12 +21,12 @@ mod stream;
 mod times;
 mod topic;
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use broker::RequestId;
 use bytes::Bytes;
 use types::TopicId;
+use types::collections::SortedMap;
 
 pub(super) use group::CursorOwner;
 pub(super) use keyspace::Span;
@@ -64,7 +64,7 @@ pub(super) struct TopicSlot {
     /// Index of the topic incarnation in `Model::topics`.
     pub(super) current: Option<usize>,
     /// Keyspace bits of each in-flight create request.
-    pub(super) creating: BTreeMap<CallId, u8>,
+    pub(super) creating: SortedMap<CallId, u8>,
     /// Keyspace bits of create requests with an unknown outcome.
     pub(super) unknown_creates: Vec<u8>,
     /// The id of a topic whose creation was logged but not yet acknowledged.
@@ -79,11 +79,11 @@ pub(super) struct Model {
     /// Every incarnation of every topic.
     pub(super) topics: Vec<Topic>,
     pub(super) segments: Segments,
-    pub(super) cursors: BTreeMap<Bytes, IssuedCursor>,
+    pub(super) cursors: SortedMap<Bytes, IssuedCursor>,
     /// The keys of `cursors`, in issue order.
     pub(super) issued: Vec<Bytes>,
     /// Open streams, by the request that opened them.
-    pub(super) streams: BTreeMap<RequestId, Stream>,
+    pub(super) streams: SortedMap<RequestId, Stream>,
     pub(super) boot_id: BootId,
     /// The last boot that ended in a power loss.
     pub(super) power_lost: Option<BootId>,
@@ -96,7 +96,7 @@ impl Model {
         let name = |name: &&'static str| TopicSlot {
             name,
             current: None,
-            creating: BTreeMap::new(),
+            creating: SortedMap::new(),
             unknown_creates: Vec::new(),
             created_id: None,
             early_assignments: Vec::new(),
@@ -105,9 +105,9 @@ impl Model {
             names: names.iter().map(name).collect(),
             topics: Vec::new(),
             segments: Segments::default(),
-            cursors: BTreeMap::new(),
+            cursors: SortedMap::new(),
             issued: Vec::new(),
-            streams: BTreeMap::new(),
+            streams: SortedMap::new(),
             boot_id: 0,
             power_lost: None,
             wall_max: 0,

@@ -4,8 +4,7 @@
 //! numbers and spans, or the error. Only changes left unanswered by a crash are learned from a topic
 //! description, and each must match an earlier request.
 
-use std::collections::BTreeSet;
-
+use types::collections::SortedSet;
 use wire::Reason;
 
 use super::keyspace::{Span, contains};
@@ -70,9 +69,9 @@ impl Ranges {
     }
 
     /// Returns the ranges that previously held any of this range's keys.
-    pub(in super::super) fn ancestors(&self, child: u64) -> BTreeSet<u64> {
-        let mut ancestors = BTreeSet::new();
-        let parents = |number: u64, ancestors: &mut BTreeSet<u64>| {
+    pub(in super::super) fn ancestors(&self, child: u64) -> SortedSet<u64> {
+        let mut ancestors = SortedSet::new();
+        let parents = |number: u64, ancestors: &mut SortedSet<u64>| {
             ancestors.extend(self.get(number).into_iter().flat_map(|range| &range.parents));
         };
         parents(child, &mut ancestors);
@@ -86,8 +85,8 @@ impl Ranges {
     }
 
     /// Returns a range's children, transitively.
-    pub(in super::super) fn descendants(&self, ancestor: u64) -> BTreeSet<u64> {
-        let mut descendants = BTreeSet::new();
+    pub(in super::super) fn descendants(&self, ancestor: u64) -> SortedSet<u64> {
+        let mut descendants = SortedSet::new();
         for (number, range) in self.iter() {
             if range.parents.iter().any(|parent| *parent == ancestor || descendants.contains(parent)) {
                 descendants.insert(number);

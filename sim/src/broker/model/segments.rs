@@ -1,7 +1,6 @@
 //! Tracks the active and sealed segments of each range from the node's log events.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use types::collections::{SortedMap, SortedSet};
 use types::{Offset, RangeId, SegmentId};
 
 use crate::invariants::{Violation, ensure, segments};
@@ -18,8 +17,8 @@ struct SegmentChain {
     /// End offset of the last segment, if its seal was logged during this boot.
     end: Option<Offset>,
     base: Offset,
-    opened: BTreeSet<SegmentId>,
-    sealed: BTreeMap<SegmentId, Offset>,
+    opened: SortedSet<SegmentId>,
+    sealed: SortedMap<SegmentId, Offset>,
     /// All offsets below this were acknowledged or read.
     committed_end: u64,
     /// The last end offset that a topic description reported during this boot.
@@ -29,9 +28,9 @@ struct SegmentChain {
 /// The segments of all ranges.
 #[derive(Clone, Debug, Default)]
 pub(in super::super) struct Segments {
-    chains: BTreeMap<RangeId, SegmentChain>,
+    chains: SortedMap<RangeId, SegmentChain>,
     /// Ranges that must not accept writes because a descendant has opened a segment.
-    closed: BTreeSet<RangeId>,
+    closed: SortedSet<RangeId>,
 }
 
 impl Segments {

@@ -1,9 +1,9 @@
 //! One incarnation of a topic, with its ranges, records and consumer groups.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use types::collections::SortedMap;
 use types::{RangeId, RangeSeq, TopicId};
 
 use super::group::{CursorOwner, Group, PendingCommit};
@@ -29,9 +29,9 @@ pub(in super::super) struct Topic {
     pub(in super::super) deleting: bool,
     pub(in super::super) deleted: bool,
     pub(in super::super) maybe_deleted: bool,
-    pub(in super::super) groups: BTreeMap<Bytes, Group>,
+    pub(in super::super) groups: SortedMap<Bytes, Group>,
     /// Acknowledged records per range, counting only those whose range is known.
-    acknowledged: BTreeMap<u64, u64>,
+    acknowledged: SortedMap<u64, u64>,
 }
 
 impl Topic {
@@ -48,8 +48,8 @@ impl Topic {
             deleting: false,
             deleted: false,
             maybe_deleted: false,
-            groups: BTreeMap::new(),
-            acknowledged: BTreeMap::new(),
+            groups: SortedMap::new(),
+            acknowledged: SortedMap::new(),
         }
     }
 
@@ -71,8 +71,8 @@ impl Topic {
     }
 
     /// Counts a batch's records per current leaf range, omitting keyless records whose range is unknown.
-    pub(in super::super) fn routes(&self, batch: usize) -> BTreeMap<u64, u64> {
-        let mut routes = BTreeMap::new();
+    pub(in super::super) fn routes(&self, batch: usize) -> SortedMap<u64, u64> {
+        let mut routes = SortedMap::new();
         for id in &self.log.batches[batch].records {
             let range = match id {
                 RecordId::Keyed { key, .. } => self.ranges.leaf_at(self.log.key_hashes[*key]),
@@ -86,7 +86,7 @@ impl Topic {
 
     /// Adds an acknowledged request, using its `routes` from arrival time. Returns the new totals of the
     /// ranges that are still leaves.
-    pub(in super::super) fn count_acked(&mut self, routes: &BTreeMap<u64, u64>) -> Vec<(RangeId, u64)> {
+    pub(in super::super) fn count_acked(&mut self, routes: &SortedMap<u64, u64>) -> Vec<(RangeId, u64)> {
         let mut counts = Vec::new();
         for (range, records) in routes {
             // A range that was since split or merged may have passed the records to its children.

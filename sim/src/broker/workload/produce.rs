@@ -1,10 +1,9 @@
 //! `produce`: batches of varying size, with and without keys, often pipelined.
 
-use std::collections::BTreeMap;
-
 use broker::{Operation, Reply};
 use bytes::{Bytes, BytesMut};
 use rand::Rng;
+use types::collections::SortedMap;
 use types::record::{Header, Record, RecordScanner};
 use wire::{Payload, Reason, Request};
 
@@ -24,7 +23,7 @@ pub(in super::super) struct Produce {
     /// Batch index in the model, set when the request reaches the node.
     batch: Option<usize>,
     /// Record counts per range at arrival, where the range is known.
-    routes: BTreeMap<u64, u64>,
+    routes: SortedMap<u64, u64>,
 }
 
 pub(in super::super) fn send(world: &mut World, client: usize, conn: ConnId, name: Option<usize>) {
@@ -81,7 +80,7 @@ pub(in super::super) fn send_with(
     } else {
         Request::Produce(request)
     };
-    let op = Produce { count, batch: None, routes: BTreeMap::new() };
+    let op = Produce { count, batch: None, routes: SortedMap::new() };
     world.send(client, conn, name, request, Op::Produce(op))
 }
 

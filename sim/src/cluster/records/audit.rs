@@ -10,13 +10,13 @@
 //!
 //! Replicas damaged by fault injection are exempt.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use broker::api::append::StoredBatch;
 use metadata::vnode::{Segment, Vnode};
 use rand::Rng;
 use storage::store::State;
+use types::collections::{SortedMap, SortedSet};
 use types::quorum::{ack_count, seal_count};
 use types::{Epoch, NodeId, SegmentId, TopicName, VnodeId};
 
@@ -27,7 +27,7 @@ use crate::invariants::segments::SealEvidence;
 use crate::invariants::{Violation, ensure, repair, segments};
 
 /// The durable replicas of every node.
-pub(super) type DiskImages = BTreeMap<NodeId, BTreeMap<SegmentId, Rc<ReplicaImage>>>;
+pub(super) type DiskImages = SortedMap<NodeId, SortedMap<SegmentId, Rc<ReplicaImage>>>;
 
 impl World {
     /// Returns what every node would recover after a power loss now.
@@ -69,8 +69,8 @@ impl World {
         self.latest_by_vnode().into_values().collect()
     }
 
-    fn latest_by_vnode(&self) -> BTreeMap<VnodeId, &Vnode> {
-        let mut latest: BTreeMap<VnodeId, &Vnode> = BTreeMap::new();
+    fn latest_by_vnode(&self) -> SortedMap<VnodeId, &Vnode> {
+        let mut latest: SortedMap<VnodeId, &Vnode> = SortedMap::new();
         for id in self.nodes.keys() {
             for group in self.groups_of(*id) {
                 let Some(state) = self.complete_state(*id, group) else { continue };
@@ -95,7 +95,7 @@ impl World {
         self.clear_repaired(&disks);
         self.check_discarded_replicas(&disks)?;
         let locations = record_locations(&disks, request);
-        let empty = BTreeMap::new();
+        let empty = SortedMap::new();
         let count = u32::try_from(self.records.model.count(request)).unwrap_or(u32::MAX);
         let needs_no_replica =
             |record| self.records.model.is_dropped(record) || self.tiering.evicted.contains(&record);
@@ -146,7 +146,7 @@ impl World {
 
     /// Checks INV-32 for listed replicas that were complete at the last audit and no longer are.
     fn check_discarded_replicas(&mut self, disks: &DiskImages) -> Result<(), Violation> {
-        let mut complete: BTreeMap<SegmentId, BTreeSet<NodeId>> = BTreeMap::new();
+        let mut complete: SortedMap<SegmentId, SortedSet<NodeId>> = SortedMap::new();
         for (id, disk) in disks {
             for (segment, image) in disk {
                 let end = self.records.history.end_of(*segment);
@@ -156,7 +156,7 @@ impl World {
             }
         }
         let first = |segment: SegmentId| self.records.history.replicas_of(segment).first().copied();
-        let empty = BTreeSet::new();
+        let empty = SortedSet::new();
         for (segment, (nodes, previous_first)) in &self.records.complete {
             let complete_now = complete.get(segment).unwrap_or(&empty);
             let listed = self.records.history.replicas_of(*segment);
@@ -361,8 +361,8 @@ impl World {
 fn record_locations(
     disks: &DiskImages,
     request: u64,
-) -> BTreeMap<RecordId, BTreeMap<SegmentId, BTreeSet<NodeId>>> {
-    let mut all: BTreeMap<RecordId, BTreeMap<SegmentId, BTreeSet<NodeId>>> = BTreeMap::new();
+) -> SortedMap<RecordId, SortedMap<SegmentId, SortedSet<NodeId>>> {
+    let mut all: SortedMap<RecordId, SortedMap<SegmentId, SortedSet<NodeId>>> = SortedMap::new();
     for (id, disk) in disks {
         // A rebuilding replica does not count, whatever it holds.
         for (segment, image) in disk.iter().filter(|(_, image)| !image.extent.rebuilding) {
@@ -392,7 +392,7 @@ fn batches_of(disks: &DiskImages, request: u64) -> Vec<StoredBatch> {
 
 /// Checks that replicas have no gaps and agree with each other.
 fn check_replicas_match(disks: &DiskImages) -> Result<(), Violation> {
-    let mut longest: BTreeMap<SegmentId, (NodeId, &ReplicaImage)> = BTreeMap::new();
+    let mut longest: SortedMap<SegmentId, (NodeId, &ReplicaImage)> = SortedMap::new();
     for (id, disk) in disks {
         for (segment, image) in disk {
             segments::gapless(*segment, *id, image.extent.base, &image.batches)?;

@@ -6,7 +6,6 @@
 //! - `EXPIRED-EARLY`: no segment expires before its age limit has passed in true time.
 //! - `CLOCK`: seal times are right while a minority is wrong, and again after any correction.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use broker::cluster_clock::{ClusterClock, PROBE_INTERVAL, TOLERANCE_MS};
@@ -15,6 +14,7 @@ use metadata::vnode::{Segment, Vnode};
 use peer::Message;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
+use types::collections::SortedMap;
 use types::{Instant, NodeId, SegmentId, WallTime};
 
 use crate::cluster::node::WALL_MS;
@@ -30,9 +30,9 @@ const SAMPLE_ERROR_MS: u64 = 2000;
 
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct Clocks {
-    nodes: BTreeMap<NodeId, NodeClock>,
+    nodes: SortedMap<NodeId, NodeClock>,
     /// The virtual time at which each segment opened.
-    pub(in crate::cluster) opened_at: BTreeMap<SegmentId, u64>,
+    pub(in crate::cluster) opened_at: SortedMap<SegmentId, u64>,
 }
 
 #[derive(Debug, Default)]
@@ -179,7 +179,7 @@ impl World {
     /// expire.
     fn check_time_is_right(&mut self, rng: &mut SmallRng) -> Result<(), Violation> {
         let since = self.true_time();
-        let was_sealed: BTreeMap<SegmentId, bool> =
+        let was_sealed: SortedMap<SegmentId, bool> =
             self.record_segments().map(|(id, segment)| (id, !segment.is_active())).collect();
         self.write_for(12, rng)?;
         let right = since - TOLERANCE_MS..self.true_time() + TOLERANCE_MS;

@@ -4,13 +4,12 @@
 //! The checks use neither the broker's selector evaluation nor its placement rules: [`SELECTORS`] spells out
 //! which racks each selector allows.
 
-use std::collections::BTreeMap;
-
 use broker::test_hooks::CLUSTER_GROUP;
 use broker::test_hooks::TestHooks;
 use metadata::cluster::{Cluster, Command, NodeState, Policy};
 use rand::Rng;
 use rand::rngs::SmallRng;
+use types::collections::SortedMap;
 use types::settings::{MAX_SKEW, PREFER, REPLICAS, REQUIRE, SPREAD_BY};
 use types::{NodeId, SegmentId, TopicId, TopicName};
 
@@ -44,7 +43,7 @@ pub(super) struct ChangingConstraints {
     retry_at: u64,
     observed_at: u64,
     /// For how long every serving node has excluded a rack from a topic.
-    excluded_for: BTreeMap<(TopicId, u128), u64>,
+    excluded_for: SortedMap<(TopicId, u128), u64>,
 }
 
 /// Runs one seed.

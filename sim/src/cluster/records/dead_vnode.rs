@@ -3,12 +3,11 @@
 //! A majority of the vnode's members stops if the rest of the cluster can spare them. Otherwise its Raft
 //! messages are lost, so that no connection gives the outage away. The record clients keep running.
 
-use std::collections::BTreeMap;
-
 use broker::test_hooks::CLUSTER_GROUP;
 use broker::test_hooks::TestHooks;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
+use types::collections::SortedMap;
 use types::keyspace::KeyHash;
 use types::{NodeId, Ring, VnodeId};
 use wire::Reason;
@@ -79,7 +78,7 @@ impl World {
     /// A majority of `dead` without which `healthy` and the cluster Raft group keep theirs, or no nodes.
     fn spare_majority(
         &self,
-        placements: &BTreeMap<VnodeId, Vec<NodeId>>,
+        placements: &SortedMap<VnodeId, Vec<NodeId>>,
         dead: VnodeId,
         healthy: VnodeId,
     ) -> Vec<NodeId> {

@@ -4,7 +4,6 @@
 //! The original disk is unaffected.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use storage::disk::{Disk, Path};
@@ -12,6 +11,7 @@ use storage::format::batch::Batch;
 use storage::format::meta::META_BYTES;
 use storage::segment::layout;
 use storage::store::{Action, Config, Extent, Reply, Request, RequestId, SegmentStore, State, Status, Store};
+use types::collections::SortedMap;
 use types::{Instant, SegmentId};
 
 use super::consume::decode_batch;
@@ -45,14 +45,14 @@ impl ReplicaImage {
 struct Inspector {
     disk: SimDisk,
     store: Store,
-    replies: BTreeMap<RequestId, Reply>,
+    replies: SortedMap<RequestId, Reply>,
     has_started: bool,
     next_request: u64,
 }
 
 /// Caches a disk's intact sealed replicas by directory. A replica is read again only if its bytes change.
 #[derive(Default)]
-pub(in crate::cluster) struct ReplicaCache(RefCell<BTreeMap<String, CacheEntry>>);
+pub(in crate::cluster) struct ReplicaCache(RefCell<SortedMap<String, CacheEntry>>);
 
 struct CacheEntry {
     segment: SegmentId,
@@ -66,7 +66,7 @@ fn digest(disk: &SimDisk, dir: &str) -> u64 {
 }
 
 /// Returns a node's durable replicas, omitting those without a usable `copy.meta`.
-pub(super) fn replicas(node: &Node) -> Result<BTreeMap<SegmentId, Rc<ReplicaImage>>, Violation> {
+pub(super) fn replicas(node: &Node) -> Result<SortedMap<SegmentId, Rc<ReplicaImage>>, Violation> {
     let (disk, mut cache) = (&node.disks[0], node.replica_cache.0.borrow_mut());
     cache.retain(|dir, entry| entry.digest == digest(disk, dir));
     let mut all = recover(disk, disk.durable_snapshot(|name| !cache.contains_key(name)), &mut cache)?;
@@ -89,8 +89,8 @@ pub(super) fn replica(node: &Node, segment: SegmentId) -> Result<Option<Rc<Repli
 fn recover(
     disk: &SimDisk,
     durable: SimDisk,
-    cache: &mut BTreeMap<String, CacheEntry>,
-) -> Result<BTreeMap<SegmentId, Rc<ReplicaImage>>, Violation> {
+    cache: &mut SortedMap<String, CacheEntry>,
+) -> Result<SortedMap<SegmentId, Rc<ReplicaImage>>, Violation> {
     let config = Config {
         preallocate_bytes: (0, 0),
         prealloc_files_max: 0,
@@ -100,7 +100,7 @@ fn recover(
     let mut inspector = Inspector {
         disk: durable,
         store: Store::new(config),
-        replies: BTreeMap::new(),
+        replies: SortedMap::new(),
         has_started: false,
         next_request: 0,
     };
@@ -112,7 +112,7 @@ fn recover(
         .filter(|(_, status)| is_present(status))
         .map(|(segment, _)| segment)
         .collect();
-    let mut all = BTreeMap::new();
+    let mut all = SortedMap::new();
     for segment in segments {
         let Some(image) = inspector.read(segment)?.map(Rc::new) else { continue };
         // Do not cache a replica that needed journal replay, because it depends on more than its own files.

@@ -4,7 +4,6 @@
 //! and whether the other nodes restart. Every acknowledged record on a surviving disk must stay readable in
 //! order, the loss of any other must be reported, and vnodes that keep their quorum must keep serving.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use broker::control::recovery::Request;
@@ -13,6 +12,7 @@ use metadata::cluster::{ChangeNode, Command, Topology};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
+use types::collections::SortedSet;
 use types::{NodeId, VnodeId};
 
 use super::Records;
@@ -81,7 +81,7 @@ impl World {
         // A topic of which only lost nodes have any trace cannot be recovered.
         let disks = self.disk_images()?;
         let left = disks.iter().filter(|(id, _)| !lost.contains(id)).flat_map(|(_, disk)| disk.keys());
-        if BTreeSet::from_iter(left.map(|id| id.range.topic)).len() < self.records.topics.len() {
+        if SortedSet::from_iter(left.map(|id| id.range.topic)).len() < self.records.topics.len() {
             return self.heal();
         }
         self.summary.wiped += lost.len() as u64;
@@ -169,8 +169,8 @@ impl World {
         let destroyed = Vec::from_iter(lost.iter().filter_map(|id| disks.remove(id)).flatten());
         for (segment, image) in destroyed {
             let left = disks.values().filter_map(|disk| disk.get(&segment));
-            let left: BTreeSet<_> = left.flat_map(|image| &image.record_ids).collect();
-            let gone: BTreeSet<_> =
+            let left: SortedSet<_> = left.flat_map(|image| &image.record_ids).collect();
+            let gone: SortedSet<_> =
                 image.record_ids.iter().copied().filter(|id| !left.contains(id)).collect();
             if !gone.is_empty() {
                 self.records.loss.destroyed.insert(segment);

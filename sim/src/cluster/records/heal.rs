@@ -3,7 +3,7 @@
 //!
 //! The time limit of three minutes per stage is the simulator's own choice.
 
-use std::collections::BTreeSet;
+use types::collections::SortedSet;
 
 use super::consume::Reader;
 use super::model::record_label;
@@ -162,7 +162,7 @@ impl World {
     pub(super) fn find_unread(&self) -> Option<String> {
         let records = &self.records;
         records.readers.iter().enumerate().find_map(|(index, reader)| {
-            let required: &BTreeSet<_> = records.model.required(reader.topic);
+            let required: &SortedSet<_> = records.model.required(reader.topic);
             let missing = required.difference(&reader.progress.seen).next()?;
             let last = &reader.last_reply;
             let topic = &records.topics[reader.topic];

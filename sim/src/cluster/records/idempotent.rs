@@ -3,7 +3,7 @@
 //! The model counts a request as acknowledged when a node says so. Otherwise it takes the producer's word, so
 //! records that the producer calls refused must never be read. A producer that has given up is replaced.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use broker::Reply;
@@ -13,6 +13,7 @@ use client::producer::{Action, BOOTSTRAP, Encoding, Partitioner, Pipeline};
 use client::{Batch, Error};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
+use types::collections::{SortedMap, SortedSet};
 use types::{Compression, Instant, NodeId, limits};
 use wire::response::Routes;
 use wire::{Effect, Payload, Reason, Request};
@@ -30,8 +31,8 @@ const ROUTES: u64 = 0;
 /// Which clients are idempotent, and their running producers.
 #[derive(Default)]
 pub(super) struct IdempotentProducers {
-    clients: BTreeSet<usize>,
-    drivers: BTreeMap<usize, Driver>,
+    clients: SortedSet<usize>,
+    drivers: SortedMap<usize, Driver>,
     /// Otherwise requests do not name their predecessors, like those of a client without `produce_after`.
     keeps_order: bool,
     delivery_timeout: Duration,
@@ -50,7 +51,7 @@ struct Driver {
     sent: VecDeque<u64>,
     id_ticket: Option<u64>,
     /// By ticket, until it is their turn.
-    responses: BTreeMap<u64, Result<Payload, Error>>,
+    responses: SortedMap<u64, Result<Payload, Error>>,
     asleep_until: u64,
 }
 
@@ -61,7 +62,7 @@ impl IdempotentProducers {
         let is_enabled = rng.random_bool(0.7);
         Self {
             clients: (0..clients).filter(|_| is_enabled && rng.random_bool(0.6)).collect(),
-            drivers: BTreeMap::new(),
+            drivers: SortedMap::new(),
             keeps_order: matches!(seed % 4, 1 | 2),
             delivery_timeout: Duration::from_secs([1, 20][rng.random_range(0..2)]),
             refresh_chance: [0.0, 0.02, 0.2][rng.random_range(0..3)],
@@ -72,7 +73,7 @@ impl IdempotentProducers {
     pub(super) fn among(clients: std::ops::Range<usize>, rng: &mut SmallRng) -> Self {
         Self {
             clients: clients.collect(),
-            drivers: BTreeMap::new(),
+            drivers: SortedMap::new(),
             keeps_order: true,
             delivery_timeout: Duration::from_secs(20),
             refresh_chance: [0.0, 0.0, 0.02, 0.2][rng.random_range(0..4)],
@@ -100,7 +101,7 @@ impl World {
             new_routes: None,
             sent: VecDeque::new(),
             id_ticket: None,
-            responses: BTreeMap::new(),
+            responses: SortedMap::new(),
             asleep_until: 0,
         }
     }
@@ -154,7 +155,7 @@ impl World {
 
     /// The records of each range have their own outcome, so the model takes them as one request.
     fn push_batch(&mut self, index: usize, pipeline: &mut Pipeline<u64>) {
-        let (mut batch, mut receipts, mut requests) = (Batch::default(), Vec::new(), BTreeMap::new());
+        let (mut batch, mut receipts, mut requests) = (Batch::default(), Vec::new(), SortedMap::new());
         for key in self.records.producers[index].keys(&mut self.records.rng) {
             let range = pipeline.routes().and_then(|routes| routes.range_of(key.as_deref()));
             let (request, records) =

@@ -4,13 +4,13 @@
 //! missing, invented or duplicated, offsets are not reused, every node boots, and ranges stay writable. Loss
 //! must never be silent: if a reader misses an acknowledged record, a node must report the skip.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use broker::api::maintenance_config;
 use broker::{Config, Fetched, LogEvent};
 use metadata::vnode::{Segment, Vnode};
 use rand::Rng;
+use types::collections::{SortedMap, SortedSet};
 use types::{Offset, RangeId, SegmentId};
 
 use super::clock_jumps::Clocks;
@@ -31,17 +31,17 @@ pub(in crate::cluster) struct Loss {
     /// Whether this run damages every replica of some segments.
     pub(in crate::cluster) destroys_segments: bool,
     /// The end offset and records of each sealed segment.
-    sealed: BTreeMap<SegmentId, (Offset, BTreeSet<RecordId>)>,
-    pub(super) destroyed: BTreeSet<SegmentId>,
+    sealed: SortedMap<SegmentId, (Offset, SortedSet<RecordId>)>,
+    pub(super) destroyed: SortedSet<SegmentId>,
     /// The range of each dropped record.
-    dropped_from: BTreeMap<RecordId, RangeId>,
+    dropped_from: SortedMap<RecordId, RangeId>,
     /// Ranges for which a node reported that a reader skipped records.
-    skip_reported: BTreeSet<RangeId>,
+    skip_reported: SortedSet<RangeId>,
     /// Segments of which a replica dropped a torn tail. In any world, their seal may reserve offsets. That
     /// excuses no missing record.
-    torn: BTreeSet<SegmentId>,
+    torn: SortedSet<SegmentId>,
     /// The topics that have had such a gap.
-    torn_topics: BTreeSet<String>,
+    torn_topics: SortedSet<String>,
 }
 
 impl Loss {
@@ -57,7 +57,7 @@ impl Loss {
     }
 
     /// Whether a reader that has seen only `seen` may be told that records of `topic` have expired.
-    pub(super) fn may_report_expiry(&self, topic: types::TopicId, seen: &BTreeSet<RecordId>) -> bool {
+    pub(super) fn may_report_expiry(&self, topic: types::TopicId, seen: &SortedSet<RecordId>) -> bool {
         self.history_ms.is_none()
             || self.dropped_from.iter().any(|(record, range)| range.topic == topic && !seen.contains(record))
     }
@@ -99,7 +99,7 @@ impl Loss {
         rows.filter(|(_, row)| row.lost() >= types::limits::RESERVED_OFFSETS_MIN).collect()
     }
 
-    fn topics_with_torn_gaps(&self, state: &Vnode) -> BTreeSet<String> {
+    fn topics_with_torn_gaps(&self, state: &Vnode) -> SortedSet<String> {
         let topics = self.torn_gaps(state).into_iter().filter_map(|(id, _)| state.stored(id.range.topic));
         topics.map(|topic| topic.name.as_str().to_owned()).collect()
     }
@@ -111,7 +111,7 @@ impl Loss {
     }
 
     /// Removes and returns the sealed segments that this state has seen sealed but no longer lists.
-    pub(super) fn take_expired(&mut self, state: &Vnode) -> Vec<(SegmentId, BTreeSet<RecordId>)> {
+    pub(super) fn take_expired(&mut self, state: &Vnode) -> Vec<(SegmentId, SortedSet<RecordId>)> {
         let is_expired = |(segment, (end, _)): &(&SegmentId, &(Offset, _))| {
             state.is_range_removed(segment.range)
                 || state.range(segment.range).is_some_and(|range| range.sealed_end >= *end)
@@ -141,8 +141,8 @@ impl World {
         &self,
         segment: SegmentId,
         end: Option<Offset>,
-    ) -> Result<BTreeSet<RecordId>, Violation> {
-        let mut record_ids = BTreeSet::new();
+    ) -> Result<SortedSet<RecordId>, Violation> {
+        let mut record_ids = SortedSet::new();
         for node in self.nodes.values() {
             if let Some(image) = durable_image::replica(node, segment)? {
                 let with_offsets = (image.extent.base.0..).zip(&image.record_ids);
@@ -165,7 +165,7 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn mark_dropped(&mut self, segment: SegmentId, record_ids: BTreeSet<RecordId>) {
+    pub(super) fn mark_dropped(&mut self, segment: SegmentId, record_ids: SortedSet<RecordId>) {
         for record in record_ids {
             self.records.model.mark_dropped(record);
             self.records.loss.dropped_from.insert(record, segment.range);

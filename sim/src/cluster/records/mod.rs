@@ -40,7 +40,6 @@ pub(super) mod targeted_faults;
 pub mod tiering;
 pub mod verdicts;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use broker::api::maintenance_config::AutoSplitConfig;
@@ -49,6 +48,7 @@ use broker::{Config, ConnectionId, Event, Reply, Request, RequestId};
 use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, SegmentId};
 
 use super::client::Op;
@@ -146,23 +146,23 @@ pub(super) struct Records {
     pub(super) loss: Loss,
     constraints: Option<constraints::ChangingConstraints>,
     armed_fault: Option<fault_sweep::ArmedFault>,
-    pending: BTreeMap<(NodeId, RequestId), PendingRequest>,
-    calls: BTreeMap<usize, calls::OnReply>,
+    pending: SortedMap<(NodeId, RequestId), PendingRequest>,
+    calls: SortedMap<usize, calls::OnReply>,
     history: SegmentHistory,
     verdicts: verdicts::Verdicts,
     /// Replicas damaged by fault injection and not yet seen repaired.
-    damaged: BTreeSet<(NodeId, SegmentId)>,
+    damaged: SortedSet<(NodeId, SegmentId)>,
     /// The subset of `damaged` that a repair had just verified and may still rely on.
-    damaged_after_verify: BTreeSet<(NodeId, SegmentId)>,
+    damaged_after_verify: SortedSet<(NodeId, SegmentId)>,
     /// The batches that an append returned, while its acknowledgement is being checked.
     pub(super) returned: Vec<broker::api::append::StoredBatch>,
     /// When verification of each replica was last requested.
-    pub(super) verified_at: BTreeMap<(NodeId, SegmentId), u64>,
+    pub(super) verified_at: SortedMap<(NodeId, SegmentId), u64>,
     /// Replicas that had a write error, and so may be deleted and rebuilt.
-    pub(super) write_failed: BTreeSet<(NodeId, SegmentId)>,
+    pub(super) write_failed: SortedSet<(NodeId, SegmentId)>,
     /// For each sealed segment at the last full audit: its complete replicas and the first node in its
     /// replica set.
-    complete: BTreeMap<SegmentId, (BTreeSet<NodeId>, Option<NodeId>)>,
+    complete: SortedMap<SegmentId, (SortedSet<NodeId>, Option<NodeId>)>,
     /// The operator deletes the topics, and undeletes them.
     has_undeletes: bool,
     /// The heal phase has begun and the random workload produces no more records.
@@ -191,16 +191,16 @@ impl Default for Records {
             loss: Loss::default(),
             constraints: None,
             armed_fault: None,
-            pending: BTreeMap::new(),
-            calls: BTreeMap::new(),
+            pending: SortedMap::new(),
+            calls: SortedMap::new(),
             history: SegmentHistory::default(),
             verdicts: verdicts::Verdicts::default(),
-            damaged: BTreeSet::new(),
-            damaged_after_verify: BTreeSet::new(),
+            damaged: SortedSet::new(),
+            damaged_after_verify: SortedSet::new(),
             returned: Vec::new(),
-            verified_at: BTreeMap::new(),
-            write_failed: BTreeSet::new(),
-            complete: BTreeMap::new(),
+            verified_at: SortedMap::new(),
+            write_failed: SortedSet::new(),
+            complete: SortedMap::new(),
             has_undeletes: false,
             is_draining: false,
             slowdown: 1,

@@ -11,9 +11,8 @@
 //! - A record with an unknown outcome may land late, but never before an earlier, acknowledged one.
 //! - A request's records of one key are stored together and in order, or not at all.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
+use types::collections::{SortedMap, SortedSet};
 use types::record::Record;
 
 use crate::cluster::model::Outcome;
@@ -38,31 +37,31 @@ struct SentRequest {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Model {
-    requests: BTreeMap<u64, SentRequest>,
+    requests: SortedMap<u64, SentRequest>,
     /// Acknowledged records of each key, in send order.
-    acknowledged: BTreeMap<Bytes, BTreeSet<RecordId>>,
+    acknowledged: SortedMap<Bytes, SortedSet<RecordId>>,
     /// Records of each key in the order that readers saw them.
-    order: BTreeMap<Bytes, Vec<RecordId>>,
+    order: SortedMap<Bytes, Vec<RecordId>>,
     /// The index in `order` of each record that has been read.
-    order_index: BTreeMap<RecordId, usize>,
+    order_index: SortedMap<RecordId, usize>,
     /// The last record in send order that has been read of each key.
-    latest_read: BTreeMap<Bytes, RecordId>,
+    latest_read: SortedMap<Bytes, RecordId>,
     /// Records that were stored after one that was sent later, with that one. None may be acknowledged.
-    overtaken: BTreeMap<RecordId, RecordId>,
+    overtaken: SortedMap<RecordId, RecordId>,
     /// The records that a complete read of each topic must return.
-    required: BTreeMap<usize, BTreeSet<RecordId>>,
+    required: SortedMap<usize, SortedSet<RecordId>>,
     /// Expired or destroyed records, which readers may or may not receive.
-    dropped: BTreeSet<RecordId>,
+    dropped: SortedSet<RecordId>,
     /// Records lost with all replicas of an active segment, whose retries can no longer be deduplicated.
-    pub(super) dedup_state_lost: BTreeSet<RecordId>,
+    pub(super) dedup_state_lost: SortedSet<RecordId>,
 }
 
 /// The records that a reader has received.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Progress {
-    pub(super) seen: BTreeSet<RecordId>,
+    pub(super) seen: SortedSet<RecordId>,
     /// The next index into each key's order.
-    keys: BTreeMap<Bytes, usize>,
+    keys: SortedMap<Bytes, usize>,
 }
 
 impl Model {
@@ -96,8 +95,8 @@ impl Model {
     }
 
     /// Returns the records that a complete read of the topic must return.
-    pub(super) fn required(&self, topic: usize) -> &BTreeSet<RecordId> {
-        const NONE: &BTreeSet<RecordId> = &BTreeSet::new();
+    pub(super) fn required(&self, topic: usize) -> &SortedSet<RecordId> {
+        const NONE: &SortedSet<RecordId> = &SortedSet::new();
         self.required.get(&topic).unwrap_or(NONE)
     }
 
@@ -119,7 +118,7 @@ impl Model {
     }
 
     /// An acknowledged record that `ids` lacks, although it has a later one of the same key.
-    pub(super) fn find_hole(&self, ids: &BTreeSet<RecordId>) -> Option<RecordId> {
+    pub(super) fn find_hole(&self, ids: &SortedSet<RecordId>) -> Option<RecordId> {
         self.acknowledged.values().find_map(|of_key| {
             of_key.iter().rev().skip_while(|id| !ids.contains(id)).find(|id| !ids.contains(id)).copied()
         })
@@ -127,7 +126,7 @@ impl Model {
 
     /// Counts the records that were acknowledged or read, and not dropped.
     pub(super) fn required_count(&self) -> usize {
-        self.required.values().map(BTreeSet::len).sum()
+        self.required.values().map(SortedSet::len).sum()
     }
 
     /// Records the final outcome of a request.

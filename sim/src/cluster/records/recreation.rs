@@ -3,10 +3,9 @@
 //! A produce that begins after an acknowledged deletion and creation must neither be acknowledged into an
 //! earlier topic of that name, nor be refused as if there were no writable one (`ADMIN-ORDER`).
 
-use std::collections::BTreeSet;
-
 use broker::test_hooks::TestHooks;
 use broker::{Reply, Request};
+use types::collections::SortedSet;
 use types::{NodeId, SegmentId, TopicId, TopicName};
 use wire::Reason;
 
@@ -36,8 +35,8 @@ pub(in crate::cluster) struct Recreation {
     is_deleting: bool,
     deletions: u64,
     /// The segments seen since the creation, and those of the last deleted topic that had any.
-    segments: BTreeSet<SegmentId>,
-    deleted_segments: BTreeSet<SegmentId>,
+    segments: SortedSet<SegmentId>,
+    deleted_segments: SortedSet<SegmentId>,
     /// The topics that were deleted with segments, each with the number of deletions requested by then.
     deleted: Vec<(TopicId, u64)>,
 }

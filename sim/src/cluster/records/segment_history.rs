@@ -7,10 +7,9 @@
 //! - INV-29: a replica added to a sealed segment is already complete on disk.
 //! - INV-31: removing a replica does not reduce the number of complete ones that the set should keep.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use broker::test_hooks::TestHooks;
 use metadata::vnode::{Sealed, Segment, SegmentState, Vnode};
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, Offset, RaftIndex, SegmentId, VnodeId};
 
 use crate::cluster::world::World;
@@ -27,13 +26,13 @@ struct ObservedSegment {
 /// The observed metadata of all segments.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SegmentHistory {
-    segments: BTreeMap<SegmentId, ObservedSegment>,
+    segments: SortedMap<SegmentId, ObservedSegment>,
     /// The replica count of each active segment, as first reported by either the metadata or its primary.
-    replica_counts: BTreeMap<SegmentId, usize>,
-    newest: BTreeMap<VnodeId, RaftIndex>,
+    replica_counts: SortedMap<SegmentId, usize>,
+    newest: SortedMap<VnodeId, RaftIndex>,
     /// The segments that each vnode owns in its newest observed state. Kept here because the node with that
     /// state may be down.
-    listed: BTreeMap<VnodeId, BTreeSet<SegmentId>>,
+    listed: SortedMap<VnodeId, SortedSet<SegmentId>>,
 }
 
 impl SegmentHistory {

@@ -3,12 +3,11 @@
 //! Every range must become writable again within a deadline while the fault lasts. A deadline holds only if
 //! nothing else is wrong, so the fault strikes once the cluster has recovered from the random faults.
 
-use std::collections::BTreeMap;
-
 use broker::{Event, Produce, Request, Volume};
 use bytes::BytesMut;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
+use types::collections::SortedMap;
 use types::record::Record;
 use types::{NodeId, TopicName};
 
@@ -166,7 +165,7 @@ impl World {
         let name = &self.records.topics[topic];
         let state = self.latest_state_of(name)?;
         let (id, row) = state.topic_by_name(&TopicName::new(name.as_bytes()).ok()?)?;
-        let (ranges, mut keys) = (state.active_ranges_of(id).count(), BTreeMap::new());
+        let (ranges, mut keys) = (state.active_ranges_of(id).count(), SortedMap::new());
         // Concurrent requests go through different nodes, so they must not share keys.
         for key in (0..KEYS_MAX).map(|attempt| bytes(&format!("s{request}-{attempt}"))) {
             keys.insert(state.active_range_at(id, row.keyspace.position(row.key_hash, &key))?.0, key);

@@ -4,8 +4,6 @@
 //! when its node crashes, or at random. The node may notice that late, and serves the requests it has until
 //! then. Both ends run from the event queue, and never in the middle of a node's actions.
 
-use std::collections::BTreeMap;
-
 use broker::test_hooks::TestHooks;
 use broker::{ConnectionId, Event, Reply, Request, RequestId};
 use bytes::Buf;
@@ -13,6 +11,7 @@ use client::Error;
 use client::link::{Link, Received};
 use connection::ClientEvent;
 use rand::Rng;
+use types::collections::SortedMap;
 use types::{Instant, NodeId, limits};
 use wire::features;
 
@@ -54,8 +53,8 @@ pub(in crate::cluster) enum SocketEvent {
 
 #[derive(Default)]
 pub(super) struct Sockets {
-    client_ends: BTreeMap<Socket, (ConnectionId, Link<u64>)>,
-    server_ends: BTreeMap<ConnectionId, ServerEnd>,
+    client_ends: SortedMap<Socket, (ConnectionId, Link<u64>)>,
+    server_ends: SortedMap<ConnectionId, ServerEnd>,
 }
 
 struct ServerEnd {

@@ -2,8 +2,9 @@
 //!
 //! A response names the vnodes that it covers. The requester asks other members for the rest.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
+use types::collections::{SortedMap, SortedSet};
 use types::{Codec, FenceToken, NodeId, RaftIndex, TokenRange, VnodeId, limits};
 
 use super::question::{Findings, Progress, Question};
@@ -20,7 +21,7 @@ const JOBS_MAX: usize = 1024;
 #[derive(Debug, Codec)]
 pub(super) struct Request {
     pub(super) question: Question,
-    pub(super) vnodes: BTreeSet<VnodeId>,
+    pub(super) vnodes: SortedSet<VnodeId>,
     pub(super) needs_barrier: bool,
     /// The requester's index in the cluster Raft group. An older state may lack the session's permissions.
     pub(super) cluster_index: RaftIndex,
@@ -28,7 +29,7 @@ pub(super) struct Request {
 
 #[derive(Debug, Default, Codec)]
 pub(super) struct Response {
-    pub(super) vnodes: BTreeMap<VnodeId, Coverage>,
+    pub(super) vnodes: SortedMap<VnodeId, Coverage>,
     pub(super) found: Findings,
 }
 
@@ -43,7 +44,7 @@ pub(super) struct Coverage {
 
 #[derive(Debug, Default)]
 pub(super) struct Jobs {
-    awaiting_barrier: BTreeMap<u64, Job>,
+    awaiting_barrier: SortedMap<u64, Job>,
     next_barrier: u64,
     running: VecDeque<Job>,
 }

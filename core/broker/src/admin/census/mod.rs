@@ -13,10 +13,11 @@ mod question;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use types::collections::{SortedMap, SortedSet};
 use types::{Codec, FenceToken, NodeId, TokenRange, VnodeId};
 use wire::Reason;
 
@@ -54,7 +55,7 @@ pub(super) struct Tally {
     pub(super) found: Findings,
     pub(super) failure: Option<Reason>,
     /// The vnodes for which no member answered.
-    pub(super) missing: BTreeSet<VnodeId>,
+    pub(super) missing: SortedSet<VnodeId>,
 }
 
 impl Tally {
@@ -66,7 +67,7 @@ impl Tally {
 /// The censuses in progress, each on behalf of a `W`. Drain [`Census::next_finished`] after every call.
 #[derive(Debug)]
 pub(super) struct Census<W> {
-    queries: BTreeMap<u64, Query<W>>,
+    queries: SortedMap<u64, Query<W>>,
     next_query: u64,
     jobs: Jobs,
     finished: VecDeque<(W, Tally)>,
@@ -88,7 +89,7 @@ struct Query<W> {
 struct Round {
     ring: RingState,
     /// The vnodes without an answer, each with the nodes left to ask, last first.
-    missing: BTreeMap<VnodeId, Vec<NodeId>>,
+    missing: SortedMap<VnodeId, Vec<NodeId>>,
     in_flight: usize,
     answers: Response,
 }
@@ -102,7 +103,7 @@ struct RingState {
 
 impl<W> Census<W> {
     pub(super) fn new() -> Self {
-        Self { queries: BTreeMap::new(), next_query: 0, jobs: Jobs::default(), finished: VecDeque::new() }
+        Self { queries: SortedMap::new(), next_query: 0, jobs: Jobs::default(), finished: VecDeque::new() }
     }
 
     /// Asks `vnodes`, or the whole ring for `None`.
@@ -177,7 +178,7 @@ impl<W> Census<W> {
         let local = ctx.rt.config.node;
         let needs_barrier =
             |node| query.barriers == Barriers::All || query.barriers == Barriers::Peers && node != local;
-        let mut by_node: BTreeMap<NodeId, BTreeSet<VnodeId>> = BTreeMap::new();
+        let mut by_node: SortedMap<NodeId, SortedSet<VnodeId>> = SortedMap::new();
         for (vnode, nodes) in &mut query.round.missing {
             nodes.retain(|node| *node == local || ctx.raft.is_connected(*node));
             if let Some(node) = nodes.pop().filter(|it| !needs_barrier(*it) || !ctx.raft.lacks_quorum(*vnode))

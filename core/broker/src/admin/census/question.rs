@@ -1,9 +1,8 @@
 //! What a census can ask of a vnode, how its state answers, and how answers add up.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use metadata::vnode::{Segment, Vnode};
+use types::collections::{SortedMap, SortedSet};
 use types::{Codec, NodeId, RangeId, SegmentId, TopicId, TopicName, VnodeId, quorum};
 use wire::Str;
 use wire::response::TopicSummary;
@@ -65,21 +64,21 @@ pub(crate) enum Question {
         after: Option<TopicName>,
     } = 31,
     Names {
-        topics: BTreeSet<TopicId>,
+        topics: SortedSet<TopicId>,
     } = 32,
 }
 
 /// The answers of any number of vnodes. A question fills in only its own fields.
 #[derive(Debug, Default, Codec)]
 pub(crate) struct Findings {
-    pub(crate) summaries: BTreeMap<VnodeId, Summary>,
-    pub(crate) topics: BTreeMap<Bytes, TopicSummary>,
+    pub(crate) summaries: SortedMap<VnodeId, Summary>,
+    pub(crate) topics: SortedMap<Bytes, TopicSummary>,
     /// Policies, topics or consumer groups.
-    pub(crate) names: BTreeSet<Bytes>,
+    pub(crate) names: SortedSet<Bytes>,
     pub(crate) usage: Usage,
     pub(crate) export: Option<Bytes>,
     /// Keys and values in the question's own encoding.
-    pub(crate) rows: BTreeMap<Bytes, Bytes>,
+    pub(crate) rows: SortedMap<Bytes, Bytes>,
 }
 
 /// Counts of the segments that depend on one node.

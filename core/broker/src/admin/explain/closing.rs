@@ -1,8 +1,7 @@
 //! What a topic's deletion or seal waits for. Every range of the topic reports it.
 
-use std::collections::BTreeSet;
-
 use metadata::vnode::Life;
+use types::collections::SortedSet;
 use types::{TopicId, quorum};
 
 use super::cause::Cause;
@@ -16,7 +15,7 @@ pub(super) fn cause_of_closing(view: &View<'_>, topic: TopicId) -> Option<Cause>
         _ if unfenced.is_empty() => return None,
         _ => ("topic_not_fenced", "is sealed"),
     };
-    let (mut primaries, mut needed) = (BTreeSet::new(), BTreeSet::new());
+    let (mut primaries, mut needed) = (SortedSet::new(), SortedSet::new());
     for (_, segment) in &unfenced {
         let (primary, total) = (segment.replicas[0], segment.replicas.len());
         let (up, down): (Vec<_>, Vec<_>) =

@@ -23,12 +23,12 @@ mod tier;
 mod transaction;
 mod view;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use peer::Message;
 use peer::message::ForwardReply;
+use types::collections::SortedMap;
 use types::{Codec, NodeId, RangeId, RangeSeq, TopicId, VnodeId};
 use wire::request::Subject;
 use wire::response::Explanation;
@@ -57,7 +57,7 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct Explainer {
     /// The requests that another node is answering.
-    forwarded: BTreeMap<RequestId, (Subject, Option<Tally>)>,
+    forwarded: SortedMap<RequestId, (Subject, Option<Tally>)>,
     pub(super) observations: Observations,
 }
 

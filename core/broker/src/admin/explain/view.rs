@@ -3,9 +3,9 @@
 //! A node cannot tell dead peers from its own isolation. Without a quorum it therefore reports whom it
 //! reaches, and promises nothing that needs a metadata commit.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use types::collections::SortedMap;
 use types::{Instant, NodeId, RangeId, TopicId, TopicName, VnodeId, limits};
 use wire::request::Subject;
 use wire::response::Explanation;
@@ -47,11 +47,11 @@ pub(crate) struct Observations {
     /// The last measurement of each volume, indexed by `Volume`.
     pub(super) space: [Option<VolumeSpace>; 2],
     /// Listed addresses that led to another cluster, and when each report expires.
-    foreign_until: BTreeMap<String, Instant>,
+    foreign_until: SortedMap<String, Instant>,
     /// Peers whose latest connection runs through a third node.
     relayed: Vec<NodeId>,
     /// Peers to which the direct network path failed its test, and when each report expires.
-    bad_path_until: BTreeMap<NodeId, Instant>,
+    bad_path_until: SortedMap<NodeId, Instant>,
 }
 
 impl Observations {

@@ -6,12 +6,12 @@
 //! - A topic leaves the list only if its vnode confirms that. Otherwise an outage would make the consumers that
 //!   subscribe by pattern drop it.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
 use metadata::cluster::{Pattern, Resource};
+use types::collections::{SortedMap, SortedSet};
 use types::{Codec, Instant, TopicName, VnodeId, limits};
 use wire::Reason;
 
@@ -33,9 +33,9 @@ const PAGE_STEPS: usize = 8;
 
 #[derive(Debug, Default)]
 pub(crate) struct Directory {
-    topics: BTreeMap<TopicName, Arc<Topic>>,
+    topics: SortedMap<TopicName, Arc<Topic>>,
     /// Each vnode's digest from before its topics were listed.
-    digests: BTreeMap<VnodeId, u128>,
+    digests: SortedMap<VnodeId, u128>,
     listed_at: Option<Instant>,
     round: Option<Round>,
     /// The requests that need the next round.
@@ -49,7 +49,7 @@ struct Round {
     /// Where the last page ended.
     after: Option<TopicName>,
     /// The vnodes that have missed an answer in this round.
-    silent: BTreeSet<VnodeId>,
+    silent: SortedSet<VnodeId>,
 }
 
 /// The key of a row in [`Findings::rows`].
@@ -64,8 +64,8 @@ enum Key {
 
 #[derive(Debug, Default)]
 struct Page {
-    digests: BTreeMap<VnodeId, u128>,
-    topics: BTreeMap<TopicName, Arc<Topic>>,
+    digests: SortedMap<VnodeId, u128>,
+    topics: SortedMap<TopicName, Arc<Topic>>,
     /// The page is complete up to and including this name. `None` on the last page.
     end: Option<TopicName>,
 }
@@ -162,7 +162,7 @@ impl Directory {
 
     /// Checks only the topics that the user's grants name. The rest have what global permissions allow.
     fn visible_to(&self, ctx: &Context, session: &Session) -> Vec<VisibleTopic> {
-        let mut granted = BTreeMap::new();
+        let mut granted = SortedMap::new();
         for (_, pattern) in
             ctx.meta.cluster().grants_of(&session.user).filter(|(it, _)| it.resource() == Resource::Topic)
         {

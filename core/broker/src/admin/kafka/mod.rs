@@ -4,13 +4,13 @@ pub(super) mod directory;
 pub(super) mod native_members;
 pub(super) mod topic_ids;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use metadata::cluster::NodeState;
 use metadata::vnode::{self, Vnode};
 use storage::store::Status;
+use types::collections::SortedSet;
 use types::settings::{Binding, Scope, Settings, Source};
 use types::{SegmentId, TopicId, TopicName};
 use wire::Reason;
@@ -100,7 +100,7 @@ fn cluster(ctx: &Context, session: &Session, listener: Listener) -> Result<Clust
         let (is_up, is_draining) = (ctx.rt.liveness.is_up(node), row.state == NodeState::Draining);
         Some((node, Member { id: state.broker_id(node)?, is_up, is_draining }))
     });
-    let nodes: std::collections::BTreeMap<_, _> = members.collect();
+    let nodes: types::collections::SortedMap<_, _> = members.collect();
     let peers = nodes.iter().filter(|(node, member)| member.is_up && **node != config.node);
     let peers = peers.filter_map(|(node, _)| brokers::broker(&ctx.meta, *node, listener as u8));
     let is_recent = |node| {
@@ -222,7 +222,7 @@ fn log_dir(ctx: &Context, session: &Session, after: Option<SegmentId>, space: Op
     })
 }
 
-fn grants(meta: &Catalog, users: Option<&BTreeSet<String>>) -> Result<Reply, Reason> {
+fn grants(meta: &Catalog, users: Option<&SortedSet<String>>) -> Result<Reply, Reason> {
     let state = meta.cluster();
     let users = state.grantees().filter(|user| users.is_none_or(|named| named.contains(*user)));
     let mut all = users.flat_map(|name| {

@@ -2,11 +2,10 @@
 //!
 //! Only the leader of a topic's vnode knows them. A census cannot ask, because any member may answer that.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use peer::Message;
 use peer::message::ForwardReply;
+use types::collections::{SortedMap, SortedSet};
 use types::{Codec, GroupName, MemberName, NodeId, RangeId, TopicName, VnodeId};
 use wire::Reason;
 
@@ -30,16 +29,16 @@ const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
 #[derive(Clone, Debug, Codec)]
 #[repr(u8)]
 pub(in crate::admin) enum Wanted {
-    Members(BTreeSet<GroupName>) = 0,
+    Members(SortedSet<GroupName>) = 0,
     /// The groups of these coordinator topics, without their members.
-    Groups(BTreeSet<TopicName>) = 1,
+    Groups(SortedSet<TopicName>) = 1,
 }
 
 /// A group on one topic, and each member's partitions.
-type Row = (GroupName, TopicName, Vec<(MemberName, BTreeSet<u32>)>);
+type Row = (GroupName, TopicName, Vec<(MemberName, SortedSet<u32>)>);
 
 #[derive(Debug, Default)]
-pub(in crate::admin) struct Queries(BTreeMap<RequestId, Query>);
+pub(in crate::admin) struct Queries(SortedMap<RequestId, Query>);
 
 #[derive(Debug)]
 struct Query {
@@ -62,7 +61,7 @@ impl Queries {
         if vnodes.is_empty() {
             return ctx.reply(id, Err(Reason::Unavailable));
         }
-        self.0.insert(id, Query { session, unanswered: vnodes.len(), found: BTreeMap::new(), _slot: slot });
+        self.0.insert(id, Query { session, unanswered: vnodes.len(), found: SortedMap::new(), _slot: slot });
         for vnode in vnodes {
             let request = forward((TAG, vnode, wanted.clone()).to_bytes());
             ctx.call_leader(Target::Group(vnode), request, Retry::Idempotent, AdminCall::NativeMembers(id));

@@ -4,12 +4,13 @@
 //! A user has one such census at a time, and a pause after it. Requests wait instead of failing, so a client
 //! that asks for a deleted topic in a loop does not lock out the user's other clients.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use metadata::vnode::Vnode;
+use types::collections::{SortedMap, SortedSet};
 use types::{Codec, TopicId};
 use wire::Reason;
 
@@ -33,13 +34,13 @@ const REQUESTS_MAX: usize = 4096;
 #[derive(Debug, Default)]
 pub(crate) struct TopicIds {
     /// A user has an entry during a census and the pause after it.
-    users: BTreeMap<Arc<str>, Lookup>,
+    users: SortedMap<Arc<str>, Lookup>,
 }
 
 #[derive(Debug, Default)]
 struct Lookup {
     /// The ids of the census in progress. `None` during the pause.
-    asked: Option<BTreeSet<TopicId>>,
+    asked: Option<SortedSet<TopicId>>,
     waiting: Vec<Pending>,
     queued: VecDeque<Pending>,
 }
@@ -101,7 +102,7 @@ impl TopicIds {
 
 impl Lookup {
     fn start(&mut self, ctx: &mut Context, census: &mut Census<Waiter>, user: &Arc<str>) {
-        let mut topics = BTreeSet::new();
+        let mut topics = SortedSet::new();
         while topics.len() < IDS_MAX
             && let Some(request) = self.queued.pop_front()
         {
@@ -136,6 +137,6 @@ fn name_in(state: &Vnode, topic: TopicId) -> Option<Bytes> {
 }
 
 /// Answers [`Question::Names`].
-pub(crate) fn add_names(state: &Vnode, topics: &BTreeSet<TopicId>, found: &mut Findings) {
+pub(crate) fn add_names(state: &Vnode, topics: &SortedSet<TopicId>, found: &mut Findings) {
     found.rows.extend(topics.iter().filter_map(|id| name_in(state, *id).map(|name| (id.to_bytes(), name))));
 }

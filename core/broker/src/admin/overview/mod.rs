@@ -8,10 +8,10 @@ mod answer;
 mod rows;
 
 use std::collections::VecDeque;
-use std::collections::btree_map::{BTreeMap, Entry};
 use std::time::Duration;
 
 use bytes::Bytes;
+use types::collections::{Entry, SortedMap};
 use types::{Codec, NodeId, WallTime};
 use wire::Reason;
 
@@ -36,7 +36,7 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct Overview {
     /// Each with the number of nodes that have yet to answer or fail.
-    polls: BTreeMap<RequestId, (usize, Report)>,
+    polls: SortedMap<RequestId, (usize, Report)>,
     jobs: VecDeque<answer::Job>,
     /// The driver's samples, in ascending order of time.
     activity: VecDeque<(WallTime, Bytes)>,

@@ -1,9 +1,8 @@
 //! A vnode's answer to a [`Listing`], in steps of bounded work.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use metadata::vnode::{Topic, Vnode};
+use types::collections::SortedMap;
 use types::{Codec, GroupName, TopicId, TopicName};
 
 use crate::admin::{inspect, page, text};
@@ -26,10 +25,10 @@ impl RowScan {
         state: &Vnode,
         listing: &Listing,
         budget: &mut usize,
-        rows: &mut BTreeMap<Bytes, Bytes>,
+        rows: &mut SortedMap<Bytes, Bytes>,
     ) -> bool {
         let max = listing.max as usize;
-        let add = |rows: &mut BTreeMap<_, _>, key, row| {
+        let add = |rows: &mut SortedMap<_, _>, key, row| {
             rows.insert(key, row);
             if rows.len() > max {
                 rows.pop_last();

@@ -4,10 +4,9 @@
 //! elect a second leader, which could acknowledge commits and delete replicas. Nothing from them may reach this
 //! node, and they are told to stop.
 
-use std::collections::BTreeSet;
-
 use peer::Message;
 use types::NodeId;
+use types::collections::SortedSet;
 
 use super::Recovery;
 use crate::api::action::{Action, StopReason};
@@ -19,8 +18,8 @@ use crate::metadata::forced;
 #[derive(Debug, Default)]
 pub(super) struct Fence {
     /// Peers that were registered while connected. After an ordinary removal they may hand over their work.
-    members: BTreeSet<NodeId>,
-    expelled: BTreeSet<NodeId>,
+    members: SortedSet<NodeId>,
+    expelled: SortedSet<NodeId>,
 }
 
 impl Recovery {

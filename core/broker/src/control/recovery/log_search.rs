@@ -4,7 +4,7 @@
 //! markers of a lost decision can be in any range with a ledger. The search has a time limit, because the vnode is
 //! down meanwhile. A repeated command continues it.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use metadata::vnode::Segment;
 use storage::format::batch::{Batch, Flags};
 use storage::store;
 use types::codec::Codec;
+use types::collections::{SortedMap, SortedSet};
 use types::{Instant, Offset, SegmentId, WallTime};
 
 use super::survey::SegmentReplica;
@@ -28,11 +29,11 @@ const READ_BYTES: usize = if cfg!(test) { 1 } else { 512 * 1024 };
 
 #[derive(Clone, Debug, Default, Codec)]
 pub(super) struct Found {
-    pub(super) with_kafka: BTreeSet<SegmentId>,
+    pub(super) with_kafka: SortedSet<SegmentId>,
     /// See [`stray_key`].
-    pub(super) stray_keys: BTreeMap<SegmentId, Bytes>,
+    pub(super) stray_keys: SortedMap<SegmentId, Bytes>,
     /// The replicas that were read to their end, and the number of others.
-    pub(super) complete: BTreeSet<SegmentId>,
+    pub(super) complete: SortedSet<SegmentId>,
     pub(super) unread: u64,
     pub(super) transactions: Evidence,
 }
@@ -40,12 +41,12 @@ pub(super) struct Found {
 #[derive(Debug, Default)]
 pub(super) struct LogSearch {
     pub(super) found: Found,
-    started: BTreeSet<SegmentId>,
+    started: SortedSet<SegmentId>,
     /// Replicas take turns.
     queue: VecDeque<Cursor>,
     /// Those that are known to be sealed come last, the newest first.
-    sealed: BTreeMap<(WallTime, SegmentId), Cursor>,
-    reading: BTreeMap<SegmentId, Cursor>,
+    sealed: SortedMap<(WallTime, SegmentId), Cursor>,
+    reading: SortedMap<SegmentId, Cursor>,
     deadline: Option<Instant>,
 }
 

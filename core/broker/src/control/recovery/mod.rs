@@ -16,11 +16,11 @@ mod log_search;
 mod plan;
 mod survey;
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use metadata::cluster::{ChangeNode, Command, TierChange, TierState};
 use peer::Message;
+use types::collections::SortedSet;
 use types::{Instant, NodeId, VnodeId};
 
 use crate::api::event::RpcId;
@@ -70,7 +70,7 @@ struct Job {
     request: Request,
     deadline: Instant,
     /// The groups whose state the next survey collects.
-    wanted: BTreeSet<VnodeId>,
+    wanted: SortedSet<VnodeId>,
     round: Option<Round>,
     plan: Option<Plan>,
 }

@@ -1,12 +1,12 @@
 //! Decides from a survey which Raft groups to force, builds their states, and lists what may be lost.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use metadata::cluster::{Cluster, Topology};
 use metadata::vnode::{Inventory, LocalReplica, Vnode};
 use raft::SnapshotMark;
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, SegmentId, TopicId, TopicName, VnodeId, quorum};
 
 use super::survey::Reports;
@@ -22,7 +22,7 @@ const NAMED_MAX: usize = 20;
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     /// The snapshot from which each forced group continues.
-    pub(super) groups: BTreeMap<VnodeId, (SnapshotMark, Bytes)>,
+    pub(super) groups: SortedMap<VnodeId, (SnapshotMark, Bytes)>,
     /// The nodes that were declared lost, and then those removed earlier.
     pub(super) gone: Vec<NodeId>,
     pub(super) summary: Summary,
@@ -34,14 +34,14 @@ impl Plan {
         ctx: &Context,
         lost: &[String],
         reports: &Reports,
-        surveyed: &mut BTreeSet<VnodeId>,
+        surveyed: &mut SortedSet<VnodeId>,
     ) -> Result<Self, Halt> {
         let version = ctx.rt.config.build.version();
         let cluster =
             remains(reports, CLUSTER).newest_cluster(version).map_err(|it| unusable(CLUSTER, &it))?;
         let no_ring = "no running node has the state of the cluster Raft group; see `malachi data recover`";
         let topology = cluster.topology().ok_or_else(|| Halt::Waiting(no_ring.to_owned()))?;
-        let lost: BTreeSet<_> =
+        let lost: SortedSet<_> =
             lost.iter().map(|name| find_node(&cluster, name)).collect::<Result<_, _>>()?;
         let mut plan =
             Self { gone: lost.iter().copied().chain(cluster.removed_nodes()).collect(), ..Self::default() };
@@ -55,8 +55,8 @@ impl Plan {
         }
         plan.summary.removed_nodes = lost.iter().map(|node| name_of(&cluster, *node)).collect();
         let inventory = inventory(ctx, reports, &plan.gone);
-        let mut unknown: BTreeSet<TopicId> = inventory.best.keys().map(|id| id.range.topic).collect();
-        let mut vnodes = BTreeMap::new();
+        let mut unknown: SortedSet<TopicId> = inventory.best.keys().map(|id| id.range.topic).collect();
+        let mut vnodes = SortedMap::new();
         for group in needed.into_iter().filter(|group| *group != CLUSTER) {
             vnodes.insert(
                 group,
@@ -154,7 +154,7 @@ impl Plan {
     }
 
     /// Names the elastic `topics` that may have Kafka batches. Their next Kafka write makes them fixed again.
-    fn note_lost_marks(&mut self, vnode: &Vnode, partner: Option<&Vnode>, topics: BTreeSet<TopicId>) {
+    fn note_lost_marks(&mut self, vnode: &Vnode, partner: Option<&Vnode>, topics: SortedSet<TopicId>) {
         for topic in topics.into_iter().filter(|topic| partner.is_none_or(|it| it.stored(*topic).is_none())) {
             if let Some(row) = vnode.stored(topic).filter(|row| !row.is_fixed()) {
                 let name = &row.name;
@@ -171,7 +171,7 @@ impl Plan {
         vnode: &mut Vnode,
         partner: Option<&Vnode>,
         inventory: &Inventory,
-        sealed: &BTreeSet<SegmentId>,
+        sealed: &SortedSet<SegmentId>,
     ) {
         let own = vnode.topics().filter(|(topic, _)| partner.is_none_or(|it| it.stored(*topic).is_none()));
         for (topic, name) in Vec::from_iter(own.map(|(topic, row)| (topic, row.name.clone()))) {
@@ -243,8 +243,8 @@ fn partner_of(topology: &Topology, group: VnodeId) -> Option<VnodeId> {
 fn follow_ring(
     topology: &Topology,
     reports: &Reports,
-    failed: &BTreeSet<VnodeId>,
-    vnodes: &mut BTreeMap<VnodeId, Vnode>,
+    failed: &SortedSet<VnodeId>,
+    vnodes: &mut SortedMap<VnodeId, Vnode>,
 ) -> Result<(), Halt> {
     let snapshots = reports.values().flat_map(|report| report.in_transit.iter().cloned());
     let in_transit = Result::<Vec<_>, _>::from_iter(snapshots.map(Vnode::decode_snapshot))
@@ -287,11 +287,11 @@ fn check_nodes(cluster: &Cluster, local: NodeId, gone: &[NodeId], reports: &Repo
     }
 }
 
-fn failed_groups(topology: &Topology, reports: &Reports) -> Result<BTreeSet<VnodeId>, Halt> {
+fn failed_groups(topology: &Topology, reports: &Reports) -> Result<SortedSet<VnodeId>, Halt> {
     // A joining vnode whose members all run may just not have been created yet.
     let joining =
         topology.joining_vnode().filter(|(_, nodes)| nodes.iter().any(|it| !reports.contains_key(it)));
-    let mut failed = BTreeSet::new();
+    let mut failed = SortedSet::new();
     for group in topology.placements.keys().copied().chain(joining.map(|it| it.0)).chain([CLUSTER]) {
         let remains = remains(reports, group);
         let (left, all) = remains.voters();
@@ -313,7 +313,7 @@ fn inventory(ctx: &Context, reports: &Reports, gone: &[NodeId]) -> Inventory {
     let all = reports.iter().flat_map(|(node, report)| report.replicas.iter().map(|it| (*node, *it)));
     let mut all: Vec<_> = all.collect();
     all.sort_by_key(|(_, replica)| Reverse((replica.is_sealed, replica.end)));
-    let (mut best, mut holders) = (BTreeMap::new(), BTreeMap::<_, Vec<_>>::new());
+    let (mut best, mut holders) = (SortedMap::new(), SortedMap::<_, Vec<_>>::new());
     for (node, it) in all {
         best.entry(it.segment).or_insert(LocalReplica {
             base: it.base,
@@ -339,7 +339,7 @@ fn unsearched(inventory: &Inventory, reports: &Reports) -> impl Iterator<Item = 
 }
 
 /// The recovered vnode would give the ids of these segments to new ones.
-fn check_adopted(cluster: &Cluster, inventory: &Inventory, left: &BTreeSet<SegmentId>) -> Result<(), Halt> {
+fn check_adopted(cluster: &Cluster, inventory: &Inventory, left: &SortedSet<SegmentId>) -> Result<(), Halt> {
     let replicas = left.iter().flat_map(|id| inventory.holders[id].iter().map(move |node| (id, *node)));
     let names = replicas.take(NAMED_MAX).map(|(id, node)| format!("{id} on {}", name_of(cluster, node)));
     match left.len() {

@@ -1,6 +1,5 @@
 //! Collects from every connected node its Raft replicas, its views of the metadata and its segment replicas.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -8,6 +7,7 @@ use peer::Message;
 use peer::message::survey::{Survey, SurveyReply};
 use storage::store::{self, Extent, State, Status};
 use types::codec::Codec;
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, Offset, SegmentId, VnodeId, limits};
 
 use super::Recovery;
@@ -29,13 +29,13 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(10);
 const REPORT_TTL: Duration = Duration::from_secs(60);
 const OPENING_MAX: usize = 256;
 
-pub(super) type Reports = BTreeMap<NodeId, Report>;
+pub(super) type Reports = SortedMap<NodeId, Report>;
 
 /// What one node has.
 #[derive(Debug, Codec)]
 pub(super) struct Report {
-    pub(super) connected: BTreeSet<NodeId>,
-    pub(super) groups: BTreeMap<VnodeId, GroupReport>,
+    pub(super) connected: SortedSet<NodeId>,
+    pub(super) groups: SortedMap<VnodeId, GroupReport>,
     /// Those of the wanted vnodes, and of topics that the node does not know.
     pub(super) replicas: Vec<SegmentReplica>,
     /// Snapshots of migrating topics, which may have reached only lost members.
@@ -58,7 +58,7 @@ pub(super) struct Reporter {
     /// The report that a peer is fetching.
     encoded: Option<(NodeId, Bytes)>,
     /// After a restart, the store knows the end of an unsealed replica only once it has opened it.
-    opened: BTreeSet<SegmentId>,
+    opened: SortedSet<SegmentId>,
     search: LogSearch,
     /// The requests to open a replica that are in flight.
     opening: usize,
@@ -104,7 +104,7 @@ impl Reporter {
         Ok(SurveyReply::Chunk { bytes: all.slice(start..end), is_last: end == all.len() })
     }
 
-    fn report(&mut self, ctx: &mut Context, wanted: &BTreeSet<VnodeId>) -> Result<Report, &'static str> {
+    fn report(&mut self, ctx: &mut Context, wanted: &SortedSet<VnodeId>) -> Result<Report, &'static str> {
         const LOADING: &str = "is still reading its data directories";
         ctx.rt.after(REPORT_TTL, RecoveryTimer::DropReport);
         if ctx.raft.has_log_failed() {
@@ -135,12 +135,12 @@ impl Reporter {
     }
 }
 
-fn is_wanted(meta: &Catalog, wanted: &BTreeSet<VnodeId>, segment: SegmentId) -> bool {
+fn is_wanted(meta: &Catalog, wanted: &SortedSet<VnodeId>, segment: SegmentId) -> bool {
     meta.owner_of(segment.range.topic).is_none_or(|vnode| wanted.contains(&vnode))
 }
 
 /// Includes the ranges of other vnodes that have transactions, because a wanted one may coordinate those.
-fn list_replicas(ctx: &Context, wanted: &BTreeSet<VnodeId>) -> Vec<SegmentReplica> {
+fn list_replicas(ctx: &Context, wanted: &SortedSet<VnodeId>) -> Vec<SegmentReplica> {
     let listed = ctx.replicas.store().replicas().filter_map(|(segment, status)| {
         let Status::Present(Extent { base, end, bytes, state, .. }) = status else { return None };
         let (topic, is_sealed) = (segment.range.topic, state == State::Sealed);
@@ -160,15 +160,15 @@ fn list_replicas(ctx: &Context, wanted: &BTreeSet<VnodeId>) -> Vec<SegmentReplic
 /// One survey of this node and its connected peers.
 #[derive(Debug, Default)]
 pub(super) struct Round {
-    wanted: BTreeSet<VnodeId>,
+    wanted: SortedSet<VnodeId>,
     /// What each request's peer has sent so far.
-    in_flight: BTreeMap<RpcId, BytesMut>,
+    in_flight: SortedMap<RpcId, BytesMut>,
     reports: Reports,
     failure: Option<String>,
 }
 
 impl Round {
-    pub(super) fn start(ctx: &mut Context, reporter: &mut Reporter, wanted: &BTreeSet<VnodeId>) -> Self {
+    pub(super) fn start(ctx: &mut Context, reporter: &mut Reporter, wanted: &SortedSet<VnodeId>) -> Self {
         let mut round = Self { wanted: wanted.clone(), ..Self::default() };
         let local = reporter.report(ctx, wanted);
         round.record(&ctx.meta, ctx.rt.config.node, local);

@@ -10,8 +10,8 @@ mod balance;
 mod tests;
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
+use types::collections::SortedMap;
 use types::{Generation, Instant, KeySpan, MemberName, RangeSeq};
 
 /// A range and its owner.
@@ -41,7 +41,7 @@ pub(super) struct Assignment {
     owners: Vec<Owned>,
     holds: Vec<Hold>,
     /// Keys that a member has had for longer than the merged range that they are now in, and since when.
-    merged: BTreeMap<KeySpan, (MemberName, Generation)>,
+    merged: SortedMap<KeySpan, (MemberName, Generation)>,
 }
 
 fn overlapping<T>(items: &[T], span: KeySpan, span_of: impl Fn(&T) -> KeySpan) -> &[T] {
@@ -64,8 +64,8 @@ impl Assignment {
     }
 
     /// The ranges of each member that owns any, in id order.
-    pub(super) fn by_member(&self) -> BTreeMap<&MemberName, Vec<RangeSeq>> {
-        let mut ranges: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    pub(super) fn by_member(&self) -> SortedMap<&MemberName, Vec<RangeSeq>> {
+        let mut ranges: SortedMap<_, Vec<_>> = SortedMap::new();
         for owned in &self.owners {
             ranges.entry(&owned.member).or_default().push(owned.range);
         }

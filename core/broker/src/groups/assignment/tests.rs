@@ -2,19 +2,18 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::collections::BTreeSet;
-
 use proptest::prelude::*;
+use types::collections::SortedSet;
 
 use super::*;
 
-fn owners(assignment: &Assignment) -> BTreeMap<RangeSeq, MemberName> {
+fn owners(assignment: &Assignment) -> SortedMap<RangeSeq, MemberName> {
     assignment.owners.iter().map(|owned| (owned.range, owned.member.clone())).collect()
 }
 
 /// Who may commit each key. Panics if two members may.
-fn committers(assignment: &Assignment, members: &BTreeSet<MemberName>) -> BTreeMap<u64, MemberName> {
-    let mut keys = BTreeMap::new();
+fn committers(assignment: &Assignment, members: &SortedSet<MemberName>) -> SortedMap<u64, MemberName> {
+    let mut keys = SortedMap::new();
     for member in members {
         for span in assignment.committable(member, Generation(u64::MAX)) {
             (span.start()..span.end()).for_each(|key| assert_eq!(keys.insert(key, member.clone()), None));
@@ -38,7 +37,7 @@ fn shares_of(widths: &[u64], owners: impl Iterator<Item = usize>, members: usize
 
 fn check(steps: Vec<(u8, u8)>) {
     let mut assignment = Assignment::default();
-    let mut members = BTreeSet::from([MemberName::new(b"stays").unwrap()]);
+    let mut members = SortedSet::from([MemberName::new(b"stays").unwrap()]);
     let mut ranges = vec![(KeySpan::new(0, 64).unwrap(), RangeSeq(0))];
     for (step, (kind, pick)) in (1..).zip(steps) {
         let (next, name) = (Generation(step), MemberName::new(&[pick % 7]).unwrap());
@@ -60,9 +59,9 @@ fn check(steps: Vec<(u8, u8)>) {
             }
         }
         // Each member's share if nothing moves, unless some range has no single previous owner.
-        let mut unmoved: Option<BTreeMap<_, u64>> = Some(members.iter().map(|it| (it.clone(), 0)).collect());
+        let mut unmoved: Option<SortedMap<_, u64>> = Some(members.iter().map(|it| (it.clone(), 0)).collect());
         for (span, _) in &ranges {
-            let heirs: BTreeSet<_> = assignment.previous(*span).iter().map(|old| &old.member).collect();
+            let heirs: SortedSet<_> = assignment.previous(*span).iter().map(|old| &old.member).collect();
             let heir = heirs.first().filter(|heir| heirs.len() == 1 && members.contains(**heir));
             unmoved = unmoved.zip(heir).map(|(mut shares, heir)| {
                 *shares.get_mut(*heir).unwrap() += span.size();

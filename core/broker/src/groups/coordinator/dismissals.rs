@@ -2,9 +2,8 @@
 //!
 //! A process carries its own rank, so every coordinator decides alike, in whatever order requests arrive.
 
-use std::collections::BTreeMap;
-
 use peer::message::group::{AssignmentChanged, Dismissal, GroupKey, Profile};
+use types::collections::SortedMap;
 use types::{Instant, MemberName, NodeId};
 
 use super::{Coordinator, Env, Output};
@@ -15,7 +14,7 @@ const DISMISSALS_MAX: usize = 4096;
 
 /// The latest dismissal under each name. It is kept for a session timeout, because the client's node learns of
 /// it only with its next heartbeat, when the group may be empty.
-pub(super) type Dismissals = BTreeMap<(GroupKey, MemberName), (Profile, Dismissal, Instant)>;
+pub(super) type Dismissals = SortedMap<(GroupKey, MemberName), (Profile, Dismissal, Instant)>;
 
 impl Coordinator {
     /// Checks that the client may be the member, and fences the process that it replaces. `proxy` is the

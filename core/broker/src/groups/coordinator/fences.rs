@@ -1,9 +1,10 @@
 //! Fences the generations up to a reset or a deletion, so that their cursors commit nothing.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use peer::message::group::GroupKey;
 use types::Generation;
+use types::collections::SortedMap;
 
 use super::{Coordinator, Env, vnode_tag};
 use crate::api::event::RequestId;
@@ -20,8 +21,8 @@ pub(crate) fn is_fenced(generation: Generation, fence: Generation) -> bool {
 /// The coordinator's record of resets.
 #[derive(Debug, Default)]
 pub(super) struct Fences {
-    in_flight: BTreeMap<RequestId, GroupKey>,
-    last: BTreeMap<GroupKey, Generation>,
+    in_flight: SortedMap<RequestId, GroupKey>,
+    last: SortedMap<GroupKey, Generation>,
     /// Keys of `last`, oldest first.
     order: VecDeque<GroupKey>,
 }

@@ -3,11 +3,11 @@
 //! `assignment` decides what moves. The previous owner's node says when: once that member has committed what
 //! it received and did not drop, or fetches again. Otherwise the hand-over timeout ends the wait.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use metadata::vnode::Live;
 use peer::message::group::{GroupKey, MemberHeartbeat};
+use types::collections::{SortedMap, SortedSet};
 use types::{Generation, MemberName, NodeId, RangeSeq};
 
 use super::{Coordinator, Env, Timer};
@@ -41,11 +41,11 @@ impl Coordinator {
             let kept = || self.groups[key].share_of(member, Generation(0)).0;
             self.proxy_of(key, member).is_none() && env.has_released(key, member, &kept())
         };
-        let done: BTreeSet<_> = self.awaited_members(key).into_iter().filter(is_done).cloned().collect();
+        let done: SortedSet<_> = self.awaited_members(key).into_iter().filter(is_done).cloned().collect();
         let extra_time = |member: &MemberName| {
             (member.clone(), profile::extra_time(&self.groups[key].members[member].profile))
         };
-        let extra: BTreeMap<_, _> = self.awaited_members(key).into_iter().map(extra_time).collect();
+        let extra: SortedMap<_, _> = self.awaited_members(key).into_iter().map(extra_time).collect();
         let is_late = |hold: &Hold| hold.deadline.plus(extra[&hold.member]) <= env.now;
         self.release_holds(env, key, |hold| is_late(hold) || done.contains(&hold.member))
     }

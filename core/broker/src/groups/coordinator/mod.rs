@@ -13,11 +13,12 @@ mod hand_over;
 mod heartbeats;
 mod initial_rebalance_delay;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use peer::message::group;
 use peer::message::group::{AssignmentChanged, GroupKey, Profile, Standing};
+use types::collections::{SortedMap, SortedSet};
 use types::cursor::{CursorMember, SpanPosition};
 use types::{Generation, GroupName, Instant, MemberName, NodeId, RangeSeq, Term, TopicId, VnodeId, limits};
 use wire::Reason;
@@ -101,29 +102,29 @@ pub(super) type Share = (Generation, Vec<RangeSeq>, Standing);
 /// The consumer groups that this node coordinates.
 #[derive(Debug, Default)]
 pub(crate) struct Coordinator {
-    groups: BTreeMap<GroupKey, Group>,
+    groups: SortedMap<GroupKey, Group>,
     /// Peers whose connection was lost moments ago, and when.
-    lost_proxies: BTreeMap<NodeId, Instant>,
+    lost_proxies: SortedMap<NodeId, Instant>,
     fences: Fences,
     dismissals: Dismissals,
     /// The highest generation of any removed group, by vnode tag. A recreated group starts from there, so an
     /// old cursor never matches a new assignment.
-    last_generations: BTreeMap<u64, Generation>,
+    last_generations: SortedMap<u64, Generation>,
     /// Groups whose local consumers have yet to pick up a new assignment.
-    pub(super) changed: BTreeSet<GroupKey>,
+    pub(super) changed: SortedSet<GroupKey>,
     pub(super) outputs: VecDeque<Output>,
     /// For each vnode that this node leads, the term and when it started.
-    terms: BTreeMap<VnodeId, (Term, Instant)>,
+    terms: SortedMap<VnodeId, (Term, Instant)>,
     timers: Timers<Timer>,
 }
 
 #[derive(Debug, Default)]
 struct Group {
     generation: Generation,
-    members: BTreeMap<MemberName, Member>,
+    members: SortedMap<MemberName, Member>,
     assignment: Assignment,
     /// Other nodes that members are connected to, with the time of each one's last heartbeat.
-    proxies: BTreeMap<NodeId, Instant>,
+    proxies: SortedMap<NodeId, Instant>,
     /// End of the initial rebalance delay. No range is assigned until then, so that existing members can
     /// rejoin a new coordinator.
     delay_until: Option<Instant>,
@@ -282,7 +283,7 @@ impl Coordinator {
     }
 
     /// The members whose commits a hand-over is waiting for.
-    pub(crate) fn awaited_members(&self, key: &GroupKey) -> BTreeSet<&MemberName> {
+    pub(crate) fn awaited_members(&self, key: &GroupKey) -> SortedSet<&MemberName> {
         let holds = self.groups.get(key).into_iter().flat_map(|group| group.assignment.holds());
         holds.map(|hold| &hold.member).collect()
     }
@@ -494,9 +495,9 @@ impl Coordinator {
 
     /// Each member's ranges with their widths. Empty while there is no assignment.
     #[cfg(any(test, feature = "test-hooks"))]
-    pub(crate) fn widths(&self, key: &GroupKey) -> BTreeMap<MemberName, BTreeMap<RangeSeq, u64>> {
+    pub(crate) fn widths(&self, key: &GroupKey) -> SortedMap<MemberName, SortedMap<RangeSeq, u64>> {
         let Some(group) = self.groups.get(key).filter(|group| !group.is_delayed()) else {
-            return BTreeMap::new();
+            return SortedMap::new();
         };
         let widths = |name| group.assignment.ranges_of(name).map(|it| (it.range, it.span.size())).collect();
         group.members.keys().map(|name| (name.clone(), widths(name))).collect()

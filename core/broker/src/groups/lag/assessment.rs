@@ -1,9 +1,9 @@
 //! Turns a measurement of a group into its reported progress, and keeps that for every coordinated group.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use peer::message::group::GroupKey;
+use types::collections::{SortedMap, SortedSet};
 use types::{Instant, RangeSeq, ResetEpoch, limits};
 use wire::response::{GroupLag, GroupProgress, GroupState, KafkaMember};
 
@@ -19,7 +19,7 @@ const GROUP_COST: usize = 4;
 /// The groups that this node coordinates.
 #[derive(Debug, Default)]
 pub(super) struct TrackedGroups {
-    groups: BTreeMap<GroupKey, Tracked>,
+    groups: SortedMap<GroupKey, Tracked>,
     cost: usize,
 }
 
@@ -34,7 +34,7 @@ pub(super) struct Tracked {
     /// The stored size of a record in the last batch that was read.
     pub(super) record_bytes: Option<u64>,
     /// What the Kafka coordinator last said of its members' ranges.
-    pub(super) kafka_owners: BTreeMap<RangeSeq, Owner>,
+    pub(super) kafka_owners: SortedMap<RangeSeq, Owner>,
 }
 
 impl TrackedGroups {
@@ -69,7 +69,7 @@ impl TrackedGroups {
                 cost,
                 latest: Assessment::default(),
                 record_bytes: None,
-                kafka_owners: BTreeMap::new(),
+                kafka_owners: SortedMap::new(),
             }
         };
         let tracked = old.filter(|old| old.reset == reset).unwrap_or_else(new);
@@ -111,7 +111,7 @@ impl Assessment {
         past_end: Option<RangeSeq>,
         stall_after: Duration,
     ) -> Self {
-        let mut ranges: BTreeSet<u64> = movement.troubled.keys().map(|range| range.0).collect();
+        let mut ranges: SortedSet<u64> = movement.troubled.keys().map(|range| range.0).collect();
         let time_to_read = |rate: u64| (rate > 0).then(|| scale(lag.records, 1_000_000, rate));
         let is_far_behind = movement
             .commit_rate

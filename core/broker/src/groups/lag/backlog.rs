@@ -11,10 +11,10 @@
 //!                                 partial   full
 //! ```
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use metadata::vnode::Live;
+use types::collections::SortedMap;
 use types::cursor::SpanPosition;
 use types::lineage::Walk;
 use types::{KeySpan, Offset, RangeId, RangeSeq};
@@ -112,7 +112,7 @@ pub(crate) fn backlog(
     committed: &[SpanPosition],
     stored: impl Fn(RangeId) -> Range<Offset>,
 ) -> Vec<RangeBacklog> {
-    let mut starts: BTreeMap<RangeSeq, Vec<SpanStart>> = BTreeMap::new();
+    let mut starts: SortedMap<RangeSeq, Vec<SpanStart>> = SortedMap::new();
     let mut walk = Walk::default();
     walk.extend(positions::leave_removed(topic, &positions::complete(topic, committed)));
     while let Some(position) = walk.pop_oldest() {

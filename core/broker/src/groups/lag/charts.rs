@@ -2,10 +2,11 @@
 //!
 //! A node keeps its samples after it stops coordinating a group, and the HTTP API joins those of the vnode's members.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use peer::message::group::GroupKey;
+use types::collections::SortedMap;
 use types::{TopicId, WallTime};
 
 use crate::api::overview::LagSample;
@@ -17,7 +18,7 @@ const SAMPLES_MAX: usize = 1 << 18;
 const GROUPS_MAX: usize = SAMPLES_MAX / 4;
 
 #[derive(Debug, Default)]
-pub(super) struct Charts(BTreeMap<GroupKey, VecDeque<LagSample>>);
+pub(super) struct Charts(SortedMap<GroupKey, VecDeque<LagSample>>);
 
 impl Charts {
     pub(super) fn get(&self, key: &GroupKey) -> Option<&VecDeque<LagSample>> {

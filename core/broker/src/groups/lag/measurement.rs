@@ -3,7 +3,6 @@
 //! It gets high watermarks from remote primaries, reads the records that it needs, in several ranges at once, and
 //! reports the result. Where a step fails, it reports an estimate.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use metadata::vnode::Live;
@@ -12,6 +11,7 @@ use peer::message::ForwardReply;
 use peer::message::group::GroupKey;
 use storage::format::batch::Batch;
 use storage::store;
+use types::collections::{SortedMap, SortedSet};
 use types::cursor::SpanPosition;
 use types::{Codec, NodeId, Offset, RangeId, RangeSeq, ResetEpoch, SegmentId, WallTime, limits};
 use wire::response::{GroupLag, RangeLag};
@@ -61,7 +61,7 @@ pub(crate) struct Measurement {
     /// Number of primaries that have not yet replied.
     pending_watermarks: usize,
     /// Ranges whose high watermark could not be obtained.
-    unknown_watermarks: BTreeSet<RangeId>,
+    unknown_watermarks: SortedSet<RangeId>,
     /// Whether the deadline passed before all primaries replied.
     timed_out: bool,
     rows: Vec<RangeRow>,
@@ -70,12 +70,12 @@ pub(crate) struct Measurement {
     has_native_members: bool,
     /// Whether only a read can tell that unread offsets have a record.
     is_sparse: bool,
-    owners: BTreeMap<RangeSeq, Owner>,
+    owners: SortedMap<RangeSeq, Owner>,
     record_bytes: Option<u64>,
     /// The first row whose reads have not started.
     next_row: usize,
     /// The row of each range that has a read in flight.
-    reading: BTreeMap<RangeSeq, usize>,
+    reading: SortedMap<RangeSeq, usize>,
     reads_left: usize,
     /// The reset epoch of the group's previous observation.
     last_epoch: Option<ResetEpoch>,
@@ -206,11 +206,11 @@ impl LagTracker {
             commit_rate,
             watermark_round: shared_round.unwrap_or_else(|| deps.reader.next_ticket()),
             pending_watermarks: 0,
-            unknown_watermarks: BTreeSet::new(),
+            unknown_watermarks: SortedSet::new(),
             timed_out: false,
             rows: Vec::new(),
             next_row: 0,
-            reading: BTreeMap::new(),
+            reading: SortedMap::new(),
             reads_left: if shared_round.is_some() && !is_sparse {
                 SURVEY_READS_MAX
             } else {
@@ -222,7 +222,7 @@ impl LagTracker {
         Ok(())
     }
 
-    fn owners(&self, ctx: &Context, coordinator: &Coordinator, key: &GroupKey) -> BTreeMap<RangeSeq, Owner> {
+    fn owners(&self, ctx: &Context, coordinator: &Coordinator, key: &GroupKey) -> SortedMap<RangeSeq, Owner> {
         let members = coordinator.member_statuses(ctx.rt.now, key);
         if members.is_empty() {
             return self.tracked.get(key).map(|tracked| tracked.kafka_owners.clone()).unwrap_or_default();
@@ -544,7 +544,7 @@ impl Measurement {
             since_commit: committed_at.map(|at| Duration::from_millis(ctx.rt.wall.0.saturating_sub(at.0))),
             appended: topic.ranges().try_fold(topic.removed_offsets(), add),
             lost_records: topic.vnode().lost_records(topic.id(), &self.key.group, ctx.rt.wall),
-            ranges: BTreeMap::new(),
+            ranges: SortedMap::new(),
             epoch: topic.reset_epoch(),
             last_reset: ctx.meta.last_reset(&self.key),
             skipped: self.skipped_ranges(topic, positions),
@@ -553,9 +553,9 @@ impl Measurement {
     }
 
     /// The ranges that a skip since the last observation may have moved, unless a consumer has gone on from there.
-    fn skipped_ranges(&self, topic: Live<'_>, positions: &[SpanPosition]) -> BTreeSet<RangeSeq> {
+    fn skipped_ranges(&self, topic: Live<'_>, positions: &[SpanPosition]) -> SortedSet<RangeSeq> {
         let group = &self.key.group;
-        let mut skipped = BTreeSet::new();
+        let mut skipped = SortedSet::new();
         for (_, to) in self.last_epoch.into_iter().flat_map(|epoch| topic.skips_since(group, epoch)) {
             let now = &positions[positions::overlapping(positions, to.span)];
             if now.iter().any(|at| (at.range, at.next) == (to.range, to.next)) {
@@ -573,7 +573,7 @@ impl Measurement {
         let may_start_at_end =
             topic.has_kafka_commit(group) || self.positions.is_empty() && !self.has_native_members;
         // The ranges whose children the group cannot have reached.
-        let mut unfinished = BTreeSet::new();
+        let mut unfinished = SortedSet::new();
         for row in &self.rows {
             let RangeBacklog { range: seq, position, .. } = row.backlog;
             let Some(range) = topic.range(seq) else { continue };

@@ -20,11 +20,12 @@ mod progress;
 mod retention_headroom;
 mod sweep;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use metadata::vnode::{Absent, Live};
 use peer::message::group::GroupKey;
+use types::collections::{SortedMap, SortedSet};
 use types::cursor::SpanPosition;
 use types::{Offset, RangeId, TopicId, WallTime, limits};
 use wire::Reason;
@@ -42,12 +43,12 @@ pub use sweep::{GroupLags, LaggingGroup};
 
 #[derive(Debug, Default)]
 pub(crate) struct LagTracker {
-    measurements: BTreeMap<u64, measurement::Measurement>,
+    measurements: SortedMap<u64, measurement::Measurement>,
     next_id: u64,
     /// Cached append times of groups' first unread records.
-    append_times: BTreeMap<(RangeId, Offset), WallTime>,
+    append_times: SortedMap<(RangeId, Offset), WallTime>,
     /// What reads from these offsets have found.
-    empty_prefixes: BTreeMap<(RangeId, Offset), backlog::EmptyPrefix>,
+    empty_prefixes: SortedMap<(RangeId, Offset), backlog::EmptyPrefix>,
     tracked: assessment::TrackedGroups,
     charts: charts::Charts,
     sweep: sweep::Sweep,
@@ -134,7 +135,7 @@ impl Groups {
         let active = self.members.coordinator.with_members().chain(ctx.positions.fetched.keys().cloned());
         let stored = ctx.meta.vnodes().flat_map(|vnode| vnode.groups_after(None));
         let all = active.chain(stored.map(|(topic, group)| GroupKey { topic, group: group.clone() }));
-        let mut seen = BTreeSet::new();
+        let mut seen = SortedSet::new();
         let names = |key: GroupKey| {
             (ctx.meta.topic_display_name(key.topic), types::name::escape(key.group.as_bytes()))
         };

@@ -4,11 +4,11 @@
 //! Those in trouble or with the largest backlog are then measured in full and reported by name, and the rest are
 //! summed. The cost is independent of how often metrics and lists are read.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use peer::message::group::GroupKey;
+use types::collections::{SortedMap, SortedSet};
 use types::{GroupName, Instant, TopicId, VnodeId};
 use wire::response::{GroupLag, GroupProgress, GroupState};
 
@@ -37,7 +37,7 @@ pub struct GroupLags {
     /// The number of other groups, and an upper bound on their total lag.
     pub others: (usize, u64),
     /// The number of groups in each state, named or not.
-    pub states: BTreeMap<GroupState, usize>,
+    pub states: SortedMap<GroupState, usize>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,7 +60,7 @@ pub(super) struct Sweep {
     pub(super) watermark_round: Option<u64>,
     /// The survey's measurements in progress.
     pending: usize,
-    top: BTreeSet<(Option<GroupState>, u64, GroupKey)>,
+    top: SortedSet<(Option<GroupState>, u64, GroupKey)>,
     results: GroupLags,
 }
 

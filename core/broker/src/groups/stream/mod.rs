@@ -12,11 +12,12 @@ mod notices;
 mod rewind;
 mod supervision;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use metadata::vnode::Absent;
 use peer::message::group::{GroupKey, Profile};
+use types::collections::{SortedMap, SortedSet};
 use types::cursor::{CursorMember, SpanPosition};
 use types::{Generation, GroupName, Instant, MemberName, ResetEpoch, TopicId, TopicName, limits};
 use wire::Reason;
@@ -162,9 +163,9 @@ pub(crate) struct StreamInfo {
 #[derive(Debug, Default)]
 pub(crate) struct Streams {
     /// Keyed by the request that opened the stream, and therefore sorted by connection.
-    streams: BTreeMap<RequestId, Stream>,
+    streams: SortedMap<RequestId, Stream>,
     /// Index of started streams by consumer group, so that a rebalance need not scan all streams.
-    by_group: BTreeSet<(GroupKey, RequestId)>,
+    by_group: SortedSet<(GroupKey, RequestId)>,
     /// The streams whose read can go on. They wait here until all new assignments are applied.
     pub(super) due: VecDeque<RequestId>,
 }
@@ -447,7 +448,7 @@ impl Streams {
     /// Ends the streams of a deleted topic.
     pub(super) fn end_streams_of(&mut self, deps: &mut Deps<'_>, members: &mut Members, topic: TopicId) {
         let of_topic = self.iter_from(first_key(topic)).take_while(|(key, _)| key.topic == topic);
-        let ids: BTreeSet<RequestId> = of_topic.map(|(_, id)| *id).collect();
+        let ids: SortedSet<RequestId> = of_topic.map(|(_, id)| *id).collect();
         for id in ids {
             self.end_stream(deps, members, id, Reason::NoSuchTopic);
         }

@@ -1,12 +1,12 @@
 //! ListOffsets, DeleteRecords and the start of a replay, for one topic. Each confirms its metadata, and then finds
 //! the partitions' ends.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
 use metadata::vnode::{Command, Link, Live, Replay};
+use types::collections::SortedMap;
 use types::settings::CLEANUP_POLICY;
 use types::{Instant, Offset, RangeSeq, TopicId};
 use wire::Reason;
@@ -43,7 +43,7 @@ pub(super) struct Lookup {
     change: Option<Change>,
     /// One for each target that has been started.
     results: Vec<Outcome>,
-    searches: BTreeMap<usize, Step>,
+    searches: SortedMap<usize, Step>,
 }
 
 /// What is proposed once the ends are known, with the offset that was given for each target.

@@ -5,9 +5,8 @@ mod partition;
 mod request;
 mod time_search;
 
-use std::collections::BTreeMap;
-
 use metadata::vnode::{Chain, Link, Live};
+use types::collections::SortedMap;
 use types::{Offset, TopicId, TopicName};
 use wire::Reason;
 
@@ -27,8 +26,8 @@ use crate::skips::SkipTracker;
 /// The requests in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Fetches {
-    fetches: BTreeMap<RequestId, Box<ActiveFetch>>,
-    lookups: BTreeMap<RequestId, Box<Lookup>>,
+    fetches: SortedMap<RequestId, Box<ActiveFetch>>,
+    lookups: SortedMap<RequestId, Box<Lookup>>,
     searches: time_search::Cache,
     skips: SkipTracker,
 }

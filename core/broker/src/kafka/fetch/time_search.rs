@@ -4,13 +4,13 @@
 //! A sealed segment that has none is scanned, and gets one. Scans decode on the node's thread, so they are paced.
 //! A scan can outlast any timeout, so each search continues from the progress of the last one for the same target.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
 use metadata::vnode::{Command, Segment, Summary};
 use storage::format::batch::Batch;
+use types::collections::SortedMap;
 use types::{Instant, KeySpan, Offset, SegmentId, TopicId, WallTime, limits};
 
 use super::lookup::Outcome;
@@ -29,7 +29,7 @@ const SAVED_AGE_MAX: Duration = Duration::from_secs(600);
 
 /// How far the last scan of each segment without a summary came, with a summary of that part. It serves searches
 /// for any later time.
-type Prefixes = BTreeMap<SegmentId, (Offset, Summary)>;
+type Prefixes = SortedMap<SegmentId, (Offset, Summary)>;
 /// A partition, and the timestamp that is sought in it.
 type Key = ((TopicId, u32), Option<u64>);
 
@@ -38,7 +38,7 @@ type Key = ((TopicId, u32), Option<u64>);
 pub(super) struct Cache {
     prefixes: Prefixes,
     /// Includes finished searches, because a client that has timed out asks for all its partitions again.
-    saved: BTreeMap<Key, (Instant, Progress)>,
+    saved: SortedMap<Key, (Instant, Progress)>,
 }
 
 impl Cache {

@@ -8,11 +8,11 @@
 
 mod scan;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use metadata::vnode::TransactionKey;
 use peer::message::transaction::{Answer, Marker, Overdue};
+use types::collections::SortedMap;
 use types::transaction::OpenTransaction;
 use types::{GroupName, Instant, RangeId, TopicId};
 
@@ -46,7 +46,7 @@ pub(crate) struct Ledgers {
     pass: Scan<RangeId>,
     pub(crate) scans: scan::Scans,
     /// The oldest open transaction of each range that this node watches.
-    blockers: BTreeMap<RangeId, Blocker>,
+    blockers: SortedMap<RangeId, Blocker>,
     questions: usize,
     last_marker: u64,
     /// What the coordinator does not know may have ended during a deletion that this node has yet to see.
@@ -277,7 +277,7 @@ pub(super) fn producers(
     let open = open_transactions(&deps.ctx.meta, deps.writer, tail.range);
     let open = open.filter(|_| !deps.ctx.meta.has_remote_primary(tail.range)).ok_or(Error::Unavailable)?;
     let known = deps.writer.range(tail.range).into_iter().flat_map(|it| it.producers.kafka_producers());
-    let mut all: BTreeMap<_, _> = known.map(|it| (it.id, it)).collect();
+    let mut all: SortedMap<_, _> = known.map(|it| (it.id, it)).collect();
     for OpenTransaction { producer: id, epoch, first, since, .. } in open {
         let new =
             ActiveProducer { id, epoch, last_sequence: None, last_append: since, transaction_start: None };

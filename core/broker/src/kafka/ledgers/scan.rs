@@ -2,10 +2,10 @@
 //!
 //! The result depends only on those records, so it does not matter which leader or primary proposes it first.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::task::Poll;
 
 use metadata::vnode::{AdvanceLedger, Command, Ledger};
+use types::collections::{SortedMap, SortedSet};
 use types::{Offset, RangeId, limits};
 
 use crate::api::action::LogEvent;
@@ -23,10 +23,10 @@ const SCANS_MAX: usize = 16;
 #[derive(Debug, Default)]
 pub(crate) struct Scans {
     /// Each waits for a read or for its proposal.
-    running: BTreeMap<RangeId, Scan>,
-    queued: BTreeSet<RangeId>,
+    running: SortedMap<RangeId, Scan>,
+    queued: SortedSet<RangeId>,
     /// The ranges whose last scan has failed. The next pass queues them again.
-    failed: BTreeSet<RangeId>,
+    failed: SortedSet<RangeId>,
 }
 
 #[derive(Debug)]

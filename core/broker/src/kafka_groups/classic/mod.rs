@@ -17,13 +17,13 @@ mod member;
 mod tests;
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use metadata::vnode::StoredGroup;
 use types::codec::Codec;
+use types::collections::SortedMap;
 use types::{Instant, TopicName};
 
 use super::machine::Step;
@@ -44,11 +44,11 @@ const RETRIES_MAX: u32 = 8;
 #[derive(Debug, Default)]
 pub(super) struct Classic {
     header: Header,
-    members: BTreeMap<Arc<str>, Member>,
+    members: SortedMap<Arc<str>, Member>,
     /// The current member id of each static member.
-    instances: BTreeMap<Arc<str>, Arc<str>>,
+    instances: SortedMap<Arc<str>, Arc<str>>,
     /// The ids that clients were told to join with, and when each lapses.
-    offered: BTreeMap<Arc<str>, Instant>,
+    offered: SortedMap<Arc<str>, Instant>,
     /// When the current or last rebalance began.
     started_at: Instant,
     /// When the group stops waiting for members to join or, after that, to sync.
@@ -70,7 +70,7 @@ struct Header {
     protocol: Arc<str>,
     leader: Arc<str>,
     /// For each assigned topic, how many partitions a leader has known of, or was made to look for.
-    partitions: BTreeMap<TopicName, u32>,
+    partitions: SortedMap<TopicName, u32>,
 }
 
 /// Requests other than JoinGroup.
@@ -103,7 +103,7 @@ impl Classic {
 
     /// Takes the leader's assignments. A member that it leaves out gets an empty one.
     fn assign(&mut self, step: &mut Step<'_>, assignments: Vec<(Arc<str>, Bytes)>) -> Result<(), GroupError> {
-        let assignments = BTreeMap::from_iter(assignments);
+        let assignments = SortedMap::from_iter(assignments);
         let of = |id: &Arc<str>| assignments.get(id).map_or(&[][..], |bytes| &bytes[..]);
         let before: usize = self.members.values().map(|member| member.row.assignment.len()).sum();
         let after: usize = self.members.keys().map(|id| of(id).len()).sum();

@@ -21,7 +21,7 @@ struct World {
     calls: u64,
     wake_at: Option<Instant>,
     row: Option<StoredGroup>,
-    replies: BTreeMap<RequestId, GroupReply>,
+    replies: SortedMap<RequestId, GroupReply>,
     causes: Vec<Cause>,
 }
 

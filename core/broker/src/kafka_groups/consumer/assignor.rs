@@ -1,8 +1,7 @@
 //! Computes targets. Every partition of a subscribed topic goes to exactly one of the topic's subscribers.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use types::TopicId;
+use types::collections::{SortedMap, SortedSet};
 
 use super::{Member, Topics};
 use crate::api::kafka::consumer_groups::{Assignor, Partitions};
@@ -15,10 +14,10 @@ struct Pool {
     /// Ascending indexes of members. Not empty.
     subscribers: Vec<usize>,
     /// Partition counts.
-    topics: BTreeMap<TopicId, u32>,
+    topics: SortedMap<TopicId, u32>,
     /// Each subscriber's partitions. The number comes first, so that taking the last ones takes from all
     /// topics.
-    shares: BTreeMap<usize, BTreeSet<(u32, TopicId)>>,
+    shares: SortedMap<usize, SortedSet<(u32, TopicId)>>,
 }
 
 /// Replaces the targets of `members`, which are sorted by id.
@@ -38,19 +37,19 @@ pub(super) fn assign(assignor: Assignor, topics: &Topics, mut members: Vec<&mut 
 
 /// Those with the fewest subscribers come first, because they leave the least choice.
 fn pools(topics: &Topics, members: &[&mut Member]) -> Vec<Pool> {
-    let mut by_topic = BTreeMap::<_, Vec<usize>>::new();
+    let mut by_topic = SortedMap::<_, Vec<usize>>::new();
     for (index, member) in members.iter().enumerate() {
         for topic in member.profile.subscribed().filter_map(|name| topics.get(name)) {
             by_topic.entry(*topic).or_default().push(index);
         }
     }
-    let mut pools = BTreeMap::<_, BTreeMap<_, _>>::new();
+    let mut pools = SortedMap::<_, SortedMap<_, _>>::new();
     for ((topic, count), subscribers) in by_topic {
         pools.entry((subscribers.len(), subscribers)).or_default().insert(topic, count);
     }
     pools
         .into_iter()
-        .map(|((_, subscribers), topics)| Pool { subscribers, topics, shares: BTreeMap::new() })
+        .map(|((_, subscribers), topics)| Pool { subscribers, topics, shares: SortedMap::new() })
         .collect()
 }
 
@@ -58,7 +57,7 @@ fn pools(topics: &Topics, members: &[&mut Member]) -> Vec<Pool> {
 fn uniform(pools: &mut [Pool], previous: &[Partitions]) {
     let owners =
         previous.iter().enumerate().flat_map(|(member, target)| target.iter().map(move |it| (*it, member)));
-    let (owners, mut loads) = (BTreeMap::from_iter(owners), vec![0; previous.len()]);
+    let (owners, mut loads) = (SortedMap::from_iter(owners), vec![0; previous.len()]);
     let free = Vec::from_iter(pools.iter_mut().map(|pool| pool.keep(&owners, &mut loads)));
     pools.iter_mut().zip(free).for_each(|(pool, free)| pool.distribute(free, &mut loads));
     for _ in 0..PASSES_MAX {
@@ -83,7 +82,11 @@ impl Pool {
     }
 
     /// Leaves partitions with the owners that still subscribe, and returns the rest.
-    fn keep(&mut self, owners: &BTreeMap<(TopicId, u32), usize>, loads: &mut [usize]) -> Vec<(u32, TopicId)> {
+    fn keep(
+        &mut self,
+        owners: &SortedMap<(TopicId, u32), usize>,
+        loads: &mut [usize],
+    ) -> Vec<(u32, TopicId)> {
         let mut free = Vec::new();
         for (&topic, &count) in &self.topics {
             for number in 0..count {
@@ -114,7 +117,7 @@ impl Pool {
             && by_load.first().is_some_and(|(lightest, _)| lightest + 1 < load)
         {
             // It drops out if all its load is in other pools.
-            if let Some(partition) = self.shares.get_mut(&heaviest).and_then(BTreeSet::pop_last) {
+            if let Some(partition) = self.shares.get_mut(&heaviest).and_then(SortedSet::pop_last) {
                 self.give_to_lightest(partition, &mut by_load, loads);
                 loads[heaviest] -= 1;
                 by_load.insert((loads[heaviest], heaviest));
@@ -124,14 +127,14 @@ impl Pool {
         moved
     }
 
-    fn by_load(&self, loads: &[usize]) -> BTreeSet<(usize, usize)> {
+    fn by_load(&self, loads: &[usize]) -> SortedSet<(usize, usize)> {
         self.subscribers.iter().map(|member| (loads[*member], *member)).collect()
     }
 
     fn give_to_lightest(
         &mut self,
         partition: (u32, TopicId),
-        by_load: &mut BTreeSet<(usize, usize)>,
+        by_load: &mut SortedSet<(usize, usize)>,
         loads: &mut [usize],
     ) {
         let (_, lightest) = by_load.pop_first().expect("a pool has a subscriber");

@@ -21,12 +21,12 @@ mod requests;
 mod tests;
 mod views;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use metadata::vnode::StoredGroup;
 use types::codec::Codec;
+use types::collections::SortedMap;
 use types::{Instant, TopicId, TopicName};
 
 use super::machine::Step;
@@ -39,14 +39,14 @@ use crate::probe::probe;
 const PARTITION_BYTES: usize = 96;
 
 /// The id and partition count of each subscribed topic that exists.
-type Topics = BTreeMap<TopicName, (TopicId, u32)>;
+type Topics = SortedMap<TopicName, (TopicId, u32)>;
 
 #[derive(Debug, Default)]
 pub(super) struct Consumer {
     header: Header,
-    members: BTreeMap<Arc<str>, Member>,
+    members: SortedMap<Arc<str>, Member>,
     /// The current member id of each static member.
-    instances: BTreeMap<Arc<str>, Arc<str>>,
+    instances: SortedMap<Arc<str>, Arc<str>>,
     /// The union of all members' `assigned` and `revoking`.
     held: Partitions,
     /// What `roster` counts for partitions.
@@ -85,7 +85,7 @@ struct Member {
     /// What it has been told to release.
     revoking: Partitions,
     /// The topics that have split since it got its partitions of them, each with its first new partition.
-    splits: BTreeMap<TopicId, u32>,
+    splits: SortedMap<TopicId, u32>,
     #[codec(absent = Deadlines::default())]
     deadlines: Deadlines,
     #[codec(absent = None)]

@@ -1,9 +1,9 @@
 //! The second half of a heartbeat: moves the member toward its target.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use types::TopicId;
+use types::collections::SortedMap;
 
 use super::{Consumer, Member, assignor, partition_count};
 use crate::api::event::RequestId;
@@ -105,7 +105,7 @@ impl Consumer {
 
     /// Gives a member the free partitions of its target. Returns whether there were any.
     fn grant(&mut self, id: &str) -> bool {
-        let mut withheld_from = BTreeMap::new();
+        let mut withheld_from = SortedMap::new();
         for (&topic, &first) in self.members.values().flat_map(|member| &member.splits) {
             withheld_from.entry(topic).and_modify(|it| *it = first.min(*it)).or_insert(first);
         }

@@ -19,8 +19,7 @@
 //!   count.
 //! - Manually split ranges, and ranges with an unknown load, are never merged.
 
-use std::collections::BTreeMap;
-
+use types::collections::SortedMap;
 use types::{Instant, KeySpan, Position, RangeSeq, limits};
 
 use crate::api::maintenance_config::{AutoSplitConfig, SplitLimit};
@@ -79,9 +78,9 @@ pub(super) enum Change {
 #[derive(Debug, Default)]
 pub(super) struct History {
     /// When each hot range became hot.
-    hot: BTreeMap<RangeSeq, Instant>,
+    hot: SortedMap<RangeSeq, Instant>,
     /// When each buddy pair became quiet, keyed by the lower range.
-    quiet: BTreeMap<RangeSeq, (RangeSeq, Instant)>,
+    quiet: SortedMap<RangeSeq, (RangeSeq, Instant)>,
 }
 
 /// The write rate in thousandths of the per-range limit.

@@ -18,11 +18,11 @@ mod status;
 #[allow(clippy::unwrap_used)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use metadata::vnode::{Command, Reply, Vnode};
+use types::collections::SortedMap;
 use types::{Instant, KeySpan, RangeId, RangeSeq, TopicId, VnodeId};
 
 use self::decide::{Change, History, Leaf, Topic};
@@ -53,12 +53,12 @@ pub(super) struct AutoSplitter {
     scan_started_at: Instant,
     /// Changes proposed by the current scan.
     changes: usize,
-    loads: BTreeMap<RangeId, ReportedLoad>,
-    histories: BTreeMap<TopicId, History>,
+    loads: SortedMap<RangeId, ReportedLoad>,
+    histories: SortedMap<TopicId, History>,
     /// In-flight changes: the last block to split, or `None` for a merge.
-    in_flight: BTreeMap<TopicId, Option<KeySpan>>,
+    in_flight: SortedMap<TopicId, Option<KeySpan>>,
     /// Overloaded ranges that cannot be split, with the reason.
-    limited: BTreeMap<RangeId, SplitLimit>,
+    limited: SortedMap<RangeId, SplitLimit>,
     /// When the cluster's active ranges were last counted, and the count.
     cluster_range_count: Option<(Instant, usize)>,
 }
@@ -290,7 +290,7 @@ fn leaves_of(vnode: &Vnode, topic: TopicId) -> Vec<Leaf> {
     leaves
 }
 
-fn remove_topic<T>(by_range: &mut BTreeMap<RangeId, T>, topic: TopicId) {
+fn remove_topic<T>(by_range: &mut SortedMap<RangeId, T>, topic: TopicId) {
     while let Some((&range, _)) = by_range.range(ranges_of(topic)).next() {
         by_range.remove(&range);
     }

@@ -3,12 +3,12 @@
 //! A range that becomes idle is reported once more. It keeps being reported while its topic has other ranges,
 //! because only ranges known to be quiet are merged.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use metadata::vnode::RangeState;
 use peer::Message;
 use peer::message::load::Load;
+use types::collections::SortedMap;
 use types::{Instant, NodeId, Position, RangeId, RangeSeq, limits};
 
 use super::decide::load_of;
@@ -32,7 +32,7 @@ pub(super) struct Report {
     scan: Scan<RangeId>,
     /// The time between the start of the previous report and of this one.
     elapsed: Duration,
-    by_recipient: BTreeMap<NodeId, Vec<Load>>,
+    by_recipient: SortedMap<NodeId, Vec<Load>>,
 }
 
 /// The latest report for a range.

@@ -1,9 +1,9 @@
 //! Tests the split and merge policy against a model topic with a chosen load per hash slot.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use proptest::prelude::*;
+use types::collections::SortedSet;
 use types::{Instant, KeySpan, Position, RangeSeq};
 
 use super::decide::{Change, History, Leaf, Topic, load_of};
@@ -39,11 +39,11 @@ struct Model {
     next: u64,
     now: Instant,
     history: History,
-    limits: BTreeSet<(u64, SplitLimit)>,
+    limits: SortedSet<(u64, SplitLimit)>,
     split: Vec<KeySpan>,
     merged: Vec<KeySpan>,
     other_ranges: usize,
-    unknown: BTreeSet<u64>,
+    unknown: SortedSet<u64>,
 }
 
 impl Model {
@@ -57,11 +57,11 @@ impl Model {
             next: 1,
             now: Instant(0),
             history: History::default(),
-            limits: BTreeSet::new(),
+            limits: SortedSet::new(),
             split: Vec::new(),
             merged: Vec::new(),
             other_ranges: 0,
-            unknown: BTreeSet::new(),
+            unknown: SortedSet::new(),
         }
     }
 

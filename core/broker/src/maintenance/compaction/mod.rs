@@ -14,9 +14,8 @@ mod pass;
 mod plan;
 mod work;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use metadata::vnode::{Command, CompactionStep, Stall};
+use types::collections::{SortedMap, SortedSet};
 use types::{Backoff, Instant, NodeId, Offset, RangeId, SegmentId, VnodeId};
 
 use self::pass::{Pass, Progress};
@@ -41,10 +40,10 @@ pub(crate) struct Compactor {
     /// The totals of the last complete scan, and of the current one.
     gauges: CompactionGauges,
     counted: CompactionGauges,
-    due: BTreeSet<RangeId>,
+    due: SortedSet<RangeId>,
     /// The due ranges take turns, starting after this one.
     last: Option<RangeId>,
-    retries: BTreeMap<RangeId, Retry>,
+    retries: SortedMap<RangeId, Retry>,
     pass: Option<Box<Pass>>,
     /// The number of the current pass. Replies to earlier ones are dropped.
     passes: u64,

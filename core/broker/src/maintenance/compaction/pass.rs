@@ -9,13 +9,14 @@
 //! segments that it cannot read, and then ends as stalled.
 
 use std::any::Any;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use metadata::vnode::{Command, CompactionStep, Refusal, Replacement, Segment, Stall};
 use storage::format::batch::{Batch, Seed};
 use storage::store::{Error, FailReason, Reply, Request};
+use types::collections::SortedSet;
 use types::{Instant, NodeId, Offset, RangeId, SegmentId, Term, VnodeId, WallTime, limits};
 
 use super::output::Output;
@@ -90,7 +91,7 @@ pub(super) struct Pass {
     /// Where the current dry run or replacement began.
     checkpoint: Option<(Offset, Rewriter)>,
     output: Option<Output>,
-    unreadable: BTreeSet<SegmentId>,
+    unreadable: SortedSet<SegmentId>,
     /// Why the first of those could not be read.
     stall: Option<Stall>,
     suspect: Option<NodeId>,
@@ -167,7 +168,7 @@ impl Pass {
             work: Some(work),
             checkpoint: None,
             output: None,
-            unreadable: BTreeSet::new(),
+            unreadable: SortedSet::new(),
             stall: None,
             suspect,
             freed_bytes: 0,

@@ -1,9 +1,9 @@
 //! Decides from the metadata when a range is compacted, how far, and which segments are merged.
 
-use std::collections::BTreeSet;
 use std::str::FromStr;
 
 use metadata::vnode::{Ledger, RangeState, Segment, Settings, Stall, Topic, Vnode};
+use types::collections::SortedSet;
 use types::settings::{
     self, COMPACTION_LAG_MS_MAX, COMPACTION_LAG_MS_MIN, DELETE_RETENTION_MS, DIRTY_RATIO_MIN, SEGMENT_BYTES,
 };
@@ -157,7 +157,7 @@ pub(super) fn source(vnode: &Vnode, id: RangeId) -> Option<Source> {
 /// The earlier ranges that have covered some of the range's keys, newest first.
 pub(super) fn ancestors(vnode: &Vnode, id: RangeId) -> Vec<RangeId> {
     let Some(own) = vnode.range(id) else { return Vec::new() };
-    let (mut found, mut pending) = (Vec::new(), BTreeSet::from_iter(&own.parents));
+    let (mut found, mut pending) = (Vec::new(), SortedSet::from_iter(&own.parents));
     // Children have higher numbers than their parents, so no range is visited twice.
     while let Some(&seq) = pending.pop_last() {
         let id = RangeId { seq, ..id };

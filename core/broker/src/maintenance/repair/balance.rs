@@ -5,11 +5,11 @@
 //! move runs as a rate-limited repair: copy, verify, commit the new replica set, and only then delete the old
 //! replica.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use metadata::vnode::Segment;
 use placement::balance::{Balance, Move};
+use types::collections::SortedMap;
 use types::{NodeId, SegmentId};
 
 use crate::context::Context;
@@ -27,7 +27,7 @@ pub(super) const SUMMARY_AGE_MAX: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct Plan {
     balance: Balance,
-    moves: BTreeMap<SegmentId, Move>,
+    moves: SortedMap<SegmentId, Move>,
     /// The bytes in the vnodes that this node leads, and in all.
     share: (u128, u128),
     is_stale: bool,
@@ -46,11 +46,11 @@ impl Plan {
         let bytes_max = u64::MAX / 2 / nodes.len().max(1) as u64;
         let load = |node| (node, all.get(&node).map_or(0, |(_, bytes)| bytes_max.min(*bytes)));
         let slack = config.segment_bytes.saturating_mul(SLACK_SEGMENTS);
-        let sum = |totals: &BTreeMap<NodeId, (u64, u64)>| totals.values().map(|it| u128::from(it.1)).sum();
+        let sum = |totals: &SortedMap<NodeId, (u64, u64)>| totals.values().map(|it| u128::from(it.1)).sum();
         let is_stale = |at: Option<_>| at.is_none_or(|at| ctx.rt.now.since(at) > SUMMARY_AGE_MAX);
         Some(Self {
             balance: Balance::new(nodes.into_iter().map(load).collect(), slack),
-            moves: BTreeMap::new(),
+            moves: SortedMap::new(),
             share: (
                 sum(&ctx.summaries.node_totals(meta, |vnode| ctx.raft.is_ready_leader(vnode))),
                 sum(&all),
@@ -60,7 +60,7 @@ impl Plan {
     }
 
     /// This leader's share of the moves, or `None` if they rest on old summaries.
-    pub(super) fn into_moves(self) -> Option<BTreeMap<SegmentId, Move>> {
+    pub(super) fn into_moves(self) -> Option<SortedMap<SegmentId, Move>> {
         let count = (self.moves.len() as u128 * self.share.0).div_ceil(self.share.1.max(1)) as usize;
         (count == 0 || !self.is_stale).then(|| self.moves.into_iter().take(count).collect())
     }

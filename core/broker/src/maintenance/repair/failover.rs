@@ -3,13 +3,13 @@
 //! Drives the sealing state machine in `core/replication` by fencing replicas, backfilling them and
 //! committing the seal to the metadata. A committed seal is then handled like any other metadata change.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use metadata::vnode::{Command, SealSegment, Segment};
 use replication::sealing::{FenceReply, QuorumSealer, SealAction, SealDecision};
 use replication::status::{Health, ReplicaStatus};
 use storage::store::{self, Extent, FailReason, State};
+use types::collections::SortedMap;
 use types::{Epoch, Instant, NodeId, Offset, SegmentId, WallTime};
 
 use super::backfill::{Backfill, BackfillPurpose};
@@ -35,17 +35,17 @@ const TORN_TAIL_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(super) struct Failover {
-    jobs: BTreeMap<SegmentId, SealJob>,
+    jobs: SortedMap<SegmentId, SealJob>,
     /// The jobs that hold a slot, and since when. A job that is committing needs none, because Raft entries
     /// share their fsyncs.
-    fencing: BTreeMap<SegmentId, Instant>,
+    fencing: SortedMap<SegmentId, Instant>,
     limit: ConcurrencyLimit,
     /// Seals waiting for a free slot.
-    queued: BTreeMap<SegmentId, SealCause>,
+    queued: SortedMap<SegmentId, SealCause>,
     /// Failed seals, and when to retry them.
-    retries: BTreeMap<SegmentId, (Instant, Attempt)>,
+    retries: SortedMap<SegmentId, (Instant, Attempt)>,
     /// A backfill continues after its job has ended, so that the slowest replica is completed too.
-    backfills: BTreeMap<u64, Backfill>,
+    backfills: SortedMap<u64, Backfill>,
     last_number: u64,
     log: LogThrottle,
 }

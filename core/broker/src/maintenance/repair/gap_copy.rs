@@ -13,11 +13,10 @@
 //!   fence precedes the survey, so the deletion fails if another leader has relied on that replica since.
 //! - The copy succeeds only if a second reading finds no batch that the remaining replicas lack.
 
-use std::collections::BTreeSet;
-
 use replication::repair::SealedExtent;
 use storage::format::batch::{Batch, HEADER_BYTES, Seed};
 use storage::store::{Error, Extent, FailReason, Reply, Request};
+use types::collections::SortedSet;
 use types::{Epoch, NodeId, Offset, SegmentId, limits};
 
 use super::backfill::READ_BYTES;
@@ -56,7 +55,7 @@ pub(super) enum Outcome {
 pub(super) struct GapCopy {
     pub(super) plan: Plan,
     /// Replicas that supplied a batch, or may have one that no other has.
-    pub(super) needed: BTreeSet<NodeId>,
+    pub(super) needed: SortedSet<NodeId>,
     segment: SegmentId,
     expected: SealedExtent,
     epoch: Epoch,
@@ -117,7 +116,7 @@ impl GapCopy {
         let epoch = EPOCH_FIRST.next();
         let mut copy = Self {
             plan,
-            needed: BTreeSet::new(),
+            needed: SortedSet::new(),
             segment,
             expected,
             epoch,

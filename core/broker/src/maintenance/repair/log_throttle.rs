@@ -3,10 +3,10 @@
 //! A node with a full volume fails thousands of replicas in the same way. An operator needs one line with a
 //! count.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use replication::repair::Failure;
+use types::collections::SortedMap;
 use types::{Instant, NodeId};
 
 use crate::api::action::LogEvent;
@@ -26,7 +26,7 @@ pub(super) enum ThrottleKey {
 
 /// The last log time and suppressed count for each key. There are only a few keys per node.
 #[derive(Debug, Default)]
-pub(super) struct LogThrottle(BTreeMap<ThrottleKey, (Instant, u64)>);
+pub(super) struct LogThrottle(SortedMap<ThrottleKey, (Instant, u64)>);
 
 impl LogThrottle {
     /// Logs an event that may repeat for many segments. `event` receives the suppressed count.

@@ -24,11 +24,11 @@ mod rate_limit;
 mod sealed_segment;
 mod survey;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use metadata::vnode::{Command, Segment, Vnode};
 use storage::store;
+use types::collections::SortedMap;
 use types::{Instant, NodeId, RangeId, SegmentId, VnodeId};
 
 use self::sealed_segment::Progress;
@@ -69,7 +69,7 @@ pub(crate) struct Repair {
     patches: patch::Patches,
     limits: sealed_segment::Limits,
     /// When each disconnected peer was lost.
-    disconnected: BTreeMap<NodeId, Instant>,
+    disconnected: SortedMap<NodeId, Instant>,
     serving_since: Option<Instant>,
     local_ranges: Scan<RangeId>,
     active_segments: Scan<(VnodeId, SegmentId)>,

@@ -8,11 +8,11 @@
 //! - Only regions that the store reported as corrupt are overwritten, and nothing is deleted.
 //! - Records are logged as lost only if every replica reports them as corrupt.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use storage::format::batch::Batch;
 use storage::store::{Damage, Error, FailReason, Reply, Request};
+use types::collections::SortedMap;
 use types::{Instant, NodeId, Offset, SegmentId};
 
 use super::backfill::READ_BYTES;
@@ -32,9 +32,9 @@ const RETRY_LOST_AFTER: Duration = Duration::from_secs(3600);
 /// All patching on this node.
 #[derive(Debug, Default)]
 pub(super) struct Patches {
-    jobs: BTreeMap<SegmentId, PatchJob>,
+    jobs: SortedMap<SegmentId, PatchJob>,
     /// Segments with lost batches, and when to try them again.
-    retry_at: BTreeMap<SegmentId, Instant>,
+    retry_at: SortedMap<SegmentId, Instant>,
 }
 
 /// One pass over one replica. It has at most one request in flight.

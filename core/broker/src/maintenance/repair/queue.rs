@@ -1,8 +1,9 @@
 //! Runs the repair jobs of sealed segments, a few at a time, and remembers what they found.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use placement::balance::Move;
+use types::collections::SortedMap;
 use types::{Instant, NodeId, SegmentId, VnodeId};
 
 use super::rate_limit::RateLimit;
@@ -15,23 +16,23 @@ use crate::runtime::tags::maintenance::RepairTimer;
 
 #[derive(Debug, Default)]
 pub(super) struct RepairQueue {
-    jobs: BTreeMap<SegmentId, RepairJob>,
+    jobs: SortedMap<SegmentId, RepairJob>,
     waiting: VecDeque<SegmentId>,
     /// Segments of locally led vnodes whose reachable replicas were all found complete, with the value of
     /// `connections` at that time.
-    healthy: BTreeMap<SegmentId, u64>,
+    healthy: SortedMap<SegmentId, u64>,
     /// The number of peer connections so far.
     connections: u64,
     /// The number of each peer's latest connection.
-    connected_at: BTreeMap<NodeId, u64>,
+    connected_at: SortedMap<NodeId, u64>,
     /// The running scans of `healthy` and `under_replicated` for obsolete findings.
     pruning: [Option<Scan<SegmentId>>; 2],
     /// The ring version and locally led vnodes at the last pass. `None` during a ring change.
     led_vnodes: Option<(u64, Vec<VnodeId>)>,
     /// Segments that had too few complete replicas at their last check, and since when.
-    under_replicated: BTreeMap<SegmentId, Instant>,
+    under_replicated: SortedMap<SegmentId, Instant>,
     /// Replica moves to emptier nodes, planned by the last pass.
-    moves: BTreeMap<SegmentId, Move>,
+    moves: SortedMap<SegmentId, Move>,
     /// Picks healthy segments for a periodic recheck.
     rechecks: Scan<SegmentId>,
 }
@@ -117,7 +118,7 @@ impl RepairQueue {
         self.jobs.values_mut().for_each(|job| job.resume_throttled(ctx, limit));
     }
 
-    pub(super) fn set_moves(&mut self, moves: BTreeMap<SegmentId, Move>) {
+    pub(super) fn set_moves(&mut self, moves: SortedMap<SegmentId, Move>) {
         for segment in moves.keys() {
             self.healthy.remove(segment);
         }
@@ -164,7 +165,7 @@ impl RepairQueue {
 
 fn prune_next<T>(
     ctx: &Context,
-    findings: &mut BTreeMap<SegmentId, T>,
+    findings: &mut SortedMap<SegmentId, T>,
     running: &mut Option<Scan<SegmentId>>,
 ) {
     let Some(scan) = running else { return };

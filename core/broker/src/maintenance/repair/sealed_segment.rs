@@ -15,7 +15,7 @@
 mod sources;
 mod with_gaps;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use metadata::vnode::{Command, Segment, SetSegmentReplicas};
@@ -25,6 +25,7 @@ use placement::repair as placement_repair;
 use replication::repair::{Diagnosis, Failure, Repair, RepairAction, RepairReply, SealedExtent};
 use replication::sealing::BackfillResult;
 use storage::store::{Error, Reply, Request};
+use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, SegmentId, Term, VnodeId};
 
 pub(super) use self::sources::needs_replicas;
@@ -85,13 +86,13 @@ pub(super) struct RepairJob {
     /// The replica set when the job started.
     replicas: Vec<NodeId>,
     /// Nodes that have not yet replied.
-    awaiting: BTreeSet<NodeId>,
-    conditions: BTreeMap<NodeId, Condition>,
+    awaiting: SortedSet<NodeId>,
+    conditions: SortedMap<NodeId, Condition>,
     /// Nodes outside the set that have a replica, because it was moved while they were down or was never
     /// added.
-    strays: BTreeSet<NodeId>,
+    strays: SortedSet<NodeId>,
     /// Replicas that were read in full and match the metadata.
-    verified: BTreeSet<NodeId>,
+    verified: SortedSet<NodeId>,
     /// When the first of them last answered.
     inspected_at: Option<Instant>,
     reinspections: u8,
@@ -109,9 +110,9 @@ pub(super) struct RepairJob {
     /// The last request of the current repair that its target did not carry out.
     target_error: Option<ReplicaResponse>,
     /// Broken replicas that have been queued for an in-place rebuild.
-    rebuilt: BTreeSet<NodeId>,
+    rebuilt: SortedSet<NodeId>,
     /// Nodes already tried as replacements, successfully or not.
-    tried: BTreeSet<NodeId>,
+    tried: SortedSet<NodeId>,
     /// A balancing move, made only if all replicas are healthy.
     planned_move: Option<Move>,
     /// The replica set being committed to the metadata.
@@ -181,9 +182,9 @@ impl RepairJob {
             expected,
             awaiting: replicas.iter().copied().chain(others).collect(),
             replicas,
-            conditions: BTreeMap::new(),
-            strays: BTreeSet::new(),
-            verified: BTreeSet::new(),
+            conditions: SortedMap::new(),
+            strays: SortedSet::new(),
+            verified: SortedSet::new(),
             inspected_at: None,
             reinspections: 0,
             targets: VecDeque::new(),
@@ -193,8 +194,8 @@ impl RepairJob {
             skips_gap_copy: false,
             backfilled: false,
             target_error: None,
-            rebuilt: BTreeSet::new(),
-            tried: BTreeSet::new(),
+            rebuilt: SortedSet::new(),
+            tried: SortedSet::new(),
             proposed_set: None,
             planned_move,
         })
@@ -432,14 +433,14 @@ impl RepairJob {
             self.is(*node, Condition::Broken)
                 || (replace_failing && self.is(*node, Condition::Failed) && self.replicas.contains(node))
         };
-        let broken: BTreeSet<NodeId> = self.conditions.keys().copied().filter(is_broken).collect();
+        let broken: SortedSet<NodeId> = self.conditions.keys().copied().filter(is_broken).collect();
         let stays = |node: &NodeId| view.keeps(*node) && !broken.contains(node);
         let keep: Vec<NodeId> = self.replicas.iter().copied().filter(stays).collect();
         let usable = |node: &NodeId| {
             !broken.contains(node) && (!self.tried.contains(node) || self.is(*node, Condition::Complete))
         };
         let eligible = view.eligible.iter().copied().filter(usable);
-        let mut alive: BTreeSet<NodeId> = keep.iter().copied().chain(eligible).collect();
+        let mut alive: SortedSet<NodeId> = keep.iter().copied().chain(eligible).collect();
         // A constraint that leaves no replacement is no reason to drop a replica.
         let unconstrained = alive.len().min(self.replicas.len());
         alive.retain(|node| rules.allows(*node) || keep.contains(node));
@@ -533,7 +534,7 @@ impl RepairJob {
                 || deletes_strays
                 || ((drops_any || is_recall) && self.is(*node, Condition::Complete))
         };
-        let unverified: BTreeSet<NodeId> = unverified.filter(must_verify).collect();
+        let unverified: SortedSet<NodeId> = unverified.filter(must_verify).collect();
         if !unverified.is_empty() {
             // Verify first, so that silently corrupt replicas are not all that remains.
             let tag = RepairIo::Job(segment, RepairStep::Verify);
@@ -564,7 +565,7 @@ impl RepairJob {
     }
 
     /// Returns whether the job now waits for the verified `nodes`.
-    fn reinspect_if_stale(&mut self, ctx: &mut Context, nodes: BTreeSet<NodeId>) -> bool {
+    fn reinspect_if_stale(&mut self, ctx: &mut Context, nodes: SortedSet<NodeId>) -> bool {
         let is_stale = self.inspected_at.is_some_and(|at| ctx.rt.now.since(at) >= REINSPECT_AFTER);
         if !is_stale || nodes.is_empty() || self.reinspections == REINSPECTIONS_MAX {
             return false;

@@ -12,10 +12,9 @@
 //! The metadata can change between steps. The next pass finds anything missed, and a false positive only
 //! causes a check: the repair job decides from the replicas' replies and the metadata at that time.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use metadata::vnode::Segment;
 use placement::rank::Item;
+use types::collections::{SortedMap, SortedSet};
 use types::{SegmentId, VnodeId};
 
 use super::REPAIR_QUEUE_MAX;
@@ -42,7 +41,7 @@ enum Stage {
     Refreshing,
     Planning(Plan),
     /// Segments to check. The flag marks those that the previous scan already reached, which sort last.
-    Collecting(BTreeSet<(bool, SegmentId)>),
+    Collecting(SortedSet<(bool, SegmentId)>),
 }
 
 impl Survey {
@@ -50,7 +49,7 @@ impl Survey {
     pub(super) fn start(&mut self, ctx: &mut Context, queue: &mut RepairQueue) {
         if self.stage.is_none() {
             queue.schedule_rechecks();
-            queue.set_moves(BTreeMap::new());
+            queue.set_moves(SortedMap::new());
             (self.stage, self.has_refreshed) = (planning(ctx, queue), false);
             self.step(ctx, queue);
         }
@@ -86,7 +85,7 @@ impl Survey {
     /// Returns whether the stage has finished.
     fn visit(&mut self, ctx: &Context, queue: &RepairQueue, stage: &mut Stage, budget: &mut usize) -> bool {
         let (meta, view) = (&ctx.meta, nodes::node_view(&ctx.rt, &ctx.meta));
-        let mut rules_by_topic = BTreeMap::new();
+        let mut rules_by_topic = SortedMap::new();
         let mut needs_check = |id: SegmentId, entry: &Segment| {
             if entry.is_evicted() {
                 return needs_replicas(ctx, id, entry);
@@ -136,5 +135,5 @@ fn planning(ctx: &Context, queue: &RepairQueue) -> Option<Stage> {
 
 /// Skips collection while the repair queue is not empty.
 fn collecting(queue: &RepairQueue) -> Option<Stage> {
-    (!queue.has_waiting()).then(|| Stage::Collecting(BTreeSet::new()))
+    (!queue.has_waiting()).then(|| Stage::Collecting(SortedSet::new()))
 }

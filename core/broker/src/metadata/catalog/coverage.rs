@@ -1,10 +1,9 @@
 //! How much of the metadata this node has. The absence of a topic means nothing unless its vnode has passed
 //! the startup barrier, and no partial view hides it.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use metadata::machine::Version;
 use peer::message::follow::TopicKey;
+use types::collections::{SortedMap, SortedSet};
 use types::ring::HASH_SLOTS;
 use types::{RaftIndex, TokenRange, TopicId, TopicName, VnodeId};
 
@@ -17,7 +16,7 @@ pub(crate) enum Loaded {
     Nothing,
     Cluster,
     /// The cluster Raft group and these vnodes, with their token ranges when they were reported as loaded.
-    Vnodes(BTreeMap<VnodeId, Option<TokenRange>>),
+    Vnodes(SortedMap<VnodeId, Option<TokenRange>>),
     Everything,
 }
 
@@ -27,7 +26,7 @@ pub(crate) enum Loaded {
 pub(crate) struct Selection {
     /// Never decreases, so a topic that is loaded again is no older than when it was evicted.
     pub(crate) through: RaftIndex,
-    pub(crate) loaded: BTreeSet<TopicKey>,
+    pub(crate) loaded: SortedSet<TopicKey>,
 }
 
 impl Catalog {
@@ -109,7 +108,7 @@ impl Catalog {
         !self.state_for(topic).is_partial()
     }
 
-    pub(in crate::metadata) fn selections(&self) -> &BTreeMap<VnodeId, Selection> {
+    pub(in crate::metadata) fn selections(&self) -> &SortedMap<VnodeId, Selection> {
         &self.selections
     }
 

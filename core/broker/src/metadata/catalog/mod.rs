@@ -17,13 +17,13 @@ mod resolve;
 mod update;
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use metadata::cluster::Cluster;
 use metadata::machine::Version;
 use metadata::vnode::{Absent, Life, Ownership, RangeState, Remote, Segment, Topic, Vnode};
 use peer::message::group::GroupKey;
+use types::collections::SortedMap;
 use types::cursor::{Cursor, SpanPosition};
 use types::keyspace::KeyHash;
 use types::{NodeId, RaftIndex, RangeId, ResetEpoch, SegmentId, TokenRange, TopicId, TopicName, VnodeId};
@@ -42,10 +42,10 @@ pub(crate) use resolve::absent_reason;
 pub(crate) struct Catalog {
     node: NodeId,
     cluster: StateMachine<Cluster>,
-    vnodes: BTreeMap<VnodeId, StateMachine<Vnode>>,
+    vnodes: SortedMap<VnodeId, StateMachine<Vnode>>,
     /// The vnode that owns each topic. May still contain deleted topics, so lookups check the vnode.
-    topics: BTreeMap<TopicId, VnodeId>,
-    in_transit: BTreeMap<TopicId, InTransit>,
+    topics: SortedMap<TopicId, VnodeId>,
+    in_transit: SortedMap<TopicId, InTransit>,
     /// Resolving the name each time would take a tenth of a small produce. Every change of the above clears it.
     last_lookup: RefCell<Option<(TopicName, TopicId, Option<RangeId>)>>,
     /// Returned by lookups for a topic that no vnode has.
@@ -53,11 +53,11 @@ pub(crate) struct Catalog {
     settings: NodeSettings,
     loaded: Loaded,
     /// The vnodes whose local state is partial.
-    selections: BTreeMap<VnodeId, Selection>,
+    selections: SortedMap<VnodeId, Selection>,
     /// The names that peers gave for unknown ids since the last eviction sweep.
-    peer_names: BTreeMap<TopicId, TopicName>,
+    peer_names: SortedMap<TopicId, TopicName>,
     /// The last index observed through a peer. A state machine's own index skips entries without a command.
-    observed: BTreeMap<VnodeId, RaftIndex>,
+    observed: SortedMap<VnodeId, RaftIndex>,
     /// The first unsupported version that a group was seen to run at.
     left_behind: Option<Version>,
     /// Set when the node list or ring may have changed, until `ClusterChanged` is emitted.
@@ -82,16 +82,16 @@ impl Catalog {
         Self {
             node: config.node,
             cluster: StateMachine::default(),
-            vnodes: BTreeMap::new(),
-            topics: BTreeMap::new(),
-            in_transit: BTreeMap::new(),
+            vnodes: SortedMap::new(),
+            topics: SortedMap::new(),
+            in_transit: SortedMap::new(),
             last_lookup: RefCell::default(),
             empty_vnode: Vnode::default(),
             settings: NodeSettings::new(config),
             loaded: Loaded::Nothing,
-            selections: BTreeMap::new(),
-            peer_names: BTreeMap::new(),
-            observed: BTreeMap::new(),
+            selections: SortedMap::new(),
+            peer_names: SortedMap::new(),
+            observed: SortedMap::new(),
             left_behind: None,
             cluster_changed: false,
             migrated_out: Vec::new(),
@@ -111,7 +111,7 @@ impl Catalog {
         &self.cluster
     }
 
-    pub(super) fn machines(&self) -> &BTreeMap<VnodeId, StateMachine<Vnode>> {
+    pub(super) fn machines(&self) -> &SortedMap<VnodeId, StateMachine<Vnode>> {
         &self.vnodes
     }
 

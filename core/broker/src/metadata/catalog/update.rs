@@ -1,11 +1,10 @@
 //! Changes the catalog, and keeps its map from topics to vnodes in step. Only `metadata` can call this.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use metadata::cluster::Cluster;
 use metadata::machine::Version;
 use metadata::vnode::{Command, Export, Reply, Topic, Vnode};
+use types::collections::SortedMap;
 use types::{RaftIndex, TopicId, TopicName, VnodeId};
 
 use super::{Catalog, InTransit, Loaded, Selection, token_of};
@@ -44,11 +43,11 @@ impl Catalog {
         }
     }
 
-    pub(in crate::metadata) fn selections_mut(&mut self) -> &mut BTreeMap<VnodeId, Selection> {
+    pub(in crate::metadata) fn selections_mut(&mut self) -> &mut SortedMap<VnodeId, Selection> {
         &mut self.selections
     }
 
-    pub(in crate::metadata) fn peer_names_mut(&mut self) -> &mut BTreeMap<TopicId, TopicName> {
+    pub(in crate::metadata) fn peer_names_mut(&mut self) -> &mut SortedMap<TopicId, TopicName> {
         &mut self.peer_names
     }
 

@@ -11,12 +11,12 @@
 mod page;
 mod passing;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::task::{Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use metadata::vnode::Absent;
+use types::collections::{SortedMap, SortedSet};
 use types::cursor::{CursorMember, FIXED_TOKEN_BYTES_MAX, POSITION_TOKEN_BYTES_MAX, SpanPosition};
 use types::{GroupName, Instant, KeySpan, Offset, RangeId, RangeSeq, ResetEpoch, TopicId};
 use wire::Reason;
@@ -85,9 +85,9 @@ pub(crate) struct CursorRead {
     pub(super) lookup: Option<Lookup>,
     failed: Option<Reason>,
     /// The positions that were unavailable on the last attempt. Another one in the same range may be readable.
-    pub(super) unavailable: BTreeSet<(RangeSeq, KeySpan)>,
+    pub(super) unavailable: SortedSet<(RangeSeq, KeySpan)>,
     /// The keys of the positions that wait for the location, and since when.
-    downloads: BTreeMap<KeySpan, Instant>,
+    downloads: SortedMap<KeySpan, Instant>,
     /// One of those whose download has failed.
     stalled: Option<KeySpan>,
     /// Whether the client has just been told of a failed download, so that records now come first.
@@ -135,8 +135,8 @@ impl CursorRead {
             scan: Scan::default(),
             lookup: None,
             failed: None,
-            unavailable: BTreeSet::new(),
-            downloads: BTreeMap::new(),
+            unavailable: SortedSet::new(),
+            downloads: SortedMap::new(),
             stalled: None,
             knows_stall: false,
             has_advanced: false,

@@ -6,9 +6,8 @@
 mod revocation;
 mod start;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use peer::message::group::GroupKey;
+use types::collections::{SortedMap, SortedSet};
 use types::cursor::CursorMember;
 use types::{GroupName, Instant, MemberName, RangeSeq};
 use wire::Reason;
@@ -33,10 +32,10 @@ pub(crate) use start::{Start, detach, named_group, named_member, starts_at_commi
 pub(crate) struct Fetches {
     tag: fn(RequestId) -> ReadTag,
     /// The fetches whose tag the reader has.
-    pending: BTreeMap<RequestId, Pending>,
+    pending: SortedMap<RequestId, Pending>,
     deferred: Deferred<DeferredFetch>,
     /// What each connection's latest fetch was authorized for. A connection runs one fetch at a time.
-    authorized: BTreeMap<ConnectionId, AuthorizedFetch>,
+    authorized: SortedMap<ConnectionId, AuthorizedFetch>,
     pub(crate) skips: SkipTracker,
 }
 
@@ -104,7 +103,7 @@ impl ActiveFetch {
             member: self.read.member.as_ref().map(|it| it.member.clone()),
             since: self.since,
             deadline: self.read.caller.final_deadline().unwrap_or(self.deadline),
-            unavailable: Vec::from_iter(BTreeSet::from_iter(self.read.unavailable.iter().map(|it| it.0))),
+            unavailable: Vec::from_iter(SortedSet::from_iter(self.read.unavailable.iter().map(|it| it.0))),
             has_ranges: !self.read.positions().is_empty(),
         }
     }

@@ -14,11 +14,11 @@ pub(crate) mod locate;
 pub(crate) mod publisher;
 pub(crate) mod stable;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use peer::Message;
 use peer::message::primary::{WatermarkReply, WatermarkRequest};
+use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, Offset, RangeId, SegmentId, TopicId, limits};
 
 use crate::api::event::RpcId;
@@ -38,9 +38,9 @@ const NEW_SEGMENT_RETRY_AFTER: Duration = Duration::from_millis(5);
 /// The high watermarks of remote ranges that have local readers.
 #[derive(Debug, Default)]
 pub(crate) struct Watermarks {
-    ranges: BTreeMap<RangeId, RangeWatermark>,
+    ranges: SortedMap<RangeId, RangeWatermark>,
     /// Ranges that could not be read, with their retry times.
-    unavailable: BTreeMap<RangeId, Instant>,
+    unavailable: SortedMap<RangeId, Instant>,
     /// The last freshness ticket issued.
     ticket: u64,
 }
@@ -235,7 +235,7 @@ impl Watermarks {
         self.unavailable.contains_key(&range)
     }
 
-    pub(super) fn tracked_ranges(&self) -> BTreeSet<RangeId> {
+    pub(super) fn tracked_ranges(&self) -> SortedSet<RangeId> {
         self.ranges.keys().chain(self.unavailable.keys()).copied().collect()
     }
 

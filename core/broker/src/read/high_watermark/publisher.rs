@@ -3,11 +3,11 @@
 //! - A published watermark never exceeds what a quorum has fsynced, and every poll gets one response.
 //! - The number of pending polls is bounded across all peers. Further polls are rejected as overloaded.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use peer::Message;
 use peer::message::primary::{WatermarkReply, WatermarkRequest};
+use types::collections::SortedMap;
 use types::{Instant, NodeId, Offset, RangeId, SegmentId, limits};
 
 use crate::api::event::CallId;
@@ -23,7 +23,7 @@ const WAIT_MS_MAX: u32 = 30_000;
 /// Peers' polls that are waiting for a watermark to advance.
 #[derive(Debug, Default)]
 pub(crate) struct Publisher {
-    by_range: BTreeMap<RangeId, Vec<Subscriber>>,
+    by_range: SortedMap<RangeId, Vec<Subscriber>>,
     count: usize,
 }
 
@@ -100,7 +100,7 @@ impl Publisher {
         let Some(subscribers) = self.by_range.get(&range) else { return };
         // A leftover poll of a sealed segment must not release a query that waits on the next one.
         let segments = subscribers.iter().map(|subscriber| subscriber.segment);
-        let replies: BTreeMap<_, _> =
+        let replies: SortedMap<_, _> =
             segments.map(|segment| (segment, watermark_reply(ctx, writer, segment))).collect();
         let has_update = |subscriber: &Subscriber| match replies[&subscriber.segment] {
             WatermarkReply::Committed { end } => end > subscriber.known,

@@ -8,11 +8,12 @@
 //! - A reader pays for the whole buffers that its records keep alive, until its reply is dropped.
 //! - A store read is paid for in advance, by the largest batch read from its topic so far.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use storage::format::batch::Batch;
+use types::collections::SortedMap;
 use types::{Instant, TopicId, limits};
 
 use super::{Answer, RangeReader};
@@ -32,8 +33,8 @@ pub(crate) struct ReadBudget {
     pool: Pool,
     quotas: Quotas,
     /// No queue is empty.
-    queues: BTreeMap<Arc<str>, Queue>,
-    largest_batches: BTreeMap<TopicId, usize>,
+    queues: SortedMap<Arc<str>, Queue>,
+    largest_batches: SortedMap<TopicId, usize>,
     throttled: u64,
 }
 
@@ -110,8 +111,8 @@ impl ReadBudget {
         Self {
             pool: Pool::new(limits.reply_bytes),
             quotas: Quotas::new(limits.consume_rates.clone()),
-            queues: BTreeMap::new(),
-            largest_batches: BTreeMap::new(),
+            queues: SortedMap::new(),
+            largest_batches: SortedMap::new(),
             throttled: 0,
         }
     }

@@ -8,12 +8,13 @@
 //! - The location is the last source. It lacks only the records that its index lists as gaps, or that an operator
 //!   has given up.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use metadata::vnode::Segment;
 use storage::format::batch::Batch;
 use storage::store;
 use storage::store::Damage;
+use types::collections::SortedSet;
 use types::{NodeId, Offset, SegmentId, limits};
 
 use super::RangeReader;
@@ -38,7 +39,7 @@ pub(crate) struct MissingReplicas {
     /// The set for which a read barrier is in progress.
     confirming: Option<(SegmentId, Vec<NodeId>)>,
     /// Reads to repeat after that barrier. Each has waiting readers, which bounds their number.
-    deferred: BTreeSet<(SegmentId, Offset)>,
+    deferred: SortedSet<(SegmentId, Offset)>,
     /// Sets that were unchanged after a read barrier, oldest first.
     confirmed: VecDeque<(SegmentId, Vec<NodeId>)>,
 }
@@ -127,7 +128,7 @@ impl RangeReader {
         if missing.confirming.is_none() {
             let vnode = ctx.meta.owner_of(segment.range.topic)?;
             missing.confirming = Some(set);
-            ctx.barriers.start(&mut ctx.rt, Barrier::ReplicaLookup, BTreeSet::from([vnode]));
+            ctx.barriers.start(&mut ctx.rt, Barrier::ReplicaLookup, SortedSet::from([vnode]));
         }
         if self.has_waiters((segment, from)) {
             self.missing_replicas.deferred.insert((segment, from));

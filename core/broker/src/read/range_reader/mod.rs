@@ -12,7 +12,6 @@ mod fallback;
 pub(super) mod prefetch;
 pub(super) mod remote;
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::task::Poll;
@@ -20,6 +19,7 @@ use std::task::Poll;
 use metadata::vnode::Segment;
 use storage::format::batch::Batch;
 use storage::store;
+use types::collections::SortedMap;
 use types::{Instant, Offset, RangeId, SegmentId, TopicId};
 
 use self::batches::{Batches, stored_bytes};
@@ -132,15 +132,15 @@ impl Reader {
 #[derive(Debug)]
 pub(super) struct RangeReader {
     /// The reads that returned `Pending`, each with its answer once that has arrived.
-    suspended: BTreeMap<ReadTag, (Target, Option<Answer>)>,
+    suspended: SortedMap<ReadTag, (Target, Option<Answer>)>,
     /// The reads waiting for each in-flight store read.
-    waiters: BTreeMap<Key, Vec<ReadTag>>,
+    waiters: SortedMap<Key, Vec<ReadTag>>,
     /// The failures so far of each in-flight store read.
-    attempts: BTreeMap<Key, FailedReplicas>,
+    attempts: SortedMap<Key, FailedReplicas>,
     missing_replicas: MissingReplicas,
     /// Until when each of these segments is read from the location although it has replicas, and where and how
     /// those failed.
-    fallbacks: BTreeMap<SegmentId, (Instant, Offset, FailedReplicas)>,
+    fallbacks: SortedMap<SegmentId, (Instant, Offset, FailedReplicas)>,
     readahead: Readahead,
     partial_batches: PartialBatchCache,
     budget: ReadBudget,
@@ -171,11 +171,11 @@ pub(super) enum Answer {
 impl RangeReader {
     pub(super) fn new(limits: &Limits) -> Self {
         Self {
-            suspended: BTreeMap::new(),
-            waiters: BTreeMap::new(),
-            attempts: BTreeMap::new(),
+            suspended: SortedMap::new(),
+            waiters: SortedMap::new(),
+            attempts: SortedMap::new(),
             missing_replicas: MissingReplicas::default(),
-            fallbacks: BTreeMap::new(),
+            fallbacks: SortedMap::new(),
             readahead: Readahead::new(limits.read_cache_bytes),
             partial_batches: PartialBatchCache::new(limits.read_cache_bytes),
             budget: ReadBudget::new(limits),

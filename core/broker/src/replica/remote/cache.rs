@@ -1,12 +1,12 @@
 //! The LRU cache of verified lists, indexes and blocks, and the way through them to an offset.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
 use archive::upload::{Block, Index};
 use metadata::vnode::{Remote, Segment, Span, UploadName};
 use storage::format::batch::Batch;
+use types::collections::SortedMap;
 use types::{Offset, WallTime};
 
 /// Objects never change, so an entry is never stale, and it survives the folding of its row.
@@ -34,8 +34,8 @@ impl Item {
 #[derive(Debug, Default)]
 pub(super) struct Cache {
     /// Each item with its key in `order`, and its size.
-    entries: BTreeMap<Key, (Item, u64, usize)>,
-    order: BTreeMap<u64, Key>,
+    entries: SortedMap<Key, (Item, u64, usize)>,
+    order: SortedMap<u64, Key>,
     uses: u64,
     bytes: usize,
 }

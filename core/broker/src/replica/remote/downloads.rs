@@ -4,7 +4,6 @@
 //! and yet one bad object delays no other.
 
 use std::any::Any;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +12,7 @@ use archive::{ErrorKind, Reply, Request, StoreError};
 use bytes::Bytes;
 use metadata::vnode::{Remote, Span};
 use storage::format::batch::Batch;
+use types::collections::SortedMap;
 use types::{Backoff, Instant, Rng, TopicId};
 
 use super::cache::{Cache, Item, Key};
@@ -118,7 +118,7 @@ enum State {
 #[derive(Debug, Default)]
 pub(super) struct Downloads {
     pub(super) cache: Cache,
-    all: BTreeMap<u64, Download>,
+    all: SortedMap<u64, Download>,
     last: u64,
     /// A waiter has found no room. Nothing starts before it, or small downloads could starve a large one.
     pub(super) is_congested: bool,

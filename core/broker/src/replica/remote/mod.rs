@@ -15,7 +15,6 @@ mod downloads;
 mod readahead;
 
 use std::any::Any;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +25,7 @@ use metadata::vnode::Remote;
 use storage::format::batch::{Batch, HEADER_BYTES, SHARED_BYTES, Seed};
 use storage::format::portable;
 use storage::store::{Damage, DamageClass, Error, Reply, Request};
+use types::collections::SortedMap;
 use types::{Instant, Offset, RangeId, SegmentId, TopicId, WallTime};
 
 use self::cache::{Item, Place, Skip};
@@ -56,9 +56,9 @@ pub(crate) struct RemoteReader {
     /// Requests and claims, oldest first.
     waiters: Vec<Waiter>,
     /// By the offset that was polled.
-    claims: BTreeMap<(RangeId, Offset), Claim>,
+    claims: SortedMap<(RangeId, Offset), Claim>,
     /// The flag marks those that no reader has taken yet.
-    failures: BTreeMap<RangeId, (Instant, Offset, String, bool)>,
+    failures: SortedMap<RangeId, (Instant, Offset, String, bool)>,
     next_log: Instant,
 }
 

@@ -3,10 +3,10 @@
 //! A reader's window is twice what it has read in sequence. All windows share a third of the cache, so that
 //! blocks are not evicted before their turn.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use archive::upload::{Block, byte_range};
+use types::collections::SortedMap;
 use types::{Instant, Offset, RangeId, SegmentId};
 
 use super::cache::{Place, Skip};
@@ -23,7 +23,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The start of each reader's next block, with the bytes that it has read in sequence, and when it got there.
 #[derive(Debug, Default)]
-pub(super) struct Readahead(BTreeMap<(RangeId, Offset), (u64, Instant)>);
+pub(super) struct Readahead(SortedMap<(RangeId, Offset), (u64, Instant)>);
 
 impl Readahead {
     pub(super) fn forget_idle(&mut self, now: Instant) {

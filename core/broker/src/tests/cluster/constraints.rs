@@ -39,7 +39,7 @@ impl RackedCluster {
     #[track_caller]
     fn assert_stored_in(&mut self, racks: &[&'static str]) {
         assert_eq!(self.cluster.call(0, produce("t", &["x"])), produced(1));
-        let actual: BTreeSet<_> = self.racks_of("t").into_iter().collect();
+        let actual: SortedSet<_> = self.racks_of("t").into_iter().collect();
         assert_eq!(actual, [racks.iter().copied().collect()].into());
     }
 
@@ -154,6 +154,6 @@ fn own_replication_factor_applies_to_old_and_new_segments() {
         assert_eq!(racked.cluster.call(4, alter), Reply::DONE);
         racked.cluster.advance(Duration::from_secs(40));
         assert_eq!(racked.cluster.call(0, produce("t", &["x"])), produced(1));
-        assert_eq!(racked.racks_of("t").iter().map(|it| it.len()).collect::<BTreeSet<_>>(), [count].into());
+        assert_eq!(racked.racks_of("t").iter().map(|it| it.len()).collect::<SortedSet<_>>(), [count].into());
     }
 }

@@ -18,10 +18,10 @@ fn cluster_with_timeout(count: usize, replace_after: Duration) -> Cluster {
 }
 
 /// The members of a Raft group, according to its leader.
-fn members(cluster: &Cluster, group: VnodeId) -> BTreeSet<NodeId> {
+fn members(cluster: &Cluster, group: VnodeId) -> SortedSet<NodeId> {
     let leader = cluster.nodes.iter().map(|node| &node.node.ctx.raft).find(|raft| raft.leads(group));
     let group = leader.and_then(|raft| raft.group(group));
-    group.map_or_else(BTreeSet::new, |group| group.members().iter().map(|(member, _)| member.node).collect())
+    group.map_or_else(SortedSet::new, |group| group.members().iter().map(|(member, _)| member.node).collect())
 }
 
 /// A member of both groups that leads neither.

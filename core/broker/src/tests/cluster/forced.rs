@@ -18,7 +18,7 @@ const TOPICS: [&str; 6] = ["t", "t1", "t2", "t3", "t4", "t5"];
 /// A cluster, the values acknowledged for each topic, and the nodes that were destroyed.
 struct Disaster {
     cluster: Cluster,
-    written: BTreeMap<&'static str, Vec<String>>,
+    written: SortedMap<&'static str, Vec<String>>,
     lost: Vec<usize>,
     /// The members of the first vnode, starting with its leader.
     members: Vec<usize>,
@@ -33,7 +33,7 @@ impl Disaster {
         let placement = cluster.nodes[0].node.ctx.meta.placement(FIRST_VNODE);
         let mut members: Vec<usize> = placement.into_iter().map(node_index).collect();
         members.sort_by_key(|node| Some(*node) != cluster.leader(FIRST_VNODE));
-        let mut disaster = Self { cluster, written: BTreeMap::new(), lost: Vec::new(), members };
+        let mut disaster = Self { cluster, written: SortedMap::new(), lost: Vec::new(), members };
         TOPICS.into_iter().for_each(|topic| disaster.create(topic));
         disaster.write();
         disaster
@@ -296,7 +296,7 @@ fn one_run_on_any_node_forces_the_cluster_raft_group_and_vnodes_with_different_s
         }
         let mut groups = disaster.recover(observer).groups;
         assert!(groups.pop().unwrap().starts_with("the cluster Raft group"));
-        let survivors: BTreeSet<_> = groups.iter().map(|line| line.split(',').nth(1)).collect();
+        let survivors: SortedSet<_> = groups.iter().map(|line| line.split(',').nth(1)).collect();
         assert!(survivors.len() > 1, "{groups:?}");
         disaster.assert_whole();
         assert_eq!(disaster.cluster.voters(CLUSTER), 3);

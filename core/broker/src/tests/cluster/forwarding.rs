@@ -302,7 +302,7 @@ fn fetch_spans_ranges_on_all_nodes() {
     for node in 0..3 {
         assert_eq!(cluster.call(node, produce_keyed("t", &records)), produced(200));
     }
-    let primary_nodes: BTreeSet<usize> =
+    let primary_nodes: SortedSet<usize> =
         primaries(&cluster, 0, "t").into_iter().map(|(_, node)| node).collect();
     assert!(primary_nodes.len() > 1, "the ranges have several primaries: {primary_nodes:?}");
     for node in 0..3 {

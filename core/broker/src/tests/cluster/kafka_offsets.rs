@@ -1,8 +1,7 @@
 //! Kafka's committed offsets across vnodes, in outages, and beside native members.
 
-use std::collections::BTreeSet;
-
 use peer::Message;
+use types::collections::SortedSet;
 use wire::request::Subject;
 
 use super::kafka_groups::{ask, coordinator, group_name, join, request, start_group};
@@ -65,7 +64,7 @@ pub(super) fn cluster_with_remote_coordinator() -> (Cluster, usize, String) {
 }
 
 fn query(group: &str, is_named: bool) -> Request {
-    let topics = is_named.then(|| [(topic(), BTreeSet::from([0]))].into());
+    let topics = is_named.then(|| [(topic(), SortedSet::from([0]))].into());
     offsets::Request::Fetch { group: group_name(group), topics }.into()
 }
 
@@ -240,7 +239,7 @@ fn delayed_commit_undoes_no_later_write() {
     assert_eq!(deliver_commit(&mut cluster, leader, &group), [Some(0); 2]);
 
     // As OffsetDelete does, and then as DeleteGroups does where the group has no row.
-    for partitions in [(0..4).collect(), BTreeSet::new()] {
+    for partitions in [(0..4).collect(), SortedSet::new()] {
         delay_commit(&mut cluster, &group, 1);
         let delete = GroupOp::DeleteOffsets { topic: topic(), partitions };
         assert_eq!(ask(&mut cluster, node, request(&group, delete)), STORED);

@@ -35,7 +35,7 @@ fn every_node_reports_the_same_lag() {
         };
         let leader = coordinator(&cluster);
         assert_eq!(explanation.reported_by, cluster.nodes[leader].config.node);
-        let facts: BTreeMap<_, _> = explanation.facts.iter().cloned().collect();
+        let facts: SortedMap<_, _> = explanation.facts.iter().cloned().collect();
         assert_eq!(facts[&b"lag"[..]], (unread + 10).to_string());
     }
 }

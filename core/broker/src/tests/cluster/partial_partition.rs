@@ -23,7 +23,7 @@ fn pick_non_leader_primary(cluster: &mut Cluster) -> (usize, usize, Vec<&'static
     // Wait for leadership to stabilize.
     cluster.advance(Duration::from_secs(5));
     let leader = cluster.leader(FIRST_VNODE).unwrap();
-    let mut by_primary = BTreeMap::<usize, Vec<&'static str>>::new();
+    let mut by_primary = SortedMap::<usize, Vec<&'static str>>::new();
     for topic in TOPICS {
         assert_eq!(cluster.call(0, create(topic)), Reply::DONE);
         assert_eq!(cluster.call(0, produce(topic, &["a"])), produced(1));
@@ -108,7 +108,7 @@ fn writes_resume_quickly_after_losing_the_leader_and_primary() {
     assert!(cluster.nodes[entry_node].now.since(started_at) < Duration::from_millis(800));
     let new_leader = cluster.leader(FIRST_VNODE).filter(|leader| *leader != failed_node);
     let others = cluster.nodes.iter().enumerate().filter(|(node, _)| *node != failed_node);
-    let terms: BTreeSet<_> =
+    let terms: SortedSet<_> =
         others.map(|(_, node)| node.node.ctx.raft.group(FIRST_VNODE).unwrap().term()).collect();
     assert!(new_leader.is_some() || terms.into_iter().all(|current| current.0 == term.0 + 1));
 }

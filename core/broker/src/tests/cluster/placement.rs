@@ -51,7 +51,7 @@ impl RackedCluster {
     }
 
     /// For each segment of `topic`, the racks of its replicas.
-    pub(super) fn racks_of(&self, topic: &'static str) -> Vec<BTreeSet<&'static str>> {
+    pub(super) fn racks_of(&self, topic: &'static str) -> Vec<SortedSet<&'static str>> {
         let segments = self.cluster.segments(0, topic);
         let racks = |nodes: &[NodeId]| nodes.iter().map(|node| self.racks[node_index(*node)]).collect();
         segments.iter().map(|(_, segment)| racks(&segment.replicas)).collect()
@@ -67,14 +67,14 @@ impl RackedCluster {
     }
 
     /// The voters of each vnode according to its leader, or `None` while any membership is changing.
-    pub(super) fn voters(&self) -> Option<BTreeMap<VnodeId, BTreeSet<NodeId>>> {
+    pub(super) fn voters(&self) -> Option<SortedMap<VnodeId, SortedSet<NodeId>>> {
         let leader = self.cluster.leader(CLUSTER)?;
         let meta = &self.cluster.nodes[leader].node.ctx.meta;
         let placements = &meta.cluster().topology()?.placements;
         let stable_voters = |(vnode, placed): (&VnodeId, &Vec<NodeId>)| {
             let leader = self.cluster.leader(*vnode)?;
             let group = self.cluster.nodes[leader].node.ctx.raft.group(*vnode)?;
-            let voters: BTreeSet<NodeId> = group.members().voters().map(|member| member.node).collect();
+            let voters: SortedSet<NodeId> = group.members().voters().map(|member| member.node).collect();
             let is_stable =
                 group.members().iter().count() == voters.len() && voters == placed.iter().copied().collect();
             is_stable.then_some((*vnode, voters))
@@ -114,7 +114,7 @@ fn replicas_are_spread_across_racks() {
     for topic in TOPICS {
         assert_eq!(racked.cluster.call(0, create(topic)), Reply::DONE);
         assert_eq!(racked.cluster.call(0, produce(topic, &["x"])), produced(1));
-        assert_eq!(racked.racks_of(topic), [BTreeSet::from(["a", "b"])], "{topic}");
+        assert_eq!(racked.racks_of(topic), [SortedSet::from(["a", "b"])], "{topic}");
     }
 }
 
@@ -162,7 +162,7 @@ fn hard_domain_minimum_refuses_produces() {
     racked.wait_until_ready();
     for topic in TOPICS {
         assert_eq!(racked.cluster.call(1, produce(topic, &["x"])), produced(1));
-        assert_eq!(racked.racks_of(topic), [BTreeSet::from(["a", "b"])]);
+        assert_eq!(racked.racks_of(topic), [SortedSet::from(["a", "b"])]);
     }
 }
 
@@ -209,18 +209,18 @@ fn replicas_spread_out_when_a_rack_is_added() {
         racked.cluster.wait_until("the segment is fully replicated", |cluster| {
             cluster.is_fully_replicated(0, topic, 2)
         });
-        assert_eq!(racked.racks_of(topic), [BTreeSet::from(["a"])]);
+        assert_eq!(racked.racks_of(topic), [SortedSet::from(["a"])]);
     }
     racked.join("b");
     racked.wait_until_ready();
     for topic in TOPICS {
         for _ in 0..1200 {
-            if racked.racks_of(topic) == [BTreeSet::from(["a", "b"])] {
+            if racked.racks_of(topic) == [SortedSet::from(["a", "b"])] {
                 break;
             }
             racked.cluster.advance(Duration::from_millis(100));
         }
-        assert_eq!(racked.racks_of(topic), [BTreeSet::from(["a", "b"])], "{topic}");
+        assert_eq!(racked.racks_of(topic), [SortedSet::from(["a", "b"])], "{topic}");
         assert!(racked.cluster.is_fully_replicated(0, topic, 2), "{topic}");
         assert_eq!(racked.cluster.read_all(2, topic), ["x", "y"]);
     }
@@ -267,7 +267,7 @@ fn manual_rebalance_moves_vnodes() {
     // Twelve members are spread over five nodes, and each vnode spans both racks.
     assert_eq!((racked.loads().map(|(max, _)| max), racked.rebalance(true).move_count), (Some(3), 0));
     for (vnode, nodes) in racked.voters().unwrap() {
-        let racks: BTreeSet<_> = nodes.iter().map(|node| racked.racks[node_index(*node)]).collect();
+        let racks: SortedSet<_> = nodes.iter().map(|node| racked.racks[node_index(*node)]).collect();
         assert_eq!((nodes.len(), racks.len()), (3, 2), "{vnode} at {nodes:?}");
     }
 }
@@ -318,7 +318,7 @@ fn drained_member_stays_until_it_is_replaced() {
         let leader = cluster.leader(FIRST_VNODE);
         let group = leader.and_then(|leader| cluster.nodes[leader].node.ctx.raft.group(FIRST_VNODE));
         group.is_some_and(|group| {
-            let voters: BTreeSet<NodeId> = group.members().voters().map(|member| member.node).collect();
+            let voters: SortedSet<NodeId> = group.members().voters().map(|member| member.node).collect();
             voters.contains(&id(spare)) && !voters.contains(&draining) && voters.len() == 3
         })
     });
@@ -382,5 +382,5 @@ fn segments_of_a_range_stay_on_four_nodes() {
     let (ctx, range) = (&cluster.nodes[0].node.ctx, cluster.nodes[0].root_range());
     let segments = (0..100).map(|seq| types::SegmentId { range, seq: types::SegmentSeq(seq) });
     let nodes = segments.flat_map(|segment| crate::write::placement::choose_replicas(ctx, segment).unwrap());
-    assert_eq!(nodes.collect::<BTreeSet<_>>().len(), 4);
+    assert_eq!(nodes.collect::<SortedSet<_>>().len(), 4);
 }

@@ -154,7 +154,7 @@ fn topic_whose_ranges_are_misnumbered_after_a_lost_split_is_not_served() {
                 return;
             }
             assert_eq!(new.call(0, produce_keyed("t", &[("k", "b")])), produced(1));
-            let ranges: BTreeSet<_> = new.segments(0, "t").iter().map(|(id, _)| id.range).collect();
+            let ranges: SortedSet<_> = new.segments(0, "t").iter().map(|(id, _)| id.range).collect();
             assert_eq!(ranges.len(), 1, "a key stays in its range");
         });
     }

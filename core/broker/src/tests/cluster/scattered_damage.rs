@@ -108,7 +108,7 @@ impl Scenario {
             LogEvent::RecordsLost { end: from, resumes_at, .. } => from.0..resumes_at.0.min(end),
             _ => 0..0,
         });
-        let logged: BTreeSet<usize> = logged.map(|offset| offset as usize / RECORDS).collect();
+        let logged: SortedSet<usize> = logged.map(|offset| offset as usize / RECORDS).collect();
         // In a sealed segment's only replica, it is the reader that reports the loss.
         if (nodes, found) != (1, Found::AfterSeal) {
             assert_eq!(Vec::from_iter(logged), lost, "{found:?}");

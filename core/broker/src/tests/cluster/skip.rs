@@ -1,8 +1,7 @@
 //! Listing a group's next records and skipping one, on any node and while its members run.
 
-use std::collections::BTreeSet;
-
 use types::RecordId;
+use types::collections::SortedSet;
 use wire::response::NextRecord;
 
 use super::hand_over::{Subscriber, describe, on_every_node};
@@ -39,7 +38,7 @@ fn as_group(max: u32) -> Fetch {
     Fetch { group: name("g"), max, ..fetch("t") }
 }
 
-fn uncommitted(cluster: &mut Cluster, node: usize) -> BTreeSet<usize> {
+fn uncommitted(cluster: &mut Cluster, node: usize) -> SortedSet<usize> {
     numbers(&[fetch_page(cluster, node, &as_group(1000))]).into_iter().collect()
 }
 
@@ -69,7 +68,7 @@ fn each_skip_passes_exactly_its_record_through_splits_and_merges() {
         let next = list(&mut cluster, step % 3);
         // Always taking the last one lets some keys run far ahead of the others.
         let Some(record) = next.last() else { break };
-        assert_eq!(next.iter().map(number).collect::<BTreeSet<_>>().len(), next.len());
+        assert_eq!(next.iter().map(number).collect::<SortedSet<_>>().len(), next.len());
         assert_eq!(skip(&mut cluster, (step + 1) % 3, record.id), Ok(true));
         assert_eq!(skip(&mut cluster, (step + 2) % 3, record.id), Ok(false));
         assert!(left.remove(&number(record)));

@@ -7,11 +7,12 @@
 //! - Queueing is limited to [`QUEUE_TIMEOUT`], or [`ISOLATED_QUEUE_TIMEOUT`] on an isolated node. Queued
 //!   sub-batches count against the produce admission limits.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use peer::Message;
 use peer::message::primary::{self, Append, AppendReply, Outcome, Refusal, UnknownOutcome};
+use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, RangeId, RangeSeq, TopicId, limits};
 
 use super::admission::Admission;
@@ -43,15 +44,15 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The forwarding state of all ranges.
 #[derive(Debug, Default)]
 pub(super) struct Forwarders {
-    ranges: BTreeMap<RangeId, Forwarder>,
+    ranges: SortedMap<RangeId, Forwarder>,
     /// RPCs to send at the end of the event batch.
-    outgoing: BTreeMap<RangeId, OutgoingRpc>,
-    loads: BTreeMap<NodeId, PeerLoad>,
+    outgoing: SortedMap<RangeId, OutgoingRpc>,
+    loads: SortedMap<NodeId, PeerLoad>,
     /// Ranges with a non-empty queue.
-    waiting: BTreeSet<RangeId>,
+    waiting: SortedSet<RangeId>,
     /// Each topic's retired ranges that had a forwarder, and its next range number at that time. Kept for one
     /// event batch, so that a request to all ranges scans them once and not once for each.
-    retired: BTreeMap<TopicId, (Option<RangeSeq>, Vec<RangeId>)>,
+    retired: SortedMap<TopicId, (Option<RangeSeq>, Vec<RangeId>)>,
     /// Number of order keys assigned above [`ORDER_ORIGIN`], to new sub-batches.
     accepted: u64,
     /// Number of order keys assigned below [`ORDER_ORIGIN`], to sub-batches taken back from local ranges.

@@ -7,9 +7,8 @@
 //! - Times go back only between segments. A seal time still bounds the append times in its segment.
 //! - The next segment opens at once, so that its opening time tells seeks when the wrong times ended.
 
-use std::collections::BTreeSet;
-
 use metadata::vnode::Segment;
+use types::collections::SortedSet;
 use types::{RangeId, RangeSeq, SegmentId, TopicId, WallTime, limits};
 
 use super::{Env, FollowUp, RangeWriter, Ranges, WriterState, placement};
@@ -44,7 +43,7 @@ impl Ranges {
     ) -> WallTime {
         let vnode = ctx.meta.state_for(topic);
         let own = next.iter().map(|&seq| self.append_time_floor(ctx, RangeId { topic, seq }));
-        let (mut time, mut seen) = (own.max().unwrap_or_default(), BTreeSet::new());
+        let (mut time, mut seen) = (own.max().unwrap_or_default(), SortedSet::new());
         while let Some(range) = next.pop().and_then(|seq| vnode.range(RangeId { topic, seq })) {
             for seq in &range.parents {
                 let parent = RangeId { topic, seq: *seq };
@@ -98,7 +97,7 @@ impl RangeWriter {
 pub(crate) fn find_rewind(ctx: &Context, id: RangeId, present: WallTime) -> Option<Rewind> {
     ctx.rt.clock.as_ref()?;
     let vnode = ctx.meta.state_for(id.topic);
-    let (mut from, mut pending) = (WallTime(0), BTreeSet::from([id.seq]));
+    let (mut from, mut pending) = (WallTime(0), SortedSet::from([id.seq]));
     // Children have higher numbers than their parents, so no range is visited twice.
     while let Some(seq) = pending.pop_last() {
         let Some(row) = vnode.range(RangeId { seq, ..id }) else { continue };
@@ -123,7 +122,7 @@ pub(crate) fn ended_before(ctx: &Context, id: SegmentId, segment: &Segment, at: 
     }
     let vnode = ctx.meta.state_for(id.range.topic);
     let opened_before = |(_, entry): (SegmentId, &Segment)| entry.opened_at < at;
-    let mut lineage = BTreeSet::from([id.range.seq]);
+    let mut lineage = SortedSet::from([id.range.seq]);
     vnode.segments_of(id.range).rev().take_while(|(later, _)| *later != id).any(opened_before)
         || vnode.ranges_of(id.range.topic).any(|(range, row)| {
             row.parents.iter().any(|parent| lineage.contains(parent))

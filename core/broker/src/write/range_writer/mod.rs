@@ -24,10 +24,11 @@ mod summary;
 mod test_access;
 mod transactions;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use metadata::vnode::RangeState;
+use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, RangeId, SegmentId, TopicId};
 
 use super::{Error, placement, topic_ranges};
@@ -70,10 +71,10 @@ pub(crate) enum PrimaryLocation {
 
 #[derive(Debug, Default)]
 pub(super) struct Ranges {
-    writers: BTreeMap<RangeId, RangeWriter>,
+    writers: SortedMap<RangeId, RangeWriter>,
     shared: Shared,
     /// The position of each periodic pass over `writers`.
-    passes: BTreeMap<WriteTimer, Scan<RangeId>>,
+    passes: SortedMap<WriteTimer, Scan<RangeId>>,
     /// Ranges that the current placement pass has moved.
     moved: usize,
     /// Requests in the producer tables that the current expiry pass has visited.
@@ -84,13 +85,13 @@ pub(super) struct Ranges {
 #[derive(Debug, Default)]
 struct Shared {
     /// Ranges waiting for an ancestor's segment to be sealed.
-    blocked: BTreeSet<RangeId>,
+    blocked: SortedSet<RangeId>,
     /// Ranges with an active segment left by a previous process, for which sealing has not started.
-    stale: BTreeSet<RangeId>,
+    stale: SortedSet<RangeId>,
     /// Ranges whose seal counts against [`RECOVERY_SEALS_MAX`].
-    recovering: BTreeSet<RangeId>,
+    recovering: SortedSet<RangeId>,
     /// Ranges whose segment has followers.
-    replicated: BTreeSet<RangeId>,
+    replicated: SortedSet<RangeId>,
     /// No segment is opened before this instant, because the volume was recently full.
     disk_full_until: Instant,
     pacer: pacing::Pacer,
@@ -101,7 +102,7 @@ struct Shared {
     quorums: QuorumStats,
     follow_ups: VecDeque<(RangeId, FollowUp)>,
     /// Ranges whose queued requests must be routed again.
-    handed_back: BTreeSet<RangeId>,
+    handed_back: SortedSet<RangeId>,
     results: Vec<SubBatchResult>,
 }
 

@@ -3,9 +3,10 @@
 //! A registered segment waits here for a slot, as `Creating` without a replica set. It holds the slot until its
 //! first append commits, because that append has an fsync of its own too.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Bound::{Excluded, Unbounded};
 
+use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, RangeId, SegmentId, TopicId};
 
 use super::{Env, RangeWriter, WriterState};
@@ -18,13 +19,13 @@ const REPLICA_SEALS_MAX: usize = 32;
 pub(super) struct Pacer {
     limit: ConcurrencyLimit,
     /// The ranges that hold a slot, and since when.
-    running: BTreeMap<RangeId, Instant>,
+    running: SortedMap<RangeId, Instant>,
     /// Topics take turns, so that one with many ranges does not hold up the others.
-    queued: BTreeMap<TopicId, VecDeque<RangeId>>,
+    queued: SortedMap<TopicId, VecDeque<RangeId>>,
     last_topic: Option<TopicId>,
     /// When a segment last opened.
     pub(super) opened_at: Instant,
-    seals: BTreeMap<NodeId, BTreeSet<SegmentId>>,
+    seals: SortedMap<NodeId, SortedSet<SegmentId>>,
 }
 
 impl Pacer {

@@ -7,7 +7,7 @@
 //! - A marker never ends a transaction with another number.
 //! - Each segment starts from the range's ledger, so nothing has to be undone when a seal drops appends.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use peer::Message;
 use peer::message::primary::{TransactionRefusal, TransactionStep};
 use peer::message::transaction::{Answer, Overdue, Part, Question, Write};
 use storage::format::batch::{Batch, Producer};
+use types::collections::SortedMap;
 use types::transaction::OpenTransaction;
 use types::{Offset, ProducerId, RangeId, SegmentId, limits};
 
@@ -42,7 +43,7 @@ pub(crate) struct Transactions {
     tracker: Option<TransactionTracker>,
     /// The transactions whose markers may be beyond the high watermark, with the offsets of those.
     ending: VecDeque<(OpenTransaction, Offset)>,
-    grants: BTreeMap<ProducerId, Vec<(Write, Grant)>>,
+    grants: SortedMap<ProducerId, Vec<(Write, Grant)>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

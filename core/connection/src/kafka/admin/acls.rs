@@ -3,8 +3,6 @@
 //! One Kafka operation stands for each grant, which may include others. A lesser operation is one without a grant
 //! of its own. It never creates or removes one, and succeeds only if the grants end up as the request says.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use interface::api::kafka::admin::{Cluster, Grant, Pattern, Request};
 use interface::api::session::Operation;
 use kafka::messages::create_acls_request::AclCreation;
@@ -17,6 +15,7 @@ use kafka::messages::{
     DescribeAclsResponse,
 };
 use kafka::{ErrorCode, StrBytes};
+use types::collections::{SortedMap, SortedSet};
 use wire::Reason;
 
 use super::{Call, Failure, RETRY_MS_MAX, ask, bytes, change, deadline, each, ensure, status};
@@ -174,7 +173,7 @@ fn kafka_pattern(resource: i8, pattern: &Pattern) -> (i8, &str) {
 }
 
 /// `All` and the lesser operations match only a filter that names them.
-fn matching(filter: &Filter, grants: &BTreeSet<Grant>) -> Result<BTreeSet<Acl>, Failure> {
+fn matching(filter: &Filter, grants: &SortedSet<Grant>) -> Result<SortedSet<Acl>, Failure> {
     let codes =
         [filter.resource_type_filter, filter.pattern_type_filter, filter.operation, filter.permission_type];
     ensure(
@@ -215,7 +214,7 @@ fn selects(filter: &Filter, grant: &Grant) -> bool {
 }
 
 /// The users that the filters name, or `None` if one matches every user.
-fn users_of(filters: &[Filter]) -> Option<BTreeSet<String>> {
+fn users_of(filters: &[Filter]) -> Option<SortedSet<String>> {
     let user = |principal: &str| principal.strip_prefix(USER).unwrap_or_default().to_owned();
     filters.iter().map(|filter| filter.principal_filter.as_deref().map(user)).collect()
 }
@@ -234,7 +233,7 @@ fn failure(reason: Reason) -> Failure {
 }
 
 /// Fails for a user who may only list them.
-async fn grants_to_change(cx: &Call, users: Option<BTreeSet<String>>) -> Result<BTreeSet<Grant>, Reason> {
+async fn grants_to_change(cx: &Call, users: Option<SortedSet<String>>) -> Result<SortedSet<Grant>, Reason> {
     let grants = ask!(cx, Request::Grants(users), Grants)?;
     ask!(cx, Request::Cluster(cx.listener), Cluster)?
         .is_admin
@@ -245,9 +244,9 @@ async fn grants_to_change(cx: &Call, users: Option<BTreeSet<String>>) -> Result<
 /// Grants or revokes what the ACLs stand for, and returns each grant's result.
 async fn apply(
     cx: &Call,
-    grants: BTreeSet<Grant>,
+    grants: SortedSet<Grant>,
     request: fn(wire::request::Acl) -> wire::Request,
-) -> BTreeMap<Grant, Result<(), Failure>> {
+) -> SortedMap<Grant, Result<(), Failure>> {
     let deadline = deadline(cx, RETRY_MS_MAX);
     let send = |grant: Grant| async move {
         let [username, operation, pattern] =

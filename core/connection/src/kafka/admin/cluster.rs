@@ -1,7 +1,5 @@
 //! The requests that describe the cluster or one of its nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use interface::api::kafka::admin::Request;
 use kafka::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka::messages::describe_log_dirs_response::{
@@ -14,6 +12,7 @@ use kafka::messages::{
 };
 use kafka::{ErrorCode, StrBytes};
 use types::TopicName;
+use types::collections::{SortedMap, SortedSet};
 use wire::Reason;
 
 use super::{Call, Failure, acls, ask, status};
@@ -78,12 +77,12 @@ pub(in crate::kafka) async fn describe_log_dirs(
 }
 
 async fn log_dir(cx: &Call, request: DescribeLogDirsRequest) -> Result<DescribeLogDirsResult, Reason> {
-    let mut wanted = BTreeSet::new();
+    let mut wanted = SortedSet::new();
     // A huge name would be compared once for each of its partitions.
     for topic in request.topics.iter().flatten().filter(|it| TopicName::new(it.topic.as_bytes()).is_ok()) {
         wanted.extend(topic.partitions.iter().map(|number| (topic.topic.as_str(), number.cast_unsigned())));
     }
-    let (mut sizes, mut after) = (BTreeMap::<TopicName, BTreeMap<u32, u64>>::new(), None);
+    let (mut sizes, mut after) = (SortedMap::<TopicName, SortedMap<u32, u64>>::new(), None);
     let (path, space) = loop {
         let page = ask!(cx, Request::LogDir { after }, LogDir)?;
         for (topic, number, bytes) in page.replicas {

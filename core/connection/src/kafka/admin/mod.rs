@@ -8,7 +8,6 @@ mod metadata;
 mod tests;
 mod topics;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +16,7 @@ use futures_util::stream::FuturesOrdered;
 use interface::api::kafka::Exchange;
 use kafka::{ErrorCode, StrBytes};
 use types::Instant;
+use types::collections::SortedMap;
 use wire::Reason;
 
 pub(super) use self::acls::{create_acls, delete_acls, describe_acls};
@@ -104,7 +104,7 @@ async fn each<T, F: Future>(items: Vec<T>, handle: impl Fn(T) -> F) -> Vec<F::Ou
 
 /// The first item with each key, and whether it is the only one.
 fn distinct<T, K: Ord>(items: Vec<T>, key: impl Fn(&T) -> K) -> Vec<(T, bool)> {
-    let mut counts = BTreeMap::<K, usize>::new();
+    let mut counts = SortedMap::<K, usize>::new();
     items.iter().for_each(|item| *counts.entry(key(item)).or_default() += 1);
     items.into_iter().filter_map(|item| counts.remove(&key(&item)).map(|count| (item, count == 1))).collect()
 }

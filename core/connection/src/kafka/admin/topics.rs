@@ -3,8 +3,6 @@
 //! Replication factors and replica assignments are validated and then ignored, because the cluster places each
 //! segment by its own rules.
 
-use std::collections::BTreeSet;
-
 use interface::api::kafka::admin::{Cluster, Request, Setting};
 use kafka::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka::messages::create_partitions_response::CreatePartitionsTopicResult;
@@ -17,6 +15,7 @@ use kafka::messages::{
     DeleteTopicsRequest, DeleteTopicsResponse,
 };
 use kafka::{ErrorCode, Uuid};
+use types::collections::SortedSet;
 use types::{Instant, TopicId};
 use wire::Reason;
 
@@ -108,7 +107,7 @@ fn partition_count(cluster: &Cluster, topic: &CreatableTopic) -> Result<u32, Fai
     }
     let message = "With an assignment, the partition count and the replication factor must be -1.";
     ensure(count == -1 && factor == -1, ErrorCode::InvalidRequest, message)?;
-    let numbers: BTreeSet<i32> = topic.assignments.iter().map(|it| it.partition_index).collect();
+    let numbers: SortedSet<i32> = topic.assignments.iter().map(|it| it.partition_index).collect();
     let count = i32::try_from(topic.assignments.len()).unwrap_or(i32::MAX);
     let message = "The partitions must be numbered consecutively from 0.";
     ensure(numbers.into_iter().eq(0..count), ErrorCode::InvalidReplicaAssignment, message)?;
@@ -122,7 +121,7 @@ fn check_replicas<'a>(
 ) -> Result<(), Failure> {
     let mut factor = None;
     let is_valid = sets.all(|set| {
-        let known: BTreeSet<i32> = set.iter().map(|id| id.0).filter(|id| cluster.has_broker(*id)).collect();
+        let known: SortedSet<i32> = set.iter().map(|id| id.0).filter(|id| cluster.has_broker(*id)).collect();
         !set.is_empty() && known.len() == set.len() && *factor.get_or_insert(set.len()) == set.len()
     });
     let message = "Each partition needs the same number of distinct, registered brokers.";

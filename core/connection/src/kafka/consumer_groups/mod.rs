@@ -4,7 +4,6 @@
 #[allow(clippy::unwrap_used)]
 mod tests;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
@@ -19,6 +18,7 @@ use kafka::messages::{
     consumer_group_heartbeat_response as granted,
 };
 use kafka::{ErrorCode, Pattern, StrBytes, Uuid, string};
+use types::collections::SortedSet;
 use types::{TopicId, TopicName};
 
 use super::Call;
@@ -132,7 +132,7 @@ fn translate(cx: &Call, request: &ConsumerGroupHeartbeatRequest) -> Result<Heart
     })
 }
 
-async fn match_topics(cx: &Call, unmatched: Unmatched) -> Result<(Arc<str>, BTreeSet<TopicName>), Refusal> {
+async fn match_topics(cx: &Call, unmatched: Unmatched) -> Result<(Arc<str>, SortedSet<TopicName>), Refusal> {
     // Without the list, the member keeps what it has until the next round.
     let all = if unmatched.needs_all_topics
         && let Ok(admin::Reply::AllTopics(all)) = cx.send(admin::Request::AllTopics).await
@@ -155,7 +155,7 @@ pub(super) async fn consumer_group_describe(
     mut request: ConsumerGroupDescribeRequest,
 ) -> ConsumerGroupDescribeResponse {
     // Repeating a large group's name would multiply the response.
-    let mut seen = BTreeSet::new();
+    let mut seen = SortedSet::new();
     request.group_ids.retain(|group| seen.insert(group.clone()));
     let mut response = ConsumerGroupDescribeResponse::default();
     for groups in request.group_ids.chunks(FAN_OUT) {

@@ -39,7 +39,7 @@ fn join_by(pattern: &str) -> ConsumerGroupHeartbeatRequest {
     join().with_subscribed_topic_names(None).with_subscribed_topic_regex(Some(string(pattern)))
 }
 
-fn topics(response: &ConsumerGroupHeartbeatResponse) -> BTreeSet<Uuid> {
+fn topics(response: &ConsumerGroupHeartbeatResponse) -> SortedSet<Uuid> {
     response.assignment.as_ref().unwrap().topic_partitions.iter().map(|it| it.topic_id).collect()
 }
 

@@ -1,7 +1,5 @@
 //! ListOffsets, OffsetForLeaderEpoch and DeleteRecords, each of which returns one offset per partition.
 
-use std::collections::BTreeMap;
-
 use interface::api::kafka::fetch::{Listed, Reply, Request, Target};
 use kafka::messages::delete_records_response::{DeleteRecordsPartitionResult, DeleteRecordsTopicResult};
 use kafka::messages::list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsTopicResponse};
@@ -12,6 +10,7 @@ use kafka::messages::{
 };
 use kafka::{ErrorCode, LEADER_EPOCH};
 use types::TopicName;
+use types::collections::SortedMap;
 
 use super::{Call, check_epoch, code_of, code_of_reason};
 
@@ -133,7 +132,7 @@ pub(in crate::kafka) async fn delete_records(
 /// Returns whether a consumer may start at these offsets. A user who cannot consume only monitors the group.
 pub(in crate::kafka) async fn begin_replays(
     cx: &Call,
-    replays: &BTreeMap<TopicName, BTreeMap<u32, u64>>,
+    replays: &SortedMap<TopicName, SortedMap<u32, u64>>,
 ) -> bool {
     let queries = replays.iter().map(|(topic, starts)| {
         (topic.as_str(), starts.iter().map(|(partition, at)| (partition.cast_signed(), Ok(*at))).collect())
@@ -144,7 +143,7 @@ pub(in crate::kafka) async fn begin_replays(
 }
 
 /// What is asked of each topic and partition, or why it cannot be.
-type Queries<'a, T> = BTreeMap<&'a str, BTreeMap<i32, Result<T, ErrorCode>>>;
+type Queries<'a, T> = SortedMap<&'a str, SortedMap<i32, Result<T, ErrorCode>>>;
 type Outcome = Result<Option<Listed>, ErrorCode>;
 
 /// Returns a result for every query.
@@ -152,8 +151,8 @@ async fn look_up<'a, T: Copy>(
     cx: &Call,
     mut queries: Queries<'a, T>,
     request: impl Fn(TopicName, Vec<(u32, T)>) -> Request,
-) -> BTreeMap<(&'a str, i32), Outcome> {
-    let mut results = BTreeMap::new();
+) -> SortedMap<(&'a str, i32), Outcome> {
+    let mut results = SortedMap::new();
     while !queries.is_empty() {
         let mut calls = Vec::new();
         while calls.len() < TOPICS_IN_FLIGHT_MAX

@@ -10,7 +10,6 @@ mod progress;
 mod tests;
 
 use std::cmp::Ordering;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use interface::api::kafka::fetch::{Error, Fetch, PartitionData, PartitionFetch, Reply, Request};
@@ -18,6 +17,7 @@ use interface::payload::Served;
 use kafka::messages::FetchRequest;
 use kafka::messages::fetch_request::FetchPartition;
 use kafka::{ErrorCode, LEADER_EPOCH};
+use types::collections::SortedSet;
 use wire::Reason;
 
 use self::encode::Body;
@@ -44,7 +44,7 @@ pub(super) async fn fetch(cx: &Call, mut request: FetchRequest) -> dispatch::Bod
     }
     let deadline = cx.now().plus(Duration::from_millis(request.max_wait_ms.try_into().unwrap_or(0)));
     let keys: Vec<_> = request.topics.iter().map(|topic| Key::of(cx.version, topic)).collect();
-    let mut listed = BTreeSet::new();
+    let mut listed = SortedSet::new();
     for (key, topic) in keys.iter().zip(&mut request.topics).filter(|(key, _)| **key != Key::Invalid) {
         topic.partitions.retain(|it| listed.insert((key, it.partition)));
     }

@@ -1,12 +1,11 @@
 //! DescribeProducers.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use interface::api::kafka::fetch::{ActiveProducer, Reply, Request};
 use kafka::ErrorCode;
 use kafka::messages::describe_producers_response::{PartitionResponse, ProducerState, TopicResponse};
 use kafka::messages::{DescribeProducersRequest, DescribeProducersResponse};
 use types::TopicName;
+use types::collections::{SortedMap, SortedSet};
 
 use super::{Call, code_of, code_of_reason};
 
@@ -15,7 +14,7 @@ pub(in crate::kafka) async fn describe_producers(
     request: DescribeProducersRequest,
 ) -> DescribeProducersResponse {
     // Each partition is described once, so the node's producer tables bound the response.
-    let mut asked: BTreeMap<_, BTreeSet<i32>> = BTreeMap::new();
+    let mut asked: SortedMap<_, SortedSet<i32>> = SortedMap::new();
     for topic in request.topics {
         asked.entry(topic.name).or_default().extend(topic.partition_indexes);
     }

@@ -1,7 +1,6 @@
 //! What a connection remembers of its fetches: the topics that the node has resolved, and where each partition's
 //! last fetch ended.
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -12,6 +11,7 @@ use interface::api::kafka::admin;
 use interface::api::kafka::fetch::{Error, PartitionData, PartitionFetch, Reply, Request};
 use kafka::ErrorCode;
 use kafka::messages::fetch_request::FetchTopic;
+use types::collections::SortedMap;
 use types::{KeySpan, TopicId, TopicName};
 use wire::Reason;
 
@@ -24,7 +24,7 @@ const RESOLVING_MAX: usize = 64;
 const RESOLVE_WAIT: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
-pub(in crate::kafka) struct Progress(BTreeMap<Key, Topic>);
+pub(in crate::kafka) struct Progress(SortedMap<Key, Topic>);
 
 /// How a fetch names a topic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,7 +40,7 @@ pub(super) struct Topic {
     id: TopicId,
     /// 0 while the topic must be resolved again.
     partition_count: usize,
-    delivered: BTreeMap<u32, Delivered>,
+    delivered: SortedMap<u32, Delivered>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -134,7 +134,7 @@ async fn resolve(cx: &Call, key: &Key, partition: u32) -> Result<Topic, Reason> 
             Err(Reason::Unavailable)
         }
         Reply::Resolved { topic: id, partition_count } => {
-            Ok(Topic { name, id, partition_count, delivered: BTreeMap::new() })
+            Ok(Topic { name, id, partition_count, delivered: SortedMap::new() })
         }
         _ => Err(Reason::InternalError),
     }

@@ -241,7 +241,7 @@ fn only_one_batch_exceeds_the_limits_and_no_partition_starves() {
     assert_eq!(counts(10_000, 400), [2, 2, 2]);
     assert_eq!(counts(800, 10_000).iter().sum::<usize>(), 4);
     for (total, of_partition) in [(0, 10_000), (1 << 20, 1)] {
-        let seen: std::collections::BTreeSet<_> = (0..30).map(|_| counts(total, of_partition)).collect();
+        let seen: types::collections::SortedSet<_> = (0..30).map(|_| counts(total, of_partition)).collect();
         assert_eq!(Vec::from_iter(seen), [[0, 0, 1], [0, 1, 0], [1, 0, 0]]);
     }
 }

@@ -14,7 +14,7 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +24,7 @@ use interface::api::kafka::Listener;
 use interface::budget::Charge;
 use kafka::{ApiKey, ErrorCode};
 use types::Instant;
+use types::collections::SortedMap;
 use wire::frame::{self, PREFIX_BYTES};
 use wire::{Reason, VectoredBuf};
 
@@ -80,7 +81,7 @@ pub struct Connection<H: Host> {
     mailbox: Mailbox,
     jobs: VecDeque<Job>,
     /// The node requests without a reply, by number. Includes `backlog`.
-    sent: BTreeMap<u64, Sent<H::Change>>,
+    sent: SortedMap<u64, Sent<H::Change>>,
     /// The node requests beyond [`NODE_REQUESTS_MAX`].
     backlog: VecDeque<Event>,
     events: Vec<Event>,
@@ -155,7 +156,7 @@ impl<H: Host> Connection<H> {
             task_bytes: 0,
             mailbox: Mailbox::new(now),
             jobs: VecDeque::new(),
-            sent: BTreeMap::new(),
+            sent: SortedMap::new(),
             backlog: VecDeque::new(),
             events: Vec::new(),
             out: VectoredBuf::new(),

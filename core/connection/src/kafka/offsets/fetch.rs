@@ -3,7 +3,6 @@
 //! A consumer that receives no offset resets its position. If the offsets are unknown, the error is therefore
 //! in the group and in each partition, so that no client overlooks it.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -16,6 +15,7 @@ use kafka::messages::offset_fetch_response::{
 };
 use kafka::messages::{self, GroupId, OffsetFetchRequest, OffsetFetchResponse};
 use kafka::{ErrorCode, string};
+use types::collections::{SortedMap, SortedSet};
 use types::{GroupName, Instant, TopicName};
 use wire::Reason;
 
@@ -36,7 +36,7 @@ pub(in crate::kafka) async fn offset_fetch(
     let (mut response, deadline) = (OffsetFetchResponse::default(), cx.now().plus(PATIENCE));
     if cx.version >= 8 {
         // Repetitions, of groups here and of partitions below, would multiply the response.
-        let mut seen = BTreeSet::new();
+        let mut seen = SortedSet::new();
         request.groups.retain(|group| seen.insert(group.group_id.clone()));
         for groups in request.groups.chunks(GROUPS_AT_ONCE) {
             response.groups.extend(
@@ -66,7 +66,7 @@ async fn fetch_group(
     must_be_stable: bool,
     deadline: Instant,
 ) -> OffsetFetchResponseGroup {
-    let mut wanted: BTreeMap<&str, BTreeSet<i32>> = BTreeMap::new();
+    let mut wanted: SortedMap<&str, SortedSet<i32>> = SortedMap::new();
     for topic in group.topics.iter().flatten() {
         wanted.entry(topic.name.as_str()).or_default().extend(&topic.partition_indexes);
     }

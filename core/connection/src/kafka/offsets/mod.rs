@@ -6,8 +6,6 @@ mod native_groups;
 #[allow(clippy::unwrap_used)]
 mod tests;
 
-use std::collections::BTreeSet;
-
 use futures_util::future::join_all;
 use interface::api::kafka::fetch::Request::Resolve;
 use interface::api::kafka::groups::{Committer, GroupError, GroupOp, GroupReply, GroupRequest, Request};
@@ -23,6 +21,7 @@ use kafka::messages::{
 };
 use kafka::{ErrorCode, consumer};
 use types::TopicName;
+use types::collections::SortedSet;
 use wire::Reason;
 
 use super::Call;
@@ -154,7 +153,7 @@ async fn delete_offsets(
 }
 
 pub(super) async fn delete_groups(cx: &Call, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
-    let (mut response, mut seen) = (DeleteGroupsResponse::default(), BTreeSet::new());
+    let (mut response, mut seen) = (DeleteGroupsResponse::default(), SortedSet::new());
     for group in request.groups_names {
         if seen.insert(group.clone()) {
             let error = delete_group(cx, &group).await.err().map_or(0, code);
@@ -171,7 +170,7 @@ pub(super) async fn delete_groups(cx: &Call, request: DeleteGroupsRequest) -> De
 async fn delete_group(cx: &Call, group: &GroupId) -> Result<(), GroupError> {
     let used = check_deletion(cx, group, None).await?;
     // A first commit that is still in flight has no row yet, so the search below would miss its topic.
-    let fence = |topic| GroupOp::DeleteOffsets { topic, partitions: BTreeSet::new() };
+    let fence = |topic| GroupOp::DeleteOffsets { topic, partitions: SortedSet::new() };
     let fenced = join_all(used.iter().map(|topic| change(cx, group, topic.as_str(), fence))).await;
     let retriable = [GroupError::NotCoordinator, GroupError::Unavailable];
     if let Some(error) = retriable.into_iter().find(|it| fenced.contains(&Err(code(*it)))) {
@@ -205,7 +204,7 @@ async fn check_deletion(
     cx: &Call,
     group: &GroupId,
     tolerated: Option<&str>,
-) -> Result<BTreeSet<TopicName>, GroupError> {
+) -> Result<SortedSet<TopicName>, GroupError> {
     match native_groups::describe_group(cx, group).await {
         GroupReply::Failed(error) => Err(error),
         GroupReply::Described { description: it, .. }

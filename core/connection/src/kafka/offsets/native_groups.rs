@@ -1,8 +1,6 @@
 //! Shows the groups that the Kafka coordinator does not know, or takes for empty: native and restored ones.
 //! One with native members looks like a stable group of consumers.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use futures_util::future::join_all;
 use interface::api::kafka::groups::{
     Client, DescribedMember, Description, GroupError, GroupOp, GroupReply, GroupState, Listed, NativeGroups,
@@ -10,6 +8,7 @@ use interface::api::kafka::groups::{
 use interface::api::kafka::offsets::{Fetched, Reply, Request, Selection};
 use kafka::consumer;
 use kafka::messages::GroupId;
+use types::collections::{SortedMap, SortedSet};
 use types::{GroupName, MemberName, TopicName};
 
 use super::fetch::read;
@@ -37,7 +36,7 @@ pub(super) async fn describe_group(cx: &Call, group: &GroupId) -> GroupReply {
 /// Describes each group, by its native members if it has no others.
 pub(in crate::kafka) async fn describe_all(cx: &Call, groups: &[GroupId]) -> Vec<GroupReply> {
     let mut replies = join_all(groups.iter().map(|group| describe_group(cx, group))).await;
-    let mut empty = BTreeMap::new();
+    let mut empty = SortedMap::new();
     for (group, reply) in groups.iter().zip(&mut replies) {
         let may_delete = match &*reply {
             GroupReply::Described { description, may_delete } if description.members.is_empty() => {
@@ -48,7 +47,7 @@ pub(in crate::kafka) async fn describe_all(cx: &Call, groups: &[GroupId]) -> Vec
         };
         empty.extend(GroupName::new(group.as_bytes()).ok().map(|name| (name, (reply, may_delete))));
     }
-    let names = BTreeSet::from_iter(empty.keys().cloned());
+    let names = SortedSet::from_iter(empty.keys().cloned());
     let native = if names.is_empty() { Ok(NativeGroups::new()) } else { find(cx, Some(names)).await };
     for (name, (reply, may_delete)) in empty {
         *reply = match native.as_ref().map(|all| all.get(&name)) {
@@ -60,8 +59,8 @@ pub(in crate::kafka) async fn describe_all(cx: &Call, groups: &[GroupId]) -> Vec
     replies
 }
 
-fn description(members: &BTreeMap<MemberName, Selection>) -> Description {
-    let signed = |numbers: &BTreeSet<u32>| Vec::from_iter(numbers.iter().map(|it| it.cast_signed()));
+fn description(members: &SortedMap<MemberName, Selection>) -> Description {
+    let signed = |numbers: &SortedSet<u32>| Vec::from_iter(numbers.iter().map(|it| it.cast_signed()));
     let members = members.iter().map(|(name, topics)| DescribedMember {
         id: String::from_utf8_lossy(name.as_bytes()).into(),
         client: Client { id: NATIVE.into(), ..Client::default() },
@@ -87,7 +86,7 @@ pub(in crate::kafka) async fn complete_list(cx: &Call, groups: &mut Vec<Listed>)
         return Err(GroupError::Unavailable);
     };
     let active = find(cx, None).await?;
-    let mut all = BTreeMap::from_iter(groups.drain(..).map(|group| (group.name.clone(), group)));
+    let mut all = SortedMap::from_iter(groups.drain(..).map(|group| (group.name.clone(), group)));
     for name in with_offsets.iter().chain(active.keys()) {
         let listed = |state, protocol_type: &str| Listed {
             name: name.clone(),
@@ -104,7 +103,7 @@ pub(in crate::kafka) async fn complete_list(cx: &Call, groups: &mut Vec<Listed>)
     Ok(())
 }
 
-async fn find(cx: &Call, groups: Option<BTreeSet<GroupName>>) -> Result<NativeGroups, GroupError> {
+async fn find(cx: &Call, groups: Option<SortedSet<GroupName>>) -> Result<NativeGroups, GroupError> {
     match cx.send(Request::NativeMembers(groups)).await {
         Ok(Reply::NativeMembers(found)) => Ok(found),
         _ => Err(GroupError::Unavailable),

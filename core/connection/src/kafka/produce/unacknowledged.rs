@@ -10,8 +10,7 @@
 //! A predecessor that failed may have been stored. Its successors then fail too. If they were acknowledged, Java
 //! would send new batches between its retries, until the range no longer recognizes the retried one.
 
-use std::collections::BTreeMap;
-
+use types::collections::SortedMap;
 use types::{ProducerId, ProducerSequence, TopicName, limits};
 
 /// Bounds the failed batches that were never retried on this connection.
@@ -22,7 +21,7 @@ const ENTRIES_MAX: usize = 2 * limits::ACTIVE_RANGES_PER_TOPIC_MAX;
 /// Producers retry in order. So a batch that comes again without its predecessor gets no link, and cannot wait
 /// forever for one that was stored through another connection.
 #[derive(Default)]
-pub(in crate::kafka) struct Unacknowledged(BTreeMap<(ProducerId, u32, TopicName), Sent>);
+pub(in crate::kafka) struct Unacknowledged(SortedMap<(ProducerId, u32, TopicName), Sent>);
 
 struct Sent {
     last: ProducerSequence,

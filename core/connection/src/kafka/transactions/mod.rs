@@ -4,8 +4,6 @@
 #[allow(clippy::unwrap_used)]
 mod tests;
 
-use std::collections::BTreeSet;
-
 use futures_util::future::join_all;
 use interface::api::kafka::groups::{Committer, GroupError};
 use interface::api::kafka::transactions::{Description, Error, InTransaction, Op, Producer, Reply, Request};
@@ -25,6 +23,7 @@ use kafka::messages::{
     ListTransactionsResponse, TxnOffsetCommitRequest, TxnOffsetCommitResponse, list_transactions_response,
 };
 use kafka::{ErrorCode, string};
+use types::collections::SortedSet;
 use types::{GroupName, ProducerEpoch, ProducerId, TopicId, TopicName};
 use wire::Reason;
 
@@ -177,7 +176,7 @@ pub(super) async fn describe_transactions(
     mut request: DescribeTransactionsRequest,
 ) -> DescribeTransactionsResponse {
     // Repeating a large transaction's id would multiply the response.
-    let (mut response, mut seen) = (DescribeTransactionsResponse::default(), BTreeSet::new());
+    let (mut response, mut seen) = (DescribeTransactionsResponse::default(), SortedSet::new());
     request.transactional_ids.retain(|id| seen.insert(id.clone()));
     for ids in request.transactional_ids.chunks(FAN_OUT) {
         response.transaction_states.extend(join_all(ids.iter().map(|id| describe(cx, id))).await);
@@ -209,8 +208,8 @@ pub(super) async fn list_transactions(
     cx: &Call,
     request: ListTransactionsRequest,
 ) -> ListTransactionsResponse {
-    let states = BTreeSet::from_iter(request.state_filters.iter().map(|it| it.as_str()));
-    let producers = BTreeSet::from_iter(request.producer_id_filters.iter().map(|it| it.0.cast_unsigned()));
+    let states = SortedSet::from_iter(request.state_filters.iter().map(|it| it.as_str()));
+    let producers = SortedSet::from_iter(request.producer_id_filters.iter().map(|it| it.0.cast_unsigned()));
     let age_ms_min = u64::try_from(request.duration_filter).ok();
     let passes = |it: &Description| {
         (states.is_empty() || states.contains(it.state))

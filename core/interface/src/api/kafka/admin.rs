@@ -1,11 +1,11 @@
 //! What Kafka's Metadata and administration requests read from a node. Their changes are native requests.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 pub use metadata::cluster::Pattern;
 use placement::rank::{Item, rank, round_robin};
+use types::collections::{SortedMap, SortedSet};
 use types::{Codec, NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, TopicName};
 use wire::Reason;
 
@@ -39,7 +39,7 @@ pub enum Request {
         after: Option<SegmentId>,
     },
     /// Of these users, or of all. Fails with `Unsupported` if there are too many.
-    Grants(Option<BTreeSet<String>>),
+    Grants(Option<SortedSet<String>>),
 }
 
 impl Request {
@@ -74,7 +74,7 @@ pub enum Reply {
     TopicNames(Vec<Result<Bytes, Reason>>),
     Settings(Vec<Setting>),
     LogDir(LogDir),
-    Grants(BTreeSet<Grant>),
+    Grants(SortedSet<Grant>),
 }
 
 /// A node as the clients of one listener reach it.
@@ -92,10 +92,10 @@ pub struct Cluster {
     /// The broker id of that node.
     pub local: i32,
     /// The nodes that it reaches and that have a Kafka address, by id.
-    pub brokers: BTreeMap<i32, Broker>,
+    pub brokers: SortedMap<i32, Broker>,
     /// The other nodes with a Kafka address that a client may still have cached as a coordinator.
     pub recently_down: Vec<Broker>,
-    pub nodes: BTreeMap<NodeId, Member>,
+    pub nodes: SortedMap<NodeId, Member>,
     /// The partition count of a new topic.
     pub partitions: u32,
     /// The replication factor of a new topic, capped by the number of nodes.

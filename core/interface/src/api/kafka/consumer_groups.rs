@@ -1,9 +1,9 @@
 //! The requests and replies of groups that use Kafka's `consumer` protocol (KIP-848).
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use types::collections::{SortedMap, SortedSet};
 use types::{Codec, TopicId, TopicName};
 
 use super::groups::{Client, GroupState, Identity};
@@ -16,7 +16,7 @@ pub const LEAVING: i32 = -1;
 pub const RESTARTING: i32 = -2;
 
 /// Topics and partition numbers.
-pub type Partitions = BTreeSet<(TopicId, u32)>;
+pub type Partitions = SortedSet<(TopicId, u32)>;
 
 /// A member's only request. `None` means unchanged.
 #[derive(Clone, Debug, Default)]
@@ -27,13 +27,13 @@ pub struct Heartbeat {
     pub rack: Option<Arc<str>>,
     /// How long the member may take to release partitions.
     pub rebalance_timeout_ms: Option<u32>,
-    pub topics: Option<BTreeSet<TopicName>>,
+    pub topics: Option<SortedSet<TopicName>>,
     /// A regular expression, or empty for none.
     pub pattern: Option<Arc<str>>,
     pub assignor: Option<Assignor>,
     pub owned: Option<Partitions>,
     /// The answer to [`Unmatched`]: its pattern, and the topics that match.
-    pub matched: Option<(Arc<str>, BTreeSet<TopicName>)>,
+    pub matched: Option<(Arc<str>, SortedSet<TopicName>)>,
 }
 
 impl Heartbeat {
@@ -100,10 +100,10 @@ pub struct Profile {
     pub rack: Option<Arc<str>>,
     pub rebalance_timeout_ms: u32,
     pub assignor: Option<Assignor>,
-    pub topics: BTreeSet<TopicName>,
+    pub topics: SortedSet<TopicName>,
     pub pattern: Option<Arc<str>>,
     /// The topics that match `pattern`, and that `user` may consume.
-    pub matched: BTreeSet<TopicName>,
+    pub matched: SortedSet<TopicName>,
 }
 
 impl Profile {
@@ -121,7 +121,7 @@ pub struct Details {
     pub assignment_epoch: i32,
     pub assignor: Assignor,
     /// The subscribed topics that exist. Members may still have partitions of others.
-    pub names: BTreeMap<TopicId, TopicName>,
+    pub names: SortedMap<TopicId, TopicName>,
     pub members: Vec<MemberDetails>,
 }
 
@@ -136,8 +136,8 @@ pub struct MemberDetails {
 
 /// The partition numbers of each topic, ascending.
 #[must_use]
-pub fn by_topic(partitions: &Partitions) -> BTreeMap<TopicId, Vec<i32>> {
-    let mut topics = BTreeMap::<_, Vec<_>>::new();
+pub fn by_topic(partitions: &Partitions) -> SortedMap<TopicId, Vec<i32>> {
+    let mut topics = SortedMap::<_, Vec<_>>::new();
     partitions
         .iter()
         .for_each(|(topic, number)| topics.entry(*topic).or_default().push(number.cast_signed()));

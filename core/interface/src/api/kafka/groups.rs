@@ -1,10 +1,10 @@
 //! Requests to the coordinator of Kafka groups, and what it reports.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use types::collections::{SortedMap, SortedSet};
 use types::{Codec, GroupName, Instant, MemberName, TopicName};
 
 use super::admin::Broker;
@@ -13,7 +13,7 @@ use super::offsets::{Offsets, Selection};
 use super::{Access, Listener, Needs};
 
 /// The members of native groups, and the partitions of their ranges.
-pub type NativeGroups = BTreeMap<GroupName, BTreeMap<MemberName, Selection>>;
+pub type NativeGroups = SortedMap<GroupName, SortedMap<MemberName, Selection>>;
 
 #[derive(Clone, Debug)]
 #[allow(clippy::large_enum_variant, reason = "it is always boxed")]
@@ -99,7 +99,7 @@ pub enum GroupOp {
     /// Also fences the group's earlier commits on the topic, even without partitions.
     DeleteOffsets {
         topic: TopicName,
-        partitions: BTreeSet<u32>,
+        partitions: SortedSet<u32>,
     },
     /// Checks the member that an offset query names.
     CheckFetch {
@@ -303,7 +303,7 @@ pub struct Description {
     pub protocol: Arc<str>,
     pub members: Vec<DescribedMember>,
     /// The topics that a commit may still reach. Not for the client, which may have no access to them.
-    pub used_topics: BTreeSet<TopicName>,
+    pub used_topics: SortedSet<TopicName>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,17 +1,16 @@
 //! Queries for committed offsets, which any node answers. Changes go through the group's coordinator.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 pub use metadata::vnode::CommittedOffset;
+use types::collections::{SortedMap, SortedSet};
 use types::{GroupName, TopicName};
 
 use super::groups::NativeGroups;
 use super::{Access, Needs};
 
 /// Partitions by topic.
-pub type Selection = BTreeMap<TopicName, BTreeSet<u32>>;
+pub type Selection = SortedMap<TopicName, SortedSet<u32>>;
 /// One topic's offsets, by partition.
-pub type Offsets = BTreeMap<u32, CommittedOffset>;
+pub type Offsets = SortedMap<u32, CommittedOffset>;
 
 #[derive(Clone, Debug)]
 pub enum Request {
@@ -24,7 +23,7 @@ pub enum Request {
     Groups,
     /// Finds the visible native members of these groups. `None` finds the groups that have any and that this
     /// node would coordinate, without the members. Leaves out the vnodes that do not answer.
-    NativeMembers(Option<BTreeSet<GroupName>>),
+    NativeMembers(Option<SortedSet<GroupName>>),
     /// Fails with `PermissionDenied` if the session may not see the topic, by up-to-date grants.
     CheckAccess(TopicName),
 }
@@ -55,13 +54,13 @@ pub enum Reply {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Fetched {
     /// A partition that is not listed has no offset, or does not exist.
-    pub topics: BTreeMap<TopicName, Offsets>,
+    pub topics: SortedMap<TopicName, Offsets>,
     /// The offsets in `topics` that are no commits. Each needs a [`super::fetch::Request::BeginReplay`].
-    pub replays: BTreeMap<TopicName, BTreeMap<u32, u64>>,
+    pub replays: SortedMap<TopicName, SortedMap<u32, u64>>,
     /// The partitions whose offset an unfinished transaction may change.
     pub unstable: Selection,
     /// The topics that were left out because the session may not see them.
-    pub hidden: BTreeSet<TopicName>,
+    pub hidden: SortedSet<TopicName>,
     /// Whether the session has the grant to delete the group.
     pub may_delete: bool,
 }

@@ -1,9 +1,8 @@
 //! The administration of SCRAM credentials. Logins find them in [`Credentials`](crate::Credentials).
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 pub use metadata::cluster::scram::{Changes, Mechanism, NO_PASSWORD, SEPARATOR, without_verifiers};
+use types::collections::{SortedMap, SortedSet};
 
 use super::{Access, Needs};
 use crate::api::session::Role;
@@ -11,14 +10,14 @@ use crate::api::session::Role;
 #[derive(Clone, Debug)]
 pub enum Request {
     /// Describes these users, or all if none is named.
-    Describe(BTreeSet<String>),
+    Describe(SortedSet<String>),
     /// Yields [`Reply::DONE`](crate::Reply::DONE), or `UserNotFound` if a credential to delete is missing.
     Alter { user: Bytes, changes: Changes },
 }
 
 /// The mechanisms and iteration counts of the users who have a credential.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reply(pub BTreeMap<String, Vec<(Mechanism, i32)>>);
+pub struct Reply(pub SortedMap<String, Vec<(Mechanism, i32)>>);
 
 impl Request {
     #[must_use]

@@ -2,9 +2,8 @@
 //!
 //! A transactional id is a [`GroupName`], because the same naming rules apply to it.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
+use types::collections::SortedSet;
 use types::keyspace::KeyHash;
 use types::{Codec, GroupName, ProducerEpoch, ProducerId, TopicId, TopicName, WallTime};
 
@@ -58,7 +57,7 @@ pub enum Op {
         current: Option<Producer>,
     },
     /// The topics must have passed [`Request::Prepare`].
-    AddPartitions(Producer, Vec<(TopicId, TopicName, BTreeSet<u32>)>),
+    AddPartitions(Producer, Vec<(TopicId, TopicName, SortedSet<u32>)>),
     AddGroup(Producer, GroupName),
     End {
         producer: Producer,

@@ -3,10 +3,10 @@
 //! The map stores whole keys, so no hash collision can lose a record. The hash has a secret key, so that a
 //! producer cannot make lookups slow either.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher as _;
 
 use storage::format::batch::{Batch, Flags};
+use types::collections::{SortedMap, SortedSet};
 use types::{Offset, RangeSeq};
 
 use super::{Contents, Entry, Producer, Source};
@@ -27,7 +27,7 @@ type Place = (RangeSeq, Offset);
 pub struct KeyMap {
     shards: Vec<Shard>,
     /// The highest ranks of each producer's frames.
-    producers: BTreeMap<(RangeSeq, Producer), BTreeSet<u64>>,
+    producers: SortedMap<(RangeSeq, Producer), SortedSet<u64>>,
     salt: u128,
     bytes: usize,
     bytes_max: usize,
@@ -43,7 +43,7 @@ impl std::fmt::Debug for KeyMap {
 impl KeyMap {
     pub fn new(bytes_max: usize, salt: u128) -> Self {
         let (shards, bytes_max) = (vec![Shard::default(); SHARDS], bytes_max.clamp(1, BYTES_MAX));
-        Self { shards, producers: BTreeMap::new(), salt, bytes: 0, bytes_max }
+        Self { shards, producers: SortedMap::new(), salt, bytes: 0, bytes_max }
     }
 
     /// Whether no further frame should be added. The last one may have exceeded the limit.

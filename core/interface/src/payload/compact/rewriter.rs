@@ -6,11 +6,10 @@
 //! - A transaction marker stays while a consumer may need it to end its transaction.
 //! - A new primary answers a retry as it would have before, or knows that it has forgotten the request.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use kafka::batch::STORED_HEADER_BYTES;
 use storage::format::batch::{self, Batch, Flags, Header, Seed};
+use types::collections::SortedSet;
 use types::{Codec as _, Encoding, Offset, WallTime, limits};
 
 use super::{Contents, Entry, KeyMap, Producer, Source, transactional_producer};
@@ -41,9 +40,9 @@ pub struct Rewriter {
     /// The removed frames that are not written yet, with the append time of the first.
     run: Option<(Header, Removed)>,
     /// The producers of which a record was kept since their last marker.
-    unmarked: BTreeSet<u64>,
+    unmarked: SortedSet<u64>,
     /// After unseen frames, `unmarked` is known only for these producers, which have had a marker since.
-    known: Option<BTreeSet<u64>>,
+    known: Option<SortedSet<u64>>,
 }
 
 enum Kept {
@@ -54,12 +53,12 @@ enum Kept {
 
 impl Rewriter {
     pub fn new(source: Source) -> Self {
-        Self { source, held: None, run: None, unmarked: BTreeSet::new(), known: None }
+        Self { source, held: None, run: None, unmarked: SortedSet::new(), known: None }
     }
 
     /// Notes that the caller leaves out some frames.
     pub fn skip(&mut self) {
-        self.known = Some(BTreeSet::new());
+        self.known = Some(SortedSet::new());
     }
 
     /// Rewrites the next frame. Returns whether anything of it was dropped.

@@ -1,11 +1,10 @@
 //! The key map and the rewriter against a model, and their output through the readers of both protocols.
 
-use std::collections::BTreeMap;
-
 use bytes::{Bytes, BytesMut};
 use kafka::batch::Codec;
 use proptest::prelude::*;
 use storage::format::batch::{Header, Seed};
+use types::collections::SortedMap;
 use types::keyspace::KeyHash;
 use types::record::Record;
 use types::{Compression, Encoding, Epoch, Keyspace, RangeId, SegmentId, SegmentSeq, TopicId, WallTime};
@@ -181,7 +180,7 @@ proptest! {
         let mut log = Log::default();
         batches.iter().for_each(|(codec, producer, records)| log.append(*codec, *producer, records));
         let mut expected = log.records();
-        let last = BTreeMap::from_iter(expected.iter().map(|(offset, it)| (it.key.clone(), *offset)));
+        let last = SortedMap::from_iter(expected.iter().map(|(offset, it)| (it.key.clone(), *offset)));
         let mut clean = Offset::ZERO;
         while clean < log.end() {
             let mut map = KeyMap::new(bytes_max, 9);

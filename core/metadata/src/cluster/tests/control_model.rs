@@ -1,8 +1,7 @@
 //! Property tests that check the control plane's invariants after every command of a random history.
 
-use std::collections::BTreeSet;
-
 use proptest::prelude::*;
+use types::collections::SortedSet;
 use types::{FenceToken, Incarnation, NodeId, VnodeId};
 
 use super::*;
@@ -137,7 +136,7 @@ impl Op {
 /// Checks invariants, including those that span the whole history.
 #[derive(Default)]
 struct Checker {
-    removed: BTreeSet<NodeId>,
+    removed: SortedSet<NodeId>,
     /// Every vnode id ever allocated, with its token.
     vnodes: Vec<(VnodeId, u32)>,
 }
@@ -180,7 +179,7 @@ impl Checker {
         let removed = before.nodes().map(|(id, _)| id).filter(|id| after.node(*id).is_none());
         self.removed.extend(removed);
         assert!(self.removed.iter().all(|id| after.is_node_removed(*id) && after.node(*id).is_none()));
-        let names: BTreeSet<&str> = after.nodes().map(|(_, node)| node.name.as_str()).collect();
+        let names: SortedSet<&str> = after.nodes().map(|(_, node)| node.name.as_str()).collect();
         assert_eq!(names.len(), after.nodes().count());
         for (id, node) in after.nodes() {
             let old = before.node(id);
@@ -261,9 +260,9 @@ impl Checker {
     }
 }
 
-fn run_history(ops: &[Op]) -> (Cluster, Vec<Command>, BTreeSet<&'static str>) {
+fn run_history(ops: &[Op]) -> (Cluster, Vec<Command>, SortedSet<&'static str>) {
     let (mut cluster, mut checker) = (Cluster::default(), Checker::default());
-    let (mut commands, mut covered) = (Vec::new(), BTreeSet::new());
+    let (mut commands, mut covered) = (Vec::new(), SortedSet::new());
     for op in ops {
         let command = op.command(&cluster);
         let before = cluster.clone();
@@ -292,7 +291,7 @@ fn run_history(ops: &[Op]) -> (Cluster, Vec<Command>, BTreeSet<&'static str>) {
 fn histories_cover_every_command_family() {
     use proptest::strategy::ValueTree;
     let mut runner = proptest::test_runner::TestRunner::deterministic();
-    let mut covered = BTreeSet::new();
+    let mut covered = SortedSet::new();
     for _ in 0..60 {
         let ops = prop::collection::vec(any_op(), 80).new_tree(&mut runner).unwrap().current();
         covered.extend(run_history(&ops).2);

@@ -1,9 +1,8 @@
 //! Property tests against a simple reference model with linear scans and an independent implementation of the
 //! lockout rules.
 
-use std::collections::BTreeMap;
-
 use proptest::prelude::*;
+use types::collections::SortedMap;
 use types::settings::{
     AUTO_SPLIT, READ_RETENTION_MS, RETENTION_BYTES, RETENTION_MS, SPREAD_BY, UNREAD_RETENTION_MS,
 };
@@ -139,12 +138,12 @@ type LockoutRow = (u32, u64, u64);
 
 #[derive(Default)]
 struct Model {
-    users: BTreeMap<Bytes, (PasswordHash, Permissions, Option<Role>, WallTime, WallTime)>,
-    revisions: BTreeMap<Bytes, u64>,
+    users: SortedMap<Bytes, (PasswordHash, Permissions, Option<Role>, WallTime, WallTime)>,
+    revisions: SortedMap<Bytes, u64>,
     highest: Option<u64>,
     grants: Vec<Grant>,
-    lockouts: BTreeMap<(Bytes, Bytes), LockoutRow>,
-    policies: BTreeMap<Bytes, Policy>,
+    lockouts: SortedMap<(Bytes, Bytes), LockoutRow>,
+    policies: SortedMap<Bytes, Policy>,
 }
 
 impl Model {

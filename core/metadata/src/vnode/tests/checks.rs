@@ -22,14 +22,16 @@ pub(super) fn check(vnode: &Vnode, expected: &Model) {
     let segments = vnode.segment_ids().all(|id| vnode.range(id.range).is_some());
     let positions = vnode.tables.positions.iter().all(|(id, _, _)| expected.topic(id).is_some());
     assert!(ranges && segments && positions);
-    let mut by_node = std::collections::BTreeMap::new();
+    let mut by_node = types::collections::SortedMap::new();
     for (_, segment) in vnode.segments() {
         for node in &segment.replicas {
             let (_, count, bytes) = by_node.entry(*node).or_insert((*node, 0, 0));
             (*count, *bytes) = (*count + 1, segment.sealed_bytes().saturating_add(*bytes));
         }
     }
-    for node in vnode.replica_sets().flat_map(|(_, nodes)| nodes).collect::<std::collections::BTreeSet<_>>() {
+    for node in
+        vnode.replica_sets().flat_map(|(_, nodes)| nodes).collect::<types::collections::SortedSet<_>>()
+    {
         let held = vnode.replica_sets().filter(|(_, nodes)| nodes.contains(node));
         assert_eq!(vnode.topics_on(*node, usize::MAX), held.map(|(id, _)| id.range.topic).collect());
     }

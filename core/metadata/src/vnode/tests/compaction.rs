@@ -77,7 +77,7 @@ fn forced_recovery_redoes_the_swaps_that_its_metadata_lacks() {
         (seq(2, 0), 20, 30, true),
         (seq(4, 0), 40, 45, false),
     ];
-    let best = BTreeMap::from(found.map(|(seq, base, end, is_sealed)| {
+    let best = SortedMap::from(found.map(|(seq, base, end, is_sealed)| {
         let (base, end) = (Offset(base), Offset(end));
         let replica =
             LocalReplica { base, end, bytes: 1, is_sealed, sample_key: None, has_kafka_batch: false };

@@ -1,7 +1,6 @@
 //! Golden tests that pin the encoding of the snapshot and every command. The hex files are in `../golden`.
 
-use std::collections::BTreeSet;
-
+use types::collections::SortedSet;
 use types::transaction::{Aborted, OpenTransaction};
 
 use super::*;
@@ -101,7 +100,7 @@ fn snapshot_matches_golden_file() {
 
 #[test]
 fn commands_match_golden_file() {
-    let kinds: BTreeSet<u8> = commands().iter().map(|command| command.encode()[3]).collect();
+    let kinds: SortedSet<u8> = commands().iter().map(|command| command.encode()[3]).collect();
     assert_eq!(kinds, (1..=21).chain([170]).collect(), "every kind has a golden entry");
     let lines = commands().into_iter().map(|command| command.encode());
     assert_golden("vnode/golden/commands.hex", lines);

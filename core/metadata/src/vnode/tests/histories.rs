@@ -74,7 +74,7 @@ fn outcomes(reply: &Reply) -> Vec<String> {
 fn histories_cover_every_outcome() {
     let mut runner = TestRunner::deterministic();
     let strategy = any_history(90..100);
-    let mut seen = BTreeMap::new();
+    let mut seen = SortedMap::new();
     let mut max_ancestors = 0;
     for _ in 0..300 {
         let steps = strategy.new_tree(&mut runner).unwrap().current();

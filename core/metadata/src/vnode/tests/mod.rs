@@ -24,9 +24,8 @@ mod trash;
 mod trim;
 mod view;
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
+use types::collections::SortedMap;
 use types::{
     FenceToken, GroupName, KeySpan, NodeId, Offset, Position, RaftIndex, RangeId, RangeSeq, SegmentId,
     SegmentSeq, TopicId, TopicName, WallTime, limits,

@@ -175,7 +175,7 @@ fn without_range_zero() -> Vnode {
 #[test]
 fn restored_topic_remembers_its_removed_ranges() {
     let export = without_range_zero().export(TOPIC).unwrap();
-    let restored = Export::decode(export.encode_restored(TOPIC, None, &BTreeMap::new())).unwrap();
+    let restored = Export::decode(export.encode_restored(TOPIC, None, &SortedMap::new())).unwrap();
     assert_eq!(restored, export);
     let mut target = Vnode::default();
     run(&mut target, &Command::RestoreTopic(Box::new(restored)));

@@ -58,7 +58,7 @@ fn undelete_and_restore_return_to_the_stage_before_the_deletion() {
             assert!(row.life_progress() > progress);
             progress = row.life_progress();
 
-            let restored = vnode.export(TOPIC).unwrap().encode_restored(OTHER, None, &BTreeMap::new());
+            let restored = vnode.export(TOPIC).unwrap().encode_restored(OTHER, None, &SortedMap::new());
             let expected = if is_live { life } else { row.life };
             assert_eq!(Export::decode(restored).unwrap().topic().1.life, expected);
         }
@@ -71,7 +71,7 @@ fn trashed_topic_is_restored_and_migrated_beside_its_successor() {
     let mut vnode = vnode();
     run_all(&mut vnode, &[BEGIN, ENTER, create("orders", OTHER, 4)]);
     assert_refused(&mut vnode, &UNDELETE, Refusal::AlreadyExists);
-    let copy = vnode.export(TOPIC).unwrap().encode_restored(TopicId(0xcc), None, &BTreeMap::new());
+    let copy = vnode.export(TOPIC).unwrap().encode_restored(TopicId(0xcc), None, &SortedMap::new());
     let migration = Migration { topic: TOPIC, id: MigrationId(1), lease: types::FenceToken::ZERO };
     run_all(
         &mut vnode,

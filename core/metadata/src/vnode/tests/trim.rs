@@ -27,12 +27,12 @@ fn start_only_rises_and_never_hides_future_records() {
         assert_eq!(vnode.start_of(ROOT), Offset(start), "after {command:?}");
     }
     let export = exported(&vnode);
-    let restored_start = |segments: &BTreeMap<_, _>| {
+    let restored_start = |segments: &SortedMap<_, _>| {
         let restored = Export::decode(export.encode_restored(TOPIC, None, segments)).unwrap();
         restored.tables.ranges.get(ROOT).unwrap().start
     };
     assert_eq!(restored_start(&export.segments().map(|(id, it)| (id, it.clone())).collect()), Offset(5));
-    assert_eq!(restored_start(&BTreeMap::new()), Offset(0), "restored to a time before the first record");
+    assert_eq!(restored_start(&SortedMap::new()), Offset(0), "restored to a time before the first record");
 }
 
 #[test]

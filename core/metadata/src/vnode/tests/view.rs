@@ -11,7 +11,7 @@ pub(super) const SLOTS: usize = 1 << BITS;
 pub(super) struct Model {
     /// Sorted by id.
     pub(super) topics: Vec<ModelTopic>,
-    pub(super) fences: BTreeMap<TopicId, MigrationId>,
+    pub(super) fences: SortedMap<TopicId, MigrationId>,
     pub(super) ownership: Ownership,
     pub(super) ring_version: u64,
     pub(super) lease: FenceToken,

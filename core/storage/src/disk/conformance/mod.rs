@@ -8,9 +8,8 @@ mod content;
 mod names;
 mod order;
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
+use types::collections::SortedMap;
 
 pub use content::*;
 pub use names::*;
@@ -73,14 +72,14 @@ macro_rules! disk_conformance {
 pub struct Fixture<D> {
     disk: Option<D>,
     reopen: Box<dyn FnMut(D) -> D>,
-    submitted: BTreeMap<JobId, Job>,
+    submitted: SortedMap<JobId, Job>,
     files: u64,
 }
 
 impl<D: Disk> Fixture<D> {
     /// Takes an empty disk and a function that reopens it.
     pub fn new(fresh: D, reopen: impl FnMut(D) -> D + 'static) -> Self {
-        Self { disk: Some(fresh), reopen: Box::new(reopen), submitted: BTreeMap::new(), files: 0 }
+        Self { disk: Some(fresh), reopen: Box::new(reopen), submitted: SortedMap::new(), files: 0 }
     }
 
     fn disk(&mut self) -> &mut D {
@@ -103,7 +102,7 @@ impl<D: Disk> Fixture<D> {
     /// for permitted bypasses.
     #[track_caller]
     fn await_jobs(&mut self, ids: &[JobId]) -> Vec<Result<Output, Error>> {
-        let mut results = BTreeMap::new();
+        let mut results = SortedMap::new();
         for _ in ids {
             let Completion { job, result } = self.next_completion();
             let bypass_set = self.submitted[&job].bypass_set();

@@ -14,8 +14,7 @@
 //! - A failed write fails its job and all later jobs on that file. Earlier jobs still get their fsync, and
 //!   its result decides their outcome.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use types::collections::{SortedMap, SortedSet};
 use types::limits;
 
 use super::FileSystem;
@@ -29,7 +28,7 @@ pub(super) struct Flush {
     /// The first job that has steps left to coalesce.
     next: usize,
     /// Writes that have not been issued, and may still grow.
-    coalesced: BTreeMap<FileId, Write>,
+    coalesced: SortedMap<FileId, Write>,
     /// A write that must finish before the flush continues.
     issued: Option<Write>,
     tasks: Option<Vec<SyncTask>>,
@@ -96,7 +95,7 @@ impl Flush {
     /// One fsync per file, for all jobs that have not failed. A file that a later job poisoned is still
     /// fsynced, because the earlier jobs' bytes were written.
     fn sync_tasks(&mut self, jobs: &[RunningJob]) -> Vec<SyncTask> {
-        let files: BTreeSet<_> =
+        let files: SortedSet<_> =
             jobs.iter().filter(|job| job.is_ok()).flat_map(syncs).map(|(_, file)| file).collect();
         files
             .into_iter()
@@ -110,7 +109,7 @@ pub(super) fn on_synced(fs: &impl FileSystem, jobs: &mut [RunningJob], tasks: Ve
     for write in tasks.iter().flat_map(|task| &task.write) {
         fail_unwritten(fs, jobs, write);
     }
-    let results: BTreeMap<_, _> = tasks.into_iter().map(SyncTask::into_result).collect();
+    let results: SortedMap<_, _> = tasks.into_iter().map(SyncTask::into_result).collect();
     for job in jobs.iter_mut().filter(|job| job.is_ok()) {
         let failed =
             syncs(job).find_map(|(step, file)| Some((step, results[&Target::File(file)].as_ref().err()?)));

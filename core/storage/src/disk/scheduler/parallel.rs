@@ -17,7 +17,7 @@
 //! - A failure ends only its own job.
 //! - Jobs complete in submission order, in the first round by which all earlier jobs have finished too.
 
-use std::collections::{BTreeMap, BTreeSet};
+use types::collections::{SortedMap, SortedSet};
 
 use super::job::{RunningJob, SyncTask, Target};
 use super::{Failure, FileSystem};
@@ -29,7 +29,7 @@ const JOBS_MAX: usize = 256;
 #[derive(Clone, Debug)]
 pub(super) struct Parallel {
     /// One for each job that has not completed.
-    conflict_sets: Vec<BTreeSet<Resource>>,
+    conflict_sets: Vec<SortedSet<Resource>>,
     round: Round,
 }
 
@@ -38,13 +38,13 @@ struct Round {
     /// The job whose turn it is. Nothing can block the first job, so every round makes progress.
     next: usize,
     /// What the unfinished jobs before `next` touch.
-    locked: BTreeSet<Resource>,
+    locked: SortedSet<Resource>,
     /// The jobs that have reached an fsync.
     waiting: Vec<usize>,
     /// What is still to be fsynced: first the files, then the directories.
-    files: BTreeSet<FileId>,
-    dirs: BTreeSet<Dir>,
-    results: BTreeMap<Target, Result<Output, Failure>>,
+    files: SortedSet<FileId>,
+    dirs: SortedSet<Dir>,
+    results: SortedMap<Target, Result<Output, Failure>>,
 }
 
 impl Parallel {

@@ -17,7 +17,9 @@
 //! - The storage thread runs a job only if it conflicts with no in-flight metadata job.
 //! - A job that may not be reordered waits until all metadata jobs have completed.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
+
+use types::collections::{SortedMap, SortedSet};
 
 use super::Batch;
 use crate::disk::{Job, Resource};
@@ -27,9 +29,9 @@ use crate::disk::{Job, Resource};
 #[derive(Clone, Debug, Default)]
 pub struct Router {
     /// What each in-flight metadata job touches, oldest first.
-    in_flight: VecDeque<BTreeSet<Resource>>,
+    in_flight: VecDeque<SortedSet<Resource>>,
     /// The number of in-flight metadata jobs that touch each file or directory.
-    ref_counts: BTreeMap<Resource, usize>,
+    ref_counts: SortedMap<Resource, usize>,
     /// The number of leading jobs that the storage thread is already known to be free to run.
     runnable: usize,
 }
@@ -77,7 +79,7 @@ impl Router {
     }
 
     /// What the job touches, if it belongs on the metadata thread.
-    fn offload_set(&self, job: &Job) -> Option<BTreeSet<Resource>> {
+    fn offload_set(&self, job: &Job) -> Option<SortedSet<Resource>> {
         if job.is_close_only() && self.allows_bypass(job) { None } else { job.metadata_set() }
     }
 }

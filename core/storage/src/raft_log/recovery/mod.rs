@@ -15,9 +15,10 @@ mod replay;
 pub(super) mod salvage;
 mod scan;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
+use types::collections::SortedMap;
 use types::{RaftIndex, VnodeId};
 
 use super::file_reader::{FileReader, ReadProgress};
@@ -39,9 +40,9 @@ pub(super) struct Recovery {
     stage: Stage,
     found: Vec<FileKind>,
     foreign: Vec<String>,
-    logs: BTreeMap<u64, FileIdentity>,
+    logs: SortedMap<u64, FileIdentity>,
     /// The handle and content of each log file. The files stay open until the last one is determined.
-    data: BTreeMap<u64, (FileId, Bytes)>,
+    data: SortedMap<u64, (FileId, Bytes)>,
     scan: Scan,
     outcome: ReplayOutcome,
     current: Option<ActiveFile>,
@@ -77,8 +78,8 @@ impl Recovery {
             stage: Stage::Listing,
             found: Vec::new(),
             foreign: Vec::new(),
-            logs: BTreeMap::new(),
-            data: BTreeMap::new(),
+            logs: SortedMap::new(),
+            data: SortedMap::new(),
             scan: Scan::default(),
             outcome: ReplayOutcome::default(),
             current: None,

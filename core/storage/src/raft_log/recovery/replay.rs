@@ -7,9 +7,10 @@
 //! Otherwise the loss may include a newer record of any group whose last record precedes it, or records of an
 //! unknown group. A group is unaffected if its latest record and all its live entries follow the loss.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
+use types::collections::SortedMap;
 use types::{Term, VnodeId};
 
 use super::super::group::StoredEntry;
@@ -30,7 +31,7 @@ pub(super) struct ReplayOutcome {
     pub(super) serial: u64,
     /// Group serial of the last mark record.
     pub(super) mark_serial: u64,
-    pub(super) groups: BTreeMap<VnodeId, ReplayedGroup>,
+    pub(super) groups: SortedMap<VnodeId, ReplayedGroup>,
     pub(super) damage: Vec<LogEvent>,
     /// Serial of the last lost record; 0 when none was lost.
     pub(super) lost_upto: u64,
@@ -43,7 +44,7 @@ pub(super) struct ReplayedGroup {
     hard: HardState,
     snapshot: SnapshotMark,
     last: u64,
-    entries: BTreeMap<u64, ReplayedEntry>,
+    entries: SortedMap<u64, ReplayedEntry>,
     /// Group serial of the group's last record. `serial` and `file` describe the same record.
     pub(super) group_serial: u64,
     pub(super) serial: u64,

@@ -2,9 +2,8 @@
 //!
 //! The result may have holes and uncommitted entries, so no Raft replica may ever start from it.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
+use types::collections::SortedMap;
 use types::{RaftIndex, Term, VnodeId};
 
 use super::super::names::{self, FileKind};
@@ -17,7 +16,7 @@ use crate::format::raft_snapshot;
 /// What is left of a Raft directory.
 #[derive(Debug, Default)]
 pub struct SalvagedLog {
-    pub groups: BTreeMap<VnodeId, SalvagedGroup>,
+    pub groups: SortedMap<VnodeId, SalvagedGroup>,
     /// One description per fault. A torn tail is not a fault.
     pub problems: Vec<String>,
     /// One description per damaged byte that was corrected in memory. A broker still rejects the file.
@@ -32,7 +31,7 @@ pub struct SalvagedGroup {
     /// The last included index and the payload of the newest intact snapshot.
     pub snapshot: Option<(RaftIndex, Bytes)>,
     /// Entries by index. Compacted entries are included, because they can replace a corrupt snapshot.
-    pub entries: BTreeMap<u64, (Term, Bytes)>,
+    pub entries: SortedMap<u64, (Term, Bytes)>,
     /// The last index according to the last intact record.
     pub last: RaftIndex,
 }

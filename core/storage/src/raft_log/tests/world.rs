@@ -1,8 +1,9 @@
 //! Test harness: an in-memory disk, and a Raft log that runs until idle after each request.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
+use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, RaftIndex, Term, VnodeId};
 
 use super::super::*;
@@ -15,12 +16,12 @@ pub(super) const NODE: NodeId = NodeId(77);
 
 #[derive(Default)]
 pub(super) struct MemoryDisk {
-    pub(super) names: BTreeMap<String, u64>,
-    pub(super) contents: BTreeMap<u64, Vec<u8>>,
-    pub(super) open: BTreeMap<FileId, u64>,
+    pub(super) names: SortedMap<String, u64>,
+    pub(super) contents: SortedMap<u64, Vec<u8>>,
+    pub(super) open: SortedMap<FileId, u64>,
     pub(super) syncs: usize,
     /// Files fsynced since the last restart.
-    pub(super) synced: BTreeSet<u64>,
+    pub(super) synced: SortedSet<u64>,
     pub(super) fail_syncs: bool,
     pub(super) fail_dir_syncs: bool,
     /// Fail every write that would extend a file.
@@ -155,7 +156,7 @@ pub(super) struct World {
     pub(super) disk: MemoryDisk,
     pub(super) log: RaftLog,
     pub(super) waiting: VecDeque<Job>,
-    pub(super) replies: BTreeMap<u64, Reply>,
+    pub(super) replies: SortedMap<u64, Reply>,
     pub(super) log_events: Vec<LogEvent>,
     pub(super) start_failed: Option<StartError>,
     pub(super) next_request: u64,
@@ -173,7 +174,7 @@ impl World {
             disk: MemoryDisk::default(),
             log,
             waiting: VecDeque::new(),
-            replies: BTreeMap::new(),
+            replies: SortedMap::new(),
             log_events: Vec::new(),
             start_failed: None,
             next_request: 0,

@@ -5,10 +5,11 @@
 //! - Replicas with journaled frames are recovered, which writes the frames back or records them as torn.
 //! - If all of that succeeds, the journal is reset. Otherwise it is disabled and kept for the next startup.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use types::SegmentId;
+use types::collections::SortedSet;
 
 use super::{PARALLEL, StartupJob};
 use crate::disk::{self, ErrorKind, FileId, Output, Step};
@@ -32,7 +33,7 @@ pub(super) struct ReplayProgress {
     /// Replicas waiting for replay.
     waiting: VecDeque<SegmentId>,
     /// Replicas whose replay is in progress.
-    recovering: BTreeSet<SegmentId>,
+    recovering: SortedSet<SegmentId>,
     /// The highest generation that any journal file or replica refers to.
     pub(super) sequence: u64,
     /// Replay was incomplete, so the journal must be preserved.

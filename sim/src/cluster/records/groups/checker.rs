@@ -10,9 +10,8 @@
 //! - A commit with an unknown outcome may apply late, so redelivery checks are suspended until that is
 //!   impossible.
 
-use std::collections::BTreeMap;
-
 use types::NodeId;
+use types::collections::SortedMap;
 use types::cursor::{Cursor, SpanPosition};
 use types::record::Record;
 
@@ -77,14 +76,14 @@ pub(super) struct Group {
     pub(super) name: String,
     /// All records delivered to any consumer of the group.
     pub(super) progress: Progress,
-    commits: BTreeMap<RecordId, AckedCommit>,
+    commits: SortedMap<RecordId, AckedCommit>,
     /// The group's positions according to its acknowledged commits.
     committed_positions: Vec<SpanPosition>,
     uncertain_until: u64,
     /// Each member's key spans, by generation.
-    assignments: BTreeMap<u64, BTreeMap<String, Vec<(u64, u64)>>>,
+    assignments: SortedMap<u64, SortedMap<String, Vec<(u64, u64)>>>,
     /// The highest generation seen from each vnode.
-    latest: BTreeMap<u64, u64>,
+    latest: SortedMap<u64, u64>,
     /// Records redelivered in the generation that committed them, which is legal only if a later generation
     /// exists.
     suspect_redeliveries: Vec<(RecordId, u64, String)>,
@@ -118,7 +117,7 @@ impl Group {
             self.check_assignment(generation, name, &cursor.positions)?;
         }
         let mut record_ids = Vec::with_capacity(records.len());
-        let mut last_index: BTreeMap<&[u8], usize> = BTreeMap::new();
+        let mut last_index: SortedMap<&[u8], usize> = SortedMap::new();
         for record in records {
             let (id, redelivered) = model.read_for_group(self.topic, &mut self.progress, record)?;
             if redelivered {

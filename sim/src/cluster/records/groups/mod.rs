@@ -13,8 +13,6 @@ pub(super) mod scenarios;
 mod skips;
 mod streams;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use broker::test_hooks::TestHooks;
 use broker::{
     ConnectionId, Event, Fetch, FetchFormat, Fetched, Membership, Reply, Request, RequestId, Subscribe,
@@ -23,6 +21,7 @@ use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use types::NodeId;
+use types::collections::{SortedMap, SortedSet};
 use types::cursor::Cursor;
 use wire::reason::Effect;
 use wire::request::Commit;
@@ -83,11 +82,11 @@ pub(super) struct Groups {
     consumers: Vec<Consumer>,
     seats: Vec<Seat>,
     skips: skips::Skips,
-    running: BTreeMap<usize, Application>,
+    running: SortedMap<usize, Application>,
     /// Each node's latest description of each group, with the time it was requested.
-    descriptions: BTreeMap<(usize, NodeId), (u64, GroupInfo)>,
+    descriptions: SortedMap<(usize, NodeId), (u64, GroupInfo)>,
     /// Requests on closed connections, whose replies are ignored.
-    abandoned: BTreeSet<(NodeId, RequestId)>,
+    abandoned: SortedSet<(NodeId, RequestId)>,
     /// The run is ending and all members must leave.
     is_leaving: bool,
 }
@@ -100,9 +99,9 @@ impl Default for Groups {
             consumers: Vec::new(),
             seats: Vec::new(),
             skips: skips::Skips::default(),
-            running: BTreeMap::new(),
-            descriptions: BTreeMap::new(),
-            abandoned: BTreeSet::new(),
+            running: SortedMap::new(),
+            descriptions: SortedMap::new(),
+            abandoned: SortedSet::new(),
             is_leaving: false,
         }
     }

@@ -1,8 +1,6 @@
 //! A consumer, with one request in flight. It sometimes restarts, or stalls for longer than its session and then
 //! carries on as if it still had its partitions.
 
-use std::collections::BTreeMap;
-
 use kafka::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka::messages::fetch_response::PartitionData;
 use kafka::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
@@ -12,6 +10,7 @@ use kafka::{ErrorCode, client};
 use rand::Rng;
 use rand::rngs::SmallRng;
 use types::NodeId;
+use types::collections::SortedMap;
 
 use super::member::Member;
 use super::{Checked, Client, FIXED_TOPIC, View, name_of, unexpected};
@@ -42,7 +41,7 @@ pub(super) struct Group {
     pub(super) progress: Progress,
     pub(super) commits: Commits,
     /// The fewest partitions that a classic leader has assigned in each generation.
-    pub(super) assigned: BTreeMap<i32, i32>,
+    pub(super) assigned: SortedMap<i32, i32>,
 }
 
 #[derive(Debug, Default)]
@@ -55,7 +54,7 @@ pub(super) struct Consumer {
     pub(super) member: Member,
     pub(super) view: View,
     /// The next offset of each assigned partition, once it is known.
-    pub(super) positions: BTreeMap<i32, Option<i64>>,
+    pub(super) positions: SortedMap<i32, Option<i64>>,
     pub(super) node: Option<NodeId>,
     /// `auto.offset.reset=latest`. Only scenarios use it, because any rebalance may then skip records.
     pub(super) resets_to_end: bool,
@@ -75,7 +74,7 @@ impl Consumer {
         (self.node, self.member.coordinator) = (None, None);
     }
 
-    pub(super) fn offsets(&self) -> BTreeMap<i32, i64> {
+    pub(super) fn offsets(&self) -> SortedMap<i32, i64> {
         self.positions.iter().filter_map(|(partition, offset)| Some((*partition, (*offset)?))).collect()
     }
 }

@@ -2,8 +2,6 @@
 //!
 //! A member polls for new partitions only in the fixed topic. Elsewhere, it relies on the rebalance of a split.
 
-use std::collections::BTreeMap;
-
 use kafka::messages::consumer_group_heartbeat_request::TopicPartitions;
 use kafka::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka::messages::join_group_response::JoinGroupResponseMember;
@@ -17,6 +15,7 @@ use kafka::messages::{
 use kafka::{ErrorCode, StrBytes, consumer, string};
 use rand::Rng;
 use types::NodeId;
+use types::collections::SortedMap;
 
 use super::consumer::{Consumer, LATEST, Protocol};
 use super::{Checked, Client, name_of, unexpected};
@@ -36,7 +35,7 @@ pub(super) struct Member {
     heartbeat_at: u64,
     /// The partitions that the coordinator knows it to own. While they stay, a KIP-848 heartbeat omits them.
     reported: Option<Vec<i32>>,
-    committed: BTreeMap<i32, i64>,
+    committed: SortedMap<i32, i64>,
     /// A commit of its previous assignment, which it sometimes sends late.
     former: Option<Commit>,
     /// It leaves its next generation and that one's members in `unsynced`, for a scenario to assign.
@@ -48,7 +47,7 @@ pub(super) struct Member {
 pub(super) struct Commit {
     id: StrBytes,
     generation: i32,
-    offsets: BTreeMap<i32, i64>,
+    offsets: SortedMap<i32, i64>,
 }
 
 impl Member {
@@ -57,7 +56,7 @@ impl Member {
         (self.generation, self.reported) = (epoch, None);
     }
 
-    pub(super) fn is_settled(&self, offsets: &BTreeMap<i32, i64>) -> bool {
+    pub(super) fn is_settled(&self, offsets: &SortedMap<i32, i64>) -> bool {
         self.generation > 0 && (offsets.is_empty() || self.committed == *offsets)
     }
 }

@@ -21,7 +21,6 @@ pub mod scenarios;
 mod scripted_member;
 pub mod transactions;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use broker::{Config, ConnectionId};
@@ -32,6 +31,7 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use types::NodeId;
+use types::collections::SortedMap;
 use wire::request::SettingChanges;
 
 use self::consumer::{Consumer, Group, Protocol};
@@ -55,7 +55,7 @@ type Checked = Result<(), Violation>;
 
 #[derive(Default)]
 pub(in crate::cluster) struct Kafka {
-    sockets: BTreeMap<ConnectionId, Socket>,
+    sockets: SortedMap<ConnectionId, Socket>,
     producers: Vec<Producer>,
     consumers: Vec<Consumer>,
     groups: Vec<Group>,
@@ -67,7 +67,7 @@ pub(in crate::cluster) struct Kafka {
     converts_topic: bool,
     has_long_sessions: bool,
     /// When each process last reached a quorum of the cluster Raft group.
-    quorum_at: BTreeMap<ProcessId, u64>,
+    quorum_at: SortedMap<ProcessId, u64>,
     is_closed: bool,
 }
 

@@ -1,7 +1,7 @@
 //! An idempotent producer. After a failure it waits for its other responses, and then sends all unacknowledged
 //! batches again, in order and often to another node. Sometimes it gives them up for a new epoch or id instead.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use kafka::batch::{self, Codec};
@@ -12,6 +12,7 @@ use kafka::{ErrorCode, client};
 use rand::Rng;
 use rand::rngs::SmallRng;
 use types::NodeId;
+use types::collections::SortedMap;
 use types::record::Record;
 use wire::Reason;
 
@@ -38,7 +39,7 @@ pub(super) struct Producer {
     node: Option<NodeId>,
     pub(super) id_and_epoch: Option<(i64, i16)>,
     partition_count: i32,
-    partitions: BTreeMap<i32, Partition>,
+    partitions: SortedMap<i32, Partition>,
 }
 
 #[derive(Debug, Default)]

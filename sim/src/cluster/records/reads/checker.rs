@@ -12,9 +12,8 @@
 //!
 //! Times are the world's request numbers, which order events more finely than its clock.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
+use types::collections::{SortedMap, SortedSet};
 use types::record::Record;
 
 use super::super::model::{Model, Progress, RecordId, record_label};
@@ -23,23 +22,23 @@ use crate::invariants::{Violation, delivery, ensure};
 #[derive(Default)]
 pub(super) struct Checker {
     /// A time by which each record had been acknowledged or read.
-    required_at: BTreeMap<RecordId, u64>,
+    required_at: SortedMap<RecordId, u64>,
     /// What the standalone consumer has received, and when the commit of each record was acknowledged.
     pub(super) standalone: Progress,
-    committed_at: BTreeMap<RecordId, u64>,
+    committed_at: SortedMap<RecordId, u64>,
     members: Progress,
     /// The key of each record that members have received but not begun to commit, and its member unless that
     /// has left.
-    uncommitted: BTreeMap<RecordId, (Option<Bytes>, Option<usize>)>,
+    uncommitted: SortedMap<RecordId, (Option<Bytes>, Option<usize>)>,
     /// The latest delivery of each record that a member went on to commit.
-    processed_at: BTreeMap<RecordId, u64>,
+    processed_at: SortedMap<RecordId, u64>,
     /// When the acknowledged reset was sent.
     pub(super) reset_at: u64,
 }
 
 impl Checker {
     /// Must precede every request.
-    pub(super) fn note_required(&mut self, required: &BTreeSet<RecordId>, now: u64) {
+    pub(super) fn note_required(&mut self, required: &SortedSet<RecordId>, now: u64) {
         if required.len() > self.required_at.len() {
             required.iter().for_each(|id| _ = self.required_at.entry(*id).or_insert(now));
         }
@@ -125,7 +124,7 @@ impl Checker {
         self.uncommitted.values_mut().for_each(|(_, holder)| _ = holder.take_if(|it| *it == member));
     }
 
-    pub(super) fn find_unprocessed(&self, required: &BTreeSet<RecordId>) -> Option<String> {
+    pub(super) fn find_unprocessed(&self, required: &SortedSet<RecordId>) -> Option<String> {
         let is_missing = |id: &&RecordId| self.processed_at.get(id).is_none_or(|at| *at < self.reset_at);
         let id = record_label(*required.iter().find(is_missing)?);
         Some(format!("no member has processed {id} since request {}", self.reset_at))

@@ -2,7 +2,7 @@
 //!
 //! Each lives through a series of sessions, with a new connection to a random node for each.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use broker::test_hooks::TestHooks;
 use broker::{
@@ -10,6 +10,7 @@ use broker::{
 };
 use bytes::Bytes;
 use rand::Rng;
+use types::collections::SortedMap;
 use types::cursor::{Cursor, SpanPosition};
 use types::{NodeId, Offset, RangeSeq, TopicName};
 use wire::request::{Commit, ResetGroup};
@@ -62,7 +63,7 @@ struct Session {
     /// The time of its start, which also numbers the connection and the member.
     started_at: u64,
     /// Each with its clock time.
-    in_flight: BTreeMap<u64, (Call, u64)>,
+    in_flight: SortedMap<u64, (Call, u64)>,
     stream: Option<u64>,
     /// The last push has not been written to the socket yet.
     is_writing: bool,
@@ -118,7 +119,7 @@ impl World {
             node,
             boot_id: self.nodes[&node].boot_id,
             started_at,
-            in_flight: BTreeMap::new(),
+            in_flight: SortedMap::new(),
             stream: None,
             is_writing: false,
             cursor: None,

@@ -1,12 +1,11 @@
 //! Checks the location against the disks and the clients' replies, whenever a row or a manifest appears.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use archive::Memory;
 use archive::manifest::{self, Manifest, Origin};
 use broker::test_hooks::TestHooks;
 use metadata::vnode::{Segment, Vnode};
 use storage::format::batch::Batch;
+use types::collections::{SortedMap, SortedSet};
 use types::record::Record;
 use types::{NodeId, Offset, RangeId, SegmentId, TopicId, VnodeId};
 
@@ -20,17 +19,17 @@ use crate::invariants::{Violation, ensure};
 
 /// What was committed when the first vnode began a round.
 pub(super) struct Due {
-    pub(super) records: BTreeMap<TopicId, Vec<RecordId>>,
+    pub(super) records: SortedMap<TopicId, Vec<RecordId>>,
     /// The ids in the compacted topic.
     compacted: Vec<u64>,
-    ends: BTreeMap<RangeId, Offset>,
+    ends: SortedMap<RangeId, Offset>,
 }
 
 fn records_in(batches: &[Batch]) -> Result<Vec<Record>, Violation> {
     Ok(batches.iter().map(decode_batch).collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect())
 }
 
-fn ids_of(records: &[Record]) -> BTreeSet<RecordId> {
+fn ids_of(records: &[Record]) -> SortedSet<RecordId> {
     records.iter().filter_map(|record| parse_record_id(&record.value)).collect()
 }
 
@@ -127,7 +126,7 @@ impl World {
         if new.origin == Origin::Round { self.audit_backup(&new, &restored) } else { Ok(()) }
     }
 
-    fn audit_backup(&mut self, new: &Manifest, restored: &BTreeMap<TopicId, Restored>) -> Checked {
+    fn audit_backup(&mut self, new: &Manifest, restored: &SortedMap<TopicId, Restored>) -> Checked {
         let (due, model) = (&self.tiering.due[&new.round], &self.records.model);
         let lacks = |what: Option<String>| {
             what.map_or(Ok(()), |it| {
@@ -157,7 +156,7 @@ impl World {
             let short = topic.state.ranges_of(*id).find(|(id, it)| Some(&it.sealed_end) < due.ends.get(id));
             lacks(short.map(|(id, it)| format!("{id:?} from {}", it.sealed_end)))?;
             if let Some(compaction) = &self.records.kafka.compaction {
-                let ids = BTreeSet::from_iter(records.iter().map(|record| record.timestamp));
+                let ids = SortedSet::from_iter(records.iter().map(|record| record.timestamp));
                 let is_missing = |id: &&u64| !ids.contains(id) && !compaction.log.removed.contains_key(id);
                 lacks(due.compacted.iter().find(is_missing).map(|id| format!("record {id}")))?;
             }

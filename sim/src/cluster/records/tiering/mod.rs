@@ -13,7 +13,6 @@ mod operator;
 pub mod scenarios;
 pub(in crate::cluster) mod store;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use archive::Memory;
@@ -24,6 +23,7 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use types::TopicId;
+use types::collections::{SortedMap, SortedSet};
 
 use super::model::RecordId;
 use super::{kafka, run_groups, run_histories, run_with};
@@ -47,13 +47,13 @@ pub(in crate::cluster) struct Tiering {
     /// The newest state on any node.
     tier: Tier,
     /// What each round's manifest must have.
-    due: BTreeMap<u64, audit::Due>,
+    due: SortedMap<u64, audit::Due>,
     /// The ids of the workload's topics, by index.
-    topics: BTreeMap<usize, TopicId>,
+    topics: SortedMap<usize, TopicId>,
     /// Records that need no replicas.
-    pub(super) evicted: BTreeSet<RecordId>,
+    pub(super) evicted: SortedSet<RecordId>,
     /// When each topic last left the trash, or `u64::MAX` while it is there.
-    pub(super) trashed_until: BTreeMap<usize, u64>,
+    pub(super) trashed_until: SortedMap<usize, u64>,
     has_rival: bool,
     /// The rival's last manifest, which it may sweep with at any later time.
     rival: Option<Manifest>,
@@ -127,7 +127,7 @@ impl Tiering {
             due,
             topics,
             evicted,
-            trashed_until: BTreeMap::new(),
+            trashed_until: SortedMap::new(),
             has_rival,
             rival,
             last_reply,

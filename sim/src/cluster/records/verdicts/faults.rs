@@ -1,11 +1,10 @@
 //! Keeps one fault in place under load, on three or five nodes, and compares the verdicts on every range and node
 //! with what the fault is and which writes succeed.
 
-use std::collections::BTreeMap;
-
 use broker::{Event, Volume};
 use rand::seq::SliceRandom;
 use types::NodeId;
+use types::collections::SortedMap;
 use wire::request::Subject;
 
 use super::{Checked, SECOND};
@@ -54,7 +53,7 @@ pub fn steady_fault(seed: u64, options: Options) -> Outcome {
         world.set_up_two_ranges()?;
         let mut ids = world.ids();
         ids.shuffle(&mut world.rng);
-        let mut truths = BTreeMap::from_iter(ids.iter().map(|id| (*id, NodeTruth::Healthy)));
+        let mut truths = SortedMap::from_iter(ids.iter().map(|id| (*id, NodeTruth::Healthy)));
         world.check_verdicts(&ids, &truths)?;
         let answering = world.inject_lasting(fault, &ids, &mut truths)?;
         let end = world.clock.now + SETTLE;
@@ -72,7 +71,7 @@ impl World {
         &mut self,
         fault: Fault,
         ids: &[NodeId],
-        truths: &mut BTreeMap<NodeId, NodeTruth>,
+        truths: &mut SortedMap<NodeId, NodeTruth>,
     ) -> Result<Vec<NodeId>, Violation> {
         let (victim, others) = (ids[0], &ids[1..]);
         self.clock.log(|| format!("lasting fault {fault:?} of node {victim}"));
@@ -111,8 +110,8 @@ impl World {
         Ok(answering.to_vec())
     }
 
-    fn check_verdicts(&mut self, answering: &[NodeId], truths: &BTreeMap<NodeId, NodeTruth>) -> Checked {
-        let mut sent: BTreeMap<NodeId, Vec<u64>> = BTreeMap::new();
+    fn check_verdicts(&mut self, answering: &[NodeId], truths: &SortedMap<NodeId, NodeTruth>) -> Checked {
+        let mut sent: SortedMap<NodeId, Vec<u64>> = SortedMap::new();
         for via in answering.repeat(WRITES) {
             sent.entry(via).or_default().extend(self.write_every_range(via, 0)?);
             self.run_until(self.clock.now + SECOND / 4)?;

@@ -4,12 +4,12 @@
 mod faults;
 mod groups;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use broker::test_hooks::TestHooks;
 use broker::{Config, ConnectionId, Event, Reply, Request, RequestId};
 use types::NodeId;
+use types::collections::SortedMap;
 use wire::Payload;
 use wire::request::Subject;
 use wire::response::Explanation;
@@ -33,7 +33,7 @@ type Checked = Result<(), Violation>;
 pub(super) struct Verdicts {
     /// Whether groups are measured five times as often as by default, which makes a run as much shorter.
     is_scaled: bool,
-    replies: BTreeMap<RequestId, Option<Reply>>,
+    replies: SortedMap<RequestId, Option<Reply>>,
 }
 
 impl Verdicts {

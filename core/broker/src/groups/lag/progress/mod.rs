@@ -13,9 +13,10 @@
 //! - A group is *falling behind* only if its lag grew in two successive windows, so one burst is not enough.
 //! - Whatever the observations do not show yet is `Unknown`.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
+use types::collections::{SortedMap, SortedSet};
 use types::{Instant, Offset, RangeSeq, ResetEpoch};
 use wire::response::GroupState;
 
@@ -34,12 +35,12 @@ pub(super) struct Observation {
     /// The offsets that the topic has ever had. `None` if the end of a range is unknown.
     pub(super) appended: Option<u64>,
     pub(super) lost_records: u64,
-    pub(super) ranges: BTreeMap<RangeSeq, RangeObservation>,
+    pub(super) ranges: SortedMap<RangeSeq, RangeObservation>,
     /// The topic's reset epoch, and that of the group's last reset.
     pub(super) epoch: ResetEpoch,
     pub(super) last_reset: ResetEpoch,
     /// The ranges in which a skip explains a new position.
-    pub(super) skipped: BTreeSet<RangeSeq>,
+    pub(super) skipped: SortedSet<RangeSeq>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -93,7 +94,7 @@ pub(super) struct Movement {
     /// Set if a range would be stalled without the grace period.
     pub(super) grace_left: Option<Duration>,
     /// The ranges that are stalled or falling behind, as the state says.
-    pub(super) troubled: BTreeMap<RangeSeq, Rates>,
+    pub(super) troubled: SortedMap<RangeSeq, Rates>,
 }
 
 /// The recent observations of one group.
@@ -103,7 +104,7 @@ pub(super) struct History {
     /// The latest observation with known ends, and earlier ones, oldest first.
     head: Option<Sample>,
     samples: VecDeque<Sample>,
-    ranges: BTreeMap<RangeSeq, RangeHistory>,
+    ranges: SortedMap<RangeSeq, RangeHistory>,
     observed_at: Option<Instant>,
     advanced_at: Option<Instant>,
     /// When the positions were last known to be current. `None` if they may be much older than the reading.
@@ -150,7 +151,7 @@ impl History {
             stall_after,
             head: None,
             samples: VecDeque::new(),
-            ranges: BTreeMap::new(),
+            ranges: SortedMap::new(),
             observed_at: None,
             advanced_at: None,
             committed_at: None,
@@ -243,9 +244,9 @@ impl History {
     fn busy_owners(
         &self,
         seen: &Observation,
-        before: &BTreeMap<RangeSeq, RangeHistory>,
+        before: &SortedMap<RangeSeq, RangeHistory>,
         commit_time: Instant,
-    ) -> BTreeSet<Option<usize>> {
+    ) -> SortedSet<Option<usize>> {
         let earlier = self.samples.iter().rfind(|it| commit_time.since(it.at) >= self.stall_after / 5);
         let is_busy = |(seq, range): &(&RangeSeq, &RangeObservation)| {
             before.get(seq).is_some_and(|old| range.position > old.position)
@@ -312,7 +313,7 @@ impl History {
             Some((*seq, now.since(range.waiting_since?).max(blocked_for(seq).unwrap_or_default())))
         });
         // A member's own report needs no confirmation, unless the group is known to make long pauses.
-        let (mut stalled, waiting): (BTreeMap<RangeSeq, Duration>, BTreeMap<RangeSeq, Duration>) = waits
+        let (mut stalled, waiting): (SortedMap<RangeSeq, Duration>, SortedMap<RangeSeq, Duration>) = waits
             .partition(|(seq, wait)| {
                 *wait >= tolerance || blocked_for(seq).is_some() && tolerance == self.stall_after
             });
@@ -341,7 +342,7 @@ impl History {
     }
 
     /// Decides whether a group that commits keeps up, as a whole and in each of the `lagging` ranges.
-    fn assess_trend(&self, recent: Window<'_>, lagging: BTreeSet<RangeSeq>, movement: &mut Movement) {
+    fn assess_trend(&self, recent: Window<'_>, lagging: SortedSet<RangeSeq>, movement: &mut Movement) {
         let (head, total) = (recent.1, recent.total());
         let earlier = self.window_before(recent.0);
         let both = Window(earlier.map_or(recent.0, |earlier| earlier.0), head);

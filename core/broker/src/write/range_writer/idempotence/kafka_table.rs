@@ -7,8 +7,9 @@
 //! out of sequence, it would store them again under a new epoch. So the table *holds* the batches before a change
 //! of node, and those that it recovers.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
+use types::collections::SortedMap;
 use types::{NodeId, Offset, ProducerEpoch, ProducerId, ProducerSequence, RangeSeq, WallTime, limits};
 
 use crate::api::append::StoredBatch;
@@ -35,7 +36,7 @@ pub(super) enum Status {
 
 #[derive(Debug, Default)]
 pub(super) struct KafkaTable {
-    producers: BTreeMap<ProducerId, Producer>,
+    producers: SortedMap<ProducerId, Producer>,
     /// Total over all producers.
     batches: usize,
     /// From then on, recovery could bring a producer back with an outdated sequence number.

@@ -18,10 +18,10 @@ mod quorum;
 mod state_recovery;
 mod table;
 
-use std::collections::BTreeSet;
 use std::task::Poll;
 
 use metadata::vnode::Segment;
+use types::collections::SortedSet;
 use types::{
     Encoding, KeySpan, Offset, ProducerSequence, RangeId, SegmentId, SegmentSeq, TopicId, WallTime, limits,
 };
@@ -323,7 +323,7 @@ fn segments_with_original(
     // first sent.
     let sealed_after_send = |(_, entry): &(_, &Segment)| entry.sealed_at() >= Some(sequence.first_sent_at);
     let parents = |range| vnode().range(range).into_iter().flat_map(|entry| entry.parents.iter().copied());
-    let mut pending: BTreeSet<_> = parents(id).collect();
+    let mut pending: SortedSet<_> = parents(id).collect();
     pending.extend(matches!(status, RequestStatus::Stored(_)).then_some(id.seq));
     // Children have higher numbers than their parents, so no range is visited twice.
     while let Some(seq) = pending.pop_last() {

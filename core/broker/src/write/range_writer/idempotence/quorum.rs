@@ -4,10 +4,9 @@
 //! but one fewer for an even count until the segment is repaired. In that case the replicas are inspected in
 //! the background, and the caller gets `false` and retries.
 
-use std::collections::BTreeSet;
-
 use metadata::vnode::Segment;
 use storage::store::{Reply, Request, State};
+use types::collections::SortedSet;
 use types::quorum::{ack_count, seal_count};
 use types::{NodeId, SegmentId};
 
@@ -21,8 +20,8 @@ const REPLICAS_MAX: usize = 65_536;
 
 #[derive(Debug, Default)]
 pub(crate) struct QuorumChecks {
-    in_flight: BTreeSet<(SegmentId, NodeId)>,
-    complete: BTreeSet<(SegmentId, NodeId)>,
+    in_flight: SortedSet<(SegmentId, NodeId)>,
+    complete: SortedSet<(SegmentId, NodeId)>,
 }
 
 impl QuorumChecks {

@@ -13,11 +13,10 @@
 //!   but a Kafka client would store its batch again.
 //! - A chunk is lost only if its row is unchanged after a read barrier. Stale metadata may hide an eviction or a move.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use metadata::vnode::{Segment, Vnode};
 use storage::format::batch::{Batch, Flags};
 use storage::store;
+use types::collections::{SortedMap, SortedSet};
 use types::{
     KeySpan, NodeId, Offset, ProducerEpoch, ProducerId, ProducerSequence, RangeId, SegmentId, WallTime,
     limits,
@@ -45,7 +44,7 @@ const REMOTE_CLOCK_LEAD_MS: u64 = 60_000;
 pub(crate) struct StateRecovery {
     frontiers: Vec<Frontier>,
     /// The ancestors with records that have had a frontier. A split and a merge make two paths to an ancestor.
-    reached: BTreeSet<RangeId>,
+    reached: SortedSet<RangeId>,
     pending: Option<ChunkRead>,
     /// The last chunk could not be read. Waiting requests fail, and the next request retries.
     failed: bool,
@@ -117,7 +116,7 @@ impl StateRecovery {
     pub(super) fn complete() -> Self {
         Self {
             frontiers: Vec::new(),
-            reached: BTreeSet::new(),
+            reached: SortedSet::new(),
             pending: None,
             failed: false,
             is_rewound: false,
@@ -299,7 +298,7 @@ impl StateRecovery {
         if self.pending.is_some() {
             return;
         }
-        let mut pending: BTreeMap<_, _> = self.frontiers.drain(..).map(|it| (it.range, it)).collect();
+        let mut pending: SortedMap<_, _> = self.frontiers.drain(..).map(|it| (it.range, it)).collect();
         // Children have higher numbers than their parents, so no range is visited twice.
         while let Some((_, mut frontier)) = pending.pop_last() {
             frontier.end = skip_lost_offsets(vnode, &frontier);

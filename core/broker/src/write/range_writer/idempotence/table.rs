@@ -4,8 +4,9 @@
 //! - The numbers of producers and requests are bounded. The least recently active producers are evicted
 //!   first, which raises the horizon to their last append time.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
+use types::collections::SortedMap;
 use types::{KeySpan, Offset, ProducerEpoch, ProducerId, ProducerSequence, WallTime, limits};
 
 use crate::api::append::StoredBatch;
@@ -43,7 +44,7 @@ pub(crate) enum FoundIn {
 /// The recent requests of each idempotent producer.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct ProducerTable {
-    producers: BTreeMap<ProducerId, ProducerEntry>,
+    producers: SortedMap<ProducerId, ProducerEntry>,
     /// Total number of tracked requests.
     requests: usize,
     /// Every evicted request was appended at or before this time.
@@ -290,9 +291,9 @@ impl ProducerTable {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use std::collections::BTreeMap;
 
     use proptest::prelude::*;
+    use types::collections::SortedMap;
 
     use super::*;
 
@@ -460,7 +461,7 @@ mod tests {
         fn appended_request_is_never_classified_as_new(
             steps in prop::collection::vec((1_u64..4, 0_u32..600, 0_u64..6, any::<bool>()), 1..900),
         ) {
-            let (mut table, mut model, mut now) = (ProducerTable::default(), BTreeMap::new(), 1);
+            let (mut table, mut model, mut now) = (ProducerTable::default(), SortedMap::new(), 1);
             let mut slow_path = ProducerTable::default();
             for (producer, first, age, resolves) in steps {
                 now += 1;

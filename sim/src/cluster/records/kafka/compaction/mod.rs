@@ -13,12 +13,12 @@ mod importers;
 mod readers;
 mod writers;
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use broker::{Config, Reply};
 use metadata::vnode::{Segment, Vnode};
 use rand::Rng;
+use types::collections::SortedSet;
 use types::settings::{
     CLEANUP_POLICY, COMPACTION_LAG_MS_MAX, DELETE_RETENTION_MS, DIRTY_RATIO_MIN, RETENTION_MS,
 };
@@ -49,7 +49,7 @@ pub(in crate::cluster) struct Compaction {
     readers: [Reader; READERS],
     importers: Option<importers::Importers>,
     /// The partition of each range. An elastic topic counts as one, because each key has one chain of ranges.
-    ranges: std::collections::BTreeMap<RangeId, u64>,
+    ranges: types::collections::SortedMap<RangeId, u64>,
     is_fixed: bool,
     has_retention: bool,
     tombstone_ms: u64,
@@ -188,7 +188,7 @@ impl World {
         let Some((&partition, end)) = compaction.ranges.get(&segment.range).zip(listed.end()) else {
             return Ok(());
         };
-        let (range, mut kept, mut next) = (segment.range.seq, BTreeSet::new(), listed.start);
+        let (range, mut kept, mut next) = (segment.range.seq, SortedSet::new(), listed.start);
         for node in listed.replicas.iter().filter_map(|id| self.nodes.get(id)) {
             if next == end {
                 break;

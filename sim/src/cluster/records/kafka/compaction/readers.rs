@@ -1,7 +1,5 @@
 //! Readers that go through the whole topic again and again, through any node, while its segments are replaced.
 
-use std::collections::BTreeSet;
-
 use broker::{Fetch, FetchFormat, Reply, Request};
 use bytes::Bytes;
 use kafka::messages::fetch_request::{FetchPartition, FetchTopic};
@@ -9,6 +7,7 @@ use kafka::messages::fetch_response::PartitionData;
 use kafka::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka::messages::{FetchRequest, ListOffsetsRequest};
 use kafka::{ErrorCode, client};
+use types::collections::SortedSet;
 use types::record::Record;
 use types::{Compression, NodeId};
 use wire::Reason;
@@ -33,8 +32,8 @@ pub(super) struct Reader {
     partition: i32,
     offset: Option<i64>,
     /// The records that were committed when the pass began, and that it has not delivered.
-    unread: BTreeSet<u64>,
-    seen: BTreeSet<u64>,
+    unread: SortedSet<u64>,
+    seen: SortedSet<u64>,
     /// The pass began after compaction had finished.
     is_last_pass: bool,
     pub(super) is_finished: bool,

@@ -6,9 +6,8 @@
 //! - `TXN-ATOMIC`: a transaction is visible in all of its topics or in none, whichever were in the trash when it
 //!   ended.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use types::TopicId;
+use types::collections::{SortedMap, SortedSet};
 
 use super::{Checked, NAMES};
 use crate::invariants::{Violation, ensure};
@@ -52,7 +51,7 @@ pub(super) struct Model {
     pub(super) writes: Vec<Write>,
     /// The records of each transaction that was asked to commit.
     pub(super) transactions: Vec<Vec<usize>>,
-    logs: BTreeMap<(TopicId, Partition), Vec<usize>>,
+    logs: SortedMap<(TopicId, Partition), Vec<usize>>,
 }
 
 impl Model {
@@ -64,7 +63,7 @@ impl Model {
 
     /// The topics that have had the name, oldest first.
     pub(super) fn topics_of(&self, name: usize) -> Vec<TopicId> {
-        let mut seen = BTreeSet::new();
+        let mut seen = SortedSet::new();
         self.holders[name].iter().flatten().copied().filter(|topic| seen.insert(*topic)).collect()
     }
 

@@ -3,7 +3,6 @@
 //! - `SKIP`: a reader gets no record of a partition before it has had all earlier ones.
 //! - `NAMESAKE`: a cursor or a topic id yields only the records of its own topic.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
 use broker::{Fetch, Reply, Request};
@@ -14,6 +13,7 @@ use kafka::messages::offset_commit_request::{OffsetCommitRequestPartition, Offse
 use kafka::messages::offset_fetch_request::OffsetFetchRequestTopic;
 use kafka::messages::{FetchRequest, ListOffsetsRequest, OffsetCommitRequest, OffsetFetchRequest};
 use kafka::{ErrorCode, Uuid};
+use types::collections::SortedMap;
 use types::cursor::Cursor;
 use types::{NodeId, TopicId};
 use wire::request::Commit;
@@ -45,10 +45,10 @@ pub(super) struct Reader {
     kind: Kind,
     /// A native reader reads all partitions of this name.
     partition: Partition,
-    cursors: BTreeMap<TopicId, Bytes>,
+    cursors: SortedMap<TopicId, Bytes>,
     uncommitted: Option<Bytes>,
     /// By the topic id that the fetch names. Without an entry, the consumer that goes by name has to reset.
-    offsets: BTreeMap<Option<TopicId>, i64>,
+    offsets: SortedMap<Option<TopicId>, i64>,
     has_committed: bool,
     deliveries: Vec<Delivery>,
 }
@@ -70,9 +70,9 @@ impl Reader {
         Self {
             kind,
             partition,
-            cursors: BTreeMap::new(),
+            cursors: SortedMap::new(),
             uncommitted: None,
-            offsets: BTreeMap::from([(None, 0)]),
+            offsets: SortedMap::from([(None, 0)]),
             has_committed: false,
             deliveries: Vec::new(),
         }
@@ -99,7 +99,7 @@ impl Reader {
 
     pub(super) fn check(&self, model: &Model) -> Checked {
         let first_topic = model.topics_of(self.partition.name)[0];
-        let mut received = BTreeMap::new();
+        let mut received = SortedMap::new();
         for Delivery { record, asked } in &self.deliveries {
             let write = &model.writes[*record];
             let describe = || format!("{self} asked for {asked:?} and got record {record}: {write:?}");

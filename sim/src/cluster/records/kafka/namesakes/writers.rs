@@ -1,14 +1,13 @@
 //! A native writer, a plain Kafka producer, and a transactional one of each version. None retries a record, since a
 //! retry may rightly be stored in two topics of one name.
 
-use std::collections::BTreeMap;
-
 use broker::{Produce, Reply, Request};
 use kafka::batch::{self, Codec};
 use kafka::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka::messages::{AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest, ProduceRequest};
 use types::NodeId;
+use types::collections::SortedMap;
 use wire::request::Routing;
 
 use super::super::transactions::{TRANSACTION, transactional_id};
@@ -30,7 +29,7 @@ pub(super) struct Transactor {
     coordinator: NodeId,
     id: i64,
     epoch: i16,
-    sequences: BTreeMap<Partition, i32>,
+    sequences: SortedMap<Partition, i32>,
     records: Vec<usize>,
 }
 
@@ -142,7 +141,7 @@ impl World {
                                 coordinator,
                                 id: response.producer_id.0,
                                 epoch: response.producer_epoch,
-                                sequences: BTreeMap::new(),
+                                sequences: SortedMap::new(),
                                 records: Vec::new(),
                             });
                         Ok(())

@@ -5,7 +5,7 @@
 //! Version 1 cannot tell a late request from one of the next transaction, in Kafka either. After a transaction that
 //! may have left one behind, such a producer therefore starts with a new epoch.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::fmt::Debug;
 
 use bytes::Bytes;
@@ -23,6 +23,7 @@ use kafka::{ErrorCode, client};
 use rand::Rng;
 use rand::rngs::SmallRng;
 use types::NodeId;
+use types::collections::SortedMap;
 
 use super::super::{Checked, Client, name_of, unexpected};
 use super::{IDS, PARTITIONS};
@@ -41,7 +42,7 @@ pub(super) struct Producer {
     /// By key type.
     coordinators: [Option<NodeId>; 2],
     id_and_epoch: (i64, i16),
-    sequences: BTreeMap<Partition, i32>,
+    sequences: SortedMap<Partition, i32>,
     /// The index in the history.
     transaction: usize,
     steps: VecDeque<Step>,

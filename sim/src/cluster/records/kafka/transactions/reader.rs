@@ -1,8 +1,6 @@
 //! Readers of committed records, of last stable offsets and of stable group offsets. Each request may go to
 //! another node.
 
-use std::collections::BTreeMap;
-
 use broker::api::request::Fetch;
 use broker::test_hooks::TestHooks;
 use broker::{ConnectionId, Event, Reply, Request, RequestId};
@@ -14,6 +12,7 @@ use kafka::messages::offset_fetch_request::OffsetFetchRequestTopic;
 use kafka::messages::{FetchRequest, ListOffsetsRequest, OffsetFetchRequest};
 use kafka::{ErrorCode, client};
 use rand::Rng;
+use types::collections::SortedMap;
 use types::{Compression, NodeId};
 
 use super::super::port::FIRST_ID;
@@ -32,7 +31,7 @@ pub(super) struct Reader {
     topic: usize,
     seen: Seen,
     /// For a Kafka consumer: each partition's position, and its last reported high watermark.
-    partitions: BTreeMap<i32, (i64, Option<i64>)>,
+    partitions: SortedMap<i32, (i64, Option<i64>)>,
     /// The rest is for a native consumer.
     cursor: Option<Bytes>,
     pending: Option<(ProcessId, RequestId)>,
