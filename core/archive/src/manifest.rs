@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use types::collections::{SortedMap, SortedSet};
+use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::{Codec, ControlPlaneId, TopicId, VnodeId, WallTime};
 
 use crate::exports::{self, Exports, Topic, Totals};
@@ -175,7 +175,7 @@ impl Manifest {
     /// Reads all exports. Resharding can leave a topic in two, and then the newer counts. Names can repeat.
     pub async fn topics(&self, store: &impl Store) -> Result<SortedMap<TopicId, Topic>> {
         let (mut shards, mut topics) = (Vec::from_iter(&self.shards), SortedMap::new());
-        shards.sort_by_key(|shard| (shard.behind_since.is_none(), shard.behind_since));
+        shards.shared_sort_by_key(|shard| (shard.behind_since.is_none(), shard.behind_since));
         for shard in shards {
             for mut topic in exports::read(store, &shard.exports).await? {
                 topic.is_behind |= shard.behind_since.is_some();

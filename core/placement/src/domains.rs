@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use types::NodeId;
-use types::collections::{SortedMap, SortedSet};
+use types::collections::{SharedSort, SortedMap, SortedSet};
 
 /// A node's value of the attribute; `None` for a node that has none.
 pub type Domain = Option<Bytes>;
@@ -49,7 +49,7 @@ impl Domains {
             order.push((*round, first, *node));
             *round += 1;
         }
-        order.sort_by_key(|(round, first, _)| (*round, *first));
+        order.shared_sort_by_key(|(round, first, _)| (*round, *first));
         order.into_iter().map(|(_, _, node)| node).collect()
     }
 }

@@ -5,7 +5,7 @@
 //! sets.
 
 use types::NodeId;
-use types::collections::SortedMap;
+use types::collections::{SharedSort, SortedMap};
 
 use crate::domains::Domains;
 use crate::rank::{Item, rank};
@@ -89,7 +89,7 @@ pub fn place_all(
         let (below, mut full): (Vec<NodeId>, Vec<NodeId>) = ranked.into_iter().partition(|n| loads[n] < cap);
         let mut chosen = spread_across_domains(&below, options.spread);
         // The sort is stable, so rank breaks ties.
-        full.sort_by_key(|node| loads[node]);
+        full.shared_sort_by_key(|node| loads[node]);
         chosen.extend(full);
         chosen.truncate(rf);
         check_domains(&chosen, options)?;

@@ -3,7 +3,7 @@
 //! The caller decides which nodes count as alive. A live replica is kept regardless of its rank, because
 //! moving it would copy data for no gain.
 
-use types::collections::SortedSet;
+use types::collections::{SharedSort, SortedSet};
 use types::{NodeId, SegmentId};
 
 use crate::domains::Domains;
@@ -52,7 +52,7 @@ pub fn under_replicated<'a>(
     let live_count = |replicas: &[NodeId]| alive.iter().filter(|node| replicas.contains(node)).count();
     let below_target = segments.into_iter().filter(|(_, replicas)| live_count(replicas) < target);
     let mut found: Vec<SegmentId> = below_target.map(|(id, _)| id).collect();
-    found.sort_unstable();
+    found.shared_sort();
     found
 }
 
@@ -65,7 +65,7 @@ pub fn domain_violations<'a>(
 ) -> Vec<SegmentId> {
     let violating = segments.into_iter().filter(|(_, replicas)| domains.count(replicas) < min_domains);
     let mut found: Vec<SegmentId> = violating.map(|(id, _)| id).collect();
-    found.sort_unstable();
+    found.shared_sort();
     found
 }
 

@@ -30,7 +30,7 @@
 //! - The fence epoch never decreases. Repeated or concurrent attempts are safe: the first committed seal
 //!   wins.
 
-use types::collections::{SortedMap, SortedSet};
+use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::{Epoch, NodeId, Offset, quorum};
 
 use crate::status::{Health, ReplicaStatus};
@@ -501,7 +501,7 @@ impl QuorumSealer {
         let (BackfillGoal { end, bytes, is_lossy, .. }, count) = (*goal, complete.len());
         let mut replicas: Vec<NodeId> = self.replicas.clone();
         // The sort is stable, so the metadata order is otherwise preserved.
-        replicas.sort_by_key(|node| !complete.contains(node));
+        replicas.shared_sort_by_key(|node| !complete.contains(node));
         self.stage = Stage::Committing;
         self.round += 1;
         vec![SealAction::Commit(SealDecision { end, bytes, replicas, complete: count, is_lossy })]

@@ -13,6 +13,7 @@ use metadata::vnode::{Command, Export};
 use storage::format::batch::Seed;
 use storage::format::portable;
 use storage::store;
+use types::collections::SharedSort;
 use types::{NodeId, RangeId, SegmentId, TopicId, TopicName, limits};
 use wire::backup::{OBJECT_READ_BYTES_MAX, Request, Response, Write};
 use wire::{Payload, Reason};
@@ -106,7 +107,7 @@ fn start_read(ctx: &mut Context, id: RequestId, read: BackupRead) -> Outcome {
     let BackupRead { segment, from, .. } = read;
     let row = ctx.meta.state_for(segment.range.topic).segment(segment).ok_or(Reason::NoSuchRange)?;
     let mut replicas = row.replicas.clone();
-    replicas.sort_by_key(|node| *node != ctx.rt.config.node);
+    replicas.shared_sort_by_key(|node| *node != ctx.rt.config.node);
     let failure = if read.may_recover || row.is_active() { Reason::Unavailable } else { Reason::DataLoss };
     let location = row.remote.as_ref().and(Some(&LOCATION)).filter(|_| read.failures < u8::MAX);
     let Some(&node) = replicas.get(usize::from(read.failures)).or(location) else {

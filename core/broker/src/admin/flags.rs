@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use metadata::cluster::{self, Command, EnableFlag, FlagName, NodeCapabilities};
+use types::collections::SharedSort;
 use types::{Codec, NodeId};
 use wire::response::{Flag, FlagEnabled, Flags};
 use wire::{Payload, Reason};
@@ -26,7 +27,7 @@ pub(super) fn list(ctx: &Context) -> Outcome {
     let supported = &ctx.rt.config.identity.flags;
     let mut names: Vec<&str> = supported.iter().map(|flag| &**flag).collect();
     names.extend(state.flags().map(FlagName::as_str));
-    names.sort_unstable();
+    names.shared_sort();
     names.dedup();
     let flags = names.into_iter().map(|name| Flag {
         name: text(name),

@@ -5,6 +5,7 @@
 use bytes::Bytes;
 use metadata::cluster::{self, Command, NodeState};
 use metadata::machine::Version;
+use types::collections::SharedSort;
 use types::{Codec, NodeId};
 use wire::response::{FormatFlag, UpgradeStatus};
 use wire::{Payload, Reason};
@@ -43,7 +44,7 @@ fn status(ctx: &Context) -> UpgradeStatus {
         advertised::build_of(node, node.state != NodeState::Joining && ctx.rt.liveness.is_usable(id))
     };
     let mut nodes: Vec<_> = state.nodes().map(describe).collect();
-    nodes.sort_by(|a, b| a.name.cmp(&b.name));
+    nodes.shared_sort_by(|a, b| a.name.cmp(&b.name));
     let version = state.version().0;
     let target = nodes.iter().map(|node| node.machine_version_max).fold(build.version().0, Ord::max);
     let format = nodes.iter().map(|node| node.format).fold(enabled_format(ctx), Ord::max);

@@ -17,7 +17,7 @@ use placement::place::{self, Options};
 use placement::rank::{Item, rank};
 use placement::rebalance::{self, Change, Stabilization};
 use placement::rules::Rules;
-use types::collections::{SortedMap, SortedSet};
+use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::{FenceToken, Instant, NodeId, VnodeId};
 
 use super::members;
@@ -196,7 +196,7 @@ fn are_vnodes_misplaced(ctx: &Context) -> bool {
 /// The `rf` nodes that best meet the constraints, and all that meet them equally well.
 fn best_nodes(rules: &Rules, nodes: &SortedSet<NodeId>, rf: usize) -> Vec<NodeId> {
     let mut best: Vec<NodeId> = nodes.iter().copied().collect();
-    best.sort_by_key(|node| rules.cost(&[*node]));
+    best.shared_sort_by_key(|node| rules.cost(&[*node]));
     let worst = best.get(rf - 1).map(|node| rules.cost(&[*node]));
     best.retain(|node| worst.is_none_or(|worst| rules.cost(&[*node]) <= worst));
     best

@@ -9,6 +9,7 @@
 use bytes::Bytes;
 use peer::Message;
 use peer::message::group::{GroupKey, MemberHeartbeat, MemberStatus, Profile, Standing};
+use types::collections::SharedSort;
 use types::cursor::{CursorMember, SpanPosition};
 use types::{
     Generation, GroupName, Instant, KeySpan, MemberName, NodeId, RangeSeq, TopicId, VnodeId, limits,
@@ -368,7 +369,7 @@ pub(crate) fn has_positions(ctx: &Context, key: &GroupKey) -> bool {
 pub(super) fn spans_of(meta: &Catalog, topic: TopicId, ranges: &[RangeSeq]) -> Vec<KeySpan> {
     let Ok(topic) = meta.resolve(topic) else { return Vec::new() };
     let mut spans: Vec<_> = ranges.iter().filter_map(|&seq| Some(topic.range(seq)?.span)).collect();
-    spans.sort_unstable();
+    spans.shared_sort();
     spans
 }
 

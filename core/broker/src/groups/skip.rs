@@ -13,7 +13,7 @@ use std::task::Poll;
 
 use metadata::vnode::{Command, Live, Refusal, SkipRecord};
 use peer::message::group::GroupKey;
-use types::collections::SortedMap;
+use types::collections::{SharedSort, SortedMap};
 use types::cursor::SpanPosition;
 use types::{KeySpan, RangeSeq, RecordId, ResetEpoch, limits};
 use wire::response::{NextRecord, NextRecords};
@@ -211,7 +211,7 @@ impl Job {
                         && (ranges.is_empty() || spans.iter().any(|it| overlap(*it, range.span)))
                 });
                 let mut leaves: Vec<_> = leaves.map(|(id, range)| (id, range.span)).collect();
-                leaves.sort_unstable();
+                leaves.shared_sort();
                 self.page.next_range = leaves.get(NextRecords::RANGES_MAX).map(|(id, _)| id.seq.0);
                 leaves.truncate(NextRecords::RANGES_MAX);
                 self.searches = leaves
@@ -265,8 +265,8 @@ impl Job {
         if !self.suspended.is_empty() {
             return Poll::Pending;
         }
-        self.page.records.sort_by_key(|record| record.range);
-        self.page.unknown.sort_unstable();
+        self.page.records.shared_sort_by_key(|record| record.range);
+        self.page.unknown.shared_sort();
         Poll::Ready(Ok(Outcome::Listed))
     }
 

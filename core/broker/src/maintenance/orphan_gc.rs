@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use metadata::vnode::RemovedSegments;
 use storage::store::{self, Status};
-use types::collections::{SortedMap, SortedSet};
+use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::{Backoff, Instant, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, VnodeId};
 
 use crate::api::action::{LogEvent, StopReason};
@@ -232,7 +232,7 @@ impl OrphanGc {
         let mut candidates: Vec<(SegmentId, Candidate)> =
             orphans.iter().map(|segment| (*segment, candidate(segment))).collect();
         // Deletable orphans sort first, so that retained ones cannot fill the tracking limit.
-        candidates.sort_by_key(|(segment, candidate)| {
+        candidates.shared_sort_by_key(|(segment, candidate)| {
             (!may_delete_orphan(ctx, *segment), candidate.since, *segment)
         });
         candidates.truncate(config.tracked_max.max(1));

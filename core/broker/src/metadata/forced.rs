@@ -9,7 +9,7 @@ use metadata::machine::Version;
 use metadata::vnode::Vnode;
 use raft::{Role, SnapshotMark};
 use types::codec::Codec;
-use types::collections::{SortedMap, SortedSet};
+use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::{NodeId, RaftIndex, Term, VnodeId};
 
 use super::CLUSTER;
@@ -101,7 +101,7 @@ impl Remains<'_> {
         let tail = self.survivor().into_iter().flat_map(|(_, survivor)| &survivor.tail);
         let tail = tail.map(|(index, command)| (*index, false, command.clone()));
         let mut steps: Vec<_> = tail.chain(states().cloned()).filter(|(index, ..)| *index > start).collect();
-        steps.sort_by_key(|(index, is_view, _)| (*index, *is_view));
+        steps.shared_sort_by_key(|(index, is_view, _)| (*index, *is_view));
         for (index, is_view, bytes) in steps {
             if is_view {
                 add_view(&mut state, &decode(&bytes)?);

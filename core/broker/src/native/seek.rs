@@ -7,7 +7,7 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use metadata::vnode::{Live, Range};
-use types::collections::SortedMap;
+use types::collections::{SharedSort, SortedMap};
 use types::cursor::{Cursor, SpanPosition};
 use types::lineage::Walk;
 use types::{KeySpan, Offset, RangeId, RangeSeq, TopicId, WallTime, limits};
@@ -198,7 +198,7 @@ impl Seek {
     }
 
     fn reply(mut self, ctx: &mut Context, id: RequestId) {
-        self.found.sort_unstable_by_key(|position| position.span.start());
+        self.found.shared_sort_by_key(|position| position.span.start());
         let spans: Vec<_> = self.found.iter().map(|position| position.span).collect();
         let positions = positions::resolve(self.record.as_slice(), &self.found, &spans);
         if positions.len() > limits::CURSOR_POSITIONS_MAX {
@@ -223,8 +223,8 @@ fn writable_positions(topic: Live<'_>) -> Vec<SpanPosition> {
     let active = topic.ranges().filter(|(id, _)| topic.has_active_segment(id.seq));
     let mut active: Vec<_> = active.map(start).collect();
     let mut leaves: Vec<_> = topic.leaves().map(start).collect();
-    active.sort_unstable_by_key(|position| position.span);
-    leaves.sort_unstable_by_key(|position| position.span);
+    active.shared_sort_by_key(|position| position.span);
+    leaves.shared_sort_by_key(|position| position.span);
     probe!("read: a seek stops in an unsealed parent", active.iter().any(|it| !leaves.contains(it)));
     positions::resolve_in(topic, &active, &leaves, &[topic.full_span()])
 }

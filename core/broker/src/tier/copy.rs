@@ -6,6 +6,7 @@ use archive::upload::{Sizes, Writer};
 use archive::{ErrorKind, StoreError};
 use metadata::vnode::UploadName;
 use storage::store::{Error, FailReason, Reply, Request};
+use types::collections::SharedSort;
 use types::{NodeId, Offset, SegmentId};
 
 use super::Job;
@@ -40,7 +41,7 @@ pub(super) async fn copy(
     let mut sources = job
         .with(move |ctx| {
             sources.retain(|node| !ctx.is_node_gone(*node));
-            sources.sort_by_key(|node| *node != ctx.rt.config.node);
+            sources.shared_sort_by_key(|node| *node != ctx.rt.config.node);
             sources
         })
         .await;

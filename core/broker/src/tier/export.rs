@@ -11,7 +11,7 @@ use archive::exports::{self, Topic};
 use archive::manifest::{Manifest, Shard};
 use metadata::vnode::{Command, UploadName, Vnode};
 use types::codec::Codec;
-use types::collections::{SortedMap, SortedSet};
+use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::keyspace::KeyHash;
 use types::{TopicId, VnodeId, WallTime};
 
@@ -176,7 +176,7 @@ async fn read_topics<'a>(
     is_wanted: impl Fn(&Topic) -> bool + Clone + Send + Sync + 'static,
 ) -> Result<SortedMap<TopicId, Topic>> {
     let (mut shards, mut topics) = (Vec::from_iter(shards), SortedMap::new());
-    shards.sort_by_key(|shard| (shard.behind_since.is_none(), shard.behind_since));
+    shards.shared_sort_by_key(|shard| (shard.behind_since.is_none(), shard.behind_since));
     for shard in shards {
         let read = intact(|| exports::read(store, &shard.exports)).await?.unwrap_or_default();
         let is_wanted = is_wanted.clone();

@@ -11,7 +11,7 @@ use archive::upload::{self, Piece, Writer};
 use archive::{ErrorKind, Result, cut};
 use metadata::cluster::Cluster;
 use metadata::vnode::{Command, CompactionStep, Export, Remote, Segment, SegmentState, UploadName, Vnode};
-use types::collections::{SortedMap, SortedSet};
+use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::{NodeId, Offset, SegmentId, VnodeId, WallTime};
 
 use super::jobs::JobStore;
@@ -251,7 +251,7 @@ async fn plan(
         let tasks =
             drafts.iter_mut().enumerate().flat_map(|(index, draft)| draft.plan(index, &second, &damaged));
         let mut tasks = Vec::from_iter(tasks);
-        tasks.sort_by_key(|task| task.rank);
+        tasks.shared_sort_by_key(|task| task.rank);
         (drafts, tasks)
     };
     Ok(job.compute(plan).await)

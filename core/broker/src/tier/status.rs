@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use metadata::cluster::TierState as State;
+use types::collections::SharedSort;
 use types::{Codec, NodeId, WallTime};
 use wire::tier_status::{Backup, NodeStatus, Status, TierState};
 use wire::{Payload, Reason};
@@ -55,7 +56,7 @@ impl Tier {
 }
 
 fn reply(ctx: &mut Context, id: RequestId, mut nodes: Vec<(String, Option<NodeStatus>)>) {
-    nodes.sort_by(|a, b| a.0.cmp(&b.0));
+    nodes.shared_sort_by(|a, b| a.0.cmp(&b.0));
     let vnodes =
         if nodes.is_empty() { 0 } else { u32::try_from(ctx.meta.all_vnodes().len()).unwrap_or(u32::MAX) };
     let uncounted_vnodes = nodes

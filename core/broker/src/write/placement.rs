@@ -7,6 +7,7 @@ use std::time::Duration;
 use metadata::cluster::NodeState;
 use placement::rank::{Item, rank, round_robin};
 use placement::rules::Rules;
+use types::collections::SharedSort;
 use types::{NodeId, RangeId, SegmentId, SegmentSeq, TopicId, quorum};
 
 use crate::context::Context;
@@ -113,7 +114,7 @@ pub(crate) fn eligible_nodes(ctx: &Context) -> Vec<NodeId> {
 fn fallback_nodes(ctx: &Context) -> Vec<NodeId> {
     let until = |id: &NodeId| ctx.replicas.avoided_until(ctx.rt.now, *id);
     let mut avoided: Vec<NodeId> = usable_nodes(ctx).filter(|id| until(id).is_some()).collect();
-    avoided.sort_by_key(until);
+    avoided.shared_sort_by_key(until);
     avoided
 }
 
@@ -145,7 +146,7 @@ pub(crate) fn choose_replicas(ctx: &Context, segment: SegmentId) -> Option<Vec<N
     let rotated = rank(Item::Segment(segment), &nodes[..pool]);
     nodes[..pool].copy_from_slice(&rotated);
     // A slow follower is the last choice, but better than a missing one.
-    nodes.sort_by_key(|node| ctx.rt.liveness.is_slow(*node));
+    nodes.shared_sort_by_key(|node| ctx.rt.liveness.is_slow(*node));
     nodes.insert(0, local);
     // A node that failed recently is better than too few replicas.
     let missing = quorum::ack_count(factor).saturating_sub(nodes.len());

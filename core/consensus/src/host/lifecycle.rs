@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use raft::{Recovered, ReplicaId};
 use storage::raft_log;
+use types::collections::SharedSort;
 use types::{NodeId, RaftIndex, Term, VnodeId};
 
 use super::messaging::Departed;
@@ -37,7 +38,7 @@ impl Host {
             return;
         }
         let mut initial_members = initial_members.to_vec();
-        initial_members.sort_unstable();
+        initial_members.shared_sort();
         initial_members.dedup();
         let Some(index) = initial_members.iter().position(|node| *node == self.config.node) else { return };
         let replica = ReplicaId(index as u64 + 1);

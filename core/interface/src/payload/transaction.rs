@@ -8,7 +8,7 @@ use metadata::vnode::{Aborts, Ledger};
 use peer::message::primary::TransactionStep;
 use peer::message::transaction::Marker;
 use storage::format::batch::{Batch, Flags, Producer};
-use types::collections::SortedMap;
+use types::collections::{SharedSort, SortedMap};
 use types::transaction::{Aborted, OpenTransaction};
 use types::{Encoding, Offset, ProducerEpoch, ProducerId, WallTime};
 
@@ -47,7 +47,7 @@ impl TransactionTracker {
     /// What the ledger must learn, once exactly the batches below `through` are applied.
     pub fn to_ledger(&self, through: Offset) -> Ledger {
         let mut open = Vec::from_iter(self.open.values().copied());
-        open.sort_unstable_by_key(|it| it.first);
+        open.shared_sort_by_key(|it| it.first);
         Ledger { through, open, aborts: self.aborts.clone(), ..Ledger::default() }
     }
 }

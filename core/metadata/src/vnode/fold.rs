@@ -6,6 +6,7 @@
 use std::ops::Bound::Included;
 
 use types::codec::Codec;
+use types::collections::SharedSort;
 use types::{Offset, RangeId, SegmentId, SegmentSeq, WallTime};
 
 use super::compaction::{Compaction, merged_summary};
@@ -81,7 +82,7 @@ impl Vnode {
         let ledger = self.tables.ledger(range);
         let stable_end = ledger.map_or(Offset(u64::MAX), super::Ledger::stable_end);
         let mut aborts = Vec::from_iter(ledger.iter().flat_map(|it| it.aborts.iter()));
-        aborts.sort_unstable_by_key(|it| std::cmp::Reverse(it.first));
+        aborts.shared_sort_by_key(|it| std::cmp::Reverse(it.first));
         let mut runs: Vec<Vec<(SegmentSeq, &Segment)>> = Vec::new();
         while let Some((id, row)) = rows.next() {
             let end = row.end().filter(|end| *end <= stable_end)?;

@@ -14,7 +14,7 @@
 use std::sync::Arc;
 
 use types::codec::Codec;
-use types::collections::SortedMap;
+use types::collections::{SharedSort, SortedMap};
 use types::{GroupName, KeySpan, TopicId, WallTime, limits};
 
 use super::kind::fixed_span;
@@ -322,7 +322,7 @@ impl Vnode {
             (if offset.is_some() { &mut set } else { &mut deleted }).push(position);
             sent.push((chain.span(), offset));
         }
-        [&mut set, &mut deleted].into_iter().for_each(|it| it.sort_unstable_by_key(|at| at.span.start()));
+        [&mut set, &mut deleted].into_iter().for_each(|it| it.shared_sort_by_key(|at| at.span.start()));
         let mut positions = without(old.map_or(&[], |row| &row.positions), &deleted);
         let max = limits::CURSOR_POSITIONS_MAX;
         if positions.len() > max || !overlay(&mut positions, &set, max) {

@@ -7,6 +7,7 @@
 
 use bytes::BytesMut;
 use types::codec::Reader;
+use types::collections::SharedSort;
 use types::{RangeId, SegmentId, TopicId, limits};
 
 use super::overlay::is_canonical;
@@ -113,7 +114,7 @@ impl Tables {
             })
         });
         let mut others: Vec<Removed> = prepared.chain(staged).collect();
-        others.sort_by_key(|it| it.segment);
+        others.shared_sort_by_key(|it| it.segment);
         let removed = self.segments.to_removed(id, others.into());
         self.remove_rows(id);
         removed

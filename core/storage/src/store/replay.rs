@@ -13,7 +13,7 @@
 
 use bytes::Bytes;
 use types::SegmentId;
-use types::collections::SortedMap;
+use types::collections::{SharedSort, SortedMap};
 
 use crate::format::batch::Nonce;
 use crate::format::journal::{
@@ -81,7 +81,7 @@ impl JournalContents {
             contents.unknown_loss =
                 Some(scanned.first().map_or(u64::MAX, |file| file.file_header.sequence + 1));
         }
-        scanned.sort_by_key(|file| file.file_header.sequence);
+        scanned.shared_sort_by_key(|file| file.file_header.sequence);
         let mut later: Option<FileHeader> = None;
         let mut synced = Vec::new();
         for file in scanned.iter().rev() {

@@ -17,7 +17,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use types::collections::{SortedMap, SortedSet};
+use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::{Codec, FenceToken, NodeId, TokenRange, VnodeId};
 use wire::Reason;
 
@@ -265,7 +265,7 @@ pub(super) fn sources(ctx: &Context, vnode: VnodeId) -> Vec<NodeId> {
     let (local, leader) = (ctx.rt.config.node, ctx.raft.leader(vnode));
     let mut nodes: Vec<NodeId> = ctx.meta.placement(vnode).into_iter().rev().chain(leader).collect();
     nodes.retain(|node| *node != local && ctx.raft.is_connected(*node));
-    nodes.sort_by_key(|node| (ctx.rt.liveness.is_usable(*node), Some(*node) == leader));
+    nodes.shared_sort_by_key(|node| (ctx.rt.liveness.is_usable(*node), Some(*node) == leader));
     nodes.dedup();
     nodes.extend(can_answer(ctx, vnode).then_some(local));
     nodes

@@ -12,7 +12,7 @@ use metadata::vnode::Segment;
 use storage::format::batch::{Batch, Flags};
 use storage::store;
 use types::codec::Codec;
-use types::collections::{SortedMap, SortedSet};
+use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::{Instant, Offset, SegmentId, WallTime};
 
 use super::survey::SegmentReplica;
@@ -62,7 +62,7 @@ impl LogSearch {
     pub(super) fn poll(&mut self, ctx: &mut Context, replicas: &[SegmentReplica]) -> bool {
         // Newest first, for a node that does not know which segments are sealed.
         let mut by_age = Vec::from_iter(replicas.iter().copied().filter(|it| it.end > it.base));
-        by_age.sort_by_key(|it| (it.is_sealed, std::cmp::Reverse(it.segment.seq)));
+        by_age.shared_sort_by_key(|it| (it.is_sealed, std::cmp::Reverse(it.segment.seq)));
         for replica @ SegmentReplica { segment, .. } in by_age {
             self.deadline.get_or_insert(ctx.rt.now.plus(TIME_MAX));
             let vnode = ctx.meta.state_for(segment.range.topic);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use metadata::cluster::{Cluster, Topology};
 use metadata::vnode::{Inventory, LocalReplica, Vnode};
 use raft::SnapshotMark;
-use types::collections::{SortedMap, SortedSet};
+use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::{NodeId, SegmentId, TopicId, TopicName, VnodeId, quorum};
 
 use super::survey::Reports;
@@ -250,7 +250,7 @@ fn follow_ring(
     let in_transit = Result::<Vec<_>, _>::from_iter(snapshots.map(Vnode::decode_snapshot))
         .map_err(|error| Halt::Refused(format!("cannot decode a migrating topic: {error}")))?;
     let mut order = Vec::from_iter(failed.iter().copied());
-    order.sort_by_key(|group| vnodes.get(group).map(|it| it.recovery_order(*group, topology)));
+    order.shared_sort_by_key(|group| vnodes.get(group).map(|it| it.recovery_order(*group, topology)));
     for &group in &order {
         let Some(mut vnode) = vnodes.remove(&group) else { continue };
         let partner = partner_of(topology, group).map(|partner| &vnodes[&partner]);
@@ -312,7 +312,7 @@ fn failed_groups(topology: &Topology, reports: &Reports) -> Result<SortedSet<Vno
 fn inventory(ctx: &Context, reports: &Reports, gone: &[NodeId]) -> Inventory {
     let all = reports.iter().flat_map(|(node, report)| report.replicas.iter().map(|it| (*node, *it)));
     let mut all: Vec<_> = all.collect();
-    all.sort_by_key(|(_, replica)| Reverse((replica.is_sealed, replica.end)));
+    all.shared_sort_by_key(|(_, replica)| Reverse((replica.is_sealed, replica.end)));
     let (mut best, mut holders) = (SortedMap::new(), SortedMap::<_, Vec<_>>::new());
     for (node, it) in all {
         best.entry(it.segment).or_insert(LocalReplica {

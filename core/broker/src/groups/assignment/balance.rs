@@ -6,11 +6,13 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
+use types::collections::SharedSort;
+
 /// Takes each range's width and present owner, and returns its next owner, an index below `members`. Of equally
 /// wide ranges, an owner keeps the earlier ones.
 pub(super) fn balance(ranges: &[(u64, Option<usize>)], members: usize) -> Vec<usize> {
     let mut widest_first: Vec<usize> = (0..ranges.len()).collect();
-    widest_first.sort_by_key(|at| Reverse(ranges[*at].0));
+    widest_first.shared_sort_by_key(|at| Reverse(ranges[*at].0));
     let shares = best_shares(widest_first.iter().map(|at| ranges[*at].0), members);
 
     // The width of each member's ranges that are not placed yet.
@@ -21,7 +23,7 @@ pub(super) fn balance(ranges: &[(u64, Option<usize>)], members: usize) -> Vec<us
     }
     // The large shares go to those who need one to keep a wide range, and then to those who have the most.
     let mut ranked: Vec<usize> = (0..members).collect();
-    ranked.sort_by_key(|member| (widest[*member], unplaced[*member], Reverse(*member)));
+    ranked.shared_sort_by_key(|member| (widest[*member], unplaced[*member], Reverse(*member)));
     let mut targets = vec![0; members];
     ranked.into_iter().zip(shares).for_each(|(member, share)| targets[member] = share);
 

@@ -11,7 +11,7 @@ mod tests;
 
 use std::cmp::Reverse;
 
-use types::collections::SortedMap;
+use types::collections::{SharedSort, SortedMap};
 use types::{Generation, Instant, KeySpan, MemberName, RangeSeq};
 
 /// A range and its owner.
@@ -69,7 +69,7 @@ impl Assignment {
         for owned in &self.owners {
             ranges.entry(&owned.member).or_default().push(owned.range);
         }
-        ranges.values_mut().for_each(|ranges| ranges.sort_unstable());
+        ranges.values_mut().for_each(|ranges| ranges.shared_sort());
         ranges
     }
 
@@ -81,7 +81,7 @@ impl Assignment {
         let merged = self.merged.iter().filter(|(_, (owner, _))| owner == member);
         let all = owned.chain(held).chain(merged.map(|(span, (_, since))| (*span, *since)));
         let mut spans: Vec<_> = all.filter(|(_, since)| *since <= generation).map(|(span, _)| span).collect();
-        spans.sort_unstable_by_key(|span| (span.start(), Reverse(span.end())));
+        spans.shared_sort_by_key(|span| (span.start(), Reverse(span.end())));
         spans.dedup_by(|inner, outer| outer.covers(*inner));
         spans
     }
@@ -140,7 +140,7 @@ impl Assignment {
         }
         self.owners = owners;
         self.holds.retain(|hold| members.binary_search(&&hold.member).is_ok());
-        self.holds.sort_unstable_by_key(|hold| hold.span);
+        self.holds.shared_sort_by_key(|hold| hold.span);
         self.activate(next);
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use metadata::vnode::Live;
 use peer::message::group::{GroupKey, MemberHeartbeat};
-use types::collections::{SortedMap, SortedSet};
+use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::{Generation, MemberName, NodeId, RangeSeq};
 
 use super::{Coordinator, Env, Timer};
@@ -25,7 +25,7 @@ impl Coordinator {
         // The generation must end even if the topic is absent. Nobody then owns a range until `reassign` finds it.
         let leaves = env.meta.resolve(key.topic).into_iter().flat_map(Live::leaves);
         let mut ranges: Vec<_> = leaves.map(|(id, range)| (range.span, id.seq)).collect();
-        ranges.sort_unstable();
+        ranges.shared_sort();
         group.generation = group.next_generation();
         group.members.values_mut().for_each(|member| member.has_assignment = true);
         let members: Vec<_> = group.members.keys().collect();

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use peer::message::group;
 use peer::message::group::{AssignmentChanged, GroupKey, Profile, Standing};
-use types::collections::{SortedMap, SortedSet};
+use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::cursor::{CursorMember, SpanPosition};
 use types::{Generation, GroupName, Instant, MemberName, NodeId, RangeSeq, Term, TopicId, VnodeId, limits};
 use wire::Reason;
@@ -187,7 +187,7 @@ impl Group {
                 None => pending += 1,
             }
         }
-        ranges.sort_unstable();
+        ranges.shared_sort();
         let members = u32::try_from(self.members.len()).unwrap_or(u32::MAX);
         let must_release = self.assignment.holds().iter().any(|hold| hold.member == *member);
         (ranges, Standing { members, pending, must_release, reset_after })

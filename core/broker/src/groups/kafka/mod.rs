@@ -9,6 +9,7 @@ mod expiry;
 use metadata::vnode::{self, OffsetChanges};
 use peer::Message;
 use peer::message::group::{CommitReply, GroupKey, KafkaGroupReply, OffsetCommit, Refusal};
+use types::collections::SharedSort;
 use types::{Codec, NodeId, TopicId};
 use wire::response::{GroupInfo, KafkaGroup, MemberClient, MemberInfo};
 use wire::{Payload, Reason};
@@ -134,7 +135,7 @@ pub(super) fn add_members(info: &mut GroupInfo, kafka: KafkaGroup) {
         let member = MemberInfo { name: it.id.into(), ranges: it.ranges.len() as u32, idle_ms: it.idle_ms };
         (member, MemberClient { user: it.user, address: it.host, ..MemberClient::default() })
     }));
-    all.sort_by(|a, b| a.0.name.cmp(&b.0.name));
+    all.shared_sort_by(|a, b| a.0.name.cmp(&b.0.name));
     (info.members, info.clients) = all.into_iter().unzip();
 }
 

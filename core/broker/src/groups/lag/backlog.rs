@@ -14,7 +14,7 @@
 use std::ops::Range;
 
 use metadata::vnode::Live;
-use types::collections::SortedMap;
+use types::collections::{SharedSort, SortedMap};
 use types::cursor::SpanPosition;
 use types::lineage::Walk;
 use types::{KeySpan, Offset, RangeId, RangeSeq};
@@ -91,7 +91,7 @@ impl RangeBacklog {
             // Expired records are not part of the backlog.
             slice.from = slice.from.max(stored.start).min(stored.end);
         }
-        starts.sort_unstable_by_key(|slice| slice.span.start());
+        starts.shared_sort_by_key(|slice| slice.span.start());
         let partial_start = starts.iter().map(|slice| slice.from).min().unwrap_or(stored.end);
         let covered: u64 = starts.iter().map(|slice| slice.span.size()).sum();
         let full_start = if covered == span.size() {

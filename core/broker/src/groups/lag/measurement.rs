@@ -11,7 +11,7 @@ use peer::message::ForwardReply;
 use peer::message::group::GroupKey;
 use storage::format::batch::Batch;
 use storage::store;
-use types::collections::{SortedMap, SortedSet};
+use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::cursor::SpanPosition;
 use types::{Codec, NodeId, Offset, RangeId, RangeSeq, ResetEpoch, SegmentId, WallTime, limits};
 use wire::response::{GroupLag, RangeLag};
@@ -426,7 +426,7 @@ impl LagTracker {
             return self.abandon(ctx, number, measurement.requester);
         };
         ctx.rt.timers.cancel(GroupsTimer::Measurement(number));
-        measurement.rows.sort_unstable_by_key(|row| row.backlog.range);
+        measurement.rows.shared_sort_by_key(|row| row.backlog.range);
         measurement.settle_unread(topic);
         let (mut lag, assessment) = self.assess(ctx, &measurement, past_end);
         let Measurement { key, requester, seen, .. } = measurement;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use metadata::vnode::TransactionKey;
 use peer::message::transaction::{Answer, Marker, Overdue};
-use types::collections::SortedMap;
+use types::collections::{SharedSort, SortedMap};
 use types::transaction::OpenTransaction;
 use types::{GroupName, Instant, RangeId, TopicId};
 
@@ -105,7 +105,7 @@ impl Ledgers {
         ranges.extend(
             meta.vnodes().flat_map(|vnode| vnode.ledgers_after(last).take(max + 1)).map(|(id, _)| id),
         );
-        ranges.sort_unstable();
+        ranges.shared_sort();
         let (ranges, is_last) = self.pass.next_keys(max, |_| ranges.into_iter());
         for range in ranges {
             self.scans.start_if_due(deps, range);
@@ -260,7 +260,7 @@ fn open_transactions(meta: &Catalog, writer: &Writer, range: RangeId) -> Option<
         let local = writer.range(range).map(|it| &it.transactions).filter(|it| it.covers(segment))?;
         if local.aborts().is_some() {
             let mut open = Vec::from_iter(local.open_at(writer.committed_end(range)?));
-            open.sort_unstable_by_key(|it| it.first);
+            open.shared_sort_by_key(|it| it.first);
             return Some(open);
         }
     }

@@ -1,7 +1,7 @@
 //! Computes targets. Every partition of a subscribed topic goes to exactly one of the topic's subscribers.
 
 use types::TopicId;
-use types::collections::{SortedMap, SortedSet};
+use types::collections::{SharedSort, SortedMap, SortedSet};
 
 use super::{Member, Topics};
 use crate::api::kafka::consumer_groups::{Assignor, Partitions};
@@ -23,7 +23,7 @@ struct Pool {
 /// Replaces the targets of `members`, which are sorted by id.
 pub(super) fn assign(assignor: Assignor, topics: &Topics, mut members: Vec<&mut Member>) {
     // A static member keeps its position when its id changes.
-    members.sort_by_key(|member| (member.profile.instance.is_none(), member.profile.instance.clone()));
+    members.shared_sort_by_key(|member| (member.profile.instance.is_none(), member.profile.instance.clone()));
     let previous = Vec::from_iter(members.iter_mut().map(|member| std::mem::take(&mut member.target)));
     let mut pools = pools(topics, &members);
     match assignor {

@@ -19,7 +19,7 @@
 //!   count.
 //! - Manually split ranges, and ranges with an unknown load, are never merged.
 
-use types::collections::SortedMap;
+use types::collections::{SharedSort, SortedMap};
 use types::{Instant, KeySpan, Position, RangeSeq, limits};
 
 use crate::api::maintenance_config::{AutoSplitConfig, SplitLimit};
@@ -196,7 +196,7 @@ impl History {
                 sustained.push((usage, leaf));
             }
         }
-        sustained.sort_by_key(|(usage, leaf)| (std::cmp::Reverse(*usage), leaf.seq));
+        sustained.shared_sort_by_key(|(usage, leaf)| (std::cmp::Reverse(*usage), leaf.seq));
         sustained.into_iter().map(|(_, leaf)| leaf).collect()
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use metadata::vnode::RangeState;
 use peer::Message;
 use peer::message::load::Load;
-use types::collections::SortedMap;
+use types::collections::{SharedSort, SortedMap};
 use types::{Instant, NodeId, Position, RangeId, RangeSeq, limits};
 
 use super::decide::load_of;
@@ -70,7 +70,7 @@ impl AutoSplitter {
         }
         for (to, mut loads) in std::mem::take(&mut self.report.by_recipient) {
             // Truncation then drops the quietest ranges, which is safe because unknown ranges are not merged.
-            loads.sort_by_key(|load| std::cmp::Reverse((load.records, load.bytes)));
+            loads.shared_sort_by_key(|load| std::cmp::Reverse((load.records, load.bytes)));
             if to == ctx.rt.config.node {
                 self.on_load_report(ctx, loads);
                 continue;

@@ -4,6 +4,7 @@ use metadata::vnode::{Segment, Stall};
 use placement::rank::{Item, rank};
 use storage::format::batch::Batch;
 use storage::store::{Reply, Report, Request};
+use types::collections::SharedSort;
 use types::{NodeId, Offset, SegmentId, SegmentSeq, WallTime};
 
 use crate::context::Context;
@@ -42,7 +43,7 @@ impl Output {
         let factor = if may_shrink { factor } else { factor.max(old.len()) };
         let mut ranked =
             rank(Item::Segment(segment), &Vec::from_iter(nodes::node_view(&ctx.rt, meta).eligible));
-        ranked.sort_by_key(|node| old.iter().position(|it| it == node).unwrap_or(usize::MAX));
+        ranked.shared_sort_by_key(|node| old.iter().position(|it| it == node).unwrap_or(usize::MAX));
         let choose = |nodes: &[NodeId]| {
             let set = rules.choose(nodes, factor);
             (rules.accepts(&set) && set.len() >= placement_rules::replicas_min(meta, factor)).then_some(set)

@@ -16,7 +16,7 @@
 use replication::repair::SealedExtent;
 use storage::format::batch::{Batch, HEADER_BYTES, Seed};
 use storage::store::{Error, Extent, FailReason, Reply, Request};
-use types::collections::SortedSet;
+use types::collections::{SharedSort, SortedSet};
 use types::{Epoch, NodeId, Offset, SegmentId, limits};
 
 use super::backfill::READ_BYTES;
@@ -197,7 +197,7 @@ impl GapCopy {
         let Plan { target, members, strays, remaining, .. } = &self.plan;
         let others = members.iter().chain(strays).rev().filter(|node| *node != target);
         let mut untried: Vec<NodeId> = std::iter::once(target).chain(others).copied().collect();
-        untried.sort_by_key(|node| self.pass == Pass::Check && remaining.contains(node));
+        untried.shared_sort_by_key(|node| self.pass == Pass::Check && remaining.contains(node));
         self.read(ctx, Search { untried, lost_end: self.expected.end, position: None });
     }
 

@@ -25,7 +25,7 @@ use placement::repair as placement_repair;
 use replication::repair::{Diagnosis, Failure, Repair, RepairAction, RepairReply, SealedExtent};
 use replication::sealing::BackfillResult;
 use storage::store::{Error, Reply, Request};
-use types::collections::{SortedMap, SortedSet};
+use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::{Instant, NodeId, SegmentId, Term, VnodeId};
 
 pub(super) use self::sources::needs_replicas;
@@ -316,7 +316,7 @@ impl RepairJob {
             && self.complete_count() > 0
         {
             let mut set = self.replicas.clone();
-            set.sort_by_key(|node| !self.is(*node, Condition::Complete));
+            set.shared_sort_by_key(|node| !self.is(*node, Condition::Complete));
             return self.propose(ctx, set);
         }
         let sources = self.sources(&ctx.meta, target);
@@ -519,7 +519,7 @@ impl RepairJob {
         if set.first().is_some_and(|first| !self.is(*first, Condition::Complete)) {
             // Put complete replicas first, where reads start. The sort is stable.
             let conditions = &self.conditions;
-            set.sort_by_key(|node| conditions.get(node) != Some(&Condition::Complete));
+            set.shared_sort_by_key(|node| conditions.get(node) != Some(&Condition::Complete));
         }
         // Propose even an unchanged set before deleting strays: if another set was committed, they may be
         // members of it.

@@ -3,7 +3,7 @@
 
 use metadata::machine::Version;
 use peer::message::follow::TopicKey;
-use types::collections::{SortedMap, SortedSet};
+use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::ring::HASH_SLOTS;
 use types::{RaftIndex, TokenRange, TopicId, TopicName, VnodeId};
 
@@ -198,7 +198,7 @@ pub(crate) fn cover_all(token_ranges: &[TokenRange]) -> bool {
             intervals.push((0, end - HASH_SLOTS));
         }
     }
-    intervals.sort_unstable();
+    intervals.shared_sort();
     let reached = intervals
         .iter()
         .try_fold(0, |reached, (first, end)| if *first <= reached { Some(reached.max(*end)) } else { None });

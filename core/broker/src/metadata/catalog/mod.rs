@@ -23,7 +23,7 @@ use metadata::cluster::Cluster;
 use metadata::machine::Version;
 use metadata::vnode::{Absent, Life, Ownership, RangeState, Remote, Segment, Topic, Vnode};
 use peer::message::group::GroupKey;
-use types::collections::SortedMap;
+use types::collections::{SharedSort, SortedMap};
 use types::cursor::{Cursor, SpanPosition};
 use types::keyspace::KeyHash;
 use types::{NodeId, RaftIndex, RangeId, ResetEpoch, SegmentId, TokenRange, TopicId, TopicName, VnodeId};
@@ -284,7 +284,7 @@ impl Catalog {
             self.in_transit().flat_map(Vnode::topics).map(|(id, _)| id).filter(|id| *id >= first);
         let mut ids: Vec<TopicId> =
             self.topics.range(first..).map(|(id, _)| *id).take(max).chain(in_transit).collect();
-        ids.sort_unstable();
+        ids.shared_sort();
         ids.dedup();
         ids.truncate(max);
         ids

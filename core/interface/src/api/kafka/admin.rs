@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 pub use metadata::cluster::Pattern;
 use placement::rank::{Item, rank, round_robin};
-use types::collections::{SortedMap, SortedSet};
+use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::{Codec, NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, TopicName};
 use wire::Reason;
 
@@ -171,7 +171,7 @@ impl Cluster {
         let mut ranked = rank(Item::Segment(SegmentId { range, seq: SegmentSeq(0) }), &nodes);
         let active: Vec<_> = nodes.into_iter().filter(|node| !self.nodes[node].is_draining).collect();
         let preferred = round_robin(range, &active).filter(|_| topic.is_fixed);
-        ranked.sort_by_key(|node| {
+        ranked.shared_sort_by_key(|node| {
             (self.nodes[node].is_draining, !self.nodes[node].is_up, Some(*node) != preferred)
         });
         let ranked = ranked.iter().map(|node| self.nodes[node].id);

@@ -18,7 +18,7 @@ mod scan;
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
-use types::collections::SortedMap;
+use types::collections::{SharedSort, SortedMap};
 use types::{RaftIndex, VnodeId};
 
 use super::file_reader::{FileReader, ReadProgress};
@@ -99,7 +99,7 @@ impl Recovery {
                 found @ (FileKind::Snapshot(..) | FileKind::TempSnapshot(..)) => self.found.push(found),
             }
         }
-        self.foreign.sort_unstable();
+        self.foreign.shared_sort();
         let snapshot = |found: &FileKind| matches!(found, FileKind::Snapshot(..));
         if self.logs.is_empty() && self.found.iter().any(snapshot) {
             return Err(StartError::LogMissing);

@@ -3,7 +3,7 @@
 //! The result may have holes and uncommitted entries, so no Raft replica may ever start from it.
 
 use bytes::Bytes;
-use types::collections::SortedMap;
+use types::collections::{SharedSort, SortedMap};
 use types::{RaftIndex, Term, VnodeId};
 
 use super::super::names::{self, FileKind};
@@ -40,7 +40,7 @@ impl SalvagedLog {
     /// Parses the directory whose file names are `files`. `load` returns a file's content.
     pub fn parse(mut files: Vec<String>, mut load: impl FnMut(&str) -> Bytes) -> Self {
         let (mut log, mut scan) = (Self::default(), Scan::default());
-        files.sort();
+        files.shared_sort();
         for name in &files {
             match names::parse(name) {
                 FileKind::Log(identity) => {
