@@ -41,8 +41,9 @@ impl Frame {
         let mut reader = Reader::new(self.payload.clone());
         let topic = match key {
             ApiKey::Produce | ApiKey::ProduceBatch => reader.read().ok()?,
-            ApiKey::ProduceIdempotent => reader.read::<(ProducerSequence, Routing, Str)>().ok()?.2,
-            ApiKey::ProduceAfter => reader.read::<((u32, ProducerSequence), Routing, Str)>().ok()?.2,
+            ApiKey::ProduceIdempotent => reader.read::<(ProducerSequence, Str)>().ok()?.1,
+            ApiKey::ProduceAfter => reader.read::<(u32, ProducerSequence, Str)>().ok()?.2,
+            ApiKey::ProduceRouted => reader.read::<((Routing, Option<u32>), ProducerSequence, Str)>().ok()?.2,
             ApiKey::ProducePartition => reader.read::<(u32, Str)>().ok()?.1,
             _ => return None,
         };

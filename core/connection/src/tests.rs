@@ -85,13 +85,13 @@ fn is_permission_check(request: &broker::Request) -> bool {
 #[test]
 fn costly_produce_is_denied_without_validating_its_records() {
     let batch = ProduceBatch::from_produce(empty_records(100_000));
-    let idempotent = |after| {
+    let idempotent = |after, count| {
         let (producer, epoch, first_sent_at) = (ProducerId(1), ProducerEpoch(0), WallTime(1));
         let sequence =
             ProducerSequence { after, producer, epoch, first: 1, resolved_below: 0, first_sent_at };
         Request::ProduceIdempotent(ProduceIdempotent {
             sequence,
-            routing: wire::request::Routing::Count(1),
+            routing: wire::request::Routing::Count(count),
             batch: batch.clone(),
         })
     };
@@ -103,8 +103,9 @@ fn costly_produce_is_denied_without_validating_its_records() {
         Request::ProduceBatch(batch.clone()),
         Request::ProduceBatch(ProduceBatch { flags: 1, ..ProduceBatch::from_produce(empty_records(1)) }),
         Request::ProducePartition { partition: 0, batch: batch.clone() },
-        idempotent(None),
-        idempotent(Some(0)),
+        idempotent(None, 1),
+        idempotent(Some(0), 1),
+        idempotent(Some(0), 2),
     ] {
         // Permission for another topic must not count.
         client.send(&Request::Produce(Produce { topic: Some("own".into()), ..empty_records(1000) }));

@@ -47,3 +47,23 @@ impl<T: Codec> Format<Option<T>> for Present {
         reader.read().map(Some)
     }
 }
+
+/// A trailing count, which is left out if it is 1.
+pub(crate) struct UnlessOne;
+
+impl Format<u32> for UnlessOne {
+    const BYTES_MIN: usize = 0;
+
+    fn encode_to(count: &u32, out: &mut impl Writer) {
+        if *count != 1 {
+            count.encode_to(out);
+        }
+    }
+
+    fn decode_from(reader: &mut Reader) -> codec::Result<u32> {
+        if reader.remaining() == 0 {
+            return Ok(1);
+        }
+        Some(reader.u32()?).filter(|count| *count > 1).ok_or(Error::Invalid("a count"))
+    }
+}

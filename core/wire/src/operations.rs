@@ -419,6 +419,8 @@ operations! {
     aliases:
     /// A `ProduceIdempotent` that is appended only if a given earlier request is stored.
     73 "produce_after" ProduceAfter -> Stored, PIPELINED;
+    /// A `ProduceIdempotent` that says how it is divided among the partitions of a fixed topic.
+    171 "produce_routed" ProduceRouted -> Stored, PIPELINED;
 }
 
 impl ApiKey {

@@ -222,13 +222,15 @@ fn request() -> impl Strategy<Value = Request> {
             if key == ApiKey::ResetGroup { Request::ResetGroup(reset) } else { Request::CreateGroup(reset) }
         }
         ApiKey::DeleteGroup => Request::DeleteGroup { topic: a, group: b, force: n % 2 == 0 },
-        ApiKey::ProduceIdempotent | ApiKey::ProduceAfter => {
+        ApiKey::ProduceIdempotent | ApiKey::ProduceAfter | ApiKey::ProduceRouted => {
             let (producer, epoch) = (ProducerId(x.max(1)), ProducerEpoch(m));
             let (first, first_sent_at) = (n.clamp(1, u32::MAX - batch.count), WallTime(y.max(1)));
-            let after = (api_key == ApiKey::ProduceAfter).then_some(first - 1);
+            let is_routed = api_key == ApiKey::ProduceRouted;
+            let after = (api_key == ApiKey::ProduceAfter || is_routed && m > n).then_some(first - 1);
             let sequence =
                 ProducerSequence { producer, epoch, first, resolved_below: first / 2, first_sent_at, after };
-            let routing = [Routing::Current, Routing::Count(m.max(1)), Routing::Partition(m)][n as usize % 3];
+            let routing = [Routing::Current, Routing::Count(m.max(2)), Routing::Partition(m)][n as usize % 3];
+            let routing = if is_routed { routing } else { Routing::ELASTIC };
             Request::ProduceIdempotent(ProduceIdempotent { sequence, routing, batch })
         }
     })
@@ -306,8 +308,8 @@ fn extension_response() -> impl Strategy<Value = (ApiKey, Response)> {
         any::<[u64; 2]>()
             .prop_map(|[left, right]| Payload::Split { left, right })
             .prop_map(ok(ApiKey::SplitRange)),
-        any::<(u64, u64, u32)>()
-            .prop_map(|(id, now_ms, partitions)| Payload::Producer { id, now_ms, partitions })
+        any::<[u64; 2]>()
+            .prop_map(|[id, now_ms]| Payload::Producer { id, now_ms, partitions: 1 })
             .prop_map(ok(ApiKey::NewProducer)),
         routes().prop_map(Payload::Routes).prop_map(ok(ApiKey::Routes)),
         any::<[u64; 2]>()

@@ -412,8 +412,10 @@ fn diagnostics() {
 #[test]
 fn idempotent_producers() {
     check_request("H53", 24, Request::NewProducer { topic: s("orders") });
-    let payload = Payload::Producer { id: 0xabcd, now_ms: 1_700_000_000_000, partitions: 4 };
-    check_response("H54", 24, ApiKey::NewProducer, Response::Ok(payload));
+    for (name, partitions) in [("H54", 1), ("PP2", 4)] {
+        let payload = Payload::Producer { id: 0xabcd, now_ms: 1_700_000_000_000, partitions };
+        check_response(name, 24, ApiKey::NewProducer, Response::Ok(payload));
+    }
     let sequence = ProducerSequence {
         after: None,
         producer: ProducerId(0xabcd),
@@ -424,8 +426,10 @@ fn idempotent_producers() {
     };
     let batch = ProduceBatch::from_produce(Produce::new(b"orders", &[keyless()]));
     check_request("PP1", 25, Request::ProducePartition { partition: 3, batch: batch.clone() });
-    let routing = Routing::Count(4);
-    check_request("H55", 25, Request::ProduceIdempotent(ProduceIdempotent { sequence, routing, batch }));
+    for (name, routing) in [("H55", Routing::ELASTIC), ("PP3", Routing::Count(4))] {
+        let produce = ProduceIdempotent { sequence, routing, batch: batch.clone() };
+        check_request(name, 25, Request::ProduceIdempotent(produce));
+    }
 }
 
 #[test]

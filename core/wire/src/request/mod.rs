@@ -78,6 +78,7 @@ impl Request {
     #[must_use]
     pub fn api_key(&self) -> ApiKey {
         match self.predecessor() {
+            _ if self.explicit_routing().is_some() => ApiKey::ProduceRouted,
             Some(_) => ApiKey::ProduceAfter,
             None => ApiKey::from_number(self.kind().number()).expect("one row declares both"),
         }
@@ -87,6 +88,9 @@ impl Request {
     pub fn decode(api_key: ApiKey, payload: Bytes) -> Result<Self, Malformed> {
         if api_key == ApiKey::ProduceAfter {
             return Ok(Self::ProduceIdempotent(ProduceIdempotent::decode_after(payload)?));
+        }
+        if api_key == ApiKey::ProduceRouted {
+            return Ok(Self::ProduceIdempotent(ProduceIdempotent::decode_routed(payload)?));
         }
         let kind = RequestKind::from_number(api_key.number()).expect("there is no other alias");
         Ok(Self::decode_fields(kind, if api_key.ignores_payload() { Bytes::new() } else { payload })?)
@@ -100,10 +104,17 @@ impl Request {
     }
 
     fn encode_payload(&self, out: &mut impl Writer) {
-        if let Some(after) = self.predecessor() {
+        if let Some(routing) = self.explicit_routing() {
+            (routing, self.predecessor()).encode_to(out);
+        } else if let Some(after) = self.predecessor() {
             after.encode_to(out);
         }
         self.encode_fields(out);
+    }
+
+    fn explicit_routing(&self) -> Option<Routing> {
+        let Self::ProduceIdempotent(produce) = self else { return None };
+        Some(produce.routing).filter(|routing| *routing != Routing::ELASTIC)
     }
 
     fn predecessor(&self) -> Option<u32> {

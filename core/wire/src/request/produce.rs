@@ -41,6 +41,7 @@ pub struct ProduceIdempotent {
     /// count.
     pub sequence: ProducerSequence,
     /// The same in every attempt, because a duplicate is recognized only in the range of its original.
+    #[codec(absent = Routing::ELASTIC)]
     pub routing: Routing,
     pub batch: ProduceBatch,
 }
@@ -56,6 +57,11 @@ pub enum Routing {
     Count(u32) = 1,
     /// All to this partition, whatever their keys are.
     Partition(u32) = 2,
+}
+
+impl Routing {
+    /// What `produce_idempotent` and `produce_after` imply. Any other routing needs `produce_routed`.
+    pub const ELASTIC: Self = Self::Count(1);
 }
 
 impl Produce {
@@ -119,6 +125,15 @@ impl Codec for ProduceBatch {
 impl ProduceIdempotent {
     fn is_valid(&self) -> bool {
         self.sequence.is_valid_for(self.batch.count) && self.routing != Routing::Count(0)
+    }
+
+    /// Decodes the payload of `produce_routed`, which starts with the routing and the predecessor.
+    pub(super) fn decode_routed(payload: Bytes) -> Result<Self, Error> {
+        let (routing, after, mut produce) = <(Routing, Option<u32>, Self)>::from_bytes(payload)?;
+        produce.routing = routing;
+        produce.sequence.after = after;
+        codec::ensure(produce.is_valid() && routing != Routing::ELASTIC, "a producer sequence or routing")?;
+        Ok(produce)
     }
 
     /// Decodes the payload of `produce_after`, which starts with the predecessor.

@@ -177,6 +177,7 @@ pub enum Payload {
         /// The broker's clock, in Unix milliseconds.
         now_ms: u64,
         /// The topic's count for [`Routing::Count`](crate::request::Routing::Count).
+        #[codec(with = crate::formats::UnlessOne)]
         partitions: u32,
     },
     /// Routing hints for a topic.

@@ -10,7 +10,7 @@ use crate::{Error, batch_codec};
 /// Size of a produce request, excluding the sequence, the topic name and the records.
 const HEADER_BYTES: usize = wire::request::ENVELOPE_BYTES + 5 + 1 + 4 + 4;
 /// Size of a sequence that names its predecessor, and of the routing.
-const SEQUENCE_BYTES: usize = 4 + 8 + 4 + 4 + 4 + 8 + 5;
+const SEQUENCE_BYTES: usize = 4 + 8 + 4 + 4 + 4 + 8 + 6;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Encoding {

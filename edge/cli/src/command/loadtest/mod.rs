@@ -311,8 +311,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let idempotent = !run.args.no_idempotence;
     for workload in workloads.iter_mut().filter(|workload| idempotent && workload.is_producer()) {
         let response = client.call(Request::NewProducer { topic: Some(run.topics[0].clone().into()) }).await;
-        if let Payload::Producer { id, now_ms, .. } = response? {
-            workload.set_producer_id(id, now_ms);
+        if let Payload::Producer { id, now_ms, partitions } = response? {
+            workload.set_producer_id(id, now_ms, partitions);
         }
     }
     let mut workers = Vec::with_capacity(workloads.len());

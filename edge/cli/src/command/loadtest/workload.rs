@@ -25,6 +25,7 @@ pub(super) struct Workload {
     in_flight: BTreeSet<u64>,
     /// For an idempotent producer: its id, and the broker's and the local clock when the id was issued.
     producer: Option<(ProducerId, u64, Instant)>,
+    routing: Routing,
 }
 
 /// Context returned with a request's response.
@@ -39,11 +40,23 @@ pub(super) struct Ticket {
 impl Workload {
     pub(super) fn new(run: &Arc<Run>, connection: u32) -> Self {
         let (ledger, cursor, in_flight, producer) = (Ledger::new(connection), None, BTreeSet::new(), None);
-        Self { run: Arc::clone(run), connection, ledger, cursor, in_flight, producer }
+        Self {
+            run: Arc::clone(run),
+            connection,
+            ledger,
+            cursor,
+            in_flight,
+            producer,
+            routing: Routing::Current,
+        }
     }
 
     /// Makes all further produce requests idempotent.
-    pub(super) fn set_producer_id(&mut self, id: u64, now_ms: u64) {
+    pub(super) fn set_producer_id(&mut self, id: u64, now_ms: u64, partitions: u32) {
+        // The count is that of the first topic.
+        if self.run.topics.len() == 1 {
+            self.routing = Routing::Count(partitions);
+        }
         self.producer = Some((ProducerId(id), now_ms, Instant::now()));
     }
 
@@ -114,7 +127,7 @@ impl Workload {
         let batch = batch_codec::compress(produce, args.compression);
         let request = match self.producer_sequence(first) {
             Some(sequence) => {
-                Request::ProduceIdempotent(ProduceIdempotent { sequence, routing: Routing::Current, batch })
+                Request::ProduceIdempotent(ProduceIdempotent { sequence, routing: self.routing, batch })
             }
             None => Request::ProduceBatch(batch),
         };
