@@ -300,9 +300,6 @@ impl Node {
             Request::CheckProduce { topic } => {
                 produce::check_produce(ctx, &mut self.writer, id, session, topic)
             }
-            Request::Wire(Wire::NewProducer { topic }) => {
-                produce::new_producer(ctx, &self.writer, id, session, topic)
-            }
             Request::Fetch(fetch) if fetch.group.is_none() => {
                 self.consumers.fetch(deps!(self, consume), id, session, fetch)
             }

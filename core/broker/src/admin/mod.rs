@@ -320,6 +320,10 @@ impl Admin {
             R::DescribeTopic { topic, from_range, max } => {
                 inspect::describe_topic(deps, session, &topic, (from_range, max), None)
             }
+            R::NewProducer { topic } => {
+                crate::native::produce::new_producer(ctx, deps.writer, id, session, topic);
+                PENDING
+            }
             R::Routes { topic } => routes::describe(ctx, deps.writer, session, &topic),
             R::DescribeLayout { topic } => {
                 scan::describe_layout(ctx, id, session, topic.as_ref());

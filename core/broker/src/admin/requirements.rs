@@ -60,7 +60,7 @@ fn required_role(request: &R) -> Option<Role> {
     match request {
         R::CreateTopic { .. } | R::ListTopics { .. } | R::DescribeTopic { .. } | R::Routes { .. } => None,
         R::DescribeLayout { .. } | R::DescribeSetup { .. } | R::SeekTime { .. } | R::ClusterTime => None,
-        R::FetchRecord { .. } | R::SeekRecord { .. } => None,
+        R::NewProducer { .. } | R::FetchRecord { .. } | R::SeekRecord { .. } => None,
         R::CreateTopicWith { settings, .. } if settings.0.is_empty() => Some(Role::Operator),
         R::ListGroups { .. }
         | R::DescribeGroup { .. }
@@ -271,6 +271,11 @@ pub(super) fn reported_metadata<'a>(meta: &Catalog, request: &'a Request) -> Opt
         | R::GroupProgress { topic, .. }
         | R::ListGroups { topic, .. } => {
             resolve_topic(meta, topic).ok().map(|_| Freshness::Topic(topic.as_deref()))
+        }
+        // The producer will hash its keys over the count in the reply.
+        R::NewProducer { topic } => {
+            let live = meta.resolve(resolve_topic(meta, topic).ok()?).ok()?;
+            live.is_fixed().then_some(Freshness::Topic(topic.as_deref()))
         }
         R::ListTopics { .. } | R::ListTrash { topic: None, .. } => Some(Freshness::CompleteVnodes),
         R::ListUsers

@@ -76,6 +76,7 @@ fn lagging_node_learns_of_a_growth_before_it_routes_by_the_new_count() {
     assert_eq!(cluster.call(leader, grow(3)), Reply::DONE);
     let requests = [Routing::Count(3), Routing::Partition(2)]
         .map(|routing| routed(produce_keyed("t", &[("a", "v")]), routing));
+    let asked = cluster.nodes[lagging].send(Request::Wire(wire::Request::NewProducer { topic: name("t") }));
     let ids = requests.map(|request| cluster.nodes[lagging].send(request));
     cluster.deliver_all();
     cluster.release();
@@ -83,6 +84,10 @@ fn lagging_node_learns_of_a_growth_before_it_routes_by_the_new_count() {
     for id in ids {
         assert_eq!(cluster.await_reply(lagging, id), produced(1));
     }
+    assert!(matches!(
+        cluster.await_reply(lagging, asked),
+        Reply::Ok(Payload::Producer { partitions: 3, .. })
+    ));
     let written = cluster.segments(leader, "t").into_iter().map(|segment| segment.0.range.seq.0);
     assert_eq!(Vec::from_iter(written), [1, 2]);
 }
