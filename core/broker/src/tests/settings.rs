@@ -85,6 +85,8 @@ fn change_that_the_policy_would_defeat_is_refused_whole() {
         (by_groups.clone().with(READ_RETENTION_MS, 0), RETENTION_MS, "9", None),
         (one(RETENTION_BYTES, OFF), RETENTION_BYTES, "1", Some("-5")),
         (one(RETENTION_TOPIC_BYTES, "9"), RETENTION_TOPIC_BYTES, "10", Some("09")),
+        (one(RETENTION_TOPIC_BYTES, "9"), RETENTION_BYTES, "-1", Some("9")),
+        (one(RETENTION_BYTES, "9"), RETENTION_TOPIC_BYTES, "-1", Some("90")),
         (one(REPLICAS, "1"), REPLICAS, "3", Some("1")),
         (one(REMOTE_STORAGE, "false"), REMOTE_STORAGE, "true", Some("FALSE")),
         (one(REMOTE_STORAGE, "true"), REMOTE_STORAGE, "false", Some("true")),

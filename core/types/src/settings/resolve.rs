@@ -149,6 +149,7 @@ impl<'a> Layers<'a> {
     #[must_use]
     pub fn is_defeated(&self, name: &str) -> bool {
         let Some(own) = self.explicit(name) else { return false };
+        let own_limit = own.parse::<u64>().ok();
         let policy_limit = |name: &str| self.of_policy(name)?.value.parse::<u64>().ok();
         match name {
             CLEANUP_POLICY => {
@@ -159,9 +160,16 @@ impl<'a> Layers<'a> {
             REMOTE_STORAGE if self.is_recalled => false,
             RETENTION_MS if policy_limit(UNREAD_RETENTION_MS).is_some() => {
                 let config = self.resolve();
-                let wanted = own.parse().ok();
-                config.unread_age_limit() != wanted || config.read_age_limit() != wanted
+                config.unread_age_limit() != own_limit || config.read_age_limit() != own_limit
             }
+            // Whatever the policy says of this limit, it deletes by the other one.
+            RETENTION_BYTES
+                if policy_limit(RETENTION_TOPIC_BYTES)
+                    .is_some_and(|max| own_limit.is_none_or(|own| own > max)) =>
+            {
+                true
+            }
+            RETENTION_TOPIC_BYTES if policy_limit(RETENTION_BYTES).is_some() && own_limit.is_none() => true,
             _ => self.of_policy(name).is_some_and(|imposed| !are_equivalent(name, imposed.value, own)),
         }
     }
