@@ -171,7 +171,8 @@ reasons! {
         "Assign an allowed role with `malachi user role USER ROLE`.",
     /// The cluster has no such setting, or the value is invalid or contradicts another.
     InvalidSetting = "invalid_setting", Retry::Never, Effect::None, closes: false =>
-        "List the settings with `malachi config get`. Keep `placement.min.domains` within `replication.factor`.",
+        "List the settings with `malachi config get`. Keep `placement.min.domains` within `replication.factor`, \
+         and `group.session.timeout.ms` within `group.hand.over.timeout.ms`.",
     /// The topic name is invalid.
     InvalidTopicName = "invalid_topic_name", Retry::Never, Effect::None, closes: false =>
         "Use 1 to 200 characters from `A-Z a-z 0-9 . _ -`, other than `.` and `..`.",

@@ -137,7 +137,10 @@ fn next_step(reason: Reason) -> &'static str {
             "Ask an administrator for a higher role or for an ACL entry on the topic and the consumer group."
         }
         Reason::PolicyViolation => "Change the policy, or unbind the topic.",
-        Reason::InvalidSetting => "Keep `placement.min.domains` within `replication.factor`.",
+        Reason::InvalidSetting => {
+            "Keep `placement.min.domains` within `replication.factor`, \
+             and `group.session.timeout.ms` within `group.hand.over.timeout.ms`."
+        }
         Reason::NoSuchLoss => "Take the round or the token from the explanation of the range.",
         Reason::PolicyInUse => "Unbind those topics first, or set `force`.",
         Reason::RateLimitExceeded => "Wait a minute and retry.",

@@ -33,11 +33,16 @@ impl Shared {
     /// Checks a change of the cluster or a policy.
     pub(super) fn after(meta: &Catalog, scope: &ConfigScope, changes: Changes) -> Result<Self, Reason> {
         match scope {
-            ConfigScope::Cluster => meta
-                .cluster()
-                .changed_settings(changes)
-                .map(Self::Cluster)
-                .map_err(|_| Reason::InvalidSetting),
+            ConfigScope::Cluster => {
+                let live =
+                    meta.cluster().changed_settings(changes.clone()).map_err(|_| Reason::InvalidSetting)?;
+                let defaults = settings::Defaults { live, ..meta.defaults().clone() };
+                if contradicts(&defaults, &changes) {
+                    Err(Reason::InvalidSetting)
+                } else {
+                    Ok(Self::Cluster(defaults.live))
+                }
+            }
             ConfigScope::Policy(name) => {
                 let name = policies::bindable_policy(meta, name.as_deref().unwrap_or_default())?;
                 let policy =
@@ -47,6 +52,20 @@ impl Shared {
             ConfigScope::Topic(_) => Err(Reason::Unsupported),
         }
     }
+}
+
+/// Whether `changes` set a value that conflicts with another one in effect. Returning to the environment is always
+/// possible.
+fn contradicts(after: &settings::Defaults, changes: &Changes) -> bool {
+    let number = |name: &str| after.get(name).value.parse::<u64>().ok();
+    let is_set = |name: &str| matches!(changes.get(name), Some(Some(_)));
+    let ordered = [
+        [settings::MIN_DOMAINS, settings::REPLICAS],
+        ["group.session.timeout.ms", "group.hand.over.timeout.ms"],
+    ];
+    ordered
+        .into_iter()
+        .any(|[lower, upper]| (is_set(lower) || is_set(upper)) && number(lower) > number(upper))
 }
 
 pub(super) fn configure(

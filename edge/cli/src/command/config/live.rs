@@ -1,5 +1,6 @@
 //! `malachi config get`, `set` and `unset`: the settings of a running cluster, its policies and its topics.
 
+use std::cmp::Ordering;
 use std::process::ExitCode;
 
 use client::Client;
@@ -12,11 +13,46 @@ use crate::connect::{self, ConnectArgs};
 use crate::print::{self, Table};
 use crate::{failure, units};
 
-/// The periods of the cluster after which something other than a topic's oldest records is deleted.
-const PERIODS: [(&str, &str); 3] = [
-    ("trash.retention.ms", "topics in the trash"),
-    ("tier.kept.period.ms", "backups"),
-    ("kafka.group.retention.ms", "the offsets of empty Kafka groups"),
+/// A setting of the cluster whose change in one direction does harm that no preview of retention shows.
+struct Risk {
+    name: &'static str,
+    /// How the new value compares with the old one.
+    direction: Ordering,
+    effect: &'static str,
+}
+
+const RISKS: [Risk; 7] = [
+    Risk {
+        name: "trash.retention.ms",
+        direction: Ordering::Less,
+        effect: "older topics in the trash are permanently deleted",
+    },
+    Risk {
+        name: "tier.kept.period.ms",
+        direction: Ordering::Less,
+        effect: "older backups are permanently deleted",
+    },
+    Risk {
+        name: "tier.kept.spacing.ms",
+        direction: Ordering::Greater,
+        effect: "some of the kept backups are permanently deleted",
+    },
+    Risk {
+        name: "kafka.group.retention.ms",
+        direction: Ordering::Less,
+        effect: "the offsets of empty Kafka groups are deleted sooner",
+    },
+    Risk {
+        name: "kafka.transactional.id.retention.ms",
+        direction: Ordering::Less,
+        effect: "unused transactional ids are deleted sooner",
+    },
+    Risk { name: "replication.factor", direction: Ordering::Less, effect: "new records have fewer replicas" },
+    Risk {
+        name: "vnode.replication.factor",
+        direction: Ordering::Less,
+        effect: "the metadata of topics has fewer replicas",
+    },
 ];
 
 /// Subcommands of `config` that ask a broker.
@@ -182,7 +218,9 @@ async fn change(target: &Target, consent: Consent, edits: Vec<Edit<'_>>) -> anyh
     let settings = SettingChanges(pairs.collect());
     let client = target.connect.open(connect::ADMIN).await?;
     consent.obtain(&client, Change::Configure(&scope, &settings)).await?;
-    confirm_shorter_periods(&client, consent, &changes).await?;
+    if scope == ConfigScope::Cluster {
+        confirm_risks(&client, consent, &changes).await?;
+    }
     client.configure(scope, settings).await?;
     let names = Vec::from_iter(changes.keys().map(String::as_str));
     show(&client, target, &names)
@@ -190,17 +228,15 @@ async fn change(target: &Target, consent: Consent, edits: Vec<Edit<'_>>) -> anyh
         .map_err(|error| error.context("the change was made, but cannot be shown"))
 }
 
-async fn confirm_shorter_periods(client: &Client, consent: Consent, changes: &Changes) -> anyhow::Result<()> {
-    for (name, subject) in PERIODS {
+async fn confirm_risks(client: &Client, consent: Consent, changes: &Changes) -> anyhow::Result<()> {
+    for Risk { name, direction, effect } in RISKS {
         let Some(new) = changes.get(name) else { continue };
         let config = read(client, ConfigScope::Cluster).await?;
         let Some(current) = config.settings.iter().find(|setting| setting.name == name) else { continue };
         let new: u64 = new.as_ref().or(current.overridden.as_ref()).unwrap_or(&current.value).parse()?;
-        if new < current.value.parse()? {
-            print::note(&format_args!(
-                "After this change, {subject} are permanently deleted after {new} ms."
-            ));
-            consent.confirm(&format!("shortening {name}"))?;
+        if new.cmp(&current.value.parse::<u64>()?) == direction {
+            print::note(&format_args!("After this change, {effect}."));
+            consent.confirm(&format!("this change of {name}"))?;
         }
     }
     Ok(())
