@@ -198,4 +198,10 @@ impl Context {
     pub(crate) fn serves_topic(&self, topic: TopicId) -> bool {
         self.rt.is_serving() && self.meta.is_topic_loaded(topic)
     }
+
+    /// Whether this node would know of a change of the cluster's settings, unless that was made a moment ago.
+    pub(crate) fn has_recent_settings(&self) -> bool {
+        self.raft.has_cluster_leader()
+            || self.barriers.cluster_metadata_age(self.rt.now) < self.rt.config.permissions_age_max
+    }
 }

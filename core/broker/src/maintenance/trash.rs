@@ -136,6 +136,10 @@ fn schedule(ctx: &mut Context) {
 }
 
 fn expired(ctx: &Context) -> Vec<TopicId> {
+    // The other nodes may have lengthened the period.
+    if !ctx.has_recent_settings() {
+        return Vec::new();
+    }
     let is_over =
         |at| ctx.rt.confirmed_age_ms(at).map(Duration::from_millis) >= Some(ctx.rt.config.retention.trash);
     let led = ctx.raft.led_groups().map(|vnode| ctx.meta.vnode_state(vnode));

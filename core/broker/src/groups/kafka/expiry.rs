@@ -76,11 +76,14 @@ fn expired_commit(ctx: &Context, key: &GroupKey) -> Option<WallTime> {
     topic.vnode().expirable_since(key.topic, &key.group).filter(|at| has_expired(ctx, *at))
 }
 
-/// Whether the retention time of groups has certainly passed since `at`.
+/// Whether the retention time of groups has certainly passed since `at`. A node that is cut off
+/// would not hear of a longer one.
 pub(crate) fn has_expired(ctx: &Context, at: WallTime) -> bool {
-    ctx.rt
-        .confirmed_age_ms(at)
-        .is_some_and(|age| Duration::from_millis(age) >= ctx.rt.config.kafka.group_retention)
+    ctx.has_recent_settings()
+        && ctx
+            .rt
+            .confirmed_age_ms(at)
+            .is_some_and(|age| Duration::from_millis(age) >= ctx.rt.config.kafka.group_retention)
 }
 
 /// The pause between two searches for expired groups.

@@ -129,17 +129,34 @@ fn sweep_that_cannot_confirm_the_defaults_expires_only_by_own_limits() {
         assert_eq!(cluster.call(0, produce("t", &["x"])), produced(1));
         cluster.advance(Duration::from_secs(1));
         let segment = cluster.segments(0, "t")[0].0;
-        let vnode = cluster.nodes[0].node.ctx.meta.owner_of(segment.range.topic).unwrap();
-        let leader = cluster.leader(vnode).unwrap();
-        let is_follower =
-            |node: &usize| *node != leader && cluster.nodes[*node].node.ctx.raft.group(vnode).is_some();
-        let follower = (0..5).find(is_follower).unwrap();
-        // The others are a majority of the cluster, and could lengthen its limit unseen.
-        for other in (0..5).filter(|node| ![leader, follower].contains(node)) {
-            cluster.disconnect(leader, other);
-            cluster.disconnect(follower, other);
-        }
+        let leader = cut_off_vnode(cluster, segment.range.topic);
         cluster.advance(Duration::from_secs(130));
         assert_eq!(cluster.nodes[leader].node.ctx.meta.contains_segment(segment), is_kept);
     }
+}
+
+#[test]
+fn trash_does_not_expire_while_its_period_cannot_be_confirmed() {
+    let cluster = &mut five_nodes(|_| {});
+    run(cluster, 0, [create("t"), set(ConfigScope::Cluster, "trash.retention.ms", "45000")]);
+    let topic = cluster.nodes[0].root_range().topic;
+    run(cluster, 0, [wire::Request::DeleteTopic { topic: name("t") }.into()]);
+    let leader = cut_off_vnode(cluster, topic);
+    cluster.advance(Duration::from_secs(60));
+    assert!(cluster.nodes[leader].node.ctx.meta.stored(topic).is_some());
+}
+
+/// Separates a quorum of the topic's vnode from the other nodes, and returns its leader.
+fn cut_off_vnode(cluster: &mut Cluster, topic: types::TopicId) -> usize {
+    let vnode = cluster.nodes.iter().find_map(|broker| broker.node.ctx.meta.owner_of(topic)).unwrap();
+    let leader = cluster.leader(vnode).unwrap();
+    let is_follower =
+        |node: &usize| *node != leader && cluster.nodes[*node].node.ctx.raft.group(vnode).is_some();
+    let follower = (0..5).find(is_follower).unwrap();
+    // The others are a majority of the cluster, and could lengthen its limit unseen.
+    for other in (0..5).filter(|node| ![leader, follower].contains(node)) {
+        cluster.disconnect(leader, other);
+        cluster.disconnect(follower, other);
+    }
+    leader
 }
