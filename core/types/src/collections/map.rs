@@ -16,7 +16,8 @@ use super::iter::{
 /// A replacement for `BTreeMap`, whose documentation describes the methods.
 ///
 /// A small map is one sorted `Vec`. In a large one, a lookup is two binary searches, and a change shifts the rows of
-/// one chunk: about a hundred in a map of a million, whatever the keys are.
+/// one chunk: about a hundred in a map of a million, whatever the keys are. Unlike in a tree, `min` and `max` of an
+/// iterator visit every row, and `collect` keeps the first of equal keys, with the last value.
 #[derive(Clone)]
 pub struct SortedMap<K, V> {
     pub(super) chunks: Vec<Vec<(K, V)>>,
@@ -250,19 +251,23 @@ impl<K, V> SortedMap<K, V> {
     }
 
     pub fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
-        let mut place = Place::default();
-        while place.chunk < self.chunks.len() {
-            let rows = self.chunks.as_mut_slice()[place.chunk].as_mut_slice();
-            if place.row == rows.len() {
-                place = Place { chunk: place.chunk + 1, row: 0 };
-                continue;
+        self.retain_rows(&mut |(key, value)| keep(key, value));
+    }
+
+    /// Compiled once for each type of map, not for each caller.
+    #[inline(never)]
+    fn retain_rows(&mut self, keep: &mut dyn FnMut(&mut (K, V)) -> bool) {
+        let has_several = self.chunks.len() > 1;
+        self.len = 0;
+        for rows in &mut self.chunks {
+            rows.retain_mut(&mut *keep);
+            self.len += rows.len();
+            if has_several {
+                shrink_if_sparse(rows);
             }
-            let (key, value) = &mut rows[place.row];
-            if keep(key, value) {
-                place.row += 1;
-            } else {
-                self.remove_at(place);
-            }
+        }
+        if has_several {
+            self.chunks.retain(|rows| !rows.is_empty());
         }
     }
 
@@ -331,7 +336,6 @@ impl<K, V> SortedMap<K, V> {
         place
     }
 
-    /// Afterwards, `place` is that of the next row or the end of a chunk.
     #[inline(never)]
     pub(super) fn remove_at(&mut self, place: Place) -> (K, V) {
         let rows = &mut self.chunks.as_mut_slice()[place.chunk];
@@ -339,11 +343,17 @@ impl<K, V> SortedMap<K, V> {
         self.len -= 1;
         if rows.is_empty() && self.len > 0 {
             self.chunks.remove(place.chunk);
-        } else if self.len > rows.len() && rows.len() * 4 <= rows.capacity() {
-            // Chunks never merge, so they return their memory. A single one keeps it for the next rows.
-            rows.shrink_to(rows.len() * 2);
+        } else if self.len > rows.len() {
+            shrink_if_sparse(rows);
         }
         row
+    }
+}
+
+/// Chunks never merge, so they return their memory. A map's only chunk keeps it for the next rows.
+fn shrink_if_sparse<Row>(rows: &mut Vec<Row>) {
+    if rows.len() * 4 <= rows.capacity() {
+        rows.shrink_to(rows.len() * 2);
     }
 }
 
