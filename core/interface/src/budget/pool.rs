@@ -78,12 +78,14 @@ struct Share {
 impl Account {
     /// The sum of this account's charges.
     #[must_use]
+    #[inline]
     pub fn held(&self) -> usize {
         self.0.own.held.load(Relaxed)
     }
 
     /// The size of the whole pool.
     #[must_use]
+    #[inline]
     pub fn capacity(&self) -> usize {
         self.0.capacity
     }
@@ -94,6 +96,7 @@ impl Account {
 
     /// How much more the user may take now.
     #[must_use]
+    #[inline]
     pub fn room(&self) -> usize {
         self.free().saturating_sub(self.held()) / 2
     }
@@ -101,6 +104,7 @@ impl Account {
     /// Whether `amount` is within the user's share. So that a large amount does not wait forever, a user who
     /// holds nothing may take all but the last eighth of the pool, and anything from a pool that is half free.
     #[must_use]
+    #[inline]
     pub fn can_take(&self, amount: usize) -> bool {
         let capacity = self.0.capacity;
         amount <= self.room()
@@ -159,11 +163,13 @@ pub struct Charge {
 
 impl Charge {
     #[must_use]
+    #[inline]
     pub fn amount(&self) -> usize {
         self.amount
     }
 
     #[must_use]
+    #[inline]
     pub fn account(&self) -> Option<&Account> {
         self.account.as_ref()
     }

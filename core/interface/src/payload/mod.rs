@@ -81,6 +81,7 @@ impl KeyLayout {
     }
 
     /// The position of a record that is stored at `offset` of the range with the span `stored`.
+    #[inline]
     pub fn stored_position(self, stored: KeySpan, offset: Offset, record: &Record<'_>) -> Position {
         stored.stored_position(self.hash, record.key, offset)
     }

@@ -79,6 +79,7 @@ impl Eq for Routes {}
 impl Routes {
     /// Whether the holder should ask the node for another table.
     #[must_use]
+    #[inline]
     pub fn is_withdrawn(&self) -> bool {
         self.table().is_none()
     }

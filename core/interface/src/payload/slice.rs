@@ -83,6 +83,7 @@ impl Remainder {
         Ok(Self { slice, offsets })
     }
 
+    #[inline]
     pub fn span(&self) -> Range<Offset> {
         self.slice.first..self.slice.end
     }
@@ -189,6 +190,7 @@ impl BatchSlice {
     /// The size that counts against the response budget, whether or not the client accepts compressed
     /// batches. Part of a compressed batch counts as all of it until it is [`cut`](Self::cut).
     #[must_use]
+    #[inline]
     pub fn uncompressed_len(&self) -> usize {
         uncompressed_len(self.encoding, &self.records)
     }
@@ -288,6 +290,7 @@ impl BatchSlice {
 impl BatchSlice {
     /// The bytes that the slice holds, compressed or not.
     #[must_use]
+    #[inline]
     pub fn stored_len(&self) -> usize {
         self.records.len()
     }

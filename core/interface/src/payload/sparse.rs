@@ -49,6 +49,7 @@ pub(crate) fn is_dense(batch: &Batch) -> bool {
 }
 
 /// Whether the frame must be decompressed or converted to find the offsets of its records.
+#[inline]
 pub fn needs_decoding(Batch { header, .. }: &Batch) -> bool {
     header.flags.has(Flags::SPARSE) && !header.flags.encoding().is_plain()
 }
