@@ -203,7 +203,8 @@ impl Node {
     }
 
     fn on_event(&mut self, event: Event) {
-        let (ctx, observations) = (&mut self.ctx, self.admin.observations_mut());
+        let ctx = &mut self.ctx;
+        let observations = self.admin.observations_mut();
         match event {
             Event::Start => {
                 ctx.emit(InternalEvent::Started);
@@ -595,7 +596,8 @@ impl Node {
             }
             (Lifecycle::UnsupportedVersion { group, version }, Phase::Recovering { .. } | Phase::Serving) => {
                 ctx.rt.phase = Phase::Suspended;
-                let (version, build) = (version.0, ctx.rt.config.build.version().0);
+                let version = version.0;
+                let build = ctx.rt.config.build.version().0;
                 ctx.log(LogEvent::UnsupportedVersion { group: group_name(group), version, build });
                 ctx.rt.out.push(Action::Suspended);
                 ctx.emit(InternalEvent::Suspended);

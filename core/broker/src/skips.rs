@@ -121,8 +121,8 @@ impl SkipTracker {
         let range = RangeId { topic, seq: position.range };
         let span = (position.span.start(), position.span.end());
         let key = SkipKey { skipper: skipper.clone(), range: position.range, span, from: position.next };
-        let (skips_max, interval) =
-            (ctx.rt.config.retention.skips_max, ctx.rt.config.retention.skip_log_interval);
+        let skips_max = ctx.rt.config.retention.skips_max;
+        let interval = ctx.rt.config.retention.skip_log_interval;
         let offsets = self.count(key, to, skips_max);
         if offsets == 0 {
             return;
@@ -185,7 +185,8 @@ mod tests {
 
     #[test]
     fn log_is_throttled_per_reader() {
-        let (mut skips, interval) = (SkipTracker::default(), Duration::from_secs(1));
+        let mut skips = SkipTracker::default();
+        let interval = Duration::from_secs(1);
         let mut try_log = |at: u64, topic: u128| {
             skips.throttle_log((TopicId(topic), None, None), Instant(at * 1000), interval, 2)
         };

@@ -32,7 +32,8 @@ pub(super) fn serve(ctx: &mut Context, id: RequestId, topic: &Str, loss: Accepte
 
 /// Accepting the loss of a later round than this would give up only objects that are not written yet.
 fn upload_round_max(ctx: &Context, topic: TopicId) -> u128 {
-    let (vnode, next) = (ctx.meta.state_for(topic), ctx.meta.cluster().tier().next_round());
+    let vnode = ctx.meta.state_for(topic);
+    let next = ctx.meta.cluster().tier().next_round();
     // Folded rows hide their uploads' rounds. Restored rows are the oldest, though, and the oldest is unfolded.
     let mut rows = vnode.ranges_of(topic).flat_map(|(range, _)| vnode.segments_of(range));
     let is_ahead = rows.any(|(_, row)| row.remote.as_ref().is_some_and(|it| it.upload.round > next));

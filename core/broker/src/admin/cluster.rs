@@ -28,8 +28,10 @@ const STATUS_OVERHEAD_BYTES: usize = 128 + 16 * UNLISTED_MAX + RaftGroupStatus::
 
 /// Builds a status page. The cluster Raft group's member status is filled in later.
 pub(super) fn status_page(ctx: &Context, after: Option<NodeId>, max: u32) -> Result<ClusterStatus, Reason> {
-    let (meta, local) = (&ctx.meta, ctx.rt.config.node);
-    let (state, group) = (meta.cluster(), ctx.raft.group(CLUSTER));
+    let meta = &ctx.meta;
+    let local = ctx.rt.config.node;
+    let state = meta.cluster();
+    let group = ctx.raft.group(CLUSTER);
     let memberships = vnode_memberships(ctx);
     let kafka = |id| {
         let addresses: Vec<&str> = state.kafka_addresses(id)?.values().map(|it| it.as_str()).collect();

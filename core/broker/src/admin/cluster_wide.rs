@@ -92,7 +92,9 @@ pub(super) fn inquiry(ctx: &mut Context, session: &Session, request: &R) -> Resu
             ))
         }
         R::ListTopics { prefix, after, max } => {
-            let (session, prefix, after) = (session.clone(), shorten(prefix), shorten(after));
+            let session = session.clone();
+            let prefix = shorten(prefix);
+            let after = shorten(after);
             of_ring(Question::Topics { session, prefix, after, max: *max }, Barriers::Peers)
         }
         R::Backup(step @ (Step::Topics | Step::ReachableTopics { .. })) => {
@@ -165,7 +167,8 @@ fn all_summaries(ctx: &Context) -> Inquiry {
 fn backup_page(session: &Session, step: &Step, after: Str) -> Inquiry {
     let accepts_stale = matches!(step, Step::ReachableTopics { needs_quorum: false });
     let barriers = if accepts_stale { Barriers::None } else { Barriers::All };
-    let (session, max) = (session.clone(), limits::LIST_ITEMS_MAX);
+    let session = session.clone();
+    let max = limits::LIST_ITEMS_MAX;
     (Question::Topics { session, prefix: None, after, max }, barriers, None)
 }
 
@@ -205,7 +208,8 @@ impl Admin {
     }
 
     fn resume(&mut self, deps: &mut Deps<'_>, id: RequestId, call: Call, tally: Tally) -> Outcome {
-        let (ctx, session) = (&mut *deps.ctx, &call.session);
+        let ctx = &mut *deps.ctx;
+        let session = &call.session;
         super::requirements::check_after_wait(ctx, session, &call.request.clone().into())?;
         match call.request {
             // The outage of one vnode must not stop the others from growing, so its last summary counts.
@@ -240,7 +244,8 @@ impl Admin {
             }
             R::PreviewRetention(preview) => preview::of_topic(ctx, preview, tally.complete()?.export),
             R::ChangeNode { node, change, dry_run } => {
-                let (usage, failure) = (cluster::node_usage(ctx, node, &tally), tally.failure);
+                let usage = cluster::node_usage(ctx, node, &tally);
+                let failure = tally.failure;
                 let request = cluster::NodeChangeRequest { node, change, dry_run, usage, failure };
                 // Only the members of the cluster Raft group know who else is one.
                 if ctx.raft.group(CLUSTER).is_some() {

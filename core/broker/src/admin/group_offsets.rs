@@ -110,7 +110,8 @@ impl TopicSearch {
 
 impl Admin {
     pub(super) fn find_group_topics(&mut self, deps: &mut Deps<'_>, group: &GroupName, user: &Arc<str>) {
-        let (group, user) = (group.clone(), user.clone());
+        let group = group.clone();
+        let user = user.clone();
         let Some(slot) = self.group_queries.account(&user).try_take_slot() else {
             return deps.ctx.emit(InternalEvent::GroupTopicsFound(group, user, Arc::default()));
         };
@@ -151,7 +152,8 @@ impl Admin {
                     so_far.hidden.extend(topics.keys().filter(|it| !is_visible(ctx, session, it)).cloned());
                     topics.retain(|name, _| !so_far.hidden.contains(name));
                 }
-                let (session, related) = (session.clone(), SortedSet::new());
+                let session = session.clone();
+                let related = SortedSet::new();
                 self.ask_for_offsets(
                     ctx,
                     id,
@@ -312,7 +314,8 @@ impl Progress {
                     if name != *group {
                         return Visit::Finish;
                     } else if matches!(question, OffsetsQuestion::Topics(_)) {
-                        let (key, is_kafka) = (text(topic.name.as_str()), state.has_kafka_commit(id, group));
+                        let key = text(topic.name.as_str());
+                        let is_kafka = state.has_kafka_commit(id, group);
                         // Topics that have had the same name share a row.
                         if is_kafka || !found.rows.contains_key(&key) {
                             found.rows.insert(key, is_kafka.to_bytes());

@@ -20,7 +20,8 @@ use crate::runtime::tags::groups::LagRequester;
 pub(super) const TAG: u8 = 0x91;
 
 pub(super) fn start(ctx: &mut Context, id: RequestId, key: GroupKey) -> Outcome {
-    let (target, request) = (Target::Topic(key.topic), forward((TAG, key).to_bytes()));
+    let target = Target::Topic(key.topic);
+    let request = forward((TAG, key).to_bytes());
     ctx.call_leader(target, request, Retry::Idempotent, AdminCall::GroupProgress(id));
     PENDING
 }

@@ -43,7 +43,8 @@ impl Admin {
                 let limits = [RETENTION_MS, RETENTION_BYTES, RETENTION_TOPIC_BYTES];
                 settings.merge(limits.map(|name| (name.to_owned(), Some(OFF.to_owned()))));
                 settings.merge(super::settings::parse(types::settings::Scope::Topic, &changes)?);
-                let (owner, partitions) = (ctx.meta.vnode_for_name(&name), starts.len() as u32);
+                let owner = ctx.meta.vnode_for_name(&name);
+                let partitions = starts.len() as u32;
                 self.refresh_summaries(ctx, |vnode| vnode == owner);
                 let setup = Setup::Fixed { partitions, settings, dry_run, import: Some((source, starts)) };
                 topics::create(ctx, &mut self.topic_reserve, id, session, &Some(text(name.as_str())), setup)
@@ -52,15 +53,16 @@ impl Admin {
                 found.and(ready(Payload::Empty))
             }
             Op::Step(Step::SetOffsets { group, offsets }) => {
-                let ((topic, partitions), group) =
-                    (found?, group_name(&group).map_err(|_| Reason::InvalidGroup)?);
+                let (topic, partitions) = found?;
+                let group = group_name(&group).map_err(|_| Reason::InvalidGroup)?;
                 let epoch = ctx.meta.state_for(topic).reset_epoch(topic);
                 let changes = (offset_changes(ctx, offsets, partitions)?, epoch).to_bytes();
-                let (key, user) = (GroupKey { topic, group: group.clone() }, session.user.clone());
+                let key = GroupKey { topic, group: group.clone() };
+                let user = session.user.clone();
                 let commit = Box::new(OffsetCommit { key, user, is_from_member: false, changes });
                 let coordinator = Target::Group(coordinator_vnode(&ctx.meta, &group));
-                let (query, tag) =
-                    (Message::KafkaGroup { group, topic: name }, AdminCall::ImportedGroup(id, commit));
+                let query = Message::KafkaGroup { group, topic: name };
+                let tag = AdminCall::ImportedGroup(id, commit);
                 ctx.call_leader(coordinator, query, Retry::Idempotent, tag);
                 PENDING
             }
@@ -113,7 +115,8 @@ pub(super) fn on_group(ctx: &mut Context, id: RequestId, commit: Box<OffsetCommi
     if !is_idle {
         return ctx.reply(id, Err(Reason::GroupActive));
     }
-    let (target, tag) = (Target::Topic(commit.key.topic), AdminCall::ImportedOffsets(id));
+    let target = Target::Topic(commit.key.topic);
+    let tag = AdminCall::ImportedOffsets(id);
     ctx.call_leader(target, Message::OffsetCommit(commit), Retry::IfNotExecuted, tag);
 }
 

@@ -203,7 +203,8 @@ pub(super) fn accessible_topic(ctx: &mut Context, session: &Session, topic: &Str
 }
 
 pub(super) fn summary(vnode: &Vnode, id: TopicId, topic: &Topic) -> TopicSummary {
-    let ((segments, bytes), is_sealed) = (vnode.topic_totals(id), !topic.life.accepts_appends());
+    let (segments, bytes) = vnode.topic_totals(id);
+    let is_sealed = !topic.life.accepts_appends();
     TopicSummary {
         name: text(topic.name.as_str()),
         state: match topic.life {

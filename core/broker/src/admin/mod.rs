@@ -189,7 +189,8 @@ impl Admin {
             } else {
                 return self.dispatch(deps, id, session, request);
             };
-            let (ctx, entry) = (&mut *deps.ctx, (session.clone(), request.clone()));
+            let ctx = &mut *deps.ctx;
+            let entry = (session.clone(), request.clone());
             let has_room = queue.defer(ctx, id, needs, entry);
             if has_room { PENDING } else { Err(Reason::Overloaded) }
         });

@@ -104,7 +104,8 @@ pub(super) fn get(ctx: &mut Context, topic: &Str) -> Outcome {
 
 pub(super) fn list(ctx: &Context) -> Outcome {
     let cluster = ctx.meta.cluster();
-    let (mut bytes, mut rows) = (LIST_BYTES, Vec::new());
+    let mut bytes = LIST_BYTES;
+    let mut rows = Vec::new();
     for (name, policy) in cluster.policies().filter(|(name, _)| cluster.is_policy_bindable(name.as_str())) {
         let warnings =
             placement_rules::placement_warnings(&ctx.meta, &ctx.meta.config_under(Binding::Defined(policy)));

@@ -101,7 +101,8 @@ pub(super) fn loss_in_trash(
     id: TopicId,
     mut lowered: Bounds,
 ) -> Option<(Bytes, Bytes)> {
-    let (row, ahead) = (state.stored(id)?, ctx.rt.config.retention.interval.max(PREVIEW_AHEAD_MIN));
+    let row = state.stored(id)?;
+    let ahead = ctx.rt.config.retention.interval.max(PREVIEW_AHEAD_MIN);
     lowered.budgets.node = None;
     let loss = preview_loss(ctx, state, id, lowered, &SortedMap::new(), ahead);
     let json = json!({ "records": loss.records, "bytes": loss.bytes, "may_be_more": loss.may_be_more });
@@ -115,7 +116,8 @@ pub(super) fn list_lowered(
     trash: &SortedMap<Bytes, Bytes>,
 ) -> Outcome {
     let trash = trash.iter().map(|(label, loss)| (lossy(label), serde_json::from_slice::<Value>(loss).ok()));
-    let (topics, trash) = (Vec::from_iter(names.iter().map(lossy)), Value::from_iter(trash));
+    let topics = Vec::from_iter(names.iter().map(lossy));
+    let trash = Value::from_iter(trash);
     let json = json!({ "topics": topics, "trash": trash }).to_string();
     if json.len() + policies::LIST_BYTES > ctx.rt.config.frame_bytes_max {
         return Err(Reason::Unsupported);

@@ -64,8 +64,8 @@ impl Queries {
             PartialReply::Status(_) | PartialReply::NodeChange(_) => vec![CLUSTER],
             PartialReply::Ring(page) => page.vnodes.iter().map(|vnode| vnode.vnode).collect(),
         };
-        let (local, others) =
-            (ctx.rt.config.node, nodes::raft_status_sources(&ctx.rt, &ctx.meta, &ctx.raft, &groups));
+        let local = ctx.rt.config.node;
+        let others = nodes::raft_status_sources(&ctx.rt, &ctx.meta, &ctx.raft, &groups);
         let reports = local_reports(ctx, health, &groups).into_iter().map(|report| (local, report)).collect();
         let query = Query { partial, waiting: others.len(), reports };
         if others.is_empty() || self.0.len() >= QUERIES_MAX {
@@ -147,7 +147,8 @@ fn local_report(ctx: &Context, health: &Health, vnode: VnodeId) -> Option<RaftGr
 }
 
 fn leader_group_state(ctx: &Context, health: &Health, group: &raft::Group) -> RaftGroupStatus {
-    let (local, commit) = (ctx.rt.config.node, group.commit().0);
+    let local = ctx.rt.config.node;
+    let commit = group.commit().0;
     let others = group.peers().map(|peer| {
         let node = peer.member.node;
         let status = if health.heartbeat(node).is_some_and(|heartbeat| heartbeat.raft_log_failed) {

@@ -46,7 +46,8 @@ pub(super) fn reshard(
         reshard::Error::EmptyRing => Reason::NoRing,
         reshard::Error::InvalidVnodeCount => Reason::InvalidVnodeCount,
     })?;
-    let (from, refusal) = (count(ring.len()), check_leader(ctx, dry_run)?);
+    let from = count(ring.len());
+    let refusal = check_leader(ctx, dry_run)?;
     if !dry_run {
         control.set_target_vnode_count(ctx, to as usize)?;
     }
@@ -62,7 +63,8 @@ pub(super) fn rebalance(ctx: &mut Context, control: &mut Control, dry_run: bool)
     if !dry_run && !plan.is_empty() {
         control.start_rebalance(ctx);
     }
-    let (move_count, mut bytes) = (count(plan.len()), page::REPLY_OVERHEAD_BYTES);
+    let move_count = count(plan.len());
+    let mut bytes = page::REPLY_OVERHEAD_BYTES;
     let moves = plan.into_iter().map(|(Change { vnode, add, remove }, _)| VnodeMove { vnode, add, remove });
     let moves = moves.take_while(|vnode_move| {
         bytes += vnode_move.encoded_len();

@@ -16,7 +16,8 @@ use crate::write::{PrimaryLocation, Writer};
 /// The client addresses of the nodes that follow this one in id order, for clients to fail over to.
 /// Unreachable nodes are included, because this node may be the one that is cut off.
 pub(crate) fn other_brokers(ctx: &Context) -> Vec<Bytes> {
-    let (cluster, local) = (ctx.meta.cluster(), ctx.rt.config.node);
+    let cluster = ctx.meta.cluster();
+    let local = ctx.rt.config.node;
     let after = cluster.nodes().filter(|(id, _)| *id > local);
     let others = after.chain(cluster.nodes().filter(|(id, _)| *id < local));
     let addresses = others.filter_map(|(_, node)| node.client.as_ref()).take(Hello::BROKERS_MAX);

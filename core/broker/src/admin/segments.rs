@@ -247,7 +247,8 @@ fn remote_info(segment: &Segment) -> Option<ReplicaInfo> {
         (false, true) => (ReplicaHealth::Complete, format!("{name} lists many segments")),
         (false, false) => (ReplicaHealth::Complete, name),
     };
-    let (end, bytes) = (segment.end().map(|end| end.0), segment.sealed_bytes());
+    let end = segment.end().map(|end| end.0);
+    let bytes = segment.sealed_bytes();
     Some(ReplicaInfo { node: ReplicaInfo::LOCATION, health, end, bytes, detail: detail.into() })
 }
 

@@ -181,7 +181,8 @@ pub(super) fn parse(scope: Scope, changes: &SettingChanges) -> Result<Changes, R
 pub(super) fn are_open_to_creators(ctx: &Context, changes: &SettingChanges) -> bool {
     // Invalid ones are refused as such.
     let Ok(changes) = parse(Scope::Topic, changes) else { return true };
-    let (config, mut own) = (&ctx.rt.config, Settings::default());
+    let config = &ctx.rt.config;
+    let mut own = Settings::default();
     own.merge(changes);
     let is_kafka = |name: &str| settings::definition(name).is_some_and(|it| it.is_kafka);
     let is_within = |name: &str, default: Option<u64>| {

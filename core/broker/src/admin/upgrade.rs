@@ -39,7 +39,8 @@ pub(super) fn is_flag_pinned(ctx: &Context, flag: &str) -> bool {
 }
 
 fn status(ctx: &Context) -> UpgradeStatus {
-    let (build, state) = (ctx.rt.config.build, ctx.meta.cluster());
+    let build = ctx.rt.config.build;
+    let state = ctx.meta.cluster();
     let describe = |(id, node): (NodeId, &cluster::Node)| {
         advertised::build_of(node, node.state != NodeState::Joining && ctx.rt.liveness.is_usable(id))
     };

@@ -82,12 +82,16 @@ pub(super) fn delete(ctx: &mut Context, id: RequestId, user: Str) -> Outcome {
 }
 
 pub(super) fn set_role(ctx: &mut Context, id: RequestId, user: Str, role: Str) -> Outcome {
-    let (user, role, at) = (user.unwrap_or_default(), parse_role(role)?, ctx.rt.wall);
+    let user = user.unwrap_or_default();
+    let role = parse_role(role)?;
+    let at = ctx.rt.wall;
     propose_cluster(ctx, id, &Command::SetRole { user, role, at }, ClusterChange::User)
 }
 
 pub(super) fn set_permissions(ctx: &mut Context, id: RequestId, user: Str, names: &[Str]) -> Outcome {
-    let (user, permissions, at) = (user.unwrap_or_default(), parse_permissions(names)?, ctx.rt.wall);
+    let user = user.unwrap_or_default();
+    let permissions = parse_permissions(names)?;
+    let at = ctx.rt.wall;
     propose_cluster(ctx, id, &Command::SetPermissions { user, permissions, at }, ClusterChange::User)
 }
 

@@ -53,7 +53,8 @@ impl Violations {
     }
 
     pub(super) fn step(&mut self, ctx: &mut Context) {
-        let (meta, mut budget) = (&ctx.meta, ctx.rt.config.scan_batch_max);
+        let meta = &ctx.meta;
+        let mut budget = ctx.rt.config.scan_batch_max;
         if !placement_rules::has_segment_rules(meta) {
             *self = Self::default();
             return;

@@ -61,7 +61,8 @@ impl Seeder {
                 log_failure(ctx, &seed.name, "its password hash is not a PHC string");
                 return false;
             };
-            let (user, permissions) = (seed.name.to_string().into(), seed.permissions);
+            let user = seed.name.to_string().into();
+            let permissions = seed.permissions;
             let create = CreateUser { user, hash, permissions, role: None, at: ctx.rt.wall };
             ctx.propose_cluster(&Command::CreateUser(create), AuthProposal::Seed(Arc::clone(&seed.name)));
             true

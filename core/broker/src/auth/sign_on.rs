@@ -54,7 +54,9 @@ pub(super) fn only_local(meta: &Catalog, session: Session) -> Result<Session, Re
 }
 
 fn next_step(ctx: &Context, subject: &Subject) -> Result<Step, Reason> {
-    let (user, role, at) = (Bytes::from(subject.username.to_string()), subject.role, ctx.rt.wall);
+    let user = Bytes::from(subject.username.to_string());
+    let role = subject.role;
+    let at = ctx.rt.wall;
     if !UserName::is_creatable(&user) {
         return Err(Reason::InvalidUsername);
     }

@@ -244,7 +244,8 @@ mod tests {
 
     #[test]
     fn startup_plan_follows_stored_identity() {
-        let (founded, joined) = (ClusterIdentity::founded(ID), ClusterIdentity::joined(ID));
+        let founded = ClusterIdentity::founded(ID);
+        let joined = ClusterIdentity::joined(ID);
         let initialized = ClusterIdentity { initialized: true, ..founded };
         for (stored, role, has_peers, expected) in [
             (None, Role::Standalone, false, StartupPlan::Create),

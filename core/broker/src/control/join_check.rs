@@ -123,7 +123,8 @@ impl JoinCheck {
     }
 
     fn group_problem(&self, ctx: &Context, id: VnodeId) -> Option<String> {
-        let (meta, config) = (&ctx.meta, &ctx.rt.config);
+        let meta = &ctx.meta;
+        let config = &ctx.rt.config;
         let Some((_, voters)) = self.voters.get(&id) else { return Some("has no known leader".to_owned()) };
         if id != CLUSTER && !meta.is_loaded(id) {
             return Some("is still being loaded".to_owned());
@@ -142,7 +143,8 @@ impl JoinCheck {
     }
 
     fn segment_problem(&mut self, ctx: &Context, queries: &mut Vec<(NodeId, Message)>) -> Option<String> {
-        let (meta, mut budget) = (&ctx.meta, ctx.rt.config.scan_batch_max);
+        let meta = &ctx.meta;
+        let mut budget = ctx.rt.config.scan_batch_max;
         let is_open = |id: &VnodeId| self.segments.get(id).is_none_or(|progress| progress.problem.is_some());
         let mut open = meta.all_vnodes();
         open.retain(|id| self.voters.contains_key(id) && self.is_available(*id) && is_open(id));
@@ -187,7 +189,8 @@ fn check_segments(
             return Progress { checked, problem: Some(CHECKING.into()) };
         }
         *budget -= 1;
-        let (topic, replicas) = (id.range.topic, &segment.replicas);
+        let topic = id.range.topic;
+        let replicas = &segment.replicas;
         let left = replicas.iter().filter(|holder| !meta.cluster().is_node_removed(**holder)).count();
         let factor = placement_rules::replication_factor(meta, topic);
         // A cluster that has only grown has lost nothing, so it is enough that no record depends on one disk.
@@ -198,7 +201,9 @@ fn check_segments(
         let is_short = left < needed && !replicas.contains(&node);
         let is_empty = segment.end() == Some(segment.start);
         if is_allowed && left > 0 && !is_empty && (left < replicas.len() || is_short) {
-            let (name, range, seq) = (meta.topic_display_name(topic), id.range.seq.0, id.seq.0);
+            let name = meta.topic_display_name(topic);
+            let range = id.range.seq.0;
+            let seq = id.seq.0;
             let problem = format!("segment {range}/{seq} of topic {name} is not fully replicated yet");
             return Progress { checked, problem: Some(problem) };
         }

@@ -223,7 +223,9 @@ mod tests {
         assert_eq!(after_repair(&[1, 7, 8], &[1, 2], &[]), nodes(&[1, 2, 7]));
         // With no other active node, there is no replacement to wait for.
         let set = |ids: &[u128]| ids.iter().copied().map(NodeId).collect::<SortedSet<_>>();
-        let (members, eligible, draining) = (set(&[1, 2]), set(&[1, 2]), set(&[7]));
+        let members = set(&[1, 2]);
+        let eligible = set(&[1, 2]);
+        let draining = set(&[7]);
         let view = NodeView { members, eligible, draining, active_count: 2, ..NodeView::default() };
         assert_eq!(repair_members(Item::Cluster, &nodes(&[1, 2, 7]), &view, 3, None), nodes(&[1, 2]));
     }

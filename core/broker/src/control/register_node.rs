@@ -56,7 +56,8 @@ impl Registrar {
 
 /// This node's registration, according to its local metadata.
 pub(crate) fn registration(ctx: &Context) -> Registration {
-    let (config, state) = (&ctx.rt.config, ctx.meta.cluster());
+    let config = &ctx.rt.config;
+    let state = ctx.meta.cluster();
     if state.is_node_removed(config.node) {
         return Registration::Removed;
     }
@@ -83,7 +84,8 @@ fn registration_conflict(ctx: &Context) -> Option<RegistrationConflict> {
 }
 
 fn next_registration_command(ctx: &Context) -> Option<Command> {
-    let (node, local) = (ctx.rt.config.node, &ctx.rt.config.identity);
+    let node = ctx.rt.config.node;
+    let local = &ctx.rt.config.identity;
     let state = ctx.meta.cluster();
     if state.is_node_removed(node) {
         return None;
@@ -112,7 +114,8 @@ fn next_registration_command(ctx: &Context) -> Option<Command> {
     if let Some(declaration) = ctx.meta.settings().missing_declaration(ctx.meta.cluster()) {
         return Some(declaration);
     }
-    let (addresses, incarnation) = (brokers::addresses_of(&ctx.rt.config.kafka), local.incarnation);
+    let addresses = brokers::addresses_of(&ctx.rt.config.kafka);
+    let incarnation = local.incarnation;
     if incarnation >= entry.incarnation && state.kafka_addresses(node).is_some_and(|old| *old != addresses) {
         return Some(Command::SetKafkaAddresses { node, incarnation, addresses });
     }

@@ -46,7 +46,8 @@ impl Upgrader {
 
 /// The groups with a local replica that is below the version it should have, each with that version.
 fn groups_behind(ctx: &Context) -> Vec<(VnodeId, Version)> {
-    let (config, state) = (&ctx.rt.config, ctx.meta.cluster());
+    let config = &ctx.rt.config;
+    let state = ctx.meta.cluster();
     let is_new = matches!(config.bootstrap, BootstrapMode::Create { .. }) && state.topology().is_none();
     let initial = initial_version(config);
     let cluster = (is_new && state.version() < initial).then_some((CLUSTER, initial));
@@ -67,7 +68,8 @@ pub(super) fn initial_flag(ctx: &Context) -> Option<cluster::Command> {
     let capabilities = state.nodes().map(|(node, entry)| {
         // A joining node that lacks the flag will be refused when it registers.
         let may_support = entry.state == cluster::NodeState::Joining || entry.flags.contains(flag);
-        let (incarnation, flags) = (entry.incarnation, vec![flag.into()]);
+        let incarnation = entry.incarnation;
+        let flags = vec![flag.into()];
         may_support.then_some(cluster::NodeCapabilities { node, incarnation, flags })
     });
     let capabilities = capabilities.collect::<Option<_>>()?;

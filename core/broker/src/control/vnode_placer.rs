@@ -114,7 +114,8 @@ pub(super) fn choose_vnode_members(
     view: &NodeView,
 ) -> Vec<NodeId> {
     let rf = ctx.rt.config.vnode_replicas.max(1);
-    let (item, rules) = (Item::Vnode(vnode), placement_rules::vnode_rules(&ctx.meta));
+    let item = Item::Vnode(vnode);
+    let rules = placement_rules::vnode_rules(&ctx.meta);
     let repair = |view: &NodeView| members::repair_members(item, current, view, rf, rules.domains.as_ref());
     let eligible = view.eligible.iter().copied().filter(|node| rules.allows(*node)).collect();
     let allowed = NodeView { eligible, ..view.clone() };
@@ -138,7 +139,8 @@ pub(super) fn choose_vnode_members(
 /// The moves from the current placement to the ideal one. Empty if no placement is possible.
 pub(crate) fn rebalance_plan(ctx: &Context) -> Vec<(Change, Vec<NodeId>)> {
     let Some(topology) = ctx.meta.cluster().topology() else { return Vec::new() };
-    let (rules, rf) = (placement_rules::vnode_rules(&ctx.meta), ctx.rt.config.vnode_replicas.max(1));
+    let rules = placement_rules::vnode_rules(&ctx.meta);
+    let rf = ctx.rt.config.vnode_replicas.max(1);
     let candidates = nodes::node_view(&ctx.rt, &ctx.meta).eligible;
     let eligible = best_nodes(&rules, &candidates, rf);
     let items: Vec<Item> = topology.ring.iter().map(|(vnode, _)| Item::Vnode(vnode)).collect();
@@ -167,7 +169,8 @@ pub(crate) fn rebalance_plan(ctx: &Context) -> Vec<(Change, Vec<NodeId>)> {
 /// Whether vnodes should move without an operator's request: they break a rule, or a node of a new cluster
 /// has none yet. Never while a node is unavailable.
 fn are_vnodes_misplaced(ctx: &Context) -> bool {
-    let (config, view) = (&ctx.rt.config, nodes::node_view(&ctx.rt, &ctx.meta));
+    let config = &ctx.rt.config;
+    let view = nodes::node_view(&ctx.rt, &ctx.meta);
     let Some((initial_nodes, ring)) = config.placement.initial_nodes.zip(ctx.meta.cluster().topology())
     else {
         return false;
@@ -175,7 +178,8 @@ fn are_vnodes_misplaced(ctx: &Context) -> bool {
     if !view.is_stable() {
         return false;
     }
-    let (rules, rf) = (placement_rules::vnode_rules(&ctx.meta), config.vnode_replicas.max(1));
+    let rules = placement_rules::vnode_rules(&ctx.meta);
+    let rf = config.vnode_replicas.max(1);
     let mut loads: SortedMap<NodeId, usize> =
         best_nodes(&rules, &view.eligible, rf).into_iter().map(|node| (node, 0)).collect();
     for node in ring.placements.values().flatten() {

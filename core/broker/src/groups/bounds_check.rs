@@ -71,7 +71,8 @@ impl BoundsChecks {
         if self.waiting.len() >= limits::GROUP_RPCS_MAX {
             return Err(Error::Overloaded);
         }
-        let (meta, mut unmeasured) = (&deps.ctx.meta, Vec::new());
+        let meta = &deps.ctx.meta;
+        let mut unmeasured = Vec::new();
         if matches!(held, Held::Reset(_))
             && let Ok(topic) = meta.resolve(key.topic)
         {
@@ -176,7 +177,8 @@ impl Groups {
             return deps.ctx.rt.after(RETRY_BACKOFF, GroupsTimer::BoundsCheck(id));
         };
         deps.ctx.rt.timers.cancel(GroupsTimer::BoundsCheck(id));
-        let (Check { key, held, .. }, bounds) = (check, &mut self.commits.bounds);
+        let Check { key, held, .. } = check;
+        let bounds = &mut self.commits.bounds;
         bounds.due.extend(bounds.first_in_line(id, &key));
         match (held, result) {
             (Held::Commit(cursor), Ok(())) => self.commits.resume(deps, &mut self.members, id, key, &cursor),

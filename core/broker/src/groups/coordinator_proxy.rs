@@ -77,7 +77,8 @@ impl Proxy {
             self.remove(&key, &member, Ok(()));
             return None;
         }
-        let (idle, leaving) = (remote.idle(now), remote.leaving);
+        let idle = remote.idle(now);
+        let leaving = remote.leaving;
         if remote.assignment.take_if(|cached| cached.expires_at <= now).is_some() {
             // The coordinator may have reassigned these ranges by now.
             self.changed.insert(key.clone());
@@ -268,7 +269,8 @@ impl Proxy {
     }
 
     fn activate(&mut self, ctx: &mut Context, key: &GroupKey, member: MemberName) {
-        let (now, topic) = (ctx.rt.now, key.topic);
+        let now = ctx.rt.now;
+        let topic = key.topic;
         let Some(remote) = self.get_mut(key, &member) else { return };
         let Some(staged) = &remote.staged else { return };
         let is_local = ctx.meta.holds_positions(topic);

@@ -87,7 +87,8 @@ impl Members {
         key: &GroupKey,
         member: &MemberName,
     ) -> Result<bool, Reason> {
-        let (is_coordinator, now) = (self.coordinates(ctx, key), ctx.rt.now);
+        let is_coordinator = self.coordinates(ctx, key);
+        let now = ctx.rt.now;
         if is_coordinator && self.assume_coordination(ctx, key, Generation(0)) {
             self.coordinator.join_group(&self.local.env(ctx), key, member)?;
             return Ok(true);

@@ -165,7 +165,8 @@ impl Groups {
                 self.subscribe(deps, id, session, request, limits::SHARED_PUSH_BYTES_MAX)
             }
             Request::AckStream { stream, cursor, count, held_ms } => {
-                let (members, ack) = (&mut self.members, (cursor.as_ref(), count));
+                let members = &mut self.members;
+                let ack = (cursor.as_ref(), count);
                 self.streams
                     .note_progress(deps, members, RequestId { number: stream, ..id }, held_ms)
                     .and_then(|()| self.streams.ack_stream(deps, members, &mut self.commits, id, stream, ack))

@@ -90,7 +90,8 @@ impl PositionQueries {
         if self.queries.contains_key(key) {
             return false;
         }
-        let (ticket, deadline) = (self.next_ticket, ctx.rt.now.plus(CATCH_UP_TIMEOUT));
+        let ticket = self.next_ticket;
+        let deadline = ctx.rt.now.plus(CATCH_UP_TIMEOUT);
         self.next_ticket += 1;
         self.queries.insert(key.clone(), Query { ticket, deadline, waiting: Vec::new(), queued: Vec::new() });
         request_positions(ctx, key.clone());
@@ -143,7 +144,8 @@ impl Groups {
             }
             _ => return None,
         };
-        let (name, group) = (name.as_ref()?, group.as_deref()?);
+        let name = name.as_ref()?;
+        let group = group.as_deref()?;
         let topic = ctx.meta.topic(name).filter(|topic| !ctx.meta.holds_positions(*topic))?;
         let key_of = |group: &[u8]| Some(GroupKey { topic, group: GroupName::new(group).ok()? });
         let key = key_of(group)?;
@@ -163,7 +165,8 @@ impl Groups {
     }
 
     pub(super) fn on_positions_reply(&mut self, deps: &mut Deps<'_>, key: GroupKey, result: CallResult) {
-        let (ctx, query) = (&mut *deps.ctx, &self.members.proxy.positions.queries[&key]);
+        let ctx = &mut *deps.ctx;
+        let query = &self.members.proxy.positions.queries[&key];
         if let Err(absent) = ctx.meta.resolve(key.topic) {
             return self.finish_query(deps, &key, Err(absent_reason(absent)));
         }

@@ -149,7 +149,8 @@ impl Skips {
         else {
             return;
         };
-        let (mut job, ctx) = (self.reading.remove(&id).expect("it has just been read"), &mut *deps.ctx);
+        let mut job = self.reading.remove(&id).expect("it has just been read");
+        let ctx = &mut *deps.ctx;
         match outcome {
             Err(reason) => ctx.reply(id, Err(reason)),
             Ok(Outcome::Passed) => ctx.reply(id, Ok(Payload::Skipped(None))),

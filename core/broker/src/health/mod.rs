@@ -233,7 +233,8 @@ impl Health {
         self.volumes.tick();
         self.judge_speed(ctx);
         ctx.rt.space.was_cluster_full = nodes::is_cluster_full(&ctx.rt, &ctx.meta);
-        let (local, ticks) = (self.next_heartbeat(ctx), self.ticks);
+        let local = self.next_heartbeat(ctx);
+        let ticks = self.ticks;
         if local.withdrawn != self.is_withdrawn() {
             let reason = local.fault.clone().filter(|_| local.withdrawn);
             let event = reason.map_or(HealthLogEvent::Returned, |reason| HealthLogEvent::Withdrew { reason });
@@ -246,7 +247,8 @@ impl Health {
             peer.silent_ticks = peer.silent_ticks.saturating_add(peer.closed_at.is_none().into());
             peer.closed_at.is_none_or(|at| ticks - at < u64::from(STALL_TICKS))
         });
-        let (peers, withdrawn) = (self.peers.iter_mut(), self.local.withdrawn);
+        let peers = self.peers.iter_mut();
+        let withdrawn = self.local.withdrawn;
         peers.filter_map(|(node, peer)| Some((*node, peer.update_service(ctx, *node, withdrawn)?))).collect()
     }
 
@@ -291,7 +293,8 @@ impl Health {
         let stopped = || format!("the Raft log in {raft_dir} stopped after a failed write");
         let raft = self.volumes.fault(Volume::Raft, raft_dir).or_else(|| raft_log_failed.then(stopped));
         let faults: Vec<String> = self.volumes.fault(Volume::Log, log_dir).into_iter().chain(raft).collect();
-        let (now, mut fault) = (self.ticks, self.local.fault.clone());
+        let now = self.ticks;
+        let mut fault = self.local.fault.clone();
         if !faults.is_empty() {
             self.fault_ticks = Some((self.fault_ticks.map_or(now, |(first, _)| first), now));
             fault = Some(faults.join("; ").chars().take(Heartbeat::FAULT_BYTES_MAX / 4).collect());

@@ -100,7 +100,8 @@ mod tests {
     /// The seconds until the verdict changes, within ten minutes.
     fn changes_after(speed: &mut Speed, own: impl Fn(u32) -> u64, peers: &[Option<u32>]) -> Option<u32> {
         let report = |fsync_ms| DiskSpeed { fsync_ms, is_slow: false };
-        let (peers, before) = (Vec::from_iter(peers.iter().map(|ms| ms.map(report))), speed.is_slow());
+        let peers = Vec::from_iter(peers.iter().map(|ms| ms.map(report)));
+        let before = speed.is_slow();
         (1..600 * TICKS_PER_SECOND).map(|tick| tick / TICKS_PER_SECOND).find(|second| {
             speed.on_timed([Duration::ZERO, Duration::from_millis(own(*second))]);
             speed.tick(&peers);
@@ -110,7 +111,8 @@ mod tests {
 
     #[test]
     fn only_a_lasting_outlier_is_slow() {
-        let (fast, slow) = (Some(2), Some(600));
+        let fast = Some(2);
+        let slow = Some(600);
         let after = |own, peers: &[_]| changes_after(&mut Speed::default(), |_| own, peers);
         assert_eq!(after(1000, &[fast, fast]), Some(5));
         assert_eq!(after(1000, &[slow, fast, fast, fast]), Some(5));
@@ -126,7 +128,8 @@ mod tests {
 
     #[test]
     fn each_relapse_doubles_the_recovery() {
-        let (mut speed, peers) = (Speed::default(), [Some(2); 2]);
+        let mut speed = Speed::default();
+        let peers = [Some(2); 2];
         for seconds in [10, 20, 40, 80, 160, 320, 320] {
             assert_eq!(changes_after(&mut speed, |_| 200, &peers), Some(5));
             assert_eq!(changes_after(&mut speed, |_| 150, &peers), None);

@@ -93,7 +93,8 @@ mod tests {
     #[test]
     fn slow_fsyncs_extend_the_timeout_unless_they_hang_too() {
         let seconds_until_hung = |fsync_time: fn(Duration) -> Duration| {
-            let (mut volumes, mut elapsed) = (Volumes::default(), Duration::ZERO);
+            let mut volumes = Volumes::default();
+            let mut elapsed = Duration::ZERO;
             volumes.0[0].in_flight.insert(JobId(1));
             while !volumes.is_hung(Volume::Log) {
                 volumes.on_timed([fsync_time(elapsed), Duration::ZERO]);

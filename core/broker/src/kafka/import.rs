@@ -50,7 +50,8 @@ fn start(
     request: Request,
 ) -> Result<(), Reason> {
     let (topic, row) = resolve(&deps.ctx.meta, &request)?;
-    let (count, can_trim) = (row.partition_count() as u32, row.settings.expires_records());
+    let count = row.partition_count() as u32;
+    let can_trim = row.settings.expires_records();
     let chain = |partition| deps.ctx.meta.state_for(topic).chain(topic, partition).ok_or(Reason::NoSuchRange);
     match request.op {
         Op::Append(_, it) if it.frames.is_empty() => deps.ctx.reply(id, Ok(Payload::Stored(0))),
@@ -61,7 +62,8 @@ fn start(
         }
         Op::Step(Step::Ends) => fetches.list_checkpoints(deps, (id, session), topic, count),
         Op::Step(Step::Read { partition, from }) => {
-            let (span, bytes_max) = (Some(chain(partition)?.span()), READ_BYTES);
+            let span = Some(chain(partition)?.span());
+            let bytes_max = READ_BYTES;
             let partitions =
                 vec![PartitionFetch { topic, partition, offset: from.0, bytes_max, span, continues: false }];
             // Without a wait, the reply would be empty until the records are downloaded.

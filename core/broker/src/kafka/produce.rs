@@ -132,7 +132,8 @@ impl Produces {
             .collect();
         self.requests.insert(id, Progress { topic, batches: unanswered, remaining: batches.len() });
         for (index, (number, batch)) in (0..).zip(batches) {
-            let (id, partition) = ((id, index), (topic, number));
+            let id = (id, index);
+            let partition = (topic, number);
             let checked = rules.check(number, &batch);
             let records = batch.into_records(&session.user);
             let target = match checked {
@@ -356,7 +357,8 @@ struct Rules {
 
 impl Rules {
     fn of(topic: &Topic, now: WallTime) -> Self {
-        let (settings, now) = (&topic.settings, now.0.cast_signed());
+        let settings = &topic.settings;
+        let now = now.0.cast_signed();
         let limit = |name| settings.get(name).filter(|_| !settings.uses_append_time())?.parse::<i64>().ok();
         Self {
             life: topic.life,

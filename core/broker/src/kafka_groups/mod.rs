@@ -212,14 +212,17 @@ impl KafkaGroups {
     ) -> T {
         let room = self.room(ctx, &self.groups[name].topic, &self.groups[name].payer);
         let group = self.groups.get_mut(name).expect("looked up above");
-        let (now, rng) = (ctx.rt.now, Rng::new(ctx.rt.random() as u64));
-        let (config, effects) = (&ctx.rt.config.kafka, Effects::default());
+        let now = ctx.rt.now;
+        let rng = Rng::new(ctx.rt.random() as u64);
+        let config = &ctx.rt.config.kafka;
+        let effects = Effects::default();
         let mut step = Step { now, room, rng, config, topics: &self.watches, effects };
         let result = work(&mut group.machine, &mut step);
         let mut effects = step.effects;
         if self.watches.follow(ctx, name, group.machine.roster_mut()) {
             group.used.add(group.machine.roster().topics(), room);
-            let (rng, config) = (Rng::new(ctx.rt.random() as u64), &ctx.rt.config.kafka);
+            let rng = Rng::new(ctx.rt.random() as u64);
+            let config = &ctx.rt.config.kafka;
             let mut step = Step { now, room, rng, config, topics: &self.watches, effects };
             group.machine.on_topics_changed(&mut step);
             effects = step.effects;

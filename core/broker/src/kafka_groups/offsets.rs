@@ -130,7 +130,8 @@ impl KafkaGroups {
         let partitions_seen = self.groups[group].splits.fewest_partitions(name);
         let question = by.transaction.map(|InTransaction { producer, may_add }| {
             let write = Some(Write { epoch: producer.epoch, user: session.user.clone(), may_add });
-            let (name, part) = (name.clone(), Part::Offsets(group.clone()));
+            let name = name.clone();
+            let part = Part::Offsets(group.clone());
             Box::new(Question { producer: producer.id, topic, name, part, write, overdue: None })
         });
         let call = Accepted {
@@ -233,7 +234,8 @@ impl KafkaGroups {
             Answer::Open { number, .. } => {
                 let hold = OffsetsStep::Hold(change.user.clone());
                 change.changes.0.transaction = Some((TransactionKey { producer, number }, hold));
-                let (target, tag) = (Target::Topic(change.call.topic), KafkaGroupsCall::Commit(sequence));
+                let target = Target::Topic(change.call.topic);
+                let tag = KafkaGroupsCall::Commit(sequence);
                 ctx.call_leader(target, change.message(), Retry::IfNotExecuted, tag);
                 let group = change.group.clone();
                 if Some(change.epoch) == self.epoch(&group) {
@@ -265,7 +267,8 @@ impl KafkaGroups {
             if !(is_fresh && topic.is_some_and(|it| it.is_current(ctx, &change.coordinator))) {
                 self.finish_change(ctx, sequence, Some(GroupError::NotCoordinator));
             } else if !change.is_stored {
-                let (commit, tag) = (change.message(), KafkaGroupsCall::Commit(sequence));
+                let commit = change.message();
+                let tag = KafkaGroupsCall::Commit(sequence);
                 ctx.call_leader(Target::Topic(change.call.topic), commit, Retry::IfNotExecuted, tag);
             } else {
                 self.finish_change(ctx, sequence, None);
@@ -308,7 +311,8 @@ impl KafkaGroups {
 
     /// Answers `Message::KafkaGroup`, without creating a coordinator topic for it.
     pub(crate) fn report(&self, ctx: &Context, name: &GroupName, topic: &TopicName) -> Message {
-        let (vnode, coordinator) = (coordinator_vnode(&ctx.meta, name), name.coordinator_topic());
+        let vnode = coordinator_vnode(&ctx.meta, name);
+        let coordinator = name.coordinator_topic();
         let row =
             ctx.meta.vnode_state(vnode).coordinator(&coordinator).and_then(|(_, rows)| rows.group(name));
         let leads = leadership::leadership(ctx, &coordinator).is_some();

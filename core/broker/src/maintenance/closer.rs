@@ -113,7 +113,8 @@ impl Closer {
         let is_sealed = ctx.meta.state_for(topic).active_segments_of(topic).next().is_none();
         let mut deletes = matches!(life, Some(Life::Deleting { .. }));
         let mut forces = false;
-        let (undone, at) = (job.undone, ctx.rt.wall);
+        let undone = job.undone;
+        let at = ctx.rt.wall;
         let mut purges = ctx.rt.config.retention.trash.is_zero();
         purges |= ctx.meta.stored(topic).is_some_and(|row| row.deletions.purges);
         job.requests.retain(|&(id, closure, deadline)| {

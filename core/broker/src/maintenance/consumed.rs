@@ -17,7 +17,8 @@ pub(super) fn consumed_by_all(vnode: &Vnode, id: RangeId, range: &Range) -> Opti
 
 /// The offset below which one group has committed the range. `positions` must be sorted and disjoint.
 fn consumed_up_to(positions: &[SpanPosition], id: RangeId, span: KeySpan) -> Offset {
-    let (mut consumed, mut covered) = (Offset(u64::MAX), span.start());
+    let mut consumed = Offset(u64::MAX);
+    let mut covered = span.start();
     let first = positions.partition_point(|position| position.span.end() <= span.start());
     for position in positions[first..].iter().take_while(|position| position.span.start() < span.end()) {
         if position.span.start() > covered || position.range < id.seq {

@@ -31,7 +31,8 @@ pub(crate) struct Loss {
 
 /// What the next sweep would delete of a topic that is about to be restored, if `policy` defined its policy.
 pub(crate) fn preview_expiry(ctx: &Context, export: Export, policy: Option<&Policy>) -> Expiry {
-    let (defaults, (topic, row)) = (&ctx.rt.config.retention, export.topic());
+    let defaults = &ctx.rt.config.retention;
+    let (topic, row) = export.topic();
     let limits = match policy {
         Some(policy) => {
             Bounds::of(&ctx.meta.defaults().layers(Binding::Defined(policy), &row.settings).resolve())
@@ -78,7 +79,8 @@ pub(crate) fn preview_loss(
     active: &ActiveSizes,
     ahead: Duration,
 ) -> Loss {
-    let (mut budgets, topic_budget) = (Budgets::default(), Limits { node: None, ..limits.budgets });
+    let mut budgets = Budgets::default();
+    let topic_budget = Limits { node: None, ..limits.budgets };
     let ahead_ms = ahead.as_millis().try_into().unwrap_or(u64::MAX);
     let age_ms = |_, at: WallTime| ctx.rt.wall.0.saturating_add(ahead_ms).saturating_sub(at.0);
     let as_sealed = |id: SegmentId, segment: &Segment, at: WallTime| {

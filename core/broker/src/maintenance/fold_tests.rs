@@ -31,7 +31,8 @@ impl Log {
         log.apply(&Command::SplitRange { range: RangeId { topic: TOPIC, seq: RangeSeq(0) } });
         log.apply(&Command::BeginRound { round: 1 });
         for (at, &(range, byte_size)) in (0..).map(WallTime).zip(segments) {
-            let (range, remote) = (RANGES[range], log.remote(0));
+            let range = RANGES[range];
+            let remote = log.remote(0);
             let start = log.vnode.range(range).unwrap().sealed_end;
             let segment = SegmentId { range, seq: SegmentSeq(start.0) };
             let replicas = vec![NodeId(1)];
@@ -65,8 +66,8 @@ impl Log {
     }
 
     fn remote(&self, depth: u8) -> Remote {
-        let (upload, index) =
-            (UploadName { random: self.applied.into(), round: 1 }, Span { part: 0, position: 0, len: 1 });
+        let upload = UploadName { random: self.applied.into(), round: 1 };
+        let index = Span { part: 0, position: 0, len: 1 };
         Remote {
             upload,
             index,
@@ -105,7 +106,8 @@ impl Log {
     fn retained(mut self, count: usize, bounds: Bounds) -> [Option<Segment>; 2] {
         loop {
             self.settle(count);
-            let (mut budgets, before) = (Budgets::default(), self.applied);
+            let mut budgets = Budgets::default();
+            let before = self.applied;
             RANGES.into_iter().for_each(|range| self.measure(&mut budgets, range, bounds.budgets));
             for range in RANGES {
                 let end = budgets.evicted_end(&self.vnode, range, bounds.budgets, usize::MAX).unwrap();
@@ -149,8 +151,10 @@ proptest! {
 
 #[test]
 fn rows_that_are_unfolded_during_a_measurement_count_once() {
-    let (unfolded, limits) = (Log::new(&[(0, 1); 258]), Limits { topic: Some(258), node: None });
-    let (mut folded, mut budgets) = (unfolded.clone(), Budgets::default());
+    let unfolded = Log::new(&[(0, 1); 258]);
+    let limits = Limits { topic: Some(258), node: None };
+    let mut folded = unfolded.clone();
+    let mut budgets = Budgets::default();
     folded.settle(4);
     assert_eq!(
         Vec::from_iter(folded.vnode.segments_of(RANGES[0]).map(|(_, row)| row.fold_depth())),
@@ -178,7 +182,8 @@ fn preview_estimates_the_part_of_a_folded_row_that_expires() {
 #[test]
 fn late_fold_is_refused() {
     let mut log = Log::new(&[(0, 1); 4]);
-    let (fold, mut later) = (log.next_step(RANGES[0], 2).unwrap(), log.clone());
+    let fold = log.next_step(RANGES[0], 2).unwrap();
+    let mut later = log.clone();
     log.apply(&fold);
     assert_eq!(log.try_apply(&fold), Some(Refusal::StaleRemote));
     later.apply(&Command::BeginRound { round: 3 });

@@ -154,8 +154,9 @@ impl OrphanGc {
         if ctx.rt.config.orphans == OrphanPolicy::Off {
             return;
         }
-        let (store, mut budget, mut listed) =
-            (ctx.replicas.store(), ctx.rt.config.scan_batch_max, Vec::new());
+        let store = ctx.replicas.store();
+        let mut budget = ctx.rt.config.scan_batch_max;
+        let mut listed = Vec::new();
         let replicas = |after| store.replicas_after(after);
         let is_finished = self.scan.step(&mut budget, replicas, |segment, _| {
             listed.push(segment);
@@ -215,14 +216,16 @@ impl OrphanGc {
 
     /// Logs new orphans and removes those whose grace period has passed.
     fn sweep_orphans(&mut self, ctx: &mut Context, suspects: &SortedSet<SegmentId>) {
-        let (now, config) = (ctx.rt.now, ctx.rt.config.orphan_sweep.clone());
+        let now = ctx.rt.now;
+        let config = ctx.rt.config.orphan_sweep.clone();
         let orphans: SortedSet<SegmentId> =
             suspects.iter().copied().filter(|segment| self.is_orphan(ctx, *segment)).collect();
         let previous = std::mem::take(&mut self.candidates);
         let is_new = orphans.iter().any(|segment| !previous.contains_key(segment));
         if is_new {
             let removing = orphans.iter().all(|segment| may_delete_orphan(ctx, *segment));
-            let (replicas, names) = (orphans.len(), names(orphans.iter()));
+            let replicas = orphans.len();
+            let names = names(orphans.iter());
             ctx.log(LogEvent::OrphansFound { replicas, names, removing });
         }
         let candidate = |segment: &SegmentId| {
@@ -417,7 +420,8 @@ fn may_delete_orphan(ctx: &Context, segment: SegmentId) -> bool {
         OrphanPolicy::Delete => true,
         // This includes deleted topics that this process has seen in a snapshot or log entry.
         OrphanPolicy::Known => {
-            let (meta, topic) = (&ctx.meta, segment.range.topic);
+            let meta = &ctx.meta;
+            let topic = segment.range.topic;
             (meta.owner_of(topic).is_some() || meta.has_tombstone(topic))
                 && (is_below_range_start(ctx, segment) || is_left_by_compaction(ctx, segment))
         }

@@ -35,10 +35,12 @@ impl RangeRemoval {
 
     pub(super) fn step(&mut self, ctx: &mut Context) {
         let Some(mut scan) = self.scan.take() else { return };
-        let (mut budget, mut commands) = (ctx.rt.config.scan_batch_max, Vec::new());
+        let mut budget = ctx.rt.config.scan_batch_max;
+        let mut commands = Vec::new();
         let ranges = |after| ctx.raft.led_ranges_after(&ctx.meta, after);
         let is_finished = scan.step(&mut budget, ranges, |(group, id), range| {
-            let (vnode, topic) = (ctx.meta.vnode_state(group), id.topic);
+            let vnode = ctx.meta.vnode_state(group);
+            let topic = id.topic;
             if range.is_leaf() {
                 return Visit::Cost(1);
             }

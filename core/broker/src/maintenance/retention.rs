@@ -183,7 +183,8 @@ impl Retention {
     }
 
     fn measure(&mut self, ctx: &mut Context, mut scan: Scan<(VnodeId, SegmentId)>) {
-        let (meta, defaults) = (&ctx.meta, &ctx.rt.config.retention);
+        let meta = &ctx.meta;
+        let defaults = &ctx.rt.config.retention;
         let has_topic_budgets = defaults.topic_bytes_max.is_some()
             || self.has_own_budgets
             || meta.cluster().policies().any(|(_, policy)| policy.number(RETENTION_TOPIC_BYTES).is_some());
@@ -211,9 +212,11 @@ impl Retention {
     }
 
     fn expire(&mut self, ctx: &mut Context, mut scan: Scan<(VnodeId, RangeId)>) {
-        let (capacity, mut budget) = (EXPIRING_MAX - self.expiring.len(), ITEMS_PER_STEP);
+        let capacity = EXPIRING_MAX - self.expiring.len();
+        let mut budget = ITEMS_PER_STEP;
         let mut last_topic = scan.last().map(|(_, range)| range.topic);
-        let (mut topics, mut to_expire) = (Vec::new(), Vec::new());
+        let mut topics = Vec::new();
+        let mut to_expire = Vec::new();
         let ranges = |after| ctx.raft.led_ranges_after(&ctx.meta, after);
         let is_finished = scan.step(&mut budget, ranges, |(_, range), _| {
             if last_topic.replace(range.topic) != Some(range.topic) {
@@ -302,7 +305,8 @@ impl Retention {
         let read = row.and_then(|row| consumed_by_all(vnode, range, row)).unwrap_or(Offset::ZERO);
         // A segment that is dated in the future is at least as old as the next one that is not, and as the
         // first sweep that saw it.
-        let (mut next_seal, mut least_ages) = (ctx.rt.wall, SortedMap::new());
+        let mut next_seal = ctx.rt.wall;
+        let mut least_ages = SortedMap::new();
         for (index, (id, segment)) in segments.iter().enumerate().rev() {
             let Some(at) = segment.sealed_at() else { continue };
             if ctx.rt.is_future(at) || self.future_since.contains_key(id) {

@@ -89,7 +89,8 @@ impl Trash {
 
     /// The first cause that calls for a purge, and its topics.
     fn choose(&mut self, ctx: &Context) -> Option<(&'static str, Vec<TopicId>)> {
-        let (config, meta) = (&ctx.rt.config, &ctx.meta);
+        let config = &ctx.rt.config;
+        let meta = &ctx.meta;
         let local_bytes = |state: &Vnode, topic| state.bytes_on(config.node, topic).map_or(0, |it| it.max(1));
         let mut found = vec![
             ("volume_full", oldest(ctx, self.missing_space(ctx), local_bytes)),

@@ -47,7 +47,8 @@ pub(super) struct Applier<'a> {
 impl Applier<'_> {
     /// Applies an entry committed by the local replica.
     pub(super) fn apply(&mut self, group: VnodeId, entry: Entry, proposal: Option<ProposalId>) {
-        let (index, (origin, command, is_stale)) = (entry.index, decode_entry(&entry));
+        let index = entry.index;
+        let (origin, command, is_stale) = decode_entry(&entry);
         let mut outcome = None;
         if group == CLUSTER {
             let applied = self.meta.cluster_machine_mut().apply(self.supported, index, Some(&command));
@@ -75,7 +76,8 @@ impl Applier<'_> {
         if entry.data.is_empty() {
             return;
         }
-        let (index, (origin, command, is_stale)) = (entry.index, decode_entry(&entry));
+        let index = entry.index;
+        let (origin, command, is_stale) = decode_entry(&entry);
         if group == CLUSTER {
             if let Some(applied) =
                 self.meta.cluster_machine_mut().apply_observed(self.supported, index, Some(&command))

@@ -140,7 +140,8 @@ impl Barriers {
 
     /// Finishes each barrier that has succeeded or cannot succeed soon.
     pub(super) fn complete(&mut self, env: &mut Env<'_>) {
-        let (meta, raft) = (env.meta, &*env.raft);
+        let meta = env.meta;
+        let raft = &*env.raft;
         let finished = self.pending.iter().filter_map(|(tag, groups)| {
             let confirmed = groups.iter().all(|(group, stage)| match stage {
                 Stage::AwaitingApply(index) => raft.applied_index(meta, *group) >= *index,

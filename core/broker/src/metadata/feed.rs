@@ -122,7 +122,8 @@ impl Feeds {
         let Some(feed) = self.vnodes.get_mut(&vnode) else { return };
         let mut polls = std::mem::take(&mut feed.polls);
         let applied = can_feed(meta, raft, vnode).then(|| raft.applied_index(meta, vnode));
-        let (feed, state) = (&self.vnodes[&vnode], meta.vnode_state(vnode));
+        let feed = &self.vnodes[&vnode];
+        let state = meta.vnode_state(vnode);
         polls.retain(|node, poll| {
             let is_expired = poll.deadline <= rt.now;
             let reply = match applied {
@@ -169,7 +170,8 @@ impl Feed {
     }
 
     fn reply(&self, state: &Vnode, node: NodeId, poll: &Poll, through: RaftIndex) -> FollowReply {
-        let (request, is_reset) = (&poll.request, poll.checked < self.start);
+        let request = &poll.request;
+        let is_reset = poll.checked < self.start;
         let ids_of = |key: &TopicKey| selected_by(state, key);
         let mut topics: SortedSet<TopicId> = request.missing.iter().flat_map(ids_of).collect();
         let mut entries = Vec::new();

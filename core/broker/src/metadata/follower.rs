@@ -191,7 +191,8 @@ impl Follower {
             return;
         }
         let Self { wanted, sweep, asked, over_limit, .. } = self;
-        let (mut budget, mut idle) = (rt.config.scan_batch_max, Vec::new());
+        let mut budget = rt.config.scan_batch_max;
+        let mut idle = Vec::new();
         let keys =
             wanted.range_mut((sweep.last().map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
         let keys_after = |_| keys.map(|(key, is_used)| (key.clone(), is_used));
@@ -343,7 +344,8 @@ impl Follower {
         vnode: VnodeId,
         tokens: Tokens,
     ) {
-        let (state, mut view) = (meta.vnode_state(vnode), View::default());
+        let state = meta.vnode_state(vnode);
+        let mut view = View::default();
         view.tokens = tokens;
         let keys = self.wanted.keys().filter(|key| view.may_hold(key));
         let loaded = keys.take(Follow::KEYS_MAX).cloned().collect();
@@ -413,7 +415,8 @@ impl Follower {
         meta.take_migrated_out().iter().for_each(|name| self.want_name(meta, name));
         self.poll_views(rt, meta, raft);
         for group in self.observer.due(rt.now) {
-            let (applied, is_partial) = (raft.applied_index(meta, group), meta.is_partial(group));
+            let applied = raft.applied_index(meta, group);
+            let is_partial = meta.is_partial(group);
             let from = if is_partial { applied.max(RaftIndex(1)) } else { applied.next() };
             self.observer.poll(group, from, &raft.candidates(meta, group), |to, mut request| {
                 if is_partial {
@@ -453,7 +456,8 @@ impl Follower {
         let view = self.views.get_mut(&vnode)?;
         let poll = view.take_poll(rpc)?;
         self.views_to_poll.insert(vnode);
-        let (applied, through) = (meta.last_command(vnode), meta.selections()[&vnode].through);
+        let applied = meta.last_command(vnode);
+        let through = meta.selections()[&vnode].through;
         match response {
             Some(Message::FollowReply(FollowReply::Changes(changes))) if changes.through >= through => {
                 match Vnode::decode_snapshot_up_to(rt.config.build.version(), changes.rows.clone()) {

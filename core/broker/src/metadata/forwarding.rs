@@ -52,7 +52,8 @@ impl ProposalForwarder {
             let request = Message::Propose(Propose { vnode, fence: None, command: entry.clone() });
             let tag = MetadataCall::Propose(vnode, number).into();
             let call = calls.start(env, Target::Group(vnode), request, Retry::IfNotExecuted, tag);
-            let (deadline, stage) = (env.rt.now.plus(PROPOSAL_TIMEOUT), Stage::Calling(call));
+            let deadline = env.rt.now.plus(PROPOSAL_TIMEOUT);
+            let stage = Stage::Calling(call);
             self.proposals.insert(key, ForwardedProposal { entry, deadline, stage, outcome: Bytes::new() });
         }
     }

@@ -142,13 +142,16 @@ impl LeaderCalls {
         tag: tags::Call,
     ) -> CallNumber {
         self.last.0 += 1;
-        let (number, count) = (self.last, self.counts.entry(request.kind().number()).or_default());
+        let number = self.last;
+        let count = self.counts.entry(request.kind().number()).or_default();
         if *count >= limits::LEADER_CALLS_MAX {
             env.rt.continue_with(Completion::Call(Box::new((tag, Err(CallError::Overloaded)))));
             return number;
         }
         *count += 1;
-        let (deadline, next, failure) = (env.rt.now.plus(timeouts(&tag).0), Next::First, CallError::NoLeader);
+        let deadline = env.rt.now.plus(timeouts(&tag).0);
+        let next = Next::First;
+        let failure = CallError::NoLeader;
         let call = Call { target, request, retry, tag, deadline, next, redirects: 0, guess: None, failure };
         self.lanes.extend(call.lane().map(|lane| (lane, number)));
         self.calls.insert(number, call);
@@ -204,7 +207,8 @@ impl LeaderCalls {
     /// Sends a call that has no attempt in flight, fails it, or leaves it idle.
     fn advance(&mut self, env: &mut Env<'_>, number: CallNumber) {
         let has_turn = self.has_turn(number);
-        let (now, call) = (env.rt.now, self.calls.get_mut(&number).expect("an idle call exists"));
+        let now = env.rt.now;
+        let call = self.calls.get_mut(&number).expect("an idle call exists");
         let gives_up = call.deadline <= now || call.next == Next::Never || call.is_hopeless(env);
         let (to, wake_at) = match call.next {
             Next::After(at) if at > now => (None, Some(at)),
@@ -272,7 +276,8 @@ impl Call {
 
     /// The node for the next attempt: the leader if it is known and connected, or else each peer in turn.
     fn route(&mut self, env: &Env<'_>, misses: &SortedMap<VnodeId, NodeId>) -> Option<NodeId> {
-        let (group, raft) = (self.target.group(env.meta)?, &*env.raft);
+        let group = self.target.group(env.meta)?;
+        let raft = &*env.raft;
         // No node accepts a proposal during a leadership transfer, and a removed vnode would strand it.
         if matches!(self.request, Message::Propose(_))
             && (raft.group(group).is_some_and(raft::Group::is_transferring_leadership)
@@ -290,7 +295,8 @@ impl Call {
             let searches_all = matches!(self.request, Message::ReadIndex { .. });
             let miss =
                 misses.get(&group).filter(|node| searches_all || env.meta.placement(group).contains(node));
-            let (last, peers) = (self.guess.or(miss.copied()), raft.candidates(env.meta, group));
+            let last = self.guess.or(miss.copied());
+            let peers = raft.candidates(env.meta, group);
             self.guess =
                 peers.iter().skip_while(|node| Some(**node) != last).nth(1).or(peers.first()).copied();
             self.guess

@@ -39,7 +39,8 @@ impl NodeView {
 }
 
 pub(crate) fn node_view(rt: &Runtime, meta: &Catalog) -> NodeView {
-    let (liveness, now) = (&rt.liveness, rt.now);
+    let liveness = &rt.liveness;
+    let now = rt.now;
     let mut view = NodeView::default();
     for (id, node) in meta.cluster().nodes() {
         match node.state {

@@ -42,7 +42,9 @@ impl Origin {
     /// Splits an entry into its header and command.
     pub(crate) fn decode_entry(entry: &Bytes) -> Result<(Self, Bytes), Error> {
         let mut reader = Reader::new(entry.clone());
-        let (node, incarnation, number) = (NodeId(reader.u128()?), reader.u64()?, reader.u64()?);
+        let node = NodeId(reader.u128()?);
+        let incarnation = reader.u64()?;
+        let number = reader.u64()?;
         let leader_term = Some(Term(reader.u64()?)).filter(|term| *term > Term::default());
         let origin = Self { node, incarnation, number, leader_term };
         let command = reader.take(reader.remaining())?;

@@ -90,7 +90,8 @@ impl View {
             return;
         }
         let Some(node) = self.source_for(meta, raft, vnode) else { return };
-        let (missing, until) = (self.missing.clone(), self.until);
+        let missing = self.missing.clone();
+        let until = self.until;
         let wait_ms = if is_urgent { URGENT_WAIT_MS } else { IDLE_WAIT_MS * meta.selections().len() as u32 };
         let request = Follow {
             vnode,

@@ -115,7 +115,8 @@ pub(crate) fn placement_warnings(meta: &Catalog, config: &TopicConfig) -> Vec<St
     let factor = config.replicas.value;
     let active: Vec<NodeId> = active_nodes(meta).collect();
     let best = rules.choose(&active, factor);
-    let (cost, mut warnings) = (rules.cost(&best), Vec::new());
+    let cost = rules.cost(&best);
+    let mut warnings = Vec::new();
     let effect = |is_refused: bool| if is_refused { "; writes are refused" } else { "" };
     let too_few = |count: usize, selector: &Selector| match count {
         0 => format!("no node satisfies \"{selector}\""),
@@ -133,7 +134,8 @@ pub(crate) fn placement_warnings(meta: &Catalog, config: &TopicConfig) -> Vec<St
     if let Some(key) = own_spread.filter(|_| rules.domains == Some(Domains::default())) {
         warnings.push(format!("no node has the attribute \"{key}\", so replicas are not spread"));
     }
-    let (min, effect) = (rules.min_domains, effect(rules.strict_domains));
+    let min = rules.min_domains;
+    let effect = effect(rules.strict_domains);
     if cost.missing_domains > 0 {
         warnings
             .push(format!("replicas can span only {} of {min} domains{effect}", min - cost.missing_domains));

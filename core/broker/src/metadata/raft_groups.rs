@@ -247,7 +247,8 @@ impl RaftGroups {
 
     /// Emits `BecameLeader` once this node leads a group and has applied all entries of earlier terms.
     pub(super) fn report_new_leadership(&mut self, rt: &mut Runtime) {
-        let (host, mut became_leader) = (&self.host, false);
+        let host = &self.host;
+        let mut became_leader = false;
         self.role_changes.retain(|group| {
             let led = host.group(*group).filter(|group| group.role() == raft::Role::Leader);
             if let Some(ready) = led.filter(|led| led.is_ready()) {

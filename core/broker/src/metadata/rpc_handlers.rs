@@ -187,7 +187,8 @@ mod tests {
 
     #[test]
     fn long_poll_ends_on_new_entry_or_timeout() {
-        let (mut inbound, now) = (InboundRpcs::default(), Instant(0));
+        let mut inbound = InboundRpcs::default();
+        let now = Instant(0);
         assert!(inbound.add_poll(GROUP, CALLER, RaftIndex(5), 100, now));
         assert!(inbound.add_poll(GROUP, OTHER, RaftIndex(7), 200, now));
         assert_eq!(inbound.wake(GROUP, RaftIndex(4)), []);
@@ -199,8 +200,10 @@ mod tests {
 
     #[test]
     fn disconnect_drops_the_peers_requests() {
-        let (mut inbound, now) = (InboundRpcs::default(), Instant(0));
-        let (one, other) = (inbound.register_proposal(CALLER), inbound.register_proposal(OTHER));
+        let mut inbound = InboundRpcs::default();
+        let now = Instant(0);
+        let one = inbound.register_proposal(CALLER);
+        let other = inbound.register_proposal(OTHER);
         assert!(inbound.add_poll(GROUP, CALLER, RaftIndex(5), 100, now));
         inbound.on_peer_disconnected(CALLER.0);
         assert_eq!((inbound.poll_count, inbound.take_all(GROUP)), (0, Vec::new()));

@@ -63,7 +63,9 @@ impl SalvagedCatalog {
     }
 
     fn rebuild<M: ReplicatedState>(&mut self, id: VnodeId, group: &SalvagedGroup) -> M {
-        let (mut state, mut reached, name) = (M::default(), 0, group_name(id));
+        let mut state = M::default();
+        let mut reached = 0;
+        let name = group_name(id);
         if let Some((index, image)) = &group.snapshot {
             let image =
                 Image::decode(image.clone()).map_err(|error| RestoreError::Damaged(error.to_string()));
@@ -102,7 +104,8 @@ impl SalvagedCatalog {
     fn report_lost_entries(&mut self, id: VnodeId, after: u64, last: u64) {
         if after < last {
             let subject = if id == CLUSTER { "users, ACLs or policies" } else { "topics or positions" };
-            let (first, name) = (after + 1, group_name(id));
+            let first = after + 1;
+            let name = group_name(id);
             self.problems
                 .push(format!("entries {first} to {last} of {name} are lost, with any changes to {subject}"));
         }

@@ -136,7 +136,8 @@ impl StartupBarrier {
         if waited < UNREACHABLE_GRACE || raft.connected_peers().is_empty() {
             return false;
         }
-        let (done, ring) = (&self.done, meta.ring_vnodes());
+        let done = &self.done;
+        let ring = meta.ring_vnodes();
         let is_forming =
             ring.is_empty() || ring.iter().any(|vnode| done.contains(vnode) && is_unassigned(meta, *vnode));
         let mut missing = meta.all_vnodes();
@@ -157,7 +158,8 @@ impl StartupBarrier {
                 continue;
             }
             self.in_flight.insert(group);
-            let (request, tag) = (Message::ReadIndex { vnode: group }, MetadataCall::StartupIndex(group));
+            let request = Message::ReadIndex { vnode: group };
+            let tag = MetadataCall::StartupIndex(group);
             calls.start(env, Target::Group(group), request, Retry::Idempotent, tag.into());
         }
     }

@@ -72,7 +72,9 @@ impl Evidence {
         is_stale: impl Fn(&Vnode, &TopicName) -> bool,
         now: WallTime,
     ) -> Vec<String> {
-        let (mut in_doubt, mut fenced, topics) = (Vec::new(), 0, u64::from(limits::COORDINATOR_TOPICS));
+        let mut in_doubt = Vec::new();
+        let mut fenced = 0;
+        let topics = u64::from(limits::COORDINATOR_TOPICS);
         for index in 0..topics {
             let name = TopicName::transactions(ProducerId(index));
             if !is_stale(vnode, &name) {
@@ -84,7 +86,8 @@ impl Evidence {
             let mut commits: SortedSet<_> = committed.map(|(id, it)| (*id, it.committed)).collect();
             let mut changed = Vec::new();
             for (id, mut row) in vnode.coordinator(&name).into_iter().flat_map(|(_, it)| rows_of(it)) {
-                let (producer, number) = (row.producer.id, row.number);
+                let producer = row.producer.id;
+                let number = row.number;
                 let Seen { begun, ended, committed } = seen.remove(&producer).unwrap_or_default();
                 if begun.max(number) > ended && (begun > number || row.state == State::Open) {
                     let id = types::name::escape(id.as_bytes());

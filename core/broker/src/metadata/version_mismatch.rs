@@ -34,7 +34,8 @@ impl VersionCheck {
     /// Returns whether startup may continue, and stops the node if the cluster was never finalized. The
     /// cluster metadata must have passed the barrier.
     pub(super) fn check_version_min(&mut self, env: &mut Env<'_>) -> bool {
-        let (version, needed) = (env.meta.cluster().version(), env.rt.config.build.version_min);
+        let version = env.meta.cluster().version();
+        let needed = env.rt.config.build.version_min;
         if version >= needed {
             return true;
         }

@@ -76,7 +76,8 @@ impl Search {
             let offsets = at.next..types::Offset(u64::MAX);
             match ready!(deps.reader.read(deps.ctx, deps.writer, caller, range, offsets)) {
                 Ok(Found::Batches(mut batches)) => {
-                    let (index, bytes) = (self.index, batches.shared_bytes());
+                    let index = self.index;
+                    let bytes = batches.shared_bytes();
                     let decoded_bytes =
                         self.scan(deps, range, &mut batches).unwrap_or_else(|MalformedBatch| {
                             self.fail(reason_of(batches.malformed(deps.ctx, at.next)));

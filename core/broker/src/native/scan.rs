@@ -49,7 +49,8 @@ fn layout(topic: Live<'_>) -> Layout {
 
 fn holes(topic: Live<'_>, range: RangeSeq, sealed_end: Offset) -> Vec<Range<Offset>> {
     let stored = topic.segments_of(range).filter_map(|(_, segment)| Some(segment.start..segment.end()?));
-    let (start, mut previous_end) = (topic.start_of(range), Offset::ZERO);
+    let start = topic.start_of(range);
+    let mut previous_end = Offset::ZERO;
     stored
         .chain(std::iter::once(sealed_end..sealed_end))
         .map(|stored| stored.start.max(start)..stored.end.max(start))

@@ -38,7 +38,8 @@ impl Intake {
 
     /// Runs on `Timer::Gate`. Returns the requests that can run now, with those of one topic in order.
     pub(super) fn release(&mut self, ctx: &mut Context) -> Vec<Inbound> {
-        let (mut ready, mut loaded) = (self.names.release(ctx), self.gate.release(ctx));
+        let mut ready = self.names.release(ctx);
+        let mut loaded = self.gate.release(ctx);
         let permitted = self.access.release(ctx);
         loaded.extend(permitted.into_iter().filter_map(|request| self.gate.admit(ctx, request)));
         ready.extend(loaded.into_iter().filter_map(|request| self.names.admit(ctx, request)));

@@ -75,7 +75,8 @@ impl Node {
     pub fn kafka_problem(&self, without_quorum: Duration) -> Option<&'static str> {
         // A minority may have some usable vnodes, and a node without connections does not probe any.
         let is_apart = || {
-            let (peers, connected) = (self.registered_peers().count(), self.ctx.raft.connected_peers().len());
+            let peers = self.registered_peers().count();
+            let connected = self.ctx.raft.connected_peers().len();
             peers > 0 && (self.has_no_usable_vnode() || 2 * connected < peers)
         };
         if self.registration() != Registration::Member {

@@ -9,8 +9,8 @@ use crate::context::Context;
 use crate::metadata::{Catalog, cluster_gauges};
 
 pub(super) fn gauges(node: &Node) -> Gauges {
-    let (Context { rt, meta, raft, summaries, replicas, .. }, repair) =
-        (&node.ctx, node.maintenance.repair());
+    let Context { rt, meta, raft, summaries, replicas, .. } = &node.ctx;
+    let repair = node.maintenance.repair();
     Gauges {
         topics: summaries.cluster_topic_count(meta),
         trash_bytes: meta
@@ -45,7 +45,8 @@ pub(super) fn topic_stats(node: &Node, first: TopicId, max: usize) -> (Vec<Topic
     let ids = node.ctx.meta.topic_ids_from(first, max + 1);
     let stats = ids.iter().take(max).filter_map(|id| {
         let state = node.ctx.meta.state_for(*id);
-        let (overview, is_partial) = (state.topic_overview(*id)?, state.is_partial());
+        let overview = state.topic_overview(*id)?;
+        let is_partial = state.is_partial();
         let domain_violations = node.admin.violations().of_topic(&node.ctx.meta, *id);
         Some(TopicStats { overview, is_partial, domain_violations })
     });

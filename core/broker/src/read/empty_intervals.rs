@@ -105,7 +105,8 @@ mod tests {
 
     #[test]
     fn interval_covers_only_its_offsets_and_keys() {
-        let (known, keys) = (&mut EmptyIntervals::default(), KeySpan::new(0, 2));
+        let known = &mut EmptyIntervals::default();
+        let keys = KeySpan::new(0, 2);
         for offsets in [6..8, 1..2, 3..5, 2..3, 3..4] {
             insert(known, keys, offsets, FIRST);
         }

@@ -29,7 +29,8 @@ pub(crate) struct Gap {
 impl Gap {
     /// The gap at `offsets`, which are in no segment.
     pub(crate) fn absent(vnode: &Vnode, range: RangeId, offsets: Range<Offset>) -> Self {
-        let (all, gaps) = (Self::expired(offsets.clone()), Gaps::between(vnode, range, offsets));
+        let all = Self::expired(offsets.clone());
+        let gaps = Gaps::between(vnode, range, offsets);
         let expired = all.expired.saturating_sub(gaps.offsets());
         Self { expired, lost: gaps.records, reserved: gaps.reserved, ..all }
     }

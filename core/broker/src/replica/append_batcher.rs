@@ -50,7 +50,8 @@ impl Replicas {
         tag: WriteIo,
         batch: Batch,
     ) {
-        let (WriteIo(segment, step), bytes) = (tag, batch.header.frame_len());
+        let WriteIo(segment, step) = tag;
+        let bytes = batch.header.frame_len();
         let existing = self.appends.get_mut(&(node, segment));
         let group = match existing.and_then(|group| group.try_reserve(step, bytes).then_some(group)) {
             Some(group) => group,

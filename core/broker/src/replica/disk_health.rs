@@ -149,7 +149,8 @@ mod tests {
 
     #[test]
     fn only_a_streak_of_slow_appends_marks_disk_slow() {
-        let (mut health, mut now) = (DiskHealth::default(), Instant(0));
+        let mut health = DiskHealth::default();
+        let mut now = Instant(0);
         let mut is_slow_after = |millis| {
             health.sampled = Some((ID, now));
             now = now.plus(Duration::from_millis(millis));

@@ -105,7 +105,8 @@ impl Replicas {
 
     pub(crate) fn has_topic(&self, topic: types::TopicId) -> bool {
         let range = types::RangeId { topic, seq: types::RangeSeq(0) };
-        let (store, first) = (self.store(), SegmentId { range, seq: types::SegmentSeq(0) });
+        let store = self.store();
+        let first = SegmentId { range, seq: types::SegmentSeq(0) };
         store.status(first).is_some()
             || store.replicas_after(Some(first)).next().is_some_and(|(id, _)| id.range.topic == topic)
     }
@@ -314,7 +315,8 @@ fn send_rpc(rt: &mut Runtime, node: NodeId, tag: Io, request: Request, bulk: boo
     if !rt.liveness.is_up(node) {
         return respond(rt, node, tag, ReplicaResponse::Unreachable);
     }
-    let (segment, message) = (request.segment(), translate::to_peer(&request, bulk));
+    let segment = request.segment();
+    let message = translate::to_peer(&request, bulk);
     if translate::request_bytes(&message.request) > limits::REPLICA_FRAME_BYTES_MAX {
         let refused = storage_error("the batch is too large to send".to_owned());
         return respond(rt, node, tag, ReplicaResponse::Store(store::Reply::Failed(refused)));

@@ -237,8 +237,9 @@ mod tests {
     #[test]
     fn health_combines_connection_and_failure_detector() {
         use PeerEvent::{Down, Up};
-        let (alive, suspect, down) =
-            (report(3, Status::Alive), report(3, Status::Suspect), report(3, Status::Down));
+        let alive = report(3, Status::Alive);
+        let suspect = report(3, Status::Suspect);
+        let down = report(3, Status::Down);
         let table: [(&[PeerEvent], Health, bool); 9] = [
             (&[], Health::Unknown, false),
             (&[Up], Health::Alive, true),

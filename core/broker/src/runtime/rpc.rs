@@ -42,7 +42,9 @@ mod tests {
 
     #[test]
     fn rpc_completes_once_and_only_for_its_peer() {
-        let (mut table, one, other) = (RpcTable::default(), NodeId(1), NodeId(2));
+        let mut table = RpcTable::default();
+        let one = NodeId(1);
+        let other = NodeId(2);
         let [a, b, c] = [(one, 'a'), (other, 'b'), (one, 'c')].map(|(to, tag)| table.register(to, tag));
         assert_eq!(table.take(one, b), None);
         assert_eq!(table.sent_to(one), [a, c]);

@@ -88,7 +88,8 @@ mod tests {
     /// Runs a step with a budget of 3. Returns the keys visited, the budget left and whether the scan
     /// finished.
     fn step(scan: &mut Scan<char>, items: &[(char, Visit)]) -> (String, usize, bool) {
-        let (mut seen, mut budget) = (String::new(), 3);
+        let mut seen = String::new();
+        let mut budget = 3;
         let after = |last| items.iter().copied().filter(move |(key, _)| Some(*key) > last);
         let is_finished = scan.step(&mut budget, after, |key, visit| {
             seen.push(key);

@@ -86,7 +86,8 @@ mod tests {
 
     #[test]
     fn due_timer_can_still_be_cancelled_or_postponed() {
-        let (mut timers, now) = (Timers::<char>::default(), Instant(1));
+        let mut timers = Timers::<char>::default();
+        let now = Instant(1);
         "abc".chars().for_each(|key| timers.set(key, now));
         let mut due = timers.due(now);
         timers.cancel('a');

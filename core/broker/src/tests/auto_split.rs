@@ -95,7 +95,8 @@ fn hot_range_is_split_and_merged_again_when_idle() {
 
 #[test]
 fn waves_of_load_add_no_ranges_to_a_compacted_topic() {
-    let (mut broker, (low, high)) = (new_broker(), low_and_high_keys());
+    let mut broker = new_broker();
+    let (low, high) = low_and_high_keys();
     assert_eq!(broker.call(policies::alter("t", "cleanup.policy", "compact")), Reply::DONE);
     for _ in 0..2 {
         broker.load(50, 12, &[&low, &high]);
@@ -128,7 +129,8 @@ fn nearby_keys_trigger_several_splits_at_once() {
     // Both in the first quarter, one in each eighth.
     let find =
         |eighth: u32| (0..).map(|n| format!("k{n}")).find(|key| hash_slot(key) >> 13 == eighth).unwrap();
-    let (one, other) = (find(0), find(1));
+    let one = find(0);
+    let other = find(1);
     broker.load(50, 12, &[&one, &other]);
     let splits = broker.take_split_merge_events();
     assert_eq!(splits.len(), 3, "{splits:?}");

@@ -120,7 +120,9 @@ impl Cluster {
             set_identity(config, 0);
             configure(config);
         });
-        let (links, in_flight, calls) = (SortedSet::new(), VecDeque::new(), SortedMap::new());
+        let links = SortedSet::new();
+        let in_flight = VecDeque::new();
+        let calls = SortedMap::new();
         Self {
             nodes: vec![first],
             links,
@@ -501,7 +503,8 @@ fn late_voters_and_observers_catch_up_on_a_large_log() {
     cluster.wait_until("the node is ready", |cluster| cluster.nodes[0].ready);
     let hash = "$".repeat(types::limits::PASSWORD_HASH_BYTES_MAX);
     for n in 0..2 * types::limits::PEER_BULK_MESSAGE_BYTES_MAX / hash.len() {
-        let (username, permissions) = (format!("u{n}").into(), Permissions::default());
+        let username = format!("u{n}").into();
+        let permissions = Permissions::default();
         let user = Request::SetPassword {
             change: NewPassword::Create { username, permissions },
             hash: hash.clone().into(),
@@ -653,7 +656,9 @@ fn snapshot_install_reconciles_local_segments() {
     };
     let isolated = (0..3).find(|node| topics_of(&mut cluster, *node).len() >= 2).unwrap();
     let owned = topics_of(&mut cluster, isolated);
-    let (deleted, split, other) = (owned[0], owned[1], (isolated + 1) % 3);
+    let deleted = owned[0];
+    let split = owned[1];
+    let other = (isolated + 1) % 3;
     assert_eq!(cluster.nodes[isolated].node.gauges().open_segments, owned.len());
     cluster.isolate(isolated);
     cluster.wait_until("another node takes over leadership", |cluster| {

@@ -154,7 +154,8 @@ fn inventing_group_names_leaves_room_for_other_users_and_topics() {
     const BUDGET: usize = 128 * 1024;
     let mut broker = TestBroker::with(|config| config.position_bytes_max = BUDGET);
     assert_eq!((broker.call(create("t")), broker.call(create("other"))), (Reply::DONE, Reply::DONE));
-    let (cursor, other) = (broker.fetch_page(fetch("t")).cursor, broker.fetch_page(fetch("other")).cursor);
+    let cursor = broker.fetch_page(fetch("t")).cursor;
+    let other = broker.fetch_page(fetch("other")).cursor;
     let consumer = Permissions { consume: true, ..NO_PERMISSIONS };
     let mut invent = |number: usize| {
         let group = Some(format!("g{number}").into());

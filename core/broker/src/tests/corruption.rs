@@ -28,7 +28,8 @@ impl TestBroker {
     }
 
     fn read_concatenated(&mut self) -> String {
-        let (mut values, mut cursor) = (String::new(), None);
+        let mut values = String::new();
+        let mut cursor = None;
         loop {
             let page = self.fetch_page(Fetch { cursor: cursor.clone(), ..fetch("t") });
             if page.values.is_empty() {

@@ -48,7 +48,8 @@ fn page_size_defaults_to_100_records() {
 fn only_fetch_compressed_without_a_group_exceeds_1000_records() {
     let mut broker = TestBroker::with_topic();
     (0..5).for_each(|_| assert_eq!(broker.call(produce("t", &["a"; 900])), produced(900)));
-    let (old, new) = (FetchFormat::Records, FetchFormat::Compressed);
+    let old = FetchFormat::Records;
+    let new = FetchFormat::Compressed;
     let counts = [(old, None), (new, name("g")), (new, None)].map(|(format, group)| {
         broker.fetch_page(Fetch { max: u32::MAX, format, group, ..fetch("t") }).values.len()
     });
@@ -69,7 +70,8 @@ fn ranges_take_turns_whatever_other_consumers_read() {
     assert_eq!(broker.call(commit("t", "g", &cursor)), Reply::DONE);
     assert_eq!(broker.call(produce_keyed("t", &records)), produced(8));
     let stream = broker.subscribe(Membership { member: None, ..member("g", "") }, 100, 4);
-    let (mut fetched, mut pushed) = (Vec::new(), Vec::new());
+    let mut fetched = Vec::new();
+    let mut pushed = Vec::new();
     for _ in 0..4 {
         let page = broker.fetch_page(Fetch { max: 4, ..fetch_from("t", &cursor) });
         cursor = page.cursor;
@@ -88,7 +90,8 @@ fn ranges_take_turns_whatever_other_consumers_read() {
 fn a_response_stays_below_the_frame_limit_but_never_empty() {
     let mut broker = TestBroker::with(|config| config.frame_bytes_max = 1300);
     assert_eq!(broker.call(create("t")), Reply::DONE);
-    let (small, large) = ("s".repeat(300), "l".repeat(1000));
+    let small = "s".repeat(300);
+    let large = "l".repeat(1000);
     assert_eq!(
         broker.call(produce("t", &[&small, &small, &small, &large, &small])),
         Reply::Ok(Payload::Stored(5))

@@ -37,7 +37,9 @@ impl TestBroker {
     fn reset_to_start(&mut self, request: fn(ResetGroup) -> wire::Request) {
         let reply = self.call(wire::Request::SeekTime { topic: name("t"), at_ms: 0 });
         let Reply::Ok(Payload::Cursor(cursor)) = reply else { panic!("{reply:?}") };
-        let (topic, group, cursor) = (name("t"), name("g"), Some(cursor));
+        let topic = name("t");
+        let group = name("g");
+        let cursor = Some(cursor);
         let reset = ResetGroup { topic, group, cursor, source_group: None, force: true, dry_run: false };
         assert!(matches!(self.call(request(reset)), Reply::Ok(_)));
     }
@@ -198,7 +200,8 @@ fn sweep_measures_every_group_and_names_those_in_trouble_first() {
     produce_numbered(&mut broker, 0..500);
     let almost = broker.fetch_page(Fetch { max: 499, ..fetch("t") }).cursor;
     for group in 0..150 {
-        let (topic, group) = (name("t"), Some(Bytes::from(format!("idle{group}"))));
+        let topic = name("t");
+        let group = Some(Bytes::from(format!("idle{group}")));
         let commit = wire::request::Commit { topic, group, cursor: Some(almost.clone()) };
         assert_eq!(broker.call(wire::Request::Commit(commit)), Reply::DONE);
     }

@@ -30,7 +30,8 @@ fn members_receive_disjoint_records() {
     broker.fetch_page(as_member("a"));
     broker.fetch_page(as_member("b"));
     produce_many(&mut broker, 0, 100);
-    let (a, b) = (broker.fetch_page(as_member("a")), broker.fetch_page(as_member("b")));
+    let a = broker.fetch_page(as_member("a"));
+    let b = broker.fetch_page(as_member("b"));
     assert!(!a.values.is_empty() && !b.values.is_empty(), "{} and {}", a.values.len(), b.values.len());
     let mut all: Vec<String> = a.values.iter().chain(&b.values).cloned().collect();
     all.sort_by_key(|value| value.parse::<usize>().unwrap());

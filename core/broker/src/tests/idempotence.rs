@@ -19,8 +19,12 @@ impl Producer {
         else {
             panic!("expected a producer id");
         };
-        let (id, now) = (types::ProducerId(id), WallTime(now_ms));
-        let (epoch, first, acked_below, created_at) = (ProducerEpoch(0), 0, 0, now);
+        let id = types::ProducerId(id);
+        let now = WallTime(now_ms);
+        let epoch = ProducerEpoch(0);
+        let first = 0;
+        let acked_below = 0;
+        let created_at = now;
         Self {
             sequence: ProducerSequence {
                 after: None,
@@ -57,7 +61,8 @@ fn all_values(broker: &mut TestBroker) -> Vec<String> {
 #[test]
 fn producer_ids_are_unique_and_require_permission() {
     let mut broker = TestBroker::with_topic();
-    let (a, b) = (Producer::new(&mut broker), Producer::new(&mut broker));
+    let a = Producer::new(&mut broker);
+    let b = Producer::new(&mut broker);
     assert!(a.sequence.producer != b.sequence.producer && a.sequence.producer != ProducerId(0));
     assert_eq!(a.sequence.first_sent_at, broker.wall);
     let request = |topic| Request::Wire(wire::Request::NewProducer { topic: name(topic) });
@@ -208,7 +213,8 @@ fn failed_append_is_not_treated_as_stored() {
     let producer = Producer::new(&mut broker);
     assert_eq!(broker.call(producer.send(0, &["a"])), produced(1));
     broker.log.fail_writes = Some(ErrorKind::Full);
-    let (first, duplicate) = (broker.send(producer.send(1, &["b"])), broker.send(producer.send(1, &["b"])));
+    let first = broker.send(producer.send(1, &["b"]));
+    let duplicate = broker.send(producer.send(1, &["b"]));
     broker.run_to_idle();
     assert_eq!(broker.reply(first), Some(failed(Reason::StorageFull)));
     assert_eq!(
@@ -416,7 +422,8 @@ fn requests_that_await_producer_state_keep_their_order_through_a_roll() {
     assert_eq!(broker.call(create("t")), Reply::DONE);
     assert_eq!(broker.call(produce("t", &["old"])), produced(1));
     broker.restart();
-    let (producer, filler) = (Producer::new(&mut broker), "x".repeat(300));
+    let producer = Producer::new(&mut broker);
+    let filler = "x".repeat(300);
     broker.log.hold_reads = true;
     // The filler ends the new segment while `a` waits for the read and `b` has not been looked at.
     for request in [producer.send(0, &["a"]), produce("t", &[&filler]), producer.send(1, &["b"])] {

@@ -98,7 +98,8 @@ fn finding_a_transaction_coordinator_needs_a_grant_on_the_id() {
         grant(broker, "owner".to_owned(), "group", "x*");
         grant(broker, "owner".to_owned(), "transaction", "x*");
         grant(broker, user_with(MONITOR), operation, "x*");
-        let (id, listener) = ("x1".into(), Default::default());
+        let id = "x1".into();
+        let listener = Default::default();
         let find = groups::Request::FindTransactionCoordinator { id, listener };
         assert_eq!(is_denied(broker, find), !is_allowed, "{operation}");
     }

@@ -12,7 +12,8 @@ pub(super) fn at(broker: &TestBroker, offset: u64) -> PartitionFetch {
 }
 
 pub(super) fn kafka_fetch(partitions: &[PartitionFetch], wait_ms: u64) -> api::Request {
-    let (partitions, wait) = (partitions.to_vec(), Duration::from_millis(wait_ms));
+    let partitions = partitions.to_vec();
+    let wait = Duration::from_millis(wait_ms);
     api::Request::Fetch(api::Fetch {
         partitions,
         wait,
@@ -98,7 +99,8 @@ fn search_summarizes_only_a_segment_that_it_has_read_completely() {
 fn scans_share_a_pace_and_are_not_repeated() {
     let mut broker = TestBroker::with_topic();
     (0..10).for_each(|_| _ = broker.call(produce("t", &[&"x".repeat(500_000)])));
-    let (search, nothing) = (|at| list(Target::Time(at)), Reply::from(api::Reply::Offsets(vec![Ok(None)])));
+    let search = |at| list(Target::Time(at));
+    let nothing = Reply::from(api::Reply::Offsets(vec![Ok(None)]));
     // Each search decodes 5 MB, which pauses scans for 20 ms.
     let ids = [1, 2].map(|at| broker.send(search(at)));
     for expected in [None, Some(nothing.clone())] {
@@ -126,7 +128,8 @@ fn only_a_replay_passes_expired_records() {
     broker.call(api::Request::BeginReplay { topic, partitions: vec![(0, 1)] });
     write(&mut broker);
     delete_below(&mut broker, 6);
-    let (passed, refused) = (Ok((2, 8, 8)), Err(Error::OutOfRange));
+    let passed = Ok((2, 8, 8));
+    let refused = Err(Error::OutOfRange);
     assert_eq!(
         [0, 1, 3, 4, 9].map(|it| broker.fetch_partition(it)),
         [refused, passed, passed, refused, refused]
@@ -231,8 +234,8 @@ fn primary_summarizes_only_a_segment_of_kafka_batches() {
                 broker.call(produce("t", &["native"]));
             }
         }
-        let (segment, summary) =
-            (broker.first_segment(), metadata::vnode::Summary { timestamp_max: newest, lead_ms_max: 40 });
+        let segment = broker.first_segment();
+        let summary = metadata::vnode::Summary { timestamp_max: newest, lead_ms_max: 40 };
         assert_eq!((segment.is_active(), segment.summary()), (false, (!is_mixed).then_some(summary)));
     }
 }

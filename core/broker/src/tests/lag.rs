@@ -94,7 +94,8 @@ fn lag_is_exact_across_a_split() {
     for member_id in ["a", "b", "c", "d"] {
         broker.fetch_page(Fetch { group: name("g"), member: name(member_id), max: 1, ..fetch("t") });
     }
-    let (mut read, mut turn) = (0, 0_u32);
+    let mut read = 0;
+    let mut turn = 0_u32;
     while read < 150 {
         turn += 1;
         assert!(turn < 500, "{read} of 150");

@@ -13,7 +13,8 @@ impl TestBroker {
     /// Hands the writer a reply of each kind for `segment`, whose replica has this extent.
     pub(super) fn ignores_late_replies(&mut self, segment: SegmentId, extent: Extent) {
         use store::Reply as R;
-        let (end, failure) = (Offset(extent.end.0 + 1), || R::Failed(store::Error::NoSuchSegment));
+        let end = Offset(extent.end.0 + 1);
+        let failure = || R::Failed(store::Error::NoSuchSegment);
         let mut replies = vec![
             (WriteStep::Create, R::Created),
             (WriteStep::Append { from: extent.end, end }, R::Appended { end }),

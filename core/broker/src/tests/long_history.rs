@@ -74,7 +74,8 @@ fn retry_is_recognized_behind_many_ancestors_with_records() {
     let mut broker = TestBroker::with_topic();
     let producer = Producer::new(&mut broker);
     assert_eq!(broker.call(producer.send(0, &["old"])), produced(1));
-    let ((low, high), mut root) = (super::ranges::low_and_high_keys(), 0);
+    let (low, high) = super::ranges::low_and_high_keys();
+    let mut root = 0;
     for _ in 0..20 {
         let leaves = split_up(&mut broker, root, 1);
         assert_eq!(broker.call(produce_keyed("t", &[(&low, "l"), (&high, "h")])), produced(2));
@@ -106,7 +107,8 @@ fn sweep(broker: &mut TestBroker, hours: u64) -> Vec<u64> {
 fn read(broker: &mut TestBroker, request: Fetch) -> (u64, String) {
     let reply = broker.call(Request::Fetch(Fetch { format: crate::FetchFormat::Compressed, ..request }));
     let Reply::Fetched(fetched) = reply else { panic!("{reply:?}") };
-    let (expired, mut values) = (fetched.notices.expired, Page::decode(fetched).values);
+    let expired = fetched.notices.expired;
+    let mut values = Page::decode(fetched).values;
     values.sort();
     (expired, values.concat())
 }
@@ -114,7 +116,8 @@ fn read(broker: &mut TestBroker, request: Fetch) -> (u64, String) {
 #[test]
 fn ranges_that_never_had_records_go_without_retention() {
     let mut broker = TestBroker::with_topic();
-    let (producer, cursor) = (Producer::new(&mut broker), Some(broker.fetch_page(fetch("t")).cursor));
+    let producer = Producer::new(&mut broker);
+    let cursor = Some(broker.fetch_page(fetch("t")).cursor);
     let root = (0..5).fold(0, |root, _| cycle(&mut broker, root, 6));
     assert_eq!(sweep(&mut broker, 0), [root]);
     assert_eq!(broker.call(producer.send(0, &["a"])), produced(1));
@@ -125,7 +128,8 @@ fn ranges_that_never_had_records_go_without_retention() {
 
 #[test]
 fn readers_in_removed_ranges_are_told_exactly_what_they_missed() {
-    let (mut broker, (low, high)) = (expiring_broker(), super::ranges::low_and_high_keys());
+    let mut broker = expiring_broker();
+    let (low, high) = super::ranges::low_and_high_keys();
     assert_eq!(broker.call(produce("t", &["a", "b", "c"])), produced(3));
     let leaves = split_up(&mut broker, 0, 1);
     assert_eq!(broker.call(produce_keyed("t", &[(&low, "d"), (&high, "e")])), produced(2));
@@ -158,7 +162,8 @@ fn readers_in_removed_ranges_are_told_exactly_what_they_missed() {
 
 #[test]
 fn expired_records_of_both_merge_parents_are_counted_before_and_after_their_removal() {
-    let (mut broker, (low, high)) = (expiring_broker(), super::ranges::low_and_high_keys());
+    let mut broker = expiring_broker();
+    let (low, high) = super::ranges::low_and_high_keys();
     let leaves = split_up(&mut broker, 0, 1);
     let cursor = Some(broker.fetch_page(fetch("t")).cursor);
     assert_eq!(broker.call(produce_keyed("t", &[(&low, "a"), (&high, "b")])), produced(2));

@@ -72,7 +72,8 @@ impl TestBroker {
 #[test]
 fn member_can_long_poll_on_two_connections() {
     let mut broker = TestBroker::with_topic_on(OnDisk);
-    let (first, second) = (broker.send_on(1, long_poll("m")), broker.send_on(2, long_poll("m")));
+    let first = broker.send_on(1, long_poll("m"));
+    let second = broker.send_on(2, long_poll("m"));
     assert_eq!((broker.node.gauges().pending_fetches, broker.members()), (2, 1));
     broker.send_on(3, produce("t", &["0"]));
     assert_eq!(broker.only_page(first), broker.only_page(second));
@@ -84,7 +85,8 @@ fn member_can_long_poll_on_two_connections() {
 #[test]
 fn closing_a_connection_cancels_only_its_own_long_poll() {
     let mut broker = TestBroker::with_topic_on(OnDisk);
-    let (first, second) = (broker.send_on(1, long_poll("m")), broker.send_on(2, long_poll("m")));
+    let first = broker.send_on(1, long_poll("m"));
+    let second = broker.send_on(2, long_poll("m"));
     broker.close_connection(1);
     assert_eq!((broker.node.gauges().pending_fetches, broker.members()), (1, 1));
     broker.send_on(3, produce("t", &["0"]));
@@ -99,7 +101,8 @@ fn leaving_completes_long_polls_without_rejoining() {
         if others {
             broker.send_on(4, long_poll("other"));
         }
-        let (first, second) = (broker.send_on(1, long_poll("m")), broker.send_on(2, long_poll("m")));
+        let first = broker.send_on(1, long_poll("m"));
+        let second = broker.send_on(2, long_poll("m"));
         let left = broker.send_on(3, leave("m"));
         assert_eq!(broker.reply(left), Some(Reply::DONE));
         assert_eq!(broker.only_page(first).values, [""; 0]);

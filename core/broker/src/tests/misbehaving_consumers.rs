@@ -80,7 +80,8 @@ fn an_acknowledgement_without_reading_counts_as_read() {
     let stream = broker.send(Request::Subscribe(subscription(member("g", "m"), 2, 2)));
     broker.run_to_idle();
     broker.step(Event::Pushed { stream });
-    let (end, membership) = (broker.cursor_at(u64::MAX), member("g", "m"));
+    let end = broker.cursor_at(u64::MAX);
+    let membership = member("g", "m");
     // Acknowledge more than was pushed. This empties the window and moves the group to the end.
     let ack = stream_ack(membership, Some(end), 1000);
     let id = RequestId { connection: stream.connection, number: u64::MAX };
@@ -152,7 +153,8 @@ fn commit_after_a_split_and_merge_keeps_its_position() {
 #[test]
 fn group_resets_to_start_end_or_another_group() {
     let mut broker = broker_with_six_records();
-    let (start, end) = (broker.cursor_at(0), broker.cursor_at(u64::MAX));
+    let start = broker.cursor_at(0);
+    let end = broker.cursor_at(u64::MAX);
     assert_eq!(broker.reset_group(reset_to(Some(end.clone()), None)), failed(Reason::NoSuchGroup));
     let create = || Request::Wire(wire::Request::CreateGroup(reset_to(Some(start.clone()), None)));
     assert_eq!(broker.call(create()), Reply::Ok(Payload::GroupReset { lag_before: 6, lag_after: 6 }));

@@ -449,7 +449,8 @@ fn produce(topic: &'static str, values: &[&str]) -> Request {
 fn produce_keyed(topic: &'static str, records: &[(&str, &str)]) -> Request {
     let mut out = BytesMut::new();
     for (key, value) in records {
-        let (key, value) = (Bytes::copy_from_slice(key.as_bytes()), Bytes::copy_from_slice(value.as_bytes()));
+        let key = Bytes::copy_from_slice(key.as_bytes());
+        let value = Bytes::copy_from_slice(value.as_bytes());
         Record { key: Some(key), value, timestamp: 0, headers: Vec::new() }.encode(&mut out);
     }
     let count = u32::try_from(records.len()).unwrap();

@@ -177,7 +177,8 @@ fn append_time_is_monotonic() {
 fn append_time_is_monotonic_across_an_empty_segment_and_an_empty_range() {
     let mut broker = TestBroker::with_topic_on(OnDisk);
     assert_eq!(broker.call(produce("t", &["a"])), produced(1));
-    let (root, latest) = (broker.root_range(), broker.wall);
+    let root = broker.root_range();
+    let latest = broker.wall;
     broker.wall.0 -= 60_000;
     broker.restart();
     // The next segment is registered by the slow clock, and gets no record before the crash.

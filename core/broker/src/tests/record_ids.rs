@@ -37,7 +37,8 @@ fn seek_record(id: RecordId) -> Request {
 
 #[test]
 fn a_record_has_one_id_through_retries_splits_and_merges() {
-    let ((low, high), mut broker) = (low_and_high_keys(), TestBroker::with_topic());
+    let (low, high) = low_and_high_keys();
+    let mut broker = TestBroker::with_topic();
     let producer = Producer::new(&mut broker);
     let request = |first, [a, b, c]: [&str; 3]| {
         producer.request(first, produce_keyed("t", &[(&low, a), (&high, b), (&low, c)]))
@@ -68,7 +69,8 @@ fn a_record_has_one_id_through_retries_splits_and_merges() {
 
 #[test]
 fn a_reader_of_some_keys_of_a_parent_gets_the_same_ids() {
-    let ((low, high), mut broker) = (low_and_high_keys(), TestBroker::with_topic());
+    let (low, high) = low_and_high_keys();
+    let mut broker = TestBroker::with_topic();
     let records = [(&*low, "a"), (&*high, "b"), (&*high, "c"), (&*low, "d"), (&*high, "e")];
     let ids = acknowledged(&mut broker, produce_keyed("t", &records));
     broker.call(split(0));
@@ -81,7 +83,8 @@ fn a_reader_of_some_keys_of_a_parent_gets_the_same_ids() {
 
 #[test]
 fn a_seek_is_exact_in_the_records_range_and_by_time_in_the_others() {
-    let ((low, high), mut broker) = (low_and_high_keys(), TestBroker::with_topic());
+    let (low, high) = low_and_high_keys();
+    let mut broker = TestBroker::with_topic();
     broker.call(split(0));
     broker.call(produce_keyed("t", &[(&low, "old"), (&high, "old")]));
     broker.wall.0 += 10;

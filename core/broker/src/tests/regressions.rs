@@ -343,7 +343,8 @@ fn append_of_a_closed_writer_is_ignored_by_its_successor() {
     use crate::runtime::InternalEvent::{SegmentRegistered, TopicDeleted};
     let mut broker = TestBroker::with_topic_on(OnDisk);
     assert_eq!(broker.call(produce("t", &["a"])), produced(1));
-    let (request, range) = (broker.send(produce("t", &["b"])), broker.root_range());
+    let request = broker.send(produce("t", &["b"]));
+    let range = broker.root_range();
     broker.node.ctx.emit(TopicDeleted { topic: range.topic, name: None, segments: Some(Vec::new().into()) });
     broker.node.ctx.emit(SegmentRegistered(types::SegmentId { range, seq: types::SegmentSeq(0) }));
     broker.step(Event::Timer);

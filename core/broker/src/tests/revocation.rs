@@ -61,7 +61,9 @@ fn commit_does_not_follow_a_reset_into_the_log() {
     let seek = wire::Request::SeekTime { topic: name("t"), at_ms: 0 };
     let Reply::Ok(Payload::Cursor(start)) = broker.call(seek) else { panic!("no cursor") };
     let page = broker.fetch_page(as_member());
-    let (topic, group, cursor) = (name("t"), name("g"), Some(start));
+    let topic = name("t");
+    let group = name("g");
+    let cursor = Some(start);
     let reset = ResetGroup { topic, group, cursor, source_group: None, force: true, dry_run: false };
     let reset = broker.send(wire::Request::ResetGroup(reset));
     assert_eq!(broker.reply(reset), None);

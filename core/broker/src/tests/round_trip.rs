@@ -21,7 +21,8 @@ fn record() -> impl Strategy<Value = Record> {
 /// Up to `max_len` records, divided into produce requests.
 fn requests(max_len: usize) -> impl Strategy<Value = Vec<Vec<Record>>> {
     let split = |(records, lens): (Vec<Record>, Vec<usize>)| {
-        let (mut left, mut lens) = (&records[..], lens.into_iter().cycle());
+        let mut left = &records[..];
+        let mut lens = lens.into_iter().cycle();
         let mut requests = Vec::new();
         while !left.is_empty() {
             let (request, rest) = left.split_at(lens.next().unwrap_or(1).min(left.len()));
@@ -45,7 +46,8 @@ fn stored(requests: &[Vec<Record>], segment_bytes: u64, restarted: bool) -> Test
     let mut broker = TestBroker::with(|config| config.segment_bytes = segment_bytes);
     assert_eq!(broker.call(create("t")), Reply::DONE);
     for request in requests {
-        let (records, count) = (encode(request), u32::try_from(request.len()).unwrap());
+        let records = encode(request);
+        let count = u32::try_from(request.len()).unwrap();
         let produce = Request::Produce(Produce::new(name("t"), records, count));
         assert_eq!(broker.call(produce), produced(count));
     }
@@ -57,7 +59,8 @@ fn stored(requests: &[Vec<Record>], segment_bytes: u64, restarted: bool) -> Test
 
 /// Reads from `cursor` to the end. Returns the concatenated records and each page's end offset.
 fn read_all(broker: &mut TestBroker, mut cursor: Option<Bytes>, max: u32) -> (Vec<u8>, Vec<u64>) {
-    let (mut read, mut ends) = (Vec::new(), Vec::new());
+    let mut read = Vec::new();
+    let mut ends = Vec::new();
     for _ in 0..1000 {
         let reply = broker.call(Request::Fetch(Fetch { cursor, max, ..fetch("t") }));
         let Reply::Fetched(fetched) = reply else { panic!("{reply:?}") };

@@ -103,7 +103,8 @@ fn replica_size_must_match_the_metadata() {
     let report = |records, bytes| Ok(storage::store::Report { records, bytes, damage: None });
     let segment_meta = broker.node.ctx.meta.state_for(segment.range.topic).segment(segment).unwrap();
     let bytes = segment_meta.sealed_bytes();
-    let (scrubber, ctx) = (broker.node.maintenance.scrubber_mut(), &mut broker.node.ctx);
+    let scrubber = broker.node.maintenance.scrubber_mut();
+    let ctx = &mut broker.node.ctx;
     for (records, bytes) in [(0, 0), (1, bytes - 1), (2, bytes)] {
         scrubber.on_verified(ctx, segment, report(records, bytes));
         assert!(scrubber.damaged().eq([segment]), "{records} records in {bytes}");

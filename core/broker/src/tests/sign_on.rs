@@ -29,7 +29,8 @@ fn each_login_sets_the_role() {
 
 #[test]
 fn a_name_alone_opens_no_account() {
-    let (mut broker, admin) = (TestBroker::new(), Some(Role::Admin));
+    let mut broker = TestBroker::new();
+    let admin = Some(Role::Admin);
     broker.login(ann("1", Some(Role::Viewer), false));
     assert_eq!(broker.login(ann("2", admin, true)), failed(Reason::UserExists));
     assert_eq!(
@@ -47,7 +48,8 @@ fn a_name_alone_opens_no_account() {
 
 #[test]
 fn a_user_recreated_during_a_login_does_not_get_its_role() {
-    let (mut broker, username) = (TestBroker::new(), Bytes::from("auth0|ann"));
+    let mut broker = TestBroker::new();
+    let username = Bytes::from("auth0|ann");
     broker.login(ann("1", Some(Role::Viewer), false));
     let has_password = |it: &TestBroker| it.node.user_info(&it.session("auth0|ann")).unwrap().has_password;
     assert!(!has_password(&broker));

@@ -71,7 +71,8 @@ fn cursors_and_groups_cover_added_partitions() {
     for (cursor, count) in [(start.clone(), 2), (by_time, 2), (end, 1), (None, 1)] {
         assert_eq!(broker.fetch_page(Fetch { cursor, group: name("g"), ..fetch("t") }).values.len(), count);
     }
-    let (topic, group) = (name("t"), name("g"));
+    let topic = name("t");
+    let group = name("g");
     let reset = ResetGroup { topic, group, cursor: start, source_group: None, force: true, dry_run: false };
     assert_eq!(broker.call(R::ResetGroup(reset)), Payload::GroupReset { lag_before: 1, lag_after: 2 }.into());
 }
@@ -236,7 +237,8 @@ fn segments_roll_by_the_settings_of_their_topic() {
         (config.segment_age, config.segment_bytes) = (Some(Duration::from_secs(3600)), 1 << 26);
     });
     broker.call(policies::create_with("t", 1, SEGMENT_BYTES, "1048576"));
-    let (range, value) = (broker.root_range(), "x".repeat(600_000));
+    let range = broker.root_range();
+    let value = "x".repeat(600_000);
     let sealed =
         |broker: &TestBroker| broker.node.ctx.meta.state_for(range.topic).range(range).unwrap().sealed_end.0;
     for expected in [0, 2] {

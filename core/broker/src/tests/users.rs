@@ -225,7 +225,8 @@ fn viewer_role_reads_only_metadata_and_only_over_http() {
     let mut broker = TestBroker::with_topic();
     assert_eq!(broker.call(create_user("ann", NO_PERMISSIONS)), Reply::DONE);
     let ann = broker.session("ann");
-    let (on_client_port, ann) = (ann.clone(), Session { uses_role: true, ..ann });
+    let on_client_port = ann.clone();
+    let ann = Session { uses_role: true, ..ann };
     let monitor = || Request::Wire(wire::Request::ListPolicies);
     assert_eq!(broker.call_in_session(&ann, monitor()), failed(Reason::PermissionDenied));
     assert_eq!(broker.call(set_role("ann", Some("owner"))), failed(Reason::InvalidRole));
@@ -271,7 +272,8 @@ fn user_list_is_paginated_and_bounded_by_the_frame_size() {
     for list in [wire::Request::ListUsers, wire::Request::ListUsersV2] {
         assert_eq!(broker.call(list), failed(Reason::Unsupported));
     }
-    let (mut seen, mut more) = (Vec::new(), true);
+    let mut seen = Vec::new();
+    let mut more = true;
     while more {
         let after = seen.last().map(|name: &String| -> &'static str { name.clone().leak() });
         let (batch, has_more): (Vec<String>, bool) = names(broker.call(page(after, 0)));

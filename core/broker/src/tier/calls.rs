@@ -70,7 +70,8 @@ impl Job {
         request: C,
         timeout: Duration,
     ) -> Option<(NodeId, C::Reply)> {
-        let (target, message) = (Target::Group(group), encode(Some(group), &request)?);
+        let target = Target::Group(group);
+        let message = encode(Some(group), &request)?;
         let result: CallResult = self
             .wait(move |env, tag| {
                 env.ctx.call_leader(target, message, Retry::IfNotExecuted, JobCall { tag, timeout })

@@ -37,7 +37,8 @@ pub(super) async fn copy(
     offsets: Range<Offset>,
     is_missing_lost: bool,
 ) -> Result<(), StoreError> {
-    let (mut from, mut sources) = (offsets.start, replicas.to_vec());
+    let mut from = offsets.start;
+    let mut sources = replicas.to_vec();
     let mut sources = job
         .with(move |ctx| {
             sources.retain(|node| !ctx.is_node_gone(*node));
@@ -47,7 +48,8 @@ pub(super) async fn copy(
         .await;
     'batches: while from < offsets.end {
         let mut is_damaged = (is_missing_lost || sources.is_empty()) && !replicas.is_empty();
-        let (mut gap_end, mut may_exist) = (offsets.end, false);
+        let mut gap_end = offsets.end;
+        let mut may_exist = false;
         for _ in 0..sources.len() {
             let read = Request::Read { segment, from, bytes_max: READ_BYTES };
             match job.replica(sources[0], read).await.into_store_reply() {

@@ -83,7 +83,8 @@ fn is_backed_up(env: &mut Env<'_>, id: SegmentId, remote: &Remote) -> bool {
 
 /// Takes the candidates in order, and those that are marked as early only while their nodes lack room.
 fn choose(env: &mut Env<'_>, candidates: Vec<(bool, Row)>, mut excess: Excess) -> Vec<(SegmentId, Remote)> {
-    let (mut chosen, mut needs_round) = (Vec::new(), false);
+    let mut chosen = Vec::new();
+    let mut needs_round = false;
     for (is_early, (id, row)) in candidates {
         let lacks_room = row.replicas.iter().any(|node| excess.get(node) > Some(&0));
         let Some(&remote) = row.remote.as_deref().filter(|_| lacks_room || !is_early) else { continue };
@@ -157,7 +158,8 @@ pub(super) async fn purge(job: Job) {
     loop {
         let (leftovers, vnodes, last, pause) = job
             .with(move |ctx| {
-                let (store, config) = (ctx.replicas.store(), &ctx.rt.config);
+                let store = ctx.replicas.store();
+                let config = &ctx.rt.config;
                 let mut ids =
                     Vec::from_iter(store.replicas_after(after).take(config.scan_batch_max).map(|(id, _)| id));
                 let last = ids.last().copied().filter(|_| ids.len() == config.scan_batch_max);

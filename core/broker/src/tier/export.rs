@@ -137,7 +137,8 @@ pub(super) async fn begin_round(job: &Job, vnode: VnodeId, round: u64) -> Option
 
 /// The vnodes' complete states after a read barrier.
 pub(super) async fn states(job: &Job, vnodes: &[VnodeId]) -> Result<States> {
-    let (is_current, vnodes) = (job.barrier(vnodes.to_vec()).await, vnodes.to_vec());
+    let is_current = job.barrier(vnodes.to_vec()).await;
+    let vnodes = vnodes.to_vec();
     let states = job.with(move |ctx| {
         let state =
             |id| ctx.meta.vnode(id).filter(|it| is_current && ctx.meta.is_loaded(id) && !it.is_partial());
@@ -175,7 +176,8 @@ async fn read_topics<'a>(
     shards: impl IntoIterator<Item = &'a Shard>,
     is_wanted: impl Fn(&Topic) -> bool + Clone + Send + Sync + 'static,
 ) -> Result<SortedMap<TopicId, Topic>> {
-    let (mut shards, mut topics) = (Vec::from_iter(shards), SortedMap::new());
+    let mut shards = Vec::from_iter(shards);
+    let mut topics = SortedMap::new();
     shards.shared_sort_by_key(|shard| (shard.behind_since.is_none(), shard.behind_since));
     for shard in shards {
         let read = intact(|| exports::read(store, &shard.exports)).await?.unwrap_or_default();
@@ -198,11 +200,13 @@ impl Export {
         });
         let begun = begun.await.filter(|begun| self.vnodes.iter().all(|it| begun.contains_key(it)));
         let begun = begun.ok_or_else(|| failure("another attempt has begun"))?;
-        let (exported, tier) = (states(job, &self.vnodes).await?, current(job).await?);
+        let exported = states(job, &self.vnodes).await?;
+        let tier = current(job).await?;
         let location = tier.location().filter(|_| tier.epoch == epoch);
         let store = job.store(location.ok_or_else(|| failure("the location has changed"))?);
 
-        let (cluster, now) = (job.with(|ctx| ctx.meta.cluster().clone()).await, exported.clone());
+        let cluster = job.with(|ctx| ctx.meta.cluster().clone()).await;
+        let now = exported.clone();
         let defaults = job.with(|ctx| ctx.meta.defaults().clone()).await;
         let drafts = job.compute(move || {
             let is_complete = now.iter().all(|(vnode, state)| !has_moved(&begun[vnode], state));
@@ -217,9 +221,11 @@ impl Export {
         let rules = Rules::new(job, &self, tier.first_round).await;
         let mut topics = pack::write(job, &store, &rules, drafts).await?;
 
-        let (mut writer, mut shards) = (copy::writer(job, &store, round).await, Vec::new());
+        let mut writer = copy::writer(job, &store, round).await;
+        let mut shards = Vec::new();
         for &vnode in &self.vnodes {
-            let (new, old) = (topics.remove(&vnode).unwrap_or_default(), unchanged.get(&vnode).cloned());
+            let new = topics.remove(&vnode).unwrap_or_default();
+            let old = unchanged.get(&vnode).cloned();
             let (is_same, new) = job.compute(move || (old == Some(new.to_bytes()), new)).await;
             let exports = match self.shard_of(vnode) {
                 Some(old) if is_same && old.exports.upload.round >= rules.rewrite_before => {
@@ -306,7 +312,8 @@ pub(super) async fn carry_over(
         let token = KeyHash::Xxh32.of(topic.export.topic().1.name.as_str().as_bytes());
         rings.iter().flatten().filter_map(|ring| ring.route(token)).find(|it| absent.contains(it))
     };
-    let (home_of, mut topics) = (home.clone(), SortedMap::<_, Vec<_>>::new());
+    let home_of = home.clone();
+    let mut topics = SortedMap::<_, Vec<_>>::new();
     for topic in read_topics(job, store, previous, move |it| home(it).is_some()).await?.into_values() {
         topics.entry(home_of(&topic)).or_default().push(topic);
     }

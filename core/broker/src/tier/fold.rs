@@ -21,7 +21,8 @@ enum Work {
 }
 
 pub(super) async fn run(job: Job) {
-    let (interval, mut failures) = (job.with(|ctx| ctx.rt.config.tier.scan_interval).await, 0_u32);
+    let interval = job.with(|ctx| ctx.rt.config.tier.scan_interval).await;
+    let mut failures = 0_u32;
     loop {
         job.sleep(interval).await;
         let Some((range, error)) = pass(&job).await else {
@@ -39,7 +40,8 @@ pub(super) async fn run(job: Job) {
 
 /// Returns the last failure. A damaged list holds up only its own range.
 async fn pass(job: &Job) -> Option<(RangeId, StoreError)> {
-    let (mut next, mut failure) = (Some(Scan::default()), None);
+    let mut next = Some(Scan::default());
+    let mut failure = None;
     while let Some(scan) = next {
         let ranges;
         (ranges, next) = job.with(|ctx| candidates(ctx, scan)).await;
@@ -58,7 +60,8 @@ async fn pass(job: &Job) -> Option<(RangeId, StoreError)> {
 type RangeScan = Scan<(VnodeId, RangeId)>;
 
 fn candidates(ctx: &Context, mut scan: RangeScan) -> (Vec<RangeId>, Option<RangeScan>) {
-    let (mut budget, mut found) = (ctx.rt.config.scan_batch_max, Vec::new());
+    let mut budget = ctx.rt.config.scan_batch_max;
+    let mut found = Vec::new();
     let ranges = |after| ctx.raft.led_ranges_after(&ctx.meta, after);
     let is_finished = scan.step(&mut budget, ranges, |(vnode, range), _| {
         let rows = ctx.meta.vnode_state(vnode).range_tier_totals(range).remote_rows;
@@ -106,7 +109,8 @@ fn give_up(meta: &Catalog, id: SegmentId, list: Remote) -> Option<list::List> {
 /// Unfolding only reads the location, so a fenced cluster does it too.
 fn plan(ctx: &mut Context, range: RangeId) -> Option<(String, Work)> {
     ctx.raft.topic_leadership(&ctx.meta, range.topic)?;
-    let (tier, vnode) = (ctx.meta.cluster().tier(), ctx.meta.state_for(range.topic));
+    let tier = ctx.meta.cluster().tier();
+    let vnode = ctx.meta.state_for(range.topic);
     let is_paused = ctx.rt.compaction_pauses.get(&range.topic).is_some_and(|until| ctx.rt.now < *until);
     if is_paused || vnode.range(range)?.compaction().staged.is_some() {
         return None;
@@ -114,7 +118,8 @@ fn plan(ctx: &mut Context, range: RangeId) -> Option<(String, Work)> {
     if let Some((id, list)) = vnode.next_unfold(range) {
         return Some((tier.location()?.to_owned(), Work::Unfold(id, list)));
     }
-    let (location, count) = (tier.upload_location(vnode.round())?, ctx.rt.config.tier.fold_rows);
+    let location = tier.upload_location(vnode.round())?;
+    let count = ctx.rt.config.tier.fold_rows;
     let rows =
         (vnode.range_tier_totals(range).remote_rows > count).then(|| vnode.next_fold(range, count))??;
     let name = UploadName { random: ctx.rt.random(), round: vnode.round() };

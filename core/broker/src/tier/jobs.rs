@@ -67,7 +67,8 @@ impl Executor {
 
     /// Runs until every job waits for a tag.
     pub(super) fn run(&mut self, env: &mut Env<'_>) {
-        let (waker, queues) = (Waker::from(self.woken.clone()), &self.job.0);
+        let waker = Waker::from(self.woken.clone());
+        let queues = &self.job.0;
         loop {
             self.running.extend(queues.spawned.take());
             while self.running.poll_next_unpin(&mut task::Context::from_waker(&waker))

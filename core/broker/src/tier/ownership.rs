@@ -93,7 +93,8 @@ impl Survey {
 /// Surveys the location before a round. Returns `None` if that has changed the cluster's state instead.
 pub(super) async fn check(job: &Job, store: &JobStore, before: &Tier) -> Result<Option<Survey>> {
     let survey = Survey::of(store).await?;
-    let (tier, round) = (current(job).await?, survey.newest());
+    let tier = current(job).await?;
+    let round = survey.newest();
     if (tier.epoch, tier.round) != (before.epoch, before.round) {
         return Ok(None);
     }

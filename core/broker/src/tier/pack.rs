@@ -130,14 +130,16 @@ impl Draft {
 
     /// Drops the damaged pieces, and lists what to write.
     fn plan(&mut self, draft: usize, rules: &Rules, damaged: &SortedSet<UploadName>) -> Vec<Task> {
-        let (mut tasks, mut overdue) = (Vec::new(), SortedSet::new());
+        let mut tasks = Vec::new();
+        let mut overdue = SortedSet::new();
         // A prefix of a compacted topic is of no use.
         let is_compacted = cut::compacted(&self.export).next().is_some();
         for (range, entry) in self.export.ranges() {
             let mut is_overdue = entry.parents.iter().any(|parent| overdue.contains(parent));
             for (segment, row) in self.export.segments_of(range) {
                 let Some(content) = self.packed.get_mut(&segment) else { continue };
-                let (had, known) = (content.end, row.end().or(self.ends.get(&segment).copied()));
+                let had = content.end;
+                let known = row.end().or(self.ends.get(&segment).copied());
                 let is_wanted = self.is_tiered && row.remote.is_none();
                 is_overdue |= is_wanted && !is_compacted && known > Some(had) && rules.is_overdue(row);
                 let end = known.filter(|_| is_wanted && !is_overdue).map_or(had, |end| end.max(had));
@@ -192,7 +194,8 @@ pub(super) async fn write(
         } else if now >= deadline {
             break;
         }
-        let (draft, start) = (&mut drafts[draft], offsets.start);
+        let draft = &mut drafts[draft];
+        let start = offsets.start;
         let vnode = draft.vnode;
         let pieces = &mut draft.packed.get_mut(&segment).expect("a task has its content").pieces;
         let new = pieces.last().map_or(start, |it| it.offsets.end)..offsets.end;
@@ -230,7 +233,8 @@ async fn plan(
     rules: &Rules,
     mut drafts: Vec<Draft>,
 ) -> Result<(Vec<Draft>, Vec<Task>)> {
-    let (first, second) = (rules.clone(), rules.clone());
+    let first = rules.clone();
+    let second = rules.clone();
     let inherit = move || {
         drafts.iter_mut().for_each(|draft| draft.inherit(&first));
         let pieces = drafts.iter().flat_map(|it| it.packed.values()).flat_map(|it| &it.pieces);

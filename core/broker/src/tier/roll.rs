@@ -20,7 +20,8 @@ struct Pass {
 }
 
 pub(super) async fn run(job: Job) {
-    let (interval, mut pass) = (job.with(|ctx| ctx.rt.config.tier.scan_interval).await, Pass::default());
+    let interval = job.with(|ctx| ctx.rt.config.tier.scan_interval).await;
+    let mut pass = Pass::default();
     loop {
         pass = job.with_env(move |env| pass.step(env)).await;
         job.sleep(pass.after.map_or(interval, |_| STEP_PAUSE)).await;

@@ -59,7 +59,8 @@ impl Rounds {
         segment: SegmentId,
         remote: &Remote,
     ) -> bool {
-        let (tier, written) = (meta.cluster().tier(), &self.written);
+        let tier = meta.cluster().tier();
+        let written = &self.written;
         let row = written.exported.get(&vnode).and_then(|state| state.segment(segment));
         tier.epoch == written.epoch
             && remote.upload.round >= tier.first_round
@@ -68,7 +69,8 @@ impl Rounds {
 
     /// Asks for a round, because an eviction waits for one. May be called at any rate.
     pub(crate) fn request_early(&mut self, ctx: &mut Context) {
-        let (tier, now) = (ctx.meta.cluster().tier(), ctx.rt.now);
+        let tier = ctx.meta.cluster().tier();
+        let now = ctx.rt.now;
         let is_due = self.requested_at.is_none_or(|at| now.since(at) >= EARLY_ROUND_INTERVAL);
         if is_due && tier.is_owner() && !tier.is_round_wanted() {
             self.requested_at = Some(now);
@@ -91,7 +93,9 @@ fn is_round_due(ctx: &mut Context) -> bool {
 
 pub(super) async fn run(job: Job) {
     let interval = job.with(|ctx| ctx.rt.config.tier.backup_interval).await;
-    let (tick, mut failures, mut seen) = (TICK.min(interval), 0, (0, Duration::ZERO));
+    let tick = TICK.min(interval);
+    let mut failures = 0;
+    let mut seen = (0, Duration::ZERO);
     loop {
         let (state, epoch, round) = job
             .with(|ctx| {
@@ -127,7 +131,9 @@ async fn report(job: &Job, epoch: u64, round: u64, error: String) {
 async fn attempt(job: &Job, is_strict: bool) -> Result<()> {
     let tier = current(job).await?;
     let Some(location) = tier.location().filter(|_| tier.is_owner()) else { return Ok(()) };
-    let (store, epoch, round) = (job.store(location), tier.epoch, tier.next_round());
+    let store = job.store(location);
+    let epoch = tier.epoch;
+    let round = tier.next_round();
     let Some(survey) = ownership::check(job, &store, &tier).await? else { return Ok(()) };
     change(job, epoch, TierChange::Begin { round }).await?;
     let (mut manifest, previous) = new_manifest(job, &tier, &survey).await;
@@ -187,7 +193,9 @@ async fn begin(
     nonce: u128,
     vnodes: &[VnodeId],
 ) -> Result<(SortedMap<NodeId, Vec<VnodeId>>, Option<String>)> {
-    let (round, mut leaders, mut problem) = (tier.next_round(), SortedMap::<_, Vec<_>>::new(), None);
+    let round = tier.next_round();
+    let mut leaders = SortedMap::<_, Vec<_>>::new();
+    let mut problem = None;
     for chunk in vnodes.chunks(CALLS_MAX) {
         let calls =
             chunk.iter().map(|&vnode| job.call_leader(vnode, Begin { nonce, round, vnode }, CALL_TIMEOUT));
@@ -247,7 +255,8 @@ fn keep_rule(ctx: &Context, times: &[WallTime]) -> Keep {
         let age = ctx.rt.confirmed_age_ms(*at);
         age.map_or(u64::MAX, |age| ctx.rt.wall.0.saturating_sub(at.0).saturating_sub(age))
     };
-    let (config, jump) = (ctx.rt.config.tier, times.iter().map(jump).max().unwrap_or(0));
+    let config = ctx.rt.config.tier;
+    let jump = times.iter().map(jump).max().unwrap_or(0);
     let period = config.kept_period.saturating_add(Duration::from_millis(jump));
     Keep { every: config.kept_spacing, period, ..Keep::default() }
 }
@@ -284,8 +293,8 @@ async fn sweep(job: Job, store: JobStore, epoch: u64, manifest: Manifest) {
         Ok(report) => {
             let uploads = report.missing.iter().map(|(upload, _)| *upload).collect();
             job.with_env(|env| env.state.rounds.missing = uploads).await;
-            let (deleted, missing) =
-                (report.manifests.deleted + report.parts.deleted, report.missing_count as u64);
+            let deleted = report.manifests.deleted + report.parts.deleted;
+            let missing = report.missing_count as u64;
             log(&job, TierLog::Swept { deleted, missing }).await;
             _ = change(&job, epoch, TierChange::Swept(LastSweep { at: manifest.time, missing })).await;
             // A retention lock denies the deletion of every young object.

@@ -92,7 +92,9 @@ pub(super) fn led_states(ctx: &Context) -> Vec<(VnodeId, Vnode)> {
 }
 
 pub(super) async fn run(job: Job) {
-    let (evicting, detaching, mut was_recall_paused) = (Rc::new(()), Rc::new(()), false);
+    let evicting = Rc::new(());
+    let detaching = Rc::new(());
+    let mut was_recall_paused = false;
     loop {
         let scan = Scan::complete(&job).await;
         let Scan { excess, backlog_bytes, untiered_topics, recall_bytes_max, evictions, detachments, .. } =
@@ -136,7 +138,8 @@ impl Scan {
     async fn complete(job: &Job) -> Self {
         let (states, mut scan) = job
             .with_env(|env| {
-                let (meta, config) = (&env.ctx.meta, &env.ctx.rt.config);
+                let meta = &env.ctx.meta;
+                let config = &env.ctx.rt.config;
                 env.state
                     .uploads
                     .failures
@@ -144,7 +147,8 @@ impl Scan {
                 env.state.damaged.retain(|id, remote| {
                     meta.segment(*id).is_some_and(|it| it.remote.as_deref() == Some(&*remote))
                 });
-                let (failures, damaged) = (env.state.uploads.failures.clone(), env.state.damaged.clone());
+                let failures = env.state.uploads.failures.clone();
+                let damaged = env.state.damaged.clone();
                 (
                     led_states(env.ctx),
                     Self {
@@ -186,9 +190,12 @@ impl Scan {
 
     async fn visit_range(&mut self, state: &Vnode, range: RangeId, rules: &Rules) {
         self.pace().await;
-        let (config, mut later_bytes) = (self.config, state.range_tier_totals(range).local_bytes);
+        let config = self.config;
+        let mut later_bytes = state.range_tier_totals(range).local_bytes;
         let is_retired = state.range(range).is_some_and(|it| it.state != RangeState::Active);
-        let (mut sharing, mut sharing_bytes, mut is_due) = (Vec::new(), 0_u64, false);
+        let mut sharing = Vec::new();
+        let mut sharing_bytes = 0_u64;
+        let mut is_due = false;
         for (id, row) in state.segments_of(range) {
             self.pace().await;
             if rules.is_recalled && row.is_evicted() && !row.is_folded() {

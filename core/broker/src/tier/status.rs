@@ -69,7 +69,8 @@ fn reply(ctx: &mut Context, id: RequestId, mut nodes: Vec<(String, Option<NodeSt
 
 /// The status without its nodes.
 pub(crate) fn of_cluster(ctx: &Context) -> Status {
-    let (tier, age_ms) = (ctx.meta.cluster().tier(), |at: WallTime| ctx.rt.wall.0.saturating_sub(at.0));
+    let tier = ctx.meta.cluster().tier();
+    let age_ms = |at: WallTime| ctx.rt.wall.0.saturating_sub(at.0);
     Status {
         location: tier.location().map(str::to_owned),
         state: match tier.state {
@@ -99,7 +100,8 @@ pub(crate) fn of_cluster(ctx: &Context) -> Status {
 
 /// Visits no segment.
 pub(crate) fn of_node(ctx: &Context) -> NodeStatus {
-    let (stats, has_location) = (&ctx.rt.tier_stats, ctx.meta.cluster().tier().location().is_some());
+    let stats = &ctx.rt.tier_stats;
+    let has_location = ctx.meta.cluster().tier().location().is_some();
     let [puts, gets, lists, deletes] = stats.requests.each_ref().map(|it| it.sent);
     let mut node = NodeStatus {
         backlog_bytes: if has_location { stats.backlog_bytes } else { 0 },

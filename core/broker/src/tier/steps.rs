@@ -163,11 +163,13 @@ impl Call for Probe {
 async fn probe_all(job: &Job, tier: &Tier, location: &LocationName, without_delete: bool) -> Result<()> {
     let (random, local) = job.with(|ctx| (ctx.rt.random(), ctx.rt.config.node)).await;
     let nodes = job.with(|ctx| Vec::from_iter(ctx.meta.cluster().nodes().map(|(id, _)| id))).await;
-    let (store, marker) = (job.store(location.as_str()), UploadName { random, round: tier.next_round() + 1 });
+    let store = job.store(location.as_str());
+    let marker = UploadName { random, round: tier.next_round() + 1 };
     if let Err(StoreError { detail, .. }) = probe::begin(&store, marker).await {
         return Err(Refused(vec![Problem { node: Some(name_of(job, local).await), detail }]));
     }
-    let (request, mut problems) = (Probe { location: location.clone(), marker, without_delete }, Vec::new());
+    let request = Probe { location: location.clone(), marker, without_delete };
+    let mut problems = Vec::new();
     let replies = join_all(nodes.iter().map(|node| job.call(*node, request.clone(), PROBE_TIMEOUT))).await;
     for (node, reply) in nodes.into_iter().zip(replies) {
         let silent =
@@ -235,7 +237,8 @@ async fn check_unused(job: &Job, round: u64) -> Result<()> {
     let settled_ring = || {
         job.with(|ctx| ctx.meta.cluster().topology().filter(|it| it.pending.is_none()).map(|it| it.version))
     };
-    let (before, mut details) = (settled_ring().await, Vec::new());
+    let before = settled_ring().await;
+    let mut details = Vec::new();
     for (vnode, topics) in usage(job, round).await {
         details.extend(topics.unwrap_or_else(|| vec![format!("vnode {vnode} has no quorum")]));
     }
@@ -250,7 +253,8 @@ async fn check_unused(job: &Job, round: u64) -> Result<()> {
 
 async fn take_over(job: &Job, tier: &Tier, named: Option<&str>, without_delete: bool) -> Result<()> {
     let location = parse(tier, named.or(tier.location()).ok_or_else(|| refusal(NO_LOCATION))?)?;
-    let (store, without_delete) = (job.store(location.as_str()), without_delete || tier.without_delete);
+    let store = job.store(location.as_str());
+    let without_delete = without_delete || tier.without_delete;
     if manifest::is_too_old(&store).await? {
         return Err(too_old());
     }
@@ -281,7 +285,8 @@ async fn take_over(job: &Job, tier: &Tier, named: Option<&str>, without_delete: 
 
 /// Repeats the last manifest with this cluster's nonce, unless an earlier attempt has.
 async fn claim(job: &Job, store: &JobStore, epoch: u64) -> Result<Option<Manifest>> {
-    let (survey, tier) = (Survey::of(store).await?, current(job).await?);
+    let survey = Survey::of(store).await?;
+    let tier = current(job).await?;
     let (nonce, now, cluster) = job.with(|ctx| (ctx.rt.random(), ctx.rt.wall, ctx.rt.config.cluster)).await;
     let newest = survey.newest();
     let manifest = match survey.intact {

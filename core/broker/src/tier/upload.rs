@@ -67,7 +67,8 @@ pub(super) async fn start(job: &Job, queue: VecDeque<Vec<SegmentId>>) {
 async fn work(job: Job) {
     let pause_max = job.with(|ctx| ctx.rt.config.tier.scan_interval.saturating_mul(BACKOFF_SCANS_MAX)).await;
     while let Some(segments) = job.with_env(|env| env.state.uploads.take_next()).await {
-        let (result, tried) = (upload(&job, &segments).await, segments.clone());
+        let result = upload(&job, &segments).await;
+        let tried = segments.clone();
         if let Some(failures) =
             job.with_env(move |env| env.state.uploads.record(env.ctx, &tried, result)).await
         {
@@ -121,7 +122,8 @@ impl Uploads {
 
 /// The tier's epoch and the vnode's round, if this node may upload for the topic.
 fn permit(ctx: &Context, topic: TopicId) -> Option<(u64, u64)> {
-    let (tier, round) = (ctx.meta.cluster().tier(), ctx.meta.state_for(topic).round());
+    let tier = ctx.meta.cluster().tier();
+    let round = ctx.meta.state_for(topic).round();
     tier.upload_location(round).zip(ctx.raft.topic_leadership(&ctx.meta, topic))?;
     ctx.meta.is_tiered(topic).then_some((tier.epoch, round))
 }
@@ -158,7 +160,9 @@ async fn upload(job: &Job, segments: &[SegmentId]) -> Result<(), String> {
 
 /// Returns false if the upload took too many rounds.
 async fn attach(job: &Job, request: Upload, remotes: Vec<Remote>) -> Result<bool, String> {
-    let (segment, segments, bytes) = (request.rows[0].0, request.rows.len(), request.bytes());
+    let segment = request.rows[0].0;
+    let segments = request.rows.len();
+    let bytes = request.bytes();
     let Some(attach) = job.with_env(move |env| request.to_attach(env, remotes)).await? else {
         return Ok(true);
     };
@@ -226,7 +230,9 @@ impl Upload {
 
     fn to_attach(&self, env: &mut Env<'_>, remotes: Vec<Remote>) -> Result<Option<AttachRemote>, String> {
         self.record_duration(env);
-        let (ctx, range, mut rows) = (&*env.ctx, self.rows[0].0.range, SortedMap::new());
+        let ctx = &*env.ctx;
+        let range = self.rows[0].0.range;
+        let mut rows = SortedMap::new();
         let Some((_, round)) = permit(ctx, range.topic).filter(|(epoch, _)| *epoch == self.epoch) else {
             return Ok(None);
         };
@@ -252,7 +258,8 @@ impl Upload {
     }
 
     async fn write(&self, job: &Job, location: String) -> Result<Vec<Remote>, StoreError> {
-        let (store, mut remotes) = (job.store(location), Vec::new());
+        let store = job.store(location);
+        let mut remotes = Vec::new();
         let mut writer = copy::writer(job, &store, self.round.saturating_add(self.rounds_ahead)).await;
         for (id, row) in &self.rows {
             let offsets = row.start..row.end().unwrap_or(row.start);

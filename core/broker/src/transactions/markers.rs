@@ -67,7 +67,8 @@ impl Transactions {
         id: &GroupName,
         marker: Marker,
     ) {
-        let (now, entry) = (ctx.rt.now, self.ids.get_mut(id).expect("it is ending"));
+        let now = ctx.rt.now;
+        let entry = self.ids.get_mut(id).expect("it is ending");
         let coordinator_epoch = self.topics[&entry.topic].epoch.expect("only an open topic has ids");
         let ending = entry.ending.get_or_insert_with(|| {
             let due = entry.row.topics.iter().flat_map(|(&topic, (name, parts))| {
@@ -160,7 +161,9 @@ impl Transactions {
 
     pub(crate) fn on_marker(&mut self, ctx: &mut Context, number: u64, is_done: bool) {
         let delivery = self.deliveries.in_flight.remove(&number).expect("an attempt ends once");
-        let (now, id, topic) = (ctx.rt.now, delivery.id.clone(), delivery.name.clone());
+        let now = ctx.rt.now;
+        let id = delivery.id.clone();
+        let topic = delivery.name.clone();
         if !self.has_epoch(&coordinator_topic(&id), delivery.coordinator_epoch) {
             return;
         }
@@ -211,10 +214,12 @@ pub(super) fn end_offsets(
     end: (TransactionKey, OffsetsStep),
     tag: TransactionsCall,
 ) {
-    let (order, offsets) = (CommitOrder::default(), SortedMap::new());
+    let order = CommitOrder::default();
+    let offsets = SortedMap::new();
     let changes =
         OffsetChanges { order, offsets, replaces: None, partitions_seen: 0, transaction: Some(end) };
-    let (target, changes) = (Target::Topic(key.topic), (changes, ResetEpoch::ZERO).to_bytes());
+    let target = Target::Topic(key.topic);
+    let changes = (changes, ResetEpoch::ZERO).to_bytes();
     // The member was checked when the offsets were sent.
     let commit = OffsetCommit { key, user: Default::default(), is_from_member: true, changes };
     ctx.call_leader(target, Message::OffsetCommit(Box::new(commit)), Retry::Idempotent, tag);

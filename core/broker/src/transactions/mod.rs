@@ -226,7 +226,9 @@ impl Transactions {
     ) -> T {
         let mut step = self.step(ctx, &self.ids[id].topic, &self.ids[id].row.owner);
         let entry = self.ids.get_mut(id).expect("looked up above");
-        let (before, number, producers) = (entry.row.bytes(), entry.row.number, entry.row.producer_ids());
+        let before = entry.row.bytes();
+        let number = entry.row.number;
+        let producers = entry.row.producer_ids();
         let result = work(&mut entry.row, &mut step);
         if step.has_changed {
             (entry.row.used_at, entry.store_at) = (step.now, ctx.rt.now);
@@ -255,7 +257,8 @@ impl Transactions {
 
     /// Does whatever is due for an id, and sets its timer.
     fn advance(&mut self, ctx: &mut Context, writer: &mut Writer, id: &GroupName) {
-        let (now, entry) = (ctx.rt.now, self.ids.get_mut(id).expect("its timer ends with it"));
+        let now = ctx.rt.now;
+        let entry = self.ids.get_mut(id).expect("its timer ends with it");
         let idle = Duration::from_millis(ctx.rt.confirmed_age_ms(entry.row.used_at).unwrap_or(0));
         let retention = ctx.rt.config.kafka.transactional_id_retention;
         match entry.row.state {

@@ -61,7 +61,8 @@ impl Orphans {
             && let Some(((key, transaction), name)) = self.suspects.pop_first()
         {
             self.in_flight += 1;
-            let (producer, part) = (transaction.producer, Part::Offsets(key.group.clone()));
+            let producer = transaction.producer;
+            let part = Part::Offsets(key.group.clone());
             let overdue = Some(Overdue { number: transaction.number, spans_loss: false });
             let question =
                 Box::new(Question { producer, topic: key.topic, name, part, write: None, overdue });

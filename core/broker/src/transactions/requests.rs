@@ -92,7 +92,8 @@ impl Transactions {
 
     fn start(&mut self, ctx: &mut Context, work: Work) {
         // No grant decides a peer's question.
-        let (deadline, has_fresh_grants) = (ctx.rt.now.plus(PATIENCE), matches!(work, Work::Peer(..)));
+        let deadline = ctx.rt.now.plus(PATIENCE);
+        let has_fresh_grants = matches!(work, Work::Peer(..));
         self.run(ctx, Job { work, deadline, has_fresh_grants });
     }
 
@@ -103,7 +104,8 @@ impl Transactions {
                 (TopicName::transactions(it.producer), self.by_producer.get(&it.producer).cloned())
             }
         };
-        let (requester, entry) = (job.requester(), id.as_ref().and_then(|id| self.ids.get(id)));
+        let requester = job.requester();
+        let entry = id.as_ref().and_then(|id| self.ids.get(id));
         let is_busy =
             entry.is_some_and(|it| it.has_expired || it.held.len() + it.parked.len() >= WAITING_MAX);
         let Some(coordinated) = self.open(ctx, &topic) else { return requester.redirect(ctx, &topic) };

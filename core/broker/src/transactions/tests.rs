@@ -55,7 +55,8 @@ fn row_matches_its_golden_bytes() {
 fn decision_is_final_and_the_next_transaction_waits_for_its_markers() {
     for version in [V1, V2] {
         let (mut row, first) = open_at(ProducerEpoch(0));
-        let (next, number) = (end(&mut row, first, COMMIT, version).unwrap(), row.number);
+        let next = end(&mut row, first, COMMIT, version).unwrap();
+        let number = row.number;
         assert_eq!(next.epoch.0, u32::from(version));
         assert_eq!(
             (add(&mut row, next, 0), init(&mut row, None)),

@@ -63,7 +63,8 @@ impl Admission {
     }
 
     pub(super) fn admit(&mut self, requester: Requester, count: u32, bytes: usize) -> Result<(), Error> {
-        let (records_max, pool) = (self.records_max, self.pool_of(requester));
+        let records_max = self.records_max;
+        let pool = self.pool_of(requester);
         let fits = pool.requests < limits::PRODUCES_IN_FLIGHT_MAX
             && pool.bytes.saturating_add(bytes) <= limits::PRODUCE_BYTES_IN_FLIGHT_MAX
             && records_max.is_none_or(|max| pool.records + u64::from(count) <= max);

@@ -96,7 +96,8 @@ pub(super) fn repartition_records(
         // Its descendants can no longer be told from other ranges.
         return Err(Error::Unavailable);
     }
-    let (is_idempotent, span) = (records.sequence.is_some(), vnode.range(original).map(|range| range.span));
+    let is_idempotent = records.sequence.is_some();
+    let span = vnode.range(original).map(|range| range.span);
     let mut keyless_at = span.map_or(0, |span| span.start());
     // A fixed topic's ranges are never replaced, and its hash may no longer be the one that chose this one.
     let routing = match (vnode.stored(original.topic), u32::try_from(original.seq.0)) {
@@ -169,7 +170,8 @@ mod tests {
         let layout = KeyLayout { keyspace: Keyspace::from_bits(16).unwrap(), hash: KeyHash::Xxh32 };
         let ranges: Vec<_> =
             (0..1 << 16).map(|at| (KeySpan::new(at, at + 1).unwrap(), RangeSeq(at))).collect();
-        let (mut partitioner, mut shared) = (Partitioner::default(), Vec::new());
+        let mut partitioner = Partitioner::default();
+        let mut shared = Vec::new();
         for topic in (0..10).map(TopicId) {
             partitioner.insert(topic, RouteTable::new(topic, layout, ranges.clone()).unwrap());
             shared.push(partitioner.tables[&topic].share());

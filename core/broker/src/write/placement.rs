@@ -120,7 +120,8 @@ fn fallback_nodes(ctx: &Context) -> Vec<NodeId> {
 
 /// Whether this node is draining or removed, and so may be shut down at any moment.
 pub(crate) fn is_decommissioning(ctx: &Context) -> bool {
-    let (cluster, local) = (ctx.meta.cluster(), ctx.rt.config.node);
+    let cluster = ctx.meta.cluster();
+    let local = ctx.rt.config.node;
     cluster.is_node_removed(local)
         || cluster.node(local).is_some_and(|node| node.state == NodeState::Draining)
 }
@@ -128,17 +129,17 @@ pub(crate) fn is_decommissioning(ctx: &Context) -> bool {
 /// Whether this node should not open segments, because it is being decommissioned or only other nodes are
 /// eligible.
 pub(crate) fn declines_primary(ctx: &Context, topic: TopicId) -> bool {
-    let (local, eligible) = (ctx.rt.config.node, primary_candidates(ctx, topic));
+    let local = ctx.rt.config.node;
+    let eligible = primary_candidates(ctx, topic);
     is_decommissioning(ctx) || !eligible.is_empty() && !eligible.contains(&local)
 }
 
 /// Chooses a replica set with this node first, or `None` if the topic's hard rules cannot be met.
 pub(crate) fn choose_replicas(ctx: &Context, segment: SegmentId) -> Option<Vec<NodeId>> {
-    let (local, topic) = (ctx.rt.config.node, segment.range.topic);
-    let (rules, factor) = (
-        placement_rules::segment_rules(&ctx.meta, topic),
-        placement_rules::replication_factor(&ctx.meta, topic),
-    );
+    let local = ctx.rt.config.node;
+    let topic = segment.range.topic;
+    let rules = placement_rules::segment_rules(&ctx.meta, topic);
+    let factor = placement_rules::replication_factor(&ctx.meta, topic);
     let is_follower = |node: &NodeId| *node != local && rules.allows(*node);
     let mut nodes = rank(range_item(segment.range), &eligible_nodes(ctx));
     nodes.retain(is_follower);
@@ -163,10 +164,8 @@ fn acceptable_set(meta: &Catalog, rules: &Rules, ranked: &[NodeId], factor: usiz
 
 /// Whether the usable nodes cannot meet the topic's hard rules, so that no segment can be opened.
 pub(crate) fn lacks_domains(ctx: &Context, topic: TopicId) -> bool {
-    let (rules, factor) = (
-        placement_rules::segment_rules(&ctx.meta, topic),
-        placement_rules::replication_factor(&ctx.meta, topic),
-    );
+    let rules = placement_rules::segment_rules(&ctx.meta, topic);
+    let factor = placement_rules::replication_factor(&ctx.meta, topic);
     let mut nodes = eligible_nodes(ctx);
     let missing = quorum::ack_count(factor).saturating_sub(nodes.len());
     nodes.extend(fallback_nodes(ctx).into_iter().take(missing));
@@ -175,10 +174,8 @@ pub(crate) fn lacks_domains(ctx: &Context, topic: TopicId) -> bool {
 
 /// Whether the topic's hard rules can be met now, but not without `node`.
 pub(crate) fn placement_needs(ctx: &Context, topic: TopicId, node: NodeId) -> bool {
-    let (rules, factor) = (
-        placement_rules::segment_rules(&ctx.meta, topic),
-        placement_rules::replication_factor(&ctx.meta, topic),
-    );
+    let rules = placement_rules::segment_rules(&ctx.meta, topic);
+    let factor = placement_rules::replication_factor(&ctx.meta, topic);
     let mut nodes = [eligible_nodes(ctx), fallback_nodes(ctx)].concat();
     let is_met = acceptable_set(&ctx.meta, &rules, &nodes, factor).is_some();
     nodes.retain(|other| *other != node);

@@ -91,7 +91,8 @@ impl Jobs {
 
     fn run(&mut self, ctx: &mut Context, mut job: Job) {
         if job.step(ctx) {
-            let ((node, call), body) = (job.requester, job.response.to_bytes());
+            let (node, call) = job.requester;
+            let body = job.response.to_bytes();
             let fits = body.len() <= limits::RAFT_MESSAGE_BYTES_MAX || node == ctx.rt.config.node;
             respond(ctx, node, call, fits.then_some(body));
         } else {
@@ -106,7 +107,8 @@ impl Jobs {
 impl Job {
     /// Returns whether the job has finished.
     fn step(&mut self, ctx: &Context) -> bool {
-        let (question, mut budget) = (&self.request.question, ctx.rt.config.scan_batch_max);
+        let question = &self.request.question;
+        let mut budget = ctx.rt.config.scan_batch_max;
         while let Some(&vnode) = self.request.vnodes.first() {
             let state = ctx.meta.vnode_state(vnode);
             let coverage = Coverage { tokens: ctx.meta.token_range_of(vnode), fence: Some(state.lease()) };

@@ -193,7 +193,8 @@ impl<W> Census<W> {
         let timeout = if is_lookup { LOOKUP_TIMEOUT } else { SCAN_TIMEOUT };
         query.round.in_flight = by_node.len();
         for (node, vnodes) in by_node {
-            let (question, cluster_index) = (query.question.clone(), ctx.meta.cluster().applied());
+            let question = query.question.clone();
+            let cluster_index = ctx.meta.cluster().applied();
             let request = Request { question, vnodes, needs_barrier: needs_barrier(node), cluster_index };
             ctx.rt.call(node, AdminRpc::Census(id), forward((TAG, request).to_bytes()), timeout);
         }
@@ -201,7 +202,8 @@ impl<W> Census<W> {
     }
 
     fn finish(&mut self, ctx: &mut Context, query: Query<W>, failure: Option<Reason>) {
-        let (mut found, missing) = (query.round.answers.found, query.round.missing.into_keys().collect());
+        let mut found = query.round.answers.found;
+        let missing = query.round.missing.into_keys().collect();
         ctx.summaries.record(&ctx.meta, ctx.rt.now, std::mem::take(&mut found.summaries));
         self.finished.push_back((query.waiter, Tally { found, failure, missing }));
     }
@@ -210,7 +212,8 @@ impl<W> Census<W> {
 impl<W> Query<W> {
     /// Returns the census's outcome, or sets up another round.
     fn end_round(&mut self, ctx: &Context) -> Option<Result<(), Reason>> {
-        let (is_answered, round) = (self.round.missing.is_empty(), &mut self.round);
+        let is_answered = self.round.missing.is_empty();
+        let round = &mut self.round;
         let tokens: Vec<TokenRange> = round.answers.vnodes.values().filter_map(|it| it.tokens).collect();
         let is_complete = if self.is_of_ring { cover_all(&tokens) } else { is_answered };
         if is_complete {
@@ -252,7 +255,8 @@ impl Round {
 
 impl RingState {
     fn of(meta: &Catalog) -> Self {
-        let (ring, fence) = (meta.cluster().topology(), meta.cluster().lease().fence);
+        let ring = meta.cluster().topology();
+        let fence = meta.cluster().lease().fence;
         Self {
             version: ring.map(|ring| ring.version),
             changing_under: ring.and_then(|ring| ring.pending.as_ref()).map(|_| fence),
@@ -262,7 +266,8 @@ impl RingState {
 
 /// The nodes that may answer for `vnode`, with the best last.
 pub(super) fn sources(ctx: &Context, vnode: VnodeId) -> Vec<NodeId> {
-    let (local, leader) = (ctx.rt.config.node, ctx.raft.leader(vnode));
+    let local = ctx.rt.config.node;
+    let leader = ctx.raft.leader(vnode);
     let mut nodes: Vec<NodeId> = ctx.meta.placement(vnode).into_iter().rev().chain(leader).collect();
     nodes.retain(|node| *node != local && ctx.raft.is_connected(*node));
     nodes.shared_sort_by_key(|node| (ctx.rt.liveness.is_usable(*node), Some(*node) == leader));

@@ -276,7 +276,8 @@ fn usage(ctx: &Context, state: &Vnode, node: NodeId, range: RangeId, segment: &S
     let remains = |other: &&NodeId| {
         **other != node && ctx.rt.liveness.is_up(**other) && !ctx.meta.cluster().is_node_removed(**other)
     };
-    let (set, is_active) = (&segment.replicas, segment.is_active());
+    let set = &segment.replicas;
+    let is_active = segment.is_active();
     let needed = if is_active { quorum::seal_count(set.len()) } else { 1 };
     let is_prepared = is_active && state.prepared_segment(range).is_some_and(|(_, set)| set.contains(&node));
     Usage {

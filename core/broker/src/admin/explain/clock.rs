@@ -23,7 +23,8 @@ pub(super) fn timestamp_facts(view: &View<'_>, id: RangeId) -> Facts {
     let Some(clock) = &view.ctx.rt.clock else { return Vec::new() };
     let seals =
         || view.ctx.meta.state_for(id.topic).segments_of(id).filter_map(|(_, entry)| entry.sealed_at());
-    let (now, mut facts) = (view.ctx.rt.wall, Vec::new());
+    let now = view.ctx.rt.wall;
+    let mut facts = Vec::new();
     let ignored_ms = seals().next().map(|at| now.0.saturating_sub(at.0) - clock.history.age_ms(at, now));
     if let Some(ms @ TOLERANCE_MS..) = ignored_ms {
         let text = format!("{} s of the oldest segment's age, due to a clock jump or downtime", ms / 1000);
@@ -43,7 +44,8 @@ pub(super) fn clock_cause(view: &View<'_>) -> Option<Cause> {
 fn describe_skew(view: &View<'_>) -> Option<String> {
     let skew_ms = view.ctx.rt.clock.as_ref()?.skew_ms;
     (skew_ms.unsigned_abs() > TOLERANCE_MS).then(|| {
-        let (name, seconds) = (view.local_name(), skew_ms.unsigned_abs() / 1000);
+        let name = view.local_name();
+        let seconds = skew_ms.unsigned_abs() / 1000;
         let direction = if skew_ms > 0 { "ahead of" } else { "behind" };
         format!("the wall clock of {name} is {seconds} s {direction} the cluster time")
     })

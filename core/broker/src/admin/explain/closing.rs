@@ -15,9 +15,11 @@ pub(super) fn cause_of_closing(view: &View<'_>, topic: TopicId) -> Option<Cause>
         _ if unfenced.is_empty() => return None,
         _ => ("topic_not_fenced", "is sealed"),
     };
-    let (mut primaries, mut needed) = (SortedSet::new(), SortedSet::new());
+    let mut primaries = SortedSet::new();
+    let mut needed = SortedSet::new();
     for (_, segment) in &unfenced {
-        let (primary, total) = (segment.replicas[0], segment.replicas.len());
+        let primary = segment.replicas[0];
+        let total = segment.replicas.len();
         let (up, down): (Vec<_>, Vec<_>) =
             segment.replicas.iter().copied().partition(|node| view.is_up(*node));
         primaries.insert(primary);

@@ -8,7 +8,8 @@ use crate::maintenance::compaction::{Backlog, describe_stall};
 
 /// Adds the backlog to `facts`, and returns the cause of a stall.
 pub(super) fn explain_compaction(view: &View<'_>, id: RangeId, facts: &mut Facts) -> Option<Cause> {
-    let (meta, backlog) = (&view.ctx.meta, Backlog::of(view.ctx, id)?);
+    let meta = &view.ctx.meta;
+    let backlog = Backlog::of(view.ctx, id)?;
     let state = meta.state_for(id.topic).range(id)?.compaction();
     let stall = state.stall.map(|stall| describe_stall(meta, stall));
     let status = match &stall {
@@ -19,7 +20,8 @@ pub(super) fn explain_compaction(view: &View<'_>, id: RangeId, facts: &mut Facts
         None if backlog.is_due() => "a pass is due",
         None => "no pass is due",
     };
-    let (dirty, clean) = (backlog.dirty_bytes, backlog.clean_bytes);
+    let dirty = backlog.dirty_bytes;
+    let clean = backlog.clean_bytes;
     let text = match backlog.only_aborts {
         true => format!("removes only aborted transactions; {status}"),
         false => {

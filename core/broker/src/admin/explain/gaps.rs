@@ -17,14 +17,16 @@ pub(super) fn gap_facts(view: &View<'_>, id: RangeId, from: Offset) -> Facts {
     let segments = view.ctx.meta.state_for(id.topic).segments_of(id);
     let lost = segments.filter_map(|(segment, entry)| {
         entry.next_start().filter(|next| *next > from)?;
-        let (seq, end) = (segment.seq.number(), entry.end()?);
+        let seq = segment.seq.number();
+        let end = entry.end()?;
         if end > entry.start && view.ctx.are_replicas_removed(entry) {
             let records = end.since(entry.start);
             return Some(format!("{records} record(s) in segment {seq}: its nodes were removed"));
         }
         let is_only_here = entry.remote.is_none() && entry.replicas == [view.ctx.rt.config.node];
         if end > entry.start && is_only_here && view.ctx.replicas.local(segment).is_none() {
-            let (records, node) = (end.since(entry.start), view.local_name());
+            let records = end.since(entry.start);
+            let node = view.local_name();
             return Some(format!("{records} record(s) in segment {seq}: its files are missing on {node}"));
         }
         let records = match entry.lost() {
@@ -63,7 +65,8 @@ pub(super) fn cause_of_stopped_reads(view: &View<'_>, id: RangeId, from: Offset)
             && view.ctx.replicas.local(*segment) == Some(Status::Unreadable)
     });
     if let Some((segment, _)) = unreadable {
-        let (seq, node) = (segment.seq.number(), view.local_name());
+        let seq = segment.seq.number();
+        let node = view.local_name();
         let text = format!(
             "consumers wait at segment {seq} of range {range}: its copy.meta on {node} is unreadable"
         );
@@ -87,7 +90,8 @@ pub(super) fn cause_of_stopped_reads(view: &View<'_>, id: RangeId, from: Offset)
     };
     let (segment, entry) =
         view.ctx.meta.state_for(id.topic).segments_of(id).find(|(_, entry)| is_unreachable(entry))?;
-    let (seq, nodes) = (segment.seq.number(), view.node_names(entry.replicas.iter().copied()));
+    let seq = segment.seq.number();
+    let nodes = view.node_names(entry.replicas.iter().copied());
     let text = format!("consumers wait at segment {seq} of range {range}: no replica is reachable");
     let next = format!(
         "start one of {nodes}; if their disks are gone, `malachi cluster remove --force` lets consumers \

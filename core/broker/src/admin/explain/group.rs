@@ -106,7 +106,8 @@ fn describe_poll(poll: &PollInfo, now: Instant) -> String {
         (true, false) => "no ranges assigned".to_owned(),
         (true, true) => "caught up".to_owned(),
     };
-    let (waited, left) = (now.since(poll.since).as_millis(), poll.deadline.since(now).as_millis());
+    let waited = now.since(poll.since).as_millis();
+    let left = poll.deadline.since(now).as_millis();
     format!("{}: waiting for {waited} ms, {left} ms left: {cause}", member_name(poll.member.as_ref()))
 }
 

@@ -70,7 +70,8 @@ impl Evidence<'_> {
 
     /// Only a coordinator with a quorum knows the members and can commit.
     fn cause_of_no_coordinator(&self) -> Option<Cause> {
-        let (view, topic) = (self.view, self.key.topic);
+        let view = self.view;
+        let topic = self.key.topic;
         let elsewhere = || {
             let vnode = view.ctx.meta.owner_of(topic).filter(|vnode| !view.ctx.raft.leads(*vnode))?;
             Some(self.cause_of_no_report("coordinator", vnode))
@@ -84,7 +85,8 @@ impl Evidence<'_> {
     /// Why the leader of `vnode`, which has this `role` for the group, has not answered.
     fn cause_of_no_report(&self, role: &str, vnode: VnodeId) -> Cause {
         const NOT_RESPONDING: &str = "coordinator_not_responding";
-        let (view, local) = (self.view, self.view.local_name());
+        let view = self.view;
+        let local = self.view.local_name();
         let Some(leader) = view.ctx.raft.leader(vnode) else {
             if view.ctx.raft.hosts_group(vnode) {
                 return view.leaderless_cause(vnode);
@@ -208,7 +210,8 @@ impl Evidence<'_> {
 
     /// What keeps even healthy consumers from committing, or the coordinator from measuring.
     fn obstacle(&self, facts: &mut Facts) -> Option<Cause> {
-        let (view, topic) = (self.view, self.key.topic);
+        let view = self.view;
+        let topic = self.key.topic;
         let is_cut_off = |id: &RangeId| view.active_primary(*id).is_some_and(|node| !view.is_up(node));
         let cut_off = view.ctx.meta.state_for(topic).ranges_of(topic).map(|(id, _)| id).find(is_cut_off);
         let may_use_kafka = self.positions().is_empty()

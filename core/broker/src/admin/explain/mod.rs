@@ -87,7 +87,8 @@ impl Explainer {
                     return Err(Reason::Overloaded);
                 }
                 // A node outside the vnode may know a former leader, or none.
-                let (request, tag) = (forward(subject.to_bytes()), AdminCall::ExplainGroup(id));
+                let request = forward(subject.to_bytes());
+                let tag = AdminCall::ExplainGroup(id);
                 deps.ctx.call_leader(Target::Topic(topic), request, Retry::Idempotent, tag);
                 self.forwarded.insert(id, (subject, None));
                 PENDING

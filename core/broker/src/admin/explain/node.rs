@@ -81,7 +81,8 @@ pub(super) fn explain_node(view: &View<'_>, node: NodeId) -> Option<Explanation>
 
 /// Replaces what a report says about the node's segments with the result of a census.
 pub(super) fn with_usage(ctx: &Context, node: NodeId, tally: &Tally, mut report: Explanation) -> Explanation {
-    let (hosted, found) = (node_usage(ctx, node, tally), tally.found.usage);
+    let hosted = node_usage(ctx, node, tally);
+    let found = tally.found.usage;
     let replicas = hosted.segments - found.prepared;
     let not_counted = tally.failure.map(|reason| match tally.missing.is_empty() {
         true => format!("the counts may be too low ({})", reason.as_str()),

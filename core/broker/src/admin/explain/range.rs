@@ -260,7 +260,8 @@ fn cause_of_remote_failover(view: &View<'_>, segment: SegmentId, reason: String)
 fn seal_quorum_of(view: &View<'_>, segment: SegmentId) -> SealQuorum {
     let entry = view.ctx.meta.state_for(segment.range.topic).segment(segment);
     let replicas = entry.map(|entry| entry.replicas.clone()).unwrap_or_default();
-    let (total, needed) = (replicas.len(), quorum::seal_count(replicas.len().max(1)));
+    let total = replicas.len();
+    let needed = quorum::seal_count(replicas.len().max(1));
     let unreachable = replicas.into_iter().filter(|node| !view.is_up(*node)).collect();
     SealQuorum { total, needed, unreachable }
 }
@@ -424,7 +425,8 @@ fn cause_of_slow_disk(view: &View<'_>, append: &InFlightAppend) -> Cause {
 fn cause_of_no_quorum(view: &View<'_>, append: &InFlightAppend, replica_set: &ReplicaSet) -> Cause {
     let total = replica_set.replicas().len();
     let missing = replicas_behind(replica_set, Some(append.batch.end()));
-    let (have, needed) = (total - missing.len(), quorum::ack_count(total));
+    let have = total - missing.len();
+    let needed = quorum::ack_count(total);
     let text = format!(
         "{have} of {total} replicas have stored the oldest append, but {needed} are required; \
          waiting for {}",

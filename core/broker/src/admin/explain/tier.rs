@@ -13,7 +13,8 @@ pub(super) fn tier_facts(view: &View<'_>) -> Facts {
     if cluster.state == TierState::Off {
         return Vec::new();
     }
-    let (node, name) = (status::of_node(view.ctx), view.local_name());
+    let node = status::of_node(view.ctx);
+    let name = view.local_name();
     let backlog = format!("{} bytes in the vnodes that {name} leads", node.backlog_bytes);
     let facts = [
         (
@@ -33,7 +34,9 @@ pub(super) fn tier_facts(view: &View<'_>) -> Facts {
 pub(super) fn describe_tiers(view: &View<'_>, id: RangeId) -> Option<String> {
     view.ctx.meta.cluster().tier().location()?;
     let totals = view.ctx.meta.state_for(id.topic).range_tier_totals(id);
-    let (local, remote, pending) = (totals.local_bytes, totals.remote_bytes, totals.pending_bytes);
+    let local = totals.local_bytes;
+    let remote = totals.remote_bytes;
+    let pending = totals.pending_bytes;
     Some(format!("{local} sealed bytes are local, {remote} remote, and {pending} not uploaded"))
 }
 

@@ -10,7 +10,9 @@ use crate::kafka::ledgers::OVERDUE_AFTER;
 
 /// `None` while the last stable offset advances as usual.
 pub(super) fn cause_of_unstable_records(view: &View<'_>, id: RangeId) -> Option<Cause> {
-    let (ctx, range, vnode) = (view.ctx, id.seq.0, view.ctx.meta.state_for(id.topic));
+    let ctx = view.ctx;
+    let range = id.seq.0;
+    let vnode = view.ctx.meta.state_for(id.topic);
     let stable = view.reader.stable(ctx, view.writer, id)?;
     if let Some(ledger) = vnode.ledger(id).filter(|it| Some(it.through) < vnode.sealed_end_of(id)) {
         let text = format!(

@@ -82,7 +82,8 @@ impl Observations {
     }
 
     pub(crate) fn on_foreign_cluster(&mut self, rt: &Runtime, address: String) {
-        let (now, foreign) = (rt.now, &mut self.foreign_until);
+        let now = rt.now;
+        let foreign = &mut self.foreign_until;
         foreign.retain(|_, until| now < *until);
         if foreign.len() < limits::NODES_MAX {
             foreign.insert(address, now.plus(FOREIGN_REPORT_DURATION));
@@ -101,7 +102,8 @@ impl View<'_> {
             );
             facts.insert(0, ("view", text));
             let age = self.ctx.barriers.cluster_metadata_age(self.ctx.rt.now).as_secs();
-            let (name, max) = (self.node_name(local), self.ctx.rt.config.permissions_age_max.as_secs());
+            let name = self.node_name(local);
+            let max = self.ctx.rt.config.permissions_age_max.as_secs();
             let text = format!(
                 "{name} confirmed users and grants {age} s ago, and refuses new logins after {max} s"
             );
@@ -146,7 +148,8 @@ impl View<'_> {
 
     /// Explains that this node is in a minority.
     pub(super) fn cut_off_cause(&self) -> Option<Cause> {
-        let (total, missing) = (self.other_nodes().count() + 1, self.unreachable_nodes());
+        let total = self.other_nodes().count() + 1;
+        let missing = self.unreachable_nodes();
         if 2 * missing.len() < total || !self.is_view_stale() {
             return None;
         }
@@ -195,7 +198,8 @@ impl View<'_> {
     /// Explains a subject whose topic this node cannot look up, because its vnode is unavailable.
     pub(super) fn explain_unknown_topic(&self, subject: &Subject) -> Option<Explanation> {
         let (Subject::Range { topic, .. } | Subject::Group { topic, .. }) = subject else { return None };
-        let (meta, name) = (&self.ctx.meta, TopicName::new(topic.as_deref()?).ok()?);
+        let meta = &self.ctx.meta;
+        let name = TopicName::new(topic.as_deref()?).ok()?;
         let vnode = meta.vnode_for_name(&name);
         if meta.is_name_loaded(&name)
             && (!self.ctx.raft.lacks_quorum(vnode) || meta.topic_by_name(&name).is_some())
@@ -221,7 +225,8 @@ impl View<'_> {
         if missing.is_empty() || 2 * missing.len() < voters.len() {
             return None;
         }
-        let (name, total) = (group_name(group), voters.len());
+        let name = group_name(group);
+        let total = voters.len();
         let text = format!("{name} has no quorum: of its {total} voters, it lacks {}", join_names(&missing));
         Some(Cause::stalled("no_metadata_leader", text, self.restore_majority(&voters)))
     }
@@ -248,7 +253,8 @@ impl View<'_> {
 
     /// Explains a node that others reach, or did a moment ago, but this node does not.
     pub(super) fn link_down_cause(&self, node: NodeId) -> Cause {
-        let (local, name) = (self.local_name(), self.node_name(node));
+        let local = self.local_name();
+        let name = self.node_name(node);
         let text = format!("{local} has no connection to {name}, which is still reported alive");
         let next = format!("if this persists, check the network between the two, and ask {name} directly");
         Cause::waiting("link_down", text, next)
@@ -269,7 +275,8 @@ impl View<'_> {
 
     pub(super) fn describe_relayed(&self) -> Option<String> {
         let relayed = self.observations.relayed.iter().copied().filter(|node| self.is_up(*node));
-        let (local, names) = (self.local_name(), self.node_names(relayed));
+        let local = self.local_name();
+        let names = self.node_names(relayed);
         (!names.is_empty()).then(|| format!("{local} reaches {names} only through a relay"))
     }
 

@@ -94,10 +94,12 @@ pub(super) fn reported_metadata(request: &AnyRequest) -> Option<Freshness<'_>> {
 }
 
 fn cluster(ctx: &Context, session: &Session, listener: Listener) -> Result<Cluster, Reason> {
-    let (state, config) = (ctx.meta.cluster(), &ctx.rt.config);
+    let state = ctx.meta.cluster();
+    let config = &ctx.rt.config;
     let members = state.nodes().filter(|(node, row)| row.state != NodeState::Joining || *node == config.node);
     let members = members.filter_map(|(node, row)| {
-        let (is_up, is_draining) = (ctx.rt.liveness.is_up(node), row.state == NodeState::Draining);
+        let is_up = ctx.rt.liveness.is_up(node);
+        let is_draining = row.state == NodeState::Draining;
         Some((node, Member { id: state.broker_id(node)?, is_up, is_draining }))
     });
     let nodes: types::collections::SortedMap<_, _> = members.collect();
@@ -184,7 +186,8 @@ fn settings(ctx: &Context, topic: Option<&vnode::Topic>) -> Reply {
 }
 
 fn broker_settings(ctx: &Context, session: &Session) -> Result<Reply, Reason> {
-    let (kafka, mut cluster) = (&ctx.rt.config.kafka, cluster(ctx, session, Listener::Main)?);
+    let kafka = &ctx.rt.config.kafka;
+    let mut cluster = cluster(ctx, session, Listener::Main)?;
     let rack = cluster.brokers.remove(&cluster.local).and_then(|broker| broker.rack);
     let all = [
         ("auto.create.topics.enable", kafka.auto_create.to_string()),

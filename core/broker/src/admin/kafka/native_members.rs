@@ -57,7 +57,8 @@ impl Queries {
         wanted: &Wanted,
         slot: Charge,
     ) {
-        let (session, vnodes) = (session.clone(), ctx.meta.all_vnodes());
+        let session = session.clone();
+        let vnodes = ctx.meta.all_vnodes();
         if vnodes.is_empty() {
             return ctx.reply(id, Err(Reason::Unavailable));
         }
@@ -91,7 +92,8 @@ impl Queries {
 }
 
 pub(in crate::admin) fn answer(deps: &mut Deps<'_>, node: NodeId, call: CallId, body: Bytes) {
-    let (ctx, coordinator) = (&mut *deps.ctx, deps.groups.coordinator());
+    let ctx = &mut *deps.ctx;
+    let coordinator = deps.groups.coordinator();
     let Ok((_, vnode, wanted)) = <(u8, VnodeId, Wanted)>::from_bytes(body) else {
         return respond(ctx, node, call, None);
     };
@@ -99,7 +101,8 @@ pub(in crate::admin) fn answer(deps: &mut Deps<'_>, node: NodeId, call: CallId, 
         let hint = ctx.raft.leader_hint(&ctx.meta, vnode);
         return ctx.rt.respond(node, call, Message::ForwardReply(ForwardReply::NotServed { hint }));
     }
-    let (state, mut bytes) = (ctx.meta.vnode_state(vnode), 0);
+    let state = ctx.meta.vnode_state(vnode);
+    let mut bytes = 0;
     let rows = coordinator.with_members().filter_map(|key| -> Option<Row> {
         let topic = state.resolve(key.topic).ok()?;
         let members = match &wanted {

@@ -34,8 +34,9 @@ impl Overview {
     pub(in crate::admin) fn answer(&mut self, deps: &mut Deps<'_>, node: NodeId, call: CallId, body: Bytes) {
         match <(u8, Poll)>::from_bytes(body) {
             Ok((_, poll)) if self.jobs.len() < JOBS_MAX => {
-                let (ranges, groups, kafka_groups) =
-                    (Scan::default(), Some(Scan::default()), Scan::default());
+                let ranges = Scan::default();
+                let groups = Some(Scan::default());
+                let kafka_groups = Scan::default();
                 self.run(
                     deps,
                     Job { requester: (node, call), poll, ranges, groups, kafka_groups, out: BytesMut::new() },
@@ -69,7 +70,8 @@ impl Overview {
 impl Job {
     /// Returns whether the answer is complete.
     fn step(&mut self, deps: &Deps<'_>, activity: &VecDeque<(WallTime, Bytes)>) -> bool {
-        let (out, mut budget) = (&mut self.out, deps.ctx.rt.config.scan_batch_max);
+        let out = &mut self.out;
+        let mut budget = deps.ctx.rt.config.scan_batch_max;
         match &self.poll {
             Poll::Loads => {
                 let (ranges, is_last) = deps.writer.next_range_ids(deps.ctx, &mut self.ranges);
@@ -97,7 +99,8 @@ impl Job {
 
     fn add_groups(&mut self, deps: &Deps<'_>, budget: &mut usize) -> bool {
         let (ctx, Some(scan)) = (&*deps.ctx, &mut self.groups) else { return true };
-        let (out, max) = (&mut self.out, *budget + 1);
+        let out = &mut self.out;
+        let max = *budget + 1;
         let groups = |after| {
             ctx.meta.rows_after(
                 after,
@@ -125,7 +128,8 @@ impl Job {
         let groups = |after: Option<GroupName>| deps.kafka_groups.subscribers_after(after.as_ref());
         self.kafka_groups.step(budget, groups, |group, topics| {
             for (topic, members) in topics {
-                let (key, members) = (group_key(topic.as_str(), group.as_bytes()), count(*members));
+                let key = group_key(topic.as_str(), group.as_bytes());
+                let members = count(*members);
                 GroupFigures { key, members, ..GroupFigures::default() }.encode_to(&mut self.out);
             }
             Visit::Cost(1 + topics.len())

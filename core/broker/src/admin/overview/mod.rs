@@ -50,7 +50,8 @@ impl Overview {
         id: RequestId,
         request: Request,
     ) -> Outcome {
-        let (meta, local) = (&ctx.meta, ctx.rt.config.node);
+        let meta = &ctx.meta;
+        let local = ctx.rt.config.node;
         let (nodes, poll) = match request {
             Request::List(listing) => {
                 let vnodes = match &listing.subject {

@@ -25,7 +25,8 @@ pub(super) struct Fence {
 impl Recovery {
     /// Returns what the rest of the node learns from a peer event.
     pub(crate) fn screen(&mut self, ctx: &mut Context, node: NodeId, event: PeerEvent) -> Option<PeerEvent> {
-        let (Fence { members, expelled }, cluster) = (&mut self.fence, ctx.meta.cluster());
+        let Fence { members, expelled } = &mut self.fence;
+        let cluster = ctx.meta.cluster();
         match event {
             PeerEvent::Up | PeerEvent::Down => _ = (members.remove(&node), expelled.remove(&node)),
             PeerEvent::Message(Message::Heartbeat(_)) if ctx.meta.is_cluster_recovered() => {

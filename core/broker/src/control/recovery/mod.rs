@@ -92,7 +92,8 @@ impl Recovery {
         if self.job.is_some() {
             return Some(Err("this node is already running a recovery".to_owned()));
         }
-        let (deadline, wanted) = (ctx.rt.now.plus(SURVEY_TIMEOUT), [CLUSTER].into());
+        let deadline = ctx.rt.now.plus(SURVEY_TIMEOUT);
+        let wanted = [CLUSTER].into();
         (self.job, self.outcome) = (Some(Job { request, deadline, wanted, round: None, plan: None }), None);
         ctx.rt.after(Duration::ZERO, RecoveryTimer::Step);
         None

@@ -129,7 +129,8 @@ impl Plan {
         group: VnodeId,
         remains: &Remains<'_>,
     ) -> Result<(), Halt> {
-        let (name, (left, all)) = (group_name(group), remains.voters());
+        let name = group_name(group);
+        let (left, all) = remains.voters();
         let subject = if group == CLUSTER { "users, ACLs and policies" } else { "topics and positions" };
         let mut risk =
             ("recent_changes", format!("{name}: changes to {subject} that reached no surviving node"));
@@ -185,7 +186,8 @@ impl Plan {
 
     fn assess_topics(&mut self, vnode: &Vnode) {
         for (topic, row) in vnode.topics().chain(vnode.trash_from(None)) {
-            let (mut absent, mut open) = (0, 0);
+            let mut absent = 0;
+            let mut open = 0;
             for (_, segment) in vnode.ranges_of(topic).flat_map(|(range, _)| vnode.segments_of(range)) {
                 let gone = segment.replicas.iter().filter(|node| self.gone.contains(node)).count();
                 if gone == segment.replicas.len() && !segment.is_uploaded() {
@@ -313,7 +315,8 @@ fn inventory(ctx: &Context, reports: &Reports, gone: &[NodeId]) -> Inventory {
     let all = reports.iter().flat_map(|(node, report)| report.replicas.iter().map(|it| (*node, *it)));
     let mut all: Vec<_> = all.collect();
     all.shared_sort_by_key(|(_, replica)| Reverse((replica.is_sealed, replica.end)));
-    let (mut best, mut holders) = (SortedMap::new(), SortedMap::<_, Vec<_>>::new());
+    let mut best = SortedMap::new();
+    let mut holders = SortedMap::<_, Vec<_>>::new();
     for (node, it) in all {
         best.entry(it.segment).or_insert(LocalReplica {
             base: it.base,
@@ -328,7 +331,8 @@ fn inventory(ctx: &Context, reports: &Reports, gone: &[NodeId]) -> Inventory {
         });
         holders.entry(it.segment).or_default().push(node);
     }
-    let (replication_factor, now) = (ctx.rt.config.segment_replicas, ctx.rt.wall);
+    let replication_factor = ctx.rt.config.segment_replicas;
+    let now = ctx.rt.wall;
     Inventory { best, holders, gone: gone.to_vec(), replication_factor, now }
 }
 

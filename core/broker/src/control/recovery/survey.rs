@@ -130,7 +130,8 @@ impl Reporter {
         replicas.retain(|it| is_wanted(&ctx.meta, wanted, it.segment));
         let groups = forced::group_reports(&ctx.meta, &ctx.raft, wanted).ok_or(LOADING)?;
         let in_transit = if has_vnodes { forced::in_transit_snapshots(&ctx.meta) } else { Vec::new() };
-        let (connected, batches) = (ctx.raft.connected_peers().clone(), self.search.found.clone());
+        let connected = ctx.raft.connected_peers().clone();
+        let batches = self.search.found.clone();
         Ok(Report { connected, groups, replicas, in_transit, batches })
     }
 }
@@ -143,7 +144,8 @@ fn is_wanted(meta: &Catalog, wanted: &SortedSet<VnodeId>, segment: SegmentId) ->
 fn list_replicas(ctx: &Context, wanted: &SortedSet<VnodeId>) -> Vec<SegmentReplica> {
     let listed = ctx.replicas.store().replicas().filter_map(|(segment, status)| {
         let Status::Present(Extent { base, end, bytes, state, .. }) = status else { return None };
-        let (topic, is_sealed) = (segment.range.topic, state == State::Sealed);
+        let topic = segment.range.topic;
+        let is_sealed = state == State::Sealed;
         let is_wanted = is_wanted(&ctx.meta, wanted, segment)
             || ctx.meta.state_for(topic).ledger(segment.range).is_some();
         (is_wanted && !ctx.meta.has_tombstone(topic)).then_some(SegmentReplica {

@@ -16,7 +16,8 @@ pub(super) fn balance(ranges: &[(u64, Option<usize>)], members: usize) -> Vec<us
     let shares = best_shares(widest_first.iter().map(|at| ranges[*at].0), members);
 
     // The width of each member's ranges that are not placed yet.
-    let (mut unplaced, mut widest) = (vec![0; members], vec![shares[0]; members]);
+    let mut unplaced = vec![0; members];
+    let mut widest = vec![shares[0]; members];
     for (width, owner) in ranges.iter().filter_map(|(width, owner)| Some((*width, (*owner)?))) {
         unplaced[owner] += width;
         widest[owner] = widest[owner].max(width);
@@ -27,9 +28,11 @@ pub(super) fn balance(ranges: &[(u64, Option<usize>)], members: usize) -> Vec<us
     let mut targets = vec![0; members];
     ranked.into_iter().zip(shares).for_each(|(member, share)| targets[member] = share);
 
-    let (mut room, mut chosen) = (targets.clone(), vec![0; ranges.len()]);
+    let mut room = targets.clone();
+    let mut chosen = vec![0; ranges.len()];
     for class in widest_first.chunk_by(|a, b| ranges[*a].0 == ranges[*b].0) {
-        let (width, mut free) = (ranges[class[0]].0, Vec::new());
+        let width = ranges[class[0]].0;
+        let mut free = Vec::new();
         for &at in class {
             ranges[at].1.into_iter().for_each(|owner| unplaced[owner] -= width);
             match ranges[at].1.filter(|owner| room[*owner] >= width) {

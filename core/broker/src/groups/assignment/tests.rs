@@ -40,9 +40,11 @@ fn check(steps: Vec<(u8, u8)>) {
     let mut members = SortedSet::from([MemberName::new(b"stays").unwrap()]);
     let mut ranges = vec![(KeySpan::new(0, 64).unwrap(), RangeSeq(0))];
     for (step, (kind, pick)) in (1..).zip(steps) {
-        let (next, name) = (Generation(step), MemberName::new(&[pick % 7]).unwrap());
+        let next = Generation(step);
+        let name = MemberName::new(&[pick % 7]).unwrap();
         let at = usize::from(pick) % ranges.len();
-        let (before, working) = (owners(&assignment), committers(&assignment, &members));
+        let before = owners(&assignment);
+        let working = committers(&assignment, &members);
         match kind {
             0 | 1 => drop(members.insert(name.clone())),
             2 => drop(members.remove(&name)),
@@ -166,7 +168,8 @@ fn cursor_commits_the_keys_that_its_member_has_had_ever_since() {
         assignment.release(Generation(generation), |_| true);
         assignment.committable(&a, Generation(1))
     };
-    let (halves, merged) = ([(low, RangeSeq(1)), (high, RangeSeq(2))], [(whole, RangeSeq(3))]);
+    let halves = [(low, RangeSeq(1)), (high, RangeSeq(2))];
+    let merged = [(whole, RangeSeq(3))];
     assert_eq!(step(1, &halves, &[&a]), [low, high]);
     assert_eq!(step(2, &halves, &[&a, &b]), [low]);
     assert_eq!(step(3, &halves, &[&a]), [low], "the other half was lost and regained");

@@ -59,7 +59,8 @@ impl Coordinator {
     /// Removes a member whatever it is doing, and has its client told. Returns `false` if there is none.
     pub(crate) fn evict(&mut self, env: &Env<'_>, key: &GroupKey, member: &MemberName) -> bool {
         let Some(known) = self.member_mut(key, member) else { return false };
-        let (client, proxy) = (known.profile.clone(), known.proxy);
+        let client = known.profile.clone();
+        let proxy = known.proxy;
         known.activity.waiting = 0;
         self.dismiss(env, key, member, client, Dismissal::Evicted);
         self.remove_member(env, key, member);

@@ -50,8 +50,8 @@ impl Coordinator {
         }
         let waiting_at = Some((node, now)).filter(|_| *idle_ms == 0);
         let ago = |ms: u64| Instant(now.0.saturating_sub(ms.saturating_mul(1000)));
-        let (waiting_since, last_delivery) =
-            (heartbeat.waiting_ms.map(ago), heartbeat.since_delivery_ms.map(ago));
+        let waiting_since = heartbeat.waiting_ms.map(ago);
+        let last_delivery = heartbeat.since_delivery_ms.map(ago);
         match self.register_member(env, key, member, Activity::new(last_seen)) {
             Err(TooManyMembers) => return Some(MemberStatus::Full),
             Ok(true) => self.rebalance_group(env, key),

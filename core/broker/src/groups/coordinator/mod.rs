@@ -180,7 +180,8 @@ impl Group {
 
     /// The ranges that the member may read, in id order, and its standing.
     fn share_of(&self, member: &MemberName, reset_after: Generation) -> (Vec<RangeSeq>, Standing) {
-        let (mut ranges, mut pending) = (Vec::new(), 0);
+        let mut ranges = Vec::new();
+        let mut pending = 0;
         for owned in self.assignment.ranges_of(member) {
             match owned.since {
                 Some(_) => ranges.push(owned.range),
@@ -448,7 +449,8 @@ impl Coordinator {
     /// Queues the new assignment for the log, the proxies and the local consumers.
     fn on_assignment_changed(&mut self, env: &Env<'_>, key: &GroupKey) {
         let Some(group) = self.groups.get(key).filter(|group| !group.is_delayed()) else { return };
-        let (generation, members) = (group.generation, group.members.len());
+        let generation = group.generation;
+        let members = group.members.len();
         self.outputs.push_back(Output::Rebalanced { key: key.clone(), generation, members });
         self.changed.insert(key.clone());
         self.timers.set_earliest(Timer::NotifyProxies(key.clone()), env.now);

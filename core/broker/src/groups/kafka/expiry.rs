@@ -30,7 +30,8 @@ pub(in crate::groups) struct Expiry {
 
 impl Expiry {
     pub(in crate::groups) fn step(&mut self, ctx: &mut Context) {
-        let (mut idle, mut budget) = (Vec::new(), GROUPS_PER_STEP - self.queries_in_flight);
+        let mut idle = Vec::new();
+        let mut budget = GROUPS_PER_STEP - self.queries_in_flight;
         let groups = |after| {
             ctx.meta.rows_after(
                 after,
@@ -62,7 +63,8 @@ impl Expiry {
         // The coordinator forgets a group once it has been empty for as long.
         let is_abandoned = kafka == Ok(None) && !native.has_members(key);
         if let Some(at) = expired_commit(ctx, key).filter(|_| is_abandoned) {
-            let (topic, group) = (key.topic, Bytes::copy_from_slice(key.group.as_bytes()));
+            let topic = key.topic;
+            let group = Bytes::copy_from_slice(key.group.as_bytes());
             let name = ctx.meta.topic_display_name(topic);
             ctx.log(LogEvent::OffsetsExpired { topic: name, group: types::name::escape(&group) });
             let expire = ExpireGroup { topic, group, idle_since: WallTime(at.0.saturating_add(1)) };

@@ -100,7 +100,8 @@ impl Groups {
 /// Asks the group's Kafka coordinator about its members on the key's topic.
 pub(crate) fn query_kafka_group(ctx: &mut Context, key: GroupKey, query: KafkaQuery) {
     let topic = ctx.meta.resolve(key.topic).ok().map(|topic| topic.name.clone());
-    let (group, tag) = (key.group.clone(), GroupsCall::Kafka(Box::new((key, query))));
+    let group = key.group.clone();
+    let tag = GroupsCall::Kafka(Box::new((key, query)));
     // A cluster without Kafka clients must not depend on a second vnode.
     let Some(topic) = topic.filter(|_| serves_kafka(&ctx.meta)) else {
         let reply = (ctx.rt.config.node, Message::KafkaGroupReply(KafkaGroupReply::NoSuchGroup));

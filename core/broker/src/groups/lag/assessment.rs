@@ -49,7 +49,8 @@ impl TrackedGroups {
         key: &GroupKey,
         seen: &Observation,
     ) -> Option<&mut Tracked> {
-        let (reset, cost) = (seen.last_reset, GROUP_COST + seen.ranges.len());
+        let reset = seen.last_reset;
+        let cost = GROUP_COST + seen.ranges.len();
         let old = self.groups.get(key);
         if old.is_some_and(|old| old.history.observed_at() > Some(seen.at)) {
             return None;

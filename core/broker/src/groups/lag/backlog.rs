@@ -99,7 +99,8 @@ impl RangeBacklog {
         } else {
             stored.end
         };
-        let (partial, full) = (partial_start..full_start, full_start..stored.end);
+        let partial = partial_start..full_start;
+        let full = full_start..stored.end;
         let empty = EmptyPrefix { end: full_start, offsets: 0 };
         Self { range, span, position, starts, partial, full, gaps: (0, 0), empty }
     }

@@ -148,8 +148,8 @@ impl RangeRow {
     fn find_oldest(&mut self, batches: &[Batch], stable: Option<Stable>) {
         let RangeBacklog { empty, full, .. } = &mut self.backlog;
         for batch in batches {
-            let (from, end) =
-                (empty.end.max(batch.header.base_offset), batch.header.end_offset().min(full.end));
+            let from = empty.end.max(batch.header.base_offset);
+            let end = batch.header.end_offset().min(full.end);
             let is_aborted = stable.as_ref().is_some_and(|stable| stable.is_aborted(batch));
             let found = payload::first_record(batch, from).filter(|at| *at < end && !is_aborted);
             empty.end = found.unwrap_or(end).max(empty.end);
@@ -421,7 +421,8 @@ impl LagTracker {
     }
 
     fn finish_lag_measurement(&mut self, deps: &mut Deps<'_>, number: u64, mut measurement: Measurement) {
-        let (past_end, ctx) = (position_past_end(deps, &measurement), &mut *deps.ctx);
+        let past_end = position_past_end(deps, &measurement);
+        let ctx = &mut *deps.ctx;
         let Ok(topic) = ctx.meta.resolve(measurement.key.topic) else {
             return self.abandon(ctx, number, measurement.requester);
         };
@@ -477,7 +478,8 @@ impl LagTracker {
             None => Movement { commit_rate: measurement.commit_rate, ..Movement::default() },
         };
         let lag = measurement.lag(ctx, &movement);
-        let (past_end, stall_after) = (past_end.map(|at| at.range), ctx.rt.config.lag.stall_after);
+        let past_end = past_end.map(|at| at.range);
+        let stall_after = ctx.rt.config.lag.stall_after;
         let assessment = Assessment::new(seen, &movement, &lag, past_end, stall_after);
         if let Some(tracked) = tracked {
             (tracked.latest, tracked.record_bytes) = (assessment.clone(), measurement.record_bytes);
@@ -508,7 +510,8 @@ fn is_query(requester: LagRequester) -> bool {
 /// A position that is beyond the end of its range. Only the positions from the start of the measurement
 /// count, because a later commit may be ahead of the high watermarks that it got.
 fn position_past_end(deps: &Deps<'_>, measurement: &Measurement) -> Option<SpanPosition> {
-    let (topic, ticket) = (measurement.key.topic, measurement.watermark_round);
+    let topic = measurement.key.topic;
+    let ticket = measurement.watermark_round;
     measurement.positions.iter().copied().find(|at| is_past_end(deps, topic, at, ticket) == Some(true))
 }
 
@@ -585,8 +588,9 @@ impl Measurement {
                 unread => unread,
             };
             unfinished.extend((is_queued || unread == Unread::Yes).then_some(seq));
-            let (end, lag, owner) =
-                (row.backlog.full.end, row.backlog.estimate(), self.owners.get(&seq).copied());
+            let end = row.backlog.full.end;
+            let lag = row.backlog.estimate();
+            let owner = self.owners.get(&seq).copied();
             self.seen.ranges.insert(seq, RangeObservation { position, end, lag, unread, owner });
         }
     }
@@ -627,7 +631,8 @@ impl Measurement {
         share: Option<u64>,
         trend: Option<Rates>,
     ) -> Option<u64> {
-        let (id, topic) = (RangeId { topic: self.key.topic, seq: row.backlog.range }, self.key.topic);
+        let id = RangeId { topic: self.key.topic, seq: row.backlog.range };
+        let topic = self.key.topic;
         let commit_rate = trend.map(|rates| rates.commit).or(share);
         let consumer = Consumer { next: row.backlog.first(), end: row.backlog.full.end, commit_rate };
         let bounds = retention_rules::retention_bounds(&ctx.meta, topic);

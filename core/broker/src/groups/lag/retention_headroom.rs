@@ -44,7 +44,8 @@ pub(super) fn retention_headroom_ms(
     now: WallTime,
 ) -> Option<u64> {
     let segments = || vnode.segments_of(range).map(|(_, segment)| segment);
-    let ((count, bytes), growth) = (vnode.range_totals(range), growth_rate(segments()));
+    let (count, bytes) = vnode.range_totals(range);
+    let growth = growth_rate(segments());
     let share = (SEGMENTS_PER_TOPIC / vnode.leaf_count_of(range.topic).max(1)).max(SEGMENTS_PER_RANGE_MIN);
     if count <= share {
         return forecast(with_sizes(segments(), bytes), growth, consumer, retention, now);
@@ -92,7 +93,8 @@ fn sample<'a>(
     consumer: Consumer,
     count: u64,
 ) -> impl Iterator<Item = (&'a Segment, u64)> {
-    let (unread, records) = (consumer.end.0.saturating_sub(consumer.next.0), sealed.end.since(sealed.start));
+    let unread = consumer.end.0.saturating_sub(consumer.next.0);
+    let records = sealed.end.since(sealed.start);
     (0..count).filter_map(move |n| {
         let segment = segment_at(Offset(consumer.next.0 + scale(unread, n, count)))?;
         Some((segment, scale(bytes, sealed.end.0.saturating_sub(segment.start.0), records)))
@@ -147,7 +149,9 @@ fn forecast<'a>(
 
 /// The range's recent growth in bytes per second, or `None` if it has no sealed data.
 fn growth_rate<'a>(segments: impl DoubleEndedIterator<Item = &'a Segment>) -> Option<u64> {
-    let (mut bytes, mut first, mut last) = (0_u64, u64::MAX, 0);
+    let mut bytes = 0_u64;
+    let mut first = u64::MAX;
+    let mut last = 0;
     for segment in segments.rev().filter(|segment| !segment.is_active()).take(GROWTH_SAMPLE_SEGMENTS) {
         let SegmentState::Sealed(sealed) = segment.state else { continue };
         bytes = bytes.saturating_add(sealed.byte_size);

@@ -106,7 +106,8 @@ impl LagTracker {
                 },
             )
         };
-        let (mut keys, mut budget) = (Vec::new(), RANGES_PER_STEP);
+        let mut keys = Vec::new();
+        let mut budget = RANGES_PER_STEP;
         self.sweep.is_measuring =
             self.sweep.scan.step(&mut budget, groups_after, |(_, (topic, group)), ()| {
                 let Ok(live) = ctx.meta.resolve(topic) else {

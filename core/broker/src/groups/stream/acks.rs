@@ -27,8 +27,8 @@ impl Streams {
         request: &StreamAck,
     ) -> Result<(), Reason> {
         let stream_id = self.of_connection(id.connection).next().ok_or(Reason::UnknownApiKey)?;
-        let (stream, StreamAck { topic, group, member, cursor, count }) =
-            (&self.streams[&stream_id], request);
+        let stream = &self.streams[&stream_id];
+        let StreamAck { topic, group, member, cursor, count } = request;
         let same = valid_name_or_empty(topic.as_deref().unwrap_or_default()) == &stream.topic[..]
             && group.as_deref() == Some(stream.group.as_bytes())
             && member.as_deref() == stream.member.as_ref().map(MemberName::as_bytes);

@@ -301,7 +301,8 @@ impl Streams {
         stream.reassigned = false;
         let StreamProgress { key, positions, member, reset_epoch, .. } =
             stream.progress.as_ref().expect("it has started");
-        let (topic, group) = ((stream.topic.clone(), key.topic), Some(key.group.clone()));
+        let topic = (stream.topic.clone(), key.topic);
+        let group = Some(key.group.clone());
         let caller = Caller::new(tag(id), stream.session.user.clone(), stream.frame_bytes);
         let mut read =
             CursorRead::new(topic, group, positions.clone(), deps.reader.next_rotation(), count, caller);
@@ -432,7 +433,8 @@ impl Streams {
                 members.local.attach(key, &old.member, id.connection);
             }
             // Keep the progress of a waiting read, which may have skipped records.
-            let (positions, parked) = (std::mem::take(positions), stream.stop_waiting(deps, id));
+            let positions = std::mem::take(positions);
+            let parked = stream.stop_waiting(deps, id);
             let kept = parked.as_deref().map_or(&positions[..], CursorRead::positions);
             let kept = if is_reset { &[] } else { kept };
             match (assign(deps, stream, key.clone(), Some(&share), kept, is_reset), stream.state) {

@@ -53,7 +53,9 @@ impl Streams {
         let Some(StreamProgress { key, member: Some(member), reset_epoch, .. }) = &stream.progress else {
             return Err(Reason::UnexpectedFrame);
         };
-        let (key, member, meta) = (key.clone(), member.member.clone(), &deps.ctx.meta);
+        let key = key.clone();
+        let member = member.member.clone();
+        let meta = &deps.ctx.meta;
         let keyspace = meta.resolve(key.topic).map_err(absent_reason)?.full_span();
         let share = members.member_assignment(meta, &key, &member);
         let mut returned = None;

@@ -113,7 +113,8 @@ impl Streams {
         let Some((topic, member)) = deps.ctx.meta.topic(&stream.topic).zip(stream.member.clone()) else {
             return;
         };
-        let (key, name) = (GroupKey { topic, group: stream.group.clone() }, stream.topic.clone());
+        let key = GroupKey { topic, group: stream.group.clone() };
+        let name = stream.topic.clone();
         let Some(known) = members.local.profile(&key, &member) else { return };
         let rival = Dismissed { key, member, process: known.process, cause: Dismissal::Fenced };
         match profile::replaces(&stream.client, known) {

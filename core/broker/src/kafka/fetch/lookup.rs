@@ -73,7 +73,8 @@ impl Lookup {
         let need_end = targets.iter().filter(|(_, target)| *target != Target::Start);
         let tails: Vec<_> = need_end.filter_map(|(it, _)| Some(live?.chain(*it)?.tail().range.seq)).collect();
         deps.reader.confirm_end(deps.ctx, topic, tails, ticket, ReadTag::Kafka(id, KafkaRead::End(0)));
-        let (user, deadline) = (session.user.clone(), deps.ctx.rt.now.plus(TIMEOUT));
+        let user = session.user.clone();
+        let deadline = deps.ctx.rt.now.plus(TIMEOUT);
         let (is_committed, fails_after_loss, change, results, searches) = Default::default();
         Self {
             id,
@@ -171,7 +172,8 @@ impl Lookup {
         index: usize,
         outcome: ReadOutcome,
     ) -> Poll<Outcome> {
-        let (tag, (partition, target)) = (self.tag(index), self.targets[index]);
+        let tag = self.tag(index);
+        let (partition, target) = self.targets[index];
         if deps.ctx.rt.now >= self.deadline {
             deps.reader.cancel(deps.ctx, tag);
             return Poll::Ready(Err(Error::Unavailable));

@@ -142,7 +142,8 @@ impl Partition {
     pub(super) fn new(asked: PartitionFetch, topic: usize, mut caller: Caller) -> Self {
         (caller.needs_whole_batches, caller.announces_end) = (true, !asked.continues);
         caller.skips_downloads = true;
-        let (state, frames) = (State::Unconfirmed, Frames::default());
+        let state = State::Unconfirmed;
+        let frames = Frames::default();
         Self {
             asked,
             topic,
@@ -185,7 +186,8 @@ impl Partition {
             State::Failed(error) => return Err(error),
             _ => return Err(Error::Unavailable),
         }
-        let (bounds, span) = (bounds.start..bounds.end.max(self.next), self.span.ok_or(Error::Unavailable)?);
+        let bounds = bounds.start..bounds.end.max(self.next);
+        let span = self.span.ok_or(Error::Unavailable)?;
         let (frames, next) =
             if self.is_discarded { (Frames::default(), asked.offset) } else { (self.frames, self.next) };
         // After a seal, only a lower bound is known until the ledger follows.
@@ -268,7 +270,9 @@ impl Partition {
 
     /// Moves to the first retained offset if retention has overtaken a replay. Returns whether it has.
     fn pass_expired_replay(&mut self, deps: &mut Deps<'_>, skips: &mut SkipTracker) -> bool {
-        let (topic, next, start) = (self.asked.topic, self.next, self.bounds.start);
+        let topic = self.asked.topic;
+        let next = self.next;
+        let start = self.bounds.start;
         let Ok(live) = deps.ctx.meta.resolve(topic) else { return false };
         let is_replayed =
             |chain: &_| live.vnode().is_replayed(*chain, self.caller.allowance.user(), next..next + 1);
@@ -314,7 +318,8 @@ impl Partition {
         place: Place,
         resumed: Option<Read>,
     ) -> ControlFlow<State> {
-        let (range, Projection { from, selected, .. }) = (place.link.range, place.projection);
+        let range = place.link.range;
+        let Projection { from, selected, .. } = place.projection;
         let bytes = match resumed {
             Some(read) => read.bytes,
             None => self.reserve(deps, totals, place)?,
@@ -368,8 +373,11 @@ impl Partition {
         place: Place,
         mut batches: Batches,
     ) -> ControlFlow<State> {
-        let (Place { link, projection, .. }, zstd) = (place, totals.accepts_zstd);
-        let (end, mut unpaid, mut bytes) = (batches.offsets.end, batches.shared_bytes(), 0);
+        let Place { link, projection, .. } = place;
+        let zstd = totals.accepts_zstd;
+        let end = batches.offsets.end;
+        let mut unpaid = batches.shared_bytes();
+        let mut bytes = 0;
         while !self.is_discarded {
             let is_first = totals.is_empty()
                 || (totals.first == Some(self.caller.tag) && self.caller.allowance.bytes == 0);

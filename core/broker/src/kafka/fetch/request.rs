@@ -83,8 +83,10 @@ enum View {
 
 impl ActiveFetch {
     pub(super) fn new(deps: &mut Deps<'_>, id: RequestId, session: &Session, request: &Fetch) -> Self {
-        let (ticket, count) = (deps.reader.next_ticket(), request.partitions.len());
-        let (mut topics, mut partitions) = (Vec::new(), Vec::with_capacity(count));
+        let ticket = deps.reader.next_ticket();
+        let count = request.partitions.len();
+        let mut topics = Vec::new();
+        let mut partitions = Vec::with_capacity(count);
         for of_topic in request.partitions.chunk_by(|a, b| a.topic == b.topic) {
             let first = partitions.len();
             partitions.extend((first..).zip(of_topic).map(|(index, asked)| {
@@ -219,7 +221,8 @@ impl ActiveFetch {
     }
 
     fn confirm(&mut self, deps: &mut Deps<'_>, index: usize) {
-        let (topic, meta) = (&mut self.topics[index], &deps.ctx.meta);
+        let topic = &mut self.topics[index];
+        let meta = &deps.ctx.meta;
         if meta.owner_of(topic.id).is_some_and(|vnode| deps.ctx.raft.lacks_quorum(vnode)) {
             topic.view = View::Failed;
             return;
@@ -282,7 +285,8 @@ impl Topic {
         if name.is_some() && ctx.follower.tracks_interest() {
             ctx.follower.want_topic(&ctx.meta, id);
         }
-        let (error, name) = (name.is_none().then_some(Error::Unresolved), name.unwrap_or_default());
+        let error = name.is_none().then_some(Error::Unresolved);
+        let name = name.unwrap_or_default();
         Self { id, name, partitions, view: View::Unconfirmed, is_watched: false, keys: None, error }
     }
 }

@@ -103,7 +103,8 @@ impl TimeSearch {
         let topic = deps.ctx.meta.resolve(partition.0).map_err(|_| Error::Unavailable)?;
         let chain = topic.chain(partition.1).ok_or(Error::Unavailable)?;
         let saved = cache.saved.get(&key).filter(|(at, _)| deps.ctx.rt.now.since(*at) < SAVED_AGE_MAX);
-        let (span, start) = (chain.span(), start_of(topic, chain));
+        let span = chain.span();
+        let start = start_of(topic, chain);
         let fresh = Progress {
             partition,
             at,
@@ -215,7 +216,8 @@ impl Progress {
             .links()
             .map(|it| (it.range, projection(topic, chain, it, topic.start_of(it.range.seq))))
             .collect();
-        let (at, unvisited) = (self.at, self.unvisited.clone());
+        let at = self.at;
+        let unvisited = self.unvisited.clone();
         let floor = at.or(self.best.and_then(|best| best.timestamp)).unwrap_or(0);
         let segments = links
             .into_iter()
@@ -331,7 +333,8 @@ impl Scan {
         decoded: &mut usize,
     ) -> Result<bool, MalformedBatch> {
         let floor = self.goal.or(best.and_then(|best| best.timestamp)).unwrap_or(0);
-        let (declared, mut has_reached_goal) = (self.projection.timestamp_max(batch), false);
+        let declared = self.projection.timestamp_max(batch);
+        let mut has_reached_goal = false;
         let mut largest = declared.unwrap_or(0);
         if declared.is_none_or(|declared| declared >= floor) {
             *decoded += payload::decoded_bytes(batch).max(batch.payload.len());

@@ -100,8 +100,10 @@ impl Ledgers {
     }
 
     pub(crate) fn on_timer(&mut self, deps: &mut Deps<'_>) {
-        let (meta, mut ranges) = (&deps.ctx.meta, Vec::new());
-        let (max, last) = (deps.ctx.rt.config.scan_batch_max, self.pass.last());
+        let meta = &deps.ctx.meta;
+        let mut ranges = Vec::new();
+        let max = deps.ctx.rt.config.scan_batch_max;
+        let last = self.pass.last();
         ranges.extend(
             meta.vnodes().flat_map(|vnode| vnode.ledgers_after(last).take(max + 1)).map(|(id, _)| id),
         );
@@ -165,7 +167,8 @@ impl Ledgers {
         result: CallResult,
     ) {
         self.questions -= 1;
-        let (OpenTransaction { producer, epoch, number, .. }, mut owner) = (asked, None);
+        let OpenTransaction { producer, epoch, number, .. } = asked;
+        let mut owner = None;
         let marker = match answer_of(result) {
             Answer::Open { number: open, id, remaining_ms } if open == number => {
                 owner = Some((id, deps.ctx.rt.now.plus(Duration::from_millis(remaining_ms.into()))));
@@ -174,10 +177,8 @@ impl Ledgers {
             Answer::Ending(marker) if marker.number == number => Some(marker),
             Answer::Committed => Some(Marker { producer, epoch, number, is_commit: true }),
             Answer::Open { .. } | Answer::Ending(_) | Answer::NotIncluded => {
-                let (name, id) = (
-                    deps.ctx.meta.topic_name(range.topic),
-                    RequestId { connection: ConnectionId(u64::MAX), number: 0 },
-                );
+                let name = deps.ctx.meta.topic_name(range.topic);
+                let id = RequestId { connection: ConnectionId(u64::MAX), number: 0 };
                 // Otherwise a later pass asks again.
                 _ = name.is_some()
                     && self.unknown.defer(deps.ctx, id, Freshness::Topic(name.as_deref()), (range, asked));

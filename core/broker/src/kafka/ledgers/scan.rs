@@ -122,7 +122,8 @@ impl Scans {
                         if let Some(ended) = scan.tracker.apply(batch)
                             && transaction_of(batch).is_some_and(|(it, _)| it.number != ended.number)
                         {
-                            let (producer, offset) = (ended.producer, ended.first);
+                            let producer = ended.producer;
+                            let offset = ended.first;
                             deps.ctx.log(LogEvent::TransactionLost { range, producer, offset });
                         }
                     }

@@ -52,7 +52,8 @@ impl Classic {
             self.offer(step, request, id, &row);
             return Ok(());
         }
-        let (former_leader, subject) = (self.header.leader.clone(), row.subject(&id));
+        let former_leader = self.header.leader.clone();
+        let subject = row.subject(&id);
         self.header.protocol_type = join.protocol_type;
         let cause = match former_id.filter(|former_id| !self.withdraw_offer(former_id)) {
             Some(former_id) => self.readmit(step, &former_id, &id, row),
@@ -127,9 +128,10 @@ impl Classic {
         row: Row,
     ) -> Option<Cause> {
         let mut member = self.remove(former_id).expect("the caller has looked it up");
-        let (has_restarted, leads) = (former_id != id, *former_id == self.header.leader);
-        let (has_new_topics, has_new_metadata) =
-            (member.row.topics != row.topics, member.row.protocols != row.protocols);
+        let has_restarted = former_id != id;
+        let leads = *former_id == self.header.leader;
+        let has_new_topics = member.row.topics != row.topics;
+        let has_new_metadata = member.row.protocols != row.protocols;
         if has_restarted {
             member.fail(step, GroupError::FencedInstance);
             step.log(Change::Replaced { subject: row.subject(id) });

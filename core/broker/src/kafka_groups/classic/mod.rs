@@ -82,7 +82,8 @@ impl Classic {
         sync: SyncGroup,
     ) -> Result<(), GroupError> {
         self.check_generation(&sync.member, sync.generation)?;
-        let (id, header) = (&sync.member.id, &self.header);
+        let id = &sync.member.id;
+        let header = &self.header;
         if sync.protocol_type.is_some_and(|it| it != header.protocol_type)
             || sync.protocol.is_some_and(|it| it != header.protocol)
         {
@@ -193,7 +194,8 @@ impl Classic {
 /// Events.
 impl Classic {
     pub(super) fn on_timer(&mut self, step: &mut Step<'_>) {
-        let (now, is_joining) = (step.now, self.state() == PreparingRebalance);
+        let now = step.now;
+        let is_joining = self.state() == PreparingRebalance;
         let lapsed = self.offered.iter().filter(|(_, at)| **at <= now).map(|(id, _)| id.clone());
         for id in Vec::from_iter(lapsed) {
             self.withdraw_offer(&id);
@@ -374,7 +376,8 @@ impl Header {
     /// Answers the member's parked SyncGroup if there is an assignment.
     fn answer_sync(&self, step: &mut Step<'_>, member: &mut Member) {
         if let Some(request) = member.parked.take_if(|_| self.state == Stable) {
-            let (protocol_type, protocol) = (self.protocol_type.clone(), self.protocol.clone());
+            let protocol_type = self.protocol_type.clone();
+            let protocol = self.protocol.clone();
             let assignment = member.row.assignment.clone();
             step.announce(request, GroupReply::Synced { protocol_type, protocol, assignment });
         }

@@ -42,7 +42,8 @@ impl World {
 
     fn run<T>(&mut self, work: impl FnOnce(&mut Classic, &mut Step<'_>) -> T) -> T {
         self.calls += 1;
-        let (rng, effects) = (Rng::new(self.calls), Effects::default());
+        let rng = Rng::new(self.calls);
+        let effects = Effects::default();
         let mut step =
             Step { now: self.now, room: 10_000, rng, config: &self.config, topics: &self.topics, effects };
         let result = work(&mut self.group, &mut step);
@@ -349,7 +350,9 @@ fn rebalance_is_repeated_while_a_new_partition_is_unassigned() {
 #[test]
 fn any_history_answers_every_request_reuses_no_generation_and_leaks_nothing() {
     for seed in 0..100 {
-        let (mut world, mut rng, mut sent) = (World::default(), Rng::new(seed), Vec::new());
+        let mut world = World::default();
+        let mut rng = Rng::new(seed);
+        let mut sent = Vec::new();
         for _ in 0..100 {
             let generation = world.group.generation();
             let joined = world.replies.values().rev().filter_map(|reply| match reply {

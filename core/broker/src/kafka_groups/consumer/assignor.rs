@@ -57,7 +57,8 @@ fn pools(topics: &Topics, members: &[&mut Member]) -> Vec<Pool> {
 fn uniform(pools: &mut [Pool], previous: &[Partitions]) {
     let owners =
         previous.iter().enumerate().flat_map(|(member, target)| target.iter().map(move |it| (*it, member)));
-    let (owners, mut loads) = (SortedMap::from_iter(owners), vec![0; previous.len()]);
+    let owners = SortedMap::from_iter(owners);
+    let mut loads = vec![0; previous.len()];
     let free = Vec::from_iter(pools.iter_mut().map(|pool| pool.keep(&owners, &mut loads)));
     pools.iter_mut().zip(free).for_each(|(pool, free)| pool.distribute(free, &mut loads));
     for _ in 0..PASSES_MAX {
@@ -112,7 +113,8 @@ impl Pool {
 
     /// Moves partitions from the heaviest subscriber to the lightest while that helps. Returns how many.
     fn balance(&mut self, loads: &mut [usize]) -> usize {
-        let (mut by_load, mut moved) = (self.by_load(loads), 0);
+        let mut by_load = self.by_load(loads);
+        let mut moved = 0;
         while let Some((load, heaviest)) = by_load.pop_last()
             && by_load.first().is_some_and(|(lightest, _)| lightest + 1 < load)
         {

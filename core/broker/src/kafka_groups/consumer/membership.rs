@@ -26,7 +26,8 @@ impl Consumer {
         user: &Arc<str>,
         beat: &Heartbeat,
     ) -> Result<bool, GroupError> {
-        let (id, is_joining) = (&beat.member.id, beat.epoch == JOINING);
+        let id = &beat.member.id;
+        let is_joining = beat.epoch == JOINING;
         let former_id =
             if is_joining { self.predecessor(&beat.member)? } else { self.identify(&beat.member)? };
         if beat.epoch < 0 {
@@ -132,7 +133,8 @@ impl Consumer {
         user: &Arc<str>,
         beat: &Heartbeat,
     ) -> Result<(), GroupError> {
-        let (id, former) = (&beat.member.id, self.members.get(former_id));
+        let id = &beat.member.id;
+        let former = self.members.get(former_id);
         let before = former.map(|member| &member.profile);
         let profile = profile_after(beat, before, user);
         // Members with the same pattern and permissions share its matches, so that they rebalance once.

@@ -39,7 +39,8 @@ impl Consumer {
         // A client sends everything when it joins, and after a request has failed.
         let is_complete = beat.rebalance_timeout_ms.is_some() && beat.owned.is_some();
         let assignment = (is_reassigned || is_complete).then(|| member.assigned.clone());
-        let (epoch, interval) = (member.visible_epoch(), step.config.consumer_heartbeat_interval());
+        let epoch = member.visible_epoch();
+        let interval = step.config.consumer_heartbeat_interval();
         let reply = GroupReply::Member(Membership { member: id.clone(), epoch, assignment, interval });
         // A client does not repeat what has been acknowledged, so that must be stored too.
         if is_reassigned || epoch != beat.epoch || beat.owned.is_some() || beat.updates_profile() {
@@ -70,7 +71,8 @@ impl Consumer {
 
     /// Returns whether the member's assignment has changed.
     fn advance(&mut self, step: &mut Step<'_>, beat: &Heartbeat) -> bool {
-        let (id, epoch) = (&beat.member.id, self.header.assignment_epoch);
+        let id = &beat.member.id;
+        let epoch = self.header.assignment_epoch;
         let member = self.members.get_mut(id).expect("it was admitted");
         let has_released = |it: &Member| {
             it.revoking.is_empty() || beat.owned.as_ref().is_some_and(|owned| owned.is_disjoint(&it.revoking))
@@ -97,7 +99,8 @@ impl Consumer {
         if self.state() == GroupState::Stable
             && let Some(since) = self.rebalancing_since.take()
         {
-            let (generation, members) = (epoch.cast_signed(), self.members.len());
+            let generation = epoch.cast_signed();
+            let members = self.members.len();
             step.log(Change::Stable { generation, members, took: step.now.since(since) });
         }
         is_reassigned

@@ -45,14 +45,17 @@ fn numbers(client: &Heartbeat) -> Vec<u32> {
 impl World {
     /// Clients that have settled on topic 0.
     fn stable<const N: usize>(partitions: u32, ids: [&str; N]) -> (Self, [Heartbeat; N]) {
-        let (mut world, mut clients) = (Self::default(), ids.map(|id| client(id, &[0])));
+        let mut world = Self::default();
+        let mut clients = ids.map(|id| client(id, &[0]));
         world.set_topic(0, partitions, false);
         world.settle(&mut clients);
         (world, clients)
     }
 
     fn run(&mut self, work: impl FnOnce(&mut Consumer, &mut Step<'_>)) -> Effects {
-        let (before, config, effects) = (self.group.to_row(), &Config::default(), Effects::default());
+        let before = self.group.to_row();
+        let config = &Config::default();
+        let effects = Effects::default();
         let mut step =
             Step { now: self.now, room: 1 << 20, rng: Rng::new(0), config, topics: &self.topics, effects };
         work(&mut self.group, &mut step);
@@ -136,7 +139,8 @@ fn bare(client: &Heartbeat) -> Heartbeat {
 
 #[test]
 fn partition_moves_only_after_its_release() {
-    let ((mut world, [mut a]), mut b) = (World::stable(2, ["a"]), client("b", &[0]));
+    let (mut world, [mut a]) = World::stable(2, ["a"]);
+    let mut b = client("b", &[0]);
     assert!(world.beat(&mut b).is_empty());
     assert_eq!(world.send(&bare(&a)).unwrap().assignment, Some([(TopicId(0), 0)].into()));
     assert_eq!(world.send(&bare(&a)).unwrap().assignment, None);
@@ -159,7 +163,8 @@ fn partition_moves_only_after_its_release() {
 
 #[test]
 fn member_that_keeps_its_epoch_cannot_commit_what_it_has_released() {
-    let ((mut world, [mut a]), mut b) = (World::stable(3, ["a"]), client("b", &[0]));
+    let (mut world, [mut a]) = World::stable(3, ["a"]);
+    let mut b = client("b", &[0]);
     world.beat(&mut b);
     assert_eq!(world.beat(&mut a), [0, 1]);
     world.beat(&mut client("c", &[0]));
@@ -171,7 +176,8 @@ fn member_that_keeps_its_epoch_cannot_commit_what_it_has_released() {
 
 #[test]
 fn members_that_are_silent_or_do_not_release_are_removed() {
-    let ((mut world, [a]), mut b) = (World::stable(2, ["a"]), client("b", &[0]));
+    let (mut world, [a]) = World::stable(2, ["a"]);
+    let mut b = client("b", &[0]);
     world.beat(&mut b);
     for _ in 0..10 {
         world.send(&a).unwrap();
@@ -200,7 +206,8 @@ fn only_a_member_that_missed_one_reply_may_use_an_old_epoch() {
 
 #[test]
 fn static_member_restarts_without_a_rebalance() {
-    let ((mut world, [old, mut b]), mut new) = (World::stable(2, ["a/1", "b"]), client("a/2", &[0]));
+    let (mut world, [old, mut b]) = World::stable(2, ["a/1", "b"]);
+    let mut new = client("a/2", &[0]);
     assert_eq!(world.send(&new), Err(UnreleasedInstance));
     world.send(&Heartbeat { epoch: RESTARTING, ..bare(&old) }).unwrap();
     world.fail_over();
@@ -238,7 +245,8 @@ fn partition_of_a_split_waits_for_the_reader_of_its_keys() {
 
 #[test]
 fn large_group_assigns_once_a_second_and_within_its_room() {
-    let ((mut world, [mut a]), mut b) = (World::stable(2000, ["a"]), client("b", &[0]));
+    let (mut world, [mut a]) = World::stable(2000, ["a"]);
+    let mut b = client("b", &[0]);
     world.beat(&mut b);
     assert_eq!((world.group.state(), b.epoch), (GroupState::Assigning, 1));
     world.advance(1);
@@ -249,7 +257,8 @@ fn large_group_assigns_once_a_second_and_within_its_room() {
 
 #[test]
 fn range_gives_a_member_the_same_run_of_each_topic() {
-    let (mut world, mut clients) = (World::default(), ["a", "z/1"].map(|id| client(id, &[0, 1])));
+    let mut world = World::default();
+    let mut clients = ["a", "z/1"].map(|id| client(id, &[0, 1]));
     clients[0].assignor = Some(Assignor::Range);
     (0..2).for_each(|id| world.set_topic(id, 3, false));
     world.settle(&mut clients);
@@ -258,7 +267,8 @@ fn range_gives_a_member_the_same_run_of_each_topic() {
 
 #[test]
 fn uniform_moves_only_what_a_new_member_needs() {
-    let (mut world, mut clients) = (World::default(), vec![client("0", &[0, 1])]);
+    let mut world = World::default();
+    let mut clients = vec![client("0", &[0, 1])];
     (0..2).for_each(|id| world.set_topic(id, 6, false));
     world.settle(&mut clients);
     for count in 2..8 {

@@ -133,12 +133,14 @@ fn find_balanced_block(span: KeySpan, keys: &[Position], keyless: u16) -> Result
         let before = |end: u64| keys.partition_point(|key| u64::from(key.0) < end);
         (before(span.end()) - before(span.start())) as u64
     };
-    let (total, keyless) = (keys_in(span), u64::from(keyless.min(1000)));
+    let total = keys_in(span);
+    let keyless = u64::from(keyless.min(1000));
     let mut block = span;
     loop {
         let (low, high) =
             block.split().ok_or(if block == span { SplitLimit::SingleSlot } else { SplitLimit::OneKey })?;
-        let (in_low, in_high) = (keys_in(low), keys_in(high));
+        let in_low = keys_in(low);
+        let in_high = keys_in(high);
         if (total as usize) < KEYS_MIN {
             return Ok(block);
         }

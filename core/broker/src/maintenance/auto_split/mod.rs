@@ -85,7 +85,8 @@ impl AutoSplitter {
 
     /// Evaluates the next topics of the vnodes that this node leads.
     pub(super) fn step(&mut self, ctx: &mut Context) {
-        let (now, interval) = (ctx.rt.now, ctx.rt.config.auto_split.interval);
+        let now = ctx.rt.now;
+        let interval = ctx.rt.config.auto_split.interval;
         if !is_in_use(ctx) {
             return ctx.rt.after(interval, MaintenanceTimer::AutoSplitScan);
         }
@@ -94,7 +95,8 @@ impl AutoSplitter {
             (self.scan_started_at, self.changes) = (now, 0);
             self.evict_stale_loads(now);
         }
-        let (mut budget, mut topics) = (RANGES_PER_STEP, Vec::new());
+        let mut budget = RANGES_PER_STEP;
+        let mut topics = Vec::new();
         let ranges = |after| ctx.raft.led_ranges_after(&ctx.meta, after);
         let is_finished = self.scan.step(&mut budget, ranges, |(_, id), range| {
             // A topic is evaluated as a whole, at its first range.

@@ -98,7 +98,8 @@ impl AutoSplitter {
 
 /// Adds the loads of the next ranges. Returns whether the report is complete.
 fn collect_loads(ctx: &Context, writer: &mut Writer, report: &mut Report) -> bool {
-    let (meta, config) = (&ctx.meta, &ctx.rt.config.auto_split);
+    let meta = &ctx.meta;
+    let config = &ctx.rt.config.auto_split;
     let (ids, is_finished) = writer.next_range_ids(ctx, &mut report.scan);
     for id in ids {
         let Some(meter) = writer.open_meter_mut(id) else { continue };

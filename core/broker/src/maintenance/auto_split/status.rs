@@ -27,7 +27,8 @@ pub(crate) fn auto_split_status(ctx: &Context, writer: &Writer, id: RangeId) -> 
     let config = &ctx.rt.config.auto_split;
     let meter = writer.open_meter(id)?;
     let vnode = ctx.meta.state_for(id.topic);
-    let (topic, range) = (vnode.stored(id.topic)?, vnode.range(id)?);
+    let topic = vnode.stored(id.topic)?;
+    let range = vnode.range(id)?;
     let rate = meter.rate;
     if !is_enabled_for(ctx, id.topic) {
         return Some((rate, SplitStatus::Off { by_policy: config.enabled }));

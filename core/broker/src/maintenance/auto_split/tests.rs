@@ -123,7 +123,8 @@ impl Model {
 
     fn apply_merge(&mut self, low: u64, high: u64) {
         let at = self.ranges.iter().position(|range| range.seq == low).unwrap();
-        let (low, other) = (self.ranges.remove(at), self.ranges.remove(at));
+        let low = self.ranges.remove(at);
+        let other = self.ranges.remove(at);
         assert_eq!(other.seq, high, "merged ranges are adjacent");
         let high = other;
         let span = low.span.merge(high.span).unwrap();

@@ -64,7 +64,8 @@ impl Compactor {
 
     /// Starts or continues the search for work.
     pub(super) fn scan(&mut self, ctx: &mut Context) {
-        let (mut budget, mut abandoned) = (ctx.rt.config.scan_batch_max, Vec::new());
+        let mut budget = ctx.rt.config.scan_batch_max;
+        let mut abandoned = Vec::new();
         ctx.rt.compaction_pauses.retain(|_, until| *until > ctx.rt.now);
         let in_use = self.pass.as_ref().and_then(|pass| pass.staged());
         let ranges = |after| ctx.raft.led_ranges_after(&ctx.meta, after);
@@ -115,7 +116,8 @@ impl Compactor {
         let Some(pass) = self.pass.as_mut().filter(|_| number.is_none_or(|it| it == self.passes)) else {
             return;
         };
-        let (range, progress) = (pass.range, pass.advance(ctx, input));
+        let range = pass.range;
+        let progress = pass.advance(ctx, input);
         let topic = || ctx.meta.topic_display_name(range.topic);
         match progress {
             Progress::Waiting => return,
@@ -127,8 +129,8 @@ impl Compactor {
                 ctx.rt.log_maintenance(LogEvent::Compacted { topic: topic(), range, freed_bytes });
             }
             Progress::Stalled(stall) | Progress::Unavailable(stall) => {
-                let (retry, initial) =
-                    (self.retries.entry(range).or_default(), ctx.rt.config.compaction.interval);
+                let retry = self.retries.entry(range).or_default();
+                let initial = ctx.rt.config.compaction.interval;
                 let backoff = Backoff { initial, max: initial * RETRY_INTERVALS_MAX };
                 retry.at = ctx.rt.now.plus(backoff.delay(retry.failures));
                 retry.failures = retry.failures.saturating_add(1);

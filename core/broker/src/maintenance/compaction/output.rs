@@ -35,9 +35,11 @@ impl Output {
         first: (SegmentSeq, Segment),
         suspect: Option<NodeId>,
     ) -> Option<Self> {
-        let (meta, topic, old) = (&ctx.meta, segment.range.topic, &first.1.replicas);
-        let (rules, factor) =
-            (placement_rules::segment_rules(meta, topic), placement_rules::replication_factor(meta, topic));
+        let meta = &ctx.meta;
+        let topic = segment.range.topic;
+        let old = &first.1.replicas;
+        let rules = placement_rules::segment_rules(meta, topic);
+        let factor = placement_rules::replication_factor(meta, topic);
         // Only the topic or its policy lowers the factor of existing records. A default may be a mistake.
         let may_shrink = meta.config(topic).replicas.is_chosen();
         let factor = if may_shrink { factor } else { factor.max(old.len()) };
@@ -51,7 +53,8 @@ impl Output {
         let healthy =
             ranked.iter().copied().filter(|node| Some(*node) != suspect && !nodes::is_full(&ctx.rt, *node));
         let replicas = choose(&Vec::from_iter(healthy)).or_else(|| choose(&ranked))?;
-        let (offsets, appended_at) = (first.1.start..first.1.start, WallTime(0));
+        let offsets = first.1.start..first.1.start;
+        let appended_at = WallTime(0);
         Some(Self {
             pass,
             segment,
@@ -70,7 +73,9 @@ impl Output {
 
     /// The epoch is that of a backfill, which the store flushes without delay.
     pub(super) fn create(&mut self, ctx: &mut Context) {
-        let (segment, base, epoch) = (self.segment, self.offsets.start, EPOCH_FIRST.next());
+        let segment = self.segment;
+        let base = self.offsets.start;
+        let epoch = EPOCH_FIRST.next();
         self.send(ctx, &Request::Create { segment, base, epoch, expect_full: false, rebuilding: true });
     }
 

@@ -247,7 +247,8 @@ impl Pass {
     fn next_segment(&mut self, ctx: &mut Context) -> Progress {
         let vnode = ctx.meta.state_for(self.range.topic);
         loop {
-            let (next, is_mapping) = (self.work().next, self.work().rewriter.is_none());
+            let next = self.work().next;
+            let is_mapping = self.work().rewriter.is_none();
             if self.work().is_map_closing() && next > self.dirty.start {
                 self.dirty.end = self.dirty.end.min(next);
             }
@@ -320,7 +321,8 @@ impl Pass {
     }
 
     fn read_on(&mut self, ctx: &mut Context) -> Progress {
-        let (from, is_buffered) = (self.work().next, !self.work().input.is_empty());
+        let from = self.work().next;
+        let is_buffered = !self.work().input.is_empty();
         let Some(reading) = self.reading.as_ref().filter(|it| from < it.end) else {
             return self.on_segment_end(ctx);
         };
@@ -392,8 +394,8 @@ impl Pass {
             let Some(staged) = self.staged() else { return self.stage(ctx) };
             // Within a segment, the frame takes the time of its predecessor.
             let since = if offset == row.start { row.opened_at } else { WallTime(0) };
-            let (times, mut batches) =
-                ([since, row.sealed_at().unwrap_or(since)], std::mem::take(&mut self.work().output));
+            let times = [since, row.sealed_at().unwrap_or(since)];
+            let mut batches = std::mem::take(&mut self.work().output);
             let count = u32::try_from(resumes.since(offset)).unwrap_or(u32::MAX);
             if let Some(rewriter) = &mut self.work().rewriter {
                 rewriter.drop_lost(offset, count, times, Seed::of(staged), &mut batches);
@@ -427,8 +429,10 @@ impl Pass {
     }
 
     fn after_step(&mut self, ctx: &mut Context) -> Progress {
-        let (end, work) = (self.reading.as_ref().map(|it| it.end), self.work());
-        let (step, is_map_closing) = (work.last_step, work.is_map_closing());
+        let end = self.reading.as_ref().map(|it| it.end);
+        let work = self.work();
+        let step = work.last_step;
+        let is_map_closing = work.is_map_closing();
         if let Some(resumes) = step.malformed_until {
             return self.on_unreadable(ctx, resumes);
         }
@@ -484,7 +488,8 @@ impl Pass {
             self.output().inputs.push((id.seq, row));
             return self.read_on(ctx);
         }
-        let (seed, mut batches) = (Seed::of(self.staged().unwrap_or(segment)), Vec::new());
+        let seed = Seed::of(self.staged().unwrap_or(segment));
+        let mut batches = Vec::new();
         if let Some(rewriter) = &mut self.work().rewriter {
             rewriter.flush(seed, &mut batches);
         }
@@ -514,7 +519,8 @@ impl Pass {
     }
 
     fn swap(&mut self, ctx: &mut Context) -> Progress {
-        let (limits, view) = (self.basis.1, nodes::node_view(&ctx.rt, &ctx.meta));
+        let limits = self.basis.1;
+        let view = nodes::node_view(&ctx.rt, &ctx.meta);
         let Output { segment, replicas, inputs, bytes, .. } = self.output();
         // A drain does not wait for staged replicas.
         if !replicas.iter().all(|node| view.keeps(*node)) {

@@ -63,9 +63,12 @@ impl Backlog {
         // A record of an open transaction may yet be aborted, and must supersede nothing.
         let stable_end = vnode.settled_transactions(id).map(|(end, _)| end);
 
-        let (mut dirty_bytes, mut clean_bytes, mut rows_visited) = (0_u64, 0_u64, 0);
+        let mut dirty_bytes = 0_u64;
+        let mut clean_bytes = 0_u64;
+        let mut rows_visited = 0;
         let mut is_folded = false;
-        let (mut dirty, mut oldest) = (state.clean..state.clean, None);
+        let mut dirty = state.clean..state.clean;
+        let mut oldest = None;
         for (_, row) in vnode.segments_of(id) {
             let Some((end, sealed_at)) = row.end().zip(row.sealed_at()) else { break };
             is_folded |= row.is_folded();
@@ -125,7 +128,8 @@ fn share(bytes: u64, part: u64, whole: u64) -> u64 {
 /// Where a pass begins to count the frames of each producer. If it counted only dirty ones, a producer that sends
 /// few between two passes would keep the headers of all its removed frames.
 pub(super) fn producer_search_start(vnode: &Vnode, id: RangeId, dirty_start: Offset) -> Offset {
-    let (mut start, mut left) = (dirty_start, PRODUCER_SEARCH_BYTES);
+    let mut start = dirty_start;
+    let mut left = PRODUCER_SEARCH_BYTES;
     for (_, row) in vnode.segments_of(id).rev().filter(|(_, row)| row.start < dirty_start) {
         let offsets = row.end().map_or(0, |end| end.min(dirty_start).since(row.start));
         if row.sealed_bytes() >= left {
@@ -157,7 +161,8 @@ pub(super) fn source(vnode: &Vnode, id: RangeId) -> Option<Source> {
 /// The earlier ranges that have covered some of the range's keys, newest first.
 pub(super) fn ancestors(vnode: &Vnode, id: RangeId) -> Vec<RangeId> {
     let Some(own) = vnode.range(id) else { return Vec::new() };
-    let (mut found, mut pending) = (Vec::new(), SortedSet::from_iter(&own.parents));
+    let mut found = Vec::new();
+    let mut pending = SortedSet::from_iter(&own.parents);
     // Children have higher numbers than their parents, so no range is visited twice.
     while let Some(&seq) = pending.pop_last() {
         let id = RangeId { seq, ..id };
@@ -181,7 +186,8 @@ pub(super) fn should_merge(
     [first, last, next]: [&Segment; 3],
 ) -> bool {
     let Some((before, at)) = last.sealed_at().zip(next.sealed_at()) else { return false };
-    let (vnode, bounds) = (ctx.meta.state_for(topic), retention_bounds(&ctx.meta, topic));
+    let vnode = ctx.meta.state_for(topic);
+    let bounds = retention_bounds(&ctx.meta, topic);
     let own = vnode.stored(topic).and_then(|row| row.settings.number(SEGMENT_BYTES));
     let budgets = bounds.budgets.topic.into_iter().chain(bounds.budgets.node);
     let limits = budgets.map(|it| it / vnode.leaf_count_of(topic).max(1) as u64).chain(bounds.bytes_max);

@@ -37,11 +37,13 @@ impl Plan {
     /// `None` if balancing is off or the cluster is not stable. Repairs take priority then, and would undo
     /// the moves.
     pub(super) fn new(ctx: &Context) -> Option<Self> {
-        let (meta, config) = (&ctx.meta, &ctx.rt.config);
+        let meta = &ctx.meta;
+        let config = &ctx.rt.config;
         if !config.balance_replicas || !nodes::node_view(&ctx.rt, meta).is_stable() {
             return None;
         }
-        let (all, nodes) = (ctx.summaries.node_totals(meta, |_| true), eligible_nodes(ctx));
+        let all = ctx.summaries.node_totals(meta, |_| true);
+        let nodes = eligible_nodes(ctx);
         // Peers report these, and `Balance` adds them up.
         let bytes_max = u64::MAX / 2 / nodes.len().max(1) as u64;
         let load = |node| (node, all.get(&node).map_or(0, |(_, bytes)| bytes_max.min(*bytes)));
@@ -72,7 +74,8 @@ impl Plan {
 
     /// Plans a move of one of the segment's replicas, if that improves the balance.
     pub(super) fn offer(&mut self, meta: &Catalog, segment: SegmentId, entry: &Segment) {
-        let (set, rules) = (&entry.replicas, placement_rules::segment_rules(meta, segment.range.topic));
+        let set = &entry.replicas;
+        let rules = placement_rules::segment_rules(meta, segment.range.topic);
         let keeps_rules = |candidate: Move| rules.permits(set, candidate);
         // An active segment has zero sealed bytes, so it never moves.
         self.moves.extend(

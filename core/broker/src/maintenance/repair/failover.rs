@@ -135,7 +135,8 @@ impl Failover {
         }
         let actions = sealing.start();
         self.last_number += 1;
-        let (number, last_append) = (self.last_number, WallTime::default());
+        let number = self.last_number;
+        let last_append = WallTime::default();
         self.jobs.insert(segment, SealJob { number, sealing, attempt, committing: None, last_append });
         self.fencing.insert(segment, ctx.rt.now);
         ctx.rt.after(STRAGGLER_TIMEOUT, RepairTimer::Stragglers(segment));
@@ -144,7 +145,8 @@ impl Failover {
 
     fn run(&mut self, ctx: &mut Context, writer: &Writer, segment: SegmentId, actions: Vec<SealAction>) {
         let job = self.jobs.get_mut(&segment).expect("the actions come from the job");
-        let (round, step) = (job.sealing.round(), FailoverStep::Fence);
+        let round = job.sealing.round();
+        let step = FailoverStep::Fence;
         let fence = RepairIo::Failover { segment, job: job.number, round, step };
         for action in actions {
             match action {
@@ -170,7 +172,8 @@ impl Failover {
                     if !job.sealing.passed_over().is_empty() {
                         job.attempt.torn_since.get_or_insert(ctx.rt.now);
                     }
-                    let (counted, needed) = (shortfall.counted, shortfall.needed);
+                    let counted = shortfall.counted;
+                    let needed = shortfall.needed;
                     let event =
                         |suppressed| RepairLogEvent::Unavailable { segment, counted, needed, suppressed };
                     self.log.log(ctx, ThrottleKey::Unavailable, event);
@@ -332,7 +335,8 @@ impl SealJob {
         // Logged before the proposal, whose outcome this node may never learn.
         if !self.sealing.passed_over().is_empty() && self.attempt.logged_end != Some(decision.end) {
             self.attempt.logged_end = Some(decision.end);
-            let (end, nodes) = (decision.end, self.sealing.passed_over().to_vec());
+            let end = decision.end;
+            let nodes = self.sealing.passed_over().to_vec();
             ctx.rt.log(LogEvent::Repair(RepairLogEvent::UnconfirmedEnd { segment, end, nodes }));
         }
         self.committing = Some(decision);

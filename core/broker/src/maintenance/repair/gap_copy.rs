@@ -170,7 +170,8 @@ impl GapCopy {
 
     /// Sends the next request, unless one is in flight.
     fn advance(&mut self, ctx: &mut Context, limit: &RateLimit) -> Option<Outcome> {
-        let (segment, end) = (self.segment, self.expected.end);
+        let segment = self.segment;
+        let end = self.expected.end;
         match self.pass {
             _ if !matches!(self.step, Step::Idle) => {}
             Pass::Survey if self.next >= end => {
@@ -311,7 +312,8 @@ impl GapCopy {
     /// The next piece of the gap at the next offset. `None` if the sizes contradict the metadata.
     fn gap_batch(&self) -> Option<Batch> {
         let gap = self.next_gap()?;
-        let (records, bytes) = (gap.offsets.end.since(self.next), gap.end_position.checked_sub(self.bytes)?);
+        let records = gap.offsets.end.since(self.next);
+        let bytes = gap.end_position.checked_sub(self.bytes)?;
         let pieces = bytes.div_ceil(READ_BYTES as u64).clamp(1, records);
         let payload_len = usize::try_from(bytes / pieces).ok()?.checked_sub(HEADER_BYTES)?;
         let count = u32::try_from(records / pieces).ok()?;

@@ -65,10 +65,8 @@ mod tests {
     #[test]
     fn each_key_is_logged_immediately_then_once_a_minute() {
         let at = |seconds| Instant(0).plus(Duration::from_secs(seconds));
-        let (full, other) = (
-            ThrottleKey::RepairFailed(NodeId(1), Failure::OutOfService),
-            ThrottleKey::NoReplacement(NodeId(1)),
-        );
+        let full = ThrottleKey::RepairFailed(NodeId(1), Failure::OutOfService);
+        let other = ThrottleKey::NoReplacement(NodeId(1));
         let mut throttle = LogThrottle::default();
         assert_eq!(throttle.should_log(at(0), full), Some(0));
         for second in 0..60 {

@@ -190,7 +190,8 @@ impl Repair {
         tag: RepairIo,
         reply: ReplicaResponse,
     ) {
-        let (Deps { ctx, writer, reader }, limits) = (deps, &mut self.limits);
+        let Deps { ctx, writer, reader } = deps;
+        let limits = &mut self.limits;
         match tag {
             RepairIo::Failover { segment, job, round, step } => {
                 self.failover.on_reply(ctx, writer, node, (segment, job, round), step, reply)
@@ -281,9 +282,10 @@ impl Repair {
     }
 
     fn step_lost_primaries(&mut self, ctx: &mut Context, writer: &Writer) {
-        let (mut scan, mut budget) =
-            (std::mem::take(&mut self.active_segments), ctx.rt.config.scan_batch_max);
-        let (meta, mut lost) = (&ctx.meta, Vec::new());
+        let mut scan = std::mem::take(&mut self.active_segments);
+        let mut budget = ctx.rt.config.scan_batch_max;
+        let meta = &ctx.meta;
+        let mut lost = Vec::new();
         let is_lost =
             |segment: &Segment| segment.replicas.first().is_some_and(|node| self.is_primary_lost(ctx, *node));
         let active = |after| {

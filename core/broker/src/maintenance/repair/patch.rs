@@ -166,7 +166,8 @@ impl PatchJob {
             (Step::Reading, Reply::Read(batches)) => {
                 let masked = self.masked.filter(|damage| damage.offset == self.next);
                 if let Some((damage, first)) = masked.zip(batches.first()) {
-                    let (position, end) = (Some(damage.position), first.header.end_offset());
+                    let position = Some(damage.position);
+                    let end = first.header.end_offset();
                     let hole = Hole { position, end, untried: Vec::new(), lost_end: None };
                     return self.fill_hole(ctx, limit, &hole, batches);
                 }
@@ -193,7 +194,8 @@ impl PatchJob {
     }
 
     fn find_next_hole(&mut self, ctx: &mut Context, limit: &RateLimit) {
-        let (segment, local) = (self.segment, ctx.rt.config.node);
+        let segment = self.segment;
+        let local = ctx.rt.config.node;
         let is_at_end = ctx.meta.segment(segment).is_none_or(|entry| entry.end() <= Some(self.next));
         match is_at_end {
             true if self.found_loss || self.may_retry => self.step = Step::Done,
@@ -204,7 +206,8 @@ impl PatchJob {
     }
 
     fn hole_at(&self, ctx: &Context, damage: Damage) -> Option<Hole> {
-        let (entry, end) = (ctx.meta.segment(self.segment)?, corrupt_end(damage, self.next)?);
+        let entry = ctx.meta.segment(self.segment)?;
+        let end = corrupt_end(damage, self.next)?;
         let end = end.min(entry.end().unwrap_or(end));
         let others = entry.replicas.iter().copied().filter(|node| *node != ctx.rt.config.node);
         let untried = entry.remote.iter().map(|_| LOCATION).chain(others).collect();
@@ -236,7 +239,8 @@ impl PatchJob {
             }
             fits
         });
-        let (segment, local) = (self.segment, ctx.rt.config.node);
+        let segment = self.segment;
+        let local = ctx.rt.config.node;
         match hole.position {
             _ if batches.is_empty() => {}
             Some(position) => {

@@ -329,7 +329,8 @@ impl RepairJob {
     }
 
     fn run(&mut self, ctx: &mut Context, limits: &mut Limits, action: RepairAction) -> Progress {
-        let (segment, end) = (self.segment, self.expected.end);
+        let segment = self.segment;
+        let end = self.expected.end;
         self.backfilled |= matches!(action, RepairAction::Create { .. } | RepairAction::Backfill { .. });
         let (node, request) = match action {
             RepairAction::Fence { node, epoch } => (node, Request::Fence { segment, epoch }),
@@ -378,7 +379,8 @@ impl RepairJob {
                 .values()
                 .all(|condition| matches!(condition, Condition::Damaged | Condition::Broken));
         if was_damaged || backfilled || failure.is_some() {
-            let (records, elapsed) = (expected.end.since(expected.base), ctx.rt.now.since(started_at));
+            let records = expected.end.since(expected.base);
+            let elapsed = ctx.rt.now.since(started_at);
             ctx.rt.trace(|| TraceEvent::Repaired {
                 segment,
                 records,
@@ -421,10 +423,8 @@ impl RepairJob {
     /// Decides which nodes should hold the segment, once all possible repairs are done.
     fn choose_replica_set(&mut self, ctx: &mut Context, limits: &mut Limits) -> Progress {
         let segment = self.segment;
-        let (view, rf) = (
-            nodes::node_view(&ctx.rt, &ctx.meta),
-            placement_rules::replication_factor(&ctx.meta, segment.range.topic),
-        );
+        let view = nodes::node_view(&ctx.rt, &ctx.meta);
+        let rf = placement_rules::replication_factor(&ctx.meta, segment.range.topic);
         let rules = placement_rules::segment_rules(&ctx.meta, segment.range.topic);
         // Only the topic or its policy lowers the factor of existing segments. A default may be a mistake.
         let may_shrink = ctx.meta.config(segment.range.topic).replicas.is_chosen();
@@ -570,7 +570,8 @@ impl RepairJob {
         if !is_stale || nodes.is_empty() || self.reinspections == REINSPECTIONS_MAX {
             return false;
         }
-        let (segment, tag) = (self.segment, RepairIo::Job(self.segment, RepairStep::Verify));
+        let segment = self.segment;
+        let tag = RepairIo::Job(self.segment, RepairStep::Verify);
         nodes.iter().for_each(|node| ctx.request_replica(*node, tag, Request::Inspect { segment }));
         (self.awaiting, self.inspected_at) = (nodes, None);
         self.reinspections += 1;
@@ -616,8 +617,8 @@ impl RepairJob {
     }
 
     fn propose(&mut self, ctx: &mut Context, set: Vec<NodeId>) -> Progress {
-        let (segment, leadership) =
-            (self.segment, ctx.raft.topic_leadership(&ctx.meta, self.segment.range.topic));
+        let segment = self.segment;
+        let leadership = ctx.raft.topic_leadership(&ctx.meta, self.segment.range.topic);
         let is_cancelled_recall = self.replicas.is_empty() && !ctx.meta.is_recalled(segment.range.topic);
         if is_cancelled_recall || leadership.is_some() && leadership != self.leadership {
             return Progress::Unresolved;
@@ -633,7 +634,8 @@ impl RepairJob {
 
     /// Deletes the replicas that the committed set has dropped.
     pub(super) fn on_committed(&mut self, ctx: &mut Context) -> Progress {
-        let (segment, before) = (self.segment, &self.replicas);
+        let segment = self.segment;
+        let before = &self.replicas;
         let set = self.proposed_set.take().expect("the job has proposed a set");
         let all_complete = set.iter().all(|node| self.is(*node, Condition::Complete));
         let strays = self.strays.iter().filter(|node| {

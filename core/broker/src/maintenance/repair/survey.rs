@@ -84,13 +84,15 @@ impl Survey {
 
     /// Returns whether the stage has finished.
     fn visit(&mut self, ctx: &Context, queue: &RepairQueue, stage: &mut Stage, budget: &mut usize) -> bool {
-        let (meta, view) = (&ctx.meta, nodes::node_view(&ctx.rt, &ctx.meta));
+        let meta = &ctx.meta;
+        let view = nodes::node_view(&ctx.rt, &ctx.meta);
         let mut rules_by_topic = SortedMap::new();
         let mut needs_check = |id: SegmentId, entry: &Segment| {
             if entry.is_evicted() {
                 return needs_replicas(ctx, id, entry);
             }
-            let (topic, set) = (id.range.topic, &entry.replicas);
+            let topic = id.range.topic;
+            let set = &entry.replicas;
             let (rules, rf) = rules_by_topic.entry(topic).or_insert_with(|| {
                 let rules = placement_rules::segment_rules(meta, topic);
                 let allowed = view.eligible.iter().filter(|node| rules.allows(**node)).count();

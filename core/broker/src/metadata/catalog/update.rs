@@ -243,7 +243,8 @@ impl Catalog {
         }
         // The destination may be a partial view.
         self.migrated_out.push(row.name.clone());
-        let (token, state) = (token_of(&row.name), export.clone().into_vnode());
+        let token = token_of(&row.name);
+        let state = export.clone().into_vnode();
         // Otherwise its groups would seem never to have committed.
         let state = if is_partial { state.restricted_to([topic]) } else { state };
         let has_topic = |other: &VnodeId| is_at_least_as_recent(self.vnode_state(*other), &state, topic);

@@ -449,8 +449,8 @@ impl CursorRead {
     }
 
     fn restart_at(&mut self, positions: Vec<SpanPosition>) {
-        let (added, allowance) =
-            (positions.len().saturating_sub(self.positions.len()), &mut self.caller.allowance);
+        let added = positions.len().saturating_sub(self.positions.len());
+        let allowance = &mut self.caller.allowance;
         allowance.bytes_max = allowance.bytes_max.saturating_sub(added * POSITION_TOKEN_BYTES_MAX);
         self.index %= positions.len().max(1);
         (self.positions, self.keys) = (positions, None);

@@ -51,7 +51,9 @@ impl CursorRead {
         let topic =
             deps.ctx.meta.resolve(range.topic).expect("`read_range` returns no batches of an absent topic");
         let filter = key_filter(topic, range, self.positions[self.index].span);
-        let (count, mut unpaid, mut rest) = (self.page.count, batches.shared_bytes(), None);
+        let count = self.page.count;
+        let mut unpaid = batches.shared_bytes();
+        let mut rest = None;
         while let Some((_, position)) = self.current()
             && let Some(slice) = batches.next()
         {
@@ -75,7 +77,8 @@ impl CursorRead {
             self.move_to(self.scan.until.map_or(slice.end, |until| until.min(slice.end)));
             return Ok(slice.take(self.budget())?.1);
         }
-        let (count, decoded_bytes) = (self.page.count, slice.decoded_bytes());
+        let count = self.page.count;
+        let decoded_bytes = slice.decoded_bytes();
         let rest = match filter.filter(|_| self.scan.span.is_none()) {
             None => {
                 let mut budget = self.budget();

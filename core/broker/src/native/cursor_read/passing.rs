@@ -43,7 +43,8 @@ impl CursorRead {
         if self.is_pending || self.lookup.is_some() {
             return None;
         }
-        let (meta, source) = (&deps.ctx.meta, (range, self.selected_keys(at)));
+        let meta = &deps.ctx.meta;
+        let source = (range, self.selected_keys(at));
         let end = deps.reader.empty_intervals.end_of(source, at.next, |id, at| segment_at(meta, id, at))?;
         // Expired offsets are reported as a gap.
         let is_retained = at.next >= meta.resolve(range.topic).ok()?.start_of(range.seq);

@@ -39,7 +39,8 @@ impl Fetches {
         request: &Fetch,
     ) -> Instant {
         let topic = request.topic.as_deref().filter(|topic| topic.len() <= limits::TOPIC_NAME_BYTES_MAX);
-        let (topic, group) = (topic.unwrap_or_default().into(), request.group.as_deref().map(Box::from));
+        let topic = topic.unwrap_or_default().into();
+        let group = request.group.as_deref().map(Box::from);
         let previous = self.authorized.get(&id.connection);
         let (filled_by, knows_stall) = previous.map_or((None, false), |it| (it.filled_by, it.knows_stall));
         let session = session.clone();

@@ -66,7 +66,8 @@ impl Fetches {
     }
 
     fn resolve(&mut self, deps: &mut Deps<'_>, start: &Start) -> Result<Option<Box<ActiveFetch>>, Obstacle> {
-        let (ctx, Start { id, request, is_fresh, .. }) = (&mut *deps.ctx, start);
+        let ctx = &mut *deps.ctx;
+        let Start { id, request, is_fresh, .. } = start;
         if self.is_revoked(*id) {
             return Err(Obstacle::Refused(Reason::PermissionDenied));
         }
@@ -138,7 +139,8 @@ impl Fetches {
     ) -> Option<Box<ActiveFetch>> {
         let Deps { ctx, reader, .. } = deps;
         let authorized = self.authorized.get(&id.connection)?;
-        let (user, group) = (authorized.session.user.clone(), named_group(request));
+        let user = authorized.session.user.clone();
+        let group = named_group(request);
         if saved.is_empty() && takes_notices(request) {
             count_skips_at_start(&mut self.skips, ctx, topic, group.clone());
         }
@@ -178,7 +180,8 @@ impl Fetches {
     }
 
     fn defer(&mut self, ctx: &mut Context, fetch: DeferredFetch) {
-        let (id, topic) = (fetch.start.id, fetch.start.request.topic.clone());
+        let id = fetch.start.id;
+        let topic = fetch.start.request.topic.clone();
         if !self.deferred.defer(ctx, id, Freshness::Topic(topic.as_deref()), fetch) {
             ctx.reply(id, Err(Reason::Overloaded));
         }

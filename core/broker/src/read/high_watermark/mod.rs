@@ -161,7 +161,8 @@ impl Watermarks {
         reply: Option<&Message>,
     ) -> Option<Release> {
         let watermark = self.ranges.get_mut(&segment.range)?;
-        let (is_query, is_poll) = (watermark.query == Some(rpc), watermark.poll == Some(rpc));
+        let is_query = watermark.query == Some(rpc);
+        let is_poll = watermark.poll == Some(rpc);
         if !is_query && !is_poll {
             probe!("read: a watermark reply is for a replaced segment");
             return None;

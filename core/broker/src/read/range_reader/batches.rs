@@ -92,7 +92,8 @@ impl Batches {
 
     /// Ends the batches before the first with an unknown outcome. If they start with such, returns their end.
     pub(super) fn stop_at_unknown_outcome(&mut self) -> Option<Offset> {
-        let (stable, end) = (self.stable.as_ref()?, self.offsets.end);
+        let stable = self.stable.as_ref()?;
+        let end = self.offsets.end;
         let first = self.stored.iter().position(|batch| stable.has_unknown_outcome(batch))?;
         if first > 0 {
             self.offsets.end = end.min(self.stored[first - 1].header.end_offset());
@@ -176,7 +177,8 @@ impl RangeReader {
         };
         let offsets = slice.span();
         (offsets.end <= self.readable_until(ctx, writer, key)?).then(|| {
-            let (remainder, stored) = (Some(slice), Arc::default());
+            let remainder = Some(slice);
+            let stored = Arc::default();
             let batches = Batches {
                 offsets,
                 buffer_bytes,
@@ -218,7 +220,8 @@ impl RangeReader {
         if next == from {
             return Some(Err(read_failed(ctx, key, "the replica did not return the batch at this offset")));
         }
-        let (offsets, is_sealed) = (from..next, self.prefetch_sequential(ctx, segment, &stored));
+        let offsets = from..next;
+        let is_sealed = self.prefetch_sequential(ctx, segment, &stored);
         let batches = Batches {
             offsets,
             buffer_bytes,

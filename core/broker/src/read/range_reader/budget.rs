@@ -174,7 +174,8 @@ impl ReadBudget {
         topic: TopicId,
         now: Instant,
     ) -> bool {
-        let (user, bytes) = (&allowance.user, self.read_size(topic, limits::READ_WINDOW_BYTES));
+        let user = &allowance.user;
+        let bytes = self.read_size(topic, limits::READ_WINDOW_BYTES);
         let is_throttled = !self.quotas.delay(user, now).is_zero();
         if allowance.bytes > 0 {
             return !is_throttled && allowance.can_grow(bytes);

@@ -118,7 +118,8 @@ impl RangeReader {
         if entry.remote.is_some() && !tried.nodes.contains(&LOCATION) {
             return None;
         }
-        let (set, missing) = ((segment, entry.replicas.clone()), &mut self.missing_replicas);
+        let set = (segment, entry.replicas.clone());
+        let missing = &mut self.missing_replicas;
         if (tried.absent == 0 && !tried.any_removed && tried.resumes.is_some())
             || missing.confirmed.contains(&set)
         {

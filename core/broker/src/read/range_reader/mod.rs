@@ -357,7 +357,8 @@ impl RangeReader {
         caller: &mut Caller,
         key @ (segment, from): Key,
     ) -> Poll<ReadResult> {
-        let (topic, allowance) = (segment.range.topic, &mut caller.allowance);
+        let topic = segment.range.topic;
+        let allowance = &mut caller.allowance;
         if !self.budget.admit(caller.tag, allowance, topic, ctx.rt.now) {
             if !allowance.may_queue() {
                 return Poll::Ready(Ok(Found::OverBudget));

@@ -73,7 +73,9 @@ impl Reader {
         mut upcoming: impl Iterator<Item = (RangeId, Offset, KeySpan)>,
     ) {
         let (reads, queries) = std::mem::take(&mut caller.lookahead.due);
-        let (ranges, mut remaining, mut children) = (&mut self.ranges, reads + queries, Vec::new());
+        let ranges = &mut self.ranges;
+        let mut remaining = reads + queries;
+        let mut children = Vec::new();
         let probes = remaining * PROBES_PER_PREFETCH;
         for _ in 0..probes {
             if remaining == 0 || (reads > 0 && !ranges.readahead.has_capacity()) {

@@ -45,7 +45,8 @@ impl RangeReader {
         caller: &mut Caller,
         key @ (segment, from): Key,
     ) -> Poll<ReadResult> {
-        let (bytes_max, wake) = (caller.window_bytes, ReadIo::Downloaded(segment.range));
+        let bytes_max = caller.window_bytes;
+        let wake = ReadIo::Downloaded(segment.range);
         let wake = caller.skips_downloads.then_some(wake.into());
         match ctx.replicas.remote.poll(&mut ctx.rt, &ctx.meta, key, bytes_max, wake) {
             Some(ReplicaResponse::Store(Reply::Read(batches))) => {

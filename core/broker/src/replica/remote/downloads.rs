@@ -168,10 +168,12 @@ impl Downloads {
         target: Target,
         is_readahead: bool,
     ) -> bool {
-        let (share, capacity) = (if is_readahead { 2 } else { 1 }, rt.config.budget.remote_cache_bytes);
+        let share = if is_readahead { 2 } else { 1 };
+        let capacity = rt.config.budget.remote_cache_bytes;
         let has_slot = !self.is_congested && self.all.len() < DOWNLOADS_MAX / share;
         let Some(location) = meta.cluster().tier().location().filter(|_| has_slot) else { return false };
-        let (running, bytes) = (self.running_bytes(), target.bytes());
+        let running = self.running_bytes();
+        let bytes = target.bytes();
         let is_alone = running == 0 && !is_readahead;
         if !is_alone && running + bytes > capacity / 2 / share {
             return false;
@@ -182,7 +184,8 @@ impl Downloads {
             return false;
         }
         self.last += 1;
-        let (location, state) = (Arc::<str>::from(location), State::Running { since: rt.now });
+        let location = Arc::<str>::from(location);
+        let state = State::Running { since: rt.now };
         rt.object(Object::Read(self.last), location.clone(), target.request());
         self.all.insert(self.last, Download { target, location, is_repeated: false, state });
         true

@@ -130,7 +130,8 @@ impl RemoteReader {
                 Some(ReplicaResponse::Store(Reply::Read(batches)))
             }
             Attempt::Needs(target, _) => {
-                let (wake, key) = (wake?, (segment.range, from));
+                let wake = wake?;
+                let key = (segment.range, from);
                 // A loaded claim misses if its row has been folded or uploaded again.
                 if let Some(claim) =
                     self.claims.get(&key).filter(|it| it.expires.is_none() || it.failure.is_some())
@@ -275,7 +276,8 @@ impl RemoteReader {
                     self.answer(rt, &waiter, ReplicaResponse::Store(Reply::OffsetForTime(offset)));
                 }
                 (Attempt::Cached(_, block, _), Query::Claim(from)) => {
-                    let (expires, bytes) = (Some(rt.now.plus(CLAIM_TTL)), block.span.len as usize);
+                    let expires = Some(rt.now.plus(CLAIM_TTL));
+                    let bytes = block.span.len as usize;
                     let claim = Claim { expires, bytes, _pins: waiter.pins, failure: None };
                     self.claims.insert((waiter.segment.range, from), claim);
                     respond(rt, LOCATION, waiter.tag, ReplicaResponse::NoReply);
@@ -293,7 +295,8 @@ impl RemoteReader {
 
     fn answer(&mut self, rt: &mut Runtime, waiter: &Waiter, response: ReplicaResponse) {
         if let Query::Claim(from) = waiter.query {
-            let (expires, failure) = (Some(rt.now.plus(FAILURE_TTL)), Some(response.clone()));
+            let expires = Some(rt.now.plus(FAILURE_TTL));
+            let failure = Some(response.clone());
             self.claims.insert((waiter.segment.range, from), Claim { expires, failure, ..Claim::default() });
         }
         respond(rt, LOCATION, waiter.tag, response);
@@ -311,7 +314,8 @@ impl RemoteReader {
         else {
             return Attempt::Answered(ReplicaResponse::Unreachable);
         };
-        let (topic, fail) = (segment.range.topic, |error| Attempt::Answered(failed(error)));
+        let topic = segment.range.topic;
+        let fail = |error| Attempt::Answered(failed(error));
         let found = |offset| Attempt::Answered(ReplicaResponse::Store(Reply::OffsetForTime(offset)));
         let (mut offset, skip) = match query {
             Query::Read(from, _) if from < row.start => return fail(Error::OutOfRange { base: row.start }),
@@ -330,7 +334,8 @@ impl RemoteReader {
             // A seek stops before a gap, so that the reader learns of it.
             (Place::Gap(_) | Place::End, Query::SeekTime(_)) => return found(offset),
             (Place::Gap(end), _) => {
-                let (class, resume_at) = (DamageClass::Payload, Some(end));
+                let class = DamageClass::Payload;
+                let resume_at = Some(end);
                 return fail(Error::Damaged(Damage { position: 0, offset, class, resume_at }));
             }
             (Place::End, _) => return fail(Error::EndOfData { end: row.end().unwrap_or(offset) }),
@@ -396,7 +401,8 @@ impl RemoteReader {
         block: &Block,
         read: &[Batch],
     ) {
-        let (range, offsets) = (segment.range, block.start..block.end);
+        let range = segment.range;
+        let offsets = block.start..block.end;
         if self.last_failure(range).is_some_and(|(offset, _)| offsets.contains(&offset)) {
             self.failures.remove(&range);
         }
@@ -433,7 +439,8 @@ fn select(
     seed: SegmentId,
     segment: SegmentId,
 ) -> Vec<Batch> {
-    let (rest, mut bytes) = (&block[block.partition_point(|it| it.header.end_offset() <= from)..], 0);
+    let rest = &block[block.partition_point(|it| it.header.end_offset() <= from)..];
+    let mut bytes = 0;
     let fits = |(index, batch): &(usize, &Batch)| {
         bytes += batch.header.frame_len();
         *index == 0 || bytes <= bytes_max as u64

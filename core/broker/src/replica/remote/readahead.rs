@@ -39,7 +39,8 @@ impl Readahead {
         segment: SegmentId,
         block: &Block,
     ) {
-        let (range, topic) = (segment.range, segment.range.topic);
+        let range = segment.range;
+        let topic = segment.range.topic;
         let before = self.0.remove(&(range, block.start)).map_or(0, |(bytes, _)| bytes);
         if self.0.len() >= READERS_MAX {
             return;
@@ -54,7 +55,8 @@ impl Readahead {
         let share = (rt.config.budget.remote_cache_bytes / 3 / self.0.len()) as u64;
         let window = (2 * streak).min(share).min(WINDOW_BYTES_MAX);
 
-        let (mut next, mut ahead) = (block.end, 0);
+        let mut next = block.end;
+        let mut ahead = 0;
         for _ in 0..STEPS_MAX {
             let found = meta.state_for(topic).segment_at(range, next);
             let found = found.filter(|(id, row)| ahead < window && (row.is_evicted() || *id == segment));
@@ -89,7 +91,8 @@ impl Readahead {
 fn adjacent(blocks: &[Block], bytes_max: u64, mut is_absent: impl FnMut(&Block) -> bool) -> Vec<Block> {
     let end = byte_range(blocks[0].span).start + bytes_max;
     let joined = blocks.windows(2).take_while(|pair| {
-        let (last, next) = (pair[0].span, pair[1].span);
+        let last = pair[0].span;
+        let next = pair[1].span;
         (last.part, byte_range(last).end) == (next.part, byte_range(next).start)
             && byte_range(next).end <= end
             && pair.iter().all(&mut is_absent)

@@ -31,7 +31,8 @@ pub(super) fn lag(cluster: &mut Cluster, node: usize) {
 
 /// Every operation on topic "t" that leaves it usable.
 fn topic_requests() -> Vec<Request> {
-    let (t, g) = (|| name("t"), || name("g"));
+    let t = || name("t");
+    let g = || name("g");
     let reset = ResetGroup {
         topic: t(),
         group: g(),

@@ -74,7 +74,8 @@ fn pages_are_merged_from_all_vnodes_without_loading_a_topic() {
 #[test]
 fn listing_omits_no_topic_while_the_ring_changes() {
     let (mut cluster, _) = cluster_with_outsider(1);
-    let (mut sent, mut listed_in_gap) = (Vec::new(), 0);
+    let mut sent = Vec::new();
+    let mut listed_in_gap = 0;
     for to in [6, 2] {
         let leader = cluster.leader(CLUSTER).unwrap();
         cluster.call(leader, reshard(to, false));

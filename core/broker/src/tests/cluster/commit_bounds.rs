@@ -179,7 +179,8 @@ fn single_node_checks_commits_before_it_has_sealed_its_stale_segment() {
     while !broker.ready {
         assert_eq!(broker.run_jobs(1), 0);
     }
-    let (valid, beyond) = (broker.send(commit("t", "g", &end)), broker.send(commit("t", "h", &at(&end, 3))));
+    let valid = broker.send(commit("t", "g", &end));
+    let beyond = broker.send(commit("t", "h", &at(&end, 3)));
     broker.run_to_idle();
     assert_eq!(broker.reply(valid), Some(Reply::DONE));
     broker.advance(Duration::from_secs(1));

@@ -264,7 +264,8 @@ fn node_that_does_not_serve_stalls_a_range_only_after_several_passes() {
 #[test]
 fn swap_does_not_bring_back_an_expired_segment() {
     let cluster = &mut held_pass(InMemory);
-    let (segment, leader) = (cluster.segments(0, "t")[0].0, cluster.leader(FIRST_VNODE).unwrap());
+    let segment = cluster.segments(0, "t")[0].0;
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
     cluster.nodes[leader].apply_command(&Command::DeleteSegment { segment });
     cluster.release();
     settle(cluster);
@@ -304,7 +305,8 @@ fn read_in_flight_continues_in_the_replacement() {
 #[test]
 fn replacement_on_a_draining_node_is_written_again() {
     let cluster = &mut held_pass(InMemory);
-    let (spare, drained) = (cluster.join(), (cluster.leader(FIRST_VNODE).unwrap() + 1) % 3);
+    let spare = cluster.join();
+    let drained = (cluster.leader(FIRST_VNODE).unwrap() + 1) % 3;
     cluster.wait_until("the spare is ready", |cluster| cluster.nodes[spare].ready);
     let drain = super::operator::change_node(drained, wire::request::NodeChange::Drain, false);
     assert!(matches!(cluster.call(0, drain), Reply::Ok(_)));
@@ -439,7 +441,8 @@ fn aborted_batch_that_returns_after_the_scan_stays_a_loss() {
 #[test]
 fn backup_pauses_a_running_pass_for_a_limited_time() {
     let cluster = &mut held_pass(InMemory);
-    let (range, node) = (cluster.nodes[0].root_range(), (cluster.leader(FIRST_VNODE).unwrap() + 1) % 3);
+    let range = cluster.nodes[0].root_range();
+    let node = (cluster.leader(FIRST_VNODE).unwrap() + 1) % 3;
     let pause = wire::Request::Backup(wire::backup::Request::PauseCompaction { range });
     assert_eq!(cluster.call(node, pause), Reply::DONE);
     cluster.release();

@@ -33,7 +33,8 @@ fn corruption_found_by_a_remote_reader_is_repaired() {
 #[test]
 fn readers_wait_for_an_unreachable_intact_replica() {
     let (mut cluster, replica_nodes) = with_sealed_segment();
-    let (isolated, rest) = (replica_nodes[2], [replica_nodes[0], replica_nodes[1]]);
+    let isolated = replica_nodes[2];
+    let rest = [replica_nodes[0], replica_nodes[1]];
     cluster.isolate(isolated);
     rest.iter().for_each(|node| cluster.nodes[*node].log.flip(".log", IN_B));
     let Reply::Fetched(fetched) = cluster.call(rest[0], Request::Fetch(fetch("t"))) else {

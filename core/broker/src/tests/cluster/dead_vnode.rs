@@ -32,7 +32,8 @@ impl Outage {
         cluster.reshard(4);
         cluster.advance(Duration::from_secs(5));
         let meta = &cluster.nodes[0].node.ctx.meta;
-        let (dead, placements) = (FIRST_VNODE, &meta.cluster().topology().unwrap().placements);
+        let dead = FIRST_VNODE;
+        let placements = &meta.cluster().topology().unwrap().placements;
         let mut members = meta.placement(dead);
         let (other, others) =
             placements.iter().find(|(_, nodes)| nodes.iter().any(|node| !members.contains(node))).unwrap();
@@ -43,7 +44,8 @@ impl Outage {
                 |name: &String| meta.vnode_for_name(&TopicName::new(name.as_bytes()).unwrap()) == vnode;
             (0..).map(|n| format!("t{n}")).filter(is_owned).take(12).map(|name| &*name.leak()).collect()
         };
-        let (mut lost, healthy) = (names(dead), names(*other));
+        let mut lost = names(dead);
+        let healthy = names(*other);
         let unused = lost.pop().unwrap();
         for topic in lost.iter().chain(&healthy) {
             assert_eq!(cluster.call(0, create(topic)), Reply::DONE);
@@ -79,7 +81,8 @@ impl Outage {
 
     #[track_caller]
     fn call_promptly(&mut self, node: usize, request: Request) -> Reply {
-        let (started, label) = (self.cluster.nodes[node].now, format!("{request:?} on {node}"));
+        let started = self.cluster.nodes[node].now;
+        let label = format!("{request:?} on {node}");
         let reply = self.cluster.call(node, request);
         assert!(self.cluster.nodes[node].now.since(started) < Duration::from_secs(1), "{label}: {reply:?}");
         reply
@@ -177,7 +180,9 @@ fn restarted_member_or_observer_serves_the_other_vnodes() {
 fn every_node_serves_a_backup_of_the_healthy_topics() {
     use wire::backup::{Request as Step, Response};
     let mut outage = Outage::prepare(OnDisk);
-    let (topic, dead, lost) = (outage.healthy[0], outage.dead, Bytes::from(outage.lost[0]));
+    let topic = outage.healthy[0];
+    let dead = outage.dead;
+    let lost = Bytes::from(outage.lost[0]);
     outage.begin();
     outage.cluster.advance(Duration::from_secs(5));
     assert_eq!(outage.cluster.call(outage.up[0], produce(topic, &["a"])), produced(1));
@@ -248,7 +253,8 @@ fn new_segments_avoid_a_connected_node_that_does_not_serve() {
 #[test]
 fn replicas_of_an_unloaded_vnode_are_not_collected() {
     let mut outage = Outage::prepare(InMemory);
-    let (dead, nodes) = (outage.dead, &mut outage.cluster.nodes);
+    let dead = outage.dead;
+    let nodes = &mut outage.cluster.nodes;
     let node = *outage.up.iter().find(|node| !nodes[**node].node.ctx.raft.hosts_group(dead)).unwrap();
     let config = &mut nodes[node].config;
     config.orphans = OrphanPolicy::Delete;

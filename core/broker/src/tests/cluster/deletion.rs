@@ -225,13 +225,15 @@ fn stale_primary_cannot_create_a_first_replica_after_the_deletion() {
         ![0, observer].contains(&primary(&mut cluster, topic))
     });
     let topic = topic.unwrap();
-    let (stale, segment) = (primary(&mut cluster, topic), cluster.segments(0, topic)[0].0);
+    let stale = primary(&mut cluster, topic);
+    let segment = cluster.segments(0, topic)[0].0;
     lag(&mut cluster, stale);
     assert_eq!(cluster.call(0, R::DeleteTopic { topic: name(topic) }), Reply::DONE);
     cluster.advance(SECOND);
     cluster.restart(observer);
     cluster.wait_until("the node is ready", |cluster| cluster.nodes[observer].ready);
-    let (base, epoch) = (types::Offset::ZERO, crate::replica::EPOCH_FIRST);
+    let base = types::Offset::ZERO;
+    let epoch = crate::replica::EPOCH_FIRST;
     let create =
         storage::store::Request::Create { segment, base, epoch, expect_full: false, rebuilding: false };
     let ignored = crate::runtime::tags::maintenance::MaintenanceIo::Quarantine(segment);

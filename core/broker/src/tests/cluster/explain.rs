@@ -40,7 +40,8 @@ impl Cluster {
     }
 
     fn all_segments(&mut self, node: usize, depth: Depth) -> Vec<SegmentInfo> {
-        let (mut all, mut from) = (Vec::<SegmentInfo>::new(), (0, 0));
+        let mut all = Vec::<SegmentInfo>::new();
+        let mut from = (0, 0);
         loop {
             let Reply::Ok(Payload::Segments(page)) = self.call(node, list_segments(from, 1, depth)) else {
                 panic!("segments")

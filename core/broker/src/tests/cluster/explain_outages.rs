@@ -26,7 +26,8 @@ fn fact<'a>(explanation: &'a Explanation, name: &str) -> Option<&'a str> {
 #[test]
 fn cut_off_node_says_that_its_view_is_stale() {
     for node in 0..4 {
-        let ((mut cluster, _), other) = (with_record(InMemory, 4), (node + 1) % 4);
+        let (mut cluster, _) = with_record(InMemory, 4);
+        let other = (node + 1) % 4;
         cluster.isolate(node);
         cluster.advance(Duration::from_secs(6));
         for request in [explain_node(node), explain_node(other), explain_range(0), explain_group("g")] {

@@ -68,7 +68,8 @@ fn idle_readers_fail_on_the_minority_side_only() {
         }
         cluster.advance(Duration::from_secs(5));
         for (node, (stream, poll)) in readers.into_iter().enumerate() {
-            let (is_cut_off, broker) = (minority.contains(&node), &mut cluster.nodes[node]);
+            let is_cut_off = minority.contains(&node);
+            let broker = &mut cluster.nodes[node];
             assert_eq!(broker.reply(poll), is_cut_off.then_some(UNAVAILABLE), "{node} of {minority:?}");
             assert_eq!(broker.ended_streams.pop(), is_cut_off.then_some((stream, Reason::Unavailable)));
         }

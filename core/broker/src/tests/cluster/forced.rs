@@ -141,7 +141,8 @@ impl Disaster {
 fn failed_vnodes_keep_all_records_and_the_others_are_untouched() {
     let mut disaster = Disaster::new(6, 6);
     let survivor = disaster.lose_majority();
-    let (meta, lost) = (disaster.meta(survivor), disaster.lost.clone());
+    let meta = disaster.meta(survivor);
+    let lost = disaster.lost.clone();
     let has_failed = |vnode: &VnodeId| lost.iter().all(|node| meta.placement(*vnode).contains(&id(*node)));
     let (failed, healthy): (Vec<_>, Vec<_>) = meta.all_vnodes().into_iter().partition(has_failed);
     disaster.begin(survivor, &lost, true);
@@ -264,7 +265,8 @@ fn splits_that_left_no_trace_in_any_metadata_are_not_guessed() {
 #[test]
 fn entry_that_the_survivor_stored_but_did_not_apply_is_kept() {
     let mut disaster = Disaster::new(3, 1);
-    let (leader, survivor) = (disaster.members[0], disaster.members[2]);
+    let leader = disaster.members[0];
+    let survivor = disaster.members[2];
     let has_sent = std::cell::Cell::new(false);
     disaster.cluster.hold(move |_, to, it| {
         to == survivor && matches!(it, peer::Message::Raft(_)) && has_sent.replace(true)
@@ -356,7 +358,8 @@ fn nodes_that_were_already_removed_need_not_be_named() {
             assert!(text(&explanation.next).contains(advice), "{explanation:?}");
         }
     };
-    let (a, b) = (disaster.lost[0], disaster.lost[1]);
+    let a = disaster.lost[0];
+    let b = disaster.lost[1];
     let advice = format!("survivor n{survivor}: `malachi cluster recover n{} n{} --", a.min(b), a.max(b));
     assert_advised(&mut disaster, &advice);
     for node in [a, b] {
@@ -409,7 +412,8 @@ fn lost_majority_that_returns_is_stopped() {
         let survivor = disaster.lose_majority();
         disaster.recover(survivor);
         disaster.restart(&disaster.running());
-        let (lost, cluster) = (disaster.lost.clone(), &mut disaster.cluster);
+        let lost = disaster.lost.clone();
+        let cluster = &mut disaster.cluster;
         cluster.connect(lost[0], lost[1]);
         cluster.wait_until("the old Raft group has a leader", |cluster| {
             lost.iter().any(|node| cluster.nodes[*node].node.ctx.raft.is_ready_leader(FIRST_VNODE))

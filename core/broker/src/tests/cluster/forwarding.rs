@@ -319,7 +319,8 @@ fn isolated_incomplete_replica_is_not_reported_as_damaged() {
     let replica_nodes: Vec<usize> =
         segment_meta.replicas.iter().map(|node| usize::try_from(node.0 - 1).unwrap()).collect();
     // Isolate the follower that readers try first.
-    let (lagging, other) = (replica_nodes[1], replica_nodes[2]);
+    let lagging = replica_nodes[1];
+    let other = replica_nodes[2];
     cluster.isolate(lagging);
     assert_eq!(cluster.call(primary, produce("t", &["second"])), produced(1));
     with_node(&mut cluster.nodes[primary], |node| {
@@ -455,7 +456,8 @@ fn each_sub_batch_gets_its_own_outcome() {
         std::mem::take(&mut rpcs)
     };
     let respond = |cluster: &mut Cluster, (to, rpc, _): &(NodeId, RpcId, Vec<u32>), outcomes: &[Outcome]| {
-        let (to, rpc) = (*to, *rpc);
+        let to = *to;
+        let rpc = *rpc;
         let message = peer::Message::AppendReply(AppendReply(outcomes.to_vec()));
         cluster.nodes[other].step(Event::Peer(to, PeerEvent::Response { rpc, message }));
     };
@@ -580,7 +582,8 @@ fn fast_clock_neither_skews_append_times_nor_blocks_producers() {
         else {
             panic!("expected a producer id")
         };
-        let (id, now) = (types::ProducerId(id), WallTime(now_ms));
+        let id = types::ProducerId(id);
+        let now = WallTime(now_ms);
         (id, now)
     };
     let send = |cluster: &mut Cluster, (id, created_at): (ProducerId, WallTime)| {

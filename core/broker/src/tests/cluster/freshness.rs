@@ -186,7 +186,8 @@ fn is_heartbeat(message: &Message) -> bool {
 #[test]
 fn stream_stops_when_the_coordinator_may_have_evicted_its_member() {
     let mut cluster = cluster_with_four_ranges(InMemory);
-    let (node, session) = ((coordinator(&cluster) + 1) % 3, cluster.nodes[0].config.group_session_timeout);
+    let node = (coordinator(&cluster) + 1) % 3;
+    let session = cluster.nodes[0].config.group_session_timeout;
     open(&mut cluster, node, "a");
     cluster.hold(|_, _, message| matches!(message, Message::MemberHeartbeatReply(_)));
     cluster.wait_until("the coordinator replies", |cluster| !cluster.held.is_empty());

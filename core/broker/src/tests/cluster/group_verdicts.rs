@@ -89,7 +89,8 @@ fn resets_are_no_progress() {
     consume(&mut cluster, 0, 1);
     for max in [10, 20, 30] {
         let cursor = Some(fetch_page(&mut cluster, 0, &Fetch { max, ..fetch("t") }).cursor);
-        let (topic, group) = (name("t"), name("g"));
+        let topic = name("t");
+        let group = name("g");
         let reset = ResetGroup { topic, group, cursor, source_group: None, force: true, dry_run: false };
         assert!(matches!(cluster.call(0, wire::Request::ResetGroup(reset)), Reply::Ok(_)));
         assert_eq!(cluster.cause_after(8), "measuring");

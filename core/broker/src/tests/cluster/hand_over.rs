@@ -235,7 +235,9 @@ fn reset_reports_the_lag_in_ranges_that_its_node_has_not_read() {
         let cursor = fetch_page(cluster, node, &Fetch { max: 100, ..fetch("t") }).cursor;
         assert_eq!(cluster.call(node, commit("t", "g", &cursor)), Reply::DONE);
         produce_numbered(cluster, node, 40..70);
-        let (topic, group, cursor) = (name("t"), name("g"), Some(cursor));
+        let topic = name("t");
+        let group = name("g");
+        let cursor = Some(cursor);
         let reset = ResetGroup { topic, group, cursor, source_group: None, force: true, dry_run: true };
         let reply = cluster.call(other, wire::Request::ResetGroup(reset));
         assert_eq!(reply, Reply::Ok(Payload::GroupReset { lag_before: 30, lag_after: 30 }));

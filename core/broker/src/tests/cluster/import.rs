@@ -164,8 +164,8 @@ fn offsets_that_a_seal_has_skipped_are_no_checkpoint() {
     let mut cluster = begin(Cluster::with_nodes(1), &[]);
     assert_eq!(cluster.call(0, append(0..1, &[&[0]])), produced(1));
     let broker = &mut cluster.nodes[0];
-    let (segment, sealed_at) =
-        (types::SegmentId { range: broker.root_range(), seq: types::SegmentSeq(0) }, broker.wall);
+    let segment = types::SegmentId { range: broker.root_range(), seq: types::SegmentSeq(0) };
+    let sealed_at = broker.wall;
     let seal = metadata::vnode::SealSegment {
         segment,
         length: 1,

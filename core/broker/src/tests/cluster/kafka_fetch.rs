@@ -82,7 +82,8 @@ fn node_that_has_missed_a_recreation_does_not_answer_from_the_trash() {
 fn every_node_wakes_its_fetch_and_knows_of_acknowledged_records() {
     for node in 0..3 {
         let (mut cluster, _) = read_to_the_end(OnDisk, 3);
-        let (primary, first) = (forwarding::primary(&mut cluster, "t"), at(&cluster.nodes[node], 1));
+        let primary = forwarding::primary(&mut cluster, "t");
+        let first = at(&cluster.nodes[node], 1);
         let parked = cluster.nodes[node].send(kafka_fetch(&[first], 10_000));
         cluster.deliver_all();
         assert_eq!(cluster.call(primary, produce("t", &["wakes"])), produced(1));

@@ -69,7 +69,8 @@ fn failover_causes_no_rebalance_and_a_deposed_coordinator_announces_nothing() {
         cluster.wait_until("all are ready", |cluster| cluster.nodes.iter().all(|it| it.ready));
     }
     cluster.advance(Duration::from_secs(3));
-    let (member, old) = (start_group(&mut cluster, "g"), coordinator(&cluster, "g"));
+    let member = start_group(&mut cluster, "g");
+    let old = coordinator(&cluster, "g");
     let epoch =
         |cluster: &Cluster, node: usize| cluster.nodes[node].node.kafka_groups.epoch(&group_name("g"));
     let first_epoch = epoch(&cluster, old);
@@ -121,7 +122,8 @@ fn coordinator_outside_the_topics_vnode_rebalances_after_a_split() {
     let is_outside =
         |group: &String| cluster.nodes[coordinator(&cluster, group)].node.ctx.meta.is_partial(vnode);
     let group = (0..100).map(|number| format!("g{number}")).find(is_outside).unwrap();
-    let (node, insider) = (coordinator(&cluster, &group), cluster.leader(vnode).unwrap());
+    let node = coordinator(&cluster, &group);
+    let insider = cluster.leader(vnode).unwrap();
     assert_eq!(cluster.call(insider, create("t")), Reply::DONE);
     let member = start_group(&mut cluster, &group);
     cluster.call(insider, split(0));
@@ -164,8 +166,8 @@ fn next_generation_waits_for_an_accepted_commit_without_expiring() {
 fn denial_is_retriable_unless_a_barrier_confirms_it() {
     let mut cluster = Cluster::with_nodes(3);
     start_group(&mut cluster, "g");
-    let (node, producer) =
-        (coordinator(&cluster, "g"), Permissions { produce: true, ..Permissions::default() });
+    let node = coordinator(&cluster, "g");
+    let producer = Permissions { produce: true, ..Permissions::default() };
     for error in [GroupError::Denied, GroupError::Unavailable] {
         let reply = cluster.call_as(node, producer, request("g", join(Identity::default())));
         assert_eq!(reply, GroupReply::Failed(error).into());

@@ -89,7 +89,8 @@ fn query_loads_no_topic_and_fails_rather_than_miss_a_commit() {
 
 #[test]
 fn offsets_follow_their_topic_and_the_vnode_that_it_has_left_does_not_answer() {
-    let (mut cluster, groups) = (cluster_with_outsider(), ["a", "b", "c", "d"]);
+    let mut cluster = cluster_with_outsider();
+    let groups = ["a", "b", "c", "d"];
     groups.iter().for_each(|group| assert_eq!(commit_offset(&mut cluster, group, 1), STORED));
     cluster.hold(|from, _, message| from == OUTSIDER && matches!(message, Message::Forward(_)));
     let late = [true, false].map(|is_named| cluster.nodes[OUTSIDER].send(query("a", is_named)));
@@ -264,15 +265,18 @@ fn delayed_commit_undoes_no_later_write() {
 #[test]
 fn empty_group_is_only_for_the_consumers_of_its_topics() {
     let mut cluster = cluster_with_outsider();
-    let (owner, stranger) = (Permissions::default(), Permissions { produce: true, ..Permissions::default() });
+    let owner = Permissions::default();
+    let stranger = Permissions { produce: true, ..Permissions::default() };
     assert_eq!(cluster.call(0, create("u")), Reply::DONE);
     assert_eq!(cluster.call(0, produce("u", &["a"])), produced(1));
     for (user, topic) in [(owner, "t"), (stranger, "u")] {
-        let (username, operation) = (Some(user_with(user).into()), name("consume"));
+        let username = Some(user_with(user).into());
+        let operation = name("consume");
         let grant = wire::request::Acl { username, operation, pattern: name(topic) };
         assert_eq!(cluster.call(0, wire::Request::GrantAcl(grant)), Reply::DONE);
     }
-    let (node, member) = (coordinator(&cluster, "left"), start_group(&mut cluster, "left"));
+    let node = coordinator(&cluster, "left");
+    let member = start_group(&mut cluster, "left");
     ask(&mut cluster, node, request("left", GroupOp::Leave(vec![(member, None)])));
     assert_eq!(commit_offset(&mut cluster, "restored", 1), STORED);
     assert_eq!(ask(&mut cluster, node, request("restored", GroupOp::Delete)), GroupReply::Done);
@@ -301,7 +305,8 @@ fn empty_group_is_only_for_the_consumers_of_its_topics() {
     }
     // A census without answers does not show that a name is free.
     cluster.hold(|_, _, message| matches!(message, Message::Raft(_) | Message::RaftBulk(_)));
-    let (broker, found) = (&mut cluster.nodes[node], std::sync::Arc::default());
+    let broker = &mut cluster.nodes[node];
+    let found = std::sync::Arc::default();
     let topic = group_name("new").coordinator_topic();
     let group =
         (0..9999).map(|it| format!("g{it}")).find(|it| group_name(it).coordinator_topic() == topic).unwrap();
@@ -315,9 +320,11 @@ fn empty_group_is_only_for_the_consumers_of_its_topics() {
 fn offsets_in_the_trash_keep_strangers_out_of_their_group() {
     let mut cluster = cluster_with_outsider();
     cluster.enable_trash();
-    let (owner, stranger) = (Permissions::default(), Permissions { produce: true, ..Permissions::default() });
+    let owner = Permissions::default();
+    let stranger = Permissions { produce: true, ..Permissions::default() };
     for (user, topic) in [(owner, "t"), (stranger, "u")] {
-        let (username, operation) = (Some(user_with(user).into()), name("consume"));
+        let username = Some(user_with(user).into());
+        let operation = name("consume");
         let grant = wire::request::Acl { username, operation, pattern: name(topic) };
         cluster.succeed(0, wire::Request::GrantAcl(grant));
     }

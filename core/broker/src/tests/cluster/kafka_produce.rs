@@ -229,7 +229,9 @@ fn retry_is_recognized_by_a_primary_that_has_missed_the_eviction() {
             Cluster::tiered(InMemory, 3, |it| (it.segment_replicas, it.segment_bytes) = (1, 1 << 20));
         [CLUSTER, FIRST_VNODE].into_iter().for_each(|group| races::make_leader(&mut cluster, group, 0));
         cluster.configure_topic(REMOTE_STORAGE, "false");
-        let (old, stale, retry) = (1, 2, numbered(0, &["a"]));
+        let old = 1;
+        let stale = 2;
+        let retry = numbered(0, &["a"]);
         prefer(&mut cluster, old);
         assert_eq!(offset(cluster.call(old, retry.clone())), Ok(0));
         cluster.restart(old);
@@ -374,7 +376,9 @@ fn restore_stages_a_kafka_frame() {
     use wire::backup::{Request::Stage, Response::End, Write};
     let range = types::RangeId { topic: types::TopicId(7), seq: types::RangeSeq(0) };
     let segment = types::SegmentId { range, seq: types::SegmentSeq(0) };
-    let (seed, base, payload) = (Seed::of(segment), types::Offset::ZERO, batch_of(None, &["a"]).stored);
+    let seed = Seed::of(segment);
+    let base = types::Offset::ZERO;
+    let payload = batch_of(None, &["a"]).stored;
     let blank = Batch::gap(seed, base, 1, payload.len() as u32).header;
     let header =
         Header { flags: Flags::KAFKA, epoch: types::Epoch(1), payload_crc: seed.crc(&payload), ..blank };

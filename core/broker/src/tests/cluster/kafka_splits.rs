@@ -117,7 +117,8 @@ fn split_interrupts_the_other_topics_that_a_group_was_reading() {
 #[test]
 fn manual_assigner_that_first_commits_after_a_split_gets_the_other_half() {
     let mut cluster = Cluster::with_nodes(1);
-    let (topic_name, settings) = (Some("t".into()), Default::default());
+    let topic_name = Some("t".into());
+    let settings = Default::default();
     let create = wire::Request::CreateTopicWith { topic: topic_name, keyspace_bits: 0, ranges: 2, settings };
     assert_eq!(cluster.call(0, Request::Wire(create)), Reply::DONE);
     let commit = |cluster: &mut Cluster, group| {

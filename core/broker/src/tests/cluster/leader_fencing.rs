@@ -54,8 +54,8 @@ fn command_from_a_stale_term_has_no_effect() {
     for number in 3..9 {
         // Retry, since a leader drops proposals during a transfer. Duplicate creates are harmless.
         let leader = cluster.leader(FIRST_VNODE).unwrap();
-        let (current_term, command) =
-            (cluster.term(leader, FIRST_VNODE), create_topic_command(number, "timely").encode());
+        let current_term = cluster.term(leader, FIRST_VNODE);
+        let command = create_topic_command(number, "timely").encode();
         cluster.with_context(leader, |core| core.propose_bytes(FIRST_VNODE, Some(current_term), &command));
         cluster.advance(Duration::from_secs(2));
     }

@@ -89,8 +89,8 @@ impl Fixture {
 
     fn end(&mut self, number: u64, is_commit: bool) {
         let broker = &mut self.cluster.nodes[self.other];
-        let (range, marker) =
-            (broker.root_range(), Marker { producer: PRODUCER, epoch: ProducerEpoch(0), number, is_commit });
+        let range = broker.root_range();
+        let marker = Marker { producer: PRODUCER, epoch: ProducerEpoch(0), number, is_commit };
         broker.node.writer.append_marker(&mut broker.node.ctx, range, marker, Requester::Overdue(0));
         broker.step(Event::Timer);
         self.cluster.advance(Duration::from_millis(100));
@@ -114,7 +114,8 @@ impl Fixture {
     /// Checks the readers of both protocols on `other`.
     #[track_caller]
     fn expect(&mut self, values: &[&str], stable: u64) {
-        let (cluster, node) = (&mut self.cluster, self.other);
+        let cluster = &mut self.cluster;
+        let node = self.other;
         let list = reads::Request::ListOffsets {
             topic: topic(),
             partitions: vec![(0, reads::Target::End)],
@@ -162,7 +163,8 @@ fn readers_see_only_committed_records_through_a_roll_and_a_failover() {
 /// What `data export` makes of a batch in the original of its segment, on a node that lacks the marker.
 pub(super) fn exported(vnode: &::metadata::vnode::Vnode, range: types::RangeId, at: u64) -> Outcome {
     use storage::format::batch::{Batch, Flags, Seed};
-    let (at, mut outcomes) = (types::Offset(at), Outcomes::default());
+    let at = types::Offset(at);
+    let mut outcomes = Outcomes::default();
     let (mut segment, _) = vnode.segment_at(range, at).unwrap();
     segment.seq = segment.seq.with_revision(0);
     let mut batch = Batch::gap(Seed::of(segment), at, 1, 0);
@@ -232,7 +234,8 @@ fn refusal_of_a_late_batch_is_not_final_for_the_next_transaction() {
     let late = it.cluster.nodes[it.primary].send(transactional(0, "a"));
     it.await_question();
     let next = it.cluster.nodes[it.other].send(transactional(1, "b"));
-    let (primary, range) = (it.primary, it.cluster.nodes[it.primary].root_range());
+    let primary = it.primary;
+    let range = it.cluster.nodes[it.primary].root_range();
     it.cluster.wait_until("both batches wait", |cluster| {
         cluster.nodes[primary].node.writer.range(range).unwrap().waiting.len() == 2
     });

@@ -37,7 +37,8 @@ fn rewound_member_hands_over_at_the_last_record_that_it_kept() {
     on_every_node(|cluster, node, other| {
         let request = Subscribe { window: 5, ..process_of("a", 1) };
         let mut old = Subscriber::open_with(cluster, node, OWNER, request);
-        let (stream, kept) = (old.stream.number, old.cursor.clone());
+        let stream = old.stream.number;
+        let kept = old.cursor.clone();
         cluster.call(node, Request::AckStream { stream, cursor: None, count: 100, held_ms: 0 });
         assert_eq!(old.read(cluster).records, 40);
         let mut new = join(cluster, other, "b", 1);

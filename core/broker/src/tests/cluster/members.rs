@@ -207,7 +207,8 @@ fn stale_assignment_does_not_commit_reassigned_ranges() {
 fn ranges_of_members_on_a_lost_node_are_reassigned() {
     let mut cluster = cluster_with_four_ranges(InMemory);
     let leader = coordinator(&cluster);
-    let (isolated, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let isolated = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     join(&mut cluster, &[(leader, "a"), (isolated, "b"), (isolated, "c"), (other, "d")]);
     produce_numbered(&mut cluster, leader, 0..80);
     cluster.isolate(isolated);

@@ -34,7 +34,8 @@ fn values_at(cluster: &mut Cluster, batches: &[StoredBatch]) -> Vec<String> {
         let ctx = &cluster.nodes[0].node.ctx;
         let (segment, _) = ctx.meta.state_for(range.topic).segment_at(range, base).unwrap();
         let mut store = (ctx.replicas.store() as &dyn Any).downcast_ref::<MemoryStore>().unwrap().clone();
-        let (request, mut out) = (store::Request::Read { segment, from: base, bytes_max: 1 }, Vec::new());
+        let request = store::Request::Read { segment, from: base, bytes_max: 1 };
+        let mut out = Vec::new();
         store.request(ctx.rt.now, store::RequestId(0), request, &mut out);
         let [store::Action::Reply(_, store::Reply::Read(found))] = &out[..] else { panic!("{out:?}") };
         let header = found[0].header;

@@ -121,7 +121,8 @@ fn large_replies_are_paginated() {
         config.bootstrap = BootstrapMode::Create { vnodes: 9 };
         config.frame_bytes_max = types::limits::FRAME_BYTES_MIN;
     });
-    let (mut seen, mut from) = (Vec::new(), 0);
+    let mut seen = Vec::new();
+    let mut from = 0;
     loop {
         let page = as_ring(broker.call(ring(from, 4)));
         assert!(page.vnodes.len() <= 4 && !page.vnodes.is_empty());

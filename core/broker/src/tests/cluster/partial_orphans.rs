@@ -16,7 +16,9 @@ fn unlisted_replica(seq: u64) -> (Cluster, usize, SegmentId) {
     cluster.wait_until("the node serves without the topic", |cluster| {
         cluster.nodes[at].ready && !cluster.has_topic(at, "t")
     });
-    let (node, base, epoch) = (&mut cluster.nodes[at], Offset::ZERO, EPOCH_FIRST);
+    let node = &mut cluster.nodes[at];
+    let base = Offset::ZERO;
+    let epoch = EPOCH_FIRST;
     let create =
         storage::store::Request::Create { segment, base, epoch, expect_full: false, rebuilding: false };
     // This tag ignores the reply.

@@ -30,7 +30,8 @@ impl RackedCluster {
     }
 
     fn join(&mut self, rack: &'static str) -> usize {
-        let (at, configure) = (self.racks.len(), self.configure);
+        let at = self.racks.len();
+        let configure = self.configure;
         self.cluster.nodes.push(TestBroker::started(self.cluster.nodes[0].backend(), |config| {
             set_identity(config, at);
             config.bootstrap = BootstrapMode::Join;
@@ -379,7 +380,8 @@ fn feature_flag_requires_support_on_every_node() {
 fn segments_of_a_range_stay_on_four_nodes() {
     let mut cluster = RackedCluster::new(&["a"; 7], |config| config.segment_replicas = 3).cluster;
     assert_eq!(cluster.call(0, create("t")), Reply::DONE);
-    let (ctx, range) = (&cluster.nodes[0].node.ctx, cluster.nodes[0].root_range());
+    let ctx = &cluster.nodes[0].node.ctx;
+    let range = cluster.nodes[0].root_range();
     let segments = (0..100).map(|seq| types::SegmentId { range, seq: types::SegmentSeq(seq) });
     let nodes = segments.flat_map(|segment| crate::write::placement::choose_replicas(ctx, segment).unwrap());
     assert_eq!(nodes.collect::<SortedSet<_>>().len(), 4);

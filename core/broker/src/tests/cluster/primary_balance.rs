@@ -70,7 +70,8 @@ fn late_sub_batch_takes_the_range_back_only_if_its_sender_avoids_the_preferred_p
 fn fixed_partitions_spread_evenly_and_kafka_clients_know_where_before_the_first_write() {
     use crate::api::kafka::{Exchange, Listener, admin};
     let mut cluster = Cluster::with_nodes(3);
-    let (topic, settings) = (name("t"), Default::default());
+    let topic = name("t");
+    let settings = Default::default();
     cluster.call(0, wire::Request::CreateFixedTopic { topic, partitions: 30, settings, dry_run: false });
     let requests =
         [admin::Request::Cluster(Listener::Main), admin::Request::Topic(TopicName::new(b"t").unwrap())];
@@ -80,7 +81,8 @@ fn fixed_partitions_spread_evenly_and_kafka_clients_know_where_before_the_first_
     };
     let broker = |id| (id, admin::Broker { id, host: String::new(), port: 0, rack: None });
     view.brokers = view.nodes.values().map(|node| broker(node.id)).collect();
-    let (ctx, mut counts) = (&mut cluster.nodes[0].node.ctx, [0; 3]);
+    let ctx = &mut cluster.nodes[0].node.ctx;
+    let mut counts = [0; 3];
     let range = |partition: &admin::Partition| types::RangeId { topic: found.topic.id, seq: partition.range };
     let primaries: Vec<_> =
         found.topic.partitions.iter().map(|it| preferred_primary(ctx, range(it))).collect();

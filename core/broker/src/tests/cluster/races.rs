@@ -87,7 +87,8 @@ fn with_sealed_segment() -> (Cluster, SegmentId) {
 fn raft_group_does_not_shrink_onto_a_member_that_receives_only_heartbeats() {
     let mut cluster = Cluster::with_nodes(3);
     let leaving = cluster.leader(CLUSTER).unwrap();
-    let (leader, deaf) = ((leaving + 1) % 3, (leaving + 2) % 3);
+    let leader = (leaving + 1) % 3;
+    let deaf = (leaving + 2) % 3;
     cluster.hold(move |_, to, message| to == deaf && carries_entries(message));
     make_leader(&mut cluster, CLUSTER, leader);
     drain(&mut cluster, leader, leaving);
@@ -319,7 +320,8 @@ fn fetch_awaiting_the_high_watermark_is_answered_when_its_topic_is_deleted() {
 fn replica_stopped_by_a_full_volume_helps_to_seal_a_lost_primarys_segment() {
     let (mut cluster, _) = false_end::read_to_the_end(OnDisk, 3);
     let primary = forwarding::primary(&mut cluster, "t");
-    let (full, segment) = ((primary + 1) % 3, cluster.segments(0, "t")[0].0);
+    let full = (primary + 1) % 3;
+    let segment = cluster.segments(0, "t")[0].0;
     // The primary must not learn of the failure, or it would seal the segment itself.
     cluster.hold(move |from, to, _| (from, to) == (full, primary));
     cluster.nodes[full].log.at_reserve = true;
@@ -336,7 +338,8 @@ fn replica_stopped_by_a_full_volume_helps_to_seal_a_lost_primarys_segment() {
 fn replica_quarantined_by_a_full_volume_does_not_block_a_drain() {
     let (mut cluster, segment) = with_sealed_segment();
     let leader = cluster.leader(FIRST_VNODE).unwrap();
-    let (full, leaving) = ((leader + 1) % 3, (leader + 2) % 3);
+    let full = (leader + 1) % 3;
+    let leaving = (leader + 2) % 3;
     cluster.nodes[full].quarantine(segment, FailReason::Enospc);
     drain(&mut cluster, leader, leaving);
     assert_eq!(cluster.extent(full, segment).unwrap().state, State::Quarantined(FailReason::Enospc));
@@ -372,8 +375,10 @@ fn replica_quarantined_after_its_verification_does_not_count_as_complete() {
     let (mut cluster, _) = false_end::read_to_the_end(OnDisk, 3);
     assert!(matches!(cluster.call(0, split(0)), Reply::Ok(_)));
     cluster.advance(15 * SECOND);
-    let (leader, segment) = (cluster.leader(FIRST_VNODE).unwrap(), cluster.segments(0, "t")[0].0);
-    let (slow, leaving) = ((leader + 1) % 3, (leader + 2) % 3);
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    let segment = cluster.segments(0, "t")[0].0;
+    let slow = (leader + 1) % 3;
+    let leaving = (leader + 2) % 3;
     cluster.hold(move |_, to, message| {
         let Message::Replica(call) = message else { return false };
         to == slow && call.request == peer::message::replica::Request::Verify
@@ -391,9 +396,11 @@ fn replica_quarantined_after_its_verification_does_not_count_as_complete() {
 fn drain_beside_a_quarantined_replica(restart_repair: bool) {
     let (mut cluster, _) = false_end::read_to_the_end(OnDisk, 3);
     cluster.advance(15 * SECOND);
-    let (leader, primary) = (cluster.leader(FIRST_VNODE).unwrap(), forwarding::primary(&mut cluster, "t"));
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    let primary = forwarding::primary(&mut cluster, "t");
     let leaving = (0..3).find(|node| ![leader, primary].contains(node)).unwrap();
-    let (broken, segment) = (3 - leader - leaving, cluster.segments(0, "t")[0].0);
+    let broken = 3 - leader - leaving;
+    let segment = cluster.segments(0, "t")[0].0;
     cluster.hold(move |_, to, message| {
         let Message::Replica(call) = message else { return false };
         to == leaving && matches!(call.request, peer::message::replica::Request::Seal { .. })
@@ -427,7 +434,8 @@ fn stale_state_of_a_removed_vnode_does_not_abort_a_start() {
         assert_eq!(cluster.call(0, create(topic)), Reply::DONE);
     }
     cluster.advance(15 * SECOND);
-    let (topic, removed) = (moved_topic(&cluster), VnodeId(1));
+    let topic = moved_topic(&cluster);
+    let removed = VnodeId(1);
     let range = types::RangeId { topic: topic_id(&cluster, topic), seq: types::RangeSeq(0) };
     let primary = repair::node_index(preferred_primary(&cluster.nodes[0].node.ctx, range));
     let stale = (0..3).find(|node| *node != primary && Some(*node) != cluster.leader(removed)).unwrap();

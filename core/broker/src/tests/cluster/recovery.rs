@@ -93,7 +93,8 @@ fn first_transaction_makes_a_provisional_ledger_permanent() {
     let mut old = TestBroker::new_on(OnDisk, |_| {});
     assert_eq!(old.call(crate::tests::topic_kinds::create_fixed(1)), Reply::DONE);
     assert_eq!(old.call(produce("t", &["a"])), produced(1));
-    let (mut catalog, range) = (SalvagedCatalog::new(salvage(&old)), old.root_range());
+    let mut catalog = SalvagedCatalog::new(salvage(&old));
+    let range = old.root_range();
     let [from, end] = [0, 9].map(types::Offset);
     catalog.vnodes.get_mut(&FIRST_VNODE).unwrap().recover_ledger(range, from, Some(end), old.wall);
     let new = &mut recover_from(&old, &catalog, None);
@@ -222,7 +223,8 @@ fn segment_that_a_lagging_survivor_had_not_heard_of_ends_in_a_gap() {
 impl Cluster {
     /// Drives a [`JoinCheck`] as the server does. Returns in the round in which it passes.
     fn wait_for_join_check(&mut self, node: usize) {
-        let (mut check, mut problem) = (JoinCheck::default(), None);
+        let mut check = JoinCheck::default();
+        let mut problem = None;
         for _ in 0..600 {
             let mut queries = Vec::new();
             problem = self.nodes[node].node.poll_join(&mut check, &mut queries);
@@ -231,7 +233,8 @@ impl Cluster {
             }
             self.rpc_log.clear();
             for (to, message) in queries {
-                let (rpc, timeout) = (RpcId(u64::MAX), JoinCheck::INTERVAL);
+                let rpc = RpcId(u64::MAX);
+                let timeout = JoinCheck::INTERVAL;
                 self.route(node, Action::SendRequest { to, rpc, message, timeout });
             }
             self.deliver_all();

@@ -106,7 +106,8 @@ fn group_is_copied_measured_and_deleted() {
     use wire::Request as R;
     let mut cluster = cluster_with_outsider();
     commit_first(&mut cluster, 10);
-    let (topic, group) = (|| name("t"), || name("copy"));
+    let topic = || name("t");
+    let group = || name("copy");
     let copy = ResetGroup {
         topic: topic(),
         group: group(),
@@ -201,7 +202,8 @@ fn load_report_reaches_the_leader_despite_a_stale_hint() {
     // Makes the outsider the primary.
     (0..3).for_each(|node| avoid(&mut cluster.nodes[OUTSIDER].node.ctx, id(node)));
     assert_eq!(cluster.call(OUTSIDER, produce("u", &["a"])), produced(1));
-    let (leader, is_reported) = (coordinator(&cluster), std::rc::Rc::new(std::cell::Cell::new(false)));
+    let leader = coordinator(&cluster);
+    let is_reported = std::rc::Rc::new(std::cell::Cell::new(false));
     cluster.nodes[OUTSIDER].node.ctx.raft.note_leader(FIRST_VNODE, id((leader + 1) % 3));
     let flag = is_reported.clone();
     cluster.hold(move |from, to, message| {

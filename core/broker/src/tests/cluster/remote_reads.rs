@@ -36,7 +36,8 @@ fn produce_to_all_ranges(cluster: &mut Cluster, primary: usize) {
 
 /// Returns the reply, and the number of sequential round trips to the primary that preceded it.
 fn count_round_trips(cluster: &mut Cluster, node: usize, request: Request) -> (Reply, usize) {
-    let (request, mut round_trips) = (cluster.nodes[node].send(request), 0);
+    let request = cluster.nodes[node].send(request);
+    let mut round_trips = 0;
     loop {
         cluster.hold(move |from, _, it| {
             from == node && matches!(it, Message::Watermark(_) | Message::Replica(_))

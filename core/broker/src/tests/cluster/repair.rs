@@ -60,7 +60,8 @@ impl Cluster {
 
     /// Reads a topic from the start through `node`.
     pub(super) fn read_all(&mut self, node: usize, topic: &'static str) -> Vec<String> {
-        let (mut values, mut cursor) = (Vec::new(), None);
+        let mut values = Vec::new();
+        let mut cursor = None;
         loop {
             let request = Fetch { cursor: cursor.clone(), ..fetch(topic) };
             let Reply::Fetched(fetched) = self.call(node, Request::Fetch(request)) else {
@@ -307,7 +308,8 @@ fn dead_nodes_replicas_are_replaced_after_a_timeout() {
 fn replica_is_dropped_only_after_the_others_are_verified() {
     let mut cluster = with_sealed_segment(OnDisk, 3, 3);
     let (segment, segment_meta) = cluster.segments(0, "t")[0].clone();
-    let (leaving, corrupted) = (node_index(segment_meta.replicas[0]), node_index(segment_meta.replicas[1]));
+    let leaving = node_index(segment_meta.replicas[0]);
+    let corrupted = node_index(segment_meta.replicas[1]);
     cluster.nodes[corrupted].log.flip(".log", 100);
     assert!(matches!(
         cluster.call(corrupted, change_node(leaving, NodeChange::Drain, false)),
@@ -503,7 +505,8 @@ fn failover_follows_quickly_after_a_disconnect() {
     cluster.isolate(primary);
     // Deliver the disconnect first: a request in flight at that moment would have an unknown outcome.
     cluster.deliver_all();
-    let (request_id, before) = (cluster.nodes[third].send(produce(topic, &["b"])), cluster.nodes[third].now);
+    let request_id = cluster.nodes[third].send(produce(topic, &["b"]));
+    let before = cluster.nodes[third].now;
     let reply = loop {
         cluster.advance(Duration::from_millis(20));
         if let Some(reply) = cluster.nodes[third].reply(request_id) {
@@ -578,7 +581,8 @@ fn check_rebalance(scan_batch_max: usize) {
 fn replica_that_a_leader_has_verified_is_not_quarantined_for_an_earlier_failed_scrub() {
     use peer::message::replica::{ReplicaRequest, Request as ReplicaOp};
     let mut cluster = with_sealed_segment(InMemory, 3, 3);
-    let (segment, holder) = (cluster.segments(0, "t")[0].0, &mut cluster.nodes[2]);
+    let segment = cluster.segments(0, "t")[0].0;
+    let holder = &mut cluster.nodes[2];
     let failure = Err(store::Error::EndOfData { end: types::Offset(0) });
     holder.node.maintenance.scrubber_mut().on_verified(&mut holder.node.ctx, segment, failure);
     holder.node.ctx.rt.out.clear();
@@ -595,7 +599,9 @@ fn stale_delete_spares_a_replica_that_a_new_leader_relies_on() {
     use peer::message::replica::{ReplicaRequest, Request as ReplicaOp};
     let mut cluster = with_sealed_segment(InMemory, 3, 3);
     let (segment, _) = cluster.segments(0, "t")[0].clone();
-    let (old_leader, new_leader, replica_node) = (0, 1, &mut cluster.nodes[2]);
+    let old_leader = 0;
+    let new_leader = 1;
+    let replica_node = &mut cluster.nodes[2];
     let mut exists_after = |from: usize, request| {
         let message = peer::Message::Replica(ReplicaRequest { segment, bulk: false, request });
         replica_node.step(Event::Peer(id(from), PeerEvent::Request { call: CallId(0), message }));

@@ -309,7 +309,8 @@ fn requests_succeed_while_topics_move() {
             if round % 10 == 0 {
                 cluster.nodes[leader].send(reshard(to, false));
             }
-            let (at, topic) = (round % 3, TOPICS[round % TOPICS.len()]);
+            let at = round % 3;
+            let topic = TOPICS[round % TOPICS.len()];
             let cursor = types::cursor::Cursor::for_missing_topic().encode();
             let request = match round % 4 {
                 0 => {

@@ -32,11 +32,13 @@ fn each_record_reaches_one_member_exactly_once_within_two_seconds() {
 
 fn restart_each_node_under_load(pause: Duration) {
     let mut cluster = cluster_with_four_ranges(InMemory);
-    let (mut members, mut next) = (MEMBERS, 0);
+    let mut members = MEMBERS;
+    let mut next = 0;
     join(&mut cluster, &members);
     let mut run_load = |cluster: &mut Cluster, via: usize, members: &[(usize, &'static str)]| {
         for _ in 0..10 {
-            let (sent_at, batch) = (cluster.nodes[via].now, next..next + 20);
+            let sent_at = cluster.nodes[via].now;
+            let batch = next..next + 20;
             next = batch.end;
             produce_numbered(cluster, via, batch.clone());
             assert_eq!(numbers(&consume_round(cluster, members)), batch.collect::<Vec<_>>());

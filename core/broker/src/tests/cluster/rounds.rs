@@ -228,7 +228,8 @@ fn manifest_of_an_earlier_attempt_does_not_fence() {
 fn fenced_cluster_changes_nothing_until_it_takes_over() {
     let mut cluster = with_upload();
     // The cluster has tried the same number, so only the nonce tells the manifests apart.
-    let (puts, foreign) = (record_puts("manifests", true), foreign_successor());
+    let puts = record_puts("manifests", true);
+    let foreign = foreign_successor();
     step(&mut cluster, Step::BackUpNow);
     cluster.wait_until("an attempt has failed", |_| !puts.borrow().is_empty());
     put(&foreign);
@@ -272,7 +273,8 @@ fn take_over_shares_no_piece_with_the_other_owner() {
 fn paused_owner_is_fenced_although_its_number_is_free() {
     for has_skipped in [false, true] {
         location::store().objects().clear();
-        let (mut cluster, mut foreign) = (tiered(3, |_| {}), foreign_successor());
+        let mut cluster = tiered(3, |_| {});
+        let mut foreign = foreign_successor();
         if has_skipped {
             assert_eq!(
                 [Step::Disable, enable()].map(|it| step(&mut cluster, it)),
@@ -368,7 +370,8 @@ fn unavailable_vnode_keeps_its_topics_and_stops_the_sweep() {
     cluster.reshard(2);
     // Each vnode moves to its preferred leader, and a call within one node cannot be held.
     cluster.advance(3 * A_WHILE);
-    let (added, swept) = (types::VnodeId(1), state(&cluster).last_sweep);
+    let added = types::VnodeId(1);
+    let swept = state(&cluster).last_sweep;
     let other = (cluster.leader(added).unwrap() + 1) % 3;
     make_leader(&mut cluster, CLUSTER, other);
     cluster.hold(

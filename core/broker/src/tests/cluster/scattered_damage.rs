@@ -211,7 +211,8 @@ fn overlapping_damage_loses_only_what_no_replica_has() {
 impl Scenario {
     /// Adds `spares` nodes, drains `node`, and checks that only the batches in `lost` are missing afterwards.
     fn drains(mut self, node: usize, spares: usize, lost: &[usize]) -> Self {
-        let (cluster, segment) = (&mut self.cluster, self.segment);
+        let cluster = &mut self.cluster;
+        let segment = self.segment;
         let factor = cluster.segments(node, "t")[0].1.replicas.len();
         restart_all(cluster);
         for _ in 0..spares {
@@ -230,7 +231,8 @@ impl Scenario {
             Vec::from_iter((0..self.batches).filter(|batch| !lost.contains(batch)).flat_map(values));
         for _ in 0..2 {
             assert!(cluster.read_all(via, "t") == expected, "{:?}", self.found);
-            let (mut cursor, mut reported) = (None, 0);
+            let mut cursor = None;
+            let mut reported = 0;
             while let Reply::Fetched(page) = cluster.call(via, Request::Fetch(Fetch { cursor, ..fetch("t") }))
                 && (page.count > 0 || page.lost > 0)
             {

@@ -40,7 +40,8 @@ fn sick_node_loses_its_work_and_returns_when_it_can() {
     ];
     for (fault, seconds, text) in faults {
         for sick in 0..3 {
-            let (mut cluster, via) = (loaded(OnDisk), (sick + 1) % 3);
+            let mut cluster = loaded(OnDisk);
+            let via = (sick + 1) % 3;
             fault(&mut cluster.nodes[sick], true);
             cluster.nodes[via].send(create("metadata-write"));
             cluster.nodes[via].send(produce("t0", &["b"]));
@@ -74,7 +75,8 @@ fn mute(cluster: &mut Cluster, node: usize) {
 #[test]
 fn silent_core_is_excluded_even_if_it_reconnects() {
     let mut cluster = loaded(InMemory);
-    let (stuck, links) = (forwarding::primary(&mut cluster, "t0"), cluster.links.clone());
+    let stuck = forwarding::primary(&mut cluster, "t0");
+    let links = cluster.links.clone();
     let via = (stuck + 1) % 3;
     mute(&mut cluster, stuck);
     cluster.advance(Duration::from_secs(8));

@@ -81,7 +81,8 @@ fn each_skip_passes_exactly_its_record_through_splits_and_merges() {
 fn other_ids_change_nothing() {
     on_every_node(|cluster, node, other| {
         consume(cluster, node, 1);
-        let (before, id) = (uncommitted(cluster, node), list(cluster, node)[0].id);
+        let before = uncommitted(cluster, node);
+        let id = list(cluster, node)[0].id;
         let refused = [
             (RecordId { offset: id.offset.plus(1), ..id }, Reason::NotNextRecord),
             (RecordId { offset: id.offset.plus(1000), ..id }, Reason::NoSuchRecord),
@@ -151,8 +152,8 @@ fn skip_does_not_rewind_a_commit_that_overtakes_it() {
     let leader = super::members::coordinator(&cluster);
     let node = (leader + 1) % 3;
     consume(&mut cluster, leader, 1);
-    let (id, all) =
-        (list(&mut cluster, node)[0].id, fetch_page(&mut cluster, leader, &as_group(1000)).cursor);
+    let id = list(&mut cluster, node)[0].id;
+    let all = fetch_page(&mut cluster, leader, &as_group(1000)).cursor;
     cluster.hold(move |from, _, message| from == node && matches!(message, peer::Message::Propose(_)));
     let request = cluster.nodes[node].send(skip_request(id));
     cluster.wait_until("the skip is proposed", |cluster| !cluster.held.is_empty());

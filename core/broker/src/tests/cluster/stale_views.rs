@@ -79,7 +79,8 @@ fn records_are_not_skipped_because_of_an_outdated_replica_set() {
 fn late_poll_reply_does_not_lower_a_fresh_watermark() {
     let (mut cluster, at_end) = read_to_the_end(InMemory, 3);
     cluster.advance(15 * SECOND);
-    let (primary, leader) = (primary(&mut cluster, "t"), coordinator(&cluster));
+    let primary = primary(&mut cluster, "t");
+    let leader = coordinator(&cluster);
     let node = (0..3).find(|node| ![primary, leader].contains(node)).unwrap();
     // The second fetch leaves a watermark poll behind.
     for wait_ms in [0, 100] {

@@ -163,7 +163,8 @@ fn many_ranges_are_read_through_a_small_cache_without_thrashing() {
     cluster.call(0, produce_keyed("t", &Vec::from_iter(keys.iter().map(|it| (&**it, &**it)))));
     evict(&mut cluster);
     let gets = gets_of(&mut cluster, |cluster| {
-        let (mut cursor, mut values) = (None, SortedSet::new());
+        let mut cursor = None;
+        let mut values = SortedSet::new();
         while values.len() < keys.len() {
             let page = cluster.nodes[0].fetch_page(Fetch { cursor, max: 7, ..fetch("t") });
             assert!(!page.values.is_empty() && page.values.into_iter().all(|it| values.insert(it)));

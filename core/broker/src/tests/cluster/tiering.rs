@@ -249,7 +249,8 @@ fn upload_slowly(sweeps: bool) {
         cluster.advance(Duration::from_millis(400));
         let node = &mut cluster.nodes[0];
         let tier = node.node.ctx.meta.cluster().tier();
-        let (epoch, round) = (tier.epoch, tier.round + 2);
+        let epoch = tier.epoch;
+        let round = tier.round + 2;
         let skip = ::metadata::cluster::Command::ChangeTier {
             epoch,
             change: ::metadata::cluster::TierChange::Skip { round },
@@ -310,7 +311,8 @@ fn lose(row: &Segment, part: u32) -> u64 {
 
 /// Unlike `read_all`, this goes on after a page that has only a gap.
 fn read_survivors(cluster: &mut Cluster) -> String {
-    let (mut values, mut cursor) = (String::new(), None);
+    let mut values = String::new();
+    let mut cursor = None;
     for _ in 0..20 {
         let reply = cluster.call(0, Request::Fetch(Fetch { cursor, ..fetch("t") }));
         let Reply::Fetched(fetched) = reply else { panic!("{reply:?}") };
@@ -405,7 +407,8 @@ fn compaction_drops_a_lost_object_once_that_is_accepted() {
     let mut cluster = with_upload(OnDisk, 1, |_| {});
     evict(&mut cluster);
     let (segment, row) = first(&cluster);
-    let (round, token) = (lose(&row, 0), crc32fast::hash(&types::Codec::to_bytes(&segment)));
+    let round = lose(&row, 0);
+    let token = crc32fast::hash(&types::Codec::to_bytes(&segment));
     cluster.accept_loss(AcceptedLoss::Batches { token });
     cluster.configure_topic(CLEANUP_POLICY, "compact");
     cluster.advance(2 * A_WHILE);
@@ -482,7 +485,8 @@ fn fenced_cluster_neither_uploads_nor_evicts() {
     let mut cluster = with_upload(InMemory, 1, |_| {});
     cluster.advance(A_WHILE);
     let ctx = &mut cluster.nodes[0].node.ctx;
-    let (epoch, change) = (ctx.meta.cluster().tier().epoch, ::metadata::cluster::TierChange::Fence);
+    let epoch = ctx.meta.cluster().tier().epoch;
+    let change = ::metadata::cluster::TierChange::Fence;
     ctx.propose_bytes(CLUSTER, None, &::metadata::cluster::Command::ChangeTier { epoch, change }.encode());
     cluster.configure_topic(LOCAL_RETENTION_MS, "0");
     let objects = location::store().objects().len();

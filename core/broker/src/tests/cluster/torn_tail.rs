@@ -92,7 +92,8 @@ fn failover_that_stops_waiting_reports_what_it_leaves_out() {
     cluster.wait_until("the count is logged", |cluster| has_logged(cluster, |event| *event == truncating));
     cluster.wait_until("all replicas are complete", |cluster| cluster.is_fully_replicated(torn, "t", 3));
     let Reply::Fetched(fetched) = cluster.call(torn, Request::Fetch(fetch("t"))) else { panic!("no page") };
-    let (lost, cursor) = (fetched.lost, Some(fetched.cursor));
+    let lost = fetched.lost;
+    let cursor = Some(fetched.cursor);
     let request = Request::Fetch(crate::Fetch { cursor, ..fetch("t") });
     let Reply::Fetched(next) = cluster.call(torn, request) else { panic!("no page") };
     assert_eq!(lost.max(next.lost), wire::response::Page::LOST_UNKNOWN);

@@ -59,7 +59,8 @@ impl Client {
     }
 
     pub(super) fn write(&self, cluster: &mut Cluster, topic: &str, sequence: i32, value: &str) {
-        let (node, name) = (cluster.leader(FIRST_VNODE).unwrap(), TopicName::new(topic.as_bytes()).unwrap());
+        let node = cluster.leader(FIRST_VNODE).unwrap();
+        let name = TopicName::new(topic.as_bytes()).unwrap();
         let (id, _) = cluster.nodes[node].node.ctx.meta.topic_by_name(&name).unwrap();
         let add = Op::AddPartitions(self.producer, vec![(id, name.clone(), [0].into())]);
         Self::call(cluster, &self.id, add).unwrap();
@@ -76,7 +77,8 @@ impl Client {
     pub(super) fn commit_in(&self, cluster: &mut Cluster, topic: &'static str) {
         let (segment, row) = cluster.segments(cluster.leader(FIRST_VNODE).unwrap(), topic).pop().unwrap();
         let broker = &mut cluster.nodes[repair::node_index(row.replicas[0])];
-        let (node, Producer { id: producer, epoch }) = (&mut broker.node, self.producer);
+        let node = &mut broker.node;
+        let Producer { id: producer, epoch } = self.producer;
         let open = node.writer.range(segment.range).unwrap().transactions.open_at(types::Offset(u64::MAX));
         let number = Vec::from_iter(open.filter(|it| it.producer == producer))[0].number;
         let marker = peer::message::transaction::Marker { producer, epoch, number, is_commit: true };

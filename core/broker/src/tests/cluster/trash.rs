@@ -138,7 +138,8 @@ fn transactions_keep_the_outcome_that_they_got_in_the_trash() {
 fn primary_that_missed_the_deletion_aborts_no_committed_transaction() {
     let (mut cluster, leader, set) = with_record(3, 1);
     cluster.enable_trash();
-    let (client, primary) = (Client::new(&mut cluster, "x"), set[0]);
+    let client = Client::new(&mut cluster, "x");
+    let primary = set[0];
     client.write(&mut cluster, "t", 0, "new");
     cluster.hold(move |_, to, it| {
         to == primary && (admin_order::is_update(it) || matches!(it, peer::Message::Replica(_)))
@@ -171,7 +172,8 @@ fn forced_deletion_is_undone_once_its_segments_can_be_sealed() {
 fn each_shortage_purges_only_the_oldest_trash_that_helps() {
     for (case, left) in ["empty", "empty", "old"].into_iter().enumerate() {
         let mut broker = with_trash();
-        let (bytes, config) = (broker.node.gauges().trash_bytes, &mut broker.node.ctx.rt.config);
+        let bytes = broker.node.gauges().trash_bytes;
+        let config = &mut broker.node.ctx.rt.config;
         match case {
             0 => broker
                 .step(Event::VolumeMeasured(Volume::Log, VolumeSpace { total_bytes: 2000, free_bytes: 99 })),
@@ -203,8 +205,8 @@ fn late_purge_spares_an_undeleted_topic() {
 #[test]
 fn trash_needs_permission_on_the_name_that_the_topic_had() {
     let mut broker = with_trash();
-    let (id, user) =
-        (Some(listed(broker.call(list()))[1].id), Permissions { admin: false, produce: true, consume: true });
+    let id = Some(listed(broker.call(list()))[1].id);
+    let user = Permissions { admin: false, produce: true, consume: true };
     let grant = wire::request::Acl {
         username: Some(user_with(user).into()),
         operation: name("manage"),
@@ -230,10 +232,8 @@ fn trash_needs_permission_on_the_name_that_the_topic_had() {
 fn deleted_policy_stays_defined_while_a_trashed_topic_has_it() {
     let mut broker = TestBroker::with(|config| config.retention.trash = PERIOD);
     let define = Request::DefinePolicy { name: "p".into(), policy: Default::default() };
-    let (bind, remove) = (
-        R::BindTopicPolicy { topic: name("t"), name: name("p") },
-        R::DeletePolicy { name: name("p"), force: false },
-    );
+    let bind = R::BindTopicPolicy { topic: name("t"), name: name("p") };
+    let remove = R::DeletePolicy { name: name("p"), force: false };
     for request in [define, create("t"), bind.into(), delete().into(), remove.into()] {
         assert_eq!(broker.call(request), Reply::DONE);
     }

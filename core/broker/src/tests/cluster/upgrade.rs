@@ -177,7 +177,8 @@ fn cluster_upgrades_rolls_back_and_upgrades_again() {
 
 #[test]
 fn new_cluster_starts_at_the_builds_version_or_its_pin() {
-    let (new, min) = (Build::CANARY.version().0, Build::CANARY.version_min.0);
+    let new = Build::CANARY.version().0;
+    let min = Build::CANARY.version_min.0;
     for (pin, expected) in [(None, new), (Some(OLD.0), OLD.0), (Some(1), min), (Some(99), new)] {
         let mut cluster = Cluster::new_with(|config| {
             set_build(config, Build::CANARY, pin.map(MachineVersion));

@@ -104,7 +104,8 @@ fn produce_to(range: RangeSeq, value: &str) -> Request {
 /// that wake-up is still queued when all other ranges are woken.
 fn after_a_snapshot(kind: Kind) -> Vec<String> {
     let mut fixture = Fixture::new(kind);
-    let (node, primary) = (fixture.node, fixture.primary);
+    let node = fixture.node;
+    let primary = fixture.primary;
     fixture.cluster.hold(move |_, to, message| {
         to == node && (carries_entries(message) || matches!(message, Message::WatermarkReply(_)))
     });

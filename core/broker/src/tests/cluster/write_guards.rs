@@ -48,7 +48,8 @@ fn sub_batch_for_a_retired_range_is_refused_at_once() {
 fn sub_batch_for_a_former_primary_is_refused_at_once() {
     let mut hint = None;
     let outcomes = outcome_of_late_sub_batch(|cluster, primary| {
-        let (next, range) = ((primary + 2) % 3, cluster.nodes[primary].root_range());
+        let next = (primary + 2) % 3;
+        let range = cluster.nodes[primary].root_range();
         let Node { writer, ctx, .. } = &mut cluster.nodes[primary].node;
         writer.roll_active_segment(ctx, range, crate::SealCause::Age);
         cluster.nodes[primary].step(Event::Timer);
@@ -66,7 +67,8 @@ fn sub_batch_for_a_former_primary_is_refused_at_once() {
 #[test]
 fn primary_gives_up_a_segment_once_it_finds_a_follower_fenced() {
     let (mut cluster, primary) = with_primary();
-    let (follower, segment) = ((primary + 1) % 3, cluster.segments(primary, "t")[0].0);
+    let follower = (primary + 1) % 3;
+    let segment = cluster.segments(primary, "t")[0].0;
     let fence = store::Request::Fence { segment, epoch: EPOCH_FIRST.next() };
     cluster.with_context(follower, |ctx| ctx.submit_to_store(WriteIo(segment, WriteStep::Fence), fence));
     cluster.nodes[follower].step(Event::Timer);
@@ -107,7 +109,8 @@ fn retried_seal_of_a_lost_replica_still_reserves_its_offsets() {
 fn segment_whose_replica_already_exists_is_replaced() {
     let mut broker = TestBroker::with_topic_on(OnDisk);
     let segment = SegmentId { range: broker.root_range(), seq: SegmentSeq(0) };
-    let (base, epoch) = (Offset::ZERO, EPOCH_FIRST);
+    let base = Offset::ZERO;
+    let epoch = EPOCH_FIRST;
     let create = store::Request::Create { segment, base, epoch, expect_full: false, rebuilding: false };
     broker.node.ctx.submit_to_store(WriteIo(segment, WriteStep::Create), create);
     broker.step(Event::Timer);

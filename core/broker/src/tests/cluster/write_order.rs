@@ -73,7 +73,8 @@ impl Sender {
     }
 
     fn respond(&mut self, rpc: RpcId, outcomes: &[Outcome]) {
-        let (from, message) = (id(self.primary), Message::AppendReply(AppendReply(outcomes.to_vec())));
+        let from = id(self.primary);
+        let message = Message::AppendReply(AppendReply(outcomes.to_vec()));
         self.broker().step(Event::Peer(from, PeerEvent::Response { rpc, message }));
     }
 }
@@ -113,7 +114,8 @@ fn refusal_drains_the_pipeline_and_restarts_it_with_one_rpc() {
 #[test]
 fn next_primary_gets_nothing_until_the_previous_one_has_responded() {
     let (mut sender, _, rpc) = Sender::pipelining();
-    let (cluster, next) = (&mut sender.cluster, 3 - sender.node - sender.primary);
+    let cluster = &mut sender.cluster;
+    let next = 3 - sender.node - sender.primary;
     let range = cluster.nodes[next].root_range();
     let Node { writer, ctx, .. } = &mut cluster.nodes[sender.primary].node;
     writer.roll_active_segment(ctx, range, crate::SealCause::Age);
@@ -143,7 +145,8 @@ fn sub_batches_that_exceed_one_rpc_are_sent_in_order() {
 #[test]
 fn rpc_that_fails_before_it_is_sent_is_dropped() {
     let mut sender = Sender::new();
-    let (request, primary) = (sender.broker().send_without_flush(produce("t", &["a"])), id(sender.primary));
+    let request = sender.broker().send_without_flush(produce("t", &["a"]));
+    let primary = id(sender.primary);
     // The new connection replaces the one that the RPC was meant for.
     sender.broker().step(Event::Peer(primary, PeerEvent::Up));
     assert_eq!(sender.broker().reply(request), Some(failed(Reason::Timeout)));
@@ -233,7 +236,8 @@ fn prepared_segment_stays_closed_if_its_range_splits_during_the_roll() {
     (config.prepare_segments, config.segment_bytes) = (true, 1000);
     assert_eq!(cluster.call(primary, produce("t", &[&"x".repeat(700)])), produced(1));
     cluster.hold(|_, _, message| matches!(message, Message::ReplicaReply(_)));
-    let (range, meta) = (cluster.nodes[primary].root_range(), &cluster.nodes[primary].node.ctx.meta);
+    let range = cluster.nodes[primary].root_range();
+    let meta = &cluster.nodes[primary].node.ctx.meta;
     let (prepared, _) = meta.state_for(range.topic).prepared_segment(range).unwrap();
     let request = cluster.nodes[primary].send(produce("t", &[&"x".repeat(300)]));
     assert_eq!(cluster.call(primary, split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 }));

@@ -222,7 +222,8 @@ impl Forwarders {
 
     fn can_send(&self, id: RangeId, to: NodeId, bytes: usize) -> bool {
         let forwarder = &self.ranges[&id];
-        let (sub_batches, range_bytes) = (forwarder.sent.len(), forwarder.sent_bytes);
+        let sub_batches = forwarder.sent.len();
+        let range_bytes = forwarder.sent_bytes;
         let load = self.loads.get(&to).copied().unwrap_or_default();
         // Send only one RPC until the target has accepted something. It could otherwise refuse the first RPC
         // and accept the second, which rules out retrying the first. Within one RPC, nothing is accepted
@@ -418,7 +419,8 @@ impl Forwarders {
     ) -> Option<Released> {
         loop {
             let forwarder = self.ranges.get(&id)?;
-            let (first, is_idle) = (forwarder.queue.front()?, forwarder.sent.is_empty());
+            let first = forwarder.queue.front()?;
+            let is_idle = forwarder.sent.is_empty();
             probe!("write: a refusal stops the pipeline", forwarder.refused && !is_idle);
             if forwarder.resume_at > ctx.rt.now || (forwarder.refused && !is_idle) {
                 return None;
@@ -429,7 +431,9 @@ impl Forwarders {
                 probe!("write: a retired range's queue waits for its forwarded sub-batches", !is_idle);
                 return (is_idle && is_handed_back).then(|| Released::Retired(self.remove(id)));
             }
-            let (bytes, requester, target) = (first.bytes(), first.request.requester, forwarder.target);
+            let bytes = first.bytes();
+            let requester = first.request.requester;
+            let target = forwarder.target;
             let to = match ranges.primary_of(ctx, id) {
                 _ if self.has_retired(&ctx.meta, id.topic) => {
                     probe!("write: a child's queue waits for a parent's sub-batches");
@@ -537,7 +541,8 @@ impl Forwarders {
     /// Fails the sub-batches that have been queued for too long, and returns the ranges that still have some.
     pub(super) fn expire(&mut self, ctx: &mut Context, admission: &mut Admission) -> Vec<RangeId> {
         let Context { rt, meta, raft, barriers, follower, .. } = ctx;
-        let (now, full_wait_max) = (rt.now, rt.space.full_wait_max());
+        let now = rt.now;
+        let full_wait_max = rt.space.full_wait_max();
         let is_cut_off = rt.liveness.is_cut_off(now);
         let is_due = |id: RangeId, deadline: Instant| {
             let Some(vnode) = meta.owner_of(id.topic) else { return deadline <= now };

@@ -26,7 +26,8 @@ const BUDGET_CHECK_BYTES: u64 = 4096;
 
 impl RangeWriter {
     pub(super) fn append(&mut self, env: &mut Env<'_>, request: PendingAppend) {
-        let (requester, records) = (request.requester, request.records.count);
+        let requester = request.requester;
+        let records = request.records.count;
         env.ctx.rt.trace(|| TraceEvent::Accepted {
             requester,
             range: self.id,
@@ -110,9 +111,13 @@ impl RangeWriter {
         {
             return env.complete(&request, Err(Error::OutOfOrder));
         }
-        let (ctx, open) = (&mut *env.ctx, self.state.expect_open());
+        let ctx = &mut *env.ctx;
+        let open = self.state.expect_open();
         let PendingAppend { requester, records } = request;
-        let (count, sequence, segment, at) = (records.count, records.sequence, open.segment, ctx.rt.now);
+        let count = records.count;
+        let sequence = records.sequence;
+        let segment = open.segment;
+        let at = ctx.rt.now;
         ctx.rt.trace(|| TraceEvent::Appended { requester, range: self.id, records: count, bytes });
         let first_sent_at = sequence.map(|sequence| sequence.first_sent_at).unwrap_or_default();
         self.appended_at = self.appended_at.max(ctx.rt.wall).max(first_sent_at);
@@ -138,7 +143,8 @@ impl RangeWriter {
             payload_crc: open.seed.combine(written.crc, len as u64),
         };
         let header = written.import.as_deref().map_or(header, |frame| imported_header(header, *frame));
-        let (from, end) = (open.appended_end, header.end_offset());
+        let from = open.appended_end;
+        let end = header.end_offset();
         assert!(open.committed_end <= from, "a committed offset is never assigned again");
         assert!(open.in_flight.back().is_none_or(|last| last.batch.end() == from), "appends leave no gap");
         open.appended_end = end;
@@ -164,13 +170,15 @@ impl RangeWriter {
         }
         // Send to the followers first, so that the network round trip overlaps with the local write.
         set.replicate(ctx, &batch);
-        let (local, tag) = (ctx.rt.config.node, WriteIo(segment, WriteStep::Append { from, end }));
+        let local = ctx.rt.config.node;
+        let tag = WriteIo(segment, WriteStep::Append { from, end });
         ctx.replicas.append(&mut ctx.rt, &ctx.meta, local, tag, batch);
         self.roll_if_full(env, header.frame_len());
     }
 
     fn roll_if_full(&mut self, env: &mut Env<'_>, grown_by: u64) {
-        let (open, config) = (self.state.expect_open(), &env.ctx.rt.config);
+        let open = self.state.expect_open();
+        let config = &env.ctx.rt.config;
         if open.bytes == grown_by
             && let Some(age) = retention_rules::own_segment_age(&env.ctx.meta, config, self.id.topic)
         {

@@ -43,7 +43,8 @@ impl Ranges {
     ) -> WallTime {
         let vnode = ctx.meta.state_for(topic);
         let own = next.iter().map(|&seq| self.append_time_floor(ctx, RangeId { topic, seq }));
-        let (mut time, mut seen) = (own.max().unwrap_or_default(), SortedSet::new());
+        let mut time = own.max().unwrap_or_default();
+        let mut seen = SortedSet::new();
         while let Some(range) = next.pop().and_then(|seq| vnode.range(RangeId { topic, seq })) {
             for seq in &range.parents {
                 let parent = RangeId { topic, seq: *seq };
@@ -97,7 +98,8 @@ impl RangeWriter {
 pub(crate) fn find_rewind(ctx: &Context, id: RangeId, present: WallTime) -> Option<Rewind> {
     ctx.rt.clock.as_ref()?;
     let vnode = ctx.meta.state_for(id.topic);
-    let (mut from, mut pending) = (WallTime(0), SortedSet::from([id.seq]));
+    let mut from = WallTime(0);
+    let mut pending = SortedSet::from([id.seq]);
     // Children have higher numbers than their parents, so no range is visited twice.
     while let Some(seq) = pending.pop_last() {
         let Some(row) = vnode.range(RangeId { seq, ..id }) else { continue };

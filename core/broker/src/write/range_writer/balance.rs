@@ -96,7 +96,8 @@ mod tests {
 
     /// The seconds at which a range moves, if it always comes back at once.
     fn moves(is_up: impl Fn(u64) -> bool) -> Vec<u64> {
-        let (mut balance, delay) = (Balance::default(), Duration::from_secs(1));
+        let mut balance = Balance::default();
+        let delay = Duration::from_secs(1);
         let is_move = |second: &u64| {
             let now = Instant(second * 1_000_000);
             let is_due = balance.is_due(now, delay, is_up(*second).then_some(NodeId(2)));

@@ -56,8 +56,8 @@ impl Meter {
 
     /// Thousandths of a record and of a byte per second, over the last 10 to 20 s.
     pub(crate) fn recent_rate(&self, now: Instant) -> (u64, u64) {
-        let ([current, previous], millis) =
-            (self.recent_at(now), (WINDOW_MICROS + now.0 % WINDOW_MICROS) / 1000);
+        let [current, previous] = self.recent_at(now);
+        let millis = (WINDOW_MICROS + now.0 % WINDOW_MICROS) / 1000;
         let rate = |count: u64| count.saturating_mul(1_000_000) / millis;
         (rate(current.0 + previous.0), rate(current.1 + previous.1))
     }
@@ -144,7 +144,8 @@ mod tests {
 
     #[test]
     fn recent_rate_follows_a_steady_load_and_falls_to_zero() {
-        let (mut meter, second) = (Meter::default(), |n: u64| Instant(n * 1_000_000));
+        let mut meter = Meter::default();
+        let second = |n: u64| Instant(n * 1_000_000);
         (0..35).for_each(|n| meter.record_append(second(n), 40, 500));
         assert_eq!(meter.recent_rate(second(35)), (40_000, 500_000));
         assert_eq!(meter.recent_rate(second(40)), (20_000, 250_000));

@@ -400,7 +400,8 @@ impl Ranges {
     }
 
     fn on_segment_sealed(&mut self, ctx: &mut Context, segment: SegmentId) {
-        let (id, env) = (segment.range, &mut Env { ctx, shared: &mut self.shared });
+        let id = segment.range;
+        let env = &mut Env { ctx, shared: &mut self.shared };
         let own = self.writers.get_mut(&id).filter(|range| range.segment() == Some(segment));
         if !own.is_some_and(|range| range.finish_if_sealed(env)) {
             env.follow_up(id, FollowUp::Sealed);

@@ -71,9 +71,11 @@ impl PreparedSegment {
     /// Creates the replicas at the start of a roll, if all their nodes are still eligible and as many as
     /// placement would choose now. If the pacer has no slot, the range opens its next segment on demand.
     pub(super) fn create(env: &mut Env<'_>, id: RangeId, base: Offset) -> Option<Box<Self>> {
-        let (ctx, pacer) = (&mut *env.ctx, &mut env.shared.pacer);
+        let ctx = &mut *env.ctx;
+        let pacer = &mut env.shared.pacer;
         let (segment, replicas) = ctx.meta.state_for(id.topic).prepared_segment(id)?;
-        let (replicas, eligible) = (replicas.to_vec(), placement::eligible_nodes(ctx));
+        let replicas = replicas.to_vec();
+        let eligible = placement::eligible_nodes(ctx);
         let is_usable = ctx.meta.is_range_active(id)
             && pacer.has_free_slot()
             && replicas.first() == Some(&ctx.rt.config.node)

@@ -96,10 +96,8 @@ impl ReplicaSet {
         let is_working = |(index, node): &(usize, &NodeId)| {
             self.primary.matched(*index).is_some() || ctx.replicas.is_making_progress(ctx.rt.now, **node)
         };
-        let (working, needed) = (
-            self.replicas.iter().enumerate().filter(is_working).count(),
-            quorum::ack_count(self.replicas.len()),
-        );
+        let working = self.replicas.iter().enumerate().filter(is_working).count();
+        let needed = quorum::ack_count(self.replicas.len());
         let responsive = self.primary.status(ctx.rt.now).responsive;
         if working.min(responsive) >= needed { BUSY_CREATE_TIMEOUT } else { CREATE_TIMEOUT }
     }
@@ -123,7 +121,8 @@ impl ReplicaSet {
         ctx: &mut Context,
         input: impl FnOnce(&mut Primary<Batch>, Instant, &mut Vec<PrimaryAction<Batch>>),
     ) {
-        let (segment, mut actions) = (self.segment, Vec::new());
+        let segment = self.segment;
+        let mut actions = Vec::new();
         input(&mut self.primary, ctx.rt.now, &mut actions);
         let tag = |follower, round| WriteIo(segment, WriteStep::Replicate { follower, round, bulk: false });
         for action in actions {
@@ -239,7 +238,8 @@ impl RangeWriter {
 
     /// Records that the local replica has fsynced `offsets`.
     pub(super) fn on_local_synced(&mut self, env: &mut Env<'_>, offsets: Range<Offset>) {
-        let (set, end) = (self.replica_set.as_mut().expect("this process opened the segment"), offsets.end);
+        let set = self.replica_set.as_mut().expect("this process opened the segment");
+        let end = offsets.end;
         let synced = set.primary.matched(0).unwrap_or(set.base);
         assert!(offsets.start <= synced, "the store acknowledged an append before an earlier one");
         set.step(env.ctx, |primary, now, actions| primary.on_local_synced(now, end, actions));
@@ -255,7 +255,8 @@ impl RangeWriter {
             return self.open_if_quorum(env, segment, base);
         }
         let Some((in_flight, high_watermark)) = self.state.progress_mut() else { return };
-        let (committed, readable) = (set.primary.committed(), set.primary.readable_end());
+        let committed = set.primary.committed();
+        let readable = set.primary.readable_end();
         let count = in_flight.partition_point(|append| Some(append.batch.end()) <= committed);
         in_flight.drain(..count).for_each(|append| env.complete_append(self.id, &append, Ok(())));
         let next_end = in_flight.front().map(|next| next.batch.end());
@@ -283,12 +284,13 @@ impl RangeWriter {
     /// Seals the segment if its replica set is unhealthy, and fails the appends that have timed out.
     fn check_replica_set(&mut self, env: &mut Env<'_>) {
         let Some(set) = &self.replica_set else { return };
-        let (now, full_wait_max) =
-            (env.ctx.rt.now, env.ctx.rt.space.full_wait_max().unwrap_or(Duration::MAX));
+        let now = env.ctx.rt.now;
+        let full_wait_max = env.ctx.rt.space.full_wait_max().unwrap_or(Duration::MAX);
         let timeout = env.ctx.rt.config.replication_timeout.min(full_wait_max);
         let is_cut_off = env.ctx.rt.liveness.is_cut_off(now);
         let timeout = if is_cut_off { Duration::ZERO } else { timeout };
-        let (status, waited) = (set.primary.status(now), now.since(set.since));
+        let status = set.primary.status(now);
+        let waited = now.since(set.since);
         let can_commit = status.responsive >= quorum::ack_count(set.replicas.len());
         let can_seal = status.responsive >= quorum::seal_count(set.replicas.len());
         if status.failed && !env.ctx.raft.is_topic_in_doubt(&env.ctx.meta, self.id.topic) {
@@ -300,7 +302,8 @@ impl RangeWriter {
             // A slow local disk delays readers even though followers keep committing. Let other nodes open
             // the next segments, unless `health` has compared the disks and decided.
             env.ctx.replicas.mark_disk_slow(&env.ctx.rt);
-            let (liveness, local) = (&env.ctx.rt.liveness, env.ctx.rt.config.node);
+            let liveness = &env.ctx.rt.liveness;
+            let local = env.ctx.rt.config.node;
             if !liveness.is_slow(local) && !liveness.are_most_disks_slow {
                 placement::avoid(env.ctx, local);
             }
@@ -357,7 +360,9 @@ impl RangeWriter {
     /// If the segment could have more replicas or healthier ones, or breaks its policy, returns its lagging
     /// nodes.
     fn needs_move(&self, ctx: &Context, eligible: &[NodeId]) -> Option<Vec<NodeId>> {
-        let (open, topic, config) = (self.open()?, self.id.topic, &ctx.rt.config);
+        let open = self.open()?;
+        let topic = self.id.topic;
+        let config = &ctx.rt.config;
         // Without a quorum, no segment could follow this one.
         if ctx.rt.now.since(open.opened_at) < config.follower_lag_max
             || ctx.raft.topic_lacks_quorum(&ctx.meta, topic)

@@ -299,7 +299,8 @@ impl RangeWriter {
     /// Continues after the only replica has answered a fence, an inspection or a seal.
     pub(super) fn on_seal_reply(&mut self, env: &mut Env<'_>, tag: WriteIo, reply: store::Reply) {
         use store::{Error as E, Reply as R};
-        let (segment, is_fence) = (tag.0, tag.1 == WriteStep::Fence);
+        let segment = tag.0;
+        let is_fence = tag.1 == WriteStep::Fence;
         let WriterState::Sealing(sealer) = &mut self.state else { return };
         if sealer.segment != segment || !matches!(sealer.step, SealStep::Fencing | SealStep::Sealing) {
             return;
@@ -355,8 +356,9 @@ impl RangeWriter {
         (sealer.step, sealer.committed_end) = (SealStep::Committing(end), Some(end));
         sealer.proposed_at = env.ctx.rt.now;
         self.appended_at = self.appended_at.max(env.ctx.rt.wall);
-        let (segment, length, lost) =
-            (sealer.segment, end.since(sealer.base), sealer.lost.unwrap_or_default());
+        let segment = sealer.segment;
+        let length = end.since(sealer.base);
+        let lost = sealer.lost.unwrap_or_default();
         let activate_prepared = sealer.next.as_ref().is_some_and(|next| lost == 0 && next.base == end);
         let seal =
             SealSegment { segment, length, byte_size, lost, sealed_at: self.appended_at, activate_prepared };
@@ -385,7 +387,8 @@ impl RangeWriter {
     pub(super) fn finish_if_sealed(&mut self, env: &mut Env<'_>) -> bool {
         let Some((segment, base)) = self.segment_and_base() else { return false };
         let vnode = env.ctx.meta.state_for(self.id.topic);
-        let (entry, range_end) = (vnode.segment(segment), vnode.sealed_end_of(self.id));
+        let entry = vnode.segment(segment);
+        let range_end = vnode.sealed_end_of(self.id);
         // With `Ok(end)`, exactly the records below `end` are stored. With `Err(end)`, their outcome is
         // unknown.
         let stored = match (entry.map(Segment::end), range_end) {

@@ -168,7 +168,8 @@ impl RangeWriter {
             Some(Grant::Requested { .. }) => {}
             None => {
                 env.shared.last_ticket += 1;
-                let (range, ticket) = (self.id, env.shared.last_ticket);
+                let range = self.id;
+                let ticket = env.shared.last_ticket;
                 self.transactions
                     .grants
                     .entry(producer)
@@ -225,7 +226,8 @@ impl RangeWriter {
     /// Waits until the range has a ledger that reaches the open segment.
     fn tracker(&mut self, ctx: &mut Context) -> Poll<&TransactionTracker> {
         if self.transactions.tracker.is_none() {
-            let (ledger, timer) = (self.ledger(&ctx.meta), WriteTimer::AwaitLedger(self.id));
+            let ledger = self.ledger(&ctx.meta);
+            let timer = WriteTimer::AwaitLedger(self.id);
             self.transactions.tracker =
                 ledger.filter(|_| self.may_start_tracking(&ctx.meta)).map(TransactionTracker::after);
             if self.transactions.tracker.is_some() {
@@ -286,7 +288,8 @@ pub(crate) fn ask_coordinator(
     (write, overdue): (Option<Write>, Option<Overdue>),
     tag: Call,
 ) {
-    let (topic, vnode) = (range.topic, ctx.meta.state_for(range.topic));
+    let topic = range.topic;
+    let vnode = ctx.meta.state_for(range.topic);
     let question = vnode.stored(topic).zip(vnode.range(range)).and_then(|(row, range)| {
         let part = Part::Partition(row.partitions_in(range.span).next()?.number);
         Some(Box::new(Question { producer, topic, name: row.name.clone(), part, write, overdue }))

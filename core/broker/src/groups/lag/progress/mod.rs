@@ -182,7 +182,9 @@ impl History {
     }
 
     fn follow_positions(&mut self, seen: &Observation) {
-        let (now, last, tolerance) = (seen.at, self.observed_at.unwrap_or(seen.at), self.tolerance());
+        let now = seen.at;
+        let last = self.observed_at.unwrap_or(seen.at);
+        let tolerance = self.tolerance();
         let ago = |time: Duration| Instant(now.0.saturating_sub(time.as_micros() as u64));
         // The wall clock may disagree, but the commit was made between the two observations.
         let commit_time = seen.since_commit.map_or(now, ago).max(last);
@@ -232,7 +234,8 @@ impl History {
                 true if now.since(since) < TOLERANCE_MAX => since.max(commit_time),
                 _ => unmoved.and_then(|old| old.waiting_since).unwrap_or(since),
             });
-            let (position, end) = (range.position, old.map_or(range.end, |old| old.end.max(range.end)));
+            let position = range.position;
+            let end = old.map_or(range.end, |old| old.end.max(range.end));
             self.knows_pause |= unmoved.is_none() && old.is_some_and(|old| old.has_committed);
             let has_committed = unmoved.map_or(old.is_some(), |old| old.has_committed);
             self.ranges
@@ -299,7 +302,8 @@ impl History {
     }
 
     fn assess(&self, seen: &Observation) -> Movement {
-        let (now, tolerance) = (seen.at, self.tolerance());
+        let now = seen.at;
+        let tolerance = self.tolerance();
         let longest = self.samples.front().zip(self.head.as_ref()).map(|(start, end)| Window(start, end));
         let longest = longest.filter(|Window(start, end)| end.at.since(start.at) >= self.stall_after / 5);
         let recent = self.head.as_ref().and_then(|head| self.window_before(head));
@@ -343,7 +347,8 @@ impl History {
 
     /// Decides whether a group that commits keeps up, as a whole and in each of the `lagging` ranges.
     fn assess_trend(&self, recent: Window<'_>, lagging: SortedSet<RangeSeq>, movement: &mut Movement) {
-        let (head, total) = (recent.1, recent.total());
+        let head = recent.1;
+        let total = recent.total();
         let earlier = self.window_before(recent.0);
         let both = Window(earlier.map_or(recent.0, |earlier| earlier.0), head);
         // Less lag than this is explained by the time between commits.

@@ -16,7 +16,9 @@ fn states(curves: &[Curve<'_>], seconds: std::ops::Range<u64>, interval: usize) 
             let (end, position) = curve(second);
             let unread = if position < end { Unread::Yes } else { Unread::No };
             let owner = Some(Owner { index: seq as usize / 2, blocked_for: None, may_be_working: true });
-            let (lag, position, end) = (end - position, Offset(position), Offset(end));
+            let lag = end - position;
+            let position = Offset(position);
+            let end = Offset(end);
             (RangeSeq(seq), RangeObservation { position, end, lag, unread, owner })
         };
         let last_commit = (1..=second).rfind(|at| committed(*at) != committed(at - 1));
@@ -55,7 +57,8 @@ fn group_that_keeps_up_progresses_however_rarely_it_commits() {
         let healthy = [Progressing, CaughtUp];
         let every = |phase: u64| move |t: u64| ((t + phase) / period * period).saturating_sub(phase);
         settles(&[&|t| (40 * t, 40 * every(0)(t))], 3 * period + 30, &healthy);
-        let (busy, quiet) = (|t| (90 * t, 90 * every(0)(t)), |t| (10 * t, 10 * every(period / 2)(t)));
+        let busy = |t| (90 * t, 90 * every(0)(t));
+        let quiet = |t| (10 * t, 10 * every(period / 2)(t));
         settles(&[&busy, &quiet], 3 * period + 30, &healthy);
         for curves in [&[&busy as Curve<'_>][..], &[&quiet], &[&busy, &quiet]] {
             settles(curves, 0, &[Unknown, Progressing, CaughtUp]);

@@ -74,7 +74,8 @@ impl RepairJob {
             return None;
         }
         self.tried.insert(target);
-        let (strays, set) = (self.strays.iter().copied().collect(), vec![target]);
+        let strays = self.strays.iter().copied().collect();
+        let set = vec![target];
         let plan = Plan { target, members: vec![LOCATION], strays, remaining: set.clone(), set };
         self.gap_copy = Some(GapCopy::start(ctx, self.segment, self.expected, plan));
         Some(Progress::Waiting)

@@ -192,7 +192,9 @@ impl KafkaTable {
     }
 
     fn entry(&mut self, sequence: &ProducerSequence, count: u32, used_at: WallTime) -> &mut Producer {
-        let (epoch, next, batches) = (sequence.epoch, sequence.kafka_next(count), VecDeque::new());
+        let epoch = sequence.epoch;
+        let next = sequence.kafka_next(count);
+        let batches = VecDeque::new();
         self.producers.entry(sequence.producer).or_insert(Producer {
             epoch,
             next,
@@ -317,7 +319,8 @@ mod tests {
 
     #[test]
     fn unknown_producer_starts_anywhere_and_wraps() {
-        let (mut table, last) = (KafkaTable::default(), sequence(0, ProducerSequence::KAFKA_END - 1));
+        let mut table = KafkaTable::default();
+        let last = sequence(0, ProducerSequence::KAFKA_END - 1);
         assert_eq!(table.classify(&ProducerSequence { after: Some(3), ..last }, 2, 0), Status::Early);
         assert_eq!(table.classify(&last, 2, 0), Status::New);
         table.on_append(&last, (pair_at(0), 0), None, ALL);
@@ -359,7 +362,8 @@ mod tests {
 
     #[test]
     fn full_table_keeps_the_recent_producers() {
-        let (mut table, max) = (KafkaTable::default(), limits::PRODUCERS_PER_RANGE_MAX);
+        let mut table = KafkaTable::default();
+        let max = limits::PRODUCERS_PER_RANGE_MAX;
         let of = |id: u32| ProducerSequence { producer: ProducerId(id.into()), ..sequence(0, 0) };
         (0..=max as u32).for_each(|id| table.on_append(&of(id), (pair_at(2 * id), 0), None, ALL));
         assert_eq!(table.len(), (max / 4 * 3, max / 4 * 3));

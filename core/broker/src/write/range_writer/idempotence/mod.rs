@@ -56,7 +56,8 @@ pub(crate) struct ProducerState {
 impl ProducerState {
     /// The numbers of tracked producers and requests.
     pub(crate) fn len(&self) -> (usize, usize) {
-        let (native, kafka) = (self.table.len(), self.kafka.len());
+        let native = self.table.len();
+        let kafka = self.kafka.len();
         (native.0 + kafka.0, native.1 + kafka.1)
     }
 
@@ -142,7 +143,8 @@ impl RangeWriter {
                 return None;
             }
         }
-        let (wall, producers) = (env.ctx.rt.wall, &self.producers);
+        let wall = env.ctx.rt.wall;
+        let producers = &self.producers;
         match request.records.sequence {
             Some(sequence) if request.records.encoding == Encoding::Kafka => {
                 return self.deduplicate_kafka(env, sequence, request);
@@ -177,7 +179,8 @@ impl RangeWriter {
             is_safe &= env.shared.quorum_checks.is_stored_on_quorum(env.ctx, segment);
         }
         probe!("write: a duplicate's original is not known to be on a quorum", !is_safe);
-        let (stats, recovery) = (&mut env.shared.dedup, &mut self.producers.recovery);
+        let stats = &mut env.shared.dedup;
+        let recovery = &mut self.producers.recovery;
         match status {
             _ if !is_safe => env.complete(&request, Err(Error::NoQuorum)),
             RequestStatus::New | RequestStatus::PartlyStored(_)
@@ -241,7 +244,8 @@ impl RangeWriter {
         sequence: ProducerSequence,
         request: PendingAppend,
     ) -> Option<PendingAppend> {
-        let (ProducerState { kafka, recovery, .. }, stats) = (&mut *self.producers, &mut env.shared.dedup);
+        let ProducerState { kafka, recovery, .. } = &mut *self.producers;
+        let stats = &mut env.shared.dedup;
         if kafka.needs_older_frames(&sequence) {
             recovery.advance_frontiers(&env.ctx.meta, self.id);
             let timestamp = request.records.kafka_timestamp_max();
@@ -286,7 +290,8 @@ impl RangeWriter {
 
     /// Completes a duplicate together with its original.
     fn wait_for_original(&mut self, env: &mut Env<'_>, original: StoredBatch, request: PendingAppend) {
-        let (open, end) = (self.state.expect_open(), original.end());
+        let open = self.state.expect_open();
+        let end = original.end();
         // The followers can commit an append before the local fsync raises the high watermark.
         let on_quorum = self.replica_set.as_ref().and_then(|set| set.primary.committed());
         if end <= open.committed_end.max(on_quorum.unwrap_or_default()) {

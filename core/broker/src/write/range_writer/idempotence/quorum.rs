@@ -28,7 +28,8 @@ impl QuorumChecks {
     /// Whether a quorum is known to have the whole sealed segment. If not, starts checking.
     pub(crate) fn is_stored_on_quorum(&mut self, ctx: &mut Context, segment: SegmentId) -> bool {
         let Some(entry) = ctx.meta.segment(segment).filter(|it| !it.is_evicted()) else { return true };
-        let (total, mut unknown) = (entry.replicas.len(), entry.replicas.clone());
+        let total = entry.replicas.len();
+        let mut unknown = entry.replicas.clone();
         unknown.retain(|node| !self.complete.contains(&(segment, *node)));
         if seal_count(total).max(total - unknown.len()) >= ack_count(total) {
             return true;

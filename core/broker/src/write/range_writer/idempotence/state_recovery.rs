@@ -241,7 +241,8 @@ fn next_chunk(vnode: &Vnode, frontier: &Frontier) -> NextChunk {
     let Some((id, segment)) = before.filter(|(_, segment)| segment.end() >= Some(frontier.end)) else {
         return NextChunk::Expired;
     };
-    let (records, chunk_bytes) = (frontier.end.since(segment.start), limits::PRODUCER_READ_CHUNK_BYTES);
+    let records = frontier.end.since(segment.start);
+    let chunk_bytes = limits::PRODUCER_READ_CHUNK_BYTES;
     let length = segment.end().map_or(records, |end| end.since(segment.start)).max(1);
     let bytes = u128::from(segment.sealed_bytes()) * u128::from(records) / u128::from(length);
     let chunk_records = u128::from(records) * u128::from(chunk_bytes) / bytes.max(1);
@@ -418,7 +419,9 @@ impl RangeWriter {
                 resolved_below: 0,
                 first_sent_at: header.append_time,
             };
-            let (base, count, time) = (header.base_offset, header.record_count, header.append_time);
+            let base = header.base_offset;
+            let count = header.record_count;
+            let time = header.append_time;
             let batch = StoredBatch { range: source.seq, base, count, time };
             let found = if source_span.covers(span) {
                 FoundIn::CoveringAncestor(batch)
@@ -489,7 +492,9 @@ fn kafka_batches(
     let restored_end = topic.and_then(|it| it.restored_ends.get(&source.seq)).copied().unwrap_or_default();
     let batches = &batches[batches.partition_point(|it| it.header.base_offset < restored_end)..];
     batches.iter().filter_map(move |batch @ Batch { header, .. }| {
-        let (base, count, time) = (header.base_offset, header.record_count, header.append_time);
+        let base = header.base_offset;
+        let count = header.record_count;
+        let time = header.append_time;
         let stored = StoredBatch { range: source.seq, base, count, time };
         Some((payload::kafka_sequence(batch)?, (stored, payload::original_kafka_checksum(batch))))
     })

@@ -298,7 +298,8 @@ mod tests {
     use super::*;
 
     fn sequence(producer: u64, first: u32, first_sent_at: u64) -> ProducerSequence {
-        let (producer, epoch) = (ProducerId(producer), ProducerEpoch(1));
+        let producer = ProducerId(producer);
+        let epoch = ProducerEpoch(1);
         ProducerSequence {
             after: None,
             producer,
@@ -397,7 +398,8 @@ mod tests {
     #[test]
     fn predecessor_must_be_stored_in_full_and_in_the_same_epoch() {
         let mut table = ProducerTable::default();
-        let (first, next) = (sequence(1, 0, 10), ProducerSequence { after: Some(0), ..sequence(1, 1, 11) });
+        let first = sequence(1, 0, 10);
+        let next = ProducerSequence { after: Some(0), ..sequence(1, 1, 11) };
         table.record(&first, FoundIn::PartialAncestor(span(0, 4), ending_at(1)), WallTime(10));
         assert!(table.is_out_of_order(&next) && !table.is_next(&next, WallTime(0)));
         table.record(&first, FoundIn::ThisRange(ending_at(3)), WallTime(10));
