@@ -113,7 +113,8 @@ impl Topic {
 
     /// The segments to restore, parents first. Nothing follows a cut, so each key keeps a prefix of its history.
     pub fn segments(&self) -> impl Iterator<Item = (SegmentId, &Segment, Content)> {
-        let (mut segments, mut cut) = (Vec::new(), SortedSet::new());
+        let mut segments = Vec::new();
+        let mut cut = SortedSet::new();
         for (range, entry) in self.export.ranges() {
             let mut is_cut = entry.parents.iter().any(|parent| cut.contains(parent));
             let mut rows = self.export.segments_of(range);
@@ -163,7 +164,9 @@ pub async fn write(
 
 /// Adds `topics` to an upload that several vnodes share.
 pub async fn append(writer: &mut Writer<'_, impl Store>, topics: Vec<Topic>) -> Result<Exports> {
-    let (store, upload, sizes) = (writer.store, writer.name, writer.sizes);
+    let store = writer.store;
+    let upload = writer.name;
+    let sizes = writer.sizes;
     let encode =
         move || (topics.to_bytes(), topics.iter().map(Topic::totals).fold(Totals::default(), Totals::plus));
     let (bytes, totals) = store.compute(encode).await;

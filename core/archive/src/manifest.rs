@@ -124,7 +124,8 @@ impl Manifest {
     pub fn keep_after(&mut self, previous: &Self, keep: Keep) {
         let mut earlier = previous.kept.clone();
         earlier.insert(previous.round, previous.time);
-        let (every, period) = (keep.every.as_millis().max(1), keep.period.as_millis());
+        let every = keep.every.as_millis().max(1);
+        let period = keep.period.as_millis();
         let mut intervals = SortedSet::new();
         // A time far in the future comes from a wrong clock, and must not keep deleted records until then.
         let is_recent = |time: WallTime| u128::from(time.0.abs_diff(self.time.0)) < period;
@@ -174,7 +175,8 @@ impl Manifest {
 
     /// Reads all exports. Resharding can leave a topic in two, and then the newer counts. Names can repeat.
     pub async fn topics(&self, store: &impl Store) -> Result<SortedMap<TopicId, Topic>> {
-        let (mut shards, mut topics) = (Vec::from_iter(&self.shards), SortedMap::new());
+        let mut shards = Vec::from_iter(&self.shards);
+        let mut topics = SortedMap::new();
         shards.shared_sort_by_key(|shard| (shard.behind_since.is_none(), shard.behind_since));
         for shard in shards {
             for mut topic in exports::read(store, &shard.exports).await? {
@@ -216,7 +218,8 @@ pub async fn list(store: &impl Store) -> Result<Vec<u64>> {
 
 /// Like [`list`], but only the rounds above `after`.
 pub async fn list_after(store: &impl Store, after: Option<u64>) -> Result<Vec<u64>> {
-    let (mut listing, mut rounds) = (Listing::new(DIRECTORY, after.map(path)), Vec::new());
+    let mut listing = Listing::new(DIRECTORY, after.map(path));
+    let mut rounds = Vec::new();
     while let Some(page) = listing.next_page(store).await? {
         rounds.extend(page.iter().filter_map(|(path, _)| parse(path)));
     }
@@ -254,7 +257,8 @@ pub async fn latest(store: &impl Store) -> Result<Option<Manifest>> {
 
 /// Writes a manifest unless its number is taken, and reads it back. After an error, it may still appear.
 pub async fn create(store: &impl Store, manifest: &Manifest) -> Result<Outcome> {
-    let (round, copy) = (manifest.round, manifest.clone());
+    let round = manifest.round;
+    let copy = manifest.clone();
     let bytes = store.compute(move || copy.encode()).await;
     if bytes.len() as u64 > BYTES_MAX || round > ROUND_MAX {
         return Err(StoreError::new(ErrorKind::Unavailable, "the manifest or its number is too large"));

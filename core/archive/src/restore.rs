@@ -127,7 +127,9 @@ pub async fn plan(
 }
 
 fn assemble(export: &Export, scans: Vec<(SegmentId, Vec<Segment>, Vec<Piece>, Prefix)>) -> Plan {
-    let (mut plan, mut cut, mut scans) = (Plan::default(), SortedSet::new(), scans.into_iter().peekable());
+    let mut plan = Plan::default();
+    let mut cut = SortedSet::new();
+    let mut scans = scans.into_iter().peekable();
     for (range, entry) in export.ranges() {
         let mut is_cut = entry.parents.iter().any(|parent| cut.contains(parent));
         // Never decreases, because a folded row needs the numbers up to its successor.
@@ -152,7 +154,8 @@ fn assemble(export: &Export, scans: Vec<(SegmentId, Vec<Segment>, Vec<Piece>, Pr
 
 /// The rows that `row` stands for, with its revision. A row whose list is damaged stays folded.
 pub async fn unfold(store: &impl Store, id: SegmentId, row: &Segment) -> Result<Vec<(SegmentId, Segment)>> {
-    let (mut pending, mut leaves) = (vec![(id, row.clone())], Vec::new());
+    let mut pending = vec![(id, row.clone())];
+    let mut leaves = Vec::new();
     while let Some((id, row)) = pending.pop() {
         let rows = match row.remote.as_deref().filter(|_| row.is_folded()) {
             Some(remote) => upload::unless_damaged(list::read(store, remote).await)?,
@@ -198,7 +201,8 @@ impl Row {
 impl Inventory {
     /// Lists the location of `manifest`.
     pub async fn list(store: &impl Store, manifest: &Manifest) -> Result<Self> {
-        let (mut listing, mut sizes) = (Listing::new(upload::DIRECTORY, None), SortedMap::new());
+        let mut listing = Listing::new(upload::DIRECTORY, None);
+        let mut sizes = SortedMap::new();
         while let Some(page) = listing.next_page(store).await? {
             sizes.extend(page.iter().filter_map(|(path, size)| Some((upload::parse(path)?, *size))));
         }
@@ -229,7 +233,8 @@ impl Prefix {
         }
         let continued = self.runs.pop_if(|run| run.end == header.base_offset);
         let run = continued.unwrap_or(Run::empty(header.base_offset, header.append_time));
-        let (end, bytes) = (header.end_offset(), run.bytes + header.frame_len());
+        let end = header.end_offset();
+        let bytes = run.bytes + header.frame_len();
         self.runs.push(Run { end, bytes, last_append: header.append_time, ..run });
         self.batch_bytes_max = self.batch_bytes_max.max(portable::len(batch));
     }
@@ -241,7 +246,8 @@ impl Prefix {
         if runs.first().is_none_or(|first| first.start > row.start) {
             runs.insert(0, Run::empty(row.start, row.opened_at));
         }
-        let (mut segments, mut opened_at) = (Vec::new(), row.opened_at);
+        let mut segments = Vec::new();
+        let mut opened_at = row.opened_at;
         for (index, run) in runs.iter().enumerate() {
             let last_append = run.last_append.max(opened_at);
             let (next_start, at) = match (runs.get(index + 1), self.cut) {
@@ -250,7 +256,8 @@ impl Prefix {
                 (None, None) => (row.next_start().unwrap_or(end), row.sealed_at().unwrap_or(last_append)),
             };
             if next_start > run.start {
-                let (length, lost) = (run.end.since(run.start), next_start.since(run.end));
+                let length = run.end.since(run.start);
+                let lost = next_start.since(run.end);
                 let sealed = Sealed { length, byte_size: run.bytes, lost, at, summary: row.summary() };
                 let state = SegmentState::Sealed(sealed);
                 segments.push(Segment { start: run.start, opened_at, state, ..row.without_remote() });

@@ -100,7 +100,8 @@ impl Reachable {
             }
             let topics = exports::read(store, &shard.exports).await?;
             shard.exports.spans.iter().for_each(|span| self.mark(shard.exports.upload, span.part));
-            let (mut reached, has_own_rows) = (std::mem::take(self), shard.vnode.is_some());
+            let mut reached = std::mem::take(self);
+            let has_own_rows = shard.vnode.is_some();
             let mark_rows = move || {
                 let rows = topics.iter().filter(|_| has_own_rows).flat_map(exports::Topic::remotes);
                 let pieces = topics.iter().flat_map(|it| it.contents.values()).flat_map(|it| &it.pieces);
@@ -185,7 +186,8 @@ async fn sweep_manifests(
     reachable: &mut Reachable,
     deletions: &mut Deletions,
 ) -> Result<bool> {
-    let (retained, rounds) = (newest.retained(), manifest::list(store).await?);
+    let retained = newest.retained();
+    let rounds = manifest::list(store).await?;
     let expired = rounds.into_iter().filter(|round| *round < newest.round && !retained.contains(round));
     let mut expired: Vec<_> = expired.map(|round| (manifest::path(round), round)).collect();
     // A retention lock frees only the few oldest, so half of the sweeps start there.

@@ -94,7 +94,8 @@ impl Log {
     }
 
     fn open(&mut self, segment: SegmentId) {
-        let (start, replicas) = (Offset(segment.seq.0 * 2), vec![NodeId(1)]);
+        let start = Offset(segment.seq.0 * 2);
+        let replicas = vec![NodeId(1)];
         self.apply(&Command::RegisterSegment(RegisterSegment {
             segment,
             start,
@@ -214,7 +215,8 @@ fn every_flipped_or_truncated_byte_is_detected() {
 fn parts_of_another_upload_are_detected_and_not_salvaged() {
     let store = Memory::default();
     let [remote, other] = [1, 2].map(|random| ok(write(&store, name(random, 1), 0..2)).remote);
-    let (block, path) = (ok(upload::read_index(&store, &remote)).blocks[0], upload::path(remote.upload, 0));
+    let block = ok(upload::read_index(&store, &remote)).blocks[0];
+    let path = upload::path(remote.upload, 0);
     store.objects().get_mut(&path).unwrap().truncate(100);
     assert_eq!(ok(upload::salvage_block(&store, &remote, &block, remote.seed)).len(), 1);
     let foreign = store.objects()[&upload::path(other.upload, 0)].clone();
@@ -258,7 +260,8 @@ fn the_last_three_the_hourly_and_the_pinned_manifests_are_kept() {
 
 #[test]
 fn nothing_follows_a_cut() {
-    let (store, mut log) = (Memory::default(), Log::new());
+    let store = Memory::default();
+    let mut log = Log::new();
     let piece = |at: u64| ok(write(&store, name(at.into(), 1), at..at + 1));
     log.add(id(0, 0), None);
     log.add(id(0, 1), Some(piece(2).remote));
@@ -276,13 +279,15 @@ fn nothing_follows_a_cut() {
 
 #[test]
 fn compacted_topic_is_not_cut_after_a_rewritten_segment() {
-    let (store, mut log) = (Memory::default(), Log::new());
+    let store = Memory::default();
+    let mut log = Log::new();
     let [old, new] = [1, 2].map(|random| ok(write(&store, name(random, 1), 0..2)).remote);
     log.add(id(0, 0), Some(old));
     let previous = cut::topic(log.export(), SortedMap::new(), None);
     log.add(id(0, 1), None);
-    let (range, seq, limits) =
-        (id(0, 0).range, SegmentSeq(0).with_revision(1), log.export().topic().1.limits_digest());
+    let range = id(0, 0).range;
+    let seq = SegmentSeq(0).with_revision(1);
+    let limits = log.export().topic().1.limits_digest();
     let replacement =
         Replacement { seq, expected: vec![SegmentSeq(0)], byte_size: 73, replicas: vec![NodeId(1)], limits };
     for step in [CompactionStep::Stage(seq), CompactionStep::Replace(replacement)] {
@@ -297,7 +302,9 @@ fn compacted_topic_is_not_cut_after_a_rewritten_segment() {
 
 #[test]
 fn pieces_and_rewrites_stay_logarithmic() {
-    let (piece, mut pieces, mut written) = (ok(write(&Memory::default(), name(1, 1), 0..1)), Vec::new(), 0);
+    let piece = ok(write(&Memory::default(), name(1, 1), 0..1));
+    let mut pieces = Vec::new();
+    let mut written = 0;
     for _ in 0..1024 {
         let absorbed = pieces.split_off(cut::pieces_to_keep(&pieces, 1));
         let bytes = 1 + absorbed.iter().map(|it| it.bytes).sum::<u64>();
@@ -309,7 +316,8 @@ fn pieces_and_rewrites_stay_logarithmic() {
 
 /// Round 10 keeps round 5, but not 4. Uploads 1 to 6 are needed, 7 only by round 4, and 8 by none.
 fn history() -> (Memory, Manifest) {
-    let (store, mut log) = (Memory::default(), Log::new());
+    let store = Memory::default();
+    let mut log = Log::new();
     let piece = |random, round| ok(write(&store, name(random, round), 0..5));
     let packed = |log: &Log, piece| {
         Topic::new(log.export(), [(id(0, 0), Content::new(Offset(2), vec![piece]))].into())
@@ -379,7 +387,8 @@ fn sweep_stops_on_incomplete_knowledge() {
 
 #[test]
 fn locked_objects_cost_few_requests_and_shield_no_others() {
-    let ((store, newest), denied) = (history(), Cell::new(0));
+    let (store, newest) = history();
+    let denied = Cell::new(0);
     let locking = Faulty(|request| match request {
         Request::Delete { path } if upload::parse(&path).is_none_or(|(name, _)| name.random == 0) => {
             denied.set(denied.get() + 1);
@@ -412,7 +421,8 @@ fn probe_names_what_is_lacking() {
     for lack in
         ["create", "conditional", "read objects", "ranged", "list objects", "at once", "delete", "share"]
     {
-        let (memory, marker) = (Memory::default(), name(1, 0));
+        let memory = Memory::default();
+        let marker = name(1, 0);
         let store = Faulty(|request| match (lack, request) {
             ("create", Request::Put { .. })
             | ("read objects", Request::Get { .. })

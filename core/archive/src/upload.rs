@@ -97,7 +97,8 @@ pub async fn read_blob(store: &impl Store, upload: UploadName, span: Span) -> Re
 
 /// `remote` must not be that of a folded row.
 pub async fn read_index(store: &impl Store, remote: &Remote) -> Result<Index> {
-    let (bytes, remote) = (get(store, remote.upload, remote.index).await?, *remote);
+    let bytes = get(store, remote.upload, remote.index).await?;
+    let remote = *remote;
     store.compute(move || Index::decode(&bytes, &remote)).await
 }
 
@@ -108,7 +109,9 @@ pub async fn read_block(
     block: &Block,
     target: SegmentId,
 ) -> Result<Vec<Batch>> {
-    let (bytes, remote, block) = (get(store, remote.upload, block.span).await?, *remote, *block);
+    let bytes = get(store, remote.upload, block.span).await?;
+    let remote = *remote;
+    let block = *block;
     store.compute(move || block.decode(bytes, &remote, target)).await
 }
 
@@ -145,7 +148,8 @@ async fn salvage(
     offsets: Range<Offset>,
     target: SegmentId,
 ) -> Result<Vec<Batch>> {
-    let (bytes, seed) = (unless_damaged(get(store, remote.upload, span).await)?, Seed::of(remote.seed));
+    let bytes = unless_damaged(get(store, remote.upload, span).await)?;
+    let seed = Seed::of(remote.seed);
     let work = move || {
         let mut batches = portable::salvage(&bytes, seed, offsets);
         portable::reseed(&mut batches, seed, Seed::of(target));
@@ -170,7 +174,8 @@ pub async fn verify(store: &impl Store, remote: &Remote) -> Result<()> {
 /// The pieces in the `wanted` uploads that have a trailer. Their writer may have stopped before its read-back, so
 /// [`verify`] each one before using it.
 pub async fn discover(store: &impl Store, wanted: impl Fn(UploadName) -> bool) -> Result<Vec<Entry>> {
-    let (mut listing, mut last_parts) = (Listing::new(DIRECTORY, None), SortedMap::new());
+    let mut listing = Listing::new(DIRECTORY, None);
+    let mut last_parts = SortedMap::new();
     while let Some(page) = listing.next_page(store).await? {
         last_parts.extend(page.iter().filter_map(|(path, size)| {
             let (upload, part) = parse(path).filter(|(upload, _)| wanted(*upload))?;

@@ -110,7 +110,8 @@ fn gzip(data: &[u8], max: usize) -> Result<Vec<u8>, Error> {
 fn snappy(mut data: &[u8], max: usize) -> Result<Vec<u8>, Error> {
     let mut out = Vec::new();
     let mut append = |block: &[u8]| {
-        let (start, len) = (out.len(), snap::raw::decompress_len(block).map_err(|_| Error::Undecodable)?);
+        let start = out.len();
+        let len = snap::raw::decompress_len(block).map_err(|_| Error::Undecodable)?;
         require(len / SNAPPY_RATIO_MAX <= block.len())?;
         if len > max - start {
             return Err(Error::TooLarge);
@@ -145,7 +146,8 @@ fn lz4(mut data: &[u8], max: usize) -> Result<Vec<u8>, Error> {
     let checksum = lz4_descriptor_checksum(&descriptor[..descriptor.len() - data.len()]);
     require(fixed(data)? == [checksum])?;
 
-    let (mut out, mut end) = (vec![0; max.min(data.len() * RATIO_GUESS)], 0);
+    let mut out = vec![0; max.min(data.len() * RATIO_GUESS)];
+    let mut end = 0;
     while let length @ 1.. = u32::from_le_bytes(fixed(data)?) {
         let block = take(data, (length & !LZ4_LITERAL) as usize)?;
         require(flags & LZ4_BLOCK_CHECKSUMS == 0 || fixed(data)? == xxh32(block, 0).to_le_bytes())?;

@@ -164,7 +164,8 @@ pub fn check(
         return Err(Error::RecordMismatch);
     }
     let uncompressed = decompress(compression, records, max)?;
-    let (mut found, mut value_bytes) = (0_u32, 0);
+    let mut found = 0_u32;
+    let mut value_bytes = 0;
     for span in RecordScanner::new(&uncompressed) {
         value_bytes += span.map_err(|_| Error::RecordMismatch)?.value_bytes;
         found += 1;

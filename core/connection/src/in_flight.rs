@@ -203,7 +203,8 @@ mod tests {
     fn only_produce_requests_are_pipelined() {
         let mut in_flight = InFlightRequests::starting_at(7);
         assert!(in_flight.can_start(&fetch()));
-        let (first, second) = (in_flight.start(slot(1), &produce()), in_flight.start(slot(2), &produce()));
+        let first = in_flight.start(slot(1), &produce());
+        let second = in_flight.start(slot(2), &produce());
         assert_eq!((first, second), (7, 8));
         assert!(in_flight.can_start(&produce()) && !in_flight.can_start(&fetch()));
         assert_eq!(in_flight.finish(second).unwrap().correlation_id, 2);

@@ -86,7 +86,9 @@ fn is_permission_check(request: &broker::Request) -> bool {
 fn costly_produce_is_denied_without_validating_its_records() {
     let batch = ProduceBatch::from_produce(empty_records(100_000));
     let idempotent = |after, count| {
-        let (producer, epoch, first_sent_at) = (ProducerId(1), ProducerEpoch(0), WallTime(1));
+        let producer = ProducerId(1);
+        let epoch = ProducerEpoch(0);
+        let first_sent_at = WallTime(1);
         let sequence =
             ProducerSequence { after, producer, epoch, first: 1, resolved_below: 0, first_sent_at };
         Request::ProduceIdempotent(ProduceIdempotent {
@@ -95,7 +97,9 @@ fn costly_produce_is_denied_without_validating_its_records() {
             batch: batch.clone(),
         })
     };
-    let (mut client, mut is_first, table) = (Client::new(), true, route_table());
+    let mut client = Client::new();
+    let mut is_first = true;
+    let table = route_table();
     for request in [
         Request::Produce(empty_records(100_000)),
         // Validation would find the wrong count.
@@ -124,7 +128,8 @@ fn costly_produce_is_denied_without_validating_its_records() {
 #[test]
 fn import_is_validated_only_for_an_administrator() {
     let target = wire::import::Target { topic: "t".into(), source: "s".into() };
-    let (mut client, offsets) = (Client::new(), types::Offset(0)..types::Offset(1));
+    let mut client = Client::new();
+    let offsets = types::Offset(0)..types::Offset(1);
     let append =
         Request::ImportAppend(wire::import::Append { target, partition: 0, offsets, batches: "".into() });
     for reply in [Reply::Failed(Reason::PermissionDenied), Reply::Failed(Reason::Unavailable), Reply::DONE] {
@@ -138,7 +143,8 @@ fn import_is_validated_only_for_an_administrator() {
 
 #[test]
 fn permission_is_checked_once_and_again_after_a_denial() {
-    let (mut client, large) = (Client::new(), Request::Produce(empty_records(100_000)));
+    let mut client = Client::new();
+    let large = Request::Produce(empty_records(100_000));
     client.send(&large);
     let table = route_table();
     assert!(is_permission_check(&client.reply(Reply::Routes(table.share()))));
@@ -190,7 +196,8 @@ fn records_are_not_decompressed_before_their_memory_is_paid_for() {
 fn unconfirmed_denial_skips_validation_and_is_retriable_for_every_client() {
     let cases = [(wire::features::STALE_PERMISSIONS, Reason::StalePermissions), (0, Reason::Unavailable)];
     for (features, expected) in cases {
-        let (mut client, hello) = (Client::new(), Request::Hello { client: None, features });
+        let mut client = Client::new();
+        let hello = Request::Hello { client: None, features };
         client.send(&hello);
         client.response(ApiKey::Hello);
         for count in [1, 100_000] {
@@ -244,7 +251,8 @@ fn read_stops_at_loss_unless_its_response_can_report_it() {
 
 #[test]
 fn exclusive_stream_accepts_only_acks() {
-    let (mut client, name) = (Client::new(), || Some(Bytes::from("n")));
+    let mut client = Client::new();
+    let name = || Some(Bytes::from("n"));
     client.send(&Request::Subscribe(Subscribe {
         topic: name(),
         group: name(),
@@ -284,7 +292,8 @@ fn hello_returns_broker_features_and_limits() {
 fn older_client_sees_a_deleting_topic_as_sealed() {
     use wire::response::{TopicState, TopicSummaries, TopicSummary};
     let page = |state| {
-        let (name, keyspace_bits) = ("t".into(), 16);
+        let name = "t".into();
+        let keyspace_bits = 16;
         let topic = TopicSummary {
             name,
             state,
@@ -310,8 +319,9 @@ fn older_client_sees_a_deleting_topic_as_sealed() {
 
 #[test]
 fn older_client_gets_no_layout_in_which_it_would_miss_a_key() {
-    let (topic, keyspace, hash) =
-        (types::TopicId(1), types::Keyspace::FIXED, types::keyspace::KeyHash::Xxh32);
+    let topic = types::TopicId(1);
+    let keyspace = types::Keyspace::FIXED;
+    let hash = types::keyspace::KeyHash::Xxh32;
     let layout = wire::scan::Layout { topic, keyspace, hash, ranges: [].into(), has_unrouted_keys: true };
     let layout = Payload::Layout(Box::new(layout));
     for (features, expected) in [

@@ -38,7 +38,9 @@ impl Heartbeat {
             Body::HeartbeatReply { commit, round: None } => (commit, true),
             _ => return None,
         };
-        let (from, to, term) = (message.from.replica, message.to, message.term);
+        let from = message.from.replica;
+        let to = message.to;
+        let term = message.term;
         Some(Self { group, from, to, term, commit, is_reply })
     }
 
@@ -81,8 +83,11 @@ pub(crate) fn decode(mut reader: Reader) -> Result<Vec<Heartbeat>, Error> {
             _ => return Err(Error::Invalid("heartbeat kind")),
         };
         let mut next = || reader.varint();
-        let (group, from, to) = (VnodeId(next()?), ReplicaId(next()?), ReplicaId(next()?));
-        let (term, commit) = (Term(next()?), RaftIndex(next()?));
+        let group = VnodeId(next()?);
+        let from = ReplicaId(next()?);
+        let to = ReplicaId(next()?);
+        let term = Term(next()?);
+        let commit = RaftIndex(next()?);
         heartbeats.push(Heartbeat { group, from, to, term, commit, is_reply });
     }
     reader.finish()?;

@@ -112,7 +112,8 @@ fn encode(group: VnodeId, registration: &Registration, bytes: &mut BytesMut) {
 }
 
 fn decode(reader: &mut Reader) -> Result<(VnodeId, Registration), Error> {
-    let (group, replica) = (VnodeId(reader.u64()?), ReplicaId(reader.u64()?));
+    let group = VnodeId(reader.u64()?);
+    let replica = ReplicaId(reader.u64()?);
     let state = match reader.u8()? {
         ACTIVE => {
             let count = usize::from(reader.u8()?);

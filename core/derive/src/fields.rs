@@ -32,7 +32,8 @@ impl Layout {
                 decode.extend(quote!(#member: #value,));
                 continue;
             }
-            let (ty, binding) = (&field.ty, format_ident!("field_{}", member));
+            let ty = &field.ty;
+            let binding = format_ident!("field_{}", member);
             let codec = match with {
                 Some(format) => quote!(<#format as ::types::codec::Format<#ty>>),
                 None => quote!(<#ty as ::types::codec::Codec>),
@@ -54,7 +55,8 @@ impl Layout {
             pattern.extend(quote!(#member: #binding,));
             encode.extend(quote!(#codec::encode_to(#binding, out);));
         }
-        let (pattern, decode) = (quote!(#constructor { #pattern .. }), quote!(#constructor { #decode }));
+        let pattern = quote!(#constructor { #pattern .. });
+        let decode = quote!(#constructor { #decode });
         Ok(Self { bytes_min, pattern, encode, decode })
     }
 }

@@ -24,7 +24,8 @@ pub fn derive_variants(input: proc_macro::TokenStream) -> proc_macro::TokenStrea
 }
 
 fn codec(mut input: DeriveInput) -> Result<TokenStream> {
-    let (name, label) = (&input.ident, input.ident.to_string());
+    let name = &input.ident;
+    let label = input.ident.to_string();
     let mut all = None;
     let (bytes_min, encode, decode) = match &input.data {
         Data::Struct(data) => {
@@ -65,7 +66,9 @@ fn codec(mut input: DeriveInput) -> Result<TokenStream> {
 
 /// The minimum size, the encoder and the decoder of an enum that starts with its tag.
 fn tagged(label: &str, data: &DataEnum) -> Result<(TokenStream, TokenStream, TokenStream)> {
-    let (mut sizes, mut encoders, mut decoders) = (Vec::new(), Vec::new(), Vec::new());
+    let mut sizes = Vec::new();
+    let mut encoders = Vec::new();
+    let mut decoders = Vec::new();
     for variant in &data.variants {
         // An implicit tag would change when somebody reorders the variants.
         let Some((_, tag)) = &variant.discriminant else {
@@ -92,8 +95,9 @@ fn variants(input: &DeriveInput) -> Result<TokenStream> {
     let layouts = data.variants.iter().map(Layout::of_variant).collect::<Result<Vec<_>>>()?;
     let encoders = layouts.iter().map(|Layout { pattern, encode, .. }| quote!(#pattern => { #encode }));
     let decoders = layouts.iter().map(|layout| &layout.decode);
-    let (doc, all, numbering) =
-        (format!("A variant of [`{name}`]."), list_all(&kind, data), numbering(&kind, data));
+    let doc = format!("A variant of [`{name}`].");
+    let all = list_all(&kind, data);
+    let numbering = numbering(&kind, data);
     Ok(quote! {
         #[doc = #doc]
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -140,7 +144,8 @@ fn numbering(kind: &TokenStream, data: &DataEnum) -> Option<TokenStream> {
 }
 
 fn list_all(name: &impl ToTokens, data: &DataEnum) -> TokenStream {
-    let (count, variants) = (data.variants.len(), data.variants.iter().map(|variant| &variant.ident));
+    let count = data.variants.len();
+    let variants = data.variants.iter().map(|variant| &variant.ident);
     quote! {
         impl #name {
             /// All variants, in the order of their declaration.

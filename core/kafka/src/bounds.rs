@@ -56,7 +56,8 @@ impl<'a> Walk<'a> {
         let tagged = if self.flexible { self.varint()? } else { 0 };
         self.count(tagged, TAGGED_FIELD_BYTES)?;
         for _ in 0..tagged {
-            let (tag, len) = (self.varint()? as u64, self.varint()?);
+            let tag = self.varint()? as u64;
+            let len = self.varint()?;
             if fields.iter().any(|(_, shape)| matches!(shape, Shape::Tagged(known) if *known == tag)) {
                 return Err(Malformed);
             }

@@ -85,7 +85,8 @@ pub fn decode(mut frame: Bytes) -> Result<Decoded, DecodeError> {
     walk.fields(&[])?;
     let header_bytes = frame.len() - walk.reader.0.len();
     walk.fields(REQUESTS[index])?;
-    let (heap_bytes, trailing_bytes) = (walk.heap_bytes + client_id.len(), walk.reader.0.len());
+    let heap_bytes = walk.heap_bytes + client_id.len();
+    let trailing_bytes = walk.reader.0.len();
 
     frame.advance(header_bytes);
     let request = Request::decode(key, version, &mut frame).ok_or(DecodeError::Malformed)?;

@@ -32,7 +32,8 @@ impl<'a> Reader<'a> {
     /// Refuses a value wider than `BITS`, which other decoders would each truncate in their own way.
     #[inline]
     pub(crate) fn unsigned_varint<const BITS: u32>(&mut self) -> Option<u64> {
-        let (mut value, mut shift) = (0, 0);
+        let mut value = 0;
+        let mut shift = 0;
         while shift < BITS {
             let [byte] = self.fixed()?;
             value |= u64::from(byte & 0x7f) << shift;

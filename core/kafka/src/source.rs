@@ -55,8 +55,11 @@ pub fn committed(
     mut aborted: Vec<(i64, i64)>,
 ) -> Result<Committed, Error> {
     aborted.sort_unstable_by(|a, b| b.cmp(a));
-    let (mut at, mut end, mut records) = (0, stable.start, 0);
-    let (mut aborting, mut kept) = (BTreeSet::new(), Vec::<Range<usize>>::new());
+    let mut at = 0;
+    let mut end = stable.start;
+    let mut records = 0;
+    let mut aborting = BTreeSet::new();
+    let mut kept = Vec::<Range<usize>>::new();
     while let Some((wire, offsets)) = first_batch(&fetched[at..])?.filter(|(_, it)| it.end <= stable.end) {
         let span = at..at + wire.len();
         at = span.end;

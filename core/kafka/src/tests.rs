@@ -87,7 +87,8 @@ fn put_sample(out: &mut Vec<u8>, shape: &Shape, version: i16, flexible: bool) {
 fn bounds_check_and_library_agree_on_every_request_version() {
     for (api, fields) in APIS.iter().zip(REQUESTS) {
         for version in api.min..=api.max {
-            let (mut body, flexible) = (Vec::new(), api.key.request_header_version(version) >= 2);
+            let mut body = Vec::new();
+            let flexible = api.key.request_header_version(version) >= 2;
             put_sample(&mut body, &Shape::Struct(fields), version, flexible);
             let decoded = decode(frame(api.key, version, &body)).map(|it| (it.header, it.request.key()));
             assert_eq!(decoded, Ok((header(api.key, version), api.key)));

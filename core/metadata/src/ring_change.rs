@@ -117,7 +117,8 @@ pub fn next_step<'a>(
 impl Transfer {
     /// Returns `None` if the intent does not match the ring, which the cluster state machine prevents.
     fn new(topology: &Topology, intent: &Intent, direction: Direction) -> Option<Self> {
-        let (old, new) = (&topology.ring, topology.ring_after());
+        let old = &topology.ring;
+        let new = topology.ring_after();
         let ownership = |ring: &Ring, vnode| ring.token_range(vnode).ok().map(Ownership::Tokens);
         let (source, target, token_range) = match &intent.change {
             RingChange::Split { vnode, token, .. } => {
@@ -284,7 +285,9 @@ fn fence_topics(transfer: &Transfer, lease: FenceToken, donor: &Vnode) -> Option
 
 /// Copies the topics that the recipient lacks, then removes the copied ones from the donor.
 fn copy_and_remove(transfer: &Transfer, lease: FenceToken, donor: &Vnode, recipient: &Vnode) -> NextStep {
-    let (mut inserts, mut bytes, mut removals) = (Vec::new(), 0, Vec::new());
+    let mut inserts = Vec::new();
+    let mut bytes = 0;
+    let mut removals = Vec::new();
     for (topic, row) in transfer.topics(donor) {
         let Some(export) = donor.export(topic) else { return NextStep::Conflict(topic) };
         match recipient.export(topic) {

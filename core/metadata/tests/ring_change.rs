@@ -72,7 +72,8 @@ impl World {
             changes: SortedMap::new(),
         };
         for (node, name) in NODES.into_iter().zip(["one", "two"]) {
-            let (name, peer) = (Bytes::from_static(name.as_bytes()), Bytes::from_static(b"h:1"));
+            let name = Bytes::from_static(name.as_bytes());
+            let peer = Bytes::from_static(b"h:1");
             let expected = NodesRevision(world.cluster.nodes_revision().0);
             world.cluster(&cluster::Command::AddNode(AddNode { node, name, peer, expected }));
         }
@@ -88,7 +89,8 @@ impl World {
     /// Hands the lease to the other node, which resumes the change or rolls it back.
     fn take_over(&mut self, direction: Direction) {
         (self.now, self.holder_index) = (self.now + 10, 1 - self.holder_index);
-        let (candidate, at) = (NODES[self.holder_index], WallTime(self.now));
+        let candidate = NODES[self.holder_index];
+        let at = WallTime(self.now);
         let expired = Some(self.cluster.lease().renewal());
         let acquire = AcquireLease { candidate, duration_ms: 10, at, expired };
         let reply = self.cluster(&cluster::Command::AcquireLease(acquire));
@@ -100,7 +102,8 @@ impl World {
     fn begin(&mut self, action: RingAction) {
         if self.cluster.topology().unwrap().pending.is_none() {
             self.take_over(Direction::Forward);
-            let (expected, fence) = (self.cluster.topology().unwrap().version, self.holder.fence);
+            let expected = self.cluster.topology().unwrap().version;
+            let fence = self.holder.fence;
             self.cluster(&cluster::Command::ChangeRing(ChangeRing { expected, fence, action }));
         }
     }
@@ -248,7 +251,8 @@ impl World {
         let topology = self.cluster.topology().unwrap();
         assert_eq!(topology.pending, None);
         for name in NAMES {
-            let (topic_name, owner) = (topic_name(name), topology.ring.route(hash(name)).unwrap());
+            let topic_name = topic_name(name);
+            let owner = topology.ring.route(hash(name)).unwrap();
             for (id, vnode) in &self.vnodes {
                 let is_owner = *id == owner;
                 assert_eq!(

@@ -28,8 +28,9 @@ fn create(vnode: &mut Vnode, id: TopicId, name: &str, keyspace_bits: u8) {
 fn write(vnode: &mut Vnode, range: RangeId) {
     for (seq, start) in [(0, 0), (1, 100)] {
         let segment = SegmentId { range, seq: SegmentSeq(seq) };
-        let (start, replicas, opened_at) =
-            (Offset(start), vec![NodeId(1), NodeId(2), NodeId(3)], WallTime(1));
+        let start = Offset(start);
+        let replicas = vec![NodeId(1), NodeId(2), NodeId(3)];
+        let opened_at = WallTime(1);
         let register = RegisterSegment { segment, start, replicas, opened_at };
         assert_eq!(run(vnode, &Command::RegisterSegment(register)), Reply::SegmentRegistered);
         if seq == 0 {
@@ -112,11 +113,14 @@ fn group_commits_each_of_many_ranges_separately() {
 
 #[test]
 fn long_range_is_searched_in_both_directions_and_its_clone_is_unaffected_by_changes() {
-    let (mut vnode, range) = (Vnode::default(), RangeId { topic: WIDE, seq: RangeSeq(0) });
+    let mut vnode = Vnode::default();
+    let range = RangeId { topic: WIDE, seq: RangeSeq(0) };
     let id = |seq| SegmentId { range, seq: SegmentSeq(seq) };
     create(&mut vnode, WIDE, "long", 16);
     for seq in 0..600 {
-        let (segment, start, at) = (id(seq), Offset(2 * seq), WallTime(1));
+        let segment = id(seq);
+        let start = Offset(2 * seq);
+        let at = WallTime(1);
         run(
             &mut vnode,
             &Command::RegisterSegment(RegisterSegment {
@@ -138,7 +142,8 @@ fn long_range_is_searched_in_both_directions_and_its_clone_is_unaffected_by_chan
             }),
         );
     }
-    let (clone, encoded) = (vnode.clone(), vnode.encode_snapshot());
+    let clone = vnode.clone();
+    let encoded = vnode.encode_snapshot();
     (0..250).for_each(|seq| drop(run(&mut vnode, &Command::DeleteSegment { segment: id(seq) })));
     for seq in 0..=600 {
         let first = seq.max(250);

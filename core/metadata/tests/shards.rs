@@ -83,7 +83,8 @@ impl Ring {
         let predecessor = *predecessor.unwrap().0;
         let mut from = self.vnodes.remove(&owner).unwrap();
         let mut to = Vnode::default();
-        let (ring_version, id) = (self.version + 1, MigrationId(u128::from(self.version) + 1));
+        let ring_version = self.version + 1;
+        let id = MigrationId(u128::from(self.version) + 1);
         let ownership =
             |after, upto| Ownership::Tokens(TokenRange { after: end_of(after), upto: end_of(upto) });
         let narrowed = SetOwnership {

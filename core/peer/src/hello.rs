@@ -137,7 +137,8 @@ impl Hello {
 
 /// The highest version in both inclusive ranges.
 pub(crate) fn common_version(local: (u16, u16), remote: (u16, u16)) -> Option<u16> {
-    let (lowest, highest) = (local.0.max(remote.0), local.1.min(remote.1));
+    let lowest = local.0.max(remote.0);
+    let highest = local.1.min(remote.1);
     (lowest <= highest).then_some(highest)
 }
 
@@ -218,7 +219,8 @@ mod tests {
 
     #[test]
     fn cluster_name_changes_only_the_extensions() {
-        let (plain, mut named) = (hello().encode(), hello());
+        let plain = hello().encode();
+        let mut named = hello();
         named.identity.cluster_name = Some("blue".to_owned());
         assert_eq!(named.encode(), [&plain[..plain.len() - 4], b"\0\0\0\x09\x01\0\0\0\x04blue"].concat());
         assert_eq!(Hello::decode(named.encode()), Ok(named));

@@ -50,7 +50,9 @@ fn segment(a: u64, b: u64) -> SegmentId {
 }
 
 fn replica_request(variant: u8, number: u64, other: u64, (long, short): (Bytes, Bytes)) -> replica::Request {
-    let (offset, epoch, at) = (Offset(number), Epoch(number), WallTime(other));
+    let offset = Offset(number);
+    let epoch = Epoch(number);
+    let at = WallTime(other);
     match variant % 11 {
         0 => {
             replica::Request::Create { base: offset, epoch, expect_full: other == 0, rebuilding: number == 0 }
@@ -218,7 +220,8 @@ fn message() -> impl Strategy<Value = Message> {
         prop::collection::vec(raft_message(), 1..5),
     );
     parts.prop_map(|((kind, variant, hint), ([a, b], index, offset), (long, short), batch)| {
-        let (vnode, index) = (VnodeId(a), RaftIndex(index));
+        let vnode = VnodeId(a);
+        let index = RaftIndex(index);
         let selector = variant;
         let variant = variant % 4;
         match kind {
@@ -232,8 +235,10 @@ fn message() -> impl Strategy<Value = Message> {
             }
             Kind::Append => {
                 let count = 1 + u32::from(selector);
-                let (producer, epoch) = (ProducerId(a.max(1)), ProducerEpoch(count));
-                let (first, first_sent_at) = (u32::from(selector), WallTime(b.max(1)));
+                let producer = ProducerId(a.max(1));
+                let epoch = ProducerEpoch(count);
+                let first = u32::from(selector);
+                let first_sent_at = WallTime(b.max(1));
                 let sequence = ProducerSequence {
                     producer,
                     epoch,

@@ -325,7 +325,9 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
     let key = || group::GroupKey { topic: RANGE.topic, group: GroupName::new(b"g").unwrap() };
     let key_hex = format!("{}0000000167", &RANGE_HEX[..32]);
     let member = || MemberName::new(b"m").unwrap();
-    let (hint, generation, as_of) = (Some(NodeId(5)), Generation(7), RaftIndex(8));
+    let hint = Some(NodeId(5));
+    let generation = Generation(7);
+    let as_of = RaftIndex(8);
     let heartbeat = MemberHeartbeat {
         key: key(),
         member: member(),

@@ -54,7 +54,8 @@ pub fn plan(
     };
     let change = |(vnode, desired): &(VnodeId, Vec<NodeId>)| {
         let members = current.get(vnode).filter(|members| desired.len() >= members.len().min(rf))?;
-        let (add, remove) = (difference(desired, members), difference(members, desired));
+        let add = difference(desired, members);
+        let remove = difference(members, desired);
         (!add.is_empty() || !remove.is_empty()).then_some(Change { vnode: *vnode, add, remove })
     };
     desired.iter().filter_map(change).collect()

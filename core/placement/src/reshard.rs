@@ -59,7 +59,8 @@ pub fn plan(ring: &Ring, next: VnodeId, target: usize) -> Result<Vec<Step>, Erro
     if target == 0 || target > limits::VNODES_MAX {
         return Err(Error::InvalidVnodeCount);
     }
-    let (mut ring, mut next) = (ring.clone(), next);
+    let mut ring = ring.clone();
+    let mut next = next;
     let mut steps = Vec::new();
     while ring.len() != target {
         let step = if ring.len() < target {

@@ -222,7 +222,8 @@ impl Members {
         }
         let mut prev_id = 0;
         for _ in 0..count {
-            let (replica, node) = (reader.u64()?, NodeId(reader.u128()?));
+            let replica = reader.u64()?;
+            let node = NodeId(reader.u128()?);
             let role = if reader.bool()? { MemberRole::Voter } else { MemberRole::Learner };
             if replica <= prev_id || replica > members.last_id || members.of_node(node).is_some() {
                 return Err(Error::Invalid("a member"));
@@ -264,7 +265,8 @@ impl ConfChange {
     }
 
     pub(crate) fn decode(reader: &mut Reader) -> Result<Self, Error> {
-        let (kind, replica) = (reader.u8()?, ReplicaId(reader.u64()?));
+        let kind = reader.u8()?;
+        let replica = ReplicaId(reader.u64()?);
         if replica.0 == 0 || replica.0 >= REPLICAS_MAX {
             return Err(Error::Invalid("a replica id"));
         }

@@ -426,7 +426,8 @@ impl<B: Clone> Primary<B> {
         let Some(index) = self.index(follower).filter(|index| self.followers[*index].round == round) else {
             return (0, Priority::Bulk);
         };
-        let (window, retry_at) = (self.config.window, now.plus(self.config.retry_after));
+        let window = self.config.window;
+        let retry_at = now.plus(self.config.retry_after);
         let closes_gap = spans.last().is_some_and(|last| Some(last.end) >= self.synced_end);
         let follower = &mut self.followers[index];
         follower.reading = false;
@@ -612,7 +613,8 @@ impl<B: Clone> Primary<B> {
             follower.reading = true;
             let bytes_max =
                 self.config.read_bytes.min(usize::try_from(capacity).unwrap_or(usize::MAX)).max(1);
-            let (round, from) = (follower.round, follower.next);
+            let round = follower.round;
+            let from = follower.next;
             out.push(Action::Read { follower: index + 1, round, from, bytes_max });
         }
     }

@@ -392,7 +392,8 @@ impl QuorumSealer {
                 return self.give_up(confirmed);
             }
         }
-        let (end, bytes) = (source.end, source.bytes);
+        let end = source.end;
+        let bytes = source.bytes;
         let is_complete = |candidate: &&Candidate| candidate.end >= end;
         let complete: Vec<NodeId> =
             candidates.iter().filter(is_complete).map(|candidate| candidate.node).collect();
@@ -407,7 +408,8 @@ impl QuorumSealer {
             return if self.has_pending_replies() { Vec::new() } else { self.give_up(can_hold) };
         }
         let pending = lagging.iter().map(|candidate| candidate.node).collect();
-        let (epoch, from) = (self.epoch, source.node);
+        let epoch = self.epoch;
+        let from = source.node;
         let needed = if is_recheck { can_hold } else { needed };
         let goal = BackfillGoal { end, bytes, needed, is_lossy, is_recheck };
         self.stage = Stage::Backfilling { goal, source: from, complete, pending };
@@ -498,7 +500,8 @@ impl QuorumSealer {
             self.has_rechecked = true;
             return self.fence();
         }
-        let (BackfillGoal { end, bytes, is_lossy, .. }, count) = (*goal, complete.len());
+        let BackfillGoal { end, bytes, is_lossy, .. } = *goal;
+        let count = complete.len();
         let mut replicas: Vec<NodeId> = self.replicas.clone();
         // The sort is stable, so the metadata order is otherwise preserved.
         replicas.shared_sort_by_key(|node| !complete.contains(node));

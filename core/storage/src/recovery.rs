@@ -171,7 +171,8 @@ impl Recovery {
                 let write = Step::Write { file, at: patch.position, data: vec![patch.bytes.clone()] };
                 self.file_len = self.file_len.max(patch.position + patch.bytes.len() as u64);
                 self.patched = true;
-                let (position, end) = (self.result.position, self.result.end);
+                let position = self.result.position;
+                let end = self.result.end;
                 self.scan = Scan::new(self.meta.identity(), position, end, self.file_len);
                 self.scan.set_window(PATCH_WINDOW_BYTES);
                 self.stage = Stage::Scan;
@@ -209,7 +210,8 @@ impl Recovery {
                 RecoveryStep::Run(vec![write])
             }
             Stage::Rewrite { read: None, erase: (from, to), .. } => {
-                let (at, len) = (*from, *to - *from);
+                let at = *from;
+                let len = *to - *from;
                 self.stage = Stage::Sync;
                 let mut steps = vec![Step::Zero { file, at, len }, Step::Sync(file)];
                 if len == 0 {
@@ -229,7 +231,8 @@ impl Recovery {
     pub(crate) fn on_read(&mut self, data: Bytes) {
         match &mut self.stage {
             Stage::Scan => {
-                let (index, synced_watermark) = (&mut self.result.index, &mut self.synced_watermark);
+                let index = &mut self.result.index;
+                let synced_watermark = &mut self.synced_watermark;
                 let last_time = &mut self.result.last_time;
                 self.scan.feed(data, &mut |found| {
                     *synced_watermark = (*synced_watermark).max(found.durable_before);
@@ -308,7 +311,8 @@ impl Recovery {
             matches!(self.scan.stop(), Some(Stop::Bad(Damage { class: DamageClass::Unsupported, .. })));
         self.result.end_unknown = is_corrupt || is_unsupported;
         self.stage = Stage::Done;
-        let (at, end) = (self.synced_watermark, self.result.position);
+        let at = self.synced_watermark;
+        let end = self.result.position;
         if at < end && !is_unsupported {
             // The segment may be sealed with these frames, so they must be durable.
             self.stage = Stage::Rewrite { at, read: None, erase: (end, end) };

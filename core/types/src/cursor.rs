@@ -199,8 +199,10 @@ impl Cursor {
 
 fn decode_member(reader: &mut Reader) -> Result<(Option<CursorMember>, ResetEpoch), Invalid> {
     let len = usize::try_from(reader.varint()?).map_err(|_| Invalid)?;
-    let (mut name, generation) = (reader.take(len)?, Generation(reader.varint()?));
-    let (mut is_member, mut epoch) = (true, ResetEpoch::ZERO);
+    let mut name = reader.take(len)?;
+    let generation = Generation(reader.varint()?);
+    let mut is_member = true;
+    let mut epoch = ResetEpoch::ZERO;
     if let Some(at) = len.checked_sub(EPOCH_BYTES).filter(|at| name[*at] <= 1) {
         let mut suffix = Reader::new(name.split_off(at));
         (is_member, epoch) = (suffix.bool()?, suffix.read()?);
@@ -316,7 +318,8 @@ mod tests {
     #[test]
     fn reset_epoch_has_one_encoding_which_older_clients_take_for_a_member() {
         let with = |name: &[u8], epoch: u64, generation: u8| {
-            let (head, tail) = ([1, name.len() as u8 + 9], [generation, 0]);
+            let head = [1, name.len() as u8 + 9];
+            let tail = [generation, 0];
             token(&[&[VERSION][..], &[0; 16], &head, name, &[0], &epoch.to_be_bytes(), &tail].concat())
         };
         let cursor = Cursor { reset_epoch: ResetEpoch(5), ..Cursor::for_missing_topic() };

@@ -97,7 +97,8 @@ mod tests {
     use super::*;
 
     fn sequence(first: u32) -> ProducerSequence {
-        let (producer, epoch) = (ProducerId(7), ProducerEpoch(1));
+        let producer = ProducerId(7);
+        let epoch = ProducerEpoch(1);
         ProducerSequence {
             after: None,
             producer,

@@ -45,7 +45,8 @@ impl RecordId {
             return Err(Invalid);
         }
         let mut body = Vec::with_capacity(BODY_BYTES_MAX);
-        let (mut pending, mut bits) = (0_usize, 0);
+        let mut pending = 0_usize;
+        let mut bits = 0;
         for letter in text {
             pending = (pending << 5 | ALPHABET.iter().position(|it| it == letter).ok_or(Invalid)?) & 0xfff;
             bits += 5;
@@ -71,7 +72,8 @@ impl fmt::Display for RecordId {
         let crc = crc32fast::hash(&bytes);
         bytes.put_u32_le(crc);
         let mut letter = |value: usize| f.write_char(char::from(ALPHABET[value & 31]));
-        let (mut pending, mut bits) = (0_usize, 0);
+        let mut pending = 0_usize;
+        let mut bits = 0;
         for byte in &bytes[size_of::<TopicId>()..] {
             pending = (pending << 8 | usize::from(*byte)) & 0xfff;
             bits += 8;

@@ -177,7 +177,8 @@ mod tests {
     #[test]
     fn moving_does_not_copy_a_long_slice() {
         let long = Bytes::from(vec![7; 2 * COPY_BYTES_MAX + 2]);
-        let (mut buffer, mut prefix) = (VectoredBuf::new(), VectoredBuf::new());
+        let mut buffer = VectoredBuf::new();
+        let mut prefix = VectoredBuf::new();
         buffer.fields().extend_from_slice(b"head");
         buffer.push_shared(long.clone());
         buffer.move_to(&mut prefix, 4 + COPY_BYTES_MAX + 1);

@@ -426,7 +426,9 @@ operations! {
 impl ApiKey {
     /// All operations, sorted by number.
     pub const ALL: [Self; Self::COUNT] = {
-        let (mut all, mut found, mut number) = ([Self::Auth; Self::COUNT], 0, 0);
+        let mut all = [Self::Auth; Self::COUNT];
+        let mut found = 0;
+        let mut number = 0;
         while found < all.len() {
             if let Some(key) = Self::from_number(number) {
                 all[found] = key;

@@ -150,7 +150,8 @@ fn request() -> impl Strategy<Value = Request> {
         ApiKey::ClusterTime => Request::ClusterTime,
         ApiKey::DescribeLayout => Request::DescribeLayout { topic: a },
         ApiKey::FetchSpan => {
-            let (cursor, until) = (b.unwrap_or_default(), c.map(|_| types::Offset(x)));
+            let cursor = b.unwrap_or_default();
+            let until = c.map(|_| types::Offset(x));
             Request::FetchSpan(wire::scan::FetchSpan { topic: a, cursor, until, max: n, wait_ms: m })
         }
         ApiKey::FetchCompressed => {
@@ -181,8 +182,8 @@ fn request() -> impl Strategy<Value = Request> {
         ApiKey::Backup => Request::Backup(wire::backup::Request::Export { topic: a.unwrap_or_default() }),
         key @ (ApiKey::Import | ApiKey::ImportAppend) => {
             use wire::import::{Append, Step, Target};
-            let (target, from) =
-                (Target { topic: a.unwrap_or_default(), source: m.to_string() }, types::Offset(x));
+            let target = Target { topic: a.unwrap_or_default(), source: m.to_string() };
+            let from = types::Offset(x);
             let batches = b.unwrap_or_default();
             match key {
                 ApiKey::Import => Request::Import { target, step: Step::Read { partition: n, from } },
@@ -217,14 +218,17 @@ fn request() -> impl Strategy<Value = Request> {
         ApiKey::NewProducer => Request::NewProducer { topic: a },
         ApiKey::Routes => Request::Routes { topic: a },
         key @ (ApiKey::CreateGroup | ApiKey::ResetGroup) => {
-            let (force, dry_run) = (n % 2 == 0, m % 2 == 0);
+            let force = n % 2 == 0;
+            let dry_run = m % 2 == 0;
             let reset = ResetGroup { topic: a, group: b, cursor: c, source_group: d, force, dry_run };
             if key == ApiKey::ResetGroup { Request::ResetGroup(reset) } else { Request::CreateGroup(reset) }
         }
         ApiKey::DeleteGroup => Request::DeleteGroup { topic: a, group: b, force: n % 2 == 0 },
         ApiKey::ProduceIdempotent | ApiKey::ProduceAfter | ApiKey::ProduceRouted => {
-            let (producer, epoch) = (ProducerId(x.max(1)), ProducerEpoch(m));
-            let (first, first_sent_at) = (n.clamp(1, u32::MAX - batch.count), WallTime(y.max(1)));
+            let producer = ProducerId(x.max(1));
+            let epoch = ProducerEpoch(m);
+            let first = n.clamp(1, u32::MAX - batch.count);
+            let first_sent_at = WallTime(y.max(1));
             let is_routed = api_key == ApiKey::ProduceRouted;
             let after = (api_key == ApiKey::ProduceAfter || is_routed && m > n).then_some(first - 1);
             let sequence =

@@ -154,7 +154,8 @@ fn responses() {
 
 #[test]
 fn policies() {
-    let (topic, name) = (|| s("orders"), || s("short"));
+    let topic = || s("orders");
+    let name = || s("short");
     let json = Bytes::from_static(br#"{"retention.max_age_ms":60000,"spread_by":null}"#);
     check_request("P1", 24, Request::DefinePolicy { name: name(), json });
     check_request("P2", 25, Request::DeletePolicy { name: name(), force: true });
@@ -169,7 +170,8 @@ fn policies() {
         Request::CreateTopicWith { topic: topic(), keyspace_bits: 16, ranges: 4, settings: settings() },
     );
     check_request("PS2", 29, Request::AlterTopic { topic: topic(), settings: settings() });
-    let (change, active) = (RetentionChange::Alter(settings()), vec![(1, 2, 3)]);
+    let change = RetentionChange::Alter(settings());
+    let active = vec![(1, 2, 3)];
     check_request("PS3", 29, Request::PreviewRetention(PreviewRetention { topic: topic(), change, active }));
     check_request("PS4", 29, Request::PreviewPolicy { name: name(), json: "{}".into() });
     let scope = wire::request::ConfigScope::Topic(topic());
@@ -354,7 +356,10 @@ fn replica(
 #[test]
 fn diagnostics() {
     let topic = || s("orders");
-    let (from_range, from_segment, max, depth) = (1, 4, 10, Depth::Verify);
+    let from_range = 1;
+    let from_segment = 4;
+    let max = 10;
+    let depth = Depth::Verify;
     check_request("H46", 22, Request::ListSegments { topic: topic(), from_range, from_segment, max, depth });
     check_request("H47", 23, Request::Explain(Subject::Range { topic: topic(), range: 2 }));
     check_request("H48", 23, Request::Explain(Subject::Node { node: TWO }));
@@ -488,7 +493,8 @@ fn cluster_responses() {
         vnodes: 0,
         attributes: Vec::new(),
     };
-    let (in_sync, catching_up) = (RaftMemberState::InSync, RaftMemberState::CatchingUp);
+    let in_sync = RaftMemberState::InSync;
+    let catching_up = RaftMemberState::CatchingUp;
     let member = |node, voter, state, match_index| RaftMemberInfo { node, voter, state, match_index };
     let members = vec![member(ONE, true, in_sync, 90_000), member(TWO, false, catching_up, 1_200)];
     let group = RaftGroupStatus { reported_by: Some(TWO), commit: 90_000, members };
@@ -626,7 +632,9 @@ fn member_progress() {
 fn kafka_group() {
     check_request("KG1", 29, Request::DescribeKafkaGroup { topic: s("orders"), group: s("workers") });
     let [id, client_id, host, user] = ["m", "c", "h", "u"].map(String::from);
-    let (instance_id, partitions, ranges) = (Some("i".into()), vec![1], [2].into());
+    let instance_id = Some("i".into());
+    let partitions = vec![1];
+    let ranges = [2].into();
     let members =
         vec![KafkaMember { id, instance_id, client_id, host, user, partitions, ranges, idle_ms: 9 }];
     let [state, protocol, assignor] = ["Stable", "classic", "range"].map(String::from);

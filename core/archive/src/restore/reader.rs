@@ -101,7 +101,9 @@ impl<'a, S: Store> Reader<'a, S> {
     }
 
     async fn download(&self, piece: &Piece, open: &mut OpenPiece) -> Result<Vec<Vec<Batch>>> {
-        let (store, remote, target) = (self.store, &piece.remote, self.target);
+        let store = self.store;
+        let remote = &piece.remote;
+        let target = self.target;
         if let Some(part) = open.parts.next() {
             return Ok(vec![upload::salvage_part(store, piece, part, target).await?]);
         }

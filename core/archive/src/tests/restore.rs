@@ -30,7 +30,8 @@ fn nothing_follows_the_chosen_time_even_if_a_clock_went_backwards() {
 #[test]
 fn a_folded_row_is_adopted_only_with_all_its_parts_and_keeps_its_numbers() {
     let store = Memory::default();
-    let (mut log, range) = (uploaded(&store, 3), id(0, 0).range);
+    let mut log = uploaded(&store, 3);
+    let range = id(0, 0).range;
     let remotes =
         log.0.segments_of(range).map(|(id, row)| (id.seq, **row.remote.as_ref().unwrap())).collect();
     log.apply(&Command::EvictSegments { range, rows: remotes });
@@ -63,8 +64,10 @@ fn a_folded_row_is_adopted_only_with_all_its_parts_and_keeps_its_numbers() {
 #[test]
 fn restored_compacted_topic_is_not_cut_after_a_rewritten_segment() {
     let store = Memory::default();
-    let (mut log, range) = (uploaded(&store, 2), id(0, 0).range);
-    let (seq, limits) = (SegmentSeq(0).with_revision(1), log.export().topic().1.limits_digest());
+    let mut log = uploaded(&store, 2);
+    let range = id(0, 0).range;
+    let seq = SegmentSeq(0).with_revision(1);
+    let limits = log.export().topic().1.limits_digest();
     let replacement =
         Replacement { seq, expected: vec![SegmentSeq(0)], byte_size: 73, replicas: vec![NodeId(1)], limits };
     for step in [CompactionStep::Stage(seq), CompactionStep::Replace(replacement)] {

@@ -84,10 +84,12 @@ impl<'a, S: Store> Writer<'a, S> {
     /// Appends to the piece. Unless all batches are intact and continue it, fails with [`ErrorKind::Corrupt`] and
     /// changes nothing, so the caller can try another replica. After any other error, start a new upload.
     pub async fn push(&mut self, batches: Vec<Batch>) -> Result<()> {
-        let (segment, mut next, timestamp_max) =
-            (self.open().segment, self.open().index.end, self.timestamp_max);
+        let segment = self.open().segment;
+        let mut next = self.open().index.end;
+        let timestamp_max = self.timestamp_max;
         let encode = move || {
-            let (seed, mut headers) = (Seed::of(segment), Vec::new());
+            let seed = Seed::of(segment);
+            let mut headers = Vec::new();
             for batch in &batches {
                 if batch.header.base_offset != next || !batch.is_intact(seed) {
                     return Err(corrupt(
@@ -101,7 +103,8 @@ impl<'a, S: Store> Writer<'a, S> {
             Ok((portable::encode(&batches, seed), headers))
         };
         let (mut frames, headers) = self.store.compute(encode).await?;
-        let (mut placed, block_bytes) = (0, self.sizes.block_bytes);
+        let mut placed = 0;
+        let block_bytes = self.sizes.block_bytes;
         for (header, timestamp) in headers {
             let len = SHARED_BYTES + header.payload_len as usize;
             if self.lacks_room(len) {
@@ -119,7 +122,8 @@ impl<'a, S: Store> Writer<'a, S> {
     /// Ends the piece with its index.
     pub async fn end(&mut self) -> Result<Piece> {
         let OpenPiece { segment, opened_at, index } = self.open.take().expect("a piece has begun");
-        let (span, has_gaps) = (self.blob(index.to_bytes()).await?, index.gaps().next().is_some());
+        let span = self.blob(index.to_bytes()).await?;
+        let has_gaps = index.gaps().next().is_some();
         let remote = Remote { upload: self.name, index: span, seed: segment, depth: 0, has_gaps };
         let piece = Piece { remote, offsets: index.start..index.end, bytes: index.byte_size() };
         self.entries.push(Entry { piece: piece.clone(), opened_at });
@@ -188,7 +192,9 @@ impl<'a, S: Store> Writer<'a, S> {
 
 impl OpenPiece {
     fn add(&mut self, header: &Header, timestamp_max: Option<u64>, span: Span, block_bytes: usize) {
-        let (start, end, time) = (header.base_offset, header.end_offset(), header.append_time);
+        let start = header.base_offset;
+        let end = header.end_offset();
+        let time = header.append_time;
         let continued = self.index.blocks.pop_if(|last| {
             last.end == start
                 && last.span.part == span.part

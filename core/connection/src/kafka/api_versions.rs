@@ -18,7 +18,8 @@ pub(super) async fn api_versions(cx: &Call, request: ApiVersionsRequest) -> ApiV
     {
         return response.with_error_code(ErrorCode::InvalidRequest.code());
     }
-    let (name, version) = (&request.client_software_name, &request.client_software_version);
+    let name = &request.client_software_name;
+    let version = &request.client_software_version;
     let is_librdkafka =
         name.starts_with("confluent-kafka") || name.contains("rdkafka") || version.contains("rdkafka");
     cx.state(|state| state.is_librdkafka = is_librdkafka);

@@ -128,7 +128,8 @@ impl Call {
 
     /// Waits for the memory to build a response of about `bytes`. Fails with `Overloaded` if that takes long.
     pub(super) async fn reserve(&self, bytes: usize) -> Result<(), Reason> {
-        let (account, deadline) = (self.response_memory.as_ref(), self.now().plus(MEMORY_TIMEOUT));
+        let account = self.response_memory.as_ref();
+        let deadline = self.now().plus(MEMORY_TIMEOUT);
         while self.now() < deadline {
             if let Some(memory) = charge_response(account, bytes) {
                 self.hold(memory);

@@ -188,7 +188,8 @@ mod tests {
     fn verifiers_are_stored_with_the_hash() {
         const HASH: &str = "$hash;SCRAM-SHA-256$4096:a$b:c";
         let mut broker = Broker::with(|config| config.seed_users[0].hash = HASH.into());
-        let (session, change) = (broker.session("admin"), NewPassword::Change { username: "nobody".into() });
+        let session = broker.session("admin");
+        let change = NewPassword::Change { username: "nobody".into() };
         let request = broker::Request::SetPassword { change, hash: HASH.into() };
         assert_eq!(broker.ask(|id| broker::Event::Request { id, session, request }), broker::Reply::DONE);
         assert_eq!(["admin", "nobody"].map(|user| broker.node.lookup_password_hash(user)), [Some(HASH); 2]);

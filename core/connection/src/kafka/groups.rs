@@ -59,7 +59,8 @@ pub(super) async fn find_coordinator(cx: &Call, request: FindCoordinatorRequest)
 
 async fn find(cx: &Call, key_type: i8, key: &StrBytes) -> Coordinator {
     let found = Coordinator::default().with_key(key.clone()).with_error_message(None);
-    let (key, listener) = (key.clone().into_bytes(), cx.listener);
+    let key = key.clone().into_bytes();
+    let listener = cx.listener;
     let request = match key_type {
         0 => Request::FindCoordinator { group: key, listener },
         _ => Request::FindTransactionCoordinator { id: key, listener },
@@ -185,7 +186,8 @@ pub(super) async fn heartbeat(cx: &Call, request: HeartbeatRequest) -> Heartbeat
 }
 
 pub(super) async fn leave_group(cx: &Call, request: LeaveGroupRequest) -> LeaveGroupResponse {
-    let (response, is_batch) = (LeaveGroupResponse::default(), cx.version >= 3);
+    let response = LeaveGroupResponse::default();
+    let is_batch = cx.version >= 3;
     let members = if is_batch {
         request.members
     } else {
@@ -218,8 +220,8 @@ pub(super) async fn describe_groups(cx: &Call, mut request: DescribeGroupsReques
     // Repeating a large group's name would multiply the response.
     let mut seen = SortedSet::new();
     request.groups.retain(|group| seen.insert(group.clone()));
-    let (mut response, with_operations) =
-        (DescribeGroupsResponse::default(), request.include_authorized_operations);
+    let mut response = DescribeGroupsResponse::default();
+    let with_operations = request.include_authorized_operations;
     for groups in request.groups.chunks(offsets::GROUPS_AT_ONCE) {
         let replies = offsets::describe_all(cx, groups).await;
         response

@@ -139,7 +139,8 @@ impl Mailbox {
 
     fn open<T>(&self, alarm: Option<Instant>, convert: fn(Answer) -> T) -> Pending<T> {
         let mut contents = self.lock();
-        let (number, task) = (contents.next_number, contents.task);
+        let number = contents.next_number;
+        let task = contents.task;
         contents.next_number += 1;
         contents.questions.insert(number, Question { task, waker: None, answer: None });
         contents.alarms.extend(alarm.map(|at| (at, number)));

@@ -90,7 +90,8 @@ impl ClientFirst {
         let message = str::from_utf8(message).ok()?;
         let (acts_as, bare) = message.strip_prefix(['n', 'y'])?.strip_prefix(',')?.split_once(',')?;
         let mut attributes = bare.split(',');
-        let (name, nonce) = (attributes.next()?.strip_prefix("n=")?, attributes.next()?.strip_prefix("r=")?);
+        let name = attributes.next()?.strip_prefix("n=")?;
+        let nonce = attributes.next()?.strip_prefix("r=")?;
         (!nonce.is_empty() && (acts_as.is_empty() || acts_as.strip_prefix("a=") == Some(name))).then(|| {
             Self {
                 username: name.replace("=2C", ",").replace("=3D", "="),
@@ -117,8 +118,8 @@ impl Challenged {
         let Verifier { mechanism, stored_key, server_key, .. } = self.verifier;
         let (signed, proof) = str::from_utf8(message).ok()?.rsplit_once(",p=")?;
         let mut attributes = signed.split(',');
-        let (header, nonce) =
-            (attributes.next()?.strip_prefix("c=")?, attributes.next()?.strip_prefix("r=")?);
+        let header = attributes.next()?.strip_prefix("c=")?;
+        let nonce = attributes.next()?.strip_prefix("r=")?;
         // Before 2.6.1, librdkafka puts its own nonce in front once more.
         let repeated = nonce.strip_suffix(&self.nonce)?;
         if header != BASE64.encode(&self.first.header)
@@ -191,7 +192,8 @@ mod tests {
             ("biws", ["", CLIENT_NONCE, "x"], false),
             ("eSws", ["", CLIENT_NONCE, SERVER_NONCE], false),
         ] {
-            let (exchange, signed) = (challenged(), format!("c={header},r={}", nonce.concat()));
+            let exchange = challenged();
+            let signed = format!("c={header},r={}", nonce.concat());
             let transcript = format!("{},{},{signed}", exchange.first.bare, exchange.challenge);
             let key = hmac(Mechanism::Sha256, &BASE64.decode(SALTED_PASSWORD).unwrap(), b"Client Key");
             let signature = hmac(Mechanism::Sha256, &exchange.verifier.stored_key, transcript.as_bytes());

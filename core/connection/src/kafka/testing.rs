@@ -93,7 +93,8 @@ impl Broker {
     }
 
     pub(super) fn connect(&mut self, user: &str) -> ConnectionId {
-        let (session, id) = (self.session(user), ConnectionId(self.next_id() as u64));
+        let session = self.session(user);
+        let id = ConnectionId(self.next_id() as u64);
         let settings = Settings { login_timeout: Duration::MAX, ..self.settings };
         let connection = Connection::new(settings, "192.0.2.1".into(), Unlimited, self.now);
         self.connections.insert(id, (connection, session));

@@ -165,7 +165,8 @@ impl<H: Host> Connection<H> {
             self.input = InputState::Refused(Reason::FrameTooLarge);
             return None;
         };
-        let (body, memory) = (body?, self.host.finish_frame());
+        let body = body?;
+        let memory = self.host.finish_frame();
         if body.len() > KEPT_BUFFER_BYTES_MAX {
             self.buffer = BytesMut::from(&self.buffer[..]);
         }
@@ -258,7 +259,8 @@ impl<H: Host> Connection<H> {
 
     /// An ordinary uncompressed request takes about as long to partition as to parse, so it needs no job.
     fn prepare_produce(&mut self, slot: Slot<H::Change>, mut produce: Produce) -> Step {
-        let (routes, bytes) = (self.routes(&produce.topic), slot.bytes);
+        let routes = self.routes(&produce.topic);
+        let bytes = slot.bytes;
         if produce.compression.is_none() && bytes <= ORDINARY_REQUEST_BYTES_MAX {
             match Produced::prepare(&mut produce, &routes) {
                 Ok(produced) => {

@@ -244,7 +244,8 @@ impl Host {
     fn decode_registry(&mut self, snapshot: Option<Bytes>) -> Option<Registry> {
         let mut registry = snapshot.map_or(Ok(Registry::default()), Registry::decode).ok()?;
         let Some(view) = self.log.group(REGISTRY) else { return Some(registry) };
-        let (first, end) = (view.snapshot.index.next(), view.last.index.next());
+        let first = view.snapshot.index.next();
+        let end = view.last.index.next();
         for entry in self.log.entries(REGISTRY, first, end)? {
             registry.apply(entry.data).ok()?;
         }

@@ -509,7 +509,8 @@ impl Host {
         bytes_max: usize,
     ) -> Option<Vec<(Term, Bytes)>> {
         let end = self.group(group)?.applied().next().min(RaftIndex(from.0.saturating_add(READ_ENTRIES_MAX)));
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         for entry in self.log.entries(group, from, end)? {
             bytes += entry.data.len();
             if bytes > bytes_max && !entries.is_empty() {

@@ -122,7 +122,8 @@ impl Host {
         mark: raft::SnapshotMark,
         image: Bytes,
     ) {
-        let (id, checksum) = (self.track_request(purpose), Image::checksum(&image));
+        let id = self.track_request(purpose);
+        let checksum = Image::checksum(&image);
         let mark = raft_log::SnapshotMark { index: mark.index, term: mark.term };
         self.log.save_checksummed_snapshot(id, group, mark, (image, checksum), &mut self.log_actions);
         self.drain_log_actions();
@@ -260,7 +261,8 @@ impl Host {
     pub(super) fn recover_replica(&mut self, group: VnodeId, snapshot: Option<Bytes>) {
         let (Some(slot), Some(view)) = (self.slots.get(&group), self.log.group(group)) else { return };
         debug_assert!(matches!(slot.stage, Stage::Preparing));
-        let (first, end) = (view.snapshot.index.next(), view.last.index.next());
+        let first = view.snapshot.index.next();
+        let end = view.last.index.next();
         let entries = self.log.entries(group, first, end);
         let image = snapshot.map(Image::decode).transpose();
         let (Some(entries), Ok(image)) = (entries, image) else { return self.mark_lost(group) };

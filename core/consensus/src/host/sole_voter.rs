@@ -19,7 +19,8 @@ pub fn directory(
     states: impl Iterator<Item = (VnodeId, Bytes)>,
     salt: u32,
 ) -> Vec<(String, Bytes)> {
-    let (mut registry, mut snapshots) = (Registry::default(), Vec::new());
+    let mut registry = Registry::default();
+    let mut snapshots = Vec::new();
     for (group, encoded) in states {
         let state = ReplicaState::Active { initial_members: Vec::new() };
         registry.set(group, Registration { replica: ReplicaId(1), state });

@@ -12,7 +12,8 @@ fn removed_leader_fails_its_pending_requests() {
     let old = world.await_leader();
     let replica = world.replica(old).unwrap();
     world.partitioned.insert(old);
-    let (proposal, read) = (world.propose_at(old, "never"), world.read_at(old));
+    let proposal = world.propose_at(old, "never");
+    let read = world.read_at(old);
     // The replica still believes that it is the leader when the `Forget` arrives.
     world.deliver(node(1), old, GROUP, &RaftEnvelope::Forget(replica));
     world.run_until_idle();

@@ -65,7 +65,8 @@ impl World {
         let log = storage::raft_log::Config { file_bytes: 4096, files_max: 3, ..config.log.clone() };
         let mut host = Host::new(Config { log, ..config });
         host.start();
-        let (events, machines) = (Vec::new(), SortedMap::new());
+        let events = Vec::new();
+        let machines = SortedMap::new();
         self.nodes.insert(id, Node { host, disk, events, machines, auto_start: true });
         self.drain(id);
     }
@@ -251,7 +252,8 @@ impl World {
 
     pub(super) fn propose_at(&mut self, id: NodeId, text: &str) -> u64 {
         self.counter += 1;
-        let (number, data) = (self.counter, Bytes::from(text.to_owned()));
+        let number = self.counter;
+        let data = Bytes::from(text.to_owned());
         self.with_host(id, |host| host.propose(GROUP, ProposalId(number), data));
         number
     }

@@ -127,7 +127,8 @@ impl Produce {
     /// An uncompressed request without a producer sequence. Computes the checksum.
     #[must_use]
     pub fn new(topic: Option<Bytes>, records: Bytes, count: u32) -> Self {
-        let (compression, crc) = (Compression::None, checksum(&records));
+        let compression = Compression::None;
+        let crc = checksum(&records);
         Self {
             topic,
             records,
@@ -215,7 +216,8 @@ fn fetch_span(fetch: FetchSpan) -> Result<Request, Reason> {
     let [position] = decoded.positions[..] else { return Err(Reason::InvalidCursor) };
     let scan = Some(Scan { span: Some(position.span), until });
     let wait_ms = if until.is_some() { 0 } else { wait_ms };
-    let (cursor, format) = (Some(cursor), FetchFormat::Compressed);
+    let cursor = Some(cursor);
+    let format = FetchFormat::Compressed;
     Ok(Request::Fetch(Fetch {
         topic,
         cursor,
@@ -302,7 +304,8 @@ mod tests {
         let compressed = wire::request::ProduceBatch { flags: 3, ..good.clone() };
         assert_eq!(decode_batch(&compressed).unwrap_err(), Reason::Unsupported);
 
-        let (producer, epoch) = (types::ProducerId(1), types::ProducerEpoch(2));
+        let producer = types::ProducerId(1);
+        let epoch = types::ProducerEpoch(2);
         let sequence = types::ProducerSequence {
             after: None,
             producer,
@@ -330,7 +333,8 @@ mod tests {
     #[test]
     fn validation_errors_go_through_the_admin_check() {
         let create = |password: Option<&'static str>, permission: &'static str| {
-            let (password, permissions) = (password.map(Bytes::from), vec![Some(permission.into())]);
+            let password = password.map(Bytes::from);
+            let permissions = vec![Some(permission.into())];
             Dispatch::from_wire(wire::Request::CreateUser { username: None, password, permissions }).unwrap()
         };
         assert!(matches!(create(Some("p"), "admin"), Dispatch::HashPassword(NewPassword::Create { .. }, _)));

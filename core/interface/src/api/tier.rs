@@ -251,7 +251,8 @@ mod tests {
 
     #[test]
     fn a_store_error_lasts_until_its_operation_succeeds_or_it_expires() {
-        let (mut stats, config) = (TierStats::default(), TierConfig::default());
+        let mut stats = TierStats::default();
+        let config = TierConfig::default();
         let denied = Err(StoreError::new(ErrorKind::Denied, "403"));
         assert!(stats.on_reply(Operation::Put, &denied, at(0)).is_some());
         assert_eq!(stats.on_reply(Operation::Put, &denied, at(1)), None);

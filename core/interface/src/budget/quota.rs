@@ -52,7 +52,8 @@ impl Quotas {
     /// Counts a transfer.
     pub fn record(&mut self, user: &str, bytes: usize, now: Instant) {
         let Some(rate) = self.rate(user) else { return };
-        let (now, cost) = (nanos(now), (bytes as u64).saturating_mul(SECOND_NANOS) / rate);
+        let now = nanos(now);
+        let cost = (bytes as u64).saturating_mul(SECOND_NANOS) / rate;
         if let Some(paid_at) = self.paid_at.get_mut(user) {
             *paid_at = now.max(*paid_at).saturating_add(cost);
             return;

@@ -99,7 +99,8 @@ impl History {
         if to > from {
             self.steps.push(Step { to, by_ms: to.0 - from.0 });
             if self.steps.len() > STEPS_MAX {
-                let (oldest, next) = (self.steps.remove(0), self.steps[0]);
+                let oldest = self.steps.remove(0);
+                let next = self.steps[0];
                 self.steps[0] =
                     Step { to: oldest.to.max(next.to), by_ms: oldest.by_ms.saturating_add(next.by_ms) };
             }

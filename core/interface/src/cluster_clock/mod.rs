@@ -132,7 +132,8 @@ impl ClusterClock {
 
     /// The status after the last [`Self::read`], if the node must be told of it.
     pub fn take_status(&mut self) -> Option<ClockStatus> {
-        let (skew_ms, is_confirmed) = (self.local.saturating_sub(self.offset), self.confirmed);
+        let skew_ms = self.local.saturating_sub(self.offset);
+        let is_confirmed = self.confirmed;
         let is_current = |(skew, confirmed): (i64, bool)| {
             agree(skew, skew_ms) && agree(skew, 0) == agree(skew_ms, 0) && confirmed == is_confirmed
         };
@@ -182,7 +183,8 @@ impl ClusterClock {
             return;
         }
         let offset = |time| offset_of(time, sample.probed_at.plus(round_trip / 2));
-        let (wall, cluster_time) = (offset(sample.wall), sample.cluster_time.map(offset));
+        let wall = offset(sample.wall);
+        let cluster_time = sample.cluster_time.map(offset);
         self.samples.insert(from, PeerClock { received_at: now, wall, cluster_time });
         self.vote_due = Instant(0);
     }
@@ -252,7 +254,8 @@ impl ClusterClock {
     }
 
     fn move_to(&mut self, now: Instant, offset: i64) {
-        let (before, time) = (std::mem::replace(&mut self.offset, offset), time_at(offset, now));
+        let before = std::mem::replace(&mut self.offset, offset);
+        let time = time_at(offset, now);
         let Some(peers) = &self.peers else { return };
         if !std::mem::replace(&mut self.is_resumed, true) {
             let last = self.history.last;

@@ -84,7 +84,8 @@ fn single_node_that_starts_ahead_keeps_ages_and_follows_the_correction_at_once()
 #[test]
 fn long_downtime_counts_only_with_a_majority_and_running_time_always() {
     for (clocks, downtime, counted) in [(&[0][..], 60, 60), (&[0], 50_000, 0), (&[0; 3], 50_000, 50_000)] {
-        let (mut rig, mut seals) = (Rig::new(clocks.len()), Vec::new());
+        let mut rig = Rig::new(clocks.len());
+        let mut seals = Vec::new();
         for _ in 0..200 {
             rig.restart();
             rig.after(downtime, clocks);

@@ -48,7 +48,9 @@ impl ImportedFrames {
 
     fn push(&mut self, records: Bytes, count: u32, span: u32) -> Result<(), MalformedBatch> {
         let import = Some(Box::new(ImportedFrame { base: self.end, span, is_hole: count == 0 }));
-        let (count, crc, encoding) = (count.max(1), crc32fast::hash(&records), Encoding::Kafka);
+        let count = count.max(1);
+        let crc = crc32fast::hash(&records);
+        let encoding = Encoding::Kafka;
         self.end = self.end.checked_add(span.into()).filter(Offset::is_bounded).ok_or(MalformedBatch)?;
         self.count =
             self.count.checked_add(count).filter(|_| self.frames.len() < FRAMES_MAX).ok_or(MalformedBatch)?;

@@ -103,6 +103,7 @@ pub fn original_kafka_checksum(Batch { header, payload }: &Batch) -> u32 {
 }
 
 fn sequence_of(Producer { id, epoch, base_sequence }: Producer) -> Option<ProducerSequence> {
-    let (id, epoch) = (ProducerId(id.try_into().ok()?), ProducerEpoch(epoch.try_into().ok()?));
+    let id = ProducerId(id.try_into().ok()?);
+    let epoch = ProducerEpoch(epoch.try_into().ok()?);
     Some(ProducerSequence::kafka(id, epoch, base_sequence.try_into().ok()?))
 }

@@ -145,7 +145,8 @@ impl Projection {
     }
 
     fn serve(self, batch: &Batch, accepts_zstd: bool, served: &mut Served) -> Result<(), MalformedBatch> {
-        let (header, append_time) = (&batch.header, self.append_time(batch));
+        let header = &batch.header;
+        let append_time = self.append_time(batch);
         let Some(capacity) = self.converted_bytes(batch, accepts_zstd) else {
             let base = (self.base + header.base_offset.0).cast_signed();
             served.parts.extend(batch::serve(&batch.payload, base, append_time)?);

@@ -191,7 +191,8 @@ impl Decoded {
     ///
     /// Ends with an error unless the declared count and the bytes run out together.
     pub fn records(&self) -> impl Iterator<Item = Result<(Offset, Record<'_>), MalformedBatch>> {
-        let (mut spans, mut seen) = (RecordScanner::new(&self.bytes), 0);
+        let mut spans = RecordScanner::new(&self.bytes);
+        let mut seen = 0;
         std::iter::from_fn(move || {
             let offset = (seen < self.count).then(|| self.offset(seen))?;
             seen += 1;

@@ -46,7 +46,8 @@ pub fn partition(
 ) -> Option<(Vec<SubBatch>, Vec<KeySpan>)> {
     let mut keyless =
         request.sequence.map(|sequence| sequence.keyless_position(layout.keyspace, layout.hash));
-    let (mut runs, mut last_span) = (Vec::<Run>::new(), None::<KeySpan>);
+    let mut runs = Vec::<Run>::new();
+    let mut last_span = None::<KeySpan>;
     for record in decoded.records() {
         let (_, record) = record.ok()?;
         let position = layout.position(&record).unwrap_or_else(|| *keyless.get_or_insert_with(&mut rotate));
@@ -85,7 +86,9 @@ impl Records {
         layout: KeyLayout,
         keyless: Position,
     ) -> Result<Self, MalformedBatch> {
-        let (decoded, mut kept, mut count) = (self.decode()?, Vec::new(), 0);
+        let decoded = self.decode()?;
+        let mut kept = Vec::new();
+        let mut count = 0;
         for record in decoded.records() {
             let (_, record) = record?;
             let position = layout.position(&record).unwrap_or(keyless);
@@ -128,7 +131,8 @@ impl<'a> Encoder<'a> {
     /// Joins `parts`, which hold `count` records, and compresses them like the request if that is worthwhile.
     fn encode<'p>(&mut self, parts: impl Iterator<Item = &'p [u8]> + Clone, count: u32) -> Records {
         let len = parts.clone().map(<[u8]>::len).sum();
-        let (mut compressed, mut key_sample) = (None, None);
+        let mut compressed = None;
+        let mut key_sample = None;
         if !self.request.encoding.is_plain() && len >= COMPRESSED_BYTES_MIN {
             self.plain.reserve(len);
             parts.clone().for_each(|part| self.plain.extend_from_slice(part));

@@ -60,7 +60,9 @@ impl Remainder {
         if sparse::is_dense(batch) {
             return BatchSlice::from_batch(segment, batch, from).map(Self::from);
         }
-        let (decoded, mut skipped, mut start) = (Decoded::of_batch(batch)?, 0, 0);
+        let decoded = Decoded::of_batch(batch)?;
+        let mut skipped = 0;
+        let mut start = 0;
         for record in decoded.records() {
             let (offset, record) = record?;
             if offset < from {
@@ -97,7 +99,8 @@ impl Remainder {
     pub fn split_first(self) -> (BatchSlice, Option<Self>) {
         let Self { mut slice, mut offsets } = self;
         let (first, Some(next)) = (slice.first, offsets.get(0)) else { return (slice, None) };
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         for span in RecordScanner::new(&slice.records).flatten() {
             if offsets.get(count) != Some(first.plus(count.into())) {
                 break;
@@ -253,7 +256,9 @@ impl BatchSlice {
     ) -> Result<Selection, MalformedBatch> {
         let decoded = self.decode()?;
         let mut runs: Vec<(Range<usize>, Range<Offset>, u32)> = Vec::new();
-        let (mut kept, mut bytes, mut rest) = (0, 0, self.empty_at(self.end));
+        let mut kept = 0;
+        let mut bytes = 0;
+        let mut rest = self.empty_at(self.end);
         for (seen, record) in (0..).zip(decoded.records()) {
             let (offset, record) = record?;
             if !matches(offset, &record) {
@@ -277,7 +282,8 @@ impl BatchSlice {
     }
 
     fn part(&self, records: Bytes, Range { start: first, end }: Range<Offset>, count: u32) -> Self {
-        let (encoding, append_time) = (Encoding::PLAIN, self.append_time);
+        let encoding = Encoding::PLAIN;
+        let append_time = self.append_time;
         Self { records, encoding, crc: None, uncut: None, expanded_bytes: 0, count, first, end, append_time }
     }
 

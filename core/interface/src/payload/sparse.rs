@@ -98,7 +98,8 @@ impl Offsets {
 
 /// Decodes a frame that is not dense.
 pub(super) fn decode(batch: &Batch) -> Result<Decoded, MalformedBatch> {
-    let (first, span) = (batch.header.base_offset, u64::from(batch.header.record_count));
+    let first = batch.header.base_offset;
+    let span = u64::from(batch.header.record_count);
     let mut deltas = Vec::<u64>::new();
     let bytes = match batch.header.flags.encoding() {
         // Lost records must never pass for removed ones.
@@ -134,7 +135,8 @@ pub(super) fn decoded_len(batch: &Batch) -> usize {
 
 /// The payload of a sparse native frame whose `records` are at these distances from its base offset.
 pub(super) fn encode(deltas: &[u32], records: &[u8]) -> Bytes {
-    let (mut index, mut next) = (BytesMut::new(), 0);
+    let mut index = BytesMut::new();
+    let mut next = 0;
     for delta in deltas {
         index.put_varint((delta - std::mem::replace(&mut next, delta + 1)).into());
     }

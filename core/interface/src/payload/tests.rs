@@ -25,9 +25,11 @@ fn table() -> RouteTable {
 
 /// Encodes records from their keys and value lengths.
 fn request(codec: Compression, records: impl IntoIterator<Item = (Option<u8>, usize)>) -> Records {
-    let (mut out, mut count) = (BytesMut::new(), 0);
+    let mut out = BytesMut::new();
+    let mut count = 0;
     for (key, len) in records {
-        let (key, value) = (key.map(|key| vec![key].into()), vec![b'v'; len].into());
+        let key = key.map(|key| vec![key].into());
+        let value = vec![b'v'; len].into();
         types::record::Record { key, value, timestamp: 0, headers: Vec::new() }.encode(&mut out);
         count += 1;
     }
@@ -71,7 +73,8 @@ proptest! {
 
 #[test]
 fn keyless_requests_rotate_and_are_not_copied() {
-    let (table, keyless) = (table(), request(Compression::Zstd, [(None, 900); 3]));
+    let table = table();
+    let keyless = request(Compression::Zstd, [(None, 900); 3]);
     for turn in 0..10 {
         let [SubBatch { range, records }] = &split(&table, &keyless)[..] else { panic!("it was split") };
         assert_eq!((range.seq.0, records.records.as_ptr()), (turn % 8, keyless.records.as_ptr()));
@@ -105,7 +108,8 @@ fn budget(count: u32, bytes: usize, at_least_one: bool) -> Budget {
 #[test]
 fn slices_have_the_same_records_however_late_they_are_cut() {
     for (codec, is_prompt) in Compression::ALL.into_iter().flat_map(|codec| [(codec, false), (codec, true)]) {
-        let (mut rest, mut slices) = (stored(growing(codec, 0..30), 12), Vec::new());
+        let mut rest = stored(growing(codec, 0..30), 12);
+        let mut slices = Vec::new();
         for first in (2..30).step_by(7) {
             let taken;
             (taken, rest) = rest.take(budget(7, ANY, true)).unwrap();
@@ -113,8 +117,8 @@ fn slices_have_the_same_records_however_late_they_are_cut() {
         }
         assert_eq!((rest.count, rest.first), (0, Offset(40)));
         for (first, slice) in slices {
-            let (expected, sent) =
-                (growing(Compression::None, first..first + 7), slice.into_wire(true).unwrap());
+            let expected = growing(Compression::None, first..first + 7);
+            let sent = slice.into_wire(true).unwrap();
             assert_eq!((sent.count, sent.crc, sent.records), (7, expected.crc, expected.records));
         }
     }
@@ -195,8 +199,8 @@ fn native_readers_get_any_part_of_a_kafka_batch_as_plain_records() {
 #[test]
 fn kafka_batch_may_convert_to_more_than_a_native_batch_can_hold() {
     let records = [(None, limits::BATCH_UNCOMPRESSED_BYTES_MAX); 2];
-    let (slice, plain) =
-        (stored(kafka_request(Codec::Zstd, records), 10), request(Compression::None, records));
+    let slice = stored(kafka_request(Codec::Zstd, records), 10);
+    let plain = request(Compression::None, records);
     assert_eq!([slice.uncompressed_len(), slice.decoded_bytes()], [plain.records.len(); 2]);
     assert!(slice.decompressed() == Ok(plain.records));
 }
@@ -204,7 +208,8 @@ fn kafka_batch_may_convert_to_more_than_a_native_batch_can_hold() {
 #[test]
 fn keys_outside_the_span_of_their_range_belong_to_exactly_one_child() {
     let slice = stored(kafka_request(Codec::None, (0..40).map(|key| (Some(key), 1))), 10);
-    let (span, KeyLayout { keyspace, hash }) = (KeySpan::new(4, 6).unwrap(), layout());
+    let span = KeySpan::new(4, 6).unwrap();
+    let KeyLayout { keyspace, hash } = layout();
     let of_child = |selected| {
         let filter = KeyFilter { selected, stored: span, keyspace, hash };
         slice.clone().select(budget(40, ANY, true), &filter).unwrap().slices

@@ -81,7 +81,8 @@ impl Records {
     pub fn marker(marker: Marker, now: WallTime) -> Self {
         let producer = (marker.producer.0.cast_signed(), marker.epoch.0.try_into().unwrap_or(i16::MAX));
         let records = stored_marker(producer, marker.is_commit, now.0.cast_signed());
-        let (crc, transaction) = (crc32fast::hash(&records), Some(Box::new(TransactionStep::End(marker))));
+        let crc = crc32fast::hash(&records);
+        let transaction = Some(Box::new(TransactionStep::End(marker)));
         Self {
             records,
             encoding: Encoding::Kafka,

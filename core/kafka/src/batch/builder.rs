@@ -51,7 +51,8 @@ impl Builder {
         header.max_timestamp = header.max_timestamp.max(record.timestamp);
 
         let time_delta = record.timestamp.wrapping_sub(header.base_timestamp);
-        let (offset_delta, header_count) = (offset - self.base_offset, record.header_count as i64);
+        let offset_delta = offset - self.base_offset;
+        let header_count = record.header_count as i64;
         let numbers = varint_len(time_delta) + varint_len(offset_delta) + varint_len(header_count);
         let len = 1 + numbers + bytes_len(record.key) + bytes_len(record.value) + record.headers.len();
         put_varint(out, len as i64);

@@ -37,7 +37,9 @@ pub fn import(batches: &mut &[u8], from: u64) -> Result<Vec<Imported>, Error> {
         return Ok(Vec::new());
     }
     let records = Records::within(body, DECOMPRESSED_BYTES_MAX)?;
-    let (mut next, mut native_bytes, mut max_timestamp) = (offsets.start, 0, i64::MIN);
+    let mut next = offsets.start;
+    let mut native_bytes = 0;
+    let mut max_timestamp = i64::MIN;
     for record in records.iter() {
         let record = record?;
         let offset = offsets.start + u64::from(record.offset_delta);
@@ -67,7 +69,8 @@ fn rebuild(records: &Records<'_>, base: i64, from: u64) -> Result<Vec<Imported>,
     let mut wanted = all.skip_while(|(offset, _)| offset.cast_unsigned() < from).peekable();
     let mut rebuilt = Vec::new();
     while let Some(&(first, _)) = wanted.peek() {
-        let (mut builder, mut native_bytes) = (Builder::new(first, 0), 0);
+        let mut builder = Builder::new(first, 0);
+        let mut native_bytes = 0;
         // A record can be a few bytes longer in Kafka's encoding, which has the same limit.
         while let Some((offset, record)) = wanted
             .next_if(|(_, it)| native_bytes == 0 || native_bytes + it.native_len() <= NATIVE_BYTES_MAX / 2)
@@ -89,7 +92,8 @@ fn rebuild(records: &Records<'_>, base: i64, from: u64) -> Result<Vec<Imported>,
 
 /// A delete horizon stays as the base timestamp, to which the records' deltas refer, but loses its flag.
 fn store(base: i64, header: Header, native_bytes: usize, body: &[u8]) -> Imported {
-    let (base, mut stored) = (base.cast_unsigned(), body.to_vec());
+    let base = base.cast_unsigned();
+    let mut stored = body.to_vec();
     let (head, records) = stored.split_at_mut(STORED_HEADER_BYTES);
     head[..MAGIC_AT].copy_from_slice(&(native_bytes as u32).to_be_bytes());
     Header { attributes: header.attributes & (CODEC | APPEND_TIME), producer: None, ..header }

@@ -125,8 +125,11 @@ pub fn validate(mut records: &[u8], produce_version: i16, native_bytes_max: usiz
     require(i64::from(sent.last_offset_delta) + 1 == i64::from(sent.count), Error::Offsets)?;
 
     let max = native_bytes_max.min(NATIVE_BYTES_MAX);
-    let (mut native_bytes, mut value_bytes, mut has_null_key) = (0, 0, false);
-    let (mut min_timestamp, mut max_timestamp) = (i64::MAX, i64::MIN);
+    let mut native_bytes = 0;
+    let mut value_bytes = 0;
+    let mut has_null_key = false;
+    let mut min_timestamp = i64::MAX;
+    let mut max_timestamp = i64::MIN;
     let mut records = Records::within(body, max)?;
     records.header.attributes &= !APPEND_TIME;
     for (index, record) in records.iter().enumerate() {

@@ -75,7 +75,8 @@ impl<'a> Record<'a> {
         let mut record = before_headers(reader)?;
         headers.clear();
         for _ in 0..u32::from_be_bytes(reader.fixed()?) {
-            let (name, value) = (opt_blob(reader)??, opt_blob(reader)??);
+            let name = opt_blob(reader)??;
+            let value = opt_blob(reader)??;
             if name == TOMBSTONE_HEADER && record.value.is_some_and(<[u8]>::is_empty) {
                 record.value = None;
             } else {
@@ -89,7 +90,8 @@ impl<'a> Record<'a> {
 }
 
 fn before_headers<'a>(reader: &mut Reader<'a>) -> Option<Record<'a>> {
-    let (key, value) = (opt_blob(reader)?, blob(reader)?);
+    let key = opt_blob(reader)?;
+    let value = blob(reader)?;
     Some(Record::new(reader.i64()?.max(-1), key, Some(value)))
 }
 

@@ -49,7 +49,8 @@ impl<'a> Records<'a> {
     /// As after Kafka's compaction, it keeps its last offset, and thereby its producer's sequence numbers.
     pub fn retain(&self, deltas: &[u32]) -> Result<Bytes, Error> {
         let mut header = Header { native_bytes: 0, count: 0, max_timestamp: i64::MIN, ..self.header };
-        let (mut reader, mut plain) = (Reader(&self.bytes), Vec::new());
+        let mut reader = Reader(&self.bytes);
+        let mut plain = Vec::new();
         while let Some(&wanted) = deltas.get(header.count as usize) {
             let from = reader.0;
             let record = Record::read(&mut reader, header.base_timestamp).ok_or(Error::Malformed)?;

@@ -17,14 +17,16 @@ fn check(wire: &[u8]) -> Result<Valid, Error> {
 /// Overwrites bytes of a batch, and repairs its length and checksum.
 fn patched(wire: &[u8], at: usize, bytes: &[u8]) -> Vec<u8> {
     let mut wire = [&wire[..at], bytes, wire.get(at + bytes.len()..).unwrap_or_default()].concat();
-    let (len, crc) = (wire.len() as u32 - 12, crc32c::crc32c(&wire[21..]));
+    let len = wire.len() as u32 - 12;
+    let crc = crc32c::crc32c(&wire[21..]);
     wire[8..12].copy_from_slice(&len.to_be_bytes());
     wire[17..21].copy_from_slice(&crc.to_be_bytes());
     wire
 }
 
 fn native(key: Option<&[u8]>, value: &[u8], timestamp: u64, headers: &[(&[u8], &[u8])]) -> Vec<u8> {
-    let (copy, mut out) = (Bytes::copy_from_slice, bytes::BytesMut::new());
+    let copy = Bytes::copy_from_slice;
+    let mut out = bytes::BytesMut::new();
     let headers = headers.iter().map(|(name, value)| native::Header { name: copy(name), value: copy(value) });
     native::Record { key: key.map(copy), value: copy(value), timestamp, headers: headers.collect() }
         .encode(&mut out);
@@ -131,7 +133,8 @@ fn consumers_see_append_times_and_pass_gaps() {
 #[test]
 fn native_records_become_valid_kafka_records() {
     let headers = [(TOMBSTONE_HEADER, &b""[..]), (b"\xff", b"\xff")];
-    let (tombstone, valued) = (native(None, b"", 1 << 63, &headers), native(None, b"v", 5, &headers));
+    let tombstone = native(None, b"", 1 << 63, &headers);
+    let valued = native(None, b"v", 5, &headers);
     let mut scratch = Vec::new();
     let record = Record::from_native(&tombstone, &mut scratch).unwrap();
     assert_eq!((record.value, record.timestamp), (None, -1));

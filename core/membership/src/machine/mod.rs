@@ -113,7 +113,8 @@ impl Membership {
             config.name = name.into();
         }
         let mut rng = SmallRng::seed_from_u64(seed);
-        let (node, address) = (config.node, config.address.clone());
+        let node = config.node;
+        let address = config.address.clone();
         let local = Identity { node, incarnation: config.incarnation, address };
         let codec = PacketCodec { key: config.key, control_plane: config.control_plane };
         Self {

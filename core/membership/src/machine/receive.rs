@@ -115,7 +115,8 @@ impl Membership {
     fn check_sender(&mut self, now: Instant, source: &Identity, out: &mut Vec<Action>) -> bool {
         let claim = self.classify_claim(source);
         let Some(entry) = self.members.get(&source.node) else { return true };
-        let (kept, since) = (entry.identity.clone(), entry.since);
+        let kept = entry.identity.clone();
+        let since = entry.since;
         match claim {
             Claim::Valid => return true,
             Claim::Stale => {}

@@ -41,7 +41,8 @@ fn started() -> Membership {
 #[test]
 fn unauthenticated_packets_are_counted_and_ignored() {
     let mut process = started();
-    let (local, other) = (identity(1, "a1:1", 10), identity(2, "a2:1", 10));
+    let local = identity(1, "a1:1", 10);
+    let other = identity(2, "a2:1", 10);
     let packet = gossip(&other, &local, vec![], 0);
     for key in [Key::from_secret(b"wrong", CONTROL_PLANE), Key::without_secret(CONTROL_PLANE)] {
         assert_eq!(deliver(&mut process, codec(key, CONTROL_PLANE).encode(&packet)), []);
@@ -64,7 +65,8 @@ fn unauthenticated_packets_are_counted_and_ignored() {
 #[test]
 fn replayed_packet_is_ignored() {
     let mut process = started();
-    let (local, other) = (identity(1, "a1:1", 10), identity(2, "a2:1", 10));
+    let local = identity(1, "a1:1", 10);
+    let other = identity(2, "a2:1", 10);
     let bytes = codec(key(), CONTROL_PLANE).encode(&gossip(&other, &local, vec![], 7));
     deliver(&mut process, bytes.clone());
     assert_eq!(deliver(&mut process, bytes), []);
@@ -74,7 +76,8 @@ fn replayed_packet_is_ignored() {
 #[test]
 fn member_table_is_bounded() {
     let mut process = started();
-    let (local, other) = (identity(1, "a1:1", 10), identity(2, "a2:1", 10));
+    let local = identity(1, "a1:1", 10);
+    let other = identity(2, "a2:1", 10);
     for batch in 0..300_u64 {
         let members = (0..10)
             .map(|number| Member::alive(identity(u128::from(100 + batch * 10 + number), "somewhere:1", 1)));
@@ -100,7 +103,8 @@ fn member_table_is_bounded() {
 #[test]
 fn stale_update_is_ignored() {
     let mut process = started();
-    let (local, other) = (identity(1, "a1:1", 10), identity(2, "a2:1", 10));
+    let local = identity(1, "a1:1", 10);
+    let other = identity(2, "a2:1", 10);
     let send_update = |process: &mut Membership, member, sequence| {
         deliver(process, codec(key(), CONTROL_PLANE).encode(&gossip(&other, &local, vec![member], sequence)))
     };

@@ -181,7 +181,8 @@ impl Cluster {
         if let Some((existing, until)) =
             existing.and_then(|existing| Some((existing, existing.active_until(at)?)))
         {
-            let (count, locked_until) = (existing.count, Some(until));
+            let count = existing.count;
+            let locked_until = Some(until);
             return Ok(Reply::FailureRecorded { count, locked_until, locked_now: false });
         }
         let count = existing.map_or(0, |existing| existing.count).saturating_add(1);

@@ -228,7 +228,8 @@ impl Cluster {
         }
         let is_joining = node.state == NodeState::Joining;
         let state = if is_joining { NodeState::Active } else { node.state };
-        let (name, incarnation) = (node.name.clone(), set.incarnation);
+        let name = node.name.clone();
+        let incarnation = set.incarnation;
         let node = Node { name, peer, client, attributes, flags, state, incarnation };
         self.nodes.by_id.insert(set.node, node);
         Ok(if is_joining { self.nodes.bump_revision() } else { Reply::NodesChanged(self.nodes.revision) })
@@ -282,7 +283,9 @@ impl Cluster {
 
     /// Dry-runs a membership command on a copy of the tables that it reads.
     pub fn check_node_change(&self, change: Command) -> Result<(), Refusal> {
-        let (nodes, topology, lease) = (self.nodes.clone(), self.topology.clone(), self.lease);
+        let nodes = self.nodes.clone();
+        let topology = self.topology.clone();
+        let lease = self.lease;
         let mut scratch = Self { nodes, topology, lease, ..Self::new(self.version) };
         scratch.execute(change).map(drop)
     }

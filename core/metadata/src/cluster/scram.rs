@@ -70,9 +70,11 @@ impl Cluster {
     ) -> Result<Reply, Refusal> {
         let name = UserName::new(&user).map_err(|_| Refusal::InvalidUserName)?;
         let old = self.users.get(name.as_str()).map_or(NO_PASSWORD, |row| row.hash.as_str());
-        let (mut hash, mut revokes) = (without_verifiers(old).as_bytes().to_vec(), false);
+        let mut hash = without_verifiers(old).as_bytes().to_vec();
+        let mut revokes = false;
         for mechanism in Mechanism::ALL {
-            let (current, change) = (mechanism.verifier(old), changes.verifiers.get(&mechanism));
+            let current = mechanism.verifier(old);
+            let change = changes.verifiers.get(&mechanism);
             if let (None, Some(None)) = (current, change) {
                 return Err(Refusal::NoSuchUser);
             }

@@ -184,7 +184,8 @@ impl Codec for Topology {
 
     fn decode_from(reader: &mut Reader) -> codec::Result<Self> {
         let (version, next_vnode) = reader.read()?;
-        let (mut ring, mut placements) = (Ring::default(), SortedMap::new());
+        let mut ring = Ring::default();
+        let mut placements = SortedMap::new();
         reader.check_len(..=limits::VNODES_MAX, "the number of vnodes")?;
         for row in reader.rows()? {
             let (vnode, (token, members)) = row?;

@@ -193,7 +193,8 @@ impl Tier {
     /// The nonces.
     #[must_use]
     pub fn capped_list(&self) -> CappedList {
-        let (entries, bytes) = (self.nonces.len(), self.nonces.encoded_len());
+        let entries = self.nonces.len();
+        let bytes = self.nonces.encoded_len();
         CappedList { name: "backup_nonces", entries, entries_max: NONCES_MAX, bytes }
     }
 

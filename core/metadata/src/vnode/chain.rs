@@ -85,7 +85,8 @@ impl<'a> Chain<'a> {
     /// The last link. Its high watermark is the partition's.
     #[must_use]
     pub fn tail(self) -> Link {
-        let (mut newest_first, segments) = (self.newest_first(), &self.tables.segments);
+        let mut newest_first = self.newest_first();
+        let segments = &self.tables.segments;
         let (leaf, row) = newest_first.next().expect("a chain has its leaf");
         if row.parents.is_empty() {
             return leaf;

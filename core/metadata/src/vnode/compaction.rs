@@ -157,7 +157,8 @@ impl Tables {
 
     pub(super) fn compact(&mut self, id: RangeId, step: CompactionStep) -> Result<Reply, Refusal> {
         let range = self.ranges.get(id).ok_or_else(|| self.missing_range(id))?;
-        let (mut state, mut removed) = (range.compaction().clone(), Vec::new());
+        let mut state = range.compaction().clone();
+        let mut removed = Vec::new();
         match step {
             CompactionStep::Stage(seq) => {
                 if state.revision.checked_add(1) != Some(seq.revision()) || seq >= range.next_segment_seq {

@@ -246,7 +246,8 @@ mod tests {
 
     #[test]
     fn groups_survive_a_snapshot_in_a_topic_that_is_neither_listed_nor_restorable() {
-        let (mut vnode, name) = (Vnode::default(), TopicName::coordinator(7));
+        let mut vnode = Vnode::default();
+        let name = TopicName::coordinator(7);
         open(&mut vnode, 1);
         for (member, bytes) in [("a", Some(1)), ("b", Some(2)), ("a", None)] {
             assert_eq!(apply(&mut vnode, &Command::StoreGroup(change(1, member, bytes))), Reply::GroupStored);

@@ -61,7 +61,8 @@ impl Vnode {
         commit: Commit,
         store: impl FnOnce(&mut Self, Commit) -> Result<(), Refusal>,
     ) -> Result<(), Refusal> {
-        let (topic, at) = (commit.topic, commit.at);
+        let topic = commit.topic;
+        let at = commit.at;
         let Ok(group) = GroupName::new(&commit.group) else {
             return store(self, commit);
         };
@@ -95,7 +96,8 @@ impl Vnode {
     /// The deleted offsets that readers at `positions` have yet to pass, in [`UNIT`]s.
     fn expired_ahead(&self, topic: TopicId, positions: impl Iterator<Item = SpanPosition>) -> u64 {
         let Some(row) = self.stored(topic) else { return 0 };
-        let (mut walk, mut total) = (Walk::default(), 0_u128);
+        let mut walk = Walk::default();
+        let mut total = 0_u128;
         let mut add = |at: SpanPosition, end: Offset, range: KeySpan| {
             let offsets = u128::from(end.0.saturating_sub(at.next.0)) * u128::from(UNIT);
             total = total.saturating_add(offsets / u128::from((range.size() / at.span.size()).max(1)));

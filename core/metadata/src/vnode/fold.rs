@@ -32,7 +32,9 @@ impl Segment {
     #[must_use]
     pub fn folding(rows: &[(SegmentSeq, Self)], list: Remote) -> Option<Self> {
         let Self { start, opened_at, .. } = rows.first()?.1;
-        let (mut end, mut byte_size, mut at) = (start, 0_u64, WallTime(0));
+        let mut end = start;
+        let mut byte_size = 0_u64;
+        let mut at = WallTime(0);
         for (_, row) in rows {
             let SegmentState::Sealed(sealed @ Sealed { lost: 0, .. }) = row.state else { return None };
             if row.start != end || !row.is_evicted() || !row.is_uploaded() || row.fold_depth() >= list.depth {

@@ -265,7 +265,8 @@ impl Vnode {
 impl Tables {
     /// Call in id order, which puts a range's ancestors and earlier segments first.
     fn adopt_found(&mut self, id: SegmentId, inventory: &Inventory) -> Option<()> {
-        let (found, holders) = (inventory.best.get(&id)?, inventory.holders.get(&id)?);
+        let found = inventory.best.get(&id)?;
+        let holders = inventory.holders.get(&id)?;
         let is_empty = found.end == found.base;
         if self.is_removed(id.range) {
             return Some(());
@@ -334,7 +335,8 @@ mod tests {
 
     #[test]
     fn stale_source_yields_a_name_to_the_topic_that_has_moved() {
-        let (topology, mut stale) = (merging(), with_splits(0));
+        let topology = merging();
+        let mut stale = with_splits(0);
         for id in [1, 2] {
             stale.begin_deletion(TopicId(id), false).unwrap();
             stale.trash_step(TopicId(id), TrashStep::Enter { undone: 0, at: WallTime(1) }).unwrap();
@@ -363,7 +365,8 @@ mod tests {
 
     /// Rebuilds the `failed` ones of a source and a target as the broker does. Returns their live topics.
     fn recover(pair: [&Vnode; 2], failed: &[usize], in_transit: &[Vnode]) -> Vec<TopicId> {
-        let (topology, mut pair) = (merging(), pair.map(Vnode::clone));
+        let topology = merging();
+        let mut pair = pair.map(Vnode::clone);
         for &side in failed {
             let partner = pair[1 - side].clone();
             pair[side].follow_ring(topology.transfer().unwrap()[side], &topology, Some(&partner), in_transit);
@@ -377,7 +380,9 @@ mod tests {
 
     #[test]
     fn name_goes_to_the_topic_that_the_pending_change_has_moved() {
-        let (id, empty, both) = (TopicId(2), &Vnode::default(), &[0, 1]);
+        let id = TopicId(2);
+        let empty = &Vnode::default();
+        let both = &[0, 1];
         let ring_view = RingView { ring_version: 5, ownership: Ownership::Nothing };
         for source in &[with_splits(0), Vnode { ring_view, ..with_splits(0) }] {
             assert_eq!(recover([source, empty], both, &[with_splits(1), moved_at(id, 5)]), [id]);
@@ -407,7 +412,8 @@ mod tests {
             }
             states
         };
-        let (sources, targets) = (states(TOPIC, TopicId(2)), states(TopicId(2), TOPIC));
+        let sources = states(TOPIC, TopicId(2));
+        let targets = states(TopicId(2), TOPIC);
         let copies = (1..=3).flat_map(|id| [3, 5].map(|at| vec![moved_at(TopicId(id), at)]));
         for in_transit in copies.chain([vec![]]) {
             for pair in sources.iter().flat_map(|source| targets.iter().map(move |target| [source, target])) {
@@ -446,7 +452,8 @@ mod tests {
             stale.follow_ring(id, &topology, Some(&Vnode { ring_view, ..partner }), in_transit);
             stale.leaf_ranges_of(TOPIC).count()
         };
-        let (empty, in_transit) = (Vnode::default, [1, 2, 0].map(with_splits));
+        let empty = Vnode::default;
+        let in_transit = [1, 2, 0].map(with_splits);
         assert_eq!(ranges_after(target, empty(), empty(), &in_transit), 3);
         assert_eq!(ranges_after(source, with_splits(0), empty(), &in_transit), 3);
         assert_eq!(ranges_after(source, with_splits(0), with_splits(2), &in_transit), 0);
@@ -456,7 +463,8 @@ mod tests {
     #[test]
     fn idle_range_gets_a_lost_tail_only_if_a_whole_replica_set_is_gone() {
         for (gone, expected) in [(2, None), (3, Some(Offset(0)))] {
-            let (mut vnode, (best, holders, now)) = (with_splits(0), Default::default());
+            let mut vnode = with_splits(0);
+            let (best, holders, now) = Default::default();
             let inventory = Inventory {
                 best,
                 holders,

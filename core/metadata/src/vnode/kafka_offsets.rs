@@ -277,8 +277,8 @@ impl Vnode {
     }
 
     pub(super) fn commit_offsets(&mut self, commit: &Commit, changes: OffsetChanges) -> Result<(), Refusal> {
-        let (topic, group) =
-            (commit.topic, GroupName::new(&commit.group).map_err(|_| Refusal::InvalidGroup)?);
+        let topic = commit.topic;
+        let group = GroupName::new(&commit.group).map_err(|_| Refusal::InvalidGroup)?;
         // The topic's row lists such a group until `ResetGroup` deletes it.
         let must_stay = self.has_been_reset(topic, &group);
         let skips: Vec<_> = self.skips_since(topic, &group, commit.reset_epoch).map(|(_, to)| to).collect();
@@ -286,8 +286,10 @@ impl Vnode {
         let row = tables.topics.get(topic).ok_or(Refusal::NoSuchTopic)?;
         let deleted_at = row.offset_deletions.last(&group);
         let seen = changes.partitions_seen.max(row.initial_splits.saturating_add(1));
-        let (has_split, mut is_partial) = (!row.is_fixed() && row.partition_count() > seen as usize, false);
-        let (old, order) = (tables.positions.get(topic, &group), changes.order);
+        let has_split = !row.is_fixed() && row.partition_count() > seen as usize;
+        let mut is_partial = false;
+        let old = tables.positions.get(topic, &group);
+        let order = changes.order;
         let epoch = old.and_then(|row| row.kafka.as_ref()).map_or(0, |kafka| kafka.coordinator_epoch);
         let is_import = order.coordinator_epoch == 0 && row.origin.is_some();
         if is_import && epoch > 0 {
@@ -306,7 +308,9 @@ impl Vnode {
         if order.coordinator_epoch < epoch || Some(order) <= deleted_at {
             return Err(Refusal::StaleCommit);
         }
-        let (mut set, mut deleted, mut sent) = (Vec::new(), Vec::new(), Vec::new());
+        let mut set = Vec::new();
+        let mut deleted = Vec::new();
+        let mut sent = Vec::new();
         for (&partition, offset) in &changes.offsets {
             let chain = tables.chain(topic, partition).ok_or(Refusal::InvalidPosition)?;
             if old.map_or(Ok(false), |row| row.supersedes(&changes, partition, chain))? {

@@ -25,7 +25,8 @@ impl Tables {
         nodes: &[NodeId],
         now: WallTime,
     ) -> Option<()> {
-        let (found, range) = (replicas.get(&id)?, self.ranges.get(id.range)?);
+        let found = replicas.get(&id)?;
+        let range = self.ranges.get(id.range)?;
         let state = range.compaction();
         let is_undecided = id.seq.revision() > state.revision || state.staged == Some(id.seq);
         if !is_undecided || !found.is_sealed {
@@ -70,8 +71,8 @@ impl Tables {
         if !range.is_leaf() {
             self.topics.get_mut(id.range.topic)?.count_retired(range.span, added);
         }
-        let (length, at) =
-            (found.end.since(found.base), last.sealed_at().filter(|_| added == 0).unwrap_or(now));
+        let length = found.end.since(found.base);
+        let at = last.sealed_at().filter(|_| added == 0).unwrap_or(now);
         let state = SegmentState::Sealed(Sealed { length, byte_size: found.bytes, lost, at, summary: None });
         run.iter().for_each(|(old, _)| drop(self.segments.remove(*old)));
         self.segments.insert(id, Segment { replicas: nodes.to_vec(), state, remote: None, ..*first });

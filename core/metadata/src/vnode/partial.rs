@@ -31,7 +31,9 @@ impl Vnode {
     /// The partial state with the rows or tombstones of `topics`.
     #[must_use]
     pub fn restricted_to(&self, topics: impl IntoIterator<Item = TopicId>) -> Self {
-        let (migrating, tables, tombstones) = (SortedMap::new(), Tables::default(), SortedMap::new());
+        let migrating = SortedMap::new();
+        let tables = Tables::default();
+        let tombstones = SortedMap::new();
         let mut partial = Self { is_partial: true, migrating, tables, tombstones, ..*self };
         for topic in topics {
             partial.copy_rows(self, topic);
@@ -82,7 +84,8 @@ impl Vnode {
     #[must_use]
     pub fn topics_on(&self, node: NodeId, max: usize) -> SortedSet<TopicId> {
         let prepared = self.tables.ranges.prepared_on(node).map(|range| range.topic);
-        let (mut all, mut topics) = (self.tables.segments.topics_on(node).chain(prepared), SortedSet::new());
+        let mut all = self.tables.segments.topics_on(node).chain(prepared);
+        let mut topics = SortedSet::new();
         while topics.len() < max
             && let Some(topic) = all.next()
         {

@@ -238,7 +238,8 @@ impl Topic {
     /// Divides the partition of which `span` is one half.
     fn divide(&mut self, span: KeySpan) {
         let table = self.table_mut();
-        let (at, number) = (table.overlapping(span).start, table.partitions.len() as u32);
+        let at = table.overlapping(span).start;
+        let number = table.partitions.len() as u32;
         let whole = table.partitions[at];
         let (low, high) = whole.span.split().expect("the partition is wider than the range");
         table.partitions[at].span = low;

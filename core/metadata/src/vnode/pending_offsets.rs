@@ -157,8 +157,8 @@ impl Vnode {
         let Some((transaction, step)) = commit.kafka.as_ref().and_then(|it| it.transaction.clone()) else {
             return self.commit_unless_reset(commit);
         };
-        let (topic, group) =
-            (commit.topic, GroupName::new(&commit.group).map_err(|_| Refusal::InvalidGroup)?);
+        let topic = commit.topic;
+        let group = GroupName::new(&commit.group).map_err(|_| Refusal::InvalidGroup)?;
         self.writable_tables(topic)?.topics.get(topic).ok_or(Refusal::NoSuchTopic)?;
         if let OffsetsStep::Hold(user) = step {
             return self.hold_offsets(commit, group, transaction, user);
@@ -198,13 +198,15 @@ impl Vnode {
     ) -> Result<(), Refusal> {
         let Commit { topic, at, reset_epoch, kafka, .. } = commit;
         let new = Row { changes: *kafka.expect("it names the transaction"), reset_epoch, at, user };
-        let (order, offsets) = (new.changes.order, &new.changes.offsets);
+        let order = new.changes.order;
+        let offsets = &new.changes.offsets;
         if reset_epoch < self.last_reset(topic, &group) {
             return Err(Refusal::GroupReset);
         } else if offsets.keys().any(|partition| self.chain(topic, *partition).is_none()) {
             return Err(Refusal::InvalidPosition);
         }
-        let (positions, pending) = (&self.tables.positions, &mut self.tables.pending_offsets);
+        let positions = &self.tables.positions;
+        let pending = &mut self.tables.pending_offsets;
         let rows = pending.of(topic, Some(&group));
         if new.bytes() > pending.usage.room(&new.user, VNODE_BYTES_MAX)
             || rows.iter().map(|(_, row)| row.bytes()).sum::<usize>() + new.bytes() > GROUP_BYTES_MAX

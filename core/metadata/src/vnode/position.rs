@@ -79,7 +79,8 @@ impl GroupPositions {
             let next = end_of(RangeId { topic, seq: at.range }).filter(|end| *end < at.next)?;
             Some(SpanPosition { next, ..*at })
         };
-        let (mut row, moved) = (self.clone(), self.positions.iter().filter_map(rewind).collect::<Vec<_>>());
+        let mut row = self.clone();
+        let moved = self.positions.iter().filter_map(rewind).collect::<Vec<_>>();
         row.merge(&moved, self.committed_at).expect("the group has committed the same spans before");
         row
     }

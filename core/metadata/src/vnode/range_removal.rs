@@ -19,13 +19,15 @@ impl Tables {
     pub(super) fn remove_ranges(&mut self, topic: TopicId, below: RangeSeq) -> Result<Reply, Refusal> {
         let all = self.topics.get(topic).ok_or(Refusal::NoSuchTopic)?.keyspace.full_span();
         let mut roots: SortedSet<RangeSeq> = self.roots_in(topic, all).map(|root| root.range).collect();
-        let (id, mut steps) = (|seq| RangeId { topic, seq }, 0);
+        let id = |seq| RangeId { topic, seq };
+        let mut steps = 0;
         while steps < STEPS_MAX
             && let Some(root) = roots.pop_first()
         {
             let Some(parents) = self.removable_with(id(root), below).map(<[_]>::to_vec) else { continue };
             let children = self.ranges.children(id(root)).to_vec();
-            let (row, mut until) = (self.topics.get_mut(topic).expect("looked up above"), WallTime(0));
+            let row = self.topics.get_mut(topic).expect("looked up above");
+            let mut until = WallTime(0);
             for seq in parents {
                 let parent = self.ranges.remove_retired(id(seq));
                 row.on_range_removed(seq, &parent);

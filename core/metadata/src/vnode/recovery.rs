@@ -81,7 +81,8 @@ impl Tables {
         }
         let local = replicas.get(&id)?;
         self.recover_partition(id.range, survivor.now);
-        let (topic, range) = (self.topics.get(id.range.topic)?, self.ranges.get(id.range)?);
+        let topic = self.topics.get(id.range.topic)?;
+        let range = self.ranges.get(id.range)?;
         // After a lost split or merge, later ones give their range numbers to other spans.
         let position = local.sample_key.as_ref().map(|key| topic.keyspace.position(topic.key_hash, key));
         if !topic.is_fixed() && position.is_some_and(|position| !range.span.contains(position)) {
@@ -131,7 +132,8 @@ impl Tables {
             remote: None,
         };
         let range = self.ranges.get_mut(id.range)?;
-        let (start, unused) = (range.sealed_end, range.next_segment_seq);
+        let start = range.sealed_end;
+        let unused = range.next_segment_seq;
         range.next_segment_seq = Some(id.seq.next()).filter(|next| next.revision() == 0)?;
         let distance = local.base.0.checked_sub(start.0)?;
         if distance > 0 && self.segments.active(id.range).is_none() {
@@ -142,7 +144,8 @@ impl Tables {
         if let Some((segment, _)) = self.segments.active(id.range) {
             let (length, byte_size) =
                 replicas.get(&segment).map_or((0, 0), |last| (last.end.since(start), last.bytes));
-            let (lost, sealed_at) = (distance.checked_sub(length)?, now);
+            let lost = distance.checked_sub(length)?;
+            let sealed_at = now;
             self.seal_segment(SealSegment {
                 segment,
                 length,

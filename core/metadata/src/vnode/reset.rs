@@ -36,7 +36,8 @@ struct Table {
 impl Resets {
     pub(super) fn capped_list(&self) -> Option<CappedList> {
         let deleted = &self.0.as_ref()?.deleted;
-        let (entries, bytes) = (deleted.len(), deleted.encoded_len());
+        let entries = deleted.len();
+        let bytes = deleted.encoded_len();
         Some(CappedList { name: "deleted_groups", entries, entries_max: DELETED_GROUPS_MAX, bytes })
     }
 
@@ -127,7 +128,9 @@ impl Vnode {
 
     pub(super) fn reset_group(&mut self, mut to: Commit) -> Result<Reply, Refusal> {
         self.narrow(to.topic, &mut to.positions);
-        let (topic, is_deletion, is_partial) = (to.topic, to.positions.is_empty(), self.is_partial);
+        let topic = to.topic;
+        let is_deletion = to.positions.is_empty();
+        let is_partial = self.is_partial;
         let tables = self.writable_tables(topic)?;
         let group = GroupName::new(&to.group).map_err(|_| Refusal::InvalidGroup)?;
         if !is_partial && is_deletion {

@@ -128,7 +128,8 @@ impl Export {
                     prepared: None,
                     // A cut may lie below the clean offset, so compaction starts over.
                     compaction: row.compaction.as_ref().map(|it| {
-                        let (revision, folds) = (it.revision, it.folds);
+                        let revision = it.revision;
+                        let folds = it.folds;
                         super::Compaction { revision, folds, restored_end: sealed_end, ..Default::default() }
                             .into()
                     }),

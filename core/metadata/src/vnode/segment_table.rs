@@ -54,7 +54,8 @@ pub(super) struct Totals {
 
 impl Totals {
     fn of(segment: &Segment) -> Self {
-        let (sealed_bytes, is_remote) = (segment.sealed_bytes().into(), segment.remote.is_some());
+        let sealed_bytes = segment.sealed_bytes().into();
+        let is_remote = segment.remote.is_some();
         Self {
             count: 1,
             active: segment.is_active().into(),

@@ -43,7 +43,8 @@ impl Vnode {
     pub(super) fn skip_record(&mut self, mut skip: SkipRecord) -> Result<Reply, Refusal> {
         self.narrow(skip.topic, std::slice::from_mut(&mut skip.to));
         self.narrow(skip.topic, &mut skip.expected);
-        let (SkipRecord { topic, group, to, expected, at }, is_partial) = (skip, self.is_partial);
+        let SkipRecord { topic, group, to, expected, at } = skip;
+        let is_partial = self.is_partial;
         let has_moved = !within(self.positions(topic, &group), to.span).eq(expected);
         self.writable_tables(topic)?;
         if !is_partial {

@@ -38,7 +38,8 @@ impl Vnode {
     /// The vnode's deleted topics, and each topic's deleted groups and removed ranges.
     #[must_use]
     pub fn capped_lists(&self) -> Vec<CappedList> {
-        let (entries, bytes) = (self.tombstones.len(), self.tombstones.encoded_len());
+        let entries = self.tombstones.len();
+        let bytes = self.tombstones.encoded_len();
         let mut lists =
             vec![CappedList { name: "deleted_topics", entries, entries_max: TOMBSTONES_MAX, bytes }];
         for (_, topic) in self.tables.topics.iter() {

@@ -67,8 +67,10 @@ impl Tables {
         b: RangeId,
         trigger: Trigger,
     ) -> Result<Reply, Refusal> {
-        let (range_a, range_b) = (self.active_range(a)?, self.active_range(b)?);
-        let (span_a, span_b) = (range_a.span, range_b.span);
+        let range_a = self.active_range(a)?;
+        let range_b = self.active_range(b)?;
+        let span_a = range_a.span;
+        let span_b = range_b.span;
         let load_splits = trigger.load_splits_after_merge([range_a.load_splits, range_b.load_splits]);
         if a.topic != b.topic {
             return Err(Refusal::DifferentTopic);

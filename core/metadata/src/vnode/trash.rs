@@ -78,7 +78,8 @@ impl Vnode {
 
     /// The topic with this name, and the trashed ones that had it.
     pub fn topics_named(&self, name: &TopicName) -> impl Iterator<Item = (TopicId, &Topic)> + use<'_> {
-        let (live, name) = (self.topic_by_name(name), name.clone());
+        let live = self.topic_by_name(name);
+        let name = name.clone();
         let trashed = self.trash_from(Some((name.clone(), TopicId(0))));
         live.into_iter().chain(trashed.take_while(move |(_, topic)| topic.name == name))
     }

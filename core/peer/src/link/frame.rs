@@ -54,7 +54,8 @@ pub(super) fn take(buffer: &mut BytesMut, limit: usize) -> Result<Option<Frame>,
         return Ok(None);
     }
     buffer.advance(4);
-    let (stream, kind) = (buffer.get_u32(), buffer.get_u16());
+    let stream = buffer.get_u32();
+    let kind = buffer.get_u16();
     let body = buffer.split_to(length).freeze();
     Ok(Some(Frame { stream, kind, body }))
 }

@@ -86,7 +86,8 @@ impl Handshake {
                 refusal_error(Refusal::Version, format!("the peer {}", types::TOO_OLD))
             }
             HelloError::NoCommonVersion(lowest, highest) => {
-                let (local, remote) = (format_versions(VERSIONS), format_versions((lowest, highest)));
+                let local = format_versions(VERSIONS);
+                let remote = format_versions((lowest, highest));
                 refusal_error(
                     Refusal::Version,
                     format!("peer supports protocol version {remote}, this build {local}"),
@@ -105,7 +106,8 @@ impl Handshake {
 
     /// Runs the checks that do not need an authenticated peer.
     fn validate_hello(&self, remote: &Hello) -> Result<(), Error> {
-        let (local, peer) = (&self.setup.identity, &remote.identity);
+        let local = &self.setup.identity;
+        let peer = &remote.identity;
         let method = self.setup.trust.authentication();
         if remote.authentication != method {
             let detail = format!("peer uses {}, but this node uses {method}", remote.authentication);

@@ -141,7 +141,8 @@ impl Inbox {
 fn start_message(stream: StreamId, kind: u16, body: Bytes) -> Result<(Partial, Bytes), &'static str> {
     let mut reader = Reader::new(body);
     let truncated = "truncated message header";
-    let (total, call) = (reader.u32().map_err(|_| truncated)? as usize, reader.u32().map_err(|_| truncated)?);
+    let total = reader.u32().map_err(|_| truncated)? as usize;
+    let call = reader.u32().map_err(|_| truncated)?;
     let chunk = reader.take(reader.remaining()).expect("taking the remaining bytes cannot fail");
     if total > stream.class().message_bytes_max() {
         return Err("message exceeds the size limit");

@@ -127,7 +127,9 @@ mod tests {
 
     /// Runs `test` with the round trip that `millis` gives for each round and probe size.
     fn passes(test: PathTest, millis: fn(u64, usize) -> u64) -> bool {
-        let (mut path, mut now, mut round) = (Path::new(Instant(0)), Instant(0), 0);
+        let mut path = Path::new(Instant(0));
+        let mut now = Instant(0);
+        let mut round = 0;
         let mut next = Ok(path.start(test, now));
         while let Ok(Some(ConnectionFrame::Probe(bytes))) = next {
             (now, round) = (now.plus(Duration::from_millis(millis(round, bytes))), round + 1);

@@ -193,7 +193,8 @@ fn peer_of_an_older_release_is_refused() {
 #[test]
 fn node_without_a_cluster_connects_under_every_trust_mode() {
     for trust in [Trust::Certificate, Trust::Insecure, setup(1).trust] {
-        let (mut a, mut b) = (setup(1), setup(2));
+        let mut a = setup(1);
+        let mut b = setup(2);
         a.identity.control_plane = None;
         (a.trust, b.trust) = (trust.clone(), trust);
         let mut pair = Pair::new(a, b);
@@ -493,7 +494,8 @@ fn path_is_confirmed_only_if_large_frames_pass_in_both_directions() {
     assert_eq!(pair.events, [[Received::PathConfirmed], [Received::PathConfirmed]]);
 
     for narrow in 0..2 {
-        let (mut pair, mut is_blocked) = (testing(), false);
+        let mut pair = testing();
+        let mut is_blocked = false;
         for now in (0..limits::PEER_IDLE_TIMEOUT_MS + 100).map(after_ms) {
             for from in 0..2 {
                 _ = pair.links[from].tick(now);

@@ -76,7 +76,8 @@ fn isolated_holder_gives_up_at_the_renewal_deadline() {
     let mut holder = LeaseHolder::new(timing(), at(0));
     tick(&mut holder, 0);
     deliver(&mut holder, 0, 0, LeaseReply::Granted(ONE));
-    let (mut attempt, mut lost) = (1, None);
+    let mut attempt = 1;
+    let mut lost = None;
     for now in 1..15 {
         for action in tick(&mut holder, now) {
             match action {

@@ -33,7 +33,8 @@ fn any_domains() -> impl Strategy<Value = Domains> {
 fn best(item: Item, nodes: &[NodeId]) -> NodeId {
     let mut best = nodes[0];
     for &node in nodes {
-        let (node_score, best_score) = (score(item, node), score(item, best));
+        let node_score = score(item, node);
+        let best_score = score(item, best);
         if node_score > best_score || (node_score == best_score && node > best) {
             best = node;
         }
@@ -46,7 +47,8 @@ fn best(item: Item, nodes: &[NodeId]) -> NodeId {
 fn reference_place(item: Item, nodes: &[NodeId], rf: usize, spread: Option<&Domains>) -> Vec<NodeId> {
     let domain = |node: NodeId| spread.map_or_else(|| (None, node.0), |spread| (spread.of(node), 0));
     let all: Vec<NodeId> = nodes.iter().copied().collect::<SortedSet<_>>().into_iter().collect();
-    let (mut remaining, mut chosen) = (all.clone(), Vec::new());
+    let mut remaining = all.clone();
+    let mut chosen = Vec::new();
     while chosen.len() < rf && !remaining.is_empty() {
         let in_domain = |nodes: &[NodeId], target| {
             nodes.iter().copied().filter(|n| domain(*n) == target).collect::<Vec<_>>()

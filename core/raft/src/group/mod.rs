@@ -286,7 +286,8 @@ impl Group {
         let others = self.members.iter().filter(|(member, _)| *member != self.me);
         others.filter_map(|(member, role)| {
             let progress = self.engine.raft.prs().get(member.replica.0)?;
-            let (matched, commit) = (RaftIndex(progress.matched), RaftIndex(progress.committed_index));
+            let matched = RaftIndex(progress.matched);
+            let commit = RaftIndex(progress.committed_index);
             Some(PeerView { member, role, matched, commit, is_active: progress.recent_active })
         })
     }

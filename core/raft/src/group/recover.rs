@@ -83,7 +83,8 @@ fn bootstrap_if_new(config: &Config, recovered: &mut Recovered) -> Result<Option
         return Err(Error::NotAMember(config.node));
     }
     let data = Payload::Bootstrap(Members::bootstrap(&config.voters)).encode().freeze();
-    let (index, term) = (RaftIndex(1), Term(1));
+    let index = RaftIndex(1);
+    let term = Term(1);
     let entry = Entry { index, term, data };
     recovered.hard_state = HardState { term, voted_for: None, commit: index };
     recovered.entries.push(entry.clone());

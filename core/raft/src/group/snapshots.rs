@@ -96,7 +96,8 @@ impl Group {
 
     pub(super) fn maybe_request_snapshot(&mut self, out: &mut Vec<Action>) {
         let AppliedStats { bytes, entries } = self.snapshots.since_last;
-        let (bytes, entries) = (bytes / self.snapshots.stretch, entries / self.snapshots.stretch);
+        let bytes = bytes / self.snapshots.stretch;
+        let entries = entries / self.snapshots.stretch;
         let due = bytes >= self.config.snapshot_bytes || entries >= self.config.snapshot_entries;
         let busy = self.snapshots.saving.is_some()
             || self.snapshots.received.is_some()

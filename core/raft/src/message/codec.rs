@@ -194,7 +194,9 @@ fn entries(reader: &mut Reader, previous: EntryId, latest: Term) -> Result<Vec<E
 
 fn snapshot_chunk(reader: &mut Reader, term: Term) -> Result<Body, Error> {
     let mark = mark(reader)?;
-    let (total, offset, bytes) = (reader.u64()?, reader.u64()?, reader.blob()?);
+    let total = reader.u64()?;
+    let offset = reader.u64()?;
+    let bytes = reader.blob()?;
     let fits = offset.checked_add(bytes.len() as u64).is_some_and(|end| end <= total);
     if total > limits::RAFT_SNAPSHOT_BYTES_MAX as u64 || !fits || bytes.is_empty() {
         return Err(Error::Invalid("a snapshot chunk"));

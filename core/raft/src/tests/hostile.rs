@@ -117,7 +117,8 @@ fn second_leader_in_a_term_stops_the_receiver() {
     let (mut cluster, leader) = Cluster::with_leader(3);
     let other = cluster.others(leader)[0];
     let from = Member { replica: cluster.at(other).group.replica(), node: other };
-    let (to, term) = (cluster.at(leader).group.replica(), cluster.at(leader).group.term());
+    let to = cluster.at(leader).group.replica();
+    let term = cluster.at(leader).group.term();
     cluster.at(leader).step(Event::Receive(Message { from, to, term, body: heartbeat(index(0)) }));
     assert_eq!(cluster.at(leader).group.role(), Role::Stopped);
 }
@@ -127,7 +128,8 @@ fn reply_about_nonexistent_entries_is_dropped() {
     let (mut cluster, leader) = Cluster::with_leader(3);
     let other = cluster.others(leader)[0];
     let from = Member { replica: cluster.at(other).group.replica(), node: other };
-    let (to, term) = (cluster.at(leader).group.replica(), cluster.at(leader).group.term());
+    let to = cluster.at(leader).group.replica();
+    let term = cluster.at(leader).group.term();
     let commit = cluster.at(leader).group.commit();
     for body in [
         Body::Appended { index: index(1000), commit },
@@ -166,12 +168,14 @@ fn pre_vote_commit_index_is_adopted_only_with_its_term() {
         cluster.deliver(leader, to, message);
     }
     cluster.at(follower).write_all();
-    let (known, last) = (cluster.at(follower).group.commit(), cluster.at(follower).stored.entries.last());
+    let known = cluster.at(follower).group.commit();
+    let last = cluster.at(follower).stored.entries.last();
     let last = last.map(|entry| EntryId { index: entry.index, term: entry.term }).unwrap();
     assert!(known < last.index);
     let other = cluster.others(leader)[1];
     let from = Member { replica: cluster.at(other).group.replica(), node: other };
-    let (to, term) = (cluster.at(follower).group.replica(), cluster.at(follower).group.term());
+    let to = cluster.at(follower).group.replica();
+    let term = cluster.at(follower).group.term();
     let body = Body::Vote {
         pre: true,
         transfer: false,

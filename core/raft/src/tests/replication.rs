@@ -188,8 +188,8 @@ fn uncommitted_entry_is_overwritten_by_the_new_leader() {
     cluster.propose(new, 2, "b");
     cluster.isolated.clear();
     cluster.assert_applied(&["b"]);
-    let (old_leader_log, new_leader_log) =
-        (cluster.at(leader).stored.entries.clone(), cluster.at(new).stored.entries.clone());
+    let old_leader_log = cluster.at(leader).stored.entries.clone();
+    let new_leader_log = cluster.at(new).stored.entries.clone();
     assert_eq!(old_leader_log, new_leader_log);
 }
 

@@ -133,7 +133,8 @@ fn failed_snapshot_load_is_retried() {
 fn corrupt_or_foreign_image_is_not_installed() {
     let (mut cluster, leader, follower) = lagging();
     let from = Member { replica: cluster.at(leader).group.replica(), node: leader };
-    let (to, term) = (cluster.at(follower).group.replica(), cluster.at(leader).group.term());
+    let to = cluster.at(follower).group.replica();
+    let term = cluster.at(leader).group.term();
     let Snapshot { mark, image } =
         Snapshot { mark: cluster.at(leader).stored.snapshot, image: cluster.at(leader).image.clone() };
     let mut corrupt = image.to_vec();
@@ -178,14 +179,16 @@ fn received_snapshot_waits_for_the_local_one() {
     cluster.nodes.insert(follower, node);
     // Make the follower apply an entry, which triggers a local snapshot.
     let from = Member { replica: cluster.at(leader).group.replica(), node: leader };
-    let (to, term) = (cluster.at(follower).group.replica(), cluster.at(leader).group.term());
+    let to = cluster.at(follower).group.replica();
+    let term = cluster.at(leader).group.term();
     let send = |body| Event::Receive(Message { from, to, term, body });
     let last = cluster.at(follower).stored.entries.last().unwrap().clone();
     let previous = EntryId { index: last.index, term: last.term };
     let append = Body::Append { previous, commit: last.index, entries: Vec::new() };
     cluster.at(follower).step(send(append));
     assert!(cluster.at(follower).requested_snapshot.is_some());
-    let (mark, bytes) = (cluster.at(leader).stored.snapshot, cluster.at(leader).image.clone());
+    let mark = cluster.at(leader).stored.snapshot;
+    let bytes = cluster.at(leader).image.clone();
     let chunk = Body::SnapshotChunk { mark, total: bytes.len() as u64, offset: 0, bytes };
     cluster.at(follower).step(send(chunk));
     assert!(cluster.at(follower).pending_writes.is_empty());
@@ -198,8 +201,10 @@ fn received_snapshot_waits_for_the_local_one() {
 fn member_does_not_campaign_while_installing_a_snapshot() {
     let (mut cluster, leader, follower) = lagging();
     let from = Member { replica: cluster.at(leader).group.replica(), node: leader };
-    let (to, term) = (cluster.at(follower).group.replica(), cluster.at(leader).group.term());
-    let (mark, bytes) = (cluster.at(leader).stored.snapshot, cluster.at(leader).image.clone());
+    let to = cluster.at(follower).group.replica();
+    let term = cluster.at(leader).group.term();
+    let mark = cluster.at(leader).stored.snapshot;
+    let bytes = cluster.at(leader).image.clone();
     let chunk = Body::SnapshotChunk { mark, total: bytes.len() as u64, offset: 0, bytes };
     for body in [chunk, Body::TimeoutNow] {
         cluster.at(follower).step(Event::Receive(Message { from, to, term, body }));

@@ -142,7 +142,8 @@ impl World {
             return;
         }
         self.local_synced += 1;
-        let (mut out, end) = (Vec::new(), self.ends[self.local_synced - 1]);
+        let mut out = Vec::new();
+        let end = self.ends[self.local_synced - 1];
         self.primary.on_local_synced(self.now, end, &mut out);
         self.perform(out);
     }
@@ -259,7 +260,8 @@ impl World {
 
     fn tick(&mut self) {
         self.now = self.now.plus(Duration::from_millis(60));
-        let (mut out, was_idle) = (Vec::new(), self.primary.is_idle());
+        let mut out = Vec::new();
+        let was_idle = self.primary.is_idle();
         self.primary.tick(self.now, &mut out);
         if was_idle {
             // A real node skips ticks while the primary is idle.
@@ -529,7 +531,8 @@ fn lag_starts_when_follower_misses_a_commit() {
     world.deliver_request(1, 0);
     world.sync(1);
     world.deliver_reply(1);
-    let (now, later) = (world.now, world.now.plus(second));
+    let now = world.now;
+    let later = world.now.plus(second);
     world.primary.tick(now, &mut Vec::new());
     assert!(world.primary.status(later).follower_lag >= second);
     assert_eq!(world.primary.lagging_followers(later, second, u64::MAX).collect::<Vec<_>>(), [1]);

@@ -101,9 +101,11 @@ fn torn_replica_counts_only_once_all_have_replied() {
 
 #[test]
 fn torn_tail_is_lossy_if_it_forms_a_quorum_with_an_absent_or_lost_replica() {
-    let (torn, intact) = (FenceReply::Torn(status(7, Health::Open)), ends_at(7));
+    let torn = FenceReply::Torn(status(7, Health::Open));
+    let intact = ends_at(7);
     let is_lossy = |replies: &[FenceReply]| {
-        let (mut sealer, mut last) = (sealer(replies.len()).wait_for_all(), Vec::new());
+        let mut sealer = sealer(replies.len()).wait_for_all();
+        let mut last = Vec::new();
         sealer.accept_loss();
         for (replica, reply) in replies.iter().enumerate() {
             last = sealer.on_reply(1, node(replica), *reply);
@@ -144,7 +146,8 @@ fn torn_replica_is_backfilled_and_fenced_again_before_any_wait() {
 #[test]
 fn power_loss_that_tears_every_replica_is_no_data_loss() {
     for n in 1..=5 {
-        let (mut sealer, mut last) = (sealer(n), Vec::new());
+        let mut sealer = sealer(n);
+        let mut last = Vec::new();
         for replica in 0..n {
             last = sealer.on_reply(1, node(replica), FenceReply::Torn(status(7, Health::Open)));
         }
@@ -427,7 +430,8 @@ impl World {
         let Some(disk) = &mut self.disks[replica] else { return };
         if disk.end < self.appended_end && !disk.rebuilding {
             let at = disk.end;
-            let (accepted, end) = (disk.try_append(1, at), disk.end);
+            let accepted = disk.try_append(1, at);
+            let end = disk.end;
             if accepted && !self.one_in(4) {
                 self.matched[replica] = self.matched[replica].max(end);
             }
@@ -537,7 +541,8 @@ impl World {
     fn backfill(&mut self, from: usize, to: usize, end: u64, epoch: u64) -> BackfillResult {
         loop {
             let source = self.disks[from].filter(|disk| self.up[from] && !disk.quarantined);
-            let (fails, stops) = (self.one_in(12), self.one_in(12));
+            let fails = self.one_in(12);
+            let stops = self.one_in(12);
             let Some(disk) = self.disks[to].as_mut().filter(|_| self.up[to] && !fails) else {
                 return BackfillResult::TargetFailed;
             };

@@ -30,7 +30,8 @@ impl Job {
     /// Returns `None` if the job touches files directly in the data directory or, unless `may_change_open` is
     /// set, modifies a file it did not open.
     fn resources(&self, may_change_open: bool) -> Option<SortedSet<Resource>> {
-        let (mut touched, mut opened) = (SortedSet::new(), SortedSet::new());
+        let mut touched = SortedSet::new();
+        let mut opened = SortedSet::new();
         for step in &self.steps {
             match step {
                 Step::SyncDir(None) => {}

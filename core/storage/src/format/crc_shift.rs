@@ -10,7 +10,9 @@ const ONE: u32 = 1 << 31;
 
 /// `POWERS[byte_index][digit]` is `x^(8 · digit · 256^byte_index)`.
 static POWERS: [[u32; 256]; 8] = {
-    let (mut powers, mut step, mut byte_index) = ([[ONE; 256]; 8], ONE >> 8, 0);
+    let mut powers = [[ONE; 256]; 8];
+    let mut step = ONE >> 8;
+    let mut byte_index = 0;
     while byte_index < powers.len() {
         let mut digit = 1;
         while digit < 256 {
@@ -25,9 +27,11 @@ static POWERS: [[u32; 256]; 8] = {
 
 /// The standard bytewise CRC table: the contribution of a value's low byte after multiplying by `x^8`.
 static CARRIES: [u32; 256] = {
-    let (mut carries, mut byte) = ([0; 256], 0_u32);
+    let mut carries = [0; 256];
+    let mut byte = 0_u32;
     while byte < 256 {
-        let (mut carry, mut bit) = (byte, 0);
+        let mut carry = byte;
+        let mut bit = 0;
         while bit < 8 {
             carry = carry >> 1 ^ POLYNOMIAL & (carry & 1).wrapping_neg();
             bit += 1;
@@ -40,7 +44,8 @@ static CARRIES: [u32; 256] = {
 
 /// Multiplies `crc` by `x^(8 · len)` modulo the polynomial.
 pub(super) fn shift(mut crc: u32, len: u64) -> u32 {
-    let (mut digits, mut byte_index) = (len, 0);
+    let mut digits = len;
+    let mut byte_index = 0;
     while digits > 0 {
         crc = multiply(crc, POWERS[byte_index][(digits & 0xFF) as usize]);
         (digits, byte_index) = (digits >> 8, byte_index + 1);
@@ -53,7 +58,8 @@ pub(super) fn shift(mut crc: u32, len: u64) -> u32 {
 const fn multiply(a: u32, b: u32) -> u32 {
     // The upper half has `x^0` to `x^31`, the lower one the rest.
     let product = carryless(a, b) << 1;
-    let (mut excess, mut byte) = (product as u32, 0);
+    let mut excess = product as u32;
+    let mut byte = 0;
     while byte < 4 {
         excess = excess >> 8 ^ CARRIES[(excess & 0xFF) as usize];
         byte += 1;
@@ -65,9 +71,11 @@ const fn multiply(a: u32, b: u32) -> u32 {
 /// bit of both factors, so carries never reach a significant bit.
 const fn carryless(a: u32, b: u32) -> u64 {
     const LANE_MASK: u64 = 0x1111_1111_1111_1111;
-    let (mut product, mut lane) = (0, 0);
+    let mut product = 0;
+    let mut lane = 0;
     while lane < 4 {
-        let (mut sum, mut lane_a) = (0, 0);
+        let mut sum = 0;
+        let mut lane_a = 0;
         while lane_a < 4 {
             let lane_b = (4 + lane - lane_a) % 4;
             sum ^= (a as u64 & LANE_MASK << lane_a) * (b as u64 & LANE_MASK << lane_b);

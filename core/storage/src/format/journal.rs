@@ -238,8 +238,8 @@ mod tests {
     fn zeroed_truncated_and_corrupt_headers_are_rejected() {
         assert_eq!(FileHeader::decode(&[0; FILE_HEADER_BYTES]), None);
         assert_eq!(Header::decode(&[0; HEADER_BYTES], FILE_HEADER, 0), None);
-        let (file, record) =
-            (FILE_HEADER.encode(), header(3).encode(FILE_HEADER, 2048, &[Bytes::from_static(b"abc")]));
+        let file = FILE_HEADER.encode();
+        let record = header(3).encode(FILE_HEADER, 2048, &[Bytes::from_static(b"abc")]);
         for len in 0..FILE_HEADER_BYTES {
             assert_eq!(FileHeader::decode(&file[..len]), None);
         }

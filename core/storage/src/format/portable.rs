@@ -42,13 +42,15 @@ pub fn decode(mut frames: Bytes, seed: Seed) -> Option<Vec<Batch>> {
 #[must_use]
 pub fn salvage(frames: &Bytes, seed: Seed, mut offsets: Range<Offset>) -> Vec<Batch> {
     let header_at = |at: usize| Header::decode_shared(frames.get(at..at + SHARED_BYTES)?, seed).ok();
-    let (mut batches, mut at) = (Vec::new(), 0);
+    let mut batches = Vec::new();
+    let mut at = 0;
     while at < frames.len() {
         let Some(header) = header_at(at) else {
             at += 1;
             continue;
         };
-        let (start, end) = (at + SHARED_BYTES, at + SHARED_BYTES + header.payload_len as usize);
+        let start = at + SHARED_BYTES;
+        let end = at + SHARED_BYTES + header.payload_len as usize;
         let batch = Batch { header, payload: frames.slice(start..end.min(frames.len())) };
         let is_intact = batch.is_intact(seed);
         // A payload can imitate a frame, so search it only if bytes may have been cut out of it.
@@ -96,7 +98,9 @@ mod tests {
         let frames = encode(&batches, seed);
         let found = |parts: &[&[u8]]| salvage(&parts.concat().into(), seed, Offset(0)..Offset(8));
         for at in 0..frames.len() {
-            let (before, after, hit) = (&frames[..at], &frames[at + 1..], at / len(&batches[0]));
+            let before = &frames[..at];
+            let after = &frames[at + 1..];
+            let hit = at / len(&batches[0]);
             let others = [&batches[..hit], &batches[hit + 1..]].concat();
             assert_eq!(found(&[before, &[!frames[at]], after]), others, "byte {at} is flipped");
             assert_eq!(found(&[before, after]), others, "byte {at} is removed");

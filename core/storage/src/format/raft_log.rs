@@ -260,9 +260,11 @@ pub fn payload_is_intact(identity: FileIdentity, at: u64, header: &Header, paylo
 
 /// Corrects each header and payload of a file that has one damaged byte. Returns the positions.
 pub fn correct(identity: FileIdentity, file: &mut [u8]) -> Vec<usize> {
-    let (mut at, mut corrected) = (0, Vec::new());
+    let mut at = 0;
+    let mut corrected = Vec::new();
     while let Some(mut bytes) = file.get(at..).and_then(<[u8]>::first_chunk::<HEADER_BYTES>).copied() {
-        let (start, position) = (at + HEADER_BYTES, at as u64);
+        let start = at + HEADER_BYTES;
+        let position = at as u64;
         let in_header = correct_header(&mut bytes, |fields| crc(identity, position, fields));
         let Ok(header) = decode_header(identity, position, &bytes) else {
             at += 1 + memchr::memmem::find(&file[at + 1..], &MAGIC).unwrap_or(file.len());

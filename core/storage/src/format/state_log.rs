@@ -329,7 +329,8 @@ mod tests {
     #[test]
     fn damage_loses_nothing_in_one_file_and_is_reported_in_both() {
         for bit in 0..(GOLDEN.len() - 1) * 8 {
-            let (mut flipped, mut zeroed) = (GOLDEN.to_vec(), GOLDEN.to_vec());
+            let mut flipped = GOLDEN.to_vec();
+            let mut zeroed = GOLDEN.to_vec();
             flipped[bit / 8] ^= 1 << (bit % 8);
             zeroed[bit / 8..].fill(0);
             for damaged in [&flipped[..], &zeroed[..], &GOLDEN[..bit / 8]] {

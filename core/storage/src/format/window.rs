@@ -24,7 +24,9 @@ impl Window {
     /// Checksums the payloads in `data`, which starts `payload_left` bytes before the end of a frame.
     #[must_use]
     pub fn checksummed(data: Bytes, payload_left: usize) -> Self {
-        let (mut checksums, mut start, mut len) = (Vec::new(), 0, payload_left);
+        let mut checksums = Vec::new();
+        let mut start = 0;
+        let mut len = payload_left;
         loop {
             let end = start + len.min(data.len() - start);
             checksums.push((start..end, crc32fast::hash(&data[start..end])));
@@ -76,7 +78,8 @@ mod tests {
         let data = Bytes::from([&b"end"[..], &header(5), b"whole", &header(u32::MAX), b"start"].concat());
         let window = Window::checksummed(data.clone(), 3);
         assert_eq!(window.clone().take(2, 0).1, crc32fast::hash(b"en"), "other bytes have no checksum yet");
-        let (mut erased, mut crc) = (Window { data: vec![0; data.len()].into(), ..window }, 0);
+        let mut erased = Window { data: vec![0; data.len()].into(), ..window };
+        let mut crc = 0;
         for len in [3, 5, 5] {
             crc = erased.take(len, crc).1;
             erased.advance(HEADER_BYTES);

@@ -14,7 +14,8 @@ pub fn fresh_directory(
     mark: SnapshotMark,
     salt: u32,
 ) -> Vec<(String, Bytes)> {
-    let (identity, SnapshotMark { index, term }) = (FileIdentity { sequence: 1, salt }, mark);
+    let identity = FileIdentity { sequence: 1, salt };
+    let SnapshotMark { index, term } = mark;
     let update = Update {
         term,
         voted_for: None,
@@ -29,7 +30,8 @@ pub fn fresh_directory(
         let durable_before = LogPosition { file: identity.sequence, at: at as u64 };
         RecordContext { identity, at: at as u64, serial, group, group_serial: 1, durable_before }
     };
-    let (mut files, mut log) = (Vec::new(), BytesMut::new());
+    let mut files = Vec::new();
+    let mut log = BytesMut::new();
     for (serial, (group, payload)) in (1..).zip(snapshots) {
         raft_log::encode_update(context(log.len(), serial, *group), &update, &mut log);
         let header = raft_snapshot::encode_header(Id { group: *group, index, term }, payload);

@@ -107,7 +107,8 @@ impl RaftLog {
         }
         let oldest = files.oldest();
         let pinning: Vec<VnodeId> = files.groups_pinning_oldest().collect();
-        let (mut rewritten_bytes, mut awaits_confirmation) = (0, false);
+        let mut rewritten_bytes = 0;
+        let mut awaits_confirmation = false;
         for id in pinning {
             let Some(group) = self.groups.get_mut(&id).filter(|group| group.status == Status::Intact) else {
                 continue;
@@ -122,7 +123,8 @@ impl RaftLog {
             }
             rewritten_bytes += group.live_bytes().max(1);
             group.serial += 1;
-            let (group_serial, body) = (group.serial, Body::Update(group.rewrite()));
+            let group_serial = group.serial;
+            let body = Body::Update(group.rewrite());
             self.pending.push(PendingRecord { waiter: None, group: id, group_serial, body });
         }
         // Groups that were already rewritten release the file once a later record confirms their flush.

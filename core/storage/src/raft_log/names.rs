@@ -75,7 +75,8 @@ mod tests {
     fn names_round_trip_and_others_are_foreign() {
         let identity = FileIdentity { sequence: 12, salt: 0xab };
         assert_eq!(parse(log_file(identity).name.as_str()), FileKind::Log(identity));
-        let (group, index) = (VnodeId(3), RaftIndex(u64::MAX));
+        let group = VnodeId(3);
+        let index = RaftIndex(u64::MAX);
         assert_eq!(parse(snapshot(group, index).name.as_str()), FileKind::Snapshot(group, index));
         assert_eq!(parse(temp_snapshot(group, index).name.as_str()), FileKind::TempSnapshot(group, index));
         for foreign in [

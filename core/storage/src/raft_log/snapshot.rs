@@ -94,8 +94,8 @@ impl RaftLog {
         steps.push(Step::Sync(save.file));
         save.at = end;
         if end == save.data.len() {
-            let (from, to) =
-                (names::temp_snapshot(group, save.mark.index), names::snapshot(group, save.mark.index));
+            let from = names::temp_snapshot(group, save.mark.index);
+            let to = names::snapshot(group, save.mark.index);
             steps.extend([Step::Close(save.file), Step::Rename { from, to }]);
             save.dir_sync_step = Some(steps.len());
             steps.push(Step::SyncDir(None));
@@ -257,7 +257,8 @@ impl RaftLog {
         out: &mut Vec<Action>,
     ) -> Option<Bytes> {
         let (at, bytes) = raft_snapshot::correct_bit(id, bytes)?;
-        let (position, data) = (at as u64, vec![bytes.slice(at..=at)]);
+        let position = at as u64;
+        let data = vec![bytes.slice(at..=at)];
         self.submit(Task::BestEffort, vec![Step::Write { file, at: position, data }, Step::Sync(file)], out);
         out.push(Action::LogEvent(LogEvent::SnapshotCorrected { group: id.group, position }));
         Some(bytes.slice(raft_snapshot::HEADER_BYTES..))

@@ -99,7 +99,8 @@ impl<'a, R: FnMut(u64, &mut [u8])> Salvage<'a, R> {
         }
         let meta = replica.meta;
         let mut synced_watermark = meta.map_or(0, |meta| meta.durable_position);
-        let (mut len, mut patches) = (file_len, Vec::new());
+        let mut len = file_len;
+        let mut patches = Vec::new();
         if meta.is_some_and(|meta| meta.sealed_at.is_some()) {
             len = len.min(synced_watermark);
         } else {
@@ -113,7 +114,8 @@ impl<'a, R: FnMut(u64, &mut [u8])> Salvage<'a, R> {
                 }
             }
         }
-        let (window, next) = (Bytes::new(), replica.base);
+        let window = Bytes::new();
+        let next = replica.base;
         Self {
             replica,
             read,
@@ -137,7 +139,8 @@ impl<'a, R: FnMut(u64, &mut [u8])> Salvage<'a, R> {
             let mut window = vec![0; (end - at) as usize];
             (self.read)(at, &mut window);
             for Patch { position, bytes } in &self.patches {
-                let (from, to) = (at.max(*position), end.min(position + bytes.len() as u64));
+                let from = at.max(*position);
+                let to = end.min(position + bytes.len() as u64);
                 if from < to {
                     let span = |origin: u64| (from - origin) as usize..(to - origin) as usize;
                     window[span(at)].copy_from_slice(&bytes[span(*position)]);
@@ -222,7 +225,8 @@ impl<R: FnMut(u64, &mut [u8])> Iterator for Salvage<'_, R> {
         if self.done {
             return None;
         }
-        let (mut from, mut offset) = (self.position, self.next);
+        let mut from = self.position;
+        let mut offset = self.next;
         while let Some((at, header)) = self.find_header(from) {
             (from, offset) = (at + header.frame_len(), header.end_offset());
             let mut payload = self.bytes_at(at + HEADER_BYTES as u64, header.payload_len as usize);

@@ -30,7 +30,8 @@ pub fn rebuild_meta(
     // The checkpoint describes the log file alone. Startup replays the journal.
     let no_journal = Journal::default();
     let mut log = Salvage::new(Replica { meta: Some(meta), ..replica }, &no_journal, file_len, read);
-    let (mut intact_bytes, mut last_append) = (0, WallTime::default());
+    let mut intact_bytes = 0;
+    let mut last_append = WallTime::default();
     while let Some(item) = log.next() {
         if let Item::Batch(batch) = item {
             (meta.durable_end, meta.durable_position) = (log.next, log.position);
@@ -55,7 +56,8 @@ pub fn rebuild_meta(
 
 /// The nonce under which most frames decode. Journal replay needs the original one, so that is preferred.
 fn find_nonce(mut log: Salvage<'_, impl FnMut(u64, &mut [u8])>, journaled: &[Nonce]) -> Nonce {
-    let (seed, mut votes) = (Seed::of(log.replica.segment), SortedMap::<Nonce, usize>::new());
+    let seed = Seed::of(log.replica.segment);
+    let mut votes = SortedMap::<Nonce, usize>::new();
     for _ in 0..VOTES_MAX {
         let Some(Item::Batch(batch)) = log.find(|item| matches!(item, Item::Batch(_))) else { break };
         let frame = log.bytes_at(log.position - batch.header.frame_len(), HEADER_BYTES);

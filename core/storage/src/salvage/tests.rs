@@ -54,7 +54,8 @@ fn salvage(meta: Option<Meta>, journal: &Journal, log: &[u8]) -> Vec<String> {
 #[test]
 fn any_flipped_byte_or_truncation_gives_the_exact_gap() {
     for at in 0..3 * FRAME {
-        let (mut log, n) = (log(FRAME, [0; 3]), at / FRAME);
+        let mut log = log(FRAME, [0; 3]);
+        let n = at / FRAME;
         log[at] ^= 1;
         let mut expected = ["0", "2", "4"].map(String::from);
         expected[n] = format!("{}..{} at {:?}", 2 * n, 2 * n + 2, n * FRAME..(n + 1) * FRAME);
@@ -107,7 +108,9 @@ fn rebuilt_meta_reads_the_log_and_claims_only_a_recorded_end() {
         assert_eq!(meta.end_unknown, meta.sealed_at.is_none());
         (meta.sealed_at.is_some(), meta.quarantined.is_some(), salvage(Some(meta), journal, log).join(","))
     };
-    let (mut log, mut journal, seal) = (log(FRAME, [0; 3]), Journal::default(), Some((Offset(6), 300)));
+    let mut log = log(FRAME, [0; 3]);
+    let mut journal = Journal::default();
+    let seal = Some((Offset(6), 300));
     assert_eq!(rebuild(seal, &journal, &log), (true, false, "0,2,4".into()));
     assert_eq!(rebuild(seal, &journal, &log[..250]), (true, true, "0,2,4..6 at 200..300".into()));
     assert_eq!(rebuild(Some((Offset(2), 100)), &journal, &log), (false, true, "0,2,4".into()));

@@ -337,7 +337,8 @@ impl ResyncSearch {
             let fits =
                 durable_before <= position && header.frame_len() <= self.limit.saturating_sub(position);
             if header.base_offset > self.after && header.end_offset() <= self.end && fits {
-                let (offset, time) = (header.base_offset, header.append_time);
+                let offset = header.base_offset;
+                let time = header.append_time;
                 return Some(Entry { offset, time, position });
             }
         }

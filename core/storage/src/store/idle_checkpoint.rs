@@ -86,7 +86,8 @@ impl SharedState {
 impl Store {
     /// Writes some deferred files at once, or all checkpoints if the next process cannot rely on the state log.
     pub(super) fn checkpoint_now(&mut self) {
-        let (has_log, deferred) = (self.shared.may_defer_meta(), self.shared.checkpoints.deferred.len());
+        let has_log = self.shared.may_defer_meta();
+        let deferred = self.shared.checkpoints.deferred.len();
         (0..if has_log { deferred.min(AT_SHUTDOWN) } else { deferred })
             .for_each(|_| self.write_next_deferred());
         if has_log {
@@ -131,7 +132,8 @@ impl Store {
 
     /// Handles a completed write of `meta`. A failure is harmless.
     pub(super) fn on_checkpoint_completed(&mut self, meta: Meta, result: &Result<Output, disk::Error>) {
-        let (shared, segment) = (&mut self.shared, meta.segment);
+        let shared = &mut self.shared;
+        let segment = meta.segment;
         shared.checkpoints.in_flight -= 1;
         match result {
             Ok(_) => shared.on_meta_written(meta),

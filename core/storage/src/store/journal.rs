@@ -192,8 +192,8 @@ impl Journal {
             self.rotate(&mut steps, salt);
         }
         let slot = &mut self.slots[self.current];
-        let (file, file_header) =
-            (slot.file.expect("a ready journal has its files"), slot.file_header.expect("in use"));
+        let file = slot.file.expect("a ready journal has its files");
+        let file_header = slot.file_header.expect("in use");
         let mut data = Vec::with_capacity(records.len() * 2);
         let mut at = self.at;
         for record in records {

@@ -132,7 +132,8 @@ impl Replica {
             }
             return Err(Error::EndOfData { end });
         }
-        let (rest, mut bytes) = (&self.batches[self.index_of(from)..], 0);
+        let rest = &self.batches[self.index_of(from)..];
+        let mut bytes = 0;
         let fitting = rest.iter().take_while(|batch| {
             bytes += batch.header.frame_len();
             bytes <= bytes_max as u64
@@ -166,7 +167,8 @@ impl Replica {
             return Err(Error::CannotSeal { end: before.end });
         }
         self.batches.truncate(kept);
-        let (bytes, last_append) = (frame_bytes(&self.batches), before.last_append.max(Some(at)));
+        let bytes = frame_bytes(&self.batches);
+        let last_append = before.last_append.max(Some(at));
         self.extent = Extent { end, bytes, last_append, rebuilding: false, state: State::Sealed, ..before };
         self.is_sealed = true;
         Ok(Reply::Sealed(self.extent))

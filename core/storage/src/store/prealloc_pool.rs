@@ -167,7 +167,9 @@ impl Store {
         }
         let mut steps = Vec::with_capacity(4);
         if shared.prealloc.partial.is_none() {
-            let (dir, name, file) = (shared.recycle_dir(), shared.new_recycled_name(), shared.new_file());
+            let dir = shared.recycle_dir();
+            let name = shared.new_recycled_name();
+            let file = shared.new_file();
             shared.submit(JobOwner::BestEffort, vec![Step::CreateDir(dir.clone()), Step::SyncDir(None)]);
             steps.push(Step::Create { file, path: Path { dir: Some(dir), name: name.clone() } });
             shared.prealloc.partial = Some(PartialFile { name, file, at: 0 });

@@ -84,8 +84,8 @@ impl SharedState {
             return self.submit(owner, vec![Step::Remove(path)]);
         }
         // Truncate at a block boundary, or the disk would have to rewrite the partial block.
-        let (file, len) =
-            (self.new_file(), truncation.remaining - truncation.remaining % self.config.block_bytes);
+        let file = self.new_file();
+        let len = truncation.remaining - truncation.remaining % self.config.block_bytes;
         self.submit(owner, vec![Step::Open { file, path }, Step::Truncate { file, len }]);
         self.submit(JobOwner::BestEffort, vec![Step::Close(file)]);
     }

@@ -200,10 +200,12 @@ impl SharedState {
         if !self.state_log.is_complete {
             return;
         }
-        let (mut steps, salt) = (Vec::new(), self.new_salt());
+        let mut steps = Vec::new();
+        let salt = self.new_salt();
         let files = self.state_log.files.unwrap_or_else(|| self.open_state_files(&mut steps));
         let log = &mut self.state_log;
-        let (ordered, capacity) = ([files[log.worse], files[1 - log.worse]], log.capacity);
+        let ordered = [files[log.worse], files[1 - log.worse]];
+        let capacity = log.capacity;
         let mut second_file_step = None;
         if log.submitted > 0 && log.submitted + log.changed.len() as u64 <= capacity {
             log.append_steps(ordered, &mut steps);
@@ -213,14 +215,16 @@ impl SharedState {
         }
         (log.changed, log.due) = (SortedSet::new(), None);
         log.in_flight += 1;
-        let (waiters, capacity) = (std::mem::take(&mut log.waiters), capacity.min(log.capacity));
+        let waiters = std::mem::take(&mut log.waiters);
+        let capacity = capacity.min(log.capacity);
         let write = StateWrite { files, generation: log.generation, waiters, second_file_step, capacity };
         self.submit(JobOwner::StateLog(write), steps);
     }
 
     fn open_state_files(&mut self, steps: &mut Vec<Step>) -> [FileId; 2] {
         let files = [0, 1].map(|file_index| {
-            let (created, file) = (self.new_file(), self.new_file());
+            let created = self.new_file();
+            let file = self.new_file();
             let create = Step::Create { file: created, path: path(file_index) };
             self.submit(JobOwner::BestEffort, vec![create, Step::Close(created)]);
             steps.push(Step::Open { file, path: path(file_index) });

@@ -130,7 +130,8 @@ impl Format<BatchPage> for Compressed {
     }
 
     fn decode_from(reader: &mut Reader) -> codec::Result<BatchPage> {
-        let (batches, next_cursor) = (reader.read()?, NonNull::decode_from(reader)?);
+        let batches = reader.read()?;
+        let next_cursor = NonNull::decode_from(reader)?;
         let mut page = BatchPage { batches, next_cursor, ..BatchPage::default() };
         if reader.remaining() > 0 {
             page.lost = reader.u64()?;

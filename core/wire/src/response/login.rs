@@ -50,8 +50,8 @@ mod tests {
     #[test]
     fn the_delay_follows_an_ordinary_error() {
         for (retry_after, tail) in [(None, &[][..]), (Some(Duration::from_millis(258)), &[0, 0, 1, 2])] {
-            let (refusal, mut out) =
-                (LoginRefusal { reason: Reason::Overloaded, retry_after }, VectoredBuf::new());
+            let refusal = LoginRefusal { reason: Reason::Overloaded, retry_after };
+            let mut out = VectoredBuf::new();
             refusal.encode(7, &mut out);
             let body = out.copy_to_bytes(out.remaining()).slice(4..);
             assert_eq!(body, [b"\0\0\0\x07\0\x01\x01\0\0\0\x0aoverloaded", tail].concat());

@@ -75,12 +75,15 @@ impl Format<Vec<Run>> for Runs {
     }
 
     fn decode_from(reader: &mut Reader) -> codec::Result<Vec<Run>> {
-        let (topic, count) = (reader.read()?, reader.count(5)?);
+        let topic = reader.read()?;
+        let count = reader.count(5)?;
         codec::ensure(count > 0, "an empty list of runs")?;
         let decode = |_| {
             let first =
                 RecordId { topic, range: RangeSeq(reader.varint()?), offset: Offset(reader.varint()?) };
-            let (count, start, size_log2) = (reader.varint()?, reader.varint()?, reader.varint()?);
+            let count = reader.varint()?;
+            let start = reader.varint()?;
+            let size_log2 = reader.varint()?;
             let run = || {
                 let end = start.checked_add(1_u64.checked_shl(size_log2.try_into().ok()?)?)?;
                 Some(Run { first, count: count.try_into().ok()?, span: KeySpan::new(start, end)? })
@@ -163,7 +166,8 @@ mod tests {
     }
 
     fn stored(runs: &[Run]) -> StoredAt {
-        let (count, keyspace) = (runs.iter().map(|run| run.count).sum(), Keyspace::from_bits(1).unwrap());
+        let count = runs.iter().map(|run| run.count).sum();
+        let keyspace = Keyspace::from_bits(1).unwrap();
         StoredAt { count, keyspace, hash: KeyHash::Xxh32, runs: runs.to_vec() }
     }
 
@@ -182,7 +186,9 @@ mod tests {
     #[test]
     fn each_produced_record_is_found_in_its_run() {
         let request = [Some(1), None, Some(0), Some(1), None];
-        let (low, high, all) = ((0, 1), (1, 2), (0, 2));
+        let low = (0, 1);
+        let high = (1, 2);
+        let all = (0, 2);
         assert_eq!(places(&[run(0, 5, 5, all)], &request).unwrap(), [5, 6, 7, 8, 9].map(|at| (0, at)));
         let keyless_low = [(2, 50), (1, 10), (1, 11), (2, 51), (1, 12)];
         assert_eq!(places(&[run(2, 50, 2, high), run(1, 10, 3, low)], &request).unwrap(), keyless_low);

@@ -12,7 +12,8 @@ use super::{bytes, string};
 
 pub(crate) fn step() -> impl Strategy<Value = RingStep> {
     any::<(bool, [u64; 2], u32)>().prop_map(|(is_split, [vnode, other], token)| {
-        let (vnode, other) = (VnodeId(vnode), VnodeId(other));
+        let vnode = VnodeId(vnode);
+        let other = VnodeId(other);
         if is_split {
             RingStep::Split { vnode, source: other, token }
         } else {

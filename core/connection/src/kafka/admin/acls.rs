@@ -113,7 +113,9 @@ struct Acl {
 impl Acl {
     fn parse(acl: &AclCreation) -> Result<Self, Failure> {
         let require = |is_valid, message| ensure(is_valid, ErrorCode::InvalidRequest, message);
-        let (resource, operation, name) = (acl.resource_type, acl.operation, acl.resource_name.as_str());
+        let resource = acl.resource_type;
+        let operation = acl.operation;
+        let name = acl.resource_name.as_str();
         let user = acl.principal.strip_prefix(USER).unwrap_or_default();
         require(acl.permission_type == ALLOW, "Deny rules are not supported.")?;
         require(acl.host.as_str() == WILDCARD, "An ACL cannot be limited to a host.")?;
@@ -340,8 +342,8 @@ pub(in crate::kafka) async fn delete_acls(cx: &Call, request: DeleteAclsRequest)
         results.into_iter().collect::<Result<(), Failure>>()
     };
     let entry = |acl: &Acl| {
-        let ((code, message), (pattern_type, name)) =
-            (status(&outcome(acl)), kafka_pattern(acl.resource, &acl.pattern));
+        let (code, message) = status(&outcome(acl));
+        let (pattern_type, name) = kafka_pattern(acl.resource, &acl.pattern);
         DeleteAclsMatchingAcl::default()
             .with_error_code(code)
             .with_error_message(message)

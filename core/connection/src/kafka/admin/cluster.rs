@@ -82,7 +82,8 @@ async fn log_dir(cx: &Call, request: DescribeLogDirsRequest) -> Result<DescribeL
     for topic in request.topics.iter().flatten().filter(|it| TopicName::new(it.topic.as_bytes()).is_ok()) {
         wanted.extend(topic.partitions.iter().map(|number| (topic.topic.as_str(), number.cast_unsigned())));
     }
-    let (mut sizes, mut after) = (SortedMap::<TopicName, SortedMap<u32, u64>>::new(), None);
+    let mut sizes = SortedMap::<TopicName, SortedMap<u32, u64>>::new();
+    let mut after = None;
     let (path, space) = loop {
         let page = ask!(cx, Request::LogDir { after }, LogDir)?;
         for (topic, number, bytes) in page.replicas {

@@ -69,8 +69,8 @@ pub(in crate::kafka) async fn describe_configs(
     cx: &Call,
     request: DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {
-    let (defaults, with_synonyms) =
-        (&defaults_for(cx, request.resources.len()).await, request.include_synonyms);
+    let defaults = &defaults_for(cx, request.resources.len()).await;
+    let with_synonyms = request.include_synonyms;
     let describe = |(resource, _): (DescribeConfigsResource, bool)| async move {
         let described = match defaults {
             Ok(defaults) => describe_resource(cx, &resource, defaults).await,
@@ -78,8 +78,8 @@ pub(in crate::kafka) async fn describe_configs(
         };
         let mut result = DescribeConfigsResult::default();
         (result.error_code, result.error_message) = status(&described);
-        let (mut configs, keys) =
-            (described.unwrap_or_default(), resource.configuration_keys.unwrap_or_default());
+        let mut configs = described.unwrap_or_default();
+        let keys = resource.configuration_keys.unwrap_or_default();
         configs.retain(|config| keys.is_empty() || keys.contains(&config.name));
         configs.iter_mut().filter(|_| !with_synonyms).for_each(|config| config.synonyms = Vec::new());
         result

@@ -94,7 +94,8 @@ pub(super) async fn find_by_name(
         _ => return Err(Reason::NoSuchTopic),
     }
     let partitions = ask!(cx, Request::Cluster(cx.listener), Cluster)?.partitions;
-    let (topic, settings) = (Some(bytes(name)), Default::default());
+    let topic = Some(bytes(name));
+    let settings = Default::default();
     match cx.send(wire::Request::CreateFixedTopic { topic, partitions, settings, dry_run: false }).await {
         Ok(_) | Err(Reason::AlreadyExists) => ask!(cx, request, Topic),
         Err(reason) => Err(reason),

@@ -94,7 +94,9 @@ fn status<T>(result: &Result<T, Failure>) -> (i16, Option<StrBytes>) {
 
 /// Handles the items concurrently, and returns the results in their order.
 async fn each<T, F: Future>(items: Vec<T>, handle: impl Fn(T) -> F) -> Vec<F::Output> {
-    let (mut items, mut running, mut results) = (items.into_iter(), FuturesOrdered::new(), Vec::new());
+    let mut items = items.into_iter();
+    let mut running = FuturesOrdered::new();
+    let mut results = Vec::new();
     loop {
         running.extend(items.by_ref().take(CONCURRENCY - running.len()).map(&handle));
         let Some(result) = running.next().await else { return results };

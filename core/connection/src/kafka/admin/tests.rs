@@ -217,7 +217,8 @@ fn topic_is_created_grown_and_deleted() {
 
 #[test]
 fn automatic_creation_needs_the_setting_the_flag_and_the_permission() {
-    let (mut client, unknown) = (Client::start(true), UnknownTopicOrPartition.code());
+    let mut client = Client::start(true);
+    let unknown = UnknownTopicOrPartition.code();
     assert_eq!(Client::start(false).find("t", NO_ID, true).error_code, unknown);
     assert_eq!(client.find("t", NO_ID, false).error_code, unknown);
     assert_eq!(client.find("__consumer_offsets", NO_ID, true).error_code, unknown);
@@ -322,7 +323,8 @@ fn settings_that_only_one_side_knows_do_not_stop_mirror_maker() {
 
 #[test]
 fn changing_a_topic_needs_manage_and_seeing_it_any_grant() {
-    let (mut client, denied) = (Client::start(false), TopicAuthorizationFailed.code());
+    let mut client = Client::start(false);
+    let denied = TopicAuthorizationFailed.code();
     let [id, ..] = ["t", "tt", "u", "uu", "vv"].map(|name| client.create(topic(name)).topic_id);
     let changes = |client: &mut Client| {
         let [validated, altered] =
@@ -347,7 +349,8 @@ fn changing_a_topic_needs_manage_and_seeing_it_any_grant() {
 
 #[test]
 fn acl_that_no_grant_can_express_is_refused() {
-    let (mut client, read) = (Client::start(false), || acl(LITERAL, "t", READ));
+    let mut client = Client::start(false);
+    let read = || acl(LITERAL, "t", READ);
     for refused in [
         vec![read(), read().with_permission_type(2)],
         vec![
@@ -374,7 +377,8 @@ fn acl_that_no_grant_can_express_is_refused() {
 
 #[test]
 fn producer_and_consumer_acls_come_and_go_independently() {
-    let (mut client, producer) = (Client::start(false), [DESCRIBE, CREATE, WRITE]);
+    let mut client = Client::start(false);
+    let producer = [DESCRIBE, CREATE, WRITE];
     assert_eq!(client.allow(&producer.map(|it| acl(PREFIXED, "t", it))), [0; 3]);
     assert_eq!(client.allow(&[DESCRIBE, READ].map(|it| acl(PREFIXED, "t", it))), [0; 2]);
     assert!(client.revoke("tt", &[DESCRIBE_CONFIGS, ALL]).is_empty());

@@ -27,7 +27,8 @@ use super::{Call, Failure, ask, bytes, change, deadline, distinct, each, ensure,
 const CREATIONS_MAX: usize = 2000;
 
 pub(in crate::kafka) async fn create_topics(cx: &Call, request: CreateTopicsRequest) -> CreateTopicsResponse {
-    let (deadline, dry_run) = (deadline(cx, request.timeout_ms), request.validate_only);
+    let deadline = deadline(cx, request.timeout_ms);
+    let dry_run = request.validate_only;
     let defaults = &defaults(cx, request.topics.len()).await;
     let create = |(topic, is_unique): (CreatableTopic, bool)| async move {
         let created = match ensure_unique(is_unique).and(defaults.as_ref().map_err(Failure::clone)) {
@@ -54,7 +55,8 @@ async fn create_topic(
     deadline: Instant,
     dry_run: bool,
 ) -> Result<CreatableTopicResult, Failure> {
-    let (name, partitions) = (topic.name.as_str(), partition_count(cluster, topic)?);
+    let name = topic.name.as_str();
+    let partitions = partition_count(cluster, topic)?;
     let mut changes = Changes::default();
     for config in &topic.configs {
         ensure(config.value.is_some(), ErrorCode::InvalidConfig, "A topic config cannot be null.")?;
@@ -99,7 +101,8 @@ async fn create_topic(
 }
 
 fn partition_count(cluster: &Cluster, topic: &CreatableTopic) -> Result<u32, Failure> {
-    let (count, factor) = (topic.num_partitions, topic.replication_factor);
+    let count = topic.num_partitions;
+    let factor = topic.replication_factor;
     if topic.assignments.is_empty() {
         let message = "The replication factor must be positive, or -1 for the default.";
         ensure(factor == -1 || factor > 0, ErrorCode::InvalidReplicationFactor, message)?;
@@ -129,7 +132,8 @@ fn check_replicas<'a>(
 }
 
 pub(in crate::kafka) async fn delete_topics(cx: &Call, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
-    let (deadline, mut topics) = (deadline(cx, request.timeout_ms), request.topics);
+    let deadline = deadline(cx, request.timeout_ms);
+    let mut topics = request.topics;
     topics.extend(
         request.topic_names.into_iter().map(|name| DeleteTopicState::default().with_name(Some(name))),
     );
@@ -169,7 +173,8 @@ pub(in crate::kafka) async fn create_partitions(
     cx: &Call,
     request: CreatePartitionsRequest,
 ) -> CreatePartitionsResponse {
-    let (deadline, dry_run) = (deadline(cx, request.timeout_ms), request.validate_only);
+    let deadline = deadline(cx, request.timeout_ms);
+    let dry_run = request.validate_only;
     let grow = |(topic, is_unique): (CreatePartitionsTopic, bool)| async move {
         let grown = async {
             ensure_unique(is_unique)?;

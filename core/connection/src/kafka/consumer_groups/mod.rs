@@ -87,7 +87,8 @@ async fn heartbeat(cx: &Call, request: &ConsumerGroupHeartbeatRequest) -> Result
 }
 
 fn violation(request: &ConsumerGroupHeartbeatRequest, version: i16) -> Option<&'static str> {
-    let (epoch, is_joining) = (request.member_epoch, request.member_epoch == JOINING);
+    let epoch = request.member_epoch;
+    let is_joining = request.member_epoch == JOINING;
     let is_invalid = |id: &StrBytes| id.is_empty() || id.len() > ID_BYTES_MAX;
     let wants_an_id = version == 0 && is_joining && request.member_id.is_empty();
     let subscribes = request.subscribed_topic_names.is_some() || request.subscribed_topic_regex.is_some();

@@ -55,7 +55,8 @@ fn first_reply_assigns_partitions_and_strangers_stay_out() {
     let joined = call(broker, "consumer", 0, join().with_member_id(string("")));
     assert_eq!((topics(&joined), joined.member_epoch), ([topic].into(), 1));
     assert_eq!(joined.heartbeat_interval_ms, 3000, "librdkafka's timeout for a heartbeat");
-    let (group, id) = (description(broker, "consumer"), joined.member_id.unwrap());
+    let group = description(broker, "consumer");
+    let id = joined.member_id.unwrap();
     assert_eq!((&*group.group_state, &*group.assignor_name), ("Stable", "uniform"));
     assert!(!id.is_empty() && group.members[0].member_id == id);
     assert_eq!(group.members[0].assignment.topic_partitions[0].partitions, [0, 1]);

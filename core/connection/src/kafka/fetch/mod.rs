@@ -67,7 +67,8 @@ pub(super) async fn fetch(cx: &Call, mut request: FetchRequest) -> dispatch::Bod
         is_committed: request.isolation_level == READ_COMMITTED,
     };
     let (results, throttle) = read(cx, fetch).await;
-    let (mut plans, mut results) = (plans.into_iter(), results.into_iter());
+    let mut plans = plans.into_iter();
+    let mut results = results.into_iter();
     let mut body = Body::new(cx.version, throttle, None, request.topics.len());
     for (key, topic) in keys.iter().zip(&request.topics) {
         body.start_topic(topic);

@@ -73,7 +73,8 @@ impl Progress {
         if self.0.values().map(|topic| 1 + topic.delivered.len()).sum::<usize>() > ENTRIES_MAX {
             self.0 = keys.iter().filter_map(|key| self.0.remove_entry(key)).collect();
         }
-        let (mut errors, mut new) = (vec![ErrorCode::UnknownTopicOrPartition; keys.len()], Vec::new());
+        let mut errors = vec![ErrorCode::UnknownTopicOrPartition; keys.len()];
+        let mut new = Vec::new();
         for (index, topic) in topics.iter().enumerate() {
             let highest = topic.partitions.iter().map(|it| u32::try_from(it.partition).unwrap_or(0)).max();
             if let Some(highest) =
@@ -83,7 +84,8 @@ impl Progress {
                 new.push((index, highest));
             }
         }
-        let (mut has_known, mut pending) = (new.len() < keys.len(), FuturesUnordered::new());
+        let mut has_known = new.len() < keys.len();
+        let mut pending = FuturesUnordered::new();
         let deadline = cx.now().plus(RESOLVE_WAIT);
         while !new.is_empty() || !pending.is_empty() {
             while pending.len() < RESOLVING_MAX
@@ -148,7 +150,8 @@ impl Topic {
     pub(super) fn plan(&self, partition: u32, offset: u64, bytes_max: usize) -> PartitionFetch {
         let last = self.delivered.get(&partition);
         let resumed = last.filter(|last| last.position == offset).map(|last| last.scanned);
-        let (offset, span) = (resumed.unwrap_or(offset), last.map(|last| last.span));
+        let offset = resumed.unwrap_or(offset);
+        let span = last.map(|last| last.span);
         PartitionFetch { topic: self.id, partition, offset, bytes_max, span, continues: resumed.is_some() }
     }
 

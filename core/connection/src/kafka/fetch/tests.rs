@@ -114,7 +114,8 @@ impl Fixture {
 
     /// One request to `t`. Each record's key is its timestamp modulo 8.
     fn produce_native(&mut self, timestamps: impl IntoIterator<Item = u64>) {
-        let (mut records, mut count) = (BytesMut::new(), 0);
+        let mut records = BytesMut::new();
+        let mut count = 0;
         for timestamp in timestamps {
             let key = Some((timestamp % 8).to_string().into());
             types::record::Record { key, value: vec![7; 100].into(), timestamp, headers: Vec::new() }
@@ -258,7 +259,8 @@ fn consumers_follow_a_split_and_a_merge_in_key_order() {
     it.run(wire::Request::MergeRanges { topic: text("t"), a: 1, b: 2 });
     it.produce_native(32..48);
     for version in [10, 11] {
-        let (mut timestamps, mut at_end) = (Vec::new(), 0);
+        let mut timestamps = Vec::new();
+        let mut at_end = 0;
         for partition in 0..2 {
             let data = it.fetch_one(version, ("t", partition, 0));
             let fetched = decode(&data);

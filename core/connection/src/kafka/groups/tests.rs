@@ -48,7 +48,8 @@ fn opaque_protocol_works_at_every_version() {
     let mut broker = start();
     let client = broker.connect("consumer");
     for version in 0..=9 {
-        let (group, other) = (&format!("grüppe {version}"), version.min(5));
+        let group = &format!("grüppe {version}");
+        let other = version.min(5);
         let mut joined = broker.call(client, version, join(group, "connect"));
         if version >= 4 {
             assert_eq!((joined.error_code, joined.generation_id), (ErrorCode::MemberIdRequired.code(), -1));
@@ -108,7 +109,8 @@ fn groups_and_transactional_ids_have_a_coordinator() {
 fn another_users_group_needs_its_topics_or_a_grant() {
     let mut broker = start();
     let [admin, reader, writer] = ["admin", "consumer", "producer"].map(|user| broker.connect(user));
-    let (denied, admitted) = (ErrorCode::GroupAuthorizationFailed.code(), ErrorCode::MemberIdRequired.code());
+    let denied = ErrorCode::GroupAuthorizationFailed.code();
+    let admitted = ErrorCode::MemberIdRequired.code();
     for (kind, outsider) in [("consumer", writer), ("connect", reader)] {
         let member = broker.call(admin, 3, join(kind, kind)).member_id;
         assert_eq!(broker.call(outsider, 5, join(kind, kind)).error_code, denied);

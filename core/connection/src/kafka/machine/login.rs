@@ -197,7 +197,9 @@ impl<H: Host> Connection<H> {
 /// RFC 4616. A user cannot act as another.
 fn parse_plain(message: &Bytes) -> Option<Credential> {
     let mut parts = message.splitn(3, |byte| *byte == 0).map(|part| message.slice_ref(part));
-    let (acts_as, username, password) = (parts.next()?, parts.next()?, parts.next()?);
+    let acts_as = parts.next()?;
+    let username = parts.next()?;
+    let password = parts.next()?;
     (acts_as.is_empty() || acts_as == username).then_some(Credential::Password { username, password })
 }
 

@@ -224,7 +224,8 @@ impl<H: Host> Connection<H> {
 
     /// The received and the missing bytes of the frame that the driver should reserve memory for.
     pub fn partial_frame(&self) -> Option<(usize, usize)> {
-        let (received, missing) = (self.buffer.len(), frame::missing_bytes(&self.buffer)?);
+        let received = self.buffer.len();
+        let missing = frame::missing_bytes(&self.buffer)?;
         (self.next.is_none() && received + missing <= self.settings.node.frame_bytes_max + PREFIX_BYTES)
             .then_some((received, missing))
     }

@@ -114,7 +114,8 @@ impl<H: Host> Connection<H> {
         if body.len() > KEPT_BUFFER_BYTES_MAX {
             self.buffer = BytesMut::from(&self.buffer[..]);
         }
-        let (memory, received_at) = (self.host.finish_frame(), self.last_read_at);
+        let memory = self.host.finish_frame();
+        let received_at = self.last_read_at;
         Ok(Some(Frame { body, memory, received_at, is_within_rate: false, wanted_bytes: None }))
     }
 

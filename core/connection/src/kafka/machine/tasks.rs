@@ -116,7 +116,8 @@ impl<H: Host> Connection<H> {
                         .lock()
                         .answer(number, Answer::Reply(Err(Reason::AuthRequired).into()));
                 };
-                let (key, change) = (task.header.key, self.host.describe_request(&request));
+                let key = task.header.key;
+                let change = self.host.describe_request(&request);
                 self.sent.insert(number, Sent { task: self.first_task + index as u64, key, change });
                 let id = RequestId { connection: login.connection, number };
                 let event = Event::Request { id, session: login.session.clone(), request };

@@ -66,7 +66,8 @@ struct Client {
 
 impl Client {
     fn new() -> Self {
-        let (now, settings) = (Instant(0), Settings { idle_timeout: IDLE, ..SETTINGS });
+        let now = Instant(0);
+        let settings = Settings { idle_timeout: IDLE, ..SETTINGS };
         let connection = Connection::new(settings, "192.0.2.1".into(), TestHost::default(), now);
         let (jobs, asked) = Default::default();
         Self { connection, now, last_id: 0, jobs, credential: None, asked, permission: Reply::DONE }
@@ -184,7 +185,8 @@ fn produce() -> ProduceRequest {
 }
 
 fn numbered(base_sequence: i32) -> ProduceRequest {
-    let (mut request, producer) = (produce(), Some(Producer { id: 7, epoch: 0, base_sequence }));
+    let mut request = produce();
+    let producer = Some(Producer { id: 7, epoch: 0, base_sequence });
     let batch = client::batch(&[Record::new(1, None, None)], Codec::None, producer);
     request.topic_data[0].partition_data[0].records = Some(batch);
     request
@@ -303,7 +305,8 @@ fn acks_0_is_silent_outlasts_the_socket_and_closes_on_failure() {
 
 #[test]
 fn requests_at_the_node_are_bounded_and_stay_in_order() {
-    let (mut client, mut request) = (Client::logged_in(None), produce_of(0, Codec::None));
+    let mut client = Client::logged_in(None);
+    let mut request = produce_of(0, Codec::None);
     request.topic_data = vec![request.topic_data[0].clone(); NODE_REQUESTS_MAX + 2];
     client.send(9, request);
     while let Some(job) = client.jobs.pop() {

@@ -33,7 +33,8 @@ pub(in crate::kafka) async fn offset_fetch(
     cx: &Call,
     mut request: OffsetFetchRequest,
 ) -> OffsetFetchResponse {
-    let (mut response, deadline) = (OffsetFetchResponse::default(), cx.now().plus(PATIENCE));
+    let mut response = OffsetFetchResponse::default();
+    let deadline = cx.now().plus(PATIENCE);
     if cx.version >= 8 {
         // Repetitions, of groups here and of partitions below, would multiply the response.
         let mut seen = SortedSet::new();

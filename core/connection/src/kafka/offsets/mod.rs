@@ -119,7 +119,8 @@ pub(super) fn partition_code(result: Result<u32, i16>, partition: i32) -> i16 {
 }
 
 pub(super) async fn offset_delete(cx: &Call, request: OffsetDeleteRequest) -> OffsetDeleteResponse {
-    let (group, mut response) = (&request.group_id, OffsetDeleteResponse::default());
+    let group = &request.group_id;
+    let mut response = OffsetDeleteResponse::default();
     if group.is_empty() {
         return response.with_error_code(code(GroupError::InvalidGroup));
     }
@@ -153,7 +154,8 @@ async fn delete_offsets(
 }
 
 pub(super) async fn delete_groups(cx: &Call, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
-    let (mut response, mut seen) = (DeleteGroupsResponse::default(), SortedSet::new());
+    let mut response = DeleteGroupsResponse::default();
+    let mut seen = SortedSet::new();
     for group in request.groups_names {
         if seen.insert(group.clone()) {
             let error = delete_group(cx, &group).await.err().map_or(0, code);
@@ -182,7 +184,8 @@ async fn delete_group(cx: &Call, group: &GroupId) -> Result<(), GroupError> {
     }
     for topics in Vec::from_iter(fetched.topics.into_keys()).chunks(FAN_OUT) {
         let deletions = topics.iter().map(|topic| {
-            let (topic, group) = (Some(topic.as_str().to_owned().into()), Some(group.0.clone().into_bytes()));
+            let topic = Some(topic.as_str().to_owned().into());
+            let group = Some(group.0.clone().into_bytes());
             cx.send(wire::Request::DeleteGroup { topic, group, force: false })
         });
         for result in join_all(deletions).await {

@@ -142,7 +142,8 @@ impl Client {
 
 #[test]
 fn offsets_come_back_as_sent_at_every_version() {
-    let (mut client, group) = (Client::start(), &"ü ".repeat(85));
+    let mut client = Client::start();
+    let group = &"ü ".repeat(85);
     for version in 1..=9 {
         let offset = i64::MAX - i64::from(version);
         let mut commit = commit_of(group, "t", &[(1, offset, "note")]);
@@ -171,7 +172,8 @@ fn offsets_come_back_as_sent_at_every_version() {
 #[test]
 fn bad_partitions_fail_alone_and_metadata_is_within_the_budget() {
     let mut client = Client::with(|config| config.position_bytes_max = 16 * 1024);
-    let (unknown, long) = (ErrorCode::UnknownTopicOrPartition.code(), &"x".repeat(4097));
+    let unknown = ErrorCode::UnknownTopicOrPartition.code();
+    let long = &"x".repeat(4097);
     assert_eq!([client.commit("g", "missing", 1), client.commit("g", "a/b", 1)], [unknown; 2]);
     assert_eq!(client.commit("a\n", "t", 1), ErrorCode::InvalidGroupId.code());
     assert!(client.groups().is_empty());
@@ -214,7 +216,8 @@ fn only_its_current_members_change_an_active_groups_offsets() {
 
 #[test]
 fn deletion_covers_all_topics_and_groups_with_only_offsets_and_frees_the_name() {
-    let (mut client, not_found) = (Client::start(), ErrorCode::GroupIdNotFound.code());
+    let mut client = Client::start();
+    let not_found = ErrorCode::GroupIdNotFound.code();
     assert_eq!([client.commit("a b", "t", 0), client.commit("a b", "u", 0)], [0, 0]);
     client.broker.native(Native::CreateGroup(copy_of("a b", "native")));
     assert_eq!(client.groups(), ["a b", "native"]);
@@ -264,7 +267,8 @@ fn offsets_need_access_to_the_topic_and_deletions_need_a_grant() {
 
 #[test]
 fn unknown_offsets_are_an_error_of_the_group_and_of_every_partition() {
-    let (mut client, loading) = (Client::start(), ErrorCode::CoordinatorLoadInProgress.code());
+    let mut client = Client::start();
+    let loading = ErrorCode::CoordinatorLoadInProgress.code();
     client.commit("g", "t", 1);
     client.broker.failure = Some(Reason::Unavailable);
     let response = client.call(7, fetch_of("g", "t"));
@@ -277,7 +281,8 @@ fn unknown_offsets_are_an_error_of_the_group_and_of_every_partition() {
 
 #[test]
 fn offsets_expire_after_the_last_member_and_the_last_commit_unless_they_are_native() {
-    let (mut client, groups) = (Client::start(), ["idle", "committing", "joined", "native"]);
+    let mut client = Client::start();
+    let groups = ["idle", "committing", "joined", "native"];
     groups[..3].iter().for_each(|group| assert_eq!(client.commit(group, "t", 0), 0));
     client.broker.native(Native::CreateGroup(copy_of("idle", "native")));
     client.join("joined");
@@ -293,7 +298,9 @@ fn offsets_expire_after_the_last_member_and_the_last_commit_unless_they_are_nati
 fn native_requests_show_kafka_members_and_offsets_beyond_the_end() {
     let mut client = Client::start();
     client.commit("g", "t", i64::MAX);
-    let (member, topic, group) = (client.join("g"), || name("t"), || name("g"));
+    let member = client.join("g");
+    let topic = || name("t");
+    let group = || name("g");
     client.broker.advance(Duration::from_secs(1));
     let requests = [
         Native::DescribeGroup { topic: topic(), group: group() },
@@ -321,7 +328,8 @@ fn group_with_native_members_is_a_stable_group_of_consumers() {
     let mut client = Client::start();
     client.commit("committed", "t", 0);
     for group in ["committed", "new"] {
-        let (topic, member) = (name("t"), name("m"));
+        let topic = name("t");
+        let member = name("m");
         let fetch =
             wire::request::Fetch { topic, cursor: None, group: name(group), member, max: 1, wait_ms: 1000 };
         client.broker.native(Native::Fetch(fetch));

@@ -55,7 +55,8 @@ pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceRespon
     let refusal = (!(-1..=1).contains(&request.acks)).then_some(Refusal::Acks);
     let mut produce =
         Produce { cx, inline_bytes: ORDINARY_REQUEST_BYTES_MAX, record_errors: RECORD_ERRORS_MAX };
-    let (mut responses, mut appends) = (Vec::with_capacity(request.topic_data.len()), Vec::new());
+    let mut responses = Vec::with_capacity(request.topic_data.len());
+    let mut appends = Vec::new();
     for topic in request.topic_data {
         let (response, append) = produce.prepare(topic, refusal).await;
         if let Some(mut append) = append {
@@ -140,7 +141,8 @@ impl Produce<'_> {
 
     /// A compressed batch does not declare its size, so one that turns out to be large starts again as a large job.
     async fn validate(&mut self, records: Bytes) -> Result<KafkaBatch, Refusal> {
-        let (version, len) = (self.cx.version, records.len());
+        let version = self.cx.version;
+        let len = records.len();
         if len <= self.inline_bytes && !batch::is_compressed(&records) {
             self.inline_bytes -= len;
             return validate(&records, version, NATIVE_BYTES_MAX);
@@ -163,7 +165,8 @@ impl Produce<'_> {
         response: &mut TopicProduceResponse,
     ) {
         let Append { topic, batches } = append;
-        let (mut records, mut value_bytes) = (0_u32, 0);
+        let mut records = 0_u32;
+        let mut value_bytes = 0;
         let entries = response.partition_responses.iter_mut();
         let entries: Vec<_> = entries.filter(|entry| entry.error_code == 0).collect();
         for (index, ((partition, batch), entry)) in batches.into_iter().zip(entries).enumerate() {
@@ -236,7 +239,8 @@ impl Produce<'_> {
 
 fn validate(records: &[u8], version: i16, native_bytes_max: usize) -> Result<KafkaBatch, Refusal> {
     let valid = batch::validate(records, version, native_bytes_max).map_err(Refusal::Batch)?;
-    let (is_marked, mut batch) = (valid.header.transactional, KafkaBatch::new(valid));
+    let is_marked = valid.header.transactional;
+    let mut batch = KafkaBatch::new(valid);
     batch.may_add = version >= IMPLICIT_ADDITION_VERSION;
     match (is_marked, batch.sequence.is_some_and(|it| it.producer.is_transactional())) {
         (true, false) => Err(Refusal::Node(Error::UnknownProducer)),

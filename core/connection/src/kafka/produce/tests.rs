@@ -10,7 +10,8 @@ use crate::kafka::testing::Broker;
 /// Creates the topic `t` with two partitions.
 fn create(broker: &mut Broker, settings: &[(&'static str, &'static str)]) {
     let settings = settings.iter().map(|&(name, value)| (name.into(), Some(value.into())));
-    let (topic, settings) = (Some("t".into()), wire::request::SettingChanges(settings.collect()));
+    let topic = Some("t".into());
+    let settings = wire::request::SettingChanges(settings.collect());
     let reply =
         broker.native(wire::Request::CreateFixedTopic { topic, partitions: 2, settings, dry_run: false });
     assert_eq!(reply, broker::Reply::DONE);
@@ -54,7 +55,8 @@ fn offsets(response: &ProduceResponse) -> Vec<Result<i64, ErrorCode>> {
 
 #[test]
 fn each_partition_gets_its_own_result_in_every_version() {
-    let (mut broker, good) = (with_topic(&[]), || sized(1, Codec::Gzip));
+    let mut broker = with_topic(&[]);
+    let good = || sized(1, Codec::Gzip);
     let client = broker.connect("producer");
     let mut corrupt = good().to_vec();
     corrupt[30] ^= 1;
@@ -75,7 +77,8 @@ fn each_partition_gets_its_own_result_in_every_version() {
 
 #[test]
 fn refused_requests_store_nothing() {
-    let (mut broker, good) = (with_topic(&[]), || request([("t", 0, sized(1, Codec::None))]));
+    let mut broker = with_topic(&[]);
+    let good = || request([("t", 0, sized(1, Codec::None))]);
     // A plain batch with a transactional producer's id, which could otherwise fence that producer.
     let thief = kafka::batch::Producer { id: 1 << 62, epoch: 9, base_sequence: 0 };
     let mut unmarked =
@@ -121,7 +124,8 @@ fn records_that_break_a_setting_are_named() {
     let records =
         [Record::new(1, Some(b"k"), None), Record::new(-1, None, None), Record::new(1 << 60, None, None)];
     let request = request([("t", 0, kafka::client::batch(&records, Codec::Lz4, None))]);
-    let (before, after) = (("message.timestamp.before.max.ms", "0"), ("message.timestamp.after.max.ms", "0"));
+    let before = ("message.timestamp.before.max.ms", "0");
+    let after = ("message.timestamp.after.max.ms", "0");
     for (settings, expected, named) in [
         (&[("cleanup.policy", "compact")][..], Err(ErrorCode::InvalidRecord), &[1, 2][..]),
         (&[after], Err(ErrorCode::InvalidTimestamp), &[2]),
@@ -177,7 +181,8 @@ fn unknown_producer_starts_beyond_zero_only_with_a_retry() {
 
 #[test]
 fn batch_that_is_retried_without_its_predecessor_does_not_wait_for_it() {
-    let (mut sent, topic) = (Unacknowledged::default(), TopicName::new(b"t").unwrap());
+    let mut sent = Unacknowledged::default();
+    let topic = TopicName::new(b"t").unwrap();
     let links = [0, 1, 1, 2, 1, 3].map(|first| {
         let mut sequence = ProducerSequence::kafka(ProducerId(7), ProducerEpoch(0), first);
         sent.on_send(&topic, 0, &mut sequence);
@@ -189,7 +194,8 @@ fn batch_that_is_retried_without_its_predecessor_does_not_wait_for_it() {
 #[test]
 fn producer_ids_are_new() {
     let mut broker = Broker::start();
-    let (client, mut ids) = (broker.connect("producer"), Vec::new());
+    let client = broker.connect("producer");
+    let mut ids = Vec::new();
     let request = |id: Option<&str>| {
         InitProducerIdRequest::default().with_transactional_id(id.map(|id| kafka::string(id).into()))
     };

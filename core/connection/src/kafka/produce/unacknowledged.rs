@@ -34,7 +34,8 @@ impl Unacknowledged {
     pub(super) fn on_send(&mut self, topic: &TopicName, partition: u32, sequence: &mut ProducerSequence) {
         let key = (sequence.producer, partition, topic.clone());
         let sent = self.0.get(&key).filter(|it| it.last.epoch == sequence.epoch);
-        let (last, next) = (sent.map(|it| it.last), sent.and_then(|it| it.next));
+        let last = sent.map(|it| it.last);
+        let next = sent.and_then(|it| it.next);
         self.0.insert(key, Sent { last: *sequence, next });
         sequence.after = match last {
             // They need not be adjacent: Java sends new batches between its retries.

@@ -176,7 +176,8 @@ pub(super) async fn describe_transactions(
     mut request: DescribeTransactionsRequest,
 ) -> DescribeTransactionsResponse {
     // Repeating a large transaction's id would multiply the response.
-    let (mut response, mut seen) = (DescribeTransactionsResponse::default(), SortedSet::new());
+    let mut response = DescribeTransactionsResponse::default();
+    let mut seen = SortedSet::new();
     request.transactional_ids.retain(|id| seen.insert(id.clone()));
     for ids in request.transactional_ids.chunks(FAN_OUT) {
         response.transaction_states.extend(join_all(ids.iter().map(|id| describe(cx, id))).await);
@@ -216,7 +217,8 @@ pub(super) async fn list_transactions(
             && (producers.is_empty() || producers.contains(&it.producer.id.0))
             && age_ms_min.is_none_or(|min| it.started.is_some_and(|(_, age_ms)| age_ms > min))
     };
-    let (mut response, mut after) = (ListTransactionsResponse::default(), None);
+    let mut response = ListTransactionsResponse::default();
+    let mut after = None;
     response
         .unknown_state_filters
         .extend(states.iter().filter(|it| !STATES.contains(it)).map(|it| string(*it)));

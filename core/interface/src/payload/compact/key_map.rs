@@ -42,7 +42,8 @@ impl std::fmt::Debug for KeyMap {
 
 impl KeyMap {
     pub fn new(bytes_max: usize, salt: u128) -> Self {
-        let (shards, bytes_max) = (vec![Shard::default(); SHARDS], bytes_max.clamp(1, BYTES_MAX));
+        let shards = vec![Shard::default(); SHARDS];
+        let bytes_max = bytes_max.clamp(1, BYTES_MAX);
         Self { shards, producers: SortedMap::new(), salt, bytes: 0, bytes_max }
     }
 
@@ -157,7 +158,8 @@ impl Shard {
             self.items[index].last = self.items[index].last.max(last);
             return;
         }
-        let (key_at, key_len) = (self.keys.len() as u32, bytes.len() as u32);
+        let key_at = self.keys.len() as u32;
+        let key_len = bytes.len() as u32;
         let mut unplaced = self.items.len();
         append(&mut self.items, &[Item { last, hash, key_at, key_len }]);
         append(&mut self.keys, bytes);

@@ -68,7 +68,8 @@ enum Producer {
 impl Producer {
     /// Also returns the frame's rank. The producer tables keep the frames with the highest ranks.
     fn of(batch: &Batch) -> Option<(Self, u64)> {
-        let (header, it) = (&batch.header, batch.header.producer);
+        let header = &batch.header;
+        let it = batch.header.producer;
         if let Some(sequence) = kafka_sequence(batch) {
             return Some((Self::Kafka(sequence.producer.0), header.base_offset.0));
         }

@@ -135,7 +135,8 @@ impl Rewriter {
     }
 
     fn judge(&mut self, map: &KeyMap, batch: &Batch, rules: Rules) -> Result<Kept, MalformedBatch> {
-        let (base, is_aborted) = (batch.header.base_offset, self.source.is_aborted(batch));
+        let base = batch.header.base_offset;
+        let is_aborted = self.source.is_aborted(batch);
         if sparse::is_empty(batch) {
             // A consumer that knows of an abort drops the producer's batches until it meets the marker.
             let is_needed = transactional_producer(batch)
@@ -144,7 +145,9 @@ impl Rewriter {
         } else if is_aborted {
             return Ok(Kept::Nothing);
         }
-        let (contents, mut deltas, mut count) = (Contents::of(batch)?, Vec::new(), 0);
+        let contents = Contents::of(batch)?;
+        let mut deltas = Vec::new();
+        let mut count = 0;
         contents.for_each(|Entry { offset, key, is_tombstone }| {
             let has_expired = is_tombstone && offset < rules.expire_below;
             if !key.is_some_and(|key| has_expired || map.supersedes(&self.source, key, offset)) {
@@ -183,7 +186,8 @@ impl Rewriter {
             if is_new { Removed::default() } else { Removed::of(batch).ok_or(MalformedBatch)? };
         let mut header =
             Header { flags: Flags::CONTROL, producer: batch::Producer::default(), ..batch.header };
-        let (producer, age_ms) = (Producer::of(batch), now.0.saturating_sub(header.append_time.0));
+        let producer = Producer::of(batch);
+        let age_ms = now.0.saturating_sub(header.append_time.0);
         match producer.filter(|(producer, rank)| !map.outranks(self.source.range, *producer, *rank)) {
             None => {}
             Some((Producer::Native(_), _)) if age_ms > limits::PRODUCER_IDLE_MS => {
@@ -249,6 +253,7 @@ fn can_extend(first: &Header, next: &Header) -> bool {
 }
 
 fn frame(header: Header, payload: Bytes, seed: Seed) -> Batch {
-    let (payload_len, payload_crc) = (payload.len() as u32, seed.crc(&payload));
+    let payload_len = payload.len() as u32;
+    let payload_crc = seed.crc(&payload);
     Batch { header: Header { payload_len, payload_crc, ..header }, payload }
 }

@@ -146,7 +146,9 @@ impl Log {
     }
 
     fn read_kafka(&self, from: Offset) -> Vec<(Offset, Record)> {
-        let (span, hash, mut frames) = (Keyspace::FIXED.full_span(), KeyHash::Xxh32, Frames::default());
+        let span = Keyspace::FIXED.full_span();
+        let hash = KeyHash::Xxh32;
+        let mut frames = Frames::default();
         let projection =
             Projection { base: 0, from, selected: span, stored: span, hash, uses_append_time: false };
         self.after(from).for_each(|batch| frames.push(projection, batch.clone()));
@@ -287,7 +289,8 @@ fn frame_absorbs_the_hole_after_it_unless_it_may_be_retried() {
 
 #[test]
 fn lost_records_do_not_become_removed_ones() {
-    let (mut log, gap) = (Log::default(), Batch::gap(rules(0).seed, Offset(1), 5, 20));
+    let mut log = Log::default();
+    let gap = Batch::gap(rules(0).seed, Offset(1), 5, 20);
     log.append(PLAIN, 0, &[record(1, 1)]);
     log.0.push(gap.clone());
     (0..2).for_each(|_| log.append(PLAIN, 0, &[record(1, 1)]));
@@ -299,7 +302,8 @@ fn lost_records_do_not_become_removed_ones() {
 #[test]
 fn hundred_versions_of_each_key_end_within_twice_the_live_size() {
     for (codec, producer, batch_records) in [(PLAIN, 0, 10), (KAFKA, 8, 10), (KAFKA, 8, 500)] {
-        let (mut log, mut rng) = (Log::default(), types::Rng::new(1));
+        let mut log = Log::default();
+        let mut rng = types::Rng::new(1);
         while log.end().0 < 10_000 {
             log.append(
                 codec,
@@ -314,7 +318,8 @@ fn hundred_versions_of_each_key_end_within_twice_the_live_size() {
 
 #[test]
 fn map_is_full_at_about_sixty_bytes_for_each_short_key() {
-    let (mut map, mut keys) = (KeyMap::new(600_000, 3), 0);
+    let mut map = KeyMap::new(600_000, 3);
+    let mut keys = 0;
     while !map.is_full() && keys < 20_000 {
         let mut log = Log::default();
         log.append(PLAIN, 0, &Vec::from_iter((keys..keys + 100).map(|key| record(key, 1))));

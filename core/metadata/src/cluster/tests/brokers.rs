@@ -48,7 +48,8 @@ fn former_process_cannot_change_the_kafka_address() {
 
 #[test]
 fn manage_grant_allows_nothing_else() {
-    let (mut cluster, manage) = (three_nodes(Version::FIRST), grant("ann", Operation::Manage, "a*"));
+    let mut cluster = three_nodes(Version::FIRST);
+    let manage = grant("ann", Operation::Manage, "a*");
     run(&mut cluster, &manage);
     let cluster = Cluster::decode_snapshot(cluster.encode_snapshot()).unwrap();
     assert_eq!(
@@ -59,7 +60,8 @@ fn manage_grant_allows_nothing_else() {
 
 #[test]
 fn group_grants_take_any_printable_name() {
-    let (mut cluster, of) = (three_nodes(Version::FIRST), |pattern| grant("ann", Operation::Group, pattern));
+    let mut cluster = three_nodes(Version::FIRST);
+    let of = |pattern| grant("ann", Operation::Group, pattern);
     for bad in ["", "a\n", "a*b"] {
         assert_refused(&mut cluster, &of(bad), Refusal::InvalidPattern);
     }

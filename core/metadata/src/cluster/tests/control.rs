@@ -8,14 +8,18 @@ pub(super) const B: NodeId = NodeId(0xb);
 pub(super) const C: NodeId = NodeId(0xc);
 
 pub(super) fn add(cluster: &Cluster, node: NodeId, name: &str) -> Command {
-    let (name, peer, expected) = (bytes(name), bytes("h:1"), cluster.nodes_revision());
+    let name = bytes(name);
+    let peer = bytes("h:1");
+    let expected = cluster.nodes_revision();
     Command::AddNode(AddNode { node, name, peer, expected })
 }
 
 pub(super) fn set_node(node: NodeId, incarnation: u64, flags: &[&str]) -> Command {
     let flags = flags.iter().map(|flag| bytes(flag)).collect();
     let attributes = vec![(bytes("rack"), bytes("r1"))];
-    let (incarnation, peer, client) = (Incarnation(incarnation), bytes("[::1]:4043"), Some(bytes("h.x:9")));
+    let incarnation = Incarnation(incarnation);
+    let peer = bytes("[::1]:4043");
+    let client = Some(bytes("h.x:9"));
     Command::SetNode(SetNode { node, incarnation, peer, client, attributes, flags })
 }
 
@@ -101,7 +105,8 @@ fn node_lifecycle_from_join_to_removal() {
 #[test]
 fn stale_revision_and_last_node_are_refused() {
     let mut cluster = three_nodes();
-    let (drain, stale) = (Command::DrainNode(change(&cluster, A)), Command::DrainNode(change(&cluster, B)));
+    let drain = Command::DrainNode(change(&cluster, A));
+    let stale = Command::DrainNode(change(&cluster, B));
     run(&mut cluster, &drain);
     assert_refused(&mut cluster, &stale, Refusal::StaleRevision);
     let last = Command::DrainNode(change(&cluster, B));
@@ -177,8 +182,8 @@ fn nodes_are_bounded() {
 #[test]
 fn lease_changes_holder_after_expiry_or_release() {
     let mut cluster = three_nodes();
-    let (granted, held) =
-        (|fence| Reply::LeaseGranted(FenceToken(fence)), |holder| Reply::LeaseHeld { holder });
+    let granted = |fence| Reply::LeaseGranted(FenceToken(fence));
+    let held = |holder| Reply::LeaseHeld { holder };
     let release = |candidate, fence| Command::ReleaseLease { candidate, fence: FenceToken(fence) };
     for (command, reply) in [
         (acquire(A, 100), granted(1)),

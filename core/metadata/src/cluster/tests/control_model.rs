@@ -80,12 +80,16 @@ impl Op {
         match self.clone() {
             Self::Add { node, name, stale } => {
                 let name = if name == 4 { bytes("bad name") } else { Bytes::from(vec![b'a' + name]) };
-                let (node, peer, expected) = (NodeId(node), bytes("h:1"), revision(stale));
+                let node = NodeId(node);
+                let peer = bytes("h:1");
+                let expected = revision(stale);
                 Command::AddNode(AddNode { node, name, peer, expected })
             }
             Self::Set { node, incarnation, flags } => {
-                let (incarnation, attributes) = (Incarnation(incarnation), vec![(bytes("k"), bytes("v"))]);
-                let (node, flags) = (NodeId(node), flag_names(flags));
+                let incarnation = Incarnation(incarnation);
+                let attributes = vec![(bytes("k"), bytes("v"))];
+                let node = NodeId(node);
+                let flags = flag_names(flags);
                 Command::SetNode(SetNode {
                     node,
                     incarnation,
@@ -157,7 +161,8 @@ impl Checker {
 
     /// Checks C-2 and the rules for changing the holder.
     fn check_lease(&self, before: &Cluster, command: &Command, reply: &Reply, after: &Cluster) {
-        let (old, new) = (before.lease(), after.lease());
+        let old = before.lease();
+        let new = after.lease();
         assert!(new.fence >= old.fence);
         let changed_holder = new.holder.is_some() && new.holder != old.holder;
         assert_eq!(new.fence.0 - old.fence.0, u64::from(changed_holder), "{command:?}");
@@ -204,7 +209,8 @@ impl Checker {
 
     /// C-1, C-5, C-6.
     fn check_ring(&mut self, before: &Cluster, command: &Command, after: &Cluster) {
-        let (old, new) = (before.topology(), after.topology());
+        let old = before.topology();
+        let new = after.topology();
         if old == new {
             return;
         }
@@ -261,8 +267,10 @@ impl Checker {
 }
 
 fn run_history(ops: &[Op]) -> (Cluster, Vec<Command>, SortedSet<&'static str>) {
-    let (mut cluster, mut checker) = (Cluster::default(), Checker::default());
-    let (mut commands, mut covered) = (Vec::new(), SortedSet::new());
+    let mut cluster = Cluster::default();
+    let mut checker = Checker::default();
+    let mut commands = Vec::new();
+    let mut covered = SortedSet::new();
     for op in ops {
         let command = op.command(&cluster);
         let before = cluster.clone();

@@ -24,7 +24,9 @@ fn control_commands() -> Vec<Command> {
     use control::{A, B, C, acquire, change_ring, set_node, take_over};
     use types::{FenceToken, Incarnation, NodeId, VnodeId};
     let add = |node, name: &str, expected| {
-        let (name, peer, expected) = (bytes(name), bytes("h.example.com:4043"), NodesRevision(expected));
+        let name = bytes(name);
+        let peer = bytes("h.example.com:4043");
+        let expected = NodesRevision(expected);
         Command::AddNode(AddNode { node, name, peer, expected })
     };
     let change = |node, expected| ChangeNode { node, expected: NodesRevision(expected) };
@@ -131,7 +133,8 @@ fn commands_match_golden_file() {
 #[test]
 fn kafka_commands_match_golden_file() {
     use crate::cluster::scram::{Changes, Mechanism};
-    let (node, incarnation) = (types::NodeId(1), types::Incarnation(2));
+    let node = types::NodeId(1);
+    let incarnation = types::Incarnation(2);
     let addresses = [(0, NodeAddress::new(b"h:9092").unwrap())].into();
     let verifiers = [(Mechanism::Sha256, Some("v".into())), (Mechanism::Sha512, None)].into();
     let commands = [

@@ -35,7 +35,9 @@ fn hash(text: &str) -> PasswordHash {
 }
 
 fn create(user: &str, at: u64) -> Command {
-    let (user, hash, at) = (bytes(user), hash("first"), WallTime(at));
+    let user = bytes(user);
+    let hash = hash("first");
+    let at = WallTime(at);
     Command::CreateUser(CreateUser { user, hash, permissions: PRODUCER, role: None, at })
 }
 
@@ -147,7 +149,8 @@ fn permission_and_role_changes_keep_the_revision() {
     let mut cluster = Cluster::default();
     run(&mut cluster, &create("ann", 1));
     let permissions = Permissions { admin: true, ..Permissions::default() };
-    let (user, at) = (bytes("ann"), WallTime(4));
+    let user = bytes("ann");
+    let at = WallTime(4);
     let set = Command::SetPermissions { user: user.clone(), permissions, at };
     assert_eq!(run(&mut cluster, &set), Reply::UserChanged);
     let set = Command::SetRole { user, role: Some(Role::Operator), at: WallTime(5) };

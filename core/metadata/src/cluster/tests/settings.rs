@@ -5,7 +5,9 @@ use types::{Incarnation, NodeId};
 use super::*;
 
 pub(super) fn add(cluster: &mut Cluster, id: u128) {
-    let (node, name, expected) = (NodeId(id), bytes(&format!("n{id}")), cluster.nodes_revision());
+    let node = NodeId(id);
+    let name = bytes(&format!("n{id}"));
+    let expected = cluster.nodes_revision();
     run(cluster, &Command::AddNode(AddNode { node, name, peer: bytes("h:1"), expected }));
 }
 
@@ -13,7 +15,9 @@ pub(super) fn three_nodes(version: Version) -> Cluster {
     let mut cluster = Cluster::new(version);
     for id in 1..=3 {
         add(&mut cluster, id);
-        let (node, incarnation, peer) = (NodeId(id), Incarnation(2), bytes("h:1"));
+        let node = NodeId(id);
+        let incarnation = Incarnation(2);
+        let peer = bytes("h:1");
         let set = SetNode { node, incarnation, peer, client: None, attributes: vec![], flags: vec![] };
         run(&mut cluster, &Command::SetNode(set));
     }

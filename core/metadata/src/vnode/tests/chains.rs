@@ -50,7 +50,9 @@ fn appended(log: &Log, range: RangeId) -> u64 {
 
 fn append(vnode: &mut Vnode, log: &mut Log, range: RangeId) {
     let Range { span, next_segment_seq: seq, sealed_end: start, .. } = *vnode.range(range).unwrap();
-    let (segment, replicas, opened_at) = (SegmentId { range, seq }, vec![NodeId(1)], WallTime(1));
+    let segment = SegmentId { range, seq };
+    let replicas = vec![NodeId(1)];
+    let opened_at = WallTime(1);
     run(vnode, &Command::RegisterSegment(RegisterSegment { segment, start, replicas, opened_at }));
     if vnode.active_segment(range).is_some() {
         log.push(SpanPosition { range: range.seq, span, next: Offset(appended(log, range)) });
@@ -76,7 +78,8 @@ fn check_offsets(vnode: &Vnode, log: &Log) {
             let found = chain.locate(offset).map(|link| (link.range_offset(offset), link.is_shared));
             assert_eq!(found, is_kept.then_some((record.next, record.span != span)));
         }
-        let (tail, end) = (chain.tail(), records.len() as u64);
+        let tail = chain.tail();
+        let end = records.len() as u64;
         assert_eq!(tail.partition_offset(Offset(appended(log, tail.range))), end);
         assert_eq!(chain.links().last(), Some(tail));
         assert!(chain.links().all(|link| chain.link(link.range.seq) == Some(link)));
@@ -241,7 +244,9 @@ fn fixed_topic_only_grows() {
 
 #[test]
 fn recovery_adds_lost_partitions() {
-    let (mut vnode, node, now) = (fixed(1), NodeId(1), WallTime(9));
+    let mut vnode = fixed(1);
+    let node = NodeId(1);
+    let now = WallTime(9);
     let segment = SegmentId { range: id(2), seq: SegmentSeq(0) };
     let replica = LocalReplica {
         base: Offset(0),
@@ -251,7 +256,8 @@ fn recovery_adds_lost_partitions() {
         sample_key: None,
         has_kafka_batch: false,
     };
-    let (best, holders) = ([(segment, replica)].into(), [(segment, vec![node])].into());
+    let best = [(segment, replica)].into();
+    let holders = [(segment, vec![node])].into();
     let mut recovered = Vnode::default();
     assert!(recovered.recover_topic(&vnode, TOPIC, &best, Survivor { node, former_peers: [None; 2], now }));
     let inventory = Inventory { best, holders, gone: Vec::new(), replication_factor: 1, now };

@@ -39,7 +39,8 @@ fn swap_needs_the_staged_id_the_exact_run_and_unchanged_settings() {
     let of = |numbers: &[u64]| {
         replacement(&vnode, seq(1, 1), &Vec::from_iter(numbers.iter().map(|it| seq(*it, 0))))
     };
-    let (good, before) = (of(&[1, 2]), rows(&vnode));
+    let good = of(&[1, 2]);
+    let before = rows(&vnode);
     for (bad, refusal) in [
         (of(&[]), Refusal::NoSuchSegment),
         (of(&[1, 3]), Refusal::NoSuchSegment),
@@ -52,8 +53,10 @@ fn swap_needs_the_staged_id_the_exact_run_and_unchanged_settings() {
         assert_eq!(run(&mut vnode, &step(CompactionStep::Replace(bad))), Reply::Refused(refusal));
         assert_eq!(rows(&vnode), before);
     }
-    let (swap, discard) = (step(CompactionStep::Replace(good)), step(CompactionStep::Discard(seq(1, 1))));
-    let (mut discarded, stale) = (vnode.clone(), Reply::Refused(Refusal::InvalidSegmentId));
+    let swap = step(CompactionStep::Replace(good));
+    let discard = step(CompactionStep::Discard(seq(1, 1)));
+    let mut discarded = vnode.clone();
+    let stale = Reply::Refused(Refusal::InvalidSegmentId);
     run(&mut discarded, &discard);
     assert_eq!(run(&mut discarded, &swap), stale);
 
@@ -78,7 +81,8 @@ fn forced_recovery_redoes_the_swaps_that_its_metadata_lacks() {
         (seq(4, 0), 40, 45, false),
     ];
     let best = SortedMap::from(found.map(|(seq, base, end, is_sealed)| {
-        let (base, end) = (Offset(base), Offset(end));
+        let base = Offset(base);
+        let end = Offset(end);
         let replica =
             LocalReplica { base, end, bytes: 1, is_sealed, sample_key: None, has_kafka_batch: false };
         (SegmentId { range: ROOT, seq }, replica)

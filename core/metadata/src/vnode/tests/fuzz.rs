@@ -7,7 +7,9 @@ use super::*;
 
 /// Runs a history and returns the final state and the log entries.
 fn run_history(steps: &[super::steps::Step]) -> (Vnode, Vec<Bytes>) {
-    let (mut vnode, mut context, mut entries) = (Vnode::default(), HistoryContext::default(), Vec::new());
+    let mut vnode = Vnode::default();
+    let mut context = HistoryContext::default();
+    let mut entries = Vec::new();
     for step in steps {
         if let Some(entry) = entry_of(step, &vnode, &mut context) {
             vnode.apply(vnode.applied().next(), &entry);
@@ -52,7 +54,9 @@ fn exercise(mut vnode: Vnode) {
             assert!(!vnode.open_ancestors_of(id).contains(&id));
             let active = vnode.active_segment(id).map(|(id, _)| id);
             if let Some(segment) = active {
-                let (length, byte_size, sealed_at) = (1, 1, WallTime(1));
+                let length = 1;
+                let byte_size = 1;
+                let sealed_at = WallTime(1);
                 run(
                     &mut vnode,
                     &Command::SealSegment(SealSegment {
@@ -66,7 +70,9 @@ fn exercise(mut vnode: Vnode) {
                 );
             }
             let segment = SegmentId { range: id, seq: range.next_segment_seq };
-            let (start, replicas, opened_at) = (range.sealed_end, vec![NodeId(1)], WallTime(1));
+            let start = range.sealed_end;
+            let replicas = vec![NodeId(1)];
+            let opened_at = WallTime(1);
             let register = RegisterSegment { segment, start, replicas, opened_at };
             run(&mut vnode, &Command::RegisterSegment(register));
             run(&mut vnode, &Command::SplitRange { range: id });

@@ -108,10 +108,15 @@ fn commands_match_golden_file() {
 
 #[test]
 fn kafka_commands_match_golden_file() {
-    let (topic, seq, group) = (OTHER, RangeSeq(1), types::GroupName::new(b"g").unwrap());
-    let (range, summary) = (RangeId { topic, seq }, Summary { timestamp_max: 8, lead_ms_max: 3 });
+    let topic = OTHER;
+    let seq = RangeSeq(1);
+    let group = types::GroupName::new(b"g").unwrap();
+    let range = RangeId { topic, seq };
+    let summary = Summary { timestamp_max: 8, lead_ms_max: 3 };
     let members = vec![("a".into(), Some("row".into())), ("b".into(), None)];
-    let (producer, epoch, first) = (types::ProducerId(2), types::ProducerEpoch(3), Offset(6));
+    let producer = types::ProducerId(2);
+    let epoch = types::ProducerEpoch(3);
+    let first = Offset(6);
     let open = vec![OpenTransaction { producer, epoch, number: 4, first, since: WallTime(7) }];
     let mut to = crate::vnode::Ledger { through: Offset(9), open, loss_end: Offset(8), ..Default::default() };
     to.aborts.insert(Aborted { producer, first: Offset(1), marker: Offset(5) });
@@ -148,8 +153,12 @@ fn kafka_commands_match_golden_file() {
 #[test]
 fn compaction_commands_match_golden_file() {
     use crate::vnode::{CompactionStep as Step, Replacement, Stall};
-    let (range, old, node) = (RangeId { topic: OTHER, seq: RangeSeq(1) }, SegmentSeq(2), types::NodeId(4));
-    let (seq, segment, offset) = (old.with_revision(3), SegmentId { range, seq: old }, Offset(9));
+    let range = RangeId { topic: OTHER, seq: RangeSeq(1) };
+    let old = SegmentSeq(2);
+    let node = types::NodeId(4);
+    let seq = old.with_revision(3);
+    let segment = SegmentId { range, seq: old };
+    let offset = Offset(9);
     let steps = [
         Step::Stage(seq),
         Step::Discard(seq),

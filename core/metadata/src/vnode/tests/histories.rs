@@ -35,7 +35,9 @@ fn apply_to_model(model: &mut Model, entry: &Bytes) -> (ModelReply, bool, bool) 
 }
 
 fn run_history(steps: &[Step]) -> (Vnode, Vec<Bytes>) {
-    let (mut vnode, mut model, mut context) = (Vnode::default(), Model::default(), HistoryContext::default());
+    let mut vnode = Vnode::default();
+    let mut model = Model::default();
+    let mut context = HistoryContext::default();
     let mut entries = Vec::new();
     for step in steps {
         let Some(entry) = entry_of(step, &vnode, &mut context) else { continue };
@@ -78,7 +80,8 @@ fn histories_cover_every_outcome() {
     let mut max_ancestors = 0;
     for _ in 0..300 {
         let steps = strategy.new_tree(&mut runner).unwrap().current();
-        let (mut vnode, mut context) = (Vnode::default(), HistoryContext::default());
+        let mut vnode = Vnode::default();
+        let mut context = HistoryContext::default();
         for step in &steps {
             let Some(entry) = entry_of(step, &vnode, &mut context) else { continue };
             for outcome in outcomes(&vnode.apply(vnode.applied().next(), &entry)) {

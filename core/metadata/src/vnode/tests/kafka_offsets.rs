@@ -182,8 +182,8 @@ fn commit_that_was_accepted_before_a_skip_does_not_undo_it() {
         WallTime(3),
     );
     run(&mut vnode, &Command::SkipRecord(skip));
-    let (order, replaces) =
-        (CommitOrder { coordinator_epoch: 2, sequence: 0 }, Some(vnode.native_offsets(TOPIC, &g())));
+    let order = CommitOrder { coordinator_epoch: 2, sequence: 0 };
+    let replaces = Some(vnode.native_offsets(TOPIC, &g()));
     let kafka = Some(Box::new(OffsetChanges {
         order,
         offsets: [(0, sent(4))].into(),
@@ -265,7 +265,8 @@ fn user_who_fills_the_pending_offsets_leaves_room_for_others() {
     let large = CommittedOffset { metadata: "m".repeat(3 << 20).into(), ..CommittedOffset::new(1) };
     let mut send = |number: u64, step| {
         let transaction = Some((TransactionKey { producer: types::ProducerId(7), number }, step));
-        let (order, offsets) = (CommitOrder::default(), [(0, Some(large.clone()))].into());
+        let order = CommitOrder::default();
+        let offsets = [(0, Some(large.clone()))].into();
         let changes = OffsetChanges { order, offsets, replaces: None, partitions_seen: 0, transaction };
         let commit = Commit::new(TOPIC, number.to_string().into(), Vec::new(), WallTime(3));
         vnode.commit_or_hold(Commit { kafka: Some(Box::new(changes)), ..commit }).is_ok()

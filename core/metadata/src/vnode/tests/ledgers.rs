@@ -15,7 +15,8 @@ fn advance(from: u64, through: u64) -> Command {
 
 /// A sealed segment of 5 records, which the ledger has yet to pass.
 fn with_ledger() -> Vnode {
-    let (mut vnode, open) = (vnode(), Command::OpenLedger { range: ROOT });
+    let mut vnode = vnode();
+    let open = Command::OpenLedger { range: ROOT };
     assert_refused(&mut vnode, &open, Refusal::Sealed);
     for command in
         [Command::MakeFixed { topic: TOPIC, by: by_ann() }, register(0, 0), open.clone(), seal(0, 5), open]
@@ -27,7 +28,8 @@ fn with_ledger() -> Vnode {
 
 #[test]
 fn markers_can_always_follow_their_records() {
-    let (mut vnode, topic) = (with_ledger(), TOPIC);
+    let mut vnode = with_ledger();
+    let topic = TOPIC;
     for command in [Command::MakeElastic { topic }, Command::SealTopic { topic }] {
         assert_refused(&mut vnode, &command, Refusal::Transactional);
     }
@@ -35,7 +37,8 @@ fn markers_can_always_follow_their_records() {
 
 #[test]
 fn segment_stays_until_the_ledger_has_passed_it_and_takes_its_aborts_along() {
-    let (mut vnode, delete) = (with_ledger(), Command::DeleteSegment { segment: segment(0) });
+    let mut vnode = with_ledger();
+    let delete = Command::DeleteSegment { segment: segment(0) };
     assert_refused(&mut vnode, &delete, Refusal::LedgerBehind);
     assert_refused(&mut vnode, &advance(1, 5), Refusal::OffsetMismatch);
     assert_refused(&mut vnode, &advance(0, 6), Refusal::OffsetMismatch);

@@ -97,7 +97,8 @@ fn fence_belongs_to_one_migration() {
 
 #[test]
 fn migration_carries_all_topic_metadata() {
-    let (mut from, mut to) = (populated(), Vnode::default());
+    let mut from = populated();
+    let mut to = Vnode::default();
     run(&mut from, &Command::SplitRange { range: ROOT });
     run(&mut from, &Command::BindTopicPolicy { topic: TOPIC, policy: Some(Bytes::from_static(b"cold")) });
     let export = begin(&mut from);
@@ -117,7 +118,8 @@ fn migration_carries_all_topic_metadata() {
 
 #[test]
 fn an_export_never_rolls_a_topic_back() {
-    let (mut from, mut to) = (populated(), Vnode::default());
+    let mut from = populated();
+    let mut to = Vnode::default();
     let unfenced = from.export(TOPIC).unwrap();
     assert_refused(&mut to, &insert(&unfenced, 1), Refusal::NotFenced);
     let export = begin(&mut from);
@@ -231,7 +233,8 @@ fn replica_change_requires_a_sealed_segment_and_the_expected_set() {
     let mut vnode = vnode();
     let set = |expected: &[u128], replicas: &[u128]| {
         let nodes = |ids: &[u128]| ids.iter().map(|id| NodeId(*id)).collect();
-        let (expected, replicas) = (nodes(expected), nodes(replicas));
+        let expected = nodes(expected);
+        let replicas = nodes(replicas);
         Command::SetSegmentReplicas(SetSegmentReplicas { segment: segment(0), expected, replicas })
     };
     assert_refused(&mut vnode, &set(&[1, 2], &[3]), Refusal::NoSuchSegment);
@@ -268,7 +271,8 @@ fn a_policy_is_bound_by_name_and_unbound() {
 fn a_group_expires_unless_it_committed_meanwhile() {
     let mut vnode = vnode();
     let expire = |topic, group: &'static [u8], idle_since| {
-        let (group, idle_since) = (Bytes::from_static(group), WallTime(idle_since));
+        let group = Bytes::from_static(group);
+        let idle_since = WallTime(idle_since);
         Command::ExpireGroup(ExpireGroup { topic, group, idle_since })
     };
     run(&mut vnode, &commit("g", vec![span_position(0, 16, 2)]));
@@ -283,7 +287,8 @@ fn a_group_expires_unless_it_committed_meanwhile() {
     assert_refused(&mut vnode, &expire(TOPIC, b"g", 4), Refusal::NoSuchGroup);
     // A clock that steps back does not lower `committed_at`.
     for at in [8, 2] {
-        let (group, positions) = (Bytes::from_static(b"g"), vec![span_position(0, 16, 2)]);
+        let group = Bytes::from_static(b"g");
+        let positions = vec![span_position(0, 16, 2)];
         let commits = vec![Commit::new(TOPIC, group, positions, WallTime(at))];
         run(&mut vnode, &Command::CommitPositions { commits });
     }

@@ -53,12 +53,15 @@ fn segment(seq: u64) -> SegmentId {
 
 fn register(seq: u64, start: u64) -> Command {
     let replicas = vec![NodeId(1), NodeId(2)];
-    let (segment, start, opened_at) = (segment(seq), Offset(start), WallTime(5));
+    let segment = segment(seq);
+    let start = Offset(start);
+    let opened_at = WallTime(5);
     Command::RegisterSegment(RegisterSegment { segment, start, replicas, opened_at })
 }
 
 fn seal(seq: u64, length: u64) -> Command {
-    let (segment, sealed_at) = (segment(seq), WallTime(9));
+    let segment = segment(seq);
+    let sealed_at = WallTime(9);
     let byte_size = length.saturating_mul(10);
     Command::SealSegment(SealSegment {
         segment,
@@ -71,7 +74,9 @@ fn seal(seq: u64, length: u64) -> Command {
 }
 
 fn seal_and_activate(seq: u64, length: u64) -> Command {
-    let (segment, byte_size, sealed_at) = (segment(seq), length * 10, WallTime(9));
+    let segment = segment(seq);
+    let byte_size = length * 10;
+    let sealed_at = WallTime(9);
     Command::SealSegment(SealSegment {
         segment,
         length,

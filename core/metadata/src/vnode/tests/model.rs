@@ -233,8 +233,12 @@ impl Model {
         } else if create.key_hash != 1 {
             return Err(Refusal::InvalidKeyHash);
         }
-        let (id, name) = (create.id, create.name.to_vec());
-        let (policy, last_migration, ranges, groups) = (None, None, Vec::new(), Vec::new());
+        let id = create.id;
+        let name = create.name.to_vec();
+        let policy = None;
+        let last_migration = None;
+        let ranges = Vec::new();
+        let groups = Vec::new();
         let mut topic =
             ModelTopic { id, name, sealed: false, deleting: false, policy, last_migration, ranges, groups };
         let root = topic.add((0, SLOTS as u64), vec![], 0);
@@ -289,7 +293,8 @@ impl Model {
 
     fn merge(&mut self, a: RangeId, b: RangeId, by_load: bool) -> Result<Reply, Refusal> {
         self.admit(a.topic)?;
-        let (a_span, b_span) = (self.active_span(a)?, self.active_span(b)?);
+        let a_span = self.active_span(a)?;
+        let b_span = self.active_span(b)?;
         if a.topic != b.topic {
             return Err(Refusal::DifferentTopic);
         }
@@ -380,7 +385,8 @@ impl Model {
         if let (Some((number, replicas)), true) = (range.prepared.take(), seal.activate_prepared)
             && range.state == RangeState::Active
         {
-            let (start, state) = (Offset(end), SegmentState::Active);
+            let start = Offset(end);
+            let state = SegmentState::Active;
             range.segments.push((number, Segment { start, replicas, opened_at: at, state, remote: None }));
         }
         Ok(Reply::SegmentSealed)

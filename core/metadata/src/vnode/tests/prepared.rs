@@ -79,7 +79,8 @@ fn prepare_checks_its_preconditions() {
 
 #[test]
 fn deleting_topic_keeps_its_name_and_gets_no_further_segment() {
-    let (mut vnode, begin) = (vnode(), Command::BeginDeletion { topic: TOPIC, purges: false });
+    let mut vnode = vnode();
+    let begin = Command::BeginDeletion { topic: TOPIC, purges: false };
     run(&mut vnode, &register(0, 0));
     run(&mut vnode, &prepare(1, &[1, 3]));
     run(&mut vnode, &begin);

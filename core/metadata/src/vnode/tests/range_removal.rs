@@ -23,7 +23,9 @@ pub(super) fn apply(vnode: &mut Vnode, command: Command) {
 
 pub(super) fn write(vnode: &mut Vnode, range: RangeId, length: u64, at: u64) {
     let row = vnode.range(range).unwrap();
-    let (segment, start, at) = (SegmentId { range, seq: row.next_segment_seq }, row.sealed_end, WallTime(at));
+    let segment = SegmentId { range, seq: row.next_segment_seq };
+    let start = row.sealed_end;
+    let at = WallTime(at);
     let replicas = vec![NodeId(1)];
     apply(vnode, Command::RegisterSegment(RegisterSegment { segment, start, replicas, opened_at: at }));
     let seal =
@@ -49,7 +51,8 @@ fn overlaps(a: KeySpan, b: KeySpan) -> bool {
 }
 
 fn check_against_full_history(vnode: &Vnode, full: &Vnode) {
-    let (topic, all) = (vnode.stored(TOPIC).unwrap(), full.full_span_of(TOPIC).unwrap());
+    let topic = vnode.stored(TOPIC).unwrap();
+    let all = full.full_span_of(TOPIC).unwrap();
     let mut spans = vec![all];
     for (_, half) in full.ranges_of(TOPIC).filter(|(_, range)| range.parents.len() == 1) {
         if let Some(number) = spans.iter().position(|span| Some(*span) == half.span.parent()) {
@@ -185,7 +188,9 @@ fn restored_topic_remembers_its_removed_ranges() {
 
 #[test]
 fn recovery_ignores_a_leftover_replica_of_a_removed_range() {
-    let (mut vnode, node, now) = (without_range_zero(), NodeId(1), WallTime(9));
+    let mut vnode = without_range_zero();
+    let node = NodeId(1);
+    let now = WallTime(9);
     let replica = LocalReplica {
         base: Offset(0),
         end: Offset(5),
@@ -194,7 +199,8 @@ fn recovery_ignores_a_leftover_replica_of_a_removed_range() {
         sample_key: None,
         has_kafka_batch: false,
     };
-    let (best, holders) = ([(segment(0), replica)].into(), [(segment(0), vec![node])].into());
+    let best = [(segment(0), replica)].into();
+    let holders = [(segment(0), vec![node])].into();
     let mut recovered = Vnode::default();
     assert!(recovered.recover_topic(&vnode, TOPIC, &best, Survivor { node, former_peers: [None; 2], now }));
     let inventory = Inventory { best, holders, gone: Vec::new(), replication_factor: 1, now };

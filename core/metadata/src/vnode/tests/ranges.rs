@@ -20,7 +20,8 @@ fn merge(vnode: &mut Vnode, a: u64, b: u64) -> u64 {
 
 fn open(seq: u64) -> Command {
     let segment = SegmentId { range: range(seq), seq: SegmentSeq(0) };
-    let (replicas, opened_at) = (vec![NodeId(1)], WallTime(1));
+    let replicas = vec![NodeId(1)];
+    let opened_at = WallTime(1);
     Command::RegisterSegment(RegisterSegment { segment, start: Offset::ZERO, replicas, opened_at })
 }
 
@@ -160,7 +161,8 @@ fn total_ranges_per_topic_are_bounded() {
     let mut vnode = vnode();
     split(&mut vnode, 0);
     split(&mut vnode, 1);
-    let (mut last, mut count) = (2, 5);
+    let mut last = 2;
+    let mut count = 5;
     while count + 3 <= limits::RANGES_PER_TOPIC_MAX {
         let (left, right) = split(&mut vnode, last);
         last = merge(&mut vnode, left, right);

@@ -17,7 +17,9 @@ fn attach(round: u64, expected: Option<Remote>, remote: Option<Remote>) -> Comma
 
 #[test]
 fn row_always_keeps_a_complete_copy_that_no_sweep_can_have_deleted() {
-    let (mut vnode, gaps, whole) = (vnode(), upload(4, true), upload(9, false));
+    let mut vnode = vnode();
+    let gaps = upload(4, true);
+    let whole = upload(9, false);
     let rounds = [5, 2].map(|round| Command::BeginRound { round });
     for command in [register(0, 0)].iter().chain(&rounds) {
         run(&mut vnode, command);

@@ -51,7 +51,8 @@ fn only_the_oldest_deleted_groups_are_forgotten() {
 fn deleted_topics_and_groups_leave_nothing_outside_the_capped_lists() {
     let mut vnode = vnode();
     let [first, second] = [1_u128, 2].map(|round| {
-        let (name, topic) = (round.to_string(), TopicId(0x1000 + round));
+        let name = round.to_string();
+        let topic = TopicId(0x1000 + round);
         run(&mut vnode, &create("brief", topic, 4));
         delete_topic(&mut vnode, topic);
         run(&mut vnode, &Command::ResetGroup(to(&name, Some(0))));
@@ -69,7 +70,8 @@ fn skip_needs_the_expected_position_and_only_a_later_read_can_undo_it() {
     let group = types::GroupName::new(b"g").unwrap();
     assert!(accepts(&mut vnode, "g", 0));
     let skip = |from| {
-        let (from, to) = ([span_position(0, 16, from)], span_position(0, 8, 10));
+        let from = [span_position(0, 16, from)];
+        let to = span_position(0, 8, 10);
         Command::SkipRecord(crate::vnode::SkipRecord::new((TOPIC, group.clone()), &from, to, WallTime(3)))
     };
     assert_eq!(run(&mut vnode, &skip(8)), Reply::Refused(Refusal::PositionMoved));

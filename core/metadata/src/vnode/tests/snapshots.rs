@@ -78,7 +78,8 @@ fn invalid_ancestry_is_rejected() {
     // The lower half must be the older one.
     let mut swapped = vnode();
     run(&mut swapped, &Command::SplitRange { range: ROOT });
-    let (low, high) = (swapped.range(range(1)).unwrap().clone(), swapped.range(range(2)).unwrap().clone());
+    let low = swapped.range(range(1)).unwrap().clone();
+    let high = swapped.range(range(2)).unwrap().clone();
     *swapped.tables.ranges.get_mut(range(1)).unwrap() = high;
     *swapped.tables.ranges.get_mut(range(2)).unwrap() = low;
     assert_eq!(Vnode::decode_snapshot(swapped.encode_snapshot()), Err(Error::Inconsistent(BAD_CHILDREN)));
@@ -107,7 +108,9 @@ fn non_contiguous_segments_are_rejected() {
     assert_range_inconsistent(mismatch, 0, |root| root.next_segment_seq = SegmentSeq(2));
     let put = |vnode: &mut Vnode, range, seq, start, state| {
         let id = SegmentId { range, seq: SegmentSeq(seq) };
-        let (start, replicas, opened_at) = (Offset(start), vec![NodeId(1)], WallTime(1));
+        let start = Offset(start);
+        let replicas = vec![NodeId(1)];
+        let opened_at = WallTime(1);
         vnode.tables.segments.insert(id, Segment { start, replicas, opened_at, state, remote: None });
     };
     let sealed = |length| {

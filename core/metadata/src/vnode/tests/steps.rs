@@ -279,7 +279,8 @@ pub(super) fn entry_of(step: &Step, vnode: &Vnode, context: &mut HistoryContext)
             })
         }
         Step::SetOwnership { ring_version, ownership, lease } => {
-            let (ring_version, ownership) = (*ring_version, *ownership);
+            let ring_version = *ring_version;
+            let ownership = *ownership;
             // Sometimes use a wrong or stale expected value.
             let expected = if ring_version == 1 { Ownership::Nothing } else { vnode.ownership() };
             Some(Command::SetOwnership(SetOwnership {
@@ -297,7 +298,9 @@ fn segment_command(step: &SegmentStep, vnode: &Vnode) -> Option<Command> {
     let any = |at: usize| choose(vnode.segments(), at);
     let seal = |(segment, _): (SegmentId, &Segment), length: u64| {
         // Some seals record lost offsets.
-        let (byte_size, lost, sealed_at) = (length * 10, length.saturating_sub(2), WallTime(length));
+        let byte_size = length * 10;
+        let lost = length.saturating_sub(2);
+        let sealed_at = WallTime(length);
         let activate_prepared = length % 2 == 1;
         Command::SealSegment(SealSegment { segment, length, byte_size, lost, sealed_at, activate_prepared })
     };
@@ -307,7 +310,8 @@ fn segment_command(step: &SegmentStep, vnode: &Vnode) -> Option<Command> {
             let seq = SegmentSeq(range.next_segment_seq.0 + skew(Defect::Number));
             let start = Offset(range.sealed_end.0 + skew(Defect::Start));
             let replicas = vec![NodeId(1), NodeId(if *defect == Defect::Replicas { 1 } else { 2 })];
-            let (segment, opened_at) = (SegmentId { range: id, seq }, WallTime(start.0));
+            let segment = SegmentId { range: id, seq };
+            let opened_at = WallTime(start.0);
             Command::RegisterSegment(RegisterSegment { segment, start, replicas, opened_at })
         }),
         // Choose from all ranges, including those with no active segment or with one already prepared.

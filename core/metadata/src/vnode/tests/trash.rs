@@ -103,7 +103,8 @@ fn undelete_needs_force_once_kafka_consumers_may_have_lost_their_place() {
         run_all(&mut vnode, cause);
         assert_eq!(to_hide(&vnode), 0);
         assert_refused(&mut vnode, &UNDELETE, Refusal::ConsumersMaySkip);
-        let (undone, at) = (1, WallTime(99));
+        let undone = 1;
+        let at = WallTime(99);
         run_all(&mut vnode, &[FORCE, BEGIN, step(TrashStep::Enter { undone, at })]);
         run_all(&mut vnode, &[step(TrashStep::Undelete { undone, at, forces: false })]);
     }
@@ -131,7 +132,8 @@ fn undelete_needs_sealed_segments_and_voids_earlier_steps() {
 
 #[test]
 fn topic_that_replaces_another_during_a_backup_has_no_positions() {
-    let (mut replaced, mut vnode) = (Vnode::default(), vnode());
+    let mut replaced = Vnode::default();
+    let mut vnode = vnode();
     run(&mut replaced, &create("orders", OTHER, 4));
     let [earlier, mut later] = [3, 7].map(|next| {
         run(&mut vnode, &commit("g", vec![span_position(0, 16, next)]));

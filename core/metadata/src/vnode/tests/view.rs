@@ -79,7 +79,9 @@ impl ModelTopic {
     }
 
     pub(super) fn add(&mut self, (start, end): (u64, u64), parents: Vec<u64>, load_splits: u8) -> RangeId {
-        let (next_segment, sealed_end, segments) = (0, 0, Vec::new());
+        let next_segment = 0;
+        let sealed_end = 0;
+        let segments = Vec::new();
         let state = RangeState::Active;
         self.ranges.push(ModelRange {
             start,

@@ -47,7 +47,8 @@ pub fn slices_are_written_back_to_back<D: Disk>(fixture: &mut Fixture<D>) {
 /// Writes more slices (across several jobs) and more bytes than one system call accepts.
 pub fn many_slices_and_many_bytes<D: Disk>(fixture: &mut Fixture<D>) {
     let file = fixture.create(&root_path("f"), b"");
-    let (mut model, mut ids) = (Vec::new(), Vec::new());
+    let mut model = Vec::new();
+    let mut ids = Vec::new();
     for job in 0..3u8 {
         let at = u64::try_from(model.len()).expect("small");
         let slices: Vec<_> =
@@ -109,7 +110,8 @@ pub fn closing_never_fails<D: Disk>(fixture: &mut Fixture<D>) {
 
 /// Every file operation requires an open handle, and the error identifies the failed step.
 pub fn unopened_handles_fail<D: Disk>(fixture: &mut Fixture<D>) {
-    let (file, good) = (FileId(999), fixture.create(&root_path("f"), b""));
+    let file = FileId(999);
+    let good = fixture.create(&root_path("f"), b"");
     for step in [
         write(file, 0, b"x"),
         Step::Zero { file, at: 0, len: 1 },

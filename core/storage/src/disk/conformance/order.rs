@@ -37,10 +37,13 @@ pub fn jobs_complete_in_order<D: Disk>(fixture: &mut Fixture<D>) {
 /// effects of earlier ones, even in a directory that was just recreated.
 pub fn only_metadata_jobs_are_bypassed<D: Disk>(fixture: &mut Fixture<D>) {
     let busy = fixture.create(&root_path("busy"), b"");
-    let (mut ids, mut expected) = (Vec::new(), Vec::new());
+    let mut ids = Vec::new();
+    let mut expected = Vec::new();
     for round in 0..60u8 {
         let dir = format!("d{}", round % 3);
-        let (created, reopened, path) = (fixture.next_file_id(), fixture.next_file_id(), sub_path(&dir, "f"));
+        let created = fixture.next_file_id();
+        let reopened = fixture.next_file_id();
+        let path = sub_path(&dir, "f");
         let create = Step::Create { file: created, path: sub_path(&dir, "aside") };
         let lifecycle = [
             vec![Step::CreateDir(name(&dir)), create, Step::SyncDir(None)],
@@ -119,7 +122,8 @@ pub fn the_output_is_that_of_the_last_step<D: Disk>(fixture: &mut Fixture<D>) {
     let reopened = fixture.next_file_id();
     let opened = vec![Step::Close(file), Step::Open { file: reopened, path: root_path("f") }];
     assert_eq!(fixture.run(opened), Ok(Output::Length(6)));
-    let (a, b) = (Step::Read { file: reopened, at: 0, len: 1 }, Step::Read { file: reopened, at: 1, len: 2 });
+    let a = Step::Read { file: reopened, at: 0, len: 1 };
+    let b = Step::Read { file: reopened, at: 1, len: 2 };
     assert_eq!(data(fixture.run(vec![a, b]))[..], *b"el");
 }
 
@@ -136,7 +140,8 @@ pub fn reading_jobs_see_completed_jobs<D: Disk>(fixture: &mut Fixture<D>) {
 /// of each byte.
 pub fn reads_run_concurrently_with_writes<D: Disk>(fixture: &mut Fixture<D>) {
     let file = fixture.create(&root_path("f"), &[1; 4096]);
-    let (mut writers, mut readers) = (Vec::new(), Vec::new());
+    let mut writers = Vec::new();
+    let mut readers = Vec::new();
     for _ in 0..100 {
         writers.push(fixture.submit(vec![write(file, 0, &[2; 4096]), Step::Sync(file)]));
         let first = Step::Read { file, at: 0, len: 1 };
@@ -187,7 +192,8 @@ pub fn shared_syncs_over_several_files<D: Disk>(fixture: &mut Fixture<D>) {
     let mut ids = Vec::new();
     for round in 0..120u8 {
         let mut steps = Vec::new();
-        let (a, b) = (usize::from(round % 5), usize::from(round / 5 % 5));
+        let a = usize::from(round % 5);
+        let b = usize::from(round / 5 % 5);
         for at in [a, b] {
             let end = u64::try_from(models[at].len()).expect("small");
             steps.push(write(files[at], end, &[round; 3]));

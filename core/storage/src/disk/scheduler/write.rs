@@ -87,7 +87,8 @@ pub(super) fn len(step: &Step) -> u64 {
 
 impl Write {
     pub(super) fn new(file: FileId, at: u64) -> Self {
-        let (slices, spans) = (Vec::new(), Vec::new());
+        let slices = Vec::new();
+        let spans = Vec::new();
         Self { file, at, data_end: at, end: at, head: None, slices, position: None, spans, failure: None }
     }
 
@@ -108,7 +109,9 @@ impl Write {
         if self.position.is_none() {
             self.head = self.direct_head(fs);
         }
-        let (file, at, end) = (self.file, self.position.unwrap_or(self.start()), self.end);
+        let file = self.file;
+        let at = self.position.unwrap_or(self.start());
+        let end = self.end;
         let call = WriteCall { file, at, end, is_direct: self.head.is_some(), write: self };
         match if at < end { fs.write(call) } else { Ok(0) } {
             Ok(bytes) => self.position = Some(at + bytes),
@@ -137,7 +140,8 @@ impl Write {
 
     /// Returns the head, or `None` if the write must go through the page cache.
     fn direct_head<F: FileSystem>(&self, fs: &mut F) -> Option<Vec<u8>> {
-        let (last_block, len) = (fs.replace_last_block(self.file, None), self.at % F::BLOCK_BYTES);
+        let last_block = fs.replace_last_block(self.file, None);
+        let len = self.at % F::BLOCK_BYTES;
         // Zeros that only pad a block go through the page cache, which already holds that block.
         let is_padding = self.data_end == self.at && len > 0;
         let is_eligible = self.end > self.at && self.end.is_multiple_of(F::BLOCK_BYTES) && !is_padding;

@@ -321,7 +321,8 @@ impl RaftLog {
         }
         let oldest = self.files().oldest();
         for (id, replayed) in outcome.groups {
-            let (serial, file) = (replayed.group_serial, replayed.file);
+            let serial = replayed.group_serial;
+            let file = replayed.file;
             match &replayed.damage {
                 Some(detail) => {
                     let mut group = Group::new(serial);
@@ -340,7 +341,8 @@ impl RaftLog {
                     // A record after the loss proves to later recoveries that this group was unaffected.
                     if replayed.serial < outcome.lost_upto {
                         group.serial += 1;
-                        let (group_serial, body) = (group.serial, Body::Update(group.rewrite()));
+                        let group_serial = group.serial;
+                        let body = Body::Update(group.rewrite());
                         self.pending.push(PendingRecord { waiter: None, group: id, group_serial, body });
                     }
                     self.groups.insert(id, group);

@@ -91,7 +91,8 @@ pub(super) fn replay(scan: Scan) -> ReplayOutcome {
             }
             Item::CorruptPayload { start, header } => {
                 losses.on_header(header, *start);
-                let (file, position) = (start.file, start.at);
+                let file = start.file;
+                let position = start.at;
                 outcome.damage.push(LogEvent::Damage { file, position, records: Some(1) });
                 losses.attributed += outcome.advance_serial(header, start.file);
                 outcome.group(header).missing_upto = header.group_serial;
@@ -249,7 +250,8 @@ impl ReplayedGroup {
         if !update.entries.is_empty() {
             self.entries.split_off(&update.first.0);
             for (index, (term, data)) in (update.first.0..).zip(&update.entries) {
-                let (term, data) = (*term, data.clone());
+                let term = *term;
+                let data = data.clone();
                 self.entries.insert(index, ReplayedEntry { term, data, group_serial, file });
             }
         }

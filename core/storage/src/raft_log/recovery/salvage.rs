@@ -39,7 +39,8 @@ pub struct SalvagedGroup {
 impl SalvagedLog {
     /// Parses the directory whose file names are `files`. `load` returns a file's content.
     pub fn parse(mut files: Vec<String>, mut load: impl FnMut(&str) -> Bytes) -> Self {
-        let (mut log, mut scan) = (Self::default(), Scan::default());
+        let mut log = Self::default();
+        let mut scan = Scan::default();
         files.shared_sort();
         for name in &files {
             match names::parse(name) {

@@ -181,7 +181,8 @@ fn large_live_state_is_kept_without_repeated_compaction() {
     for _ in 0..600 {
         world.add(A, "an entry that stays, because no snapshot compacts it");
     }
-    let (files, syncs) = (world.disk.logs().len(), world.disk.syncs);
+    let files = world.disk.logs().len();
+    let syncs = world.disk.syncs;
     assert!(files > 10);
     world.add(B, "x");
     assert!(world.disk.syncs - syncs <= 3);

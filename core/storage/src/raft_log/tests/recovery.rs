@@ -164,7 +164,8 @@ fn any_flipped_bit_in_a_snapshot_is_corrected_at_startup_or_on_load() {
     world.snapshot(A, 1, 1);
     let name = world.disk.snapshots()[0].clone();
     let load = |world: &mut World| world.call(|log, id, out| log.load_snapshot(id, A, out));
-    let (file, loaded) = (world.disk.bytes(&name).clone(), load(&mut world));
+    let file = world.disk.bytes(&name).clone();
+    let loaded = load(&mut world);
     for bit in 0..file.len() * 8 {
         world.disk.bytes(&name)[bit / 8] ^= 1 << (bit % 8);
         world.log_events.clear();

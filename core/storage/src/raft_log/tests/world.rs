@@ -110,7 +110,8 @@ impl MemoryDisk {
         if self.full && at as usize + data.len() > bytes.len() {
             return Err(ErrorKind::Full);
         }
-        let (at, end) = (at as usize, at as usize + data.len());
+        let end = at as usize + data.len();
+        let at = at as usize;
         bytes.resize(bytes.len().max(end), 0);
         bytes[at..end].copy_from_slice(data);
         Ok(())

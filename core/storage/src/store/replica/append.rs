@@ -36,7 +36,8 @@ impl Replica {
         if let Some(error) = self.append_error(epoch) {
             return shared.reply(id, Reply::Failed(error));
         }
-        let (segment, identity) = (self.meta.segment, self.meta.identity());
+        let segment = self.meta.segment;
+        let identity = self.meta.identity();
         let log = self.log.as_mut().expect("an unsealed replica is opened before its first append");
         // Only a replica that counts towards no quorum may take a gap.
         let refuses_gap = !self.meta.rebuilding && batches.iter().any(Batch::is_gap);
@@ -50,7 +51,8 @@ impl Replica {
                 end: batch.header.end_offset(),
                 position: position + batch.header.frame_len(),
             };
-            let (offset, time) = (batch.header.base_offset, batch.header.append_time);
+            let offset = batch.header.base_offset;
+            let time = batch.header.append_time;
             log.appended = boundary;
             log.last_time = log.last_time.max(time);
             let header = if batch.is_gap() {

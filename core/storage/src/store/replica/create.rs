@@ -239,7 +239,8 @@ impl Replica {
     /// Cleans up after a creation that failed with `ENOSPC`. The node keeps running, so startup cleanup would
     /// not do it.
     fn roll_back_create(&self, shared: &mut SharedState) {
-        let (segment, dir) = (self.meta.segment, layout::dir(self.meta.segment));
+        let segment = self.meta.segment;
+        let dir = layout::dir(self.meta.segment);
         // Any of these files may be absent.
         shared.submit(JobOwner::BestEffort, vec![Step::Remove(layout::log(segment, self.meta.base))]);
         shared.submit(JobOwner::BestEffort, vec![Step::Remove(layout::meta_tmp(segment))]);

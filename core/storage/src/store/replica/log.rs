@@ -167,7 +167,8 @@ impl Log {
         let total = count * HEADER_BYTES + lengths.clone().sum::<usize>();
         assert_eq!(from + total as u64, self.appended.position, "frames are buffered until they are durable");
         let shared: usize = lengths.filter(|len| *len >= SHARED_PAYLOAD_BYTES_MIN).sum();
-        let (mut copied, mut data) = (BytesMut::with_capacity(total - shared), Vec::new());
+        let mut copied = BytesMut::with_capacity(total - shared);
+        let mut data = Vec::new();
         for BufferedFrame { header, batch, .. } in frames {
             copied.extend_from_slice(header);
             if batch.payload.len() < SHARED_PAYLOAD_BYTES_MIN {
@@ -275,7 +276,8 @@ impl Log {
         // Use one allocation for all headers.
         let mut headers = BytesMut::with_capacity(frames.len() * HEADER_BYTES);
         frames.clone().for_each(|frame| headers.extend_from_slice(&frame.header));
-        let (mut headers, mut data) = (headers.freeze(), Vec::with_capacity(frames.len() * 2));
+        let mut headers = headers.freeze();
+        let mut data = Vec::with_capacity(frames.len() * 2);
         for frame in frames {
             data.push(headers.split_to(HEADER_BYTES));
             data.push(frame.batch.payload.clone());
@@ -337,7 +339,8 @@ impl Log {
     /// used. `None` if enough remains, or the log is busy, has failed or has space for the journal.
     pub(super) fn idle_prealloc_len(&self, shared: &SharedState) -> Option<u64> {
         let (min, max) = shared.config.preallocate_bytes;
-        let (end, len) = (self.appended.position, self.appended.position.clamp(min, max));
+        let end = self.appended.position;
+        let len = self.appended.position.clamp(min, max);
         let eligible = self.has_file() && self.is_flushed() && self.stopped.is_none() && !self.tail_unsynced;
         (eligible && len > 0 && self.filled >= self.allocated && self.allocated.saturating_sub(end) < len / 2)
             .then(|| len.next_multiple_of(shared.config.block_bytes))
@@ -353,7 +356,8 @@ impl Log {
         let padded = |position: u64| position.next_multiple_of(shared.config.block_bytes);
         let is_small = end - self.written.position < shared.config.preallocate_below_bytes;
         let is_write_back = self.file_submitted.position < self.submitted.position;
-        let (mut allocate, mut zeros_end) = (None, padded(end));
+        let mut allocate = None;
+        let mut zeros_end = padded(end);
         if is_write_back || (is_small && shared.journal.is_in_demand) {
             let ahead = end.clamp(min, max.saturating_mul(ALLOCATE_FACTOR));
             // Journaled frames always fit, so writing only them back needs no free space.

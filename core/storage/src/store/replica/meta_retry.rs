@@ -104,7 +104,8 @@ impl Replica {
         if self.task.is_some() {
             return;
         }
-        let (segment, file) = (self.meta.segment, shared.new_file());
+        let segment = self.meta.segment;
+        let file = shared.new_file();
         self.task = Some(Box::new(Task::ReadMeta(file)));
         shared.submit(JobOwner::Task(segment), read_meta(segment, file, true));
     }

@@ -339,7 +339,8 @@ impl Replica {
     /// The steps that replace `copy.meta`: write a temporary file, fsync, rename, and fsync the directory.
     fn meta_steps(&self, shared: &mut SharedState) -> Vec<Step> {
         let segment = self.meta.segment;
-        let (tmp, file) = (layout::meta_tmp(segment), shared.new_file());
+        let tmp = layout::meta_tmp(segment);
+        let file = shared.new_file();
         vec![
             Step::Create { file, path: tmp.clone() },
             Step::Write { file, at: 0, data: vec![self.meta.encode()] },
@@ -373,7 +374,8 @@ impl Replica {
     /// Quarantines the replica. Startup waits until this is durable, because resetting the journal destroys
     /// the evidence.
     fn quarantine(&mut self, shared: &mut SharedState, detail: String) {
-        let (segment, reason) = (self.meta.segment, *self.meta.quarantined.get_or_insert(FailReason::Other));
+        let segment = self.meta.segment;
+        let reason = *self.meta.quarantined.get_or_insert(FailReason::Other);
         shared.log_event(LogEvent::Quarantined { segment, reason, detail });
         let owner =
             if shared.starting { JobOwner::Startup(StartupJob::Quarantine) } else { JobOwner::BestEffort };

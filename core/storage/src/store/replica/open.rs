@@ -185,7 +185,8 @@ impl Replica {
     /// Fails the request that triggered the open. The next request retries.
     fn on_open_failed(&mut self, shared: &mut SharedState, context: OpenContext, error: disk::Error) {
         shared.submit(JobOwner::BestEffort, vec![Step::Close(context.file)]);
-        let (segment, reason) = (self.meta.segment, reason_of(&error));
+        let segment = self.meta.segment;
+        let reason = reason_of(&error);
         shared.log_event(LogEvent::OpenFailed { segment, reason, detail: error.to_string() });
         // A flush may have been deferred during the open. It now opens the file itself, or fails.
         shared.request_flush(segment);

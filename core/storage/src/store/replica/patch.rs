@@ -19,7 +19,8 @@ impl Replica {
         position: u64,
         batches: Vec<Batch>,
     ) {
-        let (extent, identity) = (self.extent(), self.meta.identity());
+        let extent = self.extent();
+        let identity = self.meta.identity();
         let len: u64 = batches.iter().map(|batch| batch.header.frame_len()).sum();
         let applies = self.meta.quarantined.is_some() && position.saturating_add(len) <= extent.bytes;
         let Some(log) = self.log.as_mut().filter(|_| applies) else {
@@ -30,7 +31,8 @@ impl Replica {
         let data = batches.into_iter().flat_map(frame).collect();
         // The current handle may be poisoned, and a file has one writer at a time.
         log.close(shared);
-        let (file, path) = (shared.new_file(), log.path());
+        let file = shared.new_file();
+        let path = log.path();
         self.task = Some(Box::new(Task::Patch(request)));
         shared.submit(
             JobOwner::Task(self.meta.segment),

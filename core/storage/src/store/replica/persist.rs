@@ -28,7 +28,8 @@ pub(super) struct PersistTask {
 impl Replica {
     /// Makes `meta` durable and passes the result to `task`.
     pub(super) fn persist(&mut self, shared: &mut SharedState, task: Task, may_defer: bool) {
-        let (segment, then) = (self.meta.segment, Box::new(task));
+        let segment = self.meta.segment;
+        let then = Box::new(task);
         // A stopped log may hold frames beyond its end, and its `copy.meta` a seal that has failed.
         let is_healthy =
             self.meta.is_in_service() && self.log.as_ref().is_some_and(|log| log.stopped.is_none());

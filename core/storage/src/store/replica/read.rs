@@ -167,7 +167,8 @@ impl Replica {
                     Progress::Done(batches) => shared.reply(op.request, Reply::Read(batches)),
                     Progress::Damaged(_) if op.start > 0 && skipped_damage.is_none() => {
                         // The index entry may be wrong, so rescan from the start of the log.
-                        let (from, bytes_max) = (*from, *bytes_max);
+                        let from = *from;
+                        let bytes_max = *bytes_max;
                         self.read_batches(shared, op.request, self.log_start(), (from, bytes_max), None);
                     }
                     Progress::Damaged(damage) => {
@@ -180,7 +181,8 @@ impl Replica {
                         self.continue_read(shared, op);
                         return self.drain_queue(shared);
                     };
-                    let (query, damage) = ((*from, *bytes_max), *damage);
+                    let query = (*from, *bytes_max);
+                    let damage = *damage;
                     if found.offset <= query.0 {
                         self.read_batches(shared, op.request, found, query, Some(damage));
                     } else {
@@ -189,7 +191,8 @@ impl Replica {
                     }
                 }
                 ReadKind::Time { scan, at, older_end, found, bad_hint, .. } => {
-                    let (time, start) = (*at, op.start);
+                    let time = *at;
+                    let start = op.start;
                     scan.feed(*data, &mut |frame| {
                         let reached = frame.header.append_time >= time;
                         // The index entry should point at a frame before the target time. If not, an earlier

@@ -27,7 +27,8 @@ impl Replica {
         if shared.is_meta_deferred(self.meta.segment) {
             return shared.reply(request, Reply::Verified(report));
         }
-        let (segment, file) = (self.meta.segment, shared.new_file());
+        let segment = self.meta.segment;
+        let file = shared.new_file();
         let open = Step::Open { file, path: layout::meta(segment) };
         let steps = vec![open, Step::Read { file, at: 0, len: META_BYTES + 1 }];
         self.reads += 1;

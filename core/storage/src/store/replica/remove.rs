@@ -64,7 +64,8 @@ impl Replica {
         task: DeleteTask,
         result: Result<Output, disk::Error>,
     ) {
-        let (request, segment) = (task.request, self.meta.segment);
+        let request = task.request;
+        let segment = self.meta.segment;
         match task.stage {
             DeleteStage::Recycle(..) => shared.recycling -= 1,
             DeleteStage::Shrink(chunk) | DeleteStage::Unlink(Some(chunk)) => {
@@ -159,7 +160,8 @@ impl Replica {
     fn recycle_log(&mut self, shared: &mut SharedState, request: Option<RequestId>, len: u64) {
         let segment = self.meta.segment;
         shared.recycling += 1;
-        let (dir, name) = (shared.recycle_dir(), shared.new_recycled_name());
+        let dir = shared.recycle_dir();
+        let name = shared.new_recycled_name();
         shared.submit(JobOwner::BestEffort, vec![Step::CreateDir(dir.clone()), Step::SyncDir(None)]);
         let to = shared.recycle_path(name.clone());
         let from = layout::log(segment, self.meta.base);

@@ -77,7 +77,9 @@ impl Replica {
         };
         // The current handle is poisoned.
         log.close(shared);
-        let (file, path, len) = (shared.new_file(), log.path(), log.written.position);
+        let file = shared.new_file();
+        let path = log.path();
+        let len = log.written.position;
         self.task = Some(Box::new(Task::TruncateTail));
         shared.submit(
             JobOwner::Task(self.meta.segment),
@@ -291,7 +293,9 @@ impl Replica {
                 // The directory was removed while the log was open. The replica will not survive a restart,
                 // so repair must rebuild it.
                 ErrorKind::NotFound => {
-                    let (position, offset, class) = (0, self.meta.base, DamageClass::Meta);
+                    let position = 0;
+                    let offset = self.meta.base;
+                    let class = DamageClass::Meta;
                     Error::Damaged(Damage { position, offset, class, resume_at: None })
                 }
                 _ => Error::Storage(error),

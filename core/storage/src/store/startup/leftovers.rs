@@ -77,7 +77,8 @@ impl Store {
     }
 
     fn on_leftover_listed(&mut self, segment: SegmentId, entries: &[Entry]) {
-        let (mut names, mut logs) = (Vec::new(), Vec::new());
+        let mut names = Vec::new();
+        let mut logs = Vec::new();
         for entry in entries {
             match Name::new(&entry.name).filter(|_| !entry.is_dir) {
                 Some(name) if is_disposable(name.as_str()) => names.push(name),

@@ -229,7 +229,8 @@ mod tests {
 
     #[test]
     fn store_that_cannot_list_its_directory_does_not_start() {
-        let (mut store, mut actions) = (Store::new(Config::default()), Vec::new());
+        let mut store = Store::new(Config::default());
+        let mut actions = Vec::new();
         store.start(&mut actions);
         while let Some(Action::Disk(job)) = actions.first().cloned() {
             actions.remove(0);

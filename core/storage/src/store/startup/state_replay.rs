@@ -36,7 +36,8 @@ pub(super) struct StateProgress {
 
 impl Store {
     pub(super) fn open_state_file(&mut self) {
-        let (file, path) = (self.shared.new_file(), state_log::path(self.startup.state.files.len()));
+        let file = self.shared.new_file();
+        let path = state_log::path(self.startup.state.files.len());
         self.shared.submit(JobOwner::Startup(StartupJob::StateFile(file)), vec![Step::Open { file, path }]);
     }
 
@@ -63,7 +64,8 @@ impl Store {
         };
         progress.files.push((file, bytes));
         let [(a, a_bytes), (b, b_bytes)] = &mut progress.files[..] else { return self.open_state_file() };
-        let (files, file_bytes) = ([*a, *b], a_bytes.len().min(b_bytes.len()) as u64);
+        let files = [*a, *b];
+        let file_bytes = a_bytes.len().min(b_bytes.len()) as u64;
         let contents = Contents::read(&[a_bytes, b_bytes].map(std::mem::take));
         progress.health = contents.health;
         // The file may hold state that exists nowhere else, and the next attempt may be able to read it.
@@ -121,7 +123,8 @@ impl Store {
     /// Makes up for lost changes, reports damage to the files, and rewrites them.
     pub(super) fn reconcile_state_log(&mut self) {
         self.adopt_undescribed(&JournalContents::default());
-        let (must_fence, shared) = (self.may_have_lost_changes(), &mut self.shared);
+        let must_fence = self.may_have_lost_changes();
+        let shared = &mut self.shared;
         for (&segment, replica) in &mut self.replicas {
             if replica.is_sealed() || replica.status() == Status::Deleting {
                 continue;
