@@ -62,7 +62,8 @@ pub struct Summary {
 /// The totals of the readable backups, oldest first, and what is wrong with the others. Checks no records.
 pub async fn list(location: &Location) -> Result<(Vec<Summary>, Vec<String>)> {
     check_format(location).await?;
-    let (mut backups, mut damaged) = (Vec::new(), Vec::new());
+    let mut backups = Vec::new();
+    let mut damaged = Vec::new();
     for id in rounds(location).await? {
         match Backup::load(location, id).await {
             // A sweep may have deleted it since the listing.
@@ -76,7 +77,8 @@ pub async fn list(location: &Location) -> Result<(Vec<Summary>, Vec<String>)> {
 
 /// The paths below `directory`, relative to it.
 pub(crate) async fn names(location: &Location, directory: &'static str) -> Result<Vec<String>> {
-    let (mut listing, mut names) = (Listing::new(directory, None), Vec::new());
+    let mut listing = Listing::new(directory, None);
+    let mut names = Vec::new();
     while let Some(page) = listing.next_page(location).await? {
         names.extend(page.iter().filter_map(|(path, _)| path.get(directory.len() + 1..)).map(str::to_owned));
     }
@@ -224,9 +226,11 @@ impl<'a> Backup<'a> {
 
     pub(crate) fn summary(&self) -> Summary {
         let Manifest { time, cluster, users, policies, shards, omitted, .. } = &self.manifest;
-        let (mut gaps, mut partial) = (Vec::new(), omitted.clone());
+        let mut gaps = Vec::new();
+        let mut partial = omitted.clone();
         let mut behind = Vec::from_iter(shards.iter().filter_map(|shard| {
-            let (vnode, since) = (shard.vnode?, time_text(shard.behind_since?));
+            let vnode = shard.vnode?;
+            let since = time_text(shard.behind_since?);
             Some(format!("vnode {vnode} was unavailable, so its topics are as of {since}"))
         }));
         for (name, topic) in &self.labeled() {
@@ -289,7 +293,8 @@ fn by_id(mut found: Vec<Topic>) -> SortedMap<TopicId, Topic> {
 }
 
 fn describe_gap(topic: &str, segment: SegmentId, gap: &Range<Offset>) -> String {
-    let (range, last) = (segment.range.seq.0, gap.end.0.saturating_sub(1));
+    let range = segment.range.seq.0;
+    let last = gap.end.0.saturating_sub(1);
     format!("topic {topic}, range {range}, offsets {} to {last}", gap.start.0)
 }
 

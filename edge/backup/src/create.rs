@@ -59,7 +59,8 @@ pub async fn create(
 ) -> Result<Created> {
     let mut uploader =
         Uploader { location: location.clone(), cluster: cluster.client.cluster_id(), round: 1 };
-    let (mut stored, mut marks) = (Stored::new(), Marks::default());
+    let mut stored = Stored::new();
+    let mut marks = Marks::default();
     if !options.dry_run {
         location.create().await?;
     }
@@ -69,7 +70,8 @@ pub async fn create(
         uploader.round = next_round(location).await?;
         (stored, marks) = Box::pin(inventory(&uploader)).await?;
     }
-    let (nonce, now) = (uploader.new_name().random, wall_time(SystemTime::now()));
+    let nonce = uploader.new_name().random;
+    let now = wall_time(SystemTime::now());
     let mut manifest = Manifest::new(uploader.round, nonce, now, uploader.cluster, Origin::Create);
     manifest.users = access::users(cluster).await?;
     // Before and after the topics, so that each finds its policy even if that is new or just being replaced.
@@ -125,7 +127,8 @@ async fn next_round(location: &Location) -> Result<u64> {
 
 /// Writes the exports and the manifest, and returns its number.
 async fn finish(uploader: &Uploader, Backup { mut manifest, topics, .. }: Backup<'_>) -> Result<u64> {
-    let (location, mut topics) = (&uploader.location, Vec::from_iter(topics.into_values()));
+    let location = &uploader.location;
+    let mut topics = Vec::from_iter(topics.into_values());
     for Topic { export, .. } in &mut topics {
         export.set_segments(export.segments().map(|(id, row)| (id, row.without_remote())).collect());
     }
@@ -142,7 +145,9 @@ async fn finish(uploader: &Uploader, Backup { mut manifest, topics, .. }: Backup
 
 /// The pieces of the cluster's backups since its last complete one, and the intact ones of unfinished backups.
 async fn inventory(uploader: &Uploader) -> Result<(Stored, Marks)> {
-    let (location, mut stored, mut finished) = (&uploader.location, Stored::new(), 0);
+    let location = &uploader.location;
+    let mut stored = Stored::new();
+    let mut finished = 0;
     let mut listed = None;
     for round in catalog::rounds(location).await?.into_iter().rev() {
         if catalog::manifest(location, round).await?.is_none_or(|it| it.cluster != uploader.cluster) {
@@ -194,7 +199,8 @@ type Job<'a> = (SegmentId, &'a Segment, &'a mut Content);
 
 /// Reuses the stored pieces. Returns the segments that are still incomplete, and the number of offsets they lack.
 fn jobs_of<'a>(topics: impl IntoIterator<Item = &'a mut Topic>, stored: &Stored) -> (Vec<Job<'a>>, u64) {
-    let (mut jobs, mut new_records) = (Vec::new(), 0);
+    let mut jobs = Vec::new();
+    let mut new_records = 0;
     for topic in topics {
         for ((id, row), content) in topic.export.segments().zip(topic.contents.values_mut()) {
             let mut pieces = stored.get(&(seed(id, row), row.opened_at)).cloned().unwrap_or_default();
@@ -249,7 +255,8 @@ impl Copier<'_> {
         stored: &mut Stored,
     ) -> Result<SortedSet<String>> {
         self.meter.begin("replacing damaged objects", 0);
-        let (location, mut replaced) = (&self.uploader.location, SortedSet::new());
+        let location = &self.uploader.location;
+        let mut replaced = SortedSet::new();
         for round in &marks.rounds {
             replaced.extend(repair::mirror(location, *round).await?);
         }
@@ -279,9 +286,11 @@ impl Copier<'_> {
         row: &Segment,
         offsets: Range<Offset>,
     ) -> Result<Vec<Piece>> {
-        let (uploaded, seed) = (Content::of_row(row).pieces, seed(id, row));
+        let uploaded = Content::of_row(row).pieces;
+        let seed = seed(id, row);
         let mut remote = Reader::new(cluster, &uploaded, offsets.clone(), id);
-        let (mut pieces, mut next) = (Vec::new(), None);
+        let mut pieces = Vec::new();
+        let mut next = None;
         loop {
             let batches = if row.is_evicted() {
                 remote.read().await?

@@ -36,7 +36,8 @@ pub(crate) async fn topics(cluster: &Cluster) -> Result<(SortedMap<TopicId, Topi
         pending.extend(cluster.export(&name).await?.map(|export| (name, export)));
     }
     // The topics share one timeout, which starts after each has had an attempt.
-    let (mut topics, mut deadline) = (SortedMap::new(), None);
+    let mut topics = SortedMap::new();
+    let mut deadline = None;
     while !pending.is_empty() {
         let is_outage = deadline.is_some_and(|deadline| Instant::now() >= deadline);
         for (name, positions) in std::mem::take(&mut pending) {

@@ -24,7 +24,8 @@ impl Meter {
     /// `None` sets no rate limit.
     #[must_use]
     pub fn new(bytes_per_second: Option<NonZeroU64>) -> Self {
-        let (paid_at, phase) = (Instant::now().into(), ("reading metadata", 0).into());
+        let paid_at = Instant::now().into();
+        let phase = ("reading metadata", 0).into();
         Self { bytes_per_second, paid_at, phase, records: 0.into(), bytes: 0.into() }
     }
 
@@ -68,7 +69,9 @@ impl Meter {
 
 impl fmt::Display for Meter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ((phase, total), done, mib) = (self.phase.get(), self.records.get(), self.bytes() >> 20);
+        let (phase, total) = self.phase.get();
+        let done = self.records.get();
+        let mib = self.bytes() >> 20;
         match done.saturating_mul(100).checked_div(total) {
             Some(percent) => write!(f, "{phase}: {percent}%, {done} of {total} records, {mib} MiB"),
             None => f.write_str(phase),

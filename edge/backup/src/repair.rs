@@ -58,7 +58,8 @@ pub(crate) async fn mark(location: &Location, name: &str) -> Result<()> {
 
 /// Makes both copies of a manifest and its exports equal to the intact one. Returns the paths that it wrote.
 pub(crate) async fn mirror(location: &Location, round: u64) -> Result<Vec<String>> {
-    let ([plain, copies], mut written) = (View::both(location), Vec::new());
+    let [plain, copies] = View::both(location);
+    let mut written = Vec::new();
     for (from, to) in [(&plain, &copies), (&copies, &plain)] {
         let shards = match from.read(round).await {
             Err(Error::Damaged(_)) => continue,

@@ -20,7 +20,8 @@ pub(crate) async fn run(address: &str) -> Result<usize, Error> {
     let builder = client.stream_consumer("orders").follow(false).fail_on_loss(true);
 
     let mut consumer = builder.clone().limit(10).open().await?;
-    let (mut count, mut position) = (0, Start::Beginning);
+    let mut count = 0;
+    let mut position = Start::Beginning;
     while let Some(event) = consumer.try_next().await? {
         if let Event::Records(records) = event {
             records.iter().for_each(|record| println!("{:?} {:?}", record.key, record.value));

@@ -24,7 +24,8 @@ pub(crate) async fn run(address: &str) -> Result<usize, Error> {
         Ok(()) | Err(Error::Refused(Reason::AlreadyExists)) => {}
         Err(error) => return Err(error),
     }
-    let (dead_letters, mut moved) = (client.buffered_producer("orders.dead"), 0);
+    let dead_letters = client.buffered_producer("orders.dead");
+    let mut moved = 0;
     let mut consumer = client.stream_consumer("orders").group("shipping").follow(false).open().await?;
     while let Some(event) = consumer.next_record().await {
         match event? {

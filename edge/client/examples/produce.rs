@@ -21,7 +21,8 @@ pub(crate) async fn run(address: &str) -> Result<(), Error> {
     let buffered = client.buffered_producer("orders");
     let mut receipts = Vec::new();
     for n in 0..1000_u32 {
-        let (key, value) = (Some(format!("user-{}", n % 10).into()), format!("order {n}").into());
+        let key = Some(format!("user-{}", n % 10).into());
+        let value = format!("order {n}").into();
         receipts.push(buffered.send(Record { key, value, timestamp: 0, headers: Vec::new() }).await?);
     }
     for receipt in receipts {

@@ -154,7 +154,8 @@ impl Records {
 
     /// Like [`iter`](Self::iter), with each record's id and position.
     pub fn each(&self) -> impl Iterator<Item = Consumed> {
-        let (mut ids, first) = (self.page.ids(), self.end.done - self.page.count + 1);
+        let mut ids = self.page.ids();
+        let first = self.end.done - self.page.count + 1;
         (first..).zip(self.iter()).map(move |(done, record)| Consumed {
             record,
             id: ids.next(),

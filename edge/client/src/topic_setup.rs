@@ -193,7 +193,8 @@ pub async fn create<R: Requester>(
     settings: TopicSettings,
 ) -> Result<(), SetupError<R::Error>> {
     settings.check::<R::Error>(keyspace_bits)?;
-    let (ranges, mut changes) = (settings.ranges.unwrap_or(1), settings.changes());
+    let ranges = settings.ranges.unwrap_or(1);
+    let mut changes = settings.changes();
     changes.0.retain(|(_, value)| value.is_some());
     if settings.pinned.is_some() {
         return Err(SetupError::Invalid("only an existing topic can be pinned".to_owned()));
@@ -237,7 +238,8 @@ pub async fn alter<R: Requester>(
             "the topic already has {count} ranges; merge ranges to get fewer"
         )));
     }
-    let (changes, get) = (settings.changes(), Request::GetPolicy { topic: text(topic) });
+    let changes = settings.changes();
+    let get = Request::GetPolicy { topic: text(topic) };
     let mut overridden = Vec::new();
     let failure = |error, is_partial| {
         if is_partial { SetupError::Incomplete(error) } else { SetupError::Failed(error) }
@@ -347,7 +349,8 @@ async fn active_ranges<R: Requester>(
     broker: &mut R,
     topic: &str,
 ) -> Result<(TopicSummary, WidestFirst), R::Error> {
-    let (mut ranges, mut from_range) = (BinaryHeap::new(), 0);
+    let mut ranges = BinaryHeap::new();
+    let mut from_range = 0;
     loop {
         let request = Request::DescribeTopic { topic: text(topic), from_range, max: LIST_ITEMS_MAX };
         let Payload::Topic(page) = broker.send(request).await? else {
@@ -476,9 +479,12 @@ async fn active_segments<R: Requester>(
     broker: &mut R,
     topic: &str,
 ) -> Result<Vec<(u64, u64, u64)>, R::Error> {
-    let (mut active, mut from) = (Vec::new(), (0, 0));
+    let mut active = Vec::new();
+    let mut from = (0, 0);
     loop {
-        let ((from_range, from_segment), max, depth) = (from, LIST_ITEMS_MAX, Depth::Bounds);
+        let (from_range, from_segment) = from;
+        let max = LIST_ITEMS_MAX;
+        let depth = Depth::Bounds;
         let request = Request::ListSegments { topic: text(topic), from_range, from_segment, max, depth };
         let Payload::Segments(page) = broker.send(request).await? else {
             return Err(R::refusal(Reason::InternalError));

@@ -98,14 +98,17 @@ impl Caller {
     /// Executes a request of the client protocol.
     pub(super) async fn request(&mut self, request: wire::Request) -> Result<Payload, ApiError> {
         let operation = request.api_key();
-        let (auth, user, client) = (&self.shared.auth, &self.session.user, self.visitor.address);
+        let auth = &self.shared.auth;
+        let user = &self.session.user;
+        let client = self.visitor.address;
         let request = match Dispatch::from_wire(request)? {
             Dispatch::Core(request) => request,
             Dispatch::Hello { .. } => return Err(Reason::UnknownApiKey.into()),
             Dispatch::Refuse(reason) => return Err(self.refuse(operation, reason)),
             Dispatch::OwnPassword { current, new } => {
                 let limit = LoginLimit { limiter: auth.http_login_limiter.as_ref() };
-                let (change, core) = (PasswordChange::new(current, new), self.shared.connect().await?);
+                let change = PasswordChange::new(current, new);
+                let core = self.shared.connect().await?;
                 let hash = change.verify_and_hash(auth, core, user, client, limit).await;
                 self.set_password(operation, NewPassword::Own { username: user.to_string().into() }, hash)?
             }
@@ -143,7 +146,8 @@ impl Caller {
         change: NewPassword,
         hash: Result<Arc<str>, Reason>,
     ) -> Result<Request, ApiError> {
-        let (user, client) = (&self.session.user, self.visitor.address);
+        let user = &self.session.user;
+        let client = self.visitor.address;
         let hash = hash.map_err(|reason| {
             Change::of_password(&change).log_refusal(user, client, operation.name(), reason);
             self.refuse(operation, reason)
@@ -197,7 +201,8 @@ impl Caller {
         change: Change,
     ) -> Result<Reply, Reason> {
         let mut client = self.shared.connect().await?;
-        let (session, address) = (self.session.clone(), self.visitor.address);
+        let session = self.session.clone();
+        let address = self.visitor.address;
         let task = tokio::spawn(async move {
             let reply = call(&mut client, session.clone(), request).await;
             change.log_reply(&session.user, address, operation.name(), &reply);

@@ -52,7 +52,8 @@ impl<T: DeserializeOwned, S: Send + Sync> OptionalFromRequest<S> for Json<T> {
 }
 
 pub(super) async fn read_body(request: Request) -> Result<Bytes, ApiError> {
-    let (size, headers) = (request.body().size_hint(), request.headers());
+    let size = request.body().size_hint();
+    let headers = request.headers();
     // This client waits for `100 Continue`, so it gets the refusal instead of a reset.
     if headers.contains_key(header::EXPECT) && size.lower() > BODY_BYTES_MAX as u64 {
         return Err(too_large());

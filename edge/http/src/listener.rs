@@ -104,7 +104,8 @@ async fn connection(
         }
         request.extensions_mut().insert(slot.clone());
         request.extensions_mut().insert(budget.clone());
-        let (response, budget) = (router.call(request), budget.clone());
+        let response = router.call(request);
+        let budget = budget.clone();
         async move { response.await.inspect(|_| budget.finish_request()) }
     });
     let limits = shared.config.http.head_limits;

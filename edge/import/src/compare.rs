@@ -27,11 +27,12 @@ pub(crate) async fn compare(
     (topic, partition): (&Topic, &Partition),
     advance: impl Fn(u64),
 ) -> Result<u64> {
-    let (log, target) = (&partition.log, topic.at(client));
+    let log = &partition.log;
+    let target = topic.at(client);
     let mut pass = Pass::new(topic.is_compacted, 0);
     loop {
-        let (mut queue, mut offset) =
-            (VecDeque::from_iter(Reader::new(topic, partition, log.start)), log.start);
+        let mut queue = VecDeque::from_iter(Reader::new(topic, partition, log.start));
+        let mut offset = log.start;
         let mut read_source = async || -> Result<Chunk> {
             while !queue.is_empty() {
                 match fetch(source, &mut queue).await?.pop() {
@@ -56,7 +57,8 @@ pub(crate) async fn compare(
             advance(next - offset);
             Ok(Some((std::mem::replace(&mut offset, next), batches)))
         };
-        let (mut theirs, mut ours) = (Side::default(), Side::default());
+        let mut theirs = Side::default();
+        let mut ours = Side::default();
         let mismatch =
             |(offset, problem)| Error::Mismatch(format!("the record at offset {offset} of {log} {problem}"));
         loop {
@@ -93,7 +95,8 @@ impl Side {
                 let Some(chunk) = read().await? else { break };
                 (self.from, self.batches) = chunk;
             }
-            let (from, side) = (self.from, std::mem::take(self));
+            let from = self.from;
+            let side = std::mem::take(self);
             let decoded =
                 tokio::task::spawn_blocking(|| side.decode()).await.expect("decoding does not panic");
             *self = decoded.map_err(|error| {
@@ -135,7 +138,8 @@ impl Pass {
         ours: &mut VecDeque<Digest>,
     ) -> std::result::Result<(), Difference> {
         loop {
-            let (original, copy) = (theirs.front().copied(), ours.pop_front());
+            let original = theirs.front().copied();
+            let copy = ours.pop_front();
             let is_equal = original == copy;
             match (original, copy) {
                 (Some(a), b) if b.is_none_or(|b| a.offset < b.offset) => {
@@ -198,7 +202,8 @@ mod tests {
         let run = || -> std::result::Result<(), Difference> {
             let mut next = Some(Pass::new(is_compacted, 0));
             while let Some(mut pass) = next {
-                let (mut theirs, mut ours) = (records(theirs), records(ours));
+                let mut theirs = records(theirs);
+                let mut ours = records(ours);
                 while theirs.len() + ours.len() > 0 {
                     pass.merge(&mut theirs, &mut ours)?;
                 }

@@ -45,8 +45,9 @@ impl<'a> Reader<'a> {
 
     /// Kafka ignores the size limits for the first partition of a request, so only that one `is_owed` a batch.
     fn accept(&mut self, data: &PartitionData, is_owed: bool) -> Result<Committed> {
-        let (log, from, batches) =
-            (&self.partition.log, self.offset, data.records.clone().unwrap_or_default());
+        let log = &self.partition.log;
+        let from = self.offset;
+        let batches = data.records.clone().unwrap_or_default();
         check(data.error_code, log)?;
         let aborted =
             data.aborted_transactions.iter().flatten().map(|it| (it.first_offset, it.producer_id.0));
@@ -76,7 +77,9 @@ pub(crate) async fn fetch<'a>(
     let response = source.call(&leader, |_| request(&asked, source.fetch_bytes)).await?;
     check(response.error_code, &"a fetch")?;
     let throttle_ms = response.throttle_time_ms.clamp(0, THROTTLE_MS_MAX).cast_unsigned();
-    let (mut found, absent, mut all) = (BTreeMap::new(), PartitionData::default(), Vec::new());
+    let mut found = BTreeMap::new();
+    let absent = PartitionData::default();
+    let mut all = Vec::new();
     for topic in &response.responses {
         found.extend(topic.partitions.iter().map(|it| ((topic.topic.as_str(), it.partition_index), it)));
     }

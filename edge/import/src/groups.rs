@@ -36,7 +36,8 @@ impl Importer<'_> {
     }
 
     async fn copy_group(&self, broker: &str, group: &ListedGroup) -> Result<()> {
-        let (name, is_final) = (group.group_id.as_str(), self.options.mode == Mode::Finish);
+        let name = group.group_id.as_str();
+        let is_final = self.options.mode == Mode::Finish;
         let subject = format!("group {name:?}");
         if group.protocol_type.as_str() == "share" {
             self.warn(format!("share {subject} is not copied"));
@@ -52,7 +53,8 @@ impl Importer<'_> {
         for committed in response.topics {
             let Some(topic) = self.unfinished_topic(&committed.name) else { continue };
             let offsets = self.offsets(&subject, topic, committed.partitions)?;
-            let (key, mut hasher) = ((name.to_owned(), topic.name.clone()), DefaultHasher::new());
+            let key = (name.to_owned(), topic.name.clone());
+            let mut hasher = DefaultHasher::new();
             offsets.iter().for_each(|it| (it.partition, it.offset, &it.metadata).hash(&mut hasher));
             let is_same = self.groups.borrow().get(&key).map(|it| *it == hasher.finish());
             // A consumer that assigns its own partitions is no member, and shows only by its commits.
@@ -92,7 +94,8 @@ impl Importer<'_> {
             let (Some(partition), Ok(offset)) = (partition, u64::try_from(it.committed_offset)) else {
                 continue;
             };
-            let (end, metadata) = (partition.copied.get(), it.metadata.unwrap_or_default().to_string());
+            let end = partition.copied.get();
+            let metadata = it.metadata.unwrap_or_default().to_string();
             if offset > end && self.options.mode == Mode::Finish {
                 self.warn(format!("{group} is beyond the end of {}, and resumes at that end", partition.log));
             }

@@ -104,7 +104,8 @@ impl<'a> Importer<'a> {
 
     /// Returns whether the import is complete.
     async fn round(&mut self, is_retry: bool) -> Result<bool> {
-        let (mode, started) = (self.options.mode, Instant::now());
+        let mode = self.options.mode;
+        let started = Instant::now();
         self.refresh(is_retry).await?;
         let next_poll = Instant::now() + POLL_INTERVAL;
         if mode == Mode::DryRun {
@@ -132,7 +133,8 @@ impl<'a> Importer<'a> {
 
     /// Reads the source's topics and offsets, checks that they continue the copy, and creates the new topics.
     async fn refresh(&mut self, reads_ends: bool) -> Result<()> {
-        let (client, dry_run) = (&self.clients[0], self.options.mode == Mode::DryRun);
+        let client = &self.clients[0];
+        let dry_run = self.options.mode == Mode::DryRun;
         // A creation that failed may have been applied.
         self.topics.retain(|_, it| it.state != State::New);
         for topic in self.topics.values().filter(|it| reads_ends && it.state == State::Importing) {
@@ -168,7 +170,8 @@ impl<'a> Importer<'a> {
     }
 
     async fn check_continuity(&self, topic: &Topic, partition: &Partition) -> Result<()> {
-        let (log, copied) = (&partition.log, partition.copied.get());
+        let log = &partition.log;
+        let copied = partition.copied.get();
         if copied > log.high_watermark {
             let end = log.high_watermark;
             return Err(Error::Changed(format!(
@@ -218,7 +221,9 @@ impl<'a> Importer<'a> {
         read: Committed,
     ) -> Result<()> {
         let Committed { offsets, batches, records } = read;
-        let (bytes, from, end) = (batches.len() as u64, offsets.start, offsets.end);
+        let bytes = batches.len() as u64;
+        let from = offsets.start;
+        let end = offsets.end;
         let appended = topic.at(client).append(partition.index(), offsets, batches).await;
         appended.map_err(cannot("append to", format_args!("{} at offset {from}", partition.log)))?;
         partition.copied.set(end);
@@ -340,8 +345,8 @@ pub async fn force_finish(client: &Client, topics: &Selection, dry_run: bool) ->
 
 /// The target's selected topics that are being imported, and their sources.
 async fn unfinished(client: &Client, selection: &Selection) -> Result<BTreeMap<String, String>> {
-    let (topics, mut found) =
-        (client.topics("").await.map_err(cannot("list", "the topics"))?, BTreeMap::new());
+    let topics = client.topics("").await.map_err(cannot("list", "the topics"))?;
+    let mut found = BTreeMap::new();
     for name in topics.iter().map(|it| String::from_utf8_lossy(&it.name)).filter(|it| selection.contains(it))
     {
         let setup = match client.describe_setup(&name).await {

@@ -84,7 +84,8 @@ async fn scram(connection: &mut Connection, mechanism: &str, user: &str, passwor
     let mut salted = vec![0; mac.digest_algorithm().output_len()];
     pbkdf2::derive(derivation, iterations, &salt, password.as_bytes(), &mut salted);
     let sign = |key: &[u8], text: &str| hmac::sign(&hmac::Key::new(mac, key), text.as_bytes());
-    let (key, transcript) = (sign(&salted, "Client Key"), format!("{first},{challenge},c=biws,r={nonce}"));
+    let key = sign(&salted, "Client Key");
+    let transcript = format!("{first},{challenge},c=biws,r={nonce}");
     let signature = sign(digest::digest(mac.digest_algorithm(), key.as_ref()).as_ref(), &transcript);
     let proof: Vec<u8> = key.as_ref().iter().zip(signature.as_ref()).map(|(a, b)| a ^ b).collect();
     let last = exchange(connection, format!("c=biws,r={nonce},p={}", BASE64.encode(proof))).await?;

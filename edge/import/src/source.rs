@@ -74,7 +74,8 @@ impl Source {
     /// Does not connect yet. Fails if the properties are invalid.
     pub fn new(bootstrap: &[String], properties: &mut Properties) -> std::result::Result<Self, String> {
         let (tls, sasl) = properties.security()?;
-        let (bootstrap, idle) = (bootstrap.iter().map(|it| it.as_str().into()).collect(), RefCell::default());
+        let bootstrap = bootstrap.iter().map(|it| it.as_str().into()).collect();
+        let idle = RefCell::default();
         Ok(Self {
             bootstrap,
             brokers: Vec::new(),
@@ -186,7 +187,8 @@ impl Source {
             let topic = ListOffsetsTopic::default().with_name(kafka::string(&*logs[0].topic).into());
             request.topics.push(topic.with_partitions(logs.iter().map(|it| partition(it.index)).collect()));
         }
-        let (response, mut found) = (self.call(&logs[0].leader, |_| request).await?, BTreeMap::new());
+        let response = self.call(&logs[0].leader, |_| request).await?;
+        let mut found = BTreeMap::new();
         for topic in &response.topics {
             found.extend(topic.partitions.iter().map(|it| ((topic.name.as_str(), it.partition_index), it)));
         }

@@ -180,7 +180,8 @@ async fn retry<T, F: Future<Output = Result<T, Failure>>>(
     period: Duration,
     mut attempt: impl FnMut() -> F,
 ) -> Result<T, StoreError> {
-    let (began, mut backoff) = (Instant::now(), BACKOFF_FIRST);
+    let began = Instant::now();
+    let mut backoff = BACKOFF_FIRST;
     loop {
         match attempt().await {
             Ok(value) => return Ok(value),

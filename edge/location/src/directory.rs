@@ -139,7 +139,8 @@ impl Directory {
             scan = Scan { directory: directory.to_owned(), after: after.to_owned(), paths: BTreeSet::new() };
         }
         // Only a fresh scan may end a listing, or it could miss the newest manifest.
-        let (mut page, mut is_complete) = (Vec::new(), false);
+        let mut page = Vec::new();
+        let mut is_complete = false;
         while page.len() < LIST_PAGE_MAX {
             if let Some(path) = scan.paths.pop_first() {
                 page.extend(

@@ -41,7 +41,8 @@ pub(crate) fn sign_put(
         hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), part.as_bytes()).as_ref().to_vec()
     }));
 
-    let (key, length) = (&credential.key_id, request.body().content_length());
+    let key = &credential.key_id;
+    let length = request.body().content_length();
     let authorization =
         format!("{ALGORITHM} Credential={key}/{scope}, SignedHeaders={names}, Signature={signature}");
     let headers = request.headers_mut();

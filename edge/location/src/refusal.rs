@@ -28,7 +28,8 @@ impl From<object_store::Error> for Failure {
 
 pub(crate) fn interpret(status: StatusCode, headers: &HeaderMap, body: &str) -> Failure {
     use ErrorKind::{Corrupt, Denied, Exists, NotFound, Unavailable};
-    let (status, code) = (status.as_u16(), element(body, "Code").or(status.canonical_reason()).unwrap_or(""));
+    let code = element(body, "Code").or(status.canonical_reason()).unwrap_or("");
+    let status = status.as_u16();
     let error = |kind, advice: &str| {
         // The other elements can repeat the request, with its session token.
         let message =

@@ -66,12 +66,13 @@ struct Fake {
 
 impl Fake {
     fn new(host: &str) -> Self {
-        let (responses, (sender, requests)) =
-            (Arc::<Mutex<Vec<Message>>>::default(), std::sync::mpsc::channel());
+        let responses = Arc::<Mutex<Vec<Message>>>::default();
+        let (sender, requests) = std::sync::mpsc::channel();
         let script = responses.clone();
         let port =
             serve(move |request| sender.send(request.head).ok().and(script.lock().unwrap().pop())).unwrap();
-        let (endpoint, proxy) = (format!("http://{host}"), format!("http://127.0.0.1:{port}"));
+        let endpoint = format!("http://{host}");
+        let proxy = format!("http://127.0.0.1:{port}");
         let more = [("AWS_ENDPOINT_URL", &*endpoint), ("AWS_PROXY_URL", &proxy), ("AWS_REGION", "eu-west-1")];
         Self { location: bucket("s3://bucket/p", port, &more), responses, requests }
     }
@@ -251,7 +252,8 @@ async fn a_listing_continues_past_short_pages_and_must_be_ordered() {
     let [folder, a, b] = ["", "a", "b"].map(|name| {
         format!("<Contents><Key>p/objects/{name}</Key><Size>{}</Size>{time}</Contents>", name.len())
     });
-    let (store, more) = (Fake::new("store"), "<NextContinuationToken>t</NextContinuationToken>");
+    let store = Fake::new("store");
+    let more = "<NextContinuationToken>t</NextContinuationToken>";
     let pages = [page(&(folder + &a + more)), page(more), page(&b)];
     assert_eq!(names(store.answering(&pages), None).await, ["objects/a", "objects/b"]);
     fails(store.answering(&[page(&(b + &a))]), list(None), Denied, "order").await;

@@ -204,14 +204,16 @@ impl Admin {
 
     fn describe_cluster(&self) -> Result<Call> {
         self.run(|client| async move {
-            let (status, id) = (client.cluster().await?, Some(client.cluster_id()));
+            let status = client.cluster().await?;
+            let id = Some(client.cluster_id());
             Ok(Cluster::gather(&mut Remote(client), &status, id).await?)
         })
     }
 }
 
 async fn describe_group(client: Client, topic: &str, group: &[u8]) -> Result<Group> {
-    let (info, lag) = (client.describe_group(topic, group).await?, client.group_lag(topic, group).await?);
+    let info = client.describe_group(topic, group).await?;
+    let lag = client.group_lag(topic, group).await?;
     Ok(Group::gather(&mut Remote(client), topic, group, &info, &lag).await)
 }
 

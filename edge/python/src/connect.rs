@@ -54,7 +54,8 @@ impl Settings {
             identity: tls.cert_file.zip(tls.key_file),
             insecure: tls.insecure,
         });
-        let (warnings, filter) = (notices.clone(), std::sync::Mutex::new(RetryFilter::default()));
+        let warnings = notices.clone();
+        let filter = std::sync::Mutex::new(RetryFilter::default());
         let credentials = match self.login {
             Some((user, password)) => Credentials::Password { user, password },
             None if self.has_token => Credentials::Token(TokenSource::new(move || token(notices.clone()))),

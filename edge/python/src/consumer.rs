@@ -138,7 +138,8 @@ impl Consumer {
         Call::spawn(async move {
             let consumer = builder.open().await.map_err(about(topic.clone()))?;
             let member = consumer.member().map(|name| String::from_utf8_lossy(name).into_owned());
-            let (changed, has_many_topics) = (Arc::<Changed>::default(), consumer.has_many_topics());
+            let changed = Arc::<Changed>::default();
+            let has_many_topics = consumer.has_many_topics();
             let waker = Waker::from(Arc::clone(&changed));
             let state = State { consumer: Some(consumer), is_stopped: false, failure: None, last: None };
             let shared = Shared { topics: topic, state: Mutex::new(state), changed, waker, has_many_topics };
@@ -183,7 +184,8 @@ impl Consumer {
 
     fn commit(&self, id: Option<&str>) -> Result<Call> {
         let shared = self.shared.get()?;
-        let (state, about) = (lock(&shared.state), about(shared.topics.clone()));
+        let state = lock(&shared.state);
+        let about = about(shared.topics.clone());
         let consumer = state.consumer.as_ref().ok_or_else(|| Failure::closed("consumer"))?;
         let committed: Pin<Box<dyn Future<Output = _> + Send>> = match id {
             Some(id) => Box::pin(consumer.commit_id(id)),
@@ -230,9 +232,10 @@ fn about(topic: String) -> impl FnOnce(Error) -> Failure {
 
 /// Appends one list with the fields of each `malachi.Record`.
 fn append_records(records: &Records, inbox: &Bound<'_, PyList>) -> PyResult<()> {
-    let (topic, mut ids) = (PyString::new(inbox.py(), records.topic()), records.page().ids());
-    let (fields, mut text) =
-        (PyList::empty(inbox.py()), String::with_capacity(types::RecordId::TEXT_BYTES_MAX));
+    let topic = PyString::new(inbox.py(), records.topic());
+    let mut ids = records.page().ids();
+    let fields = PyList::empty(inbox.py());
+    let mut text = String::with_capacity(types::RecordId::TEXT_BYTES_MAX);
     for record in records.iter() {
         text.clear();
         let has_id = ids.next().is_some_and(|id| write!(text, "{id}").is_ok());
@@ -243,7 +246,8 @@ fn append_records(records: &Records, inbox: &Bound<'_, PyList>) -> PyResult<()> 
 
 fn fields_of(record: &Record, id: Option<&str>, topic: &Bound<'_, PyString>) -> PyResult<Py<PyAny>> {
     let headers = record.headers.iter().map(|it| (String::from_utf8_lossy(&it.name), &it.value[..]));
-    let (key, value) = (record.key.as_deref(), &record.value[..]);
+    let key = record.key.as_deref();
+    let value = &record.value[..];
     (key, value, record.timestamp, headers.collect::<Vec<_>>(), topic, id).into_py_any(topic.py())
 }
 

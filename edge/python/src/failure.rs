@@ -18,7 +18,8 @@ pub(crate) struct Failure {
 impl Failure {
     /// A permanent failure that changed nothing.
     pub(crate) fn new(code: &str, message: impl ToString) -> Self {
-        let (code, message) = (code.to_owned(), message.to_string());
+        let code = code.to_owned();
+        let message = message.to_string();
         Self { code, message, may_have_happened: false, retriable: false, lost: None }
     }
 

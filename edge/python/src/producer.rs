@@ -143,7 +143,8 @@ impl Producer {
 
 impl Shared {
     fn enqueue(&self, record: Record) -> Result<Sent> {
-        let (bytes, max) = (record.encoded_len(), self.record_bytes_max);
+        let bytes = record.encoded_len();
+        let max = self.record_bytes_max;
         if bytes > max {
             return Err(Error::TooLarge { bytes, max }.into());
         }
@@ -205,7 +206,8 @@ impl Delivery {
 
     /// Takes the producer to detect a fork, which would otherwise cost two more system calls per record.
     fn stored(&self, producer: &Producer) -> Result<Call> {
-        let (outcome, shared) = (Arc::clone(&self.0), Arc::clone(producer.0.get()?));
+        let outcome = Arc::clone(&self.0);
+        let shared = Arc::clone(producer.0.get()?);
         Ok(Call::new(async move {
             let id =
                 outcome.wait().await.clone().map_err(|error| Failure::from(error).about(&shared.context))?;

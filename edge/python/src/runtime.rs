@@ -10,7 +10,8 @@ use crate::failure::{Failure, Result};
 pub(crate) fn runtime() -> Result<&'static Runtime> {
     // Locked only under the GIL, and therefore never during `os.fork`.
     static CURRENT: Mutex<Option<(u32, &'static Runtime)>> = Mutex::new(None);
-    let (mut current, pid) = (lock(&CURRENT), std::process::id());
+    let mut current = lock(&CURRENT);
+    let pid = std::process::id();
     if let Some((_, runtime)) = current.filter(|(owner, _)| *owner == pid) {
         return Ok(runtime);
     }

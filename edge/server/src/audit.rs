@@ -602,7 +602,8 @@ mod tests {
         let list = wire::Request::ListTopics { prefix: None, after: None, max: 0 };
         assert_eq!(Change::from_request(&Request::Wire(list)), None);
         let drain = |dry_run| {
-            let (node, change) = (types::NodeId(7), NodeChange::Drain);
+            let node = types::NodeId(7);
+            let change = NodeChange::Drain;
             Change::from_request(&Request::Wire(wire::Request::ChangeNode { node, change, dry_run }))
         };
         assert_eq!(drain(true), None);

@@ -56,7 +56,8 @@ impl CoreClient {
 
 impl Drop for CoreClient {
     fn drop(&mut self) {
-        let (core, disconnected) = (self.core.clone(), Event::Disconnected(self.id));
+        let core = self.core.clone();
+        let disconnected = Event::Disconnected(self.id);
         // A client is dropped outside the runtime only at shutdown, when the core is stopping too.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move { core.send(disconnected).await });

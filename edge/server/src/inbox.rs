@@ -133,7 +133,8 @@ mod tests {
 
     #[test]
     fn remaining_handle_keeps_no_message_alive() {
-        let (message, (_sender, inbox)) = (Arc::new(()), new(1));
+        let message = Arc::new(());
+        let (_sender, inbox) = new(1);
         let handle = inbox.handle();
         assert!(handle.try_send(message.clone()));
         drop(inbox);

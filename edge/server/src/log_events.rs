@@ -120,7 +120,8 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
         }
         LogEvent::MemberInTrouble { topic, group, member, user, address, held_ms, reason } => {
             let [group, member] = [group, member].map(|name| String::from_utf8_lossy(name));
-            let (group, member) = (truncate(&group), truncate(&member));
+            let group = truncate(&group);
+            let member = truncate(&member);
             match reason.map(wire::Reason::as_str) {
                 // Usually its connection has broken, which is routine.
                 Some("timeout") => {

@@ -51,7 +51,8 @@ pub(crate) fn flush() {
 
 /// Counts an audit event, and returns whether to copy it to the log stream.
 pub(crate) fn allow_audit(event_type: &'static str, is_failure: bool) -> bool {
-    let (key, line) = (Key::Audit(event_type, is_failure), || format!("audit event {event_type}"));
+    let key = Key::Audit(event_type, is_failure);
+    let line = || format!("audit event {event_type}");
     LIMIT.get().is_none_or(|limit| limit.allow(key, Level::INFO, is_failure, line))
 }
 
@@ -70,8 +71,8 @@ impl<S: Subscriber> Layer<S> for LimitLayer {
         if level > Level::INFO || [module_path!(), "audit"].contains(&metadata.target()) {
             return true;
         }
-        let (key, is_client) =
-            (Key::Statement(metadata.callsite()), metadata.fields().field("client").is_some());
+        let key = Key::Statement(metadata.callsite());
+        let is_client = metadata.fields().field("client").is_some();
         LIMIT.get().is_none_or(|limit| limit.allow(key, level, is_client, || message(event)))
     }
 }

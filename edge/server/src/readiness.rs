@@ -251,7 +251,8 @@ mod tests {
 
     #[test]
     fn each_cause_is_named_and_clears() {
-        let (ready, start) = (Readiness::default(), Instant::now());
+        let ready = Readiness::default();
+        let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);
         let cause = |seconds| ready.problem(after(seconds)).map(|problem| problem.cause);
         let healthy = CoreReport {

@@ -97,7 +97,8 @@ async fn answer(mut stream: UnixStream, core: &WeakCoreHandle) -> io::Result<()>
     match &result {
         _ if dry_run => {}
         Ok(report) => {
-            let (groups, removed) = (report.forced.join("; "), report.removed_nodes.join(", "));
+            let groups = report.forced.join("; ");
+            let removed = report.removed_nodes.join(", ");
             tracing::warn!(uid, groups, removed, "forced the Raft groups that had lost their quorum");
         }
         Err(reason) => tracing::warn!(uid, reason, "recovery request failed"),

@@ -563,7 +563,8 @@ fn stop_error(config: &Config, stop: &StopReason) -> FatalError {
 
 fn describe_stop(log_dir: &Path, raft_dir: &Path, stop: &StopReason) -> FatalError {
     let rejoin_hint = || boot::rejoin_hint(log_dir);
-    let (log_dir, raft_dir) = (log_dir.display(), raft_dir.display());
+    let log_dir = log_dir.display();
+    let raft_dir = raft_dir.display();
     match stop {
         StopReason::Unreadable { .. } => FatalError::General(stop.to_string()),
         StopReason::Damaged { .. } => FatalError::UnsafeData(format!(

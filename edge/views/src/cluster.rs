@@ -72,7 +72,8 @@ impl Cluster {
     ) -> Result<Self, S::Error> {
         // A cluster that is still bootstrapping has no ring.
         let ring = if status.vnodes == 0 { RingPage::default() } else { source.ring().await? };
-        let (sick, warnings) = (describe_sick(source, status).await, warnings(source, status).await);
+        let sick = describe_sick(source, status).await;
+        let warnings = warnings(source, status).await;
         let names = NodeNames::from_status(status);
         let (degraded, degraded_groups, raft_groups) =
             raft_health::describe_degraded(raft_health::all_groups(&status.group, &ring), &names);

@@ -284,7 +284,8 @@ impl GroupSummary {
 
     /// A row with only what the coordinator has last measured.
     pub fn measured(topic: &str, group: &[u8], progress: Option<&GroupProgress>) -> Self {
-        let (lag, lag_exact) = (progress.map(|it| it.lag), progress.is_some_and(|it| it.lag_exact));
+        let lag = progress.map(|it| it.lag);
+        let lag_exact = progress.is_some_and(|it| it.lag_exact);
         Self { lag, lag_exact, ..Self::new(topic, group, None, None, progress) }
     }
 }

@@ -89,7 +89,9 @@ pub(crate) fn describe_degraded<'a>(
     groups: impl Iterator<Item = GroupHealth<'a>>,
     names: &NodeNames,
 ) -> (Vec<String>, usize, usize) {
-    let (mut descriptions, mut degraded, mut total) = (Vec::new(), 0, 0);
+    let mut descriptions = Vec::new();
+    let mut degraded = 0;
+    let mut total = 0;
     for group in groups {
         total += 1;
         if let Some(description) = group.describe(names) {

@@ -60,7 +60,8 @@ fn group_risk(group: &GroupHealth<'_>, node: NodeId, is_up: impl Fn(NodeId) -> b
     let has_failed =
         |member: &&RaftMemberInfo| matches!(member.state, RaftMemberState::Stopped | RaftMemberState::Lost);
     let works = |id: NodeId| is_up(id) && members.iter().filter(has_failed).all(|member| member.node != id);
-    let (left, total) = (voters.iter().filter(|id| **id != node && works(**id)).count(), voters.len());
+    let left = voters.iter().filter(|id| **id != node && works(**id)).count();
+    let total = voters.len();
     (voters.contains(&node) && 2 * left <= total).then(|| {
         format!(
             "{} has no majority without this node ({left} of {total} voters), and removal cannot restore one; \

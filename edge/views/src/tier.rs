@@ -193,7 +193,8 @@ fn problems(status: &Status) -> Vec<TierProblem> {
         let fix = "once this cluster has all that you need, run `malachi tier drop-manifest ROUND`";
         add(false, &format!("a previous owner's backup {round} keeps its objects from being deleted"), fix);
     }
-    let (silent, vnodes) = (status.nodes.len() - answers(status).count(), status.uncounted_vnodes);
+    let silent = status.nodes.len() - answers(status).count();
+    let vnodes = status.uncounted_vnodes;
     if silent > 0 || vnodes > 0 {
         let detail = format!("{silent} node(s) did not answer, and the sizes lack {vnodes} vnode(s)");
         add(false, &detail, "see `malachi cluster status`");

@@ -86,7 +86,8 @@ impl Topic {
 
 /// The first and last segment of the ranges `first` to `last`. Empty if a request fails.
 async fn segment_bounds(source: &mut impl Source, topic: &str, first: u64, last: u64) -> Vec<SegmentInfo> {
-    let (mut bounds, mut from) = (Vec::new(), (first, 0));
+    let mut bounds = Vec::new();
+    let mut from = (first, 0);
     while from.0 <= last {
         // Two segments per range, and one more to see that the last range is complete.
         let wanted = (last - from.0).saturating_mul(2).saturating_add(3);
@@ -309,7 +310,8 @@ mod tests {
     #[test]
     fn range_counts_from_its_oldest_segment_to_the_end_on_its_primary() {
         let segment = |range, start, end, replica_end| {
-            let (node, health) = (types::NodeId(1), ReplicaHealth::InSync);
+            let node = types::NodeId(1);
+            let health = ReplicaHealth::InSync;
             let replicas = vec![ReplicaInfo { node, health, end: replica_end, bytes: 7, detail: "".into() }];
             SegmentInfo { range, segment: start, start, end, bytes: 0, replicas }
         };
@@ -320,7 +322,8 @@ mod tests {
             segment(2, 10, None, None),
         ];
         let view = |range| {
-            let (state, parents) = (response::RangeState::Active, Vec::new());
+            let state = response::RangeState::Active;
+            let parents = Vec::new();
             let info = RangeInfo {
                 range,
                 state,

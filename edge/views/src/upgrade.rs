@@ -201,6 +201,7 @@ fn group_risk(group: &GroupHealth<'_>, node: &ClusterNode, cluster: &ClusterStat
             && member.state == RaftMemberState::InSync
             && cluster.nodes.iter().any(|other| other.node == member.node && other.connected)
     };
-    let (left, total) = (voters().filter(remains).count(), voters().count());
+    let left = voters().filter(remains).count();
+    let total = voters().count();
     (2 * left <= total).then(|| format!("{} would have {left} of {total} voters in sync", group.name))
 }

@@ -24,7 +24,8 @@ pub(super) async fn backup<'a>(
         [] => backup.manifest.cluster == target && backup.topics.is_empty(),
         wanted => wanted.iter().all(|name| backup.find(name).is_none()),
     };
-    let (mut warnings, mut damaged) = (Vec::new(), Vec::new());
+    let mut warnings = Vec::new();
+    let mut damaged = Vec::new();
     let chosen = loop {
         let Some(id) = candidates.next() else {
             if !damaged.is_empty() {
@@ -87,7 +88,8 @@ fn deleted_since(previous: &Backup<'_>, chosen: &Backup<'_>, wanted: &[String]) 
 /// A trimmed range may still have its segments, but a restore keeps its start.
 fn count_deleted(earlier: &Topic, later: Option<&Topic>) -> u64 {
     let state = |topic: &Topic| topic.export.clone().into_vnode();
-    let (before, after) = (state(earlier), later.map(state));
+    let before = state(earlier);
+    let after = later.map(state);
     let counts = earlier.segments().map(|(id, row, content)| {
         let after = after.as_ref().filter(|it| it.range(id.range).is_some());
         let end = after.map_or(content.end, |it| it.start_of(id.range).min(content.end));
@@ -108,9 +110,13 @@ mod tests {
 
     #[test]
     fn records_trimmed_between_backups_count_as_deleted() {
-        let (mut vnode, topic, seq) = (Vnode::new(Version::BUILD), TopicId(1), RangeSeq(0));
+        let mut vnode = Vnode::new(Version::BUILD);
+        let topic = TopicId(1);
+        let seq = RangeSeq(0);
         let segment = SegmentId { range: RangeId { topic, seq }, seq: SegmentSeq(0) };
-        let (start, replicas, opened_at) = (Offset::ZERO, vec![NodeId(1)], WallTime(0));
+        let start = Offset::ZERO;
+        let replicas = vec![NodeId(1)];
+        let opened_at = WallTime(0);
         let commands = [
             Command::CreateTopic(CreateTopic::new("t".into(), topic, 4)),
             Command::RegisterSegment(RegisterSegment { segment, start, replicas, opened_at }),

@@ -134,7 +134,8 @@ async fn prepare<'a>(
 ) -> Result<Prepared<'a>> {
     let (mut backup, mut warnings) = choose::backup(location, cluster.client.cluster_id(), options).await?;
     warnings.extend(select(&mut backup, options)?);
-    let (began, until) = (backup.manifest.time, options.until.unwrap_or(WallTime(u64::MAX)));
+    let began = backup.manifest.time;
+    let until = options.until.unwrap_or(WallTime(u64::MAX));
     let ids = |topic: &Topic| TopicIds::new(cluster, began, &topic.export, until);
     // A trashed topic leaves the trash only if the operator has asked for it by name.
     let is_named = !options.topics.is_empty();
@@ -143,7 +144,8 @@ async fn prepare<'a>(
     let stays_trashed = |topic: &Topic| !is_named && topic.export.topic().1.is_trashed();
     warnings.extend(skip_restored(cluster, &mut backup.topics, allows_others, stays_trashed, ids).await?);
 
-    let (mut inventory, mut destination) = (None, None);
+    let mut inventory = None;
+    let mut destination = None;
     if options.take_over {
         tier::check_kept(location, &backup).await?;
         inventory = Some(Inventory::list(location, &backup.manifest).await?);
@@ -156,9 +158,10 @@ async fn prepare<'a>(
         return Err(Error::Damaged(problems));
     }
     warnings.extend(problems);
-    let (existing, mut policies) =
-        (access::policies(cluster).await?, access::decode_policies(&backup.manifest.policies)?);
-    let (mut plans, mut largest) = (Vec::new(), 0);
+    let existing = access::policies(cluster).await?;
+    let mut policies = access::decode_policies(&backup.manifest.policies)?;
+    let mut plans = Vec::new();
+    let mut largest = 0;
     for ((_, topic), scan) in backup.labeled().into_iter().zip(scans) {
         let mut plan = Plan::new(cluster, topic.export.clone(), is_named, ids(topic), scan.rows).await?;
         if destination.is_some() {
@@ -185,7 +188,8 @@ impl Prepared<'_> {
     }
 
     async fn write(&mut self, cluster: &Cluster, meter: &Meter) -> Result<()> {
-        let (source, bytes_max) = (self.backup.store, self.bytes_max);
+        let source = self.backup.store;
+        let bytes_max = self.bytes_max;
         if let Some(destination) = &self.destination {
             destination.copy(cluster, source, &mut self.plans, meter).await?;
         }
@@ -215,7 +219,8 @@ impl Prepared<'_> {
 
 /// Narrows the backup to the chosen topics. Returns warnings about what it lacks.
 fn select(backup: &mut Backup<'_>, options: &RestoreOptions) -> Result<Vec<String>> {
-    let (mut chosen, mut warnings) = (SortedMap::new(), Vec::new());
+    let mut chosen = SortedMap::new();
+    let mut warnings = Vec::new();
     for name in &options.topics {
         let missing = || Error::NotFound(format!("backup {} has no topic {name}", backup.manifest.round));
         let mut topic = backup.find(name).ok_or_else(missing)?.clone();
@@ -281,7 +286,8 @@ async fn skip_restored(
     stays_trashed: impl Fn(&Topic) -> bool,
     ids: impl Fn(&Topic) -> TopicIds,
 ) -> Result<Vec<String>> {
-    let (mut warnings, mut conflicts) = (Vec::new(), Vec::new());
+    let mut warnings = Vec::new();
+    let mut conflicts = Vec::new();
     let mut by_name = SortedMap::new();
     for (id, topic) in topics.iter().filter(|(_, topic)| !stays_trashed(topic)) {
         by_name.insert(topic.export.topic().1.name.to_string(), *id);

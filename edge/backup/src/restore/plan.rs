@@ -27,7 +27,8 @@ impl TopicIds {
     /// `began` identifies the backup, also after a take-over has repeated it under another number.
     pub(super) fn new(cluster: &Cluster, began: WallTime, export: &Export, until: WallTime) -> Self {
         // Restores under different names must not share an id: each vnode could accept one of them.
-        let (cluster, (id, row)) = (cluster.client.cluster_id(), export.topic());
+        let cluster = cluster.client.cluster_id();
+        let (id, row) = export.topic();
         let hash = digest(&SHA256, format!("{cluster} {} {id} {} {}", began.0, until.0, row.name).as_bytes());
         Self(
             u128::from_be_bytes(*hash.as_ref().first_chunk().expect("the hash has 32 bytes"))
@@ -111,7 +112,8 @@ impl Plan {
         rows: Vec<Row>,
     ) -> Result<Self> {
         let id = ids.with_gaps(&rows).first_unused(cluster, &original).await?;
-        let (row, policy) = (original.topic().1, policy_of(&original).map(str::to_owned));
+        let row = original.topic().1;
+        let policy = policy_of(&original).map(str::to_owned);
         let settings = row.settings.clone();
         let undeletes = row.is_trashed() && is_named;
         let name = if undeletes { row.name.to_string() } else { row.label(original.topic().0) };
@@ -148,8 +150,8 @@ impl Plan {
         let policy = self.policy.as_ref().map(|name| PolicyName::new(name.as_bytes()).expect("a valid name"));
         let bytes = self.original.encode_restored(self.id, policy, &restore::segments(&self.rows, self.id));
         let invalid = || Error::Damaged(vec![format!("the metadata of topic {} is inconsistent", self.name)]);
-        let (mut export, now) =
-            (Export::decode(bytes).map_err(|_| invalid())?, crate::wall_time(std::time::SystemTime::now()));
+        let mut export = Export::decode(bytes).map_err(|_| invalid())?;
+        let now = crate::wall_time(std::time::SystemTime::now());
         export.set_settings(self.settings.clone());
         export.restart_trash_period(now);
         if self.undeletes {

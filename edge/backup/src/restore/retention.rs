@@ -118,7 +118,9 @@ impl Target<'_> {
     }
 
     async fn forecast(&mut self, plans: &mut [Plan]) -> Result<Forecast> {
-        let (mut topics, mut by_node, mut unplaced) = (Vec::new(), SortedMap::<NodeId, u64>::new(), 0);
+        let mut topics = Vec::new();
+        let mut by_node = SortedMap::<NodeId, u64>::new();
+        let mut unplaced = 0;
         let mut add = |row: &Segment| {
             row.replicas.iter().for_each(|node| *by_node.entry(*node).or_default() += row.sealed_bytes());
         };

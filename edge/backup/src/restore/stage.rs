@@ -41,7 +41,8 @@ impl Job<'_> {
         bytes_max: usize,
         meter: &Meter,
     ) -> Result<()> {
-        let (base, end) = (self.row.segment.start, self.row.end());
+        let base = self.row.segment.start;
+        let end = self.row.end();
         let at = self.row.segment.sealed_at().expect("planned segments are sealed");
         let mut replicas = Vec::new();
         for &node in &self.row.segment.replicas {

@@ -42,8 +42,8 @@ impl Destination {
             return Ok(None);
         };
         let ahead = HORIZON_MS.div_ceil(status.backup_interval_ms.max(1));
-        let (location, round) =
-            (Location::open(name).map_err(out_of_reach)?, status.next_round.saturating_add(ahead));
+        let location = Location::open(name).map_err(out_of_reach)?;
+        let round = status.next_round.saturating_add(ahead);
         let uploader = Uploader { location, cluster: cluster.client.cluster_id(), round };
         let found =
             upload::discover(&uploader.location, |it| it.round >= round - ahead / 2 && uploader.is_own(it));

@@ -73,7 +73,8 @@ async fn list(args: List) -> anyhow::Result<()> {
     }
     let separator = print::separator();
     for access::AclEntry { operation, resource } in &entries {
-        let (operation, pattern) = (print::printable(operation), print::printable(resource));
+        let operation = print::printable(operation);
+        let pattern = print::printable(resource);
         print::line(&format_args!("{operation}{separator}{pattern}"))?;
     }
     Ok(())

@@ -145,7 +145,8 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
 
 async fn create(args: Create) -> anyhow::Result<()> {
     let Create { transfer, allow_gaps, dry_run, connect } = args;
-    let (cluster, options) = (open(&connect).await?, CreateOptions { dry_run, allow_gaps });
+    let cluster = open(&connect).await?;
+    let options = CreateOptions { dry_run, allow_gaps };
     let (Created { summary, new_records: new, replaced }, bytes) = transfer
         .run(async |location, meter| backup::create(&cluster, location, options, meter).await)
         .await?;
@@ -227,7 +228,8 @@ async fn list(args: Common) -> anyhow::Result<()> {
 
 pub(crate) async fn restore(args: Restore) -> anyhow::Result<ExitCode> {
     let Restore { transfer, backup, topics, to_time, allow_gaps, allow_expiry, dry_run, connect, .. } = args;
-    let (retention_ms, retention_bytes) = (args.retention, args.retention_size);
+    let retention_ms = args.retention;
+    let retention_bytes = args.retention_size;
     anyhow::ensure!(
         ![retention_ms, retention_bytes].contains(&Some(Limit::Max(0))),
         failure::usage("a retention limit of 0 would delete every record; use `off` to keep them")

@@ -66,7 +66,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         return reading.print_record(&id).await;
     }
     if needs_scan {
-        let (key, last) = (key.map(|key| key.into_vec().into()), last.or(read.from_end.then_some(0)));
+        let key = key.map(|key| key.into_vec().into());
+        let last = last.or(read.from_end.then_some(0));
         let selection = Selection { key, since_ms: since, until_ms: until, last, follow };
         let consumer = reading.consumer().select(selection);
         return reading.consume(consumer).await;

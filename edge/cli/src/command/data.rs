@@ -127,10 +127,8 @@ pub(crate) fn run(command: &Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Inspect(_) | Command::RebuildMeta(_) | Command::Recover(_) => {}
         Command::Verify(_) => {
-            let (gaps, problems) = (
-                gaps.filter(|gap| !matches!(gap.cause, Cause::NotLocal | Cause::Remote)).count(),
-                report.problems().len(),
-            );
+            let gaps = gaps.filter(|gap| !matches!(gap.cause, Cause::NotLocal | Cause::Remote)).count();
+            let problems = report.problems().len();
             if gaps + problems > 0 {
                 let cause = format!("found {gaps} gap(s) and {problems} other problem(s)");
                 return Err(failure::error(Code::DATA_DAMAGED, cause));
@@ -138,7 +136,8 @@ pub(crate) fn run(command: &Command) -> anyhow::Result<ExitCode> {
         }
         Command::Export(args) => {
             if let gaps @ 1.. = gaps.count() {
-                let (records, output) = (report.records(), args.output.display());
+                let records = report.records();
+                let output = args.output.display();
                 let cause = format!("wrote {records} record(s) to {output}, with {gaps} gap(s)");
                 return Err(failure::error(Code::EXPORT_INCOMPLETE, cause));
             }

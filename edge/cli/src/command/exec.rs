@@ -13,8 +13,8 @@ use crate::print;
 ///
 /// This blocks, as printing does. If a signal could cancel it, the stop would commit an unfinished record.
 pub(super) fn run(command: &str, record: &Records, input: &[u8]) -> anyhow::Result<()> {
-    let (topic, id) =
-        (record.topic(), record.page().ids().next().map(|id| id.to_string()).unwrap_or_default());
+    let topic = record.topic();
+    let id = record.page().ids().next().map(|id| id.to_string()).unwrap_or_default();
     let mut shell = Command::new("/bin/sh");
     shell.args(["-c", command]).env("RECORD_TOPIC", topic).env("RECORD_ID", &id).stdin(Stdio::piped());
     let mut child = shell.spawn().context("cannot start /bin/sh for --exec")?;

@@ -153,7 +153,9 @@ async fn list(args: List) -> anyhow::Result<()> {
         Some(topic) => vec![topic.clone()],
         None => client.topics("").await?.iter().map(|topic| print::lossy(&topic.name)).collect(),
     };
-    let (mut groups, mut rows, mut outcome) = (Vec::new(), Vec::new(), Ok(()));
+    let mut groups = Vec::new();
+    let mut rows = Vec::new();
+    let mut outcome = Ok(());
     let mut listed = stream::iter(&topics)
         .map(|topic| async move { (topic, client.groups(topic).await) })
         .buffered(QUERIES_IN_FLIGHT);
@@ -230,7 +232,8 @@ pub(super) fn or_dash(cell: Option<String>) -> String {
 
 async fn describe(args: GroupArgs) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let (topic, name) = (&args.topic, name_of(&args.group));
+    let topic = &args.topic;
+    let name = name_of(&args.group);
     let (info, lag) = measure(&client, topic, &name).await?;
     let group = Group::gather(&mut Remote(&client), topic, &name, &info, &lag).await;
     if args.json {

@@ -112,8 +112,9 @@ async fn from_kafka(args: &Kafka) -> anyhow::Result<()> {
         retry_timeout: args.retry_timeout,
         on_warning: warn,
     };
-    let (source, mut target, meter) =
-        (source(args)?, common.connect.options(connect::ADMIN)?, Cell::default());
+    let source = source(args)?;
+    let mut target = common.connect.options(connect::ADMIN)?;
+    let meter = Cell::default();
     let client = common.connect.open_with(&mut target).await?;
     let mut importer = Importer::new(source, (client, target), options, &meter).await;
     let mut interrupt = Interrupt::listen()?;

@@ -174,7 +174,8 @@ impl<W: Write> Output<W> {
         };
         for record in &page.decode_records()? {
             self.written += 1;
-            let (id, out) = (ids.next(), &mut self.out);
+            let id = ids.next();
+            let out = &mut self.out;
             if let Some(encode) = encode {
                 // Neither a topic name nor an id needs escaping, and a record is never an empty object.
                 out.write_all(b"{")?;

@@ -182,7 +182,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         print::note(&format_args!("Type {what} for {:?}. Press Ctrl-D to finish.", args.topic));
     }
     let (receipts, awaited) = mpsc::channel(args.in_flight.into());
-    let (receipts, printer) = (Some(receipts).filter(|_| args.print_ids), tokio::spawn(print_ids(awaited)));
+    let receipts = Some(receipts).filter(|_| args.print_ids);
+    let printer = tokio::spawn(print_ids(awaited));
     let mut sender = Sender {
         receipts,
         producer: match args.partition {
@@ -259,7 +260,8 @@ impl Sender {
 
     /// No timer holds a line back. Batches grow only while all requests are in flight, or from a file.
     async fn send_input(&mut self, mut chunks: Chunks, file_size: Option<u64>) -> anyhow::Result<()> {
-        let (mut arrived, mut bytes) = (Vec::new(), 0);
+        let mut arrived = Vec::new();
+        let mut bytes = 0;
         while self.producer.drive_until(chunks.recv_many(&mut arrived, usize::MAX)).await? > 0 {
             for chunk in arrived.drain(..) {
                 let mut chunk = chunk.context("cannot read the input")?;

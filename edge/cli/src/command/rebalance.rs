@@ -45,7 +45,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
     let mut progress = print::Progress::of("moving vnodes");
     let total = plan.move_count;
-    let (mut last_count, mut interval) = (None, POLL_INTERVAL);
+    let mut last_count = None;
+    let mut interval = POLL_INTERVAL;
     loop {
         let (_, plan) =
             lease_holder::call(&client, &options, async |node| node.rebalance(false).await).await?;

@@ -80,7 +80,8 @@ async fn verify(args: Verify) -> anyhow::Result<ExitCode> {
     let client = args.connect.open(connect::ADMIN).await?;
     let status = client.cluster().await?;
     let selected = args.segment.as_deref().map(parse_segment_id).transpose()?;
-    let (mut from, mut all) = (selected.unwrap_or_default(), Vec::<SegmentInfo>::new());
+    let mut from = selected.unwrap_or_default();
+    let mut all = Vec::<SegmentInfo>::new();
     let total = match selected {
         Some(_) => 1,
         None => client.describe_topic(&args.topic, 0, 1).await?.summary.segments,

@@ -167,7 +167,9 @@ async fn back_up(client: &Client, wait: Duration) -> anyhow::Result<String> {
 
 /// Describes the first backup from `round` on. The inner result says whether it is complete.
 async fn await_backup(client: &Client, round: u64, wait: Duration) -> anyhow::Result<Result<String, String>> {
-    let (started, _progress, mut has_warned) = (Instant::now(), Progress::of("backing up"), false);
+    let started = Instant::now();
+    let _progress = Progress::of("backing up");
+    let mut has_warned = false;
     loop {
         let status = client.tier_status().await?;
         if let Some(backup) = status.last_backup.filter(|it| it.round >= round) {

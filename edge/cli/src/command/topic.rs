@@ -442,8 +442,8 @@ async fn create(args: Create) -> anyhow::Result<()> {
 }
 
 async fn alter(Alter { settings, pin, unpin, elastic, consent, target }: Alter) -> anyhow::Result<()> {
-    let (settings, topic) =
-        (TopicSettings { pinned: (pin || unpin).then_some(pin), elastic, ..settings.into() }, &target.topic);
+    let settings = TopicSettings { pinned: (pin || unpin).then_some(pin), elastic, ..settings.into() };
+    let topic = &target.topic;
     anyhow::ensure!(
         settings != TopicSettings::default(),
         failure::usage(

@@ -78,7 +78,8 @@ pub(super) async fn delete(Delete { target, yes, force, purge }: Delete) -> anyh
               the deleted topic, and those are lost",
         );
     }
-    let (client, topic) = (target.connect.open(connect::ADMIN).await?, &target.topic);
+    let client = target.connect.open(connect::ADMIN).await?;
+    let topic = &target.topic;
     let undo = if purge { None } else { Some(how_to_undo(&client, topic).await) };
     if !yes {
         // Report a misspelt name before asking to type it again.
@@ -144,7 +145,8 @@ pub(super) async fn list(args: List) -> anyhow::Result<()> {
 }
 
 pub(super) async fn undelete(Undelete { force, selection }: Undelete) -> anyhow::Result<()> {
-    let ((client, id), topic) = (selection.resolve().await?, selection.target.topic.clone());
+    let (client, id) = selection.resolve().await?;
+    let topic = selection.target.topic.clone();
     let result = if force {
         client.force_undelete_topic(&topic, Some(id)).await
     } else {
@@ -165,7 +167,8 @@ pub(super) async fn undelete(Undelete { force, selection }: Undelete) -> anyhow:
 }
 
 pub(super) async fn purge(Purge { yes, selection }: Purge) -> anyhow::Result<()> {
-    let ((client, id), topic) = (selection.resolve().await?, selection.target.topic.clone());
+    let (client, id) = selection.resolve().await?;
+    let topic = selection.target.topic.clone();
     if !yes {
         confirm(&topic, Some("Only the topic in the trash is affected. This cannot be undone."))?;
     }
@@ -176,7 +179,8 @@ pub(super) async fn purge(Purge { yes, selection }: Purge) -> anyhow::Result<()>
 impl Selection {
     /// Does not guess: the last topic of a name is often an empty one that a client has recreated.
     async fn resolve(&self) -> anyhow::Result<(Client, TopicId)> {
-        let (client, topic) = (self.target.connect.open(connect::ADMIN).await?, &self.target.topic);
+        let client = self.target.connect.open(connect::ADMIN).await?;
+        let topic = &self.target.topic;
         if let Some(id) = self.id {
             return Ok((client, id));
         }

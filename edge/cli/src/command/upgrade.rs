@@ -54,7 +54,8 @@ pub(crate) struct Common {
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     let (Command::Status(common) | Command::Check { common, .. } | Command::Finalize { common, .. }) =
         &command;
-    let (client, json) = (common.connect.open(connect::ADMIN).await?, common.json);
+    let client = common.connect.open(connect::ADMIN).await?;
+    let json = common.json;
     match command {
         Command::Status(_) => status(&client, json).await?,
         Command::Check { node: Some(node), .. } => check_stop(&client, &node, json).await?,

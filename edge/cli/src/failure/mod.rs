@@ -96,7 +96,8 @@ pub(crate) fn reports_json() -> bool {
 
 /// Prints an error: as text, or as one line of JSON with `--json`.
 pub(crate) fn report(error: &anyhow::Error) {
-    let (invocation, failure) = (Invocation::get(), Failure::classify(error));
+    let invocation = Invocation::get();
+    let failure = Failure::classify(error);
     let code = &failure.code;
     // These leave the outcome open only for a produce, which other ranges may have stored in part.
     let is_refusal = [Reason::Sealed, Reason::Migrating].map(Code::from).contains(code)

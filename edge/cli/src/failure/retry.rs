@@ -48,13 +48,15 @@ impl RetryLog {
         if !self.count(Instant::now()) {
             return;
         }
-        let (invocation, failure) = (Invocation::get(), Failure::from(error));
+        let invocation = Invocation::get();
+        let failure = Failure::from(error);
         if invocation.json {
             let mut fields = invocation.to_json(&failure);
             fields["retries"] = self.retries.into();
             return print::note(&json!({ "retry": fields }));
         }
-        let (operation, broker) = (invocation.describe(), failure.broker().unwrap_or_default());
+        let operation = invocation.describe();
+        let broker = failure.broker().unwrap_or_default();
         self.is_reconnecting |= error.is_connection_lost();
         let action = if error.is_connection_lost() { ", reconnecting" } else { "" };
         print::note(&format_args!("Retry {} of {operation} at {broker}{action}: {failure}", self.retries));
@@ -82,7 +84,8 @@ mod tests {
 
     #[test]
     fn messages_slow_to_one_a_minute_and_restart_with_a_new_outage() {
-        let (mut log, start) = (RetryLog::default(), Instant::now());
+        let mut log = RetryLog::default();
+        let start = Instant::now();
         let seconds = (0..200).chain(1000..1010);
         let printed: Vec<_> = seconds.filter(|&at| log.count(start + Duration::from_secs(at))).collect();
         assert_eq!(printed, [0, 5, 15, 35, 75, 135, 195, 1000, 1005]);

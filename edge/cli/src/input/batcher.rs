@@ -208,7 +208,8 @@ impl Batcher {
             }
         };
         if self.config.key_field.is_some() || !self.config.headers.is_empty() || self.config.tombstones {
-            let (key, value) = (key.map(Bytes::copy_from_slice), Bytes::copy_from_slice(value));
+            let key = key.map(Bytes::copy_from_slice);
+            let value = Bytes::copy_from_slice(value);
             return self.add_record(Record { key, value, timestamp: now, headers: Vec::new() });
         }
         // The common case allocates nothing per record.

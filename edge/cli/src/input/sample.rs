@@ -20,18 +20,22 @@ pub(crate) fn record(n: u64, key: Option<&Bytes>) -> Record {
 
 /// Formats Unix milliseconds as UTC, using Howard Hinnant's `civil_from_days` algorithm.
 pub(crate) fn iso_8601(ms: u64) -> String {
-    let (days, ms_of_day) = (ms / 86_400_000, ms % 86_400_000);
+    let days = ms / 86_400_000;
+    let ms_of_day = ms % 86_400_000;
     // Years begin in March, so that the leap day ends them.
     let day = days + 719_468;
-    let (era, day_of_era) = (day / 146_097, day % 146_097);
+    let era = day / 146_097;
+    let day_of_era = day % 146_097;
     let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     let march_month = (5 * day_of_year + 2) / 153;
     let day_of_month = day_of_year - (153 * march_month + 2) / 5 + 1;
     let month = if march_month < 10 { march_month + 3 } else { march_month - 9 };
     let year = era * 400 + year_of_era + u64::from(month <= 2);
-    let (hours, minutes) = (ms_of_day / 3_600_000, ms_of_day / 60_000 % 60);
-    let (seconds, millis) = (ms_of_day / 1000 % 60, ms_of_day % 1000);
+    let hours = ms_of_day / 3_600_000;
+    let minutes = ms_of_day / 60_000 % 60;
+    let seconds = ms_of_day / 1000 % 60;
+    let millis = ms_of_day % 1000;
     format!("{year:04}-{month:02}-{day_of_month:02}T{hours:02}:{minutes:02}:{seconds:02}.{millis:03}Z")
 }
 

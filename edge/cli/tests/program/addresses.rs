@@ -78,7 +78,8 @@ fn remote_primary<'a>(nodes: &'a [Node; 3], runtime: &Runtime) -> (&'a Node, Str
 
 #[test]
 fn records_avoid_an_advertised_address_that_leads_to_another_cluster() {
-    let (runtime, foreign) = (runtime(), Node::new("foreign"));
+    let runtime = runtime();
+    let foreign = Node::new("foreign");
     let _foreign = start_alone(&foreign, &runtime);
     let address = foreign.fixture.address();
     let nodes = three_nodes()
@@ -103,7 +104,8 @@ fn records_avoid_an_advertised_address_that_leads_to_another_cluster() {
 
 #[test]
 fn producers_leave_an_address_that_another_cluster_takes_over() {
-    let (runtime, nodes) = (runtime(), three_nodes());
+    let runtime = runtime();
+    let nodes = three_nodes();
     let mut brokers = start_cluster(&nodes);
     let (survivor, advertised) = remote_primary(&nodes, &runtime);
     let index = nodes.iter().position(|node| node.fixture.address() == advertised).unwrap();
@@ -126,8 +128,11 @@ fn producers_leave_an_address_that_another_cluster_takes_over() {
 
 #[test]
 fn foreign_broker_at_the_bootstrap_address_is_an_error_on_every_connection() {
-    let (runtime, own, other) = (runtime(), Node::new("own"), Node::new("other"));
-    let (broker, _other) = (start_alone(&own, &runtime), start_alone(&other, &runtime));
+    let runtime = runtime();
+    let own = Node::new("own");
+    let other = Node::new("other");
+    let broker = start_alone(&own, &runtime);
+    let _other = start_alone(&other, &runtime);
     let client = runtime.block_on(Client::connect_with(options(&own, &[&other]))).unwrap();
     let builder = client.stream_consumer("t");
     let first_error =
@@ -167,7 +172,8 @@ fn foreign_broker_at_the_bootstrap_address_is_an_error_on_every_connection() {
 
 #[test]
 fn only_clients_that_ask_get_the_cluster_id_and_keepalives() {
-    let (runtime, node) = (runtime(), Node::new("a"));
+    let runtime = runtime();
+    let node = Node::new("a");
     let _broker = start_alone(&node, &runtime);
     for features in [0, features::CLUSTER_ID | features::KEEPALIVE] {
         let mut raw = RawClient::logged_in(&node.fixture, "admin");
@@ -187,7 +193,8 @@ fn only_clients_that_ask_get_the_cluster_id_and_keepalives() {
 
 #[test]
 fn clients_leave_a_frozen_broker_without_waiting_for_a_timeout() {
-    let (runtime, nodes) = (runtime(), three_nodes());
+    let runtime = runtime();
+    let nodes = three_nodes();
     let brokers = start_cluster(&nodes);
     let (survivor, advertised) = remote_primary(&nodes, &runtime);
     let frozen = nodes.iter().position(|node| node.fixture.address() == advertised).unwrap();

@@ -12,7 +12,8 @@ use crate::process::{Fixture, wait_for};
 fn changes_hold_at_once_on_other_nodes() {
     let mut nodes = three_nodes();
     let console = enable_console(&mut nodes[2].fixture);
-    let (_brokers, runtime) = (start_cluster(&nodes), runtime());
+    let _brokers = start_cluster(&nodes);
+    let runtime = runtime();
     runtime.block_on(async {
         let admin = nodes[0].admin().await;
         admin.create_user("ann", "test-password", &[]).await.unwrap();
@@ -43,9 +44,11 @@ fn node_without_a_quorum_refuses_logins_and_keeps_its_sessions() {
     let console = enable_console(&mut nodes[2].fixture);
     let [a, b, c] = nodes;
     let nodes = [a, b, Node { fixture: c.fixture.with("MALACHI_PERMISSIONS_MAX_AGE_MS", "2s"), ..c }];
-    let (mut brokers, runtime) = (start_cluster(&nodes), runtime());
+    let mut brokers = start_cluster(&nodes);
+    let runtime = runtime();
     brokers.iter_mut().flatten().for_each(|broker| broker.allow_log(" WARN "));
-    let (session, browser) = (runtime.block_on(nodes[2].admin()), console.login("admin", "admin123"));
+    let session = runtime.block_on(nodes[2].admin());
+    let browser = console.login("admin", "admin123");
     let log_in = |fallback_addresses| {
         let options = Options::new(nodes[2].fixture.address(), "admin", "admin123");
         runtime.block_on(Client::connect_with(Options { fallback_addresses, ..options })).map(drop)
@@ -73,7 +76,8 @@ fn node_without_a_quorum_refuses_logins_and_keeps_its_sessions() {
 fn deletion_waits_for_an_unreachable_primary_unless_it_is_forced() {
     let mut nodes = three_nodes();
     let console = enable_console(&mut nodes[0].fixture);
-    let (mut brokers, runtime) = (start_cluster(&nodes), runtime());
+    let mut brokers = start_cluster(&nodes);
+    let runtime = runtime();
     let run = |line: &str| malachi(&nodes[0].fixture, "admin", &line.split(' ').collect::<Vec<_>>());
     // With this many ranges, every node has the only replica of one.
     for topic in ["waits", "forced"] {

@@ -69,9 +69,11 @@ fn history_of(
 ) -> BTreeMap<u8, Vec<(u64, u64)>> {
     runtime().block_on(async {
         let client = Client::connect(&fixture.address(), "admin", "admin123").await.unwrap();
-        let (mut keys, mut cursor) = (BTreeMap::<_, Vec<_>>::new(), None);
+        let mut keys = BTreeMap::<_, Vec<_>>::new();
+        let mut cursor = None;
         loop {
-            let (topic, group) = (Some(topic.into()), group.map(Into::into));
+            let topic = Some(topic.into());
+            let group = group.map(Into::into);
             let fetch = Fetch { topic, cursor, group, member: None, max: 1000, wait_ms: 0 };
             let Payload::CompressedBatches(page) =
                 client.call(Request::FetchCompressed(fetch)).await.unwrap()
@@ -100,7 +102,8 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn a_restore_keeps_order_times_positions_and_access() {
-    let (source, target) = (small_segments(), Fixture::new());
+    let source = small_segments();
+    let target = Fixture::new();
     let _brokers = (source.start(), target.start());
     let dir = source.dir.path().join("backup").display().to_string();
     for line in [
@@ -118,7 +121,8 @@ fn a_restore_keeps_order_times_positions_and_access() {
     ok(&source, "range split t 0");
     produce(&source, 10..15);
     ok(&source, "consume t --group slow --limit 123");
-    let (early, slow) = (history(&source, None), history(&source, Some("slow")));
+    let early = history(&source, None);
+    let slow = history(&source, Some("slow"));
     let time = early.values().flatten().map(|(_, time)| *time).max().unwrap();
     wait_for("the clock to advance", || UNIX_EPOCH.elapsed().unwrap().as_millis() > u128::from(time) + 100);
     assert_eq!(json(&source, &format!("backup create {dir} --dry-run"))["new_records"], 150);
@@ -162,7 +166,8 @@ fn a_restore_keeps_order_times_positions_and_access() {
 
 #[test]
 fn a_restore_keeps_the_kind_partitions_and_settings_that_the_command_line_set() {
-    let (source, target) = (Fixture::new(), Fixture::new());
+    let source = Fixture::new();
+    let target = Fixture::new();
     let _brokers = (source.start(), target.start());
     let dir = source.dir.path().join("backup").display().to_string();
     ok(&source, "topic create t --partitions 3 --set cleanup.policy=compact --set flush.ms=1");
@@ -237,7 +242,8 @@ fn a_topic_restored_under_another_name_is_independent_of_the_original() {
 
 #[test]
 fn a_topic_deleted_between_backups_is_reported_and_can_be_restored() {
-    let (source, target) = (Fixture::new(), Fixture::new());
+    let source = Fixture::new();
+    let target = Fixture::new();
     let _brokers = (source.start(), target.start());
     let dir = source.dir.path().join("backup").display().to_string();
     ok(&source, "topic create t");
@@ -278,7 +284,8 @@ fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
 
 #[test]
 fn damage_costs_only_its_batches_and_the_next_backup_repairs_it() {
-    let (source, target) = (Fixture::new(), Fixture::new());
+    let source = Fixture::new();
+    let target = Fixture::new();
     let mut brokers = (source.start(), target.start());
     brokers.1.allow_log(" WARN ");
     let path = source.dir.path().join("backup");
@@ -286,7 +293,8 @@ fn damage_costs_only_its_batches_and_the_next_backup_repairs_it() {
     ok(&source, "topic create t");
     ok(&source, "policy define p");
     // Four objects of one segment, with five batches each.
-    let (mut objects, mut id) = (Vec::new(), Value::Null);
+    let mut objects = Vec::new();
+    let mut id = Value::Null;
     for first in [0, 5, 10, 15] {
         produce(&source, first..first + 5);
         id = json(&source, &format!("backup create {dir}"))["backup"]["id"].take();
@@ -383,7 +391,8 @@ fn a_damaged_manifest_has_a_copy_and_blocks_no_other_backup() {
 fn a_restore_that_retention_would_undo_needs_a_limit_or_consent() {
     // The sweep is too rare to run during the test, and the restore looks that far ahead.
     let fixture = || Fixture::new().with("MALACHI_RETENTION_INTERVAL_MS", "3600000");
-    let (source, target) = (fixture(), fixture().with("MALACHI_RETENTION_MAX_NODE_BYTES", "1000"));
+    let source = fixture();
+    let target = fixture().with("MALACHI_RETENTION_MAX_NODE_BYTES", "1000");
     let _brokers = (source.start(), target.start());
     let dir = source.dir.path().join("backup").display().to_string();
     for line in [
@@ -448,7 +457,8 @@ fn interrupt(fixture: &Fixture, line: &str, phase: &str, meanwhile: impl FnOnce(
 
 #[test]
 fn interrupted_commands_leave_nothing_visible_and_can_be_repeated() {
-    let (source, target) = (small_segments(), Fixture::new());
+    let source = small_segments();
+    let target = Fixture::new();
     let mut brokers = (source.start(), target.start());
     brokers.1.allow_log(" WARN ");
     let dir = source.dir.path().join("backup").display().to_string();

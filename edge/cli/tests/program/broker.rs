@@ -85,7 +85,8 @@ fn topics_and_ranges() {
     run_ok(&fixture, &["range", "split", "orders", "0"]);
     run_ok_with_input(&fixture, &["produce", "orders", "--format", "kv"], &keyed(100..200));
     let split = json(&fixture, &["range", "split", "orders", "1"]);
-    let (left, right) = (split["left"].to_string(), split["right"].to_string());
+    let left = split["left"].to_string();
+    let right = split["right"].to_string();
     run_ok_with_input(&fixture, &["produce", "orders", "--format", "kv"], &keyed(200..300));
     let merged = json(&fixture, &["range", "merge", "orders", &left, &right]);
     run_ok_with_input(&fixture, &["produce", "orders", "--format", "kv"], &keyed(300..400));

@@ -20,7 +20,8 @@ async fn every_example_runs() {
     let examples = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../client/examples")).unwrap();
     assert_eq!(examples.count(), 5, "run the new example here");
     let fixture = Fixture::new();
-    let (_broker, address) = (fixture.start(), fixture.address());
+    let _broker = fixture.start();
+    let address = fixture.address();
     let run = Box::pin(async {
         admin::run(&address).await.unwrap();
         produce::run(&address).await.unwrap();

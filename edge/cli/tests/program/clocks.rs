@@ -74,7 +74,8 @@ fn assert_sweeps_expire_nothing(nodes: &[Node]) {
 
 /// Checks that the topic holds `values`, that all were stamped today, and that retention still works.
 fn assert_unharmed(nodes: &[Node], values: &str) {
-    let (node, day_ms) = (&nodes[0], 86_400_000);
+    let node = &nodes[0];
+    let day_ms = 86_400_000;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis();
     let from = |time: u128| run(node, &["consume", "t", "--since", &time.to_string()]);
     assert_eq!(from(now - day_ms), values);
@@ -182,7 +183,8 @@ fn single_node_that_starts_ahead_keeps_its_records_and_recovers() {
 #[test]
 #[ignore = "needs faketime"]
 fn majority_outvotes_one_wrong_clock() {
-    let (nodes, runtime) = (three_nodes().map(with_fake_clock), runtime());
+    let nodes = three_nodes().map(with_fake_clock);
+    let runtime = runtime();
     let mut brokers = start_cluster(&nodes);
     brokers.iter_mut().flatten().for_each(|broker| broker.allow_log(SKEW_WARNING));
     wait_for("a confirmed time", || total(&nodes, HELD) == 0);

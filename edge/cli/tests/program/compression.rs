@@ -39,9 +39,11 @@ async fn fetch_stored(client: &Client, topic: &str) -> BatchPage {
 
 #[tokio::test]
 async fn compressed_batch_is_stored_verbatim_and_readable_by_every_api() {
-    let (fixture, sent) = (Fixture::new(), records(100));
+    let fixture = Fixture::new();
+    let sent = records(100);
     for compression in [Compression::Lz4, Compression::Zstd] {
-        let (broker, topic) = (fixture.start(), compression.name());
+        let broker = fixture.start();
+        let topic = compression.name();
         let client = connect(&fixture, compression).await;
         client.create_topic(topic, 0).await.unwrap();
         client.produce(topic, &sent).await.unwrap();
@@ -148,7 +150,8 @@ fn a_connection_has_a_limited_number_of_streams() {
     let fixture = Fixture::new();
     let _broker = fixture.start();
     let mut raw = RawClient::logged_in(&fixture, "admin");
-    let (topic, group) = (text("t"), text("g"));
+    let topic = text("t");
+    let group = text("g");
     let open =
         Request::OpenStream(Subscribe { topic, group, member: None, window: 1, max: 0, process: None });
     for stream in (2..).take(STREAMS_PER_CONNECTION_MAX) {

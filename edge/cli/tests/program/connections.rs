@@ -161,7 +161,8 @@ fn long_poll_blocks_only_its_own_connection() {
 fn connections_are_limited_by_address_first() {
     let fixture = Fixture::new().with("MALACHI_MAX_CONN_PER_IP", "2").with("MALACHI_MAX_TOTAL_CONN", "2");
     let _broker = fixture.start();
-    let (first, _second) = (RawClient::logged_in(&fixture, "admin"), RawClient::logged_in(&fixture, "admin"));
+    let first = RawClient::logged_in(&fixture, "admin");
+    let _second = RawClient::logged_in(&fixture, "admin");
     let mut third = RawClient::open(&fixture);
     third.expect_error(0, Reason::ConnectionLimitExceeded);
     third.expect_closed();

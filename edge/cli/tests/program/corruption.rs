@@ -158,7 +158,8 @@ fn broker_rebuilds_a_lost_copy_meta_before_it_seals_the_segment() {
 #[test]
 fn deleted_segment_is_a_gap_until_its_files_return() {
     let fixture = Fixture::new();
-    let (dir, aside) = (two_segments(&fixture).remove(0), fixture.dir.path().join("aside"));
+    let dir = two_segments(&fixture).remove(0);
+    let aside = fixture.dir.path().join("aside");
     for path in [dir.clone(), dir.join("00000000000000000000.log")] {
         for (from, to, expected) in [(&path, &aside, "records_lost"), (&aside, &path, "first")] {
             fs::rename(from, to).unwrap();

@@ -60,7 +60,8 @@ fn start_spread<const N: usize>(
     nodes = nodes.map(|node| {
         Node { fixture: node.fixture.with("MALACHI_LOG_VNODES", vnodes), ..node }.with_seeds(&seeds)
     });
-    let (runtime, brokers) = (runtime(), nodes.each_ref().map(|node| Some(spawn(node))));
+    let runtime = runtime();
+    let brokers = nodes.each_ref().map(|node| Some(spawn(node)));
     wait_ready(&nodes.each_ref());
     let mut ring = None;
     wait_for("the vnodes to be spread", || {
@@ -103,7 +104,8 @@ fn restarted_node_serves_the_vnodes_that_have_a_quorum() {
     // The first two are a majority of `dead`, and at most one member of `healthy`.
     let mut order = [0, 1, 2, 3, 4];
     order.sort_by_key(|at| (!dead.members.contains(&ids[*at]), healthy.members.contains(&ids[*at])));
-    let (restarted, lost) = (&nodes[order[2]], names_of(dead).next().unwrap());
+    let restarted = &nodes[order[2]];
+    let lost = names_of(dead).next().unwrap();
     create_topic(restarted, &lost, &runtime);
     write_record(restarted, &lost, "before-the-outage");
 

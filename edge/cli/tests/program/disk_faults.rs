@@ -122,7 +122,8 @@ fn acknowledged_records_survive_power_cuts_with_direct_io() {
 fn cut_power_repeatedly(direct_io: &str) {
     let fixture = standalone().with("MALACHI_LOG_DIRECT_IO", direct_io);
     let volume = Ext4::new(&fixture);
-    let (mut broker, mut load) = (start_with_topics(&fixture), Load::default());
+    let mut broker = start_with_topics(&fixture);
+    let mut load = Load::default();
     volume.sync();
     // One topic writes to its own log, and many share the journal.
     for topics in [1, TOPICS, 1, TOPICS] {
@@ -144,7 +145,8 @@ fn cut_power_repeatedly(direct_io: &str) {
 fn removed_segment_directory_stops_acknowledgements_into_it() {
     for topics in [1, TOPICS] {
         let fixture = standalone();
-        let (broker, mut load) = (start_with_topics(&fixture), Load::default());
+        let broker = start_with_topics(&fixture);
+        let mut load = Load::default();
         let mut client = connect(&fixture);
         assert_eq!(load.produce(&mut client, 1), 1);
         crate::state_log::wait_for_meta_files(&fixture);
@@ -170,7 +172,8 @@ fn removed_segment_directory_stops_acknowledgements_into_it() {
 #[test]
 fn removed_journal_is_abandoned_without_loss() {
     let fixture = standalone();
-    let (broker, mut load) = (start_with_topics(&fixture), Load::default());
+    let broker = start_with_topics(&fixture);
+    let mut load = Load::default();
     load.wait_journaled(&fixture);
     fs::remove_dir_all(fixture.log_dir().join("journal")).unwrap();
     let mut client = connect(&fixture);
@@ -198,7 +201,8 @@ fn lost_data_directory_stops_all_acknowledgements() {
     ];
     for (volume, fault) in faults {
         let fixture = standalone();
-        let (broker, mut load) = (start_with_topics(&fixture), Load::default());
+        let broker = start_with_topics(&fixture);
+        let mut load = Load::default();
         load.wait_journaled(&fixture);
         let mut client = connect(&fixture);
         fault(&fixture.dir.path().join(volume)).unwrap();
@@ -222,7 +226,9 @@ fn wait_withdrawn(healthy: &Node, sick: &Node, cause: &str) {
 
 /// Starts a cluster and writes to every topic. Also returns the index of the node with the most primaries.
 fn start_loaded(nodes: &[Node; 3]) -> ([Option<Broker>; 3], Load, usize) {
-    let (mut brokers, mut load, runtime) = (start_cluster(nodes), Load::default(), runtime());
+    let mut brokers = start_cluster(nodes);
+    let mut load = Load::default();
+    let runtime = runtime();
     brokers.iter_mut().flatten().for_each(allow_disk_logs);
     (0..TOPICS).for_each(|topic| create_topic(&nodes[0], &format!("t{topic}"), &runtime));
     load.wait_writable(&nodes[0].fixture);

@@ -132,7 +132,8 @@ fn a_burst_of_retries_prints_one_line() {
     .topic("t");
     let output = run(&fake, &["produce", "t", "--sample", "1"], None);
     assert_ok(&output);
-    let (broker, cause) = (&fake.address, Reason::Migrating.description());
+    let broker = &fake.address;
+    let cause = Reason::Migrating.description();
     assert_eq!(
         text(&output.stderr),
         format!("Retry 1 of produce (topic \"t\") at {broker}: migrating: {cause}\n")
@@ -159,7 +160,8 @@ fn interrupt_ends_the_retries_on_a_full_cluster() {
     });
     let fake = fake.topic("t");
     let mut child = malachi(&fake, &["produce", "t", "--sample", "3"]).spawn().unwrap();
-    let (mut stderr, mut output) = (BufReader::new(child.stderr.take().unwrap()), String::new());
+    let mut stderr = BufReader::new(child.stderr.take().unwrap());
+    let mut output = String::new();
     stderr.read_line(&mut output).unwrap();
     signal(&child, "-INT");
     stderr.read_to_string(&mut output).unwrap();

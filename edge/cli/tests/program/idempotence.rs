@@ -29,7 +29,8 @@ fn records_are_stored_exactly_once_across_node_crashes() {
     for n in 0..BATCHES {
         // Kill each node in turn with requests in flight. This covers both the primary and the bootstrap
         // broker.
-        let (step, index) = (n % (BATCHES / 4), n / (BATCHES / 4));
+        let step = n % (BATCHES / 4);
+        let index = n / (BATCHES / 4);
         if step == 20 && index < 3 {
             brokers[index].take().unwrap().kill();
         }

@@ -32,12 +32,15 @@ async fn append(topic: &TopicImport, offsets: Range<u64>, value: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn import_resumes_and_stops_where_the_clusters_differ() {
     let [port] = ports::allocate();
-    let (source, target) = (Fixture::new().with("MALACHI_KAFKA_PORT", &port.to_string()), Fixture::new());
-    let (kafka, _broker) = (source.start(), target.start());
+    let source = Fixture::new().with("MALACHI_KAFKA_PORT", &port.to_string());
+    let target = Fixture::new();
+    let kafka = source.start();
+    let _broker = target.start();
     let line = |options: &str| format!("import kafka 127.0.0.1:{port} --json {options}");
     let import = |options: &str| target.run(&line(options));
     let connect = async |it: &Fixture| Client::connect(&it.address(), "admin", "admin123").await.unwrap();
-    let (theirs, ours) = (connect(&source).await, connect(&target).await);
+    let theirs = connect(&source).await;
+    let ours = connect(&target).await;
     // The import operations give the source's topics their starts, holes and groups.
     let [good, bad] = ["good", "bad"].map(|name| theirs.import(name, "test"));
     let retention = [("retention.ms".to_owned(), "123456789".to_owned())];
@@ -101,7 +104,8 @@ async fn import_resumes_and_stops_where_the_clusters_differ() {
 
 #[test]
 fn finish_waits_for_a_kip_848_member_that_has_never_committed() {
-    let ((source, port), target) = (kafka_port::with_kafka(Fixture::new()), Fixture::new());
+    let (source, port) = kafka_port::with_kafka(Fixture::new());
+    let target = Fixture::new();
     let _brokers = (source.start(), target.start());
     source.run("topic create t --partitions 1").unwrap();
     let beat = ConsumerGroupHeartbeatRequest::default()
@@ -124,7 +128,8 @@ fn finish_waits_for_a_kip_848_member_that_has_never_committed() {
 
 #[test]
 fn importer_logs_in_over_tls() {
-    let (mut fixture, [port]) = (Fixture::new(), ports::allocate());
+    let mut fixture = Fixture::new();
+    let [port] = ports::allocate();
     fixture.run("cert init --dir . n1=127.0.0.1").unwrap();
     for (name, file) in [("MALACHI_TLS_CERTFILE", "n1.pem"), ("MALACHI_TLS_KEYFILE", "n1-key.pem")] {
         fixture.env.push((name.to_owned(), fixture.dir.path().join(file).display().to_string()));

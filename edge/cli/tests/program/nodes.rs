@@ -76,7 +76,8 @@ fn ring_lists_vnodes_and_members() {
 
 /// Returns the broker that the CLI connects to, and the lease holder, which has two pending vnode moves.
 fn cluster_with_pending_moves() -> (FakeBroker, FakeBroker) {
-    let (fake, leader) = (two_nodes(), two_nodes());
+    let fake = two_nodes();
+    let leader = two_nodes();
     let address = leader.address.clone();
     fake.with(|state| {
         state.cluster.leader = Some(NodeId(2));

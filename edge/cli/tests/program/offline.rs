@@ -106,7 +106,8 @@ fn records_outlive_the_raft_log_and_load_into_a_new_broker() {
     produce(&fixture, &records(0..200), "zstd");
     // Range numbers pass 9, where the order of directory names differs from theirs.
     for round in 0..4 {
-        let (range, first) = (3 * round, 200 + 400 * round);
+        let range = 3 * round;
+        let first = 200 + 400 * round;
         online(&fixture, &format!("range split orders {range}"));
         produce(&fixture, &records(first..first + 200), "none");
         online(&fixture, &format!("range merge orders {} {}", range + 1, range + 2));
@@ -177,7 +178,8 @@ fn records_that_only_the_journal_has_are_exported() {
     for range in 0..7 {
         online(&fixture, &format!("range split orders {range}"));
     }
-    let (journal, mut count) = (fixture.log_dir().join("journal"), 0);
+    let journal = fixture.log_dir().join("journal");
+    let mut count = 0;
     let mut journaled = None;
     wait_for("a journaled batch", || {
         produce(&fixture, &records(count..count + 50), "none");
@@ -251,7 +253,8 @@ fn standalone_broker_recovers_from_a_damaged_raft_log() {
 
     let wal = || paths(&fixture.raft_dir(), ".wal").remove(0);
     flip(&wal(), b"orders");
-    let (damaged_path, damaged) = (wal(), fs::read(wal()).unwrap());
+    let damaged_path = wal();
+    let damaged = fs::read(wal()).unwrap();
     let plan = &data(&fixture, &["recover", "--dry-run"], 0)["plan"];
     assert_eq!((&plan["records"], &plan["may_lose"]), (&json!(20), &json!([])));
     let backup = fixture.raft_dir().join(force_recovery(&fixture)["backup"].as_str().unwrap());

@@ -14,7 +14,9 @@ async fn a_polling_member_fetches_commits_and_leaves() {
     client.create_topic("t", 0).await.unwrap();
     let stored = client.call(raw::produce("t", &["a", "b", "c"])).await.unwrap();
     assert!(matches!(&stored, Payload::StoredAt(at) if at.count == 3), "{stored:?}");
-    let (topic, group, member) = (text("t"), text("g"), text("m"));
+    let topic = text("t");
+    let group = text("g");
+    let member = text("m");
     let leave = Request::LeaveGroup { topic: topic.clone(), group: group.clone(), member: member.clone() };
     let fetch = Request::Fetch(Fetch { topic, cursor: None, group, member, max: 2, wait_ms: 20_000 });
     let poll = async || match client.call(fetch.clone()).await {

@@ -202,7 +202,8 @@ fn an_http_connection_is_for_one_request_of_bounded_size() {
     // does not wait may still be that slow, but not every time.
     let mut broker = Some(broker);
     crate::process::wait_for("a shutdown that an idle connection does not delay", || {
-        let (broker, started) = (broker.take().unwrap_or_else(|| fixture.start()), Instant::now());
+        let broker = broker.take().unwrap_or_else(|| fixture.start());
+        let started = Instant::now();
         let _silent = TcpStream::connect(("127.0.0.1", fixture.http_port)).unwrap();
         assert!(fixture.http("/health").is_some(), "connections are accepted in order");
         assert!(broker.stop().success());
@@ -241,7 +242,8 @@ fn production_serves_tls_and_nothing_else_on_the_client_port() {
     let fixture = Fixture::new();
     let roots = certificate(fixture.dir.path());
     let file = |name: &str| fixture.dir.path().join(name).to_str().unwrap().to_owned();
-    let (cert, key) = (file("cert.pem"), file("key.pem"));
+    let cert = file("cert.pem");
+    let key = file("key.pem");
     let fixture = fixture
         .with("MALACHI_CONFIG_ENV", "prod")
         .with("MALACHI_ADMIN_PASS", "a-long-passphrase")

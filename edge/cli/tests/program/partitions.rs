@@ -84,7 +84,8 @@ impl Cluster {
 
     /// Repeats a command that starts at the node until it succeeds, and returns its output.
     fn run(&self, index: usize, line: &str) -> String {
-        let (node, mut text) = (&self.nodes[index], String::new());
+        let node = &self.nodes[index];
+        let mut text = String::new();
         let mut command = Command::new(env!("CARGO_BIN_EXE_malachi"));
         command.args(line.split(' ')).args(["--host", &node.fixture.host]).stdin(Stdio::null());
         command.env_clear().env("MALACHI_USER", "admin").env("MALACHI_PASS", "admin123");
@@ -266,7 +267,8 @@ fn peers_resolve_a_changed_address_by_name() {
 #[test]
 #[ignore = "needs netns, nftables"]
 fn links_that_drop_large_packets_are_not_used_until_they_are_repaired() {
-    let (cluster, large) = (Cluster::start(Addressing::Ipv4), "x".repeat(8192));
+    let cluster = Cluster::start(Addressing::Ipv4);
+    let large = "x".repeat(8192);
     cluster.create(0, "t");
     (0..9).for_each(|pair| cluster.wait_explained(pair / 3, pair % 3, "alive"));
     cluster.produce(0, "t", &large);

@@ -84,7 +84,8 @@ fn peer_tls_works_with_and_without_a_secret() {
         };
         let a = new_node("a");
         let seeds = a.seed_entry();
-        let (b, c) = (new_node("b").with_seeds(&seeds), new_node("c").with_seeds(&seeds));
+        let b = new_node("b").with_seeds(&seeds);
+        let c = new_node("c").with_seeds(&seeds);
         let brokers = [&a, &b, &c].map(Node::start);
         wait_converged(&[&a, &b, &c]);
         let runtime = runtime();

@@ -124,7 +124,8 @@ fn with_shared_seeds(nodes: [Node; 3]) -> [Node; 3] {
 
 #[test]
 fn empty_seeds_wait_for_an_absent_seed_and_join_its_cluster() {
-    let (runtime, [a, b, c]) = (runtime(), ["a", "b", "c"].map(Node::new));
+    let runtime = runtime();
+    let [a, b, c] = ["a", "b", "c"].map(Node::new);
     let alone = c.start();
     create_topic(&c, "orders", &runtime);
     write(&c, "orders", "before", &runtime);
@@ -168,7 +169,8 @@ fn first_seed_bootstraps_and_rejoins_after_disk_loss() {
     let first = a.spawn();
     wait_for("the first seed to start discovery", || first.output().contains("discovering the cluster"));
     assert!(!a.is_ready() && a.cluster_id().is_none());
-    let (third, second) = (c.spawn(), b.spawn());
+    let third = c.spawn();
+    let second = b.spawn();
     wait_ready(&[&a, &b, &c]);
     wait_converged(&[&a, &b, &c]);
     first.kill();
@@ -199,8 +201,10 @@ fn wrong_secret_is_rejected_and_logged_on_both_sides() {
 
 #[test]
 fn node_of_another_cluster_is_rejected_and_both_keep_serving() {
-    let (a, b) = (Node::new("a"), Node::new("b"));
-    let (mut first, second) = (a.start(), b.start());
+    let a = Node::new("a");
+    let b = Node::new("b");
+    let mut first = a.start();
+    let second = b.start();
     first.allow_log("peer connection refused");
     assert!(second.stop().success());
     let b = b.with_seeds(&a.seed_entry());
@@ -265,12 +269,14 @@ fn first_node_that_lost_its_disks_creates_no_second_cluster() {
         |node: Node, wait| Node { fixture: node.fixture.with("MALACHI_BOOTSTRAP_WAIT_MS", wait), ..node };
     let [a, b, _] = three_nodes();
     let a = waiting(a, "1");
-    let (first, mut second) = (a.start(), b.start());
+    let first = a.start();
+    let mut second = b.start();
     second.allow_log(" WARN ");
     first.kill();
     [a.fixture.log_dir(), a.fixture.raft_dir()].iter().for_each(|dir| std::fs::remove_dir_all(dir).unwrap());
     let a = waiting(a, "1m");
-    let (mut empty, message) = (a.spawn(), "an existing cluster expects one of its nodes");
+    let mut empty = a.spawn();
+    let message = "an existing cluster expects one of its nodes";
     [" WARN ", message].into_iter().for_each(|pattern| empty.allow_log(pattern));
     empty.wait_for_output(message);
     assert!(!a.is_ready() && a.cluster_id().is_none());

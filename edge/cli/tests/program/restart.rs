@@ -323,7 +323,8 @@ fn records_without_their_metadata_are_refused_at_every_start() {
     let log = contents(&fixture.log_dir());
     assert!(log.keys().any(|path| path.extension().is_some_and(|extension| extension == "log")));
 
-    let (marker, raft) = (fixture.log_dir().join("malachi.format"), fixture.raft_dir());
+    let marker = fixture.log_dir().join("malachi.format");
+    let raft = fixture.raft_dir();
     let copy_marker = || {
         for name in ["malachi.format", "malachi.node"] {
             std::fs::copy(fixture.log_dir().join(name), raft.join(name)).unwrap();

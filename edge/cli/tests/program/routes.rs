@@ -56,12 +56,14 @@ fn producer_routes_to_the_primary_and_falls_back_when_it_dies() {
         found = primary(&nodes, &runtime, a);
         found.is_some()
     });
-    let (primary, bootstrap) = (found.unwrap(), (found.unwrap() + 1) % 3);
+    let primary = found.unwrap();
+    let bootstrap = (found.unwrap() + 1) % 3;
 
     let options = Options::new(nodes[bootstrap].fixture.address(), "admin", "admin123");
     let client = runtime.block_on(Client::connect_with(options)).unwrap();
     let mut producer = client.producer("t", 4);
-    let (mut next, before) = (1, produce_requests(&nodes[primary]));
+    let mut next = 1;
+    let before = produce_requests(&nodes[primary]);
     wait_for("records to go straight to the primary", || {
         for _ in 0..20 {
             send(&mut producer, &runtime, next);
@@ -70,7 +72,8 @@ fn producer_routes_to_the_primary_and_falls_back_when_it_dies() {
         produce_requests(&nodes[primary]) > before
     });
     runtime.block_on(producer.flush()).unwrap();
-    let (at_bootstrap, at_primary) = (produce_requests(&nodes[bootstrap]), produce_requests(&nodes[primary]));
+    let at_bootstrap = produce_requests(&nodes[bootstrap]);
+    let at_primary = produce_requests(&nodes[primary]);
     for _ in 0..50 {
         send(&mut producer, &runtime, next);
         next += 1;
@@ -127,7 +130,8 @@ fn requests_in_flight_keep_their_order_while_ranges_split_and_merge() {
             range = operator.merge_ranges("t", left, right).await.unwrap();
         }
     });
-    let (mut producer, mut next) = (client.producer("t", 8), 0);
+    let mut producer = client.producer("t", 8);
+    let mut next = 0;
     while !changes.is_finished() {
         send(&mut producer, &runtime, next);
         next += 1;

@@ -19,11 +19,13 @@ fn produce(node: &Node, topic: &str) {
 #[test]
 #[ignore = "needs strace"]
 fn slow_node_hands_over_keeps_serving_and_returns() {
-    let (nodes, runtime) = (three_nodes(), runtime());
+    let nodes = three_nodes();
+    let runtime = runtime();
     let mut brokers = start_cluster(&nodes).map(Option::unwrap);
     brokers.iter_mut().for_each(|broker| broker.allow_log(" WARN "));
     let index = (0..3).max_by_key(|index| nodes[*index].metric(SERIES[1])).unwrap();
-    let (slow, mut topics) = (&nodes[index], Vec::new());
+    let slow = &nodes[index];
+    let mut topics = Vec::new();
     wait_for("the leader to be a primary too", || {
         let topic = format!("t{}", topics.len());
         create_topic(slow, &topic, &runtime);

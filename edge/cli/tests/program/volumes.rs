@@ -51,7 +51,8 @@ fn appends_leave_a_reserve_and_node_starts_on_a_full_volume() {
 #[test]
 #[ignore = "needs tmpfs"]
 fn producers_on_every_node_are_told_that_the_cluster_is_full() {
-    let (nodes, runtime) = (three_nodes(), runtime());
+    let nodes = three_nodes();
+    let runtime = runtime();
     let _volumes = nodes.each_ref().map(|node| Volume::new(&node.fixture.log_dir(), 64));
     let mut brokers = start_cluster(&nodes);
     brokers.iter_mut().flatten().for_each(allow_storage_logs);

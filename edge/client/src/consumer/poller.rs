@@ -101,7 +101,8 @@ mod tests {
     #[test]
     fn busy_consumer_waits_briefly_for_large_pages_and_returns_events_of_the_usual_size() {
         let mut poller = Poller::new(Outage::new(Duration::MAX, 0), None);
-        let (mut inbox, mut events) = (Inbox::new(Config::new("t")), Vec::new());
+        let mut inbox = Inbox::new(Config::new("t"));
+        let mut events = Vec::new();
         let fetches = [1000, 2500, 0, 1, 2].map(|count| {
             let fetch = poller.next_fetch(&inbox).unwrap();
             let mut batch = Batch::default();

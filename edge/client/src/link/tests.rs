@@ -81,7 +81,8 @@ fn subscribe() -> Subscribe {
 }
 
 fn ack(count: u32) -> StreamAck {
-    let (topic, group) = (Some("t".into()), Some("g".into()));
+    let topic = Some("t".into());
+    let group = Some("g".into());
     StreamAck { topic, group, member: None, cursor: Some("c1".into()), count }
 }
 
@@ -121,7 +122,8 @@ fn a_stream_pushes_under_its_own_id_until_an_error_ends_it() {
 fn a_refused_acknowledgement_does_not_end_the_stream() {
     let mut link = link();
     link.subscribe(&subscribe(), 7);
-    let (first, second) = (link.ack(&ack(1)), link.ack(&ack(1)));
+    let first = link.ack(&ack(1));
+    let second = link.ack(&ack(1));
     assert_eq!(sent_ids(&mut link), [1, first, second]);
     let refusal = Response::Error(Reason::InvalidCursor);
     assert_eq!(deliver(&mut link, second, &refusal).unwrap(), Some(Received::AckRefused(second, refusal)));

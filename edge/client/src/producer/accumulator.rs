@@ -73,7 +73,8 @@ impl<R> Accumulator<R> {
             self.routes.clone_from(&pipeline.routes);
         }
         let range = self.routes.as_ref().and_then(|routes| routes.range_of(record.key.as_deref()));
-        let ((batch, receipts), bytes) = (self.batches.entry(range).or_default(), record.encoded_len());
+        let (batch, receipts) = self.batches.entry(range).or_default();
+        let bytes = record.encoded_len();
         if !batch.is_empty() && batch.bytes() + bytes > self.batch_bytes_max {
             self.is_full = true;
             return Err(receipt);
@@ -92,7 +93,8 @@ impl<R> Accumulator<R> {
                 SubBatch { broker_index: routes.broker_for(range), range, batch, receipts }
             });
             pipeline.push_split(round.collect(), now);
-            let (bytes, stored_end) = (std::mem::take(&mut self.bytes), pipeline.tracker.dispatched);
+            let bytes = std::mem::take(&mut self.bytes);
+            let stored_end = pipeline.tracker.dispatched;
             self.timed.get_or_insert(TimedRound { sent_at: now, bytes, stored_end });
         } else if let Some((_, (mut batch, mut receipts))) = self.batches.pop_first() {
             while let Some(next) = self.batches.first_entry()
@@ -175,7 +177,8 @@ mod tests {
 
         /// Completes `count` full rounds, and returns the number of records in the last.
         fn rounds(&mut self, count: usize, latency: Duration) -> usize {
-            let (now, mut before) = (Instant::default(), 0);
+            let now = Instant::default();
+            let mut before = 0;
             for _ in 0..count {
                 before = self.stored.len();
                 self.fill();

@@ -429,7 +429,8 @@ impl<R> Pipeline<R> {
     fn give_up(&mut self, error: Error) {
         let progress = &mut self.tracker.progress;
         for failed in self.failed.drain(..) {
-            let (error, delivery) = (failed.reported_error(), failed.delivery);
+            let error = failed.reported_error();
+            let delivery = failed.delivery;
             let total = if delivery.maybe_stored { &mut progress.unknown } else { &mut progress.refused };
             *total += u64::from(delivery.produce.count);
             self.actions.push_back(Action::Complete(delivery.receipts, Err(error)));
@@ -461,7 +462,8 @@ mod tests {
         for number in 0..count {
             let mut batch = Batch::default();
             batch.push(&Record { key: None, value: "v".into(), timestamp: 0, headers: Vec::new() });
-            let (range, receipts) = (Some(number % 4), vec![number]);
+            let range = Some(number % 4);
+            let receipts = vec![number];
             pipeline
                 .push_split(vec![SubBatch { broker_index: BOOTSTRAP, range, batch, receipts }], Instant(0));
         }

@@ -43,10 +43,12 @@ impl Partitioner {
     /// Builds a partitioner from a routing response. `broker_indexes[i]` is the index to use for
     /// `routes.brokers[i]`. Returns `None` if this client does not support the topic's keyspace or key hash.
     pub fn new(routes: &Routes, broker_indexes: &[usize]) -> Option<Self> {
-        let (keyspace, hash) = (Keyspace::from_bits(routes.keyspace_bits)?, routes.hash()?);
+        let keyspace = Keyspace::from_bits(routes.keyspace_bits)?;
+        let hash = routes.hash()?;
         let mut ranges: Vec<(u64, usize)> = Vec::new();
-        let (mut start, mut tokens_per_broker) =
-            (0, vec![0; broker_indexes.iter().max().map_or(1, |broker_index| broker_index + 1)]);
+        let mut start = 0;
+        let mut tokens_per_broker =
+            vec![0; broker_indexes.iter().max().map_or(1, |broker_index| broker_index + 1)];
         for route in &routes.routes {
             let broker_index =
                 route.broker.and_then(|index| broker_indexes.get(usize::from(index)).copied()).unwrap_or(0);

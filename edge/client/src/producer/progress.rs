@@ -73,7 +73,9 @@ mod tests {
     #[test]
     fn stored_prefix_counts_only_contiguous_complete_batches() {
         let mut tracker = ProgressTracker::default();
-        let (a, b, c) = (tracker.register_batch(2), tracker.register_batch(1), tracker.register_batch(1));
+        let a = tracker.register_batch(2);
+        let b = tracker.register_batch(1);
+        let c = tracker.register_batch(1);
         assert_eq!((a, b, c), (0, 1, 2));
         tracker.record_stored(a, 3, false);
         tracker.record_stored(b, 5, true);

@@ -135,7 +135,8 @@ impl Client {
 
     /// Returns a topic's summary and all of its ranges, sorted by range id.
     pub async fn topic(&self, topic: &str) -> Result<(TopicSummary, Vec<RangeInfo>), Error> {
-        let (mut all, mut from): (Vec<RangeInfo>, u64) = (Vec::new(), 0);
+        let mut all: Vec<RangeInfo> = Vec::new();
+        let mut from: u64 = 0;
         loop {
             let page = self.describe_topic(topic, from, PAGE_SIZE).await?;
             let last = page.ranges.last().map(|range| range.range);
@@ -343,7 +344,8 @@ impl Client {
 
     /// Returns the next uncommitted record of each range in which a consumer group lags.
     pub async fn next_records(&self, topic: &str, group: &[u8]) -> Result<NextRecords, Error> {
-        let (mut all, mut from) = (NextRecords::default(), Some(0));
+        let mut all = NextRecords::default();
+        let mut from = Some(0);
         while let Some(from_range) = from {
             let request = Request::NextRecords {
                 topic: text(topic),
@@ -391,7 +393,9 @@ impl Client {
     ///
     /// Needs the same permissions as a reset. Fails with `no_such_member`, also for a Kafka member.
     pub async fn evict_member(&self, topic: &str, group: &[u8], member: &[u8]) -> Result<(), Error> {
-        let (topic, group, member) = (text(topic), string(group), string(member));
+        let topic = text(topic);
+        let group = string(group);
+        let member = string(member);
         self.call_empty(Request::EvictMember { topic, group, member }).await
     }
 
@@ -404,7 +408,8 @@ impl Client {
         permissions: &[&str],
     ) -> Result<(), Error> {
         let permissions = permissions.iter().map(|permission| text(permission)).collect();
-        let (username, password) = (text(username), text(password));
+        let username = text(username);
+        let password = text(password);
         self.call_empty(Request::CreateUser { username, password, permissions }).await
     }
 
@@ -415,7 +420,8 @@ impl Client {
 
     /// Sets a user's password. Without TLS, the password is sent in plaintext.
     pub async fn change_password(&self, username: &str, new_password: &str) -> Result<(), Error> {
-        let (username, new_password) = (text(username), text(new_password));
+        let username = text(username);
+        let new_password = text(new_password);
         self.call_empty(Request::ChangePassword { username, new_password }).await
     }
 
@@ -460,7 +466,8 @@ impl Client {
 
     /// Returns all users with their times, sorted by name, following pagination. Hashes are never included.
     pub async fn export_users(&self) -> Result<Vec<UserDetails>, Error> {
-        let (mut all, mut from) = (Vec::new(), None::<Bytes>);
+        let mut all = Vec::new();
+        let mut from = None::<Bytes>;
         loop {
             let page = self.describe_users(from.as_deref().unwrap_or_default(), PAGE_SIZE).await?;
             all.extend(page.users);

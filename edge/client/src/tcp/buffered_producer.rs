@@ -90,7 +90,8 @@ impl BufferedProducer {
     /// Queues a record for sending in the background, waiting if the queue is full. A record that exceeds the
     /// frame limit fails with [`Error::TooLarge`] and does not affect other records.
     pub async fn send(&self, record: Record) -> Result<Receipt, Error> {
-        let (bytes, max) = (record.encoded_len(), self.record_bytes_max);
+        let bytes = record.encoded_len();
+        let max = self.record_bytes_max;
         if bytes > max {
             return Err(Error::TooLarge { bytes, max });
         }

@@ -83,8 +83,8 @@ impl TopicImport {
         dry_run: bool,
     ) -> Result<(), Error> {
         let settings = settings.iter().cloned().map(|(name, value)| (name.into(), Some(value.into())));
-        let (starts, settings) =
-            (starts.iter().copied().map(Offset).collect(), SettingChanges(settings.collect()));
+        let starts = starts.iter().copied().map(Offset).collect();
+        let settings = SettingChanges(settings.collect());
         self.step(Step::Create { starts, settings, dry_run }).await.map(drop)
     }
 
@@ -151,10 +151,12 @@ impl TopicImport {
 
 /// The position and the base offset of the first batch that needs a further request.
 fn find_cut(batches: &[u8], bytes_max: usize) -> Option<(usize, u64)> {
-    let (mut rest, mut count) = (batches, 0);
+    let mut rest = batches;
+    let mut count = 0;
     loop {
         let at = batches.len() - rest.len();
-        let (base, len) = (rest.try_get_u64().ok()?, rest.try_get_u32().ok()?);
+        let base = rest.try_get_u64().ok()?;
+        let len = rest.try_get_u32().ok()?;
         rest = rest.get(len as usize..)?;
         if count == BATCHES_MAX || count > 0 && batches.len() - rest.len() > bytes_max {
             return Some((at, base));

@@ -44,7 +44,8 @@ pub(super) async fn connect(
     session: Option<SessionToken>,
 ) -> Result<(Socket, Hello), Error> {
     let mut token = session.filter(|session| session.address == options.address).map(|session| session.token);
-    let (started, mut backoff) = (Instant::now(), Backoff::new(options.seed));
+    let started = Instant::now();
+    let mut backoff = Backoff::new(options.seed);
     loop {
         let is_resuming = token.is_some();
         let LoginFailure { error, retry_after } = match Socket::open(options, token.take()).await {

@@ -288,7 +288,8 @@ impl Producer {
 
     async fn submit(&mut self, broker: usize, request: Request) {
         let deadline = Instant::now() + self.client.options().request_timeout;
-        let (broker, index) = (&self.brokers[broker], self.responses.len());
+        let broker = &self.brokers[broker];
+        let index = self.responses.len();
         // If the call is cancelled, later responses must still meet their own requests.
         self.responses.push_back(ResponseState::Ready(Err(Error::Closed)));
         self.responses[index] = match broker.client.submit_produce(request, broker.session).await {

@@ -30,8 +30,8 @@ impl ReadRetry {
         attempt: impl Fn() -> F,
     ) -> Result<Payload, Error> {
         let gave_up_at = || self.gave_up_at.lock().unwrap_or_else(PoisonError::into_inner);
-        let (clock, mut outage) =
-            (Clock::start(), Outage::new(options.reconnect_timeout.min(TIMEOUT), options.seed));
+        let clock = Clock::start();
+        let mut outage = Outage::new(options.reconnect_timeout.min(TIMEOUT), options.seed);
         loop {
             let error = match attempt().await {
                 Err(error) if !options.fallback_addresses.is_empty() => error,

@@ -209,7 +209,8 @@ impl Client {
     pub(super) fn refresh_routes_if_due(&self, topic_routes: &Arc<TopicRoutes>) {
         let needed = self.options().direct_routing || self.options().idempotent;
         if needed && topic_routes.try_start_refresh() {
-            let (client, topic_routes) = (self.clone(), Arc::clone(topic_routes));
+            let client = self.clone();
+            let topic_routes = Arc::clone(topic_routes);
             tokio::spawn(async move {
                 let fetched = client.fetch_routes(&topic_routes.topic).await;
                 topic_routes.finish_refresh(fetched);
@@ -225,7 +226,8 @@ impl Client {
 
     /// Connects to the listed brokers. Unreachable ones map to the bootstrap broker.
     async fn build_route_table(&self, routes: &response::Routes) -> Option<RouteTable> {
-        let (mut brokers, mut broker_indexes) = (Vec::new(), Vec::new());
+        let mut brokers = Vec::new();
+        let mut broker_indexes = Vec::new();
         for address in routes.brokers.iter().filter(|_| self.options().direct_routing) {
             let connected = self.routes().get_or_connect(address, self).await;
             broker_indexes.push(connected.map_or(0, |connection| {

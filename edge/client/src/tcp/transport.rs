@@ -94,7 +94,8 @@ impl Transport {
 
 /// Connects to the first address that answers. In sequence, a dead host would use up every attempt's timeout.
 async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
-    let (mut untried, mut attempts) = (addresses.into_iter(), JoinSet::new());
+    let mut untried = addresses.into_iter();
+    let mut attempts = JoinSet::new();
     let mut last_error = io::Error::from(io::ErrorKind::NotFound);
     loop {
         if let Some(address) = untried.next() {
@@ -177,7 +178,8 @@ mod tests {
         // A listener with a full backlog drops connection attempts.
         let socket = tokio::net::TcpSocket::new_v4()?;
         socket.bind(([127, 0, 0, 1], 0).into())?;
-        let (silent, live) = (socket.listen(0)?, std::net::TcpListener::bind("127.0.0.1:0")?);
+        let silent = socket.listen(0)?;
+        let live = std::net::TcpListener::bind("127.0.0.1:0")?;
         let _queued = TcpStream::connect(silent.local_addr()?).await?;
         let connect = connect_any(vec![silent.local_addr()?, live.local_addr()?]);
         let stream = tokio::time::timeout(Duration::from_secs(20), connect).await??;

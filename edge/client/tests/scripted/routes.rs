@@ -10,7 +10,8 @@ use wire::ApiKey;
 use wire::response::{Route, Routes};
 
 fn record(key: &str, value: usize) -> Record {
-    let (key, value) = (Some(key.to_owned().into()), value.to_string().into());
+    let key = Some(key.to_owned().into());
+    let value = value.to_string().into();
     Record { key, value, timestamp: 1, headers: Vec::new() }
 }
 
@@ -82,7 +83,8 @@ async fn records_switch_to_the_primary_without_reordering() {
 
 #[tokio::test]
 async fn batch_is_split_by_key_across_brokers() {
-    let (low, high) = (plain_broker(), plain_broker());
+    let low = plain_broker();
+    let high = plain_broker();
     let bootstrap = bootstrap_broker(&[(8, Some(&low.address)), (16, Some(&high.address))]);
     let mut producer = connect(&bootstrap).await.producer("t", 4);
     let stored = || low.values("t").len() + high.values("t").len() > 0;
@@ -94,7 +96,8 @@ async fn batch_is_split_by_key_across_brokers() {
     let stored_at = |fake: &FakeBroker| -> Vec<usize> {
         numbers(fake.values("t")).into_iter().filter(|n| *n >= 1000).collect()
     };
-    let (at_low, at_high) = (stored_at(&low), stored_at(&high));
+    let at_low = stored_at(&low);
+    let at_high = stored_at(&high);
     assert!(!at_low.is_empty() && !at_high.is_empty() && bootstrap.values("t").len() == before);
     assert!(at_low.is_sorted() && at_high.is_sorted());
     let keys = |numbers: &[usize]| -> BTreeSet<usize> { numbers.iter().map(|n| n % 20).collect() };
@@ -209,7 +212,8 @@ async fn unreachable_or_older_broker_is_skipped() {
 
 #[tokio::test]
 async fn stale_route_is_replaced_on_refresh() {
-    let (before, after) = (plain_broker(), plain_broker());
+    let before = plain_broker();
+    let after = plain_broker();
     let bootstrap = bootstrap_broker(&[(16, Some(&before.address))]);
     let mut producer = connect(&bootstrap).await.producer("t", 4);
     let sent = send_until(&mut producer, 0, "k", || before.values("t").len() >= 5).await;

@@ -193,7 +193,8 @@ async fn nothing_overtakes_a_lost_request_on_a_new_connection() {
 async fn connection_error_fails_all_in_flight_requests() {
     let fake = FakeBroker::scripted(|_| ScriptAction::CloseWithError(Reason::ServerShutdown)).topic("t");
     let client = connect(&fake).await;
-    let (a, b) = ([record("a")], [record("b")]);
+    let a = [record("a")];
+    let b = [record("b")];
     let (first, second) = tokio::join!(client.produce("t", &a), client.produce("t", &b));
     for result in [first, second] {
         assert!(matches!(result, Err(Error::Refused(Reason::ServerShutdown))), "{result:?}");

@@ -131,8 +131,8 @@ async fn list(
     let groups = groups.into_iter().map(|(key, figures)| (key, sorting.sort.figure(&figures), figures));
     lister.page(missing(&[&rows, &answers]), groups, |key, figures| {
         let (topic, group) = split_group_key(key);
-        let (topic, members) =
-            (String::from_utf8_lossy(topic), figures.is_led.then_some(figures.members as usize));
+        let topic = String::from_utf8_lossy(topic);
+        let members = figures.is_led.then_some(figures.members as usize);
         let summary = GroupSummary::measured(&topic, group, figures.progress.as_ref());
         let summary = GroupSummary { members, oldest_age_ms: figures.oldest_ms, ..summary };
         (name(&summary), summary)

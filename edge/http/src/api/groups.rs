@@ -92,7 +92,8 @@ async fn measure_lag(
     group: &[u8],
     from_range: u64,
 ) -> Result<GroupLag, ApiError> {
-    let (topic, group) = (wire_name(topic), wire_name(group));
+    let topic = wire_name(topic);
+    let group = wire_name(group);
     ask!(caller, Request::GroupLag { topic, group, from_range, max: LIST_ITEMS_MAX }, GroupLag)
 }
 
@@ -180,7 +181,8 @@ async fn set_position(
     request: fn(wire::request::ResetGroup) -> Request,
 ) -> Result<Json<GroupReset>, ApiError> {
     let ResetGroup { to, time_ms, source_group, force, dry_run } = body;
-    let (name, source_group) = (name_of(group), source_group.as_deref().map(name_of));
+    let name = name_of(group);
+    let source_group = source_group.as_deref().map(name_of);
     let at_ms = match (to, time_ms, &source_group) {
         (ResetTarget::Start, None, None) => Some(0),
         (ResetTarget::End, None, None) => Some(u64::MAX),
@@ -240,7 +242,8 @@ async fn next_records(
     let limit = limit.ok_or_else(|| ApiError::invalid("limit must be from 1 to 100"))?;
     let name = name_of(&group);
     let group = describe(&mut caller, &topic, &name).await?;
-    let (topic, ranges) = (wire_name(topic), NextRecords::worst_ranges(&group, limit));
+    let topic = wire_name(topic);
+    let ranges = NextRecords::worst_ranges(&group, limit);
     let found = match ranges.is_empty() {
         true => wire::response::NextRecords::default(),
         false => ask!(

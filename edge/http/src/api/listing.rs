@@ -76,7 +76,8 @@ impl Lister {
         key_of: impl Fn(&str) -> Bytes,
     ) -> Result<Self, ApiError> {
         let shorten = |text: &[u8]| Bytes::copy_from_slice(&text[..text.len().min(KEY_BYTES_MAX + 1)]);
-        let (limit, is_by_name) = (paging.limit()?, sort == SortKey::Name);
+        let limit = paging.limit()?;
+        let is_by_name = sort == SortKey::Name;
         let order =
             selection.order.unwrap_or(if let SortKey::Figure(order) = sort { order } else { Order::Asc });
         let after = paging.start(|after| {
@@ -90,13 +91,15 @@ impl Lister {
             listing.after = after.as_ref().map(|(_, key)| key.clone()).unwrap_or_default();
             listing.max = limit + 1;
         }
-        let (limit, accepts_partial) = (limit as usize, selection.partial);
+        let limit = limit as usize;
+        let accepts_partial = selection.partial;
         Ok(Self { listing, order, is_paged, is_by_name, after, limit, accepts_partial })
     }
 
     /// A superset of the page's rows, and the nodes' figures for them.
     pub(super) async fn gather(&self, caller: &mut Caller) -> Result<[Arc<Report>; 2], ApiError> {
-        let (cache, subject) = (caller.shared.reports.clone(), &self.listing.subject);
+        let cache = caller.shared.reports.clone();
+        let subject = &self.listing.subject;
         let (all, figures, poll) = match subject {
             Subject::Topics => (&cache.topics, &cache.loads, Poll::Loads),
             Subject::Groups(_) => (&cache.groups, &cache.progress, Poll::Groups),
@@ -135,7 +138,8 @@ impl Lister {
         let total = (!self.is_paged).then_some(rows.len());
         rows.retain(|(place, _)| self.after.as_ref().is_none_or(|after| compare(place, after).is_gt()));
         rows.sort_unstable_by(|a, b| compare(&a.0, &b.0));
-        let (more, mut last) = (rows.len() > self.limit, None);
+        let more = rows.len() > self.limit;
+        let mut last = None;
         let items = Vec::from_iter(rows.into_iter().take(self.limit).map(|((rank, key), row)| {
             let (name, item) = view(&key, row);
             last = Some(if self.is_by_name { name } else { format!("{rank}:{name}") });

@@ -44,7 +44,8 @@ pub(crate) async fn list_users(
     Admin(mut caller): Admin,
     paging: NamePaging,
 ) -> Result<Json<UserList>, ApiError> {
-    let (mut users, mut next) = (Vec::<User>::new(), paging.after.clone());
+    let mut users = Vec::<User>::new();
+    let mut next = paging.after.clone();
     loop {
         let max = u32::try_from(paging.limit() - users.len()).unwrap_or(u32::MAX);
         let request = Request::ListUsersPage { after: next.map(Bytes::from), max };
@@ -85,7 +86,8 @@ pub(crate) async fn create_user(
     serde_json::from_value::<Option<Role>>(user.role.clone().into()).map_err(|_| Reason::InvalidRole)?;
     let permissions = user.permissions.unwrap_or_default();
     let permissions = permissions.into_iter().map(|name| Some(name.into())).collect();
-    let (username, password) = (Some(Bytes::from(user.username)), Some(user.password.into()));
+    let username = Some(Bytes::from(user.username));
+    let password = Some(user.password.into());
     caller.request(Request::CreateUser { username: username.clone(), password, permissions }).await?;
     if let Some(role) = user.role {
         let result = caller.request(Request::SetRole { username, role: Some(role.into()) }).await;
@@ -125,7 +127,8 @@ pub(crate) async fn set_password(
     Path(username): Path<String>,
     Json(body): Json<NewPassword>,
 ) -> Result<Json<Acknowledged>, ApiError> {
-    let (username, new_password) = (Some(username.into()), Some(body.password.into()));
+    let username = Some(username.into());
+    let new_password = Some(body.password.into());
     caller.request(Request::ChangePassword { username, new_password }).await?;
     Ok(ACKNOWLEDGED)
 }
@@ -220,7 +223,8 @@ struct LockoutList {
 #[utoipa::path(get, path = "/api/v1/lockouts", tag = "access", params(NamePaging),
     responses((status = 200, description = "A page of lockouts", body = LockoutList)))]
 async fn list_lockouts(Admin(caller): Admin, paging: NamePaging) -> Result<Json<LockoutList>, ApiError> {
-    let (after, max) = (paging.after.clone().unwrap_or_default(), paging.limit().saturating_add(1));
+    let after = paging.after.clone().unwrap_or_default();
+    let max = paging.limit().saturating_add(1);
     let lockouts = caller.shared.core.inspect(move |node| {
         let after = after.split_once(' ').unwrap_or((&after, ""));
         let page = node.locked_users().filter(|locked| (locked.user, locked.address) > after).take(max);

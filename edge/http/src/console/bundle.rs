@@ -51,12 +51,14 @@ impl Bundle {
 
     /// Reads the regular files below `root`, skipping symbolic links.
     pub(super) fn read(root: &Path) -> io::Result<Self> {
-        let (mut files, mut bytes, mut pending) = (HashMap::new(), 0, vec![String::new()]);
+        let mut files = HashMap::new();
+        let mut bytes = 0;
+        let mut pending = vec![String::new()];
         while let Some(prefix) = pending.pop() {
             for entry in fs::read_dir(root.join(&prefix))? {
                 let entry = entry?;
-                let (name, metadata) =
-                    (format!("{prefix}{}", entry.file_name().display()), entry.metadata()?);
+                let name = format!("{prefix}{}", entry.file_name().display());
+                let metadata = entry.metadata()?;
                 bytes += metadata.len();
                 if bytes > BUNDLE_BYTES_MAX {
                     return Err(io::Error::other(format!("larger than {BUNDLE_BYTES_MAX} bytes")));

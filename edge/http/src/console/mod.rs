@@ -34,7 +34,8 @@ const MISSING: &str = "The console was not built into this release. Install Node
 
 /// Serves until `stop` is set. Returns at once if the console is disabled.
 pub(super) async fn serve(embedded: EmbeddedFiles, shared: Shared, stop: watch::Receiver<bool>) {
-    let (config, ip) = (&shared.config.http, shared.config.bind.dashboard);
+    let config = &shared.config.http;
+    let ip = shared.config.bind.dashboard;
     let Some(port) = config.console_port else { return };
     let bundle = match &config.console_dir {
         Some(dir) => Bundle::read(dir).map_err(|error| format!("{}: {error}", dir.display())),

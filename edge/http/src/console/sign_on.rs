@@ -74,7 +74,8 @@ async fn finish(
     let shared = &visitor.shared;
     let (sign_on, url) = settings(shared)?;
     let secret = cookie::read(&headers, COOKIE).unwrap_or_default();
-    let (attempt, page) = (SignOnAttempt { secret, callback_url: url.of(CALLBACK) }, return_url(url, secret));
+    let attempt = SignOnAttempt { secret, callback_url: url.of(CALLBACK) };
+    let page = return_url(url, secret);
     // Anybody can compute the state of an empty secret.
     if secret.is_empty() || !attempt.has_state(&query.state.unwrap_or_default()) {
         return Ok(refuse(&visitor, &page, "", LoginError::invalid("invalid_state"), None));

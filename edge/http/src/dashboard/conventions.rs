@@ -13,7 +13,8 @@ use crate::cookie::Scope;
 use crate::error::ApiError;
 
 pub(super) async fn apply(State(shared): State<Shared>, request: Request, next: Next) -> Response {
-    let (uri, origin) = (request.uri().clone(), request.headers().get(header::ORIGIN).cloned());
+    let uri = request.uri().clone();
+    let origin = request.headers().get(header::ORIGIN).cloned();
     let cookies = Scope::new(&shared.config.http, request.headers(), false);
     let mut response = if request.method() == Method::OPTIONS {
         StatusCode::NO_CONTENT.into_response()
@@ -61,7 +62,8 @@ fn restate(mut error: ApiError, path: &str) -> Response {
 /// A preflight and its request get the same headers, and a refused origin gets only `Vary`. tower-http's
 /// `CorsLayer` does neither.
 fn cors_headers(allowed: &[String], origin: Option<HeaderValue>) -> HeaderMap {
-    let (mut headers, text) = (HeaderMap::new(), HeaderValue::from_static);
+    let mut headers = HeaderMap::new();
+    let text = HeaderValue::from_static;
     let origin = if allowed.iter().any(|allowed| allowed == "*") {
         Some(text("*"))
     } else {

@@ -35,7 +35,8 @@ pub struct Event<'a> {
 impl<'a> Event<'a> {
     /// A successful `action` by the user `system`, from an unknown address.
     pub fn new(kind: Kind, action: &'a str) -> Self {
-        let (action, metadata) = (truncate(action), Map::new());
+        let action = truncate(action);
+        let metadata = Map::new();
         Self { kind, action, user: "system", client: None, reason: None, metadata }
     }
 
@@ -174,7 +175,8 @@ mod tests {
 
     #[test]
     fn hostile_text_becomes_one_bounded_line_of_printable_ascii() {
-        let (hostname, node) = ("h".to_owned(), "n".to_owned());
+        let hostname = "h".to_owned();
+        let node = "n".to_owned();
         let settings = Settings { stream: None, file: None, file_bytes_max: 1, hostname, node };
         let user = "a\"\n\x1b\x7f\u{9b}\u{202e}\u{1f600}";
         let event = Event::new(Kind::AuthFailure, "authenticate").user(user).failure(Some("no"));

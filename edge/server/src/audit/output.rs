@@ -57,7 +57,8 @@ pub(super) enum Priority {
 /// # Errors
 /// Fails if the writer thread cannot start. An unusable file is logged and retried instead.
 pub(crate) fn start(settings: Settings) -> io::Result<()> {
-    let (file, bytes_max) = (settings.file.clone(), settings.file_bytes_max);
+    let file = settings.file.clone();
+    let bytes_max = settings.file_bytes_max;
     let (Ok(()), Some(path)) = (SETTINGS.set(settings), file) else { return Ok(()) };
     std::thread::Builder::new().name("audit".to_owned()).spawn(move || write_loop(&path, bytes_max)).map(drop)
 }
@@ -131,7 +132,9 @@ impl Buffer {
 
 fn write_loop(path: &Path, bytes_max: u64) {
     // The first batch is empty, so that an unusable file is reported at startup.
-    let (mut lines, mut events, mut was_failing) = (String::new(), 0, false);
+    let mut lines = String::new();
+    let mut events = 0;
+    let mut was_failing = false;
     loop {
         let result = write_lines(path, &lines, bytes_max);
         match &result {
@@ -161,7 +164,8 @@ fn write_loop(path: &Path, bytes_max: u64) {
 fn write_lines(path: &Path, mut lines: &str, bytes_max: u64) -> io::Result<()> {
     loop {
         let mut file = open(path)?;
-        let (used, mut end) = (file.metadata()?.len(), 0);
+        let used = file.metadata()?.len();
+        let mut end = 0;
         for line in lines.split_inclusive('\n') {
             let size = used + end as u64;
             if size > 0 && size + line.len() as u64 > bytes_max {
@@ -245,7 +249,8 @@ mod tests {
 
     #[test]
     fn floods_of_refusals_leave_room_for_changes() {
-        let (mut buffer, now) = (Buffer::new(), Instant::now());
+        let mut buffer = Buffer::new();
+        let now = Instant::now();
         let large = "x".repeat(BUFFER_BYTES_MAX / 4);
         (0..10).for_each(|_| buffer.push(&large, Priority::Failure, u64::MAX, now));
         buffer.push(&large, Priority::Normal, u64::MAX, now);
@@ -254,7 +259,8 @@ mod tests {
 
     #[test]
     fn each_kind_of_flood_has_its_own_hourly_budget() {
-        let (mut buffer, now) = (Buffer::new(), Instant::now());
+        let mut buffer = Buffer::new();
+        let now = Instant::now();
         for priority in [Priority::Throttled, Priority::Failure, Priority::Access, Priority::Normal] {
             (0..100).for_each(|_| buffer.push("{}", priority, 20, now));
         }

@@ -59,8 +59,8 @@ fn decode(text: &str) -> Option<ClusterIdentity> {
         _ if word == no => Some(false),
         _ => None,
     };
-    let (founded, initialized) =
-        (parse_flag(origin, ["formed", "joined"])?, parse_flag(stage, ["settled", "begun"])?);
+    let founded = parse_flag(origin, ["formed", "joined"])?;
+    let initialized = parse_flag(stage, ["settled", "begun"])?;
     lines.next().is_none().then_some(ClusterIdentity { control_plane, founded, initialized })
 }
 
@@ -108,8 +108,10 @@ pub(super) fn load(
     raft_dir: &Path,
     has_raft: bool,
 ) -> Result<Option<ClusterIdentity>, FatalError> {
-    let (log, raft) = (read(log_dir)?, read(raft_dir)?);
-    let (log_path, raft_path) = (log_dir.display(), raft_dir.display());
+    let log = read(log_dir)?;
+    let raft = read(raft_dir)?;
+    let log_path = log_dir.display();
+    let raft_path = raft_dir.display();
     if let (Some(log), Some(raft)) = (log, raft)
         && log.control_plane != raft.control_plane
     {
@@ -173,8 +175,10 @@ mod tests {
 
     #[test]
     fn both_directories_must_agree() {
-        let (log, raft) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (log, raft) = (log.path(), raft.path());
+        let log = tempfile::tempdir().unwrap();
+        let raft = tempfile::tempdir().unwrap();
+        let log = log.path();
+        let raft = raft.path();
         let code = |error: FatalError| (error.exit_code(), error.to_string());
         assert_eq!(load(log, raft, false), Ok(None));
         persist(log, raft, UNINITIALIZED).unwrap();

@@ -204,7 +204,8 @@ enum Ownership {
 fn check_ownership(log_dir: &Path, raft_dir: &Path) -> Result<Ownership, FatalError> {
     let log = inspect_dir(log_dir, |name| layout::parse_dir(name).is_some())?;
     let raft = inspect_dir(raft_dir, is_raft_file)?;
-    let (log_path, raft_path) = (log_dir.display(), raft_dir.display());
+    let log_path = log_dir.display();
+    let raft_path = raft_dir.display();
     let refuse = |reason: String| Err(FatalError::UnsafeData(reason));
     match (log.marker, raft.marker) {
         (Some(log), Some(raft)) if log != raft && log_dir.join(format!("orphaned-{raft}")).exists() => {
@@ -395,7 +396,8 @@ mod tests {
 
     #[test]
     fn directories_of_different_nodes_are_refused() {
-        let ((log, raft), (other_log, other_raft)) = (dirs(), dirs());
+        let (log, raft) = dirs();
+        let (other_log, other_raft) = dirs();
         load_or_create_node_id(log.path(), raft.path()).unwrap();
         load_or_create_node_id(other_log.path(), other_raft.path()).unwrap();
         assert_eq!(load_or_create_node_id(log.path(), other_raft.path()).unwrap_err().exit_code(), 78);

@@ -167,7 +167,8 @@ impl UserBudget {
         if !self.has_produce_quota() {
             return Duration::ZERO;
         }
-        let (mut state, now) = (self.node.lock(), self.node.clock.now());
+        let mut state = self.node.lock();
+        let now = self.node.clock.now();
         state.produce_quotas.record(&self.name, bytes, now);
         let delay = state.produce_quotas.delay(&self.name, now);
         self.node.series.produces_throttled.inc_by((!delay.is_zero()).into());

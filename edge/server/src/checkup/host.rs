@@ -79,7 +79,8 @@ pub(super) fn fsync(volume: &str, mut times: Vec<Duration>, problem: Option<Stri
         );
     }
     times.sort_unstable();
-    let (median, slowest) = (times[times.len() / 2], times[times.len() - 1]);
+    let median = times[times.len() / 2];
+    let slowest = times[times.len() - 1];
     let status =
         grade(median.as_millis() as u64, 10, 100).max(grade(slowest.as_millis() as u64, 500, u64::MAX));
     let detail = format!("{volume} volume: median {median:.1?}, slowest {slowest:.1?} of {}", times.len());

@@ -54,7 +54,8 @@ impl Checkup {
             findings.extend(host::file_system(dir));
         }
         let fixed = NodeReport { findings, ..NodeReport::default() };
-        let (configured, requires_login) = (config.settings.to_vec(), config.http.requires_login);
+        let configured = config.settings.to_vec();
+        let requires_login = config.http.requires_login;
         Self {
             id,
             fixed,

@@ -33,7 +33,8 @@ impl Passwords {
     }
 
     pub(super) fn check(&mut self, node: &Node) -> Vec<Finding> {
-        let (mut public, mut untested) = (Vec::new(), Vec::new());
+        let mut public = Vec::new();
+        let mut untested = Vec::new();
         for (user, _, password, _) in STANDARD_USERS {
             let Some((hash, _)) = node.stored_user(user) else { continue };
             match self.matches(user, hash, password) {
@@ -62,7 +63,8 @@ impl Passwords {
         {
             return Some(*matches);
         }
-        let (auth, test) = (self.auth.clone(), Arc::new(HashTest { hash, matches: OnceLock::new() }));
+        let auth = self.auth.clone();
+        let test = Arc::new(HashTest { hash, matches: OnceLock::new() });
         self.tests.insert(user, test.clone());
         tokio::spawn(async move {
             let matches = auth.pool.verify(test.hash.clone(), password.into()).await;

@@ -136,7 +136,8 @@ fn limits(config: &Config, descriptors: u64) -> Vec<Finding> {
             "raise the hard limit (LimitNOFILE, --ulimit nofile), or lower MALACHI_MAX_TOTAL_CONN",
         );
     }
-    let (memory_mib, available_mib) = (config.memory.0 >> 20, crate::budget::cgroup::available_bytes() >> 20);
+    let memory_mib = config.memory.0 >> 20;
+    let available_mib = crate::budget::cgroup::available_bytes() >> 20;
     if memory_mib > available_mib {
         let detail = format!("the memory limit is {memory_mib} MiB, but only {available_mib} MiB exist");
         check.add(Fail, detail, "lower MALACHI_MEMORY_LIMIT, or give the process more memory");

@@ -257,7 +257,9 @@ impl GossipLoop {
             },
             Action::WakeAt(at) => self.wake_at = Some(self.clock.to_tokio(at)),
             Action::Changed(view) => {
-                let (node, incarnation, status) = (view.node, view.incarnation, view.status);
+                let node = view.node;
+                let incarnation = view.incarnation;
+                let status = view.status;
                 if self.reported.insert(node, (incarnation, status)) == Some((incarnation, status)) {
                     return None;
                 }
@@ -327,7 +329,8 @@ impl Sender {
         }
         // Resolve in a separate task so that slow DNS cannot stall gossip.
         let Ok(permit) = Arc::clone(&self.dns_permits).try_acquire_owned() else { return };
-        let (socket, name) = (Arc::clone(&self.socket), to.as_str().to_owned());
+        let socket = Arc::clone(&self.socket);
+        let name = to.as_str().to_owned();
         tokio::spawn(async move {
             if let Ok(Ok(mut addresses)) = timeout(DNS_TIMEOUT, lookup_host(name)).await
                 && let Some(address) = addresses.find(|to| can_reach(&socket, to))

@@ -71,7 +71,8 @@ mod tests {
 
     #[test]
     fn node_with_tls_gossips_only_over_connections() {
-        let ((routes, _packets), node) = (GossipRoutes::new(true), NodeId(1));
+        let (routes, _packets) = GossipRoutes::new(true);
+        let node = NodeId(1);
         let identity = peer::PeerIdentity {
             control_plane: None,
             cluster_name: None,

@@ -55,7 +55,8 @@ pub(crate) struct Sockets {
 impl Sockets {
     /// Returns `None` if peer networking is disabled.
     pub(crate) fn bind(config: &Config) -> Result<Option<Self>, FatalError> {
-        let (ip, port) = (config.bind.peer, config.peer.port);
+        let ip = config.bind.peer;
+        let port = config.peer.port;
         if !config.cluster.peering_enabled {
             return Ok(None);
         }

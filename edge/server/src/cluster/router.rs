@@ -99,7 +99,8 @@ impl PeerRouter {
         seeds: Vec<String>,
         registered_nodes: watch::Sender<Vec<(NodeId, String)>>,
     ) -> Self {
-        let (outgoing, unsent) = (SortedMap::new(), Vec::new());
+        let outgoing = SortedMap::new();
+        let unsent = Vec::new();
         Self { transport, seeds, registered_nodes, calls: InboundCalls::default(), outgoing, unsent }
     }
 
@@ -294,7 +295,8 @@ mod tests {
     #[test]
     fn inbound_call_is_removed_on_reply_cancel_or_disconnect() {
         let mut router = PeerRouter::standalone(super::super::fatal_channel().0);
-        let (first, second) = (receive_call(&mut router, A, 1), receive_call(&mut router, B, 2));
+        let first = receive_call(&mut router, A, 1);
+        let second = receive_call(&mut router, B, 2);
         let third = receive_call(&mut router, B, 3);
         assert_eq!(router.calls.take(first), Some(Caller::new(1, 1)));
         assert_eq!(router.calls.take(first), None);

@@ -22,7 +22,8 @@ const DEV_LOGIN_RATE_LIMIT: u32 = 1000;
 /// Builds the configuration. The result must be discarded if `values.problems` is not empty afterwards.
 pub(super) fn config(values: &mut Values, environment: Environment) -> Config {
     refuse_contradictions(values);
-    let (ports, peer) = (ports(values), peer::peer(values, environment));
+    let ports = ports(values);
+    let peer = peer::peer(values, environment);
     let tls = tls::tls(values, environment);
     let identity = identity(values, environment);
     let bind = bind_addresses(values, environment);
@@ -319,7 +320,8 @@ mod tests {
             let LoadedConfig { config, warnings } = load(pairs).unwrap();
             (config.storage.flush_interval.map(|interval| interval.period.as_millis()), warnings.len())
         };
-        let (plain, replicated) = ("GROUP_COMMIT_INTERVAL_MS", "REPLICATION_GROUP_COMMIT_INTERVAL_MS");
+        let plain = "GROUP_COMMIT_INTERVAL_MS";
+        let replicated = "REPLICATION_GROUP_COMMIT_INTERVAL_MS";
         assert_eq!(period(&[("GROUP_COMMIT_FLUSH_MAX_RECORDS", "10")]), (None, 1));
         assert_eq!(period(&[(plain, "50")]), (Some(50), 0));
         let off = ("REPLICATION_GROUP_COMMIT", "false");

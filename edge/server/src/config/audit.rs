@@ -12,8 +12,8 @@ pub(super) fn audit(
     node: &str,
 ) -> Settings {
     let output = values.text("AUDIT_LOG_OUTPUT");
-    let (to_stream, to_file) =
-        (matches!(output, Some("both" | "stdout")), matches!(output, Some("both" | "file")));
+    let to_stream = matches!(output, Some("both" | "stdout"));
+    let to_file = matches!(output, Some("both" | "file"));
     let file = tls::path(values, "AUDIT_LOG_FILE");
     if file.is_some() && !to_file {
         values.warn("AUDIT_LOG_FILE", "has no effect unless MALACHI_AUDIT_LOG_OUTPUT is `both` or `file`");

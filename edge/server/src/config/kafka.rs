@@ -90,7 +90,8 @@ fn ports(values: &mut Values, environment: Environment, cluster: &Cluster) -> Ve
             values.refuse(setting, "is already used for another port of this node");
         }
         taken.push(number);
-        let (number, host) = (number as u16, like.rsplit_once(':').map_or(&**like, |(host, _)| host));
+        let number = number as u16;
+        let host = like.rsplit_once(':').map_or(&**like, |(host, _)| host);
         let advertised = advertised_address(values, address_setting, number);
         let may_move = !values.is_set(setting) && advertised.is_none();
         let advertised = advertised.unwrap_or_else(|| format!("{host}:{number}"));

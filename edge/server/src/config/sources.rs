@@ -113,7 +113,8 @@ impl Sources {
             if list::find(&name).is_some() {
                 self.inputs.push(Input { name, text, origin: Origin::Environment });
             } else if !CLIENT_VARIABLES.contains(&name.as_str()) {
-                let (meant, name) = (variables::suggestion(&name, CLIENT_VARIABLES), name.escape_debug());
+                let meant = variables::suggestion(&name, CLIENT_VARIABLES);
+                let name = name.escape_debug();
                 self.warnings.push(format!("{PREFIX}{name} is not a setting; did you mean {PREFIX}{meant}?"));
             }
         }

@@ -33,7 +33,8 @@ fn cases(setting: &Setting) -> Vec<(String, Option<String>)> {
         valid.chain(invalid.iter().chain(&["a\u{fffd}"]).map(|text| ((*text).to_owned(), None))).collect()
     };
     let numbers = |min: u64, max: u64, spelled: &[(&str, i128)], foreign: &str| {
-        let (min, max) = (i128::from(min), i128::from(max));
+        let min = i128::from(min);
+        let max = i128::from(max);
         let bounds = [min - 1, min, max, max + 1].map(|number| (number.to_string(), number));
         let spelled =
             spelled.iter().chain(&[(" 10_000\n", 10_000)]).map(|(text, n)| ((*text).to_owned(), *n));
@@ -152,7 +153,8 @@ fn the_deployment_files_use_only_basic_settings() {
 
 #[test]
 fn two_names_must_agree_within_a_source_and_the_environment_overrides_the_file() {
-    let (new, old) = ("IDLE_TIMEOUT_MS", "TCP_RECV_TIMEOUT");
+    let new = "IDLE_TIMEOUT_MS";
+    let old = "TCP_RECV_TIMEOUT";
     assert_eq!(outcome(&[(new, "1m"), (old, "60000")], ""), Ok(String::new()));
     for conflict in
         [outcome(&[(new, "1m"), (old, "1")], ""), outcome(&[], "idle_timeout_ms = 2\ntcp_recv_timeout = 1")]

@@ -15,7 +15,8 @@ const OBSOLETE_VERSIONS: [&str; 4] = ["tlsv1.1", "tlsv1", "sslv3", "sslv2"];
 /// Returns the TLS settings, or `None` for plaintext.
 pub(super) fn tls(values: &mut Values, environment: Environment) -> Option<Settings> {
     let production = environment == Environment::Production;
-    let (required, enabled) = (values.flag("REQUIRE_TLS"), values.flag("ENABLE_TLS"));
+    let required = values.flag("REQUIRE_TLS");
+    let enabled = values.flag("ENABLE_TLS");
     if !(if production { required } else { enabled }) {
         if required {
             let warning = "MALACHI_REQUIRE_TLS: without MALACHI_ENABLE_TLS=true the client port is plaintext";

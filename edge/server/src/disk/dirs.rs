@@ -79,7 +79,8 @@ impl Dirs {
             let detail = format!("fsync of {}: poisoned by an earlier failure", self.display(dir));
             return Err(Failure::new(ErrorKind::Poisoned, detail));
         }
-        let (fd, started) = (self.open_cached(dir)?, Instant::now());
+        let fd = self.open_cached(dir)?;
+        let started = Instant::now();
         let result = rustix::fs::fsync(fd);
         counters.record_sync(started.elapsed());
         if result == Err(rustix::io::Errno::IO) {

@@ -69,7 +69,8 @@ mod tests {
 
     #[test]
     fn second_reader_disables_eviction_until_the_file_is_idle() {
-        let (mut drop_behind, now) = (DropBehind::default(), Instant::now());
+        let mut drop_behind = DropBehind::default();
+        let now = Instant::now();
         let window = Duration::from_millis(REREAD_WINDOW_MS);
         assert_eq!(scan(&mut drop_behind, 0..4, now), [0..1, 1..2]);
         assert_eq!(scan(&mut drop_behind, 0..8, now + window), []);

@@ -116,7 +116,8 @@ impl RealDisk {
             }
             on_complete(completion);
         });
-        let (jobs, reads) = (Arc::new(Queue::default()), Arc::new(Queue::default()));
+        let jobs = Arc::new(Queue::default());
+        let reads = Arc::new(Queue::default());
         let mut disk = Self { jobs, reads, shared, threads: Vec::new(), stop_probe: None };
         disk.spawn_storage(options, on_complete.clone())?;
         let pacer = Arc::new(ReadPacer::new(options.backlog_read_percent));
@@ -137,7 +138,8 @@ impl RealDisk {
     /// Queues several jobs atomically and in order, so that the storage thread sees them together and can
     /// share their fsyncs.
     pub fn submit_all(&self, jobs: impl IntoIterator<Item = Job>) {
-        let (mut reads, mut writes) = (Vec::new(), Vec::new());
+        let mut reads = Vec::new();
+        let mut writes = Vec::new();
         for job in jobs {
             assert!(!job.steps.is_empty(), "a job has at least one step");
             if job.is_read_only() { reads.push(job) } else { writes.push(job) }
@@ -153,8 +155,10 @@ impl RealDisk {
     }
 
     fn spawn_storage(&mut self, options: &Options, on_complete: CompletionCallback) -> io::Result<()> {
-        let (jobs, metadata_queue) = (self.jobs.clone(), Arc::new(MetadataIo::default()));
-        let (storage_queue, storage_callback) = (metadata_queue.clone(), on_complete.clone());
+        let jobs = self.jobs.clone();
+        let metadata_queue = Arc::new(MetadataIo::default());
+        let storage_queue = metadata_queue.clone();
+        let storage_callback = on_complete.clone();
         self.spawn_writer("storage", options, options.sync_helpers, move |writer| {
             writer.run_storage_thread(&jobs, &storage_queue, &*storage_callback)
         })?;
@@ -180,7 +184,8 @@ impl RealDisk {
         })?;
         // Spawn the helpers last: the writer thread stops them, even if one of them fails to start.
         for number in 0..helpers {
-            let (sync_pool, mut volume) = (sync_pool.clone(), Volume::new(self.shared.clone(), 0));
+            let sync_pool = sync_pool.clone();
+            let mut volume = Volume::new(self.shared.clone(), 0);
             self.spawn(format!("{name}-{number}"), move || sync_pool.run_helper(&mut volume))?;
         }
         Ok(())
@@ -192,10 +197,12 @@ impl RealDisk {
         pacer: Arc<ReadPacer>,
         on_complete: CompletionCallback,
     ) -> io::Result<()> {
-        let (reads, mut volume) = (self.reads.clone(), Volume::new(self.shared.clone(), 0));
+        let reads = self.reads.clone();
+        let mut volume = Volume::new(self.shared.clone(), 0);
         self.spawn(format!("reader-{number}"), move || {
             while let Some(job) = reads.take_one() {
-                let (mut job, started) = (RunningJob::new(job), Instant::now());
+                let mut job = RunningJob::new(job);
+                let started = Instant::now();
                 while !job.is_finished() {
                     job.step(&mut volume);
                 }
@@ -206,7 +213,8 @@ impl RealDisk {
                     _ => None,
                 };
                 if let Some(bytes) = read_bytes {
-                    let (written, now) = (volume.shared.counters.written_bytes(), Instant::now());
+                    let written = volume.shared.counters.written_bytes();
+                    let now = Instant::now();
                     // Pause before completing, or another thread would take the consumer's next read at once.
                     std::thread::sleep(pacer.pause(bytes, now - started, written, now));
                 }

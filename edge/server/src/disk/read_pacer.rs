@@ -77,7 +77,8 @@ mod tests {
 
     #[test]
     fn reads_are_paced_only_while_the_volume_is_written() {
-        let (pacer, now) = (ReadPacer::new(25), Instant::now());
+        let pacer = ReadPacer::new(25);
+        let now = Instant::now();
         assert_eq!(unpaced_reads(&pacer, 0, now), 1000);
         assert_eq!(unpaced_reads(&pacer, 1, now), 64);
         assert_eq!(unpaced_reads(&pacer, 1, now + IDLE_AFTER), 1000);
@@ -87,7 +88,8 @@ mod tests {
 
     #[test]
     fn writes_earn_bounded_credit() {
-        let (pacer, now) = (ReadPacer::new(25), Instant::now());
+        let pacer = ReadPacer::new(25);
+        let now = Instant::now();
         assert_eq!(unpaced_reads(&pacer, 500 * MIB, now), 64);
         assert_eq!(unpaced_reads(&pacer, 503 * MIB, now), 12);
         assert_eq!(unpaced_reads(&pacer, 502 * MIB, now), 0, "another thread saw an older total");
@@ -95,7 +97,8 @@ mod tests {
 
     #[test]
     fn pause_is_proportional_and_bounded_and_spares_small_reads() {
-        let (pacer, now) = (ReadPacer::new(25), Instant::now());
+        let pacer = ReadPacer::new(25);
+        let now = Instant::now();
         unpaced_reads(&pacer, 1, now);
         assert_eq!(pacer.pause(MIB, 2 * MS, 1, now), 6 * MS);
         assert_eq!(pacer.pause(MIB, 5000 * MS, 1, now), PAUSE_MAX);

@@ -40,8 +40,10 @@ pub(super) struct Shared {
 
 impl Shared {
     pub(super) fn new(root: Root, direct: bool) -> Self {
-        let (links, health) = (Links::new(root.path.clone()), VolumeHealth::new(root.path.clone()));
-        let (dirs, direct) = (Dirs::new(root), direct.then(DirectFdCache::default));
+        let links = Links::new(root.path.clone());
+        let health = VolumeHealth::new(root.path.clone());
+        let dirs = Dirs::new(root);
+        let direct = direct.then(DirectFdCache::default);
         Self {
             dirs,
             direct,
@@ -130,7 +132,8 @@ impl FileSystem for Volume {
     const BLOCK_BYTES: u64 = types::limits::BLOCK_BYTES;
 
     fn run(&mut self, step: &Step) -> Result<Output, Failure> {
-        let (shared, done) = (&self.shared, |()| Output::Done);
+        let shared = &self.shared;
+        let done = |()| Output::Done;
         match step {
             Step::Write { .. } | Step::Zero { .. } => unreachable!("the scheduler calls write"),
             Step::Allocate { file, len } => self.allocate(*file, *len).map(done),
@@ -299,8 +302,8 @@ impl Volume {
         if kind != FileType::RegularFile {
             return Err(Failure::new(ErrorKind::Other, format!("{from}: not a regular file")));
         }
-        let (from_dir, to_dir) =
-            (self.shared.dirs.open_cached(&from.dir)?, self.shared.dirs.open_cached(&to.dir)?);
+        let from_dir = self.shared.dirs.open_cached(&from.dir)?;
+        let to_dir = self.shared.dirs.open_cached(&to.dir)?;
         rustix::fs::renameat(from_dir, from.name.as_str(), to_dir, to.name.as_str())
             .map_err(|errno| failure::from_errno(format_args!("{from} to {to}"), errno))?;
         Ok(Output::Done)

@@ -82,7 +82,8 @@ impl Writer {
     }
 
     pub(super) fn run(&mut self, mut batch: Batch, on_complete: &dyn Fn(Completion)) {
-        let (volume, started) = (&mut self.volume, Instant::now());
+        let volume = &mut self.volume;
+        let started = Instant::now();
         while batch.job_count() > 0 {
             if let Some(tasks) = batch.step(volume) {
                 let tasks = self.sync_pool.run_all(tasks, volume);

@@ -39,8 +39,8 @@ pub(super) struct ClockSync {
 
 impl ClockSync {
     pub(super) fn new(steps: ClockSteps) -> Self {
-        let (clock, logged_step) =
-            (ClusterClock::new(steps.saved().clone()), steps.saved().steps.last().copied());
+        let clock = ClusterClock::new(steps.saved().clone());
+        let logged_step = steps.saved().steps.last().copied();
         Self { clock, steps, logged_step, ..Self::default() }
     }
 
@@ -125,7 +125,8 @@ impl ClockSync {
 
     fn log(&mut self) {
         let Reading { skew_ms, is_confirmed, .. } = self.reading;
-        let (retention_held, next) = (!is_confirmed, self.now.plus(WARNING_INTERVAL));
+        let retention_held = !is_confirmed;
+        let next = self.now.plus(WARNING_INTERVAL);
         if skew_ms.unsigned_abs() > TOLERANCE_MS && self.now >= self.skew_warning_due {
             self.skew_warning_due = next;
             tracing::warn!(skew_ms, retention_held, "wall clock is skewed; using the cluster time instead");

@@ -88,7 +88,8 @@ mod tests {
     use super::*;
 
     fn produce(bytes: usize) -> Event {
-        let (records, compression) = (vec![0; bytes].into(), types::Compression::None);
+        let records = vec![0; bytes].into();
+        let compression = types::Compression::None;
         let produce = Produce {
             topic: None,
             records,
@@ -127,14 +128,16 @@ mod tests {
         use kafka::batch::{Codec, Record, validate};
         let sent = kafka::client::batch(&[Record::new(0, None, Some(&[0; 100]))], Codec::None, None);
         let batch = broker::payload::KafkaBatch::new(validate(&sent, 11, 1000).expect("a valid batch"));
-        let (bytes, topic) = (batch.stored.len(), types::TopicName::new(b"t").expect("a valid name"));
+        let bytes = batch.stored.len();
+        let topic = types::TopicName::new(b"t").expect("a valid name");
         let append = Append { topic, batches: vec![(0, batch.clone()), (1, batch)] };
         assert_eq!(produced_bytes(&append.into()), Some(2 * bytes));
     }
 
     #[test]
     fn single_large_late_or_non_append_batch_ends_immediately() {
-        let (now, half) = (Instant::now(), REPOLL_BYTES_MAX / 2);
+        let now = Instant::now();
+        let half = REPOLL_BYTES_MAX / 2;
         assert!(!batch_of(now, &[produce(100)]).should_poll_again(now));
         assert!(!batch_of(now, &[produce(half), produce(half)]).should_poll_again(now));
         assert!(!batch_of(now, &[produce(100), produce(100)]).should_poll_again(now + REPOLL_WINDOW));

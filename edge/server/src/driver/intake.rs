@@ -56,7 +56,9 @@ impl Intake {
         peers: Receiver<PeerInput>,
         clients: Receiver<Input>,
     ) -> Self {
-        let (disk, peers, clients) = (Queue::new(disk), Queue::new(peers), Queue::new(clients));
+        let disk = Queue::new(disk);
+        let peers = Queue::new(peers);
+        let clients = Queue::new(clients);
         Self { disk, peers, clients, backlog: Backlog::default() }
     }
 

@@ -45,7 +45,8 @@ mod tests {
 
     #[test]
     fn changes_are_summarized_once_per_interval() {
-        let (mut log, start) = (LeadershipLog::default(), Instant::now());
+        let mut log = LeadershipLog::default();
+        let start = Instant::now();
         let mut sample =
             |led: std::ops::Range<u64>, ms| log.sample(led.map(VnodeId), start + Duration::from_millis(ms));
         assert!(

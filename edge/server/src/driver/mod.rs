@@ -351,7 +351,8 @@ impl Driver {
             }
             self.begin_batch();
             let taken = intake.take();
-            let (completed, peer_inputs) = (&mut intake.disk.taken, &mut intake.peers.taken);
+            let completed = &mut intake.disk.taken;
+            let peer_inputs = &mut intake.peers.taken;
             if timer_fired || tick <= self.now || self.wake_at.is_some_and(|at| at <= self.now) {
                 self.report_volumes();
                 self.step_all([Event::Timer]);

@@ -61,7 +61,8 @@ impl Objects {
     pub(super) fn submit(&mut self, id: u64, location: Arc<str>, request: Request, current: Option<&str>) {
         let completion = Completion { id, result: None, to: self.completions.0.clone() };
         let thread = self.thread.get_or_insert_with(|| {
-            let ((sender, queue), data_dirs) = (unbounded_channel(), self.data_dirs.clone());
+            let (sender, queue) = unbounded_channel();
+            let data_dirs = self.data_dirs.clone();
             drop(std::thread::Builder::new().name("location".to_owned()).spawn(move || {
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
                 runtime.map(|runtime| runtime.block_on(serve(queue, data_dirs)))

@@ -77,7 +77,8 @@ impl Reporter {
         } else if now >= self.probed_at + PROBE_INTERVAL {
             self.probe(node, router, now);
         }
-        let (registration, raft_log_failed) = (node.registration(), node.has_raft_log_failed());
+        let registration = node.registration();
+        let raft_log_failed = node.has_raft_log_failed();
         // A joining node reports after every batch, so that it becomes ready without delay.
         if registration != Registration::Pending {
             self.report_at = now + REPORT_INTERVAL;

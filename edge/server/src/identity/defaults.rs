@@ -114,7 +114,8 @@ fn check(defaults: &DefaultUsers, values: &mut Values, production: bool) {
 }
 
 fn password_problem(user: &User, policy: &PasswordPolicy) -> Option<String> {
-    let (name, password) = (&user.name, user.password.as_bytes());
+    let name = &user.name;
+    let password = user.password.as_bytes();
     let problem = if password.len() > PASSWORD_BYTES_MAX {
         format!("it is longer than {PASSWORD_BYTES_MAX} bytes")
     } else {
@@ -127,7 +128,8 @@ fn password_problem(user: &User, policy: &PasswordPolicy) -> Option<String> {
 fn parse_list(list: &str) -> Result<Vec<User>, String> {
     let mut users: Vec<User> = Vec::new();
     for (index, entry) in list.split(';').filter(|entry| !entry.trim().is_empty()).enumerate() {
-        let (number, fields) = (index + 1, entry.split(':').collect::<Vec<_>>());
+        let number = index + 1;
+        let fields = entry.split(':').collect::<Vec<_>>();
         let [name, password, permissions] = fields[..] else {
             return Err(format!("has a malformed entry {number}; expected user:password:permissions"));
         };
@@ -141,7 +143,8 @@ fn parse_list(list: &str) -> Result<Vec<User>, String> {
         let permissions = parse_permissions(permissions).ok_or_else(|| {
             format!("gives user {name:?} an unknown permission; use admin, produce or consume")
         })?;
-        let (name, password) = (name.to_owned(), password.to_owned());
+        let name = name.to_owned();
+        let password = password.to_owned();
         users.push(User { name, password, permissions, setting: "DEFAULT_USERS" });
     }
     Ok(users)

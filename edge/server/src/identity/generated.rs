@@ -79,7 +79,8 @@ impl GeneratedPassword {
     }
 
     fn finish(self, is_in_use: bool, print: impl FnOnce(&str) -> bool) {
-        let (user, path) = (Self::USER, self.path.display());
+        let user = Self::USER;
+        let path = self.path.display();
         if is_in_use && !print(&self.banner()) {
             tracing::warn!(user, %path, "administrator created; its password could not be printed");
             return;
@@ -95,7 +96,9 @@ impl GeneratedPassword {
 
     /// This text must bypass the logger, which could filter it out or ship it to a log collector.
     fn banner(&self) -> String {
-        let (rule, user, password) = ("=".repeat(72), Self::USER, &self.password);
+        let rule = "=".repeat(72);
+        let user = Self::USER;
+        let password = &self.password;
         format!(
             "{rule}
 Created an administrator with a generated password. It is shown only

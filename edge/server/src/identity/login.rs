@@ -121,7 +121,9 @@ pub async fn log_in(
     if turn.may_skip_queue() && auth.verified.contains(fingerprint) {
         drop(turn);
     } else {
-        let (auth, core, limiter) = (auth.clone(), core_client.core.clone(), limit.limiter.cloned());
+        let auth = auth.clone();
+        let core = core_client.core.clone();
+        let limiter = limit.limiter.cloned();
         let username = username.clone();
         let check = PasswordCheck { auth, core, limiter, client, username, hash, password, fingerprint };
         match check.spawn(turn, deadline).await.map_err(|_| Reason::ServerShutdown)? {
@@ -172,7 +174,8 @@ impl PasswordCheck {
         mut turn: OwnedMutexGuard<History>,
         deadline: Instant,
     ) -> oneshot::Receiver<Result<(), LoginError>> {
-        let (check, (sender, receiver)) = (Arc::new(self), oneshot::channel());
+        let check = Arc::new(self);
+        let (sender, receiver) = oneshot::channel();
         tokio::spawn(async move {
             let job = check.clone();
             let is_valid = check.auth.pool.run(turn.priority(), deadline, move || job.verify()).await.ok();

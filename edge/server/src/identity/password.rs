@@ -82,7 +82,8 @@ impl PasswordPolicy {
 
     /// Why `password` is not strong, as a clause for an error message. `None` if it is.
     pub(super) fn weakness(&self, user: &[u8], password: &[u8]) -> Option<String> {
-        let (length, required) = (String::from_utf8_lossy(password).chars().count(), self.chars_min);
+        let length = String::from_utf8_lossy(password).chars().count();
+        let required = self.chars_min;
         if length < required {
             return Some(format!("it has {length} characters, but {required} are required"));
         }
@@ -196,7 +197,8 @@ pub(super) mod tests {
 
     #[test]
     fn only_the_exact_password_verifies_and_hashes_are_salted() {
-        let (first, second) = (LIGHT.hash(b"secret").unwrap(), LIGHT.hash(b"secret").unwrap());
+        let first = LIGHT.hash(b"secret").unwrap();
+        let second = LIGHT.hash(b"secret").unwrap();
         assert_ne!(first, second);
         assert!(first.starts_with("$argon2id$v=19$m=8192,t=1,p=1$"), "{first}");
         assert!(LIGHT.verify(Some(&first), b"secret") && LIGHT.verify(Some(&second), b"secret"));

@@ -96,7 +96,8 @@ impl HashPool {
 
     /// Whether `password` matches `hash`, for the broker's own checks. Runs behind ordinary logins.
     pub(crate) async fn verify(&self, hash: Arc<str>, password: Bytes) -> Result<bool, Overloaded> {
-        let (policy, priority) = (self.policy, Priority { has_failed: false, attempts: 1 });
+        let policy = self.policy;
+        let priority = Priority { has_failed: false, attempts: 1 };
         let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
         self.run(priority, deadline, move || policy.verify(Some(&hash), &password)).await
     }
@@ -161,7 +162,8 @@ impl Queue {
                 state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
                 continue;
             };
-            let (has_failed, now) = (next.key().0.has_failed, Instant::now());
+            let has_failed = next.key().0.has_failed;
+            let now = Instant::now();
             if has_failed && now < paused_until {
                 let woken = self.changed.wait_timeout(state, paused_until - now);
                 state = woken.unwrap_or_else(PoisonError::into_inner).0;
@@ -196,7 +198,8 @@ mod tests {
     /// A pool whose only thread is busy until the sender is dropped.
     fn blocked_pool() -> (HashPool, Sender<()>) {
         let pool = HashPool::start(LIGHT, HASH_BYTES_MAX).unwrap();
-        let ((release, released), (started, has_started)) = (channel(), channel());
+        let (release, released) = channel();
+        let (started, has_started) = channel();
         let block = move |_| {
             started.send(()).unwrap();
             let _ = released.recv();
@@ -208,7 +211,8 @@ mod tests {
 
     #[test]
     fn best_priority_runs_first_and_then_the_newest() {
-        let ((pool, release), (sender, order)) = (blocked_pool(), channel());
+        let (pool, release) = blocked_pool();
+        let (sender, order) = channel();
         for (number, priority) in [NEW, FAILED, NEW, Priority { attempts: 5, ..NEW }].into_iter().enumerate()
         {
             let sender = sender.clone();
@@ -220,7 +224,8 @@ mod tests {
 
     #[test]
     fn full_queue_rejects_the_job_that_would_run_last() {
-        let ((pool, _release), (sender, ran)) = (blocked_pool(), channel());
+        let (pool, _release) = blocked_pool();
+        let (sender, ran) = channel();
         pool.submit(FAILED, move |runs| sender.send(runs).unwrap()).unwrap();
         for _ in 0..QUEUE_MAX {
             pool.submit(NEW, |_| {}).unwrap();
@@ -239,7 +244,8 @@ mod tests {
     #[tokio::test]
     async fn addresses_with_failures_get_a_quarter_of_the_time() {
         let pool = HashPool::start(LIGHT, 0).unwrap();
-        let (work, start) = (Duration::from_millis(10), Instant::now());
+        let work = Duration::from_millis(10);
+        let start = Instant::now();
         let deadline = (start + Duration::from_secs(60)).into();
         let busy = move || {
             let began = Instant::now();

@@ -293,7 +293,8 @@ mod tests {
 
     #[test]
     fn token_is_43_characters_and_valid_until_expiry() {
-        let (sessions, now) = (Sessions::new(policy()), Instant::now());
+        let sessions = Sessions::new(policy());
+        let now = Instant::now();
         let first = sessions.create(session("alice", 1), CLIENT_IP, b"", now).unwrap();
         let second = sessions.create(session("bob", 1), CLIENT_IP, b"", now).unwrap();
         assert!(first.len() == 43 && first != second);
@@ -316,7 +317,8 @@ mod tests {
     #[test]
     fn bindings_are_fixed_at_login() {
         let bound = SessionPolicy { bind_agent: true, ..policy() };
-        let (sessions, now) = (Sessions::new(bound), Instant::now());
+        let sessions = Sessions::new(bound);
+        let now = Instant::now();
         let proxied = IpAddr::V4(std::net::Ipv4Addr::new(10, 1, 2, 3));
         let token = sessions.create(session("alice", 1), proxied, b"agent", now).unwrap();
         let validate = |address, agent: &[u8]| sessions.validate(token.as_bytes(), address, agent, now);
@@ -326,9 +328,12 @@ mod tests {
 
     #[test]
     fn revoking_ends_older_sessions_of_one_user() {
-        let (sessions, now) = (Sessions::new(policy()), Instant::now());
+        let sessions = Sessions::new(policy());
+        let now = Instant::now();
         let create = |user, revision| sessions.create(session(user, revision), CLIENT_IP, b"", now).unwrap();
-        let (old, new, other) = (create("alice", 1), create("alice", 2), create("bob", 1));
+        let old = create("alice", 1);
+        let new = create("alice", 2);
+        let other = create("bob", 1);
         sessions.revoke("alice", 2);
         let validate = |token: &str| sessions.validate(token.as_bytes(), CLIENT_IP, b"", now);
         assert_eq!(validate(&old), Err(TokenError::Unknown));
@@ -337,7 +342,8 @@ mod tests {
 
     #[test]
     fn full_table_evicts_the_oldest_sessions_of_the_user_with_the_most() {
-        let (sessions, now) = (Sessions::new(policy()), Instant::now());
+        let sessions = Sessions::new(policy());
+        let now = Instant::now();
         let other = sessions.create(session("alice", 1), CLIENT_IP, b"", now).unwrap();
         let first = sessions.create(session("bob", 1), CLIENT_IP, b"", now).unwrap();
         let now = now + Duration::from_secs(1);

@@ -10,7 +10,8 @@ pub(super) fn log(group: &GroupName, change: &Change) {
         Change::Rebalancing { cause, is_first, subject, client_reason } => {
             let subject = escape(subject.as_bytes());
             let client_reason = client_reason.as_ref().map(|reason| escape(reason.as_bytes()));
-            let (is_eviction, cause) = (is_eviction(*cause), cause.name());
+            let is_eviction = is_eviction(*cause);
+            let cause = cause.name();
             if is_eviction {
                 tracing::warn!(
                     group,

@@ -35,7 +35,8 @@ fn line(event: &LogEvent, source: &Metadata) -> String {
 
 #[test]
 fn ids_are_logged_with_names() {
-    let (segment, node) = (SEGMENT, NODE);
+    let segment = SEGMENT;
+    let node = NODE;
     let failed = RepairLogEvent::RepairFailed {
         segment,
         node,

@@ -13,14 +13,16 @@ pub(super) fn family(name: &str, help: &str, kind: MetricType, metrics: Vec<Metr
 }
 
 pub(super) fn gauge(labels: &[(&str, &str)], value: f64) -> Metric {
-    let (mut metric, mut gauge) = (labelled(labels), Gauge::default());
+    let mut metric = labelled(labels);
+    let mut gauge = Gauge::default();
     gauge.set_value(value);
     metric.set_gauge(gauge);
     metric
 }
 
 pub(super) fn counter(labels: &[(&str, &str)], value: u64) -> Metric {
-    let (mut metric, mut counter) = (labelled(labels), Counter::default());
+    let mut metric = labelled(labels);
+    let mut counter = Counter::default();
     counter.set_value(value as f64);
     metric.set_counter(counter);
     metric
@@ -28,7 +30,8 @@ pub(super) fn counter(labels: &[(&str, &str)], value: u64) -> Metric {
 
 /// Exports every `step`-th bound of `durations`. The encoder derives `+Inf` from the sample count.
 pub(super) fn histogram(labels: &[(&str, &str)], durations: &Histogram, step: usize) -> Metric {
-    let (mut metric, mut histogram) = (labelled(labels), durations.clone());
+    let mut metric = labelled(labels);
+    let mut histogram = durations.clone();
     histogram.set_bucket(durations.get_bucket().iter().step_by(step).cloned().collect());
     metric.set_histogram(histogram);
     metric

@@ -142,10 +142,12 @@ impl Sample {
 
 /// Estimates a quantile of what a histogram observed between two readings, as `histogram_quantile` does.
 fn quantile_micros(quantile: f64, before: &Metric, after: &Metric) -> Option<u64> {
-    let (before, after) = (before.get_histogram(), after.get_histogram());
+    let before = before.get_histogram();
+    let after = after.get_histogram();
     let total = after.get_sample_count().checked_sub(before.get_sample_count()).filter(|total| *total > 0)?;
     let rank = quantile * total as f64;
-    let (mut seconds, mut below) = (0.0, 0.0);
+    let mut seconds = 0.0;
+    let mut below = 0.0;
     for (index, new) in after.get_bucket().iter().enumerate() {
         // A reading from before the node's first report has no buckets.
         let old = before.get_bucket().get(index).map_or(0, |old| old.cumulative_count());

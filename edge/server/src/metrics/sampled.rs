@@ -225,7 +225,8 @@ mod tests {
             snapshot.set_sample_sum(sum);
             snapshot
         };
-        let (sync_durations, flush_durations) = (durations(0.005), durations(0.008));
+        let sync_durations = durations(0.005);
+        let flush_durations = durations(0.008);
         let log = Snapshot { flushes: 7, sync_durations, flush_durations, ..Snapshot::default() };
         let store = storage::store::Gauges { buffered_bytes: 12, journal_usable: true, ..Default::default() };
         let raft_log = storage::raft_log::Gauges { entry_bytes: 13, ..Default::default() };

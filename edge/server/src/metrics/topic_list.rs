@@ -58,7 +58,8 @@ pub(super) struct TopicListCache {
 impl Metrics {
     /// The topics of this node's vnodes, or the previous list if the core does not answer in time.
     pub async fn list_topics(&self, core: &WeakCoreHandle) -> Arc<TopicList> {
-        let (cache, started) = (&self.topic_list, Instant::now());
+        let cache = &self.topic_list;
+        let started = Instant::now();
         if let Ok(mut expires_at) = tokio::time::timeout(WAIT_MAX, cache.expires_at.lock()).await
             && expires_at.is_none_or(|at| at <= started)
             && let Some(mut topics) = read_topics(core).await
@@ -76,7 +77,8 @@ impl Metrics {
 }
 
 async fn read_topics(core: &WeakCoreHandle) -> Option<Vec<TopicRow>> {
-    let (mut rows, mut next) = (Vec::new(), Some(TopicId(0)));
+    let mut rows = Vec::new();
+    let mut next = Some(TopicId(0));
     while let Some(first) = next {
         let (page, rest) = core.sample(move |node, _| node.topic_stats(first, PAGE_TOPICS)).await?;
         rows.extend(page.into_iter().map(TopicRow::from));

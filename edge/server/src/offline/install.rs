@@ -51,7 +51,8 @@ pub(super) fn stage(raft_dir: &Path, files: &[(String, Bytes)], set_aside: &[&st
         .filter(|name| is_replaced(name) || [boot::MARKER, NODE_FILE].contains(&name.as_str()))
     {
         // A link needs no space, and works on a file with bad sectors.
-        let (from, to) = (raft_dir.join(name), staging.join(name));
+        let from = raft_dir.join(name);
+        let to = staging.join(name);
         fs::hard_link(&from, &to).or_else(|_| copy(&from, &to))?;
     }
     let identity = cluster_id_file::generate().map_err(io::Error::other)?;

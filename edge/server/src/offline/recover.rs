@@ -44,7 +44,8 @@ impl Recovery {
         let catalog = &data.catalog;
         // Damaged metadata is checked against the keys in every replica.
         let depth = if catalog.problems.is_empty() { Depth::UnsealedInMetadata } else { Depth::All };
-        let (mut evidence, mut topics) = (Evidence::default(), Vec::new());
+        let mut evidence = Evidence::default();
+        let mut topics = Vec::new();
         for topic in data.topics() {
             let segments = data.visit(&topic, depth, |id, batch| evidence.add(id.range, batch))?;
             topics.push((topic, segments));

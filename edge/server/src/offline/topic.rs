@@ -307,7 +307,8 @@ impl NodeData {
         let limit =
             plan.listed.and_then(Segment::next_start).or(plan.successor_start).unwrap_or(Offset(u64::MAX));
         let report = &mut plan.report;
-        let (base, mut position) = (replica.base, 0);
+        let base = replica.base;
+        let mut position = 0;
         let mut log = self.open_log(replica.segment, base);
         let may_skip = match depth {
             Depth::Unsealed => true,
@@ -443,9 +444,11 @@ mod tests {
     /// A local replica, by revision, start and sealed end. Its start is also its number.
     fn plan(&(revision, start, end): &(u32, u64, Option<u64>)) -> Plan<'static> {
         let range = RangeId { topic: TopicId(1), seq: RangeSeq(0) };
-        let (id, base) = (SegmentId { range, seq: SegmentSeq(start).with_revision(revision) }, Offset(start));
+        let id = SegmentId { range, seq: SegmentSeq(start).with_revision(revision) };
+        let base = Offset(start);
         let (state, records, torn_tail, may_lag, gaps, problems, local) = Default::default();
-        let (start, sealed_end) = (Some(base), end.map(Offset));
+        let start = Some(base);
+        let sealed_end = end.map(Offset);
         Plan {
             report: SegmentReport {
                 id,

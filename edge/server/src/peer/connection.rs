@@ -222,7 +222,8 @@ impl Connection {
         stop: &mut watch::Receiver<bool>,
     ) -> CloseCause {
         let (mut reader, mut writer) = tokio::io::split(transport);
-        let (mut unflushed, events) = (false, self.shared.events.clone());
+        let mut unflushed = false;
+        let events = self.shared.events.clone();
         let mut retests = self.shared.paths.retests.subscribe();
         // Reuse both futures across iterations, because registering either takes a lock.
         let mut stopped = pin!(stopped(stop));
@@ -420,7 +421,8 @@ impl Connection {
                         Ok(())
                     }
                     Err(unsent) => {
-                        let (node, failure) = (self.peer_id(), Failure::Unsent(unsent));
+                        let node = self.peer_id();
+                        let failure = Failure::Unsent(unsent);
                         self.pending.push_back((PeerEvent::Failed { node, token, failure }, None));
                         Err(unsent)
                     }

@@ -75,7 +75,8 @@ async fn dial_loop(
     mut cancelled: watch::Receiver<bool>,
     mut stop: watch::Receiver<bool>,
 ) {
-    let (mut rng, mut retries) = (Rng::new(seed()), 0);
+    let mut rng = Rng::new(seed());
+    let mut retries = 0;
     let mut known_node = target.node;
     let mut log = FailureLog::default();
     loop {
@@ -93,7 +94,9 @@ async fn dial_loop(
         let (was_connected, cause) = match opened {
             Err(error) => (false, error.into()),
             Ok((link, transport)) => {
-                let (shared, stop, local_node) = (Arc::clone(&shared), stop.clone(), shared.claim().node);
+                let stop = stop.clone();
+                let local_node = shared.claim().node;
+                let shared = Arc::clone(&shared);
                 let closed = connection::run(link, transport, Some(local_node), None, shared, stop).await;
                 known_node = target.node.or(closed.node).or(known_node);
                 // The peer may complete the handshake and refuse afterwards.
@@ -154,7 +157,8 @@ fn report_failure(
 ) {
     if log.should_log(cause, shared.clock.now()) {
         let node_name = node.and_then(|node| shared.resolve_name(node, None));
-        let (node, reason) = (node.map(tracing::field::display), cause.to_string());
+        let node = node.map(tracing::field::display);
+        let reason = cause.to_string();
         if is_foreign_cluster(cause) {
             tracing::error!(
                 address = target.address,
@@ -255,7 +259,8 @@ mod tests {
     fn another_cluster_is_logged_once_a_minute_and_other_causes_on_change() {
         let foreign = CloseCause::Protocol(Error::RefusedByPeer(Refusal::ControlPlane));
         let down = CloseCause::Transport("connection refused".to_owned());
-        let (mut log, start) = (FailureLog::default(), crate::clock::Clock::new().now());
+        let mut log = FailureLog::default();
+        let start = crate::clock::Clock::new().now();
         for (seconds, cause, expected) in [
             (0, &foreign, true),
             (10, &foreign, false),

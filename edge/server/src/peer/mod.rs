@@ -267,7 +267,8 @@ impl Shared {
 
     /// Reports a failed or rejected connection attempt.
     fn report_refusal(&self, address: &str, cause: &CloseCause) {
-        let (address, cause) = (address.to_owned(), cause.clone());
+        let address = address.to_owned();
+        let cause = cause.clone();
         // Drop the report rather than delay more important events.
         drop(self.events.try_send(PeerEvent::Refused { address, cause }));
     }
@@ -310,7 +311,8 @@ impl Peers {
         let Settings { claim, trust, tls, queue_max, queue_bytes_max } = settings;
         assert!(claim.is_valid(), "the node's claim was validated with the configuration");
         assert!(trust != Trust::Certificate || tls.is_some(), "certificate authentication requires TLS");
-        let (targets, stop) = (watch::Sender::new(Vec::new()), watch::Sender::new(false));
+        let targets = watch::Sender::new(Vec::new());
+        let stop = watch::Sender::new(false);
         let shared = Arc::new(Shared {
             claim: Mutex::new(claim),
             trust,

@@ -133,7 +133,9 @@ mod tests {
             settings.claim.features = PeerIdentity::RELAYS;
             Node::start(settings)
         };
-        let (a, mut b, relay) = (start(1).await, start(2).await, start(3).await);
+        let a = start(1).await;
+        let mut b = start(2).await;
+        let relay = start(3).await;
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         relay.peers.dial(vec![target(2, b.address.port())]);
         a.peers.dial(vec![target(2, silent.local_addr().unwrap().port()), target(3, relay.address.port())]);
@@ -149,8 +151,10 @@ mod tests {
 
     #[tokio::test]
     async fn relay_refuses_strangers_unregistered_targets_and_excess_tunnels() {
-        let (b, relay) = (Node::start(settings(2)).await, Node::start(settings(3)).await);
-        let (to, via) = (target(2, b.address.port()), target(3, relay.address.port()));
+        let b = Node::start(settings(2)).await;
+        let relay = Node::start(settings(3)).await;
+        let to = target(2, b.address.port());
+        let via = target(3, relay.address.port());
         let reaches = async |settings| {
             let dialer = Node::start(settings).await;
             let shared = &dialer.peers.shared;

@@ -301,7 +301,8 @@ mod tests {
         let (commands, _) = CommandSender::new(1);
         let (close, close_rx) = mpsc::channel(1);
         let (_, done) = watch::channel(());
-        let (incarnation, dialled_by) = (Incarnation(incarnation), NodeId(dialled_by));
+        let incarnation = Incarnation(incarnation);
+        let dialled_by = NodeId(dialled_by);
         let last_received = LastReceived::default();
         let address = String::new();
         (
@@ -345,7 +346,8 @@ mod tests {
 
     #[test]
     fn newer_incarnation_is_accepted_once_the_old_connection_closes() {
-        let (table, now) = (ConnectionTable::new(), Instant(0));
+        let table = ConnectionTable::new();
+        let now = Instant(0);
         let node = NodeId(9);
         assert_eq!(replaced(table.register(node, entry(1, 5, 1).0, now)), None);
         assert_eq!(table.register(node, entry(2, 4, 1).0, now).unwrap_err(), Refusal::Superseded);
@@ -365,7 +367,8 @@ mod tests {
 
     #[test]
     fn second_live_process_with_the_same_node_id_is_refused() {
-        let (table, node) = (ConnectionTable::new(), NodeId(9));
+        let table = ConnectionTable::new();
+        let node = NodeId(9);
         let first_seen = Instant(0).plus(Duration::from_secs(100));
         let (old, mut close_rx) = entry(1, 5, 1);
         let last_received = old.last_received.clone();

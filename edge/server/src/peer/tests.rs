@@ -135,7 +135,8 @@ fn read_index_call(token: u64) -> Command {
 
 #[tokio::test]
 async fn two_nodes_exchange_messages_and_disconnect() {
-    let (mut a, mut b) = (Node::start(settings(1)).await, Node::start(settings(2)).await);
+    let mut a = Node::start(settings(1)).await;
+    let mut b = Node::start(settings(2)).await;
     a.dial(&[&b]);
     assert_eq!(a.expect_up().await.identity.name, "n2@localhost");
     assert_eq!(b.expect_up().await.identity.name, "n1@localhost");
@@ -167,7 +168,8 @@ async fn bad_credentials_are_reported_on_both_sides() {
     for (other, expected) in
         [(wrong, Refusal::Secret), (foreign, Refusal::ControlPlane), (settings(1), Refusal::SameNode)]
     {
-        let (mut a, mut b) = (Node::start(settings(1)).await, Node::start(other).await);
+        let mut a = Node::start(settings(1)).await;
+        let mut b = Node::start(other).await;
         a.dial(&[&b]);
         assert_eq!(a.expect_refusal().await, Error::RefusedByPeer(expected));
         let Error::Refused { refusal, detail } = b.expect_refusal().await else {
@@ -182,7 +184,8 @@ async fn bad_credentials_are_reported_on_both_sides() {
 
 #[tokio::test]
 async fn unexpected_node_at_a_known_address_is_refused() {
-    let (mut a, b) = (Node::start(settings(1)).await, Node::start(settings(2)).await);
+    let mut a = Node::start(settings(1)).await;
+    let b = Node::start(settings(2)).await;
     a.peers.dial(vec![Target { address: b.address.to_string(), node: Some(NodeId(3)) }]);
     assert_eq!(a.expect_refusal().await, Error::RefusedByPeer(Refusal::UnexpectedNode));
     a.stop().await;
@@ -191,7 +194,8 @@ async fn unexpected_node_at_a_known_address_is_refused() {
 
 #[tokio::test]
 async fn dialer_reconnects_to_a_restarted_node() {
-    let (mut a, mut b) = (Node::start(settings(1)).await, Node::start(settings(2)).await);
+    let mut a = Node::start(settings(1)).await;
+    let mut b = Node::start(settings(2)).await;
     a.dial(&[&b]);
     both_up(&mut a, &mut b).await;
     let address = b.address.to_string();
@@ -266,7 +270,8 @@ async fn newer_incarnation_is_accepted_and_stale_or_duplicate_one_is_refused() {
 
 #[tokio::test]
 async fn up_is_delivered_after_the_previous_down() {
-    let (mut a, mut b) = (Node::start(settings(1)).await, Node::start(settings(2)).await);
+    let mut a = Node::start(settings(1)).await;
+    let mut b = Node::start(settings(2)).await;
     b.dial(&[&a]);
     both_up(&mut a, &mut b).await;
     // Overfill the event queue, so that `Down` has to wait behind these messages.
@@ -345,7 +350,8 @@ async fn full_mesh_keeps_one_connection_per_pair() {
 
 #[tokio::test]
 async fn rpc_is_not_blocked_behind_bulk_data() {
-    let (mut a, mut b) = (Node::start(settings(1)).await, Node::start(settings(2)).await);
+    let mut a = Node::start(settings(1)).await;
+    let mut b = Node::start(settings(2)).await;
     a.dial(&[&b]);
     both_up(&mut a, &mut b).await;
     let chunks = 200;
@@ -353,7 +359,8 @@ async fn rpc_is_not_blocked_behind_bulk_data() {
         send(&a.peers, NodeId(2), Command::Send(bulk_chunk(250_000))).unwrap();
     }
     send(&a.peers, NodeId(2), read_index_call(1)).unwrap();
-    let (mut received, mut chunks_before_call) = (0, None);
+    let mut received = 0;
+    let mut chunks_before_call = None;
     while received < chunks || chunks_before_call.is_none() {
         match b.next().await {
             PeerEvent::Message { message, .. } => {
@@ -379,7 +386,8 @@ async fn rpc_is_not_blocked_behind_bulk_data() {
 
 #[tokio::test]
 async fn slow_peer_is_disconnected() {
-    let (mut a, b) = (Node::start(settings(1)).await, Node::start(settings(2)).await);
+    let mut a = Node::start(settings(1)).await;
+    let b = Node::start(settings(2)).await;
     a.dial(&[&b]);
     a.expect_up().await;
     // The receiver never takes its events. All clones of the message share one buffer.
@@ -423,7 +431,8 @@ async fn a_flood_of_silent_connections_gives_way_to_a_new_one() {
     for _ in 0..3 * limits::PEER_UNAUTHENTICATED_PER_ADDRESS_MAX {
         silent.push(TcpStream::connect(a.address).await.unwrap());
     }
-    let (mut newcomer, mut received) = (TcpStream::connect(a.address).await.unwrap(), Vec::new());
+    let mut newcomer = TcpStream::connect(a.address).await.unwrap();
+    let mut received = Vec::new();
     newcomer.write_all(b"not a handshake").await.unwrap();
     timeout(TIMEOUT, newcomer.read_to_end(&mut received)).await.unwrap().unwrap();
     assert_eq!(received.last(), Some(&11), "it is read and found malformed, not refused as busy");
@@ -447,7 +456,8 @@ async fn garbage_input_closes_the_connection() {
 #[tokio::test]
 #[ignore = "needs ipv6"]
 async fn ipv6_addresses_are_dialed() {
-    let (mut a, b) = (Node::start(settings(1)).await, Node::start_at(settings(2), "[::1]:0").await);
+    let mut a = Node::start(settings(1)).await;
+    let b = Node::start_at(settings(2), "[::1]:0").await;
     a.dial(&[&b]);
     assert_eq!(a.expect_up().await.identity.node, NodeId(2));
     a.stop().await;
@@ -484,7 +494,8 @@ async fn mutual_tls_works_with_or_without_a_secret() {
     let (_dir, tls) = test_ca();
     for trust in [Trust::Certificate, secret("a secret of the cluster")] {
         let settings_for = |node| Settings { trust: trust.clone(), tls: Some(tls.clone()), ..settings(node) };
-        let (mut a, mut b) = (Node::start(settings_for(1)).await, Node::start(settings_for(2)).await);
+        let mut a = Node::start(settings_for(1)).await;
+        let mut b = Node::start(settings_for(2)).await;
         let address = format!("localhost:{}", b.address.port());
         a.peers.dial(vec![Target { address, node: Some(NodeId(2)) }]);
         both_up(&mut a, &mut b).await;
@@ -497,7 +508,8 @@ async fn mutual_tls_works_with_or_without_a_secret() {
 
 #[tokio::test]
 async fn wrong_ca_wrong_name_and_plaintext_are_refused() {
-    let ((_one, tls), (_other, foreign)) = (test_ca(), test_ca());
+    let (_one, tls) = test_ca();
+    let (_other, foreign) = test_ca();
     let settings_for = |node, tls: &Tls| Settings { tls: Some(tls.clone()), ..settings(node) };
     let mut b = Node::start(settings_for(2, &tls)).await;
     let by_name = format!("localhost:{}", b.address.port());

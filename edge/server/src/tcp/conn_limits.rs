@@ -260,7 +260,8 @@ mod tests {
 
     #[test]
     fn a_flood_neither_locks_out_its_address_nor_evicts_a_login_in_progress() {
-        let (limiter, now) = (ConnectionLimiter::new(None, Some(2), AMPLE), Instant::now());
+        let limiter = ConnectionLimiter::new(None, Some(2), AMPLE);
+        let now = Instant::now();
         let open = |now| limiter.acquire_evictable(LOCAL, now).map(|(slot, _)| slot);
         let [verifying, idle] = [now; 2].map(|now| open(now).unwrap());
         verifying.set_verifying(true);
@@ -274,7 +275,8 @@ mod tests {
 
     #[test]
     fn users_cannot_protect_the_slots_that_probes_need() {
-        let (limiter, now) = (ConnectionLimiter::new(None, Some(4), AMPLE), Instant::now());
+        let limiter = ConnectionLimiter::new(None, Some(4), AMPLE);
+        let now = Instant::now();
         for _ in 0..2 {
             let mut users = [(); 4].map(|()| limiter.acquire_evictable(LOCAL, now).unwrap());
             users.iter().for_each(|(slot, _)| slot.set_authenticated_if_room());
@@ -286,7 +288,8 @@ mod tests {
     #[test]
     fn per_address_limit_is_checked_first_and_drop_frees_a_slot() {
         let limiter = ConnectionLimiter::new(Some(2), Some(3), AMPLE);
-        let (a, b): (IpAddr, IpAddr) = ("10.0.0.1".parse().unwrap(), "10.0.0.2".parse().unwrap());
+        let a: IpAddr = "10.0.0.1".parse().unwrap();
+        let b: IpAddr = "10.0.0.2".parse().unwrap();
         let log_in = |address| limiter.acquire(address);
         let [first, _second, _third] = [a, a, b].map(|address| log_in(address).unwrap());
         assert_eq!(log_in(a).unwrap_err(), LimitExceeded::Address);
@@ -297,7 +300,8 @@ mod tests {
 
     #[test]
     fn the_address_with_most_pending_logins_gives_way() {
-        let (limiter, now) = (ConnectionLimiter::new(Some(3), Some(4), AMPLE), Instant::now());
+        let limiter = ConnectionLimiter::new(Some(3), Some(4), AMPLE);
+        let now = Instant::now();
         let open = |host: u8, now| limiter.acquire_evictable([10, 0, 0, host].into(), now);
         let mut slots = [1, 2, 2, 2].map(|host| open(host, now).unwrap());
         assert_eq!(open(2, now).unwrap_err(), LimitExceeded::Address);

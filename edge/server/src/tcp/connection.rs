@@ -55,7 +55,8 @@ pub(super) async fn run(
         let refusal = LoginRefusal { reason: Reason::ConnectionLimitExceeded, retry_after: None };
         return socket::refuse(&mut socket, 0, refusal, shared.limits.send_timeout).await;
     };
-    let (clock, gauge) = (Clock::new(), shared.metrics.track_connection(ConnectionState::Serving));
+    let clock = Clock::new();
+    let gauge = shared.metrics.track_connection(ConnectionState::Serving);
     let host = ServerHost { shared, client, clock, budget: RecvBudget::new(user.clone()), gauge };
     let first = RequestId { connection: core_client.id, number: core_client.next_number };
     let connection = handshake.accept(token, verified.session, first, host, clock.now());
@@ -129,7 +130,8 @@ impl Driver<'_> {
             }
             let reading = self.connection.wants_input() && self.prepare_read();
             let connection = &mut self.connection;
-            let (stopping, needs_keepalive) = (connection.is_stopping(), connection.needs_keepalive());
+            let stopping = connection.is_stopping();
+            let needs_keepalive = connection.needs_keepalive();
             let may_time_out = connection.is_unused() && !connection.host().budget.is_waiting();
             let (buffer, host) = connection.incoming();
             let received = reading.then_some(buffer.len());
@@ -232,8 +234,10 @@ impl Driver<'_> {
 
     /// Uses a task, so that streams continue and a wrong guess counts even after a disconnect.
     fn change_own_password(&self, number: u64, change: PasswordChange) {
-        let (auth, core) = (self.shared.auth.clone(), self.shared.core.clone());
-        let (user, client) = (self.connection.session().user.clone(), self.client);
+        let auth = self.shared.auth.clone();
+        let core = self.shared.core.clone();
+        let user = self.connection.session().user.clone();
+        let client = self.client;
         let inbox = self.core_client.inbox.handle();
         tokio::spawn(async move {
             let limit = LoginLimit { limiter: auth.login_limiter.as_ref() };

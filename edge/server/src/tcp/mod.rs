@@ -135,7 +135,8 @@ async fn serve_port(
         Protocol::Native => shared.readiness.is_withdrawn(),
         Protocol::Kafka(_) => shared.readiness.kafka_problem().is_some(),
     };
-    let (mut tasks, mut logged) = (JoinSet::new(), None);
+    let mut tasks = JoinSet::new();
+    let mut logged = None;
     let connection_stop = stop.clone();
     let mut withdrawal_check = tokio::time::interval(WITHDRAWAL_CHECK_INTERVAL);
     loop {

@@ -106,7 +106,8 @@ mod tests {
     /// A version 2 header from 192.0.2.1, with `padding` bytes of extensions.
     fn binary(command: u8, padding: u16) -> Vec<u8> {
         let addresses = [192, 0, 2, 1, 10, 0, 0, 1, 0, 1, 0, 2];
-        let (length, padding) = ((12 + padding).to_be_bytes(), vec![0; padding.into()]);
+        let length = (12 + padding).to_be_bytes();
+        let padding = vec![0; padding.into()];
         [v2::PROTOCOL_PREFIX, &[command, 0x11], &length, &addresses, &padding].concat()
     }
 

@@ -82,7 +82,8 @@ impl Loaded {
             .map_err(version_error)?
             .with_root_certificates(roots.clone())
             .with_client_cert_resolver(key);
-        let (server, client) = (Arc::new(server), Arc::new(client));
+        let server = Arc::new(server);
+        let client = Arc::new(client);
         Ok(Self { server, client, files, chain, not_before, not_after, roots, verifier })
     }
 

@@ -94,7 +94,8 @@ impl Reloader {
     }
 
     fn report(&mut self, now: SystemTime) {
-        let (listener, current) = (self.tls.settings.listener.label(), self.tls.current());
+        let listener = self.tls.settings.listener.label();
+        let current = self.tls.current();
         self.series.expiry.with_label_values(&[listener]).set(current.not_after);
         self.series.failing.with_label_values(&[listener]).set(self.failure.is_some().into());
         if Instant::now() < self.next_expiry_log {

@@ -117,7 +117,9 @@ async fn client_certificate_is_required_only_when_configured() {
 
 #[tokio::test]
 async fn reload_applies_only_a_complete_and_valid_set_of_files() {
-    let (old, new, now) = (pki(365), pki(100), SystemTime::now());
+    let old = pki(365);
+    let new = pki(100);
+    let now = SystemTime::now();
     let tls = Arc::new(Tls::open(settings(&old, Some(true))).unwrap());
     let series = crate::metrics::Metrics::default().certificates;
     let mut reloader = reload::Reloader::new(tls.clone(), series.clone());
@@ -145,7 +147,8 @@ async fn reload_applies_only_a_complete_and_valid_set_of_files() {
 
 #[test]
 fn peer_certificate_must_be_trusted_and_cover_the_advertised_host() {
-    let (own, other) = (pki(365), pki(365));
+    let own = pki(365);
+    let other = pki(365);
     let is_fatal = |host, trusted: &Pki| {
         let Settings { certificate, key, .. } = settings(&own, None);
         let settings = Settings::for_peers(host, certificate, key, trusted.dir.path().join("ca.pem"));
@@ -158,7 +161,8 @@ fn peer_certificate_must_be_trusted_and_cover_the_advertised_host() {
 
 #[test]
 fn unusable_file_is_named_in_the_error() {
-    let (one, other) = (pki(365), pki(365));
+    let one = pki(365);
+    let other = pki(365);
     let good = settings(&one, Some(true));
     let other_file = |name: &str| other.dir.path().join(name);
     std::fs::write(other_file("empty.pem"), "").unwrap();
@@ -183,7 +187,8 @@ fn unusable_file_is_named_in_the_error() {
 
 #[test]
 fn validity_period_and_key_permissions_are_checked() {
-    let (pki, now) = (pki(100), SystemTime::now());
+    let pki = pki(100);
+    let now = SystemTime::now();
     let settings = settings(&pki, None);
     let key = pki.dir.path().join("key.pem");
     let set_mode = |mode| {

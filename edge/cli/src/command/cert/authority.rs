@@ -65,8 +65,10 @@ impl Authority {
 
     /// Issues `pem` again, for the same subject and key. Fails unless this CA signed it.
     pub(super) fn renew(&self, pem: &str, key: &KeyPair, days: u32) -> anyhow::Result<String> {
-        let (old, ca) = (parse_x509_pem(pem.as_bytes())?.1, parse_x509_pem(self.pem.as_bytes())?.1);
-        let (old, ca) = (old.parse_x509()?, ca.parse_x509()?);
+        let old = parse_x509_pem(pem.as_bytes())?.1;
+        let ca = parse_x509_pem(self.pem.as_bytes())?.1;
+        let old = old.parse_x509()?;
+        let ca = ca.parse_x509()?;
         ensure!(!old.is_ca(), "a CA cannot be renewed; create a new one in another directory");
         ensure!(old.verify_signature(Some(ca.public_key())).is_ok(), "another CA issued it");
         ensure!(*old.public_key().subject_public_key.data == *key.public_key_raw(), "its key file differs");
@@ -80,7 +82,8 @@ impl Authority {
 }
 
 fn params(subject: &Subject, not_after: SystemTime) -> anyhow::Result<CertificateParams> {
-    let (mut params, now) = (CertificateParams::new(subject.hosts.clone())?, SystemTime::now());
+    let mut params = CertificateParams::new(subject.hosts.clone())?;
+    let now = SystemTime::now();
     params.distinguished_name.push(DnType::CommonName, subject.common_name.as_str());
     (params.not_before, params.not_after) = ((now - BACKDATE).into(), not_after.into());
     // The default derives from the key, so a renewal would repeat it, which browsers reject.

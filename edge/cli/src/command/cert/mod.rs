@@ -114,8 +114,9 @@ impl Store {
 
     fn print_usage(&self, name: &str, subject: &Subject) -> anyhow::Result<()> {
         let show = |path| std::path::absolute(path).map(|path| path.display().to_string());
-        let (ca, cert, key) =
-            (show(self.certificate(CA))?, show(self.certificate(name))?, show(self.key(name))?);
+        let ca = show(self.certificate(CA))?;
+        let cert = show(self.certificate(name))?;
+        let key = show(self.key(name))?;
         let Some(host) = subject.hosts.first() else {
             print::line(&format!(
                 "\n# Broker settings that verify client certificates\nMALACHI_TLS_VERIFY=verify_peer\n\
@@ -134,7 +135,8 @@ impl Store {
     }
 
     fn renew(&self, names: &[String]) -> anyhow::Result<()> {
-        let (ca, mut files) = (self.authority()?, Vec::new());
+        let ca = self.authority()?;
+        let mut files = Vec::new();
         for name in names {
             let path = self.certificate(name);
             let renewed = self.read(name).and_then(|(pem, key)| ca.renew(&pem, &key, self.days));

@@ -95,7 +95,8 @@ fn matching(topics: &Topics, matches: impl Fn(&TopicPolicy) -> bool) -> Option<S
 }
 
 async fn raft_groups(client: &Client, status: &ClusterStatus) -> Vec<Finding> {
-    let (mut check, fix) = (Check::new("cluster"), "see `malachi cluster status` and `malachi ring`");
+    let mut check = Check::new("cluster");
+    let fix = "see `malachi cluster status` and `malachi ring`";
     if status.leaderless > 0 {
         check.add(Fail, format!("{} Raft group(s) have no leader", status.leaderless), fix);
     }

@@ -11,7 +11,8 @@ pub(super) fn check(nodes: &[(String, Vec<String>)]) -> Vec<Finding> {
     if listeners == 0 {
         return Vec::new();
     }
-    let (mut check, mut owners) = (Check::new("kafka"), BTreeMap::<String, Vec<&str>>::new());
+    let mut check = Check::new("kafka");
+    let mut owners = BTreeMap::<String, Vec<&str>>::new();
     for (name, addresses) in nodes {
         if addresses.len() < listeners {
             let detail = format!("{name} has {} of {listeners} Kafka listener(s)", addresses.len());

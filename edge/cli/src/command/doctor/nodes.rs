@@ -47,7 +47,8 @@ pub(super) async fn examine(client: &Client, status: &ClusterStatus) -> Vec<Exam
 }
 
 async fn ask(client: &Client, node: &ClusterNode, names: &NodeNames) -> Examined {
-    let (name, asked_at) = (lossy(&node.name), SystemTime::now());
+    let name = lossy(&node.name);
+    let asked_at = SystemTime::now();
     let explanation = match client.explain_node(node.node).await {
         Ok(explanation) => explanation,
         Err(error) => {

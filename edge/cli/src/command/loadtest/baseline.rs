@@ -41,7 +41,8 @@ pub(super) struct Baseline {
 
 /// Blocks for about six seconds.
 pub(super) fn measure(dir: &Path, block_bytes: usize, connections: u32) -> io::Result<Baseline> {
-    let (block, large) = ([vec![0xa5_u8; block_bytes]], [vec![0xa5_u8; LARGE_BYTES]]);
+    let block = [vec![0xa5_u8; block_bytes]];
+    let large = [vec![0xa5_u8; LARGE_BYTES]];
     let bytes_per_s = |writes: Measurement| (writes.per_second * LARGE_BYTES as f64) as u64;
     let mut file = RawFile::new(dir, FILE_BYTES.max(block_bytes) as u64)?;
     let sync = repeat(MEASUREMENT_TIME, || file.store(&block))?.latency;

@@ -23,7 +23,8 @@ pub(super) struct RawConnection<T> {
 impl<T> RawConnection<T> {
     /// Connects to the first of the listed brokers that can be reached.
     pub(super) async fn open(options: &Options) -> Result<Self, Error> {
-        let (mut options, mut fallbacks) = (options.clone(), options.fallback_addresses.iter());
+        let mut fallbacks = options.fallback_addresses.iter();
+        let mut options = options.clone();
         loop {
             match (Self::open_one(&options).await, fallbacks.next()) {
                 (Err(error), Some(next)) if error.is_connection_lost() => options.address.clone_from(next),

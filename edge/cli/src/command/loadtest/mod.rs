@@ -288,7 +288,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         None => None,
         Some(dir) => {
             progress.show_status(&"measuring the hardware baseline");
-            let (block_bytes, connections) = (args.block_bytes(), args.connections);
+            let block_bytes = args.block_bytes();
+            let connections = args.connections;
             let measure = move || baseline::measure(&dir, block_bytes, connections);
             Some(
                 tokio::task::spawn_blocking(measure)
@@ -376,7 +377,8 @@ async fn run_phase(
     let deadline = start + duration;
     let senders = workers.iter().filter(|worker| !worker.workload.is_subscriber()).count();
     let paced = pacer::schedules(run.args.rate, senders, start);
-    let (mut tasks, mut schedules) = (JoinSet::new(), paced.iter().cloned());
+    let mut tasks = JoinSet::new();
+    let mut schedules = paced.iter().cloned();
     for worker in workers {
         let schedule = if worker.workload.is_subscriber() { None } else { schedules.next() };
         tasks.spawn(worker.run(Arc::clone(run), schedule, deadline));
@@ -384,7 +386,8 @@ async fn run_phase(
     // Spawned, so that the pacer runs on the same worker threads as the connections.
     let mut pacer = JoinSet::new();
     pacer.spawn(pacer::pace(paced, deadline));
-    let (mut workers, mut tally) = (Vec::new(), Tally::default());
+    let mut workers = Vec::new();
+    let mut tally = Tally::default();
     let mut seconds = tokio::time::interval(Duration::from_secs(1));
     while !tasks.is_empty() {
         tokio::select! {

@@ -137,7 +137,8 @@ impl Report<'_> {
             let saturated = if saturated { ", saturated" } else { "" };
             print::line(&format_args!("  target       {} requests/s{saturated}", args.rate))?;
         }
-        let (operations, records) = (self.tally.operations, self.tally.records);
+        let operations = self.tally.operations;
+        let records = self.tally.records;
         print::line(&format_args!("  operations   {operations}  ({:.0}/s)", self.per_s(operations)))?;
         print::line(&format_args!("  records      {records}  ({:.0}/s)", self.per_s(records)))?;
         let megabytes = self.tally.bytes as f64 / 1e6;

@@ -47,7 +47,8 @@ mod tests {
 
     #[test]
     fn errors_are_counted_by_message() {
-        let (mut one, mut other) = (Tally::default(), Tally::default());
+        let mut one = Tally::default();
+        let mut other = Tally::default();
         one.record_error("overloaded".to_owned());
         other.record_error("overloaded".to_owned());
         other.record_error("timeout".to_owned());

@@ -32,7 +32,8 @@ async fn receive(run: &Run, connection: u32, deadline: Instant, tally: &mut Tall
         let group = format!("loadtest-{:08x}-{connection}-{round}-{nonce}", run.id);
         let builder = client.stream_consumer(run.read_topic(connection)).group(group);
         let mut consumer = builder.window(run.args.window).max(run.args.max).open().await?;
-        let (mut received, mut open_at) = (0, None);
+        let mut received = 0;
+        let mut open_at = None;
         while is_tail || received < run.prepopulated_count(connection).max(1) {
             let Some(records) = next(&mut consumer, deadline, tally).await? else {
                 return consumer.close().await;

@@ -39,7 +39,8 @@ pub(super) async fn create(args: &Args, client: &Client, topics: &[String]) -> R
 
 /// How many of `count` round-robin records go to the topic at index `topic`.
 pub(super) fn records_for_topic(count: u64, topic: usize, topics: usize) -> u64 {
-    let (topic, topics) = (topic as u64, topics.max(1) as u64);
+    let topic = topic as u64;
+    let topics = topics.max(1) as u64;
     count / topics + u64::from(topic < count % topics)
 }
 

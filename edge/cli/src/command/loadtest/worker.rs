@@ -100,7 +100,8 @@ impl Phase<'_> {
     /// Keeps `--in-flight` requests outstanding. Responses after the deadline count towards latency and
     /// verification, but not throughput.
     async fn closed_loop(&mut self) -> Result<(), Error> {
-        let (mut late, mut now) = (Tally::default(), Instant::now());
+        let mut late = Tally::default();
+        let mut now = Instant::now();
         loop {
             while self.connection.in_flight() < self.run.args.in_flight as usize && now < self.deadline {
                 let (request, ticket) = self.workload.next_request(now);
@@ -135,7 +136,8 @@ impl Phase<'_> {
     /// Sends on schedule regardless of responses. Latency is measured from the scheduled time, and every
     /// request due before the deadline counts however late it completes. This avoids coordinated omission.
     async fn open_loop(&mut self, schedule: &Schedule) -> Result<(), Error> {
-        let (mut due, mut deadline) = (schedule.first, self.deadline);
+        let mut due = schedule.first;
+        let mut deadline = self.deadline;
         while due < deadline || self.connection.in_flight() > 0 {
             let now = Instant::now();
             let overdue = now.saturating_duration_since(due).as_nanos() / schedule.interval.as_nanos().max(1);

@@ -39,7 +39,10 @@ pub(super) struct Ticket {
 
 impl Workload {
     pub(super) fn new(run: &Arc<Run>, connection: u32) -> Self {
-        let (ledger, cursor, in_flight, producer) = (Ledger::new(connection), None, BTreeSet::new(), None);
+        let ledger = Ledger::new(connection);
+        let cursor = None;
+        let in_flight = BTreeSet::new();
+        let producer = None;
         Self {
             run: Arc::clone(run),
             connection,

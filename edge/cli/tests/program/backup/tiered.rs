@@ -37,7 +37,8 @@ fn rows(fixture: &Fixture) -> usize {
 
 /// Returns the location, whose last backup has folded rows.
 fn fold(source: &Fixture) -> String {
-    let (unfolded, dir) = (rows(source), enable(source));
+    let unfolded = rows(source);
+    let dir = enable(source);
     wait_for("folding", || {
         ok(source, "tier backup");
         rows(source) + 4 <= unfolded
@@ -59,7 +60,8 @@ fn remote_and_folded_segments_are_backed_up_and_restored_beside_their_owner() {
     fill(source);
     let [early, late] = ["early", "late"].map(|name| source.dir.path().join(name).display().to_string());
     ok(source, &format!("backup create {early}"));
-    let (unfolded, dir) = (rows(source), fold(source));
+    let unfolded = rows(source);
+    let dir = fold(source);
     refused(target, &format!("backup create {dir}"), &["backup_location", "tier backup"]);
     assert_eq!(json(source, &format!("backup create {early}"))["new_records"], 0);
     assert_eq!(json(source, &format!("backup create {late}"))["new_records"], 250);

@@ -83,7 +83,8 @@ impl Drop for Process {
 /// Waits until the members report a balanced division of four ranges, and returns it.
 #[track_caller]
 fn balanced(members: &[Process]) -> Vec<Vec<u64>> {
-    let (mut owned, share) = (Vec::new(), 4 / members.len());
+    let mut owned = Vec::new();
+    let share = 4 / members.len();
     let is_balanced = wait_until(|| {
         owned = members.iter().map(Process::ranges).collect();
         let all: Vec<u64> = owned.concat();
@@ -103,7 +104,8 @@ fn all_numbers(members: &[Process]) -> Vec<u32> {
 #[test]
 fn four_consumers_share_four_ranges() {
     let fixture = Fixture::new();
-    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 4));
+    let _broker = fixture.start();
+    let topic = Topic::create(&fixture, 4);
     let members =
         [MEMBER, MEMBER, MEMBER, "subscribe t --group g"].map(|line| Process::start(&fixture, line));
     balanced(&members);
@@ -116,8 +118,10 @@ fn four_consumers_share_four_ranges() {
 #[test]
 fn a_join_moves_only_the_new_members_share_and_an_extra_member_is_told() {
     let fixture = Fixture::new();
-    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 4));
-    let (mut members, mut before) = (Vec::new(), Vec::<Vec<u64>>::new());
+    let _broker = fixture.start();
+    let topic = Topic::create(&fixture, 4);
+    let mut members = Vec::new();
+    let mut before = Vec::<Vec<u64>>::new();
     for _ in 0..4 {
         members.push(Process::start(&fixture, MEMBER));
         let after = balanced(&members);
@@ -138,7 +142,8 @@ fn a_join_moves_only_the_new_members_share_and_an_extra_member_is_told() {
 fn a_killed_members_ranges_move_without_the_session_timeout() {
     let mut nodes = three_nodes();
     nodes.iter_mut().for_each(|node| node.fixture.env.push((SESSION_TIMEOUT.into(), "1h".into())));
-    let (_brokers, topic) = (start_cluster(&nodes), Topic::create(&nodes[0].fixture, 4));
+    let _brokers = start_cluster(&nodes);
+    let topic = Topic::create(&nodes[0].fixture, 4);
     let mut members = Vec::from([0, 0, 1, 2].map(|node| Process::start(&nodes[node].fixture, MEMBER)));
     balanced(&members);
     // One member dies on each node, so on the coordinator too.
@@ -153,7 +158,8 @@ fn a_killed_members_ranges_move_without_the_session_timeout() {
 #[test]
 fn a_reset_under_a_running_consumer_is_refused_or_followed() {
     let fixture = Fixture::new();
-    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 1));
+    let _broker = fixture.start();
+    let topic = Topic::create(&fixture, 1);
     topic.produce(0..3);
     let member = Process::start(&fixture, MEMBER);
     topic.wait_for_lag(0);
@@ -167,7 +173,8 @@ fn a_reset_under_a_running_consumer_is_refused_or_followed() {
 #[test]
 fn a_misspelt_group_is_refused_with_the_nearest_name() {
     let fixture = Fixture::new();
-    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 1));
+    let _broker = fixture.start();
+    let topic = Topic::create(&fixture, 1);
     topic.produce(0..3);
     Process::start(&fixture, "consume t --group billing").exits(0);
     for line in ["group describe t biling", "group reset t biling --to-end"] {
@@ -182,7 +189,8 @@ fn a_misspelt_group_is_refused_with_the_nearest_name() {
 fn records_removed_by_retention_are_counted_or_fail_the_reader() {
     let fixture =
         Fixture::new().with("MALACHI_SEGMENT_MAX_BYTES", "1").with("MALACHI_RETENTION_INTERVAL_MS", "50");
-    let (mut broker, topic) = (fixture.start(), Topic::create(&fixture, 1));
+    let mut broker = fixture.start();
+    let topic = Topic::create(&fixture, 1);
     broker.allow_log("because of retention");
     topic.produce(0..10);
     assert_eq!(Process::start(&fixture, "consume t --group g --limit 3").exits(0).numbers(), [0, 1, 2]);
@@ -201,7 +209,8 @@ fn records_removed_by_retention_are_counted_or_fail_the_reader() {
 #[test]
 fn readers_cut_off_one_way_are_told_and_keep_reconnecting() {
     let fixture = Fixture::new().with(SESSION_TIMEOUT, "1h");
-    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 1));
+    let _broker = fixture.start();
+    let topic = Topic::create(&fixture, 1);
     topic.produce(0..1);
     let cases = [(Direction::ToBroker, "g"), (Direction::ToClient, "h")].map(|(direction, group)| {
         let relay = topic.runtime.block_on(Relay::start(fixture.address()));
@@ -227,7 +236,8 @@ fn readers_cut_off_one_way_are_told_and_keep_reconnecting() {
 #[test]
 fn a_frozen_member_is_evicted_after_the_session_timeout_and_rejoins() {
     let fixture = Fixture::new().with(SESSION_TIMEOUT, "2s");
-    let (mut broker, topic) = (fixture.start(), Topic::create(&fixture, 4));
+    let mut broker = fixture.start();
+    let topic = Topic::create(&fixture, 4);
     broker.allow_log("member");
     let members = [MEMBER; 2].map(|line| Process::start(&fixture, line));
     balanced(&members);
@@ -241,7 +251,8 @@ fn a_frozen_member_is_evicted_after_the_session_timeout_and_rejoins() {
 #[test]
 fn three_members_share_six_ranges_as_evenly_as_their_widths_allow() {
     let fixture = Fixture::new();
-    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 6));
+    let _broker = fixture.start();
+    let topic = Topic::create(&fixture, 6);
     let members = [MEMBER; 3].map(|line| Process::start(&fixture, line));
     wait_for("the assignment", || {
         members.iter().all(|it| !it.ranges().is_empty())
@@ -257,7 +268,8 @@ fn three_members_share_six_ranges_as_evenly_as_their_widths_allow() {
 fn a_member_with_an_unread_pipe_is_named_and_evicted_and_rejoins_when_it_is_read() {
     for is_by_operator in [false, true] {
         let fixture = Fixture::new();
-        let (mut broker, topic) = (fixture.start(), Topic::create(&fixture, 2));
+        let mut broker = fixture.start();
+        let topic = Topic::create(&fixture, 2);
         broker.allow_log("member=\"stuck\"");
         topic.produce(0..100);
         let timeout = if is_by_operator { "1h" } else { "6s" };
@@ -292,7 +304,8 @@ fn a_member_with_an_unread_pipe_is_named_and_evicted_and_rejoins_when_it_is_read
 #[test]
 fn a_newer_process_with_the_same_member_name_makes_the_older_exit() {
     let nodes = three_nodes();
-    let (mut brokers, topic) = (start_cluster(&nodes), Topic::create(&nodes[0].fixture, 4));
+    let mut brokers = start_cluster(&nodes);
+    let topic = Topic::create(&nodes[0].fixture, 4);
     brokers.iter_mut().flatten().for_each(|broker| broker.allow_log("member_fenced"));
     let line = format!("{MEMBER} --member twin");
     let mut older = Process::start(&nodes[0].fixture, &line);
@@ -309,7 +322,8 @@ fn a_newer_process_with_the_same_member_name_makes_the_older_exit() {
 #[test]
 fn a_record_is_committed_only_after_its_command_has_succeeded() {
     let fixture = Fixture::new();
-    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 1));
+    let _broker = fixture.start();
+    let topic = Topic::create(&fixture, 1);
     topic.produce(0..7);
     let exec = |flags: &str, script: &str| {
         let mut command = command(&fixture, fixture.port, &format!("consume t --group g {flags}--exec"));

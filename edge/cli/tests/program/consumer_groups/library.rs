@@ -67,7 +67,8 @@ fn numbers(event: &Event) -> Vec<u32> {
 #[test]
 fn a_group_resumes_after_exactly_what_was_processed() {
     let fixture = Fixture::new().with(SESSION_TIMEOUT, "1h");
-    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 1));
+    let _broker = fixture.start();
+    let topic = Topic::create(&fixture, 1);
     topic.produce(0..5);
     assert!(topic.read_to_end(topic.member().start(Start::End)).is_empty());
     topic.produce(5..1000);
@@ -90,7 +91,8 @@ fn a_group_resumes_after_exactly_what_was_processed() {
 #[test]
 fn cancelled_calls_and_a_join_neither_lose_nor_repeat_records() {
     let fixture = Fixture::new();
-    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 4));
+    let _broker = fixture.start();
+    let topic = Topic::create(&fixture, 4);
     topic.produce(0..2000);
     let mut first = topic.run(topic.member().max(30).open()).unwrap();
     let mut seen = numbers(&topic.until(&mut first, "records").unwrap());
@@ -111,7 +113,8 @@ fn cancelled_calls_and_a_join_neither_lose_nor_repeat_records() {
 #[test]
 fn readers_are_told_of_a_deleted_missing_or_forbidden_topic() {
     let fixture = Fixture::new();
-    let (mut broker, topic) = (fixture.start(), Topic::create(&fixture, 1));
+    let mut broker = fixture.start();
+    let topic = Topic::create(&fixture, 1);
     broker.allow_log("denied");
     let client = topic.run(Client::connect(&fixture.address(), "consumer", "consumer123")).unwrap();
     let open_until = |kind| {
@@ -142,7 +145,8 @@ fn readers_are_told_of_a_deleted_missing_or_forbidden_topic() {
 #[test]
 fn readers_notice_a_topic_that_was_recreated_while_they_were_cut_off() {
     let fixture = Fixture::new();
-    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 1));
+    let _broker = fixture.start();
+    let topic = Topic::create(&fixture, 1);
     let relay = topic.run(Relay::start(fixture.address()));
     let client =
         topic.run(Client::connect(&format!("127.0.0.1:{}", relay.port), "admin", "admin123")).unwrap();
@@ -161,7 +165,8 @@ fn readers_notice_a_topic_that_was_recreated_while_they_were_cut_off() {
 #[test]
 fn sequence_numbers_do_not_carry_over_to_a_recreated_topic() {
     let fixture = Fixture::new();
-    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 1));
+    let _broker = fixture.start();
+    let topic = Topic::create(&fixture, 1);
     let batch = |number: u32| {
         let mut batch = Batch::default();
         batch.push_parts(Some(b"key"), number.to_string().as_bytes(), 0);
@@ -198,7 +203,8 @@ fn sequence_numbers_do_not_carry_over_to_a_recreated_topic() {
 #[test]
 fn a_pattern_skips_nothing_of_the_topics_that_are_created_later() {
     let fixture = Fixture::new();
-    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 1));
+    let _broker = fixture.start();
+    let topic = Topic::create(&fixture, 1);
     let mut options = client::Options::new(fixture.address(), "consumer", "consumer123");
     options.discovery_interval = std::time::Duration::from_millis(20);
     let builder = topic.run(Client::connect_with(options)).unwrap().stream_consumer("t*").start(Start::End);
@@ -239,7 +245,8 @@ fn a_pattern_skips_nothing_of_the_topics_that_are_created_later() {
 #[test]
 fn a_slow_member_hands_over_after_its_current_record() {
     let fixture = Fixture::new();
-    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 4));
+    let _broker = fixture.start();
+    let topic = Topic::create(&fixture, 4);
     topic.produce(0..5000);
     let take_one = |member: &mut StreamConsumer| loop {
         if let [number] = numbers(&topic.run(member.next_up_to(1)).unwrap().unwrap())[..] {
@@ -256,7 +263,8 @@ fn a_slow_member_hands_over_after_its_current_record() {
     let moving = take_one(&mut open("probe", "b", CommitMode::Auto));
     topic.run(probe.close()).unwrap();
     for (group, mode) in [("g", CommitMode::Auto), ("h", CommitMode::Manual)] {
-        let (mut first, mut seen) = (open(group, "a", mode), Vec::new());
+        let mut first = open(group, "a", mode);
+        let mut seen = Vec::new();
         while seen.last() != Some(&moving) {
             seen.push(take_one(&mut first));
         }
@@ -283,7 +291,8 @@ fn a_slow_member_hands_over_after_its_current_record() {
 #[test]
 fn only_a_member_that_finishes_no_record_is_evicted() {
     let fixture = Fixture::new();
-    let (mut broker, topic) = (fixture.start(), Topic::create(&fixture, 1));
+    let mut broker = fixture.start();
+    let topic = Topic::create(&fixture, 1);
     broker.allow_log("member=\"blocked\"");
     topic.produce(0..1000);
     let timeout = std::time::Duration::from_secs(4);

@@ -27,7 +27,8 @@ fn number(record: &Record) -> u32 {
 #[test]
 fn a_consumer_that_crashes_at_record_350_resumes_there() {
     let fixture = Fixture::new();
-    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 1));
+    let _broker = fixture.start();
+    let topic = Topic::create(&fixture, 1);
     topic.produce(0..1000);
     for (group, mode) in [("auto", CommitMode::Auto), ("manual", CommitMode::Manual)] {
         let builder = topic.client.stream_consumer("t").group(group).commit_mode(mode);
@@ -48,7 +49,8 @@ fn a_consumer_that_crashes_at_record_350_resumes_there() {
 #[test]
 fn every_record_gives_a_cursor_and_a_commit_that_neither_skip_nor_repeat() {
     let fixture = Fixture::new();
-    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 1));
+    let _broker = fixture.start();
+    let topic = Topic::create(&fixture, 1);
     topic.produce(0..8);
     topic.run(topic.client.split_range("t", 0)).unwrap();
     topic.produce(8..16);
@@ -78,7 +80,8 @@ fn every_record_gives_a_cursor_and_a_commit_that_neither_skip_nor_repeat() {
 #[test]
 fn forwarded_requests_for_many_ranges_are_acknowledged_with_ids() {
     let nodes = three_nodes();
-    let (_brokers, topic) = (start_cluster(&nodes), Topic::create(&nodes[0].fixture, 4));
+    let _brokers = start_cluster(&nodes);
+    let topic = Topic::create(&nodes[0].fixture, 4);
     let record = |n: u32| {
         let key = (!n.is_multiple_of(5)).then(|| n.to_string().into());
         Record { key, value: format!("{n:0300}").into(), timestamp: 0, headers: Vec::new() }
@@ -102,7 +105,8 @@ fn forwarded_requests_for_many_ranges_are_acknowledged_with_ids() {
 #[test]
 fn a_pattern_goes_on_without_a_topic_that_may_only_be_described() {
     let fixture = Fixture::new();
-    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 1));
+    let _broker = fixture.start();
+    let topic = Topic::create(&fixture, 1);
     let admin = &topic.client;
     topic.run(admin.create_topic("t2", 0)).unwrap();
     topic.run(admin.create_user("reader", "reader-password", &[])).unwrap();
@@ -135,14 +139,16 @@ fn a_pattern_goes_on_without_a_topic_that_may_only_be_described() {
 #[test]
 fn the_command_line_prints_reads_and_starts_from_ids() {
     let fixture = Fixture::new();
-    let (_broker, _topic) = (fixture.start(), Topic::create(&fixture, 1));
+    let _broker = fixture.start();
+    let _topic = Topic::create(&fixture, 1);
     let output = |line: &str| command(&fixture, fixture.port, line).output().unwrap();
     let lines = |line: &str| {
         let output = output(line);
         assert!(output.status.success(), "{line}: {output:?}");
         Vec::from_iter(String::from_utf8(output.stdout).unwrap().lines().map(String::from))
     };
-    let (ids, values) = (lines("produce t --sample 5 --print-ids"), lines("consume t"));
+    let ids = lines("produce t --sample 5 --print-ids");
+    let values = lines("consume t");
     let expected = Vec::from_iter((0..5).map(|at| format!("{}\t{}", ids[at], values[at])));
     assert_eq!(lines("consume t --print-ids"), expected);
     assert_eq!(lines("consume t --print-ids --last 2"), expected[3..]);
@@ -159,7 +165,8 @@ fn the_command_line_prints_reads_and_starts_from_ids() {
 #[test]
 fn a_group_does_not_commit_what_the_reader_of_its_pipe_has_not_finished() {
     let fixture = Fixture::new();
-    let (_broker, topic) = (fixture.start(), Topic::create(&fixture, 1));
+    let _broker = fixture.start();
+    let topic = Topic::create(&fixture, 1);
     topic.produce(1000..2000);
     let lag =
         |group: &str| topic.run(topic.client.group_lag("t", group.as_bytes())).map_or(0, |it| it.records);

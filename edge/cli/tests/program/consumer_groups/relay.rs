@@ -27,7 +27,8 @@ impl Relay {
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 let Ok(broker) = TcpStream::connect(&broker).await else { continue };
-                let (client, broker) = (client.into_split(), broker.into_split());
+                let client = client.into_split();
+                let broker = broker.into_split();
                 tokio::spawn(forward(client.0, broker.1, Arc::clone(&to_broker)));
                 tokio::spawn(forward(broker.0, client.1, Arc::clone(&to_client)));
             }

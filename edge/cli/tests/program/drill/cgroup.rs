@@ -31,7 +31,8 @@ impl Cgroup {
             let name = format!("malachi-drill-{}-{name}", std::process::id());
             let dir = Path::new("/sys/fs/cgroup").join(controller).join(own).join(name);
             std::fs::create_dir(&dir).ok()?;
-            let (limit, cgroup) = (dir.join(limit), Self(dir));
+            let limit = dir.join(limit);
+            let cgroup = Self(dir);
             (limit.exists() && std::fs::write(limit, LIMIT_BYTES.to_string()).is_ok()).then_some(cgroup)
         })
     }

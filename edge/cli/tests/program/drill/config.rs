@@ -33,7 +33,8 @@ pub(crate) fn run(config: DrillConfig) {
     }
     wait_for("every node to use the new value", || (0..3).all(|node| has_new_limit(&rig, node)));
     for (name, value, status, text) in REFUSED {
-        let (index, began) = (rig.pick_target(&mut random), Instant::now());
+        let index = rig.pick_target(&mut random);
+        let began = Instant::now();
         rig.stop(index);
         let fixture = &mut rig.nodes[index].fixture;
         let future = fixture.dir.path().join("future");

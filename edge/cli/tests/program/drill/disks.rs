@@ -80,7 +80,8 @@ pub(crate) fn run(config: DrillConfig) {
 
 impl Fault {
     fn inject(self, rig: &mut Rig, load: &Load, target: usize, duration: Duration) {
-        let (name, began) = (rig.nodes[target].name, Instant::now());
+        let name = rig.nodes[target].name;
+        let began = Instant::now();
         let description = match self {
             Self::PowerCut => {
                 cut_power(rig, &[target]);
@@ -204,7 +205,8 @@ fn reboot(rig: &mut Rig, nodes: &[usize]) {
 
 /// Waits until the sick node is not ready, and `explain` on a healthy one names its directory and `cause`.
 fn wait_reported(rig: &Rig, target: usize, cause: &str) {
-    let (sick, healthy) = (&rig.nodes[target], &rig.nodes[(target + 1) % 3]);
+    let sick = &rig.nodes[target];
+    let healthy = &rig.nodes[(target + 1) % 3];
     wait_for(&format!("{} to stop being ready", sick.name), || !sick.is_ready());
     let fault = format!("{} is unusable ({cause})", sick.fixture.log_dir().display());
     wait_told(&healthy.fixture, &format!("explain node {}", sick.name), &["has withdrawn", &fault]);

@@ -119,13 +119,16 @@ impl Load {
         let logs = tempfile::tempdir().unwrap();
         let mut threads = Vec::new();
         for (index, writer) in shared.writers.iter().enumerate() {
-            let (shared, writer) = (Arc::clone(&shared), Arc::clone(writer));
+            let shared = Arc::clone(&shared);
+            let writer = Arc::clone(writer);
             let log = File::create(logs.path().join(&writer.name)).unwrap();
             threads.push(std::thread::spawn(move || write(&shared, &writer, index % 3, log)));
         }
         for (index, topic) in topics.iter().enumerate() {
-            let (for_group, for_scan) = (Arc::clone(&shared), Arc::clone(&shared));
-            let (topic, scan_topic) = (topic.clone(), topic.clone());
+            let for_group = Arc::clone(&shared);
+            let for_scan = Arc::clone(&shared);
+            let scan_topic = topic.clone();
+            let topic = topic.clone();
             threads.push(std::thread::spawn(move || run_group_consumer(&for_group, &topic, index % 3)));
             threads
                 .push(std::thread::spawn(move || scan_repeatedly(&for_scan, &scan_topic, (index + 1) % 3)));
@@ -179,7 +182,8 @@ impl Load {
         std::thread::scope(|scope| {
             for (index, topic) in topics.iter().enumerate() {
                 scope.spawn(move || {
-                    let (runtime, mut nodes) = (runtime(), (0..3).cycle().skip(via.unwrap_or(index)));
+                    let runtime = runtime();
+                    let mut nodes = (0..3).cycle().skip(via.unwrap_or(index));
                     let took = wait_until_clear(RECOVERY_TIMEOUT, || {
                         runtime
                             .block_on(scan(shared, topic, nodes.next().unwrap()))
@@ -373,7 +377,8 @@ async fn scan(shared: &Shared, topic: &str, node: usize) -> Result<(), Error> {
     };
     let violation = match read_until(shared.options(node), topic, is_decided).await {
         Ok(checker) => missing(&checker).map(|((writer, acked), _)| {
-            let (name, number) = (&writer.name, checker.first_missing(&writer.name));
+            let name = &writer.name;
+            let number = checker.first_missing(&writer.name);
             format!("record {number} of {name} is missing, although {acked} were acknowledged before")
         }),
         Err(ReadError::Violation(violation)) => Some(violation),
@@ -424,7 +429,8 @@ async fn read_until(
 /// Reads all of a topic that nobody writes to, through the broker at `address`.
 #[track_caller]
 pub(crate) fn read_to_end(address: &str, topic: &str) -> ReadChecker {
-    let (runtime, mut checker) = (runtime(), ReadChecker::default());
+    let runtime = runtime();
+    let mut checker = ReadChecker::default();
     let took = wait_until_clear(RECOVERY_TIMEOUT, || {
         match runtime.block_on(read_until(Options::new(address, "admin", "admin123"), topic, |_| false)) {
             Ok(all) => checker = all,

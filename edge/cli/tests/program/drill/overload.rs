@@ -51,7 +51,8 @@ pub(crate) fn run() {
         good.run_until(end)
     });
 
-    let (peak, lines) = (broker.peak_memory_mib(), broker.output().lines().count());
+    let peak = broker.peak_memory_mib();
+    let lines = broker.output().lines().count();
     let [readers, senders] = ["reader", "sender"].map(|kind| {
         metric(fixture, &format!("malachi_slow_client_disconnects_total{{reason=\"slow_{kind}\"}}"))
     });
@@ -87,10 +88,13 @@ struct GoodClient {
 impl GoodClient {
     /// Returns the round trips per second, and the slowest one. Every hundredth has 100 KB, and the others 1 KB.
     fn run_until(&mut self, end: Instant) -> (f64, Duration) {
-        let (started_at, first, mut slowest) = (Instant::now(), self.sequence, Duration::ZERO);
+        let started_at = Instant::now();
+        let first = self.sequence;
+        let mut slowest = Duration::ZERO;
         while Instant::now() < end {
             let words = if self.sequence.is_multiple_of(100) { 10_000 } else { 100 };
-            let (value, sent_at) = (format!("{:010}", self.sequence).repeat(words), Instant::now());
+            let value = format!("{:010}", self.sequence).repeat(words);
+            let sent_at = Instant::now();
             self.client.must(&produce("orders", &[&value]));
             let page = self.client.read_page("orders", self.cursor.take(), 0);
             assert!(values(&page) == [value], "record {} was not read back", self.sequence);
@@ -119,9 +123,11 @@ fn commit_forged_cursors(fixture: &Fixture, genuine: &Bytes) {
         ..whole
     };
     cursor.positions = (0..whole.span.size() / 8).map(part).collect();
-    let (cursor, mut client) = (Some(cursor.encode()), RawClient::logged_in(fixture, "consumer"));
+    let cursor = Some(cursor.encode());
+    let mut client = RawClient::logged_in(fixture, "consumer");
     for group in 0..60 {
-        let (topic, group) = (text("backlog"), text(&format!("forged-{group}")));
+        let topic = text("backlog");
+        let group = text(&format!("forged-{group}"));
         client.request(2, &Request::Commit(Commit { topic, group, cursor: cursor.clone() }));
         client.expect_error(2, Reason::InvalidCursor);
     }

@@ -39,7 +39,8 @@ impl Replica {
             position: 0,
             file_bytes: log.len() as u64,
         };
-        let (identity, mut rest) = (meta.identity(), &log[..]);
+        let identity = meta.identity();
+        let mut rest = &log[..];
         while let Some((header, _)) =
             rest.first_chunk::<HEADER_BYTES>().and_then(|bytes| Header::decode(bytes, identity).ok())
         {

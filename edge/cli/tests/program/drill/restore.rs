@@ -14,7 +14,8 @@ const LOCATION: &str = "s3://drill/nightly";
 const BACKUPS: u32 = 3;
 
 fn cluster(minio: &Minio, size: usize) -> (Vec<Node>, Vec<Broker>) {
-    let (mut nodes, mut brokers) = (Vec::<Node>::new(), Vec::new());
+    let mut nodes = Vec::<Node>::new();
+    let mut brokers = Vec::new();
     for name in ["a", "b", "c", "d", "e"].into_iter().take(size) {
         let mut node = Node::new(name);
         node.fixture.env.extend(variables(minio.port));
@@ -43,7 +44,8 @@ fn values(node: &Node, arguments: &str) -> Vec<String> {
 }
 
 pub(crate) fn run(config: DrillConfig) {
-    let (minio, runtime) = (Minio::start(&std::env::temp_dir(), "drill").unwrap(), runtime());
+    let minio = Minio::start(&std::env::temp_dir(), "drill").unwrap();
+    let runtime = runtime();
     let (nodes, brokers) = cluster(&minio, 3);
     wait_converged(&nodes.iter().collect::<Vec<_>>());
     let topics = ["drill-0", "drill-1"].map(str::to_owned);
@@ -52,7 +54,8 @@ pub(crate) fn run(config: DrillConfig) {
         nodes.iter().for_each(|node| wait_for_topic(node, topic, &runtime));
     }
     let load = Load::start([0, 1, 2].map(|index| nodes[index].fixture.address()), &topics);
-    let (mut acked, mut consumed) = (load.acked(), Vec::new());
+    let mut acked = load.acked();
+    let mut consumed = Vec::new();
     for (round, node) in (0..BACKUPS).zip(nodes.iter().cycle()) {
         pause_for(config.duration / BACKUPS);
         wait_for("every writer to make progress", || load.stalled_writer(&acked).is_none());
@@ -73,7 +76,8 @@ pub(crate) fn run(config: DrillConfig) {
     for size in [1, 5] {
         let (nodes, _brokers) = cluster(&minio, size);
         let restored = json(&nodes[0].fixture, &format!("restore {LOCATION}"));
-        let (reader, mut records) = (&nodes[size - 1], 0);
+        let reader = &nodes[size - 1];
+        let mut records = 0;
         for topic in &topics {
             wait_for_topic(reader, topic, &runtime);
             let checker = read_to_end(&reader.fixture.address(), topic);

@@ -176,7 +176,8 @@ impl<const N: usize> Rig<N> {
     /// Starts a stopped node, which must exit with `status` and print `text` without ever becoming ready.
     #[track_caller]
     pub(crate) fn assert_refuses_to_start(&self, index: usize, status: i32, text: &str) {
-        let (node, log) = (&self.nodes[index], tempfile::NamedTempFile::new().unwrap());
+        let node = &self.nodes[index];
+        let log = tempfile::NamedTempFile::new().unwrap();
         let mut broker = node.fixture.spawn_with_stderr(log.reopen().unwrap());
         wait_for("the refusal", || {
             assert!(!node.is_ready(), "{} started", node.name);
@@ -330,7 +331,8 @@ impl<const N: usize> Rig<N> {
             for topic in &self.topics {
                 let checker = read_to_end(&node.fixture.address(), topic);
                 for writer in outcome.writers.iter().filter(|writer| writer.topic == *topic) {
-                    let (first_missing, acked) = (checker.first_missing(&writer.name), writer.acked());
+                    let first_missing = checker.first_missing(&writer.name);
+                    let acked = writer.acked();
                     assert!(
                         first_missing >= acked,
                         "{} is missing record {first_missing} of {}, although {acked} were acknowledged",
@@ -368,7 +370,8 @@ impl Volume {
     pub(crate) fn new(mount_point: &Path, mib: u32) -> Self {
         Self::remove_stale();
         std::fs::create_dir_all(mount_point).unwrap();
-        let (name, size) = (format!("{}{}", Self::PREFIX, std::process::id()), format!("size={mib}m"));
+        let name = format!("{}{}", Self::PREFIX, std::process::id());
+        let size = format!("size={mib}m");
         let mount = Command::new("mount")
             .args(["-t", "tmpfs", "-o", &size, &name])
             .arg(mount_point)

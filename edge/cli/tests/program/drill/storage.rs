@@ -151,7 +151,8 @@ fn run_full_volume(rig: &mut Rig, load: &Load) {
     let (target, _) = SMALL_VOLUME;
     load.take_longest_pause();
     let failures = |rig: &Rig| rig.metric_sum(target, "malachi_disk_failures_total").unwrap_or(0);
-    let (began, before) = (Instant::now(), failures(rig));
+    let began = Instant::now();
+    let before = failures(rig);
     let filler = rig.nodes[target].fixture.log_dir().join("filler");
     let mut file = File::create(&filler).unwrap();
     let took = wait_until_clear(RECOVERY_TIMEOUT, || {

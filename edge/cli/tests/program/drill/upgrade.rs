@@ -75,7 +75,8 @@ fn assert_blocked_by(rig: &Rig, via: usize, old_node: usize) {
 
 /// Raises the machine version and then the format, to those of the canary.
 fn finalize(rig: &mut Rig, load: &Load, via: usize) {
-    let (version, original_formats) = (status(rig)["machine_version"].as_u64(), formats(rig));
+    let version = status(rig)["machine_version"].as_u64();
+    let original_formats = formats(rig);
     wait_for("nothing to block the upgrade", || rig.cli(via, "upgrade check").is_ok());
     assert!(rig.cli(via, "upgrade finalize --yes").unwrap().contains(CANARY_FLAG));
     wait_for("the new machine version", || status(rig)["machine_version"].as_u64() > version);

@@ -70,7 +70,8 @@ fn users_and_acls_are_managed_on_the_dashboard_port() {
     admin.put("/users/a%2Fb/password", json!({ "password": "second-password" })).ok();
     assert_eq!(admin.login("a/b", "second-password").get("/users").error(), "403 insufficient_permissions");
 
-    let (acls, acl) = ("/users/app/acls", |operation| json!({ "operation": operation, "pattern": "t.*" }));
+    let acls = "/users/app/acls";
+    let acl = |operation| json!({ "operation": operation, "pattern": "t.*" });
     assert_eq!(admin.post(acls, acl("drop")).error(), "400 invalid_operation");
     assert_eq!(["produce", "consume"].map(|operation| admin.post(acls, acl(operation)).status), [201; 2]);
     admin.send("DELETE", acls, &acl("produce").to_string()).ok();
@@ -106,7 +107,8 @@ fn policies_are_bound_and_bad_input_changes_nothing() {
     let _broker = fixture.start();
     let admin = api.login("admin", "admin123");
     admin.post("/api/v1/topics", json!({ "topic": "t" })).ok();
-    let (policy, settings) = ("/api/v1/policies/p", json!({ "retention.max_bytes": 5, "spread_by": null }));
+    let policy = "/api/v1/policies/p";
+    let settings = json!({ "retention.max_bytes": 5, "spread_by": null });
     admin.put(policy, settings.clone()).ok();
     admin.put("/api/v1/topics/t/policy", json!({ "policy": "p" })).ok();
     let oversized = format!("{{}}{}", " ".repeat((1 << 20) - 1));

@@ -136,7 +136,8 @@ impl Http {
         assert_eq!(response.header("content-type"), "text/event-stream", "{response:?}");
         let mut lines = reader.lines();
         std::iter::from_fn(move || {
-            let (mut event, started_at) = (Event::default(), Instant::now());
+            let mut event = Event::default();
+            let started_at = Instant::now();
             loop {
                 assert!(started_at.elapsed() < DEADLINE, "timed out waiting for an event");
                 match lines.next()?.unwrap().split_once(": ") {

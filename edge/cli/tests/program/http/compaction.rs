@@ -15,7 +15,8 @@ fn printed_numbers(fixture: &Fixture, line: &str) -> Vec<usize> {
 #[test]
 fn every_reader_gets_the_last_values_with_their_ids_and_sees_no_loss() {
     let (fixture, api) = with_console(Fixture::new());
-    let (broker, api) = (fixture.start(), api.login("admin", "admin123"));
+    let broker = fixture.start();
+    let api = api.login("admin", "admin123");
     ok(&fixture, "topic create t --set max.compaction.lag.ms=1000 --set delete.retention.ms=0");
     let mut ids = Vec::<String>::new();
     // The keys repeat after 17 numbers.
@@ -62,7 +63,8 @@ fn every_reader_gets_the_last_values_with_their_ids_and_sees_no_loss() {
     assert_eq!(commit(&ids[338]), 204);
     wait_for("no lag", || backup::json(&fixture, "group describe t g")["lag"] == 0);
 
-    let (target, dir) = (Fixture::new(), fixture.dir.path().display().to_string());
+    let target = Fixture::new();
+    let dir = fixture.dir.path().display().to_string();
     let _restored = target.start();
     assert!(ok(&fixture, &format!("backup create {dir}/backup")).contains("at most 344 records"));
     ok(&target, &format!("restore {dir}/backup"));
@@ -121,7 +123,8 @@ fn every_reader_passes_the_holes_of_an_imported_topic() {
     use kafka::batch::{Builder, Record, gap_marker};
     const START: i64 = 3_000_000_000_000;
     let (fixture, api) = with_console(Fixture::new());
-    let (broker, api) = (fixture.start(), api.login("admin", "admin123"));
+    let broker = fixture.start();
+    let api = api.login("admin", "admin123");
     let batch = |offsets: &[i64]| {
         let mut builder = Builder::new(START + offsets[0], 0);
         for at in offsets {
@@ -132,10 +135,12 @@ fn every_reader_passes_the_holes_of_an_imported_topic() {
     // The markers need a second request.
     let markers = (5..5000).flat_map(|at| gap_marker(START + at)).collect();
     let batches = [batch(&[-1, 1, 4]), markers, batch(&[5000]), batch(&[1 << 33])].concat();
-    let (kept, start): ([usize; 4], _) = ([1, 4, 5000, 1 << 33], START.cast_unsigned());
+    let kept: [usize; 4] = [1, 4, 5000, 1 << 33];
+    let start = START.cast_unsigned();
     runtime().block_on(async {
         let client = client::Client::connect(&fixture.address(), "admin", "admin123").await.unwrap();
-        let (import, end) = (client.import("t", "elsewhere"), start + (1 << 33) + 9);
+        let import = client.import("t", "elsewhere");
+        let end = start + (1 << 33) + 9;
         import.create(&[start, 7], &[], false).await.unwrap();
         import.append(0, start..end, batches.into()).await.unwrap();
         assert_eq!(import.ends().await.unwrap(), [end, 7]);

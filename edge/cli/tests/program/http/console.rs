@@ -35,7 +35,8 @@ fn files_are_cached_by_content_and_withdrawn_when_changed() {
         assert_eq!(http.get(path).error(), "404 errors.request.not_found");
     }
 
-    let (mut connection, mut responses) = (http.connect(), String::new());
+    let mut connection = http.connect();
+    let mut responses = String::new();
     connection.write_all(b"GET / HTTP/1.1\r\n\r\nGET / HTTP/1.1\r\nConnection: close\r\n\r\n").unwrap();
     connection.read_to_string(&mut responses).unwrap();
     assert_eq!(responses.matches("200 OK").count(), 2, "the connection is kept alive");
@@ -62,7 +63,8 @@ fn node_starts_without_its_console_port_or_bundle() {
 #[test]
 fn development_broker_refuses_a_foreign_host_on_both_ports() {
     let answer = |http: &Http, request: &str, host: &str| {
-        let (mut stream, mut text) = (http.connect(), String::new());
+        let mut stream = http.connect();
+        let mut text = String::new();
         stream
             .write_all(format!("{request} HTTP/1.0\r\nHost: {host}:{}\r\n\r\n", http.port).as_bytes())
             .unwrap();

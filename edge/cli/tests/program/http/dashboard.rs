@@ -70,7 +70,8 @@ fn security_headers_are_everywhere_and_cors_is_on_two_paths() {
 fn disabling_authentication_opens_only_the_read_routes() {
     let (fixture, api) = with_console(Fixture::new().with("MALACHI_DASHBOARD_AUTH_ENABLED", "false"));
     let _broker = fixture.start();
-    let (http, admin) = (Http::dashboard(&fixture), api.login("admin", "admin123"));
+    let http = Http::dashboard(&fixture);
+    let admin = api.login("admin", "admin123");
     admin.post("/api/v1/topics", json!({ "topic": "t" })).ok();
     admin.post("/api/v1/topics/t/records", json!({ "records": [{ "value": "v" }] })).ok();
     let ranges = || http.get("/topic?name=t").ok()["ranges"].take();

@@ -29,7 +29,8 @@ pub(super) fn fill(fixture: &Fixture, topic: &str, values: &[&str]) -> RawClient
 
 /// The values of the series whose name, after `malachi_`, and labels start with `prefix`.
 pub(super) fn values(fixture: &Fixture, prefix: &str) -> Vec<f64> {
-    let (text, prefix) = (fixture.http("/metrics").unwrap(), format!("malachi_{prefix}"));
+    let text = fixture.http("/metrics").unwrap();
+    let prefix = format!("malachi_{prefix}");
     let lines = text.lines().filter(|line| line.starts_with(&prefix));
     lines.map(|line| line.rsplit(' ').next().unwrap().parse().unwrap()).collect()
 }
@@ -37,7 +38,8 @@ pub(super) fn values(fixture: &Fixture, prefix: &str) -> Vec<f64> {
 /// Waits until one scrape has every line of `expected`, after `malachi_`.
 #[track_caller]
 fn expect_series(fixture: &Fixture, expected: &str) {
-    let (mut missing, mut text) = (None, String::new());
+    let mut missing = None;
+    let mut text = String::new();
     wait_until(|| {
         text = fixture.http("/metrics").unwrap();
         missing = expected.lines().map(str::trim).find(|line| !text.contains(&format!("\nmalachi_{line}\n")));

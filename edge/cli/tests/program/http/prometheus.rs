@@ -51,7 +51,8 @@ impl Prometheus {
                 "static_configs": [{ "targets": [format!("127.0.0.1:{}", fixture.http_port)] }],
             }],
         });
-        let (dir, mut api) = (fixture.dir.path(), Http::dashboard(fixture));
+        let dir = fixture.dir.path();
+        let mut api = Http::dashboard(fixture);
         [api.port] = ports::allocate();
         write(&dir.join("prometheus.yml"), &config.to_string());
         let process = Command::new("prometheus")
@@ -114,7 +115,9 @@ fn misuse_kafka(port: u16) {
 
 #[test]
 fn every_alert_has_a_runbook_entry_and_a_test() {
-    let (alerts, tests, runbook) = (read(ALERTS), read(ALERT_TESTS), read("docs/operators/alerts.md"));
+    let alerts = read(ALERTS);
+    let tests = read(ALERT_TESTS);
+    let runbook = read("docs/operators/alerts.md");
     let names: Vec<_> = alerts.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
     assert_eq!(names, runbook.lines().filter_map(|line| line.strip_prefix("### ")).collect::<Vec<_>>());
     for name in names {
@@ -165,7 +168,8 @@ fn every_panel_and_alert_finds_its_series_in_a_real_scrape() {
         assert!(has_data, "no data for {query} with {labels:?}: {}", prometheus.data("/api/v1/targets"));
     }
 
-    let (rules, reference) = (prometheus.data("/api/v1/rules"), read("docs/reference/metrics.md"));
+    let rules = prometheus.data("/api/v1/rules");
+    let reference = read("docs/reference/metrics.md");
     let rules: Vec<_> = items(&rules["groups"]).flat_map(|group| items(&group["rules"])).collect();
     assert!(rules.len() > 20);
     for selector in rules.iter().flat_map(|rule| selectors(rule["query"].as_str().unwrap())) {

@@ -21,7 +21,8 @@ fn history(rig: &Rig) -> Vec<String> {
 #[test]
 fn acknowledged_id_names_its_record_in_every_read() {
     let rig = Rig::start(Fixture::new());
-    let (api, ids) = (&rig.admin, history(&rig));
+    let api = &rig.admin;
+    let ids = history(&rig);
     for order in ORDERS {
         let pages = read(api, &format!("order={order}&limit=7"));
         assert_eq!(records(&pages).count(), 60);
@@ -53,7 +54,8 @@ fn acknowledged_id_names_its_record_in_every_read() {
 #[test]
 fn commit_after_each_record_leaves_exactly_the_others() {
     let rig = Rig::start(Fixture::new());
-    let (api, ids) = (&rig.admin, history(&rig));
+    let api = &rig.admin;
+    let ids = history(&rig);
     let commit = |id: &Value, cursor: &Value| {
         api.post(&format!("{RECORDS}/commit"), json!({ "group": "g", "id": id, "cursor": cursor }))
     };

@@ -322,7 +322,8 @@ fn cursors_groups_and_backups_outlast_their_removed_ranges() {
     assert!(broker.stop().success());
     let fixture =
         fixture.with("MALACHI_RETENTION_MAX_BYTES", "0").with("MALACHI_RETENTION_INTERVAL_MS", "100");
-    let (mut broker, admin) = (fixture.start(), admin.login("admin", "admin123"));
+    let mut broker = fixture.start();
+    let admin = admin.login("admin", "admin123");
     broker.allow_log("retention");
     wait_for("the removal", || json(&fixture, "topic describe t")["ranges"] == 2);
     produce(&admin, 10..30).ok();
@@ -380,8 +381,10 @@ fn next_records(events: &mut impl Iterator<Item = Event>) -> (Vec<usize>, String
 
 #[test]
 fn tail_resumes_and_ends_with_the_acl_the_session_or_the_topic() {
-    let (rig, path) = (Rig::start(Fixture::new()), format!("{RECORDS}/tail"));
-    let (acls, grant) = ("/api/v1/users/rita/acls", json!({ "operation": "consume", "pattern": "t" }));
+    let rig = Rig::start(Fixture::new());
+    let path = format!("{RECORDS}/tail");
+    let acls = "/api/v1/users/rita/acls";
+    let grant = json!({ "operation": "consume", "pattern": "t" });
     let reader = rig.admin.new_user("rita", &[], None);
     rig.admin.post(acls, grant.clone()).ok();
     produce(&rig.admin, 0..1).ok();
@@ -421,7 +424,8 @@ fn any_node_serves_any_page_and_checks_any_commit() {
     let mut brokers = node::start_cluster(&nodes);
     // A starved machine may cause elections and failovers, which this test must survive.
     brokers.iter_mut().flatten().for_each(|broker| broker.allow_log(" WARN "));
-    let (apis, runtime) = (apis.map(|api| api.login("admin", "admin123")), node::runtime());
+    let apis = apis.map(|api| api.login("admin", "admin123"));
+    let runtime = node::runtime();
     node::create_topic(&nodes[0], "t", &runtime);
     let mut attempts = 0;
     for (index, api) in apis.iter().enumerate() {

@@ -15,7 +15,9 @@ const COUNT: usize = 120;
 
 /// Every record, and the offsets that some searches by time find.
 fn through_kafka(port: u16) -> (Vec<kafka::client::FetchedRecord>, [i64; 3]) {
-    let (mut client, name, mut all) = (kafka_port::connect(port), TopicName("t".into()), Vec::new());
+    let mut client = kafka_port::connect(port);
+    let name = TopicName("t".into());
+    let mut all = Vec::new();
     let mut offset = 0;
     wait_for("all records", || {
         let partition = FetchPartition::default().with_fetch_offset(offset).with_partition_max_bytes(1 << 20);
@@ -55,7 +57,8 @@ fn readers_get_the_same_from_either_tier_and_an_outage_is_named() {
         .with("MALACHI_TIER_PRODUCER_STATE_AGE_MS", "0");
     let (fixture, port) = kafka_port::with_kafka(fixture);
     let (fixture, api) = with_console(fixture);
-    let (mut broker, api) = (fixture.start(), api.login("admin", "admin123"));
+    let mut broker = fixture.start();
+    let api = api.login("admin", "admin123");
     ["object store", "backup failed"].into_iter().for_each(|line| broker.allow_log(line));
     ok(&fixture, "topic create t --local-max-age 1ms");
     let ids =

@@ -9,7 +9,8 @@ use crate::process::{Fixture, wait_for};
 
 /// Reads a list in pages of `limit`. `path` ends with `?` or `&`.
 pub(super) fn all(api: &Http, path: &str, limit: usize) -> Vec<Value> {
-    let (mut items, mut after) = (Vec::new(), String::new());
+    let mut items = Vec::new();
+    let mut after = String::new();
     loop {
         let page = api.get(&format!("/api/v1{path}limit={limit}&after={after}")).ok();
         assert!(page["items"].as_array().unwrap().len() <= limit, "{page}");

@@ -38,7 +38,8 @@ fn stable_offset(port: u16) -> i64 {
 fn undelete_needs_force_once_a_kafka_group_found_no_offsets() {
     let (fixture, anonymous) = with_console(Fixture::new());
     let (fixture, port) = with_kafka(fixture);
-    let (mut broker, warning) = (fixture.start(), r#"before an undelete group="g" topic="t""#);
+    let mut broker = fixture.start();
+    let warning = r#"before an undelete group="g" topic="t""#;
     broker.allow_log(warning);
     let admin = anonymous.login("admin", "admin123");
     ok(&fixture, "topic create t --partitions 1");

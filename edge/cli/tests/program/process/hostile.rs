@@ -50,7 +50,8 @@ pub(crate) fn create_nobody(admin: &mut RawClient) {
 /// Creates the topic `backlog` with `count` records of 1 MB, and returns the cursor after each.
 pub(crate) fn create_backlog(admin: &mut RawClient, count: usize) -> Vec<Bytes> {
     admin.must(&create("backlog"));
-    let (request, mut cursors) = (produce("backlog", &[&"x".repeat(1_000_000)]), Vec::new());
+    let request = produce("backlog", &[&"x".repeat(1_000_000)]);
+    let mut cursors = Vec::new();
     for _ in 0..count {
         admin.must(&request);
         cursors.push(admin.read_page("backlog", cursors.last().cloned(), 1).next_cursor);

@@ -282,7 +282,8 @@ impl Drop for Broker {
             // Omit the audit lines, since every status poll logs a login.
             let lines: Vec<&str> = output.lines().filter(|line| !line.contains(" audit: ")).collect();
             let from = lines.len().saturating_sub(SHOWN_LINES);
-            let (log, last) = (self.log.display(), lines[from..].join("\n"));
+            let log = self.log.display();
+            let last = lines[from..].join("\n");
             drop(writeln!(std::io::stderr(), "last lines of {log}:\n{last}"));
             return;
         }

@@ -97,12 +97,14 @@ pub(crate) fn fetch(topic: &str, wait_ms: u32) -> Request {
 }
 
 pub(crate) fn subscribe(topic: &str, group: &str, window: u32) -> Request {
-    let (topic, group) = (text(topic), text(group));
+    let topic = text(topic);
+    let group = text(group);
     Request::Subscribe(Subscribe { topic, group, member: None, window, max: 0, process: None })
 }
 
 pub(crate) fn stream_ack(topic: &str, group: &str, cursor: Option<Bytes>, count: u32) -> Request {
-    let (topic, group) = (text(topic), text(group));
+    let topic = text(topic);
+    let group = text(group);
     Request::StreamAck(StreamAck { topic, group, member: None, cursor, count })
 }
 

@@ -73,7 +73,8 @@ fn new_user_has_exactly_the_granted_access() {
 
 #[test]
 fn revocation_ends_idle_streams_long_polls_and_membership_on_every_node() {
-    let (nodes, runtime) = (three_nodes(), runtime());
+    let nodes = three_nodes();
+    let runtime = runtime();
     let _brokers = start_cluster(&nodes);
     create_topic(&nodes[0], "t", &runtime);
     let mut consumers = Vec::new();
@@ -124,7 +125,8 @@ fn users_change_their_own_password_and_wrong_guesses_lock_them_out() {
     run(&fixture, ("app", "app123"), "user passwd app second").unwrap();
     api.login("app", "second").put("/api/v1/me/password", change("second", "app123")).ok();
 
-    let (http, mut raw) = (api.login("app", "app123"), RawClient::logged_in(&fixture, "app"));
+    let http = api.login("app", "app123");
+    let mut raw = RawClient::logged_in(&fixture, "app");
     raw.request(2, &Request::ChangeOwnPassword { current_password: text("guess"), new_password: text("x") });
     raw.expect_error(2, Reason::InvalidCredentials);
     raw.expect_closed();

@@ -59,7 +59,8 @@ fn pushes_that_are_never_read_stay_within_the_limit() {
     let fixture = limited();
     let (broker, mut admin) = start(&fixture);
     let mut stalled = RawClient::logged_in(&fixture, "consumer");
-    let (topic, group) = (text("backlog"), text("g"));
+    let topic = text("backlog");
+    let group = text("g");
     let open =
         Request::OpenStream(Subscribe { topic, group, member: None, window: 1000, max: 0, process: None });
     for id in 1..=200 {
@@ -144,14 +145,16 @@ fn quotas_delay_every_way_to_produce_and_consume() {
     );
     let (_broker, mut admin) = start(&fixture);
     let value = "x".repeat(50_000);
-    let (request, path) = (produce("t", &[&value]), "/api/v1/topics/t/records");
+    let request = produce("t", &[&value]);
+    let path = "/api/v1/topics/t/records";
     for request in [&create("t"), &request, &request] {
         admin.must(request);
     }
     let [(mut producer, http_producer), (mut consumer, http_consumer)] = ["producer", "consumer"]
         .map(|user| (RawClient::logged_in(&fixture, user), api.login(user, &format!("{user}123"))));
     // The sixth record starts after 2.5 s of quota, less the burst of 1 s. A slow machine only adds to that.
-    let (time_min, started_at) = (Duration::from_millis(1400), Instant::now());
+    let time_min = Duration::from_millis(1400);
+    let started_at = Instant::now();
     producer.send(&frame(1, &request).repeat(4));
     (0..4).for_each(|_| assert!(producer.reply().ok));
     (0..2).for_each(|_| drop(http_producer.post(path, json!({ "records": [{ "value": value }] })).ok()));
@@ -177,7 +180,8 @@ fn a_flood_of_denied_produces_is_slowed_down_across_connections_and_not_validate
     let _broker = fixture.start();
     drop(RawClient::logged_in(&fixture, "consumer"));
     let malformed = wire::request::Produce { topic: text("t"), records: vec![0; 8 << 20].into(), count: 1 };
-    let (request, started) = (Request::Produce(malformed), Instant::now());
+    let request = Request::Produce(malformed);
+    let started = Instant::now();
     for id in 1..=17 {
         let mut client = RawClient::logged_in(&fixture, "consumer");
         client.request(id, &request);

@@ -95,7 +95,8 @@ fn audit_file(fixture: &Fixture) -> String {
 
 #[test]
 fn two_hundred_consumers_from_one_address_return_after_a_restart_for_one_hash() {
-    let (fixture, runtime) = (production(), runtime());
+    let fixture = production();
+    let runtime = runtime();
     let mut broker = fixture.start();
     broker.allow_log("configuration");
     let as_app = |request: &Request| {
@@ -137,7 +138,8 @@ fn new_users_get_in_during_a_flood_of_wrong_passwords() {
         let mut open = VecDeque::new();
         for host in (100..150).cycle().take_while(|_| !users.is_finished()) {
             let number = sent.fetch_add(1, Ordering::Relaxed);
-            let (user, password) = (["app", "admin", "nobody"][number % 3], format!("guess-{number}"));
+            let user = ["app", "admin", "nobody"][number % 3];
+            let password = format!("guess-{number}");
             open.push_front(match host % 2 {
                 0 => send_from(host, fixture.port, &frame(1, &auth(user, &password))),
                 _ => send_from(host, fixture.http_port, &http_login(user, &password)),
@@ -182,7 +184,8 @@ fn the_cli_waits_out_the_limit() {
 
 #[test]
 fn the_client_reconnects_with_its_session_while_its_address_is_limited() {
-    let (fixture, runtime) = (limited("1").with("MALACHI_TCP_RECV_TIMEOUT", "1500"), runtime());
+    let fixture = limited("1").with("MALACHI_TCP_RECV_TIMEOUT", "1500");
+    let runtime = runtime();
     let _broker = fixture.start();
     let client = runtime.block_on(Client::connect(&fixture.address(), "admin", "admin123")).unwrap();
     log_in(1, fixture.port, &auth("admin", "wrong")).unwrap_err();
@@ -296,7 +299,8 @@ fn haproxy_names_the_client() {
     let fixture = behind_balancer();
     let mut broker = fixture.start();
     broker.allow_log("account locked");
-    let ([port, http_port], config) = (ports::allocate(), fixture.dir.path().join("haproxy.cfg"));
+    let [port, http_port] = ports::allocate();
+    let config = fixture.dir.path().join("haproxy.cfg");
     let listen = |from, to, option| {
         format!(
             "listen p{from}\n bind 127.0.0.1:{from}\n server n 127.0.0.1:{to} source 127.0.0.9 {option}\n"

@@ -80,7 +80,8 @@ fn permission_for_one_topic_does_not_get_the_records_for_another_parsed() {
     admin.must(&create("other"));
     let acl = |topic| Acl { username: text("nobody"), operation: text("produce"), pattern: text(topic) };
     admin.must(&Request::GrantAcl(acl("own")));
-    let (mut client, http) = (RawClient::logged_in(&fixture, "nobody"), api.login("nobody", "nobody123"));
+    let mut client = RawClient::logged_in(&fixture, "nobody");
+    let http = api.login("nobody", "nobody123");
     let value = "x".repeat(10_000);
     // Only parsing can find these malformed.
     let expect = |client: &mut RawClient, reason, status| {

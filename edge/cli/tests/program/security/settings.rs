@@ -19,7 +19,8 @@ fn server_check_and_show_report_the_same_problems() {
         .with("MALACHI_LOCKOUT_DURATION_MS", "5M")
         .with("MALACHI_METRICS_TOKEN", "s3cret");
     let output = fixture.command(&["server"]).output().unwrap();
-    let (code, text) = (output.status.code(), String::from_utf8(output.stderr).unwrap());
+    let code = output.status.code();
+    let text = String::from_utf8(output.stderr).unwrap();
     assert_eq!((code, text.matches("from the environment").count()), (Some(1), 4), "{text}");
     assert!(!text.contains("s3cret") && !fixture.log_dir().exists(), "{text}");
     let [check, show] =
@@ -74,7 +75,8 @@ fn node_with_another_cluster_name_neither_forms_nor_joins_a_cluster() {
         [("a", "blue"), ("b", "green"), ("c", "green")].map(|(node, name)| named(Node::new(node), name));
     let seeds = format!("{},{}", nodes[0].seed_entry(), nodes[1].seed_entry());
     let [a, b, c] = nodes.map(|node| node.with_seeds(&seeds));
-    let (first, second) = (spawn(&a), spawn(&b));
+    let first = spawn(&a);
+    let second = spawn(&b);
     first.wait_for_output(IGNORED);
     second.wait_for_output(IGNORED);
     assert!(second.stop().success());

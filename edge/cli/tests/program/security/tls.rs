@@ -35,7 +35,8 @@ fn apply(fixture: &mut Fixture, printed: &str) {
 /// A node without a cluster secret that presents the certificate `name` of `dir`.
 fn node(name: &'static str, dir: &Path) -> Node {
     let mut node = Node::new(name);
-    let (options, dir) = (node.fixture.dir.path().join("options"), dir.display());
+    let options = node.fixture.dir.path().join("options");
+    let dir = dir.display();
     write(&options, &format!("cert={dir}/{name}.pem\nkey={dir}/{name}-key.pem\nca={dir}/ca.pem\n"));
     node.fixture.env.retain(|(name, _)| name != "MALACHI_CLUSTER_SECRET");
     Node { fixture: node.fixture.with("MALACHI_DIST_TLS_OPTFILE", options.to_str().unwrap()), ..node }
@@ -125,7 +126,8 @@ fn dialer_uses_a_new_ca_and_gossip_stays_inside_tls() {
     let decoy = UdpSocket::bind(("127.0.0.1", decoy_port)).unwrap();
     let a = node("a", &new);
     let b = node("b", &live).with_seeds(&format!("{},z@127.0.0.1:{decoy_port}", a.seed_entry()));
-    let (mut first, second) = (a.start(), b.spawn());
+    let mut first = a.start();
+    let second = b.spawn();
     first.allow_log("peer connection refused");
     first.wait_for_output("peer connection refused");
     swap(&live, &new);
@@ -148,7 +150,8 @@ fn client_certificate_is_not_accepted_as_a_node() {
     }
     let a = node("a", dir.path());
     let mallory = node("mallory", dir.path()).with_seeds(&a.seed_entry());
-    let (mut member, mut intruder) = (a.start(), mallory.spawn());
+    let mut member = a.start();
+    let mut intruder = mallory.spawn();
     member.allow_log("peer connection refused");
     intruder.allow_log("both serverAuth and clientAuth");
     member.wait_for_output("extended key usage for server authentication");

@@ -70,10 +70,12 @@ impl Inbox {
 
     /// How long the application has had records, received or buffered, without making progress.
     pub(crate) fn held_for(&mut self, now: Instant) -> Duration {
-        let (pace, activity) = (&mut self.pace, self.config.activity.load(Ordering::Relaxed));
+        let pace = &mut self.pace;
+        let activity = self.config.activity.load(Ordering::Relaxed);
         let timeout = Duration::from_millis(self.config.process.processing_timeout_ms.into());
         if std::mem::replace(&mut pace.activity, activity) != activity {
-            let (returned, unfinished) = (self.commits.last_returned(), self.commits.unfinished());
+            let returned = self.commits.last_returned();
+            let unfinished = self.commits.unfinished();
             pace.held_since = None;
             let finished = pace.full_batch.take_if(|(last, _)| *last <= returned - unfinished);
             if finished.is_some_and(|(_, since)| now.since(since) < timeout / 4) {

@@ -63,7 +63,8 @@ impl Checkpoint {
         let cursor = if self.done == *count {
             cursor.clone()
         } else {
-            let (mut unfinished, mut done) = (runs.clone(), self.done);
+            let mut unfinished = runs.clone();
+            let mut done = self.done;
             unfinished.iter_mut().for_each(|run| done -= run.split_to(done).count);
             rewind(cursor, &unfinished).filter(|_| !runs.is_empty()).unwrap_or_else(|| previous.clone())
         };

@@ -305,7 +305,8 @@ impl Inbox {
         if old.as_ref().is_none_or(|old| old.ranges != new.ranges) {
             self.report(Event::Assigned { ranges: new.ranges.clone() });
         }
-        let (members, ranges) = (new.members, new.topic_ranges);
+        let members = new.members;
+        let ranges = new.topic_ranges;
         if members > ranges && old.is_none_or(|old| (old.members, old.topic_ranges) != (members, ranges)) {
             self.report(Event::MoreMembersThanRanges { members, ranges });
         }

@@ -172,7 +172,8 @@ impl Input {
         layout: &Layout,
         share: usize,
     ) -> Result<(), Error> {
-        let (range, end) = (&layout.ranges[&self.range], self.unread.end);
+        let range = &layout.ranges[&self.range];
+        let end = self.unread.end;
         let mut start = Offset(end.0.saturating_sub(self.fetch_records.into())).max(self.unread.start);
         match range.holes.iter().rfind(|hole| hole.start < end) {
             Some(hole) if hole.end >= end => {

@@ -158,7 +158,9 @@ impl Source {
 
     /// Waits up to `wait` for the records after `cursor`.
     pub(super) async fn poll(&mut self, cursor: Bytes, wait: Duration) -> Result<Fetched, Error> {
-        let (topic, max, wait_ms) = (self.topic.clone(), limits::FETCH_RECORDS_MAX, wait.as_millis() as u32);
+        let topic = self.topic.clone();
+        let max = limits::FETCH_RECORDS_MAX;
+        let wait_ms = wait.as_millis() as u32;
         let request = match self.follows_slot {
             true => Request::FetchSpan(FetchSpan { topic, cursor, until: None, max, wait_ms }),
             false => Request::FetchCompressed(Fetch {
@@ -204,7 +206,8 @@ impl Source {
         let appends: Vec<_> = page.batches.iter().map(|batch| (batch.append_time, batch.count)).collect();
         let page = batch_codec::decompress(page, self.client.options().frame_bytes_max)?;
         let period = self.selection.since_ms.unwrap_or(0)..self.selection.until_ms.unwrap_or(u64::MAX);
-        let (mut runs, mut index) = (VecDeque::new(), 0);
+        let mut runs = VecDeque::new();
+        let mut index = 0;
         let mut places = VecDeque::from(page.runs.clone());
         for ((append_time, count), records) in appends.into_iter().zip(&page.records) {
             let stored = places.front_mut().map(|run| run.split_to(count)).filter(|run| run.count == count);

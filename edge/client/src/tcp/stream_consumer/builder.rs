@@ -56,7 +56,8 @@ impl Client {
     /// `topics` is one name, or names and patterns separated by commas: `orders,logs.*`. A pattern is a prefix
     /// followed by `*`, and also matches the topics that are created later.
     pub fn stream_consumer(&self, topics: &str) -> StreamConsumerBuilder {
-        let (client, config) = (self.clone().without_retries(), Config::new(topics));
+        let client = self.clone().without_retries();
+        let config = Config::new(topics);
         StreamConsumerBuilder {
             client,
             start: Start::Beginning,
@@ -199,8 +200,8 @@ impl StreamConsumerBuilder {
         };
         let mut listings = None;
         if topics.has_patterns() && self.config.follow {
-            let ((sender, receiver), outage) =
-                (mpsc::channel(1), Outage::new(reconnect_timeout, options.seed));
+            let (sender, receiver) = mpsc::channel(1);
+            let outage = Outage::new(reconnect_timeout, options.seed);
             let watcher = spawner.until_closed(&self.config.topic, |shared| {
                 topics.clone().watch(options, outage, sender, shared)
             });
@@ -211,7 +212,8 @@ impl StreamConsumerBuilder {
             listings = Some(receiver);
         }
         let last = readers.len().checked_sub(1).ok_or(Error::Refused(Reason::NoSuchTopic))?;
-        let (latest, remaining) = ((last, self.config.topic.into()), self.config.limit);
+        let latest = (last, self.config.topic.into());
+        let remaining = self.config.limit;
         Ok(StreamConsumer { topics, spawner, readers, listings, latest, remaining, denied: BTreeSet::new() })
     }
 
@@ -269,7 +271,8 @@ impl StreamConsumerBuilder {
         &self,
         attempt: impl Fn() -> F,
     ) -> Result<T, Error> {
-        let (options, clock) = (self.client.options(), Clock::start());
+        let options = self.client.options();
+        let clock = Clock::start();
         let mut outage =
             Outage::new(self.reconnect_timeout.unwrap_or(options.reconnect_timeout), options.seed);
         loop {
@@ -320,7 +323,9 @@ impl StreamConsumerBuilder {
     }
 
     async fn create_group_if_new(&self, topic: &str, group: &Bytes, cursor: Bytes) -> Result<(), Error> {
-        let (topic, group, cursor) = (string(topic.as_bytes()), Some(group.clone()), Some(cursor));
+        let topic = string(topic.as_bytes());
+        let group = Some(group.clone());
+        let cursor = Some(cursor);
         let create = ResetGroup { topic, group, cursor, source_group: None, force: false, dry_run: false };
         match self.client.call(Request::CreateGroup(create)).await {
             Ok(_) | Err(Error::Refused(Reason::AlreadyExists)) => Ok(()),

@@ -29,7 +29,8 @@ pub(super) async fn run(
     shared: Arc<Shared>,
     closed: oneshot::Receiver<()>,
 ) -> Result<(), Error> {
-    let (brokers, frame_bytes_max) = (Brokers::new(Options::clone(&options)), options.frame_bytes_max);
+    let brokers = Brokers::new(Options::clone(&options));
+    let frame_bytes_max = options.frame_bytes_max;
     let mut task = Task { member, shared, brokers, frame_bytes_max, clock: Clock::start() };
     let mut joined = None;
     tokio::select! {

@@ -12,7 +12,8 @@ use crate::tcp::clock::Clock;
 use crate::{Client, Error, Options};
 
 pub(super) async fn run(mut poller: Poller, options: Arc<Options>, shared: Arc<Shared>) -> Result<(), Error> {
-    let (clock, mut client) = (Clock::start(), None);
+    let clock = Clock::start();
+    let mut client = None;
     loop {
         let next = poller.next_fetch(&shared.inbox());
         let Some(request) = next else {

@@ -80,7 +80,9 @@ impl Topics {
         listings: mpsc::Sender<Listing>,
         shared: Arc<Shared>,
     ) -> Result<(), Error> {
-        let (clock, mut client, mut delay) = (Clock::start(), None, options.discovery_interval);
+        let clock = Clock::start();
+        let mut client = None;
+        let mut delay = options.discovery_interval;
         while let Ok(permit) = listings.reserve().await {
             tokio::time::sleep(delay).await;
             delay = match self.list(&mut client, &options).await {

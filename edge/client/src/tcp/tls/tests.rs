@@ -47,7 +47,8 @@ fn pki(require_client_cert: bool) -> Pki {
         let params = CertificateParams::new(vec![name.to_owned()]).unwrap();
         (params.signed_by(&key, &issuer).unwrap(), key)
     };
-    let ((server, server_key), (client, client_key)) = (signed("localhost"), signed("client"));
+    let (server, server_key) = signed("localhost");
+    let (client, client_key) = signed("client");
     std::fs::write(dir.path().join("ca.pem"), ca.pem()).unwrap();
     std::fs::write(dir.path().join("client.pem"), client.pem()).unwrap();
     std::fs::write(dir.path().join("client.key"), client_key.serialize_pem()).unwrap();
@@ -95,7 +96,8 @@ async fn open(port: u16, files: &TlsFiles) -> Result<Transport, Error> {
 /// Sends `bytes` bytes and checks that they are echoed.
 async fn assert_echoes(transport: &mut Transport, bytes: usize) {
     let sent: Vec<u8> = (0..bytes).map(|n| n as u8).collect();
-    let (mut outgoing, mut incoming) = (BytesMut::from(&sent[..]), BytesMut::new());
+    let mut outgoing = BytesMut::from(&sent[..]);
+    let mut incoming = BytesMut::new();
     let work = async {
         while incoming.len() < bytes {
             assert_ne!(transport.transfer(&mut outgoing, &mut incoming).await.unwrap(), Some(0));
@@ -132,7 +134,8 @@ async fn buffered_tls_data_is_flushed() {
         stream.flush().await.unwrap();
     });
     let mut transport = open(port, &pki.files()).await.unwrap();
-    let (mut outgoing, mut incoming) = (BytesMut::new(), BytesMut::new());
+    let mut outgoing = BytesMut::new();
+    let mut incoming = BytesMut::new();
     let mut written = 0;
     // Fill both the socket buffer and the TLS buffer.
     loop {
@@ -157,7 +160,8 @@ async fn buffered_tls_data_is_flushed() {
 
 #[tokio::test]
 async fn unknown_ca_is_rejected_unless_insecure() {
-    let (pki, other) = (pki(false), self::pki(false));
+    let pki = pki(false);
+    let other = self::pki(false);
     let error = open(echo(&pki).await, &other.files()).await.unwrap_err();
     assert!(matches!(error, Error::Tls(_)) && error.effect() == Effect::None, "{error}");
     let insecure = TlsFiles { insecure: true, ..TlsFiles::default() };
@@ -213,7 +217,8 @@ fn config_error_names_the_file() {
     let pki = pki(false);
     let empty = pki.file("empty.pem");
     std::fs::write(&empty, "nothing").unwrap();
-    let (missing, client) = (pki.file("missing.pem"), pki.file("client.pem"));
+    let missing = pki.file("missing.pem");
+    let client = pki.file("client.pem");
     for (files, path) in [
         (TlsFiles { ca_file: Some(missing.clone()), ..TlsFiles::default() }, &missing),
         (TlsFiles { ca_file: Some(empty.clone()), ..TlsFiles::default() }, &empty),
@@ -227,7 +232,8 @@ fn config_error_names_the_file() {
 
 #[tokio::test]
 async fn each_connection_uses_the_current_files_or_says_why_not() {
-    let (old, new) = (pki(true), pki(true));
+    let old = pki(true);
+    let new = pki(true);
     let shared = options(0, &old.files_with_identity());
     let to =
         async |pki: &Pki| Options { address: format!("localhost:{}", echo(pki).await), ..shared.clone() };

@@ -107,7 +107,8 @@ fn execute(request: Request, state: &mut State) -> Result<Payload, Reason> {
             let find = |range| {
                 all.iter().find(|candidate| candidate.range == range).cloned().ok_or(Reason::NoSuchRange)
             };
-            let (first, second) = (find(a)?, find(b)?);
+            let first = find(a)?;
+            let second = find(b)?;
             if first.key_end != second.key_start {
                 return Err(Reason::NotBuddies);
             }
@@ -150,7 +151,9 @@ fn execute(request: Request, state: &mut State) -> Result<Payload, Reason> {
                 |range| RangeLag { range, records, exact: true, oldest_ms: age, retention_headroom_ms: None };
             // Two ranges, one per page.
             let ranges = vec![range_lag(from_range)];
-            let (commit_rate, retention_headroom_ms, more) = (Some(2500), Some(60_000), from_range == 0);
+            let commit_rate = Some(2500);
+            let retention_headroom_ms = Some(60_000);
+            let more = from_range == 0;
             Ok(Payload::GroupLag(GroupLag {
                 records,
                 exact: true,

@@ -108,7 +108,8 @@ impl FakeBroker {
         let shared = Arc::clone(&state);
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let (state, script) = (Arc::clone(&shared), Arc::clone(&script));
+                let state = Arc::clone(&shared);
+                let script = Arc::clone(&script);
                 thread::spawn(move || Connection { stream, buffer: BytesMut::new() }.serve(&state, &script));
             }
         });
@@ -240,7 +241,8 @@ impl Connection {
 
     fn send_hello(&mut self, id: u32, features: u64, state: &Mutex<State>) -> Option<()> {
         let mut state = state.lock().ok().filter(|state| !state.is_down)?;
-        let (missing, refusal) = (state.missing_features, state.hello_refusal);
+        let missing = state.missing_features;
+        let refusal = state.hello_refusal;
         state.hellos += 1;
         let hello = Hello {
             server: "fake/1".into(),
@@ -283,8 +285,8 @@ fn handle(request: Request, state: &mut State) -> Response {
             Response::Ok(Payload::Routes(state.routes.clone().unwrap_or(one_range)))
         }
         Request::ProduceIdempotent(idempotent) => {
-            let (key, batch) =
-                ((idempotent.sequence.producer.0, idempotent.sequence.first), idempotent.batch);
+            let key = (idempotent.sequence.producer.0, idempotent.sequence.first);
+            let batch = idempotent.batch;
             if let Some(count) = state.stored.get(&key) {
                 return Response::Ok(Payload::Stored(*count));
             }

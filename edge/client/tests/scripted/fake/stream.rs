@@ -24,7 +24,8 @@ impl Connection {
         self.respond(id, &Response::Ok(Payload::CompressedBatches(BatchPage::default())))?;
         let key = (subscribe.topic.clone()?, subscribe.group.clone()?);
         let mut offset = *state.lock().ok()?.positions.get(&key).unwrap_or(&0);
-        let (mut credit, mut was_at_end) = (subscribe.window_effective() as usize, false);
+        let mut credit = subscribe.window_effective() as usize;
+        let mut was_at_end = false;
         loop {
             let max = credit.min(subscribe.max_effective() as usize);
             let page = state.lock().ok()?.topics.get(&key.0).map(|all| {

@@ -94,7 +94,8 @@ impl<'a> Frontier<'a> {
     }
 
     fn put_all(&mut self, mut inputs: impl Iterator<Item = Input>) {
-        let (layout, mut walk) = (self.layout, Walk::default());
+        let layout = self.layout;
+        let mut walk = Walk::default();
         let pop = if self.is_newest_first { Walk::pop_newest } else { Walk::pop_oldest };
         let untimed = |position| Input::from(Progress { position, time: None });
         while let Some(mut input) = inputs.next().or_else(|| pop(&mut walk).map(untimed)) {
@@ -223,13 +224,15 @@ mod tests {
             range(2..4, &[0], &[3], 0, vec![]),
             range(0..4, &[1, 2], &[], 1, vec![]),
         ];
-        let (keyspace, ranges) = (Keyspace::from_bits(2).unwrap(), (0..).map(RangeSeq).zip(ranges).collect());
+        let keyspace = Keyspace::from_bits(2).unwrap();
+        let ranges = (0..).map(RangeSeq).zip(ranges).collect();
         Layout { topic: TopicId(1), keyspace, hash: KeyHash::Xxh32, ranges, has_unrouted_keys: false }
     }
 
     /// The windows of a complete read that passes through its token after each one.
     fn windows(is_newest_first: bool, keys: Range<u64>) -> Vec<(u64, Range<u64>)> {
-        let (layout, span) = (layout(), KeySpan::new(keys.start, keys.end).unwrap());
+        let layout = layout();
+        let span = KeySpan::new(keys.start, keys.end).unwrap();
         let (range, next) = if is_newest_first { (RangeSeq(3), Offset(1)) } else { (RangeSeq(0), Offset(0)) };
         let mut start = vec![Progress { position: SpanPosition { range, span, next }, time: None }];
         let mut windows = Vec::new();

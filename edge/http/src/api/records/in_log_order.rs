@@ -24,7 +24,8 @@ pub(super) async fn read(
     Start { mut cursor, group, span }: Start,
     mut page: PageBuilder<'_>,
 ) -> Result<RecordPage, ApiError> {
-    let (mut max, mut more) = (page.fetch_size(), true);
+    let mut max = page.fetch_size();
+    let mut more = true;
     while more && page.room() > 0 && page.has_budget() {
         let wait_ms = page.wait_ms();
         let scan = topic.scan(cursor.clone(), max, Scan { span, until: None });

@@ -27,7 +27,8 @@ pub(super) async fn read(
     mut frontier: Frontier<'_>,
     mut page: PageBuilder<'_>,
 ) -> Result<RecordPage, ApiError> {
-    let (mut buffered_bytes, mut must_stop) = (0, false);
+    let mut buffered_bytes = 0;
+    let mut must_stop = false;
     while !must_stop
         && page.room() > 0
         && let Some(mut input) = frontier.take_next()
@@ -64,7 +65,8 @@ async fn refill(
     input: &mut Input,
     page: &mut PageBuilder<'_>,
 ) -> Result<(), ApiError> {
-    let (position, is_newest_first) = (input.progress.position, frontier.is_newest_first);
+    let position = input.progress.position;
+    let is_newest_first = frontier.is_newest_first;
     let count = input.fetch_size.min(page.fetch_size()).saturating_add(input.empty_offsets);
     let (window, fetched) = fetch_window(topic, frontier, position, count).await?;
     let records = Stored::decode_all(&fetched)?;

@@ -197,7 +197,8 @@ async fn commit_cursor(
     if body.group.is_empty() {
         return Err(Reason::InvalidGroup.into());
     }
-    let (name, group) = (Bytes::from(topic.clone()), Bytes::from(body.group));
+    let name = Bytes::from(topic.clone());
+    let group = Bytes::from(body.group);
     let cursor = match (body.id, body.cursor) {
         (None, None) => return Err(ApiError::invalid("give a cursor or an id")),
         (None, Some(cursor)) => Some(cursor.into()),

@@ -88,7 +88,8 @@ impl Stored {
     }
 
     pub(super) fn to_json(&self) -> JsonRecord {
-        let (append_time, range) = (Some(self.append_time), Some(self.id.range.0));
+        let append_time = Some(self.append_time);
+        let range = Some(self.id.range.0);
         JsonRecord { id: Some(self.id.to_string()), append_time, range, ..JsonRecord::from(&self.record) }
     }
 
@@ -152,7 +153,8 @@ pub(super) struct PageBuilder<'a> {
 impl<'a> PageBuilder<'a> {
     /// With a `wait` above zero, the read is a long poll, which ends at the first fetch that has a match.
     pub(super) fn new(filter: &'a Filter, limit: u32, wait: Duration) -> Self {
-        let (page, started) = (RecordPage::default(), Instant::now());
+        let page = RecordPage::default();
+        let started = Instant::now();
         Self { filter, page, limit, bytes: 0, started, wait, has_progress: false }
     }
 

@@ -91,8 +91,8 @@ impl TryFrom<RecordQuery> for Read {
 
     fn try_from(query: RecordQuery) -> Result<Self, ApiError> {
         let order = query.order.unwrap_or_default();
-        let (limit, wait_ms) =
-            (query.limit.unwrap_or(limits::FETCH_RECORDS_DEFAULT), query.wait_ms.unwrap_or(0));
+        let limit = query.limit.unwrap_or(limits::FETCH_RECORDS_DEFAULT);
+        let wait_ms = query.wait_ms.unwrap_or(0);
         let key = views::record::decode_field("key", query.key, query.key_base64)
             .map_err(|error| ApiError::invalid(error.to_string()))?;
         if !(1..=limits::FETCH_RECORDS_MAX).contains(&limit) {

@@ -91,7 +91,8 @@ pub(super) async fn tail_records(
         limit,
         ..RecordQuery::default()
     })?;
-    let (shared, user) = (caller.shared.clone(), caller.user.name.clone());
+    let shared = caller.shared.clone();
+    let user = caller.user.name.clone();
     let mut topic = Topic::open(caller, topic).await?;
     let start = read.start_in_log_order(&mut topic).await?;
     let _first_page = topic.reserve_page().await;

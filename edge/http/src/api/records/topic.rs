@@ -84,7 +84,8 @@ impl Topic {
 
     /// A fetch that has no group and does not wait.
     pub(super) fn scan(&self, cursor: Option<Bytes>, max: u32, scan: Scan) -> Fetch {
-        let (topic, format) = (self.name.clone(), FetchFormat::Compressed);
+        let topic = self.name.clone();
+        let format = FetchFormat::Compressed;
         Fetch {
             topic,
             cursor,

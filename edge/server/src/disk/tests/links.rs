@@ -31,7 +31,8 @@ fn store() -> Fixture {
         assert_eq!(fixture.run(vec![steps]), [DONE]);
     }
     for file in [A, B] {
-        let (from, to) = (layout::meta_tmp(segment(file)), layout::meta(segment(file)));
+        let from = layout::meta_tmp(segment(file));
+        let to = layout::meta(segment(file));
         fs::write(fixture.root.path().join(from.to_string()), "").unwrap();
         assert_eq!(fixture.run(vec![vec![Step::Rename { from, to }]]), [DONE]);
     }

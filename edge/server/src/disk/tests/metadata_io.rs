@@ -10,7 +10,8 @@ use super::{A, B, Options, RealDisk, path, write};
 #[test]
 fn appends_bypass_a_metadata_job_until_one_conflicts() {
     let root = tempfile::tempdir().expect("a temporary directory can be created");
-    let ((open_gate, gate), (done, completions)) = (mpsc::channel::<()>(), mpsc::channel());
+    let (open_gate, gate) = mpsc::channel::<()>();
+    let (done, completions) = mpsc::channel();
     let gate = Mutex::new(gate);
     let disk = RealDisk::open(root.path(), &Options::default(), move |completion: Completion| {
         if completion.job == JobId(1) {
@@ -19,7 +20,8 @@ fn appends_bypass_a_metadata_job_until_one_conflicts() {
         let _ = done.send(completion);
     });
     let disk = disk.expect("a temporary directory can be opened");
-    let (dir, other) = (path("d").name, FileId(3));
+    let dir = path("d").name;
+    let other = FileId(3);
     let jobs = [
         vec![Step::Create { file: A, path: path("a") }, Step::Create { file: other, path: path("other") }],
         vec![

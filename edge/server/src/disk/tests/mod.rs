@@ -216,7 +216,8 @@ fn parallel_fsyncs_report_per_file_results() {
     for (at, id) in ids.iter().enumerate() {
         if at % 7 == 3 { fixture.register(*id, device("/dev/null")) } else { fixture.create(*id) }
     }
-    let (sync_pool, shared) = (fixture.writer.sync_pool.clone(), fixture.writer.volume.shared.clone());
+    let sync_pool = fixture.writer.sync_pool.clone();
+    let shared = fixture.writer.volume.shared.clone();
     std::thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| sync_pool.run_helper(&mut Volume::new(shared.clone(), 0)));
@@ -337,7 +338,8 @@ fn conflicting_jobs_run_in_order() {
 #[test]
 fn truncations_share_fsyncs_and_stay_ordered_with_writes() {
     let mut fixture = Fixture::new();
-    let (a, b) = (FileId(1), FileId(2));
+    let a = FileId(1);
+    let b = FileId(2);
     fixture.create(a);
     fixture.create(b);
     let before = fixture.counters().syncs;
@@ -405,7 +407,8 @@ fn drop_completes_all_submitted_jobs() {
 
 #[test]
 fn externally_removed_directory_can_be_recreated() {
-    let (mut fixture, dir) = (Fixture::new(), path("d").name);
+    let mut fixture = Fixture::new();
+    let dir = path("d").name;
     for number in 1..3 {
         let inside = Path { dir: Some(dir.clone()), ..path("f") };
         let steps = vec![Step::CreateDir(dir.clone()), Step::Create { file: FileId(number), path: inside }];

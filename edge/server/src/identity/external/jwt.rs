@@ -139,7 +139,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_configured_key_and_algorithm_verify() {
-        let (key, other) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
+        let key = KeyPair::generate().unwrap();
+        let other = KeyPair::generate().unwrap();
         let good = token(json!({ "alg": "ES256" }), es256(&key));
         assert_eq!(verifier(&key).verify(good.as_bytes()).await, Ok(("alice".into(), LIFETIME_MAX)));
         let secret = hmac::Key::new(hmac::HMAC_SHA256, key.public_key_pem().as_bytes());

@@ -84,7 +84,8 @@ fn verifier(
     algorithms: Vec<Algorithm>,
 ) -> Result<TokenVerifier, Problem> {
     let required = |name| values.text(name).map(str::to_owned).ok_or((name, "is required".to_owned()));
-    let (issuer, audience) = (required("OIDC_ISSUER")?, required("OIDC_AUDIENCE")?);
+    let issuer = required("OIDC_ISSUER")?;
+    let audience = required("OIDC_AUDIENCE")?;
     let keys = match values.text("OIDC_PUBLIC_KEY_FILE") {
         Some(path) => {
             KeySource::File(key_file(path, &algorithms).map_err(|problem| ("OIDC_PUBLIC_KEY_FILE", problem))?)
@@ -158,7 +159,8 @@ mod tests {
     fn production_fetches_keys_only_over_tls_or_loopback() {
         let loopback = ["localhost:80", "127.0.0.1", "[::1]:80/"];
         for host in loopback.into_iter().chain(["idp.test/realm", "localhost@idp.test", "127.0.0.1.test"]) {
-            let (plain, tls) = (format!("http://{host}"), format!("https://{host}"));
+            let plain = format!("http://{host}");
+            let tls = format!("https://{host}");
             assert_eq!(is_safe_url(&plain, Environment::Production), loopback.contains(&host), "{host}");
             assert!(is_safe_url(&plain, Environment::Development), "{host}");
             assert!(is_safe_url(&tls, Environment::Production), "{host}");

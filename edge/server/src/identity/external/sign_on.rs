@@ -297,7 +297,8 @@ mod tests {
     #[tokio::test]
     async fn abandoned_exchange_counts_against_the_limit() {
         let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, window) = (silent.local_addr().unwrap(), Duration::from_secs(3600));
+        let address = silent.local_addr().unwrap();
+        let window = Duration::from_secs(3600);
         let tls =
             rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
                 .with_safe_default_protocol_versions()

@@ -39,7 +39,8 @@ pub(in crate::tcp) async fn run(
     shared: &Shared,
     mut stop: watch::Receiver<bool>,
 ) {
-    let (clock, _open) = (Clock::new(), shared.metrics.kafka.track_connection());
+    let clock = Clock::new();
+    let _open = shared.metrics.kafka.track_connection();
     let settings = Settings {
         node: shared.settings(),
         listener,
@@ -87,8 +88,10 @@ struct User {
 impl Driver<'_> {
     /// Returns `None` if the socket fails or the core has stopped.
     async fn serve(&mut self, stop: &mut watch::Receiver<bool>) -> Option<Close> {
-        let (clock, mut inbox_events) = (self.clock, Vec::new());
-        let (mut stopped, mut is_stopping) = (pin!(stopped(stop)), false);
+        let clock = self.clock;
+        let mut inbox_events = Vec::new();
+        let mut stopped = pin!(stopped(stop));
+        let mut is_stopping = false;
         let mut timer = pin!(sleep_until(Instant::now()));
         loop {
             let step = self.dispatch(false);
@@ -240,7 +243,8 @@ impl Driver<'_> {
     }
 
     fn report(&self, close: &Close) {
-        let (client, user) = (self.client, self.connection.user());
+        let client = self.client;
+        let user = self.connection.user();
         let cause = match close {
             Close::Finished => return,
             Close::Idle => "idle",

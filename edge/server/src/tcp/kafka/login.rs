@@ -59,7 +59,8 @@ impl<'a> Authenticator<'a> {
     }
 
     async fn check(&mut self, core: &mut CoreClient, credential: Credential) -> Result<Progress, LoginError> {
-        let (auth, client) = (&self.shared.auth, self.client);
+        let auth = &self.shared.auth;
+        let client = self.client;
         let limit = LoginLimit { limiter: auth.login_limiter.as_ref() };
         let lasting = |session| Verified { session, expires_at: None };
         let verified = match (credential, self.scram.take()) {

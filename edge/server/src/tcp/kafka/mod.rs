@@ -109,7 +109,9 @@ mod tests {
     async fn only_a_default_port_moves_when_it_is_taken() {
         let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let taken = other.local_addr().unwrap();
-        let (ip, number, advertised) = (Some(taken.ip()), taken.port(), taken.to_string());
+        let ip = Some(taken.ip());
+        let number = taken.port();
+        let advertised = taken.to_string();
         let mut port = Port { listener: Listener::Main, setting: "", number, advertised, may_move: false };
         assert!(bind(ip, &mut port).is_err());
         port.may_move = true;

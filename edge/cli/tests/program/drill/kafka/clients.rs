@@ -88,7 +88,9 @@ impl Workload {
         let commits: Vec<Ends> = self.members.iter_mut().map(Tool::progress).collect();
         (0..PARTITIONS).find_map(|partition| {
             let committed = commits.iter().map(|ends| ends[partition]).max()?;
-            let (topic, acked, end) = (self.topic, acked[partition], ends[partition]);
+            let topic = self.topic;
+            let acked = acked[partition];
+            let end = ends[partition];
             (acked.min(committed) < end).then(|| {
                 format!("{topic}-{partition}: {acked} acknowledged and {committed} committed, of {end}")
             })

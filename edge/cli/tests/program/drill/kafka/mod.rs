@@ -53,7 +53,8 @@ struct Drill {
 }
 
 pub(crate) fn run(config: DrillConfig) {
-    let (mut random, mut faults) = (Random::new(config.seed), ALL);
+    let mut random = Random::new(config.seed);
+    let mut faults = ALL;
     random.shuffle(&mut faults);
     log(&format!("Kafka drill, DRILL_SEED={}: {faults:?} first; logs are in {OUTPUT_DIR}", config.seed));
     let mut drill = Drill::start(random);
@@ -181,8 +182,8 @@ impl Drill {
         let healthy = wait_until_clear(RECOVERY_TIMEOUT, || self.rig.problem());
         healthy.unwrap_or_else(|problem| panic!("after {fault}: {problem}"));
         self.await_progress(&format!("after {fault}"));
-        let (held, recovery) =
-            (held.map_or("not required".to_owned(), |it| format!("{it:.1?}")), began.elapsed());
+        let held = held.map_or("not required".to_owned(), |it| format!("{it:.1?}"));
+        let recovery = began.elapsed();
         log(&format!("{fault}: progress during the fault {held}, recovered after {recovery:.1?}"));
         self.rows += &format!("| {fault} | {held} | {recovery:.1?} |\n");
     }

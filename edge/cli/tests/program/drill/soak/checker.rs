@@ -169,7 +169,8 @@ impl Checker {
 #[test]
 fn stalls_and_incomplete_scans_are_found() {
     let shared = Shared::new(0, tempfile::tempfile().unwrap());
-    let (mut checker, hour) = (shared.lock(), Duration::from_secs(3600));
+    let mut checker = shared.lock();
+    let hour = Duration::from_secs(3600);
     checker.progress("writer");
     let ids = checker.send("t", "w", 1);
     checker.settle("t", &ids, Outcome::Acknowledged);

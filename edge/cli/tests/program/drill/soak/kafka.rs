@@ -33,8 +33,8 @@ impl Clients {
         command.args(["-B", "tests/program/kafka_clients/soak.py", bootstrap]);
         let mut this =
             Self(command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log).spawn().unwrap());
-        let (calls, mut replies) =
-            (BufReader::new(this.0.stdout.take().unwrap()), this.0.stdin.take().unwrap());
+        let calls = BufReader::new(this.0.stdout.take().unwrap());
+        let mut replies = this.0.stdin.take().unwrap();
         std::thread::spawn(move || {
             // The kill can cut the last line. If the calls end earlier, their workers count as stalled.
             for call in calls.lines().map_while(|line| serde_json::from_str::<Call>(&line.ok()?).ok()) {

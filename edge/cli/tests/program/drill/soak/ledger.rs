@@ -123,7 +123,9 @@ impl Ledger {
 /// Plays the history of one key, a step per second: `v` and `t` send a value and a tombstone, and `a`, `x` and `r`
 /// acknowledge, abort and read the record with the number that follows.
 fn play(is_compacted: bool, mut reader: Reader, history: &str) -> Result<(), String> {
-    let (mut ledger, mut now, mut sent) = (Ledger::new(is_compacted), Instant::now(), Vec::<Id>::new());
+    let mut ledger = Ledger::new(is_compacted);
+    let mut now = Instant::now();
+    let mut sent = Vec::<Id>::new();
     for (step, number) in history.split(' ').map(|word| word.split_at(1)) {
         now += Duration::from_secs(1);
         let number: usize = number.parse().unwrap_or(0);

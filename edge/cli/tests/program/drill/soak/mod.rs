@@ -182,7 +182,9 @@ impl Soak {
         }
         rig.start_nodes(&Vec::from_iter(0..NODES));
         let shared = Shared::new(seed, File::create(dir.join("journal.log")).unwrap());
-        let (random, samples, counters) = (Random::new(seed), Samples::default(), BTreeMap::new());
+        let random = Random::new(seed);
+        let samples = Samples::default();
+        let counters = BTreeMap::new();
         let soak =
             Self { rig, minio, minio_dir, proxy, dir, random, shared, samples, states: Vec::new(), counters };
         soak.command(&format!("tier enable s3://{BUCKET}/cluster"));
@@ -207,7 +209,8 @@ impl Soak {
         self.shared.lock().began = began;
         let addresses = self.rig.nodes.each_ref().map(|node| node.fixture.address());
         let _native = native::start(&self.shared, &addresses, &self.rig.runtime);
-        let (mut faults, mut next_fault) = (Vec::new(), interval / 2);
+        let mut faults = Vec::new();
+        let mut next_fault = interval / 2;
         while began.elapsed() < duration {
             if faults.is_empty() {
                 faults = faults::ALL.to_vec();

@@ -105,7 +105,8 @@ impl Worker {
     }
 
     async fn session(&self, job: Job, options: Options, session: usize) -> Result<()> {
-        let (client, began) = (Client::connect_with(options).await?, Instant::now());
+        let client = Client::connect_with(options).await?;
+        let began = Instant::now();
         match job {
             Job::Write(topic, busy) => {
                 let mut producer = client.producer(topic, 8);

@@ -170,19 +170,22 @@ pub(crate) fn run(config: DrillConfig) {
 fn fill_and_destroy(proxy: &Proxy, mut random: Random, report: &impl Fn(&str)) -> (u64, Reader) {
     let batches = (env_number("DRILL_MB").unwrap_or(10 * VOLUME_MB) * 1_000_000).div_ceil(BATCH_BYTES);
     let (machines, mut brokers) = Machines::start(proxy);
-    let (nodes, admin) = (&machines.nodes, &machines.nodes[0].fixture);
+    let nodes = &machines.nodes;
+    let admin = &machines.nodes[0].fixture;
     ok(admin, &format!("tier enable s3://{BUCKET}/cluster"));
     ok(admin, "user create survivor from-the-old-cluster --perms consume");
     ok(admin, &format!("topic create {EVENTS}"));
     ok(admin, &format!("topic create {STATE} --compact --set max.compaction.lag.ms=20000"));
-    let (clients, mut faults) = (Clients::default(), FAULTS);
+    let clients = Clients::default();
+    let mut faults = FAULTS;
     random.shuffle(&mut faults);
     let acked = || clients.acked.load(SeqCst);
     std::thread::scope(|scope| {
         let _running = Running(&clients);
         let threads = [scope.spawn(|| clients.write(nodes)), scope.spawn(|| clients.read(nodes))];
         for (step, (fault, every)) in (0..).zip(faults) {
-            let (before, met) = (acked(), proxy.counts().faults);
+            let before = acked();
+            let met = proxy.counts().faults;
             proxy.inject(fault, every);
             wait(admin, "produces during the fault", || acked() > before + 2 && proxy.counts().faults > met);
             let target = batches * (step + 1) / FAULTS.len() as u64;
@@ -229,7 +232,8 @@ pub(crate) fn run_with_protections() {
     let run = |bucket: &str, variables| {
         let fixture = &configure(Fixture::new(), variables).with("MALACHI_SEGMENT_MAX_BYTES", "1024");
         let _broker = start(fixture);
-        let (mut enable, can_delete) = (format!("tier enable s3://{bucket}"), bucket != BUCKET);
+        let mut enable = format!("tier enable s3://{bucket}");
+        let can_delete = bucket != BUCKET;
         if !can_delete {
             refused(fixture, &enable, &["cannot delete", "AccessDenied", "--without-delete"]);
             enable.push_str(" --without-delete");

@@ -63,7 +63,8 @@ impl Drop for Running<'_> {
 
 impl Clients {
     fn repeat(&self, role: &str, nodes: &[Node], mut work: impl AsyncFnMut(&Node) -> Result<(), Error>) {
-        let (runtime, mut errors) = (runtime(), BTreeMap::<String, u64>::new());
+        let runtime = runtime();
+        let mut errors = BTreeMap::<String, u64>::new();
         for node in nodes.iter().cycle().take_while(|_| !self.is_stopping.load(SeqCst)) {
             // A producer would retry a destroyed cluster for minutes.
             let stopped = async {
@@ -162,7 +163,8 @@ impl Reader {
         assert_eq!(page.lost, 0, "{} skipped records", self.topic);
         for record in page.decode_records().unwrap() {
             let key = u64::from_be_bytes(record.key.as_deref().unwrap().try_into().unwrap());
-            let (batch, end) = (record.timestamp, self.ends.entry(key).or_default());
+            let batch = record.timestamp;
+            let end = self.ends.entry(key).or_default();
             assert!(record.value == value(key, batch), "key {key} of batch {batch} is corrupt");
             assert!(batch + 1 >= *end, "{}: key {key} went back from {end} to {batch}", self.topic);
             assert!(batch <= *end || self.topic == STATE, "key {key} skipped from {end} to {batch}");

@@ -76,12 +76,14 @@ impl<S: Read + Write> Client<S> {
         let challenge = self.offer("SCRAM-SHA-512", format!("n,,n={user},r=abc")).unwrap().auth_bytes;
         let challenge = str::from_utf8(&challenge).unwrap();
         let [nonce, salt, count] = [0, 1, 2].map(|index| &challenge.split(',').nth(index).unwrap()[2..]);
-        let (mut salted, count, raw_salt) = ([0; 64], count.parse().unwrap(), BASE64.decode(salt).unwrap());
+        let mut salted = [0; 64];
+        let count = count.parse().unwrap();
+        let raw_salt = BASE64.decode(salt).unwrap();
         pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA512, count, &raw_salt, password.as_bytes(), &mut salted);
         let sign =
             |key: &[u8], text: &str| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA512, key), text.as_bytes());
-        let (key, transcript) =
-            (sign(&salted, "Client Key"), format!("n={user},r=abc,{challenge},c=biws,r={nonce}"));
+        let key = sign(&salted, "Client Key");
+        let transcript = format!("n={user},r=abc,{challenge},c=biws,r={nonce}");
         let signature = sign(digest::digest(&digest::SHA512, key.as_ref()).as_ref(), &transcript);
         let proof: Vec<u8> = key.as_ref().iter().zip(signature.as_ref()).map(|(a, b)| a ^ b).collect();
         (format!("c=biws,r={nonce},p={}", BASE64.encode(proof)), salt.to_owned())
@@ -124,7 +126,8 @@ fn passwords_have_the_lockouts_audit_and_revocation_of_the_client_port() {
 
 #[test]
 fn each_port_advertises_its_own_address() {
-    let ((fixture, port), [internal]) = (with_kafka(Fixture::new().with_shared_thread()), ports::allocate());
+    let (fixture, port) = with_kafka(Fixture::new().with_shared_thread());
+    let [internal] = ports::allocate();
     let fixture = fixture
         .with("MALACHI_KAFKA_ADVERTISED_ADDRESS", "outside.test:1")
         .with("MALACHI_KAFKA_INTERNAL_PORT", &internal.to_string());

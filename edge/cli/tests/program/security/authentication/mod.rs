@@ -114,7 +114,8 @@ fn refusals_follow_the_order_of_the_protocol() {
         .with("MALACHI_MTLS_AUTH", "true")
         .with("MALACHI_OIDC_AUTH", "true")
         .with("MALACHI_AUTH_RATE_LIMIT", "1");
-    let (certificate, token) = (Request::MtlsAuth, Request::TokenAuth { jwt: None });
+    let certificate = Request::MtlsAuth;
+    let token = Request::TokenAuth { jwt: None };
     let start = |fixture: &Fixture| {
         let mut broker = fixture.start();
         ["OIDC_ISSUER", "TLS_VERIFY"].into_iter().for_each(|name| broker.allow_log(name));

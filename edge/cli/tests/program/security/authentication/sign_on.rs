@@ -126,7 +126,8 @@ fn a_login_is_bound_to_its_browser_client_and_subject() {
         assert_eq!(setup.log_in(&ann), expected, "{faults}");
     }
 
-    let ((browser, callback), (thief, own_callback)) = (setup.authorize("/"), setup.authorize("/"));
+    let (browser, callback) = setup.authorize("/");
+    let (thief, own_callback) = setup.authorize("/");
     assert_eq!(setup.finish(&thief, &callback), "invalid_state");
     let with_state = |state: &str| format!("{}&state={state}", callback.split_once("&state=").unwrap().0);
     let state_of_no_cookie = "-WjPnMI4Tl-zMeLTOg5ybPM5ns16N-bCFjunOfgS-_I";

@@ -68,7 +68,8 @@ fn tokens_work_everywhere_and_a_new_key_is_fetched_on_demand() {
     let rotated = provider.ask("token admin 600");
     wait_for("the new key", || try_token(&fixture, &rotated).is_ok());
     let mut fetches = || provider.ask("fetches").parse::<u64>().unwrap();
-    let (started_at, before) = (Instant::now(), fetches());
+    let started_at = Instant::now();
+    let before = fetches();
     for _ in 0..15 {
         assert_eq!(try_token(&fixture, &admin), Err(Reason::InvalidCredentials));
     }
@@ -129,14 +130,16 @@ fn everything_ends_with_the_token_and_the_client_logs_in_again() {
         fixture.run(&format!("topic create {topic}")).unwrap();
     }
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let (file, fresh) = (fixture.dir.path().join("token"), provider.ask("token admin 600"));
+    let file = fixture.dir.path().join("token");
+    let fresh = provider.ask("token admin 600");
     // Without idempotence, a request that is wrongly repeated shows as a duplicate.
     let credentials = Credentials::Token(TokenSource::file(&file));
     let options = Options { idempotent: false, ..Options::with_credentials(fixture.address(), credentials) };
     let record = [Record { key: None, value: "v".into(), timestamp: 0, headers: Vec::new() }];
 
     let mut open_everything = |seconds: u64| {
-        let (started_at, jwt) = (Instant::now(), provider.ask(&format!("token admin {seconds}")));
+        let started_at = Instant::now();
+        let jwt = provider.ask(&format!("token admin {seconds}"));
         write(&file, &jwt);
         let [(idle, session), (mut stream, _)] =
             [(); 2].map(|()| log_in(&fixture, &Request::TokenAuth { jwt: text(&jwt) }).unwrap());
@@ -166,7 +169,9 @@ fn everything_ends_with_the_token_and_the_client_logs_in_again() {
 
     let tail = std::thread::spawn(|| tail.last().unwrap());
     let work = async {
-        let (mut producer, mut sent, mut received) = (client.producer("busy", 8), 0, 0);
+        let mut producer = client.producer("busy", 8);
+        let mut sent = 0;
+        let mut received = 0;
         while sent == 0 || !tail.is_finished() {
             for _ in 0..20 {
                 producer.send(Batch::from_iter(&record)).await.unwrap();

@@ -23,7 +23,8 @@ fn push_runs(inbox: &mut Inbox, runs: &[(u64, u64, u32)], end: &[(u64, u64)]) {
         Page { next_cursor: Cursor::new(TOPIC, end.iter().map(at).collect()).encode(), ..Page::default() };
     for &(range, offset, count) in runs {
         let first = RecordId { topic: TOPIC, range: RangeSeq(range), offset: Offset(offset) };
-        let (run, mut batch) = (Run { first, count, span: span(range) }, Batch::default());
+        let run = Run { first, count, span: span(range) };
+        let mut batch = Batch::default();
         run.ids().for_each(|id| batch.push_parts(None, id.to_string().as_bytes(), 0));
         page.count += count;
         page.records.push(batch.into_produce(None).records);
