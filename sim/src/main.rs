@@ -182,7 +182,10 @@ fn run_seeds(world: World, arguments: &Arguments, limit: Option<Duration>, strid
     let options = Options { verbose: arguments.seed.is_some() && !arguments.shrink, scope, is_tiered: false };
     let count = if limit.is_some() { arguments.seeds.unwrap_or(u64::MAX) } else { arguments.seeds() };
     let (first, count) = arguments.seed.map_or((arguments.from, count), |seed| (seed, 1));
-    let (started, mut total, mut runs, mut failures) = (Instant::now(), Report::default(), 0, 0);
+    let started = Instant::now();
+    let mut total = Report::default();
+    let mut runs = 0;
+    let mut failures = 0;
     // Tracing and shrinking take much longer, and have a person watching.
     let heartbeat =
         start_watchdog(name, if options.verbose || arguments.shrink { Duration::MAX } else { SEED_TIMEOUT });

@@ -11,7 +11,8 @@ pub(crate) fn idle(arguments: &Arguments) {
     const TICKS: u64 = 300;
     let mut idle = consensus::idle::IdleCluster::new(arguments.seeds());
     idle.run_ticks(100);
-    let (envelopes, bytes) = (idle.envelopes, idle.bytes);
+    let envelopes = idle.envelopes;
+    let bytes = idle.bytes;
     let started = Instant::now();
     idle.run_ticks(TICKS);
     let seconds = started.elapsed().as_secs_f64();

@@ -305,7 +305,8 @@ impl World {
         }
         // The cluster id is advertised in the handshake, so reconnect immediately.
         self.disconnect_all(index);
-        let (process_id, delay) = ((index, self.nodes[index].boot_id), self.rng.random_range(100..50_000));
+        let process_id = (index, self.nodes[index].boot_id);
+        let delay = self.rng.random_range(100..50_000);
         self.clock.schedule_in(delay, SimEvent::Reconnect(process_id));
         self.maybe_create_log(index);
     }
@@ -376,7 +377,8 @@ impl World {
             return;
         }
         let (Some(one), Some(other)) = (&self.nodes[a].process, &self.nodes[b].process) else { return };
-        let (cluster_a, cluster_b) = (advertised_cluster(&one.stage), advertised_cluster(&other.stage));
+        let cluster_a = advertised_cluster(&one.stage);
+        let cluster_b = advertised_cluster(&other.stage);
         if let (Some(cluster_a), Some(cluster_b)) = (cluster_a, cluster_b)
             && cluster_a != cluster_b
         {
@@ -388,8 +390,8 @@ impl World {
         let number = self.last_id;
         self.connected.insert(pair, number);
         for (index, other, cluster) in [(a, b, cluster_b), (b, a, cluster_a)] {
-            let (process_id, delay) =
-                ((index, self.nodes[index].boot_id), self.rng.random_range(100..150_000));
+            let process_id = (index, self.nodes[index].boot_id);
+            let delay = self.rng.random_range(100..150_000);
             self.clock.schedule_in(delay, SimEvent::Up(process_id, other, number, cluster));
         }
     }
@@ -440,8 +442,8 @@ impl World {
     fn disconnect(&mut self, a: usize, b: usize) {
         let Some(number) = self.connected.remove(&(a.min(b), a.max(b))) else { return };
         for (index, other) in [(a, b), (b, a)] {
-            let (process_id, delay) =
-                ((index, self.nodes[index].boot_id), self.rng.random_range(100..300_000));
+            let process_id = (index, self.nodes[index].boot_id);
+            let delay = self.rng.random_range(100..300_000);
             self.clock.schedule_in(delay, SimEvent::Down(process_id, other, number));
         }
     }

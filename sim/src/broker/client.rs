@@ -167,7 +167,8 @@ impl World {
         ensure(sent.is_some_and(|sent| same_response(&sent, response)), "INV-5", || {
             format!("{call}: the client's result differs from the node's")
         })?;
-        let (client, op) = (call.client, call.op.clone());
+        let client = call.client;
+        let op = call.op.clone();
         let (Response::Ok(Payload::Page(_) | Payload::Batches(_) | Payload::Cursor(_)), Some(name)) =
             (response, self.calls[id].name)
         else {

@@ -36,7 +36,8 @@ impl World {
         let is_creating = model.names.iter().any(|name| !name.creating.is_empty());
         let is_new_and_empty =
             current().any(|topic| started_ops.topics.contains(&topic.id) && topic.log.required_count() == 0);
-        let (mut split, mut handover) = (false, false);
+        let mut split = false;
+        let mut handover = false;
         for topic in current() {
             for (number, child) in topic.ranges.leaves() {
                 let parents: Vec<RangeId> =

@@ -107,7 +107,8 @@ impl World {
         id: ConnId,
     ) -> Result<Option<Session>, Violation> {
         let name = name_of(permissions);
-        let (username, address) = (Bytes::from(name.clone()), Arc::from(ADDRESS));
+        let username = Bytes::from(name.clone());
+        let address = Arc::from(ADDRESS);
         let found = match self.login_step(id, Login::Credentials { username: username.clone(), address })? {
             Some(Reply::Credentials(found)) => found,
             other => return Err(unexpected(&name, other.as_ref())),
@@ -127,7 +128,8 @@ impl World {
             // An earlier boot crashed between creating the user and reporting it.
             self.logins.known.push(name.as_str().into());
         }
-        let (address, revision) = (Arc::from(ADDRESS), found.revision);
+        let address = Arc::from(ADDRESS);
+        let revision = found.revision;
         match self.login_step(id, Login::Succeeded { username, address, revision })? {
             Some(Reply::Authenticated(session)) if *session.user == *name => Ok(Some(session)),
             other => Err(unexpected(&name, other.as_ref())),

@@ -188,7 +188,8 @@ impl World {
 
     fn report_disconnect(&mut self, id: ConnId) -> Result<(), Violation> {
         // The node may drop fetches. Other requests are still checked when their reply arrives.
-        let (first, last) = (request_id(id, 0), request_id(id, u64::MAX));
+        let first = request_id(id, 0);
+        let last = request_id(id, u64::MAX);
         let ids: Vec<(RequestId, CallId)> =
             self.in_flight.range(first..=last).map(|(id, call)| (*id, *call)).collect();
         for (request, call) in ids {

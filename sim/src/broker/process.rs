@@ -182,7 +182,8 @@ impl World {
                 let volume = index(volume);
                 self.disks[volume].submit(job);
                 // Startup inspects every replica, so its jobs are exempt from the bound.
-                let (ready, start_jobs) = (process.ready, process.start_jobs);
+                let ready = process.ready;
+                let start_jobs = process.start_jobs;
                 if !process.busy[volume] {
                     process.busy[volume] = true;
                     self.clock.schedule_in(0, SimEvent::DiskStep(volume, self.model.boot_id));
@@ -389,7 +390,8 @@ fn new_ranges_first(actions: &mut [Action]) {
             continue;
         };
         let Reply::Ok(Payload::Split { left: first, .. } | Payload::Merged(first)) = reply else { continue };
-        let (topic, first) = (range.topic, *first);
+        let topic = range.topic;
+        let first = *first;
         let names_new_range = |cursor: &bytes::Bytes| {
             Cursor::decode(cursor).is_ok_and(|cursor| {
                 cursor.topic == topic && cursor.positions.iter().any(|position| position.range.0 >= first)

@@ -31,7 +31,8 @@ impl World {
         if !conn.is_writing_push {
             conn.server.on_written(0);
         }
-        let (events, exit) = (client_port::run(&mut conn.server), conn.server.exit());
+        let events = client_port::run(&mut conn.server);
+        let exit = conn.server.exit();
         self.send_to_client(id);
         for event in events {
             if let Event::Request { id, request, .. } = &event {
@@ -128,7 +129,8 @@ impl World {
 
     /// The connection runs later, because the node's other actions must be performed first.
     pub(super) fn deliver(&mut self, request: RequestId, event: ClientEvent) {
-        let (id, now) = (ConnId(request.connection.0), Instant(self.clock.now));
+        let id = ConnId(request.connection.0);
+        let now = Instant(self.clock.now);
         let Some(conn) = self.open_server(id) else { return };
         conn.server.on_event(event, now);
         self.clock.schedule_in(self.rng.random_range(0..20), SimEvent::PollServer(id));

@@ -215,7 +215,8 @@ impl World {
                 {
                     return self.send_request(id, op, request.into());
                 }
-                let (is_fixed, topic) = (self.records.kafka.is_fixed(topic), Some(bytes(topic)));
+                let is_fixed = self.records.kafka.is_fixed(topic);
+                let topic = Some(bytes(topic));
                 Request::Wire(if is_fixed {
                     let settings = self.records.kafka.fixed_topic_settings();
                     wire::Request::CreateFixedTopic { topic, partitions: 2, settings, dry_run: false }

@@ -217,8 +217,10 @@ impl World {
             process.led_groups.remove(&group);
             return Ok(());
         };
-        let (number, term, is_leader, is_ready) =
-            (replica.replica(), replica.term(), replica.role() == Role::Leader, replica.is_ready());
+        let number = replica.replica();
+        let term = replica.term();
+        let is_leader = replica.role() == Role::Leader;
+        let is_ready = replica.is_ready();
         let became_leader = if is_leader {
             process.led_groups.insert(group)
         } else {

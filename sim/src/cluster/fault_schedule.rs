@@ -27,7 +27,8 @@ impl World {
         if self.fault_rng.random_bool(0.7) {
             self.heal_network();
         }
-        let (id, ids) = (self.pick_victim(), self.ids());
+        let id = self.pick_victim();
+        let ids = self.ids();
         let roll = self.fault_rng.random_range(0..100);
         if kind_of(roll).is_some_and(|kind| self.options.scope.excludes(kind)) {
             return;

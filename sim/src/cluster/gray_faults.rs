@@ -29,7 +29,8 @@ impl World {
     }
 
     pub(super) fn spoil_random_paths(&mut self, id: NodeId) {
-        let (mut peers, is_all) = (self.ids(), self.fault_rng.random_bool(0.6));
+        let mut peers = self.ids();
+        let is_all = self.fault_rng.random_bool(0.6);
         peers.retain(|peer| *peer != id && (is_all || self.fault_rng.random()));
         // The records of the workloads are small.
         let faults = [PathFault::DropsAbove(300), PathFault::DropsAbove(1400), PathFault::Loses(30)];

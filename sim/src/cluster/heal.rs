@@ -179,7 +179,8 @@ impl World {
     fn check_nodes_accept_changes(&mut self) -> Result<(), Violation> {
         for id in self.ids() {
             for creates_topic in [true, false] {
-                let (started_at, before) = (self.clock.now, self.summary.acknowledged);
+                let started_at = self.clock.now;
+                let before = self.summary.acknowledged;
                 while self.summary.acknowledged == before && self.nodes.contains_key(&id) {
                     ensure(self.clock.now < started_at + 40_000_000, "LIVENESS", || {
                         format!("node {id} accepts no changes: {}", self.describe())
@@ -211,8 +212,9 @@ impl World {
         for (id, node) in &self.nodes {
             let Some(process) = &node.process else { continue };
             let gauges = process.node.gauges();
-            let (produces, long_polls, streams) =
-                (gauges.produces_in_flight, gauges.pending_fetches, gauges.streams);
+            let produces = gauges.produces_in_flight;
+            let long_polls = gauges.pending_fetches;
+            let streams = gauges.streams;
             ensure((produces, long_polls, streams) == ((0, 0), 0, 0), "INV-5", || {
                 format!(
                     "all clients have replies, but node {id} has {produces:?} produces, {long_polls} \

@@ -163,7 +163,9 @@ impl Model {
         ensure(is_valid, "DURABILITY", || format!("{name} is sealed: {is_sealed}; {topic:?}"))?;
         // `load_splits` identifies automatic splits and merges. A merge of two automatically split parents
         // whose result has a count of 0 may be either manual or automatic.
-        let (mut splits, mut merges, mut ambiguous) = (0, 0, 0);
+        let mut splits = 0;
+        let mut merges = 0;
+        let mut ambiguous = 0;
         let is_present = |range| vnode.range(range).is_some() || vnode.is_range_removed(range);
         let ranges = || self.ranges.iter().filter(|(range, _)| range.topic == id && is_present(**range));
         ensure(ranges().count() as u64 == row.next_range_seq.0, "OUTCOME", || {

@@ -199,7 +199,8 @@ impl World {
 
     /// Sends whole frames, or drops them if the connection has closed.
     pub(super) fn send(&mut self, LinkId { node, peer, number }: LinkId, mut frames: Bytes) {
-        let (is_cut, fault) = (self.is_cut(node, peer), self.path_fault(node, peer));
+        let is_cut = self.is_cut(node, peer);
+        let fault = self.path_fault(node, peer);
         let Links { delay, straggler_delay, .. } = self.network.links;
         let connection = self.network.connections.get_mut(&pair(node, peer));
         let Some(connection) = connection.filter(|connection| connection.number == number) else { return };
@@ -219,7 +220,8 @@ impl World {
         }
         while !frames.is_empty() {
             let mut header = &frames[..];
-            let (len, stream) = (header.get_u32() as usize, header.get_u32());
+            let len = header.get_u32() as usize;
+            let stream = header.get_u32();
             let mut at = self.clock.now + self.fault_rng.random_range(100..=delay.max(200));
             // A TCP retransmission stalls the stream.
             if self.fault_rng.random_bool(0.003) {

@@ -50,7 +50,8 @@ impl World {
     pub(super) fn check_view(&mut self, id: NodeId, vnode: VnodeId) -> Result<bool, Violation> {
         let Some(process) = &self.nodes[&id].process else { return Ok(false) };
         let Some(view) = process.node.vnode_metadata(vnode) else { return Ok(false) };
-        let (views, index) = (&mut self.consistency.views, view.applied());
+        let views = &mut self.consistency.views;
+        let index = view.applied();
         let states = views.complete.entry(vnode).or_default();
         if !view.is_partial() {
             states.entry(index).or_insert_with(|| view.clone());

@@ -105,7 +105,8 @@ impl World {
         }
         let id = LinkId { node, peer, number };
         let mut end = End::new(id, is_dialer, self.fault_rng.random(), Instant(self.clock.now));
-        let (boot, is_relayed) = (self.nodes[&peer].boot_id, self.is_relayed(node, peer));
+        let boot = self.nodes[&peer].boot_id;
+        let is_relayed = self.is_relayed(node, peer);
         let process = self.process(node);
         let others = process.peers.iter().filter(|other| **other != peer);
         let others: Vec<bool> = others.map(|other| process.connections.contains_key(other)).collect();
@@ -134,7 +135,8 @@ impl World {
 
     /// Tests a node's other links after one has broken, as the server does.
     fn retest_paths(&mut self, node: NodeId) {
-        let (now, mut tested) = (Instant(self.clock.now), Vec::new());
+        let now = Instant(self.clock.now);
+        let mut tested = Vec::new();
         for end in self.process(node).links.ends.values_mut().filter(|end| end.is_up) {
             end.link.retest_path(PathTest::SIZE, now);
             tested.push(end.id);
@@ -241,7 +243,8 @@ impl World {
         timeout: Duration,
     ) {
         self.clock.log(|| format!("node {node} sends {rpc:?} to {to}: {message:?}"));
-        let (id, now) = (self.current_link(node, to), Instant(self.clock.now));
+        let id = self.current_link(node, to);
+        let now = Instant(self.clock.now);
         let Some(end) = self.link_end(id) else {
             return self.queue_peer_event(id, PeerEvent::RpcFailed { rpc });
         };

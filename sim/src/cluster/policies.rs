@@ -124,7 +124,8 @@ impl Administrators {
             (2, _) => Change::EnableFlag,
             (3..5, Some(name)) => Change::Delete(name, rng.random_bool(0.5)),
             (5..9, _) => {
-                let (name, policy) = (format!("p{}", self.policies.len()), random_policy(rng));
+                let name = format!("p{}", self.policies.len());
+                let policy = random_policy(rng);
                 self.policies.insert(
                     name.clone(),
                     PolicyHistory { policy: policy.clone(), ..PolicyHistory::default() },
@@ -242,7 +243,8 @@ impl World {
             return None;
         }
         let racks = |nodes: &[NodeId]| nodes.iter().copied().map(rack).collect::<SortedSet<_>>().len();
-        let (actual, possible) = (racks(replicas), racks(&self.ids()).min(replicas.len()));
+        let actual = racks(replicas);
+        let possible = racks(&self.ids()).min(replicas.len());
         (policy.get(SPREAD_BY) == Some(RACK) && actual < possible)
             .then(|| format!("{segment} spans {actual} racks on {replicas:?}, but could span {possible}"))
     }

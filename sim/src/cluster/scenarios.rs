@@ -229,7 +229,8 @@ pub fn snapshots_lost(seed: u64, delete: bool, options: Options) -> Outcome {
         let (leader, _) =
             world.leader(CLUSTER_GROUP).ok_or_else(|| Violation::new("SCENARIO", "no leader"))?;
         let others: Vec<NodeId> = ids.into_iter().filter(|id| *id != leader).collect();
-        let (victim, third) = (others[0], others[1]);
+        let victim = others[0];
+        let third = others[1];
         for number in 0..30 {
             let topic = format!("t{number}");
             world.request(victim, Op::Create(topic.clone()))?;

@@ -132,7 +132,8 @@ impl World {
         else {
             return Ok(());
         };
-        let (node, old) = (&process.node, Build::CURRENT.version());
+        let node = &process.node;
+        let old = Build::CURRENT.version();
         let state = node.cluster_metadata();
         if state.version() > old {
             self.upgrade.is_finalized = true;

@@ -69,7 +69,9 @@ impl World {
     pub(super) fn check_voters(&mut self, id: NodeId, group: VnodeId) -> Result<(), Violation> {
         let Some(process) = self.nodes.get(&id).and_then(|node| node.process.as_ref()) else { return Ok(()) };
         let Some(replica) = process.node.raft_replica(group) else { return Ok(()) };
-        let (now, applied, term) = (self.clock.now, replica.applied(), replica.term());
+        let now = self.clock.now;
+        let applied = replica.applied();
+        let term = replica.term();
         let cluster_applied = process.node.cluster_metadata().applied();
         if self.voters.groups.get(&group).is_some_and(|observed| {
             (observed.applied, observed.cluster_applied) == (applied, cluster_applied)
@@ -81,7 +83,8 @@ impl World {
             let members = replica.members().iter().filter(move |(_, member_role)| *member_role == role);
             members.map(|(member, _)| member.node).collect::<SortedSet<NodeId>>()
         };
-        let (voters, learners) = (with_role(MemberRole::Voter), with_role(MemberRole::Learner));
+        let voters = with_role(MemberRole::Voter);
+        let learners = with_role(MemberRole::Learner);
         self.sample_reachability(id, group);
         let Some(target) = self.target_voters(id, group) else { return Ok(()) };
         // A new leader may not have applied its predecessor's changes yet, so its membership is stale.

@@ -23,7 +23,8 @@ impl World {
         if self.fault_rng.random_bool(0.7) {
             self.heal_network();
         }
-        let (id, ids) = (self.pick_victim(), self.ids());
+        let id = self.pick_victim();
+        let ids = self.ids();
         match self.fault_rng.random_range(0..100) {
             0..12 => {}
             12..24 => self.links.isolate(&mut self.fault_rng, &ids, id),

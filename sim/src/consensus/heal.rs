@@ -43,8 +43,8 @@ impl World {
         wait(self, "a request never completed", &Self::is_idle)?;
         self.check_space_reclaimed()?;
         for (group, model) in &self.groups {
-            let (count, acknowledged) =
-                (model.checker.latest_state().1.count, model.checker.acknowledged_count());
+            let count = model.checker.latest_state().1.count;
+            let acknowledged = model.checker.acknowledged_count();
             ensure(count >= acknowledged, "DURABILITY", || {
                 format!("{acknowledged} commands of {group} acknowledged, {count} applied")
             })?;

@@ -115,7 +115,8 @@ impl World {
             return Ok(());
         }
         node.boot_id += 1;
-        let (boot_id, tick_micros) = (node.boot_id, node.tick_micros);
+        let boot_id = node.boot_id;
+        let tick_micros = node.tick_micros;
         let mut host = Host::new(self.host_config(id));
         host.start();
         let process = Process {
@@ -319,7 +320,8 @@ impl World {
             }
             Action::ReadReady { group, id: read } => {
                 let replica_state = self.replica_state(id, group)?;
-                let (floor, seen) = (replica_state.reads.remove(&read), replica_state.machine.count);
+                let floor = replica_state.reads.remove(&read);
+                let seen = replica_state.machine.count;
                 let floor = floor.ok_or_else(|| duplicate_outcome(&read))?;
                 self.summary.reads += 1;
                 self.clock.mix_trace(seen);
@@ -492,7 +494,8 @@ impl World {
         }
         self.summary.elections += 1;
         let node = self.nodes.get(&id).expect("the node exists");
-        let (boot_id, host) = (node.boot_id, node.process.as_ref().map(|process| &process.host));
+        let boot_id = node.boot_id;
+        let host = node.process.as_ref().map(|process| &process.host);
         let host = host.expect("the node is running");
         let snapshot = host.stored(group).map_or(RaftIndex::ZERO, |view| view.snapshot.index);
         let model = self.groups.entry(group).or_default();

@@ -62,7 +62,8 @@ impl World {
 
     pub(super) fn propose(&mut self, id: NodeId, group: VnodeId) -> Result<(), Violation> {
         self.last_id += 1;
-        let (number, command) = (ProposalId(self.last_id), CommandId(self.last_id));
+        let number = ProposalId(self.last_id);
+        let command = CommandId(self.last_id);
         let mut data = BytesMut::new();
         data.put_u64(command.0);
         data.put_bytes(0, self.rng.random_range(0..60));

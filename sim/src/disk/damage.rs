@@ -56,7 +56,9 @@ impl SimDisk {
     /// Does the same damage to each file, within its first `span` bytes: flips a bit, zeroes the rest,
     /// truncates the file or removes it. Returns a description.
     pub fn damage_alike(&mut self, paths: &[&str], span: usize, rng: &mut impl Rng) -> String {
-        let (kind, at, bit) = (rng.random_range(0..6), rng.random_range(0..span), rng.random_range(0..8));
+        let kind = rng.random_range(0..6);
+        let at = rng.random_range(0..span);
+        let bit = rng.random_range(0..8);
         for path in paths {
             let Some(mut bytes) = self.bytes(path, Layer::Cached).map(<[u8]>::to_vec) else { continue };
             let at = at % bytes.len().max(1);

@@ -241,7 +241,8 @@ fn index(at: u64) -> usize {
 
 /// Writes `source` at `at`, extending the file with zeros if needed.
 fn put(content: &mut Vec<u8>, at: u64, source: Source<'_>) {
-    let (from, to) = (index(at), index(at + source.len()));
+    let from = index(at);
+    let to = index(at + source.len());
     if content.len() < to {
         content.resize(to, 0);
     }
@@ -308,7 +309,9 @@ fn tear_sectors(durable: &mut Vec<u8>, at: u64, source: Source<'_>, rng: &mut im
     let len = source.len();
     // Half the time the tear offset is out of range, so every sector is either complete or missing.
     let tear_at = if rng.random_bool(0.5) { len } else { rng.random_range(0..len) };
-    let (mut from, mut bits, mut bits_left) = (0, 0u64, 0);
+    let mut from = 0;
+    let mut bits = 0u64;
+    let mut bits_left = 0;
     while from < len {
         let sector_end = ((at + from) / SECTOR_BYTES + 1) * SECTOR_BYTES;
         let to = (sector_end - at).min(len);
@@ -360,12 +363,14 @@ mod tests {
                         model.resize(index(len), 0);
                     }
                     3 => {
-                        let (at, len) = (rng.random_range(0..2000), rng.random_range(1..2000));
+                        let at = rng.random_range(0..2000);
+                        let len = rng.random_range(1..2000);
                         file.zero(at, len);
                         put(&mut model, at, Source::Zeros(len));
                     }
                     _ => {
-                        let (at, len) = (rng.random_range(0..2000u64), rng.random_range(1..2000));
+                        let at = rng.random_range(0..2000u64);
+                        let len = rng.random_range(1..2000);
                         let data = vec![rng.random_range(1..=255u8); len];
                         put(&mut model, at, Source::Bytes(&data));
                         file.write(at, data.into());

@@ -160,7 +160,8 @@ impl Namespace {
 
     pub(crate) fn rename(&mut self, from: &Path, to: &Path) -> Result<(), ErrorKind> {
         let file = self.file(from)?;
-        let (from_dir, to_dir) = (self.resolve_dir(&from.dir)?, self.resolve_dir(&to.dir)?);
+        let from_dir = self.resolve_dir(&from.dir)?;
+        let to_dir = self.resolve_dir(&to.dir)?;
         match self.get(to_dir).cached.get(to.name.as_str()) {
             Some(Inode::Dir(_)) => return Err(ErrorKind::Other),
             // POSIX makes a rename between two links to the same file a no-op.
@@ -229,7 +230,9 @@ impl Namespace {
 
     /// Frees unreachable directories and returns the reachable files.
     pub(crate) fn collect_garbage(&mut self) -> SortedSet<FileInode> {
-        let (mut dirs, mut files, mut todo) = (SortedSet::from([ROOT]), SortedSet::new(), vec![ROOT]);
+        let mut dirs = SortedSet::from([ROOT]);
+        let mut files = SortedSet::new();
+        let mut todo = vec![ROOT];
         while let Some(inode) = todo.pop() {
             let directory = self.get(inode);
             let pending = directory.pending.iter().flatten().filter_map(|(_, node)| node.as_ref());

@@ -38,7 +38,8 @@ impl Trace {
     /// Mixes in a byte slice and its length.
     pub(crate) fn add_bytes(&mut self, bytes: &[u8]) {
         self.add(u64::try_from(bytes.len()).expect("a length fits"));
-        let (mut chunks, mut sum) = (bytes.chunks_exact(8), 0u64);
+        let mut chunks = bytes.chunks_exact(8);
+        let mut sum = 0u64;
         for chunk in &mut chunks {
             let word = u64::from_le_bytes(chunk.try_into().expect("chunks are 8 bytes long"));
             sum = (sum.rotate_left(5) ^ word).wrapping_mul(0x517c_c1b7_2722_0a95);

@@ -194,7 +194,8 @@ impl Volume {
 
     /// Decides how many bytes of a write call reach the page cache, and the error if it fails.
     fn draw_write(&mut self, call: WriteCall<'_>) -> Result<(u64, Option<ErrorKind>), Failure> {
-        let (file, len) = (call.file, call.end - call.at);
+        let file = call.file;
+        let len = call.end - call.at;
         if let Some(kind) = self.open.get_mut(&file).and_then(|open| open.next_write_error.take()) {
             return Ok((0, Some(kind)));
         }
@@ -229,7 +230,9 @@ impl Volume {
         let mut data = Vec::with_capacity(len);
         call.data().for_each(|slice| data.extend_from_slice(&slice[..slice.len().min(len - data.len())]));
         self.trace.add_bytes(&data);
-        let (data, mut from, mut to) = (Bytes::from(data), 0, 0);
+        let data = Bytes::from(data);
+        let mut from = 0;
+        let mut to = 0;
         for slice in call.data() {
             to = len.min(to + slice.len());
             if to == len || self.rng.random_ratio(1, 3) {
@@ -244,7 +247,8 @@ impl Volume {
     fn allocate(&mut self, file: FileId, len: u64) -> Result<Output, Failure> {
         self.admit(file, len, 0, None)?;
         let fault = self.draw_file_fault(StepClass::Write, file)?;
-        let (read_only, free) = (self.read_only, self.free_bytes());
+        let read_only = self.read_only;
+        let free = self.free_bytes();
         let (bytes, path, rng) = self.borrow_file(file)?;
         let at = bytes.cached().len() as u64;
         let missing = len.saturating_sub(at);
@@ -280,7 +284,8 @@ impl Volume {
     fn sync(&mut self, file: FileId) -> Result<Output, Failure> {
         self.counts.syncs += 1;
         let fault = self.draw_file_fault(StepClass::Sync, file)?;
-        let (read_only, ignore) = (self.read_only, self.contract_violations.ignore_sync);
+        let read_only = self.read_only;
+        let ignore = self.contract_violations.ignore_sync;
         let seen = self.handle(file)?.failed_syncs_seen;
         let (bytes, path, rng) = self.borrow_file(file)?;
         if bytes.failed_syncs != seen {
@@ -389,7 +394,8 @@ impl Volume {
                 to_output(name.as_str(), self.namespace.remove_dir(name))
             }
             Step::Rename { from, to } => {
-                let (from_name, to_name) = (from.to_string(), to.to_string());
+                let from_name = from.to_string();
+                let to_name = to.to_string();
                 self.admit_namespace_change(StepClass::Namespace, &[&from_name, &to_name], 0)?;
                 to_output(&format!("{from_name} to {to_name}"), self.namespace.rename(from, to))
             }

@@ -54,7 +54,8 @@ impl Log {
     /// Notes a record of a newly listed sealed segment.
     pub(crate) fn store(&mut self, record: &Record, place: Place, partition: u64) -> Result<(), Violation> {
         self.observe(record, Some(place))?;
-        let (id, key) = (record.timestamp, (partition, record.key.clone()));
+        let id = record.timestamp;
+        let key = (partition, record.key.clone());
         self.histories.entry(key.clone()).or_default().insert(place, id);
         self.stored.insert(place, key);
         ensure(!self.removed.contains_key(&id), "COMPACT-DELETED", || format!("record {id} is back"))
@@ -69,9 +70,11 @@ impl Log {
         (now, tombstone_micros): (u64, u64),
     ) -> Result<(u64, u64), Violation> {
         let gone = self.stored.range(span).filter(|(place, _)| !kept.contains(place));
-        let (gone, mut deleted) = (Vec::from_iter(gone.map(|(place, key)| (*place, key.clone()))), 0);
+        let gone = Vec::from_iter(gone.map(|(place, key)| (*place, key.clone())));
+        let mut deleted = 0;
         for (place, key) in &gone {
-            let (id, history) = (self.ids[place], &self.histories[key]);
+            let id = self.ids[place];
+            let history = &self.histories[key];
             if history.keys().next_back() == Some(place) {
                 ensure(self.sent[&id].is_tombstone(), "COMPACT-LAST", || {
                     format!("record {id} at {place:?} is gone, but was the last of {key:?}")

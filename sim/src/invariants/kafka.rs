@@ -52,8 +52,8 @@ impl Offsets {
     pub(crate) fn place(&mut self, partition: Partition, offset: i64, id: RecordId) -> Result<(), Violation> {
         let log = self.logs.entry(partition).or_default();
         log.end = log.end.max(offset + 1);
-        let (held, other) =
-            (*log.records.entry(offset).or_insert(id), *self.of_record.entry(id).or_insert(offset));
+        let held = *log.records.entry(offset).or_insert(id);
+        let other = *self.of_record.entry(id).or_insert(offset);
         ensure((held, other) == (id, offset), "KAFKA-OFFSET", || {
             format!("record {id:?} is at {offset} of {partition:?}, which held {held:?}; it was at {other}")
         })?;

@@ -124,7 +124,8 @@ pub(crate) fn keeps_corrupt_bytes(
     after: &[u8],
 ) -> Result<(), Violation> {
     let from = usize::try_from(position).unwrap_or(usize::MAX);
-    let (before, after) = (before.get(from..).unwrap_or_default(), after.get(from..).unwrap_or_default());
+    let before = before.get(from..).unwrap_or_default();
+    let after = after.get(from..).unwrap_or_default();
     ensure(after == before, "INV-22", || {
         format!("{segment}: the corrupt region from byte {position} was modified")
     })

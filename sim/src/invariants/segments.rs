@@ -134,7 +134,8 @@ pub(crate) fn identical(
 ) -> Result<(), Violation> {
     for (a, b) in first.iter().zip(second) {
         ensure(a == b, "INV-8", || {
-            let (a, b) = (&a.header, &b.header);
+            let a = &a.header;
+            let b = &b.header;
             format!("{segment}: node {first_node} holds {a:?} where node {second_node} holds {b:?}")
         })?;
     }

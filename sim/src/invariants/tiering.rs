@@ -109,7 +109,8 @@ impl Checker {
         (vnode, state): (VnodeId, &Vnode),
     ) -> Result<Vec<(SegmentId, Segment)>, Violation> {
         let mut before = self.rows.remove(&vnode).unwrap_or_default();
-        let (mut rows, mut changed) = (SortedMap::new(), Vec::new());
+        let mut rows = SortedMap::new();
+        let mut changed = Vec::new();
         for (id, row) in owned_rows(state) {
             let end = self.ends.entry(id.range).or_default();
             *end = row.end().unwrap_or(row.start).max(*end);
@@ -188,7 +189,8 @@ impl Checker {
     }
 
     fn keep(&mut self, store: &Memory, round: u64) -> Result<SortedMap<TopicId, Restored>, Violation> {
-        let (store, mut all) = (Recorder(store, RefCell::default()), SortedMap::new());
+        let store = Recorder(store, RefCell::default());
+        let mut all = SortedMap::new();
         let manifest = run("TIER-RESTORE", manifest::read(&store, round))?;
         for (id, topic) in run("TIER-RESTORE", manifest.topics(&store))? {
             let name = &topic.export.topic().1.name;
@@ -201,7 +203,8 @@ impl Checker {
     }
 
     fn restore(&mut self, store: &Recorder<'_>, topic: &Topic) -> Result<Restored, Violation> {
-        let ((id, listed), mut all) = (topic.export.topic(), Vec::new());
+        let (id, listed) = topic.export.topic();
+        let mut all = Vec::new();
         let mut plan =
             run("TIER-RESTORE", restore::plan(store, topic, Mode::COPY_ALL, &async |_: &[Batch]| {}))?;
         ensure(plan.damaged.is_empty(), "TIER-RESTORE", || format!("{:?}", plan.damaged))?;
@@ -212,7 +215,8 @@ impl Checker {
             if is_torn && row.end() == row.segment.start {
                 continue;
             }
-            let (mut reader, mut batches) = (row.reader(store, row.segment.start, id), Vec::new());
+            let mut reader = row.reader(store, row.segment.start, id);
+            let mut batches = Vec::new();
             while let Some(read) = run("TIER-RESTORE", reader.read())? {
                 batches.extend(read);
             }

@@ -216,7 +216,8 @@ impl World {
         let before =
             from.and_then(|from| Cursor::decode(&from).ok()).filter(|from| from.topic == after.topic);
         let next = |cursor: &Cursor| cursor.positions.first().map_or(Offset::ZERO, |position| position.next);
-        let (start, end) = (before.as_ref().map_or(Offset::ZERO, next), next(&after));
+        let start = before.as_ref().map_or(Offset::ZERO, next);
+        let end = next(&after);
         let joined: Vec<u8> = page
             .slices
             .iter()

@@ -328,7 +328,8 @@ impl World {
         let wall = self.wall_ms();
         self.checker.wall_max = self.checker.wall_max.max(wall);
         let Some(node) = self.node.as_mut().filter(|_| !self.stopped) else { return Ok(()) };
-        let (now, mut actions) = (Instant(self.clock_offset + self.clock.now), Actions::new());
+        let now = Instant(self.clock_offset + self.clock.now);
+        let mut actions = Actions::new();
         node.step(now, Event::WallClock(WallTime(wall)), &mut actions);
         self.check_and_perform(&mut actions)?;
         let Some(node) = self.node.as_mut() else { return Ok(()) };
@@ -346,7 +347,8 @@ impl World {
         if let Some(node) = self.node.as_ref().filter(|_| self.ready)
             && let Some(vnode) = node.vnode_metadata(VNODE)
         {
-            let (config, cluster) = (&self.config, node.cluster_metadata());
+            let config = &self.config;
+            let cluster = node.cluster_metadata();
             let applied = (vnode.applied().0, cluster.applied().0);
             if became_ready || std::mem::replace(&mut self.applied, applied) != applied {
                 self.checker.on_metadata_change(vnode, self.clock.now, |topic| {

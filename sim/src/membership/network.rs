@@ -59,7 +59,8 @@ impl World {
             return Ok(());
         }
         node.buffered_packets = 0;
-        let (id, boot_id) = (node.id, node.boot_id);
+        let id = node.id;
+        let boot_id = node.boot_id;
         self.summary.packets += 1;
         self.clock.mix_trace(bytes.len() as u64 ^ id.0 as u64);
         self.capture(Captured { to: id, boot_id, bytes: bytes.clone() });

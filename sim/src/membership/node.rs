@@ -128,7 +128,8 @@ impl World {
         let Some(process) = &mut node.process else { return Ok(()) };
         let mut out = Vec::new();
         process.step(now, event, &mut out);
-        let (incarnation, load) = (process.incarnation(), process.table_sizes());
+        let incarnation = process.incarnation();
+        let load = process.table_sizes();
         let ceiling = node.ceiling();
         self.checker.on_incarnation_used(id, incarnation, ceiling)?;
         let node_count = self.nodes.len();

@@ -89,7 +89,8 @@ impl Checker {
         entry: EntryId,
         content: CommittedEntry,
     ) -> Result<bool, Violation> {
-        let (index, reported) = (entry.index, (entry.term, content));
+        let index = entry.index;
+        let reported = (entry.term, content);
         if let Some(known) = self.log.get(&index) {
             ensure(*known == reported, "AGREEMENT", || {
                 format!("node {node} applied {reported:?} at {index}, but another node applied {known:?}")

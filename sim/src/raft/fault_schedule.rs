@@ -22,7 +22,8 @@ impl World {
             self.slow.clear();
         }
         self.delete_removed_replicas()?;
-        let (id, ids) = (self.pick_victim(), self.ids());
+        let id = self.pick_victim();
+        let ids = self.ids();
         match self.fault_rng.random_range(0..100) {
             0..15 => {}
             15..30 => self.network.isolate(&mut self.fault_rng, &ids, id),

@@ -112,7 +112,8 @@ impl<P: Clone> Links<P> {
     /// Isolates one node, possibly in only one direction.
     pub(crate) fn isolate(&mut self, fault_rng: &mut SmallRng, ids: &[NodeId], id: NodeId) {
         self.buffers_when_cut = fault_rng.random_bool(0.5);
-        let (both_ways, inbound_only) = (fault_rng.random_bool(0.6), fault_rng.random_bool(0.5));
+        let both_ways = fault_rng.random_bool(0.6);
+        let inbound_only = fault_rng.random_bool(0.5);
         for other in ids.iter().copied().filter(|other| *other != id) {
             let (from, to) = if inbound_only { (other, id) } else { (id, other) };
             self.cut(from, to, both_ways);

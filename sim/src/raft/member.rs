@@ -94,7 +94,8 @@ impl World {
         node.boot_id += 1;
         node.replica = Some(group.replica());
         node.process = Some(Process { group, machine, proposals: SortedMap::new(), reads: SortedMap::new() });
-        let (boot_id, tick_micros) = (node.boot_id, node.tick_micros);
+        let boot_id = node.boot_id;
+        let tick_micros = node.tick_micros;
         self.summary.boots += 1;
         self.clock.log(|| format!("node {id} starts"));
         self.clock.schedule_in(tick_micros, SimEvent::Tick(id, boot_id));
@@ -147,7 +148,8 @@ impl World {
                 let term = self.nodes[&id].store.submitted.term_at(index);
                 let term =
                     term.ok_or_else(|| Violation::new("AGREEMENT", "applied an entry that is not stored"))?;
-                let (current_term, entry_id) = (self.process(id).group.term(), EntryId { index, term });
+                let current_term = self.process(id).group.term();
+                let entry_id = EntryId { index, term };
                 if self.checker.on_members_changed(id, current_term, entry_id, &members)? {
                     self.clock.log(|| format!("members now: {members:?}"));
                     self.summary.changes += 1;
@@ -216,8 +218,8 @@ impl World {
         let command = bytes.map(u64::from_be_bytes).map(CommandId);
         let command = command
             .ok_or_else(|| Violation::new("AGREEMENT", format!("applied an unknown entry: {entry:?}")))?;
-        let (current_term, entry_id) =
-            (self.process(id).group.term(), EntryId { index: entry.index, term: entry.term });
+        let current_term = self.process(id).group.term();
+        let entry_id = EntryId { index: entry.index, term: entry.term };
         self.checker.on_applied(id, current_term, entry_id, command)?;
         self.process(id).machine.apply(command);
         self.clock.mix_trace(entry.index.0 ^ command.0.rotate_left(32));
@@ -248,7 +250,8 @@ impl World {
 
     fn on_read_ready(&mut self, id: NodeId, read: ReadId) -> Result<(), Violation> {
         let process = self.process(id);
-        let (floor, seen) = (process.reads.remove(&read), process.machine.count);
+        let floor = process.reads.remove(&read);
+        let seen = process.machine.count;
         let floor = floor.ok_or_else(|| Violation::new("OUTCOME", format!("{read:?} completed twice")))?;
         self.summary.reads += 1;
         self.clock.mix_trace(seen);
@@ -276,7 +279,8 @@ impl World {
     fn persist(&mut self, id: NodeId, persist: raft::Persist) -> Result<(), Violation> {
         let node = self.nodes.get_mut(&id).expect("nodes are never removed");
         node.store.persist(persist)?;
-        let (boot_id, delay) = (node.boot_id, self.disk_delay(id));
+        let boot_id = node.boot_id;
+        let delay = self.disk_delay(id);
         self.clock.schedule_in(delay, SimEvent::Written(id, boot_id, false));
         Ok(())
     }
@@ -284,12 +288,14 @@ impl World {
     fn save(&mut self, id: NodeId, snapshot: Snapshot) {
         let node = self.nodes.get_mut(&id).expect("nodes are never removed");
         node.store.save(snapshot);
-        let (boot_id, delay) = (node.boot_id, 3 * self.disk_delay(id));
+        let boot_id = node.boot_id;
+        let delay = 3 * self.disk_delay(id);
         self.clock.schedule_in(delay, SimEvent::Written(id, boot_id, true));
     }
 
     fn load(&mut self, id: NodeId, mark: SnapshotMark) {
-        let (boot_id, delay) = (self.nodes[&id].boot_id, self.disk_delay(id));
+        let boot_id = self.nodes[&id].boot_id;
+        let delay = self.disk_delay(id);
         self.clock.schedule_in(delay, SimEvent::Loaded(id, boot_id, mark));
     }
 

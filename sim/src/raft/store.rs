@@ -167,7 +167,8 @@ impl Store {
     /// The state that a new process recovers, and the state machine bytes from its snapshot.
     pub(super) fn recovered(&self) -> Result<(Recovered, Bytes), Violation> {
         let Content { hard, snapshot, entries } = &self.durable;
-        let (mut members, mut state) = (Members::none(), Bytes::new());
+        let mut members = Members::none();
+        let mut state = Bytes::new();
         if let Some(snapshot) = snapshot {
             let image = Image::decode(snapshot.image.clone()).map_err(|error| {
                 Violation::new("STORAGE", format!("undecodable stored snapshot: {error}"))

@@ -26,7 +26,8 @@ pub(super) fn random_request(world: &mut World, rng: &mut SmallRng) {
     let state = model.accepted();
     // A Raft member waits while it installs a snapshot that replaces its log.
     let replacing = model.saving.is_some_and(|(_, mark)| mark.index.0 > state.last());
-    let (saving, idle) = (model.saving.is_some(), model.pending.is_empty());
+    let saving = model.saving.is_some();
+    let idle = model.pending.is_empty();
     if replacing {
         return;
     }

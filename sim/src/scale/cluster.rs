@@ -53,7 +53,8 @@ impl Cluster {
     /// Starts a node and connects it to all others.
     pub(super) fn add_node(&mut self, configure: impl Fn(&mut Config)) {
         let number = self.processes.len() as u64 + 1;
-        let (id, now) = (NodeId(number.into()), Instant(self.now_ms * 1000));
+        let id = NodeId(number.into());
+        let now = Instant(self.now_ms * 1000);
         let mut config = Config::new(id, u128::from(number) << 64 | u128::from(number));
         config.identity.name = format!("n{number}").into();
         config.identity.peer = format!("n{number}:4043").into();
@@ -114,7 +115,9 @@ impl Cluster {
         spread_ms: u64,
         requests: impl ExactSizeIterator<Item = (NodeId, Request)>,
     ) -> Vec<Reply> {
-        let (start, count, mut pending) = (self.now_ms, requests.len() as u64, Vec::new());
+        let start = self.now_ms;
+        let count = requests.len() as u64;
+        let mut pending = Vec::new();
         for (at, (node, request)) in (0..).zip(requests) {
             self.run_until(start + spread_ms * at / count);
             self.requests += 1;
@@ -241,7 +244,9 @@ impl Process {
 fn link_frames(mut frames: &[u8]) -> u64 {
     let mut count = 0;
     while !frames.is_empty() {
-        let (len, stream, _kind) = (frames.get_u32(), frames.get_u32(), frames.get_u16());
+        let len = frames.get_u32();
+        let stream = frames.get_u32();
+        let _kind = frames.get_u16();
         frames.advance(len as usize);
         count += u64::from(stream == 0);
     }

@@ -157,7 +157,8 @@ fn per_node(cluster: &mut Cluster, divisor: f64, figure: impl Fn(&mut Process) -
 
 /// Returns the milliseconds until every vnode has a leader again. No other leader may change.
 fn kill_busiest_leader(cluster: &mut Cluster) -> u64 {
-    let (before, start_ms) = (leaders(cluster), cluster.now_ms);
+    let before = leaders(cluster);
+    let start_ms = cluster.now_ms;
     let led_by = |node: &NodeId| before.iter().filter(|(_, leader)| leader == node).count();
     let victim = cluster.processes.keys().copied().max_by_key(led_by).expect("there are nodes");
     cluster.processes.remove(&victim);

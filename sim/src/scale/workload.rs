@@ -61,7 +61,8 @@ impl Workload {
         let end = cluster.now_ms + ROUND_MS;
         self.produce(cluster);
         let fetches = self.topics.iter().map(|topic| {
-            let (member, cursor) = (Some("member".into()), topic.cursor.clone());
+            let member = Some("member".into());
+            let cursor = topic.cursor.clone();
             (topic.consumer, Request::Fetch(Fetch { group: GROUP, member, cursor, ..topic.fetch() }))
         });
         let replies = cluster.call_all(PHASE_MS, fetches);
@@ -121,7 +122,8 @@ impl Topic {
     }
 
     fn fetch(&self) -> Fetch {
-        let (topic, format) = (self.name.clone(), FetchFormat::Records);
+        let topic = self.name.clone();
+        let format = FetchFormat::Records;
         Fetch {
             topic,
             cursor: None,

@@ -588,7 +588,9 @@ impl World {
             return Vec::new();
         }
         let log: bytes::Bytes = self.log_bytes(segment, Layer::Cached).into();
-        let (mut at, mut next, mut on_disk) = (0, meta.base, Vec::new());
+        let mut at = 0;
+        let mut next = meta.base;
+        let mut on_disk = Vec::new();
         while let Some(bytes) = log[at..].first_chunk::<HEADER_BYTES>() {
             let Ok((header, _)) = Header::decode(bytes, meta.identity()) else { break };
             let end = at + HEADER_BYTES + header.payload_len as usize;

@@ -99,7 +99,8 @@ impl World {
                 .map(|(offset, position)| Entry { offset, time: time(rng), position })
                 .collect();
         }
-        let (mut offset, mut position) = (replica.base.0, 0);
+        let mut offset = replica.base.0;
+        let mut position = 0;
         (0..rng.random_range(1..6))
             .map(|_| {
                 offset += rng.random_range(1..5);
@@ -116,7 +117,9 @@ impl World {
         let path = ["journal/a.log", "journal/b.log"][file_index];
         let Some(bytes) = self.disk.bytes(path, Layer::Durable).map(<[u8]>::to_vec) else { return };
         let Some(file_header) = FileHeader::decode(&bytes) else { return };
-        let (mut at, mut synced_end, mut records) = (RECORDS_AT as usize, 0, Vec::new());
+        let mut at = RECORDS_AT as usize;
+        let mut synced_end = 0;
+        let mut records = Vec::new();
         while let Some((header, _)) =
             bytes.get(at..).and_then(|rest| Header::decode(rest, file_header, at as u64))
         {
@@ -161,7 +164,8 @@ impl World {
         // The record may belong to an earlier replica of the same segment.
         let is_current = self.meta(record.segment).is_some_and(|meta| meta.nonce == record.nonce);
         let Some(replica) = self.model.get_mut(&record.segment).filter(|_| is_current) else { return };
-        let (bytes, mut position) = (record.position..record.position + u64::from(record.payload_len), 0);
+        let bytes = record.position..record.position + u64::from(record.payload_len);
+        let mut position = 0;
         for frame in &mut replica.frames {
             frame.journal_record_corrupt |= bytes.contains(&position);
             position += frame.batch.header.frame_len();
@@ -181,7 +185,8 @@ impl World {
         }
         if rng.random_bool(0.15) {
             let path = layout::meta(segment).to_string();
-            let (at, bit) = (rng.random_range(0..META_BYTES as u64), rng.random_range(0..8));
+            let at = rng.random_range(0..META_BYTES as u64);
+            let bit = rng.random_range(0..8);
             // The store corrects one bit, so the model expects no change. It must refuse two.
             let mask: u8 = if at % 2 == 1 { 3 } else { 1 };
             // An earlier correction may not have been written back.

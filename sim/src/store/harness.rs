@@ -106,7 +106,8 @@ impl StoreHarness {
 
     /// Sends all requests before one flush, and returns the replies in request order.
     pub fn call_batch(&mut self, requests: impl IntoIterator<Item = Request>) -> Vec<Reply> {
-        let (first, mut actions) = (self.next_request, Vec::new());
+        let first = self.next_request;
+        let mut actions = Vec::new();
         for request in requests {
             let id = RequestId(self.next_request);
             self.next_request += 1;
@@ -196,7 +197,8 @@ impl StoreHarness {
 
     /// Reads from offset 0. Returns the payloads and the error that ended the scan.
     pub fn read_all(&mut self, segment: SegmentId) -> (Vec<Bytes>, Error) {
-        let (mut payloads, mut from) = (Vec::new(), Offset::ZERO);
+        let mut payloads = Vec::new();
+        let mut from = Offset::ZERO;
         loop {
             match self.call(Request::Read { segment, from, bytes_max: 1 << 20 }) {
                 Reply::Read(batches) => {

@@ -102,7 +102,8 @@ impl World {
             |segment| self.disk.bytes(&layout::meta(segment).to_string(), Layer::Durable).is_some();
         // Without the replica's nonce, a deleted predecessor's journal records count as its own.
         let is_journaled = |segment: SegmentId| {
-            let (id, paths) = (segment.to_bytes(), ["journal/a.log", "journal/b.log"]);
+            let id = segment.to_bytes();
+            let paths = ["journal/a.log", "journal/b.log"];
             let mut files = paths.iter().filter_map(|path| self.disk.bytes(path, Layer::Cached));
             files.any(|bytes| bytes.windows(id.len()).any(|window| window == id))
         };

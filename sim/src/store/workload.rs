@@ -247,8 +247,8 @@ impl World {
         let replica = self.model.get_mut(&segment).expect("chosen from the model");
         // Use few distinct sizes, so that stale frames from an earlier flush often line up with a frame
         // boundary. Some seeds use one size, so that they always do.
-        let (random_len, random_count) =
-            ([1, 40, 40, 40, 441, 441, 1200, 4400][rng.random_range(0..8)], rng.random_range(1..3));
+        let random_len = [1, 40, 40, 40, 441, 441, 1200, 4400][rng.random_range(0..8)];
+        let random_count = rng.random_range(1..3);
         let (len, record_count) = self.fixed_payload_len.map_or((random_len, random_count), |len| (len, 1));
         let mut payload = vec![0; len];
         rng.fill(&mut payload[..]);

@@ -52,7 +52,9 @@ fn failed_sync_fails_every_job_that_shares_it() {
 /// A failed fsync drops the dirty pages. Neither a retry nor another handle can make them durable.
 #[test]
 fn failed_sync_cannot_be_retried() {
-    let (mut lost, mut kept, mut cache_diverged) = (0, 0, 0);
+    let mut lost = 0;
+    let mut kept = 0;
+    let mut cache_diverged = 0;
     for seed in 0..200 {
         let mut run = healthy(seed);
         let file = run.create(&root_path("f"), b"old");
@@ -108,7 +110,8 @@ fn a_failed_read_poisons_nothing() {
 #[test]
 fn injection_fires_only_on_the_matching_step() {
     let mut run = healthy(1);
-    let (a, b) = (run.create(&root_path("a"), b""), run.create(&root_path("b"), b""));
+    let a = run.create(&root_path("a"), b"");
+    let b = run.create(&root_path("b"), b"");
     let injection = Injection {
         path: Some(root_path("b")),
         skip: 1,
@@ -132,7 +135,8 @@ fn injection_fires_only_on_the_matching_step() {
 fn full_volume_recovers_after_a_removal() {
     let mut run = healthy(1);
     run.disk.faults_mut().capacity_bytes = Some(3 * INODE_BYTES + 1000);
-    let (a, b) = (run.create(&root_path("a"), &[1; 600]), run.create(&root_path("b"), b""));
+    let a = run.create(&root_path("a"), &[1; 600]);
+    let b = run.create(&root_path("b"), b"");
     run.run_ok(vec![Step::Sync(a), Step::Sync(b), Step::SyncDir(None)]);
     run.assert_fails(ErrorKind::Full, 0, vec![write(b, 0, &[2; 500]), Step::Sync(b)]);
     assert_eq!(run.length("b"), 400, "what fits is written");

@@ -292,7 +292,8 @@ fn synced_data_always_survives() {
             let files: Vec<_> = paths.iter().map(|path| run.open(path)).collect();
             for _ in 0..rng.random_range(0..20) {
                 let at = rng.random_range(0..files.len());
-                let (file, state) = (files[at], allowed.entry(at).or_default());
+                let file = files[at];
+                let state = allowed.entry(at).or_default();
                 let len = run.disk.bytes(paths[at].name.as_str(), Layer::Cached).map_or(0, <[u8]>::len);
                 match rng.random_range(0..10) {
                     0..3 => {
@@ -370,7 +371,8 @@ fn the_same_seed_gives_the_same_run() {
     let faults = Faults { sync_error: malachi_sim::disk::Chance::one_in(30), ..Faults::none() };
     let mut hashes = SortedSet::new();
     for seed in 0..40 {
-        let (mut first, mut second) = (random_run(seed, faults.clone()), random_run(seed, faults.clone()));
+        let mut first = random_run(seed, faults.clone());
+        let mut second = random_run(seed, faults.clone());
         assert_eq!(first.take_trace(), second.take_trace(), "seed {seed}");
         assert_eq!(first.trace_hash(), second.trace_hash(), "seed {seed}");
         assert_eq!(first.list(Layer::Durable), second.list(Layer::Durable), "seed {seed}");

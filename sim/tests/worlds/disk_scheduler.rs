@@ -20,9 +20,11 @@ struct Log {
 impl Log {
     /// The steps of the next job: the creation, then appends and an occasional change of handle.
     fn next_job(&mut self, rng: &mut SmallRng, new_file: FileId) -> Vec<Step> {
-        let (path, dir) = (self.path.clone(), self.path.dir.clone());
+        let path = self.path.clone();
+        let dir = self.path.dir.clone();
         let Some(file) = self.file else {
-            let (file, temp) = (*self.file.insert(new_file), Path { name: name("temp"), ..path.clone() });
+            let file = *self.file.insert(new_file);
+            let temp = Path { name: name("temp"), ..path.clone() };
             return vec![
                 Step::CreateDir(dir.clone().unwrap()),
                 Step::Create { file, path: temp.clone() },
@@ -59,12 +61,14 @@ impl Log {
 /// No job waits for the completion of another, so only the scheduler keeps them in order.
 #[test]
 fn completed_appends_are_ordered_and_survive_a_power_cut() {
-    let (mut acknowledged, mut failed) = (0, 0);
+    let mut acknowledged = 0;
+    let mut failed = 0;
     for seed in 0..2000 {
         let mut rng = SmallRng::seed_from_u64(seed);
         let chance = Chance::one_in([0, 10, 40][seed as usize % 3]);
         let faults = Faults { read_error: chance, write_error: chance, sync_error: chance, ..Faults::none() };
-        let (mut run, mut pending) = (DiskHarness::new(SimDisk::new(seed, faults)), SortedMap::new());
+        let mut run = DiskHarness::new(SimDisk::new(seed, faults));
+        let mut pending = SortedMap::new();
         let mut logs = ["a", "b", "c"].map(|dir| Log {
             path: path_in(dir, "log"),
             file: None,

@@ -71,7 +71,8 @@ fn idle_group_traffic_is_bounded() {
     const GROUPS: u64 = 60;
     let mut idle = IdleCluster::new(GROUPS);
     idle.run_ticks(40);
-    let (envelopes, bytes) = (idle.envelopes, idle.bytes);
+    let envelopes = idle.envelopes;
+    let bytes = idle.bytes;
     idle.run_ticks(100);
     // Each leader sends two followers a heartbeat every other tick and gets replies. Each tick batches all
     // groups.
@@ -96,7 +97,8 @@ fn no_false_positives_at_ten_percent_packet_loss() {
 fn three_times_the_nodes_and_load_do_not_double_the_work_of_a_node() {
     let run =
         |nodes| measure(Setup { seed: 0, nodes, topics_per_node: 10, rounds: 6, records_per_segment: 4 });
-    let (small, large) = (run(5), run(15));
+    let small = run(5);
+    let large = run(15);
     assert!(
         small.loaded.commands.mean > 0.0 && large.excess_over(&small).is_empty(),
         "{small:#?} {large:#?}"

@@ -24,7 +24,8 @@ pub(crate) fn run(world: &str, seeds: impl Iterator<Item = u64>) -> Report {
 }
 
 fn run_with(world: &str, seeds: impl Iterator<Item = u64>, options: Options) -> Report {
-    let (world, mut total) = (World::named(world).unwrap(), Report::default());
+    let world = World::named(world).unwrap();
+    let mut total = Report::default();
     seeds.for_each(|seed| total.add(world.run(seed, options).unwrap_or_else(|failure| panic!("{failure}"))));
     total
 }

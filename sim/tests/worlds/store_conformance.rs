@@ -120,7 +120,8 @@ fn only_a_fence_raises_the_epoch() {
 #[test]
 fn seal_truncates_at_a_batch_boundary_and_is_final() {
     check(&[9, 13, 18].map(|end| (seal(S, end), Failed(Error::CannotSeal { end: INITIAL.end }))));
-    let (end, bytes) = (Offset(12), FRAME_BYTES);
+    let end = Offset(12);
+    let bytes = FRAME_BYTES;
     let sealed = Extent { end, bytes, last_append: Some(SEALED_AT), state: State::Sealed, ..INITIAL };
     check(&[
         (seal(S, 12), Reply::Sealed(sealed)),
@@ -207,7 +208,8 @@ fn requests_fail_until_the_store_has_started() {
 }
 
 fn random_request(rng: &mut SmallRng, store: &StoreHarness) -> Request {
-    let (segment, epoch) = (segment(rng.random_range(0..3)), Epoch(rng.random_range(1..4)));
+    let segment = segment(rng.random_range(0..3));
+    let epoch = Epoch(rng.random_range(1..4));
     let end = if let Some(Status::Present(extent)) = store.status(segment) { extent.end.0 } else { 10 };
     let offset = rng.random_range(9..end + 3);
     let reason = [FailReason::Eio, FailReason::Other][rng.random_range(0..2)];
@@ -229,7 +231,8 @@ fn random_request(rng: &mut SmallRng, store: &StoreHarness) -> Request {
 #[test]
 fn implementations_agree_on_random_requests() {
     for seed in 0..200 {
-        let (mut rng, mut stores) = (SmallRng::seed_from_u64(seed), stores(seed));
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let mut stores = stores(seed);
         for _ in 0..100 {
             if rng.random_ratio(1, 20) {
                 stores = stores.map(StoreHarness::after_power_loss);
@@ -241,7 +244,8 @@ fn implementations_agree_on_random_requests() {
             let [disk, memory] = stores.each_mut().map(|harness| {
                 let replies = harness.call_batch(requests.clone());
                 let extents = [0, 1, 2].map(|seq| harness.inspect(segment(seq)));
-                let (store, gauges) = (&harness.store, harness.gauges());
+                let store = &harness.store;
+                let gauges = harness.gauges();
                 let listed: Vec<_> = store.replicas_after(Some(segment(0))).collect();
                 let counts = (gauges.replicas, gauges.active, gauges.quarantined, store.totals());
                 (replies, extents, listed, counts, store.status(S), store.knows_end(S), store.is_missing(S))

@@ -297,7 +297,8 @@ fn partial_create_is_removed_and_logged_once() {
         expect_full: false,
         rebuilding: false,
     };
-    let (mut cleared, mut completed) = (0, 0);
+    let mut cleared = 0;
+    let mut completed = 0;
     for seed in 0..600 {
         let mut store = if seed < 300 { with_predecessors(seed) } else { fresh(seed, &config()) };
         store.send(create_request());
@@ -354,7 +355,9 @@ fn startup_bounds_its_in_flight_jobs() {
     let record = 80 + 72 + "to the journal".len() as u64;
     assert!(disk.corrupt("journal/a.log", 1024 + (REPLICAS - 2) * record + 10, &[1]));
     let mut store = Store::new(config);
-    let (mut out, mut peak, mut started) = (Vec::new(), 0, false);
+    let mut out = Vec::new();
+    let mut peak = 0;
+    let mut started = false;
     let mut in_flight = SortedSet::new();
     store.start(&mut out);
     while !started {

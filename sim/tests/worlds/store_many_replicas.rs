@@ -112,7 +112,8 @@ fn appends_join_a_queued_flush_of_the_same_file() {
 
 #[test]
 fn small_appends_that_share_a_large_sync_are_not_written_twice() {
-    let (preallocate_bytes, preallocate_below_bytes) = ((4000, 4000), 2000);
+    let preallocate_bytes = (4000, 4000);
+    let preallocate_below_bytes = 2000;
     let config = Config { preallocate_bytes, preallocate_below_bytes, block_bytes: 1, ..Config::default() };
     let mut store = StoreHarness::start(SimDisk::new(1, Faults::none()), &config);
     store.create(segment(0));

@@ -85,7 +85,8 @@ fn recycled_logs_are_bounded_and_expire() {
         let names = store.disk.list(Layer::Cached).into_keys().filter(|name| name.starts_with("recycle/"));
         (names.count(), store.gauges().recycled_files)
     };
-    let (mut store, config) = (store_with_deletions(3, &[7; 20], 5), Config::default());
+    let mut store = store_with_deletions(3, &[7; 20], 5);
+    let config = Config::default();
     store.call_batch([]);
     store.tick(config.recycled_ttl / 2);
     assert_eq!(kept(&store), (5, 5));

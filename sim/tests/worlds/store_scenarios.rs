@@ -141,7 +141,8 @@ fn unproven_tail_is_dropped_as_torn_at_every_length() {
 fn every_bit_flip_in_meta_is_corrected_and_keeps_the_fence_and_the_seal() {
     let mut store = StoreHarness::start(disk_with_replica(&PAYLOADS, true), &config());
     store.call(Request::Fence { segment: segment(0), epoch: Epoch(6) });
-    let (mut disk, path) = (store.disk, layout::meta(segment(0)));
+    let mut disk = store.disk;
+    let path = layout::meta(segment(0));
     disk.crash();
     let durable = |disk: &SimDisk| disk.bytes(&path.to_string(), Layer::Durable).map(<[u8]>::to_vec);
     for bit in 0..META_BYTES as u64 * 8 {

@@ -27,7 +27,8 @@ fn log(range: u64) -> String {
 }
 
 fn create(range: u64) -> Request {
-    let (segment, base) = (segment(range), Offset::ZERO);
+    let segment = segment(range);
+    let base = Offset::ZERO;
     Request::Create { segment, base, epoch: Epoch(1), expect_full: false, rebuilding: false }
 }
 
@@ -50,7 +51,8 @@ fn append(range: u64, offset: u64) -> Request {
 
 /// A replica's first append goes to its log file. Later ones are journaled if four replicas append at once.
 fn config() -> Config {
-    let (preallocate_bytes, journal_bytes) = ((400, 400), 20_000);
+    let preallocate_bytes = (400, 400);
+    let journal_bytes = 20_000;
     Config { preallocate_bytes, journal_bytes, block_bytes: 1, state_log_bytes_min: 0, ..Config::default() }
 }
 
@@ -181,7 +183,8 @@ fn torn_end_of_a_journal_record_outlives_the_journal() {
 
 /// Starts a store and opens replica 0, but stops after `steps` disk steps. Returns whether that was too few.
 fn interrupt_recovery(disk: &mut SimDisk, config: &Config, steps: usize) -> bool {
-    let (mut store, mut out) = (Store::new(config.clone()), Vec::new());
+    let mut store = Store::new(config.clone());
+    let mut out = Vec::new();
     store.start(&mut out);
     (0..steps).all(|_| {
         while let Some(completion) = disk.pop_completion() {
@@ -319,7 +322,8 @@ fn torn_journal_record_does_not_count_if_the_log_has_its_frames() {
 fn missing_files_are_reported_once_and_one_is_enough() {
     let stopped = with_one_frame_each(2).stop([]);
     for removed in [&FILES[..1], &FILES[1..], &FILES[..]] {
-        let (mut disk, has_one) = (stopped.clone(), removed.len() == 1);
+        let mut disk = stopped.clone();
+        let has_one = removed.len() == 1;
         removed.iter().for_each(|path| disk.remove_all(path));
         assert!(disk.corrupt(&log(0), 80, &[1]));
         let store = start(disk);
@@ -465,7 +469,8 @@ fn no_damage_to_both_files_lets_a_primary_append_after_a_fence_or_seal() {
     store.disk.crash();
     let intact = store.disk.bytes(FILES[0], Layer::Durable).unwrap();
     for at in (0..intact.len()).step_by(RECORD_BYTES / 2) {
-        let (mut flipped, mut zeroed) = (intact.to_vec(), intact.to_vec());
+        let mut flipped = intact.to_vec();
+        let mut zeroed = intact.to_vec();
         flipped[at] ^= 1;
         zeroed[at..].fill(0);
         for damaged in [flipped, zeroed, intact[..at].to_vec()] {
@@ -502,8 +507,8 @@ fn replica_that_only_a_lost_log_described_never_passes_for_an_empty_one() {
 fn changes_fall_back_on_copy_meta_when_the_log_fails() {
     for (request, range) in [(fence(0), 0), (seal(0, 1), 0)] {
         let mut store = with_one_frame_each(1);
-        let (before, path) =
-            (meta_file(&store.disk, range), Name::new(FILES[1]).map(|name| Path { dir: None, name }));
+        let before = meta_file(&store.disk, range);
+        let path = Name::new(FILES[1]).map(|name| Path { dir: None, name });
         store.disk.inject(Injection {
             path,
             times: u32::MAX,

@@ -43,7 +43,8 @@ fn journaled_bytes_are_written_twice_at_most() {
     let mut store = many_replicas();
     append_to_all(&mut store, 0..100);
     store.idle();
-    let (counts, appends) = (store.disk.counts(), 100 * REPLICAS);
+    let counts = store.disk.counts();
+    let appends = 100 * REPLICAS;
     assert!(counts.write_bytes - 2 * JOURNAL_BYTES < 2 * appends * (72 + 4000), "{counts:?}");
     assert!(counts.syncs < appends / 5, "{counts:?}");
     assert_eq!(journal_len(&store), 4 * JOURNAL_BYTES);
@@ -93,7 +94,8 @@ fn journal_repeats_frames_that_are_in_flight_to_the_log() {
     for seed in 0..20 {
         let mut store = one_replica(seed);
         (2..5).for_each(|offset| drop(store.call(append(0, offset, 2500))));
-        let (before, path) = (store.gauges().journal_bytes, Some(layout::log(segment(0), Offset::ZERO)));
+        let before = store.gauges().journal_bytes;
+        let path = Some(layout::log(segment(0), Offset::ZERO));
         store.disk.inject(Injection { path, ..Injection::next(StepClass::Sync, ErrorKind::Io) });
         // The first goes with the write-back of the previous generation, which fails.
         assert_eq!([5, 6].map(|offset| store.send(append(0, offset, 100))), [1, 1]);

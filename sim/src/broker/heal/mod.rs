@@ -106,7 +106,8 @@ impl World {
     /// node needs a restart.
     fn heal_topic(&mut self, client: usize, name: usize) -> Result<bool, Violation> {
         let Some(topic) = self.model.current(name) else { return Ok(true) };
-        let (sealed, leaves) = (topic.sealed, topic.ranges.leaves().count());
+        let sealed = topic.sealed;
+        let leaves = topic.ranges.leaves().count();
         self.read_all(client, name, None)?;
         if !sealed {
             for nth in 0..leaves {

@@ -149,7 +149,8 @@ impl World {
                             records.get(at?).filter(|record_id| log.key_hash_of(**record_id).is_some());
                         record_id.map(|record_id| log.entry(*record_id).batch)
                     };
-                    let (before, after) = (batch(end_at.checked_sub(1)), batch(Some(end_at)));
+                    let before = batch(end_at.checked_sub(1));
+                    let after = batch(Some(end_at));
                     let fits = end_at <= records.len() && (before.is_none() || before != after);
                     ensure(fits, "INV-18", || format!("{segment} is sealed at {end}, where no batch ends"))?;
                 }

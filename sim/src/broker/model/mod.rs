@@ -150,7 +150,8 @@ impl Model {
     pub(super) fn delete_topic(&mut self, topic: usize) {
         let deleted = &mut self.topics[topic];
         deleted.deleted = true;
-        let (id, name) = (deleted.id, deleted.name);
+        let id = deleted.id;
+        let name = deleted.name;
         self.names[name].current = None;
         self.segments.remove_ranges(|range| range.topic == id);
     }

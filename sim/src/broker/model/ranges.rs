@@ -119,8 +119,10 @@ impl Ranges {
                 }
             }
             Change::Merge(a, b) => {
-                let (a, b) = (self.active(a)?, self.active(b)?);
-                let (start, end) = (a.0.min(b.0), a.1.max(b.1));
+                let a = self.active(a)?;
+                let b = self.active(b)?;
+                let start = a.0.min(b.0);
+                let end = a.1.max(b.1);
                 let size = a.1 - a.0;
                 let are_buddies =
                     a != b && b.1 - b.0 == size && end - start == 2 * size && start % (2 * size) == 0;

@@ -185,7 +185,8 @@ impl Log {
         let label = self.label(id);
         let entry = self.entry_mut(id);
         entry.read = true;
-        let (batch, outcome) = (entry.batch, entry.outcome);
+        let batch = entry.batch;
+        let outcome = entry.outcome;
         let atomic = self.batches[batch].atomic || page.single_range;
         match outcome {
             Outcome::Acked(_) | Outcome::Present => return Ok(()),

@@ -21,7 +21,8 @@ pub(in super::super) struct SeekBounds {
 impl Log {
     /// Checks a reported append time against its bounds and the key's other records, then stores it.
     pub(super) fn check_append_time(&mut self, id: RecordId, time: u64) -> Result<(), Violation> {
-        let (label, (earliest, latest)) = (self.label(id), self.entry(id).time_bounds);
+        let label = self.label(id);
+        let (earliest, latest) = self.entry(id).time_bounds;
         ensure(earliest <= time && time <= latest, "TIME", || {
             format!("{label} has append time {time}, expected {earliest} to {latest}")
         })?;

@@ -46,7 +46,8 @@ pub(in super::super) fn send(world: &mut World, client: usize, conn: ConnId) {
         return;
     }
     let unacked = world.clients[client].pushed.len();
-    let (mut cursor, mut count) = (None, 0);
+    let mut cursor = None;
+    let mut count = 0;
     match world.rng.random_range(0..20) {
         // An empty acknowledgement acts as a heartbeat.
         0 => {}
@@ -93,7 +94,8 @@ pub(in super::super) fn on_request(world: &mut World, id: CallId, request: Reque
     let found = streams.map(|(id, stream)| (*id, stream)).find(|(id, _)| id.connection == request.connection);
     let Some((stream_id, stream)) = found else { return };
     // Use the topic incarnation that the stream reads, which may not be the current one.
-    let (topic, member) = (stream.topic, stream.member.clone());
+    let topic = stream.topic;
+    let member = stream.member.clone();
     if let Some(index) = topic
         && !op.wrong_group
     {
@@ -116,7 +118,8 @@ pub(in super::super) fn on_request(world: &mut World, id: CallId, request: Reque
 pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply) -> Result<(), Violation> {
     let call = &world.calls[id];
     let Op::Ack(op) = call.op.clone() else { return Ok(()) };
-    let (topic, boot_id) = (call.topic, world.model.boot_id);
+    let topic = call.topic;
+    let boot_id = world.model.boot_id;
     let done = matches!(reply, Reply::Acked | &Reply::DONE);
     if let Some(topic) = topic {
         let topic = &mut world.model.topics[topic];

@@ -113,7 +113,8 @@ pub(in super::super) fn on_request(world: &mut World, id: CallId) {
 pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply) -> Result<(), Violation> {
     let call = &world.calls[id];
     let Op::Commit(op) = call.op.clone() else { return Ok(()) };
-    let (topic, boot_id) = (call.topic, world.model.boot_id);
+    let topic = call.topic;
+    let boot_id = world.model.boot_id;
     if let (Some(topic), Some(group)) = (topic, &op.group) {
         let topic = &mut world.model.topics[topic];
         match reply {

@@ -46,7 +46,8 @@ impl Fetch {
         let abbreviate =
             |bytes: &Option<Bytes>| bytes.as_ref().map(|b| b[..b.len().min(12)].escape_ascii().to_string());
         let cursor = cursor.as_ref().map(|token| token.escape_ascii().to_string());
-        let (group, member) = (abbreviate(group), abbreviate(member));
+        let group = abbreviate(group);
+        let member = abbreviate(member);
         write!(f, "fetch {cursor:?} group {group:?} member {member:?} max {max} wait {wait_ms} ms")
     }
 
@@ -209,11 +210,13 @@ pub(super) fn corrupt_cursor(world: &mut World) -> Bytes {
 }
 
 pub(in super::super) fn on_request(world: &mut World, id: CallId) {
-    let (now, call) = (world.clock.now, &world.calls[id]);
+    let now = world.clock.now;
+    let call = &world.calls[id];
     let Op::Fetch(op) = &call.op else { return };
     let deadline = now + 1000 * u64::from(op.wait_ms.min(limits::FETCH_WAIT_MS_MAX));
     let cursor_kind = op.effective_cursor().map(|token| classify_cursor(world, token));
-    let (mut start, mut version) = (Position::beginning(), 0);
+    let mut start = Position::beginning();
+    let mut version = 0;
     if let Some(index) = call.topic {
         let op = op.clone();
         let is_authorized = world.is_authorized(id) == Some(true);

@@ -32,7 +32,8 @@ pub(in super::super) fn send(world: &mut World, client: usize, conn: ConnId) {
         1 => Some(Bytes::from_static([&b""[..], b"b", b"\xff"][world.rng.random_range(0..3)])),
         _ => None,
     };
-    let (prefix, after) = (random_name(world), random_name(world));
+    let prefix = random_name(world);
+    let after = random_name(world);
     let max = [0, 1, 2, 5000][world.rng.random_range(0..4)];
     let op = List { prefix: prefix.clone(), after: after.clone(), max };
     world.send(client, conn, None, Request::ListTopics { prefix, after, max }, Op::List(op));

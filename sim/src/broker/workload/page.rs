@@ -47,7 +47,8 @@ pub(in super::super) fn check(
     cursor: &Cursor,
 ) -> Result<PageBounds, Violation> {
     let PageContext { caller, topic, .. } = context;
-    let (mut records, mut times) = (Vec::new(), Vec::new());
+    let mut records = Vec::new();
+    let mut times = Vec::new();
     for slice in &fetched.slices {
         let before = records.len();
         produce::split_to(&slice.batch.decompressed().expect("stored records decode"), &mut records);
@@ -76,7 +77,8 @@ pub(in super::super) fn check(
     if let Some(from) = &context.from {
         check_advance(caller, &decode_cursor(caller, from)?, cursor, count)?;
     }
-    let (boot_id, power_lost) = (world.model.boot_id, world.model.power_lost);
+    let boot_id = world.model.boot_id;
+    let power_lost = world.model.power_lost;
     let topic = &mut world.model.topics[*topic];
     let covers = context.owner.is_some().then(|| Rc::from(spans));
     let page = Page {

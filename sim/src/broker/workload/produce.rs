@@ -61,7 +61,8 @@ pub(in super::super) fn send_with(
     let topic = world.name_to_send(name);
     let budget = world.config.frame_bytes_max - 300;
     let call = world.calls.len();
-    let (mut records, mut count) = (BytesMut::new(), 0);
+    let mut records = BytesMut::new();
+    let mut count = 0;
     for (index, key) in keys.iter().enumerate() {
         let mut record = sample(world, call, index, key.clone());
         if records.len() + record.encoded_len() > budget {
@@ -140,9 +141,11 @@ pub(in super::super) fn check_reply(world: &mut World, id: CallId, reply: &Reply
     let Some(index) = call.topic else {
         return world.expect_reply(id, reply, *reply == Reply::Failed(Reason::NoSuchTopic));
     };
-    let (boot_id, wall) = (world.model.boot_id, world.model.wall_max);
+    let boot_id = world.model.boot_id;
+    let wall = world.model.wall_max;
     let topic = &mut world.model.topics[index];
-    let (sealed, deleted) = (topic.sealed, topic.deleted);
+    let sealed = topic.sealed;
+    let deleted = topic.deleted;
     match reply {
         Reply::Ok(Payload::Stored(count)) => {
             delivery::fully_acknowledged(&world.calls[id], *count, op.count)?;

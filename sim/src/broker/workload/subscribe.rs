@@ -55,7 +55,8 @@ pub(in super::super) fn on_request(world: &mut World, id: CallId, request: Reque
     let Op::Subscribe(op) = call.op.clone() else { return };
     let valid = op.group.filter(|group| group.len() <= limits::GROUP_NAME_BYTES_MAX);
     let (Some(group), Some(true)) = (valid, world.is_authorized(id)) else { return };
-    let (name, topic) = (call.name, call.topic);
+    let name = call.name;
+    let topic = call.topic;
     let mut position = Position::beginning();
     if let Some(topic) = topic {
         let now = world.clock.now;

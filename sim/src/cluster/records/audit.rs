@@ -193,8 +193,11 @@ impl World {
         self.track_for_expiry(segment, end)?;
         let total = listed.replicas.len();
         let needed = seal_count(total);
-        let (mut complete, mut intact_fenced, mut fenced, mut by_primary, mut any_longer) =
-            (0, 0, 0, false, false);
+        let mut complete = 0;
+        let mut intact_fenced = 0;
+        let mut fenced = 0;
+        let mut by_primary = false;
+        let mut any_longer = false;
         for (index, id) in listed.replicas.iter().enumerate() {
             let disk = self.nodes.get(id).map(|node| durable_image::replica(node, segment));
             let image = disk.transpose()?.flatten();
@@ -325,7 +328,8 @@ impl World {
                 for id in &listed.replicas {
                     let image = disks.get(id).and_then(|disk| disk.get(&segment));
                     if let Some(problem) = repair::incomplete(image.map(|image| &image.extent), end) {
-                        let (replicas, damaged) = (&listed.replicas, &self.records.damaged);
+                        let replicas = &listed.replicas;
+                        let damaged = &self.records.damaged;
                         let damaged = damaged.contains(&(*id, segment));
                         return Ok(Some(format!(
                             "{segment} of {replicas:?} on node {id}, sealed at {end}, damaged {damaged}: \
@@ -379,7 +383,9 @@ fn batches_of(disks: &DiskImages, request: u64) -> Vec<StoredBatch> {
     let mut found = Vec::new();
     for (segment, image) in disks.values().flatten() {
         for header in image.batches.iter().map(|batch| batch.header) {
-            let (base, count, time) = (header.base_offset, header.record_count, header.append_time);
+            let base = header.base_offset;
+            let count = header.record_count;
+            let time = header.append_time;
             let first = base.since(image.extent.base) as usize;
             let ids = image.record_ids.get(first..first + count as usize);
             if ids.is_some_and(|ids| ids.iter().all(|id| id.0 == request)) {

@@ -61,7 +61,9 @@ impl World {
     /// Returns a node's cluster time and any new status, and sends due probes. `None` in other seeds.
     pub(in crate::cluster) fn read_cluster_clock(&mut self, id: NodeId) -> Option<(WallTime, Option<Event>)> {
         self.records.loss.clocks.as_ref()?;
-        let (now, true_time, node) = (self.clock(id), self.true_time(), &self.nodes[&id]);
+        let now = self.clock(id);
+        let true_time = self.true_time();
+        let node = &self.nodes[&id];
         let process = node.process.as_ref()?;
         let own = self.records.loss.clocks.as_mut()?.nodes.entry(id).or_default();
         if own.boot_id != node.boot_id {
@@ -124,7 +126,8 @@ impl World {
         self.wait(Self::convergence_blocker)?;
         let slowdown = std::mem::replace(&mut self.records.slowdown, 20);
         let mut wrong = self.ids();
-        let (count, first) = (wrong.len(), rng.random_range(0..wrong.len()));
+        let count = wrong.len();
+        let first = rng.random_range(0..wrong.len());
         let is_minority = count >= 3 && rng.random_bool(0.6);
         let mut error_ms = [DAY_MS / 24, 30 * DAY_MS, 3650 * DAY_MS][rng.random_range(0..3)];
         if is_minority {

@@ -112,7 +112,8 @@ impl World {
         self.stop_process(id, true);
         self.clear_disk_faults(id);
         let has_damage = self.records.damaged.iter().any(|(node, _)| *node == id);
-        let (rng, node) = (&mut self.records.rng, self.nodes.get_mut(&id).expect("the node was running"));
+        let rng = &mut self.records.rng;
+        let node = self.nodes.get_mut(&id).expect("the node was running");
         let disk = &mut node.disks[0];
         let names = disk.list(Layer::Durable);
         let mut segments = names.keys().filter_map(|name| layout::parse_dir(name));

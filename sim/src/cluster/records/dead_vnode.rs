@@ -125,7 +125,9 @@ impl World {
         expected: Option<Reason>,
         limit: u64,
     ) -> Result<(), Violation> {
-        let (deadline, mut errors, mut is_pending) = (self.clock.now + limit, Vec::new(), false);
+        let deadline = self.clock.now + limit;
+        let mut errors = Vec::new();
+        let mut is_pending = false;
         while self.clock.now < deadline {
             self.clients.completed = Some(Vec::new());
             if !std::mem::replace(&mut is_pending, true) {

@@ -77,7 +77,8 @@ pub(in crate::cluster) struct ArmedFault {
 /// Runs one seed. Returns an empty summary if the seed's step is past the end of its scenario.
 pub fn run(seed: u64, options: Options) -> Outcome {
     let (rest, fault) = pick(seed, &FAULTS);
-    let (rest, step) = (rest / STEPS_MAX, rest % STEPS_MAX);
+    let step = rest % STEPS_MAX;
+    let rest = rest / STEPS_MAX;
     let (round, scenario) = pick(rest, &SCENARIOS);
     let mut world = three_node_world(round, options);
     if let Some(settings) = &mut world.records.settings {

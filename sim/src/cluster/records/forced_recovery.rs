@@ -54,7 +54,8 @@ pub fn run(seed: u64, options: Options) -> Outcome {
 
 impl World {
     fn run_forced_recovery(&mut self) -> Result<(), Violation> {
-        let (reshards, lags) = (self.seed % 2 == 1, self.rng.random_bool(0.7));
+        let reshards = self.seed % 2 == 1;
+        let lags = self.rng.random_bool(0.7);
         // After a restart, no node remembers the topics and splits that the survivor has missed.
         let restarts = !reshards && self.rng.random_bool(0.4);
         self.boot_all();
@@ -184,7 +185,8 @@ impl World {
 
     /// Runs `malachi cluster recover`. A reshard may have retired the failed vnode, which leaves nothing to force.
     fn force(&mut self, via: NodeId, lost: Vec<String>, may_be_needless: bool) -> Result<(), Violation> {
-        let (mut request, mut outcome) = (Some(Request { lost, dry_run: false }), None);
+        let mut request = Some(Request { lost, dry_run: false });
+        let mut outcome = None;
         while outcome.is_none() {
             self.drive_node(via, |node, _, _| outcome = node.poll_recovery(request.take()))?;
             self.step(via, broker::Event::Timer)?;

@@ -30,7 +30,8 @@ const BOTH: &[Volume] = &[Volume::Log, Volume::Raft];
 /// One link of a node, or all of them, drop large packets or lose many.
 pub fn bad_path(seed: u64, options: Options) -> Outcome {
     run(seed, options, |world, victim| {
-        let (mut others, is_one_link) = (world.ids(), seed % 5 == 4);
+        let mut others = world.ids();
+        let is_one_link = seed % 5 == 4;
         others.retain(|id| *id != victim);
         let fault = if seed % 3 == 2 { PathFault::Loses(50) } else { PathFault::DropsAbove(PACKET_BYTES) };
         let peers = if is_one_link { &others[..1] } else { &others[..] };
@@ -174,7 +175,8 @@ impl World {
         may_return: &[(RangeId, NodeId)],
     ) -> Result<(), Violation> {
         let roles = |world: &Self| (world.summary.elections, world.primaries());
-        let (end, before) = (self.clock.now + WATCH, roles(self));
+        let end = self.clock.now + WATCH;
+        let before = roles(self);
         for &via in nodes.iter().cycle() {
             let record = (self.write_padded(via, 0, PACKET_BYTES)?.expect("the topic exists"), 0);
             self.finish_within(limit, via, "write", |world| {
@@ -188,7 +190,8 @@ impl World {
                 }
                 Ok(is_read)
             })?;
-            let (acknowledged, group) = (self.summary.acknowledged, format!("g{}", self.next_number()));
+            let acknowledged = self.summary.acknowledged;
+            let group = format!("g{}", self.next_number());
             self.request(via, Op::Seek("r0".to_owned(), group))?;
             self.finish_within(limit, via, "commit", |world| Ok(world.summary.acknowledged > acknowledged))?;
             if self.clock.now >= end {

@@ -87,7 +87,8 @@ impl IdempotentProducers {
 
 impl World {
     fn start_producer(&mut self, index: usize, topic: Bytes, node: NodeId) -> Driver {
-        let (run, rng) = (&self.records.idempotent, &mut self.records.rng);
+        let run = &self.records.idempotent;
+        let rng = &mut self.records.rng;
         let encoding = Encoding {
             idempotent: true,
             compression: Compression::ALL[rng.random_range(0..3)],
@@ -155,7 +156,9 @@ impl World {
 
     /// The records of each range have their own outcome, so the model takes them as one request.
     fn push_batch(&mut self, index: usize, pipeline: &mut Pipeline<u64>) {
-        let (mut batch, mut receipts, mut requests) = (Batch::default(), Vec::new(), SortedMap::new());
+        let mut batch = Batch::default();
+        let mut receipts = Vec::new();
+        let mut requests = SortedMap::new();
         for key in self.records.producers[index].keys(&mut self.records.rng) {
             let range = pipeline.routes().and_then(|routes| routes.range_of(key.as_deref()));
             let (request, records) =
@@ -231,7 +234,8 @@ impl World {
         driver: &mut Driver,
         action: Action<u64>,
     ) -> Result<(), Violation> {
-        let (client, ticket) = (driver.client, self.next_number());
+        let client = driver.client;
+        let ticket = self.next_number();
         match action {
             Action::RequestId(request) => {
                 driver.id_ticket = Some(ticket);
@@ -280,7 +284,8 @@ impl World {
         receipts: &[u64],
         result: Result<(), Error>,
     ) -> Result<(), Violation> {
-        let (request, model) = (receipts[0], &self.records.model);
+        let request = receipts[0];
+        let model = &self.records.model;
         self.clock.log(|| format!("producer {index} completes produce {request}: {result:?}"));
         self.records.producers[index].in_flight -= 1;
         let is_acked = model.acknowledged_topic((request, 0)).is_some();

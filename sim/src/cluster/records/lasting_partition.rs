@@ -96,7 +96,8 @@ impl World {
             }
             self.run_until(self.clock.now + STEP)?;
             unserved.retain(|(_, reader, sent)| {
-                let (model, seen) = (&self.records.model, &self.records.readers[*reader].progress.seen);
+                let model = &self.records.model;
+                let seen = &self.records.readers[*reader].progress.seen;
                 let mut records = sent.iter().map(|request| (*request, 0));
                 !records.any(|record| model.acknowledged_topic(record).is_some() && seen.contains(&record))
             });

@@ -141,7 +141,8 @@ impl Model {
         sent.refusal = refusal;
         let ids = (0..).zip(&sent.records).map(|(index, record)| ((request, index), record.key.clone()));
         let is_ordered = sent.is_ordered;
-        let (ids, topic): (Vec<(RecordId, Option<Bytes>)>, usize) = (ids.collect(), sent.topic);
+        let ids: Vec<(RecordId, Option<Bytes>)> = ids.collect();
+        let topic: usize = sent.topic;
         for (id, key) in ids {
             match outcome {
                 Outcome::Unknown => {}
@@ -284,7 +285,8 @@ impl Model {
     fn check_order(&self, key: &Bytes, id: RecordId) -> Result<(), Violation> {
         let Some(acknowledged) = self.acknowledged.get(key) else { return Ok(()) };
         if let Some(later) = self.overtaken.get(&id).filter(|_| acknowledged.contains(&id)) {
-            let (id, later) = (record_label(id), record_label(*later));
+            let id = record_label(id);
+            let later = record_label(*later);
             let detail = format!("{id} was acknowledged, but is stored after {later}, which was sent later");
             return Err(Violation::new("INV-10", detail));
         }

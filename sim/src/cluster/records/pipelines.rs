@@ -176,9 +176,11 @@ impl World {
 
     pub(super) fn split_or_merge(&mut self) -> Result<(), Violation> {
         let Some(via) = self.random_serving_node() else { return Ok(()) };
-        let (name, ranges) = (topic_name(0), self.pipeline_ranges());
+        let name = topic_name(0);
+        let ranges = self.pipeline_ranges();
         let Some(last) = ranges.len().checked_sub(1) else { return Ok(()) };
-        let (topic, at) = (Some(bytes(&name)), self.rng.random_range(0..=last));
+        let topic = Some(bytes(&name));
+        let at = self.rng.random_range(0..=last);
         let (op, request) = if last == 0 || ranges.len() < RANGES_MAX && self.rng.random() {
             (Op::Split(name), wire::Request::SplitRange { topic, range: ranges[at].0.seq.0 })
         } else {
@@ -204,14 +206,18 @@ impl World {
     /// Disturbs one node, usually a primary. A cut link stays so until the end of the round, and the other
     /// faults last for up to `micros_max`.
     pub(super) fn inject_brief_fault(&mut self, micros_max: u64) {
-        let (ids, ranges, rng) = (self.ids(), self.pipeline_ranges(), &mut self.fault_rng);
+        let ids = self.ids();
+        let ranges = self.pipeline_ranges();
+        let rng = &mut self.fault_rng;
         let primary = ranges.get(rng.random_range(0..ranges.len().max(1))).and_then(|(_, primary)| *primary);
         let any = ids[rng.random_range(0..ids.len())];
         let id = primary.filter(|_| rng.random_bool(0.7)).unwrap_or(any);
         let others: Vec<NodeId> = ids.into_iter().filter(|other| *other != id).collect();
         let other = others[rng.random_range(0..others.len())];
-        let (micros, kind) = (rng.random_range(1..micros_max), rng.random_range(0..16));
-        let (until, process) = (self.clock.now + micros, (id, self.nodes[&id].boot_id));
+        let micros = rng.random_range(1..micros_max);
+        let kind = rng.random_range(0..16);
+        let until = self.clock.now + micros;
+        let process = (id, self.nodes[&id].boot_id);
         self.clock.log(|| format!("brief fault {kind} of node {id} and {other} for {micros} us"));
         match kind {
             // The others fail its segments over, while it keeps appending for its own producer.

@@ -152,7 +152,8 @@ impl World {
         let producer = &mut self.records.producers[client];
         let records: Vec<_> =
             (0..).zip(keys).map(|(index, key)| sample(rng, (request, index), key)).collect();
-        let (topic, count) = (producer.topic, records.len() as u32);
+        let topic = producer.topic;
+        let count = records.len() as u32;
         let mut encoded = BytesMut::new();
         records.iter().for_each(|record| record.encode(&mut encoded));
         self.records.model.send(request, topic, records, false, true);
@@ -180,7 +181,8 @@ impl World {
 
     /// A topic's routes according to the Raft replicas on a node.
     fn route_table(&self, id: NodeId, topic: Option<&[u8]>) -> Option<Arc<RouteTable>> {
-        let (node, name) = (&self.nodes.get(&id)?.process.as_ref()?.node, TopicName::new(topic?).ok()?);
+        let node = &self.nodes.get(&id)?.process.as_ref()?.node;
+        let name = TopicName::new(topic?).ok()?;
         let mut vnodes = self.groups_of(id).into_iter().filter_map(|group| node.vnode_metadata(group));
         vnodes.find_map(|vnode| RouteTable::of_topic(vnode, vnode.topic_by_name(&name)?.0)).map(Arc::new)
     }

@@ -63,8 +63,8 @@ impl World {
     /// Produces one record through every node.
     pub(in crate::cluster) fn produce_to_recreated(&mut self) -> Result<(), Violation> {
         for id in self.ids() {
-            let (node, Recreation { exists, is_deleting, deletions, .. }) =
-                (&self.nodes[&id], &self.clients.recreation);
+            let node = &self.nodes[&id];
+            let Recreation { exists, is_deleting, deletions, .. } = &self.clients.recreation;
             let is_serving =
                 node.paused_until <= self.clock.now && node.process.as_ref().is_some_and(|it| it.ready);
             if is_serving && *exists && !is_deleting {
@@ -137,7 +137,8 @@ impl World {
     }
 
     fn check_stored_in_successor(&self, id: NodeId, number: u64, deletions: u64) -> Result<(), Violation> {
-        let (cycle, value) = (&self.clients.recreation, value(number));
+        let cycle = &self.clients.recreation;
+        let value = value(number);
         let is_earlier = |topic| cycle.deleted.iter().any(|(it, at)| *it == topic && *at <= deletions);
         let describe =
             || format!("node {id} acknowledged {value} into a topic that was deleted before it was sent");

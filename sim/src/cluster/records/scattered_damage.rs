@@ -83,7 +83,8 @@ impl World {
         // Corruption in the last batch of a recycled file can make the end unknown.
         let count = image.batches.len() - usize::from(listed.is_active());
         let lost = (listed.replicas.len() == 1 || rng.random_bool(0.3)).then(|| rng.random_range(0..count));
-        let (path, mut position) = (layout::log(*segment, listed.start), 0);
+        let path = layout::log(*segment, listed.start);
+        let mut position = 0;
         for (index, batch) in image.batches[..count].iter().enumerate() {
             let spared = listed.replicas[index % listed.replicas.len()];
             for id in &listed.replicas {

@@ -287,7 +287,8 @@ fn recreate_on_five_nodes(seed: u64, is_cut_off: bool, options: Options) -> Outc
         for _ in 0..if is_cut_off { 1 } else { 10 } {
             world
                 .wait_until("a segment", |it| it.clients.is_idle() && !it.recreated_segments().is_empty())?;
-            let (stale, vnode) = (world.recreated_segments()[0].1[..2].to_vec(), types::VnodeId(0));
+            let stale = world.recreated_segments()[0].1[..2].to_vec();
+            let vnode = types::VnodeId(0);
             let (leader, _) = world.leader(vnode).ok_or_else(|| Violation::new("SCENARIO", "no leader"))?;
             let mut others = world.ids();
             if is_cut_off {
@@ -321,7 +322,8 @@ fn recreate_on_five_nodes(seed: u64, is_cut_off: bool, options: Options) -> Outc
 fn paused_primary_of_deleted_topic(seed: u64, options: Options) -> Outcome {
     let mut world = three_node_world(seed, options);
     world.run_script(|world| {
-        let ((kept, nodes), topic) = (world.setup_segment()?, || "t0".to_owned());
+        let (kept, nodes) = world.setup_segment()?;
+        let topic = || "t0".to_owned();
         for op in [Op::Create(topic()), Op::Produce(topic())] {
             world.request(nodes[0], op)?;
             world.wait_until("a reply", |world| world.clients.is_idle())?;

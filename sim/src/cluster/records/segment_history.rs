@@ -109,7 +109,8 @@ impl World {
         let segments = state.segments().map(|(segment, _)| segment);
         let listed = segments.filter(|segment| owned(segment.range.topic)).collect();
         self.records.history.listed.insert(group, listed);
-        let (mut changes, mut placed) = (Vec::new(), Vec::new());
+        let mut changes = Vec::new();
+        let mut placed = Vec::new();
         for (segment, listed) in state.segments() {
             let sealed = match listed.state {
                 SegmentState::Active => None,

@@ -66,7 +66,8 @@ impl World {
             let topic = format!("t{}", self.next_number());
             self.request(healthy[0], Op::Create(topic))?;
         }
-        let (mut written_at, mut sent) = (vec![self.clock.now; self.records.topics.len()], Vec::new());
+        let mut written_at = vec![self.clock.now; self.records.topics.len()];
+        let mut sent = Vec::new();
         while self.clock.now < end {
             if noticed_at.take_if(|at| *at <= self.clock.now).is_some() {
                 self.report_test_writes(sick, volumes, Some("injected fault"))?;
@@ -101,8 +102,8 @@ impl World {
                 self.summary.dead_volumes += 1;
                 self.operator.faulty.insert(id, self.nodes[&id].boot_id);
                 for volume in volumes {
-                    let (faults, always) =
-                        (self.node(id).disks[*volume as usize].faults_mut(), Chance::one_in(1));
+                    let faults = self.node(id).disks[*volume as usize].faults_mut();
+                    let always = Chance::one_in(1);
                     (faults.read_error, faults.write_error) = (always, always);
                     (faults.sync_error, faults.namespace_error) = (always, always);
                 }
@@ -165,7 +166,8 @@ impl World {
         let name = &self.records.topics[topic];
         let state = self.latest_state_of(name)?;
         let (id, row) = state.topic_by_name(&TopicName::new(name.as_bytes()).ok()?)?;
-        let (ranges, mut keys) = (state.active_ranges_of(id).count(), SortedMap::new());
+        let ranges = state.active_ranges_of(id).count();
+        let mut keys = SortedMap::new();
         // Concurrent requests go through different nodes, so they must not share keys.
         for key in (0..KEYS_MAX).map(|attempt| bytes(&format!("s{request}-{attempt}"))) {
             keys.insert(state.active_range_at(id, row.keyspace.position(row.key_hash, &key))?.0, key);

@@ -96,7 +96,8 @@ impl World {
             }
             (id, Link::new(limits::FRAME_BYTES_MAX))
         });
-        let (result, bytes) = (write(link), link.outgoing().split());
+        let result = write(link);
+        let bytes = link.outgoing().split();
         if !bytes.is_empty() {
             let event = sockets.intact(socket).map_or(SocketEvent::Wake(socket.0), |(id, _, server)| {
                 server.connection.incoming().0.extend_from_slice(&bytes);
@@ -157,7 +158,8 @@ impl World {
         let server = self.records.sockets.server_ends.get_mut(&id).expect("the caller found it");
         server.connection.on_event(renewed, Instant(self.clock.now));
         server.connection.on_written(0);
-        let (socket, events) = (server.socket, client_port::run(&mut server.connection));
+        let socket = server.socket;
+        let events = client_port::run(&mut server.connection);
         if !server.is_broken && server.connection.outgoing().0.has_remaining() {
             self.send_output(socket);
         }

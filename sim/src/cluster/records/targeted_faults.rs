@@ -261,7 +261,8 @@ impl World {
 
     /// Fetches from the follower that may hold uncommitted records.
     fn read_from_follower(&mut self, targets: Targets, remaining: u32) -> Result<(Phase, u64), Violation> {
-        let (topic, victim) = (targets.topic, targets.victim);
+        let topic = targets.topic;
+        let victim = targets.victim;
         let mut readers = self.records.readers.iter();
         let index = readers.position(|reader| reader.topic == topic && reader.pinned_node == Some(victim));
         let index = index.unwrap_or_else(|| {
@@ -362,7 +363,8 @@ impl World {
         let names: Vec<String> = topics.map(|(_, topic)| topic.name.as_str().to_owned()).collect();
         let rng = &mut self.records.targeted.rng;
         let name = names.get(rng.random_range(0..names.len().max(1))).cloned();
-        let (splits, delay) = (rng.random_bool(0.4), rng.random_range(1000..40_000));
+        let splits = rng.random_bool(0.4);
+        let delay = rng.random_range(1000..40_000);
         if let Some(name) = name {
             let number = self.next_number();
             let op = if splits { Op::Split(name) } else { Op::Seek(name, format!("g{number}")) };

@@ -76,7 +76,8 @@ impl World {
     /// Lets each application take one event. The ticks also serve as the members' timers.
     pub(in crate::cluster::records) fn members_tick(&mut self) -> Result<(), Violation> {
         for seat in 0..self.records.groups.seats.len() {
-            let (groups, both) = (&self.records.groups, [2 * seat, 2 * seat + 1]);
+            let groups = &self.records.groups;
+            let both = [2 * seat, 2 * seat + 1];
             let is_current = |index: &usize| groups.running.get(index).is_some_and(|it| !it.is_replaced);
             let is_needed = !both.iter().any(is_current);
             if !groups.seats[seat].is_stopped && (is_needed || self.roll_for_member() == 0) {
@@ -111,7 +112,8 @@ impl World {
             return;
         };
         groups.running.entry(index ^ 1).and_modify(|older| older.is_replaced = true);
-        let (seat, mut config) = (&groups.seats[seat], Config::new(""));
+        let seat = &groups.seats[seat];
+        let mut config = Config::new("");
         let group = &groups.groups[seat.group];
         config.topic.clone_from(&topics[group.topic]);
         (config.group, config.member) = (Some(group.name.clone().into()), Some(seat.name.clone().into()));
@@ -147,9 +149,11 @@ impl World {
         if !self.records.groups.running.contains_key(&index) {
             return Ok(());
         }
-        let (now, is_healing) = (self.clock.now, self.healing);
+        let now = self.clock.now;
+        let is_healing = self.healing;
         let crate::cluster::records::Records { groups, rng, .. } = &mut self.records;
-        let (seat, app) = (&mut groups.seats[index / 2], groups.running.get_mut(&index).expect("it runs"));
+        let seat = &mut groups.seats[index / 2];
+        let app = groups.running.get_mut(&index).expect("it runs");
         let has_bad_records = groups.skips.group == Some(seat.group);
         app.crash.take_if(|(_, record)| record.is_some_and(|record| groups.skips.is_skipped(record)));
         match roll {
@@ -189,14 +193,17 @@ impl World {
 
     fn on_records(&mut self, index: usize, records: &Records) -> Result<(), Violation> {
         let groups = &mut self.records.groups;
-        let (seat, app) = (&mut groups.seats[index / 2], groups.running.get_mut(&index).expect("it runs"));
-        let (group, token) = (&mut groups.groups[seat.group], records.cursor());
+        let seat = &mut groups.seats[index / 2];
+        let app = groups.running.get_mut(&index).expect("it runs");
+        let group = &mut groups.groups[seat.group];
+        let token = records.cursor();
         let caller = format!("member {index} ({} {})", group.name, seat.name);
         let cursor = Cursor::decode(&token);
         let cursor =
             cursor.map_err(|_| Violation::new("CODEC", format!("{caller} has an invalid cursor")))?;
         self.clock.log(|| format!("{caller} takes {} records, up to {cursor:?}", records.len()));
-        let (records, before) = (Vec::from_iter(records.iter()), group.redelivered);
+        let records = Vec::from_iter(records.iter());
+        let before = group.redelivered;
         let responder = app.responder.expect("records come from a stream");
         let record_ids = group.check_page(&mut self.records.model, &caller, &cursor, &records, responder)?;
         seat.received += records.len() as u64;
@@ -232,7 +239,8 @@ impl World {
 
     pub(in crate::cluster::records) fn run_member(&mut self, index: usize) -> Result<(), Violation> {
         let Some(mut app) = self.records.groups.running.remove(&index) else { return Ok(()) };
-        let (client, now) = (Client::Member(index), Instant(self.clock.now));
+        let client = Client::Member(index);
+        let now = Instant(self.clock.now);
         if app.joined.is_none()
             && app.join_at <= now
             && !app.inbox.is_paused()
@@ -244,7 +252,8 @@ impl World {
         }
         let outcome = self.exchange(&mut app, now);
         if let Some((page, _)) = app.commit.take_if(|(_, is_done)| is_done.load(Ordering::Relaxed)) {
-            let (groups, stream) = (&mut self.records.groups, app.responder.expect("a stream has committed"));
+            let groups = &mut self.records.groups;
+            let stream = app.responder.expect("a stream has committed");
             let responder = Responder { now: now.0, ..stream };
             groups.groups[groups.seats[index / 2].group].on_commit_acked(&page, responder);
             self.summary.commits += 1;

@@ -111,7 +111,8 @@ impl Groups {
     /// Creates a few groups, each on a random one of `topics` topics.
     pub(super) fn new(seed: u64, topics: usize) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed ^ 0x6772_6f75_7073_0000);
-        let (mut groups, mut consumers) = (Vec::new(), Vec::new());
+        let mut groups = Vec::new();
+        let mut consumers = Vec::new();
         for index in 0..rng.random_range(2..5) {
             let group = groups.len();
             groups.push(Group::new(rng.random_range(0..topics), format!("g{index}")));
@@ -135,7 +136,8 @@ impl Groups {
             }
         }
         for _ in 0..2 {
-            let (group, count) = (all.groups.len(), all.rng.random_range(1..5));
+            let group = all.groups.len();
+            let count = all.rng.random_range(1..5);
             all.groups.push(Group::new(all.rng.random_range(0..topics), format!("g{group}")));
             all.consumers.push(Consumer { group, is_observer: true, ..Consumer::default() });
             all.add_seats(group, count);
@@ -182,9 +184,11 @@ impl World {
         let groups = &mut self.records.groups;
         let index = groups.rng.random_range(0..groups.consumers.len());
         let consumer = &groups.consumers[index];
-        let (is_member, is_draining) = (consumer.member.is_some(), self.records.is_draining);
+        let is_member = consumer.member.is_some();
+        let is_draining = self.records.is_draining;
         if consumer.is_observer {
-            let (group, is_idle) = (consumer.group, !consumer.in_flight);
+            let group = consumer.group;
+            let is_idle = !consumer.in_flight;
             if is_idle && let Some(op) = groups.operator_op(group) {
                 return self.send_consumer_op(index, op);
             }

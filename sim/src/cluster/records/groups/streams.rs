@@ -42,7 +42,8 @@ impl Stream {
 
     /// Acknowledges `count` records and returns the last page covered, whose cursor is the one committed.
     pub(super) fn acknowledge(&mut self, count: u32) -> Option<Page> {
-        let (remaining, mut last) = (self.unacked().saturating_sub(count), None);
+        let remaining = self.unacked().saturating_sub(count);
+        let mut last = None;
         while self.unacked() > remaining {
             last = self.pages.pop_front();
         }
@@ -53,12 +54,14 @@ impl Stream {
 impl World {
     /// Runs the next action of a streaming consumer that has no request in flight.
     pub(super) fn stream_tick(&mut self, index: usize, roll: u32) -> Result<(), Violation> {
-        let (groups, is_draining) = (&mut self.records.groups, self.records.is_draining);
+        let groups = &mut self.records.groups;
+        let is_draining = self.records.is_draining;
         let Some(stream) = &mut groups.consumers[index].stream else {
             let op = if groups.is_leaving { ConsumerOp::Describe } else { ConsumerOp::OpenStream };
             return self.send_consumer_op(index, op);
         };
-        let (node, id) = (stream.responder.node, stream.id);
+        let node = stream.responder.node;
+        let id = stream.id;
         if self.clock.now < self.nodes[&node].paused_until {
             return Ok(());
         }
@@ -83,7 +86,8 @@ impl World {
     pub(super) fn send_stream_op(&mut self, index: usize, op: ConsumerOp) -> Result<(), Violation> {
         let consumer = &mut self.records.groups.consumers[index];
         let Some(open) = &consumer.stream else { return Ok(()) };
-        let (node, stream) = (open.responder.node, open.id.number);
+        let node = open.responder.node;
+        let stream = open.id.number;
         let request = match op {
             ConsumerOp::Ack(count) => Request::AckStream {
                 stream,

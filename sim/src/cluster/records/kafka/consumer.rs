@@ -85,7 +85,8 @@ impl World {
     }
 
     pub(super) fn run_kafka_consumer(&mut self, index: usize, any_node: NodeId) -> Checked {
-        let (client, roll) = (Client::Consumer(index), self.records.rng.random_range(0..200));
+        let client = Client::Consumer(index);
+        let roll = self.records.rng.random_range(0..200);
         let Consumer { group, topic, protocol, view, stalled_until, resets_to_end, .. } =
             *self.consumer(index);
         if self.requests_in_flight(client) > 0 || self.clock.now < stalled_until {
@@ -148,11 +149,13 @@ impl World {
         node: NodeId,
         (bytes_max, partition_bytes_max): (i32, i32),
     ) -> Checked {
-        let (wait_ms, bytes_min) = (self.pick(&[0, 50, 400]), self.pick(&[1, 1, 2000]));
+        let wait_ms = self.pick(&[0, 50, 400]);
+        let bytes_min = self.pick(&[1, 1, 2000]);
         self.consumer(index).node = Some(node);
         let kafka = &self.records.kafka;
         let consumer @ &Consumer { topic, view, fetch_version, .. } = &kafka.consumers[index];
-        let (mut asked, mut probes) = (FetchTopic::default(), Vec::new());
+        let mut asked = FetchTopic::default();
+        let mut probes = Vec::new();
         (asked.topic, asked.topic_id) = (name_of(topic), view.id);
         for (partition, offset) in consumer.offsets() {
             let entry = FetchPartition::default().with_partition(partition).with_fetch_offset(offset);

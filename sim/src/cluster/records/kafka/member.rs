@@ -161,9 +161,10 @@ impl World {
 
     fn join_group(&mut self, index: usize, node: NodeId, any_node: NodeId) -> Checked {
         let session_timeout = self.kafka().session_timeout();
-        let (client, consumer) = (Client::Consumer(index), self.consumer(index));
-        let (topic, protocol) =
-            (consumer.topic, JoinGroupRequestProtocol::default().with_name("rotate".into()));
+        let client = Client::Consumer(index);
+        let consumer = self.consumer(index);
+        let topic = consumer.topic;
+        let protocol = JoinGroupRequestProtocol::default().with_name("rotate".into());
         let request = JoinGroupRequest::default()
             .with_group_id(consumer.group_id())
             .with_member_id(consumer.member.id.clone())
@@ -173,7 +174,8 @@ impl World {
             .with_protocol_type(consumer::PROTOCOL_TYPE.into())
             .with_protocols(vec![protocol.with_metadata(consumer::subscription(&[&name_of(topic)]))]);
         self.ask((client, node), 9, request, move |world, joined| {
-            let (consumer, generation) = (world.consumer(index), joined.generation_id);
+            let consumer = world.consumer(index);
+            let generation = joined.generation_id;
             if !joined.member_id.is_empty() {
                 consumer.member.id = joined.member_id;
             }
@@ -253,7 +255,8 @@ impl World {
     }
 
     fn classic_heartbeat(&mut self, index: usize, node: NodeId) -> Checked {
-        let (now, consumer) = (self.clock.now, self.consumer(index));
+        let now = self.clock.now;
+        let consumer = self.consumer(index);
         consumer.member.heartbeat_at = now + HEARTBEAT_INTERVAL;
         let request = HeartbeatRequest::default()
             .with_group_id(consumer.group_id())
@@ -266,12 +269,15 @@ impl World {
     }
 
     fn consumer_heartbeat(&mut self, index: usize, node: NodeId) -> Checked {
-        let (now, number, consumer) = (self.clock.now, self.next_number(), self.consumer(index));
+        let now = self.clock.now;
+        let number = self.next_number();
+        let consumer = self.consumer(index);
         if consumer.member.id.is_empty() {
             consumer.member.id = string(format!("member-{number}"));
         }
         consumer.member.heartbeat_at = now + HEARTBEAT_INTERVAL;
-        let (epoch, owned) = (consumer.member.generation, Vec::from_iter(consumer.positions.keys().copied()));
+        let epoch = consumer.member.generation;
+        let owned = Vec::from_iter(consumer.positions.keys().copied());
         let mut request = heartbeat_of(index, consumer, epoch);
         let reported = consumer.member.reported.take().filter(|_| epoch > 0);
         if reported.is_none() {
@@ -306,7 +312,8 @@ impl World {
 
     /// The process ends, and a new one takes its place.
     pub(super) fn leave_group(&mut self, index: usize, node: NodeId) -> Checked {
-        let (socket, is_static) = ((Client::Consumer(index), node), instance_id(index).is_some());
+        let socket = (Client::Consumer(index), node);
+        let is_static = instance_id(index).is_some();
         let consumer = self.consumer(index);
         let last = heartbeat_of(index, consumer, if is_static { -2 } else { -1 });
         consumer.restart();
@@ -359,7 +366,8 @@ impl World {
     }
 
     pub(super) fn fetch_offsets(&mut self, index: usize, node: NodeId) -> Checked {
-        let (acknowledged, consumer) = (self.commits_of(index).acknowledged.clone(), self.consumer(index));
+        let acknowledged = self.commits_of(index).acknowledged.clone();
+        let consumer = self.consumer(index);
         let topic = OffsetFetchRequestTopic::default()
             .with_name(name_of(consumer.topic))
             .with_partition_indexes(consumer.positions.keys().chain(acknowledged.keys()).copied().collect());
@@ -370,7 +378,8 @@ impl World {
                 return Ok(());
             }
             for found in response.topics.iter().flat_map(|topic| &topic.partitions) {
-                let (partition, offset) = (found.partition_index, found.committed_offset);
+                let partition = found.partition_index;
+                let offset = found.committed_offset;
                 let number = found.metadata.as_ref().and_then(|number| number.parse().ok());
                 // After a split, a partition without a commit may get its first retained offset. The member
                 // starts there, so the delivery checks cover that.

@@ -80,8 +80,11 @@ struct View {
 
 /// Runs one seed.
 pub fn run(seed: u64, options: Options) -> Outcome {
-    let (mut world, mut records) = (World::new(seed, options), Records::new(seed));
-    let (rng, kafka, topics) = (&mut records.rng, &mut records.kafka, records.topics.len());
+    let mut world = World::new(seed, options);
+    let mut records = Records::new(seed);
+    let rng = &mut records.rng;
+    let kafka = &mut records.kafka;
+    let topics = records.topics.len();
     kafka.converts_topic = seed.is_multiple_of(3);
     if seed % 7 == 6 {
         records.loss = Loss::with_long_history(seed);
@@ -201,7 +204,8 @@ impl World {
 
     /// Lets one producer and one consumer act, and sometimes the operator.
     pub(in crate::cluster) fn kafka_tick(&mut self) -> Checked {
-        let (rng, kafka) = (&mut self.records.rng, &self.records.kafka);
+        let rng = &mut self.records.rng;
+        let kafka = &self.records.kafka;
         if kafka.is_closed {
             return Ok(());
         } else if kafka.compaction.is_some() {
@@ -227,7 +231,8 @@ impl World {
         let converts = self.kafka().converts_topic;
         match self.records.rng.random_range(0..20) {
             0 => {
-                let (topic, total) = (Some(bytes(&topic_name(FIXED_TOPIC))), self.pick(&[3, 4]));
+                let topic = Some(bytes(&topic_name(FIXED_TOPIC)));
+                let total = self.pick(&[3, 4]);
                 self.request(via, Op::Alter(wire::Request::AddPartitions { topic, total, dry_run: false }))
             }
             1 if converts && self.clock.now > FIRST_WRITE.end => self.split_or_merge(),

@@ -98,7 +98,8 @@ impl World {
             self.on_kafka_disconnect(client);
             return Ok(());
         };
-        let (sent_at, is_delayed) = (self.clock.now, self.is_unlucky(0.005));
+        let sent_at = self.clock.now;
+        let is_delayed = self.is_unlucky(0.005);
         let delay = if is_delayed { self.pick(&[50_000, 500_000, 5_000_000]) } else { 0 };
         let timeout = if is_delayed { 0 } else { self.pick(&[2_000_000, 6_000_000, TIMEOUT]) };
         let socket = self.socket(id);
@@ -140,7 +141,8 @@ impl World {
     }
 
     fn abandon(&mut self, id: ConnectionId) {
-        let (now, delay) = (self.clock.now, self.pick(&[0, 20_000, 2_000_000]));
+        let now = self.clock.now;
+        let delay = self.pick(&[0, 20_000, 2_000_000]);
         let socket = self.socket(id);
         let Some(client) = socket.client.take() else { return };
         socket.hangs_up_at = socket.stalled_until.max(now) + delay;
@@ -164,7 +166,8 @@ impl World {
         self.probe_quorums();
         let open = Vec::from_iter(self.nodes.keys().copied().filter(|node| self.is_kafka_port_open(*node)));
         for id in Vec::from_iter(self.kafka().sockets.keys().copied()) {
-            let (now, socket) = (self.clock.now, &self.records.kafka.sockets[&id]);
+            let now = self.clock.now;
+            let socket = &self.records.kafka.sockets[&id];
             let hangs_up_at = if open.contains(&socket.process.0) { socket.hangs_up_at } else { now };
             let Some(resumes_at) = self.resumes_at(id).filter(|at| now < hangs_up_at.max(*at)) else {
                 self.hang_up(id)?;
@@ -228,7 +231,8 @@ impl World {
 
     pub(in crate::cluster) fn serve_kafka(&mut self, id: ConnectionId) -> Checked {
         let Some(resumes_at) = self.resumes_at(id) else { return Ok(()) };
-        let (now, node) = (Instant(self.clock.now), self.socket(id).process.0);
+        let now = Instant(self.clock.now);
+        let node = self.socket(id).process.0;
         if now.0 < resumes_at {
             self.clock.schedule_at(resumes_at, SimEvent::KafkaServe(id));
             return Ok(());
@@ -251,7 +255,8 @@ impl World {
         let out = connection.outgoing().0;
         let mut output = out.copy_to_bytes(out.remaining());
         connection.on_written(output.len());
-        let (events, exit) = (std::mem::take(connection.events()), connection.exit());
+        let events = std::mem::take(connection.events());
+        let exit = connection.exit();
         events.into_iter().try_for_each(|event| self.step(node, event))?;
         while let Some(&length) = output.first_chunk() {
             let frame = output.split_to(4 + u32::from_be_bytes(length) as usize);

@@ -135,7 +135,8 @@ impl World {
     }
 
     fn rewind_producer(&mut self, index: usize, node: NodeId) -> Checked {
-        let (gives_up, keeps_id) = (self.is_unlucky(0.1), self.is_unlucky(0.5));
+        let gives_up = self.is_unlucky(0.1);
+        let keeps_id = self.is_unlucky(0.5);
         let producer = self.producer(index);
         (producer.node, producer.must_retry) = (Some(node), false);
         for batch in producer.partitions.values_mut().flat_map(|partition| &mut partition.window) {
@@ -161,8 +162,10 @@ impl World {
     }
 
     pub(super) fn add_batch(&mut self, index: usize, (id, epoch): (i64, i16)) {
-        let (request, codec) = (self.next_number(), self.pick(&[Codec::None, Codec::Snappy, Codec::Zstd]));
-        let (rng, kafka) = (&mut self.records.rng, &mut self.records.kafka);
+        let request = self.next_number();
+        let codec = self.pick(&[Codec::None, Codec::Snappy, Codec::Zstd]);
+        let rng = &mut self.records.rng;
+        let kafka = &mut self.records.kafka;
         let producer = &mut kafka.producers[index];
         // Favouring one partition fills its window.
         let number = if rng.random() { 0 } else { rng.random_range(0..producer.partition_count) };
@@ -193,8 +196,8 @@ impl World {
     /// Sends the next batch of each partition in one request.
     pub(super) fn send_batches(&mut self, index: usize, socket: (Client, NodeId)) -> Checked {
         let producer = self.producer(index);
-        let (mut topic, mut sent) =
-            (TopicProduceData::default().with_name(name_of(producer.topic)), Vec::new());
+        let mut topic = TopicProduceData::default().with_name(name_of(producer.topic));
+        let mut sent = Vec::new();
         for (number, partition) in &mut producer.partitions {
             let Some(batch) = partition.window.iter_mut().find(|batch| !batch.is_sent) else { continue };
             (batch.is_sent, batch.attempts) = (true, batch.attempts + 1);
@@ -231,7 +234,8 @@ impl World {
             return Ok(());
         }
         batch.offset = Some(result.base_offset);
-        let (topic, is_retry) = (producer.topic, batch.attempts > 1);
+        let topic = producer.topic;
+        let is_retry = batch.attempts > 1;
         while let Some(&Batch { request, offset: Some(offset), .. }) = partition.window.front() {
             ensure(partition.last_offset.replace(offset) < Some(offset), "INV-10", || {
                 format!("Kafka batch {request} is stored before its predecessor")

@@ -278,10 +278,12 @@ pub fn commit_across_epochs(seed: u64, options: Options) -> Outcome {
         share_partitions(world, &[MEMBER])?;
         let earlier = world.consumer(MEMBER).commit();
         share_partitions(world, &[MEMBER, OTHER_MEMBER])?;
-        let (commit, before) = (world.consumer(MEMBER).commit_as_of(&earlier), world.summary.kafka_commits);
+        let commit = world.consumer(MEMBER).commit_as_of(&earlier);
+        let before = world.summary.kafka_commits;
         world.commit_offsets(MEMBER, coordinator, commit)?;
         world.await_responses()?;
-        let (is_stored, protocol) = (world.summary.kafka_commits > before, &world.consumer(MEMBER).protocol);
+        let is_stored = world.summary.kafka_commits > before;
+        let protocol = &world.consumer(MEMBER).protocol;
         ensure(is_stored == (*protocol == Protocol::Consumer), "KAFKA-OWNER", || {
             format!("a {protocol:?} group's commit of the previous epoch: stored is {is_stored}")
         })
@@ -312,7 +314,8 @@ pub fn cut_off_node(seed: u64, options: Options) -> Outcome {
         let mut ids = world.ids();
         ids.rotate_left((seed / 3) as usize % nodes);
         let (minority, majority) = ids.split_at(nodes / 2);
-        let (node, healthy) = (minority[0], majority[0]);
+        let node = minority[0];
+        let healthy = majority[0];
         world.consume_all(node)?;
         world.kafka().consumers.truncate(1);
         world.consumer(READER).node = Some(node);
@@ -532,7 +535,8 @@ impl World {
     }
 
     fn split_partition(&mut self, via: NodeId) -> Checked {
-        let (name, range) = (topic_name(0), self.pipeline_ranges()[0].0.seq.0);
+        let name = topic_name(0);
+        let range = self.pipeline_ranges()[0].0.seq.0;
         let split = wire::Request::SplitRange { topic: Some(name.clone().into()), range };
         self.send_request(via, Op::Split(name), Request::Wire(split))?;
         self.repeat_until("the split", |world| {
@@ -542,7 +546,8 @@ impl World {
 
     /// Writes native records with the same keys each time, until they are acknowledged.
     fn write_all_keys(&mut self, via: NodeId) -> Checked {
-        let (before, topic) = (self.summary.records_acknowledged, self.records.producers[0].topic);
+        let before = self.summary.records_acknowledged;
+        let topic = self.records.producers[0].topic;
         self.repeat_until("a write", |world| {
             let is_done = world.summary.records_acknowledged > before;
             if !is_done && world.records.producers[0].is_idle() {

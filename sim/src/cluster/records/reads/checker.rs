@@ -104,7 +104,8 @@ impl Checker {
                 && model.order_index(**other) < model.order_index(id)
         });
         earlier.map_or(Ok(()), |(other, (_, holder))| {
-            let (id, other) = (record_label(id), record_label(*other));
+            let id = record_label(id);
+            let other = record_label(*other);
             let detail =
                 format!("{caller} received {id}, but {other} of its key is uncommitted at {holder:?}");
             Err(Violation::new("HAND-OVER", detail))

@@ -148,11 +148,13 @@ impl World {
     }
 
     fn call(&mut self, index: usize, call: Call, request: Request) -> Result<(), Violation> {
-        let (number, now) = (self.note_required(), self.clock.now);
+        let number = self.note_required();
+        let now = self.clock.now;
         self.clock.log(|| format!("read client {index} sends {number}: {request:?}"));
         let session = self.read_session(index);
         session.in_flight.insert(number, (call, now));
-        let (node, id) = (session.node, RequestId { connection: session.connection(), number });
+        let node = session.node;
+        let id = RequestId { connection: session.connection(), number };
         let session = self.process(node).node.session(ADMIN);
         self.step(node, Event::Request { id, session, request })
     }
@@ -160,7 +162,8 @@ impl World {
     /// Runs the client's next action, if it has one.
     pub(super) fn run_read_client(&mut self, index: usize) -> Result<(), Violation> {
         let reads = &self.records.reads;
-        let (Client { role, session, .. }, is_settling) = (&reads.clients[index], reads.is_settling);
+        let Client { role, session, .. } = &reads.clients[index];
+        let is_settling = reads.is_settling;
         let Some(session) = session else {
             let is_needed =
                 matches!(role, Role::Tail | Role::Member) || !is_settling && *role != Role::Operator;
@@ -175,7 +178,8 @@ impl World {
         let overdue = session.in_flight.values().find(|(_, at)| at + TIMEOUT < self.clock.now);
         ensure(overdue.is_none(), "INV-5", || format!("read client {index} has no reply to {overdue:?}"))?;
         if let Some(number) = session.stream.filter(|_| session.is_writing) {
-            let (node, stream) = (session.node, RequestId { connection: session.connection(), number });
+            let node = session.node;
+            let stream = RequestId { connection: session.connection(), number };
             self.read_session(index).is_writing = false;
             self.step(node, Event::Pushed { stream })?;
         }
@@ -183,7 +187,8 @@ impl World {
     }
 
     fn begin_session(&mut self, index: usize) -> Result<(), Violation> {
-        let (client, rng) = (&self.records.reads.clients[index], &mut self.records.rng);
+        let client = &self.records.reads.clients[index];
+        let rng = &mut self.records.rng;
         match client.role {
             Role::Seeker => {
                 // The second is an ordinary time, which makes the node search.
@@ -193,8 +198,8 @@ impl World {
             }
             Role::Committer if !client.pages.is_empty() => self.commit_page(index),
             role if role == Role::Tail || role != Role::Committer && rng.random() => {
-                let (max, notices) =
-                    ([3, 100][rng.random_range(0..2)], role == Role::Observer || rng.random());
+                let max = [3, 100][rng.random_range(0..2)];
+                let notices = role == Role::Observer || rng.random();
                 let window = if role == Role::Member { 40 } else { u32::MAX };
                 let subscribe = Subscribe {
                     consumer: client.membership(),
@@ -238,10 +243,12 @@ impl World {
     }
 
     fn fetch_page(&mut self, index: usize) -> Result<(), Violation> {
-        let (client, rng) = (&self.records.reads.clients[index], &mut self.records.rng);
+        let client = &self.records.reads.clients[index];
+        let rng = &mut self.records.rng;
         let Membership { topic, group, member } = client.membership();
         let cursor = client.session.as_ref().and_then(|session| Some(session.cursor.clone()?.0));
-        let (max, wait_ms) = ([4, 200, 200][rng.random_range(0..3)], [0, 0, 10, 200][rng.random_range(0..4)]);
+        let max = [4, 200, 200][rng.random_range(0..3)];
+        let wait_ms = [0, 0, 10, 200][rng.random_range(0..4)];
         let fetch = Fetch {
             topic,
             cursor,
@@ -263,7 +270,8 @@ impl World {
         if client.role == Role::Member {
             reads.checker.on_processed(&ids, received_at);
         }
-        let (Membership { topic, group, .. }, cursor) = (client.membership(), Some(cursor));
+        let Membership { topic, group, .. } = client.membership();
+        let cursor = Some(cursor);
         let request = match self.read_session(index).stream {
             Some(stream) => Request::AckStream { stream, cursor, count: ids.len() as u32, held_ms: 0 },
             None => wire::Request::Commit(Commit { topic, group, cursor }).into(),
@@ -279,7 +287,8 @@ impl World {
         let start = |span| SpanPosition { range: RangeSeq(0), span, next: Offset::ZERO };
         let positions = state.full_span_of(topic).map(start).into_iter().collect();
         let cursor = Some(Cursor::new(topic, positions).encode());
-        let (index, operator) = (self.records.reads.clients.len(), Client::new(Role::Operator));
+        let index = self.records.reads.clients.len();
+        let operator = Client::new(Role::Operator);
         let Membership { topic, group, .. } = operator.membership();
         self.records.reads.clients.push(operator);
         self.open_session(index, node);
@@ -320,7 +329,8 @@ impl World {
         self.clock.mix_trace(id.number);
         self.clock
             .log(|| format!("read client {index} gets the reply to {}: {}", id.number, summarize(reply)));
-        let (now, role) = (self.next_number(), self.records.reads.clients[index].role);
+        let now = self.next_number();
+        let role = self.records.reads.clients[index].role;
         let session = self.read_session(index);
         let Some((call, _)) = session.in_flight.remove(&id.number) else {
             return Err(Violation::new("INV-5", format!("{id:?} got a second reply: {reply:?}")));
@@ -388,10 +398,12 @@ impl World {
 
     /// Checks a page of the fetch or stream that was requested at `sent_at`.
     fn on_read_page(&mut self, index: usize, sent_at: u64, fetched: &Fetched) -> Result<(), Violation> {
-        let (received_at, is_calm) = (self.next_number(), self.is_calm());
+        let received_at = self.next_number();
+        let is_calm = self.is_calm();
         let is_empty = fetched.count == 0 && !self.reports_torn_gap(TOPIC, fetched);
         let Records { reads, model, .. } = &mut self.records;
-        let (Client { role, session, pages }, checker) = (&mut reads.clients[index], &mut reads.checker);
+        let Client { role, session, pages } = &mut reads.clients[index];
+        let checker = &mut reads.checker;
         let session = session.as_mut().expect("the client has a session");
         let caller = format!("read client {index} ({role:?}) on node {}", session.node);
         let mut ids = Vec::new();

@@ -49,7 +49,8 @@ pub fn run(seed: u64, options: Options) -> Outcome {
     // One node is no member of the topic's vnode, and so stores no positions.
     world.add_node();
     let records = &mut world.records;
-    let (rng, settings) = (&mut records.rng, records.settings.as_mut().expect("the world has records"));
+    let rng = &mut records.rng;
+    let settings = records.settings.as_mut().expect("the world has records");
     world.setup.batch_micros = [0, 300][rng.random_range(0..2)];
     settings.segment_bytes = [200, 2000, 1 << 20][rng.random_range(0..3)];
     (settings.split_rate, settings.audit_one_in) = (None, u32::MAX);
@@ -100,7 +101,8 @@ impl World {
 
     /// Runs the workload for `duration`. Reads often outnumber writes, so that they reach the end.
     fn run_round(&mut self, duration: u64) -> Result<(), Violation> {
-        let (end, writes) = (self.clock.now + duration, [20, 50, 120][self.records.rng.random_range(0..3)]);
+        let end = self.clock.now + duration;
+        let writes = [20, 50, 120][self.records.rng.random_range(0..3)];
         while self.clock.now < end {
             let pause = self.records.rng.random_range(1..2000);
             self.run_until(self.clock.now + pause)?;
@@ -151,13 +153,15 @@ impl World {
 
     /// If the node is a primary, its followers' fsyncs acknowledge records that it cannot read yet.
     fn stall_disk(&mut self) {
-        let (id, until) = (self.random_node(), self.clock.now + self.records.rng.random_range(0..300_000));
+        let id = self.random_node();
+        let until = self.clock.now + self.records.rng.random_range(0..300_000);
         self.clock.log(|| format!("the disk of node {id} stalls until {until}"));
         self.node(id).hung_until[0] = until;
     }
 
     fn disturb(&mut self) -> Result<(), Violation> {
-        let (was_calm, other) = (self.is_calm(), self.random_node());
+        let was_calm = self.is_calm();
+        let other = self.random_node();
         let coordinator = self.coordinator().map(|(id, _)| id);
         let id = coordinator.filter(|_| self.records.rng.random_bool(0.6)).unwrap_or(other);
         self.records.reads.calm_under = None;

@@ -36,7 +36,8 @@ fn ids_of(records: &[Record]) -> SortedSet<RecordId> {
 impl World {
     /// Reads a sealed segment or a replacement that the metadata has just listed.
     pub(in crate::cluster) fn remember_batches(&mut self, segment: SegmentId, row: &Segment) -> Checked {
-        let (mut batches, mut next) = (Vec::new(), row.start);
+        let mut batches = Vec::new();
+        let mut next = row.start;
         for node in row.replicas.iter().filter_map(|id| self.nodes.get(id)) {
             if Some(next) < row.end()
                 && let Some(image) = durable_image::replica(node, segment)?
@@ -52,7 +53,8 @@ impl World {
 
     /// Takes the newest state of a vnode.
     pub(in crate::cluster) fn audit_rows(&mut self, vnode: VnodeId, state: &Vnode) -> Checked {
-        let (tiering, records) = (&mut self.tiering, &self.records);
+        let tiering = &mut self.tiering;
+        let records = &self.records;
         for (id, row) in records.loss.torn_gaps(state) {
             tiering.checker.torn_gaps.extend(row.end().map(|end| (id.range, end, row.lost())));
         }
@@ -91,7 +93,8 @@ impl World {
         let cluster = self.process(id).node.cluster_metadata().clone();
         let tier = self.tiering.checker.cluster.insert(cluster).tier().clone();
         let before = std::mem::replace(&mut self.tiering.tier, tier);
-        let (tier, rival) = (&self.tiering.tier, self.tiering.rival.as_ref().map_or(0, |it| it.round));
+        let tier = &self.tiering.tier;
+        let rival = self.tiering.rival.as_ref().map_or(0, |it| it.round);
         if tier.epoch != before.epoch {
             self.clock.log(|| format!("the tier is {:?} after round {}", tier.state, tier.round));
         }
@@ -127,7 +130,8 @@ impl World {
     }
 
     fn audit_backup(&mut self, new: &Manifest, restored: &SortedMap<TopicId, Restored>) -> Checked {
-        let (due, model) = (&self.tiering.due[&new.round], &self.records.model);
+        let due = &self.tiering.due[&new.round];
+        let model = &self.records.model;
         let lacks = |what: Option<String>| {
             what.map_or(Ok(()), |it| {
                 Err(Violation::new("TIER-RESTORE", format!("manifest {} lacks {it}", new.round)))

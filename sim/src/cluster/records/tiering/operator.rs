@@ -45,10 +45,12 @@ impl World {
     fn next_remedy(&mut self) -> Option<Request> {
         let is_prompt = self.healing || self.tiering.rng.random_bool(0.3);
         if let Some(topic) = self.trashed_topic(true).filter(|_| is_prompt && !self.is_scenario) {
-            let (topic, id) = (Some(bytes(&topic.0)), Some(topic.1));
+            let id = Some(topic.1);
+            let topic = Some(bytes(&topic.0));
             return Some(Request::UndeleteTopic { topic, id, force: true });
         }
-        let (state, without_delete) = (&self.tiering.tier, false);
+        let state = &self.tiering.tier;
+        let without_delete = false;
         Some(Request::Tier(match state.state {
             TierState::Off => tier::Request::Enable { location: "s3://bucket".to_owned(), without_delete },
             _ if !is_prompt => return None,
@@ -78,7 +80,8 @@ impl World {
             self.clock.log(|| format!("store: {:?}", self.tiering.weather));
         }
         let name = self.records.topics[rng.random_range(0..self.records.topics.len())].clone();
-        let (topic, roll) = (Some(bytes(&name)), rng.random_range(0..100));
+        let topic = Some(bytes(&name));
+        let roll = rng.random_range(0..100);
         let request = match roll {
             0..2 => return self.fill_volume(via, 90),
             2..15 => return self.fill_volume(via, 10),
@@ -126,7 +129,8 @@ impl World {
         for _ in 0..3 {
             let tiering = &mut self.tiering;
             let Ok(Some(last)) = Memory::run(manifest::latest(&tiering.store)) else { break };
-            let (nonce, is_owner) = (tiering.rng.random(), tiering.rival.as_ref() == Some(&last));
+            let nonce = tiering.rng.random();
+            let is_owner = tiering.rival.as_ref() == Some(&last);
             if !is_owner && !may_claim {
                 break;
             }

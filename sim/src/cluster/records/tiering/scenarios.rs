@@ -53,7 +53,9 @@ pub fn rival_after_fold(seed: u64, options: Options) -> Outcome {
 pub fn every_state(seed: u64, options: Options) -> Outcome {
     run(seed, options, |world, range| {
         let name = bytes(&topic_name(0));
-        let (topic, id, first) = (|| Some(name.clone()), Some(range.topic), types::SegmentSeq(0));
+        let topic = || Some(name.clone());
+        let id = Some(range.topic);
+        let first = types::SegmentSeq(0);
         for total in [BYTES_MAX, BYTES_MAX * 5 / 4, BYTES_MAX * 3 / 2] {
             while world.tiering.checker.bytes_from(types::SegmentId { range, seq: first }) < total {
                 world.produce_acked(world.ids()[0], 1)?;
@@ -107,7 +109,8 @@ impl World {
             let start = world.latest_state_of(&topic_name(0))?.start_of(range);
             (start != headers[0].base_offset).then(|| format!("retention has stopped at {start}"))
         })?;
-        let (topic, end) = (|| Some(bytes(&topic_name(0))), Offset(self.summary.records_acknowledged));
+        let topic = || Some(bytes(&topic_name(0)));
+        let end = Offset(self.summary.records_acknowledged);
         for _ in 0..8 {
             let at_ms =
                 headers[self.rng.random_range(1..headers.len())].append_time.0 - self.rng.random_range(0..2);
@@ -127,7 +130,8 @@ impl World {
                 cursor: Some(cursor),
             }))?;
             let age = |world: &Self| Some(WALL_MS + world.clock.now / 1000 - first.append_time.0);
-            let (age_min, records) = (age(self), end.since(first.base_offset));
+            let age_min = age(self);
+            let records = end.since(first.base_offset);
             let lag =
                 self.call_any_node(Request::GroupLag { topic: topic(), group, from_range: 0, max: 1 })?;
             let ages = age_min..=age(self);

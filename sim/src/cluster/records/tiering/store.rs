@@ -39,7 +39,8 @@ pub(in crate::cluster) struct Call {
 }
 
 fn flip_bit(bytes: &[u8], rng: &mut SmallRng) -> Bytes {
-    let (mut bytes, at) = (bytes.to_vec(), rng.random_range(0..bytes.len()));
+    let at = rng.random_range(0..bytes.len());
+    let mut bytes = bytes.to_vec();
     bytes[at] ^= 1 << rng.random_range(0..8);
     bytes.into()
 }
@@ -47,7 +48,8 @@ fn flip_bit(bytes: &[u8], rng: &mut SmallRng) -> Bytes {
 impl World {
     pub(in crate::cluster) fn send_to_store(&mut self, process: ProcessId, id: u64, request: Request) {
         use Fault::{AppliedLate, Corrupted, Hung, LostReply, SlowReply, Throttled};
-        let (rng, weather) = (&mut self.tiering.rng, self.tiering.weather);
+        let rng = &mut self.tiering.rng;
+        let weather = self.tiering.weather;
         let is_manifest = matches!(&request, Request::Put { path, .. } if manifest::parse(path).is_some());
         let weight = match request {
             Request::Get { .. } | Request::List { .. } => 1.0,
@@ -57,7 +59,8 @@ impl World {
         let faults = [Throttled, Hung, LostReply, AppliedLate, SlowReply, Corrupted];
         let fault = (weather.is_down || rng.random_bool(weather.fault_chance * weight))
             .then(|| faults[rng.random_range(0..if weather.is_down { 4 } else { 6 })]);
-        let (latency, timeout) = (rng.random_range(100..4000), rng.random_range(0..3 * SECOND));
+        let latency = rng.random_range(100..4000);
+        let timeout = rng.random_range(0..3 * SECOND);
         let (arrives_in, fails_in) = match fault {
             Some(Throttled) => (None, Some(latency)),
             Some(Hung) => (None, Some(timeout)),

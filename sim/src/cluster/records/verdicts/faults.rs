@@ -45,7 +45,8 @@ const FAULTS: [Fault; 8] = [
 
 pub fn steady_fault(seed: u64, options: Options) -> Outcome {
     let mut world = three_node_world(seed, options);
-    let (fault, nodes) = (FAULTS[seed as usize % FAULTS.len()], [3, 5][seed as usize / FAULTS.len() % 2]);
+    let fault = FAULTS[seed as usize % FAULTS.len()];
+    let nodes = [3, 5][seed as usize / FAULTS.len() % 2];
     (world.setup.vnode_replicas, world.setup.nodes_max) = (nodes, nodes);
     world.records.settings.as_mut().expect("the world has records").replication_factor = nodes;
     (3..nodes).for_each(|_| _ = world.add_node());
@@ -73,7 +74,8 @@ impl World {
         ids: &[NodeId],
         truths: &mut SortedMap<NodeId, NodeTruth>,
     ) -> Result<Vec<NodeId>, Violation> {
-        let (victim, others) = (ids[0], &ids[1..]);
+        let victim = ids[0];
+        let others = &ids[1..];
         self.clock.log(|| format!("lasting fault {fault:?} of node {victim}"));
         let broken = if matches!(fault, Fault::MajorityDown | Fault::AllFull) { ids } else { &ids[..1] };
         let truth = if fault == Fault::Slow { NodeTruth::Slow } else { NodeTruth::Broken };

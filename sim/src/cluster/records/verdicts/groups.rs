@@ -58,7 +58,8 @@ pub fn steady_groups(seed: u64, options: Options) -> Outcome {
     world.run_script(|world| {
         world.set_up_two_ranges()?;
         let lanes = vec![Lane::default(); if consumers == Consumers::Unnamed { 1 } else { 2 }];
-        let (ids, index) = (world.ids(), world.rng.random_range(0..3));
+        let ids = world.ids();
+        let index = world.rng.random_range(0..3);
         let script = &mut Script { consumers, via: ids[index], lanes, last_write: 0 };
         // The members share the ranges before there is anything to read.
         (0..10).try_for_each(|_| script.tick(world, 0, [1, 1]))?;
@@ -90,7 +91,8 @@ pub fn steady_groups(seed: u64, options: Options) -> Outcome {
 impl Script {
     /// Keeps up a workload that should lead to `goal`, and checks what the nodes then say.
     fn hold(&mut self, world: &mut World, goal: GroupState, writes: u64, reads: [u64; 2]) -> Checked {
-        let (before, start) = (self.lanes.clone(), world.clock.now);
+        let before = self.lanes.clone();
+        let start = world.clock.now;
         (0..PHASE_TICKS).try_for_each(|_| self.tick(world, writes, reads))?;
         let truth = GroupTruth::between(&before, &self.lanes, (world.clock.now - start) / 1000);
         ensure(truth.state == goal, "SCENARIO", || format!("{:?} are not {goal:?}: {truth:?}", self.lanes))?;
@@ -99,7 +101,8 @@ impl Script {
 
     /// One member works on the backlog of one partition, so the other only waits for its turn.
     fn hold_in_turn(&mut self, world: &mut World) -> Checked {
-        let (before, start) = (Lane::sum(&self.lanes), world.clock.now);
+        let before = Lane::sum(&self.lanes);
+        let start = world.clock.now;
         (0..PHASE_TICKS).try_for_each(|_| self.tick(world, 0, [1, 0]))?;
         let elapsed_ms = (world.clock.now - start) / 1000;
         self.check(world, &GroupTruth::between(&[before], &[Lane::sum(&self.lanes)], elapsed_ms))
@@ -111,7 +114,8 @@ impl Script {
             lags.iter().flat_map(|it| &it.groups).map(|it| it.progress.state),
         ))?;
         for via in world.ids() {
-            let (topic, group) = (Some(bytes(&topic_name(0))), Some(bytes(GROUP)));
+            let topic = Some(bytes(&topic_name(0)));
+            let group = Some(bytes(GROUP));
             truth.check_explanation(
                 &world.explain(via, Subject::Group { topic: topic.clone(), group: group.clone() })?,
             )?;
@@ -125,7 +129,8 @@ impl Script {
 
     /// Writes `writes` records to each range, and commits up to `reads` of each.
     fn tick(&mut self, world: &mut World, writes: u64, reads: [u64; 2]) -> Checked {
-        let (end, ranges_per_lane) = (world.clock.now + TICK, 2 / self.lanes.len() as u64);
+        let end = world.clock.now + TICK;
+        let ranges_per_lane = 2 / self.lanes.len() as u64;
         for _ in 0..writes {
             let request = world.write_every_range(self.via, 0)?.expect("the topic exists");
             while world.records.model.acknowledged_topic((request, 0)).is_none() {
@@ -152,7 +157,8 @@ impl Script {
 
     /// Fetches and commits as a native consumer. Returns the number of records.
     fn consume(&self, world: &mut World, index: usize, max: u64) -> Result<u64, Violation> {
-        let (topic, group) = (Some(bytes(&topic_name(0))), Some(bytes(GROUP)));
+        let topic = Some(bytes(&topic_name(0)));
+        let group = Some(bytes(GROUP));
         let member = (self.consumers == Consumers::Members).then(|| bytes(&format!("m{index}")));
         let fetch = Fetch {
             topic: topic.clone(),

@@ -79,7 +79,8 @@ impl World {
             connection: ConnectionId(CONNECTION + connection as u64),
             number: self.next_number(),
         };
-        let (session, deadline) = (self.process(via).node.session(ADMIN), self.clock.now + TIMEOUT);
+        let session = self.process(via).node.session(ADMIN);
+        let deadline = self.clock.now + TIMEOUT;
         self.records.verdicts.replies.insert(id, None);
         self.step(via, Event::Request { id, session, request: request.into() })?;
         while self.records.verdicts.replies[&id].is_none() {

@@ -188,7 +188,9 @@ impl World {
         let Some((&partition, end)) = compaction.ranges.get(&segment.range).zip(listed.end()) else {
             return Ok(());
         };
-        let (range, mut kept, mut next) = (segment.range.seq, SortedSet::new(), listed.start);
+        let range = segment.range.seq;
+        let mut kept = SortedSet::new();
+        let mut next = listed.start;
         for node in listed.replicas.iter().filter_map(|id| self.nodes.get(id)) {
             if next == end {
                 break;

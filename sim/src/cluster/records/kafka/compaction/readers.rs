@@ -89,7 +89,8 @@ impl World {
                 self.summary.records_read += 1;
             }
         }
-        let (now, reader) = (self.clock.now, self.key_reader(client));
+        let now = self.clock.now;
+        let reader = self.key_reader(client);
         let is_cut_short = may_be_cut_short(reader.cursor.as_ref(), &fetched.cursor, now - reader.sent_at);
         reader.cursor = fetched.topic_id.map(|_| fetched.cursor.clone());
         let is_end = fetched.count == 0 && fetched.notices.expired == 0 && fetched.lost == 0;
@@ -103,8 +104,8 @@ impl World {
         let asked = asked.with_partition_max_bytes(self.pick(&[1, 700, 1 << 20, 1 << 20]));
         let topic = FetchTopic::default().with_topic(name_of(0)).with_partitions(vec![asked]);
         // The old version gets no gap markers, and so no confirmed end either.
-        let (version, request) =
-            (self.pick(&[4, 12, 12, 12]), FetchRequest::default().with_topics(vec![topic]));
+        let version = self.pick(&[4, 12, 12, 12]);
+        let request = FetchRequest::default().with_topics(vec![topic]);
         self.ask((Client::Compaction(client), node), version, request, move |world, response| {
             let data = &response.responses[0].partitions[0];
             match ErrorCode::try_from_code(data.error_code) {
@@ -147,7 +148,8 @@ impl World {
             format!("all of {records:?} precede offset {from}")
         })?;
         for client::FetchedRecord { offset, timestamp, key, value } in records {
-            let (timestamp, is_tombstone) = (timestamp as u64, value.is_none());
+            let timestamp = timestamp as u64;
+            let is_tombstone = value.is_none();
             self.kafka().offsets.place((0, data.partition_index), offset, (timestamp, 0))?;
             let record = Record { key, value: value.unwrap_or_default(), timestamp, headers: Vec::new() };
             self.deliver_key(client, &if is_tombstone { record.into_tombstone() } else { record }, None)?;
@@ -161,7 +163,8 @@ impl World {
 
     fn deliver_key(&mut self, client: usize, record: &Record, place: Option<Place>) -> Checked {
         let Compaction { log, readers, .. } = self.compaction();
-        let (reader, id) = (&mut readers[client - WRITERS], record.timestamp);
+        let reader = &mut readers[client - WRITERS];
+        let id = record.timestamp;
         log.observe(record, place)?;
         reader.unread.remove(&id);
         // A key that moves to a new partition takes its history along.
@@ -174,7 +177,8 @@ impl World {
     fn end_pass(&mut self, client: usize) -> Checked {
         self.summary.full_reads += 1;
         let Compaction { log, readers, is_done, .. } = self.compaction();
-        let (reader, is_kept) = (&mut readers[client - WRITERS], |id: &u64| !log.removed.contains_key(id));
+        let reader = &mut readers[client - WRITERS];
+        let is_kept = |id: &u64| !log.removed.contains_key(id);
         let missed = reader.unread.iter().copied().find(is_kept);
         let unread = log.committed.iter().copied().filter(is_kept).collect();
         *reader =

@@ -48,7 +48,9 @@ impl World {
     }
 
     pub(super) fn write_keys(&mut self, client: usize, node: NodeId) -> Checked {
-        let (now, is_kafka, topic) = (self.clock.now, client % 2 == 1, Some(bytes(&topic_name(0))));
+        let now = self.clock.now;
+        let is_kafka = client % 2 == 1;
+        let topic = Some(bytes(&topic_name(0)));
         // A Kafka batch that has expired may be stored again.
         if is_kafka && self.compaction().has_retention && self.writer(client).is_busy() {
             *self.writer(client) = Writer::default();
@@ -57,8 +59,8 @@ impl World {
             return Ok(());
         } else if self.writer(client).id == 0 && is_kafka {
             return self.fetch_metadata((Client::Compaction(client), node), 0, move |world, view| {
-                let (id, partition) =
-                    (world.next_number(), world.records.rng.random_range(0..view.partitions));
+                let id = world.next_number();
+                let partition = world.records.rng.random_range(0..view.partitions);
                 *world.writer(client) = Writer { id, partition, ..Writer::default() };
                 Ok(())
             });
@@ -74,11 +76,13 @@ impl World {
         }
         let codec = self.pick(&Compression::ALL);
         let writer = self.writer(client);
-        let (plain, count) = (writer.encode().freeze(), writer.records.len() as u32);
+        let plain = writer.encode().freeze();
+        let count = writer.records.len() as u32;
         let (records, compression) =
             compression::compress(codec, &plain).map_or((plain, Compression::None), |it| (it, codec));
         let Writer { id, first, first_sent_at, .. } = *writer;
-        let (producer, epoch) = (ProducerId(id), ProducerEpoch(0));
+        let producer = ProducerId(id);
+        let epoch = ProducerEpoch(0);
         let sequence = Some(ProducerSequence {
             producer,
             epoch,
@@ -93,7 +97,8 @@ impl World {
     }
 
     fn new_keyed_record(&mut self) -> Record {
-        let (timestamp, key_count) = (self.next_number(), self.compaction().key_count);
+        let timestamp = self.next_number();
+        let key_count = self.compaction().key_count;
         // Most keys fall out of use, so that their last records stay in old ranges.
         let shift = self.pick(&[0, 1, 1]) * self.clock.now / 1_000_000;
         let rng = &mut self.records.rng;

@@ -55,7 +55,8 @@ pub(super) struct Transactions {
 
 /// Runs one seed.
 pub fn run(seed: u64, options: Options) -> Outcome {
-    let (mut world, mut records) = (World::new(seed, options), Records::new(seed));
+    let mut world = World::new(seed, options);
+    let mut records = Records::new(seed);
     (records.producers, records.readers, records.idempotent) = Default::default();
     (records.targeted, records.is_closed) = (TargetedFaults::ring_only(seed), true);
     records.settings.iter_mut().for_each(|settings| settings.split_rate = None);

@@ -113,8 +113,9 @@ impl World {
     }
 
     pub(super) fn run_transactional_producer(&mut self, index: usize, any_node: NodeId) -> Checked {
-        let (now, client, producer) =
-            (self.clock.now, Client::Transactional(index), &self.records.kafka.transactions.producers[index]);
+        let now = self.clock.now;
+        let client = Client::Transactional(index);
+        let producer = &self.records.kafka.transactions.producers[index];
         let rests = if self.healing {
             producer.is_finished() || !self.records.is_draining
         } else {
@@ -159,8 +160,10 @@ impl World {
 
     /// Sends the batches that follow the first step. One that fails is judged when it is the first itself.
     fn pipeline_batches(&mut self, index: usize, node: NodeId) -> Checked {
-        let (count, producer) = (self.pick(&[0, 3, 3]), self.transactor(index));
-        let (transaction, version) = (producer.transaction, if producer.is_version_2() { 12 } else { 9 });
+        let count = self.pick(&[0, 3, 3]);
+        let producer = self.transactor(index);
+        let transaction = producer.transaction;
+        let version = if producer.is_version_2() { 12 } else { 9 };
         for step in producer.steps.clone().into_iter().skip(1).take(count) {
             let Step::Produce(partition, records, bytes) = step.clone() else { break };
             let request =
@@ -204,8 +207,9 @@ impl World {
 
     /// To the checks, this is a transaction that may commit at once.
     fn produce_without_transaction(&mut self, socket: (Client, NodeId)) -> Checked {
-        let (partition, number, mut single) =
-            (self.pick(&PARTITIONS), self.history().all.len(), Transaction::default());
+        let partition = self.pick(&PARTITIONS);
+        let number = self.history().all.len();
+        let mut single = Transaction::default();
         (single.records, single.may_commit) = (vec![(partition, None)], true);
         self.history().all.push(single);
         self.ask(
@@ -224,18 +228,21 @@ impl World {
     }
 
     fn plan_transaction(&mut self, index: usize) {
-        let (number, mut planned) = (self.history().all.len(), Transaction::default());
+        let number = self.history().all.len();
+        let mut planned = Transaction::default();
         let adds = !self.transactor(index).is_version_2();
         for _ in 0..self.pick(&[1, 2, 2, 4]) {
-            let (partition, count, codec) =
-                (self.pick(&PARTITIONS), self.pick(&[1, 3]), self.pick(&[Codec::None, Codec::Zstd]));
-            let (producer, first) = (self.transactor(index), planned.records.len());
+            let partition = self.pick(&PARTITIONS);
+            let count = self.pick(&[1, 3]);
+            let codec = self.pick(&[Codec::None, Codec::Zstd]);
+            let producer = self.transactor(index);
+            let first = planned.records.len();
             if adds && !planned.records.contains(&(partition, None)) {
                 producer.steps.insert(number % 2 * producer.steps.len(), Step::AddPartition(partition));
             }
             planned.records.resize(first + count, (partition, None));
-            let ((id, epoch), next) =
-                (producer.id_and_epoch, producer.sequences.entry(partition).or_default());
+            let (id, epoch) = producer.id_and_epoch;
+            let next = producer.sequences.entry(partition).or_default();
             let bytes = encode(
                 number,
                 first..first + count,
@@ -245,7 +252,8 @@ impl World {
             *next += count as i32;
             producer.steps.push_back(Step::Produce(partition, first..first + count, bytes));
         }
-        let (has_offsets, commits) = (!self.is_unlucky(0.6), !self.is_unlucky(0.25));
+        let has_offsets = !self.is_unlucky(0.6);
+        let commits = !self.is_unlucky(0.25);
         let producer = self.transactor(index);
         if has_offsets {
             planned.group = Some(index % IDS);
@@ -258,7 +266,9 @@ impl World {
     }
 
     fn send_step(&mut self, index: usize, node: NodeId, step: Step) -> Checked {
-        let (to, name, group) = ((index, node), transactional_id(index % IDS), group_id(index % IDS));
+        let to = (index, node);
+        let name = transactional_id(index % IDS);
+        let group = group_id(index % IDS);
         let Producer { id_and_epoch: (id, epoch), transaction, .. } = *self.transactor(index);
         let is_version_2 = self.transactor(index).is_version_2();
         let version = |old, new| if is_version_2 { new } else { old };
@@ -363,7 +373,8 @@ impl World {
     fn on_ended(&mut self, index: usize, commits: bool, next: (i64, i16)) -> Checked {
         self.summary.transactions_committed += u64::from(commits);
         self.summary.transactions_aborted += u64::from(!commits);
-        let (is_draining, producer) = (self.records.is_draining, self.transactor(index));
+        let is_draining = self.records.is_draining;
+        let producer = self.transactor(index);
         producer.has_last_commit = commits && is_draining;
         let transaction = producer.transaction;
         if producer.is_version_2() {

@@ -77,8 +77,9 @@ fn record_id(value: &[u8]) -> Result<RecordId, Violation> {
 
 impl World {
     pub(super) fn run_committed_reader(&mut self, index: usize, node: NodeId) -> Checked {
-        let (client, wait_ms, bytes_max) =
-            (Client::Committed(index), self.pick(&[0, 50, 400]), self.pick(&[1, 500, 1 << 20]));
+        let client = Client::Committed(index);
+        let wait_ms = self.pick(&[0, 50, 400]);
+        let bytes_max = self.pick(&[1, 500, 1 << 20]);
         let reader = &self.records.kafka.transactions.readers[index];
         if reader.partitions.is_empty() {
             return self.run_native_reader(index, node, wait_ms as u32);
@@ -155,7 +156,8 @@ impl World {
             return Ok(());
         }
         reader.pending = Some(((node, self.nodes[&node].boot_id), id));
-        let (topic, cursor) = (Some(bytes(&topic_name(reader.topic))), reader.cursor.clone());
+        let topic = Some(bytes(&topic_name(reader.topic)));
+        let cursor = reader.cursor.clone();
         let (group, member, format, scan) = Default::default();
         let fetch = Fetch { topic, cursor, group, member, max, wait_ms, format, scan, stops_at_loss: false };
         let session = self.process(node).node.session(ADMIN);
@@ -163,7 +165,8 @@ impl World {
     }
 
     pub(super) fn list_stable_offset(&mut self, node: NodeId) -> Checked {
-        let (client, partition) = (Client::Monitor(IDS), self.pick(&PARTITIONS));
+        let client = Client::Monitor(IDS);
+        let partition = self.pick(&PARTITIONS);
         if self.requests_in_flight(client) > 0 {
             return Ok(());
         }
