@@ -28,7 +28,8 @@ const MEMORY_LIMIT: u64 = 512_000_000;
 const PRODUCERS: &str = "--connections 64 --record-size 100";
 
 pub(crate) async fn run(program: &str) -> Result<(), Error> {
-    let (scale, only) = (setting("SCALE", 1).clamp(1, 100_000), std::env::var("ONLY").unwrap_or_default());
+    let scale = setting("SCALE", 1).clamp(1, 100_000);
+    let only = std::env::var("ONLY").unwrap_or_default();
     let records = 10_000_000 / scale;
     if "size".contains(&only) {
         size(program, records, false).await?;
@@ -53,8 +54,8 @@ async fn size(program: &str, records: u64, is_kafka: bool) -> Result<(), Error> 
     }
     let seconds = case.compact().await;
     let keys = case.verify().await?;
-    let (live, disk) =
-        (keys * (KEY_BYTES + case.value_bytes), replica_bytes(&case.broker.dir().join("log"), false));
+    let live = keys * (KEY_BYTES + case.value_bytes);
+    let disk = replica_bytes(&case.broker.dir().join("log"), false);
     print_line(&format!(
         "size, {}: {records} records over {keys} keys, clean {seconds:.0} s after the last; {live} bytes live, \
          {disk} on disk: {:.2} times (target 2)",
@@ -86,7 +87,8 @@ async fn latency(program: &str, records: u64, seconds: u64) -> Result<(), Error>
     };
     let rate = (load(0).number("/ops_per_s") as u64).div_ceil(4);
     let p99 = || load(rate).number("/latency_ms/p99");
-    let (mut alone, mut during) = (vec![p99(), p99()], Vec::new());
+    let mut alone = vec![p99(), p99()];
+    let mut during = Vec::new();
     case.make_due().await;
     let is_running = || case.broker.metric("malachi_compaction_due_ranges") > 0.0;
     retry("a pass", async || (is_running() || case.clean().await.is_ok()).then_some(()).ok_or(())).await;
@@ -260,7 +262,8 @@ impl Case {
         let mut last = vec![0; self.keys.len()];
         self.keys.iter().enumerate().for_each(|(number, key)| last[*key as usize] = number);
         let live = (0..self.keys.len()).filter(|number| last[self.keys[*number] as usize] == *number);
-        let (count, mut expected) = (live.clone().count(), live.map(|number| self.record(number)));
+        let count = live.clone().count();
+        let mut expected = live.map(|number| self.record(number));
         let mut fetch = Fetch { topic: Some(TOPIC.into()), max: 1000, wait_ms: 1000, ..Fetch::default() };
         loop {
             let page = self.client.fetch(fetch.clone()).await?;

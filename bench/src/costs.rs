@@ -73,7 +73,8 @@ async fn measure(program: &str, kind: Kind, name: &str, count: u64) -> Result<()
     client.create_topic("busy", 0).await?;
     let append_before = append(&broker, appends).await?;
     let process = broker.process();
-    let (resident, descriptors) = (process.resident_bytes(), process.descriptors());
+    let resident = process.resident_bytes();
+    let descriptors = process.descriptors();
     let mut streams = Vec::new();
     match kind {
         Kind::Range => create_wide_topic(&client, count as usize).await?,
@@ -97,7 +98,8 @@ async fn measure(program: &str, kind: Kind, name: &str, count: u64) -> Result<()
     tokio::time::sleep(IDLE).await;
     let bytes_each = |broker: &Broker| broker.process().resident_bytes().saturating_sub(resident) / count;
     let busy = (process.cpu_seconds() - cpu_before) * 100.0 / IDLE.as_secs_f64();
-    let (bytes, extra_descriptors) = (bytes_each(&broker), process.descriptors().saturating_sub(descriptors));
+    let bytes = bytes_each(&broker);
+    let extra_descriptors = process.descriptors().saturating_sub(descriptors);
     let append_after = append(&broker, appends).await?;
     let row = format!(
         "| {name} | {count} | {bytes} | {extra_descriptors} | {busy:.1} | {append_before:.0}, {append_after:.0} |"
@@ -117,7 +119,8 @@ async fn measure(program: &str, kind: Kind, name: &str, count: u64) -> Result<()
 
 /// Appends `count` records one at a time and returns the core thread's microseconds per append.
 async fn append(broker: &Broker, count: u32) -> Result<f64, Error> {
-    let (client, before) = (broker.client().await?, broker.core_seconds());
+    let client = broker.client().await?;
+    let before = broker.core_seconds();
     for number in 0..count.into() {
         client.produce("busy", &[record(number, number)]).await?;
     }
@@ -133,7 +136,9 @@ async fn create_objects(client: Client, kind: Kind, worker: u64, count: u64) -> 
             client.commit("one", name.as_bytes(), end.clone()).await?;
         } else if kind == Kind::Member {
             // The membership lasts for 30 seconds.
-            let (topic, group, member) = (Some("one".into()), Some(name.clone().into()), Some("m".into()));
+            let topic = Some("one".into());
+            let group = Some(name.clone().into());
+            let member = Some("m".into());
             client.fetch(Fetch { topic, group, member, max: 1, ..Fetch::default() }).await?;
         } else if kind != Kind::Segment || number == worker {
             client.create_topic(&name, 0).await?;
@@ -148,10 +153,12 @@ async fn create_objects(client: Client, kind: Kind, worker: u64, count: u64) -> 
 /// Opens `count` streams on one connection, which a `StreamConsumer` cannot, and waits for a record on each.
 async fn open_streams(broker: &Broker, mut count: u64) -> Result<Transport, Error> {
     let options = broker.options();
-    let (mut transport, mut link) = (Transport::open(&options).await?, Link::new(options.frame_bytes_max));
+    let mut transport = Transport::open(&options).await?;
+    let mut link = Link::new(options.frame_bytes_max);
     link.send(&options.credentials.login_request().await?, ());
     for _ in 0..count {
-        let (topic, group) = (Some("one".into()), Some("all".into()));
+        let topic = Some("one".into());
+        let group = Some("all".into());
         link.open_stream(Subscribe { topic, group, member: None, window: 0, max: 0, process: None });
     }
     while count > 0 {

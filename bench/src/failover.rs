@@ -20,9 +20,11 @@ const LOAD_TIME: Duration = Duration::from_millis(700);
 
 /// Sends numbered records one at a time and returns the longest acknowledgement latency.
 async fn send(producer: &mut Producer, next: &mut u64) -> Result<Duration, Error> {
-    let (started, mut longest) = (Instant::now(), Duration::ZERO);
+    let started = Instant::now();
+    let mut longest = Duration::ZERO;
     while started.elapsed() < LOAD_TIME + longest {
-        let (mut batch, sent) = (Batch::default(), Instant::now());
+        let mut batch = Batch::default();
+        let sent = Instant::now();
         batch.push_parts(Some(b"key"), &next.to_be_bytes(), 0);
         producer.send(batch).await?;
         producer.flush().await?;
@@ -61,7 +63,8 @@ pub(crate) async fn run(program: &str) -> Result<(), Error> {
     let mut pauses: BTreeMap<(bool, bool), Vec<f64>> = BTreeMap::new();
     let mut total = 0;
     for round in 0..setting("ROUNDS", 24) {
-        let (topic, mut next) = (format!("t{round}"), 0);
+        let topic = format!("t{round}");
+        let mut next = 0;
         let primary = cluster.create_replicated_topic(&topic).await[0];
         let via_primary = round % 2 == 1;
         let address = |node: usize| format!("127.0.0.1:{}", cluster.nodes[node % NODES].port());

@@ -67,7 +67,8 @@ async fn run_pair(
     if interference == Interference::Rolls {
         broker.set(&[("MALACHI_SEGMENT_MAX_BYTES", "1048576")]);
     }
-    let (client, port) = (broker.start().await, broker.port());
+    let client = broker.start().await;
+    let port = broker.port();
     let run = |seconds, load: String| {
         let program = program.to_owned();
         tokio::task::spawn_blocking(move || loadtest::run(&program, port, seconds, &load))

@@ -24,9 +24,10 @@ impl Probe {
 
     /// Prints the wall and CPU time since the last report, and the current memory and descriptor usage.
     pub(crate) fn report(&mut self, label: &str) {
-        let (mib, open) = (self.process.resident_bytes() >> 20, self.process.descriptors());
-        let (seconds, cpu) =
-            (self.since.elapsed().as_secs_f64(), self.process.cpu_seconds() - self.cpu_seconds);
+        let mib = self.process.resident_bytes() >> 20;
+        let open = self.process.descriptors();
+        let seconds = self.since.elapsed().as_secs_f64();
+        let cpu = self.process.cpu_seconds() - self.cpu_seconds;
         print_line(&format!(
             "{label:<42} {seconds:>7.1} s {cpu:>7.2} s CPU {mib:>5} MiB {open:>6} descriptors"
         ));

@@ -49,7 +49,8 @@ async fn create_wide_topic(cluster: &Cluster, target: usize) -> Result<(), Error
         let split_count = active.len().min(target - active.len());
         let mut tasks = Vec::new();
         for (index, client) in clients.iter().enumerate() {
-            let (client, to_split) = (client.clone(), active[..split_count].to_vec());
+            let client = client.clone();
+            let to_split = active[..split_count].to_vec();
             tasks.push(tokio::spawn(async move {
                 for range in to_split.into_iter().skip(index).step_by(SPLITTERS) {
                     drop(client.split_range("wide", range).await);
@@ -94,7 +95,8 @@ pub(crate) async fn run(program: &str) -> Result<(), Error> {
     let started = Instant::now();
     create_wide_topic(&cluster, segments).await?;
     print_time(&format!("create a topic with {segments} ranges"), started.elapsed());
-    let (started, leader) = (Instant::now(), cluster.leader().await);
+    let started = Instant::now();
+    let leader = cluster.leader().await;
     // Three times as many keys as ranges leave few of them without a record.
     produce_keys(&cluster.client(leader).await?, segments * 3).await;
     print_time("write to all ranges, three replicas each", started.elapsed());

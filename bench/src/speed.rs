@@ -115,8 +115,8 @@ async fn small(program: &str, table: &mut Ratios) {
         .map(|run| [run.latency.p50, run.latency.p99].map(ms));
     let report = run_standalone(program, &[], P1).await;
     for (index, percentile) in ["p50", "p99"].into_iter().enumerate() {
-        let (label, ms) =
-            (format!("P1 {percentile}, ms"), report.number(&format!("/latency_ms/{percentile}")));
+        let label = format!("P1 {percentile}, ms");
+        let ms = report.number(&format!("/latency_ms/{percentile}"));
         table.add(&label, ms, SYNC, sync[index]);
         table.add(&label, ms, MINIMAL_SERVER, floor[index]);
         table.add(&format!("no broker: {MINIMAL_SERVER}, {percentile}, ms"), floor[index], SYNC, sync[index]);
@@ -130,7 +130,8 @@ async fn small(program: &str, table: &mut Ratios) {
 async fn large(program: &str, table: &mut Ratios) {
     let mb_per_s =
         async |settings, load: &str| run_standalone(program, settings, load).await.number("/mb_per_s");
-    let (mut plain, mut one_file) = (0.0, 0.0);
+    let mut plain = 0.0;
+    let mut one_file = 0.0;
     // Run P3 last, because it is the baseline for the loads below.
     for (name, load) in [("P4", P4), ("P3", P3)] {
         let recycling = mb_per_s(RECYCLING, &format!("{load} --no-verify")).await;
@@ -248,7 +249,8 @@ async fn catch_up(program: &str, table: &mut Ratios) -> Result<(), Error> {
 /// Fetches the entire topic with one reader and returns MB/s.
 async fn fetch_all(client: &Client) -> Result<f64, Error> {
     let mut fetch = Fetch { topic: Some("old".into()), max: 1000, ..Fetch::default() };
-    let (started, mut count) = (Instant::now(), 0);
+    let started = Instant::now();
+    let mut count = 0;
     while count < CATCH_UP_RECORDS {
         let page = client.fetch(fetch.clone()).await?;
         assert!(page.count > 0, "the topic ended after {count} records");
@@ -262,7 +264,8 @@ async fn stream_all(client: &Client) -> Result<f64, Error> {
     let mut consumer = client.stream_consumer("old").group("behind").window(10_000).open().await?;
     // Exclude the first page, whose latency includes the login.
     let remaining = CATCH_UP_RECORDS - next_page(&mut consumer).await?.count;
-    let (started, mut count) = (Instant::now(), 0);
+    let started = Instant::now();
+    let mut count = 0;
     while count < remaining {
         count += next_page(&mut consumer).await?.count;
     }

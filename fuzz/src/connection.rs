@@ -39,7 +39,9 @@ static SERVER: LazyLock<Server> = LazyLock::new(|| {
     let listeners = [(); 4].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
     let [port, kafka_port, dashboard, console] =
         listeners.map(|listener| listener.local_addr().unwrap().port());
-    let (file, log, raft) = (dir.join("malachi.toml"), dir.join("log"), dir.join("raft"));
+    let file = dir.join("malachi.toml");
+    let log = dir.join("log");
+    let raft = dir.join("raft");
     let settings = format!(
         "config_env = 'dev'
          tcp_port = {port}
@@ -170,7 +172,9 @@ pub(crate) fn finish(mut stream: TcpStream, sent: &[u8], mut received: Vec<u8>) 
 
 /// Typical sessions, and one session for each of the protocol's golden vectors.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    let (topic, group, cursor) = (|| text("t"), || text("g"), || Some(SERVER.cursor.clone().into()));
+    let topic = || text("t");
+    let group = || text("g");
+    let cursor = || Some(SERVER.cursor.clone().into());
     let produce =
         Produce::new(b"t", &[Record { key: text("k"), value: "v".into(), timestamp: 1, headers: vec![] }]);
     let sessions = [

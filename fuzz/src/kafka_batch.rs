@@ -8,7 +8,8 @@ use kafka::client;
 use types::codec::Reader;
 
 pub(crate) fn run(input: &[u8]) -> bool {
-    let (len, crc) = (input.len() as u32 + 9, crc32c::crc32c(input));
+    let len = input.len() as u32 + 9;
+    let crc = crc32c::crc32c(input);
     let wire = [&[0; 8][..], &len.to_be_bytes(), &[0, 0, 0, 0, 2], &crc.to_be_bytes(), input].concat();
     // Neither a wrong length nor damage on disk may cause a panic.
     let _ = (batch::validate(input, 11, usize::MAX), batch::to_native(input));
@@ -17,7 +18,8 @@ pub(crate) fn run(input: &[u8]) -> bool {
     let fetched = client::fetched(&batch::serve(&valid.stored, 0, None).unwrap().concat()).unwrap();
     assert_eq!(fetched.next_offset, Some(fetched.records.len() as i64));
     let encoded = batch::to_native(&valid.stored).unwrap();
-    let (mut reader, mut rebuilt) = (Reader::new(encoded.clone()), Builder::new(0, 0));
+    let mut reader = Reader::new(encoded.clone());
+    let mut rebuilt = Builder::new(0, 0);
     for (offset, record) in (0..).zip(fetched.records) {
         let start = encoded.len() - reader.remaining();
         let native = types::record::Record::decode(&mut reader).unwrap();

@@ -38,8 +38,10 @@ fn take_outgoing(link: &mut Link) -> Bytes {
 
 pub(crate) fn run(input: &[u8]) -> bool {
     let [mode, piece_len, bytes @ ..] = input else { return false };
-    let (side, is_replay) = (mode & 1, mode & 2 != 0);
-    let (mut link, mut is_up) = (link(side, is_replay), false);
+    let side = mode & 1;
+    let is_replay = mode & 2 != 0;
+    let mut link = link(side, is_replay);
+    let mut is_up = false;
     for piece in bytes.chunks(1 + usize::from(*piece_len)) {
         take_outgoing(&mut link);
         link.incoming().extend_from_slice(piece);

@@ -55,8 +55,8 @@ impl Driver {
             journal_replicas_min: if uses_journal { 2 } else { usize::MAX },
             ..Config::default()
         };
-        let (mut driver, mut actions) =
-            (Self { store: Store::new(config), disk, is_started: false }, Vec::new());
+        let mut driver = Self { store: Store::new(config), disk, is_started: false };
+        let mut actions = Vec::new();
         driver.store.start(&mut actions);
         driver.run_to_idle(actions);
         driver
@@ -93,7 +93,8 @@ impl Driver {
 /// bit 2 that the state log has their ends.
 static DISKS: LazyLock<[Disk; 8]> = LazyLock::new(|| {
     std::array::from_fn(|index| {
-        let (mut driver, base) = (Driver::start(Disk::default(), index & 1 != 0), Offset::ZERO);
+        let mut driver = Driver::start(Disk::default(), index & 1 != 0);
+        let base = Offset::ZERO;
         driver.call(|segment| Request::Create {
             segment,
             base,

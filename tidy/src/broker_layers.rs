@@ -53,7 +53,8 @@ pub(crate) fn module_path(path: &str) -> Option<&str> {
 
 /// `path` is a result of [`module_path`].
 fn violations(path: &str, text: &str) -> Vec<String> {
-    let (code, mut found) = (strip_comments_and_strings(text), Vec::new());
+    let code = strip_comments_and_strings(text);
+    let mut found = Vec::new();
     for (name, home) in CLOSED_TYPES {
         let is_home = path.starts_with(home) || (*name, path) == ("Node", NODE_QUERIES);
         if !is_home && code.contains(&format!("impl {name} {{")) {

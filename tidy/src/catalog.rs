@@ -30,7 +30,8 @@ fn uses_only_the_catalog(body: &str) -> bool {
 
 /// `path` is relative to `ROOT`.
 fn violations(path: &str, text: &str) -> Vec<String> {
-    let (code, mut found) = (strip_comments_and_strings(text), Vec::new());
+    let code = strip_comments_and_strings(text);
+    let mut found = Vec::new();
     let is_driver = DRIVERS.contains(&path.split(['/', '.']).next().unwrap());
     if !is_driver && [".dispatcher()", "&mut Catalog", "&mut ctx.meta"].iter().any(|it| code.contains(it)) {
         found.push(format!("{path}: may only read the catalog"));

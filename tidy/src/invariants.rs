@@ -23,7 +23,8 @@ fn every_invariant_is_stated_and_checked() {
 
 #[test]
 fn rule_detects_violations() {
-    let (rule, check) = ("//! INV-7: nothing is lost.", "ensure(x, \"INV-7\", y)");
+    let rule = "//! INV-7: nothing is lost.";
+    let check = "ensure(x, \"INV-7\", y)";
     assert!(violation(7, rule).is_some() && violation(7, check).is_some());
     assert_eq!(violation(7, &[rule, check].concat()), None);
 }

@@ -48,7 +48,8 @@ fn disguises(code: &str) -> Vec<&str> {
 
 /// `path` is a result of [`module_path`].
 fn violations(path: &str, text: &str) -> Vec<String> {
-    let (code, module) = (strip_comments_and_strings(text), words(path).next().unwrap());
+    let code = strip_comments_and_strings(text);
+    let module = words(path).next().unwrap();
     let mut found = Vec::new();
     if ["write", "read"].contains(&module) {
         found.extend(statements(&code, "use ").filter(|import| is_forbidden_path(import)));

@@ -103,7 +103,8 @@ fn every_package_inherits_workspace_lints() {
 
 #[test]
 fn simulator_skips_no_debug_assertion() {
-    let (manifest, files) = (read("Cargo.toml"), files());
+    let manifest = read("Cargo.toml");
+    let files = files();
     for Package { name, dir, .. } in packages() {
         if !manifest.contains(&format!("malachi-{name}.debug-assertions = false")) {
             continue;

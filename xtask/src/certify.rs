@@ -47,7 +47,8 @@ pub(crate) fn all() -> Result {
     let dir = format!("{}/certify", target_dir()?);
     fs::create_dir_all(&dir)?;
     let path = format!("{dir}/record.md");
-    let (named, resume) = (stage::selected(STAGES.iter())?, variable("RESUME").is_some());
+    let named = stage::selected(STAGES.iter())?;
+    let resume = variable("RESUME").is_some();
     let is_partial = resume || named.len() < STAGES.len();
     let mut rows =
         if is_partial { parse(&fs::read_to_string(&path).unwrap_or_default()) } else { Vec::new() };

@@ -40,7 +40,8 @@ pub(crate) fn check_all(target: &Path) -> Result {
 
 /// Builds the simulator from a patched copy of the tree, and returns the path of its binary.
 fn build(dir: &Path, patches: &[PathBuf]) -> Result<PathBuf> {
-    let (staging, tree) = (dir.join("staging"), dir.join("tree"));
+    let staging = dir.join("staging");
+    let tree = dir.join("tree");
     let listing = output(&mut command("git", "ls-files -z --cached --others --exclude-standard"))?;
     let files: Vec<&Path> = listing.split('\0').map(Path::new).filter(|file| file.is_file()).collect();
     copy_changed(&files, Path::new("."), &staging)?;
@@ -56,7 +57,8 @@ fn build(dir: &Path, patches: &[PathBuf]) -> Result<PathBuf> {
 
 fn copy_changed(files: &[&Path], from: &Path, to: &Path) -> Result {
     for file in files {
-        let (bytes, copy) = (fs::read(from.join(file))?, to.join(file));
+        let bytes = fs::read(from.join(file))?;
+        let copy = to.join(file);
         if !fs::read(&copy).is_ok_and(|existing| existing == bytes) {
             fs::create_dir_all(copy.parent().unwrap_or(to))?;
             fs::write(copy, bytes)?;

@@ -54,7 +54,8 @@ pub(crate) fn format() -> Result {
 
 /// Installs the test tools, and returns a function that builds the command for one of them.
 fn tools() -> Result<impl Fn(&str) -> Command> {
-    let (python, target) = (environment("tools", &format!("-r {REQUIREMENTS}"))?, target_dir()?);
+    let python = environment("tools", &format!("-r {REQUIREMENTS}"))?;
+    let target = target_dir()?;
     Ok(move |arguments: &str| {
         let mut tool = command(&python, &format!("-B -m {arguments}"));
         tool.env("PYTHONPATH", format!("{target}/python/site"))

@@ -36,12 +36,15 @@ impl Stage {
 
     /// Runs the stage with its output in `NAME.log` in `dir`. Prints its time, and its output if it fails.
     pub(crate) fn run(self, dir: &str) -> Outcome {
-        let (name, started, log) = (self.name, Instant::now(), format!("{dir}/{}.log", self.name));
+        let name = self.name;
+        let started = Instant::now();
+        let log = format!("{dir}/{}.log", self.name);
         println!("{name}: started");
         let result = self.run_into(&log);
         let mut output = String::from_utf8_lossy(&fs::read(&log).unwrap_or_default()).into_owned();
         output.extend(result.as_ref().err().map(|error| format!("error: {error}\n")));
-        let (passed, seconds) = (result.unwrap_or(false), started.elapsed().as_secs());
+        let passed = result.unwrap_or(false);
+        let seconds = started.elapsed().as_secs();
         if passed {
             println!("{name}: passed in {seconds} s");
         } else {

@@ -91,7 +91,8 @@ async fn main() -> Result<()> {
     if cli.render {
         return report::write(&cli.saved()?, &cli.docs);
     }
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     // Dropping the future kills the servers and removes their data.
     tokio::select! {
         result = run(&cli) => result,
@@ -103,7 +104,8 @@ async fn main() -> Result<()> {
 async fn run(cli: &Cli) -> Result<()> {
     std::fs::create_dir_all(cli.docs.join("performance"))?;
     let scratch = tempfile::TempDir::with_prefix_in("compare-", absolute(&cli.dir)?)?;
-    let (dir, file) = (scratch.path(), cli.results_file());
+    let dir = scratch.path();
+    let file = cli.results_file();
     let machine = load::Machine::detect(dir);
     let results = if file.exists() {
         let saved = cli.saved()?;

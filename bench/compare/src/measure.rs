@@ -90,7 +90,8 @@ impl Trial<'_> {
     }
 
     async fn steady_state(&self, java: &mut Driver, job: &Job) -> Result<Outcome> {
-        let (servers, shape) = (self.servers, job.shape);
+        let servers = self.servers;
+        let shape = job.shape;
         let victim = match self.cell {
             Cell::Failover => Some(java.number("victim", job).await? as usize),
             _ => None,
@@ -106,13 +107,15 @@ impl Trial<'_> {
         servers.fsyncs.reset(self.cell.delay())?;
         let usage = self.observe(driver.group.process(), victim);
         let (acknowledgements, ([server, jit, client], resident)) = try_join(driver.reply(), usage).await?;
-        let (deliveries, mut rates) = (driver.reply().await?, driver.reply().await?);
+        let deliveries = driver.reply().await?;
+        let mut rates = driver.reply().await?;
         let (fsyncs, added) = servers.fsyncs.counters()?;
         servers.fsyncs.reset(Duration::ZERO)?;
 
         let time = self.ramp * SECOND..job.micros;
         rates.drain(..self.ramp as usize);
-        let (latency, end_to_end) = (latency(&acknowledgements, &time), latency(&deliveries, &time));
+        let end_to_end = latency(&deliveries, &time);
+        let latency = latency(&acknowledgements, &time);
         let pauses = [(Metric::PauseMs, ms(latency.max)), (Metric::EndToEndPauseMs, ms(end_to_end.max))];
         let mut outcome = Outcome { figures: pauses.into(), rates };
         if victim.is_some() {
@@ -121,7 +124,8 @@ impl Trial<'_> {
         let measured = outcome.rates.iter().sum::<u64>() as f64;
         ensure!(measured > 0.0, "no record was acknowledged in time");
         // The ramp counts for the disk's figures, because write-back cannot be assigned to a moment.
-        let (records, bytes) = ((acknowledgements.len() / 2 * shape.batch) as f64, shape.bytes as f64);
+        let records = (acknowledgements.len() / 2 * shape.batch) as f64;
+        let bytes = shape.bytes as f64;
         let expired = java.number("expired", job).await?.saturating_sub(expired);
         let written = device_written_bytes(&servers.dir)? - written;
         outcome.figures.extend([
@@ -150,9 +154,11 @@ impl Trial<'_> {
     /// Follows a load that has just started, and kills `victim` after the ramp. Returns the CPU seconds since the
     /// ramp of the servers, their JIT compilers and the driver, and the peak of the resident bytes per node.
     async fn observe(&self, driver: Process, victim: Option<usize>) -> Result<([f64; 3], f64)> {
-        let (servers, start) = (self.servers, Instant::now());
+        let servers = self.servers;
+        let start = Instant::now();
         let cpu = || [servers.sum(Process::cpu_seconds), servers.sum(jit_seconds), driver.cpu_seconds()];
-        let (mut before, mut resident) = ([0.0; 3], 0.0_f64);
+        let mut before = [0.0; 3];
+        let mut resident = 0.0_f64;
         for second in 0..=self.ramp + self.effort.seconds {
             sleep_until(start + Duration::from_secs(second)).await;
             if second == self.ramp {
@@ -210,7 +216,8 @@ mod tests {
 
     #[test]
     fn a_stall_across_either_end_of_the_window_counts_as_latency() {
-        let (samples, time) = ([0, 1, 1, 3, 3, 11].map(|second| second * SECOND), 2 * SECOND..4 * SECOND);
+        let samples = [0, 1, 1, 3, 3, 11].map(|second| second * SECOND);
+        let time = 2 * SECOND..4 * SECOND;
         let latency = latency(&samples, &time);
         assert_eq!((latency.count, (ms(latency.max) / 1e3).round()), (2, 8.0));
     }

@@ -45,7 +45,9 @@ impl<'a> Plan<'a> {
     }
 
     pub(crate) async fn run(&mut self, mut results: Results) -> Result<()> {
-        let (cli, malachi_build, mut failed) = (self.cli, self.programs.malachi_build(), 0);
+        let cli = self.cli;
+        let malachi_build = self.programs.malachi_build();
+        let mut failed = 0;
         for &cell in &cli.cells {
             let effort = cli.effort(cell);
             for &arm in cli.arms.iter().filter(|arm| cell.arms().contains(arm)) {

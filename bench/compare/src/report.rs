@@ -31,7 +31,8 @@ const NOT_RUN: &str = "not run";
 
 /// Writes `performance/comparison.md` and `images/comparison.svg` under `docs`.
 pub(crate) fn write(results: &Results, docs: &Path) -> anyhow::Result<()> {
-    let (images, pages) = (docs.join("images"), docs.join("performance"));
+    let images = docs.join("images");
+    let pages = docs.join("performance");
     [&images, &pages].into_iter().try_for_each(fs::create_dir_all)?;
     fs::write(images.join("comparison.svg"), charts::overview(results).to_string())?;
     Ok(fs::write(pages.join("comparison.md"), page(results))?)
@@ -157,12 +158,14 @@ fn losses(results: &Results) -> String {
 
 /// One table for cells that have the same columns.
 fn figures(results: &Results, cells: &[Cell]) -> String {
-    let (metrics, has_trend) = (columns(cells[0]), cells[0].shape().segment > 0);
+    let metrics = columns(cells[0]);
+    let has_trend = cells[0].shape().segment > 0;
     let mut headings = vec!["load".to_owned(), "arm".to_owned()];
     headings
         .extend(metrics.iter().map(|metric| metric.label()).map(|(name, unit)| format!(">{name}, {unit}")));
     headings.extend(has_trend.then(|| "trend".to_owned()));
-    let (mut table, mut previous) = (Table::new(headings), None);
+    let mut table = Table::new(headings);
+    let mut previous = None;
     for entry in cells.iter().flat_map(|&cell| results.entries.iter().filter(move |entry| entry.cell == cell))
     {
         let &Entry { cell, arm, .. } = entry;

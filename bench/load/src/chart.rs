@@ -55,7 +55,8 @@ pub struct Bar {
 
 impl fmt::Display for Chart {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let (columns, subtitle) = (self.columns.max(1), wrap(&self.subtitle, WIDTH));
+        let columns = self.columns.max(1);
+        let subtitle = wrap(&self.subtitle, WIDTH);
         let height_of =
             |row: &[Panel]| LINE * (3 + row.iter().map(|panel| panel.bars.len()).max().unwrap_or(0)) as f64;
         let mut top = LINE * (2.5 + subtitle.len() as f64);
@@ -65,7 +66,8 @@ impl fmt::Display for Chart {
             text(f, "note", [MARGIN, LINE * (2.4 + index as f64)], line)?;
         }
         let labels = self.panels.iter().flat_map(|panel| &panel.bars).map(|bar| width_of(&bar.label));
-        let (axis, pitch) = (labels.fold(0.0, f64::max).round() + 6.0, (WIDTH - MARGIN) / columns as f64);
+        let axis = labels.fold(0.0, f64::max).round() + 6.0;
+        let pitch = (WIDTH - MARGIN) / columns as f64;
         for row in self.panels.chunks(columns) {
             for (column, panel) in row.iter().enumerate() {
                 writeln!(f, r#"<g transform="translate({} {top})">"#, MARGIN + pitch * column as f64)?;
@@ -97,7 +99,8 @@ impl Panel {
                     continue;
                 }
             };
-            let (colour, opacity) = (COLOURS[bar.colour % COLOURS.len()], if bar.pale { 0.4 } else { 1.0 });
+            let colour = COLOURS[bar.colour % COLOURS.len()];
+            let opacity = if bar.pale { 0.4 } else { 1.0 };
             write!(f, r#"<rect x="{axis}" y="{}" width="{:.1}" "#, y - 7.0, stat.median * scale)?;
             writeln!(f, r#"height="14" fill="{colour}" opacity="{opacity}"/>"#)?;
             let [min, max] = [stat.min, stat.max].map(|value| axis + value * scale);

@@ -59,7 +59,8 @@ pub fn device_written_bytes(dir: &Path) -> io::Result<u64> {
     let dir = fs::File::open(dir)?;
     rustix::fs::syncfs(&dir)?;
     let device = rustix::fs::fstat(&dir)?.st_dev;
-    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    let major = rustix::fs::major(device);
+    let minor = rustix::fs::minor(device);
     let stat = fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat"))?;
     // The kernel counts in sectors of 512 bytes, whatever the device's own are.
     let sectors: u64 =
@@ -70,7 +71,8 @@ pub fn device_written_bytes(dir: &Path) -> io::Result<u64> {
 /// Finds distinct loopback ports that are free at this moment.
 pub fn free_ports<const N: usize>() -> io::Result<[u16; N]> {
     // Keep the listeners open until all ports are chosen, so that they differ.
-    let (mut ports, mut listeners) = ([0; N], Vec::new());
+    let mut ports = [0; N];
+    let mut listeners = Vec::new();
     for port in &mut ports {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         *port = listener.local_addr()?.port();
@@ -86,7 +88,9 @@ fn file_system(mounts: &str, dir: &Path) -> String {
         .lines()
         .filter_map(|line| {
             let mut fields = line.split(' ').skip(1);
-            let (point, kind, options) = (fields.next()?, fields.next()?, fields.next()?);
+            let point = fields.next()?;
+            let kind = fields.next()?;
+            let options = fields.next()?;
             dir.starts_with(point).then(|| (point.len(), format!("{kind} ({options})")))
         })
         // A later mount on the same point hides an earlier one.

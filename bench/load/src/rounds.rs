@@ -93,7 +93,9 @@ mod tests {
 
     #[test]
     fn ratios_are_taken_within_each_round() {
-        let (ours, raw, mut ratios) = ([2.0, 4.0, 10.0], [1.0, 8.0, 5.0], Ratios::default());
+        let ours = [2.0, 4.0, 10.0];
+        let raw = [1.0, 8.0, 5.0];
+        let mut ratios = Ratios::default();
         (0..3).for_each(|round| ratios.add("a", ours[round], "raw", raw[round]));
         ratios.add("a", 0.0, "idle", 0.0);
         let rows = "| a | 4.00 (2.00 to 10.0) | raw | 5.00 (1.00 to 8.00) | 2.00 |\n\

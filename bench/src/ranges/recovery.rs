@@ -18,7 +18,8 @@ const WRITES_BEFORE_KILL: u64 = 5;
 /// that no request waited for.
 pub(super) async fn restart(server: &str) -> Result<Vec<Row>, Error> {
     let ranges = 10_000 / setting("SCALE", 1);
-    let (mut broker, keys) = (Broker::new(server), 2 * ranges);
+    let mut broker = Broker::new(server);
+    let keys = 2 * ranges;
     let client = broker.start().await;
     create_wide_topic(&client, ranges as usize).await?;
     let started = Instant::now();
@@ -31,8 +32,8 @@ pub(super) async fn restart(server: &str) -> Result<Vec<Row>, Error> {
     let client = broker.start().await;
     let started = Instant::now();
     produce_keys(&client, keys, 1).await?;
-    let (seconds, fsyncs) =
-        (started.elapsed().as_secs_f64(), broker.metric("malachi_disk_sync_duration_seconds_count"));
+    let seconds = started.elapsed().as_secs_f64();
+    let fsyncs = broker.metric("malachi_disk_sync_duration_seconds_count");
     read_back(&client, keys, 2).await?;
     let label = format!("first write to {ranges} ranges after a restart");
     Ok(vec![
@@ -43,7 +44,8 @@ pub(super) async fn restart(server: &str) -> Result<Vec<Row>, Error> {
 
 /// Kills one of three nodes. A surviving node forwards the producer's requests, unless it routes directly.
 pub(super) async fn failover(server: &str) -> Result<Vec<Row>, Error> {
-    let (ranges, mut rows) = (1024 / setting("SCALE", 1), Vec::new());
+    let ranges = 1024 / setting("SCALE", 1);
+    let mut rows = Vec::new();
     for (name, kills_leader, direct_routing) in [
         ("vnode follower killed", false, false),
         ("vnode leader killed", true, false),
@@ -61,7 +63,8 @@ async fn pause_ms(server: &str, ranges: u64, kills_leader: bool, direct_routing:
     let mut cluster = Cluster::new(server);
     cluster.start().await;
     cluster.create_replicated_topic("ready").await;
-    let (leader, keys) = (cluster.leader().await, 8 * ranges);
+    let leader = cluster.leader().await;
+    let keys = 8 * ranges;
     create_wide_topic(&cluster.client(leader).await?, ranges as usize).await?;
     let options = Options { direct_routing, ..cluster.nodes[(leader + 2) % NODES].options() };
     let client = Client::connect_with(options).await?;

@@ -47,7 +47,9 @@ async fn compare(
     ranges: usize,
     load: impl AsyncFn(&Broker, &Client) -> Result<(f64, f64), Error>,
 ) -> Result<Vec<Row>, Error> {
-    let (mut rows, mut rates, many) = (Vec::new(), Vec::new(), format!("{ranges} ranges"));
+    let mut rows = Vec::new();
+    let mut rates = Vec::new();
+    let many = format!("{ranges} ranges");
     for (ranges, label) in [(1, ONE_RANGE), (ranges, many.as_str())] {
         let (broker, client) = start(server, ranges, &[]).await?;
         let written = || load::device_written_bytes(broker.dir()).expect("TMPDIR must be on a block device");
@@ -85,13 +87,16 @@ async fn produce_and_verify(client: &Client) -> Result<(f64, f64), Error> {
         let key = Some(keys[(sequence % KEYS) as usize].clone());
         Record { key, value: value.freeze(), timestamp: 0, headers: Vec::new() }
     };
-    let (producer, mut ledger) = (client.buffered_producer("wide"), Ledger::new(0));
-    let (started, time) = (Instant::now(), Duration::from_secs(seconds().div_ceil(2)));
+    let producer = client.buffered_producer("wide");
+    let mut ledger = Ledger::new(0);
+    let started = Instant::now();
+    let time = Duration::from_secs(seconds().div_ceil(2));
     while started.elapsed() < time {
         producer.send(record(ledger.reserve(1))).await?;
     }
     producer.flush().await?;
-    let (seconds, count) = (started.elapsed().as_secs_f64(), ledger.sent as u32);
+    let seconds = started.elapsed().as_secs_f64();
+    let count = ledger.sent as u32;
     ledger.acknowledge(0, count);
     let mut verifier = Verifier::new([ledger]);
     read_all(client, "wide", |page| {
@@ -115,7 +120,8 @@ pub(super) async fn core_time(server: &str, program: &str) -> Result<Vec<Row>, E
         produce_keys(&client, OPENING_KEYS, 0).await?;
         let cpu_seconds = || broker.process().thread_cpu_seconds("core").expect("there is no core thread");
         // The load test's own reading would count as core time, so the records are counted afterwards.
-        let (before, load) = (cpu_seconds(), format!("{LOAD} --compression zstd --no-verify"));
+        let before = cpu_seconds();
+        let load = format!("{LOAD} --compression zstd --no-verify");
         let acknowledged =
             loadtest::run(program, broker.port(), seconds().div_ceil(3), &load).number("/records");
         let ms = (cpu_seconds() - before) * 1e3;

@@ -106,7 +106,8 @@ pub(crate) async fn run(broker: &Broker, times: usize) -> Result<Vec<String>, Er
         u64::from(position.0) < keyspace.size() / 2
     };
     let (left_keys, right_keys): (Vec<u64>, Vec<u64>) = (0..1000).partition(is_left);
-    let (done, written) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
+    let done = Arc::new(AtomicBool::new(false));
+    let written = Arc::new(AtomicBool::new(false));
     let (left_in, mut left) = mpsc::unbounded_channel();
     let (right_in, mut right) = mpsc::unbounded_channel();
     let mut writers = Vec::new();

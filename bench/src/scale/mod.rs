@@ -48,7 +48,9 @@ pub(crate) async fn read_all(
     mut visit: impl FnMut(&Page),
 ) -> Result<(u64, u64), Error> {
     let topic = Some(Bytes::copy_from_slice(topic.as_bytes()));
-    let (mut cursor, mut count, mut pages) = (None, 0, 0);
+    let mut cursor = None;
+    let mut count = 0;
+    let mut pages = 0;
     loop {
         let page =
             client.fetch(Fetch { topic: topic.clone(), cursor, max: 1000, ..Fetch::default() }).await?;

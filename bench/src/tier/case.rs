@@ -60,7 +60,8 @@ pub(super) struct Case {
 impl Case {
     /// Without a location or a topic. Once it has them, it uploads and evicts as early as it can.
     pub(super) async fn start(program: &str, bucket: &Bucket, settings: Settings<'_>) -> Self {
-        let (mut broker, variables) = (Broker::new(program), s3::variables(bucket.proxy.port));
+        let mut broker = Broker::new(program);
+        let variables = s3::variables(bucket.proxy.port);
         variables.iter().for_each(|(name, value)| broker.set(&[(name, value)]));
         broker.set(&[
             ("MALACHI_AUTO_SPLIT", "false"),

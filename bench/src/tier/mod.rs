@@ -36,7 +36,8 @@ struct Bench<'a> {
 }
 
 pub(crate) async fn run(program: &str) -> Result<(), Error> {
-    let (scale, rounds) = (setting("SCALE", 1).clamp(1, 64), setting("ROUNDS", 3).max(1));
+    let scale = setting("SCALE", 1).clamp(1, 64);
+    let rounds = setting("ROUNDS", 3).max(1);
     let mut table = Ratios::default();
     let only = std::env::var("ONLY").ok().filter(|rows| !rows.is_empty());
     for row in only.as_deref().unwrap_or(ROWS).split(',') {
@@ -50,10 +51,8 @@ pub(crate) async fn run(program: &str) -> Result<(), Error> {
             "rounds" => bench.puts_per_round().await?,
             "size" => bench.size().await?,
             "snapshot" => {
-                let (label, [long, short]) = (
-                    format!("snapshot of {} remote segments, bytes (target ≤ 5)", 1_000_000 / scale),
-                    [1_000_000 / scale, 1000].map(snapshot::bytes),
-                );
+                let label = format!("snapshot of {} remote segments, bytes (target ≤ 5)", 1_000_000 / scale);
+                let [long, short] = [1_000_000 / scale, 1000].map(snapshot::bytes);
                 bench.table.add(&label, long, "1,000 segments", short);
             }
             "take-over" => bench.take_over().await?,
@@ -103,7 +102,9 @@ impl Bench<'_> {
     async fn latency(&mut self) {
         let segment_bytes = (8 * MIB / self.scale).to_string();
         let settings = [(SEGMENT_BYTES, &*segment_bytes), ("MALACHI_TIER_LOCAL_MAX_AGE_MS", "86400000")];
-        let (off, on, proxy) = (self.start(&settings).await, self.start(&settings).await, &self.bucket.proxy);
+        let off = self.start(&settings).await;
+        let on = self.start(&settings).await;
+        let proxy = &self.bucket.proxy;
         on.enable("latency");
         let mut topics = 0;
         let mut load = |case: &Case, rate: u64| {
@@ -114,7 +115,9 @@ impl Bench<'_> {
         let rate = (load(&off, 0).number("/ops_per_s") as u64).div_ceil(4);
         let mut p99 = |case| load(case, rate).number("/latency_ms/p99");
         for _ in 0..self.rounds {
-            let (before, alone, uploading) = (proxy.counts(), p99(&off), p99(&on));
+            let before = proxy.counts();
+            let alone = p99(&off);
+            let uploading = p99(&on);
             assert!(proxy.counts().puts > before.puts, "nothing was uploaded");
             proxy.inject(Fault::Hang, 1);
             let hung = p99(&on);
@@ -135,12 +138,13 @@ impl Bench<'_> {
     async fn read(&mut self) -> Result<(), Error> {
         let records = self.records(512);
         let (mut case, bytes) = self.evicted("read", &records).await?;
-        let (location, objects) = (self.bucket.open("read"), self.bucket.objects("read"));
+        let location = self.bucket.open("read");
+        let objects = self.bucket.objects("read");
         for _ in 0..self.rounds {
             let parts = objects.iter().filter(|(_, size)| *size > MIB);
             let ranges = parts.flat_map(|(path, size)| (0..*size).step_by(8 << 20).map(move |at| (path, at)));
-            let (gets, started) =
-                (ranges.map(|(path, at)| get(&location, path, at..at + 8 * MIB)), Instant::now());
+            let gets = ranges.map(|(path, at)| get(&location, path, at..at + 8 * MIB));
+            let started = Instant::now();
             let sizes: Vec<usize> = stream::iter(gets).buffer_unordered(4).collect().await;
             let raw = sizes.iter().sum::<usize>() as f64 / 1e3 / ms_since(started);
             case.restart().await;
@@ -178,14 +182,16 @@ impl Bench<'_> {
         case.enable("seek");
         case.evict().await;
         retry("the fold", async || case.rows().await.ok().filter(|rows| rows[1] > 12 * MIB).ok_or(())).await;
-        let (location, objects) = (self.bucket.open("seek"), self.bucket.objects("seek"));
+        let location = self.bucket.open("seek");
+        let objects = self.bucket.objects("seek");
         let (part, _) = objects.iter().max_by_key(|(_, size)| *size).expect("there are objects");
         get(&location, part, 0..1).await;
         for _ in 0..self.rounds {
             case.restart().await;
             let started = Instant::now();
             get(&location, part, 0..MIB).await;
-            let (block, started) = (ms_since(started), Instant::now());
+            let block = ms_since(started);
+            let started = Instant::now();
             let cursor = Some(case.client.seek_time(TOPIC, at_ms).await?);
             let page = case
                 .client
@@ -213,10 +219,11 @@ impl Bench<'_> {
     }
 
     async fn puts_per_round(&mut self) -> Result<(), Error> {
-        let (many, mut puts) = (100_u64.div_ceil(self.scale) * 10, Vec::new());
+        let many = 100_u64.div_ceil(self.scale) * 10;
+        let mut puts = Vec::new();
         for count in [many, 10] {
-            let (case, each) =
-                (self.start(&[("MALACHI_TIER_SMALL_SEGMENT_BYTES", "8MiB")]).await, many / count);
+            let case = self.start(&[("MALACHI_TIER_SMALL_SEGMENT_BYTES", "8MiB")]).await;
+            let each = many / count;
             let topics = Vec::from_iter((0..count).map(|number| format!("slow{number}")));
             case.enable(&format!("rounds{count}"));
             let before = self.bucket.proxy.counts().puts;
@@ -249,7 +256,8 @@ impl Bench<'_> {
             "MALACHI_RETENTION_INTERVAL_MS",
         ];
         let settings = [&periods.map(|name| (name, "1000"))[..], &[(SEGMENT_BYTES, &segment_bytes)]].concat();
-        let (case, records) = (self.start(&settings).await, self.records(512));
+        let case = self.start(&settings).await;
+        let records = self.records(512);
         case.enable("size");
         case.write(TOPIC, records.clone()).await?;
         let all = case.evict().await;
@@ -276,7 +284,8 @@ impl Bench<'_> {
         let mut times = Vec::new();
         for (prefix, records) in [("large", self.records(640)), ("small", self.records(32))] {
             drop(self.evicted(prefix, &records).await?);
-            let (case, started) = (self.start(&[]).await, Instant::now());
+            let case = self.start(&[]).await;
+            let started = Instant::now();
             case.command(&format!("restore {} --take-over", url(prefix)));
             case.write(TOPIC, records.end..records.end + 1).await?;
             times.push(ms_since(started));
@@ -296,7 +305,8 @@ impl Bench<'_> {
         let interval = Duration::from_secs(3);
         let case = self.start(&[(BACKUP_INTERVAL, &interval.as_millis().to_string())]).await;
         case.enable("loss");
-        let (started, mut acknowledged) = (Instant::now(), Vec::new());
+        let started = Instant::now();
+        let mut acknowledged = Vec::new();
         for number in 0.. {
             let puts = self.bucket.proxy.counts().puts;
             tokio::time::sleep(Duration::from_millis(10)).await;

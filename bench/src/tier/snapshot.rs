@@ -11,12 +11,17 @@ const FOLD_ROWS: usize = 64;
 
 /// The size of the snapshot with that many segments.
 pub(super) fn bytes(segments: u64) -> f64 {
-    let (vnode, range) = (&mut Vnode::new(Version::BUILD), RangeId { topic: TopicId(1), seq: RangeSeq(0) });
-    let (length, byte_size) = (1 << 16, 64 << 20);
+    let vnode = &mut Vnode::new(Version::BUILD);
+    let range = RangeId { topic: TopicId(1), seq: RangeSeq(0) };
+    let length = 1 << 16;
+    let byte_size = 64 << 20;
     apply(vnode, &Command::CreateTopic(CreateTopic::new("log".into(), range.topic, 16)));
     for number in 0..segments {
-        let (seq, start, at) = (SegmentSeq(number), Offset(number * length), WallTime(number));
-        let (segment, upload) = (SegmentId { range, seq }, UploadName { random: number.into(), round: 0 });
+        let seq = SegmentSeq(number);
+        let start = Offset(number * length);
+        let at = WallTime(number);
+        let segment = SegmentId { range, seq };
+        let upload = UploadName { random: number.into(), round: 0 };
         let index = Span { part: 4, position: 0, len: 4096 };
         let remote = Remote { upload, index, seed: segment, depth: 0, has_gaps: false };
         let register = RegisterSegment { segment, start, replicas: vec![NodeId(1)], opened_at: at };

@@ -39,8 +39,11 @@ pub(crate) fn run(mut input: &[u8]) -> bool {
     if number.is_multiple_of(INPUTS_PER_CLEANUP) {
         delete_topics();
     }
-    let (mut client, group) = (Client::connect(), format!("group-{number:08x}"));
-    let (mut member, mut topic, mut producer) = (kafka::string(MEMBER_ID), TOPIC_ID, PRODUCER_ID);
+    let mut client = Client::connect();
+    let group = format!("group-{number:08x}");
+    let mut member = kafka::string(MEMBER_ID);
+    let mut topic = TOPIC_ID;
+    let mut producer = PRODUCER_ID;
     while let Some(frame) = frame_len(input).and_then(|len| input.split_off(..len)) {
         let mut frame = frame.to_vec();
         replace(&mut frame, NEW_GROUP.as_bytes(), group.as_bytes());

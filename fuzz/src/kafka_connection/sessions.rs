@@ -127,7 +127,8 @@ fn transactions(it: &mut Session) {
         add_partitions_to_txn_request::*, describe_producers_request::*, produce_request::*,
         txn_offset_commit_request::*,
     };
-    let (id, producer) = (|| TransactionalId(group().0), ProducerId(PRODUCER_ID));
+    let id = || TransactionalId(group().0);
+    let producer = ProducerId(PRODUCER_ID);
     it.create_topic(0);
     it.send(new!(InitProducerIdRequest { transactional_id: Some(id()), transaction_timeout_ms: 60_000 }));
     it.send(new!(AddPartitionsToTxnRequest {

@@ -83,7 +83,8 @@ impl Load {
 }
 
 async fn run(job: Job) -> Result<()> {
-    let (shape, origin) = (job.shape, Instant::now());
+    let shape = job.shape;
+    let origin = Instant::now();
     let expected = vec![0; shape.lanes * KEYS_PER_LANE];
     let state = State {
         origin,
@@ -128,7 +129,8 @@ async fn connect(job: &Job, node: usize) -> Result<Client, Error> {
 }
 
 async fn produce(load: &Arc<Load>, clients: &[Client]) -> Result<()> {
-    let (job, shape) = (&load.job, load.job.shape);
+    let job = &load.job;
+    let shape = load.job.shape;
     let keyed = clients.iter().filter(|_| shape.partitions > 1);
     let keyed: Vec<BufferedProducer> = keyed.map(|client| client.buffered_producer(&topic(job, 0))).collect();
     let mut lanes = Vec::new();
@@ -171,7 +173,8 @@ impl Lane {
         let mut timer = Timer::new()?;
         for turn in 0.. {
             self.load.wait_for_consumers(lag).await?;
-            let (due, now) = ((turn * shape.lanes + self.id + 1) as u64 * shape.period, micros(origin));
+            let due = (turn * shape.lanes + self.id + 1) as u64 * shape.period;
+            let now = micros(origin);
             let mut sent = if shape.period > 0 { due } else { now };
             if sent >= end {
                 break;
@@ -193,7 +196,8 @@ impl Lane {
             self.sequences[slot] += 1;
         };
         if let Some(producer) = &self.keyed {
-            let (random, mut receipts) = (RandomState::new(), Vec::new());
+            let random = RandomState::new();
+            let mut receipts = Vec::new();
             for number in 1..=records {
                 let mut value = Vec::with_capacity(shape.bytes);
                 next(&mut value, random.hash_one(number) as usize % KEYS_PER_LANE, number);
@@ -206,7 +210,8 @@ impl Lane {
                 self.load.on_acknowledged(1);
             }
         } else {
-            let (slot, mut value) = (turn % self.producers.len(), Vec::with_capacity(shape.bytes));
+            let slot = turn % self.producers.len();
+            let mut value = Vec::with_capacity(shape.bytes);
             let mut batch = Batch::with_capacity(records * (shape.bytes + FRAMING_BYTES));
             for number in 1..=records {
                 next(&mut value, slot, number);
@@ -254,7 +259,9 @@ fn fill(value: &mut Vec<u8>, stream: u32, sequence: u32, sent: u64, bytes: usize
 /// Returns the time of sending if the value is intact and the next of its stream.
 fn verify(value: &[u8], bytes: usize, expected: &mut [u32]) -> Option<u64> {
     let (mut header, rest) = value.split_at_checked(HEADER_BYTES)?;
-    let (stream, sequence, sent) = (header.get_u32(), header.get_u32(), header.get_u64());
+    let stream = header.get_u32();
+    let sequence = header.get_u32();
+    let sent = header.get_u64();
     let next = expected.get_mut(stream as usize)?;
     (*next == sequence && rest == filler(stream, sequence, bytes)).then(|| {
         *next += 1;
@@ -268,7 +275,8 @@ mod tests {
 
     #[test]
     fn read_back_rejects_gaps_repetitions_and_corruption() {
-        let (mut value, mut expected) = (Vec::new(), [0, 5]);
+        let mut value = Vec::new();
+        let mut expected = [0, 5];
         fill(&mut value, 1, 5, 77, 100);
         assert_eq!(verify(&value, 100, &mut expected), Some(77));
         assert_eq!(verify(&value, 100, &mut expected), None);

@@ -48,10 +48,12 @@ impl Deployment {
     pub(crate) async fn start(programs: &Programs, arm: Arm, parent: &Path) -> Result<Self> {
         let ports = (0..NODES)
             .map(|_| Ok(Ports { kafka: port()?, native: port()?, peer: port()?, metrics: port()? }));
-        let (dir, ports) = (parent.join(format!("{arm:?}")), ports.collect::<Result<_>>()?);
+        let dir = parent.join(format!("{arm:?}"));
+        let ports = ports.collect::<Result<_>>()?;
         let mut this = Self { dir, fsyncs: Fsyncs::new()?, ports, groups: Vec::new() };
         std::fs::create_dir_all(&this.dir)?;
-        let (output, launched) = (File::create(this.dir.join("output"))?, Instant::now());
+        let output = File::create(this.dir.join("output"))?;
+        let launched = Instant::now();
         for node in 0..NODES {
             let mut command = programs.server(arm, &this.ports, node, &this.dir.join(node.to_string()))?;
             this.fsyncs.preload(&programs.tools, &mut command);

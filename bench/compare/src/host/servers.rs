@@ -96,7 +96,8 @@ impl Programs {
 
     fn kafka(&self, ports: &[Ports], node: usize, dir: &Path) -> Result<Command> {
         let Ports { kafka: client, peer, .. } = ports[node];
-        let (voters, majority) = (peers(ports, |node| format!("{node}@")), ports.len() / 2 + 1);
+        let voters = peers(ports, |node| format!("{node}@"));
+        let majority = ports.len() / 2 + 1;
         let nodes = ports.len();
         let settings = format!(
             "process.roles=broker,controller

@@ -59,8 +59,8 @@ fn a_failure_meets_no_target_counts_as_a_loss_and_is_repeated() {
 
 #[test]
 fn a_shortened_run_is_marked_and_a_full_run_repeats_it() {
-    let (mut results, full) =
-        (small(&[(Arm::Kafka, 100.0), (Arm::Malachi, 200.0)]), Effort::full(Cell::Small));
+    let mut results = small(&[(Arm::Kafka, 100.0), (Arm::Malachi, 200.0)]);
+    let full = Effort::full(Cell::Small);
     assert!(!page(&results).contains('†'));
     for effort in [
         Effort { seconds: 10, ..full },

@@ -47,7 +47,8 @@ pub enum PageCache {
 pub fn read(dir: &Path, pages: PageCache) -> f64 {
     let started = Instant::now();
     let read = |mut file: File| {
-        let (mut block, mut bytes) = (vec![0; 1 << 20], 0);
+        let mut block = vec![0; 1 << 20];
+        let mut bytes = 0;
         fadvise(&file, 0, None, Advice::Sequential)?;
         while let len @ 1.. = file.read(&mut block)? {
             bytes += len;
@@ -99,8 +100,9 @@ impl DirectBuffer {
 /// two thirds of what load P3 keeps in flight.
 pub fn sequential_write(dir: &Path, seconds: u64) -> io::Result<[f64; 2]> {
     let dir = tempfile::tempdir_in(dir)?;
-    let (mut file, blocks, started) =
-        (DirectBuffer::create_file(&dir.path().join("log"))?, DirectBuffer::new(), Instant::now());
+    let mut file = DirectBuffer::create_file(&dir.path().join("log"))?;
+    let blocks = DirectBuffer::new();
+    let started = Instant::now();
     let mut count = 0;
     while started.elapsed().as_secs() < seconds {
         blocks.append(&file, DirectBuffer::WRITE_BYTES_MAX)?;
@@ -127,7 +129,8 @@ pub fn scattered_write(dir: &Path, files: usize, block_bytes: usize, seconds: u6
         file.sync_all().map(|()| file)
     };
     let all = (0..files).map(create).collect::<io::Result<Vec<File>>>()?;
-    let (blocks, started) = (DirectBuffer::new(), Instant::now());
+    let blocks = DirectBuffer::new();
+    let started = Instant::now();
     let grow = |files: &[File]| {
         let mut rotation = files.iter().cycle().take_while(|_| started.elapsed().as_secs() < seconds);
         rotation.try_for_each(|file| blocks.append(file, block_bytes))

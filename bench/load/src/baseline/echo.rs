@@ -23,7 +23,9 @@ pub fn echo_server(connections: u32, block_bytes: usize, time: Duration) -> io::
                 tokio::spawn(echo(stream, block_bytes));
             }
         });
-        let (latencies, mut clients, started) = (Arc::new(Latencies::new()), JoinSet::new(), Instant::now());
+        let latencies = Arc::new(Latencies::new());
+        let mut clients = JoinSet::new();
+        let started = Instant::now();
         for _ in 0..connections {
             let latencies = Arc::clone(&latencies);
             clients.spawn(async move {
@@ -51,7 +53,8 @@ async fn exchange(
     latencies: &Latencies,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let (block, mut response) = (vec![0; block_bytes], REPLY);
+    let block = vec![0; block_bytes];
+    let mut response = REPLY;
     let begin = Instant::now();
     let mut recorder = Recorder::new(latencies);
     while begin.elapsed() < time {

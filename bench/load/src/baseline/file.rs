@@ -11,7 +11,8 @@ use super::{Measurement, repeat};
 
 /// Measures overwriting and fsyncing one block at a time.
 pub fn fsync(dir: &Path, block_bytes: usize, time: Duration) -> io::Result<Measurement> {
-    let (mut file, block) = (RawFile::for_blocks(dir, block_bytes)?, vec![0xa5; block_bytes]);
+    let mut file = RawFile::for_blocks(dir, block_bytes)?;
+    let block = vec![0xa5; block_bytes];
     repeat(time, || file.store(&[&block]))
 }
 

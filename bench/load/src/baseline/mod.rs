@@ -32,14 +32,16 @@ pub struct Measurement {
 impl Measurement {
     /// Summarizes the operations from `started` until now.
     pub fn since(started: Instant, latencies: &Latencies) -> Self {
-        let (elapsed, latency) = (started.elapsed(), latencies.summary());
+        let elapsed = started.elapsed();
+        let latency = latencies.summary();
         Self { per_second: latency.count as f64 / elapsed.as_secs_f64(), latency }
     }
 }
 
 /// Repeats `operation` for `time`, and at least once.
 pub fn repeat(time: Duration, mut operation: impl FnMut() -> io::Result<()>) -> io::Result<Measurement> {
-    let (latencies, started) = (Latencies::new(), Instant::now());
+    let latencies = Latencies::new();
+    let started = Instant::now();
     loop {
         let before = Instant::now();
         operation()?;
@@ -54,7 +56,8 @@ pub fn repeat(time: Duration, mut operation: impl FnMut() -> io::Result<()>) -> 
 pub fn memory_copy(time: Duration) -> io::Result<f64> {
     /// Larger than the CPU caches, like a broker's working set.
     const BYTES: usize = 64 << 20;
-    let (from, mut to) = (vec![0xa5_u8; BYTES], vec![0; BYTES]);
+    let from = vec![0xa5_u8; BYTES];
+    let mut to = vec![0; BYTES];
     let copies = repeat(time, || {
         to.copy_from_slice(black_box(&from));
         black_box(&mut to);
@@ -67,7 +70,8 @@ pub fn memory_copy(time: Duration) -> io::Result<f64> {
 fn socket_pairs(count: usize) -> io::Result<(Vec<TcpStream>, Vec<TcpStream>)> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let pair = |_| {
-        let (client, server) = (TcpStream::connect(listener.local_addr()?)?, listener.accept()?.0);
+        let client = TcpStream::connect(listener.local_addr()?)?;
+        let server = listener.accept()?.0;
         client.set_nodelay(true).and(server.set_nodelay(true)).map(|()| (client, server))
     };
     (0..count).map(pair).collect()

@@ -20,7 +20,8 @@ const FLUSH_BLOCKS: usize = 32;
 
 /// Measures the latency from a block's scheduled send time to its arrival at the consumer.
 pub fn paced_pipeline(dir: &Path, block_bytes: usize, per_second: u32, seconds: u32) -> io::Result<Summary> {
-    let (dir, count) = (tempfile::tempdir_in(dir)?, per_second * (seconds + 1));
+    let dir = tempfile::tempdir_in(dir)?;
+    let count = per_second * (seconds + 1);
     let file = DirectBuffer::create_file(&dir.path().join("log"))?;
     rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, u64::from(count) * (block_bytes as u64 + 4096))?;
     file.sync_all()?;
@@ -33,7 +34,8 @@ pub fn paced_pipeline(dir: &Path, block_bytes: usize, per_second: u32, seconds: 
             rustix::net::sockopt::set_socket_recv_buffer_size(socket, FLUSH_BLOCKS * block_bytes)?;
         }
     }
-    let (mut producer, mut consumer) = (&client_side[0], &client_side[1]);
+    let mut producer = &client_side[0];
+    let mut consumer = &client_side[1];
     let started = Instant::now() + Duration::from_millis(100);
     let due = |number: u32| started + Duration::from_secs(1) * number / per_second;
     let latencies = std::thread::scope(|scope| {
@@ -61,8 +63,9 @@ fn serve(
     block_bytes: usize,
     count: usize,
 ) -> io::Result<()> {
-    let (blocks, mut buffer, mut remaining) =
-        (DirectBuffer::new(), vec![0; FLUSH_BLOCKS * block_bytes], count * block_bytes);
+    let blocks = DirectBuffer::new();
+    let mut buffer = vec![0; FLUSH_BLOCKS * block_bytes];
+    let mut remaining = count * block_bytes;
     while remaining > 0 {
         let mut filled = 0;
         while filled == 0 || filled < buffer.len() && rustix::io::ioctl_fionread(from)? > 0 {

@@ -23,8 +23,8 @@ pub fn durable_server(
     followers: usize,
     time: Duration,
 ) -> io::Result<Measurement> {
-    let ((clients, server_side), (to_followers, to_primary)) =
-        (socket_pairs(connections)?, socket_pairs(followers)?);
+    let (clients, server_side) = socket_pairs(connections)?;
+    let (to_followers, to_primary) = socket_pairs(followers)?;
     let logs =
         (0..followers).map(|_| RawFile::for_blocks(dir, block_bytes)).collect::<io::Result<Vec<_>>>()?;
     let log = RawFile::for_blocks(dir, block_bytes)?;
@@ -41,7 +41,9 @@ pub fn durable_server(
 }
 
 fn run_clients(sockets: &Sockets, block_bytes: usize, time: Duration) -> io::Result<Measurement> {
-    let (block, latencies, started) = (vec![0xa5; block_bytes], Latencies::new(), Instant::now());
+    let block = vec![0xa5; block_bytes];
+    let latencies = Latencies::new();
+    let started = Instant::now();
     let mut sent = vec![started; sockets.all.len()];
     sockets.all.iter().try_for_each(|mut socket| socket.write_all(&block))?;
     loop {
@@ -58,7 +60,8 @@ fn run_clients(sockets: &Sockets, block_bytes: usize, time: Duration) -> io::Res
 }
 
 fn serve(sockets: &Sockets, block_bytes: usize, followers: &Sockets, mut log: RawFile) -> io::Result<()> {
-    let (mut sent, mut stored) = (0, vec![0; followers.all.len()]);
+    let mut sent = 0;
+    let mut stored = vec![0; followers.all.len()];
     loop {
         let ready = sockets.readable()?;
         let mut batch = (ready.len() * block_bytes).to_ne_bytes().to_vec();

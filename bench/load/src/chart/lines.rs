@@ -41,7 +41,8 @@ impl fmt::Display for LineChart {
 
 impl LinePanel {
     fn draw(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let ([x, y], [width, height]) = (ORIGIN, AXES);
+        let [x, y] = ORIGIN;
+        let [width, height] = AXES;
         let points = || self.thin.iter().flatten().chain(&self.thick);
         let [minutes, largest] = [0, 1].map(|axis| points().map(|point| point[axis]).fold(1.0, f64::max));
         text(f, "panel", [0.0, LINE * 0.5], &self.title)?;

@@ -25,7 +25,8 @@ impl Message {
 
     /// Without a `Content-Length`, a request has no body, and a response ends with its connection.
     fn read(stream: &mut impl BufRead) -> io::Result<Self> {
-        let (mut message, mut length) = (Self::default(), None);
+        let mut message = Self::default();
+        let mut length = None;
         loop {
             let mut line = String::new();
             if stream.read_line(&mut line)? == 0 {
@@ -66,7 +67,8 @@ impl Message {
 
 /// Serves on loopback until the process ends, and returns the port. An answer of `None` resets the connection.
 pub fn serve(answer: impl Fn(Message) -> Option<Message> + Send + Sync + 'static) -> io::Result<u16> {
-    let (listener, answer) = (TcpListener::bind("127.0.0.1:0")?, Arc::new(answer));
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let answer = Arc::new(answer);
     let port = listener.local_addr()?.port();
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {

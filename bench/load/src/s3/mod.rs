@@ -33,7 +33,8 @@ pub struct Minio {
 impl Minio {
     /// Starts a server with its data below `parent`, and creates `bucket`. Needs `minio` and `curl` on the `PATH`.
     pub fn start(parent: &Path, bucket: &str) -> io::Result<Self> {
-        let (dir, [port]) = (tempfile::tempdir_in(parent)?, crate::free_ports()?);
+        let dir = tempfile::tempdir_in(parent)?;
+        let [port] = crate::free_ports()?;
         let process = Command::new("minio")
             .args(["server", "--quiet", "--address", &format!("127.0.0.1:{port}")])
             .arg(dir.path())
@@ -43,7 +44,8 @@ impl Minio {
             .stdout(Stdio::null())
             .spawn()
             .map_err(|error| io::Error::other(format!("cannot run minio: {error}")))?;
-        let (minio, began) = (Self { port, process, _dir: dir }, Instant::now());
+        let minio = Self { port, process, _dir: dir };
+        let began = Instant::now();
         while let Err(error) = minio.request("PUT", bucket, &[]) {
             if began.elapsed() > START_TIMEOUT {
                 return Err(error);

@@ -111,7 +111,8 @@ impl Shared {
         state.counts.deletes += u64::from(is_delete);
         state.counts.put_bytes += request.body.len() as u64;
         state.counts.faults += u64::from(fault.is_some());
-        let (latency, faults) = (state.latency, state.counts.faults);
+        let latency = state.latency;
+        let faults = state.counts.faults;
         drop(self.changed.wait_while(state, |state| fault == Some(Fault::Hang) && state.fault == fault));
         std::thread::park_timeout(latency);
         let mut response = match fault {
