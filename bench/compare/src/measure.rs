@@ -10,7 +10,7 @@ use futures_util::future::try_join;
 use load::{Process, Summary, device_written_bytes, ms};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::driver::{Driver, Job};
+use crate::driver::{Driver, DriverArguments};
 use crate::host::{Deployment, RETRY_INTERVAL, START_TIMEOUT, jit_seconds};
 use crate::progress;
 use crate::results::{Effort, Metric, Outcome};
@@ -60,10 +60,10 @@ impl Trial<'_> {
         Ok(outcome)
     }
 
-    fn job(&self) -> Job {
+    fn job(&self) -> DriverArguments {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let shape = self.cell.shape();
-        Job {
+        DriverArguments {
             addresses: self.servers.addresses(|ports| ports.kafka),
             native_addresses: self.servers.addresses(|ports| ports.native),
             prefix: format!("t{}-", NEXT.fetch_add(1, Ordering::Relaxed)),
@@ -89,7 +89,7 @@ impl Trial<'_> {
         Ok(())
     }
 
-    async fn steady_state(&self, java: &mut Driver, job: &Job) -> Result<Outcome> {
+    async fn steady_state(&self, java: &mut Driver, job: &DriverArguments) -> Result<Outcome> {
         let servers = self.servers;
         let shape = job.shape;
         let victim = match self.cell {
@@ -178,7 +178,7 @@ impl Trial<'_> {
     }
 }
 
-async fn backlog(java: &mut Driver, command: &str, job: &Job) -> Result<Outcome> {
+async fn backlog(java: &mut Driver, command: &str, job: &DriverArguments) -> Result<Outcome> {
     let rates = java.call(command, job).await?.into_iter().map(|rate| rate as f64);
     let figures = [Metric::RecordsPerSecond, Metric::ReadPerSecond].into_iter().zip(rates).collect();
     Ok(Outcome { figures, rates: Vec::new() })

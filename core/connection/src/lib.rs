@@ -28,7 +28,7 @@ mod tests;
 pub use handshake::{Credential, Handshake, LoginStep};
 pub use host::{Host, Unlimited};
 pub use in_flight::IN_FLIGHT_MAX;
-pub use parse::{Job, JobResult, ORDINARY_REQUEST_BYTES_MAX, Produced};
+pub use parse::{JobResult, ORDINARY_REQUEST_BYTES_MAX, ParseJob, Produced};
 pub use serving::{ClientEvent, Connection, Exit, Step};
 
 /// Minimum size of the read buffer.

@@ -73,7 +73,7 @@ impl Produced {
 }
 
 /// Work that may take long, so the driver decides when it runs, and on which thread.
-pub struct Job(pub(crate) Work);
+pub struct ParseJob(pub(crate) Work);
 
 pub(crate) enum Work {
     Parse(Frame),
@@ -88,7 +88,7 @@ pub(crate) enum Outcome {
     Prepared(Result<Produced, Reason>, Produce),
 }
 
-impl Job {
+impl ParseJob {
     /// Whether the request exceeds [`ORDINARY_REQUEST_BYTES_MAX`], if need be after decompression.
     #[must_use]
     pub fn is_large(&self) -> bool {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use raft::{Entry, Members, ProposalId, ReadId, Refusal, ReplicaId, Role, SnapshotRequest};
-use storage::disk::Job;
+use storage::disk::DiskJob;
 use storage::raft_log;
 use types::{NodeId, RaftIndex, Term, VnodeId};
 
@@ -11,7 +11,7 @@ use types::{NodeId, RaftIndex, Term, VnodeId};
 #[derive(Debug)]
 pub enum Action {
     /// Run a job on the log's disk and pass its completion to [`crate::Host::complete`].
-    Disk(Job),
+    Disk(DiskJob),
     /// The log has been read, and every stored replica has been reported.
     Loaded,
     /// A local replica is ready and waits for [`crate::Host::start_group`]. Discard the state of any earlier

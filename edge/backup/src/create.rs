@@ -195,10 +195,13 @@ fn seed(id: SegmentId, row: &Segment) -> SegmentId {
 }
 
 /// A segment with gaps to fill.
-type Job<'a> = (SegmentId, &'a Segment, &'a mut Content);
+type IncompleteSegment<'a> = (SegmentId, &'a Segment, &'a mut Content);
 
 /// Reuses the stored pieces. Returns the segments that are still incomplete, and the number of offsets they lack.
-fn jobs_of<'a>(topics: impl IntoIterator<Item = &'a mut Topic>, stored: &Stored) -> (Vec<Job<'a>>, u64) {
+fn jobs_of<'a>(
+    topics: impl IntoIterator<Item = &'a mut Topic>,
+    stored: &Stored,
+) -> (Vec<IncompleteSegment<'a>>, u64) {
     let mut jobs = Vec::new();
     let mut new_records = 0;
     for topic in topics {
@@ -227,7 +230,12 @@ struct Copier<'a> {
 }
 
 impl Copier<'_> {
-    async fn copy_all(&self, cluster: &Cluster, mut jobs: Vec<Job<'_>>, records: u64) -> Result<()> {
+    async fn copy_all(
+        &self,
+        cluster: &Cluster,
+        mut jobs: Vec<IncompleteSegment<'_>>,
+        records: u64,
+    ) -> Result<()> {
         // Retention deletes the oldest segments first.
         jobs.sort_by_key(|(_, row, _)| row.opened_at);
         self.meter.begin("copying", records);

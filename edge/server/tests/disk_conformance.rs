@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use malachi_server::disk::{ChannelDisk, Options};
-use storage::disk::{Completion, Disk, Entry, ErrorKind, FileId, Job, JobId, Name, Output, Step};
+use storage::disk::{Completion, Disk, DiskJob, Entry, ErrorKind, FileId, JobId, Name, Output, Step};
 use tempfile::TempDir;
 
 /// A disk in a temporary directory.
@@ -37,7 +37,7 @@ impl TestDisk {
 }
 
 impl Disk for TestDisk {
-    fn submit(&mut self, job: Job) {
+    fn submit(&mut self, job: DiskJob) {
         self.disk().submit(job);
     }
 
@@ -53,7 +53,7 @@ fn open_error(root: &Path) -> std::io::Error {
 }
 
 fn run(disk: &mut impl Disk, steps: Vec<Step>) -> Result<Output, ErrorKind> {
-    disk.submit(Job { id: JobId(1), steps });
+    disk.submit(DiskJob { id: JobId(1), steps });
     disk.wait().expect("one job is outstanding").result.map_err(|error| error.kind)
 }
 

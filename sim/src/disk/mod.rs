@@ -33,7 +33,7 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use storage::disk::{Completion, Disk, Job};
+use storage::disk::{Completion, Disk, DiskJob};
 use storage::store::Interval;
 
 pub use damage::BitFlip;
@@ -207,7 +207,7 @@ impl SimDisk {
 }
 
 impl Disk for SimDisk {
-    fn submit(&mut self, job: Job) {
+    fn submit(&mut self, job: DiskJob) {
         self.threads.submit(job);
     }
 

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use rand::Rng;
 use rand::rngs::SmallRng;
 use storage::disk::scheduler::{Batch, Router, RunningJob, SyncTask};
-use storage::disk::{Completion, Job};
+use storage::disk::{Completion, DiskJob};
 
 use super::volume::Volume;
 
@@ -27,7 +27,7 @@ impl Threads {
         Self { metadata_percent, ..Self::default() }
     }
 
-    pub(super) fn submit(&mut self, job: Job) {
+    pub(super) fn submit(&mut self, job: DiskJob) {
         assert!(!job.steps.is_empty(), "a job has at least one step");
         self.outstanding += 1;
         if job.is_read_only() {
@@ -90,8 +90,8 @@ impl Threads {
 #[derive(Clone, Debug, Default)]
 struct Writer {
     /// Jobs that the thread has not seen yet.
-    inbox: VecDeque<Job>,
-    queued: VecDeque<Job>,
+    inbox: VecDeque<DiskJob>,
+    queued: VecDeque<DiskJob>,
     batch: Option<Batch>,
     running: Vec<SyncTask>,
     finished: Vec<SyncTask>,

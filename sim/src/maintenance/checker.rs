@@ -1,7 +1,7 @@
 //! Checks the node's disk jobs and metadata changes against the deletion rules.
 
 use metadata::vnode::{Segment, Vnode};
-use storage::disk::{Job, Step};
+use storage::disk::{DiskJob, Step};
 use storage::segment::layout;
 use types::collections::{SortedMap, SortedSet};
 use types::{Offset, RangeId, SegmentId, TopicId};
@@ -45,7 +45,11 @@ impl Checker {
     }
 
     /// Checks a job before it is submitted to the data volume.
-    pub(super) fn check_job(&self, job: &Job, expiring: impl Fn(SegmentId) -> bool) -> Result<(), Violation> {
+    pub(super) fn check_job(
+        &self,
+        job: &DiskJob,
+        expiring: impl Fn(SegmentId) -> bool,
+    ) -> Result<(), Violation> {
         for step in &job.steps {
             match step {
                 Step::CreateDir(name) => {

@@ -28,7 +28,7 @@ mod many_schedules {
         Fixture, failure_in_group_commit_is_isolated, jobs_complete_in_order, later_writes_win,
         only_metadata_jobs_are_bypassed, reads_run_concurrently_with_writes, shared_syncs_over_several_files,
     };
-    use storage::disk::{Disk, FileId, Job, JobId, Step};
+    use storage::disk::{Disk, DiskJob, FileId, JobId, Step};
     use types::collections::SortedSet;
 
     fn over_seeds(case: fn(&mut Fixture<SimDisk>)) {
@@ -53,8 +53,8 @@ mod many_schedules {
     fn some_schedule_bypasses_a_metadata_job() {
         let first_completed = |seed| {
             let mut disk = SimDisk::new(seed, Faults::none());
-            disk.submit(Job { id: JobId(0), steps: vec![Step::SyncDir(None)] });
-            disk.submit(Job { id: JobId(1), steps: vec![Step::Sync(FileId(1))] });
+            disk.submit(DiskJob { id: JobId(0), steps: vec![Step::SyncDir(None)] });
+            disk.submit(DiskJob { id: JobId(1), steps: vec![Step::Sync(FileId(1))] });
             disk.wait().map(|completion| completion.job.0)
         };
         assert_eq!((0..50).filter_map(first_completed).collect::<SortedSet<_>>(), [0, 1].into());

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use malachi_sim::disk::{DirEntryLoss, Faults, Layer, SimDisk};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use storage::disk::{Disk, ErrorKind, FileId, Job, JobId, Name, Output, Path, Step};
+use storage::disk::{Disk, DiskJob, ErrorKind, FileId, JobId, Name, Output, Path, Step};
 use types::collections::{SortedMap, SortedSet};
 
 use crate::common::{DiskHarness, name, path_in, root_path, write};
@@ -354,7 +354,7 @@ fn random_run(seed: u64, faults: Faults) -> SimDisk {
                 vec![Step::Write { file, at: number * 300, data }, Step::Sync(file)]
             }
         };
-        disk.submit(Job { id: JobId(next), steps });
+        disk.submit(DiskJob { id: JobId(next), steps });
         for _ in 0..rng.random_range(0..4) {
             disk.step();
         }
@@ -386,7 +386,7 @@ fn clone_continues_identically() {
     let mut disk = random_run(3, Faults::none());
     let mut clone = disk.clone();
     for disk in [&mut disk, &mut clone] {
-        disk.submit(Job {
+        disk.submit(DiskJob {
             id: JobId(1000),
             steps: vec![Step::Create { file: FileId(1000), path: root_path("new") }],
         });

@@ -15,7 +15,7 @@ use load::pacer::Timer;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::Job;
+use super::DriverArguments;
 use crate::workload::NODES;
 
 const HEADER_BYTES: usize = 16;
@@ -30,7 +30,7 @@ static POOL: LazyLock<Vec<u8>> = LazyLock::new(|| load::random_bytes(2 * FILLER_
 
 pub(crate) async fn serve() -> Result<()> {
     writeln!(io::stdout(), "Rust client {}", env!("CARGO_PKG_VERSION"))?;
-    let job = Job::decode(&io::stdin().lines().next().context("no command")??)?;
+    let job = DriverArguments::decode(&io::stdin().lines().next().context("no command")??)?;
     if let Err(error) = Box::pin(run(job)).await {
         writeln!(io::stdout(), "error {}", format!("{error:#}").replace('\n', " "))?;
     }
@@ -43,7 +43,7 @@ fn reply(numbers: &[u64]) -> io::Result<()> {
 
 /// What the lanes and the consumers share.
 struct Load {
-    job: Job,
+    job: DriverArguments,
     state: Mutex<State>,
 }
 
@@ -82,7 +82,7 @@ impl Load {
     }
 }
 
-async fn run(job: Job) -> Result<()> {
+async fn run(job: DriverArguments) -> Result<()> {
     let shape = job.shape;
     let origin = Instant::now();
     let expected = vec![0; shape.lanes * KEYS_PER_LANE];
@@ -113,7 +113,7 @@ async fn run(job: Job) -> Result<()> {
     Ok(reply(&state.rates)?)
 }
 
-fn topic(job: &Job, number: usize) -> String {
+fn topic(job: &DriverArguments, number: usize) -> String {
     format!("{}{number}", job.prefix)
 }
 
@@ -122,7 +122,7 @@ fn micros(origin: Instant) -> u64 {
     origin.elapsed().as_micros() as u64 + 1
 }
 
-async fn connect(job: &Job, node: usize) -> Result<Client, Error> {
+async fn connect(job: &DriverArguments, node: usize) -> Result<Client, Error> {
     let mut fallback_addresses: Vec<String> = job.native_addresses.split(',').map(str::to_owned).collect();
     let options = Options::new(fallback_addresses.remove(node), "admin", "admin123");
     Box::pin(Client::connect_with(Options { fallback_addresses, ..options })).await
@@ -168,7 +168,7 @@ struct Lane {
 
 impl Lane {
     async fn run(mut self) -> Result<()> {
-        let Job { shape, lag, micros: end, .. } = self.load.job;
+        let DriverArguments { shape, lag, micros: end, .. } = self.load.job;
         let origin = self.load.state().origin;
         let mut timer = Timer::new()?;
         for turn in 0.. {

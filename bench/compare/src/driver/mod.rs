@@ -1,6 +1,6 @@
 //! Drivers: the processes that generate load, one with Kafka's Java client and one with our Rust client.
 //!
-//! A driver prints its version, then reads one command per line: `do=COMMAND` and the fields of a [`Job`], as
+//! A driver prints its version, then reads one command per line: `do=COMMAND` and the fields of a [`DriverArguments`], as
 //! `name=value` words. A reply is a line of integers, or `error` and a message.
 //!
 //! | command | replies |
@@ -43,7 +43,7 @@ use crate::workload::{Arm, Shape};
 const REPLY_TIMEOUT: Duration = Duration::from_secs(480);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Job {
+pub(crate) struct DriverArguments {
     /// Every node's Kafka address, comma separated. Topics have a replica on each.
     pub(crate) addresses: String,
     pub(crate) native_addresses: String,
@@ -62,7 +62,7 @@ pub(crate) struct Job {
     pub(crate) transactional: bool,
 }
 
-impl Job {
+impl DriverArguments {
     fn encode(&self, command: &str) -> Result<String> {
         let fields = serde_json::to_value(self)?;
         let words = fields.as_object().into_iter().flatten().map(|(name, value)| format!(" {name}={value}"));
@@ -98,12 +98,12 @@ impl Driver {
     }
 
     /// Sends a command and returns its first reply.
-    pub(crate) async fn call(&mut self, command: &str, job: &Job) -> Result<Vec<u64>> {
+    pub(crate) async fn call(&mut self, command: &str, job: &DriverArguments) -> Result<Vec<u64>> {
         self.commands.write_all(job.encode(command)?.as_bytes())?;
         self.reply().await.with_context(|| command.to_owned())
     }
 
-    pub(crate) async fn number(&mut self, command: &str, job: &Job) -> Result<u64> {
+    pub(crate) async fn number(&mut self, command: &str, job: &DriverArguments) -> Result<u64> {
         self.call(command, job).await?.pop().context("empty reply")
     }
 

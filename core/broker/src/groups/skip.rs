@@ -54,12 +54,12 @@ pub(crate) enum Task {
 
 #[derive(Debug, Default)]
 pub(super) struct Skips {
-    reading: SortedMap<RequestId, Job>,
-    proposed: SortedMap<RequestId, (Job, NextRecord)>,
+    reading: SortedMap<RequestId, PendingSkip>,
+    proposed: SortedMap<RequestId, (PendingSkip, NextRecord)>,
 }
 
 #[derive(Debug)]
-struct Job {
+struct PendingSkip {
     session: Session,
     key: GroupKey,
     task: Task,
@@ -125,7 +125,7 @@ impl Skips {
         if self.reading.len() + self.proposed.len() >= limits::LAG_QUERIES_MAX {
             return Err(Reason::Overloaded);
         }
-        let mut job = Job {
+        let mut job = PendingSkip {
             committed: positions_of(deps.ctx, &key).to_vec(),
             session,
             key,
@@ -191,7 +191,7 @@ impl Skips {
     }
 }
 
-impl Job {
+impl PendingSkip {
     fn plan(&mut self, meta: &Catalog) -> Result<(), Reason> {
         let topic = meta.resolve(self.key.topic).map_err(|_| Reason::Unavailable)?;
         let span_of = |seq| Some(topic.range(seq)?.span);

@@ -36,11 +36,11 @@ const RETRY_MAX: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub(crate) struct Closer {
-    jobs: SortedMap<TopicId, Job>,
+    jobs: SortedMap<TopicId, ClosingTopic>,
 }
 
 #[derive(Debug, Default)]
-struct Job {
+struct ClosingTopic {
     name: String,
     since: Instant,
     /// The topic's count of undeletes. What was asked or confirmed before the last one is void.
@@ -90,9 +90,9 @@ impl Closer {
         }
     }
 
-    fn start(&mut self, ctx: &mut Context, topic: TopicId) -> &mut Job {
+    fn start(&mut self, ctx: &mut Context, topic: TopicId) -> &mut ClosingTopic {
         ctx.rt.timers.set(MaintenanceTimer::Close(topic), ctx.rt.now);
-        let job = self.jobs.entry(topic).or_insert_with(|| Job::new(ctx, topic));
+        let job = self.jobs.entry(topic).or_insert_with(|| ClosingTopic::new(ctx, topic));
         job.follow_undelete(ctx, topic);
         job
     }
@@ -197,7 +197,7 @@ fn undone(meta: &Catalog, topic: TopicId) -> u64 {
     meta.stored(topic).map_or(0, |row| row.deletions.undone)
 }
 
-impl Job {
+impl ClosingTopic {
     fn new(ctx: &Context, topic: TopicId) -> Self {
         Self {
             name: ctx.meta.topic_display_name(topic),

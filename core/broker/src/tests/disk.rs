@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};
 
 use bytes::Bytes;
-use storage::disk::{Completion, Entry, Error, ErrorKind, FileId, Job, Name, Output, Path, Step};
+use storage::disk::{Completion, DiskJob, Entry, Error, ErrorKind, FileId, Name, Output, Path, Step};
 use types::collections::{SortedMap, SortedSet};
 
 /// Where a node keeps its segments. A test needs `OnDisk` to inject disk faults, to look at files, or to act
@@ -42,7 +42,7 @@ pub(super) struct Disk {
     open: SortedMap<FileId, usize>,
     poisoned: SortedSet<FileId>,
     /// Submitted jobs that have not run.
-    pub(super) jobs: VecDeque<Job>,
+    pub(super) jobs: VecDeque<DiskJob>,
     /// Every write fails with this.
     pub(super) fail_writes: Option<ErrorKind>,
     /// Only reserved space is left: writes of more than 1,000 bytes fail with `Full`.
@@ -73,7 +73,7 @@ impl Disk {
         if self.stalled {
             return None;
         }
-        let held = |job: &Job| self.hold_reads && job.steps.iter().all(Step::is_read_only);
+        let held = |job: &DiskJob| self.hold_reads && job.steps.iter().all(Step::is_read_only);
         let next = self.jobs.iter().position(|job| !held(job))?;
         let job = self.jobs.remove(next)?;
         let mut output = Output::Done;

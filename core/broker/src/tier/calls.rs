@@ -8,7 +8,7 @@ use peer::message::ForwardReply;
 use types::codec::Codec;
 use types::{NodeId, VnodeId};
 
-use super::Job;
+use super::JobContext;
 use crate::api::event::CallId;
 use crate::metadata::leader_calls::{Retry, Target};
 use crate::runtime::CallResult;
@@ -20,11 +20,11 @@ pub(crate) trait Call: Codec + 'static {
     const KIND: u8;
     type Reply: Codec;
 
-    async fn serve(self, job: &Job) -> Self::Reply;
+    async fn serve(self, job: &JobContext) -> Self::Reply;
 }
 
-async fn answer(job: &Job, kind: u8, body: Bytes) -> Option<Bytes> {
-    async fn serve<C: Call>(job: &Job, body: Bytes) -> Option<Bytes> {
+async fn answer(job: &JobContext, kind: u8, body: Bytes) -> Option<Bytes> {
+    async fn serve<C: Call>(job: &JobContext, body: Bytes) -> Option<Bytes> {
         Some(C::from_bytes(body).ok()?.serve(job).await.to_bytes())
     }
     match kind {
@@ -42,13 +42,13 @@ async fn answer(job: &Job, kind: u8, body: Bytes) -> Option<Bytes> {
     }
 }
 
-pub(super) async fn respond(job: Job, (node, call): (NodeId, CallId), kind: u8, body: Bytes) {
+pub(super) async fn respond(job: JobContext, (node, call): (NodeId, CallId), kind: u8, body: Bytes) {
     let reply = answer(&job, kind, body).await.map(|body| Message::TierReply(ForwardReply::Response(body)));
     let reply = reply.filter(Message::fits_stream).unwrap_or(Message::TierReply(ForwardReply::Overloaded));
     job.with(move |ctx| ctx.rt.respond(node, call, reply)).await;
 }
 
-impl Job {
+impl JobContext {
     /// `None` if the outcome is unknown. A call to this node has no timeout.
     pub(crate) async fn call<C: Call>(
         &self,

@@ -9,7 +9,7 @@ use storage::store::{Error, FailReason, Reply, Request};
 use types::collections::SharedSort;
 use types::{NodeId, Offset, SegmentId};
 
-use super::Job;
+use super::JobContext;
 use super::jobs::JobStore;
 use crate::payload;
 use crate::replica::is_data_corruption;
@@ -18,7 +18,7 @@ use crate::replica::is_data_corruption;
 const READ_BYTES: usize = 512 * 1024;
 
 /// Begins an upload under a new name.
-pub(super) async fn writer<'a>(job: &Job, store: &'a JobStore, round: u64) -> Writer<'a, JobStore> {
+pub(super) async fn writer<'a>(job: &JobContext, store: &'a JobStore, round: u64) -> Writer<'a, JobStore> {
     let (random, config) = job.with(|ctx| (ctx.rt.random(), ctx.rt.config.tier)).await;
     let sizes = Sizes { block_bytes: config.block_bytes, part_bytes: config.part_bytes };
     Writer::new(store, UploadName { random, round }, sizes).with_timestamps(payload::declared_timestamp_max)
@@ -30,7 +30,7 @@ pub(super) async fn writer<'a>(job: &Job, store: &'a JobStore, round: u64) -> Wr
 /// replicas failed, the writer can go on with another piece. Files that are missing everywhere may only have moved, so
 /// they count only with `is_missing_lost`.
 pub(super) async fn copy(
-    job: &Job,
+    job: &JobContext,
     writer: &mut Writer<'_, JobStore>,
     segment: SegmentId,
     replicas: &[NodeId],

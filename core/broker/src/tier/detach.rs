@@ -10,7 +10,7 @@ use types::codec::Codec;
 use types::collections::SortedMap;
 use types::{SegmentId, limits};
 
-use super::Job;
+use super::JobContext;
 use super::calls::Call;
 use crate::api::action::LogEvent;
 use crate::api::tier::TierLog;
@@ -30,7 +30,7 @@ impl Call for Confirm {
     const KIND: u8 = 3;
     type Reply = Option<bool>;
 
-    async fn serve(self, job: &Job) -> Option<bool> {
+    async fn serve(self, job: &JobContext) -> Option<bool> {
         let Self(segment) = self;
         let vnode = job.with(move |ctx| ctx.meta.owner_of(segment.range.topic)).await?;
         job.barrier(vec![vnode]).await.then_some(())?;
@@ -48,11 +48,11 @@ impl Call for Confirm {
     }
 }
 
-pub(super) async fn detach_all(job: Job, rows: SortedMap<SegmentId, Segment>) {
+pub(super) async fn detach_all(job: JobContext, rows: SortedMap<SegmentId, Segment>) {
     stream::iter(rows).for_each_concurrent(CONCURRENCY, |(id, row)| detach(&job, id, row)).await;
 }
 
-pub(super) async fn detach(job: &Job, segment: SegmentId, row: Segment) {
+pub(super) async fn detach(job: &JobContext, segment: SegmentId, row: Segment) {
     let nodes = row.replicas.clone();
     let (is_recalled, are_up) = job
         .with(move |ctx| {
@@ -80,7 +80,7 @@ pub(super) async fn detach(job: &Job, segment: SegmentId, row: Segment) {
 }
 
 /// Passes if the replicas lack only batches that the upload has lost too, and that an operator has given up.
-async fn check_survivors(job: &Job, segment: SegmentId, row: &Segment) -> Option<()> {
+async fn check_survivors(job: &JobContext, segment: SegmentId, row: &Segment) -> Option<()> {
     let remote = *row.remote.as_deref()?;
     job.with(move |ctx| ctx.meta.accepts_loss_in(segment.range.topic, &remote)).await.then_some(())?;
     for &node in &row.replicas {

@@ -16,7 +16,7 @@ use super::calls::Call;
 use super::export::{States, states};
 use super::pack::Draft;
 use super::round::CALL_TIMEOUT;
-use super::{Env, Job};
+use super::{Env, JobContext};
 use crate::read::high_watermark::locate::Location;
 
 const SEGMENTS_PER_CALL: usize = 1024;
@@ -40,7 +40,7 @@ impl Call for Ends {
     const KIND: u8 = 23;
     type Reply = SortedMap<SegmentId, Offset>;
 
-    async fn serve(self, job: &Job) -> Self::Reply {
+    async fn serve(self, job: &JobContext) -> Self::Reply {
         let mut ends = SortedMap::new();
         for segment in self.segments {
             let mut stored = None;
@@ -74,7 +74,7 @@ fn end_of(Env { ctx, writer, reader, .. }: &mut Env<'_>, id: SegmentId) -> Optio
 }
 
 /// Fills in the drafts' ends. Those of unavailable ranges stay unknown.
-pub(super) async fn find(job: &Job, vnodes: &[VnodeId], mut drafts: Vec<Draft>) -> Result<Vec<Draft>> {
+pub(super) async fn find(job: &JobContext, vnodes: &[VnodeId], mut drafts: Vec<Draft>) -> Result<Vec<Draft>> {
     let (now, interval) = job.with(|ctx| (ctx.rt.wall, ctx.rt.config.tier.backup_interval)).await;
     for retries in 0..=RETRIES_MAX {
         let mut by_primary = SortedMap::<_, Vec<_>>::new();
@@ -99,7 +99,7 @@ pub(super) async fn find(job: &Job, vnodes: &[VnodeId], mut drafts: Vec<Draft>) 
     Ok(drafts)
 }
 
-async fn ask(job: &Job, node: NodeId, segments: Vec<SegmentId>) -> SortedMap<SegmentId, Offset> {
+async fn ask(job: &JobContext, node: NodeId, segments: Vec<SegmentId>) -> SortedMap<SegmentId, Offset> {
     let mut ends = SortedMap::new();
     for chunk in segments.chunks(SEGMENTS_PER_CALL) {
         let Some(found) = job.call(node, Ends { segments: chunk.to_vec() }, CALL_TIMEOUT).await else {

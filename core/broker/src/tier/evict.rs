@@ -11,7 +11,7 @@ use types::{NodeId, RangeId, SegmentId};
 
 use super::calls::Call;
 use super::scan::Row;
-use super::{Env, Job, scrub};
+use super::{Env, JobContext, scrub};
 use crate::api::action::LogEvent;
 use crate::api::tier::TierLog;
 use crate::context::Context;
@@ -36,7 +36,7 @@ impl Call for Measure {
     const KIND: u8 = 2;
     type Reply = (u64, u64);
 
-    async fn serve(self, job: &Job) -> (u64, u64) {
+    async fn serve(self, job: &JobContext) -> (u64, u64) {
         job.with(|Context { rt, meta, .. }| {
             let totals =
                 meta.vnodes().flat_map(|state| state.node_totals()).filter(|it| it.0 == rt.config.node);
@@ -59,7 +59,7 @@ impl Call for Measure {
 }
 
 /// Also renews the budget for recalls.
-pub(super) async fn measure(job: &Job) -> Excess {
+pub(super) async fn measure(job: &JobContext) -> Excess {
     let counted = job.with(|ctx| ctx.rt.space.recall.finished).await;
     let nodes = job.with(|ctx| Vec::from_iter(ctx.meta.cluster().nodes().map(|(node, _)| node))).await;
     let replies = join_all(nodes.iter().map(|node| job.call(*node, Measure::Excess, MEASURE_TIMEOUT))).await;
@@ -103,7 +103,7 @@ fn choose(env: &mut Env<'_>, candidates: Vec<(bool, Row)>, mut excess: Excess) -
     chosen
 }
 
-pub(super) async fn evict(job: Job, candidates: Vec<(bool, Row)>, excess: Excess) {
+pub(super) async fn evict(job: JobContext, candidates: Vec<(bool, Row)>, excess: Excess) {
     for rows in job.with_env(|env| choose(env, candidates, excess)).await.chunks(CONCURRENCY) {
         // The upload may be a day old, and the replicas are the last chance to replace it.
         let checks = join_all(rows.iter().map(|(id, remote)| scrub::is_stored(&job, *id, *remote))).await;
@@ -153,7 +153,7 @@ fn is_leftover(ctx: &Context, id: SegmentId) -> bool {
 }
 
 /// Deletes this node's replicas of evicted segments. A scan also finds the evictions that the node has missed.
-pub(super) async fn purge(job: Job) {
+pub(super) async fn purge(job: JobContext) {
     let mut after = None;
     loop {
         let (leftovers, vnodes, last, pause) = job
@@ -186,7 +186,7 @@ pub(super) async fn purge(job: Job) {
 }
 
 /// Decides in the same step that submits the request, so that any later verification sees its effect.
-async fn delete(job: &Job, vnode: types::VnodeId, segment: SegmentId) -> ReplicaResponse {
+async fn delete(job: &JobContext, vnode: types::VnodeId, segment: SegmentId) -> ReplicaResponse {
     job.wait(move |Env { ctx, .. }, tag| {
         let may_delete = ctx.meta.owner_of(segment.range.topic) == Some(vnode) && is_leftover(ctx, segment);
         ctx.submit_to_store(

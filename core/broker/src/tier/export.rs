@@ -19,7 +19,7 @@ use super::calls::Call;
 use super::jobs::JobStore;
 use super::ownership::{current, failure, intact};
 use super::pack::{self, Draft, Rules};
-use super::{Job, copy, ends, scrub};
+use super::{JobContext, copy, ends, scrub};
 use crate::api::tier::TierConfig;
 
 /// Missing uploads that one round follows up on.
@@ -79,7 +79,7 @@ impl Call for Begin {
     const KIND: u8 = 20;
     type Reply = Option<u64>;
 
-    async fn serve(self, job: &Job) -> Option<u64> {
+    async fn serve(self, job: &JobContext) -> Option<u64> {
         let Self { nonce, round, vnode } = self;
         let state = begin_round(job, vnode, round).await?;
         let round = state.round();
@@ -99,7 +99,7 @@ impl Call for Export {
     const KIND: u8 = 21;
     type Reply = Exported;
 
-    async fn serve(self, job: &Job) -> Exported {
+    async fn serve(self, job: &JobContext) -> Exported {
         let limit = job.with(|ctx| time_limit(&ctx.rt.config.tier)).await;
         let result = job.timeout(limit, Box::pin(self.run(job))).await;
         let result = result.unwrap_or_else(|| Err(failure("the location is too slow")));
@@ -111,7 +111,7 @@ impl Call for Written {
     const KIND: u8 = 22;
     type Reply = ();
 
-    async fn serve(self, job: &Job) {
+    async fn serve(self, job: &JobContext) {
         job.with_env(move |env| {
             let rounds = &mut env.state.rounds;
             if rounds.attempt.nonce == self.nonce {
@@ -130,13 +130,13 @@ pub(super) fn time_limit(config: &TierConfig) -> Duration {
 }
 
 /// Returns a state that refuses uploads from before `round - 1`.
-pub(super) async fn begin_round(job: &Job, vnode: VnodeId, round: u64) -> Option<Vnode> {
+pub(super) async fn begin_round(job: &JobContext, vnode: VnodeId, round: u64) -> Option<Vnode> {
     job.propose_to(vnode, Command::BeginRound { round }).await.ok()?;
     states(job, &[vnode]).await.ok()?.remove(&vnode)
 }
 
 /// The vnodes' complete states after a read barrier.
-pub(super) async fn states(job: &Job, vnodes: &[VnodeId]) -> Result<States> {
+pub(super) async fn states(job: &JobContext, vnodes: &[VnodeId]) -> Result<States> {
     let is_current = job.barrier(vnodes.to_vec()).await;
     let vnodes = vnodes.to_vec();
     let states = job.with(move |ctx| {
@@ -155,7 +155,7 @@ fn has_moved(before: &Vnode, after: &Vnode) -> bool {
 }
 
 /// Has the scrub check the local rows whose uploads are `missing`, so that they are uploaded again.
-async fn report_missing(job: &Job, states: States, missing: SortedSet<UploadName>) {
+async fn report_missing(job: &JobContext, states: States, missing: SortedSet<UploadName>) {
     let find = move || {
         let rows =
             states.iter().flat_map(|(vnode, state)| state.segments().map(|(id, row)| (*vnode, id, row)));
@@ -171,7 +171,7 @@ async fn report_missing(job: &Job, states: States, missing: SortedSet<UploadName
 
 /// Collects the topics of `shards` that `is_wanted` selects. Damaged exports have none.
 async fn read_topics<'a>(
-    job: &Job,
+    job: &JobContext,
     store: &JobStore,
     shards: impl IntoIterator<Item = &'a Shard>,
     is_wanted: impl Fn(&Topic) -> bool + Clone + Send + Sync + 'static,
@@ -192,7 +192,7 @@ async fn read_topics<'a>(
 }
 
 impl Export {
-    async fn run(self, job: &Job) -> Result<Exported> {
+    async fn run(self, job: &JobContext) -> Result<Exported> {
         let Self { nonce, epoch, round, .. } = self;
         let begun = job.with_env(move |env| {
             let attempt = &mut env.state.rounds.attempt;
@@ -256,7 +256,7 @@ impl Export {
     /// Gives each draft its previous backup. Also returns the encoding of each vnode's intact previous exports.
     async fn add_previous(
         &self,
-        job: &Job,
+        job: &JobContext,
         store: &JobStore,
         mut drafts: Vec<Draft>,
     ) -> Result<(Vec<Draft>, SortedMap<VnodeId, bytes::Bytes>)> {
@@ -294,7 +294,7 @@ fn with_previous(mut drafts: Vec<Draft>, topics: impl IntoIterator<Item = Topic>
 /// Gives the vnodes that have not answered the previous backups of their topics. It selects those by name, because
 /// they may have been on other vnodes then.
 pub(super) async fn carry_over(
-    job: &Job,
+    job: &JobContext,
     store: &JobStore,
     manifest: &mut Manifest,
     mut vnodes: Vec<VnodeId>,

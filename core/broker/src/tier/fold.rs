@@ -4,7 +4,7 @@ use archive::{ErrorKind, StoreError, list, object, upload};
 use metadata::vnode::{Command, CompactionStep, Fold, Remote, Segment, Span, UploadName};
 use types::{RangeId, SegmentId, VnodeId};
 
-use super::Job;
+use super::JobContext;
 use super::ownership::intact;
 use crate::api::action::LogEvent;
 use crate::api::tier::TierLog;
@@ -20,7 +20,7 @@ enum Work {
     Unfold(SegmentId, Remote),
 }
 
-pub(super) async fn run(job: Job) {
+pub(super) async fn run(job: JobContext) {
     let interval = job.with(|ctx| ctx.rt.config.tier.scan_interval).await;
     let mut failures = 0_u32;
     loop {
@@ -39,7 +39,7 @@ pub(super) async fn run(job: Job) {
 }
 
 /// Returns the last failure. A damaged list holds up only its own range.
-async fn pass(job: &Job) -> Option<(RangeId, StoreError)> {
+async fn pass(job: &JobContext) -> Option<(RangeId, StoreError)> {
     let mut next = Some(Scan::default());
     let mut failure = None;
     while let Some(scan) = next {
@@ -71,7 +71,7 @@ fn candidates(ctx: &Context, mut scan: RangeScan) -> (Vec<RangeId>, Option<Range
     (found, (!is_finished).then_some(scan))
 }
 
-async fn settle(job: &Job, range: RangeId) -> Result<(), StoreError> {
+async fn settle(job: &JobContext, range: RangeId) -> Result<(), StoreError> {
     while let Some((location, work)) = job.with(move |ctx| plan(ctx, range)).await {
         let store = job.store(location);
         let step = match work {

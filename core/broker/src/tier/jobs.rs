@@ -48,7 +48,7 @@ impl Wake for Woken {
 
 #[derive(Default)]
 pub(super) struct Executor {
-    pub(super) job: Job,
+    pub(super) job: JobContext,
     running: FuturesUnordered<LocalBoxFuture<'static, ()>>,
     woken: Arc<Woken>,
 }
@@ -84,9 +84,9 @@ impl Executor {
 
 /// What an async function can ask of the node. Dropping a future does not cancel a request that it has made.
 #[derive(Clone, Default)]
-pub(crate) struct Job(Rc<Queues>);
+pub(crate) struct JobContext(Rc<Queues>);
 
-impl Job {
+impl JobContext {
     /// Starts an independent job. The caller bounds their number.
     pub(crate) fn spawn<F: Future<Output = ()> + 'static>(&self, job: impl FnOnce(Self) -> F) {
         let future = Box::pin(job(self.clone()));
@@ -172,7 +172,7 @@ impl Job {
 /// A location, as a job reaches it.
 #[derive(Clone)]
 pub(crate) struct JobStore {
-    job: Job,
+    job: JobContext,
     location: Arc<str>,
 }
 

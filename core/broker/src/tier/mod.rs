@@ -33,7 +33,7 @@ use crate::read::Reader;
 use crate::runtime::InternalEvent;
 use crate::runtime::tags::JobTag;
 use crate::write::Writer;
-pub(crate) use jobs::Job;
+pub(crate) use jobs::JobContext;
 
 #[derive(Debug, Default)]
 pub(crate) struct Tier {
@@ -92,7 +92,7 @@ impl Tier {
     }
 
     /// Starts a job within this step. The caller bounds their number.
-    pub(crate) fn spawn<F: Future<Output = ()> + 'static>(&mut self, job: impl FnOnce(Job) -> F) {
+    pub(crate) fn spawn<F: Future<Output = ()> + 'static>(&mut self, job: impl FnOnce(JobContext) -> F) {
         self.executor().job.spawn(job);
     }
 

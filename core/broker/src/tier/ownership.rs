@@ -5,7 +5,7 @@ use archive::object::is_damage;
 use archive::{ErrorKind, Result, StoreError};
 use metadata::cluster::{Command, LastManifest, Reply, Tier, TierChange};
 
-use super::Job;
+use super::JobContext;
 use super::jobs::JobStore;
 use crate::api::action::LogEvent;
 use crate::api::tier::TierLog;
@@ -18,7 +18,7 @@ pub(super) fn failure(detail: impl Into<String>) -> StoreError {
     StoreError::new(ErrorKind::Unavailable, detail)
 }
 
-pub(super) async fn log(job: &Job, event: TierLog) {
+pub(super) async fn log(job: &JobContext, event: TierLog) {
     job.with(|ctx| ctx.log(LogEvent::Tier(event))).await;
 }
 
@@ -34,7 +34,7 @@ pub(super) async fn intact<T, F: Future<Output = Result<T>>>(read: impl Fn() -> 
 }
 
 /// The state after a read barrier.
-pub(super) async fn current(job: &Job) -> Result<Tier> {
+pub(super) async fn current(job: &JobContext) -> Result<Tier> {
     if !job.barrier(vec![CLUSTER]).await {
         return Err(failure("the cluster Raft group has no quorum"));
     }
@@ -42,7 +42,7 @@ pub(super) async fn current(job: &Job) -> Result<Tier> {
 }
 
 /// Returns the new epoch.
-pub(super) async fn change(job: &Job, epoch: u64, change: TierChange) -> Result<u64> {
+pub(super) async fn change(job: &JobContext, epoch: u64, change: TierChange) -> Result<u64> {
     match job.propose_cluster(Command::ChangeTier { epoch, change }).await {
         Ok(Reply::TierChanged { epoch }) => Ok(epoch),
         _ => Err(failure("the cluster Raft group has no quorum, or another change came first; try again")),
@@ -91,7 +91,7 @@ impl Survey {
 }
 
 /// Surveys the location before a round. Returns `None` if that has changed the cluster's state instead.
-pub(super) async fn check(job: &Job, store: &JobStore, before: &Tier) -> Result<Option<Survey>> {
+pub(super) async fn check(job: &JobContext, store: &JobStore, before: &Tier) -> Result<Option<Survey>> {
     let survey = Survey::of(store).await?;
     let tier = current(job).await?;
     let round = survey.newest();
@@ -116,7 +116,7 @@ pub(super) async fn check(job: &Job, store: &JobStore, before: &Tier) -> Result<
     change(job, tier.epoch, step).await.map(|_| None)
 }
 
-async fn fence(job: &Job, epoch: u64, round: u64) -> Result<()> {
+async fn fence(job: &JobContext, epoch: u64, round: u64) -> Result<()> {
     change(job, epoch, TierChange::Fence).await?;
     log(job, TierLog::Fenced { round }).await;
     Ok(())
@@ -124,7 +124,7 @@ async fn fence(job: &Job, epoch: u64, round: u64) -> Result<()> {
 
 /// Writes the successor of the manifest `after`. Returns `false` if another one came first.
 pub(super) async fn write(
-    job: &Job,
+    job: &JobContext,
     store: &JobStore,
     epoch: u64,
     after: u64,

@@ -16,7 +16,7 @@ use types::{NodeId, Offset, SegmentId, VnodeId, WallTime};
 
 use super::jobs::JobStore;
 use super::ownership::{failure, intact};
-use super::{Job, copy, export};
+use super::{JobContext, copy, export};
 use crate::api::tier::TierConfig;
 
 /// Earlier pieces of which each round checks one block.
@@ -66,7 +66,7 @@ pub(super) fn time_limit(config: &TierConfig) -> Duration {
 }
 
 impl Rules {
-    pub(super) async fn new(job: &Job, request: &export::Export, first_round: u64) -> Self {
+    pub(super) async fn new(job: &JobContext, request: &export::Export, first_round: u64) -> Self {
         let (config, now, random) = job.with(|ctx| (ctx.rt.config.tier, ctx.rt.wall, ctx.rt.random())).await;
         let rounds =
             LIFETIME_PERIODS * config.kept_period.as_millis() / config.backup_interval.as_millis().max(1);
@@ -178,7 +178,7 @@ impl Draft {
 
 /// Packs what the drafts lack, and cuts each at what the location then has.
 pub(super) async fn write(
-    job: &Job,
+    job: &JobContext,
     store: &JobStore,
     rules: &Rules,
     drafts: Vec<Draft>,
@@ -228,7 +228,7 @@ pub(super) async fn write(
 }
 
 async fn plan(
-    job: &Job,
+    job: &JobContext,
     store: &JobStore,
     rules: &Rules,
     mut drafts: Vec<Draft>,
@@ -269,7 +269,7 @@ async fn sample(store: &JobStore, remote: &Remote, random: u128) -> Result<()> {
 
 /// Returns a piece that covers `offsets`, or `None` if no replica serves them.
 async fn piece(
-    job: &Job,
+    job: &JobContext,
     writer: &mut Writer<'_, JobStore>,
     segment: SegmentId,
     offsets: Range<Offset>,

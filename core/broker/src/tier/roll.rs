@@ -4,7 +4,7 @@
 use storage::store::Status;
 use types::SegmentId;
 
-use super::{Env, Job};
+use super::{Env, JobContext};
 use crate::api::action::SealCause;
 use crate::metadata::retention_rules::ROLL_DIVISOR;
 use crate::runtime::scan::STEP_PAUSE;
@@ -19,7 +19,7 @@ struct Pass {
     bytes: u64,
 }
 
-pub(super) async fn run(job: Job) {
+pub(super) async fn run(job: JobContext) {
     let interval = job.with(|ctx| ctx.rt.config.tier.scan_interval).await;
     let mut pass = Pass::default();
     loop {

@@ -16,7 +16,7 @@ use metadata::vnode::{Remote, UploadName};
 use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, SegmentId, VnodeId, WallTime};
 
-use super::Job;
+use super::JobContext;
 use super::export::{self, Attempt, Begin, Export, Exported, Written};
 use super::jobs::JobStore;
 use super::ownership::{self, Survey, change, current, failure, log};
@@ -91,7 +91,7 @@ fn is_round_due(ctx: &mut Context) -> bool {
     ctx.raft.leads(CLUSTER) && tier.is_owner() && (is_old || tier.is_round_wanted())
 }
 
-pub(super) async fn run(job: Job) {
+pub(super) async fn run(job: JobContext) {
     let interval = job.with(|ctx| ctx.rt.config.tier.backup_interval).await;
     let tick = TICK.min(interval);
     let mut failures = 0;
@@ -123,12 +123,12 @@ pub(super) async fn run(job: Job) {
     }
 }
 
-async fn report(job: &Job, epoch: u64, round: u64, error: String) {
+async fn report(job: &JobContext, epoch: u64, round: u64, error: String) {
     log(job, TierLog::BackupFailed { round, error: error.clone() }).await;
     _ = change(job, epoch, TierChange::RoundFailed(error)).await;
 }
 
-async fn attempt(job: &Job, is_strict: bool) -> Result<()> {
+async fn attempt(job: &JobContext, is_strict: bool) -> Result<()> {
     let tier = current(job).await?;
     let Some(location) = tier.location().filter(|_| tier.is_owner()) else { return Ok(()) };
     let store = job.store(location);
@@ -181,14 +181,14 @@ async fn attempt(job: &Job, is_strict: bool) -> Result<()> {
     Ok(())
 }
 
-pub(super) async fn name_of(job: &Job, node: NodeId) -> String {
+pub(super) async fn name_of(job: &JobContext, node: NodeId) -> String {
     job.with(move |ctx| ctx.meta.cluster().node(node).map_or(node.to_string(), |it| it.name.to_string()))
         .await
 }
 
 /// Returns the vnodes that have begun the round, by leader, and describes one that has not.
 async fn begin(
-    job: &Job,
+    job: &JobContext,
     tier: &Tier,
     nonce: u128,
     vnodes: &[VnodeId],
@@ -220,7 +220,7 @@ async fn begin(
 }
 
 /// Returns a manifest without topics, and the shards whose objects it may share.
-async fn new_manifest(job: &Job, tier: &Tier, survey: &Survey) -> (Manifest, Vec<Shard>) {
+async fn new_manifest(job: &JobContext, tier: &Tier, survey: &Survey) -> (Manifest, Vec<Shard>) {
     let round = tier.next_round();
     let (mut manifest, cluster) = job
         .with(move |ctx| {
@@ -279,7 +279,7 @@ fn users(cluster: &Cluster) -> Users {
 }
 
 /// Runs beside later rounds, if a sweep is due.
-async fn sweep(job: Job, store: JobStore, epoch: u64, manifest: Manifest) {
+async fn sweep(job: JobContext, store: JobStore, epoch: u64, manifest: Manifest) {
     let may_start = job.with_env(move |env| {
         let tier = env.ctx.meta.cluster().tier();
         has_passed(env.ctx, tier.last_sweep.map(|it| it.at), env.ctx.rt.config.tier.sweep_interval)

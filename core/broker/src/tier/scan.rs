@@ -11,7 +11,7 @@ use types::collections::SortedMap;
 use types::{RangeId, SegmentId, TopicId, VnodeId, WallTime};
 
 use super::evict::{self, Excess};
-use super::{Job, detach, scrub, upload};
+use super::{JobContext, detach, scrub, upload};
 use crate::api::action::LogEvent;
 use crate::api::tier::{TierConfig, TierLog};
 use crate::context::Context;
@@ -67,7 +67,7 @@ impl Rules {
 
 #[derive(Default)]
 struct Scan {
-    job: Job,
+    job: JobContext,
     config: TierConfig,
     step_items: usize,
     visited: usize,
@@ -91,7 +91,7 @@ pub(super) fn led_states(ctx: &Context) -> Vec<(VnodeId, Vnode)> {
     led.map(|vnode| (vnode, ctx.meta.vnode_state(vnode).clone())).collect()
 }
 
-pub(super) async fn run(job: Job) {
+pub(super) async fn run(job: JobContext) {
     let evicting = Rc::new(());
     let detaching = Rc::new(());
     let mut was_recall_paused = false;
@@ -117,7 +117,7 @@ pub(super) async fn run(job: Job) {
     }
 }
 
-fn spawn_unless_running(job: &Job, token: &Rc<()>, work: impl Future<Output = ()> + 'static) {
+fn spawn_unless_running(job: &JobContext, token: &Rc<()>, work: impl Future<Output = ()> + 'static) {
     if Rc::strong_count(token) == 1 {
         let token = Rc::clone(token);
         job.spawn(|_| async move {
@@ -135,7 +135,7 @@ fn keep_lowest<K: Ord, T>(found: &mut SortedMap<K, T>, key: K, item: T) {
 }
 
 impl Scan {
-    async fn complete(job: &Job) -> Self {
+    async fn complete(job: &JobContext) -> Self {
         let (states, mut scan) = job
             .with_env(|env| {
                 let meta = &env.ctx.meta;

@@ -8,7 +8,7 @@ use types::collections::SortedMap;
 use types::{SegmentId, VnodeId};
 
 use super::jobs::JobStore;
-use super::{Env, Job, detach, scan};
+use super::{Env, JobContext, detach, scan};
 use crate::api::action::LogEvent;
 use crate::api::tier::TierLog;
 
@@ -18,7 +18,7 @@ const DAMAGED_MAX: usize = 1024;
 pub(super) type Damaged = SortedMap<SegmentId, Remote>;
 
 /// Reads one random block per interval in each vnode that this node leads.
-pub(super) async fn run(job: Job) {
+pub(super) async fn run(job: JobContext) {
     while let Some(interval) = job.with(|ctx| ctx.rt.config.tier.scrub_interval).await {
         job.sleep(interval).await;
         for (_, state) in job.with(|ctx| scan::led_states(ctx)).await {
@@ -39,7 +39,7 @@ pub(super) async fn run(job: Job) {
 }
 
 /// Follows up on a part that the sweep has missed.
-pub(super) async fn check(job: &Job, vnode: VnodeId, segment: SegmentId) {
+pub(super) async fn check(job: &JobContext, vnode: VnodeId, segment: SegmentId) {
     if let Some(remote) =
         job.with(move |ctx| ctx.meta.vnode_state(vnode).segment(segment)?.remote.clone()).await
     {
@@ -48,11 +48,16 @@ pub(super) async fn check(job: &Job, vnode: VnodeId, segment: SegmentId) {
 }
 
 /// Whether the index is intact and no part is missing or short. `None` if that is unknown.
-pub(super) async fn is_stored(job: &Job, segment: SegmentId, remote: Remote) -> Option<bool> {
+pub(super) async fn is_stored(job: &JobContext, segment: SegmentId, remote: Remote) -> Option<bool> {
     inspect(job, segment, remote, None).await
 }
 
-async fn inspect(job: &Job, segment: SegmentId, remote: Remote, sample: Option<usize>) -> Option<bool> {
+async fn inspect(
+    job: &JobContext,
+    segment: SegmentId,
+    remote: Remote,
+    sample: Option<usize>,
+) -> Option<bool> {
     let store = job.store(job.with(|ctx| ctx.meta.cluster().tier().location().map(str::to_owned)).await?);
     let mut result = read(&store, remote, sample).await;
     // The damage may have been in the download.

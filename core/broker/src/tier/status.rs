@@ -10,7 +10,7 @@ use wire::tier_status::{Backup, NodeStatus, Status, TierState};
 use wire::{Payload, Reason};
 
 use super::calls::Call;
-use super::{Job, Tier};
+use super::{JobContext, Tier};
 use crate::api::event::RequestId;
 use crate::context::Context;
 
@@ -25,7 +25,7 @@ impl Call for AskStatus {
     const KIND: u8 = 50;
     type Reply = NodeStatus;
 
-    async fn serve(self, job: &Job) -> NodeStatus {
+    async fn serve(self, job: &JobContext) -> NodeStatus {
         job.with(|ctx| of_node(ctx)).await
     }
 }

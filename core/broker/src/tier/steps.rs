@@ -15,7 +15,7 @@ use super::calls::Call;
 use super::jobs::JobStore;
 use super::ownership::{self, Survey, change, current, failure};
 use super::round::{CALL_TIMEOUT, CALLS_MAX, name_of};
-use super::{Job, export};
+use super::{JobContext, export};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(45);
 /// A running owner can win the race for a manifest's number.
@@ -40,11 +40,11 @@ fn too_old() -> Refused {
     refusal(format!("the location {}", types::TOO_OLD))
 }
 
-pub(crate) async fn run(job: &Job, request: Request) -> Response {
+pub(crate) async fn run(job: &JobContext, request: Request) -> Response {
     Box::pin(step(job, request)).await.unwrap_or_else(|refused| Response::Refused(refused.0))
 }
 
-async fn step(job: &Job, request: Request) -> Result<Response> {
+async fn step(job: &JobContext, request: Request) -> Result<Response> {
     let tier = current(job).await?;
     match request {
         Request::Enable { location, without_delete } => enable(job, &tier, &location, without_delete).await?,
@@ -96,7 +96,7 @@ fn parse(tier: &Tier, location: &str) -> Result<LocationName> {
     }
 }
 
-async fn enable(job: &Job, tier: &Tier, location: &str, without_delete: bool) -> Result<()> {
+async fn enable(job: &JobContext, tier: &Tier, location: &str, without_delete: bool) -> Result<()> {
     let location = parse(tier, location)?;
     if tier.state != TierState::Off {
         check_owner(tier)?;
@@ -142,7 +142,7 @@ impl Call for Probe {
     const KIND: u8 = 24;
     type Reply = Option<String>;
 
-    async fn serve(self, job: &Job) -> Option<String> {
+    async fn serve(self, job: &JobContext) -> Option<String> {
         let store = job.store(self.location.as_str());
         let own = UploadName { random: job.with(|ctx| ctx.rt.random()).await, ..self.marker };
         let checks = async {
@@ -160,7 +160,12 @@ impl Call for Probe {
     }
 }
 
-async fn probe_all(job: &Job, tier: &Tier, location: &LocationName, without_delete: bool) -> Result<()> {
+async fn probe_all(
+    job: &JobContext,
+    tier: &Tier,
+    location: &LocationName,
+    without_delete: bool,
+) -> Result<()> {
     let (random, local) = job.with(|ctx| (ctx.rt.random(), ctx.rt.config.node)).await;
     let nodes = job.with(|ctx| Vec::from_iter(ctx.meta.cluster().nodes().map(|(id, _)| id))).await;
     let store = job.store(location.as_str());
@@ -194,7 +199,7 @@ impl Call for Usage {
     const KIND: u8 = 25;
     type Reply = Option<Vec<String>>;
 
-    async fn serve(self, job: &Job) -> Self::Reply {
+    async fn serve(self, job: &JobContext) -> Self::Reply {
         let state = export::begin_round(job, self.vnode, self.round).await?;
         let describe = move || {
             let users = state.all_topics().filter(|(id, _)| state.tier_totals(*id).remote_rows > 0);
@@ -210,7 +215,7 @@ impl Call for Usage {
     }
 }
 
-async fn disable(job: &Job, tier: &Tier) -> Result<()> {
+async fn disable(job: &JobContext, tier: &Tier) -> Result<()> {
     // A refusal at this point disturbs no upload.
     check_unused(job, 0).await?;
     let epoch = change(job, tier.epoch, TierChange::Close).await?;
@@ -224,7 +229,7 @@ async fn disable(job: &Job, tier: &Tier) -> Result<()> {
     result
 }
 
-async fn usage(job: &Job, round: u64) -> Vec<(VnodeId, Option<Vec<String>>)> {
+async fn usage(job: &JobContext, round: u64) -> Vec<(VnodeId, Option<Vec<String>>)> {
     let mut replies = Vec::new();
     for chunk in job.with(|ctx| ctx.meta.all_vnodes()).await.chunks(CALLS_MAX) {
         let calls = chunk.iter().map(|&vnode| job.call_leader(vnode, Usage { vnode, round }, CALL_TIMEOUT));
@@ -233,7 +238,7 @@ async fn usage(job: &Job, round: u64) -> Vec<(VnodeId, Option<Vec<String>>)> {
     replies
 }
 
-async fn check_unused(job: &Job, round: u64) -> Result<()> {
+async fn check_unused(job: &JobContext, round: u64) -> Result<()> {
     let settled_ring = || {
         job.with(|ctx| ctx.meta.cluster().topology().filter(|it| it.pending.is_none()).map(|it| it.version))
     };
@@ -251,7 +256,7 @@ async fn check_unused(job: &Job, round: u64) -> Result<()> {
     if problems.is_empty() { Ok(()) } else { Err(Refused(problems)) }
 }
 
-async fn take_over(job: &Job, tier: &Tier, named: Option<&str>, without_delete: bool) -> Result<()> {
+async fn take_over(job: &JobContext, tier: &Tier, named: Option<&str>, without_delete: bool) -> Result<()> {
     let location = parse(tier, named.or(tier.location()).ok_or_else(|| refusal(NO_LOCATION))?)?;
     let store = job.store(location.as_str());
     let without_delete = without_delete || tier.without_delete;
@@ -284,7 +289,7 @@ async fn take_over(job: &Job, tier: &Tier, named: Option<&str>, without_delete: 
 }
 
 /// Repeats the last manifest with this cluster's nonce, unless an earlier attempt has.
-async fn claim(job: &Job, store: &JobStore, epoch: u64) -> Result<Option<Manifest>> {
+async fn claim(job: &JobContext, store: &JobStore, epoch: u64) -> Result<Option<Manifest>> {
     let survey = Survey::of(store).await?;
     let tier = current(job).await?;
     let (nonce, now, cluster) = job.with(|ctx| (ctx.rt.random(), ctx.rt.wall, ctx.rt.config.cluster)).await;

@@ -14,7 +14,7 @@ use types::{NodeId, SegmentId, TopicId};
 
 use super::calls::Call;
 use super::scan::Row;
-use super::{Env, Job, copy};
+use super::{Env, JobContext, copy};
 use crate::api::action::LogEvent;
 use crate::api::tier::TierLog;
 use crate::context::Context;
@@ -51,7 +51,7 @@ fn slots(ctx: &Context) -> usize {
 }
 
 /// Replaces the queue.
-pub(super) async fn start(job: &Job, queue: VecDeque<Vec<SegmentId>>) {
+pub(super) async fn start(job: &JobContext, queue: VecDeque<Vec<SegmentId>>) {
     let added = job
         .with_env(|Env { ctx, state, .. }| {
             let limit = (slots(ctx) * ctx.meta.cluster().nodes().count()).clamp(1, WORKERS_MAX);
@@ -64,7 +64,7 @@ pub(super) async fn start(job: &Job, queue: VecDeque<Vec<SegmentId>>) {
     (0..added).for_each(|_| job.spawn(work));
 }
 
-async fn work(job: Job) {
+async fn work(job: JobContext) {
     let pause_max = job.with(|ctx| ctx.rt.config.tier.scan_interval.saturating_mul(BACKOFF_SCANS_MAX)).await;
     while let Some(segments) = job.with_env(|env| env.state.uploads.take_next()).await {
         let result = upload(&job, &segments).await;
@@ -129,7 +129,7 @@ fn permit(ctx: &Context, topic: TopicId) -> Option<(u64, u64)> {
 }
 
 /// Also succeeds if the upload is no longer needed or allowed.
-async fn upload(job: &Job, segments: &[SegmentId]) -> Result<(), String> {
+async fn upload(job: &JobContext, segments: &[SegmentId]) -> Result<(), String> {
     loop {
         let segments = segments.to_vec();
         let Some((request, nodes)) = job.with_env(move |env| Upload::plan(env, &segments)).await else {
@@ -159,7 +159,7 @@ async fn upload(job: &Job, segments: &[SegmentId]) -> Result<(), String> {
 }
 
 /// Returns false if the upload took too many rounds.
-async fn attach(job: &Job, request: Upload, remotes: Vec<Remote>) -> Result<bool, String> {
+async fn attach(job: &JobContext, request: Upload, remotes: Vec<Remote>) -> Result<bool, String> {
     let segment = request.rows[0].0;
     let segments = request.rows.len();
     let bytes = request.bytes();
@@ -257,7 +257,7 @@ impl Upload {
         Duration::from_secs(60 + (self.bytes() / BYTES_PER_SECOND_MIN).min(86_400))
     }
 
-    async fn write(&self, job: &Job, location: String) -> Result<Vec<Remote>, StoreError> {
+    async fn write(&self, job: &JobContext, location: String) -> Result<Vec<Remote>, StoreError> {
         let store = job.store(location);
         let mut remotes = Vec::new();
         let mut writer = copy::writer(job, &store, self.round.saturating_add(self.rounds_ahead)).await;
@@ -279,7 +279,7 @@ impl Call for Upload {
     const KIND: u8 = 1;
     type Reply = Outcome;
 
-    async fn serve(self, job: &Job) -> Outcome {
+    async fn serve(self, job: &JobContext) -> Outcome {
         let epoch = self.epoch;
         let admitted = job.with_env(move |Env { ctx, state, .. }| {
             let tier = ctx.meta.cluster().tier();

@@ -36,7 +36,7 @@ use crate::runtime::tags::transactions::{TransactionsCall, TransactionsProposal,
 use crate::runtime::tags::{Barrier, Proposal, Scope, Timer};
 use crate::runtime::{CallResult, InternalEvent, Runtime, VnodeResult};
 use crate::write::Writer;
-use requests::{Job, Response};
+use requests::{Response, TransactionWork};
 
 /// The longest time between two checks of an unused id's age.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
@@ -51,7 +51,7 @@ const NO_REQUEST: RequestId = RequestId { connection: ConnectionId(u64::MAX), nu
 #[derive(Debug)]
 pub(crate) struct Transactions {
     /// The coordinator topics that this node has opened or is opening.
-    topics: SortedMap<TopicName, Coordinated<Job>>,
+    topics: SortedMap<TopicName, Coordinated<TransactionWork>>,
     /// The ids of the open ones.
     ids: SortedMap<GroupName, Entry>,
     by_producer: SortedMap<ProducerId, GroupName>,
@@ -81,7 +81,7 @@ struct Entry {
     /// Replies, each with the change that it waits for.
     held: Vec<(u64, Response)>,
     /// The requests that wait for the markers, oldest first.
-    parked: Vec<Job>,
+    parked: Vec<TransactionWork>,
     ending: Option<markers::Ending>,
 }
 
@@ -90,7 +90,7 @@ enum AfterBarrier {
     /// Leaves if the topic still has this epoch, once that change of the id is stored.
     Respond { response: Response, topic: TopicName, epoch: u64, after: Option<(GroupName, u64)> },
     /// Was about to be denied by grants that may be stale.
-    Retry(Job),
+    Retry(TransactionWork),
     /// This delivery has not found its topic.
     Marker(u64),
 }
@@ -206,8 +206,10 @@ impl Transactions {
         let Entry { row, held, parked, .. } = self.ids.remove(id).expect("it was just charged");
         row.producer_ids().for_each(|producer| drop(self.by_producer.remove(&producer)));
         ctx.rt.timers.cancel(TransactionsTimer::Id(id.clone()));
-        let waiting =
-            held.iter().map(|(_, response)| response.requester()).chain(parked.iter().map(Job::requester));
+        let waiting = held
+            .iter()
+            .map(|(_, response)| response.requester())
+            .chain(parked.iter().map(TransactionWork::requester));
         waiting.for_each(|requester| requester.fail(ctx, Error::NotCoordinator));
     }
 
@@ -338,11 +340,11 @@ impl Transactions {
 }
 
 impl TopicOwner for Transactions {
-    type Waiting = Job;
+    type Waiting = TransactionWork;
     const STORES_TRANSACTIONS: bool = true;
     const REOPEN: Timer = Timer::Transactions(TransactionsTimer::Reopen);
 
-    fn topics(&mut self) -> &mut SortedMap<TopicName, Coordinated<Job>> {
+    fn topics(&mut self) -> &mut SortedMap<TopicName, Coordinated<TransactionWork>> {
         &mut self.topics
     }
 
@@ -367,11 +369,11 @@ impl TopicOwner for Transactions {
         }
     }
 
-    fn resume(&mut self, ctx: &mut Context, job: Job) {
+    fn resume(&mut self, ctx: &mut Context, job: TransactionWork) {
         self.run(ctx, job);
     }
 
-    fn refuse(ctx: &mut Context, job: Job) {
+    fn refuse(ctx: &mut Context, job: TransactionWork) {
         job.requester().fail(ctx, Error::NotCoordinator);
     }
 }

@@ -30,7 +30,7 @@ const TIMEOUT_MS_MAX: u32 = 3_600_000;
 const PATIENCE: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
-pub(crate) struct Job {
+pub(crate) struct TransactionWork {
     work: Work,
     deadline: Instant,
     has_fresh_grants: bool,
@@ -94,10 +94,10 @@ impl Transactions {
         // No grant decides a peer's question.
         let deadline = ctx.rt.now.plus(PATIENCE);
         let has_fresh_grants = matches!(work, Work::Peer(..));
-        self.run(ctx, Job { work, deadline, has_fresh_grants });
+        self.run(ctx, TransactionWork { work, deadline, has_fresh_grants });
     }
 
-    pub(super) fn run(&mut self, ctx: &mut Context, job: Job) {
+    pub(super) fn run(&mut self, ctx: &mut Context, job: TransactionWork) {
         let (topic, id) = match &job.work {
             Work::Client(_, _, id, _) => (coordinator_topic(id), Some(id.clone())),
             Work::Peer(.., it) => {
@@ -128,7 +128,7 @@ impl Transactions {
                 return self.ids.get_mut(id).expect("it is ending").parked.push(job);
             }
             (Err(Error::Denied), _) if !job.has_fresh_grants => {
-                let retry = AfterBarrier::Retry(Job { has_fresh_grants: true, ..job });
+                let retry = AfterBarrier::Retry(TransactionWork { has_fresh_grants: true, ..job });
                 return self.defer(ctx, requester, Freshness::Cluster, retry);
             }
             (Err(Error::Full), Some(id)) => self.log(ctx, id, Change::Full),
@@ -152,7 +152,7 @@ impl Transactions {
 
     pub(super) fn resume_parked(&mut self, ctx: &mut Context, id: &GroupName) {
         let entry = self.ids.get_mut(id).expect("it is loaded");
-        let is_due = |job: &mut Job| entry.row.marker().is_none() || job.deadline <= ctx.rt.now;
+        let is_due = |job: &mut TransactionWork| entry.row.marker().is_none() || job.deadline <= ctx.rt.now;
         let due = Vec::from_iter(entry.parked.extract_if(.., is_due));
         entry.parked.iter().map(|job| job.deadline).min().into_iter().for_each(|at| wake(ctx, id, at));
         due.into_iter().for_each(|job| self.run(ctx, job));
@@ -329,7 +329,7 @@ fn may_see(ctx: &Context, session: &Session, id: &GroupName, row: &Row) -> bool 
         || auth::monitors_transactional_id(ctx, session, id.as_bytes())
 }
 
-impl Job {
+impl TransactionWork {
     pub(super) fn requester(&self) -> Requester {
         match self.work {
             Work::Client(id, ..) => Requester::Client(id),

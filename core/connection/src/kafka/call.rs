@@ -16,7 +16,7 @@ use types::collections::SortedSet;
 use types::{Instant, TopicName};
 use wire::Reason;
 
-use super::mailbox::{Answer, Effect, Job, Mailbox};
+use super::mailbox::{Answer, ComputeJob, Effect, Mailbox};
 
 /// Beyond this many topics, a connection asks again for some.
 const PERMITTED_TOPICS_MAX: usize = 512;
@@ -75,7 +75,7 @@ impl Call {
         bytes: usize,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> T {
-        let job = |number| Effect::Run(Job { number, bytes, work: Box::new(|| Box::new(work())) });
+        let job = |number| Effect::Run(ComputeJob { number, bytes, work: Box::new(|| Box::new(work())) });
         let output = |answer| if let Answer::Computed(it) = answer { it.downcast::<T>().ok() } else { None };
         *self.mailbox.ask(job, output).await.expect("a job is answered with its own output")
     }

@@ -25,7 +25,7 @@ type Output = Box<dyn Any + Send>;
 /// What a handler wants done. See the methods of `Call`.
 pub(super) enum Effect {
     Send(u64, Request),
-    Run(Job),
+    Run(ComputeJob),
     AllowOverlap,
     Hold(Charge),
     Throttle(Duration),
@@ -42,7 +42,7 @@ pub(super) enum Answer {
 }
 
 /// Work that may take long, so the driver decides when it runs, and on which thread.
-pub struct Job {
+pub struct ComputeJob {
     pub(super) number: u64,
     pub(super) bytes: usize,
     pub(super) work: Box<dyn FnOnce() -> Output + Send>,
@@ -51,7 +51,7 @@ pub struct Job {
 /// For [`Connection::on_job_done`](super::Connection::on_job_done).
 pub struct JobResult(pub(super) u64, pub(super) Output);
 
-impl Job {
+impl ComputeJob {
     /// Whether it handles more than [`ORDINARY_REQUEST_BYTES_MAX`].
     #[must_use]
     pub fn is_large(&self) -> bool {

@@ -29,4 +29,4 @@ mod transactions;
 use call::Call;
 pub use host::Host;
 pub use machine::{Close, Connection, Credential, Login, NODE_REQUESTS_MAX, Settings, Step, Verdict};
-pub use mailbox::{Job, JobResult};
+pub use mailbox::{ComputeJob, JobResult};

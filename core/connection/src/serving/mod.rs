@@ -30,7 +30,7 @@ pub use self::replies::ClientEvent;
 use self::requests::Next;
 use crate::in_flight::InFlightRequests;
 use crate::streams::Streams;
-use crate::{Host, Job, READ_BYTES_MIN, Settings};
+use crate::{Host, ParseJob, READ_BYTES_MIN, Settings};
 
 /// Maximum buffer growth per step. A frame's length prefix is untrusted until its bytes arrive.
 const READ_BYTES_MAX: usize = limits::RECEIVE_UNRESERVED_BYTES;
@@ -91,7 +91,7 @@ pub enum Step {
     /// Step again, perhaps after yielding to other connections.
     Progress,
     /// Run this, and call [`Connection::on_job_done`]. Later frames wait for it.
-    Run(Job),
+    Run(ParseJob),
     /// Hash the password, and deliver [`ClientEvent::PasswordHashed`].
     HashPassword { number: u64, password: Bytes },
     /// The same for `new`, but only if `current` is the user's password.

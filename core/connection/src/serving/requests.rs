@@ -20,7 +20,7 @@ use wire::{ApiKey, Payload, Reason, Response, Str, features, frame};
 use super::{Connection, InputState, KEPT_BUFFER_BYTES_MAX, Step};
 use crate::in_flight::{Continuation, Slot};
 use crate::parse::{Frame, Outcome, Parsed, Work};
-use crate::{Host, Job, JobResult, ORDINARY_REQUEST_BYTES_MAX, Produced, hello};
+use crate::{Host, JobResult, ORDINARY_REQUEST_BYTES_MAX, ParseJob, Produced, hello};
 
 /// Beyond this many topics, a connection asks again for some.
 const PERMITTED_TOPICS_MAX: usize = 512;
@@ -31,7 +31,7 @@ pub(super) enum Next<C> {
     Authorize(Frame, Str),
     Authorizing(Frame, Str),
     ParseLarge(Frame),
-    /// The driver has a [`Job`]. A frame gets its slot once it is parsed.
+    /// The driver has a [`ParseJob`]. A frame gets its slot once it is parsed.
     Running(Option<Slot<C>>),
     Submit(Slot<C>, Request),
     /// A produce that was allowed to start before its job ran.
@@ -80,7 +80,7 @@ impl<H: Host> Connection<H> {
             }
             Next::ParseLarge(frame) => {
                 self.next = Some(Next::Running(None));
-                return Step::Run(Job(Work::Parse(frame)));
+                return Step::Run(ParseJob(Work::Parse(frame)));
             }
             Next::OwnPassword { slot, current, new } if is_alone => {
                 return Step::ChangeOwnPassword {
@@ -275,7 +275,7 @@ impl<H: Host> Connection<H> {
             };
         }
         self.next = Some(Next::Running(Some(slot)));
-        Step::Run(Job(Work::Prepare { produce, bytes, routes }))
+        Step::Run(ParseJob(Work::Prepare { produce, bytes, routes }))
     }
 
     fn on_prepared(

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use storage::disk::Job;
+use storage::disk::DiskJob;
 use storage::raft_log;
 use storage::store;
 use types::{Instant, NodeId, Offset, RangeId, SegmentId, WallTime};
@@ -66,7 +66,7 @@ pub enum Action {
     /// Maintain a connection to each of these peers at the given address.
     SetPeers(Vec<(NodeId, String)>),
     /// Run a disk job and deliver its completion as an event.
-    Disk(Volume, Job),
+    Disk(Volume, DiskJob),
     /// Run a task off the core thread and deliver its output as [`Event::Computed`](crate::Event::Computed).
     Compute(super::task::Task),
     /// Send a request to a directory or bucket. Results in exactly one [`Event::Object`](crate::Event::Object),

@@ -5,7 +5,7 @@
 
 use types::collections::SortedSet;
 
-use super::{Dir, FileId, Job, Name, Step};
+use super::{Dir, DiskJob, FileId, Name, Step};
 
 /// A resource that concurrent jobs must not share.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,7 +16,7 @@ pub enum Resource {
     File(FileId),
 }
 
-impl Job {
+impl DiskJob {
     /// The resources the job touches, or `None` if it must run exclusively.
     ///
     /// A job is exclusive if it touches files directly in the data directory, or modifies a file it did not
@@ -127,7 +127,7 @@ mod tests {
     }
 
     fn conflict_set(steps: Vec<Step>) -> Option<Vec<Resource>> {
-        Job { id: JobId(0), steps }.conflict_set().map(|touched| touched.into_iter().collect())
+        DiskJob { id: JobId(0), steps }.conflict_set().map(|touched| touched.into_iter().collect())
     }
 
     fn path_in(dir: Option<&str>) -> Path {
@@ -184,7 +184,7 @@ mod tests {
             (vec![write.clone(), Step::SyncDir(Some(name("d")))], true, false),
             (vec![write, Step::Remove(path_in(None))], false, false),
         ] {
-            let job = Job { id: JobId(0), steps };
+            let job = DiskJob { id: JobId(0), steps };
             assert_eq!(
                 (job.metadata_set().is_some(), job.bypass_set().is_some()),
                 (is_metadata, can_bypass),

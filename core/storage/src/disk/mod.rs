@@ -1,11 +1,11 @@
 //! The `Disk` trait: all the I/O that storage performs, and all the guarantees it may rely on.
 //!
-//! A [`Job`] is a list of steps that run in order until one fails. Each job produces one [`Completion`].
+//! A [`DiskJob`] is a list of steps that run in order until one fails. Each job produces one [`Completion`].
 //! There is one `Disk` per data directory. The real disk, the simulated disk and all callers share the
 //! contract below, which the `conformance` suite checks. Both disks run the same [`scheduler`].
 //!
 //! **Ordering.** Jobs take effect and complete in submission order, with the exceptions below. A read-only
-//! job ([`Job::is_read_only`]) is unordered: it runs concurrently with other jobs at any time between
+//! job ([`DiskJob::is_read_only`]) is unordered: it runs concurrently with other jobs at any time between
 //! submission and completion, and sees the full effect of every previously *completed* job. A file may be
 //! read only after the job that opened it has completed.
 //!
@@ -20,11 +20,11 @@
 //! fsync each file once. A job completes only after an fsync that started after its last modification.
 //!
 //! **Concurrency.** A disk may interleave the steps of consecutive queued jobs whose conflict sets
-//! ([`Job::conflict_set`]) exist and are disjoint, and may merge their fsyncs. Each fsync starts after the
+//! ([`DiskJob::conflict_set`]) exist and are disjoint, and may merge their fsyncs. Each fsync starts after the
 //! preceding steps of its job. The jobs still complete in submission order.
 //!
-//! **Bypass.** A data job ([`Job::bypass_set`]) may take effect and complete before earlier file-system
-//! metadata jobs ([`Job::metadata_set`]) that it does not conflict with, so an append need not wait while
+//! **Bypass.** A data job ([`DiskJob::bypass_set`]) may take effect and complete before earlier file-system
+//! metadata jobs ([`DiskJob::metadata_set`]) that it does not conflict with, so an append need not wait while
 //! another replica is created. A caller that depends on a metadata job already waits for its completion,
 //! because it may fail.
 //!
@@ -54,7 +54,7 @@ pub use conflict_set::Resource;
 /// Runs jobs against one data directory.
 pub trait Disk {
     /// Submits a job without blocking on its I/O.
-    fn submit(&mut self, job: Job);
+    fn submit(&mut self, job: DiskJob);
 
     /// Waits for the next completion, performing the I/O if necessary. Returns `None` if no job is
     /// outstanding.
@@ -121,14 +121,14 @@ impl fmt::Debug for Path {
 
 /// Steps run in order until one fails.
 #[derive(Clone, Debug)]
-pub struct Job {
+pub struct DiskJob {
     /// Echoed in the completion.
     pub id: JobId,
     /// Must not be empty.
     pub steps: Vec<Step>,
 }
 
-impl Job {
+impl DiskJob {
     /// Whether the job modifies nothing, which exempts it from ordering.
     #[must_use]
     pub fn is_read_only(&self) -> bool {

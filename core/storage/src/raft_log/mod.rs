@@ -59,7 +59,7 @@ pub use request::{
     StartError, Status,
 };
 
-use crate::disk::{self, Completion, FileId, Job, JobId, Output, Step};
+use crate::disk::{self, Completion, DiskJob, FileId, JobId, Output, Step};
 use crate::store::RequestId;
 use files::{Files, NextFile};
 use flush::{Body, Flush, PendingRecord, Retention, Tail};
@@ -381,7 +381,7 @@ impl RaftLog {
     fn submit(&mut self, task: Task, steps: Vec<Step>, out: &mut Vec<Action>) {
         let id = self.ids.next_job_id();
         self.tasks.insert(id, task);
-        out.push(Action::Disk(Job { id, steps }));
+        out.push(Action::Disk(DiskJob { id, steps }));
     }
 
     fn files(&mut self) -> &mut Files {

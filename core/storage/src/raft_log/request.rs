@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use types::{NodeId, RaftIndex, Term, VnodeId};
 
-use crate::disk::{self, Job};
+use crate::disk::{self, DiskJob};
 use crate::store::RequestId;
 
 /// Raft log configuration.
@@ -119,7 +119,7 @@ pub enum Error {
 #[derive(Clone, Debug)]
 pub enum Action {
     /// Run a job and pass its completion to [`super::RaftLog::complete`].
-    Disk(Job),
+    Disk(DiskJob),
     /// Deliver the reply to a request.
     Reply(RequestId, Reply),
     /// The log is open and accepts requests. [`super::RaftLog::groups`] lists the recovered groups.

@@ -3,7 +3,7 @@
 pub use types::replica::{Damage, DamageClass, Extent, FailReason, State};
 use types::{Epoch, Offset, SegmentId, WallTime};
 
-use crate::disk::{self, Job};
+use crate::disk::{self, DiskJob};
 use crate::format::batch::Batch;
 
 /// Chosen by the caller and echoed in the request's reply.
@@ -248,7 +248,7 @@ pub enum Error {
 #[derive(Clone, Debug)]
 pub enum Action {
     /// Run a job and pass its completion to `Store::complete`.
-    Disk(Job),
+    Disk(DiskJob),
     /// Deliver the reply to a request.
     Reply(RequestId, Reply),
     /// Startup is complete and the store accepts requests.

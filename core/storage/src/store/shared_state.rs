@@ -16,7 +16,7 @@ use super::replica::{FrameBoundary, ReadOp, Recheck};
 use super::startup::StartupJob;
 use super::state_log::{StateLog, StateWrite};
 use super::{Action, Config, LogEvent, Reply, RequestId};
-use crate::disk::{FileId, Job, JobId, Name, Path, Step};
+use crate::disk::{DiskJob, FileId, JobId, Name, Path, Step};
 use crate::format::batch::Nonce;
 use crate::format::journal::JournalPosition;
 use crate::format::meta::Meta;
@@ -158,7 +158,7 @@ impl SharedState {
         let id = JobId(self.next_job);
         self.next_job += 1;
         self.jobs.insert(id, owner);
-        self.actions.push(Action::Disk(Job { id, steps }));
+        self.actions.push(Action::Disk(DiskJob { id, steps }));
     }
 
     /// Records that a replica is sealed. Its entry stays until it is released, because so far only

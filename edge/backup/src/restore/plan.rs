@@ -11,7 +11,7 @@ use types::{NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime}
 use wire::Reason;
 use wire::backup::{Request, Response};
 
-use super::stage::Job;
+use super::stage::StagedSegment;
 use crate::{Cluster, Error, Result};
 
 /// The ids that one restore may give to one topic. They are derived, so that a repeated command finds the replicas
@@ -141,9 +141,9 @@ impl Plan {
         Ok(())
     }
 
-    pub(super) fn jobs(&self) -> impl Iterator<Item = Job<'_>> {
+    pub(super) fn jobs(&self) -> impl Iterator<Item = StagedSegment<'_>> {
         let staged = self.rows.iter().filter(|row| !row.segment.is_evicted());
-        staged.map(|row| Job { segment: row.id_in(self.id), row })
+        staged.map(|row| StagedSegment { segment: row.id_in(self.id), row })
     }
 
     pub(super) fn export(&self) -> Result<Bytes> {

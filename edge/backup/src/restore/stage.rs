@@ -8,7 +8,7 @@ use wire::backup::{Request, Response, Write};
 
 use crate::{Cluster, Error, Location, Meter, Result};
 
-pub(super) struct Job<'a> {
+pub(super) struct StagedSegment<'a> {
     pub(super) segment: SegmentId,
     /// With the new replicas.
     pub(super) row: &'a Row,
@@ -32,7 +32,7 @@ pub(super) async fn read(
     Ok(batches)
 }
 
-impl Job<'_> {
+impl StagedSegment<'_> {
     /// `bytes_max` limits the frames of one request.
     pub(super) async fn run(
         &self,

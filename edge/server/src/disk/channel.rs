@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, channel};
 
-use storage::disk::{Completion, Disk, Job};
+use storage::disk::{Completion, Disk, DiskJob};
 
 use super::{Options, RealDisk, Snapshot};
 
@@ -39,7 +39,7 @@ impl ChannelDisk {
 }
 
 impl Disk for ChannelDisk {
-    fn submit(&mut self, job: Job) {
+    fn submit(&mut self, job: DiskJob) {
         self.outstanding += 1;
         self.disk.submit(job);
     }

@@ -40,7 +40,7 @@ use std::thread::JoinHandle;
 use std::time::Instant;
 
 use storage::disk::scheduler::RunningJob;
-use storage::disk::{Completion, Job, Output};
+use storage::disk::{Completion, DiskJob, Output};
 
 pub use channel::ChannelDisk;
 pub use counters::{DURATION_BOUNDS, Snapshot};
@@ -129,7 +129,7 @@ impl RealDisk {
 
     /// Queues a job without blocking on I/O. Its completion arrives on another thread, possibly before this
     /// call returns.
-    pub fn submit(&self, job: Job) {
+    pub fn submit(&self, job: DiskJob) {
         assert!(!job.steps.is_empty(), "a job has at least one step");
         let queue = if job.is_read_only() { &self.reads } else { &self.jobs };
         queue.push(job);
@@ -137,7 +137,7 @@ impl RealDisk {
 
     /// Queues several jobs atomically and in order, so that the storage thread sees them together and can
     /// share their fsyncs.
-    pub fn submit_all(&self, jobs: impl IntoIterator<Item = Job>) {
+    pub fn submit_all(&self, jobs: impl IntoIterator<Item = DiskJob>) {
         let mut reads = Vec::new();
         let mut writes = Vec::new();
         for job in jobs {

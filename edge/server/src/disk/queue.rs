@@ -6,11 +6,11 @@
 use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
-use storage::disk::Job;
+use storage::disk::DiskJob;
 
 #[derive(Debug, Default)]
 struct State {
-    jobs: VecDeque<Job>,
+    jobs: VecDeque<DiskJob>,
     stopped: bool,
     /// Number of waiting threads. Tracked because a notify costs a system call even with no waiter.
     sleeping: usize,
@@ -29,12 +29,12 @@ impl Queue {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn push(&self, job: Job) {
+    pub(super) fn push(&self, job: DiskJob) {
         self.push_all(vec![job]);
     }
 
     /// Adds jobs atomically: a consumer sees all of them or none.
-    pub(super) fn push_all(&self, jobs: Vec<Job>) {
+    pub(super) fn push_all(&self, jobs: Vec<DiskJob>) {
         let count = jobs.len();
         if count == 0 {
             return;
@@ -69,13 +69,13 @@ impl Queue {
     }
 
     /// Waits for the next job. Returns `None` once the queue is stopped and empty.
-    pub(super) fn take_one(&self) -> Option<Job> {
+    pub(super) fn take_one(&self) -> Option<DiskJob> {
         self.wait().jobs.pop_front()
     }
 
     /// Moves all queued jobs to `taken`, blocking only if `taken` is empty. Returns `false` once the queue is
     /// stopped and no job is left.
-    pub(super) fn take_all(&self, taken: &mut VecDeque<Job>) -> bool {
+    pub(super) fn take_all(&self, taken: &mut VecDeque<DiskJob>) -> bool {
         let mut state = if taken.is_empty() { self.wait() } else { self.lock() };
         taken.append(&mut state.jobs);
         !taken.is_empty()

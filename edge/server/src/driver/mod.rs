@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use broker::{Action, Actions, ConnectionId, Event, Node, Reply, Session, StopReason, Volume};
 use connection::ClientEvent;
-use storage::disk::{Completion, Job};
+use storage::disk::{Completion, DiskJob};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{mpsc, oneshot, watch};
 use types::{Incarnation, NodeId};
@@ -310,7 +310,7 @@ struct Driver {
     volumes: [(VolumeHealth, Option<String>); 2],
     reported_space: [Option<broker::VolumeSpace>; 2],
     /// Log-disk jobs buffered until the end of the current batch.
-    log_jobs: Vec<Job>,
+    log_jobs: Vec<DiskJob>,
     tasks: Tasks,
     connections: HashMap<ConnectionId, Client>,
     /// Lengths of the client and completion queues, sampled after the latest batch.

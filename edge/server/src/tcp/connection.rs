@@ -13,7 +13,7 @@ use std::time::Duration;
 use broker::RequestId;
 use broker::budget::Charge;
 use bytes::{Buf, Bytes};
-use connection::{ClientEvent, Connection, Exit, Job, Step};
+use connection::{ClientEvent, Connection, Exit, ParseJob, Step};
 use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -80,7 +80,7 @@ struct Driver<'a> {
     core_client: CoreClient,
     connection: Connection<ServerHost<'a>>,
     /// Runs after the earlier requests have gone to the core.
-    job: Option<Job>,
+    job: Option<ParseJob>,
 }
 
 impl Driver<'_> {
@@ -206,7 +206,7 @@ impl Driver<'_> {
     }
 
     /// Runs `job`, and then continues like [`dispatch`](Self::dispatch).
-    async fn run_job(&mut self, job: Job) -> bool {
+    async fn run_job(&mut self, job: ParseJob) -> bool {
         if job.is_large() {
             self.connection.on_job_done(Box::pin(self.user.compute(|| job.run())).await);
             return self.dispatch(false);

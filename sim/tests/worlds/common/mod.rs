@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use malachi_sim::disk::{Layer, SimDisk};
-use storage::disk::{Disk, Error, FileId, Job, JobId, Name, Output, Path, Step};
+use storage::disk::{Disk, DiskJob, Error, FileId, JobId, Name, Output, Path, Step};
 
 /// A simulated disk with counters for job and file ids.
 pub struct DiskHarness {
@@ -20,7 +20,7 @@ impl DiskHarness {
 
     pub fn submit(&mut self, steps: Vec<Step>) -> JobId {
         self.jobs += 1;
-        self.disk.submit(Job { id: JobId(self.jobs), steps });
+        self.disk.submit(DiskJob { id: JobId(self.jobs), steps });
         JobId(self.jobs)
     }
 

@@ -44,13 +44,13 @@ pub(super) struct Coverage {
 
 #[derive(Debug, Default)]
 pub(super) struct Jobs {
-    awaiting_barrier: SortedMap<u64, Job>,
+    awaiting_barrier: SortedMap<u64, CensusScan>,
     next_barrier: u64,
-    running: VecDeque<Job>,
+    running: VecDeque<CensusScan>,
 }
 
 #[derive(Debug)]
-struct Job {
+struct CensusScan {
     requester: (NodeId, CallId),
     /// Lists the vnodes that remain.
     request: Request,
@@ -66,7 +66,7 @@ impl Jobs {
         let needs_barrier = is_behind || request.needs_barrier;
         let is_cut_off = |vnode| needs_barrier && ctx.raft.is_cut_off_from(vnode);
         request.vnodes.retain(|vnode| has_room && can_answer(ctx, *vnode) && !is_cut_off(*vnode));
-        let job = Job { requester, request, current: None, response: Response::default() };
+        let job = CensusScan { requester, request, current: None, response: Response::default() };
         if !needs_barrier || job.request.vnodes.is_empty() {
             return self.run(ctx, job);
         }
@@ -89,7 +89,7 @@ impl Jobs {
         self.run(ctx, job);
     }
 
-    fn run(&mut self, ctx: &mut Context, mut job: Job) {
+    fn run(&mut self, ctx: &mut Context, mut job: CensusScan) {
         if job.step(ctx) {
             let (node, call) = job.requester;
             let body = job.response.to_bytes();
@@ -104,7 +104,7 @@ impl Jobs {
     }
 }
 
-impl Job {
+impl CensusScan {
     /// Returns whether the job has finished.
     fn step(&mut self, ctx: &Context) -> bool {
         let question = &self.request.question;

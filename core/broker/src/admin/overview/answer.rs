@@ -20,7 +20,7 @@ const JOBS_MAX: usize = 64;
 const GROUP_COST: usize = 4;
 
 #[derive(Debug)]
-pub(super) struct Job {
+pub(super) struct OverviewScan {
     requester: (NodeId, CallId),
     poll: Poll,
     ranges: Scan<RangeId>,
@@ -39,7 +39,14 @@ impl Overview {
                 let kafka_groups = Scan::default();
                 self.run(
                     deps,
-                    Job { requester: (node, call), poll, ranges, groups, kafka_groups, out: BytesMut::new() },
+                    OverviewScan {
+                        requester: (node, call),
+                        poll,
+                        ranges,
+                        groups,
+                        kafka_groups,
+                        out: BytesMut::new(),
+                    },
                 );
             }
             _ => respond(deps.ctx, node, call, None),
@@ -51,7 +58,7 @@ impl Overview {
         self.run(deps, job);
     }
 
-    fn run(&mut self, deps: &mut Deps<'_>, mut job: Job) {
+    fn run(&mut self, deps: &mut Deps<'_>, mut job: OverviewScan) {
         let (node, call) = job.requester;
         if !deps.ctx.rt.is_serving() || job.out.len() > limits::RAFT_COMMAND_BYTES_MAX / 2 {
             respond(deps.ctx, node, call, None);
@@ -67,7 +74,7 @@ impl Overview {
     }
 }
 
-impl Job {
+impl OverviewScan {
     /// Returns whether the answer is complete.
     fn step(&mut self, deps: &Deps<'_>, activity: &VecDeque<(WallTime, Bytes)>) -> bool {
         let out = &mut self.out;

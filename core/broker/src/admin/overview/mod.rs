@@ -37,7 +37,7 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct Overview {
     /// Each with the number of nodes that have yet to answer or fail.
     polls: SortedMap<RequestId, (usize, Report)>,
-    jobs: VecDeque<answer::Job>,
+    jobs: VecDeque<answer::OverviewScan>,
     /// The driver's samples, in ascending order of time.
     activity: VecDeque<(WallTime, Bytes)>,
 }

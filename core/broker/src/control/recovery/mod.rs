@@ -59,14 +59,14 @@ pub type Outcome = Result<Summary, String>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Recovery {
-    job: Option<Job>,
+    job: Option<RecoveryAttempt>,
     outcome: Option<Outcome>,
     reporter: Reporter,
     fence: fence::Fence,
 }
 
 #[derive(Debug)]
-struct Job {
+struct RecoveryAttempt {
     request: Request,
     deadline: Instant,
     /// The groups whose state the next survey collects.
@@ -94,7 +94,8 @@ impl Recovery {
         }
         let deadline = ctx.rt.now.plus(SURVEY_TIMEOUT);
         let wanted = [CLUSTER].into();
-        (self.job, self.outcome) = (Some(Job { request, deadline, wanted, round: None, plan: None }), None);
+        (self.job, self.outcome) =
+            (Some(RecoveryAttempt { request, deadline, wanted, round: None, plan: None }), None);
         ctx.rt.after(Duration::ZERO, RecoveryTimer::Step);
         None
     }
@@ -126,7 +127,7 @@ impl Recovery {
     }
 }
 
-impl Job {
+impl RecoveryAttempt {
     fn step(&mut self, ctx: &mut Context, reporter: &mut Reporter) -> Result<Summary, Halt> {
         if let Some(plan) = &self.plan {
             apply(ctx, plan)?;

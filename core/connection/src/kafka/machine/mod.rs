@@ -33,7 +33,7 @@ pub use self::login::{Credential, Login, Verdict};
 use self::requests::Frame;
 use self::tasks::{Sent, Task};
 use super::Host;
-use super::mailbox::{Job, Mailbox};
+use super::mailbox::{ComputeJob, Mailbox};
 use crate::serving::{KEPT_BUFFER_BYTES_MAX, READAHEAD_BYTES_MAX, grow_buffer};
 
 /// The most requests that a connection has at the node. Further ones wait for a reply.
@@ -79,7 +79,7 @@ pub struct Connection<H: Host> {
     /// The size of their frames.
     task_bytes: usize,
     mailbox: Mailbox,
-    jobs: VecDeque<Job>,
+    jobs: VecDeque<ComputeJob>,
     /// The node requests without a reply, by number. Includes `backlog`.
     sent: SortedMap<u64, Sent<H::Change>>,
     /// The node requests beyond [`NODE_REQUESTS_MAX`].
@@ -98,7 +98,7 @@ pub enum Step {
     /// Step again, perhaps after yielding to other connections.
     Progress,
     /// Run this, and call [`Connection::on_job_done`].
-    Run(Job),
+    Run(ComputeJob),
     /// Verify this, and call [`Connection::on_verdict`]. Later frames wait for it.
     Verify(Credential),
 }

@@ -57,7 +57,7 @@ struct Client {
     connection: Connection<TestHost>,
     now: Instant,
     last_id: i32,
-    jobs: Vec<Job>,
+    jobs: Vec<ComputeJob>,
     credential: Option<Credential>,
     /// The numbers of the node requests so far, except permission checks, which get `permission` at once.
     asked: Vec<u64>,

@@ -15,7 +15,9 @@ pub use content::*;
 pub use names::*;
 pub use order::*;
 
-use super::{Completion, Dir, Disk, Entry, Error, ErrorKind, FileId, Job, JobId, Name, Output, Path, Step};
+use super::{
+    Completion, Dir, Disk, DiskJob, Entry, Error, ErrorKind, FileId, JobId, Name, Output, Path, Step,
+};
 
 /// Generates one test per conformance case.
 ///
@@ -72,7 +74,7 @@ macro_rules! disk_conformance {
 pub struct Fixture<D> {
     disk: Option<D>,
     reopen: Box<dyn FnMut(D) -> D>,
-    submitted: SortedMap<JobId, Job>,
+    submitted: SortedMap<JobId, DiskJob>,
     files: u64,
 }
 
@@ -88,8 +90,8 @@ impl<D: Disk> Fixture<D> {
 
     fn submit(&mut self, steps: Vec<Step>) -> JobId {
         let id = JobId(self.submitted.len() as u64);
-        self.submitted.insert(id, Job { id, steps: steps.clone() });
-        self.disk().submit(Job { id, steps });
+        self.submitted.insert(id, DiskJob { id, steps: steps.clone() });
+        self.disk().submit(DiskJob { id, steps });
         id
     }
 

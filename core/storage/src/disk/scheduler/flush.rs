@@ -20,7 +20,7 @@ use types::limits;
 use super::FileSystem;
 use super::job::{RunningJob, SyncTask, Target};
 use super::write::{self, Span, Write};
-use crate::disk::{FileId, Job, Output, Step};
+use crate::disk::{DiskJob, FileId, Output, Step};
 
 /// The progress of jobs that share their fsyncs.
 #[derive(Clone, Debug, Default)]
@@ -130,9 +130,9 @@ fn fail_unwritten(fs: &impl FileSystem, jobs: &mut [RunningJob], write: &Write) 
 }
 
 /// The number of leading jobs that fit in one flush. Each modifies files and then only fsyncs them.
-pub(super) fn job_count<'a>(jobs: impl Iterator<Item = &'a Job>) -> usize {
+pub(super) fn job_count<'a>(jobs: impl Iterator<Item = &'a DiskJob>) -> usize {
     let mut bytes = 0;
-    let joins = |job: &&Job| {
+    let joins = |job: &&DiskJob| {
         let is_within_budget = bytes < limits::FLUSH_BYTES;
         bytes +=
             job.steps.iter().filter(|step| matches!(step, Step::Write { .. })).map(write::len).sum::<u64>();

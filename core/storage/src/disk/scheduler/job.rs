@@ -2,13 +2,13 @@
 
 use super::write::{self, Write};
 use super::{Failure, FileSystem};
-use crate::disk::{Completion, Dir, Error, FileId, Job, Output, Step};
+use crate::disk::{Completion, Dir, DiskJob, Error, FileId, Output, Step};
 use crate::format::window::Window;
 
 /// A job and its progress.
 #[derive(Clone, Debug)]
 pub struct RunningJob {
-    job: Job,
+    job: DiskJob,
     next: usize,
     /// The next step, if it is a write that has been partly made.
     write: Option<Write>,
@@ -17,7 +17,7 @@ pub struct RunningJob {
 
 impl RunningJob {
     #[must_use]
-    pub fn new(job: Job) -> Self {
+    pub fn new(job: DiskJob) -> Self {
         Self { job, next: 0, write: None, result: Ok(Output::Done) }
     }
 

@@ -26,7 +26,7 @@ pub use write::{LastBlock, WriteCall};
 
 use self::flush::Flush;
 use self::parallel::Parallel;
-use super::{Completion, Error, ErrorKind, FileId, Job, Output, Step};
+use super::{Completion, DiskJob, Error, ErrorKind, FileId, Output, Step};
 
 /// The system calls of one data directory, and its table of open files.
 pub trait FileSystem {
@@ -93,7 +93,7 @@ enum Mode {
 impl Batch {
     /// Takes the first job of `queued`, and the following jobs that can share its fsyncs or run in parallel
     /// with it. Takes at most `limit` jobs, which must be in `1..=queued.len()`.
-    pub fn take(queued: &mut VecDeque<Job>, limit: usize) -> Self {
+    pub fn take(queued: &mut VecDeque<DiskJob>, limit: usize) -> Self {
         let (count, mode) = match flush::job_count(queued.range(..limit)) {
             0 => match Parallel::new(queued.range(..limit)) {
                 parallel if parallel.overlaps_syncs(&queued[0]) => {

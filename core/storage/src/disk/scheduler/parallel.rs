@@ -21,7 +21,7 @@ use types::collections::{SortedMap, SortedSet};
 
 use super::job::{RunningJob, SyncTask, Target};
 use super::{Failure, FileSystem};
-use crate::disk::{Dir, FileId, Job, Output, Resource};
+use crate::disk::{Dir, DiskJob, FileId, Output, Resource};
 
 /// Maximum jobs per batch. Later jobs wait for the slowest job of the batch.
 const JOBS_MAX: usize = 256;
@@ -49,9 +49,9 @@ struct Round {
 
 impl Parallel {
     /// Covers the leading jobs, up to the first that must run alone.
-    pub(super) fn new<'a>(jobs: impl Iterator<Item = &'a Job>) -> Self {
+    pub(super) fn new<'a>(jobs: impl Iterator<Item = &'a DiskJob>) -> Self {
         Self {
-            conflict_sets: jobs.take(JOBS_MAX).map_while(Job::conflict_set).collect(),
+            conflict_sets: jobs.take(JOBS_MAX).map_while(DiskJob::conflict_set).collect(),
             round: Round::default(),
         }
     }
@@ -61,7 +61,7 @@ impl Parallel {
     }
 
     /// Whether any fsyncs can run concurrently: those of several jobs, or consecutive ones of the `first`.
-    pub(super) fn overlaps_syncs(&self, first: &Job) -> bool {
+    pub(super) fn overlaps_syncs(&self, first: &DiskJob) -> bool {
         let are_syncs = |pair: &[_]| pair.iter().all(|step| Target::of(step).is_some());
         self.job_count() > 1 || self.job_count() == 1 && first.steps.windows(2).any(are_syncs)
     }

@@ -22,7 +22,7 @@ use std::collections::VecDeque;
 use types::collections::{SortedMap, SortedSet};
 
 use super::Batch;
-use crate::disk::{Job, Resource};
+use crate::disk::{DiskJob, Resource};
 
 /// Divides one queue of jobs between the storage thread and the metadata thread. The driver only appends to
 /// that queue, and uses the router on it only between the storage thread's batches.
@@ -38,7 +38,7 @@ pub struct Router {
 
 impl Router {
     /// Takes the leading metadata jobs, which the metadata thread must run in order.
-    pub fn offload(&mut self, queued: &mut VecDeque<Job>) -> Vec<Job> {
+    pub fn offload(&mut self, queued: &mut VecDeque<DiskJob>) -> Vec<DiskJob> {
         let mut count = 0;
         while self.runnable == 0
             && let Some(resources) = queued.get(count).and_then(|job| self.offload_set(job))
@@ -54,8 +54,8 @@ impl Router {
 
     /// Takes the storage thread's next batch, after [`offload`](Self::offload). Returns `None` if there is no
     /// job, or if the first must wait for a metadata job.
-    pub fn next_batch(&mut self, queued: &mut VecDeque<Job>) -> Option<Batch> {
-        let is_runnable = |job: &&Job| self.offload_set(job).is_none() && self.allows_bypass(job);
+    pub fn next_batch(&mut self, queued: &mut VecDeque<DiskJob>) -> Option<Batch> {
+        let is_runnable = |job: &&DiskJob| self.offload_set(job).is_none() && self.allows_bypass(job);
         self.runnable += queued.range(self.runnable..).take_while(is_runnable).count();
         let batch = (self.runnable > 0).then(|| Batch::take(queued, self.runnable))?;
         self.runnable -= batch.job_count();
@@ -72,14 +72,14 @@ impl Router {
         }
     }
 
-    fn allows_bypass(&self, job: &Job) -> bool {
+    fn allows_bypass(&self, job: &DiskJob) -> bool {
         let is_free = |resource| !self.ref_counts.contains_key(&resource);
         self.in_flight.is_empty()
             || job.bypass_set().is_some_and(|resources| resources.into_iter().all(is_free))
     }
 
     /// What the job touches, if it belongs on the metadata thread.
-    fn offload_set(&self, job: &Job) -> Option<SortedSet<Resource>> {
+    fn offload_set(&self, job: &DiskJob) -> Option<SortedSet<Resource>> {
         if job.is_close_only() && self.allows_bypass(job) { None } else { job.metadata_set() }
     }
 }

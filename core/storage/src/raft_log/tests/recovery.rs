@@ -343,7 +343,7 @@ fn corrupt_last_flush_does_not_lose_compacted_state() {
         world.drive_one();
     }
     let (name, at) = world.disk.last_record();
-    let removes = |job: &Job| matches!(job.steps[0], Step::Remove(_));
+    let removes = |job: &DiskJob| matches!(job.steps[0], Step::Remove(_));
     while let Some(slot) = world.waiting.iter().position(removes) {
         let job = world.waiting.remove(slot).unwrap();
         world.waiting.push_front(job);

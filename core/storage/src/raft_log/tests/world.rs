@@ -33,7 +33,7 @@ pub(super) struct MemoryDisk {
 }
 
 impl MemoryDisk {
-    pub(super) fn run(&mut self, job: Job) -> Completion {
+    pub(super) fn run(&mut self, job: DiskJob) -> Completion {
         let mut output = Output::Done;
         for (step, op) in job.steps.into_iter().enumerate() {
             match self.step(op) {
@@ -156,7 +156,7 @@ pub(super) struct World {
     pub(super) config: Config,
     pub(super) disk: MemoryDisk,
     pub(super) log: RaftLog,
-    pub(super) waiting: VecDeque<Job>,
+    pub(super) waiting: VecDeque<DiskJob>,
     pub(super) replies: SortedMap<u64, Reply>,
     pub(super) log_events: Vec<LogEvent>,
     pub(super) start_failed: Option<StartError>,

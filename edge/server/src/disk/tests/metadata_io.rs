@@ -3,7 +3,7 @@
 use std::sync::{Mutex, mpsc};
 use std::time::Duration;
 
-use storage::disk::{Completion, FileId, Job, JobId, Output, Path, Step};
+use storage::disk::{Completion, DiskJob, FileId, JobId, Output, Path, Step};
 
 use super::{A, B, Options, RealDisk, path, write};
 
@@ -35,7 +35,7 @@ fn appends_bypass_a_metadata_job_until_one_conflicts() {
         vec![write(B, 0, b"b"), Step::Sync(B)],
         vec![write(A, 2, b"a"), Step::Sync(A)],
     ];
-    disk.submit_all((0..).zip(jobs).map(|(id, steps)| Job { id: JobId(id), steps }));
+    disk.submit_all((0..).zip(jobs).map(|(id, steps)| DiskJob { id: JobId(id), steps }));
     let next = |_| {
         let completion = completions.recv().expect("the disk is alive");
         assert_eq!(completion.result, Ok(Output::Done));

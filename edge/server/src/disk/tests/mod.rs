@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use bytes::Bytes;
 use rustix::fs::{MemfdFlags, Mode, OFlags, SealFlags};
 use storage::disk::scheduler::Batch;
-use storage::disk::{Completion, ErrorKind, FileId, Job, JobId, Name, Output, Path, Step};
+use storage::disk::{Completion, DiskJob, ErrorKind, FileId, JobId, Name, Output, Path, Step};
 use tempfile::TempDir;
 
 use super::file::OpenFile;
@@ -81,7 +81,7 @@ impl Fixture {
 
     /// Runs `jobs` as if they were all queued at once.
     fn run(&mut self, jobs: Vec<Vec<Step>>) -> Vec<Outcome> {
-        let numbered = (0..).zip(jobs).map(|(id, steps)| Job { id: JobId(id), steps });
+        let numbered = (0..).zip(jobs).map(|(id, steps)| DiskJob { id: JobId(id), steps });
         let mut queued: VecDeque<_> = numbered.collect();
         let done = Mutex::new(Vec::new());
         while !queued.is_empty() {
@@ -368,9 +368,9 @@ fn jobs_are_batched_while_the_disk_is_busy() {
         let _ = done.send(completion);
     });
     let disk = disk.expect("a temporary directory can be opened");
-    disk.submit(Job { id: JobId(0), steps: vec![Step::Create { file: A, path: path("f") }] });
+    disk.submit(DiskJob { id: JobId(0), steps: vec![Step::Create { file: A, path: path("f") }] });
     for id in 1..=100 {
-        disk.submit(Job { id: JobId(id), steps: vec![write(A, id, b"x"), Step::Sync(A)] });
+        disk.submit(DiskJob { id: JobId(id), steps: vec![write(A, id, b"x"), Step::Sync(A)] });
     }
     open_gate.send(()).expect("the callback is waiting");
     for id in 0..=100 {
@@ -393,11 +393,11 @@ fn drop_completes_all_submitted_jobs() {
         },
     );
     let disk = disk.expect("a temporary directory can be opened");
-    disk.submit(Job { id: JobId(0), steps: vec![Step::Create { file: A, path: path("f") }] });
+    disk.submit(DiskJob { id: JobId(0), steps: vec![Step::Create { file: A, path: path("f") }] });
     for id in 1..=200 {
         let steps =
             if id % 2 == 0 { vec![Step::List(None)] } else { vec![write(A, id, b"x"), Step::Sync(A)] };
-        disk.submit(Job { id: JobId(id), steps });
+        disk.submit(DiskJob { id: JobId(id), steps });
     }
     drop(disk);
     let mut completed: Vec<_> = completions.iter().map(|job| job.0).collect();

@@ -9,7 +9,7 @@ use broker::api::kafka::Listener;
 use broker::budget::Charge;
 use connection::ClientEvent;
 use connection::kafka::{
-    Close, Connection, Credential, Job, Login, NODE_REQUESTS_MAX, Settings, Step, Verdict,
+    Close, ComputeJob, Connection, Credential, Login, NODE_REQUESTS_MAX, Settings, Step, Verdict,
 };
 use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
@@ -174,7 +174,7 @@ impl Driver<'_> {
         is_blocked
     }
 
-    async fn run_job(&mut self, job: Job) -> Step {
+    async fn run_job(&mut self, job: ComputeJob) -> Step {
         if job.is_large() {
             let result = Box::pin(self.connection.host().budget.user.compute(|| job.run())).await;
             self.connection.on_job_done(result);

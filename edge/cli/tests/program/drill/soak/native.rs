@@ -21,7 +21,7 @@ const SESSION: Duration = Duration::from_secs(20);
 pub(super) const SCANNED: [&str; 5] = ["events", "state", "orders", "accounts", "payments"];
 
 #[derive(Clone, Copy, Debug)]
-enum Job {
+enum ClientRole {
     /// With the records per batch in busy times. A round has two batches.
     Write(&'static str, usize),
     /// Reads the first topic, which must have each record of the second exactly once.
@@ -33,20 +33,20 @@ enum Job {
     Groups,
 }
 
-const JOBS: [Job; 13] = [
-    Job::Write("events", 40),
-    Job::Write("state", 20),
-    Job::Write("orders", 2),
-    Job::Follow("events", "events"),
-    Job::Follow("orders", "orders"),
-    Job::Follow("payments", "payments"),
-    Job::Follow("copies", "orders"),
-    Job::Member("events", 23),
-    Job::Member("events", 101),
-    Job::Member("payments", 47),
-    Job::Scan,
-    Job::Topics,
-    Job::Groups,
+const JOBS: [ClientRole; 13] = [
+    ClientRole::Write("events", 40),
+    ClientRole::Write("state", 20),
+    ClientRole::Write("orders", 2),
+    ClientRole::Follow("events", "events"),
+    ClientRole::Follow("orders", "orders"),
+    ClientRole::Follow("payments", "payments"),
+    ClientRole::Follow("copies", "orders"),
+    ClientRole::Member("events", 23),
+    ClientRole::Member("events", 101),
+    ClientRole::Member("payments", 47),
+    ClientRole::Scan,
+    ClientRole::Topics,
+    ClientRole::Groups,
 ];
 
 /// Dropping the result stops the clients.
@@ -54,12 +54,12 @@ pub(super) fn start(shared: &Shared, addresses: &[String], runtime: &Runtime) ->
     let mut tasks = JoinSet::new();
     for (index, job) in JOBS.into_iter().enumerate() {
         let name = match job {
-            Job::Member(topic, _) => format!("native group of {topic}"),
+            ClientRole::Member(topic, _) => format!("native group of {topic}"),
             _ => format!("native {job:?}"),
         };
         match job {
-            Job::Follow(_, source) => shared.lock().follow(&name, source, false),
-            Job::Member(topic, _) => shared.lock().follow(&name, topic, true),
+            ClientRole::Follow(_, source) => shared.lock().follow(&name, source, false),
+            ClientRole::Member(topic, _) => shared.lock().follow(&name, topic, true),
             _ => shared.lock().progress(&name),
         }
         let worker = Worker { shared: shared.clone(), name };
@@ -93,7 +93,7 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    async fn run(self, job: Job, addresses: Vec<String>, first: usize) {
+    async fn run(self, job: ClientRole, addresses: Vec<String>, first: usize) {
         for session in first.. {
             let mut options = Options::new(&addresses[session % addresses.len()], "admin", "admin123");
             options.fallback_addresses.clone_from(&addresses);
@@ -104,11 +104,11 @@ impl Worker {
         }
     }
 
-    async fn session(&self, job: Job, options: Options, session: usize) -> Result<()> {
+    async fn session(&self, job: ClientRole, options: Options, session: usize) -> Result<()> {
         let client = Client::connect_with(options).await?;
         let began = Instant::now();
         match job {
-            Job::Write(topic, busy) => {
+            ClientRole::Write(topic, busy) => {
                 let mut producer = client.producer(topic, 8);
                 while began.elapsed() < SESSION {
                     let is_busy =
@@ -117,24 +117,24 @@ impl Worker {
                     self.finish_round(ROUND).await;
                 }
             }
-            Job::Follow(topic, _) => {
+            ClientRole::Follow(topic, _) => {
                 let result = self.read(&mut client.stream_consumer(topic).open().await?).await;
                 self.shared.lock().check(&self.name, Err(format!("ended with {result:?}")));
                 std::future::pending::<()>().await;
             }
-            Job::Member(topic, seconds) => {
+            ClientRole::Member(topic, seconds) => {
                 let mut consumer = client.stream_consumer(topic).group("native").open().await?;
                 timeout(Duration::from_secs(seconds), self.read(&mut consumer)).await.unwrap_or(Ok(()))?;
                 if session.is_multiple_of(2) {
                     consumer.close().await?;
                 }
             }
-            Job::Scan => {
+            ClientRole::Scan => {
                 // Each topic meets each node.
                 self.scan(&client, SCANNED[(session + session / SCANNED.len()) % SCANNED.len()]).await?;
                 self.finish_round(SESSION / 4).await;
             }
-            Job::Topics => {
+            ClientRole::Topics => {
                 // Those that a failed session has left.
                 for topic in client.topics("native-").await? {
                     self.shared.lock().count(TOPIC_DELETIONS, 1);
@@ -153,7 +153,7 @@ impl Worker {
                 client.delete_topic(topic).await?;
                 self.finish_round(SESSION / 4).await;
             }
-            Job::Groups => {
+            ClientRole::Groups => {
                 // Native groups never expire.
                 for group in client.groups("state").await? {
                     self.shared.lock().count(GROUP_DELETIONS, 1);
