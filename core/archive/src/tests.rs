@@ -157,7 +157,9 @@ proptest! {
     fn upload_returns_what_was_pushed(runs in prop::collection::vec((0..2_u64, prop::collection::vec(1..90_usize, 0..6)), 0..6)) {
         let store = Memory::default();
         let mut writer = Writer::new(&store, name(1, 1), SIZES).with_timestamps(|it| Some(it.payload.len() as u64));
-        let (blob, mut next, mut expected) = (ok(writer.blob("blob".into())), 0, Vec::new());
+        let blob = ok(writer.blob("blob".into()));
+        let mut next = 0;
+        let mut expected = Vec::new();
         writer.begin(id(0, 0), WallTime(0), Offset(0));
         for (gap, lens) in runs {
             let run = |segment| (next + gap..).zip(&lens).map(|(at, len)| batch(segment, at, &vec![7; *len])).collect();

@@ -245,7 +245,8 @@ proptest! {
     #[test]
     fn flipped_bit_in_hello_fails_the_handshake(at in any::<prop::sample::Index>(), bit in 0..8_u32) {
         let now = Instant(0);
-        let (mut a, mut b) = (Link::dial(setup(1), None, now), Link::accept(setup(2), now));
+        let mut a = Link::dial(setup(1), None, now);
+        let mut b = Link::accept(setup(2), now);
         let hello = a.outgoing();
         let hello = hello.copy_to_bytes(hello.remaining());
         let mut changed = hello.to_vec();

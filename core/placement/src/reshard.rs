@@ -154,7 +154,8 @@ mod tests {
         #[test]
         fn growing_then_shrinking_restores_the_ring(boot in 1..40_u32, more in 0..80_usize) {
             let first = Ring::initial(boot).unwrap();
-            let (mut ring, mut next) = (first.clone(), VnodeId(u64::from(boot)));
+            let mut ring = first.clone();
+            let mut next = VnodeId(u64::from(boot));
             reshard(&mut ring, &mut next, first.len() + more);
             reshard(&mut ring, &mut next, first.len());
             prop_assert_eq!(ring, first);
@@ -165,9 +166,12 @@ mod tests {
             boot in 1..12_u32,
             targets in prop::collection::vec(1..40_usize, 1..6),
         ) {
-            let (mut ring, mut next) = (Ring::initial(boot).unwrap(), VnodeId(u64::from(boot)));
+            let mut ring = Ring::initial(boot).unwrap();
+            let mut next = VnodeId(u64::from(boot));
             for target in targets {
-                let (mut stepwise, mut stepwise_next, before) = (ring.clone(), next, ring.clone());
+                let mut stepwise = ring.clone();
+                let mut stepwise_next = next;
+                let before = ring.clone();
                 reshard(&mut ring, &mut next, target);
                 for _ in 0..100 {
                     let Some(step) = plan(&stepwise, stepwise_next, target).unwrap().first().copied() else { break };

@@ -103,7 +103,8 @@ mod tests {
             n in 1_usize..6, steps in prop::collection::vec((0_usize..6, 0_u64..30, any::<bool>()), 0..60),
         ) {
             let mut quorum = Quorum::new(n);
-            let (mut model, mut highest) = (vec![None; n], None);
+            let mut model = vec![None; n];
+            let mut highest = None;
             for (replica, end, forget) in steps {
                 let replica = replica % n;
                 if forget && end == 0 {

@@ -128,7 +128,9 @@ mod tests {
         fn typos_are_refused(id in id(), at: prop::sample::Index, letter in 0..32_usize) {
             let text = id.to_string().into_bytes();
             let at = at.index(text.len());
-            let (mut changed, mut longer, mut shorter) = (text.clone(), text.clone(), text.clone());
+            let mut changed = text.clone();
+            let mut longer = text.clone();
+            let mut shorter = text.clone();
             changed[at] = ALPHABET[letter];
             longer.insert(at, ALPHABET[letter]);
             shorter.remove(at);

@@ -251,7 +251,8 @@ mod tests {
             if grown.add(new, token).is_err() {
                 return Ok(());
             }
-            let (source, gained) = (reference_route(&ring, token), grown.token_range(new).unwrap());
+            let source = reference_route(&ring, token);
+            let gained = grown.token_range(new).unwrap();
             prop_assert_eq!(grown.successor(new), Some(source));
             for hash in hashes {
                 let expected = if gained.covers(hash) { new } else { reference_route(&ring, hash) };
@@ -269,7 +270,8 @@ mod tests {
                 prop_assert_eq!(range.slot_count(), 1);
                 return Ok(());
             };
-            let (low, high) = (TokenRange { after, upto: midpoint }, TokenRange { after: midpoint, upto });
+            let low = TokenRange { after, upto: midpoint };
+            let high = TokenRange { after: midpoint, upto };
             prop_assert_eq!(low.slot_count() + high.slot_count(), range.slot_count());
             prop_assert!(high.slot_count() - low.slot_count() <= 1);
         }

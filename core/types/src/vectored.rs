@@ -148,7 +148,8 @@ mod tests {
             parts in prop::collection::vec((any::<bool>(), 0_usize..1200, any::<u8>()), 0..10),
             write_sizes in prop::collection::vec(1_usize..900, 1..8),
         ) {
-            let (mut buffer, mut expected) = (VectoredBuf::new(), Vec::new());
+            let mut buffer = VectoredBuf::new();
+            let mut expected = Vec::new();
             for (shared, len, byte) in parts {
                 expected.extend_from_slice(&vec![byte; len]);
                 if shared {
@@ -193,7 +194,8 @@ mod tests {
             parts in prop::collection::vec((any::<bool>(), any::<u8>(), 0..1500_usize), 0..8),
             sizes in prop::collection::vec(0..900_usize, 0..20),
         ) {
-            let (mut buffer, mut expected) = (VectoredBuf::new(), Vec::new());
+            let mut buffer = VectoredBuf::new();
+            let mut expected = Vec::new();
             for (shared, byte, len) in parts {
                 let bytes = vec![byte; len];
                 expected.extend_from_slice(&bytes);

@@ -117,7 +117,9 @@ mod tests {
                 sent.extend_from_slice(&u32::try_from(body.len()).unwrap().to_be_bytes());
                 sent.extend_from_slice(body);
             }
-            let (mut buffer, mut received, mut rest) = (BytesMut::new(), Vec::new(), &sent[..]);
+            let mut buffer = BytesMut::new();
+            let mut received = Vec::new();
+            let mut rest = &sent[..];
             for chunk_size in chunk_sizes.iter().cycle() {
                 let (chunk, tail) = rest.split_at((*chunk_size).min(rest.len()));
                 buffer.extend_from_slice(chunk);

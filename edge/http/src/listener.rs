@@ -49,8 +49,11 @@ pub(super) async fn serve(
         tokio::select! {
             accepted = limiter.accept(&listener) => match accepted {
                 Ok((mut stream, mut peer, descriptor)) => {
-                    let (balancers, limiter) = (balancers.clone(), limiter.clone());
-                    let (router, shared, stop) = (router.clone(), shared.clone(), stop.clone());
+                    let balancers = balancers.clone();
+                    let limiter = limiter.clone();
+                    let router = router.clone();
+                    let shared = shared.clone();
+                    let stop = stop.clone();
                     tasks.spawn(server::panics::isolated(async move {
                         let _descriptor = descriptor;
                         let client = balancers.client_address(&mut stream, peer.ip()).await;

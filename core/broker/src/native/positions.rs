@@ -250,7 +250,8 @@ mod tests {
             let spans: Vec<KeySpan> = spans.iter().map(|position| position.span).collect();
             let positions = resolve(&first, &second, &spans);
             prop_assert!(positions.is_sorted_by(|a, b| a.span.end() <= b.span.start()));
-            let (first, second) = (by_token(&first), by_token(&second));
+            let first = by_token(&first);
+            let second = by_token(&second);
             for (token, actual) in (0..).zip(by_token(&positions)) {
                 let assigned = spans.iter().any(|span| span.start() <= token && token < span.end());
                 let at = usize::try_from(token).unwrap();

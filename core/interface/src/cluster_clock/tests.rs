@@ -196,7 +196,8 @@ proptest! {
         node_count in 1..4_usize,
         rounds in vec((0..5000_u64, vec(-2..3_i64, 3), any::<bool>()), 1..30),
     ) {
-        let (mut rig, mut seals) = (Rig::new(node_count), Vec::new());
+        let mut rig = Rig::new(node_count);
+        let mut seals = Vec::new();
         for (seconds, months, restarts) in rounds {
             if restarts && node_count == 1 {
                 rig.restart();

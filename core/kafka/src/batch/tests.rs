@@ -148,7 +148,8 @@ proptest! {
     fn native_records_survive_a_round_trip(
         records in prop::collection::vec(any::<(Option<Vec<u8>>, Vec<u8>, u64, u8)>(), 1..4),
     ) {
-        let (mut builder, mut all) = (Builder::new(0, 0), Vec::new());
+        let mut builder = Builder::new(0, 0);
+        let mut all = Vec::new();
         for (offset, (key, value, time, n)) in (0..).zip(records) {
             let headers = vec![(&b"name"[..], &value[..]); usize::from(n % 3)];
             let record = native(key.as_deref(), &value, time >> (1 + n % 63), &headers);

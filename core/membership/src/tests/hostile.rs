@@ -165,7 +165,8 @@ proptest! {
         states in proptest::collection::vec((1_u128..6, 8_u64..12, 0_u16..3, 0_u8..3), 0..6),
     ) {
         let mut process = started();
-        let (local, other) = (identity(1, "a1:1", 10), identity(2, "a2:1", 10));
+        let local = identity(1, "a1:1", 10);
+        let other = identity(2, "a2:1", 10);
         let members = states.into_iter().map(|(node, incarnation, refutations, state)| {
             let state = [State::Alive, State::Suspect, State::Down][usize::from(state)];
             Member::new(identity(node, &format!("a{node}:1"), incarnation), refutations, state)

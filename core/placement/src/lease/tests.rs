@@ -194,8 +194,10 @@ proptest! {
         let holder = || LeaseHolder::new(timing(), at(0));
         let node = || Node { holder: holder(), paused: false, pending_release: None, observed: (0, 0), request: None, reply: None };
         let mut nodes = [node(), node(), node()];
-        let (mut lease, mut now) = (Lease::default(), 0_u64);
-        let (mut highest, mut owner) = (FenceToken::ZERO, None);
+        let mut lease = Lease::default();
+        let mut now = 0_u64;
+        let mut highest = FenceToken::ZERO;
+        let mut owner = None;
         for step in steps {
             let mut actions: Vec<(usize, Action)> = Vec::new();
             let mut record = |node: usize, emitted: Vec<Action>| actions.extend(emitted.into_iter().map(|a| (node, a)));

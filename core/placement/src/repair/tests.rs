@@ -110,7 +110,8 @@ proptest! {
                 Some(domains) => set[..i].iter().filter(|m| domains.of(**m) == domains.of(*node)).count(),
             };
             for other in alive.iter().filter(|node| !set[..=i].contains(node)) {
-                let (chosen_load, other_load) = (domain_load(&set[i]), domain_load(other));
+                let chosen_load = domain_load(&set[i]);
+                let other_load = domain_load(other);
                 let better = crate::rank::score(item, set[i]) > crate::rank::score(item, *other);
                 prop_assert!(chosen_load < other_load || (chosen_load == other_load && better));
             }

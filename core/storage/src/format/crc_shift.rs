@@ -97,7 +97,8 @@ mod tests {
     proptest! {
         #[test]
         fn shift_matches_crc32fast_combine(crc: u32, len: u64, bits in 1..64_u32) {
-            let (len, mut expected) = (len >> bits, Hasher::new_with_initial_len(crc, 1));
+            let len = len >> bits;
+            let mut expected = Hasher::new_with_initial_len(crc, 1);
             expected.combine(&Hasher::new_with_initial_len(0, len));
             prop_assert_eq!(shift(crc, len), expected.finalize());
         }

@@ -360,7 +360,8 @@ mod tests {
     proptest! {
         #[test]
         fn records_decode_only_at_their_index(generation: u64, seq: u64, written: u64, index: u64) {
-            let (record, index) = (Record::Entry(Entry { written, ..entry(seq).1 }), index / 2);
+            let record = Record::Entry(Entry { written, ..entry(seq).1 });
+            let index = index / 2;
             let bytes = encode(generation, index, [record]);
             let decoded = [index, index ^ 1].map(|index| Record::decode(bytes.first_chunk().unwrap(), index));
             prop_assert_eq!(decoded, [Some((generation, record)), None]);

@@ -49,7 +49,8 @@ pub(super) async fn serve(listener: TcpListener, shared: Arc<Shared>, mut stop: 
                         reject_busy(&stream, address, &shared);
                         continue;
                     };
-                    let (shared, stop) = (Arc::clone(&shared), stop.clone());
+                    let shared = Arc::clone(&shared);
+                    let stop = stop.clone();
                     tasks.spawn(crate::panics::isolated(async move {
                         let handshake_slot = (handshake_slot, descriptor);
                         tokio::select! {

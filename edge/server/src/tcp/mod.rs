@@ -151,7 +151,9 @@ async fn serve_port(
             accepted = limiter.accept(&listener) => match accepted {
                 Ok(_) if is_closed() => {}
                 Ok((stream, peer, descriptor)) => {
-                    let (limiter, shared, stop) = (limiter.clone(), shared.clone(), connection_stop.clone());
+                    let limiter = limiter.clone();
+                    let shared = shared.clone();
+                    let stop = connection_stop.clone();
                     let connection =
                         handle_connection(protocol, descriptor, stream, peer, limiter, shared, stop);
                     tasks.spawn(crate::panics::isolated(connection));

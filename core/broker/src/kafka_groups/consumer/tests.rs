@@ -287,7 +287,8 @@ proptest! {
     fn partition_never_has_two_readers_and_finally_has_one(
         steps in prop::collection::vec((0..12_u8, 0..3_u8, 0..8_u8), 0..50),
     ) {
-        let (mut world, mut counts) = (World::default(), [1; 3]);
+        let mut world = World::default();
+        let mut counts = [1; 3];
         let mut clients = ["a", "b", "c/1"].map(|id| client(id, &[0, 1, 2]));
         let restart = |it: &mut Heartbeat| (it.epoch, it.owned) = (JOINING, Some(Partitions::new()));
         let beat = |world: &mut World, it: &mut Heartbeat| match world.send(it) {
@@ -296,7 +297,8 @@ proptest! {
         };
         (0..3).for_each(|id| world.set_topic(id, 1, false));
         for (action, index, bits) in steps {
-            let (client, count) = (&mut clients[usize::from(index)], &mut counts[usize::from(index)]);
+            let client = &mut clients[usize::from(index)];
+            let count = &mut counts[usize::from(index)];
             match action {
                 0 => client.topics = Some((0..3).filter(|id| bits >> id & 1 == 1).map(topic).collect()),
                 1 => world.fail_over(),

@@ -305,7 +305,8 @@ proptest! {
         steps in prop::collection::vec(any_step(), 1..80),
         snapshot_at in any::<prop::sample::Index>(),
     ) {
-        let (mut cluster, mut model) = (Cluster::default(), Model::default());
+        let mut cluster = Cluster::default();
+        let mut model = Model::default();
         for (step, index) in steps.iter().zip(1..) {
             let mut before = cluster.clone();
             let reply = cluster.apply(RaftIndex(index), &step.entry());

@@ -99,10 +99,12 @@ proptest! {
         is_fixed in prop::bool::weighted(0.1),
         steps in prop::collection::vec((0..20_u8, 0..64_usize), 0..60),
     ) {
-        let (vnode, log) = (&mut if is_fixed { fixed(3) } else { topic_at(Version::FIRST, 3) }, &mut Log::new());
+        let vnode = &mut if is_fixed { fixed(3) } else { topic_at(Version::FIRST, 3) };
+        let log = &mut Log::new();
         let open = |vnode: &Vnode| Vec::from_iter(vnode.active_segments().map(|(id, _)| id.range));
         for (kind, pick) in steps {
-            let (leaves, open) = (leaves(vnode), open(vnode));
+            let leaves = leaves(vnode);
+            let open = open(vnode);
             let [a, b] = [pick, pick + 1].map(|at| leaves[at % leaves.len()]);
             // It may be retired: its primary goes on until it hears of that.
             let writing = open.get(pick % open.len().max(1)).copied().unwrap_or(a);

@@ -101,7 +101,8 @@ proptest! {
         let known_kind = [&[0, Version::FIRST.0 as u8, 0, kind], &bytes[..]].concat();
         let mutated = mutate(&entries[at.index(entries.len())], &changes);
         for entry in [bytes.into(), known_kind.into(), mutated] {
-            let (mut before, mut after) = (vnode.clone(), vnode.clone());
+            let mut before = vnode.clone();
+            let mut after = vnode.clone();
             let reply = after.apply(after.applied().next(), &entry);
             if matches!(reply, Reply::Refused(_)) {
                 before.unsupported_version = after.unsupported_version;

@@ -161,7 +161,8 @@ proptest! {
 proptest! {
     #[test]
     fn commands_round_trip(steps in any_history(1..40)) {
-        let (mut vnode, mut context) = (Vnode::default(), HistoryContext::default());
+        let mut vnode = Vnode::default();
+        let mut context = HistoryContext::default();
         for step in &steps {
             let Some(entry) = entry_of(step, &vnode, &mut context) else { continue };
             if let Ok(command) = decode_command(&entry) {

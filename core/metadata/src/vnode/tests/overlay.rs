@@ -43,7 +43,8 @@ proptest! {
 
     #[test]
     fn last_commit_wins_for_every_slot(commits in prop::collection::vec(any_positions(), 1..8)) {
-        let (mut merged, mut expected) = (Vec::new(), [None; SLOTS]);
+        let mut merged = Vec::new();
+        let mut expected = [None; SLOTS];
         for commit in &commits {
             prop_assert!(overlay(&mut merged, commit, usize::MAX));
             for (slot, new) in expected.iter_mut().zip(slots(commit)) {

@@ -61,10 +61,13 @@ proptest! {
 
     #[test]
     fn direct_writes_match_the_model(ops in prop::collection::vec(op(), 1..24)) {
-        let (mut fixture, mut file, mut end) = (Fixture::with_direct_io(true), A, 0);
+        let mut fixture = Fixture::with_direct_io(true);
+        let mut file = A;
+        let mut end = 0;
         fixture.create(A);
         // Start with stale bytes past the logical end, as in a recycled file.
-        let (mut jobs, mut expected) = (vec![vec![write(A, 0, &[0xee; 30_000])]], Vec::new());
+        let mut jobs = vec![vec![write(A, 0, &[0xee; 30_000])]];
+        let mut expected = Vec::new();
         for (op, fill) in ops.into_iter().chain([Op::Verify]).zip(1_u8..) {
             match op {
                 Op::Append(lens, extra_blocks) => {

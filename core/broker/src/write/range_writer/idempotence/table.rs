@@ -463,7 +463,9 @@ mod tests {
         fn appended_request_is_never_classified_as_new(
             steps in prop::collection::vec((1_u64..4, 0_u32..600, 0_u64..6, any::<bool>()), 1..900),
         ) {
-            let (mut table, mut model, mut now) = (ProducerTable::default(), SortedMap::new(), 1);
+            let mut table = ProducerTable::default();
+            let mut model = SortedMap::new();
+            let mut now = 1;
             let mut slow_path = ProducerTable::default();
             for (producer, first, age, resolves) in steps {
                 now += 1;
