@@ -74,8 +74,10 @@ pub(crate) fn simulator() -> Result {
 
 fn in_sequence(stages: &[Stage]) -> Result {
     let dir = log_dir()?;
+    let named = stage::selected(stages.iter())?;
+    let selected = stages.iter().filter(|stage| named.contains(&stage.name));
     let started = Instant::now();
-    let outcomes: Vec<Outcome> = stages.iter().map(|stage| stage.run(&dir)).collect();
+    let outcomes: Vec<Outcome> = selected.map(|stage| stage.run(&dir)).collect();
     finish(&outcomes, started)
 }
 
