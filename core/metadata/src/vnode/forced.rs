@@ -196,14 +196,17 @@ impl Vnode {
             .filter(|(id, _)| partner.is_none_or(|it| it.stored(id.range.topic).is_none()));
         // The kind comes first, because it tells a lost growth from a lost split.
         for (id, replica) in own.clone() {
-            self.tables.recover_mark(id.range, replica, inventory.now);
+            self.tables.recover_growth(id.range, replica, inventory.now);
         }
         for (id, _) in own.clone() {
             if self.stored(id.range.topic).is_some() && self.tables.adopt_found(*id, inventory).is_none() {
                 contradictions.insert(*id);
             }
         }
-        own.clone().for_each(|(id, found)| self.tables.use_up(*id, found));
+        for (id, found) in own {
+            self.tables.use_up(*id, found);
+            self.tables.recover_mark(id.range.topic, found, inventory.now);
+        }
         contradictions
     }
 

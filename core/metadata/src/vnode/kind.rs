@@ -209,11 +209,19 @@ impl Tables {
         Ok(Reply::TopicAltered)
     }
 
-    /// Redoes the lost mark of a topic whose replicas show that it was fixed.
-    pub(super) fn recover_mark(&mut self, id: RangeId, replica: &LocalReplica, now: WallTime) {
-        let Some(topic) = self.topics.get(id.topic) else { return };
-        let is_partition = replica.sample_key.as_ref().is_some_and(|key| topic.rules_out_split(id.seq, key));
-        if replica.has_kafka_batch || is_partition {
+    /// Redoes the lost mark of a topic with Kafka batches. Call this after its lost ranges are back: a batch in
+    /// range 0 may have preceded `MakeElastic` and a split.
+    pub(super) fn recover_mark(&mut self, id: TopicId, replica: &LocalReplica, now: WallTime) {
+        if replica.has_kafka_batch {
+            _ = self.make_fixed(id, Attribution::recovery(now));
+        }
+    }
+
+    /// Makes a topic fixed if a replica proves that its range is an added partition.
+    pub(super) fn recover_growth(&mut self, id: RangeId, replica: &LocalReplica, now: WallTime) {
+        let Some(topic) = self.topics.get(id.topic).filter(|_| id.seq != ROOT) else { return };
+        let has_stray_key = replica.sample_key.as_ref().is_some_and(|key| topic.rules_out_split(id.seq, key));
+        if replica.has_kafka_batch || has_stray_key {
             _ = self.make_fixed(id.topic, Attribution::recovery(now));
         }
     }

@@ -56,7 +56,7 @@ impl Vnode {
     ) -> bool {
         let mut tables = source.tables.copy_topic(topic);
         for (id, replica) in replicas {
-            tables.recover_mark(id.range, replica, survivor.now);
+            tables.recover_growth(id.range, replica, survivor.now);
         }
         let is_new = self.stored(topic).is_none()
             && source.stored(topic).is_some_and(|row| !self.tables.topics.conflicts_with(row));
@@ -66,7 +66,10 @@ impl Vnode {
         for (id, _) in source.ranges_of(topic) {
             tables.ranges.set_prepared(id, None);
         }
-        replicas.iter().for_each(|(id, found)| tables.use_up(*id, found));
+        for (id, found) in replicas {
+            tables.use_up(*id, found);
+            tables.recover_mark(topic, found, survivor.now);
+        }
         tables.rewind_positions(replicas);
         self.tables.extend(tables);
         true

@@ -212,7 +212,8 @@ fn kafka_batch_restores_a_mark_that_no_survivor_remembers() {
             .map(|name| vnode.topics().find(|(_, row)| row.name.as_str() == name).unwrap().1.is_fixed())
     };
     assert_eq!(are_fixed(&disaster), [false, false]);
-    disaster.recover(survivor);
+    let risks = disaster.recover(survivor).risks;
+    assert!(risks.iter().any(|(_, detail)| detail.starts_with("t: its kind;")), "{risks:?}");
     assert_eq!(are_fixed(&disaster), [true, false]);
 }
 

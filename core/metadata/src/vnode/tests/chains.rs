@@ -269,6 +269,33 @@ fn recovery_adds_lost_partitions() {
 }
 
 #[test]
+fn kafka_batch_before_a_lost_split_does_not_cut_the_halves_from_their_parent() {
+    let mut inventory = Inventory {
+        best: Default::default(),
+        holders: Default::default(),
+        gone: Vec::new(),
+        replication_factor: 1,
+        now: WallTime(9),
+    };
+    for range in [ROOT, id(2)] {
+        let segment = SegmentId { range, seq: SegmentSeq(0) };
+        let replica = LocalReplica {
+            base: Offset(0),
+            end: Offset(5),
+            bytes: 1,
+            is_sealed: false,
+            sample_key: None,
+            has_kafka_batch: range == ROOT,
+        };
+        inventory.best.insert(segment, replica);
+        inventory.holders.insert(segment, vec![NodeId(1)]);
+    }
+    let mut vnode = vnode();
+    assert!(vnode.adopt_replicas(&inventory, None).is_empty());
+    assert_eq!(vnode.range(id(2)).unwrap().parents, [ROOT.seq]);
+}
+
+#[test]
 fn recovery_tells_a_lost_growth_from_a_lost_split() {
     let node = NodeId(1);
     let mut keys = (0..=255).map(|byte| Bytes::from(vec![byte]));
