@@ -203,6 +203,10 @@ impl Tables {
 
     pub(super) fn set_pin(&mut self, id: TopicId, pin: Option<Attribution>) -> Result<Reply, Refusal> {
         let topic = self.topics.get_mut(id).ok_or(Refusal::NoSuchTopic)?;
+        let allows_splits = pin.is_none() && topic.pin.is_some() && !topic.is_fixed();
+        if allows_splits && self.pending_offsets.has_topic(id) {
+            return Err(Refusal::Transactional);
+        }
         if topic.pin.is_some() != pin.is_some() {
             topic.pin = pin.map(Box::new);
         }

@@ -161,6 +161,9 @@ impl Vnode {
         let group = GroupName::new(&commit.group).map_err(|_| Refusal::InvalidGroup)?;
         self.writable_tables(topic)?.topics.get(topic).ok_or(Refusal::NoSuchTopic)?;
         if let OffsetsStep::Hold(user) = step {
+            if self.tables.topics.get(topic).is_some_and(super::Topic::can_split) {
+                return Err(Refusal::NotPinned);
+            }
             return self.hold_offsets(commit, group, transaction, user);
         }
         self.end_pending_offsets((topic, Some(&group)), transaction, step == OffsetsStep::Commit, commit.at);

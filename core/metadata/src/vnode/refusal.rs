@@ -152,6 +152,9 @@ pub enum Refusal {
     /// The partition count is not above the current one, or is above the limit.
     #[error("invalid_partitions")]
     InvalidPartitions = 73,
+    /// A transaction cannot hold offsets of a topic whose ranges can split.
+    #[error("not_pinned")]
+    NotPinned = 74,
     /// The topic must keep the shape of its source until its import is finished.
     #[error("importing")]
     Importing = 150,

@@ -96,6 +96,8 @@ impl Fixture {
         let mut ids = (0..100).map(|it| group_name(&format!("x{it}")));
         let id = ids.find(|id| coordinator(&cluster, id) != leader).unwrap();
         let mut it = Self { cluster, leader, group, id };
+        let pin = wire::Request::PinTopic { topic: name("t"), pinned: true };
+        assert_eq!(it.cluster.call(leader, pin), Reply::DONE);
         let producer = it.call(INIT).unwrap();
         (it, producer)
     }

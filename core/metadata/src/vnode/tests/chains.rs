@@ -196,11 +196,15 @@ fn first_growth_restricts_every_kind_of_position_to_partition_0() {
         write(vnode, ROOT, 5, 1);
         let old = span_position(0, 1 << bits, 4);
         let native = |group: &'static str| Commit::new(TOPIC, group.into(), vec![old], WallTime(1));
+        let hold = offset("pending", Some(OffsetsStep::Hold("ann".into())));
+        assert_eq!(run(vnode, &hold), Reply::PositionsCommitted(vec![Err(Refusal::NotPinned)]));
+        apply(vnode, pin());
+        apply(vnode, hold);
+        assert_refused(vnode, &UNPIN, Refusal::Transactional);
         apply(vnode, mark());
         apply(vnode, store(native("native")));
         apply(vnode, offset("kafka", None));
         apply(vnode, Command::SkipRecord(SkipRecord::new((TOPIC, name("skipped")), &[], old, WallTime(1))));
-        apply(vnode, offset("pending", Some(OffsetsStep::Hold("ann".into()))));
         assert_refused(vnode, &UNMARK, Refusal::Transactional);
         let mut stale = vnode.clone();
 

@@ -348,6 +348,7 @@ fn full_of_groups() -> Vnode {
 #[test]
 fn new_groups_cannot_keep_a_topic_from_migrating() {
     let mut vnode = full_of_groups();
+    run(&mut vnode, &Command::SetPin { topic: TOPIC, pin: Some(by_ann()) });
     for step in [None, Some(OffsetsStep::Hold("ann".into()))] {
         assert_eq!(commit_large(&mut vnode, 32, 1, step), Err(Refusal::TooManyGroups));
     }
