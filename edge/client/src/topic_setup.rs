@@ -303,6 +303,11 @@ async fn check_kind<R: Requester>(
         }
         None => Ok(None),
         Some(total) if is_fixed && total == setup.partitions => Ok(None),
+        Some(1) if setup.partitions == 1 => {
+            let advice =
+                "the topic has 1 partition already; pin it to keep it so until its first Kafka write";
+            Err(SetupError::Invalid(advice.to_owned()))
+        }
         Some(total) if total <= setup.partitions => Err(SetupError::Invalid(format!(
             "partitions can only be added, and the topic already has {}",
             setup.partitions

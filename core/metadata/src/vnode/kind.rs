@@ -180,7 +180,7 @@ impl Tables {
         if is_first_growth {
             topic.keyspace = Keyspace::FIXED;
             topic.resets.narrow_skips();
-            topic.replays = Default::default();
+            topic.replays.narrow();
             // The index of leaves has only the start of the span, which stays.
             self.ranges.get_mut(RangeId { topic: id, seq: ROOT }).expect("it is the only range").span =
                 fixed_span(0);

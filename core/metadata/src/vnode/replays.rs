@@ -10,6 +10,7 @@ use types::codec::Codec;
 use types::collections::SortedMap;
 use types::{KeySpan, TopicId};
 
+use super::kind::fixed_span;
 use super::tables::Tables;
 use super::{Chain, Refusal, Reply, Vnode};
 
@@ -32,6 +33,16 @@ struct UserReplays {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub(super) struct Replays(Option<Arc<Vec<UserReplays>>>);
+
+impl Replays {
+    /// Restricts all replays to partition 0, in the topic's first growth.
+    pub(super) fn narrow(&mut self) {
+        let Some(users) = &mut self.0 else { return };
+        for user in Arc::make_mut(users) {
+            user.spans = user.spans.values().map(|replay| (fixed_span(0), *replay)).collect();
+        }
+    }
+}
 
 impl Tables {
     pub(super) fn begin_replay(

@@ -23,7 +23,7 @@ pub struct Topic {
     pub name: TopicName,
     /// Changes only in the first growth of a topic that was elastic.
     pub keyspace: Keyspace,
-    /// Maps keys to positions. Immutable.
+    /// Maps keys to positions. Changes when partitions are added.
     pub key_hash: KeyHash,
     pub life: Life,
     /// The next range number to allocate.
