@@ -458,6 +458,9 @@ async fn alter(Alter { settings, pin, unpin, elastic, consent, target }: Alter) 
     if settings.ranges.is_some() {
         note_uneven_ranges(&client, topic).await;
     }
+    if settings.partitions.is_some() {
+        print::note(&"note: added partitions take over keys, but not their earlier records or their order");
+    }
     policy(&client, topic).await;
     let summary = client.describe_topic(topic, 0, 1).await?.summary;
     print_result(&target, "altered", &Topic::gather(&mut Remote(&client), &summary).await)
