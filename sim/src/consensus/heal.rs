@@ -160,7 +160,11 @@ impl World {
             let count = |pattern: &str| names.keys().filter(|name| name.contains(pattern)).count();
             let fits = count(".wal") as u64 <= files && count("snap") <= 2 * gauges.groups + 2;
             ensure(fits || self.summary.flips > 0, "SPACE", || {
-                format!("node {id} has {} files for {gauges:?}: {:?}", names.len(), names.keys())
+                format!(
+                    "node {id} has {} files for {gauges:?}: {:?}",
+                    names.len(),
+                    Vec::from_iter(names.keys())
+                )
             })?;
         }
         Ok(())

@@ -151,6 +151,7 @@ async fn create(args: Create) -> anyhow::Result<()> {
         .run(async |location, meter| backup::create(&cluster, location, options, meter).await)
         .await?;
     if transfer.common.json {
+        let replaced = Vec::from_iter(&replaced);
         print::json(&json!({
             "backup": summary, "new_records": new, "copied_bytes": bytes, "replaced": replaced, "dry_run": dry_run
         }))?;
