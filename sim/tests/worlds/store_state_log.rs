@@ -536,3 +536,18 @@ fn no_creation_succeeds_without_its_entry() {
     store.disk.remove_all(layout::dir(segment(3)).as_str());
     assert!(start(store.disk).store.is_missing(segment(3)));
 }
+
+#[test]
+fn replica_that_is_removed_together_with_the_state_log_is_still_missed() {
+    let mut store = with_one_frame_each(1);
+    store.idle();
+    store.idle();
+    for path in [FILES[0], FILES[1], layout::dir(segment(0)).as_str()] {
+        store.disk.remove_all(path);
+    }
+    // The server fails writes to removed files: here the append, and then the state log's.
+    store.disk.inject(Injection { times: 2, ..Injection::next(StepClass::Write, ErrorKind::NotFound) });
+    assert!(matches!(store.call(append(0, 1)), Reply::Failed(_)));
+    store.call_batch([]);
+    assert!(store.after_power_loss().store.is_missing(segment(0)));
+}

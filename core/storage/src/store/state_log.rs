@@ -188,6 +188,13 @@ impl SharedState {
         }
     }
 
+    /// Repeats the entry of a replica that another program has removed. If the state log went with it, only a write
+    /// finds out and recreates the files. Otherwise a restart would seal the segment as one that never existed.
+    pub(super) fn write_state_again(&mut self, segment: SegmentId) {
+        self.state_log.changed.insert(segment);
+        self.write_state();
+    }
+
     /// Submits all changes, and those of every further event batch as it ends.
     pub(super) fn write_state_for_shutdown(&mut self) {
         self.state_log.is_stopping = true;

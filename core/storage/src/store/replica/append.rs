@@ -254,6 +254,9 @@ impl Replica {
         if reason == FailReason::Enospc {
             shared.on_disk_full();
         }
+        if error.kind == disk::ErrorKind::NotFound {
+            shared.write_state_again(segment);
+        }
         let Some(log) = &mut self.log else { return };
         if log.stopped.is_none() {
             shared.log_event(LogEvent::Stopped {

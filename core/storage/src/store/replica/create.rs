@@ -222,6 +222,9 @@ impl Replica {
         result: Result<Output, disk::Error>,
     ) {
         let segment = self.meta.segment;
+        if result.as_ref().is_err_and(|error| error.kind == ErrorKind::Full) {
+            shared.on_disk_full();
+        }
         shared.half_created.remove(&segment);
         self.meta_tmp_absent = result.is_ok();
         let boundary = FrameBoundary { end: self.meta.base, position: 0 };
