@@ -236,9 +236,6 @@ pub async fn read(store: &impl Store, round: u64) -> Result<Manifest> {
 ///
 /// The oldest intact manifest decides, so one stray backup by an old binary does not lock away all the others.
 pub async fn is_too_old(store: &impl Store) -> Result<bool> {
-    if Listing::new(OBSOLETE_DIRECTORY, None).next_page(store).await?.is_some_and(|page| !page.is_empty()) {
-        return Ok(true);
-    }
     for path in list(store).await?.into_iter().map(path) {
         let bytes = upload::unless_damaged(object::get(store, &path, 0..BYTES_MAX).await)?;
         let version = move || object::split_frame(&path, 0, &bytes).map(|(version, _)| version);
@@ -246,7 +243,10 @@ pub async fn is_too_old(store: &impl Store) -> Result<bool> {
             return Ok(version < object::VERSION);
         }
     }
-    Ok(false)
+    // These were named after their time, such as `20260131T120000.000Z`.
+    let is_manifest = |path: &str| path.len() == OBSOLETE_DIRECTORY.len() + 21 && path.ends_with('Z');
+    let page = Listing::new(OBSOLETE_DIRECTORY, None).next_page(store).await?;
+    Ok(page.iter().flatten().any(|(path, _)| is_manifest(path)))
 }
 
 /// The newest manifest. If that is damaged, this fails instead of choosing an older one.

@@ -463,3 +463,14 @@ fn the_oldest_intact_manifest_tells_whether_a_location_is_too_old() {
         assert_eq!(ok(manifest::is_too_old(&store)), expected, "{manifests:?}");
     }
 }
+
+#[test]
+fn stray_objects_do_not_make_a_location_too_old() {
+    let store = Memory::default();
+    for (path, expected) in
+        [("backups/notes", false), ("backups/20260131T120000.000Z", true), ("manifests/000000000001", false)]
+    {
+        ok(crate::object::put(&store, path, vec![empty(1).encode()]));
+        assert_eq!(ok(manifest::is_too_old(&store)), expected, "{path}");
+    }
+}
