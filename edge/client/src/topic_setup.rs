@@ -1,7 +1,7 @@
 //! Creates and alters a topic with a range count, retention and a replication factor.
 //!
-//! A topic is created with all of these in one request. Adding ranges later takes one request each. A failure among those is
-//! [`SetupError::Incomplete`] and is not rolled back, because producers may already have written to the topic.
+//! A topic is created with all of these in one request. Adding ranges later takes one request each. A failure among
+//! those is [`SetupError::Incomplete`] and is not rolled back, because producers may already have written to the topic.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
