@@ -73,7 +73,6 @@ struct Progress {
 
 #[derive(Debug)]
 struct Slot {
-    partition: u32,
     /// The segment that was active when the batch reached the writer.
     segment: Option<SegmentId>,
     /// What the coordinator of a held batch's transaction says. `None` until it is asked.
@@ -126,10 +125,8 @@ impl Produces {
             return deps.ctx.reply(id, Reply::Appended(vec![Err(Error::NoSuchPartition); batches.len()]));
         };
         let rules = Rules::of(row, deps.ctx.rt.wall);
-        let unanswered = batches
-            .iter()
-            .map(|it| Slot { partition: it.0, segment: None, confirmation: None, result: None })
-            .collect();
+        let unanswered =
+            batches.iter().map(|_| Slot { segment: None, confirmation: None, result: None }).collect();
         self.requests.insert(id, Progress { topic, batches: unanswered, remaining: batches.len() });
         for (index, (number, batch)) in (0..).zip(batches) {
             let id = (id, index);
