@@ -43,7 +43,10 @@ fn greedy_user_is_refused_and_the_trash_stays() {
         (16, true, 3, Reason::RangeLimit),
         (1, true, 7, Reason::TooManyTopics),
     ] {
-        let broker = &mut TestBroker::new_on(InMemory, |config| config.budget.topics = 8);
+        let broker = &mut TestBroker::new_on(InMemory, |config| {
+            config.budget.topics = 8;
+            config.retention.trash = Duration::from_secs(3600);
+        });
         assert_eq!(broker.call_as(USER, create("t")), Reply::DONE);
         assert_eq!(broker.call(R::DeleteTopic { topic: name("t") }), Reply::DONE);
         let grant = wire::request::Acl {

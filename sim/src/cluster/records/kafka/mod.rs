@@ -148,6 +148,9 @@ impl Kafka {
 
     pub(super) fn configure(&self, config: &mut Config) {
         self.transactions.configure(config);
+        if self.namesakes.is_some() {
+            config.retention.trash = Duration::from_secs(86_400);
+        }
         self.compaction.iter().for_each(|compaction| compaction.configure(config));
         if self.is_enabled() {
             config.kafka.address = Some(format!("{}:9092", config.identity.name).into());
