@@ -210,7 +210,11 @@ impl Catalog {
             let value = match (definition.name, found.source) {
                 // These defaults wait for a location. Until then, Kafka's are the true ones.
                 (settings::REMOTE_STORAGE, Source::Default) if lacks_location => "false".to_owned(),
-                (settings::LOCAL_RETENTION_MS, Source::Default) if lacks_location => "-2".to_owned(),
+                (settings::LOCAL_RETENTION_MS | settings::LOCAL_RETENTION_BYTES, Source::Default)
+                    if lacks_location =>
+                {
+                    "-2".to_owned()
+                }
                 (settings::MIN_INSYNC_REPLICAS, Source::Default) => {
                     let replicas = layers.resolve().replicas.value.min(self.cluster().nodes().count());
                     quorum::ack_count(replicas.max(1)).to_string()

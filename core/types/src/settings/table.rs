@@ -106,7 +106,7 @@ pub static ALL: &[Definition] = &[
         .for_cluster("KAFKA_TRANSACTIONAL_ID_RETENTION_MS")
         .higher_is_safer(),
     kafka("leader.replication.throttled.replicas", Kind::Replicas, ""),
-    kafka(LOCAL_RETENTION_BYTES, Kind::Long(-2), "-2").for_policies("retention.local_max_bytes"),
+    kafka(LOCAL_RETENTION_BYTES, Kind::Long(-2), OFF).for_policies("retention.local_max_bytes"),
     kafka(LOCAL_RETENTION_MS, Kind::Long(-2), DAY)
         .for_policies("retention.local_max_age_ms")
         .for_cluster("TIER_LOCAL_MAX_AGE_MS")
