@@ -63,10 +63,20 @@ impl Fixture {
             let primary = forwarding::primary(&mut cluster, "t");
             if primary != leader {
                 cluster.hold(|_, _, message| matches!(message, Message::Transaction(_)));
-                return Self { cluster, primary, other: 3 - primary - leader };
+                let mut fixture = Self { cluster, primary, other: 3 - primary - leader };
+                fixture.open_ledger();
+                return fixture;
             }
             assert_eq!(cluster.call(0, wire::Request::DeleteTopic { topic: name("t") }), Reply::DONE);
         }
+    }
+
+    /// Until the range has a ledger, the node that takes a batch asks the coordinator too. That is no grant.
+    fn open_ledger(&mut self) {
+        let id = self.cluster.nodes[self.other].send(transactional(0, "refused"));
+        self.answer(open(0));
+        self.answer(Answer::NotIncluded);
+        assert_eq!(offset(self.cluster.await_reply(self.other, id)), Err(Error::NotInTransaction));
     }
 
     fn await_question(&mut self) {
