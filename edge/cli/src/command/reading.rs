@@ -286,7 +286,8 @@ fn report(topic: &str, event: &Event) {
     };
     let mut line = format!("{label}: topic {topic}: {event}");
     if let Event::MoreMembersThanRanges { members, .. } = event {
-        line += &format!(" (`malachi topic alter {topic} --ranges {members}`)");
+        line +=
+            &format!(" (`malachi topic alter {topic} --ranges {members}`, or `--partitions` if it is fixed)");
     }
     print::note(&print::printable(&line));
 }
