@@ -103,7 +103,7 @@ fn histories_cover_every_outcome() {
          sealed cannot_split different_topic not_buddies invalid_segment_id invalid_replica_set \
          stale_replica_set range_has_active_segment offset_mismatch already_sealed segment_active \
          segment_not_oldest no_such_group group_not_idle invalid_position not_fenced stale_export \
-         stale_ring stale_fence";
+         stale_ring stale_fence deleting deletion_changed";
     for outcome in expected.split_whitespace() {
         let times = seen.get(outcome).copied().unwrap_or(0);
         assert!(times >= 10, "{outcome} came up {times} times: {seen:#?}");

@@ -228,10 +228,11 @@ pub(super) fn entry_of(step: &Step, vnode: &Vnode, context: &mut HistoryContext)
         }
         Step::SealTopic(at) => Some(Command::SealTopic { topic: choose_topic(vnode, *at) }),
         Step::DeleteTopic(at) => {
-            let topic = choose_topic(vnode, *at);
-            let has_begun = vnode.stored(topic).is_some_and(|row| row.life.is_deleted());
+            // A deletion that has begun comes first, or few names would become free again.
+            let begun = choose(vnode.topics().filter(|(_, row)| row.life.is_deleted()), *at);
+            let topic = begun.map_or_else(|| choose_topic(vnode, *at), |(id, _)| id);
             let is_early = at % 7 == 0;
-            Some(if has_begun || is_early {
+            Some(if begun.is_some() || is_early {
                 purge(topic)
             } else {
                 Command::BeginDeletion { topic, purges: true }
