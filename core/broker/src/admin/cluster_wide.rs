@@ -22,6 +22,7 @@ use crate::api::event::RequestId;
 use crate::api::session::Session;
 use crate::context::Context;
 use crate::metadata::CLUSTER;
+use crate::metadata::Catalog;
 use crate::runtime::tags::admin::AdminTimer;
 
 /// A node asks one peer for summaries at this interval, so its traffic does not grow with the cluster.
@@ -107,11 +108,11 @@ pub(super) fn inquiry(ctx: &mut Context, session: &Session, request: &R) -> Resu
         R::PreviewPolicy { name, json } => {
             let name =
                 PolicyName::new(name.as_deref().unwrap_or_default()).map_err(|_| Reason::InvalidPolicy)?;
-            lowered(ctx, settings::Shared::Policy(name, policies::parse(json)?))
+            lowered(&ctx.meta, settings::Shared::Policy(name, policies::parse(json)?))
         }
         R::PreviewConfigure { scope, settings: changes } => {
             let changes = settings::parse(scope.kind(), changes)?;
-            lowered(ctx, settings::Shared::after(&ctx.meta, scope, changes)?)
+            lowered(&ctx.meta, settings::Shared::after(&ctx.meta, scope, changes)?)
         }
         R::PreviewRetention(preview) => {
             return of_topic(&preview.topic, Barriers::All, &|topic| Question::Export { topic });
@@ -327,6 +328,6 @@ impl Admin {
 }
 
 /// Asks for the topics whose limits `new` lowers, unless there can be none.
-fn lowered(ctx: &Context, new: settings::Shared) -> Option<Inquiry> {
-    preview::may_lower(&ctx.meta, &new).then_some((Question::Lowered(new), Barriers::All, None))
+fn lowered(meta: &Catalog, new: settings::Shared) -> Option<Inquiry> {
+    preview::may_lower(meta, &new).then_some((Question::Lowered(new), Barriers::All, None))
 }

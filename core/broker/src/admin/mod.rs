@@ -405,7 +405,7 @@ impl Admin {
                 policies::force_delete(ctx, id, name.unwrap_or_default())
             }
             R::BindTopicPolicy { topic, name } => policies::bind(ctx, id, &topic, name),
-            R::GetPolicy { topic } => policies::get(ctx, &topic),
+            R::GetPolicy { topic } => policies::get(&ctx.meta, &topic),
             R::PreviewRetention(preview) => preview::of_topic(ctx, preview, None),
             R::PreviewPolicy { .. } | R::PreviewConfigure { .. } => {
                 preview::list_lowered(ctx, &Default::default(), &Default::default())

@@ -96,10 +96,10 @@ pub(super) fn bind(ctx: &mut Context, id: RequestId, topic: &Str, policy: Str) -
     topics::propose(ctx, id, &vnode::Command::BindTopicPolicy { topic, policy }, TopicChange::Configure)
 }
 
-pub(super) fn get(ctx: &mut Context, topic: &Str) -> Outcome {
-    let topic = resolve_topic(&ctx.meta, topic)?;
-    let topic = ctx.meta.stored(topic).ok_or(Reason::NoSuchTopic)?;
-    ready(Reply::Policy(Box::new(effective_policy(&ctx.meta, topic))))
+pub(super) fn get(meta: &Catalog, topic: &Str) -> Outcome {
+    let topic = resolve_topic(meta, topic)?;
+    let topic = meta.stored(topic).ok_or(Reason::NoSuchTopic)?;
+    ready(Reply::Policy(Box::new(effective_policy(meta, topic))))
 }
 
 pub(super) fn list(ctx: &Context) -> Outcome {
@@ -155,8 +155,8 @@ fn effective_policy(meta: &Catalog, topic: &Topic) -> TopicPolicy {
 }
 
 /// The limits that a topic can set itself, each with its source.
-pub(super) fn describe_limits(ctx: &Context, topic: &Topic) -> String {
-    let config = ctx.meta.config_of(topic);
+pub(super) fn describe_limits(meta: &Catalog, topic: &Topic) -> String {
+    let config = meta.config_of(topic);
     let name = topic.policy.as_ref().map_or("", PolicyName::as_str);
     let part = |label: &str, limit: Sourced<Option<u64>>, unit: &str| {
         let source = match limit.source {

@@ -14,6 +14,7 @@ use crate::api::session::{Role, Session};
 use crate::auth;
 use crate::budget::Reserve;
 use crate::context::Context;
+use crate::metadata::Catalog;
 use crate::metadata::{MetadataError, admission, retriable_if_stale};
 use crate::runtime::tags::admin::{AdminProposal, Closure, Deletion, TopicChange};
 use crate::runtime::{InternalEvent, ProposalError, VnodeResult};
@@ -58,7 +59,7 @@ pub(super) fn create(
         match resolve_topic(&ctx.meta, topic).ok().and_then(|topic| ctx.meta.life(topic)) {
             Some(Life::Deleting { .. }) => return Err(Reason::TopicDeleting),
             Some(_) => return Err(Reason::AlreadyExists),
-            None => check_partition_count(ctx, session, partitions)?,
+            None => check_partition_count(&ctx.meta, session, partitions)?,
         }
         if dry_run {
             return rehearse(ctx, Footprint { topics: 1, ranges: partitions.into() });
@@ -92,8 +93,8 @@ pub(super) fn create(
     propose(ctx, id, &Command::CreateTopic(create), TopicChange::Create(name))
 }
 
-fn check_partition_count(ctx: &Context, session: &Session, total: u32) -> Result<(), Reason> {
-    let is_allowed = total <= USER_PARTITIONS_MAX || auth::has_role(&ctx.meta, session, Role::Operator);
+fn check_partition_count(meta: &Catalog, session: &Session, total: u32) -> Result<(), Reason> {
+    let is_allowed = total <= USER_PARTITIONS_MAX || auth::has_role(meta, session, Role::Operator);
     if !is_allowed || !(1..=Keyspace::FIXED.size()).contains(&total.into()) {
         return Err(Reason::InvalidPartitions);
     }
@@ -118,7 +119,7 @@ pub(super) fn add_partitions(
     let (topic, row) = settings::row_of(&ctx.meta, topic)?;
     row.check_growth(total.into())
         .map_err(|it| reason(&TopicChange::Configure, ProposalError::Refused(it)))?;
-    check_partition_count(ctx, session, total)?;
+    check_partition_count(&ctx.meta, session, total)?;
     if dry_run {
         let ranges = u64::from(total).saturating_sub(row.partition_count() as u64);
         return rehearse(ctx, Footprint { topics: 0, ranges });

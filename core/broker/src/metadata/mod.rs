@@ -44,7 +44,6 @@ mod redirect;
 pub(crate) mod retention_rules;
 mod rpc_handlers;
 pub mod salvage;
-mod settings;
 mod skipped_proposals;
 mod snapshots;
 mod startup_barrier;

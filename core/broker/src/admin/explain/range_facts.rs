@@ -31,7 +31,7 @@ pub(super) fn facts_of_range(view: &View<'_>, id: RangeId) -> Facts {
     }
     facts.extend(gap_facts(view, id, Offset::ZERO));
     facts.extend(timestamp_facts(view, id));
-    facts.extend(vnode.stored(id.topic).map(|topic| ("limits", describe_limits(view.ctx, topic))));
+    facts.extend(vnode.stored(id.topic).map(|topic| ("limits", describe_limits(&view.ctx.meta, topic))));
     if let Some((segment, replicas)) = vnode.prepared_segment(id) {
         let nodes = view.node_names(replicas.iter().copied());
         facts.push(("next_segment", format!("{} on {nodes}, prepared for the next roll", segment.seq.0)));

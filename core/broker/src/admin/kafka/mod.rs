@@ -58,9 +58,9 @@ impl Admin {
             }
             Request::Settings { topic, .. } => {
                 let topic = ctx.meta.resolve_for_kafka(&topic).map_err(|_| Reason::NoSuchTopic)?;
-                ready(settings(ctx, Some(topic.row())))
+                ready(settings(&ctx.meta, Some(topic.row())))
             }
-            Request::DefaultSettings => ready(settings(ctx, None)),
+            Request::DefaultSettings => ready(settings(&ctx.meta, None)),
             Request::BrokerSettings => ready(broker_settings(ctx, session)?),
             Request::LogDir { after } => ready(log_dir(ctx, session, after, self.observations().log_space())),
             Request::Grants(users) => ready(grants(&ctx.meta, users.as_ref())?),
@@ -165,14 +165,14 @@ fn describe(meta: &Catalog, state: &Vnode, id: TopicId, row: &vnode::Topic) -> O
 }
 
 /// All of Kafka's settings, and those of ours that the topic sets. Without a topic, the defaults.
-fn settings(ctx: &Context, topic: Option<&vnode::Topic>) -> Reply {
+fn settings(meta: &Catalog, topic: Option<&vnode::Topic>) -> Reply {
     let none = Settings::default();
     let layers = match topic {
-        Some(topic) => ctx.meta.layers(topic),
-        None => ctx.meta.defaults().layers(Binding::None, &none),
+        Some(topic) => meta.layers(topic),
+        None => meta.defaults().layers(Binding::None, &none),
     };
     let mut settings = Vec::new();
-    for reported in ctx.meta.report(Scope::Topic, layers) {
+    for reported in meta.report(Scope::Topic, layers) {
         let name = reported.definition.name;
         let is_own = layers.own.get(name).is_some();
         // An inherited limit may exceed Kafka's integers.

@@ -29,6 +29,7 @@ use self::decide::{Change, History, Leaf, Topic};
 use self::report::ReportedLoad;
 use crate::api::maintenance_config::{LogEvent, SplitLimit};
 use crate::context::Context;
+use crate::metadata::Catalog;
 use crate::metadata::MetadataError;
 use crate::runtime::VnodeResult;
 use crate::runtime::scan::{Scan, Visit};
@@ -121,7 +122,7 @@ impl AutoSplitter {
         if self.in_flight.contains_key(&id) {
             return;
         }
-        if !is_enabled_for(ctx, id) {
+        if !is_enabled_for(&ctx.meta, id) {
             self.forget_topic(id);
             return;
         }
@@ -257,8 +258,8 @@ fn is_in_use(ctx: &Context) -> bool {
 }
 
 /// Whether the topic exists, and its policy or else the cluster's setting enables auto split.
-fn is_enabled_for(ctx: &Context, topic: TopicId) -> bool {
-    ctx.meta.stored(topic).is_some() && ctx.meta.config(topic).auto_split.value
+fn is_enabled_for(meta: &Catalog, topic: TopicId) -> bool {
+    meta.stored(topic).is_some() && meta.config(topic).auto_split.value
 }
 
 /// The active ranges, without loads. Each is charged its key span's share of its ancestors' bytes. A split

@@ -112,7 +112,7 @@ fn collect_loads(ctx: &Context, writer: &mut Writer, report: &mut Report) -> boo
         {
             continue;
         }
-        if !is_enabled_for(ctx, id.topic) {
+        if !is_enabled_for(&ctx.meta, id.topic) {
             continue;
         }
         let Some(vnode) = meta.owner_of(id.topic) else { continue };

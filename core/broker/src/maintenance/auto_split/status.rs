@@ -30,7 +30,7 @@ pub(crate) fn auto_split_status(ctx: &Context, writer: &Writer, id: RangeId) -> 
     let topic = vnode.stored(id.topic)?;
     let range = vnode.range(id)?;
     let rate = meter.rate;
-    if !is_enabled_for(ctx, id.topic) {
+    if !is_enabled_for(&ctx.meta, id.topic) {
         return Some((rate, SplitStatus::Off { by_policy: config.enabled }));
     }
     let mut leaves = leaves_of(vnode, id.topic);

@@ -14,6 +14,7 @@
 
 mod coverage;
 mod resolve;
+mod settings;
 mod update;
 
 use std::cell::RefCell;
@@ -28,9 +29,9 @@ use types::cursor::{Cursor, SpanPosition};
 use types::keyspace::KeyHash;
 use types::{NodeId, RaftIndex, RangeId, ResetEpoch, SegmentId, TokenRange, TopicId, TopicName, VnodeId};
 
+use self::settings::NodeSettings;
 use super::FIRST_VNODE;
 use super::retention_rules::{Bounds, is_tiered};
-use super::settings::NodeSettings;
 use super::state_machine::StateMachine;
 use crate::api::config::Config;
 

@@ -30,7 +30,7 @@ pub(crate) struct NodeSettings {
     overridden: Vec<OverriddenSetting>,
     defaults: Defaults,
     /// A copy of the configuration's, for the rules that have only the catalog.
-    pub(super) placement: Placement,
+    pub(in crate::metadata) placement: Placement,
     /// The key is all that a topic's row contributes, so only a change of the cluster's metadata clears this.
     resolved: RefCell<SortedMap<RowKey, Arc<TopicConfig>>>,
     /// The configuration that `defaults` was last reloaded from.
