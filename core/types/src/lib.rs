@@ -26,6 +26,7 @@ pub mod record_id;
 pub mod replica;
 pub mod ring;
 mod rng;
+mod routing;
 pub mod selector;
 pub mod settings;
 pub mod time;
@@ -47,6 +48,7 @@ pub use producer::{ProducerEpoch, ProducerId, ProducerSequence};
 pub use record_id::RecordId;
 pub use ring::{Ring, TokenRange};
 pub use rng::Rng;
+pub use routing::Routing;
 pub use time::{Instant, WallTime};
 pub use vectored::VectoredBuf;
 

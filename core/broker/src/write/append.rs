@@ -3,8 +3,8 @@
 
 use metadata::vnode::Vnode;
 use peer::message::transaction::Marker;
+use types::Routing;
 use types::{RangeId, TopicId, WallTime};
-use wire::request::Routing;
 
 use super::forwarder::{Queued, Released};
 use super::partitioner::repartition_records;

@@ -4,9 +4,9 @@
 //! table was stale, and a sub-batch whose range was retired while it waited.
 
 use metadata::vnode::Vnode;
+use types::Routing;
 use types::collections::SortedMap;
 use types::{Encoding, KeySpan, Position, RangeId, TopicId};
-use wire::request::Routing;
 
 use super::Error;
 use crate::payload::{self, KeyLayout, Partitioned, Records, RouteTable, Routes, SubBatch};

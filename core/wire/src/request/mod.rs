@@ -22,8 +22,9 @@ pub use crate::operations::{Request, RequestKind};
 pub use cluster::NodeChange;
 pub use consume::{Commit, Fetch, Process, ResetGroup, StreamAck, Subscribe};
 pub use inspect::{Depth, Subject};
-pub use produce::{Produce, ProduceBatch, ProduceIdempotent, Routing, checksum};
+pub use produce::{Produce, ProduceBatch, ProduceIdempotent, checksum};
 pub use settings::{ConfigScope, PreviewRetention, RetentionChange, SettingChanges};
+pub use types::Routing;
 
 use crate::{ApiKey, Malformed, Str};
 

@@ -1,6 +1,7 @@
 //! Produce requests. Their records stay in one slice that is validated once and stored verbatim.
 
 use bytes::{Bytes, BytesMut};
+use types::Routing;
 use types::codec::{self, Codec, Error, Reader, Writer};
 use types::record::{Record, RecordScanner};
 use types::{ProducerSequence, limits};
@@ -44,24 +45,6 @@ pub struct ProduceIdempotent {
     #[codec(absent = Routing::ELASTIC)]
     pub routing: Routing,
     pub batch: ProduceBatch,
-}
-
-/// How a request's records are divided among the partitions of a fixed topic.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
-#[repr(u8)]
-pub enum Routing {
-    /// By key, over the partitions that the topic has now. For a request that is never retried.
-    Current = 0,
-    /// By key, over this many partitions, even if the topic has grown since. An elastic topic counts as 1, and
-    /// still routes by its ranges.
-    Count(u32) = 1,
-    /// All to this partition, whatever their keys are.
-    Partition(u32) = 2,
-}
-
-impl Routing {
-    /// What `produce_idempotent` and `produce_after` imply. Any other routing needs `produce_routed`.
-    pub const ELASTIC: Self = Self::Count(1);
 }
 
 impl Produce {
