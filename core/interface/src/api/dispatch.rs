@@ -316,7 +316,7 @@ mod tests {
         };
         let idempotent = |batch| {
             decode(
-                60,
+                wire::ApiKey::ProduceRouted.number(),
                 &payload(&wire::Request::ProduceIdempotent(wire::request::ProduceIdempotent {
                     sequence,
                     routing: Routing::Count(3),
