@@ -1,7 +1,7 @@
 //! The lookup for code that serves clients.
 //!
 //! A query on a [`Vnode`] finds the ranges of a trashed topic, and takes an unknown topic for an empty one. Either
-//! would mislead a client. A [`Live`] exists only for a topic that clients may see, so whoever asks for one has to
+//! would mislead a client. A [`Live`] exists only for a topic that clients may see, so the caller has to
 //! decide what its absence means. It borrows the state, so a request resolves its topic again after each wait.
 
 use std::ops::Deref;
