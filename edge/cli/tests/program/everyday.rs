@@ -142,8 +142,10 @@ fn a_change_that_deletes_records_is_shown_first_and_affects_no_other_topic() {
     }
     prints(fixture, "topic describe a", "retention\t7776000000\nretention_size\toff\n");
     prints(fixture, "policy define long --max-age 30d", "defined");
+    prints(fixture, "topic alter a --retention 30s --yes", "altered");
     prints(fixture, "policy bind a long", "overrides");
-    prints(fixture, "topic alter a --retention 1s --replicas default", "overrides");
+    fails(fixture, "topic alter a --retention 1s --replicas default", "policy_violation");
+    prints(fixture, "topic alter a --replicas default", "overrides");
     prints(
         fixture,
         "topic describe a",
@@ -154,7 +156,7 @@ fn a_change_that_deletes_records_is_shown_first_and_affects_no_other_topic() {
     }
     prints(fixture, "policy unbind a --yes", "topic \"a\": 10 records");
     prints(fixture, "policy unbind a", "its own settings");
-    prints(fixture, "explain range a 1", "retention 1000 ms (topic)");
+    prints(fixture, "explain range a 1", "retention 30000 ms (topic)");
     prints(fixture, "policy get b", "retention.max_age_ms\t7776000000\ttopic");
 }
 

@@ -113,7 +113,7 @@ fn node_that_a_hard_constraint_needs_cannot_be_stopped() {
 }
 
 #[test]
-fn topics_without_a_policy_expire_while_the_policies_are_unreadable() {
+fn topics_without_a_policy_expire_by_their_own_limits_while_the_policies_are_unreadable() {
     let mut racked = RackedCluster::new(&["a", "b", "c"], |config| {
         (config.vnode_replicas, config.segment_bytes) = (1, 1);
     });
@@ -122,8 +122,11 @@ fn topics_without_a_policy_expire_while_the_policies_are_unreadable() {
         assert_eq!(racked.cluster.call(0, produce(topic, &["x"])), produced(1));
     }
     racked.constrain(Policy::default());
+    for topic in ["t", "unbound"] {
+        let limit = crate::tests::policies::alter(topic, types::settings::RETENTION_BYTES, "0");
+        assert_eq!(racked.cluster.call(0, limit), Reply::DONE);
+    }
     racked.cluster.isolate(0);
-    racked.cluster.nodes[0].node.ctx.rt.config.retention.bytes_max = Some(0);
     racked.cluster.advance(Duration::from_secs(130));
     let sealed =
         |topic| racked.cluster.segments(0, topic).iter().filter(|(_, it)| it.sealed_bytes() > 0).count();
