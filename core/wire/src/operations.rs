@@ -484,11 +484,11 @@ mod tests {
         assert_eq!(
             actual,
             expected
-                .chain(110..=118)
-                .chain(120..=122)
+                .chain(110..=122)
                 .chain([125, 126, 130, 131, 135, 140, 141, 150])
                 .chain(151..=153)
-                .chain([156])
+                .chain([156, 170, 171])
+                .chain(180..=183)
                 .collect::<Vec<_>>()
         );
     }

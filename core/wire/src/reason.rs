@@ -327,14 +327,14 @@ reasons! {
     /// earlier one may have.
     ProducerForgotten = "producer_forgotten", Retry::Never, Effect::None, closes: false =>
         "Check whether the topic has the records, then continue with a new producer.",
-    /// This IP address has had too many failed logins.
-    RateLimitExceeded = "rate_limit_exceeded", Retry::AfterChange, Effect::None, closes: true =>
-        "Wait a minute and retry, or raise the broker's `MALACHI_AUTH_RATE_LIMIT`.",
     /// The cluster would have more ranges (partitions) than its memory limit allows. Those of deleted topics
     /// count until they are purged.
     RangeLimit = "range_limit", Retry::AfterChange, Effect::None, closes: false =>
         "Ask for fewer, delete unused topics and purge them from the trash (`malachi topic purge`), or raise \
          `MALACHI_MEMORY_LIMIT`.",
+    /// This IP address has had too many failed logins.
+    RateLimitExceeded = "rate_limit_exceeded", Retry::AfterChange, Effect::None, closes: true =>
+        "Wait a minute and retry, or raise the broker's `MALACHI_AUTH_RATE_LIMIT`.",
     /// The user exceeded its quota; nothing was stored.
     RateLimited = "rate_limited", Retry::AfterChange, Effect::None, closes: false =>
         "Slow down, or raise the broker's `MALACHI_PUBLISH_RATE_LIMIT`.",
