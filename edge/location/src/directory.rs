@@ -95,13 +95,21 @@ impl Directory {
         })
     }
 
-    fn check_mounted(&self) -> Result<(), StoreError> {
+    /// Whether the directory was never set up, or its volume is not mounted.
+    pub(crate) fn is_blank(&self) -> Result<bool, StoreError> {
         for marker in MARKERS {
             if self.root.join(marker).try_exists().map_err(|error| convert(&error))? {
-                return Ok(());
+                return Ok(false);
             }
         }
-        Err(unavailable("the directory is missing or has no backup; is its volume mounted?"))
+        Ok(true)
+    }
+
+    fn check_mounted(&self) -> Result<(), StoreError> {
+        if self.is_blank()? {
+            return Err(unavailable("the directory is missing or has no backup; is its volume mounted?"));
+        }
+        Ok(())
     }
 
     fn put(&self, path: &Path, data: &[Bytes]) -> io::Result<()> {

@@ -94,16 +94,21 @@ impl Location {
         self.with_directory(Directory::create).await
     }
 
+    /// Whether this is a directory that fails every request until [`Self::create`].
+    pub async fn is_blank(&self) -> Result<bool, StoreError> {
+        self.with_directory(Directory::is_blank).await
+    }
+
     /// Refuses a directory that is missing, relative or inside one of a node's `data_dirs`.
     pub async fn check_outside(&self, data_dirs: [PathBuf; 2]) -> Result<(), StoreError> {
         self.with_directory(move |directory| directory.check_outside(&data_dirs)).await
     }
 
-    async fn with_directory(
+    async fn with_directory<T: Default + Send + 'static>(
         &self,
-        work: impl FnOnce(&Directory) -> Result<(), StoreError> + Send + 'static,
-    ) -> Result<(), StoreError> {
-        let Backend::Directory(directory) = self.backend.clone() else { return Ok(()) };
+        work: impl FnOnce(&Directory) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let Backend::Directory(directory) = self.backend.clone() else { return Ok(T::default()) };
         let [.., others] = &self.limits;
         let done =
             within(3 * STALL, async { on_thread(acquire(others).await, move || work(&directory)).await?.0 });

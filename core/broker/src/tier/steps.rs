@@ -106,7 +106,7 @@ async fn enable(job: &JobContext, tier: &Tier, location: &str, without_delete: b
         ));
     }
     let store = job.store(location.as_str());
-    // The probe writes, so it comes second. But only the probe sets up a new directory, and says what a store lacks.
+    // The probe writes, so it comes second. But if the store fails, the probe says better what it lacks.
     let listed = manifest::is_too_old(&store).await;
     if listed == Ok(true) {
         return Err(too_old());

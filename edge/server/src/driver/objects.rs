@@ -94,6 +94,8 @@ async fn serve(mut queue: UnboundedReceiver<Work>, data_dirs: [PathBuf; 2]) {
                 location.check_outside(data_dirs).await?;
                 if matches!(request, Request::Put { .. }) {
                     location.create().await?;
+                } else if matches!(request, Request::List { .. }) && location.is_blank().await? {
+                    return Ok(Reply::Listed(Vec::new()));
                 }
             }
             location.perform(request).await
