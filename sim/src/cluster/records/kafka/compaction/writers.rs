@@ -22,6 +22,8 @@ pub(super) struct Writer {
     /// 0 until it has one.
     id: u64,
     partition: i32,
+    /// The partition count by which a native writer routes, so that a retry is divided as its first attempt was.
+    partitions: u32,
     /// The broker's time less the simulator's, in milliseconds.
     clock_base_ms: u64,
     first: u32,
@@ -80,7 +82,8 @@ impl World {
         let count = writer.records.len() as u32;
         let (records, compression) =
             compression::compress(codec, &plain).map_or((plain, Compression::None), |it| (it, codec));
-        let Writer { id, first, first_sent_at, .. } = *writer;
+        let Writer { id, first, first_sent_at, partitions, .. } = *writer;
+        let routing = types::Routing::Count(partitions);
         let producer = ProducerId(id);
         let epoch = ProducerEpoch(0);
         let sequence = Some(ProducerSequence {
@@ -91,8 +94,13 @@ impl World {
             first_sent_at,
             after: None,
         });
-        let produce =
-            Produce { compression, sequence, wants_ids: true, ..Produce::new(topic, records, count) };
+        let produce = Produce {
+            compression,
+            sequence,
+            routing,
+            wants_ids: true,
+            ..Produce::new(topic, records, count)
+        };
         self.send_native(client, node, Request::Produce(produce))
     }
 
@@ -112,9 +120,9 @@ impl World {
 
     pub(super) fn on_keys_written(&mut self, client: usize, reply: &Reply) -> Checked {
         match reply {
-            &Reply::Ok(Payload::Producer { id, now_ms, .. }) => {
+            &Reply::Ok(Payload::Producer { id, now_ms, partitions }) => {
                 let clock_base_ms = now_ms - self.clock.now / 1000;
-                *self.writer(client) = Writer { id, clock_base_ms, ..Writer::default() };
+                *self.writer(client) = Writer { id, partitions, clock_base_ms, ..Writer::default() };
             }
             Reply::Ok(Payload::StoredAt(stored)) => {
                 let Some(ids) = stored.ids(&self.writer(client).encode()) else { return unexpected(reply) };
