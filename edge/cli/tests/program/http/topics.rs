@@ -203,7 +203,7 @@ const BAD_REQUESTS: &str = r#"400 GET /topics?limit=0
 404 GET /cluster/nodes/nobody
 400 POST /topics {"topic":"<script>"}
 400 POST /topics {"topic":"x","keyspace_bits":33}
-400 POST /topics {"topic":"x","partitions":3}
+400 POST /topics {"topic":"x","shards":3}
 409 POST /topics {"topic":"t"}
 400 DELETE /topics/t?dry_run=true
 400 GET /trash?after=t
