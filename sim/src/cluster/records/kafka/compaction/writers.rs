@@ -66,7 +66,7 @@ impl World {
                 *world.writer(client) = Writer { id, partition, ..Writer::default() };
                 Ok(())
             });
-        } else if self.writer(client).id == 0 {
+        } else if self.writer(client).id == 0 || !is_kafka && self.wants_new_count(client) {
             return self.send_native(client, node, wire::Request::NewProducer { topic }.into());
         } else if !self.writer(client).is_busy() {
             let records = (0..self.pick(&[1, 2, 4, 9])).map(|_| self.new_keyed_record()).collect();
@@ -102,6 +102,10 @@ impl World {
             ..Produce::new(topic, records, count)
         };
         self.send_native(client, node, Request::Produce(produce))
+    }
+
+    fn wants_new_count(&mut self, client: usize) -> bool {
+        self.kafka().converts_topic && !self.writer(client).is_busy() && self.is_unlucky(0.05)
     }
 
     fn new_keyed_record(&mut self) -> Record {
