@@ -409,6 +409,10 @@ reasons! {
     Unavailable = "unavailable", Retry::BackOff, Effect::Unknown, closes: false =>
         "Retry in a few seconds. If it persists, run `malachi cluster status` and restore the nodes that \
          are down.",
+    /// The change is stored, but a vnode has not confirmed it and may still finish deletions that it began under
+    /// the old limits.
+    Unconfirmed = "unconfirmed", Retry::BackOff, Effect::Unknown, closes: false =>
+        "Restore the nodes that are down, then repeat the change.",
     /// The frame is not allowed on a connection that is a push stream.
     UnexpectedFrame = "unexpected_frame", Retry::Never, Effect::None, closes: false =>
         "Send the request on another connection.",

@@ -237,6 +237,7 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
         | R::Storage
         | R::Timeout
         | R::Unavailable
+        | R::Unconfirmed
         | R::Unreachable => ("cluster", StatusCode::SERVICE_UNAVAILABLE),
         R::InternalError => ("server", StatusCode::INTERNAL_SERVER_ERROR),
     }

@@ -48,14 +48,15 @@ pub(super) fn parse(json: &[u8]) -> Result<Policy, Reason> {
 }
 
 /// Delays the reply to changed limits until the vnodes refuse what retention decided under the old ones. A vnode
-/// without a quorum is left out, so that its outage stays confined to its own topics.
+/// without a quorum is not waited for. Its log may still hold such a decision, so the reply is an error.
 pub(super) fn announce(ctx: &mut Context, id: RequestId) -> Outcome {
     let mut vnodes = ctx.meta.all_vnodes();
+    let skips_any = vnodes.iter().any(|vnode| ctx.raft.lacks_quorum(*vnode));
     vnodes.retain(|vnode| !ctx.raft.lacks_quorum(*vnode));
     if vnodes.is_empty() {
-        return ready(Payload::Empty);
+        return announced(skips_any);
     }
-    let has_failed = Arc::new(AtomicBool::new(false));
+    let has_failed = Arc::new(AtomicBool::new(skips_any));
     for vnode in vnodes {
         let tag = AdminProposal(id, TopicChange::AnnouncePolicy(Arc::clone(&has_failed)));
         ctx.propose_to(vnode, &vnode::Command::PoliciesChanged, tag);
@@ -71,8 +72,12 @@ pub(super) fn on_announced(
 ) {
     has_failed.fetch_or(matches!(result, Err(ProposalError::Lost(_))), Ordering::Relaxed);
     if let Some(has_failed) = Arc::into_inner(has_failed) {
-        finish(ctx, id, if has_failed.into_inner() { Err(Reason::Timeout) } else { ready(Payload::Empty) });
+        finish(ctx, id, announced(has_failed.into_inner()));
     }
+}
+
+fn announced(has_failed: bool) -> Outcome {
+    if has_failed { Err(Reason::Unconfirmed) } else { ready(Payload::Empty) }
 }
 
 /// The caller has checked that no topic uses the policy.

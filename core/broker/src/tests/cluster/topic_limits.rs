@@ -146,6 +146,28 @@ fn trash_does_not_expire_while_its_period_cannot_be_confirmed() {
     assert!(cluster.nodes[leader].node.ctx.meta.stored(topic).is_some());
 }
 
+#[test]
+fn change_of_limits_is_unconfirmed_while_a_vnode_is_out_of_reach() {
+    let cluster = &mut five_nodes(|_| {});
+    run(cluster, 0, [create("t"), define("p", max_age(1 << 30))]);
+    let topic = cluster.nodes[0].root_range().topic;
+    let vnode = cluster.nodes[0].node.ctx.meta.owner_of(topic).unwrap();
+    let outsider = (0..5).find(|node| cluster.nodes[*node].node.ctx.raft.group(vnode).is_none()).unwrap();
+    cut_off_vnode(cluster, topic);
+    cluster.advance(Duration::from_secs(30));
+    assert!(cluster.nodes[outsider].node.ctx.raft.lacks_quorum(vnode));
+    for change in [
+        set(ConfigScope::Cluster, RETENTION_MS, "-1"),
+        set(of_policy("p"), RETENTION_MS, "-1"),
+        define("p", max_age(1 << 40)),
+        wire::Request::DeletePolicy { name: name("p"), force: true }.into(),
+    ] {
+        assert_eq!(cluster.call(outsider, change), failed(Reason::Unconfirmed));
+    }
+    assert_eq!(cluster.nodes[outsider].node.ctx.meta.defaults().live.get(RETENTION_MS), Some("-1"));
+    run(cluster, outsider, [set(ConfigScope::Cluster, "segment.balance", "false")]);
+}
+
 /// Separates a quorum of the topic's vnode from the other nodes, and returns its leader.
 fn cut_off_vnode(cluster: &mut Cluster, topic: types::TopicId) -> usize {
     let vnode = cluster.nodes.iter().find_map(|broker| broker.node.ctx.meta.owner_of(topic)).unwrap();
