@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use types::collections::{SharedSort, SortedMap, SortedSet};
+use types::settings::Settings;
 use types::{Codec, ControlPlaneId, TopicId, VnodeId, WallTime};
 
 use crate::exports::{self, Exports, Topic, Totals};
@@ -34,6 +35,8 @@ pub struct Manifest {
     pub origin: Origin,
     pub users: Users,
     pub policies: Policies,
+    /// The cluster's live settings.
+    pub settings: Settings,
     pub shards: Vec<Shard>,
     /// Describes the vnodes and topics that were unavailable and have no earlier exports either.
     pub omitted: Vec<String>,
@@ -116,8 +119,8 @@ impl Manifest {
     /// A backup of nothing, which keeps no other.
     #[must_use]
     pub fn new(round: u64, nonce: u128, time: WallTime, cluster: ControlPlaneId, origin: Origin) -> Self {
-        let (users, policies, shards, omitted, kept, pinned) = Default::default();
-        Self { round, nonce, time, cluster, origin, users, policies, shards, omitted, kept, pinned }
+        let (users, policies, settings, shards, omitted, kept, pinned) = Default::default();
+        Self { round, nonce, time, cluster, origin, users, policies, settings, shards, omitted, kept, pinned }
     }
 
     /// Sets `kept` and `pinned`. Only what `previous` keeps can be kept: a sweep may be deleting the rest.

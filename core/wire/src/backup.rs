@@ -8,6 +8,7 @@ use types::codec::Codec;
 use types::{NodeId, Offset, SegmentId, TopicId, VnodeId, WallTime};
 
 use crate::Str;
+use crate::request::SettingChanges;
 
 /// The time that seeks to the high watermark. `u64::MAX` stops before an open Kafka transaction, and so before
 /// records that a backup must have.
@@ -44,8 +45,8 @@ pub enum Request {
     /// Lists the topics of the vnodes that answer. Without `needs_quorum`, any member's last state counts.
     ReachableTopics { needs_quorum: bool } = 7,
     /// Predicts what the next retention sweep would delete of an export. `policy` is a definition in JSON that
-    /// takes the place of the topic's own.
-    PreviewExpiry { export: Bytes, policy: Str } = 8,
+    /// takes the place of the topic's own, and `settings` are changes of the cluster's to assume.
+    PreviewExpiry { export: Bytes, policy: Str, settings: SettingChanges } = 8,
     /// Finds the end of the lost records at which a `Read` has failed with `data_loss`.
     GapEnd {
         segment: SegmentId,

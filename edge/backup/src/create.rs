@@ -74,6 +74,7 @@ pub async fn create(
     let now = wall_time(SystemTime::now());
     let mut manifest = Manifest::new(uploader.round, nonce, now, uploader.cluster, Origin::Create);
     manifest.users = access::users(cluster).await?;
+    manifest.settings = crate::settings::live(cluster).await?;
     // Before and after the topics, so that each finds its policy even if that is new or just being replaced.
     let mut policies = access::policies(cluster).await?;
     let (topics, omitted) = Box::pin(cut::topics(cluster)).await?;

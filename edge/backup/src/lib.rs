@@ -16,6 +16,7 @@ mod cut;
 mod meter;
 mod repair;
 mod restore;
+mod settings;
 mod uploader;
 mod verify;
 

@@ -14,6 +14,7 @@ use storage::format::batch::Seed;
 use storage::format::portable;
 use storage::store;
 use types::collections::SharedSort;
+use types::settings::Scope;
 use types::{NodeId, RangeId, SegmentId, TopicId, TopicName, limits};
 use wire::backup::{OBJECT_READ_BYTES_MAX, Request, Response, Write};
 use wire::{Payload, Reason};
@@ -85,11 +86,13 @@ pub(super) fn serve(ctx: &mut Context, tier: &mut Tier, id: RequestId, request: 
             let step = metadata::vnode::CompactionStep::Pause;
             topics::propose(ctx, id, &Command::Compact { range, step }, TopicChange::Configure)
         }
-        Request::PreviewExpiry { export, policy } => {
+        Request::PreviewExpiry { export, policy, settings } => {
             let export = Export::decode(export).map_err(|_| Reason::MalformedRequest)?;
             let policy =
                 policy.as_deref().map(policy::parse).transpose().map_err(|_| Reason::InvalidPolicy)?;
-            reply(Response::Expiry(preview_expiry(ctx, export, policy.as_ref())))
+            let mut defaults = ctx.meta.defaults().clone();
+            defaults.live.merge(super::settings::parse(Scope::Cluster, &settings)?);
+            reply(Response::Expiry(preview_expiry(ctx, export, &defaults, policy.as_ref())))
         }
     }
 }

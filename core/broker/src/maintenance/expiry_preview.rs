@@ -7,7 +7,7 @@ use std::time::Duration;
 use metadata::cluster::Policy;
 use metadata::vnode::{Export, Sealed, Segment, SegmentState, Vnode};
 use types::collections::SortedMap;
-use types::settings::Binding;
+use types::settings::{Binding, Defaults};
 use types::{Offset, SegmentId, TopicId, WallTime};
 use wire::backup::Expiry;
 
@@ -15,7 +15,7 @@ use super::byte_budgets::Budgets;
 use super::consumed::consumed_by_all;
 use super::retention::count_expired;
 use crate::context::Context;
-use crate::metadata::retention_rules::{Bounds, Limits, bounds};
+use crate::metadata::retention_rules::{Bounds, Limits};
 
 /// The end offset and the bytes of active segments, by range number.
 type ActiveSizes = SortedMap<u64, (u64, u64)>;
@@ -30,18 +30,21 @@ pub(crate) struct Loss {
 }
 
 /// What the next sweep would delete of a topic that is about to be restored, if `policy` defined its policy.
-pub(crate) fn preview_expiry(ctx: &Context, export: Export, policy: Option<&Policy>) -> Expiry {
-    let defaults = &ctx.rt.config.retention;
+pub(crate) fn preview_expiry(
+    ctx: &Context,
+    export: Export,
+    defaults: &Defaults,
+    policy: Option<&Policy>,
+) -> Expiry {
+    let interval = ctx.rt.config.retention.interval;
     let (topic, row) = export.topic();
-    let limits = match policy {
-        Some(policy) => {
-            Bounds::of(&ctx.meta.defaults().layers(Binding::Defined(policy), &row.settings).resolve())
-        }
-        None => bounds(&ctx.meta, row),
+    let layers = match policy {
+        Some(policy) => defaults.layers(Binding::Defined(policy), &row.settings),
+        None => row.layers(ctx.meta.cluster(), defaults),
     };
+    let limits = Bounds::of(&layers.resolve());
     let vnode = export.into_vnode();
-    let records =
-        |limits| preview_loss(ctx, &vnode, topic, limits, &ActiveSizes::new(), defaults.interval).records;
+    let records = |limits| preview_loss(ctx, &vnode, topic, limits, &ActiveSizes::new(), interval).records;
     Expiry {
         by_age: records(Bounds { bytes_max: None, budgets: Limits::default(), ..limits }),
         by_size: records(Bounds { age_max: None, read_age_max: None, ..limits }),

@@ -258,7 +258,11 @@ fn preview_for_a_restore_matches_the_next_sweep() {
         broker.produce_records(2);
         let reply = broker.call(wire::Request::Backup(Step::Export { topic: "t".into() }));
         let Reply::Ok(Payload::Backup(Response::Export(export))) = reply else { panic!("{reply:?}") };
-        let reply = broker.call(wire::Request::Backup(Step::PreviewExpiry { export, policy: name(json) }));
+        let reply = broker.call(wire::Request::Backup(Step::PreviewExpiry {
+            export,
+            policy: name(json),
+            settings: Default::default(),
+        }));
         let Reply::Ok(Payload::Backup(Response::Expiry(expiry))) = reply else { panic!("{reply:?}") };
         assert_eq!((expiry.by_age, expiry.by_size), expected, "{json}");
         broker.define("p", crate::api::policy::parse(json.as_bytes()).unwrap());

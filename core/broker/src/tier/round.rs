@@ -241,6 +241,7 @@ async fn new_manifest(job: &JobContext, tier: &Tier, survey: &Survey) -> (Manife
         shards.extend(previous.shards.iter().filter(|it| it.vnode.is_some() && keep.last > 0).cloned());
     }
     manifest.pinned = cluster.tier().pinned.clone();
+    manifest.settings = cluster.live_settings().clone();
     let describe = move || {
         let json = |policy| serde_json::Value::from(crate::api::policy::settings(policy)).to_string();
         let policies = cluster.policies().map(|(name, policy)| (name.to_string(), json(policy))).collect();

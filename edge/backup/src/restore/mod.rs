@@ -1,4 +1,5 @@
-//! Restores a backup: checks it and the target, adds policies and users, stages replicas, and publishes topics.
+//! Restores a backup: checks it and the target, adds settings, policies and users, stages replicas, and publishes
+//! topics.
 
 mod choose;
 mod plan;
@@ -17,6 +18,7 @@ use wire::tier_status::{Status, TierState};
 use crate::access::{self, Policies};
 use crate::catalog::{Backup, Summary};
 use crate::cluster::retry;
+use crate::settings::{self, Additions};
 use crate::{Cluster, Error, Location, Meter, Result, join, verify};
 use plan::{Plan, TopicIds, policy_of};
 use tier::Destination;
@@ -72,6 +74,7 @@ struct Prepared<'a> {
     backup: Backup<'a>,
     plans: Vec<Plan>,
     policies: Policies,
+    additions: Additions,
     destination: Option<Destination>,
     /// The frames that fit in one request.
     bytes_max: usize,
@@ -116,6 +119,7 @@ pub async fn restore(
         .extend(access::restore_users(cluster, &prepared.backup.manifest.users, options.dry_run).await?);
     if !options.dry_run {
         Box::pin(prepared.write(cluster, meter)).await?;
+        settings::configure(cluster, &prepared.additions.last, false).await?;
         if options.take_over {
             tier::step(cluster, wire::tier::Request::FinishTakeOver).await?;
         }
@@ -173,13 +177,15 @@ async fn prepare<'a>(
         plans.push(plan);
     }
     let bytes_max = request_bytes_max(cluster, largest)?;
-    warnings.extend(retention::check(cluster, &mut plans, &mut policies, options).await?);
-    Ok(Prepared { backup, plans, policies, destination, bytes_max, warnings })
+    let additions = settings::plan(cluster, &backup.manifest.settings, is_named, &mut warnings).await?;
+    warnings.extend(retention::check(cluster, &mut plans, &mut policies, &additions.first, options).await?);
+    Ok(Prepared { backup, plans, policies, additions, destination, bytes_max, warnings })
 }
 
 impl Prepared<'_> {
-    /// Defines the policies, without which the broker cannot place replicas.
+    /// Adds the settings and policies, without which the broker cannot place replicas.
     async fn place(&mut self, cluster: &Cluster, dry_run: bool) -> Result<()> {
+        settings::configure(cluster, &self.additions.first, dry_run).await?;
         self.warnings.extend(access::restore_policies(cluster, &self.policies, dry_run).await?);
         for plan in self.plans.iter_mut().filter(|_| !dry_run) {
             plan.place(cluster).await?;

@@ -80,7 +80,8 @@ async fn place(
                 .to_owned(),
         )),
         Err(error) if error.is(Reason::InsufficientDomains) => Err(Error::Target(format!(
-            "the nodes cannot meet the placement rules of topic {}; add nodes, or redefine its policy ({})",
+            "the nodes cannot meet the placement rules of topic {}; add nodes, or redefine its policy ({}) \
+             or the rules in `malachi config get`",
             topic.topic().1.name,
             policy.unwrap_or("none"),
         ))),

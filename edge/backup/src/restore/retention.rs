@@ -9,9 +9,10 @@ use metadata::vnode::{Export, Segment};
 use serde_json::Value;
 use types::NodeId;
 use types::collections::SortedMap;
-use types::settings::{RETENTION_MS, RETENTION_TOPIC_BYTES};
+use types::settings::{REPLICAS, RETENTION_MS, RETENTION_TOPIC_BYTES};
 use wire::Payload;
 use wire::backup::{Expiry, Request, Response};
+use wire::request::SettingChanges;
 
 use super::plan::policy_of;
 use super::{Plan, RestoreOptions};
@@ -24,6 +25,7 @@ pub(super) async fn check(
     cluster: &Cluster,
     plans: &mut [Plan],
     policies: &mut Policies,
+    settings: &SettingChanges,
     options: &RestoreOptions,
 ) -> Result<Vec<String>> {
     let Payload::UpgradeStatus(status) = cluster.call(wire::Request::UpgradeStatus { stop: None }).await?
@@ -33,7 +35,8 @@ pub(super) async fn check(
     if Version(status.machine_version) < Version::FIRST {
         return Err(Error::Target(format!("the cluster {}", types::TOO_OLD)));
     }
-    let mut target = Target { cluster, existing: access::policies(cluster).await?, policies, topics: None };
+    let mut target =
+        Target { cluster, existing: access::policies(cluster).await?, policies, settings, topics: None };
     let mut warnings = Vec::new();
     let mut forecast = target.forecast(plans).await?;
     for (plan, expiry) in plans.iter_mut().zip(&forecast.topics) {
@@ -83,6 +86,8 @@ struct Target<'a> {
     existing: Policies,
     /// The restore defines those that are not in `existing`.
     policies: &'a mut Policies,
+    /// What the restore sets for the cluster.
+    settings: &'a SettingChanges,
     /// The cluster's own topics, once they are needed.
     topics: Option<Vec<Export>>,
 }
@@ -101,7 +106,11 @@ impl Target<'_> {
 
     async fn preview(&self, export: Bytes, policy: Option<&str>) -> Result<Expiry> {
         let policy = self.definition(policy).map(|settings| settings.to_string().into());
-        match self.cluster.step(Request::PreviewExpiry { export, policy }).await? {
+        match self
+            .cluster
+            .step(Request::PreviewExpiry { export, policy, settings: self.settings.clone() })
+            .await?
+        {
             Response::Expiry(expiry) => Ok(expiry),
             _ => Err(Error::bad_response()),
         }
@@ -131,7 +140,7 @@ impl Target<'_> {
                 continue;
             }
             if self.has_new_placement(plan.policy.as_deref()) {
-                // The broker cannot place by a policy that it lacks, so any node may get all of the topic.
+                // The broker cannot place by rules that it lacks, so any node may get all of the topic.
                 unplaced += plan.jobs().map(|job| job.row.segment.sealed_bytes()).sum::<u64>();
             } else {
                 plan.place(self.cluster).await?;
@@ -158,6 +167,7 @@ impl Target<'_> {
     fn has_new_placement(&self, policy: Option<&str>) -> bool {
         let settings = self.definition(policy.filter(|name| self.is_new(name))).and_then(Value::as_object);
         settings.is_some_and(|settings| settings.keys().any(|key| !key.starts_with("retention.")))
+            || self.settings.0.iter().any(|(name, _)| name == REPLICAS || name.starts_with(b"placement."))
     }
 
     async fn topics_that_regain_a_policy(&mut self) -> Result<Vec<(String, Expiry)>> {

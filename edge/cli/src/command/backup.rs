@@ -17,7 +17,7 @@ use crate::{progress, units};
 /// Subcommands of `backup`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Back up records, topics, group positions, policies, users and ACLs
+    /// Back up records, topics, group positions, policies, live settings, users and ACLs
     ///
     /// Includes every record that was acknowledged before the command began, and copies only those that
     /// LOCATION lacks. If it is interrupted, run it again. If some topics are unavailable, it writes a partial

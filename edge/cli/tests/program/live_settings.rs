@@ -79,3 +79,36 @@ fn retention_default_changes_without_a_restart_while_a_node_is_down() {
     returned.allow_log(" WARN ");
     assert_eq!(ok(&nodes[2].fixture, "config get retention.ms"), "retention.ms\t1\tcluster\n");
 }
+
+#[test]
+fn restore_brings_back_the_live_settings_and_forecasts_by_them() {
+    let source = Fixture::new();
+    let target = Fixture::new().with("MALACHI_RETENTION_MAX_AGE_MS", "1");
+    let mut brokers = [source.start(), target.start()];
+    brokers[1].allow_log("a live value overrides");
+    let dir = source.dir.path().join("backup").display().to_string();
+    ok(&source, "config set acl.strict=true retention.ms=off trash.retention.ms=2d vnode.prefer=old");
+    ok(&source, "config set tier.backup.interval.ms=1m");
+    ok(&source, "topic create t");
+    ok(&source, "produce t --sample 10");
+    ok(&source, &format!("backup create {dir}"));
+    ok(&target, "config set trash.retention.ms=3d");
+
+    refused(&target, &format!("restore {dir} --topic t"), &["10 records of topic t by age"]);
+    ok(&target, &format!("restore {dir} --dry-run"));
+    assert_eq!(ok(&target, "config get acl.strict"), "acl.strict\tfalse\tdefault\n");
+    let warnings = json(&target, &format!("restore {dir}"))["restored"]["warnings"].to_string();
+    assert!(
+        warnings.contains("trash.retention.ms=172800000") && warnings.contains("vnode.prefer=old"),
+        "{warnings}"
+    );
+    for (name, expected) in [
+        ("acl.strict", "true\tcluster"),
+        ("retention.ms", "-1\tcluster"),
+        ("tier.backup.interval.ms", "60000\tcluster"),
+        ("trash.retention.ms", "259200000\tcluster"),
+        ("vnode.prefer", "-\tdefault"),
+    ] {
+        assert_eq!(ok(&target, &format!("config get {name}")), format!("{name}\t{expected}\n"));
+    }
+}
