@@ -59,7 +59,7 @@ export function LimitsEditor({ topic, effective, onClose }: Props) {
       })}
       <Checkbox
         label="Upload and back up, if the cluster has tiered storage"
-        defaultChecked={!!effective.settings.tier.value}
+        defaultChecked={!!effective.settings.tier.value || effective.settings.tier.from === "default"}
         disabled={effective.settings.tier.from === "policy"}
         onChange={(event) => setValues({ ...values, tier: event.target.checked })}
       />

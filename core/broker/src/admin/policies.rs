@@ -147,8 +147,9 @@ fn effective_policy(meta: &Catalog, topic: &Topic) -> TopicPolicy {
         ));
     }
     let report = |definition: &'static Definition| {
-        let Sourced { value, source } = layers.get(definition.name);
-        ReportedSetting { definition, value: value.to_owned(), source }
+        let found = layers.get(definition.name);
+        let value = meta.shown_value(definition.name, found).to_owned();
+        ReportedSetting { definition, value, source: found.source }
     };
     TopicPolicy {
         name: topic.policy.as_ref().map(ToString::to_string),

@@ -33,11 +33,11 @@ fn a_policy_is_defined_bound_shown_and_removed() {
         "auto_split\ton\tdefault\nplacement.max_skew\toff\tdefault\nplacement.min_domains\toff\tdefault\n\
          placement.prefer\toff\tdefault\nplacement.require\toff\tdefault\n\
          placement.strict_domains\toff\tdefault\nreplication_factor\t3\tdefault\n\
-         retention.local_max_age_ms\t86400000\tdefault\nretention.local_max_bytes\toff\tdefault\n\
+         retention.local_max_age_ms\toff\tdefault\nretention.local_max_bytes\toff\tdefault\n\
          retention.max_age_ms\t1000\tdefault\nretention.max_bytes\toff\tdefault\n\
          retention.max_topic_bytes\toff\tdefault\n\
          retention.read_max_age_ms\toff\tdefault\nretention.unread_max_age_ms\toff\tdefault\n\
-         spread_by\toff\tdefault\ntier\ton\tdefault\n"
+         spread_by\toff\tdefault\ntier\toff\tdefault\n"
     );
     let define = ["policy", "define", "read-once", "--read-max-age-ms", "0"];
     assert_eq!(run_err(&define), "Error: invalid_policy", "unread records need an age limit");

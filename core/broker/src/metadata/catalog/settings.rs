@@ -8,7 +8,7 @@ use std::sync::Arc;
 use metadata::cluster::{Cluster, Command, Declaration, PolicyName};
 use metadata::vnode::Topic;
 use types::collections::SortedMap;
-use types::settings::{self, Binding, Defaults, Layers, Scope, Settings, Source, TopicConfig};
+use types::settings::{self, Binding, Defaults, Layers, Scope, Settings, Source, Sourced, TopicConfig};
 use types::{NodeId, TopicId, quorum};
 
 use super::Catalog;
@@ -197,10 +197,20 @@ impl Catalog {
         self.defaults().layers(policy, &Settings::default()).resolve()
     }
 
+    /// A topic's value as every interface shows it. The defaults of tiering wait for a location, and until then
+    /// Kafka's are the true ones.
+    pub(crate) fn shown_value<'a>(&self, name: &str, found: Sourced<&'a str>) -> &'a str {
+        let waits = found.source == Source::Default && self.cluster().tier().location.is_none();
+        match name {
+            settings::REMOTE_STORAGE if waits => "false",
+            settings::LOCAL_RETENTION_MS | settings::LOCAL_RETENTION_BYTES if waits => "-2",
+            _ => found.value,
+        }
+    }
+
     /// The settings of `scope`, sorted by name. A topic's include those that only its policy can set.
     pub(crate) fn report(&self, scope: Scope, layers: Layers<'_>) -> Vec<ReportedSetting> {
         let is_topic = scope == Scope::Topic;
-        let lacks_location = is_topic && self.cluster().tier().location.is_none();
         let mut reported = Vec::new();
         for definition in settings::ALL {
             if !(definition.has_scope(scope) || is_topic && definition.has_scope(Scope::Policy)) {
@@ -208,17 +218,11 @@ impl Catalog {
             }
             let found = if is_topic { layers.reported(definition.name) } else { layers.get(definition.name) };
             let value = match (definition.name, found.source) {
-                // These defaults wait for a location. Until then, Kafka's are the true ones.
-                (settings::REMOTE_STORAGE, Source::Default) if lacks_location => "false".to_owned(),
-                (settings::LOCAL_RETENTION_MS | settings::LOCAL_RETENTION_BYTES, Source::Default)
-                    if lacks_location =>
-                {
-                    "-2".to_owned()
-                }
                 (settings::MIN_INSYNC_REPLICAS, Source::Default) => {
                     let replicas = layers.resolve().replicas.value.min(self.cluster().nodes().count());
                     quorum::ack_count(replicas.max(1)).to_string()
                 }
+                _ if is_topic => self.shown_value(definition.name, found).to_owned(),
                 _ => found.value.to_owned(),
             };
             reported.push(ReportedSetting { definition, value, source: found.source });
