@@ -135,6 +135,14 @@ fn add_topics(cluster: &mut Cluster) {
 }
 
 #[test]
+fn round_backs_up_the_live_settings() {
+    let mut cluster = tiered(1, |_| {});
+    let change = crate::tests::settings::set(wire::request::ConfigScope::Cluster, "retention.ms", "-1");
+    assert_eq!(cluster.call(0, change), Reply::DONE);
+    assert_eq!(back_up(&mut cluster).settings.get("retention.ms"), Some("-1"));
+}
+
+#[test]
 fn round_writes_one_pack_and_only_changed_exports() {
     let mut cluster = tiered(1, |_| {});
     cluster.reshard(4);
