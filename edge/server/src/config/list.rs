@@ -339,7 +339,7 @@ const CLUSTER: &[Setting] = &[
     basic("NODE_ATTRIBUTES", Pairs, "", "This node's placement attributes as `key=value` pairs, such as `rack=r1`.").alias("LOG_ATTRIBUTES"),
     basic("SPREAD_BY", Text, "", "Attribute that defines failure domains, such as `rack`. Raft members and segment replicas are spread over as many domains as possible. A topic's policy may override it.").alias("LOG_SPREAD_BY"),
     advanced("MIN_DOMAINS", COUNT, "", "Minimum number of failure domains that a segment's replicas must span. Without a spread attribute, each node is a domain.").alias("LOG_MIN_DOMAINS"),
-    advanced("PLACEMENT_POLICY", Choice(&["hard", "soft"]), "soft", "With `hard`, a new segment that cannot meet `MALACHI_MIN_DOMAINS` is rejected and producers get `insufficient_domains`. Repairs are never blocked.").alias("LOG_PLACEMENT_POLICY").needs("MIN_DOMAINS"),
+    advanced("PLACEMENT_POLICY", Choice(&["hard", "soft"]), "soft", "With `hard`, a new segment that cannot meet the minimum of domains or the skew limit of the cluster or its policy is rejected and producers get `insufficient_domains`. Repairs are never blocked.").alias("LOG_PLACEMENT_POLICY"),
     advanced("NODE_DOMAINS", Pairs, "", "Failure domain of each node as `node=value` pairs, for placing Raft members. Overrides the nodes' own attributes.").alias("LOG_TOPOLOGY"),
     advanced("VNODE_REQUIRE", Text, "", "A selector over node attributes, such as `disk=ssd,!spot`. Vnode members are placed on matching nodes while there are enough of them."),
     advanced("VNODE_PREFER", Text, "", "A selector over node attributes. Nodes that match more of its terms are used first for vnode members."),
