@@ -98,6 +98,27 @@ pub(super) fn configure(
 
 /// Applies `changes` to a copy of a topic's row, or says why the topic cannot have them.
 pub(super) fn change_row(meta: &Catalog, row: &mut Topic, changes: &Changes) -> Result<(), Reason> {
+    if defeated_by_policy(meta, row, changes)?.is_empty() { Ok(()) } else { Err(Reason::PolicyViolation) }
+}
+
+/// Names the policy and the settings behind a [`Reason::PolicyViolation`].
+pub(super) fn explain_violation(meta: &Catalog, row: &Topic, changes: &SettingChanges) -> Option<String> {
+    let changes = parse(Scope::Topic, changes).ok()?;
+    let names = defeated_by_policy(meta, &mut row.clone(), &changes).ok()?.join(", ");
+    let policy = row.policy.as_ref()?.as_str();
+    (!names.is_empty()).then(|| {
+        format!(
+            "The storage policy {policy:?} would override {names}. Change it, or run `malachi policy unbind`."
+        )
+    })
+}
+
+/// Applies `changes` to `row`, and returns the settings that would not take effect.
+fn defeated_by_policy<'a>(
+    meta: &Catalog,
+    row: &mut Topic,
+    changes: &'a Changes,
+) -> Result<Vec<&'a str>, Reason> {
     let was_recalled = row.is_recalled;
     row.configure(changes.clone()).map_err(|refusal| match refusal {
         Refusal::ImmutableSetting => Reason::ImmutableTopicSetting,
@@ -106,9 +127,12 @@ pub(super) fn change_row(meta: &Catalog, row: &mut Topic, changes: &Changes) -> 
     // A recall beats the policy, so the settings that start one must not.
     let layers = Layers { is_recalled: was_recalled && row.is_recalled, ..meta.layers(row) };
     let starts_recall = row.is_recalled && !was_recalled;
-    let mut names =
-        changes.keys().map(String::as_str).chain(starts_recall.then_some(settings::REMOTE_STORAGE));
-    if names.any(|name| layers.is_defeated(name)) { Err(Reason::PolicyViolation) } else { Ok(()) }
+    let mut names = Vec::from_iter(changes.keys().map(String::as_str));
+    if starts_recall && !changes.contains_key(settings::REMOTE_STORAGE) {
+        names.push(settings::REMOTE_STORAGE);
+    }
+    names.retain(|name| layers.is_defeated(name));
+    Ok(names)
 }
 
 pub(super) fn describe(meta: &Catalog, scope: &ConfigScope) -> Outcome {

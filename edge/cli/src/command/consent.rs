@@ -5,6 +5,7 @@ use std::io::IsTerminal;
 use client::topic_setup::{self, Change, ConfigScope, Loss, SetupError};
 use client::{Client, Error, Reason};
 use types::settings::CLEANUP_POLICY;
+use views::config::{ConfigSource, LiveConfig};
 use views::topic::TopicSetup;
 
 use crate::failure::{self, Code};
@@ -23,6 +24,13 @@ impl Consent {
         let progress = Progress::of("checking what the change would delete");
         let preview = Box::pin(topic_setup::preview(&mut client.clone(), change)).await;
         drop(progress);
+        if matches!(preview, Err(SetupError::Failed(Error::Refused(Reason::PolicyViolation)))) {
+            if let Some(text) = describe_policy(client, change).await {
+                print::note(&print::printable(&text));
+            }
+            // The change itself is refused next.
+            return Ok(());
+        }
         let compacts = starts_compaction(client, change).await;
         if compacts {
             print::note(
@@ -44,8 +52,7 @@ impl Consent {
             Err(
                 SetupError::Invalid(_)
                 | SetupError::Failed(Error::Refused(
-                    Reason::PolicyViolation
-                    | Reason::InvalidSetting
+                    Reason::InvalidSetting
                     | Reason::ImmutableTopicSetting
                     | InvalidPolicy
                     | NoSuchPolicy
@@ -69,6 +76,29 @@ impl Consent {
     pub(super) fn confirm(self, action: &str) -> anyhow::Result<()> {
         if self.yes { Ok(()) } else { ask(action) }
     }
+}
+
+/// What the policy of the changed topic imposes. The broker's refusal has no room to say so.
+async fn describe_policy(client: &Client, change: Change<'_>) -> Option<String> {
+    let scope = match change {
+        Change::Alter(topic, _) => ConfigScope::Topic(Some(topic.to_owned().into())),
+        Change::Configure(scope, _) => scope.clone(),
+        Change::Bind(..) | Change::Define(..) => return None,
+    };
+    let json = client.describe_config(scope).await.ok()?;
+    let config: LiveConfig = serde_json::from_slice(&json).ok()?;
+    let policy = config.policy?;
+    let mut imposed = Vec::new();
+    for setting in config.settings {
+        match setting.source {
+            ConfigSource::Policy => imposed.push(format!("{}={}", setting.name, setting.value)),
+            ConfigSource::UndefinedPolicy => {
+                return Some(format!("The topic's policy {policy} is not defined."));
+            }
+            _ => {}
+        }
+    }
+    Some(format!("The topic's policy {policy} sets {}.", imposed.join(", ")))
 }
 
 /// Whether the change may compact existing records for the first time.

@@ -34,7 +34,11 @@ fn every_interface_shows_the_value_in_effect() {
         assert_eq!(json(fixture, "policy get t")["settings"]["retention.max_age_ms"]["value"], ms);
     }
     broker.wait_for_output("a live value overrides this node's environment");
-    refused(fixture, "config set --topic t retention.ms=-1", &["policy_violation"]);
+    refused(
+        fixture,
+        "config set --topic t retention.ms=-1",
+        &["policy_violation", "policy p sets retention.ms=7200000"],
+    );
     refused(fixture, "config set typo=1", &["no live setting"]);
     refused(fixture, "config set cleanup.policy=compact", &["--topic"]);
     refused(fixture, "config set replication.factor=0", &["from 1 to 16"]);

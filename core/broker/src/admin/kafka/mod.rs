@@ -60,6 +60,10 @@ impl Admin {
                 let topic = ctx.meta.resolve_for_kafka(&topic).map_err(|_| Reason::NoSuchTopic)?;
                 ready(settings(&ctx.meta, Some(topic.row())))
             }
+            Request::Violation(topic, changes) => {
+                let topic = ctx.meta.resolve_for_kafka(&topic).map_err(|_| Reason::NoSuchTopic)?;
+                ready(Reply::Violation(super::settings::explain_violation(&ctx.meta, topic.row(), &changes)))
+            }
             Request::DefaultSettings => ready(settings(&ctx.meta, None)),
             Request::BrokerSettings => ready(broker_settings(ctx, session)?),
             Request::LogDir { after } => ready(log_dir(ctx, session, after, self.observations().log_space())),

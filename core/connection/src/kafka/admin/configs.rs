@@ -278,11 +278,18 @@ impl Alteration {
         let topic = TopicName::new(name.as_bytes()).map_err(|_| Reason::InvalidTopicName)?;
         let mut current = Vec::new();
         if self.edits.iter().any(|(_, operation, _)| matches!(*operation, APPEND | SUBTRACT)) {
-            current = ask!(cx, Request::Settings { topic, to_change: true }, Settings)?;
+            current = ask!(cx, Request::Settings { topic: topic.clone(), to_change: true }, Settings)?;
         }
         let settings = self.changes(&current)?.to_wire();
         let scope = ConfigScope::Topic(Some(bytes(name)));
-        Ok(change(cx, deadline, wire::Request::Configure { scope, settings, dry_run }).await?)
+        let request = wire::Request::Configure { scope, settings: settings.clone(), dry_run };
+        let result = change(cx, deadline, request).await;
+        if result == Err(Reason::PolicyViolation)
+            && let Ok(Some(message)) = ask!(cx, Request::Violation(topic, settings), Violation)
+        {
+            return Err(Failure::new(ErrorCode::PolicyViolation, &message));
+        }
+        Ok(result?)
     }
 
     fn changes(&self, current: &[Setting]) -> Result<Changes, Failure> {

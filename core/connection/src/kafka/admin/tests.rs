@@ -278,6 +278,20 @@ fn config_that_a_bound_policy_would_defeat_is_a_policy_violation() {
 }
 
 #[test]
+fn policy_violation_names_the_policy_and_only_the_defeated_setting() {
+    let mut client = Client::start(false);
+    client.create(topic("t"));
+    client.bind(r#"{"retention.max_age_ms":3600000}"#);
+    let configs = ["retention.ms", "segment.ms"]
+        .map(|name| AlterableConfig::default().with_name(string(name)).with_value(Some(string("9000"))));
+    let resource = AlterConfigsResource::default().with_resource_type(TOPIC).with_resource_name(string("t"));
+    let resources = vec![resource.with_configs(configs.to_vec())];
+    let response = client.call(1, IncrementalAlterConfigsRequest::default().with_resources(resources));
+    let message = response.responses[0].error_message.as_ref().unwrap().as_str();
+    assert!(message.contains("policy \"p\" would override retention.ms. "), "{message}");
+}
+
+#[test]
 fn both_protocols_report_the_same_values() {
     let mut client = Client::start(false);
     client.create(topic("t"));

@@ -8,6 +8,7 @@ use placement::rank::{Item, rank, round_robin};
 use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::{Codec, NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, TopicName};
 use wire::Reason;
+use wire::request::SettingChanges;
 
 use super::{Access, Listener, Needs};
 use crate::api::event::VolumeSpace;
@@ -30,6 +31,8 @@ pub enum Request {
         topic: TopicName,
         to_change: bool,
     },
+    /// Why the topic's policy refuses these changes.
+    Violation(TopicName, SettingChanges),
     /// The [`Reply::Settings`] of a new topic.
     DefaultSettings,
     /// The [`Reply::Settings`] of this node that are not defaults for topics.
@@ -47,6 +50,7 @@ impl Request {
     pub fn needs(&self) -> Needs<'_> {
         match self {
             Self::Settings { topic, to_change: false } => Needs::topic(topic, Access::Settings),
+            Self::Violation(topic, _) => Needs::topic(topic, Access::Topic(Operation::Manage)),
             Self::Topic(topic) => Needs::topic(topic, Access::Describe),
             Self::DeleteTopic(topic, _) | Self::Settings { topic, to_change: true } => {
                 Needs { leader: true, ..Needs::topic(topic, Access::Topic(Operation::Manage)) }
@@ -73,6 +77,8 @@ pub enum Reply {
     /// In request order. Errors other than `NoSuchTopic` and `PermissionDenied` are transient.
     TopicNames(Vec<Result<Bytes, Reason>>),
     Settings(Vec<Setting>),
+    /// `None` if it does not refuse them any more.
+    Violation(Option<String>),
     LogDir(LogDir),
     Grants(SortedSet<Grant>),
 }
