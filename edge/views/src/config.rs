@@ -11,6 +11,8 @@ pub struct LiveConfig {
     pub policy: Option<String>,
     /// Sorted by name.
     pub settings: Vec<ConfigValue>,
+    /// The placement rules that the cluster's nodes cannot meet.
+    pub warnings: Vec<String>,
 }
 
 /// One setting in effect.

@@ -18,7 +18,7 @@ use super::{Outcome, policies, propose_cluster, ready, resolve_topic, topics};
 use crate::api::event::RequestId;
 use crate::api::settings::ReportedSetting;
 use crate::context::Context;
-use crate::metadata::Catalog;
+use crate::metadata::{Catalog, placement_rules};
 use crate::runtime::tags::admin::{ClusterChange, TopicChange};
 
 /// Settings that many topics inherit, as a change would leave them.
@@ -159,7 +159,11 @@ pub(super) fn describe(meta: &Catalog, scope: &ConfigScope) -> Outcome {
         json!({ "name": name, "value": value, "source": source.as_str(), "overridden": overridden })
     };
     let entries = Vec::from_iter(meta.report(scope.kind(), layers).into_iter().map(entry));
-    let json = json!({ "policy": policy.as_ref().map(PolicyName::as_str), "settings": entries });
+    let mut config = layers.resolve();
+    config.has_constraints |= meta.defaults().live.has_constraints();
+    let warnings = placement_rules::placement_warnings(meta, &config);
+    let policy = policy.as_ref().map(PolicyName::as_str);
+    let json = json!({ "policy": policy, "settings": entries, "warnings": warnings });
     ready(Payload::Policies(json.to_string().into()))
 }
 

@@ -116,3 +116,18 @@ fn restore_brings_back_the_live_settings_and_forecasts_by_them() {
         assert_eq!(ok(&target, &format!("config get {name}")), format!("{name}\t{expected}\n"));
     }
 }
+
+#[test]
+fn placement_that_stops_writes_is_warned_of() {
+    let fixture = &Fixture::new();
+    let _broker = fixture.start();
+    assert_eq!(json(fixture, "config get")["warnings"], json!([]));
+    ok(fixture, "policy define p --max-age 1h");
+    for line in [
+        "config set --policy p placement.require=disk=none",
+        "config set placement.min.domains=3 placement.strict.domains=on",
+    ] {
+        let warnings = json(fixture, line)["warnings"].to_string();
+        assert!(warnings.contains("writes are refused"), "{line}: {warnings}");
+    }
+}

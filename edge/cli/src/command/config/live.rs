@@ -257,6 +257,9 @@ async fn show(client: &Client, target: &Target, names: &[&str]) -> anyhow::Resul
     if target.json {
         return Ok(print::json(&config)?);
     }
+    for warning in &config.warnings {
+        print::note(&format_args!("warning: {}", print::printable(warning)));
+    }
     let policy = print::printable(config.policy.as_deref().unwrap_or_default());
     let mut table = Table::new(&["SETTING", "VALUE", "SOURCE"]);
     for ConfigValue { name, value, source, overridden } in config.settings {
