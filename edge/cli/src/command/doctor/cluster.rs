@@ -156,7 +156,7 @@ fn retention(nodes: &[&Examined], topics: &Topics) -> Vec<Finding> {
     };
     let has_node_limit = is_set("NODE_BYTES");
     let fix =
-        "set MALACHI_RETENTION_MAX_AGE_MS or MALACHI_RETENTION_MAX_NODE_BYTES, or bind a policy with a limit";
+        "set retention.ms or retention.node.bytes with `malachi config set`, or bind a policy with a limit";
     let is_unlimited = |policy: &TopicPolicy| keeps_everything(policy, has_node_limit);
     // A policy that turns the age limit off is a decision, and not an oversight.
     let is_chosen = |policy: &TopicPolicy| {
