@@ -387,7 +387,7 @@ reasons! {
     /// The topic has fixed partitions, which neither split nor merge.
     TopicFixed = "topic_fixed", Retry::Never, Effect::None, closes: false =>
         "Add partitions with `malachi topic alter TOPIC --partitions N`. `--elastic` works only for a topic \
-         that was created elastic and has not grown. Start a read by key again.",
+         that was created elastic and has not grown.",
     /// The topic has had Kafka transactions, whose markers must be able to follow their records.
     TopicHasTransactions = "topic_has_transactions", Retry::Never, Effect::None, closes: false =>
         "It cannot be sealed or made elastic. To stop writes, revoke `produce`. To unpin it, first stop the \

@@ -56,9 +56,9 @@ impl Layout {
     #[must_use]
     pub fn slot_of(&self, key: &[u8]) -> Option<KeySpan> {
         let slot = u64::from(self.keyspace.position(self.hash, key).0);
-        // If a topic with one range grows, a cursor for slot 0 would pass for one of partition 0.
-        let is_ambiguous = slot == 0 && self.ranges.keys().eq([&RangeSeq(0)]);
-        KeySpan::new(slot, slot + 1).filter(|_| !self.has_unrouted_keys && !is_ambiguous)
+        // A topic that has never split can be given partitions, which a cursor for one slot would not enter.
+        let can_grow = self.ranges.keys().eq([&RangeSeq(0)]);
+        KeySpan::new(slot, slot + 1).filter(|_| !self.has_unrouted_keys && !can_grow)
     }
 
     /// Moves the ends of the open ranges up to `latest`, an earlier seek to the end of the topic. Returns

@@ -204,7 +204,8 @@ fn first_growth_ends_a_search_that_follows_one_slot() {
     let Reply::Ok(Payload::Layout(layout)) = broker.call(R::DescribeLayout { topic: name("t") }) else {
         panic!()
     };
-    let span = layout.slot_of(b"k").unwrap();
+    assert_eq!(layout.slot_of(b"k"), None, "our own clients follow the whole topic");
+    let span = types::KeySpan::new(7, 8).unwrap();
     let cursor = Cursor::new(layout.topic, vec![SpanPosition { range: RangeSeq(0), span, next: Offset(0) }]);
     let search = |until| Fetch {
         cursor: Some(cursor.encode()),

@@ -148,6 +148,8 @@ fn records_round_trip_and_bad_requests_change_nothing() {
     let other = "/api/v1/topics/other/records";
     assert_eq!(rig.admin.get(other).error(), "404 errors.topic.no_such_topic");
     rig.cli("topic create other");
+    // Until the first split, the cursor of one key covers all.
+    rig.cli("range split t 0");
     for page in [rig.admin.get(other), get(&rig.admin, "key=k"), get(&rig.admin, "order=newest")] {
         for order in ["log", "oldest"] {
             let response = get(&rig.admin, &format!("order={order}&cursor={}", cursor(&page.ok())));
@@ -523,5 +525,23 @@ fn cursor_of_a_fixed_topic_outlasts_added_partitions() {
         assert_eq!(rest["records"].as_array().unwrap().len(), 2, "{order}");
         let token = cursor(&rest).split('.').next().unwrap();
         assert_eq!(types::cursor::Cursor::decode(token.as_bytes()).unwrap().positions.len(), 5);
+    }
+}
+
+#[test]
+fn cursor_of_one_key_outlasts_the_first_growth() {
+    let rig = Rig::start(Fixture::new());
+    let api = &rig.admin;
+    produce(api, 0..2 * KEYS).ok();
+    let firsts = ORDERS.map(|order| get(api, &format!("order={order}&key=k1&limit=1")).ok());
+    rig.cli("topic alter t --partitions 4");
+    let moved = json!({ "partition": 3, "records": [{ "key": "k1", "value": "99" }] });
+    api.post(RECORDS, moved).ok();
+    for (order, first) in ORDERS.into_iter().zip(&firsts) {
+        let rest = get(api, &format!("order={order}&key=k1&cursor={}", cursor(first))).ok();
+        let mut found = numbers(&[rest]);
+        found.sort_unstable();
+        let expected = if order == "newest" { vec![1] } else { vec![1 + KEYS, 99] };
+        assert_eq!(found, expected, "{order}");
     }
 }

@@ -28,7 +28,7 @@ const WAIT: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selection {
     /// Only records with exactly this key. Ranges that cannot hold it are not read, but any range of a fixed
-    /// topic can. A scan that follows an elastic topic fails with `topic_fixed` if that gets more partitions.
+    /// topic can. A scan that begins before a topic's first split follows all of its later ranges.
     pub key: Option<Bytes>,
     /// Only records appended at or after this time.
     pub since_ms: Option<u64>,
@@ -132,9 +132,6 @@ async fn plan(source: &mut Source, start: &Cursor) -> Result<(Layout, Plan), Err
     let layout = source.snapshot().await?;
     if layout.topic != start.topic {
         return Err(Error::TopicDeleted);
-    }
-    if source.follows_slot && layout.has_unrouted_keys && layout.ranges.len() > 1 {
-        return Err(Error::Refused(wire::Reason::TopicFixed));
     }
     let slot = source.selection.key.as_ref().and_then(|key| layout.slot_of(key));
     let mut plan = Plan::new();
