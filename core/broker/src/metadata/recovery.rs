@@ -29,6 +29,8 @@ pub struct Recovered {
     pub segments: SortedSet<SegmentId>,
     /// What the operator must know about Kafka transactions.
     pub transactions: Vec<String>,
+    /// One note for each topic whose kind was inferred from its replicas.
+    pub inferred_kinds: Vec<String>,
 }
 
 impl SalvagedCatalog {
@@ -67,11 +69,15 @@ impl SalvagedCatalog {
             Reverse((progress, source.owns(&row.name) && source.migration_of(*id).is_none()))
         });
         let mut topics = SortedSet::new();
+        let mut inferred_kinds = Vec::new();
         for (source, (id, row)) in rows {
             let target = ring.route(token_of(&row.name)).and_then(|vnode| vnodes.get_mut(&vnode));
             let replicas = by_topic.entry(id).or_default();
-            if target.is_some_and(|target| target.recover_topic(source, id, replicas, survivor)) {
+            if let Some(target) = target
+                && target.recover_topic(source, id, replicas, survivor)
+            {
                 topics.insert(id);
+                inferred_kinds.extend(target.describe_inferred_kind(id, row));
             }
         }
         let mut states = vec![(CLUSTER, cluster.encode_snapshot())];
@@ -91,6 +97,7 @@ impl SalvagedCatalog {
             topics,
             segments,
             transactions,
+            inferred_kinds,
         })
     }
 

@@ -132,6 +132,22 @@ impl Vnode {
     pub fn narrow(&self, topic: TopicId, positions: &mut [SpanPosition]) -> bool {
         self.tables.topics.get(topic).is_some_and(|row| row.narrow(positions))
     }
+
+    /// What a recovery has inferred from replicas about the kind of a topic whose surviving row was `old`.
+    #[must_use]
+    pub fn describe_inferred_kind(&self, topic: TopicId, old: &Topic) -> Option<String> {
+        if !old.can_be_fixed() || old.has_partition_slots() {
+            return None;
+        }
+        let new = self.stored(topic)?;
+        let change = match (new.is_fixed(), new.next_range_seq > old.next_range_seq) {
+            (true, true) => "been given partitions, and not split",
+            (false, true) => "split, and not been given partitions",
+            (true, false) if !old.is_fixed() => "become fixed, because it has Kafka batches",
+            _ => return None,
+        };
+        Some(format!("{}: its kind; it is taken to have {change}", new.label(topic)))
+    }
 }
 
 impl Tables {

@@ -122,6 +122,9 @@ impl Recovery {
             );
         }
         self.recovered.transactions.iter().for_each(|note| add("transaction", note.clone()));
+        for note in &self.recovered.inferred_kinds {
+            add("recent_changes", note.clone());
+        }
         if !self.removed_nodes.is_empty() {
             add(
                 "recent_changes",

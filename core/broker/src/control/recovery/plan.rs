@@ -170,18 +170,10 @@ impl Plan {
 
     /// Names the topics with one range whose later history is inferred from their replicas.
     fn note_inferred_kinds(&mut self, before: &Vnode, after: &Vnode) {
-        for (topic, old) in
-            before.all_topics().filter(|(_, old)| old.can_be_fixed() && !old.has_partition_slots())
-        {
-            let Some(new) = after.stored(topic) else { continue };
-            let change = match (new.is_fixed(), new.next_range_seq > old.next_range_seq) {
-                (true, true) => "been given partitions, and not split",
-                (false, true) => "split, and not been given partitions",
-                (true, false) if !old.is_fixed() => "become fixed, because it has Kafka batches",
-                _ => continue,
-            };
-            let detail = format!("{}: its kind; it is taken to have {change}", new.label(topic));
-            self.summary.risks.push(("recent_changes", detail));
+        for (topic, old) in before.all_topics() {
+            if let Some(detail) = after.describe_inferred_kind(topic, old) {
+                self.summary.risks.push(("recent_changes", detail));
+            }
         }
     }
 

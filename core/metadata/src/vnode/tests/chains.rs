@@ -336,6 +336,8 @@ fn recovery_tells_a_lost_growth_from_a_lost_split() {
             let survivor = Survivor { node, former_peers: [None; 2], now: inventory.now };
             assert!(offline.recover_topic(&vnode(), TOPIC, &inventory.best, survivor));
             assert_eq!(offline.export(TOPIC), forced.export(TOPIC));
+            assert!(offline.describe_inferred_kind(TOPIC, vnode().stored(TOPIC).unwrap()).is_some());
+            assert_eq!(offline.describe_inferred_kind(TOPIC, topic), None);
         }
     }
 }
