@@ -11,8 +11,8 @@ use crate::print::{self, Table};
 use crate::source::Remote;
 
 const KAFKA_NOTE: &str = "Note: a split can add a Kafka partition. Consumer groups follow it. Restart Kafka \
-    readers that assign their own partitions (kcat -C), or they miss the moved keys. Kafka producers that \
-    already know the topic remap their keys when they notice, which can reorder a key's records.";
+    readers that assign their own partitions (kcat -C), or they miss the moved keys. Kafka producers cannot \
+    write to a topic that has split.";
 
 /// Subcommands of `range`.
 #[derive(Debug, clap::Subcommand)]
