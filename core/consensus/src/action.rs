@@ -20,8 +20,7 @@ pub enum Action {
         group: VnodeId,
         /// The encoded initial state, or `None` for an empty state machine.
         state: Option<Bytes>,
-        /// Whether the log shows no committed entry. An earlier boot may have written the initial membership
-        /// and nothing more.
+        /// Whether the log has neither a snapshot nor an entry.
         is_blank: bool,
     },
     /// The local replica's data is corrupt or missing, and it no longer participates. The leader must replace

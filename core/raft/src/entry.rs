@@ -64,11 +64,6 @@ impl Payload {
     }
 }
 
-/// Whether the entry is a command, by its first byte.
-pub(crate) fn is_command(data: &[u8]) -> bool {
-    data.first() == Some(&COMMAND)
-}
-
 /// Whether the entry changes the membership, judging by its first byte.
 pub(crate) fn is_membership_entry(data: &[u8]) -> bool {
     matches!(data.first(), Some(&(BOOTSTRAP | CONF_CHANGE)))

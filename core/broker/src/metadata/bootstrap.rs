@@ -52,10 +52,7 @@ impl Bootstrap {
     pub(super) fn on_log_loaded(&mut self, rt: &mut Runtime, meta: &mut Catalog, raft: &mut RaftGroups) {
         // Peers may already have announced a joining vnode, whose group could not be created until now.
         meta.mark_cluster_changed();
-        // A vnode has no command until its first topic, so only the cluster Raft group shows an earlier approval.
-        let was_approved = raft.host.has_replica(CLUSTER) && !self.deferred_groups.contains(&CLUSTER);
-        let is_blank = self.deferred_groups.contains(&FIRST_VNODE) && !was_approved;
-        if is_founder(&rt.config) && (raft.host.is_new() || is_blank) {
+        if is_founder(&rt.config) && (raft.host.is_new() || self.deferred_groups.contains(&FIRST_VNODE)) {
             self.state = BootstrapState::AwaitingApproval;
             return rt.report_metadata(Lifecycle::BootstrapNeeded);
         }

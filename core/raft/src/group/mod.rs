@@ -103,12 +103,10 @@ pub struct Recovered {
 }
 
 impl Recovered {
-    /// Whether there is no snapshot and no command. An earlier start may still have written bootstrap and
-    /// no-op entries.
+    /// Whether there is no snapshot and no entry: the member has never run, or has lost its log.
     #[must_use]
     pub fn is_blank(&self) -> bool {
-        self.snapshot.index == RaftIndex::ZERO
-            && !self.entries.iter().any(|entry| crate::entry::is_command(&entry.data))
+        self.snapshot.index == RaftIndex::ZERO && self.entries.is_empty()
     }
 }
 

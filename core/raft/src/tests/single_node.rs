@@ -231,12 +231,9 @@ fn commands_may_be_empty_or_arbitrary() {
 }
 
 #[test]
-fn log_without_commands_is_blank() {
-    let mut node = started();
-    assert!(Recovered::default().is_blank() && node.stored.is_blank());
-    node.propose(1, "a");
-    node.write_all();
-    assert!(!node.stored.is_blank());
+fn log_is_blank_only_until_the_first_start() {
+    assert!(Recovered::default().is_blank());
+    assert!(!started().stored.is_blank());
 }
 
 #[test]
