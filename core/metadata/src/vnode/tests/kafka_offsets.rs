@@ -228,6 +228,7 @@ fn transaction_commits_its_own_offsets_in_the_order_in_which_they_were_accepted(
     use crate::vnode::{OffsetsStep::*, TransactionKey};
     let mut vnode = vnode();
     split_at_ten(&mut vnode);
+    run(&mut vnode, &Command::SetPin { topic: TOPIC, pin: Some(by_ann()) });
     let step = |vnode: &mut Vnode, number, step, offsets: &[(u32, i64)]| {
         let order = CommitOrder { coordinator_epoch: 1, sequence: vnode.applied().0 };
         let transaction = Some((TransactionKey { producer: types::ProducerId(7), number }, step));
@@ -262,6 +263,7 @@ fn user_who_fills_the_pending_offsets_leaves_room_for_others() {
         TransactionKey,
     };
     let mut vnode = vnode();
+    run(&mut vnode, &Command::SetPin { topic: TOPIC, pin: Some(by_ann()) });
     let large = CommittedOffset { metadata: "m".repeat(3 << 20).into(), ..CommittedOffset::new(1) };
     let mut send = |number: u64, step| {
         let transaction = Some((TransactionKey { producer: types::ProducerId(7), number }, step));
