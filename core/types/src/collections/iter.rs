@@ -1,5 +1,7 @@
 //! The iterators of maps and sets. Each yields a part of the rows of one [`Rows`].
 
+#![expect(clippy::question_mark, reason = "`?` would compile two more functions for each type of row")]
+
 use std::{slice, vec};
 
 /// The rows of `front`, then of each chunk in `middle`, then of `back`.

@@ -98,7 +98,7 @@ fn view(row: &TopicRow, load: &Load) -> (String, MeasuredTopic) {
         listed: ListedTopic { topic, kind: Some(row.kind.into()) },
         records_per_s: per_second(load.record_rate),
         bytes_per_s: per_second(load.byte_rate),
-        retention: retention,
+        retention,
     };
     (name, view)
 }
