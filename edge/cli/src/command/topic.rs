@@ -460,6 +460,7 @@ async fn alter(Alter { settings, pin, unpin, elastic, consent, target }: Alter) 
     }
     if settings.partitions.is_some() {
         print::note(&"note: added partitions take over keys, but not their earlier records or their order");
+        print::note(&"note: Kafka consumers with auto.offset.reset=latest may skip their first records");
     }
     policy(&client, topic).await;
     let summary = client.describe_topic(topic, 0, 1).await?.summary;
