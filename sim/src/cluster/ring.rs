@@ -27,7 +27,7 @@ struct VnodeSnapshot {
     applied: RaftIndex,
     ownership: Ownership,
     ring_version: u64,
-    /// Topic names by id.
+    /// Topic names by id, including those in the trash.
     topics: SortedMap<TopicId, String>,
 }
 
@@ -101,7 +101,7 @@ impl World {
             applied: state.applied(),
             ownership: state.ownership(),
             ring_version: state.ring_version(),
-            topics: state.topics().map(named).collect(),
+            topics: state.topics().chain(state.trash_from(None)).map(named).collect(),
         };
         // A recovery may return a migrating topic to its source. Its readers check the result.
         let may_return = self.ring.was_pending && current.applied.0 - before.applied.0 > u64::from(u32::MAX);
