@@ -296,7 +296,7 @@ fn frame_sized_record_round_trips_through_every_consumer() {
     run_ok(&fixture, &["topic", "create", "t"]);
     // Subtract the envelope, sequence header, routing, topic, flags, checksum and count, then the overhead of a record
     // without key or headers.
-    let value = "x".repeat(16 * 1024 * 1024 - (6 + 32 + 5 + 6 + 1 + 4 + 4) - 17);
+    let value = "x".repeat(16 * 1024 * 1024 - (6 + 32 + 6 + 6 + 1 + 4 + 4) - 17);
     run_ok_with_input(&fixture, &["produce", "t"], &format!("{value}\n"));
     let line = format!("{value}\n");
     assert!(run_ok(&fixture, &["consume", "t"]) == line, "read");
