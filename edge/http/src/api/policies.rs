@@ -5,7 +5,9 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
+use views::config::LiveConfig;
 use views::policy::{Policies, Policy, PolicySettings, TopicPolicy};
+use wire::request::ConfigScope;
 use wire::{Payload, Reason, Request};
 
 use super::name_paging::NamePaging;
@@ -81,7 +83,9 @@ pub(crate) async fn define_policy(
     let json = checked(&settings)?;
     caller.request(Request::DefinePolicy { name: Some(name.clone().into()), json: json.into() }).await?;
     // The policy is defined, even if it cannot be read back.
-    let warnings = get_policy(caller, Path(name)).await.map(|policy| policy.0.warnings).unwrap_or_default();
+    let request = Request::DescribeConfig { scope: ConfigScope::Policy(Some(name.into())) };
+    let config = read(caller, request, |json| serde_json::from_slice::<LiveConfig>(json)).await;
+    let warnings = config.map(|config| config.warnings).unwrap_or_default();
     Ok(Json(PolicyDefined { s: Success::Ok, warnings }))
 }
 
