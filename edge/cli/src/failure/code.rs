@@ -79,6 +79,8 @@ codes! {
     /// The export lacks records that are damaged or not on this node.
     EXPORT_INCOMPLETE = "export_incomplete" =>
         "Keep the file, which is valid. Look for the reported gaps on other nodes or in a backup.",
+    /// The directory, location or cluster is from a release before 0.4.
+    FORMAT_TOO_OLD = "format_too_old" => "Use the `malachi` binary of that release for it.",
     /// The command of `--exec` did not exit with status 0, so its record was not committed.
     HANDLER_FAILED = "handler_failed" =>
         "Fix the command and start again, or pass the record with `malachi group skip TOPIC GROUP ID`.",

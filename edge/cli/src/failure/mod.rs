@@ -234,7 +234,10 @@ impl Failure {
                 context += &format!("{source}: ");
                 continue;
             };
-            return Self { cause: context + &failure.cause, ..failure };
+            // This refusal arrives as several types of error, whose usual next steps would mislead.
+            let code =
+                if failure.cause.contains(types::TOO_OLD) { Code::FORMAT_TOO_OLD } else { failure.code };
+            return Self { code, cause: context + &failure.cause, ..failure };
         }
         // The remaining errors come from decoding the records or JSON in a response.
         Self::new(Code::BAD_RESPONSE, format_args!("{error:#}"))

@@ -57,7 +57,7 @@ fn either_directory_of_an_older_release_is_refused_unchanged() {
         let export = format!("export t --output {}/exported", fixture.dir.path().display());
         for tool in ["inspect", "verify", &export, "recover --force", "rebuild-meta any"] {
             let error = fixture.run(&format!("data {tool} {dirs}")).unwrap_err();
-            assert!(error.contains(&refusal), "{tool}: {error}");
+            assert!(error.contains(&refusal) && error.contains("format_too_old"), "{tool}: {error}");
         }
         assert!(both() == before, "a refusal changed a directory");
     }
@@ -85,7 +85,7 @@ fn location_of_an_older_release_is_refused_unchanged() {
             "tier take-over --yes",
         ] {
             let error = fixture.run(&format!("{command} {}", location.path().display())).unwrap_err();
-            assert!(error.contains(types::TOO_OLD), "{command}: {error}");
+            assert!(error.contains(types::TOO_OLD) && error.contains("format_too_old"), "{command}: {error}");
             assert_eq!(contents(location.path()), before, "{command}");
         }
     }
