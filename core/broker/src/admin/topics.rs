@@ -224,10 +224,6 @@ fn log_change(ctx: &mut Context, change: TopicChange, applied: &Applied) {
                 });
             }
         }
-        (_, Applied::TopicFixed { topic, user }) => {
-            let topic = ctx.meta.topic_display_name(*topic);
-            ctx.log(LogEvent::TopicFixed { topic, user: user.clone(), cause: "add_partitions" });
-        }
         (TopicChange::Undelete(id), _) => {
             ctx.log(LogEvent::TopicUndeleted { topic: ctx.meta.topic_display_name(id), id })
         }

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use metadata::vnode::{Attribution, Command, Reply};
+use metadata::vnode::{Attribution, Command};
 use types::collections::SortedMap;
 use types::{Instant, TopicId};
 
@@ -84,15 +84,8 @@ impl Kinds {
 
     pub(crate) fn on_proposal(&mut self, ctx: &mut Context, mark: MarkProposal, result: VnodeResult) {
         self.marks.retain(|topic, retry| *topic != mark.topic && retry.is_none_or(|at| ctx.rt.now < at));
-        match result {
-            Ok(Reply::TopicFixed { topic, user }) => {
-                let topic = ctx.meta.topic_display_name(topic);
-                ctx.log(LogEvent::TopicFixed { topic, user, cause: "kafka_produce" });
-            }
-            Ok(_) => {}
-            Err(_) => {
-                self.marks.insert(mark.topic, Some(ctx.rt.now.plus(RETRY_DELAY)));
-            }
+        if result.is_err() {
+            self.marks.insert(mark.topic, Some(ctx.rt.now.plus(RETRY_DELAY)));
         }
     }
 }

@@ -161,6 +161,16 @@ impl Applier<'_> {
             self.meta.update_routes(self.rt, group, command, &reply);
         }
         let pending = self.proposals.take_pending(group, origin);
+        // The proposer audits the change even if it has stopped waiting, because a retry changes nothing.
+        if let Reply::TopicFixed { topic, user } = &reply
+            && origin.is_some_and(|origin| self.proposals.is_own(origin))
+            && (pending.is_some() || !is_replay)
+        {
+            let is_write = matches!(Command::read(command), Some(Command::MakeFixed { .. }));
+            let cause = if is_write { "kafka_produce" } else { "add_partitions" };
+            let topic = self.meta.topic_display_name(*topic);
+            self.rt.log(LogEvent::TopicFixed { topic, user: user.clone(), cause });
+        }
         // During recovery, nothing depends on the metadata yet.
         if (pending.is_some() || self.meta.is_loaded(group))
             && let Some(event) = event_for(command, audience, &reply)

@@ -316,10 +316,14 @@ impl Proposals {
         }
     }
 
+    /// Whether this process proposed the entry.
+    pub(super) fn is_own(&self, origin: Origin) -> bool {
+        origin.node == self.node && origin.incarnation == self.incarnation
+    }
+
     /// Takes the proposal that an applied entry came from, if this process made it and still waits for it.
     pub(super) fn take_pending(&mut self, group: VnodeId, origin: Option<Origin>) -> Option<Pending> {
-        let origin =
-            origin.filter(|origin| (origin.node, origin.incarnation) == (self.node, self.incarnation))?;
+        let origin = origin.filter(|origin| self.is_own(*origin))?;
         self.forwarder.take((group, origin.number));
         self.pending.remove(&(group, origin.number))
     }
