@@ -141,6 +141,11 @@ impl Vnode {
         }
         let new = self.stored(topic)?;
         let change = match (new.is_fixed(), new.next_range_seq > old.next_range_seq) {
+            // Nothing but the old mark may speak for a growth, and its removal can be lost too.
+            (true, true) if old.is_fixed() => {
+                "been given partitions. If it was made elastic and split instead, consumers can get a key's \
+                 records out of order"
+            }
             (true, true) => "been given partitions, and not split",
             (false, true) => "split, and not been given partitions",
             (true, false) if !old.is_fixed() => "become fixed, because it has Kafka batches",

@@ -295,8 +295,15 @@ fn kafka_batch_before_a_lost_split_does_not_cut_the_halves_from_their_parent() {
         inventory.holders.insert(segment, vec![NodeId(1)]);
     }
     let mut vnode = vnode();
+    let mut marked = vnode.clone();
     assert!(vnode.adopt_replicas(&inventory, None).is_empty());
     assert_eq!(vnode.range(id(2)).unwrap().parents, [ROOT.seq]);
+
+    // If the mark has survived and its removal has not, the plan can only warn.
+    apply(&mut marked, mark());
+    let old = marked.stored(TOPIC).unwrap().clone();
+    assert!(marked.adopt_replicas(&inventory, None).is_empty());
+    assert!(marked.describe_inferred_kind(TOPIC, &old).unwrap().contains("out of order"));
 }
 
 #[test]
