@@ -28,7 +28,7 @@ enum BootstrapState {
     /// The Raft log is still being read.
     #[default]
     Loading,
-    /// No group has committed anything. The node must approve before they start.
+    /// The first vnode's log is empty. The node must approve before the groups start.
     AwaitingApproval,
     /// The groups are starting or running.
     Started,
@@ -47,7 +47,7 @@ impl Bootstrap {
         rt.wake_metadata();
     }
 
-    /// Called once the Raft log has been read. A bootstrapping node with nothing committed waits for
+    /// Called once the Raft log has been read. A bootstrapping node with an empty log waits for
     /// approval. An earlier boot that only created its groups is treated as if it never happened.
     pub(super) fn on_log_loaded(&mut self, rt: &mut Runtime, meta: &mut Catalog, raft: &mut RaftGroups) {
         // Peers may already have announced a joining vnode, whose group could not be created until now.

@@ -76,7 +76,7 @@ impl From<Refusal> for MetadataError {
             Refusal::TooManyGroups => Self::TooManyGroups,
             Refusal::NotOwner | Refusal::Migrating => Self::Migrating,
             Refusal::TooManyTopics | Refusal::UnsupportedVersion | Refusal::StaleTerm => Self::Unavailable,
-            // The proposer's metadata was stale. The client's retry is told why.
+            // The proposer's metadata was stale. The client's retry gets the specific error.
             Refusal::NotPinned => Self::Unavailable,
             Refusal::UnknownCommand => Self::UpgradePending,
             _ => Self::Refused,

@@ -141,7 +141,7 @@ impl Vnode {
         }
         let new = self.stored(topic)?;
         let change = match (new.is_fixed(), new.next_range_seq > old.next_range_seq) {
-            // Nothing but the old mark may speak for a growth, and its removal can be lost too.
+            // The old mark may be the only evidence of a growth, and its removal can be lost too.
             (true, true) if old.is_fixed() => {
                 "been given partitions. If it was made elastic and split instead, consumers can get a key's \
                  records out of order"

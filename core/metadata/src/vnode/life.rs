@@ -24,9 +24,9 @@ use super::{RangeState, Refusal, Reply, Topic};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
 #[repr(u8)]
 pub enum Life {
-    /// Takes records only from its [`Origin`](super::Origin).
+    /// Accepts records only from its [`Origin`](super::Origin).
     Following = 0,
-    /// Takes records from producers.
+    /// Accepts records from producers.
     Open = 1,
     /// Permanently read-only.
     Sealed = 2,
@@ -45,7 +45,7 @@ pub enum Former {
 }
 
 impl Life {
-    /// Whether the ranges take records, from producers or from the topic's origin.
+    /// Whether the ranges accept records, from producers or from the topic's origin.
     #[must_use]
     pub fn accepts_appends(self) -> bool {
         matches!(self, Self::Following | Self::Open)

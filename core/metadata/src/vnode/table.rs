@@ -13,7 +13,7 @@ use crate::sections::{Error, Sections, put_section};
 
 /// Rows that each belong to one topic.
 pub(super) trait Table: Default {
-    /// From 16 on, and above those of the tables that its rows refer to.
+    /// From 16 on, and above that of every table that its rows refer to.
     const SECTION: u16;
     /// The machine version that introduced it.
     const SINCE: Version;

@@ -59,7 +59,7 @@ macro_rules! tables {
                 version
             }
 
-            /// Empties the tables that partial states do not have.
+            /// Empties each table that partial states do not have.
             pub(super) fn make_partial(&mut self) {
                 $(if !<$table>::IS_IN_PARTIAL_STATES {
                     self.$name = <$table>::default();

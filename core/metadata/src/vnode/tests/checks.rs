@@ -200,7 +200,7 @@ fn check_range_step(old: &ModelRange, new: &ModelRange) {
     }
 }
 
-/// The tables must account for every byte of an export, apart from its framing and its migration id.
+/// `bytes_of` must account for every byte of an export, apart from its framing and its migration id.
 pub(super) fn check_sizes(vnode: &Vnode) {
     for topic in vnode.topic_ids() {
         let encoded = Export { tables: vnode.tables.copy_topic(topic) }.encode();
