@@ -13,9 +13,7 @@ pub enum Routing {
     Count(u32) = 1,
     /// All to this partition, whatever their keys are.
     Partition(u32) = 2,
-}
-
-impl Routing {
-    /// What `produce_idempotent` and `produce_after` imply. Any other routing needs `produce_routed`.
-    pub const ELASTIC: Self = Self::Count(1);
+    /// What `produce_idempotent` and `produce_after` imply. A fixed topic with several partitions refuses it, because
+    /// it cannot know how an earlier attempt was divided.
+    Unstated = 3,
 }

@@ -234,7 +234,7 @@ fn request() -> impl Strategy<Value = Request> {
             let sequence =
                 ProducerSequence { producer, epoch, first, resolved_below: first / 2, first_sent_at, after };
             let routing = [Routing::Current, Routing::Count(m.max(2)), Routing::Partition(m)][n as usize % 3];
-            let routing = if is_routed { routing } else { Routing::ELASTIC };
+            let routing = if is_routed { routing } else { Routing::Unstated };
             Request::ProduceIdempotent(ProduceIdempotent { sequence, routing, batch })
         }
     })

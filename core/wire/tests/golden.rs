@@ -431,7 +431,7 @@ fn idempotent_producers() {
     };
     let batch = ProduceBatch::from_produce(Produce::new(b"orders", &[keyless()]));
     check_request("PP1", 25, Request::ProducePartition { partition: 3, batch: batch.clone() });
-    for (name, routing) in [("H55", Routing::ELASTIC), ("PP3", Routing::Count(4))] {
+    for (name, routing) in [("H55", Routing::Unstated), ("PP3", Routing::Count(4))] {
         let produce = ProduceIdempotent { sequence, routing, batch: batch.clone() };
         check_request(name, 25, Request::ProduceIdempotent(produce));
     }

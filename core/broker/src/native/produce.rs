@@ -95,6 +95,7 @@ fn submit(
 pub(crate) fn can_route(topic: &Topic, routing: Routing) -> bool {
     match routing {
         Routing::Current => true,
+        Routing::Unstated => topic.key_hash.partitions() == 1,
         Routing::Count(count) => count <= topic.key_hash.partitions(),
         Routing::Partition(number) => topic.is_fixed() && number < topic.key_hash.partitions(),
     }

@@ -78,11 +78,13 @@ fn named_partition_gets_every_key() {
     assert_eq!(broker.call(grow(3)), Reply::DONE);
     let request = |routing| routed(produce_keyed("t", &[("a", "v"), ("abc", "v")]), routing);
     send_each_way(broker, &stale, &request(Routing::Partition(2)), &produced(2));
-    for routing in [Routing::Partition(3), Routing::Partition(u32::MAX), Routing::Count(4)] {
+    for routing in [Routing::Partition(3), Routing::Partition(u32::MAX), Routing::Count(4), Routing::Unstated]
+    {
         send_each_way(broker, &stale, &request(routing), &failed(Reason::NoSuchPartition));
     }
     assert_eq!(records_per_range(broker), [0, 0, 6]);
 
     let elastic = &mut broker_with(create("t"));
+    assert_eq!(elastic.call(request(Routing::Unstated)), produced(2));
     assert_eq!(elastic.call(request(Routing::Partition(0))), failed(Reason::NoSuchPartition));
 }

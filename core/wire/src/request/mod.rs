@@ -115,7 +115,7 @@ impl Request {
 
     fn explicit_routing(&self) -> Option<Routing> {
         let Self::ProduceIdempotent(produce) = self else { return None };
-        Some(produce.routing).filter(|routing| *routing != Routing::ELASTIC)
+        Some(produce.routing).filter(|routing| *routing != Routing::Unstated)
     }
 
     fn predecessor(&self) -> Option<u32> {

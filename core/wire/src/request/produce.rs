@@ -42,7 +42,7 @@ pub struct ProduceIdempotent {
     /// count.
     pub sequence: ProducerSequence,
     /// The same in every attempt, because a duplicate is recognized only in the range of its original.
-    #[codec(absent = Routing::ELASTIC)]
+    #[codec(absent = Routing::Unstated)]
     pub routing: Routing,
     pub batch: ProduceBatch,
 }
@@ -115,7 +115,7 @@ impl ProduceIdempotent {
         let (routing, after, mut produce) = <(Routing, Option<u32>, Self)>::from_bytes(payload)?;
         produce.routing = routing;
         produce.sequence.after = after;
-        codec::ensure(produce.is_valid() && routing != Routing::ELASTIC, "a producer sequence or routing")?;
+        codec::ensure(produce.is_valid() && routing != Routing::Unstated, "a producer sequence or routing")?;
         Ok(produce)
     }
 

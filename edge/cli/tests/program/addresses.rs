@@ -111,10 +111,10 @@ fn producers_leave_an_address_that_another_cluster_takes_over() {
     let index = nodes.iter().position(|node| node.fixture.address() == advertised).unwrap();
     let primary = &nodes[index];
     let mut direct = runtime.block_on(survivor.admin()).producer("t", 1);
-    let before = requests(primary, "produce_idempotent");
+    let before = requests(primary, "produce_routed");
     wait_for("the direct route", || {
         runtime.block_on(send_one(&mut direct)).unwrap();
-        requests(primary, "produce_idempotent") > before
+        requests(primary, "produce_routed") > before
     });
     let with_fallback = runtime.block_on(Client::connect_with(options(primary, &[survivor]))).unwrap();
 

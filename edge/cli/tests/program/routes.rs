@@ -13,8 +13,7 @@ use crate::process::wait_for;
 
 /// The number of idempotent produce requests that a node has received from clients.
 fn produce_requests(node: &Node) -> u64 {
-    let count = |operation| node.metric(&format!(r#"malachi_requests_total{{operation="{operation}"}}"#));
-    ["produce_idempotent", "produce_after"].into_iter().filter_map(count).sum()
+    node.metric(r#"malachi_requests_total{operation="produce_routed"}"#).unwrap_or(0)
 }
 
 /// The primary of the topic's only range, if it has an active segment.

@@ -192,7 +192,7 @@ async fn no_sequence_numbers_when_disabled() {
     let buffered = connect(&fake).await.buffered_producer("t");
     buffered.send(record("b")).await.unwrap().stored().await.unwrap();
     assert!(
-        fake.with(|state| state.seen.contains(&ApiKey::ProduceIdempotent)),
+        fake.with(|state| state.seen.contains(&ApiKey::ProduceRouted)),
         "the buffered producer is idempotent too"
     );
 }
