@@ -390,8 +390,8 @@ reasons! {
          that was created elastic and has not grown.",
     /// The topic has had Kafka transactions, whose markers must be able to follow their records.
     TopicHasTransactions = "topic_has_transactions", Retry::Never, Effect::None, closes: false =>
-        "It cannot be sealed or made elastic. To stop writes, revoke `produce`. To unpin it, first stop the \
-         applications that commit its offsets in transactions.",
+        "It cannot be sealed or made elastic. To stop writes, revoke `produce`. To unpin or split it, first \
+         stop the applications that commit its offsets in transactions.",
     /// The topic is being imported from Kafka, so it cannot be written to, sealed or given more partitions.
     TopicImporting = "topic_importing", Retry::AfterChange, Effect::None, closes: false =>
         "Stop the source's clients, and run `malachi import kafka --finish`.",

@@ -287,9 +287,7 @@ impl Vnode {
             Command::SplitRange { range } => {
                 self.writable_tables(range.topic)?.split_range(range, Trigger::Manual)
             }
-            Command::ForceSplit { range } => {
-                self.writable_tables(range.topic)?.split_range(range, Trigger::Forced)
-            }
+            Command::ForceSplit { range } => self.writable_tables(range.topic)?.force_split(range),
             Command::SetPin { topic, pin } => self.writable_tables(topic)?.set_pin(topic, pin),
             Command::MakeFixed { topic, by } => self.writable_tables(topic)?.make_fixed(topic, by),
             Command::MakeElastic { topic } => self.writable_tables(topic)?.make_elastic(topic),

@@ -98,6 +98,16 @@ impl Tables {
         }
     }
 
+    /// An open transaction would commit no offset for the new partition, whose records would be processed twice.
+    pub(super) fn force_split(&mut self, id: RangeId) -> Result<Reply, Refusal> {
+        self.active_range(id)?;
+        self.check_kind(id.topic, Trigger::Forced)?;
+        if self.pending_offsets.has_topic(id.topic) {
+            return Err(Refusal::Transactional);
+        }
+        self.split_range(id, Trigger::Forced)
+    }
+
     fn retire(&mut self, id: RangeId) {
         self.ranges.mark_replaced(id);
         let range = self.ranges.get(id).expect("the caller looked it up");

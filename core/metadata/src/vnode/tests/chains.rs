@@ -201,6 +201,7 @@ fn first_growth_restricts_every_kind_of_position_to_partition_0() {
         apply(vnode, pin());
         apply(vnode, hold);
         assert_refused(vnode, &UNPIN, Refusal::Transactional);
+        assert_refused(vnode, &Command::ForceSplit { range: ROOT }, Refusal::Transactional);
         apply(vnode, mark());
         apply(vnode, store(native("native")));
         apply(vnode, offset("kafka", None));
