@@ -29,6 +29,10 @@ pub struct RetentionConfig {
     pub stop_at_loss: bool,
     /// How long a deleted topic can be undeleted. With zero, deletions are final.
     pub trash: Duration,
+    /// The time within which the values of a deleted or replaced segment are gone from a running node's files.
+    pub erase_files: Duration,
+    /// The time within which partly deleted segments and uploads are rewritten without their deleted records.
+    pub erase_rewrite: Duration,
 }
 
 /// Limits on log compaction, which runs one pass at a time on each node.
@@ -293,6 +297,8 @@ impl Default for RetentionConfig {
             skips_max: 10_000,
             stop_at_loss: false,
             trash: Duration::ZERO,
+            erase_files: Duration::from_secs(3600),
+            erase_rewrite: Duration::from_secs(7 * 86_400),
             skip_log_interval: Duration::from_secs(600),
         }
     }

@@ -103,6 +103,8 @@ fn field<'a>(config: &'a mut Config, name: &str) -> &'a mut dyn Field {
         settings::MIN_DOMAINS => &mut config.placement.min_domains,
         settings::STRICT_DOMAINS => &mut config.placement.strict_domains,
         "acl.strict" => &mut config.acl_strict,
+        "erasure.files.ms" => &mut config.retention.erase_files,
+        "erasure.rewrite.ms" => &mut config.retention.erase_rewrite,
         "group.acl.strict" => &mut config.group_acl_strict,
         "group.hand.over.timeout.ms" => &mut config.group_hand_over_timeout,
         "group.session.timeout.ms" => &mut config.group_session_timeout,

@@ -88,6 +88,8 @@ pub static ALL: &[Definition] = &[
     .broker_name("compression.type"),
     kafka("compression.zstd.level", Kind::Int(-131_072, 22), "3"),
     kafka(DELETE_RETENTION_MS, Kind::Long(0), "86400000").broker_name("log.cleaner.delete.retention.ms"),
+    native("erasure.files.ms", Kind::Millis(1000, YEAR_MS), "3600000").for_cluster("ERASURE_FILES_MS"),
+    native("erasure.rewrite.ms", Kind::Millis(1000, YEAR_MS), WEEK).for_cluster("ERASURE_REWRITE_MS"),
     kafka("errors.deadletterqueue.group.enable", Kind::Boolean, "false"),
     kafka("file.delete.delay.ms", Kind::Long(0), "60000").broker_name("log.segment.delete.delay.ms"),
     kafka("flush.messages", Kind::Long(1), NEVER).broker_name("log.flush.interval.messages"),

@@ -41,6 +41,8 @@ pub(super) fn maintenance(values: &Values) -> Maintenance {
             skip_log_interval: values.millis("RETENTION_SKIP_LOG_WINDOW_MS"),
             stop_at_loss: values.flag("STOP_AT_DATA_LOSS"),
             trash: values.millis("TRASH_RETENTION_MS"),
+            erase_files: values.millis("ERASURE_FILES_MS"),
+            erase_rewrite: values.millis("ERASURE_REWRITE_MS"),
         },
         orphan_sweep: OrphanSweepConfig {
             interval: values.millis("RETENTION_ORPHAN_SWEEP_INTERVAL_MS"),
