@@ -16,7 +16,7 @@ use crate::metadata::summaries::Summaries;
 use crate::metadata::{
     Barriers, Bootstrap, Catalog, Dispatcher, Env, PeerService, Proposals, RaftGroups, StartupBarrier,
 };
-use crate::replica::Replicas;
+use crate::replica::{Attempts, Replicas, Source, Verdict, is_node_gone};
 use crate::runtime::{Completion, InternalEvent, Runtime, tags};
 
 #[derive(Debug)]
@@ -162,11 +162,11 @@ impl Context {
 
     pub(crate) fn request_replica(
         &mut self,
-        node: NodeId,
+        source: impl Into<Source>,
         tag: impl Into<tags::Io>,
         request: store::Request,
     ) {
-        self.replicas.request(&mut self.rt, &self.meta, node, tag.into(), request);
+        self.replicas.request(&mut self.rt, &self.meta, source.into(), tag.into(), request);
     }
 
     pub(crate) fn on_download(&mut self, number: u64, result: archive::Result<archive::Reply>) {
@@ -177,18 +177,22 @@ impl Context {
         self.replicas.submit(&mut self.rt, tag.into(), request);
     }
 
-    pub(crate) fn next_read_replica(
-        &self,
-        segment: SegmentId,
-        from: Offset,
-        tried: &[NodeId],
-    ) -> Option<NodeId> {
-        self.replicas.next_read_replica(&self.rt, &self.meta, segment, from, tried)
+    pub(crate) fn next_source(&self, segment: SegmentId, from: Offset, tried: &[Source]) -> Option<Source> {
+        self.replicas.next_source(&self.rt, &self.meta, segment, from, tried)
+    }
+
+    /// Where a read begins. If the segment has no source, the local store reports it missing.
+    pub(crate) fn first_source(&self, segment: SegmentId, from: Offset) -> Source {
+        self.next_source(segment, from, &[]).unwrap_or(Source::Node(self.rt.config.node))
+    }
+
+    pub(crate) fn verdict(&self, attempts: &Attempts) -> Verdict {
+        attempts.verdict(&self.replicas, &self.rt, &self.meta)
     }
 
     /// Whether the node has been removed from the cluster and will not answer again.
     pub(crate) fn is_node_gone(&self, node: NodeId) -> bool {
-        self.meta.cluster().is_node_removed(node) && !self.rt.liveness.is_up(node)
+        is_node_gone(&self.rt, &self.meta, node)
     }
 
     pub(crate) fn are_replicas_removed(&self, segment: &vnode::Segment) -> bool {

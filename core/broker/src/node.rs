@@ -456,19 +456,19 @@ impl Node {
         match completion {
             Completion::Event(event) => self.broadcast(&event),
             Completion::Lifecycle(report) => self.on_lifecycle(report),
-            Completion::Replica { node, tag, response } => match tag {
+            Completion::Replica { source, tag, response } => match tag {
                 Io::Replica(tag) => {
                     ctx.replicas.finish_peer_request(&mut ctx.rt, tag, response.into_store_reply())
                 }
-                Io::Write(tag) => self.writer.on_replica(ctx, node, tag, response),
-                Io::Read(tag) => self.reader.on_replica(ctx, &self.writer, node, tag, response),
-                Io::Groups(tag) => self.groups.on_replica(deps!(self, groups), node, tag, response),
+                Io::Write(tag) => self.writer.on_replica(ctx, source, tag, response),
+                Io::Read(tag) => self.reader.on_replica(ctx, &self.writer, source, tag, response),
+                Io::Groups(tag) => self.groups.on_replica(deps!(self, groups), source, tag, response),
                 Io::Maintenance(tag) => {
-                    self.maintenance.on_replica(deps!(self, maintenance), node, tag, response)
+                    self.maintenance.on_replica(deps!(self, maintenance), source, tag, response)
                 }
                 Io::Recovery(segment) => self.recovery.on_replica(ctx, segment, &response.into_store_reply()),
                 Io::Job(tag) => self.tier.complete(tag, response),
-                Io::Admin(tag) => self.admin.on_replica(ctx, node, tag, response),
+                Io::Admin(tag) => self.admin.on_replica(ctx, source.expect_node(), tag, response),
             },
             Completion::Append(Requester::Client(id), result) => {
                 produce::on_appended(ctx, &mut self.id_requests, id, result)

@@ -13,4 +13,5 @@ pub mod primary;
 pub mod quorum;
 pub mod repair;
 pub mod sealing;
+pub mod source;
 pub mod status;

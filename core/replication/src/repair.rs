@@ -18,6 +18,7 @@ use std::collections::VecDeque;
 
 use types::{Epoch, NodeId, Offset};
 
+use crate::source::Source;
 use crate::status::{Health, ReplicaStatus};
 
 /// The extent of a sealed segment according to the metadata.
@@ -84,8 +85,8 @@ pub enum Diagnosis {
 pub struct Repair {
     expected: SealedExtent,
     target: NodeId,
-    /// Source nodes not tried yet, in order of preference.
-    sources: VecDeque<NodeId>,
+    /// Sources not tried yet, in order of preference.
+    sources: VecDeque<Source>,
     epoch: Epoch,
     stage: Stage,
     /// The target has already been recreated once and will not be removed again.
@@ -97,10 +98,10 @@ pub struct Repair {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Fencing,
-    VerifyingSource(NodeId),
+    VerifyingSource(Source),
     Removing,
     Creating,
-    Backfilling(NodeId),
+    Backfilling(Source),
     Verifying,
     Sealing,
     Done,
@@ -123,7 +124,7 @@ pub enum RepairAction {
     },
     /// Copy records from one replica to another.
     Backfill {
-        from: NodeId,
+        from: Source,
         to: NodeId,
         /// First missing offset. Only a hint: the target's actual end takes precedence.
         at: Offset,
@@ -133,6 +134,8 @@ pub enum RepairAction {
     Verify {
         node: NodeId,
     },
+    /// Like `Verify`, for the upload in the location.
+    VerifyLocation,
     /// Seal the replica at the recorded length.
     Seal {
         node: NodeId,
@@ -186,16 +189,16 @@ pub enum RepairReply {
 impl Repair {
     /// Prepares a repair of the replica on `target`.
     ///
-    /// `sources` lists the nodes that may have a complete replica, best first. `epoch` must exceed every
+    /// `sources` may each have the complete segment, best first. `epoch` must exceed every
     /// epoch that the segment's primary used.
     #[must_use]
     pub fn new(
         expected: SealedExtent,
         target: NodeId,
-        sources: impl IntoIterator<Item = NodeId>,
+        sources: impl IntoIterator<Item = Source>,
         epoch: Epoch,
     ) -> Self {
-        let sources = sources.into_iter().filter(|node| *node != target).collect();
+        let sources = sources.into_iter().filter(|source| *source != Source::Node(target)).collect();
         Self {
             expected,
             target,
@@ -320,16 +323,19 @@ impl Repair {
             return self.fail(Failure::Target);
         }
         let last = match self.stage {
-            Stage::VerifyingSource(node) => Some(node),
+            Stage::VerifyingSource(source) => Some(source),
             _ => None,
         };
         // A source that failed verification must not be used for the backfill.
         if let Some(last) = last {
-            self.sources.retain(|node| *node != last);
+            self.sources.retain(|source| *source != last);
         }
-        let Some(node) = self.sources.front().copied() else { return self.fail(Failure::NoSource) };
-        self.stage = Stage::VerifyingSource(node);
-        RepairAction::Verify { node }
+        let Some(source) = self.sources.front().copied() else { return self.fail(Failure::NoSource) };
+        self.stage = Stage::VerifyingSource(source);
+        match source {
+            Source::Node(node) => RepairAction::Verify { node },
+            Source::Location => RepairAction::VerifyLocation,
+        }
     }
 
     fn create(&mut self) -> RepairAction {

@@ -10,12 +10,12 @@ use archive::object;
 use bytes::Bytes;
 use metadata::cluster::TierState;
 use metadata::vnode::{Command, Export};
-use storage::format::batch::Seed;
+use storage::format::batch::{Batch, Seed};
 use storage::format::portable;
 use storage::store;
 use types::collections::SharedSort;
 use types::settings::Scope;
-use types::{NodeId, RangeId, SegmentId, TopicId, TopicName, limits};
+use types::{NodeId, Offset, RangeId, SegmentId, TopicId, TopicName, limits};
 use wire::backup::{OBJECT_READ_BYTES_MAX, Request, Response, Write};
 use wire::{Payload, Reason};
 
@@ -28,10 +28,10 @@ use crate::maintenance::preview_expiry;
 use crate::metadata::{Catalog, placement_rules};
 use crate::native::consume::reason_of;
 use crate::read::location_error;
-use crate::replica::{EPOCH_FIRST, LOCATION};
+use crate::replica::{Attempts, EPOCH_FIRST, Source, Verdict};
 use crate::runtime::ReplicaResponse;
-use crate::runtime::tags::admin::{AdminIo, BackupRead, TopicChange};
-use crate::tier::Tier;
+use crate::runtime::tags::admin::{AdminIo, TopicChange};
+use crate::tier::{JobContext, Tier};
 
 const OBJECT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -47,12 +47,26 @@ pub(super) fn serve(ctx: &mut Context, tier: &mut Tier, id: RequestId, request: 
         }
         Request::Export { topic } => reply(export(&ctx.meta, &topic).ok_or(Reason::NoSuchTopic)?),
         Request::Read { segment, from } => {
-            start_read(ctx, id, BackupRead { segment, from, failures: 0, may_recover: false, gap_end: None })
+            tier.spawn(move |job| async move {
+                let outcome = read(&job, segment, from).await.and_then(|found| match found {
+                    Found::Batches(batches) => {
+                        reply(Response::Frames(portable::encode(&batches, Seed::of(segment))))
+                    }
+                    Found::Gap { .. } => Err(Reason::DataLoss),
+                });
+                job.with(move |ctx| finish(ctx, id, outcome)).await;
+            });
+            PENDING
         }
         Request::GapEnd { segment, from } => {
-            let row = ctx.meta.segment(segment).ok_or(Reason::NoSuchRange)?;
-            let gap_end = Some(row.end().ok_or(Reason::Unavailable)?);
-            start_read(ctx, id, BackupRead { segment, from, failures: 0, may_recover: false, gap_end })
+            tier.spawn(move |job| async move {
+                let outcome = read(&job, segment, from).await.and_then(|found| match found {
+                    Found::Batches(_) => reply(Response::GapEnd(from)),
+                    Found::Gap { until } => reply(Response::GapEnd(until)),
+                });
+                job.with(move |ctx| finish(ctx, id, outcome)).await;
+            });
+            PENDING
         }
         Request::ReadObject { path, position, len } => {
             archive::upload::parse(&path).ok_or(Reason::MalformedRequest)?;
@@ -106,52 +120,48 @@ fn export(meta: &Catalog, name: &[u8]) -> Option<Response> {
     Some(Response::Export(meta.state_for(topic).export(topic)?.encode()))
 }
 
-fn start_read(ctx: &mut Context, id: RequestId, read: BackupRead) -> Outcome {
-    let BackupRead { segment, from, .. } = read;
-    let row = ctx.meta.state_for(segment.range.topic).segment(segment).ok_or(Reason::NoSuchRange)?;
-    let mut replicas = row.replicas.clone();
-    replicas.shared_sort_by_key(|node| *node != ctx.rt.config.node);
-    let failure = if read.may_recover || row.is_active() { Reason::Unavailable } else { Reason::DataLoss };
-    let location = row.remote.as_ref().and(Some(&LOCATION)).filter(|_| read.failures < u8::MAX);
-    let Some(&node) = replicas.get(usize::from(read.failures)).or(location) else {
-        return reply(Response::GapEnd(read.gap_end.filter(|_| !read.may_recover).ok_or(failure)?));
-    };
-    let request = store::Request::Read { segment, from, bytes_max: limits::CATCH_UP_READ_BYTES_MAX };
-    ctx.request_replica(node, AdminIo::Backup(id, read), request);
-    PENDING
+enum Found {
+    Batches(Vec<Batch>),
+    Gap { until: Offset },
 }
 
-pub(super) fn on_read(
-    ctx: &mut Context,
-    id: RequestId,
-    node: NodeId,
-    mut read: BackupRead,
-    response: ReplicaResponse,
-) -> Outcome {
-    use store::Error as E;
-    if let Some(error) = location_error(&response, !read.may_recover).filter(|_| node == LOCATION) {
-        ctx.meta.segment(read.segment).ok_or(Reason::NoSuchRange)?;
-        return Err(reason_of(error));
+/// Tries the local replica, the others and then the location.
+async fn read(job: &JobContext, segment: SegmentId, from: Offset) -> Result<Found, Reason> {
+    let local = job.with(|ctx| Source::Node(ctx.rt.config.node)).await;
+    let mut attempts = Attempts::new(segment, from);
+    let mut failure = Reason::Unavailable;
+    let mut is_confirmed = false;
+    loop {
+        let row = job.with(move |ctx| ctx.meta.segment(segment).cloned()).await.ok_or(Reason::NoSuchRange)?;
+        let mut sources: Vec<Source> = row.replicas.iter().copied().map(Source::Node).collect();
+        sources.shared_sort_by_key(|source| *source != local);
+        if row.remote.is_some() {
+            sources.push(Source::Location);
+        }
+        // No record of an active segment is known to be lost.
+        let source = match attempts.verdict_among(&sources, row.end().unwrap_or(from)) {
+            Verdict::Try(source) => source,
+            Verdict::Later => return Err(failure),
+            Verdict::Confirm { .. } if !is_confirmed => {
+                job.current_row(segment).await.ok_or(Reason::Unavailable)?;
+                is_confirmed = true;
+                continue;
+            }
+            Verdict::Confirm { until } | Verdict::Lost { until } => return Ok(Found::Gap { until }),
+        };
+        let request = store::Request::Read { segment, from, bytes_max: limits::CATCH_UP_READ_BYTES_MAX };
+        let response = job.replica(source, request).await;
+        if let ReplicaResponse::Store(store::Reply::Read(batches)) = response {
+            return Ok(Found::Batches(batches));
+        }
+        if source == Source::Location
+            && let Some(error) = location_error(&response, attempts.have_answered(&row.replicas))
+        {
+            failure = reason_of(error);
+        }
+        attempts = job.record(attempts, source, response).await;
+        is_confirmed = false;
     }
-    read.may_recover |= match response.into_store_reply() {
-        store::Reply::Read(_) if read.gap_end.is_some() => return reply(Response::GapEnd(read.from)),
-        store::Reply::Read(batches) => {
-            let frames = portable::encode(&batches, Seed::of(read.segment));
-            return reply(Response::Frames(frames));
-        }
-        store::Reply::Failed(E::Damaged(damage)) => {
-            let resumes = damage.resume_at.filter(|at| *at > read.from);
-            read.gap_end = read.gap_end.map(|end| end.min(resumes.unwrap_or(end)));
-            false
-        }
-        store::Reply::Failed(
-            E::EndOfData { .. } | E::NoSuchSegment | E::Quarantined(store::FailReason::Other),
-        ) => false,
-        _ => !ctx.meta.cluster().is_node_removed(node),
-    };
-    // The location is the last source.
-    read.failures = if node == LOCATION { u8::MAX } else { read.failures + 1 };
-    start_read(ctx, id, read)
 }
 
 /// Keeps a restore away from the replicas of other topics, and from a cluster that could not complete it.

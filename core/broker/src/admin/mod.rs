@@ -533,7 +533,6 @@ impl Admin {
         response: ReplicaResponse,
     ) {
         let (id, outcome) = match tag {
-            AdminIo::Backup(id, read) => (id, backup::on_read(ctx, id, node, read, response)),
             AdminIo::Restore(id, segment) => (id, backup::on_staged(ctx, id, node, segment, response)),
             AdminIo::Inspect(id, slot) => return self.inspections.on_reply(ctx, id, slot, response),
         };

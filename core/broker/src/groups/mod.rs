@@ -60,6 +60,7 @@ use crate::context::Context;
 use crate::deferred::{Deferred, Freshness};
 use crate::native::fetch::{ActiveFetch, PollInfo};
 use crate::read::Reader;
+use crate::replica::Source;
 use crate::runtime::tags::groups::{
     GroupsCall, GroupsIo, GroupsProposal, GroupsRpc, GroupsTimer, KafkaAnswer,
 };
@@ -440,11 +441,11 @@ impl Groups {
     pub(crate) fn on_replica(
         &mut self,
         deps: &mut Deps<'_>,
-        node: NodeId,
+        source: Source,
         tag: GroupsIo,
         response: ReplicaResponse,
     ) {
-        self.lags.on_lag_read(deps, node, tag, response);
+        self.lags.on_lag_read(deps, source, tag, response);
     }
 
     /// Delivers what the parts have queued for each other. New assignments come first, so that no stream

@@ -21,12 +21,12 @@ mod trash;
 
 use peer::message::load::Load;
 use storage::store::Reply;
-use types::NodeId;
 
 pub(crate) use self::closer::confirm_closed;
 use self::compaction::Input;
 use crate::context::Context;
 use crate::read::Reader;
+use crate::replica::Source;
 use crate::runtime::tags::Barrier;
 use crate::runtime::tags::maintenance::{MaintenanceIo, MaintenanceProposal, MaintenanceTimer};
 use crate::runtime::{InternalEvent, ReplicaResponse, VnodeResult};
@@ -168,7 +168,7 @@ impl Maintenance {
     pub(crate) fn on_replica(
         &mut self,
         deps: &mut Deps<'_>,
-        node: NodeId,
+        source: Source,
         tag: MaintenanceIo,
         response: ReplicaResponse,
     ) {
@@ -176,9 +176,9 @@ impl Maintenance {
         use ReplicaResponse::Store;
         match (tag, response) {
             (Compaction(pass), response) => {
-                self.compactor.advance(deps.ctx, Some(pass), Input::Replica(node, response))
+                self.compactor.advance(deps.ctx, Some(pass), Input::Replica(source, response))
             }
-            (Repair(tag), response) => self.repair.on_replica(deps, node, tag, response),
+            (Repair(tag), response) => self.repair.on_replica(deps, source, tag, response),
             (Scrub(id), Store(Reply::Verified(report))) => {
                 self.scrubber.on_verified(deps.ctx, id, Ok(report))
             }

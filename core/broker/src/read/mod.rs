@@ -40,6 +40,7 @@ use crate::api::config::Config;
 use crate::api::event::{CallId, RpcId};
 use crate::budget::ReadGauges;
 use crate::context::Context;
+use crate::replica::Source;
 use crate::runtime::tags::Barrier;
 use crate::runtime::tags::read::{ReadIo, ReadOutcome, ReadRpc, ReadTag, ReadTimer, Refresh};
 use crate::runtime::{Completion, InternalEvent, ReplicaResponse};
@@ -229,13 +230,13 @@ impl Reader {
         &mut self,
         ctx: &mut Context,
         writer: &Writer,
-        node: NodeId,
+        source: Source,
         tag: ReadIo,
         response: ReplicaResponse,
     ) {
         match tag {
             ReadIo::Read { segment, from } => {
-                if let Some(result) = self.ranges.on_replica_read(ctx, node, segment, from, response) {
+                if let Some(result) = self.ranges.on_replica_read(ctx, source, segment, from, response) {
                     self.ranges.finish_store_read(ctx, writer, (segment, from), result);
                 }
             }
@@ -245,7 +246,7 @@ impl Reader {
                 let refresh = if has_failed { Refresh::Unreadable } else { Refresh::Inconclusive };
                 complete(ctx, tag, ReadOutcome::Refreshed(refresh));
             }
-            ReadIo::Search(tag, segment) => self.on_search_reply(ctx, writer, tag, (node, segment), response),
+            ReadIo::Search(tag, segment) => self.on_search_reply(ctx, writer, tag, source, segment, response),
         }
     }
 

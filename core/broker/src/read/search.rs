@@ -14,7 +14,7 @@ use std::task::Poll;
 use metadata::vnode::Segment;
 use storage::store;
 use types::collections::SortedMap;
-use types::{NodeId, Offset, RangeId, SegmentId, TopicId, WallTime};
+use types::{Offset, RangeId, SegmentId, TopicId, WallTime};
 
 use super::end_check::{EndWaiter, WATERMARK_WAIT};
 use super::high_watermark::locate::Location;
@@ -25,7 +25,7 @@ use crate::api::action::LogEvent;
 use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::probe::probe;
-use crate::replica::{LOCATION, is_data_corruption, storage_error};
+use crate::replica::{Attempts, Source, Verdict, storage_error};
 use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::read::{ReadError, ReadIo, ReadOutcome, ReadTag, ReadTimer, TimeOffset};
 use crate::write::{Writer, ended_before};
@@ -40,10 +40,8 @@ pub(crate) struct Search {
     next: Offset,
     /// Whether the local primary has been waited for. Later appends must not delay the search again.
     has_awaited_fsync: bool,
-    /// Replicas that have failed the current request. `None` if only the primary can answer it.
-    tried: Option<Vec<NodeId>>,
-    /// Whether the segment is sealed, and all those replicas have lost their records.
-    is_lost: bool,
+    /// The failures of the current request. `None` if only the primary can answer it.
+    attempts: Option<Attempts>,
 }
 
 impl Search {
@@ -52,7 +50,7 @@ impl Search {
 
     /// The search sees every record acknowledged before `ticket` was issued, if it follows `confirm_end`.
     pub(crate) fn new(range: RangeId, at: WallTime, ticket: u64) -> Self {
-        Self { range, at, ticket, next: Offset::ZERO, has_awaited_fsync: false, tried: None, is_lost: false }
+        Self { range, at, ticket, next: Offset::ZERO, has_awaited_fsync: false, attempts: None }
     }
 }
 
@@ -112,10 +110,10 @@ impl Reader {
                 // A lagging follower would answer with its own end.
                 let active = ctx.meta.segment(segment).filter(|entry| entry.is_active());
                 let primary = active.and_then(|entry| entry.replicas.first().copied());
-                let node = primary.or_else(|| ctx.next_read_replica(segment, from, &[]));
-                (search.next, search.tried) = (from, primary.is_none().then(Vec::new));
-                search.is_lost = primary.is_none();
-                query_replica(ctx, tag, (node.unwrap_or(ctx.rt.config.node), segment), search.at);
+                let source = primary.map_or_else(|| ctx.first_source(segment, from), Source::Node);
+                search.next = from;
+                search.attempts = primary.is_none().then(|| Attempts::new(segment, from));
+                query_replica(ctx, tag, source, segment, search.at);
             }
             Step::AwaitFsync(end) => {
                 probe!("read: a seek waits for the local primary's fsync");
@@ -172,7 +170,8 @@ impl Reader {
         ctx: &mut Context,
         writer: &Writer,
         tag: ReadTag,
-        (node, segment): (NodeId, SegmentId),
+        source: Source,
+        segment: SegmentId,
         response: ReplicaResponse,
     ) {
         let mut search = self.searches.waiting.remove(&tag).expect("a search waits for its replica request");
@@ -182,28 +181,33 @@ impl Reader {
         }
         let row = ctx.meta.state_for(segment.range.topic).range(segment.range);
         let is_swapping = row.is_some_and(|row| row.compaction().staged.is_some());
-        let location_error = location_error(&response, search.is_lost).filter(|_| node == LOCATION);
+        let mut is_lost = false;
+        if let Some(attempts) = &mut search.attempts
+            && !matches!(response, ReplicaResponse::Store(store::Reply::OffsetForTime(_)))
+        {
+            attempts.record(&ctx.rt, &ctx.meta, source, &response);
+            match ctx.verdict(attempts) {
+                Verdict::Try(next) => {
+                    query_replica(ctx, tag, next, segment, search.at);
+                    self.searches.waiting.insert(tag, search);
+                    return;
+                }
+                Verdict::Later => {}
+                Verdict::Confirm { .. } | Verdict::Lost { .. } => is_lost = true,
+            }
+            let is_last_copy =
+                ctx.meta.segment(segment).is_some_and(|row| attempts.have_answered(&row.replicas));
+            if source == Source::Location
+                && let Some(error) = location_error(&response, is_last_copy)
+            {
+                return complete(ctx, tag, ReadOutcome::Searched(Err(error)));
+            }
+        }
         let result = match response.into_store_reply() {
             store::Reply::OffsetForTime(offset) => Ok(offset),
             store::Reply::Failed(error) => Err(error),
             reply => Err(storage_error(format!("unexpected reply to a seek: {reply:?}"))),
         };
-        search.is_lost &= match &result {
-            Err(store::Error::NoSuchSegment) => true,
-            Err(store::Error::Damaged(damage)) => is_data_corruption(*damage),
-            _ => ctx.is_node_gone(node),
-        };
-        if let Some(tried) = search.tried.as_mut().filter(|_| result.is_err()) {
-            tried.push(node);
-            if let Some(next) = ctx.next_read_replica(segment, search.next, tried) {
-                query_replica(ctx, tag, (next, segment), search.at);
-                self.searches.waiting.insert(tag, search);
-                return;
-            }
-        }
-        if let Some(error) = location_error {
-            return complete(ctx, tag, ReadOutcome::Searched(Err(error)));
-        }
         let result = match result {
             Ok(offset) => match ctx.meta.segment(segment).and_then(Segment::end) {
                 Some(end) if offset >= end => {
@@ -218,9 +222,9 @@ impl Reader {
                 }
             },
             // This node may not have seen the swap yet.
-            Err(_) if search.is_lost && is_swapping => Err(ReadError::Unavailable),
+            Err(_) if is_lost && is_swapping => Err(ReadError::Unavailable),
             // Stop before the lost segment, so that the reader learns of it.
-            Err(_) if search.is_lost => {
+            Err(_) if is_lost => {
                 self.searches
                     .confirming
                     .insert(tag, (segment, ctx.meta.segment(segment).cloned(), search.next));
@@ -228,7 +232,9 @@ impl Reader {
             }
             // This is backpressure, not a storage failure.
             Err(store::Error::Overloaded) => Err(ReadError::Overloaded),
-            Err(_) if search.tried.is_none() && node != ctx.rt.config.node => Err(ReadError::Unavailable),
+            Err(_) if search.attempts.is_none() && source != Source::Node(ctx.rt.config.node) => {
+                Err(ReadError::Unavailable)
+            }
             Err(error) => {
                 ctx.log(LogEvent::ReadFailed { segment, offset: search.next, detail: error.to_string() });
                 Err(ReadError::Storage)
@@ -238,9 +244,9 @@ impl Reader {
     }
 }
 
-fn query_replica(ctx: &mut Context, tag: ReadTag, (node, segment): (NodeId, SegmentId), at: WallTime) {
+fn query_replica(ctx: &mut Context, tag: ReadTag, source: Source, segment: SegmentId, at: WallTime) {
     let at = ctx.meta.segment(segment).map_or(at, |entry| sought_in(ctx, entry, at));
-    ctx.request_replica(node, ReadIo::Search(tag, segment), store::Request::SeekTime { segment, at });
+    ctx.request_replica(source, ReadIo::Search(tag, segment), store::Request::SeekTime { segment, at });
 }
 
 /// The earlier dates that a slow clock may have given to records that were appended at or after `at`.

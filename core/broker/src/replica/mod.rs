@@ -4,6 +4,7 @@
 //! - Requests for one segment with the same priority arrive in order.
 
 mod append_batcher;
+mod attempts;
 mod delete_precondition;
 pub(crate) mod disk_health;
 mod guard;
@@ -32,10 +33,10 @@ use crate::runtime::tags::write::{WriteIo, WriteStep};
 use crate::runtime::{Completion, InternalEvent, Lifecycle, ReplicaResponse, Runtime};
 use disk_health::DiskHealth;
 
+pub(crate) use attempts::{Attempts, Verdict};
+pub(crate) use replication::source::Source;
 pub(crate) use translate::storage_error;
 
-/// Stands for the cluster's location, which answers `Read` and `SeekTime` for any row that has a `remote`.
-pub(crate) const LOCATION: NodeId = wire::response::ReplicaInfo::LOCATION;
 /// The epoch of a newly registered segment.
 pub(crate) const EPOCH_FIRST: Epoch = Epoch(1);
 /// Replaces the epoch in the reply to a fence if the replica still lacks a tail that it dropped as torn. The
@@ -229,18 +230,17 @@ impl Replicas {
         }
     }
 
-    /// Sends a request to the replica on `node`, which may be this node.
+    /// Sends a request to a local or remote replica. The location answers only `Read` and `SeekTime`.
     pub(crate) fn request(
         &mut self,
         rt: &mut Runtime,
         meta: &Catalog,
-        node: NodeId,
+        source: Source,
         tag: Io,
         request: Request,
     ) {
-        if node == LOCATION {
-            self.remote.request(rt, meta, tag, &request);
-        } else if node != rt.config.node {
+        let Source::Node(node) = source else { return self.remote.request(rt, meta, tag, &request) };
+        if node != rt.config.node {
             if request.is_mutating() {
                 self.flush_appends_to(rt, meta, node, request.segment());
             }
@@ -286,8 +286,8 @@ fn is_write(reply: &store::Reply) -> bool {
     matches!(reply, Created | Appended { .. } | Fenced(_) | Sealed(_))
 }
 
-fn respond(rt: &mut Runtime, node: NodeId, tag: Io, response: ReplicaResponse) {
-    rt.complete(Completion::Replica { node, tag, response });
+fn respond(rt: &mut Runtime, source: impl Into<Source>, tag: Io, response: ReplicaResponse) {
+    rt.complete(Completion::Replica { source: source.into(), tag, response });
 }
 
 /// Whether to send the request at low priority.
@@ -342,6 +342,11 @@ impl ReplicaResponse {
     }
 }
 
+/// Whether the error says that the node has no replica that it can open. A `Create` overwrites what is there.
+pub(crate) fn is_absent_or_unreadable(error: &store::Error) -> bool {
+    matches!(error, store::Error::NoSuchSegment | store::Error::Damaged(_))
+}
+
 /// Whether the record data itself is permanently corrupt.
 pub(crate) fn is_data_corruption(damage: Damage) -> bool {
     match damage.class {
@@ -349,4 +354,9 @@ pub(crate) fn is_data_corruption(damage: Damage) -> bool {
         // A newer build can read an unsupported format, and an operator can rewrite replica metadata.
         DamageClass::Unsupported | DamageClass::Meta => false,
     }
+}
+
+/// Whether the node has been removed from the cluster and will not answer again.
+pub(crate) fn is_node_gone(rt: &Runtime, meta: &Catalog, node: NodeId) -> bool {
+    meta.cluster().is_node_removed(node) && !rt.liveness.is_up(node)
 }

@@ -9,25 +9,26 @@ use std::time::Duration;
 use storage::store;
 use types::{Instant, NodeId, Offset, SegmentId};
 
-use super::{LOCATION, Replicas};
+use super::{Replicas, Source};
 use crate::metadata::Catalog;
 use crate::runtime::Runtime;
 
 impl Replicas {
-    /// The next replica to read `from` on, excluding those in `tried`.
-    pub(crate) fn next_read_replica(
+    /// The next source to read `from` on, excluding those in `tried`.
+    pub(crate) fn next_source(
         &self,
         rt: &Runtime,
         meta: &Catalog,
         segment: SegmentId,
         from: Offset,
-        tried: &[NodeId],
-    ) -> Option<NodeId> {
+        tried: &[Source],
+    ) -> Option<Source> {
         let local = rt.config.node;
         let entry = meta.segment(segment);
         // The segment is not in the metadata. Try only the local store, which will report it missing.
-        let Some(entry) = entry else { return Some(local).filter(|_| tried.is_empty()) };
-        let location = entry.remote.as_ref().and(Some(LOCATION)).filter(|node| !tried.contains(node));
+        let Some(entry) = entry else { return Some(Source::Node(local)).filter(|_| tried.is_empty()) };
+        let location =
+            entry.remote.as_ref().and(Some(Source::Location)).filter(|source| !tried.contains(source));
         if entry.is_evicted() {
             return location;
         }
@@ -40,15 +41,19 @@ impl Replicas {
                 || entry.replicas[..] == [local]
                 || !prefers_peer && self.can_read_locally(segment, from, entry.end()))
         {
-            return Some(local);
+            return Some(Source::Node(local));
         }
         if is_primary {
             // Followers have no records that the primary does not know about.
             return None;
         }
-        let untried = || entry.replicas.iter().copied().filter(|node| !tried.contains(node));
+        let untried = || entry.replicas.iter().copied().filter(|node| !tried.contains(&Source::Node(*node)));
         let reachable = untried().filter(|node| *node != local && rt.liveness.is_up(*node));
-        reachable.min_by_key(|node| !is_fast(node)).or_else(|| untried().next()).or(location)
+        reachable
+            .min_by_key(|node| !is_fast(node))
+            .or_else(|| untried().next())
+            .map(Source::Node)
+            .or(location)
     }
 
     /// Whether the local replica is believed to hold the record at `from`.

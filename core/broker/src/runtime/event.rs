@@ -6,6 +6,7 @@ use bytes::Bytes;
 use metadata::machine::Version;
 use metadata::{cluster, vnode};
 use peer::Message;
+use replication::source::Source;
 use storage::store;
 use types::{GroupName, NodeId, RangeId, SegmentId, TopicId, VnodeId};
 
@@ -156,7 +157,7 @@ pub(crate) enum Completion {
     Event(InternalEvent),
     Lifecycle(Lifecycle),
     Replica {
-        node: NodeId,
+        source: Source,
         tag: tags::Io,
         response: ReplicaResponse,
     },

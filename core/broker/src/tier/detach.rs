@@ -15,7 +15,7 @@ use super::calls::Call;
 use crate::api::action::LogEvent;
 use crate::api::tier::TierLog;
 use crate::maintenance::quarantine_replica;
-use crate::replica::LOCATION;
+use crate::replica::Source;
 
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(120);
 const CONCURRENCY: usize = 2;
@@ -89,7 +89,7 @@ async fn check_survivors(job: &JobContext, segment: SegmentId, row: &Segment) ->
             let read = move || Request::Read { segment, from, bytes_max: limits::BACKFILL_READ_BYTES };
             from = match job.replica(node, read()).await.into_store_reply() {
                 Reply::Read(batches) => batches.last()?.header.end_offset(),
-                _ => match job.replica(LOCATION, read()).await.into_store_reply() {
+                _ => match job.replica(Source::Location, read()).await.into_store_reply() {
                     Reply::Failed(Error::Damaged(damage)) => damage.resume_at?,
                     _ => return None,
                 },

@@ -19,11 +19,12 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use metadata::{cluster, vnode};
 use storage::store;
 use types::collections::SortedMap;
-use types::{NodeId, VnodeId};
+use types::{SegmentId, VnodeId};
 
 use super::Env;
 use crate::api::task::Output;
 use crate::context::Context;
+use crate::replica::{Attempts, Source};
 use crate::runtime::tags::{Barrier, JobTag};
 use crate::runtime::{ClusterResult, ReplicaResponse, VnodeResult};
 
@@ -132,8 +133,36 @@ impl JobContext {
     }
 
     /// Sends a request at bulk priority.
-    pub(crate) async fn replica(&self, node: NodeId, request: store::Request) -> ReplicaResponse {
-        self.wait(move |env, tag| env.ctx.request_replica(node, tag, request)).await
+    pub(crate) async fn replica(
+        &self,
+        source: impl Into<Source>,
+        request: store::Request,
+    ) -> ReplicaResponse {
+        let source: Source = source.into();
+        self.wait(move |env, tag| env.ctx.request_replica(source, tag, request)).await
+    }
+
+    /// Adds a response that did not supply the record to `attempts`.
+    pub(crate) async fn record(
+        &self,
+        mut attempts: Attempts,
+        source: Source,
+        response: ReplicaResponse,
+    ) -> Attempts {
+        self.with(move |ctx| {
+            attempts.record(&ctx.rt, &ctx.meta, source, &response);
+            attempts
+        })
+        .await
+    }
+
+    /// The segment's row after a read barrier. `None` if it is gone, or if the barrier failed.
+    pub(crate) async fn current_row(&self, segment: SegmentId) -> Option<vnode::Segment> {
+        let vnode = self.with(move |ctx| ctx.meta.owner_of(segment.range.topic)).await?;
+        if !self.barrier(vec![vnode]).await {
+            return None;
+        }
+        self.with(move |ctx| ctx.meta.segment(segment).cloned()).await
     }
 
     /// Proposes to the vnode that owns the command's topic.

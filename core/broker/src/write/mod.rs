@@ -28,6 +28,7 @@ use crate::api::config::Config;
 use crate::api::event::{CallId, RpcId};
 use crate::api::stats::{Gauges, QuorumStats};
 use crate::context::Context;
+use crate::replica::Source;
 use crate::runtime::scan::Scan;
 use crate::runtime::tags::write::{ConfirmCall, WriteIo, WriteProposal, WriteRpc, WriteTimer};
 use crate::runtime::{CallResult, InternalEvent, ReplicaResponse, VnodeResult};
@@ -103,11 +104,11 @@ impl Writer {
     pub(crate) fn on_replica(
         &mut self,
         ctx: &mut Context,
-        node: NodeId,
+        source: Source,
         tag: WriteIo,
         response: ReplicaResponse,
     ) {
-        self.ranges.on_replica(ctx, node, tag, response);
+        self.ranges.on_replica(ctx, source, tag, response);
         self.drain(ctx);
     }
 

@@ -7,7 +7,8 @@ const EXPECTED: SealedExtent = SealedExtent { base: Offset(10), end: Offset(20),
 const EXACT: RepairReply = RepairReply::Verified { records: 10, bytes: 1000 };
 
 fn repair(sources: &[u128]) -> Repair {
-    let mut repair = Repair::new(EXPECTED, TARGET, sources.iter().copied().map(NodeId), Epoch(2));
+    let mut repair =
+        Repair::new(EXPECTED, TARGET, sources.iter().copied().map(NodeId).map(Source::Node), Epoch(2));
     assert_eq!(repair.start(), RepairAction::Fence { node: TARGET, epoch: Epoch(2) });
     repair
 }
@@ -21,7 +22,7 @@ fn status(end: u64, health: Health) -> ReplicaStatus {
 }
 
 fn backfill(from: u128, at: u64) -> RepairAction {
-    RepairAction::Backfill { from: NodeId(from), to: TARGET, at: Offset(at), epoch: Epoch(2) }
+    RepairAction::Backfill { from: Source::Node(NodeId(from)), to: TARGET, at: Offset(at), epoch: Epoch(2) }
 }
 
 #[test]

@@ -13,7 +13,7 @@ use storage::format::batch::Batch;
 use storage::store;
 use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::cursor::SpanPosition;
-use types::{Codec, NodeId, Offset, RangeId, RangeSeq, ResetEpoch, SegmentId, WallTime, limits};
+use types::{Codec, Offset, RangeId, RangeSeq, ResetEpoch, SegmentId, WallTime, limits};
 use wire::response::{GroupLag, RangeLag};
 use wire::{Payload, Reason};
 
@@ -37,6 +37,7 @@ use crate::native::positions;
 use crate::payload;
 use crate::read::Stable;
 use crate::read::high_watermark::locate::Location;
+use crate::replica::Source;
 use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::groups::{Assessment, GroupsIo, GroupsTimer, KafkaQuery, LagReport, LagRequester};
 use crate::runtime::tags::read::{GroupsRead, ReadTag};
@@ -91,7 +92,7 @@ struct RangeRow {
     oldest: Option<WallTime>,
     abandoned: bool,
     /// Replicas on which the current read has failed.
-    tried: Vec<NodeId>,
+    tried: Vec<Source>,
 }
 
 /// The next read that a range needs.
@@ -351,17 +352,16 @@ impl LagTracker {
                 continue;
             }
             measurement.reads_left -= 1;
-            let local = deps.ctx.rt.config.node;
-            let replica = deps.ctx.next_read_replica(segment, from, &[]).unwrap_or(local);
+            let source = deps.ctx.first_source(segment, from);
             measurement.reading.insert(range.seq, index);
-            return send_lag_read(deps.ctx, number, replica, segment, from);
+            return send_lag_read(deps.ctx, number, source, segment, from);
         }
     }
 
     pub(crate) fn on_lag_read(
         &mut self,
         deps: &mut Deps<'_>,
-        replica: NodeId,
+        source: Source,
         GroupsIo { number, segment, from }: GroupsIo,
         reply: ReplicaResponse,
     ) {
@@ -395,8 +395,8 @@ impl LagTracker {
         {
             row.tried.clear();
         } else {
-            row.tried.push(replica);
-            if let Some(other) = deps.ctx.next_read_replica(segment, from, &row.tried) {
+            row.tried.push(source);
+            if let Some(other) = deps.ctx.next_source(segment, from, &row.tried) {
                 self.measurements.insert(number, measurement);
                 return send_lag_read(deps.ctx, number, other, segment, from);
             }
@@ -515,9 +515,9 @@ fn position_past_end(deps: &Deps<'_>, measurement: &Measurement) -> Option<SpanP
     measurement.positions.iter().copied().find(|at| is_past_end(deps, topic, at, ticket) == Some(true))
 }
 
-fn send_lag_read(ctx: &mut Context, number: u64, replica: NodeId, segment: SegmentId, from: Offset) {
+fn send_lag_read(ctx: &mut Context, number: u64, source: Source, segment: SegmentId, from: Offset) {
     let request = store::Request::Read { segment, from, bytes_max: limits::LAG_READ_BYTES };
-    ctx.request_replica(replica, GroupsIo { number, segment, from }, request);
+    ctx.request_replica(source, GroupsIo { number, segment, from }, request);
 }
 
 fn key_layout(meta: &Catalog, range: RangeId) -> Option<KeyLayout> {

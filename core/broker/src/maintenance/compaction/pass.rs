@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use metadata::vnode::{Command, CompactionStep, Refusal, Replacement, Segment, Stall};
 use storage::format::batch::{Batch, Seed};
-use storage::store::{Error, FailReason, Reply, Request};
+use storage::store::{Reply, Request};
 use types::collections::SortedSet;
 use types::{Instant, NodeId, Offset, RangeId, SegmentId, Term, VnodeId, WallTime, limits};
 
@@ -27,7 +27,7 @@ use crate::context::Context;
 use crate::metadata::nodes;
 use crate::payload::has_unknown_outcome;
 use crate::payload::{KeyMap, Rewriter, Rules};
-use crate::replica::is_data_corruption;
+use crate::replica::{Attempts, Source, Verdict};
 use crate::runtime::tags::maintenance::{MaintenanceIo, MaintenanceProposal, MaintenanceTimer};
 use crate::runtime::{InternalEvent, ProposalError, ReplicaResponse, VnodeResult};
 
@@ -38,7 +38,7 @@ const RUN_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// What a pass has waited for.
 pub(crate) enum Input {
     Timer,
-    Replica(NodeId, ReplicaResponse),
+    Replica(Source, ReplicaResponse),
     Computed(Arc<dyn Any + Send + Sync>),
     Proposal(VnodeResult),
 }
@@ -107,11 +107,8 @@ type Basis = ((VnodeId, Term), u64);
 struct Reading {
     segment: SegmentId,
     end: Offset,
-    /// The replicas that have failed the current read.
-    tried: Vec<NodeId>,
-    may_recover: bool,
-    /// The lowest offset at which one of them is readable again.
-    resumes: Offset,
+    /// `None` until the current read has failed somewhere.
+    attempts: Option<Attempts>,
 }
 
 fn basis(ctx: &Context, range: RangeId) -> Option<Basis> {
@@ -204,13 +201,13 @@ impl Pass {
             }
             _ if basis(ctx, self.range) != Some(self.basis) => Progress::Interrupted,
             Input::Timer => self.after_step(ctx),
-            Input::Replica(node, reply) if self.state == State::Reading => self.on_read(ctx, node, reply),
-            Input::Replica(node, ReplicaResponse::Unreachable | ReplicaResponse::NoReply)
+            Input::Replica(source, reply) if self.state == State::Reading => self.on_read(ctx, source, reply),
+            Input::Replica(Source::Node(node), ReplicaResponse::Unreachable | ReplicaResponse::NoReply)
                 if !nodes::is_full(&ctx.rt, node) =>
             {
                 Progress::Unavailable(Stall::WriteFailed { node })
             }
-            Input::Replica(node, reply) => match self.output().on_reply(ctx, node, reply) {
+            Input::Replica(source, reply) => match self.output().on_reply(ctx, source.expect_node(), reply) {
                 Ok(true) => self.on_written(ctx),
                 Ok(false) => Progress::Waiting,
                 Err(stall) => Progress::Stalled(stall),
@@ -290,7 +287,7 @@ impl Pass {
 
     fn open(&mut self, segment: SegmentId, row: &Segment, from: Offset) {
         let end = row.end().expect("only sealed segments are compacted");
-        self.reading = Some(Reading { segment, end, tried: Vec::new(), may_recover: false, resumes: end });
+        self.reading = Some(Reading { segment, end, attempts: None });
         let work = self.work();
         (work.next, work.input, work.output) = (from, VecDeque::new(), Vec::new());
     }
@@ -334,18 +331,24 @@ impl Pass {
         if ctx.meta.segment(segment).is_none() {
             return self.start_over(ctx);
         }
-        let Some(node) = ctx.next_read_replica(segment, from, &reading.tried) else {
-            return self.on_unreadable(ctx, reading.resumes);
+        let source = match reading.attempts.as_ref().map(|attempts| ctx.verdict(attempts)) {
+            None => ctx.first_source(segment, from),
+            Some(Verdict::Try(source)) => source,
+            Some(Verdict::Later) => return self.leave_out(ctx, segment, Stall::Unreachable { segment }),
+            // A pass changes nothing unless its node still leads the vnode, and so has the current row.
+            Some(Verdict::Confirm { until } | Verdict::Lost { until }) => return self.on_lost(ctx, until),
         };
         let request = Request::Read { segment, from, bytes_max: limits::BACKFILL_READ_BYTES };
-        ctx.request_replica(node, MaintenanceIo::Compaction(self.number), request);
+        ctx.request_replica(source, MaintenanceIo::Compaction(self.number), request);
         self.wait(State::Reading)
     }
 
-    fn on_read(&mut self, ctx: &mut Context, node: NodeId, reply: ReplicaResponse) -> Progress {
+    fn on_read(&mut self, ctx: &mut Context, source: Source, reply: ReplicaResponse) -> Progress {
         let (reading, work) = self.reading.as_mut().zip(self.work.as_mut()).expect("a read was sent");
-        match reply.into_store_reply() {
-            Reply::Read(batches) => {
+        let mut attempts = reading.attempts.take().unwrap_or(Attempts::new(reading.segment, work.next));
+        match reply {
+            ReplicaResponse::Store(Reply::Read(batches)) => {
+                let mut resumes = None;
                 let ledger = ctx.meta.state_for(self.range.topic).ledger(self.current);
                 // A replica that was never sealed may hold more, which is not part of the log.
                 let mut next = work.next;
@@ -356,38 +359,33 @@ impl Pass {
                         offsets.start == from || work.rewriter.is_none() && offsets.contains(&from);
                     // It must neither supersede a committed record nor vanish without an operator's consent.
                     if is_aligned && ledger.is_some_and(|it| has_unknown_outcome(batch, &it.aborts)) {
-                        reading.resumes = reading.resumes.min(offsets.end);
+                        resumes = Some(offsets.end);
                         return false;
                     }
                     is_aligned && offsets.end <= reading.end && !batch.is_gap()
                 }));
+                if work.input.is_empty() {
+                    attempts.record_unusable(source, resumes);
+                }
             }
-            Reply::Failed(Error::Damaged(damage)) => {
-                let resumes = damage.resume_at.filter(|at| *at > work.next);
-                reading.resumes = reading.resumes.min(resumes.unwrap_or(reading.end));
-                reading.may_recover |= !is_data_corruption(damage);
-                if node == ctx.rt.config.node {
+            failure => {
+                attempts.record(&ctx.rt, &ctx.meta, source, &failure);
+                if source == Source::Node(ctx.rt.config.node) && attempts.is_corrupt(source) {
                     ctx.emit(InternalEvent::ReadFailed(reading.segment));
                 }
             }
-            Reply::Failed(
-                Error::EndOfData { .. } | Error::NoSuchSegment | Error::Quarantined(FailReason::Other),
-            ) => {}
-            _ => reading.may_recover |= !ctx.is_node_gone(node),
         }
         if work.input.is_empty() {
-            reading.tried.push(node);
-        } else {
-            (reading.tried, reading.may_recover, reading.resumes) = (Vec::new(), false, reading.end);
+            reading.attempts = Some(attempts);
         }
         self.read_on(ctx)
     }
 
     /// Leaves out the segment, or removes its offsets up to `resumes` if an operator has accepted their loss.
-    fn on_unreadable(&mut self, ctx: &mut Context, resumes: Offset) -> Progress {
-        let &Reading { segment, may_recover, .. } = self.reading.as_ref().expect("a segment is being read");
+    fn on_lost(&mut self, ctx: &mut Context, resumes: Offset) -> Progress {
+        let &Reading { segment, .. } = self.reading.as_ref().expect("a segment is being read");
         let offset = self.work().next;
-        let is_accepted = !may_recover && plan::is_loss_accepted(&ctx.meta, segment);
+        let is_accepted = plan::is_loss_accepted(&ctx.meta, segment);
         // The map must not skip a batch, which could be readable again when the segment is rewritten.
         if let Some(row) = ctx.meta.segment(segment).filter(|_| is_accepted && self.work().rewriter.is_some())
         {
@@ -403,9 +401,11 @@ impl Pass {
             self.open(segment, row, offset.plus(count.into()));
             return self.append(ctx, batches);
         }
+        self.leave_out(ctx, segment, Stall::Damaged { segment, offset })
+    }
+
+    fn leave_out(&mut self, ctx: &mut Context, segment: SegmentId, stall: Stall) -> Progress {
         self.reading = None;
-        let stall =
-            if may_recover { Stall::Unreachable { segment } } else { Stall::Damaged { segment, offset } };
         self.stall.get_or_insert(stall);
         self.unreadable.insert(segment);
         self.start_over(ctx)
@@ -434,7 +434,7 @@ impl Pass {
         let step = work.last_step;
         let is_map_closing = work.is_map_closing();
         if let Some(resumes) = step.malformed_until {
-            return self.on_unreadable(ctx, resumes);
+            return self.on_lost(ctx, resumes);
         }
         let is_due = work.has_full_output() || Some(work.next) == end;
         let batches = if is_due { std::mem::take(&mut work.output) } else { Vec::new() };

@@ -13,6 +13,7 @@ use types::{Epoch, NodeId, Offset, SegmentId};
 use super::failover::replica_status;
 use super::rate_limit::RateLimit;
 use crate::context::Context;
+use crate::replica::Source;
 use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::maintenance::{BackfillStep, FailoverStep, RepairIo, RepairStep};
 
@@ -37,7 +38,7 @@ pub(super) enum BackfillPurpose {
 pub(super) struct Backfill {
     segment: SegmentId,
     purpose: BackfillPurpose,
-    from: NodeId,
+    from: Source,
     to: NodeId,
     /// Where the next read starts. Earlier records are at the target, buffered or in flight.
     next_offset: Offset,
@@ -60,7 +61,7 @@ impl Backfill {
     pub(super) fn new(
         segment: SegmentId,
         purpose: BackfillPurpose,
-        (from, to): (NodeId, NodeId),
+        (from, to): (Source, NodeId),
         (next_offset, end): (Offset, Offset),
         epoch: Epoch,
     ) -> Self {

@@ -160,7 +160,7 @@ impl Failover {
                 SealAction::Backfill { from, to, at, end, epoch, round } => {
                     self.last_number += 1;
                     let purpose = BackfillPurpose::Seal { job: job.number, round, number: self.last_number };
-                    let mut backfill = Backfill::new(segment, purpose, (from, to), (at, end), epoch);
+                    let mut backfill = Backfill::new(segment, purpose, (from.into(), to), (at, end), epoch);
                     backfill.advance(ctx, None);
                     self.backfills.insert(self.last_number, backfill);
                 }

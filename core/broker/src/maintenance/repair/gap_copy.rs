@@ -15,7 +15,7 @@
 
 use replication::repair::SealedExtent;
 use storage::format::batch::{Batch, HEADER_BYTES, Seed};
-use storage::store::{Error, Extent, FailReason, Reply, Request};
+use storage::store::{Error, Extent, Reply, Request};
 use types::collections::{SharedSort, SortedSet};
 use types::{Epoch, NodeId, Offset, SegmentId, limits};
 
@@ -23,7 +23,8 @@ use super::backfill::READ_BYTES;
 use super::failover::create_replica_request;
 use super::rate_limit::RateLimit;
 use crate::context::Context;
-use crate::replica::{EPOCH_FIRST, is_data_corruption};
+use crate::replica::{Attempts, EPOCH_FIRST, Source, Verdict, is_absent_or_unreadable};
+use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::maintenance::{RepairIo, RepairStep};
 
 /// The nodes involved in a copy.
@@ -32,7 +33,7 @@ pub(super) struct Plan {
     /// Where the copy goes. A replica that is already there stays if the check passes with it.
     pub(super) target: NodeId,
     /// The replica set, without removed nodes. In a recall, the location.
-    pub(super) members: Vec<NodeId>,
+    pub(super) members: Vec<Source>,
     /// Other nodes that have a replica.
     pub(super) strays: Vec<NodeId>,
     /// The replicas that together must have every surviving batch in the end.
@@ -103,12 +104,9 @@ enum Step {
 /// The search for a replica that can read the next offset.
 #[derive(Debug)]
 struct Search {
-    /// The last one is asked first.
-    untried: Vec<NodeId>,
-    /// The lowest offset at which one of the others is readable again.
-    lost_end: Offset,
-    /// The byte position of the next offset, if a replica has reported it.
-    position: Option<u64>,
+    /// In the order in which they are asked.
+    sources: Vec<Source>,
+    attempts: Attempts,
 }
 
 impl GapCopy {
@@ -137,18 +135,18 @@ impl GapCopy {
         &mut self,
         ctx: &mut Context,
         limit: &mut RateLimit,
-        node: NodeId,
+        source: Source,
         reply: Reply,
     ) -> Option<Outcome> {
         let segment = self.segment;
         match (std::mem::replace(&mut self.step, Step::Idle), reply) {
             (Step::Fencing, Reply::Failed(Error::Fenced { epoch })) if epoch > self.epoch => {
                 self.epoch = epoch;
-                self.send(ctx, node, Step::Fencing, Request::Fence { segment, epoch });
+                self.send(ctx, source, Step::Fencing, Request::Fence { segment, epoch });
             }
             (Step::Fencing, Reply::Fenced(extent)) => self.existing = Some(extent),
-            (Step::Fencing, Reply::Failed(Error::NoSuchSegment | Error::Damaged(_)))
-            | (Step::Writing, Reply::Created | Reply::Appended { .. }) => {}
+            (Step::Fencing, Reply::Failed(error)) if is_absent_or_unreadable(&error) => {}
+            (Step::Writing, Reply::Created | Reply::Appended { .. }) => {}
             (Step::Writing, Reply::Deleted) => {
                 self.write(ctx, create_replica_request(&ctx.meta, segment, self.epoch, true))
             }
@@ -158,10 +156,10 @@ impl GapCopy {
             (Step::Verifying(index), Reply::Verified(_)) => self.verify(ctx, index + 1),
             (Step::Reading(_), Reply::Read(batches)) => {
                 limit.charge(ctx, batches.iter().map(|batch| batch.header.frame_len()).sum());
-                return self.on_batches(ctx, node, batches).or_else(|| self.advance(ctx, limit));
+                return self.on_batches(ctx, source, batches).or_else(|| self.advance(ctx, limit));
             }
             (Step::Reading(search), reply) => {
-                return self.on_failed_read(ctx, node, search, &reply).or_else(|| self.advance(ctx, limit));
+                return self.on_failed_read(ctx, source, search, reply).or_else(|| self.advance(ctx, limit));
             }
             _ => return Some(Outcome::TargetFailed),
         }
@@ -195,21 +193,29 @@ impl GapCopy {
         if !matches!(self.step, Step::Idle) || !limit.admits(ctx) {
             return;
         }
-        let Plan { target, members, strays, remaining, .. } = &self.plan;
-        let others = members.iter().chain(strays).rev().filter(|node| *node != target);
-        let mut untried: Vec<NodeId> = std::iter::once(target).chain(others).copied().collect();
-        untried.shared_sort_by_key(|node| self.pass == Pass::Check && remaining.contains(node));
-        self.read(ctx, Search { untried, lost_end: self.expected.end, position: None });
+        let Plan { target, members, strays, .. } = &self.plan;
+        let mut sources = members.clone();
+        sources.extend(strays.iter().copied().map(Source::Node));
+        sources.retain(|source| *source != Source::Node(*target));
+        sources.push(Source::Node(*target));
+        if self.pass == Pass::Check {
+            sources.shared_sort_by_key(|source| !self.remains(*source));
+        }
+        let first = sources[0];
+        self.read(ctx, first, Search { sources, attempts: Attempts::new(self.segment, self.next) });
     }
 
-    fn read(&mut self, ctx: &mut Context, mut search: Search) {
-        let node = search.untried.pop().expect("a replica is left to ask");
+    fn remains(&self, source: Source) -> bool {
+        source.node().is_some_and(|node| self.plan.remaining.contains(&node))
+    }
+
+    fn read(&mut self, ctx: &mut Context, source: Source, search: Search) {
         let request = Request::Read { segment: self.segment, from: self.next, bytes_max: READ_BYTES };
-        self.send(ctx, node, Step::Reading(search), request);
+        self.send(ctx, source, Step::Reading(search), request);
     }
 
-    fn on_batches(&mut self, ctx: &mut Context, node: NodeId, batches: Vec<Batch>) -> Option<Outcome> {
-        if self.pass == Pass::Check && !self.plan.remaining.contains(&node) {
+    fn on_batches(&mut self, ctx: &mut Context, source: Source, batches: Vec<Batch>) -> Option<Outcome> {
+        if self.pass == Pass::Check && !self.remains(source) {
             if !std::mem::take(&mut self.may_start_over) {
                 return Some(Outcome::TargetFailed);
             }
@@ -217,7 +223,7 @@ impl GapCopy {
             self.write(ctx, Request::Delete { segment: self.segment });
             return None;
         }
-        self.needed.insert(node);
+        self.needed.extend(source.node());
         self.take(ctx, batches)
     }
 
@@ -245,31 +251,30 @@ impl GapCopy {
     fn on_failed_read(
         &mut self,
         ctx: &mut Context,
-        node: NodeId,
+        source: Source,
         mut search: Search,
-        reply: &Reply,
+        reply: Reply,
     ) -> Option<Outcome> {
-        match reply {
-            Reply::Failed(Error::Damaged(damage)) if is_data_corruption(*damage) => {
-                let resumes = damage.resume_at.filter(|at| *at > self.next);
-                search.lost_end = search.lost_end.min(resumes.unwrap_or(search.lost_end));
-                search.position = search.position.or((damage.offset == self.next).then_some(damage.position));
+        search.attempts.record(&ctx.rt, &ctx.meta, source, &ReplicaResponse::Store(reply));
+        if search.attempts.may_have(source) && !self.plan.members.contains(&source) {
+            if source == Source::Node(self.plan.target) {
+                return Some(Outcome::TargetFailed);
             }
-            // The replica is missing, or ends before this offset.
-            Reply::Failed(
-                Error::NoSuchSegment | Error::EndOfData { .. } | Error::Quarantined(FailReason::Other),
-            ) => {}
-            _ if self.plan.members.contains(&node) => return Some(Outcome::SourceFailed),
-            _ if self.plan.target == node => return Some(Outcome::TargetFailed),
-            _ => self.needed.extend([node]),
+            // A stray replica does not hold up the copy, but it is kept.
+            self.needed.extend(source.node());
+            search.sources.retain(|other| *other != source);
         }
-        if !search.untried.is_empty() {
-            self.read(ctx, search);
-            return None;
-        }
-        let offsets = self.next..search.lost_end;
+        let offsets = match search.attempts.verdict_among(&search.sources, self.expected.end) {
+            Verdict::Try(next) => {
+                self.read(ctx, next, search);
+                return None;
+            }
+            Verdict::Later => return Some(Outcome::SourceFailed),
+            // The vnode refuses the new replica set unless the old one was current.
+            Verdict::Confirm { until } | Verdict::Lost { until } => self.next..until,
+        };
         self.next = offsets.end;
-        match (self.pass, self.gaps.last_mut(), search.position) {
+        match (self.pass, self.gaps.last_mut(), search.attempts.position()) {
             (Pass::Check, ..) => return None,
             (Pass::Survey, Some(last), _) if last.offsets.end == offsets.start => {
                 last.offsets.end = offsets.end;
@@ -333,8 +338,8 @@ impl GapCopy {
         self.send(ctx, self.plan.target, Step::Writing, request);
     }
 
-    fn send(&mut self, ctx: &mut Context, node: NodeId, step: Step, request: Request) {
+    fn send(&mut self, ctx: &mut Context, to: impl Into<Source>, step: Step, request: Request) {
         self.step = step;
-        ctx.request_replica(node, RepairIo::Job(self.segment, RepairStep::GapCopy), request);
+        ctx.request_replica(to, RepairIo::Job(self.segment, RepairStep::GapCopy), request);
     }
 }

@@ -37,6 +37,7 @@ use super::scrub::Scrubber;
 use crate::api::action::{LogEvent, SealCause};
 use crate::context::Context;
 use crate::metadata::{forced, nodes, placement_rules};
+use crate::replica::Source;
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 use crate::runtime::tags::Proposal;
 use crate::runtime::tags::maintenance::{MaintenanceIo, RepairIo, RepairTimer};
@@ -186,7 +187,7 @@ impl Repair {
     pub(super) fn on_replica(
         &mut self,
         deps: &mut Deps<'_>,
-        node: NodeId,
+        source: Source,
         tag: RepairIo,
         reply: ReplicaResponse,
     ) {
@@ -194,15 +195,16 @@ impl Repair {
         let limits = &mut self.limits;
         match tag {
             RepairIo::Failover { segment, job, round, step } => {
-                self.failover.on_reply(ctx, writer, node, (segment, job, round), step, reply)
+                self.failover.on_reply(ctx, writer, source.expect_node(), (segment, job, round), step, reply)
             }
             RepairIo::Job(segment, step) => {
-                self.queue.advance(ctx, segment, |job, ctx| job.on_reply(ctx, limits, node, step, reply))
+                self.queue.advance(ctx, segment, |job, ctx| job.on_reply(ctx, limits, source, step, reply))
             }
             RepairIo::Patch(segment) => self.patches.on_reply(ctx, reader, &mut limits.reads, segment, reply),
             RepairIo::Drop(segment) => {
                 // Orphan collection on that node removes the replica later.
                 if let ReplicaResponse::Store(store::Reply::Failed(error)) = reply {
+                    let node = source.expect_node();
                     ctx.log(LogEvent::ReplicaDeleteFailed { segment, detail: format!("on {node}: {error}") });
                 }
             }

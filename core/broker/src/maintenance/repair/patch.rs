@@ -13,7 +13,7 @@ use std::time::Duration;
 use storage::format::batch::Batch;
 use storage::store::{Damage, Error, FailReason, Reply, Request};
 use types::collections::SortedMap;
-use types::{Instant, NodeId, Offset, SegmentId};
+use types::{Instant, Offset, SegmentId};
 
 use super::backfill::READ_BYTES;
 use super::rate_limit::RateLimit;
@@ -22,7 +22,7 @@ use crate::api::action::LogEvent;
 use crate::api::maintenance_config::{self, ScrubResult};
 use crate::context::Context;
 use crate::read::Reader;
-use crate::replica::{LOCATION, is_data_corruption};
+use crate::replica::{Source, is_data_corruption};
 use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::maintenance::RepairIo;
 
@@ -69,7 +69,7 @@ struct Hole {
     /// Byte position of the next offset. Unknown behind a lost batch of the same region.
     position: Option<u64>,
     end: Offset,
-    untried: Vec<NodeId>,
+    untried: Vec<Source>,
     /// The end of what is corrupt in all replicas tried so far. `None` if one gave another reply.
     lost_end: Option<Offset>,
 }
@@ -134,15 +134,15 @@ impl Patches {
 }
 
 impl PatchJob {
-    fn send(&mut self, ctx: &mut Context, node: NodeId, step: Step, request: Request) {
+    fn send(&mut self, ctx: &mut Context, source: impl Into<Source>, step: Step, request: Request) {
         self.step = step;
-        ctx.request_replica(node, RepairIo::Patch(self.segment), request);
+        ctx.request_replica(source, RepairIo::Patch(self.segment), request);
     }
 
-    fn read(&mut self, ctx: &mut Context, node: NodeId, step: Step) {
+    fn read(&mut self, ctx: &mut Context, source: impl Into<Source>, step: Step) {
         self.send(
             ctx,
-            node,
+            source,
             step,
             Request::Read { segment: self.segment, from: self.next, bytes_max: READ_BYTES },
         );
@@ -210,15 +210,15 @@ impl PatchJob {
         let end = corrupt_end(damage, self.next)?;
         let end = end.min(entry.end().unwrap_or(end));
         let others = entry.replicas.iter().copied().filter(|node| *node != ctx.rt.config.node);
-        let untried = entry.remote.iter().map(|_| LOCATION).chain(others).collect();
+        let untried = entry.remote.iter().map(|_| Source::Location).chain(others.map(Source::Node)).collect();
         let position = (damage.offset == self.next).then_some(damage.position);
         Some(Hole { position, end, untried, lost_end: Some(end) })
     }
 
     /// Asks the next replica, or moves on if none is left.
     fn fetch_hole(&mut self, ctx: &mut Context, reader: &mut Reader, limit: &RateLimit, mut hole: Hole) {
-        if let Some(node) = hole.untried.pop() {
-            return self.read(ctx, node, Step::Fetching(hole));
+        if let Some(source) = hole.untried.pop() {
+            return self.read(ctx, source, Step::Fetching(hole));
         }
         let segment = self.segment;
         if let Some(resumes_at) = hole.lost_end {

@@ -42,7 +42,7 @@ use crate::api::repair_log::RepairLogEvent;
 use crate::api::trace::TraceEvent;
 use crate::context::Context;
 use crate::metadata::{nodes, placement_rules};
-use crate::replica::{EPOCH_FIRST, LOCATION};
+use crate::replica::{EPOCH_FIRST, Source};
 use crate::runtime::tags::maintenance::{MaintenanceProposal, RepairIo, RepairStep};
 use crate::runtime::{InternalEvent, ReplicaResponse};
 
@@ -210,18 +210,20 @@ impl RepairJob {
         &mut self,
         ctx: &mut Context,
         limits: &mut Limits,
-        node: NodeId,
+        source: Source,
         step: RepairStep,
         reply: ReplicaResponse,
     ) -> Progress {
-        if self.current.as_ref().is_some_and(|(target, _)| *target == node) && is_error(&reply) {
+        if self.current.as_ref().is_some_and(|(target, _)| source == Source::Node(*target))
+            && is_error(&reply)
+        {
             self.target_error = Some(reply.clone());
         }
         let reply = match step {
-            RepairStep::Probe => return self.on_probed(ctx, limits, node, reply),
-            RepairStep::Verify => return self.on_verified(ctx, limits, node, &reply),
-            RepairStep::GapCopy => return self.on_gap_copy_reply(ctx, limits, node, reply),
-            RepairStep::Action if node == LOCATION => {
+            RepairStep::Probe => return self.on_probed(ctx, limits, source.expect_node(), reply),
+            RepairStep::Verify => return self.on_verified(ctx, limits, source.expect_node(), &reply),
+            RepairStep::GapCopy => return self.on_gap_copy_reply(ctx, limits, source, reply),
+            RepairStep::Action if source == Source::Location => {
                 let Some(reply) = self.on_location_read(ctx, reply) else { return Progress::Waiting };
                 reply
             }
@@ -229,7 +231,7 @@ impl RepairJob {
                 // Other nodes start patching when they send such a reply.
                 if let ReplicaResponse::Store(Reply::Verified(report)) = &reply
                     && report.damage.is_some()
-                    && node == ctx.rt.config.node
+                    && source == Source::Node(ctx.rt.config.node)
                 {
                     ctx.emit(InternalEvent::VerificationFailed(self.segment));
                 }
@@ -338,7 +340,10 @@ impl RepairJob {
                 (node, create_replica_request(&ctx.meta, segment, epoch, true))
             }
             RepairAction::Remove { node } => (node, Request::Delete { segment }),
-            RepairAction::Verify { node: LOCATION } => (LOCATION, self.read_from(self.expected.base)),
+            RepairAction::VerifyLocation => {
+                self.read_location(ctx, self.expected.base);
+                return Progress::Waiting;
+            }
             RepairAction::Verify { node } => (node, Request::Verify { segment }),
             RepairAction::Seal { node } => (node, Request::Seal { segment, end, at: ctx.rt.wall }),
             RepairAction::Backfill { from, to, at, epoch } => {

@@ -1,19 +1,12 @@
-//! Falls back to the other replicas when a read fails, and decides when records are lost.
+//! Falls back to the other sources when a read fails, and acts on the [`Verdict`].
 //!
-//! - A read fails only after it has failed on every replica.
-//! - Readers skip records of a sealed segment that every replica reports as corrupt.
-//! - Readers also skip records if each replica lacks them or is missing, once a read barrier confirms the
-//!   replica set. The metadata keeps the segment, so files that an operator restores are served again.
-//! - A replica on a removed node lacks every record: the operator has declared it lost.
-//! - The location is the last source. It lacks only the records that its index lists as gaps, or that an operator
-//!   has given up.
+//! Readers skip lost records. The metadata keeps their segment, so files that an operator restores are served again.
 
 use std::collections::VecDeque;
 
 use metadata::vnode::Segment;
 use storage::format::batch::Batch;
 use storage::store;
-use storage::store::Damage;
 use types::collections::SortedSet;
 use types::{NodeId, Offset, SegmentId, limits};
 
@@ -23,7 +16,7 @@ use crate::api::action::LogEvent;
 use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::read::readahead::Key;
-use crate::replica::{LOCATION, is_data_corruption, storage_error};
+use crate::replica::{Attempts, Source, Verdict, storage_error};
 use crate::runtime::tags::Barrier;
 use crate::runtime::tags::read::{ReadError, ReadIo};
 use crate::runtime::{InternalEvent, ReplicaResponse};
@@ -44,23 +37,6 @@ pub(crate) struct MissingReplicas {
     confirmed: VecDeque<(SegmentId, Vec<NodeId>)>,
 }
 
-/// The replicas on which one read has failed.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct FailedReplicas {
-    nodes: Vec<NodeId>,
-    /// A replica did not reply, and it may have the records.
-    any_unreachable: bool,
-    any_overloaded: bool,
-    /// A replica failed in a way that may be temporary or fixable.
-    may_recover: bool,
-    /// Number of replicas that do not exist.
-    absent: usize,
-    /// A replica is on a node that was removed from the cluster.
-    any_removed: bool,
-    /// The lowest offset at which a corrupt replica becomes readable again.
-    resumes: Option<Offset>,
-}
-
 /// Why a read failed on every replica.
 #[derive(Clone, Debug)]
 pub(crate) enum StoreFailure {
@@ -78,63 +54,24 @@ pub(crate) enum StoreFailure {
     },
 }
 
-impl FailedReplicas {
-    fn record(&mut self, replica: NodeId, failure: &StoreFailure) {
-        use store::Error as E;
-        self.nodes.push(replica);
-        self.any_overloaded |= matches!(failure, StoreFailure::Store(E::Overloaded));
-        match failure {
-            StoreFailure::Unavailable => self.any_unreachable = true,
-            StoreFailure::Store(E::Damaged(Damage { resume_at: Some(resumes), .. })) => {
-                self.resumes = Some(self.resumes.map_or(*resumes, |lowest| lowest.min(*resumes)));
-            }
-            // The replica ends before the requested offset.
-            StoreFailure::Store(E::EndOfData { .. } | E::Quarantined(store::FailReason::Other)) => {}
-            // The replica was never sealed and ends at the corruption.
-            StoreFailure::Store(E::Damaged(damage)) if is_data_corruption(*damage) => {}
-            StoreFailure::Store(E::NoSuchSegment) => self.absent += 1,
-            _ => self.may_recover = true,
-        }
-    }
-}
-
 impl RangeReader {
-    /// If the records at `from` in a sealed segment are permanently lost, returns the offset that readers
-    /// should skip to. Defers the read if that needs confirmation.
-    fn unrecoverable_until(
-        &mut self,
-        ctx: &mut Context,
-        segment: SegmentId,
-        from: Offset,
-        tried: &FailedReplicas,
-    ) -> Option<Offset> {
-        let entry = ctx.meta.state_for(segment.range.topic).segment(segment)?;
-        let end = entry.end().filter(|end| from < *end)?;
-        let all_replied =
-            !tried.any_unreachable && entry.replicas.iter().all(|node| tried.nodes.contains(node));
-        if !all_replied || tried.may_recover {
-            return None;
-        }
-        if entry.remote.is_some() && !tried.nodes.contains(&LOCATION) {
-            return None;
-        }
-        let set = (segment, entry.replicas.clone());
+    /// Whether a read barrier has confirmed the segment's replica set. If not, defers the read until one has run.
+    fn confirm_replica_set(&mut self, ctx: &mut Context, key @ (segment, _): Key) -> bool {
+        let Some(row) = ctx.meta.segment(segment) else { return false };
+        let set = (segment, row.replicas.clone());
         let missing = &mut self.missing_replicas;
-        if (tried.absent == 0 && !tried.any_removed && tried.resumes.is_some())
-            || missing.confirmed.contains(&set)
-        {
-            return Some(tried.resumes.unwrap_or(end));
+        if missing.confirmed.contains(&set) {
+            return true;
         }
-        // A replica may have moved. Skip only if the read finds the same set again after a read barrier.
         if missing.confirming.is_none() {
-            let vnode = ctx.meta.owner_of(segment.range.topic)?;
+            let Some(vnode) = ctx.meta.owner_of(segment.range.topic) else { return false };
             missing.confirming = Some(set);
             ctx.barriers.start(&mut ctx.rt, Barrier::ReplicaLookup, SortedSet::from([vnode]));
         }
-        if self.has_waiters((segment, from)) {
-            self.missing_replicas.deferred.insert((segment, from));
+        if self.has_waiters(key) {
+            self.missing_replicas.deferred.insert(key);
         }
-        None
+        false
     }
 
     /// Confirms the pending replica set if the read barrier succeeded and the set is unchanged.
@@ -168,14 +105,14 @@ impl RangeReader {
     pub(crate) fn on_replica_read(
         &mut self,
         ctx: &mut Context,
-        replica: NodeId,
+        source: Source,
         segment: SegmentId,
         from: Offset,
         response: ReplicaResponse,
     ) -> Option<Result<Vec<Batch>, StoreFailure>> {
         let key = (segment, from);
         let remote = ctx.meta.segment(segment).and_then(|row| row.remote.as_deref().copied());
-        if replica == LOCATION
+        if source == Source::Location
             && let Some(error) = location_error(&response, self.is_last_copy(&ctx.meta, key))
         {
             self.attempts.remove(&key);
@@ -188,36 +125,34 @@ impl RangeReader {
                 self.missing_replicas.confirmed.retain(|(confirmed, _)| *confirmed != segment);
                 return Some(Ok(batches));
             }
-            ReplicaResponse::Store(store::Reply::Failed(error)) => StoreFailure::Store(error),
-            ReplicaResponse::Store(reply) => {
+            ReplicaResponse::Store(store::Reply::Failed(ref error)) => StoreFailure::Store(error.clone()),
+            ReplicaResponse::Store(ref reply) => {
                 StoreFailure::Store(storage_error(format!("unexpected reply to a read: {reply:?}")))
             }
             ReplicaResponse::Unreachable | ReplicaResponse::NoReply => StoreFailure::Unavailable,
         };
-        let mut tried = self.attempts.remove(&key).unwrap_or_default();
-        if matches!(failure, StoreFailure::Unavailable) && ctx.is_node_gone(replica) {
-            tried.nodes.push(replica);
-            tried.any_removed = true;
-        } else {
-            tried.record(replica, &failure);
-        }
+        let mut tried = self.attempts.remove(&key).unwrap_or(Attempts::new(segment, from));
+        tried.record(&ctx.rt, &ctx.meta, source, &response);
         // A lagging replica is not an error as long as another replica may have the records.
         let is_lagging = matches!(failure, StoreFailure::Store(store::Error::EndOfData { .. }));
-        let next = ctx.next_read_replica(segment, from, &tried.nodes).filter(|_| self.has_waiters(key));
-        let Some(next) = next else {
-            let any_unreachable = tried.any_unreachable || has_unreachable_replica(ctx, segment);
-            let failure = match self.unrecoverable_until(ctx, segment, from, &tried) {
-                Some(resumes) => StoreFailure::Unrecoverable { resumes },
-                None if self.missing_replicas.deferred.contains(&key) => return None,
-                None if any_unreachable && (is_lagging || tried.resumes.is_some()) => {
-                    StoreFailure::Unavailable
-                }
-                None => failure,
-            };
-            return Some(Err(failure));
+        let verdict = ctx.verdict(&tried);
+        let is_confirmed = matches!(verdict, Verdict::Confirm { .. }) && self.confirm_replica_set(ctx, key);
+        let next = match verdict {
+            Verdict::Try(next) if self.has_waiters(key) => next,
+            Verdict::Lost { until } => return Some(Err(StoreFailure::Unrecoverable { resumes: until })),
+            Verdict::Confirm { until } if is_confirmed => {
+                return Some(Err(StoreFailure::Unrecoverable { resumes: until }));
+            }
+            _ if self.missing_replicas.deferred.contains(&key) => return None,
+            _ if (is_lagging || tried.any_corrupt())
+                && (tried.any_unanswered() || has_unreachable_replica(ctx, segment)) =>
+            {
+                return Some(Err(StoreFailure::Unavailable));
+            }
+            _ => return Some(Err(failure)),
         };
         if let StoreFailure::Store(error) = &failure
-            && replica == ctx.rt.config.node
+            && source == Source::Node(ctx.rt.config.node)
             && !is_lagging
             && !ctx.meta.segment(segment).is_some_and(Segment::is_evicted)
         {
@@ -226,7 +161,7 @@ impl RangeReader {
             ctx.emit(InternalEvent::ReadFailed(segment));
         }
         // A gap in the upload is a loss only together with the failures of the replicas.
-        if next == LOCATION && remote.is_some_and(|remote| !remote.has_gaps) {
+        if next == Source::Location && remote.is_some_and(|remote| !remote.has_gaps) {
             return Some(Err(self.fall_back(ctx, key, tried)));
         }
         self.attempts.insert(key, tried);
@@ -244,9 +179,7 @@ impl RangeReader {
         let Some(row) = meta.segment(segment).filter(|row| !row.is_evicted()) else { return true };
         let earlier = self.fallbacks.get(&segment).filter(|(_, at, _)| *at == from);
         let tried = self.attempts.get(&key).or(earlier.map(|(.., tried)| tried));
-        tried
-            .filter(|tried| !tried.any_unreachable && !tried.any_overloaded)
-            .is_some_and(|tried| row.replicas.iter().all(|node| tried.nodes.contains(node)))
+        tried.is_some_and(|tried| tried.have_answered(&row.replicas))
     }
 
     fn has_waiters(&self, key: Key) -> bool {
@@ -261,10 +194,8 @@ fn has_unreachable_replica(ctx: &Context, segment: SegmentId) -> bool {
 
 /// Starts a read on the preferred replica, local or remote.
 pub(super) fn start_replica_read(ctx: &mut Context, segment: SegmentId, from: Offset, bytes_max: usize) {
-    let local = ctx.rt.config.node;
-    let replica = ctx.next_read_replica(segment, from, &[]).unwrap_or(local);
     ctx.request_replica(
-        replica,
+        ctx.first_source(segment, from),
         ReadIo::Read { segment, from },
         store::Request::Read { segment, from, bytes_max },
     );

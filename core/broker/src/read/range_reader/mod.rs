@@ -24,7 +24,7 @@ use types::{Instant, Offset, RangeId, SegmentId, TopicId};
 
 use self::batches::{Batches, stored_bytes};
 use self::budget::ReadBudget;
-use self::fallback::{FailedReplicas, MissingReplicas, StoreFailure, start_replica_read};
+use self::fallback::{MissingReplicas, StoreFailure, start_replica_read};
 use super::end_check::{EndChecks, EndWaiter};
 use super::gap::{CorruptSpans, Gap, end_of_expired};
 use super::high_watermark::locate::Location;
@@ -36,6 +36,7 @@ use crate::api::action::LogEvent;
 use crate::budget::Limits;
 use crate::context::Context;
 use crate::probe::probe;
+use crate::replica::Attempts;
 use crate::runtime::InternalEvent;
 use crate::runtime::tags::read::{ReadError, ReadOutcome, ReadTag, ReadTimer};
 use crate::write::Writer;
@@ -136,11 +137,11 @@ pub(super) struct RangeReader {
     /// The reads waiting for each in-flight store read.
     waiters: SortedMap<Key, Vec<ReadTag>>,
     /// The failures so far of each in-flight store read.
-    attempts: SortedMap<Key, FailedReplicas>,
+    attempts: SortedMap<Key, Attempts>,
     missing_replicas: MissingReplicas,
     /// Until when each of these segments is read from the location although it has replicas, and where and how
     /// those failed.
-    fallbacks: SortedMap<SegmentId, (Instant, Offset, FailedReplicas)>,
+    fallbacks: SortedMap<SegmentId, (Instant, Offset, Attempts)>,
     readahead: Readahead,
     partial_batches: PartialBatchCache,
     budget: ReadBudget,

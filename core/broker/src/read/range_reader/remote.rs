@@ -6,12 +6,12 @@ use std::time::Duration;
 use storage::store::{Error, Reply, Request};
 use types::SegmentId;
 
-use super::fallback::{FailedReplicas, StoreFailure};
+use super::fallback::StoreFailure;
 use super::{Found, RangeReader, ReadResult, stored_bytes};
 use crate::context::Context;
 use crate::read::Caller;
 use crate::read::readahead::Key;
-use crate::replica::LOCATION;
+use crate::replica::{Attempts, Source};
 use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::read::{ReadError, ReadIo};
 use crate::write::Writer;
@@ -27,12 +27,7 @@ impl RangeReader {
     }
 
     /// Has the waiting reads start again, at the location.
-    pub(super) fn fall_back(
-        &mut self,
-        ctx: &Context,
-        (segment, from): Key,
-        tried: FailedReplicas,
-    ) -> StoreFailure {
+    pub(super) fn fall_back(&mut self, ctx: &Context, (segment, from): Key, tried: Attempts) -> StoreFailure {
         self.fallbacks.retain(|_, (until, ..)| *until > ctx.rt.now);
         self.fallbacks.insert(segment, (ctx.rt.now.plus(FALLBACK_PERIOD), from, tried));
         StoreFailure::Moved
@@ -67,7 +62,7 @@ impl RangeReader {
         }
         if !self.waiters.contains_key(&key) {
             let request = Request::Read { segment, from, bytes_max };
-            ctx.request_replica(LOCATION, ReadIo::Read { segment, from }, request);
+            ctx.request_replica(Source::Location, ReadIo::Read { segment, from }, request);
         }
         self.waiters.entry(key).or_default().push(caller.tag);
         Poll::Pending

@@ -31,7 +31,7 @@ use types::{Instant, Offset, RangeId, SegmentId, TopicId, WallTime};
 use self::cache::{Item, Place, Skip};
 use self::downloads::{Downloads, FAILURE_TTL, Target};
 use self::readahead::Readahead;
-use super::{LOCATION, respond, storage_error};
+use super::{Source, respond, storage_error};
 use crate::api::action::LogEvent;
 use crate::api::tier::TierLog;
 use crate::metadata::{Barriers, Catalog};
@@ -103,11 +103,11 @@ impl RemoteReader {
     pub(super) fn request(&mut self, rt: &mut Runtime, meta: &Catalog, tag: Io, request: &Request) {
         let query = match *request {
             _ if self.waiters.len() >= REQUESTS_MAX => {
-                return respond(rt, LOCATION, tag, failed(Error::Overloaded));
+                return respond(rt, Source::Location, tag, failed(Error::Overloaded));
             }
             Request::Read { from, bytes_max, .. } => Query::Read(from, bytes_max),
             Request::SeekTime { at, .. } => Query::SeekTime(at),
-            _ => return respond(rt, LOCATION, tag, ReplicaResponse::Unreachable),
+            _ => return respond(rt, Source::Location, tag, ReplicaResponse::Unreachable),
         };
         self.enqueue(rt, meta, tag, request.segment(), query);
     }
@@ -280,12 +280,12 @@ impl RemoteReader {
                     let bytes = block.span.len as usize;
                     let claim = Claim { expires, bytes, _pins: waiter.pins, failure: None };
                     self.claims.insert((waiter.segment.range, from), claim);
-                    respond(rt, LOCATION, waiter.tag, ReplicaResponse::NoReply);
+                    respond(rt, Source::Location, waiter.tag, ReplicaResponse::NoReply);
                 }
                 // The next poll finds the same answer, or another row.
                 (Attempt::Answered(response), Query::Claim(from)) => {
                     self.claims.remove(&(waiter.segment.range, from));
-                    respond(rt, LOCATION, waiter.tag, response);
+                    respond(rt, Source::Location, waiter.tag, response);
                 }
                 (Attempt::Answered(response), _) => self.answer(rt, &waiter, response),
             }
@@ -299,7 +299,7 @@ impl RemoteReader {
             let failure = Some(response.clone());
             self.claims.insert((waiter.segment.range, from), Claim { expires, failure, ..Claim::default() });
         }
-        respond(rt, LOCATION, waiter.tag, response);
+        respond(rt, Source::Location, waiter.tag, response);
     }
 
     fn attempt(

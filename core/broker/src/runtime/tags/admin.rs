@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use types::{NodeId, Offset, RangeId, SegmentId, TopicId, TopicName};
+use types::{NodeId, RangeId, SegmentId, TopicId, TopicName};
 use wire::request::NodeChange;
 use wire::response::NodeChanged;
 
@@ -43,22 +43,9 @@ pub(crate) enum AdminCall {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum AdminIo {
-    Backup(RequestId, BackupRead),
     /// A write to a replica that a restore is staging.
     Restore(RequestId, SegmentId),
     Inspect(RequestId, ReplicaSlot),
-}
-
-/// A read that tries a segment's replicas in turn.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct BackupRead {
-    pub(crate) segment: SegmentId,
-    pub(crate) from: Offset,
-    pub(crate) failures: u8,
-    /// Whether one of the failures may be temporary.
-    pub(crate) may_recover: bool,
-    /// If the client asks for the end of a gap, the lowest offset at which one of those replicas is readable.
-    pub(crate) gap_end: Option<Offset>,
 }
 
 /// The index of one replica within a page of segments.

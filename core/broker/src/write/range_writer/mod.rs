@@ -39,6 +39,7 @@ use crate::api::trace::{Requester, TraceEvent};
 use crate::context::Context;
 use crate::metadata::{Catalog, MetadataError};
 use crate::probe::probe;
+use crate::replica::Source;
 use crate::runtime::scan::{STEP_PAUSE, Scan};
 use crate::runtime::tags::write::{WriteIo, WriteProposal, WriteStep, WriteTimer};
 use crate::runtime::{InternalEvent, ReplicaResponse};
@@ -231,20 +232,22 @@ impl Ranges {
     pub(super) fn on_replica(
         &mut self,
         ctx: &mut Context,
-        node: NodeId,
+        source: Source,
         tag: WriteIo,
         response: ReplicaResponse,
     ) {
         let WriteIo(segment, step) = tag;
         if step == WriteStep::Seal {
-            self.shared.pacer.on_seal_answered(node, segment);
+            self.shared.pacer.on_seal_answered(source.expect_node(), segment);
         }
         match step {
             WriteStep::InspectUnused => {
                 prepared_segment::on_unused_inspected(ctx, segment, response.into_store_reply())
             }
-            WriteStep::CheckQuorum => self.shared.quorum_checks.on_reply(&ctx.meta, segment, node, &response),
-            _ => self.update(ctx, segment.range, |range, env| range.on_replica(env, node, tag, response)),
+            WriteStep::CheckQuorum => {
+                self.shared.quorum_checks.on_reply(&ctx.meta, segment, source.expect_node(), &response)
+            }
+            _ => self.update(ctx, segment.range, |range, env| range.on_replica(env, source, tag, response)),
         }
         self.run_follow_ups(ctx);
     }

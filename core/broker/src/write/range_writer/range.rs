@@ -9,7 +9,7 @@
 use std::collections::VecDeque;
 
 use storage::format::batch::Seed;
-use types::{Instant, NodeId, Offset, RangeId, SegmentId, WallTime, limits};
+use types::{Instant, Offset, RangeId, SegmentId, WallTime, limits};
 
 use super::idempotence::ProducerState;
 use super::{Env, Error, Meter, ReplicaSet, Sealer, append_times};
@@ -18,6 +18,7 @@ use crate::api::trace::Requester;
 use crate::cluster_clock::FUTURE_MS;
 use crate::context::Context;
 use crate::payload::Records;
+use crate::replica::Source;
 use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::write::{WriteIo, WriteStep};
 
@@ -172,7 +173,7 @@ impl RangeWriter {
     pub(super) fn on_replica(
         &mut self,
         env: &mut Env<'_>,
-        node: NodeId,
+        source: Source,
         tag: WriteIo,
         response: ReplicaResponse,
     ) {
@@ -189,7 +190,7 @@ impl RangeWriter {
             }
             WriteStep::Fence | WriteStep::Seal => self.on_seal_reply(env, tag, reply),
             WriteStep::VerifyLoss => self.on_loss_verified(env, segment, reply),
-            WriteStep::RecoverProducers => self.on_recovery_read(env, node, segment, reply),
+            WriteStep::RecoverProducers => self.on_recovery_read(env, source, segment, reply),
             _ => unreachable!("{step:?} has been handled"),
         }
     }

@@ -9,7 +9,7 @@ use super::{Condition, RepairJob};
 use crate::context::Context;
 use crate::maintenance::repair::backfill::READ_BYTES;
 use crate::metadata::Catalog;
-use crate::replica::LOCATION;
+use crate::replica::Source;
 use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::maintenance::{RepairIo, RepairStep};
 
@@ -27,13 +27,14 @@ pub(crate) fn needs_replicas(ctx: &Context, id: SegmentId, row: &Segment) -> boo
 impl RepairJob {
     /// Backfill sources, complete replicas first. A damaged replica is the last resort: every frame is
     /// checksummed in transit, and a read that failed may succeed now.
-    pub(super) fn sources(&self, meta: &Catalog, target: NodeId) -> Vec<NodeId> {
+    pub(super) fn sources(&self, meta: &Catalog, target: NodeId) -> Vec<Source> {
         let others = || self.conditions.keys().copied().filter(move |node| *node != target);
         let best_first = [Condition::Complete, Condition::Repairable, Condition::Failed, Condition::Damaged];
         best_first
             .into_iter()
             .flat_map(|condition| others().filter(move |node| self.is(*node, condition)))
-            .chain(self.is_uploaded(meta).then_some(LOCATION))
+            .map(Source::Node)
+            .chain(self.is_uploaded(meta).then_some(Source::Location))
             .collect()
     }
 
@@ -41,8 +42,9 @@ impl RepairJob {
         meta.segment(self.segment).is_some_and(Segment::is_uploaded)
     }
 
-    pub(super) fn read_from(&self, from: Offset) -> Request {
-        Request::Read { segment: self.segment, from, bytes_max: READ_BYTES }
+    pub(super) fn read_location(&self, ctx: &mut Context, from: Offset) {
+        let request = Request::Read { segment: self.segment, from, bytes_max: READ_BYTES };
+        ctx.request_replica(Source::Location, RepairIo::Job(self.segment, RepairStep::Action), request);
     }
 
     /// Verifies the location's copy by reading all of it. Returns `None` while that goes on.
@@ -52,11 +54,7 @@ impl RepairJob {
             return Some(RepairReply::NoReply);
         };
         if next < self.expected.end {
-            ctx.request_replica(
-                LOCATION,
-                RepairIo::Job(self.segment, RepairStep::Action),
-                self.read_from(next),
-            );
+            self.read_location(ctx, next);
             return None;
         }
         Some(RepairReply::Verified { records: next.since(self.expected.base), bytes: self.expected.bytes })

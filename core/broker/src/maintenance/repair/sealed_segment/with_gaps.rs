@@ -7,7 +7,7 @@ use super::{Condition, Limits, Progress, RepairJob};
 use crate::context::Context;
 use crate::maintenance::repair::gap_copy::{GapCopy, Outcome, Plan};
 use crate::metadata::{nodes, placement_rules};
-use crate::replica::LOCATION;
+use crate::replica::Source;
 use crate::runtime::ReplicaResponse;
 
 impl RepairJob {
@@ -62,6 +62,7 @@ impl RepairJob {
             None => (*set.iter().find(|node| !self.tried.contains(node))?, set.clone()),
         };
         self.tried.insert(target);
+        let members = members.into_iter().map(Source::Node).collect();
         let plan = Plan { target, members, strays: self.strays.iter().copied().collect(), remaining, set };
         self.gap_copy = Some(GapCopy::start(ctx, self.segment, self.expected, plan));
         Some(Progress::Waiting)
@@ -76,7 +77,7 @@ impl RepairJob {
         self.tried.insert(target);
         let strays = self.strays.iter().copied().collect();
         let set = vec![target];
-        let plan = Plan { target, members: vec![LOCATION], strays, remaining: set.clone(), set };
+        let plan = Plan { target, members: vec![Source::Location], strays, remaining: set.clone(), set };
         self.gap_copy = Some(GapCopy::start(ctx, self.segment, self.expected, plan));
         Some(Progress::Waiting)
     }
@@ -85,7 +86,7 @@ impl RepairJob {
         &mut self,
         ctx: &mut Context,
         limits: &mut Limits,
-        node: NodeId,
+        source: Source,
         reply: ReplicaResponse,
     ) -> Progress {
         if ctx.meta.segment(self.segment).map(|entry| &entry.replicas) != Some(&self.replicas) {
@@ -93,7 +94,7 @@ impl RepairJob {
         }
         self.target_error = super::is_error(&reply).then(|| reply.clone());
         let copy = self.gap_copy.as_mut().expect("a copy outlives its requests");
-        let Some(outcome) = copy.on_reply(ctx, &mut limits.reads, node, reply.into_store_reply()) else {
+        let Some(outcome) = copy.on_reply(ctx, &mut limits.reads, source, reply.into_store_reply()) else {
             return Progress::Waiting;
         };
         match (outcome, copy.plan.target) {

@@ -18,8 +18,7 @@ use storage::format::batch::{Batch, Flags};
 use storage::store;
 use types::collections::{SortedMap, SortedSet};
 use types::{
-    KeySpan, NodeId, Offset, ProducerEpoch, ProducerId, ProducerSequence, RangeId, SegmentId, WallTime,
-    limits,
+    KeySpan, Offset, ProducerEpoch, ProducerId, ProducerSequence, RangeId, SegmentId, WallTime, limits,
 };
 
 use super::table::FoundIn;
@@ -28,7 +27,7 @@ use crate::api::append::StoredBatch;
 use crate::metadata::Catalog;
 use crate::payload;
 use crate::probe::probe;
-use crate::replica::LOCATION;
+use crate::replica::Source;
 use crate::runtime::tags::Barrier;
 use crate::runtime::tags::write::{WriteIo, WriteStep};
 
@@ -94,7 +93,7 @@ struct ChunkRead {
     /// Every source has failed, and a read barrier was started.
     has_barrier: bool,
     from: Offset,
-    tried: Vec<NodeId>,
+    tried: Vec<Source>,
     /// Offset and append time of the chunk's first frame.
     first: Option<(Offset, WallTime)>,
     /// The Kafka batches so far, with their checksums. They count only once the chunk is complete: until
@@ -283,11 +282,11 @@ impl StateRecovery {
     fn send_read(&self, env: &mut Env<'_>) -> bool {
         let (pending, attempt) = self.pending.as_ref().zip(self.attempt).expect("a chunk is being read");
         let ChunkRead { segment, from, ref tried, .. } = *pending;
-        let Some(node) = env.ctx.next_read_replica(segment, from, tried) else { return false };
+        let Some(source) = env.ctx.next_source(segment, from, tried) else { return false };
         env.shared.dedup.reads += 1;
         let request =
             store::Request::Read { segment, from, bytes_max: limits::PRODUCER_READ_CHUNK_BYTES as usize };
-        env.ctx.request_replica(node, WriteIo(attempt, WriteStep::RecoverProducers), request);
+        env.ctx.request_replica(source, WriteIo(attempt, WriteStep::RecoverProducers), request);
         true
     }
 
@@ -339,14 +338,14 @@ impl RangeWriter {
     pub(in crate::write::range_writer) fn on_recovery_read(
         &mut self,
         env: &mut Env<'_>,
-        node: NodeId,
+        source: Source,
         attempt: SegmentId,
         reply: store::Reply,
     ) {
         use store::Error::{Damaged, EndOfData, NoSuchSegment};
         let is_permanent =
             matches!(reply, store::Reply::Failed(Damaged(_) | EndOfData { .. } | NoSuchSegment))
-                || env.ctx.is_node_gone(node);
+                || source.node().is_some_and(|node| env.ctx.is_node_gone(node));
         // The replica may be gone because of a swap that this node has not seen yet.
         let topic = env.ctx.meta.stored(self.id.topic);
         let may_be_swapped = matches!(reply, store::Reply::Failed(NoSuchSegment))
@@ -365,7 +364,7 @@ impl RangeWriter {
         );
         batches.retain(|batch| batch.header.base_offset < end);
         let (Some(first), Some(last)) = (batches.first(), batches.last()) else {
-            pending.tried.push(node);
+            pending.tried.push(source);
             pending.permanent_failures += usize::from(is_permanent);
             return self.continue_chunk(env);
         };
@@ -374,7 +373,7 @@ impl RangeWriter {
             pending.tried.clear();
         }
         // The location returns one block at a time, which must not shorten the search.
-        recovery.reads += u32::from(node != LOCATION || pending.first.is_none());
+        recovery.reads += u32::from(source != Source::Location || pending.first.is_none());
         pending.first.get_or_insert((first.header.base_offset, first.header.append_time));
         pending.from = last.header.end_offset();
         recovery.bytes_read += batches.iter().map(|batch| batch.header.frame_len()).sum::<u64>();
