@@ -142,6 +142,9 @@ pub struct Retention {
     /// Of each range.
     #[schema(required)]
     pub max_range_bytes: Option<u64>,
+    /// Kafka's `retention.bytes`: a segment goes if each of its partitions has this much without it.
+    #[schema(required)]
+    pub min_partition_bytes: Option<u64>,
 }
 
 /// How a topic is partitioned, and what is set on it.

@@ -13,7 +13,7 @@ use metadata::vnode::Vnode;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use types::collections::{SortedMap, SortedSet};
-use types::settings::{RETENTION_BYTES, SPREAD_BY};
+use types::settings::{RETENTION_RANGE_BYTES, SPREAD_BY};
 use types::{NodeId, SegmentId, TopicName, VnodeId};
 
 use super::client::Op;
@@ -114,7 +114,7 @@ impl Administrators {
             _ => &topics[rng.random_range(0..topics.len())],
         };
         let fits = |history: &PolicyHistory| {
-            !is_record_topic(topic) || history.policy.get(RETENTION_BYTES).is_none()
+            !is_record_topic(topic) || history.policy.get(RETENTION_RANGE_BYTES).is_none()
         };
         let names: Vec<&String> =
             self.policies.iter().filter(|(_, history)| fits(history)).map(|(name, _)| name).collect();
@@ -211,7 +211,7 @@ fn random_policy(rng: &mut SmallRng) -> Policy {
         _ => RACK,
     };
     let policy = Policy::default().with(SPREAD_BY, spread_by);
-    if rng.random_bool(0.3) { policy.with(RETENTION_BYTES, 0) } else { policy }
+    if rng.random_bool(0.3) { policy.with(RETENTION_RANGE_BYTES, 0) } else { policy }
 }
 
 impl World {

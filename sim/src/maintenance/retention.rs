@@ -3,7 +3,7 @@
 use metadata::cluster::Cluster;
 use metadata::vnode::{Segment, Topic, Vnode};
 use types::TopicId;
-use types::settings::{READ_RETENTION_MS, RETENTION_BYTES, RETENTION_MS, UNREAD_RETENTION_MS};
+use types::settings::{READ_RETENTION_MS, RETENTION_MS, RETENTION_RANGE_BYTES, UNREAD_RETENTION_MS};
 
 /// A topic's retention limits. `read_age` applies to segments that every group has consumed and `age` to all
 /// others, both in milliseconds.
@@ -18,7 +18,7 @@ pub(super) struct RetentionLimits {
 pub(super) fn effective_limits(config: &broker::Config, cluster: &Cluster, topic: &Topic) -> RetentionLimits {
     let live = cluster.live_settings();
     let cluster_age = resolve(live.get(RETENTION_MS), config.retention.age_ms_max);
-    let cluster_bytes = resolve(live.get(RETENTION_BYTES), config.retention.bytes_max);
+    let cluster_bytes = resolve(live.get(RETENTION_RANGE_BYTES), config.retention.bytes_max);
     let defaults = (resolve(topic.settings.get(RETENTION_MS), cluster_age), cluster_bytes);
     let plain = |(age, bytes)| RetentionLimits { age, read_age: age, bytes };
     let Some(name) = &topic.policy else { return plain(defaults) };
@@ -27,7 +27,7 @@ pub(super) fn effective_limits(config: &broker::Config, cluster: &Cluster, topic
     };
     let mut limits = plain((
         resolve(policy.get(RETENTION_MS), defaults.0),
-        resolve(policy.get(RETENTION_BYTES), defaults.1),
+        resolve(policy.get(RETENTION_RANGE_BYTES), defaults.1),
     ));
     if let Some(unread) = policy.number(UNREAD_RETENTION_MS) {
         limits.age = Some(unread);

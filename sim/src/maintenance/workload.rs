@@ -10,7 +10,7 @@ use rand::Rng;
 use types::collections::{SortedMap, SortedSet};
 use types::cursor::Cursor;
 use types::record::{Record, RecordScanner};
-use types::settings::{OFF, READ_RETENTION_MS, RETENTION_BYTES, RETENTION_MS, UNREAD_RETENTION_MS};
+use types::settings::{OFF, READ_RETENTION_MS, RETENTION_MS, RETENTION_RANGE_BYTES, UNREAD_RETENTION_MS};
 use types::{Offset, RangeId, RangeSeq, TopicId};
 use wire::request::{Commit, SettingChanges};
 
@@ -121,7 +121,8 @@ impl World {
             };
             (name.to_owned(), value)
         };
-        let limits = [setting(RETENTION_MS, [0, 2000, 20_000]), setting(RETENTION_BYTES, [0, 400, 3000])];
+        let limits =
+            [setting(RETENTION_MS, [0, 2000, 20_000]), setting(RETENTION_RANGE_BYTES, [0, 400, 3000])];
         let mut policy = Policy::default();
         policy.merge(limits.clone());
         policy.merge([

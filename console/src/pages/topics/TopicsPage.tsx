@@ -28,11 +28,12 @@ type Row = Schema<"MeasuredTopic">;
 
 function describeRetention({ retention }: Row): string {
   if (!retention) return "–";
-  const { max_age_ms, max_bytes, max_range_bytes } = retention;
+  const { max_age_ms, max_bytes, max_range_bytes, min_partition_bytes } = retention;
   const limits = [
     max_age_ms !== null && formatDuration(max_age_ms),
     max_bytes !== null && formatBytes(max_bytes),
     max_range_bytes !== null && `${formatBytes(max_range_bytes)} per range`,
+    min_partition_bytes !== null && `at least ${formatBytes(min_partition_bytes)} per partition`,
   ];
   return limits.filter(Boolean).join(" or ") || "Unlimited";
 }

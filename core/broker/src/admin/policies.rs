@@ -178,10 +178,13 @@ pub(super) fn describe_limits(meta: &Catalog, topic: &Topic) -> String {
     };
     let age =
         if config.unread_age_ms_max.value.is_some() { config.unread_age_ms_max } else { config.age_ms_max };
-    [
+    let mut parts = vec![
         part("retention", age, " ms"),
         part("retention size", config.topic_bytes_max, " bytes"),
         part("replicas", config.replicas.map(|count| Some(count as u64)), ""),
-    ]
-    .join(", ")
+    ];
+    if config.bytes_min.value.is_some() {
+        parts.push(part("each partition keeps", config.bytes_min, " bytes"));
+    }
+    parts.join(", ")
 }

@@ -221,6 +221,8 @@ pub(super) fn are_open_to_creators(ctx: &Context, changes: &SettingChanges) -> b
         && !own.asks_for_recall()
         && is_within(settings::RETENTION_MS, config.retention.age_ms_max)
         && is_within(settings::RETENTION_BYTES, config.retention.bytes_max)
+        // It would replace this maximum, for any number of partitions.
+        && (own.get(settings::RETENTION_BYTES).is_none() || config.retention.topic_bytes_max.is_none())
 }
 
 pub(super) fn lossy(bytes: &Bytes) -> String {

@@ -13,6 +13,7 @@ use wire::backup::Expiry;
 
 use super::byte_budgets::Budgets;
 use super::consumed::consumed_by_all;
+use super::minimum_size::ChainSizes;
 use super::retention::count_expired;
 use crate::context::Context;
 use crate::metadata::retention_rules::{Bounds, Limits};
@@ -46,9 +47,9 @@ pub(crate) fn preview_expiry(
     let vnode = export.into_vnode();
     let records = |limits| preview_loss(ctx, &vnode, topic, limits, &ActiveSizes::new(), interval).records;
     Expiry {
-        by_age: records(Bounds { bytes_max: None, budgets: Limits::default(), ..limits }),
+        by_age: records(Bounds { bytes_min: None, bytes_max: None, budgets: Limits::default(), ..limits }),
         by_size: records(Bounds { age_max: None, read_age_max: None, ..limits }),
-        range_bytes_max: limits.bytes_max,
+        range_bytes_max: limits.range_bytes(),
         node_bytes_max: limits.budgets.node,
     }
 }
@@ -98,12 +99,19 @@ pub(crate) fn preview_loss(
     let mut loss = Loss::default();
     for (id, segment) in vnode.ranges_of(topic).flat_map(|(range, _)| rows(range)) {
         let segment = as_sealed(id, &segment, ctx.rt.wall);
-        let may_expire = limits.bytes_max.or(limits.budgets.topic).is_some()
+        let may_expire = limits.range_bytes().or(limits.budgets.topic).is_some()
             || limits.read_age_max.is_some_and(|max| age_ms(0, segment.opened_at) > max);
         loss.may_be_more |= segment.is_active() && may_expire || limits.budgets.node.is_some();
         budgets.measure(id, &segment, topic_budget);
     }
+    let chain_sizes = ChainSizes::measure(vnode, topic, |range| {
+        let active_bytes =
+            vnode.active_segment(range).map_or(0, |(id, row)| as_sealed(id, row, ctx.rt.wall).sealed_bytes());
+        vnode.range_totals(range).1.saturating_add(active_bytes)
+    });
     for (range, row) in vnode.ranges_of(topic) {
+        let bytes_min = limits.bytes_min.and_then(|bytes| chain_sizes.share_of(range, bytes));
+        let limits = Bounds { bytes_min, ..limits };
         let read = limits.depends_on_groups().then(|| consumed_by_all(vnode, range, row)).flatten();
         let (ids, segments): (Vec<SegmentId>, Vec<Segment>) =
             rows(range).map(|(id, it)| (id, as_sealed(id, &it, it.opened_at))).unzip();

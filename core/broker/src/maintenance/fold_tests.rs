@@ -136,7 +136,8 @@ proptest! {
         bytes_max in prop::option::of(0..150_u64),
         topic in prop::option::of(0..300_u64),
     ) {
-        let bounds = Bounds { age_max, read_age_max: age_max, bytes_max, budgets: Limits { topic, node: None } };
+        let budgets = Limits { topic, node: None };
+        let bounds = Bounds { age_max, read_age_max: age_max, bytes_max, budgets, ..Bounds::NONE };
         let log = Log::new(&segments);
         let [folded, plain] = [count, usize::MAX].map(|count| log.clone().retained(count, bounds));
         if topic.is_none() {

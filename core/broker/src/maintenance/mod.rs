@@ -12,6 +12,7 @@ mod expiry_preview;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod fold_tests;
+mod minimum_size;
 mod orphan_gc;
 mod range_removal;
 pub(crate) mod repair;

@@ -17,13 +17,14 @@
 //! - A replica is removed only after the segment's deletion has committed.
 //! - Ages count only the time that the driver has confirmed (see `cluster_clock`). Size limits always apply.
 
-use metadata::vnode::{Command, ExpiryBasis, Refusal, Reply, Sealed, Segment, SegmentState, Topic};
+use metadata::vnode::{Command, ExpiryBasis, Refusal, Reply, Sealed, Segment, SegmentState, Topic, Vnode};
 use types::collections::{SortedMap, SortedSet};
 use types::settings::{Binding, Defaults, RETENTION_TOPIC_BYTES, Settings, is_retention_limit};
 use types::{Instant, Offset, RangeId, SegmentId, TopicId, VnodeId, WallTime};
 
 use super::byte_budgets::Budgets;
 use super::consumed::consumed_by_all;
+use super::minimum_size::ChainSizes;
 use crate::api::maintenance_config::{ExpiryRefusal, LogEvent};
 use crate::context::Context;
 use crate::metadata::retention_rules::{Bounds, retention_bounds};
@@ -66,6 +67,8 @@ pub(crate) struct Retention {
     /// Whether a topic of a led vnode has its own size limit.
     has_own_budgets: bool,
     budgets: Budgets,
+    /// Of the last topic with a minimum size that this sweep has visited.
+    chain_sizes: Option<ChainSizes>,
 }
 
 #[derive(Debug)]
@@ -79,7 +82,7 @@ enum Stage {
 /// Counts how many of a range's oldest segments have expired.
 ///
 /// `segments` lists the oldest in order, and the others hold `later_bytes`. Every group has consumed the
-/// offsets below `read`. `age_ms` takes a segment's index and seal time.
+/// offsets below `read`. `age_ms` takes a segment's index and seal time. `bounds.bytes_min` is the range's share.
 pub(super) fn count_expired<'a>(
     segments: impl DoubleEndedIterator<Item = &'a Segment> + Clone,
     later_bytes: u64,
@@ -98,16 +101,22 @@ pub(super) fn count_expired<'a>(
     };
     let by_age = sealed_prefix.clone().enumerate().take_while(is_old).count();
     let sealed = sealed_prefix.map(|(_, sealed)| sealed);
-    let by_size = bounds.bytes_max.map_or(0, |bytes_max| {
-        let mut total: u128 = sealed.clone().map(|sealed| u128::from(sealed.byte_size)).sum();
-        total += u128::from(later_bytes);
-        let excess = sealed.clone().zip(segments).take_while(|(sealed, row)| {
-            let exceeds = total > u128::from(bytes_max);
-            total -= u128::from(sealed.byte_size);
-            exceeds && (!row.is_folded() || total >= u128::from(bytes_max))
-        });
-        excess.count()
-    });
+    let mut total: u128 = sealed.clone().map(|sealed| u128::from(sealed.byte_size)).sum();
+    total += u128::from(later_bytes);
+    let mut by_size = 0;
+    for (sealed, row) in sealed.zip(segments) {
+        let rest = total - u128::from(sealed.byte_size);
+        let exceeds_max = bounds
+            .bytes_max
+            .map(u128::from)
+            .is_some_and(|max| total > max && (!row.is_folded() || rest >= max));
+        let leaves_min = bounds.bytes_min.is_some_and(|min| rest >= u128::from(min));
+        if !exceeds_max && !leaves_min {
+            break;
+        }
+        total = rest;
+        by_size += 1;
+    }
     by_age.max(by_size)
 }
 
@@ -124,6 +133,7 @@ impl Retention {
     }
 
     fn end_sweep(&mut self, ctx: &mut Context) {
+        self.chain_sizes = None;
         let budgets = std::mem::take(&mut self.budgets);
         if !budgets.is_empty() {
             ctx.rt.discard(budgets);
@@ -321,6 +331,9 @@ impl Retention {
         let age_ms = |index, at| {
             least_ages.get(&index).copied().unwrap_or_else(|| ctx.rt.confirmed_age_ms(at)).unwrap_or(0)
         };
+        let bytes_min =
+            bounds.bytes_min.and_then(|bytes| self.chain_sizes(vnode, range.topic).share_of(range, bytes));
+        let bounds = Bounds { bytes_min, ..bounds };
         let count =
             count_expired(segments.iter().map(|(_, segment)| *segment), later_bytes, bounds, read, age_ms);
         let count = count.max(segments.partition_point(|(id, _)| id.seq < evicted_end));
@@ -329,6 +342,14 @@ impl Retention {
         let oldest = segments[..count].iter().map(|(id, segment)| (*id, segment.sealed_bytes()));
         to_expire.extend(oldest.filter(|(id, _)| !self.expiring.contains_key(id)));
         Some(segments.len() + row.map_or(0, |_| vnode.groups_of(range.topic).count()))
+    }
+
+    fn chain_sizes(&mut self, vnode: &Vnode, topic: TopicId) -> &ChainSizes {
+        if self.chain_sizes.as_ref().is_some_and(|sizes| sizes.topic != topic) {
+            self.chain_sizes = None;
+        }
+        self.chain_sizes
+            .get_or_insert_with(|| ChainSizes::measure(vnode, topic, |range| vnode.range_totals(range).1))
     }
 
     fn log_unresolved_policy(&mut self, ctx: &mut Context, id: TopicId) {

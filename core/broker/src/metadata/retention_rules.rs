@@ -13,6 +13,8 @@ use crate::api::config::Config;
 pub(crate) const ROLL_DIVISOR: u64 = 4;
 /// The limit for consumed records is often zero, so it seals segments no more often than this.
 const READ_ROLL_MS_MIN: u64 = 60_000;
+/// The maximum size of a range may be zero, so it seals no segment below this size.
+const RANGE_ROLL_BYTES_MIN: u64 = 4096;
 /// Bounds on the effect of `segment.ms`. Each roll costs Raft entries, and a deadline must not overflow.
 const SEGMENT_MS_MIN: u64 = 1000;
 const SEGMENT_MS_MAX: u64 = 365 * 86_400_000;
@@ -31,6 +33,9 @@ pub(crate) struct Bounds {
     pub(crate) age_max: Option<u64>,
     /// Age limit for segments that every group has consumed. Never above `age_max`.
     pub(crate) read_age_max: Option<u64>,
+    /// A segment goes if each of its partitions has this much without it.
+    pub(crate) bytes_min: Option<u64>,
+    /// A segment goes if its range has more than this with it.
     pub(crate) bytes_max: Option<u64>,
     pub(crate) budgets: Limits,
 }
@@ -43,6 +48,7 @@ impl Bounds {
     pub(crate) const NONE: Self = Self {
         age_max: None,
         read_age_max: None,
+        bytes_min: None,
         bytes_max: None,
         budgets: Limits { topic: None, node: None },
     };
@@ -51,6 +57,7 @@ impl Bounds {
         Self {
             age_max: config.unread_age_limit(),
             read_age_max: config.read_age_limit(),
+            bytes_min: config.bytes_min.value,
             bytes_max: config.bytes_max.value,
             budgets: Limits { topic: config.topic_bytes_max.value, node: config.node_bytes_max.value },
         }
@@ -63,12 +70,18 @@ impl Bounds {
         Self {
             age_max,
             read_age_max: lower(self.read_age_max, old.read_age_max).or(age_max.and(self.read_age_max)),
+            bytes_min: lower(self.bytes_min, old.bytes_min),
             bytes_max: lower(self.bytes_max, old.bytes_max),
             budgets: Limits {
                 topic: lower(self.budgets.topic, old.budgets.topic),
                 node: lower(self.budgets.node, old.budgets.node),
             },
         }
+    }
+
+    /// The size from which a range may lose records.
+    pub(crate) fn range_bytes(&self) -> Option<u64> {
+        self.bytes_min.into_iter().chain(self.bytes_max).min()
     }
 
     /// Whether consumer group progress affects what expires.
@@ -99,6 +112,7 @@ pub(crate) fn roll_limits(meta: &Catalog, config: &Config, topic: TopicId) -> Op
     let budget = bounds.budgets.topic.into_iter().chain(bounds.budgets.node).min();
     let bytes =
         budget.map_or(u64::MAX, |budget| budget / ROLL_DIVISOR / vnode.leaf_count_of(topic).max(1) as u64);
+    let bytes = bytes.min(share(bounds.bytes_max).max(RANGE_ROLL_BYTES_MIN));
     let own_bytes = vnode.stored(topic)?.settings.number(SEGMENT_BYTES).unwrap_or(u64::MAX);
     Some((own_segment_age(meta, config, topic).or(config.segment_age)?.min(age), bytes.min(own_bytes)))
 }

@@ -2,8 +2,8 @@
 
 use metadata::cluster::Policy;
 use types::settings::{
-    LOCAL_RETENTION_BYTES, MAX_SKEW, OFF, PREFER, READ_RETENTION_MS, REPLICAS, RETENTION_BYTES, RETENTION_MS,
-    RETENTION_TOPIC_BYTES, SPREAD_BY, Source, UNREAD_RETENTION_MS,
+    LOCAL_RETENTION_BYTES, MAX_SKEW, OFF, PREFER, READ_RETENTION_MS, REPLICAS, RETENTION_MS,
+    RETENTION_RANGE_BYTES, RETENTION_TOPIC_BYTES, SPREAD_BY, Source, UNREAD_RETENTION_MS,
 };
 
 use super::*;
@@ -67,20 +67,21 @@ fn bound_policy_determines_the_effective_settings() {
     let plain = get(&mut broker, "t");
     assert_eq!((plain.name.as_deref(), plain.is_defined), (None, false));
     assert_eq!(effective(&plain, RETENTION_MS), ("-1", Source::Default));
-    assert_eq!(effective(&plain, RETENTION_BYTES), ("7", Source::Environment));
+    assert_eq!(effective(&plain, RETENTION_RANGE_BYTES), ("7", Source::Environment));
     assert_eq!(effective(&plain, SPREAD_BY), ("zone", Source::Environment));
 
     assert_eq!(broker.call(bind("t", Some("p"))), failed(Reason::NoSuchPolicy));
     assert_eq!(broker.call(bind("t", Some(""))), failed(Reason::NoSuchPolicy));
     assert_eq!(broker.call(bind("u", None)), failed(Reason::NoSuchTopic));
-    let policy = Policy::default().with(RETENTION_MS, 5).with(RETENTION_BYTES, OFF).with(SPREAD_BY, "rack");
+    let policy =
+        Policy::default().with(RETENTION_MS, 5).with(RETENTION_RANGE_BYTES, OFF).with(SPREAD_BY, "rack");
     assert_eq!(broker.call(define("p", policy.clone())), Reply::DONE);
     assert_eq!(broker.call(bind("t", Some("p"))), Reply::DONE);
     broker.restart();
     let bound = get(&mut broker, "t");
     assert_eq!((bound.name.as_deref(), bound.is_defined), (Some("p"), true));
     assert_eq!(effective(&bound, RETENTION_MS), ("5", Source::Policy));
-    assert_eq!(effective(&bound, RETENTION_BYTES), ("-1", Source::Policy));
+    assert_eq!(effective(&bound, RETENTION_RANGE_BYTES), ("-1", Source::Policy));
     assert_eq!(effective(&bound, UNREAD_RETENTION_MS), ("-1", Source::Default));
     assert_eq!(effective(&bound, SPREAD_BY), ("rack", Source::Policy));
     assert_eq!(
@@ -101,14 +102,14 @@ fn bound_policy_determines_the_effective_settings() {
     let unresolved = get(&mut broker, "t");
     assert_eq!(effective(&unresolved, RETENTION_MS), ("-1", Source::UndefinedPolicy));
     assert_eq!(
-        effective(&unresolved, RETENTION_BYTES),
+        effective(&unresolved, RETENTION_RANGE_BYTES),
         ("-1", Source::UndefinedPolicy),
         "nor do the defaults apply"
     );
     assert_eq!(broker.call(wire::Request::ListPolicies), Reply::Policies(Vec::new()));
     assert_eq!(broker.call(bind("t", Some("p"))), failed(Reason::NoSuchPolicy));
     assert_eq!(broker.call(bind("t", None)), Reply::DONE);
-    assert_eq!(effective(&get(&mut broker, "t"), RETENTION_BYTES), ("7", Source::Environment));
+    assert_eq!(effective(&get(&mut broker, "t"), RETENTION_RANGE_BYTES), ("7", Source::Environment));
     assert_eq!(broker.call(define("p", Policy::default())), Reply::DONE);
     assert_eq!(broker.call(delete("p", false)), Reply::DONE, "no topic is bound to it");
     assert!(broker.node.ctx.meta.cluster().policy("p").is_some());

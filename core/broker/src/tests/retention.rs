@@ -4,8 +4,8 @@ use metadata::cluster::Policy;
 use types::GroupName;
 use types::collections::SortedSet;
 use types::settings::{
-    CLEANUP_POLICY, OFF, READ_RETENTION_MS, RETENTION_BYTES, RETENTION_MS, RETENTION_TOPIC_BYTES,
-    UNREAD_RETENTION_MS,
+    CLEANUP_POLICY, OFF, READ_RETENTION_MS, RETENTION_BYTES, RETENTION_MS, RETENTION_RANGE_BYTES,
+    RETENTION_TOPIC_BYTES, UNREAD_RETENTION_MS,
 };
 
 use super::*;
@@ -15,7 +15,7 @@ use crate::cluster_clock::{ClockStatus, History, Step};
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// A broker that puts every record in its own segment.
-fn new_broker(backend: Backend, configure: impl FnOnce(&mut Config)) -> TestBroker {
+pub(super) fn new_broker(backend: Backend, configure: impl FnOnce(&mut Config)) -> TestBroker {
     let mut broker = TestBroker::new_on(backend, |config| {
         config.segment_bytes = 1;
         config.scrub.interval = None;
@@ -40,7 +40,7 @@ impl TestBroker {
     }
 
     /// Advances both the wall clock and the monotonic clock.
-    fn age(&mut self, time: Duration) {
+    pub(super) fn age(&mut self, time: Duration) {
         self.wall.0 += u64::try_from(time.as_millis()).unwrap();
         self.advance(time);
     }
@@ -191,7 +191,7 @@ fn size_limit_expires_the_oldest_segments() {
         let (range, _) = vnode.ranges_of(id).next().unwrap();
         vnode.segments_of(range).next().unwrap().1.sealed_bytes()
     });
-    broker.define("small", Policy::default().with(RETENTION_BYTES, 2 * segment_bytes.unwrap()));
+    broker.define("small", Policy::default().with(RETENTION_RANGE_BYTES, 2 * segment_bytes.unwrap()));
     broker.bind(Some("small"));
     broker.age(2 * MINUTE);
     assert_eq!(
@@ -199,7 +199,7 @@ fn size_limit_expires_the_oldest_segments() {
         (4, 2),
         "exactly what fits stays"
     );
-    broker.define("small", Policy::default().with(RETENTION_BYTES, 0));
+    broker.define("small", Policy::default().with(RETENTION_RANGE_BYTES, 0));
     broker.age(2 * MINUTE);
     assert_eq!((broker.expired(), broker.segment_count()), (6, 0), "zero is a bound");
 }
@@ -231,7 +231,7 @@ fn policy_overrides_defaults_and_an_undefined_one_keeps_everything() {
 #[test]
 fn forced_deletion_of_a_policy_stops_all_expiry() {
     let mut broker = new_broker(InMemory, |config| config.retention.node_bytes_max = Some(1));
-    broker.define("p", Policy::default().with(RETENTION_MS, 1).with(RETENTION_BYTES, 1));
+    broker.define("p", Policy::default().with(RETENTION_MS, 1).with(RETENTION_RANGE_BYTES, 1));
     broker.bind(Some("p"));
     assert_eq!(broker.call(wire::Request::DeletePolicy { name: name("p"), force: true }), Reply::DONE);
     broker.produce_records(2);
@@ -441,7 +441,7 @@ fn topic_budget_does_not_grow_with_splits() {
 #[test]
 fn node_budget_keeps_the_newest_records_and_spares_unlimited_topics() {
     let mut broker = new_broker(InMemory, |config| config.retention.node_bytes_max = Some(3600));
-    broker.define("keep", Policy::default().with(RETENTION_BYTES, OFF));
+    broker.define("keep", Policy::default().with(RETENTION_RANGE_BYTES, OFF));
     broker.bind(Some("keep"));
     assert_eq!((broker.call(create("u")), broker.call(create("v"))), (Reply::DONE, Reply::DONE));
     (0..9).for_each(|number| produce_large(&mut broker, ["t", "u", "v"][number % 3], number));
@@ -478,10 +478,15 @@ fn only_readers_with_a_position_are_told_of_expired_records() {
 }
 
 #[test]
-fn burst_above_the_topic_budget_keeps_its_newest_records() {
+fn burst_above_a_maximum_keeps_its_newest_records() {
+    check_burst(|config| config.retention.topic_bytes_max = Some(40_000));
+    check_burst(|config| config.retention.bytes_max = Some(40_000));
+}
+
+fn check_burst(set_limit: fn(&mut Config)) {
     let mut broker = new_broker(InMemory, |config| {
         (config.segment_bytes, config.segment_age) = (1 << 20, Some(600 * MINUTE));
-        config.retention.topic_bytes_max = Some(40_000);
+        set_limit(config);
     });
     for number in 0..100 {
         assert_eq!(broker.call(produce_keyed("t", &[("k", &format!("{number:<1000}"))])), produced(1));
@@ -494,7 +499,9 @@ fn burst_above_the_topic_budget_keeps_its_newest_records() {
 #[test]
 fn own_limit_deletes_what_its_preview_shows_and_nothing_of_another_topic() {
     use wire::request::{PreviewRetention, RetentionChange};
-    for (key, value, expected) in [(RETENTION_MS, "300000", 3), (RETENTION_TOPIC_BYTES, "150", 4)] {
+    for (key, value, expected) in
+        [(RETENTION_MS, "300000", 3), (RETENTION_TOPIC_BYTES, "150", 4), (RETENTION_BYTES, "150", 3)]
+    {
         let mut broker = new_broker(InMemory, |_| {});
         assert_eq!(broker.call(policies::alter("t", key, "90000000")), Reply::DONE);
         assert_eq!(broker.call(policies::create_with("u", 1, key, "90000000")), Reply::DONE);
@@ -543,4 +550,20 @@ fn compact_topic_is_exempt_from_each_limit_until_it_also_deletes() {
     [RETENTION_MS, RETENTION_BYTES, RETENTION_TOPIC_BYTES]
         .into_iter()
         .for_each(|key| check(|_| {}, Some(key)));
+}
+
+#[test]
+fn retention_bytes_is_a_minimum_that_replaces_the_maxima_of_the_cluster() {
+    for (minimum, kept) in [("0", 0..0), ("500", 5..6), ("2500", 3..6), ("-1", 0..6)] {
+        let mut broker = new_broker(InMemory, |config| {
+            config.retention.bytes_max = Some(1);
+            config.retention.topic_bytes_max = Some(1);
+        });
+        assert_eq!(broker.call(policies::alter("t", RETENTION_BYTES, minimum)), Reply::DONE);
+        for number in 0..6 {
+            produce_large(&mut broker, "t", number);
+        }
+        broker.age(3 * MINUTE);
+        assert_eq!(retained(&mut broker, "t"), SortedSet::from_iter(kept), "{minimum}");
+    }
 }

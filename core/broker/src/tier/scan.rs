@@ -46,7 +46,7 @@ impl Rules {
             is_tiered: config.tier.value,
             is_recalled: ctx.meta.is_recalled(topic),
             local_age: config.local_age_ms_max.value.map_or(Duration::MAX, Duration::from_millis),
-            local_bytes: config.local_bytes_max.value.unwrap_or(u64::MAX),
+            local_bytes: config.local_bytes_min.value.unwrap_or(u64::MAX),
             first_round: ctx.meta.cluster().tier().first_round,
             now: ctx.rt.wall,
         })
@@ -206,9 +206,10 @@ impl Scan {
                 continue;
             }
             let age = rules.age(row);
-            let exceeds_limits = age >= rules.local_age || later_bytes > rules.local_bytes;
             let lacks_room = row.replicas.iter().any(|node| self.excess.contains_key(node));
             later_bytes = later_bytes.saturating_sub(row.sealed_bytes());
+            // The size of the active segment is not known here, so it counts as one byte.
+            let exceeds_limits = age >= rules.local_age || later_bytes.saturating_add(1) >= rules.local_bytes;
             if !rules.needs_upload(row) {
                 // No more neighbours will join the small segments before this one.
                 is_due |= row.remote.is_some() && !sharing.is_empty();

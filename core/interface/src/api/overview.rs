@@ -78,6 +78,7 @@ pub struct TopicRow {
     pub age_ms_max: Option<u64>,
     pub bytes_max: Option<u64>,
     pub range_bytes_max: Option<u64>,
+    pub partition_bytes_min: Option<u64>,
     pub remote: Option<wire::tier_status::RemoteBytes>,
 }
 

@@ -143,7 +143,7 @@ mod tests {
             "retention.local_max_bytes":null}"#;
         let policy = parse(all.as_bytes()).unwrap();
         assert_eq!(policy.iter().count(), of_scope(Scope::Policy).count());
-        let names = ["retention.ms", "retention.bytes", "placement.prefer", "remote.storage.enable"];
+        let names = ["retention.ms", "retention.range.bytes", "placement.prefer", "remote.storage.enable"];
         assert_eq!(names.map(|name| policy.get(name)), ["0", "-1", "", "false"].map(Some));
         assert_eq!(parse(b"{}"), Ok(Policy::default()));
         assert_eq!(Value::Object(settings(&policy)), serde_json::from_str::<Value>(all).unwrap());

@@ -93,7 +93,7 @@ pub fn apply(config: &mut Config, defaults: &settings::Defaults) {
 fn field<'a>(config: &'a mut Config, name: &str) -> &'a mut dyn Field {
     match name {
         settings::RETENTION_MS => &mut config.retention.age_ms_max,
-        settings::RETENTION_BYTES => &mut config.retention.bytes_max,
+        settings::RETENTION_RANGE_BYTES => &mut config.retention.bytes_max,
         settings::RETENTION_TOPIC_BYTES => &mut config.retention.topic_bytes_max,
         settings::RETENTION_NODE_BYTES => &mut config.retention.node_bytes_max,
         settings::UNDEFINED_POLICY_RETENTION_MS => &mut config.retention.unresolved_age_ms_max,

@@ -1,19 +1,22 @@
 //! Decides which value is in effect: the bound policy's, else the topic's own, else the cluster's live value, else
 //! the one of the nodes' environment, else the default.
 //!
-//! There are three exceptions:
+//! There are four exceptions:
 //! - A recall turns tiering off, whatever is set.
 //! - An undefined policy may have overridden anything. Its topics neither expire, upload nor evict, except by the
 //!   cluster's age limit for that case.
 //! - Without `delete` in a topic's cleanup policy, only a bound policy expires its records.
+//! - A topic's `retention.bytes` replaces the cluster's maximum sizes of a range and of a topic. A policy's maximum
+//!   size of a range replaces it in turn.
 
 use std::str::FromStr;
 
 use super::{
     AUTO_SPLIT, CLEANUP_POLICY, Kind, LOCAL_RETENTION_BYTES, LOCAL_RETENTION_MS, MAX_SKEW, MIN_DOMAINS, OFF,
     PREFER, READ_RETENTION_MS, REMOTE_COPY_DISABLE, REMOTE_STORAGE, REPLICAS, REQUIRE, RETENTION_BYTES,
-    RETENTION_MS, RETENTION_NODE_BYTES, RETENTION_TOPIC_BYTES, SPREAD_BY, STRICT_DOMAINS, Settings,
-    UNDEFINED_POLICY_RETENTION_MS, UNREAD_RETENTION_MS, definition, is_retention_limit, is_true,
+    RETENTION_MS, RETENTION_NODE_BYTES, RETENTION_RANGE_BYTES, RETENTION_TOPIC_BYTES, SPREAD_BY,
+    STRICT_DOMAINS, Settings, UNDEFINED_POLICY_RETENTION_MS, UNREAD_RETENTION_MS, definition,
+    is_retention_limit, is_true,
 };
 use crate::selector::Selector;
 
@@ -71,6 +74,8 @@ pub struct TopicConfig {
     pub age_ms_max: Sourced<Option<u64>>,
     pub read_age_ms_max: Sourced<Option<u64>>,
     pub unread_age_ms_max: Sourced<Option<u64>>,
+    /// See [`RETENTION_BYTES`].
+    pub bytes_min: Sourced<Option<u64>>,
     pub bytes_max: Sourced<Option<u64>>,
     pub topic_bytes_max: Sourced<Option<u64>>,
     pub node_bytes_max: Sourced<Option<u64>>,
@@ -83,7 +88,7 @@ pub struct TopicConfig {
     pub auto_split: Sourced<bool>,
     pub tier: Sourced<bool>,
     pub local_age_ms_max: Sourced<Option<u64>>,
-    pub local_bytes_max: Sourced<Option<u64>>,
+    pub local_bytes_min: Sourced<Option<u64>>,
     pub replicas: Sourced<usize>,
     /// Whether the topic or its policy [has constraints](Settings::has_constraints).
     pub has_constraints: bool,
@@ -96,7 +101,8 @@ impl<'a> Layers<'a> {
             age_ms_max: self.parse(RETENTION_MS),
             read_age_ms_max: self.parse(READ_RETENTION_MS),
             unread_age_ms_max: self.parse(UNREAD_RETENTION_MS),
-            bytes_max: self.parse(RETENTION_BYTES),
+            bytes_min: self.parse(RETENTION_BYTES),
+            bytes_max: self.parse(RETENTION_RANGE_BYTES),
             topic_bytes_max: self.parse(RETENTION_TOPIC_BYTES),
             node_bytes_max: self.parse(RETENTION_NODE_BYTES),
             spread_by: self.parse(SPREAD_BY),
@@ -108,7 +114,7 @@ impl<'a> Layers<'a> {
             auto_split: self.get(AUTO_SPLIT).map(is_true),
             tier: self.get(REMOTE_STORAGE).map(is_true),
             local_age_ms_max: self.parse(LOCAL_RETENTION_MS),
-            local_bytes_max: self.parse(LOCAL_RETENTION_BYTES),
+            local_bytes_min: self.parse(LOCAL_RETENTION_BYTES),
 
             replicas: self.parse(REPLICAS).map(|count: Option<usize>| count.unwrap_or(1).max(1)),
             has_constraints: self.own.has_constraints()
@@ -125,8 +131,8 @@ impl<'a> Layers<'a> {
             _ => None,
         };
         exception
-            .or_else(|| self.of_policy(name))
-            .or_else(|| self.of_topic(name).map(|value| Source::Topic.of(value)))
+            .or_else(|| self.chosen(name))
+            .or_else(|| self.replaced_maximum(name))
             .unwrap_or_else(|| self.cluster.get(name))
     }
 
@@ -153,7 +159,8 @@ impl<'a> Layers<'a> {
         let policy_limit = |name: &str| self.of_policy(name)?.value.parse::<u64>().ok();
         match name {
             CLEANUP_POLICY => {
-                let limits = [RETENTION_MS, UNREAD_RETENTION_MS, RETENTION_BYTES, RETENTION_TOPIC_BYTES];
+                let limits =
+                    [RETENTION_MS, UNREAD_RETENTION_MS, RETENTION_RANGE_BYTES, RETENTION_TOPIC_BYTES];
                 !self.own.expires_records() && limits.into_iter().any(|name| policy_limit(name).is_some())
             }
             REMOTE_COPY_DISABLE => is_true(own) && is_true(self.get(REMOTE_STORAGE).value),
@@ -162,21 +169,37 @@ impl<'a> Layers<'a> {
                 let config = self.resolve();
                 config.unread_age_limit() != own_limit || config.read_age_limit() != own_limit
             }
-            // Whatever the policy says of this limit, it deletes by the other one.
+            // A maximum deletes whole segments, however little remains.
             RETENTION_BYTES
-                if policy_limit(RETENTION_TOPIC_BYTES)
-                    .is_some_and(|max| own_limit.is_none_or(|own| own > max)) =>
+                if policy_limit(RETENTION_RANGE_BYTES).or(policy_limit(RETENTION_TOPIC_BYTES)).is_some() =>
             {
                 true
             }
-            RETENTION_TOPIC_BYTES if policy_limit(RETENTION_BYTES).is_some() && own_limit.is_none() => true,
+            // Whatever the policy says of this limit, it deletes by the other one.
+            RETENTION_TOPIC_BYTES if policy_limit(RETENTION_RANGE_BYTES).is_some() && own_limit.is_none() => {
+                true
+            }
             _ => self.of_policy(name).is_some_and(|imposed| !are_equivalent(name, imposed.value, own)),
         }
+    }
+
+    /// The value of the policy, or else of the topic.
+    fn chosen(&self, name: &str) -> Option<Sourced<&'a str>> {
+        self.of_policy(name).or_else(|| self.of_topic(name).map(|value| Source::Topic.of(value)))
+    }
+
+    /// Turns off a maximum of the cluster that would delete what the topic's `retention.bytes` keeps.
+    fn replaced_maximum(&self, name: &str) -> Option<Sourced<&'a str>> {
+        let is_maximum = matches!(name, RETENTION_RANGE_BYTES | RETENTION_TOPIC_BYTES);
+        (is_maximum && self.own.get(RETENTION_BYTES).is_some()).then(|| Source::Topic.of(OFF))
     }
 
     fn of_policy(&self, name: &str) -> Option<Sourced<&'a str>> {
         match self.policy {
             Binding::None => None,
+            Binding::Defined(policy) if name == RETENTION_BYTES => {
+                policy.get(RETENTION_RANGE_BYTES).map(|_| Source::Policy.of(OFF))
+            }
             Binding::Defined(policy) => policy.get(name).map(|value| Source::Policy.of(value)),
             Binding::Undefined => Some(Source::UndefinedPolicy.of(match name {
                 RETENTION_MS if self.own.expires_records() => {
@@ -192,7 +215,9 @@ impl<'a> Layers<'a> {
 
     fn of_topic(&self, name: &str) -> Option<&'a str> {
         match name {
-            RETENTION_MS | RETENTION_BYTES | RETENTION_TOPIC_BYTES if !self.own.expires_records() => {
+            RETENTION_MS | RETENTION_BYTES | RETENTION_RANGE_BYTES | RETENTION_TOPIC_BYTES
+                if !self.own.expires_records() =>
+            {
                 Some(OFF)
             }
             REMOTE_STORAGE if self.own.switch(REMOTE_COPY_DISABLE) == Some(true) => Some("false"),
@@ -207,8 +232,9 @@ impl<'a> Layers<'a> {
     }
 
     fn exemption_from_node_limit(&self) -> Option<Sourced<&'a str>> {
-        let limits = [RETENTION_BYTES, RETENTION_TOPIC_BYTES].map(|name| self.parse::<u64>(name));
-        let off = limits.iter().find(|limit| limit.value.is_none() && limit.is_chosen())?;
+        let of_range = self.chosen(RETENTION_RANGE_BYTES).or_else(|| self.chosen(RETENTION_BYTES));
+        let mut limits = of_range.into_iter().chain(self.chosen(RETENTION_TOPIC_BYTES));
+        let off = limits.find(|limit| limit.value.parse::<u64>().is_err())?;
         Some(off.source.of(OFF))
     }
 

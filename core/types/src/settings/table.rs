@@ -8,11 +8,13 @@ use crate::limits::RAFT_MEMBERS_MAX;
 
 /// Age in milliseconds at which sealed segments are deleted.
 pub const RETENTION_MS: &str = "retention.ms";
-/// Size of all ranges together. Kafka's `retention.bytes` limits one partition instead.
+/// Maximum size of one range.
+pub const RETENTION_RANGE_BYTES: &str = "retention.range.bytes";
+/// Maximum size of all ranges together.
 pub const RETENTION_TOPIC_BYTES: &str = "retention.topic.bytes";
 /// Replicas of each segment.
 pub const REPLICAS: &str = "replication.factor";
-/// Size of one range.
+/// The size that each partition keeps: a segment goes only if this much remains without it.
 pub const RETENTION_BYTES: &str = "retention.bytes";
 /// A list of `compact` and `delete`. Without `delete`, only a bound policy expires records.
 pub const CLEANUP_POLICY: &str = "cleanup.policy";
@@ -50,7 +52,7 @@ pub const REMOTE_COPY_DISABLE: &str = "remote.log.copy.disable";
 pub const DELETE_ON_DISABLE: &str = "remote.log.delete.on.disable";
 /// Age at which uploaded segments are evicted.
 pub const LOCAL_RETENTION_MS: &str = "local.retention.ms";
-/// Size of a range's local sealed segments above which uploaded ones are evicted.
+/// The size that each range keeps on the disks: an uploaded segment is evicted if this much remains without it.
 pub const LOCAL_RETENTION_BYTES: &str = "local.retention.bytes";
 /// Whether ranges split and merge by load.
 pub const AUTO_SPLIT: &str = "auto.split";
@@ -147,11 +149,7 @@ pub static ALL: &[Definition] = &[
         .for_policies("replication_factor")
         .for_cluster("REPLICATION_FACTOR")
         .higher_is_safer(),
-    kafka(RETENTION_BYTES, Kind::Long(i64::MIN), OFF)
-        .broker_name("log.retention.bytes")
-        .for_policies("retention.max_bytes")
-        .for_cluster("RETENTION_MAX_BYTES")
-        .higher_is_safer(),
+    kafka(RETENTION_BYTES, Kind::Long(i64::MIN), OFF).broker_name("log.retention.bytes"),
     kafka(RETENTION_MS, Kind::Long(-1), OFF)
         .broker_name("log.retention.ms")
         .for_policies("retention.max_age_ms")
@@ -159,6 +157,10 @@ pub static ALL: &[Definition] = &[
         .higher_is_safer(),
     native(RETENTION_NODE_BYTES, Kind::Limit(1, u64::MAX), OFF)
         .for_cluster("RETENTION_MAX_NODE_BYTES")
+        .higher_is_safer(),
+    native(RETENTION_RANGE_BYTES, LIMIT, OFF)
+        .for_policies("retention.max_bytes")
+        .for_cluster("RETENTION_MAX_BYTES")
         .higher_is_safer(),
     native(READ_RETENTION_MS, LIMIT, OFF).for_policies("retention.read_max_age_ms"),
     native(RETENTION_TOPIC_BYTES, Kind::Long(-1), OFF)

@@ -64,8 +64,8 @@ pub(crate) struct Define {
     max_age: Option<Value>,
     #[arg(long, hide = true, conflicts_with = "max_age", value_parser = age_ms)]
     max_age_ms: Option<Value>,
-    /// Delete a range's oldest sealed segments while it is larger than this, like retention.bytes ("off" for
-    /// no size limit)
+    /// Delete a range's oldest sealed segments while it is larger than this ("off" for no size limit). It
+    /// replaces a topic's retention.bytes
     #[arg(long, value_name = "SIZE", value_parser = size)]
     max_bytes: Option<Value>,
     /// Like --max-bytes, but for all ranges of a topic together, however often it splits
@@ -112,7 +112,7 @@ pub(crate) struct Define {
     /// Remove uploaded segments older than this from the disks, like local.retention.ms (or "off")
     #[arg(long, value_name = "DURATION", value_parser = age)]
     local_max_age: Option<Value>,
-    /// Keep at most this much of a range on the disks once it is uploaded, like local.retention.bytes (or "off")
+    /// Evict the uploaded segments beyond this much of a range, like local.retention.bytes (or "off")
     #[arg(long, value_name = "SIZE", value_parser = size)]
     local_max_bytes: Option<Value>,
     #[command(flatten)]

@@ -156,7 +156,7 @@ struct SettingArgs {
     /// Remove uploaded segments older than this from the disks, such as 6h (or "off", "default")
     #[arg(long, value_name = "DURATION", value_parser = parse_age)]
     local_max_age: Option<Limit>,
-    /// Keep at most this much of each range on the disks once it is uploaded (or "off", "default")
+    /// Evict the uploaded segments beyond this much of each range (or "off", "default")
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     local_max_bytes: Option<Limit>,
     /// A setting by Kafka's name, such as delete.retention.ms=3600000 ("default" removes it). Repeatable

@@ -92,6 +92,7 @@ fn view(row: &TopicRow, load: &Load) -> (String, MeasuredTopic) {
         max_age_ms: row.age_ms_max,
         max_bytes: row.bytes_max,
         max_range_bytes: row.range_bytes_max,
+        min_partition_bytes: row.partition_bytes_min,
     };
     let name = topic.topic.clone();
     let view = MeasuredTopic {

@@ -281,12 +281,12 @@ const STORAGE: &[Setting] = &[
 #[rustfmt::skip]
 const RETENTION: &[Setting] = &[
     basic("RETENTION_MAX_AGE_MS", Millis(0, u64::MAX), "", "Deletes a segment this long after it was sealed. Unset means no age limit; 0 deletes at the next sweep. A topic's policy overrides it."),
-    basic("RETENTION_MAX_TOPIC_BYTES", BYTES, "", "Maximum bytes of sealed segments per topic, however many ranges it has; the oldest are deleted first. A topic's policy overrides it."),
+    basic("RETENTION_MAX_TOPIC_BYTES", BYTES, "", "Maximum bytes of sealed segments per topic, however many ranges it has; the oldest are deleted first. A topic's policy or its `retention.bytes` overrides it."),
     basic("RETENTION_MAX_NODE_BYTES", BYTES_FROM_1, "", "Maximum bytes of sealed segments on each node; the oldest are deleted from all their replicas. Topics whose policy turns a size limit off are exempt."),
-    advanced("RETENTION_MAX_BYTES", BYTES, "", "Maximum bytes of sealed segments per range; the oldest are deleted first. Unset means no size limit; 0 keeps no sealed segments. A topic's policy overrides it."),
+    advanced("RETENTION_MAX_BYTES", BYTES, "", "Maximum bytes of sealed segments per range; the oldest are deleted first. Unset means no size limit; 0 keeps no sealed segments. A topic's policy or its `retention.bytes` overrides it."),
     advanced("TRASH_RETENTION_MS", MILLIS, "24h", "Time for which a deleted topic can be undeleted, unless a node runs short of space. With 0, deletions are final."),
-    advanced("ERASURE_FILES_MS", Millis(1000, 365 * 86_400_000), "1h", "Time within which the values of a deleted or compacted segment are gone from every file of a running node."),
-    advanced("ERASURE_REWRITE_MS", Millis(1000, 365 * 86_400_000), "7d", "Time within which a segment or an upload that holds both deleted and retained records is rewritten."),
+    advanced("ERASURE_FILES_MS", Millis(1000, MILLIS_MAX), "1h", "Time within which the values of a deleted or compacted segment are gone from every file of a running node."),
+    advanced("ERASURE_REWRITE_MS", Millis(1000, MILLIS_MAX), "7d", "Time within which a segment or an upload that holds both deleted and retained records is rewritten."),
     advanced("RETENTION_INTERVAL_MS", MILLIS_FROM_1, "1m", "Interval between retention sweeps."),
     advanced("RETENTION_UNRESOLVED_POLICY_MAX_AGE_MS", Millis(0, u64::MAX), "", "Age limit for topics bound to an undefined policy. If unset, such topics keep all data."),
     advanced("RETENTION_METRICS_MAX_GROUPS", LABELS, "1000", "Number of (topic, consumer group) pairs with their own series of retention skips. Later pairs count under `reader=\"other\"`."),

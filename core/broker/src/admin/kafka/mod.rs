@@ -182,7 +182,10 @@ fn settings(meta: &Catalog, topic: Option<&vnode::Topic>) -> Reply {
         // An inherited limit may exceed Kafka's integers.
         let overflows = reported.value.parse().is_ok_and(|number: u64| i64::try_from(number).is_err());
         let value = if overflows { i64::MAX.to_string() } else { reported.value };
-        if reported.definition.is_kafka || is_own {
+        // Otherwise `retention.bytes=-1` would hide a maximum that deletes records.
+        let is_maximum =
+            [types::settings::RETENTION_RANGE_BYTES, types::settings::RETENTION_TOPIC_BYTES].contains(&name);
+        if reported.definition.is_kafka || is_own || (is_maximum && value != types::settings::OFF) {
             settings.push(Setting { name, value, is_own, is_live: reported.source == Source::Cluster });
         }
     }

@@ -81,5 +81,6 @@ fn topic_row(meta: &Catalog, state: &Vnode, id: TopicId, topic: &Topic) -> Topic
         age_ms_max: limits.age_max,
         bytes_max: limits.budgets.topic,
         range_bytes_max: limits.bytes_max,
+        partition_bytes_min: limits.bytes_min,
     }
 }

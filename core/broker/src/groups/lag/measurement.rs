@@ -636,7 +636,7 @@ impl Measurement {
         let commit_rate = trend.map(|rates| rates.commit).or(share);
         let consumer = Consumer { next: row.backlog.first(), end: row.backlog.full.end, commit_rate };
         let bounds = retention_rules::retention_bounds(&ctx.meta, topic);
-        let retention = RetentionLimits { age_max: bounds.age_max, bytes_max: bounds.bytes_max };
+        let retention = RetentionLimits { age_max: bounds.age_max, bytes_max: bounds.range_bytes() };
         let vnode = ctx.meta.resolve(topic).ok()?.vnode();
         retention_headroom_ms(vnode, id, consumer, retention, ctx.rt.wall).or_else(|| {
             let record_bytes = sealed_record_bytes(vnode, id).or(self.record_bytes);

@@ -190,7 +190,7 @@ pub(super) fn should_merge(
     let bounds = retention_bounds(&ctx.meta, topic);
     let own = vnode.stored(topic).and_then(|row| row.settings.number(SEGMENT_BYTES));
     let budgets = bounds.budgets.topic.into_iter().chain(bounds.budgets.node);
-    let limits = budgets.map(|it| it / vnode.leaf_count_of(topic).max(1) as u64).chain(bounds.bytes_max);
+    let limits = budgets.map(|it| it / vnode.leaf_count_of(topic).max(1) as u64).chain(bounds.range_bytes());
     let size = own.unwrap_or(u64::MAX).min(ctx.rt.config.segment_bytes);
     bytes < limits.map(|it| it / ROLL_DIVISOR).fold((size / 2).max(MERGED_BYTES_MIN), u64::min)
         && bounds.read_age_max.is_none_or(|age| at.0.saturating_sub(first.opened_at.0) <= age / ROLL_DIVISOR)

@@ -1,7 +1,7 @@
 //! Golden tests that pin the encoding of the snapshot and every command. The hex files are in `../golden`.
 
 use types::settings::{
-    AUTO_SPLIT, OFF, READ_RETENTION_MS, RETENTION_BYTES, RETENTION_MS, SPREAD_BY, UNREAD_RETENTION_MS,
+    AUTO_SPLIT, OFF, READ_RETENTION_MS, RETENTION_MS, RETENTION_RANGE_BYTES, SPREAD_BY, UNREAD_RETENTION_MS,
 };
 
 use super::*;
@@ -75,7 +75,7 @@ fn user_commands() -> Vec<Command> {
     let lock = Command::RecordFailure { attempt, rules };
     let policy = Policy::default()
         .with(RETENTION_MS, 86_400_000)
-        .with(RETENTION_BYTES, OFF)
+        .with(RETENTION_RANGE_BYTES, OFF)
         .with(READ_RETENTION_MS, 60_000)
         .with(UNREAD_RETENTION_MS, 604_800_000)
         .with(SPREAD_BY, "rack")

@@ -14,7 +14,7 @@ use std::num::NonZeroU32;
 
 use bytes::Bytes;
 use types::settings::{
-    OFF, READ_RETENTION_MS, RETENTION_BYTES, RETENTION_MS, SPREAD_BY, UNREAD_RETENTION_MS,
+    OFF, READ_RETENTION_MS, RETENTION_MS, RETENTION_RANGE_BYTES, SPREAD_BY, UNREAD_RETENTION_MS,
 };
 use types::{RaftIndex, TopicName, WallTime, limits};
 
@@ -308,7 +308,7 @@ fn policies_are_validated_replaced_and_deleted() {
     let define =
         |policy: &Policy| Command::DefinePolicy { name: bytes("short lived"), policy: policy.clone() };
     let first = Policy::default().with(RETENTION_MS, 0);
-    let second = Policy::default().with(RETENTION_BYTES, OFF).with(SPREAD_BY, "rack");
+    let second = Policy::default().with(RETENTION_RANGE_BYTES, OFF).with(SPREAD_BY, "rack");
     for policy in [first, second] {
         assert_eq!(run(&mut cluster, &define(&policy)), Reply::PolicyDefined);
         assert_eq!(cluster.policy("short lived"), Some(&policy));

@@ -4,7 +4,7 @@
 use proptest::prelude::*;
 use types::collections::SortedMap;
 use types::settings::{
-    AUTO_SPLIT, READ_RETENTION_MS, RETENTION_BYTES, RETENTION_MS, SPREAD_BY, UNREAD_RETENTION_MS,
+    AUTO_SPLIT, READ_RETENTION_MS, RETENTION_MS, RETENTION_RANGE_BYTES, SPREAD_BY, UNREAD_RETENTION_MS,
 };
 
 use super::*;
@@ -60,8 +60,12 @@ fn any_hash() -> impl Strategy<Value = PasswordHash> {
 }
 
 fn any_policy() -> impl Strategy<Value = Policy> {
-    let limit =
-        prop::sample::select(vec![RETENTION_MS, RETENTION_BYTES, READ_RETENTION_MS, UNREAD_RETENTION_MS]);
+    let limit = prop::sample::select(vec![
+        RETENTION_MS,
+        RETENTION_RANGE_BYTES,
+        READ_RETENTION_MS,
+        UNREAD_RETENTION_MS,
+    ]);
     let setting = prop_oneof![
         4 => (limit, "-1|[0-9]{1,20}"),
         1 => (Just(SPREAD_BY), "[a-z=]{0,2}"),

@@ -80,7 +80,9 @@ fn every_node_sorts_searches_and_charts_the_whole_cluster_and_names_what_is_miss
         assert_eq!(topics("search=rder&sort=size"), json!(["orders", "Eu.orders"]));
         assert_eq!(topics("search=c&prefix=e"), json!(["eu.carts"]));
         let listed = all(api, "/topics?", 100);
-        let retention = json!({ "max_age_ms": 172_800_000, "max_bytes": 1 << 30, "max_range_bytes": null });
+        let retention = json!({
+            "max_age_ms": 172_800_000, "max_bytes": 1 << 30, "max_range_bytes": null, "min_partition_bytes": null
+        });
         assert_eq!((&listed[1]["retention"], &listed[7]["kind"]), (&retention, &json!("fixed")));
 
         let groups = |query: &str| column(&all(api, &format!("/groups?{query}&"), 3), "topic");
