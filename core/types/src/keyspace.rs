@@ -211,6 +211,12 @@ impl KeySpan {
         self.start <= other.start && other.end <= self.end
     }
 
+    /// The positions that both spans have. If two spans overlap, one contains the other.
+    #[must_use]
+    pub fn intersection(self, other: Self) -> Option<Self> {
+        if self.covers(other) { Some(other) } else { other.covers(self).then_some(self) }
+    }
+
     /// The two halves, lower first; `None` for a single position.
     #[must_use]
     pub fn split(self) -> Option<(Self, Self)> {

@@ -14,6 +14,7 @@ pub mod compression;
 pub mod counters;
 pub mod cursor;
 pub mod ids;
+mod key_set;
 pub mod keyspace;
 pub mod limits;
 pub mod lineage;
@@ -42,6 +43,7 @@ pub use ids::{
     ControlPlaneId, GroupName, MemberName, NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId,
     TopicName, VnodeId,
 };
+pub use key_set::KeySet;
 pub use keyspace::{KeySpan, Keyspace, Position};
 pub use offset::Offset;
 pub use producer::{ProducerEpoch, ProducerId, ProducerSequence};

@@ -22,7 +22,8 @@
 //! INV-1 and INV-3 cover the first half, because reads would miss a removed replica. A single node knows
 //! every topic, so its own metadata is authoritative.
 
-use types::SegmentId;
+use metadata::vnode::Vnode;
+use types::{KeySet, Offset, RangeId, SegmentId};
 
 use super::{Violation, ensure};
 
@@ -60,4 +61,18 @@ pub(crate) fn no_stray_directories(directories: usize, replicas: usize) -> Resul
     ensure(directories == replicas, "P-37", || {
         format!("{directories} replica directories exist, but the node knows of {replicas}")
     })
+}
+
+/// The keys of a range that a later range has too, and of which that one has lost a record. They must have expired.
+pub(crate) fn overtaken_keys(state: &Vnode, id: RangeId) -> KeySet {
+    let mut keys = KeySet::default();
+    let Some(range) = state.range(id).filter(|range| !range.is_leaf()) else { return keys };
+    for (later, row) in state.ranges_after(Some(id)).take_while(|(later, _)| later.topic == id.topic) {
+        if let Some(span) = row.span.intersection(range.span)
+            && state.start_of(later) > Offset::ZERO
+        {
+            keys.insert(span);
+        }
+    }
+    keys
 }

@@ -8,7 +8,7 @@ use metadata::cluster::Policy;
 use metadata::vnode::{Export, Sealed, Segment, SegmentState, Vnode};
 use types::collections::SortedMap;
 use types::settings::{Binding, Defaults};
-use types::{Offset, SegmentId, TopicId, WallTime};
+use types::{KeySet, Offset, SegmentId, TopicId, WallTime};
 use wire::backup::Expiry;
 
 use super::byte_budgets::Budgets;
@@ -26,7 +26,7 @@ pub(crate) struct Loss {
     pub(crate) records: u64,
     pub(crate) bytes: u64,
     /// The size of an active segment is unknown, a folded row may expire in part, or the node limit applies,
-    /// which depends on other topics.
+    /// which depends on other topics. Or a range loses only some keys, whose share is an estimate.
     pub(crate) may_be_more: bool,
 }
 
@@ -109,7 +109,9 @@ pub(crate) fn preview_loss(
             vnode.active_segment(range).map_or(0, |(id, row)| as_sealed(id, row, ctx.rt.wall).sealed_bytes());
         vnode.range_totals(range).1.saturating_add(active_bytes)
     });
-    for (range, row) in vnode.ranges_of(topic) {
+    // The keys that expire in all earlier ranges.
+    let mut expiring = KeySet::default();
+    for (range, row) in Vec::from_iter(vnode.ranges_of(topic)).into_iter().rev() {
         let bytes_min = limits.bytes_min.and_then(|bytes| chain_sizes.share_of(range, bytes));
         let limits = Bounds { bytes_min, ..limits };
         let read = limits.depends_on_groups().then(|| consumed_by_all(vnode, range, row)).flatten();
@@ -126,10 +128,19 @@ pub(crate) fn preview_loss(
                 .max(ids.partition_point(|id| Some(id.seq) < evicted_end)),
         };
         loss.may_be_more |= count > 0 && vnode.segments_of(range).any(|(_, row)| row.is_folded());
-        for segment in &segments[..count] {
-            loss.records =
-                loss.records.saturating_add(segment.end().map_or(0, |end| end.since(segment.start)));
-            loss.bytes = loss.bytes.saturating_add(segment.sealed_bytes());
+        let retained = row.expired_keys.divide(row.span).filter(|keys| !row.expired_keys.covers(*keys));
+        let expiring_keys: u64 = retained.map(|keys| expiring.count_in(keys)).sum();
+        for (index, segment) in segments.iter().enumerate() {
+            let keys = if index < count { row.span.size() } else { expiring_keys };
+            let part =
+                |total: u64| (u128::from(total) * u128::from(keys)).div_ceil(row.span.size().into()) as u64;
+            let records = segment.end().map_or(0, |end| end.since(segment.start));
+            loss.records = loss.records.saturating_add(part(records));
+            loss.bytes = loss.bytes.saturating_add(part(segment.sealed_bytes()));
+            loss.may_be_more |= 0 < keys && keys < row.span.size();
+        }
+        if count > 0 {
+            expiring.insert(row.span);
         }
     }
     loss

@@ -4,7 +4,8 @@
 //! entry.
 //!
 //! Invariants:
-//! - Only the oldest sealed segments of a range expire, so the remaining log has no holes.
+//! - Only the oldest sealed segments of a range expire, so the remaining log has no holes. The vnode expires the
+//!   range's keys in its ancestors with the first of them.
 //! - Every sweep starts with a read barrier. If the policies and the cluster's settings cannot be confirmed, only
 //!   topics without a policy expire, and only by their own limits.
 //! - An undefined policy does not mean "no policy". Its topics retain all data, up to a dedicated fallback
@@ -334,8 +335,17 @@ impl Retention {
         let bytes_min =
             bounds.bytes_min.and_then(|bytes| self.chain_sizes(vnode, range.topic).share_of(range, bytes));
         let bounds = Bounds { bytes_min, ..bounds };
-        let count =
-            count_expired(segments.iter().map(|(_, segment)| *segment), later_bytes, bounds, read, age_ms);
+        let rows = segments.iter().map(|(_, segment)| *segment);
+        let mut count = count_expired(rows.clone(), later_bytes, bounds, read, age_ms);
+        // A segment that a slow clock dated early must not take newer-looking ancestors with it.
+        if count > 0
+            && let Some(sealed_at) = vnode.last_ancestor_seal(range)
+        {
+            let ancestor_age = ctx.rt.confirmed_age_ms(sealed_at).unwrap_or(0);
+            count = count_expired(rows, later_bytes, bounds, read, |index, at| {
+                age_ms(index, at).min(ancestor_age)
+            });
+        }
         let count = count.max(segments.partition_point(|(id, _)| id.seq < evicted_end));
         let count =
             count.max(segments.partition_point(|(_, it)| !it.is_active() && it.next_start() <= start));

@@ -14,7 +14,7 @@ use wire::response::{NextRecord, Preview};
 
 use super::consume::{Deps, reason_of};
 use super::positions;
-use crate::payload::{BatchSlice, Budget, KeyFilter, MalformedBatch};
+use crate::payload::{BatchSlice, Budget, KeyFilter, KeyLayout, MalformedBatch};
 use crate::read::{Batches, Caller, Found};
 
 /// A search through the positions of one range's keys.
@@ -28,6 +28,8 @@ pub(crate) struct Search {
     missing: u64,
     /// Whether to stop after the first offset, instead of looking for a record.
     is_exact: bool,
+    /// A pending read must be repeated as it was.
+    is_pending: bool,
     pub(crate) found: Vec<Next>,
     /// Why a position could not be searched.
     pub(crate) failed: Option<Reason>,
@@ -52,6 +54,7 @@ impl Search {
             index: 0,
             missing: 0,
             is_exact: false,
+            is_pending: false,
             found: Vec::new(),
             failed: None,
         }
@@ -71,10 +74,16 @@ impl Search {
         caller: &mut Caller,
         allowed_bytes: &mut usize,
     ) -> Poll<()> {
-        while let Some(&at) = self.positions.get(self.index) {
+        while self.index < self.positions.len() {
+            if !self.is_pending && !self.is_exact {
+                self.pass_expired_keys(deps);
+            }
+            let at = self.positions[self.index];
             let range = RangeId { topic: self.topic, seq: at.range };
             let offsets = at.next..types::Offset(u64::MAX);
-            match ready!(deps.reader.read(deps.ctx, deps.writer, caller, range, offsets)) {
+            let found = deps.reader.read(deps.ctx, deps.writer, caller, range, offsets);
+            self.is_pending = found.is_pending();
+            match ready!(found) {
                 Ok(Found::Batches(mut batches)) => {
                     let index = self.index;
                     let bytes = batches.shared_bytes();
@@ -113,6 +122,15 @@ impl Search {
         Poll::Ready(())
     }
 
+    fn pass_expired_keys(&mut self, deps: &Deps<'_>) {
+        let Ok(topic) = deps.ctx.meta.resolve(self.topic) else { return };
+        if let Some(end) = positions::separate_expired(topic, &mut self.positions, self.index) {
+            let position = &mut self.positions[self.index];
+            self.missing = self.missing.saturating_add(end.since(position.next));
+            position.next = end;
+        }
+    }
+
     /// Looks for the current position's record. Returns the number of bytes that it has decoded.
     fn scan(
         &mut self,
@@ -126,12 +144,8 @@ impl Search {
             self.fail(Reason::Unavailable);
             return Ok(0);
         };
-        let filter = KeyFilter {
-            selected: at.span,
-            stored: stored.span,
-            keyspace: topic.keyspace,
-            hash: topic.key_hash,
-        };
+        let mut filter = KeyFilter::new(KeyLayout::of(topic.row()), stored.span, at.span);
+        filter.expired.clone_from(&stored.expired_keys);
         let mut bytes = 0;
         for slice in batches {
             let slice = slice?;

@@ -144,6 +144,23 @@ pub(crate) fn leave_removed(topic: Live<'_>, positions: &[SpanPosition]) -> Vec<
     coalesce(moved)
 }
 
+/// Divides the position at `index` if only some of its keys have expired in its range. Returns the range's end if
+/// the position that is then at `index` has only expired records before it.
+pub(crate) fn separate_expired(
+    topic: Live<'_>,
+    positions: &mut Vec<SpanPosition>,
+    index: usize,
+) -> Option<Offset> {
+    let position = positions[index];
+    let range = topic.range(position.range)?;
+    if range.expired_keys.is_empty() || position.next >= range.sealed_end {
+        return None;
+    }
+    let parts = range.expired_keys.divide(position.span).map(|span| SpanPosition { span, ..position });
+    positions.splice(index..=index, parts);
+    range.expired_keys.covers(positions[index].span).then_some(range.sealed_end)
+}
+
 /// Replaces the fully consumed position at `index` with positions in its range's children and returns their
 /// indices.
 ///

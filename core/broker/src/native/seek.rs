@@ -115,6 +115,10 @@ impl Seeks {
             }
             WallTime(0) => seek.found = beginning,
             Search::END => seek.pending.extend(writable_positions(topic)),
+            // A search looks at the times of all keys, and would stop among the expired ones.
+            _ if topic.ranges().any(|(_, range)| !range.expired_keys.is_empty()) => {
+                seek.pending.extend(earliest_positions(topic))
+            }
             _ => seek.pending.extend(beginning),
         }
         self.advance(deps, id, seek);

@@ -46,7 +46,17 @@ pub(crate) fn earliest_positions(topic: Live<'_>) -> Vec<SpanPosition> {
     let is_gone = |position| start_of(position).is_some_and(|(_, is_empty)| is_empty);
     let mut all: Vec<_> = topic.roots_in(topic.full_span()).collect();
     let mut index = 0;
-    while let Some(&position) = all.get(index) {
+    while index < all.len() {
+        positions::separate_expired(topic, &mut all, index);
+        if has_expired(topic, all[index]) {
+            // These keys start in a later range, so they do not wait for the other parent of a merge.
+            let mut children = vec![all[index]];
+            if positions::advance_to_children(topic, &mut children, 0, |_| true).is_some() {
+                all.splice(index..=index, children);
+                continue;
+            }
+        }
+        let position = all[index];
         all[index].next = start_of(position).map_or(Offset::ZERO, |(start, _)| start);
         let children = if is_gone(position) {
             positions::advance_to_children(topic, &mut all, index, is_gone)
@@ -55,5 +65,9 @@ pub(crate) fn earliest_positions(topic: Live<'_>) -> Vec<SpanPosition> {
         };
         index = children.map_or(index + 1, |children| children.start);
     }
-    all
+    positions::coalesce(all)
+}
+
+fn has_expired(topic: Live<'_>, position: SpanPosition) -> bool {
+    topic.range(position.range).is_some_and(|range| range.expired_keys.covers(position.span))
 }

@@ -9,6 +9,7 @@ mod cluster;
 mod commit;
 mod corruption;
 mod disk;
+mod expiry_order;
 mod fetch;
 mod fixed_writes;
 mod flush_interval;

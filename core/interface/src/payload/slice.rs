@@ -14,7 +14,7 @@ use bytes::Bytes;
 use storage::format::batch::{Batch, Seed};
 use types::keyspace::KeyHash;
 use types::record::RecordScanner;
-use types::{Compression, Encoding, KeySpan, Keyspace, Offset, SegmentId, WallTime};
+use types::{Compression, Encoding, KeySet, KeySpan, Keyspace, Offset, SegmentId, WallTime};
 
 use super::{Decoded, KeyLayout, MalformedBatch, Offsets, Record, sparse, uncompressed_len};
 
@@ -128,7 +128,7 @@ struct Uncut {
 }
 
 /// Selects records by key, for a reader that covers only part of a range's key span.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct KeyFilter {
     /// The key span that the reader covers.
     pub selected: KeySpan,
@@ -136,6 +136,17 @@ pub struct KeyFilter {
     pub stored: KeySpan,
     pub keyspace: Keyspace,
     pub hash: KeyHash,
+    /// These keys are left out.
+    pub expired: KeySet,
+    /// The selection stops before this offset.
+    pub until: Option<Offset>,
+}
+
+impl KeyFilter {
+    #[must_use]
+    pub fn new(KeyLayout { keyspace, hash }: KeyLayout, stored: KeySpan, selected: KeySpan) -> Self {
+        Self { selected, stored, keyspace, hash, expired: KeySet::default(), until: None }
+    }
 }
 
 /// The result of filtering a [`BatchSlice`].
@@ -186,7 +197,7 @@ impl BatchSlice {
         match u32::try_from(from.since(full.first)).map_err(|_| MalformedBatch)? {
             0 => Ok(full),
             skip if !full.encoding.is_plain() => Ok(full.split_uncut(skip).1),
-            _ => Ok(full.scan(Budget::records(0), |offset, _| offset >= from)?.rest),
+            _ => Ok(full.scan(Budget::records(0), None, |offset, _| offset >= from)?.rest),
         }
     }
 
@@ -225,15 +236,16 @@ impl BatchSlice {
         if bytes_fit && !self.encoding.is_plain() {
             return Ok(self.split_uncut(budget.count));
         }
-        let Selection { mut slices, rest } = self.scan(budget, |_, _| true)?;
+        let Selection { mut slices, rest } = self.scan(budget, None, |_, _| true)?;
         Ok((slices.pop().unwrap_or_else(|| self.empty_at(self.first)), rest))
     }
 
     /// Takes records that match `filter` and stops at the first that exceeds `budget`.
     pub fn select(self, budget: Budget, filter: &KeyFilter) -> Result<Selection, MalformedBatch> {
         let layout = KeyLayout { keyspace: filter.keyspace, hash: filter.hash };
-        self.scan(budget, |offset, record| {
-            filter.selected.contains(layout.stored_position(filter.stored, offset, record))
+        self.scan(budget, filter.until, |offset, record| {
+            let position = layout.stored_position(filter.stored, offset, record);
+            filter.selected.contains(position) && !filter.expired.contains(position)
         })
     }
 
@@ -252,6 +264,7 @@ impl BatchSlice {
     fn scan(
         &self,
         budget: Budget,
+        until: Option<Offset>,
         matches: impl Fn(Offset, &Record<'_>) -> bool,
     ) -> Result<Selection, MalformedBatch> {
         let decoded = self.decode()?;
@@ -261,11 +274,15 @@ impl BatchSlice {
         let mut rest = self.empty_at(self.end);
         for (seen, record) in (0..).zip(decoded.records()) {
             let (offset, record) = record?;
-            if !matches(offset, &record) {
+            let is_beyond = until.is_some_and(|until| offset >= until);
+            if !is_beyond && !matches(offset, &record) {
                 continue;
             }
             bytes += record.at.len();
-            if kept == budget.count || (bytes > budget.bytes && !(budget.at_least_one && kept == 0)) {
+            if is_beyond
+                || kept == budget.count
+                || (bytes > budget.bytes && !(budget.at_least_one && kept == 0))
+            {
                 rest = self.part(decoded.bytes.slice(record.at.start..), offset..self.end, self.count - seen);
                 break;
             }

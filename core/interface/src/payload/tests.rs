@@ -211,7 +211,7 @@ fn keys_outside_the_span_of_their_range_belong_to_exactly_one_child() {
     let span = KeySpan::new(4, 6).unwrap();
     let KeyLayout { keyspace, hash } = layout();
     let of_child = |selected| {
-        let filter = KeyFilter { selected, stored: span, keyspace, hash };
+        let filter = KeyFilter::new(KeyLayout { keyspace, hash }, span, selected);
         slice.clone().select(budget(40, ANY, true), &filter).unwrap().slices
     };
     let children = <[KeySpan; 2]>::from(span.split().unwrap()).map(of_child);

@@ -112,7 +112,9 @@ impl Vnode {
                 walk.extend(self.roots_in(topic, at.span).filter(|root| root.range > at.range));
                 continue;
             };
-            add(at, self.start_of(id), range.span);
+            for span in range.expired_keys.divide(at.span) {
+                add(SpanPosition { span, ..at }, self.start_of_keys(id, span), range.span);
+            }
             for &seq in self.children_of(id) {
                 let Some(child) = self.range(RangeId { topic, seq }) else { continue };
                 walk.push_part(SpanPosition { range: seq, span: child.span, next: Offset::ZERO }, at.span);

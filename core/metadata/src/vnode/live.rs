@@ -124,6 +124,12 @@ impl<'a> Live<'a> {
         self.vnode.start_of(self.range_id(seq))
     }
 
+    /// See [`Vnode::start_of_keys`].
+    #[must_use]
+    pub fn start_of_keys(self, seq: RangeSeq, keys: KeySpan) -> Offset {
+        self.vnode.start_of_keys(self.range_id(seq), keys)
+    }
+
     /// The range's segments, sorted by offset.
     pub fn segments_of(self, seq: RangeSeq) -> impl DoubleEndedIterator<Item = (SegmentId, &'a Segment)> {
         self.vnode.segments_of(self.range_id(seq))

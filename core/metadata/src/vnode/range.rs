@@ -13,7 +13,9 @@ use bytes::BytesMut;
 use imbl::{OrdMap, OrdSet};
 use types::codec::{Codec, Reader, Writer};
 use types::collections::{SortedMap, SortedSet};
-use types::{KeySpan, Keyspace, NodeId, Offset, Position, RangeId, RangeSeq, SegmentSeq, TopicId, WallTime};
+use types::{
+    KeySet, KeySpan, Keyspace, NodeId, Offset, Position, RangeId, RangeSeq, SegmentSeq, TopicId, WallTime,
+};
 
 use super::table::{Table, row_bytes};
 use super::tables::Tables;
@@ -33,9 +35,11 @@ pub struct Range {
     pub next_segment_seq: SegmentSeq,
     /// Exclusive end of the last sealed segment, including lost offsets. Kept when that segment is deleted.
     pub sealed_end: Offset,
-    /// The records below this offset were deleted on request, even if a segment still holds them. It exceeds
+    /// The records below this offset are deleted for all keys, even if a segment still holds them. It exceeds
     /// `sealed_end` only while a segment is active.
     pub start: Offset,
+    /// The keys whose records have all expired, because a descendant that has these keys has lost a record.
+    pub expired_keys: KeySet,
     /// The latest seal time of any deleted segment, also of a removed ancestor, or 0. No deleted record is newer.
     pub removed_until: WallTime,
     /// The number of consecutive automatic splits that led to this range. Automatic merges may undo only that
@@ -82,6 +86,7 @@ impl Range {
             next_segment_seq: SegmentSeq(0),
             sealed_end: Offset::ZERO,
             start: Offset::ZERO,
+            expired_keys: KeySet::default(),
             removed_until: WallTime(0),
             load_splits: 0,
             compaction: None,

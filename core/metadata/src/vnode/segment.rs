@@ -278,6 +278,7 @@ impl Tables {
                 return Err(Refusal::LedgerBehind);
             }
             self.forget_aborts(id.range, end);
+            self.expire_ancestors(id.range);
         }
         let segment = self.segments.remove(id).expect("looked up above");
         if let (SegmentState::Sealed(sealed), Some(range)) = (segment.state, self.ranges.get_mut(id.range)) {

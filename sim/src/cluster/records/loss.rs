@@ -16,9 +16,9 @@ use types::{Offset, RangeId, SegmentId};
 use super::clock_jumps::Clocks;
 use super::damage::ReplicaDamage;
 use super::durable_image;
-use super::model::{RecordId, record_label};
+use super::model::{Model, RecordId, record_label};
 use crate::cluster::world::World;
-use crate::invariants::Violation;
+use crate::invariants::{Violation, deletion};
 
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct Loss {
@@ -120,6 +120,28 @@ impl Loss {
         let expired: Vec<SegmentId> =
             self.sealed.iter().filter(is_expired).map(|(segment, _)| *segment).collect();
         expired.into_iter().filter_map(|segment| Some((segment, self.sealed.remove(&segment)?.1))).collect()
+    }
+
+    /// Removes and returns the records that have expired because a later range with their keys has lost a record.
+    pub(super) fn take_overtaken(
+        &mut self,
+        state: &Vnode,
+        model: &Model,
+    ) -> Vec<(SegmentId, SortedSet<RecordId>)> {
+        let mut overtaken = Vec::new();
+        for (segment, (_, record_ids)) in self.sealed.iter_mut().filter(|(_, (_, ids))| !ids.is_empty()) {
+            let spans = deletion::overtaken_keys(state, segment.range);
+            let Some(topic) = state.stored(segment.range.topic).filter(|_| !spans.is_empty()) else {
+                continue;
+            };
+            let is_overtaken = |id: &RecordId| {
+                let key = model.sent(*id).and_then(|record| record.key.as_ref());
+                key.is_none_or(|key| spans.contains(topic.keyspace.position(topic.key_hash, key)))
+            };
+            overtaken.push((*segment, record_ids.iter().copied().filter(is_overtaken).collect()));
+            record_ids.retain(|id| !is_overtaken(id));
+        }
+        overtaken
     }
 }
 

@@ -166,7 +166,13 @@ impl World {
             }
         }
         let tiered = self.options.is_tiered.then(|| state.clone());
-        for (segment, record_ids) in self.records.loss.take_expired(state) {
+        let overtaken = self.records.loss.take_overtaken(state, &self.records.model);
+        let expired = self.records.loss.take_expired(state);
+        for (segment, record_ids) in overtaken.into_iter().filter(|(_, record_ids)| !record_ids.is_empty()) {
+            self.check_expiry_time(segment)?;
+            self.mark_dropped(segment, record_ids);
+        }
+        for (segment, record_ids) in expired {
             if !record_ids.is_empty() {
                 self.check_expiry_time(segment)?;
                 self.audit_expired(segment)?;

@@ -117,10 +117,11 @@ pub(crate) fn backlog(
     let mut walk = Walk::default();
     walk.extend(positions::leave_removed(topic, &positions::complete(topic, committed)));
     while let Some(position) = walk.pop_oldest() {
-        starts
-            .entry(position.range)
-            .or_default()
-            .push(SpanStart { span: position.span, from: position.next });
+        let Some(range) = topic.range(position.range) else { continue };
+        for span in range.expired_keys.divide(position.span) {
+            let from = if range.expired_keys.covers(span) { range.sealed_end } else { position.next };
+            starts.entry(position.range).or_default().push(SpanStart { span, from });
+        }
         for &seq in topic.children_of(position.range) {
             let Some(child) = topic.range(seq) else { continue };
             walk.push_part(SpanPosition { range: seq, span: child.span, next: Offset::ZERO }, position.span);

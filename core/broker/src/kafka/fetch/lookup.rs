@@ -268,13 +268,13 @@ fn listed(offset: u64) -> Outcome {
     Ok(Some(Listed { offset, timestamp: None }))
 }
 
-/// The new start offsets of the partition's ranges.
+/// The range whose start offset must rise, and to where. That also expires the partition's keys in earlier ranges.
 fn plan_trim(
     topic: Live<'_>,
     partition: u32,
     below: u64,
     end: u64,
-) -> Result<Vec<(RangeSeq, Offset)>, Error> {
+) -> Result<Option<(RangeSeq, Offset)>, Error> {
     let chain = topic.chain(partition).ok_or(Error::Unavailable)?;
     let settings = &topic.settings;
     if settings.is_compacted() && settings.get(CLEANUP_POLICY).is_some_and(|it| !it.contains("delete")) {
@@ -282,14 +282,12 @@ fn plan_trim(
     } else if below > end {
         return Err(Error::OutOfRange);
     }
-    let links = chain.links().take_while(|link| link.base < below);
-    links
-        .map(|link| (link, link.range_offset(link.end.map_or(below, |end| end.min(below)))))
-        .filter(|(link, start)| *start > topic.start_of(link.range.seq))
-        .map(
-            |(link, start)| {
-                if link.is_shared { Err(Error::NotDeletable) } else { Ok((link.range.seq, start)) }
-            },
-        )
-        .collect()
+    if below <= start_of(topic, chain) {
+        return Ok(None);
+    }
+    let link = chain.locate(below - 1).ok_or(Error::Unavailable)?;
+    if link.is_shared {
+        return Err(Error::NotDeletable);
+    }
+    Ok(Some((link.range.seq, link.range_offset(below))))
 }

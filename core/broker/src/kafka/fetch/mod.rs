@@ -163,7 +163,7 @@ fn resolve(meta: &Catalog, name: &TopicName) -> Option<(TopicId, usize)> {
 /// The partition's first retained offset.
 pub(crate) fn start_of(topic: Live<'_>, chain: Chain<'_>) -> u64 {
     let retained = |link: Link| {
-        let start = link.partition_offset(topic.start_of(link.range.seq));
+        let start = link.partition_offset(topic.start_of_keys(link.range.seq, chain.span()));
         link.end.is_none_or(|end| start < end).then_some(start)
     };
     chain.links().find_map(retained).expect("the tail has no end")

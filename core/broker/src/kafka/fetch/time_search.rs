@@ -214,7 +214,9 @@ impl Progress {
         let chain = topic.chain(partition).ok_or(Error::Unavailable)?;
         let links: Vec<_> = chain
             .links()
-            .map(|it| (it.range, projection(topic, chain, it, topic.start_of(it.range.seq))))
+            .map(|it| {
+                (it.range, projection(topic, chain, it, topic.start_of_keys(it.range.seq, chain.span())))
+            })
             .collect();
         let at = self.at;
         let unvisited = self.unvisited.clone();

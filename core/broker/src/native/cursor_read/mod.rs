@@ -170,12 +170,19 @@ impl CursorRead {
             self.enter_added_partitions(&deps.ctx.meta);
         }
         self.caller.skips_downloads = self.scan.until.is_none();
-        while let Some((range, position)) = self.current().or_else(|| self.recheck()) {
-            if let Some(end) = self.passed_end(deps, range, position) {
+        while let Some((range, _)) = self.current().or_else(|| self.recheck()) {
+            let expired = self.expired_keys(&deps.ctx.meta);
+            let position = self.positions[self.index];
+            if expired.is_none()
+                && let Some(end) = self.passed_end(deps, range, position)
+            {
                 self.move_to(end);
                 continue;
             }
-            let found = ready!(self.read_range(deps, range, position));
+            let found = match expired {
+                Some(gap) => Ok(Found::Gap(gap)),
+                None => ready!(self.read_range(deps, range, position)),
+            };
             let since = self.downloads.remove(&position.span).unwrap_or(deps.ctx.rt.now);
             self.stalled.take_if(|span| found.is_ok() && *span == position.span);
             match found {
@@ -236,6 +243,27 @@ impl CursorRead {
             self.abort(Reason::ObjectStoreUnavailable);
         }
         Poll::Ready(())
+    }
+
+    /// The rest of the range, if the keys of the current position have expired in it. The position is divided if
+    /// only some of them have.
+    fn expired_keys(&mut self, meta: &Catalog) -> Option<Gap> {
+        // A pending read must be repeated as it was. A scan of a span keeps its one position, and filters instead.
+        if self.is_pending || self.scan.span.is_some() {
+            return None;
+        }
+        let before = self.positions[self.index];
+        let count = self.positions.len();
+        let end =
+            positions::separate_expired(meta.resolve(self.topic).ok()?, &mut self.positions, self.index);
+        let added = self.positions.len() - count;
+        if added > 0 || end.is_some() {
+            let allowance = &mut self.caller.allowance;
+            allowance.bytes_max = allowance.bytes_max.saturating_sub(added * POSITION_TOKEN_BYTES_MAX);
+            self.downloads.remove(&before.span);
+            self.unavailable.remove(&(before.range, before.span));
+        }
+        Some(Gap::expired(before.next..end?.min(self.scan.until.unwrap_or(Offset(u64::MAX)))))
     }
 
     /// Until when the read waits for the location, whatever wait the client has asked for.

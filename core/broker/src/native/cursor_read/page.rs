@@ -9,7 +9,7 @@ use super::CursorRead;
 use crate::api::reply::{Fetched, RecordSlice};
 use crate::native::consume::{Deps, reason_of};
 use crate::native::positions;
-use crate::payload::{BatchSlice, Budget, KeyFilter, MalformedBatch, Selection};
+use crate::payload::{BatchSlice, Budget, KeyFilter, KeyLayout, MalformedBatch, Selection};
 use crate::read::{Batches, Gap};
 
 /// Response overhead per record slice.
@@ -50,7 +50,7 @@ impl CursorRead {
     pub(super) fn take_batches(&mut self, deps: &mut Deps<'_>, range: RangeId, mut batches: Batches) {
         let topic =
             deps.ctx.meta.resolve(range.topic).expect("`read_range` returns no batches of an absent topic");
-        let filter = key_filter(topic, range, self.positions[self.index].span);
+        let filter = self.key_filter(topic, range);
         let count = self.page.count;
         let mut unpaid = batches.shared_bytes();
         let mut rest = None;
@@ -79,7 +79,7 @@ impl CursorRead {
         }
         let count = self.page.count;
         let decoded_bytes = slice.decoded_bytes();
-        let rest = match filter.filter(|_| self.scan.span.is_none()) {
+        let rest = match filter {
             None => {
                 let mut budget = self.budget();
                 // A scan's window can end inside a compressed or Kafka batch. Deferring that would leave it short.
@@ -91,8 +91,12 @@ impl CursorRead {
             }
             Some(filter) => {
                 let before = slice.uncompressed_len();
+                let append_time = slice.append_time;
                 let Selection { slices, rest } = slice.select(self.budget(), filter)?;
                 self.page.filtered_bytes += before.saturating_sub(rest.uncompressed_len()) as u64;
+                if slices.is_empty() && self.lookup.is_some() {
+                    self.page.first_empty.get_or_insert((self.positions[self.index], append_time));
+                }
                 slices.into_iter().for_each(|selected| self.push_slice(selected));
                 rest
             }
@@ -107,6 +111,19 @@ impl CursorRead {
             self.remaining = 0;
         }
         Ok(rest)
+    }
+
+    /// `None` if the current position takes every record of its range.
+    fn key_filter(&self, topic: Live<'_>, range: RangeId) -> Option<KeyFilter> {
+        let row = topic.range(range.seq)?;
+        let selected = if self.scan.span.is_some() { row.span } else { self.positions[self.index].span };
+        let mut filter = KeyFilter::new(KeyLayout::of(topic.row()), row.span, selected);
+        filter.until = self.scan.until;
+        // Any other reader is told of expired keys, so it must not pass them here.
+        if self.scan.span.is_some() {
+            filter.expired.clone_from(&row.expired_keys);
+        }
+        (selected != row.span || !filter.expired.is_empty()).then_some(filter)
     }
 
     fn budget(&self) -> Budget {
@@ -161,15 +178,4 @@ impl CursorRead {
         };
         Some((fetched, cursor.positions))
     }
-}
-
-/// The filter for a position that covers only part of its range, or `None` if it covers all of it.
-fn key_filter(topic: Live<'_>, range: RangeId, selected: KeySpan) -> Option<KeyFilter> {
-    let stored = topic.range(range.seq)?.span;
-    (selected != stored).then_some(KeyFilter {
-        selected,
-        stored,
-        keyspace: topic.keyspace,
-        hash: topic.key_hash,
-    })
 }
