@@ -166,6 +166,9 @@ reasons! {
     /// same name.
     InvalidRecordId = "invalid_record_id", Retry::Never, Effect::None, closes: false =>
         "Copy the whole id, and check the name of the topic.",
+    /// The replication factor is above the number of active nodes, or below a strict minimum of failure domains.
+    InvalidReplicationFactor = "invalid_replication_factor", Retry::AfterChange, Effect::None, closes: false =>
+        "Choose another factor, or add nodes. See `malachi cluster status`.",
     /// The request has an invalid role (allowed: viewer, operator, admin, none).
     InvalidRole = "invalid_role", Retry::Never, Effect::None, closes: false =>
         "Assign an allowed role with `malachi user role USER ROLE`.",
@@ -367,6 +370,9 @@ reasons! {
     /// The broker could not complete the request in time.
     Timeout = "timeout", Retry::BackOff, Effect::Unknown, closes: false =>
         "Look for slow or unreachable nodes with `malachi cluster status`, then retry.",
+    /// The drain would leave fewer nodes than a topic's writes need.
+    TooFewNodes = "too_few_nodes", Retry::AfterChange, Effect::None, closes: false =>
+        "Add a node first. A dry run of the drain names the topic and the alternatives.",
     /// The topic has reached its consumer group limit.
     TooManyGroups = "too_many_groups", Retry::Never, Effect::None, closes: false =>
         "Delete unused groups with `malachi group delete`.",

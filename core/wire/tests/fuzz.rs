@@ -402,7 +402,14 @@ fn cluster_response() -> impl Strategy<Value = (ApiKey, Response)> {
     let changed = (string(), any::<(u32, bool, u64)>(), prop::collection::vec(any::<u64>(), 0..4)).prop_map(
         |(refusal, (vnode_count, in_cluster_group, segments), vnodes)| {
             let vnodes = vnodes.into_iter().map(VnodeId).collect();
-            NodeChanged { refusal, vnode_count, vnodes, in_cluster_group, segments }
+            NodeChanged {
+                obstacle: refusal.clone(),
+                refusal,
+                vnode_count,
+                vnodes,
+                in_cluster_group,
+                segments,
+            }
         },
     );
     let ring = (any::<u64>(), prop::collection::vec(cluster::vnode(), 0..4), any::<bool>())

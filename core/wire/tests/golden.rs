@@ -520,6 +520,7 @@ fn cluster_responses() {
         vnodes: vec![VnodeId(0), VnodeId(3)],
         in_cluster_group: true,
         segments: 12,
+        obstacle: s("n2"),
     };
     check_response("H40", 19, ApiKey::ChangeNode, Response::Ok(Payload::NodeChanged(changed)));
     let vnode = VnodeInfo {

@@ -173,9 +173,11 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
         R::NoSuchLoss => ("topic", StatusCode::BAD_REQUEST),
         R::NoSuchPolicy => ("policy", StatusCode::NOT_FOUND),
         R::PolicyInUse | R::PolicyViolation => ("policy", StatusCode::CONFLICT),
-        R::InvalidTopicName | R::InvalidTopicSetting | R::ImmutableTopicSetting | R::InvalidPartitions => {
-            ("topic", StatusCode::BAD_REQUEST)
-        }
+        R::InvalidTopicName
+        | R::InvalidReplicationFactor
+        | R::InvalidTopicSetting
+        | R::ImmutableTopicSetting
+        | R::InvalidPartitions => ("topic", StatusCode::BAD_REQUEST),
         R::NoSuchTopic => ("topic", StatusCode::NOT_FOUND),
         R::AlreadyExists
         | R::TooManyTopics
@@ -218,7 +220,7 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
         }
         R::InvalidFlag | R::InvalidVnodeCount => ("cluster", StatusCode::BAD_REQUEST),
         R::NoSuchNode => ("cluster", StatusCode::NOT_FOUND),
-        R::FlagUnsupported | R::LastNode | R::NodeNotDrained | R::UpgradePending => {
+        R::FlagUnsupported | R::LastNode | R::TooFewNodes | R::NodeNotDrained | R::UpgradePending => {
             ("cluster", StatusCode::CONFLICT)
         }
         R::StorageFull => ("cluster", StatusCode::INSUFFICIENT_STORAGE),

@@ -373,6 +373,7 @@ impl Change {
                 let of_node = |kind| Self::new(kind, node.to_string().as_bytes());
                 match change {
                     NodeChange::Drain => of_node(Kind::NodeDrained),
+                    NodeChange::Shrink => of_node(Kind::NodeDrained).with("shrink", true),
                     NodeChange::Undrain => of_node(Kind::NodeUndrained),
                     NodeChange::Remove => of_node(Kind::NodeRemoved),
                     NodeChange::ForceRemove => of_node(Kind::NodeRemoved).with("force", true),

@@ -58,6 +58,9 @@ pub struct NodeChanged {
     pub in_cluster_group: bool,
     /// Number of segment replicas on the node.
     pub segments: u64,
+    /// For a drain, what it waits for or why it is refused, and what to do.
+    #[schema(required)]
+    pub obstacle: Option<String>,
     /// What the change puts at risk.
     pub warnings: Vec<String>,
 }
@@ -75,7 +78,7 @@ impl NodeChanged {
             node: node.node.to_string(),
             name: lossy(&node.name),
             change: match change {
-                NodeChange::Drain => NodeAction::Drain,
+                NodeChange::Drain | NodeChange::Shrink => NodeAction::Drain,
                 NodeChange::Undrain => NodeAction::Undrain,
                 NodeChange::Remove | NodeChange::ForceRemove => NodeAction::Remove,
             },
@@ -85,6 +88,7 @@ impl NodeChanged {
             vnode_list: changed.vnodes.iter().map(|vnode| vnode.0).collect(),
             in_cluster_group: changed.in_cluster_group,
             segments: changed.segments,
+            obstacle: changed.obstacle.as_deref().map(lossy),
             warnings,
         }
     }

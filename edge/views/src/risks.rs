@@ -18,10 +18,13 @@ pub async fn find(
         status.nodes.iter().filter(|other| other.state == NodeState::Active && other.node != node).count();
     match change {
         NodeChange::ForceRemove => of_forced_removal(source, status, node).await,
-        NodeChange::Drain if remaining == 2 => {
+        NodeChange::Shrink if remaining == 1 => {
+            vec!["only one active node remains; every record will depend on its disk".to_owned()]
+        }
+        NodeChange::Drain | NodeChange::Shrink if remaining == 2 => {
             vec!["only two active nodes remain; the cluster loses quorum if either fails".to_owned()]
         }
-        NodeChange::Drain | NodeChange::Undrain | NodeChange::Remove => Vec::new(),
+        NodeChange::Drain | NodeChange::Shrink | NodeChange::Undrain | NodeChange::Remove => Vec::new(),
     }
 }
 

@@ -39,6 +39,7 @@ impl World {
         let registered: SortedMap<NodeId, NodeState> =
             state.nodes().map(|(id, node)| (id, node.state)).collect();
         let expected = state.nodes_revision();
+        let lacks_consent = state.size() > state.active_count();
         let wiped = self.operator.wiped.iter().copied().find(|id| registered.contains_key(id));
         if let Some(node) = wiped {
             self.clock.log(|| format!("force-removing wiped node {node}"));
@@ -47,6 +48,10 @@ impl World {
         }
         let draining = registered.iter().find(|(_, state)| **state == NodeState::Draining).map(|(id, _)| *id);
         if let Some(node) = draining {
+            // A forced removal has left fewer nodes than the operator agreed to.
+            if lacks_consent {
+                return self.propose(via, Command::ShrinkCluster(ChangeNode { node, expected }));
+            }
             if self.is_drained(node) {
                 let change = ChangeNode { node, expected };
                 return self.propose(via, Command::RemoveNode { change, force: false });
@@ -72,7 +77,7 @@ impl World {
                     .collect();
                 let node = active[self.rng.random_range(0..active.len())];
                 self.clock.log(|| format!("draining node {node}"));
-                return self.propose(via, Command::DrainNode(ChangeNode { node, expected }));
+                return self.propose(via, Command::ShrinkCluster(ChangeNode { node, expected }));
             }
             35..50
                 if active > 2 && self.operator.wiped.is_empty() && self.convergence_blocker().is_none() =>

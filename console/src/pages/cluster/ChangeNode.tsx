@@ -27,14 +27,17 @@ const TEXTS = {
 
 export function ChangeNode({ node, action, onClose }: NodeChange & { onClose: () => void }) {
   const [force, setForce] = useState(false);
+  const [shrink, setShrink] = useState(false);
   const params = { path: { node: node.id } };
   const { plan, confirm } = useDryRun(
-    [action, node.id, force],
+    [action, node.id, force, shrink],
     `${node.name} ${TEXTS[action].done}`,
     (dry_run) =>
       action === "remove"
         ? unwrap(api.POST("/api/v1/cluster/nodes/{node}/remove", { params, body: { dry_run, force } }))
-        : unwrap(api.POST(`/api/v1/cluster/nodes/{node}/${action}`, { params, body: { dry_run } })),
+        : action === "drain"
+          ? unwrap(api.POST("/api/v1/cluster/nodes/{node}/drain", { params, body: { dry_run, shrink } }))
+          : unwrap(api.POST("/api/v1/cluster/nodes/{node}/undrain", { params, body: { dry_run } })),
   );
   return (
     <Confirm
@@ -45,6 +48,13 @@ export function ChangeNode({ node, action, onClose }: NodeChange & { onClose: ()
       onClose={onClose}
     >
       {TEXTS[action].effect}
+      {action === "drain" && (
+        <Checkbox
+          label="Shrink: accept fewer replicas if too few nodes remain"
+          checked={shrink}
+          onChange={(event) => setShrink(event.target.checked)}
+        />
+      )}
       {action === "remove" && (
         <Checkbox
           label="Force: the node and its disk will not come back"
@@ -54,7 +64,7 @@ export function ChangeNode({ node, action, onClose }: NodeChange & { onClose: ()
       )}
       {force && <Notice tone="bad">Records that only this node holds will be lost for good.</Notice>}
       <DryRun plan={plan}>
-        {({ segments, vnodes, in_cluster_group, warnings }) => (
+        {({ segments, vnodes, in_cluster_group, warnings, obstacle }) => (
           <>
             <Facts
               items={[
@@ -63,7 +73,7 @@ export function ChangeNode({ node, action, onClose }: NodeChange & { onClose: ()
                 ["Cluster Raft group", in_cluster_group ? "Member" : "Not a member"],
               ]}
             />
-            {warnings.map((warning) => (
+            {warnings.concat(obstacle ?? []).map((warning) => (
               <Notice key={warning} tone="warn">
                 <Message>{warning}</Message>
               </Notice>

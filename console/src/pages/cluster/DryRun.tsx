@@ -42,6 +42,7 @@ export function useDryRun<Plan extends Refusable>(
 const ADVICE: Record<string, string> = {
   last_node: "This is the last active node. Add another one first.",
   node_not_drained: "Drain the node first, and wait until it holds nothing.",
+  too_few_nodes: "Too few nodes would remain to acknowledge writes.",
 };
 
 export function DryRun<Plan extends Refusable>({

@@ -13,6 +13,7 @@ use wire::response::{
 use wire::{Payload, Reason};
 
 use super::census::Tally;
+use super::drain::remaining_nodes;
 use super::{Outcome, count, page, propose_cluster, ready, refusal, text};
 use crate::api::event::RequestId;
 use crate::context::Context;
@@ -93,17 +94,34 @@ pub(super) struct NodeChangeRequest {
     pub(super) usage: NodeChanged,
     /// Why `usage` may be incomplete.
     pub(super) failure: Option<Reason>,
+    /// The number of active nodes that must remain.
+    nodes_min: usize,
+}
+
+impl NodeChangeRequest {
+    pub(super) fn new(ctx: &Context, node: NodeId, change: NodeChange, dry_run: bool, tally: &Tally) -> Self {
+        let demands = &tally.found.demands;
+        let mut usage = node_usage(ctx, node, tally);
+        if let Some(obstacle) = demands.obstacle(ctx, node, change) {
+            usage.obstacle = Some(format!("{}; {}", obstacle.text, obstacle.next_step).into());
+        }
+        let nodes_min = demands.nodes_min(&ctx.meta, node, change);
+        Self { node, change, dry_run, usage, failure: tally.failure, nodes_min }
+    }
 }
 
 pub(super) fn change_node(ctx: &mut Context, id: RequestId, request: NodeChangeRequest) -> Outcome {
-    let NodeChangeRequest { node, change, dry_run, usage, failure } = request;
+    let NodeChangeRequest { node, change, dry_run, usage, failure, nodes_min } = request;
     // A Raft group that did not answer may still depend on the node.
     let failure = failure.filter(|_| change == NodeChange::Remove);
-    let command = checked_command(&ctx.meta, node, change, &usage).and_then(|it| failure.map_or(Ok(it), Err));
+    let pending = PendingNodeChange { node, change, usage, nodes_min, retried: false };
+    let command = checked_command(&ctx.meta, &pending).and_then(|it| failure.map_or(Ok(it), Err));
     if dry_run {
-        return ready(Payload::NodeChanged(NodeChanged { refusal: refusal(command.err(), true)?, ..usage }));
+        return ready(Payload::NodeChanged(NodeChanged {
+            refusal: refusal(command.err(), true)?,
+            ..pending.usage
+        }));
     }
-    let pending = PendingNodeChange { node, change, usage, retried: false };
     propose_cluster(ctx, id, &command?, ClusterChange::Node(Box::new(pending)))
 }
 
@@ -112,21 +130,19 @@ pub(super) fn retry_node_change(
     id: RequestId,
     mut pending: Box<PendingNodeChange>,
 ) -> Outcome {
-    let command = checked_command(&ctx.meta, pending.node, pending.change, &pending.usage)?;
+    let command = checked_command(&ctx.meta, &pending)?;
     pending.retried = true;
     propose_cluster(ctx, id, &command, ClusterChange::Node(pending))
 }
 
-/// Rejects changes that the state machine would refuse, and the unforced removal of a node that hosts data.
-fn checked_command(
-    meta: &Catalog,
-    node: NodeId,
-    change: NodeChange,
-    usage: &NodeChanged,
-) -> Result<Command, Reason> {
+/// Rejects changes that the state machine would refuse, a drain that leaves too few nodes, and the unforced removal
+/// of a node that hosts data.
+fn checked_command(meta: &Catalog, pending: &PendingNodeChange) -> Result<Command, Reason> {
+    let PendingNodeChange { node, change, ref usage, nodes_min, .. } = *pending;
     let change_node = ChangeNode { node, expected: meta.cluster().nodes_revision() };
     let command = match change {
         NodeChange::Drain => Command::DrainNode(change_node),
+        NodeChange::Shrink => Command::ShrinkCluster(change_node),
         NodeChange::Undrain => Command::UndrainNode(change_node),
         NodeChange::Remove => Command::RemoveNode { change: change_node, force: false },
         NodeChange::ForceRemove => Command::RemoveNode { change: change_node, force: true },
@@ -136,6 +152,7 @@ fn checked_command(
     let is_empty = usage.vnode_count == 0 && !usage.in_cluster_group && usage.segments == 0;
     match change {
         NodeChange::Remove if !is_empty => Err(Reason::NodeNotDrained),
+        _ if remaining_nodes(meta, node).count() < nodes_min => Err(Reason::TooFewNodes),
         _ => Ok(command),
     }
 }
@@ -153,6 +170,7 @@ pub(super) fn node_usage(ctx: &Context, node: NodeId, tally: &Tally) -> NodeChan
     let found = tally.found.usage;
     NodeChanged {
         refusal: None,
+        obstacle: None,
         vnode_count: count(vnodes.len()),
         vnodes: vnodes.into_iter().take(page::items_max(ctx, 8)).collect(),
         in_cluster_group: ctx.raft.group(CLUSTER).is_some_and(is_member),

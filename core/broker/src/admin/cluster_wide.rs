@@ -245,9 +245,7 @@ impl Admin {
             }
             R::PreviewRetention(preview) => preview::of_topic(ctx, preview, tally.complete()?.export),
             R::ChangeNode { node, change, dry_run } => {
-                let usage = cluster::node_usage(ctx, node, &tally);
-                let failure = tally.failure;
-                let request = cluster::NodeChangeRequest { node, change, dry_run, usage, failure };
+                let request = cluster::NodeChangeRequest::new(ctx, node, change, dry_run, &tally);
                 // Only the members of the cluster Raft group know who else is one.
                 if ctx.raft.group(CLUSTER).is_some() {
                     return cluster::change_node(ctx, id, request);

@@ -9,6 +9,7 @@ mod backup;
 mod census;
 mod cluster;
 mod cluster_wide;
+mod drain;
 mod explain;
 mod flags;
 mod group_offsets;

@@ -41,6 +41,7 @@ mod proposals;
 mod raft_groups;
 pub mod recovery;
 mod redirect;
+pub(crate) mod redundancy;
 pub(crate) mod retention_rules;
 mod rpc_handlers;
 pub mod salvage;

@@ -31,10 +31,10 @@ pub(crate) fn replication_factor(meta: &Catalog, topic: TopicId) -> usize {
 /// A node that sees fewer peers is partitioned, and its undersized registration would commit once the
 /// partition ends. Constraints do not lower this: a narrow selector must not silently weaken durability.
 pub(crate) fn replicas_min(meta: &Catalog, factor: usize) -> usize {
-    quorum::ack_count(factor.min(active_nodes(meta).count()).max(1))
+    quorum::ack_count(factor.min(meta.cluster().size()).max(1))
 }
 
-fn active_nodes(meta: &Catalog) -> impl Iterator<Item = NodeId> {
+pub(crate) fn active_nodes(meta: &Catalog) -> impl Iterator<Item = NodeId> {
     meta.cluster().nodes().filter(|(_, node)| node.state == NodeState::Active).map(|(id, _)| id)
 }
 

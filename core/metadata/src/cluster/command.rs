@@ -92,6 +92,8 @@ pub enum Command {
     SetNode(SetNode) = 81,
     /// Stops placing new replicas on a node. Idempotent.
     DrainNode(ChangeNode) = 82,
+    /// Drains a node, and lowers [`Cluster::size`](super::Cluster::size) to the active nodes that remain.
+    ShrinkCluster(ChangeNode) = 91,
     /// Cancels a drain.
     UndrainNode(ChangeNode) = 83,
     /// Removes a node permanently.

@@ -178,6 +178,7 @@ impl Cluster {
                 self.set_kafka_addresses(node, incarnation, addresses)
             }
             Command::DrainNode(change) => self.drain_node(change),
+            Command::ShrinkCluster(change) => self.shrink(change),
             Command::UndrainNode(change) => self.undrain_node(change),
             Command::RemoveNode { change, force } => self.remove_node(change, force),
             Command::SeedRing { placements } => self.seed_ring(placements),

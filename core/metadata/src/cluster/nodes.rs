@@ -139,6 +139,8 @@ pub(super) struct Nodes {
     pub(super) by_id: SortedMap<NodeId, Node>,
     #[codec(len = ..=limits::NODES_REMOVED_MAX)]
     pub(super) removed: SortedSet<NodeId>,
+    /// The size to which an operator has agreed to shrink the cluster.
+    consented_size: Option<u32>,
 }
 
 impl Nodes {
@@ -169,7 +171,18 @@ impl Nodes {
         self.by_id.iter().any(|(other, node)| *other != id && node.state == NodeState::Active)
     }
 
+    fn count(&self, state: NodeState) -> usize {
+        self.by_id.values().filter(|node| node.state == state).count()
+    }
+
     fn bump_revision(&mut self) -> Reply {
+        // Consent must not cover a later drain. It ends with the current ones, and follows a cluster that grows.
+        self.consented_size = match self.consented_size {
+            Some(size) if self.count(NodeState::Draining) > 0 => {
+                Some(size.max(self.count(NodeState::Active) as u32))
+            }
+            _ => None,
+        };
         self.revision = NodesRevision(self.revision.0.saturating_add(1));
         Reply::NodesChanged(self.revision)
     }
@@ -181,6 +194,22 @@ impl Nodes {
 }
 
 impl Cluster {
+    /// The number of nodes that caps a replication factor. A node that is down counts, and so does a draining one
+    /// unless an operator has agreed to do without it.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        let registered =
+            self.nodes.by_id.values().filter(|node| node.incarnation > Incarnation::ZERO).count();
+        let consented = self.nodes.consented_size.map_or(registered, |size| size as usize);
+        registered.min(consented).max(1)
+    }
+
+    /// The number of nodes that are neither joining nor draining, whether they are up or not.
+    #[must_use]
+    pub fn active_count(&self) -> usize {
+        self.nodes.count(NodeState::Active)
+    }
+
     pub(super) fn add_node(&mut self, add: &AddNode) -> Result<Reply, Refusal> {
         let name = NodeName::new(&add.name).map_err(|_| Refusal::InvalidNode)?;
         let peer = NodeAddress::new(&add.peer).map_err(|_| Refusal::InvalidNode)?;
@@ -246,6 +275,12 @@ impl Cluster {
             return Err(Refusal::LastNode);
         }
         Ok(self.set_node_state(id, NodeState::Draining))
+    }
+
+    pub(super) fn shrink(&mut self, change: ChangeNode) -> Result<Reply, Refusal> {
+        let reply = self.drain_node(change)?;
+        self.nodes.consented_size = Some(self.active_count() as u32);
+        Ok(reply)
     }
 
     pub(super) fn undrain_node(&mut self, change: ChangeNode) -> Result<Reply, Refusal> {

@@ -41,6 +41,7 @@ pub(super) struct Settings {
     stored: SortedMap<Arc<str>, Arc<str>>,
     #[codec(len = ..=limits::NODES_MAX)]
     declared: SortedMap<NodeId, Declaration>,
+    default_factor_max: u8,
 }
 
 impl Cluster {
@@ -61,6 +62,7 @@ impl Cluster {
         match scope {
             Scope::Cluster => {
                 self.settings.live = self.changed_settings(changes)?;
+                self.record_default_factor();
                 Ok(Reply::SettingsChanged)
             }
             Scope::Policy(name) => self.configure_policy(name, changes),
@@ -115,6 +117,20 @@ impl Cluster {
         let names = self.settings.declared.values().take(1).flat_map(SortedMap::keys);
         let decided: Vec<_> = names.filter_map(|name| Some((name.clone(), self.decide(name)?))).collect();
         self.settings.stored.extend(decided);
+        self.record_default_factor();
+    }
+
+    /// The highest default replication factor that was ever in effect.
+    #[must_use]
+    pub fn default_factor_max(&self) -> usize {
+        self.settings.default_factor_max.into()
+    }
+
+    fn record_default_factor(&mut self) {
+        let agreed = self.settings.stored.get(settings::REPLICAS).map(|text| &**text);
+        let text = self.settings.live.get(settings::REPLICAS).or(agreed);
+        let factor: u8 = text.and_then(|text| text.parse().ok()).unwrap_or(0);
+        self.settings.default_factor_max = self.settings.default_factor_max.max(factor);
     }
 
     fn decide(&self, name: &str) -> Option<Arc<str>> {

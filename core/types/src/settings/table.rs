@@ -34,7 +34,7 @@ pub const TIMESTAMP_TYPE: &str = "message.timestamp.type";
 pub const SEGMENT_BYTES: &str = "segment.bytes";
 /// Age in milliseconds at which a segment is sealed.
 pub const SEGMENT_MS: &str = "segment.ms";
-/// Only stored: a write always needs a majority of the replicas.
+/// Replicas that must store a native or `acks=all` write. Every write needs a majority too.
 pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 /// Age limit of the segments that every consumer group has read. It needs [`UNREAD_RETENTION_MS`].
 pub const READ_RETENTION_MS: &str = "retention.read.ms";

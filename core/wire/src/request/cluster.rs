@@ -13,4 +13,6 @@ pub enum NodeChange {
     Remove = 2,
     /// Permanently remove a dead node, even if it holds replicas.
     ForceRemove = 3,
+    /// Drain the node, and accept that segments keep only as many replicas as active nodes remain.
+    Shrink = 4,
 }

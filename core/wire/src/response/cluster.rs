@@ -162,6 +162,8 @@ pub struct NodeChanged {
     pub in_cluster_group: bool,
     /// Number of segments with a replica on the node.
     pub segments: u64,
+    /// For a drain, what it waits for or why it is refused, and what to do. Otherwise null.
+    pub obstacle: Str,
 }
 
 /// The plan for changing the vnode count.

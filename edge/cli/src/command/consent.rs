@@ -54,6 +54,7 @@ impl Consent {
                 | SetupError::Failed(Error::Refused(
                     Reason::InvalidSetting
                     | Reason::ImmutableTopicSetting
+                    | Reason::InvalidReplicationFactor
                     | InvalidPolicy
                     | NoSuchPolicy
                     | NoSuchTopic

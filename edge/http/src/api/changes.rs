@@ -34,21 +34,33 @@ pub(super) struct ChangeOptions {
     pub(super) dry_run: bool,
 }
 
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct DrainNode {
+    /// Accept fewer replicas than a topic's factor, if fewer nodes remain. Otherwise the drain waits for a new node.
+    #[serde(default)]
+    shrink: bool,
+    /// Report the impact, and any refusal, without changing anything.
+    #[serde(default)]
+    dry_run: bool,
+}
+
 /// Drain a node
 ///
 /// Its replicas move in the background. Repeat the request as a dry run to see what remains.
 #[utoipa::path(
     post, path = "/api/v1/cluster/nodes/{node}/drain", tag = "cluster",
     params(NodePath),
-    request_body = ChangeOptions,
+    request_body = DrainNode,
     responses((status = 200, description = "What the node holds", body = NodeChanged)),
 )]
 async fn drain_node(
     caller: Caller,
     Path(NodePath { node }): Path<NodePath>,
-    Json(body): Json<ChangeOptions>,
+    Json(body): Json<DrainNode>,
 ) -> Result<Json<NodeChanged>, ApiError> {
-    change_node(caller, &node, NodeChange::Drain, body.dry_run).await
+    let change = if body.shrink { NodeChange::Shrink } else { NodeChange::Drain };
+    change_node(caller, &node, change, body.dry_run).await
 }
 
 /// Cancel a drain

@@ -9,7 +9,7 @@ use wire::response::TopicSummary;
 
 use crate::admin::group_offsets::{self, OffsetsQuestion};
 use crate::admin::kafka::{directory, topic_ids};
-use crate::admin::{inspect, overview, page, preview, settings, text, trash};
+use crate::admin::{drain, inspect, overview, page, preview, settings, text, trash};
 use crate::api::overview::Listing;
 use crate::api::session::Session;
 use crate::auth;
@@ -76,6 +76,7 @@ pub(crate) struct Findings {
     /// Policies, topics or consumer groups.
     pub(crate) names: SortedSet<Bytes>,
     pub(crate) usage: Usage,
+    pub(crate) demands: Box<drain::Demands>,
     pub(crate) export: Option<Bytes>,
     /// Keys and values in the question's own encoding.
     pub(crate) rows: SortedMap<Bytes, Bytes>,
@@ -94,6 +95,7 @@ pub(crate) struct Usage {
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     topics: Scan<TopicName>,
+    has_scanned_topics: bool,
     segments: Scan<SegmentId>,
     offsets: group_offsets::Progress,
     listing: directory::Listing,
@@ -212,10 +214,21 @@ impl Question {
             }
             Self::Usage { node } => {
                 found.summaries.entry(vnode).or_insert_with(|| state.into());
-                return progress.segments.step(budget, segments, |id, segment| {
-                    found.usage.add(usage(ctx, state, *node, id.range, segment));
-                    Visit::Cost(1)
-                });
+                if !progress.has_scanned_topics {
+                    let rows = |last| topics("", last);
+                    progress.has_scanned_topics = progress.topics.step(budget, rows, |_, (_, topic)| {
+                        found.demands.add_topic(&ctx.meta, topic);
+                        Visit::Cost(1)
+                    });
+                }
+                return progress.has_scanned_topics
+                    && progress.segments.step(budget, segments, |id, segment| {
+                        if segment.replicas.contains(node) {
+                            found.demands.add_segment(ctx, *node, id.range.topic, segment);
+                        }
+                        found.usage.add(usage(ctx, state, *node, id.range, segment));
+                        Visit::Cost(1)
+                    });
             }
             Self::Stop { node } => {
                 let nodes = ctx.meta.cluster().nodes().count();
@@ -250,6 +263,7 @@ impl Findings {
         self.names.extend(other.names);
         self.rows.extend(other.rows);
         self.usage.add(other.usage);
+        self.demands.merge(*other.demands);
         self.export = self.export.take().or(other.export);
     }
 

@@ -4,6 +4,7 @@ use metadata::cluster::NodeState;
 use raft::Role;
 use storage::store::{State as ReplicaState, Status};
 use types::NodeId;
+use wire::request::NodeChange;
 use wire::response::Explanation;
 
 use super::cause::{Cause, Facts, join_names};
@@ -99,10 +100,18 @@ pub(super) fn with_usage(ctx: &Context, node: NodeId, tally: &Tally, mut report:
     let at = report.facts.iter().take_while(|(name, _)| !is_replaced(name)).count();
     report.facts.retain(|(name, _)| !is_replaced(name));
     report.facts.splice(at..at, facts.into_iter().filter_map(|(name, it)| Some((name.into(), it?.into()))));
+    let is_draining = ctx.meta.cluster().node(node).is_some_and(|row| row.state == NodeState::Draining);
+    let obstacle = tally.found.demands.obstacle(ctx, node, NodeChange::Drain).filter(|_| is_draining);
     if report.cause != "draining" && report.cause != "drained" {
+        if let Some(obstacle) = obstacle {
+            report.facts.push(("drain_blocked".into(), obstacle.text.into()));
+        }
         return report;
     }
-    let cause = draining_cause(hosted.vnode_count.into(), replicas, tally.failure.is_none());
+    let cause = match obstacle {
+        Some(obstacle) => Cause::stalled("drain_blocked", obstacle.text, obstacle.next_step),
+        None => draining_cause(hosted.vnode_count.into(), replicas, tally.failure.is_none()),
+    };
     Explanation { facts: report.facts, ..cause.into_explanation(report.reported_by, Vec::new()) }
 }
 

@@ -8,6 +8,7 @@ use types::collections::SharedSort;
 use types::{NodeId, Offset, SegmentId, SegmentSeq, WallTime};
 
 use crate::context::Context;
+use crate::metadata::redundancy::Redundancy;
 use crate::metadata::{nodes, placement_rules};
 use crate::replica::EPOCH_FIRST;
 use crate::runtime::ReplicaResponse;
@@ -27,7 +28,7 @@ pub(super) struct Output {
 }
 
 impl Output {
-    /// Prefers the nodes of `first`, and does without a full or `suspect` one if it can. Repair then adds a replica.
+    /// Prefers the nodes of `first`, and does without a full or `suspect` one if another can stand in.
     pub(super) fn place(
         ctx: &Context,
         pass: u64,
@@ -40,15 +41,15 @@ impl Output {
         let old = &first.1.replicas;
         let rules = placement_rules::segment_rules(meta, topic);
         let factor = placement_rules::replication_factor(meta, topic);
-        // Only the topic or its policy lowers the factor of existing records. A default may be a mistake.
-        let may_shrink = meta.config(topic).replicas.is_chosen();
-        let factor = if may_shrink { factor } else { factor.max(old.len()) };
+        let redundancy = Redundancy::of_replacement(meta, topic, old.len());
         let mut ranked =
             rank(Item::Segment(segment), &Vec::from_iter(nodes::node_view(&ctx.rt, meta).eligible));
         ranked.shared_sort_by_key(|node| old.iter().position(|it| it == node).unwrap_or(usize::MAX));
         let choose = |nodes: &[NodeId]| {
-            let set = rules.choose(nodes, factor);
-            (rules.accepts(&set) && set.len() >= placement_rules::replicas_min(meta, factor)).then_some(set)
+            let set = rules.choose(nodes, redundancy.wanted);
+            let is_wide = set.len() >= placement_rules::replicas_min(meta, factor)
+                && redundancy.is_met_by(&ctx.rt, meta, &set);
+            (rules.accepts(&set) && is_wide).then_some(set)
         };
         let healthy =
             ranked.iter().copied().filter(|node| Some(*node) != suspect && !nodes::is_full(&ctx.rt, *node));
@@ -65,6 +66,14 @@ impl Output {
             appended_at,
             awaited: 0,
         })
+    }
+
+    /// Whether these replicas are enough to let those of `input` go.
+    pub(super) fn can_replace(&self, ctx: &Context, input: SegmentSeq) -> bool {
+        let row = ctx.meta.segment(SegmentId { seq: input, ..self.segment });
+        let current = row.map_or(0, |row| row.replicas.len());
+        let redundancy = Redundancy::of_replacement(&ctx.meta, self.segment.range.topic, current);
+        redundancy.is_met_by(&ctx.rt, &ctx.meta, &self.replicas)
     }
 
     pub(super) fn input_bytes(&self) -> u64 {

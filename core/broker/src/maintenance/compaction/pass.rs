@@ -483,7 +483,9 @@ impl Pass {
         let next = open.and_then(|it| {
             self.successor(ctx, &it.inputs.first()?.1, (segment, &it.inputs.last()?.1), it.bytes)
         });
-        if let Some((id, row)) = next {
+        if let Some((id, row)) = next
+            && self.output().can_replace(ctx, id.seq)
+        {
             self.open(id, &row, row.start);
             self.output().inputs.push((id.seq, row));
             return self.read_on(ctx);
@@ -521,9 +523,11 @@ impl Pass {
     fn swap(&mut self, ctx: &mut Context) -> Progress {
         let limits = self.basis.1;
         let view = nodes::node_view(&ctx.rt, &ctx.meta);
-        let Output { segment, replicas, inputs, bytes, .. } = self.output();
+        let output = &*self.output();
+        let Output { segment, replicas, inputs, bytes, .. } = output;
+        let suffices = inputs.iter().all(|(seq, _)| output.can_replace(ctx, *seq));
         // A drain does not wait for staged replicas.
-        if !replicas.iter().all(|node| view.keeps(*node)) {
+        if !suffices || !replicas.iter().all(|node| view.keeps(*node)) {
             return self.start_over(ctx);
         }
         let expected = inputs.iter().map(|(seq, _)| *seq).collect();

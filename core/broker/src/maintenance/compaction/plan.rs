@@ -234,7 +234,7 @@ pub(crate) fn describe_stall(meta: &Catalog, stall: Stall) -> (String, &'static 
         ),
         Stall::TooFewNodes => (
             "too few nodes are available for the replicas of a compacted segment".to_owned(),
-            "start the nodes that are down, or change the topic's placement",
+            "start the nodes that are down, finish or cancel a drain, or change the topic's placement",
         ),
     }
 }

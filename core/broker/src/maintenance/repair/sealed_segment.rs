@@ -6,8 +6,8 @@
 //!
 //! Invariants:
 //! - A node joins the replica set only with a complete replica.
-//! - A replica that is or may be complete leaves only when all remaining ones are complete and meet the
-//!   replication factor.
+//! - A replica that is or may be complete leaves only when all remaining ones are verified and meet the
+//!   segment's [`Redundancy`].
 //! - An incomplete replica leaves only when a verified, complete one remains.
 //!
 //! If a batch is intact nowhere, `with_gaps` counts a replica that has all the others as complete.
@@ -41,6 +41,7 @@ use crate::api::maintenance_config::{self, ScrubResult};
 use crate::api::repair_log::RepairLogEvent;
 use crate::api::trace::TraceEvent;
 use crate::context::Context;
+use crate::metadata::redundancy::Redundancy;
 use crate::metadata::{nodes, placement_rules};
 use crate::replica::{EPOCH_FIRST, Source};
 use crate::runtime::tags::maintenance::{MaintenanceProposal, RepairIo, RepairStep};
@@ -425,11 +426,21 @@ impl RepairJob {
         self.under_replicated_since.is_some_and(|at| now.since(at) >= REPLACE_FAILING_AFTER)
     }
 
+    fn redundancy(&self, ctx: &Context) -> Redundancy {
+        Redundancy::of(&ctx.meta, self.segment.range.topic, self.replicas.len())
+    }
+
+    /// Whether `set` makes every other replica dispensable, once it is verified.
+    fn suffices(&self, ctx: &Context, set: &[NodeId]) -> bool {
+        let is_complete = set.iter().all(|node| self.is(*node, Condition::Complete));
+        is_complete && self.redundancy(ctx).is_met_by(&ctx.rt, &ctx.meta, set)
+    }
+
     /// Decides which nodes should hold the segment, once all possible repairs are done.
     fn choose_replica_set(&mut self, ctx: &mut Context, limits: &mut Limits) -> Progress {
         let segment = self.segment;
         let view = nodes::node_view(&ctx.rt, &ctx.meta);
-        let rf = placement_rules::replication_factor(&ctx.meta, segment.range.topic);
+        let rf = self.redundancy(ctx).wanted;
         let rules = placement_rules::segment_rules(&ctx.meta, segment.range.topic);
         // Only the topic or its policy lowers the factor of existing segments. A default may be a mistake.
         let may_shrink = ctx.meta.config(segment.range.topic).replicas.is_chosen();
@@ -446,10 +457,7 @@ impl RepairJob {
         };
         let eligible = view.eligible.iter().copied().filter(usable);
         let mut alive: SortedSet<NodeId> = keep.iter().copied().chain(eligible).collect();
-        // A constraint that leaves no replacement is no reason to drop a replica.
-        let unconstrained = alive.len().min(self.replicas.len());
         alive.retain(|node| rules.allows(*node) || keep.contains(node));
-        let replicas_min = rf.min(alive.len().max(unconstrained));
         let item = Item::Segment(segment);
         let repaired = placement_repair::repaired_set(item, &keep, &alive, rf, rules.domains.as_ref());
         // Complete replicas move only when nothing else is wrong with the set.
@@ -504,14 +512,17 @@ impl RepairJob {
         let possibly_complete = [Condition::Complete, Condition::Unreachable, Condition::Failed];
         let drops_complete =
             removed.iter().any(|node| possibly_complete.iter().any(|condition| self.is(*node, *condition)));
-        let enough =
-            if drops_complete { complete == set.len() && complete >= replicas_min } else { complete > 0 };
+        // Operators take the end of a drain to mean that the node is not needed, whatever its replica was worth.
+        let ends_drain = removed.iter().any(|node| view.draining.contains(node));
+        let suffices = self.suffices(ctx, &set);
+        let enough = if drops_complete || ends_drain { suffices } else { complete > 0 };
         if !enough && self.queue_rebuilds(broken.intersection(&view.eligible)) {
             return self.repair_next_replica(ctx, limits);
         }
-        if !enough && complete > self.complete_in_set() && self.complete_in_set() < 2 {
-            // No replica may leave yet, but the set has at most one complete replica, so add the new ones
-            // now.
+        let new_count = set.iter().filter(|node| !self.replicas.contains(node)).count();
+        let is_short = self.complete_in_set() < 2 || self.replicas.len() + new_count <= rf;
+        if !enough && new_count > 0 && is_short {
+            // No replica may leave yet, but the set needs the new ones now.
             set.retain(|node| self.is(*node, Condition::Complete));
             let rest: Vec<NodeId> =
                 self.replicas.iter().copied().filter(|node| !set.contains(node)).collect();
@@ -528,7 +539,7 @@ impl RepairJob {
         }
         // Propose even an unchanged set before deleting strays: if another set was committed, they may be
         // members of it.
-        let deletes_strays = self.strays.iter().any(|node| !set.contains(node)) && complete == set.len();
+        let deletes_strays = self.strays.iter().any(|node| !set.contains(node)) && suffices;
         let unverified = set.iter().copied().filter(|node| !self.verified.contains(node));
         // Even a corrupt or short replica may be the only one that has some batch intact.
         let drops_any = self.replicas.iter().any(|node| !set.contains(node));
@@ -642,9 +653,9 @@ impl RepairJob {
         let segment = self.segment;
         let before = &self.replicas;
         let set = self.proposed_set.take().expect("the job has proposed a set");
-        let all_complete = set.iter().all(|node| self.is(*node, Condition::Complete));
+        let suffices = self.suffices(ctx, &set) && set.iter().all(|node| self.verified.contains(node));
         let strays = self.strays.iter().filter(|node| {
-            all_complete || self.gap_copy.as_ref().is_some_and(|copy| !copy.needed.contains(node))
+            suffices || self.gap_copy.as_ref().is_some_and(|copy| !copy.needed.contains(node))
         });
         for node in before.iter().chain(strays).filter(|node| !set.contains(node)) {
             ctx.request_replica(*node, RepairIo::Drop(segment), Request::Delete { segment });

@@ -100,6 +100,8 @@ pub(crate) struct PendingNodeChange {
     pub(crate) change: NodeChange,
     /// What the node hosted, for the reply.
     pub(crate) usage: NodeChanged,
+    /// The number of active nodes that must remain.
+    pub(crate) nodes_min: usize,
     /// Whether the change was already retried after a concurrent update of the node list.
     pub(crate) retried: bool,
 }

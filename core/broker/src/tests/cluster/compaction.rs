@@ -237,7 +237,7 @@ fn corrupt_replacement_is_not_swapped_in() {
     cluster.release();
     settle(cluster);
     assert_eq!(cluster.segments(0, "t")[0].0.seq.revision(), 2);
-    cluster.wait_until("repair adds the third replica", |cluster| cluster.is_fully_replicated(0, "t", 3));
+    assert_eq!(cluster.segments(0, "t")[0].1.replicas.len(), 3);
     assert_eq!(cluster.read_all(node, "t"), ["b1", "a2"]);
 }
 
@@ -274,11 +274,15 @@ fn swap_does_not_bring_back_an_expired_segment() {
 }
 
 #[test]
-fn next_leader_takes_over_a_pass() {
+fn next_leader_does_not_replace_three_replicas_by_two() {
     let cluster = &mut held_pass(InMemory);
     let old = cluster.leader(FIRST_VNODE).unwrap();
     cluster.isolate(old);
-    cluster.wait_until("the others compact", |it| state(&it.nodes[(old + 1) % 3]).clean.0 == 3);
+    let other = (old + 1) % 3;
+    cluster.wait_until("the pass waits for a third node", |it| {
+        state(&it.nodes[other]).stall == Some(Stall::TooFewNodes)
+    });
+    assert_eq!(cluster.segments(other, "t")[0].0.seq.revision(), 0);
     cluster.reconnect(old);
     cluster.release();
     settle(cluster);

@@ -384,7 +384,7 @@ fn removed_node_does_not_act_as_coordinator() {
     let mut cluster = Cluster::with_nodes(2);
     assert_eq!(cluster.call(0, create("t")), Reply::DONE);
     assert!(matches!(cluster.call(0, split(0)), Reply::Ok(Payload::Split { .. })));
-    cluster.call(0, operator::change_node(1, NodeChange::Drain, false));
+    cluster.call(0, operator::change_node(1, NodeChange::Shrink, false));
     cluster.advance(Duration::from_secs(10));
     let removed = cluster.call(0, operator::change_node(1, NodeChange::Remove, false));
     assert!(matches!(removed, Reply::Ok(Payload::NodeChanged(_))), "{removed:?}");

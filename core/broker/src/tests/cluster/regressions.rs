@@ -17,7 +17,7 @@ pub(super) const SECOND: Duration = Duration::from_secs(1);
 pub(super) const TOPICS: [&str; 6] = ["t0", "t1", "t2", "t3", "t4", "t5"];
 
 pub(super) fn drain(cluster: &mut Cluster, via: usize, node: usize) {
-    let reply = cluster.call(via, change_node(node, NodeChange::Drain, false));
+    let reply = cluster.call(via, change_node(node, NodeChange::Shrink, false));
     assert!(matches!(reply, Reply::Ok(_)), "{reply:?}");
 }
 

@@ -312,7 +312,7 @@ fn replica_is_dropped_only_after_the_others_are_verified() {
     let corrupted = node_index(segment_meta.replicas[1]);
     cluster.nodes[corrupted].log.flip(".log", 100);
     assert!(matches!(
-        cluster.call(corrupted, change_node(leaving, NodeChange::Drain, false)),
+        cluster.call(corrupted, change_node(leaving, NodeChange::Shrink, false)),
         Reply::Ok(Payload::NodeChanged(_))
     ));
     cluster.wait_until("the drained node has no replicas", |cluster| {

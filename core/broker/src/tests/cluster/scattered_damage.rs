@@ -221,7 +221,7 @@ impl Scenario {
         cluster.nodes.iter_mut().for_each(|node| node.config.segment_replicas = factor);
         restart_all(cluster);
         let via = cluster.nodes.len() - 1;
-        assert!(matches!(cluster.call(via, change_node(node, NodeChange::Drain, false)), Reply::Ok(_)));
+        assert!(matches!(cluster.call(via, change_node(node, NodeChange::Shrink, false)), Reply::Ok(_)));
         cluster.wait_until("the segment has moved", |cluster| {
             let is_listed =
                 |at| cluster.segments(at, "t").first().is_some_and(|it| it.1.replicas.contains(&id(node)));

@@ -63,7 +63,7 @@ fn control_commands() -> Vec<Command> {
         change_ring(5, 1, split(9, &[A, B])),
         Command::DrainNode(change(B, 7)),
         Command::UndrainNode(change(B, 8)),
-        Command::DrainNode(change(B, 9)),
+        Command::ShrinkCluster(change(B, 9)),
         Command::ReleaseLease { candidate: B, fence: FenceToken(1) },
     ]
 }

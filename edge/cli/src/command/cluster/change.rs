@@ -16,7 +16,8 @@ use crate::source::Remote;
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 pub(super) async fn drain(args: Drain) -> anyhow::Result<()> {
-    let (client, node) = apply_change(&args.target, NodeChange::Drain, "drain", "draining").await?;
+    let kind = if args.shrink { NodeChange::Shrink } else { NodeChange::Drain };
+    let (client, node) = apply_change(&args.target, kind, "drain", "draining").await?;
     if args.wait { wait_for_drain(&client, &args.target, &node).await } else { Ok(()) }
 }
 
@@ -41,7 +42,16 @@ async fn apply_change(
     let node = find_node(&status, &args.node)?.clone();
     let name = print::printable(&print::lossy(&node.name));
     let warnings = views::risks::find(&mut Remote(&client), &status, node.node, change).await;
-    let changed = client.change_node(node.node, change, args.dry_run).await?;
+    let result = client.change_node(node.node, change, args.dry_run).await;
+    // An error carries no details.
+    if matches!(result, Err(client::Error::Refused(wire::Reason::TooFewNodes)))
+        && !args.json
+        && let Ok(preview) = client.change_node(node.node, change, true).await
+        && let Some(obstacle) = &preview.obstacle
+    {
+        print::note(&print::lossy(obstacle));
+    }
+    let changed = result?;
     let view = views::change::NodeChanged::new(&node, change, args.dry_run, &changed, warnings);
     if args.json {
         print::json(&view)?;
@@ -50,7 +60,7 @@ async fn apply_change(
     } else {
         print::line(&format_args!("{result_label} \"{name}\": {}", describe_replicas(&changed)))?;
     }
-    for warning in view.warnings.iter().filter(|_| !args.json) {
+    for warning in view.warnings.iter().chain(&view.obstacle).filter(|_| !args.json) {
         print::note(&format_args!("warning: {warning}"));
     }
     match changed.refusal {
@@ -90,11 +100,12 @@ async fn wait_for_drain(client: &Client, args: &NodeArgs, node: &ClusterNode) ->
             return Err(failure::error(Code::CANCELLED, cause));
         }
         let in_cluster_group = status.group.members.iter().any(|member| member.node == node.node);
-        let remaining = if current.vnodes > 0 || in_cluster_group {
+        let held = client.change_node(node.node, NodeChange::Drain, true).await?;
+        let mut remaining = if current.vnodes > 0 || in_cluster_group {
             let cluster = if in_cluster_group { " and the cluster Raft group" } else { "" };
             format!("remaining: {} vnode(s){cluster}", current.vnodes)
         } else {
-            match client.change_node(node.node, NodeChange::Drain, true).await?.segments {
+            match held.segments {
                 0 => {
                     return print_progress(
                         args,
@@ -107,6 +118,9 @@ async fn wait_for_drain(client: &Client, args: &NodeArgs, node: &ClusterNode) ->
                 }
             }
         };
+        if let Some(obstacle) = &held.obstacle {
+            remaining = format!("{remaining}; {}", print::lossy(obstacle));
+        }
         if last_line.as_ref() != Some(&remaining) {
             print_progress(args, last_line.insert(remaining))?;
         }

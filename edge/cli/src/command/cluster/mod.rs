@@ -74,6 +74,9 @@ pub(crate) struct NodeArgs {
 /// Arguments of `cluster drain`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Drain {
+    /// Accept fewer replicas than a topic's factor if fewer nodes remain, instead of waiting for a new node
+    #[arg(long)]
+    shrink: bool,
     /// Print progress until the node has left all Raft groups and holds no replicas
     #[arg(long, conflicts_with = "dry_run")]
     wait: bool,

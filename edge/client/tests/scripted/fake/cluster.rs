@@ -122,6 +122,7 @@ fn execute(request: Request, cluster: &mut Cluster) -> Result<Payload, Reason> {
                 vnodes: (0..u64::from(listed.vnodes)).map(VnodeId).collect(),
                 in_cluster_group: listed.vnodes > 0,
                 segments: 0,
+                obstacle: None,
             };
             if change == NodeChange::Remove && listed.vnodes > 0 {
                 let refusal = Some(Reason::NodeNotDrained.as_str().into());
@@ -133,7 +134,7 @@ fn execute(request: Request, cluster: &mut Cluster) -> Result<Payload, Reason> {
             }
             if !dry_run {
                 match change {
-                    NodeChange::Drain => listed.state = NodeState::Draining,
+                    NodeChange::Drain | NodeChange::Shrink => listed.state = NodeState::Draining,
                     NodeChange::Undrain => listed.state = NodeState::Active,
                     NodeChange::Remove | NodeChange::ForceRemove => drop(cluster.nodes.remove(index)),
                 }

@@ -6,7 +6,7 @@ use types::NodeId;
 use super::{Condition, Limits, Progress, RepairJob};
 use crate::context::Context;
 use crate::maintenance::repair::gap_copy::{GapCopy, Outcome, Plan};
-use crate::metadata::{nodes, placement_rules};
+use crate::metadata::nodes;
 use crate::replica::Source;
 use crate::runtime::ReplicaResponse;
 
@@ -50,11 +50,9 @@ impl RepairJob {
             _ => set.retain(|node| members.contains(node)),
         }
         set.extend(missing.first());
-        let replicas_min = placement_rules::replication_factor(&ctx.meta, self.segment.range.topic)
-            .min(view.eligible.len())
-            .max(1);
-        if missing.is_empty() && set.len() < replicas_min {
-            set.clone_from(&self.replicas);
+        if !self.redundancy(ctx).is_met_by(&ctx.rt, &ctx.meta, &set) {
+            set.clone_from(if missing.is_empty() { &self.replicas } else { &members });
+            set.extend(missing.first().filter(|node| !members.contains(node)));
         }
         let (target, remaining) = match missing.first().or_else(|| members.iter().find(is_short)) {
             Some(target) => (*target, vec![*target]),

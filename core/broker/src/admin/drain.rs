@@ -1,0 +1,169 @@
+//! Decides whether a node may be drained, and says what its drain waits for.
+//!
+//! The findings of a census may be stale or incomplete. That loses nothing, because writes and repair apply the
+//! rules of `redundancy` themselves.
+
+use metadata::cluster::NodeState;
+use metadata::vnode::{Segment, Topic};
+use types::collections::SortedSet;
+use types::{Codec, NodeId, TopicId};
+use wire::request::NodeChange;
+
+use crate::context::Context;
+use crate::metadata::redundancy::{Redundancy, in_sync_min_of};
+use crate::metadata::{Catalog, nodes, placement_rules};
+
+const ADD_OR_SHRINK: &str = "add a node, or accept fewer replicas with `malachi cluster drain --shrink`";
+
+/// What the topics need from the other nodes if one is drained. Each demand is the highest of its kind.
+#[derive(Debug, Default, Codec)]
+pub(crate) struct Demands {
+    in_sync: Demand,
+    /// A majority of the factor.
+    quorum: Demand,
+    /// The replicas of a segment that the node holds.
+    replicas: Demand,
+    /// Likewise, if the topic's constraints exclude nodes that the segment would need.
+    constrained: Demand,
+    /// The unreachable nodes whose replicas must be verified or copied first.
+    absent: SortedSet<NodeId>,
+}
+
+#[derive(Debug, Default, Codec)]
+struct Demand {
+    nodes: u64,
+    topic: String,
+}
+
+/// Why a drain cannot start or finish.
+pub(super) struct Obstacle {
+    pub(super) text: String,
+    pub(super) next_step: &'static str,
+}
+
+impl Demand {
+    fn nodes(&self) -> usize {
+        self.nodes as usize
+    }
+
+    fn raise(&mut self, nodes: usize, topic: &str) {
+        if nodes > self.nodes() {
+            *self = Self { nodes: nodes as u64, topic: topic.to_owned() };
+        }
+    }
+
+    fn merge(&mut self, other: &Self) {
+        self.raise(other.nodes(), &other.topic);
+    }
+}
+
+impl Demands {
+    pub(super) fn add_topic(&mut self, meta: &Catalog, row: &Topic) {
+        let factor = meta.config_of(row).replicas.value;
+        self.quorum.raise(placement_rules::replicas_min(meta, factor), row.name.as_str());
+        self.in_sync.raise(in_sync_min_of(meta, row), row.name.as_str());
+    }
+
+    /// Adds a segment that has a replica on `node`.
+    pub(super) fn add_segment(&mut self, ctx: &Context, node: NodeId, topic: TopicId, segment: &Segment) {
+        let meta = &ctx.meta;
+        let Some(row) = meta.stored(topic) else { return };
+        let set = &segment.replicas;
+        let required = Redundancy::of(meta, topic, set.len()).required;
+        self.replicas.raise(required, row.name.as_str());
+        if meta.config(topic).require.value.is_some() {
+            let rules = placement_rules::segment_rules(meta, topic);
+            let hosts =
+                remaining_nodes(meta, node).filter(|other| rules.allows(*other) || set.contains(other));
+            if hosts.count() < required.min(remaining_nodes(meta, node).count()) {
+                self.constrained.raise(required, row.name.as_str());
+            }
+        }
+        let has_source = set.iter().any(|holder| ctx.rt.liveness.is_up(*holder));
+        for holder in set.iter().filter(|holder| !ctx.rt.liveness.is_up(**holder)) {
+            if !has_source || remaining_nodes(meta, node).any(|other| other == *holder) {
+                self.absent.insert(*holder);
+            }
+        }
+    }
+
+    pub(super) fn merge(&mut self, other: Self) {
+        self.in_sync.merge(&other.in_sync);
+        self.quorum.merge(&other.quorum);
+        self.replicas.merge(&other.replicas);
+        self.constrained.merge(&other.constrained);
+        self.absent.extend(other.absent);
+    }
+
+    /// The change is refused if fewer active nodes would remain.
+    pub(super) fn nodes_min(&self, meta: &Catalog, node: NodeId, change: NodeChange) -> usize {
+        let is_active = meta.cluster().node(node).is_some_and(|row| row.state == NodeState::Active);
+        match change {
+            NodeChange::Drain if is_active => self.in_sync.nodes().max(self.quorum.nodes()),
+            NodeChange::Shrink => self.in_sync.nodes(),
+            _ => 0,
+        }
+    }
+
+    /// Why the change is refused, or what it waits for. `None` unless it is a drain.
+    pub(super) fn obstacle(&self, ctx: &Context, node: NodeId, change: NodeChange) -> Option<Obstacle> {
+        let remaining = remaining_nodes(&ctx.meta, node).count();
+        if remaining == 0 || !matches!(change, NodeChange::Drain | NodeChange::Shrink) {
+            return None;
+        }
+        if remaining < self.in_sync.nodes() {
+            let Demand { nodes, topic } = &self.in_sync;
+            return Some(Obstacle {
+                text: format!(
+                    "topic {topic} has min.insync.replicas={nodes}, but {remaining} node(s) remain"
+                ),
+                next_step: "add a node, or lower that setting",
+            });
+        }
+        if remaining < self.nodes_min(&ctx.meta, node, change) {
+            let Demand { nodes, topic } = &self.quorum;
+            let text =
+                format!("writes to topic {topic} need {nodes} replicas, but {remaining} node(s) remain");
+            return Some(Obstacle { text, next_step: ADD_OR_SHRINK });
+        }
+        let awaited = self.awaited_nodes(ctx, node);
+        if !awaited.is_empty() {
+            return Some(Obstacle {
+                text: format!("the drain waits for {}", awaited.join(", ")),
+                next_step: "restore or replace those nodes, or cancel with `malachi cluster undrain`",
+            });
+        }
+        if remaining < self.replicas.nodes() && change == NodeChange::Drain {
+            let Demand { nodes, topic } = &self.replicas;
+            let text = format!(
+                "the drain waits for another node: topic {topic} needs {nodes} replicas, but {remaining} node(s) remain"
+            );
+            return Some(Obstacle { text, next_step: ADD_OR_SHRINK });
+        }
+        let Demand { nodes: 1.., topic } = &self.constrained else { return None };
+        Some(Obstacle {
+            text: format!("the drain waits for a node that meets the placement rules of topic {topic}"),
+            next_step: "add such a node, or change the rules; see `malachi policy get`",
+        })
+    }
+
+    /// Names the nodes that are down or full, if the drain of `node` cannot do without them.
+    fn awaited_nodes(&self, ctx: &Context, node: NodeId) -> Vec<String> {
+        let is_able = |other: &NodeId| ctx.rt.liveness.is_usable(*other) && !nodes::is_full(&ctx.rt, *other);
+        let (able, unable): (Vec<NodeId>, Vec<NodeId>) = remaining_nodes(&ctx.meta, node).partition(is_able);
+        let mut awaited = self.absent.clone();
+        if able.len() < self.replicas.nodes() {
+            awaited.extend(unable);
+        }
+        let describe = |other: NodeId| {
+            let fault = if nodes::is_full(&ctx.rt, other) { "full" } else { "unreachable" };
+            Some(format!("{} ({fault})", ctx.meta.cluster().node(other)?.name.as_str()))
+        };
+        awaited.into_iter().filter_map(describe).collect()
+    }
+}
+
+/// The active nodes other than `node`, whether they are up or not.
+pub(super) fn remaining_nodes(meta: &Catalog, node: NodeId) -> impl Iterator<Item = NodeId> {
+    placement_rules::active_nodes(meta).filter(move |other| *other != node)
+}

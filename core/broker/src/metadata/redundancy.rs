@@ -1,0 +1,81 @@
+//! How many replicas records need, and the one rule for removing a replica.
+//!
+//! A replica that may be intact goes only when the required number of others are verified on reachable nodes that
+//! stay. That number comes from the metadata alone, so no failure lowers it. Drains, moves, a lowered factor, the
+//! cleanup of strays and compaction all ask [`Redundancy::is_met_by`].
+
+use metadata::cluster::NodeState;
+use metadata::vnode::Topic;
+use types::settings::{MIN_INSYNC_REPLICAS, TopicConfig};
+use types::{NodeId, TopicId};
+use wire::Reason;
+
+use super::Catalog;
+use crate::runtime::Runtime;
+
+/// The replica counts of a sealed segment.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Redundancy {
+    /// What repair aims for.
+    pub(crate) wanted: usize,
+    /// What must remain if a replica goes.
+    pub(crate) required: usize,
+}
+
+impl Redundancy {
+    /// For a segment that has `current` replicas.
+    pub(crate) fn of(meta: &Catalog, topic: TopicId, current: usize) -> Self {
+        let factor = meta.config(topic).replicas;
+        // A lowered default may be a mistake, so a segment keeps what it has. Replicas beyond every default that
+        // there ever was are the surplus of an unfinished move.
+        let inherited = if factor.is_chosen() { 0 } else { current.min(meta.cluster().default_factor_max()) };
+        let wanted = factor.value.max(inherited);
+        Self { wanted, required: wanted.min(meta.cluster().size()).max(in_sync_min(meta, topic)) }
+    }
+
+    /// For the compacted successor of a segment with `current` replicas. It need not be wider than that one, or a
+    /// topic whose placement cannot be met would never be compacted.
+    pub(crate) fn of_replacement(meta: &Catalog, topic: TopicId, current: usize) -> Self {
+        let Self { wanted, required } = Self::of(meta, topic, current);
+        Self { wanted, required: required.min(current) }
+    }
+
+    /// Whether other replicas may go once those on `nodes` are verified.
+    pub(crate) fn is_met_by(self, rt: &Runtime, meta: &Catalog, nodes: &[NodeId]) -> bool {
+        let stays =
+            |node: NodeId| meta.cluster().node(node).is_some_and(|row| row.state != NodeState::Draining);
+        let counted = nodes.iter().filter(|node| stays(**node) && rt.liveness.is_up(**node)).count();
+        counted >= self.required
+    }
+}
+
+/// The topic's `min.insync.replicas`, capped at its factor. It is 1 if the topic has none.
+pub(crate) fn in_sync_min(meta: &Catalog, topic: TopicId) -> usize {
+    meta.stored(topic).map_or(1, |row| in_sync_min_of(meta, row))
+}
+
+pub(crate) fn in_sync_min_of(meta: &Catalog, row: &Topic) -> usize {
+    let Some(own @ 2..) = row.settings.number(MIN_INSYNC_REPLICAS) else { return 1 };
+    // Nobody can write to such a topic, or lower the setting to let a drain finish.
+    if row.is_trashed() {
+        return 1;
+    }
+    let factor = meta.config_of(row).replicas;
+    let minimum = factor.value.min(own as usize);
+    if factor.is_chosen() {
+        return minimum;
+    }
+    // Only the default adapts to a small cluster. Consent to a drain does not lower this.
+    minimum.min(meta.cluster().nodes().filter(|(_, node)| node.state != NodeState::Joining).count())
+}
+
+/// Refuses a chosen factor that the cluster cannot honour.
+pub(crate) fn check_factor(meta: &Catalog, config: &TopicConfig) -> Result<(), Reason> {
+    let factor = config.replicas.value;
+    let lacks_nodes = factor > meta.cluster().active_count().max(1);
+    let lacks_domains = config.strict_domains.value && config.min_domains.value > Some(factor);
+    if config.replicas.is_chosen() && (lacks_nodes || lacks_domains) {
+        return Err(Reason::InvalidReplicationFactor);
+    }
+    Ok(())
+}
