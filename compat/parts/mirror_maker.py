@@ -46,7 +46,7 @@ def ring(installed: Path, logs: Path) -> None:
 
         for topic, (source, _) in flows.items():
             # Kafka would refuse to create a topic with settings that only Malachi has.
-            own = {"replication.factor": 3, "retention.topic.bytes": 2**30} if topic == "back" else {}
+            own = {"retention.topic.bytes": 2**30} if topic == "back" else {}
             cluster.create_topic(servers[source], topic, 2, own)
         in_each_flow("prepare")
 

@@ -144,7 +144,6 @@ PART = Part(
         "configs: change a *": "Brokers, quotas and groups are configured by the nodes' settings.",
         "configs: change the timestamp type": "`message.timestamp.type` is fixed when a topic is created.",
         "configs: list client metrics *": "Needs client telemetry (KIP-714), which Malachi does not offer.",
-        "topics: more replicas than brokers": "Any replication factor is accepted. The cluster's applies.",
         "transactions: abort": "Clients cannot write markers. Use `forceTerminateTransaction`.",
         "transactions: list by a pattern": "Needs ListTransactions 2 (KIP-1152), which is not served.",
     },

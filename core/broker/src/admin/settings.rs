@@ -18,7 +18,7 @@ use super::{Outcome, policies, propose_cluster, ready, resolve_topic, topics};
 use crate::api::event::RequestId;
 use crate::api::settings::ReportedSetting;
 use crate::context::Context;
-use crate::metadata::{Catalog, placement_rules};
+use crate::metadata::{Catalog, placement_rules, redundancy};
 use crate::runtime::tags::admin::{ClusterChange, TopicChange};
 
 /// Settings that many topics inherit, as a change would leave them.
@@ -98,7 +98,15 @@ pub(super) fn configure(
 
 /// Applies `changes` to a copy of a topic's row, or says why the topic cannot have them.
 pub(super) fn change_row(meta: &Catalog, row: &mut Topic, changes: &Changes) -> Result<(), Reason> {
-    if defeated_by_policy(meta, row, changes)?.is_empty() { Ok(()) } else { Err(Reason::PolicyViolation) }
+    let old_factor = row.settings.number(settings::REPLICAS);
+    if !defeated_by_policy(meta, row, changes)?.is_empty() {
+        return Err(Reason::PolicyViolation);
+    }
+    let factor = row.settings.number(settings::REPLICAS);
+    if factor.is_some() && factor != old_factor {
+        redundancy::check_factor(meta, &meta.config_of(row))?;
+    }
+    Ok(())
 }
 
 /// Names the policy and the settings behind a [`Reason::PolicyViolation`].
@@ -212,7 +220,8 @@ pub(super) fn are_open_to_creators(ctx: &Context, changes: &SettingChanges) -> b
     let config = &ctx.rt.config;
     let mut own = Settings::default();
     own.merge(changes);
-    let is_kafka = |name: &str| settings::definition(name).is_some_and(|it| it.is_kafka);
+    let is_kafka =
+        |name: &str| name == settings::REPLICAS || settings::definition(name).is_some_and(|it| it.is_kafka);
     let is_within = |name: &str, default: Option<u64>| {
         own.get(name).is_none() || own.number(name).is_some_and(|it| it <= default.unwrap_or(it))
     };

@@ -4,6 +4,7 @@ use metadata::vnode::{
     Attribution, Command, CreateTopic, Footprint, ImportStart, Life, Refusal, Reply as Applied, Settings,
 };
 use types::keyspace::{KeyHash, Keyspace};
+use types::settings::Binding;
 use types::{RangeId, RangeSeq, TopicId, TopicName};
 use wire::{Payload, Reason, Str};
 
@@ -15,7 +16,7 @@ use crate::auth;
 use crate::budget::Reserve;
 use crate::context::Context;
 use crate::metadata::Catalog;
-use crate::metadata::{MetadataError, admission, retriable_if_stale};
+use crate::metadata::{MetadataError, admission, redundancy, retriable_if_stale};
 use crate::runtime::tags::admin::{AdminProposal, Closure, Deletion, TopicChange};
 use crate::runtime::{InternalEvent, ProposalError, VnodeResult};
 
@@ -55,6 +56,12 @@ pub(super) fn create(
         return Err(Reason::PermissionDenied);
     }
     let name = TopicName::new(name).map_err(|_| Reason::InvalidTopicName)?;
+    // A caller that only makes sure that a topic exists must learn that it does.
+    if let Setup::Elastic { settings, .. } | Setup::Fixed { settings, .. } = &setup
+        && resolve_topic(&ctx.meta, topic).is_err()
+    {
+        redundancy::check_factor(&ctx.meta, &ctx.meta.defaults().layers(Binding::None, settings).resolve())?;
+    }
     if let Setup::Fixed { partitions, dry_run, .. } = setup {
         match resolve_topic(&ctx.meta, topic).ok().and_then(|topic| ctx.meta.life(topic)) {
             Some(Life::Deleting { .. }) => return Err(Reason::TopicDeleting),

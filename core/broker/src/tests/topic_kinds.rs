@@ -114,9 +114,11 @@ fn producer_creates_a_limited_topic_and_changes_none() {
         assert_eq!(broker.call_as(producer, request), reply);
     }
     broker.node.ctx.rt.config.kafka.address = Some("localhost:9092".into());
-    for (key, reason) in
-        [(RETENTION_MS, Reason::AlreadyExists), ("replication.factor", Reason::PermissionDenied)]
-    {
+    for (key, reason) in [
+        (RETENTION_MS, Reason::AlreadyExists),
+        ("replication.factor", Reason::AlreadyExists),
+        ("retention.topic.bytes", Reason::PermissionDenied),
+    ] {
         assert_eq!(broker.call_as(producer, create(changes(&[(key, Some("1"))]), false)), failed(reason));
     }
     assert_eq!(broker.call(R::AddPartitions { topic: name("t"), total: 3, dry_run: true }), Reply::DONE);

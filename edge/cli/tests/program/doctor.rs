@@ -77,7 +77,7 @@ fn doctor_checks_every_node_and_passes_none_that_is_down() {
         "FAIL passwords public development password in use: admin, producer, consumer, app",
         "FAIL tls traffic between nodes",
         "FAIL acls the produce",
-        "FAIL replication topics with fewer than 3 replicas: scratch Fix:",
+        "FAIL replication topics with one replica, which is unavailable while its node is down: scratch Fix:",
         "FAIL retention topics that grow until the disk is full: orders Fix:",
         "FAIL limits [c] the connection limits are off",
         "FAIL settings [c] MALACHI_ACL_STRICT is true, but the cluster's value applies: false",

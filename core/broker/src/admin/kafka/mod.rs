@@ -178,6 +178,10 @@ fn settings(meta: &Catalog, topic: Option<&vnode::Topic>) -> Reply {
     let mut settings = Vec::new();
     for reported in meta.report(Scope::Topic, layers) {
         let name = reported.definition.name;
+        // Kafka reports the factor in Metadata. Among the configs, Terraform would see it as drift.
+        if name == types::settings::REPLICAS {
+            continue;
+        }
         let is_own = layers.own.get(name).is_some();
         // An inherited limit may exceed Kafka's integers.
         let overflows = reported.value.parse().is_ok_and(|number: u64| i64::try_from(number).is_err());

@@ -192,6 +192,9 @@ pub(super) struct Changes(Vec<(String, Option<String>)>);
 
 impl Changes {
     pub(super) fn set(&mut self, name: &str, value: Option<&str>) -> Result<(), Failure> {
+        let message =
+            "replication.factor is not a topic config. Change it with `malachi topic alter --replicas`.";
+        ensure(name != settings::REPLICAS, ErrorCode::InvalidConfig, message)?;
         let value = value.map(str::trim);
         settings::check(Scope::Topic, name, value)
             .map_err(|it| Failure::new(ErrorCode::InvalidConfig, &it.to_string()))?;
@@ -301,6 +304,7 @@ impl Alteration {
                 _ if changes.contains(name) => invalid("appears twice"),
                 // As in Kafka. MirrorMaker resets every default of its source, which may be of another version.
                 (DELETE, _) if settings::check(Scope::Topic, name, None).is_err() => Ok(()),
+                (DELETE, _) if name.as_str() == settings::REPLICAS => Ok(()),
                 (DELETE, _) => changes.set(name, None),
                 (_, None) => invalid("cannot be null"),
                 (SET, value) => changes.set(name, value),

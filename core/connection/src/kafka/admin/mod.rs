@@ -73,6 +73,7 @@ impl From<Reason> for Failure {
             Reason::InvalidPartitions | Reason::TopicNotFixed => ErrorCode::InvalidPartitions,
             Reason::InvalidTopicSetting | Reason::ImmutableTopicSetting => ErrorCode::InvalidConfig,
             Reason::TooManyTopics | Reason::RangeLimit | Reason::TooManyRanges => ErrorCode::PolicyViolation,
+            Reason::InvalidReplicationFactor => ErrorCode::InvalidReplicationFactor,
             Reason::PolicyViolation => ErrorCode::PolicyViolation,
             Reason::InternalError => ErrorCode::UnknownServerError,
             Reason::TopicDeleting | Reason::Timeout => ErrorCode::RequestTimedOut,

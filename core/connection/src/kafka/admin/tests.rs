@@ -183,6 +183,9 @@ fn invalid_or_only_validated_creation_stores_nothing() {
         (topic("t").with_num_partitions(0), InvalidPartitions),
         (topic("t").with_num_partitions(-2), InvalidPartitions),
         (topic("t").with_replication_factor(0), InvalidReplicationFactor),
+        (topic("t").with_replication_factor(3), InvalidReplicationFactor),
+        (topic("t").with_replication_factor(17), InvalidReplicationFactor),
+        (configured("replication.factor", "1"), InvalidConfig),
         (assigned(0, 1).with_num_partitions(1), InvalidRequest),
         (assigned(1, 1), InvalidReplicaAssignment),
         (assigned(0, 2), InvalidReplicaAssignment),
@@ -190,6 +193,8 @@ fn invalid_or_only_validated_creation_stores_nothing() {
         (configured("retention.ms", "soon"), InvalidConfig),
     ] {
         assert_eq!(client.create(topic.clone()).error_code, code.code(), "{topic:?}");
+        let rehearsal = CreateTopicsRequest::default().with_topics(vec![topic]).with_validate_only(true);
+        assert_eq!(client.call(5, rehearsal).topics[0].error_code, code.code());
     }
     let request = CreateTopicsRequest::default().with_topics(vec![topic("a"), assigned(0, 1), topic("a")]);
     let results = client.call(5, request.with_validate_only(true)).topics;
@@ -200,7 +205,8 @@ fn invalid_or_only_validated_creation_stores_nothing() {
 #[test]
 fn topic_is_created_grown_and_deleted() {
     let mut client = Client::start(false);
-    let created = client.create(topic("t").with_replication_factor(3));
+    let created = client.login("producer").create(topic("t").with_replication_factor(1));
+    assert!(client.login("admin").configs(TOPIC, "t", 1).is_empty(), "the factor is not a config");
     assert_eq!((created.error_code, created.num_partitions, created.replication_factor), (0, 3, 1));
     assert_eq!(client.create(topic("t")).error_code, TopicAlreadyExists.code());
     assert_eq!(client.list(), ["t/3"]);

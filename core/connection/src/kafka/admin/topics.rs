@@ -1,7 +1,7 @@
 //! CreateTopics, DeleteTopics and CreatePartitions.
 //!
-//! Replication factors and replica assignments are validated and then ignored, because the cluster places each
-//! segment by its own rules.
+//! Of a replica assignment only the length counts, as the replication factor. The cluster places each segment by its
+//! own rules.
 
 use interface::api::kafka::admin::{Cluster, Request, Setting};
 use kafka::messages::create_partitions_request::CreatePartitionsTopic;
@@ -16,6 +16,7 @@ use kafka::messages::{
 };
 use kafka::{ErrorCode, Uuid};
 use types::collections::SortedSet;
+use types::settings::{REPLICAS, REPLICAS_MAX};
 use types::{Instant, TopicId};
 use wire::Reason;
 
@@ -62,13 +63,26 @@ async fn create_topic(
         ensure(config.value.is_some(), ErrorCode::InvalidConfig, "A topic config cannot be null.")?;
         changes.set(&config.name, config.value.as_deref())?;
     }
-    let settings = changes.to_wire();
+    let mut settings = changes.to_wire();
+    let factor = explicit_factor(topic)?;
+    if let Some(factor) = factor {
+        settings.0.push((bytes(REPLICAS), Some(bytes(&factor.to_string()))));
+    }
+    let factor = factor.unwrap_or(cluster.replication_factor);
+    let brokers = cluster.nodes.values().filter(|node| !node.is_draining).count();
     let create = wire::Request::CreateFixedTopic { topic: Some(bytes(name)), partitions, settings, dry_run };
     // Streams looks for the words about deletion, and then retries.
     let taken = |why| Failure::new(ErrorCode::TopicAlreadyExists, &format!("Topic '{name}' {why}."));
     change(cx, deadline, create).await.map_err(|reason| match reason {
         Reason::AlreadyExists => taken("already exists"),
         Reason::TopicDeleting => taken("is marked for deletion"),
+        Reason::InvalidReplicationFactor if factor > brokers => Failure::new(
+            ErrorCode::InvalidReplicationFactor,
+            &format!(
+                "The replication factor of {factor} cannot be reached because only {brokers} broker(s) are \
+                 registered and not draining."
+            ),
+        ),
         Reason::PermissionDenied => Failure::new(
             ErrorCode::TopicAuthorizationFailed,
             "Creating a topic needs `create`, `produce` (Kafka's Write) or `manage` (Kafka's Delete). Only \
@@ -96,16 +110,26 @@ async fn create_topic(
     Ok(CreatableTopicResult::default()
         .with_topic_id(Uuid::from_u128(created.map_or(0, |it| it.topic.id.0)))
         .with_num_partitions(partitions.cast_signed())
-        .with_replication_factor(cluster.replication_factor.try_into().unwrap_or(i16::MAX))
+        .with_replication_factor(factor.try_into().unwrap_or(i16::MAX))
         .with_configs(Some(configs.collect())))
+}
+
+/// `None` if the topic follows the cluster's default.
+fn explicit_factor(topic: &CreatableTopic) -> Result<Option<usize>, Failure> {
+    let factor = match topic.assignments.first() {
+        Some(assignment) => assignment.broker_ids.len(),
+        None if topic.replication_factor == -1 => return Ok(None),
+        None => usize::try_from(topic.replication_factor).unwrap_or(0),
+    };
+    let message = format!("The replication factor must be 1 to {REPLICAS_MAX}, or -1 for the default.");
+    ensure((1..=REPLICAS_MAX).contains(&factor), ErrorCode::InvalidReplicationFactor, &message)?;
+    Ok(Some(factor))
 }
 
 fn partition_count(cluster: &Cluster, topic: &CreatableTopic) -> Result<u32, Failure> {
     let count = topic.num_partitions;
     let factor = topic.replication_factor;
     if topic.assignments.is_empty() {
-        let message = "The replication factor must be positive, or -1 for the default.";
-        ensure(factor == -1 || factor > 0, ErrorCode::InvalidReplicationFactor, message)?;
         return Ok(if count == -1 { cluster.partitions } else { count.try_into().unwrap_or(0) });
     }
     let message = "With an assignment, the partition count and the replication factor must be -1.";
@@ -199,12 +223,16 @@ async fn grow_topic(
     let total = u32::try_from(topic.count).unwrap_or(0);
     // Some clients send an empty list for none.
     if let Some(assignments) = topic.assignments.as_ref().filter(|it| !it.is_empty()) {
-        let count = find_by_name(cx, &topic.name, false).await?.topic.partitions.len();
+        let current = find_by_name(cx, &topic.name, false).await?.topic;
+        let count = current.partitions.len();
         let added = (total as usize).saturating_sub(count);
         let message = "Each new partition needs exactly one assignment.";
         ensure(added == 0 || added == assignments.len(), ErrorCode::InvalidReplicaAssignment, message)?;
         let cluster = ask!(cx, Request::Cluster(cx.listener), Cluster)?;
         check_replicas(&cluster, assignments.iter().map(|it| &it.broker_ids[..]))?;
+        let factor = usize::from(current.replication_factor).min(cluster.nodes.len());
+        let message = format!("Each partition of this topic has {factor} replica(s).");
+        ensure(assignments[0].broker_ids.len() == factor, ErrorCode::InvalidReplicaAssignment, &message)?;
     }
     let add = wire::Request::AddPartitions { topic: Some(bytes(&topic.name)), total, dry_run };
     change(cx, deadline, add).await.map_err(|reason| match reason {

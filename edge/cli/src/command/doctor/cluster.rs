@@ -132,8 +132,15 @@ fn replication(status: &ClusterStatus, topics: &Topics) -> Vec<Finding> {
         check.add(Fail, detail, "run at least 3 nodes; see `malachi cluster add`");
     }
     let factor = |policy: &TopicPolicy| policy.settings.replication_factor.value.unwrap_or(0);
-    if let Some(names) = matching(topics, |policy| factor(policy) < REPLICAS_MIN) {
-        let fix = "run `malachi topic alter TOPIC --replicas 3`, or raise their policy or the default";
+    let fix = "run `malachi topic alter TOPIC --replicas 3`, or raise their policy or the default";
+    if let Some(names) = matching(topics, |policy| factor(policy) == 1) {
+        check.add(
+            Fail,
+            format!("topics with one replica, which is unavailable while its node is down: {names}"),
+            fix,
+        );
+    }
+    if let Some(names) = matching(topics, |policy| (2..REPLICAS_MIN).contains(&factor(policy))) {
         check.add(Fail, format!("topics with fewer than {REPLICAS_MIN} replicas: {names}"), fix);
     }
     let is_unmet =
