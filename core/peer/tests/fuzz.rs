@@ -256,6 +256,7 @@ fn message() -> impl Strategy<Value = Message> {
                     sequence,
                     transaction: None,
                     import: None,
+                    acks: types::Acks::All,
                 };
                 Message::Append(Append {
                     range: segment(a, b).range,

@@ -242,6 +242,7 @@ fn primary_vectors() -> Vec<(Message, String)> {
         sequence,
         transaction: None,
         import: None,
+        acks: types::Acks::All,
     };
     let wrapped = ProducerSequence::kafka(ProducerId(9), ProducerEpoch(1), 0);
     let wrapped = ProducerSequence { after: Some(ProducerSequence::KAFKA_END - 1), ..wrapped };
@@ -261,7 +262,7 @@ fn primary_vectors() -> Vec<(Message, String)> {
         (
             Message::Append(Append { range: RANGE, sub_batches: vec![kafka] }),
             format!(
-                "{RANGE_HEX}000000014000000002000000030000000372656301{}00000001{}{}7fffffff0000",
+                "{RANGE_HEX}000000014000000002000000030000000372656301{}00000001{}{}7fffffff000000",
                 n(9),
                 n(0),
                 n(0)

@@ -47,6 +47,7 @@ pub use key_set::KeySet;
 pub use keyspace::{KeySpan, Keyspace, Position};
 pub use offset::Offset;
 pub use producer::{ProducerEpoch, ProducerId, ProducerSequence};
+pub use quorum::Acks;
 pub use record_id::RecordId;
 pub use ring::{Ring, TokenRange};
 pub use rng::Rng;

@@ -3,6 +3,17 @@
 //! A record is acknowledged once `Q` replicas have it. Any `R = N - Q + 1` replicas include at least one of
 //! those.
 
+use crate::codec::Codec;
+
+/// What a write waits for before it is acknowledged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+pub enum Acks {
+    /// A majority, and at least the topic's `min.insync.replicas`.
+    All = 0,
+    /// Only a majority. This is for Kafka's `acks=0` and `acks=1`.
+    Majority = 1,
+}
+
 /// Replicas that must hold a record before it is acknowledged: `floor(n / 2) + 1`.
 ///
 /// `n` is the size of the actual replica set, not the configured replication factor. Panics if `n` is 0.

@@ -268,6 +268,9 @@ reasons! {
     /// The two ranges cannot be merged, because they are not the two halves of one split.
     NotBuddies = "not_buddies", Retry::Never, Effect::None, closes: false =>
         "Choose two adjacent, equally sized halves from `malachi range list TOPIC`.",
+    /// Fewer replicas than the topic's `min.insync.replicas` can store the write.
+    NotEnoughReplicas = "not_enough_replicas", Retry::BackOff, Effect::Unknown, closes: false =>
+        "Restore the nodes that `malachi cluster status` shows as down, or lower the setting, then retry.",
     /// The topic's import is finished, or the topic does not come from this source.
     NotImporting = "not_importing", Retry::Never, Effect::None, closes: false =>
         "See `malachi topic describe TOPIC`. To import the topic again, delete it first.",

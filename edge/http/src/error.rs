@@ -229,6 +229,7 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
         | R::NoBrokers
         | R::NoQuorum
         | R::NoRing
+        | R::NotEnoughReplicas
         | R::NotLeaseHolder
         | R::NotOwner
         | R::ObjectStoreUnavailable

@@ -60,6 +60,7 @@ fn submit(
         sample: None,
         transaction: None,
         import: None,
+        acks: types::Acks::All,
     };
     let live = ctx.meta.resolve(topic).map_err(|_| Reason::Unavailable)?;
     if live.is_importing() {

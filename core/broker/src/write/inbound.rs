@@ -51,7 +51,8 @@ impl Writer {
         range: RangeId,
         sub_batch: ForwardedSubBatch,
     ) -> Result<(), Refusal> {
-        let ForwardedSubBatch { count, crc, records, encoding, sequence, transaction, import } = sub_batch;
+        let ForwardedSubBatch { count, crc, records, encoding, sequence, transaction, import, acks } =
+            sub_batch;
         if !ctx.rt.is_serving() {
             return Err(Refusal::NotPrimary { hint: None });
         }
@@ -83,7 +84,8 @@ impl Writer {
         if actual_crc != crc {
             return Err(Refusal::Unavailable);
         }
-        let records = Records { records, encoding, count, crc, sequence, sample: None, transaction, import };
+        let records =
+            Records { records, encoding, count, crc, sequence, sample: None, transaction, import, acks };
         self.admission
             .admit(requester, count, records.uncompressed_len())
             .map_err(|_| Refusal::Overloaded)?;
@@ -124,6 +126,8 @@ fn to_peer_outcome(cause: Error) -> Outcome {
     let refusal = match cause {
         Error::Storage => return Outcome::Unknown(UnknownOutcome::Storage),
         Error::Timeout | Error::NoQuorum => return Outcome::Unknown(UnknownOutcome::Timeout),
+        Error::NotEnoughReplicasAfterAppend => return Outcome::Unknown(UnknownOutcome::NotEnoughReplicas),
+        Error::NotEnoughReplicas => Refusal::NotEnoughReplicas,
         Error::NoSuchTopic => Refusal::NoSuchTopic,
         Error::Unroutable => Refusal::Sealed,
         Error::Overloaded => Refusal::Overloaded,

@@ -11,7 +11,8 @@ use types::collections::SharedSort;
 use types::{NodeId, RangeId, SegmentId, SegmentSeq, TopicId, quorum};
 
 use crate::context::Context;
-use crate::metadata::{Catalog, placement_rules};
+use crate::metadata::nodes::is_full;
+use crate::metadata::{Catalog, placement_rules, redundancy};
 
 /// How long placement avoids a node after one of its replicas failed or lagged.
 const AVOID_DURATION: Duration = Duration::from_secs(60);
@@ -152,7 +153,20 @@ pub(crate) fn choose_replicas(ctx: &Context, segment: SegmentId) -> Option<Vec<N
     // A node that failed recently is better than too few replicas.
     let missing = quorum::ack_count(factor).saturating_sub(nodes.len());
     nodes.extend(fallback_nodes(ctx).into_iter().filter(is_follower).take(missing));
+    let in_sync_min = redundancy::in_sync_min(&ctx.meta, topic);
+    for node in possible_replicas(ctx, &rules) {
+        if nodes.len() < in_sync_min && !nodes.contains(&node) {
+            nodes.push(node);
+        }
+    }
     acceptable_set(&ctx.meta, &rules, &nodes, factor).filter(|_| rules.allows(local))
+}
+
+/// The nodes that could store a new segment now, those that failed recently last.
+pub(crate) fn possible_replicas(ctx: &Context, rules: &Rules) -> Vec<NodeId> {
+    let mut nodes = [eligible_nodes(ctx), fallback_nodes(ctx)].concat();
+    nodes.retain(|node| rules.allows(*node) && !is_full(&ctx.rt, *node));
+    nodes
 }
 
 fn acceptable_set(meta: &Catalog, rules: &Rules, ranked: &[NodeId], factor: usize) -> Option<Vec<NodeId>> {

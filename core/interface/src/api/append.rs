@@ -48,6 +48,10 @@ pub enum Cause {
     Timeout,
     /// A quorum did not acknowledge in time.
     NoQuorum,
+    /// Fewer replicas than `min.insync.replicas` respond.
+    NotEnoughReplicas,
+    /// The records were appended, but fewer replicas than that are known to have them.
+    NotEnoughReplicasAfterAppend,
     /// A sub-batch exceeds the peer message size limit.
     TooLarge,
     /// The request is too old to check for duplicates.
@@ -68,12 +72,15 @@ impl Cause {
     /// The outcome for the one sub-batch that failed with this cause.
     pub fn outcome(self) -> Outcome {
         match self {
-            Self::Storage | Self::Timeout | Self::NoQuorum => Outcome::Unknown,
+            Self::Storage | Self::Timeout | Self::NoQuorum | Self::NotEnoughReplicasAfterAppend => {
+                Outcome::Unknown
+            }
             Self::NoSuchTopic
             | Self::Unroutable
             | Self::Overloaded
             | Self::Unavailable
             | Self::InsufficientDomains
+            | Self::NotEnoughReplicas
             | Self::Migrating
             | Self::TooLarge
             | Self::ProducerForgotten
@@ -98,6 +105,7 @@ impl Cause {
             Self::Migrating => Reason::Migrating,
             Self::Timeout => Reason::Timeout,
             Self::NoQuorum => Reason::NoQuorum,
+            Self::NotEnoughReplicas | Self::NotEnoughReplicasAfterAppend => Reason::NotEnoughReplicas,
             Self::TooLarge => Reason::FrameTooLarge,
             // The producer reacts by requesting a new id and time base.
             Self::ProducerForgotten | Self::ClockAhead(_) => Reason::ProducerForgotten,

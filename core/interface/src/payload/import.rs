@@ -63,6 +63,7 @@ impl ImportedFrames {
             sample: None,
             transaction: None,
             import,
+            acks: types::Acks::All,
         });
         Ok(())
     }

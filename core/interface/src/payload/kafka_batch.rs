@@ -8,7 +8,7 @@ use kafka::batch::{HEADER_BYTES, Header, Producer, STORED_HEADER_BYTES, Valid};
 use peer::message::primary::TransactionStep;
 use peer::message::transaction::Write;
 use storage::format::batch::{Batch, Flags};
-use types::{Encoding, ProducerEpoch, ProducerId, ProducerSequence, WallTime};
+use types::{Acks, Encoding, ProducerEpoch, ProducerId, ProducerSequence, WallTime};
 
 use super::{Records, Removed};
 
@@ -24,6 +24,8 @@ pub struct KafkaBatch {
     pub sequence: Option<ProducerSequence>,
     /// Whether a transactional batch adds its partition to the transaction. The connection sets it.
     pub may_add: bool,
+    /// The connection sets it.
+    pub acks: Acks,
     pub has_null_key: bool,
     /// The lowest and the highest record timestamp.
     pub timestamps: [i64; 2],
@@ -44,6 +46,7 @@ impl KafkaBatch {
             value_bytes,
             sequence: header.producer.and_then(sequence_of),
             may_add: false,
+            acks: Acks::All,
             has_null_key,
             timestamps: [min_timestamp, header.max_timestamp],
         }
@@ -55,7 +58,7 @@ impl KafkaBatch {
     }
 
     pub fn into_records(self, user: &Arc<str>) -> Records {
-        let Self { stored, count, crc, sequence, may_add, .. } = self;
+        let Self { stored, count, crc, sequence, may_add, acks, .. } = self;
         let transaction = sequence.filter(|it| it.producer.is_transactional()).map(|it| {
             Box::new(TransactionStep::Write(
                 it.producer,
@@ -70,6 +73,7 @@ impl KafkaBatch {
             sequence,
             sample: None,
             import: None,
+            acks,
             transaction,
         }
     }

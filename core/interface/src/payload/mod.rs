@@ -102,6 +102,7 @@ pub struct Records {
     pub sample: Option<KeySample>,
     pub transaction: Option<Box<peer::message::primary::TransactionStep>>,
     pub import: Option<Box<peer::message::primary::ImportedFrame>>,
+    pub acks: types::Acks,
 }
 
 /// The position of one record's key, or `None` if it has no key.

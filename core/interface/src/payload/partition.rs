@@ -164,6 +164,7 @@ impl<'a> Encoder<'a> {
             sample: key_sample,
             transaction: None,
             import: None,
+            acks: types::Acks::All,
         }
     }
 }

@@ -92,6 +92,7 @@ impl Records {
             sample: None,
             transaction,
             import: None,
+            acks: types::Acks::All,
         }
     }
 }

@@ -3,7 +3,8 @@
 use types::codec::{self, Codec, Format, Reader, Writer};
 use types::transaction::{Aborted, OpenTransaction};
 use types::{
-    Encoding, NodeId, Offset, ProducerId, ProducerSequence, RangeId, RangeSeq, SegmentId, WallTime, limits,
+    Acks, Encoding, NodeId, Offset, ProducerId, ProducerSequence, RangeId, RangeSeq, SegmentId, WallTime,
+    limits,
 };
 
 /// Sub-batches of several produce requests for one range, in the order they were accepted. Each gets its own
@@ -31,6 +32,8 @@ pub struct SubBatch {
     pub transaction: Option<Box<TransactionStep>>,
     /// Encoded only for a Kafka batch.
     pub import: Option<Box<ImportedFrame>>,
+    /// Encoded only for a Kafka batch.
+    pub acks: Acks,
 }
 
 /// The only offsets that an imported sub-batch may take.
@@ -148,6 +151,8 @@ pub enum Refusal {
     Transaction(TransactionRefusal) = 27,
     /// The placement policy requires more failure domains than exist.
     InsufficientDomains = 8,
+    /// Fewer replicas than `min.insync.replicas` respond.
+    NotEnoughReplicas = 40,
     /// The request's creation time is in the primary's future: the producer got its time from a clock that is
     /// ahead.
     ClockAhead {
@@ -163,6 +168,8 @@ pub enum UnknownOutcome {
     Storage = 0,
     /// No quorum acknowledged in time.
     Timeout = 1,
+    /// Fewer replicas than `min.insync.replicas` are known to have the records.
+    NotEnoughReplicas = 2,
 }
 
 /// A long poll for the high watermark of an active segment.
@@ -239,6 +246,7 @@ impl Codec for SubBatch {
         if self.encoding == Encoding::Kafka {
             self.transaction.encode_to(out);
             self.import.encode_to(out);
+            self.acks.encode_to(out);
         }
     }
 
@@ -246,7 +254,8 @@ impl Codec for SubBatch {
         let ((encoding, count, crc), records) = reader.read()?;
         let sequence = WithPredecessor::decode_from(reader)?;
         let (transaction, import) = if encoding == Encoding::Kafka { reader.read()? } else { (None, None) };
-        let sub_batch = Self { encoding, count, crc, records, sequence, transaction, import };
+        let acks = if encoding == Encoding::Kafka { reader.read()? } else { Acks::All };
+        let sub_batch = Self { encoding, count, crc, records, sequence, transaction, import, acks };
         codec::ensure(sub_batch.is_valid(), "SubBatch").map(|()| sub_batch)
     }
 }

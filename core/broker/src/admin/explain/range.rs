@@ -24,8 +24,8 @@ use super::view::View;
 use crate::admin::segments::describe_failure;
 use crate::api::maintenance_config::SplitLimit;
 use crate::maintenance::{SealProgress, SplitStatus, auto_split_status};
-use crate::metadata::{nodes, placement_rules};
-use crate::write::placement::{lacks_domains, preferred_primary};
+use crate::metadata::{nodes, placement_rules, redundancy};
+use crate::write::placement::{lacks_domains, possible_replicas, preferred_primary};
 use crate::write::{InFlightAppend, OpenSegment, PrimaryLocation, ReplicaSet, SealStep, Sealer, WriterState};
 
 pub(super) const PRIMARY_NOT_RESPONDING: &str = "primary_not_responding";
@@ -50,6 +50,8 @@ pub(super) fn explain_range(view: &View<'_>, id: RangeId) -> Explanation {
     }
     let cause = cause_of_range(view, id).outranked_by(cause_beyond_range(view, id), &mut facts);
     let cause = cause.outranked_by(cause_of_refused_transactions(view, id), &mut facts);
+    let in_sync = cause_of_too_few_replicas(view, id).filter(|_| cause.is_progressing());
+    let cause = cause.outranked_by(in_sync, &mut facts);
     // A problem with writes is the more urgent one.
     let reads = cause_of_stopped_reads(view, id, types::Offset::ZERO).filter(|_| cause.is_progressing());
     let cause = cause.outranked_by(reads, &mut facts);
@@ -62,6 +64,19 @@ pub(super) fn explain_range(view: &View<'_>, id: RangeId) -> Explanation {
     let import = cause_of_import(view, id).filter(|_| cause.is_progressing());
     let cause = cause.outranked_by(import, &mut facts);
     view.conclude(cause, facts)
+}
+
+fn cause_of_too_few_replicas(view: &View<'_>, id: RangeId) -> Option<Cause> {
+    let meta = &view.ctx.meta;
+    let needed = redundancy::in_sync_min(meta, id.topic);
+    let possible = possible_replicas(view.ctx, &placement_rules::segment_rules(meta, id.topic));
+    if needed == 1 || possible.len() >= needed || !meta.is_range_active(id) {
+        return None;
+    }
+    let text =
+        format!("min.insync.replicas is {needed}, but only {} node(s) can store records", possible.len());
+    let next = "restore the nodes that are down or full, add one, or lower the setting";
+    Some(Cause::stalled("not_enough_replicas", text, next))
 }
 
 fn cause_of_import(view: &View<'_>, id: RangeId) -> Option<Cause> {

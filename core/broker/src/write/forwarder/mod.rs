@@ -256,7 +256,7 @@ impl Forwarders {
         let forwarder = self.range_mut(id);
         let queued = forwarder.queue.pop_front().expect("a sub-batch is queued");
         let bytes = queued.bytes();
-        let Records { records, encoding, count, crc, sequence, transaction, import, .. } =
+        let Records { records, encoding, count, crc, sequence, transaction, import, acks, .. } =
             queued.request.records.clone();
         forwarder.target = Some(to);
         forwarder.sent_bytes += bytes;
@@ -278,6 +278,7 @@ impl Forwarders {
             sequence,
             transaction,
             import,
+            acks,
         });
         outgoing.bytes += bytes;
     }
@@ -325,7 +326,9 @@ impl Forwarder {
             Outcome::Stored { count, ref batches } => Ok(Appended { count, batches: batches.clone() }),
             Outcome::Unknown(UnknownOutcome::Storage) => Err(Error::Storage),
             Outcome::Unknown(UnknownOutcome::Timeout) => Err(Error::Timeout),
+            Outcome::Unknown(UnknownOutcome::NotEnoughReplicas) => Err(Error::NotEnoughReplicasAfterAppend),
             Outcome::NotStored(refusal) => Err(match refusal {
+                Refusal::NotEnoughReplicas => Error::NotEnoughReplicas,
                 Refusal::Overloaded => Error::Overloaded,
                 Refusal::ProducerForgotten => Error::ProducerForgotten,
                 Refusal::ClockAhead { now_ms } => Error::ClockAhead(now_ms),

@@ -11,7 +11,9 @@ use storage::store;
 use types::{Offset, Position, ProducerSequence, SegmentId, TopicId};
 
 use super::open::on_local_replica_failed;
-use super::{Env, Error, FollowUp, InFlightAppend, PendingAppend, RangeWriter, WriterState, data_loss};
+use super::{
+    Env, Error, FollowUp, InFlightAppend, PendingAppend, RangeWriter, WriterState, data_loss, in_sync,
+};
 use crate::api::action::SealCause;
 use crate::api::append::StoredBatch;
 use crate::api::trace::TraceEvent;
@@ -35,6 +37,7 @@ impl RangeWriter {
             bytes: request.bytes(),
         });
         self.rewind_if_ahead(env);
+        self.roll_if_too_narrow(env, &request.records);
         if request.records.transaction.is_some() && self.may_start_tracking(&env.ctx.meta) {
             // A snapshot brings a ledger without an event, and this batch must not overtake those that waited.
             self.append_waiting(env);
@@ -106,6 +109,10 @@ impl RangeWriter {
         if let Some(error) = set.append_refusal(bytes) {
             return env.complete(&request, Err(error));
         }
+        let replicas_min = in_sync::replicas_min(&env.ctx.meta, self.id.topic, &request.records);
+        if set.lacks_replicas(env.ctx.rt.now, replicas_min) {
+            return env.complete(&request, Err(Error::NotEnoughReplicas));
+        }
         // This alone makes an importer's retries, and a second importer, harmless.
         if request.records.import.as_ref().is_some_and(|it| it.base != self.state.expect_open().appended_end)
         {
@@ -155,8 +162,17 @@ impl RangeWriter {
             count: header.record_count,
             time: self.appended_at,
         };
-        let append =
-            InFlightAppend { requester, count, bytes, batch, parts, at, records, duplicates: Vec::new() };
+        let append = InFlightAppend {
+            requester,
+            count,
+            bytes,
+            batch,
+            parts,
+            replicas_min,
+            at,
+            records,
+            duplicates: Vec::new(),
+        };
         open.in_flight.push_back(append);
         if let Some(sequence) = &sequence {
             self.producers.on_append((sequence, &written, requester), segment, batch, open.committed_end);
@@ -256,17 +272,21 @@ impl RangeWriter {
     /// requeued first for the next segment.
     ///
     /// If `stored` is `Err`, the appends below the end may not be on a quorum, so their outcome is unknown.
+    /// The seal guarantees only `sealed_on` replicas.
     pub(super) fn resolve_in_flight(
         &mut self,
         env: &mut Env<'_>,
         in_flight: VecDeque<InFlightAppend>,
         stored: Result<Offset, Offset>,
+        sealed_on: usize,
     ) {
         let (Ok(end) | Err(end)) = stored;
         let mut retries = VecDeque::new();
         for append in in_flight {
             probe!("write: a seal decides that an append is stored", append.batch.end() <= end);
-            let result = if append.batch.end() <= end {
+            let result = if append.batch.end() <= end && sealed_on < append.replicas_min {
+                Err(Error::NotEnoughReplicasAfterAppend)
+            } else if append.batch.end() <= end {
                 stored.map(drop).map_err(|_| Error::NoQuorum)
             } else if env.ctx.meta.is_range_active(self.id) {
                 retries.push_back(PendingAppend { requester: append.requester, records: append.records });

@@ -12,6 +12,7 @@ mod append_times;
 mod balance;
 mod data_loss;
 mod idempotence;
+mod in_sync;
 mod meter;
 mod open;
 mod pacing;
@@ -141,7 +142,8 @@ impl Env<'_> {
         let InFlightAppend { requester, count, batch, .. } = *append;
         self.ctx.rt.trace(|| TraceEvent::Committed { requester, range, error: result.err() });
         self.shared.quorums.reached += u64::from(result.is_ok());
-        self.shared.quorums.missed += u64::from(result == Err(Error::NoQuorum));
+        self.shared.quorums.missed +=
+            u64::from(matches!(result, Err(Error::NoQuorum | Error::NotEnoughReplicasAfterAppend)));
         let batches = || append.parts.iter().copied().chain([batch]).collect();
         self.shared.results.push((
             requester,

@@ -22,6 +22,7 @@ use types::{Instant, Offset, RangeId, SegmentId, SegmentSeq};
 use super::{Env, OpenSegment, RangeWriter, ReplicaSet, WriterState, open, placement};
 use crate::api::action::LogEvent;
 use crate::context::Context;
+use crate::metadata::placement_rules;
 use crate::probe::probe;
 use crate::runtime::InternalEvent;
 use crate::runtime::tags::Proposal;
@@ -76,8 +77,10 @@ impl PreparedSegment {
         let (segment, replicas) = ctx.meta.state_for(id.topic).prepared_segment(id)?;
         let replicas = replicas.to_vec();
         let eligible = placement::eligible_nodes(ctx);
+        let factor = placement_rules::replication_factor(&ctx.meta, id.topic);
         let is_usable = ctx.meta.is_range_active(id)
             && pacer.has_free_slot()
+            && replicas.len() >= placement_rules::replicas_min(&ctx.meta, factor)
             && replicas.first() == Some(&ctx.rt.config.node)
             && replicas.iter().all(|node| eligible.contains(node))
             && !placement::is_misplaced(ctx, segment, &replicas)

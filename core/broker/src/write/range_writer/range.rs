@@ -107,6 +107,8 @@ pub(crate) struct InFlightAppend {
     pub(crate) batch: StoredBatch,
     /// Where ancestors store those others.
     pub(crate) parts: Vec<StoredBatch>,
+    /// The replicas that must store it, even if a majority is fewer.
+    pub(crate) replicas_min: usize,
     /// When the offsets were assigned.
     pub(crate) at: Instant,
     /// Kept to retry the append if the segment is sealed without it.

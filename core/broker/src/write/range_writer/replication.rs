@@ -255,12 +255,15 @@ impl RangeWriter {
             return self.open_if_quorum(env, segment, base);
         }
         let Some((in_flight, high_watermark)) = self.state.progress_mut() else { return };
-        let committed = set.primary.committed();
-        let readable = set.primary.readable_end();
-        let count = in_flight.partition_point(|append| Some(append.batch.end()) <= committed);
-        in_flight.drain(..count).for_each(|append| env.complete_append(self.id, &append, Ok(())));
-        let next_end = in_flight.front().map(|next| next.batch.end());
-        assert!(next_end.is_none_or(|end| readable < end), "readers see an unacknowledged append");
+        let mut readable = set.primary.readable_end();
+        while let Some(append) = in_flight.front() {
+            let Some(outcome) = set.outcome_of(env.ctx, append) else {
+                readable = readable.min(append.batch.base);
+                break;
+            };
+            env.complete_append(self.id, append, outcome);
+            in_flight.pop_front();
+        }
         if readable > *high_watermark {
             *high_watermark = readable;
             env.ctx.emit(InternalEvent::RangeAdvanced(self.id));

@@ -426,6 +426,7 @@ impl RangeWriter {
             index.remove(&self.id);
         }
         env.shared.pacer.release_slot(env.ctx.rt.now, self.id);
+        let sealed_on = replica_set.as_ref().map_or(1, |set| types::quorum::seal_count(set.replicas.len()));
         let is_quorum = replica_set.is_none_or(|replica_set| replica_set.seal_implies_quorum());
         probe!(
             "write: a seal leaves appends on fewer replicas than a quorum",
@@ -435,6 +436,7 @@ impl RangeWriter {
             env,
             in_flight,
             stored.and_then(|end| if is_quorum { Ok(end) } else { Err(end) }),
+            sealed_on,
         );
         self.balance.on_sealed(env.ctx.rt.now);
         if let Some(next) = next {

@@ -18,7 +18,7 @@ use kafka::messages::produce_response::{
     BatchIndexAndErrorMessage, PartitionProduceResponse, TopicProduceResponse,
 };
 use kafka::messages::{InitProducerIdRequest, InitProducerIdResponse, ProduceRequest, ProduceResponse};
-use types::TopicName;
+use types::{Acks, TopicName};
 use wire::Reason;
 
 pub(super) use self::unacknowledged::Unacknowledged;
@@ -53,8 +53,9 @@ pub(super) async fn init_producer_id(cx: &Call, request: InitProducerIdRequest) 
 
 pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceResponse {
     let refusal = (!(-1..=1).contains(&request.acks)).then_some(Refusal::Acks);
+    let acks = if request.acks == -1 { Acks::All } else { Acks::Majority };
     let mut produce =
-        Produce { cx, inline_bytes: ORDINARY_REQUEST_BYTES_MAX, record_errors: RECORD_ERRORS_MAX };
+        Produce { cx, acks, inline_bytes: ORDINARY_REQUEST_BYTES_MAX, record_errors: RECORD_ERRORS_MAX };
     let mut responses = Vec::with_capacity(request.topic_data.len());
     let mut appends = Vec::new();
     for topic in request.topic_data {
@@ -76,6 +77,7 @@ pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceRespon
 /// One request, and what is left of its limits.
 struct Produce<'a> {
     cx: &'a Call,
+    acks: Acks,
     /// Uncompressed bytes that may be validated without a job.
     inline_bytes: usize,
     record_errors: usize,
@@ -126,7 +128,8 @@ impl Produce<'_> {
                 (Err(refusal), _) => refusal.report(&mut entry),
                 (Ok(_), Err(_)) => UNKNOWN.report(&mut entry),
                 (Ok(_), Ok(number)) => match self.validate(partition.records.unwrap_or_default()).await {
-                    Ok(batch) => {
+                    Ok(mut batch) => {
+                        batch.acks = self.acks;
                         let header = batch::Header::of(&batch.stored);
                         self.cx.count_validated(header.map_or(0, |it| it.native_bytes as usize));
                         batches.push((number, batch));
@@ -275,6 +278,7 @@ impl Refusal {
             Self::Node(Error::Fenced) => ErrorCode::InvalidProducerEpoch,
             Self::Node(Error::WrongSequence) => ErrorCode::OutOfOrderSequenceNumber,
             Self::Node(Error::Transient(_)) => ErrorCode::NotEnoughReplicas,
+            Self::Node(Error::Unknown(Reason::NotEnoughReplicas)) => ErrorCode::NotEnoughReplicasAfterAppend,
             Self::Node(Error::Unknown(_)) => ErrorCode::RequestTimedOut,
         }
     }

@@ -174,15 +174,18 @@ impl RangeWriter {
             self.producers.recovery.advance_frontiers(&env.ctx.meta, self.id);
             status = self.producers.classify(&sequence);
         }
-        let mut is_safe = true;
+        let mut replicated = Ok(());
         for segment in segments_with_original(&env.ctx.meta, self.id, &sequence, &status) {
-            is_safe &= env.shared.quorum_checks.is_stored_on_quorum(env.ctx, segment);
+            replicated = replicated.and(env.shared.quorum_checks.check(env.ctx, segment));
         }
-        probe!("write: a duplicate's original is not known to be on a quorum", !is_safe);
+        probe!("write: a duplicate's original is not known to be on a quorum", replicated.is_err());
+        if let Err(error) = replicated {
+            env.complete(&request, Err(error));
+            return None;
+        }
         let stats = &mut env.shared.dedup;
         let recovery = &mut self.producers.recovery;
         match status {
-            _ if !is_safe => env.complete(&request, Err(Error::NoQuorum)),
             RequestStatus::New | RequestStatus::PartlyStored(_)
                 if self.producers.table.is_out_of_order(&sequence) =>
             {
@@ -268,8 +271,10 @@ impl RangeWriter {
                 let at = env.ctx.meta.state_for(self.id.topic).segment_at(self.id, original.base);
                 let sealed = at.filter(|(_, entry)| !entry.is_active()).map(|(segment, _)| segment);
                 probe!("kafka: a duplicate's original is in a sealed segment", sealed.is_some());
-                if sealed.is_some_and(|it| !env.shared.quorum_checks.is_stored_on_quorum(env.ctx, it)) {
-                    env.complete(&request, Err(Error::NoQuorum));
+                if let Some(segment) = sealed
+                    && let Err(error) = env.shared.quorum_checks.check(env.ctx, segment)
+                {
+                    env.complete(&request, Err(error));
                 } else {
                     self.wait_for_original(env, original, request);
                 }
@@ -295,6 +300,11 @@ impl RangeWriter {
         // The followers can commit an append before the local fsync raises the high watermark.
         let on_quorum = self.replica_set.as_ref().and_then(|set| set.primary.committed());
         if end <= open.committed_end.max(on_quorum.unwrap_or_default()) {
+            let needed = super::in_sync::replicas_min(&env.ctx.meta, self.id.topic, &request.records);
+            if end > open.base && self.replica_set.as_ref().is_some_and(|set| !set.is_stored_on(needed, end))
+            {
+                return env.complete(&request, Err(Error::NotEnoughReplicasAfterAppend));
+            }
             return env.complete(&request, Ok(self.producers.batches_of(&request.records, Some(original))));
         }
         probe!("write: a duplicate waits for its original");

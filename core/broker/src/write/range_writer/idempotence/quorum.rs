@@ -2,7 +2,7 @@
 //!
 //! A seal guarantees that `seal_count` replicas have every record. That is a quorum for an odd replica count,
 //! but one fewer for an even count until the segment is repaired. In that case the replicas are inspected in
-//! the background, and the caller gets `false` and retries.
+//! the background, and the caller gets an error and retries. The same goes for a higher `min.insync.replicas`.
 
 use metadata::vnode::Segment;
 use storage::store::{Reply, Request, State};
@@ -10,8 +10,9 @@ use types::collections::SortedSet;
 use types::quorum::{ack_count, seal_count};
 use types::{NodeId, SegmentId};
 
+use crate::api::append::Cause;
 use crate::context::Context;
-use crate::metadata::Catalog;
+use crate::metadata::{Catalog, redundancy};
 use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::write::{WriteIo, WriteStep};
 
@@ -25,14 +26,16 @@ pub(crate) struct QuorumChecks {
 }
 
 impl QuorumChecks {
-    /// Whether a quorum is known to have the whole sealed segment. If not, starts checking.
-    pub(crate) fn is_stored_on_quorum(&mut self, ctx: &mut Context, segment: SegmentId) -> bool {
-        let Some(entry) = ctx.meta.segment(segment).filter(|it| !it.is_evicted()) else { return true };
+    /// Fails unless enough replicas are known to have the whole sealed segment, and then starts checking.
+    pub(crate) fn check(&mut self, ctx: &mut Context, segment: SegmentId) -> Result<(), Cause> {
+        let Some(entry) = ctx.meta.segment(segment).filter(|it| !it.is_evicted()) else { return Ok(()) };
         let total = entry.replicas.len();
         let mut unknown = entry.replicas.clone();
         unknown.retain(|node| !self.complete.contains(&(segment, *node)));
-        if seal_count(total).max(total - unknown.len()) >= ack_count(total) {
-            return true;
+        let known = seal_count(total).max(total - unknown.len());
+        let in_sync_min = redundancy::in_sync_min(&ctx.meta, segment.range.topic);
+        if known >= ack_count(total).max(in_sync_min) {
+            return Ok(());
         }
         for node in unknown {
             let in_flight = &mut self.in_flight;
@@ -44,7 +47,7 @@ impl QuorumChecks {
                 );
             }
         }
-        false
+        Err(if known < in_sync_min { Cause::NotEnoughReplicasAfterAppend } else { Cause::NoQuorum })
     }
 
     pub(crate) fn on_reply(

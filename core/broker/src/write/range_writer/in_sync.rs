@@ -1,0 +1,88 @@
+//! `min.insync.replicas`: a write that needs more replicas than a majority of its segment.
+//!
+//! A majority still commits such a write, and seals count as always. Only its acknowledgement waits, and with it the
+//! high watermark. If the other replicas do not follow, the write fails although its records stay in the log.
+
+use replication::primary::FollowerActivity;
+use types::{Acks, Instant, NodeId, Offset, TopicId, quorum};
+
+use super::{Env, Error, InFlightAppend, RETRY_AFTER, RangeWriter, ReplicaSet, placement};
+use crate::api::action::SealCause;
+use crate::context::Context;
+use crate::metadata::{Catalog, placement_rules, redundancy};
+use crate::payload::Records;
+
+/// The number of replicas that must store `records`, even if a majority is fewer.
+pub(super) fn replicas_min(meta: &Catalog, topic: TopicId, records: &Records) -> usize {
+    match records.acks {
+        Acks::All => redundancy::in_sync_min(meta, topic),
+        Acks::Majority => 1,
+    }
+}
+
+impl ReplicaSet {
+    fn exceeds_majority(&self, count: usize) -> bool {
+        count > quorum::ack_count(self.replicas.len())
+    }
+
+    /// Whether fewer than `count` replicas respond. The loss of a majority is left to failover.
+    pub(super) fn lacks_replicas(&self, now: Instant, count: usize) -> bool {
+        self.exceeds_majority(count) && self.primary.status(now).responsive < count
+    }
+
+    /// Whether `count` replicas have fsynced the committed records below `end`.
+    pub(super) fn is_stored_on(&self, count: usize, end: Offset) -> bool {
+        let has_records = |replica: &usize| self.primary.matched(*replica) >= Some(end);
+        !self.exceeds_majority(count) || (0..self.replicas.len()).filter(has_records).count() >= count
+    }
+
+    /// `None` while the append must wait.
+    pub(super) fn outcome_of(&self, ctx: &Context, append: &InFlightAppend) -> Option<Result<(), Error>> {
+        if Some(append.batch.end()) > self.primary.committed() {
+            return None;
+        }
+        if self.is_stored_on(append.replicas_min, append.batch.end()) {
+            return Some(Ok(()));
+        }
+        let is_overdue = ctx.rt.now.since(append.at) >= ctx.rt.config.replication_timeout;
+        let gives_up = is_overdue || self.lacks_replicas(ctx.rt.now, append.replicas_min);
+        gives_up.then_some(Err(Error::NotEnoughReplicasAfterAppend))
+    }
+
+    fn unresponsive_followers(&self) -> Vec<NodeId> {
+        let is_unresponsive = |follower: &usize| {
+            matches!(
+                self.primary.follower_activity(*follower),
+                Some(FollowerActivity::Backoff | FollowerActivity::Failed)
+            )
+        };
+        (1..self.replicas.len()).filter(is_unresponsive).map(|follower| self.replicas[follower]).collect()
+    }
+}
+
+impl RangeWriter {
+    /// Seals an open segment that would refuse `records`, if the next one could take them.
+    pub(super) fn roll_if_too_narrow(&mut self, env: &mut Env<'_>, records: &Records) {
+        let Some(open) = self.open() else { return };
+        let set = self.replica_set.as_ref().expect("an open segment has a replica set");
+        let ctx = &mut *env.ctx;
+        let topic = self.id.topic;
+        let needed = replicas_min(&ctx.meta, topic, records);
+        if !set.lacks_replicas(ctx.rt.now, needed) || ctx.raft.topic_lacks_quorum(&ctx.meta, topic) {
+            return;
+        }
+        // Nodes that fail in turn must not cost a segment for each request.
+        if ctx.rt.now.since(open.opened_at) < RETRY_AFTER {
+            return;
+        }
+        let unresponsive = set.unresponsive_followers();
+        let possible = placement::possible_replicas(ctx, &placement_rules::segment_rules(&ctx.meta, topic));
+        if possible.iter().filter(|node| !unresponsive.contains(node)).count() < needed {
+            return;
+        }
+        for node in unresponsive.into_iter().filter(|node| possible.contains(node)) {
+            placement::avoid(ctx, node);
+        }
+        self.roll(env, SealCause::Moved);
+    }
+}
