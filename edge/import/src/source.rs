@@ -51,6 +51,7 @@ pub(crate) struct Original {
     /// The cluster id and the topic id, which is zero before Kafka 2.8.
     pub(crate) identity: String,
     pub(crate) logs: Vec<Log>,
+    pub(crate) replication_factor: usize,
 }
 
 /// A partition, as the source has it now.
@@ -156,7 +157,10 @@ impl Source {
                 }
             });
             let identity = format!("{}/{}", self.cluster_id, topic.topic_id);
-            all.push(Original { logs: logs.collect::<Result<_>>()?, name, identity });
+            // A partition that is being reassigned lists more.
+            let replication_factor =
+                topic.partitions.iter().map(|partition| partition.replica_nodes.len()).min().unwrap_or(0);
+            all.push(Original { replication_factor, logs: logs.collect::<Result<_>>()?, name, identity });
         }
         let mut by_leader = BTreeMap::<_, Vec<_>>::new();
         for log in all.iter_mut().flat_map(|it| &mut it.logs) {

@@ -65,7 +65,7 @@ impl Topic {
         client: &Client,
         original: Original,
     ) -> Result<(Self, Vec<String>)> {
-        let Original { name, identity, logs } = original;
+        let Original { name, identity, logs, replication_factor } = original;
         let partition = |log: Log| Partition {
             goal: log.last_stable,
             copied: log.start.into(),
@@ -83,7 +83,10 @@ impl Topic {
         };
         let mut warnings = topic.read_settings(source).await?;
         match topic.at(client).state().await.map_err(cannot("describe", &topic))? {
-            ImportState::Absent => topic.create(client, true).await?,
+            ImportState::Absent => {
+                topic.create(client, true).await?;
+                warnings.extend(topic.adopt_factor(client, replication_factor).await?);
+            }
             ImportState::Importing { partitions } => {
                 topic.check_count(partitions as usize, topic.partitions.len())?;
                 topic.state = State::Importing;
@@ -107,6 +110,23 @@ impl Topic {
             }
         }
         Ok((topic, warnings))
+    }
+
+    /// Returns a warning if the target cannot have that factor. A single replica is not worth preserving.
+    async fn adopt_factor(&mut self, client: &Client, factor: usize) -> Result<Option<String>> {
+        if factor < 2 {
+            return Ok(None);
+        }
+        self.settings.push((settings::REPLICAS.to_owned(), factor.min(settings::REPLICAS_MAX).to_string()));
+        match self.create(client, true).await {
+            Err(Error::Target(_, client::Error::Refused(client::Reason::InvalidReplicationFactor))) => {
+                self.settings.pop();
+                Ok(Some(format!(
+                    "{self} gets the default replication factor, because {factor} is not possible here"
+                )))
+            }
+            result => result.map(|()| None),
+        }
     }
 
     async fn read_settings(&mut self, source: &Source) -> Result<Vec<String>> {

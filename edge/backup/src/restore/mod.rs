@@ -176,6 +176,7 @@ async fn prepare<'a>(
         largest = plan.export()?.len().max(scan.batch_bytes_max).max(largest);
         plans.push(plan);
     }
+    warnings.extend(plan::factor_warnings(cluster, &plans).await?);
     let bytes_max = request_bytes_max(cluster, largest)?;
     let additions = settings::plan(cluster, &backup.manifest.settings, is_named, &mut warnings).await?;
     warnings.extend(retention::check(cluster, &mut plans, &mut policies, &additions.first, options).await?);

@@ -6,7 +6,7 @@ use metadata::cluster::PolicyName;
 use metadata::vnode::{Export, Remote, Settings};
 use ring::digest::{SHA256, digest};
 use serde_json::Value;
-use types::settings::{Binding, Defaults, REPLICAS};
+use types::settings::{Binding, Defaults, MIN_INSYNC_REPLICAS, REPLICAS};
 use types::{NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
 use wire::Reason;
 use wire::backup::{Request, Response};
@@ -87,6 +87,26 @@ async fn place(
         ))),
         Err(error) => Err(error),
     }
+}
+
+/// A restore must work on whatever a disaster has left, so a factor that is too high is kept for later.
+pub(super) async fn factor_warnings(cluster: &Cluster, plans: &[Plan]) -> Result<Vec<String>> {
+    let mut warnings = Vec::new();
+    if plans.iter().all(|plan| plan.settings.get(REPLICAS).is_none()) {
+        return Ok(warnings);
+    }
+    let status = cluster.client.cluster().await?;
+    let nodes = status.nodes.iter().filter(|node| node.state == client::NodeState::Active).count() as u64;
+    for Plan { name, settings, .. } in plans {
+        let Some(factor) = settings.number(REPLICAS).filter(|factor| *factor > nodes) else { continue };
+        let mut warning =
+            format!("topic {name} has only {nodes} of its {factor} replicas until nodes are added");
+        if settings.number(MIN_INSYNC_REPLICAS) > Some(nodes) {
+            warning += ", and refuses writes unless you lower its min.insync.replicas";
+        }
+        warnings.push(warning);
+    }
+    Ok(warnings)
 }
 
 pub(super) fn policy_of(export: &Export) -> Option<&str> {
