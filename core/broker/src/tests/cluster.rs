@@ -47,6 +47,7 @@ mod prepared_segment;
 mod primary_balance;
 mod races;
 mod recovery;
+mod redundancy;
 mod regressions;
 mod remote_positions;
 mod remote_reads;

@@ -78,6 +78,7 @@ mod readiness;
 #[cfg(feature = "server")]
 mod records;
 #[cfg(feature = "server")]
+mod redundancy;
 mod restart;
 #[cfg(feature = "server")]
 mod routes;

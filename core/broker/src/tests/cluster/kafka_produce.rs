@@ -12,7 +12,7 @@ use crate::payload::KafkaBatch;
 use crate::tests::ranges::low_and_high_keys;
 
 /// A batch of producer 0 if `first` is set. Each record has its value as its key.
-fn batch_of(first: Option<i32>, values: &[&str]) -> KafkaBatch {
+pub(super) fn batch_of(first: Option<i32>, values: &[&str]) -> KafkaBatch {
     batch_at(0, first, values)
 }
 
@@ -25,7 +25,7 @@ fn batch_at(timestamp: u64, first: Option<i32>, values: &[&str]) -> KafkaBatch {
     KafkaBatch::new(batch::validate(&sent, 11, NATIVE_BYTES_MAX).unwrap())
 }
 
-fn to(partition: u32, batch: KafkaBatch) -> Request {
+pub(super) fn to(partition: u32, batch: KafkaBatch) -> Request {
     api::Request::Append { topic: types::TopicName::new(b"t").unwrap(), batches: vec![(partition, batch)] }
         .into()
 }

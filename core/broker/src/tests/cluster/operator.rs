@@ -35,7 +35,7 @@ fn as_ring(reply: Reply) -> RingPage {
     page
 }
 
-fn as_changed(reply: Reply) -> NodeChanged {
+pub(super) fn as_changed(reply: Reply) -> NodeChanged {
     let Reply::Ok(Payload::NodeChanged(changed)) = reply else { panic!("{reply:?}") };
     changed
 }

@@ -1,0 +1,64 @@
+//! The replication factor, `min.insync.replicas` and drains, as Kafka's clients and an operator see them.
+
+use kafka::ErrorCode;
+use kafka::batch::{Codec, Record};
+use kafka::messages::create_topics_request::CreatableTopic;
+use kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use kafka::messages::{CreateTopicsRequest, MetadataRequest, ProduceRequest, TopicName};
+
+use crate::explain::wait_told;
+use crate::process::node::{Node, start_cluster, three_nodes};
+use crate::process::wait_for;
+use crate::security::authentication::kafka_port::{connect, with_kafka};
+
+fn create(port: u16, name: &'static str, factor: i16) -> i16 {
+    let topic = CreatableTopic::default().with_name(TopicName(name.into())).with_num_partitions(1);
+    let request = CreateTopicsRequest::default().with_topics(vec![topic.with_replication_factor(factor)]);
+    connect(port).call(request.with_timeout_ms(30_000)).unwrap().topics[0].error_code
+}
+
+fn produce(port: u16, name: &'static str, acks: i16) -> i16 {
+    let batch = kafka::client::batch(&[Record::new(1, None, None)], Codec::None, None);
+    let partition = PartitionProduceData::default().with_records(Some(batch));
+    let topic =
+        TopicProduceData::default().with_name(TopicName(name.into())).with_partition_data(vec![partition]);
+    let response = connect(port).call(ProduceRequest::default().with_acks(acks).with_topic_data(vec![topic]));
+    response.unwrap().responses[0].partition_responses[0].error_code
+}
+
+/// In the order of the topics' names.
+fn factors(port: u16) -> Vec<usize> {
+    let topics = connect(port).call(MetadataRequest::default().with_topics(None)).unwrap().topics;
+    topics.iter().flat_map(|topic| &topic.partitions).map(|partition| partition.replica_nodes.len()).collect()
+}
+
+#[test]
+fn factor_and_min_insync_replicas_hold_while_a_node_is_down() {
+    let [a, b, c] = three_nodes();
+    let (fixture, port) = with_kafka(a.fixture);
+    let nodes = [Node { fixture, ..a }, b, c];
+    let fixture = &nodes[0].fixture;
+    let mut brokers = start_cluster(&nodes);
+    for broker in brokers.iter_mut().flatten() {
+        broker.allow_log(" WARN ");
+    }
+    for (name, factor) in [("t1", 1), ("t2", 2), ("t3", 3)] {
+        assert_eq!(create(port, name, factor), 0);
+    }
+    assert_eq!(factors(port), [1, 2, 3]);
+    assert_eq!(create(port, "t4", 4), ErrorCode::InvalidReplicationFactor.code());
+    crate::backup::ok(fixture, "config set --topic t3 min.insync.replicas=3");
+
+    brokers[2].take().unwrap().kill();
+    wait_for("a write with acks=1", || produce(port, "t3", 1) == 0);
+    wait_for("a refusal of acks=all", || {
+        let code = produce(port, "t3", -1);
+        assert_ne!(code, 0);
+        code == ErrorCode::NotEnoughReplicas.code()
+    });
+    assert_eq!(factors(port), [1, 2, 3]);
+    wait_told(fixture, "cluster drain b --shrink --dry-run", &["too_few_nodes"]);
+    crate::backup::ok(fixture, "config set --topic t3 min.insync.replicas=2");
+    wait_told(fixture, "cluster drain b --json", &["the drain waits for c"]);
+    wait_told(fixture, "explain node b", &["the drain waits for c"]);
+}
