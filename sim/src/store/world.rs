@@ -110,6 +110,7 @@ impl World {
             flush_bytes: if seed % 4 == 3 { seed % 700 } else { u64::MAX },
             join_bytes: crate::disk::join_bytes(seed),
             removal_chunk_bytes: crate::disk::removal_chunk_bytes(seed),
+            erasure_period: Duration::from_secs(if (seed / 3).is_multiple_of(2) { 1 } else { 3600 }),
             recycled_ttl: Duration::from_secs(if (seed / 86).is_multiple_of(2) { 1 } else { 3600 }),
             ..Config::default()
         };

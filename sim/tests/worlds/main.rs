@@ -10,6 +10,7 @@ mod disk_scheduler;
 mod scenarios;
 mod seeds;
 mod store_conformance;
+mod store_erasure;
 mod store_journal;
 mod store_many_replicas;
 mod store_preallocation;

@@ -37,6 +37,8 @@ pub struct Config {
     pub recycled_files_max: usize,
     /// How long an unused recycled file is kept.
     pub recycled_ttl: Duration,
+    /// The time within which the records of a deleted replica are gone from all files.
+    pub erasure_period: Duration,
     /// Files below this size are not recycled.
     pub recycled_bytes_min: u64,
     /// Target size of the pool of ready log files, counting recycled ones. Once replicas start filling up,
@@ -74,6 +76,7 @@ impl Default for Config {
             removal_chunk_bytes: limits::REMOVAL_CHUNK_BYTES,
             recycled_files_max: limits::RECYCLED_FILES_MAX,
             recycled_ttl: Duration::from_millis(limits::RECYCLED_TTL_MS),
+            erasure_period: Duration::from_secs(3600),
             recycled_bytes_min: limits::SEGMENT_BYTES_DEFAULT / 2,
             prealloc_files_max: limits::PREALLOC_FILES_MAX,
             prealloc_file_bytes: limits::SEGMENT_BYTES_DEFAULT,

@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::fmt::Debug;
+use std::time::Duration;
 
 use types::{Instant, SegmentId};
 
@@ -61,6 +62,9 @@ pub trait SegmentStore: Any + Debug + Send {
 
     /// Runs background work, such as checkpoints and preallocation. Call it a few times per second.
     fn tick(&mut self, _now: Instant, _out: &mut Vec<Action>) {}
+
+    /// Changes [`Config::erasure_period`](super::Config::erasure_period), also for the deletions so far.
+    fn set_erasure_period(&mut self, _period: Duration) {}
 
     /// Records where each replica ends, so that the next start can tell corruption from a torn write. Later
     /// appends are recorded by the [`flush`](Self::flush) that follows their reply. The driver must run the

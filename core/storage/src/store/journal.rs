@@ -9,6 +9,9 @@
 //!
 //! Each generation costs each of its replicas one write-back: an fsync, a rewritten block and file-system
 //! metadata. The files therefore grow when many replicas fill them.
+//!
+//! To erase deleted records, the store *condemns* both generations. The journal then starts a new one, and zeroes
+//! everything else once it is written back. Appends continue meanwhile.
 
 use bytes::Bytes;
 use types::SegmentId;
@@ -19,7 +22,7 @@ use super::replica::FrameBoundary;
 use crate::disk::{self, FileId, Name, Path, Step};
 use crate::format::batch::Nonce;
 use crate::format::journal::{
-    FileHeader, HEADER_BYTES, Header, JournalPosition, RECORDS_AT, SECOND_HEADER_AT,
+    FILE_HEADER_BYTES, FileHeader, HEADER_BYTES, Header, JournalPosition, RECORDS_AT, SECOND_HEADER_AT,
 };
 
 /// The journal grows until a generation has this much room for each of its replicas.
@@ -60,6 +63,14 @@ struct JournalFile {
     file_header: Option<FileHeader>,
     /// Replicas with frames in this file that have not been written back.
     dependents: SortedSet<SegmentId>,
+    /// The end of the generation in `file_header`.
+    end: u64,
+    /// The highest position that was written since the file was last condemned.
+    used_end: u64,
+    /// The generation may have deleted records.
+    is_condemned: bool,
+    /// The bytes from the end of the generation to here must be zeroed.
+    stale_end: u64,
 }
 
 /// The journal of one store.
@@ -80,6 +91,8 @@ pub(crate) struct Journal {
     pub(super) recent_writes: usize,
     /// The last flush group had enough replicas for the journal, so their next appends will probably use it.
     pub(super) is_in_demand: bool,
+    /// A job of [`next_erasure`](Self::next_erasure) is in flight.
+    is_erasing: bool,
 }
 
 impl Journal {
@@ -97,6 +110,7 @@ impl Journal {
             durable: JournalPosition::default(),
             recent_writes: 0,
             is_in_demand: false,
+            is_erasing: false,
         }
     }
 
@@ -112,7 +126,9 @@ impl Journal {
 
     /// Enables the journal with the handles of its newly created or reset files.
     pub(super) fn set_ready(&mut self, files: [FileId; 2]) {
-        self.slots = files.map(|file| JournalFile { file: Some(file), ..JournalFile::default() });
+        for (slot, file) in self.slots.iter_mut().zip(files) {
+            slot.file = Some(file);
+        }
         self.state = State::Ready;
     }
 
@@ -132,6 +148,7 @@ impl Journal {
     /// length.
     pub(super) fn create_steps(&mut self, files: [FileId; 2]) -> Vec<Step> {
         self.state = State::Creating;
+        self.slots = Default::default();
         let mut steps = Vec::new();
         for (file_index, file) in files.into_iter().enumerate() {
             steps.push(Step::Create { file, path: Self::path(file_index) });
@@ -159,7 +176,9 @@ impl Journal {
 
     /// Bytes of records, headers included, that can be journaled now.
     pub(super) fn capacity(&self) -> u64 {
-        if self.state != State::Ready {
+        // Writes that always overlap would never let a condemned generation end.
+        let must_drain = self.slots[self.current].is_condemned && self.is_about_to_rotate();
+        if self.state != State::Ready || must_drain {
             return 0;
         }
         // The next generation's header declares this one fully fsynced, so no write may still be in flight.
@@ -217,6 +236,8 @@ impl Journal {
             steps.push(Step::Zero { file, at, len: zeros });
         }
         steps.push(Step::Sync(file));
+        slot.end = at;
+        slot.used_end = slot.used_end.max(at);
         self.at = at;
         self.recent_writes += 1;
         (steps, JournalPosition { sequence: file_header.sequence, at }, self.current)
@@ -233,6 +254,8 @@ impl Journal {
         let slot = &mut self.slots[self.current];
         let file = slot.file.expect("a ready journal has its files");
         slot.file_header = Some(file_header);
+        slot.end = RECORDS_AT;
+        slot.is_condemned = false;
         self.at = RECORDS_AT;
         steps.push(Step::Write { file, at: 0, data: vec![file_header.encode()] });
         steps.push(Step::Sync(file));
@@ -296,5 +319,107 @@ impl Journal {
     /// Up to `limit` replicas that still depend on either file.
     pub(super) fn dependents(&self, limit: usize) -> Vec<SegmentId> {
         self.slots.iter().flat_map(|slot| &slot.dependents).take(limit).copied().collect()
+    }
+}
+
+/// Erasure.
+impl Journal {
+    /// Notes the length of a file that an earlier process has used.
+    pub(super) fn on_found(&mut self, file_index: usize, len: u64) {
+        self.slots[file_index].used_end = len;
+    }
+
+    /// Begins to erase everything that was journaled so far.
+    pub(super) fn condemn(&mut self) {
+        for slot in self.slots.iter_mut().filter(|slot| slot.used_end > 0) {
+            slot.stale_end = slot.stale_end.max(slot.used_end);
+            slot.used_end = 0;
+            slot.is_condemned = slot.file_header.is_some();
+        }
+    }
+
+    /// Up to `limit` replicas whose write-back the erasure waits for.
+    pub(super) fn erasure_blockers(&self, limit: usize) -> Vec<SegmentId> {
+        if self.state != State::Ready || !self.slots.iter().any(|slot| slot.is_condemned) {
+            return Vec::new();
+        }
+        self.overdue().iter().take(limit).copied().collect()
+    }
+
+    pub(super) fn can_leave_condemned_generation(&self) -> bool {
+        self.slots[self.current].is_condemned
+            && self.state == State::Ready
+            && self.overdue().is_empty()
+            && self.is_synced()
+    }
+
+    /// Like a [`write`](Self::write) that starts a generation, but without records.
+    pub(super) fn start_empty_generation(&mut self, salt: u64) -> (Vec<Step>, JournalPosition) {
+        let mut steps = Vec::new();
+        self.rotate(&mut steps, salt);
+        // The last generation was not full.
+        self.bytes_wanted = 0;
+        steps.extend(self.slots[self.current].file.map(Step::Sync));
+        (steps, JournalPosition { sequence: self.current_sequence(), at: self.at })
+    }
+
+    /// The next job that erases a condemned generation's headers, or up to `chunk_bytes` of stale records.
+    pub(super) fn next_erasure(&mut self, chunk_bytes: u64) -> Option<Vec<Step>> {
+        if self.state != State::Ready || self.is_erasing {
+            return None;
+        }
+        let steps = self.retire_inactive().or_else(|| self.zero_stale(chunk_bytes.max(1)))?;
+        self.is_erasing = true;
+        Some(steps)
+    }
+
+    fn retire_inactive(&mut self) -> Option<Vec<Step>> {
+        let index = self.inactive_file();
+        let slot = &mut self.slots[index];
+        if !slot.is_condemned || !slot.dependents.is_empty() {
+            return None;
+        }
+        slot.file_header = None;
+        slot.end = 0;
+        slot.is_condemned = false;
+        slot.file.map(Self::erase_headers)
+    }
+
+    /// Works backwards, because a new generation overwrites the file from its start.
+    fn zero_stale(&mut self, chunk_bytes: u64) -> Option<Vec<Step>> {
+        for slot in self.slots.iter_mut().filter(|slot| !slot.is_condemned) {
+            let floor = slot.end.max(RECORDS_AT);
+            // Under their own header, zeroed records would pass for corruption.
+            let is_header_durable =
+                slot.file_header.is_none_or(|header| header.sequence <= self.durable.sequence);
+            if slot.stale_end <= floor {
+                slot.stale_end = 0;
+            } else if is_header_durable {
+                let file = slot.file?;
+                let at = ((slot.stale_end - 1) / chunk_bytes * chunk_bytes).max(floor);
+                let len = slot.stale_end - at;
+                slot.stale_end = at;
+                return Some(vec![Step::Zero { file, at, len }, Step::Sync(file)]);
+            }
+        }
+        None
+    }
+
+    /// A failure has poisoned the file's handle.
+    pub(super) fn on_erased(&mut self, has_succeeded: bool) {
+        self.is_erasing = false;
+        if !has_succeeded {
+            self.state = State::Unusable;
+        }
+    }
+
+    /// Erases the second header first. Without it, a torn first header is not treated as a loss (see `replay`).
+    pub(super) fn erase_headers(file: FileId) -> Vec<Step> {
+        let mut steps = Vec::new();
+        for at in [SECOND_HEADER_AT, 0] {
+            steps.push(Step::Write { file, at, data: vec![Bytes::from_static(&[0; FILE_HEADER_BYTES])] });
+            steps.push(Step::Sync(file));
+        }
+        steps
     }
 }

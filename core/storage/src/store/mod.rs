@@ -10,6 +10,7 @@
 //! - An idle replica uses no file descriptor and a few hundred bytes of memory.
 
 mod config;
+mod erasure;
 mod flush;
 mod flush_interval;
 mod gauges;
@@ -28,6 +29,7 @@ mod startup;
 mod state_log;
 
 use std::ops::Bound;
+use std::time::Duration;
 
 use types::collections::SortedMap;
 use types::{Instant, SegmentId};
@@ -106,6 +108,7 @@ impl SegmentStore for Store {
                 self.on_journal_write_completed(journal_end, covered, result);
             }
             Some(JobOwner::CreateJournal(files)) => self.on_journal_created(files, result),
+            Some(JobOwner::EraseJournal) => self.shared.journal.on_erased(result.is_ok()),
             Some(JobOwner::GrowJournal(len)) => self.shared.journal.on_grown(result.map(|_| len)),
             Some(JobOwner::ReclaimRecycled(name, chunk)) => {
                 self.shared.on_recycled_reclaimed(name, chunk, result.is_err())
@@ -140,8 +143,13 @@ impl SegmentStore for Store {
         self.write_back();
         self.retry_meta_reads();
         self.shared.expire_recycled();
+        self.erase();
         self.preallocate(true);
         self.finish_step(out);
+    }
+
+    fn set_erasure_period(&mut self, period: Duration) {
+        self.shared.config.erasure_period = period;
     }
 
     fn replicas_after(&self, after: Option<SegmentId>) -> Box<dyn Iterator<Item = (SegmentId, Status)> + '_> {
@@ -298,6 +306,7 @@ impl Store {
             self.with_replica(segment, |replica, shared| replica.on_descriptor_available(shared));
         }
         self.reclaim_space();
+        self.shared.continue_erasure();
         out.append(&mut self.shared.actions);
     }
 }

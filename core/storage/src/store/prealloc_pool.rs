@@ -77,9 +77,11 @@ pub(super) enum PreallocChunk {
 impl SharedState {
     /// Takes a file for a replica that is expected to fill up, preferring a recycled file to a preallocated
     /// one.
-    pub(super) fn take_file(&mut self) -> Option<Name> {
+    pub(super) fn take_file(&mut self, segment: SegmentId) -> Option<Name> {
         self.prealloc.in_demand = true;
-        self.recycled.pop_back().map(|file| file.name).or_else(|| self.prealloc.ready.pop())
+        let Some(file) = self.recycled.pop_back() else { return self.prealloc.ready.pop() };
+        self.schedule_tail_cut(segment);
+        Some(file.name)
     }
 
     /// Deletes all recycled and preallocated files after `ENOSPC`.
@@ -91,12 +93,15 @@ impl SharedState {
         }
     }
 
-    /// Deletes recycled files past their TTL, but keeps as many as the pool would otherwise preallocate.
+    /// Deletes recycled files past their TTL, but keeps as many as the pool would otherwise preallocate
+    /// until their records must be erased.
     pub(super) fn expire_recycled(&mut self) {
         let is_old = |file: &&RecycledFile| self.now.since(file.since) >= self.config.recycled_ttl;
         let surplus = self.recycled.len().saturating_sub(self.config.prealloc_files_max);
         let unused = self.recycled.iter().take(surplus).take_while(is_old).count();
-        for RecycledFile { name, len, .. } in self.recycled.drain(..unused) {
+        let to_erase =
+            self.recycled.partition_point(|file| self.now.since(file.since) >= self.erasure_delay());
+        for RecycledFile { name, len, .. } in self.recycled.drain(..unused.max(to_erase)) {
             self.removals.add(Garbage::Recycled(name), len);
         }
     }

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use types::collections::{SortedMap, SortedSet};
 use types::{Instant, Offset, Rng, SegmentId};
 
+use super::erasure::Erasure;
 use super::flush_interval::FlushPacer;
 use super::idle_checkpoint::IdleCheckpoints;
 use super::inflight_flushes::InflightFlushes;
@@ -37,6 +38,8 @@ pub(super) enum JobOwner {
     CreateJournal([FileId; 2]),
     /// Growth of both journal files to this length.
     GrowJournal(u64),
+    /// Erasure of a part of a journal file.
+    EraseJournal,
     /// Cleanup after a failed replica creation.
     CreateRollback(SegmentId),
     /// Truncation or removal of an expired recycled file.
@@ -93,6 +96,7 @@ pub(super) struct SharedState {
     pub(super) recycling: usize,
     next_recycled: u64,
     pub(super) removals: Removals,
+    pub(super) erasure: Erasure,
     pub(super) prealloc: PreallocPool,
     pub(super) journal: Journal,
     pub(super) state_log: StateLog,
@@ -139,6 +143,7 @@ impl SharedState {
             recycling: 0,
             next_recycled: 0,
             removals: Removals::default(),
+            erasure: Erasure::default(),
             prealloc: PreallocPool::default(),
             journal,
             state_log: StateLog::default(),

@@ -84,7 +84,7 @@ impl Replica {
         else {
             return;
         };
-        let recycled = if *expect_full { shared.take_file() } else { None };
+        let recycled = if *expect_full { shared.take_file(self.meta.segment) } else { None };
         let task = CreateTask {
             request: *request,
             file: *file,
@@ -257,6 +257,10 @@ impl Replica {
 
     fn fail_create(&mut self, shared: &mut SharedState, task: &CreateTask, error: Error) {
         shared.submit(JobOwner::BestEffort, vec![Step::Close(task.file)]);
+        if let Some(name) = task.recycled.clone() {
+            // The job may have failed before it took the file, which nothing else would erase.
+            shared.submit(JobOwner::BestEffort, vec![Step::Remove(shared.recycle_path(name))]);
+        }
         self.deleted = true;
         shared.reply(task.request, Reply::Failed(error));
     }

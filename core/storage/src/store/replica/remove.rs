@@ -142,6 +142,7 @@ impl Replica {
             log.close(shared);
         }
         shared.journal.forget(segment);
+        shared.schedule_journal_erasure();
         shared.submit(JobOwner::BestEffort, vec![Step::Remove(layout::index(segment, self.meta.base))]);
         let kept = shared.recycled.len() + shared.recycling;
         let has_capacity = kept < shared.config.recycled_files_max && !shared.is_low_on_space();

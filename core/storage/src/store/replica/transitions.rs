@@ -7,6 +7,7 @@ use super::log::FrameBoundary;
 use super::{Replica, Task, reason_of};
 use crate::disk::{self, ErrorKind, Output, Step};
 use crate::segment::scan::{Scan, Stop};
+use crate::store::erasure::TailCut;
 use crate::store::shared_state::{JobOwner, SharedState};
 use crate::store::{Damage, DamageClass, Error, FailReason, Reply, RequestId};
 
@@ -272,6 +273,46 @@ impl Replica {
             shared.submit(JobOwner::BestEffort, vec![Step::Truncate { file, len: boundary.position }]);
         }
         self.log = Some(log);
+    }
+
+    /// Removes what a reused log file still has of a deleted replica, after this replica's last frame.
+    pub(in crate::store) fn cut_tail(&mut self, shared: &mut SharedState) -> TailCut {
+        let segment = self.meta.segment;
+        // A damaged log may have acknowledged records after what seems to be its end. Repair replaces it.
+        if self.is_meta_unavailable() || self.meta.quarantined.is_some() || self.meta.deleting {
+            return TailCut::Done;
+        }
+        let is_opening = self.log.as_ref().is_some_and(|log| log.opening);
+        if self.task.is_some() || is_opening || shared.prealloc.busy {
+            return TailCut::Busy;
+        }
+        let Some(log) = &mut self.log else {
+            if !shared.may_open() {
+                self.wait_for_descriptor(shared);
+                return TailCut::Busy;
+            }
+            self.start_open(shared, None);
+            return TailCut::Opening;
+        };
+        let len = log.appended.position;
+        // A stopped log is cut by its seal, and a short file was not a recycled one.
+        if log.stopped.is_some() || log.allocated <= len || log.allocated < shared.config.recycled_bytes_min {
+            return TailCut::Done;
+        }
+        log.allocated = len;
+        log.filled = log.filled.min(len);
+        if log.has_file() {
+            let file = log.file(shared, segment);
+            shared.submit(JobOwner::BestEffort, vec![Step::Truncate { file, len }, Step::Sync(file)]);
+        } else {
+            let file = shared.new_file();
+            let open = Step::Open { file, path: log.path() };
+            shared.submit(JobOwner::BestEffort, vec![open, Step::Truncate { file, len }, Step::Sync(file)]);
+            shared.submit(JobOwner::BestEffort, vec![Step::Close(file)]);
+        }
+        // Frames that are only in the journal have yet to overwrite their part of the file.
+        shared.request_flush(segment);
+        TailCut::Done
     }
 
     /// Updates the durable end in `meta`, to be persisted with the next `copy.meta` write.

@@ -13,7 +13,6 @@ use types::collections::SortedSet;
 
 use super::{PARALLEL, StartupJob};
 use crate::disk::{self, ErrorKind, FileId, Output, Step};
-use crate::format::journal::{FILE_HEADER_BYTES, SECOND_HEADER_AT};
 use crate::store::journal::Journal;
 use crate::store::replay::JournalContents;
 use crate::store::replica::Replica;
@@ -69,6 +68,7 @@ impl Store {
         let Some(file) = self.startup.replay.files[file_index].filter(|_| len > 0) else {
             return self.on_journal_file_loaded();
         };
+        self.shared.journal.on_found(file_index, len);
         let len = usize::try_from(len).expect("bounded above");
         self.shared.submit(
             JobOwner::Startup(StartupJob::JournalRead(file_index)),
@@ -175,12 +175,7 @@ impl Store {
         }
         let mut steps = Vec::new();
         for file in self.startup.replay.files.iter().flatten().copied() {
-            // Erase the second header first. Without it, a torn first header is not treated as a loss (see
-            // `replay`).
-            for at in [SECOND_HEADER_AT, 0] {
-                steps.push(Step::Write { file, at, data: vec![Bytes::from_static(&[0; FILE_HEADER_BYTES])] });
-                steps.push(Step::Sync(file));
-            }
+            steps.extend(Journal::erase_headers(file));
         }
         if self.startup.replay.files.contains(&None) {
             // One file was never created, so neither was used. Both are recreated on demand.

@@ -160,6 +160,7 @@ impl Store {
         }
         self.startup.done = true;
         self.shared.starting = false;
+        self.schedule_erasure_after_startup();
         if self.startup.leftovers_removed > 0 {
             self.shared.log_event(LogEvent::LeftoversRemoved { directories: self.startup.leftovers_removed });
         }

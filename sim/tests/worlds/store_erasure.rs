@@ -1,0 +1,97 @@
+//! The records of a deleted replica leave the journal and recycled logs, and the erasure harms no other replica.
+
+use std::time::Duration;
+
+use malachi_sim::disk::{Faults, Layer, SimDisk};
+use malachi_sim::store::harness::StoreHarness;
+use storage::store::{Config, Error, Request};
+use types::{Epoch, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId};
+
+const SECRET: &[u8] = b"a value that must go";
+const PERIOD: Duration = Duration::from_secs(40);
+const KEPT: SegmentId = segment(0);
+
+const fn segment(seq: u64) -> SegmentId {
+    SegmentId { range: RangeId { topic: TopicId(0xe7a5e), seq: RangeSeq(0) }, seq: SegmentSeq(seq) }
+}
+
+fn files_with_secret(store: &StoreHarness) -> Vec<String> {
+    let has_secret = |path: &String| {
+        let bytes = store.disk.bytes(path, Layer::Cached).unwrap_or_default();
+        bytes.windows(SECRET.len()).any(|window| window == SECRET)
+    };
+    store.disk.list(Layer::Cached).keys().filter(|path| has_secret(path)).cloned().collect()
+}
+
+/// The secret is in both journal files, in a recycled log, and in the log that `KEPT` reuses for its one record.
+fn store_after_deletions(seed: u64) -> StoreHarness {
+    let config = Config {
+        erasure_period: PERIOD,
+        preallocate_bytes: (0, 0),
+        prealloc_file_bytes: 0,
+        prealloc_chunk_bytes: 1500,
+        block_bytes: 1,
+        recycled_bytes_min: 1,
+        journal_bytes: 4096,
+        journal_replicas_min: 1,
+        ..Config::default()
+    };
+    let mut store = StoreHarness::start(SimDisk::new(seed, Faults::none()), &config);
+    for segment in [segment(1), segment(2)] {
+        store.create(segment);
+        for _ in 0..15 {
+            store.append(segment, SECRET).expect("a healthy disk");
+        }
+        store.tick(Duration::ZERO);
+        store.tick(Duration::ZERO);
+        store.call(Request::Delete { segment });
+    }
+    store.call(Request::Create {
+        segment: KEPT,
+        base: Offset::ZERO,
+        epoch: Epoch(1),
+        expect_full: true,
+        rebuilding: false,
+    });
+    store.append(KEPT, b"kept").expect("a healthy disk");
+    let files = files_with_secret(&store);
+    assert_eq!(files.len(), 4, "{files:?}");
+    store
+}
+
+fn assert_intact(store: &mut StoreHarness, count: usize) {
+    let (payloads, error) = store.read_all(KEPT);
+    assert!(payloads.len() == count && matches!(error, Error::EndOfData { .. }), "{payloads:?} {error}");
+}
+
+#[test]
+fn deleted_records_leave_every_file_of_an_idle_or_busy_store() {
+    for appends_per_tick in [0, 1, 20] {
+        let mut store = store_after_deletions(1);
+        for _ in 0..20 {
+            for _ in 0..appends_per_tick {
+                store.append(KEPT, b"kept").expect("a healthy disk");
+            }
+            store.tick(PERIOD / 20);
+        }
+        assert_eq!(files_with_secret(&store), [""; 0], "{appends_per_tick}");
+        assert_intact(&mut store.after_power_loss(), 1 + 20 * appends_per_tick);
+    }
+}
+
+#[test]
+fn power_loss_at_any_step_loses_nothing_and_the_next_process_erases() {
+    for steps in 0..60 {
+        let mut store = store_after_deletions(steps);
+        store.send_tick(PERIOD / 4);
+        for _ in 0..steps {
+            store.step();
+        }
+        let mut store = store.after_power_loss();
+        for _ in 0..20 {
+            store.tick(PERIOD / 20);
+        }
+        assert_eq!(files_with_secret(&store), [""; 0], "after {steps} steps");
+        assert_intact(&mut store, 1);
+    }
+}
