@@ -128,6 +128,11 @@ pub(crate) fn own_segment_age(meta: &Catalog, config: &Config, topic: TopicId) -
     Some(Duration::from_millis(ms.clamp(SEGMENT_MS_MIN, SEGMENT_MS_MAX)))
 }
 
+/// The age at which a segment with deleted records is sealed and rewritten. The rest of the period is for the work.
+pub(crate) fn rewrite_delay(config: &Config) -> Duration {
+    config.retention.erase_rewrite / 2
+}
+
 pub(crate) fn is_tiered(meta: &Catalog, topic: &Topic) -> bool {
     meta.cluster().tier().location.is_some() && meta.config_of(topic).tier.value
 }

@@ -9,6 +9,7 @@ mod cluster;
 mod commit;
 mod corruption;
 mod disk;
+mod erasure;
 mod expiry_order;
 mod fetch;
 mod fixed_writes;

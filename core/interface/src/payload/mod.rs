@@ -29,7 +29,7 @@ use types::record::RecordScanner;
 use types::{Compression, Encoding, KeySpan, Keyspace, Offset, Position, ProducerSequence, limits};
 use wire::request::Routing;
 
-pub use compact::{Aborted, KeyMap, Rewriter, Rules, Source, work_bytes};
+pub use compact::{Aborted, Deleted, KeyMap, Rewriter, Rules, Source, work_bytes};
 pub use import::ImportedFrames;
 pub use import::{imported_header, is_imported};
 pub use kafka_batch::KafkaBatch;

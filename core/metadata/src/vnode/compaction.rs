@@ -11,7 +11,7 @@ use types::{NodeId, Offset, RangeId, SegmentId, SegmentSeq, WallTime};
 
 use super::segment::is_valid_replica_set;
 use super::tables::Tables;
-use super::{Range, Refusal, Reply, Sealed, Segment, SegmentState, Summary, Vnode};
+use super::{Erased, Range, Refusal, Reply, Sealed, Segment, SegmentState, Summary, Vnode};
 
 /// Beyond this, the newest entry of [`Compaction::tombstones`] gives way, which at most doubles its wait.
 const TOMBSTONE_MARKS_MAX: usize = 8;
@@ -33,6 +33,7 @@ pub struct Compaction {
     pub tombstones: Vec<(Offset, WallTime)>,
     /// The tombstones below this offset are gone.
     pub expired: Offset,
+    pub erased: Erased,
     /// Why the last pass was incomplete.
     pub stall: Option<Stall>,
 }
@@ -81,6 +82,8 @@ pub enum CompactionStep {
     ForgetAborts {
         below: Offset,
     } = 7,
+    /// Ends a pass that has removed the records below the start and those of expired keys.
+    Erased(Erased) = 13,
     /// Changes no state. Each node that applies it leaves the topic alone for a while, so that a backup can copy it.
     Pause = 6,
     /// Replaces evicted rows, unless they have changed, by one that names their list.
@@ -112,6 +115,7 @@ impl Range {
             clean: Offset::ZERO,
             tombstones: Vec::new(),
             expired: Offset::ZERO,
+            erased: Erased { start: Offset::ZERO, positions: 0, at: WallTime(0) },
             stall: None,
         };
         self.compaction.as_deref().unwrap_or(&NONE)
@@ -200,6 +204,10 @@ impl Tables {
             CompactionStep::ForgetAborts { below } => {
                 state.stall = None;
                 self.forget_aborts(id, below);
+            }
+            CompactionStep::Erased(erased) => {
+                state.erased = erased;
+                state.stall = None;
             }
             CompactionStep::Stall(stall) => state.stall = Some(stall),
         }

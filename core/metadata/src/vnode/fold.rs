@@ -57,9 +57,10 @@ impl Segment {
 }
 
 impl Vnode {
-    /// Whether compaction or a recall needs each of the range's segments as a row.
+    /// Whether compaction, erasure or a recall needs each of the range's segments as a row.
     fn needs_all_rows(&self, range: RangeId) -> bool {
         self.stored(range.topic).is_none_or(|it| it.settings.is_compacted() || it.is_recalled)
+            || self.range(range).is_some_and(super::Range::has_unerased_keys)
     }
 
     /// The next row to unfold.

@@ -39,6 +39,8 @@ mod doctor;
 mod drill;
 #[cfg(feature = "server")]
 mod drills;
+#[cfg(feature = "server")]
+mod erasure;
 mod errors;
 #[cfg(feature = "server")]
 mod everyday;

@@ -23,6 +23,7 @@ pub(super) fn explain_compaction(view: &View<'_>, id: RangeId, facts: &mut Facts
     let dirty = backlog.dirty_bytes;
     let clean = backlog.clean_bytes;
     let text = match backlog.only_aborts {
+        _ if backlog.erasure.is_some() => format!("erases deleted records; {status}"),
         true => format!("removes only aborted transactions; {status}"),
         false => {
             format!("{clean} bytes are clean, up to offset {}, and {dirty} dirty; {status}", state.clean)

@@ -4,11 +4,12 @@
 //! replica and writes to all new ones. All progress is in the metadata, so another leader can take over.
 //!
 //! Invariants:
-//! - A record goes only for a later one in a sealed segment, so each swap is valid by itself.
+//! - A retained record goes only for a later one in a sealed segment, so each swap is valid by itself.
 //! - A swap follows the seal and the verification of all its replicas, and precedes the deletion of the old ones.
 //! - A range's clean offset advances only after a pass that left out no segment of it or its ancestors.
 //! - A tombstone goes only when it has been below the clean offset for `delete.retention.ms`.
 
+mod erasure;
 mod output;
 mod pass;
 mod plan;

@@ -19,6 +19,7 @@ use storage::store::{Reply, Request};
 use types::collections::SortedSet;
 use types::{Instant, NodeId, Offset, RangeId, SegmentId, Term, VnodeId, WallTime, limits};
 
+use super::erasure::Erasure;
 use super::output::Output;
 use super::plan::{self, Backlog};
 use super::work::{Step, Work};
@@ -82,6 +83,7 @@ pub(super) struct Pass {
     expire_below: Offset,
     /// See [`Backlog::only_aborts`].
     only_aborts: bool,
+    erasure: Option<Erasure>,
     /// The range being read, and those to rewrite after it, last first.
     current: RangeId,
     remaining: Vec<RangeId>,
@@ -128,7 +130,7 @@ impl Pass {
         resume: Option<Offset>,
     ) -> Option<Self> {
         let basis = basis(ctx, range)?;
-        let Backlog { mut dirty, expire_below, only_aborts, .. } =
+        let Backlog { mut dirty, expire_below, only_aborts, erasure, .. } =
             Backlog::of(ctx, range).filter(Backlog::is_due)?;
         let backlog = dirty.clone();
         dirty.start = resume.filter(|at| backlog.contains(at)).unwrap_or(dirty.start);
@@ -159,6 +161,7 @@ impl Pass {
             dirty,
             expire_below,
             only_aborts,
+            erasure,
             current: range,
             remaining: Vec::new(),
             reading: None,
@@ -263,8 +266,10 @@ impl Pass {
                 self.current = range;
                 let first_abort = source.aborted.iter().map(|it| it.first).min().unwrap_or(self.dirty.end);
                 let from = if self.only_aborts { first_abort } else { Offset::ZERO };
+                let deleted = self.erasure.as_ref().map(|erasure| erasure.deleted.clone());
                 let work = self.work();
-                (work.next, work.rewriter) = (from, Some(Rewriter::new(source)));
+                work.next = from;
+                work.rewriter = Some(Rewriter::new(source).erasing(deleted));
                 continue;
             };
             // A folded row has no aborted records. Any other pass runs again once the row is unfolded.
@@ -303,7 +308,8 @@ impl Pass {
         let vnode = ctx.meta.state_for(id.range.topic);
         let (id, next) = vnode.segments_of_from(SegmentId { seq: id.seq.next(), ..id }).next()?;
         let follows = Some(next.start) == last.end() && self.covers(next) && !self.unreadable.contains(&id);
-        (follows && !self.only_aborts && plan::should_merge(ctx, id.range.topic, bytes, [first, last, next]))
+        let compacts = !self.only_aborts && self.erasure.is_none();
+        (follows && compacts && plan::should_merge(ctx, id.range.topic, bytes, [first, last, next]))
             .then(|| (id, next.clone()))
     }
 
@@ -567,6 +573,9 @@ impl Pass {
         // The keys that a resumed pass has skipped are still to be applied to what was left out.
         if self.dirty.start > self.backlog.start {
             return Progress::Interrupted;
+        }
+        if let Some(erasure) = self.erasure.take() {
+            return self.propose(ctx, CompactionStep::Erased(erasure.result), State::Completing);
         }
         if self.only_aborts {
             return self.propose(

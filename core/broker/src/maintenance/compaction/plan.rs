@@ -9,6 +9,7 @@ use types::settings::{
 };
 use types::{NodeId, Offset, RangeId, TopicId, WallTime};
 
+use super::erasure::{self, Erasure};
 use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::metadata::retention_rules::{ROLL_DIVISOR, retention_bounds};
@@ -34,13 +35,31 @@ pub(crate) struct Backlog {
     pub(super) expire_below: Offset,
     /// The topic is not compacted. The pass maps no keys, and removes the aborted records below `dirty.end`.
     pub(crate) only_aborts: bool,
+    /// If set, the pass maps no keys either, and removes these deleted records.
+    pub(crate) erasure: Option<Erasure>,
     is_due: bool,
     pub(super) rows_visited: usize,
 }
 
 impl Backlog {
-    /// `None` unless the topic is compacted, or has too many aborted transactions.
+    /// `None` unless the topic is compacted, has too many aborted transactions, or has deleted records to erase.
     pub(crate) fn of(ctx: &Context, id: RangeId) -> Option<Self> {
+        let compaction = Self::of_compaction(ctx, id);
+        let Some(erasure) = erasure::plan(ctx, id) else { return compaction };
+        // An unreadable segment must not keep the other ones from being compacted.
+        let is_stalled = ctx.meta.state_for(id.topic).range(id)?.compaction().stall.is_some();
+        if is_stalled && compaction.as_ref().is_some_and(Self::is_due) {
+            return compaction;
+        }
+        Some(Self {
+            dirty: erasure.end..erasure.end,
+            erasure: Some(erasure),
+            is_due: true,
+            ..Self::default()
+        })
+    }
+
+    fn of_compaction(ctx: &Context, id: RangeId) -> Option<Self> {
         let vnode = ctx.meta.state_for(id.topic);
         let Topic { settings, ledgers, .. } =
             vnode.resolve(id.topic).ok().filter(|it| !it.is_importing())?.row();
@@ -108,7 +127,16 @@ impl Backlog {
         let is_due = !dirty.is_empty() || expire_below > state.expired || state.stall.is_some();
         // The vnode leader unfolds the rows first.
         let is_due = is_due && !is_folded;
-        Some(Self { dirty_bytes, clean_bytes, dirty, expire_below, only_aborts: false, is_due, rows_visited })
+        Some(Self {
+            dirty_bytes,
+            clean_bytes,
+            dirty,
+            expire_below,
+            only_aborts: false,
+            erasure: None,
+            is_due,
+            rows_visited,
+        })
     }
 
     pub(crate) fn is_due(&self) -> bool {

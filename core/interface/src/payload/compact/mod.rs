@@ -15,7 +15,7 @@ use types::codec::Reader;
 use types::{Offset, RangeSeq, limits};
 
 pub use key_map::KeyMap;
-pub use rewriter::{Rewriter, Rules};
+pub use rewriter::{Deleted, Rewriter, Rules};
 
 use super::kafka_read::kafka_header;
 use super::{Decoded, MalformedBatch, kafka_sequence};

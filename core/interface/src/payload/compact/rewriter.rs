@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - The output spans exactly the offsets of the input. A record keeps its offset, bytes and append time.
-//! - A record goes only if it is superseded, aborted, or an expired tombstone. Records without a key stay.
+//! - A record goes only if it is superseded, aborted, deleted, or an expired tombstone.
 //! - A transaction marker stays while a consumer may need it to end its transaction.
 //! - A new primary answers a retry as it would have before, or knows that it has forgotten the request.
 
@@ -10,7 +10,8 @@ use bytes::Bytes;
 use kafka::batch::STORED_HEADER_BYTES;
 use storage::format::batch::{self, Batch, Flags, Header, Seed};
 use types::collections::SortedSet;
-use types::{Codec as _, Encoding, Offset, WallTime, limits};
+use types::keyspace::KeyHash;
+use types::{Codec as _, Encoding, KeySet, KeySpan, Offset, WallTime, limits};
 
 use super::{Contents, Entry, KeyMap, Producer, Source, transactional_producer};
 use crate::payload::{MalformedBatch, Removed, original_kafka_checksum, sparse};
@@ -31,10 +32,27 @@ pub struct Rules {
     pub seed: Seed,
 }
 
+/// The records of a range that no reader gets any more.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Deleted {
+    pub below: Offset,
+    pub keys: KeySet,
+    /// All keys of the range.
+    pub span: KeySpan,
+    pub hash: KeyHash,
+}
+
+impl Deleted {
+    fn contains(&self, offset: Offset, key: Option<&[u8]>) -> bool {
+        offset < self.below || self.keys.contains(self.span.stored_position(self.hash, key, offset))
+    }
+}
+
 /// Takes the frames of a range in offset order, from the first that is retained.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rewriter {
     source: Source,
+    deleted: Option<Deleted>,
     /// The last frame that was kept, if it may absorb `run`. It is not written yet.
     held: Option<(Header, Bytes)>,
     /// The removed frames that are not written yet, with the append time of the first.
@@ -53,7 +71,13 @@ enum Kept {
 
 impl Rewriter {
     pub fn new(source: Source) -> Self {
-        Self { source, held: None, run: None, unmarked: SortedSet::new(), known: None }
+        Self { source, deleted: None, held: None, run: None, unmarked: SortedSet::new(), known: None }
+    }
+
+    /// Also drops these records.
+    #[must_use]
+    pub fn erasing(self, deleted: Option<Deleted>) -> Self {
+        Self { deleted, ..self }
     }
 
     /// Notes that the caller leaves out some frames.
@@ -150,7 +174,9 @@ impl Rewriter {
         let mut count = 0;
         contents.for_each(|Entry { offset, key, is_tombstone }| {
             let has_expired = is_tombstone && offset < rules.expire_below;
-            if !key.is_some_and(|key| has_expired || map.supersedes(&self.source, key, offset)) {
+            let is_deleted = self.deleted.as_ref().is_some_and(|deleted| deleted.contains(offset, key));
+            if !is_deleted && !key.is_some_and(|key| has_expired || map.supersedes(&self.source, key, offset))
+            {
                 deltas.push(offset.since(base) as u32);
             }
             count += 1;

@@ -177,6 +177,7 @@ fn compaction_commands_match_golden_file() {
         Step::Stall(Stall::TooFewNodes),
         Step::Pause,
         Step::ForgetAborts { below: offset },
+        Step::Erased(crate::vnode::Erased { start: offset, positions: 2, at: WallTime(3) }),
     ];
     let lines = steps.map(|step| Command::Compact { range, step }.encode());
     assert_golden("vnode/golden/commands-compaction.hex", lines);
