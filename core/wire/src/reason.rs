@@ -377,8 +377,8 @@ reasons! {
     TooFewNodes = "too_few_nodes", Retry::AfterChange, Effect::None, closes: false =>
         "Add a node first. A dry run of the drain names the topic and the alternatives.",
     /// The topic has reached its consumer group limit.
-    TooManyGroups = "too_many_groups", Retry::Never, Effect::None, closes: false =>
-        "Delete unused groups with `malachi group delete`.",
+    TooManyGroups = "too_many_groups", Retry::AfterChange, Effect::None, closes: false =>
+        "Delete unused groups with `malachi group delete`, or deleted topics with `malachi topic purge`.",
     /// The topic has reached its range limit.
     TooManyRanges = "too_many_ranges", Retry::AfterChange, Effect::None, closes: false =>
         "Merge ranges with `malachi range merge`. If that is refused too, use a new topic.",

@@ -100,6 +100,9 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
         LogEvent::TopicDeleted { topic, segments } => tracing::info!(topic, segments, "topic deleted"),
         LogEvent::TopicTrashed { topic, id } => tracing::info!(topic, %id, "topic moved to the trash"),
         LogEvent::TopicUndeleted { topic, id } => tracing::info!(topic, %id, "topic undeleted"),
+        LogEvent::TableFull { table, user, suppressed } => {
+            tracing::warn!(table = table.name(), user, suppressed, "table is full; refusing new entries")
+        }
         LogEvent::TrashPurged { topic, id, cause } => {
             tracing::info!(topic, %id, cause, "topic purged from the trash")
         }
@@ -452,6 +455,7 @@ fn kind(event: &LogEvent) -> &'static str {
         LogEvent::TopicTrashed { .. } => "topic_trashed",
         LogEvent::TopicUndeleted { .. } => "topic_undeleted",
         LogEvent::TrashPurged { .. } => "trash_purged",
+        LogEvent::TableFull { .. } => "table_full",
         LogEvent::RangeReplaced { .. } => "range_replaced",
         LogEvent::SegmentOpened { .. } => "segment_opened",
         LogEvent::SegmentSealed { .. } => "segment_sealed",

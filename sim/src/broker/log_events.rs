@@ -97,6 +97,7 @@ impl World {
             LogEvent::TopicTrashed { .. }
             | LogEvent::TopicUndeleted { .. }
             | LogEvent::TrashPurged { .. }
+            | LogEvent::TableFull { .. }
             | LogEvent::Tier(_) => {
                 unreachable!("this world has neither a trash nor a location")
             }

@@ -17,13 +17,14 @@ use super::commit::Committer;
 use super::members::has_positions;
 use crate::api::session::Session;
 use crate::auth;
+use crate::budget::Table;
 use crate::context::Context;
 
 impl Committer {
     /// Checks that the group has committed before, or that there is room for it.
     pub(super) fn admit_group(
         &mut self,
-        ctx: &Context,
+        ctx: &mut Context,
         user: &Arc<str>,
         key: &GroupKey,
     ) -> Result<(), Reason> {
@@ -39,6 +40,7 @@ impl Committer {
         if is_below(3) || (is_below(4) && self.reserve.take(user, key, ctx.rt.now)) {
             return Ok(());
         }
+        ctx.rt.refuse_entry(Table::Positions, user);
         Err(Reason::TooManyGroups)
     }
 }

@@ -332,9 +332,6 @@ fn error_of(ctx: &Context, Failure { cause, outcome }: Failure) -> Error {
         (_, Cause::Transaction(TransactionRefusal::NotIncluded)) => Error::NotInTransaction,
         (_, Cause::Transaction(TransactionRefusal::UnknownProducer)) => Error::UnknownProducer,
         (_, Cause::Transaction(TransactionRefusal::Denied)) => Error::ForeignProducer,
-        (_, Cause::Transaction(TransactionRefusal::TooManyAborts)) => Error::NotWritable(
-            "The topic retains too many aborted transactions. Run `malachi explain range`.",
-        ),
         (_, Cause::Fenced) => Error::Fenced,
         (_, Cause::WrongSequence) => Error::WrongSequence,
         // Even `NoSuchTopic`, which no read barrier has confirmed.

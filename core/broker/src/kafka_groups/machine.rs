@@ -37,6 +37,8 @@ pub(super) struct Effects {
     pub(super) replies: Vec<(RequestId, GroupReply)>,
     pub(super) announcements: Vec<(RequestId, GroupReply)>,
     pub(super) must_store: bool,
+    /// The step was refused for lack of memory.
+    pub(super) lacks_room: bool,
     pub(super) wake_at: Option<Instant>,
     pub(super) changes: Vec<Change>,
     pub(super) assigned: Vec<Assigned>,
@@ -77,9 +79,22 @@ impl Step<'_> {
     }
 
     /// Fails with `Full`, and logs that, unless `fits`.
-    pub(super) fn ensure_room(&mut self, fits: bool) -> Result<(), GroupError> {
-        self.effects.changes.extend((!fits).then_some(Change::Full));
-        if fits { Ok(()) } else { Err(GroupError::Full) }
+    pub(super) fn ensure_room(&mut self, growth: usize) -> Result<(), GroupError> {
+        if growth > self.room {
+            self.effects.lacks_room = true;
+            // Clients retry this, whereas `Full` ends them.
+            return Err(GroupError::Unavailable);
+        }
+        Ok(())
+    }
+
+    /// Checks that a group with this many members can take another.
+    pub(super) fn ensure_place(&mut self, members: usize) -> Result<(), GroupError> {
+        if members >= types::limits::KAFKA_GROUP_MEMBERS_MAX {
+            self.effects.changes.push(Change::Full);
+            return Err(GroupError::Full);
+        }
+        Ok(())
     }
 }
 

@@ -36,6 +36,7 @@ use crate::api::action::LogEvent;
 use crate::api::event::RequestId;
 use crate::api::kafka::groups::{Change, GroupError, GroupReply, GroupState, Stats};
 use crate::api::session::Session;
+use crate::budget::Table;
 use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::runtime::tags::kafka_groups::{KafkaGroupsCall, KafkaGroupsProposal, KafkaGroupsTimer};
@@ -48,7 +49,7 @@ use machine::{Effects, Machine, Step};
 pub(crate) use offsets::COMMIT_METADATA_BYTES_MAX;
 pub(crate) use splits::Splits;
 
-/// Clients retry a refusal for lack of room, so it is logged only this often.
+/// A group that has too many members is logged only this often.
 const FULL_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
@@ -189,9 +190,9 @@ impl KafkaGroups {
         match self.groups.get(name) {
             _ if !self.may_take_part(ctx, session, name) => return Err(GroupError::Denied),
             Some(_) => {}
-            None if self.room(ctx, &name.coordinator_topic(), &session.user) < group::OVERHEAD_BYTES => {
-                self.log(ctx, name, Change::Full);
-                return Err(GroupError::Full);
+            None if !self.has_room_for_new_group(ctx, &name.coordinator_topic(), &session.user) => {
+                ctx.rt.refuse_entry(Table::KafkaGroups, &session.user);
+                return Err(GroupError::Unavailable);
             }
             None => drop(self.groups.insert(name.clone(), Group::new(name, session.user.clone()))),
         }
@@ -228,7 +229,10 @@ impl KafkaGroups {
             effects = step.effects;
         }
 
-        let Effects { replies, announcements, must_store, wake_at, changes, assigned } = effects;
+        let Effects { replies, announcements, must_store, wake_at, changes, assigned, lacks_room } = effects;
+        if lacks_room {
+            ctx.rt.refuse_entry(Table::KafkaGroups, &group.payer);
+        }
         replies.into_iter().for_each(|(id, reply)| ctx.reply(id, reply));
         if let Some(at) = wake_at {
             ctx.rt.timers.set_earliest(KafkaGroupsTimer::Group(name.clone()), at);
@@ -269,7 +273,7 @@ impl KafkaGroups {
             return self.advance(ctx, name);
         }
         if *result == Err(ProposalError::Refused(Refusal::CoordinatorFull)) {
-            self.log(ctx, name, Change::Full);
+            ctx.rt.refuse_entry(Table::KafkaGroups, &self.groups[name].payer);
         }
         // The rows may differ from the memory now. A new epoch starts from whatever they hold.
         self.close_and_retry(ctx, &name.coordinator_topic());
@@ -284,10 +288,15 @@ impl KafkaGroups {
         group.waiting().for_each(|id| fail(ctx, id, GroupError::NotCoordinator));
     }
 
+    fn has_room_for_new_group(&self, ctx: &Context, topic: &TopicName, user: &str) -> bool {
+        let in_topic = self.topics[topic].usage.room_for_new(user, limits::COORDINATOR_TOPIC_BYTES_MAX);
+        in_topic.min(self.usage.room_for_new(user, ctx.rt.config.position_bytes_max)) >= group::OVERHEAD_BYTES
+    }
+
     /// The bytes by which `user` may grow the groups of a coordinator topic.
     fn room(&self, ctx: &Context, topic: &TopicName, user: &str) -> usize {
-        let in_topic = self.topics[topic].usage.room(user, limits::COORDINATOR_TOPIC_BYTES_MAX);
-        in_topic.min(self.usage.room(user, ctx.rt.config.position_bytes_max))
+        let in_topic = self.topics[topic].usage.room_to_grow(user, limits::COORDINATOR_TOPIC_BYTES_MAX);
+        in_topic.min(self.usage.room_to_grow(user, ctx.rt.config.position_bytes_max))
     }
 
     fn charge(&mut self, name: &GroupName, bytes: usize) {

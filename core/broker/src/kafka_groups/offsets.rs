@@ -293,7 +293,7 @@ impl KafkaGroups {
                 return self.confirm_leadership(ctx, sequence);
             }
             CommitReply::Refused(Refusal::NoSuchTopic) => GroupError::UnknownPartition,
-            CommitReply::Refused(Refusal::TooManyGroups) => GroupError::CommitTooLarge,
+            CommitReply::Refused(Refusal::TooManyGroups) => GroupError::Unavailable,
             CommitReply::Refused(Refusal::GroupActive) if is_commit => GroupError::UnknownMember,
             CommitReply::Refused(Refusal::GroupActive) => GroupError::Subscribed,
             // This includes a stale order or reset epoch. The client finds the coordinator again, and retries.

@@ -1,5 +1,5 @@
 //! Purges trashed topics. The vnode leader does so when their period ends, and any node when it is short of
-//! space, or of memory for positions. The limits on topics and ranges purge nothing: they count the trash, and
+//! space. The limits on topics, ranges and positions purge nothing: they count the trash, and
 //! refuse what would exceed them.
 
 use std::time::Duration;
@@ -101,16 +101,10 @@ impl Trash {
             let own = meta.vnodes().flat_map(Vnode::node_totals).filter(|(node, ..)| *node == config.node);
             let stored = own.map(|(.., bytes)| bytes).fold(0, u64::saturating_add);
             let bytes = stored.saturating_sub(config.retention.node_bytes_max.unwrap_or(u64::MAX));
-            // Kafka's offsets are refused from half the limit on.
-            let positions = meta.position_bytes().saturating_sub(config.position_bytes_max / 16 * 7);
-            let position_bytes = |state: &Vnode, topic| state.expected_position_usage(topic).bytes() as u64;
             // A node with tiered topics exceeds its limit with every seal, until an eviction follows.
             let untiered_bytes =
                 |state: &Vnode, topic| if meta.is_tiered(topic) { 0 } else { local_bytes(state, topic) };
-            found.extend([
-                ("node_byte_limit", oldest(ctx, bytes, untiered_bytes)),
-                ("position_limit", oldest(ctx, positions as u64, position_bytes)),
-            ]);
+            found.push(("node_byte_limit", oldest(ctx, bytes, untiered_bytes)));
         }
         found.into_iter().find(|(_, topics)| !topics.is_empty())
     }

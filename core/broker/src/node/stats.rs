@@ -27,6 +27,7 @@ pub(super) fn gauges(node: &Node) -> Gauges {
         groups: node.groups.coordinator().count(),
         kafka_groups: node.kafka_groups.stats(),
         kafka_transactions: node.transactions.stats(),
+        table_refusals: rt.table_refusals(),
         orphan_replicas: node.maintenance.orphans().count(),
         compaction: node.maintenance.compactor().gauges(),
         reads: node.reader.gauges(),

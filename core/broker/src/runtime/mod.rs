@@ -6,6 +6,7 @@
 
 pub(crate) mod concurrency;
 mod event;
+mod full_tables;
 pub(crate) mod liveness;
 mod rpc;
 pub(crate) mod scan;
@@ -27,6 +28,7 @@ use crate::api::maintenance_config;
 use crate::api::reply::Reply;
 use crate::api::task::{Output, Task};
 use crate::api::trace::TraceEvent;
+use crate::budget::Table;
 use crate::cluster_clock::{ClockStatus, FUTURE_MS};
 
 pub(crate) use event::{
@@ -66,6 +68,7 @@ pub(crate) struct Runtime {
     /// The requests to a location that are in flight.
     objects: SortedMap<u64, (tags::Object, crate::api::tier::Operation)>,
     last_object: u64,
+    refusals: [full_tables::Refusals; Table::ALL.len()],
     /// Actions for the driver.
     pub(crate) out: Actions,
     /// `None` unless the driver collects traces.
@@ -94,6 +97,7 @@ impl Runtime {
             rpcs: rpc::RpcTable::default(),
             objects: SortedMap::new(),
             last_object: 0,
+            refusals: Default::default(),
             out: Vec::new(),
             trace_events: None,
             rng: [Rng::new(config.seed as u64), Rng::new((config.seed >> 64) as u64)],

@@ -176,3 +176,29 @@ fn inventing_group_names_leaves_room_for_other_users_and_topics() {
     assert_eq!(broker.call(commit("t", "another-team", &cursor)), Reply::DONE);
     assert_eq!(broker.call_as(consumer, commit("other", "g", &other)), Reply::DONE);
 }
+
+#[test]
+fn full_positions_refuse_new_groups_and_leave_the_trash() {
+    let mut broker = TestBroker::new_on(InMemory, |config| {
+        config.position_bytes_max = 32 * 1024;
+        config.retention.trash = Duration::from_secs(3600);
+    });
+    for topic in ["deleted", "t"] {
+        assert_eq!(broker.call(create(topic)), Reply::DONE);
+        let cursor = broker.fetch_page(fetch(topic)).cursor;
+        assert_eq!(broker.call(commit(topic, "g", &cursor)), Reply::DONE);
+    }
+    assert_eq!(broker.call(wire::Request::DeleteTopic { topic: name("deleted") }), Reply::DONE);
+    let cursor = broker.fetch_page(fetch("t")).cursor;
+    for number in 0..100 {
+        let group = Some(format!("g{number}").into());
+        broker.call(wire::Request::Commit(Commit { topic: name("t"), group, cursor: Some(cursor.clone()) }));
+    }
+    broker.advance(Duration::from_secs(3));
+
+    assert!(broker.node.gauges().table_refusals[crate::budget::Table::Positions as usize] > 1);
+    let lines = broker.log_events.iter().filter(|event| matches!(event, LogEvent::TableFull { .. }));
+    assert_eq!(lines.count(), 1);
+    let undelete = wire::Request::UndeleteTopic { topic: name("deleted"), id: None, force: false };
+    assert_eq!(broker.call(undelete), Reply::DONE);
+}

@@ -181,7 +181,7 @@ impl Transactions {
         }
         ending.failed.push(delivery);
         if waited >= STALLED_AFTER && !std::mem::replace(&mut ending.is_logged, true) {
-            self.log(ctx, &id, Change::Stalled { topic });
+            super::log(ctx, &id, Change::Stalled { topic });
         }
     }
 }

@@ -30,7 +30,7 @@ use crate::api::kafka::transactions::{Change, Error, Stats, coordinator_topic};
 use crate::context::Context;
 use crate::deferred::Deferred;
 use crate::kafka_groups::leadership::{Coordinated, TopicOwner};
-use crate::metadata::transaction_row::{Row, State, Step};
+use crate::metadata::transaction_row::{ID_BYTES, Row, State, Step};
 use crate::probe::probe;
 use crate::runtime::tags::transactions::{TransactionsCall, TransactionsProposal, TransactionsTimer};
 use crate::runtime::tags::{Barrier, Proposal, Scope, Timer};
@@ -43,8 +43,6 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
 /// How long the completion of a transaction waits to share a proposal with the next one's beginning. If it is
 /// lost, the next coordinator only repeats the markers.
 const COMPLETION_DELAY: Duration = Duration::from_millis(250);
-/// Clients retry a refusal for lack of room, so it is logged only this often.
-const FULL_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// For barriers, which do not end with a connection.
 const NO_REQUEST: RequestId = RequestId { connection: ConnectionId(u64::MAX), number: 0 };
 
@@ -60,7 +58,6 @@ pub(crate) struct Transactions {
     orphans: orphans::Orphans,
     usage: Usage,
     stats: Stats,
-    full_logged_at: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -97,10 +94,9 @@ enum AfterBarrier {
 
 impl Default for Transactions {
     fn default() -> Self {
-        let (topics, ids, by_producer, deliveries, orphans, usage, stats, full_logged_at) =
-            Default::default();
+        let (topics, ids, by_producer, deliveries, orphans, usage, stats) = Default::default();
         let barriers = Deferred::new(Barrier::Transactions);
-        Self { topics, ids, by_producer, barriers, deliveries, orphans, usage, stats, full_logged_at }
+        Self { topics, ids, by_producer, barriers, deliveries, orphans, usage, stats }
     }
 }
 
@@ -214,8 +210,8 @@ impl Transactions {
     }
 
     fn step(&self, ctx: &mut Context, topic: &TopicName, owner: &str) -> Step {
-        let in_topic = self.topics[topic].usage.room(owner, limits::COORDINATOR_TOPIC_BYTES_MAX);
-        let room = in_topic.min(self.usage.room(owner, ctx.rt.config.position_bytes_max));
+        let in_topic = self.topics[topic].usage.room_to_grow(owner, limits::COORDINATOR_TOPIC_BYTES_MAX);
+        let room = in_topic.min(self.usage.room_to_grow(owner, ctx.rt.config.position_bytes_max));
         Step { now: ctx.rt.wall, random: ctx.rt.random() as u64, room, has_changed: false }
     }
 
@@ -268,7 +264,7 @@ impl Transactions {
             State::Open => {
                 let change = Change::TimedOut { timeout_ms: entry.row.timeout_ms };
                 self.update(ctx, id, Row::time_out);
-                self.log(ctx, id, change);
+                log(ctx, id, change);
             }
             State::Ending(_) if entry.stored < entry.changed => {}
             State::Ending(marker) => self.send_markers(ctx, writer, id, marker),
@@ -328,14 +324,9 @@ impl Transactions {
         response.send(ctx);
     }
 
-    fn log(&mut self, ctx: &mut Context, id: &GroupName, change: Change) {
-        let now = ctx.rt.now;
-        match change {
-            Change::Full if self.full_logged_at.is_some_and(|at| now.since(at) < FULL_LOG_INTERVAL) => return,
-            Change::Full => self.full_logged_at = Some(now),
-            _ => {}
-        }
-        ctx.log(LogEvent::KafkaTransaction { id: id.clone(), change });
+    fn has_room_for_new_id(&self, ctx: &Context, topic: &TopicName, user: &str) -> bool {
+        self.topics[topic].usage.room_for_new(user, limits::COORDINATOR_TOPIC_BYTES_MAX) >= ID_BYTES
+            && self.usage.room_for_new(user, ctx.rt.config.position_bytes_max) >= ID_BYTES
     }
 }
 
@@ -376,6 +367,10 @@ impl TopicOwner for Transactions {
     fn refuse(ctx: &mut Context, job: TransactionWork) {
         job.requester().fail(ctx, Error::NotCoordinator);
     }
+}
+
+fn log(ctx: &mut Context, id: &GroupName, change: Change) {
+    ctx.log(LogEvent::KafkaTransaction { id: id.clone(), change });
 }
 
 fn wake(ctx: &mut Context, id: &GroupName, at: Instant) {

@@ -17,12 +17,13 @@ use crate::api::event::{CallId, RequestId};
 use crate::api::kafka::transactions::{Change, Error, Op, Producer, Reply, Request, coordinator_topic};
 use crate::api::session::{Operation, Session};
 use crate::auth;
+use crate::budget::Table;
 use crate::context::Context;
 use crate::deferred::Freshness;
 use crate::kafka::kinds::Kinds;
 use crate::kafka_groups::group_name;
 use crate::kafka_groups::leadership::{TopicOwner, WAITING_MAX};
-use crate::metadata::transaction_row::{ID_BYTES, Row, State};
+use crate::metadata::transaction_row::{Row, State};
 use crate::probe::probe;
 
 const TIMEOUT_MS_MAX: u32 = 3_600_000;
@@ -131,7 +132,13 @@ impl Transactions {
                 let retry = AfterBarrier::Retry(TransactionWork { has_fresh_grants: true, ..job });
                 return self.defer(ctx, requester, Freshness::Cluster, retry);
             }
-            (Err(Error::Full), Some(id)) => self.log(ctx, id, Change::Full),
+            (Err(Error::Full), Some(id)) => {
+                let user = match &job.work {
+                    Work::Client(_, session, ..) => &session.user,
+                    Work::Peer(..) => &self.ids[id].row.owner,
+                };
+                ctx.rt.refuse_entry(Table::TransactionalIds, user);
+            }
             _ => {}
         }
         let response = result.unwrap_or_else(|error| requester.refusal(error));
@@ -174,7 +181,7 @@ impl Transactions {
                 let result =
                     self.update(ctx, id, |row, step| row.init(step, &session.user, *timeout_ms, *current));
                 if was_open && result == Err(Error::Concurrent) {
-                    self.log(ctx, id, Change::Fenced);
+                    super::log(ctx, id, Change::Fenced);
                 }
                 result
             }
@@ -206,8 +213,7 @@ impl Transactions {
         let step = self.step(ctx, &coordinator_topic(id), &session.user);
         if !is_producer(ctx, session) && !has_grant(ctx, session, id) {
             return Err(Error::Denied);
-        } else if step.room < 16 * ID_BYTES {
-            // The user's existing ids need the rest for their transactions.
+        } else if !self.has_room_for_new_id(ctx, &coordinator_topic(id), &session.user) {
             return Err(Error::Full);
         }
         let row = Row::new(&step, KeyHash::Xxh32.of(id.as_bytes()), &session.user, timeout_ms, current);

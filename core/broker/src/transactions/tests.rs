@@ -5,7 +5,7 @@ use types::{ProducerEpoch, TopicId, WallTime};
 
 use super::*;
 use crate::api::kafka::transactions::Producer;
-use crate::metadata::transaction_row::{EPOCH_MAX, ID_BYTES};
+use crate::metadata::transaction_row::EPOCH_MAX;
 
 const COMMIT: bool = true;
 const ABORT: bool = false;

@@ -33,6 +33,7 @@ use crate::runtime::scan::Scan;
 use crate::runtime::tags::write::{ConfirmCall, WriteIo, WriteProposal, WriteRpc, WriteTimer};
 use crate::runtime::{CallResult, InternalEvent, ReplicaResponse, VnodeResult};
 
+pub(crate) use range_writer::transaction_shares::rations_aborts;
 pub(crate) use range_writer::{
     Gaps, InFlightAppend, Meter, OpenSegment, PrimaryLocation, RangeWriter, Rate, ReplicaSet, SealStep,
     Sealer, WriterState, answer_of, ask_coordinator, ended_before, log_data_loss, replica_records_max,

@@ -191,6 +191,12 @@ pub enum LogEvent {
         topic: String,
         id: types::TopicId,
     },
+    /// A table has refused an entry of this user.
+    TableFull {
+        table: crate::budget::Table,
+        user: String,
+        suppressed: u64,
+    },
     TrashPurged {
         topic: String,
         id: types::TopicId,

@@ -3,6 +3,8 @@
 use metadata::vnode::TopicOverview;
 use storage::{raft_log, store};
 
+use crate::budget::Table;
+
 /// A point-in-time snapshot of a node's statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Gauges {
@@ -50,6 +52,8 @@ pub struct Gauges {
     pub failures: StorageFailures,
     /// Local replicas that are not in the metadata, including those being deleted.
     pub orphan_replicas: usize,
+    /// The entries that each [`Table`] has refused since startup.
+    pub table_refusals: [u64; Table::ALL.len()],
     pub compaction: CompactionGauges,
     /// Peers to which the direct network path fails its test.
     pub bad_paths: usize,

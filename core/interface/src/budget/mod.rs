@@ -6,12 +6,14 @@
 mod pool;
 mod quota;
 mod reserve;
+mod table;
 
 use types::limits;
 
-pub use pool::{Account, Charge, Pool, Usage, Waiting};
+pub use pool::{Account, Charge, Pool, Usage, Waiting, has_slot};
 pub use quota::{ByteRates, Quotas};
 pub use reserve::Reserve;
+pub use table::Table;
 
 /// Large enough never to be reached, and small enough to add to.
 const UNLIMITED: usize = usize::MAX / 8;

@@ -117,11 +117,10 @@ impl Account {
         self.can_take(amount).then(|| self.take(amount))
     }
 
-    /// Takes one entry of a table, such as a connection. Clients cannot wait for those, and many clusters have
-    /// a single user, so only the last eighth of the pool is kept for users who are within their share.
+    /// Takes one entry of a table, such as a connection. See [`has_slot`].
     #[must_use]
     pub fn try_take_slot(&self) -> Option<Charge> {
-        (self.free() > self.held().min(self.0.capacity / 8)).then(|| self.take(1))
+        has_slot(self.0.capacity, self.0.total.held.load(Relaxed), || self.held()).then(|| self.take(1))
     }
 
     /// Takes `amount` even beyond the user's share, for memory that is already allocated.
@@ -152,6 +151,13 @@ impl Account {
     fn counters(&self) -> [&Counters; 2] {
         [&self.0.own, &self.0.total]
     }
+}
+
+/// Whether a table has an entry for a user who has `held` of the `used` ones. Clients cannot wait for those, and
+/// many clusters have a single user, so only the last eighth is kept for users who are within their share.
+pub fn has_slot(capacity: usize, used: usize, held: impl FnOnce() -> usize) -> bool {
+    let free = capacity.saturating_sub(used);
+    free > capacity / 8 || free > held()
 }
 
 /// An amount taken from an [`Account`], and returned on drop. The default belongs to no account.

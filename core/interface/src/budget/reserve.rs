@@ -25,12 +25,23 @@ impl<Key> Default for Reserve<Key> {
 impl<Key: Clone + PartialEq> Reserve<Key> {
     /// Whether the user may create `key`. A retry does not count again.
     pub fn take(&mut self, user: &Arc<str>, key: &Key, now: Instant) -> bool {
+        self.take_several(user, key, 1, now)
+    }
+
+    /// Whether the user can take nothing more in this period.
+    #[must_use]
+    pub fn is_spent(&self, user: &str, now: Instant) -> bool {
+        now < self.period_end && self.taken.get(user).is_some_and(|taken| taken.len() >= ENTRIES_PER_USER)
+    }
+
+    /// Like [`take`](Self::take), for a `key` that counts as `count` entries.
+    pub fn take_several(&mut self, user: &Arc<str>, key: &Key, count: usize, now: Instant) -> bool {
         if now >= self.period_end {
             *self = Self { taken: SortedMap::new(), period_end: now.plus(PERIOD) };
         }
         let taken = self.taken.entry(user.clone()).or_default();
-        if !taken.contains(key) && taken.len() < ENTRIES_PER_USER {
-            taken.push(key.clone());
+        if !taken.contains(key) && count <= ENTRIES_PER_USER - taken.len() {
+            taken.resize(taken.len() + count, key.clone());
         }
         taken.contains(key)
     }

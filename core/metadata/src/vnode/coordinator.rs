@@ -17,8 +17,8 @@ use types::{GroupName, ProducerId, TopicId, TopicName, WallTime, limits};
 
 use super::{Refusal, Reply, Topic, Vnode};
 
-/// The encoded groups of one coordinator topic, which must migrate in one Raft entry.
-const BYTES_MAX: usize = limits::RAFT_COMMAND_BYTES_MAX / 4 * 3;
+/// The encoded groups of one coordinator topic. Its coordinator refuses growth well before this.
+const BYTES_MAX: usize = 3 * limits::COORDINATOR_TOPIC_BYTES_MAX;
 
 /// What a coordinator topic stores.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn topic_stays_small_enough_to_migrate() {
+    fn topic_size_is_bounded() {
         let mut table = Coordinator { bytes: BYTES_MAX - 100, ..Coordinator::default() };
         assert_eq!(table.store(change(0, "a", Some(50))), Ok(()));
         assert_eq!(table.store(change(0, "b", Some(50))), Err(Refusal::CoordinatorFull));

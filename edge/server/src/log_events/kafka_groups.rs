@@ -62,10 +62,7 @@ pub(super) fn log(group: &GroupName, change: &Change) {
             );
         }
         Change::Full => {
-            tracing::warn!(
-                group,
-                "kafka group cannot grow: it has too many members, or its user's groups use too much memory"
-            );
+            tracing::warn!(group, "kafka group cannot grow: it has too many members");
         }
     }
 }

@@ -16,10 +16,6 @@ pub(super) fn log(id: &GroupName, change: &Change) {
             let topic = topic.as_str();
             tracing::warn!(transactional_id, topic, "kafka transaction cannot end until a topic is writable");
         }
-        Change::Full => tracing::warn!(
-            transactional_id,
-            "kafka transaction has too many partitions, or its user's transactional ids use too much memory"
-        ),
     }
 }
 
@@ -28,6 +24,5 @@ pub(super) fn kind(change: &Change) -> &'static str {
         Change::TimedOut { .. } => "kafka_transaction_timed_out",
         Change::Fenced => "kafka_transaction_fenced",
         Change::Stalled { .. } => "kafka_transaction_stalled",
-        Change::Full => "kafka_transaction_full",
     }
 }

@@ -2,6 +2,7 @@
 
 use broker::api::kafka::groups::Cause;
 use broker::api::tier::Operation;
+use broker::budget::Table;
 use prometheus::{IntCounter, IntGauge};
 use wire::tier_status::TierState;
 
@@ -25,7 +26,8 @@ pub(super) fn core_counters(registrar: &Registrar<'_>) -> Vec<(IntCounter, CoreA
         .counter("malachi_consume_throttled_total", "Fetches and pushes delayed by a byte-rate quota");
     all.push((throttled, |s| s.gauges.reads.throttled));
     all.extend(TIER_COUNTERS.iter().map(|(name, help, value)| (registrar.counter(name, help), *value)));
-    let labelled: [(_, _, &[_]); 5] = [
+    let labelled: [(_, _, &[_]); 6] = [
+        (TABLE_REFUSALS, "table", &REFUSING_TABLES),
         (("malachi_tier_requests_total", "Requests to the object store"), "operation", &TIER_REQUESTS),
         (REBALANCES, "cause", &REBALANCE_CAUSES),
         (DEDUP, "outcome", &DEDUP_OUTCOMES),
@@ -198,6 +200,26 @@ pub(super) const DEDUP_OUTCOMES: [(&str, CoreAccessor); 6] = [
     ("clock_ahead", |s| s.gauges.dedup.clock_ahead),
     ("state_unavailable", |s| s.gauges.dedup.unreadable),
 ];
+
+const TABLE_REFUSALS: (&str, &str) =
+    ("malachi_table_refusals_total", "Entries that a full table has refused. The log names the user");
+
+macro_rules! by_table {
+    ($($table:ident),*) => {
+        [$((Table::$table.name(), |s| s.gauges.table_refusals[Table::$table as usize])),*]
+    };
+}
+
+const REFUSING_TABLES: [(&str, CoreAccessor); Table::ALL.len()] = by_table!(
+    Topics,
+    Ranges,
+    Positions,
+    KafkaGroups,
+    KafkaProducers,
+    TransactionalIds,
+    OpenTransactions,
+    AbortedTransactions
+);
 
 const REBALANCES: (&str, &str) = (
     "malachi_kafka_group_rebalances_total",

@@ -18,6 +18,7 @@ use super::Groups;
 use super::commit::new_commit;
 use crate::api::event::CallId;
 use crate::api::reply::Reply;
+use crate::budget::Table;
 use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::metadata::leader_calls::{Retry, Target};
@@ -49,7 +50,7 @@ impl Groups {
         }
     }
 
-    fn admit_offsets(&mut self, ctx: &Context, commit: &OffsetCommit) -> Result<vnode::Commit, Refusal> {
+    fn admit_offsets(&mut self, ctx: &mut Context, commit: &OffsetCommit) -> Result<vnode::Commit, Refusal> {
         let OffsetCommit { key, user, is_from_member, changes } = commit;
         let (changes, reset_epoch): (OffsetChanges, types::ResetEpoch) =
             Codec::from_bytes(changes.clone()).map_err(|_| Refusal::InvalidCursor)?;
@@ -57,9 +58,11 @@ impl Groups {
         if !is_from_member && self.members.coordinator.has_members(key) {
             return Err(Refusal::GroupActive);
         }
-        if !changes.is_deletion() && self.commits.admit_group(ctx, user, key).is_err()
-            || lacks_room(ctx, key, &changes)
-        {
+        if !changes.is_deletion() && self.commits.admit_group(ctx, user, key).is_err() {
+            return Err(Refusal::TooManyGroups);
+        }
+        if lacks_room(ctx, key, &changes) {
+            ctx.rt.refuse_entry(Table::Positions, user);
             return Err(Refusal::TooManyGroups);
         }
         Ok(vnode::Commit { kafka: Some(Box::new(changes)), reset_epoch, ..new_commit(ctx, key, Vec::new()) })
@@ -140,7 +143,7 @@ pub(super) fn add_members(info: &mut GroupInfo, kafka: KafkaGroup) {
     (info.members, info.clients) = all.into_iter().unzip();
 }
 
-/// Whether the commit adds metadata beyond half of the positions' budget, which new groups need too.
+/// Whether the commit adds metadata beyond its topic's share of the positions' budget.
 fn lacks_room(ctx: &Context, key: &GroupKey, changes: &OffsetChanges) -> bool {
     let growth = changes.offsets.iter().filter_map(|(partition, new)| {
         let new = Some(new.as_ref()?.metadata.len()).filter(|bytes| *bytes > SMALL_METADATA_BYTES)?;
@@ -149,5 +152,9 @@ fn lacks_room(ctx: &Context, key: &GroupKey, changes: &OffsetChanges) -> bool {
         new.checked_sub(old.map_or(0, |old| old.metadata.len()))
     });
     let growth: usize = growth.sum();
-    growth > 0 && ctx.meta.position_bytes() + growth > ctx.rt.config.position_bytes_max / 2
+    growth > 0
+        && ctx.positions.position_load(&ctx.meta, key).is_some_and(|(_, bytes)| {
+            // The load counts the topic's own bytes twice.
+            bytes as usize + 2 * growth > ctx.rt.config.position_bytes_max
+        })
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use types::codec::Codec;
-use types::limits;
 
 use super::member::{Member, Row};
 use super::{Classic, Header};
@@ -43,9 +42,10 @@ impl Classic {
             assignment: former.map_or_else(Bytes::new, |former| former.assignment.clone()),
         };
         let cost = |row: &Row| self.roster.cost(&row.topics, row.encoded_len());
-        let has_place =
-            former_id.is_some() || self.members.len() + self.offered.len() < limits::KAFKA_GROUP_MEMBERS_MAX;
-        step.ensure_room(has_place && cost(&row).saturating_sub(former.map_or(0, cost)) <= step.room)?;
+        if former_id.is_none() {
+            step.ensure_place(self.members.len() + self.offered.len())?;
+        }
+        step.ensure_room(cost(&row).saturating_sub(former.map_or(0, cost)))?;
 
         let id = if join.member.id.is_empty() { new_member_id(step, &row) } else { join.member.id };
         if former_id.is_none() && row.instance.is_none() && join.can_retry_with_id {

@@ -108,7 +108,7 @@ impl Classic {
         let of = |id: &Arc<str>| assignments.get(id).map_or(&[][..], |bytes| &bytes[..]);
         let before: usize = self.members.values().map(|member| member.row.assignment.len()).sum();
         let after: usize = self.members.keys().map(|id| of(id).len()).sum();
-        step.ensure_room(after.saturating_sub(before) <= step.room)?;
+        step.ensure_room(after.saturating_sub(before))?;
         self.roster.resize(before, after);
         self.header.state = Stable;
         for (id, member) in &mut self.members {

@@ -218,7 +218,7 @@ fn most_preferred_common_protocol_wins_and_unfit_joins_change_nothing() {
             Join { member: Identity { id: "made-up".into(), instance: None }, ..offering(&["a"]) },
             UnknownMember,
         ),
-        (Join { protocols: vec![("a".into(), vec![0; 10_000].into())], ..new() }, Full),
+        (Join { protocols: vec![("a".into(), vec![0; 10_000].into())], ..new() }, Unavailable),
     ] {
         let request = world.join(join);
         assert_eq!((&world.replies[&request], world.group.state()), (&GroupReply::Failed(error), Stable));

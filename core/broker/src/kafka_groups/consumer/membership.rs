@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use types::codec::Codec;
-use types::limits;
 
 use super::{Consumer, Member};
 use crate::api::event::RequestId;
@@ -153,9 +152,10 @@ impl Consumer {
             self.roster.cost(added(), added().map(Codec::encoded_len).sum())
         });
         let growth = cost(&profile).saturating_sub(before.map_or(0, cost)) + shared_growth.sum::<usize>();
-        step.ensure_room(
-            growth <= step.room && (former.is_some() || self.members.len() < limits::KAFKA_GROUP_MEMBERS_MAX),
-        )?;
+        if former.is_none() {
+            step.ensure_place(self.members.len())?;
+        }
+        step.ensure_room(growth)?;
 
         let cause = before.map_or(Some(Cause::MemberJoined), |before| {
             let is_same = before.subscribed().eq(profile.subscribed()) && before.assignor == profile.assignor;

@@ -198,7 +198,7 @@ impl Consumer {
         });
         let after = Topics::from_iter(after);
         let growth = partition_count(&after).saturating_sub(partition_count(before));
-        self.is_full = step.ensure_room(2 * PARTITION_BYTES * growth <= step.room).is_err();
+        self.is_full = step.ensure_room(2 * PARTITION_BYTES * growth).is_err();
         let changed = after.keys().chain(before.keys()).find(|name| before.get(*name) != after.get(*name));
         let Some(subject) = changed.filter(|_| !self.is_full).map(|name| format!("topic {name}")) else {
             return;

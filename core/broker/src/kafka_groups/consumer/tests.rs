@@ -252,7 +252,7 @@ fn large_group_assigns_once_a_second_and_within_its_room() {
     world.advance(1);
     assert_eq!(world.beat(&mut a).len(), 1000);
     world.set_topic(0, 16_000, false);
-    assert_eq!(world.send(&a), Err(Full));
+    assert_eq!(world.send(&a), Err(Unavailable));
 }
 
 #[test]

@@ -23,6 +23,7 @@ mod sealer;
 mod summary;
 #[cfg(test)]
 mod test_access;
+pub(crate) mod transaction_shares;
 mod transactions;
 
 use std::collections::VecDeque;

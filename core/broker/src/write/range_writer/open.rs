@@ -147,7 +147,7 @@ impl RangeWriter {
         let rolled = self.rolled_at.take().map(|since| now.since(since));
         let replicas = set.replicas.len();
         self.init_producer_state(env.ctx, segment, base);
-        self.transactions = super::transactions::Transactions::new(segment);
+        self.transactions.start_segment(segment);
         env.ctx.log(LogEvent::SegmentOpened { segment, base, replicas, paused, rolled });
         self.rewind_if_ahead(env);
         self.append_waiting(env);

@@ -20,8 +20,10 @@ use types::collections::SortedMap;
 use types::transaction::OpenTransaction;
 use types::{Offset, ProducerId, RangeId, SegmentId, limits};
 
+use super::transaction_shares::{Load, Shares};
 use super::{Env, Error, RangeWriter, Ranges};
 use crate::api::trace::Requester;
+use crate::budget::Table;
 use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::metadata::leader_calls::{Retry, Target};
@@ -44,6 +46,8 @@ pub(crate) struct Transactions {
     /// The transactions whose markers may be beyond the high watermark, with the offsets of those.
     ending: VecDeque<(OpenTransaction, Offset)>,
     grants: SortedMap<ProducerId, Vec<(Write, Grant)>>,
+    /// Outlasts the segment.
+    shares: Shares,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,8 +64,9 @@ enum Grant {
 }
 
 impl Transactions {
-    pub(super) fn new(segment: SegmentId) -> Self {
-        Self { segment: Some(segment), ..Self::default() }
+    pub(super) fn start_segment(&mut self, segment: SegmentId) {
+        let shares = std::mem::take(&mut self.shares);
+        *self = Self { segment: Some(segment), shares, ..Self::default() };
     }
 
     /// Whether every append to `segment` went through this state.
@@ -138,18 +143,25 @@ impl RangeWriter {
         };
         let topic = env.ctx.meta.stored(self.id.topic);
         let aborts = topic.map_or(0, |row| row.ledgers.abort_count());
-        let open = &ready!(self.tracker(env.ctx)).open;
-        Poll::Ready(match open.get(&producer) {
+        ready!(self.tracker(env.ctx));
+        let Transactions { tracker, shares, .. } = &mut self.transactions;
+        let load = Load { open: &tracker.as_ref().expect("it is ready").open, aborts };
+        match (load.open.get(&producer), step) {
             // Either the marker is late, or the coordinator has lost the open transaction, which becomes overdue.
-            Some(other) if other.number != number => Err(TRY_LATER),
-            Some(_) => Ok(()),
-            None if matches!(step, TransactionStep::End(_)) => Ok(()),
-            None if open.len() >= limits::TRANSACTIONS_PER_RANGE_MAX => Err(Error::Overloaded),
-            None if aborts >= limits::ABORTS_PER_TOPIC_MAX => {
-                Err(Error::Transaction(TransactionRefusal::TooManyAborts))
+            (Some(other), _) if other.number != number => return Poll::Ready(Err(TRY_LATER)),
+            (Some(_), TransactionStep::End(marker)) => shares.on_end(load, marker, env.ctx.rt.now),
+            (Some(_), TransactionStep::Write(..)) | (None, TransactionStep::End(_)) => {}
+            (None, TransactionStep::Write(_, write)) => {
+                if let Err(table) = shares.admit(load, producer, &write.user, env.ctx.rt.now) {
+                    env.ctx.rt.refuse_entry(table, &write.user);
+                    return Poll::Ready(Err(match table {
+                        Table::AbortedTransactions => Error::Transaction(TransactionRefusal::TooManyAborts),
+                        _ => Error::Overloaded,
+                    }));
+                }
             }
-            None => Ok(()),
-        })
+        }
+        Poll::Ready(Ok(()))
     }
 
     /// The number of the transaction that a write belongs to.

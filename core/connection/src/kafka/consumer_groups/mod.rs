@@ -80,7 +80,7 @@ async fn heartbeat(cx: &Call, request: &ConsumerGroupHeartbeatRequest) -> Result
             Some("another member has this group.instance.id until it leaves or its session expires")
         }
         GroupError::TopicDenied => Some("the user needs a `consume` grant for each subscribed topic"),
-        GroupError::Full => Some("the coordinator has no room for more members, topics or partitions"),
+        GroupError::Full => Some("the group has too many members"),
         _ => None,
     };
     Err((code(error), message))

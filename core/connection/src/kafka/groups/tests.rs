@@ -134,9 +134,15 @@ fn made_up_groups_fill_only_their_users_share_and_leave_nothing_behind() {
         Vec::from_iter((0..20).map(|it| broker.call(flooder, 5, join(&format!("g{it}"), "x")).error_code));
     assert_eq!(
         [codes[0], codes[19]],
-        [ErrorCode::MemberIdRequired.code(), ErrorCode::GroupMaxSizeReached.code()]
+        [ErrorCode::MemberIdRequired.code(), ErrorCode::CoordinatorNotAvailable.code()]
     );
     assert_eq!(broker.call(other, 5, join("g", "x")).error_code, codes[0]);
+    assert!(broker.node.gauges().table_refusals[broker::budget::Table::KafkaGroups as usize] > 0);
+    assert_eq!(
+        broker.call(flooder, 5, join("g0", "x")).error_code,
+        codes[0],
+        "an existing group takes members"
+    );
     assert_eq!(broker.call(other, 5, join("", "x")).error_code, ErrorCode::InvalidGroupId.code());
     broker.advance(Duration::from_secs(11));
     assert_eq!(broker.node.gauges().kafka_groups.bytes, 0);

@@ -181,7 +181,7 @@ fn bad_partitions_fail_alone_and_metadata_is_within_the_budget() {
     assert_eq!(client.codes(9, commit), [unknown, unknown, ErrorCode::OffsetMetadataTooLarge.code(), 0]);
     let codes =
         [0, 1].map(|partition| client.codes(9, commit_of("g", "t", &[(partition, 2, &long[1..])]))[0]);
-    assert_eq!(codes, [ErrorCode::InvalidCommitOffsetSize.code(), 0]);
+    assert_eq!(codes, [ErrorCode::CoordinatorNotAvailable.code(), 0]);
     assert_eq!(client.offsets("g", "t"), [-1, 2]);
 }
 

@@ -238,3 +238,23 @@ fn refused_requests_leave_no_group_and_no_ledger() {
     assert!(fixture.produce(9, 0).is_some());
     assert_eq!(fixture.broker.native(wire::Request::SealTopic { topic: t() }), broker::Reply::DONE);
 }
+
+#[test]
+fn existing_id_keeps_working_after_two_users_have_filled_the_table() {
+    let mut broker = Broker::with(|config| config.position_bytes_max = 100_000);
+    broker.native(wire::Request::CreateTopic { topic: t(), keyspace_bits: 0 });
+    let [client, other] = ["admin", "producer"].map(|user| broker.connect(user));
+    let id = broker.call(client, 5, init(60_000)).producer_id;
+    for (prefix, connection) in [("a", client), ("b", other)] {
+        let mut codes = Vec::new();
+        for number in 0..40 {
+            let name = string(&format!("{prefix}{number}"));
+            codes.push(
+                broker.call(connection, 5, init(60_000).with_transactional_id(Some(name.into()))).error_code,
+            );
+        }
+        assert_eq!([codes[0], codes[39]], [0, ErrorCode::CoordinatorNotAvailable.code()]);
+    }
+    assert!(broker.node.gauges().table_refusals[broker::budget::Table::TransactionalIds as usize] > 0);
+    assert_eq!(Fixture { broker, client, id }.add(3, &[0]), [None]);
+}

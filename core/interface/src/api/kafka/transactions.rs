@@ -141,8 +141,6 @@ pub enum Change {
     Stalled {
         topic: TopicName,
     },
-    /// A request got [`Error::Full`].
-    Full,
 }
 
 /// The transactional ids that one node coordinates.
