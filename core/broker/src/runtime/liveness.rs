@@ -24,6 +24,8 @@ use crate::api::event::PeerEvent;
 
 /// Longer than it takes to reconnect over a working network.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(4);
+/// A live peer reconnects within 100 ms to a node whose other connections work.
+const ABSENT_AFTER: Duration = Duration::from_secs(1);
 
 /// A peer's health as seen by this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -158,6 +160,15 @@ impl Liveness {
         let peers = || self.registered.keys().filter_map(|node| self.peers.get(node));
         let lost_at = || peers().filter_map(|peer| peer.disconnected_at).max();
         !peers().any(|peer| peer.is_up) && lost_at().is_some_and(|at| now.since(at) >= CUT_OFF_AFTER)
+    }
+
+    /// Whether `node` has been disconnected for so long that requests should not wait for it. A node that has
+    /// lost all its peers may only have been paused, and waits until it [is cut off](Self::is_cut_off).
+    pub(crate) fn is_absent(&self, node: NodeId, now: Instant) -> bool {
+        let Some(peer) = self.peers.get(&node).filter(|peer| !peer.is_up) else { return false };
+        let since = peer.disconnected_at.or_else(|| self.dead_since(node));
+        since.is_some_and(|since| now.since(since) >= ABSENT_AFTER)
+            && self.peers.values().any(|peer| peer.is_up)
     }
 
     /// Whether `node` is disconnected and its current incarnation was declared down.

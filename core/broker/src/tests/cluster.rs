@@ -62,6 +62,7 @@ mod sick_nodes;
 mod skip;
 mod stale_views;
 mod streams;
+mod stuck_ranges;
 mod tier_reads;
 mod tiering;
 mod topic_limits;

@@ -106,7 +106,7 @@ impl Writer {
                 // This also unblocks the later sub-batches queued for the topic's other ranges.
                 self.drive_topic(ctx, id.topic);
             }
-            None => {}
+            None => self.forwarders.refuse_if_stuck(ctx, &self.ranges, &mut self.admission, id),
         }
     }
 

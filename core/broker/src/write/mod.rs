@@ -14,6 +14,7 @@ mod inbound;
 mod partitioner;
 pub(crate) mod placement;
 mod range_writer;
+mod stuck;
 
 use std::ops::{Range, RangeInclusive};
 
@@ -67,6 +68,13 @@ impl Writer {
 
     pub(crate) fn on_event(&mut self, ctx: &mut Context, event: &InternalEvent) {
         match event {
+            InternalEvent::SegmentSealed(segment) | InternalEvent::SegmentRegistered(segment) => {
+                self.forwarders.stuck.on_progress(segment.range);
+            }
+            InternalEvent::PeerConnection { is_up: true, .. } => {
+                self.forwarders.stuck.on_peer_connected();
+                self.forwarders.retry_soon(&mut ctx.rt);
+            }
             InternalEvent::MetadataAdvanced | InternalEvent::PeerConnection { .. } => {
                 self.forwarders.retry_soon(&mut ctx.rt);
             }

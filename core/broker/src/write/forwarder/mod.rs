@@ -6,6 +6,7 @@
 //! - After a split or merge, sub-batches for a child wait for those accepted for its parent.
 //! - Queueing is limited to [`QUEUE_TIMEOUT`], or [`ISOLATED_QUEUE_TIMEOUT`] on an isolated node. Queued
 //!   sub-batches count against the produce admission limits.
+//! - A [stuck](super::stuck) range has no queue. Each sub-batch gets one attempt if the primary is reachable.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -17,6 +18,7 @@ use types::{Instant, NodeId, RangeId, RangeSeq, TopicId, limits};
 
 use super::admission::Admission;
 use super::range_writer::{PendingAppend, PrimaryLocation, Ranges};
+use super::stuck::StuckRanges;
 use super::{Error, placement, topic_ranges};
 use crate::api::action::Action;
 use crate::api::append::Appended;
@@ -59,6 +61,7 @@ pub(super) struct Forwarders {
     requeued: u64,
     /// When a primary last reported that this node's clock is ahead of its own, and by how many milliseconds.
     clock_skew: Option<(Instant, u64)>,
+    pub(super) stuck: StuckRanges,
 }
 
 /// The data in flight to one peer.
@@ -467,6 +470,25 @@ impl Forwarders {
         }
     }
 
+    /// Fails the queue of a stuck range, after [`drive`](Self::drive) has sent none of it.
+    pub(super) fn refuse_if_stuck(
+        &mut self,
+        ctx: &mut Context,
+        ranges: &Ranges,
+        admission: &mut Admission,
+        id: RangeId,
+    ) {
+        // The primary may reach replicas that this node does not, so its answer decides.
+        let is_blocked = self.ranges.get(&id).is_some_and(|forwarder| forwarder.sent.is_empty());
+        if !is_blocked || !self.stuck.is_stuck(ctx, ranges, id) {
+            return;
+        }
+        self.stuck.on_refusal(ctx.rt.now, id);
+        for queued in self.remove(id) {
+            queued.complete(ctx, admission, Err(Error::Unavailable));
+        }
+    }
+
     /// Sends all staged RPCs, and schedules a retry for what is still queued.
     pub(super) fn flush(&mut self, rt: &mut Runtime) {
         while let Some(outgoing) = self.outgoing.pop_first() {
@@ -506,9 +528,10 @@ impl Forwarders {
         }
     }
 
-    /// Notes what a refusal reveals about the local clock or about the target.
+    /// Notes what an outcome reveals about the range, the local clock or the target.
     fn learn_from(&mut self, ctx: &mut Context, id: RangeId, outcome: &Outcome) {
         match *outcome {
+            Outcome::Stored { .. } => self.stuck.on_progress(id),
             Outcome::NotStored(Refusal::ClockAhead { now_ms }) => {
                 self.record_clock_skew(ctx.rt.now, ctx.rt.wall.0.saturating_sub(now_ms));
             }
@@ -547,6 +570,11 @@ impl Forwarders {
         let now = rt.now;
         let full_wait_max = rt.space.full_wait_max();
         let is_cut_off = rt.liveness.is_cut_off(now);
+        for id in &self.waiting {
+            if self.ranges[id].queue.front().is_some_and(|oldest| oldest.deadline <= now) {
+                self.stuck.on_timeout(now, *id);
+            }
+        }
         let is_due = |id: RangeId, deadline: Instant| {
             let Some(vnode) = meta.owner_of(id.topic) else { return deadline <= now };
             let waited = now.plus(QUEUE_TIMEOUT).since(deadline);

@@ -17,11 +17,13 @@ use super::{
 use crate::api::action::SealCause;
 use crate::api::append::StoredBatch;
 use crate::api::trace::TraceEvent;
+use crate::context::Context;
 use crate::metadata::{Catalog, retention_rules};
 use crate::payload::{KeyLayout, Records, imported_header};
 use crate::probe::probe;
 use crate::replica::EPOCH_FIRST;
 use crate::runtime::tags::write::{WriteIo, WriteStep, WriteTimer};
+use crate::write::stuck;
 
 /// A segment is compared with its topic's size budget each time it has grown by this much.
 const BUDGET_CHECK_BYTES: u64 = 4096;
@@ -43,6 +45,7 @@ impl RangeWriter {
             self.append_waiting(env);
         }
         match self.state {
+            _ if self.lacks_replicas(env.ctx) => env.complete(&request, Err(Error::Unavailable)),
             WriterState::Open(_) => {
                 let deferred = self.append_deduplicated(env, request);
                 self.waiting.extend(deferred);
@@ -60,6 +63,13 @@ impl RangeWriter {
             }
             WriterState::Stopped => env.complete(&request, Err(Error::Storage)),
             _ => self.await_segment(env, request),
+        }
+    }
+
+    fn lacks_replicas(&self, ctx: &Context) -> bool {
+        match &self.replica_set {
+            Some(set) => stuck::lacks_replicas(ctx, &set.replicas),
+            None => stuck::waits_for_absent_replicas(ctx, self.id),
         }
     }
 

@@ -271,7 +271,7 @@ impl RangeWriter {
     }
 
     /// Whether writes are blocked on an overdue delegated seal.
-    pub(super) fn is_awaiting_failover(&self) -> bool {
+    pub(in crate::write) fn is_awaiting_failover(&self) -> bool {
         self.sealer().is_some_and(|sealer| sealer.is_stuck() && sealer.is_delegated())
     }
 

@@ -35,6 +35,7 @@ use crate::probe::probe;
 use crate::replica::{BUSY_CREATE_TIMEOUT, EPOCH_FIRST};
 use crate::runtime::tags::write::{WriteIo, WriteStep, WriteTimer};
 use crate::runtime::{InternalEvent, ReplicaResponse};
+use crate::write::stuck;
 
 /// Interval between follower health checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -290,7 +291,7 @@ impl RangeWriter {
         let now = env.ctx.rt.now;
         let full_wait_max = env.ctx.rt.space.full_wait_max().unwrap_or(Duration::MAX);
         let timeout = env.ctx.rt.config.replication_timeout.min(full_wait_max);
-        let is_cut_off = env.ctx.rt.liveness.is_cut_off(now);
+        let is_cut_off = env.ctx.rt.liveness.is_cut_off(now) || stuck::lacks_replicas(env.ctx, &set.replicas);
         let timeout = if is_cut_off { Duration::ZERO } else { timeout };
         let status = set.primary.status(now);
         let waited = now.since(set.since);
