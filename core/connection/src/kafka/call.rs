@@ -33,6 +33,7 @@ pub(super) struct State {
     pub(super) permitted_topics: SortedSet<TopicName>,
     pub(super) fetches: super::fetch::Progress,
     pub(super) unacknowledged: super::produce::Unacknowledged,
+    pub(super) redirects: super::redirects::Redirects,
     /// Whether ApiVersions has named librdkafka, or a client that is built on it.
     pub(super) is_librdkafka: bool,
 }

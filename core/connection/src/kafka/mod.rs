@@ -21,6 +21,7 @@ mod machine;
 mod mailbox;
 mod offsets;
 mod produce;
+mod redirects;
 pub mod scram;
 #[cfg(test)]
 mod testing;

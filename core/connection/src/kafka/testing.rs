@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use broker::api::kafka::Listener;
+use broker::api::kafka::{Exchange, Listener, admin};
 use broker::{
     Action, Config, ConnectionId, Dispatch, Event, Node, Permissions, Reply, RequestId, SeedUser, Session,
     Volume,
@@ -42,6 +42,8 @@ pub(super) struct Broker {
     pub(super) settings: Settings,
     /// Replaces the node's replies to Kafka connections, as in an outage.
     pub(super) failure: Option<wire::Reason>,
+    /// Changes those replies, as if the node had peers.
+    pub(super) edit: fn(Reply) -> Reply,
     raft: Disk,
     events: VecDeque<Event>,
     wake_at: Option<Instant>,
@@ -80,6 +82,7 @@ impl Broker {
             now: Instant(1_000_000),
             settings: SETTINGS,
             failure: None,
+            edit: |reply| reply,
             raft: Disk::default(),
             events: [Event::Start].into(),
             wake_at: None,
@@ -244,7 +247,7 @@ impl Broker {
             Action::Reply { id, reply } if id.connection == DIRECT => self.direct_reply = Some(reply),
             Action::Reply { id, reply } => {
                 if let Some((connection, _)) = self.connections.get_mut(&id.connection) {
-                    let reply = self.failure.map_or(reply, Reply::Failed);
+                    let reply = self.failure.map_or((self.edit)(reply), Reply::Failed);
                     connection.on_event(ClientEvent::Reply { number: id.number, reply });
                 }
             }
@@ -260,6 +263,13 @@ impl Broker {
             _ => {}
         }
     }
+}
+
+/// A [`Broker::edit`] by which another broker leads partition 0 of `t`.
+pub(super) fn led_elsewhere(reply: Reply) -> Reply {
+    let Some(admin::Reply::LedElsewhere(_)) = admin::Request::reply(reply.clone()) else { return reply };
+    let topic = types::TopicName::new(b"t").expect("the name is valid");
+    admin::Reply::LedElsewhere([(topic, [0].into())].into()).into()
 }
 
 /// Writes the connection's output, and returns its frames with their lengths.

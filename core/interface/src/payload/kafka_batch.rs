@@ -29,7 +29,7 @@ pub struct KafkaBatch {
     pub has_null_key: bool,
     /// The lowest and the highest record timestamp.
     pub timestamps: [i64; 2],
-    crc: u32,
+    pub crc: u32,
 }
 
 impl KafkaBatch {

@@ -50,6 +50,7 @@ impl Admin {
         match request {
             Request::Cluster(listener) => ready(Reply::Cluster(cluster(ctx, session, listener)?)),
             Request::Topic(name) => ready(topic(ctx, session, &name)),
+            Request::LedElsewhere(listener, topics) => ready(led_elsewhere(ctx, session, listener, topics)?),
             Request::AllTopics => self.directory.list(ctx, &mut self.census, id, session),
             Request::TopicNames(topics) => self.topic_ids.resolve(ctx, &mut self.census, id, session, topics),
             Request::DeleteTopic(name, topic) => {
@@ -112,7 +113,8 @@ fn cluster(ctx: &Context, session: &Session, listener: Listener) -> Result<Clust
     let is_recent = |node| {
         ctx.rt.liveness.unreachable_since(node).is_none_or(|at| ctx.rt.now.since(at) < COORDINATOR_CACHE_AGE)
     };
-    let down = nodes.iter().filter(|(node, member)| !member.is_up && is_recent(**node));
+    let is_in_minority = 2 * nodes.values().filter(|member| member.is_up).count() <= nodes.len();
+    let down = nodes.iter().filter(|(node, member)| !member.is_up && (is_in_minority || is_recent(**node)));
     // This node serves before it has registered a changed address.
     let own =
         brokers::broker_at(&ctx.meta, config.node, &brokers::addresses_of(&config.kafka), listener as u8);
@@ -122,6 +124,7 @@ fn cluster(ctx: &Context, session: &Session, listener: Listener) -> Result<Clust
         recently_down: down
             .filter_map(|(node, _)| brokers::broker(&ctx.meta, *node, listener as u8))
             .collect(),
+        is_in_minority,
         partitions: config.kafka.partitions,
         replication_factor: config.segment_replicas.max(1).min(nodes.len()),
         is_admin: auth::has_role(&ctx.meta, session, Role::Admin),
@@ -142,6 +145,33 @@ fn topic(ctx: &Context, session: &Session, name: &TopicName) -> Reply {
     }
 }
 
+fn led_elsewhere(
+    ctx: &Context,
+    session: &Session,
+    listener: Listener,
+    topics: Vec<(TopicName, Vec<u32>)>,
+) -> Result<Reply, Reason> {
+    let cluster = cluster(ctx, session, listener)?;
+    // Behind one shared address, a client could not choose the leader.
+    let address_of = |id: i32| cluster.brokers.get(&id).map(|broker| (&broker.host, broker.port));
+    let mut found = types::collections::SortedMap::new();
+    for (name, numbers) in topics {
+        let is_visible = auth::can_access_topic(ctx, session, name.as_str().as_bytes());
+        let Some((id, row)) = ctx.meta.topic_by_name(&name).filter(|_| is_visible) else { continue };
+        let described =
+            describe_partitions(&ctx.meta, ctx.meta.state_for(id), id, row, numbers.iter().copied());
+        let Some(topic) = described else { continue };
+        let mut elsewhere = SortedSet::new();
+        for (number, partition) in numbers.into_iter().zip(&topic.partitions) {
+            if address_of(cluster.replicas(&topic, partition).all[0]) != address_of(cluster.local) {
+                elsewhere.insert(number);
+            }
+        }
+        found.insert(name, elsewhere);
+    }
+    Ok(Reply::LedElsewhere(found))
+}
+
 fn allowed(ctx: &Context, session: &Session, topic: &str) -> [Option<Operation>; 6] {
     use Operation as O;
     [O::Produce, O::Consume, O::Manage, O::Create, O::Describe, O::DescribeConfigs]
@@ -150,6 +180,17 @@ fn allowed(ctx: &Context, session: &Session, topic: &str) -> [Option<Operation>;
 
 /// `None` for a topic that is being deleted, which Kafka does not show.
 fn describe(meta: &Catalog, state: &Vnode, id: TopicId, row: &vnode::Topic) -> Option<Topic> {
+    describe_partitions(meta, state, id, row, 0..)
+}
+
+/// Lists the partitions with these numbers, up to the first that does not exist.
+fn describe_partitions(
+    meta: &Catalog,
+    state: &Vnode,
+    id: TopicId,
+    row: &vnode::Topic,
+    numbers: impl Iterator<Item = u32>,
+) -> Option<Topic> {
     if row.life.is_deleted() {
         return None;
     }
@@ -164,7 +205,7 @@ fn describe(meta: &Catalog, state: &Vnode, id: TopicId, row: &vnode::Topic) -> O
         id,
         replication_factor: placement_rules::replication_factor(meta, id).try_into().unwrap_or(u8::MAX),
         is_fixed: row.is_fixed(),
-        partitions: (0..).map_while(partition).collect(),
+        partitions: numbers.map_while(partition).collect(),
     })
 }
 

@@ -108,7 +108,19 @@ fn nodes_agree_on_the_leader_and_on_its_substitute() {
         assert_eq!((replicas.all[0], replicas.in_sync.len()), (leader, 3));
     }
     let [dead, one, other] = [2, 0, 1].map(|step| (leader as usize + step) % 3);
+    for (node, expected) in [(dead, 0), (one, 1)] {
+        let question = Ask::LedElsewhere(Listener::Main, vec![(topic_name("t"), vec![0, 1])]);
+        let Answer::LedElsewhere(found) = ask(&mut cluster, node, question) else { panic!("no leaders") };
+        assert_eq!(found[&topic_name("t")].len(), expected);
+    }
     cluster.isolate(dead);
+    cluster.deliver_all();
+    for (node, expected) in [(dead, (true, 2)), (one, (false, 1))] {
+        let Answer::Cluster(view) = ask(&mut cluster, node, Ask::Cluster(Listener::Main)) else {
+            panic!("no view")
+        };
+        assert_eq!((view.is_in_minority, view.recently_down.len()), expected);
+    }
     let substitute = replicas(&mut cluster, one);
     assert_eq!((substitute.in_sync.len(), &substitute.offline[..]), (2, &[leader][..]));
     assert_eq!(replicas(&mut cluster, other), substitute);

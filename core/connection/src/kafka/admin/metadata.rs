@@ -38,6 +38,8 @@ pub(in crate::kafka) async fn metadata(
     let size = (found.len() + partitions) * PARTITION_BYTES;
     cx.reserve(size).await?;
     let cluster = ask!(cx, Request::Cluster(cx.listener), Cluster)?;
+    // A client forgets the brokers that are not listed, and would have none left when this node closes its port.
+    let lists_down = lists_down || cluster.is_in_minority;
     let brokers =
         cluster.brokers.values().chain(cluster.recently_down.iter().filter(|_| lists_down)).map(|broker| {
             MetadataResponseBroker::default()

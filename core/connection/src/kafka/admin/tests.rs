@@ -501,3 +501,19 @@ fn escaping_the_default_retention_needs_manage() {
         }
     }
 }
+
+#[test]
+fn node_in_a_minority_lists_the_brokers_that_it_cannot_reach() {
+    use interface::api::kafka::{Exchange, admin};
+    let mut broker = crate::kafka::testing::Broker::start();
+    broker.edit = |reply| {
+        let Some(admin::Reply::Cluster(mut cluster)) = admin::Request::reply(reply.clone()) else {
+            return reply;
+        };
+        cluster.recently_down.push(admin::Broker { id: 9, host: "far".to_owned(), port: 1, rack: None });
+        cluster.is_in_minority = true;
+        admin::Reply::Cluster(cluster).into()
+    };
+    let client = broker.connect("producer");
+    assert_eq!(broker.call(client, 12, kafka::messages::MetadataRequest::default()).brokers.len(), 2);
+}

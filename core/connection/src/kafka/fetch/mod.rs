@@ -22,7 +22,7 @@ use wire::Reason;
 
 use self::encode::Body;
 use self::progress::{Key, Topic};
-use super::{Call, dispatch};
+use super::{Call, dispatch, redirects};
 
 pub(super) use lookups::{begin_replays, delete_records, list_offsets, offset_for_leader_epoch};
 pub(super) use producers::describe_producers;
@@ -51,13 +51,25 @@ pub(super) async fn fetch(cx: &Call, mut request: FetchRequest) -> dispatch::Bod
     // A connection runs one fetch at a time.
     let mut progress = cx.state(|state| std::mem::take(&mut state.fetches));
     let errors = progress.resolve(cx, &keys, &request.topics).await;
+    redirects::refresh(cx).await;
     let mut plans = Vec::with_capacity(listed.len());
+    let mut has_redirect = false;
     for ((key, topic), error) in keys.iter().zip(&request.topics).zip(errors) {
         let known = progress.get(key);
-        plans.extend(topic.partitions.iter().map(|asked| plan(known.as_deref(), error, asked)));
+        for asked in &topic.partitions {
+            let planned = plan(known.as_deref(), error, asked);
+            if let (Some(known), Ok(fetch)) = (known.as_deref(), planned)
+                && is_redirected(cx, known, fetch.partition)
+            {
+                has_redirect = true;
+                plans.push(Err(ErrorCode::NotLeaderOrFollower));
+            } else {
+                plans.push(planned);
+            }
+        }
     }
     let may_wait = |plan: &Result<_, _>| matches!(plan, Ok(_) | Err(ErrorCode::NotLeaderOrFollower));
-    let waits = !plans.is_empty() && plans.iter().all(may_wait);
+    let waits = !has_redirect && !plans.is_empty() && plans.iter().all(may_wait);
     let fetch = Fetch {
         partitions: plans.iter().flatten().copied().collect(),
         wait: if waits { deadline.since(cx.now()) } else { Duration::ZERO },
@@ -83,6 +95,11 @@ pub(super) async fn fetch(cx: &Call, mut request: FetchRequest) -> dispatch::Bod
     }
     cx.state(|state| state.fetches = progress);
     body.finish()
+}
+
+fn is_redirected(cx: &Call, topic: &Topic, partition: u32) -> bool {
+    let now = cx.now();
+    cx.state(|state| state.redirects.redirects(now, &topic.name, partition))
 }
 
 /// `unknown` is the error for a partition that is not known.

@@ -405,3 +405,22 @@ fn the_only_epoch_is_in_every_batch_and_ends_with_the_partition() {
         assert_eq!((row.error_code, row.leader_epoch, row.end_offset), expected);
     }
 }
+
+#[test]
+fn consumer_is_sent_to_the_leader_once_a_minute() {
+    let Fixture { mut broker, admin } = Fixture::with(|_| {});
+    let settings = SettingChanges::default();
+    broker.native(wire::Request::CreateFixedTopic {
+        topic: text("t"),
+        partitions: 2,
+        settings,
+        dry_run: false,
+    });
+    broker.edit = crate::kafka::testing::led_elsewhere;
+    let moved = E::NotLeaderOrFollower.code();
+    for (seconds, expected) in [(0, 0), (2, 0), (9, 0), (1, moved), (0, 0), (59, 0), (1, moved)] {
+        broker.advance(Duration::from_secs(seconds));
+        let response = broker.call(admin, 12, fetch(&[("t", 0, 0), ("t", 1, 0)]).with_max_wait_ms(0));
+        assert_eq!(each(&response, |partition| partition.error_code), [expected, 0]);
+    }
+}

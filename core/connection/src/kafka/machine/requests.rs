@@ -171,6 +171,9 @@ impl<H: Host> Connection<H> {
 
     pub(super) fn throttle(&mut self, delay: Duration) {
         self.throttled_until = self.throttled_until.max(self.now.plus(delay));
+        if !delay.is_zero() {
+            self.mailbox.lock().state.redirects.on_throttle(self.throttled_until);
+        }
     }
 }
 

@@ -18,11 +18,12 @@ use kafka::messages::produce_response::{
     BatchIndexAndErrorMessage, PartitionProduceResponse, TopicProduceResponse,
 };
 use kafka::messages::{InitProducerIdRequest, InitProducerIdResponse, ProduceRequest, ProduceResponse};
+use types::collections::SortedSet;
 use types::{Acks, TopicName};
 use wire::Reason;
 
 pub(super) use self::unacknowledged::Unacknowledged;
-use super::Call;
+use super::{Call, redirects};
 use crate::ORDINARY_REQUEST_BYTES_MAX;
 
 /// The native size up to which validating a compressed batch is an ordinary job. librdkafka's batches of 1 MB fit.
@@ -58,18 +59,34 @@ pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceRespon
         Produce { cx, acks, inline_bytes: ORDINARY_REQUEST_BYTES_MAX, record_errors: RECORD_ERRORS_MAX };
     let mut responses = Vec::with_capacity(request.topic_data.len());
     let mut appends = Vec::new();
+    // Without a response, the client would not learn of a redirect, and lose its batch.
+    let may_redirect = request.acks != 0;
+    if may_redirect {
+        redirects::refresh(cx).await;
+    }
     for topic in request.topic_data {
         let (response, append) = produce.prepare(topic, refusal).await;
         if let Some(mut append) = append {
+            if may_redirect {
+                append.redirect(cx);
+            }
             appends.push((responses.len(), cx.send(append.request(cx)), append));
         }
         responses.push(response);
     }
-    cx.allow_overlap();
+    // The batches behind a redirected one are recognized by the time since its response.
+    let redirected = cx.state(|state| state.redirects.take_unsent());
+    if redirected.is_empty() {
+        cx.allow_overlap();
+    }
     // The node replies in any order, but a batch's result depends on that of its predecessor.
     cx.await_turn().await;
     for (index, reply, append) in appends {
         produce.finish(append, reply.await, &mut responses[index]).await;
+    }
+    for (topic, partition) in redirected {
+        let now = cx.now();
+        cx.state(|state| state.redirects.on_refusal_sent(now, &topic, partition));
     }
     ProduceResponse::default().with_responses(responses)
 }
@@ -87,16 +104,29 @@ struct Produce<'a> {
 struct Append {
     topic: TopicName,
     batches: Vec<(u32, KafkaBatch)>,
+    /// The partitions whose batches are refused, so that the client moves to their leaders.
+    redirected: SortedSet<u32>,
 }
 
 impl Append {
+    /// Responses keep their order, so the client learns of a redirect only when its earlier batches have ended.
+    fn redirect(&mut self, cx: &Call) {
+        let now = cx.now();
+        for (partition, batch) in &self.batches {
+            if cx.state(|state| state.redirects.refuses_batch(now, &self.topic, *partition, batch.crc)) {
+                self.redirected.insert(*partition);
+            }
+        }
+    }
+
     fn request(&mut self, cx: &Call) -> Request {
         for (partition, KafkaBatch { sequence, .. }) in &mut self.batches {
             if let Some(sequence) = sequence {
                 cx.state(|state| state.unacknowledged.on_send(&self.topic, *partition, sequence));
             }
         }
-        Request::Append { topic: self.topic.clone(), batches: self.batches.clone() }
+        let batches = self.batches.iter().filter(|(partition, _)| !self.redirected.contains(partition));
+        Request::Append { topic: self.topic.clone(), batches: batches.cloned().collect() }
     }
 }
 
@@ -139,7 +169,8 @@ impl Produce<'_> {
             }
             response.partition_responses.push(entry);
         }
-        (response, topic.ok().filter(|_| !batches.is_empty()).map(|topic| Append { topic, batches }))
+        let topic = topic.ok().filter(|_| !batches.is_empty());
+        (response, topic.map(|topic| Append { topic, batches, redirected: SortedSet::new() }))
     }
 
     /// A compressed batch does not declare its size, so one that turns out to be large starts again as a large job.
@@ -167,15 +198,19 @@ impl Produce<'_> {
         reply: Result<Reply, Reason>,
         response: &mut TopicProduceResponse,
     ) {
-        let Append { topic, batches } = append;
+        let Append { topic, batches, redirected } = append;
+        let mut results = reply.map(|reply| match reply {
+            Reply::Appended(results) => results.into_iter(),
+            Reply::Producer(_) => unreachable!("the request was an append"),
+        });
         let mut records = 0_u32;
         let mut value_bytes = 0;
         let entries = response.partition_responses.iter_mut();
         let entries: Vec<_> = entries.filter(|entry| entry.error_code == 0).collect();
-        for (index, ((partition, batch), entry)) in batches.into_iter().zip(entries).enumerate() {
-            let mut result = match &reply {
-                Ok(Reply::Appended(results)) => results[index].map_err(Refusal::Node),
-                Ok(Reply::Producer(_)) => unreachable!("the request was an append"),
+        for ((partition, batch), entry) in batches.into_iter().zip(entries) {
+            let mut result = match &mut results {
+                _ if redirected.contains(&partition) => Err(Refusal::NotLeader),
+                Ok(results) => results.next().expect("each batch has a result").map_err(Refusal::Node),
                 Err(Reason::PermissionDenied) => Err(Refusal::Denied),
                 // The request did not reach its handler.
                 Err(reason) => Err(Refusal::Node(Error::Transient(*reason))),
@@ -257,6 +292,7 @@ fn validate(records: &[u8], version: i16, native_bytes_max: usize) -> Result<Kaf
 enum Refusal {
     Acks,
     Denied,
+    NotLeader,
     Batch(batch::Error),
     Node(Error),
 }
@@ -269,6 +305,7 @@ impl Refusal {
             Self::Node(Error::UnknownProducer) => ErrorCode::InvalidProducerIdMapping,
             Self::Node(Error::ForeignProducer) => ErrorCode::TransactionalIdAuthorizationFailed,
             Self::Denied => ErrorCode::TopicAuthorizationFailed,
+            Self::NotLeader => ErrorCode::NotLeaderOrFollower,
             Self::Batch(error) => error.code(),
             Self::Node(Error::NoSuchPartition) => ErrorCode::UnknownTopicOrPartition,
             Self::Node(Error::NotWritable(_)) => ErrorCode::InvalidTopicException,
@@ -288,6 +325,7 @@ impl Refusal {
         entry.error_message = Some(match self {
             Self::Acks => "acks must be -1, 0 or 1.".into(),
             Self::Denied => "The user may not produce to this topic.".into(),
+            Self::NotLeader => "Another broker leads this partition. The batch was not stored.".into(),
             Self::Batch(error) => kafka::string(error.to_string()),
             Self::Node(error) => kafka::string(error.to_string()),
         });

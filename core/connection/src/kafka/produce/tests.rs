@@ -1,11 +1,13 @@
 //! Produce and InitProducerId, from the bytes of the request to those of the response.
 
+use std::time::Duration;
+
 use kafka::batch::{Codec, Producer};
 use kafka::messages::produce_request::PartitionProduceData;
 use types::{ProducerEpoch, ProducerId, ProducerSequence};
 
 use super::*;
-use crate::kafka::testing::Broker;
+use crate::kafka::testing::{Broker, led_elsewhere};
 
 /// Creates the topic `t` with two partitions.
 fn create(broker: &mut Broker, settings: &[(&'static str, &'static str)]) {
@@ -192,6 +194,37 @@ fn batch_that_is_retried_without_its_predecessor_does_not_wait_for_it() {
 }
 
 #[test]
+fn producer_is_sent_to_the_leader_once_a_minute_with_its_pipelined_batches() {
+    let mut broker = with_topic(&[]);
+    broker.edit = led_elsewhere;
+    let client = broker.connect("producer");
+    let both = |len| request([0, 1].map(|partition| ("t", partition, sized(len, Codec::None))));
+    let moved = Err(ErrorCode::NotLeaderOrFollower);
+    for (seconds, len, expected) in [
+        (0, 1, [Ok(0), Ok(0)]),
+        (2, 2, [Ok(1), Ok(1)]),
+        (9, 3, [Ok(2), Ok(2)]),
+        (1, 4, [moved, Ok(3)]),
+        (0, 5, [moved, Ok(4)]),
+        // The client retries here.
+        (0, 4, [Ok(3), Ok(5)]),
+        (0, 5, [Ok(4), Ok(6)]),
+        (59, 6, [Ok(5), Ok(7)]),
+        (1, 7, [moved, Ok(8)]),
+        // It has given that batch up.
+        (1, 8, [Ok(6), Ok(9)]),
+    ] {
+        broker.advance(Duration::from_secs(seconds));
+        assert_eq!(offsets(&broker.call(client, 11, both(len))), expected, "{len}");
+    }
+    broker.advance(Duration::from_secs(60));
+    broker.send(client, 11, both(9).with_acks(0));
+    for (sequence, expected) in [(0, moved), (1, moved), (0, Ok(8)), (1, Ok(9))] {
+        assert_eq!(offsets(&broker.call(client, 11, numbered(0, sequence))), [expected]);
+    }
+}
+
+#[test]
 fn producer_ids_are_new() {
     let mut broker = Broker::start();
     let client = broker.connect("producer");
@@ -220,7 +253,7 @@ fn idle_producer_is_forgotten_after_its_retention() {
     create(&mut broker, &[]);
     let client = broker.connect("producer");
     for (idle_seconds, offset) in [(0, 0), (10, 0), (30, 1)] {
-        broker.advance(std::time::Duration::from_secs(idle_seconds));
+        broker.advance(Duration::from_secs(idle_seconds));
         assert_eq!(offsets(&broker.call(client, 11, numbered(0, 0))), [Ok(offset)]);
     }
 }

@@ -22,6 +22,8 @@ pub enum Request {
     Topic(TopicName),
     /// Loads no topic. Lists those of an unavailable vnode as this node last knew them.
     AllTopics,
+    /// Those of these partitions for which Metadata would name another broker. Never waits, and loads no topic.
+    LedElsewhere(Listener, Vec<(TopicName, Vec<u32>)>),
     /// Ids that this node does not know cost a query of every vnode, so a user's requests may have to queue.
     TopicNames(Vec<TopicId>),
     /// Deletes the topic only if its name still has this id. Answered like the native request.
@@ -58,7 +60,9 @@ impl Request {
             Self::Grants(_) => Needs { access: Access::DescribeCluster, ..Needs::default() },
             Self::Cluster(_) | Self::DefaultSettings | Self::BrokerSettings => Needs::default(),
             // The replies leave out the topics that the session may not see.
-            Self::AllTopics | Self::TopicNames(_) | Self::LogDir { .. } => Needs::default(),
+            Self::AllTopics | Self::LedElsewhere(..) | Self::TopicNames(_) | Self::LogDir { .. } => {
+                Needs::default()
+            }
         }
     }
 }
@@ -67,6 +71,7 @@ impl Request {
 pub enum Reply {
     Cluster(Cluster),
     Topic(VisibleTopic),
+    LedElsewhere(SortedMap<TopicName, SortedSet<u32>>),
     /// The topic does not exist, or is being deleted.
     Missing {
         /// Whether the node's settings allow creating it automatically. The creation checks the session's grants.
@@ -99,8 +104,11 @@ pub struct Cluster {
     pub local: i32,
     /// The nodes that it reaches and that have a Kafka address, by id.
     pub brokers: SortedMap<i32, Broker>,
-    /// The other nodes with a Kafka address that a client may still have cached as a coordinator.
+    /// The other nodes with a Kafka address that a client may still have cached as a coordinator. In a minority,
+    /// all of them.
     pub recently_down: Vec<Broker>,
+    /// Whether that node reaches at most half of the members, itself included.
+    pub is_in_minority: bool,
     pub nodes: SortedMap<NodeId, Member>,
     /// The partition count of a new topic.
     pub partitions: u32,

@@ -224,7 +224,7 @@ impl World {
         if let Some(error) = ErrorCode::try_from_code(result.error_code) {
             match error {
                 ErrorCode::RequestTimedOut => {}
-                ErrorCode::NotEnoughReplicas => batch.attempts -= 1,
+                ErrorCode::NotEnoughReplicas | ErrorCode::NotLeaderOrFollower => batch.attempts -= 1,
                 ErrorCode::InvalidTopicException if producer.topic != FIXED_TOPIC => {
                     producer.is_refused = true
                 }

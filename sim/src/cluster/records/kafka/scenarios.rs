@@ -503,7 +503,12 @@ impl World {
             let slot = world.echo_batch(via, batch)?;
             world.await_responses()?;
             result = slot.get();
-            Ok(!matches!(result, Err(ErrorCode::RequestTimedOut | ErrorCode::NotEnoughReplicas)))
+            Ok(!matches!(
+                result,
+                Err(ErrorCode::RequestTimedOut
+                    | ErrorCode::NotEnoughReplicas
+                    | ErrorCode::NotLeaderOrFollower)
+            ))
         })?;
         Ok(result)
     }

@@ -168,7 +168,11 @@ impl World {
                         world.kafka().offsets.place((0, partition), offset, (record.timestamp, 0))?;
                     }
                 }
-                Some(ErrorCode::RequestTimedOut | ErrorCode::NotEnoughReplicas) => {}
+                Some(
+                    ErrorCode::RequestTimedOut
+                    | ErrorCode::NotEnoughReplicas
+                    | ErrorCode::NotLeaderOrFollower,
+                ) => {}
                 Some(ErrorCode::InvalidTopicException) if !world.compaction().is_fixed => {
                     *world.writer(client) =
                         Writer { idle_until: world.clock.now + 1_000_000, ..Writer::default() };

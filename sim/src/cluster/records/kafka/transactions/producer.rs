@@ -423,7 +423,7 @@ impl World {
                     return then(world, response);
                 }
                 (Some(E::ConcurrentTransactions), _) => producer.unsettled -= 1,
-                (Some(E::NotEnoughReplicas | E::RequestTimedOut), Step::Produce(..))
+                (Some(E::NotEnoughReplicas | E::NotLeaderOrFollower | E::RequestTimedOut), Step::Produce(..))
                 | (Some(E::NotCoordinator | E::CoordinatorNotAvailable | E::CoordinatorLoadInProgress), _) => {}
                 // The transaction has timed out, or nothing was added to it.
                 (Some(E::InvalidTxnState), Step::End { .. }) | (Some(E::ProducerFenced | E::InvalidProducerEpoch), _) => {

@@ -1,0 +1,149 @@
+//! Sends a client back to a partition's leader.
+//!
+//! Any node serves any partition, and clients rarely refresh their metadata without an error. After a failover they
+//! would stay with the stand-in, and depend on two nodes instead of one. A client that cannot move is still served,
+//! apart from one `NOT_LEADER_OR_FOLLOWER` a minute.
+
+use std::time::Duration;
+
+use interface::api::kafka::admin::{Reply, Request};
+use types::collections::{SortedMap, SortedSet};
+use types::{Instant, TopicName, limits};
+
+use super::Call;
+
+/// How long another broker must have led the partition. By then all nodes name it.
+const SETTLE_TIME: Duration = Duration::from_secs(10);
+const REDIRECT_INTERVAL: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Clients refresh their metadata this often anyway.
+const IDLE_TIME_MAX: Duration = Duration::from_secs(5 * 60);
+/// How long after a redirect a batch can arrive that was sent before it.
+const PIPELINE_TIME: Duration = Duration::from_secs(1);
+/// A quota delays such batches, but their clients give up after this time.
+const THROTTLED_PIPELINE_TIME: Duration = Duration::from_secs(30);
+/// Further partitions are served without redirects.
+const PARTITIONS_MAX: usize = limits::ACTIVE_RANGES_PER_TOPIC_MAX;
+
+/// The partitions that a connection has used recently.
+#[derive(Default)]
+pub(super) struct Redirects {
+    partitions: SortedMap<(TopicName, u32), Partition>,
+    /// Those whose redirect begins with the current Produce.
+    unsent: Vec<(TopicName, u32)>,
+    checked_at: Instant,
+    throttled_until: Instant,
+}
+
+#[derive(Default)]
+struct Partition {
+    used_at: Instant,
+    led_elsewhere_since: Option<Instant>,
+    redirected_at: Option<Instant>,
+    /// The checksum of the batch that was redirected, until the batches behind it have passed.
+    refused: Option<u32>,
+}
+
+/// Asks the node for the leaders of the connection's partitions, if that is due.
+pub(super) async fn refresh(cx: &Call) {
+    let now = cx.now();
+    let topics = cx.state(|state| state.redirects.start_check(now));
+    if topics.is_empty() {
+        return;
+    }
+    let elsewhere = match cx.send(Request::LedElsewhere(cx.listener, topics)).await {
+        Ok(Reply::LedElsewhere(elsewhere)) => elsewhere,
+        _ => SortedMap::new(),
+    };
+    cx.state(|state| state.redirects.finish_check(now, &elsewhere));
+}
+
+impl Redirects {
+    /// Notes a use of the partition. Returns whether to redirect it, which then counts as done.
+    pub(super) fn redirects(&mut self, now: Instant, topic: &TopicName, number: u32) -> bool {
+        self.use_partition(now, topic, number).is_some_and(|partition| partition.take_redirect(now))
+    }
+
+    /// Like [`redirects`](Self::redirects), for a batch. Those that were pipelined behind a redirected batch are
+    /// refused too, or they would overtake its retry.
+    pub(super) fn refuses_batch(&mut self, now: Instant, topic: &TopicName, number: u32, crc: u32) -> bool {
+        let throttled_until = self.throttled_until;
+        let Some(partition) = self.use_partition(now, topic, number) else { return false };
+        if let (Some(refused), Some(at)) = (partition.refused, partition.redirected_at) {
+            let resumed_at = throttled_until.clamp(at, at.plus(THROTTLED_PIPELINE_TIME));
+            if crc != refused && now < resumed_at.plus(PIPELINE_TIME) {
+                return true;
+            }
+        }
+        let is_redirected = partition.take_redirect(now);
+        partition.refused = is_redirected.then_some(crc);
+        if is_redirected {
+            self.unsent.push((topic.clone(), number));
+        }
+        is_redirected
+    }
+
+    /// The partitions that need [`on_refusal_sent`](Self::on_refusal_sent).
+    pub(super) fn take_unsent(&mut self) -> Vec<(TopicName, u32)> {
+        std::mem::take(&mut self.unsent)
+    }
+
+    /// Call when the client is told of a refused batch, which can be long after the decision.
+    pub(super) fn on_refusal_sent(&mut self, now: Instant, topic: &TopicName, number: u32) {
+        if let Some(partition) = self.use_partition(now, topic, number) {
+            partition.redirected_at = Some(now);
+        }
+    }
+
+    pub(super) fn on_throttle(&mut self, until: Instant) {
+        self.throttled_until = until;
+    }
+
+    fn use_partition(&mut self, now: Instant, topic: &TopicName, number: u32) -> Option<&mut Partition> {
+        let key = (topic.clone(), number);
+        if self.partitions.len() >= PARTITIONS_MAX && !self.partitions.contains_key(&key) {
+            return None;
+        }
+        let partition = self.partitions.entry(key).or_default();
+        partition.used_at = now;
+        Some(partition)
+    }
+
+    /// The partitions to ask about, if it is time to.
+    fn start_check(&mut self, now: Instant) -> Vec<(TopicName, Vec<u32>)> {
+        let mut topics: Vec<(TopicName, Vec<u32>)> = Vec::new();
+        if now.since(self.checked_at) < CHECK_INTERVAL {
+            return topics;
+        }
+        self.checked_at = now;
+        self.partitions.retain(|_, partition| now.since(partition.used_at) < IDLE_TIME_MAX);
+        for (topic, number) in self.partitions.keys() {
+            match topics.last_mut() {
+                Some((last, numbers)) if *last == *topic => numbers.push(*number),
+                _ => topics.push((topic.clone(), vec![*number])),
+            }
+        }
+        topics
+    }
+
+    fn finish_check(&mut self, now: Instant, elsewhere: &SortedMap<TopicName, SortedSet<u32>>) {
+        for ((topic, number), partition) in self.partitions.iter_mut() {
+            if elsewhere.get(topic).is_some_and(|numbers| numbers.contains(number)) {
+                partition.led_elsewhere_since.get_or_insert(now);
+            } else {
+                partition.led_elsewhere_since = None;
+            }
+        }
+    }
+}
+
+impl Partition {
+    fn take_redirect(&mut self, now: Instant) -> bool {
+        let is_due = self.led_elsewhere_since.is_some_and(|since| now.since(since) >= SETTLE_TIME)
+            && self.redirected_at.is_none_or(|at| now.since(at) >= REDIRECT_INTERVAL);
+        if is_due {
+            self.redirected_at = Some(now);
+        }
+        is_due
+    }
+}
