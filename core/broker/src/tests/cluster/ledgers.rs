@@ -36,9 +36,13 @@ fn open(number: u64) -> Answer {
 }
 
 pub(super) fn batch_of(by: Producer, base_sequence: i32, value: &str, may_add: bool) -> KafkaBatch {
+    batch_at(0, by, base_sequence, value, may_add)
+}
+
+fn batch_at(timestamp: i64, by: Producer, base_sequence: i32, value: &str, may_add: bool) -> KafkaBatch {
     let producer = batch::Producer { id: by.id.0.cast_signed(), epoch: by.epoch.0 as i16, base_sequence };
     let sent = ::kafka::client::batch(
-        &[batch::Record::new(0, Some(b"key"), Some(value.as_bytes()))],
+        &[batch::Record::new(timestamp, Some(b"key"), Some(value.as_bytes()))],
         Codec::None,
         Some(producer),
     );
@@ -358,5 +362,34 @@ fn stop_at_loss_holds_only_the_readers_before_a_sealed_gap() {
             results(cluster.call(0, request))[0].map(|(count, ..)| count)
         });
         assert_eq!(counts, [Ok(u32::from(is_commit)), Err(reads::Error::Storage), Ok(1)]);
+    }
+}
+
+#[test]
+fn committed_search_by_time_ends_at_the_stable_offset_also_after_an_uncommitted_one() {
+    const LATE: u64 = 1 << 50;
+    let mut fixture = Fixture::new();
+    let batch = batch_at(LATE as i64, Producer { id: PRODUCER, epoch: ProducerEpoch(0) }, 0, "open", false);
+    let id = fixture.cluster.nodes[fixture.other]
+        .send(writes::Request::Append { topic: topic(), batches: vec![(0, batch)] });
+    fixture.answer(open(1));
+    assert_eq!(offset(fixture.cluster.await_reply(fixture.other, id)), Ok(1));
+    for node in [fixture.primary, fixture.other] {
+        for (target, stable) in [(reads::Target::Time(LATE), None), (reads::Target::MaxTimestamp, Some(0))] {
+            for (is_committed, expected) in [(true, stable), (false, Some(1)), (true, stable)] {
+                let request = reads::Request::ListOffsets {
+                    topic: topic(),
+                    partitions: vec![(0, target)],
+                    is_committed,
+                };
+                let reply = reads::Request::reply(fixture.cluster.call(node, request));
+                let Some(reads::Reply::Offsets(found)) = reply else { panic!("{reply:?}") };
+                assert_eq!(
+                    found[0].unwrap().map(|listed| listed.offset),
+                    expected,
+                    "{target:?} {is_committed}"
+                );
+            }
+        }
     }
 }
