@@ -500,7 +500,7 @@ impl Node {
                 }
                 Proposal::Control(tag) => self.control.on_proposal(ctx, tag, result),
                 Proposal::Job(tag) => self.tier.complete(tag, result),
-                Proposal::Admin(tag) => admin::on_proposal(ctx, tag, result),
+                Proposal::Admin(tag) => self.admin.on_proposal(ctx, tag, result),
             },
             Completion::ClusterProposal(tag, result) => match tag {
                 ClusterProposal::Ignore => {}
@@ -557,6 +557,7 @@ impl Node {
                 }
                 Barrier::Retention | Barrier::OrphanGc => self.maintenance.on_barrier(ctx, tag, confirmed),
                 Barrier::Job(tag) => self.tier.complete(tag, confirmed),
+                Barrier::Growth(node, call) => admin::growth::on_barrier(ctx, node, call, confirmed),
                 Barrier::Census(job) => self.admin.on_census_barrier(deps!(self, admin), job, confirmed),
                 Barrier::DeferredAdmin(scope) => self.admin.on_barrier(deps!(self, admin), scope, confirmed),
             },

@@ -14,6 +14,7 @@ mod explain;
 mod flags;
 mod group_offsets;
 mod group_progress;
+pub(crate) mod growth;
 mod import;
 mod inspect;
 mod kafka;
@@ -64,11 +65,11 @@ use crate::native::lookup::Lookup;
 use crate::native::scan;
 use crate::read::Reader;
 use crate::runtime::tags::admin::{
-    AdminCall, AdminClusterProposal, AdminIo, AdminRpc, AdminTimer, ClusterChange, Deletion,
+    AdminCall, AdminClusterProposal, AdminIo, AdminProposal, AdminRpc, AdminTimer, ClusterChange, Deletion,
 };
 use crate::runtime::tags::groups::KafkaQuery;
 use crate::runtime::tags::{Barrier, Scope};
-use crate::runtime::{CallResult, ClusterResult, InternalEvent, ProposalError, ReplicaResponse};
+use crate::runtime::{CallResult, ClusterResult, InternalEvent, ProposalError, ReplicaResponse, VnodeResult};
 use crate::write::Writer;
 use cluster_wide::Waiter;
 use raft_status::PartialReply;
@@ -80,7 +81,6 @@ pub(crate) use requirements::{
     lacks_access, lacks_topic_or_range, may_load, needs_unavailable_vnode, topic_of, topic_of_forward,
 };
 pub(crate) use routes::other_brokers;
-pub(crate) use topics::on_proposal;
 
 /// What a handler returns: [`ready`], [`PENDING`] or a refusal.
 type Outcome = Result<Option<Reply>, Reason>;
@@ -101,6 +101,7 @@ pub(crate) struct Admin {
     topic_ids: kafka::topic_ids::TopicIds,
     native_members: kafka::native_members::Queries,
     overview: overview::Overview,
+    growths: growth::Growths,
     /// Each user's share of the queries about Kafka's groups.
     group_queries: Pool,
     logged_rewinds: group_offsets::LoggedRewinds,
@@ -150,6 +151,7 @@ impl Admin {
             topic_ids: kafka::topic_ids::TopicIds::default(),
             native_members: kafka::native_members::Queries::default(),
             overview: overview::Overview::default(),
+            growths: growth::Growths::default(),
             group_queries: Pool::new(census::QUERIES_MAX / 2),
             logged_rewinds: group_offsets::LoggedRewinds::new(),
             summaries_asked: cluster_wide::SummariesAsked::new(),
@@ -227,6 +229,10 @@ impl Admin {
             finish(deps.ctx, id, outcome);
         }
         self.drain_census(deps);
+    }
+
+    pub(crate) fn on_proposal(&mut self, ctx: &mut Context, tag: AdminProposal, result: VnodeResult) {
+        topics::on_proposal(ctx, &mut self.growths, tag, result);
     }
 
     pub(crate) fn on_census_barrier(&mut self, deps: &mut Deps<'_>, job: u64, confirmed: bool) {
@@ -478,6 +484,8 @@ impl Admin {
             return leader::answer(deps, node, call, &forward.body);
         } else if forward.body.first() == Some(&group_progress::TAG) {
             return group_progress::answer(deps, node, call, forward.body);
+        } else if forward.body.first() == Some(&growth::TAG) {
+            return growth::answer(deps.ctx, node, call, forward.body);
         } else if forward.body.first() == Some(&census::TAG) {
             return self.census.answer(deps.ctx, node, call, forward.body);
         } else if forward.body.first() == Some(&kafka::native_members::TAG) {
@@ -522,6 +530,7 @@ impl Admin {
                 self.drain_census(deps);
             }
             AdminRpc::Overview(id) => self.overview.on_reply(deps.ctx, id, node, body),
+            AdminRpc::Growth(id) => self.growths.on_reply(deps.ctx, id),
             AdminRpc::Canary => {}
         }
     }

@@ -8,6 +8,7 @@ use types::settings::Binding;
 use types::{RangeId, RangeSeq, TopicId, TopicName};
 use wire::{Payload, Reason, Str};
 
+use super::growth::Growths;
 use super::{Outcome, PENDING, ready, resolve_topic, settings, text};
 use crate::api::action::LogEvent;
 use crate::api::event::RequestId;
@@ -131,12 +132,8 @@ pub(super) fn add_partitions(
         let ranges = u64::from(total).saturating_sub(row.partition_count() as u64);
         return rehearse(ctx, Footprint { topics: 0, ranges });
     }
-    propose(
-        ctx,
-        id,
-        &Command::AddPartitions { topic, total, by: attribution(ctx, session) },
-        TopicChange::Configure,
-    )
+    let change = TopicChange::Grow(row.name.clone());
+    propose(ctx, id, &Command::AddPartitions { topic, total, by: attribution(ctx, session) }, change)
 }
 
 pub(super) fn pin(ctx: &mut Context, id: RequestId, session: &Session, topic: &Str, pinned: bool) -> Outcome {
@@ -187,7 +184,12 @@ pub(super) fn propose(ctx: &mut Context, id: RequestId, command: &Command, chang
     PENDING
 }
 
-pub(crate) fn on_proposal(ctx: &mut Context, AdminProposal(id, change): AdminProposal, result: VnodeResult) {
+pub(super) fn on_proposal(
+    ctx: &mut Context,
+    growths: &mut Growths,
+    AdminProposal(id, change): AdminProposal,
+    result: VnodeResult,
+) {
     if let TopicChange::AnnouncePolicy(has_failed) = change {
         return super::policies::on_announced(ctx, id, has_failed, &result);
     }
@@ -196,6 +198,7 @@ pub(crate) fn on_proposal(ctx: &mut Context, AdminProposal(id, change): AdminPro
             log_change(ctx, change, applied);
             return ctx.emit(InternalEvent::TopicClosed(id, topic, closure));
         }
+        (TopicChange::Grow(topic), Ok(_)) => return growths.announce(ctx, id, topic.clone()),
         // The range is unknown because its topic is.
         (TopicChange::Split(range) | TopicChange::Merge([range, _]), Err(ProposalError::Refused(_)))
             if ctx.meta.topic_name(range.topic).is_none() =>
@@ -276,7 +279,11 @@ fn general_reason(change: &TopicChange, error: MetadataError) -> Reason {
         MetadataError::Unavailable => Reason::Unavailable,
         MetadataError::UpgradePending => Reason::UpgradePending,
         MetadataError::Migrating => Reason::Migrating,
-        _ if !matches!(change, TopicChange::Split(_) | TopicChange::Merge(_) | TopicChange::Configure) => {
+        _ if !matches!(
+            change,
+            TopicChange::Split(_) | TopicChange::Merge(_) | TopicChange::Configure | TopicChange::Grow(_)
+        ) =>
+        {
             Reason::InternalError
         }
         MetadataError::NoSuchRange => Reason::NoSuchRange,

@@ -25,6 +25,7 @@ pub(crate) enum AdminRpc {
     Explain(RequestId),
     RaftStatus(RequestId),
     Overview(RequestId),
+    Growth(RequestId),
     /// The upgrade drill's request, whose response does not matter.
     Canary,
 }
@@ -65,8 +66,10 @@ pub(crate) enum TopicChange {
     Close(TopicId, Closure),
     Undelete(TopicId),
     Purge(TopicName, TopicId),
-    /// Changes the topic's settings, binding, pin, kind or partition count.
+    /// Changes the topic's settings, binding, pin or kind.
     Configure,
+    /// Adds partitions.
+    Grow(TopicName),
     Recall,
     /// One vnode learns of a changed policy. The request's proposals share whether any has failed.
     AnnouncePolicy(Arc<AtomicBool>),

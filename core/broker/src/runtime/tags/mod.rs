@@ -12,7 +12,9 @@ pub(crate) mod replica;
 pub(crate) mod transactions;
 pub(crate) mod write;
 
-use types::{RangeId, VnodeId};
+use types::{NodeId, RangeId, VnodeId};
+
+use crate::api::event::CallId;
 
 /// Declares enums with one variant per owner, and converts each owner's tag into its variant.
 macro_rules! by_owner {
@@ -188,6 +190,8 @@ pub(crate) enum Barrier {
     Download(u64),
     /// A reply is about to report the end of a topic of this vnode.
     TopicEnd(VnodeId),
+    /// This peer is about to acknowledge new partitions.
+    Growth(NodeId, CallId),
     /// The vnode may have lost its quorum.
     Quorum(VnodeId),
 }

@@ -127,3 +127,22 @@ fn nodes_agree_on_the_leader_and_on_its_substitute() {
     assert_eq!(cluster.call(one, produce("t", &["b"])), produced(1));
     assert_eq!(replicas(&mut cluster, other).in_sync, substitute.in_sync);
 }
+
+#[test]
+fn growth_is_acknowledged_once_the_reachable_nodes_know_it() {
+    use crate::tests::fixed_writes::grow;
+    let mut cluster = Cluster::with_nodes(3);
+    assert_eq!(cluster.call(0, crate::tests::topic_kinds::create_fixed(1)), Reply::DONE);
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    let stale = (leader + 1) % 3;
+    cluster.hold(move |_, to, message| to == stale && super::races::carries_entries(message));
+    let id = cluster.nodes[leader].send(grow(2));
+    cluster.advance(Duration::from_millis(500));
+    assert_eq!(cluster.nodes[leader].reply(id), None);
+    cluster.release();
+    assert_eq!(cluster.await_reply(leader, id), Reply::DONE);
+    let (_, row) = cluster.nodes[stale].node.ctx.meta.topic_by_name(&topic_name("t")).unwrap();
+    assert_eq!(row.partition_count(), 2);
+    cluster.isolate(stale);
+    assert_eq!(cluster.call(leader, grow(3)), Reply::DONE);
+}
