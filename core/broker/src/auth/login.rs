@@ -78,6 +78,7 @@ fn run_step(ctx: &mut Context, id: RequestId, login: Login, is_fresh: bool) {
             let user = name.as_ref().and_then(|name| ctx.meta.cluster().user(name));
             let credentials = Credentials {
                 hash: user.map(|user| user.hash.shared()),
+                previous_hash: user.and_then(|user| Some(user.previous_hash.as_ref()?.shared())),
                 revision: user.map_or(0, |user| user.revision.0),
                 locked: name.is_some_and(|name| is_locked(ctx, &name, &address)),
                 is_fresh,

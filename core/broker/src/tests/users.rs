@@ -446,7 +446,7 @@ fn correct_password_opens_a_session() {
     for user in ["bob", "no name", ""] {
         assert_eq!(
             broker.credentials(user),
-            Credentials { hash: None, revision: 0, locked: false, is_fresh: true }
+            Credentials { hash: None, previous_hash: None, revision: 0, locked: false, is_fresh: true }
         );
         assert_eq!(broker.succeed_login(user), failed(Reason::InvalidCredentials));
     }

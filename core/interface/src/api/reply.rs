@@ -152,6 +152,8 @@ pub struct RecordSlice {
 pub struct Credentials {
     /// PHC string; `None` when there is no such user.
     pub hash: Option<Arc<str>>,
+    /// That of the password before the last change.
+    pub previous_hash: Option<Arc<str>>,
     /// Pass this back in `Login::Succeeded`.
     pub revision: u64,
     /// Whether the user is currently locked out at this address.

@@ -12,7 +12,7 @@ use types::codec::{self, Codec, Format, Reader, Writer};
 use types::collections::SortedMap;
 use types::{WallTime, limits};
 
-use super::scram::{Mechanism, SEPARATOR};
+use super::scram::{Mechanism, SEPARATOR, without_verifiers};
 use super::text::text;
 use super::{Cluster, CreateUser, Refusal, Reply};
 
@@ -159,6 +159,8 @@ pub struct User {
     pub created_at: WallTime,
     /// The proposer's clock at the last change.
     pub updated_at: WallTime,
+    /// The PHC string before the last change. A client that still sends that password must not cause a lockout.
+    pub previous_hash: Option<PasswordHash>,
 }
 
 /// The user table and the revision counter.
@@ -235,7 +237,8 @@ impl Cluster {
         }
         let revision = self.users.allocate_revision();
         let CreateUser { hash, permissions, role, at, .. } = create;
-        let user = User { hash, revision, permissions, role, created_at: at, updated_at: at };
+        let user =
+            User { hash, revision, permissions, role, created_at: at, updated_at: at, previous_hash: None };
         self.deleted_users.created_at.remove(&name);
         self.users.insert(name, user);
         Ok(Reply::UserCreated { revision })
@@ -264,6 +267,10 @@ impl Cluster {
         self.existing(&name)?;
         let revision = self.users.allocate_revision();
         let user = self.existing(&name)?;
+        let replaced = without_verifiers(user.hash.as_str());
+        if replaced != without_verifiers(hash.as_str()) {
+            user.previous_hash = Some(PasswordHash(replaced.into()));
+        }
         (user.hash, user.revision, user.updated_at) = (hash, revision, at);
         Ok(Reply::PasswordChanged { user: name, revision })
     }

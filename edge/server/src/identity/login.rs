@@ -3,6 +3,9 @@
 //!
 //! The core stores users and lockouts, and this module verifies the hash. A failure is recorded before the
 //! reply is sent, and before the next attempt from the same address starts.
+//!
+//! A user's previous password is no guess, and is refused without being counted. Otherwise one client that has
+//! missed a change would lock out all the others at its address.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -25,6 +28,8 @@ use crate::driver::CoreHandle;
 /// How long a login waits for its hash to start. Clients give up after 10 s by default.
 pub(super) const QUEUE_TIMEOUT: Duration = Duration::from_secs(8);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// No limit counts the previous password, so only this slows down a client that retries it.
+const PREVIOUS_PASSWORD_DELAY: Duration = Duration::from_secs(1);
 
 static HASHES: AtomicU64 = AtomicU64::new(0);
 
@@ -53,6 +58,7 @@ impl LoginError {
     /// Which names are valid is public, so a quick refusal reveals nothing.
     pub(super) const INVALID_NAME: Self =
         Self { reason: Reason::InvalidCredentials, cause: "user_not_found" };
+    const PREVIOUS_PASSWORD: Self = Self { reason: Reason::InvalidCredentials, cause: "previous_password" };
 
     pub fn invalid(cause: &'static str) -> Self {
         Self { reason: Reason::InvalidCredentials, cause }
@@ -116,23 +122,34 @@ pub async fn log_in(
         credentials = unlocked_credentials(core_client, username.clone(), client).await?;
     }
     limit.check(client)?;
-    let Credentials { hash, revision, is_fresh, .. } = credentials;
-    let fingerprint = auth.verified.fingerprint(hash.as_deref().unwrap_or_default(), &password);
-    if turn.may_skip_queue() && auth.verified.contains(fingerprint) {
+    let Credentials { hash, previous_hash, revision, is_fresh, .. } = credentials;
+    let check = PasswordCheck {
+        auth: auth.clone(),
+        core: core_client.core.clone(),
+        limiter: limit.limiter.cloned(),
+        client,
+        username: username.clone(),
+        hash,
+        previous_hash,
+        password,
+    };
+    let result = if turn.may_skip_queue()
+        && let Some(known) = check.look_up()
+    {
         drop(turn);
+        known.into_result()
     } else {
-        let auth = auth.clone();
-        let core = core_client.core.clone();
-        let limiter = limit.limiter.cloned();
-        let username = username.clone();
-        let check = PasswordCheck { auth, core, limiter, client, username, hash, password, fingerprint };
-        match check.spawn(turn, deadline).await.map_err(|_| Reason::ServerShutdown)? {
-            // The password may be new. The failure still counts, or an outage would allow unlimited guesses.
-            Err(error) if error.reason == Reason::InvalidCredentials && !is_fresh => {
-                return Err(LoginError { reason: Reason::StalePermissions, ..error });
-            }
-            result => result?,
+        check.spawn(turn, deadline).await.map_err(|_| Reason::ServerShutdown)?
+    };
+    if result == Err(LoginError::PREVIOUS_PASSWORD) {
+        tokio::time::sleep(PREVIOUS_PASSWORD_DELAY).await;
+    }
+    match result {
+        // The password may be new. The failure still counts, or an outage would allow unlimited guesses.
+        Err(error) if error.reason == Reason::InvalidCredentials && !is_fresh => {
+            return Err(LoginError { reason: Reason::StalePermissions, ..error });
         }
+        result => result?,
     }
     let address = client.to_string().into();
     open_session(core_client, Login::Succeeded { username, address, revision }).await
@@ -162,8 +179,24 @@ struct PasswordCheck {
     client: IpAddr,
     username: Bytes,
     hash: Option<Arc<str>>,
+    previous_hash: Option<Arc<str>>,
     password: Bytes,
-    fingerprint: Fingerprint,
+}
+
+/// Which of a user's passwords a client has sent.
+#[derive(Clone, Copy, Debug)]
+enum Match {
+    Current,
+    Previous,
+}
+
+impl Match {
+    fn into_result(self) -> Result<(), LoginError> {
+        match self {
+            Self::Current => Ok(()),
+            Self::Previous => Err(LoginError::PREVIOUS_PASSWORD),
+        }
+    }
 }
 
 impl PasswordCheck {
@@ -178,11 +211,11 @@ impl PasswordCheck {
         let (sender, receiver) = oneshot::channel();
         tokio::spawn(async move {
             let job = check.clone();
-            let is_valid = check.auth.pool.run(turn.priority(), deadline, move || job.verify()).await.ok();
-            turn.record(is_valid);
-            let result = match is_valid {
-                Some(true) => Ok(()),
-                Some(false) => Err(check.record_failure().await),
+            let checked = check.auth.pool.run(turn.priority(), deadline, move || job.verify()).await.ok();
+            turn.record(checked.map(|found| found.is_some()));
+            let result = match checked {
+                Some(Some(found)) => found.into_result(),
+                Some(None) => Err(check.record_failure().await),
                 None => Err(Reason::Overloaded.into()),
             };
             // The caller audits the result, unless it has gone.
@@ -195,18 +228,34 @@ impl PasswordCheck {
         receiver
     }
 
-    /// CPU-intensive.
-    fn verify(&self) -> bool {
+    fn hashes(&self) -> [(Match, Option<&str>); 2] {
+        [(Match::Current, self.hash.as_deref()), (Match::Previous, self.previous_hash.as_deref())]
+    }
+
+    /// Covers the current hash for both kinds, because the previous password may have been set again.
+    fn fingerprint(&self, kind: Match) -> Fingerprint {
+        let hash = self.hash.as_deref().unwrap_or_default();
+        self.auth.verified.fingerprint(&format!("{kind:?} {hash}"), &self.password)
+    }
+
+    /// What an earlier check has found, if it is remembered.
+    fn look_up(&self) -> Option<Match> {
+        [Match::Current, Match::Previous]
+            .into_iter()
+            .find(|kind| self.auth.verified.contains(self.fingerprint(*kind)))
+    }
+
+    /// CPU-intensive. A wrong password takes two hashes even if the user has no previous one, or does not exist.
+    fn verify(&self) -> Option<Match> {
         // A client at another address may have sent the same password while this one was queued.
-        if self.auth.verified.contains(self.fingerprint) {
-            return true;
+        if let Some(known) = self.look_up() {
+            return Some(known);
         }
         HASHES.fetch_add(1, Ordering::Relaxed);
-        let is_valid = self.auth.passwords.verify(self.hash.as_deref(), &self.password);
-        if is_valid {
-            self.auth.verified.insert(self.fingerprint);
-        }
-        is_valid
+        let (kind, _) =
+            self.hashes().into_iter().find(|(_, hash)| self.auth.passwords.verify(*hash, &self.password))?;
+        self.auth.verified.insert(self.fingerprint(kind));
+        Some(kind)
     }
 
     async fn record_failure(&self) -> LoginError {
@@ -221,7 +270,7 @@ impl PasswordCheck {
 }
 
 /// Counts a wrong password. Fails with `AccountLocked` if the account was locked while it was being verified.
-pub(super) async fn record_failure(
+async fn record_failure(
     core: &CoreHandle,
     limit: LoginLimit<'_>,
     client: IpAddr,

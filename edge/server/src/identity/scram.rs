@@ -1,10 +1,14 @@
-//! SCRAM logins on the Kafka port, with the lockouts and limits of password logins.
+//! SCRAM logins on the Kafka port.
+//!
+//! A wrong proof does not show whether the client has the user's previous password. Failures therefore slow down
+//! further attempts, and never cause a lockout.
 //!
 //! Checking a proof is cheap, so it needs no hashing thread. A user without a verifier gets a made-up one, and
 //! fails at the same step as a wrong password.
 
 use std::net::IpAddr;
 use std::num::NonZeroU32;
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -13,12 +17,16 @@ use broker::{Credentials, Login, Session};
 use bytes::Bytes;
 use connection::kafka::scram::{Challenged, ClientFirst, ITERATIONS, Mechanism, Verifier};
 use ring::pbkdf2;
+use tokio::time::{Instant, sleep_until, timeout_at};
 use wire::Reason;
 
-use super::login::{QUEUE_TIMEOUT, open_session, record_failure, unlocked_credentials};
+use super::login::{QUEUE_TIMEOUT, open_session, unlocked_credentials};
 use super::{Auth, LoginError, LoginLimit, is_valid_username};
 use crate::core_client::CoreClient;
 
+/// After this many failures for one name and address, each failure delays their next attempt.
+const UNPACED_FAILURES: u32 = 5;
+const FAILURE_INTERVAL: Duration = Duration::from_secs(1);
 const SALT_BYTES: usize = 16;
 const DEFAULT_ITERATIONS: NonZeroU32 = NonZeroU32::new(*ITERATIONS.start()).expect("it is not zero");
 
@@ -96,17 +104,32 @@ impl ScramLogin {
         message: &[u8],
     ) -> Result<(Session, Bytes), LoginError> {
         let Self { exchange, username, credentials: Credentials { revision, is_fresh, .. }, cause } = self;
-        let turn = tokio::time::timeout(QUEUE_TIMEOUT, auth.sources.turn(client)).await;
-        let mut turn = turn.map_err(|_| Reason::Overloaded)?;
         let limit = LoginLimit { limiter: auth.login_limiter.as_ref() };
+        // A blocked address must not fill the table of histories with names.
+        limit.check(client)?;
+        let deadline = Instant::now() + QUEUE_TIMEOUT;
+        let user_turn = timeout_at(deadline, auth.sources.turn_of_user(client, username.clone())).await;
+        let mut user_turn = user_turn.map_err(|_| Reason::Overloaded)?;
+        if let Some(failed_at) = user_turn.failed_at()
+            && user_turn.priority().attempts >= UNPACED_FAILURES
+        {
+            sleep_until(failed_at + FAILURE_INTERVAL).await;
+        }
+        let mut turn =
+            timeout_at(deadline, auth.sources.turn(client)).await.map_err(|_| Reason::Overloaded)?;
         limit.check(client)?;
         let Some(signature) = exchange.finish(message) else {
-            turn.record(Some(false));
-            record_failure(&core_client.core, limit, client, username).await?;
+            // Each name counts once, so that an address cannot try a password on any number of users.
+            if user_turn.failed_at().is_none() {
+                turn.record(Some(false));
+                limit.record_failure(client);
+            }
+            user_turn.record(Some(false));
             let reason = if is_fresh { Reason::InvalidCredentials } else { Reason::StalePermissions };
             return Err(LoginError { reason, cause });
         };
         drop(turn);
+        drop(user_turn);
         let address = client.to_string().into();
         Ok((
             open_session(core_client, Login::Succeeded { username, address, revision }).await?,

@@ -9,6 +9,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
@@ -25,12 +26,17 @@ const RETENTION: Duration = Duration::from_secs(10 * 60);
 pub(super) struct History {
     priority: Priority,
     was_overloaded: bool,
-    expires_at: Option<Instant>,
+    failed_at: Option<Instant>,
 }
 
 impl History {
     pub(super) fn priority(&self) -> Priority {
         self.priority
+    }
+
+    /// When the last unsuccessful attempt ended.
+    pub(super) fn failed_at(&self) -> Option<Instant> {
+        self.failed_at
     }
 
     /// Whether a password may be looked up among the verified ones without queueing. After `overloaded`, it
@@ -45,19 +51,35 @@ impl History {
         if is_valid != Some(true) {
             self.priority.has_failed |= is_valid.is_some();
             self.priority.attempts = self.priority.attempts.saturating_add(1);
-            self.expires_at = Some(Instant::now() + RETENTION);
+            self.failed_at = Some(Instant::now());
         }
     }
 }
 
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Source {
+    network: IpAddr,
+    /// Set if only the attempts with this name count.
+    username: Option<Bytes>,
+}
+
 /// The sources with a login in progress or a recent unsuccessful one.
 #[derive(Debug, Default)]
-pub(super) struct Sources(Mutex<HashMap<IpAddr, Arc<tokio::sync::Mutex<History>>>>);
+pub(super) struct Sources(Mutex<HashMap<Source, Arc<tokio::sync::Mutex<History>>>>);
 
 impl Sources {
     /// Waits for the earlier attempts from the source of `client`. Dropping the guard ends the turn.
     pub(super) fn turn(&self, client: IpAddr) -> impl Future<Output = OwnedMutexGuard<History>> + use<> {
-        let source = match client {
+        self.history(client, None).lock_owned()
+    }
+
+    /// Like [`turn`](Self::turn), but among the source's attempts with one name, which have a history of their own.
+    pub(super) async fn turn_of_user(&self, client: IpAddr, username: Bytes) -> OwnedMutexGuard<History> {
+        self.history(client, Some(username)).lock_owned().await
+    }
+
+    fn history(&self, client: IpAddr, username: Option<Bytes>) -> Arc<tokio::sync::Mutex<History>> {
+        let network = match client {
             IpAddr::V4(_) => client,
             IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
         };
@@ -65,14 +87,16 @@ impl Sources {
         if sources.len() >= SOURCES_MAX {
             sources.retain(|_, history| Arc::strong_count(history) > 1);
         }
-        sources.entry(source).or_default().clone().lock_owned()
+        sources.entry(Source { network, username }).or_default().clone()
     }
 
     /// Forgets expired histories.
     pub(super) fn sweep(&self, now: Instant) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).retain(|_, history| {
             Arc::strong_count(history) > 1
-                || history.try_lock().is_ok_and(|history| history.expires_at > Some(now))
+                || history
+                    .try_lock()
+                    .is_ok_and(|history| history.failed_at.is_some_and(|at| at + RETENTION > now))
         });
     }
 }

@@ -13,6 +13,8 @@ use kafka::messages::{
 };
 use ring::{digest, hmac, pbkdf2};
 
+use crate::http::client::with_console;
+use crate::process::raw::{RawClient, auth};
 use crate::process::{DEADLINE, Fixture, ports};
 
 pub(crate) fn with_kafka(fixture: Fixture) -> (Fixture, u16) {
@@ -116,12 +118,52 @@ fn passwords_have_the_lockouts_audit_and_revocation_of_the_client_port() {
     let wrong = connect(port).scram("consumer", "wrong").unwrap_err();
     assert_eq!(connect(port).scram("stranger", "wrong"), Err(wrong));
     assert_eq!(connect(port).start_scram("stranger", "").1, connect(port).start_scram("stranger", "").1);
-    connect(port).offer("PLAIN", "\0consumer\0wrong".to_owned()).unwrap_err();
+    for _ in 0..2 {
+        connect(port).offer("PLAIN", "\0consumer\0wrong".to_owned()).unwrap_err();
+    }
     assert!(late.authenticate(right_proof).unwrap_err().contains("locked out"));
     assert!(broker.wait_for_output("user_not_found").contains("kafka:scram"));
 
     fixture.run("user delete consumer").unwrap();
     assert_eq!([plain, scram].map(|mut it| it.0.read(&mut [0]).unwrap()), [0, 0]);
+}
+
+#[test]
+fn clients_that_keep_the_previous_password_lock_nobody_out() {
+    let (fixture, port) = with_kafka(Fixture::new());
+    let (fixture, api) = with_console(
+        fixture
+            .with("MALACHI_KAFKA_SCRAM", "true")
+            .with("MALACHI_MAX_AUTH_ATTEMPTS", "1")
+            .with("MALACHI_AUTH_RATE_LIMIT", "2")
+            .with("MALACHI_DASHBOARD_AUTH_RATE_LIMIT", "1"),
+    );
+    let broker = fixture.start();
+    let native = |password| {
+        let mut client = RawClient::open(&fixture);
+        client.request(1, &auth("app", password));
+        client.reply().ok
+    };
+    let plain = |password| connect(port).offer("PLAIN", format!("\0app\0{password}"));
+    assert!(native("app123"));
+    fixture.run("user passwd app second").unwrap();
+    assert!(!native("app123"));
+    assert!(plain("app123").unwrap_err().contains("invalid user name or password"));
+    assert!(api.try_login("app", "app123").error().contains("invalid_credentials"));
+    broker.wait_for_output("previous_password");
+    let mut started_at = std::time::Instant::now();
+    for _ in 0..5 {
+        started_at = std::time::Instant::now();
+        assert!(connect(port).scram("app", "app123").unwrap_err().contains("invalid user name or password"));
+    }
+    connect(port).scram("app", "second").unwrap();
+    assert!(started_at.elapsed().as_secs() >= 1, "the sixth attempt waits for its turn");
+    assert!(native("second"));
+    plain("second").unwrap();
+    api.login("app", "second");
+
+    fixture.run("user passwd app second").unwrap();
+    assert!(native("second"), "it is now both the current and the previous password");
 }
 
 #[test]
