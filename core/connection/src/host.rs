@@ -29,6 +29,12 @@ pub trait Host {
         true
     }
 
+    /// Whether an invalid produce of `bytes` has been counted against the quota, so that it may be answered. After
+    /// `false`, each step asks again.
+    fn may_refuse_produce(&mut self, _bytes: usize) -> bool {
+        true
+    }
+
     /// Counts a produce request against the user's request rate.
     fn is_rate_limited(&mut self, _user: &Arc<str>, _received_at: Instant) -> bool {
         false

@@ -19,6 +19,8 @@ const CHEAP_PRODUCE_BYTES_MAX: usize = 4 * 1024;
 pub(crate) struct Frame {
     pub(crate) envelope: Envelope,
     pub(crate) payload: Bytes,
+    /// The size of the payload before it was parsed.
+    pub(crate) bytes: usize,
     pub(crate) memory: Charge,
 }
 

@@ -87,6 +87,9 @@ pub const MEMBER_PROGRESS: u64 = 1 << 55;
 /// The errors `object_store_unavailable` and `object_unreadable`, which only the client advertises. Other clients
 /// get `unavailable` and `storage` instead.
 pub const OBJECT_STORE: u64 = 1 << 56;
+/// While the user's produce quota holds a request, keepalive frames carry its bytes per second. Only the client
+/// advertises it.
+pub const THROTTLE_NOTICES: u64 = 1 << 59;
 
 /// What every broker announces after the login, and so what our clients require. A client must check for each bit
 /// that a later release adds.

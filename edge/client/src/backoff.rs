@@ -65,7 +65,7 @@ pub struct Causes {
 }
 
 impl Causes {
-    const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
+    pub(crate) const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
     const REPORTED_MAX: usize = 8;
 
     /// Records a failure, and returns whether to report it.

@@ -223,6 +223,12 @@ pub enum ProducerEvent {
     Retrying(Error),
     /// The request that was being retried is stored.
     Recovered,
+    /// The broker holds a request because of the user's produce quota. Repeats about once a second, and no timeout
+    /// runs meanwhile.
+    Throttled {
+        /// The quota, which all of the user's producers at that broker share.
+        bytes_per_second: u64,
+    },
 }
 
 impl fmt::Display for ProducerEvent {
@@ -231,6 +237,11 @@ impl fmt::Display for ProducerEvent {
             Self::Retrying(error) if error.is_connection_lost() => write!(f, "reconnecting ({error})"),
             Self::Retrying(error) => write!(f, "retrying ({error})"),
             Self::Recovered => f.write_str("recovered"),
+            Self::Throttled { bytes_per_second } => write!(
+                f,
+                "slowing down: throttled by this user's produce quota of {bytes_per_second} bytes/s \
+                 (the broker's MALACHI_PRODUCE_BYTE_RATE or MALACHI_PRODUCE_BYTE_RATE_BY_USER)"
+            ),
         }
     }
 }

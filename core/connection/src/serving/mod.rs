@@ -24,7 +24,7 @@ use interface::{ConnectionId, Event, RequestId, Session};
 use types::collections::SortedMap;
 use types::{Instant, limits};
 use wire::frame::{self, PREFIX_BYTES};
-use wire::{Payload, Reason, Response, Str, VectoredBuf, features};
+use wire::{Reason, Response, Str, VectoredBuf, features};
 
 pub use self::replies::ClientEvent;
 use self::requests::Next;
@@ -223,8 +223,10 @@ impl<H: Host> Connection<H> {
         self.has_feature(features::KEEPALIVE) && !(self.is_unused() && self.buffer.is_empty())
     }
 
-    pub fn send_keepalive(&mut self) {
-        Response::Ok(Payload::Empty).encode(0, &mut self.out);
+    /// `quota` has the user's bytes per second if a request is waiting for them.
+    pub fn send_keepalive(&mut self, quota: Option<u64>) {
+        let quota = quota.filter(|_| self.has_feature(features::THROTTLE_NOTICES));
+        wire::response::put_keepalive(&mut self.out, quota);
     }
 
     fn has_feature(&self, feature: u64) -> bool {

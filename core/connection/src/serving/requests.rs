@@ -41,6 +41,8 @@ pub(super) enum Next<C> {
         current: Str,
         new: Str,
     },
+    /// An invalid produce, which waits for the quota like a valid one.
+    Refuse(Slot<C>, Reason),
     /// Respond without the node, after all earlier requests.
     Respond(u32, Response),
 }
@@ -88,6 +90,10 @@ impl<H: Host> Connection<H> {
                     current,
                     new,
                 };
+            }
+            Next::Refuse(slot, reason) if self.host.may_refuse_produce(slot.bytes) => {
+                self.next = Some(self.refusal(&slot, reason));
+                return Step::Progress;
             }
             Next::Respond(correlation_id, response) if is_alone => {
                 response.encode(correlation_id, &mut self.out)
@@ -173,7 +179,7 @@ impl<H: Host> Connection<H> {
         let Some((envelope, payload)) = Envelope::split(body) else {
             return Some(Next::Respond(0, Response::Error(Reason::MalformedRequest)));
         };
-        let frame = Frame { envelope, payload, memory };
+        let frame = Frame { envelope, bytes: payload.len(), payload, memory };
         Some(if self.streams.is_exclusive() {
             self.parse_stream_ack(frame)
         } else if frame.is_import() && !self.may_import {
@@ -188,7 +194,7 @@ impl<H: Host> Connection<H> {
     }
 
     /// Nothing else is valid on an exclusive stream.
-    fn parse_stream_ack(&self, Frame { envelope, payload, memory }: Frame) -> Next<H::Change> {
+    fn parse_stream_ack(&self, Frame { envelope, payload, memory, .. }: Frame) -> Next<H::Change> {
         if envelope.api_key != ApiKey::StreamAck.number() {
             return Next::Respond(envelope.correlation_id, Response::Error(Reason::UnexpectedFrame));
         }
@@ -214,6 +220,9 @@ impl<H: Host> Connection<H> {
         // The node must confirm that the user is an administrator before a password is hashed or an error is
         // revealed.
         let if_admin = match dispatch {
+            Err(reason) if is_produce(slot.operation) => {
+                return Next::Refuse(Slot { bytes: frame.bytes, ..slot }, reason);
+            }
             Err(reason) => return self.refusal(&slot, reason),
             Ok(Dispatch::Core(Request::Produce(produce))) => return self.measure_produce(slot, produce),
             Ok(Dispatch::Core(request)) => return self.prepare(slot, request),
@@ -252,7 +261,7 @@ impl<H: Host> Connection<H> {
         // Charge the decompressed size, which is what the batch may occupy in the node.
         slot.bytes = match produce.uncompressed_len(self.settings.frame_bytes_max) {
             Ok(bytes) => bytes,
-            Err(reason) => return self.refusal(&slot, reason),
+            Err(reason) => return Next::Refuse(Slot { bytes: produce.records.len(), ..slot }, reason),
         };
         Next::Submit(slot, Request::Produce(produce))
     }
@@ -336,4 +345,17 @@ impl<H: Host> Connection<H> {
         let operation = ApiKey::from_number(envelope.api_key).expect("the API key was validated");
         Slot::new(envelope.correlation_id, operation, self.last_read_at, memory)
     }
+}
+
+fn is_produce(key: ApiKey) -> bool {
+    use ApiKey as K;
+    matches!(
+        key,
+        K::Produce
+            | K::ProduceBatch
+            | K::ProduceIdempotent
+            | K::ProduceAfter
+            | K::ProduceRouted
+            | K::ProducePartition
+    )
 }

@@ -276,6 +276,15 @@ impl Response {
     }
 }
 
+/// Appends a keepalive frame. For `quota`, see [`THROTTLE_NOTICES`](crate::features::THROTTLE_NOTICES).
+pub fn put_keepalive(out: &mut VectoredBuf, quota: Option<u64>) {
+    out.put_count(ENVELOPE_BYTES + quota.map_or(0, |_| size_of::<u64>()));
+    (0_u32, 0_u16).encode_to(out);
+    if let Some(bytes_per_second) = quota {
+        bytes_per_second.encode_to(out);
+    }
+}
+
 fn put_error(out: &mut VectoredBuf, correlation_id: u32, token: &[u8], trailer: &[u8]) {
     out.put_count(ENVELOPE_BYTES + NonNull::BYTES_MIN + token.len() + trailer.len());
     (correlation_id, 1_u16).encode_to(out);

@@ -3,7 +3,7 @@
 use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use client::{Error, ProducerEvent};
+use client::{Error, ProducerEvent, RetryFilter};
 use serde_json::json;
 
 use super::{Failure, Invocation};
@@ -27,13 +27,21 @@ impl RetryLog {
     /// Returns a hook for a producer.
     pub(crate) fn hook() -> impl FnMut(&ProducerEvent) + Send + 'static {
         let mut log = Self::default();
-        move |event| {
-            if let ProducerEvent::Retrying(error) = event {
-                log.record(error);
-            } else if log.is_reconnecting {
+        let mut filter = RetryFilter::default();
+        move |event| match event {
+            ProducerEvent::Retrying(error) => log.record(error),
+            ProducerEvent::Recovered if log.is_reconnecting => {
                 log = Self::default();
                 print::note(&"note: reconnected");
             }
+            ProducerEvent::Throttled { bytes_per_second } if filter.is_news(event) => {
+                if Invocation::get().json {
+                    print::note(&json!({ "throttled": { "quota_bytes_per_second": bytes_per_second } }));
+                } else {
+                    print::note(&format_args!("note: {event}"));
+                }
+            }
+            ProducerEvent::Recovered | ProducerEvent::Throttled { .. } => {}
         }
     }
 

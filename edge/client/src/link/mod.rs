@@ -32,6 +32,7 @@ pub struct Link<T> {
     sent: u64,
     broken: Option<Error>,
     accepts_keepalives: bool,
+    throttle_notice: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -83,6 +84,7 @@ impl<T> Link<T> {
             sent: 0,
             broken: None,
             accepts_keepalives: false,
+            throttle_notice: None,
         }
     }
 
@@ -181,6 +183,11 @@ impl<T> Link<T> {
         self.accepts_keepalives = true;
     }
 
+    /// The user's quota in bytes per second, if the broker has said since the last call that it holds a request.
+    pub fn take_throttle_notice(&mut self) -> Option<u64> {
+        self.throttle_notice.take()
+    }
+
     /// Decodes the next message from the receive buffer. Returns `None` if more bytes are needed.
     ///
     /// After an error the connection is unusable; call [`abandon`](Self::abandon).
@@ -199,6 +206,9 @@ impl<T> Link<T> {
             let reply = Reply::split(body).map_err(|e| protocol_error(&e))?;
             if !(self.accepts_keepalives && reply.ok && reply.correlation_id == 0) {
                 break reply;
+            }
+            if let Some(quota) = reply.payload.first_chunk() {
+                self.throttle_notice = Some(u64::from_be_bytes(*quota));
             }
         };
         if let Some(pending) = self.in_flight.remove(&reply.correlation_id) {

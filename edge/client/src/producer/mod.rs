@@ -306,6 +306,14 @@ impl<R> Pipeline<R> {
         self.actions.push_back(action);
     }
 
+    /// Restarts the delivery timeouts. Waiting for a quota must not use up the time for retries.
+    pub fn on_throttled(&mut self, now: Instant) {
+        let failed = self.failed.iter_mut().map(|failed| &mut failed.delivery);
+        for delivery in self.in_flight.iter_mut().chain(&mut self.queued).chain(failed) {
+            delivery.deadline = now.plus(self.delivery_timeout);
+        }
+    }
+
     /// Takes the result of the oldest [`Action::Send`] that has had none.
     pub fn on_response(&mut self, response: Result<Payload, Error>, now: Instant) {
         let delivery = self.in_flight.pop_front().expect("a request is in flight");

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::timeout;
 use types::limits;
 use wire::request::{Commit, Fetch, Produce, Routing};
 use wire::response::{Hello, Page};
@@ -232,7 +231,7 @@ impl Client {
     async fn call_once(&self, request: Request, limit: Duration) -> Result<Payload, Error> {
         let session = self.session();
         let exchange = async { await_payload(self.connection.submit(request, session).await?).await };
-        timeout(limit, exchange).await.unwrap_or_else(|_| {
+        self.connection.timeout(limit, exchange).await.unwrap_or_else(|| {
             // Responses arrive in order, so later requests are blocked too. Fail over to another broker.
             if !self.connection.options().fallback_addresses.is_empty() && self.session() == session {
                 self.reset_connection();
@@ -253,7 +252,7 @@ impl Client {
         session: Session,
     ) -> Result<PendingResponse, Error> {
         let submit = self.connection.submit(request, session);
-        timeout(self.options.request_timeout, submit).await.unwrap_or(Err(Error::TimedOut))
+        self.connection.timeout(self.options.request_timeout, submit).await.unwrap_or(Err(Error::TimedOut))
     }
 
     /// How to build produce requests for the broker of the latest connection.
@@ -271,7 +270,7 @@ impl Client {
 
     /// Waits for the response to [`submit_produce`](Self::submit_produce).
     async fn await_produce(&self, pending: PendingResponse) -> Result<Payload, Error> {
-        let result = timeout(self.options.request_timeout, await_payload(pending)).await;
+        let result = self.connection.timeout(self.options.request_timeout, await_payload(pending)).await;
         result.unwrap_or(Err(Error::TimedOut))
     }
 }

@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::{Notify, mpsc, oneshot};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use wire::response::Hello;
-use wire::{Request, Response};
+use wire::{Request, Response, features};
 
 use super::Options;
 use super::failover::{Brokers, OutageDetector};
@@ -50,6 +50,13 @@ impl Ticket {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Session(u64);
 
+/// The broker's latest notice that the user's produce quota holds up the connection.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Throttle {
+    pub(super) at: Instant,
+    pub(super) bytes_per_second: u64,
+}
+
 /// A request queued for the connection task.
 #[derive(Debug)]
 pub(super) struct Command {
@@ -66,6 +73,7 @@ pub(super) struct Connection {
     session: Arc<AtomicU64>,
     hello: Arc<Mutex<Hello>>,
     options: Arc<Mutex<Arc<Options>>>,
+    throttle: Arc<Mutex<Option<Throttle>>>,
     /// Signals the task to drop the socket.
     reset: Arc<Notify>,
 }
@@ -93,7 +101,9 @@ impl Connection {
         let hello = Arc::new(Mutex::new(hello));
         let reset = Arc::new(Notify::new());
         let options = Arc::new(Mutex::new(brokers.options()));
+        let throttle = Arc::new(Mutex::new(None));
         let task = Task {
+            throttle: Arc::clone(&throttle),
             options: Arc::clone(&options),
             brokers,
             outage: OutageDetector::new(Instant::now()),
@@ -106,7 +116,7 @@ impl Connection {
             last_error: Error::Closed,
         };
         tokio::spawn(task.run(Some(socket)));
-        Ok(Self { commands, session, hello, options, reset })
+        Ok(Self { commands, session, hello, options, throttle, reset })
     }
 
     /// The broker's `hello` response on the latest connection.
@@ -122,6 +132,29 @@ impl Connection {
     /// The frame limit of the broker on the latest connection.
     pub(super) fn frame_bytes_max(&self) -> usize {
         self.hello.lock().unwrap_or_else(PoisonError::into_inner).frame_bytes_max as usize
+    }
+
+    pub(super) fn throttle(&self) -> Option<Throttle> {
+        *self.throttle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// When a request that was made at `since` times out. Its time starts again after each wait for the quota.
+    pub(super) fn deadline(&self, since: Instant, limit: Duration) -> Instant {
+        let throttled_until =
+            self.throttle().map_or(since, |throttle| throttle.at + features::KEEPALIVE_INTERVAL);
+        since.max(throttled_until) + limit.min(Duration::from_secs(u32::MAX.into()))
+    }
+
+    /// Awaits `future`, or returns `None` at its [`deadline`](Self::deadline).
+    pub(super) async fn timeout<T>(&self, limit: Duration, future: impl Future<Output = T>) -> Option<T> {
+        let since = Instant::now();
+        let mut future = pin!(future);
+        loop {
+            let output = timeout_at(self.deadline(since, limit), &mut future).await.ok();
+            if output.is_some() || self.deadline(since, limit) <= Instant::now() {
+                return output;
+            }
+        }
     }
 
     /// Whether both handles refer to the same connection.
@@ -159,6 +192,7 @@ struct Task {
     session: Arc<AtomicU64>,
     hello: Arc<Mutex<Hello>>,
     options: Arc<Mutex<Arc<Options>>>,
+    throttle: Arc<Mutex<Option<Throttle>>>,
     /// The error that ended the previous session.
     last_error: Error,
 }
@@ -272,6 +306,10 @@ impl Task {
             self.outage.on_response(&response, Instant::now());
             ticket.complete(Ok(response));
             received_any = true;
+        }
+        if let Some(bytes_per_second) = socket.link.take_throttle_notice() {
+            let throttle = Throttle { at: Instant::now(), bytes_per_second };
+            *self.throttle.lock().unwrap_or_else(PoisonError::into_inner) = Some(throttle);
         }
         Ok(received_any)
     }

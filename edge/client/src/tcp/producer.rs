@@ -6,19 +6,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use wire::{Payload, Request};
 
 use super::clock::Clock;
-use super::connection::{PendingResponse, Session};
+use super::connection::{PendingResponse, Session, Throttle};
 use super::routes::{RouteTable, TopicRoutes};
 use super::{Client, Receipt};
 use crate::link::into_payload;
 use crate::producer::{Accumulator, Action, BOOTSTRAP, Encoding, Pipeline, Progress};
 use crate::{Batch, Error, ProducerEvent, RecordId};
 
-/// How often to check for a route change while waiting for a response.
-const ROUTE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How often to check for a route change or a throttle notice while waiting for a response.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Sends batches to one topic with pipelining and retries. Once it returns an error, all further sends fail.
 pub struct Producer {
@@ -33,6 +33,8 @@ pub struct Producer {
     /// One for each request in flight, oldest first.
     responses: VecDeque<ResponseState>,
     pub(super) clock: Clock,
+    /// Throttle notices up to this time need no report.
+    throttled_at: Instant,
     on_event: Box<dyn FnMut(&ProducerEvent) + Send>,
 }
 
@@ -48,21 +50,19 @@ struct BrokerConnection {
 }
 
 enum ResponseState {
-    Waiting { pending: PendingResponse, deadline: Instant },
+    Waiting { pending: PendingResponse, broker: usize, sent_at: Instant },
     Ready(Result<Payload, Error>),
 }
 
 impl ResponseState {
-    /// Waits for the response or its timeout. Cancel safe.
-    async fn wait(&mut self) {
-        if let Self::Waiting { pending, deadline } = self {
-            let response = match timeout_at(*deadline, pending).await {
-                // The sender is dropped if the connection task has exited.
-                Ok(response) => response.unwrap_or(Err(Error::Closed)),
-                Err(_) => Err(Error::TimedOut),
-            };
-            *self = Self::Ready(response.and_then(into_payload));
+    /// Returns whether the response has arrived by `until`. Cancel safe.
+    async fn wait(&mut self, until: Instant) -> bool {
+        if let Self::Waiting { pending, .. } = self {
+            let Ok(response) = timeout_at(until, pending).await else { return false };
+            // The sender is dropped if the connection task has exited.
+            *self = Self::Ready(response.unwrap_or(Err(Error::Closed)).and_then(into_payload));
         }
+        true
     }
 }
 
@@ -89,11 +89,13 @@ impl Producer {
             client,
             responses: VecDeque::new(),
             clock: Clock::start(),
+            throttled_at: Instant::now(),
             on_event: Box::new(|_| {}),
         }
     }
 
-    /// Sets the hook that is called on each retry and on recovery. It must not block.
+    /// Sets the hook that is called on each retry, on recovery and while a quota delays the producer.
+    /// It must not block.
     pub fn on_event(&mut self, hook: impl FnMut(&ProducerEvent) + Send + 'static) {
         self.on_event = Box::new(hook);
     }
@@ -206,11 +208,23 @@ impl Producer {
     /// A directly connected broker may be partitioned from its cluster and stop responding. Its connection is
     /// reset as soon as the routes no longer include it, provided that the request is safe to retry.
     pub(super) async fn wait_for_oldest(&mut self) {
-        let Some(response) = self.responses.front_mut() else { return std::future::pending().await };
-        if let Some(broker) = self.pipeline.expendable_broker().map(|index| &self.brokers[index])
-            && let Some(address) = &broker.address
-        {
-            while timeout(ROUTE_CHECK_INTERVAL, response.wait()).await.is_err() {
+        if self.responses.is_empty() {
+            return std::future::pending().await;
+        }
+        let limit = self.client.options().request_timeout;
+        while let ResponseState::Waiting { broker, sent_at, .. } = self.responses[0] {
+            self.report_throttle(broker);
+            let broker = &self.brokers[broker];
+            let connection = broker.client.connection();
+            let check_at = connection.deadline(sent_at, limit).min(Instant::now() + CHECK_INTERVAL);
+            if self.responses[0].wait(check_at).await {
+                return;
+            }
+            if connection.deadline(sent_at, limit) <= Instant::now() {
+                self.responses[0] = ResponseState::Ready(Err(Error::TimedOut));
+            } else if let Some(address) = &broker.address
+                && self.pipeline.expendable_broker().is_some()
+            {
                 self.routes.request_refresh();
                 self.client.refresh_routes_if_due(&self.routes);
                 if self.routes.excludes(address) {
@@ -218,7 +232,16 @@ impl Producer {
                 }
             }
         }
-        response.wait().await;
+    }
+
+    fn report_throttle(&mut self, broker: usize) {
+        if let Some(Throttle { at, bytes_per_second }) = self.brokers[broker].client.connection().throttle()
+            && at > self.throttled_at
+        {
+            self.throttled_at = at;
+            self.pipeline.on_throttled(self.clock.now());
+            (self.on_event)(&ProducerEvent::Throttled { bytes_per_second });
+        }
     }
 
     /// Waits until all in-flight batches are stored, or returns the first permanent failure.
@@ -287,13 +310,13 @@ impl Producer {
     }
 
     async fn submit(&mut self, broker: usize, request: Request) {
-        let deadline = Instant::now() + self.client.options().request_timeout;
-        let broker = &self.brokers[broker];
+        let sent_at = Instant::now();
+        let BrokerConnection { client, session, .. } = &self.brokers[broker];
         let index = self.responses.len();
         // If the call is cancelled, later responses must still meet their own requests.
         self.responses.push_back(ResponseState::Ready(Err(Error::Closed)));
-        self.responses[index] = match broker.client.submit_produce(request, broker.session).await {
-            Ok(pending) => ResponseState::Waiting { pending, deadline },
+        self.responses[index] = match client.submit_produce(request, *session).await {
+            Ok(pending) => ResponseState::Waiting { pending, broker, sent_at },
             Err(error) => ResponseState::Ready(Err(error)),
         };
     }

@@ -279,6 +279,7 @@ fn requested_features(options: &Options) -> u64 {
         | features::MEMBER_PROGRESS
         | features::READER_NOTICES
         | features::RECORD_IDS
+        | features::THROTTLE_NOTICES
         | discovery
 }
 

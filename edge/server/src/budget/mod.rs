@@ -150,6 +150,13 @@ impl UserBudget {
         self.quota_turn.is_some()
     }
 
+    /// The user's quota in bytes per second, if their next produce would have to wait for it.
+    pub(crate) fn exceeded_produce_rate(&self) -> Option<u64> {
+        let state = self.node.lock();
+        let delay = state.produce_quotas.delay(&self.name, self.node.clock.now());
+        state.produce_quotas.rate(&self.name).filter(|_| !delay.is_zero())
+    }
+
     /// Waits until the quota allows a produce, and counts its `bytes`. A cancelled call counts nothing.
     pub async fn throttle_produce(&self, bytes: usize) {
         let Some(turn) = &self.quota_turn else { return };

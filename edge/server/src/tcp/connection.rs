@@ -167,7 +167,8 @@ impl Driver<'_> {
                 },
                 () = &mut expiry, if !stopping && expires_at.is_some() => {}
                 () = &mut keepalive, if needs_keepalive => {
-                    connection.send_keepalive();
+                    let quota = host.budget.awaited_quota();
+                    connection.send_keepalive(quota);
                     keepalive.as_mut().reset(Instant::now() + features::KEEPALIVE_INTERVAL);
                 }
                 () = &mut idle_timer, if may_time_out => {

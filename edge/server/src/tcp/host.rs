@@ -36,6 +36,10 @@ impl Host for ServerHost<'_> {
         self.budget.may_start(request, bytes, memory, is_alone)
     }
 
+    fn may_refuse_produce(&mut self, bytes: usize) -> bool {
+        self.budget.may_occupy(0, bytes, &mut Charge::default(), true)
+    }
+
     fn is_rate_limited(&mut self, user: &Arc<str>, received_at: types::Instant) -> bool {
         let Some(limiter) = &self.shared.auth.produce_limiter else { return false };
         let acquired = limiter.acquire(user, self.clock.to_tokio(received_at));

@@ -59,6 +59,11 @@ impl RecvBudget {
         self.pending.is_some()
     }
 
+    /// The user's bytes per second, if the connection waits while the user is ahead of them.
+    pub(super) fn awaited_quota(&self) -> Option<u64> {
+        if self.is_waiting() { self.user.exceeded_produce_rate() } else { None }
+    }
+
     pub(super) fn has_reservation(&self) -> bool {
         self.frame.is_some()
     }

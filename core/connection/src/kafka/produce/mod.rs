@@ -177,19 +177,34 @@ impl Produce<'_> {
     async fn validate(&mut self, records: Bytes) -> Result<KafkaBatch, Refusal> {
         let version = self.cx.version;
         let len = records.len();
-        if len <= self.inline_bytes && !batch::is_compressed(&records) {
+        let is_compressed = batch::is_compressed(&records);
+        let cx = self.cx;
+        // The size of an invalid batch is unknown, so the quota counts the most that it can have cost.
+        let count_refusal = |refusal: &Refusal, native_bytes_max| {
+            cx.count_validated(if is_compressed && refusal.may_follow_decompression() {
+                native_bytes_max
+            } else {
+                len
+            });
+        };
+        if len <= self.inline_bytes && !is_compressed {
             self.inline_bytes -= len;
-            return validate(&records, version, NATIVE_BYTES_MAX);
+            return validate(&records, version, NATIVE_BYTES_MAX)
+                .inspect_err(|refusal| count_refusal(refusal, len));
         }
         if len <= ORDINARY_REQUEST_BYTES_MAX {
             let records = records.clone();
             let work = move || validate(&records, version, ORDINARY_NATIVE_BYTES_MAX);
             match self.cx.compute(ORDINARY_REQUEST_BYTES_MAX, work).await {
                 Err(refusal) if refusal.code() == ErrorCode::MessageTooLarge => {}
-                result => return result,
+                result => {
+                    return result.inspect_err(|refusal| count_refusal(refusal, ORDINARY_NATIVE_BYTES_MAX));
+                }
             }
         }
-        self.cx.compute(NATIVE_BYTES_MAX, move || validate(&records, version, NATIVE_BYTES_MAX)).await
+        let result =
+            cx.compute(NATIVE_BYTES_MAX, move || validate(&records, version, NATIVE_BYTES_MAX)).await;
+        result.inspect_err(|refusal| count_refusal(refusal, NATIVE_BYTES_MAX))
     }
 
     async fn finish(
@@ -298,6 +313,11 @@ enum Refusal {
 }
 
 impl Refusal {
+    fn may_follow_decompression(self) -> bool {
+        use batch::Error::{Malformed, Offsets, TooLarge, Undecodable};
+        matches!(self, Self::Node(_) | Self::Batch(Malformed | Offsets | TooLarge { .. } | Undecodable))
+    }
+
     fn code(self) -> ErrorCode {
         match self {
             Self::Acks => ErrorCode::InvalidRequiredAcks,

@@ -9,7 +9,7 @@ use wire::{Reason, Request};
 use crate::http::client::with_console;
 use crate::process::hostile::{create_backlog, create_nobody, metric, partial_frames, stalled_readers};
 use crate::process::raw::{RawClient, auth, create, frame, page, produce, subscribe, text};
-use crate::process::{Broker, Fixture, wait_for};
+use crate::process::{Broker, Fixture, wait_for, wait_until};
 
 /// The default memory limit in a container of this size is 384 MiB.
 const CONTAINER_MIB: usize = 512;
@@ -172,6 +172,53 @@ fn quotas_delay_every_way_to_produce_and_consume() {
     let mut app = RawClient::logged_in(&fixture, "app");
     app.send(&frame(1, &produce("t", &[&value[..1000]])).repeat(2));
     wait_for("a throttled produce", || metric(&fixture, "malachi_produce_throttled_total") > 0);
+}
+
+#[test]
+fn producers_wait_for_the_quota_and_say_why() {
+    let fixture = limited().with("MALACHI_PRODUCE_BYTE_RATE", "5000");
+    let (_broker, mut admin) = start(&fixture);
+    admin.must(&create("t"));
+    let log = fixture.output_path().with_extension("cli");
+    let mut cli = fixture.cli("produce t --sample 30000");
+    let mut cli = cli.stderr(std::fs::File::create(&log).unwrap()).spawn().unwrap();
+    let says_why = wait_until(|| std::fs::read_to_string(&log).unwrap().contains("quota of 5000 bytes/s"));
+    cli.kill().unwrap();
+    cli.wait().unwrap();
+    assert!(says_why, "{:?}", std::fs::read_to_string(&log));
+
+    let options = client::Options {
+        request_timeout: Duration::from_secs(3),
+        delivery_timeout: Duration::ZERO,
+        ..client::Options::new(fixture.address(), "app", "app123")
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let mut producer = client::Client::connect_with(options).await.unwrap().producer("t", 4);
+        // The second batch waits for 5 s.
+        for _ in 0..2 {
+            let mut batch = client::Batch::default();
+            batch.push_parts(None, &vec![0; 30_000], 0);
+            producer.send(batch).await.unwrap();
+        }
+        producer.flush().await.unwrap();
+    });
+}
+
+#[test]
+fn invalid_produces_count_against_the_quota() {
+    let (fixture, api) = with_console(limited().with("MALACHI_PRODUCE_BYTE_RATE", "1"));
+    let (_broker, mut admin) = start(&fixture);
+    admin.must(&create("t"));
+    let malformed = wire::request::Produce { topic: text("t"), records: vec![0; 1000].into(), count: 1 };
+    admin.request(1, &Request::Produce(malformed));
+    admin.expect_error(1, Reason::MalformedRequest);
+    api.login("app", "app123").post("/api/v1/topics/t/records", json!("x".repeat(1000))).error();
+    let mut app = RawClient::logged_in(&fixture, "app");
+    for client in [&mut admin, &mut app] {
+        client.request(2, &produce("t", &["valid"]));
+    }
+    wait_for("both users to be throttled", || metric(&fixture, "malachi_produce_throttled_total") == 2);
 }
 
 #[test]

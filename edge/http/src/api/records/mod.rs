@@ -83,8 +83,37 @@ async fn produce_records(
     // A client that is still sending might see a reset instead of the denial, so the body is received first.
     let body = extract::read_body(request).await?;
     caller.check_produce(&topic, body.len()).await?;
-    let body = encoding::decode(&headers, body)?;
-    let Json::<ProduceRecords>(body) = extract::parse(&body)?;
+    let sent_bytes = body.len();
+    let body = encoding::decode(&headers, body);
+    let bytes = match &body {
+        Ok(body) => body.len(),
+        Err(error) if error.status == extract::too_large().status => crate::middleware::BODY_BYTES_MAX,
+        Err(_) => sent_bytes,
+    };
+    let frame_bytes_max = caller.shared.config.connections.frame_bytes_max;
+    let produce = body.and_then(|body| parse_produce(&topic, &body, frame_bytes_max));
+    if produce.is_err() {
+        // A valid request pays when it is sent.
+        caller.budget.throttle_produce(bytes).await;
+    }
+    let produce = produce?;
+    let encoded = produce.records.clone();
+    match caller.send(ApiKey::Produce, broker::Request::Produce(produce)).await.map_err(with_outcome)? {
+        Reply::Ok(Payload::Stored(stored)) => Ok(Json(RecordsStored { stored, ids: None })),
+        Reply::Ok(Payload::StoredAt(at)) => {
+            let ids = at.ids(&encoded).map(|ids| ids.iter().map(ToString::to_string).collect());
+            Ok(Json(RecordsStored { stored: at.count, ids }))
+        }
+        _ => Err(ApiError::unexpected_reply()),
+    }
+}
+
+fn parse_produce(
+    topic: &str,
+    body: &bytes::Bytes,
+    frame_bytes_max: usize,
+) -> Result<broker::Produce, ApiError> {
+    let Json::<ProduceRecords>(body) = extract::parse(body)?;
     if body.records.is_empty() {
         return Err(ApiError::invalid("records must have at least one record"));
     }
@@ -97,23 +126,14 @@ async fn produce_records(
     // Consumers on the client port must be able to receive whatever is stored here.
     let mut frame = bytes::BytesMut::new();
     request.encode(0, &mut frame);
-    if frame.len() - wire::frame::PREFIX_BYTES > caller.shared.config.connections.frame_bytes_max {
+    if frame.len() - wire::frame::PREFIX_BYTES > frame_bytes_max {
         return Err(Reason::FrameTooLarge.into());
     }
     let Dispatch::Core(broker::Request::Produce(produce)) = Dispatch::from_wire(request)? else {
         return Err(ApiError::unexpected_reply());
     };
-    let encoded = produce.records.clone();
     let routing = body.partition.map_or(Routing::Current, Routing::Partition);
-    let produce = broker::Produce { routing, wants_ids: true, ..produce };
-    match caller.send(ApiKey::Produce, broker::Request::Produce(produce)).await.map_err(with_outcome)? {
-        Reply::Ok(Payload::Stored(stored)) => Ok(Json(RecordsStored { stored, ids: None })),
-        Reply::Ok(Payload::StoredAt(at)) => {
-            let ids = at.ids(&encoded).map(|ids| ids.iter().map(ToString::to_string).collect());
-            Ok(Json(RecordsStored { stored: at.count, ids }))
-        }
-        _ => Err(ApiError::unexpected_reply()),
-    }
+    Ok(broker::Produce { routing, wants_ids: true, ..produce })
 }
 
 /// Gives one reason to all failures that may have stored records, so that a client need not know them all.
