@@ -493,6 +493,9 @@ impl Node {
                 Proposal::Ledger(tag) => {
                     self.kafka.ledgers.scans.on_proposal(deps!(self, kafka), tag.0, result.is_ok())
                 }
+                Proposal::ProducerSnapshot(tag) => {
+                    self.writer.on_snapshot_proposal(ctx, tag.0, result.is_ok())
+                }
                 Proposal::Mark(tag) => self.kafka.produces.kinds.on_proposal(ctx, tag, result),
                 Proposal::Groups(tag) => self.groups.on_proposal(deps!(self, groups), tag, result),
                 Proposal::Maintenance(tag) => {
@@ -532,6 +535,9 @@ impl Node {
             Completion::Barrier { tag, confirmed } => match tag {
                 Barrier::Quorum(_) => {}
                 Barrier::ProducerState(range) => self.writer.on_barrier(ctx, range, confirmed),
+                Barrier::KafkaProducers(range, ticket) => {
+                    self.writer.on_kafka_barrier(ctx, range, ticket, confirmed)
+                }
                 Barrier::Access(scope) => self.intake.access.on_barrier(ctx, scope, confirmed),
                 Barrier::KafkaCommit(scope) => self.kafka_groups.on_commit_barrier(ctx, scope, confirmed),
                 Barrier::KafkaSequence(scope) => self.kafka.produces.on_barrier(ctx, scope, confirmed),

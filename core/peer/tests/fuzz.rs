@@ -256,6 +256,7 @@ fn message() -> impl Strategy<Value = Message> {
                     sequence,
                     transaction: None,
                     import: None,
+                    user: types::UserTag(sequence.map_or(0, |_| b)),
                     acks: types::Acks::All,
                 };
                 Message::Append(Append {

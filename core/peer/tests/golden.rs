@@ -225,8 +225,8 @@ const SEQUENCE: ProducerSequence = ProducerSequence {
     first_sent_at: WallTime(5),
     after: Some(6),
 };
-/// The encoding of `SEQUENCE` after the producer id.
-const SEQUENCE_TAIL_HEX: &str = "000000010000000700000006000000000000000500000006";
+/// The encoding of `SEQUENCE` after the producer id, and of its user.
+const SEQUENCE_TAIL_HEX: &str = "0000000100000007000000060000000000000005000000060000000000000008";
 
 fn primary_vectors() -> Vec<(Message, String)> {
     let segment = SegmentId { range: RANGE, seq: SegmentSeq(3) };
@@ -234,7 +234,7 @@ fn primary_vectors() -> Vec<(Message, String)> {
     let reply = |outcome| Message::AppendReply(AppendReply(vec![outcome]));
     let not_stored = |refusal| reply(Outcome::NotStored(refusal));
     let unknown = |cause| reply(Outcome::Unknown(cause));
-    let sub_batch = |sequence| SubBatch {
+    let sub_batch = |sequence: Option<ProducerSequence>| SubBatch {
         encoding: types::Encoding::PLAIN,
         count: 2,
         crc: 3,
@@ -242,6 +242,7 @@ fn primary_vectors() -> Vec<(Message, String)> {
         sequence,
         transaction: None,
         import: None,
+        user: types::UserTag(sequence.map_or(0, |_| 8)),
         acks: types::Acks::All,
     };
     let wrapped = ProducerSequence::kafka(ProducerId(9), ProducerEpoch(1), 0);
@@ -262,7 +263,7 @@ fn primary_vectors() -> Vec<(Message, String)> {
         (
             Message::Append(Append { range: RANGE, sub_batches: vec![kafka] }),
             format!(
-                "{RANGE_HEX}000000014000000002000000030000000372656301{}00000001{}{}7fffffff000000",
+                "{RANGE_HEX}000000014000000002000000030000000372656301{}00000001{}{}7fffffff0000000000000008000000",
                 n(9),
                 n(0),
                 n(0)

@@ -46,7 +46,7 @@ pub use ids::{
 pub use key_set::KeySet;
 pub use keyspace::{KeySpan, Keyspace, Position};
 pub use offset::Offset;
-pub use producer::{ProducerEpoch, ProducerId, ProducerSequence};
+pub use producer::{ProducerEpoch, ProducerId, ProducerKey, ProducerSequence, UserTag};
 pub use quorum::Acks;
 pub use record_id::RecordId;
 pub use ring::{Ring, TokenRange};

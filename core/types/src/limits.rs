@@ -247,7 +247,7 @@ pub const RECEIVE_UNRESERVED_BYTES: usize = 64 * 1024;
 /// Time allowed for a large frame to arrive while other connections wait for the receive budget.
 pub const RECEIVE_TIMEOUT_MS: u64 = 30_000;
 
-/// Idempotent producers tracked per range. The least recently seen is evicted first.
+/// Native producers tracked per range. The least recently seen is evicted first.
 pub const PRODUCERS_PER_RANGE_MAX: usize = 4096;
 /// Requests tracked per producer for deduplication, and therefore a producer's in-flight limit.
 pub const PRODUCER_REQUESTS_MAX: usize = 256;
@@ -255,7 +255,11 @@ pub const PRODUCER_REQUESTS_MAX: usize = 256;
 pub const KAFKA_PRODUCER_BATCHES_MAX: usize = 20;
 /// As in Kafka, because some of its clients retry without a deadline. Only while memory is to spare.
 pub const KAFKA_PRODUCER_IDLE_MS: u64 = 24 * 3_600_000;
-/// Requests tracked across all producers of one range.
+/// Kafka producers that a node remembers, counted once per partition, at up to about 400 bytes each.
+pub const KAFKA_PRODUCERS_PER_NODE_MAX: usize = 2_000_000;
+/// A segment rolls once this many Kafka producers have written to it. Their rows then fit one Raft command.
+pub const KAFKA_PRODUCERS_PER_SEGMENT_MAX: usize = RAFT_COMMAND_BYTES_MAX / 512;
+/// Requests tracked across all native producers of one range.
 pub const PRODUCER_REQUESTS_PER_RANGE_MAX: usize = 65_536;
 /// Requests tracked across all ranges of one node, at about 72 bytes each.
 pub const PRODUCER_REQUESTS_PER_NODE_MAX: usize = 2_000_000;
@@ -270,9 +274,9 @@ pub const PRODUCER_CLOCK_SKEW_MS: u64 = 24 * 3_600_000;
 /// How long a node whose clock is ahead of a primary's gives producers a corrected time. After that, the skew
 /// has to be detected again.
 pub const CLOCK_CORRECTION_TTL_MS: u64 = 60_000;
-/// Bytes of earlier frames read to recover producer state when a range opens a segment.
+/// Bytes of earlier frames read to recover native producers. Requests that need more are refused.
 pub const PRODUCER_READ_BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// Reads per producer state recovery.
+/// Reads per recovery of native producers.
 pub const PRODUCER_READS_MAX: u32 = 1024;
 /// Approximate size of one read during producer state recovery.
 pub const PRODUCER_READ_CHUNK_BYTES: u64 = 512 * 1024;

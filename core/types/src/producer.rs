@@ -3,6 +3,8 @@
 //! The broker owns the deduplication state and its expiry. `docs/developers/idempotence.md` explains why that
 //! state is sufficient.
 
+use std::hash::Hasher as _;
+
 use crate::WallTime;
 use crate::codec::Codec;
 use crate::keyspace::{KeyHash, Keyspace, Position};
@@ -10,6 +12,52 @@ use crate::keyspace::{KeyHash, Keyspace, Position};
 /// Identifies a producer. Ids are random so that they cannot be guessed; 0 means no producer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Codec)]
 pub struct ProducerId(pub u64);
+
+impl ProducerId {
+    /// The id under which ranges store this native producer of `user`. No other user can find an id that gives it.
+    #[must_use]
+    pub fn owned_by(self, user: UserTag) -> Self {
+        Self(sip_hash(user.0, &self.0.to_be_bytes()).max(1))
+    }
+}
+
+/// Stands for a user's name in frames and in producer state. Each user has producer ids of their own.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Codec)]
+pub struct UserTag(pub u64);
+
+impl UserTag {
+    pub const NONE: Self = Self(0);
+
+    /// A frame's header has either a tag or a transactional producer id, so no tag looks like one of those.
+    #[must_use]
+    pub fn of(name: &str) -> Self {
+        Self((sip_hash(0, name.as_bytes()) % ProducerId::TRANSACTIONAL).max(1))
+    }
+}
+
+/// Identifies a Kafka producer in a range. Its id alone does not, because every consumer sees that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ProducerKey {
+    pub id: ProducerId,
+    owner: UserTag,
+}
+
+impl ProducerKey {
+    /// A transactional id can pass to another user. Its coordinator checks the user of each transaction instead.
+    #[must_use]
+    #[inline]
+    pub fn new(id: ProducerId, user: UserTag) -> Self {
+        Self { id, owner: if id.is_transactional() { UserTag::NONE } else { user } }
+    }
+}
+
+/// SipHash-2-4. The results are stored, and the algorithm of `DefaultHasher` may change.
+#[allow(deprecated)]
+fn sip_hash(key: u64, bytes: &[u8]) -> u64 {
+    let mut hasher = std::hash::SipHasher::new_with_keys(key, 0);
+    hasher.write(bytes);
+    hasher.finish()
+}
 
 /// A producer-chosen epoch. Once a broker has seen an epoch, it rejects lower ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Codec)]

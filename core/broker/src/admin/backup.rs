@@ -117,7 +117,7 @@ fn reply(response: Response) -> Outcome {
 
 fn export(meta: &Catalog, name: &[u8]) -> Option<Response> {
     let (topic, _) = meta.topic_by_name(&TopicName::new(name).ok()?)?;
-    Some(Response::Export(meta.state_for(topic).export(topic)?.encode()))
+    Some(Response::Export(meta.state_for(topic).export_for_backup(topic)?.encode()))
 }
 
 enum Found {

@@ -381,9 +381,12 @@ impl Retention {
     pub(super) fn on_expired(&mut self, ctx: &mut Context, segment: SegmentId, result: VnodeResult) {
         let bytes = self.expiring.remove(&segment).expect("a deletion is proposed once at a time");
         self.schedule_step(ctx);
-        // The next sweep decides again, under the new limits, or once the vnode's version or the ledger has risen.
+        // The next sweep decides again, under the new limits, or once what the vnode waits for has advanced.
         if let Err(ProposalError::Refused(
-            Refusal::LimitsChanged | Refusal::UnknownCommand | Refusal::LedgerBehind,
+            Refusal::LimitsChanged
+            | Refusal::UnknownCommand
+            | Refusal::LedgerBehind
+            | Refusal::ProducersBehind,
         )) = result
         {
             self.refused.insert(segment.range);

@@ -24,6 +24,8 @@ use crate::runtime::Runtime;
 const JOURNAL_BYTES_MAX: usize = 128 * 1024;
 /// Ranges and segments in one reply, which is encoded on the core thread.
 const ROWS_MAX: usize = 16_384;
+/// The same for producer snapshots.
+const PRODUCER_BYTES_MAX: usize = 1024 * 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct Feeds {
@@ -200,6 +202,10 @@ impl Feed {
             .nth(ROWS_MAX)
             .is_some()
         {
+            return FollowReply::TooLarge;
+        }
+        let ranges = topics.iter().flat_map(|topic| state.ranges_of(*topic));
+        if ranges.map(|(_, range)| range.producer_rows().byte_size()).sum::<usize>() > PRODUCER_BYTES_MAX {
             return FollowReply::TooLarge;
         }
         let rows = state.restricted_to(topics).encode_snapshot();

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use metadata::vnode::Topic;
 use types::collections::SortedMap;
-use types::{RangeId, RecordId, TopicId};
+use types::{RangeId, RecordId, TopicId, UserTag};
 use wire::request::Routing;
 use wire::response::{Run, StoredAt};
 use wire::{Effect, Payload, Reason};
@@ -48,15 +48,20 @@ fn submit(
     session: &Session,
     request: Produce,
 ) -> Result<(), Reason> {
-    let Produce { topic, records, compression, count, crc, sequence, routing, partitioned, wants_ids } =
+    let Produce { topic, records, compression, count, crc, sequence, routing, mut partitioned, wants_ids } =
         request;
     let (topic, only_range) = writable_topic(ctx, session, &topic.unwrap_or_default())?;
+    let user = sequence.map_or(UserTag::NONE, |_| UserTag::of(&session.user));
+    for sub_batch in partitioned.iter_mut().flat_map(|partitioned| &mut partitioned.sub_batches) {
+        sub_batch.records.user = user;
+    }
     let records = Records {
         records,
         encoding: compression.into(),
         count,
         crc,
         sequence,
+        user,
         sample: None,
         transaction: None,
         import: None,

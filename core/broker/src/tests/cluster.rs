@@ -26,6 +26,7 @@ mod kafka_groups;
 mod kafka_metadata;
 mod kafka_offsets;
 mod kafka_produce;
+mod kafka_producers;
 mod kafka_splits;
 mod lag;
 mod leader_calls;

@@ -335,6 +335,7 @@ fn frames_past_the_sealed_end_do_not_count_as_stored() {
     let request_id = broker.send(producer.send(1, &["b"]));
     broker.run_to_idle();
     assert_eq!(broker.reply(request_id), None, "producer state must be recovered first");
+    let user = types::UserTag::of(&user_with(Permissions { admin: true, ..Permissions::default() }));
     let frame = |first: u32| Batch {
         header: Header {
             flags: Flags::default(),
@@ -343,7 +344,11 @@ fn frames_past_the_sealed_end_do_not_count_as_stored() {
             base_offset: types::Offset(first.into()),
             append_time: broker.wall,
             epoch: types::Epoch(1),
-            producer: FrameProducer { id: producer.sequence.producer.0, epoch: 0, first_sequence: first },
+            producer: FrameProducer {
+                id: producer.sequence.producer.owned_by(user).0,
+                epoch: 0,
+                first_sequence: first,
+            },
             payload_crc: 0,
         },
         payload: Bytes::from_static(b"x"),
@@ -471,5 +476,22 @@ fn first_request_after_expired_or_unreadable_history_is_new() {
         broker.wall.0 += 5;
         assert_eq!(broker.call(new), produced(2), "expired: {has_expired}");
         assert!(matches!(broker.call(old), Reply::Failed(_)), "a retry is not stored twice");
+    }
+}
+
+#[test]
+fn another_user_cannot_take_the_next_sequence_of_a_native_producer() {
+    for restarts in [false, true] {
+        let mut broker = TestBroker::with_topic();
+        let producer = Producer::new(&mut broker);
+        let other_user = Permissions { produce: true, ..Permissions::default() };
+        assert_eq!(broker.call_as(other_user, producer.send(0, &["forged"])), produced(1));
+        if restarts {
+            broker.restart();
+        }
+        for _attempt in 0..2 {
+            assert_eq!(broker.call(producer.send(0, &["own"])), produced(1));
+        }
+        assert_eq!(all_values(&mut broker), ["forged", "own"]);
     }
 }

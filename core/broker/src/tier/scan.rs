@@ -23,7 +23,7 @@ const FOUND_MAX: usize = 1024;
 const SHARING_SEGMENTS_MAX: usize = 128;
 /// After this many failures, a segment no longer holds back its neighbours.
 const SHARED_FAILURES_MAX: u32 = 3;
-/// How long producer state stays on a node that is short of room: librdkafka's default `delivery.timeout.ms`.
+/// How long the frames that native producers may retry stay on a node that is short of room.
 const PRODUCER_STATE_AGE_MIN: Duration = Duration::from_secs(300);
 
 pub(super) type Row = (SegmentId, Segment);
@@ -228,6 +228,7 @@ impl Scan {
                     && (exceeds_limits || lacks_room)
                     && !has_producer_state
                     && !awaits_ledger
+                    && !row.end().is_some_and(|end| state.awaits_producers(range, end))
                 {
                     keep_lowest(
                         &mut self.evictions,

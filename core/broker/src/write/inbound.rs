@@ -51,7 +51,7 @@ impl Writer {
         range: RangeId,
         sub_batch: ForwardedSubBatch,
     ) -> Result<(), Refusal> {
-        let ForwardedSubBatch { count, crc, records, encoding, sequence, transaction, import, acks } =
+        let ForwardedSubBatch { count, crc, records, encoding, sequence, user, transaction, import, acks } =
             sub_batch;
         if !ctx.rt.is_serving() {
             return Err(Refusal::NotPrimary { hint: None });
@@ -84,8 +84,18 @@ impl Writer {
         if actual_crc != crc {
             return Err(Refusal::Unavailable);
         }
-        let records =
-            Records { records, encoding, count, crc, sequence, sample: None, transaction, import, acks };
+        let records = Records {
+            records,
+            encoding,
+            count,
+            crc,
+            sequence,
+            user,
+            sample: None,
+            transaction,
+            import,
+            acks,
+        };
         self.admission
             .admit(requester, count, records.uncompressed_len())
             .map_err(|_| Refusal::Overloaded)?;

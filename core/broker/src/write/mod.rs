@@ -27,6 +27,7 @@ use crate::api::action::SealCause;
 use crate::api::append::Cause as Error;
 use crate::api::config::Config;
 use crate::api::event::{CallId, RpcId};
+use crate::api::kafka::fetch::ActiveProducer;
 use crate::api::stats::{Gauges, QuorumStats};
 use crate::context::Context;
 use crate::replica::Source;
@@ -136,6 +137,15 @@ impl Writer {
         self.drain(ctx);
     }
 
+    pub(crate) fn on_kafka_barrier(&mut self, ctx: &mut Context, id: RangeId, ticket: u64, confirmed: bool) {
+        self.ranges.on_kafka_chunk_event(ctx, id, ticket, &range_writer::ChunkEvent::Barrier { confirmed });
+        self.drain(ctx);
+    }
+
+    pub(crate) fn on_snapshot_proposal(&mut self, ctx: &mut Context, id: RangeId, succeeded: bool) {
+        self.ranges.on_snapshot_proposal(ctx, id, succeeded);
+    }
+
     /// Sends the sub-batches forwarded during this batch of events.
     pub(crate) fn flush(&mut self, ctx: &mut Context) {
         self.forwarders.flush(&mut ctx.rt);
@@ -197,6 +207,11 @@ impl Writer {
         let range = self.range(id)?;
         let offsets = range.committed_end()?..range.replica_set.as_ref()?.primary.committed()?;
         (!offsets.is_empty()).then_some(offsets)
+    }
+
+    /// The Kafka producers in the range's snapshot, and then those in the local table, which are more recent.
+    pub(crate) fn kafka_producers(&self, ctx: &Context, id: RangeId) -> Vec<ActiveProducer> {
+        self.ranges.kafka_producers(ctx, id)
     }
 
     pub(crate) fn is_stopped(&self, id: RangeId) -> bool {

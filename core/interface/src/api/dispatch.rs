@@ -163,6 +163,7 @@ impl Produce {
             sample: None,
             transaction: None,
             import: None,
+            user: types::UserTag::NONE,
             acks: types::Acks::All,
         };
         let (decoded, value_bytes) = Decoded::of_request(&records).map_err(|_| Reason::MalformedRequest)?;

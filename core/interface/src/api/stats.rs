@@ -44,6 +44,10 @@ pub struct Gauges {
     pub kafka_transactions: super::kafka::transactions::Stats,
     /// Number of idempotent producers and of their requests in the deduplication tables.
     pub producers: (usize, usize),
+    /// Kafka producers in the tables and the snapshots, counted once per partition.
+    pub kafka_producers: usize,
+    /// Ranges whose producer snapshots wait for a scan by this node.
+    pub producer_snapshots_behind: usize,
     /// Idempotent produce counters since startup.
     pub dedup: DedupStats,
     /// Append outcomes since startup.
@@ -141,6 +145,8 @@ pub struct DedupStats {
     pub clock_ahead: u64,
     /// Refused because no replica could be read to recover the producer state.
     pub unreadable: u64,
+    /// Idle Kafka producers that were forgotten while memory was short.
+    pub forgotten_early: u64,
     /// Reads of earlier segments to recover producer state.
     pub reads: u64,
 }

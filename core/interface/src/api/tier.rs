@@ -33,7 +33,7 @@ pub struct TierConfig {
     pub local_age_max: Duration,
     /// A volume that is this full evicts regardless of the local limits.
     pub eviction_percent: u8,
-    /// A range's last bytes stay local for `producer_state_age`, so that a failover rarely needs the location.
+    /// A range's last bytes stay local for `producer_state_age`, so that a new primary finds native retries.
     pub producer_state_bytes: u64,
     pub producer_state_age: Duration,
     /// Time between a node's samples of remote blocks. `None` disables them.

@@ -33,8 +33,10 @@ pub struct Limits {
     pub consumers: usize,
     /// Topics in the cluster, including the trash, beyond which this node creates none. It also limits the ranges.
     pub topics: usize,
-    /// Requests of idempotent producers that are remembered for deduplication.
+    /// Requests of native producers that are remembered for deduplication.
     pub producer_requests: usize,
+    /// Kafka producers that are remembered, counted once per partition.
+    pub kafka_producers: usize,
     pub consume_rates: ByteRates,
 }
 
@@ -48,6 +50,7 @@ impl Default for Limits {
             consumers: limits::STREAMS_MAX,
             topics: UNLIMITED,
             producer_requests: limits::PRODUCER_REQUESTS_PER_NODE_MAX,
+            kafka_producers: limits::KAFKA_PRODUCERS_PER_NODE_MAX,
             consume_rates: ByteRates::default(),
         }
     }

@@ -63,6 +63,7 @@ impl ImportedFrames {
             sample: None,
             transaction: None,
             import,
+            user: types::UserTag::NONE,
             acks: types::Acks::All,
         });
         Ok(())

@@ -8,7 +8,7 @@ use kafka::batch::{HEADER_BYTES, Header, Producer, STORED_HEADER_BYTES, Valid};
 use peer::message::primary::TransactionStep;
 use peer::message::transaction::Write;
 use storage::format::batch::{Batch, Flags};
-use types::{Acks, Encoding, ProducerEpoch, ProducerId, ProducerSequence, WallTime};
+use types::{Acks, Encoding, ProducerEpoch, ProducerId, ProducerSequence, UserTag};
 
 use super::{Records, Removed};
 
@@ -71,6 +71,7 @@ impl KafkaBatch {
             count,
             crc,
             sequence,
+            user: sequence.map_or(UserTag::NONE, |_| UserTag::of(user)),
             sample: None,
             import: None,
             acks,
@@ -79,15 +80,8 @@ impl KafkaBatch {
     }
 }
 
-impl Records {
-    /// The largest record timestamp of a Kafka batch, at least 0.
-    pub fn kafka_timestamp_max(&self) -> WallTime {
-        WallTime(Header::of(&self.records).map_or(0, |it| it.max_timestamp.max(0).cast_unsigned()))
-    }
-}
-
-/// The sequence of a stored batch, if an idempotent Kafka producer sent it. The frame's header cannot tell
-/// producer 0 from none.
+/// The sequence of a stored batch, if an idempotent Kafka producer sent it. Outside a transaction, the
+/// frame's header has the producer's [`UserTag`] in place of its id.
 pub fn kafka_sequence(batch @ Batch { header, payload }: &Batch) -> Option<ProducerSequence> {
     if let Some(removed) = Removed::of(batch) {
         return sequence_of(Header::of(&removed.kafka_header).ok()?.producer?);

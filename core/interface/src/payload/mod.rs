@@ -98,6 +98,8 @@ pub struct Records {
     pub crc: u32,
     /// Set by idempotent producers.
     pub sequence: Option<ProducerSequence>,
+    /// Whose producer that is. The node that authorizes the request sets it.
+    pub user: types::UserTag,
     /// Taken while the records were decompressed anyway.
     pub sample: Option<KeySample>,
     pub transaction: Option<Box<peer::message::primary::TransactionStep>>,
@@ -110,6 +112,12 @@ pub struct Records {
 pub struct KeySample(Option<Position>);
 
 impl Records {
+    /// The sequence of a native request, with the producer id that ranges store.
+    pub fn native_sequence(&self) -> Option<ProducerSequence> {
+        let sent = self.sequence.filter(|_| self.encoding != Encoding::Kafka)?;
+        Some(ProducerSequence { producer: sent.producer.owned_by(self.user), ..sent })
+    }
+
     /// The size that counts against admission limits.
     pub fn uncompressed_len(&self) -> usize {
         match self.encoding {

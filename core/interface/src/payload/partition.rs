@@ -161,6 +161,7 @@ impl<'a> Encoder<'a> {
             encoding: compressed.map_or(Encoding::PLAIN, |_| self.request.encoding),
             count,
             sequence: self.request.sequence,
+            user: self.request.user,
             sample: key_sample,
             transaction: None,
             import: None,

@@ -44,6 +44,7 @@ fn request(codec: Compression, records: impl IntoIterator<Item = (Option<u8>, us
         sample: None,
         transaction: None,
         import: None,
+        user: types::UserTag::NONE,
         acks: types::Acks::All,
     }
 }

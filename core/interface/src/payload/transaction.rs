@@ -92,6 +92,7 @@ impl Records {
             sample: None,
             transaction,
             import: None,
+            user: types::UserTag::NONE,
             acks: types::Acks::All,
         }
     }

@@ -110,6 +110,10 @@ pub enum Command {
     OpenLedger { range: RangeId } = 135,
     /// Adds the transactions of further sealed records to a range's ledger.
     AdvanceLedger(super::AdvanceLedger) = 136,
+    /// Adds the Kafka producers of further sealed records to a range's snapshot.
+    AdvanceProducers(super::AdvanceProducers) = 143,
+    /// Removes idle producers from a range's snapshot.
+    ForgetProducers(super::ForgetProducers) = 144,
     /// Fences a topic for migration. Idempotent.
     BeginMigration(Migration) = 13,
     /// Removes a migration fence. Idempotent.

@@ -243,6 +243,9 @@ impl Tables {
             merged.length += sealed.length;
             (merged.lost, merged.at) = (sealed.lost, merged.at.max(sealed.at));
         }
+        if self.awaits_producers(range, start.plus(merged.length)) {
+            return Err(Refusal::ProducersBehind);
+        }
         expected.iter().for_each(|&seq| drop(self.segments.remove(SegmentId { range, seq })));
         let state = SegmentState::Sealed(merged);
         self.segments

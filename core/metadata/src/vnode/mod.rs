@@ -53,6 +53,7 @@ mod partial;
 mod partitions;
 mod pending_offsets;
 mod position;
+mod producers;
 mod range;
 mod range_removal;
 mod read;
@@ -107,6 +108,7 @@ pub use partial::Audience;
 pub use partitions::Partition;
 pub use pending_offsets::{OffsetsStep, TransactionKey};
 pub use position::{Commit, ExpireGroup, PositionUsage};
+pub use producers::{AdvanceProducers, ForgetProducers, ProducerRow, ProducerRows, ProducerSnapshot};
 pub use range::{Prepared, Range, RangeState};
 pub use recovery::{LocalReplica, Survivor};
 pub use refusal::Refusal;
@@ -291,10 +293,14 @@ impl Vnode {
             }
             Command::ForceSplit { range } => self.writable_tables(range.topic)?.force_split(range),
             Command::SetPin { topic, pin } => self.writable_tables(topic)?.set_pin(topic, pin),
-            Command::MakeFixed { topic, by } => self.writable_tables(topic)?.make_fixed(topic, by),
+            Command::MakeFixed { topic, by } => {
+                let reply = self.writable_tables(topic)?.make_fixed(topic, by)?;
+                Ok(self.tables.start_producers_if_marked(reply))
+            }
             Command::MakeElastic { topic } => self.writable_tables(topic)?.make_elastic(topic),
             Command::AddPartitions { topic, total, by } => {
-                self.writable_tables(topic)?.add_partitions(topic, total.into(), by)
+                let reply = self.writable_tables(topic)?.add_partitions(topic, total.into(), by)?;
+                Ok(self.tables.start_producers_if_marked(reply))
             }
             Command::MergeRanges { a, b } => {
                 self.writable_tables(a.topic)?.merge_ranges(a, b, Trigger::Manual)
@@ -339,6 +345,12 @@ impl Vnode {
             }
             Command::OpenLedger { range } => self.writable_tables(range.topic)?.open_ledger(range),
             Command::AdvanceLedger(it) => self.writable_tables(it.range.topic)?.advance_ledger(it),
+            Command::AdvanceProducers(advance) => {
+                self.writable_tables(advance.range.topic)?.advance_producers(&advance)
+            }
+            Command::ForgetProducers(forget) => {
+                self.writable_tables(forget.range.topic)?.forget_producers(forget)
+            }
             Command::ResetGroup(to) => self.reset_group(to),
             Command::SkipRecord(skip) => self.skip_record(skip),
             Command::CommitPositions { commits } => {

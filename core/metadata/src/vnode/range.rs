@@ -47,6 +47,8 @@ pub struct Range {
     pub load_splits: u8,
     /// `None` until compaction first touches the range.
     pub compaction: Option<Arc<super::Compaction>>,
+    /// `None` unless the topic is or was fixed.
+    pub producers: Option<super::ProducerSnapshot>,
     /// The segment prepared to follow the active one. Always `None` if there is no active segment.
     pub prepared: Option<Box<Prepared>>,
 }
@@ -90,13 +92,15 @@ impl Range {
             removed_until: WallTime(0),
             load_splits: 0,
             compaction: None,
+            producers: None,
             prepared: None,
         }
     }
 
-    /// Whether the prepared segment, if any, has the last number.
+    /// Whether the prepared segment, if any, has the last number, and the snapshot covers only sealed records.
     fn is_valid(&self) -> bool {
         self.prepared.as_ref().is_none_or(|next| next.seq.0.checked_add(1) == Some(self.next_segment_seq.0))
+            && self.producers.as_ref().is_none_or(|snapshot| snapshot.fits(self.sealed_end))
     }
 
     /// Whether the range has no children.

@@ -197,6 +197,9 @@ pub enum Refusal {
     /// The range's ledger has yet to pass the segment.
     #[error("ledger_behind")]
     LedgerBehind = 136,
+    /// The range's producer snapshot has yet to cover the segment.
+    #[error("producers_behind")]
+    ProducersBehind = 143,
     /// The upload is so old that a sweep may have deleted it.
     #[error("stale_upload")]
     StaleUpload = 160,

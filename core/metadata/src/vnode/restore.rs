@@ -126,6 +126,7 @@ impl Export {
                     sealed_end,
                     next_segment_seq,
                     prepared: None,
+                    producers: row.producers.as_ref().map(|snapshot| snapshot.cut_at(sealed_end)),
                     // A cut may lie below the clean offset, so compaction starts over.
                     compaction: row.compaction.as_ref().map(|it| {
                         let revision = it.revision;

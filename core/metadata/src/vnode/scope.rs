@@ -86,6 +86,8 @@ impl Command {
             Self::SealSegment(seal) => Scope::Upkeep(seal.segment.range.topic),
             Self::SetSegmentReplicas(set) => Scope::Upkeep(set.segment.range.topic),
             Self::AttachRemote(attach) => Scope::Upkeep(attach.range.topic),
+            Self::AdvanceProducers(advance) => Scope::Upkeep(advance.range.topic),
+            Self::ForgetProducers(forget) => Scope::Upkeep(forget.range.topic),
             Self::AdvanceLedger(advance) => Scope::Upkeep(advance.range.topic),
 
             Self::CommitPositions { .. } => Scope::Positions(None),

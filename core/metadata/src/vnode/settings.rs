@@ -113,6 +113,10 @@ impl Vnode {
         if self.tables.topics.get(segment.range.topic).is_some_and(is_stale) {
             return Err(Refusal::LimitsChanged);
         }
+        let end = self.segment(segment).and_then(super::Segment::end);
+        if end.is_some_and(|end| self.awaits_producers(segment.range, end)) {
+            return Err(Refusal::ProducersBehind);
+        }
         self.execute(Command::DeleteSegment { segment })
     }
 }

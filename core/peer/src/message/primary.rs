@@ -3,8 +3,8 @@
 use types::codec::{self, Codec, Format, Reader, Writer};
 use types::transaction::{Aborted, OpenTransaction};
 use types::{
-    Acks, Encoding, NodeId, Offset, ProducerId, ProducerSequence, RangeId, RangeSeq, SegmentId, WallTime,
-    limits,
+    Acks, Encoding, NodeId, Offset, ProducerId, ProducerSequence, RangeId, RangeSeq, SegmentId, UserTag,
+    WallTime, limits,
 };
 
 /// Sub-batches of several produce requests for one range, in the order they were accepted. Each gets its own
@@ -28,6 +28,8 @@ pub struct SubBatch {
     pub records: super::Checksummed,
     /// Set for an idempotent producer. The decoder checks that it is valid for `count` records.
     pub sequence: Option<ProducerSequence>,
+    /// Whose producer that is. Encoded only with a sequence.
+    pub user: UserTag,
     /// Encoded only for a Kafka batch.
     pub transaction: Option<Box<TransactionStep>>,
     /// Encoded only for a Kafka batch.
@@ -243,6 +245,9 @@ impl Codec for SubBatch {
         (self.encoding, self.count, self.crc).encode_to(out);
         self.records.encode_to(out);
         WithPredecessor::encode_to(&self.sequence, out);
+        if self.sequence.is_some() {
+            self.user.encode_to(out);
+        }
         if self.encoding == Encoding::Kafka {
             self.transaction.encode_to(out);
             self.import.encode_to(out);
@@ -253,9 +258,10 @@ impl Codec for SubBatch {
     fn decode_from(reader: &mut Reader) -> codec::Result<Self> {
         let ((encoding, count, crc), records) = reader.read()?;
         let sequence = WithPredecessor::decode_from(reader)?;
+        let user = if sequence.is_some() { reader.read()? } else { UserTag::NONE };
         let (transaction, import) = if encoding == Encoding::Kafka { reader.read()? } else { (None, None) };
         let acks = if encoding == Encoding::Kafka { reader.read()? } else { Acks::All };
-        let sub_batch = Self { encoding, count, crc, records, sequence, transaction, import, acks };
+        let sub_batch = Self { encoding, count, crc, records, sequence, user, transaction, import, acks };
         codec::ensure(sub_batch.is_valid(), "SubBatch").map(|()| sub_batch)
     }
 }

@@ -119,6 +119,9 @@ const CORE: &[Series] = &[
     ("malachi_kafka_group_members", "Members of the Kafka groups that this node coordinates", |s| count(s.gauges.kafka_groups.members)),
     ("malachi_kafka_group_memory_bytes", "Estimated memory of the Kafka groups that this node coordinates", |s| count(s.gauges.kafka_groups.bytes)),
     ("malachi_producers", "Idempotent producers tracked for deduplication, counted once per range", |s| count(s.gauges.producers.0)),
+    ("malachi_kafka_producers", "Kafka producers that count against this node's limit, once per partition", |s| count(s.gauges.kafka_producers)),
+    ("malachi_kafka_producers_forgotten_early_total", "Kafka producers that were forgotten after 15 idle minutes, because the table was three quarters full", |s| s.gauges.dedup.forgotten_early),
+    ("malachi_producer_snapshots_behind", "Ranges whose producer snapshots wait for a scan by this node. Their retention, compaction and eviction wait too", |s| count(s.gauges.producer_snapshots_behind)),
     ("malachi_producer_dedup_entries", "Produce requests tracked for deduplication", |s| count(s.gauges.producers.1)),
 ];
 

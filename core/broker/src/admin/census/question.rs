@@ -250,7 +250,9 @@ impl Question {
                 return progress.listing.step(ctx, vnode, after.as_ref(), budget, found);
             }
             Self::Names { topics } => topic_ids::add_names(state, topics, found),
-            Self::Export { topic } => found.export = state.export(*topic).map(|export| export.encode()),
+            Self::Export { topic } => {
+                found.export = state.export_for_backup(*topic).map(|export| export.encode())
+            }
         }
         true
     }

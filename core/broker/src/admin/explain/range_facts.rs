@@ -32,6 +32,12 @@ pub(super) fn facts_of_range(view: &View<'_>, id: RangeId) -> Facts {
     facts.extend(gap_facts(view, id, Offset::ZERO));
     facts.extend(timestamp_facts(view, id));
     facts.extend(vnode.stored(id.topic).map(|topic| ("limits", describe_limits(&view.ctx.meta, topic))));
+    if vnode.sealed_end_of(id).is_some_and(|end| vnode.awaits_producers(id, end)) {
+        let end = vnode.producers_end(id);
+        let waiting =
+            "later segments are not deleted, compacted or evicted until the vnode leader has read them";
+        facts.push(("producer_snapshot", format!("ends at offset {end}; {waiting}")));
+    }
     if let Some((segment, replicas)) = vnode.prepared_segment(id) {
         let nodes = view.node_names(replicas.iter().copied());
         facts.push(("next_segment", format!("{} on {nodes}, prepared for the next roll", segment.seq.0)));

@@ -67,7 +67,8 @@ impl Backlog {
         let has_many_aborts = ledgers.abort_count() >= ctx.rt.config.compaction.aborts_max;
         if !settings.is_compacted() {
             let Ledger { through, aborts, .. } = vnode.ledger(id).filter(|_| has_many_aborts)?;
-            let is_due = aborts.iter().any(|it| it.marker < *through);
+            let is_due =
+                aborts.iter().any(|it| it.marker < *through) && !vnode.awaits_producers(id, *through);
             return is_due.then(|| Self {
                 dirty: *through..*through,
                 only_aborts: true,
@@ -93,7 +94,10 @@ impl Backlog {
             is_folded |= row.is_folded();
             let offsets = end.since(row.start.max(state.clean));
             if offsets > 0 {
-                if age(sealed_at) < lag_min || stable_end.is_some_and(|stable| end > stable) {
+                if age(sealed_at) < lag_min
+                    || stable_end.is_some_and(|stable| end > stable)
+                    || vnode.awaits_producers(id, end)
+                {
                     break;
                 }
                 dirty.end = end;

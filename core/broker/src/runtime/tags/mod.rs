@@ -114,6 +114,7 @@ by_owner! {
         Ignore,
         Write(write::WriteProposal),
         Mark(write::MarkProposal),
+        ProducerSnapshot(write::SnapshotProposal),
         Ledger(write::LedgerProposal),
         Lookup(read::LookupProposal),
         Groups(groups::GroupsProposal),
@@ -186,6 +187,8 @@ pub(crate) enum Barrier {
     ReplicaLookup,
     /// The same, for this range's producer state recovery.
     ProducerState(RangeId),
+    /// The same, for the chunk of Kafka producer state with this ticket.
+    KafkaProducers(RangeId, u64),
     /// The download with this number has not found its object.
     Download(u64),
     /// A reply is about to report the end of a topic of this vnode.

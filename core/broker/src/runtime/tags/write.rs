@@ -10,6 +10,10 @@ pub(crate) enum WriteTimer {
     ImprovePlacement,
     /// Rolls old segments and expires idle producers.
     CheckAges,
+    /// A step of the pass that counts and expires Kafka producers.
+    CheckKafkaProducers,
+    /// Starts the queued scans for producer snapshots.
+    ScanProducers,
     /// For a topic with its own `segment.ms`, which may be shorter than the interval of `CheckAges`.
     RollByAge(RangeId),
     RetrySeal(RangeId),
@@ -33,6 +37,10 @@ pub(crate) struct OverdueCall(pub(crate) RangeId, pub(crate) types::transaction:
 /// Adds the result of a scan to a range's ledger.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LedgerProposal(pub(crate) RangeId);
+
+/// Adds the result of a scan to a range's producer snapshot.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SnapshotProposal(pub(crate) RangeId);
 
 /// Sub-batches forwarded to this range's primary.
 #[derive(Clone, Copy, Debug)]
@@ -89,8 +97,12 @@ pub(crate) enum WriteStep {
     InspectUnused,
     /// Inspection of a sealed segment's replica before a duplicate of its records is acknowledged.
     CheckQuorum,
-    /// A read of earlier segments, to recover the state of idempotent producers.
+    /// A read of earlier segments, to recover the state of native producers.
     RecoverProducers,
+    /// The same for Kafka producers. No two chunks have the same `ticket`.
+    RecoverKafkaProducers {
+        ticket: u64,
+    },
 }
 
 impl WriteStep {

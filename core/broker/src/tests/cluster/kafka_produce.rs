@@ -198,18 +198,16 @@ fn with_evicted_batch(lead_ms: u64, configure: impl Fn(&mut Config)) -> (Cluster
     (cluster, request)
 }
 
-fn refuse_downloads() {
-    location::refuse(|it| matches!(it, archive::Request::Get { .. }));
-}
-
 #[test]
-fn retry_is_recognized_after_its_original_was_evicted() {
+fn retry_of_an_evicted_batch_needs_no_location() {
     for (fold_rows, lead_ms) in [(64, 0), (2, 0), (64, 86_400_000), (2, 1 << 50)] {
         let (mut cluster, request) = with_evicted_batch(lead_ms, |config| config.tier.fold_rows = fold_rows);
         let (_, row) = cluster.segments(0, "t").into_iter().rfind(|(_, row)| row.start.0 <= 4).unwrap();
         assert_eq!(row.is_folded(), fold_rows == 2);
+        location::refuse(|it| matches!(it, archive::Request::Get { .. }));
         assert_eq!(offset(cluster.call(0, request)), Ok(4));
         assert_eq!(offset(cluster.call(0, numbered(1, &["b"]))), Ok(16));
+        location::refuse(|_| false);
     }
 }
 
@@ -261,31 +259,6 @@ fn retry_is_recognized_by_a_primary_that_has_missed_the_eviction() {
             assert_eq!(offset(cluster.await_reply(stale, request)), Ok(0));
         }
     }
-}
-
-#[test]
-fn retry_fails_until_the_location_returns_its_original() {
-    let (mut cluster, request) = with_evicted_batch(0, |_| {});
-    refuse_downloads();
-    assert_eq!(offset(cluster.call(0, request.clone())), Err(Error::Transient(Reason::Unavailable)));
-    location::refuse(|_| false);
-    cluster.advance(Duration::from_secs(4));
-    assert_eq!(offset(cluster.call(0, request)), Ok(4));
-}
-
-#[test]
-fn batch_that_is_newer_than_the_evicted_records_needs_no_location() {
-    let (mut cluster, _) = with_evicted_batch(0, |_| {});
-    refuse_downloads();
-    let request = to(0, batch_at(cluster.nodes[0].wall.0 - 55 * 60_000, Some(1), &["b"]));
-    assert_eq!(offset(cluster.call(0, request)), Ok(16));
-}
-
-#[test]
-fn location_is_not_searched_for_expired_producers() {
-    let (mut cluster, _) = with_evicted_batch(0, |config| config.kafka.producer_retention_ms = 1_800_000);
-    refuse_downloads();
-    assert_eq!(offset(cluster.call(0, numbered(1, &["b"]))), Ok(16));
 }
 
 #[test]

@@ -259,7 +259,7 @@ impl Forwarders {
         let forwarder = self.range_mut(id);
         let queued = forwarder.queue.pop_front().expect("a sub-batch is queued");
         let bytes = queued.bytes();
-        let Records { records, encoding, count, crc, sequence, transaction, import, acks, .. } =
+        let Records { records, encoding, count, crc, sequence, user, transaction, import, acks, .. } =
             queued.request.records.clone();
         forwarder.target = Some(to);
         forwarder.sent_bytes += bytes;
@@ -279,6 +279,7 @@ impl Forwarders {
             records: records.into(),
             encoding,
             sequence,
+            user,
             transaction,
             import,
             acks,

@@ -22,6 +22,7 @@ fn sub_batch(order: u64) -> Queued {
         sample: None,
         transaction: None,
         import: None,
+        user: types::UserTag::NONE,
         acks: types::Acks::All,
     };
     Queued { order, deadline: Instant(order), request: PendingAppend { requester, records } }

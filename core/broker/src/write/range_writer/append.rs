@@ -132,7 +132,7 @@ impl RangeWriter {
         let open = self.state.expect_open();
         let PendingAppend { requester, records } = request;
         let count = records.count;
-        let sequence = records.sequence;
+        let sequence = records.native_sequence().or(records.sequence);
         let segment = open.segment;
         let at = ctx.rt.now;
         ctx.rt.trace(|| TraceEvent::Appended { requester, range: self.id, records: count, bytes });
@@ -155,7 +155,7 @@ impl RangeWriter {
             epoch: EPOCH_FIRST,
             producer: match &written.transaction {
                 Some(step) => self.transactions.fields(step),
-                None => sequence.map(header_producer).unwrap_or_default(),
+                None => sequence.map(|sequence| header_producer(sequence, &written)).unwrap_or_default(),
             },
             payload_crc: open.seed.combine(written.crc, len as u64),
         };
@@ -185,7 +185,7 @@ impl RangeWriter {
         };
         open.in_flight.push_back(append);
         if let Some(sequence) = &sequence {
-            self.producers.on_append((sequence, &written, requester), segment, batch, open.committed_end);
+            self.producers.on_append((sequence, &written, requester), open, batch);
         }
         let batch = Batch { header, payload: written.records };
         if written.encoding == types::Encoding::Kafka {
@@ -212,6 +212,7 @@ impl RangeWriter {
         }
         let is_full = open.bytes >= config.segment_bytes
             || self.transactions.is_full()
+            || self.producers.is_segment_full()
             // Compressed or Kafka records could otherwise exceed the offset gap that `data_loss` reserves.
             || open.appended_end.since(open.base) >= data_loss::records_max(config.segment_bytes)
             // Resolving the topic's policy for every small append would be too slow.
@@ -332,7 +333,8 @@ fn key_position(meta: &Catalog, topic: TopicId, records: &Records, index: usize)
     records.sample_key(KeyLayout::of(meta.stored(topic)?), index)
 }
 
-/// The producer fields of a batch header.
-fn header_producer(sequence: ProducerSequence) -> Producer {
-    Producer { id: sequence.producer.0, epoch: sequence.epoch.0, first_sequence: sequence.first }
+/// The producer fields of a batch header. A Kafka batch has its producer id in the payload.
+fn header_producer(sequence: ProducerSequence, records: &Records) -> Producer {
+    let id = if records.encoding == types::Encoding::Kafka { records.user.0 } else { sequence.producer.0 };
+    Producer { id, epoch: sequence.epoch.0, first_sequence: sequence.first }
 }

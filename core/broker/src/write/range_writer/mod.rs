@@ -48,6 +48,7 @@ use crate::runtime::{InternalEvent, ReplicaResponse};
 
 pub(crate) use append_times::ended_before;
 pub(crate) use data_loss::{Gaps, log_data_loss, replica_records_max};
+pub(super) use idempotence::ChunkEvent;
 pub(crate) use meter::{Meter, Rate};
 pub(crate) use range::{InFlightAppend, OpenSegment, PendingAppend, RangeWriter, WriterState};
 pub(crate) use replication::ReplicaSet;
@@ -82,6 +83,7 @@ pub(super) struct Ranges {
     moved: usize,
     /// Requests in the producer tables that the current expiry pass has visited.
     producer_requests: usize,
+    snapshot_scans: idempotence::SnapshotScans,
 }
 
 /// Node-wide indexes, counters and output queues, which any range may update.
@@ -99,7 +101,8 @@ struct Shared {
     disk_full_until: Instant,
     pacer: pacing::Pacer,
     quorum_checks: idempotence::QuorumChecks,
-    /// That of the latest request to confirm a transactional batch.
+    kafka_limit: idempotence::KafkaLimit,
+    /// That of the latest request to confirm a transactional batch, or to read Kafka producer state.
     last_ticket: u64,
     dedup: DedupStats,
     quorums: QuorumStats,
@@ -217,10 +220,15 @@ impl Ranges {
             WriteTimer::CheckAges => {
                 let (ids, is_last) = self.step_pass(ctx, timer, AGE_CHECK_INTERVAL);
                 ids.iter().for_each(|id| self.update(ctx, *id, RangeWriter::roll_if_aged));
-                self.expire_producers(ctx, &ids, is_last);
+                self.expire_native_producers(ctx, &ids, is_last);
+                if is_last {
+                    self.check_kafka_producers(ctx);
+                }
                 self.run_follow_ups(ctx);
                 ids.into_iter().for_each(|id| self.forget_if_removed(&ctx.meta, id));
             }
+            WriteTimer::CheckKafkaProducers => self.check_kafka_producers(ctx),
+            WriteTimer::ScanProducers => self.start_snapshot_scans(ctx),
             WriteTimer::CheckFollowers => self.check_followers(ctx),
             WriteTimer::ImprovePlacement => self.improve_placement(ctx),
             WriteTimer::RollByAge(id) => self.update(ctx, id, RangeWriter::roll_if_aged),
@@ -246,6 +254,9 @@ impl Ranges {
         match step {
             WriteStep::InspectUnused => {
                 prepared_segment::on_unused_inspected(ctx, segment, response.into_store_reply())
+            }
+            WriteStep::RecoverKafkaProducers { ticket } => {
+                self.on_kafka_chunk_event(ctx, segment.range, ticket, &ChunkEvent::Read(source, &response))
             }
             WriteStep::CheckQuorum => {
                 self.shared.quorum_checks.on_reply(&ctx.meta, segment, source.expect_node(), &response)
@@ -275,7 +286,9 @@ impl Ranges {
     }
 
     pub(super) fn on_barrier(&mut self, ctx: &mut Context, id: RangeId, confirmed: bool) {
-        self.update(ctx, id, |range, env| range.on_recovery_barrier(env, confirmed));
+        self.update(ctx, id, |range, env| {
+            range.on_native_chunk_event(env, &ChunkEvent::Barrier { confirmed })
+        });
         self.run_follow_ups(ctx);
     }
 
@@ -407,6 +420,7 @@ impl Ranges {
 
     fn on_segment_sealed(&mut self, ctx: &mut Context, segment: SegmentId) {
         let id = segment.range;
+        self.snapshot_scans.queue_if_due(ctx, id);
         let env = &mut Env { ctx, shared: &mut self.shared };
         let own = self.writers.get_mut(&id).filter(|range| range.segment() == Some(segment));
         if !own.is_some_and(|range| range.finish_if_sealed(env)) {
@@ -538,6 +552,8 @@ impl Ranges {
         let Shared { dedup, quorums, ref blocked, .. } = self.shared;
         let mut gauges = Gauges {
             ranges: self.writers.len(),
+            kafka_producers: self.shared.kafka_limit.usage.total,
+            producer_snapshots_behind: self.shared.kafka_limit.usage.snapshots_behind,
             blocked_ranges: blocked.len(),
             dedup,
             quorums,

@@ -183,6 +183,9 @@ impl RangeWriter {
         if let WriteStep::Replicate { follower, round, .. } = step {
             return self.on_follower_reply(env, segment, follower, round, response);
         }
+        if step == WriteStep::RecoverProducers {
+            return self.on_recovery_read(env, source, segment, &response);
+        }
         let reply = response.into_store_reply();
         match step {
             WriteStep::Create => self.on_replica_created(env, segment, reply),
@@ -192,7 +195,6 @@ impl RangeWriter {
             }
             WriteStep::Fence | WriteStep::Seal => self.on_seal_reply(env, tag, reply),
             WriteStep::VerifyLoss => self.on_loss_verified(env, segment, reply),
-            WriteStep::RecoverProducers => self.on_recovery_read(env, source, segment, reply),
             _ => unreachable!("{step:?} has been handled"),
         }
     }

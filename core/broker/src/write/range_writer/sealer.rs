@@ -248,6 +248,7 @@ impl RangeWriter {
         // afterwards. Repair seals any replica that misses the request.
         self.propose_seal(env, end, bytes);
         self.propose_ledger(env.ctx, base, end);
+        self.propose_producers(env.ctx, end);
     }
 
     fn fence_local_replica(&mut self, env: &mut Env<'_>) {

@@ -35,7 +35,7 @@ use crate::runtime::{CallError, CallResult, Completion};
 
 const LEDGER_WAIT: Duration = Duration::from_secs(3);
 /// After `Unavailable`, a forwarder would hold up the range's other producers while it retries.
-const TRY_LATER: Error = Error::Transaction(TransactionRefusal::Unavailable);
+pub(super) const TRY_LATER: Error = Error::Transaction(TransactionRefusal::Unavailable);
 
 /// The transactions of the segment that this process opened last.
 #[derive(Debug, Default)]

@@ -226,7 +226,7 @@ impl Rewriter {
                 header.producer = batch.header.producer;
                 if batch.header.flags.has(Flags::KAFKA) {
                     let first_sequence = original_kafka_checksum(batch);
-                    header.producer = batch::Producer { first_sequence, ..Default::default() };
+                    header.producer = batch::Producer { first_sequence, epoch: 0, ..header.producer };
                     removed.kafka_header = batch.payload.slice(..STORED_HEADER_BYTES);
                 }
                 self.flush(seed, out);

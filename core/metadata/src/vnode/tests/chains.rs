@@ -155,13 +155,13 @@ fn pin_changes_no_range_and_yields_only_to_force() {
 #[test]
 fn of_a_mark_and_a_split_the_later_one_is_refused() {
     let vnode = &mut vnode();
-    let elastic = vnode.export(TOPIC);
+    let elastic = vnode.stored(TOPIC).cloned();
     assert_eq!(run(vnode, &mark()), Reply::TopicFixed { topic: TOPIC, user: "ann".to_owned() });
     assert_eq!(run(vnode, &mark()), Reply::TopicAltered);
     assert_refused(vnode, &Command::SplitByLoad { range: ROOT }, Refusal::Fixed);
     assert_refused(vnode, &Command::ForceSplit { range: ROOT }, Refusal::Fixed);
     apply(vnode, UNMARK);
-    assert_eq!(vnode.export(TOPIC), elastic);
+    assert_eq!(vnode.stored(TOPIC).cloned(), elastic);
     assert_refused(vnode, &add(1), Refusal::InvalidPartitions);
     for command in [Command::SplitRange { range: ROOT }, Command::MergeRanges { a: id(1), b: id(2) }, REMOVE]
     {

@@ -120,6 +120,13 @@ fn kafka_commands_match_golden_file() {
     let open = vec![OpenTransaction { producer, epoch, number: 4, first, since: WallTime(7) }];
     let mut to = crate::vnode::Ledger { through: Offset(9), open, loss_end: Offset(8), ..Default::default() };
     to.aborts.insert(Aborted { producer, first: Offset(1), marker: Offset(5) });
+    let mut changed = Box::<crate::vnode::ProducerRows>::default();
+    changed.push(crate::vnode::ProducerRow {
+        id: producer,
+        user: types::UserTag(3),
+        used_at: WallTime(4),
+        state: &[5],
+    });
     let committed = [span_position(0, 8, 9)];
     let skip = SkipRecord::new((topic, group.clone()), &committed, span_position(0, 8, 10), WallTime(3));
     let commands = [
@@ -145,6 +152,16 @@ fn kafka_commands_match_golden_file() {
         Command::SkipRecord(skip),
         Command::OpenLedger { range },
         Command::AdvanceLedger(crate::vnode::AdvanceLedger { range, from: Offset(1), to }),
+        Command::AdvanceProducers(crate::vnode::AdvanceProducers {
+            range,
+            offsets: Offset(1)..Offset(9),
+            changed,
+        }),
+        Command::ForgetProducers(crate::vnode::ForgetProducers {
+            range,
+            until: WallTime(4),
+            latest: WallTime(8),
+        }),
     ];
     let lines = commands.map(|command| command.encode());
     assert_golden("vnode/golden/commands-kafka.hex", lines);

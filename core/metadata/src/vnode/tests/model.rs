@@ -174,6 +174,8 @@ impl Model {
             | Command::BeginReplay { .. }
             | Command::OpenLedger { .. }
             | Command::AdvanceLedger(_)
+            | Command::AdvanceProducers(_)
+            | Command::ForgetProducers(_)
             | Command::SummarizeSegment { .. }
             | Command::BeginRound { .. }
             | Command::AttachRemote(_)

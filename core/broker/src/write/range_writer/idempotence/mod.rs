@@ -10,11 +10,17 @@
 //! - A request that names a predecessor is appended after that predecessor or not at all.
 //! - A duplicate gets the outcome and the offsets of the original, and waits for it if necessary.
 //!
-//! Kafka batches have a [`kafka_table`] of their own. They do not say when they were first sent, so none is
-//! provably new: one whose producer is unknown after recovery is appended.
+//! Kafka batches do not say when they were first sent, so one whose producer is unknown must be appended. A range
+//! therefore remembers all its Kafka producers, in a snapshot in its metadata. The primary's [`kafka_table`] has
+//! what has changed since. [`kafka_recovery`] rebuilds that, [`snapshots`] adds it to the snapshot if the primary
+//! has failed, and [`kafka_limit`] bounds both.
 
+mod chunk;
+mod kafka_limit;
+mod kafka_recovery;
 mod kafka_table;
 mod quorum;
+mod snapshots;
 mod state_recovery;
 mod table;
 
@@ -26,11 +32,17 @@ use types::{
     Encoding, KeySpan, Offset, ProducerSequence, RangeId, SegmentId, SegmentSeq, TopicId, WallTime, limits,
 };
 
-use self::kafka_table::{KafkaTable, Status};
+pub(crate) use self::chunk::ChunkEvent;
+use self::chunk::Progress;
+pub(super) use self::kafka_limit::KafkaLimit;
+use self::kafka_recovery::KafkaProducers;
+use self::kafka_table::{SentBatch, Status};
 pub(super) use self::quorum::QuorumChecks;
+pub(super) use self::snapshots::SnapshotScans;
 use self::state_recovery::StateRecovery;
 use self::table::{ProducerTable, RequestStatus};
-use super::{Env, Error, PendingAppend, RangeWriter, Ranges, append_times};
+use super::transactions::TRY_LATER;
+use super::{Env, Error, OpenSegment, PendingAppend, RangeWriter, Ranges, append_times};
 use crate::api::append::StoredBatch;
 use crate::api::kafka::fetch::ActiveProducer;
 use crate::api::trace::Requester;
@@ -38,12 +50,13 @@ use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::payload::{KeyLayout, Records, kafka_checksum};
 use crate::probe::probe;
+use crate::runtime::tags::Proposal;
 
 /// The deduplication state of one range.
 #[derive(Debug, Default)]
 pub(crate) struct ProducerState {
     table: ProducerTable,
-    kafka: KafkaTable,
+    kafka: KafkaProducers,
     recovery: StateRecovery,
     /// The latest segment whose appends all went through this table.
     last: Option<SegmentId>,
@@ -57,13 +70,12 @@ impl ProducerState {
     /// The numbers of tracked producers and requests.
     pub(crate) fn len(&self) -> (usize, usize) {
         let native = self.table.len();
-        let kafka = self.kafka.len();
+        let kafka = self.kafka.table.len();
         (native.0 + kafka.0, native.1 + kafka.1)
     }
 
-    /// The Kafka producers that this primary remembers.
-    pub(crate) fn kafka_producers(&self) -> impl Iterator<Item = ActiveProducer> {
-        self.kafka.describe()
+    pub(super) fn is_segment_full(&self) -> bool {
+        self.kafka.table.is_segment_full()
     }
 
     fn classify(&self, sequence: &ProducerSequence) -> RequestStatus {
@@ -72,7 +84,7 @@ impl ProducerState {
 
     /// The parts of a request that are in the parents of a merge, and then `last`.
     pub(super) fn batches_of(&self, records: &Records, last: Option<StoredBatch>) -> Vec<StoredBatch> {
-        let native = records.sequence.filter(|_| records.encoding != Encoding::Kafka);
+        let native = records.native_sequence();
         native.iter().flat_map(|sequence| self.table.parts_of(sequence)).chain(last).collect()
     }
 
@@ -80,16 +92,16 @@ impl ProducerState {
     pub(crate) fn on_append(
         &mut self,
         (sequence, records, requester): (&ProducerSequence, &Records, Requester),
-        segment: SegmentId,
+        open: &OpenSegment,
         batch: StoredBatch,
-        committed_end: Offset,
     ) {
-        self.last = Some(segment);
+        self.last = Some(open.segment);
         match records.encoding {
             Encoding::Native(_) => self.table.on_append(sequence, batch),
             Encoding::Kafka => {
                 let via = if let Requester::Peer { node, .. } = requester { Some(node) } else { None };
-                self.kafka.on_append(sequence, (batch, kafka_checksum(&records.records)), via, committed_end);
+                let committed = open.base..open.committed_end;
+                self.kafka.table.on_append(&sent_batch(*sequence, records), batch, via, &committed);
             }
         }
     }
@@ -112,7 +124,7 @@ impl RangeWriter {
             let previous = rows.rev().map(|(_, row)| row).find(|row| row.start < base);
             let lossy = previous.filter(|row| row.lost() >= limits::RESERVED_OFFSETS_MIN);
             let base = lossy.and_then(Segment::end).unwrap_or(base);
-            producers.kafka.truncate(self.id.seq, base);
+            producers.kafka.table.truncate(base);
             return producers.table.truncate(base);
         }
         probe!("write: another primary has outdated the producer table", producers.len().1 > 0);
@@ -122,7 +134,8 @@ impl RangeWriter {
         let bound = self.appended_at.max(registered_at.min(ctx.rt.wall));
         let rewind = append_times::find_rewind(ctx, self.id, bound).unwrap_or_default();
         (producers.started_at, producers.rewound_from) = (bound, rewind.from);
-        (producers.table, producers.kafka) = Default::default();
+        producers.table = ProducerTable::default();
+        producers.kafka = KafkaProducers::before(ctx.meta.state_for(self.id.topic), self.id, base);
         producers.recovery = StateRecovery::before(segment, base, bound, rewind.is_recent);
         producers.recovery.advance_frontiers(&ctx.meta, self.id);
     }
@@ -145,7 +158,7 @@ impl RangeWriter {
         }
         let wall = env.ctx.rt.wall;
         let producers = &self.producers;
-        match request.records.sequence {
+        match request.records.native_sequence().or(request.records.sequence) {
             Some(sequence) if request.records.encoding == Encoding::Kafka => {
                 return self.deduplicate_kafka(env, sequence, request);
             }
@@ -208,7 +221,7 @@ impl RangeWriter {
                 self.wait_for_original(env, original, request);
             }
             RequestStatus::PartlyStored(spans) => {
-                match records_outside(&env.ctx.meta, self.id.topic, &sequence, &request.records, &spans) {
+                match records_outside(&env.ctx.meta, self.id.topic, &request.records, &spans) {
                     Some(rest) if rest.count == 0 => {
                         stats.duplicates += 1;
                         env.complete(&request, Ok(self.producers.batches_of(&request.records, None)));
@@ -247,24 +260,37 @@ impl RangeWriter {
         sequence: ProducerSequence,
         request: PendingAppend,
     ) -> Option<PendingAppend> {
-        let ProducerState { kafka, recovery, .. } = &mut *self.producers;
-        let stats = &mut env.shared.dedup;
-        if kafka.needs_older_frames(&sequence) {
-            recovery.advance_frontiers(&env.ctx.meta, self.id);
-            let timestamp = request.records.kafka_timestamp_max();
-            let retention_ms = env.ctx.rt.config.kafka.producer_retention_ms;
-            // An earlier batch of this producer may be waiting for the current read.
-            if recovery.is_reading() || recovery.may_find_original(timestamp, env.ctx.rt.wall, retention_ms) {
-                if recovery.has_failed() {
-                    stats.unreadable += 1;
+        let batch = sent_batch(sequence, &request.records);
+        let kafka = &mut self.producers.kafka;
+        let status = match kafka.table.classify_known(&batch) {
+            Some(status) => status,
+            None if kafka.has_failed => {
+                env.shared.dedup.unreadable += 1;
+                env.complete(&request, Err(TRY_LATER));
+                return None;
+            }
+            None => {
+                if kafka.read_tail(env, self.id) {
+                    return Some(request);
+                }
+                let vnode = env.ctx.meta.state_for(self.id.topic);
+                if vnode.producers_end(self.id) > self.state.expect_open().base {
+                    // The segment was sealed elsewhere, and the snapshot may have batches that follow it.
                     env.complete(&request, Err(Error::Unavailable));
                     return None;
                 }
-                recovery.read_next_chunk(env, self.id);
-                return Some(request);
+                kafka.table.classify(&batch, vnode.producer_rows(self.id))
             }
-        }
-        match kafka.classify(&sequence, request.records.count, kafka_checksum(&request.records.records)) {
+        };
+        let stats = &mut env.shared.dedup;
+        match status {
+            Status::NewProducer => {
+                if env.shared.kafka_limit.admit(env.ctx, batch.user) {
+                    self.append_batch(env, request, None);
+                } else {
+                    env.complete(&request, Err(Error::Overloaded));
+                }
+            }
             Status::New => self.append_batch(env, request, None),
             Status::Duplicate(original) => {
                 stats.duplicates += 1;
@@ -293,6 +319,26 @@ impl RangeWriter {
         None
     }
 
+    fn on_kafka_chunk_event(&mut self, env: &mut Env<'_>, ticket: u64, event: &ChunkEvent<'_>) {
+        let kafka = &mut self.producers.kafka;
+        if !kafka.awaits(ticket) {
+            return;
+        }
+        let progress = kafka.on_chunk_event(env, self.id, event);
+        if progress != Progress::Pending {
+            kafka.has_failed = progress == Progress::Unavailable;
+            self.append_waiting(env);
+            self.producers.kafka.has_failed = false;
+        }
+    }
+
+    /// Follows the proposal to seal a segment whose appends, up to `end`, are all committed.
+    pub(super) fn propose_producers(&mut self, ctx: &mut Context, end: Offset) {
+        if let Some(update) = self.producers.kafka.snapshot_update(ctx, self.id, end) {
+            ctx.propose(&update, Proposal::Ignore);
+        }
+    }
+
     /// Completes a duplicate together with its original.
     fn wait_for_original(&mut self, env: &mut Env<'_>, original: StoredBatch, request: PendingAppend) {
         let open = self.state.expect_open();
@@ -312,6 +358,15 @@ impl RangeWriter {
         let index = index.expect("an append that fails or times out closes its segment");
         assert_eq!(open.in_flight[index].batch, original, "the offsets were assigned twice");
         open.in_flight[index].duplicates.push(request);
+    }
+}
+
+fn sent_batch(sequence: ProducerSequence, records: &Records) -> SentBatch {
+    SentBatch {
+        sequence,
+        user: records.user,
+        count: records.count,
+        checksum: kafka_checksum(&records.records),
     }
 }
 
@@ -354,55 +409,44 @@ fn segments_with_original(
 }
 
 /// The records whose keys are outside `spans`, or `None` if the topic was deleted.
-fn records_outside(
-    meta: &Catalog,
-    topic: TopicId,
-    sequence: &ProducerSequence,
-    records: &Records,
-    spans: &[KeySpan],
-) -> Option<Records> {
+fn records_outside(meta: &Catalog, topic: TopicId, records: &Records, spans: &[KeySpan]) -> Option<Records> {
     let metadata = meta.stored(topic)?;
-    let keyless = sequence.keyless_position(metadata.keyspace, metadata.key_hash);
+    let keyless = records.sequence?.keyless_position(metadata.keyspace, metadata.key_hash);
     records.outside(spans, KeyLayout::of(metadata), keyless).ok()
 }
 
 impl Ranges {
+    pub(in crate::write) fn kafka_producers(&self, ctx: &Context, id: RangeId) -> Vec<ActiveProducer> {
+        let rows = ctx.meta.state_for(id.topic).producer_rows(id).iter();
+        let stored = rows.filter_map(|row| Some(kafka_table::Producer::decode(row)?.describe(row.key())));
+        stored
+            .chain(self.get(id).into_iter().flat_map(|range| range.producers.kafka.table.describe()))
+            .collect()
+    }
+
     /// Drops the idle producers of these ranges. The last step evicts more if the node exceeds its limit.
-    pub(super) fn expire_producers(&mut self, ctx: &Context, ids: &[RangeId], is_last: bool) {
+    pub(super) fn expire_native_producers(&mut self, ctx: &Context, ids: &[RangeId], is_last: bool) {
         let mut requests = std::mem::take(&mut self.producer_requests);
         for id in ids {
             let range = self.writers.get_mut(id).expect("the range was listed in this step");
             let idle_cutoff = range.appended_at.max(ctx.rt.wall).0.saturating_sub(limits::PRODUCER_IDLE_MS);
             range.producers.table.evict_until(WallTime(idle_cutoff));
-            let kafka_cutoff = ctx.rt.wall.0.saturating_sub(ctx.rt.config.kafka.producer_retention_ms);
-            range.producers.kafka.evict_until(WallTime(kafka_cutoff));
-            requests += range.producers.len().1;
+            requests += range.producers.table.len().1;
         }
         if !is_last {
             self.producer_requests = requests;
             return;
         }
-        if requests > ctx.rt.config.budget.producer_requests {
-            let idle_cutoff = WallTime(ctx.rt.wall.0.saturating_sub(limits::PRODUCER_IDLE_MS));
-            for range in self.writers.values_mut() {
-                let sealed_end = ctx.meta.state_for(range.id.topic).sealed_end_of(range.id);
-                let committed_end = range.committed_end().or(sealed_end).unwrap_or_default();
-                range.producers.kafka.evict_until(idle_cutoff);
-                range.producers.kafka.evict_held(range.id.seq, committed_end);
-            }
-            requests = self.writers.values().map(|range| range.producers.len().1).sum();
-        }
         while requests > ctx.rt.config.budget.producer_requests {
             // Evict from the largest tables, so that a flood of producer ids hurts only its own topics.
-            let largest = self.writers.values().map(|range| range.producers.len().1).max().unwrap_or(0);
+            let largest = self.writers.values().map(|range| range.producers.table.len().1).max().unwrap_or(0);
             let before = requests;
             requests = 0;
             for range in self.writers.values_mut() {
-                if range.producers.len().1 > largest / 2 {
+                if range.producers.table.len().1 > largest / 2 {
                     range.producers.table.evict_oldest();
-                    range.producers.kafka.evict_oldest();
                 }
-                requests += range.producers.len().1;
+                requests += range.producers.table.len().1;
             }
             if requests == before {
                 return;

@@ -1,0 +1,228 @@
+//! A range remembers its Kafka producers whatever becomes of their records, and keeps those of each user apart.
+
+use ::kafka::batch::{self, Codec, NATIVE_BYTES_MAX};
+use metadata::vnode::{Export, Vnode};
+use types::{Offset, limits};
+
+use super::kafka_produce::offset;
+use super::write_order::with_primary;
+use super::*;
+use crate::api::action::SealCause;
+use crate::api::kafka::produce::{self as api, Error};
+use crate::payload::KafkaBatch;
+use crate::runtime::ReplicaResponse;
+use crate::runtime::tags::write::{WriteIo, WriteStep};
+
+const FULL: Result<u64, Error> = Err(Error::Transient(Reason::Overloaded));
+/// Longer than the interval of the pass that counts and expires producers, and the scan that it starts.
+const PASS: Duration = Duration::from_secs(7);
+
+/// One record, whose timestamp is decades old.
+fn batch_of(id: i64, base_sequence: i32, value: &str) -> KafkaBatch {
+    let records = [batch::Record::new(0, Some(b"key"), Some(value.as_bytes()))];
+    let sent =
+        ::kafka::client::batch(&records, Codec::None, Some(batch::Producer { id, epoch: 0, base_sequence }));
+    KafkaBatch::new(batch::validate(&sent, 11, NATIVE_BYTES_MAX).unwrap())
+}
+
+fn append(batches: impl IntoIterator<Item = KafkaBatch>) -> Request {
+    let batches = batches.into_iter().map(|batch| (0, batch)).collect();
+    api::Request::Append { topic: types::TopicName::new(b"t").unwrap(), batches }.into()
+}
+
+fn from(producer: i64, sequence: i32) -> Request {
+    append([batch_of(producer, sequence, "value")])
+}
+
+fn other_user() -> Permissions {
+    Permissions { produce: true, ..Permissions::default() }
+}
+
+fn state(broker: &TestBroker) -> &Vnode {
+    broker.node.ctx.meta.state_for(broker.root_range().topic)
+}
+
+fn covered_end(broker: &TestBroker) -> u64 {
+    state(broker).producers_end(broker.root_range()).0
+}
+
+fn roll(broker: &mut TestBroker) {
+    let range = broker.root_range();
+    broker.node.writer.roll_active_segment(&mut broker.node.ctx, range, SealCause::Age);
+    broker.step(Event::Timer);
+    broker.run_to_idle();
+}
+
+fn with_room_for(producers: usize) -> TestBroker {
+    let mut broker = TestBroker::with(|config| config.budget.kafka_producers = producers);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
+    broker
+}
+
+#[test]
+fn new_primary_reads_only_the_records_after_the_snapshot() {
+    let mut broker = TestBroker::with_topic();
+    for producer in 0..8 {
+        assert_eq!(offset(broker.call(from(producer, 0))), Ok(producer as u64));
+        roll(&mut broker);
+    }
+    assert_eq!(offset(broker.call(from(0, 1))), Ok(8));
+    assert_eq!(broker.node.writer.gauges().dedup.reads, 0, "a clean seal needs no scan");
+    broker.restart();
+    let requests = [from(0, 1), from(0, 0), from(1, 0), from(1, 1)];
+    assert_eq!(requests.map(|request| offset(broker.call(request))), [8, 0, 1, 9].map(Ok));
+    assert_eq!(broker.node.writer.gauges().dedup.reads, 1);
+}
+
+#[test]
+fn deleted_records_go_only_once_the_snapshot_has_their_producers() {
+    for is_sealed in [false, true] {
+        let mut broker = TestBroker::with(|config| config.retention.interval = Duration::from_millis(100));
+        assert_eq!(broker.call(create("t")), Reply::DONE);
+        assert_eq!(offset(broker.call(from(1, 0))), Ok(0));
+        // The range is left without a primary, and with a segment that only a scan can cover.
+        broker.restart();
+        let range = broker.root_range();
+        broker
+            .apply_command(&Command::TrimRanges { topic: range.topic, starts: vec![(range.seq, Offset(1))] });
+        if is_sealed {
+            broker.apply_command(&Command::SealTopic { topic: range.topic });
+        }
+        broker.advance(PASS);
+        assert_eq!(state(&broker).segments_of(range).count(), 0, "retention has stalled");
+        if !is_sealed {
+            broker.restart();
+            assert_eq!(offset(broker.call(from(1, 0))), Ok(0));
+        }
+    }
+}
+
+#[test]
+fn retry_is_recognized_after_thousands_of_other_producers() {
+    let mut broker = TestBroker::with_topic();
+    assert_eq!(offset(broker.call(from(0, 0))), Ok(0));
+    for first in (1..=4200).step_by(100) {
+        let batches = (first..first + 100).map(|producer| batch_of(producer, 0, "value"));
+        assert_eq!(offset(broker.call(append(batches))), Ok(first as u64));
+    }
+    assert_eq!(offset(broker.call(from(0, 0))), Ok(0), "in the table");
+    broker.restart();
+    assert_eq!(offset(broker.call(from(0, 0))), Ok(0), "in the tail");
+    broker.advance(PASS);
+    assert_eq!(covered_end(&broker), 4201);
+    broker.restart();
+    assert_eq!(offset(broker.call(from(0, 0))), Ok(0), "in the snapshot");
+}
+
+#[test]
+fn full_table_refuses_only_the_new_producers_of_its_largest_user() {
+    for rolls in [false, true] {
+        let mut broker = with_room_for(16);
+        for producer in 0..14 {
+            assert_eq!(offset(broker.call(from(producer, 0))), Ok(producer as u64));
+        }
+        assert_eq!(offset(broker.call(from(14, 0))), FULL);
+        if rolls {
+            roll(&mut broker);
+            broker.restart();
+        }
+        broker.wall.0 += limits::PRODUCER_IDLE_MS - 1000;
+        broker.advance(PASS);
+        assert_eq!(offset(broker.call(from(14, 0))), FULL);
+        assert_eq!(offset(broker.call(from(0, 0))), Ok(0));
+        assert_eq!(offset(broker.call(from(0, 1))), Ok(14));
+        assert_eq!(offset(broker.call_as(other_user(), from(99, 0))), Ok(15));
+
+        broker.wall.0 += 60_000;
+        broker.advance(2 * PASS);
+        assert_eq!(offset(broker.call(from(14, 0))), Ok(16), "the idle producers have made room");
+        assert_eq!(offset(broker.call(from(0, 1))), Ok(14));
+        assert!(broker.node.writer.gauges().dedup.forgotten_early >= 13);
+    }
+}
+
+#[test]
+fn snapshot_remembers_a_producer_for_a_day() {
+    let mut broker = with_room_for(16);
+    assert_eq!(offset(broker.call(from(1, 0))), Ok(0));
+    roll(&mut broker);
+    for (hours, expected) in [(23, 0), (2, 1)] {
+        broker.wall.0 += hours * 3_600_000;
+        broker.advance(PASS);
+        assert_eq!(offset(broker.call(from(1, 0))), Ok(expected));
+    }
+}
+
+#[test]
+fn producer_is_not_forgotten_inside_its_transaction() {
+    let mut cluster = Cluster::new_with(|config| config.kafka.producer_retention_ms = 1000);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    let client = transactions::Client::new(&mut cluster, "x");
+    client.write(&mut cluster, "t", 0, "once");
+    for _place in ["table", "snapshot"] {
+        cluster.nodes[0].wall.0 += 2000;
+        cluster.advance(PASS);
+        client.write(&mut cluster, "t", 0, "once");
+        roll(&mut cluster.nodes[0]);
+    }
+    client.end(&mut cluster, true).unwrap();
+    cluster.advance(Duration::from_secs(1));
+    assert_eq!(cluster.read_all(0, "t"), ["once"]);
+}
+
+#[test]
+fn another_user_cannot_take_the_next_sequence_of_a_producer() {
+    let (mut cluster, primary) = with_primary();
+    let node = (primary + 1) % 3;
+    for sequence in 0..3 {
+        let base = 1 + 2 * sequence as u64;
+        assert_eq!(offset(cluster.call_as(node, other_user(), from(7, sequence))), Ok(base));
+        if sequence == 1 {
+            cluster.restart(primary);
+        } else if sequence == 2 {
+            let current = forwarding::primary(&mut cluster, "t");
+            cluster.restart(current);
+            cluster.wait_until("the snapshot has all batches", |cluster| {
+                covered_end(&cluster.nodes[node]) == base + 1
+            });
+        }
+        cluster.wait_until("the nodes serve", |cluster| cluster.nodes.iter().all(|node| node.ready));
+        for _attempt in 0..2 {
+            assert_eq!(offset(cluster.call(node, from(7, sequence))), Ok(base + 1), "sequence {sequence}");
+        }
+        assert_eq!(offset(cluster.call_as(node, other_user(), from(7, sequence))), Ok(base));
+    }
+}
+
+#[test]
+fn retry_fails_while_the_tail_is_unreadable() {
+    let mut broker = TestBroker::with_topic_on(OnDisk);
+    assert_eq!(offset(broker.call(from(1, 0))), Ok(0));
+    broker.restart();
+    let (segment, _) = state(&broker).segments_of(broker.root_range()).next().unwrap();
+    broker.log.hold_reads = true;
+    let retry = broker.send(from(1, 0));
+    broker.run_to_idle();
+    let tag = WriteIo(segment, WriteStep::RecoverKafkaProducers { ticket: 1 });
+    broker.node.writer.on_replica(&mut broker.node.ctx, broker.config.node, tag, ReplicaResponse::NoReply);
+    broker.step(Event::Timer);
+    assert_eq!(broker.reply(retry).map(offset), Some(Err(Error::Transient(Reason::Unavailable))));
+    broker.log.hold_reads = false;
+    assert_eq!(offset(broker.call(from(1, 0))), Ok(0));
+}
+
+#[test]
+fn snapshot_moves_with_its_topic_and_is_restored_only_within_the_cut() {
+    let mut broker = TestBroker::with_topic();
+    for producer in 0..2 {
+        assert!(offset(broker.call(from(producer, 0))).is_ok());
+        roll(&mut broker);
+    }
+    let range = broker.root_range();
+    let export = Export::decode(state(&broker).export_for_backup(range.topic).unwrap().encode()).unwrap();
+    for (segments, producers) in [(2, 2), (1, 0)] {
+        let rows = export.segments().take(segments).map(|(id, row)| (id, row.clone())).collect();
+        let restored = Export::decode(export.encode_restored(range.topic, None, &rows)).unwrap().into_vnode();
+        assert_eq!(restored.producer_rows(range).count(), producers);
+    }
+}
