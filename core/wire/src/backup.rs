@@ -57,6 +57,8 @@ pub enum Request {
     PauseCompaction { range: types::RangeId } = 20,
     /// Reads up to [`OBJECT_READ_BYTES_MAX`] of an upload in the cluster's location. The reply is `Frames`.
     ReadObject { path: String, position: u32, len: u32 } = 21,
+    /// Finds a Kafka consumer that has an offset under this name, and would apply it to a restored or imported topic.
+    FindKafkaReader { topic: Bytes } = 30,
 }
 
 /// Limits one [`Request::ReadObject`].
@@ -101,6 +103,27 @@ pub enum Response {
     } = 7,
     Expiry(Expiry) = 8,
     GapEnd(#[codec(valid = Offset::is_bounded)] Offset) = 9,
+    KafkaReader(Option<KafkaReader>) = 30,
+}
+
+/// An open connection of a Kafka consumer.
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+pub struct KafkaReader {
+    pub user: String,
+    /// The name of the node that it is connected to.
+    pub node: String,
+}
+
+impl KafkaReader {
+    /// Why `topic` should not get other records now.
+    #[must_use]
+    pub fn objection(&self, topic: &str) -> String {
+        let Self { user, node } = self;
+        format!(
+            "a Kafka consumer of user {user:?} at node {node} has read an earlier topic named {topic:?}, and could \
+             continue at that offset"
+        )
+    }
 }
 
 /// What retention would delete of one topic.

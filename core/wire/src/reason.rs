@@ -90,10 +90,10 @@ reasons! {
     /// The broker has too many connections from this IP address or user.
     ConnectionLimitExceeded = "connection_limit_exceeded", Retry::AfterChange, Effect::None, closes: true =>
         "Close idle clients, or raise the broker's `MALACHI_MAX_CONN_PER_IP` or `MALACHI_MAX_TOTAL_CONN`.",
-    /// The topic was not undeleted, because its running Kafka consumers could skip records: they were told
-    /// that they have no offsets, or may hold those of another topic that took the name.
+    /// The topic was not undeleted, restored or imported, because running Kafka consumers could skip records: they
+    /// were told that they have no offsets, or may hold those of another topic that had the name.
     ConsumersMaySkip = "consumers_may_skip", Retry::Never, Effect::None, closes: false =>
-        "Stop the topic's Kafka consumers, undelete it with `--force`, and start them again. They resume at \
+        "Stop the topic's Kafka consumers, repeat the command with `--force`, and start them again. They resume at \
          their committed offsets.",
     /// The next records are lost, and the response cannot say so or `MALACHI_STOP_AT_DATA_LOSS` is set.
     DataLoss = "data_loss", Retry::Never, Effect::None, closes: false =>

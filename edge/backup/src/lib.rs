@@ -56,6 +56,9 @@ pub enum Error {
     /// Names the records that the target cluster's retention would delete right after the restore.
     #[error("nothing was restored, because retention would delete {}", join(.0))]
     WouldExpire(Vec<String>),
+    /// Names a Kafka consumer that has an offset in an earlier topic of a restored name.
+    #[error("{0}")]
+    ConsumersMaySkip(String),
     /// The target cluster's content or settings prevent the restore.
     #[error("{0}")]
     Target(String),

@@ -31,6 +31,7 @@ use crate::read::location_error;
 use crate::replica::{Attempts, EPOCH_FIRST, Source, Verdict};
 use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::admin::{AdminIo, TopicChange};
+use crate::tier::name_guard::FindReader;
 use crate::tier::{JobContext, Tier};
 
 const OBJECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -95,6 +96,13 @@ pub(super) fn serve(ctx: &mut Context, tier: &mut Tier, id: RequestId, request: 
         }
         Request::Stage { segment, node, write } => stage(ctx, id, segment, node, write),
         Request::Publish { topic, export } => publish(ctx, id, &topic, export),
+        Request::FindKafkaReader { topic } => {
+            let name = TopicName::new(&topic).map_err(|_| Reason::InvalidTopicName)?;
+            tier.find_kafka_reader(ctx, id, FindReader { name, returning: None }, move |ctx, reader| {
+                finish(ctx, id, reply(Response::KafkaReader(reader)));
+            });
+            PENDING
+        }
         Request::PauseCompaction { range } => {
             ctx.meta.state_for(range.topic).range(range).ok_or(Reason::NoSuchRange)?;
             let step = metadata::vnode::CompactionStep::Pause;

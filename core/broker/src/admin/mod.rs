@@ -322,7 +322,9 @@ impl Admin {
                 topics::delete(ctx, id, &topic, Deletion { forces: force, purges: true })
             }
             R::PurgeTopic { topic, id: Some(trashed), .. } => trash::purge(ctx, id, &topic, trashed),
-            R::UndeleteTopic { topic, id: wanted, force } => trash::undelete(ctx, id, &topic, wanted, force),
+            R::UndeleteTopic { topic, id: wanted, force } => {
+                trash::undelete(ctx, deps.tier, id, &topic, wanted, force)
+            }
             R::SplitRange { topic, range } => topics::split_range(ctx, id, &topic, range),
             R::MergeRanges { topic, a, b } => topics::merge_ranges(ctx, id, &topic, [a, b]),
             R::DescribeTopic { topic, from_range, max } => {

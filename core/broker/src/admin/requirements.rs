@@ -337,6 +337,7 @@ pub(super) fn freshness<'a>(ctx: &mut Context, request: &'a Request) -> Option<F
         R::Backup(step) => match step {
             Step::Topics | Step::Place { .. } | Step::Stage { .. } | Step::Publish { .. } => None,
             Step::ReachableTopics { .. } | Step::PreviewExpiry { .. } | Step::PauseCompaction { .. } => None,
+            Step::FindKafkaReader { .. } => None,
             Step::PasswordHashes | Step::ReadObject { .. } => Some(Freshness::Cluster),
             // By stale metadata, an evicted segment looks lost.
             Step::GapEnd { segment, .. } if ctx.meta.cluster().tier().location().is_some() => {
@@ -406,7 +407,9 @@ pub(crate) fn topic_of(request: &Request) -> Option<TopicKey> {
             }
             Step::PauseCompaction { range } => return Some(TopicKey::Id(range.topic)),
             Step::Topics | Step::PasswordHashes | Step::ReadObject { .. } => return None,
-            Step::ReachableTopics { .. } | Step::PreviewExpiry { .. } => return None,
+            Step::ReachableTopics { .. } | Step::PreviewExpiry { .. } | Step::FindKafkaReader { .. } => {
+                return None;
+            }
         },
         _ => return None,
     };

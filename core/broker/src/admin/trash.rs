@@ -7,7 +7,7 @@ use types::{Codec, TopicId, TopicName};
 use wire::trash::{TrashPage, TrashedTopic};
 use wire::{Payload, Reason, Str};
 
-use super::{Outcome, PENDING, page, ready, text, topics};
+use super::{Outcome, PENDING, finish, page, ready, text, topics};
 use crate::api::event::RequestId;
 use crate::api::session::{Role, Session};
 use crate::auth;
@@ -16,6 +16,8 @@ use crate::metadata::Catalog;
 use crate::runtime::InternalEvent;
 use crate::runtime::scan::{Scan, Visit};
 use crate::runtime::tags::admin::{Closure, TopicChange};
+use crate::tier::Tier;
+use crate::tier::name_guard::FindReader;
 
 pub(super) type Key = (TopicName, TopicId);
 
@@ -87,6 +89,7 @@ fn find<'a>(meta: &'a Catalog, name: &Str, id: Option<TopicId>) -> Result<(Topic
 
 pub(super) fn undelete(
     ctx: &mut Context,
+    tier: &mut Tier,
     id: RequestId,
     name: &Str,
     wanted: Option<TopicId>,
@@ -98,6 +101,21 @@ pub(super) fn undelete(
         // A retry after a lost reply.
         Some((live, _)) if wanted == Some(live) => ready(Payload::Empty),
         Some(_) => Err(Reason::AlreadyExists),
+        // The vnode knows only of the consumers that commit.
+        None if row.deletions.was_name_reused && !forces => {
+            let search = FindReader { name: row.name.clone(), returning: Some(topic) };
+            let undone = row.deletions.undone;
+            tier.find_kafka_reader(ctx, id, search, move |ctx, reader| {
+                if reader.is_some() {
+                    finish(ctx, id, Err(Reason::ConsumersMaySkip));
+                } else if ctx.meta.stored(topic).is_some_and(|row| row.deletions.undone == undone) {
+                    ctx.emit(InternalEvent::TopicClosed(id, topic, Closure::Undelete { forces }));
+                } else {
+                    finish(ctx, id, Err(Reason::Unavailable));
+                }
+            });
+            PENDING
+        }
         None => {
             ctx.emit(InternalEvent::TopicClosed(id, topic, Closure::Undelete { forces }));
             PENDING

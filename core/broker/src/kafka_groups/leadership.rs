@@ -10,7 +10,7 @@ use types::{Term, TopicId, TopicName, VnodeId};
 use super::group::Group;
 use super::machine::Machine;
 use super::{KafkaGroups, fail};
-use crate::api::event::RequestId;
+use crate::api::event::{ConnectionId, RequestId};
 use crate::api::kafka::groups::{GroupError, Request};
 use crate::api::session::Session;
 use crate::context::Context;
@@ -42,6 +42,11 @@ impl Coordinated {
             return fail(ctx, id, GroupError::Unavailable);
         }
         self.waiting.push((id, session.clone(), request));
+    }
+
+    /// Drops the waiting requests of a closed connection.
+    pub(super) fn forget(&mut self, connection: ConnectionId) {
+        self.waiting.retain(|(id, ..)| id.connection != connection);
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use metadata::vnode::StoredGroup;
-use types::{Instant, Rng, TopicName};
+use types::{Instant, Rng, TopicId, TopicName};
 
 use super::classic::Classic;
 use super::consumer::Consumer;
@@ -219,6 +219,14 @@ impl Machine {
         match self {
             Self::Classic(group) => group.on_topics_changed(step),
             Self::Consumer(group) => group.on_topics_changed(step),
+        }
+    }
+
+    /// Removes the members that may have a position in `former`, whose name another topic has now.
+    pub(super) fn evict_readers(&mut self, step: &mut Step<'_>, name: &TopicName, former: TopicId) {
+        match self {
+            Self::Classic(group) => group.evict_readers(step, name),
+            Self::Consumer(group) => group.evict_readers(step, former),
         }
     }
 

@@ -82,6 +82,9 @@ impl KafkaGroups {
             InternalEvent::ClientDisconnected(connection) => {
                 self.denials.0.forget(*connection);
                 self.claims.forget(*connection);
+                for topic in self.topics.values_mut() {
+                    topic.forget(*connection);
+                }
                 self.commits.on_disconnect(*connection);
             }
             InternalEvent::GroupTopicsFound(group, user, found) => {
@@ -106,12 +109,29 @@ impl KafkaGroups {
             KafkaGroupsTimer::Group(name) => self.update(ctx, &name, Machine::on_timer),
             KafkaGroupsTimer::Watch => {
                 for name in self.watches.check(ctx) {
-                    self.update(ctx, &name, Machine::on_topics_changed);
+                    self.on_topics_changed(ctx, &name);
                 }
             }
             KafkaGroupsTimer::Expiry => self.expire_groups(ctx),
             KafkaGroupsTimer::Reopen => self.follow_leadership(ctx),
         }
+    }
+
+    fn on_topics_changed(&mut self, ctx: &mut Context, name: &GroupName) {
+        let group = self.groups.get_mut(name).expect("only loaded groups watch topics");
+        let new_topics = group.splits.follow_names(group.machine.roster(), &self.watches);
+        let must_store = group.exists() && !new_topics.is_empty();
+        self.update(ctx, name, |machine, step| {
+            if must_store {
+                step.store();
+            }
+            for topic in new_topics {
+                if let Some(former) = topic.former {
+                    machine.evict_readers(step, &topic.name, former);
+                }
+            }
+            machine.on_topics_changed(step);
+        });
     }
 
     pub(crate) fn on_proposal(&mut self, ctx: &mut Context, tag: KafkaGroupsProposal, result: VnodeResult) {
@@ -221,6 +241,7 @@ impl KafkaGroups {
         let result = work(&mut group.machine, &mut step);
         let mut effects = step.effects;
         if self.watches.follow(ctx, name, group.machine.roster_mut()) {
+            group.splits.on_subscribed(group.machine.roster(), &mut self.watches);
             group.used.add(group.machine.roster().topics(), room);
             let rng = Rng::new(ctx.rt.random() as u64);
             let config = &ctx.rt.config.kafka;

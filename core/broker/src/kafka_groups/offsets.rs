@@ -122,7 +122,17 @@ impl KafkaGroups {
         (group, by): (&GroupName, &Committer),
         (name, offsets): (&TopicName, Offsets),
     ) -> Result<(), GroupError> {
+        // A consumer that has reconnected since its topic was deleted fetches nothing, but may still commit.
+        if ctx.meta.topic_by_name(name).is_none() {
+            ctx.rt.kafka_readers.record(id.connection, &session.user, name, None);
+        }
         let (topic, partitions) = resolve(&ctx.meta, name, offsets.keys().next())?;
+        // The next scan removes the members that have read the earlier topic.
+        let is_outdated =
+            |group: &Group| group.is_subscribed(name) && group.splits.knows_other_topic(name, topic);
+        if self.group(group).is_some_and(is_outdated) {
+            return Err(GroupError::Unavailable);
+        }
         if offsets.values().map(|offset| offset.metadata.len()).sum::<usize>() > COMMIT_METADATA_BYTES_MAX {
             return Err(GroupError::CommitTooLarge);
         }

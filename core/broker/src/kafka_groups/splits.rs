@@ -1,16 +1,20 @@
-//! Remembers which splits have interrupted a running group.
+//! Remembers what has interrupted a running group: a split, or another topic under a subscribed name.
 //!
 //! A split makes members look up their offsets again, in all their topics. Without one they apply
 //! `auto.offset.reset`, and `latest` would skip all that they have not read yet. The broker knows neither that
 //! setting nor where a member began, so OffsetFetch gives such a group the first retained offset: a *replay*.
 //!
+//! Clients keep their positions by name. When a name passes to another topic, by whatever means, the members that have
+//! its partitions are therefore removed. They drop those positions, cannot commit them, and look up their offsets too.
+//!
 //! This state is stored with the assignment that changed it, so it is durable before any member reads. A topic
 //! is forgotten with its last subscriber, because a group that stops without a commit starts anew, as in Kafka.
 
 use types::collections::{SortedMap, SortedSet};
-use types::{Codec, TopicName};
+use types::{Codec, TopicId, TopicName};
 
 use super::roster::Roster;
+use super::watches::Watches;
 
 /// Estimated memory of one entry with the longest name.
 const TOPIC_BYTES: usize = 256;
@@ -21,6 +25,17 @@ pub(crate) struct Splits {
     assigned: SortedMap<TopicName, Counts>,
     /// The topics that had a subscriber when any topic split.
     interrupted: SortedSet<TopicName>,
+    /// The last topic that had each subscribed name. The roster's estimate covers their memory.
+    ids: SortedMap<TopicName, TopicId>,
+    /// Names that have passed to another topic. They move to `interrupted` once a subscriber is back.
+    replaced: SortedSet<TopicName>,
+}
+
+/// A subscribed name that means a topic for the first time, or another one than before.
+#[derive(Debug)]
+pub(super) struct NewTopic {
+    pub(super) name: TopicName,
+    pub(super) former: Option<TopicId>,
 }
 
 /// Partition counts. One that is too low only redelivers records.
@@ -42,7 +57,42 @@ pub(super) struct Assigned {
 
 impl Splits {
     pub(crate) fn has_interrupted(&self, topic: &TopicName) -> bool {
-        self.interrupted.contains(topic)
+        self.interrupted.contains(topic) || self.replaced.contains(topic)
+    }
+
+    /// Whether members may still have positions in an earlier topic than `id`.
+    pub(super) fn knows_other_topic(&self, name: &TopicName, id: TopicId) -> bool {
+        self.ids.get(name).is_some_and(|known| *known != id)
+    }
+
+    /// Notes the topics of new subscriptions. One that was replaced under an earlier coordinator is left to the
+    /// next scan, because a member must not be removed in the middle of its request.
+    pub(super) fn on_subscribed(&mut self, roster: &Roster, watches: &mut Watches) {
+        self.ids.retain(|name, _| roster.has_topic(name));
+        for name in roster.topics() {
+            let Some(shape) = watches.get(name) else { continue };
+            let known = *self.ids.entry(name.clone()).or_insert(shape.id);
+            if known != shape.id {
+                watches.mark_changed(name);
+            }
+        }
+    }
+
+    /// Catches up with the topics that have the subscribed names.
+    pub(super) fn follow_names(&mut self, roster: &Roster, watches: &Watches) -> Vec<NewTopic> {
+        let mut new = Vec::new();
+        for name in roster.topics() {
+            let Some(shape) = watches.get(name) else { continue };
+            let former = self.ids.insert(name.clone(), shape.id);
+            if former == Some(shape.id) {
+                continue;
+            }
+            if former.is_some() {
+                self.replaced.insert(name.clone());
+            }
+            new.push(NewTopic { name: name.clone(), former });
+        }
+        new
     }
 
     /// The topics that may have split, each with the partition count that the coordinator knows. Members can
@@ -70,11 +120,14 @@ impl Splits {
         if has_split {
             self.interrupted.extend(roster.topics().cloned());
         }
+        self.interrupted.extend(self.replaced.iter().cloned());
+        self.replaced.retain(|topic| !roster.has_topic(topic));
+        self.ids.retain(|topic, _| roster.has_topic(topic));
         self.assigned.retain(|topic, _| roster.has_topic(topic));
         self.interrupted.retain(|topic| roster.has_topic(topic));
     }
 
     pub(super) fn bytes(&self) -> usize {
-        (self.assigned.len() + self.interrupted.len()) * TOPIC_BYTES
+        (self.assigned.len() + self.interrupted.len() + self.replaced.len()) * TOPIC_BYTES
     }
 }

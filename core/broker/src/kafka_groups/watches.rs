@@ -78,6 +78,13 @@ impl Watches {
         has_new
     }
 
+    /// Makes the next scan return the topic's groups.
+    pub(super) fn mark_changed(&mut self, name: &TopicName) {
+        if let Some(watch) = self.topics.get_mut(name) {
+            watch.has_changed = true;
+        }
+    }
+
     pub(super) fn forget(&mut self, group: &GroupName, roster: &Roster) {
         roster.topics().for_each(|name| self.unwatch(group, name));
     }

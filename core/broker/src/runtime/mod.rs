@@ -7,6 +7,7 @@
 pub(crate) mod concurrency;
 mod event;
 mod full_tables;
+mod kafka_readers;
 pub(crate) mod liveness;
 mod rpc;
 pub(crate) mod scan;
@@ -60,6 +61,7 @@ pub(crate) struct Runtime {
     pub(crate) phase: Phase,
     pub(crate) liveness: liveness::Liveness,
     pub(crate) space: space::Space,
+    pub(crate) kafka_readers: kafka_readers::KafkaReaders,
     pub(crate) tier_stats: crate::api::tier::TierStats,
     /// The topics that a backup keeps from being compacted, and until when.
     pub(crate) compaction_pauses: SortedMap<TopicId, Instant>,
@@ -91,6 +93,7 @@ impl Runtime {
             phase: Phase::Recovering { replicas: None, metadata: false },
             liveness: liveness::Liveness::new(config.node),
             space: space::Space::default(),
+            kafka_readers: kafka_readers::KafkaReaders::default(),
             tier_stats: crate::api::tier::TierStats::default(),
             compaction_pauses: SortedMap::new(),
             timers: Timers::default(),

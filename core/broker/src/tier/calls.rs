@@ -32,6 +32,7 @@ async fn answer(job: &JobContext, kind: u8, body: Bytes) -> Option<Bytes> {
         super::evict::Measure::KIND => serve::<super::evict::Measure>(job, body).await,
         super::detach::Confirm::KIND => serve::<super::detach::Confirm>(job, body).await,
         super::status::AskStatus::KIND => serve::<super::status::AskStatus>(job, body).await,
+        super::name_guard::FindReader::KIND => serve::<super::name_guard::FindReader>(job, body).await,
         super::export::Begin::KIND => serve::<super::export::Begin>(job, body).await,
         super::export::Export::KIND => serve::<super::export::Export>(job, body).await,
         super::export::Written::KIND => serve::<super::export::Written>(job, body).await,

@@ -10,6 +10,7 @@ mod evict;
 mod export;
 mod fold;
 pub(crate) mod jobs;
+pub(crate) mod name_guard;
 mod ownership;
 mod pack;
 mod roll;
@@ -50,6 +51,7 @@ pub(crate) struct State {
     uploads: upload::Uploads,
     damaged: scrub::Damaged,
     status_queries: usize,
+    reader_searches: usize,
     rounds: round::Rounds,
     /// The number of operator's steps that are running.
     pub(crate) steps: usize,

@@ -29,7 +29,7 @@ pub struct Deletions {
     /// The transactions that ended while the ranges accepted no markers, and whether each has committed.
     pub outcomes: SortedMap<TransactionKey, bool>,
     /// Another topic has had the name since the deletion. Kafka consumers keep their positions by name.
-    was_name_reused: bool,
+    pub was_name_reused: bool,
     /// See [`TrashStep::HideOffsets`].
     has_hidden_offsets: bool,
 }

@@ -45,6 +45,8 @@ pub struct RestoreOptions {
     pub retention_bytes: Option<Limit>,
     /// Turns [`Error::WouldExpire`] into warnings.
     pub allow_expiry: bool,
+    /// Overrides [`Error::ConsumersMaySkip`].
+    pub force: bool,
     /// Writes replicas even if the cluster has a location.
     pub into_replicas: bool,
     /// Makes the cluster the owner of the source location. Excludes `topics` and `until`.
@@ -93,6 +95,7 @@ pub async fn restore(
         tier::check_target(&status)?;
     }
     let mut prepared = Box::pin(prepare(cluster, location, options, &status, meter)).await?;
+    prepared.check_names(cluster, options).await?;
     prepared.place(cluster, options.dry_run).await?;
     if options.take_over && options.dry_run {
         prepared
@@ -118,7 +121,7 @@ pub async fn restore(
         .warnings
         .extend(access::restore_users(cluster, &prepared.backup.manifest.users, options.dry_run).await?);
     if !options.dry_run {
-        Box::pin(prepared.write(cluster, meter)).await?;
+        Box::pin(prepared.write(cluster, options, meter)).await?;
         settings::configure(cluster, &prepared.additions.last, false).await?;
         if options.take_over {
             tier::step(cluster, wire::tier::Request::FinishTakeOver).await?;
@@ -194,7 +197,16 @@ impl Prepared<'_> {
         Ok(())
     }
 
-    async fn write(&mut self, cluster: &Cluster, meter: &Meter) -> Result<()> {
+    async fn check_names(&self, cluster: &Cluster, options: &RestoreOptions) -> Result<()> {
+        if !options.force {
+            for plan in &self.plans {
+                plan.check_name(cluster).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn write(&mut self, cluster: &Cluster, options: &RestoreOptions, meter: &Meter) -> Result<()> {
         let source = self.backup.store;
         let bytes_max = self.bytes_max;
         if let Some(destination) = &self.destination {
@@ -211,6 +223,8 @@ impl Prepared<'_> {
         if self.destination.is_some() {
             Destination::check_horizon(cluster, &self.plans).await?;
         }
+        // Hours may have passed.
+        self.check_names(cluster, options).await?;
         for plan in &self.plans {
             for job in plan.jobs() {
                 job.confirm(cluster).await?;

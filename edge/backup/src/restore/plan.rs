@@ -181,6 +181,19 @@ impl Plan {
         Ok(export.encode())
     }
 
+    /// Fails if a running Kafka consumer would take the restored topic for the one that it has read.
+    pub(super) async fn check_name(&self, cluster: &Cluster) -> Result<()> {
+        let row = self.original.topic().1;
+        if row.is_trashed() && !self.undeletes {
+            return Ok(());
+        }
+        match cluster.step(Request::FindKafkaReader { topic: row.name.to_string().into() }).await? {
+            Response::KafkaReader(None) => Ok(()),
+            Response::KafkaReader(Some(reader)) => Err(Error::ConsumersMaySkip(reader.objection(&self.name))),
+            _ => Err(Error::bad_response()),
+        }
+    }
+
     pub(super) async fn publish(&self, cluster: &Cluster) -> Result<()> {
         let row = self.original.topic().1;
         let publish = Request::Publish { topic: row.name.to_string().into(), export: self.export()? };

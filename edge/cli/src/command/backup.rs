@@ -109,6 +109,9 @@ pub(crate) struct Restore {
     /// Restore even if retention then deletes records at once
     #[arg(long)]
     allow_expiry: bool,
+    /// Restore even if running Kafka consumers have read an earlier topic of that name, and could skip records
+    #[arg(long)]
+    force: bool,
     /// Write all records to the nodes' disks, even if the cluster has a location of its own
     #[arg(long)]
     into_replicas: bool,
@@ -248,6 +251,7 @@ pub(crate) async fn restore(args: Restore) -> anyhow::Result<ExitCode> {
         retention_ms,
         retention_bytes,
         allow_expiry,
+        force: args.force,
         into_replicas: args.into_replicas,
         take_over: args.take_over,
         without_delete: args.without_delete,
@@ -306,6 +310,7 @@ impl Transfer {
 fn classify(error: Error) -> anyhow::Error {
     let code = match error {
         Error::Broker(error) => return error.into(),
+        Error::ConsumersMaySkip(_) => return failure::error(client::Reason::ConsumersMaySkip, error),
         Error::Location(_) => Code::BACKUP_LOCATION,
         Error::NotFound(_) => Code::BACKUP_NOT_FOUND,
         Error::Damaged(_) => Code::BACKUP_DAMAGED,

@@ -51,7 +51,7 @@ pub(super) fn log(group: &GroupName, change: &Change) {
             tracing::warn!(
                 group,
                 topic = topic.as_str(),
-                "a topic split under a kafka group, which reads this topic's partitions without a commit from the start"
+                "a topic was replaced or split under a kafka group, which reads partitions without a commit from the start"
             );
         }
         Change::OffsetsTrashed { topic } => {

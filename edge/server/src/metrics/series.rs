@@ -235,14 +235,15 @@ macro_rules! by_cause {
     };
 }
 
-const REBALANCE_CAUSES: [(&str, CoreAccessor); 7] = by_cause!(
+const REBALANCE_CAUSES: [(&str, CoreAccessor); 8] = by_cause!(
     MemberJoined,
     MemberLeft,
     SessionExpired,
     RebalanceTimeout,
     SubscriptionChanged,
     MemberRejoined,
-    PartitionsChanged
+    PartitionsChanged,
+    TopicReplaced
 );
 
 const COMMITS: (&str, &str) = (

@@ -45,12 +45,19 @@ impl Fetches {
                 self.fetches.insert(id, Box::new(ActiveFetch::new(deps, id, session, &fetch)));
                 return self.advance_fetch(deps, id, |_, _| {});
             }
-            Request::Resolve { topic, .. } => match resolve(&deps.ctx.meta, &topic) {
-                Some((topic, partition_count)) => {
+            Request::Resolve { topic: name, .. } => {
+                let found = resolve(&deps.ctx.meta, &name);
+                deps.ctx.rt.kafka_readers.record(
+                    id.connection,
+                    &session.user,
+                    &name,
+                    found.map(|(topic, _)| topic),
+                );
+                if let Some((topic, partition_count)) = found {
                     return deps.ctx.reply(id, Reply::Resolved { topic, partition_count });
                 }
-                None => None,
-            },
+                None
+            }
             Request::DescribeProducers { topic, partitions } => match resolve(&deps.ctx.meta, &topic) {
                 Some((topic, _)) => {
                     let found =
@@ -123,6 +130,7 @@ impl Fetches {
     pub(crate) fn on_event(&mut self, deps: &mut Deps<'_>, event: &InternalEvent) {
         match *event {
             InternalEvent::ClientDisconnected(closed) => {
+                deps.ctx.rt.kafka_readers.forget(closed);
                 let fetches = self.fetches.range(requests_of(closed)).map(|(id, _)| *id);
                 let lookups = self.lookups.range(requests_of(closed)).map(|(id, _)| *id);
                 for id in fetches.chain(lookups).collect::<Vec<_>>() {

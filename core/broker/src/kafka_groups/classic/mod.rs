@@ -253,6 +253,23 @@ impl Classic {
         }
     }
 
+    /// During a rebalance, it is unknown which partitions a subscriber has kept.
+    pub(super) fn evict_readers(&mut self, step: &mut Step<'_>, topic: &TopicName) {
+        let mut readers = Vec::new();
+        for (id, Member { row, is_new, .. }) in &self.members {
+            let assigned = self.header.partitions_of(row);
+            let is_assigned =
+                assigned.iter().any(|(name, partitions)| name == topic && !partitions.is_empty());
+            if is_assigned || self.state() != Stable && !is_new && row.topics.contains(topic) {
+                readers.push(id.clone());
+            }
+        }
+        for id in readers {
+            self.evict(step, &id, Cause::TopicReplaced, None);
+        }
+        self.try_complete_join(step);
+    }
+
     /// The leader may have asked a node that had not heard of the split yet.
     fn plan_retry(&mut self, now: Instant) {
         let must_retry = self.retries < RETRIES_MAX && self.partly_assigned_topics().next().is_some();

@@ -217,6 +217,14 @@ impl Consumer {
         }
     }
 
+    /// Clients translate assignments to names, so a new topic id alone does not make them drop a position.
+    pub(super) fn evict_readers(&mut self, step: &mut Step<'_>, topic: TopicId) {
+        let readers = self.members.iter().filter(|(_, member)| member.holds_topic(topic));
+        for id in Vec::from_iter(readers.map(|(id, _)| id.clone())) {
+            self.evict(step, &id, Cause::TopicReplaced);
+        }
+    }
+
     /// Raises the group epoch. A later heartbeat computes the targets.
     fn rebalance(&mut self, step: &mut Step<'_>, cause: Cause, subject: String) {
         let is_first = self.rebalancing_since.is_none();

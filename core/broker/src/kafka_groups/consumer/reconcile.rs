@@ -137,8 +137,12 @@ impl Member {
         self.deadlines.revocation = None;
     }
 
+    pub(super) fn holds_topic(&self, topic: TopicId) -> bool {
+        has_topic(&self.assigned, topic) || has_topic(&self.revoking, topic)
+    }
+
     pub(super) fn on_split(&mut self, topic: TopicId, first_new: u32) {
-        if has_topic(&self.assigned, topic) || has_topic(&self.revoking, topic) {
+        if self.holds_topic(topic) {
             self.splits.entry(topic).or_insert(first_new);
         }
     }

@@ -1,10 +1,10 @@
-//! Where a Kafka group continues in the partitions without a commit, after its topic has split.
+//! Where a Kafka group continues in the partitions without a commit, after its topic has split or was replaced.
 
 use super::kafka_groups::{ask, coordinator, group_name, request, start_group};
 use super::*;
 use crate::api::kafka::Exchange;
 use crate::api::kafka::consumer_groups::Heartbeat;
-use crate::api::kafka::groups::{Change, Committer, GroupOp, GroupReply, Identity};
+use crate::api::kafka::groups::{Change, Committer, GroupError, GroupOp, GroupReply, Identity};
 use crate::api::kafka::offsets::{self, CommittedOffset};
 
 fn topic() -> TopicName {
@@ -136,4 +136,55 @@ fn manual_assigner_that_first_commits_after_a_split_gets_the_other_half() {
     cluster.call(0, split(1));
     ["before", "after"].into_iter().for_each(|group| commit(&mut cluster, group));
     assert_eq!(["before", "after"].map(|it| offsets_of(&mut cluster, 0, it)), [[7, -1, 7], [7, 0, 0]]);
+}
+
+/// Commits offset 200 in partition 0.
+fn commit_as(cluster: &mut Cluster, group: &str, member: &Identity, generation: i32) -> GroupReply {
+    let by = Committer {
+        member: member.id.clone(),
+        instance: None,
+        generation,
+        knows_member_epochs: true,
+        transaction: None,
+    };
+    let offsets = [(0, CommittedOffset::new(200))].into();
+    ask(cluster, coordinator(cluster, group), request(group, GroupOp::Commit { by, topic: topic(), offsets }))
+}
+
+#[test]
+fn members_lose_their_positions_when_another_topic_takes_the_name() {
+    for restarts in [false, true] {
+        let cluster = &mut Cluster::with_nodes(1);
+        cluster.succeed(0, create("t"));
+        let classic = start_group(cluster, "a");
+        let beat = start_kip_848_group(cluster, "b");
+        let commit_both = |cluster: &mut Cluster| {
+            [commit_as(cluster, "a", &classic, 1), commit_as(cluster, "b", &beat.member, beat.epoch)]
+        };
+        for reply in commit_both(cluster) {
+            assert_eq!(reply, GroupReply::OffsetsChanged { partitions: 1 });
+        }
+        cluster.succeed(0, wire::Request::PurgeTopic { topic: name("t"), id: None, force: false });
+        cluster.succeed(0, create("t"));
+        if restarts {
+            cluster.restart(0);
+            cluster.wait_until("the node is ready", |cluster| cluster.nodes[0].ready);
+        }
+        for reply in commit_both(cluster) {
+            assert!(matches!(reply, GroupReply::Failed(_)), "before the coordinator's scan: {reply:?}");
+        }
+        cluster.advance(Duration::from_secs(2));
+        for reply in commit_both(cluster) {
+            assert_eq!(reply, GroupReply::Failed(GroupError::UnknownMember), "restarts: {restarts}");
+        }
+
+        let beat = start_kip_848_group(cluster, "b");
+        start_group(cluster, "later");
+        let starts = ["a", "b", "later"].map(|group| offsets_of(cluster, 0, group)[0]);
+        assert_eq!(starts, [0, 0, -1], "a running group must not be left to auto.offset.reset");
+        assert_eq!(
+            commit_as(cluster, "b", &beat.member, beat.epoch),
+            GroupReply::OffsetsChanged { partitions: 1 }
+        );
+    }
 }

@@ -437,3 +437,24 @@ fn undelete_is_refused_once_a_kafka_group_may_have_read_a_successor() {
     cluster.succeed(leader, R::PurgeTopic { topic: name("t"), id: None, force: false });
     assert_eq!(cluster.call(leader, undelete()), failed(Reason::ConsumersMaySkip));
 }
+
+#[test]
+fn undelete_is_refused_while_another_node_serves_a_kafka_reader_of_a_successor() {
+    let mut cluster = Cluster::with_nodes(3);
+    let begin_reading = |cluster: &mut Cluster, node: usize| {
+        let topic = TopicName::new(b"t").unwrap();
+        let id = cluster.nodes[node].send(crate::api::kafka::fetch::Request::Resolve { topic, partition: 0 });
+        cluster.await_reply(node, id);
+        id.connection
+    };
+    cluster.enable_trash();
+    cluster.succeed(0, create("t"));
+    begin_reading(&mut cluster, 1);
+    cluster.succeed(0, delete());
+    cluster.succeed(0, create("t"));
+    let reader_of_successor = begin_reading(&mut cluster, 2);
+    cluster.succeed(0, R::PurgeTopic { topic: name("t"), id: None, force: false });
+    assert_eq!(cluster.call(0, undelete()), failed(Reason::ConsumersMaySkip));
+    cluster.nodes[2].step(Event::Disconnected(reader_of_successor));
+    cluster.succeed(0, undelete());
+}

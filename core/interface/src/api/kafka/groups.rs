@@ -363,6 +363,8 @@ pub enum Cause {
     /// A member asked for it, as in the second round of a cooperative rebalance.
     MemberRejoined,
     PartitionsChanged,
+    /// Another topic has the name under which a member has read.
+    TopicReplaced,
 }
 
 impl Cause {
@@ -377,6 +379,7 @@ impl Cause {
             Self::SubscriptionChanged => "subscription_changed",
             Self::MemberRejoined => "member_rejoined",
             Self::PartitionsChanged => "partitions_changed",
+            Self::TopicReplaced => "topic_replaced",
         }
     }
 }
@@ -391,5 +394,5 @@ pub struct Stats {
     /// Estimated memory.
     pub bytes: usize,
     /// Rebalances since startup, indexed by the [`Cause`] that started them.
-    pub rebalances: [u64; 7],
+    pub rebalances: [u64; 8],
 }
