@@ -383,6 +383,8 @@ pub enum Change<'a> {
     Define(&'a str, &'a str),
     /// Changes settings of the cluster, a policy or a topic.
     Configure(&'a ConfigScope, &'a SettingChanges),
+    /// Opens the named topic, whose limits do not apply while it is imported.
+    FinishImport(&'a str),
 }
 
 /// The records of one topic that are beyond a lowered limit. An active segment counts as a whole.
@@ -414,6 +416,7 @@ pub async fn preview<R: Requester>(
             (vec![topic.to_owned()], RetentionChange::Alter(settings.changes()))
         }
         Change::Bind(topic, policy) => (vec![topic.to_owned()], RetentionChange::Bind(policy.and_then(text))),
+        Change::FinishImport(topic) => (vec![topic.to_owned()], RetentionChange::FinishImport),
         Change::Define(name, json) => {
             let json = Bytes::copy_from_slice(json.as_bytes());
             let request = Request::PreviewPolicy { name: text(name), json: json.clone() };

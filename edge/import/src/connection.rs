@@ -65,10 +65,19 @@ impl Connection {
 
     /// `request` gets the newest version that both sides support.
     pub(crate) async fn call<R: Request>(&mut self, request: impl FnOnce(i16) -> R) -> Result<R::Response> {
+        self.call_up_to(i16::MAX, request).await
+    }
+
+    /// Exceeds `version_max` only if the broker supports no older version.
+    pub(crate) async fn call_up_to<R: Request>(
+        &mut self,
+        version_max: i16,
+        request: impl FnOnce(i16) -> R,
+    ) -> Result<R::Response> {
         self.correlation_id = self.correlation_id.wrapping_add(1);
         let id = self.correlation_id;
         let encode = |it| Some((it, kafka::client::request_as("malachi-import", it, id, &request(it))?));
-        let Some((version, frame)) = self.version(R::KEY).and_then(encode) else {
+        let Some((version, frame)) = self.version(R::KEY, version_max).and_then(encode) else {
             return Err(self.unusable("supports no usable version of", R::KEY));
         };
         let frame = self.exchange(&frame).await.map_err(|error| unavailable(&self.address, &error))?;
@@ -78,9 +87,10 @@ impl Connection {
         }
     }
 
-    fn version(&self, key: i16) -> Option<i16> {
+    fn version(&self, key: i16, max: i16) -> Option<i16> {
         let theirs = self.versions.iter().find(|it| it.api_key == key)?;
-        kafka::source::versions(key)?.rfind(|it| (theirs.min_version..=theirs.max_version).contains(it))
+        let max = max.min(theirs.max_version).max(theirs.min_version);
+        kafka::source::versions(key)?.rfind(|it| (theirs.min_version..=max).contains(it))
     }
 
     fn unusable(&self, problem: &str, key: i16) -> Error {

@@ -1,6 +1,7 @@
 //! Copies the committed offsets of consumer groups. Each broker lists the groups that it coordinates.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::rc::Rc;
 
 use client::{ImportedOffset, Reason};
 use kafka::ErrorCode;
@@ -17,31 +18,68 @@ use crate::{Error, Importer, Mode, Result, cannot};
 
 /// The first version of `OffsetFetch` that reports open transactions.
 const STABLE_OFFSETS_VERSION: i16 = 7;
+/// No ACL is expected to name this group, so only a grant on all groups shows it.
+const PROBE_GROUP: &str = "~malachi-import-probe";
+
+/// What one group has committed on one topic of the source.
+pub(crate) struct GroupOffsets {
+    group: String,
+    topic: Rc<str>,
+    offsets: Vec<ImportedOffset>,
+}
 
 impl Importer<'_> {
-    pub(crate) async fn copy_groups(&self) -> Result<()> {
+    pub(crate) async fn read_groups(&self) -> Result<Vec<GroupOffsets>> {
         if self.source.lacks_coordinator {
             return Err(Error::Unavailable(
                 "a partition of __consumer_offsets has no leader in Kafka".to_owned(),
             ));
         }
+        self.check_groups_are_visible().await?;
+        let mut all = Vec::new();
         for broker in &self.source.brokers {
             let list = self.source.call(broker, |_| ListGroupsRequest::default()).await?;
             check(list.error_code, &"the list of groups")?;
             for group in list.groups.iter().filter(|it| self.options.groups.contains(&it.group_id)) {
-                self.copy_group(broker, group).await?;
+                all.extend(self.read_group(broker, group).await?);
             }
         }
+        Ok(all)
+    }
+
+    /// Unless the user may describe the cluster, Kafka silently leaves out the groups that it may not describe.
+    async fn check_groups_are_visible(&self) -> Result<()> {
+        let may_describe_cluster = self.source.may_describe_cluster().await?;
+        if may_describe_cluster == Some(true) {
+            return Ok(());
+        }
+        let problem =
+            "Kafka hides the groups that this user may not describe, and their offsets are not copied";
+        let needs_all = self.options.mode == Mode::Finish && self.options.groups.include.is_none();
+        if needs_all && (may_describe_cluster == Some(false) || self.is_probe_denied().await?) {
+            return Err(Error::Refused(format!(
+                "{problem} (grant Describe on the cluster and the groups, or accept the visible ones with --groups '.*')"
+            )));
+        }
+        self.warn(format!("{problem}; Describe on the cluster shows all"));
         Ok(())
     }
 
-    async fn copy_group(&self, broker: &str, group: &ListedGroup) -> Result<()> {
+    /// Kafka checks the permission before it looks for the group's coordinator.
+    async fn is_probe_denied(&self) -> Result<bool> {
+        let request =
+            OffsetFetchRequest::default().with_group_id(kafka::string(PROBE_GROUP).into()).with_topics(None);
+        let response = self.source.call(&self.source.brokers[0], |_| request).await?;
+        Ok(response.error_code == ErrorCode::GroupAuthorizationFailed.code())
+    }
+
+    async fn read_group(&self, broker: &str, group: &ListedGroup) -> Result<Vec<GroupOffsets>> {
         let name = group.group_id.as_str();
         let is_final = self.options.mode == Mode::Finish;
         let subject = format!("group {name:?}");
         if group.protocol_type.as_str() == "share" {
             self.warn(format!("share {subject} is not copied"));
-            return Ok(());
+            return Ok(Vec::new());
         }
         let has_members = is_final && self.has_members(broker, group, &subject).await?;
         let request = OffsetFetchRequest::default().with_group_id(group.group_id.clone()).with_topics(None);
@@ -50,58 +88,68 @@ impl Importer<'_> {
         if response.error_code != ErrorCode::GroupIdNotFound.code() {
             check(response.error_code, &subject)?;
         }
+        let mut all = Vec::new();
         for committed in response.topics {
             let Some(topic) = self.unfinished_topic(&committed.name) else { continue };
-            let offsets = self.offsets(&subject, topic, committed.partitions)?;
-            let key = (name.to_owned(), topic.name.clone());
-            let mut hasher = DefaultHasher::new();
-            offsets.iter().for_each(|it| (it.partition, it.offset, &it.metadata).hash(&mut hasher));
-            let is_same = self.groups.borrow().get(&key).map(|it| *it == hasher.finish());
-            // A consumer that assigns its own partitions is no member, and shows only by its commits.
-            if has_members || is_final && is_same == Some(false) {
+            let offsets = valid_offsets(&subject, committed.partitions)?;
+            if has_members {
                 return Err(active(&subject, topic));
             }
-            if is_same != Some(true) && self.options.mode != Mode::DryRun {
-                match topic.at(&self.clients[0]).set_offsets(name, offsets).await {
-                    Err(error) if error.reason() == Some(Reason::GroupActive) => {
-                        let problem =
-                            format!("{subject} already consumes {topic} here, so its offsets are not copied");
-                        if is_final {
-                            return Err(Error::Refused(problem));
-                        }
-                        self.warn(problem);
-                    }
-                    result => result.map_err(cannot("set the offsets of", &subject))?,
-                }
-            }
-            self.groups.borrow_mut().insert(key, hasher.finish());
+            all.push(GroupOffsets { group: name.to_owned(), topic: topic.name.clone(), offsets });
         }
+        Ok(all)
+    }
+
+    /// Sends the offsets to the target, unless they are unchanged or this is a dry run.
+    pub(crate) async fn store_group(&self, read: &GroupOffsets) -> Result<()> {
+        let Some(topic) = self.unfinished_topic(&read.topic) else { return Ok(()) };
+        let is_final = self.options.mode == Mode::Finish;
+        let subject = format!("group {:?}", read.group);
+        let offsets = self.within_copy(&subject, topic, &read.offsets);
+        let key = (read.group.clone(), topic.name.clone());
+        let mut hasher = DefaultHasher::new();
+        for ImportedOffset { partition, offset, metadata } in &offsets {
+            (partition, offset, metadata).hash(&mut hasher);
+        }
+        let is_same = self.groups.borrow().get(&key).map(|hash| *hash == hasher.finish());
+        // A consumer that assigns its own partitions is no member, and shows only by its commits.
+        if is_final && is_same == Some(false) {
+            return Err(active(&subject, topic));
+        }
+        if is_same != Some(true) && self.options.mode != Mode::DryRun {
+            match topic.at(&self.clients[0]).set_offsets(&read.group, offsets).await {
+                Err(error) if error.reason() == Some(Reason::GroupActive) => {
+                    let problem =
+                        format!("{subject} already consumes {topic} here, so its offsets are not copied");
+                    if is_final {
+                        return Err(Error::Refused(problem));
+                    }
+                    self.warn(problem);
+                }
+                result => result.map_err(cannot("set the offsets of", &subject))?,
+            }
+        }
+        self.groups.borrow_mut().insert(key, hasher.finish());
         Ok(())
     }
 
     /// No offset passes the copy's end. If the source were lost, the group would skip new records up to it.
-    fn offsets(
-        &self,
-        group: &str,
-        topic: &Topic,
-        mut committed: Vec<OffsetFetchResponsePartition>,
-    ) -> Result<Vec<ImportedOffset>> {
-        committed.sort_by_key(|it| it.partition_index);
+    fn within_copy(&self, group: &str, topic: &Topic, committed: &[ImportedOffset]) -> Vec<ImportedOffset> {
+        let is_final = self.options.mode == Mode::Finish;
         let mut all = Vec::new();
-        for it in committed {
-            check(it.error_code, &group)?;
-            let partition = topic.partitions.get(it.partition_index.cast_unsigned() as usize);
-            let (Some(partition), Ok(offset)) = (partition, u64::try_from(it.committed_offset)) else {
-                continue;
-            };
+        for commit in committed {
+            let Some(partition) = topic.partitions.get(commit.partition as usize) else { continue };
             let end = partition.copied.get();
-            let metadata = it.metadata.unwrap_or_default().to_string();
-            if offset > end && self.options.mode == Mode::Finish {
+            if is_final && commit.offset > end {
                 self.warn(format!("{group} is beyond the end of {}, and resumes at that end", partition.log));
+            } else if is_final && commit.offset < end && topic.is_compacted {
+                self.warn(format!(
+                    "{group} has not read all of {topic}, whose overwritten values may be compacted sooner than in Kafka"
+                ));
             }
-            all.push(ImportedOffset { partition: partition.index(), offset: offset.min(end), metadata });
+            all.push(ImportedOffset { offset: commit.offset.min(end), ..commit.clone() });
         }
-        Ok(all)
+        all
     }
 
     /// Fails if a member is assigned an imported topic, because it may not have committed yet.
@@ -146,6 +194,18 @@ impl Importer<'_> {
     fn unfinished_topic(&self, name: &str) -> Option<&Topic> {
         self.topics.get(name).filter(|it| it.state != State::Finished)
     }
+}
+
+fn valid_offsets(group: &str, committed: Vec<OffsetFetchResponsePartition>) -> Result<Vec<ImportedOffset>> {
+    let mut all = Vec::new();
+    for commit in committed {
+        check(commit.error_code, &group)?;
+        let Ok(offset) = u64::try_from(commit.committed_offset) else { continue };
+        let metadata = commit.metadata.unwrap_or_default().to_string();
+        all.push(ImportedOffset { partition: commit.partition_index.cast_unsigned(), offset, metadata });
+    }
+    all.sort_by_key(|commit| commit.partition);
+    Ok(all)
 }
 
 fn active(group: &str, topic: &Topic) -> Error {

@@ -11,17 +11,16 @@ use futures_util::future::{LocalBoxFuture, try_join_all};
 use kafka::source::Committed;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::checkpoint::Checkpoint;
 use crate::compare::compare;
 use crate::fetch::{FETCH_BYTES_MAX, FETCH_BYTES_MIN, Reader, fetch};
 use crate::topic::{Partition, State, Topic, sum};
-use crate::{Error, Mode, Options, Progress, Report, Result, Selection, Source, cannot};
+use crate::{Error, Mode, Options, Progress, Report, Result, Selection, Source, cannot, expiry};
 
 /// Each has its own connections to both clusters, and fetches while its previous appends are in flight.
 const WORKERS: usize = 4;
 /// A long copy starts a new round this often, so that it also follows the partitions that have caught up.
 const ROUND_TIME: Duration = Duration::from_secs(20);
-/// How often starts and committed offsets are copied. Each change is an audit event.
-const OFFSETS_INTERVAL: Duration = Duration::from_secs(15);
 /// The least time between two looks at a source that had nothing more.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -39,7 +38,9 @@ pub struct Importer<'a> {
     pub(crate) groups: RefCell<BTreeMap<(String, Rc<str>), u64>>,
     warnings: RefCell<BTreeSet<String>>,
     progress: &'a Cell<Progress>,
-    offsets_due: Instant,
+    /// Waits until the copy has reached it.
+    pub(crate) checkpoint: Option<Checkpoint>,
+    pub(crate) checkpoint_due: Instant,
 }
 
 impl<'a> Importer<'a> {
@@ -59,7 +60,17 @@ impl<'a> Importer<'a> {
             *client = own;
         }
         let (topics, groups, warnings) = Default::default();
-        Self { options, source, clients, topics, groups, warnings, progress, offsets_due: Instant::now() }
+        Self {
+            options,
+            source,
+            clients,
+            topics,
+            groups,
+            warnings,
+            progress,
+            checkpoint: None,
+            checkpoint_due: Instant::now(),
+        }
     }
 
     /// Runs until the [`Mode`] is satisfied. It may be cancelled at any time.
@@ -105,34 +116,51 @@ impl<'a> Importer<'a> {
     /// Returns whether the import is complete.
     async fn round(&mut self, is_retry: bool) -> Result<bool> {
         let mode = self.options.mode;
-        let started = Instant::now();
         self.refresh(is_retry).await?;
         let next_poll = Instant::now() + POLL_INTERVAL;
-        if mode == Mode::DryRun {
-            return self.copy_groups().await.map(|()| true);
-        } else if mode == Mode::Finish {
-            self.partitions().try_for_each(|(_, it)| it.check_idle())?;
+        match mode {
+            Mode::DryRun => {
+                for offsets in self.read_groups().await? {
+                    self.store_group(&offsets).await?;
+                }
+                self.check_expiry().await?;
+                return Ok(true);
+            }
+            Mode::Finish => self.partitions().try_for_each(|(_, it)| it.check_idle())?,
+            Mode::Copy | Mode::Follow => {
+                if self.checkpoint.is_none() && Instant::now() >= self.checkpoint_due {
+                    self.begin_checkpoint().await?;
+                }
+            }
         }
         let is_following = self.progress.get().phase == "following";
         self.begin(if is_following { "following" } else { "copying" }, |it| it.copied.get());
         self.copy(Instant::now() + ROUND_TIME).await?;
-        let is_complete = mode != Mode::Follow && self.partitions().all(|(_, it)| it.copied.get() >= it.goal);
-        // When finishing, offsets that differ between two copies must mean that a group has committed.
-        if is_complete || mode != Mode::Finish && started >= self.offsets_due {
-            self.copy_offsets().await?;
+        let is_copied = self.partitions().all(|(_, it)| it.copied.get() >= it.goal);
+        if mode == Mode::Finish {
+            return if is_copied { self.finish(next_poll).await } else { Ok(false) };
+        }
+        self.store_checkpoint().await?;
+        let blocking = self.blocking_partition();
+        if let Some(Partition { log, .. }) = blocking {
+            self.warn(format!(
+                "the groups' offsets are not copied while {log} has an open transaction in Kafka"
+            ));
+        }
+        if mode == Mode::Copy && is_copied && (self.checkpoint.is_none() || blocking.is_some()) {
+            self.check_expiry().await?;
+            return Ok(true);
         }
         if mode == Mode::Follow {
             let has_caught_up = self.partitions().all(|(_, it)| it.copied.get() >= it.log.last_stable);
             self.begin(if has_caught_up { "following" } else { "copying" }, |it| it.copied.get());
-            sleep_until(next_poll).await;
-        } else if mode == Mode::Finish && is_complete {
-            return self.finish(next_poll).await;
         }
-        Ok(is_complete)
+        sleep_until(next_poll).await;
+        Ok(false)
     }
 
     /// Reads the source's topics and offsets, checks that they continue the copy, and creates the new topics.
-    async fn refresh(&mut self, reads_ends: bool) -> Result<()> {
+    pub(crate) async fn refresh(&mut self, reads_ends: bool) -> Result<()> {
         let client = &self.clients[0];
         let dry_run = self.options.mode == Mode::DryRun;
         // A creation that failed may have been applied.
@@ -151,7 +179,7 @@ impl<'a> Importer<'a> {
             if let Some(topic) = self.topics.get_mut(&original.name) {
                 topic.update(original)?;
             } else {
-                let (topic, warnings) = Topic::inspect(&self.source, client, original).await?;
+                let (topic, warnings) = Topic::inspect(&self.source, client, &self.options, original).await?;
                 warnings.into_iter().for_each(|it| self.warn(it));
                 self.topics.insert(topic.name.clone(), topic);
             }
@@ -232,13 +260,27 @@ impl<'a> Importer<'a> {
         Ok(())
     }
 
-    async fn copy_offsets(&mut self) -> Result<()> {
-        for topic in self.topics.values_mut() {
-            topic.trim(&self.clients[0]).await?;
+    /// Copies the offsets of a source that should be idle. Returns false if it has a new topic to copy first.
+    async fn copy_final_offsets(&mut self) -> Result<bool> {
+        self.begin_checkpoint().await?;
+        self.partitions().try_for_each(|(_, partition)| partition.check_idle())?;
+        self.store_checkpoint().await
+    }
+
+    /// Only warns unless the import is finishing, so that the operator knows before the cut-over.
+    async fn check_expiry(&self) -> Result<()> {
+        let client = &self.clients[0];
+        let mut losses = Vec::new();
+        for topic in self.topics.values().filter(|topic| topic.state == State::Importing) {
+            losses.extend(expiry::by_retention(client, &topic.name).await?);
+            if !topic.is_compacted && topic.is_compacted_in(client).await? {
+                losses.push(format!(
+                    "compaction would delete records of {topic}, which Kafka does not compact"
+                ));
+            }
         }
-        self.copy_groups().await?;
-        self.offsets_due = Instant::now() + OFFSETS_INTERVAL;
-        Ok(())
+        let is_accepted = self.options.allow_expiry || self.options.mode != Mode::Finish;
+        expiry::check(losses, is_accepted, |loss| self.warn(format!("after the import, {loss}")))
     }
 
     /// Compares, and opens the topics if the source is still unchanged at `next_poll` or later.
@@ -251,16 +293,23 @@ impl<'a> Importer<'a> {
                 )));
             }
         }
+        if !self.copy_final_offsets().await? {
+            return Ok(false);
+        }
+        // Before the comparison, which is downtime.
+        self.check_expiry().await?;
         self.compare_all().await?;
         self.progress.update(|it| Progress { phase: "finishing", ..it });
         sleep_until(next_poll).await;
         self.refresh(true).await?;
-        self.partitions().try_for_each(|(_, it)| it.check_idle())?;
+        // Offsets that differ from the first copy mean that a group has committed.
+        let is_copied = self.copy_final_offsets().await?;
         // The source may have a new topic.
-        if self.partitions().any(|(_, it)| it.compared.get().is_none() || it.copied.get() < it.goal) {
+        if !is_copied || self.partitions().any(|(_, it)| it.compared.get().is_none()) {
             return Ok(false);
         }
-        self.copy_offsets().await?;
+        // Records have aged during the comparison.
+        self.check_expiry().await?;
         for topic in self.topics.values_mut().filter(|it| it.state == State::Importing) {
             topic.at(&self.clients[0]).finish().await.map_err(cannot("open", &topic))?;
             topic.state = State::Finished;
@@ -284,7 +333,7 @@ impl<'a> Importer<'a> {
     }
 
     /// The partitions of the topics that are not finished.
-    fn partitions(&self) -> impl Iterator<Item = (&Topic, &Partition)> {
+    pub(crate) fn partitions(&self) -> impl Iterator<Item = (&Topic, &Partition)> {
         let topics = self.topics.values().filter(|it| it.state != State::Finished);
         topics.flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
     }
@@ -334,10 +383,32 @@ impl<'a> Importer<'a> {
     }
 }
 
+/// Options of [`force_finish`].
+#[derive(Debug)]
+pub struct ForceOptions {
+    pub topics: Selection,
+    /// Turns [`Error::WouldExpire`] into warnings.
+    pub allow_expiry: bool,
+    pub dry_run: bool,
+    pub on_warning: fn(&str),
+}
+
 /// Opens the selected topics as they are, without their source. Returns their names.
-pub async fn force_finish(client: &Client, topics: &Selection, dry_run: bool) -> Result<Vec<String>> {
-    let topics = unfinished(client, topics).await?;
-    for (name, source) in topics.iter().filter(|_| !dry_run) {
+pub async fn force_finish(client: &Client, options: &ForceOptions) -> Result<Vec<String>> {
+    let warn = |text: String| (options.on_warning)(&text);
+    let topics = unfinished(client, &options.topics).await?;
+    let mut losses = Vec::new();
+    for name in topics.keys() {
+        losses.extend(expiry::by_retention(client, name).await?);
+        // The source may have been lost before the first checkpoint.
+        if client.groups(name).await.map_err(cannot("list the groups of", name))?.is_empty() {
+            warn(format!(
+                "no group has offsets on topic {name:?}, so its consumers follow auto.offset.reset"
+            ));
+        }
+    }
+    expiry::check(losses, options.allow_expiry || options.dry_run, warn)?;
+    for (name, source) in topics.iter().filter(|_| !options.dry_run) {
         client.import(name, source).finish().await.map_err(cannot("open the topic", name))?;
     }
     Ok(topics.into_keys().collect())

@@ -6,9 +6,12 @@
 //! - The importer can send the source only the requests in [`kafka::source::versions`]. None changes anything.
 //! - Memory for records depends on the number of workers, not on that of partitions.
 //! - No topic is opened before all are compared and have their groups' offsets.
+//! - A group's offsets are never ahead of the copy of what its application wrote before it committed them.
 
+mod checkpoint;
 mod compare;
 mod connection;
+mod expiry;
 mod fetch;
 mod groups;
 mod importer;
@@ -21,7 +24,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use client::{Reason, Retry};
-pub use importer::{Importer, force_finish};
+pub use importer::{ForceOptions, Importer, force_finish};
 pub use kafka::Pattern;
 pub use security::Properties;
 use serde::Serialize;
@@ -62,6 +65,12 @@ pub struct Options {
     pub groups: Selection,
     /// Whether to continue when the source deletes records that are not copied yet.
     pub allow_gaps: bool,
+    /// Turns [`Error::WouldExpire`] into warnings.
+    pub allow_expiry: bool,
+    /// Whether to copy an elastic topic of several partitions, whose keys then move to other partitions.
+    pub allow_rekey: bool,
+    /// Overrides [`Error::ConsumersMaySkip`].
+    pub force: bool,
     /// How long temporary errors may prevent all progress.
     pub retry_timeout: Duration,
     /// Receives each warning, and the cause of each retry.
@@ -123,6 +132,12 @@ pub enum Error {
     /// The selection is empty, or conflicts with the target's content.
     #[error("{0}")]
     Refused(String),
+    /// The target would delete records soon after the topics are opened.
+    #[error("no topic was opened, because {0}")]
+    WouldExpire(String),
+    /// A Kafka consumer of the target has an offset in an earlier topic of an imported name.
+    #[error("{0}")]
+    ConsumersMaySkip(String),
     /// The clusters have different records.
     #[error("{0}")]
     Mismatch(String),

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 
 use client::Tls;
@@ -29,6 +30,10 @@ const READ_UNCOMMITTED: i8 = 0;
 const EARLIEST: i64 = -2;
 const LATEST: i64 = -1;
 const TOPIC_RESOURCE: i8 = 2;
+/// The versions of Metadata that report what the user may do on the cluster.
+const CLUSTER_OPERATIONS_VERSIONS: RangeInclusive<i16> = 8..=10;
+const DESCRIBE_OPERATION: i32 = 1 << 8;
+const OPERATIONS_OMITTED: i32 = i32::MIN;
 
 /// A Kafka cluster.
 pub struct Source {
@@ -129,6 +134,20 @@ impl Source {
             }
         }
         Err(last)
+    }
+
+    /// `None` if the source does not say, as before Kafka 2.3.
+    pub(crate) async fn may_describe_cluster(&self) -> Result<Option<bool>> {
+        let request = |version: i16| {
+            MetadataRequest::default()
+                .with_topics(Some(Vec::new()))
+                .with_include_cluster_authorized_operations(CLUSTER_OPERATIONS_VERSIONS.contains(&version))
+        };
+        let mut connection = Box::pin(self.connect(&self.brokers[0])).await?;
+        let response = connection.call_up_to(*CLUSTER_OPERATIONS_VERSIONS.end(), request).await?;
+        self.idle.borrow_mut().push(connection);
+        let operations = response.cluster_authorized_operations;
+        Ok((operations != OPERATIONS_OMITTED).then_some(operations & DESCRIBE_OPERATION != 0))
     }
 
     /// Lists the selected topics with their leaders and offsets.

@@ -8,7 +8,7 @@ use client::{Client, ImportState, TopicImport};
 use types::settings::{self, CLEANUP_POLICY};
 
 use crate::source::{Log, Original};
-use crate::{Error, Result, Source, TopicReport, cannot};
+use crate::{Error, Options, Result, Source, TopicReport, cannot};
 
 /// These decide which records a topic accepts and keeps, so the source's broker defaults are copied too.
 const INHERITED: [&str; 8] = [
@@ -36,6 +36,8 @@ pub(crate) struct Topic {
     pub(crate) state: State,
     pub(crate) is_compacted: bool,
     pub(crate) partitions: Vec<Partition>,
+    /// Whether the source is a Malachi topic whose key routing a fixed topic cannot have.
+    is_elastic: bool,
     identity: String,
     settings: Vec<(String, String)>,
     /// The starts that this process last sent to the target.
@@ -63,6 +65,7 @@ impl Topic {
     pub(crate) async fn inspect(
         source: &Source,
         client: &Client,
+        options: &Options,
         original: Original,
     ) -> Result<(Self, Vec<String>)> {
         let Original { name, identity, logs, replication_factor } = original;
@@ -76,6 +79,7 @@ impl Topic {
             name,
             state: State::New,
             is_compacted: false,
+            is_elastic: false,
             starts: vec![0; logs.len()],
             partitions: logs.into_iter().map(partition).collect(),
             identity,
@@ -84,7 +88,9 @@ impl Topic {
         let mut warnings = topic.read_settings(source).await?;
         match topic.at(client).state().await.map_err(cannot("describe", &topic))? {
             ImportState::Absent => {
+                warnings.extend(topic.check_routing(options)?);
                 topic.create(client, true).await?;
+                topic.check_name(client, options).await?;
                 warnings.extend(topic.adopt_factor(client, replication_factor).await?);
             }
             ImportState::Importing { partitions } => {
@@ -129,11 +135,44 @@ impl Topic {
         }
     }
 
+    /// Returns a warning if the operator has accepted that keys change their partitions.
+    fn check_routing(&self, options: &Options) -> Result<Option<String>> {
+        if !self.is_elastic || self.partitions.len() == 1 {
+            return Ok(None);
+        }
+        let problem = format!(
+            "{self} is elastic, and its copy would route keys to other partitions, so readers could get a key's new \
+             values before its old ones"
+        );
+        if options.allow_rekey {
+            return Ok(Some(problem));
+        }
+        Err(Error::Refused(format!(
+            "{problem} (restore it from a backup, or accept that with --allow-rekey)"
+        )))
+    }
+
+    async fn check_name(&self, client: &Client, options: &Options) -> Result<()> {
+        if options.force {
+            return Ok(());
+        }
+        match self.at(client).earlier_reader().await.map_err(cannot("find the consumers of", self))? {
+            Some(reader) => Err(Error::ConsumersMaySkip(reader.objection(&self.name))),
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) async fn is_compacted_in(&self, target: &Client) -> Result<bool> {
+        let setup = target.describe_setup(&self.name).await.map_err(cannot("describe", self))?;
+        Ok(setup.settings.iter().any(|(name, value)| enables_compaction(name, value)))
+    }
+
     async fn read_settings(&mut self, source: &Source) -> Result<Vec<String>> {
         let mut warnings = Vec::new();
         for config in source.configs(&self.name).await? {
             let (name, Some(value)) = (config.name.as_str(), config.value.as_deref()) else { continue };
-            self.is_compacted |= name == CLEANUP_POLICY && settings::items(value).any(|it| it == "compact");
+            self.is_compacted |= enables_compaction(name, value);
+            self.is_elastic |= name == settings::KEY_ROUTING && value != settings::FIXED_ROUTING;
             // Throttles name the source's brokers.
             if config.config_source == TOPIC_CONFIG && !name.ends_with(".throttled.replicas")
                 || INHERITED.contains(&name)
@@ -191,11 +230,10 @@ impl Topic {
     }
 
     /// Deletes the records that the source has deleted.
-    pub(crate) async fn trim(&mut self, client: &Client) -> Result<()> {
-        let starts: Vec<_> = self.partitions.iter().map(|it| it.log.start).collect();
+    pub(crate) async fn trim(&mut self, client: &Client, starts: &[u64]) -> Result<()> {
         if self.state == State::Importing && starts != self.starts {
-            self.at(client).trim(&starts).await.map_err(cannot("delete old records of", &self))?;
-            self.starts = starts;
+            self.at(client).trim(starts).await.map_err(cannot("delete old records of", &self))?;
+            self.starts = starts.to_vec();
         }
         Ok(())
     }
@@ -235,6 +273,10 @@ impl Partition {
             Ok(())
         }
     }
+}
+
+fn enables_compaction(name: &str, value: &str) -> bool {
+    name == CLEANUP_POLICY && settings::items(value).any(|item| item == "compact")
 }
 
 /// Adds up counts that come from the source.

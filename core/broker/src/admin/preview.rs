@@ -20,13 +20,18 @@ use crate::metadata::retention_rules::{Bounds, bounds};
 
 /// A preview includes the records that would expire before an operator could undo the change.
 const PREVIEW_AHEAD_MIN: Duration = Duration::from_secs(60);
+/// After an import, consumers also need time to start and to catch up.
+const IMPORT_AHEAD_MIN: Duration = Duration::from_secs(600);
 
 /// `export` comes from a member of the vnode if this node lacks the topic's positions.
 pub(super) fn of_topic(ctx: &mut Context, request: PreviewRetention, export: Option<Bytes>) -> Outcome {
     let meta = &ctx.meta;
     let (topic, mut row) = settings::row_of(meta, &request.topic)?;
     let before = bounds(meta, &row);
+    let ahead_min =
+        if request.change == RetentionChange::FinishImport { IMPORT_AHEAD_MIN } else { PREVIEW_AHEAD_MIN };
     let lowered = match request.change {
+        RetentionChange::FinishImport => before,
         RetentionChange::Alter(changes) => {
             settings::change_row(meta, &mut row, &settings::parse(Scope::Topic, &changes)?)?;
             bounds(meta, &row).below(before)
@@ -49,14 +54,8 @@ pub(super) fn of_topic(ctx: &mut Context, request: PreviewRetention, export: Opt
         export.map(Export::decode).transpose().map_err(|_| Reason::Unavailable)?.map(Export::into_vnode);
     let state = exported.as_ref().unwrap_or(ctx.meta.state_for(topic));
     let active = request.active.into_iter().map(|(range, end, bytes)| (range, (end, bytes))).collect();
-    let loss = preview_loss(
-        ctx,
-        state,
-        topic,
-        lowered,
-        &active,
-        ctx.rt.config.retention.interval.max(PREVIEW_AHEAD_MIN),
-    );
+    let loss =
+        preview_loss(ctx, state, topic, lowered, &active, ctx.rt.config.retention.interval.max(ahead_min));
     let json = json!({ "records": loss.records, "bytes": loss.bytes, "may_be_more": loss.may_be_more });
     ready(Payload::Policies(json.to_string().into()))
 }

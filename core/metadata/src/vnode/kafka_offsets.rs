@@ -350,7 +350,8 @@ impl Vnode {
             (row.positions, row.committed_at) = (positions, row.committed_at.max(commit.at));
             let kafka = row.kafka.get_or_insert_default();
             kafka.coordinator_epoch = kafka.coordinator_epoch.max(order.coordinator_epoch);
-            kafka.expires |= is_new;
+            // An import may follow for longer than an idle group is kept, and sends only offsets that have changed.
+            kafka.expires |= is_new && !is_import;
             for (span, offset) in sent {
                 kafka.remove(span);
                 offset.into_iter().for_each(|offset| kafka.insert(span, offset, order));

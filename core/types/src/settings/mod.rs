@@ -16,6 +16,14 @@ use crate::selector::{self, SELECTOR_BYTES_MAX, Selector};
 /// The value that turns a limit off.
 pub const OFF: &str = "-1";
 
+/// A read-only config that tells Kafka clients how native producers' keys reach a topic's partitions. It is
+/// [`FIXED_ROUTING`] or [`ELASTIC_ROUTING`], and not in the table, because nothing can set it.
+pub const KEY_ROUTING: &str = "malachi.key.routing";
+/// Java's hash, modulo the partition count.
+pub const FIXED_ROUTING: &str = "murmur2";
+/// By the key spans of the ranges.
+pub const ELASTIC_ROUTING: &str = "elastic";
+
 /// The highest replication factor.
 pub const REPLICAS_MAX: usize = 16;
 /// Settings of one topic, of one policy, or of the cluster.

@@ -57,6 +57,8 @@ pub enum RetentionChange {
     Define(Bytes) = 2,
     /// As in `configure`, for the cluster or a policy.
     Configure(ConfigScope, SettingChanges) = 3,
+    /// Ends an import, during which no limit applies.
+    FinishImport = 4,
 }
 
 /// Asks which of a topic's records are beyond the limits only after a change.

@@ -84,7 +84,7 @@ async fn describe_policy(client: &Client, change: Change<'_>) -> Option<String> 
     let scope = match change {
         Change::Alter(topic, _) => ConfigScope::Topic(Some(topic.to_owned().into())),
         Change::Configure(scope, _) => scope.clone(),
-        Change::Bind(..) | Change::Define(..) => return None,
+        Change::Bind(..) | Change::Define(..) | Change::FinishImport(_) => return None,
     };
     let json = client.describe_config(scope).await.ok()?;
     let config: LiveConfig = serde_json::from_slice(&json).ok()?;

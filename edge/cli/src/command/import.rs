@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use import::{Error, Importer, Mode, Options, Pattern, Properties, Report, Selection, Source};
+use import::{Error, ForceOptions, Importer, Mode, Options, Pattern, Properties, Report, Selection, Source};
 use serde_json::json;
 
 use crate::connect::{self, ConnectArgs};
@@ -38,6 +38,9 @@ struct Common {
     /// Leave out the topics whose whole name matches
     #[arg(long, value_name = "REGEX")]
     exclude_topics: Option<String>,
+    /// Open the topics even if retention then deletes records within ten minutes
+    #[arg(long)]
+    allow_expiry: bool,
     /// Report what would be done, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -70,6 +73,12 @@ pub(crate) struct Kafka {
     /// Continue when Kafka deletes records that are not copied yet
     #[arg(long)]
     allow_gaps: bool,
+    /// Copy another Malachi cluster's elastic topics of several partitions, although their keys change partitions
+    #[arg(long)]
+    allow_rekey: bool,
+    /// Import even if running Kafka consumers have read an earlier topic of that name here, and could skip records
+    #[arg(long)]
+    force: bool,
     /// Fail when an outage of either cluster prevents progress for this long
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = units::parse_duration)]
     retry_timeout: Duration,
@@ -109,6 +118,9 @@ async fn from_kafka(args: &Kafka) -> anyhow::Result<()> {
         topics: select([&common.topics, &common.exclude_topics])?,
         groups: select([&args.groups, &args.exclude_groups])?,
         allow_gaps: args.allow_gaps,
+        allow_expiry: common.allow_expiry,
+        allow_rekey: args.allow_rekey,
+        force: args.force,
         retry_timeout: args.retry_timeout,
         on_warning: warn,
     };
@@ -203,9 +215,14 @@ fn print_report(report: Report) -> std::io::Result<()> {
 }
 
 async fn force_finish(args: &Common) -> anyhow::Result<()> {
-    let selection = select([&args.topics, &args.exclude_topics])?;
+    let options = ForceOptions {
+        topics: select([&args.topics, &args.exclude_topics])?,
+        allow_expiry: args.allow_expiry,
+        dry_run: args.dry_run,
+        on_warning: warn,
+    };
     let client = args.connect.open(connect::ADMIN).await?;
-    let topics = import::force_finish(&client, &selection, args.dry_run).await.map_err(classify)?;
+    let topics = import::force_finish(&client, &options).await.map_err(classify)?;
     if args.json {
         return Ok(print::json(&json!({ "topics": topics, "dry_run": args.dry_run }))?);
     } else if topics.is_empty() {
@@ -226,6 +243,8 @@ fn classify(error: Error) -> anyhow::Error {
         Error::Changed(_) => Code::IMPORT_SOURCE_CHANGED,
         Error::Active(_) => Code::IMPORT_SOURCE_ACTIVE,
         Error::Refused(_) => Code::IMPORT_REFUSED,
+        Error::WouldExpire(_) => Code::IMPORT_WOULD_EXPIRE,
+        Error::ConsumersMaySkip(_) => return failure::error(client::Reason::ConsumersMaySkip, error),
         Error::Mismatch(_) => Code::IMPORT_MISMATCH,
     };
     failure::error(code, error)

@@ -86,7 +86,7 @@ codes! {
         "Fix the command and start again, or pass the record with `malachi group skip TOPIC GROUP ID`.",
     /// A record differs between Kafka and its imported copy. The topics stay closed to producers.
     IMPORT_MISMATCH = "import_mismatch" => "Delete that topic here, and import it again.",
-    /// The import selects no topic, or a topic or group that is in use here.
+    /// The import selects no topic, an elastic one, or a topic or group that is in use here. Or Kafka may hide groups.
     IMPORT_REFUSED = "import_refused" =>
         "Check the selection and Kafka's ACLs. Delete or exclude what conflicts.",
     /// Kafka still has writes, open transactions or consumers on the imported topics.
@@ -99,6 +99,10 @@ codes! {
     IMPORT_SOURCE_FAILED = "import_source_failed" =>
         "Check Kafka's advertised addresses and ACLs, and `security.protocol` in `--source-config`. Run the \
          command again to resume.",
+    /// The cluster would delete imported records soon after their topics are opened.
+    IMPORT_WOULD_EXPIRE = "import_would_expire" =>
+        "See the limits with `malachi config get --topic TOPIC`, and raise them until the consumers have caught up. \
+         Or accept the deletion with `--allow-expiry`.",
     /// An input line is not a valid record.
     INVALID_INPUT = "invalid_input" =>
         "Fix that line, or check `--format`. Skip the acknowledged records when you retry.",

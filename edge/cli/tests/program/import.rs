@@ -2,11 +2,15 @@
 
 use std::ops::Range;
 use std::process::Stdio;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use client::{Client, ImportedOffset, TopicImport};
 use kafka::batch::{Builder, Record};
 use kafka::messages::ConsumerGroupHeartbeatRequest;
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::process::{Fixture, ports, wait_for, write};
 use crate::security::authentication::kafka_port;
@@ -159,4 +163,135 @@ fn importer_logs_in_over_tls() {
     assert_fails(import("SCRAM-SHA-256 -Xsasl.password=wrong"), "import_source_failed", "cannot log in");
     fixture.run("cert init --dir foreign n1=127.0.0.1").unwrap();
     assert_fails(import("PLAIN -Xssl.ca.location=foreign/ca.pem"), "import_source_failed", "certificate");
+}
+
+async fn admin(fixture: &Fixture) -> Client {
+    Client::connect(&fixture.address(), "admin", "admin123").await.unwrap()
+}
+
+/// An application in the source, which is as fast as can harm: it takes a step before each listing of groups.
+struct Pipeline {
+    input: TopicImport,
+    output: TopicImport,
+    processed: AtomicU64,
+}
+
+impl Pipeline {
+    const INPUTS: u64 = 10;
+
+    async fn step(&self) {
+        let next = self.processed.fetch_add(1, Ordering::SeqCst);
+        append(&self.output, next..next + 1, "output").await;
+        let commit = ImportedOffset { partition: 0, offset: next + 1, metadata: String::new() };
+        self.input.set_offsets("pipeline", vec![commit]).await.unwrap();
+    }
+
+    async fn relay(self: Arc<Self>, importer: TcpStream, port: u16) -> std::io::Result<()> {
+        let (mut requests, mut to_importer) = importer.into_split();
+        let (mut responses, mut to_source) = TcpStream::connect(("127.0.0.1", port)).await?.into_split();
+        tokio::spawn(async move { tokio::io::copy(&mut responses, &mut to_importer).await });
+        loop {
+            let length = requests.read_u32().await?;
+            let mut request = vec![0; length as usize];
+            requests.read_exact(&mut request).await?;
+            if request.starts_with(&(kafka::ApiKey::ListGroups as i16).to_be_bytes()) {
+                self.step().await;
+            }
+            to_source.write_all(&[&length.to_be_bytes()[..], &request].concat()).await?;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn committed_inputs_are_never_ahead_of_the_copied_outputs() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let relay = listener.local_addr().unwrap().to_string();
+    let (source, port) =
+        kafka_port::with_kafka(Fixture::new().with("MALACHI_KAFKA_ADVERTISED_ADDRESS", &relay));
+    let target = Fixture::new();
+    let _brokers = [source.start(), target.start()];
+    let theirs = admin(&source).await;
+    let [input, output] = ["input", "output"].map(|name| theirs.import(name, "test"));
+    for topic in [&input, &output] {
+        topic.create(&[0], &[], false).await.unwrap();
+    }
+    for offset in 0..Pipeline::INPUTS {
+        append(&input, offset..offset + 1, "input").await;
+    }
+    let pipeline = Arc::new(Pipeline { input, output, processed: AtomicU64::new(0) });
+    tokio::spawn(async move {
+        while let Ok((importer, _)) = listener.accept().await {
+            tokio::spawn(pipeline.clone().relay(importer, port));
+        }
+    });
+
+    target.run(&format!("import kafka {relay}")).unwrap();
+    assert_fails(target.run(&format!("import kafka {relay} --finish")), "import_source_active", "written to");
+    target.run("import force-finish --yes").unwrap();
+    let count = |command: &str| target.run(command).unwrap().lines().count() as u64;
+    assert_eq!(count("consume output"), 1);
+    assert_eq!(count("consume input --group pipeline"), Pipeline::INPUTS - 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_topic_opens_without_consent_if_records_would_soon_be_deleted() {
+    let (source, port) = kafka_port::with_kafka(Fixture::new());
+    let target = Fixture::new().with("MALACHI_RETENTION_MAX_BYTES", "10");
+    let _brokers = [source.start(), target.start()];
+    let theirs = admin(&source).await;
+    // The source enforces no limit during its own import, like a Kafka whose segments are large.
+    let limits = [
+        ("size", "retention.bytes", "0"),
+        ("age", "retention.ms", "300000"),
+        ("kept", "retention.bytes", "1000"),
+    ];
+    for (name, setting, value) in limits {
+        let topic = theirs.import(name, "test");
+        topic.create(&[0], &[(setting.to_owned(), value.to_owned())], false).await.unwrap();
+        append(&topic, 0..1, "unread").await;
+    }
+    let finish = |options: &str| target.run(&format!("import kafka 127.0.0.1:{port} --finish {options}"));
+    for name in ["size", "age"] {
+        let loss = format!("1 records of topic {name:?}");
+        assert_fails(finish(""), "import_would_expire", &loss);
+        assert_fails(target.run("import force-finish --yes"), "import_would_expire", &loss);
+    }
+    target.run("config set --topic kept cleanup.policy=compact,delete --yes").unwrap();
+    assert_fails(finish("--topics kept"), "import_would_expire", "compaction");
+    target.run("config set --topic kept cleanup.policy=delete --yes").unwrap();
+    target.run("config set --topic size retention.bytes=-1").unwrap();
+    finish("--exclude-topics age").unwrap();
+    assert_eq!(
+        parse(target.run("import force-finish --yes --allow-expiry --json"))["topics"],
+        json!(["age"])
+    );
+}
+
+#[test]
+fn elastic_topic_of_several_partitions_needs_consent() {
+    let (source, port) = kafka_port::with_kafka(Fixture::new());
+    let target = Fixture::new();
+    let _brokers = [source.start(), target.start()];
+    for topic in ["fixed --partitions 2", "single", "elastic --ranges 2"] {
+        source.run(&format!("topic create {topic}")).unwrap();
+    }
+    let import = |options: &str| target.run(&format!("import kafka 127.0.0.1:{port} --json {options}"));
+    assert_fails(import(""), "import_refused", "--allow-rekey");
+    assert_eq!(parse(import("--exclude-topics elastic"))["warnings"], json!([]));
+    let report = parse(import("--allow-rekey"));
+    assert!(report["warnings"].to_string().contains("other partitions"), "{report}");
+}
+
+#[test]
+fn importer_that_may_not_see_all_groups_finishes_only_with_a_selection() {
+    let (source, port) = kafka_port::with_kafka(Fixture::new().with("MALACHI_KAFKA_ANONYMOUS_USER", "app"));
+    let target = Fixture::new();
+    let _brokers = [source.start(), target.start()];
+    source.run("topic create t --partitions 1").unwrap();
+    let import = |options: &str| target.run(&format!("import kafka 127.0.0.1:{port} --json {options}"));
+    assert_fails(import("--finish"), "import_refused", "hides the groups");
+    for options in ["--dry-run", "--finish --groups .*"] {
+        let report = parse(import(options));
+        assert!(report["warnings"].to_string().contains("hides the groups"), "{report}");
+    }
 }

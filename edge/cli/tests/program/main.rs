@@ -58,6 +58,8 @@ mod import;
 mod kafka_clients;
 mod live_settings;
 mod loadtest;
+#[cfg(feature = "server")]
+mod name_reuse;
 mod nodes;
 #[cfg(feature = "server")]
 mod offline;

@@ -7,7 +7,7 @@ use types::Offset;
 pub use wire::import::ImportedOffset;
 use wire::import::{Append, BATCHES_MAX, Response, Step, Target};
 use wire::request::SettingChanges;
-use wire::{Payload, Reason, Request};
+use wire::{Payload, Reason, Request, backup};
 
 use super::Client;
 use crate::Error;
@@ -73,6 +73,15 @@ impl TopicImport {
             Some(it) if it.source == self.target.source => ImportState::Importing { partitions },
             other => ImportState::Other { source: other.map(|it| it.source) },
         })
+    }
+
+    /// Finds a running Kafka consumer that has an offset in an earlier topic of this name.
+    pub async fn earlier_reader(&self) -> Result<Option<backup::KafkaReader>, Error> {
+        let search = backup::Request::FindKafkaReader { topic: self.target.topic.clone() };
+        match self.client.call(Request::Backup(search)).await? {
+            Payload::Backup(backup::Response::KafkaReader(reader)) => Ok(reader),
+            _ => Err(unexpected_payload()),
+        }
     }
 
     /// Creates the topic with one partition for each start offset. Retention is off unless `settings` limit it.

@@ -11,7 +11,7 @@ use metadata::cluster::NodeState;
 use metadata::vnode::{self, Vnode};
 use storage::store::Status;
 use types::collections::SortedSet;
-use types::settings::{Binding, Scope, Settings, Source};
+use types::settings::{Binding, ELASTIC_ROUTING, FIXED_ROUTING, KEY_ROUTING, Scope, Settings, Source};
 use types::{SegmentId, TopicId, TopicName};
 use wire::Reason;
 
@@ -233,6 +233,15 @@ fn settings(meta: &Catalog, topic: Option<&vnode::Topic>) -> Reply {
         if reported.definition.is_kafka || is_own || (is_maximum && value != types::settings::OFF) {
             settings.push(Setting { name, value, is_own, is_live: reported.source == Source::Cluster });
         }
+    }
+    if let Some(topic) = topic {
+        let routing = if topic.is_fixed() { FIXED_ROUTING } else { ELASTIC_ROUTING };
+        settings.push(Setting {
+            name: KEY_ROUTING,
+            value: routing.to_owned(),
+            is_own: false,
+            is_live: false,
+        });
     }
     Reply::Settings(settings)
 }

@@ -149,7 +149,7 @@ fn topic_config(setting: &Setting, defaults: &[Setting]) -> DescribeConfigsResou
     config.synonyms.retain(|_| default != Some(setting));
     config.synonyms.extend(default.and_then(|it| Some(synonym(broker_name(it)?, it, source(it)))));
     // MirrorMaker copies every setting that is not read-only, and Kafka refuses a topic with an unknown one.
-    config.with_read_only(settings::definition(setting.name).is_some_and(|it| !it.is_kafka))
+    config.with_read_only(settings::definition(setting.name).is_none_or(|it| !it.is_kafka))
 }
 
 fn broker_name(setting: &Setting) -> Option<&'static str> {
@@ -181,7 +181,7 @@ fn type_of(name: &str) -> Type {
         Some(Kind::List(_) | Kind::Replicas | Kind::Pairs) => Type::List,
         None if name.ends_with(".enable") => Type::Boolean,
         None if name == "advertised.listeners" => Type::List,
-        None if name == "broker.rack" => Type::String,
+        None if name == "broker.rack" || name == settings::KEY_ROUTING => Type::String,
         Some(Kind::Int(..)) | None => Type::Int,
     }
 }

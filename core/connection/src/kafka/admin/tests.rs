@@ -335,7 +335,10 @@ fn settings_that_only_one_side_knows_do_not_stop_mirror_maker() {
     let mut client = Client::start(false);
     client.create(configured("retention.topic.bytes", "5000000"));
     let read_only = client.describe(TOPIC, "t").into_iter().filter(|it| it.read_only);
-    assert_eq!(Vec::from_iter(read_only.map(|it| it.name.to_string())), ["retention.topic.bytes"]);
+    assert_eq!(
+        Vec::from_iter(read_only.map(|it| it.name.to_string())),
+        ["retention.topic.bytes", "malachi.key.routing"]
+    );
     let codes =
         [super::configs::DELETE, SET].map(|it| client.alter("message.format.version", it, "3.0", false));
     assert_eq!(codes, [0, InvalidConfig.code()]);
