@@ -23,7 +23,8 @@ pub(super) fn bytes(segments: u64) -> f64 {
         let segment = SegmentId { range, seq };
         let upload = UploadName { random: number.into(), round: 0 };
         let index = Span { part: 4, position: 0, len: 4096 };
-        let remote = Remote { upload, index, seed: segment, depth: 0, has_gaps: false };
+        let remote =
+            Remote { upload, index, seed: segment, depth: 0, has_gaps: false, sharing: Default::default() };
         let register = RegisterSegment { segment, start, replicas: vec![NodeId(1)], opened_at: at };
         apply(vnode, &Command::RegisterSegment(register));
         let seal =

@@ -22,7 +22,14 @@ pub async fn write(store: &impl Store, upload: UploadName, range: RangeId, rows:
     let index = writer.blob(rows.to_bytes()).await?;
     writer.finish().await?;
     let depth = rows.iter().map(|(_, row)| row.fold_depth()).max().unwrap_or(0).saturating_add(1);
-    Ok(Remote { upload, index, seed: SegmentId { range, seq: SegmentSeq(0) }, depth, has_gaps: false })
+    Ok(Remote {
+        upload,
+        index,
+        seed: SegmentId { range, seq: SegmentSeq(0) },
+        depth,
+        has_gaps: false,
+        sharing: Default::default(),
+    })
 }
 
 /// Every row has a lower depth than `remote`, so nested lists have no cycle.

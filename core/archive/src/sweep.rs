@@ -158,7 +158,7 @@ pub async fn sweep(store: &impl Store, newest: &Manifest) -> Result<Report> {
                 if let Some(parts) = unseen.get_mut(&name).filter(|parts| *parts.start() == part) {
                     parts.next();
                 }
-                if name.round < newest.round.saturating_sub(1) && !families.contains(&upload::family(name)) {
+                if name.round < newest.round.saturating_sub(1) && !upload::is_kept(name, &families) {
                     garbage.push((path, size));
                 } else {
                     report.stored_bytes = report.stored_bytes.saturating_add(size);

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use metadata::vnode::{Remote, Span, UploadName};
 use storage::format::batch::{Batch, Seed};
 use storage::format::portable;
-use types::collections::SortedMap;
+use types::collections::{SortedMap, SortedSet};
 use types::{Codec, Offset, SegmentId, WallTime};
 
 pub use self::index::{Block, Index};
@@ -57,6 +57,22 @@ pub fn path(upload: UploadName, part: u32) -> String {
 #[must_use]
 pub fn family(upload: UploadName) -> u64 {
     upload.random as u64
+}
+
+/// Names the rewrite of a part of `original`. It has a family of its own, so it does not keep the original.
+#[must_use]
+pub fn rewrite_of(original: UploadName, random: u64, round: u64) -> UploadName {
+    UploadName { random: u128::from(family(original)) << 64 | u128::from(random), round }
+}
+
+/// Whether the sweep keeps an upload because of these reachable families.
+///
+/// A rewrite stays as long as its original. Evicted rows name it before any manifest does, so a cluster that takes the
+/// location meanwhile would otherwise sweep their only copy.
+#[must_use]
+pub fn is_kept(upload: UploadName, families: &SortedSet<u64>) -> bool {
+    let original = (upload.random >> 64) as u64;
+    families.contains(&family(upload)) || families.contains(&original)
 }
 
 /// The inverse of [`path`]. Accepts no other spelling.

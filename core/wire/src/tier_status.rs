@@ -21,6 +21,8 @@ pub struct Status {
     pub sweep_error: Option<String>,
     /// Objects that a kept manifest reaches, and that the last sweep did not find.
     pub missing_objects: u64,
+    /// How long the location holds deleted records at most, unless something prevents their deletion.
+    pub erasure_ms: u64,
     /// By name. `None` if the node did not answer.
     pub nodes: Vec<(String, Option<NodeStatus>)>,
     /// The vnodes that no answering node leads, and that the totals therefore lack.
@@ -76,6 +78,8 @@ pub struct NodeStatus {
     pub backlog_bytes: u64,
     /// The live topics whose new records are not backed up.
     pub untiered_topics: u64,
+    /// The ranges with a shared upload that could not be rewritten without its deleted segments.
+    pub unerased_ranges: u64,
     pub trash_topics: u64,
     pub trash_bytes: u64,
     pub error: Option<String>,

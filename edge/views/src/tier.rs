@@ -39,6 +39,10 @@ pub struct TierStatus {
     pub sweep_age_ms: Option<u64>,
     /// Objects that a kept backup needs, and that the last sweep did not find.
     pub missing_objects: u64,
+    /// Time within which deleted records leave the location. A bucket's versioning or Object Lock adds its own.
+    pub erasure_ms: u64,
+    /// What now keeps deleted records for longer.
+    pub erasure_exceptions: Vec<String>,
     /// Those that answered.
     pub nodes: Vec<TierNode>,
     /// Empty if all is well.
@@ -105,6 +109,8 @@ impl From<Status> for TierStatus {
             trash_bytes: sum(|it| it.trash_bytes),
             nodes: nodes.collect(),
             problems: problems(&status),
+            erasure_ms: if status.location.is_some() { status.erasure_ms } else { 0 },
+            erasure_exceptions: erasure_exceptions(&status),
             location: status.location,
             state: status.state.into(),
             backup_interval_ms: status.backup_interval_ms,
@@ -123,6 +129,39 @@ impl From<Status> for TierStatus {
 
 fn answers(status: &Status) -> impl Iterator<Item = (&str, &NodeStatus)> {
     status.nodes.iter().filter_map(|(name, node)| Some((name.as_str(), node.as_ref()?)))
+}
+
+fn erasure_exceptions(status: &Status) -> Vec<String> {
+    let sum =
+        |of: fn(&NodeStatus) -> u64| answers(status).map(|(_, node)| of(node)).fold(0, u64::saturating_add);
+    let mut all = Vec::new();
+    match TierState::from(status.state) {
+        TierState::Off => return all,
+        TierState::Owner => {}
+        _ => all.push("this cluster deletes nothing while it is not the location's owner".to_owned()),
+    }
+    if let topics @ 1.. = sum(|node| node.trash_topics) {
+        all.push(format!("{topics} topic(s) keep their records in the trash"));
+    }
+    for round in &status.pinned {
+        all.push(format!("backup {round} keeps its records until it is dropped"));
+    }
+    if status.last_backup.as_ref().is_some_and(|backup| backup.behind > 0) {
+        all.push("topics that are behind keep the records of an earlier backup".to_owned());
+    }
+    if status.without_delete {
+        all.push("the store may deny deletions, as under a retention lock".to_owned());
+    }
+    let is_store_failing = answers(status).any(|(_, node)| node.error.is_some());
+    if is_store_failing || status.backup_error.is_some() || status.sweep_error.is_some() {
+        all.push("objects stay while requests, backups or sweeps fail".to_owned());
+    }
+    if let ranges @ 1.. = sum(|node| node.unerased_ranges) {
+        all.push(format!(
+            "{ranges} range(s) have a shared upload that cannot be rewritten; see the nodes' logs"
+        ));
+    }
+    all
 }
 
 fn problems(status: &Status) -> Vec<TierProblem> {

@@ -271,12 +271,16 @@ impl Checker {
         batches.map(|batch| batch.header.frame_len()).sum()
     }
 
-    /// The objects of which nothing is needed. A list stays as long as the upload that it is named after.
+    /// The objects of which nothing is needed. A list or rewrite stays as long as the upload that it is named after.
     pub(crate) fn garbage(&self, store: &Memory) -> SortedSet<String> {
         let needed = self.rows.values().flatten().map(|(_, (_, paths))| paths).chain(self.kept.values());
-        let key =
-            |path: &String| upload::parse(path).map(|(name, _)| upload::family(name)).ok_or(path.clone());
-        let needed = SortedSet::from_iter(needed.flatten().map(key));
-        store.objects().keys().filter(|path| !needed.contains(&key(path))).cloned().collect()
+        let needed = SortedSet::from_iter(needed.flatten());
+        let uploads = needed.iter().filter_map(|path| upload::parse(path));
+        let families = SortedSet::from_iter(uploads.map(|(name, _)| upload::family(name)));
+        let is_kept = |path: &String| match upload::parse(path) {
+            Some((name, _)) => upload::is_kept(name, &families),
+            None => needed.contains(&path),
+        };
+        store.objects().keys().filter(|path| !is_kept(path)).cloned().collect()
     }
 }

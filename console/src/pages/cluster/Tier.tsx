@@ -124,6 +124,8 @@ function Summary({ last_backup, problems, state, ...status }: Schema<"TierStatus
             last_backup ? `${last_backup.kept} kept, up to number ${last_backup.round}` : "None yet",
           ],
           ["Last sweep", ago(status.sweep_age_ms)],
+          ["Erasure", `Within ${formatDuration(status.erasure_ms)}, plus any versioning or Object Lock`],
+          ["Erasure exceptions", status.erasure_exceptions.join("; ") || "None"],
           [
             "Trash",
             <Link to="/trash">

@@ -124,7 +124,14 @@ impl<'a, S: Store> Writer<'a, S> {
         let OpenPiece { segment, opened_at, index } = self.open.take().expect("a piece has begun");
         let span = self.blob(index.to_bytes()).await?;
         let has_gaps = index.gaps().next().is_some();
-        let remote = Remote { upload: self.name, index: span, seed: segment, depth: 0, has_gaps };
+        let remote = Remote {
+            upload: self.name,
+            index: span,
+            seed: segment,
+            depth: 0,
+            has_gaps,
+            sharing: Default::default(),
+        };
         let piece = Piece { remote, offsets: index.start..index.end, bytes: index.byte_size() };
         self.entries.push(Entry { piece: piece.clone(), opened_at });
         Ok(piece)

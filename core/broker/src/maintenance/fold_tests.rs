@@ -74,6 +74,7 @@ impl Log {
             seed: SegmentId { range: RANGES[0], seq: SegmentSeq(0) },
             depth,
             has_gaps: false,
+            sharing: Default::default(),
         }
     }
 

@@ -20,9 +20,18 @@ const READ_BYTES: usize = 512 * 1024;
 
 /// Begins an upload under a new name.
 pub(super) async fn writer<'a>(job: &JobContext, store: &'a JobStore, round: u64) -> Writer<'a, JobStore> {
-    let (random, config) = job.with(|ctx| (ctx.rt.random(), ctx.rt.config.tier)).await;
+    let random = job.with(|ctx| ctx.rt.random()).await;
+    named_writer(job, store, UploadName { random, round }).await
+}
+
+pub(super) async fn named_writer<'a>(
+    job: &JobContext,
+    store: &'a JobStore,
+    name: UploadName,
+) -> Writer<'a, JobStore> {
+    let config = job.with(|ctx| ctx.rt.config.tier).await;
     let sizes = Sizes { block_bytes: config.block_bytes, part_bytes: config.part_bytes };
-    Writer::new(store, UploadName { random, round }, sizes).with_timestamps(payload::declared_timestamp_max)
+    Writer::new(store, name, sizes).with_timestamps(payload::declared_timestamp_max)
 }
 
 /// Appends the committed `offsets` to the writer's open piece. Both bounds must lie between batches.

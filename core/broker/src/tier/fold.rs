@@ -4,8 +4,8 @@ use archive::{ErrorKind, StoreError, list, object, upload};
 use metadata::vnode::{Command, CompactionStep, Fold, Remote, Segment, Span, UploadName};
 use types::{RangeId, SegmentId, VnodeId};
 
-use super::JobContext;
 use super::ownership::intact;
+use super::{Env, JobContext};
 use crate::api::action::LogEvent;
 use crate::api::tier::TierLog;
 use crate::context::Context;
@@ -72,7 +72,7 @@ fn candidates(ctx: &Context, mut scan: RangeScan) -> (Vec<RangeId>, Option<Range
 }
 
 async fn settle(job: &JobContext, range: RangeId) -> Result<(), StoreError> {
-    while let Some((location, work)) = job.with(move |ctx| plan(ctx, range)).await {
+    while let Some((location, work)) = job.with_env(move |env| plan(env, range)).await {
         let store = job.store(location);
         let step = match work {
             Work::Fold(name, rows) => CompactionStep::Fold(Box::new(Fold {
@@ -107,7 +107,7 @@ fn give_up(meta: &Catalog, id: SegmentId, list: Remote) -> Option<list::List> {
 }
 
 /// Unfolding only reads the location, so a fenced cluster does it too.
-fn plan(ctx: &mut Context, range: RangeId) -> Option<(String, Work)> {
+fn plan(Env { ctx, state, .. }: &mut Env<'_>, range: RangeId) -> Option<(String, Work)> {
     ctx.raft.topic_leadership(&ctx.meta, range.topic)?;
     let tier = ctx.meta.cluster().tier();
     let vnode = ctx.meta.state_for(range.topic);
@@ -122,6 +122,13 @@ fn plan(ctx: &mut Context, range: RangeId) -> Option<(String, Work)> {
     let count = ctx.rt.config.tier.fold_rows;
     let rows =
         (vnode.range_tier_totals(range).remote_rows > count).then(|| vnode.next_fold(range, count))??;
+    // The list is kept through the upload of its last row, which may be a rewrite that no manifest names yet.
+    let (seq, last) = rows.last()?;
+    let owner = ctx.meta.owner_of(range.topic)?;
+    let segment = SegmentId { range, seq: *seq };
+    if !last.is_folded() && !state.rounds.is_exported(&ctx.meta, owner, segment, last.remote.as_deref()?) {
+        return None;
+    }
     let name = UploadName { random: ctx.rt.random(), round: vnode.round() };
     Some((location.as_str().to_owned(), Work::Fold(name, rows)))
 }

@@ -6,6 +6,7 @@ pub(crate) mod calls;
 mod copy;
 mod detach;
 mod ends;
+mod erasure;
 mod evict;
 mod export;
 mod fold;
@@ -81,6 +82,7 @@ impl Tier {
             self.spawn(evict::purge);
             self.spawn(scrub::run);
             self.spawn(roll::run);
+            self.spawn(erasure::run);
         }
     }
 

@@ -59,12 +59,22 @@ impl Rounds {
         segment: SegmentId,
         remote: &Remote,
     ) -> bool {
+        remote.upload.round >= meta.cluster().tier().first_round
+            && self.is_exported(meta, vnode, segment, remote)
+    }
+
+    /// Like [`Self::is_backed_up`], also for an upload of an earlier owner.
+    pub(super) fn is_exported(
+        &self,
+        meta: &Catalog,
+        vnode: VnodeId,
+        segment: SegmentId,
+        remote: &Remote,
+    ) -> bool {
         let tier = meta.cluster().tier();
         let written = &self.written;
         let row = written.exported.get(&vnode).and_then(|state| state.segment(segment));
-        tier.epoch == written.epoch
-            && remote.upload.round >= tier.first_round
-            && row.is_some_and(|row| row.remote.as_deref() == Some(remote))
+        tier.epoch == written.epoch && row.is_some_and(|row| row.remote.as_deref() == Some(remote))
     }
 
     /// Asks for a round, because an eviction waits for one. May be called at any rate.
@@ -283,7 +293,9 @@ fn users(cluster: &Cluster) -> Users {
 async fn sweep(job: JobContext, store: JobStore, epoch: u64, manifest: Manifest) {
     let may_start = job.with_env(move |env| {
         let tier = env.ctx.meta.cluster().tier();
-        has_passed(env.ctx, tier.last_sweep.map(|it| it.at), env.ctx.rt.config.tier.sweep_interval)
+        // Deleted records must be gone after two kept periods.
+        let interval = env.ctx.rt.config.tier.sweep_interval.min(env.ctx.rt.config.tier.kept_period / 2);
+        has_passed(env.ctx, tier.last_sweep.map(|it| it.at), interval)
             && tier.epoch == epoch
             && !std::mem::replace(&mut env.state.rounds.is_sweeping, true)
     });

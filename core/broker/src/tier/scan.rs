@@ -201,8 +201,13 @@ impl Scan {
             if rules.is_recalled && row.is_evicted() && !row.is_folded() {
                 self.recall_bytes_max = self.recall_bytes_max.max(row.sealed_bytes());
             }
+            // Only adjacent segments share an upload, so no more will join the small ones before this one.
+            if row.is_evicted() || row.remote.is_some() && !rules.needs_upload(row) {
+                self.add_upload(&std::mem::take(&mut sharing));
+                sharing_bytes = 0;
+                is_due = false;
+            }
             if row.is_active() || row.is_evicted() {
-                is_due |= row.is_evicted() && !sharing.is_empty();
                 continue;
             }
             let age = rules.age(row);
@@ -211,8 +216,6 @@ impl Scan {
             // The size of the active segment is not known here, so it counts as one byte.
             let exceeds_limits = age >= rules.local_age || later_bytes.saturating_add(1) >= rules.local_bytes;
             if !rules.needs_upload(row) {
-                // No more neighbours will join the small segments before this one.
-                is_due |= row.remote.is_some() && !sharing.is_empty();
                 let state_age = config.producer_state_age.min(if lacks_room {
                     PRODUCER_STATE_AGE_MIN
                 } else {

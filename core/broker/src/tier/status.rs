@@ -71,6 +71,9 @@ fn reply(ctx: &mut Context, id: RequestId, mut nodes: Vec<(String, Option<NodeSt
 pub(crate) fn of_cluster(ctx: &Context) -> Status {
     let tier = ctx.meta.cluster().tier();
     let age_ms = |at: WallTime| ctx.rt.wall.0.saturating_sub(at.0);
+    // The last backups are kept however short that period is.
+    let kept = ctx.rt.config.tier.kept_period.max(ctx.rt.config.tier.backup_interval.saturating_mul(3));
+    let erasure = ctx.rt.config.retention.erase_rewrite.saturating_add(kept.saturating_mul(2));
     Status {
         location: tier.location().map(str::to_owned),
         state: match tier.state {
@@ -94,6 +97,7 @@ pub(crate) fn of_cluster(ctx: &Context) -> Status {
         sweep_age_ms: tier.last_sweep.map(|it| age_ms(it.at)),
         sweep_error: tier.sweep_error.clone(),
         missing_objects: tier.last_sweep.map_or(0, |it| it.missing),
+        erasure_ms: u64::try_from(erasure.as_millis()).unwrap_or(u64::MAX),
         ..Status::default()
     }
 }
@@ -106,6 +110,7 @@ pub(crate) fn of_node(ctx: &Context) -> NodeStatus {
     let mut node = NodeStatus {
         backlog_bytes: if has_location { stats.backlog_bytes } else { 0 },
         untiered_topics: stats.untiered_topics,
+        unerased_ranges: stats.unerased_ranges,
         error: stats.error(ctx.rt.now, &ctx.rt.config.tier).filter(|_| has_location).map(str::to_owned),
         full_in_ms: stats.full_in_ms(ctx.rt.now),
         puts,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use archive::StoreError;
 use archive::object::corrupt;
-use metadata::vnode::{AttachRemote, Command, Refusal, Remote, RemoteChange};
+use metadata::vnode::{AttachRemote, Command, Refusal, Remote, RemoteChange, Sharing};
 use types::codec::Codec;
 use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, SegmentId, TopicId};
@@ -271,6 +271,7 @@ impl Upload {
             }
             remotes.push(piece.remote);
         }
+        Sharing::mark(&mut remotes);
         writer.finish().await.map(|_| remotes)
     }
 }

@@ -86,6 +86,11 @@ pub enum TierLog {
         segment: SegmentId,
         error: String,
     },
+    /// A shared upload still holds deleted segments.
+    RewriteFailed {
+        range: types::RangeId,
+        error: String,
+    },
     FoldFailed {
         range: types::RangeId,
         error: String,
@@ -161,6 +166,8 @@ pub struct TierStats {
     pub backlog_bytes: u64,
     /// The live topics of those vnodes whose tiering was off.
     pub untiered_topics: u64,
+    /// The ranges with a shared upload that could not be rewritten without its deleted segments.
+    pub unerased_ranges: u64,
     pub uploaded_segments: u64,
     pub evicted_segments: u64,
     /// How often a read or scrub found an object missing or corrupt.

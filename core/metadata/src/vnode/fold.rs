@@ -6,12 +6,12 @@
 use std::ops::Bound::Included;
 
 use types::codec::Codec;
-use types::collections::SharedSort;
+use types::collections::{SharedSort, SortedSet};
 use types::{Offset, RangeId, SegmentId, SegmentSeq, WallTime};
 
 use super::compaction::{Compaction, merged_summary};
 use super::tables::Tables;
-use super::{Refusal, Remote, Sealed, Segment, SegmentState, Vnode};
+use super::{Refusal, Remainder, Remote, Sealed, Segment, SegmentState, Vnode};
 
 /// Arguments of [`CompactionStep::Fold`](super::CompactionStep::Fold) and its inverse.
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
@@ -68,6 +68,7 @@ impl Vnode {
     pub fn next_unfold(&self, range: RangeId) -> Option<(SegmentId, Remote)> {
         let mut rows = self.segments_of(range).take(if self.needs_all_rows(range) { usize::MAX } else { 1 });
         rows.find_map(|(id, row)| Some((id, **row.remote.as_ref()?)).filter(|_| row.is_folded()))
+            .or_else(|| self.remainders(range).iter().find_map(Remainder::folded_successor))
     }
 
     /// The oldest run of at least `count` rows that can be folded. Its first and last row have its highest depth, so
@@ -86,6 +87,10 @@ impl Vnode {
         let stable_end = ledger.map_or(Offset(u64::MAX), super::Ledger::stable_end);
         let mut aborts = Vec::from_iter(ledger.iter().flat_map(|it| it.aborts.iter()));
         aborts.shared_sort_by_key(|it| std::cmp::Reverse(it.first));
+        let mut awaits_rewrite = SortedSet::new();
+        for remainder in self.remainders(range) {
+            awaits_rewrite.extend(remainder.rows.iter().chain(&remainder.successor).map(|(id, _)| *id));
+        }
         let mut runs: Vec<Vec<(SegmentSeq, &Segment)>> = Vec::new();
         while let Some((id, row)) = rows.next() {
             let end = row.end().filter(|end| *end <= stable_end)?;
@@ -93,7 +98,9 @@ impl Vnode {
             let has_aborts = aborts.last().is_some_and(|it| it.first < end);
             // Searches and retention must see a row that a wrong clock has dated.
             let is_misdated = rows.peek().and_then(|(_, next)| next.sealed_at()) < row.sealed_at();
-            if !row.is_evicted() || row.lost() > 0 || has_aborts || is_misdated {
+            let is_at_remainder = awaits_rewrite.contains(&id)
+                || rows.peek().is_some_and(|(next, _)| awaits_rewrite.contains(next));
+            if !row.is_evicted() || row.lost() > 0 || has_aborts || is_misdated || is_at_remainder {
                 runs.clear();
                 continue;
             }

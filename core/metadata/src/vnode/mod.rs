@@ -68,6 +68,7 @@ mod scope;
 mod segment;
 mod segment_table;
 mod settings;
+mod shared_uploads;
 mod skip;
 mod snapshot;
 mod split_merge;
@@ -123,6 +124,7 @@ pub use segment::{
 };
 pub use segment_table::RemovedSegments;
 pub use settings::{AcceptedLosses, ExpiryBasis};
+pub use shared_uploads::{Remainder, Sharing};
 pub use skip::SkipRecord;
 pub use snapshot::Error as SnapshotError;
 pub use summary::Summary;

@@ -7,7 +7,7 @@ use types::{RangeId, SegmentId, SegmentSeq, TopicId};
 use super::segment::is_valid_replica_set;
 use super::segment_table::Totals;
 use super::tables::Tables;
-use super::{Refusal, Reply, Segment, Vnode};
+use super::{Refusal, Reply, Segment, Sharing, Vnode};
 
 /// Names an upload, whose parts are the objects `objects/RANDOM-ROUND.PART`. Every attempt draws a new one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Codec)]
@@ -37,6 +37,7 @@ pub struct Remote {
     pub depth: u8,
     /// Whether the copy lacks batches that were intact on no replica. The replicas then stay.
     pub has_gaps: bool,
+    pub sharing: Sharing,
 }
 
 /// Arguments of [`Command::AttachRemote`](super::Command::AttachRemote).

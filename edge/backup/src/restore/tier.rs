@@ -3,7 +3,7 @@
 use archive::manifest::Origin;
 use archive::restore::Row;
 use archive::upload::{self, Piece};
-use metadata::vnode::Remote;
+use metadata::vnode::{Remote, Sharing};
 use types::collections::SortedMap;
 use types::{SegmentId, TopicId};
 use wire::tier::{Request, Response};
@@ -115,6 +115,7 @@ impl Destination {
             };
             row.segment = row.segment.evicted_to(remote);
         }
+        Sharing::mark(rows.iter_mut().filter_map(|row| row.segment.remote.as_deref_mut()));
         self.uploader.flush(&mut writer, 1).await
     }
 

@@ -252,6 +252,13 @@ fn show(status: &TierStatus) -> std::io::Result<()> {
     field("last_sweep_age", optional_duration(status.sweep_age_ms));
     field("trash_topics", status.trash_topics.to_string());
     field("trash_size", size_cell(status.trash_bytes));
+    field(
+        "erasure_within",
+        format!("{}, plus any versioning or Object Lock", duration_cell(status.erasure_ms)),
+    );
+    for exception in &status.erasure_exceptions {
+        field("erasure_exception", exception.clone());
+    }
     for problem in &status.problems {
         field(if problem.critical { "problem" } else { "warning" }, problem.detail.clone());
         field("fix", problem.fix.to_owned());

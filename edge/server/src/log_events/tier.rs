@@ -15,6 +15,9 @@ pub(super) fn log(event: &TierLog, names: &mut Names<'_>) {
         TierLog::UploadFailed { segment, error } => {
             tracing::warn!(topic = names.topic(segment.range), %segment, error, "upload failed; will retry");
         }
+        TierLog::RewriteFailed { range, error } => {
+            tracing::warn!(topic = names.topic(*range), %range, error, "cannot rewrite a shared upload; will retry");
+        }
         TierLog::FoldFailed { range, error } => {
             tracing::warn!(topic = names.topic(*range), %range, error, "cannot write or read a segment list; will retry");
         }
@@ -62,6 +65,7 @@ pub(super) fn kind(event: &TierLog) -> &'static str {
         TierLog::Swept { .. } => "objects_swept",
         TierLog::SweepFailed { .. } => "object_sweep_failed",
         TierLog::Fenced { .. } => "location_fenced",
+        TierLog::RewriteFailed { .. } => "upload_rewrite_failed",
         TierLog::FoldFailed { .. } => "fold_failed",
     }
 }

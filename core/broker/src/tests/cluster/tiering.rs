@@ -228,6 +228,71 @@ fn small_segments_share_an_upload_and_a_full_volume_evicts_the_oldest() {
     assert_eq!(older.remote.unwrap().upload, newer.remote.unwrap().upload);
 }
 
+fn location_holds(value: &str) -> bool {
+    let holds = |object: &Bytes| object.windows(value.len()).any(|bytes| bytes == value.as_bytes());
+    location::store().objects().values().any(holds)
+}
+
+fn erase_quickly(config: &mut Config) {
+    config.retention.interval = Duration::from_secs(1);
+    config.retention.erase_rewrite = A_WHILE;
+    config.tier.kept_period = Duration::ZERO;
+}
+
+#[test]
+fn deleted_segment_leaves_the_upload_that_it_shared_with_evicted_and_folded_ones() {
+    let mut cluster = Cluster::tiered(InMemory, 1, |config| {
+        erase_quickly(config);
+        config.tier.small_bytes = 1 << 20;
+        config.tier.fold_rows = 2;
+    });
+    write(&mut cluster, &["secret", "secret"]);
+    write(&mut cluster, &["public"; 11]);
+    evict(&mut cluster);
+    cluster.wait_until("rows are folded", |cluster| {
+        cluster.segments(0, "t").iter().any(|(_, row)| row.is_folded())
+    });
+    let (segment, row) = first(&cluster);
+    let shared = row.remote.unwrap();
+    assert!(shared.sharing.with_next && location_holds("secret"));
+
+    let original = archive::upload::path(shared.upload, 0);
+    location::refuse(
+        move |request| matches!(request, archive::Request::Get { path, .. } if *path == original),
+    );
+    let starts = vec![(segment.range.seq, types::Offset(2))];
+    cluster.nodes[0].apply_command(&Command::TrimRanges { topic: segment.range.topic, starts });
+    let unerased = |cluster: &Cluster| status::of_node(&cluster.nodes[0].node.ctx).unerased_ranges;
+    cluster.wait_until("the status shows the exception", |cluster| unerased(cluster) == 1);
+    location::refuse(|_| false);
+    cluster.wait_until("the value has left the location", |_| !location_holds("secret"));
+    assert_eq!(unerased(&cluster), 0);
+
+    let rewritten = first(&cluster).1.remote.unwrap().upload;
+    let kept_by_rival = [archive::upload::family(shared.upload)].into();
+    assert!(archive::upload::is_kept(rewritten, &kept_by_rival));
+    cluster.restart(0);
+    cluster.advance(A_WHILE);
+    assert_eq!(first(&cluster).1.remote.unwrap().upload, rewritten, "one rewrite is enough");
+    assert_eq!(cluster.read_all(0, "t"), ["public"; 11]);
+}
+
+#[test]
+fn purged_topic_leaves_the_pack_that_it_shared() {
+    let mut cluster = Cluster::tiered(InMemory, 1, |config| {
+        erase_quickly(config);
+        config.tier.kept_period = 2 * A_WHILE;
+        config.tier.kept_spacing = Duration::from_secs(1);
+    });
+    cluster.succeed(0, create("other"));
+    write(&mut cluster, &["public"]);
+    cluster.succeed(0, produce("other", &["secret"]));
+    cluster.wait_until("the value is backed up", |_| location_holds("secret"));
+    cluster.succeed(0, wire::Request::PurgeTopic { topic: name("other"), id: None, force: false });
+    cluster.advance(Duration::from_millis(status::of_cluster(&cluster.nodes[0].node.ctx).erasure_ms));
+    assert!(!location_holds("secret") && location_holds("public"));
+}
+
 #[test]
 fn upload_that_outlasts_several_rounds_is_attached() {
     upload_slowly(false);

@@ -4,7 +4,14 @@ use super::*;
 
 fn upload(round: u64, has_gaps: bool) -> Remote {
     let index = Span { part: 0, position: 0, len: 9 };
-    Remote { upload: UploadName { random: 7, round }, index, seed: segment(0), depth: 0, has_gaps }
+    Remote {
+        upload: UploadName { random: 7, round },
+        index,
+        seed: segment(0),
+        depth: 0,
+        has_gaps,
+        sharing: Default::default(),
+    }
 }
 
 fn attach(round: u64, expected: Option<Remote>, remote: Option<Remote>) -> Command {

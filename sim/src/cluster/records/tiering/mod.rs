@@ -149,6 +149,7 @@ impl World {
     pub(in crate::cluster) fn configure_tiering(&self, config: &mut Config) {
         if self.options.is_tiered {
             (config.tier, config.budget.remote_cache_bytes) = (self.tiering.config, self.tiering.cache_bytes);
+            config.retention.erase_rewrite = Duration::from_secs(20);
             config.segment_bytes = config.segment_bytes.min(2000);
             config.retention.trash = Duration::from_secs(if self.records.has_undeletes { 86_400 } else { 4 });
         }
