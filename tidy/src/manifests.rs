@@ -111,7 +111,7 @@ fn simulator_skips_no_debug_assertion() {
         }
         for file in files.iter().filter(|file| file.is_rust() && file.path.starts_with(&dir)) {
             let code = file.text.replace(r#"any(debug_assertions, feature = "test-hooks")"#, "");
-            assert!(!code.contains("debug_assert"), "the simulator skips an assertion in {}", file.path);
+            assert!(!code.contains("debug_assert"), "the tests skip an assertion in {}", file.path);
         }
     }
 }
