@@ -115,8 +115,12 @@ impl SkipTracker {
         skipper: Skipper,
         origin: SkipOrigin,
         position: SpanPosition,
-        Gap { next: to, lost, reserved, .. }: Gap,
+        Gap { next: to, expired, lost, reserved }: Gap,
     ) {
+        // The gap of a withdrawn loss has no records.
+        if expired == 0 && lost == 0 && reserved == 0 {
+            return;
+        }
         let (topic, group, user) = skipper.clone();
         let range = RangeId { topic, seq: position.range };
         let span = (position.span.start(), position.span.end());
@@ -127,7 +131,7 @@ impl SkipTracker {
         if offsets == 0 {
             return;
         }
-        let offsets = offsets.saturating_sub(reserved);
+        let offsets = offsets.saturating_sub(reserved).min(expired.saturating_add(lost));
         // For a reader of part of a range, the count is only an upper bound.
         let vnode = ctx.meta.state_for(topic);
         let whole =

@@ -137,6 +137,17 @@ pub struct SealDecision {
     pub is_lossy: bool,
 }
 
+/// What the replies of a round lack to rule out a loss. Either count reaching zero would do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MissingEvidence {
+    /// The replicas that have not replied.
+    pub silent: Vec<NodeId>,
+    /// How many more replicas must never have had a record beyond the end.
+    pub confirmations: usize,
+    /// The replicas that may have an intact record beyond the end.
+    pub unknown_ends: usize,
+}
+
 /// Too few usable replicas replied to choose an end offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NoQuorum {
@@ -373,9 +384,8 @@ impl QuorumSealer {
         if !is_last_resort && !self.has_pending_replies() {
             source = self.highest_reachable_end(candidates).unwrap_or(source);
         }
-        let not_beyond = self.known_to_end_by(source.end);
-        let confirmed = not_beyond.iter().filter(|it| !self.torn.contains(&it.node)).count();
-        let is_lossy = confirmed < self.needed() && not_beyond.len() < self.replicas.len();
+        let missing = self.missing_evidence(source.end);
+        let is_lossy = missing.confirmations > 0 && missing.unknown_ends > 0;
         let may_regain_tail =
             |it: &Candidate| self.torn.contains(&it.node) && it.end < source.end && it.writable;
         let is_recheck = is_lossy && !self.has_rechecked && candidates.iter().any(may_regain_tail);
@@ -389,7 +399,7 @@ impl QuorumSealer {
                 return Vec::new();
             }
             if replied.len() < self.replicas.len() && !self.accepts_loss {
-                return self.give_up(confirmed);
+                return self.give_up(self.needed() - missing.confirmations);
             }
         }
         let end = source.end;
@@ -428,6 +438,22 @@ impl QuorumSealer {
             round,
         };
         lagging.iter().map(backfill).collect()
+    }
+
+    /// What is still needed to show that no record beyond `end` was acknowledged.
+    #[must_use]
+    pub fn missing_evidence(&self, end: Offset) -> MissingEvidence {
+        let not_beyond = self.known_to_end_by(end);
+        let confirmed = not_beyond.iter().filter(|candidate| !self.torn.contains(&candidate.node)).count();
+        let silent = self
+            .states
+            .iter()
+            .filter(|(_, state)| matches!(state, ReplicaState::Pending | ReplicaState::Unavailable));
+        MissingEvidence {
+            silent: silent.map(|(node, _)| *node).collect(),
+            confirmations: self.needed().saturating_sub(confirmed),
+            unknown_ends: self.replicas.len() - not_beyond.len(),
+        }
     }
 
     /// The replicas that never held a record beyond `end`, except in a torn tail.

@@ -36,6 +36,7 @@ use crate::write::Writer;
 pub(crate) use auto_split::{SplitStatus, auto_split_status};
 pub(crate) use expiry_preview::{preview_expiry, preview_loss};
 pub(crate) use orphan_gc::check_stale_metadata;
+pub(crate) use repair::witness::ask_if_witness;
 pub(crate) use repair::{SealProgress, quarantine_replica};
 
 /// The lower owners that maintenance calls.
@@ -203,6 +204,11 @@ impl Maintenance {
             MaintenanceProposal::Compaction => self.compactor.advance(ctx, None, Input::Proposal(result)),
             MaintenanceProposal::DeleteTopic(topic) => self.closer.on_proposal(ctx, topic, result),
             MaintenanceProposal::Purge(topic) => self.trash.on_proposal(ctx, topic, result.is_ok()),
+            MaintenanceProposal::Testimony(segment, end) => {
+                if result.is_ok() {
+                    repair::witness::on_testified(ctx, segment, end);
+                }
+            }
             MaintenanceProposal::FailoverSeal(id) => self.repair.on_seal_result(ctx, writer, id),
             MaintenanceProposal::SetReplicas(id) => {
                 self.repair.on_replica_set_result(ctx, id, result.is_ok())

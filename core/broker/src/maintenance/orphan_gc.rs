@@ -28,6 +28,7 @@ use storage::store::{self, Status};
 use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::{Backoff, Instant, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, VnodeId};
 
+use super::ask_if_witness;
 use crate::api::action::{LogEvent, StopReason};
 use crate::api::config::OrphanPolicy;
 use crate::api::maintenance_config;
@@ -164,6 +165,11 @@ impl OrphanGc {
         });
         if is_finished {
             listed.extend(store.missing_replicas());
+        }
+        // Repair seldom probes a replica that was replaced while its node was away.
+        let local = ctx.rt.config.node;
+        for segment in &listed {
+            ask_if_witness(ctx, *segment, local);
         }
         listed.retain(|segment| self.is_suspect(ctx, *segment));
         listed.iter().for_each(|segment| ctx.follower.want_topic(&ctx.meta, segment.range.topic));
@@ -308,6 +314,11 @@ impl OrphanGc {
         while self.in_flight.len() < REMOVALS_MAX
             && let Some(segment) = self.waiting.pop_first()
         {
+            let local = ctx.rt.config.node;
+            // A later pass finds it again.
+            if ask_if_witness(ctx, segment, local) {
+                continue;
+            }
             self.in_flight.insert(segment);
             // The store orders this after its pending operations on the replica.
             ctx.submit_to_store(MaintenanceIo::Remove(segment), store::Request::Delete { segment });

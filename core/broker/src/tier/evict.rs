@@ -15,6 +15,7 @@ use super::{Env, JobContext, scrub};
 use crate::api::action::LogEvent;
 use crate::api::tier::TierLog;
 use crate::context::Context;
+use crate::maintenance::ask_if_witness;
 use crate::runtime::ReplicaResponse;
 
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -188,7 +189,10 @@ pub(super) async fn purge(job: JobContext) {
 /// Decides in the same step that submits the request, so that any later verification sees its effect.
 async fn delete(job: &JobContext, vnode: types::VnodeId, segment: SegmentId) -> ReplicaResponse {
     job.wait(move |Env { ctx, .. }, tag| {
-        let may_delete = ctx.meta.owner_of(segment.range.topic) == Some(vnode) && is_leftover(ctx, segment);
+        let local = ctx.rt.config.node;
+        let is_witness = ask_if_witness(ctx, segment, local);
+        let may_delete =
+            !is_witness && ctx.meta.owner_of(segment.range.topic) == Some(vnode) && is_leftover(ctx, segment);
         ctx.submit_to_store(
             tag,
             if may_delete { Request::Delete { segment } } else { Request::Inspect { segment } },

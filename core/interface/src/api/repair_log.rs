@@ -26,6 +26,8 @@ pub enum RepairLogEvent {
     /// A seal relies on a replica that dropped a torn tail. If that tail had been acknowledged, the records
     /// from `end` on are lost, although `nodes` may have them.
     UnconfirmedEnd { segment: SegmentId, end: Offset, nodes: Vec<NodeId> },
+    /// Late replicas have shown that the gap at `end` held no acknowledged record.
+    LossWithdrawn { segment: SegmentId, end: Offset },
     /// The local replica discards its records beyond the sealed end.
     Truncating { segment: SegmentId, end: Offset, records: u64 },
     /// A replica of a sealed segment was repaired or created.

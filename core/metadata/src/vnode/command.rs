@@ -75,6 +75,10 @@ pub enum Command {
     PrepareSegment(PrepareSegment) = 21,
     /// Seals a segment and records its length.
     SealSegment(SealSegment) = 5,
+    /// Precedes a lossy seal that silent replicas may later disprove.
+    RecordDoubt(super::Doubt) = 231,
+    /// Records what one of those replicas shows.
+    Testify { segment: SegmentId, node: types::NodeId, testimony: super::Testimony } = 232,
     /// Gives a sealed segment its summary, unless it has one.
     SummarizeSegment { segment: SegmentId, summary: super::Summary } = 61,
     /// Replaces a sealed segment's replica set.

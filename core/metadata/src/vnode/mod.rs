@@ -33,6 +33,7 @@ mod command;
 mod compaction;
 mod coordinator;
 mod create;
+mod doubt;
 mod erasure;
 mod expired;
 mod fold;
@@ -92,6 +93,7 @@ pub use compaction::{Compaction, CompactionStep, Replacement, Stall};
 pub use coordinator::{Coordinator, OpenCoordinator, StoreGroup, StoredGroup};
 pub use create::{CreateTopic, ImportStart};
 pub use cursor::SpanPosition;
+pub use doubt::{Doubt, Testimony};
 pub use erasure::Erased;
 pub use fold::Fold;
 pub use footprint::Footprint;
@@ -320,6 +322,12 @@ impl Vnode {
             }
             Command::SummarizeSegment { segment, summary } => {
                 self.writable_tables(segment.range.topic)?.summarize_segment(segment, summary)
+            }
+            Command::RecordDoubt(doubt) => {
+                self.writable_tables(doubt.segment.range.topic)?.record_doubt(doubt)
+            }
+            Command::Testify { segment, node, testimony } => {
+                self.writable_tables(segment.range.topic)?.testify(segment, node, testimony)
             }
             Command::RegisterSegment(register) => {
                 self.writable_tables(register.segment.range.topic)?.register_segment(register)

@@ -36,6 +36,7 @@ pub enum Reply {
     /// The segment is sealed with the values of the command.
     SegmentSealed,
     SegmentSummarized,
+    DoubtRecorded,
     SegmentDeleted(Removed),
     Compacted {
         /// The replaced or discarded segments, whose replicas may now be deleted.

@@ -79,8 +79,10 @@ impl Command {
             | Self::EvictSegments { range, .. }
             | Self::OpenLedger { range } => Scope::Upkeep(range.topic),
             Self::SummarizeSegment { segment, .. }
+            | Self::Testify { segment, .. }
             | Self::DeleteSegment { segment }
             | Self::ExpireSegment { segment, .. } => Scope::Upkeep(segment.range.topic),
+            Self::RecordDoubt(doubt) => Scope::Upkeep(doubt.segment.range.topic),
             Self::RegisterSegment(register) => Scope::Upkeep(register.segment.range.topic),
             Self::PrepareSegment(prepare) => Scope::Upkeep(prepare.segment.range.topic),
             Self::SealSegment(seal) => Scope::Upkeep(seal.segment.range.topic),

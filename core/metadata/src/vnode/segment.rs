@@ -246,7 +246,9 @@ impl Tables {
         let end = segment.start.checked_add(length).and_then(|end| end.checked_add(lost));
         let end = end.ok_or(Refusal::InvalidLength)?;
         let state = SegmentState::Sealed(Sealed { length, byte_size, lost, at, summary: None });
+        let start = segment.start;
         self.segments.insert(seal.segment, Segment { state, ..segment.clone() });
+        self.prune_doubts(&seal, start);
         let range = self.ranges.get_mut(seal.segment.range).expect("a segment's range exists");
         if !range.is_leaf() {
             let topic = self.topics.get_mut(seal.segment.range.topic).expect("a range's topic exists");

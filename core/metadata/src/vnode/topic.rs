@@ -36,6 +36,7 @@ pub struct Topic {
     /// Whether the topic must leave the location, and stay out of it.
     pub is_recalled: bool,
     pub accepted_losses: super::AcceptedLosses,
+    pub(super) doubts: super::doubt::Doubts,
     /// Keeps earlier reads from undoing a consumer group's reset or deletion.
     pub resets: super::Resets,
     /// Like the positions, these are in no partial state.
@@ -74,6 +75,7 @@ impl Topic {
             settings: Default::default(),
             is_recalled: false,
             accepted_losses: super::AcceptedLosses::default(),
+            doubts: Default::default(),
             resets: Default::default(),
             offset_deletions: Default::default(),
             replays: Default::default(),

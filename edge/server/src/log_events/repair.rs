@@ -27,6 +27,12 @@ pub(super) fn log(event: &RepairLogEvent, names: &mut Names<'_>) {
                 "sealing a segment after a torn write without a replica that may have more records"
             );
         }
+        RepairLogEvent::LossWithdrawn { segment, end } => {
+            tracing::info!(
+                topic = names.topic(segment.range), %segment, offset = %end,
+                "loss report withdrawn: a late replica shows that no acknowledged record is missing"
+            );
+        }
         RepairLogEvent::Truncating { segment, end, records } => {
             tracing::info!(
                 topic = names.topic(segment.range), %segment, offset = %end, records,
@@ -86,6 +92,7 @@ pub(super) fn kind(event: &RepairLogEvent) -> &'static str {
         RepairLogEvent::Sealed { .. } => "segment_failover",
         RepairLogEvent::Unavailable { .. } => "segment_unavailable",
         RepairLogEvent::UnconfirmedEnd { .. } => "segment_end_unconfirmed",
+        RepairLogEvent::LossWithdrawn { .. } => "loss_withdrawn",
         RepairLogEvent::Truncating { .. } => "replica_truncated",
         RepairLogEvent::Repaired { .. } => "replica_repaired",
         RepairLogEvent::RepairFailed { .. } => "replica_repair_failed",

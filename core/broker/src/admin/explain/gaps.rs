@@ -29,12 +29,23 @@ pub(super) fn gap_facts(view: &View<'_>, id: RangeId, from: Offset) -> Facts {
             let node = view.local_name();
             return Some(format!("{records} record(s) in segment {seq}: its files are missing on {node}"));
         }
+        let doubt = view.ctx.meta.state_for(id.topic).doubt_at(id, end);
+        if doubt.is_some_and(|doubt| doubt.is_withdrawn()) {
+            return None;
+        }
+        let mut outlook = String::new();
+        if let Some(doubt) = doubt.filter(|doubt| doubt.segment.range == id && !doubt.witnesses.is_empty()) {
+            let nodes = view.node_names(doubt.witnesses.iter().copied());
+            outlook = format!("; the return of {nodes} may show that none is lost");
+        }
         let records = match entry.lost() {
             0 => return None,
             limits::RESERVED_OFFSETS_MIN.. => "an unknown number of records, possibly none,".to_owned(),
             records => format!("{records} record(s)"),
         };
-        Some(format!("{records} from offset {end}, after segment {seq}: not on any surviving replica"))
+        Some(format!(
+            "{records} from offset {end}, after segment {seq}: not on any surviving replica{outlook}"
+        ))
     });
     let damaged = view.reader.corrupt_spans(&view.ctx.meta, id).filter(|(.., to)| *to > from).map(
         |(segment, from, to)| {

@@ -18,7 +18,7 @@ use crate::api::kafka::fetch::{Error, Listed, Reply, Target};
 use crate::api::session::Session;
 use crate::context::Context;
 use crate::kafka::Deps;
-use crate::read::{Caller, Search};
+use crate::read::{Caller, Gap, Search};
 use crate::runtime::tags::read::{KafkaRead, LookupProposal, ReadOutcome, ReadTag, TimeOffset};
 
 /// Partitions that are searched concurrently.
@@ -248,8 +248,8 @@ impl Lookup {
         let Ok(topic) = ctx.meta.resolve(self.topic) else {
             return ctx.reply(self.id, Reply::Offsets(vec![Err(Error::Unavailable); self.targets.len()]));
         };
-        let has_gap = |range| topic.segments_of(range).any(|(_, segment)| segment.lost() > 0);
-        if self.fails_after_loss && topic.ranges().any(|(range, _)| has_gap(range.seq)) {
+        let has_gap = |range| Gap::absent(topic.vnode(), range, Offset::ZERO..Offset(u64::MAX)).is_loss();
+        if self.fails_after_loss && topic.ranges().any(|(range, _)| has_gap(range)) {
             return ctx.reply(self.id, Err(Reason::DataLoss));
         }
         for (result, (partition, _)) in self.results.iter_mut().zip(&self.targets) {

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use metadata::vnode::{Command, SealSegment, Segment};
+use metadata::vnode::{Command, Doubt, SealSegment, Segment};
 use replication::sealing::{FenceReply, QuorumSealer, SealAction, SealDecision};
 use replication::status::{Health, ReplicaStatus};
 use storage::store::{self, Extent, FailReason, State};
@@ -21,6 +21,7 @@ use crate::metadata::Catalog;
 use crate::replica::{EPOCH_FIRST, EPOCH_TORN};
 use crate::runtime::ReplicaResponse;
 use crate::runtime::concurrency::ConcurrencyLimit;
+use crate::runtime::tags::Proposal;
 use crate::runtime::tags::maintenance::{FailoverStep, MaintenanceProposal, RepairIo, RepairTimer};
 use crate::write::{Writer, log_data_loss, replica_records_max};
 
@@ -339,9 +340,21 @@ impl SealJob {
             let nodes = self.sealing.passed_over().to_vec();
             ctx.rt.log(LogEvent::Repair(RepairLogEvent::UnconfirmedEnd { segment, end, nodes }));
         }
+        let is_primary = entry.replicas.first() == Some(&ctx.rt.config.node);
+        let missing = self.sealing.missing_evidence(decision.end);
+        if decision.is_lossy && !missing.silent.is_empty() {
+            let doubt = Doubt {
+                segment,
+                end: decision.end,
+                witnesses: missing.silent,
+                confirmations_needed: missing.confirmations as u64,
+                unknown_ends: missing.unknown_ends as u64,
+            };
+            ctx.propose(&Command::RecordDoubt(doubt), Proposal::Ignore);
+        }
         self.committing = Some(decision);
         // A primary may always seal its own segment. Any other node must be the vnode leader.
-        if entry.replicas.first() == Some(&ctx.rt.config.node) {
+        if is_primary {
             ctx.propose(&command, MaintenanceProposal::FailoverSeal(segment));
         } else {
             ctx.propose_as_leader(&command, MaintenanceProposal::FailoverSeal(segment));
@@ -364,7 +377,7 @@ fn end_check_reply(status: ReplicaStatus, reply: &ReplicaResponse) -> FenceReply
     }
 }
 
-fn to_sealing_reply(reply: ReplicaResponse) -> FenceReply {
+pub(super) fn to_sealing_reply(reply: ReplicaResponse) -> FenceReply {
     use store::{Error as E, Reply as R};
     match reply {
         ReplicaResponse::Store(R::Fenced(extent)) if extent.epoch == EPOCH_TORN && !extent.rebuilding => {

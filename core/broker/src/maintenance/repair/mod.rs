@@ -23,6 +23,7 @@ mod queue;
 mod rate_limit;
 mod sealed_segment;
 mod survey;
+pub(super) mod witness;
 
 use std::time::Duration;
 
@@ -200,6 +201,7 @@ impl Repair {
             RepairIo::Job(segment, step) => {
                 self.queue.advance(ctx, segment, |job, ctx| job.on_reply(ctx, limits, source, step, reply))
             }
+            RepairIo::Witness(segment) => witness::on_reply(ctx, segment, source.expect_node(), reply),
             RepairIo::Patch(segment) => self.patches.on_reply(ctx, reader, &mut limits.reads, segment, reply),
             RepairIo::Drop(segment) => {
                 // Orphan collection on that node removes the replica later.

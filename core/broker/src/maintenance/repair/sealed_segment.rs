@@ -36,6 +36,7 @@ use super::gap_copy::GapCopy;
 use super::log_throttle::{LogThrottle, ThrottleKey};
 use super::quarantine_replica;
 use super::rate_limit::RateLimit;
+use super::witness::ask_if_witness;
 use crate::api::action::LogEvent;
 use crate::api::maintenance_config::{self, ScrubResult};
 use crate::api::repair_log::RepairLogEvent;
@@ -106,6 +107,8 @@ pub(super) struct RepairJob {
     gap_copy: Option<GapCopy>,
     /// That copy found no batch that is certainly lost.
     skips_gap_copy: bool,
+    /// A replica must testify before anything changes it.
+    awaits_witness: bool,
     /// Whether the current repair created the replica or copied records to it.
     backfilled: bool,
     /// The last request of the current repair that its target did not carry out.
@@ -193,6 +196,7 @@ impl RepairJob {
             backfill: None,
             gap_copy: None,
             skips_gap_copy: false,
+            awaits_witness: false,
             backfilled: false,
             target_error: None,
             rebuilt: SortedSet::new(),
@@ -295,6 +299,12 @@ impl RepairJob {
             ReplicaResponse::Unreachable | ReplicaResponse::NoReply => Condition::Unreachable,
         };
         self.awaiting.remove(&node);
+        if condition != Condition::Unreachable && ask_if_witness(ctx, self.segment, node) {
+            self.awaits_witness = true;
+        }
+        if self.awaits_witness && self.awaiting.is_empty() {
+            return Progress::Unresolved;
+        }
         if self.replicas.contains(&node) {
             self.conditions.insert(node, condition);
         } else if exists {
@@ -313,6 +323,10 @@ impl RepairJob {
             return Progress::Unresolved;
         }
         let Some(target) = self.targets.pop_front() else { return self.choose_replica_set(ctx, limits) };
+        // A replacement may not have been probed.
+        if ask_if_witness(ctx, self.segment, target) {
+            return Progress::Unresolved;
+        }
         // Reads prefer the first replica, so reorder the set before deleting that one for a rebuild.
         if self.is(target, Condition::Damaged)
             && self.replicas.first() == Some(&target)
@@ -658,7 +672,9 @@ impl RepairJob {
             suffices || self.gap_copy.as_ref().is_some_and(|copy| !copy.needed.contains(node))
         });
         for node in before.iter().chain(strays).filter(|node| !set.contains(node)) {
-            ctx.request_replica(*node, RepairIo::Drop(segment), Request::Delete { segment });
+            if !ask_if_witness(ctx, segment, *node) {
+                ctx.request_replica(*node, RepairIo::Drop(segment), Request::Delete { segment });
+            }
         }
         if *before == set {
             return Progress::Unresolved;

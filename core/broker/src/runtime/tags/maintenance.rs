@@ -64,6 +64,8 @@ pub(crate) enum RepairIo {
     /// Deletes a replica that has left the replica set.
     Drop(SegmentId),
     Patch(SegmentId),
+    /// Fences a replica that missed a lossy seal.
+    Witness(SegmentId),
     Failover {
         segment: SegmentId,
         job: u64,
@@ -120,6 +122,8 @@ pub(crate) enum MaintenanceProposal {
     Expire(SegmentId),
     Compaction,
     FailoverSeal(SegmentId),
+    /// About the gap at this offset.
+    Testimony(SegmentId, types::Offset),
     DeleteTopic(TopicId),
     Purge(TopicId),
     SetReplicas(SegmentId),

@@ -3,7 +3,7 @@
 use types::{Offset, SegmentId};
 
 use super::kafka_produce::{numbered, offset};
-use super::repair::node_index;
+use super::repair::{gossip_status, node_index};
 use super::*;
 use crate::api::kafka::produce::Error::WrongSequence;
 use crate::api::repair_log::RepairLogEvent;
@@ -175,4 +175,86 @@ fn kafka_producer_and_consumer_continue_across_the_gap() {
             assert_eq!(results(cluster.call(primary, request)), [Ok((2, next + 2, next + 2))]);
         }
     }
+}
+
+/// Only the primary gets `b`, and tears it. With `is_late_torn`, so does the follower that then stays away until the
+/// segment has been sealed with a gap. Returns those two nodes.
+fn with_gap_after_torn_write(nodes: usize, is_late_torn: bool) -> (Cluster, [usize; 2]) {
+    let mut cluster = Cluster::with_nodes_on(OnDisk, nodes);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
+    cluster.advance(Duration::from_secs(3));
+    let (segment, row) = cluster.segments(0, "t").remove(0);
+    let [primary, late] = [0, 1].map(|at: usize| node_index(row.replicas[at]));
+    let torn = if is_late_torn { vec![primary, late] } else { vec![primary] };
+    let receivers = torn.clone();
+    cluster.hold(move |_, to, message| {
+        matches!(message, peer::Message::ReplicaReply(_))
+            || !receivers.contains(&to) && matches!(message, peer::Message::Replica(_))
+    });
+    cluster.nodes[primary].send(produce("t", &["b"]));
+    cluster.advance(Duration::from_millis(10));
+    cluster.hold = None;
+    for node in torn {
+        assert_eq!(cluster.extent(node, segment).unwrap().end, Offset(2));
+        cluster.nodes[node].log.flip("s0/00000000000000000000.log", IN_B);
+        cluster.restart_without_recovery(node);
+    }
+    cluster.isolate(late);
+    cluster.advance(Duration::from_secs(50));
+    cluster.wait_until("the seal", |cluster| cluster.segments(primary, "t")[0].1.lost() > 0);
+    assert_eq!(cluster.call(primary, produce("t", &["c"])), produced(1));
+    assert!(reports_missing_records(&mut cluster, primary));
+    (cluster, [primary, late])
+}
+
+fn reports_missing_records(cluster: &mut Cluster, node: usize) -> bool {
+    let mut cursor = None;
+    for _ in 0..3 {
+        let reply = cluster.call(node, Request::Fetch(crate::Fetch { cursor, ..fetch("t") }));
+        let Reply::Fetched(page) = reply else { panic!("{reply:?}") };
+        if page.lost > 0 || page.expired > 0 {
+            return true;
+        }
+        cursor = Some(page.cursor);
+    }
+    false
+}
+
+fn assert_loss_is_withdrawn(cluster: &mut Cluster, node: usize) {
+    cluster.wait_until("the withdrawal", |cluster| {
+        has_logged(cluster, |event| matches!(event, RepairLogEvent::LossWithdrawn { .. }))
+    });
+    cluster.wait_until("all replicas are complete", |cluster| cluster.is_fully_replicated(node, "t", 3));
+    assert!(!reports_missing_records(cluster, node));
+    cluster.nodes[node].node.ctx.rt.config.retention.stop_at_loss = true;
+    assert_eq!(cluster.read_all(node, "t"), ["a", "c"]);
+    let request = kafka_fetch(&[at(&cluster.nodes[node], 1)], 0);
+    assert!(results(cluster.call(node, request))[0].is_ok());
+    let subject = wire::request::Subject::Range { topic: name("t"), range: 0 };
+    let explanation = format!("{:?}", cluster.call(node, wire::Request::Explain(subject)));
+    assert!(!explanation.contains("surviving replica"), "{explanation}");
+}
+
+#[test]
+fn late_replica_without_the_torn_write_withdraws_the_loss() {
+    for is_late_torn in [false, true] {
+        let (mut cluster, [primary, late]) = with_gap_after_torn_write(3, is_late_torn);
+        cluster.reconnect(late);
+        assert_loss_is_withdrawn(&mut cluster, primary);
+    }
+}
+
+#[test]
+fn late_replica_that_was_replaced_still_withdraws_the_loss() {
+    let (mut cluster, [primary, late]) = with_gap_after_torn_write(4, false);
+    for broker in &mut cluster.nodes {
+        broker.node.ctx.rt.config.replace_after = Duration::from_secs(20);
+    }
+    gossip_status(&mut cluster, late, membership::Status::Down);
+    cluster.wait_until("the replacement", |cluster| {
+        !cluster.segments(primary, "t")[0].1.replicas.contains(&id(late))
+    });
+    cluster.reconnect(late);
+    assert_loss_is_withdrawn(&mut cluster, primary);
 }

@@ -119,6 +119,8 @@ pub(crate) struct Gaps {
     pub(crate) records: u64,
     /// Offsets reserved after a segment whose end is unknown. Few or none of them held records.
     pub(crate) reserved: u64,
+    /// Reserved offsets that have since proved to be no loss.
+    pub(crate) unused: u64,
 }
 
 impl Gaps {
@@ -130,6 +132,7 @@ impl Gaps {
         for gap in all.take_while(|gap| gap.end > offsets.start) {
             let overlap = gap.end.min(offsets.end).0.saturating_sub(gap.start.max(offsets.start).0);
             match gap.end.since(gap.start) {
+                _ if vnode.is_loss_withdrawn(range, gap.start) => gaps.unused += overlap,
                 limits::RESERVED_OFFSETS_MIN.. => gaps.reserved += overlap,
                 _ => gaps.records += overlap,
             }
@@ -138,7 +141,7 @@ impl Gaps {
     }
 
     pub(crate) fn offsets(self) -> u64 {
-        self.records + self.reserved
+        self.records + self.reserved + self.unused
     }
 }
 

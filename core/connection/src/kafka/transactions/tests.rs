@@ -248,7 +248,7 @@ fn existing_id_keeps_working_after_two_users_have_filled_the_table() {
     for (prefix, connection) in [("a", client), ("b", other)] {
         let mut codes = Vec::new();
         for number in 0..40 {
-            let name = string(&format!("{prefix}{number}"));
+            let name = string(format!("{prefix}{number}"));
             codes.push(
                 broker.call(connection, 5, init(60_000).with_transactional_id(Some(name.into()))).error_code,
             );

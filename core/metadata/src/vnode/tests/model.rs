@@ -176,6 +176,8 @@ impl Model {
             | Command::AdvanceLedger(_)
             | Command::AdvanceProducers(_)
             | Command::ForgetProducers(_)
+            | Command::RecordDoubt(_)
+            | Command::Testify { .. }
             | Command::SummarizeSegment { .. }
             | Command::BeginRound { .. }
             | Command::AttachRemote(_)
