@@ -29,16 +29,19 @@
 //! A fence token is valid for one change in one direction. Before starting another change or a rollback, the
 //! holder releases and reacquires the lease, because commands sent under the old token may still arrive.
 
+use bytes::Bytes;
 use types::keyspace::KeyHash;
 use types::{FenceToken, NodeId, Ring, TokenRange, TopicId, VnodeId};
 
 use crate::cluster::{ChangeRing, Intent, RingAction, RingChange, Topology};
-use crate::vnode::{Command, Export, Migration, MigrationId, Ownership, SetOwnership, Topic, Vnode};
+use crate::vnode::{Command, Export, Migration, MigrationId, Ownership, PartId, SetOwnership, Topic, Vnode};
 
 /// Maximum number of commands in one step.
 const COMMANDS_MAX: usize = 1024;
 /// A step stops adding topic exports once they total this many bytes.
 const COPIED_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// A larger export travels in parts of this size.
+const PART_BYTES: usize = 1024 * 1024;
 
 /// Whether to complete a ring change or undo it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -299,8 +302,13 @@ fn copy_and_remove(transfer: &Transfer, lease: FenceToken, donor: &Vnode, recipi
                 return propose(transfer.recipient, vec![Command::Upgrade { to: export.version() }]);
             }
             None => {
-                bytes += export.encode().len();
-                inserts.push(insert(export, lease));
+                let encoded = export.encode();
+                bytes += encoded.len();
+                if encoded.len() > PART_BYTES {
+                    inserts.extend(insert_in_parts(recipient, &export, &encoded, lease));
+                } else {
+                    inserts.push(insert(export, lease));
+                }
             }
             Some(existing) if !existing.is_same_topic(&export) => return NextStep::Conflict(topic),
             Some(_) => {
@@ -316,4 +324,25 @@ fn copy_and_remove(transfer: &Transfer, lease: FenceToken, donor: &Vnode, recipi
 
 fn insert(export: Export, lease: FenceToken) -> Command {
     Command::InsertTopic { export: Box::new(export), lease }
+}
+
+/// Stages the parts that the recipient lacks, and then inserts them. The topic is fenced and its encoding is
+/// canonical, so the parts of several steps fit together.
+pub(crate) fn insert_in_parts(
+    recipient: &Vnode,
+    export: &Export,
+    encoded: &Bytes,
+    lease: FenceToken,
+) -> Vec<Command> {
+    let (topic, row) = export.topic();
+    let mut commands = Vec::new();
+    for (index, chunk) in (0..).zip(encoded.chunks(PART_BYTES)) {
+        let part = PartId { topic, index };
+        if !recipient.is_staged(part) {
+            commands.push(Command::StageTopic { lease, part, bytes: encoded.slice_ref(chunk) });
+        }
+    }
+    let parts = encoded.len().div_ceil(PART_BYTES) as u32;
+    commands.push(Command::InsertStaged { lease, topic, name: row.name.clone(), parts });
+    commands
 }

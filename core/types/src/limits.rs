@@ -40,11 +40,11 @@ pub const COORDINATOR_TOPICS: u32 = 64;
 pub const TRANSACTIONS_PER_RANGE_MAX: usize = 8192;
 /// A segment rolls at this many aborted transactions, which a watermark reply may have to list.
 pub const ABORTS_PER_SEGMENT_MAX: usize = 1024;
-/// Aborted transactions in a topic's retained records. They take 24 bytes each of the Raft entry that moves it.
+/// Aborted transactions in a topic's retained records. They take 24 bytes each of its metadata.
 pub const ABORTS_PER_TOPIC_MAX: usize = 1_000_000;
 /// Members of one Kafka group.
 pub const KAFKA_GROUP_MEMBERS_MAX: usize = 4096;
-/// Memory of the Kafka groups in one coordinator topic. One user gets half of what the others leave.
+/// Memory budget of the Kafka groups in one coordinator topic. Existing groups have as much again in reserve.
 pub const COORDINATOR_TOPIC_BYTES_MAX: usize = 40 * 1024 * 1024;
 /// Push streams open at one time, per node.
 pub const STREAMS_MAX: usize = 100_000;
@@ -91,7 +91,7 @@ pub const ROUTES_MAX: usize = 1024;
 
 /// Consumer groups with committed positions, per topic.
 pub const GROUPS_PER_TOPIC_MAX: usize = 65_536;
-/// Encoded positions at which a topic admits no new group. They take that much of the Raft entry that moves it.
+/// Encoded positions at which a topic admits no new group.
 pub const POSITION_BYTES_PER_TOPIC_MAX: usize = RAFT_COMMAND_BYTES_MAX / 2;
 /// Ranges whose progress one node tracks, summed over its consumer groups. Further groups are `unknown`.
 pub const LAG_TRACKED_RANGES_MAX: usize = 1 << 18;

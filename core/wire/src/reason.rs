@@ -410,7 +410,7 @@ reasons! {
     /// The topic is pinned, so its ranges neither split nor merge.
     TopicPinned = "topic_pinned", Retry::Never, Effect::None, closes: false =>
         "Use `malachi range split --force` or `malachi topic alter TOPIC --unpin`.",
-    /// A topic's metadata does not fit in one Raft entry, so it cannot move to another metadata shard.
+    /// A topic's metadata does not fit in a Raft snapshot, so it cannot move to another metadata shard.
     TopicTooLarge = "topic_too_large", Retry::AfterChange, Effect::None, closes: false =>
         "Delete unused consumer groups or shorten retention on the largest topics in `malachi topic list`.",
     /// The metadata or replicas that the request needs are unavailable, usually because a leader election is

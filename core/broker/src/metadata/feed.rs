@@ -54,7 +54,7 @@ struct Poll {
 
 impl Feeds {
     pub(super) fn record(&mut self, vnode: VnodeId, entry: &Entry, audience: Audience) {
-        if entry.data.len() > JOURNAL_BYTES_MAX {
+        if entry.data.len() > JOURNAL_BYTES_MAX || audience == Audience::Reload {
             return self.restart(vnode, entry.index);
         }
         let feed = self.vnodes.entry(vnode).or_default();
@@ -165,7 +165,7 @@ impl Feed {
     fn entries_for(&self, poll: &Poll) -> impl Iterator<Item = &Entry> {
         let first = self.journal.partition_point(|(entry, _)| entry.index <= poll.checked);
         let selected = self.journal.range(first..).filter(|(_, audience)| match audience {
-            Audience::All => true,
+            Audience::All | Audience::Reload => true,
             Audience::Topic(id, name) => selects(&poll.request.loaded, *id, name),
         });
         selected.map(|(entry, _)| entry)

@@ -130,6 +130,10 @@ pub enum Command {
         lease: FenceToken,
         export: Box<Export>,
     } = 16,
+    /// Stores a part of an export that is too large for `InsertTopic`. Idempotent.
+    StageTopic { lease: FenceToken, part: super::PartId, bytes: Bytes } = 233,
+    /// Like `InsertTopic`, for the export that consists of this many staged parts.
+    InsertStaged { lease: FenceToken, topic: TopicId, name: types::TopicName, parts: u32 } = 234,
     /// Creates a topic with its ranges, sealed segments and positions.
     RestoreTopic(Box<Export>) = 22,
     /// Sets the token range that the vnode owns.

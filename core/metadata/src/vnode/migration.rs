@@ -4,14 +4,13 @@
 //! `ring_change` orders these steps and handles failures. This module guarantees:
 //! - A fenced topic does not change until it is unfenced or extracted.
 //! - A fence belongs to one migration and is not exported. No other migration can remove or use it.
-//! - A topic migrates in one Raft entry. If it exceeds [`limits::RAFT_COMMAND_BYTES_MAX`] (about 400,000
-//!   segments), fencing is refused and the source keeps serving it. Using several entries would require
-//!   partial topics in the state, in snapshots and after an aborted migration.
+//! - A topic appears in the target all at once. A large export is first staged there in parts, as plain bytes.
 //! - An insert never overwrites a topic. If the topic is present, it must be identical.
 //! - A command with an older lease token than the highest seen is refused.
 //!
 //! Extracted topics leave no tombstone, because topic ids are never reused.
 
+use bytes::{Bytes, BytesMut};
 use types::codec::Codec;
 use types::{FenceToken, TopicId, limits};
 
@@ -20,8 +19,12 @@ use super::tables::Tables;
 use super::{Ownership, Refusal, Reply, Topic, Vnode};
 use crate::machine::Version;
 
-/// Overhead of an `InsertTopic` entry (its proposer, envelope, lease token, migration id and sections), rounded up.
-const INSERT_OVERHEAD_BYTES: usize = 1024;
+/// Names one part of a topic's encoded export.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Codec)]
+pub struct PartId {
+    pub topic: TopicId,
+    pub index: u32,
+}
 
 /// Identifies one migration of topics between vnodes. Chosen by the initiator and never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Codec)]
@@ -104,11 +107,11 @@ impl Vnode {
         Ok(Reply::MigrationBegun)
     }
 
-    /// Checks that the export fits one Raft entry. A fenced topic cannot grow, so it still fits when
+    /// Checks that the export fits a vnode's snapshot. A fenced topic cannot grow, so it still fits when
     /// inserted.
     fn check_fits(&self, topic: TopicId) -> Result<(), Refusal> {
         let bytes = self.tables.bytes_of(topic);
-        let limit = limits::RAFT_COMMAND_BYTES_MAX - INSERT_OVERHEAD_BYTES;
+        let limit = limits::RAFT_SNAPSHOT_BYTES_MAX;
         if bytes > limit { Err(Refusal::TopicTooLarge) } else { Ok(()) }
     }
 
@@ -133,6 +136,46 @@ impl Vnode {
         self.migrating.remove(&migration.topic);
         self.tables.remove_topic(migration.topic);
         Ok(Reply::TopicExtracted(export))
+    }
+
+    pub(super) fn stage_topic(
+        &mut self,
+        lease: FenceToken,
+        part: PartId,
+        bytes: &[u8],
+    ) -> Result<Reply, Refusal> {
+        self.check_lease(lease)?;
+        if self.tables.topics.get(part.topic).is_some() {
+            return Err(Refusal::StaleExport);
+        }
+        // The copy does not pin the buffer of the entry.
+        self.staged.insert(part, Bytes::copy_from_slice(bytes));
+        Ok(Reply::PartStaged)
+    }
+
+    #[must_use]
+    pub fn is_staged(&self, part: PartId) -> bool {
+        self.staged.contains_key(&part)
+    }
+
+    pub(super) fn insert_staged(
+        &mut self,
+        lease: FenceToken,
+        topic: TopicId,
+        parts: u32,
+    ) -> Result<Reply, Refusal> {
+        self.check_lease(lease)?;
+        let mut encoded = BytesMut::new();
+        for index in 0..parts {
+            encoded.extend_from_slice(self.staged.get(&PartId { topic, index }).ok_or(Refusal::StaleExport)?);
+        }
+        let export = Export::decode(encoded.freeze()).map_err(|_| Refusal::InvalidCommand)?;
+        if export.topic().0 != topic || export.version() > self.version {
+            return Err(Refusal::InvalidCommand);
+        }
+        let reply = self.insert_topic(lease, export)?;
+        self.staged.retain(|part, _| part.topic != topic);
+        Ok(reply)
     }
 
     pub(super) fn insert_topic(&mut self, lease: FenceToken, export: Export) -> Result<Reply, Refusal> {

@@ -104,7 +104,7 @@ pub use kind::Attribution;
 pub use ledger::{Aborts, AdvanceLedger, Ledger, Ledgers};
 pub use life::{Former, Life, LifeProgress};
 pub use live::{Absent, Live};
-pub use migration::{Export, Migration, MigrationId};
+pub use migration::{Export, Migration, MigrationId, PartId};
 pub use overview::TopicOverview;
 pub use ownership::{Ownership, SetOwnership};
 pub use partial::Audience;
@@ -157,6 +157,8 @@ pub struct Vnode {
     lease: FenceToken,
     /// The fenced topics and their migrations. All of them are present in `tables`.
     migrating: SortedMap<TopicId, MigrationId>,
+    /// The exports that are arriving in parts. A change of ownership discards them.
+    staged: SortedMap<PartId, Bytes>,
     tables: tables::Tables,
     /// The most recently deleted topics, with the log index of each deletion.
     tombstones: SortedMap<TopicId, RaftIndex>,
@@ -178,6 +180,7 @@ impl Vnode {
             ring_view: ownership::RingView::default(),
             lease: FenceToken::ZERO,
             migrating: SortedMap::new(),
+            staged: SortedMap::new(),
             tables: tables::Tables::default(),
             tombstones: SortedMap::new(),
             policy_epoch: 0,
@@ -374,6 +377,8 @@ impl Vnode {
             Command::EndMigration(migration) => self.end_migration(migration),
             Command::ExtractTopic(migration) => self.extract_topic(migration),
             Command::InsertTopic { export, lease } => self.insert_topic(lease, *export),
+            Command::StageTopic { lease, part, bytes } => self.stage_topic(lease, part, &bytes),
+            Command::InsertStaged { lease, topic, parts, .. } => self.insert_staged(lease, topic, parts),
             Command::RestoreTopic(export) => self.restore_topic(*export),
             Command::SetOwnership(set) => self.set_ownership(set),
             Command::Upgrade { to } => {

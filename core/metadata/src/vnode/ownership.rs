@@ -82,6 +82,8 @@ impl Vnode {
         }
         self.lease = set.lease;
         self.ring_view = RingView { ring_version: set.ring_version, ownership: set.ownership };
+        // Every attempt at a ring change begins and ends here, so no two of them mix their parts.
+        self.staged.clear();
         Ok(Reply::OwnershipSet)
     }
 

@@ -17,6 +17,8 @@ use crate::machine::Envelope;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Audience {
     All,
+    /// All, but they cannot apply it, and must get their rows again.
+    Reload,
     /// Those that select this id or this name.
     Topic(TopicId, TopicName),
 }
@@ -34,7 +36,8 @@ impl Vnode {
         let migrating = SortedMap::new();
         let tables = Tables::default();
         let tombstones = SortedMap::new();
-        let mut partial = Self { is_partial: true, migrating, tables, tombstones, ..*self };
+        let staged = SortedMap::new();
+        let mut partial = Self { is_partial: true, staged, migrating, tables, tombstones, ..*self };
         for topic in topics {
             partial.copy_rows(self, topic);
             partial.tombstones.extend(self.tombstones.get_key_value(&topic));
@@ -106,7 +109,12 @@ impl Vnode {
         if Envelope::decode(entry).ok()?.kind == Kind::CommitPositions.number() {
             return None;
         }
-        match Command::read(entry)?.scope() {
+        let scope = match Command::read(entry)? {
+            Command::StageTopic { .. } => return None,
+            Command::InsertStaged { .. } => return Some(Audience::Reload),
+            command => command.scope(),
+        };
+        match scope {
             Scope::Creates(name, id) | Scope::Arrives(name, id) => Some(Audience::Topic(id, name)),
             Scope::Client(id) | Scope::Upkeep(id) | Scope::Migration(id) => {
                 Some(Audience::Topic(id, self.tables.topics.get(id)?.name.clone()))

@@ -73,6 +73,7 @@ pub enum Reply {
     /// The topic was removed. Carries its export, or `None` if it was already absent.
     TopicExtracted(Option<Box<Export>>),
     TopicInserted,
+    PartStaged,
     OwnershipSet,
     /// The effective version now.
     Upgraded(Version),

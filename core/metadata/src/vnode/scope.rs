@@ -98,12 +98,14 @@ impl Command {
             Self::BeginMigration(migration)
             | Self::EndMigration(migration)
             | Self::ExtractTopic(migration) => Scope::Migration(migration.topic),
+            Self::InsertStaged { topic, name, .. } => Scope::Arrives(name.clone(), *topic),
             Self::InsertTopic { export, .. } => {
                 let (id, topic) = export.topic();
                 Scope::Arrives(topic.name.clone(), id)
             }
 
             Self::PoliciesChanged
+            | Self::StageTopic { .. }
             | Self::BeginRound { .. }
             | Self::SetOwnership(_)
             | Self::Upgrade { .. } => Scope::Vnode,

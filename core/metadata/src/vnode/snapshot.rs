@@ -21,6 +21,7 @@ const OWNERSHIP: u16 = 1;
 const FENCES: u16 = 2;
 const TOMBSTONES: u16 = 3;
 const COUNTERS: u16 = 4;
+const STAGED: u16 = 5;
 
 impl Vnode {
     /// The canonical encoding of the state.
@@ -31,6 +32,9 @@ impl Vnode {
         put_section(&mut out, FENCES, |out| self.migrating.encode_to(out));
         put_section(&mut out, TOMBSTONES, |out| self.tombstones.encode_to(out));
         put_section(&mut out, COUNTERS, |out| (self.policy_epoch, self.round).encode_to(out));
+        if !self.staged.is_empty() {
+            put_section(&mut out, STAGED, |out| self.staged.encode_to(out));
+        }
         self.tables.encode(&mut out);
         end_sections(out)
     }
@@ -58,13 +62,19 @@ impl Vnode {
     pub fn decode_snapshot_up_to(supported: Version, bytes: Bytes) -> Result<Self, Error> {
         let mut reader = Reader::new(bytes);
         let Header { version, applied } = Header::decode(&mut reader, MAGIC, supported)?;
-        let is_known = |number| (OWNERSHIP..=COUNTERS).contains(&number) || Tables::has_section(number);
+        let is_known = |number| (OWNERSHIP..=STAGED).contains(&number) || Tables::has_section(number);
         let sections = Sections::split(reader, is_known)?;
         let mut state = Self::empty_at(version, applied);
         (state.ring_view, state.lease) = sections.read(OWNERSHIP)?;
         state.migrating = sections.read(FENCES)?;
         state.tombstones = sections.read(TOMBSTONES)?;
         (state.policy_epoch, state.round) = sections.read(COUNTERS)?;
+        if sections.get(STAGED).is_some() {
+            state.staged = sections.read(STAGED)?;
+            if state.staged.is_empty() {
+                return Err(Error::Inconsistent("a section has no rows"));
+            }
+        }
         state.tables = Tables::decode(&sections)?;
         if state.migrating.keys().any(|topic| state.tables.topics.get(*topic).is_none()) {
             return Err(Error::Inconsistent("fence on an unknown topic"));

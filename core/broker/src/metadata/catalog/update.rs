@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use metadata::cluster::Cluster;
 use metadata::machine::Version;
-use metadata::vnode::{Command, Export, Reply, Topic, Vnode};
+use metadata::vnode::{Command, Export, Reply, Scope, Topic, Vnode};
 use types::collections::SortedMap;
 use types::{RaftIndex, TopicId, TopicName, VnodeId};
 
@@ -109,8 +109,8 @@ impl Catalog {
             // A vnode that is still loading may replay the creation of a topic that has since moved.
             Reply::TopicCreated { root } => self.on_topic_seen(rt, root.topic, vnode),
             Reply::TopicInserted => {
-                if let Some(Command::InsertTopic { export, .. }) = Command::read(command) {
-                    self.on_topic_seen(rt, export.topic().0, vnode);
+                if let Some(Scope::Arrives(_, topic)) = Command::read(command).as_ref().map(Command::scope) {
+                    self.on_topic_seen(rt, topic, vnode);
                 }
             }
             Reply::CoordinatorOpened { topic, .. } => self.on_topic_seen(rt, *topic, vnode),

@@ -371,15 +371,31 @@ fn new_groups_cannot_keep_a_topic_from_migrating() {
 
 /// Existing groups may always commit, so they can outgrow the entry.
 #[test]
-fn a_topic_that_does_not_fit_one_entry_is_not_fenced() {
+fn a_topic_that_does_not_fit_one_entry_moves_in_parts() {
     let mut vnode = full_of_groups();
     for group in 0..32 {
         commit_large(&mut vnode, group, 512, None).unwrap();
     }
-    assert!(vnode.export(TOPIC).unwrap().encode().len() > limits::RAFT_COMMAND_BYTES_MAX);
-    assert_refused(
-        &mut vnode,
-        &Command::BeginMigration(migration(TOPIC, MIGRATION, 1)),
-        Refusal::TopicTooLarge,
-    );
+    let begin = Command::BeginMigration(migration(TOPIC, MIGRATION, 1));
+    assert_eq!(run(&mut vnode, &begin), Reply::MigrationBegun);
+    let export = vnode.export(TOPIC).unwrap();
+    let encoded = export.encode();
+    assert!(encoded.len() > limits::RAFT_COMMAND_BYTES_MAX);
+    let plan = |target: &Vnode| crate::ring_change::insert_in_parts(target, &export, &encoded, FenceToken(1));
+
+    // One part arrives out of order, and the target restarts.
+    let mut target = Vnode::default();
+    let commands = plan(&target);
+    assert_eq!(run(&mut target, &commands[3]), Reply::PartStaged);
+    assert_refused(&mut target, commands.last().unwrap(), Refusal::StaleExport);
+    let mut target = Vnode::decode_snapshot(target.encode_snapshot()).unwrap();
+
+    let rest = plan(&target);
+    assert_eq!(rest.len(), commands.len() - 1);
+    for (index, command) in (100..).zip(rest) {
+        let entry = command.encode();
+        assert!(entry.len() < limits::RAFT_COMMAND_BYTES_MAX);
+        assert!(!matches!(target.apply(RaftIndex(index), &entry), Reply::Refused(_)));
+    }
+    assert!(target.export(TOPIC).unwrap().is_same_topic(&export) && target.staged.is_empty());
 }

@@ -179,6 +179,8 @@ impl Model {
             | Command::RecordDoubt(_)
             | Command::Testify { .. }
             | Command::SummarizeSegment { .. }
+            | Command::StageTopic { .. }
+            | Command::InsertStaged { .. }
             | Command::BeginRound { .. }
             | Command::AttachRemote(_)
             | Command::EvictSegments { .. }
