@@ -19,10 +19,12 @@ use types::{NodeId, Offset, RangeId, SegmentId, TopicId, TopicName, limits};
 use wire::backup::{OBJECT_READ_BYTES_MAX, Request, Response, Write};
 use wire::{Payload, Reason};
 
+use super::capacity::Capacity;
 use super::{Outcome, PENDING, finish, ready, text, topics};
 use crate::api::config::OrphanPolicy;
 use crate::api::event::RequestId;
 use crate::api::policy;
+use crate::api::session::Session;
 use crate::context::Context;
 use crate::maintenance::preview_expiry;
 use crate::metadata::{Catalog, placement_rules};
@@ -37,7 +39,14 @@ use crate::tier::{JobContext, Tier};
 const OBJECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves an authorized request from the local metadata.
-pub(super) fn serve(ctx: &mut Context, tier: &mut Tier, id: RequestId, request: Request) -> Outcome {
+pub(super) fn serve(
+    ctx: &mut Context,
+    tier: &mut Tier,
+    capacity: &mut Capacity,
+    id: RequestId,
+    session: &Session,
+    request: Request,
+) -> Outcome {
     match request {
         Request::Topics | Request::ReachableTopics { .. } => unreachable!("a census lists the topics"),
         Request::PasswordHashes => {
@@ -95,7 +104,7 @@ pub(super) fn serve(ctx: &mut Context, tier: &mut Tier, id: RequestId, request: 
             )?))
         }
         Request::Stage { segment, node, write } => stage(ctx, id, segment, node, write),
-        Request::Publish { topic, export } => publish(ctx, id, &topic, export),
+        Request::Publish { topic, export } => publish(ctx, capacity, id, session, &topic, export),
         Request::FindKafkaReader { topic } => {
             let name = TopicName::new(&topic).map_err(|_| Reason::InvalidTopicName)?;
             tier.find_kafka_reader(ctx, id, FindReader { name, returning: None }, move |ctx, reader| {
@@ -230,7 +239,14 @@ pub(super) fn on_staged(
     reply(Response::End(end?))
 }
 
-fn publish(ctx: &mut Context, id: RequestId, name: &[u8], export: Bytes) -> Outcome {
+fn publish(
+    ctx: &mut Context,
+    capacity: &mut Capacity,
+    id: RequestId,
+    session: &Session,
+    name: &[u8],
+    export: Bytes,
+) -> Outcome {
     let export = Export::decode(export).map_err(|_| Reason::MalformedRequest)?;
     let (topic, row) = export.topic();
     // The audit log records `name`.
@@ -244,5 +260,5 @@ fn publish(ctx: &mut Context, id: RequestId, name: &[u8], export: Bytes) -> Outc
         return Err(Reason::ObjectStoreUnavailable);
     }
     let change = TopicChange::Create(row.name.clone());
-    topics::propose(ctx, id, &Command::RestoreTopic(Box::new(export)), change)
+    capacity.propose(ctx, id, session, Command::RestoreTopic(Box::new(export)), change)
 }

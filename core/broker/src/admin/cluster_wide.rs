@@ -39,6 +39,7 @@ pub(super) enum Waiter {
     Listing(RequestId),
     PolicyPurge,
     Summaries,
+    Capacity,
     Directory,
     /// The requests of this user.
     TopicIds(std::sync::Arc<str>),
@@ -202,6 +203,7 @@ impl Admin {
                 Waiter::Listing(id) => finish(deps.ctx, id, super::overview::on_listed(tally)),
                 Waiter::PolicyPurge => self.policy_purge.on_tally(deps.ctx, tally),
                 Waiter::Summaries => {}
+                Waiter::Capacity => self.capacity.on_counted(deps.ctx),
                 Waiter::Directory => self.directory.on_tally(deps.ctx, &mut self.census, tally),
                 Waiter::TopicIds(user) => self.topic_ids.on_tally(deps.ctx, &user, &tally),
             }

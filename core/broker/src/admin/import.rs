@@ -47,7 +47,7 @@ impl Admin {
                 let partitions = starts.len() as u32;
                 self.refresh_summaries(ctx, |vnode| vnode == owner);
                 let setup = Setup::Fixed { partitions, settings, dry_run, import: Some((source, starts)) };
-                topics::create(ctx, &mut self.topic_reserve, id, session, &Some(text(name.as_str())), setup)
+                topics::create(ctx, &mut self.capacity, id, session, &Some(text(name.as_str())), setup)
             }
             Op::Step(Step::SetOffsets { offsets, .. }) if offsets.is_empty() => {
                 found.and(ready(Payload::Empty))

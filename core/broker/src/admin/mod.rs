@@ -6,6 +6,7 @@
 
 mod accept_loss;
 mod backup;
+mod capacity;
 mod census;
 mod cluster;
 mod cluster_wide;
@@ -51,7 +52,7 @@ use crate::api::event::{CallId, RequestId};
 use crate::api::reply::Reply;
 use crate::api::request::Request;
 use crate::api::session::Session;
-use crate::budget::{Pool, Reserve};
+use crate::budget::Pool;
 use crate::context::Context;
 use crate::control::{Control, JoinCheck};
 use crate::deferred::Deferred;
@@ -92,7 +93,7 @@ pub(crate) struct Admin {
     deferred: Deferred<(Session, Request)>,
     /// Like `deferred`, but these run even if their barrier fails.
     reports: Deferred<(Session, Request)>,
-    topic_reserve: Reserve<TopicName>,
+    capacity: capacity::Capacity,
     explainer: explain::Explainer,
     inspections: segments::Inspections,
     raft_queries: raft_status::Queries,
@@ -142,7 +143,7 @@ impl Admin {
         Self {
             deferred: Deferred::new(Barrier::DeferredAdmin),
             reports: Deferred::new(Barrier::Report),
-            topic_reserve: Reserve::default(),
+            capacity: capacity::Capacity::default(),
             explainer: explain::Explainer::default(),
             inspections: segments::Inspections::default(),
             raft_queries: raft_status::Queries::default(),
@@ -242,6 +243,7 @@ impl Admin {
     pub(crate) fn on_timer(&mut self, deps: &mut Deps<'_>, timer: AdminTimer) {
         match timer {
             AdminTimer::CensusStep => self.census.on_timer(deps.ctx),
+            AdminTimer::Capacity => self.capacity.on_timer(deps.ctx),
             AdminTimer::OverviewStep => self.overview.on_timer(deps),
             AdminTimer::TopicIds => self.topic_ids.on_timer(deps.ctx, &mut self.census),
             _ if deps.ctx.rt.is_suspended() => {}
@@ -296,7 +298,7 @@ impl Admin {
                 let name = TopicName::new(topic.as_deref().unwrap_or_default());
                 let owner = name.ok().map(|name| ctx.meta.vnode_for_name(&name));
                 self.refresh_summaries(ctx, |vnode| Some(vnode) == owner);
-                topics::create(ctx, &mut self.topic_reserve, id, session, topic, setup)
+                topics::create(ctx, &mut self.capacity, id, session, topic, setup)
             }
             R::AlterTopic { topic, settings } => {
                 settings::configure(ctx, id, &wire::request::ConfigScope::Topic(topic), &settings, false)
@@ -307,11 +309,13 @@ impl Admin {
             R::DescribeConfig { scope } => settings::describe(&ctx.meta, &scope),
             R::AcceptLoss { topic, loss } => accept_loss::serve(ctx, id, &topic, loss),
             R::AddPartitions { topic, total, dry_run } => {
-                topics::add_partitions(ctx, id, session, &topic, total, dry_run)
+                topics::add_partitions(ctx, &mut self.capacity, id, session, &topic, total, dry_run)
             }
             R::PinTopic { topic, pinned } => topics::pin(ctx, id, session, &topic, pinned),
             R::MakeElastic { topic } => topics::make_elastic(ctx, id, &topic),
-            R::ForceSplitRange { topic, range } => topics::force_split(ctx, id, &topic, range),
+            R::ForceSplitRange { topic, range } => {
+                topics::force_split(ctx, &mut self.capacity, id, session, &topic, range)
+            }
             R::DescribeSetup { topic } => inspect::describe_setup(ctx, session, &topic),
             R::SealTopic { topic } => topics::seal(ctx, id, &topic),
             R::DeleteTopic { topic } => topics::delete(ctx, id, &topic, Deletion::default()),
@@ -325,7 +329,9 @@ impl Admin {
             R::UndeleteTopic { topic, id: wanted, force } => {
                 trash::undelete(ctx, deps.tier, id, &topic, wanted, force)
             }
-            R::SplitRange { topic, range } => topics::split_range(ctx, id, &topic, range),
+            R::SplitRange { topic, range } => {
+                topics::split_range(ctx, &mut self.capacity, id, session, &topic, range)
+            }
             R::MergeRanges { topic, a, b } => topics::merge_ranges(ctx, id, &topic, [a, b]),
             R::DescribeTopic { topic, from_range, max } => {
                 inspect::describe_topic(deps, session, &topic, (from_range, max), None)
@@ -435,7 +441,7 @@ impl Admin {
             R::EnableFlag { flag, dry_run } => flags::enable(ctx, id, flag.unwrap_or_default(), dry_run),
             R::UpgradeStatus { stop: None } => upgrade::report(ctx, 0),
             R::FinalizeUpgrade => upgrade::finalize(ctx, id),
-            R::Backup(step) => backup::serve(ctx, deps.tier, id, step),
+            R::Backup(step) => backup::serve(ctx, deps.tier, &mut self.capacity, id, session, step),
 
             R::ListSegments { topic, from_range, from_segment, max, depth } => {
                 self.inspections.list_segments(deps, id, &topic, (from_range, from_segment), max, depth)
@@ -488,6 +494,8 @@ impl Admin {
             return group_progress::answer(deps, node, call, forward.body);
         } else if forward.body.first() == Some(&growth::TAG) {
             return growth::answer(deps.ctx, node, call, forward.body);
+        } else if forward.body.first() == Some(&capacity::TAG) {
+            return self.capacity.answer(deps.ctx, node, call, forward.body);
         } else if forward.body.first() == Some(&census::TAG) {
             return self.census.answer(deps.ctx, node, call, forward.body);
         } else if forward.body.first() == Some(&kafka::native_members::TAG) {
@@ -508,6 +516,10 @@ impl Admin {
     pub(crate) fn on_call(&mut self, deps: &mut Deps<'_>, tag: AdminCall, result: CallResult) {
         match tag {
             AdminCall::Leader(id, request) => leader::on_call(deps, id, &request, result),
+            AdminCall::Capacity => {
+                self.capacity.on_call(deps.ctx, &mut self.census, result);
+                self.drain_census(deps);
+            }
             AdminCall::ImportedGroup(id, commit) => import::on_group(deps.ctx, id, commit, result),
             AdminCall::ImportedOffsets(id) => deps.ctx.reply(id, import::outcome_of_offsets(result)),
             AdminCall::GroupProgress(id) => group_progress::on_call(deps.ctx, id, result),

@@ -8,13 +8,13 @@ use types::settings::Binding;
 use types::{RangeId, RangeSeq, TopicId, TopicName};
 use wire::{Payload, Reason, Str};
 
+use super::capacity::Capacity;
 use super::growth::Growths;
 use super::{Outcome, PENDING, ready, resolve_topic, settings, text};
 use crate::api::action::LogEvent;
 use crate::api::event::RequestId;
 use crate::api::session::{Role, Session};
 use crate::auth;
-use crate::budget::Reserve;
 use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::metadata::{MetadataError, admission, redundancy, retriable_if_stale};
@@ -45,14 +45,13 @@ pub(super) enum Setup {
 
 pub(super) fn create(
     ctx: &mut Context,
-    reserve: &mut Reserve<TopicName>,
+    capacity: &mut Capacity,
     id: RequestId,
     session: &Session,
     topic: &Str,
     setup: Setup,
 ) -> Outcome {
     let name = topic.as_deref().unwrap_or_default();
-    let is_operator = auth::has_role(&ctx.meta, session, Role::Operator);
     if !auth::can_create_topic(ctx, session, name) {
         return Err(Reason::PermissionDenied);
     }
@@ -73,13 +72,6 @@ pub(super) fn create(
             return rehearse(ctx, Footprint { topics: 1, ranges: partitions.into() });
         }
     }
-    // The last quarter of the limit is rationed, except to operators. The vnode enforces the limit itself.
-    let max = ctx.rt.config.budget.topics as u64;
-    let is_scarce = ctx.summaries.cluster_footprint(&ctx.meta).topics >= max / 4 * 3;
-    let is_rationed = is_scarce && !is_operator && resolve_topic(&ctx.meta, topic).is_err();
-    if is_rationed && !reserve.take(&session.user, &name, ctx.rt.now) {
-        return Err(Reason::TooManyTopics);
-    }
     // Zero is reserved for cursors of topics that do not exist yet (`Cursor::for_missing_topic`).
     let topic = TopicId(ctx.rt.random().max(1));
     let plain = |bits| {
@@ -98,7 +90,7 @@ pub(super) fn create(
             ..plain(Keyspace::FIXED.bits())
         },
     };
-    propose(ctx, id, &Command::CreateTopic(create), TopicChange::Create(name))
+    capacity.propose(ctx, id, session, Command::CreateTopic(create), TopicChange::Create(name))
 }
 
 fn check_partition_count(meta: &Catalog, session: &Session, total: u32) -> Result<(), Reason> {
@@ -118,6 +110,7 @@ fn rehearse(ctx: &Context, growth: Footprint) -> Outcome {
 
 pub(super) fn add_partitions(
     ctx: &mut Context,
+    capacity: &mut Capacity,
     id: RequestId,
     session: &Session,
     topic: &Str,
@@ -133,7 +126,8 @@ pub(super) fn add_partitions(
         return rehearse(ctx, Footprint { topics: 0, ranges });
     }
     let change = TopicChange::Grow(row.name.clone());
-    propose(ctx, id, &Command::AddPartitions { topic, total, by: attribution(ctx, session) }, change)
+    let by = attribution(ctx, session);
+    capacity.propose(ctx, id, session, Command::AddPartitions { topic, total, by }, change)
 }
 
 pub(super) fn pin(ctx: &mut Context, id: RequestId, session: &Session, topic: &Str, pinned: bool) -> Outcome {
@@ -162,15 +156,29 @@ pub(super) fn delete(ctx: &mut Context, id: RequestId, topic: &Str, deletion: De
     propose(ctx, id, &command, TopicChange::Close(topic, Closure::Delete(deletion)))
 }
 
-pub(super) fn split_range(ctx: &mut Context, id: RequestId, topic: &Str, range: u64) -> Outcome {
+pub(super) fn split_range(
+    ctx: &mut Context,
+    capacity: &mut Capacity,
+    id: RequestId,
+    session: &Session,
+    topic: &Str,
+    range: u64,
+) -> Outcome {
     let range = RangeId { topic: resolve_topic(&ctx.meta, topic)?, seq: RangeSeq(range) };
-    propose(ctx, id, &Command::SplitRange { range }, TopicChange::Split(range))
+    capacity.propose(ctx, id, session, Command::SplitRange { range }, TopicChange::Split(range))
 }
 
-pub(super) fn force_split(ctx: &mut Context, id: RequestId, topic: &Str, range: u64) -> Outcome {
+pub(super) fn force_split(
+    ctx: &mut Context,
+    capacity: &mut Capacity,
+    id: RequestId,
+    session: &Session,
+    topic: &Str,
+    range: u64,
+) -> Outcome {
     let topic = resolve_topic(&ctx.meta, topic)?;
     let range = RangeId { topic, seq: RangeSeq(range) };
-    propose(ctx, id, &Command::ForceSplit { range }, TopicChange::Split(range))
+    capacity.propose(ctx, id, session, Command::ForceSplit { range }, TopicChange::Split(range))
 }
 
 pub(super) fn merge_ranges(ctx: &mut Context, id: RequestId, topic: &Str, ranges: [u64; 2]) -> Outcome {

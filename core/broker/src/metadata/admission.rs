@@ -1,7 +1,7 @@
 //! Gives each command that adds topics or ranges its ceiling: the cluster's limit, less what the other vnodes use.
 //!
-//! The vnode enforces the ceiling when it applies the command, so one vnode never exceeds the limit. Several
-//! together can, but only by what other nodes have added to other vnodes since this node last saw those.
+//! The vnode enforces the ceiling when it applies the command, so one vnode never exceeds the limit.
+//! `admin::capacity` keeps nodes from adding to several vnodes at once.
 
 use bytes::Bytes;
 use metadata::vnode::{Command, Footprint, Refusal};
@@ -10,17 +10,23 @@ use types::collections::SortedMap;
 use super::Env;
 use super::catalog::Catalog;
 use super::forwarding::ProposalKey;
+use super::redirect::owner_of;
 use super::summaries::Summaries;
 use crate::api::config::Config;
 
 /// The cluster may have this many ranges for each topic that it may have.
-const RANGES_PER_TOPIC: u64 = 8;
+pub(crate) const RANGES_PER_TOPIC: u64 = 8;
 
 /// What this node's proposals in flight are expected to add.
 #[derive(Debug, Default)]
 pub(super) struct Admission(SortedMap<ProposalKey, Footprint>);
 
 impl Admission {
+    pub(super) fn expected(&self, is_in_flight: impl Fn(&ProposalKey) -> bool) -> Footprint {
+        let in_flight = self.0.iter().filter(|(key, _)| is_in_flight(key));
+        in_flight.fold(Footprint::default(), |total, (_, growth)| total.plus(*growth))
+    }
+
     /// Encodes the command of the proposal `key`.
     pub(super) fn encode(
         &mut self,
@@ -58,7 +64,13 @@ pub(crate) fn predict(
     summaries.cluster_footprint(meta).admit(growth, limit(config))
 }
 
-fn limit(config: &Config) -> Footprint {
+/// What the command would add, by the local metadata.
+pub(crate) fn growth_of(meta: &Catalog, command: &Command) -> Footprint {
+    let vnode = owner_of(meta, &command.scope());
+    vnode.and_then(|vnode| meta.vnode_state(vnode).growth_by(command)).unwrap_or_default()
+}
+
+pub(crate) fn limit(config: &Config) -> Footprint {
     let topics = config.budget.topics as u64;
     Footprint { topics, ranges: topics.saturating_mul(RANGES_PER_TOPIC) }
 }

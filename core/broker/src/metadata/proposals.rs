@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use metadata::cluster;
-use metadata::vnode::{Command, Commit, Refusal, Reply, SpanPosition};
+use metadata::vnode::{Command, Commit, Footprint, Refusal, Reply, SpanPosition};
 use peer::Message;
 use peer::message::ProposeReply;
 use raft::{ProposalId, Role};
@@ -183,6 +183,11 @@ impl Proposals {
         };
         self.submit(env, group, term, command, pending);
         env.rt.wake_metadata();
+    }
+
+    /// The topics and ranges that this node's proposals in flight will add.
+    pub(crate) fn expected_growth(&self) -> Footprint {
+        self.admission.expected(|key| self.pending.contains_key(key))
     }
 
     /// Encodes the command of the next proposal, with its ceiling if it needs one.

@@ -45,6 +45,11 @@ impl Footprint {
         }
     }
 
+    #[must_use]
+    pub fn divided_by(self, divisor: u64) -> Self {
+        Self { topics: self.topics / divisor, ranges: self.ranges / divisor }
+    }
+
     /// Refuses a `growth` that would take this footprint above `ceiling`.
     pub fn admit(self, growth: Self, ceiling: Self) -> Result<(), Refusal> {
         let room = ceiling.minus(self);

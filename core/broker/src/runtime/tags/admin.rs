@@ -13,6 +13,7 @@ use crate::api::event::RequestId;
 pub(crate) enum AdminTimer {
     CensusStep,
     Summaries,
+    Capacity,
     PolicyPurge,
     Violations,
     TopicIds,
@@ -34,6 +35,8 @@ pub(crate) enum AdminRpc {
 pub(crate) enum AdminCall {
     /// A request that only the leader of the cluster Raft group accepts.
     Leader(RequestId, Box<wire::Request>),
+    /// Takes or releases the turn to add topics and ranges.
+    Capacity,
     NativeMembers(RequestId),
     GroupProgress(RequestId),
     ExplainGroup(RequestId),

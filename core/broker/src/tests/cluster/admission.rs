@@ -124,3 +124,24 @@ fn vnodes_share_the_room_also_on_nodes_that_are_not_their_members() {
         );
     }
 }
+
+#[test]
+fn concurrent_requests_through_all_nodes_and_vnodes_share_the_room() {
+    let cluster = &mut limited(5, 8);
+    cluster.reshard(4);
+    cluster.advance(Duration::from_secs(5));
+    assert_eq!(race(cluster, &[0, 1, 2, 3, 4, 0, 1, 2, 3, 4]), 2);
+}
+
+#[test]
+fn one_user_cannot_take_all_ranges() {
+    let broker = &mut TestBroker::new_on(InMemory, |config| config.budget.topics = 128);
+    let mut created = 0;
+    for number in 0..16 {
+        created += usize::from(broker.call_as(USER, elastic(&format!("t{number}"), 64)) == Reply::DONE);
+    }
+    assert_eq!(created * 64, 768 + 128, "three quarters of the limit, and one ration");
+    assert_eq!(broker.node.gauges().table_refusals[crate::budget::Table::Ranges as usize], 2);
+    let other = Permissions { consume: false, ..USER };
+    assert_eq!(broker.call_as(other, elastic("other", 64)), Reply::DONE);
+}
