@@ -20,6 +20,7 @@ mod features;
 mod file_layout;
 mod invariants;
 mod log_interface;
+mod loss_verdict;
 mod manifests;
 mod markdown;
 mod mutants;

@@ -26,9 +26,9 @@ use wire::request::{
 };
 use wire::response::{
     Batch, BatchPage, ClusterStatus, Explanation, Flag, FlagEnabled, Flags, Grant, NodeChanged, Page,
-    RaftGroupStatus, RangeInfo, RangeState, Rebalancing, ReplicaHealth, ReplicaInfo, Reply, Resharding,
-    RingPage, Route, Routes, SegmentInfo, SegmentPage, TopicInfo, TopicState, TopicSummaries, TopicSummary,
-    User, UserPage, UserV2, Verdict, VnodeMove,
+    RaftGroupStatus, RangeInfo, RangeState, Rebalancing, RemoteInfo, ReplicaHealth, ReplicaInfo, Reply,
+    Resharding, RingPage, Route, Routes, SegmentInfo, SegmentPage, TopicInfo, TopicState, TopicSummaries,
+    TopicSummary, User, UserPage, UserV2, Verdict, VnodeMove,
 };
 use wire::{ApiKey, Payload, Reason, Request, Response, Str, VectoredBuf, frame};
 
@@ -349,7 +349,8 @@ prop_compose! {
         numbers in any::<[u64; 4]>(), end in any::<Option<u64>>(), replicas in prop::collection::vec(replica(), 0..4),
     ) -> SegmentInfo {
         let [range, segment, start, bytes] = numbers;
-        SegmentInfo { range, segment, start, end, bytes, replicas }
+        let remote = replicas.first().map(|first| RemoteInfo { health: first.health, detail: first.detail.clone() });
+        SegmentInfo { range, segment, start, end, bytes, replicas, remote }
     }
 }
 

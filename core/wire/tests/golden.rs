@@ -367,6 +367,7 @@ fn diagnostics() {
 
     let extent = (Some(250), 9000);
     let sealed = SegmentInfo {
+        remote: None,
         range: 0,
         segment: 3,
         start: 100,
@@ -378,6 +379,7 @@ fn diagnostics() {
         ],
     };
     let active = SegmentInfo {
+        remote: None,
         range: 2,
         segment: 0,
         start: 250,

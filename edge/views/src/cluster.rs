@@ -265,9 +265,6 @@ impl NodeNames {
 
     /// The node's name, or its id if it is not registered.
     pub fn name_of(&self, node: NodeId) -> String {
-        if node == wire::response::ReplicaInfo::LOCATION {
-            return "(remote)".to_owned();
-        }
         self.0.get(&node).cloned().unwrap_or_else(|| node.to_string())
     }
 }

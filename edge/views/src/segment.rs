@@ -45,7 +45,7 @@ pub struct Segment {
 /// One node's replica of a segment.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Replica {
-    /// The node's id.
+    /// The node's id. Empty for the copy in tiered storage.
     pub node: String,
     /// The node's name.
     pub name: String,
@@ -80,13 +80,16 @@ impl Segment {
             start: segment.start,
             end: segment.end,
             bytes: segment.bytes,
-            replicas: segment
-                .replicas
-                .iter()
-                .filter(|it| it.node != ReplicaInfo::LOCATION)
-                .map(replica)
-                .collect(),
-            remote: segment.replicas.last().filter(|it| it.node == ReplicaInfo::LOCATION).map(replica),
+            replicas: segment.replicas.iter().map(replica).collect(),
+            remote: segment.remote.as_ref().map(|remote| Replica {
+                node: String::new(),
+                name: "(remote)".to_owned(),
+                health: remote.health.into(),
+                healthy: remote.health.is_healthy(),
+                end: segment.end,
+                bytes: segment.bytes,
+                detail: lossy(&remote.detail),
+            }),
         }
     }
 }

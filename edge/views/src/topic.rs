@@ -316,7 +316,7 @@ mod tests {
             let node = types::NodeId(1);
             let health = ReplicaHealth::InSync;
             let replicas = vec![ReplicaInfo { node, health, end: replica_end, bytes: 7, detail: "".into() }];
-            SegmentInfo { range, segment: start, start, end, bytes: 0, replicas }
+            SegmentInfo { range, segment: start, start, end, bytes: 0, replicas, remote: None }
         };
         let bounds = [
             segment(0, 0, Some(10), None),

@@ -14,7 +14,7 @@ use storage::store::{self, Damage, Extent, FailReason, Report, State};
 use types::collections::{Entry, SortedMap};
 use types::{Codec, NodeId, Offset, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId};
 use wire::request::Depth;
-use wire::response::{Explanation, ReplicaHealth, ReplicaInfo, SegmentInfo, SegmentPage};
+use wire::response::{Explanation, RemoteInfo, ReplicaHealth, ReplicaInfo, SegmentInfo, SegmentPage};
 use wire::{Payload, Reason, Str};
 
 use super::{Deps, Outcome, PENDING, page, ready, resolve_topic};
@@ -137,9 +137,7 @@ impl Inspection {
             let queried = match depth {
                 Depth::Metadata => 0,
                 Depth::Bounds => usize::from(info.end.is_none()),
-                Depth::Replicas | Depth::Verify => {
-                    info.replicas.iter().filter(|it| it.node != ReplicaInfo::LOCATION).count()
-                }
+                Depth::Replicas | Depth::Verify => info.replicas.len(),
             };
             (0..queried).map(move |replica| ReplicaSlot { segment, replica })
         });
@@ -234,12 +232,13 @@ fn info(id: SegmentId, segment: &Segment) -> SegmentInfo {
         start: segment.start.0,
         end: segment.end().map(|end| end.0),
         bytes: segment.sealed_bytes(),
-        replicas: segment.replicas.iter().map(unchecked).chain(remote_info(segment)).collect(),
+        replicas: segment.replicas.iter().map(unchecked).collect(),
+        remote: remote_info(segment),
     }
 }
 
 /// The copy in the location, as it was verified after its upload.
-fn remote_info(segment: &Segment) -> Option<ReplicaInfo> {
+fn remote_info(segment: &Segment) -> Option<RemoteInfo> {
     let remote = segment.remote.as_ref()?;
     let name = archive::upload::path(remote.upload, remote.index.part);
     let (health, detail) = match (remote.has_gaps, segment.is_folded()) {
@@ -247,9 +246,7 @@ fn remote_info(segment: &Segment) -> Option<ReplicaInfo> {
         (false, true) => (ReplicaHealth::Complete, format!("{name} lists many segments")),
         (false, false) => (ReplicaHealth::Complete, name),
     };
-    let end = segment.end().map(|end| end.0);
-    let bytes = segment.sealed_bytes();
-    Some(ReplicaInfo { node: ReplicaInfo::LOCATION, health, end, bytes, detail: detail.into() })
+    Some(RemoteInfo { health, detail: detail.into() })
 }
 
 /// The encoded size once every replica's end and detail text are filled in.

@@ -26,8 +26,9 @@ pub struct SegmentInfo {
     pub end: Option<u64>,
     /// Stored size of the records; 0 while the segment is active.
     pub bytes: u64,
-    /// For an active segment, the primary comes first. An uploaded one ends with [`ReplicaInfo::LOCATION`].
+    /// For an active segment, the primary comes first.
     pub replicas: Vec<ReplicaInfo>,
+    pub remote: Option<RemoteInfo>,
 }
 
 /// One replica of a segment.
@@ -43,9 +44,12 @@ pub struct ReplicaInfo {
     pub detail: Bytes,
 }
 
-impl ReplicaInfo {
-    /// The `node` of a copy in tiered storage, which older clients thus show as one more replica.
-    pub const LOCATION: NodeId = NodeId(u128::MAX);
+/// A segment's copy in tiered storage, as it was verified after its upload.
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+pub struct RemoteInfo {
+    pub health: ReplicaHealth,
+    /// Names the object.
+    pub detail: Bytes,
 }
 
 /// The health of a segment replica.

@@ -36,7 +36,7 @@ pub use groups::{
     MemberInfo, NextRecord, NextRecords, Preview, RangeLag,
 };
 pub use hello::Hello;
-pub use inspect::{Explanation, ReplicaHealth, ReplicaInfo, SegmentInfo, SegmentPage, Verdict};
+pub use inspect::{Explanation, RemoteInfo, ReplicaHealth, ReplicaInfo, SegmentInfo, SegmentPage, Verdict};
 pub use login::LoginRefusal;
 pub use notices::{Assignment, Notices};
 pub use page::Page;

@@ -106,12 +106,13 @@ async fn verify(args: Verify) -> anyhow::Result<ExitCode> {
         );
     }
     show(&all, &status, args.json)?;
-    if all.iter().flat_map(|it| &it.replicas).any(|it| it.node == client::ReplicaInfo::LOCATION) {
+    if all.iter().any(|segment| segment.remote.is_some()) {
         print::note(&"note: remote copies were not read again; `malachi backup verify LOCATION` reads them");
     }
     let unhealthy =
         all.iter().flat_map(|segment| &segment.replicas).filter(|replica| !replica.health.is_healthy());
-    match unhealthy.count() {
+    let remotes = all.iter().filter_map(|segment| segment.remote.as_ref());
+    match unhealthy.count() + remotes.filter(|remote| !remote.health.is_healthy()).count() {
         0 => Ok(ExitCode::SUCCESS),
         count => Err(failure::error(Code::UNHEALTHY_REPLICAS, format!("{count} unhealthy replica(s)"))),
     }
@@ -136,18 +137,24 @@ fn show(segments: &[SegmentInfo], status: &ClusterStatus, as_json: bool) -> anyh
     let mut table =
         Table::new(&["SEGMENT", "STATE", "START", "END", "BYTES", "NODE", "HEALTH", "REPLICA END", "DETAIL"]);
     for segment in segments {
-        for replica in &segment.replicas {
+        let mut add_row = |name: String, health: client::ReplicaHealth, end: Option<u64>, detail: &[u8]| {
             table.row(vec![
                 format!("{}/{}", segment.range, segment.segment),
                 state(segment).to_owned(),
                 segment.start.to_string(),
                 segment.end.map(|end| end.to_string()).unwrap_or_default(),
                 segment.bytes.to_string(),
-                names.name_of(replica.node),
-                replica.health.name().to_owned(),
-                replica.end.map(|end| end.to_string()).unwrap_or_default(),
-                print::lossy(&replica.detail),
+                name,
+                health.name().to_owned(),
+                end.map(|end| end.to_string()).unwrap_or_default(),
+                print::lossy(detail),
             ]);
+        };
+        for replica in &segment.replicas {
+            add_row(names.name_of(replica.node), replica.health, replica.end, &replica.detail);
+        }
+        if let Some(remote) = &segment.remote {
+            add_row("(remote)".to_owned(), remote.health, segment.end, &remote.detail);
         }
     }
     Ok(table.print("(no segments)")?)
