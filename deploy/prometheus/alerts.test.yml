@@ -570,6 +570,20 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: malachi_table_refusals_total{job="malachi",instance="a",table="ranges"}
+        values: 0x9 1+1x20
+    alert_rule_test:
+      - { eval_time: 13m, alertname: MalachiTableFull }
+      - eval_time: 17m
+        alertname: MalachiTableFull
+        exp_alerts:
+          - exp_labels: { severity: warning, job: malachi, instance: a, table: ranges }
+            exp_annotations:
+              summary: The table ranges on a refuses new entries
+              runbook: docs/operators/alerts.md#malachitablefull
+
+  - interval: 1m
+    input_series:
       - series: malachi_kafka_group_rebalances_total{job="malachi",instance="a",cause="session_expired"}
         values: 0x9 1+1x60
       - series: malachi_kafka_group_rebalances_total{job="malachi",instance="b",cause="member_joined"}

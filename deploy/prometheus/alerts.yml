@@ -306,6 +306,14 @@ groups:
           summary: "A Kafka consumer on {{ $labels.instance }} lost its position"
           runbook: docs/operators/alerts.md#malachikafkaoffsetoutofrange
 
+      - alert: MalachiTableFull
+        expr: increase(malachi_table_refusals_total[10m]) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The table {{ $labels.table }} on {{ $labels.instance }} refuses new entries"
+          runbook: docs/operators/alerts.md#malachitablefull
+
       - alert: MalachiKafkaMembersTimingOut
         expr: |
           sum by (job, instance) (
