@@ -5,6 +5,7 @@ use types::NodeId;
 
 use super::{Condition, Limits, Progress, RepairJob};
 use crate::context::Context;
+use crate::maintenance::ask_if_witness;
 use crate::maintenance::repair::gap_copy::{GapCopy, Outcome, Plan};
 use crate::metadata::nodes;
 use crate::replica::Source;
@@ -59,6 +60,9 @@ impl RepairJob {
             None if set == self.replicas => return None,
             None => (*set.iter().find(|node| !self.tried.contains(node))?, set.clone()),
         };
+        if ask_if_witness(ctx, self.segment, target) {
+            return Some(Progress::Unresolved);
+        }
         self.tried.insert(target);
         let members = members.into_iter().map(Source::Node).collect();
         let plan = Plan { target, members, strays: self.strays.iter().copied().collect(), remaining, set };
@@ -71,6 +75,9 @@ impl RepairJob {
         let remote = ctx.meta.segment(self.segment)?.remote.as_deref()?;
         if self.skips_gap_copy || !ctx.meta.accepts_loss_in(self.segment.range.topic, remote) {
             return None;
+        }
+        if ask_if_witness(ctx, self.segment, target) {
+            return Some(Progress::Unresolved);
         }
         self.tried.insert(target);
         let strays = self.strays.iter().copied().collect();
