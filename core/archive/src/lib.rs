@@ -10,6 +10,7 @@ pub mod manifest;
 mod memory;
 pub mod object;
 pub mod probe;
+pub mod protection;
 pub mod restore;
 mod store;
 pub mod sweep;

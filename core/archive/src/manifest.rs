@@ -42,6 +42,9 @@ pub struct Manifest {
     pub omitted: Vec<String>,
     /// The earlier manifests that the sweep keeps for now, with their times.
     pub kept: SortedMap<u64, WallTime>,
+    /// Those of `kept` whose successor came from another process. That may run on a copy of the data directories,
+    /// so they stay for the whole period: time for the original to [protect](crate::protection) its backup.
+    pub handovers: SortedSet<u64>,
     /// The manifests of previous owners, which the sweep keeps until an operator drops them.
     pub pinned: SortedSet<u64>,
 }
@@ -119,11 +122,25 @@ impl Manifest {
     /// A backup of nothing, which keeps no other.
     #[must_use]
     pub fn new(round: u64, nonce: u128, time: WallTime, cluster: ControlPlaneId, origin: Origin) -> Self {
-        let (users, policies, settings, shards, omitted, kept, pinned) = Default::default();
-        Self { round, nonce, time, cluster, origin, users, policies, settings, shards, omitted, kept, pinned }
+        Self {
+            round,
+            nonce,
+            time,
+            cluster,
+            origin,
+            users: Users::new(),
+            policies: Policies::new(),
+            settings: Settings::default(),
+            shards: Vec::new(),
+            omitted: Vec::new(),
+            kept: SortedMap::new(),
+            handovers: SortedSet::new(),
+            pinned: SortedSet::new(),
+        }
     }
 
-    /// Sets `kept` and `pinned`. Only what `previous` keeps can be kept: a sweep may be deleting the rest.
+    /// Sets `kept` and `pinned`, and completes `handovers`. Only what `previous` keeps can be kept: a sweep may be
+    /// deleting the rest.
     pub fn keep_after(&mut self, previous: &Self, keep: Keep) {
         let mut earlier = previous.kept.clone();
         earlier.insert(previous.round, previous.time);
@@ -137,6 +154,9 @@ impl Manifest {
             .filter(|(_, time)| intervals.insert(u128::from(time.0) / every) && is_recent(**time));
         let newest = earlier.iter().rev().take(keep.last.saturating_sub(1));
         self.kept = periodic.chain(newest).map(|(round, time)| (*round, *time)).collect();
+        self.handovers.extend(&previous.handovers);
+        self.handovers.retain(|round| earlier.get(round).is_some_and(|time| is_recent(*time)));
+        self.kept.extend(self.handovers.iter().map(|round| (*round, earlier[round])));
         self.pinned.clone_from(&previous.pinned);
     }
 

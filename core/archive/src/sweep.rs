@@ -8,7 +8,7 @@ use types::collections::{SortedMap, SortedSet};
 
 use crate::manifest::{self, Manifest};
 use crate::object::{Listing, is_damage};
-use crate::{ErrorKind, Request, Result, Store, StoreError, exports, list, upload};
+use crate::{ErrorKind, Request, Result, Store, StoreError, exports, list, protection, upload};
 
 const DELETES_IN_FLIGHT_MAX: usize = 8;
 /// A sweep stops deleting in a directory once the denials exceed the deletions by this many.
@@ -179,15 +179,24 @@ pub async fn sweep(store: &impl Store, newest: &Manifest) -> Result<Report> {
     Ok(report)
 }
 
-/// A manifest that cannot be deleted stays restorable. Returns whether `reachable` covers all of those.
+/// A manifest that is protected or cannot be deleted stays restorable. Returns whether `reachable` covers all of
+/// those.
 async fn sweep_manifests(
     store: &impl Store,
     newest: &Manifest,
     reachable: &mut Reachable,
     deletions: &mut Deletions,
 ) -> Result<bool> {
-    let retained = newest.retained();
+    let mut retained = newest.retained();
     let rounds = manifest::list(store).await?;
+    for round in protection::list(store).await? {
+        if rounds.contains(&round) && retained.insert(round) {
+            let unreadable = |error: StoreError| {
+                StoreError::new(error.kind, format!("cannot read the protected backup {round}: {error}"))
+            };
+            reachable.add_round(store, round).await.map_err(unreadable)?;
+        }
+    }
     let expired = rounds.into_iter().filter(|round| *round < newest.round && !retained.contains(round));
     let mut expired: Vec<_> = expired.map(|round| (manifest::path(round), round)).collect();
     // A retention lock frees only the few oldest, so half of the sweeps start there.

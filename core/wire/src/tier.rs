@@ -28,7 +28,7 @@ pub enum Request {
         without_delete: bool,
     } = 5,
     FinishTakeOver = 6,
-    /// Lets the sweep delete a manifest that a take-over has pinned.
+    /// Lets the sweep delete a manifest that a take-over has pinned, or a fenced cluster has protected.
     DropManifest {
         round: u64,
     } = 7,

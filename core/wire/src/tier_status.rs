@@ -15,6 +15,8 @@ pub struct Status {
     pub backup_error: Option<String>,
     /// The previous owners' last manifests.
     pub pinned: Vec<u64>,
+    /// The last manifests of fenced clusters. A fenced cluster lists only its own.
+    pub protected: Vec<u64>,
     /// Whether the operator has accepted that the store denies deletions.
     pub without_delete: bool,
     pub sweep_age_ms: Option<u64>,

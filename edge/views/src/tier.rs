@@ -34,6 +34,8 @@ pub struct TierStatus {
     pub last_backup: Option<LastBackup>,
     /// The previous owners' last backups, which stay until they are dropped.
     pub pinned: Vec<u64>,
+    /// The last backups of fenced clusters, which stay until the owner drops them.
+    pub protected: Vec<u64>,
     /// Time since unused objects were last deleted.
     #[schema(required)]
     pub sweep_age_ms: Option<u64>,
@@ -121,6 +123,7 @@ impl From<Status> for TierStatus {
                 kept,
             }),
             pinned: status.pinned,
+            protected: status.protected,
             sweep_age_ms: status.sweep_age_ms,
             missing_objects: status.missing_objects,
         }
@@ -143,7 +146,9 @@ fn erasure_exceptions(status: &Status) -> Vec<String> {
     if let topics @ 1.. = sum(|node| node.trash_topics) {
         all.push(format!("{topics} topic(s) keep their records in the trash"));
     }
-    for round in &status.pinned {
+    for round in
+        status.pinned.iter().chain(status.protected.iter().filter(|round| !status.pinned.contains(round)))
+    {
         all.push(format!("backup {round} keeps its records until it is dropped"));
     }
     if status.last_backup.as_ref().is_some_and(|backup| backup.behind > 0) {
@@ -231,6 +236,12 @@ fn problems(status: &Status) -> Vec<TierProblem> {
     for round in &status.pinned {
         let fix = "once this cluster has all that you need, run `malachi tier drop-manifest ROUND`";
         add(false, &format!("a previous owner's backup {round} keeps its objects from being deleted"), fix);
+    }
+    if status.state == wire::tier_status::TierState::Owner {
+        for round in &status.protected {
+            let fix = "once no other cluster reads the location, run `malachi tier drop-manifest ROUND`";
+            add(false, &format!("a fenced cluster has protected backup {round}, so its records stay"), fix);
+        }
     }
     let silent = status.nodes.len() - answers(status).count();
     let vnodes = status.uncounted_vnodes;

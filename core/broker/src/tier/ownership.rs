@@ -2,8 +2,9 @@
 
 use archive::manifest::{self, Manifest, Outcome};
 use archive::object::is_damage;
-use archive::{ErrorKind, Result, StoreError};
-use metadata::cluster::{Command, LastManifest, Reply, Tier, TierChange};
+use archive::{ErrorKind, Result, StoreError, protection};
+use metadata::cluster::{Command, LastManifest, PINNED_MAX, Reply, Tier, TierChange, TierState};
+use types::collections::SortedSet;
 
 use super::JobContext;
 use super::jobs::JobStore;
@@ -111,9 +112,33 @@ pub(super) async fn check(job: &JobContext, store: &JobStore, before: &Tier) -> 
     } else if let Some(&round) = tier.pinned.iter().find(|it| survey.listed.binary_search(it).is_err()) {
         TierChange::Unpin { round }
     } else {
+        let rounds = SortedSet::from_iter(protection::list(store).await?.into_iter().take(PINNED_MAX));
+        if rounds != tier.protected {
+            change(job, tier.epoch, TierChange::Protected { rounds }).await?;
+        }
         return Ok(Some(survey));
     };
     change(job, tier.epoch, step).await.map(|_| None)
+}
+
+/// Looks for another owner between rounds. If there is one, protects the last backup from its sweeps.
+pub(super) async fn watch(job: &JobContext) -> Result<()> {
+    let tier = job.with(|ctx| ctx.meta.cluster().tier().clone()).await;
+    let Some((location, last)) = tier.location().zip(tier.last) else { return Ok(()) };
+    let store = job.store(location);
+    let is_exposed = tier.state == TierState::Fenced && tier.protected.is_empty();
+    if !tier.is_owner() && !is_exposed {
+        return Ok(());
+    }
+    let newer = manifest::list_after(&store, Some(last.round)).await?;
+    let Some(&next) = newer.first() else { return Ok(()) };
+    if tier.is_owner() {
+        return check(job, &store, &tier).await.map(drop);
+    }
+    // If the backup has expired already, its successor names most of what is left.
+    let round = if manifest::list(&store).await?.contains(&last.round) { last.round } else { next };
+    protection::add(&store, round).await?;
+    change(job, tier.epoch, TierChange::Protected { rounds: [round].into() }).await.map(drop)
 }
 
 async fn fence(job: &JobContext, epoch: u64, round: u64) -> Result<()> {

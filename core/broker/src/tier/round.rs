@@ -34,6 +34,9 @@ pub(super) const CALLS_MAX: usize = 64;
 const STRICT_ATTEMPTS: u32 = 2;
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 const EARLY_ROUND_INTERVAL: Duration = Duration::from_secs(10);
+/// Bounds the time between two looks for another owner, which is a quarter of the kept period.
+const WATCH_INTERVAL_MIN: Duration = Duration::from_secs(1);
+const WATCH_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// After this long, the node that ran `tier disable` has presumably stopped.
 const CLOSING_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -45,6 +48,10 @@ pub(crate) struct Rounds {
     pub(super) written: Attempt,
     /// What this node's last sweep did not find.
     missing: SortedSet<UploadName>,
+    /// The nonce of the last manifest that this process has written.
+    last_nonce: Option<u128>,
+    /// The tier's epoch and the time at the last look for another owner.
+    watched: Option<(u64, Instant)>,
     is_sweeping: bool,
     requested_at: Option<Instant>,
 }
@@ -75,6 +82,19 @@ impl Rounds {
         let written = &self.written;
         let row = written.exported.get(&vnode).and_then(|state| state.segment(segment));
         tier.epoch == written.epoch && row.is_some_and(|row| row.remote.as_deref() == Some(remote))
+    }
+
+    /// Whether to look for another owner now. A cluster that was just fenced does so at once.
+    fn begin_watch(&mut self, ctx: &Context) -> bool {
+        let tier = ctx.meta.cluster().tier();
+        let interval = (ctx.rt.config.tier.kept_period / 4).clamp(WATCH_INTERVAL_MIN, WATCH_INTERVAL_MAX);
+        let is_recent =
+            self.watched.is_some_and(|(epoch, at)| epoch == tier.epoch && ctx.rt.now.since(at) < interval);
+        if is_recent || !ctx.raft.leads(CLUSTER) {
+            return false;
+        }
+        self.watched = Some((tier.epoch, ctx.rt.now));
+        true
     }
 
     /// Asks for a round, because an eviction waits for one. May be called at any rate.
@@ -128,6 +148,10 @@ pub(super) async fn run(job: JobContext) {
             job.back_off(failures, interval.min(BACKOFF_MAX)).await;
         } else {
             failures = 0;
+            if job.with_env(|env| env.state.rounds.begin_watch(env.ctx)).await {
+                // The node reports the store's errors itself.
+                _ = Box::pin(ownership::watch(&job)).await;
+            }
             job.sleep(tick).await;
         }
     }
@@ -180,6 +204,7 @@ async fn attempt(job: &JobContext, is_strict: bool) -> Result<()> {
     if !ownership::write(job, &store, epoch, survey.newest(), &manifest).await? {
         return Err(failure("another manifest was written first"));
     }
+    job.with_env(move |env| env.state.rounds.last_nonce = Some(nonce)).await;
     let summary = ownership::summary(&manifest);
     change(job, epoch, TierChange::Confirm(summary)).await?;
     log(job, TierLog::BackedUp { round, behind: summary.behind as usize }).await;
@@ -246,6 +271,10 @@ async fn new_manifest(job: &JobContext, tier: &Tier, survey: &Survey) -> (Manife
         // The sweep of a manifest that was damaged since may still be deleting what that did not keep.
         let lost = survey.newest().max(tier.last.map_or(0, |it| it.round)) - previous.round;
         keep.last = keep.last.saturating_sub(usize::try_from(lost).unwrap_or(usize::MAX));
+        let last_nonce = job.with_env(|env| env.state.rounds.last_nonce).await;
+        if last_nonce != Some(previous.nonce) && previous.origin == Origin::Round && keep.last > 0 {
+            manifest.handovers.insert(previous.round);
+        }
         manifest.keep_after(previous, keep);
         manifest.kept.retain(|round, _| survey.listed.binary_search(round).is_ok());
         shards.extend(previous.shards.iter().filter(|it| it.vnode.is_some() && keep.last > 0).cloned());

@@ -93,6 +93,7 @@ pub(crate) fn of_cluster(ctx: &Context) -> Status {
         }),
         backup_error: tier.round_error.clone(),
         pinned: tier.pinned.iter().copied().collect(),
+        protected: tier.protected.iter().copied().collect(),
         without_delete: tier.without_delete,
         sweep_age_ms: tier.last_sweep.map(|it| age_ms(it.at)),
         sweep_error: tier.sweep_error.clone(),

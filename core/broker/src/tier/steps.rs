@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use archive::manifest::{self, Manifest, Origin};
-use archive::{ErrorKind, StoreError, probe};
+use archive::{ErrorKind, StoreError, probe, protection};
 use futures_util::future::join_all;
 use metadata::cluster::{LocationName, PINNED_MAX, Tier, TierChange, TierState};
 use metadata::vnode::UploadName;
@@ -65,8 +65,13 @@ async fn step(job: &JobContext, request: Request) -> Result<Response> {
         }
         Request::DropManifest { round } => {
             check_owner(&tier)?;
-            if !tier.pinned.contains(&round) {
-                return Err(refusal(format!("manifest {round} is not pinned; see `malachi tier status`")));
+            let store = job.store(tier.location().unwrap_or_default());
+            if protection::list(&store).await?.contains(&round) {
+                protection::remove(&store, round).await?;
+            } else if !tier.pinned.contains(&round) && !tier.protected.contains(&round) {
+                return Err(refusal(format!(
+                    "manifest {round} is not pinned or protected; see `malachi tier status`"
+                )));
             }
             change(job, tier.epoch, TierChange::Unpin { round }).await?;
         }

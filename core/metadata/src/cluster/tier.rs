@@ -93,6 +93,9 @@ pub struct Tier {
     /// The previous owners' last manifests, which are kept until an operator drops them.
     #[codec(len = ..=PINNED_MAX)]
     pub pinned: SortedSet<u64>,
+    /// The manifests that fenced clusters have protected. A fenced cluster lists only its own.
+    #[codec(len = ..=PINNED_MAX)]
+    pub protected: SortedSet<u64>,
     /// Whether the operator has accepted that the store denies deletions.
     pub without_delete: bool,
     /// Oldest first.
@@ -150,6 +153,11 @@ pub enum TierChange {
     RequestRound = 15,
     /// The location has lost all manifests, so no earlier upload can be trusted.
     Emptied = 16,
+    /// Records what is protected in the location.
+    Protected {
+        #[codec(len = ..=PINNED_MAX)]
+        rounds: SortedSet<u64>,
+    } = 17,
 }
 
 impl Tier {
@@ -214,6 +222,7 @@ impl Tier {
     /// Without its nonces, the cluster cannot get the location back by disabling and enabling it.
     fn fence(&mut self) {
         self.nonces.clear();
+        self.protected.clear();
         self.last.iter_mut().for_each(|last| last.nonce = 0);
         self.enter(TierState::Fenced);
     }
@@ -280,7 +289,11 @@ impl Tier {
                 (self.first_round, self.last, self.pinned) = (self.next_round(), Some(manifest), pinned);
                 self.enter(TakingOver);
             }
-            (Owner, TierChange::Unpin { round }) => self.pinned.retain(|it| *it != round),
+            (Owner, TierChange::Unpin { round }) => {
+                self.pinned.remove(&round);
+                self.protected.remove(&round);
+            }
+            (Owner | Fenced, TierChange::Protected { rounds }) => self.protected = rounds,
             _ => return Err(Refusal::StaleRevision),
         }
         Ok(())

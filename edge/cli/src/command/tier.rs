@@ -62,9 +62,9 @@ pub(crate) enum Command {
         #[command(flatten)]
         risky: Risky,
     },
-    /// Give up a previous owner's last backup, which a take-over has pinned
+    /// Give up a previous owner's last backup, which a take-over has pinned or a fenced cluster has protected
     DropManifest {
-        /// Its number, from `pinned` in `malachi tier status`
+        /// Its number, from `pinned` or `protected` in `malachi tier status`
         round: u64,
         #[command(flatten)]
         risky: Risky,
@@ -121,7 +121,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
             Some("Tiered storage disabled; the objects remain in the location".to_owned())
         }
         C::DropManifest { round, risky } => {
-            risky.confirm("Records that only this backup has will be permanently deleted.")?;
+            risky.confirm("Records that only this backup has will be permanently deleted, even if a fenced cluster serves them.")?;
             perform(&client, Step::DropManifest { round: *round }).await?;
             Some(format!("Backup {round} is no longer pinned"))
         }
@@ -205,7 +205,7 @@ async fn take_over(client: &Client, location: Option<String>, risky: &Risky) -> 
     let location = location.filter(|it| Some(it) != own.as_ref());
     risky.confirm(
         "Any other cluster that uses this location stops uploading and backing up, and will lose its remote \
-         records. An unfinished `restore --take-over` ends.",
+         records once you drop its last backup. An unfinished `restore --take-over` ends.",
     )?;
     let response = perform(client, Step::TakeOver { location, without_delete: false }).await?;
     perform(client, Step::FinishTakeOver).await?;
@@ -249,6 +249,9 @@ fn show(status: &TierStatus) -> std::io::Result<()> {
         field("kept_backups", backup.kept.to_string());
     }
     status.pinned.iter().for_each(|round| field("pinned", round.to_string()));
+    for round in &status.protected {
+        field("protected", round.to_string());
+    }
     field("last_sweep_age", optional_duration(status.sweep_age_ms));
     field("trash_topics", status.trash_topics.to_string());
     field("trash_size", size_cell(status.trash_bytes));

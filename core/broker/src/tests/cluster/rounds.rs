@@ -247,7 +247,9 @@ fn fenced_cluster_changes_nothing_until_it_takes_over() {
     cluster.configure_topic(LOCAL_RETENTION_MS, "0");
     cluster.advance(A_WHILE);
     assert_refused(&mut cluster, enable(), "take-over");
-    assert_eq!(puts.take(), []);
+    assert!(
+        matches!(&puts.take()[..], [archive::Request::Put { path, .. }] if path.starts_with("protected/"))
+    );
 
     let old = cluster.segments(0, "t").remove(0).1.remote;
     for _ in 0..2 {
@@ -265,6 +267,41 @@ fn fenced_cluster_changes_nothing_until_it_takes_over() {
     step(&mut cluster, Step::DropManifest { round: foreign.round });
     back_up(&mut cluster);
     assert!(!is_kept());
+}
+
+#[test]
+fn fenced_cluster_protects_its_last_backup_until_the_owner_drops_it() {
+    let mut cluster = with_upload();
+    cluster.configure_topic(LOCAL_RETENTION_MS, "0");
+    cluster.wait_until("a segment is evicted", |cluster| cluster.segments(0, "t")[0].1.is_evicted());
+    let own = latest();
+    // A copy of the directories has purged the topic, and keeps no earlier backup.
+    let copy = Manifest::new(own.round + 9, 9, own.time, own.cluster, Origin::Round);
+    put(&copy);
+    cluster.wait_until("the backup is protected", |cluster| state(cluster).protected.contains(&own.round));
+    Memory::run(archive::sweep::sweep(&*location::store(), &copy)).unwrap();
+    assert_eq!(cluster.read_all(0, "t"), ["v"; 3]);
+
+    take_over(&mut cluster);
+    step(&mut cluster, Step::FinishTakeOver);
+    finish_round(&mut cluster);
+    assert_eq!(state(&cluster).protected, [own.round].into());
+    assert_eq!(step(&mut cluster, Step::DropManifest { round: own.round }), Response::Done);
+    back_up(&mut cluster);
+    assert!(!location::store().objects().contains_key(&manifest::path(own.round)));
+}
+
+#[test]
+fn new_process_keeps_the_backup_that_it_found_for_the_whole_period() {
+    let mut cluster = tiered(1, |config| config.tier.kept_period = Duration::from_secs(20));
+    let found = back_up(&mut cluster).round;
+    cluster.restart(0);
+    cluster.advance(A_WHILE);
+    for _ in 0..4 {
+        assert!(back_up(&mut cluster).kept.contains_key(&found));
+    }
+    cluster.advance(Duration::from_secs(20));
+    assert!(!back_up(&mut cluster).kept.contains_key(&found));
 }
 
 #[test]

@@ -59,7 +59,9 @@ impl World {
             }
             TierState::TakingOver => tier::Request::FinishTakeOver,
             TierState::Closing => tier::Request::Disable,
-            TierState::Owner => tier::Request::DropManifest { round: *state.pinned.first()? },
+            TierState::Owner => {
+                tier::Request::DropManifest { round: *state.pinned.first().or(state.protected.first())? }
+            }
         }))
     }
 
