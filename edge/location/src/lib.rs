@@ -26,8 +26,9 @@ use crate::directory::Directory;
 const STALL: Duration = Duration::from_secs(10);
 /// The slowest transfer that deadlines allow for: 16 MiB take 128 s.
 const BYTES_PER_SECOND_MIN: u64 = 128 << 10;
-/// Concurrent GETs, PUTs and other requests.
-const CONCURRENCY: [usize; 3] = [64, 8, 16];
+/// Concurrent GETs, PUTs and other requests. A node's uploads take up to 8 PUTs, and a backup must not queue behind
+/// them.
+const CONCURRENCY: [usize; 3] = [64, 16, 16];
 
 /// An open location. Clones share connections and limits.
 #[derive(Clone, Debug)]

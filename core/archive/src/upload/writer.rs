@@ -31,6 +31,7 @@ pub struct Writer<'a, S> {
     pub(crate) name: UploadName,
     pub(crate) sizes: Sizes,
     timestamp_max: fn(&Batch) -> Option<u64>,
+    bytes_wanted: u64,
     /// The length and CRC of each part that was sent.
     sent: Vec<(usize, u32)>,
     part: Vec<Bytes>,
@@ -50,13 +51,36 @@ impl<'a, S: Store> Writer<'a, S> {
     /// `name` must never have been used.
     pub fn new(store: &'a S, name: UploadName, sizes: Sizes) -> Self {
         let (sent, part, entries) = Default::default();
-        Self { store, name, sizes, timestamp_max: |_| None, sent, part, part_len: 0, open: None, entries }
+        Self {
+            store,
+            name,
+            sizes,
+            timestamp_max: |_| None,
+            bytes_wanted: u64::MAX,
+            sent,
+            part,
+            part_len: 0,
+            open: None,
+            entries,
+        }
     }
 
     /// Sets the function that finds an intact batch's largest record timestamp. It runs in [`Store::compute`].
     #[must_use]
     pub fn with_timestamps(self, timestamp_max: fn(&Batch) -> Option<u64>) -> Self {
         Self { timestamp_max, ..self }
+    }
+
+    /// Sets the size from which the upload [`is_full`](Self::is_full).
+    #[must_use]
+    pub fn with_size(self, bytes_wanted: u64) -> Self {
+        Self { bytes_wanted, ..self }
+    }
+
+    /// Whether the caller should finish the upload.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.bytes() >= self.bytes_wanted
     }
 
     /// The size of the upload so far.

@@ -35,6 +35,7 @@ pub(super) async fn named_writer<'a>(
 }
 
 /// Appends the committed `offsets` to the writer's open piece. Both bounds must lie between batches.
+/// Stops early if the writer is full.
 ///
 /// A batch becomes a gap only if no replica can ever supply it. After [`ErrorKind::NotFound`], which means that the
 /// replicas failed, the writer can go on with another piece. Files that are missing everywhere may be put back, so
@@ -54,7 +55,7 @@ pub(super) async fn copy(
     sources.shared_sort_by_key(|source| *source != local);
     let mut from = offsets.start;
     let mut attempts = Attempts::new(segment, from);
-    while from < offsets.end {
+    while from < offsets.end && !writer.is_full() {
         from = match attempts.verdict_among(&sources, offsets.end) {
             Verdict::Try(source) => {
                 let mut response =

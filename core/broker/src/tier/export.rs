@@ -1,4 +1,4 @@
-//! A node's part in a backup round: one pack and one upload of exports, for all the vnodes that it leads.
+//! A node's part in a backup round: its packs and one upload of exports, for all the vnodes that it leads.
 //!
 //! All group positions are read before any end. A program that consumes one topic, produces to another and then
 //! commits therefore finds its output in the backup for every input that it has committed.
@@ -124,7 +124,7 @@ impl Call for Written {
     }
 }
 
-/// Leaves time to read the pack back.
+/// Leaves time for the exports after the packs.
 pub(super) fn time_limit(config: &TierConfig) -> Duration {
     pack::time_limit(config).saturating_mul(4)
 }

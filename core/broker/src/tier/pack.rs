@@ -1,8 +1,12 @@
-//! Writes a *pack*: one upload with the batches that are new in a round and have no upload of their own yet.
+//! Writes *packs*: uploads with the batches that are new in a round and have no upload of their own yet.
+//!
+//! The topics with the least to write come first, and the first pack is small. Later ones grow as the store's speed
+//! allows. A round therefore ends in time with a slow store too, and only the busiest topics are behind.
 //!
 //! A piece from an earlier round is given up only for one that covers it, or because it is damaged. A topic that
 //! is behind therefore has at least what it had before.
 
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -19,6 +23,11 @@ use super::ownership::{failure, intact};
 use super::{JobContext, copy, export};
 use crate::api::tier::TierConfig;
 
+const PACK_BYTES_FIRST: u64 = 256 * 1024;
+/// A pack is at most this many times as large as the one before it.
+const PACK_GROWTH_MAX: u64 = 16;
+/// Only orders the work, for an active segment that has no piece yet.
+const RECORD_BYTES_GUESS: u64 = 1024;
 /// Earlier pieces of which each round checks one block.
 const SAMPLES: usize = 8;
 /// One live piece keeps a whole pack, and the deleted records in it, for at most this many kept periods.
@@ -56,11 +65,33 @@ struct Task {
     draft: usize,
     segment: SegmentId,
     offsets: Range<Offset>,
+    /// An estimate.
+    bytes: u64,
     /// Lower ones come first.
-    rank: (bool, bool, u128),
+    rank: (Urgency, u64),
+    /// What earlier packs of this round hold of it, while that cannot replace the old pieces yet.
+    written: Vec<Piece>,
 }
 
-/// How long a round begins new pieces. The topics that it does not reach are behind.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Urgency {
+    /// The topic fits in the first pack.
+    Quiet,
+    /// Compaction may overtake the round.
+    Compacted,
+    Ordinary,
+    /// The segment may get its own upload meanwhile.
+    LargeSegment,
+}
+
+/// The pieces that replace a segment's earlier ones from their start on, once their pack is verified.
+struct Progress {
+    draft: usize,
+    segment: SegmentId,
+    pieces: Vec<Piece>,
+}
+
+/// How long one pack may take. A round begins none after half of this, and the topics that are left are behind.
 pub(super) fn time_limit(config: &TierConfig) -> Duration {
     config.backup_interval.max(Duration::from_secs(15))
 }
@@ -86,16 +117,27 @@ impl Rules {
             && age > time_limit(&self.config) + self.config.scan_interval
     }
 
-    /// Where the new piece starts, which is `end` if there is none.
-    fn next_start(&self, row: &Segment, pieces: &[Piece], end: Offset) -> Offset {
-        let end_of = |pieces: &[Piece]| pieces.last().map_or(row.start, |it| it.offsets.end);
-        // Only a replica knows the size of the new batches, so assume records like the earlier ones.
-        let bytes = pieces.iter().map(|it| it.bytes).fold(0, u64::saturating_add);
-        let record_bytes = bytes.div_ceil(end_of(pieces).0.saturating_sub(row.start.0).max(1));
-        let new_bytes = record_bytes.saturating_mul(end.0.saturating_sub(end_of(pieces).0));
+    /// Where the new piece starts. It absorbs the earlier ones that are old, or small beside `new_bytes`.
+    fn next_start(&self, row: &Segment, pieces: &[Piece], new_bytes: u64) -> Offset {
         let recent = pieces.iter().take_while(|it| it.remote.upload.round >= self.rewrite_before).count();
-        end_of(&pieces[..recent.min(cut::pieces_to_keep(pieces, new_bytes))])
+        end_of(row, &pieces[..recent.min(cut::pieces_to_keep(pieces, new_bytes))])
     }
+}
+
+fn end_of(row: &Segment, pieces: &[Piece]) -> Offset {
+    pieces.last().map_or(row.start, |piece| piece.offsets.end)
+}
+
+/// Only a replica knows the size of new batches, so this assumes records like the others.
+fn estimate_bytes(row: &Segment, pieces: &[Piece], offsets: &Range<Offset>) -> u64 {
+    let per_record = |bytes: u64, end: Offset| bytes.div_ceil(end.0.saturating_sub(row.start.0).max(1));
+    let packed_bytes = pieces.iter().map(|piece| piece.bytes).fold(0, u64::saturating_add);
+    let record_bytes = match row.end() {
+        Some(end) => per_record(row.sealed_bytes(), end),
+        None if pieces.is_empty() => RECORD_BYTES_GUESS,
+        None => per_record(packed_bytes, end_of(row, pieces)),
+    };
+    record_bytes.saturating_mul(offsets.end.0.saturating_sub(offsets.start.0))
 }
 
 impl Draft {
@@ -135,6 +177,7 @@ impl Draft {
     fn plan(&mut self, draft: usize, rules: &Rules, damaged: &SortedSet<UploadName>) -> Vec<Task> {
         let mut tasks = Vec::new();
         let mut overdue = SortedSet::new();
+        let was_behind = self.previous.as_ref().is_some_and(|previous| previous.is_behind);
         // A prefix of a compacted topic is of no use.
         let is_compacted = cut::compacted(&self.export).next().is_some();
         for (range, entry) in self.export.ranges() {
@@ -150,18 +193,44 @@ impl Draft {
                     content.pieces.iter().take_while(|it| !damaged.contains(&it.remote.upload)).count();
                 content.pieces.truncate(intact);
                 content.end = known.unwrap_or(Offset(u64::MAX));
-                let offsets = rules.next_start(row, &content.pieces, end)..end;
-                // Compaction may overtake the round, and a large segment may get its own upload meanwhile.
-                let is_large = row.sealed_bytes() >= rules.config.small_bytes;
-                let rank = (!is_compacted, is_large, range.topic.0 ^ rules.random);
+                let new = end_of(row, &content.pieces)..end;
+                // A topic that is catching up has no time to write its earlier pieces again.
+                let absorbing_bytes = if was_behind { 0 } else { estimate_bytes(row, &content.pieces, &new) };
+                let offsets = rules.next_start(row, &content.pieces, absorbing_bytes)..end;
+                let bytes = estimate_bytes(row, &content.pieces, &offsets);
+                let urgency = if is_compacted && !was_behind {
+                    Urgency::Compacted
+                } else if row.sealed_bytes() >= rules.config.small_bytes.max(1) {
+                    Urgency::LargeSegment
+                } else {
+                    Urgency::Ordinary
+                };
                 // A new piece would have the same gaps as the row's upload.
                 if !offsets.is_empty() && row.remote.is_none() {
-                    tasks.push(Task { draft, segment, offsets, rank });
+                    tasks.push(Task {
+                        draft,
+                        segment,
+                        offsets,
+                        bytes,
+                        rank: (urgency, 0),
+                        written: Vec::new(),
+                    });
                 }
             }
             overdue.extend(is_overdue.then_some(range.seq));
         }
+        let total = tasks.iter().map(|task| task.bytes).fold(0, u64::saturating_add);
+        for task in &mut tasks {
+            let urgency = if total <= PACK_BYTES_FIRST { Urgency::Quiet } else { task.rank.0 };
+            task.rank = (urgency, total);
+        }
         tasks
+    }
+
+    fn add(&mut self, Progress { segment, pieces: new, .. }: Progress) {
+        let pieces = &mut self.packed.get_mut(&segment).expect("a task has its content").pieces;
+        pieces.retain(|piece| piece.offsets.end <= new[0].offsets.start);
+        pieces.extend(new);
     }
 
     fn finish(mut self, first_round: u64) -> Topic {
@@ -187,39 +256,28 @@ pub(super) async fn write(
     drafts: Vec<Draft>,
 ) -> Result<SortedMap<VnodeId, Vec<Topic>>> {
     let (mut drafts, tasks) = plan(job, store, rules, drafts).await?;
-    let export::Export { nonce, round, is_strict, .. } = rules.request;
-    let mut writer = copy::writer(job, store, round).await;
-    let deadline = job.with(|ctx| ctx.rt.now.plus(time_limit(&ctx.rt.config.tier))).await;
-    for Task { draft, segment, offsets, .. } in tasks {
-        let (now, latest) = job.with_env(|env| (env.ctx.rt.now, env.state.rounds.attempt.nonce)).await;
-        if latest != nonce {
-            return Err(failure("another attempt has begun"));
-        } else if now >= deadline {
-            break;
+    let mut tasks = VecDeque::from(tasks);
+    let limit = time_limit(&rules.config);
+    let began = job.with(|ctx| ctx.rt.now).await;
+    let mut size = PACK_BYTES_FIRST;
+    let mut sent = 0;
+    while !tasks.is_empty() {
+        let pack = Box::pin(write_one(job, store, rules, &drafts, &mut tasks, size));
+        let (progress, bytes) = match job.timeout(limit, pack).await {
+            Some(Ok(written)) => written,
+            Some(Err(error)) if rules.request.is_strict || sent == 0 => return Err(error),
+            _ => break,
+        };
+        for step in progress {
+            let draft = &mut drafts[step.draft];
+            draft.add(step);
         }
-        let draft = &mut drafts[draft];
-        let start = offsets.start;
-        let vnode = draft.vnode;
-        let pieces = &mut draft.packed.get_mut(&segment).expect("a task has its content").pieces;
-        let new = pieces.last().map_or(start, |it| it.offsets.end)..offsets.end;
-        let mut written = piece(job, &mut writer, segment, offsets).await?;
-        // The earlier pieces may hold what the replicas have lost.
-        if written.take_if(|it| it.remote.has_gaps && start < new.start).is_some() && !new.is_empty() {
-            written = piece(job, &mut writer, segment, new).await?;
-        }
-        if let Some(piece) = written {
-            pieces.retain(|it| it.offsets.end <= piece.offsets.start);
-            pieces.push(piece);
-        } else if is_strict
-            && job.with(move |ctx| ctx.meta.vnode_state(vnode).is_replaced(segment, start)).await
-        {
-            // Compaction of a busy topic could otherwise overtake every round.
-            _ = job.propose(Command::Compact { range: segment.range, step: CompactionStep::Pause }).await;
-            return Err(failure("compaction has replaced a segment during the round"));
-        }
-    }
-    if writer.bytes() > 0 {
-        writer.finish().await?;
+        sent += bytes;
+        let elapsed = job.with(move |ctx| ctx.rt.now.since(began)).await;
+        let Some(left) = (limit / 2).checked_sub(elapsed) else { break };
+        let affordable = u128::from(sent) * left.as_micros() / elapsed.as_micros().max(1);
+        let affordable = u64::try_from(affordable).unwrap_or(u64::MAX);
+        size = affordable.clamp(PACK_BYTES_FIRST, size.saturating_mul(PACK_GROWTH_MAX));
     }
     let first_round = rules.first_round;
     let finish = move || {
@@ -228,6 +286,59 @@ pub(super) async fn write(
         topics
     };
     Ok(job.compute(finish).await)
+}
+
+/// Writes and verifies a pack of about `size` bytes, and removes what it holds from `tasks`. Also returns its size.
+async fn write_one(
+    job: &JobContext,
+    store: &JobStore,
+    rules: &Rules,
+    drafts: &[Draft],
+    tasks: &mut VecDeque<Task>,
+    size: u64,
+) -> Result<(Vec<Progress>, u64)> {
+    let export::Export { nonce, round, is_strict, .. } = rules.request;
+    let mut writer = copy::writer(job, store, round).await.with_size(size);
+    let mut progress = Vec::new();
+    while let Some(mut task) = tasks.pop_front() {
+        if writer.bytes() > 0 && writer.bytes().saturating_add(task.bytes) >= size {
+            tasks.push_front(task);
+            break;
+        }
+        if job.with_env(|env| env.state.rounds.attempt.nonce).await != nonce {
+            return Err(failure("another attempt has begun"));
+        }
+        let Task { draft, segment, .. } = task;
+        let start = task.offsets.start;
+        let vnode = drafts[draft].vnode;
+        let had = drafts[draft].packed[&segment].pieces.last().map_or(start, |piece| piece.offsets.end);
+        let Some(new) = piece(job, &mut writer, segment, task.offsets.clone()).await? else {
+            if is_strict && job.with(move |ctx| ctx.meta.vnode_state(vnode).is_replaced(segment, start)).await
+            {
+                // Compaction of a busy topic could otherwise overtake every round.
+                _ = job.propose(Command::Compact { range: segment.range, step: CompactionStep::Pause }).await;
+                return Err(failure("compaction has replaced a segment during the round"));
+            }
+            continue;
+        };
+        if new.remote.has_gaps && start < had {
+            // The earlier pieces may hold what the replicas have lost.
+            task.written.clear();
+            task.offsets.start = had;
+        } else {
+            task.offsets.start = new.offsets.end;
+            task.written.retain(|piece| piece.offsets.end <= new.offsets.start);
+            task.written.push(new);
+            if task.offsets.start >= had {
+                progress.push(Progress { draft, segment, pieces: std::mem::take(&mut task.written) });
+            }
+        }
+        if !task.offsets.is_empty() {
+            tasks.push_front(task);
+        }
+    }
+    let bytes = if writer.bytes() > 0 { writer.finish().await? } else { 0 };
+    Ok((progress, bytes))
 }
 
 async fn plan(
@@ -249,11 +360,16 @@ async fn plan(
     };
     let (mut drafts, samples) = job.compute(inherit).await;
     let mut damaged = rules.request.missing.clone();
-    for remote in samples {
-        if intact(|| sample(store, &remote, rules.random >> 64)).await?.is_none() {
-            damaged.insert(remote.upload);
+    let check = async {
+        for remote in samples {
+            if intact(|| sample(store, &remote, rules.random >> 64)).await?.is_none() {
+                damaged.insert(remote.upload);
+            }
         }
-    }
+        Result::<()>::Ok(())
+    };
+    // With a slow store, new records matter more.
+    job.timeout(time_limit(&rules.config) / 4, Box::pin(check)).await.transpose()?;
     let plan = move || {
         let tasks =
             drafts.iter_mut().enumerate().flat_map(|(index, draft)| draft.plan(index, &second, &damaged));
@@ -270,7 +386,7 @@ async fn sample(store: &JobStore, remote: &Remote, random: u128) -> Result<()> {
     upload::read_block(store, remote, &blocks[chosen as usize], remote.seed).await.map(drop)
 }
 
-/// Returns a piece that covers `offsets`, or `None` if no replica serves them.
+/// Returns a piece with as much of `offsets` as fits, or `None` if no replica serves them.
 async fn piece(
     job: &JobContext,
     writer: &mut Writer<'_, JobStore>,

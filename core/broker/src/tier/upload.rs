@@ -22,6 +22,8 @@ use crate::runtime::ProposalError;
 
 /// Uploads that one leader coordinates at once.
 const WORKERS_MAX: usize = 64;
+/// Leaves one of the most [`slots`].
+const HALVINGS_MAX: u32 = 3;
 const FAILURES_TRACKED_MAX: usize = 4096;
 /// Then what no replica has becomes a gap, or every later backup of the range would end there. The replicas stay, and
 /// the scrub replaces the upload if their files come back.
@@ -43,6 +45,8 @@ pub(crate) struct Uploads {
     rounds_ahead: u64,
     /// The uploads that this node is writing, for any leader.
     writing: usize,
+    /// How often their limit is halved. Each of too many uploads to a slow store would time out.
+    halvings: u32,
 }
 
 /// How many uploads a node writes at once. Each holds one part, so they take about as much memory as the cache.
@@ -80,6 +84,12 @@ async fn work(job: JobContext) {
 }
 
 impl Uploads {
+    fn on_written(&mut self, is_congested: bool) {
+        self.writing -= 1;
+        self.halvings =
+            if is_congested { HALVINGS_MAX.min(self.halvings + 1) } else { self.halvings.saturating_sub(1) };
+    }
+
     /// `None` ends the worker.
     fn take_next(&mut self) -> Option<Vec<SegmentId>> {
         while let Some(mut segments) = self.queue.pop_front() {
@@ -283,15 +293,21 @@ impl Call for Upload {
     async fn serve(self, job: &JobContext) -> Outcome {
         let epoch = self.epoch;
         let admitted = job.with_env(move |Env { ctx, state, .. }| {
+            let limit = (slots(ctx) >> state.uploads.halvings).max(1);
             let tier = ctx.meta.cluster().tier();
             let location =
-                tier.location().filter(|_| tier.epoch == epoch && state.uploads.writing < slots(ctx))?;
+                tier.location().filter(|_| tier.epoch == epoch && state.uploads.writing < limit)?;
             state.uploads.writing += 1;
             Some(location.to_owned())
         });
         let Some(location) = admitted.await else { return Outcome::Busy };
         let result = job.timeout(self.timeout(), self.write(job, location)).await;
-        job.with_env(|env| env.state.uploads.writing -= 1).await;
+        let is_congested = match &result {
+            Some(Ok(_)) => false,
+            Some(Err(error)) => error.kind == archive::ErrorKind::Unavailable,
+            None => true,
+        };
+        job.with_env(move |env| env.state.uploads.on_written(is_congested)).await;
         match result {
             Some(Ok(remotes)) => Outcome::Verified(remotes),
             Some(Err(error)) if error.kind == archive::ErrorKind::NotFound => Outcome::Missing(error.detail),
