@@ -22,7 +22,8 @@ const LAYERS: &[&[&str]] = &[
     &["health"],
     &["groups", "maintenance", "control"],
     &["kafka_groups"],
-    &["transactions", "tier"],
+    &["transactions"],
+    &["tier"],
     &["admin"],
     &["node"],
 ];

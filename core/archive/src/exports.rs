@@ -39,6 +39,8 @@ pub struct Topic {
     pub is_behind: bool,
     /// Whether an active segment ends where its reachable replicas did, instead of at its committed end.
     pub is_end_unconfirmed: bool,
+    /// Whether `backup create` could not pause the commits of transactions while it cut this topic.
+    pub may_split_transactions: bool,
 }
 
 /// What a backup holds of one segment.
@@ -108,7 +110,14 @@ impl Content {
 impl Topic {
     #[must_use]
     pub fn new(export: Export, contents: SortedMap<SegmentId, Content>) -> Self {
-        Self { export, contents, attached: Vec::new(), is_behind: false, is_end_unconfirmed: false }
+        Self {
+            export,
+            contents,
+            attached: Vec::new(),
+            is_behind: false,
+            is_end_unconfirmed: false,
+            may_split_transactions: false,
+        }
     }
 
     /// The segments to restore, parents first. Nothing follows a cut, so each key keeps a prefix of its history.

@@ -3,6 +3,7 @@
 //! Procedures are async functions over a [`Store`], and need no runtime. The broker, the CLI and the simulator
 //! therefore run the same code.
 
+pub mod common_cut;
 pub mod cut;
 pub mod exports;
 pub mod list;

@@ -31,6 +31,8 @@ pub struct Manifest {
     pub nonce: u128,
     /// When the round began.
     pub time: WallTime,
+    /// When it had found the ends of all topics.
+    pub cut_at: WallTime,
     pub cluster: ControlPlaneId,
     pub origin: Origin,
     pub users: Users,
@@ -38,6 +40,12 @@ pub struct Manifest {
     /// The cluster's live settings.
     pub settings: Settings,
     pub shards: Vec<Shard>,
+    /// What a restore takes in place of some topics of `shards`; see [`common_cut`](crate::common_cut).
+    pub held: Option<Held>,
+    /// The topics that are behind.
+    pub lags: SortedMap<TopicId, Lag>,
+    /// The trash, which `backup create` leaves out.
+    pub omitted_trash: SortedMap<TopicId, Trashed>,
     /// Describes the vnodes and topics that were unavailable and have no earlier exports either.
     pub omitted: Vec<String>,
     /// The earlier manifests that the sweep keeps for now, with their times.
@@ -92,6 +100,29 @@ pub struct Shard {
     pub behind_since: Option<WallTime>,
 }
 
+/// The topics that are held at an earlier cut, or whose groups are.
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+pub struct Held {
+    pub exports: Exports,
+    /// Those of the whole backup.
+    pub totals: Totals,
+}
+
+/// A topic that is older than its backup.
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+pub struct Lag {
+    pub name: String,
+    /// The backup has every record that was acknowledged before this time.
+    pub complete_until: WallTime,
+}
+
+/// A deleted topic.
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+pub struct Trashed {
+    pub name: String,
+    pub at: WallTime,
+}
+
 /// Which manifests the sweep keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Keep {
@@ -126,12 +157,16 @@ impl Manifest {
             round,
             nonce,
             time,
+            cut_at: time,
             cluster,
             origin,
             users: Users::new(),
             policies: Policies::new(),
             settings: Settings::default(),
             shards: Vec::new(),
+            held: None,
+            lags: SortedMap::new(),
+            omitted_trash: SortedMap::new(),
             omitted: Vec::new(),
             kept: SortedMap::new(),
             handovers: SortedSet::new(),
@@ -186,9 +221,18 @@ impl Manifest {
             && self.shards.iter().all(|shard| shard.behind_since.is_none())
     }
 
+    /// The backup has every record of the topic that was acknowledged before this time.
+    #[must_use]
+    pub fn time_of(&self, topic: TopicId) -> WallTime {
+        self.lags.get(&topic).map_or(self.time, |lag| lag.complete_until)
+    }
+
     /// Counts all topics of an unavailable vnode as behind.
     #[must_use]
     pub fn totals(&self) -> Totals {
+        if let Some(held) = &self.held {
+            return held.totals;
+        }
         let of_shard = |Shard { exports: Exports { totals, .. }, behind_since, .. }: &Shard| Totals {
             behind: if behind_since.is_some() { totals.topics } else { totals.behind },
             ..*totals
@@ -196,8 +240,19 @@ impl Manifest {
         self.shards.iter().map(of_shard).fold(Totals::default(), Totals::plus)
     }
 
-    /// Reads all exports. Resharding can leave a topic in two, and then the newer counts. Names can repeat.
+    /// Reads the topics to restore. Names can repeat.
     pub async fn topics(&self, store: &impl Store) -> Result<SortedMap<TopicId, Topic>> {
+        let mut topics = self.copied_topics(store).await?;
+        if let Some(held) = &self.held {
+            for topic in exports::read(store, &held.exports).await? {
+                topics.insert(topic.export.topic().0, topic);
+            }
+        }
+        Ok(topics)
+    }
+
+    /// Reads each topic as far as it was copied. Resharding can leave one in two shards, and then the newer counts.
+    pub async fn copied_topics(&self, store: &impl Store) -> Result<SortedMap<TopicId, Topic>> {
         let mut shards = Vec::from_iter(&self.shards);
         let mut topics = SortedMap::new();
         shards.shared_sort_by_key(|shard| (shard.behind_since.is_none(), shard.behind_since));

@@ -94,14 +94,15 @@ impl Reachable {
 
     /// Adds what one manifest reaches.
     pub async fn add(&mut self, store: &impl Store, manifest: &Manifest) -> Result<()> {
-        for shard in &manifest.shards {
-            if !self.read_exports.insert((shard.exports.upload, shard.exports.spans.clone())) {
+        let has_own_rows = manifest.shards.iter().any(|shard| shard.vnode.is_some());
+        let held = manifest.held.iter().map(|held| &held.exports);
+        for listed in manifest.shards.iter().map(|shard| &shard.exports).chain(held) {
+            if !self.read_exports.insert((listed.upload, listed.spans.clone())) {
                 continue;
             }
-            let topics = exports::read(store, &shard.exports).await?;
-            shard.exports.spans.iter().for_each(|span| self.mark(shard.exports.upload, span.part));
+            let topics = exports::read(store, listed).await?;
+            listed.spans.iter().for_each(|span| self.mark(listed.upload, span.part));
             let mut reached = std::mem::take(self);
-            let has_own_rows = shard.vnode.is_some();
             let mark_rows = move || {
                 let rows = topics.iter().filter(|_| has_own_rows).flat_map(exports::Topic::remotes);
                 let pieces = topics.iter().flat_map(|it| it.contents.values()).flat_map(|it| &it.pieces);

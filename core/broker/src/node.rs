@@ -165,7 +165,12 @@ impl Node {
         loop {
             if let Some(completion) = self.ctx.next_completion().or_else(|| self.try_start_serving()) {
                 self.on_completion(completion);
-            } else if !self.tier.run(&mut self.ctx, &mut self.writer, &mut self.reader) {
+            } else if !self.tier.run(
+                &mut self.ctx,
+                &mut self.writer,
+                &mut self.reader,
+                &mut self.transactions,
+            ) {
                 return any;
             }
             any = true;

@@ -59,6 +59,10 @@ pub enum Request {
     ReadObject { path: String, position: u32, len: u32 } = 21,
     /// Finds a Kafka consumer that has an offset under this name, and would apply it to a restored or imported topic.
     FindKafkaReader { topic: Bytes } = 30,
+    /// Delays the commits of Kafka transactions, for at most 2 s. That doubles with each of up to 3 `failures`.
+    PauseCommits { failures: u32 } = 33,
+    /// Ends the pause that [`Response::CommitsPaused`] has described.
+    ResumeCommits { pause: Bytes } = 31,
 }
 
 /// Limits one [`Request::ReadObject`].
@@ -104,6 +108,12 @@ pub enum Response {
     Expiry(Expiry) = 8,
     GapEnd(#[codec(valid = Offset::is_bounded)] Offset) = 9,
     KafkaReader(Option<KafkaReader>) = 30,
+    /// `None` if a vnode has no leader, or a commit does not finish.
+    CommitsPaused(Option<Bytes>) = 33,
+    CommitsResumed {
+        /// Whether no transaction has committed during the pause.
+        has_held: bool,
+    } = 31,
 }
 
 /// An open connection of a Kafka consumer.

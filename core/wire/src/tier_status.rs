@@ -63,6 +63,8 @@ pub struct Backup {
     pub round: u64,
     /// Since its round began.
     pub age_ms: u64,
+    /// The backup age of the topic that is furthest behind.
+    pub oldest_topic_age_ms: u64,
     /// The topics and vnodes whose recent records it lacks.
     pub behind: u32,
     /// The manifests that it keeps, itself included.
@@ -103,4 +105,6 @@ pub struct RemoteBytes {
     pub uploaded: u64,
     /// The part that has no replicas.
     pub evicted: u64,
+    /// The last backup has all records that are older. `None` if the topic has no backups.
+    pub backup_age_ms: Option<u64>,
 }

@@ -241,17 +241,27 @@ impl<'a> Backup<'a> {
                 gaps.extend(holed.map(|piece| format!("some of {}", describe_gap(name, id, &piece.offsets))));
                 is_cut |= content.is_cut;
             }
+            if topic.may_split_transactions {
+                partial
+                    .push(format!("topic {name} may have only part of a transaction, or lack its offsets"));
+            }
             if topic.is_end_unconfirmed {
                 partial.push(format!(
                     "topic {name} had an unavailable range, so it may lack its latest records or end with \
                      unacknowledged ones"
                 ));
             } else if topic.is_behind {
-                behind.push(format!("topic {name} was behind, and may lack its latest records"));
+                let since = time_text(self.manifest.time_of(topic.export.topic().0));
+                behind.push(format!("topic {name} was behind, and may lack its records since {since}"));
             } else if is_cut {
                 behind
                     .push(format!("topic {name} has tiering off, so only its uploaded records are included"));
             }
+        }
+        if self.manifest.held.is_some() {
+            behind.push(
+                "group positions are held back, so that none is ahead of a topic that is behind".to_owned(),
+            );
         }
         let totals = self.topics.values().map(Topic::totals).fold(Totals::default(), Totals::plus);
         Summary {
@@ -298,7 +308,7 @@ fn describe_gap(topic: &str, segment: SegmentId, gap: &Range<Offset>) -> String 
     format!("topic {topic}, range {range}, offsets {} to {last}", gap.start.0)
 }
 
-fn time_text(time: WallTime) -> String {
+pub(crate) fn time_text(time: WallTime) -> String {
     humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(time.0.min(TIME_MAX))).to_string()
 }
 

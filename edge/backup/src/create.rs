@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
 use archive::exports::{self, Content, Topic};
-use archive::manifest::{self, Manifest, Origin, Outcome, Shard};
+use archive::manifest::{self, Manifest, Origin, Outcome, Shard, Trashed};
 use archive::restore::{Inventory, Reader};
 use archive::upload::{self, Entry, Piece, Sizes, Writer};
 use metadata::vnode::Segment;
@@ -16,15 +16,15 @@ use wire::Reason;
 use wire::backup::{Request, Response};
 
 use crate::catalog::{self, Backup, Summary};
-use crate::cluster::RETRY_TIMEOUT;
+use crate::cluster::{RETRY_TIMEOUT, retry};
 use crate::repair::{self, Marks};
 use crate::uploader::{UPLOAD_BYTES_MIN, Uploader};
 use crate::{Cluster, Error, Location, Meter, Result, access, cut, wall_time};
 
 /// How long a partial backup waits for a segment. Many may have no reachable replica.
 const OUTAGE_READ_TIMEOUT: Duration = Duration::from_secs(3);
-/// How often a topic is cut again because compaction has replaced a segment before it was copied. Once is enough
-/// unless the pause of compaction fails.
+/// How often a backup is cut again because compaction has replaced a segment before it was copied. A topic causes
+/// that only once, unless the pause of its compaction fails.
 const RECUTS_MAX: usize = 32;
 
 /// Options of [`create`].
@@ -75,13 +75,9 @@ pub async fn create(
     let mut manifest = Manifest::new(uploader.round, nonce, now, uploader.cluster, Origin::Create);
     manifest.users = access::users(cluster).await?;
     manifest.settings = crate::settings::live(cluster).await?;
-    // Before and after the topics, so that each finds its policy even if that is new or just being replaced.
-    let mut policies = access::policies(cluster).await?;
-    let (topics, omitted) = Box::pin(cut::topics(cluster)).await?;
-    policies.extend(access::policies(cluster).await?);
-    (manifest.policies, manifest.omitted) = (access::encode_policies(policies), omitted);
-    let mut backup = Backup { manifest, topics, store: location };
-    let copier = Copier { uploader: &uploader, meter, is_outage: !backup.summary().partial.is_empty() };
+    let mut backup = Backup { manifest, topics: SortedMap::new(), store: location };
+    Box::pin(cut_anew(cluster, &mut backup)).await?;
+    let mut copier = Copier { uploader: &uploader, meter, is_outage: !backup.summary().partial.is_empty() };
     let mut replaced = SortedSet::new();
     if !options.dry_run {
         replaced = Box::pin(copier.repair(cluster, &backup, &marks, &mut stored)).await?;
@@ -96,17 +92,24 @@ pub async fn create(
         return Ok(Created { summary, new_records, replaced });
     }
     copier.copy_all(cluster, jobs, new_records).await?;
-    for topic in backup.topics.values_mut() {
-        for _ in 0..RECUTS_MAX {
-            let Some(later) = cut::after_compaction(cluster, topic, copier.is_outage).await? else {
-                break;
-            };
-            add_pieces(&mut stored, &std::mem::replace(topic, later));
-            let export = topic.export.clone();
-            let (jobs, records) = jobs_of([&mut *topic], &stored);
-            cut::without_compaction(cluster, &export, copier.copy_all(cluster, jobs, records)).await?;
-            new_records += records;
+    let mut paused = SortedSet::new();
+    for _ in 0..RECUTS_MAX {
+        let overtaken = cut::overtaken(cluster, &backup.topics).await?;
+        if overtaken.is_empty() {
+            break;
         }
+        paused.extend(overtaken);
+        for topic in backup.topics.values() {
+            add_pieces(&mut stored, topic);
+        }
+        // Transactions and group positions tie the other topics to the same cut.
+        let again = async {
+            cut_anew(cluster, &mut backup).await?;
+            copier.is_outage = !backup.summary().partial.is_empty();
+            let (jobs, records) = jobs_of(backup.topics.values_mut(), &stored);
+            copier.copy_all(cluster, jobs, records).await.map(|()| records)
+        };
+        new_records += cut::without_compaction(cluster, &paused, Box::pin(again)).await?;
     }
     let mut summary = backup.summary();
     if !summary.gaps.is_empty() && !options.allow_gaps && !copier.is_outage {
@@ -114,6 +117,25 @@ pub async fn create(
     }
     summary.id = Box::pin(finish(&uploader, backup)).await?.to_string();
     Ok(Created { summary, new_records, replaced })
+}
+
+/// Replaces the backup's topics by the current ones, without any pieces.
+async fn cut_anew(cluster: &Cluster, Backup { manifest, topics, .. }: &mut Backup<'_>) -> Result<()> {
+    manifest.time = wall_time(SystemTime::now());
+    // Before and after the topics, so that each finds its policy even if that is new or just being replaced.
+    let mut policies = access::policies(cluster).await?;
+    (*topics, manifest.omitted) = Box::pin(cut::topics(cluster)).await?;
+    manifest.cut_at = wall_time(SystemTime::now());
+    policies.extend(access::policies(cluster).await?);
+    manifest.policies = access::encode_policies(policies);
+    manifest.omitted_trash.clear();
+    if manifest.omitted.is_empty() {
+        for topic in retry(async || cluster.client.trash(None).await).await?.topics {
+            let trashed = Trashed { name: crate::text(&topic.name), at: WallTime(topic.deleted_at_ms) };
+            manifest.omitted_trash.insert(topic.id, trashed);
+        }
+    }
+    Ok(())
 }
 
 /// A manifest in a cluster's location would fence that cluster.

@@ -7,18 +7,23 @@
 //! All group positions are read before any end. A program that consumes one topic, produces to another and then
 //! commits therefore finds its output in the backup for every input that it has committed.
 //!
+//! The topics with Kafka transactions are cut while the broker delays commits, so each transaction is in the backup
+//! with all its records and offsets, or is still open there.
+//!
 //! An outage makes the backup partial instead of failing it, because that is when a backup is needed most.
 
 use std::time::Duration;
 
+use archive::common_cut::Topics;
 use archive::exports::{Content, Topic};
 use futures_util::future::select;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::vnode::{Export, Segment};
 use storage::format::batch::{Flags, Header};
 use tokio::time::{Instant, sleep};
 use types::collections::{SortedMap, SortedSet};
 use types::cursor::Cursor;
-use types::{Offset, ProducerId, SegmentId, TopicId, VnodeId};
+use types::{Offset, ProducerId, RangeId, SegmentId, VnodeId};
 use wire::Reason;
 use wire::backup::{Request, Response, SEEK_HIGH_WATERMARK};
 
@@ -28,26 +33,96 @@ use crate::{Error, Result, text};
 /// A refusal that lasts this long is an outage, not an election or a failover.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How often the commits of transactions are paused before the backup settles for being partial.
+const PAUSES_MAX: u32 = 5;
+/// Topics whose requests are in flight at once, so that round trips do not lengthen a pause.
+const TOPICS_IN_FLIGHT_MAX: usize = 16;
+
+/// The exports that provide the group positions, by name.
+type Positions = SortedMap<String, Export>;
+
 /// Returns the available topics with the ends of their segments and no pieces yet, and describes the others.
-pub(crate) async fn topics(cluster: &Cluster) -> Result<(SortedMap<TopicId, Topic>, Vec<String>)> {
-    let (names, omitted) = names(cluster).await?;
-    let mut pending = Vec::new();
-    for name in names {
-        pending.extend(cluster.export(&name).await?.map(|export| (name, export)));
+pub(crate) async fn topics(cluster: &Cluster) -> Result<(Topics, Vec<String>)> {
+    let mut failures = 0;
+    loop {
+        let (names, omitted) = names(cluster).await?;
+        let mut others = positions(cluster, names).await?;
+        let mut linked = Topics::new();
+        if omitted.is_empty() && others.values().any(Export::has_transactions) {
+            linked = Box::pin(cut_during_pause(cluster, &others, failures)).await?;
+        }
+        for topic in linked.values() {
+            others.remove(topic.export.topic().1.name.as_str());
+        }
+        let mut topics = cut_each(cluster, others).await?;
+        let is_atomic = !topics.values().any(|topic| topic.may_split_transactions);
+        let is_outage = !omitted.is_empty() || topics.values().any(|topic| topic.is_end_unconfirmed);
+        failures += 1;
+        if is_atomic || is_outage || failures == PAUSES_MAX {
+            topics.extend(linked);
+            for topic in topics.values_mut() {
+                unfold(cluster, topic).await?;
+            }
+            return Ok((topics, omitted));
+        }
+        sleep(RETRY_PAUSE * failures).await;
     }
+}
+
+async fn positions(cluster: &Cluster, names: SortedSet<String>) -> Result<Positions> {
+    let requests = stream::iter(&names).map(|name| cluster.export(name));
+    let exports: Vec<_> = requests.buffered(TOPICS_IN_FLIGHT_MAX).try_collect().await?;
+    Ok(names.into_iter().zip(exports).filter_map(|(name, export)| Some((name, export?))).collect())
+}
+
+/// Cuts the `known` topics that have transactions, and any new ones. Returns none unless the pause has held.
+async fn cut_during_pause(cluster: &Cluster, known: &Positions, failures: u32) -> Result<Topics> {
+    let Response::CommitsPaused(Some(pause)) = cluster.step(Request::PauseCommits { failures }).await? else {
+        return Ok(Topics::new());
+    };
+    let result = cut_linked(cluster, known).await;
+    let resumed = cluster.step(Request::ResumeCommits { pause }).await?;
+    match result {
+        Ok(topics) if matches!(resumed, Response::CommitsResumed { has_held: true }) => Ok(topics),
+        Err(error) if !error.is_temporary_refusal() => Err(error),
+        _ => Ok(Topics::new()),
+    }
+}
+
+async fn cut_linked(cluster: &Cluster, known: &Positions) -> Result<Topics> {
+    let mut names = cluster.topics().await?;
+    names.retain(|name| known.get(name).is_none_or(Export::has_transactions));
+    let cuts = stream::iter(positions(cluster, names).await?).map(|(name, positions)| async move {
+        let found = retry_within(RETRY_PAUSE, async || topic(cluster, &name, false).await).await?;
+        Result::Ok(found.map(|topic| (topic, positions)))
+    });
+    let cuts: Vec<_> = cuts.buffered(TOPICS_IN_FLIGHT_MAX).try_collect().await?;
+    let mut topics = Topics::new();
+    for (mut topic, positions) in cuts.into_iter().flatten() {
+        topic.export.use_positions_of(positions);
+        topics.insert(topic.export.topic().0, topic);
+    }
+    Ok(topics)
+}
+
+/// Cuts topics while transactions may commit.
+async fn cut_each(cluster: &Cluster, mut pending: Positions) -> Result<Topics> {
     // The topics share one timeout, which starts after each has had an attempt.
-    let mut topics = SortedMap::new();
+    let mut topics = Topics::new();
     let mut deadline = None;
     while !pending.is_empty() {
         let is_outage = deadline.is_some_and(|deadline| Instant::now() >= deadline);
         for (name, positions) in std::mem::take(&mut pending) {
             match retry_within(Duration::ZERO, async || topic(cluster, &name, is_outage).await).await {
                 Ok(Some(mut topic)) => {
+                    topic.may_split_transactions = topic.export.has_transactions();
                     topic.export.use_positions_of(positions);
                     topics.insert(topic.export.topic().0, topic);
                 }
                 Ok(None) => {}
-                Err(error) if error.is_temporary_refusal() && !is_outage => pending.push((name, positions)),
+                Err(error) if error.is_temporary_refusal() && !is_outage => {
+                    _ = pending.insert(name, positions)
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -56,54 +131,60 @@ pub(crate) async fn topics(cluster: &Cluster) -> Result<(SortedMap<TopicId, Topi
             sleep(RETRY_PAUSE).await;
         }
     }
-    Ok((topics, omitted))
+    Ok(topics)
 }
 
-/// A later cut with the same group positions, if compaction or folding has replaced a segment that `old` lacks.
-/// The replacement alone would not do: the records that supersede its missing ones may lie beyond the old cut.
-pub(crate) async fn after_compaction(
-    cluster: &Cluster,
-    old: &Topic,
-    is_outage: bool,
-) -> Result<Option<Topic>> {
-    let lacking = old.segments().filter(|(_, row, content)| content.gaps(row.start).next().is_some());
-    let lacking: Vec<_> = lacking.map(|(id, row, _)| (id, row.start)).collect();
-    if lacking.is_empty() {
-        return Ok(None);
+/// Replaces the folded rows by those that they stand for. This reads the cluster's location, which may be slow.
+async fn unfold(cluster: &Cluster, topic: &mut Topic) -> Result<()> {
+    let mut unfolded = Vec::new();
+    for (id, row) in topic.export.segments().filter(|(_, row)| row.is_folded()) {
+        unfolded.extend(archive::restore::unfold(cluster, id, row).await?);
     }
-    let (id, row) = old.export.topic();
-    let name = row.name.as_str();
-    let is_replaced = |export: &Export| lacking.iter().any(|(id, start)| export.is_replaced(*id, *start));
-    let Some(current) = cluster.export(name).await?.filter(is_replaced) else { return Ok(None) };
-    pause_compaction(cluster, &current).await;
-    let later = retry_within(OUTAGE_TIMEOUT, async || topic(cluster, name, is_outage).await).await?;
-    // The name may belong to a new topic by now.
-    let Some(mut later) = later.filter(|later| later.export.topic().0 == id) else { return Ok(None) };
-    later.export.use_positions_of(old.export.clone());
-    Ok(Some(later))
+    for (id, row) in &unfolded {
+        topic.contents.insert(*id, Content::new(row.end().unwrap_or(row.start), Vec::new()));
+    }
+    topic.export.set_segments(unfolded);
+    Ok(())
+}
+
+/// A range of each topic in which compaction or folding has replaced a segment that the backup lacks. The backup
+/// then needs a later cut: the records that supersede the replacement's missing ones may lie beyond the old one.
+pub(crate) async fn overtaken(cluster: &Cluster, topics: &Topics) -> Result<Vec<RangeId>> {
+    let mut ranges = Vec::new();
+    for topic in topics.values() {
+        let lacking = topic.segments().filter(|(_, row, content)| content.gaps(row.start).next().is_some());
+        let lacking: Vec<_> = lacking.map(|(id, row, _)| (id, row.start)).collect();
+        if !lacking.is_empty()
+            && let Some(current) = cluster.export(topic.export.topic().1.name.as_str()).await?
+            && lacking.iter().any(|(id, start)| current.is_replaced(*id, *start))
+        {
+            ranges.extend(current.segments().last().map(|(id, _)| id.range));
+        }
+    }
+    Ok(ranges)
 }
 
 /// A failure costs at most another cut.
-async fn pause_compaction(cluster: &Cluster, export: &Export) {
-    if let Some((SegmentId { range, .. }, _)) = export.segments().last() {
+async fn pause_compaction(cluster: &Cluster, ranges: &SortedSet<RangeId>) {
+    for &range in ranges {
         drop(cluster.client.call(wire::Request::Backup(Request::PauseCompaction { range })).await);
     }
 }
 
-/// Renews the pause that [`after_compaction`] has begun until `copy` ends. Compaction of a busy topic could
-/// otherwise overtake every cut.
+/// Pauses the compaction of the topics of `ranges` until `work` ends. It could otherwise overtake every cut.
 pub(crate) async fn without_compaction<T>(
     cluster: &Cluster,
-    export: &Export,
-    copy: impl Future<Output = T>,
+    ranges: &SortedSet<RangeId>,
+    work: impl Future<Output = T>,
 ) -> T {
+    pause_compaction(cluster, ranges).await;
     let renew = async {
         loop {
             sleep(wire::backup::COMPACTION_PAUSE / 4).await;
-            pause_compaction(cluster, export).await;
+            pause_compaction(cluster, ranges).await;
         }
     };
-    select(Box::pin(copy), Box::pin(renew)).await.factor_first().0
+    select(Box::pin(work), Box::pin(renew)).await.factor_first().0
 }
 
 /// Lists the topics of the vnodes that have a quorum, and describes the rest.
@@ -157,11 +238,6 @@ async fn topic(cluster: &Cluster, name: &str, is_outage: bool) -> Result<Option<
     for (id, start) in unconfirmed {
         ends.insert(id, readable_end(cluster, &mut export, id, start).await?);
     }
-    let mut unfolded = Vec::new();
-    for (id, row) in export.segments().filter(|(_, row)| row.is_folded()) {
-        unfolded.extend(archive::restore::unfold(cluster, id, row).await?);
-    }
-    export.set_segments(unfolded);
     let content = |(id, row): (SegmentId, &Segment)| {
         let end = row.end().or_else(|| ends.get(&id).copied())?;
         Some((id, Content::new(end, Vec::new())))

@@ -57,6 +57,8 @@ pub struct LastBackup {
     pub round: u64,
     /// Time since it began.
     pub age_ms: u64,
+    /// The `backup_age_ms` of the topic that is furthest behind.
+    pub oldest_topic_age_ms: u64,
     /// Number of topics and vnodes whose recent records it lacks.
     pub behind: u32,
     /// Number of backups that are kept, including this one.
@@ -116,12 +118,15 @@ impl From<Status> for TierStatus {
             location: status.location,
             state: status.state.into(),
             backup_interval_ms: status.backup_interval_ms,
-            last_backup: status.last_backup.map(|Backup { round, age_ms, behind, kept }| LastBackup {
-                round,
-                age_ms,
-                behind,
-                kept,
-            }),
+            last_backup: status.last_backup.map(
+                |Backup { round, age_ms, oldest_topic_age_ms, behind, kept }| LastBackup {
+                    round,
+                    age_ms,
+                    oldest_topic_age_ms,
+                    behind,
+                    kept,
+                },
+            ),
             pinned: status.pinned,
             protected: status.protected,
             sweep_age_ms: status.sweep_age_ms,
@@ -205,10 +210,14 @@ fn problems(status: &Status) -> Vec<TierProblem> {
         (None, Some(Backup { age_ms, .. })) if age_ms > age_ms_max => {
             add(true, &format!("the last backup is {} s old", age_ms / 1000), "run `malachi tier backup`");
         }
-        (None, Some(Backup { behind: count @ 1.., .. })) => add(
-            false,
-            &format!("the last backup lacks recent records of {count} topic(s) or vnode(s)"),
-            "let the backlog drain, and bring back missing nodes; `malachi backup verify` names what is behind",
+        (None, Some(Backup { behind: count @ 1.., oldest_topic_age_ms, .. })) => add(
+            oldest_topic_age_ms > age_ms_max,
+            &format!(
+                "the last backup lacks recent records of {count} topic(s) or vnode(s), for up to {} s; the group \
+                 positions in it are at least as old",
+                oldest_topic_age_ms / 1000
+            ),
+            "let the backlog drain, and bring back missing nodes; `malachi topic list` shows each topic's age",
         ),
         (None, Some(_)) => {}
     }

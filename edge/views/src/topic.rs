@@ -43,6 +43,9 @@ pub struct Topic {
     /// The part that is uploaded, which may be local too. Absent without tiered storage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remote_bytes: Option<u64>,
+    /// The cluster's last backup has all records that are older than this. Absent if the topic has no backups.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup_age_ms: Option<u64>,
     /// Number of consumer groups with a committed position.
     pub groups: u32,
 }
@@ -60,6 +63,7 @@ impl From<&TopicSummary> for Topic {
             bytes: topic.bytes,
             local_bytes: None,
             remote_bytes: None,
+            backup_age_ms: None,
             groups: topic.groups,
         }
     }
@@ -69,6 +73,7 @@ impl Topic {
     pub fn set_tiers(&mut self, remote: Option<wire::tier_status::RemoteBytes>) {
         self.local_bytes = remote.map(|it| self.bytes.saturating_sub(it.evicted));
         self.remote_bytes = remote.map(|it| it.uploaded);
+        self.backup_age_ms = remote.and_then(|remote| remote.backup_age_ms);
     }
 
     /// Describes a topic, and asks its primaries for the size of the active segments.

@@ -68,6 +68,7 @@ const tieredColumns = columns.toSpliced(
   0,
   numberColumn("Local", (topic) => topic.local_bytes, formatBytes),
   numberColumn("Remote", (topic) => topic.remote_bytes, formatBytes),
+  numberColumn("Backup age", (topic) => topic.backup_age_ms, formatDuration),
 );
 
 export function TopicsPage() {

@@ -15,7 +15,7 @@ use storage::format::portable;
 use storage::store;
 use types::collections::SharedSort;
 use types::settings::Scope;
-use types::{NodeId, Offset, RangeId, SegmentId, TopicId, TopicName, limits};
+use types::{Codec as _, NodeId, Offset, RangeId, SegmentId, TopicId, TopicName, limits};
 use wire::backup::{OBJECT_READ_BYTES_MAX, Request, Response, Write};
 use wire::{Payload, Reason};
 
@@ -34,6 +34,7 @@ use crate::replica::{Attempts, EPOCH_FIRST, Source, Verdict};
 use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::admin::{AdminIo, TopicChange};
 use crate::tier::name_guard::FindReader;
+use crate::tier::pause::{self, Paused};
 use crate::tier::{JobContext, Tier};
 
 const OBJECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -109,6 +110,21 @@ pub(super) fn serve(
             let name = TopicName::new(&topic).map_err(|_| Reason::InvalidTopicName)?;
             tier.find_kafka_reader(ctx, id, FindReader { name, returning: None }, move |ctx, reader| {
                 finish(ctx, id, reply(Response::KafkaReader(reader)));
+            });
+            PENDING
+        }
+        Request::PauseCommits { failures } => {
+            tier.spawn(move |job| async move {
+                let paused = pause::begin(&job, failures).await.map(|paused| paused.to_bytes());
+                job.with(move |ctx| finish(ctx, id, reply(Response::CommitsPaused(paused)))).await;
+            });
+            PENDING
+        }
+        Request::ResumeCommits { pause } => {
+            let paused = Paused::from_bytes(pause).map_err(|_| Reason::MalformedRequest)?;
+            tier.spawn(move |job| async move {
+                let has_held = pause::end(&job, paused).await;
+                job.with(move |ctx| finish(ctx, id, reply(Response::CommitsResumed { has_held }))).await;
             });
             PENDING
         }

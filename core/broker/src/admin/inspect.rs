@@ -18,8 +18,8 @@ use crate::api::session::Session;
 use crate::auth;
 use crate::context::Context;
 use crate::groups::GroupKey;
-use crate::metadata::Catalog;
 use crate::read::Reader;
+use crate::tier::status::backup_age_ms;
 use crate::write::Writer;
 
 /// A range with all its segments.
@@ -86,7 +86,7 @@ pub(super) fn describe_setup(ctx: &mut Context, session: &Session, topic: &Str) 
     let attribution = |by: &vnode::Attribution| Attribution { user: by.user.clone(), at_ms: by.at.0 };
     ready(Payload::Setup(Box::new(TopicSetup {
         kind: kind(topic),
-        remote: remote_bytes(&ctx.meta, ctx.meta.state_for(id), id),
+        remote: remote_bytes(ctx, ctx.meta.state_for(id), id),
         partitions: count(topic.partition_count()),
         pin: topic.pin.as_deref().map(attribution),
         fixed_by: topic.fixed_by.as_deref().map(attribution),
@@ -98,11 +98,15 @@ pub(super) fn describe_setup(ctx: &mut Context, session: &Session, topic: &Str) 
     })))
 }
 
-pub(super) fn remote_bytes(meta: &Catalog, state: &vnode::Vnode, topic: TopicId) -> Option<RemoteBytes> {
-    meta.cluster().tier().location()?;
+pub(super) fn remote_bytes(ctx: &Context, state: &vnode::Vnode, topic: TopicId) -> Option<RemoteBytes> {
+    ctx.meta.cluster().tier().location()?;
     let totals = state.tier_totals(topic);
     let evicted = totals.remote_bytes.saturating_add(totals.pending_bytes).saturating_sub(totals.local_bytes);
-    Some(RemoteBytes { uploaded: totals.remote_bytes, evicted })
+    Some(RemoteBytes {
+        uploaded: totals.remote_bytes,
+        evicted,
+        backup_age_ms: backup_age_ms(ctx, state, topic),
+    })
 }
 
 pub(super) fn kind(topic: &Topic) -> TopicKind {

@@ -49,7 +49,8 @@ pub(super) fn topic_stats(node: &Node, first: TopicId, max: usize) -> (Vec<Topic
         let overview = state.topic_overview(*id)?;
         let is_partial = state.is_partial();
         let domain_violations = node.admin.violations().of_topic(&node.ctx.meta, *id);
-        Some(TopicStats { overview, is_partial, domain_violations })
+        let backup_age_ms = crate::tier::status::backup_age_ms(&node.ctx, state, *id);
+        Some(TopicStats { overview, is_partial, domain_violations, backup_age_ms })
     });
     (stats.collect(), ids.get(max).copied())
 }

@@ -22,6 +22,9 @@ use crate::read::high_watermark::locate::Location;
 const SEGMENTS_PER_CALL: usize = 1024;
 /// With their backoff, these last about ten seconds: longer than a failover.
 const RETRIES_MAX: u32 = 6;
+/// These give a primary the time to learn of a new segment.
+const PROMPT_RETRIES_MAX: u32 = 2;
+const PROMPT_RETRY_PAUSE: Duration = Duration::from_millis(25);
 
 /// Asks a primary for the end of what it has acknowledged, including the records of open transactions.
 #[derive(Codec)]
@@ -73,36 +76,80 @@ fn end_of(Env { ctx, writer, reader, .. }: &mut Env<'_>, id: SegmentId) -> Optio
     Some(End::At(writer.unpublished(id.range).map_or(published, |offsets| offsets.end)))
 }
 
-/// Fills in the drafts' ends. Those of unavailable ranges stay unknown.
-pub(super) async fn find(job: &JobContext, vnodes: &[VnodeId], mut drafts: Vec<Draft>) -> Result<Vec<Draft>> {
-    let (now, interval) = job.with(|ctx| (ctx.rt.wall, ctx.rt.config.tier.backup_interval)).await;
-    for retries in 0..=RETRIES_MAX {
-        let mut by_primary = SortedMap::<_, Vec<_>>::new();
-        for (segment, primary) in drafts.iter().flat_map(|draft| &draft.open) {
-            by_primary.entry(*primary).or_default().push(*segment);
-        }
-        if by_primary.is_empty() {
+/// Fills in the ends that the primaries give within `timeout`, while the commits of transactions are paused.
+pub(super) async fn find_promptly(
+    job: &JobContext,
+    vnodes: &[VnodeId],
+    mut drafts: Vec<Draft>,
+    timeout: Duration,
+) -> Result<Vec<Draft>> {
+    drafts = ask_all(job, vnodes, drafts, timeout).await?;
+    for _ in 0..PROMPT_RETRIES_MAX {
+        if drafts.iter().all(|draft| draft.open.is_empty() || !draft.export.has_transactions()) {
             break;
         }
-        if retries > 0 {
-            job.back_off(retries, interval.min(Duration::from_secs(3))).await;
-        }
-        let ends = join_all(by_primary.into_iter().map(|(node, segments)| ask(job, node, segments))).await;
-        let later = states(job, vnodes).await?;
-        let apply = move || {
-            let ends = ends.into_iter().flatten().collect();
-            drafts.iter_mut().for_each(|draft| set_ends(draft, &ends, &later, now));
-            drafts
-        };
-        drafts = job.compute(apply).await;
+        job.sleep(PROMPT_RETRY_PAUSE).await;
+        drafts = ask_all(job, vnodes, drafts, timeout).await?;
+    }
+    for draft in &mut drafts {
+        draft.is_late = !draft.open.is_empty();
     }
     Ok(drafts)
 }
 
-async fn ask(job: &JobContext, node: NodeId, segments: Vec<SegmentId>) -> SortedMap<SegmentId, Offset> {
+/// Fills in the other ends. Those of unavailable ranges stay unknown.
+pub(super) async fn find_rest(
+    job: &JobContext,
+    vnodes: &[VnodeId],
+    mut drafts: Vec<Draft>,
+) -> Result<Vec<Draft>> {
+    let interval = job.with(|ctx| ctx.rt.config.tier.backup_interval).await;
+    for retries in 1..=RETRIES_MAX {
+        if drafts.iter().all(|draft| draft.open.is_empty()) {
+            break;
+        }
+        job.back_off(retries, interval.min(Duration::from_secs(3))).await;
+        drafts = ask_all(job, vnodes, drafts, CALL_TIMEOUT).await?;
+    }
+    Ok(drafts)
+}
+
+async fn ask_all(
+    job: &JobContext,
+    vnodes: &[VnodeId],
+    mut drafts: Vec<Draft>,
+    timeout: Duration,
+) -> Result<Vec<Draft>> {
+    let mut by_primary = SortedMap::<_, Vec<_>>::new();
+    for (segment, primary) in drafts.iter().flat_map(|draft| &draft.open) {
+        by_primary.entry(*primary).or_default().push(*segment);
+    }
+    if by_primary.is_empty() {
+        return Ok(drafts);
+    }
+    let ends =
+        join_all(by_primary.into_iter().map(|(node, segments)| ask(job, node, segments, timeout))).await;
+    let later = states(job, vnodes).await?;
+    let now = job.with(|ctx| ctx.rt.wall).await;
+    let apply = move || {
+        let ends = ends.into_iter().flatten().collect();
+        for draft in &mut drafts {
+            set_ends(draft, &ends, &later, now);
+        }
+        drafts
+    };
+    Ok(job.compute(apply).await)
+}
+
+async fn ask(
+    job: &JobContext,
+    node: NodeId,
+    segments: Vec<SegmentId>,
+    timeout: Duration,
+) -> SortedMap<SegmentId, Offset> {
     let mut ends = SortedMap::new();
     for chunk in segments.chunks(SEGMENTS_PER_CALL) {
-        let Some(found) = job.call(node, Ends { segments: chunk.to_vec() }, CALL_TIMEOUT).await else {
+        let Some(found) = job.call(node, Ends { segments: chunk.to_vec() }, timeout).await else {
             break;
         };
         ends.extend(found);

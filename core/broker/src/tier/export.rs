@@ -19,7 +19,7 @@ use super::calls::Call;
 use super::jobs::JobStore;
 use super::ownership::{current, failure, intact};
 use super::pack::{self, Draft, Rules};
-use super::{JobContext, copy, ends, scrub};
+use super::{JobContext, copy, ends, pause, scrub};
 use crate::api::tier::TierConfig;
 
 /// Missing uploads that one round follows up on.
@@ -34,6 +34,8 @@ pub(super) struct Attempt {
     pub(super) epoch: u64,
     /// The states that provide the group positions.
     begun: States,
+    /// What [`Cut`] leaves for [`Export`].
+    cut: Option<(States, Vec<Draft>)>,
     pub(super) exported: States,
 }
 
@@ -45,7 +47,25 @@ pub(super) struct Begin {
     pub(super) vnode: VnodeId,
 }
 
-/// Follows every [`Begin`] of an attempt.
+/// Follows every [`Begin`] of an attempt. Reads the metadata and the ends, and does not use the location.
+#[derive(Codec)]
+pub(super) struct Cut {
+    pub(super) nonce: u128,
+    pub(super) vnodes: Vec<VnodeId>,
+    /// The attempts at this round that have failed.
+    pub(super) failures: u32,
+}
+
+#[derive(Codec)]
+#[repr(u8)]
+pub(super) enum CutOutcome {
+    Done = 0,
+    /// A topic may be in no vnode's exports.
+    Moved = 1,
+    Failed(String) = 2,
+}
+
+/// Writes what a [`Cut`] has found to the location.
 #[derive(Clone, Codec)]
 pub(super) struct Export {
     pub(super) nonce: u128,
@@ -64,9 +84,7 @@ pub(super) struct Export {
 #[repr(u8)]
 pub(super) enum Exported {
     Shards(Vec<Shard>) = 0,
-    /// A topic may be in no vnode's exports.
-    Moved = 1,
-    Failed(String) = 2,
+    Failed(String) = 1,
 }
 
 /// The attempt's manifest is confirmed, and has this node's shards.
@@ -95,8 +113,17 @@ impl Call for Begin {
     }
 }
 
-impl Call for Export {
+impl Call for Cut {
     const KIND: u8 = 21;
+    type Reply = CutOutcome;
+
+    async fn serve(self, job: &JobContext) -> CutOutcome {
+        Box::pin(self.run(job)).await.unwrap_or_else(|error| CutOutcome::Failed(error.detail))
+    }
+}
+
+impl Call for Export {
+    const KIND: u8 = 27;
     type Reply = Exported;
 
     async fn serve(self, job: &JobContext) -> Exported {
@@ -131,7 +158,9 @@ pub(super) fn time_limit(config: &TierConfig) -> Duration {
 
 /// Returns a state that refuses uploads from before `round - 1`.
 pub(super) async fn begin_round(job: &JobContext, vnode: VnodeId, round: u64) -> Option<Vnode> {
-    job.propose_to(vnode, Command::BeginRound { round }).await.ok()?;
+    if job.with(move |ctx| ctx.meta.vnode(vnode).is_none_or(|state| state.round() != round)).await {
+        job.propose_to(vnode, Command::BeginRound { round }).await.ok()?;
+    }
     states(job, &[vnode]).await.ok()?.remove(&vnode)
 }
 
@@ -191,9 +220,9 @@ async fn read_topics<'a>(
     Ok(topics)
 }
 
-impl Export {
-    async fn run(self, job: &JobContext) -> Result<Exported> {
-        let Self { nonce, epoch, round, .. } = self;
+impl Cut {
+    async fn run(self, job: &JobContext) -> Result<CutOutcome> {
+        let nonce = self.nonce;
         let begun = job.with_env(move |env| {
             let attempt = &mut env.state.rounds.attempt;
             (attempt.nonce == nonce).then(|| std::mem::take(&mut attempt.begun))
@@ -201,10 +230,8 @@ impl Export {
         let begun = begun.await.filter(|begun| self.vnodes.iter().all(|it| begun.contains_key(it)));
         let begun = begun.ok_or_else(|| failure("another attempt has begun"))?;
         let exported = states(job, &self.vnodes).await?;
-        let tier = current(job).await?;
-        let location = tier.location().filter(|_| tier.epoch == epoch);
-        let store = job.store(location.ok_or_else(|| failure("the location has changed"))?);
-
+        // The policies decide which topics are tiered.
+        current(job).await?;
         let cluster = job.with(|ctx| ctx.meta.cluster().clone()).await;
         let now = exported.clone();
         let defaults = job.with(|ctx| ctx.meta.defaults().clone()).await;
@@ -215,8 +242,39 @@ impl Export {
                 .flat_map(|(vnode, state)| Draft::all(&cluster, &defaults, *vnode, &begun[vnode], state));
             is_complete.then(|| Vec::from_iter(drafts))
         });
-        let Some(drafts) = drafts.await else { return Ok(Exported::Moved) };
-        let drafts = ends::find(job, &self.vnodes, drafts).await?;
+        let Some(drafts) = drafts.await else { return Ok(CutOutcome::Moved) };
+        let drafts = ends::find_promptly(job, &self.vnodes, drafts, pause::length(self.failures) / 4).await?;
+        job.with_env(move |env| {
+            let attempt = &mut env.state.rounds.attempt;
+            if attempt.nonce == nonce {
+                attempt.cut = Some((exported, drafts));
+            }
+        })
+        .await;
+        Ok(CutOutcome::Done)
+    }
+}
+
+impl Export {
+    async fn run(self, job: &JobContext) -> Result<Exported> {
+        let Self { nonce, epoch, round, .. } = self;
+        let cut = job.with_env(move |env| {
+            let attempt = &mut env.state.rounds.attempt;
+            if attempt.nonce == nonce { attempt.cut.take() } else { None }
+        });
+        let cut = cut.await.filter(|(states, _)| states.keys().all(|vnode| self.vnodes.contains(vnode)));
+        let (exported, drafts) = cut.ok_or_else(|| failure("another attempt has begun"))?;
+        let tier = current(job).await?;
+        let location = tier.location().filter(|_| tier.epoch == epoch);
+        let store = job.store(location.ok_or_else(|| failure("the location has changed"))?);
+
+        let drafts = ends::find_rest(job, &self.vnodes, drafts).await?;
+        let has_recovered = |draft: &Draft| draft.is_late && draft.open.is_empty();
+        if self.is_strict
+            && drafts.iter().any(|draft| has_recovered(draft) && draft.export.has_transactions())
+        {
+            return Err(failure("a range with transactions was unavailable during the cut"));
+        }
         let (drafts, unchanged) = self.add_previous(job, &store, drafts).await?;
         let rules = Rules::new(job, &self, tier.first_round).await;
         let mut topics = pack::write(job, &store, &rules, drafts).await?;

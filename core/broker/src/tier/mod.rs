@@ -14,6 +14,7 @@ pub(crate) mod jobs;
 pub(crate) mod name_guard;
 mod ownership;
 mod pack;
+pub(crate) mod pause;
 mod roll;
 mod round;
 mod scan;
@@ -34,6 +35,7 @@ use crate::context::Context;
 use crate::read::Reader;
 use crate::runtime::InternalEvent;
 use crate::runtime::tags::JobTag;
+use crate::transactions::Transactions;
 use crate::write::Writer;
 pub(crate) use jobs::JobContext;
 
@@ -63,6 +65,7 @@ pub(crate) struct Env<'a> {
     pub(crate) ctx: &'a mut Context,
     pub(crate) writer: &'a mut Writer,
     pub(crate) reader: &'a mut Reader,
+    pub(crate) transactions: &'a mut Transactions,
     pub(crate) state: &'a mut State,
 }
 
@@ -111,10 +114,16 @@ impl Tier {
 
     /// Continues the jobs that can, and returns whether there were any. Nothing may be evicted or deleted because
     /// of metadata that no longer advances, so jobs stop with the node's service.
-    pub(crate) fn run(&mut self, ctx: &mut Context, writer: &mut Writer, reader: &mut Reader) -> bool {
+    pub(crate) fn run(
+        &mut self,
+        ctx: &mut Context,
+        writer: &mut Writer,
+        reader: &mut Reader,
+        transactions: &mut Transactions,
+    ) -> bool {
         let is_due = std::mem::take(&mut self.is_runnable) && ctx.rt.is_serving();
         let Some(executor) = self.executor.as_mut().filter(|_| is_due) else { return false };
-        executor.run(&mut Env { ctx, writer, reader, state: &mut self.state });
+        executor.run(&mut Env { ctx, writer, reader, transactions, state: &mut self.state });
         true
     }
 }

@@ -3,7 +3,7 @@
 use archive::manifest::{self, Manifest, Outcome};
 use archive::object::is_damage;
 use archive::{ErrorKind, Result, StoreError, protection};
-use metadata::cluster::{Command, LastManifest, PINNED_MAX, Reply, Tier, TierChange, TierState};
+use metadata::cluster::{BackupTimes, Command, LastManifest, PINNED_MAX, Reply, Tier, TierChange, TierState};
 use types::collections::SortedSet;
 
 use super::JobContext;
@@ -57,6 +57,11 @@ pub(super) fn summary(manifest: &Manifest) -> LastManifest {
     LastManifest { round: manifest.round, nonce: manifest.nonce, at: manifest.time, behind, kept }
 }
 
+pub(super) fn confirmation(manifest: &Manifest) -> TierChange {
+    let behind = manifest.lags.iter().map(|(topic, lag)| (*topic, lag.complete_until)).collect();
+    TierChange::Confirm { manifest: summary(manifest), times: BackupTimes::new(manifest.time, behind) }
+}
+
 /// The manifests in a location.
 pub(super) struct Survey {
     /// In ascending order.
@@ -104,7 +109,7 @@ pub(super) async fn check(job: &JobContext, store: &JobStore, before: &Tier) -> 
     } else if round > tier.round {
         // An attempt has written its manifest without learning of it.
         let late = survey.intact.filter(|it| it.round == round);
-        late.map_or(TierChange::Skip { round }, |it| TierChange::Confirm(summary(&it)))
+        late.map_or(TierChange::Skip { round }, |manifest| confirmation(&manifest))
     } else if tier.last.is_some() && survey.listed.is_empty() {
         let error = "all manifests have disappeared, so every local segment is uploaded again".to_owned();
         log(job, TierLog::BackupFailed { round: tier.next_round(), error }).await;

@@ -35,7 +35,7 @@ const LIFETIME_PERIODS: u128 = 7;
 const LIFETIME_ROUNDS_MIN: u64 = 8;
 
 /// A topic's backup in the making.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub(super) struct Draft {
     pub(super) vnode: VnodeId,
     pub(super) export: Export,
@@ -43,6 +43,8 @@ pub(super) struct Draft {
     /// The active segments whose ends are not known yet, with their primaries.
     pub(super) open: Vec<(SegmentId, NodeId)>,
     pub(super) ends: SortedMap<SegmentId, Offset>,
+    /// Whether an end was still unknown when transactions could commit again.
+    pub(super) is_late: bool,
     is_tiered: bool,
     packed: SortedMap<SegmentId, Content>,
 }
@@ -157,7 +159,7 @@ impl Draft {
             let active = state.active_segments_of(id).filter(|_| is_tiered);
             let open = active.filter_map(|(id, row)| Some((id, *row.replicas.first()?))).collect();
             let (ends, packed) = Default::default();
-            Some(Self { vnode, export, previous: None, open, ends, is_tiered, packed })
+            Some(Self { vnode, export, previous: None, open, ends, is_late: false, is_tiered, packed })
         };
         state.topic_ids().filter_map(draft).collect()
     }
@@ -243,8 +245,9 @@ impl Draft {
                 self.packed.insert(id, Content { end: row.start, pieces: Vec::new(), is_cut: true });
             }
         }
+        let misses_common_cut = self.is_late && self.export.has_transactions();
         let topic = cut::topic(self.export, self.packed, self.previous.as_ref().filter(|_| self.is_tiered));
-        Topic { is_behind: self.is_tiered && topic.is_behind, ..topic }
+        Topic { is_behind: self.is_tiered && (topic.is_behind || misses_common_cut), ..topic }
     }
 }
 

@@ -1,25 +1,26 @@
 //! Runs backup rounds and sweeps on the leader of the cluster Raft group. `export` is the other nodes' side.
 //!
 //! ```text
-//! check ownership ─▶ Begin on each vnode ─▶ Export on each node ─▶ commit the nonce ─▶ manifest ─▶ sweep
+//! check ownership ─▶ Begin on each vnode ─▶ Cut, then Export on each node ─▶ commit the nonce ─▶ manifest ─▶ sweep
 //! ```
 //!
 //! Safety needs no single coordinator: of two attempts at one round, only one can create the manifest.
 
 use std::time::Duration;
 
-use archive::Result;
-use archive::manifest::{Keep, Manifest, Origin, Shard, Users};
+use archive::exports::{self, Topic, Totals};
+use archive::manifest::{Held, Keep, Manifest, Origin, Shard, Users};
+use archive::{Result, common_cut};
 use futures_util::future::join_all;
 use metadata::cluster::{Cluster, Command, LastSweep, Tier, TierChange, TierState};
 use metadata::vnode::{Remote, UploadName};
 use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, SegmentId, VnodeId, WallTime};
 
-use super::JobContext;
-use super::export::{self, Attempt, Begin, Export, Exported, Written};
+use super::export::{self, Attempt, Begin, Cut, CutOutcome, Export, Exported, Written};
 use super::jobs::JobStore;
-use super::ownership::{self, Survey, change, current, failure, log};
+use super::ownership::{self, Survey, change, current, failure, intact, log};
+use super::{JobContext, copy, pause};
 use crate::api::session::{permission_names, role_name};
 use crate::api::tier::TierLog;
 use crate::context::Context;
@@ -139,7 +140,7 @@ pub(super) async fn run(job: JobContext) {
         }
         let is_strict = failures < STRICT_ATTEMPTS;
         if job.with(is_round_due).await
-            && let Err(error) = Box::pin(attempt(&job, is_strict)).await
+            && let Err(error) = Box::pin(attempt(&job, failures)).await
         {
             if !is_strict {
                 report(&job, epoch, round, error.detail).await;
@@ -162,7 +163,8 @@ async fn report(job: &JobContext, epoch: u64, round: u64, error: String) {
     _ = change(job, epoch, TierChange::RoundFailed(error)).await;
 }
 
-async fn attempt(job: &JobContext, is_strict: bool) -> Result<()> {
+async fn attempt(job: &JobContext, failures: u32) -> Result<()> {
+    let is_strict = failures < STRICT_ATTEMPTS;
     let tier = current(job).await?;
     let Some(location) = tier.location().filter(|_| tier.is_owner()) else { return Ok(()) };
     let store = job.store(location);
@@ -174,10 +176,13 @@ async fn attempt(job: &JobContext, is_strict: bool) -> Result<()> {
     let nonce = manifest.nonce;
 
     let vnodes = job.with(|ctx| ctx.meta.all_vnodes()).await;
-    let (leaders, mut problem) = begin(job, &tier, nonce, &vnodes).await?;
+    let Census { leaders, mut problem, is_atomic } = cut(job, &tier, nonce, &vnodes, failures).await?;
     if let Some(problem) = problem.take_if(|_| is_strict) {
         return Err(failure(problem));
+    } else if is_strict && !is_atomic {
+        return Err(failure("the commits of transactions could not be paused"));
     }
+    manifest.cut_at = job.with(|ctx| ctx.rt.wall).await;
     let missing = job.with_env(|env| env.state.rounds.missing.clone()).await;
     let request = Export { nonce, epoch, round, is_strict, vnodes: Vec::new(), previous, missing };
     let timeout = job.with(|ctx| export::time_limit(&ctx.rt.config.tier) + CALL_TIMEOUT).await;
@@ -191,7 +196,6 @@ async fn attempt(job: &JobContext, is_strict: bool) -> Result<()> {
                 manifest.shards.extend(shards);
                 exporters.push(node);
             }
-            Exported::Moved => return Err(failure("topics moved between vnodes during the round")),
             Exported::Failed(error) => problem = Some(format!("{}: {error}", name_of(job, node).await)),
         }
     }
@@ -200,13 +204,21 @@ async fn attempt(job: &JobContext, is_strict: bool) -> Result<()> {
     }
     let since = survey.intact.as_ref().map_or(manifest.time, |it| it.time);
     export::carry_over(job, &store, &mut manifest, vnodes, (&request.previous, since)).await?;
+    // A vnode that is missing may have had part of a transaction.
+    let is_atomic = is_atomic && problem.is_none();
+    if !is_atomic || manifest.totals().behind > 0 {
+        // Another owner's topics may have other records under the same ids.
+        let before = survey.intact.as_ref().filter(|before| before.round >= tier.first_round);
+        let before = before.filter(|_| !request.previous.is_empty());
+        Box::pin(hold_back(job, &store, &mut manifest, before, is_atomic)).await?;
+    }
 
     if !ownership::write(job, &store, epoch, survey.newest(), &manifest).await? {
         return Err(failure("another manifest was written first"));
     }
     job.with_env(move |env| env.state.rounds.last_nonce = Some(nonce)).await;
     let summary = ownership::summary(&manifest);
-    change(job, epoch, TierChange::Confirm(summary)).await?;
+    change(job, epoch, ownership::confirmation(&manifest)).await?;
     log(job, TierLog::BackedUp { round, behind: summary.behind as usize }).await;
     join_all(exporters.into_iter().map(|node| job.call(node, Written { nonce }, CALL_TIMEOUT))).await;
     match problem {
@@ -221,13 +233,87 @@ pub(super) async fn name_of(job: &JobContext, node: NodeId) -> String {
         .await
 }
 
-/// Returns the vnodes that have begun the round, by leader, and describes one that has not.
-async fn begin(
+/// The vnodes that have answered an attempt so far.
+struct Census {
+    leaders: SortedMap<NodeId, Vec<VnodeId>>,
+    /// Describes one that has not.
+    problem: Option<String>,
+    /// Whether all were cut while no transaction committed.
+    is_atomic: bool,
+}
+
+/// Fixes the group positions, and then the ends.
+async fn cut(
     job: &JobContext,
     tier: &Tier,
     nonce: u128,
     vnodes: &[VnodeId],
-) -> Result<(SortedMap<NodeId, Vec<VnodeId>>, Option<String>)> {
+    failures: u32,
+) -> Result<Census> {
+    // Before the pause, so that no commit waits for an unavailable vnode or for an fsync.
+    let census = begin(job, tier, nonce, vnodes).await?;
+    let paused = if census.problem.is_none() { pause::begin(job, failures).await } else { None };
+    let Some(paused) = paused else { return find_ends(job, census, nonce, failures).await };
+    let result = match begin(job, tier, nonce, vnodes).await {
+        Ok(census) => find_ends(job, census, nonce, failures).await,
+        Err(error) => Err(error),
+    };
+    let is_atomic = pause::end(job, paused).await;
+    Ok(Census { is_atomic, ..result? })
+}
+
+async fn find_ends(job: &JobContext, mut census: Census, nonce: u128, failures: u32) -> Result<Census> {
+    let asked = census.leaders.clone();
+    let calls = asked.iter().map(|(node, vnodes)| {
+        job.call(*node, Cut { nonce, vnodes: vnodes.clone(), failures }, 2 * CALL_TIMEOUT)
+    });
+    for (node, reply) in asked.keys().zip(join_all(calls).await) {
+        match reply.unwrap_or_else(|| CutOutcome::Failed("no answer".to_owned())) {
+            CutOutcome::Done => {}
+            CutOutcome::Moved => return Err(failure("topics moved between vnodes during the round")),
+            CutOutcome::Failed(error) => {
+                census.problem = Some(format!("{}: {error}", name_of(job, *node).await));
+                census.leaders.remove(node);
+            }
+        }
+    }
+    Ok(census)
+}
+
+/// Applies [`common_cut`] to a manifest that follows `before`.
+async fn hold_back(
+    job: &JobContext,
+    store: &JobStore,
+    manifest: &mut Manifest,
+    before: Option<&Manifest>,
+    is_atomic: bool,
+) -> Result<()> {
+    let new = &*manifest;
+    let topics = intact(|| new.copied_topics(store)).await?;
+    let mut topics = topics.ok_or_else(|| failure("the new exports are damaged"))?;
+    let previous = match before {
+        Some(before) => intact(|| before.topics(store)).await?.unwrap_or_default(),
+        None => SortedMap::new(),
+    };
+    let before = before.cloned();
+    let time = manifest.time;
+    let work = move || {
+        let held = common_cut::hold_back(&mut topics, &previous, is_atomic);
+        let totals = topics.values().map(Topic::totals).fold(Totals::default(), Totals::plus);
+        (held, totals, common_cut::lags(&topics, time, &previous, before.as_ref()))
+    };
+    let (held, totals, lags) = job.compute(work).await;
+    manifest.lags = lags;
+    if !held.is_empty() {
+        let mut writer = copy::writer(job, store, manifest.round).await;
+        manifest.held = Some(Held { exports: exports::append(&mut writer, held).await?, totals });
+        writer.finish().await?;
+    }
+    Ok(())
+}
+
+/// Has each vnode commit the round's number, and note its group positions.
+async fn begin(job: &JobContext, tier: &Tier, nonce: u128, vnodes: &[VnodeId]) -> Result<Census> {
     let round = tier.next_round();
     let mut leaders = SortedMap::<_, Vec<_>>::new();
     let mut problem = None;
@@ -251,7 +337,7 @@ async fn begin(
     if job.with(|ctx| ctx.meta.all_vnodes()).await != vnodes {
         return Err(failure("the ring changed during the round"));
     }
-    Ok((leaders, problem))
+    Ok(Census { leaders, problem, is_atomic: false })
 }
 
 /// Returns a manifest without topics, and the shards whose objects it may share.

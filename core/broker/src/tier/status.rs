@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use metadata::cluster::TierState as State;
+use metadata::vnode::Vnode;
 use types::collections::SharedSort;
-use types::{Codec, NodeId, WallTime};
+use types::{Codec, NodeId, TopicId, WallTime};
 use wire::tier_status::{Backup, NodeStatus, Status, TierState};
 use wire::{Payload, Reason};
 
@@ -88,6 +89,7 @@ pub(crate) fn of_cluster(ctx: &Context) -> Status {
         last_backup: tier.last.map(|it| Backup {
             round: it.round,
             age_ms: age_ms(it.at),
+            oldest_topic_age_ms: age_ms(tier.times.as_ref().map_or(it.at, |times| times.oldest())),
             behind: it.behind,
             kept: it.kept,
         }),
@@ -101,6 +103,13 @@ pub(crate) fn of_cluster(ctx: &Context) -> Status {
         erasure_ms: u64::try_from(erasure.as_millis()).unwrap_or(u64::MAX),
         ..Status::default()
     }
+}
+
+/// The last backup has all the topic's records that are older than this. `None` if the topic has no backups.
+pub(crate) fn backup_age_ms(ctx: &Context, state: &Vnode, topic: TopicId) -> Option<u64> {
+    let time = ctx.meta.cluster().tier().times.as_ref()?.of(topic);
+    let is_tiered = ctx.meta.config_of(state.stored(topic)?).tier.value;
+    is_tiered.then_some(ctx.rt.wall.0.saturating_sub(time.0))
 }
 
 /// Visits no segment.

@@ -54,7 +54,7 @@ pub(super) struct Ending {
     in_flight: usize,
     failed: Vec<Delivery>,
     retry_at: Instant,
-    since: Instant,
+    pub(super) since: Instant,
     is_logged: bool,
 }
 

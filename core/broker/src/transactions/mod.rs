@@ -13,6 +13,7 @@
 
 mod markers;
 mod orphans;
+mod pause;
 mod requests;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
@@ -56,6 +57,7 @@ pub(crate) struct Transactions {
     barriers: Deferred<AfterBarrier>,
     deliveries: markers::Deliveries,
     orphans: orphans::Orphans,
+    pauses: pause::Pauses,
     usage: Usage,
     stats: Stats,
 }
@@ -77,7 +79,7 @@ struct Entry {
     deadline: Instant,
     /// Replies, each with the change that it waits for.
     held: Vec<(u64, Response)>,
-    /// The requests that wait for the markers, oldest first.
+    /// The requests that wait for the markers or for a backup's cut, oldest first.
     parked: Vec<TransactionWork>,
     ending: Option<markers::Ending>,
 }
@@ -96,7 +98,17 @@ impl Default for Transactions {
     fn default() -> Self {
         let (topics, ids, by_producer, deliveries, orphans, usage, stats) = Default::default();
         let barriers = Deferred::new(Barrier::Transactions);
-        Self { topics, ids, by_producer, barriers, deliveries, orphans, usage, stats }
+        Self {
+            topics,
+            ids,
+            by_producer,
+            barriers,
+            deliveries,
+            orphans,
+            pauses: pause::Pauses::default(),
+            usage,
+            stats,
+        }
     }
 }
 
@@ -191,6 +203,7 @@ impl Transactions {
             ending: None,
         };
         let bytes = entry.row.bytes();
+        self.pauses.commits += u64::from(entry.is_committing());
         self.ids.insert(id.clone(), entry);
         self.charge(id, 0, bytes);
         wake(ctx, id, ctx.rt.now);
@@ -227,7 +240,9 @@ impl Transactions {
         let before = entry.row.bytes();
         let number = entry.row.number;
         let producers = entry.row.producer_ids();
+        let was_committing = entry.is_committing();
         let result = work(&mut entry.row, &mut step);
+        self.pauses.commits += u64::from(entry.is_committing() && !was_committing);
         if step.has_changed {
             (entry.row.used_at, entry.store_at) = (step.now, ctx.rt.now);
             entry.changed += 1;

@@ -28,7 +28,7 @@ use crate::probe::probe;
 
 const TIMEOUT_MS_MAX: u32 = 3_600_000;
 /// How long a request waits for the previous transaction's markers. A client's own retry would come later.
-const PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const PATIENCE: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(crate) struct TransactionWork {
@@ -126,7 +126,7 @@ impl Transactions {
             (Err(Error::Concurrent), Some(id)) if ctx.rt.now < job.deadline => {
                 probe!("transactions: a request waits for the previous markers");
                 wake(ctx, id, job.deadline);
-                return self.ids.get_mut(id).expect("it is ending").parked.push(job);
+                return self.ids.get_mut(id).expect("it has a transaction").parked.push(job);
             }
             (Err(Error::Denied), _) if !job.has_fresh_grants => {
                 let retry = AfterBarrier::Retry(TransactionWork { has_fresh_grants: true, ..job });
@@ -194,6 +194,11 @@ impl Transactions {
             }),
             Op::AddGroup(by, group) => self.update(ctx, id, |row, step| row.add_group(step, *by, group)),
             Op::End { producer, is_commit, raises_epoch } => {
+                let decides_commit = *is_commit && was_open && entry.row.producer == *producer;
+                if decides_commit && self.delay_commit(ctx, id) {
+                    probe!("transactions: a commit waits for a backup's cut");
+                    return Err(Error::Concurrent);
+                }
                 self.update(ctx, id, |row, step| row.end(step, *producer, *is_commit, *raises_epoch))
             }
         }?;

@@ -119,6 +119,8 @@ pub struct TopicStats {
     pub is_partial: bool,
     /// Segments that break a placement rule.
     pub domain_violations: usize,
+    /// `None` if the topic has no backups.
+    pub backup_age_ms: Option<u64>,
 }
 
 /// Counts of placements that break their rules.

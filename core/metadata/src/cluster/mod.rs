@@ -56,7 +56,8 @@ pub use ring::{ChangeRing, Intent, RingAction, RingChange, Topology};
 pub use settings::{Declaration, DeclaredValue, Scope};
 pub use snapshot::Error as SnapshotError;
 pub use tier::{
-    InvalidLocationName, LastManifest, LastSweep, LocationName, PINNED_MAX, Tier, TierChange, TierState,
+    BackupTimes, InvalidLocationName, LastManifest, LastSweep, LocationName, PINNED_MAX, Tier, TierChange,
+    TierState,
 };
 pub use users::{
     InvalidPasswordHash, InvalidUserName, PasswordHash, Permissions, Role, User, UserName, UserRevision,

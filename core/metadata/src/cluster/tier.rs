@@ -5,9 +5,9 @@
 //! - A manifest's nonce is committed before the manifest is written.
 //! - Every change of [`TierState`] raises the epoch, which refuses the commands of jobs that began earlier.
 
-use types::WallTime;
 use types::codec::Codec;
-use types::collections::SortedSet;
+use types::collections::{SharedSort, SortedMap, SortedSet};
+use types::{TopicId, WallTime};
 
 use super::text::text;
 use super::{Cluster, Refusal, Reply};
@@ -17,6 +17,8 @@ use crate::machine::CappedList;
 const NONCES_MAX: usize = 1024;
 /// Most manifests that take-overs can pin.
 pub const PINNED_MAX: usize = 4096;
+/// Most topics whose backups are dated one by one.
+const DATED_TOPICS_MAX: usize = 4096;
 /// Round numbers are read from object names, and must leave room for more.
 const ROUND_MAX: u64 = 1 << 62;
 
@@ -59,6 +61,36 @@ pub struct LastManifest {
     pub kept: u32,
 }
 
+/// Up to when a backup has all the records of each topic.
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+pub struct BackupTimes {
+    /// The topics that are furthest behind.
+    #[codec(len = ..=DATED_TOPICS_MAX)]
+    oldest: SortedMap<TopicId, WallTime>,
+    /// No other topic is older.
+    others: WallTime,
+}
+
+impl BackupTimes {
+    /// For a backup at `time`, in which these topics are `behind`.
+    #[must_use]
+    pub fn new(time: WallTime, mut behind: Vec<(TopicId, WallTime)>) -> Self {
+        behind.shared_sort_by_key(|(_, time)| *time);
+        let others = behind.get(DATED_TOPICS_MAX).map_or(time, |(_, time)| *time);
+        Self { oldest: behind.into_iter().take(DATED_TOPICS_MAX).collect(), others }
+    }
+
+    #[must_use]
+    pub fn of(&self, topic: TopicId) -> WallTime {
+        self.oldest.get(&topic).copied().unwrap_or(self.others)
+    }
+
+    #[must_use]
+    pub fn oldest(&self) -> WallTime {
+        self.oldest.values().copied().min().unwrap_or(self.others)
+    }
+}
+
 /// A sweep that has completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
 pub struct LastSweep {
@@ -86,6 +118,8 @@ pub struct Tier {
     /// The highest round for which a nonce was committed.
     pub attempted: u64,
     pub last: Option<LastManifest>,
+    /// Those of the last round.
+    pub times: Option<BackupTimes>,
     pub last_sweep: Option<LastSweep>,
     /// Why the latest round failed, if it did.
     pub round_error: Option<String>,
@@ -117,7 +151,10 @@ pub enum TierChange {
         round: u64,
         nonce: u128,
     } = 1,
-    Confirm(LastManifest) = 2,
+    Confirm {
+        manifest: LastManifest,
+        times: BackupTimes,
+    } = 2,
     /// Gives up the round numbers up to this one.
     Skip {
         round: u64,
@@ -248,15 +285,17 @@ impl Tier {
                 self.nonces.push(nonce);
                 self.attempted = self.attempted.max(round);
             }
-            (Owner, TierChange::Confirm(manifest))
+            (Owner, TierChange::Confirm { manifest, times })
                 if is_new(manifest.round) || self.last == Some(manifest) =>
             {
                 (self.round, self.last) = (self.round.max(manifest.round), Some(manifest));
+                self.times = Some(times);
                 self.round_error = None;
             }
             (Owner, TierChange::Begin { round }) if is_new(round) => self.begun = self.begun.max(round),
             (Owner, TierChange::RequestRound) => self.wanted = self.begun.max(self.round).saturating_add(1),
             (Owner, TierChange::Emptied) => {
+                self.times = None;
                 self.round = self.next_round();
                 (self.first_round, self.last, self.last_sweep) = (self.next_round(), None, None);
                 self.enter(Owner);

@@ -130,6 +130,8 @@ pub(super) struct KafkaOffsets {
     expires: bool,
     /// Whether a partition's first commit came after a split that its client may have read across.
     is_partial: bool,
+    /// Whether a transaction has ever committed offsets to the row.
+    pub(super) is_transactional: bool,
     /// The sum over `offsets`.
     bytes: u64,
     /// Disjoint, and keyed by the start of the span.
@@ -352,6 +354,7 @@ impl Vnode {
             kafka.coordinator_epoch = kafka.coordinator_epoch.max(order.coordinator_epoch);
             // An import may follow for longer than an idle group is kept, and sends only offsets that have changed.
             kafka.expires |= is_new && !is_import;
+            kafka.is_transactional |= changes.transaction.is_some();
             for (span, offset) in sent {
                 kafka.remove(span);
                 offset.into_iter().for_each(|offset| kafka.insert(span, offset, order));

@@ -66,7 +66,7 @@ impl Life {
         }
     }
 
-    fn former(self) -> Former {
+    pub(super) fn former(self) -> Former {
         match self {
             Self::Following => Former::Following,
             Self::Open => Former::Open,

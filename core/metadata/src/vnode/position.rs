@@ -85,6 +85,10 @@ impl GroupPositions {
         row
     }
 
+    pub(super) fn is_transactional(&self) -> bool {
+        self.kafka.as_ref().is_some_and(|kafka| kafka.is_transactional)
+    }
+
     /// Restricts a row from before the topic's first growth to partition 0, where the slowest key decides.
     pub(super) fn narrow(&mut self, topic: &Topic) {
         let is_old = self.positions.iter().any(|at| topic.predates_growth(at));

@@ -5,7 +5,9 @@
 
 use bytes::Bytes;
 use types::collections::SortedMap;
-use types::{NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, TopicName, WallTime, limits};
+use types::{
+    GroupName, NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, TopicName, WallTime, limits,
+};
 
 use super::table::Table;
 use super::tables::Tables;
@@ -78,6 +80,56 @@ impl Export {
     /// Takes the group positions of an earlier export, or none if that is of another topic.
     pub fn use_positions_of(&mut self, earlier: Self) {
         self.use_positions_in(&earlier.into_vnode());
+    }
+
+    /// Whether transactions have written records or committed offsets here, and so link the topic to others.
+    #[must_use]
+    pub fn has_transactions(&self) -> bool {
+        !self.topic().1.ledgers.is_empty() || self.has_transactional_offsets()
+    }
+
+    #[must_use]
+    pub fn has_transactional_offsets(&self) -> bool {
+        self.tables.positions.iter().any(|(.., row)| row.is_transactional())
+    }
+
+    /// The groups whose last commit was at or after `time`, except those that commit in transactions.
+    #[must_use]
+    pub fn plain_groups_since(&self, time: WallTime) -> Vec<GroupName> {
+        let plain = self.tables.positions.iter().filter(|(.., row)| !row.is_transactional());
+        plain.filter(|(.., row)| row.committed_at >= time).map(|(_, group, _)| group.clone()).collect()
+    }
+
+    /// Gives `groups` their positions in an `earlier` export. One that has none there starts from the beginning.
+    pub fn move_groups_back(&mut self, groups: &[GroupName], earlier: Option<&Self>) {
+        let (id, _) = self.topic();
+        let has_ancestors = self.ranges().any(|(_, range)| !range.is_leaf());
+        let state = self.clone().into_vnode();
+        for group in groups {
+            let known = earlier.and_then(|export| export.tables.positions.get(id, group)).cloned();
+            // Without a row, a Kafka consumer might start at the end. But a position passes over all ancestors.
+            let current = self.tables.positions.get(id, group).filter(|_| !has_ancestors);
+            let row = known.or_else(|| Some(current?.rewound(id, |range| Some(state.start_of(range)))));
+            match row {
+                Some(row) => self.tables.positions.set(id, group.clone(), row),
+                None => self.tables.positions.remove(id, group),
+            }
+        }
+        self.tables.narrow_positions(id);
+    }
+
+    /// Moves the topic into the trash, or with `None` out of it, without the effects of a command.
+    pub fn set_trashed_at(&mut self, at: Option<WallTime>) {
+        let (id, row) = self.topic();
+        let leaves = u32::try_from(self.tables.ranges.leaf_count(id)).unwrap_or(u32::MAX);
+        let life = at.map_or(row.life.undeleted(), |at| Life::Trashed { was: row.life.former(), at, leaves });
+        self.tables.set_life(id, life);
+    }
+
+    /// Has these transactions commit if they are open in the restored topic. The other open ones abort.
+    pub fn set_commits(&mut self, commits: impl Iterator<Item = super::TransactionKey>) {
+        let outcomes = commits.map(|transaction| (transaction, true)).collect();
+        self.tables.topics.update(self.topic().0, |topic| topic.deletions.outcomes = outcomes);
     }
 
     /// Encodes this topic under the id `topic`, with `policy` and `segments` in place of its own. The segments

@@ -1,7 +1,8 @@
 //! Chooses the backup to restore when the operator names none.
 
 use archive::exports::Topic;
-use types::ControlPlaneId;
+use types::collections::SortedMap;
+use types::{ControlPlaneId, Offset, RangeId};
 
 use super::RestoreOptions;
 use crate::catalog::{self, Backup};
@@ -61,6 +62,39 @@ pub(super) async fn backup<'a>(
         }
     }
     Ok((chosen, warnings))
+}
+
+/// Describes the records that the backup has beyond its common cut, and adds them if the operator wants them.
+pub(super) async fn beyond_common_cut(
+    backup: &mut Backup<'_>,
+    options: &RestoreOptions,
+) -> Result<Vec<String>> {
+    let mut warnings = Vec::new();
+    if backup.manifest.held.is_none() {
+        return Ok(warnings);
+    }
+    for (id, mut copied) in backup.manifest.copied_topics(backup.store).await? {
+        let name = copied.export.topic().1.name.to_string();
+        let Some(held) = backup.topics.get_mut(&id).filter(|_| options.wants(&name)) else { continue };
+        if ends(&copied) == ends(held) {
+            continue;
+        }
+        if options.allow_partial_transactions {
+            copied.export.use_positions_of(held.export.clone());
+            *held = copied;
+            warnings.push(format!("topic {name} may have parts of transactions, without their offsets"));
+        } else {
+            warnings.push(format!(
+                "topic {name} ends at the last cut that all topics with transactions share; \
+                 `--allow-partial-transactions` restores its newer records too"
+            ));
+        }
+    }
+    Ok(warnings)
+}
+
+fn ends(topic: &Topic) -> SortedMap<RangeId, Offset> {
+    topic.segments().map(|(id, _, content)| (id.range, content.end)).collect()
 }
 
 /// Describes the records that were deleted between two backups, and so may have existed at the chosen time.

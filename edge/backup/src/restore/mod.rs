@@ -39,6 +39,8 @@ pub struct RestoreOptions {
     pub until: Option<WallTime>,
     /// Accepts a backup that is damaged or partial, or lists gaps. Consumers are told of the gaps.
     pub allow_gaps: bool,
+    /// Restores the records beyond the common cut of the topics with transactions too.
+    pub allow_partial_transactions: bool,
     /// The age limit, in milliseconds, for the topics that would otherwise lose records to theirs.
     pub retention_ms: Option<Limit>,
     /// The size limit for the topics that would otherwise lose records to theirs.
@@ -55,6 +57,12 @@ pub struct RestoreOptions {
     pub without_delete: bool,
     /// Checks the backup and the cluster, and writes nothing.
     pub dry_run: bool,
+}
+
+impl RestoreOptions {
+    fn wants(&self, topic: &str) -> bool {
+        self.topics.is_empty() || self.topics.iter().any(|name| name == topic)
+    }
 }
 
 /// What a restore did, or would do.
@@ -140,6 +148,7 @@ async fn prepare<'a>(
     meter: &Meter,
 ) -> Result<Prepared<'a>> {
     let (mut backup, mut warnings) = choose::backup(location, cluster.client.cluster_id(), options).await?;
+    warnings.extend(choose::beyond_common_cut(&mut backup, options).await?);
     warnings.extend(select(&mut backup, options)?);
     let began = backup.manifest.time;
     let until = options.until.unwrap_or(WallTime(u64::MAX));
@@ -272,13 +281,12 @@ fn select(backup: &mut Backup<'_>, options: &RestoreOptions) -> Result<Vec<Strin
     warnings.extend(behind);
     warnings.extend(gaps.iter().map(|gap| format!("the backup lacks {gap}")));
     warnings.extend(partial.iter().map(|text| format!("the backup is partial: {text}")));
-    let transactional =
-        backup.labeled().into_iter().filter(|(_, it)| !it.export.topic().1.ledgers.is_empty());
+    let transactional = backup.labeled().into_iter().filter(|(_, topic)| topic.export.has_transactions());
     let transactional = Vec::from_iter(transactional.map(|(name, _)| name));
-    if !transactional.is_empty() {
+    if !options.topics.is_empty() && !transactional.is_empty() {
         warnings.push(format!(
-            "a Kafka transaction may be restored in only some of its partitions or without its offsets, and \
-             open ones are aborted; these topics have transactions: {}",
+            "a Kafka transaction is whole only if all its topics are restored together, also those of its \
+             offsets; these topics have transactions: {}",
             join(&transactional)
         ));
     }

@@ -100,6 +100,9 @@ pub(crate) struct Restore {
     /// Restore what is intact of a backup that is damaged, partial or was created with gaps
     #[arg(long)]
     allow_gaps: bool,
+    /// Restore each topic as far as the backup has it, even if that splits Kafka transactions
+    #[arg(long)]
+    allow_partial_transactions: bool,
     /// New age limit for the topics whose restored records would expire by age, such as 90d (or "off")
     #[arg(long, value_name = "DURATION", value_parser = parse_age, allow_negative_numbers = true)]
     retention: Option<Limit>,
@@ -252,6 +255,7 @@ pub(crate) async fn restore(args: Restore) -> anyhow::Result<ExitCode> {
         retention_bytes,
         allow_expiry,
         force: args.force,
+        allow_partial_transactions: args.allow_partial_transactions,
         into_replicas: args.into_replicas,
         take_over: args.take_over,
         without_delete: args.without_delete,

@@ -246,6 +246,7 @@ fn show(status: &TierStatus) -> std::io::Result<()> {
     summary(status).into_iter().for_each(|(name, value)| field(name, value));
     if let Some(backup) = &status.last_backup {
         field("last_backup", backup.round.to_string());
+        field("oldest_topic_backup_age", duration_cell(backup.oldest_topic_age_ms));
         field("kept_backups", backup.kept.to_string());
     }
     status.pinned.iter().for_each(|round| field("pinned", round.to_string()));

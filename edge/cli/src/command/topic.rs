@@ -235,7 +235,7 @@ async fn list(args: List) -> anyhow::Result<()> {
     }
     let mut columns = vec!["TOPIC", "STATE", "ACTIVE RANGES", "SEGMENTS", "SIZE", "GROUPS", "KIND"];
     if topics.iter().any(|row| row.topic.remote_bytes.is_some()) {
-        columns.extend(["LOCAL", "REMOTE"]);
+        columns.extend(["LOCAL", "REMOTE", "BACKUP AGE"]);
     }
     let mut table = Table::new(&columns);
     for ListedTopic { topic, kind } in &topics {
@@ -249,6 +249,7 @@ async fn list(args: List) -> anyhow::Result<()> {
             kind.map_or("-", |kind| kind.name()).to_owned(),
         ];
         row.extend([topic.local_bytes, topic.remote_bytes].into_iter().flatten().map(units::size_cell));
+        row.extend(topic.backup_age_ms.map(units::duration_cell));
         row.resize(columns.len(), "-".to_owned());
         table.row(row);
     }
@@ -323,6 +324,7 @@ async fn describe(args: TopicArgs) -> anyhow::Result<()> {
     if let Some((local, remote)) = topic.local_bytes.zip(topic.remote_bytes) {
         field("local_size", units::size_cell(local));
         field("remote_size", units::size_cell(remote));
+        field("backup_age", topic.backup_age_ms.map_or_else(|| "-".to_owned(), units::duration_cell));
     }
     field("groups", topic.groups.to_string());
     if let Some(TopicPolicy { policy, settings, .. }) = policy {

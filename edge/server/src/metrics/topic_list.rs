@@ -35,6 +35,8 @@ pub struct TopicRow {
     pub(super) total_bytes: u64,
     pub(super) groups: Vec<String>,
     pub(super) domain_violations: u64,
+    #[serde(skip)]
+    pub(super) backup_age_ms: Option<u64>,
     /// The topic has counters here, but only the members of its vnode list it.
     #[serde(skip)]
     pub(super) is_partial: bool,
@@ -97,7 +99,7 @@ pub(super) fn serialize<S: Serializer>(list: &Arc<TopicList>, serializer: S) -> 
 }
 
 impl From<TopicStats> for TopicRow {
-    fn from(TopicStats { overview, is_partial, domain_violations }: TopicStats) -> Self {
+    fn from(TopicStats { overview, is_partial, domain_violations, backup_age_ms }: TopicStats) -> Self {
         let groups = overview.groups.iter().map(|group| types::name::escape(group.as_bytes()));
         Self {
             name: overview.name.as_str().to_owned(),
@@ -115,6 +117,7 @@ impl From<TopicStats> for TopicRow {
             total_bytes: overview.total_bytes,
             groups: groups.collect(),
             domain_violations: domain_violations as u64,
+            backup_age_ms,
             is_partial,
         }
     }

@@ -54,6 +54,11 @@ pub(super) const GAUGES: [(&str, &str, RowAccessor); 6] = [
     ("malachi_domain_violations", "Segments of the topic that break a placement rule; at least 1 while its policy cannot be met", |row| row.domain_violations),
 ];
 
+pub(super) const BACKUP_AGE: (&str, &str) = (
+    "malachi_topic_backup_age_seconds",
+    "The last backup has all older records of the topic; absent without backups; `(other)` is a maximum",
+);
+
 #[derive(Debug)]
 pub(super) struct TopicSeries {
     named: RwLock<HashMap<Box<[u8]>, Counts>>,
@@ -136,7 +141,19 @@ impl TopicSeries {
                 counts.iter().map(|(topic, values)| counter(&[("topic", topic)], values[count as usize]));
             family(name, help, MetricType::COUNTER, metrics.collect())
         });
-        gauges.into_iter().chain(counters)
+        gauges.into_iter().chain([self.backup_ages(topics)]).chain(counters)
+    }
+
+    /// Names the topics that are furthest behind.
+    fn backup_ages(&self, topics: &[TopicRow]) -> MetricFamily {
+        let mut ages = Vec::from_iter(topics.iter().filter_map(|row| Some((&row.name, row.backup_age_ms?))));
+        ages.sort_by_key(|(_, age_ms)| Reverse(*age_ms));
+        let mut metrics = Vec::new();
+        for (index, (name, age_ms)) in ages.into_iter().enumerate().take(self.named_max.saturating_add(1)) {
+            let label = if index < self.named_max { name.as_str() } else { OTHER };
+            metrics.push(gauge(&[("topic", label)], (age_ms / 1000) as f64));
+        }
+        family(BACKUP_AGE.0, BACKUP_AGE.1, MetricType::GAUGE, metrics)
     }
 
     /// Copies the counters, so that a produce does not wait for the lock while a scrape is encoded.
@@ -164,6 +181,7 @@ mod tests {
         let rows = [("a", 1), ("b", 50), ("c", 2)].map(|(name, total_bytes)| TopicRow {
             name: name.to_owned(),
             total_bytes,
+            backup_age_ms: Some(100_000 / total_bytes),
             ..TopicRow::default()
         });
         let series = |name: &str| -> Vec<String> {
@@ -174,6 +192,7 @@ mod tests {
         };
         let produce = |topic: &str| metrics.topics.add(topic.as_bytes(), &[(Count::RecordsProduced, 1)]);
         ["a", "b", "c"].into_iter().for_each(produce);
+        assert_eq!(series(BACKUP_AGE.0), [r#"topic="a"} 100"#, r#"topic="(other)"} 50"#]);
         assert_eq!(series("malachi_topic_bytes"), [r#"topic="b"} 50"#, r#"topic="(other)"} 3"#]);
         assert_eq!(series(COUNTERS[0].0), [r#"topic="(other)"} 2"#, r#"topic="a"} 1"#]);
         metrics.topics.reconcile(&rows[1..], Instant::now());

@@ -3,7 +3,7 @@ import { useQuery } from "@tanstack/react-query";
 import type { ColumnDef } from "@tanstack/react-table";
 import { useParams } from "react-router";
 import { ActionButton, DataTable, numberColumn, Panel, Stat, Stats } from "@/components";
-import { formatBytes, formatCount, formatRate, plural } from "@/lib/format";
+import { formatBytes, formatCount, formatDuration, formatRate, plural } from "@/lib/format";
 import { useUrlState } from "@/lib/url";
 import { State } from "../State";
 import { topicQuery } from "../topicQuery";
@@ -82,6 +82,9 @@ export function KeyspaceTab() {
               value={formatBytes(setup.remote_bytes)}
               hint={`${formatBytes(setup.local_bytes)} local`}
             />
+          )}
+          {setup?.backup_age_ms != null && (
+            <Stat label="Backup age" value={formatDuration(setup.backup_age_ms)} />
           )}
         </Stats>
       )}

@@ -37,7 +37,10 @@ pub(super) fn describe_tiers(view: &View<'_>, id: RangeId) -> Option<String> {
     let local = totals.local_bytes;
     let remote = totals.remote_bytes;
     let pending = totals.pending_bytes;
-    Some(format!("{local} sealed bytes are local, {remote} remote, and {pending} not uploaded"))
+    let age_ms = status::backup_age_ms(view.ctx, view.ctx.meta.state_for(id.topic), id.topic);
+    let backup =
+        age_ms.map_or("it has no backup".to_owned(), |ms| format!("its backup is {} s old", ms / 1000));
+    Some(format!("{local} sealed bytes are local, {remote} remote, and {pending} not uploaded; {backup}"))
 }
 
 /// Why a node that works otherwise cannot use the location.

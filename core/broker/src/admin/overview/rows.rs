@@ -8,7 +8,6 @@ use types::{Codec, GroupName, TopicId, TopicName};
 use crate::admin::{inspect, page, text};
 use crate::api::overview::{Listing, Subject, TopicRow, group_key};
 use crate::context::Context;
-use crate::metadata::Catalog;
 use crate::metadata::retention_rules::bounds;
 use crate::runtime::scan::{Scan, Visit};
 
@@ -64,20 +63,20 @@ impl RowScan {
                 return Visit::Finish;
             }
             if listing.selects(key) {
-                add(rows, text(name.as_str()), topic_row(&ctx.meta, state, id, topic).to_bytes());
+                add(rows, text(name.as_str()), topic_row(ctx, state, id, topic).to_bytes());
             }
             Visit::Cost(1)
         })
     }
 }
 
-fn topic_row(meta: &Catalog, state: &Vnode, id: TopicId, topic: &Topic) -> TopicRow {
-    let limits = bounds(meta, topic);
+fn topic_row(ctx: &Context, state: &Vnode, id: TopicId, topic: &Topic) -> TopicRow {
+    let limits = bounds(&ctx.meta, topic);
     TopicRow {
         id,
         summary: inspect::summary(state, id, topic),
         kind: inspect::kind(topic),
-        remote: inspect::remote_bytes(meta, state, id),
+        remote: inspect::remote_bytes(ctx, state, id),
         age_ms_max: limits.age_max,
         bytes_max: limits.budgets.topic,
         range_bytes_max: limits.bytes_max,

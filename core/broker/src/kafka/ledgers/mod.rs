@@ -2,9 +2,10 @@
 //!
 //! - The vnode leader [`scan`]s the sealed records that a failed primary has not added to the ledger.
 //! - A range's primary, or else that leader, asks the coordinator about the oldest open transactions once they are
-//!   overdue. It aborts and logs those that the coordinator does not know, as after a restore or a forced recovery.
+//!   overdue. It aborts and logs those that the coordinator does not know, as after a forced recovery.
 //!   An outdated answer does no harm, because a marker ends only the transaction with its number.
-//! - After an undelete, it writes the markers whose outcomes the topic's row has stored.
+//! - After an undelete, it writes the markers whose outcomes the topic's row has stored. After a restore, it aborts
+//!   the other transactions that were open.
 
 mod scan;
 
@@ -245,11 +246,13 @@ impl Ledgers {
     }
 }
 
-/// The marker of a transaction that ended while its topic was deleted.
+/// The marker of a transaction that ended while its topic was deleted, or that was open in its backup.
 fn stored_marker(meta: &Catalog, range: RangeId, open: OpenTransaction) -> Option<Marker> {
     let OpenTransaction { producer, epoch, number, .. } = open;
-    let outcomes = &meta.stored(range.topic)?.deletions.outcomes;
-    let is_commit = *outcomes.get(&TransactionKey { producer, number })?;
+    let topic = meta.stored(range.topic)?;
+    let is_restored = topic.restored_ends.get(&range.seq).is_some_and(|end| open.first < *end);
+    let outcome = topic.deletions.outcomes.get(&TransactionKey { producer, number }).copied();
+    let is_commit = outcome.or(is_restored.then_some(false))?;
     Some(Marker { producer, epoch, number, is_commit })
 }
 

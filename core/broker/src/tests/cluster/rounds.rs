@@ -15,7 +15,7 @@ use super::*;
 
 const A_WHILE: Duration = Duration::from_secs(3);
 /// Kinds of [`peer::Message::Tier`].
-const EXPORT: u8 = 21;
+const CUT: u8 = 21;
 const ENDS: u8 = 23;
 
 /// Rounds run only on request, and each one sweeps. Node 0 coordinates, and the last node leads the vnode.
@@ -328,7 +328,7 @@ fn paused_owner_is_fenced_although_its_number_is_free() {
         } else {
             foreign.round += 5;
         }
-        pause_round(&mut cluster, EXPORT);
+        pause_round(&mut cluster, CUT);
         let round = state(&cluster).round;
         put(&foreign);
         cluster.release();
@@ -390,7 +390,7 @@ fn vnode_refuses_an_upload_that_began_before_disable() {
 fn positions_are_read_before_any_end() {
     let mut cluster = tiered(3, |_| {});
     write(&mut cluster, "t", 1);
-    pause_round(&mut cluster, EXPORT);
+    pause_round(&mut cluster, CUT);
     skip::consume(&mut cluster, 0, 1);
     cluster.release();
     let groups = |manifest| topics(&manifest).remove(0).export.into_vnode().position_usage().groups;
@@ -401,7 +401,7 @@ fn positions_are_read_before_any_end() {
 fn topics_that_move_during_a_round_are_in_its_manifest() {
     let mut cluster = tiered(3, |_| {});
     add_topics(&mut cluster);
-    pause_round(&mut cluster, EXPORT);
+    pause_round(&mut cluster, CUT);
     cluster.reshard(2);
     cluster.release();
     assert_eq!(verified(&finish_round(&mut cluster)), (8, 0));
