@@ -3,7 +3,7 @@
 //! - `types` depends only on `derive`, whose macro it re-exports.
 //! - The crates in `SIBLINGS` depend only on `types`. The broker passes messages between them.
 //! - `kafka` also depends on `compression`.
-//! - `archive` also depends on `storage` and `metadata`.
+//! - `archive` also depends on `storage`, `metadata` and `kafka`.
 //! - `consensus` also depends on `storage` and `raft`.
 //! - `interface` depends on all of these except `consensus`, and `broker` on both.
 //! - `connection` speaks the client protocols to `broker`, of which it knows only `interface`.
@@ -52,7 +52,7 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
         "types" => vec!["derive"],
         "broker" => core().filter(|name| !["broker", "connection"].contains(name)).collect(),
         "interface" => ["types", "kafka", "archive"].into_iter().chain(SIBLINGS).collect(),
-        "archive" => vec!["types", "storage", "metadata"],
+        "archive" => vec!["types", "storage", "metadata", "kafka"],
         "kafka" => vec!["types", "compression"],
         // Only its tests use `storage` and `broker`, to run a node.
         "connection" => vec!["types", "wire", "storage", "kafka", "interface", "broker"],

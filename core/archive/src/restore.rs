@@ -1,6 +1,7 @@
 //! Decides which segments a restored topic has, and where their batches come from.
 
 mod reader;
+pub mod transactions;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::vnode::{Export, Remote, Sealed, Segment, SegmentState, UploadName};

@@ -129,25 +129,12 @@ pub(crate) async fn check_format(location: &Location) -> Result<()> {
     Ok(())
 }
 
-/// The backup `wanted` and those before it, newest first. The default is the first one that began after `time`, or
-/// else the latest.
-pub(crate) async fn up_to(
-    location: &Location,
-    wanted: Option<&str>,
-    time: Option<WallTime>,
-) -> Result<Vec<u64>> {
+/// The backup `wanted` and those before it, newest first. The default is the latest.
+pub(crate) async fn up_to(location: &Location, wanted: Option<&str>) -> Result<Vec<u64>> {
     check_format(location).await?;
     let mut ids = Vec::from_iter(rounds(location).await?);
     if let Some(wanted) = wanted {
         while ids.pop_if(|id| id.to_string() != wanted.trim_start_matches('0')).is_some() {}
-    } else if let Some(time) = time {
-        for (index, id) in ids.clone().into_iter().enumerate().rev() {
-            match manifest(location, id).await?.map(|found| found.time) {
-                Some(began) if began > time => ids.truncate(index + 1),
-                Some(_) => break,
-                None => {}
-            }
-        }
     }
     if ids.is_empty() {
         let wanted = wanted.unwrap_or("that was finished");

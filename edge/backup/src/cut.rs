@@ -16,14 +16,14 @@ use std::time::Duration;
 
 use archive::common_cut::Topics;
 use archive::exports::{Content, Topic};
+use archive::restore::transactions::transaction_of;
 use futures_util::future::select;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::vnode::{Export, Segment};
-use storage::format::batch::{Flags, Header};
 use tokio::time::{Instant, sleep};
 use types::collections::{SortedMap, SortedSet};
 use types::cursor::Cursor;
-use types::{Offset, ProducerId, RangeId, SegmentId, VnodeId};
+use types::{Offset, RangeId, SegmentId, VnodeId};
 use wire::Reason;
 use wire::backup::{Request, Response, SEEK_HIGH_WATERMARK};
 
@@ -279,7 +279,7 @@ async fn readable_end(
             Ok(batches) => {
                 let last = &batches.last().expect("a read has a batch").header;
                 // The vnode may have opened a ledger after the export, and cannot be asked now.
-                if batches.iter().any(|batch| is_transactional(&batch.header)) {
+                if batches.iter().any(|batch| transaction_of(&batch.header).is_some()) {
                     export.recover_ledger(segment.range, last.append_time);
                 }
                 end = last.end_offset();
@@ -288,8 +288,4 @@ async fn readable_end(
             Err(error) => return Err(error),
         }
     }
-}
-
-fn is_transactional(header: &Header) -> bool {
-    header.flags.has(Flags::KAFKA) && ProducerId(header.producer.id).is_transactional()
 }

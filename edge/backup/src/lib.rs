@@ -53,6 +53,9 @@ pub enum Error {
     /// Says what an outage kept out of the backup.
     #[error("the backup is partial: {}", join(.0))]
     Partial(Vec<String>),
+    /// Says what the backups lack of the chosen point in time.
+    #[error("nothing was restored, because the backups lack the state at that time: {}", join(.0))]
+    NotAtTime(Vec<String>),
     /// Names the records that the target cluster's retention would delete right after the restore.
     #[error("nothing was restored, because retention would delete {}", join(.0))]
     WouldExpire(Vec<String>),

@@ -1,5 +1,6 @@
 //! Reads a backup completely, by planning its restore.
 
+use archive::exports::Topic;
 use archive::manifest::Origin;
 use archive::restore::{self, Mode, Plan};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -11,8 +12,8 @@ use crate::{Error, Location, Meter, Result, WORKERS, repair};
 /// Checks every record of the backup `id`, by default the latest. [`Error::Damaged`] names the bad objects. Those
 /// of `backup create` are marked for the next backup to replace.
 pub async fn verify(location: &Location, id: Option<&str>, meter: &Meter) -> Result<Summary> {
-    let backup = Backup::load(location, catalog::up_to(location, id, None).await?[0]).await?;
-    let (plans, mut problems) = scan(location, &backup, Mode::COPY_ALL, meter).await?;
+    let backup = Backup::load(location, catalog::up_to(location, id).await?[0]).await?;
+    let (plans, mut problems) = scan(location, &backup, &|_| Mode::COPY_ALL, meter).await?;
     let round = backup.manifest.round;
     if backup.manifest.origin == Origin::Create {
         let damaged = plans.iter().flat_map(|plan| &plan.damaged);
@@ -38,16 +39,19 @@ pub async fn verify(location: &Location, id: Option<&str>, meter: &Meter) -> Res
 }
 
 /// Returns a plan for each topic, and describes the damage.
-pub(crate) async fn scan(
+pub(crate) async fn scan<'a>(
     location: &Location,
     backup: &Backup<'_>,
-    mode: Mode<'_>,
+    mode_of: &dyn Fn(&Topic) -> Mode<'a>,
     meter: &Meter,
 ) -> Result<(Vec<Plan>, Vec<String>)> {
-    meter.begin("verifying", if matches!(mode, Mode::Adopt(_)) { 0 } else { backup.summary().records });
+    let adopts = backup.topics.values().any(|topic| matches!(mode_of(topic), Mode::Adopt(_)));
+    meter.begin("verifying", if adopts { 0 } else { backup.summary().records });
     let progress = async |batches: &[Batch]| meter.transfer(batches).await;
     let topics = backup.labeled();
-    let plans = topics.iter().map(|(_, topic)| Box::pin(restore::plan(backup.store, topic, mode, &progress)));
+    let plans = topics
+        .iter()
+        .map(|(_, topic)| Box::pin(restore::plan(backup.store, topic, mode_of(topic), &progress)));
     let plans: Vec<_> = stream::iter(plans).buffered(WORKERS).try_collect().await?;
     let mut problems = Vec::new();
     for ((name, _), plan) in topics.iter().zip(&plans) {

@@ -6,6 +6,7 @@ mod plan;
 mod retention;
 mod stage;
 mod tier;
+mod to_time;
 
 use archive::exports::Topic;
 use archive::restore::{Inventory, Mode};
@@ -22,6 +23,7 @@ use crate::settings::{self, Additions};
 use crate::{Cluster, Error, Location, Meter, Result, join, verify};
 use plan::{Plan, TopicIds, policy_of};
 use tier::Destination;
+use to_time::Rewind;
 
 /// Upper bound on the fields of a request besides its frames or its export.
 const REQUEST_OVERHEAD_BYTES: usize = 256;
@@ -149,7 +151,14 @@ async fn prepare<'a>(
 ) -> Result<Prepared<'a>> {
     let (mut backup, mut warnings) = choose::backup(location, cluster.client.cluster_id(), options).await?;
     warnings.extend(choose::beyond_common_cut(&mut backup, options).await?);
+    let mut rewind = match options.until {
+        Some(time) => Some(Box::pin(Rewind::begin(&mut backup, options, time)).await?),
+        None => None,
+    };
     warnings.extend(select(&mut backup, options)?);
+    if let Some(rewind) = &mut rewind {
+        warnings.extend(Box::pin(rewind.finish(&mut backup, meter)).await?);
+    }
     let began = backup.manifest.time;
     let until = options.until.unwrap_or(WallTime(u64::MAX));
     let ids = |topic: &Topic| TopicIds::new(cluster, began, &topic.export, until);
@@ -168,8 +177,12 @@ async fn prepare<'a>(
     } else if !options.into_replicas {
         destination = Destination::open(cluster, status).await?;
     }
-    let mode = inventory.as_ref().map_or(Mode::Copy { until }, Mode::Adopt);
-    let (scans, problems) = verify::scan(location, &backup, mode, meter).await?;
+    let mode_of = |topic: &Topic| match (&inventory, &rewind) {
+        (Some(inventory), _) => Mode::Adopt(inventory),
+        (None, Some(rewind)) => Mode::Copy { until: rewind.until(topic) },
+        (None, None) => Mode::COPY_ALL,
+    };
+    let (scans, problems) = verify::scan(location, &backup, &mode_of, meter).await?;
     if !options.allow_gaps && scans.iter().flat_map(|it| &it.damaged).any(|damage| !damage.lost.is_empty()) {
         return Err(Error::Damaged(problems));
     }
@@ -180,6 +193,7 @@ async fn prepare<'a>(
     let mut largest = 0;
     for ((_, topic), scan) in backup.labeled().into_iter().zip(scans) {
         let mut plan = Plan::new(cluster, topic.export.clone(), is_named, ids(topic), scan.rows).await?;
+        plan.commits = rewind.as_ref().and_then(|rewind| rewind.commits(topic));
         if destination.is_some() {
             plan.drop_replicas(
                 policy_of(&topic.export).and_then(|name| existing.get(name).or(policies.get(name))),
@@ -289,20 +303,6 @@ fn select(backup: &mut Backup<'_>, options: &RestoreOptions) -> Result<Vec<Strin
              offsets; these topics have transactions: {}",
             join(&transactional)
         ));
-    }
-    // The record that superseded a removed one may lie beyond the cut.
-    let is_compacted = |it: &Topic| archive::cut::compacted(&it.export).next().is_some();
-    let compacted = backup.labeled().into_iter().filter(|(_, it)| is_compacted(it));
-    let compacted = Vec::from_iter(compacted.map(|(name, _)| name));
-    if options.until.is_some() && !compacted.is_empty() {
-        warnings.push(format!(
-            "a key that was written again after the chosen time may be missing, unless `--backup` names a \
-             backup that finished before it; these topics are compacted: {}",
-            join(&compacted)
-        ));
-    }
-    if options.until.is_some_and(|time| time > backup.manifest.time) {
-        warnings.push("the backup began before the chosen time, and lacks the records in between".to_owned());
     }
     Ok(warnings)
 }

@@ -3,9 +3,10 @@
 use archive::restore::{self, Row};
 use bytes::Bytes;
 use metadata::cluster::PolicyName;
-use metadata::vnode::{Export, Remote, Settings};
+use metadata::vnode::{Export, Remote, Settings, TransactionKey};
 use ring::digest::{SHA256, digest};
 use serde_json::Value;
+use types::collections::SortedSet;
 use types::settings::{Binding, Defaults, MIN_INSYNC_REPLICAS, REPLICAS};
 use types::{NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
 use wire::Reason;
@@ -21,7 +22,7 @@ pub(super) struct TopicIds(u128);
 
 impl TopicIds {
     const LOW_BITS: u128 = 0xffff;
-    /// The low bits, and 32 that depend on the gaps.
+    /// The low bits, and 32 that depend on the rows.
     const VARIABLE_BITS: u128 = 0xffff_ffff_ffff;
 
     /// `began` identifies the backup, also after a take-over has repeated it under another number.
@@ -40,10 +41,11 @@ impl TopicIds {
         (id.0 ^ self.0) & !Self::VARIABLE_BITS == 0
     }
 
-    /// The backup may decay or be repaired between two runs. The replicas of the first then do not fit.
-    fn with_gaps(self, rows: &[Row]) -> Self {
+    /// The backup may decay, be repaired or be cut elsewhere between two runs. The replicas of the first then do
+    /// not fit.
+    fn with_rows(self, rows: &[Row]) -> Self {
         let mut crc = crc32fast::Hasher::new();
-        for row in rows.iter().filter(|row| row.segment.lost() > 0) {
+        for row in rows {
             crc.update(format!("{} {} {};", row.id, row.end(), row.segment.lost()).as_bytes());
         }
         Self(self.0 ^ (u128::from(crc.finalize()) << Self::LOW_BITS.count_ones()))
@@ -120,6 +122,8 @@ pub(super) struct Plan {
     pub(super) policy: Option<String>,
     pub(super) settings: Settings,
     pub(super) rows: Vec<Row>,
+    /// Set if the topic is cut by time: the transactions that commit if that leaves them open.
+    pub(super) commits: Option<SortedSet<TransactionKey>>,
     /// Whether the topic is trashed in the backup, and the operator has asked for it by name.
     undeletes: bool,
 }
@@ -132,13 +136,13 @@ impl Plan {
         ids: TopicIds,
         rows: Vec<Row>,
     ) -> Result<Self> {
-        let id = ids.with_gaps(&rows).first_unused(cluster, &original).await?;
+        let id = ids.with_rows(&rows).first_unused(cluster, &original).await?;
         let row = original.topic().1;
         let policy = policy_of(&original).map(str::to_owned);
         let settings = row.settings.clone();
         let undeletes = row.is_trashed() && is_named;
         let name = if undeletes { row.name.to_string() } else { row.label(original.topic().0) };
-        Ok(Self { name, original, id, policy, settings, rows, undeletes })
+        Ok(Self { name, original, id, policy, settings, rows, commits: None, undeletes })
     }
 
     /// Sends the records to the target's location, unless tiering is off. The upload replaces each `remote`.
@@ -177,6 +181,9 @@ impl Plan {
         export.restart_trash_period(now);
         if self.undeletes {
             export.undelete(now).map_err(|_| invalid())?;
+        }
+        if let Some(commits) = &self.commits {
+            export.set_commits(commits.iter().copied());
         }
         Ok(export.encode())
     }

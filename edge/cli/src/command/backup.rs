@@ -97,7 +97,7 @@ pub(crate) struct Restore {
     /// Leave out records appended after this time: RFC 3339 (2026-01-31T12:00:00Z) or a duration ago (10m)
     #[arg(long, value_name = "TIME", value_parser = units::parse_time, allow_hyphen_values = true)]
     to_time: Option<u64>,
-    /// Restore what is intact of a backup that is damaged, partial or was created with gaps
+    /// Restore what is intact of a backup that is damaged, partial, was created with gaps, or lacks records of --to-time
     #[arg(long)]
     allow_gaps: bool,
     /// Restore each topic as far as the backup has it, even if that splits Kafka transactions
@@ -109,7 +109,7 @@ pub(crate) struct Restore {
     /// New size limit for the topics whose restored records would expire by size, such as 10GB (or "off")
     #[arg(long, value_name = "SIZE", value_parser = parse_size, allow_negative_numbers = true)]
     retention_size: Option<Limit>,
-    /// Restore even if retention then deletes records at once
+    /// Restore even if retention then deletes records at once, or has deleted some since --to-time
     #[arg(long)]
     allow_expiry: bool,
     /// Restore even if running Kafka consumers have read an earlier topic of that name, and could skip records
@@ -320,6 +320,7 @@ fn classify(error: Error) -> anyhow::Error {
         Error::Damaged(_) => Code::BACKUP_DAMAGED,
         Error::Incomplete(_) => Code::BACKUP_INCOMPLETE,
         Error::Partial(_) => Code::BACKUP_PARTIAL,
+        Error::NotAtTime(_) => Code::RESTORE_TIME_UNAVAILABLE,
         Error::WouldExpire(_) => Code::RESTORE_WOULD_EXPIRE,
         Error::Target(_) => Code::RESTORE_REFUSED,
     };

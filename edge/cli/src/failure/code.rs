@@ -127,6 +127,10 @@ codes! {
     /// The cluster's topics or settings prevent the restore.
     RESTORE_REFUSED = "restore_refused" =>
         "Fix the cause and repeat the command. To restore beside other topics, use `--topic`.",
+    /// No backup has the topics as they were at `--to-time`.
+    RESTORE_TIME_UNAVAILABLE = "restore_time_unavailable" =>
+        "Restore an earlier `--backup` whole, or get as close to that time as possible with `--allow-gaps`. If \
+         records have only expired, `--allow-expiry` is enough.",
     /// The cluster's retention would delete records right after the restore.
     RESTORE_WOULD_EXPIRE = "restore_would_expire" =>
         "Keep them with a larger `--retention` (age) or `--retention-size`; both take `off`. Or accept the \

@@ -255,8 +255,11 @@ fn a_topic_deleted_between_backups_is_reported_and_can_be_restored() {
     ok(&source, &format!("backup create {dir}"));
     ok(&target, &format!("backup create {dir}"));
     let plan = |flags: &str| json(&target, &format!("restore {dir} --dry-run{flags}"))["restored"].take();
-    assert!(plan(&format!(" --to-time {time}"))["warnings"].to_string().contains("30 records of topic t"));
-    assert_eq!(plan(&format!(" --to-time {time} --topic t"))["records"], 30);
+    for topics in ["", " --topic t"] {
+        let flags = format!(" --to-time {time}{topics}");
+        refused(&target, &format!("restore {dir}{flags}"), &["topic t was deleted", "`--backup 1` has 30"]);
+        assert_eq!(plan(&format!("{flags} --allow-gaps"))["records"], 30);
+    }
     assert_eq!(plan("")["topics"], 1, "the backup of the empty target is passed over");
 }
 
@@ -496,11 +499,8 @@ fn compaction_during_a_backup_moves_its_cut() {
     ok(&source, &format!("restore {dir} --topic t --as copy"));
     let last = |topic| Vec::from_iter(history_of(&source, topic, None).into_values().map(|mut it| it.pop()));
     assert_eq!(last("copy"), last("t"));
-    let warns = |flags: &str| {
-        let plan = json(&source, &format!("restore {dir} --topic t --as earlier --dry-run{flags}"));
-        plan["restored"]["warnings"].to_string().contains("these topics are compacted: earlier")
-    };
-    assert!(warns(&format!(" --to-time {time}")) && !warns(""));
+    let earlier = format!("restore {dir} --topic t --as earlier --to-time {time}");
+    refused(&source, &earlier, &["restore_time_unavailable", "was compacted"]);
 }
 
 #[test]
