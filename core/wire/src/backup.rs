@@ -63,6 +63,8 @@ pub enum Request {
     PauseCommits { failures: u32 } = 33,
     /// Ends the pause that [`Response::CommitsPaused`] has described.
     ResumeCommits { pause: Bytes } = 31,
+    /// Fails like a creation unless the cluster's limits allow this many more topics and ranges. The reply is empty.
+    CheckRoom { topics: u64, ranges: u64 } = 32,
 }
 
 /// Limits one [`Request::ReadObject`].

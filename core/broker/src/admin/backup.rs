@@ -9,7 +9,7 @@ use std::time::Duration;
 use archive::object;
 use bytes::Bytes;
 use metadata::cluster::TierState;
-use metadata::vnode::{Command, Export};
+use metadata::vnode::{Command, Export, Footprint};
 use storage::format::batch::{Batch, Seed};
 use storage::format::portable;
 use storage::store;
@@ -113,6 +113,7 @@ pub(super) fn serve(
             });
             PENDING
         }
+        Request::CheckRoom { topics, ranges } => topics::rehearse(ctx, Footprint { topics, ranges }),
         Request::PauseCommits { failures } => {
             tier.spawn(move |job| async move {
                 let paused = pause::begin(&job, failures).await.map(|paused| paused.to_bytes());

@@ -338,7 +338,7 @@ pub(super) fn freshness<'a>(ctx: &mut Context, request: &'a Request) -> Option<F
             Step::Topics | Step::Place { .. } | Step::Stage { .. } | Step::Publish { .. } => None,
             Step::ReachableTopics { .. } | Step::PreviewExpiry { .. } | Step::PauseCompaction { .. } => None,
             Step::FindKafkaReader { .. } => None,
-            Step::PauseCommits { .. } | Step::ResumeCommits { .. } => None,
+            Step::PauseCommits { .. } | Step::CheckRoom { .. } | Step::ResumeCommits { .. } => None,
             Step::PasswordHashes | Step::ReadObject { .. } => Some(Freshness::Cluster),
             // By stale metadata, an evicted segment looks lost.
             Step::GapEnd { segment, .. } if ctx.meta.cluster().tier().location().is_some() => {
@@ -407,7 +407,7 @@ pub(crate) fn topic_of(request: &Request) -> Option<TopicKey> {
                 return Some(TopicKey::Id(segment.range.topic));
             }
             Step::PauseCompaction { range } => return Some(TopicKey::Id(range.topic)),
-            Step::PauseCommits { .. } | Step::ResumeCommits { .. } => return None,
+            Step::PauseCommits { .. } | Step::CheckRoom { .. } | Step::ResumeCommits { .. } => return None,
             Step::Topics | Step::PasswordHashes | Step::ReadObject { .. } => return None,
             Step::ReachableTopics { .. } | Step::PreviewExpiry { .. } | Step::FindKafkaReader { .. } => {
                 return None;

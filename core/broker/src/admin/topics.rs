@@ -102,7 +102,7 @@ fn check_partition_count(meta: &Catalog, session: &Session, total: u32) -> Resul
 }
 
 /// Answers a dry run.
-fn rehearse(ctx: &Context, growth: Footprint) -> Outcome {
+pub(super) fn rehearse(ctx: &Context, growth: Footprint) -> Outcome {
     admission::predict(&ctx.rt.config, &ctx.meta, &ctx.summaries, growth)
         .map_err(|refusal| reason(&TopicChange::Configure, ProposalError::Refused(refusal)))?;
     ready(Payload::Empty)

@@ -1,5 +1,4 @@
-//! Restores a backup: checks it and the target, adds settings, policies and users, stages replicas, and publishes
-//! topics.
+//! Restores a backup: checks it and the target, stages replicas, adds settings and users, and publishes topics.
 
 mod choose;
 mod plan;
@@ -14,6 +13,8 @@ use client::topic_setup::Limit;
 use serde::Serialize;
 use types::collections::SortedMap;
 use types::{TopicId, TopicName, WallTime};
+use wire::Reason;
+use wire::request::SettingChanges;
 use wire::tier_status::{Status, TierState};
 
 use crate::access::{self, Policies};
@@ -93,6 +94,34 @@ struct Prepared<'a> {
     warnings: Vec<String>,
 }
 
+/// What a restore removes again if it fails before it publishes anything.
+#[derive(Default)]
+struct Undo {
+    settings: SettingChanges,
+    policies: Vec<String>,
+}
+
+impl Undo {
+    /// Returns the restore's `error`, which also names what could not be removed.
+    async fn run(self, cluster: &Cluster, error: Error) -> Error {
+        let mut left = Vec::new();
+        if settings::configure(cluster, &self.settings, false).await.is_err() {
+            left.extend(self.settings.0.iter().map(|(name, _)| format!("the setting {}", crate::text(name))));
+        }
+        for name in &self.policies {
+            let result = cluster.client.delete_policy(name, false).await;
+            if result.is_err_and(|error| error.reason() != Some(Reason::NoSuchPolicy)) {
+                left.push(format!("the policy {name}"));
+            }
+        }
+        if left.is_empty() {
+            error
+        } else {
+            Error::Target(format!("{error}; it left behind {}", join(&left)))
+        }
+    }
+}
+
 /// Restores a backup into a running cluster. Repeating an interrupted call resumes it.
 pub async fn restore(
     cluster: &Cluster,
@@ -100,13 +129,45 @@ pub async fn restore(
     options: &RestoreOptions,
     meter: &Meter,
 ) -> Result<Restored> {
+    let mut undo = Undo::default();
+    let mut prepared = match Box::pin(stage_all(cluster, location, options, &mut undo, meter)).await {
+        Ok(prepared) => prepared,
+        Err(error) => return Err(undo.run(cluster, error).await),
+    };
+    // From here on the settings stay, because they protect the users and topics that follow.
+    settings::configure(cluster, &prepared.additions.first, options.dry_run).await?;
+    let users = &prepared.backup.manifest.users;
+    prepared.warnings.extend(access::restore_users(cluster, users, options.dry_run).await?);
+    if !options.dry_run {
+        for plan in &prepared.plans {
+            plan.publish(cluster).await?;
+        }
+        settings::configure(cluster, &prepared.additions.last, false).await?;
+        if options.take_over {
+            tier::step(cluster, wire::tier::Request::FinishTakeOver).await?;
+        }
+    }
+    let records = prepared.records();
+    let Summary { id, topics, compacted, users, .. } = prepared.backup.summary();
+    let Prepared { policies, warnings, .. } = prepared;
+    Ok(Restored { id, topics, records, compacted, users, policies: policies.len(), warnings })
+}
+
+/// Copies the records, and makes every check. It adds nothing to the cluster that `undo` does not list.
+async fn stage_all<'a>(
+    cluster: &Cluster,
+    location: &'a Location,
+    options: &RestoreOptions,
+    undo: &mut Undo,
+    meter: &Meter,
+) -> Result<Prepared<'a>> {
     let status = tier::status(cluster).await?;
     if options.take_over {
         tier::check_target(&status)?;
     }
     let mut prepared = Box::pin(prepare(cluster, location, options, &status, meter)).await?;
     prepared.check_names(cluster, options).await?;
-    prepared.place(cluster, options.dry_run).await?;
+    prepared.place(cluster, undo, options.dry_run).await?;
     if options.take_over && options.dry_run {
         prepared
             .warnings
@@ -118,28 +179,38 @@ pub async fn restore(
         tier::check_kept(location, &last).await?;
         if last.manifest.time != prepared.backup.manifest.time {
             prepared = Box::pin(prepare(cluster, location, options, &status, meter)).await?;
-            prepared.place(cluster, false).await?;
+            prepared.place(cluster, undo, false).await?;
         }
         prepared.warnings.push(warning);
     }
-    let rows = prepared.plans.iter().flat_map(|plan| &plan.rows);
-    let counts = rows.map(|row| (row.end().since(row.segment.start), row.pieces.is_empty()));
-    let records = counts.clone().map(|(records, _)| records).sum();
-    meter.begin("restoring", records);
-    counts.filter(|(_, is_adopted)| *is_adopted).for_each(|(records, _)| meter.skip(records));
-    prepared
-        .warnings
-        .extend(access::restore_users(cluster, &prepared.backup.manifest.users, options.dry_run).await?);
+    meter.begin("restoring", prepared.records());
+    for adopted in prepared.plans.iter().flat_map(|plan| &plan.rows).filter(|row| row.pieces.is_empty()) {
+        meter.skip(adopted.end().since(adopted.segment.start));
+    }
     if !options.dry_run {
         Box::pin(prepared.write(cluster, options, meter)).await?;
-        settings::configure(cluster, &prepared.additions.last, false).await?;
-        if options.take_over {
-            tier::step(cluster, wire::tier::Request::FinishTakeOver).await?;
+        // Hours may have passed.
+        check_room(cluster, &prepared.backup).await?;
+        let taken = cluster.topics().await?;
+        if let Some(plan) = prepared.plans.iter().find(|plan| taken.contains(&plan.name)) {
+            return Err(plan.name_taken());
         }
     }
-    let Summary { id, topics, compacted, users, .. } = prepared.backup.summary();
-    let Prepared { policies, warnings, .. } = prepared;
-    Ok(Restored { id, topics, records, compacted, users, policies: policies.len(), warnings })
+    Ok(prepared)
+}
+
+async fn check_room(cluster: &Cluster, backup: &Backup<'_>) -> Result<()> {
+    let topics = backup.topics.len() as u64;
+    let ranges = backup.topics.values().flat_map(|topic| topic.export.ranges());
+    let ranges = ranges.filter(|(_, range)| range.is_leaf()).count() as u64;
+    let limits = [Reason::TooManyTopics, Reason::TooManyRanges, Reason::RangeLimit];
+    match cluster.call(wire::Request::Backup(wire::backup::Request::CheckRoom { topics, ranges })).await {
+        Err(error) if limits.iter().any(|limit| error.is(*limit)) => Err(Error::Target(format!(
+            "the cluster has no room for {topics} more topics with {ranges} ranges ({error}); purge its trash, \
+             or raise MALACHI_MEMORY_LIMIT"
+        ))),
+        result => result.map(drop),
+    }
 }
 
 async fn prepare<'a>(
@@ -168,6 +239,7 @@ async fn prepare<'a>(
     let allows_others = is_named || status.state == TierState::TakingOver;
     let stays_trashed = |topic: &Topic| !is_named && topic.export.topic().1.is_trashed();
     warnings.extend(skip_restored(cluster, &mut backup.topics, allows_others, stays_trashed, ids).await?);
+    check_room(cluster, &backup).await?;
 
     let mut inventory = None;
     let mut destination = None;
@@ -210,9 +282,19 @@ async fn prepare<'a>(
 }
 
 impl Prepared<'_> {
-    /// Adds the settings and policies, without which the broker cannot place replicas.
-    async fn place(&mut self, cluster: &Cluster, dry_run: bool) -> Result<()> {
-        settings::configure(cluster, &self.additions.first, dry_run).await?;
+    fn records(&self) -> u64 {
+        self.plans.iter().flat_map(|plan| &plan.rows).map(|row| row.end().since(row.segment.start)).sum()
+    }
+
+    /// Adds the settings and policies without which the broker cannot place replicas.
+    async fn place(&mut self, cluster: &Cluster, undo: &mut Undo, dry_run: bool) -> Result<()> {
+        let placement = settings::of_placement(&self.additions.first);
+        if !dry_run {
+            let existing = access::policies(cluster).await?;
+            undo.policies.extend(self.policies.keys().filter(|name| !existing.contains_key(*name)).cloned());
+            undo.settings.0.extend(placement.0.iter().map(|(name, _)| (name.clone(), None)));
+        }
+        settings::configure(cluster, &placement, dry_run).await?;
         self.warnings.extend(access::restore_policies(cluster, &self.policies, dry_run).await?);
         for plan in self.plans.iter_mut().filter(|_| !dry_run) {
             plan.place(cluster).await?;
@@ -255,7 +337,6 @@ impl Prepared<'_> {
             if self.destination.is_some() {
                 tier::confirm(cluster, &plan.rows).await?;
             }
-            plan.publish(cluster).await?;
         }
         Ok(())
     }

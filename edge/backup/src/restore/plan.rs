@@ -214,6 +214,10 @@ impl Plan {
         {
             return Ok(());
         }
-        Err(Error::Target(format!("topic {} was created during the restore", self.name)))
+        Err(self.name_taken())
+    }
+
+    pub(super) fn name_taken(&self) -> Error {
+        Error::Target(format!("topic {} was created during the restore", self.name))
     }
 }

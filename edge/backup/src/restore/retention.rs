@@ -9,7 +9,7 @@ use metadata::vnode::{Export, Segment};
 use serde_json::Value;
 use types::NodeId;
 use types::collections::SortedMap;
-use types::settings::{REPLICAS, RETENTION_MS, RETENTION_TOPIC_BYTES};
+use types::settings::{RETENTION_MS, RETENTION_TOPIC_BYTES};
 use wire::Payload;
 use wire::backup::{Expiry, Request, Response};
 use wire::request::SettingChanges;
@@ -167,7 +167,7 @@ impl Target<'_> {
     fn has_new_placement(&self, policy: Option<&str>) -> bool {
         let settings = self.definition(policy.filter(|name| self.is_new(name))).and_then(Value::as_object);
         settings.is_some_and(|settings| settings.keys().any(|key| !key.starts_with("retention.")))
-            || self.settings.0.iter().any(|(name, _)| name == REPLICAS || name.starts_with(b"placement."))
+            || !crate::settings::of_placement(self.settings).0.is_empty()
     }
 
     async fn topics_that_regain_a_policy(&mut self) -> Result<Vec<(String, Expiry)>> {
