@@ -263,6 +263,81 @@ fn a_topic_deleted_between_backups_is_reported_and_can_be_restored() {
     assert_eq!(plan("")["topics"], 1, "the backup of the empty target is passed over");
 }
 
+/// A time between everything before and after the call.
+fn moment() -> String {
+    let now = || UNIX_EPOCH.elapsed().unwrap().as_millis();
+    let time = now() + 50;
+    wait_for("the clock to advance", || now() > time + 50);
+    time.to_string()
+}
+
+#[test]
+fn a_point_in_time_passes_off_no_later_namesake_or_group_position() {
+    let source = Fixture::new();
+    let target = Fixture::new();
+    let _brokers = (source.start(), target.start());
+    let dir = source.dir.path().join("backup").display().to_string();
+    for line in
+        ["topic create t", "topic create in", "produce in --sample 5", "consume in --group g --limit 2"]
+    {
+        ok(&source, line);
+    }
+    produce(&source, 0..1);
+    ok(&source, &format!("backup create {dir}"));
+    let restore = format!("restore {dir} --to-time {}", moment());
+    for line in ["consume in --group g", "topic delete t --purge --yes", "topic create t"] {
+        ok(&source, line);
+    }
+    ok(&source, &format!("backup create {dir}"));
+    for flags in ["", " --topic t", " --backup 2"] {
+        refused(&target, &format!("{restore}{flags}"), &["restore_time_unavailable", "topic t was deleted"]);
+    }
+    ok(&target, &format!("{restore} --allow-gaps"));
+    assert_eq!(ok(&target, "consume t").lines().count(), 10);
+    assert_eq!(ok(&target, "consume in --group g").lines().count(), 3);
+}
+
+#[test]
+fn the_range_limit_is_checked_before_anything_is_copied() {
+    // That allows 32,768 ranges.
+    let fixture = Fixture::new().with("MALACHI_MEMORY_LIMIT", "128MiB");
+    let mut broker = fixture.start();
+    broker.allow_log(" WARN ");
+    let dir = fixture.dir.path().join("backup").display().to_string();
+    ok(&fixture, "topic create t --partitions 1024");
+    ok(&fixture, &format!("backup create {dir}"));
+    for number in 1..32 {
+        ok(&fixture, &format!("topic create t{number} --partitions 1024"));
+    }
+    let restore = format!("restore {dir} --topic t --as copy --dry-run");
+    refused(&fixture, &restore, &["restore_refused", "1024 ranges"]);
+}
+
+#[test]
+fn a_failed_restore_leaves_no_settings_policies_or_users() {
+    let source = small_segments();
+    let target = Fixture::new();
+    let mut brokers = (source.start(), target.start());
+    brokers.1.allow_log(" WARN ");
+    let dir = source.dir.path().join("backup").display().to_string();
+    for line in [
+        "config set retention.ms=777777777 replication.factor=1",
+        "policy define p",
+        "user create ann a-long-enough-secret",
+        "topic create t",
+    ] {
+        ok(&source, line);
+    }
+    produce(&source, 0..200);
+    ok(&source, &format!("backup create {dir}"));
+    let state = || ["config get", "policy list", "user list"].map(|line| ok(&target, line));
+    let before = state();
+    let take_name = || drop(ok(&target, "topic create t"));
+    let error = interrupt(&target, &format!("restore {dir}"), "restoring", take_name, "-CONT");
+    assert!(error.contains("was created during the restore"), "{error}");
+    assert_eq!(state(), before);
+}
+
 #[test]
 fn malformed_s3_variables_are_named() {
     for (name, value) in [

@@ -471,6 +471,139 @@ fn transaction_that_begins_after_the_export_has_a_ledger() {
     assert_eq!(topics(&latest())[0].export.topic().1.ledgers.len(), 1);
 }
 
+/// An open transaction, whose two topics have two of the ten records each. A round learns the end of the first one at
+/// once, and has to ask another node for the second.
+fn with_open_transaction() -> (Cluster, transactions::Client) {
+    let mut cluster = tiered(3, |_| {});
+    add_topics(&mut cluster);
+    let primary = |topic: &'static str| repair::node_index(cluster.segments(0, topic)[0].1.replicas[0]);
+    let leader = primary("a");
+    let remote = ["b", "c", "d", "e", "f", "g", "h"].into_iter().find(|topic| primary(topic) != leader);
+    make_leader(&mut cluster, FIRST_VNODE, leader);
+    let client = transactions::Client::new(&mut cluster, "x");
+    for topic in ["a", remote.expect("the primaries are spread")] {
+        client.write(&mut cluster, topic, 0, "v");
+    }
+    (cluster, client)
+}
+
+#[test]
+fn commit_waits_for_the_cut_or_else_the_round_cuts_again() {
+    for (delay, markers) in [(Duration::from_millis(100), 0), (A_WHILE, 2)] {
+        location::store().objects().clear();
+        let (mut cluster, client) = with_open_transaction();
+        let coordinator = cluster.leader(FIRST_VNODE).unwrap();
+        pause_round(&mut cluster, ENDS);
+        cluster.nodes[coordinator].send(client.commit_request());
+        cluster.advance(delay);
+        cluster.release();
+        assert_eq!(verified(&finish_round(&mut cluster)), (10 + markers, 0), "after {delay:?}");
+        assert_eq!(verified(&back_up(&mut cluster)), (12, 0), "the commit follows the cut");
+    }
+}
+
+#[test]
+fn topics_with_transactions_keep_their_common_cut_while_one_is_behind() {
+    let (mut cluster, client) = with_open_transaction();
+    let common = back_up(&mut cluster);
+    client.end(&mut cluster, true).unwrap();
+    pause_round(&mut cluster, ENDS);
+    time_out_round(&mut cluster);
+    let held = latest();
+    assert_eq!(verified(&held).0, 10, "no marker is restored");
+    let topic = cluster.segments(0, "a")[0].0.range.topic;
+    assert_eq!(state(&cluster).times.as_ref().unwrap().of(topic), common.time);
+    cluster.hold = None;
+    assert_eq!(verified(&back_up(&mut cluster)), (12, 0));
+}
+
+/// Runs a round while the store takes 20 kB a second.
+fn back_up_slowly(cluster: &mut Cluster) -> Manifest {
+    cluster.nodes[0].holds_objects = true;
+    step(cluster, Step::BackUpNow);
+    let mut received = types::collections::SortedMap::<u64, usize>::new();
+    for _ in 0..300 {
+        if !state(cluster).is_round_wanted() {
+            cluster.nodes[0].holds_objects = false;
+            return latest();
+        }
+        let node = &mut cluster.nodes[0];
+        let requests = std::mem::take(&mut node.objects);
+        let share = 4000 / requests.len().max(1);
+        for (id, request) in requests {
+            let bytes = received.entry(id).or_default();
+            *bytes += share;
+            let size: usize = match &request {
+                archive::Request::Put { data, .. } => data.iter().map(Bytes::len).sum(),
+                _ => 0,
+            };
+            if size > *bytes {
+                node.objects.push_back((id, request));
+            } else {
+                node.step(Event::Object { id, result: location::perform(request) });
+            }
+        }
+        cluster.advance(Duration::from_millis(200));
+    }
+    panic!("no backup within a minute: {:?}", state(cluster).round_error);
+}
+
+#[test]
+fn slow_store_delays_only_the_busy_topic_and_the_group_positions() {
+    let mut cluster = tiered(1, |config| {
+        config.segment_bytes = 8 << 20;
+        config.tier.backup_interval = Duration::from_secs(15);
+    });
+    let large = "x".repeat(100_000);
+    assert_eq!(cluster.call(0, create("busy")), Reply::DONE);
+    assert_eq!(cluster.call(0, produce("busy", &[&large])), produced(1));
+    write(&mut cluster, "t", 1);
+    skip::consume(&mut cluster, 0, 1);
+    let complete = back_up(&mut cluster);
+    for _ in 0..15 {
+        assert_eq!(cluster.call(0, produce("busy", &[&large])), produced(1));
+    }
+    write(&mut cluster, "t", 1);
+    skip::consume(&mut cluster, 0, 1);
+
+    let lagging = back_up_slowly(&mut cluster);
+    assert_eq!(verified(&lagging), (3, 1));
+    let [quiet, busy] = ["t", "busy"].map(|topic| cluster.segments(0, topic)[0].0.range.topic);
+    let ctx = &cluster.nodes[0].node.ctx;
+    for (topic, time) in [(quiet, lagging.time), (busy, complete.time)] {
+        let age_ms = crate::tier::status::backup_age_ms(ctx, ctx.meta.state_for(topic), topic);
+        assert_eq!(age_ms, Some(ctx.rt.wall.0 - time.0));
+    }
+    let position = |manifest: &Manifest| {
+        let topic = topics(manifest).into_iter().find(|topic| topic.export.topic().0 == quiet).unwrap();
+        let state = topic.export.into_vnode();
+        state.committed_offset(quiet, state.groups_of(quiet).next().unwrap(), 0).unwrap().offset
+    };
+    assert_eq!(position(&lagging), 1, "the group's output may be in the busy topic");
+    let caught_up = back_up(&mut cluster);
+    assert_eq!((verified(&caught_up), position(&caught_up)), ((18, 0), 2));
+}
+
+#[test]
+fn time_between_two_markers_restores_the_whole_transaction() {
+    let (mut cluster, client) = with_open_transaction();
+    let open = cluster.nodes[0].wall;
+    cluster.advance(Duration::from_millis(100));
+    client.commit_in(&mut cluster, "a");
+    let between = cluster.nodes[0].wall;
+    cluster.advance(Duration::from_millis(100));
+    client.end(&mut cluster, true).unwrap();
+    let topics = topics(&back_up(&mut cluster));
+    let topics = Vec::from_iter(&topics);
+    let progress = async |_: &[storage::format::batch::Batch]| {};
+    for (time, commits) in [(open, 0), (between, 1)] {
+        let store = location::store();
+        let cut =
+            Memory::run(archive::restore::transactions::cut_at(&*store, &topics, time, &progress)).unwrap();
+        assert_eq!((cut.until, cut.commits.len(), cut.omits_commits), (time, commits, commits == 0));
+    }
+}
+
 #[test]
 fn round_that_compaction_overtakes_starts_again() {
     let mut cluster = tiered(3, |config| {

@@ -73,6 +73,11 @@ impl Client {
         Self::call(cluster, &self.id, Op::End { producer: self.producer, is_commit, raises_epoch: false })
     }
 
+    pub(super) fn commit_request(&self) -> Request {
+        let commit = Op::End { producer: self.producer, is_commit: true, raises_epoch: false };
+        api::Request::Coordinator(self.id.clone(), commit).into()
+    }
+
     /// Commits in one topic only, as a coordinator does that fails after its first marker.
     pub(super) fn commit_in(&self, cluster: &mut Cluster, topic: &'static str) {
         let (segment, row) = cluster.segments(cluster.leader(FIRST_VNODE).unwrap(), topic).pop().unwrap();

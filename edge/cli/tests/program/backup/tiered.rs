@@ -1,6 +1,6 @@
 //! Restores from, into and in place of a cluster's own location.
 
-use super::{Fixture, edit, files, fs, history, history_of, json, ok, produce, refused, wait_for};
+use super::{Fixture, edit, files, fs, history, history_of, json, moment, ok, produce, refused, wait_for};
 use crate::process::Broker;
 
 /// Uploads, evicts and folds at once. Rounds run only on request.
@@ -120,4 +120,55 @@ fn a_take_over_checks_first_and_then_fences_the_owner_and_adopts_its_uploads() {
     refused(target, &format!("consume t --from-id {}", old.as_str().unwrap()), &["invalid_record_id"]);
     fs::rename(&dir, format!("{dir}-moved")).unwrap();
     ok(target, "produce t --sample 1");
+}
+
+#[test]
+fn a_point_in_time_has_the_topic_that_had_the_name_then() {
+    let ((_first, source), (_second, target)) = &(start(), start());
+    let dir = enable(source);
+    ok(source, "topic create t");
+    produce(source, 0..2);
+    let original = history(source, None);
+    let restore = format!("restore {dir} --to-time {}", moment());
+    produce(source, 2..3);
+    for line in ["topic delete t --yes", "topic create t", "produce t --sample 3", "tier backup"] {
+        ok(source, line);
+    }
+    ok(target, &restore);
+    ok(target, &format!("{restore} --topic t --as copy"));
+    assert_eq!([history(target, None), history_of(target, "copy", None)], [original.clone(), original]);
+    assert!(json(source, "topic describe t")["backup_age_ms"].is_u64());
+}
+
+#[test]
+fn a_copy_of_the_directories_sweeps_nothing_that_the_original_serves() {
+    let (first, original) = start();
+    let dir = enable(&original);
+    fill(&original);
+    let records = history(&original, None);
+    wait_for("the eviction", || {
+        ok(&original, "tier backup");
+        json(&original, "tier status")["local_bytes"] == 0
+    });
+    drop(first);
+    // The copy runs in the original's place, so that the two need no other names or ports.
+    let saved = files(original.dir.path()).into_iter().filter(|path| !path.starts_with(&dir));
+    let saved = Vec::from_iter(saved.map(|path| (fs::read(&path).unwrap(), path)));
+    let copy = original.start();
+    ok(&original, "topic delete t --purge --yes");
+    for _ in 0..6 {
+        ok(&original, "tier backup");
+    }
+    drop(copy);
+    for path in files(original.dir.path()).into_iter().filter(|path| !path.starts_with(&dir)) {
+        fs::remove_file(path).unwrap();
+    }
+    for (bytes, path) in saved {
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, bytes).unwrap();
+    }
+    let mut broker = original.start();
+    broker.allow_log("another cluster owns");
+    assert_eq!(history(&original, None), records);
+    wait_for("the protection", || json(&original, "tier status")["protected"][0].is_u64());
 }

@@ -91,6 +91,18 @@ fn running_producer_loses_nothing_in_a_restored_topic() {
 
 #[test]
 #[ignore = "needs python"]
+fn restored_transactions_are_whole_and_have_their_offsets() {
+    python(Fixture::new(), "restored_transactions");
+}
+
+#[test]
+#[ignore = "needs python"]
+fn restore_to_a_time_before_delete_records_says_what_is_missing() {
+    python(Fixture::new(), "restore_before_deletion");
+}
+
+#[test]
+#[ignore = "needs python"]
 fn plain_topic_becomes_fixed_and_grows_and_a_split_one_refuses_producers() {
     python(Fixture::new(), "kinds");
 }

@@ -5,8 +5,10 @@ import json
 import os
 import subprocess
 import sys
+import threading
 import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
@@ -230,6 +232,84 @@ def restored_topic():
     malachi("restore backup --topic t")
     write("t", "de")
     equal(malachi("consume t").split(), list("abcde"))
+
+
+def restored_transactions():
+    def copy(partition):
+        """Each transaction writes to both outputs, and moves the group by one record."""
+        producer = Producer(BROKER | {"transactional.id": f"x{partition}", "linger.ms": 0})
+        producer.init_transactions()
+        for offset in range(1, inputs):
+            producer.begin_transaction()
+            for topic in "ab":
+                producer.produce(topic, str(partition))
+            producer.send_offsets_to_transaction([TopicPartition("t", partition, offset)], group)
+            producer.commit_transaction()
+            if stop.is_set():
+                return
+
+    def offsets():
+        committed = consumer.committed([TopicPartition("t", number) for number in range(4)], DEADLINE_SECONDS)
+        return Counter({str(it.partition): it.offset for it in committed if it.offset > 0})
+
+    def outputs(topic):
+        """Waits until the open transactions are aborted, which hold back a new record."""
+        malachi(f"produce {topic}", "end")
+        while "end" not in (values := malachi(f"consume {topic}").split()):
+            assert time.monotonic() < deadline + DEADLINE_SECONDS, "a transaction stays open"
+            time.sleep(0.1)
+        return Counter(values[:-1])
+
+    inputs = 2000
+    malachi("topic create t --partitions 4")
+    malachi("produce t --format kv", "".join(f"{key}\tv\n" for key in range(5 * inputs)))
+    for topic in "ab":
+        malachi(f"topic create {topic} --partitions 1")
+    malachi(f"tier enable {make_directory('rounds')}")
+    consumer = Consumer(BROKER | {"group.id": "g", "isolation.level": "read_uncommitted"})
+    group = consumer.consumer_group_metadata()
+    stop = threading.Event()
+    deadline = time.monotonic() + DEADLINE_SECONDS
+    with ThreadPoolExecutor(4) as pool:
+        copiers = pool.map(copy, range(4))
+        try:
+            while len(offsets()) < 4:
+                assert time.monotonic() < deadline, "the copiers commit nothing"
+                time.sleep(0.05)
+            malachi("backup create backup")
+            between = time.time_ns() // 1_000_000 + 1
+            malachi("tier backup")
+            malachi("backup create backup")
+        finally:
+            stop.set()
+        list(copiers)
+    for source in ["rounds", "backup", f"backup --to-time {between} --allow-gaps"]:
+        for topic in "tab":
+            malachi(f"topic delete {topic} --purge --force --yes")
+        malachi(f"restore {source} --force")
+        equal(len(offsets()), 4)
+        equal([source, outputs("a"), outputs("b")], [source, offsets(), offsets()])
+
+
+def make_directory(name):
+    Path(name).mkdir()
+    return Path(name).resolve()
+
+
+def restore_before_deletion():
+    malachi("topic create t --partitions 1")
+    malachi("produce t", "a\nb\nc\n")
+    malachi("backup create backup")
+    before = time.time_ns() // 1_000_000
+    admin = AdminClient(BROKER)
+    for future in admin.delete_records([TopicPartition("t", 0, 2)]).values():
+        future.result()
+    malachi("backup create backup")
+    restore = f"restore backup --topic t --as copy --to-time {before}"
+    done = subprocess.run([os.environ["MALACHI"], *restore.split()], capture_output=True, text=True)
+    assert done.returncode == 1 and "2 records of topic copy were deleted" in done.stderr, done
+    malachi(f"{restore} --backup 1")
+    equal(malachi("consume copy").split(), list("abc"))
 
 
 def groups():
