@@ -19,6 +19,7 @@ const TOO_SLOW: &[&str] = &[
     "transactions",
     "namesakes",
     "tiering",
+    "backups",
 ];
 const SEEDS: u64 = 3;
 

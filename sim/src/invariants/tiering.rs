@@ -6,6 +6,8 @@
 //! - TIER-SAME: seeks, lag and retention do not depend on where a segment is. The usual rules cover reads.
 //! - TIER-RESTORE: a manifest restores a prefix of each key, and no position beyond it. Unless it marks a topic as
 //!   behind, it has all that was acknowledged before its round.
+//! - TIER-ATOMIC: a manifest restores each transaction with all its records and offsets, or with none. Topics
+//!   without backups are excepted.
 //! - TIER-OWNER: a cluster confirms only its own manifest, and none after a rival's until it has taken over.
 //! - UNDELETE: a trashed topic stays until its period ends. The usual rules then cover its records.
 //! - TIER-DONE: without faults and writes, nothing is left to upload, evict, recall or sweep.
@@ -17,6 +19,7 @@ use std::rc::Rc;
 
 use archive::exports::Topic;
 use archive::manifest::{self, Manifest};
+use archive::restore::transactions::transaction_of;
 use archive::restore::{self, Mode};
 use archive::{Memory, Reply, Request, Store, StoreError, list, upload};
 use metadata::cluster::Cluster;
@@ -55,6 +58,11 @@ pub(crate) struct Checker {
 pub(crate) struct Restored {
     pub(crate) state: Vnode,
     pub(crate) batches: Vec<Batch>,
+    /// Those of `batches` that a COMMIT marker follows in their range.
+    pub(crate) committed: Vec<Batch>,
+    /// The metadata before any position was moved to the end.
+    pub(crate) backed_up: Vnode,
+    pub(crate) is_tiered: bool,
     /// It is tiered, and not marked as behind.
     pub(crate) is_complete: bool,
 }
@@ -205,6 +213,8 @@ impl Checker {
     fn restore(&mut self, store: &Recorder<'_>, topic: &Topic) -> Result<Restored, Violation> {
         let (id, listed) = topic.export.topic();
         let mut all = Vec::new();
+        let mut open = SortedMap::<_, Vec<Batch>>::new();
+        let mut committed = Vec::new();
         let mut plan =
             run("TIER-RESTORE", restore::plan(store, topic, Mode::COPY_ALL, &async |_: &[Batch]| {}))?;
         ensure(plan.damaged.is_empty(), "TIER-RESTORE", || format!("{:?}", plan.damaged))?;
@@ -229,19 +239,26 @@ impl Checker {
                 packed
             };
             ensure(starts_with(known, &batches), "TIER-RESTORE", || format!("{row:?} differs from the log"))?;
+            for batch in &batches {
+                let Some(transaction) = transaction_of(&batch.header) else { continue };
+                let earlier = open.entry((row.id.range, transaction)).or_default();
+                if kafka::batch::is_commit_marker(&batch.payload) {
+                    committed.append(earlier);
+                } else {
+                    earlier.push(batch.clone());
+                }
+            }
             all.extend(batches);
         }
         let export =
             Export::decode(topic.export.encode_restored(id, None, &restore::segments(&plan.rows, id)));
         let state = export.map_err(|error| Violation::new("TIER-RESTORE", error.to_string()))?.into_vnode();
-        let is_complete = !topic.is_behind && !listed.is_recalled && !self.lacks_policy(listed);
+        let is_tiered = !listed.is_recalled && !self.lacks_policy(listed);
+        let is_complete = is_tiered && !topic.is_behind;
+        let backed_up = topic.export.clone().into_vnode();
         // Only a topic that is behind may need its positions moved.
-        self.check_prefix(
-            id,
-            &state,
-            &if is_complete { topic.export.clone().into_vnode() } else { state.clone() },
-        )?;
-        Ok(Restored { state, batches: all, is_complete })
+        self.check_prefix(id, &state, if is_complete { &backed_up } else { &state })?;
+        Ok(Restored { state, batches: all, committed, backed_up, is_tiered, is_complete })
     }
 
     fn check_prefix(&self, topic: TopicId, state: &Vnode, groups: &Vnode) -> Result<(), Violation> {

@@ -50,6 +50,10 @@ pub(crate) struct Seen {
 }
 
 /// A third of the records have a key of their own.
+pub(crate) fn has_own_key(id: RecordId) -> bool {
+    key_of(id).contains(' ')
+}
+
 pub(crate) fn key_of((transaction, at): RecordId) -> String {
     let mixed = transaction * 7 + at;
     if mixed.is_multiple_of(3) { format!("{transaction} {at}") } else { (mixed % 50).to_string() }

@@ -123,6 +123,12 @@ fn namesakes() {
 }
 
 #[test]
+fn backups() {
+    let total = run("backups", 0..3);
+    exceeds(&total, &[("manifests", 10), ("transactions_committed", 30)]);
+}
+
+#[test]
 fn tiering() {
     // The test of determinism runs the first two.
     let total = run("tiering", 2..7);

@@ -130,6 +130,9 @@ impl World {
     }
 
     fn audit_backup(&mut self, new: &Manifest, restored: &SortedMap<TopicId, Restored>) -> Checked {
+        if self.records.kafka.has_transactions() {
+            self.check_restored_transactions(new.round, &self.tiering.topics, restored)?;
+        }
         let due = &self.tiering.due[&new.round];
         let model = &self.records.model;
         let lacks = |what: Option<String>| {

@@ -61,7 +61,7 @@ pub(in crate::cluster) struct Tiering {
 }
 
 /// Runs one seed.
-pub fn run(seed: u64, mut options: Options) -> Outcome {
+pub fn run(seed: u64, options: Options) -> Outcome {
     // A prime number of them, because they take their own variants from the seed's remainders.
     let workloads: [fn(u64, Options) -> Outcome; 11] = [
         super::run,
@@ -76,9 +76,18 @@ pub fn run(seed: u64, mut options: Options) -> Outcome {
         kafka::run,
         run_size_limit,
     ];
+    workloads[seed as usize % workloads.len()](seed, tiered(options))
+}
+
+/// Runs one seed of the workload with transactions.
+pub fn run_transactions(seed: u64, options: Options) -> Outcome {
+    kafka::transactions::run(seed, tiered(options))
+}
+
+fn tiered(mut options: Options) -> Options {
     options.is_tiered = true;
     options.scope.until = options.scope.until.or(Some(22 * SECOND));
-    workloads[seed as usize % workloads.len()](seed, options)
+    options
 }
 
 fn run_size_limit(seed: u64, options: Options) -> Outcome {

@@ -8,6 +8,7 @@
 //! - In half of the seeds, compaction removes the aborted records of both topics.
 //! - One seed in three has the faults of `cluster`, and the others the brief ones of `pipelines`, with reshards.
 
+mod backups;
 mod producer;
 mod reader;
 

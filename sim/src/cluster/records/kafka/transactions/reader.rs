@@ -69,7 +69,7 @@ impl Transactions {
     }
 }
 
-fn record_id(value: &[u8]) -> Result<RecordId, Violation> {
+pub(super) fn record_id(value: &[u8]) -> Result<RecordId, Violation> {
     let numbers = std::str::from_utf8(value).ok().and_then(|text| text.split_once(' '));
     let id = numbers.and_then(|(transaction, at)| transaction.parse().ok().zip(at.parse().ok()));
     id.ok_or_else(|| Violation::new("TXN-ATOMIC", format!("no producer wrote {value:?}")))
