@@ -97,7 +97,7 @@ pub(crate) struct Restore {
     /// Leave out records appended after this time: RFC 3339 (2026-01-31T12:00:00Z) or a duration ago (10m)
     #[arg(long, value_name = "TIME", value_parser = units::parse_time, allow_hyphen_values = true)]
     to_time: Option<u64>,
-    /// Restore what is intact of a backup that is damaged, partial, was created with gaps, or lacks records of --to-time
+    /// Restore what is intact of a backup that is damaged or partial, has gaps, or cannot meet --to-time
     #[arg(long)]
     allow_gaps: bool,
     /// Restore each topic as far as the backup has it, even if that splits Kafka transactions
