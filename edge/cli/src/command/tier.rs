@@ -121,7 +121,10 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
             Some("Tiered storage disabled; the objects remain in the location".to_owned())
         }
         C::DropManifest { round, risky } => {
-            risky.confirm("Records that only this backup has will be permanently deleted, even if a fenced cluster serves them.")?;
+            risky.confirm(
+                "Records that only this backup has will be permanently deleted, even if a fenced cluster \
+                 serves them.",
+            )?;
             perform(&client, Step::DropManifest { round: *round }).await?;
             Some(format!("Backup {round} is no longer pinned"))
         }
