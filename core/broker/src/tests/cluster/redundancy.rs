@@ -73,6 +73,7 @@ fn drain_below_the_factor_waits_for_a_new_node_and_earlier_consent_does_not_coun
     }
     cluster.advance(TWO_REPAIR_PASSES);
     assert!(cluster.is_fully_replicated(0, "t", 3));
+    assert_eq!([CLUSTER, FIRST_VNODE].map(|group| cluster.voters(group)), [3, 3]);
     let status = obstacle(&mut cluster, 1);
     assert!(status.contains("topic t needs 3 replicas") && status.contains("--shrink"), "{status}");
     assert_eq!(cluster.call(0, change_node(2, NodeChange::Drain, false)), failed(Reason::TooFewNodes));
@@ -165,7 +166,7 @@ fn neither_a_write_nor_its_retry_is_acknowledged_by_a_mere_majority() {
         }
         take_down(&mut cluster, slow);
         cluster.held.clear();
-        cluster.release();
+        cluster.hold = None;
         assert_eq!(offset(cluster.await_reply(via, write)), AFTER_APPEND, "sealed: {is_sealed}");
         for _ in 0..2 {
             assert_eq!(offset(cluster.call(via, numbered(1, &["b"]))), AFTER_APPEND, "sealed: {is_sealed}");
