@@ -102,7 +102,7 @@ impl NodeChangeRequest {
     pub(super) fn new(ctx: &Context, node: NodeId, change: NodeChange, dry_run: bool, tally: &Tally) -> Self {
         let demands = &tally.found.demands;
         let mut usage = node_usage(ctx, node, tally);
-        if let Some(obstacle) = demands.obstacle(ctx, node, change) {
+        if let Some(obstacle) = demands.obstacle(ctx, node, change, &usage) {
             usage.obstacle = Some(format!("{}; {}", obstacle.text, obstacle.next_step).into());
         }
         let nodes_min = demands.nodes_min(&ctx.meta, node, change);

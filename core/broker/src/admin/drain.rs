@@ -8,6 +8,7 @@ use metadata::vnode::{Segment, Topic};
 use types::collections::SortedSet;
 use types::{Codec, NodeId, TopicId};
 use wire::request::NodeChange;
+use wire::response::NodeChanged;
 
 use crate::context::Context;
 use crate::metadata::redundancy::{Redundancy, in_sync_min_of};
@@ -106,7 +107,13 @@ impl Demands {
     }
 
     /// Why the change is refused, or what it waits for. `None` unless it is a drain.
-    pub(super) fn obstacle(&self, ctx: &Context, node: NodeId, change: NodeChange) -> Option<Obstacle> {
+    pub(super) fn obstacle(
+        &self,
+        ctx: &Context,
+        node: NodeId,
+        change: NodeChange,
+        hosted: &NodeChanged,
+    ) -> Option<Obstacle> {
         let remaining = remaining_nodes(&ctx.meta, node).count();
         if remaining == 0 || !matches!(change, NodeChange::Drain | NodeChange::Shrink) {
             return None;
@@ -126,7 +133,8 @@ impl Demands {
                 format!("writes to topic {topic} need {nodes} replicas, but {remaining} node(s) remain");
             return Some(Obstacle { text, next_step: ADD_OR_SHRINK });
         }
-        let awaited = self.awaited_nodes(ctx, node);
+        let members = raft_members_min(ctx, hosted);
+        let awaited = self.awaited_nodes(ctx, node, members.max(self.replicas.nodes()));
         if !awaited.is_empty() {
             return Some(Obstacle {
                 text: format!("the drain waits for {}", awaited.join(", ")),
@@ -140,6 +148,12 @@ impl Demands {
             );
             return Some(Obstacle { text, next_step: ADD_OR_SHRINK });
         }
+        if remaining < members && change == NodeChange::Drain {
+            let text = format!(
+                "the drain waits for another node: a Raft group needs {members} members, but {remaining} node(s) remain"
+            );
+            return Some(Obstacle { text, next_step: ADD_OR_SHRINK });
+        }
         let Demand { nodes: 1.., topic } = &self.constrained else { return None };
         Some(Obstacle {
             text: format!("the drain waits for a node that meets the placement rules of topic {topic}"),
@@ -148,11 +162,11 @@ impl Demands {
     }
 
     /// Names the nodes that are down or full, if the drain of `node` cannot do without them.
-    fn awaited_nodes(&self, ctx: &Context, node: NodeId) -> Vec<String> {
+    fn awaited_nodes(&self, ctx: &Context, node: NodeId, needed: usize) -> Vec<String> {
         let is_able = |other: &NodeId| ctx.rt.liveness.is_usable(*other) && !nodes::is_full(&ctx.rt, *other);
         let (able, unable): (Vec<NodeId>, Vec<NodeId>) = remaining_nodes(&ctx.meta, node).partition(is_able);
         let mut awaited = self.absent.clone();
-        if able.len() < self.replicas.nodes() {
+        if able.len() < needed {
             awaited.extend(unable);
         }
         let describe = |other: NodeId| {
@@ -161,6 +175,13 @@ impl Demands {
         };
         awaited.into_iter().filter_map(describe).collect()
     }
+}
+
+/// The number of members that the node's largest Raft group keeps.
+fn raft_members_min(ctx: &Context, hosted: &NodeChanged) -> usize {
+    let of_vnodes = if hosted.vnode_count > 0 { ctx.rt.config.vnode_replicas } else { 0 };
+    let of_cluster = if hosted.in_cluster_group { nodes::FAULT_TOLERANT_MIN } else { 0 };
+    of_vnodes.max(of_cluster).min(ctx.meta.cluster().size())
 }
 
 /// The active nodes other than `node`, whether they are up or not.

@@ -62,7 +62,8 @@ fn desired_cluster_group_members(ctx: &Context) -> Vec<NodeId> {
     let Some(group) = ctx.raft.group(CLUSTER) else { return Vec::new() };
     let current: Vec<NodeId> = group.members().iter().map(|(member, _)| member.node).collect();
     let view = nodes::node_view(&ctx.rt, &ctx.meta);
-    let rf = cluster_group_size(view.members.len());
+    // Fewer than three members survive no failure, so a drain leads there only with consent.
+    let rf = cluster_group_size(view.members.len().max(view.cluster_size.min(nodes::FAULT_TOLERANT_MIN)));
     repair_members(Item::Cluster, &current, &view, rf, placement_rules::group_domains(&ctx.meta).as_ref())
 }
 
@@ -157,7 +158,7 @@ pub(super) fn cluster_group_size(node_count: usize) -> usize {
 /// Keeps the current members and adds eligible nodes up to `rf`.
 ///
 /// A lost member is dropped only if a replacement is available, since it may still return. A draining member
-/// is dropped once an active node replaces it, or if the cluster has too few active nodes to ever do so.
+/// is dropped once an active node replaces it, or if the operator has agreed to a cluster that is too small for that.
 pub(super) fn repair_members(
     item: Item,
     current: &[NodeId],
@@ -165,7 +166,7 @@ pub(super) fn repair_members(
     rf: usize,
     domains: Option<&Domains>,
 ) -> Vec<NodeId> {
-    let NodeView { members, eligible, lost, draining, active_count } = view;
+    let NodeView { members, eligible, lost, draining, cluster_size } = view;
     let staying: Vec<NodeId> = current.iter().filter(|node| members.contains(node)).copied().collect();
     let (dead, present): (Vec<NodeId>, Vec<NodeId>) = staying.iter().partition(|node| lost.contains(node));
     let replacements = eligible.iter().filter(|node| !staying.contains(node)).count();
@@ -176,7 +177,7 @@ pub(super) fn repair_members(
     repaired.truncate(rf.max(1));
     let departing =
         current.iter().filter(|node| draining.contains(node) && !repaired.contains(node)).copied();
-    let kept: Vec<NodeId> = departing.take(rf.min(*active_count).saturating_sub(repaired.len())).collect();
+    let kept: Vec<NodeId> = departing.take(rf.min(*cluster_size).saturating_sub(repaired.len())).collect();
     repaired.extend(kept);
     repaired
 }
@@ -203,7 +204,7 @@ mod tests {
             eligible: set(eligible),
             lost: set(lost),
             draining: set(&[7, 8]),
-            active_count: 6,
+            cluster_size: 6,
         };
         let mut repaired = repair_members(Item::Cluster, &nodes(current), &view, 3, None);
         repaired.sort_unstable();
@@ -226,7 +227,7 @@ mod tests {
         let members = set(&[1, 2]);
         let eligible = set(&[1, 2]);
         let draining = set(&[7]);
-        let view = NodeView { members, eligible, draining, active_count: 2, ..NodeView::default() };
+        let view = NodeView { members, eligible, draining, cluster_size: 2, ..NodeView::default() };
         assert_eq!(repair_members(Item::Cluster, &nodes(&[1, 2, 7]), &view, 3, None), nodes(&[1, 2]));
     }
 

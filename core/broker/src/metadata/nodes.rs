@@ -11,6 +11,9 @@ use super::placement_rules::replicas_min;
 use super::raft_groups::RaftGroups;
 use crate::runtime::Runtime;
 
+/// The smallest Raft group that survives a failure.
+pub(crate) const FAULT_TOLERANT_MIN: usize = 3;
+
 /// The cluster's nodes, classified for placement decisions.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NodeView {
@@ -22,8 +25,8 @@ pub(crate) struct NodeView {
     pub(crate) lost: SortedSet<NodeId>,
     /// Draining nodes, which keep their replicas until replacements exist.
     pub(crate) draining: SortedSet<NodeId>,
-    /// Number of active nodes, reachable or not.
-    pub(crate) active_count: usize,
+    /// See [`metadata::cluster::Cluster::size`].
+    pub(crate) cluster_size: usize,
 }
 
 impl NodeView {
@@ -41,15 +44,11 @@ impl NodeView {
 pub(crate) fn node_view(rt: &Runtime, meta: &Catalog) -> NodeView {
     let liveness = &rt.liveness;
     let now = rt.now;
-    let mut view = NodeView::default();
+    let mut view = NodeView { cluster_size: meta.cluster().size(), ..NodeView::default() };
     for (id, node) in meta.cluster().nodes() {
         match node.state {
             NodeState::Draining => drop(view.draining.insert(id)),
-            NodeState::Joining => drop(view.members.insert(id)),
-            NodeState::Active => {
-                view.members.insert(id);
-                view.active_count += 1;
-            }
+            NodeState::Joining | NodeState::Active => drop(view.members.insert(id)),
         }
         if node.state == NodeState::Active && liveness.is_usable(id) {
             view.eligible.insert(id);

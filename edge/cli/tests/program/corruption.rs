@@ -185,7 +185,7 @@ fn drained_node_hands_over_a_segment_with_a_lost_batch() {
     let mut brokers = [a.start(), b.start()];
     brokers.iter_mut().for_each(|broker| broker.allow_log("malachi_server::log_events"));
     crate::process::wait_for("the drain to start", || {
-        malachi(&a.fixture, "admin", &["cluster", "drain", "a"]).is_ok()
+        malachi(&a.fixture, "admin", &["cluster", "drain", "a", "--shrink"]).is_ok()
     });
     wait_told(&b.fixture, "explain node a", &["holds no vnodes or replicas"]);
     wait_told(&b.fixture, "consume t", &["first", "last"]);

@@ -101,7 +101,8 @@ pub(super) fn with_usage(ctx: &Context, node: NodeId, tally: &Tally, mut report:
     report.facts.retain(|(name, _)| !is_replaced(name));
     report.facts.splice(at..at, facts.into_iter().filter_map(|(name, it)| Some((name.into(), it?.into()))));
     let is_draining = ctx.meta.cluster().node(node).is_some_and(|row| row.state == NodeState::Draining);
-    let obstacle = tally.found.demands.obstacle(ctx, node, NodeChange::Drain).filter(|_| is_draining);
+    let obstacle =
+        tally.found.demands.obstacle(ctx, node, NodeChange::Drain, &hosted).filter(|_| is_draining);
     if report.cause != "draining" && report.cause != "drained" {
         if let Some(obstacle) = obstacle {
             report.facts.push(("drain_blocked".into(), obstacle.text.into()));

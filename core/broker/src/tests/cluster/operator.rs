@@ -402,7 +402,7 @@ fn node_with_replicas_is_removed_only_by_force() {
     let mut cluster = Cluster::with_nodes(3);
     assert_eq!(cluster.call(2, create("t")), Reply::DONE);
     assert_eq!(cluster.call(2, produce("t", &["a"])), produced(1));
-    as_changed(cluster.call(0, change_node(2, NodeChange::Drain, false)));
+    as_changed(cluster.call(0, change_node(2, NodeChange::Shrink, false)));
     let drained = cluster.wait_until_drained(0, 2);
     assert_eq!(drained.segments, 1, "records do not move yet");
     let removed = cluster.call(0, change_node(2, NodeChange::Remove, false));

@@ -79,7 +79,7 @@ fn no_range_has_two_owners_after_a_leadership_transfer() {
     let first = coordinator(&cluster);
     join(&mut cluster, &MEMBERS);
     produce_numbered(&mut cluster, 0, 0..40);
-    cluster.call(first, operator::change_node(first, NodeChange::Drain, false));
+    cluster.call(first, operator::change_node(first, NodeChange::Shrink, false));
     for _ in 0..60 {
         cluster.advance(Duration::from_millis(100));
         assert_eq!(cluster.peek_all(&MEMBERS), (0..40).collect::<Vec<_>>());
