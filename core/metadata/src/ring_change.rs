@@ -338,7 +338,7 @@ pub(crate) fn insert_in_parts(
     let mut commands = Vec::new();
     for (index, chunk) in (0..).zip(encoded.chunks(PART_BYTES)) {
         let part = PartId { topic, index };
-        if !recipient.is_staged(part) {
+        if !recipient.has_part(part) {
             commands.push(Command::StageTopic { lease, part, bytes: encoded.slice_ref(chunk) });
         }
     }

@@ -154,7 +154,7 @@ impl Vnode {
     }
 
     #[must_use]
-    pub fn is_staged(&self, part: PartId) -> bool {
+    pub fn has_part(&self, part: PartId) -> bool {
         self.staged.contains_key(&part)
     }
 

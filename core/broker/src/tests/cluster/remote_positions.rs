@@ -214,3 +214,34 @@ fn load_report_reaches_the_leader_despite_a_stale_hint() {
     cluster.advance(Duration::from_secs(6));
     assert!(is_reported.get());
 }
+
+#[test]
+fn topic_that_moves_in_parts_reaches_the_nodes_outside_its_vnode() {
+    let mut cluster = cluster_with_outsider();
+    commit_first(&mut cluster, 10);
+    let ctx = &mut cluster.nodes[0].node.ctx;
+    let topic = ctx.meta.topic(&Bytes::from("t")).unwrap();
+    let (range, row) = ctx.meta.state_for(topic).ranges_of(topic).next().unwrap();
+    let start = types::cursor::SpanPosition { range: range.seq, span: row.span, next: types::Offset::ZERO };
+    let now = ctx.rt.wall;
+    let commits = (0..4200).map(|number| {
+        ::metadata::vnode::Commit::new(topic, format!("{number:0250}").into(), vec![start], now)
+    });
+    ctx.propose(
+        &Command::CommitPositions { commits: commits.collect() },
+        crate::runtime::tags::Proposal::Ignore,
+    );
+    cluster.advance(Duration::from_secs(1));
+    assert!(cluster.nodes[0].node.ctx.meta.state_for(topic).export(topic).unwrap().encode().len() > 1 << 20);
+    fetch_page(&mut cluster, OUTSIDER, &fetch("t"));
+
+    let name = types::TopicName::new(b"t").unwrap();
+    let mut vnodes = 1;
+    while cluster.nodes[0].node.ctx.meta.vnode_for_name(&name) == FIRST_VNODE {
+        vnodes *= 2;
+        cluster.reshard(vnodes);
+    }
+    for node in 0..=OUTSIDER {
+        assert_eq!(fetch_page(&mut cluster, node, &as_group("g")).values.len(), 30, "node {node}");
+    }
+}
