@@ -191,7 +191,7 @@ impl<'a> Layers<'a> {
     /// Turns off a maximum of the cluster that would delete what the topic's `retention.bytes` keeps.
     fn replaced_maximum(&self, name: &str) -> Option<Sourced<&'a str>> {
         let is_maximum = matches!(name, RETENTION_RANGE_BYTES | RETENTION_TOPIC_BYTES);
-        (is_maximum && self.own.get(RETENTION_BYTES).is_some()).then(|| Source::Topic.of(OFF))
+        (is_maximum && self.chosen(RETENTION_BYTES)?.source == Source::Topic).then(|| Source::Topic.of(OFF))
     }
 
     fn of_policy(&self, name: &str) -> Option<Sourced<&'a str>> {

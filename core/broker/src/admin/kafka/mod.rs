@@ -231,7 +231,9 @@ fn settings(meta: &Catalog, topic: Option<&vnode::Topic>) -> Reply {
         let is_maximum =
             [types::settings::RETENTION_RANGE_BYTES, types::settings::RETENTION_TOPIC_BYTES].contains(&name);
         if reported.definition.is_kafka || is_own || (is_maximum && value != types::settings::OFF) {
-            settings.push(Setting { name, value, is_own, is_live: reported.source == Source::Cluster });
+            // Tools that manage topics take a live value of an unknown name for drift.
+            let is_live = reported.source == Source::Cluster && !is_maximum;
+            settings.push(Setting { name, value, is_own, is_live });
         }
     }
     if let Some(topic) = topic {

@@ -86,8 +86,9 @@ async fn create_topic(
         Reason::PermissionDenied => Failure::new(
             ErrorCode::TopicAuthorizationFailed,
             "Creating a topic needs `create`, `produce` (Kafka's Write) or `manage` (Kafka's Delete). Only \
-             `manage` allows cleanup.policy=compact, retention that is unlimited or above the default, and \
-             settings that Kafka lacks. See `malachi acl grant`.",
+             `manage` allows cleanup.policy=compact, retention that is unlimited or above the default, \
+             retention.bytes if the cluster limits the size of topics, and settings that Kafka lacks. \
+             See `malachi acl grant`.",
         ),
         Reason::InvalidTopicName => Failure::new(
             ErrorCode::InvalidTopicException,
