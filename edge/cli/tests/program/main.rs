@@ -45,6 +45,8 @@ mod errors;
 #[cfg(feature = "server")]
 mod everyday;
 #[cfg(feature = "server")]
+mod expiry_order;
+#[cfg(feature = "server")]
 mod explain;
 #[cfg(feature = "server")]
 mod fuzz;
