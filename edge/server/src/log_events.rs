@@ -380,6 +380,9 @@ fn log_store(event: &store::LogEvent, names: &mut Names<'_>) {
         store::LogEvent::LeftoversRemoved { directories } => {
             tracing::info!(directories, "deleted partially created segment replicas");
         }
+        store::LogEvent::ErasureFailed { detail } => {
+            tracing::warn!(%detail, "deleted records cannot be erased until the node restarts");
+        }
         store::LogEvent::IndexRebuilt { segment } => {
             tracing::info!(topic = names.topic(segment.range), %segment, "index rebuilt");
         }
@@ -497,6 +500,7 @@ fn kind(event: &LogEvent) -> &'static str {
             store::LogEvent::Stopped { .. } => "replica_stopped",
             store::LogEvent::OpenFailed { .. } => "replica_open_failed",
             store::LogEvent::MetaUnreadable { .. } => "replica_meta_unreadable",
+            store::LogEvent::ErasureFailed { .. } => "erasure_failed",
             store::LogEvent::IndexRebuilt { .. } => "index_rebuilt",
             store::LogEvent::MetaRecovered { .. } => "replica_meta_readable",
             store::LogEvent::MetaRewritten { .. } => "replica_meta_rewritten",

@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use types::{Instant, SegmentId};
 
-use super::Store;
 use super::shared_state::{JobOwner, SharedState};
+use super::{LogEvent, Store};
+use crate::disk::{self, Output};
 
 /// The erasure period has room for this many delays: one as a recycled log, one as a reused log, and the work.
 const DELAYS_PER_PERIOD: u32 = 4;
@@ -48,6 +49,12 @@ impl SharedState {
         self.erasure.reused.push_back((self.now, segment));
     }
 
+    pub(super) fn report_erasure(&mut self, result: Result<Output, disk::Error>) {
+        if let Err(error) = result {
+            self.log_event(LogEvent::ErasureFailed { detail: error.to_string() });
+        }
+    }
+
     /// Submits the journal's next erasing job, if one can run now.
     pub(super) fn continue_erasure(&mut self) {
         if self.journal.can_leave_condemned_generation() {
@@ -80,6 +87,9 @@ impl Store {
         if shared.erasure.deleted_at.is_some_and(|at| shared.now.since(at) >= shared.erasure_delay()) {
             shared.erasure.deleted_at = None;
             shared.journal.condemn();
+            if shared.journal.cannot_erase() {
+                shared.log_event(LogEvent::ErasureFailed { detail: "the journal has failed".to_owned() });
+            }
         }
         // A store that is never idle and journals little would not write these back by itself.
         for segment in shared.journal.erasure_blockers(REPLICAS_PER_TICK) {

@@ -338,6 +338,10 @@ impl Journal {
         }
     }
 
+    pub(super) fn cannot_erase(&self) -> bool {
+        !self.is_usable() && self.slots.iter().any(|slot| slot.stale_end > 0)
+    }
+
     /// Up to `limit` replicas whose write-back the erasure waits for.
     pub(super) fn erasure_blockers(&self, limit: usize) -> Vec<SegmentId> {
         if self.state != State::Ready || !self.slots.iter().any(|slot| slot.is_condemned) {

@@ -108,7 +108,11 @@ impl SegmentStore for Store {
                 self.on_journal_write_completed(journal_end, covered, result);
             }
             Some(JobOwner::CreateJournal(files)) => self.on_journal_created(files, result),
-            Some(JobOwner::EraseJournal) => self.shared.journal.on_erased(result.is_ok()),
+            Some(JobOwner::EraseJournal) => {
+                self.shared.journal.on_erased(result.is_ok());
+                self.shared.report_erasure(result);
+            }
+            Some(JobOwner::CutTail) => self.shared.report_erasure(result),
             Some(JobOwner::GrowJournal(len)) => self.shared.journal.on_grown(result.map(|_| len)),
             Some(JobOwner::ReclaimRecycled(name, chunk)) => {
                 self.shared.on_recycled_reclaimed(name, chunk, result.is_err())

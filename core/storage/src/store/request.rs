@@ -300,6 +300,8 @@ pub enum LogEvent {
     /// Startup removed directories left by interrupted creations or deletions. Those replicas were either
     /// never acknowledged or already being deleted.
     LeftoversRemoved { directories: usize },
+    /// Deleted records stay in the journal or a reused log until the next startup.
+    ErasureFailed { detail: String },
     /// An index file was not usable and is rebuilt from the log.
     IndexRebuilt { segment: SegmentId },
 }

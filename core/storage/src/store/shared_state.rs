@@ -40,6 +40,8 @@ pub(super) enum JobOwner {
     GrowJournal(u64),
     /// Erasure of a part of a journal file.
     EraseJournal,
+    /// Truncation of a reused log after its last frame.
+    CutTail,
     /// Cleanup after a failed replica creation.
     CreateRollback(SegmentId),
     /// Truncation or removal of an expired recycled file.

@@ -303,11 +303,11 @@ impl Replica {
         log.filled = log.filled.min(len);
         if log.has_file() {
             let file = log.file(shared, segment);
-            shared.submit(JobOwner::BestEffort, vec![Step::Truncate { file, len }, Step::Sync(file)]);
+            shared.submit(JobOwner::CutTail, vec![Step::Truncate { file, len }, Step::Sync(file)]);
         } else {
             let file = shared.new_file();
             let open = Step::Open { file, path: log.path() };
-            shared.submit(JobOwner::BestEffort, vec![open, Step::Truncate { file, len }, Step::Sync(file)]);
+            shared.submit(JobOwner::CutTail, vec![open, Step::Truncate { file, len }, Step::Sync(file)]);
             shared.submit(JobOwner::BestEffort, vec![Step::Close(file)]);
         }
         // Frames that are only in the journal have yet to overwrite their part of the file.
