@@ -42,7 +42,9 @@ pub(super) fn plan(ctx: &Context, id: RangeId) -> Option<Erasure> {
     }
     let stable_end = topic.vnode().settled_transactions(id).map(|(end, _)| end);
     for (_, row) in topic.segments_of(id.seq).take_while(|(_, row)| row.start < end) {
-        if row.is_folded() || stable_end.is_some_and(|stable| row.end() > Some(stable)) {
+        let row_end = row.next_start()?;
+        let is_unstable = stable_end.is_some_and(|stable| row_end > stable);
+        if row.is_folded() || is_unstable || topic.vnode().awaits_producers(id, row_end) {
             return None;
         }
     }
