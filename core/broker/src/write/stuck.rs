@@ -72,6 +72,8 @@ pub(super) fn waits_for_absent_replicas(ctx: &Context, id: RangeId) -> bool {
 
 /// Whether so many of `replicas` are absent that their segment can neither commit nor be sealed.
 pub(super) fn lacks_replicas(ctx: &Context, replicas: &[NodeId]) -> bool {
-    let absent = replicas.iter().filter(|node| ctx.rt.liveness.is_absent(**node, ctx.rt.now));
+    // A seal does not wait for the nodes that were removed by force.
+    let is_awaited = |node: NodeId| ctx.rt.liveness.is_absent(node, ctx.rt.now) && !ctx.is_node_gone(node);
+    let absent = replicas.iter().filter(|node| is_awaited(**node));
     absent.count() >= quorum::ack_count(replicas.len().max(1))
 }
