@@ -41,6 +41,8 @@ pub(super) struct State {
 /// One Kafka request, as its handler sees it.
 pub(super) struct Call {
     pub(super) version: i16,
+    /// The request had been read from the socket by then.
+    pub(super) received_at: Instant,
     /// From the request header. Empty if that has none.
     pub(super) client_id: Bytes,
     /// The client's IP address, as text.

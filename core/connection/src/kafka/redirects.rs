@@ -64,14 +64,15 @@ impl Redirects {
         self.use_partition(now, topic, number).is_some_and(|partition| partition.take_redirect(now))
     }
 
-    /// Like [`redirects`](Self::redirects), for a batch. Those that were pipelined behind a redirected batch are
-    /// refused too, or they would overtake its retry.
+    /// Like [`redirects`](Self::redirects), for a batch that was received at `now`. Those that were pipelined behind a
+    /// redirected batch are refused too, or they would overtake its retry.
     pub(super) fn refuses_batch(&mut self, now: Instant, topic: &TopicName, number: u32, crc: u32) -> bool {
         let throttled_until = self.throttled_until;
         let Some(partition) = self.use_partition(now, topic, number) else { return false };
         if let (Some(refused), Some(at)) = (partition.refused, partition.redirected_at) {
             let resumed_at = throttled_until.clamp(at, at.plus(THROTTLED_PIPELINE_TIME));
-            if crc != refused && now < resumed_at.plus(PIPELINE_TIME) {
+            let is_retry = crc == refused && now >= at;
+            if !is_retry && now < resumed_at.plus(PIPELINE_TIME) {
                 return true;
             }
         }

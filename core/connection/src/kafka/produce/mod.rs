@@ -111,9 +111,10 @@ struct Append {
 impl Append {
     /// Responses keep their order, so the client learns of a redirect only when its earlier batches have ended.
     fn redirect(&mut self, cx: &Call) {
-        let now = cx.now();
         for (partition, batch) in &self.batches {
-            if cx.state(|state| state.redirects.refuses_batch(now, &self.topic, *partition, batch.crc)) {
+            if cx.state(|state| {
+                state.redirects.refuses_batch(cx.received_at, &self.topic, *partition, batch.crc)
+            }) {
                 self.redirected.insert(*partition);
             }
         }
