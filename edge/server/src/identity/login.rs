@@ -228,10 +228,6 @@ impl PasswordCheck {
         receiver
     }
 
-    fn hashes(&self) -> [(Match, Option<&str>); 2] {
-        [(Match::Current, self.hash.as_deref()), (Match::Previous, self.previous_hash.as_deref())]
-    }
-
     /// Covers the current hash for both kinds, because the previous password may have been set again.
     fn fingerprint(&self, kind: Match) -> Fingerprint {
         let hash = self.hash.as_deref().unwrap_or_default();
@@ -252,9 +248,20 @@ impl PasswordCheck {
             return Some(known);
         }
         HASHES.fetch_add(1, Ordering::Relaxed);
-        let (kind, _) =
-            self.hashes().into_iter().find(|(_, hash)| self.auth.passwords.verify(*hash, &self.password))?;
-        self.auth.verified.insert(self.fingerprint(kind));
+        let Auth { passwords, verified, .. } = &*self.auth;
+        // Only one previous hash is stored, and a tool that sets the new password twice replaces it.
+        let once_valid = verified.fingerprint(&format!("User {:?}", self.username), &self.password);
+        let kind = if passwords.verify(self.hash.as_deref(), &self.password) {
+            Match::Current
+        } else if verified.contains(once_valid)
+            || passwords.verify(self.previous_hash.as_deref(), &self.password)
+        {
+            Match::Previous
+        } else {
+            return None;
+        };
+        verified.insert(once_valid);
+        verified.insert(self.fingerprint(kind));
         Some(kind)
     }
 

@@ -163,6 +163,7 @@ fn clients_that_keep_the_previous_password_lock_nobody_out() {
     api.login("app", "second");
 
     fixture.run("user passwd app second").unwrap();
+    assert!(!native("app123"));
     assert!(native("second"), "it is now both the current and the previous password");
 }
 
