@@ -42,6 +42,7 @@ make compare        Install Kafka and compare with it, continuing the saved run 
 make bench          Run a benchmark, built with the dist profile:
                       NAME=speed     throughput and latency (default): ROUNDS=n SECONDS_EACH=n ONLY=name
                       NAME=failover  producer pause when a primary is killed: ROUNDS=n
+                      NAME=producers  rates and that pause with 100,000 producers: ROUNDS=n SCALE=divisor BASELINE=binary
                       NAME=restart   recovery time after a kill: SEGMENTS=n
                       NAME=scale     many ranges, topics and connections: SCALE=divisor
                       NAME=ranges    many ranges against few: ROUNDS=n ONLY=name BASELINE=binary

@@ -11,6 +11,7 @@ mod failover;
 mod interference;
 mod loadtest;
 mod probe;
+mod producers;
 mod ranges;
 mod restart;
 mod scale;
@@ -43,6 +44,7 @@ enum Benchmark {
     Ranges,
     Restart,
     Failover,
+    Producers,
     Compaction,
     Tier,
 }
@@ -76,5 +78,6 @@ async fn main() -> Result<(), client::Error> {
         Benchmark::Ranges => ranges::run(&program).await,
         Benchmark::Restart => restart::run(&program).await,
         Benchmark::Failover => failover::run(&program).await,
+        Benchmark::Producers => producers::run(&program).await,
     }
 }
