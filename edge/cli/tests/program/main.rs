@@ -58,6 +58,8 @@ mod idempotence;
 mod import;
 #[cfg(feature = "server")]
 mod kafka_clients;
+#[cfg(feature = "server")]
+mod kafka_producers;
 mod live_settings;
 mod loadtest;
 #[cfg(feature = "server")]

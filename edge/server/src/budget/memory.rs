@@ -68,6 +68,7 @@ impl MemoryLimit {
         budget.replica_bytes = budget.replica_bytes.min(self.request_bytes());
         budget.topics = self.0 / (32 * KIB);
         budget.consumers = budget.consumers.min(self.0 / (64 * KIB));
+        // About a tenth of the limit, if all of them are both in a table and in a snapshot.
         budget.kafka_producers = budget.kafka_producers.min(self.0 / (4 * KIB));
         budget.producer_requests = budget.producer_requests.min(self.0 / (2 * KIB));
         // Streams and connections have fair shares, and each waits for one thing, so this table cannot fill.

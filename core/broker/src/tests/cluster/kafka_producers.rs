@@ -180,7 +180,7 @@ fn another_user_cannot_take_the_next_sequence_of_a_producer() {
         if sequence == 1 {
             cluster.restart(primary);
         } else if sequence == 2 {
-            let current = forwarding::primary(&mut cluster, "t");
+            let current = repair::node_index(cluster.segments(node, "t").pop().unwrap().1.replicas[0]);
             cluster.restart(current);
             cluster.wait_until("the snapshot has all batches", |cluster| {
                 covered_end(&cluster.nodes[node]) == base + 1

@@ -295,7 +295,9 @@ impl RangeWriter {
             Status::Duplicate(original) => {
                 stats.duplicates += 1;
                 let at = env.ctx.meta.state_for(self.id.topic).segment_at(self.id, original.base);
-                let sealed = at.filter(|(_, entry)| !entry.is_active()).map(|(segment, _)| segment);
+                let sealed = at
+                    .filter(|(_, row)| row.start <= original.base && !row.is_active())
+                    .map(|(segment, _)| segment);
                 probe!("kafka: a duplicate's original is in a sealed segment", sealed.is_some());
                 if let Some(segment) = sealed
                     && let Err(error) = env.shared.quorum_checks.check(env.ctx, segment)

@@ -56,7 +56,7 @@ impl<S: Read + Write> Client<S> {
         Some(format!("{}:{}", brokers[0].host, brokers[0].port))
     }
 
-    pub(super) fn offer(
+    pub(crate) fn offer(
         &mut self,
         mechanism: &'static str,
         message: String,
