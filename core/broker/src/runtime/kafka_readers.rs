@@ -2,18 +2,19 @@
 
 use std::sync::Arc;
 
+use metadata::vnode::Usage;
 use types::collections::SortedMap;
 use types::{TopicId, TopicName};
 
 use crate::api::event::ConnectionId;
 
-/// Names of all connections together.
+/// Names of all connections together. One user gets half of what the others leave.
 const NAMES_MAX: usize = 65_536;
 
 #[derive(Debug, Default)]
 pub(crate) struct KafkaReaders {
     connections: SortedMap<ConnectionId, Reader>,
-    name_count: usize,
+    usage: Usage,
 }
 
 #[derive(Debug, Default)]
@@ -34,13 +35,15 @@ impl KafkaReaders {
         name: &TopicName,
         topic: Option<TopicId>,
     ) {
-        let reader = self.connections.entry(connection).or_default();
-        reader.user = user.clone();
+        let reader = self
+            .connections
+            .entry(connection)
+            .or_insert_with(|| Reader { user: user.clone(), ..Reader::default() });
         if let Some(known) = reader.topics.get_mut(name) {
             *known = topic.or(*known);
-        } else if self.name_count < NAMES_MAX {
+        } else if self.usage.room(&reader.user, NAMES_MAX) > 0 {
             reader.topics.insert(name.clone(), topic);
-            self.name_count += 1;
+            self.usage.replace(&reader.user, 0, 1);
         } else {
             reader.is_incomplete = true;
         }
@@ -48,7 +51,7 @@ impl KafkaReaders {
 
     pub(crate) fn forget(&mut self, connection: ConnectionId) {
         if let Some(reader) = self.connections.remove(&connection) {
-            self.name_count -= reader.topics.len();
+            self.usage.replace(&reader.user, reader.topics.len(), 0);
         }
     }
 
