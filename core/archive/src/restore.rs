@@ -221,7 +221,10 @@ impl Inventory {
         let [Piece { remote, offsets, .. }] = &content.pieces[..] else { return None };
         let is_whole = *offsets == (row.start..row.end()?) && !remote.has_gaps && remote.depth == 0;
         let is_pack = self.has_packs && row.remote.as_deref() != Some(remote);
-        (is_whole && !is_pack && self.has(remote)).then(|| row.evicted_to(*remote))
+        let mut adopted = *remote;
+        // `backup create` mixes topics in one upload. As a remainder, the segment gets one of its own in time.
+        adopted.sharing.with_previous |= !self.has_packs;
+        (is_whole && !is_pack && self.has(remote)).then(|| row.evicted_to(adopted))
     }
 }
 
