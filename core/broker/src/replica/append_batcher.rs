@@ -80,7 +80,7 @@ impl Replicas {
         segment: SegmentId,
     ) {
         if let Some((tag, request)) = self.take_appends(node, segment) {
-            self.request(rt, meta, node, tag, request);
+            self.request(rt, meta, node.into(), tag, request);
         }
     }
 

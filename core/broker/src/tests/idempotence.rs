@@ -357,7 +357,7 @@ fn frames_past_the_sealed_end_do_not_count_as_stored() {
     // The tag names the segment that started the recovery. The writer would ignore any other.
     let segment = types::SegmentId { range: broker.root_range(), seq: types::SegmentSeq(1) };
     let tag = WriteIo(segment, WriteStep::RecoverProducers);
-    broker.node.writer.on_replica(&mut broker.node.ctx, NodeId(1), tag, read);
+    broker.node.writer.on_replica(&mut broker.node.ctx, NodeId(1).into(), tag, read);
     broker.log.hold_reads = false;
     broker.step(Event::Timer);
     broker.run_to_idle();

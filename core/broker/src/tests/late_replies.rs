@@ -31,7 +31,12 @@ impl TestBroker {
         let Node { writer, ctx, .. } = &mut self.node;
         let before = format!("{:?}", writer.range(segment.range));
         for (step, reply) in replies {
-            writer.on_replica(ctx, self.config.node, WriteIo(segment, step), ReplicaResponse::Store(reply));
+            writer.on_replica(
+                ctx,
+                self.config.node.into(),
+                WriteIo(segment, step),
+                ReplicaResponse::Store(reply),
+            );
             assert_eq!(format!("{:?}", writer.range(segment.range)), before, "{step:?}");
         }
         writer.on_proposal(

@@ -204,7 +204,12 @@ fn retry_fails_while_the_tail_is_unreadable() {
     let retry = broker.send(from(1, 0));
     broker.run_to_idle();
     let tag = WriteIo(segment, WriteStep::RecoverKafkaProducers { ticket: 1 });
-    broker.node.writer.on_replica(&mut broker.node.ctx, broker.config.node, tag, ReplicaResponse::NoReply);
+    broker.node.writer.on_replica(
+        &mut broker.node.ctx,
+        broker.config.node.into(),
+        tag,
+        ReplicaResponse::NoReply,
+    );
     broker.step(Event::Timer);
     assert_eq!(broker.reply(retry).map(offset), Some(Err(Error::Transient(Reason::Unavailable))));
     broker.log.hold_reads = false;
