@@ -213,7 +213,7 @@ fn reports_missing_records(cluster: &mut Cluster, node: usize) -> bool {
     for _ in 0..3 {
         let reply = cluster.call(node, Request::Fetch(crate::Fetch { cursor, ..fetch("t") }));
         let Reply::Fetched(page) = reply else { panic!("{reply:?}") };
-        if page.lost > 0 || page.expired > 0 {
+        if page.lost > 0 || page.notices.expired > 0 {
             return true;
         }
         cursor = Some(page.cursor);
