@@ -80,12 +80,13 @@ impl Step<'_> {
 
     /// Fails with `Full`, and logs that, unless `fits`.
     pub(super) fn ensure_room(&mut self, growth: usize) -> Result<(), GroupError> {
-        if growth > self.room {
-            self.effects.lacks_room = true;
-            // Clients retry this, whereas `Full` ends them.
-            return Err(GroupError::Unavailable);
-        }
-        Ok(())
+        if growth > self.room { Err(self.refuse_growth()) } else { Ok(()) }
+    }
+
+    /// Clients retry this error, whereas `Full` ends them.
+    pub(super) fn refuse_growth(&mut self) -> GroupError {
+        self.effects.lacks_room = true;
+        GroupError::Unavailable
     }
 
     /// Checks that a group with this many members can take another.

@@ -27,7 +27,9 @@ impl Consumer {
         if self.is_full {
             self.on_topics_changed(step);
             // Otherwise some partitions would silently go unread.
-            step.ensure_room(!self.is_full)?;
+            if self.is_full {
+                return Err(step.refuse_growth());
+            }
         }
         if self.header.assignment_epoch < self.header.epoch && self.assign_at <= step.now {
             self.compute_targets(step);
