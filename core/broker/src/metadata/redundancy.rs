@@ -62,10 +62,10 @@ pub(crate) fn in_sync_min_of(meta: &Catalog, row: &Topic) -> usize {
     }
     let factor = meta.config_of(row).replicas;
     let minimum = factor.value.min(own as usize);
-    if factor.is_chosen() {
+    if factor.is_chosen() || meta.cluster().has_removed_nodes() {
         return minimum;
     }
-    // Only the default adapts to a small cluster. Consent to a drain does not lower this.
+    // Only the default adapts, and only to a cluster that was never larger. No drain or removal lowers this.
     minimum.min(meta.cluster().nodes().filter(|(_, node)| node.state != NodeState::Joining).count())
 }
 

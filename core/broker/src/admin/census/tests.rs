@@ -72,6 +72,7 @@ fn responses_match_their_golden_bytes() {
         topics: [("t".into(), topic)].into(),
         names: ["g".into()].into(),
         usage: Usage { at_risk: 1, replicas: 2, prepared: 3, primary: 4 },
+        demands: Box::default(),
         export: Some("x".into()),
         rows: [].into(),
     };
@@ -82,6 +83,8 @@ fn responses_match_their_golden_bytes() {
          00000001 0000000174 010000000174 01 02 00000003 00000004 00000005 0000000000000006 00000007 \
          00000001 0000000167 \
          0000000000000001 0000000000000002 0000000000000003 0000000000000004 \
+         0000000000000000 00000000 0000000000000000 00000000 \
+         0000000000000000 00000000 0000000000000000 00000000 00000000 \
          010000000178 00000000"
     );
     assert_golden(&Response { vnodes, found }, &hex);

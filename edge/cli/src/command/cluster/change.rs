@@ -44,7 +44,7 @@ async fn apply_change(
     let warnings = views::risks::find(&mut Remote(&client), &status, node.node, change).await;
     let result = client.change_node(node.node, change, args.dry_run).await;
     // An error carries no details.
-    if matches!(result, Err(client::Error::Refused(wire::Reason::TooFewNodes)))
+    if matches!(result, Err(client::Error::Refused(client::Reason::TooFewNodes)))
         && !args.json
         && let Ok(preview) = client.change_node(node.node, change, true).await
         && let Some(obstacle) = &preview.obstacle
