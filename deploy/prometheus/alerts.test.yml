@@ -228,6 +228,20 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: malachi_producer_snapshots_behind{job="malachi",instance="a"}
+        values: 0x9 1x60
+    alert_rule_test:
+      - { eval_time: 24m, alertname: MalachiProducerSnapshotBehind }
+      - eval_time: 26m
+        alertname: MalachiProducerSnapshotBehind
+        exp_alerts:
+          - exp_labels: { severity: warning, job: malachi }
+            exp_annotations:
+              summary: A segment cannot be read, so new Kafka producers and retention wait
+              runbook: docs/operators/alerts.md#malachiproducersnapshotbehind
+
+  - interval: 1m
+    input_series:
       - series: malachi_compaction_stalled_ranges{job="malachi",instance="a"}
         values: 0x9 1x60
     alert_rule_test:

@@ -114,6 +114,14 @@ groups:
           summary: "Segments have too few complete replicas"
           runbook: docs/operators/alerts.md#malachiunderreplicated
 
+      - alert: MalachiProducerSnapshotBehind
+        expr: sum by (job) (malachi_producer_snapshots_behind) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "A segment cannot be read, so new Kafka producers and retention wait"
+          runbook: docs/operators/alerts.md#malachiproducersnapshotbehind
+
       - alert: MalachiCompactionStalled
         expr: sum by (job) (malachi_compaction_stalled_ranges) > 0
         for: 15m

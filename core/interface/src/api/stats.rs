@@ -149,6 +149,8 @@ pub struct DedupStats {
     pub unreadable: u64,
     /// Idle Kafka producers that were forgotten while memory was short.
     pub forgotten_early: u64,
+    /// Reads for producer state that found their records lost.
+    pub lost_reads: u64,
     /// Reads of earlier segments to recover producer state.
     pub reads: u64,
 }

@@ -196,9 +196,10 @@ impl ProducerSnapshot {
         Self { through, ..Self::default() }
     }
 
-    /// What a restored range that ends at `end` may use.
-    pub(super) fn cut_at(&self, end: Offset) -> Self {
-        if self.fits(end) { self.clone() } else { Self::empty_at(end) }
+    /// What a restored range that ends at `end` may use. A snapshot beyond that is rebuilt from the last segment
+    /// only, because new producers wait meanwhile.
+    pub(super) fn cut_at(&self, end: Offset, last_segment_start: Offset) -> Self {
+        if self.fits(end) { self.clone() } else { Self::empty_at(last_segment_start) }
     }
 
     pub(super) fn fits(&self, sealed_end: Offset) -> bool {

@@ -155,9 +155,11 @@ impl Export {
             let range = RangeId { topic, ..original };
             let mut sealed_end =
                 self.segments_of(original).next().map_or(row.sealed_end, |(_, first)| first.start);
+            let mut last_start = sealed_end;
             let mut next_segment_seq = row.next_segment_seq;
             let from_first = segments.range(SegmentId { range, seq: SegmentSeq(0) }..);
             for (id, segment) in from_first.take_while(|(id, _)| id.range == range) {
+                last_start = segment.start;
                 sealed_end = segment.next_start().unwrap_or(segment.start);
                 next_segment_seq = next_segment_seq.max(id.seq.next());
                 if segment.is_folded()
@@ -178,7 +180,7 @@ impl Export {
                     sealed_end,
                     next_segment_seq,
                     prepared: None,
-                    producers: row.producers.as_ref().map(|snapshot| snapshot.cut_at(sealed_end)),
+                    producers: row.producers.as_ref().map(|snapshot| snapshot.cut_at(sealed_end, last_start)),
                     // A cut may lie below the clean offset, so compaction starts over.
                     compaction: row.compaction.as_ref().map(|it| {
                         let revision = it.revision;

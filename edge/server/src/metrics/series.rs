@@ -122,6 +122,7 @@ const CORE: &[Series] = &[
     ("malachi_kafka_producers", "Kafka producers that count against this node's limit, once per partition", |s| count(s.gauges.kafka_producers)),
     ("malachi_kafka_producers_forgotten_early_total", "Kafka producers that were forgotten after 15 idle minutes, because the table was three quarters full", |s| s.gauges.dedup.forgotten_early),
     ("malachi_producer_snapshots_behind", "Ranges whose producer snapshots wait for a scan by this node. Their retention, compaction and eviction wait too", |s| count(s.gauges.producer_snapshots_behind)),
+    ("malachi_producer_state_losses_total", "Reads for producer state that found their records lost. The producers of those records may get an error", |s| s.gauges.dedup.lost_reads),
     ("malachi_producer_dedup_entries", "Produce requests tracked for deduplication", |s| count(s.gauges.producers.1)),
 ];
 

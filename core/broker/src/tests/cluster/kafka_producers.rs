@@ -217,7 +217,7 @@ fn retry_fails_while_the_tail_is_unreadable() {
 }
 
 #[test]
-fn snapshot_moves_with_its_topic_and_is_restored_only_within_the_cut() {
+fn snapshot_is_backed_up_and_is_restored_only_within_the_cut() {
     let mut broker = TestBroker::with_topic();
     for producer in 0..2 {
         assert!(offset(broker.call(from(producer, 0))).is_ok());
@@ -229,5 +229,6 @@ fn snapshot_moves_with_its_topic_and_is_restored_only_within_the_cut() {
         let rows = export.segments().take(segments).map(|(id, row)| (id, row.clone())).collect();
         let restored = Export::decode(export.encode_restored(range.topic, None, &rows)).unwrap().into_vnode();
         assert_eq!(restored.producer_rows(range).count(), producers);
+        assert_eq!(restored.producers_end(range), Offset(producers as u64));
     }
 }

@@ -137,6 +137,7 @@ impl Chunk {
                     return Progress::Pending;
                 }
                 Verdict::Confirm { until } | Verdict::Lost { until } => {
+                    env.shared.dedup.lost_reads += 1;
                     self.has_loss = true;
                     self.move_to(until);
                 }
