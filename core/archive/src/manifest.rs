@@ -50,9 +50,9 @@ pub struct Manifest {
     pub omitted: Vec<String>,
     /// The earlier manifests that the sweep keeps for now, with their times.
     pub kept: SortedMap<u64, WallTime>,
-    /// Those of `kept` whose successor came from another process. That may run on a copy of the data directories,
-    /// so they stay for the whole period: time for the original to [protect](crate::protection) its backup.
-    pub handovers: SortedSet<u64>,
+    /// Those of `kept` whose successor came from another process, and when. That may run on a copy of the data
+    /// directories, so they stay for a whole period: time for the original to [protect](crate::protection) its backup.
+    pub handovers: SortedMap<u64, WallTime>,
     /// The manifests of previous owners, which the sweep keeps until an operator drops them.
     pub pinned: SortedSet<u64>,
 }
@@ -169,7 +169,7 @@ impl Manifest {
             omitted_trash: SortedMap::new(),
             omitted: Vec::new(),
             kept: SortedMap::new(),
-            handovers: SortedSet::new(),
+            handovers: SortedMap::new(),
             pinned: SortedSet::new(),
         }
     }
@@ -190,8 +190,8 @@ impl Manifest {
         let newest = earlier.iter().rev().take(keep.last.saturating_sub(1));
         self.kept = periodic.chain(newest).map(|(round, time)| (*round, *time)).collect();
         self.handovers.extend(&previous.handovers);
-        self.handovers.retain(|round| earlier.get(round).is_some_and(|time| is_recent(*time)));
-        self.kept.extend(self.handovers.iter().map(|round| (*round, earlier[round])));
+        self.handovers.retain(|round, time| earlier.contains_key(round) && is_recent(*time));
+        self.kept.extend(self.handovers.keys().map(|round| (*round, earlier[round])));
         self.pinned.clone_from(&previous.pinned);
     }
 

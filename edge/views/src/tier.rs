@@ -252,6 +252,11 @@ fn problems(status: &Status) -> Vec<TierProblem> {
             add(false, &format!("a fenced cluster has protected backup {round}, so its records stay"), fix);
         }
     }
+    if status.state == wire::tier_status::TierState::Fenced && status.protected.is_empty() {
+        let fix =
+            "that happens within a minute of another cluster's backup, if the nodes may still create objects";
+        add(false, "the last backup is not protected from another owner's sweep", fix);
+    }
     let silent = status.nodes.len() - answers(status).count();
     let vnodes = status.uncounted_vnodes;
     if silent > 0 || vnodes > 0 {

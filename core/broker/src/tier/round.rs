@@ -359,7 +359,7 @@ async fn new_manifest(job: &JobContext, tier: &Tier, survey: &Survey) -> (Manife
         keep.last = keep.last.saturating_sub(usize::try_from(lost).unwrap_or(usize::MAX));
         let last_nonce = job.with_env(|env| env.state.rounds.last_nonce).await;
         if last_nonce != Some(previous.nonce) && previous.origin == Origin::Round && keep.last > 0 {
-            manifest.handovers.insert(previous.round);
+            manifest.handovers.insert(previous.round, manifest.time);
         }
         manifest.keep_after(previous, keep);
         manifest.kept.retain(|round, _| survey.listed.binary_search(round).is_ok());
