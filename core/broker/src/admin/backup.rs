@@ -115,8 +115,9 @@ pub(super) fn serve(
         }
         Request::CheckRoom { topics, ranges } => topics::rehearse(ctx, Footprint { topics, ranges }),
         Request::PauseCommits { failures } => {
+            let nodes = Vec::from_iter(ctx.meta.cluster().nodes().map(|(node, _)| node));
             tier.spawn(move |job| async move {
-                let paused = pause::begin(&job, failures).await.map(|paused| paused.to_bytes());
+                let paused = pause::begin(&job, nodes, failures).await.map(|paused| paused.to_bytes());
                 job.with(move |ctx| finish(ctx, id, reply(Response::CommitsPaused(paused)))).await;
             });
             PENDING

@@ -56,10 +56,9 @@ pub(super) fn length(failures: u32) -> Duration {
     LENGTH_FIRST * 2_u32.pow(failures.min(DOUBLINGS_MAX))
 }
 
-/// `None` if a vnode has no leader, or a commit does not finish.
-pub(crate) async fn begin(job: &JobContext, failures: u32) -> Option<Paused> {
+/// `None` if a vnode has no leader among `nodes`, or a commit does not finish.
+pub(crate) async fn begin(job: &JobContext, nodes: Vec<NodeId>, failures: u32) -> Option<Paused> {
     let nonce = job.with(|ctx| ctx.rt.random()).await;
-    let nodes = job.with(|ctx| Vec::from_iter(ctx.meta.cluster().nodes().map(|(node, _)| node))).await;
     let calls = nodes.iter().map(|node| job.call(*node, Pause { nonce, failures }, length(failures) / 2));
     let replies = join_all(calls).await;
     let settled = nodes.iter().zip(replies).filter_map(|(node, reply)| Some((*node, reply??)));

@@ -252,7 +252,8 @@ async fn cut(
 ) -> Result<Census> {
     // Before the pause, so that no commit waits for an unavailable vnode or for an fsync.
     let census = begin(job, tier, nonce, vnodes).await?;
-    let paused = if census.problem.is_none() { pause::begin(job, failures).await } else { None };
+    let leaders = Vec::from_iter(census.leaders.keys().copied());
+    let paused = if census.problem.is_none() { pause::begin(job, leaders, failures).await } else { None };
     let Some(paused) = paused else { return find_ends(job, census, nonce, failures).await };
     let result = match begin(job, tier, nonce, vnodes).await {
         Ok(census) => find_ends(job, census, nonce, failures).await,

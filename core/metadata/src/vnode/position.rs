@@ -100,7 +100,7 @@ impl GroupPositions {
         }
     }
 
-    fn merge(&mut self, positions: &[SpanPosition], at: WallTime) -> Result<(), Refusal> {
+    pub(super) fn merge(&mut self, positions: &[SpanPosition], at: WallTime) -> Result<(), Refusal> {
         if !overlay(&mut self.positions, positions, limits::CURSOR_POSITIONS_MAX) {
             return Err(Refusal::TooManyPositions);
         }

@@ -11,7 +11,7 @@ use types::{
 
 use super::table::Table;
 use super::tables::Tables;
-use super::{Export, Life, Range, Refusal, Reply, Segment, Topic, Vnode};
+use super::{Export, Life, Range, Refusal, Reply, Segment, SpanPosition, Topic, Vnode};
 use crate::cluster::PolicyName;
 
 impl Segment {
@@ -103,16 +103,24 @@ impl Export {
     /// Gives `groups` their positions in an `earlier` export. One that has none there starts from the beginning.
     pub fn move_groups_back(&mut self, groups: &[GroupName], earlier: Option<&Self>) {
         let (id, _) = self.topic();
-        let has_ancestors = self.ranges().any(|(_, range)| !range.is_leaf());
         let state = self.clone().into_vnode();
+        let at_start = |root: SpanPosition| SpanPosition {
+            next: state.start_of_keys(RangeId { topic: id, seq: root.range }, root.span),
+            ..root
+        };
         for group in groups {
-            let known = earlier.and_then(|export| export.tables.positions.get(id, group)).cloned();
-            // Without a row, a Kafka consumer might start at the end. But a position passes over all ancestors.
-            let current = self.tables.positions.get(id, group).filter(|_| !has_ancestors);
-            let row = known.or_else(|| Some(current?.rewound(id, |range| Some(state.start_of(range)))));
-            match row {
-                Some(row) => self.tables.positions.set(id, group.clone(), row),
-                None => self.tables.positions.remove(id, group),
+            if let Some(row) = earlier.and_then(|export| export.tables.positions.get(id, group)) {
+                self.tables.positions.set(id, group.clone(), row.clone());
+                continue;
+            }
+            // The row stays if it can, because a Kafka consumer without one might start at the end.
+            let moved = self.tables.positions.update(id, group, |row| {
+                let roots = row.positions.iter().flat_map(|position| state.roots_in(id, position.span));
+                let starts = Vec::from_iter(roots.map(at_start));
+                row.merge(&starts, row.committed_at)
+            });
+            if matches!(moved, Some(Err(_))) {
+                self.tables.positions.remove(id, group);
             }
         }
         self.tables.narrow_positions(id);
