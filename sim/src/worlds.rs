@@ -30,6 +30,7 @@ pub const WORLDS: &[World] = &[
     World("kafka", records::kafka::run),
     World("transactions", records::kafka::transactions::run),
     World("namesakes", records::kafka::namesakes::run),
+    World("operator", records::kafka::operator::run),
     World("tiering", records::tiering::run),
     World("backups", records::tiering::run_transactions),
     World("fault-sweep", records::fault_sweep::run),

@@ -18,6 +18,7 @@ const TOO_SLOW: &[&str] = &[
     "kafka",
     "transactions",
     "namesakes",
+    "operator",
     "tiering",
     "backups",
 ];

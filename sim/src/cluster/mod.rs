@@ -161,6 +161,20 @@ summary! {
     /// Times another cluster took the location.
     rival_claims,
     undeletes,
+    /// Commands of the careless operator that got a reply, and its drains while a node was down.
+    commands,
+    drains_in_outages,
+    /// Complete copies of retained records that left a disk.
+    copies_removed,
+    /// Acknowledgements that were checked against `min.insync.replicas`.
+    min_insync_audits,
+    /// Batches that were acknowledged over a second after their first attempt.
+    late_retries,
+    /// Kafka readers that retention overtook.
+    readers_out_of_range,
+    /// Lasting outages of a minority, and the partitions that took no writes in them.
+    outages,
+    stuck_partitions,
     /// Replicas damaged by fault injection.
     damaged,
     /// Nodes with permanent `EIO` on a volume.

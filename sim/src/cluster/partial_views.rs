@@ -112,7 +112,9 @@ fn differences(
 }
 
 fn is_same_topic(one: &Vnode, other: &Vnode, topic: TopicId) -> bool {
-    one.stored(topic) == other.stored(topic)
+    // A partial state leaves out what a topic's row says about deleted offsets.
+    let partial = |state: &Vnode| state.restricted_to([topic]);
+    (one.stored(topic) == other.stored(topic) || partial(one).stored(topic) == partial(other).stored(topic))
         && one.ranges_of(topic).eq(other.ranges_of(topic))
         && one.ranges_of(topic).all(|(range, _)| one.segments_of(range).eq(other.segments_of(range)))
 }

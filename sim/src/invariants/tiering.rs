@@ -52,6 +52,8 @@ pub(crate) struct Checker {
     pub(crate) cluster: Option<Cluster>,
     /// The transactions workload commits each transaction's number, which may be beyond any end.
     pub(crate) has_arbitrary_commits: bool,
+    /// Settings turn the backups of topics off and on, and a manifest does not say which were off.
+    pub(crate) has_untiered_topics: bool,
 }
 
 /// What a manifest restores of one topic.
@@ -253,7 +255,7 @@ impl Checker {
         let export =
             Export::decode(topic.export.encode_restored(id, None, &restore::segments(&plan.rows, id)));
         let state = export.map_err(|error| Violation::new("TIER-RESTORE", error.to_string()))?.into_vnode();
-        let is_tiered = !listed.is_recalled && !self.lacks_policy(listed);
+        let is_tiered = !self.has_untiered_topics && !listed.is_recalled && !self.lacks_policy(listed);
         let is_complete = is_tiered && !topic.is_behind;
         let backed_up = topic.export.clone().into_vnode();
         // Only a topic that is behind may need its positions moved.

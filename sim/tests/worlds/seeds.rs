@@ -129,6 +129,14 @@ fn backups() {
 }
 
 #[test]
+fn operator() {
+    let total = run("operator", 0..8);
+    exceeds(&total, &[("commands", 500), ("records_acknowledged", 2000), ("transactions_committed", 40)]);
+    exceeds(&total, &[("drains_in_outages", 0), ("copies_removed", 50), ("min_insync_audits", 10)]);
+    exceeds(&total, &[("late_retries", 50), ("records_dropped", 300), ("full_reads", 12), ("outages", 0)]);
+}
+
+#[test]
 fn tiering() {
     // The test of determinism runs the first two.
     let total = run("tiering", 2..7);

@@ -166,6 +166,7 @@ impl World {
             }
         }
         let tiered = self.options.is_tiered.then(|| state.clone());
+        let for_operator = self.records.kafka.careless.is_some().then(|| state.clone());
         let overtaken = self.records.loss.take_overtaken(state, &self.records.model);
         let expired = self.records.loss.take_expired(state);
         for (segment, record_ids) in overtaken.into_iter().filter(|(_, record_ids)| !record_ids.is_empty()) {
@@ -180,6 +181,9 @@ impl World {
             self.mark_dropped(segment, record_ids);
         }
         self.check_placements(&placed)?;
+        if let Some(state) = for_operator {
+            self.observe_careless(state)?;
+        }
         for change in changes {
             match change {
                 // `audit_rows` checks evictions, folds and unfolds.

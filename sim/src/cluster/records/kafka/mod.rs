@@ -15,6 +15,7 @@ pub mod compaction;
 mod consumer;
 mod member;
 pub mod namesakes;
+pub mod operator;
 mod port;
 mod producer;
 pub mod scenarios;
@@ -61,6 +62,7 @@ pub(in crate::cluster) struct Kafka {
     groups: Vec<Group>,
     transactions: transactions::Transactions,
     namesakes: Option<namesakes::Namesakes>,
+    pub(super) careless: Option<operator::Careless>,
     pub(super) offsets: Offsets,
     pub(in crate::cluster) compaction: Option<compaction::Compaction>,
     /// Whether topic 0 is meant to become fixed.
@@ -126,7 +128,10 @@ fn run_world(mut world: World, has_long_faults: bool) -> Outcome {
 
 impl Kafka {
     pub(super) fn is_enabled(&self) -> bool {
-        !self.groups.is_empty() || self.transactions.is_enabled() || self.namesakes.is_some()
+        !self.groups.is_empty()
+            || self.transactions.is_enabled()
+            || self.namesakes.is_some()
+            || self.careless.is_some()
     }
 
     pub(super) fn has_transactions(&self) -> bool {
@@ -148,6 +153,9 @@ impl Kafka {
 
     pub(super) fn configure(&self, config: &mut Config) {
         self.transactions.configure(config);
+        if let Some(careless) = &self.careless {
+            careless.configure(config);
+        }
         if self.namesakes.is_some() {
             config.retention.trash = Duration::from_secs(86_400);
         }
@@ -219,6 +227,8 @@ impl World {
             return self.transactions_tick();
         } else if kafka.namesakes.is_some() {
             return self.namesakes_tick();
+        } else if kafka.careless.is_some() {
+            return self.careless_tick();
         }
         // The producers share far fewer turns, because each record costs disk work.
         let producer = Some(rng.random_range(0..20)).filter(|index| *index < kafka.producers.len());

@@ -40,6 +40,8 @@ const SETTINGS: Settings = Settings {
 pub(super) enum Client {
     Compaction(usize),
     Namesake(usize),
+    /// Any client of the `operator` world.
+    Careless(usize),
     Producer(usize),
     Consumer(usize),
     Transactional(usize),
@@ -120,6 +122,11 @@ impl World {
             .sum()
     }
 
+    /// Whether a node may yet act on a request that its client has given up.
+    pub(super) fn has_abandoned_sockets(&self) -> bool {
+        self.records.kafka.sockets.values().any(|socket| socket.client.is_none())
+    }
+
     fn connect_kafka(&mut self, client: Client, to: NodeId) -> Option<ConnectionId> {
         let id = ConnectionId(FIRST_ID + self.next_number());
         let sockets = &self.records.kafka.sockets;
@@ -154,7 +161,7 @@ impl World {
     fn on_kafka_disconnect(&mut self, client: Client) {
         self.clock.log(|| format!("Kafka {client:?} loses its connection"));
         match client {
-            Client::Compaction(_) | Client::Namesake(_) => {}
+            Client::Compaction(_) | Client::Namesake(_) | Client::Careless(_) => {}
             Client::Producer(index) => self.kafka().producers[index].must_retry = true,
             Client::Consumer(index) => self.kafka().consumers[index].on_disconnect(),
             Client::Transactional(_) | Client::Echo(_) | Client::Committed(_) | Client::Monitor(_) => {}

@@ -43,7 +43,7 @@ pub(in crate::cluster) struct Tiering {
     cache_bytes: usize,
     store: Memory,
     weather: store::Weather,
-    checker: Checker,
+    pub(super) checker: Checker,
     /// The newest state on any node.
     tier: Tier,
     /// What each round's manifest must have.

@@ -23,11 +23,9 @@ impl World {
     pub(in crate::cluster) fn tiering_tick(&mut self) -> Checked {
         self.clock.schedule_in(self.tiering.rng.random_range(1000..400_000), SimEvent::TieringTick);
         let Some(via) = self.random_serving_node() else { return Ok(()) };
+        self.change_store_weather();
         if self.healing || self.is_scenario {
-            self.tiering.weather = Weather::default();
-            // A recall advances by a share of the free space per repair pass.
-            let space = VolumeSpace { total_bytes: 1 << 30, free_bytes: 1 << 29 };
-            self.step(via, Event::VolumeMeasured(Volume::Log, space))?;
+            self.report_free_space(via)?;
         } else {
             self.disturb_tiering(via)?;
         }
@@ -74,13 +72,25 @@ impl World {
         Some((row.name.as_str().to_owned(), id))
     }
 
-    fn disturb_tiering(&mut self, via: NodeId) -> Checked {
+    /// A recall advances by a share of the free space per repair pass.
+    pub(in crate::cluster) fn report_free_space(&mut self, id: NodeId) -> Checked {
+        let space = VolumeSpace { total_bytes: 1 << 30, free_bytes: 1 << 29 };
+        self.step(id, Event::VolumeMeasured(Volume::Log, space))
+    }
+
+    pub(in crate::cluster) fn change_store_weather(&mut self) {
         let rng = &mut self.tiering.rng;
-        if rng.random_bool(if self.tiering.weather.is_down { 0.2 } else { 0.08 }) {
+        if self.healing || self.is_scenario {
+            self.tiering.weather = Weather::default();
+        } else if rng.random_bool(if self.tiering.weather.is_down { 0.2 } else { 0.08 }) {
             let fault_chance = [0.0, 0.003, 0.01, 0.05][rng.random_range(0..4)];
             self.tiering.weather = Weather { fault_chance, is_down: rng.random_bool(0.1) };
             self.clock.log(|| format!("store: {:?}", self.tiering.weather));
         }
+    }
+
+    fn disturb_tiering(&mut self, via: NodeId) -> Checked {
+        let rng = &mut self.tiering.rng;
         let name = self.records.topics[rng.random_range(0..self.records.topics.len())].clone();
         let topic = Some(bytes(&name));
         let roll = rng.random_range(0..100);

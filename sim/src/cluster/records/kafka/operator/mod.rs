@@ -1,0 +1,268 @@
+//! The `operator` world: a careless operator issues every administrative command without force, during faults.
+//!
+//! It checks what users are promised, and accepts no loss that the operator did not ask for:
+//!
+//! - [`copies`]: the number of copies on the disks never falls by the cluster's own action.
+//! - [`model`]: a retry is stored once, and a key's history has no hole.
+//! - [`outage`]: a healthy range keeps serving beside one that is stuck.
+//!
+//! Each seed draws its own subset of the [`commands`], [`kafka_commands`] and [`settings`], and its own table sizes.
+//! With all of them at once, every record would have a reason to be gone. Names are never reused, which is the
+//! subject of `namesakes`.
+
+mod commands;
+mod copies;
+mod heal;
+mod kafka_commands;
+mod model;
+mod outage;
+mod readers;
+mod settings;
+mod writers;
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use broker::Config;
+use broker::test_hooks::TestHooks;
+use metadata::cluster::Cluster;
+use metadata::vnode::{Life, Vnode};
+use rand::Rng;
+use types::NodeId;
+use types::collections::SortedSet;
+use types::settings::{REMOTE_COPY_DISABLE, REMOTE_STORAGE};
+
+use self::commands::Command;
+use self::copies::Copies;
+use self::model::Model;
+use self::readers::Reader;
+use self::writers::Writer;
+use super::{Checked, Client};
+use crate::cluster::records::Records;
+use crate::cluster::world::{SimEvent, World};
+use crate::harness::shrink::FaultKind;
+use crate::harness::{Options, Outcome, Simulation};
+
+const SECOND: u64 = 1_000_000;
+const FAULT_PHASE: u64 = 16 * SECOND;
+
+/// Clients are numbered: the writers, the readers, the operator's sessions, and the final checks.
+const WRITERS: usize = 14;
+const FIRST_SESSION: usize = WRITERS + 6;
+const AUDITOR: usize = FIRST_SESSION + 4;
+
+#[derive(Default)]
+pub(in crate::cluster) struct Careless {
+    model: Model,
+    copies: Copies,
+    writers: Vec<Writer>,
+    readers: Vec<Reader>,
+    /// This seed's commands, each as often as its weight.
+    commands: Vec<Command>,
+    /// The settings that this seed changes.
+    settings: Vec<&'static str>,
+    has_small_tables: bool,
+    /// The nodes that the operator has tried to remove.
+    dismissed: SortedSet<NodeId>,
+}
+
+/// Runs one seed.
+pub fn run(seed: u64, options: Options) -> Outcome {
+    let mut world = World::new(seed, options);
+    let base = Records::new(seed);
+    world.records = Records {
+        settings: base.settings,
+        rng: base.rng,
+        is_closed: true,
+        has_undeletes: true,
+        ..Records::default()
+    };
+    // Set this late, it does not start the careful operator of the `tiering` world.
+    world.options.is_tiered = world.chance(0.3);
+    let segment_bytes = world.pick(&[1000, 1400, 4000]);
+    let splits_by_load = world.chance(0.3);
+    if let Some(settings) = &mut world.records.settings {
+        settings.replication_factor = settings::DEFAULT_FACTOR;
+        settings.segment_bytes = segment_bytes;
+        settings.split_rate = settings.split_rate.filter(|_| splits_by_load);
+    }
+    let node_count = world.pick(&[3, 3, 3, 5]);
+    while world.nodes.len() < node_count {
+        world.add_node();
+    }
+    world.setup.vnode_replicas = world.pick(&[3, 5, 5]);
+    let careless = Careless {
+        writers: (0..WRITERS).map(Writer::new).collect(),
+        readers: (WRITERS..FIRST_SESSION).map(Reader::new).collect(),
+        commands: world.choose_commands(),
+        settings: world.choose_settings(),
+        has_small_tables: world.chance(0.3),
+        ..Careless::default()
+    };
+    world.tiering.checker.has_untiered_topics =
+        [REMOTE_STORAGE, REMOTE_COPY_DISABLE].iter().any(|name| careless.settings.contains(name));
+    world.kafka().careless = Some(careless);
+    world.run_script(|world| {
+        world.boot_all();
+        world.wait(World::convergence_blocker)?;
+        world.set_up_topics()?;
+        world.clock.schedule_in(1, SimEvent::KafkaTick);
+        world.run_careless_faults()?;
+        world.heal_after_operator()
+    })
+}
+
+impl Careless {
+    pub(super) fn configure(&self, config: &mut Config) {
+        config.retention.trash = Duration::from_secs(86_400);
+        config.retention.interval = Duration::from_millis(900);
+        config.compaction.interval = Duration::from_millis(900);
+        // No replica decays here.
+        config.scrub.interval = None;
+        if self.has_small_tables {
+            config.budget.producer_requests = 40;
+            config.budget.kafka_producers = 32;
+            config.budget.topics = 8;
+            config.budget.read_cache_bytes = 4000;
+            config.compaction.map_bytes_max = 4000;
+            config.compaction.aborts_max = 3;
+            config.retention.skips_max = 1;
+            config.long_polls_max = 1;
+        }
+    }
+}
+
+fn state(world: &World) -> &Careless {
+    world.records.kafka.careless.as_ref().expect("this is the operator world")
+}
+
+impl World {
+    fn careless(&mut self) -> &mut Careless {
+        self.kafka().careless.as_mut().expect("this is the operator world")
+    }
+
+    fn chance(&mut self, probability: f64) -> bool {
+        self.records.rng.random_bool(probability)
+    }
+
+    /// The newest state of the cluster Raft group on any running node.
+    fn newest_cluster(&self) -> Option<&Cluster> {
+        let processes = self.nodes.values().filter_map(|node| node.process.as_ref());
+        processes.map(|process| process.node.cluster_metadata()).max_by_key(|cluster| cluster.applied())
+    }
+
+    fn pick_topic(&mut self, matches: impl Fn(&metadata::vnode::Topic) -> bool) -> Option<usize> {
+        let topics = state(self).model.topics_where(matches);
+        (!topics.is_empty()).then(|| self.pick(&topics))
+    }
+
+    fn is_waiting(&self, client: usize) -> bool {
+        self.is_calling(client) || self.requests_in_flight(Client::Careless(client)) > 0
+    }
+
+    /// Takes the newest state of a vnode.
+    pub(in crate::cluster) fn observe_careless(&mut self, vnode: Vnode) -> Checked {
+        let vnode = Rc::new(vnode);
+        for topic in 0..state(self).model.topics.len() {
+            if self.careless().model.observe(topic, &vnode)? {
+                self.track_segments(topic)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn careless_tick(&mut self) -> Checked {
+        self.check_kafka_sockets()?;
+        self.destroy_removed_nodes();
+        self.check_copies()?;
+        for client in 0..AUDITOR {
+            if !self.chance(0.04) || self.is_waiting(client) {
+                continue;
+            }
+            let Some(node) = self.random_serving_node() else { break };
+            match client {
+                ..WRITERS => self.run_writer(client, node)?,
+                _ if self.healing => {}
+                WRITERS..FIRST_SESSION => self.continue_pass(client, node)?,
+                FIRST_SESSION.. => self.issue_command(client, node)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// People destroy a machine as soon as the cluster has let it go.
+    fn destroy_removed_nodes(&mut self) {
+        for id in state(self).dismissed.clone() {
+            let is_removed = self.newest_cluster().is_some_and(|cluster| cluster.is_node_removed(id));
+            if is_removed && self.nodes.contains_key(&id) {
+                self.clock.log(|| format!("operator destroys node {id}"));
+                self.destroy_node(id, None);
+                self.summary.removed += 1;
+            }
+        }
+    }
+
+    fn run_careless_faults(&mut self) -> Checked {
+        let end = (self.clock.now + FAULT_PHASE).min(self.options.scope.until.unwrap_or(u64::MAX));
+        let has_long_faults = self.chance(0.2);
+        if has_long_faults {
+            self.careless().model.has_clock_steps = true;
+            self.clock.schedule_in(3 * SECOND, SimEvent::ChangeFaults);
+        }
+        while self.clock.now < end {
+            self.run_until(self.clock.now + SECOND / 2)?;
+            if self.options.is_tiered
+                && let Some(id) = self.random_serving_node()
+            {
+                self.change_store_weather();
+                self.report_free_space(id)?;
+            }
+            if self.nodes.len() < 6 && self.chance(0.02) {
+                let id = self.add_node();
+                self.boot(id)?;
+            }
+            if !has_long_faults {
+                self.run_one_fault()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn run_one_fault(&mut self) -> Checked {
+        let micros = self.pick(&[100_000, 300_000, SECOND, 2 * SECOND]);
+        let down = self.nodes.values().filter(|node| node.process.is_none()).count();
+        let may_crash = !self.options.scope.excludes(FaultKind::Crashes);
+        let victim = self.pick(&self.ids());
+        match self.records.rng.random_range(0..40) {
+            0..12 if may_crash && 2 * (down + 1) < self.nodes.len() => {
+                let seconds = self.pick(&[3, 8, 16]);
+                self.stop_for(victim, seconds * SECOND);
+            }
+            12 if may_crash => {
+                for id in self.ids() {
+                    self.stop_for(id, micros);
+                }
+            }
+            13..15 => {
+                self.clock.schedule_in(1, SimEvent::StartShutdown((victim, self.nodes[&victim].boot_id)))
+            }
+            // A cluster that never has a quorum would carry out no command.
+            _ if down > 0 && self.chance(0.7) => {}
+            _ => self.inject_brief_fault(micros),
+        }
+        self.run_until(self.clock.now + micros)?;
+        self.heal_network();
+        Ok(())
+    }
+
+    fn stop_for(&mut self, id: NodeId, micros: u64) {
+        let power_loss = self.chance(0.5);
+        self.stop_process(id, power_loss);
+        self.clear_disk_faults(id);
+        self.clock.schedule_in(micros, SimEvent::Boot(id));
+    }
+}
+
+fn is_open(topic: &metadata::vnode::Topic) -> bool {
+    topic.life == Life::Open
+}

@@ -1,0 +1,292 @@
+//! What was written, and which losses the operator has asked for.
+//!
+//! - `ONCE`: acknowledgements, reads and the disks all show a record at one offset, however late it is retried.
+//! - `HOLE`: a key's records go oldest first. Compaction may also take those that have a successor.
+//! - INV-1: an acknowledged record goes only for a reason that the operator has given.
+//! - INV-3: readers get no record of a transaction that did not commit. If they get one, all are committed.
+//!
+//! A key has one writer, which has one request in flight. So the order of its records is that of their numbers.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use metadata::vnode::{self, Vnode};
+use types::collections::{SortedMap, SortedSet};
+use types::record::Record;
+use types::settings::{
+    self, CLEANUP_POLICY, DELETE_RETENTION_MS, MIN_INSYNC_REPLICAS, REPLICAS, RETENTION_BYTES,
+};
+use types::{Offset, RangeId, RangeSeq, TopicId, TopicName};
+
+use super::Checked;
+use super::settings::{Asked, DEFAULT_FACTOR, TRASH_MS, is_age_limit, is_size_limit};
+use crate::cluster::records::topic_name;
+use crate::invariants::{Violation, ensure};
+
+/// A record's number is the remainder of its timestamp, because a tombstone has no value.
+pub(super) const NUMBERS: u64 = 10_000;
+
+/// Whether readers must see a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Visibility {
+    Forbidden,
+    Allowed,
+    Required,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Place {
+    pub(super) range: RangeSeq,
+    pub(super) offset: Offset,
+}
+
+#[derive(Debug)]
+pub(super) struct Write {
+    pub(super) topic: usize,
+    pub(super) record: Record,
+    pub(super) sent_at: u64,
+    pub(super) visibility: Visibility,
+    /// The records of its transaction, once that was asked to commit.
+    pub(super) transaction: Vec<usize>,
+    pub(super) place: Option<Place>,
+}
+
+#[derive(Default)]
+pub(super) struct Topic {
+    /// `None` before it is created and after it is purged.
+    pub(super) stored: Option<Stored>,
+    pub(super) asked: Asked,
+    pub(super) may_have_policy: bool,
+    pub(super) may_be_deleted: bool,
+    pub(super) may_be_purged: bool,
+    /// The highest offset up to which each partition's records were to be deleted.
+    pub(super) trims: SortedMap<u64, u64>,
+    histories: SortedMap<Option<Bytes>, Vec<usize>>,
+}
+
+/// A topic in the newest state of its vnode.
+#[derive(Clone)]
+pub(super) struct Stored {
+    pub(super) id: TopicId,
+    pub(super) vnode: Rc<Vnode>,
+}
+
+impl Stored {
+    pub(super) fn row(&self) -> &vnode::Topic {
+        self.vnode.stored(self.id).expect("this state has the topic")
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Model {
+    pub(super) topics: Vec<Topic>,
+    pub(super) writes: Vec<Write>,
+    pub(super) cluster: Asked,
+    pub(super) policies: Asked,
+    pub(super) has_clock_steps: bool,
+}
+
+/// Topics and their settings.
+impl Model {
+    pub(super) fn row(&self, topic: usize) -> Option<&vnode::Topic> {
+        self.topics[topic].stored.as_ref().map(Stored::row)
+    }
+
+    pub(super) fn topics_where(&self, matches: impl Fn(&vnode::Topic) -> bool) -> Vec<usize> {
+        (0..self.topics.len()).filter(|topic| self.row(*topic).is_some_and(&matches)).collect()
+    }
+
+    /// Returns whether the vnode owns the topic.
+    pub(super) fn observe(&mut self, index: usize, vnode: &Rc<Vnode>) -> Result<bool, Violation> {
+        let name = TopicName::new(topic_name(index).as_bytes()).expect("the name is valid");
+        let topic = &mut self.topics[index];
+        if topic.stored.as_ref().is_some_and(|stored| vnode.has_deleted(stored.id)) {
+            topic.stored = None;
+            let has_left_trash = topic.may_be_deleted && self.cluster.numbers(TRASH_MS).next().is_some();
+            ensure(topic.may_be_purged || has_left_trash, "INV-1", || format!("nobody purged {name:?}"))?;
+        }
+        let Some((id, _)) = vnode.topics_named(&name).next().filter(|_| vnode.owns(&name)) else {
+            return Ok(false);
+        };
+        topic.stored = Some(Stored { id, vnode: Rc::clone(vnode) });
+        Ok(true)
+    }
+
+    /// The values that the topic or its policy may have had.
+    fn chosen(&self, topic: usize, name: &'static str) -> impl Iterator<Item = u64> {
+        let topic = &self.topics[topic];
+        topic.asked.numbers(name).chain(self.policies.numbers(name).filter(|_| topic.may_have_policy))
+    }
+
+    fn lowest_limit(&self, topic: usize, is_limit: fn(&str) -> bool) -> Option<u64> {
+        let names = settings::ALL.iter().map(|definition| definition.name).filter(|name| is_limit(name));
+        names.flat_map(|name| self.chosen(topic, name).chain(self.cluster.numbers(name))).min()
+    }
+
+    /// The fewest copies that the operator has asked for. A lowered default shrinks nothing.
+    pub(super) fn lowest_factor(&self, topic: usize) -> usize {
+        let default = self.topics[topic].asked.was_unset(REPLICAS).then_some(DEFAULT_FACTOR);
+        self.chosen(topic, REPLICAS).map(|factor| factor as usize).chain(default).min().unwrap_or(1)
+    }
+
+    /// The copies that every acknowledgement has needed.
+    pub(super) fn lowest_min_insync(&self, topic: usize) -> usize {
+        if self.topics[topic].asked.was_unset(MIN_INSYNC_REPLICAS) {
+            return 1;
+        }
+        let bounds = self.chosen(topic, MIN_INSYNC_REPLICAS).chain(self.cluster.numbers(REPLICAS));
+        self.lowest_factor(topic).min(bounds.min().unwrap_or(1) as usize)
+    }
+
+    pub(super) fn may_compact(&self, topic: usize) -> bool {
+        self.topics[topic].asked.values(CLEANUP_POLICY).any(|policy| policy.contains("compact"))
+    }
+
+    pub(super) fn describe_topic(&self, index: usize) -> String {
+        let Topic { asked, trims, may_have_policy, .. } = &self.topics[index];
+        let policies = may_have_policy.then_some(&self.policies);
+        let cluster = &self.cluster;
+        format!(
+            "{} has {asked:?}, trims {trims:?}, policy {policies:?}, cluster {cluster:?}",
+            topic_name(index)
+        )
+    }
+}
+
+/// Records.
+impl Model {
+    /// Numbers the record, which moves its timestamp by a few seconds.
+    pub(super) fn add(&mut self, topic: usize, mut record: Record, sent_at: u64) -> usize {
+        let number = self.writes.len();
+        assert!((number as u64) < NUMBERS, "a run writes fewer records");
+        record.timestamp = record.timestamp / NUMBERS * NUMBERS + number as u64;
+        self.topics[topic].histories.entry(record.key.clone()).or_default().push(number);
+        let visibility = Visibility::Allowed;
+        self.writes.push(Write { topic, record, sent_at, visibility, transaction: Vec::new(), place: None });
+        number
+    }
+
+    pub(super) fn set_visibility(&mut self, records: &[usize], visibility: Visibility) {
+        for record in records {
+            self.writes[*record].visibility = visibility;
+        }
+    }
+
+    pub(super) fn describe(&self, number: usize) -> String {
+        let Write { record, sent_at, place, .. } = &self.writes[number];
+        let kind = if record.is_tombstone() { "tombstone" } else { "record" };
+        format!("{kind} {number} (key {:?}, sent at {sent_at}, {place:?})", record.key)
+    }
+
+    pub(super) fn identify(&self, topic: usize, record: &Record) -> Result<usize, Violation> {
+        let number = (record.timestamp % NUMBERS) as usize;
+        let is_known =
+            self.writes.get(number).is_some_and(|write| write.topic == topic && write.record == *record);
+        ensure(is_known, "INV-3", || format!("nobody wrote {record:?} to {}", topic_name(topic)))?;
+        Ok(number)
+    }
+
+    pub(super) fn locate(&mut self, number: usize, place: Place) -> Checked {
+        let first = *self.writes[number].place.get_or_insert(place);
+        ensure(first == place, "ONCE", || {
+            let topic = self.describe_topic(self.writes[number].topic);
+            format!("{} is stored again at {place:?}; {topic}", self.describe(number))
+        })
+    }
+
+    /// Returns the number of a record that a reader got.
+    pub(super) fn on_read(&mut self, topic: usize, record: &Record) -> Result<usize, Violation> {
+        let number = self.identify(topic, record)?;
+        ensure(self.writes[number].visibility != Visibility::Forbidden, "INV-3", || {
+            format!(
+                "{} is read, but was never committed; {}",
+                self.describe(number),
+                self.describe_topic(topic)
+            )
+        })?;
+        let transaction = std::mem::take(&mut self.writes[number].transaction);
+        self.set_visibility(&transaction, Visibility::Required);
+        self.set_visibility(&[number], Visibility::Required);
+        Ok(number)
+    }
+
+    fn is_required(&self, number: usize) -> bool {
+        self.writes[number].visibility == Visibility::Required
+    }
+
+    /// The last committed record of the same key before this one.
+    pub(super) fn predecessor(&self, number: usize) -> Option<usize> {
+        let Write { topic, record, .. } = &self.writes[number];
+        let history = &self.topics[*topic].histories[&record.key];
+        history.iter().copied().rfind(|other| *other < number && self.is_required(*other))
+    }
+
+    /// Whether a limit or a deletion of records can have taken it by now.
+    pub(super) fn may_have_expired(&self, number: usize, now: u64) -> bool {
+        let Write { topic, sent_at, place, .. } = self.writes[number];
+        let age_ms = if self.has_clock_steps { u64::MAX } else { (now - sent_at).div_ceil(1000) };
+        let trims = &self.topics[topic].trims;
+        let is_trimmed = match place.filter(|_| self.row(topic).is_some_and(vnode::Topic::is_fixed)) {
+            Some(place) => trims.get(&place.range.0).is_some_and(|end| place.offset.0 < *end),
+            None => !trims.is_empty(),
+        };
+        is_trimmed
+            || self.lowest_limit(topic, is_age_limit).is_some_and(|limit| limit <= age_ms)
+            || self.lowest_limit(topic, |name| is_size_limit(name) && name != RETENTION_BYTES).is_some()
+            || self.keeps_minimum_size(topic, place)
+    }
+
+    /// Whether the topic has had `retention.bytes`, and that much remains beside this place.
+    fn keeps_minimum_size(&self, topic: usize, place: Option<Place>) -> bool {
+        let Some(minimum) = self.chosen(topic, RETENTION_BYTES).min() else { return false };
+        let Some(stored) = &self.topics[topic].stored else { return true };
+        let (_, bytes) = match place.filter(|_| stored.row().is_fixed()) {
+            Some(place) => stored.vnode.range_totals(RangeId { topic: stored.id, seq: place.range }),
+            None => stored.vnode.topic_totals(stored.id),
+        };
+        // What remained may since have lost its superseded or aborted records.
+        bytes >= minimum
+            || stored.vnode.segment_ids().any(|id| id.range.topic == stored.id && id.seq.revision() > 0)
+    }
+
+    pub(super) fn may_lose_its_start(&self, topic: usize) -> bool {
+        !self.topics[topic].trims.is_empty()
+            || self.lowest_limit(topic, settings::is_retention_limit).is_some()
+    }
+
+    /// Checks everything that a topic holds at one moment. Returns how many committed records are gone.
+    pub(super) fn check_contents(
+        &self,
+        topic: usize,
+        found: &SortedSet<usize>,
+        now: u64,
+    ) -> Result<u64, Violation> {
+        let compacts = self.may_compact(topic);
+        let drops_tombstones = compacts && self.chosen(topic, DELETE_RETENTION_MS).next().is_some();
+        let mut gone = 0;
+        for history in self.topics[topic].histories.values() {
+            for (index, &number) in history.iter().enumerate() {
+                if found.contains(&number) || !self.is_required(number) {
+                    continue;
+                }
+                gone += 1;
+                let (earlier, rest) = history.split_at(index);
+                if compacts && rest.iter().any(|later| found.contains(later)) {
+                    continue;
+                }
+                let context = || format!("{} is gone; {}", self.describe(number), self.describe_topic(topic));
+                if let Some(older) = earlier.iter().rfind(|older| found.contains(older)) {
+                    let detail = format!("{} is read, but the later {}", self.describe(*older), context());
+                    return Err(Violation::new("HOLE", detail));
+                }
+                let may_be_last = |later: &usize| {
+                    let write = &self.writes[*later];
+                    write.visibility != Visibility::Forbidden && write.record.is_tombstone()
+                };
+                let is_deleted = drops_tombstones && rest.iter().any(may_be_last);
+                ensure(is_deleted || self.may_have_expired(number, now), "INV-1", context)?;
+            }
+        }
+        Ok(gone)
+    }
+}
