@@ -286,7 +286,7 @@ fn purged_topic_leaves_the_pack_that_it_shared() {
     });
     cluster.succeed(0, create("other"));
     write(&mut cluster, &["public"]);
-    cluster.succeed(0, produce("other", &["secret"]));
+    assert_eq!(cluster.call(0, produce("other", &["secret"])), produced(1));
     cluster.wait_until("the value is backed up", |_| location_holds("secret"));
     cluster.succeed(0, wire::Request::PurgeTopic { topic: name("other"), id: None, force: false });
     cluster.advance(Duration::from_millis(status::of_cluster(&cluster.nodes[0].node.ctx).erasure_ms));
