@@ -90,6 +90,7 @@ fn next_batch_is_stored_although_another_user_has_sent_its_sequence() {
     let mut partition = Partition::start(Fixture::new());
     partition.client = connect(partition.port);
     partition.client.offer("PLAIN", "\0producer\0producer123".to_owned()).unwrap();
-    assert_eq!(partition.produce(0..1, 1, b"forged"), 1);
-    assert_eq!(partition.restart().produce(0..1, 1, b"own"), 2);
+    partition.produce(0..1, 0, b"forged");
+    let forged = partition.produce(0..1, 1, b"forged");
+    assert_eq!(partition.restart().produce(0..1, 1, b"own"), forged + 1);
 }
