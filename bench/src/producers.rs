@@ -1,6 +1,6 @@
 //! Measures what the state of idempotent producers costs: `make bench NAME=producers BASELINE=path`.
 //!
-//! A new three-node cluster gets 200,000 Kafka batches of one record in one partition, from 256 or from 100,000
+//! A new three-node cluster gets 100,000 Kafka batches of one record in one partition, from 256 or from 100,000
 //! producers. Then its primary is killed three times. Every record must be read back once, at the offset that was
 //! acknowledged. The two binaries take turns. Requests are encoded beforehand, so the client costs little.
 
@@ -20,7 +20,7 @@ use crate::probe::print_line;
 use crate::{loadtest, retry, setting};
 
 const TOPIC: &str = "t";
-const VALUE_BYTES: usize = 500;
+const VALUE_BYTES: usize = 1000;
 const CONNECTIONS: u64 = 4;
 /// Requests in flight on each connection.
 const WINDOW: usize = 64;
@@ -214,7 +214,8 @@ pub(crate) async fn run(program: &str) -> Result<(), Error> {
     let scale = setting("SCALE", 1);
     let mut results = Results::new();
     for producers in [256, 100_000 / scale] {
-        let workload = Workload::new(producers, 200_000 / scale);
+        // With more batches, a baseline that forgets producers would be slowed by its own refusals.
+        let workload = Workload::new(producers, 100_000 / scale);
         for _ in 0..setting("ROUNDS", 3) {
             for &(column, program) in &programs {
                 let report = |name: &str, value: f64| {
