@@ -205,7 +205,7 @@ impl Writer {
     /// Offsets that were acknowledged on the followers' fsyncs, and that the local primary cannot read yet.
     pub(crate) fn unpublished(&self, id: RangeId) -> Option<Range<Offset>> {
         let range = self.range(id)?;
-        let offsets = range.committed_end()?..range.replica_set.as_ref()?.primary.committed()?;
+        let offsets = range.committed_end()?..range.answered_end()?;
         (!offsets.is_empty()).then_some(offsets)
     }
 

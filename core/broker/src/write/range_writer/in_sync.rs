@@ -61,6 +61,16 @@ impl ReplicaSet {
 }
 
 impl RangeWriter {
+    /// The end of the committed records whose producers no longer wait for further replicas.
+    pub(crate) fn answered_end(&self) -> Option<Offset> {
+        let committed = self.replica_set.as_ref()?.primary.committed()?;
+        let waiting = match self.open() {
+            Some(open) => open.in_flight.front(),
+            None => self.sealer().and_then(|sealer| sealer.in_flight.front()),
+        };
+        Some(waiting.map_or(committed, |append| append.batch.base.min(committed)))
+    }
+
     /// Seals an open segment that would refuse `records`, if the next one could take them.
     pub(super) fn roll_if_too_narrow(&mut self, env: &mut Env<'_>, records: &Records) {
         let Some(open) = self.open() else { return };

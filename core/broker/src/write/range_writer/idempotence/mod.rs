@@ -343,10 +343,10 @@ impl RangeWriter {
 
     /// Completes a duplicate together with its original.
     fn wait_for_original(&mut self, env: &mut Env<'_>, original: StoredBatch, request: PendingAppend) {
+        let on_quorum = self.answered_end();
         let open = self.state.expect_open();
         let end = original.end();
         // The followers can commit an append before the local fsync raises the high watermark.
-        let on_quorum = self.replica_set.as_ref().and_then(|set| set.primary.committed());
         if end <= open.committed_end.max(on_quorum.unwrap_or_default()) {
             let needed = super::in_sync::replicas_min(&env.ctx.meta, self.id.topic, &request.records);
             if end > open.base && self.replica_set.as_ref().is_some_and(|set| !set.is_stored_on(needed, end))
