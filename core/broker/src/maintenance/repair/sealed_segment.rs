@@ -43,7 +43,7 @@ use crate::api::repair_log::RepairLogEvent;
 use crate::api::trace::TraceEvent;
 use crate::context::Context;
 use crate::metadata::redundancy::Redundancy;
-use crate::metadata::{nodes, placement_rules};
+use crate::metadata::{Catalog, nodes, placement_rules};
 use crate::replica::{EPOCH_FIRST, Source};
 use crate::runtime::tags::maintenance::{MaintenanceProposal, RepairIo, RepairStep};
 use crate::runtime::{InternalEvent, ReplicaResponse};
@@ -440,21 +440,21 @@ impl RepairJob {
         self.under_replicated_since.is_some_and(|at| now.since(at) >= REPLACE_FAILING_AFTER)
     }
 
-    fn redundancy(&self, ctx: &Context) -> Redundancy {
-        Redundancy::of(&ctx.meta, self.segment.range.topic, self.replicas.len())
+    fn redundancy(&self, meta: &Catalog) -> Redundancy {
+        Redundancy::of(meta, self.segment.range.topic, self.replicas.len())
     }
 
     /// Whether `set` makes every other replica dispensable, once it is verified.
     fn suffices(&self, ctx: &Context, set: &[NodeId]) -> bool {
         let is_complete = set.iter().all(|node| self.is(*node, Condition::Complete));
-        is_complete && self.redundancy(ctx).is_met_by(&ctx.rt, &ctx.meta, set)
+        is_complete && self.redundancy(&ctx.meta).is_met_by(&ctx.rt, &ctx.meta, set)
     }
 
     /// Decides which nodes should hold the segment, once all possible repairs are done.
     fn choose_replica_set(&mut self, ctx: &mut Context, limits: &mut Limits) -> Progress {
         let segment = self.segment;
         let view = nodes::node_view(&ctx.rt, &ctx.meta);
-        let rf = self.redundancy(ctx).wanted;
+        let rf = self.redundancy(&ctx.meta).wanted;
         let rules = placement_rules::segment_rules(&ctx.meta, segment.range.topic);
         // Only the topic or its policy lowers the factor of existing segments. A default may be a mistake.
         let may_shrink = ctx.meta.config(segment.range.topic).replicas.is_chosen();

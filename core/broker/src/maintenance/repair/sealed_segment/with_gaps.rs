@@ -51,7 +51,7 @@ impl RepairJob {
             _ => set.retain(|node| members.contains(node)),
         }
         set.extend(missing.first());
-        if !self.redundancy(ctx).is_met_by(&ctx.rt, &ctx.meta, &set) {
+        if !self.redundancy(&ctx.meta).is_met_by(&ctx.rt, &ctx.meta, &set) {
             set.clone_from(if missing.is_empty() { &self.replicas } else { &members });
             set.extend(missing.first().filter(|node| !members.contains(node)));
         }
