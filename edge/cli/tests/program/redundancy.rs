@@ -57,7 +57,11 @@ fn factor_and_min_insync_replicas_hold_while_a_node_is_down() {
         code == ErrorCode::NotEnoughReplicas.code()
     });
     assert_eq!(factors(port), [1, 2, 3]);
-    wait_told(fixture, "cluster drain b --shrink --dry-run", &["too_few_nodes"]);
+    crate::backup::refused(
+        fixture,
+        "cluster drain b --shrink",
+        &["topic t3 has min.insync.replicas=3", "too_few_nodes"],
+    );
     crate::backup::ok(fixture, "config set --topic t3 min.insync.replicas=2");
     wait_told(fixture, "cluster drain b --json", &["the drain waits for c"]);
     wait_told(fixture, "explain node b", &["the drain waits for c"]);
