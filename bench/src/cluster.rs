@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use client::{Client, Depth, Error, Record};
+use client::{Client, Error, Record};
 use rustix::process::Signal;
 
 use crate::broker::Broker;
@@ -83,25 +83,15 @@ impl Cluster {
 
     /// Creates a topic with an open, fully replicated segment and returns its replica nodes, primary first.
     pub(crate) async fn create_replicated_topic(&self, name: &str) -> Vec<usize> {
-        let mut ids = Vec::new();
-        for node in 0..NODES {
-            let client = self.client(node).await.expect("failed to connect");
-            ids.push(client.cluster().await.expect("failed to get the cluster status").responder);
-        }
         let client = self.client(0).await.expect("failed to connect");
         let record = Record { key: None, value: vec![0; 100].into(), timestamp: 0, headers: Vec::new() };
         let started = Instant::now();
         loop {
             drop(client.create_topic(name, 0).await);
             let stored = client.produce(name, std::slice::from_ref(&record)).await;
-            let segments = client.segments(name, Depth::Metadata).await.unwrap_or_default();
-            if let (Ok(_), Some(segment)) = (&stored, segments.iter().find(|segment| segment.end.is_none())) {
-                let replicas =
-                    segment.replicas.iter().map(|replica| ids.iter().position(|id| *id == replica.node));
-                let replicas: Vec<usize> = replicas.flatten().collect();
-                if replicas.len() == NODES {
-                    return replicas;
-                }
+            let replicas = active_replicas(&client, name).await.unwrap_or_default();
+            if stored.is_ok() && replicas.len() == NODES {
+                return replicas;
             }
             assert!(started.elapsed() < START_TIMEOUT, "no segment has three replicas: {stored:?}");
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -127,4 +117,15 @@ impl Cluster {
         self.nodes.iter().for_each(|node| node.signal(Signal::KILL));
         self.nodes.iter_mut().for_each(Broker::kill);
     }
+}
+
+/// The nodes of the active segment of a topic's first range, primary first. A baseline binary may list segments in
+/// another format, but explains a range alike.
+pub(crate) async fn active_replicas(client: &Client, topic: &str) -> Result<Vec<usize>, Error> {
+    let facts = client.explain_range(topic, 0).await?.facts;
+    let Some((_, names)) = facts.iter().find(|(name, _)| name[..] == b"replicas"[..]) else {
+        return Ok(Vec::new());
+    };
+    let names = String::from_utf8_lossy(names);
+    Ok(names.split(", ").filter_map(|name| name.strip_prefix('n')?.parse::<usize>().ok()).collect())
 }

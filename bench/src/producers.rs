@@ -9,13 +9,13 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::{Duration, Instant, SystemTime};
 
-use client::{Client, Depth, Error, Fetch};
+use client::{Client, Error, Fetch};
 use kafka::batch::{Codec, Producer, Record};
 use kafka::messages::ProduceRequest;
 use kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use load::{Stat, Table};
 
-use crate::cluster::{Cluster, NODES};
+use crate::cluster::{Cluster, NODES, active_replicas};
 use crate::probe::print_line;
 use crate::{loadtest, retry, setting};
 
@@ -128,16 +128,8 @@ fn connect(port: u16) -> TcpStream {
 }
 
 async fn current_primary(cluster: &Cluster) -> Result<Option<usize>, Error> {
-    for node in 0..NODES {
-        let client = cluster.client(node).await?;
-        let segments = client.segments(TOPIC, Depth::Metadata).await?;
-        let primary =
-            segments.last().and_then(|segment| segment.replicas.first()).map(|replica| replica.node);
-        if primary == Some(client.cluster().await?.responder) {
-            return Ok(Some(node));
-        }
-    }
-    Ok(None)
+    let client = cluster.client(0).await?;
+    Ok(active_replicas(&client, TOPIC).await?.first().copied())
 }
 
 async fn read_back(client: &Client, offsets: &[u64]) -> Result<(), Error> {
