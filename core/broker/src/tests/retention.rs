@@ -537,7 +537,7 @@ fn undefined_policy_suspends_the_own_limits_too() {
 fn compact_topic_is_exempt_from_each_limit_until_it_also_deletes() {
     let check = |configure: fn(&mut Config), own: Option<&'static str>| {
         let mut broker = new_broker(InMemory, configure);
-        own.into_iter().for_each(|key| assert_eq!(broker.call(policies::alter("t", key, "1")), Reply::DONE));
+        own.into_iter().for_each(|key| assert_eq!(broker.call(policies::alter("t", key, "0")), Reply::DONE));
         broker.produce_records(3);
         for (policy, expires) in [("compact", false), ("", false), ("compact,delete", true)] {
             assert_eq!(broker.call(policies::alter("t", CLEANUP_POLICY, policy)), Reply::DONE);
