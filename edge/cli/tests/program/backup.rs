@@ -321,7 +321,7 @@ fn a_failed_restore_leaves_no_settings_policies_or_users() {
     brokers.1.allow_log(" WARN ");
     let dir = source.dir.path().join("backup").display().to_string();
     for line in [
-        "config set retention.ms=777777777 replication.factor=1",
+        "config set retention.ms=777777777 replication.factor=1 --yes",
         "policy define p",
         "user create ann a-long-enough-secret",
         "topic create t",
