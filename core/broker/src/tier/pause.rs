@@ -93,7 +93,7 @@ fn terms(Env { ctx, .. }: &mut Env<'_>) -> SortedMap<VnodeId, Term> {
 
 fn settled(env: &mut Env<'_>) -> Option<Settled> {
     let terms = terms(env);
-    let commits = env.transactions.settled_commits(env.ctx, &Vec::from_iter(terms.keys().copied()))?;
+    let commits = env.transactions.settled_commits(&env.ctx.meta, &Vec::from_iter(terms.keys().copied()))?;
     Some(Settled { terms, commits })
 }
 

@@ -11,6 +11,7 @@ use types::{GroupName, Instant, VnodeId};
 use super::requests::PATIENCE;
 use super::{Entry, Transactions, wake};
 use crate::context::Context;
+use crate::metadata::Catalog;
 
 /// Backups that can pause the commits at once.
 const PAUSES_MAX: usize = 16;
@@ -50,8 +51,8 @@ impl Transactions {
     }
 
     /// A count that rises with each commit. `None` while one in these vnodes may lack a marker.
-    pub(crate) fn settled_commits(&self, ctx: &Context, vnodes: &[VnodeId]) -> Option<u64> {
-        let stored = vnodes.iter().flat_map(|vnode| ctx.meta.vnode_state(*vnode).coordinators());
+    pub(crate) fn settled_commits(&self, meta: &Catalog, vnodes: &[VnodeId]) -> Option<u64> {
+        let stored = vnodes.iter().flat_map(|vnode| meta.vnode_state(*vnode).coordinators());
         let mut used =
             stored.filter(|(name, rows)| name.stores_transactions() && rows.groups().next().is_some());
         let knows_all = used.all(|(name, rows)| self.has_epoch(name, rows.epoch()));
