@@ -19,10 +19,12 @@ fn purged_values_leave_the_journal() {
     let mut broker = fixture.start();
     broker.allow_log("a live value overrides");
     let input = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&input, format!("{SECRET}\n").repeat(64)).unwrap();
+    // The journal takes only writes to several ranges at once.
+    let lines = Vec::from_iter((0..64).map(|key| format!("{key}\t{SECRET}\n")));
+    std::fs::write(&input, lines.concat()).unwrap();
     ok(fixture, "topic create t --ranges 8");
     wait_for("a journaled write", || {
-        let output = command(fixture, "produce t").stdin(input.reopen().unwrap()).output().unwrap();
+        let output = command(fixture, "produce t --format kv").stdin(input.reopen().unwrap()).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         files_with_secret(fixture.dir.path()).contains("journal/")
     });
