@@ -136,12 +136,22 @@ fn concurrent_requests_through_all_nodes_and_vnodes_share_the_room() {
 #[test]
 fn one_user_cannot_take_all_ranges() {
     let broker = &mut TestBroker::new_on(InMemory, |config| config.budget.topics = 128);
+    let other = Permissions { consume: false, ..USER };
+    for user in [USER, other] {
+        // The first request creates the user.
+        broker.call_as(user, Request::Fetch(fetch("t")));
+        let grant = wire::request::Acl {
+            username: Some(user_with(user).into()),
+            operation: name("manage"),
+            pattern: name("t*"),
+        };
+        assert_eq!(broker.call(R::GrantAcl(grant)), Reply::DONE);
+    }
     let mut created = 0;
     for number in 0..16 {
         created += usize::from(broker.call_as(USER, elastic(&format!("t{number}"), 64)) == Reply::DONE);
     }
     assert_eq!(created * 64, 768 + 128, "three quarters of the limit, and one ration");
     assert_eq!(broker.node.gauges().table_refusals[crate::budget::Table::Ranges as usize], 2);
-    let other = Permissions { consume: false, ..USER };
-    assert_eq!(broker.call_as(other, elastic("other", 64)), Reply::DONE);
+    assert_eq!(broker.call_as(other, elastic("t-other", 64)), Reply::DONE);
 }
