@@ -4,10 +4,6 @@ use std::time::Duration;
 
 use types::Instant;
 
-use super::Runtime;
-use crate::api::action::LogEvent;
-use crate::budget::Table;
-
 /// Clients retry a refusal, so each table logs only this often.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -19,21 +15,19 @@ pub(super) struct Refusals {
     logged_at: Option<Instant>,
 }
 
-impl Runtime {
-    /// Reports that `table` has no room for an entry of `user`. The caller answers the request.
-    pub(crate) fn refuse_entry(&mut self, table: Table, user: &str) {
-        let refusals = &mut self.refusals[table as usize];
-        refusals.total += 1;
-        if refusals.logged_at.is_some_and(|at| self.now.since(at) < LOG_INTERVAL) {
-            refusals.suppressed += 1;
-            return;
+impl Refusals {
+    /// Counts a refusal. If it is due to be logged, returns how many have been suppressed since the last line.
+    pub(super) fn count(&mut self, now: Instant) -> Option<u64> {
+        self.total += 1;
+        if self.logged_at.is_some_and(|at| now.since(at) < LOG_INTERVAL) {
+            self.suppressed += 1;
+            return None;
         }
-        refusals.logged_at = Some(self.now);
-        let suppressed = std::mem::take(&mut refusals.suppressed);
-        self.log(LogEvent::TableFull { table, user: user.to_owned(), suppressed });
+        self.logged_at = Some(now);
+        Some(std::mem::take(&mut self.suppressed))
     }
 
-    pub(crate) fn table_refusals(&self) -> [u64; Table::ALL.len()] {
-        self.refusals.map(|refusals| refusals.total)
+    pub(super) fn total(self) -> u64 {
+        self.total
     }
 }

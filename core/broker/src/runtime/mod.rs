@@ -126,6 +126,17 @@ impl Runtime {
             && self.clock.as_ref().is_some_and(|clock| clock.was_confirmed)
     }
 
+    /// Reports that `table` has no room for an entry of `user`. The caller answers the request.
+    pub(crate) fn refuse_entry(&mut self, table: Table, user: &str) {
+        if let Some(suppressed) = self.refusals[table as usize].count(self.now) {
+            self.log(LogEvent::TableFull { table, user: user.to_owned(), suppressed });
+        }
+    }
+
+    pub(crate) fn table_refusals(&self) -> [u64; Table::ALL.len()] {
+        self.refusals.map(full_tables::Refusals::total)
+    }
+
     /// Announces `event` to every owner once the current handler has returned.
     pub(crate) fn emit(&mut self, event: InternalEvent) {
         self.continue_with(Completion::Event(event));
