@@ -123,7 +123,7 @@ impl KafkaGroups {
         (name, offsets): (&TopicName, Offsets),
     ) -> Result<(), GroupError> {
         // A consumer that has reconnected since its topic was deleted fetches nothing, but may still commit.
-        if ctx.meta.topic_by_name(name).is_none() {
+        if ctx.meta.resolve_for_kafka(name).is_err() {
             ctx.rt.kafka_readers.record(id.connection, &session.user, name, None);
         }
         let (topic, partitions) = resolve(&ctx.meta, name, offsets.keys().next())?;
