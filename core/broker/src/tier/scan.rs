@@ -264,7 +264,9 @@ impl Scan {
         let Some(&(first, oldest)) = rows.first() else { return };
         self.backlog_bytes =
             rows.iter().map(|(_, row)| row.sealed_bytes()).fold(self.backlog_bytes, u64::saturating_add);
-        let key = (self.failures.get(&first).copied().unwrap_or(0), (oldest.sealed_at(), first));
+        // A backup ends before its oldest missing segment, so a few timeouts must not put that behind a long backlog.
+        let setbacks = self.failures.get(&first).copied().unwrap_or(0) / SHARED_FAILURES_MAX;
+        let key = (setbacks, (oldest.sealed_at(), first));
         keep_lowest(&mut self.uploads, key, rows.iter().map(|(id, _)| *id).collect());
     }
 }

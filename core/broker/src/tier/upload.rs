@@ -301,9 +301,12 @@ impl Call for Upload {
             Some(location.to_owned())
         });
         let Some(location) = admitted.await else { return Outcome::Busy };
+        let began = job.with(|ctx| ctx.rt.now).await;
         let result = job.timeout(self.timeout(), self.write(job, location)).await;
+        let elapsed = job.with(move |ctx| ctx.rt.now.since(began)).await;
         let is_congested = match &result {
-            Some(Ok(_)) => false,
+            // Much slower, and its requests would time out.
+            Some(Ok(_)) => elapsed > self.timeout() / 4,
             Some(Err(error)) => error.kind == archive::ErrorKind::Unavailable,
             None => true,
         };
