@@ -57,7 +57,11 @@ pub(super) enum Change {
 enum Step {
     /// Finds the end of this range, the last of the partition.
     End(Link),
-    Time(Box<TimeSearch>),
+    Time {
+        search: Box<TimeSearch>,
+        /// The last stable offset, for `read_committed`.
+        limit: Option<u64>,
+    },
 }
 
 impl Lookup {
@@ -180,21 +184,22 @@ impl Lookup {
         }
         let found = if let ReadOutcome::Searched(found) = outcome { Some(found?) } else { None };
         let step = self.searches.get_mut(&index).expect("a search waits for its tag");
-        let end = match (&mut *step, found) {
-            (Step::Time(search), _) => return search.advance(deps, cache, found),
-            (Step::End(tail), Some(TimeOffset::At(end))) => {
-                let topic = deps.ctx.meta.resolve(self.topic).map_err(|_| Error::Unavailable)?;
-                let start = topic.start_of(tail.range.seq);
-                match deps.reader.stable(deps.ctx, deps.writer, tail.range).filter(|_| self.is_committed) {
-                    Some(stable) if !stable.is_current => return Poll::Ready(Err(Error::Unavailable)),
-                    Some(stable) => tail.partition_offset(stable.end.max(start).min(end)),
-                    None => tail.partition_offset(end),
-                }
-            }
+        let (tail, end) = match (&mut *step, found) {
+            (Step::Time { search, limit }, _) => return below(*limit, search.advance(deps, cache, found)),
+            (Step::End(tail), Some(TimeOffset::At(end))) => (*tail, end),
             (Step::End(_), _) => return Poll::Ready(Err(Error::Unavailable)),
         };
+        let topic = deps.ctx.meta.resolve(self.topic).map_err(|_| Error::Unavailable)?;
+        let start = topic.start_of(tail.range.seq);
+        let visible_end =
+            match deps.reader.stable(deps.ctx, deps.writer, tail.range).filter(|_| self.is_committed) {
+                Some(stable) if !stable.is_current => return Poll::Ready(Err(Error::Unavailable)),
+                Some(stable) => tail.partition_offset(stable.end.max(start).min(end)),
+                None => tail.partition_offset(end),
+            };
+        let end = tail.partition_offset(end);
         let at = match target {
-            Target::Start | Target::End => return Poll::Ready(listed(end)),
+            Target::Start | Target::End => return Poll::Ready(listed(visible_end)),
             Target::Time(at) => Some(at),
             Target::MaxTimestamp => None,
         };
@@ -203,8 +208,9 @@ impl Lookup {
         caller.reads_uncommitted = true;
         let mut search = Box::new(TimeSearch::new(deps, cache, ((self.topic, partition), at), end, caller)?);
         let progress = search.advance(deps, cache, None);
-        *step = Step::Time(search);
-        progress
+        let limit = self.is_committed.then_some(visible_end);
+        *step = Step::Time { search, limit };
+        below(limit, progress)
     }
 
     /// Returns whether anything has to change.
@@ -262,6 +268,11 @@ impl Lookup {
         }
         ctx.reply(self.id, Reply::Offsets(std::mem::take(&mut self.results)));
     }
+}
+
+/// As in Kafka, a search covers the whole partition, and has no result if it ends at an unstable record.
+fn below(limit: Option<u64>, progress: Poll<Outcome>) -> Poll<Outcome> {
+    progress.map_ok(|found| found.filter(|listed| limit.is_none_or(|limit| listed.offset < limit)))
 }
 
 fn listed(offset: u64) -> Outcome {

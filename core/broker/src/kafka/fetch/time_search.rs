@@ -103,8 +103,6 @@ impl TimeSearch {
         let topic = deps.ctx.meta.resolve(partition.0).map_err(|_| Error::Unavailable)?;
         let chain = topic.chain(partition.1).ok_or(Error::Unavailable)?;
         let saved = cache.saved.get(&key).filter(|(at, _)| deps.ctx.rt.now.since(*at) < SAVED_AGE_MAX);
-        // A search with `read_uncommitted` may have gone beyond the last stable offset.
-        let saved = saved.filter(|(_, progress)| progress.end <= end);
         let span = chain.span();
         let start = start_of(topic, chain);
         let fresh = Progress {

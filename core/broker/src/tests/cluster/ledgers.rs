@@ -375,8 +375,8 @@ fn committed_search_by_time_ends_at_the_stable_offset_also_after_an_uncommitted_
     fixture.answer(open(1));
     assert_eq!(offset(fixture.cluster.await_reply(fixture.other, id)), Ok(1));
     for node in [fixture.primary, fixture.other] {
-        for (target, stable) in [(reads::Target::Time(LATE), None), (reads::Target::MaxTimestamp, Some(0))] {
-            for (is_committed, expected) in [(true, stable), (false, Some(1)), (true, stable)] {
+        for target in [reads::Target::Time(LATE), reads::Target::MaxTimestamp] {
+            for (is_committed, expected) in [(true, None), (false, Some(1)), (true, None)] {
                 let request = reads::Request::ListOffsets {
                     topic: topic(),
                     partitions: vec![(0, target)],
