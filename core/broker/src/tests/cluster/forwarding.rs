@@ -223,14 +223,12 @@ fn unreachable_only_replica_is_unavailable_until_it_returns() {
     assert_eq!(cluster.call(other, poll), failed(Reason::Unavailable));
     let started_at = cluster.nodes[other].now;
     assert_eq!(cluster.call(other, produce("t", &["lost"])), failed(Reason::Unavailable));
-    assert!(
-        cluster.nodes[other].now >= started_at.plus(Duration::from_secs(10)),
-        "the produce waited for the primary"
-    );
+    assert_eq!(cluster.nodes[other].now, started_at, "the range is known to be stuck");
     let pending = cluster.nodes[other].send(Request::Fetch(Fetch { wait_ms: 30_000, ..fetch("t") }));
-    let stored = cluster.nodes[other].send(produce("t", &["second"]));
     cluster.advance(Duration::from_secs(1));
     cluster.reconnect(primary);
+    cluster.deliver_all();
+    let stored = cluster.nodes[other].send(produce("t", &["second"]));
     cluster.advance(Duration::from_secs(2));
     assert_eq!(cluster.nodes[other].reply(stored), Some(produced(1)));
     let Some(reply) = cluster.nodes[other].reply(pending) else {
@@ -382,7 +380,7 @@ fn former_primary_reads_from_the_new_one() {
 }
 
 #[test]
-fn children_of_an_unreachable_parent_wait_with_a_timeout() {
+fn children_of_an_unreachable_parent_refuse_writes_until_it_returns() {
     let (mut cluster, primary, other) = setup_with_replicas(InMemory, 1);
     cluster.isolate(primary);
     cluster.wait_until("another node leads", |cluster| {
@@ -391,11 +389,10 @@ fn children_of_an_unreachable_parent_wait_with_a_timeout() {
     assert_eq!(cluster.call(other, split(0)), Reply::Ok(Payload::Split { left: 1, right: 2 }));
     let started_at = cluster.nodes[other].now;
     assert_eq!(cluster.call(other, produce("t", &["b"])), failed(Reason::Unavailable));
-    assert!(cluster.nodes[other].now >= started_at.plus(Duration::from_secs(10)));
-    let pending = cluster.nodes[other].send(produce("t", &["c"]));
-    cluster.advance(Duration::from_secs(1));
-    assert_eq!(cluster.nodes[other].reply(pending), None);
+    assert!(cluster.nodes[other].now < started_at.plus(Duration::from_secs(2)));
     cluster.reconnect(primary);
+    cluster.deliver_all();
+    let pending = cluster.nodes[other].send(produce("t", &["c"]));
     cluster.advance(Duration::from_secs(2));
     assert_eq!(cluster.nodes[other].reply(pending), Some(produced(1)));
     assert_eq!(fetch_values(&mut cluster, other, "t"), ["first", "c"]);
