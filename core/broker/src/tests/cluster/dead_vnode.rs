@@ -270,3 +270,26 @@ fn replicas_of_an_unloaded_vnode_are_not_collected() {
     outage.cluster.unobservable = None;
     outage.end();
 }
+
+#[test]
+fn segment_that_keeps_its_majority_is_not_rolled_when_the_vnode_loses_its_own() {
+    let mut outage = Outage::prepare(InMemory);
+    // Younger segments are never moved.
+    outage.cluster.advance(outage.cluster.nodes[0].config.follower_lag_max);
+    let meta = &outage.cluster.nodes[outage.down[0]].node.ctx.meta;
+    let is_down = |node: NodeId| outage.down.contains(&node_index(node));
+    let mut writable = Vec::new();
+    for &name in &outage.lost {
+        let topic = meta.topic(&name.into()).unwrap();
+        let (_, segment) = meta.state_for(topic).active_segments_of(topic).next().unwrap();
+        if !is_down(segment.replicas[0]) && is_down(segment.replicas[1]) != is_down(segment.replicas[2]) {
+            writable.push((name, node_index(segment.replicas[0])));
+        }
+    }
+    assert!(!writable.is_empty());
+    outage.begin();
+    outage.cluster.advance(Duration::from_secs(5));
+    for (name, primary) in writable {
+        assert_eq!(outage.call_promptly(primary, produce(name, &["new"])), produced(1), "{name}");
+    }
+}

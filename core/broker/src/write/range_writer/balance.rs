@@ -79,7 +79,7 @@ impl Ranges {
                 && range.open().is_some()
                 && self.moved < MOVES_MAX
                 && self.shared.pacer.has_free_slot()
-                && !ctx.raft.topic_lacks_quorum(&ctx.meta, id.topic)
+                && !ctx.raft.is_topic_in_doubt(&ctx.meta, id.topic)
             {
                 probe!("write: a range returns to its preferred primary");
                 range.balance.on_move(now, delay);

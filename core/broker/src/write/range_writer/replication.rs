@@ -358,7 +358,7 @@ impl RangeWriter {
     fn is_slowed(&self, ctx: &Context) -> bool {
         let Some(ReplicaSet { replicas, .. }) = self.replica_set.as_deref() else { return false };
         self.open().is_some_and(|open| placement::is_slowed(ctx, open.segment, replicas))
-            && !ctx.raft.topic_lacks_quorum(&ctx.meta, self.id.topic)
+            && !ctx.raft.is_topic_in_doubt(&ctx.meta, self.id.topic)
     }
 
     /// If the segment could have more replicas or healthier ones, or breaks its policy, returns its lagging
@@ -367,9 +367,9 @@ impl RangeWriter {
         let open = self.open()?;
         let topic = self.id.topic;
         let config = &ctx.rt.config;
-        // Without a quorum, no segment could follow this one.
+        // Without a quorum, no segment could follow this one. A probe would tell that only after the roll.
         if ctx.rt.now.since(open.opened_at) < config.follower_lag_max
-            || ctx.raft.topic_lacks_quorum(&ctx.meta, topic)
+            || ctx.raft.is_topic_in_doubt(&ctx.meta, topic)
         {
             return None;
         }
