@@ -271,6 +271,7 @@ fn primary_vectors() -> Vec<(Message, String)> {
         ),
         (not_stored(Refusal::Transaction(TransactionRefusal::Denied)), "00000001011b02".to_owned()),
         (not_stored(Refusal::WrongSequence), "00000001010b".to_owned()),
+        (not_stored(Refusal::TableFull), "000000010129".to_owned()),
         (
             Message::AppendReply(AppendReply(vec![Outcome::Stored { count: 2, batches: Vec::new() }; 2])),
             "00000002000000000200000000000000000200000000".to_owned(),

@@ -141,6 +141,7 @@ fn to_peer_outcome(cause: Error) -> Outcome {
         Error::NoSuchTopic => Refusal::NoSuchTopic,
         Error::Unroutable => Refusal::Sealed,
         Error::Overloaded => Refusal::Overloaded,
+        Error::TableFull => Refusal::TableFull,
         Error::TooLarge => Refusal::Unroutable,
         Error::Unavailable | Error::Migrating => Refusal::Unavailable,
         Error::ProducerForgotten => Refusal::ProducerForgotten,

@@ -36,6 +36,8 @@ pub enum Cause {
     Unroutable,
     /// Too many requests are in flight.
     Overloaded,
+    /// A table has no room for this producer or transaction. Those that it has are still served.
+    TableFull,
     /// The replica or its disk failed.
     Storage,
     /// The metadata could not be written.
@@ -78,6 +80,7 @@ impl Cause {
             Self::NoSuchTopic
             | Self::Unroutable
             | Self::Overloaded
+            | Self::TableFull
             | Self::Unavailable
             | Self::InsufficientDomains
             | Self::NotEnoughReplicas
@@ -98,7 +101,7 @@ impl Cause {
         match self {
             Self::NoSuchTopic => Reason::NoSuchTopic,
             Self::Unroutable => Reason::Unroutable,
-            Self::Overloaded => Reason::Overloaded,
+            Self::Overloaded | Self::TableFull => Reason::Overloaded,
             Self::Storage => Reason::Storage,
             Self::Unavailable | Self::Transaction(TransactionRefusal::Unavailable) => Reason::Unavailable,
             Self::InsufficientDomains => Reason::InsufficientDomains,

@@ -155,6 +155,8 @@ pub enum Refusal {
     InsufficientDomains = 8,
     /// Fewer replicas than `min.insync.replicas` respond.
     NotEnoughReplicas = 40,
+    /// A table has no room for this producer or transaction. The later sub-batches of others may be stored.
+    TableFull = 41,
     /// The request's creation time is in the primary's future: the producer got its time from a clock that is
     /// ahead.
     ClockAhead {

@@ -334,6 +334,7 @@ impl Forwarder {
             Outcome::NotStored(refusal) => Err(match refusal {
                 Refusal::NotEnoughReplicas => Error::NotEnoughReplicas,
                 Refusal::Overloaded => Error::Overloaded,
+                Refusal::TableFull => Error::TableFull,
                 Refusal::ProducerForgotten => Error::ProducerForgotten,
                 Refusal::ClockAhead { now_ms } => Error::ClockAhead(now_ms),
                 Refusal::OutOfOrder => Error::OutOfOrder,

@@ -156,7 +156,7 @@ impl RangeWriter {
                     env.ctx.rt.refuse_entry(table, &write.user);
                     return Poll::Ready(Err(match table {
                         Table::AbortedTransactions => Error::Transaction(TransactionRefusal::TooManyAborts),
-                        _ => Error::Overloaded,
+                        _ => Error::TableFull,
                     }));
                 }
             }

@@ -288,7 +288,7 @@ impl RangeWriter {
                 if env.shared.kafka_limit.admit(env.ctx, batch.user) {
                     self.append_batch(env, request, None);
                 } else {
-                    env.complete(&request, Err(Error::Overloaded));
+                    env.complete(&request, Err(Error::TableFull));
                 }
             }
             Status::New => self.append_batch(env, request, None),
