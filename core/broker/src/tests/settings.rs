@@ -88,7 +88,7 @@ fn change_that_the_policy_would_defeat_is_refused_whole() {
         (one(RETENTION_TOPIC_BYTES, "9"), RETENTION_BYTES, "-1", None),
         (one(RETENTION_RANGE_BYTES, "9"), RETENTION_BYTES, "9", None),
         (one(RETENTION_RANGE_BYTES, "9"), RETENTION_TOPIC_BYTES, "-1", Some("90")),
-        (one(REPLICAS, "1"), REPLICAS, "3", Some("1")),
+        (one(REPLICAS, "3"), REPLICAS, "1", None),
         (one(REMOTE_STORAGE, "false"), REMOTE_STORAGE, "true", Some("FALSE")),
         (one(REMOTE_STORAGE, "true"), REMOTE_STORAGE, "false", Some("true")),
         (one(REMOTE_STORAGE, "true"), REMOTE_COPY_DISABLE, "true", Some("false")),
