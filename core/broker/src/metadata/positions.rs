@@ -56,7 +56,8 @@ impl Positions {
             return Some((committed.topic_groups, committed.charged_bytes));
         }
         let vnode = meta.state_for(key.topic);
-        let bytes = vnode.expected_position_usage(key.topic).bytes().saturating_add(meta.position_bytes());
+        let own = vnode.expected_position_usage(key.topic).bytes().max(vnode.position_bytes_of(key.topic));
+        let bytes = own.saturating_add(meta.position_bytes());
         Some((vnode.group_load(key.topic) as u64, bytes as u64))
     }
 }

@@ -105,6 +105,12 @@ impl Vnode {
         self.tables.positions.group_load(topic)
     }
 
+    /// The encoded size of the topic's positions, with the metadata of Kafka's offsets.
+    #[must_use]
+    pub fn position_bytes_of(&self, topic: TopicId) -> usize {
+        super::table::Table::bytes_of(&self.tables.positions, topic)
+    }
+
     /// What the topic's groups use once each has a position in every current range.
     #[must_use]
     pub fn expected_position_usage(&self, topic: TopicId) -> super::PositionUsage {
