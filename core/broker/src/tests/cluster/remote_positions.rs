@@ -1,5 +1,6 @@
 //! Consumer groups on a node that is not a member of the topic's vnode, and so stores no positions.
 
+use ::metadata::vnode::{CommitOrder, CommittedOffset, OffsetChanges};
 use peer::Message;
 use wire::request::ResetGroup;
 
@@ -221,11 +222,18 @@ fn topic_that_moves_in_parts_reaches_the_nodes_outside_its_vnode() {
     commit_first(&mut cluster, 10);
     let ctx = &mut cluster.nodes[0].node.ctx;
     let topic = ctx.meta.topic(&Bytes::from("t")).unwrap();
-    let (range, row) = ctx.meta.state_for(topic).ranges_of(topic).next().unwrap();
-    let start = types::cursor::SpanPosition { range: range.seq, span: row.span, next: types::Offset::ZERO };
+    let offset = CommittedOffset { metadata: "m".repeat(4096).into(), ..CommittedOffset::new(0) };
+    let changes = OffsetChanges {
+        order: CommitOrder { coordinator_epoch: 1, sequence: 1 },
+        offsets: [(0, Some(offset))].into_iter().collect(),
+        replaces: None,
+        partitions_seen: 0,
+        transaction: None,
+    };
     let now = ctx.rt.wall;
-    let commits = (0..4200).map(|number| {
-        ::metadata::vnode::Commit::new(topic, format!("{number:0250}").into(), vec![start], now)
+    let commits = (0..260).map(|number| ::metadata::vnode::Commit {
+        kafka: Some(Box::new(changes.clone())),
+        ..::metadata::vnode::Commit::new(topic, format!("k{number}").into(), Vec::new(), now)
     });
     ctx.propose(
         &Command::CommitPositions { commits: commits.collect() },
