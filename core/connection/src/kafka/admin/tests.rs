@@ -310,6 +310,11 @@ fn both_protocols_report_the_same_values() {
     assert_eq!(client.configs(BROKER, "", 3), ["log.retention.ms=5"]);
     let native = client.native_settings();
     for config in client.describe(TOPIC, "t") {
+        // This is no setting: native clients see the topic's kind instead.
+        if config.name.as_str() == types::settings::KEY_ROUTING {
+            assert_eq!(config.value.as_deref(), Some(types::settings::FIXED_ROUTING));
+            continue;
+        }
         let name = format!(r#""name":"{}""#, config.name);
         let value = format!(r#""value":"{}""#, config.value.unwrap());
         assert!(
