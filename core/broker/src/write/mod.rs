@@ -30,6 +30,7 @@ use crate::api::event::{CallId, RpcId};
 use crate::api::kafka::fetch::ActiveProducer;
 use crate::api::stats::{Gauges, QuorumStats};
 use crate::context::Context;
+use crate::metadata::Catalog;
 use crate::replica::Source;
 use crate::runtime::scan::Scan;
 use crate::runtime::tags::write::{ConfirmCall, WriteIo, WriteProposal, WriteRpc, WriteTimer};
@@ -210,8 +211,8 @@ impl Writer {
     }
 
     /// The Kafka producers in the range's snapshot, and then those in the local table, which are more recent.
-    pub(crate) fn kafka_producers(&self, ctx: &Context, id: RangeId) -> Vec<ActiveProducer> {
-        self.ranges.kafka_producers(ctx, id)
+    pub(crate) fn kafka_producers(&self, meta: &Catalog, id: RangeId) -> Vec<ActiveProducer> {
+        self.ranges.kafka_producers(meta, id)
     }
 
     pub(crate) fn is_stopped(&self, id: RangeId) -> bool {

@@ -280,7 +280,7 @@ pub(super) fn producers(
     let tail = deps.ctx.meta.state_for(topic).chain(topic, partition).ok_or(Error::NoSuchPartition)?.tail();
     let open = open_transactions(&deps.ctx.meta, deps.writer, tail.range);
     let open = open.filter(|_| !deps.ctx.meta.has_remote_primary(tail.range)).ok_or(Error::Unavailable)?;
-    let known = deps.writer.kafka_producers(deps.ctx, tail.range).into_iter();
+    let known = deps.writer.kafka_producers(&deps.ctx.meta, tail.range).into_iter();
     let mut all: SortedMap<_, _> = known.map(|it| (it.id, it)).collect();
     for OpenTransaction { producer: id, epoch, first, since, .. } in open {
         let new =

@@ -418,8 +418,8 @@ fn records_outside(meta: &Catalog, topic: TopicId, records: &Records, spans: &[K
 }
 
 impl Ranges {
-    pub(in crate::write) fn kafka_producers(&self, ctx: &Context, id: RangeId) -> Vec<ActiveProducer> {
-        let rows = ctx.meta.state_for(id.topic).producer_rows(id).iter();
+    pub(in crate::write) fn kafka_producers(&self, meta: &Catalog, id: RangeId) -> Vec<ActiveProducer> {
+        let rows = meta.state_for(id.topic).producer_rows(id).iter();
         let stored = rows.filter_map(|row| Some(kafka_table::Producer::decode(row)?.describe(row.key())));
         stored
             .chain(self.get(id).into_iter().flat_map(|range| range.producers.kafka.table.describe()))
