@@ -340,7 +340,10 @@ impl World {
         if let Op::Recreate(step) = op {
             return self.on_recreation_reply(id, step, &reply);
         }
-        if let Op::Tiering(_) = op {
+        // Manifests are dropped in the background, also while a scenario waits for its own reply.
+        if let Op::Tiering(request) = &op
+            && !matches!(request, Request::Tier(wire::tier::Request::DropManifest { .. }))
+        {
             self.tiering.last_reply = Some(reply.clone());
         }
         let exists = follows_creation && op.topic().is_some_and(|it| !self.model.topics[it].delete_requested);
