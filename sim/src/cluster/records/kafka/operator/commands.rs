@@ -6,7 +6,7 @@ use broker::{Reply, Request};
 use bytes::Bytes;
 use metadata::cluster::NodeState;
 use metadata::vnode::{Life, Topic};
-use types::settings::Scope;
+use types::settings::{RETENTION_MS, RETENTION_RANGE_BYTES, Scope};
 use types::{AcceptedLoss, NodeId, Offset, RangeId, RangeSeq};
 use wire::request::{
     Acl, ConfigScope, Depth, NodeChange, PreviewRetention, ResetGroup, RetentionChange, SettingChanges,
@@ -277,7 +277,7 @@ fn acl(to: Target) -> Acl {
 }
 
 fn expire_everything() -> SettingChanges {
-    encode(&Changes::from([(types::settings::RETENTION_MS, Some("0"))]))
+    encode(&Changes::from([(RETENTION_MS, Some("0"))]))
 }
 
 fn enable_tiering() -> tier::Request {
@@ -316,6 +316,13 @@ impl World {
     pub(super) fn set_up_topics(&mut self) -> Checked {
         if self.options.is_tiered {
             self.call_until_done(&Wire::Tier(enable_tiering()).into())?;
+        }
+        if state(self).settings.contains(&RETENTION_RANGE_BYTES) {
+            let changes = Changes::from([(RETENTION_RANGE_BYTES, Some("2000"))]);
+            self.careless().model.cluster.add(&changes);
+            let request =
+                Wire::Configure { scope: ConfigScope::Cluster, settings: encode(&changes), dry_run: false };
+            self.call_until_done(&request.into())?;
         }
         let to = Target { client: AUDITOR, node: self.ids()[0], topic: 0 };
         for shape in [Shape::Elastic, Shape::Fixed] {

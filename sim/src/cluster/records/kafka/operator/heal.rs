@@ -3,7 +3,7 @@
 use broker::Reply;
 use metadata::vnode::Topic;
 use types::collections::SortedSet;
-use types::settings::{REQUIRE, STRICT_DOMAINS};
+use types::settings::{MIN_INSYNC_REPLICAS, REQUIRE, STRICT_DOMAINS};
 use wire::request::{ConfigScope, NodeChange};
 use wire::{Reason, Request};
 
@@ -36,6 +36,7 @@ impl World {
                 format!("{} stays in the trash: {reply:?}", topic_name(topic))
             })?;
         }
+        self.add_missing_nodes()?;
         self.finish_retries()?;
         for topic in state(self).model.topics_where(|row| !row.life.is_deleted()) {
             self.audit_contents(topic)?;
@@ -78,6 +79,18 @@ impl World {
             self.run_until(self.clock.now + SECOND / 2)?;
         }
         Ok(())
+    }
+
+    /// A topic rightly refuses writes while its `min.insync.replicas` exceeds a cluster that has shrunk.
+    fn add_missing_nodes(&mut self) -> Checked {
+        let model = &state(self).model;
+        let rows = (0..model.topics.len()).filter_map(|topic| model.row(topic));
+        let needed = rows.filter_map(|row| row.settings.number(MIN_INSYNC_REPLICAS)).max().unwrap_or(1);
+        for _ in self.nodes.len()..needed as usize {
+            let id = self.add_node();
+            self.boot(id)?;
+        }
+        self.wait(Self::convergence_blocker)
     }
 
     fn finish_retries(&mut self) -> Checked {

@@ -99,7 +99,9 @@ impl World {
         for definition in settings::ALL {
             let probability = match definition.name {
                 name if FAVOURITES.contains(&name) => 0.55,
-                name if settings::is_retention_limit(name) => 0.15,
+                // Only this limit takes records from a range while its ancestors are within it.
+                settings::RETENTION_RANGE_BYTES => 0.3,
+                name if settings::is_retention_limit(name) => 0.12,
                 _ if values(definition).len() > 1 => 0.35,
                 _ => 0.05,
             };
