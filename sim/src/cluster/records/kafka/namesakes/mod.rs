@@ -134,7 +134,9 @@ impl World {
             return self.create_namesake(client, node);
         }
         let id = Some(self.pick(&former)).filter(|_| self.is_unlucky(0.5));
-        self.call_then(client, node, undelete(name, id, false), |world, reply| {
+        // Only the operator knows that a consumer keeps its offsets by id: real clients fetch by id without doing so.
+        let force = !self.namesakes().readers.iter().any(|reader| reader.commits_kafka_offsets(name));
+        self.call_then(client, node, undelete(name, id, force), |world, reply| {
             world.summary.undeletes += u64::from(*reply == Reply::DONE);
             world.summary.undeletes_refused += u64::from(*reply == Reply::Failed(Reason::ConsumersMaySkip));
             Ok(())
@@ -180,9 +182,8 @@ impl World {
     /// partitions, and reads it whole.
     fn audit_namesake(&mut self, name: usize, topic: TopicId) -> Checked {
         self.call_until_done(&delete(name))?;
-        // The consumer that goes by name has stopped, as the refusal advises.
-        let force = self.namesakes().readers.iter().any(|reader| reader.commits_kafka_offsets(name));
-        let reply = self.call_until_done(&undelete(name, Some(topic), force))?;
+        // The consumer that goes by name has stopped, as the refusal advises. Those that go by id are still connected.
+        let reply = self.call_until_done(&undelete(name, Some(topic), true))?;
         ensure(reply == Reply::DONE, "UNDELETE", || format!("{topic} cannot be undeleted: {reply:?}"))?;
         for partition in PARTITIONS.into_iter().filter(|partition| partition.name == name) {
             let last = self.write_last_record(partition)?;
