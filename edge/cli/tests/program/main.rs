@@ -87,6 +87,7 @@ mod readiness;
 mod records;
 #[cfg(feature = "server")]
 mod redundancy;
+#[cfg(feature = "server")]
 mod restart;
 #[cfg(feature = "server")]
 mod routes;
