@@ -342,7 +342,7 @@ impl World {
         }
         // Manifests are dropped in the background, also while a scenario waits for its own reply.
         if let Op::Tiering(request) = &op
-            && !matches!(request, Request::Tier(wire::tier::Request::DropManifest { .. }))
+            && !matches!(request, wire::Request::Tier(wire::tier::Request::DropManifest { .. }))
         {
             self.tiering.last_reply = Some(reply.clone());
         }
