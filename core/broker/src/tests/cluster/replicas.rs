@@ -11,7 +11,7 @@ use crate::api::action::SealCause;
 
 impl Cluster {
     /// The topic's active segment in `node`'s metadata.
-    fn active(&self, node: usize, topic: &'static str) -> Option<(SegmentId, Segment)> {
+    pub(super) fn active(&self, node: usize, topic: &'static str) -> Option<(SegmentId, Segment)> {
         self.segments(node, topic).into_iter().find(|(_, segment_meta)| segment_meta.is_active())
     }
 
