@@ -24,7 +24,8 @@ fn purged_values_leave_the_journal() {
     std::fs::write(&input, lines.concat()).unwrap();
     ok(fixture, "topic create t --ranges 8");
     wait_for("a journaled write", || {
-        let output = command(fixture, "produce t --format kv").stdin(input.reopen().unwrap()).output().unwrap();
+        let output =
+            command(fixture, "produce t --format kv").stdin(input.reopen().unwrap()).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         files_with_secret(fixture.dir.path()).contains("journal/")
     });
