@@ -82,6 +82,10 @@ pub const SCENARIOS: &[World] = &[
     World("kafka-commit-across-epochs", records::kafka::scenarios::commit_across_epochs),
     World("kafka-unstored-generation", records::kafka::scenarios::unstored_generation),
     World("kafka-cut-off-node", records::kafka::scenarios::cut_off_node),
+    World("drain-during-outage", records::kafka::operator::scenarios::drain_during_outage),
+    World("retry-after-expiry", records::kafka::operator::scenarios::retry_after_expiry),
+    World("expiry-by-size", records::kafka::operator::scenarios::expiry_by_size),
+    World("stuck-beside-healthy", records::kafka::operator::scenarios::stuck_beside_healthy),
 ];
 
 impl World {

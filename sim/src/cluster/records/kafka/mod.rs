@@ -8,8 +8,8 @@
 //! - Even seeds have the faults of `records`, and odd ones the brief faults of `pipelines`.
 //! - In one seed in three, topic 0 keeps its range until a Kafka write makes it fixed. The operator undoes that,
 //!   rarely with a split that races the next write, and later adds partitions.
-//! - In one seed in seven, records expire and ranges are removed. There are no Kafka producers then, because a
-//!   batch that has expired may be stored again.
+//! - In one seed in seven, records expire and ranges are removed. There are no Kafka producers then: retries
+//!   after an expiry are the subject of [`operator`].
 
 pub mod compaction;
 mod consumer;

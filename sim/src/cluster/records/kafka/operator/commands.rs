@@ -7,12 +7,12 @@ use bytes::Bytes;
 use metadata::cluster::NodeState;
 use metadata::vnode::{Life, Topic};
 use types::settings::{RETENTION_MS, RETENTION_RANGE_BYTES, Scope};
-use types::{AcceptedLoss, NodeId, Offset, RangeId, RangeSeq};
+use types::{AcceptedLoss, NodeId, Offset};
 use wire::request::{
     Acl, ConfigScope, Depth, NodeChange, PreviewRetention, ResetGroup, RetentionChange, SettingChanges,
     Subject,
 };
-use wire::{ApiKey, Payload, Reason, Request as Wire, Str, backup, import, tier};
+use wire::{ApiKey, Payload, Reason, Request as Wire, Str, import, tier};
 
 use super::settings::{Changes, encode};
 use super::{AUDITOR, Checked, is_open, kafka_commands, model, state};
@@ -143,7 +143,7 @@ fn role(key: ApiKey) -> Role {
         Key::Reshard => native(3, |world, _| Wire::Reshard { to: world.pick(&[1, 2, 3, 4]), dry_run: false }),
         Key::Rebalance => native(2, |_, _| Wire::Rebalance { dry_run: false }),
         Key::Tier => native(6, |world, to| Wire::Tier(world.tier_step(to))),
-        Key::Backup => native(2, |world, to| Wire::Backup(world.backup_step(to))),
+        Key::Backup => procedure(4, World::backup_step),
         Key::EnableFlag => harmless(|_, _| Wire::EnableFlag { flag: text(FLAG), dry_run: false }),
         Key::FinalizeUpgrade => harmless(|_, _| Wire::FinalizeUpgrade),
 
@@ -276,7 +276,7 @@ fn acl(to: Target) -> Acl {
     Acl { username: text(USER), operation: text("produce"), pattern: to.name() }
 }
 
-fn expire_everything() -> SettingChanges {
+pub(super) fn expire_everything() -> SettingChanges {
     encode(&Changes::from([(RETENTION_MS, Some("0"))]))
 }
 
@@ -359,8 +359,17 @@ impl World {
         }
     }
 
+    pub(super) fn issue(&mut self, to: Target, request: Wire) -> Checked {
+        self.issue_then(to, request, |_, _| Ok(()))
+    }
+
     /// Prepares a request as the server does, and sends it.
-    fn issue(&mut self, to: Target, request: Wire) -> Checked {
+    pub(super) fn issue_then(
+        &mut self,
+        to: Target,
+        request: Wire,
+        then: impl FnOnce(&mut Self, &Reply) -> Checked + 'static,
+    ) -> Checked {
         let description = format!("{request:?}");
         let request = match Dispatch::from_wire(request) {
             Ok(Dispatch::Core(request)) => request,
@@ -375,7 +384,8 @@ impl World {
             world.summary.refused += u64::from(matches!(reply, Reply::Failed(_)));
             ensure(*reply != Reply::Failed(Reason::InternalError), "OUTCOME", || {
                 format!("{description} has caused an internal error")
-            })
+            })?;
+            then(world, reply)
         })
     }
 
@@ -427,10 +437,15 @@ impl World {
     /// Also tries the steps on topics that are not being imported, which must refuse them.
     fn import_step(&mut self, to: Target) -> Checked {
         let following = self.pick_topic(|row| row.life == Life::Following);
-        let step = match self.pick(&[0, 1, 2, 3]) {
+        let step = match self.pick(&[0, 1, 2, 3, 4, 5]) {
             0 | 1 if following.is_none() => return self.create_careless_topic(to, Shape::Imported),
             0 => import::Step::Ends,
             2 if following.is_none() => import::Step::Trim { starts: vec![Offset(20), Offset(90)] },
+            4 => import::Step::Read { partition: 1, from: Offset(70) },
+            5 => {
+                let offset = import::ImportedOffset { partition: 1, offset: 70, metadata: String::new() };
+                import::Step::SetOffsets { group: bytes(GROUP), offsets: vec![offset] }
+            }
             _ => import::Step::Finish,
         };
         self.issue(to, import_request(following.unwrap_or(to.topic), step))
@@ -459,7 +474,7 @@ impl World {
         self.issue(to, Wire::PurgeTopic { topic: text(&topic_name(index)), id, force: false })
     }
 
-    fn pick_range(&mut self, to: Target) -> u64 {
+    pub(super) fn pick_range(&mut self, to: Target) -> u64 {
         let stored = state(self).model.topics[to.topic].stored.iter();
         let ranges = stored.flat_map(|stored| stored.vnode.active_ranges_of(stored.id));
         let numbers = Vec::from_iter(ranges.map(|(id, _)| id.seq.0));
@@ -540,25 +555,6 @@ impl World {
             4 => tier::Request::FinishTakeOver,
             5 => tier::Request::DropManifest { round: pinned.unwrap_or(1) },
             _ => tier::Request::BackUpNow,
-        }
-    }
-
-    /// The steps of `backup create`. A restore is a procedure of the command line, which is not simulated.
-    fn backup_step(&mut self, to: Target) -> backup::Request {
-        let Some(stored) = state(self).model.topics[to.topic].stored.clone() else {
-            return backup::Request::Topics;
-        };
-        let range = RangeId { topic: stored.id, seq: RangeSeq(self.pick_range(to)) };
-        match (self.pick(&[0, 1, 1, 2, 3, 4, 5, 6, 7]), stored.vnode.segments_of(range).next()) {
-            (0, _) => backup::Request::PauseCompaction { range },
-            (1, Some((segment, row))) => backup::Request::Read { segment, from: row.start },
-            (2, _) => backup::Request::ReachableTopics { needs_quorum: self.chance(0.5) },
-            (3, _) => backup::Request::PasswordHashes,
-            // The backup then dies, and never resumes them.
-            (4, _) => backup::Request::PauseCommits { failures: 0 },
-            (5, _) => backup::Request::FindKafkaReader { topic: bytes(&topic_name(to.topic)) },
-            (6, _) => backup::Request::CheckRoom { topics: 1, ranges: 2 },
-            _ => backup::Request::Export { topic: bytes(&topic_name(to.topic)) },
         }
     }
 

@@ -4,12 +4,14 @@
 //!
 //! - [`copies`]: the number of copies on the disks never falls by the cluster's own action.
 //! - [`model`]: a retry is stored once, and a key's history has no hole.
+//! - [`sizes`]: a size limit takes no more than it must.
 //! - [`outage`]: a healthy range keeps serving beside one that is stuck.
 //!
 //! Each seed draws its own subset of the [`commands`], [`kafka_commands`] and [`settings`], and its own table sizes.
 //! With all of them at once, every record would have a reason to be gone. Names are never reused, which is the
 //! subject of `namesakes`.
 
+mod backups;
 mod commands;
 mod copies;
 mod heal;
@@ -17,7 +19,9 @@ mod kafka_commands;
 mod model;
 mod outage;
 mod readers;
+pub mod scenarios;
 mod settings;
+mod sizes;
 mod writers;
 
 use std::rc::Rc;
@@ -69,20 +73,12 @@ pub(in crate::cluster) struct Careless {
 /// Runs one seed.
 pub fn run(seed: u64, options: Options) -> Outcome {
     let mut world = World::new(seed, options);
-    let base = Records::new(seed);
-    world.records = Records {
-        settings: base.settings,
-        rng: base.rng,
-        is_closed: true,
-        has_undeletes: true,
-        ..Records::default()
-    };
+    world.records = idle_records(seed);
     // Set this late, it does not start the careful operator of the `tiering` world.
     world.options.is_tiered = world.chance(0.3);
     let segment_bytes = world.pick(&[1000, 1400, 4000]);
     let splits_by_load = world.chance(0.3);
     if let Some(settings) = &mut world.records.settings {
-        settings.replication_factor = settings::DEFAULT_FACTOR;
         settings.segment_bytes = segment_bytes;
         settings.split_rate = settings.split_rate.filter(|_| splits_by_load);
     }
@@ -92,12 +88,10 @@ pub fn run(seed: u64, options: Options) -> Outcome {
     }
     world.setup.vnode_replicas = world.pick(&[3, 5, 5]);
     let careless = Careless {
-        writers: (0..WRITERS).map(Writer::new).collect(),
-        readers: (WRITERS..FIRST_SESSION).map(Reader::new).collect(),
         commands: world.choose_commands(),
         settings: world.choose_settings(),
         has_small_tables: world.chance(0.3),
-        ..Careless::default()
+        ..Careless::new()
     };
     world.tiering.checker.has_untiered_topics =
         [REMOTE_STORAGE, REMOTE_COPY_DISABLE].iter().any(|name| careless.settings.contains(name));
@@ -117,7 +111,24 @@ pub fn run(seed: u64, options: Options) -> Outcome {
     })
 }
 
+/// The settings of the `records` world, without its clients.
+fn idle_records(seed: u64) -> Records {
+    let Records { mut settings, rng, .. } = Records::new(seed);
+    if let Some(settings) = &mut settings {
+        settings.replication_factor = settings::DEFAULT_FACTOR;
+    }
+    Records { settings, rng, is_closed: true, has_undeletes: true, ..Records::default() }
+}
+
 impl Careless {
+    fn new() -> Self {
+        Self {
+            writers: (0..WRITERS).map(Writer::new).collect(),
+            readers: (WRITERS..FIRST_SESSION).map(Reader::new).collect(),
+            ..Self::default()
+        }
+    }
+
     pub(super) fn configure(&self, config: &mut Config) {
         config.retention.trash = Duration::from_secs(86_400);
         config.retention.interval = Duration::from_millis(900);

@@ -13,13 +13,12 @@ use bytes::Bytes;
 use metadata::vnode::{self, Vnode};
 use types::collections::{SortedMap, SortedSet};
 use types::record::Record;
-use types::settings::{
-    self, CLEANUP_POLICY, DELETE_RETENTION_MS, MIN_INSYNC_REPLICAS, REPLICAS, RETENTION_BYTES,
-};
-use types::{Offset, RangeId, RangeSeq, TopicId, TopicName};
+use types::settings::{self, CLEANUP_POLICY, DELETE_RETENTION_MS, MIN_INSYNC_REPLICAS, REPLICAS};
+use types::{Offset, RangeSeq, TopicId, TopicName};
 
 use super::Checked;
-use super::settings::{Asked, DEFAULT_FACTOR, TRASH_MS, is_age_limit, is_size_limit};
+use super::settings::{Asked, DEFAULT_FACTOR, TRASH_MS, is_age_limit};
+use super::sizes::Sizes;
 use crate::cluster::records::topic_name;
 use crate::invariants::{Violation, ensure};
 
@@ -34,7 +33,7 @@ pub(super) enum Visibility {
     Required,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Place {
     pub(super) range: RangeSeq,
     pub(super) offset: Offset,
@@ -61,6 +60,7 @@ pub(super) struct Topic {
     pub(super) may_be_purged: bool,
     /// The highest offset up to which each partition's records were to be deleted.
     pub(super) trims: SortedMap<u64, u64>,
+    pub(super) sizes: Sizes,
     histories: SortedMap<Option<Bytes>, Vec<usize>>,
 }
 
@@ -109,6 +109,7 @@ impl Model {
             return Ok(false);
         };
         topic.stored = Some(Stored { id, vnode: Rc::clone(vnode) });
+        topic.sizes.observe(vnode, id);
         Ok(true)
     }
 
@@ -118,7 +119,7 @@ impl Model {
         topic.asked.numbers(name).chain(self.policies.numbers(name).filter(|_| topic.may_have_policy))
     }
 
-    fn lowest_limit(&self, topic: usize, is_limit: fn(&str) -> bool) -> Option<u64> {
+    pub(super) fn lowest_limit(&self, topic: usize, is_limit: impl Fn(&str) -> bool) -> Option<u64> {
         let names = settings::ALL.iter().map(|definition| definition.name).filter(|name| is_limit(name));
         names.flat_map(|name| self.chosen(topic, name).chain(self.cluster.numbers(name))).min()
     }
@@ -232,21 +233,7 @@ impl Model {
         };
         is_trimmed
             || self.lowest_limit(topic, is_age_limit).is_some_and(|limit| limit <= age_ms)
-            || self.lowest_limit(topic, |name| is_size_limit(name) && name != RETENTION_BYTES).is_some()
-            || self.keeps_minimum_size(topic, place)
-    }
-
-    /// Whether the topic has had `retention.bytes`, and that much remains beside this place.
-    fn keeps_minimum_size(&self, topic: usize, place: Option<Place>) -> bool {
-        let Some(minimum) = self.chosen(topic, RETENTION_BYTES).min() else { return false };
-        let Some(stored) = &self.topics[topic].stored else { return true };
-        let (_, bytes) = match place.filter(|_| stored.row().is_fixed()) {
-            Some(place) => stored.vnode.range_totals(RangeId { topic: stored.id, seq: place.range }),
-            None => stored.vnode.topic_totals(stored.id),
-        };
-        // What remained may since have lost its superseded or aborted records.
-        bytes >= minimum
-            || stored.vnode.segment_ids().any(|id| id.range.topic == stored.id && id.seq.revision() > 0)
+            || self.may_exceed_size(number)
     }
 
     pub(super) fn may_lose_its_start(&self, topic: usize) -> bool {

@@ -8,10 +8,10 @@ use std::rc::Rc;
 
 use broker::test_hooks::CLUSTER_GROUP;
 use kafka::messages::produce_response::PartitionProduceResponse;
-use types::NodeId;
 use types::quorum::ack_count;
 use types::record::Record;
 use types::settings::{Defaults, MIN_INSYNC_REPLICAS};
+use types::{NodeId, RangeId, RangeSeq};
 
 use super::writers::produce_request;
 use super::{AUDITOR, Checked, Client, SECOND, is_open, state};
@@ -20,7 +20,7 @@ use crate::cluster::world::World;
 use crate::invariants::{Violation, ensure};
 
 /// The failure detector takes up to 7 s, and the failovers follow.
-const DETECTION: u64 = 9 * SECOND;
+pub(super) const DETECTION: u64 = 9 * SECOND;
 const PROMPT: u64 = 2 * SECOND;
 /// A redirect to the leader or a segment's end may cost an attempt.
 const ATTEMPTS: usize = 4;
@@ -33,8 +33,11 @@ impl World {
         };
         let mut survivors = self.ids();
         self.write_to_all_partitions(topic, survivors[0])?;
+        // Two replicas of one segment leave its partition stuck.
+        let mut targets = self.active_replicas(topic);
         for _ in 0..(survivors.len() - 1) / 2 {
-            let victim = self.pick(&survivors);
+            targets.retain(|id| survivors.contains(id));
+            let victim = self.pick(if targets.is_empty() { &survivors } else { &targets });
             survivors.retain(|id| *id != victim);
             self.network.held_down.push(victim);
             self.stop_process(victim, false);
@@ -76,6 +79,14 @@ impl World {
                 failures(&results)
             )
         })
+    }
+
+    /// The nodes that have the active segment of a random partition.
+    fn active_replicas(&mut self, topic: usize) -> Vec<NodeId> {
+        let seq = RangeSeq(self.pick_partition(topic).number as u64);
+        let Some(stored) = &state(self).model.topics[topic].stored else { return Vec::new() };
+        let active = stored.vnode.active_segment(RangeId { topic: stored.id, seq });
+        active.map(|(_, row)| row.replicas.clone()).unwrap_or_default()
     }
 
     /// The partitions whose active segment keeps a majority, if the survivors are enough for the topic's settings.

@@ -24,6 +24,7 @@ use crate::cluster::node::WALL_MS;
 use crate::cluster::records::{bytes, topic_name};
 use crate::cluster::world::World;
 
+pub(super) const FIRST_IDEMPOTENT: usize = 5;
 pub(super) const FIRST_TRANSACTIONAL: usize = 11;
 pub(super) const TRANSACTION_TIMEOUT: u64 = 6 * SECOND;
 const MINUTE_MS: i64 = 60_000;
@@ -46,6 +47,8 @@ pub(super) struct Partition {
 pub(super) struct Writer {
     kind: Kind,
     pub(super) idle_until: u64,
+    /// It then retries only when the faults have ended.
+    pub(super) misses_next_ack: bool,
     /// Changes when it gives up a batch outside a transaction, because that may still be stored.
     key_prefix: u64,
     session: Option<Session>,
@@ -73,11 +76,11 @@ struct Session {
 impl Writer {
     pub(super) fn new(client: usize) -> Self {
         let kind = match client {
-            ..5 => Kind::Native,
-            5..FIRST_TRANSACTIONAL => Kind::Idempotent,
+            ..FIRST_IDEMPOTENT => Kind::Native,
+            FIRST_IDEMPOTENT..FIRST_TRANSACTIONAL => Kind::Idempotent,
             _ => Kind::Transactional,
         };
-        Self { kind, idle_until: 0, key_prefix: 0, session: None }
+        Self { kind, idle_until: 0, misses_next_ack: false, key_prefix: 0, session: None }
     }
 
     /// Whether a healthy cluster owes it an acknowledgement.
@@ -330,6 +333,12 @@ impl World {
         self.summary.late_retries += u64::from(is_late);
         if is_late || self.chance(0.2) {
             self.check_min_insync(batch[0])?;
+        }
+        let writer = &mut self.careless().writers[client];
+        if writer.misses_next_ack {
+            writer.misses_next_ack = false;
+            writer.idle_until = u64::MAX;
+            return Ok(());
         }
         if self.is_unlucky(0.04) {
             let seconds = if is_transactional { 2 } else { self.pick(&[1, 3, 8, 20]) };

@@ -1,0 +1,146 @@
+//! Situations that the random operator reaches in only a few seeds of a hundred. The clients and the checks are
+//! those of its world.
+
+use broker::Reply;
+use types::settings::{RETENTION_BYTES, RETENTION_RANGE_BYTES};
+use types::{Offset, RangeId, RangeSeq};
+use wire::Request;
+use wire::request::{ConfigScope, NodeChange};
+
+use super::commands::text;
+use super::outage::DETECTION;
+use super::settings::{Changes, encode};
+use super::writers::{FIRST_IDEMPOTENT, FIRST_TRANSACTIONAL};
+use super::{Careless, Checked, SECOND, idle_records, state};
+use crate::cluster::records::topic_name;
+use crate::cluster::world::{SimEvent, World};
+use crate::harness::shrink::FaultKind;
+use crate::harness::{Options, Outcome, Simulation};
+use crate::invariants::{Violation, ensure};
+
+/// One of three nodes is down, and the operator drains another.
+pub fn drain_during_outage(seed: u64, options: Options) -> Outcome {
+    run(seed, options, 3, |world| {
+        world.create_scripted_topic(Some(2), &Changes::new())?;
+        world.run_clients(SECOND)?;
+        let mut nodes = world.ids();
+        nodes.rotate_left((seed % 3) as usize);
+        world.stop_process(nodes[0], false);
+        world.run_clients(DETECTION)?;
+        world.carry_out(Request::ChangeNode { node: nodes[1], change: NodeChange::Drain, dry_run: false })?;
+        world.run_clients(6 * SECOND)
+    })
+}
+
+/// Kafka producers retry after their originals have expired and all nodes have restarted.
+pub fn retry_after_expiry(seed: u64, options: Options) -> Outcome {
+    run(seed, options, 3, |world| {
+        let topic = world.create_scripted_topic(Some(1), &Changes::from([(RETENTION_BYTES, Some("0"))]))?;
+        let retrying = FIRST_IDEMPOTENT..FIRST_TRANSACTIONAL;
+        for writer in &mut world.careless().writers[retrying.clone()] {
+            writer.misses_next_ack = true;
+        }
+        world.wait(|world| {
+            let writer = state(world).writers[retrying.clone()].iter().find(|writer| writer.misses_next_ack);
+            writer.map(|writer| format!("{writer:?} has stored nothing"))
+        })?;
+        let places = state(world).model.writes.iter().filter_map(|write| write.place);
+        let last = places.max().map_or(Offset::ZERO, |place| place.offset);
+        world.wait_for_expiry(topic, RangeSeq(0), last)?;
+        for id in world.ids() {
+            world.stop_for(id, SECOND / 2);
+        }
+        world.run_clients(SECOND)
+    })
+}
+
+/// A range outgrows the cluster's maximum while its parent is within it. Another topic outgrows its minimum.
+pub fn expiry_by_size(seed: u64, options: Options) -> Outcome {
+    run(seed, options, 3, |world| {
+        let maximum = Changes::from([(RETENTION_RANGE_BYTES, Some("5000"))]);
+        world.careless().model.cluster.add(&maximum);
+        let settings = encode(&maximum);
+        world.carry_out(Request::Configure { scope: ConfigScope::Cluster, settings, dry_run: false })?;
+        // A Kafka write before the split would make the topic a fixed one.
+        world.idle_kafka_writers(u64::MAX);
+        let elastic = world.create_scripted_topic(None, &Changes::new())?;
+        world.run_clients(2 * SECOND)?;
+        world.carry_out(Request::SplitRange { topic: text(&topic_name(elastic)), range: 0 })?;
+        world.wait_for_expiry(elastic, RangeSeq(1), Offset::ZERO)?;
+        world.idle_kafka_writers(0);
+        let fixed =
+            world.create_scripted_topic(Some(1), &Changes::from([(RETENTION_BYTES, Some("2000"))]))?;
+        world.wait_for_expiry(fixed, RangeSeq(0), Offset::ZERO)
+    })
+}
+
+/// The outage that ends every run takes two of five nodes, and leaves most partitions healthy.
+pub fn stuck_beside_healthy(seed: u64, options: Options) -> Outcome {
+    run(seed, options, 5, |world| {
+        world.create_scripted_topic(Some(10), &Changes::new())?;
+        world.run_clients(SECOND)
+    })
+}
+
+fn run(seed: u64, mut options: Options, nodes: usize, script: impl FnOnce(&mut World) -> Checked) -> Outcome {
+    options.scope = options.scope.without(FaultKind::Operator);
+    let World { mut setup, rng, fault_rng, .. } = World::new(seed, options);
+    setup.vnode_replicas = 5;
+    let mut world = World::with_setup(seed, options, setup, rng, fault_rng, nodes);
+    world.records = idle_records(seed);
+    if let Some(settings) = &mut world.records.settings {
+        settings.segment_bytes = 1400;
+        settings.segment_age = None;
+        settings.split_rate = None;
+    }
+    world.kafka().careless = Some(Careless::new());
+    world.run_script(|world| {
+        world.boot_all();
+        world.wait(World::convergence_blocker)?;
+        world.clock.schedule_in(1, SimEvent::KafkaTick);
+        script(world)?;
+        world.heal_after_operator()
+    })
+}
+
+impl World {
+    fn run_clients(&mut self, micros: u64) -> Checked {
+        self.run_until(self.clock.now + micros)
+    }
+
+    fn carry_out(&mut self, request: Request) -> Checked {
+        let request = request.into();
+        let reply = self.call_until_done(&request)?;
+        ensure(!matches!(reply, Reply::Failed(_)), "SCENARIO", || format!("{request:?} gets {reply:?}"))
+    }
+
+    /// Without `partitions`, the topic is elastic.
+    fn create_scripted_topic(
+        &mut self,
+        partitions: Option<u32>,
+        changes: &Changes,
+    ) -> Result<usize, Violation> {
+        let index = self.reserve_topic(changes).expect("a scenario has few topics");
+        let topic = text(&topic_name(index));
+        let settings = encode(changes);
+        self.carry_out(match partitions {
+            Some(partitions) => Request::CreateFixedTopic { topic, partitions, settings, dry_run: false },
+            None => Request::CreateTopicWith { topic, keyspace_bits: 16, ranges: 1, settings },
+        })?;
+        Ok(index)
+    }
+
+    fn idle_kafka_writers(&mut self, until: u64) {
+        for writer in &mut self.careless().writers[FIRST_IDEMPOTENT..] {
+            writer.idle_until = until;
+        }
+    }
+
+    fn wait_for_expiry(&mut self, topic: usize, seq: RangeSeq, offset: Offset) -> Checked {
+        self.wait(|world| {
+            let stored = state(world).model.topics[topic].stored.as_ref();
+            let start = stored.map(|stored| stored.vnode.start_of(RangeId { topic: stored.id, seq }));
+            (start <= Some(offset)).then(|| format!("{seq:?} of {} keeps offset {offset}", topic_name(topic)))
+        })
+    }
+}
