@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use types::codec::Codec;
-use types::collections::{SortedMap, SortedSet};
+use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::{Offset, ProducerId, ProducerKey, RangeId, RangeSeq, TopicId, UserTag, WallTime};
 
 use super::tables::Tables;
@@ -19,6 +19,8 @@ use super::{Export, Range, Refusal, Reply, Vnode};
 
 /// A topic's rows travel in one request when it is restored, and every backup stores them again.
 const BACKUP_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// The size of a row without its state.
+const ROW_HEADER_BYTES: usize = 42;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub struct ProducerSnapshot {
@@ -51,7 +53,7 @@ pub struct ForgetProducers {
 /// encode into each Raft snapshot.
 ///
 /// ```text
-/// row = id:u64 user:u64 used_at:u64 length:u16 state
+/// row = id:u64 user:u64 used_at:u64 start:u64 end:u64 length:u16 state
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProducerRows {
@@ -69,6 +71,10 @@ pub struct ProducerRow<'a> {
     pub user: UserTag,
     /// The append time of its last batch.
     pub used_at: WallTime,
+    /// Where the oldest batch in `state` starts.
+    pub start: Offset,
+    /// Where its last batch ends. A restore can lower this, which voids the later batches in `state`.
+    pub end: Offset,
     /// Its epoch and batches, which only primaries decode.
     pub state: &'a [u8],
 }
@@ -84,11 +90,15 @@ impl<'a> ProducerRow<'a> {
         let (id, rest) = bytes.split_first_chunk()?;
         let (user, rest) = rest.split_first_chunk()?;
         let (used_at, rest) = rest.split_first_chunk()?;
+        let (start, rest) = rest.split_first_chunk()?;
+        let (end, rest) = rest.split_first_chunk()?;
         let (length, rest) = rest.split_first_chunk()?;
         Some(Self {
             id: ProducerId(u64::from_be_bytes(*id)),
             user: UserTag(u64::from_be_bytes(*user)),
             used_at: WallTime(u64::from_be_bytes(*used_at)),
+            start: Offset(u64::from_be_bytes(*start)),
+            end: Offset(u64::from_be_bytes(*end)),
             state: rest.get(..usize::from(u16::from_be_bytes(*length)))?,
         })
     }
@@ -102,6 +112,8 @@ impl ProducerRows {
         self.bytes.extend_from_slice(&row.id.0.to_be_bytes());
         self.bytes.extend_from_slice(&row.user.0.to_be_bytes());
         self.bytes.extend_from_slice(&row.used_at.0.to_be_bytes());
+        self.bytes.extend_from_slice(&row.start.0.to_be_bytes());
+        self.bytes.extend_from_slice(&row.end.0.to_be_bytes());
         self.bytes.extend_from_slice(&length.to_be_bytes());
         self.bytes.extend_from_slice(row.state);
         *self.by_user.entry(row.user).or_default() += 1;
@@ -196,10 +208,33 @@ impl ProducerSnapshot {
         Self { through, ..Self::default() }
     }
 
-    /// What a restored range that ends at `end` may use. A snapshot beyond that is rebuilt from the last segment
-    /// only, because new producers wait meanwhile.
+    /// What a restored range that ends at `end` may use.
     pub(super) fn cut_at(&self, end: Offset, last_segment_start: Offset) -> Self {
-        if self.fits(end) { self.clone() } else { Self::empty_at(last_segment_start) }
+        if self.fits(end) { self.clone() } else { self.rewound_to(last_segment_start) }
+    }
+
+    /// Leaves the batches from `through` on to be read from the log again. An earlier batch that no row has is
+    /// followed by five others of its producer, which therefore has its acknowledgement.
+    fn rewound_to(&self, through: Offset) -> Self {
+        let mut rows = ProducerRows::default();
+        for row in self.rows.iter().filter(|row| row.start < through) {
+            rows.push(ProducerRow { end: row.end.min(through), ..row });
+        }
+        Self { through, rows: rows.into_shared() }
+    }
+
+    /// Rewinds no further than it must to fit into `bytes_max`.
+    fn shrunk_to(&self, bytes_max: usize) -> Self {
+        let mut oldest_first = Vec::from_iter(self.rows.iter());
+        oldest_first.shared_sort_by_key(|row| row.start);
+        let mut bytes = 0;
+        for row in oldest_first {
+            bytes += ROW_HEADER_BYTES + row.state.len();
+            if bytes > bytes_max {
+                return self.rewound_to(row.start.min(self.through));
+            }
+        }
+        self.clone()
     }
 
     pub(super) fn fits(&self, sealed_end: Offset) -> bool {
@@ -246,15 +281,22 @@ impl Vnode {
         self.producer_rows(forget.range).count() - self.tables.remembered(forget).count()
     }
 
-    /// Like [`export`](Self::export), but empties the producer snapshots that would make it too large.
+    /// Like [`export`](Self::export), but rewinds the producer snapshots if they would make it too large.
     #[must_use]
     pub fn export_for_backup(&self, topic: TopicId) -> Option<Export> {
+        self.export_with_producers(topic, BACKUP_BYTES_MAX)
+    }
+
+    /// An export whose producer snapshots take at most `bytes_max`.
+    #[must_use]
+    pub fn export_with_producers(&self, topic: TopicId, bytes_max: usize) -> Option<Export> {
         let mut export = self.export(topic)?;
-        let mut room = BACKUP_BYTES_MAX;
+        let total: usize = self.ranges_of(topic).map(|(_, range)| range.producer_rows().byte_size()).sum();
         for (id, range) in self.ranges_of(topic) {
-            match room.checked_sub(range.producer_rows().byte_size()) {
-                Some(left) => room = left,
-                None => export.tables.snapshot_mut(id).rows = Arc::default(),
+            let bytes = range.producer_rows().byte_size();
+            if total > bytes_max && bytes > 0 {
+                let snapshot = export.tables.snapshot_mut(id);
+                *snapshot = snapshot.shrunk_to(bytes.saturating_mul(bytes_max) / total);
             }
         }
         Some(export)

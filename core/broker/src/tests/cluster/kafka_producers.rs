@@ -3,6 +3,7 @@
 use ::kafka::batch::{self, Codec, NATIVE_BYTES_MAX};
 use metadata::vnode::{Export, Vnode};
 use types::{Offset, limits};
+use wire::backup;
 
 use super::kafka_produce::offset;
 use super::write_order::with_primary;
@@ -216,19 +217,48 @@ fn retry_fails_while_the_tail_is_unreadable() {
     assert_eq!(offset(broker.call(from(1, 0))), Ok(0));
 }
 
-#[test]
-fn snapshot_is_backed_up_and_is_restored_only_within_the_cut() {
-    let mut broker = TestBroker::with_topic();
-    for producer in 0..2 {
-        assert!(offset(broker.call(from(producer, 0))).is_ok());
-        roll(&mut broker);
+/// Another broker, which has restored the first `segments`, with at most `bytes_max` of producer snapshots.
+fn restored(original: &mut TestBroker, segments: usize, bytes_max: usize) -> TestBroker {
+    let topic = original.root_range().topic;
+    let export = state(original).export_with_producers(topic, bytes_max).unwrap();
+    let rows = export.segments().take(segments).map(|(id, row)| (id, row.clone())).collect();
+    let export = Export::decode(export.encode_restored(topic, None, &rows)).unwrap();
+    assert!(export.ranges().all(|(_, range)| range.producer_rows().byte_size() <= bytes_max));
+    let mut broker = TestBroker::with(|config| config.orphans = crate::OrphanPolicy::Known);
+    let node = broker.config.node;
+    for (segment, row) in export.segments() {
+        let reply = original.call(wire::Request::Backup(backup::Request::Read { segment, from: row.start }));
+        let Reply::Ok(Payload::Backup(backup::Response::Frames(frames))) = reply else { panic!("{reply:?}") };
+        for write in [
+            backup::Write::Open { base: row.start },
+            backup::Write::Append { source: topic, frames },
+            backup::Write::Seal { end: row.end().unwrap(), at: row.sealed_at().unwrap() },
+        ] {
+            let reply = broker.call(wire::Request::Backup(backup::Request::Stage { segment, node, write }));
+            assert!(matches!(reply, Reply::Ok(_)), "{reply:?}");
+        }
     }
-    let range = broker.root_range();
-    let export = Export::decode(state(&broker).export_for_backup(range.topic).unwrap().encode()).unwrap();
-    for (segments, producers) in [(2, 2), (1, 0)] {
-        let rows = export.segments().take(segments).map(|(id, row)| (id, row.clone())).collect();
-        let restored = Export::decode(export.encode_restored(range.topic, None, &rows)).unwrap().into_vnode();
-        assert_eq!(restored.producer_rows(range).count(), producers);
-        assert_eq!(restored.producers_end(range), Offset(producers as u64));
+    broker.apply_command(&Command::RestoreTopic(Box::new(export)));
+    broker
+}
+
+#[test]
+fn restored_topic_recognizes_exactly_the_batches_within_its_cut() {
+    let mut original = TestBroker::with_topic();
+    let requests = [from(1, 0), from(2, 0), from(3, 0), from(1, 1)];
+    for request in &requests {
+        assert!(offset(original.call(request.clone())).is_ok());
+        roll(&mut original);
+    }
+    for (segments, bytes_max) in [(4, 1000), (3, 1000), (4, 100), (3, 100), (4, 0)] {
+        for wait in [Duration::ZERO, PASS] {
+            let mut broker = restored(&mut original, segments, bytes_max);
+            broker.advance(wait);
+            let case = format!("{segments} segments, {bytes_max} bytes, after {wait:?}");
+            assert_eq!(offset(broker.call(from(9, 0))), Ok(segments as u64), "{case}");
+            let last = if segments == 4 { 3 } else { 4 };
+            let offsets = requests.clone().map(|request| offset(broker.call(request)));
+            assert_eq!(offsets, [0, 1, 2, last].map(Ok), "{case}");
+        }
     }
 }

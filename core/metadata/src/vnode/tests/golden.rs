@@ -125,6 +125,8 @@ fn kafka_commands_match_golden_file() {
         id: producer,
         user: types::UserTag(3),
         used_at: WallTime(4),
+        start: Offset(6),
+        end: Offset(7),
         state: &[5],
     });
     let committed = [span_position(0, 8, 9)];

@@ -265,8 +265,15 @@ impl KafkaTable {
             self.batches += known.complete(*key, snapshot, self.restored_end);
             known.end = known.end.min(offsets.end);
             state.clear();
-            known.encode(&mut state);
-            rows.push(ProducerRow { id: key.id, user: known.user, used_at: known.used_at, state: &state });
+            let start = known.encode(&mut state);
+            rows.push(ProducerRow {
+                id: key.id,
+                user: known.user,
+                used_at: known.used_at,
+                start,
+                end: known.end,
+                state: &state,
+            });
         }
         rows
     }
@@ -363,13 +370,15 @@ impl Producer {
         }
     }
 
-    /// Writes the state of a snapshot's row. Except for the checksums, all numbers are varints.
+    /// Writes the state of a snapshot's row, and returns where its oldest batch starts. Except for the checksums, all
+    /// numbers are varints.
     ///
     /// ```text
     /// state = epoch next end time batch*                       newest batch first
     /// batch = next-first count end-base time-append_time checksum:u32
     /// ```
-    fn encode(&self, out: &mut BytesMut) {
+    fn encode(&self, out: &mut BytesMut) -> Offset {
+        let mut start = self.end;
         out.put_varint(self.epoch.0.into());
         out.put_varint(self.next.into());
         out.put_varint(self.end.0);
@@ -385,7 +394,9 @@ impl Producer {
             out.put_varint(self.end.since(entry.base));
             out.put_varint(age_ms);
             entry.checksum.encode_to(out);
+            start = entry.base;
         }
+        start
     }
 
     pub(super) fn decode(row: ProducerRow<'_>) -> Option<Self> {
@@ -405,7 +416,8 @@ impl Producer {
             let checksum = reader.u32().ok()?;
             batches.push_front(Entry { first, count, checksum, base, time, is_held: true });
         }
-        let ProducerRow { user, used_at, .. } = row;
+        let ProducerRow { user, used_at, end, .. } = row;
+        batches.retain(|entry| entry.end() <= end);
         Some(Self { user, used_at, end, epoch, next, via: None, is_partial: false, batches })
     }
 }
