@@ -253,7 +253,7 @@ pub const PRODUCERS_PER_RANGE_MAX: usize = 4096;
 pub const PRODUCER_REQUESTS_MAX: usize = 256;
 /// Committed batches tracked per Kafka producer: five in flight, through three changes of node.
 pub const KAFKA_PRODUCER_BATCHES_MAX: usize = 20;
-/// As in Kafka, because some of its clients retry without a deadline. Only while memory is to spare.
+/// As in Kafka, because some of its clients retry without a deadline. A nearly full table shortens it.
 pub const KAFKA_PRODUCER_IDLE_MS: u64 = 24 * 3_600_000;
 /// Kafka producers that a node remembers, counted once per partition, at up to about 400 bytes each.
 pub const KAFKA_PRODUCERS_PER_NODE_MAX: usize = 2_000_000;

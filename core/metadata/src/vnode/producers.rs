@@ -45,6 +45,8 @@ pub struct ForgetProducers {
     pub range: RangeId,
     /// The producers that were last used at or before this time go.
     pub until: WallTime,
+    /// Those with a batch beyond this offset stay, whatever a clock has made of their time.
+    pub idle_end: Offset,
     /// Replaces all later times. A producer that a wrong clock has dated far ahead would otherwise stay.
     pub latest: WallTime,
 }
@@ -362,6 +364,7 @@ impl Tables {
         let rows = self.ranges.get(forget.range).map_or(&NO_ROWS, Range::producer_rows);
         rows.iter().filter(move |row| {
             row.used_at > forget.until
+                || row.end > forget.idle_end
                 || open.contains(&row.id)
                 || (is_ledger_behind && row.id.is_transactional())
         })

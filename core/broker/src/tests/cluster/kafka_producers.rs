@@ -17,6 +17,7 @@ use crate::runtime::tags::write::{WriteIo, WriteStep};
 const FULL: Result<u64, Error> = Err(Error::Transient(Reason::Overloaded));
 /// Longer than the interval of the pass that counts and expires producers, and the scan that it starts.
 const PASS: Duration = Duration::from_secs(7);
+const IDLE: Duration = Duration::from_millis(limits::PRODUCER_IDLE_MS);
 
 /// One record, whose timestamp is decades old.
 fn batch_of(id: i64, base_sequence: i32, value: &str) -> KafkaBatch {
@@ -128,7 +129,7 @@ fn full_table_refuses_only_the_new_producers_of_its_largest_user() {
             broker.restart();
         }
         broker.wall.0 += limits::PRODUCER_IDLE_MS - 1000;
-        broker.advance(PASS);
+        broker.advance(IDLE);
         assert_eq!(offset(broker.call(from(14, 0))), FULL);
         assert_eq!(offset(broker.call(from(0, 0))), Ok(0));
         assert_eq!(offset(broker.call(from(0, 1))), Ok(14));
@@ -143,10 +144,32 @@ fn full_table_refuses_only_the_new_producers_of_its_largest_user() {
 }
 
 #[test]
+fn clock_step_makes_no_producer_idle() {
+    for rolls in [false, true] {
+        let mut broker = with_room_for(16);
+        for producer in 0..14 {
+            assert_eq!(offset(broker.call(from(producer, 0))), Ok(producer as u64));
+        }
+        if rolls {
+            roll(&mut broker);
+        }
+        for (hours, restarts) in [(3, false), (48, true)] {
+            broker.wall.0 += hours * 3_600_000;
+            if restarts {
+                broker.restart();
+            }
+            broker.advance(3 * PASS);
+            assert_eq!(offset(broker.call(from(0, 0))), Ok(0), "{hours} hours, rolled: {rolls}");
+        }
+    }
+}
+
+#[test]
 fn snapshot_remembers_a_producer_for_a_day() {
     let mut broker = with_room_for(16);
     assert_eq!(offset(broker.call(from(1, 0))), Ok(0));
     roll(&mut broker);
+    broker.advance(IDLE);
     for (hours, expected) in [(23, 0), (2, 1)] {
         broker.wall.0 += hours * 3_600_000;
         broker.advance(PASS);
@@ -162,7 +185,7 @@ fn producer_is_not_forgotten_inside_its_transaction() {
     client.write(&mut cluster, "t", 0, "once");
     for _place in ["table", "snapshot"] {
         cluster.nodes[0].wall.0 += 2000;
-        cluster.advance(PASS);
+        cluster.advance(2 * PASS);
         client.write(&mut cluster, "t", 0, "once");
         roll(&mut cluster.nodes[0]);
     }

@@ -162,6 +162,7 @@ fn kafka_commands_match_golden_file() {
         Command::ForgetProducers(crate::vnode::ForgetProducers {
             range,
             until: WallTime(4),
+            idle_end: Offset(7),
             latest: WallTime(8),
         }),
     ];

@@ -2,10 +2,16 @@
 //!
 //! A periodic pass over the ranges counts them by user, and forgets the idle ones. No producer makes way for
 //! another: when a user's share is used up, that user's new producers are refused.
+//!
+//! Append times can be wrong by hours, as when all nodes restart with corrected clocks. So a producer is forgotten
+//! only once this process has also seen it idle for 15 minutes, on the monotonic clock.
+
+use std::collections::VecDeque;
+use std::time::Duration;
 
 use metadata::vnode::{Command, ForgetProducers, Vnode};
 use types::collections::{SortedMap, SortedSet};
-use types::{ProducerId, RangeId, UserTag, VnodeId, WallTime, limits};
+use types::{Instant, Offset, ProducerId, RangeId, UserTag, VnodeId, WallTime, limits};
 
 use super::{RangeWriter, Ranges};
 use crate::budget::{Table, has_slot};
@@ -18,6 +24,8 @@ use crate::runtime::tags::write::WriteTimer;
 const SLACK_DIVISOR: u64 = 64;
 /// Visiting this many producers counts like visiting one range.
 const PRODUCERS_PER_VISIT: usize = 32;
+/// The marks of a range within one idle time.
+const MARKS_MAX: u32 = 16;
 
 #[derive(Debug, Default)]
 pub(crate) struct KafkaLimit {
@@ -28,6 +36,41 @@ pub(crate) struct KafkaLimit {
     pass: Scan<(VnodeId, RangeId)>,
     /// The names of the users who were refused since the last pass.
     refused: SortedMap<UserTag, String>,
+    /// Only for the ranges that have producers.
+    growth: SortedMap<RangeId, Growth>,
+}
+
+/// When this process saw a range reach which offsets.
+#[derive(Debug, Default)]
+struct Growth {
+    /// The records below this offset are older than the idle time.
+    idle_end: Offset,
+    /// Oldest first.
+    marks: VecDeque<Mark>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Mark {
+    at: Instant,
+    end: Offset,
+}
+
+impl Growth {
+    fn observe(&mut self, now: Mark, idle_time: Duration) {
+        while let Some(&oldest) = self.marks.front()
+            && now.at.since(oldest.at) >= idle_time
+        {
+            self.idle_end = oldest.end;
+            self.marks.pop_front();
+        }
+        let is_due = match self.marks.back() {
+            Some(last) => now.end > last.end && now.at.since(last.at) >= idle_time / MARKS_MAX,
+            None => now.end > self.idle_end,
+        };
+        if is_due {
+            self.marks.push_back(now);
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -72,6 +115,22 @@ impl KafkaLimit {
         false
     }
 
+    /// Notes where the range ends now, and returns the end of the records that are old enough to be forgotten.
+    fn observe(&mut self, ctx: &Context, id: RangeId, writer: Option<&RangeWriter>) -> Offset {
+        let vnode = ctx.meta.state_for(id.topic);
+        let in_table = writer.map_or(0, |range| range.producers.kafka.table.len().0);
+        if in_table + vnode.producer_rows(id).count() == 0 {
+            self.growth.remove(&id);
+            return Offset::ZERO;
+        }
+        let end =
+            vnode.sealed_end_of(id).max(writer.and_then(RangeWriter::committed_end)).unwrap_or_default();
+        let idle_ms = ctx.rt.config.kafka.producer_retention_ms.min(limits::PRODUCER_IDLE_MS);
+        let growth = self.growth.entry(id).or_default();
+        growth.observe(Mark { at: ctx.rt.now, end }, Duration::from_millis(idle_ms));
+        growth.idle_end
+    }
+
     fn is_under_pressure(&self, ctx: &Context) -> bool {
         let capacity = ctx.rt.config.budget.kafka_producers;
         self.usage.total >= capacity - capacity / 4
@@ -109,9 +168,10 @@ impl Ranges {
             Visit::Cost(1 + (in_table + row.producer_rows().count()) / PRODUCERS_PER_VISIT)
         });
         for id in ids {
-            let mut forgotten = expire_snapshot(ctx, id, expiry);
+            let idle_end = limit.observe(ctx, id, self.writers.get(&id));
+            let mut forgotten = expire_snapshot(ctx, id, expiry, idle_end);
             if let Some(range) = self.writers.get_mut(&id) {
-                forgotten += range.expire_kafka_table(ctx, expiry, &mut limit.counted);
+                forgotten += range.expire_kafka_table(ctx, expiry, idle_end, &mut limit.counted);
             }
             if expiry.is_early {
                 self.shared.dedup.forgotten_early += forgotten as u64;
@@ -128,11 +188,12 @@ impl Ranges {
         }
         limit.usage = std::mem::take(&mut limit.counted);
         limit.refused.clear();
+        limit.growth.retain(|id, _| ctx.meta.stored(id.topic).is_some());
     }
 }
 
 /// Proposes to forget a snapshot's idle producers, and returns their number.
-fn expire_snapshot(ctx: &mut Context, id: RangeId, expiry: Expiry) -> usize {
+fn expire_snapshot(ctx: &mut Context, id: RangeId, expiry: Expiry, idle_end: Offset) -> usize {
     let vnode = ctx.meta.state_for(id.topic);
     let rows = vnode.producer_rows(id);
     let is_overdue =
@@ -144,7 +205,7 @@ fn expire_snapshot(ctx: &mut Context, id: RangeId, expiry: Expiry) -> usize {
         return 0;
     }
     let latest = if is_ahead { ctx.rt.wall } else { WallTime(u64::MAX) };
-    let forget = ForgetProducers { range: id, until: expiry.until, latest };
+    let forget = ForgetProducers { range: id, until: expiry.until, idle_end, latest };
     let count = vnode.count_forgotten(forget);
     if count > 0 || is_ahead {
         ctx.propose(&Command::ForgetProducers(forget), Proposal::Ignore);
@@ -155,7 +216,13 @@ fn expire_snapshot(ctx: &mut Context, id: RangeId, expiry: Expiry) -> usize {
 impl RangeWriter {
     /// Drops the idle producers from the table, and counts the others unless the snapshot has them. Returns the
     /// number of those that are thereby forgotten.
-    fn expire_kafka_table(&mut self, ctx: &Context, expiry: Expiry, usage: &mut Usage) -> usize {
+    fn expire_kafka_table(
+        &mut self,
+        ctx: &Context,
+        expiry: Expiry,
+        idle_end: Offset,
+        usage: &mut Usage,
+    ) -> usize {
         let vnode = ctx.meta.state_for(self.id.topic);
         let snapshot = vnode.producer_rows(self.id);
         let covered_end = vnode.producers_end(self.id);
@@ -166,7 +233,7 @@ impl RangeWriter {
         let in_transaction: SortedSet<ProducerId> = open.map(|open| open.producer).collect();
         let mut forgotten = 0;
         self.producers.kafka.table.retain(|key, known| {
-            let has_expired = known.used_at <= expiry.until;
+            let has_expired = known.used_at <= expiry.until && known.end <= idle_end;
             if known.end <= covered_end {
                 let is_idle =
                     has_expired || known.used_at.0.abs_diff(ctx.rt.wall.0) > limits::PRODUCER_IDLE_MS;

@@ -95,11 +95,6 @@ pub fn run(seed: u64, options: Options) -> Outcome {
     };
     world.tiering.checker.has_untiered_topics =
         [REMOTE_STORAGE, REMOTE_COPY_DISABLE].iter().any(|name| careless.settings.contains(name));
-    // A full table forgets producers after 15 idle minutes. The steps of this world are those of the cluster time,
-    // which a node takes for hours that have passed.
-    if careless.has_small_tables {
-        world.options.scope = world.options.scope.without(FaultKind::Clocks);
-    }
     world.kafka().careless = Some(careless);
     world.run_script(|world| {
         world.boot_all();
