@@ -285,3 +285,19 @@ fn restored_topic_recognizes_exactly_the_batches_within_its_cut() {
         }
     }
 }
+
+#[test]
+fn scans_keep_to_the_repair_rate() {
+    let mut broker = TestBroker::with(|config| config.repair_bytes_per_second = 20_000);
+    assert_eq!(broker.call(create("t")), Reply::DONE);
+    let large = "x".repeat(300_000);
+    for sequence in 0..3 {
+        assert!(offset(broker.call(append([batch_of(1, sequence, &large)]))).is_ok());
+    }
+    broker.restart();
+    broker.advance(PASS);
+    assert_eq!(covered_end(&broker), 0);
+    assert_eq!(offset(broker.call(append([batch_of(1, 0, &large)]))), Ok(0), "a retry does not wait");
+    broker.advance(10 * PASS);
+    assert_eq!(covered_end(&broker), 3);
+}

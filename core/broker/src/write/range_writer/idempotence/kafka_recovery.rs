@@ -80,6 +80,11 @@ impl KafkaProducers {
         self.pending.is_some()
     }
 
+    /// Whether [`read_tail`](Self::read_tail) would start a read.
+    pub(super) fn needs_chunk(&self, ctx: &Context, id: RangeId) -> bool {
+        self.pending.is_none() && self.unread(ctx, id).is_some()
+    }
+
     /// The newest segment of the tail that has unread records, and their end.
     fn unread(&self, ctx: &Context, id: RangeId) -> Option<(SegmentId, Offset)> {
         let vnode = ctx.meta.state_for(id.topic);

@@ -2,26 +2,36 @@
 //!
 //! The vnode leader scans one segment at a time. That needs neither a primary nor room on a data volume, so idle,
 //! sealed and trashed topics are covered too. It does not matter which leader or primary proposes an update first.
+//!
+//! After a restart, every range needs a scan. So a node's scans together read no faster than its repairs may.
 
 use std::time::Duration;
 
+use storage::store::Reply;
 use types::collections::{SortedMap, SortedSet};
-use types::{Offset, RangeId};
+use types::{Instant, Offset, RangeId};
 
 use super::chunk::{ChunkEvent, Progress};
 use super::kafka_recovery::KafkaProducers;
 use super::{Env, Ranges};
 use crate::context::Context;
+use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::write::{SnapshotProposal, WriteTimer};
 
 /// Leaves time for the primary's own update, and keeps the scans out of a failover's pause.
 const SCAN_DELAY: Duration = Duration::from_secs(1);
 const SCANS_MAX: usize = 4;
+/// How far the scans may get ahead of their rate.
+const BURST: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotScans {
     /// Each waits for a chunk.
     running: SortedMap<RangeId, Scan>,
+    /// Each waits for `paid_at`.
+    paused: SortedMap<RangeId, Scan>,
+    /// When the rate will have allowed the reads so far.
+    paid_at: Instant,
     proposed: SortedSet<RangeId>,
     queued: SortedSet<RangeId>,
     /// The queue is served in turn, so that ranges whose scans keep failing block no others.
@@ -62,7 +72,11 @@ impl SnapshotScans {
     }
 
     fn start(&mut self, env: &mut Env<'_>, id: RangeId) {
-        if !is_due(env.ctx, id) || self.running.contains_key(&id) || self.proposed.contains(&id) {
+        if !is_due(env.ctx, id)
+            || self.running.contains_key(&id)
+            || self.paused.contains_key(&id)
+            || self.proposed.contains(&id)
+        {
             return;
         }
         let vnode = env.ctx.meta.state_for(id.topic);
@@ -73,8 +87,19 @@ impl SnapshotScans {
         self.advance(env, id, scan);
     }
 
+    fn charge(&mut self, ctx: &Context, event: &ChunkEvent<'_>) {
+        if let ChunkEvent::Read(_, ReplicaResponse::Store(Reply::Read(frames))) = event {
+            let bytes: u64 = frames.iter().map(|frame| frame.header.frame_len()).sum();
+            let micros = bytes.saturating_mul(1_000_000) / ctx.rt.config.repair_bytes_per_second.max(1);
+            self.paid_at = self.paid_at.max(ctx.rt.now).plus(Duration::from_micros(micros));
+        }
+    }
+
     fn advance(&mut self, env: &mut Env<'_>, id: RangeId, mut scan: Scan) {
-        if scan.producers.read_tail(env, id) {
+        if self.paid_at > env.ctx.rt.now.plus(BURST) && scan.producers.needs_chunk(env.ctx, id) {
+            self.paused.insert(id, scan);
+            env.ctx.rt.timers.set_earliest(WriteTimer::ScanProducers, self.paid_at);
+        } else if scan.producers.read_tail(env, id) {
             self.running.insert(id, scan);
         } else if let Some(update) = scan.producers.snapshot_update(env.ctx, id, scan.end) {
             self.proposed.insert(id);
@@ -87,7 +112,12 @@ impl Ranges {
     pub(in crate::write) fn start_snapshot_scans(&mut self, ctx: &mut Context) {
         let scans = &mut self.snapshot_scans;
         let env = &mut Env { ctx, shared: &mut self.shared };
-        while scans.running.len() + scans.proposed.len() < SCANS_MAX
+        for (id, scan) in std::mem::take(&mut scans.paused) {
+            if is_due(env.ctx, id) {
+                scans.advance(env, id, scan);
+            }
+        }
+        while scans.running.len() + scans.paused.len() + scans.proposed.len() < SCANS_MAX
             && let Some(id) = scans.dequeue()
         {
             scans.start(env, id);
@@ -108,6 +138,7 @@ impl Ranges {
             return self.run_follow_ups(ctx);
         }
         let mut scan = scans.running.remove(&id).expect("looked up above");
+        scans.charge(ctx, event);
         let env = &mut Env { ctx, shared: &mut self.shared };
         // The periodic pass queues a failed scan again.
         if scan.producers.on_chunk_event(env, id, event) != Progress::Unavailable {
