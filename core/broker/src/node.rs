@@ -383,6 +383,7 @@ impl Node {
                 ctx.replicas.on_peer_request(&mut ctx.rt, &ctx.meta, node, call, request)
             }
             Message::Append(append) => self.writer.on_forwarded_append(ctx, node, call, append),
+            Message::Newcomer(question) => ctx.rt.respond(node, call, self.writer.confirm_newcomer(question)),
             Message::Watermark(poll) => self.reader.on_watermark_request(ctx, &self.writer, node, call, poll),
             Message::MemberHeartbeats(_)
             | Message::MemberCommit(_)
@@ -414,6 +415,7 @@ impl Node {
             Some(Rpc::Metadata(tag)) => ctx.dispatcher().on_rpc(node, rpc, tag, response),
             Some(Rpc::Replica(tag)) => ctx.replicas.on_rpc(&mut ctx.rt, node, tag, response),
             Some(Rpc::Write(tag)) => self.writer.on_rpc(ctx, rpc, tag, response),
+            Some(Rpc::Newcomer(tag)) => self.writer.on_newcomer_rpc(ctx, tag, response),
             Some(Rpc::Read(tag)) => self.reader.on_rpc(ctx, &self.writer, rpc, tag, response),
             Some(Rpc::Groups(tag)) => self.groups.on_rpc(deps!(self, groups), tag, response),
             Some(Rpc::Close(tag)) => self.maintenance.closer_mut().on_rpc(ctx, node, tag, response),

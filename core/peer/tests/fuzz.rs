@@ -17,7 +17,7 @@ use peer::message::{
     },
     load::Load,
     primary::{
-        Append, AppendReply, Outcome, Refusal, StoredBatch, SubBatch, TraceParent, UnknownOutcome,
+        Append, AppendReply, Newcomer, Outcome, Refusal, StoredBatch, SubBatch, TraceParent, UnknownOutcome,
         WatermarkReply, WatermarkRequest,
     },
     replica::{self, Damage, DamageClass, Extent, FailReason, Frame, ReplicaRequest, State},
@@ -371,6 +371,12 @@ fn message() -> impl Strategy<Value = Message> {
             })),
             Kind::OffsetCommitReply => Message::OffsetCommitReply(CommitReply::Unknown),
             Kind::ConfirmClosed => Message::ConfirmClosed { topic: types::TopicId(a.into()), undeletes: b },
+            Kind::Newcomer => Message::Newcomer(Newcomer {
+                range: RangeId { topic: TopicId(a.into()), seq: RangeSeq(b) },
+                sealed_end: Offset(a),
+                producer: ProducerId(b),
+            }),
+            Kind::NewcomerReply => Message::NewcomerReply(a < b),
             Kind::ConfirmClosedReply => Message::ConfirmClosedReply(a < b),
             Kind::KafkaGroup => Message::KafkaGroup {
                 group: key(a, &short).group,

@@ -17,8 +17,8 @@ use peer::message::{
     },
     load::Load,
     primary::{
-        Append, AppendReply, Outcome, Refusal, StoredBatch, SubBatch, TraceParent, TransactionRefusal,
-        UnknownOutcome, WatermarkReply, WatermarkRequest,
+        Append, AppendReply, Newcomer, Outcome, Refusal, StoredBatch, SubBatch, TraceParent,
+        TransactionRefusal, UnknownOutcome, WatermarkReply, WatermarkRequest,
     },
     replica::{self, Damage, DamageClass, Extent, FailReason, Frame, ReplicaRequest, State},
 };
@@ -492,6 +492,11 @@ fn consumer_group_vectors() -> Vec<(Message, String)> {
         (Message::Evict { key: key(), member: member() }, format!("{key_hex}000000016d")),
         (Message::EvictReply(group::EvictReply::NoSuchMember), "02".to_owned()),
         (Message::ConfirmClosed { topic: types::TopicId(2), undeletes: 3 }, format!("{:032x}{:016x}", 2, 3)),
+        (
+            Message::Newcomer(Newcomer { range: RANGE, sealed_end: Offset(2), producer: ProducerId(3) }),
+            format!("{RANGE_HEX}{:016x}{:016x}", 2, 3),
+        ),
+        (Message::NewcomerReply(true), "01".to_owned()),
         (Message::ConfirmClosedReply(true), "01".to_owned()),
         (Message::Readers(key()), key_hex.clone()),
         (Message::ReadersReply(true), "01".to_owned()),

@@ -109,6 +109,7 @@ impl Produces {
                 // Zero is the producer of the markers that a fetch makes up for gaps.
                 let producer =
                     ProducerId(((deps.ctx.rt.random() >> 65) as u64 % ProducerId::TRANSACTIONAL).max(1));
+                deps.writer.on_producer_id_issued(producer);
                 deps.ctx.reply(id, Reply::Producer(producer));
             }
         }

@@ -19,9 +19,9 @@ mod stuck;
 use std::ops::{Range, RangeInclusive};
 
 use peer::Message;
-use peer::message::primary::Outcome;
+use peer::message::primary::{Newcomer, Outcome};
 use types::collections::SortedMap;
-use types::{NodeId, Offset, RangeId, RangeSeq, SegmentId, TopicId, WallTime};
+use types::{NodeId, Offset, ProducerId, RangeId, RangeSeq, SegmentId, TopicId, WallTime};
 
 use crate::api::action::SealCause;
 use crate::api::append::Cause as Error;
@@ -33,7 +33,7 @@ use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::replica::Source;
 use crate::runtime::scan::Scan;
-use crate::runtime::tags::write::{ConfirmCall, WriteIo, WriteProposal, WriteRpc, WriteTimer};
+use crate::runtime::tags::write::{ConfirmCall, NewcomerRpc, WriteIo, WriteProposal, WriteRpc, WriteTimer};
 use crate::runtime::{CallResult, InternalEvent, ReplicaResponse, VnodeResult};
 
 pub(crate) use range_writer::transaction_shares::rations_aborts;
@@ -145,6 +145,25 @@ impl Writer {
 
     pub(crate) fn on_snapshot_proposal(&mut self, ctx: &mut Context, id: RangeId, succeeded: bool) {
         self.ranges.on_snapshot_proposal(ctx, id, succeeded);
+    }
+
+    pub(crate) fn on_producer_id_issued(&mut self, id: ProducerId) {
+        self.ranges.newcomers_mut().on_issued(id);
+    }
+
+    pub(crate) fn confirm_newcomer(&mut self, question: Newcomer) -> Message {
+        Message::NewcomerReply(self.ranges.newcomers_mut().confirm(question))
+    }
+
+    pub(crate) fn on_newcomer_rpc(
+        &mut self,
+        ctx: &mut Context,
+        NewcomerRpc(question): NewcomerRpc,
+        response: Option<Message>,
+    ) {
+        let is_new = matches!(response, Some(Message::NewcomerReply(true)));
+        self.ranges.on_newcomer_answer(ctx, question, is_new);
+        self.drain(ctx);
     }
 
     /// Sends the sub-batches forwarded during this batch of events.

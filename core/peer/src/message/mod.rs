@@ -112,6 +112,9 @@ pub enum Message {
     /// Asks the coordinator of a Kafka producer's transactions.
     Transaction(Box<transaction::Question>) = 0x20a1,
     TransactionReply(transaction::Answer) = 0x30a1,
+    /// Asks whether a Kafka producer is too new to have a batch in some sealed records.
+    Newcomer(primary::Newcomer) = 0x20a7,
+    NewcomerReply(bool) = 0x30a7,
     /// A step of tiered storage, such as an upload. The broker defines the kinds and their bodies.
     Tier {
         /// The Raft group that the receiver must lead.

@@ -16,6 +16,14 @@ pub struct Append {
     pub sub_batches: Vec<SubBatch>,
 }
 
+/// Asks whether the receiver issued a Kafka producer's id after it knew that a range is sealed up to an offset.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+pub struct Newcomer {
+    pub range: RangeId,
+    pub sealed_end: Offset,
+    pub producer: ProducerId,
+}
+
 /// The records of one produce request that belong to one range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SubBatch {

@@ -52,6 +52,8 @@ pub(super) fn explain_range(view: &View<'_>, id: RangeId) -> Explanation {
     let cause = cause.outranked_by(cause_of_refused_transactions(view, id), &mut facts);
     let in_sync = cause_of_too_few_replicas(view, id).filter(|_| cause.is_progressing());
     let cause = cause.outranked_by(in_sync, &mut facts);
+    let producers = cause_of_refused_producers(view, id).filter(|_| cause.is_progressing());
+    let cause = cause.outranked_by(producers, &mut facts);
     // A problem with writes is the more urgent one.
     let reads = cause_of_stopped_reads(view, id, types::Offset::ZERO).filter(|_| cause.is_progressing());
     let cause = cause.outranked_by(reads, &mut facts);
@@ -64,6 +66,18 @@ pub(super) fn explain_range(view: &View<'_>, id: RangeId) -> Explanation {
     let import = cause_of_import(view, id).filter(|_| cause.is_progressing());
     let cause = cause.outranked_by(import, &mut facts);
     view.conclude(cause, facts)
+}
+
+fn cause_of_refused_producers(view: &View<'_>, id: RangeId) -> Option<Cause> {
+    let segment = view.writer.range(id)?.unreachable_tail(view.ctx)?;
+    let text = format!(
+        "Kafka producers that are older than the seal of segment {} are refused, because it cannot be read and \
+         may hold their last batches",
+        segment.seq.0
+    );
+    let next =
+        "bring back a replica that `malachi segment ls` names; a producer that restarts can write meanwhile";
+    Some(Cause::stalled("producers_unreadable", text, next))
 }
 
 fn cause_of_too_few_replicas(view: &View<'_>, id: RangeId) -> Option<Cause> {

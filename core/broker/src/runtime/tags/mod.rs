@@ -65,6 +65,7 @@ by_owner! {
         Metadata(metadata::MetadataRpc),
         Replica(replica::ReplicaRpc),
         Write(write::WriteRpc),
+        Newcomer(write::NewcomerRpc),
         Read(read::ReadRpc),
         Groups(groups::GroupsRpc),
         Close(maintenance::CloseRpc),

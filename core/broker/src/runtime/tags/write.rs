@@ -42,6 +42,10 @@ pub(crate) struct LedgerProposal(pub(crate) RangeId);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SnapshotProposal(pub(crate) RangeId);
 
+/// Asks a peer whether a producer is newer than a range's tail.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NewcomerRpc(pub(crate) peer::message::primary::Newcomer);
+
 /// Sub-batches forwarded to this range's primary.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WriteRpc(pub(crate) RangeId);

@@ -9,6 +9,7 @@ use super::kafka_produce::offset;
 use super::write_order::with_primary;
 use super::*;
 use crate::api::action::SealCause;
+use crate::api::kafka::Exchange;
 use crate::api::kafka::produce::{self as api, Error};
 use crate::payload::KafkaBatch;
 use crate::runtime::ReplicaResponse;
@@ -300,4 +301,54 @@ fn scans_keep_to_the_repair_rate() {
     assert_eq!(offset(broker.call(append([batch_of(1, 0, &large)]))), Ok(0), "a retry does not wait");
     broker.advance(10 * PASS);
     assert_eq!(covered_end(&broker), 3);
+}
+
+fn new_producer(cluster: &mut Cluster, node: usize) -> i64 {
+    match api::Request::reply(cluster.call(node, Request::from(api::Request::NewProducer))) {
+        Some(api::Reply::Producer(producer)) => producer.0.cast_signed(),
+        reply => panic!("{reply:?}"),
+    }
+}
+
+#[test]
+fn unreachable_tail_refuses_only_the_producers_that_are_older() {
+    let (mut cluster, _) = with_primary();
+    let settings = wire::request::SettingChanges([(types::settings::REPLICAS.into(), name("1"))].into());
+    let create =
+        wire::Request::CreateFixedTopic { topic: name("one"), partitions: 1, settings, dry_run: false };
+    assert_eq!(cluster.call(0, create), Reply::DONE);
+    let first_batch = |producer| {
+        let topic = types::TopicName::new(b"one").unwrap();
+        Request::from(api::Request::Append { topic, batches: vec![(0, batch_of(producer, 0, "value"))] })
+    };
+    let older = [0, 1, 2].map(|node| new_producer(&mut cluster, node));
+    assert_eq!(older.map(|producer| offset(cluster.call(0, first_batch(producer)))), [0, 1, 2].map(Ok));
+
+    // The only replica seals its segment, and fails again before the scan.
+    let holder = repair::node_index(cluster.segments(0, "one")[0].1.replicas[0]);
+    let others = [(holder + 1) % 3, (holder + 2) % 3];
+    let entry = others[0];
+    for group in [CLUSTER, FIRST_VNODE] {
+        races::make_leader(&mut cluster, group, entry);
+    }
+    cluster.restart(holder);
+    cluster.wait_until("the segment is sealed", |cluster| !cluster.segments(entry, "one")[0].1.is_active());
+    cluster.isolate(holder);
+    cluster.advance(PASS);
+
+    for (issuer, expected) in others.into_iter().zip(3..) {
+        let request = first_batch(new_producer(&mut cluster, issuer));
+        // The read can fail before the issuer has answered.
+        cluster.call(entry, request.clone());
+        assert_eq!(offset(cluster.call(entry, request)), Ok(expected), "issued by {issuer}");
+    }
+    for producer in older.repeat(2) {
+        assert_eq!(
+            offset(cluster.call(entry, first_batch(producer))),
+            Err(Error::Transient(Reason::Unavailable))
+        );
+    }
+    cluster.reconnect(holder);
+    cluster.advance(PASS);
+    assert_eq!(older.map(|producer| offset(cluster.call(entry, first_batch(producer)))), [0, 1, 2].map(Ok));
 }

@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use metadata::vnode::RangeState;
 use types::collections::{SortedMap, SortedSet};
-use types::{Instant, NodeId, RangeId, SegmentId, TopicId};
+use types::{Instant, NodeId, RangeId, SegmentId, TopicId, TopicName};
 
 use super::{Error, placement, topic_ranges};
 use crate::api::action::SealCause;
@@ -102,6 +102,7 @@ struct Shared {
     pacer: pacing::Pacer,
     quorum_checks: idempotence::QuorumChecks,
     kafka_limit: idempotence::KafkaLimit,
+    newcomers: idempotence::Newcomers,
     /// That of the latest request to confirm a transactional batch, or to read Kafka producer state.
     last_ticket: u64,
     dedup: DedupStats,
@@ -202,6 +203,16 @@ impl Ranges {
             E::TopicLoaded(topic) if ctx.serves_topic(topic) => {
                 let ids: Vec<_> = ctx.meta.state_for(topic).ranges_of(topic).map(|(id, _)| id).collect();
                 ids.into_iter().for_each(|id| self.recover_stale_segment(ctx, id));
+            }
+            // A restored topic can start with a long tail.
+            E::TopicCreated(ref name) => {
+                if let Ok(name) = TopicName::new(name)
+                    && let Some((topic, _)) = ctx.meta.topic_by_name(&name)
+                {
+                    for (id, _) in ctx.meta.state_for(topic).ranges_of(topic) {
+                        self.shared.newcomers.note_tail(&ctx.meta, id);
+                    }
+                }
             }
             E::LedgerChanged(id) => self.update(ctx, id, RangeWriter::append_waiting),
             E::TopicMigrated(topic) => self.reconcile(ctx, self.ids_of(topic)),
@@ -421,6 +432,7 @@ impl Ranges {
     fn on_segment_sealed(&mut self, ctx: &mut Context, segment: SegmentId) {
         let id = segment.range;
         self.snapshot_scans.queue_if_due(ctx, id);
+        self.shared.newcomers.note_tail(&ctx.meta, id);
         let env = &mut Env { ctx, shared: &mut self.shared };
         let own = self.writers.get_mut(&id).filter(|range| range.segment() == Some(segment));
         if !own.is_some_and(|range| range.finish_if_sealed(env)) {

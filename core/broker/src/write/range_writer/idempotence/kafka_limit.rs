@@ -179,6 +179,7 @@ impl Ranges {
             for (user, count) in ctx.meta.state_for(id.topic).producer_rows(id).by_user() {
                 limit.counted.add(*user, *count);
             }
+            self.shared.newcomers.note_tail(&ctx.meta, id);
             if self.snapshot_scans.queue_if_due(ctx, id) {
                 limit.counted.snapshots_behind += 1;
             }
@@ -188,6 +189,7 @@ impl Ranges {
         }
         limit.usage = std::mem::take(&mut limit.counted);
         limit.refused.clear();
+        self.shared.newcomers.forget_covered(&ctx.meta);
         limit.growth.retain(|id, _| ctx.meta.stored(id.topic).is_some());
     }
 }

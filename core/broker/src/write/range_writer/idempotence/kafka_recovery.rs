@@ -1,11 +1,14 @@
 //! Fills a [`KafkaTable`] from the *tail* of a range: the sealed records that its producer snapshot does not cover.
 //!
 //! The tail is read backwards, and only as far as a batch needs. After a failover, a busy producer therefore waits
-//! for one chunk, however many producers the range has. A producer is unknown only once the whole tail is read.
+//! for one chunk, however many producers the range has. A producer is unknown only once the whole tail is read,
+//! unless it is one of the [`newcomers`](super::newcomers).
 
 use metadata::vnode::{AdvanceProducers, Command, Vnode};
+use peer::message::primary::Newcomer;
 use storage::format::batch::Batch;
-use types::{Offset, RangeId, SegmentId, UserTag, WallTime};
+use types::collections::SortedMap;
+use types::{Offset, ProducerId, RangeId, SegmentId, UserTag, WallTime};
 
 use super::Env;
 use super::chunk::{Chunk, ChunkEvent, Progress, Tags};
@@ -14,6 +17,9 @@ use crate::context::Context;
 use crate::payload;
 use crate::runtime::tags::Barrier;
 use crate::runtime::tags::write::{WriteIo, WriteStep};
+
+/// Beyond this, a range forgets its questions about producers, and asks again.
+const QUESTIONS_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct KafkaProducers {
@@ -25,6 +31,10 @@ pub(super) struct KafkaProducers {
     pending: Option<Box<PendingChunk>>,
     /// Set only while the batches that have waited for an unavailable chunk are failed.
     pub(super) has_failed: bool,
+    /// The last chunk was unavailable.
+    is_stuck: bool,
+    /// The producers that the peers were asked about, and whether one has confirmed that they are newcomers.
+    questions: SortedMap<ProducerId, bool>,
 }
 
 #[derive(Debug)]
@@ -61,6 +71,51 @@ impl KafkaProducers {
         let restored_end = vnode.stored(id.topic).and_then(|topic| topic.restored_ends.get(&id.seq));
         let table = KafkaTable::new(id.seq, restored_end.copied().unwrap_or_default());
         Self { table, known_from: end, ..Self::default() }
+    }
+
+    /// Whether the unread records are known to say nothing about the batch. If not, the peers may be asked.
+    pub(super) fn may_skip_tail(&mut self, env: &mut Env<'_>, id: RangeId, batch: &SentBatch) -> bool {
+        let producer = batch.sequence.producer;
+        if self.unread(env.ctx, id).is_none() {
+            self.questions.clear();
+            return self.pending.is_none();
+        }
+        if producer.is_transactional() {
+            // Its restored batches match no retry.
+            return self.known_from <= self.table.restored_end;
+        }
+        let question = Newcomer { range: id, sealed_end: self.known_from, producer };
+        if env.shared.newcomers.confirm(question) {
+            return true;
+        }
+        if let Some(is_new) = self.questions.get(&producer) {
+            return *is_new;
+        }
+        if batch.sequence.first == 0 && !self.has_failed {
+            self.note_question(producer, false);
+            env.shared.newcomers.ask_peers(env.ctx, question);
+        }
+        false
+    }
+
+    /// Handles a peer's yes.
+    pub(super) fn on_newcomer(&mut self, question: Newcomer) {
+        // Otherwise another primary has appended since the question.
+        if self.known_from <= question.sealed_end {
+            self.note_question(question.producer, true);
+        }
+    }
+
+    fn note_question(&mut self, producer: ProducerId, is_new: bool) {
+        if self.questions.len() >= QUESTIONS_MAX {
+            self.questions.clear();
+        }
+        self.questions.insert(producer, is_new);
+    }
+
+    /// The segment of the tail that could not be read, if it is still needed.
+    pub(super) fn unreachable_segment(&self, ctx: &Context, id: RangeId) -> Option<SegmentId> {
+        self.unread(ctx, id).filter(|_| self.is_stuck).map(|(segment, _)| segment)
     }
 
     /// Returns `false` if the table and the snapshot know every batch between them. Otherwise a chunk is being read.
@@ -131,8 +186,14 @@ impl KafkaProducers {
                     }
                 }
                 self.known_from = pending.chunk.start;
+                self.is_stuck = false;
             }
-            Progress::Outdated | Progress::Unavailable => {}
+            Progress::Unavailable => {
+                self.is_stuck = true;
+                // A question may have been lost, so the retries ask again.
+                self.questions.retain(|_, is_new| *is_new);
+            }
+            Progress::Outdated => {}
         }
         progress
     }

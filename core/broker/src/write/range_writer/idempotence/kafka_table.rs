@@ -74,7 +74,7 @@ pub(super) enum Status {
 pub(super) struct KafkaTable {
     range: RangeSeq,
     /// The records below this offset come from a backup.
-    restored_end: Offset,
+    pub(super) restored_end: Offset,
     producers: SortedMap<ProducerKey, Producer>,
     /// Total over all producers.
     batches: usize,

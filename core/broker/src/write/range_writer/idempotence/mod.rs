@@ -19,6 +19,7 @@ mod chunk;
 mod kafka_limit;
 mod kafka_recovery;
 mod kafka_table;
+mod newcomers;
 mod quorum;
 mod snapshots;
 mod state_recovery;
@@ -37,6 +38,7 @@ use self::chunk::Progress;
 pub(super) use self::kafka_limit::KafkaLimit;
 use self::kafka_recovery::KafkaProducers;
 use self::kafka_table::{SentBatch, Status};
+pub(super) use self::newcomers::Newcomers;
 pub(super) use self::quorum::QuorumChecks;
 pub(super) use self::snapshots::SnapshotScans;
 use self::state_recovery::StateRecovery;
@@ -264,13 +266,14 @@ impl RangeWriter {
         let kafka = &mut self.producers.kafka;
         let status = match kafka.table.classify_known(&batch) {
             Some(status) => status,
-            None if kafka.has_failed => {
-                env.shared.dedup.unreadable += 1;
-                env.complete(&request, Err(TRY_LATER));
-                return None;
-            }
             None => {
-                if kafka.read_tail(env, self.id) {
+                let needs_tail = !kafka.may_skip_tail(env, self.id, &batch);
+                if needs_tail && kafka.has_failed {
+                    env.shared.dedup.unreadable += 1;
+                    env.complete(&request, Err(TRY_LATER));
+                    return None;
+                }
+                if needs_tail && kafka.read_tail(env, self.id) {
                     return Some(request);
                 }
                 let vnode = env.ctx.meta.state_for(self.id.topic);
@@ -319,6 +322,11 @@ impl RangeWriter {
             Status::WrongSequence => env.complete(&request, Err(Error::WrongSequence)),
         }
         None
+    }
+
+    /// The segment for lack of which the range refuses Kafka producers that may have written to it.
+    pub(crate) fn unreachable_tail(&self, ctx: &Context) -> Option<SegmentId> {
+        self.producers.kafka.unreachable_segment(ctx, self.id)
     }
 
     fn on_kafka_chunk_event(&mut self, env: &mut Env<'_>, ticket: u64, event: &ChunkEvent<'_>) {
