@@ -28,12 +28,6 @@ impl<Key: Clone + PartialEq> Reserve<Key> {
         self.take_several(user, key, 1, now)
     }
 
-    /// Whether the user can take nothing more in this period.
-    #[must_use]
-    pub fn is_spent(&self, user: &str, now: Instant) -> bool {
-        now < self.period_end && self.taken.get(user).is_some_and(|taken| taken.len() >= ENTRIES_PER_USER)
-    }
-
     /// Like [`take`](Self::take), for a `key` that counts as `count` entries.
     pub fn take_several(&mut self, user: &Arc<str>, key: &Key, count: usize, now: Instant) -> bool {
         if now >= self.period_end {

@@ -73,7 +73,7 @@ pub enum TransactionRefusal {
     UnknownProducer = 1,
     /// The producer belongs to another user.
     Denied = 2,
-    /// The topic has reached [`limits::ABORTS_PER_TOPIC_MAX`].
+    /// The user aborts often, and the topic is near [`limits::ABORTS_PER_TOPIC_MAX`].
     TooManyAborts = 3,
     /// The coordinator or the range's ledger is not ready. A retry may succeed.
     Unavailable = 4,

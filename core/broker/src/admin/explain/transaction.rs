@@ -53,10 +53,9 @@ pub(super) fn cause_of_unstable_records(view: &View<'_>, id: RangeId) -> Option<
 pub(super) fn cause_of_refused_transactions(view: &View<'_>, id: RangeId) -> Option<Cause> {
     let count = view.ctx.meta.stored(id.topic)?.ledgers.abort_count();
     crate::write::rations_aborts(count).then(|| {
-        let users =
-            if count < types::limits::ABORTS_PER_TOPIC_MAX { "users who abort often" } else { "all users" };
-        let text =
-            format!("the topic refuses new transactions of {users}, because it retains {count} aborted ones");
+        let text = format!(
+            "the topic refuses new transactions of users who abort often, because it retains {count} aborted ones"
+        );
         let next =
             "compaction removes them: resolve its stall, lower min.compaction.lag.ms, or delete old records";
         Cause::stalled("too_many_aborts", text, next)

@@ -1,22 +1,33 @@
 //! Keeps one user's open or aborted transactions from locking the others out of a range.
 //!
 //! The log names no users, so a primary knows only those of the transactions that it has admitted.
+//!
+//! Near the limit on aborts, each one takes time from its user's allowance. Beyond the limit that price keeps
+//! doubling, which bounds the ledger without ever refusing a user who does not abort.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use peer::message::transaction::Marker;
 use types::collections::SortedMap;
 use types::transaction::OpenTransaction;
 use types::{Instant, ProducerId, limits};
 
-use crate::budget::{Reserve, Table, has_slot};
+use crate::budget::{Table, has_slot};
+
+/// A user who owes this much begins no transaction.
+const DEBT_MAX: Duration = Duration::from_secs(3600);
+/// The price of an abort up to the limit.
+const ABORT_PRICE: Duration = Duration::from_secs(DEBT_MAX.as_secs() / 16);
+const ABORTS_PER_DOUBLING: usize = limits::ABORTS_PER_TOPIC_MAX / 16;
+const DOUBLINGS_MAX: usize = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct Shares {
     /// The user of each open transaction, and of some that have ended elsewhere.
     users: SortedMap<ProducerId, Arc<str>>,
-    /// The aborts of each user while the topic is near its limit, by producer and transaction number.
-    aborts: Reserve<(ProducerId, u64)>,
+    /// When each user will have paid for its aborts. Empty unless the topic is near its limit.
+    paid_at: SortedMap<Arc<str>, Instant>,
 }
 
 /// How full the tables are.
@@ -42,9 +53,10 @@ impl Shares {
         user: &Arc<str>,
         now: Instant,
     ) -> Result<(), Table> {
-        if load.aborts >= limits::ABORTS_PER_TOPIC_MAX
-            || rations_aborts(load.aborts) && self.aborts.is_spent(user, now)
-        {
+        if !rations_aborts(load.aborts) {
+            self.paid_at.clear();
+        }
+        if self.paid_at.get(user).is_some_and(|at| *at >= now.plus(DEBT_MAX)) {
             return Err(Table::AbortedTransactions);
         }
         if self.users.len() > 2 * load.open.len() {
@@ -62,7 +74,11 @@ impl Shares {
     pub(super) fn on_end(&mut self, load: Load<'_>, marker: &Marker, now: Instant) {
         let Some(user) = self.users.remove(&marker.producer) else { return };
         if !marker.is_commit && rations_aborts(load.aborts) {
-            self.aborts.take(&user, &(marker.producer, marker.number), now);
+            let doublings = load.aborts.saturating_sub(limits::ABORTS_PER_TOPIC_MAX) / ABORTS_PER_DOUBLING;
+            let price = ABORT_PRICE * (1_u32 << doublings.min(DOUBLINGS_MAX));
+            self.paid_at.retain(|_, at| *at > now);
+            let paid_at = self.paid_at.entry(user).or_insert(now);
+            *paid_at = paid_at.plus(price);
         }
     }
 }
@@ -97,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_nearly_full_ledger_refuses_only_the_user_who_aborts() {
+    fn a_full_ledger_refuses_only_the_user_who_aborts() {
         let mut shares = Shares::default();
         let open = SortedMap::new();
         let mut completed = |user: &str, is_commit, aborts| {
@@ -114,7 +130,10 @@ mod tests {
         let limit = limits::ABORTS_PER_TOPIC_MAX;
         assert_eq!(completed("failing", false, limit - 1000), 16);
         assert_eq!(completed("healthy", true, limit - 1000), 100);
-        assert_eq!(completed("healthy", true, limit), 0);
+        assert_eq!(completed("healthy", true, 2 * limit), 100);
+        assert_eq!(completed("failing", true, limit), 0);
+        assert_eq!(completed("second", false, limit), 16);
+        assert_eq!(completed("third", false, limit + limit / 4), 1);
         assert_eq!(completed("failing", false, limit / 2), 100);
     }
 }
