@@ -11,8 +11,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use client::{Client, Error, Fetch};
 use kafka::batch::{Codec, Producer, Record};
-use kafka::messages::ProduceRequest;
 use kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use kafka::messages::{InitProducerIdRequest, ProduceRequest};
 use load::{Stat, Table};
 
 use crate::cluster::{Cluster, NODES, active_replicas};
@@ -45,10 +45,23 @@ struct Workload {
     by_connection: Vec<Vec<u8>>,
 }
 
-fn batch(number: u64, producer: u64, sequence: u64) -> bytes::Bytes {
+/// Real ids are random.
+fn id_of(producer: u64) -> i64 {
+    ((producer + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 2) as i64
+}
+
+fn request_id(mut socket: &TcpStream) -> i64 {
+    let request = InitProducerIdRequest::default().with_transactional_id(None);
+    socket.write_all(&kafka::client::request(0, 0, &request)).expect("failed to send");
+    // The length, correlation id, throttle time, error, producer id and epoch.
+    let mut response = [0; 24];
+    socket.read_exact(&mut response).expect("failed to receive");
+    assert_eq!(response[12..14], [0, 0], "InitProducerId failed");
+    i64::from_be_bytes(*response[14..].first_chunk().expect("the response has an id"))
+}
+
+fn batch(number: u64, id: i64, sequence: u64) -> bytes::Bytes {
     let now = SystemTime::UNIX_EPOCH.elapsed().expect("the clock is before 1970").as_millis() as i64;
-    // Real ids are random.
-    let id = ((producer + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 2) as i64;
     let key = number.to_be_bytes();
     let records = [Record::new(now, Some(&key), Some(&[7; VALUE_BYTES]))];
     kafka::client::batch(
@@ -71,7 +84,7 @@ impl Workload {
         for number in 0..batches {
             let requests = &mut by_connection[(number % CONNECTIONS) as usize];
             requests.extend_from_slice(&prefix);
-            requests.extend_from_slice(&batch(number, number % producers, number / producers));
+            requests.extend_from_slice(&batch(number, id_of(number % producers), number / producers));
         }
         Self { producers, batches, prefix, request_bytes: request.len(), by_connection }
     }
@@ -97,7 +110,7 @@ impl Workload {
     }
 
     /// Adds one record, and its offset to `offsets`.
-    fn send_one(&self, socket: &TcpStream, producer: u64, sequence: u64, offsets: &mut Vec<u64>) {
+    fn send_one(&self, socket: &TcpStream, producer: i64, sequence: u64, offsets: &mut Vec<u64>) {
         let request = [&self.prefix[..], &batch(offsets.len() as u64, producer, sequence)[..]].concat();
         offsets.extend(self.deliver(socket, &request));
     }
@@ -173,7 +186,7 @@ async fn measure(program: &str, workload: &Workload, mut report: impl FnMut(&str
     let cpu_seconds = cluster.cpu_seconds().iter().sum::<f64>() - cpu_before;
     report("CPU per batch, µs", cpu_seconds * 1e6 / workload.batches as f64);
 
-    let running = workload.producers;
+    let running = id_of(workload.producers);
     for kill in 0..KILLS {
         workload.send_one(&connect(ports[0]), running, 2 * kill, &mut offsets);
         let primary =
@@ -187,8 +200,11 @@ async fn measure(program: &str, workload: &Workload, mut report: impl FnMut(&str
         report(&format!("pause, ms ({role})"), killed.elapsed().as_secs_f64() * 1e3);
         if kill == 0 {
             let resumed = Instant::now();
-            workload.send_one(&socket, running + 1, 0, &mut offsets);
+            workload.send_one(&socket, request_id(&socket), 0, &mut offsets);
             report("further wait of a new producer, ms", resumed.elapsed().as_secs_f64() * 1e3);
+            let resumed = Instant::now();
+            workload.send_one(&socket, id_of(0), workload.batches.div_ceil(workload.producers), &mut offsets);
+            report("further wait of the first producer, ms", resumed.elapsed().as_secs_f64() * 1e3);
         }
         cluster.nodes[primary].spawn();
         cluster.wait_until_healthy().await;
