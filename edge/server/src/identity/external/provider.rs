@@ -13,10 +13,6 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{HeaderValue, Request, Response, Uri, header};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
 use serde_json::Value;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -48,7 +44,7 @@ pub(super) enum Location {
 #[derive(Debug)]
 pub(super) struct Provider {
     location: Location,
-    http: Client<HttpsConnector<HttpConnector>, Body>,
+    http: reqwest::Client,
     refresh_interval: Duration,
     keys: watch::Sender<Arc<Vec<Key>>>,
     discovery: watch::Sender<Option<Arc<Value>>>,
@@ -60,14 +56,17 @@ impl Provider {
     /// Creates a provider without keys. Plain HTTP is used only if `location` itself uses it.
     pub(super) fn new(location: Location, tls: rustls::ClientConfig, refresh_interval: Duration) -> Self {
         let (Location::Issuer(url) | Location::KeySet(url)) = &location;
-        let connector = HttpsConnectorBuilder::new().with_tls_config(tls);
-        let connector =
-            if url.starts_with("http:") { connector.https_or_http() } else { connector.https_only() };
+        let http = reqwest::Client::builder()
+            .tls_backend_preconfigured(tls)
+            .https_only(!url.starts_with("http:"))
+            .redirect(reqwest::redirect::Policy::none())
+            .no_proxy()
+            .pool_max_idle_per_host(0)
+            .build()
+            .expect("reqwest uses our version of rustls");
         Self {
             location,
-            http: Client::builder(TokioExecutor::new())
-                .pool_max_idle_per_host(0)
-                .build(connector.enable_http1().build()),
+            http,
             refresh_interval,
             keys: watch::Sender::default(),
             discovery: watch::Sender::default(),
@@ -168,8 +167,11 @@ impl Provider {
     async fn send(&self, mut request: Request<Vec<u8>>) -> io::Result<Response<Vec<u8>>> {
         // The firewalls of some providers reject requests without a user agent.
         request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static("malachi"));
-        let response = self.http.request(request.map(Body::from)).await.map_err(io::Error::other)?;
-        let (head, body) = response.into_parts();
+        let request = reqwest::Request::try_from(request).map_err(io::Error::other)?;
+        // The error is logged, and a URL may hold a secret.
+        let response =
+            self.http.execute(request).await.map_err(|error| io::Error::other(error.without_url()))?;
+        let (head, body) = Response::<reqwest::Body>::from(response).into_parts();
         let body =
             axum::body::to_bytes(Body::new(body), DOCUMENT_BYTES_MAX).await.map_err(io::Error::other)?;
         Ok(Response::from_parts(head, body.to_vec()))
