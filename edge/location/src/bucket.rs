@@ -8,6 +8,7 @@ use std::time::Duration;
 use archive::{ErrorKind, LIST_PAGE_MAX, Reply, Request, StoreError};
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
+use futures_util::future::BoxFuture;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key};
 use object_store::path::Path;
 use object_store::{
@@ -76,30 +77,35 @@ impl Bucket {
         Ok(Self { store: builder.with_http_connector(connector).build()?, prefix })
     }
 
-    pub(crate) async fn perform(
-        &self,
-        request: &Request,
+    /// Boxed, because every crate that awaits an `async fn` compiles its body again.
+    pub(crate) fn perform<'a>(
+        &'a self,
+        request: &'a Request,
         permit: OwnedSemaphorePermit,
         retry_period: Duration,
-    ) -> Result<Reply, StoreError> {
-        match request {
-            Request::Put { path, data } => {
-                self.put(path, data, permit, retry_period).await.map(|()| Reply::Done)
-            }
-            Request::Get { path, range } => {
-                retry(retry_period, || self.get(path, range.clone())).await.map(Reply::Data)
-            }
-            Request::List { directory, after } => {
-                retry(retry_period, || self.list(directory, after.as_deref())).await.map(Reply::Listed)
-            }
-            Request::Delete { path } => {
-                match retry(retry_period, || async { Ok(self.store.delete(&self.key(path)?).await?) }).await {
-                    // Google Cloud Storage reports a missing object, and AWS does not.
-                    Err(error) if error.kind != ErrorKind::NotFound => Err(error),
-                    _ => Ok(Reply::Done),
+    ) -> BoxFuture<'a, Result<Reply, StoreError>> {
+        Box::pin(async move {
+            match request {
+                Request::Put { path, data } => {
+                    self.put(path, data, permit, retry_period).await.map(|()| Reply::Done)
+                }
+                Request::Get { path, range } => {
+                    retry(retry_period, || self.get(path, range.clone())).await.map(Reply::Data)
+                }
+                Request::List { directory, after } => {
+                    retry(retry_period, || self.list(directory, after.as_deref())).await.map(Reply::Listed)
+                }
+                Request::Delete { path } => {
+                    match retry(retry_period, || async { Ok(self.store.delete(&self.key(path)?).await?) })
+                        .await
+                    {
+                        // Google Cloud Storage reports a missing object, and AWS does not.
+                        Err(error) if error.kind != ErrorKind::NotFound => Err(error),
+                        _ => Ok(Reply::Done),
+                    }
                 }
             }
-        }
+        })
     }
 
     fn key(&self, path: &str) -> Result<Path, Failure> {

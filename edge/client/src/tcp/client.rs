@@ -1,5 +1,6 @@
 //! [`Client`]: request dispatch, produce and fetch calls, and constructors for producers.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +18,8 @@ use crate::consumer::Delivery;
 use crate::link::{into_payload, stored_count, stored_ids, unexpected_payload};
 use crate::producer::Encoding;
 use crate::{Batch, ClusterId, Error, ProducerEvent, Record, RecordId, link};
+
+type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// An authenticated connection to a broker.
 ///
@@ -41,11 +44,14 @@ impl Client {
         Self::open(Arc::new(options)).await
     }
 
-    pub(super) async fn open(options: Arc<Options>) -> Result<Self, Error> {
-        let connection = Connection::open(Options::clone(&options)).await?;
-        // Direct routes connect with these options, and so check the same cluster id.
-        let options = connection.options();
-        Ok(Self { connection, options, routes: Arc::default(), read_retry: Some(Arc::default()) })
+    /// Boxed, because every crate that awaits an `async fn` compiles its body again.
+    pub(super) fn open(options: Arc<Options>) -> BoxFuture<'static, Result<Self, Error>> {
+        Box::pin(async move {
+            let connection = Connection::open(Options::clone(&options)).await?;
+            // Direct routes connect with these options, and so check the same cluster id.
+            let options = connection.options();
+            Ok(Self { connection, options, routes: Arc::default(), read_retry: Some(Arc::default()) })
+        })
     }
 
     /// For a caller that has its own timeout and events for retries.
@@ -215,17 +221,20 @@ impl Client {
         self.call_with_timeout(request, self.options.request_timeout.saturating_add(extra)).await
     }
 
-    async fn call_with_timeout(&self, request: Request, limit: Duration) -> Result<Payload, Error> {
-        if link::is_stream_api(request.api_key()) {
-            return Err(Error::InvalidUsage("stream requests require a StreamConsumer"));
-        }
-        let attempt = || across_expiry(|| self.call_once(request.clone(), limit));
-        match &self.read_retry {
-            Some(retry) if read_retry::applies_to(request.api_key()) => {
-                retry.run(&self.connection.options(), attempt).await
+    /// Boxed like [`Self::open`]. That also keeps the future of every caller small.
+    fn call_with_timeout(&self, request: Request, limit: Duration) -> BoxFuture<'_, Result<Payload, Error>> {
+        Box::pin(async move {
+            if link::is_stream_api(request.api_key()) {
+                return Err(Error::InvalidUsage("stream requests require a StreamConsumer"));
             }
-            _ => attempt().await,
-        }
+            let attempt = || across_expiry(|| self.call_once(request.clone(), limit));
+            match &self.read_retry {
+                Some(retry) if read_retry::applies_to(request.api_key()) => {
+                    retry.run(&self.connection.options(), attempt).await
+                }
+                _ => attempt().await,
+            }
+        })
     }
 
     async fn call_once(&self, request: Request, limit: Duration) -> Result<Payload, Error> {
