@@ -125,7 +125,7 @@ impl Barriers {
     }
 
     pub(super) fn request_read_indexes(&mut self, env: &mut Env<'_>, calls: &mut LeaderCalls) {
-        for vnode in std::mem::take(&mut self.to_request) {
+        while let Some(vnode) = self.to_request.pop_first() {
             let id = ReadId(self.next_read);
             self.next_read += 1;
             self.advance(vnode, Stage::Idle, Stage::Reading(id));
@@ -140,6 +140,9 @@ impl Barriers {
 
     /// Finishes each barrier that has succeeded or cannot succeed soon.
     pub(super) fn complete(&mut self, env: &mut Env<'_>) {
+        if self.pending.is_empty() {
+            return;
+        }
         let meta = env.meta;
         let raft = &*env.raft;
         let finished = self.pending.iter().filter_map(|(tag, groups)| {

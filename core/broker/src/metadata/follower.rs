@@ -430,7 +430,7 @@ impl Follower {
     }
 
     fn poll_views(&mut self, rt: &mut Runtime, meta: &Catalog, raft: &RaftGroups) {
-        for vnode in std::mem::take(&mut self.views_to_poll) {
+        while let Some(vnode) = self.views_to_poll.pop_first() {
             if let Some(view) = self.views.get_mut(&vnode) {
                 view.poll(rt, meta, raft, vnode);
             }

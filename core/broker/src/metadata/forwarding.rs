@@ -48,6 +48,9 @@ impl ProposalForwarder {
     }
 
     pub(super) fn send_queued(&mut self, env: &mut Env<'_>, calls: &mut LeaderCalls) {
+        if self.queued.is_empty() {
+            return;
+        }
         for (key @ (vnode, number), entry) in self.queued.drain(..) {
             let request = Message::Propose(Propose { vnode, fence: None, command: entry.clone() });
             let tag = MetadataCall::Propose(vnode, number).into();

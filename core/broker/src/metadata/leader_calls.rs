@@ -167,7 +167,12 @@ impl LeaderCalls {
 
     /// Sends or fails the idle calls that are due, oldest first.
     pub(super) fn poll(&mut self, env: &mut Env<'_>) {
-        self.idle.clone().into_iter().for_each(|number| self.advance(env, number));
+        if self.idle.is_empty() {
+            return;
+        }
+        for number in self.idle.clone() {
+            self.advance(env, number);
+        }
     }
 
     /// Ends an attempt. `response` is `None` if its RPC failed.

@@ -85,6 +85,9 @@ impl Replicas {
     }
 
     pub(super) fn flush_appends(&mut self, rt: &mut Runtime, meta: &Catalog) {
+        if self.appends.is_empty() {
+            return;
+        }
         let mut replicas: Vec<_> = self.appends.keys().copied().collect();
         replicas.sort_by_key(|(node, _)| *node == rt.config.node);
         for (node, segment) in replicas {

@@ -153,7 +153,7 @@ impl NodeSettings {
     fn reload(&mut self, config: &Config) {
         let Defaults { live, environment } = &mut self.defaults;
         for (name, value) in Self::new(config).defaults.environment.iter() {
-            if live.get(name).is_none() {
+            if live.get(name).is_none() && environment.get(name) != Some(value) {
                 environment.merge([(name.to_owned(), Some(value.to_owned()))]);
             }
         }
