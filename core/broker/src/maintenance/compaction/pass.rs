@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The dry run spares a segment that would not change. A pass waits for one thing at a time. It leaves out the
-//! segments that it cannot read, and then ends as stalled.
+//! segments that it cannot read or has too few nodes for, and then ends as stalled.
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -93,8 +93,8 @@ pub(super) struct Pass {
     /// Where the current dry run or replacement began.
     checkpoint: Option<(Offset, Rewriter)>,
     output: Option<Output>,
-    unreadable: SortedSet<SegmentId>,
-    /// Why the first of those could not be read.
+    left_out: SortedSet<SegmentId>,
+    /// Why the first of those was left out.
     stall: Option<Stall>,
     suspect: Option<NodeId>,
     freed_bytes: u64,
@@ -168,7 +168,7 @@ impl Pass {
             work: Some(work),
             checkpoint: None,
             output: None,
-            unreadable: SortedSet::new(),
+            left_out: SortedSet::new(),
             stall: None,
             suspect,
             freed_bytes: 0,
@@ -176,7 +176,7 @@ impl Pass {
         })
     }
 
-    /// Where the map was full, if an unreadable segment holds the clean offset back. The next pass goes on from
+    /// Where the map was full, if a left-out segment holds the clean offset back. The next pass goes on from
     /// there, or the keys beyond it would never be compacted.
     pub(super) fn resume_at(&self) -> Option<Offset> {
         let is_held_back = self.stall.is_some() || self.dirty.start > self.backlog.start;
@@ -255,7 +255,7 @@ impl Pass {
             let found = vnode.segment_at(self.current, next).filter(|(_, row)| self.covers(row));
             let Some((id, row)) = found.filter(|_| !is_mapping || next < self.dirty.end) else {
                 if is_mapping {
-                    self.unreadable.retain(|id| !plan::is_loss_accepted(&ctx.meta, *id));
+                    self.left_out.retain(|id| !plan::is_loss_accepted(&ctx.meta, *id));
                     self.remaining.push(self.range);
                     if !self.dirty.is_empty() {
                         self.remaining.extend(plan::ancestors(vnode, self.range));
@@ -276,16 +276,16 @@ impl Pass {
             if row.is_folded() && !self.only_aborts {
                 return Progress::Interrupted;
             } else if row.is_folded() {
-                self.unreadable.insert(id);
+                self.left_out.insert(id);
             }
-            if self.unreadable.contains(&id) {
+            if self.left_out.contains(&id) {
                 self.work().next = row.end().expect("it is sealed");
                 self.work().rewriter.iter_mut().for_each(Rewriter::skip);
                 continue;
             }
             self.open(id, row, if is_mapping { next.max(row.start) } else { row.start });
             self.checkpoint = self.work().rewriter.clone().map(|rewriter| (row.start, rewriter));
-            let merges = !is_mapping && self.successor(ctx, row, (id, row), row.sealed_bytes()).is_some();
+            let merges = !is_mapping && self.can_merge(ctx, id, row);
             return if merges { self.stage(ctx) } else { self.read_on(ctx) };
         }
     }
@@ -295,6 +295,13 @@ impl Pass {
         self.reading = Some(Reading { segment, end, attempts: None });
         let work = self.work();
         (work.next, work.input, work.output) = (from, VecDeque::new(), Vec::new());
+    }
+
+    /// Whether a replacement of this segment would take in the next one.
+    fn can_merge(&self, ctx: &Context, id: SegmentId, row: &Segment) -> bool {
+        let Some((next, _)) = self.successor(ctx, row, (id, row), row.sealed_bytes()) else { return false };
+        let output = Output::place(ctx, self.number, id, (id.seq, row.clone()), self.suspect);
+        output.is_some_and(|output| output.can_replace(ctx, next.seq))
     }
 
     /// The segment to merge into a replacement that has `bytes` for those from `first` to `last`.
@@ -307,7 +314,7 @@ impl Pass {
     ) -> Option<(SegmentId, Segment)> {
         let vnode = ctx.meta.state_for(id.range.topic);
         let (id, next) = vnode.segments_of_from(SegmentId { seq: id.seq.next(), ..id }).next()?;
-        let follows = Some(next.start) == last.end() && self.covers(next) && !self.unreadable.contains(&id);
+        let follows = Some(next.start) == last.end() && self.covers(next) && !self.left_out.contains(&id);
         let compacts = !self.only_aborts && self.erasure.is_none();
         (follows && compacts && plan::should_merge(ctx, id.range.topic, bytes, [first, last, next]))
             .then(|| (id, next.clone()))
@@ -413,7 +420,7 @@ impl Pass {
     fn leave_out(&mut self, ctx: &mut Context, segment: SegmentId, stall: Stall) -> Progress {
         self.reading = None;
         self.stall.get_or_insert(stall);
-        self.unreadable.insert(segment);
+        self.left_out.insert(segment);
         self.start_over(ctx)
     }
 
@@ -474,8 +481,9 @@ impl Pass {
         let seq = id.seq.with_revision(range.compaction().revision.saturating_add(1));
         self.output =
             Output::place(ctx, self.number, SegmentId { seq, ..id }, (id.seq, row.clone()), self.suspect);
+        // The segments that were written during an outage have fewer replicas, so the log need not grow meanwhile.
         if self.output.is_none() {
-            return Progress::Unavailable(Stall::TooFewNodes);
+            return self.leave_out(ctx, id, Stall::TooFewNodes);
         }
         self.propose(ctx, CompactionStep::Stage(seq), State::Staging)
     }
@@ -566,7 +574,7 @@ impl Pass {
                 Stall::Damaged { segment, .. } if !ctx.meta.contains_segment(segment) => {
                     Progress::Interrupted
                 }
-                Stall::Unreachable { .. } => Progress::Unavailable(stall),
+                Stall::Unreachable { .. } | Stall::TooFewNodes => Progress::Unavailable(stall),
                 _ => Progress::Stalled(stall),
             };
         }

@@ -290,6 +290,26 @@ fn next_leader_does_not_replace_three_replicas_by_two() {
 }
 
 #[test]
+fn records_written_during_an_outage_are_compacted_and_their_tombstones_wait() {
+    let cluster = &mut new_cluster(InMemory, 3);
+    write(cluster, "a1 b1");
+    cluster.isolate(2);
+    cluster.advance(Duration::from_secs(4));
+    // The first write may fill a segment that was opened before the outage.
+    write(cluster, "c1 a2 b2 a3 b a4");
+    set(cluster, DELETE_RETENTION_MS, "0");
+    set(cluster, CLEANUP_POLICY, "compact");
+    cluster.wait_until("the stall is reported", |cluster| {
+        state(&cluster.nodes[0]).stall == Some(Stall::TooFewNodes)
+    });
+    assert_eq!(cluster.read_all(0, "t"), ["a1", "b1", "c1", TOMBSTONE, "a4"]);
+    assert_eq!(cluster.segments(0, "t")[0].1.replicas.len(), 3);
+    cluster.reconnect(2);
+    cluster.wait_until("the tombstone expires", |cluster| state(&cluster.nodes[0]).expired.0 > 0);
+    assert_eq!(cluster.read_all(0, "t"), ["c1", "a4"]);
+}
+
+#[test]
 fn read_in_flight_continues_in_the_replacement() {
     let cluster = &mut held_pass(InMemory);
     let reader = cluster.join();
