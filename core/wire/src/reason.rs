@@ -373,9 +373,9 @@ reasons! {
     /// The broker could not complete the request in time.
     Timeout = "timeout", Retry::BackOff, Effect::Unknown, closes: false =>
         "Look for slow or unreachable nodes with `malachi cluster status`, then retry.",
-    /// The drain would leave fewer nodes than a topic's writes need.
+    /// A topic's writes would need more nodes than remain active, because of a drain or of `min.insync.replicas`.
     TooFewNodes = "too_few_nodes", Retry::AfterChange, Effect::None, closes: false =>
-        "Add a node first. A dry run of the drain names the topic and the alternatives.",
+        "Add a node first, or choose a lower setting. A dry run of a drain names the topic and the alternatives.",
     /// The topic has reached its consumer group limit.
     TooManyGroups = "too_many_groups", Retry::AfterChange, Effect::None, closes: false =>
         "Delete unused groups with `malachi group delete`, or deleted topics with `malachi topic purge`.",

@@ -99,12 +99,16 @@ pub(super) fn configure(
 /// Applies `changes` to a copy of a topic's row, or says why the topic cannot have them.
 pub(super) fn change_row(meta: &Catalog, row: &mut Topic, changes: &Changes) -> Result<(), Reason> {
     let old_factor = row.settings.number(settings::REPLICAS);
+    let old_in_sync_min = redundancy::in_sync_min_of(meta, row);
     if !defeated_by_policy(meta, row, changes)?.is_empty() {
         return Err(Reason::PolicyViolation);
     }
     let factor = row.settings.number(settings::REPLICAS);
     if factor.is_some() && factor != old_factor {
         redundancy::check_factor(meta, &meta.config_of(row))?;
+    }
+    if redundancy::in_sync_min_of(meta, row) > old_in_sync_min {
+        redundancy::check_in_sync_min(meta, &row.settings, &meta.config_of(row))?;
     }
     Ok(())
 }

@@ -60,7 +60,9 @@ pub(super) fn create(
     if let Setup::Elastic { settings, .. } | Setup::Fixed { settings, .. } = &setup
         && resolve_topic(&ctx.meta, topic).is_err()
     {
-        redundancy::check_factor(&ctx.meta, &ctx.meta.defaults().layers(Binding::None, settings).resolve())?;
+        let config = ctx.meta.defaults().layers(Binding::None, settings).resolve();
+        redundancy::check_factor(&ctx.meta, &config)?;
+        redundancy::check_in_sync_min(&ctx.meta, settings, &config)?;
     }
     if let Setup::Fixed { partitions, dry_run, .. } = setup {
         match resolve_topic(&ctx.meta, topic).ok().and_then(|topic| ctx.meta.life(topic)) {

@@ -6,7 +6,7 @@
 
 use metadata::cluster::NodeState;
 use metadata::vnode::Topic;
-use types::settings::{MIN_INSYNC_REPLICAS, TopicConfig};
+use types::settings::{MIN_INSYNC_REPLICAS, Settings, Source, TopicConfig};
 use types::{NodeId, TopicId};
 use wire::Reason;
 
@@ -60,13 +60,19 @@ pub(crate) fn in_sync_min_of(meta: &Catalog, row: &Topic) -> usize {
     if row.is_trashed() {
         return 1;
     }
-    let factor = meta.config_of(row).replicas;
-    let minimum = factor.value.min(own as usize);
-    if factor.is_chosen() || meta.cluster().has_removed_nodes() {
-        return minimum;
-    }
-    // Only the default adapts, and only to a cluster that was never larger. No drain or removal lowers this.
-    minimum.min(meta.cluster().nodes().filter(|(_, node)| node.state != NodeState::Joining).count())
+    cap_in_sync_min(meta, own, &meta.config_of(row))
+}
+
+/// An inherited factor adapts to a cluster that was never that large. The loss of a node must not lower the result.
+fn cap_in_sync_min(meta: &Catalog, own: u64, config: &TopicConfig) -> usize {
+    let minimum = config.replicas.value.min(own as usize);
+    if config.replicas.source == Source::Topic { minimum } else { minimum.min(meta.cluster().peak_size()) }
+}
+
+/// Refuses a `min.insync.replicas` that would stop writes even with every node up.
+pub(crate) fn check_in_sync_min(meta: &Catalog, own: &Settings, config: &TopicConfig) -> Result<(), Reason> {
+    let needed = cap_in_sync_min(meta, own.number(MIN_INSYNC_REPLICAS).unwrap_or(1), config);
+    if needed > meta.cluster().active_count().max(1) { Err(Reason::TooFewNodes) } else { Ok(()) }
 }
 
 /// Refuses a chosen factor that the cluster cannot honour.

@@ -141,6 +141,8 @@ pub(super) struct Nodes {
     pub(super) removed: SortedSet<NodeId>,
     /// The size to which an operator has agreed to shrink the cluster.
     consented_size: Option<u32>,
+    /// The most nodes that were ever active at once.
+    peak_size: u32,
 }
 
 impl Nodes {
@@ -176,6 +178,7 @@ impl Nodes {
     }
 
     fn bump_revision(&mut self) -> Reply {
+        self.peak_size = self.peak_size.max(self.count(NodeState::Active) as u32);
         // Consent must not cover a later drain. It ends with the current ones, and follows a cluster that grows.
         self.consented_size = match self.consented_size {
             Some(size) if self.count(NodeState::Draining) > 0 => {
@@ -202,6 +205,12 @@ impl Cluster {
             self.nodes.by_id.values().filter(|node| node.incarnation > Incarnation::ZERO).count();
         let consented = self.nodes.consented_size.map_or(registered, |size| size as usize);
         registered.min(consented).max(1)
+    }
+
+    /// The most nodes that were ever active at once. No drain or removal lowers it.
+    #[must_use]
+    pub fn peak_size(&self) -> usize {
+        (self.nodes.peak_size as usize).max(1)
     }
 
     /// The number of nodes that are neither joining nor draining, whether they are up or not.

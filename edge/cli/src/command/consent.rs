@@ -55,6 +55,7 @@ impl Consent {
                     Reason::InvalidSetting
                     | Reason::ImmutableTopicSetting
                     | Reason::InvalidReplicationFactor
+                    | Reason::TooFewNodes
                     | InvalidPolicy
                     | NoSuchPolicy
                     | NoSuchTopic

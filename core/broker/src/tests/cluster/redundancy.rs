@@ -103,11 +103,27 @@ fn drain_below_min_insync_replicas_is_refused() {
     as_changed(cluster.call(0, change_node(1, NodeChange::Shrink, false)));
     assert_eq!(cluster.call(0, change_node(2, NodeChange::Shrink, false)), failed(Reason::TooFewNodes));
     assert!(obstacle(&mut cluster, 2).contains("topic t has min.insync.replicas=2"));
-    // A setting that comes after the drain holds too.
-    assert_eq!(cluster.call(0, alter("t", MIN_INSYNC_REPLICAS, "3")), Reply::DONE);
+    // So is a setting that comes after the drain.
+    for request in [alter("t", MIN_INSYNC_REPLICAS, "3"), create_with("u", 1, MIN_INSYNC_REPLICAS, "9")] {
+        assert_eq!(cluster.call(0, request), failed(Reason::TooFewNodes));
+    }
     cluster.advance(TWO_REPAIR_PASSES);
-    assert!(cluster.is_fully_replicated(0, "t", 3));
+    assert_eq!(cluster.call(0, produce("t", &["b"])), produced(1));
+}
+
+#[test]
+fn min_insync_replicas_is_capped_at_the_nodes_that_the_cluster_has_had() {
+    let (mut cluster, _) = with_setting(4, MIN_INSYNC_REPLICAS, "5");
+    let default = crate::tests::settings::set(ConfigScope::Cluster, REPLICAS, "5");
+    assert_eq!(cluster.call(0, default), Reply::DONE);
+    take_down(&mut cluster, 3);
+    as_changed(cluster.call(0, change_node(3, NodeChange::ForceRemove, false)));
+    cluster.advance(Duration::from_secs(3));
     assert_eq!(cluster.call(0, produce("t", &["b"])), failed(Reason::NotEnoughReplicas));
+    cluster.join();
+    cluster.advance(Duration::from_secs(3));
+    assert_eq!(cluster.call(0, produce("t", &["b"])), produced(1));
+    assert_eq!(holders(&cluster, 0).len(), 4);
 }
 
 #[test]
