@@ -9,7 +9,8 @@ use bytes::Bytes;
 use consensus::host::sole_voter;
 use metadata::cluster::Cluster;
 pub use metadata::vnode::LocalReplica;
-use metadata::vnode::{Survivor, Vnode};
+use metadata::vnode::{RangeKind, Survivor, Vnode};
+use storage::format::batch::{Batch, Flags};
 use types::collections::{SortedMap, SortedSet};
 use types::{NodeId, RangeId, SegmentId, TopicId, TopicName, VnodeId, WallTime};
 
@@ -124,5 +125,18 @@ impl SalvagedCatalog {
     pub fn absent_vnodes(&self) -> impl Iterator<Item = VnodeId> {
         let ring = self.cluster.topology().into_iter().flat_map(|topology| topology.placements.keys());
         ring.copied().filter(|id| !self.vnodes.contains_key(id))
+    }
+}
+
+/// `None` if compaction may have dropped the batch's flags.
+#[must_use]
+pub fn range_kind_of(batch: &Batch) -> Option<RangeKind> {
+    let flags = batch.header.flags;
+    if flags.has(Flags::KAFKA) || flags.has(Flags::PARTITION) {
+        Some(RangeKind::Partition)
+    } else if flags.has(Flags::CONTROL) || flags.has(Flags::SPARSE) {
+        None
+    } else {
+        Some(RangeKind::Elastic)
     }
 }

@@ -203,7 +203,7 @@ impl Vnode {
             .filter(|(id, _)| partner.is_none_or(|it| it.stored(id.range.topic).is_none()));
         // The kind comes first, because it tells a lost growth from a lost split.
         for (id, replica) in own.clone() {
-            self.tables.recover_growth(id.range, replica, inventory.now);
+            self.tables.recover_kind(id.range, replica, inventory.now);
         }
         for (id, _) in own.clone() {
             if self.stored(id.range.topic).is_some() && self.tables.adopt_found(*id, inventory).is_none() {
@@ -253,6 +253,7 @@ impl Vnode {
                     is_sealed: false,
                     sample_key: None,
                     has_kafka_batch: false,
+                    range_kind: None,
                 },
             );
             (row.state == RangeState::Active).then_some((id, replicas, nodes))

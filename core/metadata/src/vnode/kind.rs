@@ -23,6 +23,14 @@ use super::{LocalReplica, Range, Refusal, Reply, SpanPosition, Topic, Vnode};
 
 const ROOT: RangeSeq = RangeSeq(0);
 
+/// What a batch shows about a range other than its topic's first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Codec)]
+pub enum RangeKind {
+    /// It comes from a split or a merge.
+    Elastic = 0,
+    Partition = 1,
+}
+
 /// Who made a change, and when.
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct Attribution {
@@ -106,17 +114,6 @@ impl Topic {
         }
     }
 
-    /// Whether a native record with this key shows that `range` is no half of the topic's first range.
-    #[must_use]
-    pub fn rules_out_split(&self, range: RangeSeq, key: &[u8]) -> bool {
-        let half = match (self.keyspace.full_span().split(), range.0) {
-            (Some((low, _)), 1) => low,
-            (Some((_, high)), 2) => high,
-            _ => return false,
-        };
-        !half.contains(self.keyspace.position(self.key_hash, key))
-    }
-
     fn has_grown_from_elastic(&self) -> bool {
         self.fixed_by.is_some() && self.has_partition_slots()
     }
@@ -141,11 +138,6 @@ impl Vnode {
         }
         let new = self.stored(topic)?;
         let change = match (new.is_fixed(), new.next_range_seq > old.next_range_seq) {
-            // The old mark may be the only evidence of a growth, and its removal can be lost too.
-            (true, true) if old.is_fixed() => {
-                "been given partitions. If it was made elastic and split instead, consumers can get a key's \
-                 records out of order"
-            }
             (true, true) => "been given partitions, and not split",
             (false, true) => "split, and not been given partitions",
             (true, false) if !old.is_fixed() => "become fixed, because it has Kafka batches",
@@ -242,12 +234,20 @@ impl Tables {
         }
     }
 
-    /// Makes a topic fixed if a replica proves that its range is an added partition.
-    pub(super) fn recover_growth(&mut self, id: RangeId, replica: &LocalReplica, now: WallTime) {
-        let Some(topic) = self.topics.get(id.topic).filter(|_| id.seq != ROOT) else { return };
-        let has_stray_key = replica.sample_key.as_ref().is_some_and(|key| topic.rules_out_split(id.seq, key));
-        if replica.has_kafka_batch || has_stray_key {
-            _ = self.make_fixed(id.topic, Attribution::recovery(now));
+    /// Redoes the lost `MakeFixed` or `MakeElastic` that must have preceded the replica's range.
+    pub(super) fn recover_kind(&mut self, id: RangeId, replica: &LocalReplica, now: WallTime) {
+        match replica.range_kind.filter(|_| id.seq != ROOT) {
+            Some(RangeKind::Partition) => _ = self.make_fixed(id.topic, Attribution::recovery(now)),
+            // Pending offsets are no obstacle here: the end of their transaction is lost too.
+            Some(RangeKind::Elastic) => {
+                if let Some(topic) = self.topics.get_mut(id.topic)
+                    && !topic.has_partition_slots()
+                    && topic.ledgers.is_empty()
+                {
+                    topic.fixed_by = None;
+                }
+            }
+            None => {}
         }
     }
 

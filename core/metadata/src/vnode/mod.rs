@@ -100,7 +100,7 @@ pub use footprint::Footprint;
 pub use forced::Inventory;
 pub use import::Origin;
 pub use kafka_offsets::{CommitOrder, CommittedOffset, OffsetChanges};
-pub use kind::Attribution;
+pub use kind::{Attribution, RangeKind};
 pub use ledger::{Aborts, AdvanceLedger, Ledger, Ledgers};
 pub use life::{Former, Life, LifeProgress};
 pub use live::{Absent, Live};

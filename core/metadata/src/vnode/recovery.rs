@@ -24,6 +24,8 @@ pub struct LocalReplica {
     pub sample_key: Option<Bytes>,
     /// Whether one of the batches that were read is from a Kafka producer.
     pub has_kafka_batch: bool,
+    /// `None` unless one of those batches shows it.
+    pub range_kind: Option<super::RangeKind>,
 }
 
 /// The node that is being recovered.
@@ -56,7 +58,7 @@ impl Vnode {
     ) -> bool {
         let mut tables = source.tables.copy_topic(topic);
         for (id, replica) in replicas {
-            tables.recover_growth(id.range, replica, survivor.now);
+            tables.recover_kind(id.range, replica, survivor.now);
         }
         let is_new = self.stored(topic).is_none()
             && source.stored(topic).is_some_and(|row| !self.tables.topics.conflicts_with(row));

@@ -39,8 +39,6 @@ pub const SHARED_BYTES: usize = 60;
 pub const MAGIC: [u8; 3] = [0xD7, 0x4D, VERSION];
 /// The only version this build reads and writes.
 const VERSION: u8 = 1;
-/// Flags that this build understands. A frame with any other bit set is rejected.
-const KNOWN_FLAGS: u8 = 0b0111_1111;
 
 const PAYLOAD_CRC_AT: usize = 52;
 const HEADER_CRC_AT: usize = 56;
@@ -127,6 +125,8 @@ impl Flags {
     pub const SPARSE: Self = Self(0b0010_0000);
     /// The payload is a Kafka record batch.
     pub const KAFKA: Self = Self(Encoding::Kafka.id());
+    /// A native batch in a fixed topic's partition other than the first. Only the recovery of metadata reads this.
+    pub const PARTITION: Self = Self(0b1000_0000);
 
     /// The stored byte.
     #[must_use]
@@ -134,11 +134,10 @@ impl Flags {
         self.0
     }
 
-    /// Parses a stored byte. Returns `None` for an unknown bit or compression codec.
+    /// Parses a stored byte. Returns `None` for an unknown encoding.
     #[must_use]
     pub fn from_bits(bits: u8) -> Option<Self> {
-        let is_known = bits & !KNOWN_FLAGS == 0 && Encoding::from_id(bits & Encoding::MASK).is_some();
-        is_known.then_some(Self(bits))
+        Encoding::from_id(bits & Encoding::MASK).map(|_| Self(bits))
     }
 
     /// Flags that select the given encoding.
@@ -498,7 +497,7 @@ mod tests {
         let header = header(b"abc", identity.seed);
         let later = forged(&header, identity, 2, VERSION + 1);
         assert!(matches!(Header::decode(&later, identity), Err(Undecodable::Unsupported { version: 2, .. })));
-        for unknown in [0x80, 0x41, 3, 7, 0b1000 | 5] {
+        for unknown in [0x83, 0x41, 3, 7, 0b1000 | 5] {
             let flagged = forged(&header, identity, 3, unknown);
             let decoded = Header::decode(&flagged, identity);
             assert!(

@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::{fmt, io};
 
-use broker::metadata::recovery::{LocalReplica, Outcome, Outcomes};
+use broker::metadata::recovery::{LocalReplica, Outcome, Outcomes, range_kind_of};
 use broker::metadata::salvage::Segment;
 use storage::format::batch::{Batch, Flags};
 use storage::format::meta::Meta;
@@ -332,6 +332,7 @@ impl NodeData {
                 is_sealed: true,
                 sample_key: None,
                 has_kafka_batch: false,
+                range_kind: None,
             });
             return Ok(Some(end));
         }
@@ -356,6 +357,7 @@ impl NodeData {
                     let is_kafka = batch.header.flags.has(Flags::KAFKA);
                     let has_kafka_batch =
                         is_kafka || report.local.as_ref().is_some_and(|it| it.has_kafka_batch);
+                    let range_kind = range_kind_of(&batch).or_else(|| report.local.as_ref()?.range_kind);
                     // A Kafka producer's key says nothing about the span of its range.
                     let key = || key().filter(|_| !is_kafka);
                     let sample_key = report.local.take().and_then(|local| local.sample_key).or_else(key);
@@ -367,6 +369,7 @@ impl NodeData {
                         is_sealed,
                         sample_key,
                         has_kafka_batch,
+                        range_kind,
                     });
                 }
                 Item::Gap { end, bytes, .. } => {

@@ -1,4 +1,4 @@
-//! Searches the local replicas for Kafka batches, which show that their topic was fixed, and for transactions.
+//! Searches the local replicas for batches that show the kind of their topic, and for transactions.
 //!
 //! A lost mark or ledger precedes its batches, so they are in segments that no survivor knows to be sealed. The
 //! markers of a lost decision can be in any range with a ledger. The search has a time limit, because the vnode is
@@ -7,9 +7,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use bytes::Bytes;
-use metadata::vnode::Segment;
-use storage::format::batch::{Batch, Flags};
+use metadata::vnode::{RangeKind, Segment};
+use storage::format::batch::Flags;
 use storage::store;
 use types::codec::Codec;
 use types::collections::{SharedSort, SortedMap, SortedSet};
@@ -17,12 +16,10 @@ use types::{Instant, Offset, SegmentId, WallTime};
 
 use super::survey::SegmentReplica;
 use crate::context::Context;
-use crate::metadata::recovery::Evidence;
-use crate::payload::records_of;
+use crate::metadata::recovery::{Evidence, range_kind_of};
 use crate::runtime::tags::Io;
 
 const TIME_MAX: Duration = Duration::from_secs(5);
-const KEY_BYTES_MAX: usize = 1024;
 const READS_MAX: usize = 16;
 /// Unit tests read one batch at a time.
 const READ_BYTES: usize = if cfg!(test) { 1 } else { 512 * 1024 };
@@ -30,8 +27,7 @@ const READ_BYTES: usize = if cfg!(test) { 1 } else { 512 * 1024 };
 #[derive(Clone, Debug, Default, Codec)]
 pub(super) struct Found {
     pub(super) with_kafka: SortedSet<SegmentId>,
-    /// See [`stray_key`].
-    pub(super) stray_keys: SortedMap<SegmentId, Bytes>,
+    pub(super) range_kinds: SortedMap<SegmentId, RangeKind>,
     /// The replicas that were read to their end, and the number of others.
     pub(super) complete: SortedSet<SegmentId>,
     pub(super) unread: u64,
@@ -100,8 +96,8 @@ impl LogSearch {
             if batches.iter().any(|batch| batch.header.flags.has(Flags::KAFKA)) {
                 self.found.with_kafka.insert(segment);
             }
-            if let Some(key) = stray_key(ctx, segment, batches) {
-                self.found.stray_keys.insert(segment, key);
+            if let Some(kind) = batches.iter().find_map(range_kind_of) {
+                self.found.range_kinds.insert(segment, kind);
             }
             batches.iter().for_each(|batch| self.found.transactions.add(segment.range, batch));
             if next < replica.end {
@@ -129,16 +125,4 @@ impl LogSearch {
             );
         }
     }
-}
-
-/// A key which shows that an unknown range is an added partition, and no half of the topic's only known range.
-fn stray_key(ctx: &Context, SegmentId { range, .. }: SegmentId, batches: &[Batch]) -> Option<Bytes> {
-    let topic = ctx.meta.stored(range.topic)?;
-    if topic.is_fixed() || !topic.can_be_fixed() || range.seq < topic.next_range_seq {
-        return None;
-    }
-    let records = batches.iter().filter_map(|batch| records_of(batch).ok()).flatten();
-    let mut keys = records.filter_map(|(_, record)| record.key);
-    let key = keys.find(|key| key.len() <= KEY_BYTES_MAX && topic.rules_out_split(range.seq, key))?;
-    Some(Bytes::copy_from_slice(&key))
 }

@@ -333,10 +333,11 @@ fn inventory(ctx: &Context, reports: &Reports, gone: &[NodeId]) -> Inventory {
             end: it.end,
             bytes: it.bytes,
             is_sealed: it.is_sealed,
-            sample_key: reports
+            sample_key: None,
+            range_kind: reports
                 .values()
-                .find_map(|report| report.batches.stray_keys.get(&it.segment))
-                .cloned(),
+                .find_map(|report| report.batches.range_kinds.get(&it.segment))
+                .copied(),
             has_kafka_batch: reports.values().any(|report| report.batches.with_kafka.contains(&it.segment)),
         });
         holders.entry(it.segment).or_default().push(node);

@@ -218,6 +218,32 @@ fn kafka_batch_restores_a_mark_that_no_survivor_remembers() {
 }
 
 #[test]
+fn batches_tell_a_lost_split_of_a_marked_topic_from_a_lost_growth() {
+    let mut disaster = Disaster::new(6, 1);
+    assert_eq!(kafka_produce::offset(disaster.call(kafka_produce::numbered(0, &["1"]))), Ok(1));
+    disaster.lose(&[disaster.members[2]]);
+    disaster.cluster.advance(Duration::from_secs(10));
+    assert_eq!(disaster.call(wire::Request::MakeElastic { topic: name("t") }.into()), Reply::DONE);
+    disaster.split(0);
+    let growth = wire::Request::AddPartitions { topic: name("t1"), total: 2, dry_run: false };
+    assert_eq!(disaster.call(growth.into()), Reply::DONE);
+    for topic in ["t", "t1"] {
+        let records = ["a", "b", "c", "d", "e", "f", "g", "h"].map(|key| (key, "2"));
+        assert_eq!(disaster.call(produce_keyed(topic, &records)), produced(8));
+    }
+    let survivor = disaster.lose_majority();
+    disaster.restart(&disaster.running());
+    let are_fixed = |disaster: &Disaster| {
+        let vnode = disaster.meta(survivor).vnode_state(FIRST_VNODE);
+        ["t", "t1"]
+            .map(|name| vnode.topics().find(|(_, row)| row.name.as_str() == name).unwrap().1.is_fixed())
+    };
+    assert_eq!(are_fixed(&disaster), [true, false]);
+    let risks = disaster.recover(survivor).risks;
+    assert_eq!(are_fixed(&disaster), [false, true], "{risks:?}");
+}
+
+#[test]
 fn transactions_that_no_survivor_remembers_end_as_their_markers_say_or_are_named() {
     let mut disaster = Disaster::new(6, 1);
     let [open, behind, doubted] =

@@ -32,6 +32,7 @@ fn recover_from(old: &TestBroker, catalog: &SalvagedCatalog, key: Option<&'stati
             is_sealed: extent.state == storage::store::State::Sealed,
             sample_key,
             has_kafka_batch: false,
+            range_kind: None,
         };
         (extent.end > extent.base).then_some((id, local))
     });

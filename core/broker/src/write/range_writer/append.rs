@@ -146,7 +146,7 @@ impl RangeWriter {
             self.meter.record_sample(key_position(&ctx.meta, self.id.topic, &written, index));
         }
         let header = Header {
-            flags: Flags::of(written.encoding),
+            flags: batch_flags(&ctx.meta, self.id, written.encoding),
             payload_len: u32::try_from(len)
                 .expect("a request's records fit in a frame, which is below 2 GiB"),
             record_count: written.count,
@@ -337,4 +337,12 @@ fn key_position(meta: &Catalog, topic: TopicId, records: &Records, index: usize)
 fn header_producer(sequence: ProducerSequence, records: &Records) -> Producer {
     let id = if records.encoding == types::Encoding::Kafka { records.user.0 } else { sequence.producer.0 };
     Producer { id, epoch: sequence.epoch.0, first_sequence: sequence.first }
+}
+
+fn batch_flags(meta: &Catalog, range: types::RangeId, encoding: types::Encoding) -> Flags {
+    let flags = Flags::of(encoding);
+    let needs_mark = range.seq.0 > 0
+        && !flags.has(Flags::KAFKA)
+        && meta.stored(range.topic).is_some_and(metadata::vnode::Topic::is_fixed);
+    if needs_mark { flags.with(Flags::PARTITION) } else { flags }
 }

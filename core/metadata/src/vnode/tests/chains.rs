@@ -262,6 +262,7 @@ fn recovery_adds_lost_partitions() {
         is_sealed: false,
         sample_key: None,
         has_kafka_batch: false,
+        range_kind: None,
     };
     let best = [(segment, replica)].into();
     let holders = [(segment, vec![node])].into();
@@ -291,6 +292,7 @@ fn kafka_batch_before_a_lost_split_does_not_cut_the_halves_from_their_parent() {
             is_sealed: false,
             sample_key: None,
             has_kafka_batch: range == ROOT,
+            range_kind: Some(if range == ROOT { RangeKind::Partition } else { RangeKind::Elastic }),
         };
         inventory.best.insert(segment, replica);
         inventory.holders.insert(segment, vec![NodeId(1)]);
@@ -300,24 +302,23 @@ fn kafka_batch_before_a_lost_split_does_not_cut_the_halves_from_their_parent() {
     assert!(vnode.adopt_replicas(&inventory, None).is_empty());
     assert_eq!(vnode.range(id(2)).unwrap().parents, [ROOT.seq]);
 
-    // If the mark has survived and its removal has not, the plan can only warn.
+    // The mark has survived, and its removal has not.
     apply(&mut marked, mark());
     let old = marked.stored(TOPIC).unwrap().clone();
     assert!(marked.adopt_replicas(&inventory, None).is_empty());
-    assert!(marked.describe_inferred_kind(TOPIC, &old).unwrap().contains("out of order"));
+    assert!(marked.describe_inferred_kind(TOPIC, &old).unwrap().contains("to have split"));
+    assert_eq!(marked.range(id(2)).unwrap().parents, [ROOT.seq]);
 }
 
 #[test]
 fn recovery_tells_a_lost_growth_from_a_lost_split() {
     let node = NodeId(1);
-    let mut keys = (0..=255).map(|byte| Bytes::from(vec![byte]));
-    let stray = keys.find(|key| vnode().stored(TOPIC).unwrap().rules_out_split(RangeSeq(1), key));
-    for (range, has_kafka_batch, sample_key, is_fixed) in [
+    for (range, has_kafka_batch, range_kind, is_fixed) in [
         (0, false, None, false),
         (0, true, None, true),
         (1, false, None, false),
-        (1, true, None, true),
-        (1, false, stray, true),
+        (1, false, Some(RangeKind::Elastic), false),
+        (1, false, Some(RangeKind::Partition), true),
     ] {
         let segment = SegmentId { range: id(range), seq: SegmentSeq(0) };
         let replica = LocalReplica {
@@ -325,8 +326,9 @@ fn recovery_tells_a_lost_growth_from_a_lost_split() {
             end: Offset(5),
             bytes: 1,
             is_sealed: false,
-            sample_key,
+            sample_key: None,
             has_kafka_batch,
+            range_kind,
         };
         let inventory = Inventory {
             best: [(segment, replica)].into(),

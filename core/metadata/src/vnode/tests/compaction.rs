@@ -83,8 +83,15 @@ fn forced_recovery_redoes_the_swaps_that_its_metadata_lacks() {
     let best = SortedMap::from(found.map(|(seq, base, end, is_sealed)| {
         let base = Offset(base);
         let end = Offset(end);
-        let replica =
-            LocalReplica { base, end, bytes: 1, is_sealed, sample_key: None, has_kafka_batch: false };
+        let replica = LocalReplica {
+            base,
+            end,
+            bytes: 1,
+            is_sealed,
+            sample_key: None,
+            has_kafka_batch: false,
+            range_kind: None,
+        };
         (SegmentId { range: ROOT, seq }, replica)
     }));
     let holders = best.keys().map(|id| (*id, vec![NodeId(1)])).collect();

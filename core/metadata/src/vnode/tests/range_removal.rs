@@ -198,6 +198,7 @@ fn recovery_ignores_a_leftover_replica_of_a_removed_range() {
         is_sealed: false,
         sample_key: None,
         has_kafka_batch: false,
+        range_kind: None,
     };
     let best = [(segment(0), replica)].into();
     let holders = [(segment(0), vec![node])].into();
