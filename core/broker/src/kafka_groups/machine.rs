@@ -12,7 +12,7 @@ use super::splits::Assigned;
 use super::watches::Watches;
 use crate::api::event::RequestId;
 use crate::api::kafka::Config;
-use crate::api::kafka::groups::{Change, Committer, Description, GroupError, GroupReply, GroupState};
+use crate::api::kafka::groups::{Cause, Change, Committer, Description, GroupError, GroupReply, GroupState};
 
 /// A group changes its protocol only while it has no members.
 #[derive(Debug)]
@@ -64,7 +64,8 @@ impl Step<'_> {
         let shape = self.topics.get(topic);
         if shape.is_none_or(|shape| shape.is_elastic) {
             let is_elastic = shape.is_some();
-            self.effects.assigned.push(Assigned { topic: topic.clone(), partitions, is_elastic });
+            let existing = shape.map_or(partitions, |shape| shape.partitions);
+            self.effects.assigned.push(Assigned { topic: topic.clone(), partitions, existing, is_elastic });
             self.store();
         }
     }
@@ -223,11 +224,11 @@ impl Machine {
         }
     }
 
-    /// Removes the members that may have a position in `former`, whose name another topic has now.
-    pub(super) fn evict_readers(&mut self, step: &mut Step<'_>, name: &TopicName, former: TopicId) {
+    /// Removes the members that may have a position in the topic `id`, which has or had this name.
+    pub(super) fn evict_readers(&mut self, step: &mut Step<'_>, name: &TopicName, id: TopicId, cause: Cause) {
         match self {
-            Self::Classic(group) => group.evict_readers(step, name),
-            Self::Consumer(group) => group.evict_readers(step, former),
+            Self::Classic(group) => group.evict_readers(step, name, cause),
+            Self::Consumer(group) => group.evict_readers(step, id, cause),
         }
     }
 

@@ -34,7 +34,7 @@ use types::{GroupName, Instant, Rng, TopicName, VnodeId, limits};
 
 use crate::api::action::LogEvent;
 use crate::api::event::RequestId;
-use crate::api::kafka::groups::{Change, GroupError, GroupReply, GroupState, Stats};
+use crate::api::kafka::groups::{Cause, Change, GroupError, GroupReply, GroupState, Stats};
 use crate::api::session::Session;
 use crate::budget::Table;
 use crate::context::Context;
@@ -127,7 +127,7 @@ impl KafkaGroups {
             }
             for topic in new_topics {
                 if let Some(former) = topic.former {
-                    machine.evict_readers(step, &topic.name, former);
+                    machine.evict_readers(step, &topic.name, former, Cause::TopicReplaced);
                 }
             }
             machine.on_topics_changed(step);

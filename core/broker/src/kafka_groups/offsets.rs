@@ -30,7 +30,7 @@ use super::group::Group;
 use super::requests::CommitTicket;
 use super::{KafkaGroups, access, coordinator_vnode, leadership};
 use crate::api::event::{ConnectionId, RequestId};
-use crate::api::kafka::groups::{Committer, GroupError, GroupReply};
+use crate::api::kafka::groups::{Cause, Committer, GroupError, GroupReply};
 use crate::api::kafka::offsets::Offsets;
 use crate::api::kafka::transactions::{self, InTransaction};
 use crate::api::session::Session;
@@ -136,8 +136,17 @@ impl KafkaGroups {
         if offsets.values().map(|offset| offset.metadata.len()).sum::<usize>() > COMMIT_METADATA_BYTES_MAX {
             return Err(GroupError::CommitTooLarge);
         }
-        let ticket = Some(self.begin_commit(ctx, session, group, by, name)?);
-        let partitions_seen = self.groups[group].splits.fewest_partitions(name);
+        let ticket = self.begin_commit(ctx, session, group, by, name)?;
+        let is_from_member = by.generation >= 0;
+        if by.transaction.is_some() && is_from_member && self.evict_if_split(ctx, group, name) {
+            self.end_commit(ctx, &ticket);
+            return Err(GroupError::UnknownMember);
+        }
+        let partitions_seen = match by.transaction {
+            None => self.groups[group].splits.fewest_partitions(name),
+            Some(_) if is_from_member => partitions,
+            Some(_) => 0,
+        };
         let question = by.transaction.map(|InTransaction { producer, may_add }| {
             let write = Some(Write { epoch: producer.epoch, user: session.user.clone(), may_add });
             let name = name.clone();
@@ -148,8 +157,8 @@ impl KafkaGroups {
             id,
             topic,
             partitions,
-            ticket,
-            is_from_member: by.generation >= 0,
+            ticket: Some(ticket),
+            is_from_member,
             partitions_seen,
             question,
         };
@@ -161,6 +170,27 @@ impl KafkaGroups {
             offsets.into_iter().map(|(at, offset)| (at, Some(offset))),
         );
         Ok(())
+    }
+
+    /// Removes the members that may have read a pinned topic before its last split, and returns whether it did.
+    ///
+    /// Their transactions have processed records of the new partition, but would commit no offset for it. A removed
+    /// member must abort, and reads on from the committed offsets.
+    fn evict_if_split(&mut self, ctx: &mut Context, group: &GroupName, name: &TopicName) -> bool {
+        let Ok(topic) = ctx.meta.resolve_for_kafka(name) else { return false };
+        if topic.is_fixed() || topic.can_split() {
+            return false;
+        }
+        let id = topic.id();
+        let splits = &mut self.groups.get_mut(group).expect("a commit keeps its group").splits;
+        let has_split = splits.fence(name, topic.partition_count() as u32);
+        if has_split {
+            self.update(ctx, group, |machine, step| {
+                step.store();
+                machine.evict_readers(step, name, id, Cause::PartitionsChanged);
+            });
+        }
+        has_split
     }
 
     pub(super) fn delete_offsets(

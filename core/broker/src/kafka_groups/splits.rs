@@ -27,7 +27,7 @@ pub(crate) struct Splits {
     interrupted: SortedSet<TopicName>,
     /// The last topic that had each subscribed name. The roster's estimate covers their memory.
     ids: SortedMap<TopicName, TopicId>,
-    /// Names that have passed to another topic. They move to `interrupted` once a subscriber is back.
+    /// Names whose readers were removed for another topic or a split. They move to `interrupted` once one is back.
     replaced: SortedSet<TopicName>,
 }
 
@@ -44,6 +44,8 @@ struct Counts {
     fewest: u32,
     /// What `interrupted` accounts for.
     last: u32,
+    /// No running member has read the topic while it had fewer.
+    fenced: u32,
 }
 
 /// The members share a topic as if it had this many partitions.
@@ -51,6 +53,8 @@ struct Counts {
 pub(super) struct Assigned {
     pub(super) topic: TopicName,
     pub(super) partitions: u32,
+    /// The count that the coordinator knows. An assignor may leave partitions out.
+    pub(super) existing: u32,
     /// Otherwise the coordinator has not loaded the topic, which may be fixed.
     pub(super) is_elastic: bool,
 }
@@ -106,12 +110,26 @@ impl Splits {
         self.assigned.get(topic).map_or(0, |counts| counts.fewest)
     }
 
+    /// Returns whether members may have read `topic` with fewer partitions. The caller must then remove them.
+    pub(super) fn fence(&mut self, topic: &TopicName, partitions: u32) -> bool {
+        let Some(counts) = self.assigned.get_mut(topic).filter(|counts| counts.fenced < partitions) else {
+            return false;
+        };
+        counts.fenced = partitions;
+        self.replaced.extend(self.ids.keys().cloned());
+        true
+    }
+
     /// Catches up with the group's subscriptions and assignments.
     pub(super) fn update(&mut self, roster: &Roster, assigned: Vec<Assigned>) {
         let mut has_split = false;
-        for Assigned { topic, partitions, is_elastic } in assigned {
-            let counts =
-                self.assigned.entry(topic).or_insert(Counts { fewest: partitions, last: partitions });
+        for Assigned { topic, partitions, existing, is_elastic } in assigned {
+            let counts = self.assigned.entry(topic).or_insert(Counts {
+                fewest: partitions,
+                last: partitions,
+                fenced: existing,
+            });
+            counts.fenced = counts.fenced.min(existing);
             counts.fewest = counts.fewest.min(partitions);
             if is_elastic || partitions < counts.last {
                 has_split |= partitions > std::mem::replace(&mut counts.last, partitions);

@@ -254,7 +254,7 @@ impl Classic {
     }
 
     /// During a rebalance, it is unknown which partitions a subscriber has kept.
-    pub(super) fn evict_readers(&mut self, step: &mut Step<'_>, topic: &TopicName) {
+    pub(super) fn evict_readers(&mut self, step: &mut Step<'_>, topic: &TopicName, cause: Cause) {
         let mut readers = Vec::new();
         for (id, Member { row, is_new, .. }) in &self.members {
             let assigned = self.header.partitions_of(row);
@@ -265,7 +265,7 @@ impl Classic {
             }
         }
         for id in readers {
-            self.evict(step, &id, Cause::TopicReplaced, None);
+            self.evict(step, &id, cause, None);
         }
         self.try_complete_join(step);
     }

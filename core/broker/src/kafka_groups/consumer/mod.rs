@@ -218,10 +218,10 @@ impl Consumer {
     }
 
     /// Clients translate assignments to names, so a new topic id alone does not make them drop a position.
-    pub(super) fn evict_readers(&mut self, step: &mut Step<'_>, topic: TopicId) {
+    pub(super) fn evict_readers(&mut self, step: &mut Step<'_>, topic: TopicId, cause: Cause) {
         let readers = self.members.iter().filter(|(_, member)| member.holds_topic(topic));
         for id in Vec::from_iter(readers.map(|(id, _)| id.clone())) {
-            self.evict(step, &id, Cause::TopicReplaced);
+            self.evict(step, &id, cause);
         }
     }
 

@@ -6,6 +6,7 @@ use crate::api::kafka::Exchange;
 use crate::api::kafka::consumer_groups::Heartbeat;
 use crate::api::kafka::groups::{Change, Committer, GroupError, GroupOp, GroupReply, Identity};
 use crate::api::kafka::offsets::{self, CommittedOffset};
+use crate::api::kafka::transactions::InTransaction;
 
 fn topic() -> TopicName {
     TopicName::new(b"t").unwrap()
@@ -75,6 +76,38 @@ fn only_groups_that_ran_across_a_split_restart_at_the_first_offset() {
     cluster.call((old + 1) % 3, split(2));
     cluster.advance(Duration::from_secs(2));
     assert_eq!(all(&mut cluster), [[0; 3]; 4]);
+}
+
+#[test]
+fn transaction_that_read_before_a_forced_split_cannot_commit_one_half() {
+    let mut cluster = Cluster::with_nodes(1);
+    assert_eq!(cluster.call(0, create("t")), Reply::DONE);
+    assert_eq!(cluster.call(0, wire::Request::PinTopic { topic: name("t"), pinned: true }), Reply::DONE);
+    let producer = super::transactions::Client::new(&mut cluster, "x").producer;
+    let send_offset = |cluster: &mut Cluster, group: &str, member: &Identity, generation: i32| {
+        let by = Committer {
+            member: member.id.clone(),
+            instance: None,
+            generation,
+            knows_member_epochs: true,
+            transaction: Some(InTransaction { producer, may_add: true }),
+        };
+        let offsets = [(0, CommittedOffset::new(7))].into();
+        ask(cluster, 0, request(group, GroupOp::Commit { by, topic: topic(), offsets }))
+    };
+    let classic = start_group(&mut cluster, "a");
+    let beat = start_kip_848_group(&mut cluster, "b");
+    let reply = cluster.call(0, wire::Request::ForceSplitRange { topic: name("t"), range: 0 });
+    assert!(matches!(reply, Reply::Ok(_)), "{reply:?}");
+    let removed = GroupReply::Failed(GroupError::UnknownMember);
+    for _ in 0..2 {
+        assert_eq!(send_offset(&mut cluster, "a", &classic, 1), removed);
+        assert_eq!(send_offset(&mut cluster, "b", &beat.member, beat.epoch), removed);
+    }
+    let beat = start_kip_848_group(&mut cluster, "b");
+    assert_eq!(offsets_of(&mut cluster, 0, "b"), [0, 0, -1], "`latest` would skip what was aborted");
+    let reply = send_offset(&mut cluster, "b", &beat.member, beat.epoch);
+    assert_eq!(reply, GroupReply::OffsetsChanged { partitions: 2 });
 }
 
 #[test]

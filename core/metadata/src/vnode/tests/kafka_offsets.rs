@@ -277,3 +277,21 @@ fn user_who_fills_the_pending_offsets_leaves_room_for_others() {
     assert!(send(20, Hold("ann".into())));
     assert!(send(0, Abort) && send(20, Abort) && send(21, Hold("eve".into())));
 }
+
+#[test]
+fn offsets_that_a_split_has_overtaken_are_not_held() {
+    let mut vnode = vnode();
+    split_at_ten(&mut vnode);
+    run(&mut vnode, &Command::SetPin { topic: TOPIC, pin: Some(by_ann()) });
+    let key = TransactionKey { producer: types::ProducerId(7), number: 1 };
+    for (partitions_seen, expected) in [(1, Err(Refusal::StaleCommit)), (2, Ok(()))] {
+        let changes = OffsetChanges {
+            order: CommitOrder { coordinator_epoch: 1, sequence: 1 },
+            offsets: [(0, sent(4))].into(),
+            replaces: None,
+            partitions_seen,
+            transaction: Some((key, OffsetsStep::Hold("ann".into()))),
+        };
+        assert_eq!(apply_changes(&mut vnode, changes), expected);
+    }
+}
