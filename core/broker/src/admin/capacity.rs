@@ -10,8 +10,8 @@
 //! ```
 //!
 //! In its turn, a node counts all vnodes behind read barriers, and proposes every request that it has queued. Small
-//! requests in a half-empty cluster need no turn. Without a leader a node goes ahead, because an outage of one Raft
-//! group must not stop the others.
+//! requests in a half-empty cluster need no turn. A node that cannot ask the leader may use only its share of the room
+//! that is left, so an outage of that Raft group delays only large requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use bytes::Bytes;
 use metadata::vnode::{Command, Footprint, Refusal, Scope};
 use peer::Message;
 use peer::message::ForwardReply;
-use types::{Codec, Instant, NodeId, limits};
+use types::{Codec, Incarnation, Instant, NodeId, limits};
 use wire::Reason;
 
 use super::census::{Barriers, Census, Question};
@@ -38,8 +38,9 @@ use crate::runtime::tags::admin::{AdminCall, AdminTimer, TopicChange};
 
 /// First byte of the forwarded body.
 pub(super) const TAG: u8 = 0x9c;
-/// After this long, the leader assumes that the node whose turn it is has failed.
-const TURN_MAX: Duration = Duration::from_secs(5);
+/// After this long, the leader assumes that the node whose turn it is has failed, although it is connected. This
+/// outlasts a count and a proposal that both time out.
+const TURN_MAX: Duration = Duration::from_secs(30);
 /// How long a request waits for the turns of other nodes.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -49,6 +50,8 @@ const UNCOORDINATED_SHARE: u64 = 64;
 #[derive(Debug, Default)]
 pub(super) struct Capacity {
     stage: Stage,
+    /// Whether the leader has granted the turn in which this node counts and proposes.
+    has_turn: bool,
     queue: Vec<Queued>,
     reserve: Reserve<String>,
     /// On the leader, the turn that it has handed out.
@@ -68,6 +71,8 @@ enum Stage {
 #[derive(Clone, Copy, Debug)]
 struct Turn {
     node: NodeId,
+    /// A node that has restarted no longer knows of its turn.
+    incarnation: Option<Incarnation>,
     until: Instant,
 }
 
@@ -147,8 +152,9 @@ impl Capacity {
 
     pub(super) fn on_call(&mut self, ctx: &mut Context, census: &mut Census<Waiter>, result: CallResult) {
         let body = result.ok().and_then(|(_, response)| response_body(response).ok());
-        let must_wait = body.is_some_and(|body| matches!(bool::from_bytes(body), Ok(false)));
-        if self.stage == Stage::Asking && !must_wait {
+        let is_granted = body.and_then(|body| bool::from_bytes(body).ok());
+        if self.stage == Stage::Asking && is_granted != Some(false) {
+            self.has_turn = is_granted.is_some();
             self.stage = Stage::Counting;
             let vnodes = ctx.meta.all_vnodes();
             return census.start(ctx, Waiter::Capacity, Question::Summary, Barriers::All, Some(vnodes));
@@ -172,7 +178,8 @@ impl Capacity {
         self.stage = Stage::Proposing;
         for request in std::mem::take(&mut self.queue) {
             let id = request.id;
-            let outcome = self.submit(ctx, request);
+            let must_retry = !self.has_turn && exceeds_share(ctx, &request.command);
+            let outcome = if must_retry { Err(Reason::Unavailable) } else { self.submit(ctx, request) };
             finish(ctx, id, outcome);
         }
         self.on_timer(ctx);
@@ -202,10 +209,19 @@ impl Capacity {
         let Ok((_, request)) = <(u8, TurnRequest)>::from_bytes(body) else {
             return respond(ctx, node, call, None);
         };
-        let is_its_turn = self.turn.is_none_or(|turn| turn.node == node || turn.until <= ctx.rt.now);
+        let incarnation_of = |node: NodeId| ctx.meta.cluster().node(node).map(|row| row.incarnation);
+        let has_ended = |turn: Turn| {
+            turn.until <= ctx.rt.now
+                || !ctx.rt.liveness.is_up(turn.node)
+                || incarnation_of(turn.node) != turn.incarnation
+        };
+        let is_its_turn = self.turn.is_none_or(|turn| turn.node == node || has_ended(turn));
         if is_its_turn {
-            self.turn =
-                (request == TurnRequest::Take).then_some(Turn { node, until: ctx.rt.now.plus(TURN_MAX) });
+            self.turn = (request == TurnRequest::Take).then_some(Turn {
+                node,
+                incarnation: incarnation_of(node),
+                until: ctx.rt.now.plus(TURN_MAX),
+            });
         }
         respond(ctx, node, call, Some(is_its_turn.to_bytes()));
     }
@@ -222,6 +238,15 @@ fn needs_turn(ctx: &Context, command: &Command) -> bool {
     let is_small =
         ctx.proposals.expected_growth().admit(growth, limit.divided_by(UNCOORDINATED_SHARE * nodes)).is_ok();
     !is_small || ctx.summaries.cluster_footprint(&ctx.meta).admit(growth, limit.divided_by(2)).is_err()
+}
+
+/// Whether the command fits the limits, but would not if every node added as much at once.
+fn exceeds_share(ctx: &Context, command: &Command) -> bool {
+    let nodes = ctx.meta.cluster().nodes().count().max(1) as u64;
+    let growth = admission::growth_of(&ctx.meta, command);
+    let room = admission::limit(&ctx.rt.config).minus(ctx.summaries.cluster_footprint(&ctx.meta));
+    let in_flight = ctx.proposals.expected_growth();
+    in_flight.admit(growth, room).is_ok() && in_flight.admit(growth, room.divided_by(nodes)).is_err()
 }
 
 fn call_leader(ctx: &mut Context, request: TurnRequest) {

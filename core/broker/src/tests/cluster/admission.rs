@@ -133,6 +133,35 @@ fn concurrent_requests_through_all_nodes_and_vnodes_share_the_room() {
     assert_eq!(race(cluster, &[0, 1, 2, 3, 4, 0, 1, 2, 3, 4]), 2);
 }
 
+/// Fails the node's requests for a turn until it replies.
+fn call_without_turn(cluster: &mut Cluster, node: usize, request: Request) -> Reply {
+    cluster.hold(|_, _, message| matches!(message, peer::Message::Forward(_)));
+    let request = cluster.nodes[node].send(request);
+    for _ in 0..600 {
+        cluster.advance(Duration::from_millis(100));
+        for (from, action) in std::mem::take(&mut cluster.held) {
+            if let Action::SendRequest { to, rpc, .. } = action {
+                cluster.in_flight.push_back((from, to, PeerEvent::RpcFailed { rpc }));
+            }
+        }
+        if let Some(reply) = cluster.nodes[node].reply(request) {
+            cluster.hold = None;
+            return reply;
+        }
+    }
+    panic!("no reply");
+}
+
+#[test]
+fn node_that_gets_no_turn_uses_only_its_share_of_the_room() {
+    let cluster = &mut limited(3, 8);
+    cluster.advance(Duration::from_secs(5));
+    let node = (cluster.leader(CLUSTER).unwrap() + 1) % 3;
+    assert_eq!(call_without_turn(cluster, node, elastic("large", 30)), failed(Reason::Unavailable));
+    assert_eq!(call_without_turn(cluster, node, elastic("small", 20)), Reply::DONE);
+    assert_eq!(cluster.call(node, elastic("large", 30)), Reply::DONE);
+}
+
 #[test]
 fn one_user_cannot_take_all_ranges() {
     let broker = &mut TestBroker::new_on(InMemory, |config| config.budget.topics = 128);
