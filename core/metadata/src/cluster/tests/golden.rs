@@ -130,20 +130,49 @@ fn commands_match_golden_file() {
     assert_golden("cluster/golden/commands.hex", lines);
 }
 
-#[test]
-fn kafka_commands_match_golden_file() {
+fn kafka_commands() -> Vec<Command> {
     use crate::cluster::scram::{Changes, Mechanism};
     let node = types::NodeId(1);
     let incarnation = types::Incarnation(2);
     let addresses = [(0, NodeAddress::new(b"h:9092").unwrap())].into();
     let verifiers = [(Mechanism::Sha256, Some("v".into())), (Mechanism::Sha512, None)].into();
-    let commands = [
+    vec![
         Command::SetKafkaAddresses { node, incarnation, addresses },
         Command::SetRoleAt { user: "ann".into(), revision: 9, role: None, at: WallTime(7) },
         Command::SetVerifiers { user: "ann".into(), changes: Changes { verifiers }, at: WallTime(7) },
-    ];
-    let lines = commands.map(|command| command.encode());
-    assert_golden("cluster/golden/commands-kafka.hex", lines);
+    ]
+}
+
+#[test]
+fn kafka_commands_match_golden_file() {
+    assert_golden("cluster/golden/commands-kafka.hex", kafka_commands().iter().map(Command::encode));
+}
+
+fn other_commands() -> Vec<Command> {
+    use crate::cluster::{DeclaredValue, Scope, TierChange};
+    let settings = [("name".into(), DeclaredValue { text: "value".into(), safety: 3 })].into();
+    let changes = [(RETENTION_MS.to_owned(), Some("7".to_owned()))].into();
+    vec![
+        Command::RetirePolicy { name: "p".into() },
+        Command::PurgePolicy { name: "p".into(), retired_at: RaftIndex(4) },
+        Command::DeclareSettings { node: types::NodeId(1), incarnation: types::Incarnation(2), settings },
+        Command::Configure { scope: Scope::Cluster, changes },
+        Command::ChangeTier { epoch: 5, change: TierChange::Attempt { round: 6, nonce: 7 } },
+        Command::Noop { version: crate::machine::Version::FIRST },
+    ]
+}
+
+#[test]
+fn other_commands_match_golden_file() {
+    assert_golden("cluster/golden/commands-other.hex", other_commands().iter().map(Command::encode));
+}
+
+#[test]
+fn every_kind_of_command_has_golden_bytes() {
+    let pinned = [commands(), kafka_commands(), other_commands()].concat();
+    for kind in crate::cluster::command::Kind::ALL {
+        assert!(pinned.iter().any(|command| command.kind() == kind), "add {kind:?} to `other_commands`");
+    }
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Golden tests that pin the encoding of the snapshot and every command. The hex files are in `../golden`.
 
-use types::collections::SortedSet;
 use types::transaction::{Aborted, OpenTransaction};
 
+use super::remote::{attach, upload};
 use super::*;
 use crate::golden::assert_golden;
 use crate::vnode::snapshot::Error;
@@ -16,7 +16,7 @@ fn sample() -> Vnode {
     vnode
 }
 
-/// At least one command of each kind.
+/// The commands that build the sample.
 fn commands() -> Vec<Command> {
     let lease = FenceToken(1);
     let migration = |topic, id| Migration { topic, id: MigrationId(id), lease };
@@ -100,14 +100,11 @@ fn snapshot_matches_golden_file() {
 
 #[test]
 fn commands_match_golden_file() {
-    let kinds: SortedSet<u8> = commands().iter().map(|command| command.encode()[3]).collect();
-    assert_eq!(kinds, (1..=21).chain([170]).collect(), "every kind has a golden entry");
     let lines = commands().into_iter().map(|command| command.encode());
     assert_golden("vnode/golden/commands.hex", lines);
 }
 
-#[test]
-fn kafka_commands_match_golden_file() {
+fn kafka_commands() -> Vec<Command> {
     let topic = OTHER;
     let seq = RangeSeq(1);
     let group = types::GroupName::new(b"g").unwrap();
@@ -131,7 +128,7 @@ fn kafka_commands_match_golden_file() {
     });
     let committed = [span_position(0, 8, 9)];
     let skip = SkipRecord::new((topic, group.clone()), &committed, span_position(0, 8, 10), WallTime(3));
-    let commands = [
+    vec![
         Command::ForceSplit { range },
         Command::SetPin { topic, pin: Some(by_ann()) },
         Command::MakeFixed { topic, by: by_ann() },
@@ -165,13 +162,15 @@ fn kafka_commands_match_golden_file() {
             idle_end: Offset(7),
             latest: WallTime(8),
         }),
-    ];
-    let lines = commands.map(|command| command.encode());
-    assert_golden("vnode/golden/commands-kafka.hex", lines);
+    ]
 }
 
 #[test]
-fn compaction_commands_match_golden_file() {
+fn kafka_commands_match_golden_file() {
+    assert_golden("vnode/golden/commands-kafka.hex", kafka_commands().iter().map(Command::encode));
+}
+
+fn compaction_commands() -> Vec<Command> {
     use crate::vnode::{CompactionStep as Step, Replacement, Stall};
     let range = RangeId { topic: OTHER, seq: RangeSeq(1) };
     let old = SegmentSeq(2);
@@ -199,8 +198,60 @@ fn compaction_commands_match_golden_file() {
         Step::ForgetAborts { below: offset },
         Step::Erased(crate::vnode::Erased { start: offset, positions: 2, at: WallTime(3) }),
     ];
-    let lines = steps.map(|step| Command::Compact { range, step }.encode());
-    assert_golden("vnode/golden/commands-compaction.hex", lines);
+    steps.map(|step| Command::Compact { range, step }).into()
+}
+
+#[test]
+fn compaction_commands_match_golden_file() {
+    assert_golden("vnode/golden/commands-compaction.hex", compaction_commands().iter().map(Command::encode));
+}
+
+fn other_commands() -> Vec<Command> {
+    let topic = OTHER;
+    let segment = segment(2);
+    let lease = FenceToken(3);
+    let node = NodeId(4);
+    let remote = upload(5, true);
+    let mut commands = vec![
+        Command::FinishImport { topic },
+        Command::Configure { topic, changes: [("retention.ms".to_owned(), Some("7".to_owned()))].into() },
+        Command::Recall { topic },
+        Command::AcceptLoss { topic, loss: types::AcceptedLoss::Batches { token: 6 } },
+        Command::ExpireSegment { segment, basis: ExpiryBasis { limits: 6, policy_epoch: 7 } },
+        Command::PoliciesChanged,
+        Command::RemoveRanges { topic, below: RangeSeq(6) },
+        Command::BeginRound { round: 6 },
+        attach(6, None, Some(remote)),
+        Command::EvictSegments { range: ROOT, rows: [(segment.seq, remote)].into() },
+        Command::ResetGroup(Commit::new(topic, "g".into(), vec![span_position(0, 8, 9)], WallTime(6))),
+        Command::RestoreTopic(Box::new(sample_export())),
+        Command::StageTopic { lease, part: PartId { topic, index: 6 }, bytes: "part".into() },
+        Command::InsertStaged { lease, topic, name: TopicName::new(b"t").unwrap(), parts: 7 },
+        Command::RecordDoubt(Doubt {
+            segment,
+            end: Offset(9),
+            witnesses: vec![node],
+            confirmations_needed: 1,
+            unknown_ends: 2,
+        }),
+    ];
+    for testimony in [Testimony::Confirms, Testimony::Torn, Testimony::Inconclusive] {
+        commands.push(Command::Testify { segment, node, testimony });
+    }
+    commands
+}
+
+#[test]
+fn other_commands_match_golden_file() {
+    assert_golden("vnode/golden/commands-other.hex", other_commands().iter().map(Command::encode));
+}
+
+#[test]
+fn every_kind_of_command_has_golden_bytes() {
+    let pinned = [commands(), kafka_commands(), compaction_commands(), other_commands()].concat();
+    for kind in crate::vnode::command::Kind::ALL {
+        assert!(pinned.iter().any(|command| command.kind() == kind), "add {kind:?} to `other_commands`");
+    }
 }
 
 #[test]

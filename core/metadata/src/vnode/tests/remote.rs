@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn upload(round: u64, has_gaps: bool) -> Remote {
+pub(super) fn upload(round: u64, has_gaps: bool) -> Remote {
     let index = Span { part: 0, position: 0, len: 9 };
     Remote {
         upload: UploadName { random: 7, round },
@@ -14,7 +14,7 @@ fn upload(round: u64, has_gaps: bool) -> Remote {
     }
 }
 
-fn attach(round: u64, expected: Option<Remote>, remote: Option<Remote>) -> Command {
+pub(super) fn attach(round: u64, expected: Option<Remote>, remote: Option<Remote>) -> Command {
     Command::AttachRemote(AttachRemote {
         round,
         range: ROOT,
