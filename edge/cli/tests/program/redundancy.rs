@@ -1,4 +1,4 @@
-//! The replication factor, `min.insync.replicas` and drains, as Kafka's clients and an operator see them.
+//! The replication factor, `min.insync.replicas`, drains and late replicas, as Kafka's clients and an operator see them.
 
 use kafka::ErrorCode;
 use kafka::batch::{Codec, Record};
@@ -6,9 +6,10 @@ use kafka::messages::create_topics_request::CreatableTopic;
 use kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka::messages::{CreateTopicsRequest, MetadataRequest, ProduceRequest, TopicName};
 
+use crate::drill::replicas::{self, Replica};
 use crate::explain::wait_told;
 use crate::process::node::{Node, start_cluster, three_nodes};
-use crate::process::wait_for;
+use crate::process::{wait_for, wait_until, write};
 use crate::security::authentication::kafka_port::{connect, with_kafka};
 
 fn create(port: u16, name: &'static str, factor: i16) -> i16 {
@@ -65,4 +66,47 @@ fn factor_and_min_insync_replicas_hold_while_a_node_is_down() {
     crate::backup::ok(fixture, "config set --topic t3 min.insync.replicas=2");
     wait_told(fixture, "cluster drain b --json", &["the drain waits for c"]);
     wait_told(fixture, "explain node b", &["the drain waits for c"]);
+}
+
+/// Idles for the minute that a failover waits for the late node.
+#[test]
+fn late_node_withdraws_the_loss_that_a_torn_write_suggested() {
+    let nodes = three_nodes();
+    let fixture = &nodes[0].fixture;
+    let brokers = start_cluster(&nodes);
+    write(&fixture.dir.path().join("input"), "record\n");
+    fixture.run("topic create t").unwrap();
+    fixture.run("produce t --file input").unwrap();
+    let written_replica = |node: &Node| {
+        let logs = node.fixture.log_dir();
+        let dir = logs.join(replicas::names(&logs).pop_first()?);
+        (Replica::read(&dir).ok()?.end.0 == 1).then_some(dir)
+    };
+    wait_for("three replicas", || nodes.iter().all(|node| written_replica(node).is_some()));
+    // Two survivors would seal the segment.
+    for broker in brokers.iter().flatten() {
+        broker.signal("-STOP");
+    }
+    for mut broker in brokers.into_iter().flatten() {
+        broker.allow_log(" WARN ");
+        broker.kill();
+    }
+    replicas::tear_next_write(&written_replica(&nodes[0]).unwrap());
+    let restart = |node: &Node| {
+        let mut broker = node.spawn();
+        broker.allow_log(" WARN ");
+        broker.allow_log("records may be lost");
+        broker
+    };
+    let early = [restart(&nodes[0]), restart(&nodes[1])];
+    let is_sealed =
+        || early.iter().any(|broker| broker.output().contains("sealing a segment after a torn write"));
+    assert!((0..3).any(|_| wait_until(is_sealed)), "{}", early[0].output());
+    fixture.run("produce t --file input").unwrap();
+    crate::backup::refused(fixture, "consume t --fail-on-loss", &["records_lost"]);
+    wait_told(fixture, "explain range t 0", &["the return of c"]);
+
+    let _late = restart(&nodes[2]);
+    wait_for("the withdrawal", || fixture.run("consume t --fail-on-loss").is_ok());
+    assert_eq!(fixture.run("consume t").unwrap().lines().collect::<Vec<_>>(), ["record", "record"]);
 }

@@ -37,6 +37,9 @@ pub(super) fn gap_facts(view: &View<'_>, id: RangeId, from: Offset) -> Facts {
         if let Some(doubt) = doubt.filter(|doubt| doubt.segment.range == id && !doubt.witnesses.is_empty()) {
             let nodes = view.node_names(doubt.witnesses.iter().copied());
             outlook = format!("; the return of {nodes} may show that none is lost");
+        } else if doubt.is_some_and(|doubt| doubt.witnesses.is_empty()) {
+            outlook = "; a late replica had later records or was damaged, so some may have been acknowledged"
+                .to_owned();
         }
         let records = match entry.lost() {
             0 => return None,

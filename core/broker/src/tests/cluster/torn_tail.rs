@@ -99,6 +99,10 @@ fn failover_that_stops_waiting_reports_what_it_leaves_out() {
     assert_eq!(lost.max(next.lost), wire::response::Page::LOST_UNKNOWN);
     assert_eq!(cluster.read_all(torn, "t"), ["a", "c"]);
     assert!(cluster.segments(torn, "t")[1].1.start > Offset(2), "the offset of b is not reused");
+    // The disks look the same as if `b` had never been acknowledged, so that report must stay too.
+    let subject = wire::request::Subject::Range { topic: name("t"), range: 0 };
+    let explanation = format!("{:?}", cluster.call(torn, wire::Request::Explain(subject)));
+    assert!(explanation.contains("some may have been acknowledged"), "{explanation}");
 }
 
 #[test]

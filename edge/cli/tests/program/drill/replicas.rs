@@ -19,7 +19,7 @@ pub(crate) struct Replica {
     /// The frames without their replica-local header fields. Identical on all replicas.
     replicated_bytes: Vec<u8>,
     /// The offset after the last valid frame.
-    end: Offset,
+    pub(crate) end: Offset,
     /// Bytes of valid frames.
     position: u64,
     file_bytes: u64,
@@ -100,6 +100,18 @@ pub(crate) fn names(log_dir: &Path) -> BTreeSet<String> {
     names
         .filter(|name| name.contains("-r") && name.contains("-s") && is_replica(log_dir.join(name)))
         .collect()
+}
+
+/// Leaves the start of one more frame in a replica with records, as a power loss in the middle of a write does.
+pub(crate) fn tear_next_write(dir: &Path) {
+    let path = log_path(dir).unwrap();
+    let mut log = std::fs::read(&path).unwrap();
+    let replica = Replica::read(dir).unwrap();
+    let identity = replica.meta.identity();
+    let (first, _) = Header::decode(log.first_chunk().unwrap(), identity).unwrap();
+    log.truncate(usize::try_from(replica.position).unwrap());
+    log.extend(Header { base_offset: replica.end, ..first }.encode(identity, replica.position));
+    std::fs::write(path, log).unwrap();
 }
 
 /// Lists the sealed replicas.
