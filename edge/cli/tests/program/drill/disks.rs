@@ -141,7 +141,7 @@ fn fill_wide_topic(rig: &Rig) -> String {
     topic
 }
 
-/// Cuts the power of the running `nodes` while the first has changes only in its state log, and checks that
+/// Cuts the power of the running `nodes` while one of them has changes only in its state log, and checks that
 /// they and the records of `topic` survive. Returns how many changes `copy.meta` lacked.
 fn cut_power_before_copy_meta(
     rig: &mut Rig,
@@ -149,26 +149,36 @@ fn cut_power_before_copy_meta(
     topic: &str,
     has_change: fn(&Meta) -> bool,
 ) -> usize {
-    let dir = rig.nodes[nodes[0]].fixture.log_dir();
-    let read = || Contents::read(&FILES.map(|name| std::fs::read(dir.join(name)).unwrap().into()));
-    let is_in_file =
-        |id: &SegmentId| replicas::meta(&dir.join(id.to_string())).is_some_and(|it| has_change(&it));
+    let dirs = rig.log_dirs();
+    let read =
+        |node: usize| Contents::read(&FILES.map(|name| std::fs::read(dirs[node].join(name)).unwrap().into()));
+    let is_in_file = |node: usize, id: &SegmentId| {
+        replicas::meta(&dirs[node].join(id.to_string())).is_some_and(|meta| has_change(&meta))
+    };
+    let mut watched = nodes[0];
     let mut changed = Entries::new();
     wait_for("changes that only the state log has", || {
-        changed = read().entries;
-        changed.retain(|id, entry| has_change(&entry.meta) && !is_in_file(id));
-        changed.len() >= WIDE_RANGES / 8
+        // New segments avoid a node for a minute after its disk failed, so it may have no replica of the topic.
+        for &node in nodes {
+            changed = read(node).entries;
+            changed.retain(|id, entry| has_change(&entry.meta) && !is_in_file(node, id));
+            if changed.len() >= WIDE_RANGES / 8 {
+                watched = node;
+                return true;
+            }
+        }
+        false
     });
     // A write starts after the previous one is acknowledged. The first difference may be the rest of that one.
     for _ in 0..2 {
-        let before = read().entries;
-        wait_for("another write to the state log", || read().entries != before);
+        let before = read(watched).entries;
+        wait_for("another write to the state log", || read(watched).entries != before);
     }
     cut_power(rig, nodes);
-    rig.disks[nodes[0]].remount();
-    let after = read();
+    rig.disks[watched].remount();
+    let after = read(watched);
     assert!(after.health.is_complete(), "{:?}", after.health);
-    changed.retain(|id, _| !is_in_file(id));
+    changed.retain(|id, _| !is_in_file(watched, id));
     assert!(!changed.is_empty(), "copy.meta had every change before the power cut");
     for id in changed.keys() {
         assert!(after.entries.get(id).is_some_and(|entry| has_change(&entry.meta)), "{id} lost its change");

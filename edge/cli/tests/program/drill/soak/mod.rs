@@ -76,7 +76,7 @@ const SETTINGS: [(&str, &str); 30] = [
     ("TIER_SMALL_SEGMENT_BYTES", "256KiB"),
     ("TIER_SMALL_SEGMENT_AGE_MS", "15s"),
     ("TIER_LOCAL_MAX_AGE_MS", "20s"),
-    // Longer than any fault delays a Kafka producer's retry.
+    // Longer than any fault delays a native producer's retry.
     ("TIER_PRODUCER_STATE_AGE_MS", "60s"),
     ("TIER_FOLD_ROWS", "2"),
 ];
