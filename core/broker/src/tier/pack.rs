@@ -58,6 +58,7 @@ pub(super) struct Rules {
     random: u128,
     /// Earlier pieces may be another owner's, with other records under the same ids.
     first_round: u64,
+    are_uploads_stalled: bool,
     /// Uploads from earlier rounds are replaced.
     pub(super) rewrite_before: u64,
 }
@@ -69,10 +70,17 @@ struct Task {
     offsets: Range<Offset>,
     /// An estimate.
     bytes: u64,
-    /// Lower ones come first.
-    rank: (Urgency, u64),
+    rank: Rank,
     /// What earlier packs of this round hold of it, while that cannot replace the old pieces yet.
     written: Vec<Piece>,
+}
+
+/// Lower ones come first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    urgency: Urgency,
+    topic_bytes: u64,
+    opened_at: WallTime,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -108,14 +116,27 @@ impl Rules {
         let erasure_rounds = rewrite_interval.as_millis() / config.backup_interval.as_millis().max(1);
         let lifetime = lifetime.min(u64::try_from(erasure_rounds).unwrap_or(u64::MAX));
         let rewrite_before = request.round.saturating_sub(lifetime);
-        Self { request: request.clone(), config, now, random, first_round, rewrite_before }
+        let are_uploads_stalled =
+            job.with_env(move |env| env.state.uploads.are_stalled(env.ctx.rt.now, time_limit(&config))).await;
+        Self {
+            request: request.clone(),
+            config,
+            now,
+            random,
+            first_round,
+            are_uploads_stalled,
+            rewrite_before,
+        }
     }
 
     /// Whether the segment's own upload is a whole interval late. Packing it would slow the uploads further.
+    ///
+    /// But while no upload finishes, only packs advance the backup: they keep what each round has written.
     fn is_overdue(&self, row: &Segment) -> bool {
         let SegmentState::Sealed(sealed) = &row.state else { return false };
         let age = Duration::from_millis(self.now.0.saturating_sub(sealed.at.0));
-        sealed.byte_size >= self.config.small_bytes
+        !self.are_uploads_stalled
+            && sealed.byte_size >= self.config.small_bytes
             && age > time_limit(&self.config) + self.config.scan_interval
     }
 
@@ -184,7 +205,10 @@ impl Draft {
         let is_compacted = cut::compacted(&self.export).next().is_some();
         for (range, entry) in self.export.ranges() {
             let mut is_overdue = entry.parents.iter().any(|parent| overdue.contains(parent));
+            let mut opened_at = WallTime(0);
             for (segment, row) in self.export.segments_of(range) {
+                // Keeps the range's order, whatever the clocks of its primaries said.
+                opened_at = opened_at.max(row.opened_at);
                 let Some(content) = self.packed.get_mut(&segment) else { continue };
                 let had = content.end;
                 let known = row.end().or(self.ends.get(&segment).copied());
@@ -197,8 +221,11 @@ impl Draft {
                 content.end = known.unwrap_or(Offset(u64::MAX));
                 let new = end_of(row, &content.pieces)..end;
                 // A topic that is catching up has no time to write its earlier pieces again.
-                let absorbing_bytes = if was_behind { 0 } else { estimate_bytes(row, &content.pieces, &new) };
-                let offsets = rules.next_start(row, &content.pieces, absorbing_bytes)..end;
+                let offsets = if was_behind {
+                    new
+                } else {
+                    rules.next_start(row, &content.pieces, estimate_bytes(row, &content.pieces, &new))..end
+                };
                 let bytes = estimate_bytes(row, &content.pieces, &offsets);
                 let urgency = if is_compacted && !was_behind {
                     Urgency::Compacted
@@ -214,7 +241,7 @@ impl Draft {
                         segment,
                         offsets,
                         bytes,
-                        rank: (urgency, 0),
+                        rank: Rank { urgency, topic_bytes: 0, opened_at },
                         written: Vec::new(),
                     });
                 }
@@ -222,9 +249,15 @@ impl Draft {
             overdue.extend(is_overdue.then_some(range.seq));
         }
         let total = tasks.iter().map(|task| task.bytes).fold(0, u64::saturating_add);
+        let least_urgent = tasks.iter().map(|task| task.rank.urgency).max().unwrap_or(Urgency::Quiet);
         for task in &mut tasks {
-            let urgency = if total <= PACK_BYTES_FIRST { Urgency::Quiet } else { task.rank.0 };
-            task.rank = (urgency, total);
+            task.rank.topic_bytes = total;
+            if total <= PACK_BYTES_FIRST {
+                task.rank.urgency = Urgency::Quiet;
+            } else if was_behind {
+                // The round may not reach them all, and a segment is of no use without the older ones.
+                task.rank.urgency = least_urgent;
+            }
         }
         tasks
     }

@@ -28,6 +28,8 @@ const PRODUCER_STATE_AGE_MIN: Duration = Duration::from_secs(300);
 
 pub(super) type Row = (SegmentId, Segment);
 type SealOrder = (Option<WallTime>, SegmentId);
+/// By number of failures first, so that the uploads which keep failing block no others.
+pub(super) type UploadOrder = (u32, SealOrder);
 
 /// What applies to one topic.
 struct Rules {
@@ -74,8 +76,7 @@ struct Scan {
     excess: Excess,
     failures: SortedMap<SegmentId, u32>,
     damaged: scrub::Damaged,
-    /// By number of failures, so that those which keep failing block no others.
-    uploads: SortedMap<(u32, SealOrder), Vec<SegmentId>>,
+    uploads: SortedMap<UploadOrder, Vec<SegmentId>>,
     backlog_bytes: u64,
     untiered_topics: u64,
     /// The flag marks those that are within their topic's local limits.
@@ -109,7 +110,7 @@ pub(super) async fn run(job: JobContext) {
             is_recall_paused
         });
         was_recall_paused = report.await;
-        upload::start(&job, scan.uploads.into_values().collect()).await;
+        upload::start(&job, scan.uploads).await;
         let evictions = evictions.into_iter().map(|((is_early, _), row)| (is_early, row)).collect();
         spawn_unless_running(&job, &evicting, evict::evict(job.clone(), evictions, excess));
         spawn_unless_running(&job, &detaching, detach::detach_all(job.clone(), detachments));

@@ -2,7 +2,6 @@
 //!
 //! Nothing is cleaned up after a failure, because its outcome may be unknown. The sweep finds the leftovers.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use archive::StoreError;
@@ -10,10 +9,10 @@ use archive::object::corrupt;
 use metadata::vnode::{AttachRemote, Command, Refusal, Remote, RemoteChange, Sharing};
 use types::codec::Codec;
 use types::collections::{SortedMap, SortedSet};
-use types::{NodeId, SegmentId, TopicId};
+use types::{Instant, NodeId, SegmentId, TopicId};
 
 use super::calls::Call;
-use super::scan::Row;
+use super::scan::{Row, UploadOrder};
 use super::{Env, JobContext, copy};
 use crate::api::action::LogEvent;
 use crate::api::tier::TierLog;
@@ -22,8 +21,6 @@ use crate::runtime::ProposalError;
 
 /// Uploads that one leader coordinates at once.
 const WORKERS_MAX: usize = 64;
-/// Leaves one of the most [`slots`].
-const HALVINGS_MAX: u32 = 3;
 const FAILURES_TRACKED_MAX: usize = 4096;
 /// Then what no replica has becomes a gap, or every later backup of the range would end there. The replicas stay, and
 /// the scrub replaces the upload if their files come back.
@@ -36,7 +33,11 @@ const BACKOFF_SCANS_MAX: u32 = 6;
 #[derive(Debug, Default)]
 pub(crate) struct Uploads {
     /// The segments of each upload belong to one range.
-    queue: VecDeque<Vec<SegmentId>>,
+    queue: SortedMap<UploadOrder, Vec<SegmentId>>,
+    /// The work for which no node had a free slot. Each has a worker that will try it again.
+    waiting: SortedSet<Work>,
+    /// When an upload was last attached, or else became due. `None` if none is due.
+    advanced_at: Option<Instant>,
     in_flight: SortedSet<SegmentId>,
     workers: usize,
     pub(super) failures: SortedMap<SegmentId, u32>,
@@ -45,22 +46,38 @@ pub(crate) struct Uploads {
     rounds_ahead: u64,
     /// The uploads that this node is writing, for any leader.
     writing: usize,
-    /// How often their limit is halved. Each of too many uploads to a slow store would time out.
-    halvings: u32,
+    /// How many more than one the store has proved to take. Each of too many uploads would time out.
+    extra_slots: usize,
 }
 
-/// How many uploads a node writes at once. Each holds one part, so they take about as much memory as the cache.
+/// The segments of one upload.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Work {
+    order: UploadOrder,
+    segments: Vec<SegmentId>,
+}
+
+#[derive(PartialEq, Eq)]
+enum Turn {
+    /// Also if the upload is no longer needed or allowed.
+    Done,
+    NoSlot,
+}
+
+/// The most uploads that a node writes at once. Each holds one part, so they take about as much memory as the cache.
 fn slots(ctx: &Context) -> usize {
     (ctx.rt.config.budget.remote_cache_bytes / ctx.rt.config.tier.part_bytes.max(1)).clamp(2, 8)
 }
 
 /// Replaces the queue.
-pub(super) async fn start(job: &JobContext, queue: VecDeque<Vec<SegmentId>>) {
+pub(super) async fn start(job: &JobContext, queue: SortedMap<UploadOrder, Vec<SegmentId>>) {
     let added = job
         .with_env(|Env { ctx, state, .. }| {
             let limit = (slots(ctx) * ctx.meta.cluster().nodes().count()).clamp(1, WORKERS_MAX);
             let added = limit.saturating_sub(state.uploads.workers).min(queue.len());
             state.uploads.workers += added;
+            let advanced_at = state.uploads.advanced_at.unwrap_or(ctx.rt.now);
+            state.uploads.advanced_at = (!queue.is_empty()).then_some(advanced_at);
             state.uploads.queue = queue;
             added
         })
@@ -70,32 +87,65 @@ pub(super) async fn start(job: &JobContext, queue: VecDeque<Vec<SegmentId>>) {
 
 async fn work(job: JobContext) {
     let pause_max = job.with(|ctx| ctx.rt.config.tier.scan_interval.saturating_mul(BACKOFF_SCANS_MAX)).await;
-    while let Some(segments) = job.with_env(|env| env.state.uploads.take_next()).await {
-        let result = upload(&job, &segments).await;
-        let tried = segments.clone();
-        if let Some(failures) =
-            job.with_env(move |env| env.state.uploads.record(env.ctx, &tried, result)).await
-        {
+    let mut next = job.with_env(|env| env.state.uploads.take_queued()).await;
+    while let Some(work) = next {
+        let result = upload(&job, &work.segments).await;
+        let tried = work.clone();
+        if result == Ok(Turn::NoSlot) {
+            job.with_env(|env| env.state.uploads.waiting.insert(tried)).await;
+            job.back_off(1, Duration::MAX).await;
+            next = job.with_env(|env| env.state.uploads.take_back(work)).await;
+            continue;
+        }
+        let failures =
+            job.with_env(move |env| env.state.uploads.record(env.ctx, &tried.segments, result.map(drop)));
+        if let Some(failures) = failures.await {
             job.back_off(failures, pause_max).await;
         }
-        job.with_env(move |env| segments.iter().for_each(|id| _ = env.state.uploads.in_flight.remove(id)))
-            .await;
+        next = job.with_env(move |env| env.state.uploads.take_after(&work)).await;
     }
 }
 
 impl Uploads {
+    /// Whether uploads are due, and none was attached for `period`.
+    pub(super) fn are_stalled(&self, now: Instant, period: Duration) -> bool {
+        self.advanced_at.is_some_and(|at| now.since(at) >= period)
+    }
+
     fn on_written(&mut self, is_congested: bool) {
+        if is_congested {
+            self.extra_slots /= 2;
+        } else if self.writing > self.extra_slots {
+            self.extra_slots += 1;
+        }
         self.writing -= 1;
-        self.halvings =
-            if is_congested { HALVINGS_MAX.min(self.halvings + 1) } else { self.halvings.saturating_sub(1) };
+    }
+
+    /// Gives the slot that `finished` has freed to the oldest work, because a backup ends before its oldest missing
+    /// segment. Newer work would get there first every time, while the other workers pause.
+    fn take_after(&mut self, finished: &Work) -> Option<Work> {
+        for id in &finished.segments {
+            self.in_flight.remove(id);
+        }
+        let Some(oldest) = self.waiting.first() else { return self.take_queued() };
+        let older = self.queue.iter().take_while(|(order, _)| **order < oldest.order);
+        if older.flat_map(|(_, segments)| segments).any(|id| !self.in_flight.contains(id)) {
+            return self.take_queued();
+        }
+        self.waiting.pop_first()
+    }
+
+    /// Another worker may have taken `work` meanwhile.
+    fn take_back(&mut self, work: Work) -> Option<Work> {
+        if self.waiting.remove(&work) { Some(work) } else { self.take_queued() }
     }
 
     /// `None` ends the worker.
-    fn take_next(&mut self) -> Option<Vec<SegmentId>> {
-        while let Some(mut segments) = self.queue.pop_front() {
+    fn take_queued(&mut self) -> Option<Work> {
+        while let Some((order, mut segments)) = self.queue.pop_first() {
             segments.retain(|id| self.in_flight.insert(*id));
             if !segments.is_empty() {
-                return Some(segments);
+                return Some(Work { order, segments });
             }
         }
         self.workers -= 1;
@@ -138,12 +188,11 @@ fn permit(ctx: &Context, topic: TopicId) -> Option<(u64, u64)> {
     ctx.meta.is_tiered(topic).then_some((tier.epoch, round))
 }
 
-/// Also succeeds if the upload is no longer needed or allowed.
-async fn upload(job: &JobContext, segments: &[SegmentId]) -> Result<(), String> {
+async fn upload(job: &JobContext, segments: &[SegmentId]) -> Result<Turn, String> {
     loop {
         let segments = segments.to_vec();
         let Some((request, nodes)) = job.with_env(move |env| Upload::plan(env, &segments)).await else {
-            return Ok(());
+            return Ok(Turn::Done);
         };
         let mut outcome = Outcome::Busy;
         for node in nodes {
@@ -153,7 +202,7 @@ async fn upload(job: &JobContext, segments: &[SegmentId]) -> Result<(), String> 
             }
         }
         match outcome {
-            Outcome::Busy => job.back_off(1, Duration::MAX).await,
+            Outcome::Busy => return Ok(Turn::NoSlot),
             Outcome::Failed(error) => return Err(error),
             Outcome::Missing(error) => {
                 job.with_env(move |env| request.record_duration(env)).await;
@@ -161,7 +210,7 @@ async fn upload(job: &JobContext, segments: &[SegmentId]) -> Result<(), String> 
             }
             Outcome::Verified(remotes) => {
                 if attach(job, request, remotes).await? {
-                    return Ok(());
+                    return Ok(Turn::Done);
                 }
             }
         }
@@ -178,7 +227,8 @@ async fn attach(job: &JobContext, request: Upload, remotes: Vec<Remote>) -> Resu
     };
     match job.propose(Command::AttachRemote(attach)).await {
         Ok(_) => {
-            job.with(move |ctx| {
+            job.with_env(move |Env { ctx, state, .. }| {
+                state.uploads.advanced_at = Some(ctx.rt.now);
                 ctx.rt.tier_stats.uploaded_segments += segments as u64;
                 ctx.log(LogEvent::Tier(TierLog::Uploaded { segment, segments, bytes }));
             })
@@ -293,7 +343,7 @@ impl Call for Upload {
     async fn serve(self, job: &JobContext) -> Outcome {
         let epoch = self.epoch;
         let admitted = job.with_env(move |Env { ctx, state, .. }| {
-            let limit = (slots(ctx) >> state.uploads.halvings).max(1);
+            let limit = slots(ctx).min(1 + state.uploads.extra_slots);
             let tier = ctx.meta.cluster().tier();
             let location =
                 tier.location().filter(|_| tier.epoch == epoch && state.uploads.writing < limit)?;

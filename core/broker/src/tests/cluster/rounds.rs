@@ -517,8 +517,8 @@ fn topics_with_transactions_keep_their_common_cut_while_one_is_behind() {
     assert_eq!(verified(&back_up(&mut cluster)), (12, 0));
 }
 
-/// Runs a round while the store takes 20 kB a second.
-fn back_up_slowly(cluster: &mut Cluster) -> Manifest {
+/// Runs a round while the store takes `bytes_per_second`.
+fn back_up_slowly(cluster: &mut Cluster, bytes_per_second: usize) -> Manifest {
     cluster.nodes[0].holds_objects = true;
     step(cluster, Step::BackUpNow);
     let mut received = types::collections::SortedMap::<u64, usize>::new();
@@ -529,7 +529,7 @@ fn back_up_slowly(cluster: &mut Cluster) -> Manifest {
         }
         let node = &mut cluster.nodes[0];
         let requests = std::mem::take(&mut node.objects);
-        let share = 4000 / requests.len().max(1);
+        let share = bytes_per_second / 5 / requests.len().max(1);
         for (id, request) in requests {
             let bytes = received.entry(id).or_default();
             *bytes += share;
@@ -566,7 +566,7 @@ fn slow_store_delays_only_the_busy_topic_and_the_group_positions() {
     write(&mut cluster, "t", 1);
     skip::consume(&mut cluster, 0, 1);
 
-    let lagging = back_up_slowly(&mut cluster);
+    let lagging = back_up_slowly(&mut cluster, 20_000);
     assert_eq!(verified(&lagging), (3, 1));
     let [quiet, busy] = ["t", "busy"].map(|topic| cluster.segments(0, topic)[0].0.range.topic);
     let ctx = &cluster.nodes[0].node.ctx;
@@ -582,6 +582,45 @@ fn slow_store_delays_only_the_busy_topic_and_the_group_positions() {
     assert_eq!(position(&lagging), 1, "the group's output may be in the busy topic");
     let caught_up = back_up(&mut cluster);
     assert_eq!((verified(&caught_up), position(&caught_up)), ((18, 0), 2));
+}
+
+#[test]
+fn busy_topic_advances_in_every_round_while_no_upload_finishes() {
+    let mut cluster = tiered(1, |config| {
+        config.segment_bytes = 3 << 20;
+        config.tier.backup_interval = Duration::from_secs(15);
+    });
+    cluster.nodes[0].holds_objects = true;
+    let large = "x".repeat(100_000);
+    for _ in 0..45 {
+        assert_eq!(cluster.call(0, produce("t", &[&large])), produced(1));
+    }
+    cluster.advance(Duration::from_secs(20));
+    let records = [(); 3].map(|()| verified(&back_up_slowly(&mut cluster, 120_000)).0);
+    assert!(!cluster.segments(0, "t")[0].1.is_uploaded());
+    assert!(records[0] < records[1] && records[1] < records[2], "{records:?}");
+}
+
+#[test]
+fn slow_store_gets_one_upload_at_a_time_and_the_oldest_first() {
+    let mut cluster = tiered(1, |config| config.segment_bytes = 180);
+    cluster.advance(A_WHILE);
+    cluster.nodes[0].holds_objects = true;
+    write(&mut cluster, "t", 25);
+    // An upload is written and read back.
+    for _ in 0..6 {
+        cluster.advance(Duration::from_secs(9));
+        let node = &mut cluster.nodes[0];
+        // The look for another owner is no upload.
+        node.objects.retain(|(_, request)| !matches!(request, archive::Request::List { .. }));
+        assert_eq!(node.objects.len(), 1, "{:?}", node.objects);
+        let (id, request) = node.objects.pop_front().unwrap();
+        node.step(Event::Object { id, result: location::perform(request) });
+        node.run_to_idle();
+    }
+    cluster.advance(A_WHILE);
+    let uploaded = Vec::from_iter(cluster.segments(0, "t").iter().map(|(_, row)| row.is_uploaded()));
+    assert!(uploaded.starts_with(&[true, true, true, false]), "{uploaded:?}");
 }
 
 #[test]
