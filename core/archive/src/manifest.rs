@@ -55,6 +55,10 @@ pub struct Manifest {
     pub handovers: SortedMap<u64, WallTime>,
     /// The manifests of previous owners, which the sweep keeps until an operator drops them.
     pub pinned: SortedSet<u64>,
+    /// The packs of earlier rounds are due to be rewritten, because they may hold deleted records.
+    pub rewrite_before: u64,
+    /// The times of a few rounds since then. Rounds can be slow or fail, so their numbers tell no age.
+    pub round_times: SortedMap<u64, WallTime>,
 }
 
 /// What wrote a manifest.
@@ -171,6 +175,8 @@ impl Manifest {
             kept: SortedMap::new(),
             handovers: SortedMap::new(),
             pinned: SortedSet::new(),
+            rewrite_before: 0,
+            round_times: SortedMap::new(),
         }
     }
 
@@ -193,6 +199,20 @@ impl Manifest {
         self.handovers.retain(|round, time| earlier.contains_key(round) && is_recent(*time));
         self.kept.extend(self.handovers.keys().map(|round| (*round, earlier[round])));
         self.pinned.clone_from(&previous.pinned);
+    }
+
+    /// Sets `rewrite_before`, so that a pack is due after `period`, or up to a quarter later.
+    pub fn age_packs(&mut self, previous: &Self, period: Duration) {
+        let now = self.time;
+        let age = |time: &WallTime| Duration::from_millis(time.0.abs_diff(now.0));
+        let mut times = previous.round_times.clone();
+        if times.values().all(|time| age(time) >= period / 4) {
+            times.insert(previous.round, previous.time);
+        }
+        let due = times.iter().filter(|(_, time)| age(time) >= period).map(|(round, _)| *round).max();
+        self.rewrite_before = due.map_or(previous.rewrite_before, |round| round.saturating_add(1));
+        times.retain(|round, _| *round >= self.rewrite_before);
+        self.round_times = times;
     }
 
     /// Repeats this manifest for a new owner, and pins it. `listed` is the result of [`list`]: backups from

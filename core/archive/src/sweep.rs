@@ -28,6 +28,10 @@ pub struct Report {
     pub missing_count: usize,
     /// Some of those uploads, each with its first missing part.
     pub missing: Vec<(UploadName, u32)>,
+    /// The highest round in the name of an upload. No sweep deletes it before that round has passed.
+    pub highest_round: u64,
+    /// The packs that the newest manifest still needs, although they were due to be rewritten.
+    pub overdue_packs: u64,
 }
 
 /// What a sweep did in one directory.
@@ -73,6 +77,8 @@ impl Deletions {
 pub struct Reachable {
     /// The last part of each that is needed.
     pub uploads: SortedMap<UploadName, u32>,
+    /// The uploads of pieces, each with the round of the first manifest that reached it.
+    packs: SortedMap<UploadName, u64>,
     read_exports: SortedSet<(UploadName, Vec<Span>)>,
     read_lists: SortedSet<Remote>,
 }
@@ -95,6 +101,7 @@ impl Reachable {
     /// Adds what one manifest reaches.
     pub async fn add(&mut self, store: &impl Store, manifest: &Manifest) -> Result<()> {
         let has_own_rows = manifest.shards.iter().any(|shard| shard.vnode.is_some());
+        let round = manifest.round;
         let held = manifest.held.iter().map(|held| &held.exports);
         for listed in manifest.shards.iter().map(|shard| &shard.exports).chain(held) {
             if !self.read_exports.insert((listed.upload, listed.spans.clone())) {
@@ -106,8 +113,11 @@ impl Reachable {
             let mark_rows = move || {
                 let rows = topics.iter().filter(|_| has_own_rows).flat_map(exports::Topic::remotes);
                 let pieces = topics.iter().flat_map(|it| it.contents.values()).flat_map(|it| &it.pieces);
-                let (lists, others): (Vec<_>, Vec<_>) =
-                    rows.chain(pieces.map(|it| it.remote)).partition(|it| it.depth > 0);
+                let pieces = Vec::from_iter(pieces.map(|piece| piece.remote));
+                for piece in &pieces {
+                    reached.packs.entry(piece.upload).or_insert(round);
+                }
+                let (lists, others): (Vec<_>, Vec<_>) = rows.chain(pieces).partition(|it| it.depth > 0);
                 others.iter().for_each(|it| reached.mark(it.upload, it.index.part));
                 (reached, lists)
             };
@@ -142,7 +152,9 @@ pub async fn sweep(store: &impl Store, newest: &Manifest) -> Result<Report> {
     let mut reachable = Reachable::of(store, newest).await?;
     let mut unseen: SortedMap<_, _> =
         reachable.uploads.iter().map(|(upload, last)| (*upload, 0..=*last)).collect();
-    let mut report = Report::default();
+    let packs = reachable.packs.iter();
+    let overdue = packs.filter(|(pack, round)| **round == newest.round && pack.round < newest.rewrite_before);
+    let mut report = Report { overdue_packs: overdue.count() as u64, ..Report::default() };
     let may_delete = sweep_manifests(store, newest, &mut reachable, &mut report.manifests).await?;
     let families = SortedSet::from_iter(reachable.uploads.keys().copied().map(upload::family));
     let start = format!("{}/{:032x}", upload::DIRECTORY, newest.nonce);
@@ -156,6 +168,7 @@ pub async fn sweep(store: &impl Store, newest: &Manifest) -> Result<Report> {
             let mut garbage = Vec::new();
             for (path, size) in page {
                 let Some((name, part)) = upload::parse(&path) else { continue };
+                report.highest_round = report.highest_round.max(name.round);
                 if let Some(parts) = unseen.get_mut(&name).filter(|parts| *parts.start() == part) {
                     parts.next();
                 }

@@ -25,6 +25,12 @@ pub struct Status {
     pub missing_objects: u64,
     /// How long the location holds deleted records at most, unless something prevents their deletion.
     pub erasure_ms: u64,
+    /// How much longer the sweep spares the uploads that are named with a future round, as those of a restore are.
+    pub spared_ms: u64,
+    /// The objects with records of several segments that the backups could not rewrite in time.
+    pub overdue_packs: u64,
+    /// No backup expires until the nodes agree on the time.
+    pub is_clock_in_doubt: bool,
     /// By name. `None` if the node did not answer.
     pub nodes: Vec<(String, Option<NodeStatus>)>,
     /// The vnodes that no answering node leads, and that the totals therefore lack.

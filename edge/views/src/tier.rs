@@ -159,6 +159,22 @@ fn erasure_exceptions(status: &Status) -> Vec<String> {
     if status.last_backup.as_ref().is_some_and(|backup| backup.behind > 0) {
         all.push("topics that are behind keep the records of an earlier backup".to_owned());
     }
+    if status.spared_ms > status.erasure_ms {
+        let hours = status.spared_ms.div_ceil(3_600_000);
+        all.push(format!("what a restore or a slow upload has written stays for up to {hours} h more"));
+    }
+    if let packs @ 1.. = status.overdue_packs {
+        all.push(format!(
+            "{packs} shared backup object(s) stay whole, because a topic in them is behind or its replicas have lost \
+             records"
+        ));
+    }
+    if status.is_clock_in_doubt {
+        all.push("no backup expires until the nodes agree on the time".to_owned());
+    }
+    if let nodes @ 1.. = status.nodes.len() - answers(status).count() {
+        all.push(format!("{nodes} node(s) did not answer: their files stay, and rewrites may wait for them"));
+    }
     if status.without_delete {
         all.push("the store may deny deletions, as under a retention lock".to_owned());
     }

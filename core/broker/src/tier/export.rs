@@ -78,6 +78,8 @@ pub(super) struct Export {
     pub(super) previous: Vec<Shard>,
     /// What the last sweep did not find.
     pub(super) missing: SortedSet<UploadName>,
+    /// See [`Manifest::rewrite_before`].
+    pub(super) rewrite_before: u64,
 }
 
 #[derive(Codec)]

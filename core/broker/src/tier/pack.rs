@@ -112,10 +112,7 @@ impl Rules {
         let rounds =
             LIFETIME_PERIODS * config.kept_period.as_millis() / config.backup_interval.as_millis().max(1);
         let lifetime = u64::try_from(rounds).unwrap_or(u64::MAX).max(LIFETIME_ROUNDS_MIN);
-        let rewrite_interval = job.with(|ctx| super::erasure::rewrite_interval(ctx)).await;
-        let erasure_rounds = rewrite_interval.as_millis() / config.backup_interval.as_millis().max(1);
-        let lifetime = lifetime.min(u64::try_from(erasure_rounds).unwrap_or(u64::MAX));
-        let rewrite_before = request.round.saturating_sub(lifetime);
+        let rewrite_before = request.round.saturating_sub(lifetime).max(request.rewrite_before);
         let are_uploads_stalled =
             job.with_env(move |env| env.state.uploads.are_stalled(env.ctx.rt.now, time_limit(&config))).await;
         Self {

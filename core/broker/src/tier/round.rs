@@ -20,7 +20,7 @@ use types::{Instant, NodeId, SegmentId, VnodeId, WallTime};
 use super::export::{self, Attempt, Begin, Cut, CutOutcome, Export, Exported, Written};
 use super::jobs::JobStore;
 use super::ownership::{self, Survey, change, current, failure, intact, log};
-use super::{JobContext, copy, pause};
+use super::{JobContext, copy, erasure, pause};
 use crate::api::session::{permission_names, role_name};
 use crate::api::tier::TierLog;
 use crate::context::Context;
@@ -184,7 +184,16 @@ async fn attempt(job: &JobContext, failures: u32) -> Result<()> {
     }
     manifest.cut_at = job.with(|ctx| ctx.rt.wall).await;
     let missing = job.with_env(|env| env.state.rounds.missing.clone()).await;
-    let request = Export { nonce, epoch, round, is_strict, vnodes: Vec::new(), previous, missing };
+    let request = Export {
+        nonce,
+        epoch,
+        round,
+        is_strict,
+        vnodes: Vec::new(),
+        previous,
+        missing,
+        rewrite_before: manifest.rewrite_before,
+    };
     let timeout = job.with(|ctx| export::time_limit(&ctx.rt.config.tier) + CALL_TIMEOUT).await;
     let calls = leaders
         .iter()
@@ -363,6 +372,7 @@ async fn new_manifest(job: &JobContext, tier: &Tier, survey: &Survey) -> (Manife
             manifest.handovers.insert(previous.round, manifest.time);
         }
         manifest.keep_after(previous, keep);
+        manifest.age_packs(previous, job.with(|ctx| erasure::rewrite_interval(ctx)).await);
         manifest.kept.retain(|round, _| survey.listed.binary_search(round).is_ok());
         shards.extend(previous.shards.iter().filter(|it| it.vnode.is_some() && keep.last > 0).cloned());
     }
@@ -425,7 +435,13 @@ async fn sweep(job: JobContext, store: JobStore, epoch: u64, manifest: Manifest)
             let deleted = report.manifests.deleted + report.parts.deleted;
             let missing = report.missing_count as u64;
             log(&job, TierLog::Swept { deleted, missing }).await;
-            _ = change(&job, epoch, TierChange::Swept(LastSweep { at: manifest.time, missing })).await;
+            let swept = LastSweep {
+                at: manifest.time,
+                missing,
+                highest_round: report.highest_round,
+                overdue_packs: report.overdue_packs,
+            };
+            _ = change(&job, epoch, TierChange::Swept(swept)).await;
             // A retention lock denies the deletion of every young object.
             let expects_denials = job.with(|ctx| ctx.meta.cluster().tier().without_delete).await;
             report.parts.last_denial.or(report.manifests.last_denial).filter(|_| !expects_denials)

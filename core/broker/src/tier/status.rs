@@ -75,6 +75,10 @@ pub(crate) fn of_cluster(ctx: &Context) -> Status {
     // The last backups are kept however short that period is.
     let kept = ctx.rt.config.tier.kept_period.max(ctx.rt.config.tier.backup_interval.saturating_mul(3));
     let erasure = ctx.rt.config.retention.erase_rewrite.saturating_add(kept.saturating_mul(2));
+    let backup_interval_ms =
+        u64::try_from(ctx.rt.config.tier.backup_interval.as_millis()).unwrap_or(u64::MAX);
+    let rounds_ahead =
+        tier.last_sweep.map_or(0, |sweep| sweep.highest_round.saturating_sub(tier.next_round()));
     Status {
         location: tier.location().map(str::to_owned),
         state: match tier.state {
@@ -85,7 +89,7 @@ pub(crate) fn of_cluster(ctx: &Context) -> Status {
             State::Closing => TierState::Disabling,
         },
         next_round: tier.next_round(),
-        backup_interval_ms: u64::try_from(ctx.rt.config.tier.backup_interval.as_millis()).unwrap_or(u64::MAX),
+        backup_interval_ms,
         last_backup: tier.last.map(|it| Backup {
             round: it.round,
             age_ms: age_ms(it.at),
@@ -101,6 +105,9 @@ pub(crate) fn of_cluster(ctx: &Context) -> Status {
         sweep_error: tier.sweep_error.clone(),
         missing_objects: tier.last_sweep.map_or(0, |it| it.missing),
         erasure_ms: u64::try_from(erasure.as_millis()).unwrap_or(u64::MAX),
+        spared_ms: rounds_ahead.saturating_mul(backup_interval_ms),
+        overdue_packs: tier.last_sweep.map_or(0, |sweep| sweep.overdue_packs),
+        is_clock_in_doubt: tier.last.is_some_and(|last| ctx.rt.confirmed_age_ms(last.at).is_none()),
         ..Status::default()
     }
 }

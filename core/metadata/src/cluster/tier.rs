@@ -97,6 +97,10 @@ pub struct LastSweep {
     pub at: WallTime,
     /// The number of objects that a kept manifest reaches and the location lacks.
     pub missing: u64,
+    /// The highest round in the name of an upload. No sweep deletes it before that round has passed.
+    pub highest_round: u64,
+    /// The packs that the newest manifest still needs, although they were due to be rewritten.
+    pub overdue_packs: u64,
 }
 
 /// The replicated state of tiered storage.

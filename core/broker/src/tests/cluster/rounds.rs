@@ -665,6 +665,26 @@ fn no_manifest_expires_while_the_clock_is_in_doubt() {
     let first = latest().round;
     cluster.nodes[0].step(Event::Clock(Default::default()));
     (0..4).for_each(|_| assert!(back_up(&mut cluster).kept.contains_key(&first)));
+    assert!(crate::tier::status::of_cluster(&cluster.nodes[0].node.ctx).is_clock_in_doubt);
+}
+
+#[test]
+fn pack_is_rewritten_by_its_age_or_else_the_status_says_so() {
+    let mut cluster = tiered(1, |config| config.retention.erase_rewrite = A_WHILE);
+    let overdue =
+        |cluster: &Cluster| crate::tier::status::of_cluster(&cluster.nodes[0].node.ctx).overdue_packs;
+    write(&mut cluster, "t", 1);
+    let first = pieces(&back_up(&mut cluster));
+    cluster.advance(A_WHILE);
+    let second = pieces(&back_up(&mut cluster));
+    cluster.advance(A_WHILE);
+    assert_ne!(first, second);
+    assert_eq!(overdue(&cluster), 0);
+
+    let delete = storage::store::Request::Delete { segment: cluster.segments(0, "t")[0].0 };
+    cluster.nodes[0].node.ctx.submit_to_store(crate::runtime::tags::JobTag(u64::MAX), delete);
+    assert_eq!(pieces(&back_up(&mut cluster)), second, "the pack has the only copy");
+    cluster.wait_until("the status shows the exception", |cluster| overdue(cluster) == 1);
 }
 
 #[test]

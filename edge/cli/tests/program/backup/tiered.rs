@@ -12,6 +12,7 @@ fn start() -> (Broker, Fixture) {
         .with("MALACHI_TIER_SMALL_SEGMENT_BYTES", "0")
         .with("MALACHI_TIER_PRODUCER_STATE_AGE_MS", "0")
         .with("MALACHI_TIER_LOCAL_MAX_AGE_MS", "1")
+        .with("MALACHI_ERASURE_REWRITE_MS", "3600000")
         .with("MALACHI_TIER_FOLD_ROWS", "2");
     (fixture.start(), fixture)
 }
@@ -89,6 +90,10 @@ fn remote_and_folded_segments_are_backed_up_and_restored_beside_their_owner() {
     ok(target, &format!("restore {own} --topic t --as copy"));
     assert_eq!(history_of(target, "copy", Some("g")), history(source, Some("g")));
     assert_eq!(json(source, "tier status")["state"], "owner");
+    wait_for("the exception to erasure", || {
+        ok(target, "tier backup");
+        ok(target, "tier status").contains("what a restore")
+    });
 }
 
 #[test]
