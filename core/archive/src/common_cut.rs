@@ -72,6 +72,7 @@ pub fn lags(
 }
 
 /// When the oldest segment was opened that the backup does not have in full.
-fn cut_time(topic: &Topic) -> Option<WallTime> {
+#[must_use]
+pub fn cut_time(topic: &Topic) -> Option<WallTime> {
     topic.segments().filter(|(.., content)| content.is_cut).map(|(_, row, _)| row.opened_at).min()
 }

@@ -44,6 +44,8 @@ pub struct Manifest {
     pub held: Option<Held>,
     /// The topics that are behind.
     pub lags: SortedMap<TopicId, Lag>,
+    /// The topics whose tiering was off. They lack their newer records without being behind.
+    pub untiered: SortedSet<TopicId>,
     /// The trash, which `backup create` leaves out.
     pub omitted_trash: SortedMap<TopicId, Trashed>,
     /// Describes the vnodes and topics that were unavailable and have no earlier exports either.
@@ -170,6 +172,7 @@ impl Manifest {
             shards: Vec::new(),
             held: None,
             lags: SortedMap::new(),
+            untiered: SortedSet::new(),
             omitted_trash: SortedMap::new(),
             omitted: Vec::new(),
             kept: SortedMap::new(),

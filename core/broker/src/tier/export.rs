@@ -85,7 +85,7 @@ pub(super) struct Export {
 #[derive(Codec)]
 #[repr(u8)]
 pub(super) enum Exported {
-    Shards(Vec<Shard>) = 0,
+    Done { shards: Vec<Shard>, untiered: Vec<TopicId> } = 0,
     Failed(String) = 1,
 }
 
@@ -278,6 +278,8 @@ impl Export {
             return Err(failure("a range with transactions was unavailable during the cut"));
         }
         let (drafts, unchanged) = self.add_previous(job, &store, drafts).await?;
+        let untiered =
+            drafts.iter().filter(|draft| !draft.is_tiered).map(|draft| draft.export.topic().0).collect();
         let rules = Rules::new(job, &self, tier.first_round).await;
         let mut topics = pack::write(job, &store, &rules, drafts).await?;
 
@@ -306,7 +308,7 @@ impl Export {
             }
         })
         .await;
-        Ok(Exported::Shards(shards))
+        Ok(Exported::Done { shards, untiered })
     }
 
     fn shard_of(&self, vnode: VnodeId) -> Option<&Shard> {

@@ -59,7 +59,10 @@ pub(super) fn summary(manifest: &Manifest) -> LastManifest {
 
 pub(super) fn confirmation(manifest: &Manifest) -> TierChange {
     let behind = manifest.lags.iter().map(|(topic, lag)| (*topic, lag.complete_until)).collect();
-    TierChange::Confirm { manifest: summary(manifest), times: BackupTimes::new(manifest.time, behind) }
+    TierChange::Confirm {
+        manifest: summary(manifest),
+        times: BackupTimes::new(manifest.time, behind, &manifest.untiered),
+    }
 }
 
 /// The manifests in a location.

@@ -45,7 +45,7 @@ pub(super) struct Draft {
     pub(super) ends: SortedMap<SegmentId, Offset>,
     /// Whether an end was still unknown when transactions could commit again.
     pub(super) is_late: bool,
-    is_tiered: bool,
+    pub(super) is_tiered: bool,
     packed: SortedMap<SegmentId, Content>,
 }
 

@@ -201,7 +201,8 @@ async fn attempt(job: &JobContext, failures: u32) -> Result<()> {
     let mut exporters = Vec::new();
     for (&node, reply) in leaders.keys().zip(join_all(calls).await) {
         match reply.unwrap_or_else(|| Exported::Failed("no answer".to_owned())) {
-            Exported::Shards(shards) => {
+            Exported::Done { shards, untiered } => {
+                manifest.untiered.extend(untiered);
                 manifest.shards.extend(shards);
                 exporters.push(node);
             }

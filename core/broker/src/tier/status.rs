@@ -114,7 +114,7 @@ pub(crate) fn of_cluster(ctx: &Context) -> Status {
 
 /// The last backup has all the topic's records that are older than this. `None` if the topic has no backups.
 pub(crate) fn backup_age_ms(ctx: &Context, state: &Vnode, topic: TopicId) -> Option<u64> {
-    let time = ctx.meta.cluster().tier().times.as_ref()?.of(topic);
+    let time = ctx.meta.cluster().tier().times.as_ref()?.of(topic)?;
     let is_tiered = ctx.meta.config_of(state.stored(topic)?).tier.value;
     is_tiered.then_some(ctx.rt.wall.0.saturating_sub(time.0))
 }

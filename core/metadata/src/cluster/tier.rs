@@ -69,20 +69,26 @@ pub struct BackupTimes {
     oldest: SortedMap<TopicId, WallTime>,
     /// No other topic is older.
     others: WallTime,
+    /// The topics whose tiering was off.
+    #[codec(len = ..=DATED_TOPICS_MAX)]
+    untiered: SortedSet<TopicId>,
 }
 
 impl BackupTimes {
     /// For a backup at `time`, in which these topics are `behind`.
     #[must_use]
-    pub fn new(time: WallTime, mut behind: Vec<(TopicId, WallTime)>) -> Self {
+    pub fn new(time: WallTime, mut behind: Vec<(TopicId, WallTime)>, untiered: &SortedSet<TopicId>) -> Self {
         behind.shared_sort_by_key(|(_, time)| *time);
         let others = behind.get(DATED_TOPICS_MAX).map_or(time, |(_, time)| *time);
-        Self { oldest: behind.into_iter().take(DATED_TOPICS_MAX).collect(), others }
+        let untiered = untiered.iter().copied().take(DATED_TOPICS_MAX).collect();
+        Self { oldest: behind.into_iter().take(DATED_TOPICS_MAX).collect(), others, untiered }
     }
 
+    /// `None` if the topic had no part in the backup.
     #[must_use]
-    pub fn of(&self, topic: TopicId) -> WallTime {
-        self.oldest.get(&topic).copied().unwrap_or(self.others)
+    pub fn of(&self, topic: TopicId) -> Option<WallTime> {
+        let time = self.oldest.get(&topic).copied().unwrap_or(self.others);
+        (!self.untiered.contains(&topic)).then_some(time)
     }
 
     #[must_use]

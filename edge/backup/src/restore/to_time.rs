@@ -66,7 +66,7 @@ impl<'a> Rewind<'a> {
         if backup.manifest.time > self.time {
             self.check_existence(backup);
             for (name, topic) in backup.labeled() {
-                self.check_records(&backup.manifest, &name, topic);
+                self.check_records(backup, &name, topic);
             }
             self.check_consent()?;
         } else {
@@ -176,7 +176,8 @@ impl<'a> Rewind<'a> {
         if is_all_asked_for { self.missing.push(text) } else { self.warnings.push(text) }
     }
 
-    fn check_records(&mut self, manifest: &Manifest, name: &str, topic: &Topic) {
+    fn check_records(&mut self, backup: &Backup<'_>, name: &str, topic: &Topic) {
+        let manifest = &backup.manifest;
         let (id, row) = topic.export.topic();
         if self.fallbacks.contains(&id) || row.is_trashed() && self.options.topics.is_empty() {
             return;
@@ -186,6 +187,16 @@ impl<'a> Rewind<'a> {
         if manifest.time_of(id) <= self.time {
             self.missing
                 .push(format!("topic {name} is backed up only until {}", time_text(manifest.time_of(id))));
+        }
+        // A restore of everything only names the topics without backups, unless it has no others.
+        let is_expected =
+            !self.options.topics.is_empty() || backup.topics.keys().all(|id| manifest.untiered.contains(id));
+        let is_cut = common_cut::cut_time(topic).is_some_and(|time| time <= self.time);
+        if manifest.untiered.contains(&id) && is_expected && is_cut {
+            self.missing.push(format!(
+                "topic {name} had tiering off, so backup {} lacks records of it",
+                manifest.round
+            ));
         }
         let Removed { trimmed, expired } = Removed::between(earlier, topic);
         if trimmed > 0 {

@@ -512,7 +512,7 @@ fn topics_with_transactions_keep_their_common_cut_while_one_is_behind() {
     let held = latest();
     assert_eq!(verified(&held).0, 10, "no marker is restored");
     let topic = cluster.segments(0, "a")[0].0.range.topic;
-    assert_eq!(state(&cluster).times.as_ref().unwrap().of(topic), common.time);
+    assert_eq!(state(&cluster).times.as_ref().unwrap().of(topic), Some(common.time));
     cluster.hold = None;
     assert_eq!(verified(&back_up(&mut cluster)), (12, 0));
 }
@@ -621,6 +621,23 @@ fn slow_store_gets_one_upload_at_a_time_and_the_oldest_first() {
     cluster.advance(A_WHILE);
     let uploaded = Vec::from_iter(cluster.segments(0, "t").iter().map(|(_, row)| row.is_uploaded()));
     assert!(uploaded.starts_with(&[true, true, true, false]), "{uploaded:?}");
+}
+
+#[test]
+fn topic_has_no_backup_age_until_a_round_follows_turning_its_tiering_on() {
+    let mut cluster = tiered(1, |_| {});
+    cluster.configure_topic(REMOTE_STORAGE, "false");
+    write(&mut cluster, "t", 1);
+    assert_eq!(verified(&back_up(&mut cluster)), (0, 0));
+    cluster.configure_topic(REMOTE_STORAGE, "true");
+    let topic = cluster.segments(0, "t")[0].0.range.topic;
+    let age_ms = |cluster: &Cluster| {
+        let ctx = &cluster.nodes[0].node.ctx;
+        crate::tier::status::backup_age_ms(ctx, ctx.meta.state_for(topic), topic)
+    };
+    assert_eq!(age_ms(&cluster), None);
+    assert_eq!(verified(&back_up(&mut cluster)), (1, 0));
+    assert!(age_ms(&cluster).is_some());
 }
 
 #[test]

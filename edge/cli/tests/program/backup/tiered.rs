@@ -143,6 +143,13 @@ fn a_point_in_time_has_the_topic_that_had_the_name_then() {
     ok(target, &format!("{restore} --topic t --as copy"));
     assert_eq!([history(target, None), history_of(target, "copy", None)], [original.clone(), original]);
     assert!(json(source, "topic describe t")["backup_age_ms"].is_u64());
+
+    for line in ["topic create local --tier off", "produce local --sample 3"] {
+        ok(source, line);
+    }
+    let restore = format!("restore {dir} --topic local --to-time {}", moment());
+    ok(source, "tier backup");
+    refused(target, &restore, &["restore_time_unavailable", "tiering off"]);
 }
 
 #[test]
