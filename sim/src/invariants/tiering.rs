@@ -26,6 +26,7 @@ use metadata::cluster::Cluster;
 use metadata::vnode::{self, Export, Segment, UploadName, Vnode};
 use storage::format::batch::Batch;
 use types::collections::{SortedMap, SortedSet};
+use types::settings::{REMOTE_COPY_DISABLE, REMOTE_STORAGE};
 use types::{NodeId, Offset, RangeId, SegmentId, TopicId, VnodeId};
 
 use super::{Violation, ensure};
@@ -52,8 +53,6 @@ pub(crate) struct Checker {
     pub(crate) cluster: Option<Cluster>,
     /// The transactions workload commits each transaction's number, which may be beyond any end.
     pub(crate) has_arbitrary_commits: bool,
-    /// Settings turn the backups of topics off and on, and a manifest does not say which were off.
-    pub(crate) has_untiered_topics: bool,
 }
 
 /// What a manifest restores of one topic.
@@ -90,6 +89,14 @@ fn starts_with(whole: &[Batch], prefix: &[Batch]) -> bool {
     let fields = |it: &Batch| (it.header.base_offset, it.header.record_count, it.header.append_time);
     prefix.len() <= whole.len()
         && prefix.iter().zip(whole).all(|(a, b)| fields(a) == fields(b) && a.payload == b.payload)
+}
+
+/// A policy may have changed since the cut.
+fn may_be_untiered(topic: &vnode::Topic) -> bool {
+    topic.is_recalled
+        || topic.policy.is_some()
+        || topic.settings.switch(REMOTE_STORAGE) == Some(false)
+        || topic.settings.switch(REMOTE_COPY_DISABLE) == Some(true)
 }
 
 fn about(subject: impl std::fmt::Display) -> impl FnOnce(Violation) -> Violation {
@@ -205,14 +212,19 @@ impl Checker {
         for (id, topic) in run("TIER-RESTORE", manifest.topics(&store))? {
             let name = &topic.export.topic().1.name;
             if !name.is_internal() {
-                all.insert(id, self.restore(&store, &topic).map_err(about(name.as_str()))?);
+                all.insert(id, self.restore(&store, &manifest, &topic).map_err(about(name.as_str()))?);
             }
         }
         self.kept.insert(round, store.1.take());
         Ok(all)
     }
 
-    fn restore(&mut self, store: &Recorder<'_>, topic: &Topic) -> Result<Restored, Violation> {
+    fn restore(
+        &mut self,
+        store: &Recorder<'_>,
+        manifest: &Manifest,
+        topic: &Topic,
+    ) -> Result<Restored, Violation> {
         let (id, listed) = topic.export.topic();
         let mut all = Vec::new();
         let mut open = SortedMap::<_, Vec<Batch>>::new();
@@ -255,7 +267,12 @@ impl Checker {
         let export =
             Export::decode(topic.export.encode_restored(id, None, &restore::segments(&plan.rows, id)));
         let state = export.map_err(|error| Violation::new("TIER-RESTORE", error.to_string()))?.into_vnode();
-        let is_tiered = !self.has_untiered_topics && !listed.is_recalled && !self.lacks_policy(listed);
+        let is_left_out = manifest.untiered.contains(&id);
+        // A topic that is behind may have the settings of an earlier backup.
+        ensure(!is_left_out || topic.is_behind || may_be_untiered(listed), "TIER-RESTORE", || {
+            format!("it is left out, but its tiering is on: {:?}", listed.settings)
+        })?;
+        let is_tiered = !is_left_out && !listed.is_recalled && !self.lacks_policy(listed);
         let is_complete = is_tiered && !topic.is_behind;
         let backed_up = topic.export.clone().into_vnode();
         // Only a topic that is behind may need its positions moved.

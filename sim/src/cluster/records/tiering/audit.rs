@@ -80,10 +80,22 @@ impl World {
         ensure(purged.is_none(), "UNDELETE", || format!("{purged:?} is gone, but nobody purged it"))?;
         let required =
             |(index, id): (&usize, &TopicId)| (*id, Vec::from_iter(records.model.required(*index).clone()));
-        tiering.due.entry(state.round()).or_insert_with(|| Due {
-            records: tiering.topics.iter().map(required).collect(),
-            compacted: records.kafka.compaction.iter().flat_map(|it| &it.log.committed).copied().collect(),
-            ends: tiering.checker.ends.clone(),
+        tiering.due.entry(state.round()).or_insert_with(|| {
+            let mut ends = tiering.checker.ends.clone();
+            if let Some(careless) = &records.kafka.careless {
+                careless.raise_ends(&mut ends);
+            }
+            Due {
+                records: tiering.topics.iter().map(required).collect(),
+                compacted: records
+                    .kafka
+                    .compaction
+                    .iter()
+                    .flat_map(|it| &it.log.committed)
+                    .copied()
+                    .collect(),
+                ends,
+            }
         });
         Ok(())
     }
@@ -141,6 +153,11 @@ impl World {
             })
         };
         let is_partial = !new.omitted.is_empty() || new.shards.iter().any(|it| it.behind_since.is_some());
+        for (id, topic) in restored.iter().filter(|(_, topic)| topic.is_complete) {
+            let short =
+                topic.state.ranges_of(*id).find(|(id, range)| Some(&range.sealed_end) < due.ends.get(id));
+            lacks(short.map(|(id, range)| format!("{id:?} up to {}: {range:?}", due.ends[&id])))?;
+        }
         for (id, required) in &due.records {
             let Some(topic) = restored.get(id) else {
                 lacks((!is_partial).then(|| format!("topic {id}")))?;
@@ -160,8 +177,6 @@ impl World {
             }
             let missing = required.iter().find(|it| !ids.contains(it) && !model.is_dropped(**it));
             lacks(missing.map(|it| record_label(*it).to_string()))?;
-            let short = topic.state.ranges_of(*id).find(|(id, it)| Some(&it.sealed_end) < due.ends.get(id));
-            lacks(short.map(|(id, it)| format!("{id:?} from {}", it.sealed_end)))?;
             if let Some(compaction) = &self.records.kafka.compaction {
                 let ids = SortedSet::from_iter(records.iter().map(|record| record.timestamp));
                 let is_missing = |id: &&u64| !ids.contains(id) && !compaction.log.removed.contains_key(id);

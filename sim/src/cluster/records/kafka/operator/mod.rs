@@ -32,13 +32,12 @@ use broker::test_hooks::TestHooks;
 use metadata::cluster::Cluster;
 use metadata::vnode::{Life, Vnode};
 use rand::Rng;
-use types::NodeId;
-use types::collections::SortedSet;
-use types::settings::{REMOTE_COPY_DISABLE, REMOTE_STORAGE};
+use types::collections::{SortedMap, SortedSet};
+use types::{NodeId, Offset, RangeId};
 
 use self::commands::Command;
 use self::copies::Copies;
-use self::model::Model;
+use self::model::{Model, Visibility};
 use self::readers::Reader;
 use self::writers::Writer;
 use super::{Checked, Client};
@@ -93,8 +92,6 @@ pub fn run(seed: u64, options: Options) -> Outcome {
         has_small_tables: world.chance(0.3),
         ..Careless::new()
     };
-    world.tiering.checker.has_untiered_topics =
-        [REMOTE_STORAGE, REMOTE_COPY_DISABLE].iter().any(|name| careless.settings.contains(name));
     world.kafka().careless = Some(careless);
     world.run_script(|world| {
         world.boot_all();
@@ -121,6 +118,16 @@ impl Careless {
             writers: (0..WRITERS).map(Writer::new).collect(),
             readers: (WRITERS..FIRST_SESSION).map(Reader::new).collect(),
             ..Self::default()
+        }
+    }
+
+    /// Raises each range's end past the records that were acknowledged or read.
+    pub(in crate::cluster) fn raise_ends(&self, ends: &mut SortedMap<RangeId, Offset>) {
+        for write in self.model.writes.iter().filter(|write| write.visibility == Visibility::Required) {
+            let Some(place) = write.place else { continue };
+            let Some(stored) = &self.model.topics[write.topic].stored else { continue };
+            let end = ends.entry(RangeId { topic: stored.id, seq: place.range }).or_default();
+            *end = Offset(place.offset.0 + 1).max(*end);
         }
     }
 
