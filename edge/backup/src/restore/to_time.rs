@@ -137,7 +137,9 @@ impl<'a> Rewind<'a> {
         let is_purged = |id: &TopicId| {
             self.was_live_before(*id) && !backup.topics.contains_key(id) && !trash.contains_key(id)
         };
-        let Some(id) = dated.or_else(|| ids.iter().copied().find(is_purged)) else { return };
+        // One that was in the trash before may have left it only after that time.
+        let certain = dated.filter(|id| self.was_live_before(*id) || !self.previous.contains_key(id));
+        let Some(id) = certain.or_else(|| ids.iter().copied().find(is_purged)).or(dated) else { return };
         if !backup.topics.contains_key(&id) {
             let round = backup.manifest.round;
             let advice = if trash.contains_key(&id) { ", unlike its cluster's trash" } else { "" };

@@ -150,6 +150,12 @@ fn a_point_in_time_has_the_topic_that_had_the_name_then() {
     let restore = format!("restore {dir} --topic local --to-time {}", moment());
     ok(source, "tier backup");
     refused(target, &restore, &["restore_time_unavailable", "tiering off"]);
+
+    let restore = format!("restore {dir} --topic t --as second --to-time {}", moment());
+    for line in ["topic delete t --purge --yes", "topic undelete t", "tier backup"] {
+        ok(source, line);
+    }
+    refused(target, &restore, &["restore_time_unavailable", "topic t was deleted"]);
 }
 
 #[test]
