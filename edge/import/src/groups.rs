@@ -11,6 +11,7 @@ use kafka::messages::offset_fetch_response::OffsetFetchResponsePartition;
 use kafka::messages::{
     ConsumerGroupDescribeRequest, DescribeGroupsRequest, ListGroupsRequest, OffsetFetchRequest,
 };
+use types::collections::SharedSort;
 
 use crate::source::check;
 use crate::topic::{State, Topic};
@@ -204,7 +205,7 @@ fn valid_offsets(group: &str, committed: Vec<OffsetFetchResponsePartition>) -> R
         let metadata = commit.metadata.unwrap_or_default().to_string();
         all.push(ImportedOffset { partition: commit.partition_index.cast_unsigned(), offset, metadata });
     }
-    all.sort_by_key(|commit| commit.partition);
+    all.shared_sort_by_key(|commit| commit.partition);
     Ok(all)
 }
 

@@ -10,6 +10,7 @@ use client::{Client, Reason};
 use futures_util::future::{LocalBoxFuture, try_join_all};
 use kafka::source::Committed;
 use tokio::time::{Instant, sleep, sleep_until};
+use types::collections::SharedSort;
 
 use crate::checkpoint::Checkpoint;
 use crate::compare::compare;
@@ -225,7 +226,7 @@ impl<'a> Importer<'a> {
     async fn copy(&self, deadline: Instant) -> Result<()> {
         let mut readers: Vec<_> =
             self.partitions().filter_map(|(topic, it)| Reader::new(topic, it, it.copied.get())).collect();
-        readers.sort_by_key(|it| it.partition.log.last_stable - it.partition.copied.get());
+        readers.shared_sort_by_key(|it| it.partition.log.last_stable - it.partition.copied.get());
         let worker = async |(number, client): (usize, &Client)| -> Result<()> {
             let mut queue: VecDeque<_> = readers.iter().skip(number).step_by(WORKERS).copied().collect();
             let mut fetched = Vec::<(Reader<'_>, Committed)>::new();

@@ -17,6 +17,7 @@ use kafka::messages::{
     BrokerId, DescribeConfigsRequest, ListOffsetsRequest, MetadataRequest, MetadataResponse,
 };
 use tokio::time::Instant;
+use types::collections::SharedSort;
 
 use crate::connection::Connection;
 use crate::fetch::FETCH_BYTES_MAX;
@@ -167,7 +168,7 @@ impl Source {
                 continue;
             }
             check(topic.error_code, &format_args!("topic {name:?}"))?;
-            topic.partitions.sort_by_key(|it| it.partition_index);
+            topic.partitions.shared_sort_by_key(|it| it.partition_index);
             let logs = (0..).zip(&topic.partitions).map(|(index, it)| {
                 let log = Log { topic: name.clone(), index, ..Log::default() };
                 match brokers.get(&it.leader_id.0).filter(|_| it.partition_index == index) {

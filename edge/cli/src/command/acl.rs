@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use client::Client;
+use types::collections::SharedSort;
 use views::access;
 
 use crate::connect::{self, ConnectArgs};
@@ -64,7 +65,7 @@ async fn list(args: List) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
     let grants = client.list_acls(&args.name).await?;
     let mut entries: Vec<_> = grants.into_iter().map(access::AclEntry::from).collect();
-    entries.sort();
+    entries.shared_sort();
     if args.json {
         return Ok(print::json(&entries)?);
     }

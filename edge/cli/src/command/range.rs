@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use client::RangeState;
+use types::collections::SharedSort;
 use views::cluster::Node;
 use views::topic::{Range, RangeSplit, RangesMerged};
 
@@ -93,7 +94,7 @@ async fn list(args: List) -> anyhow::Result<()> {
     ranges.retain(|range| args.all || range.state != RangeState::Replaced);
     let mut ranges = Range::gather(&mut Remote(&client), &args.topic, &ranges).await;
     // Keyspace order is more useful than id order, which only reflects creation time.
-    ranges.sort_by_key(|range| (range.key_start, range.range));
+    ranges.shared_sort_by_key(|range| (range.key_start, range.range));
     if args.json {
         return Ok(print::json(&ranges)?);
     }

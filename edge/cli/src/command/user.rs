@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use client::Credentials;
+use types::collections::SharedSort;
 use views::access::User;
 use views::user_transfer::{ExportedUser, ImportEntry, ImportReport};
 
@@ -157,7 +158,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
 async fn list(args: List) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
     let mut users: Vec<_> = client.users().await?.into_iter().map(User::from).collect();
-    users.sort();
+    users.shared_sort();
     if args.json {
         return Ok(print::json(&users)?);
     }

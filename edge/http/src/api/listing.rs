@@ -12,6 +12,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use types::Codec;
 use types::codec::Reader;
+use types::collections::SharedSort;
 use types::limits::{GROUP_NAME_BYTES_MAX, TOPIC_NAME_BYTES_MAX};
 use utoipa::{IntoParams, ToSchema};
 use views::{Missing, SortedPage};
@@ -153,7 +154,7 @@ impl Lister {
 pub(super) fn missing(reports: &[&Report]) -> Missing {
     let vnodes = reports.iter().flat_map(|it| &it.missing_vnodes).map(|vnode| vnode.0).collect();
     let mut nodes = Vec::from_iter(reports.iter().flat_map(|it| &it.missing_nodes).cloned());
-    nodes.sort();
+    nodes.shared_sort();
     Missing { vnodes, nodes }
 }
 

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use broker::VolumeSpace;
 use broker::cluster_clock::{Reading, TOLERANCE_MS};
+use types::collections::SharedSort;
 use views::checkup::Status::{self, Fail, Pass, Unknown, Warn};
 use views::checkup::{Check, Finding};
 
@@ -78,7 +79,7 @@ pub(super) fn fsync(volume: &str, mut times: Vec<Duration>, problem: Option<Stri
             RETRY,
         );
     }
-    times.sort_unstable();
+    times.shared_sort();
     let median = times[times.len() / 2];
     let slowest = times[times.len() - 1];
     let status =

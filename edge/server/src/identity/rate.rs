@@ -11,6 +11,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
+use types::collections::SharedSort;
 
 /// Maximum tracked keys. At the limit, new keys are rejected until some buckets refill.
 const KEYS_MAX: usize = 65_536;
@@ -91,7 +92,7 @@ impl<K: Clone + Eq + Hash> RateLimiter<K> {
     pub fn refusals(&self) -> Vec<(K, u64)> {
         let mut refusals =
             Vec::from_iter(self.refusals.lock().unwrap_or_else(PoisonError::into_inner).clone());
-        refusals.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+        refusals.shared_sort_by_key(|(_, count)| std::cmp::Reverse(*count));
         refusals
     }
 

@@ -30,6 +30,7 @@ use prometheus::{
 };
 use rustls::ProtocolVersion;
 use tokio::runtime::Handle;
+use types::collections::SharedSort;
 use wire::{ApiKey, Payload, Reason};
 
 pub(crate) use self::maintenance::scrub_result_label;
@@ -462,7 +463,7 @@ impl Metrics {
         families.extend(self.topics.families(topics));
         // The encoder rejects a family without series.
         families.retain(|family| !family.get_metric().is_empty());
-        families.sort_by(|a, b| a.name().cmp(b.name()));
+        families.shared_sort_by(|a, b| a.name().cmp(b.name()));
         let mut text = Vec::new();
         if let Err(error) = TextEncoder::new().encode(&families, &mut text) {
             tracing::error!(reason = %error, "failed to encode metrics");

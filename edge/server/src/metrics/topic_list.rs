@@ -10,6 +10,7 @@ use broker::{Life, TopicStats};
 use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
 use types::TopicId;
+use types::collections::SharedSort;
 
 use super::Metrics;
 use crate::driver::WeakCoreHandle;
@@ -86,7 +87,7 @@ async fn read_topics(core: &WeakCoreHandle) -> Option<Vec<TopicRow>> {
         rows.extend(page.into_iter().map(TopicRow::from));
         next = rest;
     }
-    rows.sort_by(|a, b| a.name.cmp(&b.name));
+    rows.shared_sort_by(|a, b| a.name.cmp(&b.name));
     // A topic that was recreated between two pages appears twice.
     rows.dedup_by(|a, b| a.name == b.name);
     Some(rows)

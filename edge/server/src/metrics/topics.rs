@@ -11,6 +11,7 @@ use std::sync::{PoisonError, RwLock};
 use std::time::Instant;
 
 use prometheus::proto::{MetricFamily, MetricType};
+use types::collections::SharedSort;
 
 use super::family::{counter, family, gauge};
 use super::topic_list::TopicRow;
@@ -127,7 +128,7 @@ impl TopicSeries {
     pub(super) fn families(&self, topics: &[TopicRow]) -> impl Iterator<Item = MetricFamily> {
         let mut rows: Vec<&TopicRow> = topics.iter().collect();
         // An alert on a domain violation should name the topic, however small it is.
-        rows.sort_by_key(|row| Reverse((row.domain_violations, row.total_bytes, row.segment_count)));
+        rows.shared_sort_by_key(|row| Reverse((row.domain_violations, row.total_bytes, row.segment_count)));
         let (named, rest) = rows.split_at(rows.len().min(self.named_max));
         let gauges = GAUGES.map(|(name, help, value)| {
             let named = named.iter().map(|row| gauge(&[("topic", &row.name)], value(row) as f64));
@@ -147,7 +148,7 @@ impl TopicSeries {
     /// Names the topics that are furthest behind.
     fn backup_ages(&self, topics: &[TopicRow]) -> MetricFamily {
         let mut ages = Vec::from_iter(topics.iter().filter_map(|row| Some((&row.name, row.backup_age_ms?))));
-        ages.sort_by_key(|(_, age_ms)| Reverse(*age_ms));
+        ages.shared_sort_by_key(|(_, age_ms)| Reverse(*age_ms));
         let mut metrics = Vec::new();
         for (index, (name, age_ms)) in ages.into_iter().enumerate().take(self.named_max.saturating_add(1)) {
             let label = if index < self.named_max { name.as_str() } else { OTHER };
@@ -165,7 +166,7 @@ impl TopicSeries {
             (String::from_utf8_lossy(name).into_owned(), values)
         });
         let mut all: Vec<_> = all.collect();
-        all.sort_unstable();
+        all.shared_sort();
         all
     }
 }

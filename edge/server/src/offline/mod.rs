@@ -19,7 +19,7 @@ use storage::format::state_log::{self, Health};
 use storage::raft_log::SalvagedLog;
 use storage::salvage::Journal;
 use storage::segment::layout;
-use types::collections::{SortedMap, SortedSet};
+use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::{NodeId, SegmentId, TopicId};
 
 pub(crate) use install::check_finished;
@@ -168,7 +168,7 @@ impl NodeData {
                 segments: segments.into_iter().collect(),
             })
             .collect();
-        topics.sort_by(|a, b| a.name.cmp(&b.name));
+        topics.shared_sort_by(|a, b| a.name.cmp(&b.name));
         topics
     }
 }

@@ -12,6 +12,7 @@ use storage::format::batch::{Batch, Flags};
 use storage::format::meta::Meta;
 use storage::salvage::{Item, Replica, Salvage};
 use storage::segment::layout;
+use types::collections::SharedSort;
 use types::record::Record;
 use types::{Offset, SegmentId};
 
@@ -141,7 +142,7 @@ fn drop_replaced(plans: &mut Vec<Plan<'_>>) {
     let local = plans.iter().filter(|plan| plan.report.id.seq.revision() > 0 && plan.replica.is_some());
     let mut replacements: Vec<_> =
         local.map(|it| (it.report.id, it.report.start..it.report.sealed_end)).collect();
-    replacements.sort_by_key(|(id, _)| std::cmp::Reverse(id.seq.revision()));
+    replacements.shared_sort_by_key(|(id, _)| std::cmp::Reverse(id.seq.revision()));
     for (id, span) in replacements {
         // A discarded replacement can overlap a later one in part, and then replaces nothing.
         if plans.iter().any(|plan| plan.report.id == id) {

@@ -26,6 +26,7 @@ use peer::{CallFailure, CallId, Message, Peer, PeerIdentity, Refusal, SendError,
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
+use types::collections::SharedSort;
 use types::{ControlPlaneId, Instant, NodeId};
 
 use crate::clock::Clock;
@@ -347,7 +348,7 @@ impl Peers {
 
     /// Replaces the set of dial targets. Established connections stay open.
     pub fn dial(&self, mut targets: Vec<Target>) {
-        targets.sort_unstable();
+        targets.shared_sort();
         targets.dedup();
         self.targets.send_replace(targets);
     }

@@ -7,6 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use rustls::client::verify_server_name;
 use rustls::pki_types::{ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
+use types::collections::SharedSort;
 
 use super::{Listener, Loaded, Settings};
 
@@ -33,7 +34,7 @@ pub(super) fn findings(settings: &Settings, loaded: &Loaded, now: SystemTime) ->
         findings.push((Severity::Fatal, loaded.files.certificate.error(problem).0));
     }
     findings.extend(readable_key(&settings.key));
-    findings.sort_by_key(|(severity, _)| std::cmp::Reverse(*severity));
+    findings.shared_sort_by_key(|(severity, _)| std::cmp::Reverse(*severity));
     findings
 }
 

@@ -9,6 +9,7 @@ mod nodes;
 use std::process::ExitCode;
 
 use clap::builder::PossibleValuesParser;
+use types::collections::SharedSort;
 use views::checkup::{CHECKS, Finding, Status};
 
 use crate::connect::{self, ConnectArgs};
@@ -56,7 +57,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         }
     }
     rows.retain(|row| !args.skip.contains(&row.finding.check));
-    rows.sort_by_key(|row| CHECKS.iter().position(|check| *check == row.finding.check));
+    rows.shared_sort_by_key(|row| CHECKS.iter().position(|check| *check == row.finding.check));
     let has = |status| rows.iter().any(|row| row.finding.status == status);
     print::ignore_broken_pipe(if args.json {
         let worst = rows.iter().map(|row| row.finding.status).max().unwrap_or(Status::Pass);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use client::{Client, ClusterNode, ClusterStatus, Explanation, Verdict};
+use types::collections::SharedSort;
 use views::checkup::Status::{Fail, Unknown, Warn};
 use views::checkup::{CHECKS, Check, Finding, NodeReport};
 use views::cluster::{NodeDetail, NodeNames};
@@ -42,7 +43,7 @@ pub(super) async fn examine(client: &Client, status: &ClusterStatus) -> Vec<Exam
             *examined = ask(client, node, &names).await;
         }
     }
-    all.sort_by(|a, b| a.name.cmp(&b.name));
+    all.shared_sort_by(|a, b| a.name.cmp(&b.name));
     all
 }
 
