@@ -41,6 +41,7 @@ mod trash;
 mod upgrade;
 mod user;
 
+use std::pin::Pin;
 use std::process::ExitCode;
 
 use clap::Subcommand;
@@ -207,7 +208,7 @@ impl Command {
             Self::Explain(command) => client_command(explain::run(command)),
             Self::Doctor(args) => client_command(doctor::run(args)),
             #[cfg(feature = "server")]
-            Self::Health(args) => run_with_threads(1, health::run(args)),
+            Self::Health(args) => run_with_threads(1, Box::pin(health::run(args))),
             Self::Policy(command) => client_command(policy::run(command)),
             Self::Group(command) => client_command(group::run(command)),
             Self::User(command) => client_command(user::run(command)),
@@ -222,7 +223,7 @@ impl Command {
             Self::Backup(command) => client_command(backup::run(command)),
             Self::Restore(args) => client_command(backup::restore(args)),
             Self::Import(command) => client_command(import::run(command)),
-            Self::Loadtest(args) => run_with_threads(args.threads(), loadtest::run(*args)),
+            Self::Loadtest(args) => run_with_threads(args.threads(), Box::pin(loadtest::run(*args))),
             Self::Config(config::Command::Live(command)) => client_command(config::live::run(*command)),
             #[cfg(feature = "server")]
             Self::Config(config::Command::Local(command)) => finish(config::local::run(command)),
@@ -236,10 +237,14 @@ impl Command {
 }
 
 fn client_command(command: impl Future<Output = anyhow::Result<ExitCode>>) -> ExitCode {
-    run_with_threads(2, command)
+    run_with_threads(2, Box::pin(command))
 }
 
-fn run_with_threads(threads: usize, command: impl Future<Output = anyhow::Result<ExitCode>>) -> ExitCode {
+/// Not generic: `block_on` would be compiled for each command, with up to three copies of the command's own code.
+fn run_with_threads(
+    threads: usize,
+    command: Pin<Box<dyn Future<Output = anyhow::Result<ExitCode>> + '_>>,
+) -> ExitCode {
     #[cfg(feature = "server")]
     for warning in ::server::config::misspelt_client_variables() {
         crate::print::note(&format_args!("warning: {warning}"));
