@@ -226,20 +226,19 @@ fn unreachable_only_replica_is_unavailable_until_it_returns() {
     assert_eq!(cluster.nodes[other].now, started_at, "the range is known to be stuck");
     let pending = cluster.nodes[other].send(Request::Fetch(Fetch { wait_ms: 30_000, ..fetch("t") }));
     cluster.advance(Duration::from_secs(1));
-    let (old_segment, _) = cluster.active(other, "t").unwrap();
     cluster.reconnect(primary);
-    // The pending failover fences the replica as it returns, and an append that meets the fence fails.
-    cluster.wait_until("the failover seals the segment", |cluster| {
-        cluster.active(other, "t").is_none_or(|(segment, _)| segment != old_segment)
-    });
-    let stored = cluster.nodes[other].send(produce("t", &["second"]));
+    cluster.deliver_all();
+    // These meet the fence of the pending failover.
+    let writes = ["second", "third"].map(|value| cluster.nodes[other].send(produce("t", &[value])));
     cluster.advance(Duration::from_secs(2));
-    assert_eq!(cluster.nodes[other].reply(stored), Some(produced(1)));
+    for write in writes {
+        assert_eq!(cluster.nodes[other].reply(write), Some(produced(1)));
+    }
     let Some(reply) = cluster.nodes[other].reply(pending) else {
         panic!("the long poll should have completed")
     };
     assert_eq!(values(reply)[0], "first");
-    assert_eq!(fetch_values(&mut cluster, other, "t"), ["first", "second"]);
+    assert_eq!(fetch_values(&mut cluster, other, "t"), ["first", "second", "third"]);
 }
 
 #[test]

@@ -268,7 +268,12 @@ impl RangeWriter {
         }
         let cause = match reply {
             store::Reply::Appended { .. } => return self.on_local_synced(env, offsets),
-            // Only this error guarantees that nothing was written.
+            store::Reply::Failed(store::Error::Fenced { .. } | store::Error::Sealed { .. })
+                if !self.has_followers() =>
+            {
+                return self.on_only_replica_fenced(env, offsets.start);
+            }
+            // Of the other errors, only this one guarantees that nothing was written.
             store::Reply::Failed(store::Error::Overloaded) => Error::Overloaded,
             store::Reply::Failed(error) => {
                 on_local_replica_failed(env, &error);
@@ -283,6 +288,16 @@ impl RangeWriter {
             let [first, last] =
                 [offsets.start, offsets.end].map(|at| in_flight.partition_point(|it| it.batch.base < at));
             in_flight.drain(first..last).for_each(|append| env.complete_append(self.id, &append, Err(cause)));
+        }
+        self.abandon_segment(env);
+    }
+
+    /// A failover has fenced the replica, which takes nothing from `end` on. Those appends go to the next segment.
+    fn on_only_replica_fenced(&mut self, env: &mut Env<'_>, end: Offset) {
+        if let Some((in_flight, _)) = self.state.progress_mut() {
+            let first = in_flight.partition_point(|append| append.batch.base < end);
+            let refused = in_flight.split_off(first);
+            self.resolve_in_flight(env, refused, Ok(end), 1);
         }
         self.abandon_segment(env);
     }
