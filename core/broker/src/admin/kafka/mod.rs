@@ -163,7 +163,8 @@ fn led_elsewhere(
         let Some(topic) = described else { continue };
         let mut elsewhere = SortedSet::new();
         for (number, partition) in numbers.into_iter().zip(&topic.partitions) {
-            if address_of(cluster.replicas(&topic, partition).all[0]) != address_of(cluster.local) {
+            let leader = cluster.replicas(&topic, partition).leader;
+            if leader.is_some_and(|leader| address_of(leader) != address_of(cluster.local)) {
                 elsewhere.insert(number);
             }
         }
@@ -198,7 +199,11 @@ fn describe_partitions(
         let range = state.chain(id, number)?.leaf();
         let nodes = state.segments_of(range).next_back().into_iter().flat_map(|(_, it)| it.replicas.iter());
         let replicas = nodes.filter_map(|node| meta.cluster().broker_id(*node)).map(i32::cast_unsigned);
-        Some(Partition { range: range.seq, replicas: replicas.collect() })
+        Some(Partition {
+            range: range.seq,
+            replicas: replicas.collect(),
+            is_active: state.active_segment(range).is_some(),
+        })
     };
     Some(Topic {
         name: row.name.clone(),

@@ -43,7 +43,7 @@ pub(super) fn setup(backend: Backend) -> (Cluster, usize, usize) {
 }
 
 /// Like [`setup`], with a replication factor of `replicas`.
-fn setup_with_replicas(backend: Backend, replicas: usize) -> (Cluster, usize, usize) {
+pub(super) fn setup_with_replicas(backend: Backend, replicas: usize) -> (Cluster, usize, usize) {
     let mut cluster = Cluster::with_nodes_on(backend, 3);
     for node in &mut cluster.nodes {
         node.config.segment_replicas = replicas;

@@ -146,3 +146,24 @@ fn growth_is_acknowledged_once_the_reachable_nodes_know_it() {
     cluster.isolate(stale);
     assert_eq!(cluster.call(leader, grow(3)), Reply::DONE);
 }
+
+#[test]
+fn partition_has_no_leader_while_its_only_replica_is_down() {
+    let (mut cluster, primary, other) = super::forwarding::setup_with_replicas(InMemory, 1);
+    let Answer::Topic(found) = ask(&mut cluster, other, Ask::Topic(topic_name("t"))) else {
+        panic!("no topic")
+    };
+    let describe = |cluster: &mut Cluster| {
+        cluster.deliver_all();
+        let Answer::Cluster(view) = ask(cluster, other, Ask::Cluster(Listener::Main)) else {
+            panic!("no view")
+        };
+        view.replicas(&found.topic, &found.topic.partitions[0])
+    };
+    let only = found.topic.partitions[0].replicas[0].cast_signed();
+    cluster.isolate(primary);
+    let expected = Replicas { leader: None, all: vec![only], in_sync: Vec::new(), offline: vec![only] };
+    assert_eq!(describe(&mut cluster), expected);
+    cluster.reconnect(primary);
+    assert!(describe(&mut cluster).leader.is_some());
+}

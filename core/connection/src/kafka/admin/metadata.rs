@@ -132,7 +132,8 @@ fn describe(cluster: &Cluster, found: Found, with_operations: bool) -> MetadataR
         let replicas = cluster.replicas(&topic, partition);
         MetadataResponsePartition::default()
             .with_partition_index(number)
-            .with_leader_id(BrokerId(replicas.all[0]))
+            .with_error_code(if replicas.leader.is_some() { 0 } else { ErrorCode::LeaderNotAvailable.code() })
+            .with_leader_id(BrokerId(replicas.leader.unwrap_or(-1)))
             .with_leader_epoch(kafka::LEADER_EPOCH)
             .with_replica_nodes(ids(replicas.all))
             .with_isr_nodes(ids(replicas.in_sync))

@@ -152,11 +152,15 @@ pub struct Partition {
     /// The broker ids of its newest segment, primary first. That may be a sealed one, so that the leader does
     /// not change back and forth between two segments.
     pub replicas: Vec<u32>,
+    /// Whether that segment must be sealed before other brokers can continue the partition.
+    pub is_active: bool,
 }
 
 /// The broker ids of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replicas {
+    /// `None` while the partition waits for replicas that are all down.
+    pub leader: Option<i32>,
     /// The leader first. Equally many for all partitions of a topic, as Kafka's tools expect.
     pub all: Vec<i32>,
     pub in_sync: Vec<i32>,
@@ -178,7 +182,16 @@ impl Cluster {
         let stored: Vec<i32> = partition.replicas.iter().map(|id| id.cast_signed()).collect();
         let is_listed = |id: &i32| self.brokers.contains_key(id);
         if stored.len() == count && stored.iter().all(is_listed) {
-            return Replicas { all: stored.clone(), in_sync: stored, offline: Vec::new() };
+            return Replicas {
+                leader: Some(stored[0]),
+                all: stored.clone(),
+                in_sync: stored,
+                offline: Vec::new(),
+            };
+        }
+        let is_up = |id: &i32| self.nodes.values().any(|node| node.id == *id && node.is_up);
+        if partition.is_active && !stored.is_empty() && !stored.iter().any(is_up) {
+            return Replicas { leader: None, all: stored.clone(), in_sync: Vec::new(), offline: stored };
         }
         let range = RangeId { topic: topic.id, seq: partition.range };
         let nodes: Vec<NodeId> = self.nodes.keys().copied().collect();
@@ -197,10 +210,9 @@ impl Cluster {
                 all.push(id);
             }
         }
-        let is_up = |id: &i32| self.nodes.values().any(|node| node.id == *id && node.is_up);
         let (mut in_sync, offline): (Vec<i32>, Vec<i32>) = all.iter().copied().partition(is_up);
         in_sync.retain(|id| *id == leader || stored.is_empty() || stored.contains(id));
-        Replicas { all, in_sync, offline }
+        Replicas { leader: Some(leader), all, in_sync, offline }
     }
 }
 
