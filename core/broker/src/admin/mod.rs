@@ -243,6 +243,7 @@ impl Admin {
     pub(crate) fn on_timer(&mut self, deps: &mut Deps<'_>, timer: AdminTimer) {
         match timer {
             AdminTimer::CensusStep => self.census.on_timer(deps.ctx),
+            AdminTimer::Growth(id) => self.growths.acknowledge(deps.ctx, id),
             AdminTimer::Capacity => self.capacity.on_timer(deps.ctx),
             AdminTimer::OverviewStep => self.overview.on_timer(deps),
             AdminTimer::TopicIds => self.topic_ids.on_timer(deps.ctx, &mut self.census),
@@ -544,7 +545,7 @@ impl Admin {
                 self.drain_census(deps);
             }
             AdminRpc::Overview(id) => self.overview.on_reply(deps.ctx, id, node, body),
-            AdminRpc::Growth(id) => self.growths.on_reply(deps.ctx, id),
+            AdminRpc::Growth(id) => self.growths.on_reply(deps.ctx, id, body.is_some()),
             AdminRpc::Canary => {}
         }
     }

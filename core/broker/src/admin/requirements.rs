@@ -21,7 +21,7 @@ use crate::context::Context;
 use crate::deferred::Freshness;
 use crate::groups;
 use crate::metadata::Catalog;
-use crate::native::produce::can_route;
+use crate::native::produce::{can_route, may_use_stale_count};
 
 pub(super) fn authorize(ctx: &Context, session: &Session, request: &Request) -> Result<(), Reason> {
     let meta = &ctx.meta;
@@ -235,6 +235,7 @@ pub(crate) fn lacks_topic_or_range<'a>(
             let routing =
                 if let Request::Produce(produce) = request { produce.routing } else { Routing::Current };
             !ctx.meta.resolve(topic).is_ok_and(|topic| topic.life == Life::Open && can_route(&topic, routing))
+                || matches!(request, Request::Produce(produce) if may_use_stale_count(ctx, topic, produce))
         }
         Ok(topic) => range.is_some_and(|seq| !ctx.meta.knows_range(RangeId { topic, seq })),
         // A request for an unavailable vnode is refused as such, or gets an explanation of the outage.

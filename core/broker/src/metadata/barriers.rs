@@ -36,6 +36,8 @@ const TOPIC_END_TIMEOUT: Duration = Duration::from_secs(3);
 const STALE_METADATA_TIMEOUT: Duration = Duration::from_secs(5);
 /// For requests that use the local metadata if their barrier fails.
 const FALLBACK_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long after the start of a successful barrier a node may hash keys over the partition counts of its vnodes.
+pub(crate) const PARTITION_COUNT_LEASE: Duration = Duration::from_secs(2);
 
 fn timeout(tag: Barrier) -> Duration {
     match tag {
@@ -71,6 +73,10 @@ pub(crate) struct Barriers {
     renewed_at: WallTime,
     /// When the cluster metadata, with its users and grants, was last known to be current.
     confirmed_at: Instant,
+    /// When the [`PARTITION_COUNT_LEASE`] of each group ends.
+    count_leases: SortedMap<VnodeId, Instant>,
+    /// When each pending barrier started.
+    started_at: SortedMap<Barrier, Instant>,
 }
 
 impl Barriers {
@@ -88,12 +94,14 @@ impl Barriers {
 
     fn insert(&mut self, rt: &mut Runtime, tag: Barrier, groups: impl IntoIterator<Item = VnodeId>) {
         self.pending.insert(tag, groups.into_iter().map(|group| (group, Stage::Idle)).collect());
+        self.started_at.insert(tag, rt.now);
         rt.after(timeout(tag), MetadataTimer::BarrierTimeout(tag));
     }
 
     /// Removes a barrier and returns its groups.
     fn remove(&mut self, rt: &mut Runtime, tag: Barrier) -> Vec<VnodeId> {
         rt.timers.cancel(MetadataTimer::BarrierTimeout(tag));
+        self.started_at.remove(&tag);
         self.pending.remove(&tag).unwrap_or_default().into_keys().collect()
     }
 
@@ -111,6 +119,7 @@ impl Barriers {
     /// Probes the vnodes that are in doubt, and repeats the requests that failed.
     pub(super) fn tick(&mut self, env: &mut Env<'_>, is_isolated_from: impl Fn(VnodeId) -> bool) {
         self.observe_lease_renewal(env.rt, env.meta);
+        self.count_leases.retain(|_, end| *end > env.rt.now);
         for vnode in env.meta.ring_vnodes() {
             if env.raft.failed_quorum_probe(vnode)
                 || is_isolated_from(vnode)
@@ -162,14 +171,25 @@ impl Barriers {
     }
 
     pub(super) fn finish(&mut self, env: &mut Env<'_>, tag: Barrier, confirmed: bool) {
+        let started_at = self.started_at.get(&tag).copied().unwrap_or_default();
         let groups = self.remove(env.rt, tag);
-        if !confirmed {
+        if confirmed {
+            for group in groups {
+                let end = self.count_leases.entry(group).or_default();
+                *end = started_at.plus(PARTITION_COUNT_LEASE).max(*end);
+            }
+        } else {
             groups.into_iter().for_each(|group| self.probe_quorum(env.rt, env.meta, env.raft, group));
         }
         if let Barrier::Quorum(vnode) = tag {
             env.raft.on_quorum_probe(vnode, confirmed);
         }
         env.rt.report_metadata(Completion::Barrier { tag, confirmed });
+    }
+
+    /// Whether this node knows of all partitions whose addition to a topic of `vnode` has been acknowledged.
+    pub(crate) fn knows_partition_counts(&self, raft: &RaftGroups, vnode: VnodeId, now: Instant) -> bool {
+        self.count_leases.get(&vnode).is_some_and(|end| now < *end) || raft.is_sole_voter(vnode)
     }
 
     /// Has the next tick send a probe, unless one is in progress. Call it when a request has timed out.

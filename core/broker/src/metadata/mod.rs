@@ -16,7 +16,7 @@
 
 pub(crate) mod admission;
 mod apply;
-mod barriers;
+pub(crate) mod barriers;
 mod bootstrap;
 pub(crate) mod brokers;
 mod catalog;

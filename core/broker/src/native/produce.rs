@@ -5,7 +5,8 @@
 use bytes::Bytes;
 use metadata::vnode::Topic;
 use types::collections::SortedMap;
-use types::{RangeId, RecordId, TopicId, UserTag};
+use types::record::RecordScanner;
+use types::{Compression, RangeId, RecordId, TopicId, UserTag};
 use wire::request::Routing;
 use wire::response::{Run, StoredAt};
 use wire::{Effect, Payload, Reason};
@@ -105,6 +106,20 @@ pub(crate) fn can_route(topic: &Topic, routing: Routing) -> bool {
         Routing::Count(count) => count <= topic.key_hash.partitions(),
         Routing::Partition(number) => topic.is_fixed() && number < topic.key_hash.partitions(),
     }
+}
+
+/// Whether a request needs a read barrier, because this node would hash its keys over a count that may have grown.
+pub(crate) fn may_use_stale_count(ctx: &Context, topic: TopicId, request: &Produce) -> bool {
+    if request.routing != Routing::Current || !ctx.meta.resolve(topic).is_ok_and(|live| live.is_fixed()) {
+        return false;
+    }
+    let Some(vnode) = ctx.meta.owner_of(topic) else { return false };
+    // A vnode without a quorum adds no partitions, and its open segments must keep taking writes.
+    if ctx.barriers.knows_partition_counts(&ctx.raft, vnode, ctx.rt.now) || ctx.raft.lacks_quorum(vnode) {
+        return false;
+    }
+    request.compression != Compression::None
+        || RecordScanner::new(&request.records).flatten().any(|record| record.key.is_some())
 }
 
 /// Replies to a produce request.

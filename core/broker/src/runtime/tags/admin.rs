@@ -18,6 +18,7 @@ pub(crate) enum AdminTimer {
     Violations,
     TopicIds,
     OverviewStep,
+    Growth(RequestId),
 }
 
 #[derive(Clone, Copy, Debug)]

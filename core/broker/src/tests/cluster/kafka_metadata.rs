@@ -167,3 +167,23 @@ fn partition_has_no_leader_while_its_only_replica_is_down() {
     cluster.reconnect(primary);
     assert!(describe(&mut cluster).leader.is_some());
 }
+
+#[test]
+fn node_that_missed_a_growth_hashes_no_key_over_the_old_count() {
+    let mut cluster = Cluster::with_nodes(3);
+    assert_eq!(cluster.call(0, crate::tests::topic_kinds::create_fixed(1)), Reply::DONE);
+    let leader = cluster.leader(FIRST_VNODE).unwrap();
+    let stale = (leader + 1) % 3;
+    // This key belongs to partition 1 of 3.
+    let write = || produce_keyed("t", &[("a", "v")]);
+    assert_eq!(cluster.call(stale, write()), produced(1));
+    cluster.hold(move |_, to, message| to == stale && super::races::carries_entries(message));
+    assert_eq!(cluster.call(leader, crate::tests::fixed_writes::grow(3)), Reply::DONE);
+    let id = cluster.nodes[stale].send(write());
+    cluster.advance(Duration::from_millis(100));
+    cluster.release();
+    assert_eq!(cluster.await_reply(stale, id), produced(1));
+    let (topic, _) = cluster.nodes[leader].node.ctx.meta.topic_by_name(&topic_name("t")).unwrap();
+    let written = cluster.nodes[leader].node.ctx.meta.state_for(topic).active_segments_of(topic);
+    assert_eq!(written.map(|(segment, _)| segment.range.seq.0).collect::<Vec<_>>(), [0, 1]);
+}
