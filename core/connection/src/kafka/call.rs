@@ -43,6 +43,8 @@ pub(super) struct Call {
     pub(super) version: i16,
     /// The request had been read from the socket by then.
     pub(super) received_at: Instant,
+    /// Whether the next request had begun to arrive when this one started.
+    pub(super) has_successor: bool,
     /// From the request header. Empty if that has none.
     pub(super) client_id: Bytes,
     /// The client's IP address, as text.

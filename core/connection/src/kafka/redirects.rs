@@ -3,6 +3,9 @@
 //! Any node serves any partition, and clients rarely refresh their metadata without an error. After a failover they
 //! would stay with the stand-in, and depend on two nodes instead of one. A client that cannot move is still served,
 //! apart from one `NOT_LEADER_OR_FOLLOWER` a minute.
+//!
+//! Without sequence numbers, only the client keeps its retries in order, and Java reverses two batches that fail
+//! together. Such a producer is therefore redirected only while it has one batch of the partition in flight at a time.
 
 use std::time::Duration;
 
@@ -22,6 +25,8 @@ const IDLE_TIME_MAX: Duration = Duration::from_secs(5 * 60);
 const PIPELINE_TIME: Duration = Duration::from_secs(1);
 /// A quota delays such batches, but their clients give up after this time.
 const THROTTLED_PIPELINE_TIME: Duration = Duration::from_secs(30);
+/// Half of librdkafka's retry backoff. A slower refusal could arrive after the batch before it has been retried.
+const PROMPT_RESPONSE_TIME: Duration = Duration::from_millis(50);
 /// Further partitions are served without redirects.
 const PARTITIONS_MAX: usize = limits::ACTIVE_RANGES_PER_TOPIC_MAX;
 
@@ -33,6 +38,27 @@ pub(super) struct Redirects {
     unsent: Vec<(TopicName, u32)>,
     checked_at: Instant,
     throttled_until: Instant,
+    /// When a response last took longer than [`PROMPT_RESPONSE_TIME`].
+    slow_at: Instant,
+}
+
+/// A batch whose producer expects a response.
+#[derive(Clone, Copy)]
+pub(super) struct Arrival {
+    pub(super) received_at: Instant,
+    pub(super) crc: u32,
+    pub(super) order: RetryOrder,
+    /// Whether another request has arrived behind its own.
+    pub(super) has_successor: bool,
+}
+
+/// What keeps a producer's retries in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RetryOrder {
+    SequenceNumbers,
+    /// librdkafka sorts the batches that fail within one backoff.
+    SortedQueue,
+    Nothing,
 }
 
 #[derive(Default)]
@@ -42,6 +68,11 @@ struct Partition {
     redirected_at: Option<Instant>,
     /// The checksum of the batch that was redirected, until the batches behind it have passed.
     refused: Option<u32>,
+    /// The batches without sequence numbers that await their response.
+    unanswered: usize,
+    answered_at: Instant,
+    /// When one of them last arrived before the response to its predecessor.
+    pipelined_at: Option<Instant>,
 }
 
 /// Asks the node for the leaders of the connection's partitions, if that is due.
@@ -64,24 +95,51 @@ impl Redirects {
         self.use_partition(now, topic, number).is_some_and(|partition| partition.take_redirect(now))
     }
 
-    /// Like [`redirects`](Self::redirects), for a batch that was received at `now`. Those that were pipelined behind a
+    /// Like [`redirects`](Self::redirects), for a batch. Those that were pipelined behind a
     /// redirected batch are refused too, or they would overtake its retry.
-    pub(super) fn refuses_batch(&mut self, now: Instant, topic: &TopicName, number: u32, crc: u32) -> bool {
+    pub(super) fn refuses_batch(&mut self, topic: &TopicName, number: u32, batch: Arrival) -> bool {
+        let Arrival { received_at: now, crc, order, has_successor } = batch;
         let throttled_until = self.throttled_until;
+        let is_prompt = now >= self.slow_at.max(throttled_until).plus(PIPELINE_TIME);
         let Some(partition) = self.use_partition(now, topic, number) else { return false };
+        let is_pipelined = partition.unanswered > 0 || now < partition.answered_at;
+        if is_pipelined {
+            partition.pipelined_at = Some(now);
+        }
+        if order != RetryOrder::SequenceNumbers {
+            partition.unanswered += 1;
+        }
         if let (Some(refused), Some(at)) = (partition.refused, partition.redirected_at) {
             let resumed_at = throttled_until.clamp(at, at.plus(THROTTLED_PIPELINE_TIME));
             let is_retry = crc == refused && now >= at;
-            if !is_retry && now < resumed_at.plus(PIPELINE_TIME) {
+            let follows_refusal = is_pipelined && now < at.plus(THROTTLED_PIPELINE_TIME);
+            if follows_refusal || (!is_retry && now < resumed_at.plus(PIPELINE_TIME)) {
                 return true;
             }
         }
-        let is_redirected = partition.take_redirect(now);
+        let is_serial = partition.pipelined_at.is_none_or(|at| now >= at.plus(SETTLE_TIME));
+        let keeps_order = match order {
+            RetryOrder::SequenceNumbers => true,
+            RetryOrder::SortedQueue => is_serial || is_prompt,
+            RetryOrder::Nothing => is_serial && !has_successor,
+        };
+        let is_redirected = keeps_order && partition.take_redirect(now);
         partition.refused = is_redirected.then_some(crc);
         if is_redirected {
             self.unsent.push((topic.clone(), number));
         }
         is_redirected
+    }
+
+    /// Call for each batch without sequence numbers that [`refuses_batch`](Self::refuses_batch) has seen.
+    pub(super) fn on_answered(&mut self, now: Instant, topic: &TopicName, number: u32, received_at: Instant) {
+        if now > received_at.plus(PROMPT_RESPONSE_TIME) {
+            self.slow_at = now;
+        }
+        if let Some(partition) = self.use_partition(now, topic, number) {
+            partition.unanswered = partition.unanswered.saturating_sub(1);
+            partition.answered_at = now;
+        }
     }
 
     /// The partitions that need [`on_refusal_sent`](Self::on_refusal_sent).

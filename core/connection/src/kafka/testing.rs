@@ -131,11 +131,22 @@ impl Broker {
         version: i16,
         request: R,
     ) -> Ticket<R> {
+        let ticket = self.write(connection, version, request);
+        self.settle();
+        ticket
+    }
+
+    /// Only puts the request in the read buffer, so that the next one arrives together with it.
+    pub(super) fn write<R: client::Request>(
+        &mut self,
+        connection: ConnectionId,
+        version: i16,
+        request: R,
+    ) -> Ticket<R> {
         let correlation_id = self.next_id();
         let (machine, _) = self.connections.get_mut(&connection).expect("the connection is open");
         machine.incoming().0.extend_from_slice(&client::request(version, correlation_id, &request));
         machine.on_read(self.now);
-        self.settle();
         Ticket { connection, correlation_id, version, request: PhantomData }
     }
 

@@ -23,6 +23,7 @@ use types::{Acks, TopicName};
 use wire::Reason;
 
 pub(super) use self::unacknowledged::Unacknowledged;
+use super::redirects::{Arrival, RetryOrder};
 use super::{Call, redirects};
 use crate::ORDINARY_REQUEST_BYTES_MAX;
 
@@ -81,11 +82,17 @@ pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceRespon
     }
     // The node replies in any order, but a batch's result depends on that of its predecessor.
     cx.await_turn().await;
+    let mut unsequenced = Vec::new();
     for (index, reply, append) in appends {
+        let batches = append.batches.iter().filter(|(_, batch)| may_redirect && batch.sequence.is_none());
+        unsequenced.extend(batches.map(|(partition, _)| (append.topic.clone(), *partition)));
         produce.finish(append, reply.await, &mut responses[index]).await;
     }
+    let now = cx.now();
+    for (topic, partition) in unsequenced {
+        cx.state(|state| state.redirects.on_answered(now, &topic, partition, cx.received_at));
+    }
     for (topic, partition) in redirected {
-        let now = cx.now();
         cx.state(|state| state.redirects.on_refusal_sent(now, &topic, partition));
     }
     ProduceResponse::default().with_responses(responses)
@@ -112,9 +119,18 @@ impl Append {
     /// Responses keep their order, so the client learns of a redirect only when its earlier batches have ended.
     fn redirect(&mut self, cx: &Call) {
         for (partition, batch) in &self.batches {
-            if cx.state(|state| {
-                state.redirects.refuses_batch(cx.received_at, &self.topic, *partition, batch.crc)
-            }) {
+            let order = match batch.sequence {
+                Some(_) => RetryOrder::SequenceNumbers,
+                None if cx.state(|state| state.is_librdkafka) => RetryOrder::SortedQueue,
+                None => RetryOrder::Nothing,
+            };
+            let arrival = Arrival {
+                received_at: cx.received_at,
+                crc: batch.crc,
+                order,
+                has_successor: cx.has_successor,
+            };
+            if cx.state(|state| state.redirects.refuses_batch(&self.topic, *partition, arrival)) {
                 self.redirected.insert(*partition);
             }
         }

@@ -225,6 +225,26 @@ fn producer_is_sent_to_the_leader_once_a_minute_with_its_pipelined_batches() {
 }
 
 #[test]
+fn producer_without_sequence_numbers_is_not_redirected_while_it_pipelines() {
+    let mut broker = with_topic(&[]);
+    broker.edit = led_elsewhere;
+    let client = broker.connect("producer");
+    let batch = |len| request([("t", 0, sized(len, Codec::None))]);
+    let mut next = 0;
+    // The redirect is due from the third round on.
+    for (seconds, count) in [(0, 1), (2, 1), (10, 3), (5, 1)] {
+        broker.advance(Duration::from_secs(seconds));
+        let tickets: Vec<_> = (0..count).map(|len| broker.write(client, 11, batch(len))).collect();
+        for ticket in tickets {
+            assert_eq!(offsets(&broker.receive(&ticket)), [Ok(next)]);
+            next += 1;
+        }
+    }
+    broker.advance(Duration::from_secs(5));
+    assert_eq!(offsets(&broker.call(client, 11, batch(1))), [Err(ErrorCode::NotLeaderOrFollower)]);
+}
+
+#[test]
 fn producer_ids_are_new() {
     let mut broker = Broker::start();
     let client = broker.connect("producer");
