@@ -114,7 +114,8 @@ impl Caller {
             }
             Dispatch::HashPassword(change, password) => {
                 self.require(Role::Admin).await?;
-                let hash = hash_new_password(auth, change.username(), password).await;
+                let core = self.shared.connect().await?;
+                let hash = hash_new_password(auth, core, change.username(), password).await;
                 self.set_password(operation, change, hash)?
             }
             Dispatch::ImportHash(change, hash) => match importable_hash(&hash) {

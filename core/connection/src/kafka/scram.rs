@@ -18,8 +18,8 @@ const SALT_BYTES_MAX: usize = 128;
 /// What is stored in place of a password. It does not suffice to log in.
 pub struct Verifier {
     mechanism: Mechanism,
-    iterations: u32,
-    salt: Vec<u8>,
+    pub iterations: u32,
+    pub salt: Vec<u8>,
     stored_key: Vec<u8>,
     server_key: Vec<u8>,
 }
@@ -114,8 +114,18 @@ impl ClientFirst {
 impl Challenged {
     /// Returns the server's final message if the client's proves that it knows the password.
     #[must_use]
-    pub fn finish(self, message: &[u8]) -> Option<String> {
-        let Verifier { mechanism, stored_key, server_key, .. } = self.verifier;
+    pub fn finish(&self, message: &[u8]) -> Option<String> {
+        self.check(&self.verifier, message)
+    }
+
+    /// Whether the client knows the password of another verifier. That needs the same salt and iterations.
+    #[must_use]
+    pub fn proves(&self, other: &Verifier, message: &[u8]) -> bool {
+        self.check(other, message).is_some()
+    }
+
+    fn check(&self, verifier: &Verifier, message: &[u8]) -> Option<String> {
+        let Verifier { mechanism, ref stored_key, ref server_key, .. } = *verifier;
         let (signed, proof) = str::from_utf8(message).ok()?.rsplit_once(",p=")?;
         let mut attributes = signed.split(',');
         let header = attributes.next()?.strip_prefix("c=")?;
@@ -128,11 +138,11 @@ impl Challenged {
             return None;
         }
         let transcript = format!("{},{},{signed}", self.first.bare, self.challenge);
-        let signature = hmac(mechanism, &stored_key, transcript.as_bytes());
+        let signature = hmac(mechanism, stored_key, transcript.as_bytes());
         let proof = BASE64.decode(proof).ok().filter(|proof| proof.len() == signature.len())?;
         let client_key: Vec<u8> = proof.iter().zip(signature).map(|(a, b)| a ^ b).collect();
-        bool::from(hash(mechanism, &client_key).ct_eq(&stored_key))
-            .then(|| format!("v={}", BASE64.encode(hmac(mechanism, &server_key, transcript.as_bytes()))))
+        bool::from(hash(mechanism, &client_key).ct_eq(stored_key))
+            .then(|| format!("v={}", BASE64.encode(hmac(mechanism, server_key, transcript.as_bytes()))))
     }
 }
 

@@ -61,8 +61,8 @@ pub struct Connection<H: Host> {
     /// The frame that has left the buffer, but has not started.
     next: Option<Next<H::Change>>,
     in_flight: InFlightRequests<H::Change>,
-    /// A password that the driver has yet to be asked to hash, and its request number.
-    unhashed: Option<(u64, Bytes)>,
+    /// A [`Step::HashPassword`] that the driver has yet to get.
+    unhashed: Option<Box<Step>>,
     streams: Streams,
     events: Vec<Event>,
     out: VectoredBuf,
@@ -93,7 +93,7 @@ pub enum Step {
     /// Run this, and call [`Connection::on_job_done`]. Later frames wait for it.
     Run(ParseJob),
     /// Hash the password, and deliver [`ClientEvent::PasswordHashed`].
-    HashPassword { number: u64, password: Bytes },
+    HashPassword { number: u64, username: Bytes, password: Bytes },
     /// The same for `new`, but only if `current` is the user's password.
     ChangeOwnPassword { number: u64, current: Str, new: Str },
 }

@@ -74,8 +74,10 @@ impl<H: Host> Connection<H> {
                 self.respond(&slot, Reply::Failed(reason), now)
             }
             (Some(Continuation::HashPassword(change, password)), Reply::DONE) => {
+                let username = bytes::Bytes::copy_from_slice(change.username());
                 let slot = slot.then(Continuation::ApplyPassword(change));
-                self.unhashed = Some((self.in_flight.start_internal(slot, false), password));
+                let number = self.in_flight.start_internal(slot, false);
+                self.unhashed = Some(Box::new(super::Step::HashPassword { number, username, password }));
             }
             // The result, or a failed admin check.
             (_, reply) => self.respond(&slot, reply, now),

@@ -50,8 +50,8 @@ pub(super) enum Next<C> {
 impl<H: Host> Connection<H> {
     /// Advances the next frame, if the requests in flight allow it.
     pub fn step(&mut self) -> Step {
-        if let Some((number, password)) = self.unhashed.take() {
-            return Step::HashPassword { number, password };
+        if let Some(step) = self.unhashed.take() {
+            return *step;
         }
         if self.is_stopping() || self.revoked || self.in_flight.is_opening_stream() {
             return Step::Blocked;

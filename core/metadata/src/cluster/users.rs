@@ -159,7 +159,7 @@ pub struct User {
     pub created_at: WallTime,
     /// The proposer's clock at the last change.
     pub updated_at: WallTime,
-    /// The PHC string before the last change. A client that still sends that password must not cause a lockout.
+    /// The hash before the last change. A client that still sends that password must not cause a lockout.
     pub previous_hash: Option<PasswordHash>,
 }
 
@@ -267,9 +267,11 @@ impl Cluster {
         self.existing(&name)?;
         let revision = self.users.allocate_revision();
         let user = self.existing(&name)?;
-        let replaced = without_verifiers(user.hash.as_str());
-        if replaced != without_verifiers(hash.as_str()) {
-            user.previous_hash = Some(PasswordHash(replaced.into()));
+        // Verifiers keep their salt, so they show whether the same password is set again.
+        let verifier = Mechanism::Sha512.verifier(hash.as_str());
+        let is_repeated = verifier.is_some() && verifier == Mechanism::Sha512.verifier(user.hash.as_str());
+        if !is_repeated && without_verifiers(user.hash.as_str()) != without_verifiers(hash.as_str()) {
+            user.previous_hash = Some(user.hash.clone());
         }
         (user.hash, user.revision, user.updated_at) = (hash, revision, at);
         Ok(Reply::PasswordChanged { user: name, revision })

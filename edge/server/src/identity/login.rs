@@ -29,7 +29,7 @@ use crate::driver::CoreHandle;
 pub(super) const QUEUE_TIMEOUT: Duration = Duration::from_secs(8);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// No limit counts the previous password, so only this slows down a client that retries it.
-const PREVIOUS_PASSWORD_DELAY: Duration = Duration::from_secs(1);
+pub(super) const PREVIOUS_PASSWORD_DELAY: Duration = Duration::from_secs(1);
 
 static HASHES: AtomicU64 = AtomicU64::new(0);
 
@@ -58,7 +58,8 @@ impl LoginError {
     /// Which names are valid is public, so a quick refusal reveals nothing.
     pub(super) const INVALID_NAME: Self =
         Self { reason: Reason::InvalidCredentials, cause: "user_not_found" };
-    const PREVIOUS_PASSWORD: Self = Self { reason: Reason::InvalidCredentials, cause: "previous_password" };
+    pub(super) const PREVIOUS_PASSWORD: Self =
+        Self { reason: Reason::InvalidCredentials, cause: "previous_password" };
 
     pub fn invalid(cause: &'static str) -> Self {
         Self { reason: Reason::InvalidCredentials, cause }
@@ -305,6 +306,17 @@ pub(super) async fn unlocked_credentials(
         request(core_client, Login::Credentials { username, address: client.to_string().into() }).await?;
     let Reply::Credentials(credentials) = reply else { return Err(Reason::InternalError) };
     if credentials.locked { Err(Reason::AccountLocked) } else { Ok(credentials) }
+}
+
+pub(super) async fn stored_hash(
+    core_client: &mut CoreClient,
+    user: &[u8],
+) -> Result<Option<Arc<str>>, Reason> {
+    let login = Login::Credentials { username: Bytes::copy_from_slice(user), address: "".into() };
+    let Reply::Credentials(credentials) = request(core_client, login).await? else {
+        return Err(Reason::InternalError);
+    };
+    Ok(credentials.hash)
 }
 
 /// Sends the last step of a login.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use wire::{Reason, Str};
 
+use super::login::stored_hash;
 use super::password::PASSWORD_BYTES_MAX;
 use super::{Auth, LoginAttempt, LoginLimit, log_in};
 use crate::core_client::CoreClient;
@@ -46,16 +47,24 @@ impl PasswordChange {
     ) -> Result<Arc<str>, Reason> {
         let attempt = LoginAttempt { username: Some(user.to_owned().into()), password: Some(self.current) };
         log_in(auth, &mut core_client, client, limit, attempt).await.map_err(|error| error.reason)?;
-        hash_new_password(auth, user.as_bytes(), self.new).await
+        hash_new_password(auth, core_client, user.as_bytes(), self.new).await
     }
 }
 
 /// Fails with `InvalidPassword` if the policy refuses the password, and `Overloaded` if the pool is full.
-pub async fn hash_new_password(auth: &Auth, user: &[u8], password: Bytes) -> Result<Arc<str>, Reason> {
+pub async fn hash_new_password(
+    auth: &Auth,
+    mut core_client: CoreClient,
+    user: &[u8],
+    password: Bytes,
+) -> Result<Arc<str>, Reason> {
     if !auth.passwords.allows(user, &password) {
         return Err(Reason::InvalidPassword);
     }
+    let replaced = if auth.passwords.scram { stored_hash(&mut core_client, user).await? } else { None };
     let (sender, receiver) = oneshot::channel();
-    auth.pool.hash(password, move |hash| drop(sender.send(hash))).map_err(|_| Reason::Overloaded)?;
+    auth.pool
+        .hash(password, replaced, move |hash| drop(sender.send(hash)))
+        .map_err(|_| Reason::Overloaded)?;
     receiver.await.ok().flatten().ok_or(Reason::InternalError)
 }

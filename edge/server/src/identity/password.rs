@@ -93,10 +93,16 @@ impl PasswordPolicy {
 
     /// Hashes `password` with a fresh salt and returns the PHC string. CPU-intensive.
     pub(crate) fn hash(&self, password: &[u8]) -> Result<String, Error> {
+        self.hash_replacing(password, None)
+    }
+
+    /// Like [`hash`](Self::hash), but the SCRAM verifiers keep the salts that they have in `replaced`.
+    pub(super) fn hash_replacing(&self, password: &[u8], replaced: Option<&str>) -> Result<String, Error> {
         let mut salt = [0; SALT_BYTES];
         getrandom::fill(&mut salt).map_err(|_| Error::NoRandomness)?;
         let hash = self.hasher().hash_password_with_salt(password, &salt).map_err(|_| Error::Failed)?;
-        let verifiers = if self.scram { super::scram::verifiers(password) } else { Ok(String::new()) };
+        let verifiers =
+            if self.scram { super::scram::verifiers(password, replaced) } else { Ok(String::new()) };
         Ok(hash.to_string() + &verifiers.map_err(|_| Error::NoRandomness)?)
     }
 

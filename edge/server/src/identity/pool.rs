@@ -106,11 +106,12 @@ impl HashPool {
     pub(crate) fn hash(
         &self,
         password: Bytes,
+        replaced: Option<Arc<str>>,
         on_done: impl FnOnce(Option<Arc<str>>) + Send + 'static,
     ) -> Result<(), Overloaded> {
         let policy = self.policy;
         let hash = move || {
-            let hash = policy.hash(&password);
+            let hash = policy.hash_replacing(&password, replaced.as_deref());
             hash.inspect_err(|error| tracing::error!(reason = %error, "failed to hash password")).ok()
         };
         // Behind ordinary logins, because every user can change a password.

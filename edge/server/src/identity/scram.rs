@@ -1,7 +1,7 @@
 //! SCRAM logins on the Kafka port.
 //!
-//! A wrong proof does not show whether the client has the user's previous password. Failures therefore slow down
-//! further attempts, and never cause a lockout.
+//! A proof shows that the client has the user's previous password only if the salt has stayed the same. We keep it,
+//! but Kafka's admin clients choose their own. Failures therefore slow down further attempts, and never cause a lockout.
 //!
 //! Checking a proof is cheap, so it needs no hashing thread. A user without a verifier gets a made-up one, and
 //! fails at the same step as a wrong password.
@@ -20,34 +20,47 @@ use ring::pbkdf2;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use wire::Reason;
 
-use super::login::{QUEUE_TIMEOUT, open_session, unlocked_credentials};
+use super::login::{PREVIOUS_PASSWORD_DELAY, open_session, unlocked_credentials};
 use super::{Auth, LoginError, LoginLimit, is_valid_username};
 use crate::core_client::CoreClient;
 
 /// After this many failures for one name and address, each failure delays their next attempt.
 const UNPACED_FAILURES: u32 = 5;
 const FAILURE_INTERVAL: Duration = Duration::from_secs(1);
+/// librdkafka gives a connection 30 s to log in.
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(25);
 const SALT_BYTES: usize = 16;
 const DEFAULT_ITERATIONS: NonZeroU32 = NonZeroU32::new(*ITERATIONS.start()).expect("it is not zero");
 
 /// The verifiers of all mechanisms, as they follow the password's PHC string. CPU-intensive.
-pub(super) fn verifiers(password: &[u8]) -> Result<String, getrandom::Error> {
+pub(super) fn verifiers(password: &[u8], replaced: Option<&str>) -> Result<String, getrandom::Error> {
     let mut text = String::new();
     for mechanism in Mechanism::ALL {
         let (algorithm, mut salted) = match mechanism {
             Mechanism::Sha256 => (pbkdf2::PBKDF2_HMAC_SHA256, vec![0; 32]),
             Mechanism::Sha512 => (pbkdf2::PBKDF2_HMAC_SHA512, vec![0; 64]),
         };
-        let salt = random::<SALT_BYTES>()?;
-        pbkdf2::derive(algorithm, DEFAULT_ITERATIONS, &salt, password, &mut salted);
+        let kept = stored_verifier(mechanism, replaced).filter(|old| old.salt.len() >= SALT_BYTES);
+        let iterations =
+            kept.as_ref().and_then(|old| NonZeroU32::new(old.iterations)).unwrap_or(DEFAULT_ITERATIONS);
+        let salt = match kept {
+            Some(old) => old.salt,
+            None => random::<SALT_BYTES>()?.to_vec(),
+        };
+        pbkdf2::derive(algorithm, iterations, &salt, password, &mut salted);
         text.push(SEPARATOR);
-        text.push_str(&verifier(mechanism, &salt, &salted).to_text());
+        text.push_str(&verifier(mechanism, iterations, &salt, &salted).to_text());
     }
     Ok(text)
 }
 
-fn verifier(mechanism: Mechanism, salt: &[u8], salted_password: &[u8]) -> Verifier {
-    Verifier::new(mechanism, DEFAULT_ITERATIONS.get(), salt, salted_password).expect("the sizes are constant")
+fn verifier(mechanism: Mechanism, iterations: NonZeroU32, salt: &[u8], salted_password: &[u8]) -> Verifier {
+    Verifier::new(mechanism, iterations.get(), salt, salted_password)
+        .expect("the sizes are constant, or those of a valid verifier")
+}
+
+fn stored_verifier(mechanism: Mechanism, hash: Option<&str>) -> Option<Verifier> {
+    Verifier::parse(mechanism.verifier(hash?)?)
 }
 
 fn random<const N: usize>() -> Result<[u8; N], getrandom::Error> {
@@ -58,6 +71,7 @@ fn random<const N: usize>() -> Result<[u8; N], getrandom::Error> {
 /// A login that waits for the client's proof.
 pub(crate) struct ScramLogin {
     exchange: Challenged,
+    previous: Option<Verifier>,
     username: Bytes,
     credentials: Credentials,
     /// For the audit log, if the proof is wrong.
@@ -75,7 +89,8 @@ impl ScramLogin {
         let username = Some(Bytes::from(first.username.clone())).filter(|name| is_valid_username(name));
         let username = username.ok_or(LoginError::INVALID_NAME)?;
         let credentials = unlocked_credentials(core_client, username.clone(), client).await?;
-        let stored = credentials.hash.as_deref().and_then(|hash| Verifier::parse(mechanism.verifier(hash)?));
+        let stored = stored_verifier(mechanism, credentials.hash.as_deref());
+        let previous = stored_verifier(mechanism, credentials.previous_hash.as_deref());
         let cause = match (&credentials.hash, &stored) {
             (None, _) => "user_not_found",
             (_, None) => "no_scram_credential",
@@ -85,9 +100,9 @@ impl ScramLogin {
         let (nonce, secret) = entropy.split_at(24);
         // A salt that changed between attempts would give the pretence away.
         let salt = auth.verified.fingerprint(mechanism.name(), first.username.as_bytes()).0;
-        let made_up = verifier(mechanism, &salt[..SALT_BYTES], secret);
+        let made_up = verifier(mechanism, DEFAULT_ITERATIONS, &salt[..SALT_BYTES], secret);
         let exchange = first.challenge(stored.unwrap_or(made_up), &URL_SAFE_NO_PAD.encode(nonce));
-        Ok(Self { exchange, username, credentials, cause })
+        Ok(Self { exchange, previous, username, credentials, cause })
     }
 
     pub(crate) fn challenge(&self) -> Bytes {
@@ -103,12 +118,14 @@ impl ScramLogin {
         client: IpAddr,
         message: &[u8],
     ) -> Result<(Session, Bytes), LoginError> {
-        let Self { exchange, username, credentials: Credentials { revision, is_fresh, .. }, cause } = self;
+        let Self { exchange, previous, username, credentials: Credentials { revision, is_fresh, .. }, cause } =
+            self;
         let limit = LoginLimit { limiter: auth.login_limiter.as_ref() };
         // A blocked address must not fill the table of histories with names.
         limit.check(client)?;
-        let deadline = Instant::now() + QUEUE_TIMEOUT;
-        let user_turn = timeout_at(deadline, auth.sources.turn_of_user(client, username.clone())).await;
+        let deadline = Instant::now() + RESPONSE_TIME_MAX;
+        let attempt = auth.sources.attempt(client, username.clone());
+        let user_turn = timeout_at(deadline, attempt.turn()).await;
         let mut user_turn = user_turn.map_err(|_| Reason::Overloaded)?;
         if let Some(failed_at) = user_turn.failed_at()
             && user_turn.priority().attempts >= UNPACED_FAILURES
@@ -119,12 +136,27 @@ impl ScramLogin {
             timeout_at(deadline, auth.sources.turn(client)).await.map_err(|_| Reason::Overloaded)?;
         limit.check(client)?;
         let Some(signature) = exchange.finish(message) else {
-            // Each name counts once, so that an address cannot try a password on any number of users.
-            if user_turn.failed_at().is_none() {
-                turn.record(Some(false));
-                limit.record_failure(client);
+            let is_previous = previous.is_some_and(|previous| exchange.proves(&previous, message));
+            let mut delay = PREVIOUS_PASSWORD_DELAY;
+            if !is_previous {
+                // Each name counts once, so that an address cannot try a password on any number of users.
+                if user_turn.failed_at().is_none() {
+                    turn.record(Some(false));
+                    limit.record_failure(client);
+                }
+                user_turn.record(Some(false));
+                // Clients that retry at once then take only half of the turns, and leave the queue short.
+                let is_paced = user_turn.priority().attempts > UNPACED_FAILURES;
+                delay = if is_paced {
+                    FAILURE_INTERVAL * 2 * attempt.others_in_progress()
+                } else {
+                    Duration::ZERO
+                };
             }
-            user_turn.record(Some(false));
+            drop(turn);
+            drop(user_turn);
+            sleep_until(deadline.min(Instant::now() + delay)).await;
+            let cause = if is_previous { LoginError::PREVIOUS_PASSWORD.cause } else { cause };
             let reason = if is_fresh { Reason::InvalidCredentials } else { Reason::StalePermissions };
             return Err(LoginError { reason, cause });
         };

@@ -63,6 +63,20 @@ struct Source {
     username: Option<Bytes>,
 }
 
+/// A login in progress, with the history of its name and source.
+pub(super) struct Attempt(Arc<tokio::sync::Mutex<History>>);
+
+impl Attempt {
+    pub(super) async fn turn(&self) -> tokio::sync::MutexGuard<'_, History> {
+        self.0.lock().await
+    }
+
+    pub(super) fn others_in_progress(&self) -> u32 {
+        // The table has a reference too.
+        Arc::strong_count(&self.0).saturating_sub(2) as u32
+    }
+}
+
 /// The sources with a login in progress or a recent unsuccessful one.
 #[derive(Debug, Default)]
 pub(super) struct Sources(Mutex<HashMap<Source, Arc<tokio::sync::Mutex<History>>>>);
@@ -73,9 +87,9 @@ impl Sources {
         self.history(client, None).lock_owned()
     }
 
-    /// Like [`turn`](Self::turn), but among the source's attempts with one name, which have a history of their own.
-    pub(super) async fn turn_of_user(&self, client: IpAddr, username: Bytes) -> OwnedMutexGuard<History> {
-        self.history(client, Some(username)).lock_owned().await
+    /// A source's attempts with one name have a history of their own.
+    pub(super) fn attempt(&self, client: IpAddr, username: Bytes) -> Attempt {
+        Attempt(self.history(client, Some(username)))
     }
 
     fn history(&self, client: IpAddr, username: Option<Bytes>) -> Arc<tokio::sync::Mutex<History>> {

@@ -29,7 +29,7 @@ use crate::audit;
 use crate::budget::UserBudget;
 use crate::clock::Clock;
 use crate::core_client::CoreClient;
-use crate::identity::{LoginLimit, PasswordChange};
+use crate::identity::{LoginLimit, PasswordChange, hash_new_password};
 use crate::metrics::ConnectionState;
 
 /// How long a connection decodes frames before it yields to the others on its thread.
@@ -198,7 +198,9 @@ impl Driver<'_> {
                     self.job = Some(job);
                     return true;
                 }
-                Step::HashPassword { number, password } => self.hash_password(number, password),
+                Step::HashPassword { number, username, password } => {
+                    self.hash_password(number, username, password)
+                }
                 Step::ChangeOwnPassword { number, current, new } => {
                     self.change_own_password(number, PasswordChange::new(current, new));
                 }
@@ -222,15 +224,17 @@ impl Driver<'_> {
     }
 
     /// The inbox has room for the result, as it has for that of every request in flight.
-    fn hash_password(&self, number: u64, password: Bytes) {
+    fn hash_password(&self, number: u64, username: Bytes, password: Bytes) {
+        let auth = self.shared.auth.clone();
+        let core = self.shared.core.clone();
         let inbox = self.core_client.inbox.handle();
-        let submitted = self.shared.auth.pool.hash(password, move |hash| {
-            inbox.try_send(ClientEvent::PasswordHashed { number, hash: hash.ok_or(Reason::InternalError) });
+        tokio::spawn(async move {
+            let hash = match CoreClient::open(&core, 1).await {
+                Some(core) => hash_new_password(&auth, core, &username, password).await,
+                None => Err(Reason::ServerShutdown),
+            };
+            inbox.try_send(ClientEvent::PasswordHashed { number, hash });
         });
-        if submitted.is_err() {
-            let overloaded = ClientEvent::PasswordHashed { number, hash: Err(Reason::Overloaded) };
-            self.core_client.inbox.handle().try_send(overloaded);
-        }
     }
 
     /// Uses a task, so that streams continue and a wrong guess counts even after a disconnect.

@@ -154,7 +154,7 @@ fn clients_that_keep_the_previous_password_lock_nobody_out() {
     let mut started_at = std::time::Instant::now();
     for _ in 0..5 {
         started_at = std::time::Instant::now();
-        assert!(connect(port).scram("app", "app123").unwrap_err().contains("invalid user name or password"));
+        assert!(connect(port).scram("app", "a guess").unwrap_err().contains("invalid user name or password"));
     }
     connect(port).scram("app", "second").unwrap();
     assert!(started_at.elapsed().as_secs() >= 1, "the sixth attempt waits for its turn");
@@ -165,6 +165,26 @@ fn clients_that_keep_the_previous_password_lock_nobody_out() {
     fixture.run("user passwd app second").unwrap();
     assert!(!native("app123"));
     assert!(native("second"), "it is now both the current and the previous password");
+}
+
+#[test]
+fn scram_clients_with_the_previous_password_take_no_turns() {
+    let (fixture, port) = with_kafka(Fixture::new());
+    let fixture = fixture.with("MALACHI_KAFKA_SCRAM", "true");
+    let broker = fixture.start();
+    for _ in 0..2 {
+        fixture.run("user passwd app second").unwrap();
+    }
+    std::thread::scope(|scope| {
+        for _ in 0..16 {
+            scope.spawn(|| {
+                let error = connect(port).scram("app", "app123").unwrap_err();
+                assert!(error.contains("invalid user name or password"), "{error}");
+            });
+        }
+        connect(port).scram("app", "second").unwrap();
+    });
+    broker.wait_for_output("previous_password");
 }
 
 #[test]
