@@ -64,6 +64,13 @@ impl<R> Failed<R> {
             && matches!(self.delivery.routing, Routing::Count(_))
     }
 
+    /// Whether the broker says that the request's range takes no writes for now.
+    pub(super) fn is_range_stuck(&self) -> bool {
+        matches!(self.error, Error::Refused(Reason::Unavailable | Reason::NotEnoughReplicas))
+            && self.delivery.range.is_some()
+            && self.delivery.sequence.is_some()
+    }
+
     /// Whether the records can only be sent as a new request.
     pub(super) fn needs_new_sequence(&self) -> bool {
         self.error.reason() == Some(Reason::ProducerForgotten) || self.has_excess_count()

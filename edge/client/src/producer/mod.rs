@@ -6,6 +6,7 @@
 //!   stored in send order.
 //! - After an error, nothing new is sent until all in-flight requests complete. Retries are then sent in
 //!   order: one at a time until one succeeds, and from then on, with idempotence, one per range at a time.
+//! - If a range refuses an idempotent retry too, its requests wait in `StuckRanges` while the others continue.
 //! - Each request names its predecessor in the same range, and the broker rejects it if the predecessor is
 //!   missing. Without idempotence, later requests can be stored before a failed one;
 //!   [`Progress::reordered`] counts them.
@@ -22,6 +23,7 @@ mod partition_count;
 mod partitioner;
 mod progress;
 mod sequencer;
+mod stuck;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -40,6 +42,7 @@ use self::partitioner::SubBatch;
 pub use self::progress::Progress;
 use self::progress::ProgressTracker;
 use self::sequencer::Sequencer;
+use self::stuck::StuckRanges;
 use crate::backoff::Backoff;
 use crate::link::{stored_count, stored_ids, unexpected_payload};
 use crate::{Batch, Error, ProducerEvent};
@@ -65,7 +68,7 @@ pub enum Action<R> {
     Disconnect(usize),
     /// Keep this broker out of the routes for a while.
     Avoid(usize),
-    /// The pipeline has discarded its routes.
+    /// The pipeline has discarded its direct routes.
     DropRoutes,
     RefreshRoutes,
     /// Let requests use a new connection to the bootstrap broker. Until then, those that follow a lost
@@ -91,6 +94,7 @@ pub struct Pipeline<R> {
     in_flight: VecDeque<Delivery<R>>,
     /// Requests that await their retry, oldest first.
     failed: VecDeque<Failed<R>>,
+    stuck: StuckRanges<R>,
     /// The requests that are queued or in flight are retries.
     is_retrying: bool,
     /// How many of this round of retries are back at the front of `failed`.
@@ -125,6 +129,7 @@ impl<R> Pipeline<R> {
             queued: VecDeque::new(),
             in_flight: VecDeque::new(),
             failed: VecDeque::new(),
+            stuck: StuckRanges::new(),
             is_retrying: false,
             failed_again: 0,
             is_reported: false,
@@ -169,7 +174,17 @@ impl<R> Pipeline<R> {
     }
 
     pub fn is_idle(&self) -> bool {
+        self.is_drained() && self.stuck.is_empty()
+    }
+
+    /// Whether all requests are complete, apart from those of stuck ranges.
+    pub fn is_drained(&self) -> bool {
         self.in_flight.is_empty() && !self.is_busy()
+    }
+
+    /// When to poll again if nothing is in flight.
+    pub fn wake_at(&self) -> Option<Instant> {
+        self.stuck.retry_at()
     }
 
     /// Whether requests wait to be sent, or to be sent again.
@@ -182,12 +197,16 @@ impl<R> Pipeline<R> {
         if self.is_busy() {
             return false;
         }
+        let has_stuck_ranges = !self.stuck.is_empty();
+        if has_stuck_ranges && (self.routes.is_none() || !self.stuck.admits_batches()) {
+            return false;
+        }
         let Some((oldest, newest)) = self.in_flight.front().zip(self.in_flight.back()) else { return true };
         // A request can only name a predecessor that has a sequence number and a known range.
         let can_chain = self.routes.is_some() && newest.sequence.is_some();
-        newest.batch_id - oldest.batch_id + 1 < self.in_flight_max as u64
+        newest.batch_id.abs_diff(oldest.batch_id) + 1 < self.in_flight_max as u64
             && self.in_flight.len() < limits::PRODUCER_REQUESTS_MAX
-            && !has_new_routes
+            && (has_stuck_ranges || !has_new_routes)
             && !(self.encoding.idempotent && self.count.is_outdated())
             && (can_chain || !self.encoding.idempotent)
     }
@@ -214,7 +233,7 @@ impl<R> Pipeline<R> {
         let batch_id = self.tracker.register_batch(sub_batches.len());
         for SubBatch { broker_index, range, batch, receipts } in sub_batches {
             self.tracker.dispatched += u64::from(batch.count());
-            self.queued.push_back(Delivery {
+            let delivery = Delivery {
                 produce: batch.into_produce(Some(self.topic.clone())),
                 receipts,
                 batch_id,
@@ -225,12 +244,18 @@ impl<R> Pipeline<R> {
                 maybe_stored: false,
                 unsent: false,
                 deadline: now.plus(self.delivery_timeout),
-            });
+            };
+            if self.stuck.contains(range) {
+                self.stuck.hold(delivery);
+            } else {
+                self.queued.push_back(delivery);
+            }
         }
     }
 
-    /// Returns `None` if only a response or a new batch can lead further.
+    /// Returns `None` if only a response, a new batch or [time](Self::wake_at) can lead further.
     pub fn poll(&mut self, now: Instant) -> Option<Action<R>> {
+        self.resume_stuck_ranges(now);
         if let Some(action) = self.actions.pop_front() {
             return Some(action);
         }
@@ -241,6 +266,20 @@ impl<R> Pipeline<R> {
         }
         let linked = self.link_to_predecessor(&mut delivery);
         Some(self.send(delivery, linked))
+    }
+
+    fn resume_stuck_ranges(&mut self, now: Instant) {
+        let is_due = self.stuck.check_timer(now);
+        if !self.is_drained() {
+            return;
+        }
+        if is_due {
+            self.failed.extend(self.stuck.take_failed());
+            return self.retry_oldest(false, now);
+        }
+        for delivery in self.stuck.release() {
+            self.queued.push_back(Delivery { deadline: now.plus(self.delivery_timeout), ..delivery });
+        }
     }
 
     fn send(&mut self, mut delivery: Delivery<R>, prepared: Result<(), Error>) -> Action<R> {
@@ -265,7 +304,8 @@ impl<R> Pipeline<R> {
         }
         let Some((sequencer, issued_at)) = &mut self.sequencer else { return false };
         let unacked = self.in_flight.iter().chain(self.failed.iter().map(|failed| &failed.delivery));
-        let has_unresolved = unacked.clone().any(|other| other.sequence.is_some());
+        let has_unresolved =
+            unacked.clone().any(|other| other.sequence.is_some()) || self.stuck.retry_at().is_some();
         let Some(count) = self.count.for_request(has_unresolved) else { return false };
         delivery.routing = self.partition.map_or(Routing::Count(count), Routing::Partition);
         let sequences = unacked.filter_map(|other| other.sequence).filter(|other| sequencer.issued(other));
@@ -308,7 +348,7 @@ impl<R> Pipeline<R> {
 
     /// Restarts the delivery timeouts. Waiting for a quota must not use up the time for retries.
     pub fn on_throttled(&mut self, now: Instant) {
-        let failed = self.failed.iter_mut().map(|failed| &mut failed.delivery);
+        let failed = self.failed.iter_mut().chain(self.stuck.failed_mut()).map(|failed| &mut failed.delivery);
         for delivery in self.in_flight.iter_mut().chain(&mut self.queued).chain(failed) {
             delivery.deadline = now.plus(self.delivery_timeout);
         }
@@ -324,7 +364,8 @@ impl<R> Pipeline<R> {
         match response.and_then(|payload| stored_count(&payload)) {
             Ok(count) if self.is_retrying => {
                 self.backoff.reset();
-                if std::mem::take(&mut self.is_reported) {
+                if self.is_reported && self.stuck.retry_at().is_none() {
+                    self.is_reported = false;
                     self.actions.push_back(Action::Report(ProducerEvent::Recovered));
                 }
                 self.complete(delivery, count, ids, false);
@@ -350,7 +391,39 @@ impl<R> Pipeline<R> {
                 self.retry_oldest(false, now);
                 self.retry_other_ranges(now);
             }
+            (true, _) if self.failed[0].is_range_stuck() && self.knows_ranges() => {
+                self.set_oldest_range_aside(now);
+                self.retry_oldest(false, now);
+            }
             (true, _) => self.retry_oldest(true, now),
+        }
+    }
+
+    /// Whether a range can be retried apart from others.
+    fn knows_ranges(&self) -> bool {
+        self.encoding.idempotent && self.routes.as_ref().is_some_and(Partitioner::has_several_ranges)
+    }
+
+    fn set_oldest_range_aside(&mut self, now: Instant) {
+        let range = self.failed[0].delivery.range;
+        // One report for each round of retries is enough.
+        if self.stuck.retry_at().is_none() {
+            self.is_reported = true;
+            self.actions.push_back(Action::Report(ProducerEvent::Retrying(self.failed[0].error.clone())));
+        }
+        self.backoff.reset();
+        for failed in std::mem::take(&mut self.failed) {
+            if failed.delivery.range != range {
+                self.failed.push_back(failed);
+                continue;
+            }
+            // Later requests with this id would push the stuck one out of the brokers' deduplication window.
+            if let (Some((sequencer, _)), Some(sequence)) = (&self.sequencer, &failed.delivery.sequence)
+                && sequencer.issued(sequence)
+            {
+                self.sequencer = None;
+            }
+            self.stuck.set_aside(failed, now);
         }
     }
 
@@ -375,7 +448,9 @@ impl<R> Pipeline<R> {
             }
         }
         if self.routes.as_ref().is_some_and(Partitioner::has_direct_route) {
+            let ranges = self.routes.clone().filter(|_| self.knows_ranges());
             self.drop_routes();
+            self.routes = ranges.map(Partitioner::via_bootstrap);
         }
         self.actions.push_back(Action::RefreshRoutes);
         self.retry_oldest(self.failed[0].error.reason() != Some(Reason::OutOfOrder), now);
@@ -435,6 +510,7 @@ impl<R> Pipeline<R> {
     }
 
     fn give_up(&mut self, error: Error) {
+        self.failed.extend(self.stuck.take_failed());
         let progress = &mut self.tracker.progress;
         for failed in self.failed.drain(..) {
             let error = failed.reported_error();
@@ -443,6 +519,11 @@ impl<R> Pipeline<R> {
             *total += u64::from(delivery.produce.count);
             self.actions.push_back(Action::Complete(delivery.receipts, Err(error)));
         }
+        let not_sent = Error::NotSent(error.clone().into());
+        for delivery in self.stuck.take_held() {
+            progress.refused += u64::from(delivery.produce.count);
+            self.actions.push_back(Action::Complete(delivery.receipts, Err(not_sent.clone())));
+        }
         // The caller's error stands for all failed batches, not only the one that was refused.
         self.error = Some(with_outcome(error, progress.unknown > 0));
     }
@@ -450,6 +531,7 @@ impl<R> Pipeline<R> {
     /// Drops all unfinished requests, and counts their records as unknown.
     pub fn abandon(&mut self) {
         (self.queued, self.in_flight, self.failed, self.actions, self.is_retrying) = Default::default();
+        self.stuck = StuckRanges::new();
         self.error.get_or_insert(Error::Closed);
         let progress = &mut self.tracker.progress;
         progress.unknown = self.tracker.dispatched.saturating_sub(progress.stored + progress.refused);
@@ -577,6 +659,92 @@ mod tests {
         assert!(send_all(pipeline).is_empty(), "a new sequence number could store the record twice");
         assert!(matches!(pipeline.status(), Err(Error::UnknownOutcome(_))));
         assert_eq!(pipeline.progress().unknown, 1);
+    }
+
+    /// A producer with two ranges. Even receipts go to range 0, which is stuck at first.
+    struct Outage {
+        pipeline: Pipeline<usize>,
+        now: Instant,
+        is_over: bool,
+        last_id: u64,
+        /// Each receipt with its producer id.
+        stored: Vec<(usize, u64)>,
+    }
+
+    impl Outage {
+        fn after_six_requests() -> Self {
+            use wire::response::{Route, Routes};
+            let routes = [8, 16].map(|key_end| Route { key_end, broker: None }).to_vec();
+            let mut pipeline = with_requests(0);
+            pipeline.set_routes(Partitioner::new(
+                &Routes { keyspace_bits: 4, key_hash: 1, routes, ..Routes::default() },
+                &[],
+            ));
+            let mut outage =
+                Self { pipeline, now: Instant(0), is_over: false, last_id: 0, stored: Vec::new() };
+            for number in 0..6 {
+                outage.push(number, 1);
+            }
+            outage
+        }
+
+        fn push(&mut self, number: usize, bytes: usize) {
+            assert!(self.pipeline.has_capacity(false), "request {number} is blocked");
+            let mut batch = Batch::default();
+            batch.push_parts(None, &vec![0; bytes], 0);
+            let request =
+                SubBatch { broker_index: BOOTSTRAP, range: Some(number % 2), batch, receipts: vec![number] };
+            self.pipeline.push_split(vec![request], self.now);
+            self.run_after(0);
+        }
+
+        fn run_after(&mut self, seconds: u64) {
+            self.now = self.now.plus(Duration::from_secs(seconds));
+            for _ in 0..20 {
+                while let Some(action) = self.pipeline.poll(self.now) {
+                    if let Action::RequestId(_) = action {
+                        self.last_id += 1;
+                        let id = Payload::Producer { id: self.last_id, now_ms: 1, partitions: 1 };
+                        self.pipeline.on_producer_id(Ok(id), self.now);
+                    }
+                }
+                let Some(oldest) = self.pipeline.in_flight.front() else { return };
+                if self.is_over || oldest.range == Some(1) {
+                    self.stored
+                        .push((oldest.receipts[0], oldest.sequence.expect("it is idempotent").producer.0));
+                    self.pipeline.on_response(STORED.clone(), self.now);
+                } else {
+                    self.pipeline.on_response(Err(Error::Refused(Reason::Unavailable)), self.now);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn stuck_range_holds_up_no_other_and_resumes_in_order() {
+        let mut outage = Outage::after_six_requests();
+        outage.run_after(1);
+        outage.is_over = true;
+        outage.push(6, 1);
+        assert_eq!(outage.stored, [(1, 2), (3, 2), (5, 2)]);
+        assert!(!outage.pipeline.is_idle());
+        outage.run_after(1);
+        assert_eq!(outage.stored[3..], [(0, 1), (2, 2), (4, 2), (6, 2)]);
+        assert!(outage.pipeline.is_idle());
+        assert_eq!(outage.pipeline.progress().stored_prefix, 7);
+    }
+
+    #[test]
+    fn stuck_range_is_bounded_in_bytes_and_time() {
+        let mut outage = Outage::after_six_requests();
+        outage.push(6, 32 << 20);
+        assert!(!outage.pipeline.has_capacity(false));
+        outage.run_after(60);
+        assert!(outage.pipeline.status().is_err() && outage.pipeline.is_idle());
+        assert_eq!(
+            outage.pipeline.progress(),
+            Progress { stored: 3, unknown: 1, refused: 3, ..Progress::default() }
+        );
     }
 
     #[test]

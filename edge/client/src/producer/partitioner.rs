@@ -13,6 +13,7 @@ use types::keyspace::{KeyHash, Keyspace};
 use types::record::RecordScanner;
 use wire::response::Routes;
 
+use super::BOOTSTRAP;
 use crate::Batch;
 
 /// A snapshot of one topic's key ranges and their brokers.
@@ -72,6 +73,16 @@ impl Partitioner {
         let index = self.ranges.partition_point(|(end, _)| *end <= number.into());
         let broker = self.broker_for(Some(index));
         Self { ranges: Arc::new(vec![(self.keyspace.size(), broker)]), keyless_broker: broker, ..self }
+    }
+
+    /// The same ranges, without direct routes.
+    pub(super) fn via_bootstrap(self) -> Self {
+        let ranges = self.ranges.iter().map(|(end, _)| (*end, BOOTSTRAP)).collect();
+        Self { ranges: Arc::new(ranges), keyless_broker: BOOTSTRAP, ..self }
+    }
+
+    pub(crate) fn has_several_ranges(&self) -> bool {
+        self.ranges.len() > 1
     }
 
     pub(super) fn partitions(&self) -> u32 {

@@ -130,7 +130,7 @@ impl Task {
         let mut open = true;
         loop {
             let full = self.pending.is_full();
-            let should_send = self.producer.is_idle() || (full && self.producer.has_capacity());
+            let should_send = (full || self.producer.pipeline.is_drained()) && self.producer.has_capacity();
             if should_send && !self.pending.is_empty() {
                 self.producer.dispatch(&mut self.pending).await;
                 if let Some((record, receipt)) = self.overflow.take() {

@@ -14,7 +14,7 @@ use super::connection::{PendingResponse, Session, Throttle};
 use super::routes::{RouteTable, TopicRoutes};
 use super::{Client, Receipt};
 use crate::link::into_payload;
-use crate::producer::{Accumulator, Action, BOOTSTRAP, Encoding, Pipeline, Progress};
+use crate::producer::{Accumulator, Action, BOOTSTRAP, Encoding, Partitioner, Pipeline, Progress};
 use crate::{Batch, Error, ProducerEvent, RecordId};
 
 /// How often to check for a route change or a throttle notice while waiting for a response.
@@ -139,7 +139,7 @@ impl Producer {
 
     async fn push(&mut self, batch: Batch, receipts: Vec<ReceiptSender>) -> Result<(), Error> {
         self.ready().await?;
-        self.update_routes();
+        self.update_routes().await;
         self.pipeline.push(batch, receipts, self.clock.now());
         self.perform_actions().await;
         Ok(())
@@ -177,15 +177,20 @@ impl Producer {
 
     /// Sends accumulated records, ignoring the in-flight limit.
     pub(super) async fn dispatch(&mut self, records: &mut Accumulator<ReceiptSender>) {
-        self.update_routes();
+        self.update_routes().await;
         records.send(&mut self.pipeline, self.clock.now());
         self.perform_actions().await;
     }
 
-    fn update_routes(&mut self) {
+    async fn update_routes(&mut self) {
         self.client.refresh_routes_if_due(&self.routes);
         if self.is_idle() && self.routes.differs_from(self.route_table.as_ref()) {
             self.adopt_routes();
+        }
+        // A request that spans all ranges would wait for any that is stuck, and all later ones with it.
+        if self.is_idle() && self.pipeline.routes().is_none() && self.client.options().idempotent {
+            let ranges = self.routes.ranges().await;
+            self.pipeline.set_routes(ranges.filter(Partitioner::has_several_ranges));
         }
     }
 
@@ -203,13 +208,16 @@ impl Producer {
     }
 
     /// Waits for the oldest in-flight request's response, which [`complete_oldest`](Self::complete_oldest)
-    /// then handles. Cancel safe. Never returns if nothing is in flight.
+    /// then handles. Cancel safe. With nothing in flight, returns only when a stuck range is due for a retry.
     ///
     /// A directly connected broker may be partitioned from its cluster and stop responding. Its connection is
     /// reset as soon as the routes no longer include it, provided that the request is safe to retry.
     pub(super) async fn wait_for_oldest(&mut self) {
         if self.responses.is_empty() {
-            return std::future::pending().await;
+            return match self.pipeline.wake_at() {
+                Some(at) => self.clock.sleep_until(at).await,
+                None => std::future::pending().await,
+            };
         }
         let limit = self.client.options().request_timeout;
         while let ResponseState::Waiting { broker, sent_at, .. } = self.responses[0] {
@@ -256,7 +264,7 @@ impl Producer {
     /// Completes the oldest in-flight request, retrying if necessary. Not cancel safe.
     pub(super) async fn complete_oldest(&mut self) -> Result<(), Error> {
         loop {
-            if !self.responses.is_empty() {
+            if !self.responses.is_empty() || self.pipeline.wake_at().is_some() {
                 self.wait_for_oldest().await;
             }
             if let Some(ResponseState::Ready(response)) = self.responses.pop_front() {

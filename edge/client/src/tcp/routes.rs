@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::watch;
 use tokio::time::Instant;
 use wire::{Payload, Reason, Request, response};
 
@@ -28,6 +29,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const BROKER_COOLDOWN: Duration = Duration::from_secs(5);
 /// How long to avoid an address that leads to another cluster. Each attempt is a login there.
 const FOREIGN_COOLDOWN: Duration = Duration::from_secs(60);
+/// How long the first request to a topic waits for its ranges.
+const FIRST_LOOKUP_WAIT: Duration = Duration::from_millis(250);
 /// The broker cache and the topic cache are each cleared when they reach this size.
 const CACHE_ENTRIES_MAX: usize = 1024;
 
@@ -49,11 +52,15 @@ enum Broker {
 pub(super) struct TopicRoutes {
     topic: Bytes,
     state: Mutex<State>,
+    /// Whether producers still wait for the first lookup.
+    is_awaited: watch::Sender<bool>,
 }
 
 #[derive(Debug)]
 struct State {
     route_table: Option<Arc<RouteTable>>,
+    /// The routes with every range at the bootstrap broker. They need no connections, so they are known sooner.
+    ranges: Option<Partitioner>,
     refresh_at: Instant,
     refreshing: bool,
 }
@@ -88,8 +95,13 @@ impl RouteCache {
             topics.clear();
         }
         let new = || {
-            let state = State { route_table: None, refresh_at: Instant::now(), refreshing: false };
-            Arc::new(TopicRoutes { topic: name.clone(), state: Mutex::new(state) })
+            let state =
+                State { route_table: None, ranges: None, refresh_at: Instant::now(), refreshing: false };
+            Arc::new(TopicRoutes {
+                topic: name.clone(),
+                state: Mutex::new(state),
+                is_awaited: watch::Sender::new(true),
+            })
         };
         topics.entry(name.clone()).or_insert_with(new).clone()
     }
@@ -142,6 +154,21 @@ impl TopicRoutes {
         lock(&self.state).route_table.clone()
     }
 
+    /// The topic's ranges, without direct routes. Waits briefly for the first lookup.
+    pub(super) async fn ranges(&self) -> Option<Partitioner> {
+        let mut receiver = self.is_awaited.subscribe();
+        let lookup = receiver.wait_for(|is_awaited| !is_awaited);
+        if tokio::time::timeout(FIRST_LOOKUP_WAIT, lookup).await.is_err() {
+            self.is_awaited.send_replace(false);
+        }
+        lock(&self.state).ranges.clone()
+    }
+
+    fn set_ranges(&self, ranges: Option<Partitioner>) {
+        lock(&self.state).ranges = ranges;
+        self.is_awaited.send_replace(false);
+    }
+
     /// Whether the latest routes differ from `used`.
     pub(super) fn differs_from(&self, used: Option<&Arc<RouteTable>>) -> bool {
         match (&lock(&self.state).route_table, used) {
@@ -155,6 +182,7 @@ impl TopicRoutes {
     pub(super) fn invalidate(&self) {
         let mut state = lock(&self.state);
         state.route_table = None;
+        state.ranges = None;
         state.refresh_at = state.refresh_at.min(Instant::now() + REFRESH_DELAY_AFTER_ERROR);
     }
 
@@ -212,15 +240,19 @@ impl Client {
             let client = self.clone();
             let topic_routes = Arc::clone(topic_routes);
             tokio::spawn(async move {
-                let fetched = client.fetch_routes(&topic_routes.topic).await;
+                let fetched = client.fetch_routes(&topic_routes).await;
                 topic_routes.finish_refresh(fetched);
             });
         }
     }
 
-    async fn fetch_routes(&self, topic: &Bytes) -> Option<RouteTable> {
-        let response = self.call(Request::Routes { topic: Some(topic.clone()) }).await;
-        let Ok(Payload::Routes(routes)) = response else { return None };
+    async fn fetch_routes(&self, cache: &TopicRoutes) -> Option<RouteTable> {
+        let response = self.call(Request::Routes { topic: Some(cache.topic.clone()) }).await;
+        let Ok(Payload::Routes(routes)) = response else {
+            cache.set_ranges(None);
+            return None;
+        };
+        cache.set_ranges(Partitioner::new(&routes, &[]));
         self.build_route_table(&routes).await
     }
 

@@ -73,7 +73,7 @@ async fn records_switch_to_the_primary_without_reordering() {
     let sent = send_until(&mut producer, 0, "k", || primary.values("t").len() >= 50).await;
     let first = numbers(bootstrap.values("t"));
     let rest = numbers(primary.values("t"));
-    assert!(!first.is_empty(), "the producer does not wait for routes");
+    assert!(!first.is_empty(), "the producer does not wait for direct connections");
     assert_eq!([first, rest].concat(), (0..sent).collect::<Vec<_>>());
     assert_eq!(producer.progress().stored_prefix, sent as u64);
     let producer_ids: BTreeSet<u64> =

@@ -53,6 +53,9 @@ struct Driver {
     /// By ticket, until it is their turn.
     responses: SortedMap<u64, Result<Payload, Error>>,
     asleep_until: u64,
+    /// The retry of stuck ranges for which a wake-up is scheduled.
+    wake_at: Option<Instant>,
+    has_dropped_routes: bool,
 }
 
 impl IdempotentProducers {
@@ -104,6 +107,8 @@ impl World {
             id_ticket: None,
             responses: SortedMap::new(),
             asleep_until: 0,
+            wake_at: None,
+            has_dropped_routes: false,
         }
     }
 
@@ -117,7 +122,7 @@ impl World {
             self.records.sockets.drop_broken(driver.client);
             driver.brokers[BOOTSTRAP] = node;
             self.adopt_routes(&mut driver);
-        } else if self.records.rng.random_bool(0.1) {
+        } else if !driver.pipeline.is_drained() && self.records.rng.random_bool(0.1) {
             // The retry then races with the attempt that the node still has.
             let broker = driver.pipeline.expendable_broker().unwrap_or(BOOTSTRAP);
             self.break_socket((driver.client, driver.brokers[broker]));
@@ -125,8 +130,10 @@ impl World {
         if driver.pipeline.has_capacity(driver.new_routes.is_some()) {
             self.push_batch(index, &mut driver.pipeline);
             if driver.pipeline.routes().is_none()
+                || driver.has_dropped_routes
                 || self.records.rng.random_bool(self.records.idempotent.refresh_chance)
             {
+                driver.has_dropped_routes = false;
                 let request = Request::Routes { topic: Some(topic) };
                 self.with_link((driver.client, driver.brokers[BOOTSTRAP]), |link| {
                     link.send(&request, ROUTES)
@@ -206,6 +213,10 @@ impl World {
                 driver.pipeline.on_response(response, now);
             }
         }
+        if let Some(at) = driver.pipeline.wake_at().filter(|at| *at > now && Some(*at) != driver.wake_at) {
+            driver.wake_at = Some(at);
+            self.wake_client(driver.client, at.0 - now.0);
+        }
         self.records.idempotent.drivers.insert(index, driver);
         Ok(())
     }
@@ -272,8 +283,9 @@ impl World {
                 }
             }
             Action::Report(event) => self.clock.log(|| format!("{client:?}: {event}")),
+            Action::DropRoutes => driver.has_dropped_routes = true,
             // These are for the client's route cache.
-            Action::Avoid(_) | Action::DropRoutes | Action::RefreshRoutes => {}
+            Action::Avoid(_) | Action::RefreshRoutes => {}
         }
         Ok(())
     }
