@@ -6,7 +6,7 @@
 //! Invariants:
 //! - A skip is counted once per consumer group, and once for all readers without a group, however often it
 //!   repeats before a commit. If more records expire in between, only the new ones are added.
-//! - A Kafka client cannot be told of lost records and names no group, so its loss is counted and logged per user.
+//! - A Kafka client cannot be notified of lost records and names no group, so its loss is counted and logged per user.
 //! - Skipped corruption is reported to the reader every time, or stops it if `stop_at_loss` is set.
 //! - The history is bounded, so a skip that was evicted from it is counted again.
 

@@ -76,7 +76,7 @@ pub async fn create(
     manifest.users = access::users(cluster).await?;
     manifest.settings = crate::settings::live(cluster).await?;
     let mut backup = Backup { manifest, topics: SortedMap::new(), store: location };
-    Box::pin(cut_anew(cluster, &mut backup)).await?;
+    Box::pin(take_cut(cluster, &mut backup)).await?;
     let mut copier = Copier { uploader: &uploader, meter, is_outage: !backup.summary().partial.is_empty() };
     let mut replaced = SortedSet::new();
     if !options.dry_run {
@@ -104,7 +104,7 @@ pub async fn create(
         }
         // Transactions and group positions tie the other topics to the same cut.
         let again = async {
-            cut_anew(cluster, &mut backup).await?;
+            take_cut(cluster, &mut backup).await?;
             copier.is_outage = !backup.summary().partial.is_empty();
             let (jobs, records) = jobs_of(backup.topics.values_mut(), &stored);
             copier.copy_all(cluster, jobs, records).await.map(|()| records)
@@ -120,7 +120,7 @@ pub async fn create(
 }
 
 /// Replaces the backup's topics by the current ones, without any pieces.
-async fn cut_anew(cluster: &Cluster, Backup { manifest, topics, .. }: &mut Backup<'_>) -> Result<()> {
+async fn take_cut(cluster: &Cluster, Backup { manifest, topics, .. }: &mut Backup<'_>) -> Result<()> {
     manifest.time = wall_time(SystemTime::now());
     // Before and after the topics, so that each finds its policy even if that is new or just being replaced.
     let mut policies = access::policies(cluster).await?;

@@ -26,7 +26,7 @@ pub(super) enum SimEvent {
     Boot(NodeId),
     /// An operator repairs a node whose log or startup failed.
     Restart(NodeId, u64),
-    /// A founder is told to bootstrap its group.
+    /// A founder is asked to bootstrap its group.
     BootstrapGroup(VnodeId, NodeId),
     ClientRequest,
     ChangeFaults,

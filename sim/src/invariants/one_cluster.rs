@@ -3,7 +3,7 @@
 //!
 //! The control plane rule is "two concurrent formations cannot both succeed". The check uses Raft logs,
 //! because a cluster id that was only generated and persisted has committed nothing. Nodes with different
-//! lists may form two clusters, which cannot be told from an intended setup, but each must have a single
+//! lists may form two clusters, which cannot be distinguished from an intended setup, but each must have a single
 //! founder.
 
 use types::ControlPlaneId;

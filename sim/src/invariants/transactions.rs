@@ -36,7 +36,7 @@ pub(crate) struct Transaction {
     /// The group whose offsets it sets to its own index.
     pub(crate) group: Option<usize>,
     pub(crate) may_commit: bool,
-    /// A reader was told that it had ended before its commit was requested.
+    /// A reader was notified that it had ended before its commit was requested.
     must_abort: bool,
     is_committed: bool,
 }

@@ -98,7 +98,7 @@ impl Seeder {
     }
 
     /// The salted hash shows whether this node created a user, even if the proposal's outcome is unknown.
-    /// The driver must hear of it, because no other node can print a password that this one generated.
+    /// The driver must learn of it, because no other node can print a password that this one generated.
     fn remove_existing(&mut self, ctx: &mut Context) {
         self.missing.retain(|seed| {
             let Some(user) = ctx.meta.cluster().user(&seed.name) else { return true };

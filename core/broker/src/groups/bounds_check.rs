@@ -209,7 +209,7 @@ impl Groups {
             return Some(Err(Error::Meta(MetadataError::Unavailable)));
         }
         if seems_past_end {
-            // The range may have continued in a segment that this node has not heard of.
+            // The range may have continued in a segment that this node has not learned of.
             check.has_barrier = check.has_barrier
                 || self.defer(deps.ctx, id, Some(&name), DeferredRequest::BoundsCheck).is_ok();
         } else if check.queries_in_flight == 0 && !check.is_backing_off {

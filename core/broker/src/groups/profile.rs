@@ -13,7 +13,7 @@ use crate::api::session::Session;
 /// With the heartbeats that carry the report, a blocked member is named within 30 s.
 const BLOCKED_AFTER_MS: u32 = 20_000;
 
-/// A client of this node that must be told that it is no longer a member.
+/// A client of this node that must be notified that it is no longer a member.
 #[derive(Debug)]
 pub(crate) struct Dismissed {
     pub(super) key: GroupKey,

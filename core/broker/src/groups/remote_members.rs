@@ -46,7 +46,7 @@ pub(crate) struct Proxy {
     pub(super) changed: SortedSet<GroupKey>,
     /// Waiters that are yet to be retried, or failed.
     pub(super) released: VecDeque<(RequestId, Waiter, Result<(), Reason>)>,
-    /// Local clients that are yet to be told, whichever node coordinates them.
+    /// Local clients that are yet to be notified, whichever node coordinates them.
     pub(super) dismissed: VecDeque<Dismissed>,
     /// Total number of waiters across all members.
     pub(super) waiter_count: usize,

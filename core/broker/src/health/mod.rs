@@ -62,7 +62,7 @@ pub(crate) struct Health {
 struct Peer {
     /// The tick in which the connection closed.
     closed_at: Option<u64>,
-    /// Whether the rest of the node was last told that the peer is up.
+    /// Whether the rest of the node was last notified that the peer is up.
     is_up: bool,
     was_excluded: bool,
     silent_ticks: u32,

@@ -24,7 +24,7 @@ pub(super) struct Finder {
 }
 
 impl Finder {
-    /// Only a member of the vnode hears of elections. Another node asks, or it could repeat a stale hint forever.
+    /// Only a member of the vnode learns of elections. Another node asks, or it could repeat a stale hint forever.
     pub(super) fn find(&mut self, ctx: &mut Context, id: RequestId, vnode: VnodeId, listener: Listener) {
         let is_reachable = |node: &NodeId| *node == ctx.rt.config.node || ctx.raft.is_connected(*node);
         let known = ctx.raft.group(vnode).and(ctx.raft.leader(vnode)).filter(is_reachable);

@@ -118,7 +118,7 @@ impl Group {
         }
     }
 
-    /// Every session starts anew. A row that does not decode gives an empty group, which its members rejoin.
+    /// Every session timer restarts. A row that does not decode gives an empty group, which its members rejoin.
     pub(super) fn load(rt: &Runtime, name: &GroupName, row: &StoredGroup) -> Self {
         let mut group = Self { exists: true, ..Self::new(name, Arc::default()) };
         if let Ok(Header { payer, empty_since, used, kind, machine, splits }) =

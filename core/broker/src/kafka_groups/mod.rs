@@ -5,9 +5,9 @@
 //!
 //! Invariants:
 //! - A node serves a group only in the Raft term in which it raised the topic's *coordinator epoch*.
-//! - No member hears of a generation or an assignment before it is stored, so the next coordinator goes on
+//! - No member learns of a generation or an assignment before it is stored, so the next coordinator goes on
 //!   from there without a rebalance. Heartbeats store nothing.
-//! - Nor does it hear of one before the commits that were accepted earlier have ended. A partition's next
+//! - Nor does it learn of one before the commits that were accepted earlier have ended. A partition's next
 //!   owner would otherwise start from an older offset.
 //! - A commit is acknowledged only if it was stored before any other node began to coordinate the group.
 

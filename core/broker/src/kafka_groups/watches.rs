@@ -29,7 +29,7 @@ struct Watch {
     groups: SortedSet<GroupName>,
     /// `None` until the name is loaded, and `Some(None)` if no topic has it.
     seen: Option<Option<Shape>>,
-    /// Whether some of the groups have yet to hear of `seen`.
+    /// Whether some of the groups have yet to learn of `seen`.
     has_changed: bool,
 }
 

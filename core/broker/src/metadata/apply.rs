@@ -31,7 +31,7 @@ use crate::api::event::RpcId;
 use crate::api::task::Output;
 use crate::runtime::{Completion, InternalEvent, ProposalError, Runtime};
 
-/// Borrows the catalog and the owners that must hear of its changes.
+/// Borrows the catalog and the owners that must learn of its changes.
 pub(super) struct Applier<'a> {
     pub(super) rt: &'a mut Runtime,
     pub(super) meta: &'a mut Catalog,
@@ -267,7 +267,7 @@ impl Applier<'_> {
         reply: Option<ObserveReply>,
     ) {
         // Discard the reply in two cases. If this node has since become a member, its replica is about to
-        // apply the same entries, and their proposers would be told that they were already applied. If the
+        // apply the same entries, and their proposers would be notified that they were already applied. If the
         // vnode has left the ring, no state remains to apply them to. Treat both as a failed RPC, because
         // entries counted as received but not applied would leave a gap.
         let reply = reply.filter(|_| self.raft.is_observed(self.meta, group) && !self.meta.is_removed(group));

@@ -30,7 +30,7 @@ const PRODUCER_BYTES_MAX: usize = 1024 * 1024;
 #[derive(Debug, Default)]
 pub(super) struct Feeds {
     vnodes: SortedMap<VnodeId, Feed>,
-    /// Peers whose polls were dropped. One that only seemed down does not know it, and must be told.
+    /// Peers whose polls were dropped. One that only seemed down does not know it, and must be notified.
     dropped: SortedSet<NodeId>,
 }
 

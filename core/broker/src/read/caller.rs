@@ -102,7 +102,7 @@ impl Caller {
         self.final_deadline
     }
 
-    /// Whether the client will be told that it has reached the end, so that cached watermarks will not do.
+    /// Whether the client will be notified that it has reached the end, so that cached watermarks will not do.
     pub(super) fn reports_end(&self) -> bool {
         !self.waits || self.announces_end
     }

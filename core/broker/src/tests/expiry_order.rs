@@ -27,7 +27,7 @@ fn write(broker: &mut TestBroker, words: &str) {
     }
 }
 
-/// The sorted values up to the end, and whether the reader was told of expired ones.
+/// The sorted values up to the end, and whether the reader was notified of expired ones.
 fn read(broker: &mut TestBroker, mut request: Fetch) -> (String, bool) {
     let mut values = Vec::new();
     let mut was_told = false;

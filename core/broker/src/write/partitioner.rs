@@ -93,7 +93,7 @@ pub(super) fn repartition_records(
         return Err(Error::Unavailable);
     }
     if vnode.is_range_removed(original) {
-        // Its descendants can no longer be told from other ranges.
+        // Its descendants can no longer be distinguished from other ranges.
         return Err(Error::Unavailable);
     }
     let is_idempotent = records.sequence.is_some();

@@ -147,7 +147,7 @@ impl Redirects {
         std::mem::take(&mut self.unsent)
     }
 
-    /// Call when the client is told of a refused batch, which can be long after the decision.
+    /// Call when the client is notified of a refused batch, which can be long after the decision.
     pub(super) fn on_refusal_sent(&mut self, now: Instant, topic: &TopicName, number: u32) {
         if let Some(partition) = self.use_partition(now, topic, number) {
             partition.redirected_at = Some(now);

@@ -17,7 +17,7 @@ pub struct Session {
     pub revision: u64,
     /// Whether the user's role counts in addition to their permissions. It does over HTTP only.
     pub uses_role: bool,
-    /// Where a native client's request came from. Other nodes are not told.
+    /// Where a native client's request came from. Other nodes are not notified.
     #[codec(absent = None)]
     pub address: Option<IpAddr>,
 }

@@ -130,7 +130,7 @@ impl ClusterClock {
         &self.history
     }
 
-    /// The status after the last [`Self::read`], if the node must be told of it.
+    /// The status after the last [`Self::read`], if the node must be notified of it.
     pub fn take_status(&mut self) -> Option<ClockStatus> {
         let skew_ms = self.local.saturating_sub(self.offset);
         let is_confirmed = self.confirmed;

@@ -245,7 +245,7 @@ impl Tables {
         self.set_ledger(range, ledger);
     }
 
-    /// Has a range scanned anew if a restore has cut it short. Any transaction may have lost its marker.
+    /// Has a range scanned again if a restore has cut it short. Any transaction may have lost its marker.
     pub(super) fn rewind_ledger(&mut self, range: RangeId, end: Offset) {
         if self.ledger(range).is_some_and(|ledger| ledger.through > end) {
             let through = self.segments.of_range(range).next().map_or(end, |(_, first)| first.start);

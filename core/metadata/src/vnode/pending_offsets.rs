@@ -208,7 +208,7 @@ impl Vnode {
         } else if offsets.keys().any(|partition| self.chain(topic, *partition).is_none()) {
             return Err(Refusal::InvalidPosition);
         }
-        // The group's coordinator has yet to hear of a split, and to remove the members that read across it.
+        // The group's coordinator has yet to learn of a split, and to remove the members that read across it.
         let row = self.tables.topics.get(topic).ok_or(Refusal::NoSuchTopic)?;
         if !row.is_fixed() && (1..row.partition_count()).contains(&(new.changes.partitions_seen as usize)) {
             return Err(Refusal::StaleCommit);

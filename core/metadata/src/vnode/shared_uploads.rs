@@ -44,7 +44,7 @@ impl Remainder<'_> {
 }
 
 impl Vnode {
-    /// Oldest first. No row beside a remainder is folded anew, so a fold never hides a missing neighbour.
+    /// Oldest first. No row beside a remainder is folded again, so a fold never hides a missing neighbour.
     #[must_use]
     pub fn remainders(&self, range: RangeId) -> Vec<Remainder<'_>> {
         let rows =

@@ -131,7 +131,7 @@ pub enum MemberStatus {
         ranges: Vec<RangeSeq>,
         standing: Standing,
     } = 6,
-    /// The client with the heartbeat's profile must be told to stop.
+    /// The client with the heartbeat's profile must be instructed to stop.
     Dismissed(Dismissal) = 7,
 }
 

@@ -1,6 +1,6 @@
 //! Reads every intact batch of a possibly damaged replica, for the offline tools.
 //!
-//! Torn writes are told from corruption by the synced watermark, as in `recovery`. Unlike recovery, salvage
+//! Torn writes are distinguished from corruption by the synced watermark, as in `recovery`. Unlike recovery, salvage
 //! writes nothing: it overlays journaled frames in memory, and continues after corruption at the next valid
 //! frame. Memory use is the journal, one scan window and one batch.
 

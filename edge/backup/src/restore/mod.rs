@@ -40,7 +40,7 @@ pub struct RestoreOptions {
     pub new_name: Option<TopicName>,
     /// Leaves out the records that were appended later.
     pub until: Option<WallTime>,
-    /// Accepts a backup that is damaged or partial, or lists gaps. Consumers are told of the gaps.
+    /// Accepts a backup that is damaged or partial, or lists gaps. Consumers are notified of the gaps.
     pub allow_gaps: bool,
     /// Restores the records beyond the common cut of the topics with transactions too.
     pub allow_partial_transactions: bool,

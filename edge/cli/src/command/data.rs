@@ -202,7 +202,7 @@ fn rebuild_meta(RebuildMeta { segment, source }: &RebuildMeta) -> anyhow::Result
     let note = if end_known {
         ""
     } else {
-        "; its end is unknown, so readers may be told of a possible loss after it"
+        "; its end is unknown, so readers may be notified of a possible loss after it"
     };
     Ok(print::line(&format_args!("rebuilt the copy.meta of {segment}{note}"))?)
 }

@@ -41,7 +41,7 @@ fn skipped_corrupt_records_are_reported_to_clients_that_opt_in() {
         assert!(stderr.contains("warning: topic t: 1 unread record was lost"), "{output:?}");
     }
 
-    // A client that does not opt in through `hello` cannot be told the count, so it stops at the gap.
+    // A client that does not opt in through `hello` cannot receive the count, so it stops at the gap.
     let mut raw = RawClient::logged_in(&fixture, "admin");
     let Request::Fetch(fetch) = raw::fetch("t", 0) else { unreachable!() };
     raw.request(1, &Request::FetchCompressed(fetch.clone()));

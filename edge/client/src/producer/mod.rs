@@ -99,7 +99,7 @@ pub struct Pipeline<R> {
     is_retrying: bool,
     /// How many of this round of retries are back at the front of `failed`.
     failed_again: usize,
-    /// The application has been told of a retry.
+    /// The application has been notified of a retry.
     is_reported: bool,
     backoff: Backoff,
     tracker: ProgressTracker,

@@ -293,7 +293,7 @@ async fn up_is_delivered_after_the_previous_down() {
     restarted.claim.incarnation = Incarnation(2);
     let mut b = Node::start(restarted).await;
     b.dial(&[&a]);
-    // The restarted node either connects or is told to retry.
+    // The restarted node either connects or is asked to retry.
     b.event().await;
     let mut transitions = Vec::new();
     while transitions.last() != Some(&"up") || transitions.len() < 2 {

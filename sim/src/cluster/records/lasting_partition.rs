@@ -2,7 +2,7 @@
 //!
 //! While the fault lasts, every node that is not cut off must accept writes to every range and serve them
 //! within a deadline. As in `sick_node`, the fault strikes once the cluster has healed. Readers keep fetching
-//! from all nodes, and `consume` checks that none of them is told a false end.
+//! from all nodes, and `consume` checks that none of them sees a false end.
 //!
 //! The server's relay is modelled: the broken link carries a new connection after a delay.
 

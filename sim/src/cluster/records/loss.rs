@@ -56,7 +56,7 @@ impl Loss {
         Self { bytes_max: Some(u64::MAX), history_ms, ..Self::default() }
     }
 
-    /// Whether a reader that has seen only `seen` may be told that records of `topic` have expired.
+    /// Whether a reader that has seen only `seen` may be notified that records of `topic` have expired.
     pub(super) fn may_report_expiry(&self, topic: types::TopicId, seen: &SortedSet<RecordId>) -> bool {
         self.history_ms.is_none()
             || self.dropped_from.iter().any(|(record, range)| range.topic == topic && !seen.contains(record))

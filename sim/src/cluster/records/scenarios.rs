@@ -184,7 +184,7 @@ pub fn lagging_and_corrupt_replicas(seed: u64, options: Options) -> Outcome {
 
 /// One follower misses the last write. The other's copy is damaged before its checkpoint and dropped as torn, and
 /// the primary loses power. If the primary returns within the failover's wait, nothing is lost. Otherwise
-/// readers are told.
+/// readers are notified.
 pub fn lagging_and_torn_replicas(seed: u64, options: Options) -> Outcome {
     let mut world = three_node_world(seed, options);
     if let Some(settings) = &mut world.records.settings {

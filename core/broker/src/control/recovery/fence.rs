@@ -2,7 +2,7 @@
 //!
 //! Members that were declared lost and return after all are a majority of their old Raft group. They would
 //! elect a second leader, which could acknowledge commits and delete replicas. Nothing from them may reach this
-//! node, and they are told to stop.
+//! node, and they are instructed to stop.
 
 use peer::Message;
 use types::NodeId;

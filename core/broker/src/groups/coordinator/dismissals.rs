@@ -56,7 +56,7 @@ impl Coordinator {
         }
     }
 
-    /// Removes a member whatever it is doing, and has its client told. Returns `false` if there is none.
+    /// Removes a member whatever it is doing, and notifies its client. Returns `false` if there is none.
     pub(crate) fn evict(&mut self, env: &Env<'_>, key: &GroupKey, member: &MemberName) -> bool {
         let Some(known) = self.member_mut(key, member) else { return false };
         let client = known.profile.clone();

@@ -79,7 +79,7 @@ fn expired_commit(ctx: &Context, key: &GroupKey) -> Option<WallTime> {
 }
 
 /// Whether the retention time of groups has certainly passed since `at`. A node that is cut off
-/// would not hear of a longer one.
+/// would not learn of a longer one.
 pub(crate) fn has_expired(ctx: &Context, at: WallTime) -> bool {
     ctx.has_recent_settings()
         && ctx

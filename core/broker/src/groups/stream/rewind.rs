@@ -66,7 +66,7 @@ impl Streams {
                 // The node's own cursors pass, unless their ranges have been removed since.
                 return Err(Reason::NotOwner);
             }
-            // The client has yet to hear of a reset that came after this cursor.
+            // The client has yet to learn of a reset that came after this cursor.
             let is_void =
                 cursor.reset_epoch < *reset_epoch || is_fenced(generation, share.standing.reset_after);
             returned = (!is_void).then_some((token, generation, cursor.positions));

@@ -107,7 +107,7 @@ impl Streams {
     }
 
     /// If another process on this node has the member name of a stream that is starting, ends the streams of
-    /// one of the two. The coordinator hears of only one process per name and node.
+    /// one of the two. The coordinator learns of only one process per name and node.
     pub(super) fn settle_local_rivalry(&mut self, deps: &mut Deps<'_>, members: &mut Members, id: RequestId) {
         let Some(stream) = self.streams.get(&id).filter(|stream| stream.progress.is_none()) else { return };
         let Some((topic, member)) = deps.ctx.meta.topic(&stream.topic).zip(stream.member.clone()) else {

@@ -72,7 +72,7 @@ impl Classic {
             return Ok(());
         }
         member.expires_at = None;
-        // A stable group ignores assignments. A restarted leader that cannot be told so must think it follows.
+        // A stable group ignores assignments. A restarted leader that cannot be notified must think it follows.
         let leader = if join.can_skip_assignment { &self.header.leader } else { &former_leader };
         step.announce(request, self.joined(&id, leader));
         Ok(())

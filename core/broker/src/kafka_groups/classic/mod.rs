@@ -270,7 +270,7 @@ impl Classic {
         self.try_complete_join(step);
     }
 
-    /// The leader may have asked a node that had not heard of the split yet.
+    /// The leader may have asked a node that had not learned of the split yet.
     fn plan_retry(&mut self, now: Instant) {
         let must_retry = self.retries < RETRIES_MAX && self.partly_assigned_topics().next().is_some();
         self.retry_at = must_retry.then(|| now.plus(RETRY_DELAY * (1 << self.retries)));

@@ -82,7 +82,7 @@ struct Member {
     is_restarting: bool,
     target: Partitions,
     assigned: Partitions,
-    /// What it has been told to release.
+    /// What it has been asked to release.
     revoking: Partitions,
     /// The topics that have split since it got its partitions of them, each with its first new partition.
     splits: SortedMap<TopicId, u32>,
@@ -92,7 +92,7 @@ struct Member {
     heard_at: Option<Instant>,
 }
 
-/// A new coordinator starts these anew.
+/// A new coordinator resets these.
 #[derive(Debug, Default)]
 struct Deadlines {
     session: Option<Instant>,

@@ -129,7 +129,7 @@ impl Consumer {
 }
 
 impl Member {
-    /// Frees the partitions that it was told to release.
+    /// Frees the partitions that it was asked to release.
     pub(super) fn release(&mut self, held: &mut Partitions) {
         for partition in std::mem::take(&mut self.revoking) {
             held.remove(&partition);

@@ -124,7 +124,7 @@ fn collect_loads(ctx: &Context, writer: &mut Writer, report: &mut Report) -> boo
             keyless: meter.keyless(),
             keys: if include_keys { meter.keys() } else { Vec::new() },
         };
-        // A non-member does not hear of elections, and a report has no reply that could correct it.
+        // A non-member does not learn of elections, and a report has no reply that could correct it.
         let recipients = if ctx.raft.hosts_group(vnode) {
             Vec::from_iter(ctx.raft.leader(vnode))
         } else {

@@ -19,7 +19,7 @@ use crate::api::settings::{
 };
 use crate::runtime::{InternalEvent, Runtime};
 
-/// The cache starts anew when it has this many entries. Topics with equal settings share one.
+/// The cache is cleared when it has this many entries. Topics with equal settings share one.
 const RESOLVED_MAX: usize = 1024;
 
 #[derive(Debug)]
@@ -83,7 +83,7 @@ impl NodeSettings {
         self.resolved.get_mut().clear();
     }
 
-    /// Runs before any owner hears of a change in the cluster metadata, and so before the node serves.
+    /// Runs before any owner learns of a change in the cluster metadata, and so before the node serves.
     pub(super) fn adopt(&mut self, rt: &mut Runtime, cluster: &Cluster) {
         let mut environment = node_defaults(&rt.config);
         for (name, own) in &self.configured {

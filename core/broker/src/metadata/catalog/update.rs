@@ -77,7 +77,7 @@ impl Catalog {
         self.cluster_changed = true;
     }
 
-    /// Emits `ClusterChanged` if it is due. No owner hears of a change before the settings follow it.
+    /// Emits `ClusterChanged` if it is due. No owner learns of a change before the settings follow it.
     pub(in crate::metadata) fn report_cluster_change(&mut self, rt: &mut Runtime) {
         if std::mem::take(&mut self.cluster_changed) {
             if self.is_cluster_recovered() {

@@ -78,7 +78,7 @@ pub(crate) struct CursorRead {
     pub(super) reports_gaps: bool,
     /// Unset for the older operations, which read a missing topic as an empty one.
     pub(super) reports_deletion: bool,
-    /// Whether the client cannot be told of lost records, and so must not pass them.
+    /// Whether the client cannot be notified of lost records, and so must not pass them.
     pub(crate) stops_at_loss: bool,
     pub(super) scan: Scan,
     /// Set if the scan is for one record that the client has named by its id.
@@ -90,7 +90,7 @@ pub(crate) struct CursorRead {
     downloads: SortedMap<KeySpan, Instant>,
     /// One of those whose download has failed.
     stalled: Option<KeySpan>,
-    /// Whether the client has just been told of a failed download, so that records now come first.
+    /// Whether the client has just been notified of a failed download, so that records now come first.
     pub(super) knows_stall: bool,
     /// Whether the current position has just moved. The records before a failure are delivered first.
     has_advanced: bool,

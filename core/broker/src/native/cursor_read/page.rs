@@ -119,7 +119,7 @@ impl CursorRead {
         let selected = if self.scan.span.is_some() { row.span } else { self.positions[self.index].span };
         let mut filter = KeyFilter::new(KeyLayout::of(topic.row()), row.span, selected);
         filter.until = self.scan.until;
-        // Any other reader is told of expired keys, so it must not pass them here.
+        // Any other reader is notified of expired keys, so it must not pass them here.
         if self.scan.span.is_some() {
             filter.expired.clone_from(&row.expired_keys);
         }

@@ -1,7 +1,7 @@
 //! The last stable offset of a range, and its aborted batches.
 //!
 //! The range's ledger covers its sealed segments, and the primary its active one. While either is missing,
-//! only a lower bound is known, and a reader that reaches it must not be told that it is at the end.
+//! only a lower bound is known, and a reader that reaches it must not be notified that it is at the end.
 
 use metadata::vnode::Aborts;
 use storage::format::batch::Batch;

@@ -1,4 +1,4 @@
-//! What operators and producers are told when quorums, links, nodes or disk space are missing.
+//! What operators and producers see when quorums, links, nodes or disk space are missing.
 
 use membership::Status;
 use storage::disk::ErrorKind;

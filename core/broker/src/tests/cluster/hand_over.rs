@@ -9,7 +9,7 @@ use super::members::{as_member, cluster_with_four_ranges, coordinator, fetch_pag
 use super::remote_positions::{OUTSIDER, cluster_with_outsider};
 use super::*;
 
-/// A member's stream, and what it has been told.
+/// A member's stream, and what it has received.
 pub(super) struct Subscriber {
     pub(super) node: usize,
     pub(super) stream: RequestId,

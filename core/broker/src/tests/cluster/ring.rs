@@ -238,7 +238,7 @@ fn ring_change_survives_lease_holder_failure() {
     }
 }
 
-/// A restarting node may be told to bootstrap a new vnode's Raft group before it has read its own Raft log.
+/// A restarting node may be asked to bootstrap a new vnode's Raft group before it has read its own Raft log.
 #[test]
 fn node_restarting_during_a_ring_change_recovers_its_log_first() {
     let mut cluster = Cluster::with_nodes_on(OnDisk, 3);

@@ -141,7 +141,7 @@ fn sub_batches_that_exceed_one_rpc_are_sent_in_order() {
     assert!(sent.eq(values.map(|value| vec![value])));
 }
 
-/// Its client has been told that it failed, and may have sent the next request through another node.
+/// Its client has been notified that it failed, and may have sent the next request through another node.
 #[test]
 fn rpc_that_fails_before_it_is_sent_is_dropped() {
     let mut sender = Sender::new();

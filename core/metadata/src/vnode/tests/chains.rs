@@ -106,7 +106,7 @@ proptest! {
             let leaves = leaves(vnode);
             let open = open(vnode);
             let [a, b] = [pick, pick + 1].map(|at| leaves[at % leaves.len()]);
-            // It may be retired: its primary goes on until it hears of that.
+            // It may be retired: its primary goes on until it learns of that.
             let writing = open.get(pick % open.len().max(1)).copied().unwrap_or(a);
             match kind {
                 0 if is_fixed => _ = run(vnode, &add(pick as u32 % 8)),

@@ -265,7 +265,7 @@ fn behind_balancer() -> Fixture {
         .with("MALACHI_MAX_AUTH_ATTEMPTS", "1")
 }
 
-/// Checks that hosts 2 and 3 are told apart. `send` takes a host, a port of the broker and the bytes.
+/// Checks that hosts 2 and 3 are distinguished. `send` takes a host, a port of the broker and the bytes.
 fn assert_real_addresses_count(fixture: &Fixture, send: impl Fn(u8, u16, &[u8]) -> RawClient) {
     let log_in = |host, request| outcome(&mut send(host, fixture.port, &frame(1, &request)));
     assert_eq!(log_in(2, auth("admin", "wrong")), Err(Reason::InvalidCredentials));

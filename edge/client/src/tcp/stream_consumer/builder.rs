@@ -173,7 +173,7 @@ impl StreamConsumerBuilder {
             return Err(Error::InvalidUsage("a member requires a consumer group"));
         }
         let topics = Topics::parse(&self.config.topic)?;
-        // A group exists only on its topics. If none of them is left, it cannot be told from a new one.
+        // A group exists only on its topics. If none of them is left, it cannot be distinguished from a new one.
         let starts_at_end = matches!(self.start, Start::End | Start::Time(u64::MAX));
         if starts_at_end && topics.has_patterns() && self.config.group.is_some() {
             return Err(Error::InvalidUsage(

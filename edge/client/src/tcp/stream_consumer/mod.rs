@@ -175,7 +175,7 @@ impl StreamConsumer {
         }
     }
 
-    /// Returns `None` for what the application has been told already.
+    /// Returns `None` for what the application has already received.
     fn on_item(&mut self, index: usize, item: Result<Event, Error>) -> Option<Result<Event, Error>> {
         let reader = &mut self.readers[index];
         self.latest = (index, Arc::clone(&reader.topic));

@@ -223,7 +223,7 @@ impl World {
         self.list_offset(index, node, (partition, time), move |world, start| {
             let refused = world.consumer(index).positions.insert(partition, Some(start.offset)).flatten();
             ensure(refused < Some(start.offset), "KAFKA-END", || {
-                format!("consumer {index} was told that {refused:?} is out of range, but got {start:?}")
+                format!("consumer {index} was notified that {refused:?} is out of range, but got {start:?}")
             })
         })
     }

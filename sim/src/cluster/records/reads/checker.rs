@@ -53,7 +53,7 @@ impl Checker {
     ) -> Result<(), Violation> {
         let missing = self.required_at.iter().find(|(id, at)| **at < sent_at && !is_done(**id));
         missing.map_or(Ok(()), |(id, _)| {
-            let detail = format!("{caller} was told that the topic ends before {}", record_label(*id));
+            let detail = format!("{caller} was notified that the topic ends before {}", record_label(*id));
             Err(Violation::new("FALSE-END", detail))
         })
     }

@@ -225,7 +225,7 @@ fn role(key: ApiKey) -> Role {
                 _ => Subject::Group { topic: to.name(), group: text(GROUP) },
             })
         }),
-        // The model does not hear of these limits, so they must delete nothing.
+        // The model does not learn of these limits, so they must delete nothing.
         Key::PreviewRetention => harmless(|_, to| {
             let change = RetentionChange::Alter(expire_everything());
             Wire::PreviewRetention(PreviewRetention { topic: to.name(), change, active: Vec::new() })

@@ -1,6 +1,6 @@
 //! Readers of both protocols, which go through one topic after another. Each request may go to another node.
 //!
-//! - `SKIP`: a reader that has had a record of a key gets the next one, or is told that records have expired.
+//! - `SKIP`: a reader that has had a record of a key gets the next one, or is notified that records have expired.
 //! - INV-10: it gets a key's records in order.
 
 use broker::{Fetch, FetchFormat, Fetched, Reply, Request};
