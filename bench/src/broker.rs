@@ -84,6 +84,17 @@ impl Broker {
         Client::connect_with(self.options()).await
     }
 
+    /// The output of a command of the broker's own binary. This build may not decode the responses of a baseline.
+    pub(crate) fn run_cli(&self, arguments: &[&str]) -> String {
+        let output = Command::new(&self.program)
+            .args(arguments)
+            .env("MALACHI_PORT", self.port().to_string())
+            .envs([("MALACHI_HOST", "127.0.0.1"), ("MALACHI_USER", "admin"), ("MALACHI_PASS", "admin123")])
+            .output()
+            .expect("failed to run the command");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
     /// Total busy time of the broker's core thread.
     pub(crate) fn core_seconds(&self) -> f64 {
         self.metric("malachi_core_busy_seconds_total")

@@ -89,13 +89,20 @@ impl Cluster {
         loop {
             drop(client.create_topic(name, 0).await);
             let stored = client.produce(name, std::slice::from_ref(&record)).await;
-            let replicas = active_replicas(&client, name).await.unwrap_or_default();
+            let replicas = self.active_replicas(name);
             if stored.is_ok() && replicas.len() == NODES {
                 return replicas;
             }
             assert!(started.elapsed() < START_TIMEOUT, "no segment has three replicas: {stored:?}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
+    }
+
+    /// The nodes of the active segment of a topic's first range, primary first. Empty if that is not known.
+    pub(crate) fn active_replicas(&self, topic: &str) -> Vec<usize> {
+        let facts = self.nodes[0].run_cli(&["explain", "range", topic, "0"]);
+        let names = facts.lines().find_map(|line| line.strip_prefix("replicas\t")).unwrap_or_default();
+        names.split(", ").filter_map(|name| name.strip_prefix('n')?.split('@').next()?.parse().ok()).collect()
     }
 
     pub(crate) async fn client(&self, node: usize) -> Result<Client, Error> {
@@ -117,15 +124,4 @@ impl Cluster {
         self.nodes.iter().for_each(|node| node.signal(Signal::KILL));
         self.nodes.iter_mut().for_each(Broker::kill);
     }
-}
-
-/// The nodes of the active segment of a topic's first range, primary first. A baseline binary may list segments in
-/// another format, but explains a range alike.
-pub(crate) async fn active_replicas(client: &Client, topic: &str) -> Result<Vec<usize>, Error> {
-    let facts = client.explain_range(topic, 0).await?.facts;
-    let Some((_, names)) = facts.iter().find(|(name, _)| name[..] == b"replicas"[..]) else {
-        return Ok(Vec::new());
-    };
-    let names = String::from_utf8_lossy(names);
-    Ok(names.split(", ").filter_map(|name| name.strip_prefix('n')?.parse::<usize>().ok()).collect())
 }

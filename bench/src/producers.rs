@@ -15,7 +15,7 @@ use kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka::messages::{InitProducerIdRequest, ProduceRequest};
 use load::{Stat, Table};
 
-use crate::cluster::{Cluster, NODES, active_replicas};
+use crate::cluster::{Cluster, NODES};
 use crate::probe::print_line;
 use crate::{loadtest, retry, setting};
 
@@ -140,11 +140,6 @@ fn connect(port: u16) -> TcpStream {
     socket
 }
 
-async fn current_primary(cluster: &Cluster) -> Result<Option<usize>, Error> {
-    let client = cluster.client(0).await?;
-    Ok(active_replicas(&client, TOPIC).await?.first().copied())
-}
-
 async fn read_back(client: &Client, offsets: &[u64]) -> Result<(), Error> {
     let mut fetch = Fetch { topic: Some(TOPIC.into()), max: 1000, ..Fetch::default() };
     let mut offset = 0;
@@ -189,8 +184,10 @@ async fn measure(program: &str, workload: &Workload, mut report: impl FnMut(&str
     let running = id_of(workload.producers);
     for kill in 0..KILLS {
         workload.send_one(&connect(ports[0]), running, 2 * kill, &mut offsets);
-        let primary =
-            retry("a primary", async || current_primary(&cluster).await?.ok_or(Error::Closed)).await;
+        let primary = retry("a primary", async || {
+            cluster.active_replicas(TOPIC).first().copied().ok_or("no segment is active")
+        })
+        .await;
         let role =
             if cluster.leader().await == primary { "primary and vnode leader" } else { "primary only" };
         let socket = connect(ports[(primary + 1) % NODES]);
