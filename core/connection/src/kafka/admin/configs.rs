@@ -100,8 +100,12 @@ async fn describe_resource(
     match resource.resource_type {
         TOPIC => {
             let topic = TopicName::new(name.as_bytes()).map_err(|_| Reason::InvalidTopicName)?;
-            let settings = ask!(cx, Request::Settings { topic, to_change: false }, Settings)?;
-            Ok(settings.iter().map(|setting| topic_config(setting, defaults)).collect())
+            let mut listed = ask!(cx, Request::Settings { topic, to_change: false }, Settings)?;
+            // Tools copy a topic's whole list to a new topic, so it leaves out the routing that Kafka has too.
+            if resource.configuration_keys.as_ref().is_none_or(Vec::is_empty) {
+                listed.retain(|setting| !is_routing(setting, settings::FIXED_ROUTING));
+            }
+            Ok(listed.iter().map(|setting| topic_config(setting, defaults)).collect())
         }
         BROKER if !name.is_empty() => {
             let cluster = ask!(cx, Request::Cluster(cx.listener), Cluster)?;
@@ -129,6 +133,10 @@ async fn describe_resource(
         BROKER_LOGGER | CLIENT_METRICS | GROUP => Ok(Vec::new()),
         _ => Err(Failure::new(ErrorCode::InvalidRequest, "The resource type is unknown.")),
     }
+}
+
+fn is_routing(setting: &Setting, routing: &str) -> bool {
+    setting.name == settings::KEY_ROUTING && setting.value == routing
 }
 
 /// Only the listener that the client uses: outside clients need not learn internal addresses.
@@ -280,7 +288,9 @@ impl Alteration {
         ensure(*kind == TOPIC, ErrorCode::InvalidRequest, message)?;
         let topic = TopicName::new(name.as_bytes()).map_err(|_| Reason::InvalidTopicName)?;
         let mut current = Vec::new();
-        if self.edits.iter().any(|(_, operation, _)| matches!(*operation, APPEND | SUBTRACT)) {
+        if self.edits.iter().any(|(config, operation, _)| {
+            matches!(*operation, APPEND | SUBTRACT) || config.as_str() == settings::KEY_ROUTING
+        }) {
             current = ask!(cx, Request::Settings { topic: topic.clone(), to_change: true }, Settings)?;
         }
         let settings = self.changes(&current)?.to_wire();
@@ -307,6 +317,11 @@ impl Alteration {
                 (DELETE, _) if name.as_str() == settings::REPLICAS => Ok(()),
                 (DELETE, _) => changes.set(name, None),
                 (_, None) => invalid("cannot be null"),
+                // AlterConfigs replaces every config, so clients send back all that they were shown.
+                (SET, Some(routing)) if name.as_str() == settings::KEY_ROUTING => {
+                    let is_unchanged = current.iter().any(|setting| is_routing(setting, routing));
+                    ensure(is_unchanged, ErrorCode::InvalidConfig, &format!("{name} is read-only."))
+                }
                 (SET, value) => changes.set(name, value),
                 (APPEND | SUBTRACT, Some(items)) => {
                     changes.set(name, Some(&edit_list(current, name, *operation, items)?))

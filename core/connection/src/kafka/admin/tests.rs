@@ -17,6 +17,7 @@ use kafka::messages::metadata_request::MetadataRequestTopic;
 use kafka::messages::metadata_response::MetadataResponseTopic;
 use kafka::messages::*;
 use kafka::{Uuid, string};
+use types::settings::{ELASTIC_ROUTING, FIXED_ROUTING, KEY_ROUTING};
 
 use super::acls::{
     ALL, ALLOW, ALTER, ANY, CLUSTER, CREATE, DELETE, DESCRIBE, DESCRIBE_CONFIGS, GROUP, IDEMPOTENT_WRITE,
@@ -310,11 +311,6 @@ fn both_protocols_report_the_same_values() {
     assert_eq!(client.configs(BROKER, "", 3), ["log.retention.ms=5"]);
     let native = client.native_settings();
     for config in client.describe(TOPIC, "t") {
-        // This is no setting: native clients see the topic's kind instead.
-        if config.name.as_str() == types::settings::KEY_ROUTING {
-            assert_eq!(config.value.as_deref(), Some(types::settings::FIXED_ROUTING));
-            continue;
-        }
         let name = format!(r#""name":"{}""#, config.name);
         let value = format!(r#""value":"{}""#, config.value.unwrap());
         assert!(
@@ -322,6 +318,34 @@ fn both_protocols_report_the_same_values() {
             "{name} {value}"
         );
     }
+}
+
+#[test]
+fn listed_configs_of_a_fixed_topic_create_another() {
+    let mut client = Client::start(false);
+    client.create(topic("t"));
+    let listed = client.describe(TOPIC, "t").into_iter();
+    let configs =
+        listed.map(|config| CreatableTopicConfig::default().with_name(config.name).with_value(config.value));
+    let created = client.create(topic("copy").with_configs(configs.collect()));
+    assert_eq!(created.error_code, 0, "{:?}", created.error_message);
+
+    let by_name = DescribeConfigsResource::default()
+        .with_resource_type(TOPIC)
+        .with_resource_name(string("t"))
+        .with_configuration_keys(Some(vec![string(KEY_ROUTING)]));
+    let response = client.call(4, DescribeConfigsRequest::default().with_resources(vec![by_name]));
+    assert_eq!(response.results[0].configs[0].value.as_deref(), Some(FIXED_ROUTING));
+}
+
+#[test]
+fn routing_of_an_elastic_topic_can_be_sent_back_but_not_changed() {
+    let mut client = Client::start(false);
+    client.broker.native(wire::Request::CreateTopic { topic: Some("t".into()), keyspace_bits: 0 });
+    let listed = client.describe(TOPIC, "t");
+    assert!(listed.iter().any(|config| config.name.as_str() == KEY_ROUTING && config.read_only));
+    assert_eq!(client.replace(KEY_ROUTING, ELASTIC_ROUTING, false), 0);
+    assert_eq!(client.replace(KEY_ROUTING, FIXED_ROUTING, false), InvalidConfig.code());
 }
 
 #[test]
@@ -340,10 +364,7 @@ fn settings_that_only_one_side_knows_do_not_stop_mirror_maker() {
     let mut client = Client::start(false);
     client.create(configured("retention.topic.bytes", "5000000"));
     let read_only = client.describe(TOPIC, "t").into_iter().filter(|it| it.read_only);
-    assert_eq!(
-        Vec::from_iter(read_only.map(|it| it.name.to_string())),
-        ["retention.topic.bytes", "malachi.key.routing"]
-    );
+    assert_eq!(Vec::from_iter(read_only.map(|it| it.name.to_string())), ["retention.topic.bytes"]);
     let codes =
         [super::configs::DELETE, SET].map(|it| client.alter("message.format.version", it, "3.0", false));
     assert_eq!(codes, [0, InvalidConfig.code()]);
