@@ -67,7 +67,7 @@ ALONE = (
 
 DENY_RULES = "Needs an ACL that denies. Malachi's grants only allow."
 LEADER_EPOCH = (
-    "Commits a leader epoch that the partition never had, and expects it back. Malachi returns 0, its only "
+    "Commits a leader epoch that the partition never had, and expects it back. Malachi returns its own "
     "epoch, because a higher one stops librdkafka's consumers from committing."
 )
 EXCEPTIONS = {

@@ -32,10 +32,6 @@ pub use kafka_protocol::{ResponseError as ErrorCode, protocol::StrBytes};
 pub use pattern::Pattern;
 pub use uuid::Uuid;
 
-/// The leader epoch of every partition and batch. Clients use epochs to detect truncation, which they can
-/// never observe here, because they read only committed records.
-pub const LEADER_EPOCH: i32 = 0;
-
 /// Makes the string type of the message structs.
 pub fn string(text: impl Into<String>) -> StrBytes {
     StrBytes::from_string(text.into())

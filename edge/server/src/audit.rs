@@ -488,7 +488,7 @@ fn text(name: &Str) -> String {
 fn failure_reason(reply: &Reply) -> Option<Reason> {
     // A deletion counts as done if any partition's succeeded.
     if let Reply::Kafka(reply) = reply
-        && let KafkaReply::Fetch(fetch::Reply::Offsets(results)) = &**reply
+        && let KafkaReply::Fetch(fetch::Reply::Offsets { results, .. }) = &**reply
         && results.iter().all(Result::is_err)
     {
         let is_unknown = results.contains(&Err(fetch::Error::Unavailable));

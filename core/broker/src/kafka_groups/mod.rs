@@ -49,8 +49,8 @@ use machine::{Effects, Machine, Step};
 pub(crate) use offsets::COMMIT_METADATA_BYTES_MAX;
 pub(crate) use splits::Splits;
 
-/// A group that has too many members is logged only this often.
-const FULL_LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// Clients retry, so each kind of refusal is logged only this often.
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(crate) struct KafkaGroups {
@@ -66,6 +66,7 @@ pub(crate) struct KafkaGroups {
     usage: Usage,
     stats: Stats,
     full_logged_at: Option<Instant>,
+    stale_logged_at: Option<Instant>,
 }
 
 /// The vnode whose leader coordinates `group`.
@@ -332,7 +333,9 @@ impl KafkaGroups {
         let now = ctx.rt.now;
         match change {
             Change::Rebalancing { cause, is_first: true, .. } => self.stats.rebalances[cause as usize] += 1,
-            Change::Full if self.full_logged_at.is_some_and(|at| now.since(at) < FULL_LOG_INTERVAL) => return,
+            Change::Full if self.full_logged_at.is_some_and(|at| now.since(at) < REFUSAL_LOG_INTERVAL) => {
+                return;
+            }
             Change::Full => self.full_logged_at = Some(now),
             _ => {}
         }

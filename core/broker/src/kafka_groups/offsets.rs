@@ -28,9 +28,10 @@ use wire::response::{KafkaGroup, KafkaMember};
 
 use super::group::Group;
 use super::requests::CommitTicket;
-use super::{KafkaGroups, access, coordinator_vnode, leadership};
+use super::{KafkaGroups, REFUSAL_LOG_INTERVAL, access, coordinator_vnode, leadership};
+use crate::api::action::LogEvent;
 use crate::api::event::{ConnectionId, RequestId};
-use crate::api::kafka::groups::{Cause, Committer, GroupError, GroupReply};
+use crate::api::kafka::groups::{Cause, Change, Committer, GroupError, GroupReply};
 use crate::api::kafka::offsets::Offsets;
 use crate::api::kafka::transactions::{self, InTransaction};
 use crate::api::session::Session;
@@ -122,17 +123,8 @@ impl KafkaGroups {
         (group, by): (&GroupName, &Committer),
         (name, offsets): (&TopicName, Offsets),
     ) -> Result<(), GroupError> {
-        // A consumer that has reconnected since its topic was deleted fetches nothing, but may still commit.
-        if ctx.meta.resolve_for_kafka(name).is_err() {
-            ctx.rt.kafka_readers.record(id.connection, &session.user, name, None);
-        }
+        self.check_name(ctx, id.connection, session, group, by, name)?;
         let (topic, partitions) = resolve(&ctx.meta, name, offsets.keys().next())?;
-        // The next scan removes the members that have read the earlier topic.
-        let is_outdated =
-            |group: &Group| group.is_subscribed(name) && group.splits.knows_other_topic(name, topic);
-        if self.group(group).is_some_and(is_outdated) {
-            return Err(GroupError::Unavailable);
-        }
         if offsets.values().map(|offset| offset.metadata.len()).sum::<usize>() > COMMIT_METADATA_BYTES_MAX {
             return Err(GroupError::CommitTooLarge);
         }
@@ -191,6 +183,54 @@ impl KafkaGroups {
             });
         }
         has_split
+    }
+
+    /// Refuses offsets that may have been reached in an earlier topic of this name.
+    fn check_name(
+        &mut self,
+        ctx: &mut Context,
+        connection: ConnectionId,
+        session: &Session,
+        group: &GroupName,
+        by: &Committer,
+        name: &TopicName,
+    ) -> Result<(), GroupError> {
+        let readers = &mut ctx.rt.kafka_readers;
+        let Ok(topic) = ctx.meta.resolve_for_kafka(name) else {
+            // A consumer that has reconnected since its topic was deleted fetches nothing, but may still commit.
+            readers.record(connection, &session.user, name, None);
+            return Err(GroupError::UnknownPartition);
+        };
+        // The next scan removes the members that have read the earlier topic.
+        let is_outdated =
+            |group: &Group| group.is_subscribed(name) && group.splits.knows_other_topic(name, topic.id());
+        if self.group(group).is_some_and(is_outdated) {
+            return Err(GroupError::Unavailable);
+        }
+        if by.generation >= 0 {
+            return Ok(());
+        }
+        let is_stale = match by.leader_epoch {
+            Some(epoch) => epoch < topic.name_epoch,
+            // Once is enough, because an application that aborts goes back to its committed offsets.
+            None => {
+                by.transaction.is_some()
+                    && topic.name_epoch > 0
+                    && readers.knows_other_topic(connection, name, topic.id())
+            }
+        };
+        if by.transaction.is_some() {
+            readers.record(connection, &session.user, name, Some(topic.id()));
+        }
+        if !is_stale {
+            return Ok(());
+        }
+        if self.stale_logged_at.is_none_or(|at| ctx.rt.now.since(at) >= REFUSAL_LOG_INTERVAL) {
+            self.stale_logged_at = Some(ctx.rt.now);
+            let change = Box::new(Change::StaleCommit { topic: name.clone() });
+            ctx.log(LogEvent::KafkaGroup { group: group.clone(), change });
+        }
+        Err(GroupError::UnknownMember)
     }
 
     pub(super) fn delete_offsets(

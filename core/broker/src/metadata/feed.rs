@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use metadata::vnode::{Audience, Vnode};
+use metadata::vnode::{Audience, Command, Vnode};
 use peer::Message;
 use peer::message::follow::{Changes, Follow, FollowReply, TopicKey};
 use raft::Entry;
@@ -15,6 +15,7 @@ use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, RaftIndex, TopicId, VnodeId};
 
 use super::catalog::Catalog;
+use super::origin::Origin;
 use super::raft_groups::RaftGroups;
 use super::rpc_handlers::Caller;
 use crate::api::action::Action;
@@ -162,13 +163,12 @@ impl Feed {
             || self.entries_for(poll).next().is_some()
     }
 
-    fn entries_for(&self, poll: &Poll) -> impl Iterator<Item = &Entry> {
+    fn entries_for(&self, poll: &Poll) -> impl Iterator<Item = &(Entry, Audience)> {
         let first = self.journal.partition_point(|(entry, _)| entry.index <= poll.checked);
-        let selected = self.journal.range(first..).filter(|(_, audience)| match audience {
+        self.journal.range(first..).filter(|(_, audience)| match audience {
             Audience::All | Audience::Reload => true,
             Audience::Topic(id, name) => selects(&poll.request.loaded, *id, name),
-        });
-        selected.map(|(entry, _)| entry)
+        })
     }
 
     fn reply(&self, state: &Vnode, node: NodeId, poll: &Poll, through: RaftIndex) -> FollowReply {
@@ -192,7 +192,10 @@ impl Feed {
         topics = with_namesakes(state, topics);
         if !is_reset {
             topics.retain(|id| state.stored(*id).is_none_or(|row| !selects(&request.loaded, *id, &row.name)));
-            entries.extend(self.entries_for(poll).map(|entry| (entry.index, entry.term, entry.data.clone())));
+            for (entry, audience) in self.entries_for(poll) {
+                entries.push((entry.index, entry.term, entry.data.clone()));
+                topics.extend(taker_of_used_name(state, entry, audience));
+            }
         } else if !request.loaded.is_empty() {
             topics.extend(request.loaded.iter().flat_map(ids_of).chain(state.deleted_after(poll.checked)));
         }
@@ -211,6 +214,16 @@ impl Feed {
         let rows = state.restricted_to(topics).encode_snapshot();
         FollowReply::Changes(Changes { through, entries, is_reset, rows })
     }
+}
+
+/// A view cannot compute the name epoch of such a topic, and so needs its rows besides the entry.
+fn taker_of_used_name(state: &Vnode, entry: &Entry, audience: &Audience) -> Option<TopicId> {
+    let Audience::Topic(topic, _) = audience else { return None };
+    if state.stored(*topic)?.name_epoch == 0 {
+        return None;
+    }
+    let (_, command) = Origin::decode_entry(&entry.data).ok()?;
+    Command::read(&command)?.name_taker()
 }
 
 /// A name selects the trashed topics that had it too, because an undelete must find their rows.

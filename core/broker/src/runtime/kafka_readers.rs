@@ -49,6 +49,17 @@ impl KafkaReaders {
         }
     }
 
+    /// Whether the connection's last offset under `name` was not one in `topic`.
+    pub(crate) fn knows_other_topic(
+        &self,
+        connection: ConnectionId,
+        name: &TopicName,
+        topic: TopicId,
+    ) -> bool {
+        let known = self.connections.get(&connection).and_then(|reader| reader.topics.get(name));
+        known.is_some_and(|known| *known != Some(topic))
+    }
+
     pub(crate) fn forget(&mut self, connection: ConnectionId) {
         if let Some(reader) = self.connections.remove(&connection) {
             self.usage.replace(&reader.user, reader.topics.len(), 0);

@@ -47,6 +47,7 @@ fn describing_a_group_allows_no_part_in_it() {
             instance: None,
             generation: -1,
             knows_member_epochs: false,
+            leader_epoch: None,
             transaction: None,
         },
         topic: types::TopicName::new(b"t").unwrap(),

@@ -90,7 +90,10 @@ fn search_summarizes_only_a_segment_that_it_has_read_completely() {
             broker.corrupt_batch(2, 80);
         }
         assert_eq!(broker.first_segment().summary(), None);
-        assert_eq!(broker.call(list(Target::Time(1 << 60))), api::Reply::Offsets(vec![Ok(None)]).into());
+        assert_eq!(
+            broker.call(list(Target::Time(1 << 60))),
+            api::Reply::Offsets { results: vec![Ok(None)], leader_epoch: 0 }.into()
+        );
         assert_eq!(broker.first_segment().summary().is_some(), is_intact);
     }
 }
@@ -100,7 +103,7 @@ fn scans_share_a_pace_and_are_not_repeated() {
     let mut broker = TestBroker::with_topic();
     (0..10).for_each(|_| _ = broker.call(produce("t", &[&"x".repeat(500_000)])));
     let search = |at| list(Target::Time(at));
-    let nothing = Reply::from(api::Reply::Offsets(vec![Ok(None)]));
+    let nothing = Reply::from(api::Reply::Offsets { results: vec![Ok(None)], leader_epoch: 0 });
     // Each search decodes 5 MB, which pauses scans for 20 ms.
     let ids = [1, 2].map(|at| broker.send(search(at)));
     for expected in [None, Some(nothing.clone())] {
@@ -108,7 +111,9 @@ fn scans_share_a_pace_and_are_not_repeated() {
         assert_eq!(ids.map(|id| broker.reply(id)), [expected.clone(), expected]);
     }
     assert_eq!(broker.call(search(3)), nothing);
-    let Some(api::Reply::Offsets(found)) = api::Request::reply(broker.call(list(Target::Time(0)))) else {
+    let Some(api::Reply::Offsets { results: found, .. }) =
+        api::Request::reply(broker.call(list(Target::Time(0))))
+    else {
         panic!()
     };
     assert_eq!(found[0].unwrap().map(|it| it.offset), Some(0));
@@ -138,7 +143,11 @@ fn only_a_replay_passes_expired_records() {
 }
 
 fn found_at(offset: Option<u64>) -> Reply {
-    api::Reply::Offsets(vec![Ok(offset.map(|offset| api::Listed { offset, timestamp: Some(0) }))]).into()
+    api::Reply::Offsets {
+        results: vec![Ok(offset.map(|offset| api::Listed { offset, timestamp: Some(0) }))],
+        leader_epoch: 0,
+    }
+    .into()
 }
 
 #[test]

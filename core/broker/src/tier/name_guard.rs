@@ -1,8 +1,8 @@
 //! Finds the Kafka consumers that could skip records if a name got other ones.
 //!
-//! They keep their offsets by name, and a Fetch does not say in which topic its offset was reached. An undelete, a
-//! restore and an import therefore ask every node for the connections that have read under the name. A node that
-//! does not answer is left out, because those are the tools for an outage.
+//! A topic's name epoch sends them back to its first record, but only if they check leader epochs and have read in this
+//! cluster. The commands that have `--force` therefore first ask every node for the connections that have read under
+//! the name. A node that does not answer is left out, because those are the tools for an outage.
 
 use std::sync::Arc;
 use std::time::Duration;

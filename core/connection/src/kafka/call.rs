@@ -36,6 +36,8 @@ pub(super) struct State {
     pub(super) redirects: super::redirects::Redirects,
     /// Whether ApiVersions has named librdkafka, or a client that is built on it.
     pub(super) is_librdkafka: bool,
+    /// Whether it has named a client that commits -1 for an unknown leader epoch.
+    pub(super) commits_true_epochs: bool,
 }
 
 /// One Kafka request, as its handler sees it.

@@ -19,7 +19,7 @@ mod record;
 #[allow(clippy::unwrap_used)]
 mod tests;
 
-use bytes::{BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 
 pub use builder::{Builder, empty_gap_marker, gap_marker};
 pub use compression::kafka::Codec;
@@ -29,8 +29,8 @@ pub use marker::{is_commit_marker, stored_marker};
 pub use native::{TOMBSTONE_HEADER, native_timestamp, to_native, to_native_with};
 pub use record::{Record, Records};
 
+use crate::ErrorCode;
 use crate::reader::Reader;
-use crate::{ErrorCode, LEADER_EPOCH};
 
 /// Maximum size of a batch's records, both decompressed and in the native encoding.
 pub const NATIVE_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -43,6 +43,7 @@ pub const PREFIX_BYTES: usize = 16;
 /// The smallest uncompressed record. A compressed one can take less than a byte.
 pub const RECORD_BYTES_MIN: usize = 7;
 
+const FIRST_LEADER_EPOCH: i32 = 0;
 const MAGIC: u8 = 2;
 /// Positions in the stored form.
 const MAGIC_AT: usize = 4;
@@ -176,6 +177,38 @@ pub fn serve(stored: &Bytes, base_offset: i64, append_time: Option<i64>) -> Resu
     Ok([Bytes::copy_from_slice(&head), records])
 }
 
+/// Gives served batches their leader epoch, which no checksum covers. Copies no records.
+///
+/// # Panics
+///
+/// Each batch must begin a part, with its whole prefix, as those of [`serve`] and [`Builder`] do.
+#[must_use]
+pub fn with_leader_epoch(parts: Vec<Bytes>, epoch: i32) -> Vec<Bytes> {
+    if epoch == FIRST_LEADER_EPOCH {
+        return parts;
+    }
+    let mut out = Vec::with_capacity(parts.len());
+    let mut rest_of_batch = 0;
+    for mut part in parts {
+        if rest_of_batch == 0 && !part.is_empty() {
+            let mut old = part.split_to(PREFIX_BYTES);
+            let base_offset = old.get_i64();
+            let length = old.get_u32();
+            let mut prefix = Vec::<u8>::with_capacity(PREFIX_BYTES);
+            prefix.put_i64(base_offset);
+            prefix.put_u32(length);
+            prefix.put_i32(epoch);
+            out.push(Bytes::from(prefix));
+            rest_of_batch = length as usize - MAGIC_AT;
+        }
+        if !part.is_empty() {
+            rest_of_batch -= part.len();
+            out.push(part);
+        }
+    }
+    out
+}
+
 /// The fields before the records of a stored batch. Timestamps are in epoch milliseconds, and may be
 /// negative.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -291,7 +324,7 @@ impl<'a> WireBatch<'a> {
 fn write_prefix(mut out: &mut [u8], base_offset: i64, stored_bytes: usize) {
     out.put_i64(base_offset);
     out.put_u32(stored_bytes as u32);
-    out.put_i32(LEADER_EPOCH);
+    out.put_i32(FIRST_LEADER_EPOCH);
 }
 
 fn require(condition: bool, otherwise: Error) -> Result<(), Error> {

@@ -32,7 +32,7 @@ const TABLE_BYTES: usize = 640;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommittedOffset {
     pub offset: i64,
-    /// Whether the client named a leader epoch. Partitions have only one.
+    /// Whether the client named a leader epoch. It gets back the topic's current one.
     pub has_leader_epoch: bool,
     /// At most [`CommittedOffset::METADATA_BYTES_MAX`] bytes.
     pub metadata: Arc<str>,

@@ -47,6 +47,7 @@ mod life;
 mod live;
 mod lost_swaps;
 mod migration;
+mod name_epoch;
 mod overlay;
 mod overview;
 mod ownership;
@@ -137,6 +138,7 @@ pub use types::settings::Settings;
 pub use usage::Usage;
 
 use crate::machine::{Envelope, Version};
+use name_epoch::Tombstone;
 use split_merge::Trigger;
 
 /// Deleted topics that one vnode remembers.
@@ -160,8 +162,8 @@ pub struct Vnode {
     /// The exports that are arriving in parts. A change of ownership discards them.
     staged: SortedMap<PartId, Bytes>,
     tables: tables::Tables,
-    /// The most recently deleted topics, with the log index of each deletion.
-    tombstones: SortedMap<TopicId, RaftIndex>,
+    /// The most recently deleted topics.
+    tombstones: SortedMap<TopicId, Tombstone>,
     /// See [`Vnode::policy_epoch`].
     policy_epoch: u64,
     /// See [`Vnode::round`].
@@ -223,7 +225,12 @@ impl Vnode {
             return Reply::Refused(Refusal::UnsupportedVersion);
         }
         self.applied = index;
-        command.and_then(|command| self.execute_within(command, ceiling)).unwrap_or_else(Reply::Refused)
+        let name_taker = command.as_ref().ok().and_then(Command::name_taker);
+        let result = command.and_then(|command| self.execute_within(command, ceiling));
+        if let (Ok(_), Some(topic)) = (&result, name_taker) {
+            self.on_name_taken(topic);
+        }
+        result.unwrap_or_else(Reply::Refused)
     }
 
     /// Skips the entry at `index`, whose command was decided by a leader of an earlier term than the entry's.
@@ -249,11 +256,12 @@ impl Vnode {
     }
 
     fn delete_topic(&mut self, topic: TopicId) -> Result<Reply, Refusal> {
+        let tombstone = Tombstone::new(self.stored(topic).ok_or(Refusal::NoSuchTopic)?, self.applied);
         let reply = self.writable_tables(topic)?.delete_topic(topic)?;
-        self.tombstones.insert(topic, self.applied);
+        self.tombstones.insert(topic, tombstone);
         if self.tombstones.len() > TOMBSTONES_MAX {
-            let oldest = self.tombstones.values().min().copied();
-            self.tombstones.retain(|_, index| Some(*index) != oldest);
+            let oldest = self.tombstones.values().map(|tombstone| tombstone.index).min();
+            self.tombstones.retain(|_, tombstone| Some(tombstone.index) != oldest);
         }
         Ok(reply)
     }

@@ -2,7 +2,7 @@
 //!
 //! A partial state has all ranges and segments of some topics, and no positions. A command that succeeded on
 //! the complete state has the same effect on a partial state that selects its topic. A refused one might not
-//! be refused again, so it must not be applied.
+//! be refused again, so it must not be applied. Only a new [name epoch](super::name_epoch) has to come as a row.
 
 use bytes::Bytes;
 use types::collections::{SortedMap, SortedSet};
@@ -99,7 +99,7 @@ impl Vnode {
 
     /// The topics that are known to have been deleted after `index`.
     pub fn deleted_after(&self, index: RaftIndex) -> impl Iterator<Item = TopicId> {
-        self.tombstones.iter().filter(move |(_, at)| **at > index).map(|(topic, _)| *topic)
+        self.tombstones.iter().filter(move |(_, tombstone)| tombstone.index > index).map(|(topic, _)| *topic)
     }
 
     /// Who needs `entry` if it is applied next and succeeds. `None` if it changes no partial state.

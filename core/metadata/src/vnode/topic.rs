@@ -21,6 +21,8 @@ use crate::sections::Error;
 pub struct Topic {
     /// Unique among the topics that are not trashed.
     pub name: TopicName,
+    /// Higher than that of the earlier topics of this name. Kafka clients see it as the leader epoch.
+    pub name_epoch: u32,
     /// Changes only in the first growth of a topic that was elastic.
     pub keyspace: Keyspace,
     /// Maps keys to positions. Changes when partitions are added.
@@ -66,6 +68,7 @@ impl Topic {
     pub(super) fn new(name: TopicName, keyspace: Keyspace, key_hash: KeyHash) -> Self {
         Self {
             name,
+            name_epoch: 0,
             keyspace,
             key_hash,
             life: Life::Open,

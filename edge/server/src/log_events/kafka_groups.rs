@@ -61,6 +61,13 @@ pub(super) fn log(group: &GroupName, change: &Change) {
                 "kafka group asked for its offsets in a deleted topic; stop its consumers before an undelete"
             );
         }
+        Change::StaleCommit { topic } => {
+            tracing::warn!(
+                group,
+                topic = topic.as_str(),
+                "refused a kafka group's offsets, which may be those of an earlier topic of this name"
+            );
+        }
         Change::Full => {
             tracing::warn!(group, "kafka group cannot grow: it has too many members");
         }
@@ -75,6 +82,7 @@ pub(super) fn kind(change: &Change) -> &'static str {
         Change::Replaced { .. } => "kafka_member_replaced",
         Change::Rewound { .. } => "kafka_group_rewound",
         Change::OffsetsTrashed { .. } => "kafka_group_offsets_trashed",
+        Change::StaleCommit { .. } => "kafka_group_stale_commit",
         Change::Full => "kafka_group_full",
     }
 }

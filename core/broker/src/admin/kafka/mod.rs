@@ -210,6 +210,7 @@ fn describe_partitions(
         id,
         replication_factor: placement_rules::replication_factor(meta, id).try_into().unwrap_or(u8::MAX),
         is_fixed: row.is_fixed(),
+        leader_epoch: row.name_epoch,
         partitions: numbers.map_while(partition).collect(),
     })
 }

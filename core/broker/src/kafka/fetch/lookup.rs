@@ -160,7 +160,8 @@ impl Lookup {
         let (partition, target) = self.targets[index];
         let topic = deps.ctx.meta.resolve(self.topic).map_err(|_| Error::Unavailable)?;
         let chain = topic.chain(partition).ok_or(Error::NoSuchPartition)?;
-        if target == Target::Start {
+        if target == Target::Start || matches!(target, Target::EndOfEpoch(epoch) if epoch < topic.name_epoch)
+        {
             return Poll::Ready(listed(start_of(topic, chain)));
         }
         self.searches.insert(index, Step::End(chain.tail()));
@@ -199,7 +200,7 @@ impl Lookup {
             };
         let end = tail.partition_offset(end);
         let at = match target {
-            Target::Start | Target::End => return Poll::Ready(listed(visible_end)),
+            Target::Start | Target::End | Target::EndOfEpoch(_) => return Poll::Ready(listed(visible_end)),
             Target::Time(at) => Some(at),
             Target::MaxTimestamp => None,
         };
@@ -252,7 +253,8 @@ impl Lookup {
     /// The result of a deletion is the partition's start.
     pub(super) fn reply(&mut self, ctx: &mut Context, succeeded: bool) {
         let Ok(topic) = ctx.meta.resolve(self.topic) else {
-            return ctx.reply(self.id, Reply::Offsets(vec![Err(Error::Unavailable); self.targets.len()]));
+            let results = vec![Err(Error::Unavailable); self.targets.len()];
+            return ctx.reply(self.id, Reply::Offsets { results, leader_epoch: 0 });
         };
         let has_gap = |range| Gap::absent(topic.vnode(), range, Offset::ZERO..Offset(u64::MAX)).is_loss();
         if self.fails_after_loss && topic.ranges().any(|(range, _)| has_gap(range)) {
@@ -266,7 +268,8 @@ impl Lookup {
                 *result = result.and(chain).and_then(|chain| listed(start_of(topic, chain)));
             }
         }
-        ctx.reply(self.id, Reply::Offsets(std::mem::take(&mut self.results)));
+        let leader_epoch = topic.name_epoch;
+        ctx.reply(self.id, Reply::Offsets { results: std::mem::take(&mut self.results), leader_epoch });
     }
 }
 

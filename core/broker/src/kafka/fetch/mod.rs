@@ -46,20 +46,25 @@ impl Fetches {
                 return self.advance_fetch(deps, id, |_, _| {});
             }
             Request::Resolve { topic: name, .. } => {
-                let found = resolve(&deps.ctx.meta, &name);
+                let found = deps.ctx.meta.resolve_for_kafka(&name).ok();
                 deps.ctx.rt.kafka_readers.record(
                     id.connection,
                     &session.user,
                     &name,
-                    found.map(|(topic, _)| topic),
+                    found.map(|topic| topic.id()),
                 );
-                if let Some((topic, partition_count)) = found {
-                    return deps.ctx.reply(id, Reply::Resolved { topic, partition_count });
+                if let Some(topic) = found {
+                    let reply = Reply::Resolved {
+                        topic: topic.id(),
+                        partition_count: topic.partition_count(),
+                        leader_epoch: topic.name_epoch,
+                    };
+                    return deps.ctx.reply(id, reply);
                 }
                 None
             }
             Request::DescribeProducers { topic, partitions } => match resolve(&deps.ctx.meta, &topic) {
-                Some((topic, _)) => {
+                Some(topic) => {
                     let found =
                         partitions.iter().map(|it| super::ledgers::producers(deps, topic, *it)).collect();
                     return deps.ctx.reply(id, Reply::Producers(found));
@@ -67,20 +72,14 @@ impl Fetches {
                 None => None,
             },
             Request::ListOffsets { topic, partitions, is_committed } => {
-                resolve(&deps.ctx.meta, &topic).map(|(topic, _)| {
+                resolve(&deps.ctx.meta, &topic).map(|topic| {
                     Lookup::start(deps, id, session, topic, partitions).with_isolation(is_committed)
                 })
             }
-            Request::DeleteRecords { topic, partitions } => {
-                resolve(&deps.ctx.meta, &topic).map(|(topic, _)| {
-                    Lookup::start_change(deps, (id, session), topic, partitions, Change::Delete)
-                })
-            }
-            Request::BeginReplay { topic, partitions } => {
-                resolve(&deps.ctx.meta, &topic).map(|(topic, _)| {
-                    Lookup::start_change(deps, (id, session), topic, partitions, Change::Replay)
-                })
-            }
+            Request::DeleteRecords { topic, partitions } => resolve(&deps.ctx.meta, &topic)
+                .map(|topic| Lookup::start_change(deps, (id, session), topic, partitions, Change::Delete)),
+            Request::BeginReplay { topic, partitions } => resolve(&deps.ctx.meta, &topic)
+                .map(|topic| Lookup::start_change(deps, (id, session), topic, partitions, Change::Replay)),
         };
         match lookup {
             Some(lookup) => _ = self.lookups.insert(id, Box::new(lookup)),
@@ -162,10 +161,8 @@ impl Fetches {
     }
 }
 
-/// The topic's id and partition count.
-fn resolve(meta: &Catalog, name: &TopicName) -> Option<(TopicId, usize)> {
-    let topic = meta.resolve_for_kafka(name).ok()?;
-    Some((topic.id(), topic.partition_count()))
+fn resolve(meta: &Catalog, name: &TopicName) -> Option<TopicId> {
+    meta.resolve_for_kafka(name).ok().map(|topic| topic.id())
 }
 
 /// The partition's first retained offset.

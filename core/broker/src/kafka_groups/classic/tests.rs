@@ -142,6 +142,7 @@ impl World {
             instance: instance.map(Arc::from),
             generation,
             knows_member_epochs: false,
+            leader_epoch: None,
             transaction: None,
         };
         self.run(|group, step| group.check_commit(step, &by))

@@ -125,6 +125,7 @@ impl World {
             instance: None,
             generation,
             knows_member_epochs: true,
+            leader_epoch: None,
             transaction: None,
         };
         by.generation = self.group.epoch_of_commit(&by, &topic(0), [partition].into_iter())?;

@@ -105,8 +105,9 @@ fn holes_and_timestamps_reach_all_readers_and_survive_a_restart() {
     let marker = batch::gap_marker((START + 5).cast_signed());
     let batches = [batch_of(&[1, 4], None), marker, batch_of(&[6], Some(90)), batch_of(&[WIDE], Some(99))];
     assert!(matches!(cluster.call(0, dispatch(raw_append(0..WIDE + 9, &batches))), Reply::Ok(_)));
-    let found = |at, time| {
-        reads::Reply::Offsets(vec![Ok(Some(reads::Listed { offset: START + at, timestamp: Some(time) }))])
+    let found = |at, time| reads::Reply::Offsets {
+        results: vec![Ok(Some(reads::Listed { offset: START + at, timestamp: Some(time) }))],
+        leader_epoch: 0,
     };
     for _ in 0..2 {
         assert_eq!(read(&mut cluster, 0), (vec![1, 4, 6, WIDE], vec![1, 4, 90, 99]));

@@ -145,6 +145,7 @@ fn next_generation_waits_for_an_accepted_commit_without_expiring() {
         instance: None,
         generation: 1,
         knows_member_epochs: false,
+        leader_epoch: None,
         transaction: None,
     };
     let ticket = broker

@@ -42,6 +42,7 @@ fn commit_on(topic: TopicName, group: &str, offset: i64) -> Request {
         instance: None,
         generation: -1,
         knows_member_epochs: true,
+        leader_epoch: None,
         transaction: None,
     };
     let offsets = (0..4).map(|partition| (partition, CommittedOffset::new(offset))).collect();

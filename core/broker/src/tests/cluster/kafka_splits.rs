@@ -90,6 +90,7 @@ fn transaction_that_read_before_a_forced_split_cannot_commit_one_half() {
             instance: None,
             generation,
             knows_member_epochs: true,
+            leader_epoch: None,
             transaction: Some(InTransaction { producer, may_add: true }),
         };
         let offsets = [(0, CommittedOffset::new(7))].into();
@@ -117,7 +118,14 @@ fn stopped_group_starts_anew_unless_it_has_committed_one_half() {
     let members = ["half", "none"].map(|group| (group, start_group(&mut cluster, group)));
     cluster.call(0, split(0));
     let Identity { id: member, instance } = members[0].1.clone();
-    let by = Committer { member, instance, generation: 1, knows_member_epochs: false, transaction: None };
+    let by = Committer {
+        member,
+        instance,
+        generation: 1,
+        knows_member_epochs: false,
+        leader_epoch: None,
+        transaction: None,
+    };
     let offsets = [(0, CommittedOffset::new(7))].into();
     run(&mut cluster, "half", GroupOp::Commit { by, topic: topic(), offsets });
     for (group, member) in members {
@@ -160,6 +168,7 @@ fn manual_assigner_that_first_commits_after_a_split_gets_the_other_half() {
             instance: None,
             generation: -1,
             knows_member_epochs: false,
+            leader_epoch: None,
             transaction: None,
         };
         let offsets = [(0, CommittedOffset::new(7))].into();
@@ -178,6 +187,7 @@ fn commit_as(cluster: &mut Cluster, group: &str, member: &Identity, generation: 
         instance: None,
         generation,
         knows_member_epochs: true,
+        leader_epoch: None,
         transaction: None,
     };
     let offsets = [(0, CommittedOffset::new(200))].into();

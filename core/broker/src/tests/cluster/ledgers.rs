@@ -135,7 +135,10 @@ impl Fixture {
             partitions: vec![(0, reads::Target::End)],
             is_committed: true,
         };
-        let listed = reads::Reply::Offsets(vec![Ok(Some(reads::Listed { offset: stable, timestamp: None }))]);
+        let listed = reads::Reply::Offsets {
+            results: vec![Ok(Some(reads::Listed { offset: stable, timestamp: None }))],
+            leader_epoch: 0,
+        };
         assert_eq!(reads::Request::reply(cluster.call(node, list)), Some(listed));
         let Reply::Fetched(fetched) = cluster.call(node, Request::Fetch(fetch("t"))) else {
             panic!("no page")
@@ -383,7 +386,7 @@ fn committed_search_by_time_ends_at_the_stable_offset_also_after_an_uncommitted_
                     is_committed,
                 };
                 let reply = reads::Request::reply(fixture.cluster.call(node, request));
-                let Some(reads::Reply::Offsets(found)) = reply else { panic!("{reply:?}") };
+                let Some(reads::Reply::Offsets { results: found, .. }) = reply else { panic!("{reply:?}") };
                 assert_eq!(
                     found[0].unwrap().map(|listed| listed.offset),
                     expected,

@@ -123,6 +123,7 @@ impl Fixture {
             instance: None,
             generation: -1,
             knows_member_epochs: true,
+            leader_epoch: None,
             transaction,
         };
         let op = GroupOp::Commit { by, topic: topic(), offsets: [(0, CommittedOffset::new(offset))].into() };

@@ -458,3 +458,19 @@ fn undelete_is_refused_while_another_node_serves_a_kafka_reader_of_a_successor()
     cluster.nodes[2].step(Event::Disconnected(reader_of_successor));
     cluster.succeed(0, undelete());
 }
+
+#[test]
+fn partial_view_learns_the_epoch_of_a_reused_name() {
+    let (mut cluster, leader, outsider) = with_non_member();
+    let topic = TopicName::new(b"reused").unwrap();
+    for epoch in 0..3 {
+        cluster.succeed(leader, create("reused"));
+        cluster.advance(SECOND);
+        cluster.call(outsider, Request::Fetch(fetch("reused")));
+        let meta = &cluster.nodes[outsider].node.ctx.meta;
+        let (id, row) = meta.topic_by_name(&topic).unwrap();
+        assert!(meta.state_for(id).is_partial());
+        assert_eq!(row.name_epoch, epoch);
+        cluster.succeed(leader, R::PurgeTopic { topic: name("reused"), id: None, force: false });
+    }
+}

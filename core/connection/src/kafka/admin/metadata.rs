@@ -134,7 +134,7 @@ fn describe(cluster: &Cluster, found: Found, with_operations: bool) -> MetadataR
             .with_partition_index(number)
             .with_error_code(if replicas.leader.is_some() { 0 } else { ErrorCode::LeaderNotAvailable.code() })
             .with_leader_id(BrokerId(replicas.leader.unwrap_or(-1)))
-            .with_leader_epoch(kafka::LEADER_EPOCH)
+            .with_leader_epoch(topic.leader_epoch.cast_signed())
             .with_replica_nodes(ids(replicas.all))
             .with_isr_nodes(ids(replicas.in_sync))
             .with_offline_replicas(ids(replicas.offline))

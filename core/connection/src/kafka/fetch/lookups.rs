@@ -1,6 +1,7 @@
 //! ListOffsets, OffsetForLeaderEpoch and DeleteRecords, each of which returns one offset per partition.
 
 use interface::api::kafka::fetch::{Listed, Reply, Request, Target};
+use kafka::ErrorCode;
 use kafka::messages::delete_records_response::{DeleteRecordsPartitionResult, DeleteRecordsTopicResult};
 use kafka::messages::list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsTopicResponse};
 use kafka::messages::offset_for_leader_epoch_response::{EpochEndOffset, OffsetForLeaderTopicResult};
@@ -8,7 +9,6 @@ use kafka::messages::{
     DeleteRecordsRequest, DeleteRecordsResponse, ListOffsetsRequest, ListOffsetsResponse,
     OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
 };
-use kafka::{ErrorCode, LEADER_EPOCH};
 use types::TopicName;
 use types::collections::SortedMap;
 
@@ -28,7 +28,7 @@ pub(in crate::kafka) async fn list_offsets(cx: &Call, request: ListOffsetsReques
     let mut queries = Queries::new();
     for topic in &request.topics {
         for asked in &topic.partitions {
-            let target = check_epoch(asked.current_leader_epoch).and(match asked.timestamp {
+            let target = match asked.timestamp {
                 LATEST => Ok(Target::End),
                 EARLIEST => Ok(Target::Start),
                 MAX_TIMESTAMP if cx.version >= 7 => Ok(Target::MaxTimestamp),
@@ -36,7 +36,7 @@ pub(in crate::kafka) async fn list_offsets(cx: &Call, request: ListOffsetsReques
                 // No record is tiered, so only the lookup's errors count.
                 LATEST_TIERED if cx.version >= 9 => Ok(Target::Start),
                 at => u64::try_from(at).map(Target::Time).map_err(|_| ErrorCode::UnsupportedVersion),
-            });
+            };
             let entry = queries.entry(topic.name.as_str()).or_default().entry(asked.partition_index);
             entry.and_modify(|repeated| *repeated = Err(ErrorCode::InvalidRequest)).or_insert(target);
         }
@@ -48,7 +48,8 @@ pub(in crate::kafka) async fn list_offsets(cx: &Call, request: ListOffsetsReques
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|asked| {
             let found = results[&(topic.name.as_str(), asked.partition_index)];
-            let row = Row::of(found.map(|found| found.filter(|_| asked.timestamp != LATEST_TIERED)));
+            let found = found.and_then(|found| found.in_epoch(asked.current_leader_epoch));
+            let row = Row::of(found.map(|found| found.only_if(asked.timestamp != LATEST_TIERED)));
             ListOffsetsPartitionResponse::default()
                 .with_partition_index(asked.partition_index)
                 .with_error_code(row.code)
@@ -63,7 +64,9 @@ pub(in crate::kafka) async fn list_offsets(cx: &Call, request: ListOffsetsReques
     ListOffsetsResponse::default().with_topics(topics.collect())
 }
 
-/// The only epoch ends where the partition does. Clients take a lower end for data loss, so it must be confirmed.
+/// The current epoch ends where the partition does. Clients take a lower end for data loss, so it must be confirmed.
+///
+/// An earlier one ends at the start. That answer names the current epoch too, so that the client may commit it.
 pub(in crate::kafka) async fn offset_for_leader_epoch(
     cx: &Call,
     request: OffsetForLeaderEpochRequest,
@@ -71,7 +74,7 @@ pub(in crate::kafka) async fn offset_for_leader_epoch(
     let mut queries = Queries::new();
     for topic in &request.topics {
         for asked in &topic.partitions {
-            let target = check_epoch(asked.current_leader_epoch).map(|()| Target::End);
+            let target = Ok(u32::try_from(asked.leader_epoch).map_or(Target::End, Target::EndOfEpoch));
             queries.entry(topic.topic.as_str()).or_default().insert(asked.partition, target);
         }
     }
@@ -84,7 +87,9 @@ pub(in crate::kafka) async fn offset_for_leader_epoch(
     let topics = request.topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|asked| {
             let end = results[&(topic.topic.as_str(), asked.partition)];
-            let row = Row::of(end.map(|end| end.filter(|_| asked.leader_epoch == LEADER_EPOCH)));
+            let end = end.and_then(|end| end.in_epoch(asked.current_leader_epoch));
+            let row =
+                Row::of(end.map(|end| end.only_if((0..=end.leader_epoch).contains(&asked.leader_epoch))));
             EpochEndOffset::default()
                 .with_partition(asked.partition)
                 .with_error_code(row.code)
@@ -144,7 +149,23 @@ pub(in crate::kafka) async fn begin_replays(
 
 /// What is asked of each topic and partition, or why it cannot be.
 type Queries<'a, T> = SortedMap<&'a str, SortedMap<i32, Result<T, ErrorCode>>>;
-type Outcome = Result<Option<Listed>, ErrorCode>;
+type Outcome = Result<Found, ErrorCode>;
+
+#[derive(Clone, Copy)]
+struct Found {
+    listed: Option<Listed>,
+    leader_epoch: i32,
+}
+
+impl Found {
+    fn in_epoch(self, asked: i32) -> Outcome {
+        check_epoch(asked, self.leader_epoch).map(|()| self)
+    }
+
+    fn only_if(self, has_offset: bool) -> Self {
+        Self { listed: self.listed.filter(|_| has_offset), ..self }
+    }
+}
 
 /// Returns a result for every query.
 async fn look_up<'a, T: Copy>(
@@ -171,7 +192,10 @@ async fn look_up<'a, T: Copy>(
             let reply = call.await;
             for (index, (partition, _)) in partitions.into_iter().enumerate() {
                 let result = match &reply {
-                    Ok(Reply::Offsets(offsets)) => offsets[index].map_err(code_of),
+                    Ok(Reply::Offsets { results: offsets, leader_epoch }) => {
+                        let leader_epoch = leader_epoch.cast_signed();
+                        offsets[index].map(|listed| Found { listed, leader_epoch }).map_err(code_of)
+                    }
                     Ok(_) => Err(ErrorCode::UnknownServerError),
                     Err(reason) => Err(code_of_reason(*reason)),
                 };
@@ -192,12 +216,12 @@ struct Row {
 
 impl Row {
     fn of(result: Outcome) -> Self {
-        let listed = result.ok().flatten();
+        let listed = result.ok().and_then(|found| found.listed);
         Self {
             code: result.err().map_or(0, |error| error.code()),
             offset: listed.map_or(-1, |it| it.offset.cast_signed()),
             timestamp: listed.and_then(|it| it.timestamp).map_or(-1, u64::cast_signed),
-            epoch: listed.map_or(-1, |_| LEADER_EPOCH),
+            epoch: listed.and(result.ok()).map_or(-1, |found| found.leader_epoch),
         }
     }
 }

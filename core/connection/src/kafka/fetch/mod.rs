@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use interface::api::kafka::fetch::{Error, Fetch, PartitionData, PartitionFetch, Reply, Request};
 use interface::payload::Served;
+use kafka::ErrorCode;
 use kafka::messages::FetchRequest;
 use kafka::messages::fetch_request::FetchPartition;
-use kafka::{ErrorCode, LEADER_EPOCH};
 use types::collections::SortedSet;
 use wire::Reason;
 
@@ -110,7 +110,7 @@ fn plan(
 ) -> Result<PartitionFetch, ErrorCode> {
     let found = topic.zip(u32::try_from(asked.partition).ok());
     let (topic, partition) = found.filter(|(topic, partition)| topic.has(*partition)).ok_or(unknown)?;
-    check_epoch(asked.current_leader_epoch)?;
+    check_epoch(asked.current_leader_epoch, topic.leader_epoch)?;
     let offset = u64::try_from(asked.fetch_offset).map_err(|_| ErrorCode::OffsetOutOfRange)?;
     Ok(topic.plan(partition, offset, asked.partition_max_bytes.try_into().unwrap_or(0)))
 }
@@ -164,12 +164,13 @@ fn deliver(cx: &Call, topic: &mut Topic, asked: &FetchPartition, result: Convert
     let start = data.bounds.start;
     let end = if data.next == data.bounds.end { position.max(start) } else { data.bounds.end };
     let stable = if data.next == data.stable { position.max(start) } else { data.stable.min(end) };
-    Ok((start..end, stable, parts))
+    Ok((start..end, stable, kafka::batch::with_leader_epoch(parts, topic.leader_epoch)))
 }
 
-/// The leader epoch is constant, because no node ever serves a record that could be truncated.
-fn check_epoch(epoch: i32) -> Result<(), ErrorCode> {
-    match epoch.cmp(&LEADER_EPOCH) {
+/// The leader epoch changes only when the name passes to another topic, because no node ever serves a record that could
+/// be truncated.
+fn check_epoch(epoch: i32, current: i32) -> Result<(), ErrorCode> {
+    match epoch.cmp(&current) {
         Ordering::Greater => Err(ErrorCode::UnknownLeaderEpoch),
         Ordering::Less if epoch != -1 => Err(ErrorCode::FencedLeaderEpoch),
         _ => Ok(()),

@@ -38,6 +38,7 @@ pub(super) enum Key {
 pub(super) struct Topic {
     pub(super) name: TopicName,
     id: TopicId,
+    pub(super) leader_epoch: i32,
     /// 0 while the topic must be resolved again.
     partition_count: usize,
     delivered: SortedMap<u32, Delivered>,
@@ -77,9 +78,13 @@ impl Progress {
         let mut new = Vec::new();
         for (index, topic) in topics.iter().enumerate() {
             let highest = topic.partitions.iter().map(|it| u32::try_from(it.partition).unwrap_or(0)).max();
-            if let Some(highest) =
-                highest.filter(|it| self.0.get(&keys[index]).is_none_or(|known| !known.has(*it)))
-            {
+            // Another epoch may mean that the name has passed on since this connection resolved it.
+            let epoch = topic.partitions.iter().map(|asked| asked.current_leader_epoch).max();
+            let known = self
+                .0
+                .get(&keys[index])
+                .filter(|known| epoch == Some(-1) || epoch == Some(known.leader_epoch));
+            if let Some(highest) = highest.filter(|highest| known.is_none_or(|known| !known.has(*highest))) {
                 errors[index] = ErrorCode::NotLeaderOrFollower;
                 new.push((index, highest));
             }
@@ -135,9 +140,13 @@ async fn resolve(cx: &Call, key: &Key, partition: u32) -> Result<Topic, Reason> 
         Reply::Resolved { topic, .. } if matches!(key, Key::Id(id) if *id != topic) => {
             Err(Reason::Unavailable)
         }
-        Reply::Resolved { topic: id, partition_count } => {
-            Ok(Topic { name, id, partition_count, delivered: SortedMap::new() })
-        }
+        Reply::Resolved { topic: id, partition_count, leader_epoch } => Ok(Topic {
+            name,
+            id,
+            leader_epoch: leader_epoch.cast_signed(),
+            partition_count,
+            delivered: SortedMap::new(),
+        }),
         _ => Err(Reason::InternalError),
     }
 }

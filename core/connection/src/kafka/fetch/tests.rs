@@ -386,15 +386,12 @@ fn deletion_moves_the_start_within_the_log() {
 }
 
 #[test]
-fn the_only_epoch_is_in_every_batch_and_ends_with_the_partition() {
+fn the_first_epoch_is_in_every_batch_and_ends_with_the_partition() {
     let mut it = Fixture::new(1);
     it.produce("t", 0, Codec::None, &[1, 2]);
     it.produce_native([3]);
     for offset in [0, 2] {
-        assert_eq!(
-            it.fetch_one(12, ("t", 0, offset)).records.unwrap()[12..16],
-            kafka::LEADER_EPOCH.to_be_bytes()
-        );
+        assert_eq!(it.fetch_one(12, ("t", 0, offset)).records.unwrap()[12..16], [0; 4]);
     }
     for (epoch, expected) in [(0, (0, 0, 3)), (1, (0, -1, -1))] {
         let asked = vec![OffsetForLeaderPartition::default().with_leader_epoch(epoch)];
@@ -423,4 +420,42 @@ fn consumer_is_sent_to_the_leader_once_a_minute() {
         let response = broker.call(admin, 12, fetch(&[("t", 0, 0), ("t", 1, 0)]).with_max_wait_ms(0));
         assert_eq!(each(&response, |partition| partition.error_code), [expected, 0]);
     }
+}
+
+/// The steps of a consumer that assigns its own partitions, and has reached offset 2 of an earlier `t`.
+#[test]
+fn position_in_an_earlier_topic_of_the_name_is_truncated_to_the_start() {
+    let mut it = Fixture::new(1);
+    let fetch_in = |it: &mut Fixture, epoch: i32, offset: i64| {
+        let mut request = fetch(&[("t", 0, offset)]);
+        request.topics[0].partitions[0].current_leader_epoch = epoch;
+        it.broker.call(it.admin, 12, request).responses.remove(0).partitions.remove(0)
+    };
+    it.produce("t", 0, Codec::None, &[1, 2]);
+    assert_eq!(offsets(&fetch_in(&mut it, 0, 0)), [0, 1]);
+    it.run(wire::Request::PurgeTopic { topic: text("t"), id: None, force: false });
+    it.create("t", 1, None);
+    it.produce("t", 0, Codec::None, &[1, 2]);
+    it.produce_native([3]);
+    it.produce("t", 0, Codec::None, &[4]);
+
+    let metadata = it.broker.call(it.admin, 12, MetadataRequest::default().with_topics(None));
+    assert_eq!(metadata.topics[0].partitions[0].leader_epoch, 1);
+    for (epoch, expected) in [(0, (1, 0)), (1, (1, 4)), (2, (-1, -1))] {
+        let asked = OffsetForLeaderPartition::default().with_current_leader_epoch(1).with_leader_epoch(epoch);
+        let topics = vec![OffsetForLeaderTopic::default().with_topic(name("t")).with_partitions(vec![asked])];
+        let response =
+            it.broker.call(it.admin, 4, OffsetForLeaderEpochRequest::default().with_topics(topics));
+        let row = &response.topics[0].partitions[0];
+        assert_eq!((row.leader_epoch, row.end_offset), expected, "the end of epoch {epoch}");
+    }
+    let data = fetch_in(&mut it, 1, 0);
+    assert_eq!(offsets(&data), [0, 1, 2, 3], "{data:?}");
+    let mut batches = data.records.unwrap();
+    while !batches.is_empty() {
+        assert_eq!(batches[12..16], 1_i32.to_be_bytes());
+        let length = u32::from_be_bytes(batches[8..12].try_into().unwrap());
+        batches = batches.slice(12 + length as usize..);
+    }
+    assert_eq!(fetch_in(&mut it, 0, 2).error_code, E::FencedLeaderEpoch.code());
 }

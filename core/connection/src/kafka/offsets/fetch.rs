@@ -97,6 +97,7 @@ async fn fetch_group(
     let topics = wanted.into_iter().map(|(name, partitions)| {
         let error =
             if fetched.hidden.contains(name) { ErrorCode::TopicAuthorizationFailed.code() } else { error };
+        let leader_epoch = fetched.leader_epochs.get(name).map_or(-1, |epoch| epoch.cast_signed());
         let unstable = fetched.unstable.get(name).filter(|_| must_be_stable);
         let partitions = partitions.into_iter().map(|index| {
             let found =
@@ -107,7 +108,7 @@ async fn fetch_group(
             OffsetFetchResponsePartitions::default()
                 .with_partition_index(index)
                 .with_committed_offset(found.offset)
-                .with_committed_leader_epoch(if found.has_leader_epoch { kafka::LEADER_EPOCH } else { -1 })
+                .with_committed_leader_epoch(if found.has_leader_epoch { leader_epoch } else { -1 })
                 .with_metadata(Some(string(&*found.metadata)))
                 .with_error_code(error)
         });

@@ -38,6 +38,7 @@ pub(super) async fn offset_commit(cx: &Call, request: OffsetCommitRequest) -> Of
         instance: request.group_instance_id.as_ref().map(text),
         generation: request.generation_id_or_member_epoch,
         knows_member_epochs: cx.version >= 9,
+        leader_epoch: None,
         transaction: None,
     };
     // An application that commits without waiting would otherwise queue its heartbeats behind an fsync each.
@@ -71,8 +72,8 @@ pub(super) async fn commit(
         Some((u32::try_from(it.partition_index).ok()?, offset))
     });
     let offsets = offsets.collect();
-    let result =
-        change(cx, group, &topic.name, |topic| GroupOp::Commit { by: by.clone(), topic, offsets }).await;
+    let by = Committer { leader_epoch: earliest_epoch(cx, topic), ..by.clone() };
+    let result = change(cx, group, &topic.name, |topic| GroupOp::Commit { by, topic, offsets }).await;
     let partitions = topic.partitions.iter().map(|it| {
         let error = if fits(it) {
             partition_code(result, it.partition_index)
@@ -84,6 +85,15 @@ pub(super) async fn commit(
             .with_error_code(error)
     });
     OffsetCommitResponseTopic::default().with_name(topic.name.clone()).with_partitions(partitions.collect())
+}
+
+/// Leaves out offset 0, which skips nothing in any topic.
+fn earliest_epoch(cx: &Call, topic: &OffsetCommitRequestTopic) -> Option<u32> {
+    // Some clients send 0 for an epoch that they do not know.
+    let lowest = u32::from(!cx.state(|state| state.commits_true_epochs));
+    let advanced = topic.partitions.iter().filter(|partition| partition.committed_offset > 0);
+    let epochs = advanced.flat_map(|partition| u32::try_from(partition.committed_leader_epoch));
+    epochs.filter(|epoch| *epoch >= lowest).min()
 }
 
 /// Changes the offsets on one topic. Returns its partition count, or an error code.

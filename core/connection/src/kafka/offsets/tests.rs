@@ -152,7 +152,7 @@ fn offsets_come_back_as_sent_at_every_version() {
         let found = client.call(version.min(7), fetch_of(group, "t")).topics.remove(0).partitions;
         let found =
             found.iter().map(|it| (it.committed_offset, it.committed_leader_epoch, it.metadata.as_deref()));
-        let epoch = if version == 7 { kafka::LEADER_EPOCH } else { -1 };
+        let epoch = if version == 7 { 0 } else { -1 };
         assert_eq!(Vec::from_iter(found), [(-1, -1, Some("")), (offset, epoch, Some("note"))]);
     }
     assert_eq!(client.offsets(group, "missing"), [-1, -1]);
@@ -343,4 +343,27 @@ fn group_with_native_members_is_a_stable_group_of_consumers() {
     }
     let stable = ListGroupsRequest::default().with_states_filter(vec![string("Stable")]);
     assert_eq!(client.call(5, stable).groups.len(), 2);
+}
+
+#[test]
+fn offset_from_an_earlier_topic_of_the_name_is_not_committed() {
+    let Client { mut broker, connection } = Client::start();
+    assert_eq!(broker.native(Native::PurgeTopic { topic: name("t"), id: None, force: false }), Reply::DONE);
+    assert_eq!(broker.native(Native::CreateTopic { topic: name("t"), keyspace_bits: 0 }), Reply::DONE);
+    let commit_in = |broker: &mut Broker, epoch: i32, offset: i64| {
+        let mut request = commit_of("g", "t", &[(0, offset, "")]);
+        request.topics[0].partitions[0].committed_leader_epoch = epoch;
+        ErrorCode::try_from_code(broker.call(connection, 8, request).topics[0].partitions[0].error_code)
+    };
+    assert_eq!(commit_in(&mut broker, 0, 5), None, "an unknown client may always send epoch 0");
+    let hello = messages::ApiVersionsRequest::default()
+        .with_client_software_name(string("apache-kafka-java"))
+        .with_client_software_version(string("3.9.0"));
+    assert_eq!(broker.call(connection, 3, hello).error_code, 0);
+    for (epoch, offset) in [(0, 0), (-1, 6), (1, 7)] {
+        assert_eq!(commit_in(&mut broker, epoch, offset), None, "offset {offset} in epoch {epoch}");
+    }
+    assert_eq!(commit_in(&mut broker, 0, 200), Some(ErrorCode::UnknownMemberId));
+    let found = broker.call(connection, 7, fetch_of("g", "t")).topics.remove(0).partitions.remove(0);
+    assert_eq!((found.committed_offset, found.committed_leader_epoch), (7, 1));
 }

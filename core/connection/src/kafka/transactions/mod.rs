@@ -128,6 +128,7 @@ pub(super) async fn txn_offset_commit(cx: &Call, request: TxnOffsetCommitRequest
         instance: request.group_instance_id.as_ref().map(text),
         generation: request.generation_id,
         knows_member_epochs: true,
+        leader_epoch: None,
         transaction: Some(InTransaction { producer, may_add: cx.version >= 5 }),
     };
     let mut response = TxnOffsetCommitResponse::default();

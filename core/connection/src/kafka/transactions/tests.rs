@@ -258,3 +258,19 @@ fn existing_id_keeps_working_after_two_users_have_filled_the_table() {
     assert!(broker.node.gauges().table_refusals[broker::budget::Table::TransactionalIds as usize] > 0);
     assert_eq!(Fixture { broker, client, id }.add(3, &[0]), [None]);
 }
+
+#[test]
+fn producer_without_a_member_id_must_abort_when_its_input_is_replaced() {
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.send_offset(5, -1), None);
+    let settings = wire::request::SettingChanges::default();
+    for request in [
+        wire::Request::PurgeTopic { topic: t(), id: None, force: false },
+        wire::Request::CreateFixedTopic { topic: t(), partitions: 2, settings, dry_run: false },
+    ] {
+        assert_eq!(fixture.broker.native(request), broker::Reply::DONE);
+    }
+    assert_eq!(fixture.send_offset(5, -1), Some(ErrorCode::UnknownMemberId));
+    assert_eq!(fixture.offsets(true), [(-1, 0), (-1, 0)]);
+    assert_eq!(fixture.send_offset(5, -1), None);
+}

@@ -141,6 +141,7 @@ pub struct Topic {
     pub id: TopicId,
     pub replication_factor: u8,
     pub is_fixed: bool,
+    pub leader_epoch: u32,
     /// Indexed by number.
     pub partitions: Vec<Partition>,
 }

@@ -62,10 +62,14 @@ pub enum Reply {
     Resolved {
         topic: TopicId,
         partition_count: usize,
+        leader_epoch: u32,
     },
     Fetched(Fetched),
-    /// `None` if no record has such a timestamp.
-    Offsets(Vec<Result<Option<Listed>, Error>>),
+    Offsets {
+        /// `None` if no record has such a timestamp.
+        results: Vec<Result<Option<Listed>, Error>>,
+        leader_epoch: u32,
+    },
     Producers(Vec<Result<Vec<ActiveProducer>, Error>>),
 }
 
@@ -134,6 +138,8 @@ pub struct PartitionData {
 pub enum Target {
     Start,
     End,
+    /// Where this leader epoch ends. An earlier one was that of another topic, and so ends at the start.
+    EndOfEpoch(u32),
     /// The first record with at least this timestamp.
     Time(u64),
     /// The first record with the largest timestamp.

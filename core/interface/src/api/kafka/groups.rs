@@ -200,6 +200,8 @@ pub struct Committer {
     pub generation: i32,
     /// Whether the request has version 9 or later.
     pub knows_member_epochs: bool,
+    /// The earliest leader epoch in which the client reached one of the offsets, if it says so.
+    pub leader_epoch: Option<u32>,
     pub transaction: Option<super::transactions::InTransaction>,
 }
 
@@ -344,6 +346,10 @@ pub enum Change {
     },
     /// The group asked for offsets that are in the trash, so an undelete of this topic must be forced.
     OffsetsTrashed {
+        topic: TopicName,
+    },
+    /// A commit was refused, because its offsets may be those of an earlier topic of this name.
+    StaleCommit {
         topic: TopicName,
     },
     /// A request got [`GroupError::Full`].

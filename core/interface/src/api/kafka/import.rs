@@ -61,7 +61,7 @@ pub fn payload(reply: super::Reply) -> Result<Payload, Reason> {
         Error::Unavailable | Error::Unresolved | Error::Split => Reason::Unavailable,
     };
     Ok(Payload::Import(match reply {
-        super::Reply::Fetch(fetch::Reply::Offsets(results)) => {
+        super::Reply::Fetch(fetch::Reply::Offsets { results, .. }) => {
             let offsets = results.into_iter().map(|it| Ok(it?.ok_or(Error::Unavailable)?.offset));
             Response::Offsets(offsets.collect::<Result<_, Error>>().map_err(reason)?)
         }

@@ -55,6 +55,8 @@ pub enum Reply {
 pub struct Fetched {
     /// A partition that is not listed has no offset, or does not exist.
     pub topics: SortedMap<TopicName, Offsets>,
+    /// The current one of each of the `topics`.
+    pub leader_epochs: SortedMap<TopicName, u32>,
     /// The offsets in `topics` that are no commits. Each needs a [`super::fetch::Request::BeginReplay`].
     pub replays: SortedMap<TopicName, SortedMap<u32, u64>>,
     /// The partitions whose offset an unfinished transaction may change.

@@ -144,3 +144,24 @@ fn topic_that_replaces_another_during_a_backup_has_no_positions() {
     later.use_positions_of(replaced.export(OTHER).unwrap());
     assert_eq!(later.into_vnode().groups_of(TOPIC).count(), 0);
 }
+
+#[test]
+fn every_command_that_passes_a_name_on_raises_its_epoch() {
+    let epoch = |vnode: &Vnode, topic: TopicId| vnode.stored(topic).unwrap().name_epoch;
+    let mut vnode = vnode();
+    let restored = TopicId(0x1cc);
+    let backup = vnode.export(TOPIC).unwrap().encode_restored(restored, None, &SortedMap::new());
+    run_all(&mut vnode, &[BEGIN, ENTER]);
+    let mut unshared = vnode.clone();
+    run_all(&mut unshared, &[UNDELETE]);
+    assert_eq!(epoch(&unshared, TOPIC), 0, "no other topic has had the name");
+
+    run_all(&mut vnode, &[create("orders", OTHER, 4)]);
+    assert_eq!(epoch(&vnode, OTHER), 1);
+    delete_topic(&mut vnode, OTHER);
+    run_all(&mut vnode, &[Command::RestoreTopic(Export::decode(backup).unwrap().into())]);
+    assert_eq!(epoch(&vnode, restored), 2);
+    delete_topic(&mut vnode, restored);
+    run_all(&mut vnode, &[UNDELETE, create("unrelated", TopicId(0x1dd), 4)]);
+    assert_eq!([epoch(&vnode, TOPIC), epoch(&vnode, TopicId(0x1dd))], [3, 0]);
+}
