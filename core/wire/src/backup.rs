@@ -33,7 +33,10 @@ pub enum Request {
     /// Chooses the replicas of a segment to restore. `already_exists` if its topic id was ever used.
     Place {
         segment: SegmentId,
+        /// The definition of the topic's policy, in JSON.
         policy: Str,
+        /// Changes of the cluster's settings to assume.
+        settings: SettingChanges,
         /// The topic's own replication factor.
         #[codec(trailing)]
         replicas: Option<u8>,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use serde::Deserialize;
-use types::settings::{REPLICAS, Settings, Source};
+use types::settings::{Settings, Source};
 use wire::Reason;
 use wire::request::{ConfigScope, SettingChanges};
 
@@ -33,12 +33,6 @@ pub(crate) struct Additions {
     pub(crate) first: SettingChanges,
     /// Set once the topics are published.
     pub(crate) last: SettingChanges,
-}
-
-/// Those of `changes` that decide where replicas go.
-pub(crate) fn of_placement(changes: &SettingChanges) -> SettingChanges {
-    let placement = changes.0.iter().filter(|(name, _)| name == REPLICAS || name.starts_with(b"placement."));
-    SettingChanges(placement.cloned().collect())
 }
 
 pub(crate) async fn live(cluster: &Cluster) -> Result<Settings> {

@@ -14,10 +14,11 @@ use storage::format::batch::{Batch, Seed};
 use storage::format::portable;
 use storage::store;
 use types::collections::SharedSort;
-use types::settings::Scope;
+use types::settings::{Defaults, Scope, Settings};
 use types::{Codec as _, NodeId, Offset, RangeId, SegmentId, TopicId, TopicName, limits};
 use wire::backup::{OBJECT_READ_BYTES_MAX, Request, Response, Write};
-use wire::{Payload, Reason};
+use wire::request::SettingChanges;
+use wire::{Payload, Reason, Str};
 
 use super::capacity::Capacity;
 use super::{Outcome, PENDING, finish, ready, text, topics};
@@ -94,13 +95,14 @@ pub(super) fn serve(
             });
             PENDING
         }
-        Request::Place { segment, policy, replicas } => {
+        Request::Place { segment, policy, settings, replicas } => {
             check_restorable(ctx, segment.range.topic)?;
             reply(Response::Replicas(placement_rules::place_restored(
                 &ctx.meta,
                 &ctx.rt.liveness,
                 segment,
-                policy.as_deref(),
+                &defaults_with(&ctx.meta, &settings)?,
+                parse_policy(&policy)?.as_ref(),
                 replicas,
             )?))
         }
@@ -137,13 +139,22 @@ pub(super) fn serve(
         }
         Request::PreviewExpiry { export, policy, settings } => {
             let export = Export::decode(export).map_err(|_| Reason::MalformedRequest)?;
-            let policy =
-                policy.as_deref().map(policy::parse).transpose().map_err(|_| Reason::InvalidPolicy)?;
-            let mut defaults = ctx.meta.defaults().clone();
-            defaults.live.merge(super::settings::parse(Scope::Cluster, &settings)?);
+            let policy = parse_policy(&policy)?;
+            let defaults = defaults_with(&ctx.meta, &settings)?;
             reply(Response::Expiry(preview_expiry(ctx, export, &defaults, policy.as_ref())))
         }
     }
+}
+
+fn parse_policy(json: &Str) -> Result<Option<Settings>, Reason> {
+    json.as_deref().map(policy::parse).transpose().map_err(|_| Reason::InvalidPolicy)
+}
+
+/// The cluster's settings once the restore has added its own.
+fn defaults_with(meta: &Catalog, changes: &SettingChanges) -> Result<Defaults, Reason> {
+    let mut defaults = meta.defaults().clone();
+    defaults.live.merge(super::settings::parse(Scope::Cluster, changes)?);
+    Ok(defaults)
 }
 
 fn reply(response: Response) -> Outcome {

@@ -12,7 +12,7 @@ use placement::domains::Domains;
 use placement::rank::{Item, rank};
 use placement::rules::{MaxSkew, Rules};
 use types::selector::Selector;
-use types::settings::{Binding, REPLICAS, Settings, TopicConfig};
+use types::settings::{Binding, Defaults, REPLICAS, Settings, TopicConfig};
 use types::{NodeId, SegmentId, TopicId, VnodeId, quorum};
 use wire::Reason;
 
@@ -47,15 +47,15 @@ pub(crate) fn place_restored(
     meta: &Catalog,
     liveness: &Liveness,
     segment: SegmentId,
-    policy: Option<&[u8]>,
+    defaults: &Defaults,
+    policy: Option<&Settings>,
     own_replicas: Option<u8>,
 ) -> Result<Vec<NodeId>, Reason> {
-    let policy = policy.and_then(|name| meta.cluster().policy(std::str::from_utf8(name).ok()?));
     let own = match own_replicas {
         Some(count @ 1..) => Settings::default().with(REPLICAS, count),
         _ => Settings::default(),
     };
-    let config = meta.defaults().layers(policy.map_or(Binding::None, Binding::Defined), &own).resolve();
+    let config = defaults.layers(policy.map_or(Binding::None, Binding::Defined), &own).resolve();
     let factor = config.replicas.value;
     let rules = rules_of(meta, &config);
     let choose = |nodes: &[NodeId]| {

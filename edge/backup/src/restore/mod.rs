@@ -14,7 +14,6 @@ use serde::Serialize;
 use types::collections::SortedMap;
 use types::{TopicId, TopicName, WallTime};
 use wire::Reason;
-use wire::request::SettingChanges;
 use wire::tier_status::{Status, TierState};
 
 use crate::access::{self, Policies};
@@ -22,7 +21,7 @@ use crate::catalog::{Backup, Summary};
 use crate::cluster::retry;
 use crate::settings::{self, Additions};
 use crate::{Cluster, Error, Location, Meter, Result, join, verify};
-use plan::{Plan, TopicIds, policy_of};
+use plan::{Placement, Plan, TopicIds, policy_of};
 use tier::Destination;
 use to_time::Rewind;
 
@@ -94,34 +93,6 @@ struct Prepared<'a> {
     warnings: Vec<String>,
 }
 
-/// What a restore removes again if it fails before it publishes anything.
-#[derive(Default)]
-struct Undo {
-    settings: SettingChanges,
-    policies: Vec<String>,
-}
-
-impl Undo {
-    /// Returns the restore's `error`, which also names what could not be removed.
-    async fn run(self, cluster: &Cluster, error: Error) -> Error {
-        let mut left = Vec::new();
-        if settings::configure(cluster, &self.settings, false).await.is_err() {
-            left.extend(self.settings.0.iter().map(|(name, _)| format!("the setting {}", crate::text(name))));
-        }
-        for name in &self.policies {
-            let result = cluster.client.delete_policy(name, false).await;
-            if result.is_err_and(|error| error.reason() != Some(Reason::NoSuchPolicy)) {
-                left.push(format!("the policy {name}"));
-            }
-        }
-        if left.is_empty() {
-            error
-        } else {
-            Error::Target(format!("{error}; it left behind {}", join(&left)))
-        }
-    }
-}
-
 /// Restores a backup into a running cluster. Repeating an interrupted call resumes it.
 pub async fn restore(
     cluster: &Cluster,
@@ -129,13 +100,10 @@ pub async fn restore(
     options: &RestoreOptions,
     meter: &Meter,
 ) -> Result<Restored> {
-    let mut undo = Undo::default();
-    let mut prepared = match Box::pin(stage_all(cluster, location, options, &mut undo, meter)).await {
-        Ok(prepared) => prepared,
-        Err(error) => return Err(undo.run(cluster, error).await),
-    };
-    // From here on the settings stay, because they protect the users and topics that follow.
+    let mut prepared = Box::pin(stage_all(cluster, location, options, meter)).await?;
+    // The settings and policies come first, because they protect the users and topics that follow.
     settings::configure(cluster, &prepared.additions.first, options.dry_run).await?;
+    prepared.warnings.extend(access::restore_policies(cluster, &prepared.policies, options.dry_run).await?);
     let users = &prepared.backup.manifest.users;
     prepared.warnings.extend(access::restore_users(cluster, users, options.dry_run).await?);
     if !options.dry_run {
@@ -153,12 +121,11 @@ pub async fn restore(
     Ok(Restored { id, topics, records, compacted, users, policies: policies.len(), warnings })
 }
 
-/// Copies the records, and makes every check. It adds nothing to the cluster that `undo` does not list.
+/// Copies the records, and makes every check. It adds no setting, policy, user or topic.
 async fn stage_all<'a>(
     cluster: &Cluster,
     location: &'a Location,
     options: &RestoreOptions,
-    undo: &mut Undo,
     meter: &Meter,
 ) -> Result<Prepared<'a>> {
     let status = tier::status(cluster).await?;
@@ -167,7 +134,7 @@ async fn stage_all<'a>(
     }
     let mut prepared = Box::pin(prepare(cluster, location, options, &status, meter)).await?;
     prepared.check_names(cluster, options).await?;
-    prepared.place(cluster, undo, options.dry_run).await?;
+    prepared.place(cluster).await?;
     if options.take_over && options.dry_run {
         prepared
             .warnings
@@ -179,7 +146,7 @@ async fn stage_all<'a>(
         tier::check_kept(location, &last).await?;
         if last.manifest.time != prepared.backup.manifest.time {
             prepared = Box::pin(prepare(cluster, location, options, &status, meter)).await?;
-            prepared.place(cluster, undo, false).await?;
+            prepared.place(cluster).await?;
         }
         prepared.warnings.push(warning);
     }
@@ -261,22 +228,23 @@ async fn prepare<'a>(
     warnings.extend(problems);
     let existing = access::policies(cluster).await?;
     let mut policies = access::decode_policies(&backup.manifest.policies)?;
+    let additions = settings::plan(cluster, &backup.manifest.settings, is_named, &mut warnings).await?;
     let mut plans = Vec::new();
     let mut largest = 0;
     for ((_, topic), scan) in backup.labeled().into_iter().zip(scans) {
-        let mut plan = Plan::new(cluster, topic.export.clone(), is_named, ids(topic), scan.rows).await?;
+        let policy = policy_of(&topic.export).and_then(|name| existing.get(name).or(policies.get(name)));
+        let placement = Placement::new(&topic.export, policy, &additions.first);
+        let mut plan =
+            Plan::new(cluster, topic.export.clone(), is_named, ids(topic), scan.rows, placement).await?;
         plan.commits = rewind.as_ref().and_then(|rewind| rewind.commits(topic));
         if destination.is_some() {
-            plan.drop_replicas(
-                policy_of(&topic.export).and_then(|name| existing.get(name).or(policies.get(name))),
-            );
+            plan.drop_replicas(policy);
         }
         largest = plan.export()?.len().max(scan.batch_bytes_max).max(largest);
         plans.push(plan);
     }
     warnings.extend(plan::factor_warnings(cluster, &plans).await?);
     let bytes_max = request_bytes_max(cluster, largest)?;
-    let additions = settings::plan(cluster, &backup.manifest.settings, is_named, &mut warnings).await?;
     warnings.extend(retention::check(cluster, &mut plans, &mut policies, &additions.first, options).await?);
     Ok(Prepared { backup, plans, policies, additions, destination, bytes_max, warnings })
 }
@@ -286,17 +254,8 @@ impl Prepared<'_> {
         self.plans.iter().flat_map(|plan| &plan.rows).map(|row| row.end().since(row.segment.start)).sum()
     }
 
-    /// Adds the settings and policies without which the broker cannot place replicas.
-    async fn place(&mut self, cluster: &Cluster, undo: &mut Undo, dry_run: bool) -> Result<()> {
-        let placement = settings::of_placement(&self.additions.first);
-        if !dry_run {
-            let existing = access::policies(cluster).await?;
-            undo.policies.extend(self.policies.keys().filter(|name| !existing.contains_key(*name)).cloned());
-            undo.settings.0.extend(placement.0.iter().map(|(name, _)| (name.clone(), None)));
-        }
-        settings::configure(cluster, &placement, dry_run).await?;
-        self.warnings.extend(access::restore_policies(cluster, &self.policies, dry_run).await?);
-        for plan in self.plans.iter_mut().filter(|_| !dry_run) {
+    async fn place(&mut self, cluster: &Cluster) -> Result<()> {
+        for plan in &mut self.plans {
             plan.place(cluster).await?;
         }
         Ok(())

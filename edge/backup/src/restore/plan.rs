@@ -11,6 +11,7 @@ use types::settings::{Binding, Defaults, MIN_INSYNC_REPLICAS, REPLICAS};
 use types::{NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, WallTime};
 use wire::Reason;
 use wire::backup::{Request, Response};
+use wire::request::SettingChanges;
 
 use super::stage::StagedSegment;
 use crate::{Cluster, Error, Result};
@@ -52,10 +53,10 @@ impl TopicIds {
     }
 
     /// The first id that the cluster has never used. Fails if the cluster accepts no restore.
-    async fn first_unused(self, cluster: &Cluster, topic: &Export) -> Result<TopicId> {
+    async fn first_unused(self, cluster: &Cluster, placement: &Placement) -> Result<TopicId> {
         for id in (self.0..=self.0 | Self::LOW_BITS).map(TopicId) {
             let probe = SegmentId { range: RangeId { topic: id, seq: RangeSeq(0) }, seq: SegmentSeq(0) };
-            match place(cluster, topic, policy_of(topic), None, probe).await {
+            match placement.choose(cluster, probe).await {
                 Err(error) if error.is(Reason::AlreadyExists) => {}
                 result => return result.map(|_| id),
             }
@@ -64,30 +65,38 @@ impl TopicIds {
     }
 }
 
-async fn place(
-    cluster: &Cluster,
-    topic: &Export,
-    policy: Option<&str>,
+/// What will decide where a topic's replicas go. The cluster gets none of it before the records are copied, so that an
+/// interrupted restore leaves nothing behind.
+pub(super) struct Placement {
+    policy: Option<Bytes>,
+    settings: SettingChanges,
     replicas: Option<u8>,
-    segment: SegmentId,
-) -> Result<Vec<NodeId>> {
-    match cluster
-        .step(Request::Place { segment, replicas, policy: policy.map(|name| name.to_owned().into()) })
-        .await
-    {
-        Ok(Response::Replicas(nodes)) => Ok(nodes),
-        Ok(_) => Err(Error::bad_response()),
-        Err(error) if error.is(Reason::Unsupported) => Err(Error::Target(
-            "MALACHI_RETENTION_ORPHAN_SWEEP=delete would delete replicas while they are restored; unset it"
-                .to_owned(),
-        )),
-        Err(error) if error.is(Reason::InsufficientDomains) => Err(Error::Target(format!(
-            "the nodes cannot meet the placement rules of topic {}; add nodes, or redefine its policy ({}) \
-             or the rules in `malachi config get`",
-            topic.topic().1.name,
-            policy.unwrap_or("none"),
-        ))),
-        Err(error) => Err(error),
+}
+
+impl Placement {
+    /// `settings` are those that the restore adds to the cluster.
+    pub(super) fn new(topic: &Export, policy: Option<&Value>, settings: &SettingChanges) -> Self {
+        Self {
+            policy: policy.map(|definition| definition.to_string().into()),
+            settings: settings.clone(),
+            replicas: topic.topic().1.settings.get(REPLICAS).and_then(|text| text.parse().ok()),
+        }
+    }
+
+    /// `None` if the nodes cannot meet the rules.
+    async fn choose(&self, cluster: &Cluster, segment: SegmentId) -> Result<Option<Vec<NodeId>>> {
+        let policy = self.policy.clone();
+        let settings = self.settings.clone();
+        match cluster.step(Request::Place { segment, policy, settings, replicas: self.replicas }).await {
+            Ok(Response::Replicas(nodes)) => Ok(Some(nodes)),
+            Ok(_) => Err(Error::bad_response()),
+            Err(error) if error.is(Reason::Unsupported) => Err(Error::Target(
+                "MALACHI_RETENTION_ORPHAN_SWEEP=delete would delete replicas while they are restored; unset it"
+                    .to_owned(),
+            )),
+            Err(error) if error.is(Reason::InsufficientDomains) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 }
 
@@ -121,6 +130,7 @@ pub(super) struct Plan {
     pub(super) id: TopicId,
     pub(super) policy: Option<String>,
     pub(super) settings: Settings,
+    placement: Placement,
     pub(super) rows: Vec<Row>,
     /// Set if the topic is cut by time: the transactions that commit if that leaves them open.
     pub(super) commits: Option<SortedSet<TransactionKey>>,
@@ -135,14 +145,15 @@ impl Plan {
         is_named: bool,
         ids: TopicIds,
         rows: Vec<Row>,
+        placement: Placement,
     ) -> Result<Self> {
-        let id = ids.with_rows(&rows).first_unused(cluster, &original).await?;
+        let id = ids.with_rows(&rows).first_unused(cluster, &placement).await?;
         let row = original.topic().1;
         let policy = policy_of(&original).map(str::to_owned);
         let settings = row.settings.clone();
         let undeletes = row.is_trashed() && is_named;
         let name = if undeletes { row.name.to_string() } else { row.label(original.topic().0) };
-        Ok(Self { name, original, id, policy, settings, rows, commits: None, undeletes })
+        Ok(Self { name, original, id, policy, settings, placement, rows, commits: None, undeletes })
     }
 
     /// Sends the records to the target's location, unless tiering is off. The upload replaces each `remote`.
@@ -159,9 +170,15 @@ impl Plan {
 
     pub(super) async fn place(&mut self, cluster: &Cluster) -> Result<()> {
         for row in self.rows.iter_mut().filter(|row| !row.segment.is_evicted()) {
-            let policy = self.policy.as_deref();
-            let count = self.settings.get(REPLICAS).and_then(|text| text.parse().ok());
-            row.segment.replicas = place(cluster, &self.original, policy, count, row.id_in(self.id)).await?;
+            let Some(replicas) = self.placement.choose(cluster, row.id_in(self.id)).await? else {
+                return Err(Error::Target(format!(
+                    "the nodes cannot meet the placement rules of topic {}; add nodes, or first define its policy \
+                     ({}) or the cluster's rules (`malachi config set`) differently",
+                    self.name,
+                    policy_of(&self.original).unwrap_or("none"),
+                )));
+            };
+            row.segment.replicas = replicas;
         }
         Ok(())
     }

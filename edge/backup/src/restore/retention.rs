@@ -129,7 +129,6 @@ impl Target<'_> {
     async fn forecast(&mut self, plans: &mut [Plan]) -> Result<Forecast> {
         let mut topics = Vec::new();
         let mut by_node = SortedMap::<NodeId, u64>::new();
-        let mut unplaced = 0;
         let mut add = |row: &Segment| {
             row.replicas.iter().for_each(|node| *by_node.entry(*node).or_default() += row.sealed_bytes());
         };
@@ -139,12 +138,9 @@ impl Target<'_> {
             if expiry.node_bytes_max.is_none() {
                 continue;
             }
-            if self.has_new_placement(plan.policy.as_deref()) {
-                // The broker cannot place by rules that it lacks, so any node may get all of the topic.
-                unplaced += plan.jobs().map(|job| job.row.segment.sealed_bytes()).sum::<u64>();
-            } else {
-                plan.place(self.cluster).await?;
-                plan.rows.iter().for_each(|row| add(&row.segment));
+            plan.place(self.cluster).await?;
+            for row in &plan.rows {
+                add(&row.segment);
             }
         }
         let Some(limit) = topics.iter().find_map(|expiry| expiry.node_bytes_max) else {
@@ -156,18 +152,12 @@ impl Target<'_> {
                 export.segments().for_each(|(_, row)| add(row));
             }
         }
-        let fullest = by_node.into_values().max().unwrap_or(0) + unplaced;
+        let fullest = by_node.into_values().max().unwrap_or(0);
         Ok(Forecast { topics, overflow: (fullest > limit).then_some(fullest) })
     }
 
     fn is_new(&self, policy: &str) -> bool {
         self.policies.contains_key(policy) && !self.existing.contains_key(policy)
-    }
-
-    fn has_new_placement(&self, policy: Option<&str>) -> bool {
-        let settings = self.definition(policy.filter(|name| self.is_new(name))).and_then(Value::as_object);
-        settings.is_some_and(|settings| settings.keys().any(|key| !key.starts_with("retention.")))
-            || !crate::settings::of_placement(self.settings).0.is_empty()
     }
 
     async fn topics_that_regain_a_policy(&mut self) -> Result<Vec<(String, Expiry)>> {

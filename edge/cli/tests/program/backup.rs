@@ -314,7 +314,7 @@ fn the_range_limit_is_checked_before_anything_is_copied() {
 }
 
 #[test]
-fn a_failed_restore_leaves_no_settings_policies_or_users() {
+fn a_failed_or_killed_restore_leaves_no_settings_policies_or_users() {
     let source = small_segments();
     let target = Fixture::new();
     let mut brokers = (source.start(), target.start());
@@ -332,7 +332,10 @@ fn a_failed_restore_leaves_no_settings_policies_or_users() {
     ok(&source, &format!("backup create {dir}"));
     let state = || ["config get", "policy list", "user list"].map(|line| ok(&target, line));
     let before = state();
-    let take_name = || drop(ok(&target, "topic create t"));
+    let take_name = || {
+        assert_eq!(state(), before, "a kill would leave this behind");
+        ok(&target, "topic create t");
+    };
     let error = interrupt(&target, &format!("restore {dir}"), "restoring", take_name, "-CONT");
     assert!(error.contains("was created during the restore"), "{error}");
     assert_eq!(state(), before);

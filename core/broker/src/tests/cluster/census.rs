@@ -153,6 +153,7 @@ fn outsider_sees_bindings_replicas_and_groups_that_it_does_not_hold() {
     let (topic, _) = cluster.nodes[leader].node.ctx.meta.vnode_state(FIRST_VNODE).topics().next().unwrap();
     let range = types::RangeId { topic, seq: types::RangeSeq(0) };
     let place = Step::Place {
+        settings: Default::default(),
         segment: types::SegmentId { range, seq: types::SegmentSeq(0) },
         policy: None,
         replicas: None,
