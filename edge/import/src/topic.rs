@@ -91,7 +91,7 @@ impl Topic {
                 warnings.extend(topic.check_routing(options)?);
                 topic.create(client, true).await?;
                 topic.check_name(client, options).await?;
-                warnings.extend(topic.adopt_factor(client, replication_factor).await?);
+                warnings.extend(topic.adopt_factor(source, client, replication_factor).await?);
             }
             ImportState::Importing { partitions } => {
                 topic.check_count(partitions as usize, topic.partitions.len())?;
@@ -118,12 +118,26 @@ impl Topic {
         Ok((topic, warnings))
     }
 
-    /// Returns a warning if the target cannot have that factor. A single replica is not worth preserving.
-    async fn adopt_factor(&mut self, client: &Client, factor: usize) -> Result<Option<String>> {
-        if factor < 2 {
-            return Ok(None);
+    /// Returns a warning if the topic gets another factor, or keeps a single replica.
+    async fn adopt_factor(
+        &mut self,
+        source: &Source,
+        client: &Client,
+        factor: usize,
+    ) -> Result<Option<String>> {
+        let alter = format!("malachi topic alter {} --replicas", self.name);
+        // A single broker allows no other factor, so nobody has chosen this one.
+        if factor <= 1 && source.brokers.len() == 1 {
+            let nodes = client.cluster().await.map_err(cannot("describe", "the cluster"))?.nodes.len();
+            return Ok((nodes > 1).then(|| {
+                format!(
+                    "{self} gets the default replication factor, because its factor 1 comes from a single broker \
+                     (`{alter} 1` keeps it)"
+                )
+            }));
         }
-        self.settings.push((settings::REPLICAS.to_owned(), factor.min(settings::REPLICAS_MAX).to_string()));
+        self.settings
+            .push((settings::REPLICAS.to_owned(), factor.clamp(1, settings::REPLICAS_MAX).to_string()));
         match self.create(client, true).await {
             Err(Error::Target(_, client::Error::Refused(client::Reason::InvalidReplicationFactor))) => {
                 self.settings.pop();
@@ -131,6 +145,9 @@ impl Topic {
                     "{self} gets the default replication factor, because {factor} is not possible here"
                 )))
             }
+            Ok(()) if factor <= 1 => Ok(Some(format!(
+                "{self} keeps its replication factor 1, so one disk can lose it (`{alter} 3` changes that)"
+            ))),
             result => result.map(|()| None),
         }
     }

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
+use crate::process::node::{Node, runtime, wait_converged};
 use crate::process::{Fixture, ports, wait_for, write};
 use crate::security::authentication::kafka_port;
 
@@ -293,5 +294,35 @@ fn importer_that_may_not_see_all_groups_finishes_only_with_a_selection() {
     for options in ["--dry-run", "--finish --groups .*"] {
         let report = parse(import(options));
         assert!(report["warnings"].to_string().contains("hides the groups"), "{report}");
+    }
+}
+
+#[test]
+fn factor_1_is_kept_unless_the_source_has_a_single_broker() {
+    let [pair_port, second_port] = ports::allocate();
+    let with_kafka = |node: Node, port: u16| Node {
+        fixture: node.fixture.with("MALACHI_KAFKA_PORT", &port.to_string()),
+        ..node
+    };
+    let first = with_kafka(Node::new("a"), pair_port);
+    let second = with_kafka(Node::new("b").with_seeds(&first.seed_entry()), second_port);
+    let (single, single_port) = kafka_port::with_kafka(Fixture::new());
+    let _brokers = [first.start(), second.start(), single.start()];
+    wait_converged(&[&first, &second]);
+    let mut client = kafka_port::connect(pair_port);
+    wait_for("both brokers to be listed", || {
+        client.call(kafka::messages::MetadataRequest::default()).unwrap().brokers.len() == 2
+    });
+    let pair = &first.fixture;
+    for (name, source, port, target, warning) in [
+        ("chosen", pair, pair_port, &single, "keeps its replication factor 1"),
+        ("forced", &single, single_port, pair, "gets the default replication factor"),
+    ] {
+        source.run(&format!("topic create {name} --partitions 1 --replicas 1")).unwrap();
+        let report = parse(target.run(&format!("import kafka 127.0.0.1:{port} --topics {name} --json")));
+        assert!(report["warnings"].to_string().contains(warning), "{report}");
+        let setup = runtime().block_on(async { admin(target).await.describe_setup(name).await.unwrap() });
+        let factor = ("replication.factor".to_owned(), "1".to_owned());
+        assert_eq!(setup.settings.contains(&factor), name == "chosen", "{:?}", setup.settings);
     }
 }
