@@ -158,6 +158,14 @@ impl World {
         }
     }
 
+    /// The nodes notice it a little later.
+    pub(super) fn close_sockets_of(&mut self, client: Client) {
+        let sockets = self.records.kafka.sockets.iter().filter(|(_, socket)| socket.client == Some(client));
+        for id in Vec::from_iter(sockets.map(|(id, _)| *id)) {
+            self.abandon(id);
+        }
+    }
+
     fn on_kafka_disconnect(&mut self, client: Client) {
         self.clock.log(|| format!("Kafka {client:?} loses its connection"));
         match client {

@@ -134,11 +134,12 @@ impl World {
             return self.create_namesake(client, node);
         }
         let id = Some(self.pick(&former)).filter(|_| self.is_unlucky(0.5));
-        // Only the operator knows that a consumer keeps its offsets by id: real clients fetch by id without doing so.
-        let force = !self.namesakes().readers.iter().any(|reader| reader.commits_kafka_offsets(name));
-        self.call_then(client, node, undelete(name, id, force), |world, reply| {
+        self.call_then(client, node, undelete(name, id, false), move |world, reply| {
             world.summary.undeletes += u64::from(*reply == Reply::DONE);
-            world.summary.undeletes_refused += u64::from(*reply == Reply::Failed(Reason::ConsumersMaySkip));
+            if *reply == Reply::Failed(Reason::ConsumersMaySkip) {
+                world.summary.undeletes_refused += 1;
+                world.stop_readers_by_id(name);
+            }
             Ok(())
         })
     }
@@ -182,8 +183,11 @@ impl World {
     /// partitions, and reads it whole.
     fn audit_namesake(&mut self, name: usize, topic: TopicId) -> Checked {
         self.call_until_done(&delete(name))?;
-        // The consumer that goes by name has stopped, as the refusal advises. Those that go by id are still connected.
-        let reply = self.call_until_done(&undelete(name, Some(topic), true))?;
+        self.stop_readers_by_id(name);
+        self.wait(|world| world.has_abandoned_sockets().then(|| "a stopped reader is connected".to_owned()))?;
+        // The vnode cannot know that the consumer which commits has stopped for good.
+        let force = self.namesakes().readers.iter().any(|reader| reader.commits_kafka_offsets(name));
+        let reply = self.call_until_done(&undelete(name, Some(topic), force))?;
         ensure(reply == Reply::DONE, "UNDELETE", || format!("{topic} cannot be undeleted: {reply:?}"))?;
         for partition in PARTITIONS.into_iter().filter(|partition| partition.name == name) {
             let last = self.write_last_record(partition)?;

@@ -50,6 +50,8 @@ pub(super) struct Reader {
     /// By the topic id that the fetch names. Without an entry, the consumer that goes by name has to reset.
     offsets: SortedMap<Option<TopicId>, i64>,
     has_committed: bool,
+    /// By the operator, until a topic has the name again.
+    is_stopped: bool,
     deliveries: Vec<Delivery>,
 }
 
@@ -74,6 +76,7 @@ impl Reader {
             uncommitted: None,
             offsets: SortedMap::from([(None, 0)]),
             has_committed: false,
+            is_stopped: false,
             deliveries: Vec::new(),
         }
     }
@@ -119,13 +122,30 @@ impl World {
         &mut self.namesakes().readers[client - FIRST_READER]
     }
 
+    /// Follows the advice of `consumers_may_skip`, but overlooks the consumer that goes by name.
+    pub(super) fn stop_readers_by_id(&mut self, name: usize) {
+        for client in FIRST_READER..FIRST_READER + self.namesakes().readers.len() {
+            let reader = self.namesake_reader(client);
+            if reader.kind == Kind::KafkaById && reader.partition.name == name {
+                reader.is_stopped = true;
+                self.close_sockets_of(Client::Namesake(client));
+            }
+        }
+    }
+
     pub(super) fn read_namesake(&mut self, client: usize, node: NodeId) -> Checked {
         let Reader { kind, partition, .. } = *self.namesake_reader(client);
         let topics = self.namesakes().model.topics_of(partition.name);
         if topics.is_empty() {
             return Ok(());
         }
-        let holder = self.observe_holder(partition.name).filter(|_| !self.is_unlucky(0.3));
+        let holder = self.observe_holder(partition.name);
+        let reader = self.namesake_reader(client);
+        reader.is_stopped &= holder.is_none();
+        if reader.is_stopped {
+            return Ok(());
+        }
+        let holder = holder.filter(|_| !self.is_unlucky(0.3));
         let topic = holder.unwrap_or_else(|| self.pick(&topics));
         match kind {
             Kind::Cursor => self.fetch_natively(client, node, topic),
