@@ -21,6 +21,7 @@ use super::{Export, Range, Refusal, Reply, Vnode};
 const BACKUP_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The size of a row without its state.
 const ROW_HEADER_BYTES: usize = 42;
+const ROWS_PER_BLOCK: usize = 16;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub struct ProducerSnapshot {
@@ -62,6 +63,10 @@ pub struct ProducerRows {
     bytes: Vec<u8>,
     // The other fields are derived.
     starts: Vec<usize>,
+    /// A search through the rows themselves would miss the processor's cache at every step.
+    ids: Vec<ProducerId>,
+    /// The last of the `ids` in each full block.
+    block_ends: Vec<ProducerId>,
     by_user: SortedMap<UserTag, usize>,
     oldest_use: Option<WallTime>,
     newest_use: WallTime,
@@ -111,6 +116,10 @@ impl ProducerRows {
     pub fn push(&mut self, row: ProducerRow<'_>) {
         let length = u16::try_from(row.state.len()).expect("a producer has few batches");
         self.starts.push(self.bytes.len());
+        self.ids.push(row.id);
+        if self.ids.len().is_multiple_of(ROWS_PER_BLOCK) {
+            self.block_ends.push(row.id);
+        }
         self.bytes.extend_from_slice(&row.id.0.to_be_bytes());
         self.bytes.extend_from_slice(&row.user.0.to_be_bytes());
         self.bytes.extend_from_slice(&row.used_at.0.to_be_bytes());
@@ -125,8 +134,12 @@ impl ProducerRows {
 
     #[must_use]
     pub fn get(&self, key: ProducerKey) -> Option<ProducerRow<'_>> {
-        let index = self.starts.binary_search_by_key(&key, |start| self.row_at(*start).key()).ok()?;
-        Some(self.row_at(self.starts[index]))
+        let block = self.block_ends.partition_point(|last| *last < key.id);
+        (block * ROWS_PER_BLOCK..self.ids.len())
+            .skip_while(|index| self.ids[*index] < key.id)
+            .take_while(|index| self.ids[*index] == key.id)
+            .map(|index| self.row_at(self.starts[index]))
+            .find(|row| row.key() == key)
     }
 
     pub fn iter(&self) -> impl Iterator<Item = ProducerRow<'_>> {
@@ -170,6 +183,7 @@ impl ProducerRows {
     fn into_shared(mut self) -> Arc<Self> {
         self.bytes.shrink_to_fit();
         self.starts.shrink_to_fit();
+        self.ids.shrink_to_fit();
         Arc::new(self)
     }
 
@@ -254,6 +268,8 @@ impl Range {
 static NO_ROWS: ProducerRows = ProducerRows {
     bytes: Vec::new(),
     starts: Vec::new(),
+    ids: Vec::new(),
+    block_ends: Vec::new(),
     by_user: SortedMap::new(),
     oldest_use: None,
     newest_use: WallTime(0),
@@ -368,5 +384,30 @@ impl Tables {
                 || open.contains(&row.id)
                 || (is_ledger_behind && row.id.is_transactional())
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rows_are_found_although_their_id_spans_blocks() {
+        let row = |number: u64| ProducerRow {
+            id: ProducerId(number / 10),
+            user: UserTag(number),
+            used_at: WallTime(0),
+            start: Offset::ZERO,
+            end: Offset::ZERO,
+            state: &[],
+        };
+        let is_stored = |number: &u64| (20..220).contains(number) && number.is_multiple_of(2);
+        let mut rows = ProducerRows::default();
+        for number in (0..300).filter(is_stored) {
+            rows.push(row(number));
+        }
+        for number in 0..300 {
+            assert_eq!(rows.get(row(number).key()), is_stored(&number).then_some(row(number)));
+        }
     }
 }

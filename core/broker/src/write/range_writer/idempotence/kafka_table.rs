@@ -15,11 +15,12 @@ use std::ops::Range;
 use bytes::{Bytes, BytesMut};
 use metadata::vnode::{ProducerRow, ProducerRows};
 use types::codec::{Codec, Reader, Writer};
-use types::collections::SortedMap;
+use types::collections::SharedSort;
 use types::{
     NodeId, Offset, ProducerEpoch, ProducerKey, ProducerSequence, RangeSeq, UserTag, WallTime, limits,
 };
 
+use super::producer_map::ProducerMap;
 use crate::api::append::StoredBatch;
 use crate::api::kafka::fetch::ActiveProducer;
 
@@ -75,7 +76,7 @@ pub(super) struct KafkaTable {
     range: RangeSeq,
     /// The records below this offset come from a backup.
     pub(super) restored_end: Offset,
-    producers: SortedMap<ProducerKey, Producer>,
+    producers: ProducerMap<Producer>,
     /// Total over all producers.
     batches: usize,
     /// The number of producers that have appended to the open segment.
@@ -123,7 +124,7 @@ impl Default for KafkaTable {
 
 impl KafkaTable {
     pub(super) fn new(range: RangeSeq, restored_end: Offset) -> Self {
-        Self { range, restored_end, producers: SortedMap::new(), batches: 0, in_segment: 0 }
+        Self { range, restored_end, producers: ProducerMap::new(), batches: 0, in_segment: 0 }
     }
 
     /// The numbers of tracked producers and batches.
@@ -137,12 +138,12 @@ impl KafkaTable {
     }
 
     pub(super) fn describe(&self) -> impl Iterator<Item = ActiveProducer> {
-        self.producers.iter().map(|(key, known)| known.describe(*key))
+        self.producers.iter().map(|(key, known)| known.describe(key))
     }
 
     /// Looks up a batch. `None` if earlier batches than the table has could change the answer.
     pub(super) fn classify_known(&self, batch: &SentBatch) -> Option<Status> {
-        let known = self.producers.get(&batch.key())?;
+        let known = self.producers.get(batch.key())?;
         let oldest = known.batches.front().map_or(known.next, |entry| entry.first);
         let needs_earlier = known.is_partial
             && known.epoch == batch.sequence.epoch
@@ -154,13 +155,13 @@ impl KafkaTable {
     /// Looks up a batch, once the table has seen all records after the `snapshot`.
     pub(super) fn classify(&mut self, batch: &SentBatch, snapshot: &ProducerRows) -> Status {
         let key = batch.key();
-        if let Some(known) = self.producers.get_mut(&key) {
+        if let Some(known) = self.producers.get_mut(key) {
             self.batches += known.complete(key, snapshot, self.restored_end);
         } else if let Some(stored) = snapshot.get(key).and_then(Producer::decode) {
             self.batches += stored.batches.len();
-            self.producers.insert(key, stored);
+            self.producers.get_or_insert_with(key, || stored);
         }
-        match self.producers.get(&key) {
+        match self.producers.get(key) {
             Some(known) => self.status(known, batch),
             None if batch.sequence.after.is_some() => Status::Early,
             // It may have any sequence: librdkafka keeps counting when a topic is recreated.
@@ -210,7 +211,7 @@ impl KafkaTable {
         committed: &Range<Offset>,
     ) {
         let entry = batch.stored_at(at.base, at.time);
-        let known = self.producers.entry(batch.key()).or_insert_with(|| Producer::ending_with(batch, entry));
+        let known = self.producers.get_or_insert_with(batch.key(), || Producer::ending_with(batch, entry));
         if known.batches.back().is_none_or(|last| last.base < committed.start) {
             self.in_segment += 1;
         }
@@ -239,7 +240,7 @@ impl KafkaTable {
     pub(super) fn on_recovered(&mut self, batch: &SentBatch, base: Offset, time: WallTime) {
         let entry = batch.stored_at(base, time);
         let partial = || Producer { is_partial: true, ..Producer::ending_with(batch, entry) };
-        let known = self.producers.entry(batch.key()).or_insert_with(partial);
+        let known = self.producers.get_or_insert_with(batch.key(), partial);
         if known.prepend(batch.sequence.epoch, entry, self.restored_end) {
             self.batches += 1;
         }
@@ -248,7 +249,7 @@ impl KafkaTable {
     /// Starts the next segment. Forgets the appends beyond `end`, which were not stored.
     pub(super) fn truncate(&mut self, end: Offset) {
         self.in_segment = 0;
-        for known in self.producers.values_mut().filter(|known| known.end > end) {
+        for (_, known) in self.producers.iter_mut().filter(|(_, known)| known.end > end) {
             while let Some(&Entry { first, .. }) = known.batches.back().filter(|last| last.end() > end) {
                 known.next = first;
                 known.batches.pop_back();
@@ -261,8 +262,11 @@ impl KafkaTable {
     pub(super) fn changes(&mut self, snapshot: &ProducerRows, offsets: &Range<Offset>) -> ProducerRows {
         let mut rows = ProducerRows::default();
         let mut state = BytesMut::new();
-        for (key, known) in self.producers.iter_mut().filter(|(_, known)| known.end > offsets.start) {
-            self.batches += known.complete(*key, snapshot, self.restored_end);
+        let mut changed =
+            Vec::from_iter(self.producers.iter_mut().filter(|(_, known)| known.end > offsets.start));
+        changed.shared_sort_by_key(|(key, _)| *key);
+        for (key, known) in changed {
+            self.batches += known.complete(key, snapshot, self.restored_end);
             known.end = known.end.min(offsets.end);
             state.clear();
             let start = known.encode(&mut state);
@@ -280,7 +284,7 @@ impl KafkaTable {
 
     pub(super) fn retain(&mut self, mut keeps: impl FnMut(ProducerKey, &Producer) -> bool) {
         self.producers.retain(|key, known| {
-            let is_kept = keeps(*key, known);
+            let is_kept = keeps(key, known);
             if !is_kept {
                 self.batches -= known.batches.len();
             }

@@ -20,6 +20,7 @@ mod kafka_limit;
 mod kafka_recovery;
 mod kafka_table;
 mod newcomers;
+mod producer_map;
 mod quorum;
 mod snapshots;
 mod state_recovery;
