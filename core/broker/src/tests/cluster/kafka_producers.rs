@@ -128,6 +128,8 @@ fn full_table_refuses_only_the_new_producers_of_its_largest_user() {
         if rolls {
             roll(&mut broker);
             broker.restart();
+            broker.advance(Duration::from_millis(100));
+            assert_eq!(offset(broker.call(from(14, 0))), FULL, "just after a restart");
         }
         broker.wall.0 += limits::PRODUCER_IDLE_MS - 1000;
         broker.advance(IDLE);

@@ -177,6 +177,8 @@ impl Ranges {
             E::Started => ctx.rt.after(AGE_CHECK_INTERVAL, WriteTimer::CheckAges),
             E::Serving | E::VnodeLoaded => {
                 ctx.rt.timers.set(WriteTimer::ImprovePlacement, ctx.rt.now);
+                // Until the first count, a full table would admit everybody.
+                ctx.rt.timers.set(WriteTimer::CheckKafkaProducers, ctx.rt.now);
                 self.mark_stale_segments(ctx);
             }
             E::Suspended => self.update_all(ctx, |range, env| range.fail_waiting(env, Error::Unavailable)),
