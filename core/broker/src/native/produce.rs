@@ -5,8 +5,7 @@
 use bytes::Bytes;
 use metadata::vnode::Topic;
 use types::collections::SortedMap;
-use types::record::RecordScanner;
-use types::{Compression, RangeId, RecordId, TopicId, UserTag};
+use types::{RangeId, RecordId, TopicId, UserTag};
 use wire::request::Routing;
 use wire::response::{Run, StoredAt};
 use wire::{Effect, Payload, Reason};
@@ -20,7 +19,7 @@ use crate::api::trace::{Requester, TraceEvent};
 use crate::auth::is_authorized;
 use crate::context::Context;
 use crate::metadata::{Catalog, nodes, retriable_if_stale};
-use crate::payload::{KeyLayout, Records};
+use crate::payload::{KeyLayout, Records, may_have_keys};
 use crate::probe::probe;
 use crate::write::Writer;
 
@@ -118,8 +117,7 @@ pub(crate) fn may_use_stale_count(ctx: &Context, topic: TopicId, request: &Produ
     if ctx.barriers.knows_partition_counts(&ctx.raft, vnode, ctx.rt.now) || ctx.raft.lacks_quorum(vnode) {
         return false;
     }
-    request.compression != Compression::None
-        || RecordScanner::new(&request.records).flatten().any(|record| record.key.is_some())
+    may_have_keys(&request.records, request.compression)
 }
 
 /// Replies to a produce request.

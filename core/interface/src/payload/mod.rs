@@ -52,6 +52,13 @@ pub const SAMPLE_PREFIX_RECORDS: u32 = 16;
 #[error("batch contents do not match the batch header")]
 pub struct MalformedBatch;
 
+/// Whether any of these wire-encoded records has a key. Compressed ones are assumed to have one.
+#[must_use]
+pub fn may_have_keys(records: &[u8], compression: Compression) -> bool {
+    compression != Compression::None
+        || RecordScanner::new(records).flatten().any(|record| record.key.is_some())
+}
+
 /// How a topic maps keys to positions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyLayout {
