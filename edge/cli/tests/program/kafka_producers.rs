@@ -73,6 +73,10 @@ fn retry_after_delete_records_and_a_restart() {
         partition.client.call(request.clone()).unwrap().topics[0].partitions[0].error_code == 0
     });
     partition.broker.wait_for_output("segment expired");
+    wait_for("the removal of the segment's files", || {
+        let mut entries = std::fs::read_dir(partition.fixture.log_dir()).unwrap().flatten();
+        !entries.any(|entry| entry.file_name().to_string_lossy().contains("-r0-s0"))
+    });
     assert_eq!(partition.restart().produce(0..1, 0, b"first"), 0);
 }
 
