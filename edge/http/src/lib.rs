@@ -30,7 +30,7 @@ use tokio::sync::{oneshot, watch};
 
 pub use console::EmbeddedFiles;
 
-/// The HTTP ports, for [`server::run`].
+/// The HTTP ports, for [`server::run()`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Ports {
     /// The web console. If it is empty and `MALACHI_CONSOLE_DIR` is unset, only the API is served.
