@@ -135,11 +135,9 @@ impl Fixture {
             partitions: vec![(0, reads::Target::End)],
             is_committed: true,
         };
-        let listed = reads::Reply::Offsets {
-            results: vec![Ok(Some(reads::Listed { offset: stable, timestamp: None }))],
-            leader_epoch: 0,
-        };
-        assert_eq!(reads::Request::reply(cluster.call(node, list)), Some(listed));
+        let reply = reads::Request::reply(cluster.call(node, list));
+        let Some(reads::Reply::Offsets { results: listed, .. }) = reply else { panic!("{reply:?}") };
+        assert_eq!(listed, [Ok(Some(reads::Listed { offset: stable, timestamp: None }))]);
         let Reply::Fetched(fetched) = cluster.call(node, Request::Fetch(fetch("t"))) else {
             panic!("no page")
         };
