@@ -208,6 +208,20 @@ impl World {
         prompt
     }
 
+    /// The deadline applies to each advance. With tiny remote blocks a fetch returns one batch, and a reader that
+    /// is never held can need over a minute.
+    fn await_stable_readers(&mut self) -> Checked {
+        let find_unstable = |state: &Transactions| state.readers.iter().find_map(Reader::find_unstable);
+        let progress = |state: &Transactions| state.readers.iter().map(Reader::position_sum).sum::<i64>();
+        while find_unstable(&self.records.kafka.transactions).is_some() {
+            let before = progress(&self.records.kafka.transactions);
+            self.await_transactions("TXN-STABLE", |state| {
+                find_unstable(state).filter(|_| progress(state) <= before)
+            })?;
+        }
+        Ok(())
+    }
+
     /// A producer of each version commits once more. The others fall silent, and leave their transactions open.
     pub(super) fn heal_transactions(&mut self) -> Checked {
         self.await_transactions("LIVENESS", |it| {
@@ -218,11 +232,9 @@ impl World {
         self.transactions().fetched_offsets = Default::default();
         self.await_transactions("TXN-STABLE", |it| {
             let pending = it.fetched_offsets.iter().position(Option::is_none);
-            it.readers
-                .iter()
-                .find_map(Reader::find_unstable)
-                .or(pending.map(|it| format!("group {it} is unstable")))
+            pending.map(|group| format!("group {group} is unstable"))
         })?;
+        self.await_stable_readers()?;
         self.await_transactions("TXN-ATOMIC", |it| {
             let stale = (0..IDS)
                 .find(|group| it.fetched_offsets[*group] != Some(it.history.committed_offset(*group)));

@@ -47,6 +47,11 @@ impl Reader {
         })
     }
 
+    /// Rises whenever a Kafka consumer advances.
+    pub(super) fn position_sum(&self) -> i64 {
+        self.partitions.values().map(|(position, _)| position).sum()
+    }
+
     pub(super) fn find_unstable(&self) -> Option<String> {
         let behind = self.partitions.iter().find(|(_, (position, end))| Some(*position) != *end)?;
         Some(format!("a consumer of topic {} is held at (partition, (offset, end)) {behind:?}", self.topic))
