@@ -247,6 +247,10 @@ impl Applier<'_> {
 
     /// Drops the state of vnodes that have left the ring.
     pub(super) fn drop_removed_vnodes(&mut self) {
+        // A stored replica would bring a dropped vnode back, with older rows.
+        if !self.raft.host.is_log_loaded() {
+            return;
+        }
         let is_gone = |vnode: &VnodeId| self.meta.is_removed(*vnode) && !self.raft.hosts_group(*vnode);
         for vnode in Vec::from_iter(self.meta.machines().keys().copied().filter(is_gone)) {
             self.follower.on_vnode_dropped(vnode);

@@ -50,6 +50,12 @@ impl Host {
         false
     }
 
+    /// Whether the log has been read. Until then, [`Self::has_replica`] omits the stored replicas.
+    #[must_use]
+    pub fn is_log_loaded(&self) -> bool {
+        self.is_loaded
+    }
+
     /// Whether the log or any replica is still waiting for storage.
     #[must_use]
     pub fn is_loading(&self) -> bool {
