@@ -14,8 +14,8 @@ use types::collections::SortedMap;
 
 use super::member::Member;
 use super::{Checked, Client, FIXED_TOPIC, View, name_of, unexpected};
-use crate::cluster::records::Records;
 use crate::cluster::records::model::{Progress, parse_record_id, record_label};
+use crate::cluster::records::{Records, topic_name};
 use crate::cluster::world::World;
 use crate::invariants::kafka::Commits;
 use crate::invariants::{Violation, ensure};
@@ -80,6 +80,22 @@ impl Consumer {
 }
 
 impl World {
+    /// Whether a member must find new partitions itself. The coordinator only starts a rebalance for a split, and
+    /// the operator can make any topic fixed.
+    fn needs_metadata_refresh(&self, topic: usize, view: View) -> bool {
+        if topic == FIXED_TOPIC {
+            return true;
+        }
+        if !self.healing {
+            return false;
+        }
+        let name = topic_name(topic);
+        let mut rows = self.latest_state_of(&name).into_iter().flat_map(|state| state.topics());
+        rows.any(|(_, row)| {
+            row.name.as_str() == name && row.is_fixed() && row.partition_count() as i32 > view.partitions
+        })
+    }
+
     pub(super) fn consumer(&mut self, index: usize) -> &mut Consumer {
         &mut self.kafka().consumers[index]
     }
@@ -93,7 +109,9 @@ impl World {
             return Ok(());
         }
         let is_member = protocol != Protocol::None;
-        if view.partitions == 0 || (!is_member || topic == FIXED_TOPIC) && (3..15).contains(&roll) {
+        if view.partitions == 0
+            || (3..15).contains(&roll) && (!is_member || self.needs_metadata_refresh(topic, view))
+        {
             return self.fetch_metadata((client, any_node), topic, move |world, view| {
                 let consumer = world.consumer(index);
                 consumer.view = view;
