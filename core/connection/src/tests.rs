@@ -20,7 +20,7 @@ struct Client {
 fn accept<H: crate::Host>(host: H) -> Connection<H> {
     let settings =
         Settings { frame_bytes_max: 1 << 24, cluster_id: ControlPlaneId(1), is_development: false };
-    let session = Session { user: "u".into(), revision: 1, uses_role: false, address: None };
+    let session = Session { user: "u".into(), revision: 1, address: None };
     let first = RequestId { connection: ConnectionId(1), number: 0 };
     Handshake::new(settings).accept("token".into(), session, first, host, Instant(0))
 }

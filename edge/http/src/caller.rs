@@ -1,7 +1,7 @@
 //! Sends the requests of an authenticated HTTP client to the core.
 //!
 //! They pass through the same validation, rate limit, authorization, metrics and audit log as on the client
-//! port. The one difference is that the core also honors the user's role.
+//! port.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ pub(super) struct Caller {
     routes: Routes,
 }
 
-/// Extracts a caller whose role is ignored, for their own account and the routes that topic ACLs protect.
+/// Extracts a caller who needs no role, for their own account and the routes that topic ACLs protect.
 pub(super) struct RecordCaller(pub(super) Caller);
 
 /// Extracts a caller with the admin role.
@@ -68,7 +68,7 @@ extractor!(Admin, Some(Role::Admin), Self);
 impl Caller {
     /// Authenticates the visitor and checks their role.
     pub(super) async fn admit(visitor: Visitor, role_min: Option<Role>) -> Result<Self, ApiError> {
-        let session = Session { uses_role: role_min.is_some(), ..visitor.authenticate().await? };
+        let session = Session { address: Some(visitor.address), ..visitor.authenticate().await? };
         let user = authorize(&visitor.shared, session.clone(), role_min).await;
         visitor.audit_access(&session.user, user.as_ref().err());
         Ok(Self {
@@ -102,6 +102,11 @@ impl Caller {
         let user = &self.session.user;
         let client = self.visitor.address;
         let request = match Dispatch::from_wire(request)? {
+            Dispatch::Core(Request::Wire(request))
+                if matches!(operation, ApiKey::Reshard | ApiKey::Rebalance) =>
+            {
+                Request::AtLeader(request)
+            }
             Dispatch::Core(request) => request,
             Dispatch::Hello { .. } => return Err(Reason::UnknownApiKey.into()),
             Dispatch::Refuse(reason) => return Err(self.refuse(operation, reason)),

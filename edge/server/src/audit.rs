@@ -196,7 +196,7 @@ impl Change {
     /// Describes the change that `request` would make, or returns `None` if the request is not audited.
     pub fn from_request(request: &Request) -> Option<Self> {
         match request {
-            Request::Wire(request) => Self::from_wire(request),
+            Request::Wire(request) | Request::AtLeader(request) => Self::from_wire(request),
             Request::Kafka(request) => Self::from_kafka(request),
             // The actor is the target.
             Request::SetPassword { change: NewPassword::Own { .. }, .. } => Some(Self::password_changed(b"")),

@@ -9,9 +9,8 @@ use types::NodeId;
 use wire::request::Envelope;
 use wire::{ApiKey, Payload, Reason, Request, Response, VectoredBuf};
 
-use super::{Deps, Outcome, PENDING, forward, ready, respond, response_body, ring};
+use super::{Deps, Outcome, PENDING, forward, respond, response_body, ring};
 use crate::api::event::{CallId, RequestId};
-use crate::api::session::Session;
 use crate::metadata::CLUSTER;
 use crate::metadata::leader_calls::{Retry, Target};
 use crate::runtime::tags::admin::AdminCall;
@@ -22,11 +21,7 @@ pub(super) const TAG: u8 = 0x81;
 /// Size of a frame's length prefix.
 const LENGTH_BYTES: usize = 4;
 
-pub(super) fn start(deps: &mut Deps<'_>, id: RequestId, session: &Session, request: Request) -> Outcome {
-    // Only HTTP sessions use roles.
-    if !session.uses_role {
-        return ready(run(deps, &request)?);
-    }
+pub(super) fn start(deps: &mut Deps<'_>, id: RequestId, request: Request) -> Outcome {
     let mut body = BytesMut::from(&[TAG][..]);
     request.encode(0, &mut body);
     // A repetition could undo another operator's later reshard.
@@ -71,7 +66,7 @@ pub(super) fn answer(deps: &mut Deps<'_>, node: NodeId, call: CallId, body: &Byt
     respond(deps.ctx, node, call, Some(frame.copy_to_bytes(frame.remaining())));
 }
 
-fn run(deps: &mut Deps<'_>, request: &Request) -> Result<Payload, Reason> {
+pub(super) fn run(deps: &mut Deps<'_>, request: &Request) -> Result<Payload, Reason> {
     match *request {
         Request::Reshard { to, dry_run } => ring::reshard(deps.ctx, deps.control, to, dry_run),
         Request::Rebalance { dry_run } => ring::rebalance(deps.ctx, deps.control, dry_run),

@@ -267,6 +267,7 @@ impl Admin {
             Request::Wire(request) => request,
             Request::Kafka(request) => return self.dispatch_kafka(ctx, id, session, *request),
             Request::Overview(request) => return self.overview.start(ctx, &mut self.census, id, *request),
+            Request::AtLeader(request) => return leader::start(deps, id, request),
             Request::CheckAdmin => return ready(Payload::Empty),
             Request::DefinePolicy { name, policy } => return policies::define(ctx, id, name, policy),
             Request::SetPassword { change, hash } => {
@@ -432,7 +433,7 @@ impl Admin {
                 let status = Box::new(cluster::status_page(ctx, after, max)?);
                 self.raft_queries.start(ctx, deps.health, id, PartialReply::Status(status))
             }
-            R::Reshard { .. } | R::Rebalance { .. } => leader::start(deps, id, session, request),
+            R::Reshard { .. } | R::Rebalance { .. } => ready(leader::run(deps, &request)?),
             R::Tier(step) => tier::serve(deps, id, step),
             R::TierStatus => {
                 deps.tier.report_status(ctx, id);
@@ -574,11 +575,9 @@ pub(crate) fn on_cluster_proposal(ctx: &mut Context, tag: AdminClusterProposal, 
         }
         (C::User | C::OwnPassword(_), Err(ProposalError::Lost(_))) => Err(Reason::PersistFailed),
         (_, Err(error)) => Err(cluster_error_reason(error)),
-        (C::OwnPassword(user), Ok(Applied::PasswordChanged { revision, .. })) => users::renew_session(
-            ctx,
-            id,
-            Session { user, revision: revision.0, uses_role: false, address: None },
-        ),
+        (C::OwnPassword(user), Ok(Applied::PasswordChanged { revision, .. })) => {
+            users::renew_session(ctx, id, Session { user, revision: revision.0, address: None })
+        }
         (C::Unlock, Ok(Applied::LockoutsCleared { addresses })) => ready(Payload::Unlocked(count(addresses))),
         (C::Node(pending), Ok(_)) => ready(Payload::NodeChanged(pending.usage)),
         (C::Flag, Ok(_)) => {

@@ -31,7 +31,7 @@ pub(super) fn authorize(ctx: &Context, session: &Session, request: &Request) -> 
         {
             auth::can_create_topic(ctx, session, topic.as_deref().unwrap_or_default())
         }
-        Request::Wire(request) => {
+        Request::Wire(request) | Request::AtLeader(request) => {
             required_role(request).is_none_or(|role| auth::has_role(meta, session, role))
                 || managed_topic(request)
                     .is_some_and(|it| auth::is_authorized(ctx, session, Operation::Manage, it))

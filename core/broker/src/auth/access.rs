@@ -30,7 +30,7 @@ pub(crate) fn is_authorized(ctx: &Context, session: &Session, operation: Operati
 /// Whether the session may do what `role` allows. The admin permission includes every role.
 pub(crate) fn has_role(meta: &Catalog, session: &Session, role: Role) -> bool {
     let user = session_user(meta, session);
-    user.is_some_and(|user| user.permissions.admin || (session.uses_role && user.role >= Some(role)))
+    user.is_some_and(|user| user.permissions.admin || user.role >= Some(role))
 }
 
 /// Whether the session may read the topic's metadata.

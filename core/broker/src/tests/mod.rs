@@ -310,7 +310,7 @@ impl TestBroker {
     /// A session at the user's current revision, or an invalid one if the node does not know the user yet.
     fn session(&self, user: &str) -> Session {
         let revision = self.node.ctx.meta.cluster().user(user).map_or(0, |user| user.revision.0);
-        Session { user: user.into(), revision, uses_role: false, address: None }
+        Session { user: user.into(), revision, address: None }
     }
 
     fn send(&mut self, request: impl Into<Request>) -> RequestId {

@@ -221,19 +221,16 @@ fn changing_own_password_renews_the_current_session() {
 }
 
 #[test]
-fn viewer_role_reads_only_metadata_and_only_over_http() {
+fn viewer_role_reads_only_metadata() {
     let mut broker = TestBroker::with_topic();
     assert_eq!(broker.call(create_user("ann", NO_PERMISSIONS)), Reply::DONE);
     let ann = broker.session("ann");
-    let on_client_port = ann.clone();
-    let ann = Session { uses_role: true, ..ann };
     let monitor = || Request::Wire(wire::Request::ListPolicies);
     assert_eq!(broker.call_in_session(&ann, monitor()), failed(Reason::PermissionDenied));
     assert_eq!(broker.call(set_role("ann", Some("owner"))), failed(Reason::InvalidRole));
     assert_eq!(broker.call(set_role("bob", Some("viewer"))), failed(Reason::UserNotFound));
     assert_eq!(broker.call(set_role("ann", Some("viewer"))), Reply::DONE);
     assert_eq!(broker.call_in_session(&ann, monitor()), Reply::Policies(Vec::new()));
-    assert_eq!(broker.call_in_session(&on_client_port, monitor()), failed(Reason::PermissionDenied));
     assert_eq!(broker.call_in_session(&ann, Request::CheckAdmin), failed(Reason::PermissionDenied));
     assert_eq!(broker.call_in_session(&ann, produce("t", &["a"])), failed(Reason::PermissionDenied));
     let Reply::Ok(Payload::UsersV2(users)) = broker.call(wire::Request::ListUsersV2) else { panic!("users") };

@@ -18,6 +18,8 @@ use crate::payload::Partitioned;
 pub enum Request {
     /// An operation as the client sent it.
     Wire(wire::Request),
+    /// A reshard or rebalance that the node forwards to the cluster's leader, for a client that cannot go there.
+    AtLeader(wire::Request),
     Produce(Produce),
     Fetch(Fetch),
     /// Opens a push stream. On success, [`Reply::Subscribed`](crate::Reply::Subscribed) precedes the pushes.

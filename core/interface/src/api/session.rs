@@ -15,8 +15,6 @@ pub struct Session {
     pub user: Arc<str>,
     /// Revision of the user's credentials at login. The session becomes invalid when that revision changes.
     pub revision: u64,
-    /// Whether the user's role counts in addition to their permissions. It does over HTTP only.
-    pub uses_role: bool,
     /// Where a native client's request came from. Other nodes are not notified.
     #[codec(absent = None)]
     pub address: Option<IpAddr>,

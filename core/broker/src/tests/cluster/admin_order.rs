@@ -212,9 +212,8 @@ fn exactly_the_denied_requests_wait_for_new_permissions() {
         [role("viewer"), role("operator"), grant("consume", "t"), grant("group", "h"), grant("group", "g")];
     for change in changes {
         assert_eq!(broker.call(change), Reply::DONE);
-        for (user, uses_role) in test_users().flat_map(|user| [(user.name.clone(), false), (user.name, true)])
-        {
-            let session = Session { uses_role, ..broker.session(&user) };
+        for user in test_users() {
+            let session = broker.session(&user.name);
             for request in topic_requests().into_iter().chain([Request::CheckAdmin]) {
                 let waits = crate::admin::lacks_access(&mut broker.node.ctx, &session, &request).is_some();
                 let reply = broker.call_in_session(&session, request.clone());

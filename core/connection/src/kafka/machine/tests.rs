@@ -163,7 +163,7 @@ impl Client {
     }
 
     fn accept(&mut self, user: &str, expires_at: Option<Instant>) {
-        let session = Session { user: user.into(), revision: 0, uses_role: false, address: None };
+        let session = Session { user: user.into(), revision: 0, address: None };
         self.judge(Verdict::Accepted(
             Login { session, connection: ConnectionId(1), expires_at },
             Bytes::new(),
