@@ -62,20 +62,22 @@ def shapes(fields, versions, indent):
         if not present:
             continue
         start, name = f"{indent}({present[0]}..={present[-1]}, ", field["name"]
+        end = "),"
         if "tag" in field:
-            yield f"{start}Tagged({field['tag']})), // {name}"
-        elif field["fields"]:
-            assert field["array"] or "nullableVersions" not in field, name
-            before, after = ("Array(&", ")") if field["array"] else ("", "")
+            start += f"Tagged({field['tag']}, &"
+            end = ")),"
+        if field["fields"]:
+            before = "Array(&" if field["array"] else "Nullable(&" if "nullableVersions" in field else ""
+            after = ")" if before else ""
             yield f"{start}{before}Struct(&[ // {name}"
             yield from shapes(field["fields"], present, indent + "    ")
-            yield f"{indent}]){after}),"
+            yield f"{indent}]){after}{end}"
         else:
             element = field["element"]
             shape = {"string": "Text", "bytes": "Blob", "records": "Blob"}.get(element)
             shape = shape or f"Fixed({WIDTHS[element]})"
             shape = f"Array(&{shape})" if field["array"] else shape
-            yield f"{start}{shape}), // {name}"
+            yield f"{start}{shape}{end} // {name}"
 
 
 def unless(allowed, versions, statement):
@@ -157,7 +159,7 @@ def main():
         structs += samples(snake(response["name"]), response["name"], response["fields"], known)
 
     head = """use crate::bounds::Field;
-        use crate::bounds::Shape::{Array, Blob, Fixed, Struct, Tagged, Text};
+        use crate::bounds::Shape::{Array, Blob, Fixed, Nullable, Struct, Tagged, Text};
 
 #[rustfmt::skip]
 pub(crate) const REQUESTS: [&[Field]; crate::APIS.len()] = ["""

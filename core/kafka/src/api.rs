@@ -103,13 +103,13 @@ macro_rules! apis {
 }
 
 apis! {
-    Produce 3..=12 ProduceRequest ProduceResponse;
-    Fetch 4..=13 FetchRequest FetchResponse;
-    ListOffsets 1..=9 ListOffsetsRequest ListOffsetsResponse;
-    Metadata 0..=12 MetadataRequest MetadataResponse;
-    OffsetCommit 2..=9 OffsetCommitRequest OffsetCommitResponse;
-    OffsetFetch 1..=9 OffsetFetchRequest OffsetFetchResponse;
-    FindCoordinator 0..=4 FindCoordinatorRequest FindCoordinatorResponse;
+    Produce 3..=13 ProduceRequest ProduceResponse;
+    Fetch 4..=18 FetchRequest FetchResponse;
+    ListOffsets 1..=11 ListOffsetsRequest ListOffsetsResponse;
+    Metadata 0..=13 MetadataRequest MetadataResponse;
+    OffsetCommit 2..=10 OffsetCommitRequest OffsetCommitResponse;
+    OffsetFetch 1..=10 OffsetFetchRequest OffsetFetchResponse;
+    FindCoordinator 0..=6 FindCoordinatorRequest FindCoordinatorResponse;
     JoinGroup 0..=9 JoinGroupRequest JoinGroupResponse;
     Heartbeat 0..=4 HeartbeatRequest HeartbeatResponse;
     LeaveGroup 0..=5 LeaveGroupRequest LeaveGroupResponse;
@@ -117,7 +117,7 @@ apis! {
     DescribeGroups 0..=6 DescribeGroupsRequest DescribeGroupsResponse;
     ListGroups 0..=5 ListGroupsRequest ListGroupsResponse;
     SaslHandshake 0..=1 SaslHandshakeRequest SaslHandshakeResponse;
-    ApiVersions 0..=4 ApiVersionsRequest ApiVersionsResponse;
+    ApiVersions 0..=5 ApiVersionsRequest ApiVersionsResponse;
     CreateTopics 2..=7 CreateTopicsRequest CreateTopicsResponse;
     DeleteTopics 1..=6 DeleteTopicsRequest DeleteTopicsResponse;
     DeleteRecords 0..=2 DeleteRecordsRequest DeleteRecordsResponse;
@@ -126,27 +126,36 @@ apis! {
     AddPartitionsToTxn 0..=3 AddPartitionsToTxnRequest AddPartitionsToTxnResponse;
     AddOffsetsToTxn 0..=4 AddOffsetsToTxnRequest AddOffsetsToTxnResponse;
     EndTxn 0..=5 EndTxnRequest EndTxnResponse;
-    TxnOffsetCommit 0..=5 TxnOffsetCommitRequest TxnOffsetCommitResponse;
+    TxnOffsetCommit 0..=6 TxnOffsetCommitRequest TxnOffsetCommitResponse;
     DescribeAcls 1..=3 DescribeAclsRequest DescribeAclsResponse;
     CreateAcls 1..=3 CreateAclsRequest CreateAclsResponse;
     DeleteAcls 1..=3 DeleteAclsRequest DeleteAclsResponse;
     DescribeConfigs 1..=4 DescribeConfigsRequest DescribeConfigsResponse;
     AlterConfigs 0..=2 AlterConfigsRequest AlterConfigsResponse;
-    DescribeLogDirs 1..=4 DescribeLogDirsRequest DescribeLogDirsResponse;
+    AlterReplicaLogDirs 1..=2 AlterReplicaLogDirsRequest AlterReplicaLogDirsResponse;
+    DescribeLogDirs 1..=5 DescribeLogDirsRequest DescribeLogDirsResponse;
     SaslAuthenticate 0..=2 SaslAuthenticateRequest SaslAuthenticateResponse;
     CreatePartitions 0..=3 CreatePartitionsRequest CreatePartitionsResponse;
-    DeleteGroups 0..=2 DeleteGroupsRequest DeleteGroupsResponse;
+    DeleteGroups 0..=3 DeleteGroupsRequest DeleteGroupsResponse;
+    ElectLeaders 0..=2 ElectLeadersRequest ElectLeadersResponse;
     IncrementalAlterConfigs 0..=1 IncrementalAlterConfigsRequest IncrementalAlterConfigsResponse;
+    AlterPartitionReassignments 0..=1 AlterPartitionReassignmentsRequest AlterPartitionReassignmentsResponse;
     ListPartitionReassignments 0..=0 ListPartitionReassignmentsRequest ListPartitionReassignmentsResponse;
     OffsetDelete 0..=0 OffsetDeleteRequest OffsetDeleteResponse;
     DescribeClientQuotas 0..=1 DescribeClientQuotasRequest DescribeClientQuotasResponse;
+    AlterClientQuotas 0..=1 AlterClientQuotasRequest AlterClientQuotasResponse;
     DescribeUserScramCredentials 0..=0
         DescribeUserScramCredentialsRequest DescribeUserScramCredentialsResponse;
     AlterUserScramCredentials 0..=0 AlterUserScramCredentialsRequest AlterUserScramCredentialsResponse;
-    DescribeCluster 0..=1 DescribeClusterRequest DescribeClusterResponse;
+    DescribeQuorum 0..=2 DescribeQuorumRequest DescribeQuorumResponse;
+    UpdateFeatures 0..=2 UpdateFeaturesRequest UpdateFeaturesResponse;
+    DescribeCluster 0..=2 DescribeClusterRequest DescribeClusterResponse;
     DescribeProducers 0..=0 DescribeProducersRequest DescribeProducersResponse;
+    UnregisterBroker 0..=0 UnregisterBrokerRequest UnregisterBrokerResponse;
     DescribeTransactions 0..=0 DescribeTransactionsRequest DescribeTransactionsResponse;
-    ListTransactions 0..=1 ListTransactionsRequest ListTransactionsResponse;
+    ListTransactions 0..=2 ListTransactionsRequest ListTransactionsResponse;
     ConsumerGroupHeartbeat 0..=1 ConsumerGroupHeartbeatRequest ConsumerGroupHeartbeatResponse;
     ConsumerGroupDescribe 0..=1 ConsumerGroupDescribeRequest ConsumerGroupDescribeResponse;
+    ListConfigResources 0..=1 ListConfigResourcesRequest ListConfigResourcesResponse;
+    DescribeTopicPartitions 0..=0 DescribeTopicPartitionsRequest DescribeTopicPartitionsResponse;
 }

@@ -26,9 +26,10 @@ pub(crate) enum Shape {
     Blob,
     Array(&'static Shape),
     Struct(&'static [Field]),
-    /// A tagged field that the library knows. It ignores the declared size of those, so they are refused.
-    /// Only brokers send any.
-    Tagged(u64),
+    /// A struct that follows only if the byte before it is 1.
+    Nullable(&'static Shape),
+    /// A tagged field that the library knows. It ignores the declared size of those, so that must be exact.
+    Tagged(u64, &'static Shape),
 }
 
 pub(crate) struct Walk<'a> {
@@ -58,10 +59,15 @@ impl<'a> Walk<'a> {
         for _ in 0..tagged {
             let tag = self.varint()? as u64;
             let len = self.varint()?;
-            if fields.iter().any(|(_, shape)| matches!(shape, Shape::Tagged(known) if *known == tag)) {
+            let known = fields.iter().find_map(|(_, shape)| match shape {
+                Shape::Tagged(known, inner) if *known == tag => Some(*inner),
+                _ => None,
+            });
+            let bytes_before = self.reader.0.len();
+            self.value(known.unwrap_or(&Shape::Fixed(len)))?;
+            if bytes_before - self.reader.0.len() != len {
                 return Err(Malformed);
             }
-            self.reader.take(len).ok_or(Malformed)?;
         }
         Ok(())
     }
@@ -69,9 +75,13 @@ impl<'a> Walk<'a> {
     fn value(&mut self, shape: &Shape) -> Result<(), DecodeError> {
         let len = match shape {
             Shape::Fixed(len) => *len,
-            Shape::Tagged(_) => 0,
+            Shape::Tagged(..) => 0,
             Shape::Text | Shape::Blob => self.length(shape)?,
             Shape::Struct(fields) => return self.fields(fields),
+            Shape::Nullable(inner) => {
+                let is_present = self.reader.take(1).ok_or(Malformed)? == [1];
+                return if is_present { self.value(inner) } else { Ok(()) };
+            }
             Shape::Array(element) => {
                 let count = self.length(shape)?;
                 self.count(count, if let Shape::Fixed(len) = element { *len } else { STRUCT_BYTES })?;

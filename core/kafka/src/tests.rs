@@ -33,6 +33,7 @@ pub(crate) use samples;
 samples! {
     bool = true;
     i8 i16 i32 i64 f64 = 7_i8;
+    u16 = 7_u8;
     BrokerId ProducerId = 7;
     StrBytes Bytes TopicName GroupId TransactionalId = string("text");
     Uuid = Uuid::from_u128(7);
@@ -79,7 +80,11 @@ fn put_sample(out: &mut Vec<u8>, shape: &Shape, version: i16, flexible: bool) {
             }
             out.put_slice(if flexible { &[1, 99, 1, 0] } else { &[] });
         }
-        Shape::Tagged(_) => {}
+        Shape::Nullable(inner) => {
+            out.put_u8(1);
+            put_sample(out, inner, version, flexible);
+        }
+        Shape::Tagged(..) => {}
     }
 }
 
@@ -114,10 +119,13 @@ fn elements_are_limited_and_charged() {
 }
 
 #[test]
-fn known_tagged_field_is_refused() {
-    let fetch = |id| decode(client::request(12, 0, &FetchRequest::default().with_cluster_id(id)).slice(4..));
-    assert!(fetch(None).is_ok());
-    assert_eq!(fetch(Some(string("id"))), Err(DecodeError::Malformed));
+fn known_tagged_field_must_have_its_declared_size() {
+    let fetch = FetchRequest::default().with_cluster_id(Some(string("id")));
+    let mut frame = client::request(12, 0, &fetch)[4..].to_vec();
+    assert!(decode(frame.clone().into()).is_ok());
+    let size_at = frame.len() - 4;
+    frame[size_at] -= 1;
+    assert_eq!(decode(frame.into()), Err(DecodeError::Malformed));
 }
 
 #[test]
@@ -130,8 +138,8 @@ fn trailing_bytes_of_librdkafka_are_ignored() {
 fn only_api_versions_answers_an_unsupported_version() {
     let answer = |key, version| decode(frame(key, version, &[])).unwrap_err().response();
     assert_eq!(
-        answer(ApiKey::ApiVersions, 5).unwrap(),
-        b"\0\0\0\x10\0\0\0\x09\0\x23\0\0\0\x01\0\x12\0\0\0\x04"[..]
+        answer(ApiKey::ApiVersions, 6).unwrap(),
+        b"\0\0\0\x10\0\0\0\x09\0\x23\0\0\0\x01\0\x12\0\0\0\x05"[..]
     );
     assert_eq!(answer(ApiKey::Produce, 2), None);
     assert_eq!(answer(ApiKey::Vote, 0), None);

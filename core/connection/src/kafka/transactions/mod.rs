@@ -126,7 +126,7 @@ pub(super) async fn txn_offset_commit(cx: &Call, request: TxnOffsetCommitRequest
     let by = Committer {
         member: text(&request.member_id),
         instance: request.group_instance_id.as_ref().map(text),
-        generation: request.generation_id,
+        generation: request.generation_id_or_member_epoch,
         knows_member_epochs: true,
         leader_epoch: None,
         transaction: Some(InTransaction { producer, may_add: cx.version >= 5 }),

@@ -76,7 +76,7 @@ impl Fixture {
             .with_transactional_id(x())
             .with_producer_id(self.id)
             .with_group_id(string("g").into())
-            .with_generation_id(generation)
+            .with_generation_id_or_member_epoch(generation)
             .with_topics(vec![topic]);
         ErrorCode::try_from_code(
             self.broker.call(self.client, version, request).topics[0].partitions[0].error_code,
