@@ -109,7 +109,10 @@ pub(crate) fn can_route(topic: &Topic, routing: Routing) -> bool {
 
 /// Whether a request needs a read barrier, because this node would hash its keys over a count that may have grown.
 pub(crate) fn may_use_stale_count(ctx: &Context, topic: TopicId, request: &Produce) -> bool {
-    if request.routing != Routing::Current || !ctx.meta.resolve(topic).is_ok_and(|live| live.is_fixed()) {
+    let Ok(live) = ctx.meta.resolve(topic) else { return false };
+    // An elastic topic may have become fixed. Its writes wait for metadata only if a misplaced key would stay for good.
+    let needs_count = live.is_fixed() || (live.can_be_fixed() && live.settings.is_compacted());
+    if request.routing != Routing::Current || !needs_count {
         return false;
     }
     let Some(vnode) = ctx.meta.owner_of(topic) else { return false };

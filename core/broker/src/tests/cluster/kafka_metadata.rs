@@ -170,8 +170,18 @@ fn partition_has_no_leader_while_its_only_replica_is_down() {
 
 #[test]
 fn node_that_missed_a_growth_hashes_no_key_over_the_old_count() {
+    write_through_node_that_missed_a_growth(crate::tests::topic_kinds::create_fixed(1));
+}
+
+#[test]
+fn node_that_missed_the_growth_of_a_compacted_elastic_topic_uses_the_new_count() {
+    let create = crate::tests::policies::create_with("t", 1, "cleanup.policy", "compact");
+    write_through_node_that_missed_a_growth(create);
+}
+
+fn write_through_node_that_missed_a_growth(create: crate::api::request::Request) {
     let mut cluster = Cluster::with_nodes(3);
-    assert_eq!(cluster.call(0, crate::tests::topic_kinds::create_fixed(1)), Reply::DONE);
+    assert_eq!(cluster.call(0, create), Reply::DONE);
     let leader = cluster.leader(FIRST_VNODE).unwrap();
     let stale = (leader + 1) % 3;
     // This key belongs to partition 1 of 3.
