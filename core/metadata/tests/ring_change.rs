@@ -75,7 +75,13 @@ impl World {
             let name = Bytes::from_static(name.as_bytes());
             let peer = Bytes::from_static(b"h:1");
             let expected = NodesRevision(world.cluster.nodes_revision().0);
-            world.cluster(&cluster::Command::AddNode(AddNode { node, name, peer, expected }));
+            world.cluster(&cluster::Command::AddNode(AddNode {
+                node,
+                name,
+                peer,
+                expected,
+                broker_id: None,
+            }));
         }
         world.cluster(&cluster::Command::SeedRing { placements: vec![vec![NODES[0]]] });
         world.take_over(Direction::Forward);

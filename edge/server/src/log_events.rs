@@ -317,6 +317,18 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
             "cannot join the cluster: another node has the same name; remove that node with --force if \
              it is dead, or change MALACHI_NODE_NAME"
         ),
+        LogEvent::RegistrationConflict(RegistrationConflict::BrokerIdTaken { by }) => tracing::error!(
+            node = %by,
+            node_name = names.node(*by),
+            "cannot join the cluster: another node has the same broker id; remove that node with --force if \
+             it is dead, or change MALACHI_KAFKA_BROKER_ID"
+        ),
+        LogEvent::RegistrationConflict(RegistrationConflict::BrokerIdChanged { registered }) => {
+            tracing::error!(
+                broker_id = *registered,
+                "a node cannot change its broker id; set MALACHI_KAFKA_BROKER_ID back, or unset it"
+            )
+        }
         LogEvent::RegistrationConflict(RegistrationConflict::Renamed { registered }) => tracing::warn!(
             node_name = truncate(registered),
             "MALACHI_NODE_NAME is ignored: a node keeps the name it first registered with"

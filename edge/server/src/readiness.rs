@@ -228,6 +228,16 @@ impl CoreReport {
                      --force`"
                 ),
             ),
+            Registration::BrokerIdTaken { by } => problem(
+                "not_member",
+                format!("node {by} has this node's broker id; remove it, or change MALACHI_KAFKA_BROKER_ID"),
+            ),
+            Registration::BrokerIdChanged { registered } => problem(
+                "not_member",
+                format!(
+                    "this node joined as broker {registered}; set MALACHI_KAFKA_BROKER_ID to that, or unset it"
+                ),
+            ),
             Registration::Member | Registration::Pending => {
                 let seconds = overdue_seconds(self.quorum_at, now, QUORUM_TIMEOUT)?;
                 let next = "restore its nodes, or see `malachi cluster recover`";

@@ -169,7 +169,7 @@ pub struct Node {
 /// How Kafka clients know a node.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct KafkaBroker {
-    /// The broker id. Never reused.
+    /// The broker id.
     pub id: u32,
     /// The advertised address of each listener, as `host:port`.
     pub addresses: Vec<String>,

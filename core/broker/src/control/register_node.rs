@@ -23,6 +23,10 @@ pub enum Registration {
     Pending,
     /// The node cannot join, because node `by` is registered under its name.
     NameTaken { by: NodeId },
+    /// Another node has the Kafka broker id that this node asks for.
+    BrokerIdTaken { by: NodeId },
+    /// This node asks for another Kafka broker id than the one that it joined with.
+    BrokerIdChanged { registered: i32 },
     /// The node was permanently removed.
     Removed,
 }
@@ -61,12 +65,22 @@ pub(crate) fn registration(ctx: &Context) -> Registration {
     if state.is_node_removed(config.node) {
         return Registration::Removed;
     }
+    if let Some(wanted) = config.kafka.broker_id
+        && let Some(registered) = state.broker_id(config.node)
+        && registered != wanted
+    {
+        return Registration::BrokerIdChanged { registered };
+    }
     match state.node(config.node).map(|entry| entry.state) {
         Some(NodeState::Active | NodeState::Draining) => Registration::Member,
         // An older state may list the node that this one replaced. A removal, in contrast, is final.
-        None if ctx.meta.is_cluster_recovered() => state
-            .node_by_name(&config.identity.name)
-            .map_or(Registration::Pending, |(by, _)| Registration::NameTaken { by }),
+        None if ctx.meta.is_cluster_recovered() => {
+            if let Some((by, _)) = state.node_by_name(&config.identity.name) {
+                return Registration::NameTaken { by };
+            }
+            let holder = config.kafka.broker_id.and_then(|id| state.node_of_broker(id));
+            holder.map_or(Registration::Pending, |by| Registration::BrokerIdTaken { by })
+        }
         Some(NodeState::Joining) | None => Registration::Pending,
     }
 }
@@ -75,6 +89,10 @@ fn registration_conflict(ctx: &Context) -> Option<RegistrationConflict> {
     match registration(ctx) {
         Registration::Removed => Some(RegistrationConflict::Removed),
         Registration::NameTaken { by } => Some(RegistrationConflict::NameTaken { by }),
+        Registration::BrokerIdTaken { by } => Some(RegistrationConflict::BrokerIdTaken { by }),
+        Registration::BrokerIdChanged { registered } => {
+            Some(RegistrationConflict::BrokerIdChanged { registered })
+        }
         Registration::Member | Registration::Pending => {
             let name = ctx.meta.cluster().node(ctx.rt.config.node)?.name.as_str();
             let is_renamed = name != &*ctx.rt.config.identity.name;
@@ -96,6 +114,7 @@ fn next_registration_command(ctx: &Context) -> Option<Command> {
             name: bytes(&local.name),
             peer: bytes(&local.peer),
             expected: state.nodes_revision(),
+            broker_id: ctx.rt.config.kafka.broker_id.map(i32::cast_unsigned),
         }));
     };
     let flags = super::advertised::flags(&ctx.rt.config);

@@ -79,7 +79,9 @@ impl Node {
             let connected = self.ctx.raft.connected_peers().len();
             peers > 0 && (self.has_no_usable_vnode() || 2 * connected < peers)
         };
-        if self.registration() != Registration::Member {
+        if matches!(self.registration(), Registration::BrokerIdChanged { .. }) {
+            Some("MALACHI_KAFKA_BROKER_ID differs from this node's broker id")
+        } else if self.registration() != Registration::Member {
             Some("this node is not a member of the cluster")
         } else if self.ctx.rt.is_suspended() {
             Some("the metadata needs a newer release")

@@ -395,6 +395,10 @@ pub enum RegistrationConflict {
     Removed,
     /// Another node is registered under this node's name.
     NameTaken { by: NodeId },
+    /// Another node has the Kafka broker id that this node asks for.
+    BrokerIdTaken { by: NodeId },
+    /// This node asks for another Kafka broker id than the one that it joined with.
+    BrokerIdChanged { registered: i32 },
     /// This node is still registered under the name it had at its first start.
     Renamed { registered: String },
 }

@@ -1,7 +1,10 @@
-//! How Kafka clients know the nodes: by a small broker id, and by one address per listener.
+//! How Kafka clients know the nodes: by a broker id, and by one address per listener.
 //!
-//! Every node has an id, because it can be a replica without having a listener. Ids
-//! start at 1 and are never reused. Addresses may collide here: a node can take over that of a dead one.
+//! Every node has an id, because it can be a replica without having a listener. It keeps the id that it
+//! asks for when it is added, which may be that of a removed node. Otherwise it gets the next free number of a
+//! counter that starts at 1.
+//!
+//! Addresses may collide here: a node can take over that of a dead one.
 
 use types::codec::Codec;
 use types::collections::{SortedMap, SortedSet};
@@ -25,7 +28,27 @@ pub(super) struct Brokers {
 impl Brokers {
     fn is_valid(&self) -> bool {
         let mut ids = SortedSet::new();
-        self.by_node.values().all(|(id, _)| *id <= self.last_id && ids.insert(*id))
+        self.by_node.values().all(|(id, _)| ids.insert(*id))
+    }
+
+    fn node_of(&self, id: u32) -> Option<NodeId> {
+        self.by_node.iter().find(|(_, (own, _))| *own == id).map(|(node, _)| *node)
+    }
+
+    /// Gives a new node its id. A refusal changes nothing.
+    pub(super) fn add(&mut self, node: NodeId, wanted: Option<u32>) -> Result<(), Refusal> {
+        let id = match wanted {
+            Some(id) if i32::try_from(id).is_err() => return Err(Refusal::InvalidNode),
+            Some(id) if self.node_of(id).is_some() => return Err(Refusal::BrokerIdTaken),
+            Some(id) => id,
+            None => {
+                let mut ids = self.last_id.saturating_add(1)..=i32::MAX.cast_unsigned();
+                self.last_id = ids.find(|id| self.node_of(*id).is_none()).ok_or(Refusal::TooManyNodes)?;
+                self.last_id
+            }
+        };
+        self.by_node.insert(node, (id, KafkaAddresses::new()));
+        Ok(())
     }
 }
 
@@ -34,6 +57,12 @@ impl Cluster {
     #[must_use]
     pub fn broker_id(&self, node: NodeId) -> Option<i32> {
         self.brokers.by_node.get(&node)?.0.try_into().ok()
+    }
+
+    /// The current node with this broker id. O(nodes).
+    #[must_use]
+    pub fn node_of_broker(&self, id: i32) -> Option<NodeId> {
+        self.brokers.node_of(id.try_into().ok()?)
     }
 
     /// `None` if the node has no broker id.
@@ -67,15 +96,8 @@ impl Cluster {
         self.brokers.last_id = self.brokers.last_id.saturating_add(LOST_IDS_MAX);
     }
 
-    /// Follows a change of the node table.
-    pub(super) fn assign_broker_ids(&mut self) {
-        let Brokers { last_id, by_node } = &mut self.brokers;
-        by_node.retain(|node, _| self.nodes.by_id.contains_key(node));
-        for node in self.nodes.by_id.keys() {
-            by_node.entry(*node).or_insert_with(|| {
-                *last_id = last_id.saturating_add(1);
-                (*last_id, KafkaAddresses::new())
-            });
-        }
+    /// Follows the removal of nodes.
+    pub(super) fn release_broker_ids(&mut self) {
+        self.brokers.by_node.retain(|node, _| self.nodes.by_id.contains_key(node));
     }
 }

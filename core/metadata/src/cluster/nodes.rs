@@ -104,6 +104,8 @@ pub struct AddNode {
     pub peer: Bytes,
     /// The revision that the proposer read.
     pub expected: NodesRevision,
+    /// The Kafka broker id that the node asks for.
+    pub broker_id: Option<u32>,
 }
 
 /// Arguments of [`Command::SetNode`].
@@ -246,8 +248,8 @@ impl Cluster {
             state: NodeState::Joining,
             incarnation: Incarnation::ZERO,
         };
+        self.brokers.add(add.node, add.broker_id)?;
         self.nodes.by_id.insert(add.node, node);
-        self.assign_broker_ids();
         Ok(self.nodes.bump_revision())
     }
 
@@ -319,7 +321,7 @@ impl Cluster {
         self.nodes.by_id.remove(&id);
         self.nodes.removed.insert(id);
         self.settle_settings();
-        self.assign_broker_ids();
+        self.release_broker_ids();
         // Do not release the node's lease. The node may not know that it was removed, and may use the lease
         // until it expires.
         Ok(self.nodes.bump_revision())

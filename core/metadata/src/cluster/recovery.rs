@@ -37,7 +37,7 @@ impl Cluster {
         state.tier = self.tier.recovered();
         state.settle_settings();
         state.skip_lost_broker_ids();
-        state.assign_broker_ids();
+        state.release_broker_ids();
         state
     }
 
@@ -55,7 +55,7 @@ impl Cluster {
         state.tier = self.tier.recovered();
         state.settle_settings();
         state.skip_lost_broker_ids();
-        state.assign_broker_ids();
+        state.release_broker_ids();
         state
     }
 

@@ -129,6 +129,9 @@ pub enum Refusal {
     /// Another node has that name.
     #[error("node_name_taken")]
     NodeNameTaken,
+    /// Another node has that Kafka broker id.
+    #[error("broker_id_taken")]
+    BrokerIdTaken,
     /// The node was removed; its id is not used again.
     #[error("node_removed")]
     NodeRemoved,

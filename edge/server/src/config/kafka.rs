@@ -52,6 +52,7 @@ pub(super) fn kafka(
         anonymous_user: anonymous_user(values, environment, bind),
         idle_timeout: values.millis("KAFKA_IDLE_TIMEOUT_MS"),
         node: kafka::Config {
+            broker_id: values.optional_number("KAFKA_BROKER_ID").map(|id| id as i32),
             auto_create: values
                 .optional_flag("KAFKA_AUTO_CREATE")
                 .unwrap_or(environment != Environment::Production),

@@ -121,6 +121,7 @@ const GENERAL: &[Setting] = &[
 const KAFKA: &[Setting] = &[
     basic("KAFKA_PORT", Integer(0, 65_535), "", "Port for Kafka clients, with the client port's bind address, TLS and limits. Set it on every node or on none. 0 is off, which is the default in production. Development mode takes 9092, or else any free port."),
     basic("KAFKA_ADVERTISED_ADDRESS", Text, "", "Address at which Kafka clients reach this node, as `host` or `host:port`. Each node needs its own. Defaults to the host of `MALACHI_ADVERTISED_ADDRESS`, with `MALACHI_KAFKA_PORT`."),
+    advanced("KAFKA_BROKER_ID", Integer(0, 2_147_483_647), "", "This node's Kafka broker id, like `node.id`. It must be unique, and cannot change once the node has joined. By default the cluster assigns one, counting from 1."),
     basic("KAFKA_INTERNAL_PORT", Port, "", "A second Kafka port, for clients in the brokers' own network. They are given the nodes' internal addresses."),
     advanced("KAFKA_INTERNAL_ADVERTISED_ADDRESS", Text, "", "Address of the second Kafka port, as `host` or `host:port`. Defaults to the host of the peer address.").needs("KAFKA_INTERNAL_PORT"),
     advanced("KAFKA_ANONYMOUS_USER", Text, "", "The user of Kafka clients that do not log in, or `none`. Not allowed in production. Elsewhere it defaults to `admin` if the node listens on loopback only and that user's password is not configured."),

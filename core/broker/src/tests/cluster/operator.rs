@@ -580,3 +580,31 @@ fn non_member_reports_the_term_of_the_cluster_raft_group() {
     let status = cluster.status_at(OUTSIDER);
     assert_eq!((status.term, status.leader), (term.0, Some(id(leader))));
 }
+
+#[test]
+fn duplicate_or_changed_broker_id_keeps_a_node_from_serving() {
+    use crate::Registration;
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.nodes.push(TestBroker::started(cluster.nodes[0].backend(), |config| {
+        set_identity(config, 3);
+        config.kafka.broker_id = Some(1);
+        config.bootstrap = BootstrapMode::Join;
+    }));
+    for other in 0..3 {
+        cluster.connect(other, 3);
+    }
+    let taken = Registration::BrokerIdTaken { by: id(0) };
+    cluster.wait_until("it is refused", |cluster| cluster.nodes[3].node.registration() == taken);
+    for (wanted, expected) in [
+        (Some(0), Registration::Member),
+        (Some(7), Registration::BrokerIdChanged { registered: 0 }),
+        (None, Registration::Member),
+    ] {
+        cluster.nodes[3].config.kafka.broker_id = wanted;
+        cluster.restart(3);
+        cluster.wait_until("it knows its state", |cluster| cluster.nodes[3].node.registration() == expected);
+        let node = &cluster.nodes[3].node;
+        assert_eq!(node.ctx.meta.cluster().broker_id(id(3)), Some(0));
+        assert_eq!(node.kafka_problem(Duration::ZERO).is_none(), expected == Registration::Member);
+    }
+}

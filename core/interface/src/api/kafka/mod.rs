@@ -172,6 +172,8 @@ pub enum Listener {
 /// A node's settings for Kafka clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
+    /// The broker id that the node must have. Without one, the cluster assigns it.
+    pub broker_id: Option<i32>,
     /// The advertised `host:port` of [`Listener::Main`], if the node has that port.
     pub address: Option<Arc<str>>,
     /// The same for [`Listener::Internal`].
@@ -207,6 +209,7 @@ impl Config {
 impl Default for Config {
     fn default() -> Self {
         Self {
+            broker_id: None,
             address: None,
             internal_address: None,
             auto_create: false,

@@ -15,8 +15,37 @@ fn advertise(incarnation: u64) -> Command {
     Command::SetKafkaAddresses { node: NodeId(1), incarnation: Incarnation(incarnation), addresses }
 }
 
+fn add_with_id(cluster: &Cluster, node: u128, id: u32) -> Command {
+    Command::AddNode(AddNode {
+        node: NodeId(node),
+        name: bytes(&format!("n{node}")),
+        peer: bytes("h:1"),
+        expected: cluster.nodes_revision(),
+        broker_id: Some(id),
+    })
+}
+
 #[test]
-fn broker_ids_are_never_reused() {
+fn node_gets_the_id_that_it_asks_for_unless_a_current_node_has_it() {
+    let mut cluster = three_nodes(Version::FIRST);
+    for (id, refusal) in [(3, Refusal::BrokerIdTaken), (1 << 31, Refusal::InvalidNode)] {
+        let command = add_with_id(&cluster, 4, id);
+        assert_refused(&mut cluster, &command, refusal);
+    }
+    let change = ChangeNode { node: NodeId(3), expected: cluster.nodes_revision() };
+    run(&mut cluster, &Command::RemoveNode { change, force: true });
+    for (node, id) in [(4, 3), (5, 0), (6, i32::MAX), (7, 4)] {
+        let command = add_with_id(&cluster, node, id.cast_unsigned());
+        run(&mut cluster, &command);
+        assert_eq!(cluster.node_of_broker(id), Some(NodeId(node)));
+    }
+    add(&mut cluster, 8);
+    assert_eq!(cluster.broker_id(NodeId(8)), Some(5));
+    assert_eq!(ids(&cluster), [Some(1), Some(2), None, Some(3)]);
+}
+
+#[test]
+fn assigned_broker_ids_are_never_reused() {
     let mut cluster = three_nodes(Version::FIRST);
     assert_eq!(ids(&cluster), [Some(1), Some(2), Some(3), None]);
     let change = ChangeNode { node: NodeId(3), expected: cluster.nodes_revision() };

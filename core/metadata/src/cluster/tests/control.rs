@@ -11,7 +11,7 @@ pub(super) fn add(cluster: &Cluster, node: NodeId, name: &str) -> Command {
     let name = bytes(name);
     let peer = bytes("h:1");
     let expected = cluster.nodes_revision();
-    Command::AddNode(AddNode { node, name, peer, expected })
+    Command::AddNode(AddNode { node, name, peer, expected, broker_id: None })
 }
 
 pub(super) fn set_node(node: NodeId, incarnation: u64, flags: &[&str]) -> Command {

@@ -83,7 +83,7 @@ impl Op {
                 let node = NodeId(node);
                 let peer = bytes("h:1");
                 let expected = revision(stale);
-                Command::AddNode(AddNode { node, name, peer, expected })
+                Command::AddNode(AddNode { node, name, peer, expected, broker_id: None })
             }
             Self::Set { node, incarnation, flags } => {
                 let incarnation = Incarnation(incarnation);

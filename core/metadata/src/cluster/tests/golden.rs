@@ -27,7 +27,7 @@ fn control_commands() -> Vec<Command> {
         let name = bytes(name);
         let peer = bytes("h.example.com:4043");
         let expected = NodesRevision(expected);
-        Command::AddNode(AddNode { node, name, peer, expected })
+        Command::AddNode(AddNode { node, name, peer, expected, broker_id: None })
     };
     let change = |node, expected| ChangeNode { node, expected: NodesRevision(expected) };
     let remove = |node, expected, force| Command::RemoveNode { change: change(node, expected), force };

@@ -8,7 +8,7 @@ pub(super) fn add(cluster: &mut Cluster, id: u128) {
     let node = NodeId(id);
     let name = bytes(&format!("n{id}"));
     let expected = cluster.nodes_revision();
-    run(cluster, &Command::AddNode(AddNode { node, name, peer: bytes("h:1"), expected }));
+    run(cluster, &Command::AddNode(AddNode { node, name, peer: bytes("h:1"), expected, broker_id: None }));
 }
 
 pub(super) fn three_nodes(version: Version) -> Cluster {
