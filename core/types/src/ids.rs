@@ -142,7 +142,7 @@ impl fmt::Display for VnodeId {
 #[error("the name is empty, too long or contains an invalid character")]
 pub struct InvalidName;
 
-/// A topic's name: 1 to 200 bytes of `A-Z a-z 0-9 . _ -`, neither `.` nor `..`.
+/// A topic's name: 1 to 249 bytes of `A-Z a-z 0-9 . _ -`, neither `.` nor `..`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TopicName(Arc<str>);
 
@@ -208,7 +208,7 @@ impl fmt::Display for TopicName {
 }
 
 macro_rules! bytes_name {
-    ($(#[$doc:meta])* $name:ident) => {
+    ($(#[$doc:meta])* $name:ident, $bytes_max:expr) => {
         $(#[$doc])*
         #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub struct $name(Arc<[u8]>);
@@ -218,7 +218,7 @@ macro_rules! bytes_name {
         impl $name {
             /// Validates an untrusted name.
             pub fn new(name: &[u8]) -> Result<Self, InvalidName> {
-                if name.len() > limits::GROUP_NAME_BYTES_MAX { Err(InvalidName) } else { Ok(Self(name.into())) }
+                if name.len() > $bytes_max { Err(InvalidName) } else { Ok(Self(name.into())) }
             }
 
             #[must_use]
@@ -236,15 +236,21 @@ macro_rules! bytes_name {
 }
 
 bytes_name! {
-    /// A consumer group's name as stored: any 0 to 255 bytes. New names also follow [`crate::name`].
-    GroupName
+    /// A consumer group's name as stored: any 0 to 32,767 bytes. New native names also follow [`crate::name`].
+    GroupName, limits::KAFKA_ID_BYTES_MAX
 }
 bytes_name! {
     /// A group member's name as stored: any 0 to 255 bytes. New names also follow [`crate::name`].
-    MemberName
+    MemberName, limits::GROUP_NAME_BYTES_MAX
 }
 
 impl GroupName {
+    /// The memory to charge on top of a row's fixed estimate, which allows for the longest native name.
+    #[must_use]
+    pub fn excess_bytes(&self) -> usize {
+        self.0.len().saturating_sub(limits::GROUP_NAME_BYTES_MAX)
+    }
+
     /// The internal topic that stores the Kafka group of this name.
     #[must_use]
     pub fn coordinator_topic(&self) -> TopicName {
@@ -258,10 +264,10 @@ mod tests {
 
     #[test]
     fn topic_names_follow_the_allow_list() {
-        for good in ["a", "orders", "a.b_c-D9", "...", "-", &"x".repeat(200)] {
+        for good in ["a", "orders", "a.b_c-D9", "...", "-", &"x".repeat(249)] {
             assert!(TopicName::new(good.as_bytes()).is_ok(), "{good}");
         }
-        for bad in ["", ".", "..", "a/b", "a b", "a\tb", "\u{e9}", "a\0", &"x".repeat(201)] {
+        for bad in ["", ".", "..", "a/b", "a b", "a\tb", "\u{e9}", "a\0", &"x".repeat(250)] {
             assert_eq!(TopicName::new(bad.as_bytes()), Err(InvalidName), "{bad}");
         }
     }

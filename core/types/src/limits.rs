@@ -5,9 +5,11 @@
 //! if a change breaks a relation that other code relies on.
 
 /// Longest topic name, bytes.
-pub const TOPIC_NAME_BYTES_MAX: usize = 200;
-/// Longest group or member name, bytes.
+pub const TOPIC_NAME_BYTES_MAX: usize = 249;
+/// Longest group or member name that a native client can introduce, bytes.
 pub const GROUP_NAME_BYTES_MAX: usize = 255;
+/// Longest group, transactional, member or instance id of a Kafka client, bytes. No string of its protocol is longer.
+pub const KAFKA_ID_BYTES_MAX: usize = i16::MAX as usize;
 /// Largest cursor a client may send, bytes.
 pub const CURSOR_BYTES_MAX: usize = 576 * 1024;
 /// Span positions per cursor. This many always fit in [`CURSOR_BYTES_MAX`].

@@ -16,7 +16,7 @@ pub fn is_valid(name: &[u8], bytes_max: usize) -> bool {
     (1..=bytes_max).contains(&name.len()) && name != b"." && name != b".." && name.iter().all(is_allowed_byte)
 }
 
-/// Kafka's groups have a wider rule: up to `bytes_max` bytes of UTF-8 that need no escaping.
+/// Whether `name` has up to `bytes_max` bytes of UTF-8 that need no escaping.
 #[must_use]
 pub fn is_printable(name: &[u8], bytes_max: usize) -> bool {
     name.len() <= bytes_max && str::from_utf8(name).is_ok_and(|text| !text.chars().any(needs_escaping))

@@ -178,7 +178,7 @@ reasons! {
          and `group.session.timeout.ms` within `group.hand.over.timeout.ms`.",
     /// The topic name is invalid.
     InvalidTopicName = "invalid_topic_name", Retry::Never, Effect::None, closes: false =>
-        "Use 1 to 200 characters from `A-Z a-z 0-9 . _ -`, other than `.` and `..`.",
+        "Use 1 to 249 characters from `A-Z a-z 0-9 . _ -`, other than `.` and `..`.",
     /// A topic setting is unknown, repeated or out of range.
     InvalidTopicSetting = "invalid_topic_setting", Retry::Never, Effect::None, closes: false =>
         "See `malachi topic alter --help` for the settings and their values.",

@@ -157,7 +157,7 @@ pub(super) fn inquiry(ctx: &mut Context, session: &Session, request: &R) -> Resu
 
 /// Drops the bytes that cannot affect a comparison with a valid name.
 fn shorten(text: &Str) -> Str {
-    let max = limits::TOPIC_NAME_BYTES_MAX.max(limits::GROUP_NAME_BYTES_MAX) + 1;
+    let max = limits::TOPIC_NAME_BYTES_MAX.max(limits::KAFKA_ID_BYTES_MAX) + 1;
     text.as_ref().map(|text| Bytes::copy_from_slice(&text[..text.len().min(max)]))
 }
 

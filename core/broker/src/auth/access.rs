@@ -132,5 +132,5 @@ fn session_user<'a>(meta: &'a Catalog, session: &Session) -> Option<&'a User> {
 
 /// An unvalidated group name as text to match patterns against. Only a prefix can match an invalid name.
 fn acl_name(group: &[u8]) -> std::borrow::Cow<'_, str> {
-    String::from_utf8_lossy(&group[..group.len().min(limits::GROUP_NAME_BYTES_MAX + 1)])
+    String::from_utf8_lossy(&group[..group.len().min(limits::KAFKA_ID_BYTES_MAX + 1)])
 }

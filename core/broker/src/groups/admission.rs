@@ -46,7 +46,7 @@ impl Committer {
 }
 
 /// Fails with `InvalidGroup` unless the names follow [`types::name`]. A group that already has positions
-/// is exempt, because it may be older than the rule.
+/// is exempt, because a Kafka client may have named it.
 pub(super) fn check_group_names(
     ctx: &mut Context,
     topic: &Bytes,

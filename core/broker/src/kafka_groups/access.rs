@@ -9,10 +9,9 @@ use crate::api::session::{Operation, Session};
 use crate::auth;
 use crate::context::Context;
 
-/// Accepts up to 255 bytes of printable UTF-8. As in Kafka, the empty name can have offsets but no members.
+/// Accepts any string of Kafka's protocol. As in Kafka, the empty name can have offsets but no members.
 pub(crate) fn group_name(name: &[u8]) -> Result<GroupName, GroupError> {
-    let is_printable = types::name::is_printable(name, types::limits::GROUP_NAME_BYTES_MAX);
-    GroupName::new(name).ok().filter(|_| is_printable).ok_or(GroupError::InvalidGroup)
+    GroupName::new(name).ok().filter(|_| str::from_utf8(name).is_ok()).ok_or(GroupError::InvalidGroup)
 }
 
 pub(super) fn has_grant(ctx: &Context, session: &Session, group: &GroupName) -> bool {

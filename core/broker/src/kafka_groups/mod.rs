@@ -279,6 +279,7 @@ impl KafkaGroups {
             self.unload(ctx, name);
         } else {
             let bytes = group::OVERHEAD_BYTES
+                + name.excess_bytes()
                 + group.used.bytes()
                 + group.machine.roster().bytes()
                 + group.splits.bytes();

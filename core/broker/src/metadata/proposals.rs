@@ -441,7 +441,7 @@ impl Proposals {
         self.committing.insert(vnode);
         let mut positions = 0;
         let fitting = queue.iter().take(COMMITS_PER_ENTRY_MAX).take_while(|(_, commit, _)| {
-            positions += commit.positions.len();
+            positions += commit.positions.len() + commit.group.len() / size_of::<SpanPosition>();
             positions +=
                 commit.kafka.as_ref().map_or(0, |changes| changes.bytes() / size_of::<SpanPosition>());
             positions <= POSITIONS_PER_ENTRY_MAX

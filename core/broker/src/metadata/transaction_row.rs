@@ -133,7 +133,7 @@ impl Row {
         by: Producer,
         group: &GroupName,
     ) -> Result<(), Error> {
-        self.grow(step, by, if self.groups.contains(group) { 0 } else { NAME_BYTES })?;
+        self.grow(step, by, if self.groups.contains(group) { 0 } else { NAME_BYTES + group.excess_bytes() })?;
         self.groups.insert(group.clone());
         Ok(())
     }
@@ -148,7 +148,7 @@ impl Row {
         let bytes = match part {
             _ if self.includes(topic, part) => 0,
             Part::Partition(_) => PARTITION_BYTES,
-            Part::Offsets(_) => NAME_BYTES,
+            Part::Offsets(group) => NAME_BYTES + group.excess_bytes(),
         };
         self.grow(step, by, bytes + if self.topics.contains_key(&topic) { 0 } else { NAME_BYTES })?;
         self.topics.entry(topic).or_insert_with(|| (name.clone(), SortedSet::new())).1.insert(part.clone());

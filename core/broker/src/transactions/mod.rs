@@ -202,7 +202,7 @@ impl Transactions {
             parked: Vec::new(),
             ending: None,
         };
-        let bytes = entry.row.bytes();
+        let bytes = entry.row.bytes() + id.excess_bytes();
         self.pauses.commits += u64::from(entry.is_committing());
         self.ids.insert(id.clone(), entry);
         self.charge(id, 0, bytes);
@@ -211,7 +211,7 @@ impl Transactions {
 
     /// Forgets an id, and fails the requests that wait for it.
     fn unload(&mut self, ctx: &mut Context, id: &GroupName) {
-        self.charge(id, self.ids[id].row.bytes(), 0);
+        self.charge(id, self.ids[id].row.bytes() + id.excess_bytes(), 0);
         let Entry { row, held, parked, .. } = self.ids.remove(id).expect("it was just charged");
         row.producer_ids().for_each(|producer| drop(self.by_producer.remove(&producer)));
         ctx.rt.timers.cancel(TransactionsTimer::Id(id.clone()));

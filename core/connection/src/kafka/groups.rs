@@ -77,13 +77,13 @@ async fn find(cx: &Call, key_type: i8, key: &StrBytes) -> Coordinator {
                 (ErrorCode::TransactionalIdAuthorizationFailed, "this id needs a `transaction` grant")
             }
             GroupReply::Failed(GroupError::InvalidGroup) if key_type == 1 => {
-                (ErrorCode::InvalidRequest, "a transactional id has at most 255 bytes of printable UTF-8")
+                (ErrorCode::InvalidRequest, "a transactional id has at most 32,767 bytes")
             }
             GroupReply::Failed(GroupError::Denied) => {
                 (ErrorCode::GroupAuthorizationFailed, "the user needs a `group` grant for this group")
             }
             GroupReply::Failed(GroupError::InvalidGroup) => {
-                (ErrorCode::InvalidGroupId, "a group name has at most 255 bytes of printable UTF-8")
+                (ErrorCode::InvalidGroupId, "a group name has at most 32,767 bytes")
             }
             _ => (ErrorCode::CoordinatorNotAvailable, "its vnode has no leader with a Kafka port"),
         },
@@ -239,7 +239,7 @@ fn describe(cx: &Call, group: &GroupId, reply: GroupReply, with_operations: bool
             return described
                 .with_group_state(string("Dead"))
                 .with_error_code(if cx.version >= 6 { ErrorCode::GroupIdNotFound.code() } else { 0 })
-                .with_error_message(Some(string(format!("Group {} not found.", group.as_str()))));
+                .with_error_message(Some(string(format!("Group {:.255} not found.", group.as_str()))));
         }
         other => return described.with_error_code(code_of(&other)),
     };

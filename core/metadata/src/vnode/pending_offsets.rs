@@ -82,15 +82,19 @@ impl PendingOffsets {
 
     fn insert(&mut self, key: Key, row: Arc<Row>) {
         self.remove(&key);
-        self.usage.replace(&row.user, 0, row.bytes());
+        self.usage.replace(&row.user, 0, row.bytes() + name_bytes(&key));
         self.rows.insert(key, row);
     }
 
     fn remove(&mut self, key: &Key) {
         if let Some(row) = self.rows.remove(key) {
-            self.usage.replace(&row.user, row.bytes(), 0);
+            self.usage.replace(&row.user, row.bytes() + name_bytes(key), 0);
         }
     }
+}
+
+fn name_bytes(((_, group), ..): &Key) -> usize {
+    group.excess_bytes()
 }
 
 impl Table for PendingOffsets {

@@ -127,12 +127,12 @@ pub struct PositionUsage {
     pub groups: usize,
     /// Span positions, summed over the groups.
     pub positions: usize,
-    /// Estimated memory of Kafka's offsets and their metadata.
+    /// Estimated memory of Kafka's offsets, their metadata and long group names.
     pub offset_bytes: usize,
 }
 
 impl PositionUsage {
-    /// Estimated memory in bytes, assuming the longest group names.
+    /// Estimated memory in bytes, assuming the longest native group names.
     #[must_use]
     pub fn bytes(self) -> usize {
         self.groups * (limits::GROUP_NAME_BYTES_MAX + 128)
@@ -140,16 +140,16 @@ impl PositionUsage {
             + self.offset_bytes
     }
 
-    fn add(&mut self, group: &GroupPositions) {
+    fn add(&mut self, name: &GroupName, group: &GroupPositions) {
         self.groups += 1;
         self.positions += group.positions.len();
-        self.offset_bytes += group.offset_bytes();
+        self.offset_bytes += group.offset_bytes() + name.excess_bytes();
     }
 
-    fn subtract(&mut self, group: &GroupPositions) {
+    fn subtract(&mut self, name: &GroupName, group: &GroupPositions) {
         self.groups -= 1;
         self.positions -= group.positions.len();
-        self.offset_bytes -= group.offset_bytes();
+        self.offset_bytes -= group.offset_bytes() + name.excess_bytes();
     }
 }
 
@@ -241,11 +241,11 @@ impl Positions {
         change: impl FnOnce(&mut GroupPositions) -> T,
     ) -> Option<T> {
         let row = Arc::make_mut(self.by_topic.get_mut(&topic)?.get_mut(group)?);
-        self.usage.subtract(row);
+        self.usage.subtract(group, row);
         let before = row.row_bytes(group);
         let result = change(row);
         let after = row.row_bytes(group);
-        self.usage.add(row);
+        self.usage.add(group, row);
         self.on_row_resized(topic, before, after);
         Some(result)
     }
@@ -259,10 +259,10 @@ impl Positions {
         let committed = committed.into();
         let before = self.get(topic, &group).map_or(0, |row| row.row_bytes(&group));
         self.on_row_resized(topic, before, committed.row_bytes(&group));
-        self.usage.add(&committed);
+        self.usage.add(&group, &committed);
         self.by_name.insert((group.clone(), topic));
-        if let Some(replaced) = self.by_topic.entry(topic).or_default().insert(group, committed) {
-            self.usage.subtract(&replaced);
+        if let Some(replaced) = self.by_topic.entry(topic).or_default().insert(group.clone(), committed) {
+            self.usage.subtract(&group, &replaced);
         }
     }
 
@@ -272,7 +272,7 @@ impl Positions {
         self.by_name.remove(&(group.clone(), topic));
         if let Some(groups) = self.by_topic.get_mut(&topic) {
             if let Some(removed) = groups.remove(group) {
-                self.usage.subtract(&removed);
+                self.usage.subtract(group, &removed);
             }
             if groups.is_empty() {
                 self.by_topic.remove(&topic);
@@ -299,8 +299,8 @@ impl Table for Positions {
     fn remove_topic(&mut self, topic: TopicId) {
         self.bytes.remove(&topic);
         for (group, removed) in self.by_topic.remove(&topic).into_iter().flatten() {
+            self.usage.subtract(&group, &removed);
             self.by_name.remove(&(group, topic));
-            self.usage.subtract(&removed);
         }
     }
 

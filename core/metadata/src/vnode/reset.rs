@@ -18,6 +18,8 @@ use crate::machine::CappedList;
 pub(super) const DELETED_GROUPS_MAX: usize = 1024;
 /// Skips that one topic remembers. A late commit can undo an older one, which only repeats its record.
 const SKIPS_MAX: usize = 1024;
+/// What long names may add to each of those lists. They displace only each other.
+const EXCESS_BYTES_MAX: usize = 256 * 1024;
 
 /// The last reset of each of a topic's consumer groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
@@ -51,6 +53,10 @@ impl Resets {
             let oldest = deleted.values().min().copied();
             deleted.retain(|_, at| Some(*at) != oldest);
         }
+        while deleted.keys().map(GroupName::excess_bytes).sum::<usize>() > EXCESS_BYTES_MAX {
+            let oldest = deleted.iter().filter(|(name, _)| name.excess_bytes() > 0).map(|(_, at)| *at).min();
+            deleted.retain(|_, at| Some(*at) != oldest);
+        }
         let table = if is_deletion { deleted } else { reset };
         table.insert(group, *epoch);
     }
@@ -70,6 +76,11 @@ impl Resets {
         skips.retain(|(_, other, earlier)| *other != group || !to.span.covers(earlier.span));
         if skips.len() >= SKIPS_MAX {
             skips.remove(0);
+        }
+        while skips.iter().map(|(_, name, _)| name.excess_bytes()).sum::<usize>() > EXCESS_BYTES_MAX
+            && let Some(oldest) = skips.iter().position(|(_, name, _)| name.excess_bytes() > 0)
+        {
+            skips.remove(oldest);
         }
         skips.push((*epoch, group, to));
     }

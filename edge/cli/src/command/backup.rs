@@ -132,7 +132,7 @@ pub(crate) struct Restore {
 }
 
 fn parse_name(text: &str) -> Result<TopicName, &'static str> {
-    TopicName::new(text.as_bytes()).map_err(|_| "expected 1 to 200 characters from A-Z a-z 0-9 . _ -")
+    TopicName::new(text.as_bytes()).map_err(|_| "expected 1 to 249 characters from A-Z a-z 0-9 . _ -")
 }
 
 fn parse_rate(text: &str) -> Result<NonZeroU64, &'static str> {

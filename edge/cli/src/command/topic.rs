@@ -92,7 +92,7 @@ pub(crate) struct TopicArgs {
 /// Arguments of `topic create`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Create {
-    /// Topic name: 1 to 200 characters from `A-Z a-z 0-9 . _ -`
+    /// Topic name: 1 to 249 characters from `A-Z a-z 0-9 . _ -`
     topic: String,
     #[command(flatten)]
     settings: SettingArgs,

@@ -225,7 +225,7 @@ fn a_topic_restored_under_another_name_is_independent_of_the_original() {
     let restore = |name: &str| format!("restore {dir} --topic t --as {name}");
     ok(fixture, "topic create taken");
     refused(fixture, &format!("restore {dir} --as copy"), &["exactly one --topic"]);
-    for (name, error) in [("t", "restore_refused"), ("taken", "restore_refused"), ("@kafka-1", "1 to 200")] {
+    for (name, error) in [("t", "restore_refused"), ("taken", "restore_refused"), ("@kafka-1", "1 to 249")] {
         refused(fixture, &restore(name), &[error]);
     }
     for (name, topics) in [("copy", 1), ("second", 1), ("copy", 0)] {

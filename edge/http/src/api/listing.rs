@@ -13,7 +13,7 @@ use serde::Deserialize;
 use types::Codec;
 use types::codec::Reader;
 use types::collections::SharedSort;
-use types::limits::{GROUP_NAME_BYTES_MAX, TOPIC_NAME_BYTES_MAX};
+use types::limits::{KAFKA_ID_BYTES_MAX, TOPIC_NAME_BYTES_MAX};
 use utoipa::{IntoParams, ToSchema};
 use views::{Missing, SortedPage};
 use wire::Reason;
@@ -24,7 +24,7 @@ use super::{ApiError, Caller};
 const REUSE_BYTES_PER_MS: usize = 100;
 const REUSE_MAX: Duration = Duration::from_secs(5);
 /// No row's key is longer.
-const KEY_BYTES_MAX: usize = TOPIC_NAME_BYTES_MAX + 1 + GROUP_NAME_BYTES_MAX;
+const KEY_BYTES_MAX: usize = TOPIC_NAME_BYTES_MAX + 1 + KAFKA_ID_BYTES_MAX;
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]

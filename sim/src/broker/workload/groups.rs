@@ -42,6 +42,7 @@ pub(in super::super) fn send_list(world: &mut World, client: usize, conn: ConnId
 pub(in super::super) fn send_describe(world: &mut World, client: usize, conn: ConnId, name: Option<usize>) {
     let group = match world.rng.random_range(0..20) {
         0 => None,
+        // Only a Kafka group can have such a name. One above Kafka's limit would not fit in this world's frames.
         1 => Some(Bytes::from(vec![b'g'; limits::GROUP_NAME_BYTES_MAX + 1])),
         _ => Some(random_group(world)),
     };
@@ -129,7 +130,7 @@ pub(in super::super) fn check_describe_reply(
 ) -> Result<(), Violation> {
     let call = &world.calls[id];
     let Op::Group(name) = call.op.clone() else { return Ok(()) };
-    let valid = name.as_ref().is_some_and(|name| name.len() <= limits::GROUP_NAME_BYTES_MAX);
+    let valid = name.as_ref().is_some_and(|name| name.len() <= limits::KAFKA_ID_BYTES_MAX);
     match (reply, call.topic) {
         (Reply::Ok(Payload::Group(info)), Some(topic)) if valid => {
             let name = name.unwrap_or_default();

@@ -259,13 +259,13 @@ fn expects_topic(request: &Fetch) -> bool {
 pub(crate) fn detach(request: &Fetch) -> Fetch {
     let copy = |bytes: &Option<Bytes>| bytes.as_ref().map(|bytes| Bytes::copy_from_slice(bytes));
     let copy_name =
-        |name: &Option<Bytes>| copy(name).filter(|name| name.len() <= limits::GROUP_NAME_BYTES_MAX);
+        |name: &Option<Bytes>, bytes_max: usize| copy(name).filter(|name| name.len() <= bytes_max);
     let topic = request.topic.as_ref().filter(|name| TopicName::new(name).is_ok()).cloned();
     Fetch {
         topic: copy(&topic),
         cursor: copy(&request.cursor),
-        group: copy_name(&request.group),
-        member: copy_name(&request.member),
+        group: copy_name(&request.group, limits::KAFKA_ID_BYTES_MAX),
+        member: copy_name(&request.member, limits::GROUP_NAME_BYTES_MAX),
         ..*request
     }
 }

@@ -25,7 +25,7 @@ use super::Call;
 use super::groups::{DELETE, FAN_OUT, READ_AND_DESCRIBE, ask, client, code, code_of, identity, text};
 
 /// Of a member, instance or rack id.
-const ID_BYTES_MAX: usize = 255;
+const ID_BYTES_MAX: usize = types::limits::KAFKA_ID_BYTES_MAX;
 /// Matching counts as this much work, because even a short expression can be slow to compile.
 const MATCHING_BYTES: usize = 1024 * 1024;
 
@@ -95,9 +95,9 @@ fn violation(request: &ConsumerGroupHeartbeatRequest, version: i16) -> Option<&'
     let owns_nothing = request.topic_partitions.as_ref().is_some_and(Vec::is_empty);
     let rules = [
         (request.group_id.is_empty(), "the group id is empty"),
-        (is_invalid(&request.member_id) && !wants_an_id, "a member id has 1 to 255 bytes"),
-        (request.instance_id.as_ref().is_some_and(is_invalid), "an instance id has 1 to 255 bytes"),
-        (request.rack_id.as_ref().is_some_and(is_invalid), "a rack id has 1 to 255 bytes"),
+        (is_invalid(&request.member_id) && !wants_an_id, "a member id has 1 to 32,767 bytes"),
+        (request.instance_id.as_ref().is_some_and(is_invalid), "an instance id has 1 to 32,767 bytes"),
+        (request.rack_id.as_ref().is_some_and(is_invalid), "a rack id has 1 to 32,767 bytes"),
         (epoch < RESTARTING, "the member epoch is invalid"),
         (epoch == RESTARTING && request.instance_id.is_none(), "member epoch -2 needs an instance id"),
         (is_joining && request.rebalance_timeout_ms < 0, "a join needs a rebalance timeout"),
@@ -172,7 +172,7 @@ async fn describe(cx: &Call, id: &GroupId, with_operations: bool) -> described::
         GroupReply::Consumers { details, may_delete } => (details, may_delete),
         // Java shows this message if DescribeGroups finds no classic group either.
         GroupReply::Failed(GroupError::NotFound) => {
-            let message = string(format!("Group {} not found.", id.as_str()));
+            let message = string(format!("Group {:.255} not found.", id.as_str()));
             return group
                 .with_error_code(ErrorCode::GroupIdNotFound.code())
                 .with_error_message(Some(message));

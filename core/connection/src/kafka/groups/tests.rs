@@ -96,7 +96,8 @@ fn groups_and_transactional_ids_have_a_coordinator() {
     let client = broker.connect("consumer");
     let found = broker.call(client, 0, FindCoordinatorRequest::default().with_key(string("g")));
     assert_eq!((found.error_code, &*found.host, found.port), (0, "localhost", 9092));
-    let request = FindCoordinatorRequest::default().with_coordinator_keys(vec![string("g"), string("a\nb")]);
+    let request = FindCoordinatorRequest::default()
+        .with_coordinator_keys(vec![string("a\nb"), string("g".repeat(32_768))]);
     for (key_type, expected) in
         [(0, [0, ErrorCode::InvalidGroupId.code()]), (1, [0, ErrorCode::InvalidRequest.code()])]
     {

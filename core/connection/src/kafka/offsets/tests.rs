@@ -170,12 +170,23 @@ fn offsets_come_back_as_sent_at_every_version() {
 }
 
 #[test]
+fn any_string_names_a_group_and_a_long_one_is_charged() {
+    let mut client = Client::with(|config| config.position_bytes_max = 256 * 1024);
+    let longest = |number: u32| format!("{number:032767}");
+    for group in ["a\n\0 *", "..", "\u{202e}é", &longest(0)] {
+        assert_eq!(client.codes(9, commit_of(group, "t", &[(0, 5, "")])), [0]);
+        assert_eq!(client.offsets(group, "t"), [5, -1]);
+    }
+    let admitted = (1..12).filter(|number| client.commit(&longest(*number), "t", 1) == 0).count();
+    assert!(admitted < 9, "{admitted} more names of 32 KiB fit into 256 KiB");
+}
+
+#[test]
 fn bad_partitions_fail_alone_and_metadata_is_within_the_budget() {
     let mut client = Client::with(|config| config.position_bytes_max = 16 * 1024);
     let unknown = ErrorCode::UnknownTopicOrPartition.code();
     let long = &"x".repeat(4097);
     assert_eq!([client.commit("g", "missing", 1), client.commit("g", "a/b", 1)], [unknown; 2]);
-    assert_eq!(client.commit("a\n", "t", 1), ErrorCode::InvalidGroupId.code());
     assert!(client.groups().is_empty());
     let commit = commit_of("g", "t", &[(2, 1, ""), (-1, 1, ""), (0, 1, long), (1, 1, &long[1..])]);
     assert_eq!(client.codes(9, commit), [unknown, unknown, ErrorCode::OffsetMetadataTooLarge.code(), 0]);

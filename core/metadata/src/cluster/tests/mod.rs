@@ -244,7 +244,7 @@ fn prefix_lookup_handles_wildcard_and_adjacent_prefixes() {
 #[test]
 fn a_pattern_that_matches_nothing_is_refused() {
     let mut cluster = Cluster::default();
-    for bad in ["", "a*b", "**", "a b", "a/*", ".", "..", "\u{e9}*", &"x".repeat(201)] {
+    for bad in ["", "a*b", "**", "a b", "a/*", ".", "..", "\u{e9}*", &"x".repeat(250)] {
         assert_refused(&mut cluster, &grant("ann", Operation::Produce, bad), Refusal::InvalidPattern);
         assert_refused(&mut cluster, &revoke("ann", Operation::Produce, bad), Refusal::InvalidPattern);
     }

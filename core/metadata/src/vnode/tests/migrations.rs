@@ -280,7 +280,7 @@ fn a_group_expires_unless_it_committed_meanwhile() {
     assert_eq!(vnode.committed_at(TOPIC, &group), Some(WallTime(3)));
     assert_refused(&mut vnode, &expire(OTHER, b"g", 9), Refusal::NoSuchTopic);
     assert_refused(&mut vnode, &expire(TOPIC, b"h", 9), Refusal::NoSuchGroup);
-    assert_refused(&mut vnode, &expire(TOPIC, &[b'x'; 256], 9), Refusal::InvalidGroup);
+    assert_refused(&mut vnode, &expire(TOPIC, vec![b'x'; 32_768].leak(), 9), Refusal::InvalidGroup);
     assert_refused(&mut vnode, &expire(TOPIC, b"g", 3), Refusal::GroupNotIdle);
     assert_eq!(run(&mut vnode, &expire(TOPIC, b"g", 4)), Reply::GroupExpired);
     assert_eq!((vnode.groups_of(TOPIC).count(), vnode.committed_at(TOPIC, &group)), (0, None));

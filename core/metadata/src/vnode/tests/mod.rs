@@ -176,7 +176,7 @@ fn import_needs_a_fixed_topic_with_one_start_for_each_partition() {
 #[test]
 fn a_bad_topic_is_refused() {
     let mut vnode = vnode();
-    for name in ["", "..", "a b", &"x".repeat(201)] {
+    for name in ["", "..", "a b", &"x".repeat(250)] {
         assert_refused(&mut vnode, &create(name, OTHER, 4), Refusal::InvalidTopicName);
     }
     assert_refused(&mut vnode, &create("orders", OTHER, 4), Refusal::AlreadyExists);
@@ -339,7 +339,7 @@ fn commits_in_one_entry_are_validated_independently() {
     let unknown_range = SpanPosition { range: RangeSeq(1), ..span_position(0, 16, 1) };
     let commits = vec![
         entry(OTHER, b"g", vec![span_position(0, 16, 1)]),
-        entry(TOPIC, &[b'x'; 256], vec![span_position(0, 16, 1)]),
+        entry(TOPIC, "x".repeat(32_768).as_bytes(), vec![span_position(0, 16, 1)]),
         entry(TOPIC, b"g", vec![outside]),
         entry(TOPIC, b"g", vec![unknown_range]),
         entry(TOPIC, b"g", vec![span_position(8, 16, 1), span_position(0, 8, 1)]),

@@ -228,7 +228,7 @@ impl Model {
         let allowed = |b: &u8| b.is_ascii_alphanumeric() || b"._-".contains(b);
         if !self.owns(&create.name) {
             return Err(Refusal::NotOwner);
-        } else if create.name.is_empty() || create.name.len() > 200 || !create.name.iter().all(allowed) {
+        } else if create.name.is_empty() || create.name.len() > 249 || !create.name.iter().all(allowed) {
             return Err(Refusal::InvalidTopicName);
         } else if self.topics.iter().any(|topic| topic.name == create.name[..] && topic.deleting) {
             return Err(Refusal::Deleting);
@@ -413,7 +413,7 @@ impl Model {
     fn commit(&mut self, commit: &Commit) -> Result<(), Refusal> {
         self.admit(commit.topic)?;
         let topic = self.topic_mut(commit.topic).ok_or(Refusal::NoSuchTopic)?;
-        if commit.group.len() > 255 {
+        if commit.group.len() > 32_767 {
             return Err(Refusal::InvalidGroup);
         }
         let mut end = 0;
