@@ -312,6 +312,14 @@ operations! {
         /// Page size; 0 selects the default.
         max: u32,
     } -> UserDetails, ADMIN;
+    /// Like `create_user`. The user never exists without the role.
+    80 "create_user_with_role" CreateUserWithRole {
+        username: Str,
+        password: Str,
+        role: Str,
+        #[codec(len = ..=PERMISSIONS_MAX)]
+        permissions: Vec<Str>,
+    } -> Empty, ADMIN;
     /// Reports releases, versions and formats. With `stop`, also counts the segments that need that node.
     78 "upgrade_status" UpgradeStatus { stop: Option<NodeId> } -> UpgradeStatus, ADMIN;
     /// Permanently raises the machine version to the highest one of any node's build.
@@ -480,7 +488,7 @@ mod tests {
             assert_eq!(ApiKey::from_number(number), key);
         }
         let actual: Vec<u16> = ApiKey::ALL.iter().map(|key| key.number()).collect();
-        let expected = (0..=16).chain(31..=38).chain(40..=79).chain([84, 85, 90]).chain(95..=97);
+        let expected = (0..=16).chain(31..=38).chain(40..=80).chain([84, 85, 90]).chain(95..=97);
         assert_eq!(
             actual,
             expected

@@ -114,6 +114,9 @@ fn request() -> impl Strategy<Value = Request> {
         ApiKey::Hello => Request::Hello { client: a, features: x },
         ApiKey::SetPermissions => Request::SetPermissions { username: a, permissions: vec![b, c] },
         ApiKey::ChangeOwnPassword => Request::ChangeOwnPassword { current_password: a, new_password: b },
+        ApiKey::CreateUserWithRole => {
+            Request::CreateUserWithRole { username: a, password: b, role: c.clone(), permissions: vec![c] }
+        }
         ApiKey::ImportUser => {
             Request::ImportUser { username: a, password_hash: b, role: c.clone(), permissions: vec![c] }
         }

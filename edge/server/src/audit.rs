@@ -414,7 +414,7 @@ impl Change {
             |permissions| Self::new(Kind::UserCreated, change.username()).with_permissions(permissions);
         match change {
             NewPassword::Create { permissions, .. } => created(*permissions),
-            NewPassword::Import { permissions, role, .. } => {
+            NewPassword::CreateWithRole { permissions, role, .. } => {
                 created(*permissions).with("role", role.as_deref().map(to_bounded_string))
             }
             NewPassword::Change { username } | NewPassword::Own { username } => {

@@ -28,7 +28,7 @@ pub(super) fn set_password(
 ) -> Outcome {
     let (user, permissions, role) = match change {
         NewPassword::Create { username, permissions } => (username, permissions, None),
-        NewPassword::Import { username, permissions, role } => (username, permissions, role),
+        NewPassword::CreateWithRole { username, permissions, role } => (username, permissions, role),
         NewPassword::Change { username } => return change_password(ctx, id, session, username, hash),
         NewPassword::Own { .. } => return change_password(ctx, id, session, text(&session.user), hash),
     };

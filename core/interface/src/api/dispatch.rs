@@ -91,10 +91,16 @@ impl Dispatch {
                 let change = NewPassword::Create { username: username.unwrap_or_default(), permissions };
                 return Ok(Self::HashPassword(change, password.ok_or(Reason::InvalidPassword)?));
             }
+            Wire::CreateUserWithRole { username, password, role, permissions } => {
+                let permissions = parse_permissions(&permissions)?;
+                let change =
+                    NewPassword::CreateWithRole { username: username.unwrap_or_default(), permissions, role };
+                return Ok(Self::HashPassword(change, password.ok_or(Reason::InvalidPassword)?));
+            }
             Wire::ImportUser { username, password_hash, role, permissions } => {
                 let permissions = parse_permissions(&permissions)?;
                 let change =
-                    NewPassword::Import { username: username.unwrap_or_default(), permissions, role };
+                    NewPassword::CreateWithRole { username: username.unwrap_or_default(), permissions, role };
                 return Ok(Self::ImportHash(change, password_hash.ok_or(Reason::InvalidPassword)?));
             }
             Wire::ChangePassword { username, new_password } => {

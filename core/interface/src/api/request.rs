@@ -203,8 +203,7 @@ pub enum NewPassword {
         username: Bytes,
         permissions: Permissions,
     },
-    /// Creates a user and their role from a hash that the client supplied.
-    Import {
+    CreateWithRole {
         username: Bytes,
         permissions: Permissions,
         role: Option<Bytes>,
@@ -222,7 +221,7 @@ impl NewPassword {
     #[must_use]
     pub fn username(&self) -> &[u8] {
         let (Self::Create { username, .. }
-        | Self::Import { username, .. }
+        | Self::CreateWithRole { username, .. }
         | Self::Change { username }
         | Self::Own { username }) = self;
         username

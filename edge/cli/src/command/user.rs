@@ -30,7 +30,7 @@ pub(crate) enum Command {
     /// Delete a user with their ACL entries and sessions
     #[command(visible_alias = "rm")]
     Delete(Delete),
-    /// Set a user's role for the web console and HTTP API
+    /// Set a user's role
     Role(Role),
     /// Unlock a user who is locked out after failed logins
     Unlock(Unlock),
@@ -60,7 +60,7 @@ pub(crate) struct Create {
     /// Comma-separated cluster-wide permissions: admin, produce, consume (default: none)
     #[arg(long, value_delimiter = ',')]
     perms: Vec<String>,
-    /// Role for the web console and HTTP API
+    /// Role to assign: viewer, operator or admin
     #[arg(long, value_parser = ["viewer", "operator", "admin"])]
     role: Option<String>,
     #[command(flatten)]
@@ -192,15 +192,16 @@ async fn create(args: Create) -> anyhow::Result<()> {
     };
     let permissions = parse_permissions(args.perms.iter().map(String::as_str));
     let client = args.connect.open(connect::ADMIN).await?;
-    client.create_user(&args.name, &password, &permissions).await?;
+    match &args.role {
+        Some(role) => client.create_user_with_role(&args.name, &password, &permissions, role).await?,
+        None => client.create_user(&args.name, &password, &permissions).await?,
+    }
     let name = &args.name;
     print::line(&format_args!("created user \"{name}\" [{}]", permissions.join(", ")))?;
     if args.password.is_none() {
         print::line(&format_args!("password: {password}"))?;
     }
     if let Some(role) = &args.role {
-        // This is a second request. If the cluster does not support roles yet, the user remains without one.
-        client.set_role(name, Some(role)).await?;
         print::line(&format_args!("set role of \"{name}\" to {role}"))?;
     }
     Ok(())

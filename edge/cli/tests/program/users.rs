@@ -203,6 +203,16 @@ fn admin_can_unlock_a_user() {
 fn role_grants_metrics_access_and_is_listed() {
     let fixture = Fixture::new();
     let _broker = fixture.start();
+    // A refused role leaves no user behind, so the name is still free.
+    let mut admin = RawClient::logged_in(&fixture, "admin");
+    let owner = Request::CreateUserWithRole {
+        username: text("eve"),
+        password: text("secret-of-eve"),
+        role: text("owner"),
+        permissions: Vec::new(),
+    };
+    admin.request(2, &owner);
+    admin.expect_error(2, Reason::InvalidRole);
     let create = ["user", "create", "eve", "secret-of-eve", "--perms", "", "--role", "viewer"];
     malachi(&fixture, &create).unwrap();
     let listed = malachi(&fixture, &["user", "list"]).unwrap();

@@ -413,6 +413,23 @@ impl Client {
         self.call_empty(Request::CreateUser { username, password, permissions }).await
     }
 
+    /// Creates a user and gives them the role `viewer`, `operator` or `admin`, both or neither.
+    pub async fn create_user_with_role(
+        &self,
+        username: &str,
+        password: &str,
+        permissions: &[&str],
+        role: &str,
+    ) -> Result<(), Error> {
+        self.call_empty(Request::CreateUserWithRole {
+            username: text(username),
+            password: text(password),
+            role: text(role),
+            permissions: permissions.iter().map(|permission| text(permission)).collect(),
+        })
+        .await
+    }
+
     /// Deletes a user with their ACL grants and sessions. Succeeds if the user does not exist.
     pub async fn delete_user(&self, username: &str) -> Result<(), Error> {
         self.call_empty(Request::DeleteUser { username: text(username) }).await

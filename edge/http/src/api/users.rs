@@ -82,19 +82,17 @@ pub(crate) async fn create_user(
     Admin(mut caller): Admin,
     Json(user): Json<NewUser>,
 ) -> Result<(StatusCode, Json<Acknowledged>), ApiError> {
-    // Setting the role is a second command, so it is validated before the first.
-    serde_json::from_value::<Option<Role>>(user.role.clone().into()).map_err(|_| Reason::InvalidRole)?;
     let permissions = user.permissions.unwrap_or_default();
     let permissions = permissions.into_iter().map(|name| Some(name.into())).collect();
     let username = Some(Bytes::from(user.username));
     let password = Some(user.password.into());
-    caller.request(Request::CreateUser { username: username.clone(), password, permissions }).await?;
-    if let Some(role) = user.role {
-        let result = caller.request(Request::SetRole { username, role: Some(role.into()) }).await;
-        result.map_err(|error| {
-            error.with_message("The user was created, but may have no role. Set it again.")
-        })?;
-    }
+    let request = match user.role {
+        Some(role) => {
+            Request::CreateUserWithRole { username, password, role: Some(role.into()), permissions }
+        }
+        None => Request::CreateUser { username, password, permissions },
+    };
+    caller.request(request).await?;
     Ok((StatusCode::CREATED, ACKNOWLEDGED))
 }
 

@@ -164,6 +164,10 @@ fn execute(request: Request, state: &mut State) -> Result<Payload, Reason> {
                 more,
             }))
         }
+        Request::CreateUserWithRole { username, password, role, permissions } => {
+            execute(Request::CreateUser { username: username.clone(), password, permissions }, state)?;
+            execute(Request::SetRole { username, role }, state)
+        }
         Request::CreateUser { .. }
         | Request::DeleteUser { .. }
         | Request::ChangePassword { .. }

@@ -166,6 +166,12 @@ fn role(key: ApiKey) -> Role {
             password: text("secret"),
             permissions: Vec::new(),
         }),
+        Key::CreateUserWithRole => harmless(|_, _| Wire::CreateUserWithRole {
+            username: text(USER),
+            password: text("secret"),
+            role: text("viewer"),
+            permissions: Vec::new(),
+        }),
         Key::ImportUser => harmless(|_, _| Wire::ImportUser {
             username: text(USER),
             password_hash: text("hash"),
