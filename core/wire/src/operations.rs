@@ -336,6 +336,8 @@ operations! {
     96 "fetch_span" FetchSpan(FetchSpan) -> CompressedBatches;
     /// Returns the time with which this broker dates records.
     97 "cluster_time" ClusterTime -> Time;
+    /// Names the nodes, which explanations and lists of segments give by id. Needs no permission.
+    98 "node_names" NodeNames -> NodeNames;
     /// Creates a topic with its ranges and its own settings, or else nothing.
     110 "create_topic_with" CreateTopicWith {
         topic: Str,
@@ -488,7 +490,7 @@ mod tests {
             assert_eq!(ApiKey::from_number(number), key);
         }
         let actual: Vec<u16> = ApiKey::ALL.iter().map(|key| key.number()).collect();
-        let expected = (0..=16).chain(31..=38).chain(40..=80).chain([84, 85, 90]).chain(95..=97);
+        let expected = (0..=16).chain(31..=38).chain(40..=80).chain([84, 85, 90]).chain(95..=98);
         assert_eq!(
             actual,
             expected

@@ -150,6 +150,7 @@ fn request() -> impl Strategy<Value = Request> {
             Request::NextRecords { topic: a, group: b, ranges: vec![x], from_range: n.into() }
         }
         ApiKey::SkipRecord => Request::SkipRecord { topic: a, group: b, id: c },
+        ApiKey::NodeNames => Request::NodeNames,
         ApiKey::ClusterTime => Request::ClusterTime,
         ApiKey::DescribeLayout => Request::DescribeLayout { topic: a },
         ApiKey::FetchSpan => {

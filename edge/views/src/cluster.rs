@@ -259,6 +259,10 @@ impl NodeDetail {
 pub struct NodeNames(BTreeMap<NodeId, String>);
 
 impl NodeNames {
+    pub fn new(names: Vec<(NodeId, String)>) -> Self {
+        Self(names.into_iter().collect())
+    }
+
     pub fn from_status(status: &ClusterStatus) -> Self {
         Self(status.nodes.iter().map(|node| (node.node, lossy(&node.name))).collect())
     }

@@ -347,6 +347,12 @@ impl Admin {
                 scan::describe_layout(ctx, id, session, topic.as_ref());
                 PENDING
             }
+            R::NodeNames => {
+                let nodes = ctx.meta.cluster().nodes();
+                ready(Payload::NodeNames(
+                    nodes.map(|(node, row)| (node, row.name.as_str().to_owned())).collect(),
+                ))
+            }
             R::ClusterTime => {
                 ctx.reply(id, Ok(Payload::Time(ctx.rt.wall.0)));
                 PENDING

@@ -60,7 +60,7 @@ fn required_role(request: &R) -> Option<Role> {
     match request {
         R::CreateTopic { .. } | R::ListTopics { .. } | R::DescribeTopic { .. } | R::Routes { .. } => None,
         R::DescribeLayout { .. } | R::DescribeSetup { .. } | R::SeekTime { .. } | R::ClusterTime => None,
-        R::NewProducer { .. } | R::FetchRecord { .. } | R::SeekRecord { .. } => None,
+        R::NodeNames | R::NewProducer { .. } | R::FetchRecord { .. } | R::SeekRecord { .. } => None,
         R::CreateTopicWith { settings, .. } if settings.0.is_empty() => Some(Role::Operator),
         R::ListGroups { .. }
         | R::DescribeGroup { .. }

@@ -106,6 +106,7 @@ pub enum Payload {
     Merged(u64),
     /// Unix milliseconds.
     Time(u64),
+    NodeNames(Vec<(types::NodeId, String)>),
     /// The result of a consumer group reset or its dry run.
     GroupReset {
         /// Upper bound on the lag before the reset, in records.

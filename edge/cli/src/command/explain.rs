@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use client::{ClusterStatus, Explanation};
+use client::Explanation;
 use views::cluster::NodeNames;
 use views::explain::{Verdict, explain_range};
 
@@ -66,31 +66,29 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Range(Range { topic, range, json, connect }) => {
             let client = connect.open(connect::ADMIN).await?;
-            let status = client.cluster().await?;
-            let names = NodeNames::from_status(&status);
+            let names = NodeNames::new(client.node_names().await?);
             let explanation = explain_range(&mut Remote(&client), &topic, range, &names).await?;
-            show(&explanation, &status, json)
+            show(&explanation, &names, json)
         }
         Command::Node(Node { node, json, connect }) => {
             let client = connect.open(connect::ADMIN).await?;
             let status = client.cluster().await?;
             let id = find_node(&status, &node)?.node;
             let explanation = client.explain_node(id).await?;
-            show(&explanation, &status, json)
+            show(&explanation, &NodeNames::from_status(&status), json)
         }
         Command::Group(Group { topic, group, json, connect }) => {
             let client = connect.open(connect::ADMIN).await?;
-            let status = client.cluster().await?;
-            show(&client.explain_group(&topic, group.as_bytes()).await?, &status, json)
+            let names = NodeNames::new(client.node_names().await?);
+            show(&client.explain_group(&topic, group.as_bytes()).await?, &names, json)
         }
     }?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn show(explanation: &Explanation, status: &ClusterStatus, as_json: bool) -> anyhow::Result<()> {
-    let names = NodeNames::from_status(status);
+fn show(explanation: &Explanation, names: &NodeNames, as_json: bool) -> anyhow::Result<()> {
     if as_json {
-        return Ok(print::json(&views::explain::Explanation::new(explanation, &names))?);
+        return Ok(print::json(&views::explain::Explanation::new(explanation, names))?);
     }
     let field = |name: &str, text: &str| {
         print::line(&format_args!("{name}{}{}", print::separator(), print::printable(text)))

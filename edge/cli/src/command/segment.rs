@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use client::{ClusterStatus, Depth, SegmentInfo};
+use client::{Depth, SegmentInfo};
 use views::cluster::NodeNames;
 use views::segment::Segment;
 
@@ -71,14 +71,14 @@ async fn list(args: List) -> anyhow::Result<ExitCode> {
     let depth = if args.metadata_only { Depth::Metadata } else { Depth::Replicas };
     let mut segments = client.segments(&args.topic, depth).await?;
     segments.retain(|segment| args.range.is_none_or(|range| range == segment.range));
-    let status = client.cluster().await?;
-    show(&segments, &status, args.json)?;
+    let names = NodeNames::new(client.node_names().await?);
+    show(&segments, &names, args.json)?;
     Ok(ExitCode::SUCCESS)
 }
 
 async fn verify(args: Verify) -> anyhow::Result<ExitCode> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let status = client.cluster().await?;
+    let names = NodeNames::new(client.node_names().await?);
     let selected = args.segment.as_deref().map(parse_segment_id).transpose()?;
     let mut from = selected.unwrap_or_default();
     let mut all = Vec::<SegmentInfo>::new();
@@ -105,7 +105,7 @@ async fn verify(args: Verify) -> anyhow::Result<ExitCode> {
             failure::error(Code::NO_SUCH_SEGMENT, format!("the topic has no segment {range}/{segment}"))
         );
     }
-    show(&all, &status, args.json)?;
+    show(&all, &names, args.json)?;
     if all.iter().any(|segment| segment.remote.is_some()) {
         print::note(&"note: remote copies were not read again; `malachi backup verify LOCATION` reads them");
     }
@@ -128,10 +128,9 @@ fn parse_segment_id(text: &str) -> anyhow::Result<(u64, u64)> {
     })
 }
 
-fn show(segments: &[SegmentInfo], status: &ClusterStatus, as_json: bool) -> anyhow::Result<()> {
-    let names = NodeNames::from_status(status);
+fn show(segments: &[SegmentInfo], names: &NodeNames, as_json: bool) -> anyhow::Result<()> {
     if as_json {
-        let segments: Vec<Segment> = segments.iter().map(|segment| Segment::new(segment, &names)).collect();
+        let segments: Vec<Segment> = segments.iter().map(|segment| Segment::new(segment, names)).collect();
         return Ok(print::json(&segments)?);
     }
     let mut table =

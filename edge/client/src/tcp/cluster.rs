@@ -37,6 +37,14 @@ impl Client {
         Ok(combined)
     }
 
+    /// Returns the name of each node. Unlike the cluster's status, this needs no permission.
+    pub async fn node_names(&self) -> Result<Vec<(NodeId, String)>, Error> {
+        let Payload::NodeNames(names) = self.call(Request::NodeNames).await? else {
+            return Err(unexpected_payload());
+        };
+        Ok(names)
+    }
+
     /// Drains, undrains or removes a node. With `dry_run`, only reports the impact.
     pub async fn change_node(
         &self,

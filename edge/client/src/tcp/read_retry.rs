@@ -68,6 +68,7 @@ pub(super) fn applies_to(key: ApiKey) -> bool {
             | ApiKey::Explain
             | ApiKey::FetchRecord
             | ApiKey::GetPolicy
+            | ApiKey::NodeNames
             | ApiKey::GroupLag
             | ApiKey::GroupProgress
             | ApiKey::ListAcls

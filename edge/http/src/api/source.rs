@@ -22,7 +22,7 @@ macro_rules! ask {
 pub(super) use ask;
 
 pub(super) async fn node_names(caller: &mut Caller) -> Result<NodeNames, ApiError> {
-    Ok(NodeNames::from_status(&caller.cluster().await?))
+    Ok(NodeNames::new(ask!(caller, Request::NodeNames, NodeNames)?))
 }
 
 impl Source for Caller {

@@ -330,6 +330,7 @@ fn handle(request: Request, state: &mut State) -> Response {
         | Request::StreamAck(_)
         | Request::ListSegments { .. }
         | Request::Explain(_)
+        | Request::NodeNames
         | Request::SetPermissions { .. }
         | Request::ChangeOwnPassword { .. }
         | Request::ImportUser { .. }

@@ -215,6 +215,7 @@ fn role(key: ApiKey) -> Role {
         }
         Key::GroupProgress => harmless(|_, to| Wire::GroupProgress { topic: to.name(), group: text(GROUP) }),
         Key::ClusterStatus => harmless(|_, _| Wire::ClusterStatus { after: None, max: 0 }),
+        Key::NodeNames => harmless(|_, _| Wire::NodeNames),
         Key::ClusterTime => harmless(|_, _| Wire::ClusterTime),
         Key::DescribeRing => harmless(|_, _| Wire::DescribeRing { from_token: 0, max: 0 }),
         Key::ListFlags => harmless(|_, _| Wire::ListFlags),
