@@ -25,7 +25,7 @@ fn segments() -> [SegmentId; 2] {
 fn batch(segment: SegmentId, offset: u64) -> Batch {
     let payload = Bytes::from(format!("{segment:?} {offset}").repeat(1 + 3 * offset as usize));
     let header = Header {
-        flags: Flags::KEYLESS,
+        flags: Flags::APPEND_TIME,
         payload_len: payload.len() as u32,
         record_count: 1,
         base_offset: Offset(offset),

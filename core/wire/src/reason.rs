@@ -115,9 +115,6 @@ reasons! {
     /// The consumer group was reset or deleted after this consumer started to read.
     GroupReset = "group_reset", Retry::Never, Effect::None, closes: false =>
         "Discard the cursor, and read again from the group's committed position.",
-    /// `message.timestamp.type` cannot change, because it applies to the stored records too.
-    ImmutableTopicSetting = "immutable_topic_setting", Retry::Never, Effect::None, closes: false =>
-        "Create a new topic with that setting.",
     /// The available nodes cannot meet the topic's placement constraints or minimum of failure domains.
     InsufficientDomains = "insufficient_domains", Retry::AfterChange, Effect::Unknown, closes: false =>
         "Restore missing nodes (`malachi cluster status`), or relax the rules (`malachi policy get`).",

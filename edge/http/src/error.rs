@@ -173,11 +173,9 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
         R::NoSuchLoss => ("topic", StatusCode::BAD_REQUEST),
         R::NoSuchPolicy => ("policy", StatusCode::NOT_FOUND),
         R::PolicyInUse | R::PolicyViolation => ("policy", StatusCode::CONFLICT),
-        R::InvalidTopicName
-        | R::InvalidReplicationFactor
-        | R::InvalidTopicSetting
-        | R::ImmutableTopicSetting
-        | R::InvalidPartitions => ("topic", StatusCode::BAD_REQUEST),
+        R::InvalidTopicName | R::InvalidReplicationFactor | R::InvalidTopicSetting | R::InvalidPartitions => {
+            ("topic", StatusCode::BAD_REQUEST)
+        }
         R::NoSuchTopic => ("topic", StatusCode::NOT_FOUND),
         R::AlreadyExists
         | R::TooManyTopics

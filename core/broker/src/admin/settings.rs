@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use metadata::cluster::{self, Policy, PolicyName};
-use metadata::vnode::{Command, Refusal, Topic};
+use metadata::vnode::{Command, Topic};
 use serde_json::json;
 use types::settings::{self, Binding, Changes, Layers, Scope, Settings, Source};
 use types::{Codec, TopicId};
@@ -132,10 +132,7 @@ fn defeated_by_policy<'a>(
     changes: &'a Changes,
 ) -> Result<Vec<&'a str>, Reason> {
     let was_recalled = row.is_recalled;
-    row.configure(changes.clone()).map_err(|refusal| match refusal {
-        Refusal::ImmutableSetting => Reason::ImmutableTopicSetting,
-        _ => Reason::InvalidTopicSetting,
-    })?;
+    row.configure(changes.clone()).map_err(|_| Reason::InvalidTopicSetting)?;
     // A recall beats the policy, so the settings that start one must not.
     let layers = Layers { is_recalled: was_recalled && row.is_recalled, ..meta.layers(row) };
     let starts_recall = row.is_recalled && !was_recalled;

@@ -261,7 +261,6 @@ fn log_change(ctx: &mut Context, change: TopicChange, applied: &Applied) {
 fn reason(change: &TopicChange, error: ProposalError<Refusal>) -> Reason {
     match error {
         ProposalError::Refused(Refusal::InvalidSettings) => Reason::InvalidTopicSetting,
-        ProposalError::Refused(Refusal::ImmutableSetting) => Reason::ImmutableTopicSetting,
         ProposalError::Refused(Refusal::TopicLimit) => Reason::TooManyTopics,
         ProposalError::Refused(Refusal::RangeLimit) => Reason::RangeLimit,
         ProposalError::Refused(Refusal::InvalidPartitions) => Reason::InvalidPartitions,

@@ -16,6 +16,7 @@ use metadata::vnode::{Life, Topic};
 use peer::message::primary::TransactionStep;
 use peer::message::transaction::Answer;
 use types::collections::SortedMap;
+use types::settings::TopicConfig;
 use types::{Instant, ProducerId, RangeId, RangeSeq, SegmentId, TopicId, TopicName, WallTime, limits};
 use wire::Reason;
 
@@ -125,7 +126,7 @@ impl Produces {
         let Some((topic, row)) = deps.ctx.meta.topic_by_name(name).filter(|_| !batches.is_empty()) else {
             return deps.ctx.reply(id, Reply::Appended(vec![Err(Error::NoSuchPartition); batches.len()]));
         };
-        let rules = Rules::of(row, deps.ctx.rt.wall);
+        let rules = Rules::of(row, &deps.ctx.meta.config_of(row), deps.ctx.rt.wall);
         let unanswered =
             batches.iter().map(|_| Slot { segment: None, confirmation: None, result: None }).collect();
         self.requests.insert(id, Progress { topic, batches: unanswered, remaining: batches.len() });
@@ -322,7 +323,7 @@ fn locate(meta: &Catalog, topic: TopicId, appended: &Appended) -> Option<Stored>
     Some(Stored {
         base: batch.base.0,
         log_start: meta.state_for(topic).start_of(RangeId { topic, seq: batch.range }).0,
-        append_time: row.settings.uses_append_time().then_some(batch.time),
+        append_time: meta.config_of(row).uses_append_time.then_some(batch.time),
     })
 }
 
@@ -351,18 +352,18 @@ struct Rules {
 }
 
 impl Rules {
-    fn of(topic: &Topic, now: WallTime) -> Self {
+    fn of(topic: &Topic, config: &TopicConfig, now: WallTime) -> Self {
         let settings = &topic.settings;
         let now = now.0.cast_signed();
-        let limit = |name| settings.get(name).filter(|_| !settings.uses_append_time())?.parse::<i64>().ok();
+        let limit = |ms: Option<i64>| ms.filter(|ms| *ms < i64::MAX && !config.uses_append_time);
         Self {
             life: topic.life,
             partitions: topic.partition_count(),
-            bytes_max: settings.message_bytes_max(),
+            bytes_max: config.message_bytes_max,
             needs_keys: settings.is_compacted(),
             timestamps: [
-                limit("message.timestamp.before.max.ms").map_or(i64::MIN, |ms| now.saturating_sub(ms)),
-                limit("message.timestamp.after.max.ms").map_or(i64::MAX, |ms| now.saturating_add(ms)),
+                limit(config.timestamp_before_ms_max).map_or(i64::MIN, |ms| now.saturating_sub(ms)),
+                limit(config.timestamp_after_ms_max).map_or(i64::MAX, |ms| now.saturating_add(ms)),
             ],
         }
     }

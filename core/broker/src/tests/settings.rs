@@ -149,7 +149,7 @@ fn refused_or_only_validated_change_proposes_nothing() {
         (set(of_policy("p"), SEGMENT_MS, "1000"), Reason::InvalidPolicy),
         (set(of_policy("q"), RETENTION_MS, "1"), Reason::NoSuchPolicy),
         (set(of_topic("t"), "acl.strict", "true"), Reason::InvalidTopicSetting),
-        (set(of_topic("t"), TIMESTAMP_TYPE, "LogAppendTime"), Reason::ImmutableTopicSetting),
+        (set(of_topic("t"), TIMESTAMP_TYPE, "AppendTime"), Reason::InvalidTopicSetting),
         (set(of_topic("u"), RETENTION_MS, "1"), Reason::NoSuchTopic),
     ] {
         assert_eq!(broker.call(request), failed(reason));

@@ -25,8 +25,6 @@ pub struct Projection {
     pub selected: KeySpan,
     pub stored: KeySpan,
     pub hash: KeyHash,
-    /// Whether the append time replaces the records' timestamps.
-    pub uses_append_time: bool,
 }
 
 /// The batches of one partition in a reply, in offset order.
@@ -54,7 +52,16 @@ pub(super) fn kafka_header(batch: &Batch) -> Option<batch::Header> {
 
 /// The largest record timestamp, at least 0, if the batch tells it without being decoded.
 pub fn declared_timestamp_max(batch: &Batch) -> Option<u64> {
-    kafka_header(batch).map(|header| u64::try_from(header.max_timestamp).unwrap_or(0))
+    let timestamp = append_time(batch).or_else(|| Some(kafka_header(batch)?.max_timestamp))?;
+    Some(u64::try_from(timestamp).unwrap_or(0))
+}
+
+/// The time that replaces the records' timestamps, if any. An imported batch keeps that of its source.
+fn append_time(batch: &Batch) -> Option<i64> {
+    if is_imported(batch) {
+        return kafka_header(batch)?.append_time();
+    }
+    batch.header.flags.has(Flags::APPEND_TIME).then_some(batch.header.append_time.0.cast_signed())
 }
 
 impl Projection {
@@ -84,15 +91,6 @@ impl Projection {
         self.converted_bytes(batch, accepts_zstd).unwrap_or(batch.payload.len() + UNSTORED_BYTES)
     }
 
-    /// No record of the batch has a larger timestamp. `None` if only [`Self::timestamps`] can tell.
-    pub fn timestamp_max(self, batch: &Batch) -> Option<u64> {
-        if self.uses_append_time && !is_imported(batch) {
-            Some(batch.header.append_time.0)
-        } else {
-            declared_timestamp_max(batch)
-        }
-    }
-
     /// Visits each timestamp that is not negative, with the record's partition offset if it is wanted.
     pub fn timestamps(
         self,
@@ -104,18 +102,11 @@ impl Projection {
                 Stored::Kafka(record) => record.timestamp,
                 Stored::Native(bytes) => batch::native_timestamp(bytes)?,
             };
-            if let Ok(timestamp) = u64::try_from(self.append_time(batch).unwrap_or(timestamp)) {
+            if let Ok(timestamp) = u64::try_from(append_time(batch).unwrap_or(timestamp)) {
                 visit(timestamp, offset);
             }
             Ok(())
         })
-    }
-
-    fn append_time(self, batch: &Batch) -> Option<i64> {
-        if is_imported(batch) {
-            return kafka_header(batch)?.append_time();
-        }
-        self.uses_append_time.then_some(batch.header.append_time.0.cast_signed())
     }
 
     fn walk(
@@ -146,7 +137,7 @@ impl Projection {
 
     fn serve(self, batch: &Batch, accepts_zstd: bool, served: &mut Served) -> Result<(), MalformedBatch> {
         let header = &batch.header;
-        let append_time = self.append_time(batch);
+        let append_time = append_time(batch);
         let Some(capacity) = self.converted_bytes(batch, accepts_zstd) else {
             let base = (self.base + header.base_offset.0).cast_signed();
             served.parts.extend(batch::serve(&batch.payload, base, append_time)?);
@@ -185,7 +176,7 @@ impl Frames {
     #[must_use]
     pub fn work_bytes(&self, accepts_zstd: bool) -> usize {
         let work = |(it, batch): &(Projection, Batch)| {
-            it.converted_bytes(batch, accepts_zstd).or(it.append_time(batch).map(|_| batch.payload.len()))
+            it.converted_bytes(batch, accepts_zstd).or(append_time(batch).map(|_| batch.payload.len()))
         };
         self.0.iter().filter_map(work).sum()
     }

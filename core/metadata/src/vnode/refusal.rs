@@ -161,9 +161,6 @@ pub enum Refusal {
     /// Imported offsets would replace those that the group has committed in this cluster.
     #[error("group_has_commits")]
     GroupHasCommits = 151,
-    /// The setting cannot change after the topic's creation.
-    #[error("immutable_setting")]
-    ImmutableSetting = 52,
     /// The name belongs to a topic that is being deleted.
     #[error("deleting")]
     Deleting = 45,

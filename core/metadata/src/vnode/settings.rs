@@ -37,7 +37,7 @@ impl Topic {
         Layers { cluster: defaults, policy, own: &self.settings, is_recalled: self.is_recalled }
     }
 
-    /// Changes the settings, unless they would exceed their bounds or change the timestamps of stored records.
+    /// Changes the settings, unless they would exceed their bounds.
     /// Only a change that itself turns tiering on ends a recall.
     pub fn configure(&mut self, changes: Changes) -> Result<(), Refusal> {
         let names_tiering = changes.contains_key(REMOTE_STORAGE);
@@ -46,9 +46,6 @@ impl Topic {
         settings.merge(changes);
         if !settings.is_bounded() {
             return Err(Refusal::InvalidSettings);
-        }
-        if settings.uses_append_time() != self.settings.uses_append_time() {
-            return Err(Refusal::ImmutableSetting);
         }
         if names_tiering && settings.switch(REMOTE_STORAGE) == Some(true) {
             self.is_recalled = false;

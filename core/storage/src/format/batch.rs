@@ -117,8 +117,8 @@ pub struct Identity {
 pub struct Flags(u8);
 
 impl Flags {
-    /// Every record of the batch has a null key.
-    pub const KEYLESS: Self = Self(0b0000_1000);
+    /// Its topic had `LogAppendTime`, so Kafka consumers see the append time as each record's timestamp.
+    pub const APPEND_TIME: Self = Self(0b0000_1000);
     /// The frame holds no records: they were removed, or it is a [`Batch::gap`].
     pub const CONTROL: Self = Self(0b0001_0000);
     /// Compaction has removed some of the records.
@@ -415,7 +415,7 @@ mod tests {
 
     fn header(payload: &[u8], seed: Seed) -> Header {
         Header {
-            flags: Flags::KEYLESS,
+            flags: Flags::APPEND_TIME,
             payload_len: u32::try_from(payload.len()).unwrap(),
             record_count: 3,
             base_offset: Offset(40),
@@ -511,8 +511,8 @@ mod tests {
     fn flags_name_the_encoding() {
         assert_eq!(Flags::KAFKA.bits(), 0x40);
         for encoding in types::Compression::ALL.map(Encoding::Native).into_iter().chain([Encoding::Kafka]) {
-            let flags = Flags::of(encoding).with(Flags::KEYLESS);
-            assert_eq!((flags.encoding(), flags.has(Flags::KEYLESS)), (encoding, true));
+            let flags = Flags::of(encoding).with(Flags::APPEND_TIME);
+            assert_eq!((flags.encoding(), flags.has(Flags::APPEND_TIME)), (encoding, true));
             assert_eq!(Flags::from_bits(flags.bits()), Some(flags));
         }
         assert_eq!(Flags::default().encoding(), Encoding::PLAIN);

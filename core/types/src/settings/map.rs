@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{
-    BYTES_MAX, CLEANUP_POLICY, COUNT_MAX, DELETE_ON_DISABLE, MAX_SKEW, MESSAGE_BYTES, MESSAGE_BYTES_DEFAULT,
-    MIN_DOMAINS, PREFER, READ_RETENTION_MS, REMOTE_STORAGE, REPLICAS, REQUIRE, STRICT_DOMAINS, Scope,
-    TIMESTAMP_TYPE, UNREAD_RETENTION_MS, check, is_true, items,
+    BYTES_MAX, CLEANUP_POLICY, COUNT_MAX, DELETE_ON_DISABLE, MAX_SKEW, MIN_DOMAINS, PREFER,
+    READ_RETENTION_MS, REMOTE_STORAGE, REPLICAS, REQUIRE, STRICT_DOMAINS, Scope, UNREAD_RETENTION_MS, check,
+    is_true, items,
 };
 use crate::codec::Codec;
 
@@ -94,18 +94,6 @@ impl Settings {
 
 /// The settings that only a topic can have, which therefore need no resolution.
 impl Settings {
-    /// The largest batch that a Kafka producer may send, as compressed.
-    #[must_use]
-    pub fn message_bytes_max(&self) -> usize {
-        self.get(MESSAGE_BYTES).and_then(|text| text.parse().ok()).unwrap_or(MESSAGE_BYTES_DEFAULT)
-    }
-
-    /// Whether Kafka consumers see append times in place of the producers' timestamps.
-    #[must_use]
-    pub fn uses_append_time(&self) -> bool {
-        self.get(TIMESTAMP_TYPE) == Some("LogAppendTime")
-    }
-
     /// Whether the cleanup policy has `compact`.
     #[must_use]
     pub fn is_compacted(&self) -> bool {

@@ -12,11 +12,12 @@
 use std::str::FromStr;
 
 use super::{
-    AUTO_SPLIT, CLEANUP_POLICY, Kind, LOCAL_RETENTION_BYTES, LOCAL_RETENTION_MS, MAX_SKEW, MIN_DOMAINS, OFF,
-    PREFER, READ_RETENTION_MS, REMOTE_COPY_DISABLE, REMOTE_STORAGE, REPLICAS, REQUIRE, RETENTION_BYTES,
-    RETENTION_MS, RETENTION_NODE_BYTES, RETENTION_RANGE_BYTES, RETENTION_TOPIC_BYTES, SPREAD_BY,
-    STRICT_DOMAINS, Settings, UNDEFINED_POLICY_RETENTION_MS, UNREAD_RETENTION_MS, definition,
-    is_retention_limit, is_true,
+    AUTO_SPLIT, CLEANUP_POLICY, Kind, LOCAL_RETENTION_BYTES, LOCAL_RETENTION_MS, MAX_SKEW, MESSAGE_BYTES,
+    MESSAGE_BYTES_DEFAULT, MIN_DOMAINS, OFF, PREFER, READ_RETENTION_MS, REMOTE_COPY_DISABLE, REMOTE_STORAGE,
+    REPLICAS, REQUIRE, RETENTION_BYTES, RETENTION_MS, RETENTION_NODE_BYTES, RETENTION_RANGE_BYTES,
+    RETENTION_TOPIC_BYTES, SPREAD_BY, STRICT_DOMAINS, Settings, TIMESTAMP_AFTER_MS, TIMESTAMP_BEFORE_MS,
+    TIMESTAMP_TYPE, UNDEFINED_POLICY_RETENTION_MS, UNREAD_RETENTION_MS, definition, is_retention_limit,
+    is_true,
 };
 use crate::selector::Selector;
 
@@ -90,6 +91,12 @@ pub struct TopicConfig {
     pub local_age_ms_max: Sourced<Option<u64>>,
     pub local_bytes_min: Sourced<Option<u64>>,
     pub replicas: Sourced<usize>,
+    /// The largest batch that a Kafka producer may send, as compressed.
+    pub message_bytes_max: usize,
+    /// Whether Kafka consumers see the append times of new records in place of the producers' timestamps.
+    pub uses_append_time: bool,
+    pub timestamp_before_ms_max: Option<i64>,
+    pub timestamp_after_ms_max: Option<i64>,
     /// Whether the topic or its policy [has constraints](Settings::has_constraints).
     pub has_constraints: bool,
 }
@@ -115,7 +122,10 @@ impl<'a> Layers<'a> {
             tier: self.get(REMOTE_STORAGE).map(is_true),
             local_age_ms_max: self.parse(LOCAL_RETENTION_MS),
             local_bytes_min: self.parse(LOCAL_RETENTION_BYTES),
-
+            message_bytes_max: self.parse(MESSAGE_BYTES).value.unwrap_or(MESSAGE_BYTES_DEFAULT),
+            uses_append_time: self.get(TIMESTAMP_TYPE).value == "LogAppendTime",
+            timestamp_before_ms_max: self.parse(TIMESTAMP_BEFORE_MS).value,
+            timestamp_after_ms_max: self.parse(TIMESTAMP_AFTER_MS).value,
             replicas: self.parse(REPLICAS).map(|count: Option<usize>| count.unwrap_or(1).max(1)),
             has_constraints: self.own.has_constraints()
                 || matches!(self.policy, Binding::Defined(policy) if policy.has_constraints()),

@@ -28,8 +28,12 @@ pub const COMPACTION_LAG_MS_MAX: &str = "max.compaction.lag.ms";
 pub const DIRTY_RATIO_MIN: &str = "min.cleanable.dirty.ratio";
 /// Size of a Kafka producer's batch, as compressed.
 pub const MESSAGE_BYTES: &str = "max.message.bytes";
-/// The timestamps that Kafka consumers see. It applies on reading, so it cannot change.
+/// The timestamps that Kafka consumers see. Each stored batch keeps the type that it was appended under.
 pub const TIMESTAMP_TYPE: &str = "message.timestamp.type";
+/// How far a Kafka record's timestamp may lie in the past.
+pub const TIMESTAMP_BEFORE_MS: &str = "message.timestamp.before.max.ms";
+/// How far a Kafka record's timestamp may lie in the future.
+pub const TIMESTAMP_AFTER_MS: &str = "message.timestamp.after.max.ms";
 /// Size at which a segment is sealed, if it is below the node's.
 pub const SEGMENT_BYTES: &str = "segment.bytes";
 /// Age in milliseconds at which a segment is sealed.
@@ -118,10 +122,8 @@ pub static ALL: &[Definition] = &[
     kafka(COMPACTION_LAG_MS_MAX, Kind::Long(1), NEVER).broker_name("log.cleaner.max.compaction.lag.ms"),
     kafka("max.decompressed.message.bytes", Kind::Int(1, i32::MAX), "2147483639"),
     kafka(MESSAGE_BYTES, Kind::Int(0, i32::MAX), "1048588").broker_name("message.max.bytes"),
-    kafka("message.timestamp.after.max.ms", Kind::Long(0), NEVER)
-        .broker_name("log.message.timestamp.after.max.ms"),
-    kafka("message.timestamp.before.max.ms", Kind::Long(0), NEVER)
-        .broker_name("log.message.timestamp.before.max.ms"),
+    kafka(TIMESTAMP_AFTER_MS, Kind::Long(0), NEVER).broker_name("log.message.timestamp.after.max.ms"),
+    kafka(TIMESTAMP_BEFORE_MS, Kind::Long(0), NEVER).broker_name("log.message.timestamp.before.max.ms"),
     kafka(TIMESTAMP_TYPE, Kind::Choice(&["CreateTime", "LogAppendTime"]), "CreateTime")
         .broker_name("log.message.timestamp.type"),
     kafka(DIRTY_RATIO_MIN, Kind::Ratio, "0.5").broker_name("log.cleaner.min.cleanable.ratio"),

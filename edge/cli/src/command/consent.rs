@@ -53,7 +53,6 @@ impl Consent {
                 SetupError::Invalid(_)
                 | SetupError::Failed(Error::Refused(
                     Reason::InvalidSetting
-                    | Reason::ImmutableTopicSetting
                     | Reason::InvalidReplicationFactor
                     | Reason::TooFewNodes
                     | InvalidPolicy

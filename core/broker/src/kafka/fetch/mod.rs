@@ -176,14 +176,7 @@ pub(crate) fn start_of(topic: Live<'_>, chain: Chain<'_>) -> u64 {
 
 fn projection(topic: Live<'_>, chain: Chain<'_>, link: Link, from: Offset) -> Projection {
     let range = topic.range(link.range.seq).expect("a link has its row");
-    Projection {
-        base: link.base,
-        from,
-        selected: chain.span(),
-        stored: range.span,
-        hash: topic.key_hash,
-        uses_append_time: topic.settings.uses_append_time(),
-    }
+    Projection { base: link.base, from, selected: chain.span(), stored: range.span, hash: topic.key_hash }
 }
 
 impl From<ReadError> for Error {

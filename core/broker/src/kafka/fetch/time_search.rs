@@ -179,7 +179,7 @@ impl Progress {
             scan.has_started = true;
             // An offset beyond a segment whose summary promises a record comes from a wrong clock.
             if let Some(TimeOffset::At(from)) = hint.take()
-                && (from < scan.unread.end || scan.projection.uses_append_time)
+                && from < scan.unread.end
             {
                 scan.unread.start = scan.unread.start.max(from);
             }
@@ -229,7 +229,7 @@ impl Progress {
                 [unvisited.start, unvisited.end].map(|it| Offset(it.saturating_sub(projection.base)));
             let unread =
                 from.max(row.start).max(projection.from)..row.end().map_or(until, |end| end.min(until));
-            let known = summary_of(deps, projection, (segment, row), unread.end);
+            let known = summary_of(deps, segment, row, unread.end);
             let prefix =
                 prefixes.get(&segment).filter(|(end, it)| it.timestamp_max < floor && *end <= unread.end);
             let (scanned, summary) = prefix.copied().unwrap_or((row.start, Summary::default()));
@@ -254,17 +254,7 @@ impl Progress {
 }
 
 /// Covers at least the segment's records below `end`.
-fn summary_of(
-    deps: &Deps<'_>,
-    projection: Projection,
-    (id, row): (SegmentId, &Segment),
-    end: Offset,
-) -> Option<Summary> {
-    // Imported batches have the append times of their source.
-    let topic = || deps.ctx.meta.resolve(id.range.topic);
-    if projection.uses_append_time && topic().is_ok_and(|it| it.origin.is_none()) {
-        return Some(Summary { timestamp_max: row.sealed_at().unwrap_or(Search::END).0, lead_ms_max: 0 });
-    }
+fn summary_of(deps: &Deps<'_>, id: SegmentId, row: &Segment, end: Offset) -> Option<Summary> {
     row.summary().or_else(|| deps.writer.range(id.range)?.summary(id, end))
 }
 
@@ -323,7 +313,7 @@ impl Scan {
         let floor = self.goal.or(best.and_then(|best| best.timestamp)).unwrap_or(0);
         let next =
             deps.ctx.replicas.remote.skip_older(&deps.ctx.meta, self.segment.range, self.unread.start, floor);
-        if next > self.unread.start && !self.projection.uses_append_time {
+        if next > self.unread.start {
             (self.unread.start, self.summary) = (next, None);
         }
     }
@@ -335,7 +325,7 @@ impl Scan {
         decoded: &mut usize,
     ) -> Result<bool, MalformedBatch> {
         let floor = self.goal.or(best.and_then(|best| best.timestamp)).unwrap_or(0);
-        let declared = self.projection.timestamp_max(batch);
+        let declared = payload::declared_timestamp_max(batch);
         let mut has_reached_goal = false;
         let mut largest = declared.unwrap_or(0);
         if declared.is_none_or(|declared| declared >= floor) {

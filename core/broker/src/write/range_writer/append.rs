@@ -188,8 +188,8 @@ impl RangeWriter {
             self.producers.on_append((sequence, &written, requester), open, batch);
         }
         let batch = Batch { header, payload: written.records };
-        if written.encoding == types::Encoding::Kafka {
-            super::summary::RunningSummary::extend(&mut self.summary, &ctx.meta, segment, open.base, &batch);
+        if written.encoding == types::Encoding::Kafka || header.flags.has(Flags::APPEND_TIME) {
+            super::summary::RunningSummary::extend(&mut self.summary, segment, open.base, &batch);
         }
         if let Some(step) = &written.transaction {
             self.transactions.on_append(step, &batch, open.committed_end);
@@ -355,7 +355,10 @@ fn header_producer(sequence: ProducerSequence, records: &Records) -> Producer {
 }
 
 fn batch_flags(meta: &Catalog, range: types::RangeId, encoding: types::Encoding) -> Flags {
-    let flags = Flags::of(encoding);
+    let mut flags = Flags::of(encoding);
+    if meta.config(range.topic).uses_append_time {
+        flags = flags.with(Flags::APPEND_TIME);
+    }
     let needs_mark = range.seq.0 > 0
         && !flags.has(Flags::KAFKA)
         && meta.stored(range.topic).is_some_and(metadata::vnode::Topic::is_fixed);

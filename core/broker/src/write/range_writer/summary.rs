@@ -1,7 +1,7 @@
-//! Summarizes the record timestamps of a segment that holds only Kafka batches, from their headers.
+//! Summarizes the record timestamps of a segment that holds only batches whose headers tell them.
 //!
-//! Native batches would have to be decoded. The first search by time summarizes their segments instead, and also
-//! those whose primary has failed.
+//! Native batches would have to be decoded, unless they use the append time. The first search by time summarizes
+//! their segments instead, and also those whose primary has failed.
 
 use metadata::vnode::{Command, Summary};
 use storage::format::batch::Batch;
@@ -9,7 +9,6 @@ use types::{Offset, SegmentId};
 
 use super::RangeWriter;
 use crate::context::Context;
-use crate::metadata::Catalog;
 use crate::payload;
 use crate::runtime::tags::Proposal;
 
@@ -19,33 +18,19 @@ pub(super) struct RunningSummary {
     segment: SegmentId,
     end: Offset,
     summary: Summary,
-    uses_append_time: bool,
 }
 
 impl RunningSummary {
-    /// Accounts for a Kafka batch or an imported hole in the segment that starts at `base`.
-    pub(super) fn extend(
-        running: &mut Option<Box<Self>>,
-        meta: &Catalog,
-        segment: SegmentId,
-        base: Offset,
-        batch: &Batch,
-    ) {
+    /// Accounts for such a batch or an imported hole in the segment that starts at `base`.
+    pub(super) fn extend(running: &mut Option<Box<Self>>, segment: SegmentId, base: Offset, batch: &Batch) {
         let header = &batch.header;
         if header.base_offset == base {
-            let topic = meta.stored(segment.range.topic);
-            let uses_append_time = topic.is_some_and(|it| it.settings.uses_append_time());
-            *running =
-                Some(Box::new(Self { segment, end: base, summary: Summary::default(), uses_append_time }));
+            *running = Some(Box::new(Self { segment, end: base, summary: Summary::default() }));
         }
         if let Some(running) =
             running.as_mut().filter(|it| (it.segment, it.end) == (segment, header.base_offset))
         {
-            let timestamp = if running.uses_append_time && !payload::is_imported(batch) {
-                header.append_time.0
-            } else {
-                payload::declared_timestamp_max(batch).unwrap_or(0)
-            };
+            let timestamp = payload::declared_timestamp_max(batch).unwrap_or(0);
             running.summary.add(timestamp, header.append_time);
             running.end = header.end_offset();
         }

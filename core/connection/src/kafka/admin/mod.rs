@@ -71,9 +71,7 @@ impl From<Reason> for Failure {
             Reason::NoSuchTopic => ErrorCode::UnknownTopicOrPartition,
             Reason::InvalidTopicName | Reason::Sealed => ErrorCode::InvalidTopicException,
             Reason::InvalidPartitions | Reason::TopicNotFixed => ErrorCode::InvalidPartitions,
-            Reason::InvalidTopicSetting | Reason::ImmutableTopicSetting | Reason::TooFewNodes => {
-                ErrorCode::InvalidConfig
-            }
+            Reason::InvalidTopicSetting | Reason::TooFewNodes => ErrorCode::InvalidConfig,
             Reason::TooManyTopics | Reason::RangeLimit | Reason::TooManyRanges => ErrorCode::PolicyViolation,
             Reason::InvalidReplicationFactor => ErrorCode::InvalidReplicationFactor,
             Reason::PolicyViolation => ErrorCode::PolicyViolation,

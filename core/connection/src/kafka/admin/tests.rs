@@ -246,10 +246,7 @@ fn only_what_was_set_has_the_topic_as_its_source() {
     assert_eq!(client.alter("cleanup.policy", SUBTRACT, "delete", false), 0);
     for dry_run in [true, false] {
         assert_eq!(client.alter("retention.ms", APPEND, "1", dry_run), InvalidConfig.code());
-        assert_eq!(
-            client.alter("message.timestamp.type", SET, "LogAppendTime", dry_run),
-            InvalidConfig.code()
-        );
+        assert_eq!(client.alter("message.timestamp.type", SET, "AppendTime", dry_run), InvalidConfig.code());
     }
     assert_eq!(client.configs(TOPIC, "t", 1), ["cleanup.policy=compact", "retention.ms=5000"]);
     let mut reset = alter_configs_request::AlterConfigsResource::default().with_resource_type(TOPIC);

@@ -363,6 +363,22 @@ fn append_time_replaces_the_timestamps_of_both_protocols() {
 }
 
 #[test]
+fn change_of_the_timestamp_type_leaves_stored_records_alone() {
+    let mut it = Fixture::new(1);
+    for (kind, timestamp) in [("CreateTime", 9), ("LogAppendTime", 8), ("CreateTime", 7)] {
+        let scope = wire::request::ConfigScope::Topic(Some("t".into()));
+        let change = ("message.timestamp.type".into(), Some(kind.into()));
+        let settings = wire::request::SettingChanges(vec![change]);
+        it.broker.native(wire::Request::Configure { scope, settings, dry_run: false });
+        it.produce("t", 0, Codec::None, &[timestamp]);
+    }
+    let fetched = decode(&it.fetch_one(12, ("t", 0, 0)));
+    let times = Vec::from_iter(fetched.records.iter().map(|record| record.timestamp));
+    assert!(matches!(times[..], [9, 1_700_000_000_000..=i64::MAX, 7]), "{times:?}");
+    assert_eq!([5, 10, -3].map(|at| it.list("t", 0, at)), [(0, 0, 9), (0, 1, times[1]), (0, 1, times[1])]);
+}
+
+#[test]
 fn deletion_moves_the_start_within_the_log() {
     let mut it = Fixture::new(1);
     it.create("compact", 1, Some(("cleanup.policy", "compact")));

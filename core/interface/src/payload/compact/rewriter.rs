@@ -112,7 +112,7 @@ impl Rewriter {
             Producer::of(batch).is_some_and(|(it, rank)| !map.outranks(self.source.range, it, rank));
         let is_small = payload.len() <= ABSORBING_BYTES_MAX
             && (header.flags.has(Flags::SPARSE) || header.record_count <= ABSORBING_RECORDS_MAX);
-        match is_small && !may_be_retried && !sparse::is_empty(batch) && !header.flags.has(Flags::KEYLESS) {
+        match is_small && !may_be_retried && !sparse::is_empty(batch) {
             true => self.held = Some((header, payload)),
             false => out.push(frame(header, payload, rules.seed)),
         }
@@ -268,7 +268,8 @@ fn retain(batch: &Batch, contents: &Contents<'_>, deltas: &[u32]) -> Result<Kept
     let plain = kept.map(|(_, record)| &decoded.bytes[record.at]).collect::<Vec<_>>().concat();
     let Encoding::Native(codec) = header.flags.encoding() else { return Err(MalformedBatch) };
     let records = compression::compress(codec, &plain).unwrap_or_else(|| {
-        header.flags = Flags::SPARSE;
+        let has_append_time = header.flags.has(Flags::APPEND_TIME);
+        header.flags = if has_append_time { Flags::SPARSE.with(Flags::APPEND_TIME) } else { Flags::SPARSE };
         plain.into()
     });
     Ok(Kept::Part(header, sparse::encode(deltas, &records)))

@@ -149,8 +149,7 @@ impl Log {
         let span = Keyspace::FIXED.full_span();
         let hash = KeyHash::Xxh32;
         let mut frames = Frames::default();
-        let projection =
-            Projection { base: 0, from, selected: span, stored: span, hash, uses_append_time: false };
+        let projection = Projection { base: 0, from, selected: span, stored: span, hash };
         self.after(from).for_each(|batch| frames.push(projection, batch.clone()));
         let records = kafka::client::fetched(&frames.serve(true).unwrap().parts.concat()).unwrap().records;
         let convert = |kafka::client::FetchedRecord { offset, timestamp, key, value }| {
