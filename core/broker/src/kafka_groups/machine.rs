@@ -12,9 +12,11 @@ use super::splits::Assigned;
 use super::watches::Watches;
 use crate::api::event::RequestId;
 use crate::api::kafka::Config;
-use crate::api::kafka::groups::{Cause, Change, Committer, Description, GroupError, GroupReply, GroupState};
+use crate::api::kafka::groups::{
+    Cause, Change, Committer, Description, GroupError, GroupReply, GroupState, Identity, SyncGroup,
+};
 
-/// A group changes its protocol only while it has no members.
+/// `migration` turns one into the other.
 #[derive(Debug)]
 pub(super) enum Machine {
     Classic(Classic),
@@ -132,10 +134,41 @@ impl Machine {
         }
     }
 
-    pub(super) fn as_classic(&mut self) -> Option<&mut Classic> {
+    pub(super) fn sync(
+        &mut self,
+        step: &mut Step<'_>,
+        request: RequestId,
+        sync: SyncGroup,
+    ) -> Result<(), GroupError> {
         match self {
-            Self::Classic(group) => Some(group),
-            Self::Consumer(_) => None,
+            Self::Classic(group) => group.sync(step, request, sync),
+            Self::Consumer(group) => group.classic_sync(step, request, sync),
+        }
+    }
+
+    /// Serves the heartbeat of the classic protocol.
+    pub(super) fn heartbeat(
+        &mut self,
+        step: &mut Step<'_>,
+        who: &Identity,
+        generation: i32,
+    ) -> Result<(), GroupError> {
+        match self {
+            Self::Classic(group) => group.heartbeat(step, who, generation),
+            Self::Consumer(group) => group.classic_heartbeat(step, who, generation),
+        }
+    }
+
+    /// Serves LeaveGroup, with which an administrator can remove members of either protocol.
+    pub(super) fn leave(
+        &mut self,
+        step: &mut Step<'_>,
+        request: RequestId,
+        members: Vec<(Identity, Option<String>)>,
+    ) {
+        match self {
+            Self::Classic(group) => group.leave(step, request, members),
+            Self::Consumer(group) => group.leave(step, request, &members),
         }
     }
 
@@ -228,7 +261,7 @@ impl Machine {
     pub(super) fn evict_readers(&mut self, step: &mut Step<'_>, name: &TopicName, id: TopicId, cause: Cause) {
         match self {
             Self::Classic(group) => group.evict_readers(step, name, cause),
-            Self::Consumer(group) => group.evict_readers(step, id, cause),
+            Self::Consumer(group) => group.evict_readers(step, name, id, cause),
         }
     }
 

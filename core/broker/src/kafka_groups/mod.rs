@@ -19,6 +19,7 @@ mod find;
 mod group;
 pub(crate) mod leadership;
 mod machine;
+mod migration;
 mod offsets;
 mod requests;
 mod roster;
@@ -240,6 +241,7 @@ impl KafkaGroups {
         let effects = Effects::default();
         let mut step = Step { now, room, rng, config, topics: &self.watches, effects };
         let result = work(&mut group.machine, &mut step);
+        group.machine.downgrade_if_due(&mut step);
         let mut effects = step.effects;
         if self.watches.follow(ctx, name, group.machine.roster_mut()) {
             group.splits.on_subscribed(group.machine.roster(), &mut self.watches);

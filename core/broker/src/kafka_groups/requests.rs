@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use types::{GroupName, TopicName};
 
-use super::classic::Classic;
 use super::leadership::TopicOwner;
 use super::machine::{Machine, Step};
 use super::{KafkaGroups, access, coordinator_vnode, fail};
@@ -126,9 +125,6 @@ impl KafkaGroups {
             GroupOp::Heartbeat { member, generation } => self
                 .as_member(ctx, session, name, |group, step| group.heartbeat(step, &member, generation))
                 .map(|()| ctx.reply(id, GroupReply::Done)),
-            GroupOp::Leave(members) if self.consumers(name).is_some() => {
-                self.remove_consumers(ctx, id, session, name, &members)
-            }
             GroupOp::Leave(members) => self.as_member(ctx, session, name, |group, step| {
                 group.leave(step, id, members);
                 Ok(())
@@ -168,25 +164,25 @@ impl KafkaGroups {
         if name.as_bytes().is_empty() {
             return Err(GroupError::InvalidGroup);
         }
+        let subscribed = join.topics.len();
         // A user must not make this node load other topics, block their resets, or lock out fellow members.
         join.topics.retain(|topic| auth::can_consume(ctx, session, topic.as_str().as_bytes(), None));
+        // Where the coordinator assigns the partitions, nothing else would tell the member what it misses.
+        if join.topics.len() < subscribed && self.consumers(name).is_some_and(|group| group.roster.len() > 0)
+        {
+            return Err(GroupError::TopicDenied);
+        }
         self.ensure_group(ctx, session, name)?;
-        self.update(ctx, name, |machine, step| {
-            if machine.as_classic().is_none() && machine.roster().len() == 0 {
-                *machine = Machine::default();
-                step.store();
-            }
-            machine.as_classic().ok_or(GroupError::InconsistentProtocol)?.join(step, id, &session.user, join)
-        })
+        self.update(ctx, name, |machine, step| machine.join(step, id, &session.user, join))
     }
 
-    /// Runs a request that only a member of a classic group can make.
+    /// Runs a request of the classic protocol that only a member can make.
     fn as_member(
         &mut self,
         ctx: &mut Context,
         session: &Session,
         name: &GroupName,
-        work: impl FnOnce(&mut Classic, &mut Step<'_>) -> Result<(), GroupError>,
+        work: impl FnOnce(&mut Machine, &mut Step<'_>) -> Result<(), GroupError>,
     ) -> Result<(), GroupError> {
         if name.as_bytes().is_empty() {
             return Err(GroupError::InvalidGroup);
@@ -195,9 +191,7 @@ impl KafkaGroups {
         if !access::may_take_part(ctx, session, name, group.machine.roster()) {
             return Err(GroupError::Denied);
         }
-        self.update(ctx, name, |machine, step| {
-            work(machine.as_classic().ok_or(GroupError::UnknownMember)?, step)
-        })
+        self.update(ctx, name, work)
     }
 
     /// A description shows topic names and member ids, so it needs a grant or the permission to join.

@@ -90,6 +90,11 @@ impl Roster {
         self.topics.contains_key(topic)
     }
 
+    /// Takes the place of `former`, whose topics are still watched.
+    pub(super) fn succeed(&mut self, former: &Self) {
+        self.touched.extend(former.topics().chain(&former.touched).cloned());
+    }
+
     pub(super) fn take_touched(&mut self) -> SortedSet<TopicName> {
         std::mem::take(&mut self.touched)
     }

@@ -157,6 +157,7 @@ pub(super) async fn join_group(cx: &Call, request: JoinGroupRequest) -> JoinGrou
         GroupReply::MemberIdRequired(id) => {
             response.with_error_code(ErrorCode::MemberIdRequired.code()).with_member_id(string(&*id))
         }
+        GroupReply::Failed(error @ GroupError::InconsistentProtocol) => response.with_error_code(code(error)),
         other => response.with_error_code(code_of(&other)).with_member_id(request.member_id),
     }
 }
@@ -309,7 +310,10 @@ pub(super) fn code(error: GroupError) -> i16 {
         GroupError::Unavailable => ErrorCode::CoordinatorNotAvailable,
         GroupError::Denied => ErrorCode::GroupAuthorizationFailed,
         GroupError::InvalidGroup => ErrorCode::InvalidGroupId,
-        GroupError::NotFound => ErrorCode::GroupIdNotFound,
+        GroupError::NotFound
+        | GroupError::UpgradeDisabled
+        | GroupError::NotConsumers
+        | GroupError::CustomAssignor => ErrorCode::GroupIdNotFound,
         GroupError::NonEmpty => ErrorCode::NonEmptyGroup,
         GroupError::InvalidSessionTimeout => ErrorCode::InvalidSessionTimeout,
         GroupError::InconsistentProtocol => ErrorCode::InconsistentGroupProtocol,

@@ -47,6 +47,9 @@ pub(super) fn log(group: &GroupName, change: &Change) {
                 "static member of a kafka group restarted"
             );
         }
+        Change::Converted { protocol } => {
+            tracing::info!(group, protocol, "kafka group changed its protocol");
+        }
         Change::Rewound { topic } => {
             tracing::warn!(
                 group,
@@ -80,6 +83,7 @@ pub(super) fn kind(change: &Change) -> &'static str {
         Change::Rebalancing { .. } => "kafka_group_rebalancing",
         Change::Stable { .. } => "kafka_group_stable",
         Change::Replaced { .. } => "kafka_member_replaced",
+        Change::Converted { .. } => "kafka_group_converted",
         Change::Rewound { .. } => "kafka_group_rewound",
         Change::OffsetsTrashed { .. } => "kafka_group_offsets_trashed",
         Change::StaleCommit { .. } => "kafka_group_stale_commit",

@@ -47,7 +47,8 @@ impl Classic {
         }
         step.ensure_room(cost(&row).saturating_sub(former.map_or(0, cost)))?;
 
-        let id = if join.member.id.is_empty() { new_member_id(step, &row) } else { join.member.id };
+        let name = row.instance.as_ref().unwrap_or(&row.client.id);
+        let id = if join.member.id.is_empty() { new_member_id(step, name) } else { join.member.id };
         if former_id.is_none() && row.instance.is_none() && join.can_retry_with_id {
             self.offer(step, request, id, &row);
             return Ok(());
@@ -79,19 +80,8 @@ impl Classic {
     }
 
     fn check_terms(&self, step: &Step<'_>, join: &Join) -> Result<(), GroupError> {
-        if !step
-            .config
-            .group_session_timeouts
-            .contains(&Duration::from_millis(join.session_timeout_ms.into()))
-        {
-            return Err(GroupError::InvalidSessionTimeout);
-        }
-        let is_compatible = (1..=NAME_BYTES_MAX).contains(&join.protocol_type.len())
-            && (self.members.is_empty() || join.protocol_type == self.header.protocol_type)
-            && join.protocols.len() <= PROTOCOLS_MAX
-            && join.protocols.iter().all(|(name, _)| name.len() <= NAME_BYTES_MAX)
-            // A longer one could not be sent to a leader that uses an older version.
-            && join.member.instance.as_ref().is_none_or(|it| i16::try_from(it.len()).is_ok())
+        check_join(step, join)?;
+        let is_compatible = (self.members.is_empty() || join.protocol_type == self.header.protocol_type)
             && join.protocols.iter().any(|(name, _)| self.is_common(name));
         if is_compatible { Ok(()) } else { Err(GroupError::InconsistentProtocol) }
     }
@@ -255,9 +245,21 @@ impl Classic {
     }
 }
 
+/// The checks that do not depend on the group.
+pub(in crate::kafka_groups) fn check_join(step: &Step<'_>, join: &Join) -> Result<(), GroupError> {
+    if !step.config.group_session_timeouts.contains(&Duration::from_millis(join.session_timeout_ms.into())) {
+        return Err(GroupError::InvalidSessionTimeout);
+    }
+    let is_valid = (1..=NAME_BYTES_MAX).contains(&join.protocol_type.len())
+            && join.protocols.len() <= PROTOCOLS_MAX
+            && join.protocols.iter().all(|(name, _)| name.len() <= NAME_BYTES_MAX)
+            // A longer one could not be sent to a leader that uses an older version.
+            && join.member.instance.as_ref().is_none_or(|it| i16::try_from(it.len()).is_ok());
+    if is_valid { Ok(()) } else { Err(GroupError::InconsistentProtocol) }
+}
+
 /// Has Kafka's form, by which operators find a member's process and some clients recognize their former self.
-fn new_member_id(step: &mut Step<'_>, row: &Row) -> Arc<str> {
-    let name = row.instance.as_ref().unwrap_or(&row.client.id);
+pub(in crate::kafka_groups) fn new_member_id(step: &mut Step<'_>, name: &str) -> Arc<str> {
     let name = String::from_iter(name.char_indices().take_while(|it| it.0 < NAME_BYTES_MAX).map(|it| it.1));
     format!("{name}-{}", kafka::Uuid::from_u64_pair(step.rng.u64(), step.rng.u64())).into()
 }

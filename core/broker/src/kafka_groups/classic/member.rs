@@ -25,15 +25,15 @@ pub(super) struct Member {
 
 /// What is stored of a member.
 #[derive(Clone, Debug, Codec)]
-pub(super) struct Row {
-    pub(super) user: Arc<str>,
-    pub(super) instance: Option<Arc<str>>,
-    pub(super) client: Client,
-    pub(super) session_timeout_ms: u32,
-    pub(super) rebalance_timeout_ms: u32,
-    pub(super) protocols: Vec<(Arc<str>, Bytes)>,
-    pub(super) topics: Vec<TopicName>,
-    pub(super) assignment: Bytes,
+pub(in crate::kafka_groups) struct Row {
+    pub(crate) user: Arc<str>,
+    pub(crate) instance: Option<Arc<str>>,
+    pub(crate) client: Client,
+    pub(crate) session_timeout_ms: u32,
+    pub(crate) rebalance_timeout_ms: u32,
+    pub(crate) protocols: Vec<(Arc<str>, Bytes)>,
+    pub(crate) topics: Vec<TopicName>,
+    pub(crate) assignment: Bytes,
 }
 
 impl Row {

@@ -10,6 +10,7 @@
 //! One member, the *leader*, computes the assignment. The coordinator only passes bytes around, so eager and
 //! cooperative consumers and Kafka Connect all use the same steps. Some protocol is common to all members.
 
+mod handover;
 mod join;
 mod member;
 #[cfg(test)]
@@ -34,7 +35,10 @@ use crate::api::kafka::groups::{
     Cause, Change, Committer, DescribedMember, Description, GroupError, GroupReply, Identity, SyncGroup,
 };
 use crate::probe::probe;
-use member::{Member, Row};
+pub(super) use handover::Handover;
+pub(super) use join::{check_join, new_member_id};
+use member::Member;
+pub(super) use member::Row;
 
 /// The wait before a rebalance is repeated for an unassigned partition. It doubles each time.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -87,7 +91,13 @@ impl Classic {
         if sync.protocol_type.is_some_and(|it| it != header.protocol_type)
             || sync.protocol.is_some_and(|it| it != header.protocol)
         {
-            return Err(GroupError::InconsistentProtocol);
+            // Before the group became classic, each member was told an assignor of its own.
+            let is_converted = header.leader.is_empty();
+            return Err(if is_converted {
+                GroupError::RebalanceInProgress
+            } else {
+                GroupError::InconsistentProtocol
+            });
         }
         match header.state {
             PreparingRebalance => return Err(GroupError::RebalanceInProgress),
@@ -236,7 +246,7 @@ impl Classic {
         if self.state() != Stable {
             return;
         }
-        let mut grown = None;
+        let mut grown = self.unnoticed_growth(step).map(|topic| format!("topic {topic}"));
         for (topic, known) in &mut self.header.partitions {
             let Some(shape) = step.topics.get(topic).filter(|shape| shape.is_elastic) else { continue };
             match shape.partitions.cmp(known) {
@@ -328,8 +338,7 @@ impl Classic {
     }
 
     pub(super) fn to_row(&self) -> StoredGroup {
-        let members = self.members.iter().filter(|(_, member)| !member.is_new);
-        let members = members.map(|(id, member)| (id.clone(), member.row.to_bytes())).collect();
+        let members = self.established_members().map(|(id, row)| (id.clone(), row.to_bytes())).collect();
         StoredGroup { header: self.header.to_bytes(), members }
     }
 
@@ -353,7 +362,7 @@ impl Classic {
         self.header.state
     }
 
-    fn generation(&self) -> i32 {
+    pub(super) fn generation(&self) -> i32 {
         self.header.generation.cast_signed()
     }
 

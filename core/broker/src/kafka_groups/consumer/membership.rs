@@ -18,7 +18,7 @@ const MATCH_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Consumer {
     /// Returns whether [`Self::reconcile`] must follow. Otherwise the request has its reply.
-    pub(super) fn admit(
+    pub(in crate::kafka_groups) fn admit(
         &mut self,
         step: &mut Step<'_>,
         request: RequestId,
@@ -29,6 +29,9 @@ impl Consumer {
         let is_joining = beat.epoch == JOINING;
         let former_id =
             if is_joining { self.predecessor(&beat.member)? } else { self.identify(&beat.member)? };
+        if !is_joining && self.members[&former_id].is_classic() {
+            return Err(GroupError::UnknownMember);
+        }
         if beat.epoch < 0 {
             if beat.epoch == LEAVING {
                 self.evict(step, id, Cause::MemberLeft)
@@ -57,8 +60,8 @@ impl Consumer {
             self.update_profile(step, &former_id, user, beat)?;
         }
         let member = self.members.get_mut(id).expect("it was found or added");
-        (member.deadlines.session, member.heard_at) = (None, Some(step.now));
-        member.start_deadlines(step);
+        member.deadlines.rejoin = None;
+        member.renew(step);
         Ok(true)
     }
 
@@ -66,14 +69,18 @@ impl Consumer {
     fn predecessor(&self, who: &Identity) -> Result<Arc<str>, GroupError> {
         let former =
             who.instance.as_ref().and_then(|instance| self.instances.get(instance)).unwrap_or(&who.id);
-        if *former != who.id && (!self.members[former].is_restarting || self.members.contains_key(&who.id)) {
+        // A static member of the classic protocol stops without saying so.
+        let may_have_stopped = |member: &Member| member.is_restarting || member.is_classic();
+        if *former != who.id
+            && (!may_have_stopped(&self.members[former]) || self.members.contains_key(&who.id))
+        {
             return Err(GroupError::UnreleasedInstance);
         }
         Ok(former.clone())
     }
 
     /// An administrator names a static member by its instance id alone.
-    fn identify(&self, who: &Identity) -> Result<Arc<str>, GroupError> {
+    pub(super) fn identify(&self, who: &Identity) -> Result<Arc<str>, GroupError> {
         let id = match &who.instance {
             Some(instance) => self.instances.get(instance),
             None => self.members.contains_key(&who.id).then_some(&who.id),
@@ -82,7 +89,7 @@ impl Consumer {
         if *id == who.id || who.id.is_empty() { Ok(id.clone()) } else { Err(GroupError::FencedInstance) }
     }
 
-    pub(super) fn leave(
+    pub(in crate::kafka_groups) fn leave(
         &mut self,
         step: &mut Step<'_>,
         request: RequestId,
@@ -125,7 +132,7 @@ impl Consumer {
         })
     }
 
-    fn update_profile(
+    pub(super) fn update_profile(
         &mut self,
         step: &mut Step<'_>,
         former_id: &str,
@@ -161,12 +168,13 @@ impl Consumer {
             let is_same = before.subscribed().eq(profile.subscribed()) && before.assignor == profile.assignor;
             (!is_same || !outdated.is_empty()).then_some(Cause::SubscriptionChanged)
         });
-        if former.is_none_or(|member| member.is_restarting || member.profile != profile) {
+        let has_new_id = **id != *former_id;
+        if has_new_id || former.is_none_or(|member| member.is_restarting || member.profile != profile) {
             // A client that was removed comes back with the same id. Its former epochs must stay invalid.
             let new = Member { released_in: self.header.epoch, ..Member::default() };
             let mut member = self.remove(former_id).unwrap_or(new);
             member.profile = profile.clone();
-            if std::mem::take(&mut member.is_restarting) {
+            if std::mem::take(&mut member.is_restarting) || has_new_id {
                 step.log(Change::Replaced { subject: member.subject(id) });
             }
             self.insert(id.clone(), member);
@@ -202,5 +210,6 @@ fn profile_after(heartbeat: &Heartbeat, before: Option<&Profile>, user: &Arc<str
         topics: heartbeat.topics.clone().unwrap_or(before.topics),
         matched: if pattern.is_some() { matched } else { Default::default() },
         pattern,
+        classic: heartbeat.classic.clone(),
     }
 }

@@ -13,6 +13,8 @@
 //!   its topic. They may have fetched keys that moved, and would process those after newer records.
 
 mod assignor;
+mod classic_members;
+mod handover;
 mod membership;
 mod reconcile;
 mod requests;
@@ -97,6 +99,8 @@ struct Member {
 struct Deadlines {
     session: Option<Instant>,
     revocation: Option<Instant>,
+    /// When a classic member must have sent the JoinGroup or SyncGroup that it owes.
+    rejoin: Option<Instant>,
     /// When its pattern must be matched again.
     matching: Instant,
 }
@@ -106,14 +110,34 @@ impl Member {
         if self.is_restarting { RESTARTING } else { self.epoch.cast_signed() }
     }
 
+    fn is_classic(&self) -> bool {
+        self.profile.classic.is_some()
+    }
+
+    fn rebalance_deadline(&self, now: Instant) -> Instant {
+        now.plus(Duration::from_millis(self.profile.rebalance_timeout_ms.into()))
+    }
+
+    /// Restarts its session.
+    fn renew(&mut self, step: &mut Step<'_>) {
+        self.deadlines.session = None;
+        self.heard_at = Some(step.now);
+        self.start_deadlines(step);
+    }
+
     /// Starts the deadlines that are not running.
     fn start_deadlines(&mut self, step: &mut Step<'_>) {
-        step.wake_at(
-            *self.deadlines.session.get_or_insert(step.now.plus(step.config.consumer_session_timeout)),
-        );
+        let session_timeout = match &self.profile.classic {
+            Some(terms) => Duration::from_millis(terms.session_timeout_ms.into()),
+            None => step.config.consumer_session_timeout,
+        };
+        step.wake_at(*self.deadlines.session.get_or_insert(step.now.plus(session_timeout)));
+        if let Some(at) = self.deadlines.rejoin {
+            step.wake_at(at);
+        }
         if !self.revoking.is_empty() {
-            let timeout = Duration::from_millis(self.profile.rebalance_timeout_ms.into());
-            step.wake_at(*self.deadlines.revocation.get_or_insert(step.now.plus(timeout)));
+            let deadline = self.rebalance_deadline(step.now);
+            step.wake_at(*self.deadlines.revocation.get_or_insert(deadline));
         }
     }
 
@@ -127,6 +151,14 @@ impl Consumer {
     pub(super) fn check_commit(&self, by: &Committer) -> Result<(), GroupError> {
         if by.generation < 0 && self.members.is_empty() {
             return Ok(());
+        }
+        // Otherwise a replaced classic process would join again, and take its place back.
+        let holder = by.instance.as_ref().and_then(|instance| self.instances.get(instance));
+        if holder.is_some_and(|id| *id != by.member) {
+            return Err(GroupError::FencedInstance);
+        }
+        if let Some(member) = self.members.get(&by.member).filter(|member| member.is_classic()) {
+            return member.check_generation(by.generation);
         }
         if !by.knows_member_epochs && self.members.contains_key(&by.member) {
             return Err(GroupError::UnsupportedVersion);
@@ -151,7 +183,11 @@ impl Consumer {
             numbers.all(|it| member.assigned.contains(&(id, it)) || member.revoking.contains(&(id, it)));
         // A member that must release more stays in its epoch, which then does not fence what it has released.
         if !holds_all && member.released_in == member.epoch {
-            return Err(GroupError::StaleEpoch);
+            return Err(if member.is_classic() {
+                GroupError::IllegalGeneration
+            } else {
+                GroupError::StaleEpoch
+            });
         }
         if holds_all && (member.granted_in.cast_signed()..member.visible_epoch()).contains(&by.generation) {
             probe!("kafka: a commit crosses its member's new epoch");
@@ -177,7 +213,8 @@ impl Consumer {
         let is_past = |deadline: Option<Instant>| deadline.is_some_and(|at| at <= step.now);
         let gone = self.members.iter().filter_map(|(id, Member { deadlines, .. })| {
             let expired = is_past(deadlines.session).then_some(Cause::SessionExpired);
-            Some((id.clone(), expired.or(is_past(deadlines.revocation).then_some(Cause::RebalanceTimeout))?))
+            let is_late = is_past(deadlines.revocation) || is_past(deadlines.rejoin);
+            Some((id.clone(), expired.or(is_late.then_some(Cause::RebalanceTimeout))?))
         });
         for (id, cause) in Vec::from_iter(gone) {
             self.evict(step, &id, cause);
@@ -218,8 +255,17 @@ impl Consumer {
     }
 
     /// Clients translate assignments to names, so a new topic id alone does not make them drop a position.
-    pub(super) fn evict_readers(&mut self, step: &mut Step<'_>, topic: TopicId, cause: Cause) {
-        let readers = self.members.iter().filter(|(_, member)| member.holds_topic(topic));
+    /// A classic member never says which topic of that name it reads.
+    pub(super) fn evict_readers(
+        &mut self,
+        step: &mut Step<'_>,
+        name: &TopicName,
+        topic: TopicId,
+        cause: Cause,
+    ) {
+        let readers = self.members.iter().filter(|(_, member)| {
+            member.holds_topic(topic) || member.is_classic() && member.profile.topics.contains(name)
+        });
         for id in Vec::from_iter(readers.map(|(id, _)| id.clone())) {
             self.evict(step, &id, cause);
         }

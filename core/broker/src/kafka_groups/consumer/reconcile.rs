@@ -18,24 +18,14 @@ const LARGE_GROUP_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Consumer {
     /// Answers a heartbeat that [`Self::admit`] has accepted.
-    pub(super) fn reconcile(
+    pub(in crate::kafka_groups) fn reconcile(
         &mut self,
         step: &mut Step<'_>,
         request: RequestId,
         beat: &Heartbeat,
     ) -> Result<(), GroupError> {
-        if self.is_full {
-            self.on_topics_changed(step);
-            // Otherwise some partitions would silently go unread.
-            if self.is_full {
-                return Err(step.refuse_growth());
-            }
-        }
-        if self.header.assignment_epoch < self.header.epoch && self.assign_at <= step.now {
-            self.compute_targets(step);
-        }
         let id = &beat.member.id;
-        let is_reassigned = !self.is_at_target(&self.members[id]) && self.advance(step, beat);
+        let is_reassigned = self.approach_target(step, beat)?;
 
         let member = &self.members[id];
         // A client sends everything when it joins, and after a request has failed.
@@ -51,6 +41,25 @@ impl Consumer {
             step.reply(request, reply);
         }
         Ok(())
+    }
+
+    /// Returns whether the member's assignment has changed.
+    pub(super) fn approach_target(
+        &mut self,
+        step: &mut Step<'_>,
+        beat: &Heartbeat,
+    ) -> Result<bool, GroupError> {
+        if self.is_full {
+            self.on_topics_changed(step);
+            // Otherwise some partitions would silently go unread.
+            if self.is_full {
+                return Err(step.refuse_growth());
+            }
+        }
+        if self.header.assignment_epoch < self.header.epoch && self.assign_at <= step.now {
+            self.compute_targets(step);
+        }
+        Ok(!self.is_at_target(&self.members[&beat.member.id]) && self.advance(step, beat))
     }
 
     fn compute_targets(&mut self, step: &mut Step<'_>) {
@@ -108,12 +117,25 @@ impl Consumer {
         is_reassigned
     }
 
-    /// Gives a member the free partitions of its target. Returns whether there were any.
-    fn grant(&mut self, id: &str) -> bool {
+    /// For each topic that has split, the first partition that must wait for the readers of its keys.
+    fn withheld_from(&self) -> SortedMap<TopicId, u32> {
         let mut withheld_from = SortedMap::new();
         for (&topic, &first) in self.members.values().flat_map(|member| &member.splits) {
             withheld_from.entry(topic).and_modify(|it| *it = first.min(*it)).or_insert(first);
         }
+        withheld_from
+    }
+
+    /// Whether [`Self::grant`] would give the member a partition.
+    pub(super) fn can_grant(&self, member: &Member) -> bool {
+        let withheld_from = self.withheld_from();
+        let mut free = member.target.iter().filter(|partition| !self.held.contains(*partition));
+        free.any(|(topic, number)| withheld_from.get(topic).is_none_or(|first| number < first))
+    }
+
+    /// Gives a member the free partitions of its target. Returns whether there were any.
+    fn grant(&mut self, id: &str) -> bool {
+        let withheld_from = self.withheld_from();
         let member = self.members.get_mut(id).expect("it was admitted");
         let before = member.assigned.len();
         for &(topic, number) in &member.target {

@@ -4,12 +4,12 @@ use types::GroupName;
 
 use super::Consumer;
 use crate::api::event::RequestId;
-use crate::api::kafka::consumer_groups::{Heartbeat, JOINING};
-use crate::api::kafka::groups::{GroupError, GroupReply, Identity};
+use crate::api::kafka::consumer_groups::Heartbeat;
+use crate::api::kafka::groups::{GroupError, GroupReply};
 use crate::api::session::Session;
 use crate::auth;
 use crate::context::Context;
-use crate::kafka_groups::machine::{Machine, Step};
+use crate::kafka_groups::machine::Machine;
 use crate::kafka_groups::{KafkaGroups, access};
 
 impl KafkaGroups {
@@ -36,52 +36,15 @@ impl KafkaGroups {
             beat.member.id = kafka::Uuid::from_u128(ctx.rt.random()).to_string().into();
         }
         self.ensure_group(ctx, session, name)?;
-        let is_admitted = self.update(ctx, name, |machine, step| match machine {
-            Machine::Consumer(group) => group.admit(step, id, &session.user, &beat),
-            // Kafka answers that it has no such group, which stops clients. This makes them join again.
-            _ if beat.epoch != JOINING => Err(GroupError::UnknownMember),
-            _ if machine.roster().len() > 0 => Err(GroupError::NotFound),
-            _ => {
-                let mut group = Consumer::default();
-                let is_admitted = group.admit(step, id, &session.user, &beat)?;
-                if is_admitted {
-                    *machine = Machine::Consumer(group);
-                }
-                Ok(is_admitted)
-            }
-        })?;
+        let is_admitted =
+            self.update(ctx, name, |machine, step| machine.admit(step, id, &session.user, &beat))?;
         if !is_admitted {
             return Ok(());
         }
         // The first update has looked up new topics, so a member can get partitions in its first reply.
-        self.update_consumers(ctx, name, |group, step| group.reconcile(step, id, &beat))
-    }
-
-    /// Serves LeaveGroup, with which an administrator removes members.
-    pub(in crate::kafka_groups) fn remove_consumers(
-        &mut self,
-        ctx: &mut Context,
-        id: RequestId,
-        session: &Session,
-        name: &GroupName,
-        members: &[(Identity, Option<String>)],
-    ) -> Result<(), GroupError> {
-        if !self.may_take_part(ctx, session, name) {
-            return Err(GroupError::Denied);
-        }
-        self.update_consumers(ctx, name, |group, step| group.leave(step, id, members));
-        Ok(())
-    }
-
-    fn update_consumers<T>(
-        &mut self,
-        ctx: &mut Context,
-        name: &GroupName,
-        work: impl FnOnce(&mut Consumer, &mut Step<'_>) -> T,
-    ) -> T {
         self.update(ctx, name, |machine, step| match machine {
-            Machine::Consumer(group) => work(group, step),
-            Machine::Classic(_) => unreachable!("the caller has checked the protocol"),
+            Machine::Consumer(group) => group.reconcile(step, id, &beat),
+            Machine::Classic(_) => unreachable!("the group has a member of the consumer protocol"),
         })
     }
 

@@ -28,6 +28,8 @@ use super::groups::{DELETE, FAN_OUT, READ_AND_DESCRIBE, ask, client, code, code_
 const ID_BYTES_MAX: usize = types::limits::KAFKA_ID_BYTES_MAX;
 /// Matching counts as this much work, because even a short expression can be slow to compile.
 const MATCHING_BYTES: usize = 1024 * 1024;
+const CLASSIC_MEMBER: i8 = 0;
+const CONSUMER_MEMBER: i8 = 1;
 
 /// An error code, and a message unless the code says it all.
 type Refusal = (i16, Option<&'static str>);
@@ -39,6 +41,12 @@ pub(super) async fn consumer_group_heartbeat(
     let response = ConsumerGroupHeartbeatResponse::default();
     let Membership { member, epoch, assignment, interval } = match heartbeat(cx, &request).await {
         Ok(membership) => membership,
+        Err((code, Some(cause))) if code == ErrorCode::GroupIdNotFound.code() => {
+            let group = request.group_id.as_str();
+            let message =
+                format!("Cannot upgrade classic group {group:.255} to consumer group because {cause}");
+            return response.with_error_code(code).with_error_message(Some(string(message)));
+        }
         Err((code, message)) => {
             return response.with_error_code(code).with_error_message(message.map(string));
         }
@@ -73,8 +81,11 @@ async fn heartbeat(cx: &Call, request: &ConsumerGroupHeartbeatRequest) -> Result
         _ => GroupError::Unavailable,
     };
     let message = match error {
-        GroupError::NotFound => Some(
-            "the group has members of the classic protocol; stop them all before changing group.protocol",
+        GroupError::UpgradeDisabled => Some("online upgrade is disabled."),
+        GroupError::NotConsumers => Some("the group does not use the consumer embedded protocol."),
+        GroupError::CustomAssignor => Some(
+            "an unsupported custom assignor is in use. Please refer to the documentation or switch to a default \
+             assignor before re-attempting the upgrade.",
         ),
         GroupError::UnreleasedInstance => {
             Some("another member has this group.instance.id until it leaves or its session expires")
@@ -130,6 +141,7 @@ fn translate(cx: &Call, request: &ConsumerGroupHeartbeatRequest) -> Result<Heart
         assignor: request.server_assignor.as_deref().map(assignor).transpose()?,
         owned: request.topic_partitions.is_some().then(|| owned.collect()),
         matched: None,
+        classic: None,
     })
 }
 
@@ -203,8 +215,7 @@ async fn describe(cx: &Call, id: &GroupId, with_operations: bool) -> described::
             .with_subscribed_topic_regex(profile.pattern.as_deref().map(string))
             .with_assignment(assignment(&member.assigned))
             .with_target_assignment(assignment(&member.target))
-            // Not a classic member.
-            .with_member_type(1)
+            .with_member_type(if profile.classic.is_some() { CLASSIC_MEMBER } else { CONSUMER_MEMBER })
     });
     group
         .with_group_state(string(details.state.name()))

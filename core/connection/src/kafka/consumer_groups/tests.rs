@@ -3,7 +3,8 @@ use std::time::Duration;
 use kafka::messages::create_topics_request::CreatableTopic;
 use kafka::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka::messages::leave_group_request::MemberIdentity;
-use kafka::messages::{CreateTopicsRequest, JoinGroupRequest, LeaveGroupRequest};
+use kafka::messages::sync_group_request::SyncGroupRequestAssignment;
+use kafka::messages::{CreateTopicsRequest, JoinGroupRequest, LeaveGroupRequest, SyncGroupRequest};
 
 use super::*;
 use crate::kafka::testing::Broker;
@@ -123,23 +124,42 @@ fn named_topics_are_assigned_before_those_of_a_pattern() {
 }
 
 #[test]
-fn group_changes_its_protocol_only_while_empty() {
-    let broker = &mut Broker::start();
-    let classic = JoinGroupRequest::default()
-        .with_group_id(string("g").into())
-        .with_session_timeout_ms(10_000)
-        .with_protocol_type(string("consumer"))
-        .with_protocols(vec![JoinGroupRequestProtocol::default().with_name(string("range"))]);
-    assert_eq!(call(broker, "admin", 1, join()).error_code, 0);
-    assert_eq!(
-        call(broker, "admin", 0, classic.clone()).error_code,
-        ErrorCode::InconsistentGroupProtocol.code()
-    );
-    assert_eq!(call(broker, "admin", 1, beat(-1)).member_epoch, -1);
-    assert_eq!(call(broker, "admin", 0, classic).error_code, 0);
-    assert_eq!(call(broker, "admin", 1, join()).error_code, ErrorCode::GroupIdNotFound.code());
-    broker.advance(Duration::from_secs(11));
-    assert_eq!(call(broker, "admin", 1, join()).error_code, 0);
+fn group_changes_its_protocol_unless_its_assignor_sends_more_than_partitions() {
+    for user_data in [&b"\0\0\0\0"[..], b"\0\0\0\x01x"] {
+        let broker = &mut Broker::start();
+        create(broker, "t");
+        let protocol = JoinGroupRequestProtocol::default().with_name(string("range"));
+        let classic = JoinGroupRequest::default()
+            .with_group_id(string("g").into())
+            .with_session_timeout_ms(10_000)
+            .with_protocol_type(string("consumer"))
+            .with_protocols(vec![protocol.with_metadata(kafka::consumer::subscription(&["t"]))]);
+        let id = call(broker, "admin", 0, classic.clone()).member_id;
+        let all = kafka::consumer::assignment(&[("t", vec![0, 1])]);
+        let own = SyncGroupRequestAssignment::default()
+            .with_member_id(id.clone())
+            .with_assignment([&all[..all.len() - 4], user_data].concat().into());
+        let sync = SyncGroupRequest::default().with_group_id(string("g").into()).with_member_id(id.clone());
+        call(broker, "admin", 3, sync.clone().with_generation_id(1).with_assignments(vec![own]));
+
+        let joined = call(broker, "admin", 1, join());
+        if user_data.ends_with(b"x") {
+            assert_eq!(joined.error_code, ErrorCode::GroupIdNotFound.code());
+            assert!(joined.error_message.unwrap().contains("custom assignor"));
+            continue;
+        }
+        assert!(topics(&joined).is_empty());
+        let members = description(broker, "admin").members;
+        assert_eq!([members[0].member_type, members[1].member_type], [CONSUMER_MEMBER, CLASSIC_MEMBER]);
+        assert_eq!(call(broker, "admin", 0, classic.clone().with_member_id(id.clone())).generation_id, 2);
+        let kept = call(broker, "admin", 3, sync.with_generation_id(2)).assignment;
+        assert_eq!(kept, kafka::consumer::assignment(&[("t", vec![0])]));
+        assert_eq!(topics(&call(broker, "admin", 1, beat(2))).len(), 1);
+
+        call(broker, "admin", 1, beat(-1));
+        let rejoined = call(broker, "admin", 0, classic.with_member_id(id.clone()));
+        assert_eq!((rejoined.generation_id, rejoined.leader), (3, id));
+    }
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use types::collections::{SortedMap, SortedSet};
 use types::{Codec, TopicId, TopicName};
 
@@ -34,6 +35,8 @@ pub struct Heartbeat {
     pub owned: Option<Partitions>,
     /// The answer to [`Unmatched`]: its pattern, and the topics that match.
     pub matched: Option<(Arc<str>, SortedSet<TopicName>)>,
+    /// Set if this stands for a JoinGroup.
+    pub classic: Option<ClassicTerms>,
 }
 
 impl Heartbeat {
@@ -104,12 +107,54 @@ pub struct Profile {
     pub pattern: Option<Arc<str>>,
     /// The topics that match `pattern`, and that `user` may consume.
     pub matched: SortedSet<TopicName>,
+    /// Set for a member that uses the classic protocol.
+    pub classic: Option<ClassicTerms>,
 }
 
 impl Profile {
     /// Sorted and distinct.
     pub fn subscribed(&self) -> impl Iterator<Item = &TopicName> {
         self.topics.union(&self.matched)
+    }
+}
+
+/// What only a member of the classic protocol chooses.
+#[derive(Clone, Debug, PartialEq, Eq, Codec)]
+pub struct ClassicTerms {
+    pub session_timeout_ms: u32,
+    /// Its assignors, each with its subscription, preferred first.
+    pub protocols: Vec<(Arc<str>, Bytes)>,
+}
+
+impl ClassicTerms {
+    #[must_use]
+    pub fn supports(&self, protocol: &str) -> bool {
+        self.protocols.iter().any(|(name, _)| **name == *protocol)
+    }
+
+    /// The subscriptions differ only in the data of their assignors.
+    #[must_use]
+    pub fn subscription(&self) -> &[u8] {
+        self.protocols.first().map_or(&[][..], |(_, metadata)| &metadata[..])
+    }
+}
+
+/// The directions in which a group with members may change its protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MigrationPolicy {
+    /// From `classic` to `consumer`.
+    pub upgrades: bool,
+    pub downgrades: bool,
+}
+
+impl MigrationPolicy {
+    /// Takes a value of `group.consumer.migration.policy`.
+    #[must_use]
+    pub fn of(name: &str) -> Self {
+        let allows = |direction: &str| {
+            name.eq_ignore_ascii_case(direction) || name.eq_ignore_ascii_case("bidirectional")
+        };
+        Self { upgrades: allows("upgrade"), downgrades: allows("downgrade") }
     }
 }
 

@@ -167,6 +167,12 @@ pub enum GroupError {
     StaleEpoch,
     /// Another member has the instance id, and has not left.
     UnreleasedInstance,
+    /// The migration policy keeps a classic group from taking a member of the `consumer` protocol.
+    UpgradeDisabled,
+    /// Its members do, because they are no consumers or their subscriptions are malformed.
+    NotConsumers,
+    /// Its assignor does, because it does more than to divide partitions.
+    CustomAssignor,
     /// The request's version cannot carry a member epoch.
     UnsupportedVersion,
     /// The user may not consume a topic of the subscription.
@@ -339,6 +345,10 @@ pub enum Change {
     /// A static member has a new process, and the former one is fenced.
     Replaced {
         subject: String,
+    },
+    /// A group with members now has this type: `classic` or `consumer`.
+    Converted {
+        protocol: &'static str,
     },
     /// A split has interrupted the group, which gets this topic's first retained offset where it has no commit.
     Rewound {

@@ -188,6 +188,7 @@ pub struct Config {
     pub group_session_timeouts: std::ops::RangeInclusive<Duration>,
     /// The session timeout in groups of the `consumer` protocol, whose members do not choose one.
     pub consumer_session_timeout: Duration,
+    pub group_migration: consumer_groups::MigrationPolicy,
     /// How long an empty group keeps its offsets.
     pub group_retention: Duration,
     /// How long an unused transactional id is kept.
@@ -217,6 +218,7 @@ impl Default for Config {
             group_initial_delay: Duration::from_secs(3),
             group_session_timeouts: Duration::from_secs(6)..=Duration::from_secs(1800),
             consumer_session_timeout: Duration::from_secs(45),
+            group_migration: consumer_groups::MigrationPolicy { upgrades: true, downgrades: true },
             group_retention: Duration::from_secs(7 * 24 * 3600),
             producer_retention_ms: types::limits::KAFKA_PRODUCER_IDLE_MS,
             transactional_id_retention: Duration::from_secs(7 * 24 * 3600),

@@ -51,6 +51,8 @@ pub(super) struct Consumer {
     pub(super) group_name: usize,
     pub(super) topic: usize,
     pub(super) protocol: Protocol,
+    /// Each of its processes uses the other group protocol than the one before.
+    pub(super) alternates: bool,
     pub(super) member: Member,
     pub(super) view: View,
     /// The next offset of each assigned partition, once it is known.
@@ -66,7 +68,7 @@ pub(super) struct Consumer {
 
 impl Consumer {
     pub(super) fn new(group: usize, topic: usize, protocol: Protocol, rng: &mut SmallRng) -> Self {
-        let fetch_version = [4, 11, 12, 13][rng.random_range(0..4)];
+        let fetch_version = [4, 11, 12, 18][rng.random_range(0..4)];
         Self { group, group_name: group, topic, protocol, fetch_version, ..Self::default() }
     }
 

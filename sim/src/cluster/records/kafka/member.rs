@@ -249,6 +249,8 @@ impl World {
             }
             match consumer::assigned_partitions(&response.assignment).as_deref() {
                 Some([(_, partitions)]) => world.on_assigned(index, generation, partitions),
+                // The coordinator of a `consumer` group leaves out a topic without partitions.
+                Some([]) if world.consumer(index).alternates => world.on_assigned(index, generation, &[]),
                 _ => unexpected(&response),
             }
         })
@@ -317,7 +319,12 @@ impl World {
         let consumer = self.consumer(index);
         let last = heartbeat_of(index, consumer, if is_static { -2 } else { -1 });
         consumer.restart();
-        match consumer.protocol {
+        let protocol = consumer.protocol;
+        if consumer.alternates {
+            consumer.protocol =
+                if protocol == Protocol::Classic { Protocol::Consumer } else { Protocol::Classic };
+        }
+        match protocol {
             Protocol::Consumer => self.ask(socket, 1, last, |_, _| Ok(())),
             _ if is_static => Ok(()),
             _ => {

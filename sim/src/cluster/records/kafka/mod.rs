@@ -98,6 +98,9 @@ pub fn run(seed: u64, options: Options) -> Outcome {
         let topic = if rng.random() { 0 } else { rng.random_range(0..topics) };
         kafka.add_group(topic, protocol, rng);
     }
+    for consumer in &mut kafka.consumers {
+        consumer.alternates = seed % 5 < 2;
+    }
     for producer in &mut records.producers {
         producer.first_partitions = match producer.topic {
             FIXED_TOPIC => Some(2),
