@@ -366,9 +366,19 @@ operations! {
         partitions: u32,
         settings: SettingChanges,
         dry_run: bool,
+        /// The nodes of each partition, its preferred leader first. If empty, the cluster chooses them.
+        #[codec(trailing)]
+        assignments: Vec<Vec<types::NodeId>>,
     } -> Empty;
     /// Adds empty partitions until a topic has `total`. An elastic one that has never split becomes fixed.
-    115 "add_partitions" AddPartitions { topic: Str, total: u32, dry_run: bool } -> Empty;
+    115 "add_partitions" AddPartitions {
+        topic: Str,
+        total: u32,
+        dry_run: bool,
+        /// The nodes of each added partition, or empty.
+        #[codec(trailing)]
+        assignments: Vec<Vec<types::NodeId>>,
+    } -> Empty;
     /// Stops a topic's splits and merges, or allows them again.
     116 "pin_topic" PinTopic { topic: Str, pinned: bool } -> Empty;
     /// Like `split_range`, also in a pinned topic.

@@ -124,6 +124,9 @@ reasons! {
     /// The ACL pattern is invalid.
     InvalidAcl = "invalid_acl", Retry::Never, Effect::None, closes: false =>
         "Use a topic or group name, or a prefix followed by `*`. Quote the pattern in the shell.",
+    /// A replica assignment names a node that is not active, or breaks a hard placement rule or the policy's factor.
+    InvalidAssignment = "invalid_assignment", Retry::AfterChange, Effect::None, closes: false =>
+        "Choose other nodes. See `malachi cluster status` and `malachi policy get`.",
     /// An imported batch is corrupt, out of order or older than Kafka 0.11, or has a record above 8 MiB.
     InvalidBatch = "invalid_batch", Retry::Never, Effect::None, closes: false =>
         "Delete the source's records up to that batch, or leave the topic out of the import.",
@@ -386,6 +389,9 @@ reasons! {
     TooManyTopics = "too_many_topics", Retry::AfterChange, Effect::None, closes: false =>
         "Delete unused topics and purge them from the trash (`malachi topic purge`), raise \
          `MALACHI_MEMORY_LIMIT`, or use more metadata shards (see `malachi reshard`).",
+    /// The topic has explicit replica assignments, which decide its replication factor.
+    TopicAssigned = "topic_assigned", Retry::Never, Effect::None, closes: false =>
+        "Change the factor with `kafka-reassign-partitions`.",
     /// The topic's deletion is not finished, because a node that may still write to it has not answered.
     TopicDeleting = "topic_deleting", Retry::BackOff, Effect::Unknown, closes: false =>
         "Restore the nodes that `malachi explain range TOPIC RANGE` names, then retry. If they are stopped, \

@@ -60,9 +60,17 @@ fn request() -> impl Strategy<Value = Request> {
         }
         ApiKey::CreateFixedTopic => {
             let settings = SettingChanges(vec![(b.unwrap_or_default(), c)]);
-            Request::CreateFixedTopic { topic: a, partitions: m, settings, dry_run: n % 2 == 0 }
+            Request::CreateFixedTopic {
+                topic: a,
+                partitions: m,
+                settings,
+                dry_run: n % 2 == 0,
+                assignments: Vec::new(),
+            }
         }
-        ApiKey::AddPartitions => Request::AddPartitions { topic: a, total: m, dry_run: n % 2 == 0 },
+        ApiKey::AddPartitions => {
+            Request::AddPartitions { topic: a, total: m, dry_run: n % 2 == 0, assignments: Vec::new() }
+        }
         ApiKey::PinTopic => Request::PinTopic { topic: a, pinned: n % 2 == 0 },
         ApiKey::ForceSplitRange => Request::ForceSplitRange { topic: a, range: x },
         ApiKey::MakeElastic => Request::MakeElastic { topic: a },

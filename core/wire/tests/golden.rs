@@ -190,9 +190,19 @@ fn policies() {
     check_request(
         "PS5",
         29,
-        Request::CreateFixedTopic { topic: topic(), partitions: 3, settings: settings(), dry_run: true },
+        Request::CreateFixedTopic {
+            topic: topic(),
+            partitions: 3,
+            settings: settings(),
+            dry_run: true,
+            assignments: Vec::new(),
+        },
     );
-    check_request("PS6", 29, Request::AddPartitions { topic: topic(), total: 5, dry_run: false });
+    check_request(
+        "PS6",
+        29,
+        Request::AddPartitions { topic: topic(), total: 5, dry_run: false, assignments: Vec::new() },
+    );
     check_request("PS7", 29, Request::PinTopic { topic: topic(), pinned: true });
     check_request("PS8", 29, Request::ForceSplitRange { topic: topic(), range: 2 });
     check_request("PK1", 29, Request::MakeElastic { topic: topic() });

@@ -203,8 +203,13 @@ pub async fn create<R: Requester>(
         if keyspace_bits != 0 {
             return Err(SetupError::Invalid("only an elastic topic has keyspace_bits".to_owned()));
         }
-        let request =
-            Request::CreateFixedTopic { topic: text(topic), partitions, settings: changes, dry_run: false };
+        let request = Request::CreateFixedTopic {
+            topic: text(topic),
+            partitions,
+            settings: changes,
+            dry_run: false,
+            assignments: Vec::new(),
+        };
         return Ok(broker.send(request).await.map(drop)?);
     }
     let has_limits = !changes.0.is_empty();
@@ -265,7 +270,8 @@ pub async fn alter<R: Requester>(
         broker.send(pin(false)).await.map_err(|error| failure(error, has_changed))?;
     }
     if let Some(total) = added {
-        let request = Request::AddPartitions { topic: text(topic), total, dry_run: false };
+        let request =
+            Request::AddPartitions { topic: text(topic), total, dry_run: false, assignments: Vec::new() };
         broker.send(request).await.map_err(|error| failure(error, has_changed))?;
     }
     let ranges = settings.ranges.filter(|count| *count > summary.active_ranges);
@@ -313,7 +319,14 @@ async fn check_kind<R: Requester>(
             setup.partitions
         ))),
         Some(total) => {
-            broker.send(Request::AddPartitions { topic: text(topic), total, dry_run: true }).await?;
+            broker
+                .send(Request::AddPartitions {
+                    topic: text(topic),
+                    total,
+                    dry_run: true,
+                    assignments: Vec::new(),
+                })
+                .await?;
             Ok(Some(total))
         }
     }

@@ -188,6 +188,8 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
         | R::TopicImporting
         | R::TopicFixed
         | R::TopicHasTransactions
+        | R::TopicAssigned
+        | R::InvalidAssignment
         | R::TopicNotFixed
         | R::NoSuchPartition
         | R::TopicPinned => ("topic", StatusCode::CONFLICT),

@@ -293,12 +293,12 @@ impl Change {
             Wire::AlterTopic { topic, settings } if !settings.0.is_empty() => {
                 Self::named(Kind::TopicAltered, topic).with("settings", changes(settings))
             }
-            Wire::CreateFixedTopic { topic, partitions, settings, dry_run: false } => {
+            Wire::CreateFixedTopic { topic, partitions, settings, dry_run: false, .. } => {
                 Self::named(Kind::TopicCreated, topic)
                     .with("partitions", *partitions)
                     .with("settings", changes(settings))
             }
-            Wire::AddPartitions { topic, total, dry_run: false } => {
+            Wire::AddPartitions { topic, total, dry_run: false, .. } => {
                 Self::named(Kind::TopicAltered, topic).with("partitions", *total)
             }
             Wire::MakeElastic { topic } => Self::named(Kind::TopicAltered, topic).with("kind", "elastic"),

@@ -219,7 +219,13 @@ impl World {
                 let topic = Some(bytes(topic));
                 Request::Wire(if is_fixed {
                     let settings = self.records.kafka.fixed_topic_settings();
-                    wire::Request::CreateFixedTopic { topic, partitions: 2, settings, dry_run: false }
+                    wire::Request::CreateFixedTopic {
+                        topic,
+                        partitions: 2,
+                        settings,
+                        dry_run: false,
+                        assignments: Vec::new(),
+                    }
                 } else {
                     wire::Request::CreateTopic { topic, keyspace_bits: 16 }
                 })

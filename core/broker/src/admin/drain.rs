@@ -6,12 +6,12 @@
 use metadata::cluster::NodeState;
 use metadata::vnode::{Segment, Topic};
 use types::collections::SortedSet;
-use types::{Codec, NodeId, TopicId};
+use types::{Codec, NodeId, RangeId};
 use wire::request::NodeChange;
 use wire::response::NodeChanged;
 
 use crate::context::Context;
-use crate::metadata::redundancy::{Redundancy, in_sync_min_of};
+use crate::metadata::redundancy::{Redundancy, in_sync_min, in_sync_min_of};
 use crate::metadata::{Catalog, nodes, placement_rules};
 
 const ADD_OR_SHRINK: &str = "add a node, or accept fewer replicas with `malachi cluster drain --shrink`";
@@ -66,12 +66,15 @@ impl Demands {
     }
 
     /// Adds a segment that has a replica on `node`.
-    pub(super) fn add_segment(&mut self, ctx: &Context, node: NodeId, topic: TopicId, segment: &Segment) {
+    pub(super) fn add_segment(&mut self, ctx: &Context, node: NodeId, range: RangeId, segment: &Segment) {
         let meta = &ctx.meta;
+        let topic = range.topic;
         let Some(row) = meta.stored(topic) else { return };
         let set = &segment.replicas;
-        let required = Redundancy::of(meta, topic, set.len()).required;
+        let required = Redundancy::of(meta, range, set.len()).required;
         self.replicas.raise(required, row.name.as_str());
+        // An assignment may be wider than its topic.
+        self.in_sync.raise(in_sync_min(meta, range), row.name.as_str());
         if meta.config(topic).require.value.is_some() {
             let rules = placement_rules::segment_rules(meta, topic);
             let hosts =

@@ -46,7 +46,13 @@ impl Admin {
                 let owner = ctx.meta.vnode_for_name(&name);
                 let partitions = starts.len() as u32;
                 self.refresh_summaries(ctx, |vnode| vnode == owner);
-                let setup = Setup::Fixed { partitions, settings, dry_run, import: Some((source, starts)) };
+                let setup = Setup::Fixed {
+                    partitions,
+                    settings,
+                    dry_run,
+                    import: Some((source, starts)),
+                    assignments: Vec::new(),
+                };
                 topics::create(ctx, &mut self.capacity, id, session, &Some(text(name.as_str())), setup)
             }
             Op::Step(Step::SetOffsets { offsets, .. }) if offsets.is_empty() => {

@@ -310,8 +310,9 @@ impl Admin {
             }
             R::DescribeConfig { scope } => settings::describe(&ctx.meta, &scope),
             R::AcceptLoss { topic, loss } => accept_loss::serve(ctx, id, &topic, loss),
-            R::AddPartitions { topic, total, dry_run } => {
-                topics::add_partitions(ctx, &mut self.capacity, id, session, &topic, total, dry_run)
+            R::AddPartitions { topic, total, dry_run, assignments } => {
+                let growth = topics::Growth { total, assignments };
+                topics::add_partitions(ctx, &mut self.capacity, id, session, &topic, growth, dry_run)
             }
             R::PinTopic { topic, pinned } => topics::pin(ctx, id, session, &topic, pinned),
             R::MakeElastic { topic } => topics::make_elastic(ctx, id, &topic),

@@ -104,6 +104,13 @@ pub(super) fn change_row(meta: &Catalog, row: &mut Topic, changes: &Changes) -> 
         return Err(Reason::PolicyViolation);
     }
     let factor = row.settings.number(settings::REPLICAS);
+    if factor != old_factor
+        && meta
+            .topic_by_name(&row.name)
+            .is_some_and(|(topic, _)| meta.state_for(topic).has_assignments(topic))
+    {
+        return Err(Reason::TopicAssigned);
+    }
     if factor.is_some() && factor != old_factor {
         redundancy::check_factor(meta, &meta.config_of(row))?;
     }
@@ -189,9 +196,13 @@ pub(super) fn initial(request: &wire::Request) -> Result<Setup, Reason> {
         R::CreateTopicWith { keyspace_bits: bits, ranges, ref settings, .. } => {
             Setup::Elastic { bits, ranges, settings: own(settings)? }
         }
-        R::CreateFixedTopic { partitions, ref settings, dry_run, .. } => {
-            Setup::Fixed { partitions, settings: own(settings)?, dry_run, import: None }
-        }
+        R::CreateFixedTopic { partitions, ref settings, dry_run, ref assignments, .. } => Setup::Fixed {
+            partitions,
+            settings: own(settings)?,
+            dry_run,
+            import: None,
+            assignments: assignments.clone(),
+        },
         _ => return Err(Reason::UnknownApiKey),
     })
 }

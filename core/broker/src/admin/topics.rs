@@ -5,7 +5,7 @@ use metadata::vnode::{
 };
 use types::keyspace::{KeyHash, Keyspace};
 use types::settings::Binding;
-use types::{RangeId, RangeSeq, TopicId, TopicName};
+use types::{NodeId, RangeId, RangeSeq, TopicId, TopicName};
 use wire::{Payload, Reason, Str};
 
 use super::capacity::Capacity;
@@ -17,7 +17,7 @@ use crate::api::session::{Role, Session};
 use crate::auth;
 use crate::context::Context;
 use crate::metadata::Catalog;
-use crate::metadata::{MetadataError, admission, redundancy, retriable_if_stale};
+use crate::metadata::{MetadataError, admission, assignments, redundancy, retriable_if_stale};
 use crate::runtime::tags::admin::{AdminProposal, Closure, Deletion, TopicChange};
 use crate::runtime::{InternalEvent, ProposalError, VnodeResult};
 
@@ -40,7 +40,15 @@ pub(super) enum Setup {
         dry_run: bool,
         /// The source and the start offsets of a topic that is imported.
         import: Option<(String, Vec<types::Offset>)>,
+        assignments: Vec<Vec<NodeId>>,
     },
+}
+
+/// The partitions that a topic should have.
+pub(super) struct Growth {
+    pub(super) total: u32,
+    /// The nodes of each added one, or empty.
+    pub(super) assignments: Vec<Vec<NodeId>>,
 }
 
 pub(super) fn create(
@@ -61,6 +69,9 @@ pub(super) fn create(
         && resolve_topic(&ctx.meta, topic).is_err()
     {
         let config = ctx.meta.defaults().layers(Binding::None, settings).resolve();
+        if let Setup::Fixed { assignments, .. } = &setup {
+            assignments::check(&ctx.meta, &config, assignments)?;
+        }
         redundancy::check_factor(&ctx.meta, &config)?;
         redundancy::check_in_sync_min(&ctx.meta, settings, &config)?;
     }
@@ -84,7 +95,8 @@ pub(super) fn create(
     let create = match setup {
         Setup::Plain { bits } => plain(bits),
         Setup::Elastic { bits, ranges, settings } => CreateTopic { ranges, settings, ..plain(bits) },
-        Setup::Fixed { partitions, settings, import, .. } => CreateTopic {
+        Setup::Fixed { partitions, settings, import, assignments, .. } => CreateTopic {
+            assignments,
             key_hash: KeyHash::MURMUR2_ID,
             ranges: partitions,
             settings,
@@ -116,20 +128,21 @@ pub(super) fn add_partitions(
     id: RequestId,
     session: &Session,
     topic: &Str,
-    total: u32,
+    Growth { total, assignments }: Growth,
     dry_run: bool,
 ) -> Outcome {
     let (topic, row) = settings::row_of(&ctx.meta, topic)?;
     row.check_growth(total.into())
         .map_err(|it| reason(&TopicChange::Configure, ProposalError::Refused(it)))?;
     check_partition_count(&ctx.meta, session, total)?;
+    assignments::check(&ctx.meta, &ctx.meta.config(topic), &assignments)?;
     if dry_run {
         let ranges = u64::from(total).saturating_sub(row.partition_count() as u64);
         return rehearse(ctx, Footprint { topics: 0, ranges });
     }
     let change = TopicChange::Grow(row.name.clone());
     let by = attribution(ctx, session);
-    capacity.propose(ctx, id, session, Command::AddPartitions { topic, total, by }, change)
+    capacity.propose(ctx, id, session, Command::AddPartitions { topic, total, by, assignments }, change)
 }
 
 pub(super) fn pin(ctx: &mut Context, id: RequestId, session: &Session, topic: &Str, pinned: bool) -> Outcome {
@@ -264,6 +277,8 @@ fn reason(change: &TopicChange, error: ProposalError<Refusal>) -> Reason {
         ProposalError::Refused(Refusal::TopicLimit) => Reason::TooManyTopics,
         ProposalError::Refused(Refusal::RangeLimit) => Reason::RangeLimit,
         ProposalError::Refused(Refusal::InvalidPartitions) => Reason::InvalidPartitions,
+        ProposalError::Refused(Refusal::InvalidReplicaSet) => Reason::InvalidAssignment,
+        ProposalError::Refused(Refusal::StaleReplicaSet) => Reason::Unavailable,
         ProposalError::Refused(Refusal::Pinned) => Reason::TopicPinned,
         ProposalError::Refused(Refusal::Transactional) => Reason::TopicHasTransactions,
         ProposalError::Refused(Refusal::Importing) => Reason::TopicImporting,

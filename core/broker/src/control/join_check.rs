@@ -192,7 +192,7 @@ fn check_segments(
         let topic = id.range.topic;
         let replicas = &segment.replicas;
         let left = replicas.iter().filter(|holder| !meta.cluster().is_node_removed(**holder)).count();
-        let factor = placement_rules::replication_factor(meta, topic);
+        let factor = placement_rules::replication_factor(meta, id.range);
         // A cluster that has only grown has lost nothing, so it is enough that no record depends on one disk.
         let may_have_lost = !segment.is_active() && meta.cluster().has_removed_nodes();
         let needed = if may_have_lost { factor } else { placement_rules::replicas_min(meta, factor) };

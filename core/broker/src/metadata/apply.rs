@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use metadata::cluster;
 use metadata::machine::Version;
-use metadata::vnode::{Audience, Command, Reply, TrashStep, Vnode};
+use metadata::vnode::{AssignmentChange, Audience, Command, Reply, TrashStep, Vnode};
 use peer::Message;
 use peer::message::follow::Changes;
 use peer::message::{ObserveReply, ProposeReply};
@@ -438,6 +438,9 @@ fn event_for(command: &Bytes, audience: Option<Audience>, reply: &Reply) -> Opti
         Command::AdvanceLedger(it) => InternalEvent::LedgerChanged(it.range),
         Command::Compact { range, step: metadata::vnode::CompactionStep::Pause } => {
             InternalEvent::CompactionPaused(range.topic)
+        }
+        Command::Assign { topic, changes } if changes.values().any(AssignmentChange::changes_replicas) => {
+            InternalEvent::Reassigned(topic)
         }
         Command::SetOwnership(_) => InternalEvent::OwnershipChanged,
         Command::ResetGroup(to) if to.positions.is_empty() => {

@@ -16,6 +16,7 @@
 
 pub(crate) mod admission;
 mod apply;
+pub(crate) mod assignments;
 pub(crate) mod barriers;
 mod bootstrap;
 pub(crate) mod brokers;

@@ -13,17 +13,17 @@ use placement::rank::{Item, rank};
 use placement::rules::{MaxSkew, Rules};
 use types::selector::Selector;
 use types::settings::{Binding, Defaults, REPLICAS, Settings, TopicConfig};
-use types::{NodeId, SegmentId, TopicId, VnodeId, quorum};
+use types::{NodeId, RangeId, SegmentId, TopicId, VnodeId, quorum};
 use wire::Reason;
 
-use super::CLUSTER;
 use super::catalog::Catalog;
 use super::raft_groups::RaftGroups;
+use super::{CLUSTER, assignments};
 use crate::api::config::Placement;
 use crate::runtime::liveness::Liveness;
 
-pub(crate) fn replication_factor(meta: &Catalog, topic: TopicId) -> usize {
-    meta.config(topic).replicas.value
+pub(crate) fn replication_factor(meta: &Catalog, range: RangeId) -> usize {
+    assignments::factor(meta, range).unwrap_or_else(|| meta.config(range.topic).replicas.value)
 }
 
 /// The smallest replica set allowed: a majority of the replication factor that the cluster can support.
@@ -68,7 +68,7 @@ pub(crate) fn place_restored(
     choose(&nodes).ok_or(Reason::Unavailable)
 }
 
-fn rules_of(meta: &Catalog, config: &TopicConfig) -> Rules {
+pub(super) fn rules_of(meta: &Catalog, config: &TopicConfig) -> Rules {
     let mut rules = selector_rules(meta, config.require.value.as_ref(), config.prefer.value.as_ref());
     rules.domains = config.spread_by.value.as_deref().map(|key| domains_by(meta, key));
     rules.min_domains = config.min_domains.value.unwrap_or(0);

@@ -7,10 +7,10 @@
 use metadata::cluster::NodeState;
 use metadata::vnode::Topic;
 use types::settings::{MIN_INSYNC_REPLICAS, Settings, Source, TopicConfig};
-use types::{NodeId, TopicId};
+use types::{NodeId, RangeId};
 use wire::Reason;
 
-use super::Catalog;
+use super::{Catalog, assignments};
 use crate::runtime::Runtime;
 
 /// The replica counts of a sealed segment.
@@ -24,19 +24,19 @@ pub(crate) struct Redundancy {
 
 impl Redundancy {
     /// For a segment that has `current` replicas.
-    pub(crate) fn of(meta: &Catalog, topic: TopicId, current: usize) -> Self {
-        let factor = meta.config(topic).replicas;
+    pub(crate) fn of(meta: &Catalog, range: RangeId, current: usize) -> Self {
+        let factor = meta.config(range.topic).replicas;
         // A lowered default may be a mistake, so a segment keeps what it has. Replicas beyond every default that
         // there ever was are the surplus of an unfinished move.
         let inherited = if factor.is_chosen() { 0 } else { current.min(meta.cluster().default_factor_max()) };
-        let wanted = factor.value.max(inherited);
-        Self { wanted, required: wanted.min(meta.cluster().size()).max(in_sync_min(meta, topic)) }
+        let wanted = assignments::factor(meta, range).unwrap_or(factor.value.max(inherited));
+        Self { wanted, required: wanted.min(meta.cluster().size()).max(in_sync_min(meta, range)) }
     }
 
     /// For the compacted successor of a segment with `current` replicas. It need not be wider than that one, or a
     /// topic whose placement cannot be met would never be compacted.
-    pub(crate) fn of_replacement(meta: &Catalog, topic: TopicId, current: usize) -> Self {
-        let Self { wanted, required } = Self::of(meta, topic, current);
+    pub(crate) fn of_replacement(meta: &Catalog, range: RangeId, current: usize) -> Self {
+        let Self { wanted, required } = Self::of(meta, range, current);
         Self { wanted, required: required.min(current) }
     }
 
@@ -49,16 +49,24 @@ impl Redundancy {
     }
 }
 
-/// The topic's `min.insync.replicas`, capped at its factor. It is 1 if the topic has none.
-pub(crate) fn in_sync_min(meta: &Catalog, topic: TopicId) -> usize {
-    meta.stored(topic).map_or(1, |row| in_sync_min_of(meta, row))
+/// The topic's `min.insync.replicas`, capped at the range's factor. It is 1 if the topic has none.
+pub(crate) fn in_sync_min(meta: &Catalog, range: RangeId) -> usize {
+    meta.stored(range.topic).map_or(1, |row| in_sync_min_with(meta, row, assignments::factor(meta, range)))
 }
 
+/// For the ranges without an assignment.
 pub(crate) fn in_sync_min_of(meta: &Catalog, row: &Topic) -> usize {
+    in_sync_min_with(meta, row, None)
+}
+
+fn in_sync_min_with(meta: &Catalog, row: &Topic, assigned_factor: Option<usize>) -> usize {
     let Some(own @ 2..) = row.settings.number(MIN_INSYNC_REPLICAS) else { return 1 };
     // Nobody can write to such a topic, or lower the setting to let a drain finish.
     if row.is_trashed() {
         return 1;
+    }
+    if let Some(factor) = assigned_factor {
+        return factor.min(own as usize).min(meta.cluster().peak_size());
     }
     cap_in_sync_min(meta, own, &meta.config_of(row))
 }

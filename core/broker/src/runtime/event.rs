@@ -75,6 +75,8 @@ pub(crate) enum InternalEvent {
     SegmentsReplaced(Vec<SegmentId>),
     /// A backup needs the segments of this topic to stay.
     CompactionPaused(TopicId),
+    /// Some partitions of the topic are assigned to other nodes than before.
+    Reassigned(TopicId),
     GroupDeleted {
         topic: TopicId,
         group: GroupName,

@@ -9,7 +9,7 @@ use super::*;
 use crate::payload::Routes;
 
 pub(super) fn grow(total: u32) -> Request {
-    wire::Request::AddPartitions { topic: name("t"), total, dry_run: false }.into()
+    wire::Request::AddPartitions { topic: name("t"), total, dry_run: false, assignments: Vec::new() }.into()
 }
 
 pub(super) fn routed(request: Request, routing: Routing) -> Request {

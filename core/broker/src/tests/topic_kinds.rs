@@ -14,7 +14,14 @@ use crate::api::request::Scan;
 use crate::payload::KafkaBatch;
 
 pub(super) fn create_fixed(partitions: u32) -> Request {
-    R::CreateFixedTopic { topic: name("t"), partitions, settings: changes(&[]), dry_run: false }.into()
+    R::CreateFixedTopic {
+        topic: name("t"),
+        partitions,
+        settings: changes(&[]),
+        dry_run: false,
+        assignments: Vec::new(),
+    }
+    .into()
 }
 
 pub(super) fn pin(pinned: bool) -> Request {
@@ -22,7 +29,7 @@ pub(super) fn pin(pinned: bool) -> Request {
 }
 
 fn add(total: u32) -> Request {
-    R::AddPartitions { topic: name("t"), total, dry_run: false }.into()
+    R::AddPartitions { topic: name("t"), total, dry_run: false, assignments: Vec::new() }.into()
 }
 
 fn fixed(partitions: u32) -> TestBroker {
@@ -95,8 +102,10 @@ fn waiting_readers_enter_added_partitions() {
 fn producer_creates_a_limited_topic_and_changes_none() {
     let broker = &mut TestBroker::new_on(InMemory, |config| config.budget.topics = 100);
     let producer = Permissions { produce: true, ..NO_PERMISSIONS };
-    let create =
-        |settings, dry_run| R::CreateFixedTopic { topic: name("t"), partitions: 1, settings, dry_run }.into();
+    let create = |settings, dry_run| {
+        R::CreateFixedTopic { topic: name("t"), partitions: 1, settings, dry_run, assignments: Vec::new() }
+            .into()
+    };
     assert_eq!(broker.call_as(NO_PERMISSIONS, create_fixed(1)), failed(Reason::PermissionDenied));
     for (request, reply) in [
         (create_fixed(0), failed(Reason::InvalidPartitions)),
@@ -121,7 +130,10 @@ fn producer_creates_a_limited_topic_and_changes_none() {
     ] {
         assert_eq!(broker.call_as(producer, create(changes(&[(key, Some("1"))]), false)), failed(reason));
     }
-    assert_eq!(broker.call(R::AddPartitions { topic: name("t"), total: 3, dry_run: true }), Reply::DONE);
+    assert_eq!(
+        broker.call(R::AddPartitions { topic: name("t"), total: 3, dry_run: true, assignments: Vec::new() }),
+        Reply::DONE
+    );
     assert_eq!([add(3), add(3)].map(|it| broker.call(it)), [Reply::DONE, failed(Reason::InvalidPartitions)]);
 }
 
@@ -132,7 +144,10 @@ fn is_fixed(broker: &TestBroker) -> bool {
 #[test]
 fn only_a_valid_write_or_growth_makes_a_topic_fixed() {
     let broker = &mut TestBroker::with_topic_on(InMemory);
-    assert_eq!(broker.call(R::AddPartitions { topic: name("t"), total: 2, dry_run: true }), Reply::DONE);
+    assert_eq!(
+        broker.call(R::AddPartitions { topic: name("t"), total: 2, dry_run: true, assignments: Vec::new() }),
+        Reply::DONE
+    );
     assert_eq!(broker.call(add(1)), failed(Reason::InvalidPartitions));
     assert_eq!(broker.call_as(NO_PERMISSIONS, add(2)), failed(Reason::PermissionDenied));
     append_to(broker, 1, "no such partition");

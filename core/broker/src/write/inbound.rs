@@ -71,7 +71,7 @@ impl Writer {
             probe!("write: a sub-batch is forwarded to a former primary");
             return Err(Refusal::NotPrimary { hint: primary });
         }
-        if primary.is_none() && placement::declines_primary(ctx, range.topic) {
+        if primary.is_none() && placement::declines_primary(ctx, range) {
             return Err(Refusal::NotPrimary { hint: Some(placement::preferred_primary(ctx, range)) });
         }
         if primary.is_none() && self.ranges.get(range).is_some_and(|it| it.is_yielding(ctx)) {

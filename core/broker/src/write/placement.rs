@@ -12,7 +12,7 @@ use types::{NodeId, RangeId, SegmentId, SegmentSeq, TopicId, quorum};
 
 use crate::context::Context;
 use crate::metadata::nodes::is_full;
-use crate::metadata::{Catalog, placement_rules, redundancy};
+use crate::metadata::{Catalog, assignments, placement_rules, redundancy};
 
 /// How long placement avoids a node after one of its replicas failed or lagged.
 const AVOID_DURATION: Duration = Duration::from_secs(60);
@@ -40,6 +40,9 @@ pub(super) fn avoid_not_serving(ctx: &mut Context, node: NodeId) {
 
 /// The node that should open a range's next segment. Nodes with the same view of the cluster agree on it.
 pub(crate) fn preferred_primary(ctx: &Context, id: RangeId) -> NodeId {
+    if let Some(node) = assigned_primary(ctx, id) {
+        return node;
+    }
     let candidates = primary_candidates(ctx, id.topic);
     if ctx.meta.stored(id.topic).is_some_and(metadata::vnode::Topic::is_fixed) {
         // Nodes that are down keep their turns, so that an outage moves no other range.
@@ -52,13 +55,31 @@ pub(crate) fn preferred_primary(ctx: &Context, id: RangeId) -> NodeId {
     rank(range_item(id), &candidates).first().copied().unwrap_or(ctx.rt.config.node)
 }
 
+/// The leader of the range's assignment, or the next of its nodes that could open a segment.
+pub(super) fn assigned_primary(ctx: &Context, id: RangeId) -> Option<NodeId> {
+    let assignment = assignments::in_force(&ctx.meta, id)?;
+    let candidates = able_primaries(ctx, id.topic);
+    assignment.nodes().filter(|node| candidates.contains(node)).min_by_key(|node| assignment.rank(*node))
+}
+
 fn range_item(range: RangeId) -> Item {
     Item::Segment(SegmentId { range, seq: SegmentSeq(0) })
 }
 
-/// The eligible nodes that best meet the topic's constraints, without this one if it cannot reach the
-/// leader that registers the topic's segments.
+/// The [`able_primaries`] that best meet the topic's soft constraint.
 pub(crate) fn primary_candidates(ctx: &Context, topic: TopicId) -> Vec<NodeId> {
+    let mut nodes = able_primaries(ctx, topic);
+    if ctx.meta.config(topic).has_constraints {
+        let rules = placement_rules::segment_rules(&ctx.meta, topic);
+        let least = nodes.iter().map(|node| rules.penalty(*node)).min();
+        nodes.retain(|node| Some(rules.penalty(*node)) == least);
+    }
+    nodes
+}
+
+/// The eligible nodes that meet the topic's hard constraint, without this one if it cannot reach the leader that
+/// registers the topic's segments.
+fn able_primaries(ctx: &Context, topic: TopicId) -> Vec<NodeId> {
     let mut nodes = eligible_nodes(ctx);
     if ctx.meta.owner_of(topic).is_some_and(|vnode| ctx.follower.is_isolated_from(vnode)) {
         nodes.retain(|node| *node != ctx.rt.config.node);
@@ -66,9 +87,6 @@ pub(crate) fn primary_candidates(ctx: &Context, topic: TopicId) -> Vec<NodeId> {
     if ctx.meta.config(topic).has_constraints {
         let rules = placement_rules::segment_rules(&ctx.meta, topic);
         nodes.retain(|node| rules.allows(*node));
-        prefer_fast(ctx, &mut nodes);
-        let least = nodes.iter().map(|node| rules.penalty(*node)).min();
-        nodes.retain(|node| Some(rules.penalty(*node)) == least);
     }
     prefer_fast(ctx, &mut nodes);
     nodes
@@ -129,9 +147,13 @@ pub(crate) fn is_decommissioning(ctx: &Context) -> bool {
 
 /// Whether this node should not open segments, because it is being decommissioned or only other nodes are
 /// eligible.
-pub(crate) fn declines_primary(ctx: &Context, topic: TopicId) -> bool {
+pub(crate) fn declines_primary(ctx: &Context, range: RangeId) -> bool {
     let local = ctx.rt.config.node;
-    let eligible = primary_candidates(ctx, topic);
+    // An assignment outranks a soft constraint.
+    let eligible = match assignments::of(&ctx.meta, range) {
+        Some(_) => able_primaries(ctx, range.topic),
+        None => primary_candidates(ctx, range.topic),
+    };
     is_decommissioning(ctx) || !eligible.is_empty() && !eligible.contains(&local)
 }
 
@@ -140,24 +162,32 @@ pub(crate) fn choose_replicas(ctx: &Context, segment: SegmentId) -> Option<Vec<N
     let local = ctx.rt.config.node;
     let topic = segment.range.topic;
     let rules = placement_rules::segment_rules(&ctx.meta, topic);
-    let factor = placement_rules::replication_factor(&ctx.meta, topic);
+    let factor = placement_rules::replication_factor(&ctx.meta, segment.range);
     let is_follower = |node: &NodeId| *node != local && rules.allows(*node);
     let mut nodes = rank(range_item(segment.range), &eligible_nodes(ctx));
     nodes.retain(is_follower);
     let pool = nodes.len().min(factor.saturating_sub(1) + SPARE_FOLLOWERS);
     let rotated = rank(Item::Segment(segment), &nodes[..pool]);
     nodes[..pool].copy_from_slice(&rotated);
+    let assignment = assignments::in_force(&ctx.meta, segment.range);
+    if let Some(assignment) = assignment {
+        nodes.shared_sort_by_key(|node| assignment.rank(*node));
+    }
     // A slow follower is the last choice, but better than a missing one.
     nodes.shared_sort_by_key(|node| ctx.rt.liveness.is_slow(*node));
     nodes.insert(0, local);
     // A node that failed recently is better than too few replicas.
     let missing = quorum::ack_count(factor).saturating_sub(nodes.len());
     nodes.extend(fallback_nodes(ctx).into_iter().filter(is_follower).take(missing));
-    let in_sync_min = redundancy::in_sync_min(&ctx.meta, topic);
+    let in_sync_min = redundancy::in_sync_min(&ctx.meta, segment.range);
     for node in possible_replicas(ctx, &rules) {
         if nodes.len() < in_sync_min && !nodes.contains(&node) {
             nodes.push(node);
         }
+    }
+    // Spreading and soft constraints must not displace an assigned node.
+    if let Some(first) = nodes.get(..factor).filter(|first| assignment.is_some() && rules.accepts(first)) {
+        return Some(first.to_vec());
     }
     acceptable_set(&ctx.meta, &rules, &nodes, factor).filter(|_| rules.allows(local))
 }
@@ -179,7 +209,7 @@ fn acceptable_set(meta: &Catalog, rules: &Rules, ranked: &[NodeId], factor: usiz
 /// Whether the usable nodes cannot meet the topic's hard rules, so that no segment can be opened.
 pub(crate) fn lacks_domains(ctx: &Context, topic: TopicId) -> bool {
     let rules = placement_rules::segment_rules(&ctx.meta, topic);
-    let factor = placement_rules::replication_factor(&ctx.meta, topic);
+    let factor = ctx.meta.config(topic).replicas.value;
     let mut nodes = eligible_nodes(ctx);
     let missing = quorum::ack_count(factor).saturating_sub(nodes.len());
     nodes.extend(fallback_nodes(ctx).into_iter().take(missing));
@@ -189,21 +219,29 @@ pub(crate) fn lacks_domains(ctx: &Context, topic: TopicId) -> bool {
 /// Whether the topic's hard rules can be met now, but not without `node`.
 pub(crate) fn placement_needs(ctx: &Context, topic: TopicId, node: NodeId) -> bool {
     let rules = placement_rules::segment_rules(&ctx.meta, topic);
-    let factor = placement_rules::replication_factor(&ctx.meta, topic);
+    let factor = ctx.meta.config(topic).replicas.value;
     let mut nodes = [eligible_nodes(ctx), fallback_nodes(ctx)].concat();
     let is_met = acceptable_set(&ctx.meta, &rules, &nodes, factor).is_some();
     nodes.retain(|other| *other != node);
     is_met && acceptable_set(&ctx.meta, &rules, &nodes, factor).is_none()
 }
 
-/// Whether the topic's policy calls for another replica set than this one, whose primary is this node.
+/// Whether the assignment or the policy calls for another replica set than this one, whose primary is this node.
 pub(crate) fn is_misplaced(ctx: &Context, segment: SegmentId, replicas: &[NodeId]) -> bool {
-    if !ctx.meta.config(segment.range.topic).has_constraints {
+    let assignment = assignments::in_force(&ctx.meta, segment.range);
+    if assignment.is_none() && !ctx.meta.config(segment.range.topic).has_constraints {
         return false;
     }
     let rules = placement_rules::segment_rules(&ctx.meta, segment.range.topic);
-    let is_better = |set: Vec<NodeId>| set.len() == replicas.len() && rules.cost(&set) < rules.cost(replicas);
+    let is_better = |set: Vec<NodeId>| match assignment {
+        Some(assignment) => {
+            let assigned =
+                |set: &[NodeId]| set.iter().filter(|node| assignment.replicas.contains(node)).count();
+            set.len() >= replicas.len() && assigned(&set) > assigned(replicas)
+        }
+        None => set.len() == replicas.len() && rules.cost(&set) < rules.cost(replicas),
+    };
     !rules.accepts(replicas)
-        || replicas.len() > placement_rules::replication_factor(&ctx.meta, segment.range.topic)
+        || replicas.len() > placement_rules::replication_factor(&ctx.meta, segment.range)
         || choose_replicas(ctx, segment).is_some_and(is_better)
 }

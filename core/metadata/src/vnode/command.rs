@@ -52,7 +52,16 @@ pub enum Command {
     /// Undoes `MakeFixed`, unless the topic has grown or holds a transaction. Idempotent.
     MakeElastic { topic: TopicId } = 45,
     /// Like `MakeFixed`, and adds empty partitions until the topic has `total`.
-    AddPartitions { topic: TopicId, total: u32, by: super::Attribution } = 43,
+    AddPartitions {
+        topic: TopicId,
+        total: u32,
+        by: super::Attribution,
+        /// The nodes of each added partition, or empty.
+        assignments: Vec<Vec<types::NodeId>>,
+    } = 43,
+    /// Replaces the assignments of partitions, unless one of them has changed since the proposer read it.
+    Assign { topic: TopicId, changes: types::collections::SortedMap<RangeSeq, super::AssignmentChange> } =
+        190,
     /// Merges two active buddy ranges into one.
     MergeRanges { a: RangeId, b: RangeId } = 9,
     /// An automatic split. Its children are eligible for `MergeByLoad`.

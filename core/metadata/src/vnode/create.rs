@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use types::codec::Codec;
 use types::keyspace::KeyHash;
-use types::{Keyspace, Offset, RangeId, RangeSeq, TopicId, TopicName, WallTime, limits};
+use types::{Keyspace, NodeId, Offset, RangeId, RangeSeq, TopicId, TopicName, WallTime, limits};
 
+use super::assignment::for_new_partitions;
 use super::kind::fixed_span;
 use super::split_merge::Trigger;
 use super::tables::Tables;
@@ -26,6 +27,8 @@ pub struct CreateTopic {
     pub settings: Settings,
     /// Only a fixed topic can be imported.
     pub import: Option<ImportStart>,
+    /// The nodes of each partition of a fixed topic, or empty.
+    pub assignments: Vec<Vec<NodeId>>,
 }
 
 /// Where an imported topic comes from, and where its partitions begin.
@@ -42,7 +45,16 @@ impl CreateTopic {
     #[must_use]
     pub fn new(name: Bytes, id: TopicId, keyspace_bits: u8) -> Self {
         let key_hash = KeyHash::Xxh32.id();
-        Self { name, id, keyspace_bits, key_hash, ranges: 1, settings: Settings::default(), import: None }
+        Self {
+            name,
+            id,
+            keyspace_bits,
+            key_hash,
+            ranges: 1,
+            settings: Settings::default(),
+            import: None,
+            assignments: Vec::new(),
+        }
     }
 
     /// Validates the keyspace, the hash and the ranges against each other.
@@ -54,7 +66,8 @@ impl CreateTopic {
         }
         if self.key_hash != KeyHash::MURMUR2_ID {
             let key_hash = KeyHash::from_id(self.key_hash).ok_or(Refusal::InvalidKeyHash)?;
-            return if self.import.is_some() { Err(Refusal::NotFixed) } else { Ok((keyspace, key_hash)) };
+            let needs_fixed = self.import.is_some() || !self.assignments.is_empty();
+            return if needs_fixed { Err(Refusal::NotFixed) } else { Ok((keyspace, key_hash)) };
         }
         if keyspace != Keyspace::FIXED {
             return Err(Refusal::InvalidKeyspaceBits);
@@ -80,6 +93,7 @@ impl Tables {
             return Err(Refusal::AlreadyExists);
         }
         let (keyspace, key_hash) = create.layout()?;
+        let assignments = for_new_partitions(create.assignments, create.ranges as usize)?;
         if self.topics.live_count() >= limits::TOPICS_MAX {
             return Err(Refusal::TooManyTopics);
         }
@@ -94,6 +108,7 @@ impl Tables {
         assert!(self.topics.insert(id, topic), "both the id and the name were looked up above");
         if create.key_hash == KeyHash::MURMUR2_ID {
             self.add_first_partitions(id, create.ranges, &starts);
+            self.assign_from(id, 0, assignments);
         } else {
             self.add_first_ranges(id, keyspace, create.ranges);
         }

@@ -30,7 +30,11 @@ pub struct Inventory {
 }
 
 impl Inventory {
-    fn factor_of(&self, topic: Option<&super::Topic>) -> usize {
+    fn factor_of(&self, tables: &Tables, range: types::RangeId) -> usize {
+        if let Some(assignment) = tables.ranges.assignment(range) {
+            return assignment.factor.into();
+        }
+        let topic = tables.topics.get(range.topic);
         let own = topic.and_then(|topic| topic.settings.number(types::settings::REPLICAS));
         own.map_or(self.replication_factor, |factor| factor as usize)
     }
@@ -236,7 +240,7 @@ impl Vnode {
         let tails = self.leaf_ranges_of(topic).filter_map(|(range, row)| {
             let previous = self.segments_of(range).next_back().filter(|(_, it)| !it.is_evicted());
             let previous = previous.map_or(usize::MAX, |(_, it)| it.replicas.len());
-            let nodes = inventory.gone.get(..inventory.factor_of(self.stored(topic)).min(previous))?;
+            let nodes = inventory.gone.get(..inventory.factor_of(&self.tables, range).min(previous))?;
             let active = self.active_segment(range).map(|(id, _)| id);
             let mut replicas = SortedMap::new();
             if let Some(id) = active {
@@ -307,7 +311,7 @@ impl Tables {
             return Some(());
         }
         let previous = self.segments.of_range(id.range).next_back().map_or(0, |(_, row)| row.replicas.len());
-        let factor = inventory.factor_of(self.topics.get(id.range.topic));
+        let factor = inventory.factor_of(self, id.range);
         let unknown = factor.max(previous).saturating_sub(holders.len());
         // With a primary that is gone, the vnode's leader seals the segment.
         let nodes: Vec<NodeId> = inventory.gone.iter().take(unknown.max(1)).chain(holders).copied().collect();

@@ -16,8 +16,9 @@
 
 use types::codec::Codec;
 use types::keyspace::KeyHash;
-use types::{KeySpan, Keyspace, RangeId, RangeSeq, TopicId, WallTime};
+use types::{KeySpan, Keyspace, NodeId, RangeId, RangeSeq, TopicId, WallTime};
 
+use super::assignment::for_new_partitions;
 use super::tables::Tables;
 use super::{LocalReplica, Range, Refusal, Reply, SpanPosition, Topic, Vnode};
 
@@ -166,7 +167,7 @@ impl Tables {
 
     pub(super) fn make_elastic(&mut self, id: TopicId) -> Result<Reply, Refusal> {
         let topic = self.topics.get_mut(id).ok_or(Refusal::NoSuchTopic)?;
-        if topic.has_partition_slots() {
+        if topic.has_partition_slots() || self.ranges.assignment(RangeId { topic: id, seq: ROOT }).is_some() {
             return Err(Refusal::Fixed);
         }
         let has_offsets = self.pending_offsets.has_topic(id);
@@ -182,8 +183,11 @@ impl Tables {
         id: TopicId,
         total: u64,
         by: Attribution,
+        assignments: Vec<Vec<NodeId>>,
     ) -> Result<Reply, Refusal> {
-        self.topics.get(id).ok_or(Refusal::NoSuchTopic)?.check_growth(total)?;
+        let topic = self.topics.get(id).ok_or(Refusal::NoSuchTopic)?;
+        topic.check_growth(total)?;
+        let assignments = for_new_partitions(assignments, total as usize - topic.partition_count())?;
         let key_hash = KeyHash::murmur2(total).ok_or(Refusal::InvalidPartitions)?;
         let reply = self.make_fixed(id, by)?;
         let topic = self.topics.get_mut(id).expect("looked up above");
@@ -203,6 +207,7 @@ impl Tables {
         for number in count..total {
             self.add_range(id, Range::new(fixed_span(number), Vec::new()));
         }
+        self.assign_from(id, count, assignments);
         Ok(reply)
     }
 
@@ -254,7 +259,12 @@ impl Tables {
     /// Redoes the lost `AddPartitions` that has created a range of a fixed topic.
     pub(super) fn recover_partition(&mut self, id: RangeId, now: WallTime) {
         if self.topics.get(id.topic).is_some_and(Topic::is_fixed) {
-            _ = self.add_partitions(id.topic, id.seq.0.saturating_add(1), Attribution::recovery(now));
+            _ = self.add_partitions(
+                id.topic,
+                id.seq.0.saturating_add(1),
+                Attribution::recovery(now),
+                Vec::new(),
+            );
         }
     }
 

@@ -28,6 +28,7 @@
 //! - A group's positions are sorted, disjoint and coalesced, and each is within the span of the range it
 //!   names.
 
+mod assignment;
 mod chain;
 mod command;
 mod compaction;
@@ -88,6 +89,7 @@ use bytes::Bytes;
 use types::collections::SortedMap;
 use types::{FenceToken, RaftIndex, TopicId, cursor};
 
+pub use assignment::{Assignment, AssignmentChange, Reassignment};
 pub use chain::{Chain, Link};
 pub use command::Command;
 pub use compaction::{Compaction, CompactionStep, Replacement, Stall};
@@ -313,8 +315,10 @@ impl Vnode {
                 Ok(self.tables.start_producers_if_marked(reply))
             }
             Command::MakeElastic { topic } => self.writable_tables(topic)?.make_elastic(topic),
-            Command::AddPartitions { topic, total, by } => {
-                let reply = self.writable_tables(topic)?.add_partitions(topic, total.into(), by)?;
+            Command::Assign { topic, changes } => self.writable_tables(topic)?.assign(topic, changes),
+            Command::AddPartitions { topic, total, by, assignments } => {
+                let reply =
+                    self.writable_tables(topic)?.add_partitions(topic, total.into(), by, assignments)?;
                 Ok(self.tables.start_producers_if_marked(reply))
             }
             Command::MergeRanges { a, b } => {

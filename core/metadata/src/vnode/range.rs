@@ -17,9 +17,10 @@ use types::{
     KeySet, KeySpan, Keyspace, NodeId, Offset, Position, RangeId, RangeSeq, SegmentSeq, TopicId, WallTime,
 };
 
+use super::Assignment;
 use super::table::{Table, row_bytes};
 use super::tables::Tables;
-use crate::machine::Version;
+use crate::machine::{self, Version};
 use crate::sections::Error;
 
 /// A contiguous slice of a topic's keyspace with its own ordered log. The closest Kafka term is a partition.
@@ -49,6 +50,8 @@ pub struct Range {
     pub compaction: Option<Arc<super::Compaction>>,
     /// `None` unless the topic is or was fixed.
     pub producers: Option<super::ProducerSnapshot>,
+    /// Present once an operator has chosen the nodes of this partition.
+    pub assignment: Option<Arc<Assignment>>,
     /// The segment prepared to follow the active one. Always `None` if there is no active segment.
     pub prepared: Option<Box<Prepared>>,
 }
@@ -93,6 +96,7 @@ impl Range {
             load_splits: 0,
             compaction: None,
             producers: None,
+            assignment: None,
             prepared: None,
         }
     }
@@ -122,6 +126,10 @@ pub(super) struct Ranges {
     leaf_count: usize,
     /// The replicas of prepared segments.
     prepared: OrdSet<(NodeId, RangeId)>,
+    assignments: OrdMap<RangeId, Arc<Assignment>>,
+    pub(super) reassignment_count: usize,
+    /// The XOR of the digests of `assignments`.
+    pub(super) assignments_digest: u64,
     /// Each replaced range's children, sorted by span.
     children: OrdMap<RangeId, Vec<RangeSeq>>,
 }
@@ -153,6 +161,7 @@ impl Table for Ranges {
         let ids: Vec<RangeId> = self.of_topic(topic).map(|(id, _)| id).collect();
         for id in ids {
             self.set_prepared(id, None);
+            self.set_assignment(id, None);
             self.by_id.remove(&id);
             self.children.remove(&id);
         }
@@ -177,7 +186,7 @@ impl Ranges {
         self.by_id.get(&id)
     }
 
-    /// The caller must not change the span, parents, leaf status or prepared segment, which are indexed.
+    /// The caller must not change the span, parents, leaf status, assignment or prepared segment, which are indexed.
     pub(super) fn get_mut(&mut self, id: RangeId) -> Option<&mut Range> {
         self.by_id.get_mut(&id)
     }
@@ -192,7 +201,40 @@ impl Ranges {
             self.children.entry(RangeId { topic: id.topic, seq: *seq }).or_default().push(id.seq);
         }
         self.prepared.extend(prepared_replicas(id, &range));
+        self.index_assignment(id, range.assignment.as_ref());
         self.by_id.insert(id, range);
+    }
+
+    pub(super) fn assignment(&self, id: RangeId) -> Option<&Assignment> {
+        self.assignments.get(&id).map(|assignment| &**assignment)
+    }
+
+    pub(super) fn assignments_after(
+        &self,
+        after: Option<RangeId>,
+    ) -> impl Iterator<Item = (RangeId, &Assignment)> {
+        let rest =
+            self.assignments.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        rest.map(|(id, assignment)| (*id, &**assignment))
+    }
+
+    /// The range must exist.
+    pub(super) fn set_assignment(&mut self, id: RangeId, new: Option<Arc<Assignment>>) {
+        self.index_assignment(id, new.as_ref());
+        self.by_id[&id].assignment = new;
+    }
+
+    fn index_assignment(&mut self, id: RangeId, new: Option<&Arc<Assignment>>) {
+        let digest = |assignment: &Arc<Assignment>| machine::digest(&(id, Arc::clone(assignment)).to_bytes());
+        if let Some(old) = self.assignments.remove(&id) {
+            self.reassignment_count -= usize::from(old.reassignment.is_some());
+            self.assignments_digest ^= digest(&old);
+        }
+        if let Some(new) = new {
+            self.reassignment_count += usize::from(new.reassignment.is_some());
+            self.assignments_digest ^= digest(new);
+            self.assignments.insert(id, Arc::clone(new));
+        }
     }
 
     /// Replaces the prepared segment of an existing range, and returns the previous one.

@@ -58,10 +58,11 @@ impl Vnode {
         })
     }
 
-    /// Changes when a topic is added or removed, and with the number of leaf ranges. O(1).
+    /// Changes when a topic is added or removed, with the number of leaf ranges, and with an assignment. O(1).
     #[must_use]
     pub fn topics_digest(&self) -> u128 {
         self.tables.topics.id_digest.wrapping_add(self.leaf_count() as u128)
+            ^ u128::from(self.tables.ranges.assignments_digest)
     }
 
     /// All topic ids, in ascending order. Faster than [`Vnode::all_topics`].

@@ -188,6 +188,8 @@ impl Export {
                     sealed_end,
                     next_segment_seq,
                     prepared: None,
+                    // It names the nodes of the original cluster.
+                    assignment: None,
                     producers: row.producers.as_ref().map(|snapshot| snapshot.cut_at(sealed_end, last_start)),
                     // A cut may lie below the clean offset, so compaction starts over.
                     compaction: row.compaction.as_ref().map(|it| {

@@ -159,7 +159,10 @@ impl World {
         let Some(via) = self.random_serving_node() else { return Ok(()) };
         let total = PARTITIONS_MAX.min(2 * self.pipeline_ranges().len()) as u32;
         let topic = Some(bytes(&topic_name(0)));
-        self.request(via, Op::Alter(wire::Request::AddPartitions { topic, total, dry_run: false }))
+        self.request(
+            via,
+            Op::Alter(wire::Request::AddPartitions { topic, total, dry_run: false, assignments: Vec::new() }),
+        )
     }
 
     fn check_partitions_in_order(&mut self) -> Result<(), Violation> {

@@ -224,7 +224,7 @@ impl Question {
                 return progress.has_scanned_topics
                     && progress.segments.step(budget, segments, |id, segment| {
                         if segment.replicas.contains(node) {
-                            found.demands.add_segment(ctx, *node, id.range.topic, segment);
+                            found.demands.add_segment(ctx, *node, id.range, segment);
                         }
                         found.usage.add(usage(ctx, state, *node, id.range, segment));
                         Visit::Cost(1)

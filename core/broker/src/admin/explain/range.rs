@@ -82,7 +82,7 @@ fn cause_of_refused_producers(view: &View<'_>, id: RangeId) -> Option<Cause> {
 
 fn cause_of_too_few_replicas(view: &View<'_>, id: RangeId) -> Option<Cause> {
     let meta = &view.ctx.meta;
-    let needed = redundancy::in_sync_min(meta, id.topic);
+    let needed = redundancy::in_sync_min(meta, id);
     let possible = possible_replicas(view.ctx, &placement_rules::segment_rules(meta, id.topic));
     if needed == 1 || possible.len() >= needed || !meta.is_range_active(id) {
         return None;
@@ -200,7 +200,7 @@ fn cause_of_idle(view: &View<'_>, id: RangeId) -> Cause {
             if nodes::reachable_active_nodes(&view.ctx.rt, &view.ctx.meta).count()
                 < placement_rules::replicas_min(
                     &view.ctx.meta,
-                    placement_rules::replication_factor(&view.ctx.meta, id.topic),
+                    placement_rules::replication_factor(&view.ctx.meta, id),
                 ) =>
         {
             let text = "too few nodes can accept a new segment: the others are unreachable or draining";

@@ -25,7 +25,7 @@ use crate::api::session::{Operation, Role, Session};
 use crate::auth;
 use crate::context::Context;
 use crate::deferred::Freshness;
-use crate::metadata::{Catalog, brokers, placement_rules};
+use crate::metadata::{Catalog, brokers};
 use crate::runtime::tags::admin::Deletion;
 
 /// Kafka's list of ACLs has no pages.
@@ -208,7 +208,7 @@ fn describe_partitions(
     Some(Topic {
         name: row.name.clone(),
         id,
-        replication_factor: placement_rules::replication_factor(meta, id).try_into().unwrap_or(u8::MAX),
+        replication_factor: meta.config(id).replicas.value.try_into().unwrap_or(u8::MAX),
         is_fixed: row.is_fixed(),
         leader_epoch: row.name_epoch,
         partitions: numbers.map_while(partition).collect(),

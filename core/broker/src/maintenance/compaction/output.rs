@@ -9,7 +9,7 @@ use types::{NodeId, Offset, SegmentId, SegmentSeq, WallTime};
 
 use crate::context::Context;
 use crate::metadata::redundancy::Redundancy;
-use crate::metadata::{nodes, placement_rules};
+use crate::metadata::{assignments, nodes, placement_rules};
 use crate::replica::EPOCH_FIRST;
 use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::maintenance::MaintenanceIo;
@@ -40,13 +40,20 @@ impl Output {
         let topic = segment.range.topic;
         let old = &first.1.replicas;
         let rules = placement_rules::segment_rules(meta, topic);
-        let factor = placement_rules::replication_factor(meta, topic);
-        let redundancy = Redundancy::of_replacement(meta, topic, old.len());
+        let factor = placement_rules::replication_factor(meta, segment.range);
+        let redundancy = Redundancy::of_replacement(meta, segment.range, old.len());
         let mut ranked =
             rank(Item::Segment(segment), &Vec::from_iter(nodes::node_view(&ctx.rt, meta).eligible));
         ranked.shared_sort_by_key(|node| old.iter().position(|it| it == node).unwrap_or(usize::MAX));
+        let assignment = assignments::in_force(meta, segment.range);
+        if let Some(assignment) = assignment {
+            ranked.retain(|node| assignment.replicas.contains(node) || old.contains(node));
+            ranked.shared_sort_by_key(|node| assignment.rank(*node));
+        }
         let choose = |nodes: &[NodeId]| {
-            let set = rules.choose(nodes, redundancy.wanted);
+            let assigned =
+                nodes.get(..redundancy.wanted).filter(|set| assignment.is_some() && rules.accepts(set));
+            let set = assigned.map_or_else(|| rules.choose(nodes, redundancy.wanted), <[NodeId]>::to_vec);
             let is_wide = set.len() >= placement_rules::replicas_min(meta, factor)
                 && redundancy.is_met_by(&ctx.rt, meta, &set);
             (rules.accepts(&set) && is_wide).then_some(set)
@@ -72,8 +79,14 @@ impl Output {
     pub(super) fn can_replace(&self, ctx: &Context, input: SegmentSeq) -> bool {
         let row = ctx.meta.segment(SegmentId { seq: input, ..self.segment });
         let current = row.map_or(0, |row| row.replicas.len());
-        let redundancy = Redundancy::of_replacement(&ctx.meta, self.segment.range.topic, current);
-        redundancy.is_met_by(&ctx.rt, &ctx.meta, &self.replicas)
+        let redundancy = Redundancy::of_replacement(&ctx.meta, self.segment.range, current);
+        // Records must not return to a node that a reassignment has taken them from.
+        let assignment = assignments::in_force(&ctx.meta, self.segment.range);
+        let may_hold = |node: &NodeId| {
+            assignment.is_none_or(|assignment| assignment.replicas.contains(node))
+                || row.is_some_and(|row| row.replicas.contains(node))
+        };
+        self.replicas.iter().all(may_hold) && redundancy.is_met_by(&ctx.rt, &ctx.meta, &self.replicas)
     }
 
     pub(super) fn input_bytes(&self) -> u64 {

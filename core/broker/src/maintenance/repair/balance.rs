@@ -13,7 +13,7 @@ use types::collections::SortedMap;
 use types::{NodeId, SegmentId};
 
 use crate::context::Context;
-use crate::metadata::{Catalog, nodes, placement_rules};
+use crate::metadata::{Catalog, assignments, nodes, placement_rules};
 use crate::write::placement::eligible_nodes;
 
 /// Maximum number of moves per pass, cluster-wide.
@@ -74,6 +74,9 @@ impl Plan {
 
     /// Plans a move of one of the segment's replicas, if that improves the balance.
     pub(super) fn offer(&mut self, meta: &Catalog, segment: SegmentId, entry: &Segment) {
+        if assignments::of(meta, segment.range).is_some() {
+            return;
+        }
         let set = &entry.replicas;
         let rules = placement_rules::segment_rules(meta, segment.range.topic);
         let keeps_rules = |candidate: Move| rules.permits(set, candidate);

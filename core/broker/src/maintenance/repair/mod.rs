@@ -4,7 +4,7 @@
 //! This module schedules the work and routes replies. `failover` seals a segment. `survey` finds the sealed
 //! segments to check, `queue` runs the checks, and `sealed_segment` is one of them. `backfill` copies records
 //! between replicas, and `patch` replaces single corrupt batches. `gap_copy` copies around batches that are
-//! intact nowhere. The decisions are in `core/replication`.
+//! intact nowhere. `assigner` maintains explicit assignments. The decisions are in `core/replication`.
 //!
 //! All work is derived from the metadata and from replica replies. No state has to survive a restart, and it
 //! is safe to repeat the work or run it on two nodes at once.
@@ -13,6 +13,7 @@
 //! - A primary that cannot seal its own segment cleanly runs the failover itself.
 //! - A failing segment does not block the others.
 
+mod assigner;
 mod backfill;
 mod balance;
 mod failover;
@@ -60,6 +61,8 @@ const STARTUP_FAILOVER_DELAY: Duration = Duration::from_secs(10);
 /// How long a slow primary has to seal its segments by itself, which needs its disk.
 const HAND_OVER_DELAY: Duration = Duration::from_secs(1);
 const PASS_INTERVAL: Duration = Duration::from_secs(5);
+/// The changes of assignments within this time share one early pass.
+const EARLY_PASS_DELAY: Duration = Duration::from_millis(200);
 /// Per-pass limit on rechecks of healthy segments, and on newly quarantined replicas.
 const PASS_BATCH_MAX: usize = 256;
 
@@ -67,6 +70,7 @@ const PASS_BATCH_MAX: usize = 256;
 pub(crate) struct Repair {
     failover: failover::Failover,
     survey: survey::Survey,
+    assigner: assigner::Assigner,
     queue: queue::RepairQueue,
     patches: patch::Patches,
     limits: sealed_segment::Limits,
@@ -144,6 +148,11 @@ impl Repair {
             {
                 ctx.rt.timers.set(RepairTimer::LocalRanges, now);
             }
+            InternalEvent::Reassigned(topic)
+                if ctx.rt.is_serving() && ctx.raft.topic_leadership(&ctx.meta, topic).is_some() =>
+            {
+                ctx.rt.timers.set_earliest(RepairTimer::Pass, now.plus(EARLY_PASS_DELAY));
+            }
             InternalEvent::FailoverNeeded(segment, cause) => self.failover.start(ctx, writer, segment, cause),
             InternalEvent::SegmentSealed(segment) => self.on_sealed(ctx, writer, segment),
             InternalEvent::VerificationFailed(segment) => self.patches.start(ctx, segment),
@@ -180,6 +189,7 @@ impl Repair {
             RepairTimer::Pass => self.run_pass(ctx, writer, scrubber),
             RepairTimer::LostPrimariesStep => self.step_lost_primaries(ctx, writer),
             RepairTimer::LocalRanges => self.step_local_ranges(ctx, writer),
+            RepairTimer::Assignments => self.step_assignments(ctx),
             RepairTimer::Prune => self.queue.step_prune(ctx),
             RepairTimer::Survey => self.survey.step(ctx, &mut self.queue),
         }
@@ -283,6 +293,13 @@ impl Repair {
         if !self.must_rescan {
             self.step_lost_primaries(ctx, writer);
         }
+        self.step_assignments(ctx);
+    }
+
+    fn step_assignments(&mut self, ctx: &mut Context) {
+        let nodes = ctx.meta.cluster().nodes().map(|(node, _)| node);
+        let lost = nodes.filter(|node| self.is_primary_lost(ctx, *node)).collect();
+        self.assigner.step(ctx, &self.queue, &lost);
     }
 
     fn step_lost_primaries(&mut self, ctx: &mut Context, writer: &Writer) {
@@ -351,7 +368,7 @@ fn roll_segments_on_draining_nodes(ctx: &mut Context, writer: &mut Writer, ids: 
     let is_too_small = |id: SegmentId, segment: &Segment| {
         let replicas_min = placement_rules::replicas_min(
             &ctx.meta,
-            placement_rules::replication_factor(&ctx.meta, id.range.topic),
+            placement_rules::replication_factor(&ctx.meta, id.range),
         );
         segment.replicas.len() < replicas_min && view.eligible.len() >= replicas_min
     };

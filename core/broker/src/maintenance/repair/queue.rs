@@ -55,6 +55,13 @@ impl RepairQueue {
         checked_at.is_some() && replicas.iter().all(|node| self.connected_at.get(node) <= checked_at)
     }
 
+    /// Whether the last check found all the replicas that the segment needs complete, and no job may change them.
+    pub(super) fn is_confirmed(&self, segment: SegmentId, replicas: &[NodeId]) -> bool {
+        self.is_healthy(segment, replicas)
+            && !self.under_replicated.contains_key(&segment)
+            && !self.jobs.contains_key(&segment)
+    }
+
     #[cfg(any(test, feature = "test-hooks"))]
     pub(super) fn job(&self, segment: SegmentId) -> Option<&RepairJob> {
         self.jobs.get(&segment)
@@ -97,7 +104,7 @@ impl RepairQueue {
         if progress == Progress::Waiting {
             return;
         }
-        let desired = placement_rules::replication_factor(&ctx.meta, segment.range.topic)
+        let desired = placement_rules::replication_factor(&ctx.meta, segment.range)
             .min(ctx.meta.cluster().nodes().count());
         if job.complete_in_set() < desired && !is_evicted(&ctx.meta, segment) {
             self.under_replicated.entry(segment).or_insert(ctx.rt.now);

@@ -12,6 +12,7 @@
 //!
 //! If a batch is intact nowhere, `with_gaps` counts a replica that has all the others as complete.
 
+mod assigned;
 mod sources;
 mod with_gaps;
 
@@ -43,7 +44,7 @@ use crate::api::repair_log::RepairLogEvent;
 use crate::api::trace::TraceEvent;
 use crate::context::Context;
 use crate::metadata::redundancy::Redundancy;
-use crate::metadata::{Catalog, nodes, placement_rules};
+use crate::metadata::{Catalog, assignments, nodes, placement_rules};
 use crate::replica::{EPOCH_FIRST, Source};
 use crate::runtime::tags::maintenance::{MaintenanceProposal, RepairIo, RepairStep};
 use crate::runtime::{InternalEvent, ReplicaResponse};
@@ -441,7 +442,7 @@ impl RepairJob {
     }
 
     fn redundancy(&self, meta: &Catalog) -> Redundancy {
-        Redundancy::of(meta, self.segment.range.topic, self.replicas.len())
+        Redundancy::of(meta, self.segment.range, self.replicas.len())
     }
 
     /// Whether `set` makes every other replica dispensable, once it is verified.
@@ -473,7 +474,9 @@ impl RepairJob {
         let mut alive: SortedSet<NodeId> = keep.iter().copied().chain(eligible).collect();
         alive.retain(|node| rules.allows(*node) || keep.contains(node));
         let item = Item::Segment(segment);
-        let repaired = placement_repair::repaired_set(item, &keep, &alive, rf, rules.domains.as_ref());
+        let assignment = assignments::in_force(&ctx.meta, segment.range);
+        let start = assignment.map_or_else(|| keep.clone(), |goal| self.step_toward(goal, &keep, &alive, rf));
+        let repaired = placement_repair::repaired_set(item, &start, &alive, rf, rules.domains.as_ref());
         // Complete replicas move only when nothing else is wrong with the set.
         let all_healthy =
             self.replicas.iter().all(|node| keep.contains(node) && self.is(*node, Condition::Complete));
@@ -491,6 +494,7 @@ impl RepairJob {
         };
         let desired = improved
             .or_else(|| self.planned_move.filter(is_allowed).map(|planned| planned.apply_to(&repaired)))
+            .filter(|_| assignment.is_none())
             .unwrap_or(repaired);
         let added: Vec<NodeId> = desired.iter().copied().filter(|node| !keep.contains(node)).collect();
         let missing: Vec<NodeId> =

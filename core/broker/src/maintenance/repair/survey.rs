@@ -22,7 +22,7 @@ use super::balance::{Plan, SUMMARY_AGE_MAX};
 use super::queue::RepairQueue;
 use super::sealed_segment::needs_replicas;
 use crate::context::Context;
-use crate::metadata::{nodes, placement_rules};
+use crate::metadata::{assignments, nodes, placement_rules};
 use crate::runtime::InternalEvent;
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 use crate::runtime::tags::maintenance::RepairTimer;
@@ -93,16 +93,26 @@ impl Survey {
             }
             let topic = id.range.topic;
             let set = &entry.replicas;
-            let (rules, rf) = rules_by_topic.entry(topic).or_insert_with(|| {
+            let (rules, allowed) = rules_by_topic.entry(topic).or_insert_with(|| {
                 let rules = placement_rules::segment_rules(meta, topic);
                 let allowed = view.eligible.iter().filter(|node| rules.allows(**node)).count();
-                (rules, placement_rules::replication_factor(meta, topic).min(allowed))
+                (rules, allowed)
             });
+            let factor = placement_rules::replication_factor(meta, id.range);
             let staying = set.iter().filter(|node| view.keeps(**node)).count();
-            let is_under_replicated = staying < set.len() || staying < *rf;
+            let is_under_replicated = staying < set.len() || staying < factor.min(*allowed);
             let is_misplaced = || {
+                if let Some(assignment) = assignments::of(meta, id.range)
+                    && rules.accepts(&assignment.replicas)
+                {
+                    let mut missing =
+                        assignment.replicas.iter().filter(|node| !set.contains(node)).peekable();
+                    let can_move =
+                        missing.peek().is_none() || missing.any(|node| view.eligible.contains(node));
+                    return can_move && !assignment.is_met_by(entry);
+                }
                 let config = meta.config(topic);
-                config.replicas.is_chosen() && set.len() > config.replicas.value
+                config.replicas.is_chosen() && set.len() > factor
                     || config.has_constraints
                         && rules.improve(Item::Segment(id), set, &view.eligible).is_some()
             };

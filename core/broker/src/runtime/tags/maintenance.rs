@@ -57,6 +57,7 @@ pub(crate) enum RepairTimer {
     LocalRanges,
     Prune,
     Survey,
+    Assignments,
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -50,7 +50,7 @@ fn topic_requests() -> Vec<Request> {
         R::DescribeSetup { topic: t() },
         R::MakeElastic { topic: t() },
         R::PinTopic { topic: t(), pinned: false },
-        R::AddPartitions { topic: t(), total: 2, dry_run: true },
+        R::AddPartitions { topic: t(), total: 2, dry_run: true, assignments: Vec::new() },
         R::ForceSplitRange { topic: t(), range: 7 },
         R::ListSegments { topic: t(), from_range: 0, from_segment: 0, max: 0, depth: Depth::Metadata },
         R::SeekTime { topic: t(), at_ms: 0 },

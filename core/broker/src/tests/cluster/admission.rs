@@ -75,7 +75,7 @@ fn full_cluster_refuses_each_kind_of_growth_until_a_purge() {
         assert_eq!(cluster.call(0, request), Reply::DONE);
     }
     let requests: [Request; 5] = [
-        R::AddPartitions { topic: name("t"), total: 3, dry_run: true }.into(),
+        R::AddPartitions { topic: name("t"), total: 3, dry_run: true, assignments: Vec::new() }.into(),
         grow(3),
         create("new"),
         R::CreateFixedTopic {
@@ -83,6 +83,7 @@ fn full_cluster_refuses_each_kind_of_growth_until_a_purge() {
             partitions: 1,
             settings: Default::default(),
             dry_run: false,
+            assignments: Vec::new(),
         }
         .into(),
         R::SplitRange { topic: name("one"), range: 0 }.into(),

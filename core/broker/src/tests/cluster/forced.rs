@@ -225,7 +225,8 @@ fn batches_tell_a_lost_split_of_a_marked_topic_from_a_lost_growth() {
     disaster.cluster.advance(Duration::from_secs(10));
     assert_eq!(disaster.call(wire::Request::MakeElastic { topic: name("t") }.into()), Reply::DONE);
     disaster.split(0);
-    let growth = wire::Request::AddPartitions { topic: name("t1"), total: 2, dry_run: false };
+    let growth =
+        wire::Request::AddPartitions { topic: name("t1"), total: 2, dry_run: false, assignments: Vec::new() };
     assert_eq!(disaster.call(growth.into()), Reply::DONE);
     for topic in ["t", "t1"] {
         let records = ["a", "b", "c", "d", "e", "f", "g", "h"].map(|key| (key, "2"));

@@ -189,7 +189,8 @@ fn only_its_importer_changes_a_topic_until_it_finishes() {
     let foreign =
         wire::Request::Import { target: Target { source: "other".into(), ..target() }, step: Step::Finish };
     assert_eq!(cluster.call(0, dispatch(foreign)), failed(Reason::NotImporting));
-    let grow = wire::Request::AddPartitions { topic: name("t"), total: 2, dry_run: false };
+    let grow =
+        wire::Request::AddPartitions { topic: name("t"), total: 2, dry_run: false, assignments: Vec::new() };
     for request in [produce("t", &["a"]), grow.into(), wire::Request::SealTopic { topic: name("t") }.into()] {
         assert_eq!(cluster.call(0, request), failed(Reason::TopicImporting));
     }

@@ -92,7 +92,8 @@ fn retry_gets_its_original_offset_after_a_failover_and_the_first_growth() {
     cluster.advance(Duration::from_secs(10));
     assert_eq!(offset(cluster.call(node, numbered(0, &["a", "b"]))), Ok(1));
     assert_eq!(offset(cluster.call(node, numbered(2, &["c"]))), Ok(3));
-    let grow = wire::Request::AddPartitions { topic: name("t"), total: 2, dry_run: false };
+    let grow =
+        wire::Request::AddPartitions { topic: name("t"), total: 2, dry_run: false, assignments: Vec::new() };
     assert_eq!(cluster.call(node, grow), Reply::DONE);
     assert_eq!(offset(cluster.call(node, numbered(2, &["c"]))), Ok(3));
     assert_eq!(offset(cluster.call(node, numbered(3, &["d"]))), Ok(4));
@@ -274,6 +275,7 @@ fn segment_of_tiny_records_stays_within_the_offsets_that_its_loss_reserves() {
         partitions: 1,
         settings,
         dry_run: false,
+        assignments: Vec::new(),
     });
     (0..10).for_each(|index| assert_eq!(offset(broker.call(request.clone())), Ok(index * count as u64)));
     let range = broker.root_range();

@@ -316,8 +316,13 @@ fn new_producer(cluster: &mut Cluster, node: usize) -> i64 {
 fn unreachable_tail_refuses_only_the_producers_that_are_older() {
     let (mut cluster, _) = with_primary();
     let settings = wire::request::SettingChanges([(types::settings::REPLICAS.into(), name("1"))].into());
-    let create =
-        wire::Request::CreateFixedTopic { topic: name("one"), partitions: 1, settings, dry_run: false };
+    let create = wire::Request::CreateFixedTopic {
+        topic: name("one"),
+        partitions: 1,
+        settings,
+        dry_run: false,
+        assignments: Vec::new(),
+    };
     assert_eq!(cluster.call(0, create), Reply::DONE);
     let first_batch = |producer| {
         let topic = types::TopicName::new(b"one").unwrap();

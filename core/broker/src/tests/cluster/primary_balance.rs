@@ -72,7 +72,16 @@ fn fixed_partitions_spread_evenly_and_kafka_clients_know_where_before_the_first_
     let mut cluster = Cluster::with_nodes(3);
     let topic = name("t");
     let settings = Default::default();
-    cluster.call(0, wire::Request::CreateFixedTopic { topic, partitions: 30, settings, dry_run: false });
+    cluster.call(
+        0,
+        wire::Request::CreateFixedTopic {
+            topic,
+            partitions: 30,
+            settings,
+            dry_run: false,
+            assignments: Vec::new(),
+        },
+    );
     let requests =
         [admin::Request::Cluster(Listener::Main), admin::Request::Topic(TopicName::new(b"t").unwrap())];
     let replies = requests.map(|request| admin::Request::reply(cluster.call(0, request)));

@@ -190,6 +190,7 @@ fn consecutive_transactions_wait_for_no_timer() {
         partitions: 3,
         settings: Default::default(),
         dry_run: false,
+        assignments: Vec::new(),
     };
     assert_eq!(it.cluster.call(0, create), Reply::DONE);
     // The first one opens segments and ledgers.

@@ -119,7 +119,7 @@ impl RangeWriter {
         if let Some(error) = set.append_refusal(bytes) {
             return env.complete(&request, Err(error));
         }
-        let replicas_min = in_sync::replicas_min(&env.ctx.meta, self.id.topic, &request.records);
+        let replicas_min = in_sync::replicas_min(&env.ctx.meta, self.id, &request.records);
         if set.lacks_replicas(env.ctx.rt.now, replicas_min) {
             return env.complete(&request, Err(Error::NotEnoughReplicas));
         }

@@ -87,7 +87,7 @@ impl RangeWriter {
         } else if matches!(self.state, WriterState::Idle)
             && env.ctx.meta.is_range_active(self.id)
             && env.ctx.meta.state_for(self.id.topic).active_segment(self.id).is_none()
-            && !placement::declines_primary(env.ctx, self.id.topic)
+            && !placement::declines_primary(env.ctx, self.id)
         {
             env.follow_up(self.id, FollowUp::OpenNext);
         }

@@ -8,15 +8,19 @@ use std::time::Duration;
 
 use types::{Instant, NodeId, RangeId};
 
+use super::replication::MOVES_PER_CHECK;
 use super::{RangeWriter, Ranges, placement};
 use crate::api::action::SealCause;
 use crate::context::Context;
+use crate::metadata::placement_rules;
 use crate::probe::probe;
 
 /// Limit per placement check. Each move pauses a range, and its new primary must recover the producer state.
 const MOVES_MAX: usize = 4;
 /// How long the preferred node has to open the next segment. The producers' nodes may be unable to reach it.
 const YIELD_DURATION: Duration = Duration::from_secs(1);
+/// The delay before a range follows the leader of its assignment, whose election has had its own.
+const ELECTED_DELAY: Duration = Duration::from_millis(250);
 /// A range that keeps coming back waits twice as long each time, up to this many delays.
 const BACKOFF_MAX: u32 = 64;
 
@@ -66,18 +70,26 @@ impl RangeWriter {
 impl Ranges {
     /// Moves those of `ids` that are due. `eligible` is the number of nodes that can take replicas.
     pub(super) fn balance_primaries(&mut self, ctx: &mut Context, ids: &[RangeId], eligible: usize) {
-        let (Some(delay), now) = (ctx.rt.config.primary_balance_delay, ctx.rt.now) else { return };
+        let now = ctx.rt.now;
         for &id in ids {
+            let is_elected = placement::assigned_primary(ctx, id).is_some();
+            let delay = if is_elected { Some(ELECTED_DELAY) } else { ctx.rt.config.primary_balance_delay };
+            let Some(delay) = delay else { continue };
+            let moves_max = if is_elected { MOVES_PER_CHECK } else { MOVES_MAX };
             let range = self.writers.get_mut(&id).expect("the range was listed in this step");
             let is_primary = range.is_writing() || range.segment().is_some();
             let preferred = is_primary.then(|| placement::preferred_primary(ctx, id));
-            // With one replica, a move would make the range depend on two nodes.
-            let keeps_replicas =
-                range.replica_set.as_ref().is_some_and(|it| (2..=eligible).contains(&it.replicas.len()));
+            let width = range.replica_set.as_ref().map_or(0, |set| set.replicas.len());
+            let keeps_replicas = if is_elected {
+                width.min(placement_rules::replication_factor(&ctx.meta, id)) <= eligible
+            } else {
+                // With one replica, a move would make the range depend on two nodes.
+                (2..=eligible).contains(&width)
+            };
             if range.balance.is_due(now, delay, preferred.filter(|node| *node != ctx.rt.config.node))
                 && keeps_replicas
                 && range.open().is_some()
-                && self.moved < MOVES_MAX
+                && self.moved < moves_max
                 && self.shared.pacer.has_free_slot()
                 && !ctx.raft.is_topic_in_doubt(&ctx.meta, id.topic)
             {

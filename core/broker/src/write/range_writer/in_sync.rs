@@ -4,7 +4,7 @@
 //! high watermark. If the other replicas do not follow, the write fails although its records stay in the log.
 
 use replication::primary::FollowerActivity;
-use types::{Acks, Instant, NodeId, Offset, TopicId, quorum};
+use types::{Acks, Instant, NodeId, Offset, RangeId, quorum};
 
 use super::{Env, Error, InFlightAppend, RETRY_AFTER, RangeWriter, ReplicaSet, placement};
 use crate::api::action::SealCause;
@@ -13,9 +13,9 @@ use crate::metadata::{Catalog, placement_rules, redundancy};
 use crate::payload::Records;
 
 /// The number of replicas that must store `records`, even if a majority is fewer.
-pub(super) fn replicas_min(meta: &Catalog, topic: TopicId, records: &Records) -> usize {
+pub(super) fn replicas_min(meta: &Catalog, range: RangeId, records: &Records) -> usize {
     match records.acks {
-        Acks::All => redundancy::in_sync_min(meta, topic),
+        Acks::All => redundancy::in_sync_min(meta, range),
         Acks::Majority => 1,
     }
 }
@@ -77,7 +77,7 @@ impl RangeWriter {
         let set = self.replica_set.as_ref().expect("an open segment has a replica set");
         let ctx = &mut *env.ctx;
         let topic = self.id.topic;
-        let needed = replicas_min(&ctx.meta, topic, records);
+        let needed = replicas_min(&ctx.meta, self.id, records);
         if !set.lacks_replicas(ctx.rt.now, needed) || ctx.raft.topic_lacks_quorum(&ctx.meta, topic) {
             return;
         }

@@ -116,7 +116,7 @@ impl RangeWriter {
         on_local_replica_failed(env, &error);
         if self.has_followers() {
             self.abandon_segment(env);
-        } else if placement::declines_primary(env.ctx, self.id.topic) {
+        } else if placement::declines_primary(env.ctx, self.id) {
             self.start_seal(env, SealCause::Failure);
         } else {
             self.state =
@@ -162,7 +162,7 @@ impl RangeWriter {
         self.state = WriterState::Idle;
         if self.waiting.is_empty() {
             self.rolled_at = None;
-        } else if placement::declines_primary(env.ctx, self.id.topic) || self.is_yielding(env.ctx) {
+        } else if placement::declines_primary(env.ctx, self.id) || self.is_yielding(env.ctx) {
             self.hand_back(env);
         } else {
             env.follow_up(self.id, FollowUp::OpenNext);
@@ -188,7 +188,7 @@ fn next_registration(ctx: &Context, id: RangeId) -> Result<RegisterSegment, Erro
     let segment = SegmentId { range: id, seq: range.next_segment_seq };
     let replicas = placement::choose_replicas(ctx, segment).ok_or(Error::InsufficientDomains)?;
     if replicas.len()
-        < placement_rules::replicas_min(&ctx.meta, placement_rules::replication_factor(&ctx.meta, id.topic))
+        < placement_rules::replicas_min(&ctx.meta, placement_rules::replication_factor(&ctx.meta, id))
     {
         return Err(Error::Unavailable);
     }

@@ -77,7 +77,7 @@ impl PreparedSegment {
         let (segment, replicas) = ctx.meta.state_for(id.topic).prepared_segment(id)?;
         let replicas = replicas.to_vec();
         let eligible = placement::eligible_nodes(ctx);
-        let factor = placement_rules::replication_factor(&ctx.meta, id.topic);
+        let factor = placement_rules::replication_factor(&ctx.meta, id);
         let is_usable = ctx.meta.is_range_active(id)
             && pacer.has_free_slot()
             && replicas.len() >= placement_rules::replicas_min(&ctx.meta, factor)

@@ -30,7 +30,7 @@ use super::{
 };
 use crate::api::action::SealCause;
 use crate::context::Context;
-use crate::metadata::placement_rules;
+use crate::metadata::{assignments, placement_rules};
 use crate::probe::probe;
 use crate::replica::{BUSY_CREATE_TIMEOUT, EPOCH_FIRST};
 use crate::runtime::tags::write::{WriteIo, WriteStep, WriteTimer};
@@ -45,7 +45,7 @@ const PLACEMENT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CREATE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of segments rolled per placement check, so that a returning node does not pause all ranges
 /// at once.
-const MOVES_PER_CHECK: usize = 16;
+pub(super) const MOVES_PER_CHECK: usize = 16;
 
 /// The replicas of a segment whose primary is this node.
 #[derive(Debug)]
@@ -368,12 +368,14 @@ impl RangeWriter {
         let topic = self.id.topic;
         let config = &ctx.rt.config;
         // Without a quorum, no segment could follow this one. A probe would tell that only after the roll.
-        if ctx.rt.now.since(open.opened_at) < config.follower_lag_max
-            || ctx.raft.is_topic_in_doubt(&ctx.meta, topic)
-        {
+        if ctx.raft.is_topic_in_doubt(&ctx.meta, topic) {
             return None;
         }
         let ReplicaSet { replicas, primary, .. } = self.replica_set.as_deref()?;
+        if ctx.rt.now.since(open.opened_at) < config.follower_lag_max {
+            let is_assigned = assignments::in_force(&ctx.meta, self.id).is_some();
+            return (is_assigned && placement::is_misplaced(ctx, open.segment, replicas)).then(Vec::new);
+        }
         let slow =
             primary.lagging_followers(ctx.rt.now, config.follower_lag_max, config.follower_lag_bytes_max);
         let lagging: Vec<_> = slow.map(|follower| replicas[follower]).collect();
@@ -383,8 +385,8 @@ impl RangeWriter {
             ctx.meta.config(topic).has_constraints.then(|| placement_rules::segment_rules(&ctx.meta, topic));
         let usable = healthy().filter(|node| rules.as_ref().is_none_or(|rules| rules.allows(**node))).count();
         let current = healthy().filter(|node| replicas.contains(node)).count();
-        let should_move = usable.min(placement_rules::replication_factor(&ctx.meta, topic)) > current
-            || placement::declines_primary(ctx, topic)
+        let should_move = usable.min(placement_rules::replication_factor(&ctx.meta, self.id)) > current
+            || placement::declines_primary(ctx, self.id)
             || placement::is_misplaced(ctx, open.segment, replicas);
         should_move.then_some(lagging)
     }
@@ -419,7 +421,11 @@ impl Ranges {
         }
         self.balance_primaries(ctx, &ids, eligible.len());
         let has_choice = ctx.rt.config.segment_replicas > 1 || ctx.meta.cluster().any_policy_constrains();
-        let ids = ids.into_iter().filter(|id| has_choice || ctx.meta.config(id.topic).has_constraints);
+        let ids = ids.into_iter().filter(|id| {
+            has_choice
+                || ctx.meta.config(id.topic).has_constraints
+                || assignments::of(&ctx.meta, *id).is_some()
+        });
         let moves = ids.filter_map(|id| Some((id, self.writers[&id].needs_move(ctx, &eligible)?)));
         let moves: Vec<_> = moves.take(MOVES_PER_CHECK - self.moved).collect();
         self.moved = if is_last { 0 } else { self.moved + moves.len() };

@@ -98,7 +98,16 @@ pub(super) async fn find_by_name(
     let partitions = ask!(cx, Request::Cluster(cx.listener), Cluster)?.partitions;
     let topic = Some(bytes(name));
     let settings = Default::default();
-    match cx.send(wire::Request::CreateFixedTopic { topic, partitions, settings, dry_run: false }).await {
+    match cx
+        .send(wire::Request::CreateFixedTopic {
+            topic,
+            partitions,
+            settings,
+            dry_run: false,
+            assignments: Vec::new(),
+        })
+        .await
+    {
         Ok(_) | Err(Reason::AlreadyExists) => ask!(cx, request, Topic),
         Err(reason) => Err(reason),
     }

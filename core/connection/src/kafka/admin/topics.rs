@@ -70,7 +70,13 @@ async fn create_topic(
     }
     let factor = factor.unwrap_or(cluster.replication_factor);
     let brokers = cluster.nodes.values().filter(|node| !node.is_draining).count();
-    let create = wire::Request::CreateFixedTopic { topic: Some(bytes(name)), partitions, settings, dry_run };
+    let create = wire::Request::CreateFixedTopic {
+        topic: Some(bytes(name)),
+        partitions,
+        settings,
+        dry_run,
+        assignments: Vec::new(),
+    };
     // Streams looks for the words about deletion, and then retries.
     let taken = |why| Failure::new(ErrorCode::TopicAlreadyExists, &format!("Topic '{name}' {why}."));
     change(cx, deadline, create).await.map_err(|reason| match reason {
@@ -235,7 +241,12 @@ async fn grow_topic(
         let message = format!("Each partition of this topic has {factor} replica(s).");
         ensure(assignments[0].broker_ids.len() == factor, ErrorCode::InvalidReplicaAssignment, &message)?;
     }
-    let add = wire::Request::AddPartitions { topic: Some(bytes(&topic.name)), total, dry_run };
+    let add = wire::Request::AddPartitions {
+        topic: Some(bytes(&topic.name)),
+        total,
+        dry_run,
+        assignments: Vec::new(),
+    };
     change(cx, deadline, add).await.map_err(|reason| match reason {
         Reason::TopicNotFixed => Failure::new(
             ErrorCode::InvalidPartitions,

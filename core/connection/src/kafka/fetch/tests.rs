@@ -94,6 +94,7 @@ impl Fixture {
             partitions,
             settings,
             dry_run: false,
+            assignments: Vec::new(),
         });
     }
 
@@ -428,6 +429,7 @@ fn consumer_is_sent_to_the_leader_once_a_minute() {
         partitions: 2,
         settings,
         dry_run: false,
+        assignments: Vec::new(),
     });
     broker.edit = crate::kafka::testing::led_elsewhere;
     let moved = E::NotLeaderOrFollower.code();

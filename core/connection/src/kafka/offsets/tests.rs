@@ -80,6 +80,7 @@ impl Client {
                 partitions: 2,
                 settings: SettingChanges::default(),
                 dry_run: false,
+                assignments: Vec::new(),
             };
             assert_eq!(broker.native(create), Reply::Ok(Payload::Empty));
         }

@@ -14,8 +14,13 @@ fn create(broker: &mut Broker, settings: &[(&'static str, &'static str)]) {
     let settings = settings.iter().map(|&(name, value)| (name.into(), Some(value.into())));
     let topic = Some("t".into());
     let settings = wire::request::SettingChanges(settings.collect());
-    let reply =
-        broker.native(wire::Request::CreateFixedTopic { topic, partitions: 2, settings, dry_run: false });
+    let reply = broker.native(wire::Request::CreateFixedTopic {
+        topic,
+        partitions: 2,
+        settings,
+        dry_run: false,
+        assignments: Vec::new(),
+    });
     assert_eq!(reply, broker::Reply::DONE);
 }
 

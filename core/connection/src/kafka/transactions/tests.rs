@@ -36,7 +36,13 @@ fn init(timeout_ms: i32) -> InitProducerIdRequest {
 impl Fixture {
     fn new() -> Self {
         let settings = wire::request::SettingChanges(Default::default());
-        Self::with(wire::Request::CreateFixedTopic { topic: t(), partitions: 2, settings, dry_run: false })
+        Self::with(wire::Request::CreateFixedTopic {
+            topic: t(),
+            partitions: 2,
+            settings,
+            dry_run: false,
+            assignments: Vec::new(),
+        })
     }
 
     fn elastic() -> Self {
@@ -266,7 +272,13 @@ fn producer_without_a_member_id_must_abort_when_its_input_is_replaced() {
     let settings = wire::request::SettingChanges::default();
     for request in [
         wire::Request::PurgeTopic { topic: t(), id: None, force: false },
-        wire::Request::CreateFixedTopic { topic: t(), partitions: 2, settings, dry_run: false },
+        wire::Request::CreateFixedTopic {
+            topic: t(),
+            partitions: 2,
+            settings,
+            dry_run: false,
+            assignments: Vec::new(),
+        },
     ] {
         assert_eq!(fixture.broker.native(request), broker::Reply::DONE);
     }

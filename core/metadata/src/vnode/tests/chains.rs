@@ -27,7 +27,7 @@ fn fixed(partitions: u32) -> Vnode {
 }
 
 fn add(total: u32) -> Command {
-    Command::AddPartitions { topic: TOPIC, total, by: by_ann() }
+    Command::AddPartitions { topic: TOPIC, total, by: by_ann(), assignments: Vec::new() }
 }
 
 fn restored(vnode: &Vnode) -> Vnode {

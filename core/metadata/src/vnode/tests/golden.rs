@@ -126,6 +126,9 @@ fn kafka_commands() -> Vec<Command> {
         end: Offset(7),
         state: &[5],
     });
+    let assigned = crate::vnode::Assignment::new(vec![types::NodeId(1)]).unwrap();
+    let new = assigned.reassigned(vec![types::NodeId(2)], 1);
+    let reassignment = crate::vnode::AssignmentChange { expected: Some(assigned), new };
     let committed = [span_position(0, 8, 9)];
     let skip = SkipRecord::new((topic, group.clone()), &committed, span_position(0, 8, 10), WallTime(3));
     vec![
@@ -133,7 +136,8 @@ fn kafka_commands() -> Vec<Command> {
         Command::SetPin { topic, pin: Some(by_ann()) },
         Command::MakeFixed { topic, by: by_ann() },
         Command::MakeElastic { topic },
-        Command::AddPartitions { topic, total: 5, by: by_ann() },
+        Command::AddPartitions { topic, total: 5, by: by_ann(), assignments: vec![vec![types::NodeId(1)]] },
+        Command::Assign { topic, changes: [(seq, reassignment)].into_iter().collect() },
         Command::TrimRanges { topic, starts: vec![(seq, Offset(9))] },
         Command::SummarizeSegment { segment: SegmentId { range, seq: SegmentSeq(2) }, summary },
         Command::OpenCoordinator(OpenCoordinator {

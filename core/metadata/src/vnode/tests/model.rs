@@ -163,6 +163,7 @@ impl Model {
             | Command::Recall { .. }
             | Command::AcceptLoss { .. }
             | Command::SetPin { .. }
+            | Command::Assign { .. }
             | Command::MakeFixed { .. }
             | Command::MakeElastic { .. }
             | Command::FinishImport { .. }

@@ -249,7 +249,15 @@ impl World {
             0 => {
                 let topic = Some(bytes(&topic_name(FIXED_TOPIC)));
                 let total = self.pick(&[3, 4]);
-                self.request(via, Op::Alter(wire::Request::AddPartitions { topic, total, dry_run: false }))
+                self.request(
+                    via,
+                    Op::Alter(wire::Request::AddPartitions {
+                        topic,
+                        total,
+                        dry_run: false,
+                        assignments: Vec::new(),
+                    }),
+                )
             }
             1 if converts && self.clock.now > FIRST_WRITE.end => self.split_or_merge(),
             _ if converts => self.change_kind(via),
@@ -261,7 +269,12 @@ impl World {
     fn change_kind(&mut self, via: NodeId) -> Checked {
         let topic = Some(bytes(&topic_name(0)));
         let request = if self.clock.now > FIRST_GROWTH && self.is_unlucky(0.4) {
-            wire::Request::AddPartitions { topic, total: self.pick(&[2, 3]), dry_run: false }
+            wire::Request::AddPartitions {
+                topic,
+                total: self.pick(&[2, 3]),
+                dry_run: false,
+                assignments: Vec::new(),
+            }
         } else {
             wire::Request::MakeElastic { topic }
         };

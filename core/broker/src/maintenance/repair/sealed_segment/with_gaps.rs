@@ -7,7 +7,7 @@ use super::{Condition, Limits, Progress, RepairJob};
 use crate::context::Context;
 use crate::maintenance::ask_if_witness;
 use crate::maintenance::repair::gap_copy::{GapCopy, Outcome, Plan};
-use crate::metadata::nodes;
+use crate::metadata::{assignments, nodes};
 use crate::replica::Source;
 use crate::runtime::ReplicaResponse;
 
@@ -42,9 +42,14 @@ impl RepairJob {
         };
         let mut set = self.replicas.clone();
         match missing {
-            // Without a replacement, only nodes that leave the cluster lose their replica.
+            // Without a replacement, only nodes that leave the cluster or the assignment lose their replica.
             [] if self.tried.iter().all(|node| members.contains(node)) => {
-                set.retain(|node| view.members.contains(node))
+                set.retain(|node| view.members.contains(node));
+                if let Some(assignment) = assignments::in_force(&ctx.meta, self.segment.range)
+                    && assignment.replicas.iter().all(|node| set.contains(node))
+                {
+                    set.retain(|node| assignment.replicas.contains(node));
+                }
             }
             [] => {}
             [_] => set.retain(|node| keep.contains(node)),

@@ -357,7 +357,7 @@ impl RangeWriter {
         let end = original.end();
         // The followers can commit an append before the local fsync raises the high watermark.
         if end <= open.committed_end.max(on_quorum.unwrap_or_default()) {
-            let needed = super::in_sync::replicas_min(&env.ctx.meta, self.id.topic, &request.records);
+            let needed = super::in_sync::replicas_min(&env.ctx.meta, self.id, &request.records);
             if end > open.base && self.replica_set.as_ref().is_some_and(|set| !set.is_stored_on(needed, end))
             {
                 return env.complete(&request, Err(Error::NotEnoughReplicasAfterAppend));

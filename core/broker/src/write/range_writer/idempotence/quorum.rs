@@ -33,7 +33,7 @@ impl QuorumChecks {
         let mut unknown = entry.replicas.clone();
         unknown.retain(|node| !self.complete.contains(&(segment, *node)));
         let known = seal_count(total).max(total - unknown.len());
-        let in_sync_min = redundancy::in_sync_min(&ctx.meta, segment.range.topic);
+        let in_sync_min = redundancy::in_sync_min(&ctx.meta, segment.range);
         if known >= ack_count(total).max(in_sync_min) {
             return Ok(());
         }

@@ -104,7 +104,13 @@ impl Compaction {
             (DIRTY_RATIO_MIN, self.dirty_ratio),
         ]);
         Some(match self.is_fixed {
-            true => wire::Request::CreateFixedTopic { topic, partitions: 2, settings, dry_run: false },
+            true => wire::Request::CreateFixedTopic {
+                topic,
+                partitions: 2,
+                settings,
+                dry_run: false,
+                assignments: Vec::new(),
+            },
             false => wire::Request::CreateTopicWith { topic, keyspace_bits: 16, ranges: 1, settings },
         })
     }

@@ -107,6 +107,7 @@ fn role(key: ApiKey) -> Role {
             topic: to.name(),
             total: world.pick(&[2, 3, 7]),
             dry_run: false,
+            assignments: Vec::new(),
         }),
         Key::PinTopic => {
             native(2, |world, to| Wire::PinTopic { topic: to.name(), pinned: world.chance(0.3) })
@@ -430,9 +431,13 @@ impl World {
             Shape::Elastic => {
                 Wire::CreateTopicWith { topic, keyspace_bits: 16, ranges: self.pick(&[1, 1, 2]), settings }
             }
-            Shape::Fixed => {
-                Wire::CreateFixedTopic { topic, partitions: self.pick(&[1, 2, 6]), settings, dry_run: false }
-            }
+            Shape::Fixed => Wire::CreateFixedTopic {
+                topic,
+                partitions: self.pick(&[1, 2, 6]),
+                settings,
+                dry_run: false,
+                assignments: Vec::new(),
+            },
             Shape::Imported => {
                 let starts = vec![Offset(0), Offset(70)];
                 import_request(index, import::Step::Create { starts, settings, dry_run: false })

@@ -124,7 +124,13 @@ impl World {
         let topic = text(&topic_name(index));
         let settings = encode(changes);
         self.carry_out(match partitions {
-            Some(partitions) => Request::CreateFixedTopic { topic, partitions, settings, dry_run: false },
+            Some(partitions) => Request::CreateFixedTopic {
+                topic,
+                partitions,
+                settings,
+                dry_run: false,
+                assignments: Vec::new(),
+            },
             None => Request::CreateTopicWith { topic, keyspace_bits: 16, ranges: 1, settings },
         })?;
         Ok(index)

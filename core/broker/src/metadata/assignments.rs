@@ -1,0 +1,44 @@
+//! Judges explicit assignments against the cluster's nodes and the topic's hard rules, which win.
+
+use metadata::vnode::Assignment;
+use types::settings::{Source, TopicConfig};
+use types::{NodeId, RangeId};
+use wire::Reason;
+
+use super::{Catalog, placement_rules};
+use crate::runtime::Runtime;
+
+pub(crate) fn of(meta: &Catalog, range: RangeId) -> Option<&Assignment> {
+    meta.state_for(range.topic).assignment(range)
+}
+
+/// The assignment that segments follow. One that breaks a newer hard rule has no effect until it is rewritten.
+pub(crate) fn in_force(meta: &Catalog, range: RangeId) -> Option<&Assignment> {
+    of(meta, range)
+        .filter(|assignment| placement_rules::segment_rules(meta, range.topic).accepts(&assignment.replicas))
+}
+
+/// The partition's own replication factor, unless a policy overrides it.
+pub(crate) fn factor(meta: &Catalog, range: RangeId) -> Option<usize> {
+    let assignment = of(meta, range)?;
+    (meta.config(range.topic).replicas.source != Source::Policy).then_some(assignment.factor.into())
+}
+
+/// Refuses the sets that a topic with `config` could not follow.
+pub(crate) fn check(meta: &Catalog, config: &TopicConfig, sets: &[Vec<NodeId>]) -> Result<(), Reason> {
+    let rules = placement_rules::rules_of(meta, config);
+    let active: Vec<NodeId> = placement_rules::active_nodes(meta).collect();
+    let is_valid = |set: &Vec<NodeId>| {
+        Assignment::new(set.clone()).is_some()
+            && set.iter().all(|node| active.contains(node))
+            && rules.accepts(set)
+            && (config.replicas.source != Source::Policy || config.replicas.value == set.len())
+    };
+    if sets.iter().all(is_valid) { Ok(()) } else { Err(Reason::InvalidAssignment) }
+}
+
+/// Whether an election may choose this node.
+pub(crate) fn can_lead(rt: &Runtime, meta: &Catalog, node: NodeId) -> bool {
+    let is_active = placement_rules::active_nodes(meta).any(|other| other == node);
+    is_active && rt.liveness.is_usable(node) && !rt.liveness.is_slow(node)
+}
