@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use types::acl::Rule;
 use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::settings::Settings;
 use types::{Codec, ControlPlaneId, TopicId, VnodeId, WallTime};
@@ -36,6 +37,7 @@ pub struct Manifest {
     pub cluster: ControlPlaneId,
     pub origin: Origin,
     pub users: Users,
+    pub rules: SortedSet<Rule>,
     pub policies: Policies,
     /// The cluster's live settings.
     pub settings: Settings,
@@ -78,21 +80,15 @@ pub enum Origin {
 /// A user, in the client protocol's terms.
 #[derive(Clone, Default, PartialEq, Eq, Codec)]
 pub struct User {
-    /// Includes the SCRAM verifiers. Empty for a name that has ACL entries but no account.
+    /// Includes the SCRAM verifiers.
     pub password_hash: String,
     pub permissions: SortedSet<String>,
     pub role: Option<String>,
-    /// Operations and patterns.
-    pub acls: SortedSet<(String, String)>,
 }
 
 impl std::fmt::Debug for User {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("User")
-            .field(&self.permissions)
-            .field(&self.role)
-            .field(&self.acls)
-            .finish_non_exhaustive()
+        f.debug_tuple("User").field(&self.permissions).field(&self.role).finish_non_exhaustive()
     }
 }
 
@@ -167,6 +163,7 @@ impl Manifest {
             cluster,
             origin,
             users: Users::new(),
+            rules: SortedSet::new(),
             policies: Policies::new(),
             settings: Settings::default(),
             shards: Vec::new(),

@@ -7,6 +7,7 @@
 extern crate self as types;
 
 mod accepted_loss;
+pub mod acl;
 mod backoff;
 pub mod codec;
 pub mod collections;

@@ -126,10 +126,8 @@ pub const USER_NAME_BYTES_MAX: usize = 128;
 pub const USERS_MAX: usize = 100_000;
 /// Longest stored password hash (a PHC string), bytes.
 pub const PASSWORD_HASH_BYTES_MAX: usize = 512;
-/// ACL grants per user.
-pub const GRANTS_PER_USER_MAX: usize = 10_000;
-/// ACL grants across all users.
-pub const GRANTS_MAX: usize = 1_000_000;
+/// The encoded size of all ACL rules: about 250,000 with names of ordinary length.
+pub const ACL_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// (user, address) pairs tracked for failed logins. The oldest is evicted first.
 pub const LOCKOUTS_MAX: usize = 100_000;
 /// Longest client address as text, bytes.

@@ -99,7 +99,7 @@ pub enum Write {
 #[repr(u8)]
 pub enum Response {
     Topics(Vec<Bytes>) = 0,
-    /// User names with their PHC strings. The string is empty for a name that has only ACL entries.
+    /// User names with their PHC strings.
     PasswordHashes(Vec<(Bytes, Bytes)>) = 1,
     Export(Bytes) = 2,
     Frames(Bytes) = 3,

@@ -9,6 +9,7 @@
 //! previous page, or null. A `dry_run` reports the outcome without changing anything.
 
 use bytes::Bytes;
+use types::acl::{Filter, Rule};
 use types::codec::Variants;
 use types::{NodeId, TopicId};
 
@@ -297,6 +298,12 @@ operations! {
     } -> Empty, ADMIN;
     /// Sets the password of the session's user, who proves the current one.
     75 "change_own_password" ChangeOwnPassword { current_password: Str, new_password: Str } -> Empty;
+    /// Lists one page of the ACL rules that the filter selects. `after` is the previous page's `next`.
+    192 "list_rules" ListRules { filter: Box<Filter>, after: Option<Box<Rule>> } -> Rules, ADMIN;
+    /// Adds all of these ACL rules, or none.
+    193 "add_rules" AddRules { rules: Vec<Rule> } -> Empty, ADMIN;
+    /// Removes exactly these ACL rules.
+    194 "remove_rules" RemoveRules { rules: Vec<Rule> } -> Empty, ADMIN;
     /// Creates a user from an Argon2 hash in PHC format.
     76 "import_user" ImportUser {
         username: Str,
@@ -509,6 +516,7 @@ mod tests {
                 .chain(151..=153)
                 .chain([156, 170, 171])
                 .chain(180..=183)
+                .chain(192..=194)
                 .collect::<Vec<_>>()
         );
     }

@@ -118,6 +118,12 @@ fn request() -> impl Strategy<Value = Request> {
         ApiKey::ResumeSession => Request::ResumeSession { token: a },
         ApiKey::GrantAcl => Request::GrantAcl(Acl { username: a, operation: b, pattern: c }),
         ApiKey::RevokeAcl => Request::RevokeAcl(Acl { username: a, operation: b, pattern: c }),
+        ApiKey::ListRules => Request::ListRules {
+            filter: Box::new(types::acl::Filter::of_user("u")),
+            after: Some(Box::new(rule())),
+        },
+        ApiKey::AddRules => Request::AddRules { rules: vec![rule()] },
+        ApiKey::RemoveRules => Request::RemoveRules { rules: vec![rule()] },
         ApiKey::ListAcls => Request::ListAcls { username: a },
         ApiKey::Hello => Request::Hello { client: a, features: x },
         ApiKey::SetPermissions => Request::SetPermissions { username: a, permissions: vec![b, c] },
@@ -672,4 +678,8 @@ proptest! {
         );
         prop_assert_eq!(Request::decode(request.api_key(), payload.into()).is_ok(), ignored || compressed);
     }
+}
+
+fn rule() -> types::acl::Rule {
+    types::acl::Rule::deny("u", types::acl::Operation::All, types::acl::Resource::Cluster)
 }

@@ -1,8 +1,9 @@
-//! Reads and restores users, their ACL entries, and storage policies.
+//! Reads and restores users, ACL rules and storage policies.
 
-use archive::manifest::{self, User, Users};
+use archive::manifest::{self, Manifest, User, Users};
 use client::UserV2;
 use serde_json::Value;
+use types::acl::{Effect, Filter, Rule};
 use types::collections::{SortedMap, SortedSet};
 use wire::backup::{Request, Response};
 use wire::{Reason, Str};
@@ -35,21 +36,15 @@ pub(crate) async fn users(cluster: &Cluster) -> Result<Users> {
         let name = string(user.username);
         // Skip a user who was created just now.
         let Some(password_hash) = hashes.remove(&name) else { continue };
-        let acls = acls(cluster, &name).await?;
         let permissions = user.permissions.into_iter().map(string).collect();
-        users.insert(name, User { password_hash, permissions, role: user.role.as_deref().map(text), acls });
-    }
-    // These have no account yet, but their entries already keep others out of a group.
-    for (name, _) in hashes.into_iter().filter(|(_, hash)| hash.is_empty()) {
-        let acls = acls(cluster, &name).await?;
-        users.insert(name, User { acls, ..User::default() });
+        users.insert(name, User { password_hash, permissions, role: user.role.as_deref().map(text) });
     }
     Ok(users)
 }
 
-async fn acls(cluster: &Cluster, name: &str) -> Result<SortedSet<(String, String)>> {
-    let grants = retry(async || cluster.client.list_acls(name).await).await?;
-    Ok(grants.into_iter().map(|grant| (string(grant.operation), string(grant.pattern))).collect())
+pub(crate) async fn rules(cluster: &Cluster) -> Result<SortedSet<Rule>> {
+    let filter = Filter::default();
+    Ok(retry(async || cluster.client.rules(&filter).await).await?.into_iter().collect())
 }
 
 fn string(bytes: Str) -> String {
@@ -66,10 +61,35 @@ pub(crate) async fn policies(cluster: &Cluster) -> Result<Policies> {
         .ok_or_else(Error::bad_response)
 }
 
+/// Restores the users and the ACL rules, and returns warnings. Deny rules are in force before the users that they limit.
+pub(crate) async fn restore(cluster: &Cluster, backup: &Manifest, dry_run: bool) -> Result<Vec<String>> {
+    if backup.users.is_empty() {
+        return Ok(Vec::new());
+    }
+    add_rules(cluster, backup, Effect::Deny, dry_run).await?;
+    // Replacing a user removes their allow rules.
+    let mut warnings = restore_users(cluster, &backup.users, dry_run).await?;
+    add_rules(cluster, backup, Effect::Allow, dry_run).await?;
+    let extra = rules(cluster).await?.difference(&backup.rules).count();
+    if extra > 0 {
+        warnings
+            .push(format!("{extra} ACL rules are not in the backup, and are kept (see `malachi acl list`)"));
+    }
+    Ok(warnings)
+}
+
+async fn add_rules(cluster: &Cluster, backup: &Manifest, effect: Effect, dry_run: bool) -> Result<()> {
+    if !dry_run {
+        let rules = Vec::from_iter(backup.rules.iter().filter(|rule| rule.effect == effect).cloned());
+        retry(async || cluster.client.add_rules(&rules).await).await?;
+    }
+    Ok(())
+}
+
 /// Creates or replaces users. Administrators who exist are kept, since one of them is running the restore.
 /// Returns a warning for each who differs from the backup.
-pub(crate) async fn restore_users(cluster: &Cluster, wanted: &Users, dry_run: bool) -> Result<Vec<String>> {
-    let existing = if wanted.is_empty() { Users::new() } else { users(cluster).await? };
+async fn restore_users(cluster: &Cluster, wanted: &Users, dry_run: bool) -> Result<Vec<String>> {
+    let existing = users(cluster).await?;
     let extra = existing.keys().filter(|name| !wanted.contains_key(*name));
     let mut warnings: Vec<_> =
         extra.map(|name| format!("user {name} is not in the backup, and is kept")).collect();
@@ -77,11 +97,8 @@ pub(crate) async fn restore_users(cluster: &Cluster, wanted: &Users, dry_run: bo
         let old = existing.get(name);
         if old.is_some_and(|old| old.permissions.contains("admin")) {
             warnings.push(format!("administrator {name} exists, and keeps the current password"));
-        } else if !dry_run && !user.password_hash.is_empty() {
+        } else if !dry_run {
             retry(async || replace_user(cluster, name, user).await).await?;
-        }
-        for (operation, pattern) in user.acls.iter().filter(|_| !dry_run) {
-            retry(async || cluster.client.grant_acl(name, operation, pattern).await).await?;
         }
     }
     Ok(warnings)

@@ -74,6 +74,7 @@ pub async fn create(
     let now = wall_time(SystemTime::now());
     let mut manifest = Manifest::new(uploader.round, nonce, now, uploader.cluster, Origin::Create);
     manifest.users = access::users(cluster).await?;
+    manifest.rules = access::rules(cluster).await?;
     manifest.settings = crate::settings::live(cluster).await?;
     let mut backup = Backup { manifest, topics: SortedMap::new(), store: location };
     Box::pin(take_cut(cluster, &mut backup)).await?;

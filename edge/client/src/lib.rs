@@ -56,6 +56,7 @@ pub use tcp::{
 #[cfg(feature = "tls")]
 pub use tcp::{Tls, TlsConfigError, TlsFiles};
 pub use types::Compression;
+pub use types::acl;
 pub use types::record::{Header, Record};
 pub use types::{ControlPlaneId as ClusterId, NodeId, RecordId, TopicId, VnodeId};
 pub use wire::request::{

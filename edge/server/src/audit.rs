@@ -342,6 +342,8 @@ impl Change {
                 Self::named(Kind::RoleChanged, username).with("role", or_none(role))
             }
             Wire::GrantAcl(grant) => Self::for_grant(Kind::AclGranted, grant),
+            Wire::AddRules { rules } => Self::for_rules(Kind::AclGranted, rules),
+            Wire::RemoveRules { rules } => Self::for_rules(Kind::AclRevoked, rules),
             Wire::RevokeAcl(grant) => Self::for_grant(Kind::AclRevoked, grant),
             Wire::UnlockUser { username, address: None } => Self::named(Kind::AccountUnlocked, username),
             Wire::UnlockUser { username, address } => {
@@ -434,6 +436,15 @@ impl Change {
 
     fn for_grant(kind: Kind, Acl { username, operation, pattern }: &Acl) -> Self {
         Self::named(kind, username).with("operation", text(operation)).with("pattern", text(pattern))
+    }
+
+    fn for_rules(kind: Kind, rules: &[types::acl::Rule]) -> Self {
+        const LISTED_MAX: usize = 100;
+        let listed = rules.iter().take(LISTED_MAX).map(|rule| to_bounded_string(rule.to_string().as_bytes()));
+        let first = rules.first().map_or("", |rule| rule.user().unwrap_or(&rule.principal));
+        Self::new(kind, first.as_bytes())
+            .with("count", rules.len())
+            .with("rules", Vec::from_iter(listed).join("; "))
     }
 
     fn named(kind: Kind, object: &Str) -> Self {

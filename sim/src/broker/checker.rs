@@ -108,13 +108,13 @@ impl World {
         let call = &self.calls[id];
         let client = &self.clients[call.client];
         match &call.op {
-            Op::Create { .. } | Op::Produce(_) => Some(client.has_permission(Operation::Produce)),
+            Op::Create { .. } | Op::Produce(_) => Some(client.has_permission(Operation::Write)),
             Op::Fetch(_) | Op::Commit(_) | Op::Leave(_) | Op::Subscribe(_) | Op::Seek(_) | Op::Raw => {
-                Some(client.has_permission(Operation::Consume))
+                Some(client.has_permission(Operation::Read))
             }
             Op::SealOrDelete(_) | Op::Change(_) => Some(client.permissions.admin),
             Op::Describe(_) | Op::Groups(_) | Op::Group(_) => {
-                Some(client.has_permission(Operation::Consume) || client.has_permission(Operation::Produce))
+                Some(client.has_permission(Operation::Read) || client.has_permission(Operation::Write))
             }
             Op::Ack(_) | Op::List(_) | Op::Garbage => None,
         }
@@ -153,8 +153,8 @@ impl super::client::Client {
     pub(super) fn has_permission(&self, operation: Operation) -> bool {
         let permissions = self.permissions;
         let granted = match operation {
-            Operation::Produce => permissions.produce,
-            Operation::Consume => permissions.consume,
+            Operation::Write => permissions.produce,
+            Operation::Read => permissions.consume,
             _ => false,
         };
         permissions.admin || granted

@@ -54,8 +54,7 @@ pub(super) fn serve(
         Request::PasswordHashes => {
             let users = ctx.meta.cluster().users();
             let hashes = users.map(|(name, user)| (text(name.as_str()), text(&user.hash.shared())));
-            let others = ctx.meta.cluster().grantees_without_account().map(|name| (text(name), Bytes::new()));
-            reply(Response::PasswordHashes(hashes.chain(others).collect()))
+            reply(Response::PasswordHashes(hashes.collect()))
         }
         Request::Export { topic } => reply(export(&ctx.meta, &topic).ok_or(Reason::NoSuchTopic)?),
         Request::Read { segment, from } => {

@@ -21,7 +21,7 @@ use crate::api::action::LogEvent;
 use crate::api::event::RequestId;
 use crate::api::kafka::groups::Change;
 use crate::api::kafka::offsets::{CommittedOffset, Fetched, Offsets, Reply, Request, Selection};
-use crate::api::session::{Operation, Session};
+use crate::api::session::Session;
 use crate::auth;
 use crate::budget::Charge;
 use crate::context::Context;
@@ -134,7 +134,6 @@ impl Admin {
             return ctx.reply(id, Err(Reason::Overloaded));
         };
         match request {
-            Request::CheckAccess(_) => return ctx.reply(id, Reply::Permitted),
             Request::NativeMembers(groups) => {
                 let wanted = groups.map_or_else(|| Wanted::Groups(led_coordinators(ctx)), Wanted::Members);
                 return self.native_members.start(ctx, id, session, &wanted, slot);
@@ -147,8 +146,7 @@ impl Admin {
                 self.census.start(ctx, waiter, question, Barriers::All, vnodes);
             }
             Request::Fetch { group, topics: mut selected } => {
-                let may_delete = auth::is_authorized(ctx, session, Operation::Group, group.as_bytes());
-                let mut so_far = Fetched { may_delete, ..Fetched::default() };
+                let mut so_far = Fetched::default();
                 if let Some(topics) = &mut selected {
                     so_far.hidden.extend(topics.keys().filter(|it| !is_visible(ctx, session, it)).cloned());
                     topics.retain(|name, _| !so_far.hidden.contains(name));

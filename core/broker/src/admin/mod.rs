@@ -5,6 +5,7 @@
 //! every node.
 
 mod accept_loss;
+mod acls;
 mod backup;
 mod capacity;
 mod census;
@@ -419,6 +420,14 @@ impl Admin {
             R::UnlockUser { username, address } => users::unlock(ctx, id, username, address),
             R::GrantAcl(acl) => users::change_acl(ctx, id, Command::Grant, acl),
             R::RevokeAcl(acl) => users::change_acl(ctx, id, Command::Revoke, acl),
+            R::AddRules { rules } => acls::change(ctx, id, Command::AddRules, rules),
+            R::RemoveRules { rules } => acls::change(ctx, id, Command::RemoveRules, rules),
+            R::ListRules { filter, after } => ready(Payload::Rules(acls::list(
+                ctx,
+                &filter,
+                after.as_deref(),
+                ctx.rt.config.frame_bytes_max,
+            )?)),
             R::ListUsers => user_lists::without_roles(ctx),
             R::ListUsersV2 => user_lists::with_roles(ctx),
             R::ListUsersPage { after, max } => user_lists::page(ctx, &after, max),

@@ -64,9 +64,9 @@ pub(super) fn details(ctx: &Context, from: &Str, max: u32) -> Outcome {
 
 pub(super) fn grants(ctx: &Context, user: &Str) -> Outcome {
     let user = std::str::from_utf8(user.as_deref().unwrap_or_default()).unwrap_or_default();
-    let grants = ctx.meta.cluster().grants_of(user).map(|(operation, pattern)| Grant {
+    let grants = ctx.meta.cluster().rules().grants_of(user).into_iter().map(|(operation, pattern)| Grant {
         operation: Some(text(operation.name())),
-        pattern: Some(pattern.to_string().into()),
+        pattern: Some(pattern.into()),
     });
     ready(Payload::Grants(take_all(ctx, grants, Grant::encoded_len)?))
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use metadata::cluster::{Command, CreateUser, Grant, PasswordHash, UserName};
+use types::acl::GrantKind;
 use wire::request::Acl;
 use wire::{Payload, Reason, Str};
 
@@ -14,7 +15,7 @@ use crate::api::action::Action;
 use crate::api::event::RequestId;
 use crate::api::kafka::scram::{self, Mechanism};
 use crate::api::request::NewPassword;
-use crate::api::session::{Operation, Role, Session, parse_permissions};
+use crate::api::session::{Role, Session, parse_permissions};
 use crate::context::Context;
 use crate::runtime::InternalEvent;
 use crate::runtime::tags::admin::ClusterChange;
@@ -106,8 +107,8 @@ pub(super) fn change_acl(
     command: fn(Grant) -> Command,
     acl: Acl,
 ) -> Outcome {
-    let is_named = |operation: &Operation| acl.operation.as_deref() == Some(operation.name().as_bytes());
-    let operation = Operation::ALL.into_iter().find(is_named).ok_or(Reason::InvalidOperation)?;
+    let is_named = |operation: &GrantKind| acl.operation.as_deref() == Some(operation.name().as_bytes());
+    let operation = GrantKind::ALL.into_iter().find(is_named).ok_or(Reason::InvalidOperation)?;
     let [user, pattern] = [acl.username, acl.pattern].map(Option::unwrap_or_default);
     propose_cluster(ctx, id, &command(Grant { user, operation, pattern }), ClusterChange::Plain)
 }

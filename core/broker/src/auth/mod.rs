@@ -4,6 +4,7 @@
 //! long-running requests repeat them on `AccessChanged`.
 
 mod access;
+mod authorizer;
 mod login;
 mod seed;
 mod sign_on;
@@ -22,10 +23,12 @@ use crate::runtime::tags::{ClusterProposal, Timer};
 use crate::runtime::{ClusterResult, InternalEvent};
 
 pub(crate) use access::{
-    can_access_topic, can_consume, can_create_topic, can_describe_cluster, can_describe_group,
-    can_manage_group, can_manage_topic, can_read_settings, can_use_group, can_use_transactional_id,
-    describe_user, has_role, is_authorized, lists_group, monitors_group, monitors_transactional_id,
-    user_info,
+    can_access_topic, can_consume, can_describe_group, can_manage_group, can_manage_topic, can_read_settings,
+    describe_user, has_role, lists_group, monitors_group, user_info,
+};
+pub(crate) use authorizer::{
+    authorize, authorize_any_topic, authorize_with_role, can_choose_settings, can_create_topic,
+    can_delete_group, can_delete_topic, is_denied, is_granted, is_permitted, monitors, operations,
 };
 pub(crate) use login::locked_users;
 

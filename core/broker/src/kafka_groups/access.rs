@@ -1,11 +1,11 @@
 //! Which names a group may have, and who may take part in it.
 
-use types::GroupName;
+use types::{GroupName, TopicName};
 
 use super::group::Group;
 use super::roster::Roster;
 use crate::api::kafka::groups::GroupError;
-use crate::api::session::{Operation, Session};
+use crate::api::session::{Operation, Resource, Session};
 use crate::auth;
 use crate::context::Context;
 
@@ -15,7 +15,17 @@ pub(crate) fn group_name(name: &[u8]) -> Result<GroupName, GroupError> {
 }
 
 pub(super) fn has_grant(ctx: &Context, session: &Session, group: &GroupName) -> bool {
-    auth::is_authorized(ctx, session, Operation::Group, group.as_bytes())
+    auth::is_granted(ctx, session, Operation::Read, Resource::Group(group.as_bytes()))
+}
+
+pub(super) fn may_delete(ctx: &Context, session: &Session, group: &GroupName) -> bool {
+    auth::authorize(ctx, session, Operation::Delete, Resource::Group(group.as_bytes()))
+}
+
+/// In an open group, a subscription also keeps out the users who may not read its topic.
+pub(super) fn may_subscribe(ctx: &Context, session: &Session, group: &GroupName, topic: &TopicName) -> bool {
+    let operation = if has_grant(ctx, session, group) { Operation::Describe } else { Operation::Read };
+    auth::authorize(ctx, session, operation, Resource::Topic(topic.as_str().as_bytes()))
 }
 
 /// A member can stall its group and, as the leader, assigns all its topics. Without a grant, a user may
@@ -29,8 +39,7 @@ pub(super) fn may_take_part(ctx: &Context, session: &Session, group: &GroupName,
 }
 
 fn is_consumer(ctx: &Context, session: &Session) -> bool {
-    consumes_all(ctx, session)
-        || ctx.meta.cluster().grants_of(&session.user).any(|(it, _)| it == Operation::Consume)
+    auth::authorize_any_topic(ctx, session, Operation::Read)
 }
 
 pub(super) fn consumes_all(ctx: &Context, session: &Session) -> bool {

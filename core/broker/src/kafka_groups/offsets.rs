@@ -241,7 +241,7 @@ impl KafkaGroups {
         group: &GroupName,
         (name, deleted): (&TopicName, SortedSet<u32>),
     ) -> Result<(), GroupError> {
-        if !access::has_grant(ctx, session, group) {
+        if !access::may_delete(ctx, session, group) {
             return Err(GroupError::Denied);
         }
         let (topic, partitions) = resolve(&ctx.meta, name, deleted.first().or(Some(&0)))?;

@@ -99,7 +99,7 @@ impl KafkaGroups {
         let enters =
             matches!(request.op, GroupOp::Join(_) | GroupOp::ConsumerHeartbeat(_) | GroupOp::Commit { .. });
         let mut is_permitted = match request.op {
-            GroupOp::Delete | GroupOp::DeleteOffsets { .. } => access::has_grant(ctx, session, name),
+            GroupOp::Delete | GroupOp::DeleteOffsets { .. } => access::may_delete(ctx, session, name),
             GroupOp::Describe if auth::monitors_group(ctx, session, name.as_bytes()) => true,
             _ => self.may_take_part(ctx, session, name),
         };
@@ -143,7 +143,7 @@ impl KafkaGroups {
             GroupOp::CheckFetch { member, epoch } => {
                 self.check_fetch(name, member.as_deref(), epoch).map(|()| ctx.reply(id, GroupReply::Done))
             }
-            GroupOp::Delete if !access::has_grant(ctx, session, name) => Err(GroupError::Denied),
+            GroupOp::Delete if !is_permitted => Err(GroupError::Denied),
             GroupOp::Delete => self.delete(ctx, name, Some((id, GroupReply::Done))),
             GroupOp::ConsumerHeartbeat(beat) => self.consumer_heartbeat(ctx, id, session, name, beat),
             GroupOp::DescribeConsumers => {
@@ -202,10 +202,7 @@ impl KafkaGroups {
         {
             return Err(GroupError::Denied);
         }
-        Ok(GroupReply::Described {
-            description: group.describe(),
-            may_delete: access::has_grant(ctx, session, name),
-        })
+        Ok(GroupReply::Described { description: group.describe() })
     }
 
     fn list(&mut self, ctx: &mut Context, id: RequestId, session: &Session, after: Option<GroupName>) {

@@ -556,7 +556,7 @@ fn users_survive_a_raft_snapshot() {
     broker.restart();
     assert!(broker.ready, "{:?}", broker.stop);
     let after = broker.node.ctx.meta.cluster();
-    assert!(after.users().eq(before.users()) && after.grant_count() == 0);
+    assert!(after.users().eq(before.users()) && after.rules().all().is_empty());
     assert_eq!(broker.seeded, [""; 0]);
 }
 

@@ -382,7 +382,7 @@ async fn new_manifest(job: &JobContext, tier: &Tier, survey: &Survey) -> (Manife
     let describe = move || {
         let json = |policy| serde_json::Value::from(crate::api::policy::settings(policy)).to_string();
         let policies = cluster.policies().map(|(name, policy)| (name.to_string(), json(policy))).collect();
-        Manifest { users: users(&cluster), policies, ..manifest }
+        Manifest { users: users(&cluster), rules: cluster.rules().all().clone(), policies, ..manifest }
     };
     (job.compute(describe).await, shards)
 }
@@ -407,11 +407,6 @@ fn users(cluster: &Cluster) -> Users {
         user.permissions = permissions.map(|it| String::from_utf8_lossy(&it).into_owned()).collect();
         user.password_hash = row.hash.shared().to_string();
         user.role = row.role.map(|role| role_name(role).to_owned());
-    }
-    for name in cluster.grantees() {
-        let acls =
-            cluster.grants_of(name).map(|(operation, it)| (operation.name().to_owned(), it.to_string()));
-        users.entry(name.to_owned()).or_default().acls = acls.collect();
     }
     users
 }

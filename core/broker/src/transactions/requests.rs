@@ -15,7 +15,7 @@ use types::{GroupName, Instant, NodeId, TopicName};
 use super::{AfterBarrier, NO_REQUEST, Transactions, wake};
 use crate::api::event::{CallId, RequestId};
 use crate::api::kafka::transactions::{Change, Error, Op, Producer, Reply, Request, coordinator_topic};
-use crate::api::session::{Operation, Session};
+use crate::api::session::{Operation, Resource, Session};
 use crate::auth;
 use crate::budget::Table;
 use crate::context::Context;
@@ -216,7 +216,7 @@ impl Transactions {
             return Err(if matches!(op, Op::Describe) { Error::NotFound } else { Error::UnknownProducer });
         };
         let step = self.step(ctx, &coordinator_topic(id), &session.user);
-        if !is_producer(ctx, session) && !has_grant(ctx, session, id) {
+        if !auth::authorize_any_topic(ctx, session, Operation::Write) && !has_grant(ctx, session, id) {
             return Err(Error::Denied);
         } else if !self.has_room_for_new_id(ctx, &coordinator_topic(id), &session.user) {
             return Err(Error::Full);
@@ -323,12 +323,7 @@ fn describe(ctx: &Context, session: &Session, id: &GroupName, row: &Row) -> Resu
 }
 
 fn has_grant(ctx: &Context, session: &Session, id: &GroupName) -> bool {
-    auth::is_authorized(ctx, session, Operation::Transaction, id.as_bytes())
-}
-
-fn is_producer(ctx: &Context, session: &Session) -> bool {
-    auth::is_authorized(ctx, session, Operation::Produce, b"")
-        || ctx.meta.cluster().grants_of(&session.user).any(|(it, _)| it == Operation::Produce)
+    auth::is_granted(ctx, session, Operation::Write, Resource::TransactionalId(id.as_bytes()))
 }
 
 fn may_use(ctx: &Context, session: &Session, id: &GroupName, row: &Row) -> bool {
@@ -336,8 +331,9 @@ fn may_use(ctx: &Context, session: &Session, id: &GroupName, row: &Row) -> bool 
 }
 
 fn may_see(ctx: &Context, session: &Session, id: &GroupName, row: &Row) -> bool {
-    may_use(ctx, session, id, row) && auth::can_use_transactional_id(ctx, session, id.as_bytes())
-        || auth::monitors_transactional_id(ctx, session, id.as_bytes())
+    let resource = Resource::TransactionalId(id.as_bytes());
+    row.owner == session.user && auth::authorize(ctx, session, Operation::Describe, resource)
+        || auth::monitors(ctx, session, resource)
 }
 
 impl TransactionWork {

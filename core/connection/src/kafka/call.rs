@@ -9,9 +9,10 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use interface::api::kafka::{Exchange, Listener};
+use interface::api::kafka::{Exchange, Listener, admin};
 use interface::budget::{Account, Charge};
 use interface::{Reply, Request};
+use types::acl::{Operation, Operations, Resource};
 use types::collections::SortedSet;
 use types::{Instant, TopicName};
 use wire::Reason;
@@ -74,6 +75,17 @@ impl Call {
                 Answer::Computed(_) | Answer::Elapsed => Err(Reason::InternalError),
             },
         )
+    }
+
+    /// Fails with `PermissionDenied` if up-to-date rules refuse. Any other error is transient.
+    pub(super) async fn authorize(&self, operation: Operation, resource: Resource<'_>) -> Result<(), Reason> {
+        self.send(admin::Request::Authorize(operation, admin::OwnedResource::new(resource))).await.map(drop)
+    }
+
+    /// What the session may do. Asking is no attempt, so nothing is audited or counted as denied.
+    pub(super) async fn operations(&self, resource: Resource<'_>) -> Option<Operations> {
+        let reply = self.send(admin::Request::Operations(admin::OwnedResource::new(resource))).await;
+        if let Ok(admin::Reply::Operations(operations)) = reply { Some(operations) } else { None }
     }
 
     /// Has the driver run `work`, which handles about `bytes` of uncompressed data.

@@ -11,6 +11,7 @@ use kafka::messages::{
     DescribeUserScramCredentialsResponse,
 };
 use kafka::{ErrorCode, StrBytes, string};
+use types::acl::{Operation, Resource};
 use types::collections::SortedMap;
 use wire::Reason;
 
@@ -33,14 +34,19 @@ pub(super) async fn describe_user_scram_credentials(
     cx: &Call,
     request: DescribeUserScramCredentialsRequest,
 ) -> DescribeUserScramCredentialsResponse {
-    let response = DescribeUserScramCredentialsResponse::default().with_error_message(None);
+    let mut response = DescribeUserScramCredentialsResponse::default().with_error_message(None);
     let mut mentions = SortedMap::<String, usize>::new();
     for user in request.users.unwrap_or_default() {
         *mentions.entry(user.name.to_string()).or_default() += 1;
     }
-    // Kafka fails the whole request, on which librdkafka 2.16 frees an invalid pointer. Each user fails instead.
     let found = cx.send(Request::Describe(mentions.keys().cloned().collect())).await.map_err(refusal);
-    if mentions.is_empty() {
+    // If the whole request fails, librdkafka 2.16 frees an invalid pointer. For that client, only each user does.
+    if let Err((code, message)) = &found
+        && !cx.state(|state| state.is_librdkafka)
+    {
+        response.error_code = code.code();
+        response.error_message = Some(string(*message));
+    } else if mentions.is_empty() {
         match &found {
             Ok(Reply(found)) => mentions.extend(found.keys().map(|user| (user.clone(), 1))),
             Err(_) => mentions.extend([("*".to_owned(), 1)]),
@@ -75,9 +81,13 @@ pub(super) async fn alter_user_scram_credentials(
     for upsertion in request.upsertions {
         users.entry(upsertion.name.clone()).or_default().push((upsertion.mechanism, Some(upsertion)));
     }
+    let permitted = cx.authorize(Operation::Alter, Resource::Cluster).await;
     let mut results = Vec::new();
     for (user, changes) in users {
-        let refused = alter(cx, &user, changes).await.err();
+        let refused = match permitted {
+            Ok(()) => alter(cx, &user, changes).await.err(),
+            Err(reason) => Some(refusal(reason)),
+        };
         results.push(
             AlterUserScramCredentialsResult::default()
                 .with_user(user)
@@ -108,9 +118,10 @@ async fn alter(cx: &Call, user: &str, changes: Vec<Change>) -> Result<(), Refusa
 
 fn refusal(reason: Reason) -> Refusal {
     match reason {
-        Reason::PermissionDenied => {
-            (ErrorCode::ClusterAuthorizationFailed, "This needs the admin permission")
-        }
+        Reason::PermissionDenied => (
+            ErrorCode::ClusterAuthorizationFailed,
+            "Describing credentials needs Describe on the cluster, and altering them Alter",
+        ),
         Reason::UserNotFound => NOT_FOUND,
         Reason::InvalidUsername => (ErrorCode::UnacceptableCredential, "The user name is not valid"),
         _ => (ErrorCode::RequestTimedOut, reason.as_str()),
@@ -170,11 +181,11 @@ mod tests {
         ] {
             assert_eq!(change(broker, from, user, &[(1, 4096), second]), Some(error));
         }
-        assert_eq!([describe(broker, admin, &[]), describe(broker, producer, &[])], ["0", "0, * 31 []"]);
+        assert_eq!([describe(broker, admin, &[]), describe(broker, producer, &[])], ["0", "31"]);
         assert_eq!(change(broker, admin, "ann", &[(1, 4096), (2, 16_384)]), None);
         assert_eq!(describe(broker, admin, &[]), "0, ann 0 [(1, 4096), (2, 16384)]");
         assert_eq!(describe(broker, admin, &["ann", "bob", "ann"]), "0, ann 92 [], bob 91 []");
-        assert_eq!(describe(broker, producer, &["ann", "bob"]), "0, ann 31 [], bob 31 []");
+        assert_eq!(describe(broker, producer, &["ann", "bob"]), "31, ann 31 [], bob 31 []");
         assert_eq!(broker.node.stored_user("ann").unwrap().1, broker::Permissions::default());
 
         for (iterations, revokes) in [(4096, false), (0, true)] {

@@ -25,6 +25,7 @@ use kafka::messages::{
 };
 use kafka::{ErrorCode, StrBytes, consumer, string};
 use types::TopicName;
+use types::acl::{Operation, Resource};
 use types::collections::SortedSet;
 use wire::Reason;
 
@@ -36,9 +37,6 @@ pub(super) const FAN_OUT: usize = 256;
 const TOPICS_MAX: usize = 100_000;
 /// Of the reason that a client gives for joining or leaving.
 const REASON_CHARS_MAX: usize = 255;
-/// Bits of `authorized_operations`.
-pub(super) const READ_AND_DESCRIBE: i32 = 1 << 3 | 1 << 8;
-pub(super) const DELETE: i32 = 1 << 6;
 
 pub(super) async fn find_coordinator(cx: &Call, request: FindCoordinatorRequest) -> FindCoordinatorResponse {
     let mut response = FindCoordinatorResponse::default();
@@ -74,13 +72,13 @@ async fn find(cx: &Call, key_type: i8, key: &StrBytes) -> Coordinator {
                     .with_port(it.port.into());
             }
             GroupReply::Failed(GroupError::Denied) if key_type == 1 => {
-                (ErrorCode::TransactionalIdAuthorizationFailed, "this id needs a `transaction` grant")
+                (ErrorCode::TransactionalIdAuthorizationFailed, "no ACL allows Describe on this id")
             }
             GroupReply::Failed(GroupError::InvalidGroup) if key_type == 1 => {
                 (ErrorCode::InvalidRequest, "a transactional id has at most 32,767 bytes")
             }
             GroupReply::Failed(GroupError::Denied) => {
-                (ErrorCode::GroupAuthorizationFailed, "the user needs a `group` grant for this group")
+                (ErrorCode::GroupAuthorizationFailed, "no ACL allows Describe on this group")
             }
             GroupReply::Failed(GroupError::InvalidGroup) => {
                 (ErrorCode::InvalidGroupId, "a group name has at most 32,767 bytes")
@@ -222,20 +220,36 @@ pub(super) async fn describe_groups(cx: &Call, mut request: DescribeGroupsReques
     let mut seen = SortedSet::new();
     request.groups.retain(|group| seen.insert(group.clone()));
     let mut response = DescribeGroupsResponse::default();
-    let with_operations = request.include_authorized_operations;
     for groups in request.groups.chunks(offsets::GROUPS_AT_ONCE) {
         let replies = offsets::describe_all(cx, groups).await;
-        response
-            .groups
-            .extend(groups.iter().zip(replies).map(|(id, it)| describe(cx, id, it, with_operations)));
+        for (id, reply) in groups.iter().zip(replies) {
+            let mut described = describe(cx, id, reply);
+            if request.include_authorized_operations && described.error_code == 0 {
+                described.authorized_operations = authorized_operations(cx, id).await;
+            }
+            response.groups.push(described);
+        }
     }
     response
 }
 
-fn describe(cx: &Call, group: &GroupId, reply: GroupReply, with_operations: bool) -> DescribedGroup {
-    let mut described = DescribedGroup::default().with_group_id(group.clone());
-    let (description, may_delete) = match reply {
-        GroupReply::Described { description, may_delete } => (description, may_delete),
+/// The lowest number says that they are unknown.
+pub(super) async fn authorized_operations(cx: &Call, group: &GroupId) -> i32 {
+    cx.operations(Resource::Group(group.as_bytes())).await.map_or(i32::MIN, |operations| operations.0)
+}
+
+/// Checks a permission on the group alone.
+pub(super) async fn authorize(cx: &Call, operation: Operation, group: &GroupId) -> Result<(), GroupError> {
+    cx.authorize(operation, Resource::Group(group.as_bytes())).await.map_err(|reason| match reason {
+        Reason::PermissionDenied => GroupError::Denied,
+        _ => GroupError::Unavailable,
+    })
+}
+
+fn describe(cx: &Call, group: &GroupId, reply: GroupReply) -> DescribedGroup {
+    let described = DescribedGroup::default().with_group_id(group.clone());
+    let description = match reply {
+        GroupReply::Described { description } => description,
         GroupReply::Failed(GroupError::NotFound) => {
             return described
                 .with_group_state(string("Dead"))
@@ -244,9 +258,6 @@ fn describe(cx: &Call, group: &GroupId, reply: GroupReply, with_operations: bool
         }
         other => return described.with_error_code(code_of(&other)),
     };
-    if with_operations {
-        described.authorized_operations = READ_AND_DESCRIBE | if may_delete { DELETE } else { 0 };
-    }
     let members = description.members.into_iter().map(|member| {
         DescribedGroupMember::default()
             .with_member_id(string(&*member.id))

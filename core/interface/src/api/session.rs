@@ -4,8 +4,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-pub use metadata::cluster::{Operation, Permissions, Role, UserName};
+pub use metadata::cluster::{Permissions, Role, UserName};
 use types::WallTime;
+pub use types::acl::{Operation, Resource};
 use wire::response::UserV2;
 use wire::{Reason, Str};
 
@@ -15,8 +16,7 @@ pub struct Session {
     pub user: Arc<str>,
     /// Revision of the user's credentials at login. The session becomes invalid when that revision changes.
     pub revision: u64,
-    /// Where a native client's request came from. Other nodes are not notified.
-    #[codec(absent = None)]
+    /// Where the request came from, which the hosts of ACL rules are compared with.
     pub address: Option<IpAddr>,
 }
 

@@ -24,6 +24,8 @@ pub struct KafkaBatch {
     pub sequence: Option<ProducerSequence>,
     /// Whether a transactional batch adds its partition to the transaction. The connection sets it.
     pub may_add: bool,
+    /// What the request names, which the session must be allowed to use. The connection sets it.
+    pub transactional_id: Option<Arc<str>>,
     /// The connection sets it.
     pub acks: Acks,
     pub has_null_key: bool,
@@ -46,6 +48,7 @@ impl KafkaBatch {
             value_bytes,
             sequence: header.producer.and_then(sequence_of),
             may_add: false,
+            transactional_id: None,
             acks: Acks::All,
             has_null_key,
             timestamps: [min_timestamp, header.max_timestamp],

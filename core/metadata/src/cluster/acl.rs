@@ -1,350 +1,280 @@
-//! ACLs on topics, consumer groups and transactional ids. There are only grants, and no deny rules.
+//! The table of ACL rules, stored as they were written, and its index.
 //!
-//! A grant may name a user or topic that does not exist. The caller decides from the user's global
-//! permissions whether a grant is needed.
+//! A lookup costs a few searches among the patterns of one user and of `User:*`, however many other rules there are.
+//! The broker's authorizer adds global permissions and roles.
 
-use std::fmt;
+use std::net::IpAddr;
 use std::ops::Bound;
-use std::sync::Arc;
 
-use types::codec::Codec;
+use types::acl::{Effect, Filter, GrantKind, Operation, Operations, Resource, ResourceType, Rule, WILDCARD};
 use types::collections::{SortedMap, SortedSet};
-use types::{TopicName, limits};
+use types::{Codec, limits};
 
 use super::{Cluster, Grant, Refusal, Reply, UserName};
 
-/// The operation that a grant allows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Codec)]
-pub enum Operation {
-    /// Create the topic and append records.
-    Produce = 1,
-    /// Read records and commit positions.
-    Consume = 2,
-    /// Use, reset and delete a consumer group. The pattern matches group names, on every topic.
-    Group = 3,
-    /// Create, grow, configure and delete the topic, and delete its records.
-    Manage = 4,
-    /// Create the topic.
-    Create = 5,
-    /// See the topic's partitions and offsets.
-    Describe = 6,
-    /// See the topic's settings.
-    DescribeConfigs = 7,
-    /// See a consumer group's members and positions. Reserves nothing.
-    DescribeGroup = 8,
-    /// List ACLs, SCRAM users and consumer groups on the Kafka port.
-    DescribeCluster = 9,
-    /// Open to every user. Stored because Kafka tools read their ACLs back.
-    DescribeGroupConfigs = 10,
-    /// Open to every user. Stored because Kafka tools read their ACLs back.
-    DescribeClusterConfigs = 11,
-    /// Open to every user. Stored because Kafka tools read their ACLs back.
-    IdempotentWrite = 12,
-    /// Use a transactional id, and fence its producer.
-    Transaction = 13,
-    /// See a transactional id's state. Reserves nothing.
-    DescribeTransaction = 14,
-}
-
-/// What the pattern of a grant names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Resource {
-    Topic,
-    Group,
-    TransactionalId,
-    /// Its only pattern is `*`.
-    Cluster,
-}
-
-impl Operation {
-    /// The name in requests and lists.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Produce => "produce",
-            Self::Consume => "consume",
-            Self::Group => "group",
-            Self::Manage => "manage",
-            Self::Create => "create",
-            Self::Describe => "describe",
-            Self::DescribeConfigs => "describe_configs",
-            Self::DescribeGroup => "describe_group",
-            Self::DescribeCluster => "describe_cluster",
-            Self::DescribeGroupConfigs => "describe_group_configs",
-            Self::DescribeClusterConfigs => "describe_cluster_configs",
-            Self::IdempotentWrite => "idempotent_write",
-            Self::Transaction => "transaction",
-            Self::DescribeTransaction => "describe_transaction",
-        }
-    }
-
-    #[must_use]
-    pub fn resource(self) -> Resource {
-        match self {
-            Self::Produce
-            | Self::Consume
-            | Self::Manage
-            | Self::Create
-            | Self::Describe
-            | Self::DescribeConfigs => Resource::Topic,
-            Self::Group | Self::DescribeGroup | Self::DescribeGroupConfigs => Resource::Group,
-            Self::Transaction | Self::DescribeTransaction => Resource::TransactionalId,
-            Self::DescribeCluster | Self::DescribeClusterConfigs | Self::IdempotentWrite => Resource::Cluster,
-        }
-    }
-}
-
-/// The topics or consumer groups that a grant applies to.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Codec)]
-#[repr(u8)]
-pub enum Pattern {
-    /// One name.
-    Exact(Arc<str>) = 1,
-    /// Every name with this prefix, which may be empty. Contains only characters that are valid in a name.
-    Prefix(Arc<str>) = 2,
-}
-
-/// A pattern that no valid name can match.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a pattern must be a name, or a name prefix followed by *")]
-pub struct InvalidPattern;
-
-impl Pattern {
-    /// Parses a pattern for the kind of name that `operation` applies to. A trailing `*` makes it a prefix.
-    pub fn new(operation: Operation, pattern: &[u8]) -> Result<Self, InvalidPattern> {
-        if operation.resource() == Resource::Cluster && pattern != b"*" {
-            return Err(InvalidPattern);
-        }
-        let is_name = |name: &str| match operation.resource() {
-            Resource::Cluster => false,
-            Resource::Topic => TopicName::new(name.as_bytes()).is_ok(),
-            Resource::Group | Resource::TransactionalId => {
-                // An inner star is far more likely a mistaken wildcard than part of a name.
-                !matches!(name, "" | "." | "..")
-                    && !name.contains('*')
-                    && types::name::is_printable(name.as_bytes(), limits::GROUP_NAME_BYTES_MAX)
-            }
-        };
-        let pattern = std::str::from_utf8(pattern).map_err(|_| InvalidPattern)?;
-        match pattern.strip_suffix('*') {
-            None if is_name(pattern) => Ok(Self::Exact(pattern.into())),
-            Some(prefix) if matches!(prefix, "" | "." | "..") || is_name(prefix) => {
-                Ok(Self::Prefix(prefix.into()))
-            }
-            None | Some(_) => Err(InvalidPattern),
-        }
-    }
-}
-
-impl fmt::Display for Pattern {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Exact(name) => name.fmt(f),
-            Self::Prefix(prefix) => write!(f, "{prefix}*"),
-        }
-    }
-}
-
-/// Patterns of one user for one operation.
+/// The ACL table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Patterns {
-    exact: SortedSet<Arc<str>>,
-    prefixes: SortedSet<Arc<str>>,
+pub struct Rules {
+    all: SortedSet<Rule>,
+    by_resource: SortedMap<ResourceType, SortedMap<String, Index>>,
+    /// The rules that close a group or transactional id to the users without one.
+    reserving: SortedMap<ResourceType, Index>,
+    bytes: usize,
 }
 
-impl Patterns {
-    fn insert(&mut self, pattern: Pattern) -> bool {
-        match pattern {
-            Pattern::Exact(name) => self.exact.insert(name),
-            Pattern::Prefix(prefix) => self.prefixes.insert(prefix),
+/// What the rules say about one client and one resource.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Matches {
+    /// Includes what is also denied.
+    pub allowed: Operations,
+    /// Those of `allowed` that do not only come as part of a wider grant.
+    pub explicit: Operations,
+    pub denied: Operations,
+    /// Whether an allow rule for the user, from any host, has the resource's name or a prefix of it.
+    pub is_named: bool,
+}
+
+impl Rules {
+    /// A client of unknown address matches the host of every deny rule, and of no allow rule.
+    #[must_use]
+    pub fn matches(&self, user: &str, address: Option<IpAddr>, resource: Resource<'_>) -> Matches {
+        let address = address.map(|address| address.to_canonical());
+        let mut found = Matches::default();
+        for index in self.indexes(user, resource.kind()) {
+            for (rule, host) in index.covering(resource.name()).flatten() {
+                let allows = rule.effect == Effect::Allow;
+                found.is_named |= allows && rule.prefix() != Some("");
+                let applies = match *host {
+                    Host::Any => true,
+                    Host::Address(host) => address.map_or(!allows, |address| address == host),
+                    Host::Nobody => false,
+                };
+                if applies && allows {
+                    found.allowed.insert(rule.operations());
+                    if rule.grant.is_none() {
+                        found.explicit.insert(rule.operations());
+                    }
+                } else if applies {
+                    found.denied.insert(rule.operations());
+                }
+            }
+        }
+        found
+    }
+
+    /// Whether anybody is allowed to use this group or transactional id by a pattern other than `*`.
+    #[must_use]
+    pub fn reserves(&self, resource: Resource<'_>) -> bool {
+        self.reserving
+            .get(&resource.kind())
+            .is_some_and(|index| index.covering(resource.name()).next().is_some())
+    }
+
+    /// One rule for each pattern of the user, and of `User:*`.
+    pub fn patterns_of(&self, user: &str, resource: ResourceType) -> impl Iterator<Item = &Rule> {
+        let patterns = self
+            .indexes(user, resource)
+            .flat_map(|index| index.exact.values().chain(index.prefixes.values()));
+        patterns.filter_map(|rules| rules.keys().next())
+    }
+
+    /// The rules after `after` that have the filter's principal, in order. The caller applies the rest of the filter.
+    pub fn candidates<'a>(
+        &'a self,
+        filter: &Filter,
+        after: Option<&Rule>,
+    ) -> impl Iterator<Item = &'a Rule> + use<'a> {
+        let principal = filter.principal.clone();
+        // No stored rule has an empty name, so this sorts before all of the principal's.
+        let before_first = Rule {
+            principal: principal.clone().unwrap_or_default(),
+            ..Rule::deny("", Operation::All, Resource::Topic(b""))
+        };
+        let start = after.filter(|after| **after > before_first).cloned().unwrap_or(before_first);
+        let rest = self.all.range::<Rule, _>((Bound::Excluded(start), Bound::Unbounded));
+        rest.take_while(move |rule| principal.as_ref().is_none_or(|principal| *principal == rule.principal))
+    }
+
+    /// The grants of which the user has every rule, with their patterns.
+    #[must_use]
+    pub fn grants_of(&self, user: &str) -> SortedSet<(GrantKind, String)> {
+        let own = self.candidates(&Filter::of_user(user), None);
+        own.filter_map(|rule| rule.as_grant(|part| self.all.contains(part))).collect()
+    }
+
+    #[must_use]
+    pub fn all(&self) -> &SortedSet<Rule> {
+        &self.all
+    }
+
+    fn indexes<'a>(
+        &'a self,
+        user: &str,
+        resource: ResourceType,
+    ) -> impl Iterator<Item = &'a Index> + use<'a> {
+        let by_user = self.by_resource.get(&resource);
+        let own = by_user.and_then(|by_user| by_user.get(user));
+        own.into_iter().chain(by_user.and_then(|by_user| by_user.get(WILDCARD)))
+    }
+
+    /// Adds all of the rules or none, because a deny rule may be meant to narrow the others.
+    pub(super) fn add(&mut self, mut rules: SortedSet<Rule>) -> Result<Reply, Refusal> {
+        if rules.iter().any(|rule| rule.validate().is_err()) {
+            return Err(Refusal::InvalidPattern);
+        }
+        rules.retain(|rule| !self.all.contains(rule));
+        let bytes = self.bytes + rules.iter().map(Rule::encoded_len).sum::<usize>();
+        if bytes > limits::ACL_BYTES_MAX {
+            return Err(Refusal::TooManyGrants);
+        }
+        self.bytes = bytes;
+        for rule in rules {
+            if let Some(user) = rule.user() {
+                self.by_resource
+                    .entry(rule.resource)
+                    .or_default()
+                    .entry(user.to_owned())
+                    .or_default()
+                    .insert(&rule);
+            }
+            if is_reserving(&rule) {
+                self.reserving.entry(rule.resource).or_default().insert(&rule);
+            }
+            self.all.insert(rule);
+        }
+        Ok(Reply::Granted)
+    }
+
+    pub(super) fn remove(&mut self, rules: &[Rule]) -> Reply {
+        for rule in rules {
+            if !self.all.remove(rule) {
+                continue;
+            }
+            self.bytes -= rule.encoded_len();
+            if let Some(user) = rule.user() {
+                let by_user = self.by_resource.get_mut(&rule.resource).expect("the rule is indexed");
+                let index = by_user.get_mut(user).expect("the rule is indexed");
+                index.remove(rule);
+                if index.is_empty() {
+                    by_user.remove(user);
+                }
+            }
+            if is_reserving(rule) {
+                self.reserving.get_mut(&rule.resource).expect("the rule is indexed").remove(rule);
+            }
+        }
+        self.by_resource.retain(|_, by_user| !by_user.is_empty());
+        self.reserving.retain(|_, index| !index.is_empty());
+        Reply::Revoked
+    }
+
+    /// Keeps the deny rules. A certificate of that name needs no account, and would gain what `User:*` may do.
+    pub(super) fn remove_user(&mut self, user: &str) {
+        let own = self.candidates(&Filter::of_user(user), None);
+        let allowing = Vec::from_iter(own.filter(|rule| rule.effect == Effect::Allow).cloned());
+        self.remove(&allowing);
+    }
+}
+
+/// Allowing `*` to one user, or letting one monitor a group, must not stop every other application.
+fn is_reserving(rule: &Rule) -> bool {
+    let operation = match rule.resource {
+        ResourceType::Group => Operation::Read,
+        ResourceType::TransactionalId => Operation::Write,
+        _ => return false,
+    };
+    rule.effect == Effect::Allow && rule.operations().contains(operation) && rule.prefix() != Some("")
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Host {
+    Any,
+    Address(IpAddr),
+    Nobody,
+}
+
+impl Host {
+    fn of(rule: &Rule) -> Self {
+        match rule.host.parse::<IpAddr>() {
+            Ok(address) => Self::Address(address.to_canonical()),
+            Err(_) if &*rule.host == WILDCARD => Self::Any,
+            Err(_) => Self::Nobody,
+        }
+    }
+}
+
+/// The rules of one pattern. Never empty.
+type PatternRules = SortedMap<Rule, Host>;
+
+/// Rules by their pattern. The name `*` is the empty prefix.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Index {
+    exact: SortedMap<Vec<u8>, PatternRules>,
+    prefixes: SortedMap<Vec<u8>, PatternRules>,
+}
+
+impl Index {
+    fn insert(&mut self, rule: &Rule) {
+        self.table_of(rule)
+            .entry(Self::key_of(rule).to_vec())
+            .or_default()
+            .insert(rule.clone(), Host::of(rule));
+    }
+
+    fn remove(&mut self, rule: &Rule) {
+        let table = self.table_of(rule);
+        let rules = table.get_mut(Self::key_of(rule)).expect("the rule is indexed");
+        rules.remove(rule);
+        if rules.is_empty() {
+            table.remove(Self::key_of(rule));
         }
     }
 
-    fn remove(&mut self, pattern: &Pattern) -> bool {
-        match pattern {
-            Pattern::Exact(name) => self.exact.remove(name),
-            Pattern::Prefix(prefix) => self.prefixes.remove(prefix),
-        }
+    fn is_empty(&self) -> bool {
+        self.exact.is_empty() && self.prefixes.is_empty()
     }
 
-    fn contains(&self, pattern: &Pattern) -> bool {
-        match pattern {
-            Pattern::Exact(name) => self.exact.contains(name),
-            Pattern::Prefix(prefix) => self.prefixes.contains(prefix),
-        }
+    fn table_of(&mut self, rule: &Rule) -> &mut SortedMap<Vec<u8>, PatternRules> {
+        if rule.prefix().is_some() { &mut self.prefixes } else { &mut self.exact }
     }
 
-    /// Iterates in the sort order of [`Pattern`].
-    fn iter(&self) -> impl Iterator<Item = Pattern> {
-        let exact = self.exact.iter().cloned().map(Pattern::Exact);
-        exact.chain(self.prefixes.iter().cloned().map(Pattern::Prefix))
+    fn key_of(rule: &Rule) -> &[u8] {
+        rule.prefix().unwrap_or(&rule.name).as_bytes()
     }
 
-    fn matches(&self, name: &str) -> bool {
-        self.exact.contains(name) || self.has_prefix_of(name)
-    }
-
-    /// Whether any stored prefix matches `name`.
+    /// The patterns that match `name`.
     ///
     /// The greatest stored prefix `<= name` either matches, or every possible match is a prefix of the part
     /// that the two share. Each lookup therefore shortens the search key.
-    fn has_prefix_of(&self, name: &str) -> bool {
-        let mut rest = name;
-        loop {
-            let up_to = (Bound::Unbounded, Bound::Included(rest));
-            let Some(found) = self.prefixes.range::<str, _>(up_to).next_back() else { return false };
-            let shared = rest.chars().zip(found.chars()).take_while(|(a, b)| a == b);
-            let shared: usize = shared.map(|(it, _)| it.len_utf8()).sum();
-            if shared == found.len() {
-                return true;
+    fn covering<'a>(&'a self, name: &'a [u8]) -> impl Iterator<Item = &'a PatternRules> {
+        let mut rest = Some(name);
+        let next_prefix = move || loop {
+            let key = rest?;
+            let (prefix, rules) =
+                self.prefixes.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back()?;
+            let shared = key.iter().zip(prefix).take_while(|(left, right)| left == right).count();
+            if shared == prefix.len() {
+                rest = shared.checked_sub(1).map(|shorter| &key[..shorter]);
+                return Some(rules);
             }
-            rest = &rest[..shared];
-        }
+            rest = Some(&key[..shared]);
+        };
+        self.exact.get(name).into_iter().chain(std::iter::from_fn(next_prefix))
     }
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct UserGrants {
-    /// Indexed by the operation's number, less one.
-    by_operation: [Patterns; Operation::ALL.len()],
-    count: usize,
-}
-
-impl UserGrants {
-    fn patterns(&self, operation: Operation) -> &Patterns {
-        &self.by_operation[operation as usize - 1]
-    }
-
-    fn patterns_mut(&mut self, operation: Operation) -> &mut Patterns {
-        &mut self.by_operation[operation as usize - 1]
-    }
-}
-
-/// The patterns of all users for one operation. Derived, so that a fetch need not search every user's grants.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Reserved {
-    patterns: Patterns,
-    holder_counts: SortedMap<Pattern, usize>,
-}
-
-impl Reserved {
-    fn insert(&mut self, pattern: &Pattern) {
-        // Granting `*` to one user must not stop every other application.
-        if !matches!(pattern, Pattern::Prefix(prefix) if prefix.is_empty()) {
-            *self.holder_counts.entry(pattern.clone()).or_default() += 1;
-            self.patterns.insert(pattern.clone());
-        }
-    }
-
-    fn remove(&mut self, pattern: &Pattern) {
-        let Some(count) = self.holder_counts.get_mut(pattern) else { return };
-        *count -= 1;
-        if *count == 0 {
-            self.holder_counts.remove(pattern);
-            self.patterns.remove(pattern);
-        }
-    }
-}
-
-/// The grants that close the matching names to users without one.
-const RESERVING: [Operation; 2] = [Operation::Group, Operation::Transaction];
-
-/// The ACL table.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Grants {
-    by_user: SortedMap<UserName, UserGrants>,
-    /// For each of [`RESERVING`].
-    reserved: [Reserved; 2],
-    count: usize,
-}
-
-impl Grants {
-    pub(super) fn grantees(&self) -> impl Iterator<Item = &str> {
-        self.by_user.keys().map(UserName::as_str)
-    }
-
-    pub(super) fn matches(&self, user: &str, operation: Operation, name: &str) -> bool {
-        self.by_user.get(user).is_some_and(|grants| grants.patterns(operation).matches(name))
-    }
-
-    pub(super) fn reserves(&self, operation: Operation, name: &str) -> bool {
-        RESERVING.binary_search(&operation).is_ok_and(|at| self.reserved[at].patterns.matches(name))
-    }
-
-    /// A user's grants, sorted by operation (`produce` first) and then by pattern.
-    pub(super) fn for_user(&self, user: &str) -> impl Iterator<Item = (Operation, Pattern)> {
-        self.by_user.get(user).into_iter().flat_map(|grants| {
-            Operation::ALL.into_iter().flat_map(move |operation| {
-                grants.patterns(operation).iter().map(move |pattern| (operation, pattern))
-            })
-        })
-    }
-
-    /// The users that have a grant, sorted bytewise.
-    pub(super) fn users(&self) -> impl Iterator<Item = &UserName> {
-        self.by_user.keys()
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.count
-    }
-
-    /// Adds a grant idempotently. Returns `false` and changes nothing if a limit would be exceeded.
-    pub(super) fn insert(&mut self, user: UserName, operation: Operation, pattern: Pattern) -> bool {
-        let grants = self.by_user.get(user.as_str());
-        if grants.is_some_and(|grants| grants.patterns(operation).contains(&pattern)) {
-            return true;
-        }
-        let count = grants.map_or(0, |grants| grants.count);
-        if count >= limits::GRANTS_PER_USER_MAX || self.count >= limits::GRANTS_MAX {
-            return false;
-        }
-        if let Ok(at) = RESERVING.binary_search(&operation) {
-            self.reserved[at].insert(&pattern);
-        }
-        let grants = self.by_user.entry(user).or_default();
-        grants.patterns_mut(operation).insert(pattern);
-        grants.count += 1;
-        self.count += 1;
-        true
-    }
-
-    fn remove(&mut self, user: &UserName, operation: Operation, pattern: &Pattern) {
-        let Some(grants) = self.by_user.get_mut(user) else { return };
-        if grants.patterns_mut(operation).remove(pattern) {
-            grants.count -= 1;
-            self.count -= 1;
-            if let Ok(at) = RESERVING.binary_search(&operation) {
-                self.reserved[at].remove(pattern);
-            }
-        }
-        if grants.count == 0 {
-            self.by_user.remove(user);
-        }
-    }
-
-    pub(super) fn remove_user(&mut self, user: &str) {
-        if let Some(grants) = self.by_user.remove(user) {
-            self.count -= grants.count;
-            for (operation, reserved) in RESERVING.into_iter().zip(&mut self.reserved) {
-                grants.patterns(operation).iter().for_each(|pattern| reserved.remove(&pattern));
-            }
-        }
+impl Grant {
+    pub(super) fn rules(&self) -> Result<Vec<Rule>, Refusal> {
+        let user = UserName::new(&self.user).map_err(|_| Refusal::InvalidUserName)?;
+        let pattern = str::from_utf8(&self.pattern).map_err(|_| Refusal::InvalidPattern)?;
+        self.operation.rules(user.as_str(), pattern).map_err(|_| Refusal::InvalidPattern)
     }
 }
 
 impl Cluster {
-    pub(super) fn grant(&mut self, grant: &Grant) -> Result<Reply, Refusal> {
-        let user = UserName::new(&grant.user).map_err(|_| Refusal::InvalidUserName)?;
-        let pattern = Pattern::new(grant.operation, &grant.pattern).map_err(|_| Refusal::InvalidPattern)?;
-        let inserted = self.grants.insert(user, grant.operation, pattern);
-        if inserted { Ok(Reply::Granted) } else { Err(Refusal::TooManyGrants) }
-    }
-
-    pub(super) fn revoke(&mut self, grant: &Grant) -> Result<Reply, Refusal> {
-        let user = UserName::new(&grant.user).map_err(|_| Refusal::InvalidUserName)?;
-        let pattern = Pattern::new(grant.operation, &grant.pattern).map_err(|_| Refusal::InvalidPattern)?;
-        self.grants.remove(&user, grant.operation, &pattern);
-        Ok(Reply::Revoked)
+    /// The ACL table.
+    #[must_use]
+    pub fn rules(&self) -> &Rules {
+        &self.rules
     }
 }

@@ -5,13 +5,14 @@
 //! permissions) are validated when decoded.
 
 use bytes::{Bytes, BytesMut};
+use types::acl::{GrantKind, Rule};
 use types::codec::{Codec, Variants};
 use types::{FenceToken, Incarnation, NodeId, RaftIndex, WallTime};
 
 use super::users::OptionalRole;
 use super::{
     AcquireLease, AddNode, ChangeNode, ChangeRing, Declaration, EnableFlag, KafkaAddresses, LockoutRules,
-    Operation, PasswordHash, Permissions, Policy, Refusal, Role, SetNode,
+    PasswordHash, Permissions, Policy, Refusal, Role, SetNode,
 };
 use crate::machine::{Envelope, Version};
 
@@ -22,7 +23,7 @@ use crate::machine::{Envelope, Version};
 pub enum Command {
     /// Adds a user.
     CreateUser(CreateUser) = 1,
-    /// Deletes a user with its grants and lockouts. Succeeds even if the user does not exist.
+    /// Deletes a user with its allow rules and lockouts. Succeeds even if the user does not exist.
     DeleteUser { user: Bytes } = 2,
     /// Sets a user's password and assigns a new revision.
     ChangePassword {
@@ -59,6 +60,10 @@ pub enum Command {
     Grant(Grant) = 16,
     /// Removes an ACL grant. Idempotent.
     Revoke(Grant) = 17,
+    /// Adds all of these ACL rules, or none. Idempotent.
+    AddRules(Vec<Rule>) = 60,
+    /// Removes exactly these ACL rules. Idempotent.
+    RemoveRules(Vec<Rule>) = 61,
     /// Counts a failed login.
     RecordFailure {
         attempt: Attempt,
@@ -156,7 +161,7 @@ pub struct CreateUser {
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
 pub struct Grant {
     pub user: Bytes,
-    pub operation: Operation,
+    pub operation: GrantKind,
     pub pattern: Bytes,
 }
 

@@ -2,7 +2,7 @@
 //! ring, the lease, feature flags and cluster-wide settings.
 //!
 //! Each table has its own module and snapshot section. A command changes one table, except that deleting a
-//! user also deletes its grants and lockouts. Password verification, authorization, topic policy bindings,
+//! user also deletes its allow rules and lockouts. Password verification, authorization, topic policy bindings,
 //! placement, liveness and the execution of ring changes are handled elsewhere.
 //!
 //! Invariants (the property tests check them after every step):
@@ -14,7 +14,7 @@
 //! - C-2, C-6, C-10: fence tokens, ring versions and incarnations never decrease. Ring tokens never move.
 //!   Removing a node and enabling a flag are permanent.
 //! - C-1: a ring change requires the latest fence token and the current ring version.
-//! - Derived indexes (lockout order, grant count) match a full rescan and are not stored in snapshots.
+//! - Derived indexes (lockout order, ACL patterns) match a full rescan and are not stored in snapshots.
 
 mod acl;
 mod brokers;
@@ -40,7 +40,7 @@ mod users;
 use bytes::Bytes;
 use types::RaftIndex;
 
-pub use acl::{InvalidPattern, Operation, Pattern, Resource};
+pub use acl::{Matches, Rules};
 pub use brokers::KafkaAddresses;
 pub use command::{Attempt, Command, CreateUser, Grant};
 pub use flags::{EnableFlag, FlagName, InvalidFlagName, NodeCapabilities};
@@ -74,7 +74,7 @@ pub struct Cluster {
     applied: RaftIndex,
     users: users::Users,
     deleted_users: users::DeletedUsers,
-    grants: acl::Grants,
+    rules: Rules,
     lockouts: lockout::Lockouts,
     policies: policy::Policies,
     nodes: nodes::Nodes,
@@ -97,7 +97,7 @@ impl Cluster {
             applied: RaftIndex::ZERO,
             users: users::Users::default(),
             deleted_users: users::DeletedUsers::default(),
-            grants: acl::Grants::default(),
+            rules: Rules::default(),
             lockouts: lockout::Lockouts::default(),
             policies: policy::Policies::default(),
             nodes: nodes::Nodes::default(),
@@ -163,8 +163,10 @@ impl Cluster {
             Command::SetVerifiers { user, changes, at } => self.set_verifiers(user, &changes, at),
             Command::SetRole { user, role, at } => self.set_role(&user, None, role, at),
             Command::SetRoleAt { user, revision, role, at } => self.set_role(&user, Some(revision), role, at),
-            Command::Grant(grant) => self.grant(&grant),
-            Command::Revoke(grant) => self.revoke(&grant),
+            Command::Grant(grant) => self.rules.add(grant.rules()?.into_iter().collect()),
+            Command::Revoke(grant) => Ok(self.rules.remove(&grant.rules()?)),
+            Command::AddRules(rules) => self.rules.add(rules.into_iter().collect()),
+            Command::RemoveRules(rules) => Ok(self.rules.remove(&rules)),
             Command::RecordFailure { attempt, rules } => self.record_failure(&attempt, rules),
             Command::RecordSuccess { user, address } => self.record_success(&user, &address),
             Command::Unlock { user, address } => self.unlock(&user, address.as_ref()),

@@ -5,8 +5,8 @@ use std::ops::Bound;
 use types::{NodeId, RaftIndex, WallTime};
 
 use super::{
-    Address, Cluster, FlagName, Lease, Lockout, Node, NodesRevision, Operation, Pattern, Policy, PolicyName,
-    Topology, User, UserName,
+    Address, Cluster, FlagName, Lease, Lockout, Node, NodesRevision, Policy, PolicyName, Topology, User,
+    UserName,
 };
 use crate::machine::{self, Version};
 
@@ -54,39 +54,6 @@ impl Cluster {
     #[must_use]
     pub fn user_count(&self) -> usize {
         self.users.len()
-    }
-
-    /// Whether an ACL grant allows the operation on the topic or group. Ignores global permissions.
-    #[must_use]
-    pub fn is_granted(&self, user: &str, operation: Operation, name: &str) -> bool {
-        self.grants.matches(user, operation, name)
-    }
-
-    /// Whether any user has a grant, other than `*`, that reserves the consumer group or transactional id.
-    #[must_use]
-    pub fn is_reserved(&self, operation: Operation, name: &str) -> bool {
-        self.grants.reserves(operation, name)
-    }
-
-    /// A user's grants, sorted by operation (`produce` first) and then by pattern.
-    pub fn grants_of(&self, user: &str) -> impl Iterator<Item = (Operation, Pattern)> {
-        self.grants.for_user(user)
-    }
-
-    /// The names that have grants, sorted bytewise.
-    pub fn grantees(&self) -> impl Iterator<Item = &str> {
-        self.grants.grantees()
-    }
-
-    /// The names that have grants but no account.
-    pub fn grantees_without_account(&self) -> impl Iterator<Item = &str> {
-        self.grants.grantees().filter(|name| self.user(name).is_none())
-    }
-
-    /// Number of grants; at most [`types::limits::GRANTS_MAX`].
-    #[must_use]
-    pub fn grant_count(&self) -> usize {
-        self.grants.len()
     }
 
     /// When the lock on this user and address ends. The time may be in the past.

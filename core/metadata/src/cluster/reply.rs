@@ -104,7 +104,7 @@ pub enum Refusal {
     /// A pattern that no topic name can match.
     #[error("invalid_acl")]
     InvalidPattern,
-    /// The per-user or total grant limit has been reached.
+    /// The ACL table is full.
     #[error("too_many_grants")]
     TooManyGrants,
     #[error("invalid_address")]

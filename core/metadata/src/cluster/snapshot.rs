@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! users    = next revision:u64  count:u32 row*        sorted by name
-//! grants   = count:u32 row*                           sorted by user, operation, pattern
+//! rules    = count:u32 row*                           sorted by their fields in order
 //! lockouts = count:u32 row*                           sorted by user, address
 //! policies = count:u32 row*  count:u32 retired*       sorted by name
 //! ring     = seeded:u8  then, if seeded:  version:u64  next_vnode:u64
@@ -20,7 +20,7 @@ use types::codec::{self, Codec, Reader, Writer};
 use types::collections::SortedMap;
 use types::{RaftIndex, Ring, limits};
 
-use super::{Cluster, Intent, Lockout, Pattern, Policy, RingChange, Topology, acl, lockout, policy, users};
+use super::{Cluster, Intent, Lockout, Policy, RingChange, Topology, acl, lockout, policy, users};
 use crate::machine::Version;
 pub use crate::sections::Error;
 use crate::sections::{Header, Sections, end_sections, put_section};
@@ -28,7 +28,7 @@ use crate::sections::{Header, Sections, end_sections, put_section};
 const MAGIC: [u8; 3] = *b"MCL";
 
 const USERS: u16 = 1;
-const GRANTS: u16 = 2;
+const RULES: u16 = 2;
 const LOCKOUTS: u16 = 3;
 const POLICIES: u16 = 4;
 const NODES: u16 = 5;
@@ -46,7 +46,7 @@ impl Cluster {
     pub fn encode_snapshot(&self) -> Bytes {
         let mut out = Header { version: self.version, applied: self.applied }.encode(MAGIC);
         put_section(&mut out, USERS, |out| self.users.encode_to(out));
-        put_section(&mut out, GRANTS, |out| put_grants(out, &self.grants));
+        put_section(&mut out, RULES, |out| self.rules.all().encode_to(out));
         put_section(&mut out, LOCKOUTS, |out| put_lockouts(out, &self.lockouts));
         put_section(&mut out, POLICIES, |out| put_policies(out, &self.policies));
         put_section(&mut out, NODES, |out| self.nodes.encode_to(out));
@@ -72,7 +72,7 @@ impl Cluster {
         let sections = Sections::split(reader, |number| (USERS..=TIER).contains(&number))?;
         let mut state = Self { applied, ..Self::new(version) };
         state.users = sections.read_with(USERS, users)?;
-        state.grants = sections.read_with(GRANTS, grants)?;
+        state.rules = sections.read_with(RULES, rules)?;
         state.lockouts = sections.read_with(LOCKOUTS, |reader| lockouts(reader, state.applied))?;
         state.policies = sections.read_with(POLICIES, policies)?;
         state.nodes = sections.read(NODES)?;
@@ -95,29 +95,9 @@ fn users(reader: &mut Reader) -> Result<users::Users, Error> {
     Ok(table)
 }
 
-fn put_grants(out: &mut BytesMut, grants: &acl::Grants) {
-    out.put_count(grants.len());
-    for user in grants.users() {
-        for (operation, pattern) in grants.for_user(user.as_str()) {
-            user.encode_to(out);
-            operation.encode_to(out);
-            pattern.encode_to(out);
-        }
-    }
-}
-
-fn grants(reader: &mut Reader) -> Result<acl::Grants, Error> {
-    let mut table = acl::Grants::default();
-    reader.check_len(..=limits::GRANTS_MAX, "the number of grants")?;
-    for row in reader.rows()? {
-        let ((user, operation, pattern), ()): ((_, _, Pattern), _) = row?;
-        if Pattern::new(operation, pattern.to_string().as_bytes()).as_ref() != Ok(&pattern) {
-            return Err(Error::Inconsistent("invalid pattern"));
-        }
-        if !table.insert(user, operation, pattern) {
-            return Err(Error::Inconsistent("too many grants for one user"));
-        }
-    }
+fn rules(reader: &mut Reader) -> Result<acl::Rules, Error> {
+    let mut table = acl::Rules::default();
+    table.add(reader.read()?).map_err(|_| Error::Inconsistent("invalid ACL rules"))?;
     Ok(table)
 }
 

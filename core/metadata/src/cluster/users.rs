@@ -251,7 +251,7 @@ impl Cluster {
             if let Some(row) = self.users.by_name.remove(name) {
                 self.deleted_users.insert(name.clone(), row.created_at);
             }
-            self.grants.remove_user(name.as_str());
+            self.rules.remove_user(name.as_str());
             self.lockouts.clear(name, None);
         }
         Reply::UserDeleted { user, revision: self.users.next_revision }

@@ -85,6 +85,13 @@ encode_as!(bool => u8, |value| u8::from(*value), |byte| (byte < 2).then_some(byt
 encode_as!(NonZeroU32 => u32, |value| value.get(), Self::new);
 encode_as!(String => blob, |text| text.as_bytes(), |bytes| str::from_utf8(&bytes).ok().map(Self::from));
 encode_as!(Arc<str> => blob, |text| text.as_bytes(), |bytes| str::from_utf8(&bytes).ok().map(Self::from));
+encode_as!(std::net::IpAddr => u128,
+    |address| match address {
+        Self::V4(address) => address.to_ipv6_mapped().to_bits(),
+        Self::V6(address) => address.to_bits(),
+    },
+    |bits| Some(std::net::Ipv6Addr::from_bits(bits).to_canonical())
+);
 encode_as!(Range<Offset> => (Offset, Offset), |it| (it.start, it.end), |it| Some(it.0..it.1));
 
 macro_rules! integers {

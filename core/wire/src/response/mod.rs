@@ -49,7 +49,7 @@ pub use topics::{
     TopicSummaries, TopicSummary,
 };
 pub use upgrade::{FormatFlag, NodeBuild, UpgradeBlocker, UpgradeStatus};
-pub use users::{Grant, User, UserDetails, UserDetailsPage, UserPage, UserV2};
+pub use users::{Grant, RulePage, User, UserDetails, UserDetailsPage, UserPage, UserV2};
 
 use crate::formats::NonNull;
 use crate::{ApiKey, Malformed, Reason, VectoredBuf};
@@ -160,6 +160,8 @@ pub enum Payload {
     Import(crate::import::Response),
     /// One page of deleted topics.
     Trash(crate::trash::TrashPage),
+    /// One page of ACL rules.
+    Rules(RulePage),
     /// The result of a step of `tier`.
     Tier(crate::tier::Response),
     TierStatus(Box<crate::tier_status::Status>),

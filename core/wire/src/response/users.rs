@@ -1,5 +1,6 @@
 //! Responses that list users and ACL entries.
 
+use types::acl::Rule;
 use types::codec::Codec;
 
 use crate::Str;
@@ -59,4 +60,13 @@ pub struct Grant {
     pub operation: Str,
     /// The pattern of topic or group names.
     pub pattern: Str,
+}
+
+/// A `list_rules` response.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
+pub struct RulePage {
+    /// Sorted by their fields in order. May be empty on any page.
+    pub rules: Vec<Rule>,
+    /// The `after` of the next page; null on the last page.
+    pub next: Option<Box<Rule>>,
 }

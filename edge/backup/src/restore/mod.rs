@@ -104,8 +104,7 @@ pub async fn restore(
     // The settings and policies come first, because they protect the users and topics that follow.
     settings::configure(cluster, &prepared.additions.first, options.dry_run).await?;
     prepared.warnings.extend(access::restore_policies(cluster, &prepared.policies, options.dry_run).await?);
-    let users = &prepared.backup.manifest.users;
-    prepared.warnings.extend(access::restore_users(cluster, users, options.dry_run).await?);
+    prepared.warnings.extend(access::restore(cluster, &prepared.backup.manifest, options.dry_run).await?);
     if !options.dry_run {
         for plan in &prepared.plans {
             plan.publish(cluster).await?;

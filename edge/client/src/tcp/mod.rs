@@ -17,6 +17,7 @@ mod producer;
 mod read_retry;
 mod retry_log;
 mod routes;
+mod rules;
 mod scan;
 mod settings;
 mod socket;

@@ -75,6 +75,7 @@ pub(super) fn applies_to(key: ApiKey) -> bool {
             | ApiKey::ListFlags
             | ApiKey::ListGroups
             | ApiKey::ListPolicies
+            | ApiKey::ListRules
             | ApiKey::ListSegments
             | ApiKey::ListTopics
             | ApiKey::ListTrash

@@ -97,7 +97,7 @@ pub(super) fn may_fail_bounds_check(world: &World, id: CallId) -> bool {
 pub(in super::super) fn on_request(world: &mut World, id: CallId) {
     let call = &world.calls[id];
     let Op::Commit(op) = call.op.clone() else { return };
-    let is_authorized = world.clients[call.client].has_permission(Operation::Consume);
+    let is_authorized = world.clients[call.client].has_permission(Operation::Read);
     let Some(index) = call.topic.filter(|_| is_authorized && op.group_is_valid()) else { return };
     let (Some(group), Some(issued)) = (&op.group, committable_cursor(world, index, op.cursor.as_ref()))
     else {

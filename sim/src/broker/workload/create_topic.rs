@@ -26,7 +26,7 @@ pub(in super::super) fn on_request(world: &mut World, id: CallId) {
     let call = &world.calls[id];
     let Op::Create { bits } = call.op else { return };
     if let Some(name) = call.name
-        && world.clients[call.client].has_permission(Operation::Produce)
+        && world.clients[call.client].has_permission(Operation::Write)
     {
         world.model.names[name].creating.insert(id, bits);
     }

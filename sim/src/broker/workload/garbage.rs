@@ -41,7 +41,7 @@ fn sample(world: &mut World, client: usize) -> BytesMut {
         shape @ 5.. => {
             let record = produce::sample(world, 0, 0, None);
             let mut batch = ProduceBatch::from_produce(Produce::new(b"a", &[record]));
-            if shape == 5 && world.clients[client].has_permission(broker::Operation::Produce) {
+            if shape == 5 && world.clients[client].has_permission(broker::Operation::Write) {
                 // Either the records are not compressed, or what is compressed is not a record.
                 batch.flags = 1;
                 if world.rng.random_bool(0.7) {

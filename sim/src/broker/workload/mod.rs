@@ -158,8 +158,7 @@ impl World {
         }
         let name = self.random_topic();
         let is_missing = name.is_some_and(|name| self.model.names[name].current.is_none());
-        if is_missing && self.rng.random_bool(0.5) && self.clients[client].has_permission(Operation::Produce)
-        {
+        if is_missing && self.rng.random_bool(0.5) && self.clients[client].has_permission(Operation::Write) {
             return create_topic::send(self, client, conn, name);
         }
         match self.clients[client].role {
@@ -200,9 +199,9 @@ impl World {
         // Clients usually avoid operations they lack permission for.
         if self.rng.random_bool(0.95) {
             let caller = &self.clients[client];
-            if !caller.has_permission(Operation::Produce) {
+            if !caller.has_permission(Operation::Write) {
                 (produce, fetch, commit) = (0, fetch + produce, commit + 5);
-            } else if !caller.has_permission(Operation::Consume) {
+            } else if !caller.has_permission(Operation::Read) {
                 (produce, fetch, commit) = (95, 0, 0);
             }
         }

@@ -111,7 +111,7 @@ pub(in super::super) fn on_request(world: &mut World, id: CallId) {
     else {
         return;
     };
-    let is_authorized = world.clients[call.client].has_permission(Operation::Produce);
+    let is_authorized = world.clients[call.client].has_permission(Operation::Write);
     let Some(topic) = call.topic.filter(|_| is_authorized && op.count > 0) else { return };
     let topic = &mut world.model.topics[topic];
     if !topic.sealed {

@@ -12,7 +12,7 @@ use crate::metadata::summaries::Summary;
 
 const NODE: &str = "00000000000000000000000000000005";
 const TOPIC: &str = "00000000000000000000000000000006";
-const SESSION: &str = "000000026d65 0000000000000009 01";
+const SESSION: &str = "000000026d65 0000000000000009 00";
 
 #[track_caller]
 fn assert_golden<T: Codec + std::fmt::Debug>(value: &T, hex: &str) {

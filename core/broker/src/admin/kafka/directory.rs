@@ -10,7 +10,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use metadata::cluster::{Pattern, Resource};
+use types::acl::ResourceType;
 use types::collections::{SortedMap, SortedSet};
 use types::{Codec, Instant, TopicName, VnodeId, limits};
 use wire::Reason;
@@ -160,14 +160,13 @@ impl Directory {
         round.after.is_none()
     }
 
-    /// Checks only the topics that the user's grants name. The rest have what global permissions allow.
+    /// Checks only the topics that the user's rules name. The rest are all treated alike.
     fn visible_to(&self, ctx: &Context, session: &Session) -> Vec<VisibleTopic> {
         let mut granted = SortedMap::new();
-        for (_, pattern) in
-            ctx.meta.cluster().grants_of(&session.user).filter(|(it, _)| it.resource() == Resource::Topic)
-        {
-            let (Pattern::Exact(first) | Pattern::Prefix(first)) = &pattern;
-            let count = if let Pattern::Exact(_) = pattern { 1 } else { usize::MAX };
+        let patterns = ctx.meta.cluster().rules().patterns_of(&session.user, ResourceType::Topic);
+        for rule in patterns.filter(|rule| rule.prefix() != Some("")) {
+            let first = &rule.name;
+            let count = if rule.prefix().is_some() { usize::MAX } else { 1 };
             let rest = self.topics.range::<str, _>((Bound::Included(&**first), Bound::Unbounded)).take(count);
             granted.extend(rest.take_while(|(name, _)| name.as_str().starts_with(&**first)));
         }

@@ -4,7 +4,6 @@ pub(super) mod directory;
 pub(super) mod native_members;
 pub(super) mod topic_ids;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use metadata::cluster::NodeState;
@@ -18,18 +17,16 @@ use wire::Reason;
 use super::{Admin, Outcome, ready, text, topics};
 use crate::api::event::{RequestId, VolumeSpace};
 use crate::api::kafka::admin::{
-    Cluster, Grant, LogDir, Member, Partition, Reply, Request, Setting, Topic, VisibleTopic,
+    Cluster, LogDir, Member, Partition, Reply, Request, Setting, Topic, VisibleTopic,
 };
 use crate::api::kafka::{Listener, Request as AnyRequest};
-use crate::api::session::{Operation, Role, Session};
+use crate::api::session::{Operation, Resource, Session};
 use crate::auth;
 use crate::context::Context;
 use crate::deferred::Freshness;
 use crate::metadata::{Catalog, brokers};
 use crate::runtime::tags::admin::Deletion;
 
-/// Kafka's list of ACLs has no pages.
-const GRANTS_LISTED_MAX: usize = 100_000;
 /// How long librdkafka caches an unused coordinator by default.
 const COORDINATOR_CACHE_AGE: Duration = Duration::from_secs(15 * 60);
 
@@ -68,7 +65,13 @@ impl Admin {
             Request::DefaultSettings => ready(settings(&ctx.meta, None)),
             Request::BrokerSettings => ready(broker_settings(ctx, session)?),
             Request::LogDir { after } => ready(log_dir(ctx, session, after, self.observations().log_space())),
-            Request::Grants(users) => ready(grants(&ctx.meta, users.as_ref())?),
+            Request::Rules { filter, after, .. } => {
+                ready(Reply::Rules(super::acls::list(ctx, &filter, after.as_deref(), usize::MAX)?))
+            }
+            Request::Authorize(..) => ready(Reply::Authorize),
+            Request::Operations(resource) => {
+                ready(Reply::Operations(auth::operations(ctx, session, resource.get())))
+            }
         }
     }
 }
@@ -77,7 +80,7 @@ impl Admin {
 pub(super) fn freshness(request: &AnyRequest) -> Option<Freshness<'_>> {
     match request {
         AnyRequest::Import(request) => Some(Freshness::Topic(Some(request.topic.as_str().as_bytes()))),
-        AnyRequest::Scram(_) | AnyRequest::Admin(Request::Grants(_)) => Some(Freshness::Cluster),
+        AnyRequest::Scram(_) | AnyRequest::Admin(Request::Rules { .. }) => Some(Freshness::Cluster),
         AnyRequest::Admin(Request::DeleteTopic(topic, _) | Request::Settings { topic, to_change: true }) => {
             Some(Freshness::Topic(Some(topic.as_str().as_bytes())))
         }
@@ -118,6 +121,7 @@ fn cluster(ctx: &Context, session: &Session, listener: Listener) -> Result<Clust
     // This node serves before it has registered a changed address.
     let own =
         brokers::broker_at(&ctx.meta, config.node, &brokers::addresses_of(&config.kafka), listener as u8);
+    let allowed = auth::operations(ctx, session, Resource::Cluster);
     Ok(Cluster {
         local: state.broker_id(config.node).ok_or(Reason::Unavailable)?,
         brokers: peers.chain(own).map(|broker| (broker.id, broker)).collect(),
@@ -127,8 +131,7 @@ fn cluster(ctx: &Context, session: &Session, listener: Listener) -> Result<Clust
         is_in_minority,
         partitions: config.kafka.partitions,
         replication_factor: config.segment_replicas.max(1).min(nodes.len()),
-        is_admin: auth::has_role(&ctx.meta, session, Role::Admin),
-        may_describe: auth::can_describe_cluster(ctx, session),
+        allowed: if allowed.contains(Operation::Describe) { allowed.0 } else { 0 },
         nodes,
     })
 }
@@ -173,10 +176,8 @@ fn led_elsewhere(
     Ok(Reply::LedElsewhere(found))
 }
 
-fn allowed(ctx: &Context, session: &Session, topic: &str) -> [Option<Operation>; 6] {
-    use Operation as O;
-    [O::Produce, O::Consume, O::Manage, O::Create, O::Describe, O::DescribeConfigs]
-        .map(|operation| auth::is_authorized(ctx, session, operation, topic.as_bytes()).then_some(operation))
+fn allowed(ctx: &Context, session: &Session, topic: &str) -> i32 {
+    auth::operations(ctx, session, Resource::Topic(topic.as_bytes())).0
 }
 
 /// `None` for a topic that is being deleted, which Kafka does not show.
@@ -282,29 +283,18 @@ fn log_dir(ctx: &Context, session: &Session, after: Option<SegmentId>, space: Op
         let (state, Status::Present(extent)) = (ctx.meta.state_for(range.topic), status) else { return None };
         let topic = state.resolve(range.topic).ok()?;
         let partition = topic.partitions_in(state.range(*range)?.span).next()?;
-        let is_visible = auth::can_access_topic(ctx, session, topic.name.as_str().as_bytes());
+        let is_visible = !auth::is_denied(
+            ctx,
+            session,
+            Operation::Describe,
+            Resource::Topic(topic.name.as_str().as_bytes()),
+        );
         is_visible.then(|| (topic.name.clone(), partition.number, extent.bytes))
     };
-    let is_admin = auth::has_role(&ctx.meta, session, Role::Admin);
     Reply::LogDir(LogDir {
-        path: if is_admin { ctx.rt.config.directories[0].clone() } else { "log".to_owned() },
-        space: space.filter(|_| is_admin),
+        path: ctx.rt.config.directories[0].clone(),
+        space,
         replicas: page.iter().filter_map(replica).collect(),
         next: page.last().filter(|_| page.len() == max).map(|(segment, _)| *segment),
     })
-}
-
-fn grants(meta: &Catalog, users: Option<&SortedSet<String>>) -> Result<Reply, Reason> {
-    let state = meta.cluster();
-    let users = state.grantees().filter(|user| users.is_none_or(|named| named.contains(*user)));
-    let mut all = users.flat_map(|name| {
-        let user: Arc<str> = name.into();
-        state.grants_of(name).map(move |(operation, pattern)| Grant {
-            user: user.clone(),
-            pattern,
-            operation,
-        })
-    });
-    let listed = all.by_ref().take(GRANTS_LISTED_MAX).collect();
-    if all.next().is_some() { Err(Reason::Unsupported) } else { Ok(Reply::Grants(listed)) }
 }

@@ -178,7 +178,7 @@ impl Streams {
     /// Keeps a connection's streams authorized after it changed its user's password.
     pub(crate) fn renew_session(&mut self, connection: ConnectionId, session: &Session) {
         for id in self.of_connection(connection).collect::<Vec<_>>() {
-            self.streams.entry(id).and_modify(|stream| stream.session = session.clone());
+            self.streams.entry(id).and_modify(|stream| stream.session.revision = session.revision);
         }
     }
 

@@ -21,16 +21,11 @@ impl KafkaGroups {
         name: &GroupName,
         mut beat: Heartbeat,
     ) -> Result<(), GroupError> {
-        if !beat
-            .topics
-            .iter()
-            .flatten()
-            .all(|topic| auth::can_consume(ctx, session, topic.as_str().as_bytes(), None))
-        {
+        if !beat.topics.iter().flatten().all(|topic| access::may_subscribe(ctx, session, name, topic)) {
             return Err(GroupError::TopicDenied);
         }
         if let Some((_, matched)) = &mut beat.matched {
-            matched.retain(|topic| auth::can_consume(ctx, session, topic.as_str().as_bytes(), None));
+            matched.retain(|topic| access::may_subscribe(ctx, session, name, topic));
         }
         if beat.member.id.is_empty() {
             beat.member.id = kafka::Uuid::from_u128(ctx.rt.random()).to_string().into();
@@ -69,9 +64,6 @@ impl KafkaGroups {
         if !group.roster.topics().all(|it| auth::can_access_topic(ctx, session, it.as_str().as_bytes())) {
             return Err(GroupError::TopicDenied);
         }
-        Ok(GroupReply::Consumers {
-            details: group.details(),
-            may_delete: access::has_grant(ctx, session, name),
-        })
+        Ok(GroupReply::Consumers { details: group.details() })
     }
 }

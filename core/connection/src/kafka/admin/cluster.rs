@@ -15,7 +15,7 @@ use types::TopicName;
 use types::collections::{SortedMap, SortedSet};
 use wire::Reason;
 
-use super::{Call, Failure, acls, ask, status};
+use super::{Call, Failure, ask, status};
 
 const BROKER_ENDPOINT: i8 = 1;
 const CONTROLLER_ENDPOINT: i8 = 2;
@@ -40,7 +40,7 @@ pub(in crate::kafka) async fn describe_cluster(
     (response.error_code, response.error_message) = status(&cluster);
     let Ok(cluster) = cluster else { return response };
     if request.include_cluster_authorized_operations {
-        response.cluster_authorized_operations = acls::cluster_operations(&cluster);
+        response.cluster_authorized_operations = cluster.allowed;
     }
     let brokers = cluster.brokers.into_values().map(|broker| {
         DescribeClusterBroker::default()
@@ -73,7 +73,15 @@ pub(in crate::kafka) async fn describe_log_dirs(
     request: DescribeLogDirsRequest,
 ) -> DescribeLogDirsResponse {
     let failed = |_| DescribeLogDirsResult::default().with_error_code(ErrorCode::KafkaStorageError.code());
-    DescribeLogDirsResponse::default().with_results(vec![log_dir(cx, request).await.unwrap_or_else(failed)])
+    let response = DescribeLogDirsResponse::default();
+    match log_dir(cx, request).await {
+        // Before version 3, clients take an empty list for that error.
+        Err(Reason::PermissionDenied) if cx.version < 3 => response,
+        Err(Reason::PermissionDenied) => {
+            response.with_error_code(ErrorCode::ClusterAuthorizationFailed.code())
+        }
+        result => response.with_results(vec![result.unwrap_or_else(failed)]),
+    }
 }
 
 async fn log_dir(cx: &Call, request: DescribeLogDirsRequest) -> Result<DescribeLogDirsResult, Reason> {

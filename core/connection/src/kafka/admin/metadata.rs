@@ -11,7 +11,7 @@ use kafka::{ErrorCode, Uuid};
 use types::{TopicId, TopicName};
 use wire::Reason;
 
-use super::{Call, acls, ask, bytes, distinct, each};
+use super::{Call, ask, bytes, distinct, each};
 
 /// Tools probe for these. An empty topic of that name would tell them that there are no groups.
 const KAFKA_INTERNAL_TOPICS: [&str; 3] = ["__consumer_offsets", "__transaction_state", "__share_group_state"];
@@ -53,7 +53,7 @@ pub(in crate::kafka) async fn metadata(
         .with_cluster_id(Some(super::cluster::cluster_id(cx)))
         .with_controller_id(BrokerId(cluster.local));
     if request.include_cluster_authorized_operations {
-        response.cluster_authorized_operations = acls::cluster_operations(&cluster);
+        response.cluster_authorized_operations = cluster.allowed;
     }
     let with_operations = request.include_topic_authorized_operations;
     let topics = move || found.into_iter().map(|it| describe(&cluster, it, with_operations)).collect();
@@ -134,7 +134,7 @@ fn describe(cluster: &Cluster, found: Found, with_operations: bool) -> MetadataR
         }
     };
     if with_operations {
-        response.topic_authorized_operations = acls::topic_operations(allowed.into_iter().flatten());
+        response.topic_authorized_operations = allowed;
     }
     let ids = |ids: Vec<i32>| ids.into_iter().map(BrokerId).collect();
     let partitions = (0..).zip(&topic.partitions).map(|(number, partition)| {

@@ -64,8 +64,7 @@ impl From<Reason> for Failure {
     fn from(reason: Reason) -> Self {
         let code = match reason {
             Reason::PermissionDenied => {
-                let message =
-                    "A grant on this topic is missing. Changing it needs `manage` (Kafka's Delete).";
+                let message = "Topic authorization failed. `malachi acl list USER` shows the user's rules.";
                 return Self::new(ErrorCode::TopicAuthorizationFailed, message);
             }
             Reason::NoSuchTopic => ErrorCode::UnknownTopicOrPartition,

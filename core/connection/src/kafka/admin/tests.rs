@@ -2,13 +2,11 @@
 
 use broker::ConnectionId;
 use kafka::ErrorCode::*;
-use kafka::messages::create_acls_request::AclCreation;
 use kafka::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka::messages::create_topics_request::{
     CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig,
 };
 use kafka::messages::create_topics_response::CreatableTopicResult;
-use kafka::messages::delete_acls_request::DeleteAclsFilter;
 use kafka::messages::delete_topics_request::DeleteTopicState;
 use kafka::messages::describe_configs_request::DescribeConfigsResource;
 use kafka::messages::describe_configs_response::DescribeConfigsResourceResult;
@@ -19,10 +17,6 @@ use kafka::messages::*;
 use kafka::{Uuid, string};
 use types::settings::{ELASTIC_ROUTING, FIXED_ROUTING, KEY_ROUTING};
 
-use super::acls::{
-    ALL, ALLOW, ALTER, ANY, CLUSTER, CREATE, DELETE, DESCRIBE, DESCRIBE_CONFIGS, GROUP, IDEMPOTENT_WRITE,
-    LITERAL, MATCH, PREFIXED, READ, TOPIC, TRANSACTIONAL_ID, WRITE,
-};
 use super::configs::{APPEND, BROKER, SET, SUBTRACT};
 use crate::kafka::testing::Broker;
 
@@ -126,31 +120,14 @@ impl Client {
         configs.map(|it| format!("{}={}", it.name, it.value.unwrap())).collect()
     }
 
-    fn allow(&mut self, acls: &[AclCreation]) -> Vec<i16> {
-        let results = self.call(3, CreateAclsRequest::default().with_creations(acls.to_vec())).results;
-        results.iter().map(|it| it.error_code).collect()
-    }
-
-    /// Returns the error code of each ACL that applies to the topic and has one of the operations.
-    fn revoke(&mut self, name: &str, operations: &[i8]) -> Vec<i16> {
-        let mut any = DeleteAclsFilter::default().with_principal_filter(None).with_host_filter(None);
-        (any.resource_type_filter, any.pattern_type_filter, any.permission_type) = (TOPIC, MATCH, ANY);
-        any.resource_name_filter = Some(string(name));
-        let filters = operations.iter().map(|it| any.clone().with_operation(*it)).collect();
-        let results = self.call(3, DeleteAclsRequest::default().with_filters(filters)).filter_results;
-        results.iter().flat_map(|it| &it.matching_acls).map(|it| it.error_code).collect()
-    }
-
-    fn acls(&mut self) -> Result<Vec<i8>, i16> {
-        let mut any = DescribeAclsRequest::default().with_operation(ANY).with_permission_type(ANY);
-        (any.resource_type_filter, any.pattern_type_filter) = (ANY, ANY);
-        (any.resource_name_filter, any.principal_filter, any.host_filter) = (None, None, None);
-        let response = self.call(3, any);
-        let operations = response.resources.iter().flat_map(|it| &it.acls).map(|it| it.operation);
-        if response.error_code == 0 { Ok(operations.collect()) } else { Err(response.error_code) }
+    fn grant(&mut self, operation: &'static str, pattern: &'static str) {
+        let [username, operation, pattern] = ["nobody", operation, pattern].map(|text| Some(text.into()));
+        let acl = wire::request::Acl { username, operation, pattern };
+        assert_eq!(self.broker.native(wire::Request::GrantAcl(acl)), broker::Reply::DONE);
     }
 }
 
+const TOPIC: i8 = 2;
 const NO_ID: Uuid = Uuid::nil();
 
 fn topic(name: &str) -> CreatableTopic {
@@ -164,12 +141,6 @@ fn configured(name: &str, value: &str) -> CreatableTopic {
     topic("t").with_configs(vec![
         CreatableTopicConfig::default().with_name(string(name)).with_value(Some(string(value))),
     ])
-}
-
-fn acl(pattern_type: i8, name: &str, operation: i8) -> AclCreation {
-    let mut acl = AclCreation::default().with_principal(string("User:nobody")).with_host(string("*"));
-    (acl.resource_type, acl.resource_pattern_type, acl.resource_name) = (TOPIC, pattern_type, string(name));
-    acl.with_operation(operation).with_permission_type(ALLOW)
 }
 
 #[test]
@@ -382,11 +353,9 @@ fn changing_a_topic_needs_manage_and_seeing_it_any_grant() {
     let hidden = client.find("", id, false);
     assert_eq!((hidden.error_code, hidden.name), (denied, None));
 
-    client.login("admin").allow(&[
-        acl(PREFIXED, "t", DELETE),
-        acl(LITERAL, "u", READ),
-        acl(LITERAL, "v", READ),
-    ]);
+    client.grant("manage", "t*");
+    client.grant("consume", "u");
+    client.grant("consume", "v");
     assert_eq!(client.login("nobody").list(), ["t/3", "tt/3", "u/3"]);
     assert_eq!(client.find("u", NO_ID, false).topic_authorized_operations, 0b101_0000_1000);
     assert_eq!(changes(&mut client), [0; 5]);
@@ -394,95 +363,7 @@ fn changing_a_topic_needs_manage_and_seeing_it_any_grant() {
 }
 
 #[test]
-fn acl_that_no_grant_can_express_is_refused() {
-    let mut client = Client::start(false);
-    let read = || acl(LITERAL, "t", READ);
-    for refused in [
-        vec![read(), read().with_permission_type(2)],
-        vec![
-            read().with_host(string("192.0.2.1")),
-            read().with_resource_type(4),
-            read().with_resource_type(5),
-        ],
-        ["User:*", "Group:nobody", "nobody"].map(|it| read().with_principal(string(it))).to_vec(),
-        vec![
-            acl(LITERAL, "t*", READ),
-            acl(PREFIXED, "", READ),
-            acl(PREFIXED, "*", READ),
-            acl(MATCH, "t", READ),
-        ],
-        [ALTER, ANY].map(|operation| acl(LITERAL, "t", operation)).to_vec(),
-        [ALL, ALTER].map(|it| acl(LITERAL, "kafka-cluster", it).with_resource_type(CLUSTER)).to_vec(),
-    ] {
-        assert_eq!(client.allow(&refused), vec![InvalidRequest.code(); refused.len()], "{refused:?}");
-    }
-    assert_eq!(client.login("producer").allow(&[read()]), [ClusterAuthorizationFailed.code()]);
-    assert_eq!(client.acls(), Err(ClusterAuthorizationFailed.code()));
-    assert_eq!(client.login("admin").acls(), Ok(vec![]));
-}
-
-#[test]
-fn producer_and_consumer_acls_come_and_go_independently() {
-    let mut client = Client::start(false);
-    let producer = [DESCRIBE, CREATE, WRITE];
-    assert_eq!(client.allow(&producer.map(|it| acl(PREFIXED, "t", it))), [0; 3]);
-    assert_eq!(client.allow(&[DESCRIBE, READ].map(|it| acl(PREFIXED, "t", it))), [0; 2]);
-    assert!(client.revoke("tt", &[DESCRIBE_CONFIGS, ALL]).is_empty());
-    assert!(client.revoke("u", &[ANY]).is_empty());
-    assert_eq!(client.acls(), Ok(vec![READ, WRITE, CREATE, DESCRIBE]));
-    assert_eq!(client.revoke("tt", &producer), [0; 3]);
-    assert_eq!(client.allow(&[acl(LITERAL, "*", ALL)]), [0]);
-    assert_eq!(client.acls(), Ok(vec![READ, WRITE, DELETE, READ]));
-    assert_eq!(client.revoke("tt", &[ALTER]), [InvalidRequest.code()]);
-    assert_eq!(client.revoke("tt", &[ALL]), [0]);
-    assert_eq!(client.acls(), Ok(vec![READ]));
-}
-
-#[test]
-fn narrow_acl_is_listed_and_removed_as_it_was_added_and_allows_nothing_else() {
-    let mut client = Client::start(false);
-    client.create(topic("t"));
-    for (resource, name, operation, allows) in [
-        (TOPIC, "t", DESCRIBE, "topics"),
-        (TOPIC, "t", DESCRIBE_CONFIGS, "settings"),
-        (TOPIC, "u", CREATE, "create"),
-        (GROUP, "t", DESCRIBE, ""),
-        (GROUP, "t", DESCRIBE_CONFIGS, ""),
-        (TRANSACTIONAL_ID, "t", WRITE, ""),
-        (TRANSACTIONAL_ID, "t", DESCRIBE, ""),
-        (CLUSTER, "kafka-cluster", DESCRIBE, "acls"),
-        (CLUSTER, "kafka-cluster", DESCRIBE_CONFIGS, ""),
-        (CLUSTER, "kafka-cluster", IDEMPOTENT_WRITE, ""),
-    ] {
-        assert_eq!(client.allow(&[acl(LITERAL, name, operation).with_resource_type(resource)]), [0]);
-        assert_eq!(client.acls(), Ok(vec![operation]));
-        let mut filter = DeleteAclsFilter::default().with_principal_filter(None).with_host_filter(None);
-        (filter.resource_type_filter, filter.resource_name_filter) = (resource, Some(string(name)));
-        (filter.pattern_type_filter, filter.operation, filter.permission_type) = (LITERAL, operation, ALLOW);
-        let remove = DeleteAclsRequest::default().with_filters(vec![filter]);
-        let of_topic =
-            DescribeConfigsResource::default().with_resource_type(TOPIC).with_resource_name(string("t"));
-        let settings = DescribeConfigsRequest::default().with_resources(vec![of_topic]);
-        client.login("nobody");
-        for (what, is_allowed) in [
-            ("topics", !client.list().is_empty()),
-            ("topics", client.find("t", NO_ID, false).error_code == 0),
-            ("settings", client.call(4, settings).results[0].error_code == 0),
-            ("create", client.create(topic("u")).error_code == 0),
-            ("acls", client.acls().is_ok()),
-            ("grow", client.grow("t", 9) == 0),
-            ("grant", client.allow(&[acl(LITERAL, "t", READ)]) == [0]),
-            ("revoke", client.call(3, remove.clone()).filter_results[0].error_code == 0),
-        ] {
-            assert_eq!(is_allowed, what == allows, "{what} with {operation} on {resource}");
-        }
-        client.login("admin").call(3, remove);
-        assert_eq!(client.acls(), Ok(vec![]));
-    }
-}
-
-#[test]
-fn log_dir_lists_the_visible_replicas_of_all_pages() {
+fn log_dir_lists_the_replicas_of_all_pages() {
     let mut broker = Broker::with(|config| config.scan_batch_max = 1);
     let mut client = Client { connection: broker.connect("admin"), broker };
     client.create(topic("t").with_num_partitions(3));
@@ -495,13 +376,9 @@ fn log_dir_lists_the_visible_replicas_of_all_pages() {
     let mut data = produce_request::TopicProduceData::default().with_name(string("t").into());
     data.partition_data = vec![partition.clone(), partition.with_index(2)];
     client.call(9, ProduceRequest::default().with_acks(-1).with_timeout_ms(5000).with_topic_data(vec![data]));
-    let mut stored = |user| {
-        let dir =
-            client.login(user).call(4, DescribeLogDirsRequest::default().with_topics(None)).results.remove(0);
-        let partitions = dir.topics.iter().flat_map(|it| &it.partitions).filter(|it| it.partition_size > 0);
-        Vec::from_iter(partitions.map(|it| it.partition_index))
-    };
-    assert_eq!([stored("consumer"), stored("nobody")], [vec![0, 2], vec![]]);
+    let dir = client.call(4, DescribeLogDirsRequest::default().with_topics(None)).results.remove(0);
+    let partitions = dir.topics.iter().flat_map(|it| &it.partitions).filter(|it| it.partition_size > 0);
+    assert_eq!(Vec::from_iter(partitions.map(|it| it.partition_index)), [0, 2]);
 }
 
 #[test]
@@ -509,7 +386,7 @@ fn escaping_the_default_retention_needs_manage() {
     let mut broker =
         Broker::with(|it| (it.retention.age_ms_max, it.retention.bytes_max) = (Some(9), Some(9)));
     let mut client = Client { connection: broker.connect("admin"), broker };
-    client.allow(&[acl(LITERAL, "t", DELETE)]);
+    client.grant("manage", "t");
     for (name, open, reserved) in [
         ("cleanup.policy", "compact,delete", "compact"),
         ("cleanup.policy", "delete", ""),

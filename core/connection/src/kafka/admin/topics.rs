@@ -15,6 +15,7 @@ use kafka::messages::{
     DeleteTopicsRequest, DeleteTopicsResponse,
 };
 use kafka::{ErrorCode, Uuid};
+use types::acl::{Operation, Resource};
 use types::collections::SortedSet;
 use types::settings::{REPLICAS, REPLICAS_MAX};
 use types::{Instant, TopicId};
@@ -33,7 +34,7 @@ pub(in crate::kafka) async fn create_topics(cx: &Call, request: CreateTopicsRequ
     let defaults = &defaults(cx, request.topics.len()).await;
     let create = |(topic, is_unique): (CreatableTopic, bool)| async move {
         let created = match ensure_unique(is_unique).and(defaults.as_ref().map_err(Failure::clone)) {
-            Ok(defaults) => create_topic(cx, &topic, defaults, deadline, dry_run).await,
+            Ok(defaults) => create_if_permitted(cx, &topic, defaults, deadline, dry_run).await,
             Err(failure) => Err(failure),
         };
         let (code, message) = status(&created);
@@ -41,6 +42,27 @@ pub(in crate::kafka) async fn create_topics(cx: &Call, request: CreateTopicsRequ
     };
     let topics = distinct(request.topics, |topic| topic.name.clone());
     CreateTopicsResponse::default().with_topics(each(topics, create).await)
+}
+
+/// Only a user who may read the new topic's configs learns how it was created.
+async fn create_if_permitted(
+    cx: &Call,
+    topic: &CreatableTopic,
+    defaults: &(Cluster, Vec<Setting>),
+    deadline: Instant,
+    dry_run: bool,
+) -> Result<CreatableTopicResult, Failure> {
+    let resource = Resource::Topic(topic.name.as_bytes());
+    let is_denied = cx.authorize(Operation::Create, resource).await == Err(Reason::PermissionDenied);
+    ensure(!is_denied, ErrorCode::TopicAuthorizationFailed, "Authorization failed.")?;
+    let created = create_topic(cx, topic, defaults, deadline, dry_run).await?;
+    let operations = cx.operations(resource).await.unwrap_or_default();
+    if cx.version < 5 || operations.contains(Operation::DescribeConfigs) {
+        return Ok(created);
+    }
+    Ok(CreatableTopicResult::default()
+        .with_topic_id(created.topic_id)
+        .with_topic_config_error_code(ErrorCode::TopicAuthorizationFailed.code()))
 }
 
 async fn defaults(cx: &Call, topics: usize) -> Result<(Cluster, Vec<Setting>), Failure> {
@@ -91,10 +113,10 @@ async fn create_topic(
         ),
         Reason::PermissionDenied => Failure::new(
             ErrorCode::TopicAuthorizationFailed,
-            "Creating a topic needs `create`, `produce` (Kafka's Write) or `manage` (Kafka's Delete). Only \
-             `manage` allows cleanup.policy=compact, retention that is unlimited or above the default, \
-             retention.bytes if the cluster limits the size of topics, and settings that Kafka lacks. \
-             See `malachi acl grant`.",
+            "`produce` is not enough for these configs. Only `manage` or a Create ACL allows \
+             cleanup.policy=compact, retention that is unlimited or above the default, and \
+             retention.bytes if the cluster limits the size of topics. Settings that Kafka lacks need \
+             `manage`. See `malachi acl grant`.",
         ),
         Reason::InvalidTopicName => Failure::new(
             ErrorCode::InvalidTopicException,
@@ -106,7 +128,11 @@ async fn create_topic(
         ),
         _ => reason.into(),
     })?;
-    let created = if dry_run { None } else { find_by_name(cx, name, false).await.ok() };
+    let created = if dry_run || !may_describe(cx, name).await {
+        None
+    } else {
+        find_by_name(cx, name, false).await.ok()
+    };
     let configs = defaults.iter().map(|default| {
         let own = changes.value_of(default.name);
         CreatableTopicConfigs::default()
@@ -177,6 +203,12 @@ pub(in crate::kafka) async fn delete_topics(cx: &Call, request: DeleteTopicsRequ
     DeleteTopicsResponse::default().with_responses(each(topics, delete).await)
 }
 
+/// Spares a request whose denial would be audited, although the client did not ask for it.
+async fn may_describe(cx: &Call, name: &str) -> bool {
+    let operations = cx.operations(Resource::Topic(name.as_bytes())).await;
+    operations.is_some_and(|operations| operations.contains(Operation::Describe))
+}
+
 /// Fills in the name of a topic that is given by its id.
 async fn delete_topic(
     cx: &Call,
@@ -188,7 +220,15 @@ async fn delete_topic(
     let message = "Give either a topic's name or its id.";
     ensure(topic.name.is_some() == topic.topic_id.is_nil(), ErrorCode::InvalidRequest, message)?;
     if let Some(name) = &topic.name {
-        return Ok(change(cx, deadline, wire::Request::DeleteTopic { topic: Some(bytes(name)) }).await?);
+        let deleted = change(cx, deadline, wire::Request::DeleteTopic { topic: Some(bytes(name)) }).await;
+        // A user who may only describe the topic still learns that it does not exist.
+        if deleted == Err(Reason::PermissionDenied)
+            && may_describe(cx, name).await
+            && find_by_name(cx, name, false).await == Err(Reason::NoSuchTopic)
+        {
+            return Err(Reason::NoSuchTopic.into());
+        }
+        return Ok(deleted?);
     }
     let failure = |reason| match reason {
         Reason::NoSuchTopic => Failure::new(ErrorCode::UnknownTopicId, "No topic has this id."),
@@ -209,6 +249,10 @@ pub(in crate::kafka) async fn create_partitions(
     let grow = |(topic, is_unique): (CreatePartitionsTopic, bool)| async move {
         let grown = async {
             ensure_unique(is_unique)?;
+            let resource = Resource::Topic(topic.name.as_bytes());
+            if cx.authorize(Operation::Alter, resource).await == Err(Reason::PermissionDenied) {
+                return Err(Failure::from(Reason::PermissionDenied));
+            }
             grow_topic(cx, &topic, deadline, dry_run).await
         };
         let (code, message) = status(&grown.await);

@@ -18,11 +18,12 @@ use kafka::messages::{
     consumer_group_heartbeat_response as granted,
 };
 use kafka::{ErrorCode, Pattern, StrBytes, Uuid, string};
+use types::acl::{Operation, Resource};
 use types::collections::SortedSet;
 use types::{TopicId, TopicName};
 
 use super::Call;
-use super::groups::{DELETE, FAN_OUT, READ_AND_DESCRIBE, ask, client, code, code_of, identity, text};
+use super::groups::{FAN_OUT, ask, authorize, authorized_operations, client, code, code_of, identity, text};
 
 /// Of a member, instance or rack id.
 const ID_BYTES_MAX: usize = types::limits::KAFKA_ID_BYTES_MAX;
@@ -66,6 +67,14 @@ pub(super) async fn consumer_group_heartbeat(
 
 async fn heartbeat(cx: &Call, request: &ConsumerGroupHeartbeatRequest) -> Result<Membership, Refusal> {
     if let Some(message) = violation(request, cx.version) {
+        // Kafka reports a missing permission first.
+        authorize(cx, Operation::Read, &request.group_id).await.map_err(|error| (code(error), None))?;
+        for topic in request.subscribed_topic_names.iter().flatten().take(FAN_OUT) {
+            let permitted = cx.authorize(Operation::Describe, Resource::Topic(topic.as_bytes())).await;
+            if permitted == Err(wire::Reason::PermissionDenied) {
+                return Err((code(GroupError::TopicDenied), None));
+            }
+        }
         return Err((ErrorCode::InvalidRequest.code(), Some(message)));
     }
     let mut beat = translate(cx, request)?;
@@ -90,7 +99,7 @@ async fn heartbeat(cx: &Call, request: &ConsumerGroupHeartbeatRequest) -> Result
         GroupError::UnreleasedInstance => {
             Some("another member has this group.instance.id until it leaves or its session expires")
         }
-        GroupError::TopicDenied => Some("the user needs a `consume` grant for each subscribed topic"),
+        GroupError::TopicDenied => Some("the user has no access to one of the subscribed topics"),
         GroupError::Full => Some("the group has too many members"),
         _ => None,
     };
@@ -180,8 +189,8 @@ pub(super) async fn consumer_group_describe(
 
 async fn describe(cx: &Call, id: &GroupId, with_operations: bool) -> described::DescribedGroup {
     let mut group = described::DescribedGroup::default().with_group_id(id.clone());
-    let (details, may_delete) = match ask(cx, id, GroupOp::DescribeConsumers).await {
-        GroupReply::Consumers { details, may_delete } => (details, may_delete),
+    let details = match ask(cx, id, GroupOp::DescribeConsumers).await {
+        GroupReply::Consumers { details } => details,
         // Java shows this message if DescribeGroups finds no classic group either.
         GroupReply::Failed(GroupError::NotFound) => {
             let message = string(format!("Group {:.255} not found.", id.as_str()));
@@ -192,7 +201,7 @@ async fn describe(cx: &Call, id: &GroupId, with_operations: bool) -> described::
         other => return group.with_error_code(code_of(&other)),
     };
     if with_operations {
-        group.authorized_operations = READ_AND_DESCRIBE | if may_delete { DELETE } else { 0 };
+        group.authorized_operations = authorized_operations(cx, id).await;
     }
     let name = |name: &TopicName| messages::TopicName(string(name.as_str()));
     let assignment = |partitions: &Partitions| {

@@ -107,9 +107,9 @@ fn pattern_finds_the_topics_that_the_user_may_consume() {
         assert!(member.target_assignment.topic_partitions.iter().any(|it| it.topic_id == third));
     }
     assert!(topics(&call(broker, "consumer", 1, join_by(""))).is_empty());
-    let [username, operation, pattern] = ["producer", "group", "h"].map(|it| Some(bytes::Bytes::from(it)));
+    let [username, operation, pattern] = ["nobody", "group", "h"].map(|it| Some(bytes::Bytes::from(it)));
     broker.native(wire::Request::GrantAcl(wire::request::Acl { username, operation, pattern }));
-    assert!(topics(&call(broker, "producer", 1, join_by("t.").with_group_id(string("h").into()))).is_empty());
+    assert!(topics(&call(broker, "nobody", 1, join_by("t.").with_group_id(string("h").into()))).is_empty());
 }
 
 #[test]

@@ -17,6 +17,7 @@ use interface::payload::Served;
 use kafka::ErrorCode;
 use kafka::messages::FetchRequest;
 use kafka::messages::fetch_request::FetchPartition;
+use types::acl::{Operation, Resource};
 use types::collections::SortedSet;
 use wire::Reason;
 
@@ -48,6 +49,10 @@ pub(super) async fn fetch(cx: &Call, mut request: FetchRequest) -> dispatch::Bod
     for (key, topic) in keys.iter().zip(&mut request.topics).filter(|(key, _)| **key != Key::Invalid) {
         topic.partitions.retain(|it| listed.insert((key, it.partition)));
     }
+    // A client that calls itself a replica is served like any other, but needs a replica's permission too.
+    let is_replica = request.replica_id.0 >= 0 || request.replica_state.replica_id.0 >= 0;
+    let permitted =
+        if is_replica { cx.authorize(Operation::ClusterAction, Resource::Cluster).await } else { Ok(()) };
     // A connection runs one fetch at a time.
     let mut progress = cx.state(|state| std::mem::take(&mut state.fetches));
     let errors = progress.resolve(cx, &keys, &request.topics).await;
@@ -57,7 +62,7 @@ pub(super) async fn fetch(cx: &Call, mut request: FetchRequest) -> dispatch::Bod
     for ((key, topic), error) in keys.iter().zip(&request.topics).zip(errors) {
         let known = progress.get(key);
         for asked in &topic.partitions {
-            let planned = plan(known.as_deref(), error, asked);
+            let planned = permitted.map_err(code_of_reason).and(plan(known.as_deref(), error, asked));
             if let (Some(known), Ok(fetch)) = (known.as_deref(), planned)
                 && is_redirected(cx, known, fetch.partition)
             {

@@ -140,7 +140,8 @@ impl<H: Host> Connection<H> {
             Verdict::Accepted(login, _) if self.user().is_some_and(|user| *user != *login.session.user) => {
                 return self.refuse_login(mechanism.zip(header), Reason::PermissionDenied);
             }
-            Verdict::Accepted(login, message) => {
+            Verdict::Accepted(mut login, message) => {
+                login.session.address = self.client_host.parse().ok();
                 self.sasl = mechanism.map_or(Sasl::Unused, Sasl::Complete);
                 (message, self.login.insert(login).expires_at)
             }

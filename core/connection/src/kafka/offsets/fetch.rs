@@ -15,6 +15,7 @@ use kafka::messages::offset_fetch_response::{
 };
 use kafka::messages::{self, GroupId, OffsetFetchRequest, OffsetFetchResponse};
 use kafka::{ErrorCode, string};
+use types::acl::{Operation, Resource};
 use types::collections::{SortedMap, SortedSet};
 use types::{GroupName, Instant, TopicName};
 use wire::Reason;
@@ -137,7 +138,7 @@ async fn attempt(
     let fetched = read(cx, &group.group_id, topics.clone()).await?;
     let Some(denied) = fetched.hidden.first().filter(|_| topics.is_some()) else { return Ok(fetched) };
     // A denial is fatal to a consumer, so it must not rest on stale grants.
-    match cx.send(Request::CheckAccess(denied.clone())).await {
+    match cx.authorize(Operation::Describe, Resource::Topic(denied.as_str().as_bytes())).await {
         Err(Reason::PermissionDenied) => read(cx, &group.group_id, topics).await,
         _ => Err(GroupError::Unavailable),
     }

@@ -7,9 +7,8 @@ mod native_groups;
 mod tests;
 
 use futures_util::future::join_all;
-use interface::api::kafka::fetch::Request::Resolve;
 use interface::api::kafka::groups::{Committer, GroupError, GroupOp, GroupReply, GroupRequest, Request};
-use interface::api::kafka::offsets::{CommittedOffset, Selection};
+use interface::api::kafka::offsets::CommittedOffset;
 use kafka::messages::delete_groups_response::DeletableGroupResult;
 use kafka::messages::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use kafka::messages::offset_commit_response::{OffsetCommitResponsePartition, OffsetCommitResponseTopic};
@@ -21,11 +20,12 @@ use kafka::messages::{
 };
 use kafka::{ErrorCode, consumer};
 use types::TopicName;
+use types::acl::Operation;
 use types::collections::SortedSet;
 use wire::Reason;
 
 use super::Call;
-use super::groups::{ask, code, code_of, text};
+use super::groups::{ask, authorize, code, code_of, text};
 pub(super) use fetch::{GROUPS_AT_ONCE, offset_fetch};
 pub(super) use native_groups::{complete_list, describe_all};
 
@@ -104,16 +104,15 @@ async fn change(
     op: impl FnOnce(TopicName) -> GroupOp,
 ) -> Result<u32, i16> {
     let topic = TopicName::new(topic.as_bytes()).map_err(|_| code(GroupError::UnknownPartition))?;
-    let request = GroupRequest { group: group.0.clone().into_bytes(), op: op(topic.clone()) };
+    let request = GroupRequest { group: group.0.clone().into_bytes(), op: op(topic) };
+    let operation =
+        if matches!(request.op, GroupOp::Commit { .. }) { Operation::Read } else { Operation::Delete };
     match cx.send(Request::Group(request)).await {
         Ok(GroupReply::OffsetsChanged { partitions }) => Ok(partitions),
         Ok(other) => Err(code_of(&other)),
         // Kafka tells which of the two permissions is missing.
-        Err(Reason::PermissionDenied) => Err(match fetch::read(cx, group, Some(Selection::new())).await {
-            Ok(_) => match cx.send(Resolve { topic, partition: 0 }).await {
-                Err(Reason::PermissionDenied) => ErrorCode::TopicAuthorizationFailed.code(),
-                _ => code(GroupError::Denied),
-            },
+        Err(Reason::PermissionDenied) => Err(match authorize(cx, operation, group).await {
+            Ok(()) => ErrorCode::TopicAuthorizationFailed.code(),
             Err(error) => code(error),
         }),
         Err(_) => Err(code(GroupError::Unavailable)),
@@ -189,10 +188,10 @@ async fn delete_group(cx: &Call, group: &GroupId) -> Result<(), GroupError> {
         return Err(error);
     }
     let fetched = fetch::read(cx, group, None).await?;
-    if !fetched.hidden.is_empty() {
-        return Err(GroupError::Denied);
-    }
-    for topics in Vec::from_iter(fetched.topics.into_keys()).chunks(FAN_OUT) {
+    // The topics that the user cannot see go first, so that a denial for them has deleted nothing.
+    let hidden = Vec::from_iter(fetched.hidden);
+    let visible = Vec::from_iter(fetched.topics.into_keys());
+    for topics in hidden.chunks(FAN_OUT).chain(visible.chunks(FAN_OUT)) {
         let deletions = topics.iter().map(|topic| {
             let topic = Some(topic.as_str().to_owned().into());
             let group = Some(group.0.clone().into_bytes());
@@ -218,6 +217,7 @@ async fn check_deletion(
     group: &GroupId,
     tolerated: Option<&str>,
 ) -> Result<SortedSet<TopicName>, GroupError> {
+    authorize(cx, Operation::Delete, group).await?;
     match native_groups::describe_group(cx, group).await {
         GroupReply::Failed(error) => Err(error),
         GroupReply::Described { description: it, .. }

@@ -5,7 +5,7 @@ use futures_util::future::join_all;
 use interface::api::kafka::groups::{
     Client, DescribedMember, Description, GroupError, GroupOp, GroupReply, GroupState, Listed, NativeGroups,
 };
-use interface::api::kafka::offsets::{Fetched, Reply, Request, Selection};
+use interface::api::kafka::offsets::{Reply, Request, Selection};
 use kafka::consumer;
 use kafka::messages::GroupId;
 use types::collections::{SortedMap, SortedSet};
@@ -26,9 +26,7 @@ pub(super) async fn describe_group(cx: &Call, group: &GroupId) -> GroupReply {
     }
     match read(cx, group, None).await {
         Ok(fetched) if fetched.topics.is_empty() => reply,
-        Ok(Fetched { may_delete, .. }) => {
-            GroupReply::Described { description: Description::default(), may_delete }
-        }
+        Ok(_) => GroupReply::Described { description: Description::default() },
         Err(error) => GroupReply::Failed(error),
     }
 }
@@ -38,21 +36,19 @@ pub(in crate::kafka) async fn describe_all(cx: &Call, groups: &[GroupId]) -> Vec
     let mut replies = join_all(groups.iter().map(|group| describe_group(cx, group))).await;
     let mut empty = SortedMap::new();
     for (group, reply) in groups.iter().zip(&mut replies) {
-        let may_delete = match &*reply {
-            GroupReply::Described { description, may_delete } if description.members.is_empty() => {
-                *may_delete
-            }
-            GroupReply::Failed(GroupError::NotFound) => false,
+        match &*reply {
+            GroupReply::Described { description } if description.members.is_empty() => {}
+            GroupReply::Failed(GroupError::NotFound) => {}
             _ => continue,
-        };
-        empty.extend(GroupName::new(group.as_bytes()).ok().map(|name| (name, (reply, may_delete))));
+        }
+        empty.extend(GroupName::new(group.as_bytes()).ok().map(|name| (name, reply)));
     }
     let names = SortedSet::from_iter(empty.keys().cloned());
     let native = if names.is_empty() { Ok(NativeGroups::new()) } else { find(cx, Some(names)).await };
-    for (name, (reply, may_delete)) in empty {
+    for (name, reply) in empty {
         *reply = match native.as_ref().map(|all| all.get(&name)) {
             Ok(None) => continue,
-            Ok(Some(members)) => GroupReply::Described { description: description(members), may_delete },
+            Ok(Some(members)) => GroupReply::Described { description: description(members) },
             Err(error) => GroupReply::Failed(*error),
         };
     }

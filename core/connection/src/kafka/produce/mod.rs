@@ -8,6 +8,8 @@
 mod tests;
 mod unacknowledged;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use interface::api::kafka::produce::{Error, Reply, Request, Stored};
 use interface::payload::KafkaBatch;
@@ -18,6 +20,7 @@ use kafka::messages::produce_response::{
     BatchIndexAndErrorMessage, PartitionProduceResponse, TopicProduceResponse,
 };
 use kafka::messages::{InitProducerIdRequest, InitProducerIdResponse, ProduceRequest, ProduceResponse};
+use types::acl::{Operation, Resource};
 use types::collections::SortedSet;
 use types::{Acks, TopicName};
 use wire::Reason;
@@ -65,9 +68,15 @@ pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceRespon
     if may_redirect {
         redirects::refresh(cx).await;
     }
+    let transactional_id: Option<Arc<str>> = request.transactional_id.map(|id| id.as_str().into());
     for topic in request.topic_data {
         let (response, append) = produce.prepare(topic, refusal).await;
         if let Some(mut append) = append {
+            for (_, batch) in &mut append.batches {
+                if batch.sequence.is_some_and(|sequence| sequence.producer.is_transactional()) {
+                    batch.transactional_id.clone_from(&transactional_id);
+                }
+            }
             if may_redirect {
                 append.redirect(cx);
             }
@@ -95,7 +104,26 @@ pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceRespon
     for (topic, partition) in redirected {
         cx.state(|state| state.redirects.on_refusal_sent(now, &topic, partition));
     }
+    if let Some(id) = transactional_id {
+        report_denied_id(cx, &id, &mut responses).await;
+    }
     ProduceResponse::default().with_responses(responses)
+}
+
+/// The node's denial does not say whether it was for the topic or for the transactional id.
+async fn report_denied_id(cx: &Call, id: &str, responses: &mut [TopicProduceResponse]) {
+    let mut denied = Vec::new();
+    for topic in responses {
+        let entries = topic.partition_responses.iter_mut();
+        denied.extend(entries.filter(|entry| entry.error_code == Refusal::Denied.code().code()));
+    }
+    let resource = Resource::TransactionalId(id.as_bytes());
+    if !denied.is_empty() && cx.authorize(Operation::Write, resource).await == Err(Reason::PermissionDenied) {
+        for entry in denied {
+            entry.error_code = ErrorCode::TransactionalIdAuthorizationFailed.code();
+            entry.error_message = Some("The user may not write with this transactional id.".into());
+        }
+    }
 }
 
 /// One request, and what is left of its limits.

@@ -23,6 +23,7 @@ use kafka::messages::{
     ListTransactionsResponse, TxnOffsetCommitRequest, TxnOffsetCommitResponse, list_transactions_response,
 };
 use kafka::{ErrorCode, string};
+use types::acl::{Operation, Resource};
 use types::collections::SortedSet;
 use types::{GroupName, ProducerEpoch, ProducerId, TopicId, TopicName};
 use wire::Reason;
@@ -61,10 +62,16 @@ pub(super) async fn add_partitions_to_txn(
     request: AddPartitionsToTxnRequest,
 ) -> AddPartitionsToTxnResponse {
     let topics = request.v3_and_below_topics;
-    let mut prepared = Vec::new();
+    let mut prepared: Vec<Result<Prepared, ErrorCode>> = Vec::new();
     for topics in topics.chunks(FAN_OUT) {
         let all = topics.iter().map(|it| prepare(cx, &it.name, it.partitions.iter().copied().max(), None));
         prepared.extend(join_all(all).await);
+    }
+    // A denial of the id comes before the errors of the partitions.
+    if prepared.iter().any(Result::is_err)
+        && let Err(error) = authorize(cx, &request.v3_and_below_transactional_id).await
+    {
+        prepared.fill_with(|| Err(code(error)));
     }
     let own_code = |found: &Result<Prepared, ErrorCode>, partition: i32| {
         offsets::partition_code(found.as_ref().map(|it| it.partitions).map_err(ErrorCode::code), partition)
@@ -101,12 +108,15 @@ pub(super) async fn add_partitions_to_txn(
     AddPartitionsToTxnResponse::default().with_results_by_topic_v3_and_below(results.collect())
 }
 
-/// The permission for the group is checked when its offsets arrive.
 pub(super) async fn add_offsets_to_txn(
     cx: &Call,
     request: AddOffsetsToTxnRequest,
 ) -> AddOffsetsToTxnResponse {
     let response = AddOffsetsToTxnResponse::default();
+    if let Err(of_group) = groups::authorize(cx, Operation::Read, &request.group_id).await {
+        let of_id = authorize(cx, &request.transactional_id).await.err().map(GroupError::Transaction);
+        return response.with_error_code(groups::code(of_id.unwrap_or(of_group)));
+    }
     let Ok(group) = GroupName::new(request.group_id.as_bytes()) else {
         return response.with_error_code(ErrorCode::InvalidGroupId.code());
     };
@@ -131,9 +141,10 @@ pub(super) async fn txn_offset_commit(cx: &Call, request: TxnOffsetCommitRequest
         leader_epoch: None,
         transaction: Some(InTransaction { producer, may_add: cx.version >= 5 }),
     };
+    let permitted = authorize(cx, &request.transactional_id).await;
     let mut response = TxnOffsetCommitResponse::default();
     for topics in request.topics.chunks(FAN_OUT) {
-        let all = topics.iter().map(|topic| send_offsets(cx, &request.group_id, &by, topic));
+        let all = topics.iter().map(|topic| send_offsets(cx, &request.group_id, &by, topic, permitted));
         response.topics.extend(join_all(all).await);
     }
     response
@@ -144,6 +155,7 @@ async fn send_offsets(
     group: &GroupId,
     by: &Committer,
     topic: &TxnOffsetCommitRequestTopic,
+    permitted: Result<(), Error>,
 ) -> TxnOffsetCommitResponseTopic {
     let partitions = topic.partitions.iter().map(|it| {
         OffsetCommitRequestPartition::default()
@@ -155,7 +167,11 @@ async fn send_offsets(
     let topic = OffsetCommitRequestTopic::default()
         .with_name(topic.name.clone())
         .with_partitions(partitions.collect());
-    let codes = match prepare(cx, &topic.name, None, Some(group)).await {
+    let prepared = match permitted {
+        Ok(()) => prepare(cx, &topic.name, None, Some(group)).await,
+        Err(error) => Err(code(error)),
+    };
+    let codes = match prepared {
         // The commit tells which permission is missing.
         Ok(_) | Err(ErrorCode::TopicAuthorizationFailed) => {
             offsets::commit(cx, group, by, &topic).await.partitions.iter().map(|it| it.error_code).collect()
@@ -261,6 +277,16 @@ async fn prepare(
         Err(Reason::PermissionDenied) => Err(ErrorCode::TopicAuthorizationFailed),
         _ => Err(code(Error::Unavailable)),
     }
+}
+
+/// Checks that the session may use the transactional id, for a request that does not reach its coordinator.
+async fn authorize(cx: &Call, id: &str) -> Result<(), Error> {
+    cx.authorize(Operation::Write, Resource::TransactionalId(id.as_bytes())).await.map_err(|reason| {
+        match reason {
+            Reason::PermissionDenied => Error::Denied,
+            _ => Error::Unavailable,
+        }
+    })
 }
 
 async fn change(cx: &Call, id: &str, op: Op) -> Result<Producer, Error> {

@@ -3,16 +3,17 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-pub use metadata::cluster::Pattern;
 use placement::rank::{Item, rank, round_robin};
+use types::acl::{Filter, Operations, Rule};
 use types::collections::{SharedSort, SortedMap, SortedSet};
 use types::{Codec, NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, TopicName};
 use wire::Reason;
 use wire::request::SettingChanges;
+use wire::response::RulePage;
 
 use super::{Access, Listener, Needs};
 use crate::api::event::VolumeSpace;
-use crate::api::session::Operation;
+use crate::api::session::{Operation, Resource, Role};
 
 /// Unless noted, each has the [`Reply`] of the same name.
 #[derive(Clone, Debug)]
@@ -43,24 +44,67 @@ pub enum Request {
     LogDir {
         after: Option<SegmentId>,
     },
-    /// Of these users, or of all. Fails with `Unsupported` if there are too many.
-    Grants(Option<SortedSet<String>>),
+    /// One page. With `to_delete`, needs the permission for that instead.
+    Rules {
+        filter: Box<Filter>,
+        after: Option<Box<Rule>>,
+        to_delete: bool,
+    },
+    /// Does nothing but need this permission. `Create` on the cluster counts for every topic.
+    Authorize(Operation, OwnedResource),
+    /// What the session may do, by this node's metadata.
+    Operations(OwnedResource),
+}
+
+/// A [`Resource`] with its own copy of the name.
+#[derive(Clone, Debug)]
+pub struct OwnedResource {
+    unnamed: Resource<'static>,
+    name: Bytes,
+}
+
+impl OwnedResource {
+    #[must_use]
+    pub fn new(resource: Resource<'_>) -> Self {
+        Self { unnamed: resource.named(b""), name: Bytes::copy_from_slice(resource.name()) }
+    }
+
+    #[must_use]
+    pub fn get(&self) -> Resource<'_> {
+        self.unnamed.named(&self.name)
+    }
 }
 
 impl Request {
     #[must_use]
     pub fn needs(&self) -> Needs<'_> {
         match self {
-            Self::Settings { topic, to_change: false } => Needs::topic(topic, Access::Settings),
-            Self::Violation(topic, _) => Needs::topic(topic, Access::Topic(Operation::Manage)),
-            Self::Topic(topic) => Needs::topic(topic, Access::Describe),
-            Self::DeleteTopic(topic, _) | Self::Settings { topic, to_change: true } => {
-                Needs { leader: true, ..Needs::topic(topic, Access::Topic(Operation::Manage)) }
+            Self::Settings { topic, to_change: false } => {
+                Needs::topic(topic, Access::Topic(Operation::DescribeConfigs))
             }
-            Self::Grants(_) => Needs { access: Access::DescribeCluster, ..Needs::default() },
+            Self::Violation(topic, _) => Needs::topic(topic, Access::Topic(Operation::AlterConfigs)),
+            Self::Topic(topic) => Needs::topic(topic, Access::Topic(Operation::Describe)),
+            Self::DeleteTopic(topic, _) => Needs { leader: true, ..Needs::topic(topic, Access::DeleteTopic) },
+            Self::Settings { topic, to_change: true } => {
+                Needs { leader: true, ..Needs::topic(topic, Access::Topic(Operation::AlterConfigs)) }
+            }
+            Self::Rules { to_delete, .. } => {
+                let operation = if *to_delete { Operation::Alter } else { Operation::Describe };
+                Needs {
+                    access: Access::OnOrRole(operation, Resource::Cluster, Role::Admin),
+                    ..Needs::default()
+                }
+            }
+            Self::Authorize(operation, resource) => match (*operation, resource.get()) {
+                (Operation::Create, Resource::Topic(name)) => {
+                    Needs { access: Access::CreateTopic(name), ..Needs::default() }
+                }
+                (operation, resource) => Needs::on(operation, resource),
+            },
+            Self::LogDir { .. } => Needs::on(Operation::Describe, Resource::Cluster),
             Self::Cluster(_) | Self::DefaultSettings | Self::BrokerSettings => Needs::default(),
             // The replies leave out the topics that the session may not see.
-            Self::AllTopics | Self::LedElsewhere(..) | Self::TopicNames(_) | Self::LogDir { .. } => {
+            Self::AllTopics | Self::LedElsewhere(..) | Self::TopicNames(_) | Self::Operations(_) => {
                 Needs::default()
             }
         }
@@ -85,7 +129,9 @@ pub enum Reply {
     /// `None` if it does not refuse them any more.
     Violation(Option<String>),
     LogDir(LogDir),
-    Grants(SortedSet<Grant>),
+    Rules(RulePage),
+    Authorize,
+    Operations(Operations),
 }
 
 /// A node as the clients of one listener reach it.
@@ -114,10 +160,8 @@ pub struct Cluster {
     pub partitions: u32,
     /// The replication factor of a new topic, capped by the number of nodes.
     pub replication_factor: usize,
-    /// Whether the session is an administrator's.
-    pub is_admin: bool,
-    /// Whether the session may list ACLs.
-    pub may_describe: bool,
+    /// The bit field of what the session may do on the cluster. Empty unless it may describe it.
+    pub allowed: i32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -127,11 +171,11 @@ pub struct Member {
     pub is_draining: bool,
 }
 
-/// A topic, with the operations that the session may perform on it.
+/// A topic, with the bit field of the operations that the session may perform on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VisibleTopic {
     pub topic: Arc<Topic>,
-    pub allowed: [Option<Operation>; 6],
+    pub allowed: i32,
 }
 
 /// What a vnode knows of a topic's partitions. It stays valid while nodes go down and come back.
@@ -228,7 +272,7 @@ pub struct Setting {
     pub is_live: bool,
 }
 
-/// A node's log directory. Only an administrator sees its real path and its space.
+/// A node's log directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogDir {
     pub path: String,
@@ -237,11 +281,4 @@ pub struct LogDir {
     pub replicas: Vec<(TopicName, u32, u64)>,
     /// Where the next page continues, if there is one.
     pub next: Option<SegmentId>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Grant {
-    pub user: Arc<str>,
-    pub pattern: Pattern,
-    pub operation: Operation,
 }

@@ -34,24 +34,23 @@ impl Request {
     #[must_use]
     pub fn needs(&self) -> Needs<'_> {
         match self {
-            Self::Resolve { topic, partition } => Needs {
-                partition: Some(*partition),
-                ..Needs::topic(topic, Access::Topic(Operation::Consume))
-            },
+            Self::Resolve { topic, partition } => {
+                Needs { partition: Some(*partition), ..Needs::topic(topic, Access::Topic(Operation::Read)) }
+            }
             Self::DescribeProducers { topic, partitions } => Needs {
                 partition: partitions.iter().max().copied(),
-                ..Needs::topic(topic, Access::Topic(Operation::Consume))
+                ..Needs::topic(topic, Access::Topic(Operation::Read))
             },
             Self::Fetch(_) => Needs::default(),
             // These pass a read barrier of their own, which also shows new partitions.
             Self::ListOffsets { topic, .. } => {
-                Needs { leader: true, ..Needs::topic(topic, Access::Describe) }
+                Needs { leader: true, ..Needs::topic(topic, Access::Topic(Operation::Describe)) }
             }
             Self::BeginReplay { topic, .. } => {
-                Needs { leader: true, ..Needs::topic(topic, Access::Topic(Operation::Consume)) }
+                Needs { leader: true, ..Needs::topic(topic, Access::Topic(Operation::Read)) }
             }
             Self::DeleteRecords { topic, .. } => {
-                Needs { leader: true, ..Needs::topic(topic, Access::Manage) }
+                Needs { leader: true, ..Needs::topic(topic, Access::Topic(Operation::Delete)) }
             }
         }
     }

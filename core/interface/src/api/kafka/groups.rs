@@ -11,6 +11,7 @@ use super::admin::Broker;
 use super::consumer_groups::{Details, Heartbeat, Membership, Unmatched};
 use super::offsets::{Offsets, Selection};
 use super::{Access, Listener, Needs};
+use crate::api::session::{Operation, Resource};
 
 /// The members of native groups, and the partitions of their ranges.
 pub type NativeGroups = SortedMap<GroupName, SortedMap<MemberName, Selection>>;
@@ -38,30 +39,37 @@ pub enum Request {
 impl Request {
     #[must_use]
     pub fn needs(&self) -> Needs<'_> {
-        let of_offsets = |group, topic, highest: Option<&u32>| Needs {
+        let of_offsets = |access, topic, highest: Option<&u32>| Needs {
             leader: true,
             partition: highest.copied(),
-            ..Needs::topic(topic, Access::ConsumeAs(group))
+            ..Needs::topic(topic, access)
         };
         match self {
             Self::List { .. } => Needs::default(),
             Self::Group(GroupRequest { group, op: GroupOp::Commit { topic, offsets, .. } }) => {
-                of_offsets(group, topic, offsets.keys().next_back())
+                of_offsets(Access::ConsumeAs(group), topic, offsets.keys().next_back())
             }
             Self::Group(GroupRequest { group, op: GroupOp::DeleteOffsets { topic, partitions } }) => {
-                of_offsets(group, topic, partitions.last())
+                // Without partitions, this only fences the commits of a group that is being deleted.
+                let access = if partitions.is_empty() {
+                    Access::DeleteGroup(group)
+                } else {
+                    Access::DeleteOffsets(group)
+                };
+                of_offsets(access, topic, partitions.last())
             }
             Self::FindTransactionCoordinator { id, .. } => {
-                Needs { access: Access::DescribeTransaction(id), ..Needs::default() }
+                Needs::on(Operation::Describe, Resource::TransactionalId(id))
             }
             Self::FindCoordinator { group, .. }
             | Self::Group(GroupRequest {
                 group,
                 op: GroupOp::Describe | GroupOp::DescribeConsumers | GroupOp::CheckFetch { .. },
-            }) => Needs { access: Access::DescribeGroup(group), ..Needs::default() },
-            Self::Group(GroupRequest { group, .. }) => {
-                Needs { access: Access::Group(group), ..Needs::default() }
+            }) => Needs::on(Operation::Describe, Resource::Group(group)),
+            Self::Group(GroupRequest { group, op: GroupOp::Delete }) => {
+                Needs::on(Operation::Delete, Resource::Group(group))
             }
+            Self::Group(GroupRequest { group, .. }) => Needs::on(Operation::Read, Resource::Group(group)),
         }
     }
 }
@@ -129,14 +137,12 @@ pub enum GroupReply {
     Left(Vec<Result<(), GroupError>>),
     Described {
         description: Description,
-        may_delete: bool,
     },
     Listed(Vec<Listed>),
     Member(Membership),
     Unmatched(Unmatched),
     Consumers {
         details: Details,
-        may_delete: bool,
     },
     /// The offsets of all partitions below this number were changed. The others do not exist.
     OffsetsChanged {

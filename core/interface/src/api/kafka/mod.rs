@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use types::TopicName;
 
-use crate::api::session::{Operation, Role};
+use crate::api::session::{Operation, Resource, Role};
 
 /// Declares [`Request`] and [`Reply`], with one variant and the conversions for each family.
 macro_rules! families {
@@ -126,6 +126,12 @@ pub struct Needs<'a> {
 }
 
 impl<'a> Needs<'a> {
+    /// For a request that loads no topic.
+    #[must_use]
+    pub fn on(operation: Operation, resource: Resource<'a>) -> Self {
+        Self { access: Access::On(operation, resource), ..Self::default() }
+    }
+
     /// For a request about a topic that should exist.
     #[must_use]
     pub fn topic(topic: &'a TopicName, access: Access<'a>) -> Self {
@@ -140,24 +146,25 @@ pub enum Access<'a> {
     #[default]
     Session,
     Role(Role),
-    /// To see the metadata of [`Needs::topic`].
-    Describe,
-    /// To see the settings of [`Needs::topic`].
-    Settings,
-    DescribeCluster,
-    /// To see this group, whatever its topics.
-    DescribeGroup(&'a [u8]),
+    On(Operation, Resource<'a>),
+    /// The same, with this role in place of the one that usually includes the operation.
+    OnOrRole(Operation, Resource<'a>, Role),
     /// This operation on [`Needs::topic`].
     Topic(Operation),
-    /// To delete or alter [`Needs::topic`].
-    Manage,
-    /// To consume [`Needs::topic`] as this group.
+    /// `Create` on this topic, or on the cluster.
+    CreateTopic(&'a [u8]),
+    /// `Delete` on [`Needs::topic`], or on the cluster.
+    DeleteTopic,
+    /// `Read` on [`Needs::topic`] and on this group.
     ConsumeAs(&'a [u8]),
-    /// To use this group, whatever its topics.
-    Group(&'a [u8]),
-    /// To use this transactional id, unless it has another owner.
-    Transaction(&'a [u8]),
-    DescribeTransaction(&'a [u8]),
+    /// `Write` on [`Needs::topic`] and on this transactional id.
+    ProduceAs(&'a [u8]),
+    /// `Read` on [`Needs::topic`], and `Delete` on this group.
+    DeleteOffsets(&'a [u8]),
+    /// To delete this whole group, which has used [`Needs::topic`].
+    DeleteGroup(&'a [u8]),
+    /// That operation on the cluster, or `Write` on any topic.
+    IdempotentWrite,
 }
 
 /// The port that a client connected to. It is given the other brokers' addresses for the same one.

@@ -4,8 +4,9 @@ pub use metadata::vnode::CommittedOffset;
 use types::collections::{SortedMap, SortedSet};
 use types::{GroupName, TopicName};
 
+use super::Needs;
 use super::groups::NativeGroups;
-use super::{Access, Needs};
+use crate::api::session::{Operation, Resource};
 
 /// Partitions by topic.
 pub type Selection = SortedMap<TopicName, SortedSet<u32>>;
@@ -24,21 +25,14 @@ pub enum Request {
     /// Finds the visible native members of these groups. `None` finds the groups that have any and that this
     /// node would coordinate, without the members. Leaves out the vnodes that do not answer.
     NativeMembers(Option<SortedSet<GroupName>>),
-    /// Fails with `PermissionDenied` if the session may not see the topic, by up-to-date grants.
-    CheckAccess(TopicName),
 }
 
 impl Request {
     #[must_use]
     pub fn needs(&self) -> Needs<'_> {
         match self {
-            Self::Fetch { group, .. } => {
-                Needs { access: Access::DescribeGroup(group.as_bytes()), ..Needs::default() }
-            }
+            Self::Fetch { group, .. } => Needs::on(Operation::Describe, Resource::Group(group.as_bytes())),
             Self::Groups | Self::NativeMembers(_) => Needs::default(),
-            Self::CheckAccess(topic) => {
-                Needs { access: Access::Describe, topic: Some(topic), ..Needs::default() }
-            }
         }
     }
 }
@@ -48,7 +42,6 @@ pub enum Reply {
     Fetched(Fetched),
     Groups(Vec<GroupName>),
     NativeMembers(NativeGroups),
-    Permitted,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -63,6 +56,4 @@ pub struct Fetched {
     pub unstable: Selection,
     /// The topics that were left out because the session may not see them.
     pub hidden: SortedSet<TopicName>,
-    /// Whether the session has the grant to delete the group.
-    pub may_delete: bool,
 }

@@ -19,11 +19,16 @@ impl Request {
     #[must_use]
     pub fn needs(&self) -> Needs<'_> {
         match self {
-            Self::Append { topic, batches } => Needs {
-                partition: batches.iter().map(|(partition, _)| *partition).max(),
-                ..Needs::topic(topic, Access::Topic(Operation::Produce))
-            },
-            Self::NewProducer => Needs::default(),
+            Self::Append { topic, batches } => {
+                let id = batches.iter().find_map(|(_, batch)| batch.transactional_id.as_deref());
+                let access =
+                    id.map_or(Access::Topic(Operation::Write), |id| Access::ProduceAs(id.as_bytes()));
+                Needs {
+                    partition: batches.iter().map(|(partition, _)| *partition).max(),
+                    ..Needs::topic(topic, access)
+                }
+            }
+            Self::NewProducer => Needs { access: Access::IdempotentWrite, ..Needs::default() },
         }
     }
 }

@@ -5,7 +5,7 @@ pub use metadata::cluster::scram::{Changes, Mechanism, NO_PASSWORD, SEPARATOR, w
 use types::collections::{SortedMap, SortedSet};
 
 use super::{Access, Needs};
-use crate::api::session::Role;
+use crate::api::session::{Operation, Resource, Role};
 
 #[derive(Clone, Debug)]
 pub enum Request {
@@ -23,8 +23,8 @@ impl Request {
     #[must_use]
     pub fn needs(&self) -> Needs<'_> {
         let access = match self {
-            Self::Describe(_) => Access::DescribeCluster,
-            Self::Alter { .. } => Access::Role(Role::Admin),
+            Self::Describe(_) => Access::OnOrRole(Operation::Describe, Resource::Cluster, Role::Admin),
+            Self::Alter { .. } => Access::On(Operation::Alter, Resource::Cluster),
         };
         Needs { access, ..Needs::default() }
     }

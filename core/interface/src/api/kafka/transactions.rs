@@ -9,7 +9,7 @@ use types::{Codec, GroupName, ProducerEpoch, ProducerId, TopicId, TopicName, Wal
 
 use super::offsets::Selection;
 use super::{Access, Needs};
-use crate::api::session::Operation;
+use crate::api::session::{Operation, Resource};
 
 /// The internal topic that stores a transactional id. Its producer ids name the same one.
 #[must_use]
@@ -33,7 +33,7 @@ impl Request {
     pub fn needs(&self) -> Needs<'_> {
         let access = match self {
             Self::Prepare { topic, highest_partition, group } => {
-                let access = group.as_deref().map_or(Access::Topic(Operation::Produce), Access::ConsumeAs);
+                let access = group.as_deref().map_or(Access::Topic(Operation::Write), Access::ConsumeAs);
                 return Needs {
                     partition: Some(*highest_partition),
                     stable: group.is_some(),
@@ -41,8 +41,12 @@ impl Request {
                 };
             }
             Self::List { .. } => Access::Session,
-            Self::Coordinator(id, Op::Describe) => Access::DescribeTransaction(id.as_bytes()),
-            Self::Coordinator(id, _) => Access::Transaction(id.as_bytes()),
+            Self::Coordinator(id, Op::Describe) => {
+                Access::On(Operation::Describe, Resource::TransactionalId(id.as_bytes()))
+            }
+            Self::Coordinator(id, _) => {
+                Access::On(Operation::Write, Resource::TransactionalId(id.as_bytes()))
+            }
         };
         Needs { access, ..Needs::default() }
     }

@@ -76,21 +76,19 @@ fn former_process_cannot_change_the_kafka_address() {
 }
 
 #[test]
-fn manage_grant_allows_nothing_else() {
+fn manage_grant_gives_no_access_to_records() {
     let mut cluster = three_nodes(Version::FIRST);
-    let manage = grant("ann", Operation::Manage, "a*");
+    let manage = grant("ann", GrantKind::Manage, "a*");
     run(&mut cluster, &manage);
     let cluster = Cluster::decode_snapshot(cluster.encode_snapshot()).unwrap();
-    assert_eq!(
-        Operation::ALL.map(|it| cluster.is_granted("ann", it, "ab")),
-        Operation::ALL.map(|it| it == Operation::Manage)
-    );
+    let kinds = [GrantKind::Manage, GrantKind::Produce, GrantKind::Consume, GrantKind::Group];
+    assert_eq!(kinds.map(|kind| is_granted(&cluster, "ann", kind, "ab")), [true, false, false, false]);
 }
 
 #[test]
 fn group_grants_take_any_printable_name() {
     let mut cluster = three_nodes(Version::FIRST);
-    let of = |pattern| grant("ann", Operation::Group, pattern);
+    let of = |pattern| grant("ann", GrantKind::Group, pattern);
     for bad in ["", "a\n", "a*b"] {
         assert_refused(&mut cluster, &of(bad), Refusal::InvalidPattern);
     }
@@ -100,7 +98,7 @@ fn group_grants_take_any_printable_name() {
     let cluster = Cluster::decode_snapshot(cluster.encode_snapshot()).unwrap();
     // The last name shares half a character with the prefix.
     assert_eq!(
-        ["a b", "äx", "ö"].map(|it| cluster.is_granted("ann", Operation::Group, it)),
+        ["a b", "äx", "ö"].map(|it| is_granted(&cluster, "ann", GrantKind::Group, it)),
         [true, true, false]
     );
 }

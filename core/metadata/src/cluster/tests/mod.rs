@@ -8,15 +8,17 @@ mod control_model;
 mod golden;
 mod lockouts;
 mod model;
+mod rules;
 mod settings;
 
 use std::num::NonZeroU32;
 
 use bytes::Bytes;
+use types::acl::{GrantKind, Operation, Resource, Rule};
 use types::settings::{
     OFF, READ_RETENTION_MS, RETENTION_MS, RETENTION_RANGE_BYTES, SPREAD_BY, UNREAD_RETENTION_MS,
 };
-use types::{RaftIndex, TopicName, WallTime, limits};
+use types::{RaftIndex, WallTime, limits};
 
 use super::*;
 
@@ -49,15 +51,15 @@ fn change_password(user: &str, to: &str, at: u64) -> Command {
     Command::ChangePassword { user: bytes(user), hash: hash(to), at: WallTime(at) }
 }
 
-fn acl(user: &str, operation: Operation, pattern: &str) -> Grant {
+fn acl(user: &str, operation: GrantKind, pattern: &str) -> Grant {
     Grant { user: bytes(user), operation, pattern: bytes(pattern) }
 }
 
-fn grant(user: &str, operation: Operation, pattern: &str) -> Command {
+fn grant(user: &str, operation: GrantKind, pattern: &str) -> Command {
     Command::Grant(acl(user, operation, pattern))
 }
 
-fn revoke(user: &str, operation: Operation, pattern: &str) -> Command {
+fn revoke(user: &str, operation: GrantKind, pattern: &str) -> Command {
     Command::Revoke(acl(user, operation, pattern))
 }
 
@@ -73,12 +75,16 @@ fn failure(user: &str, address: &str, at: u64) -> Command {
     Command::RecordFailure { attempt, rules: RULES }
 }
 
-fn is_granted(cluster: &Cluster, user: &str, operation: Operation, topic: &str) -> bool {
-    cluster.is_granted(user, operation, TopicName::new(topic.as_bytes()).unwrap().as_str())
+fn is_granted(cluster: &Cluster, user: &str, operation: GrantKind, topic: &str) -> bool {
+    cluster
+        .rules()
+        .matches(user, None, operation.resource(topic.as_bytes()))
+        .allowed
+        .contains(operation.operations()[0])
 }
 
-fn grants(cluster: &Cluster, user: &str) -> Vec<(Operation, String)> {
-    cluster.grants_of(user).map(|(operation, pattern)| (operation, pattern.to_string())).collect()
+fn grants(cluster: &Cluster, user: &str) -> Vec<(GrantKind, String)> {
+    cluster.rules().grants_of(user).into_iter().collect()
 }
 
 #[track_caller]
@@ -109,7 +115,7 @@ fn names_follow_the_allow_list() {
     }
     for bad in ["", "a b", "a\n", "\u{e9}", "*", &"x".repeat(129)] {
         assert_refused(&mut cluster, &create(bad, 1), Refusal::InvalidUserName);
-        assert_refused(&mut cluster, &grant(bad, Operation::Produce, "t"), Refusal::InvalidUserName);
+        assert_refused(&mut cluster, &grant(bad, GrantKind::Produce, "t"), Refusal::InvalidUserName);
         assert_refused(&mut cluster, &failure(bad, "::1", 1), Refusal::InvalidUserName);
         assert_refused(&mut cluster, &change_password(bad, "x", 1), Refusal::NoSuchUser);
     }
@@ -118,7 +124,7 @@ fn names_follow_the_allow_list() {
 #[test]
 fn names_with_other_punctuation_are_accepted() {
     let name = "auth0|123";
-    for command in [create(name, 1), grant(name, Operation::Produce, "t"), failure(name, "::1", 1)] {
+    for command in [create(name, 1), grant(name, GrantKind::Produce, "t"), failure(name, "::1", 1)] {
         assert!(!matches!(run(&mut Cluster::default(), &command), Reply::Refused(_)));
     }
 }
@@ -172,19 +178,19 @@ fn permission_and_role_changes_keep_the_revision() {
 fn delete_user_removes_grants_and_lockouts() {
     let mut cluster = Cluster::default();
     run(&mut cluster, &create("ann", 1));
-    run(&mut cluster, &grant("ann", Operation::Produce, "t*"));
+    run(&mut cluster, &grant("ann", GrantKind::Produce, "t*"));
     run(&mut cluster, &failure("ann", "10.0.0.1", 1));
     run(&mut cluster, &failure("ann", "10.0.0.2", 1));
     run(&mut cluster, &failure("bob", "10.0.0.2", 1));
     for _ in 0..2 {
         assert!(matches!(run(&mut cluster, &delete("ann")), Reply::UserDeleted { user: Some(_), .. }));
         assert!(cluster.user("ann").is_none());
-        assert_eq!((cluster.grant_count(), cluster.lockout_count()), (0, 1));
+        assert_eq!((cluster.rules().all().len(), cluster.lockout_count()), (0, 1));
     }
     // Grants and lockouts are removed even if the user does not exist.
-    run(&mut cluster, &grant("ann", Operation::Produce, "t*"));
+    run(&mut cluster, &grant("ann", GrantKind::Produce, "t*"));
     run(&mut cluster, &delete("ann"));
-    assert_eq!(cluster.grant_count(), 0);
+    assert_eq!(cluster.rules().all().len(), 0);
     assert!(matches!(run(&mut cluster, &delete("a b")), Reply::UserDeleted { user: None, .. }));
 }
 
@@ -201,61 +207,61 @@ fn password_hash_is_validated_and_redacted() {
 fn grant_matches_only_its_operation_and_pattern() {
     let mut cluster = Cluster::default();
     for _ in 0..2 {
-        assert_eq!(run(&mut cluster, &grant("ann", Operation::Produce, "orders")), Reply::Granted);
-        assert_eq!(run(&mut cluster, &grant("ann", Operation::Consume, "logs.*")), Reply::Granted);
+        assert_eq!(run(&mut cluster, &grant("ann", GrantKind::Produce, "orders")), Reply::Granted);
+        assert_eq!(run(&mut cluster, &grant("ann", GrantKind::Consume, "logs.*")), Reply::Granted);
     }
-    assert_eq!(cluster.grant_count(), 2);
-    assert!(is_granted(&cluster, "ann", Operation::Produce, "orders"));
-    assert!(!is_granted(&cluster, "ann", Operation::Consume, "orders"));
-    assert!(!is_granted(&cluster, "ann", Operation::Produce, "orders2"));
-    assert!(!is_granted(&cluster, "ann", Operation::Produce, "order"));
-    assert!(!is_granted(&cluster, "bob", Operation::Produce, "orders"));
-    assert!(is_granted(&cluster, "ann", Operation::Consume, "logs.a"));
-    assert!(is_granted(&cluster, "ann", Operation::Consume, "logs."));
-    assert!(!is_granted(&cluster, "ann", Operation::Consume, "logs"));
+    assert_eq!(cluster.rules().all().len(), 5);
+    assert!(is_granted(&cluster, "ann", GrantKind::Produce, "orders"));
+    assert!(!is_granted(&cluster, "ann", GrantKind::Consume, "orders"));
+    assert!(!is_granted(&cluster, "ann", GrantKind::Produce, "orders2"));
+    assert!(!is_granted(&cluster, "ann", GrantKind::Produce, "order"));
+    assert!(!is_granted(&cluster, "bob", GrantKind::Produce, "orders"));
+    assert!(is_granted(&cluster, "ann", GrantKind::Consume, "logs.a"));
+    assert!(is_granted(&cluster, "ann", GrantKind::Consume, "logs."));
+    assert!(!is_granted(&cluster, "ann", GrantKind::Consume, "logs"));
     assert_eq!(
         grants(&cluster, "ann"),
-        [(Operation::Produce, "orders".into()), (Operation::Consume, "logs.*".into())]
+        [(GrantKind::Produce, "orders".into()), (GrantKind::Consume, "logs.*".into())]
     );
     for _ in 0..2 {
-        assert_eq!(run(&mut cluster, &revoke("ann", Operation::Consume, "logs.*")), Reply::Revoked);
+        assert_eq!(run(&mut cluster, &revoke("ann", GrantKind::Consume, "logs.*")), Reply::Revoked);
     }
-    assert!(!is_granted(&cluster, "ann", Operation::Consume, "logs.a"));
-    run(&mut cluster, &revoke("ann", Operation::Produce, "orders"));
+    assert!(!is_granted(&cluster, "ann", GrantKind::Consume, "logs.a"));
+    run(&mut cluster, &revoke("ann", GrantKind::Produce, "orders"));
     assert_eq!(cluster, Cluster { applied: cluster.applied, ..Cluster::default() });
 }
 
 #[test]
 fn prefix_lookup_handles_wildcard_and_adjacent_prefixes() {
     let mut cluster = Cluster::default();
-    run(&mut cluster, &grant("ann", Operation::Produce, "*"));
-    assert!(is_granted(&cluster, "ann", Operation::Produce, "x"));
-    run(&mut cluster, &revoke("ann", Operation::Produce, "*"));
+    run(&mut cluster, &grant("ann", GrantKind::Produce, "*"));
+    assert!(is_granted(&cluster, "ann", GrantKind::Produce, "x"));
+    run(&mut cluster, &revoke("ann", GrantKind::Produce, "*"));
     for pattern in ["a*", "ab.c*", "ab.cx*", "abba*"] {
-        run(&mut cluster, &grant("bob", Operation::Consume, pattern));
+        run(&mut cluster, &grant("bob", GrantKind::Consume, pattern));
     }
     // "ab.cx" and "abba" sort between the name and the prefix that matches it.
-    assert!(is_granted(&cluster, "bob", Operation::Consume, "ab.cz"));
-    assert!(is_granted(&cluster, "bob", Operation::Consume, "abc"));
-    assert!(!is_granted(&cluster, "bob", Operation::Consume, "b"));
-    assert!(!is_granted(&cluster, "bob", Operation::Consume, "A"));
+    assert!(is_granted(&cluster, "bob", GrantKind::Consume, "ab.cz"));
+    assert!(is_granted(&cluster, "bob", GrantKind::Consume, "abc"));
+    assert!(!is_granted(&cluster, "bob", GrantKind::Consume, "b"));
+    assert!(!is_granted(&cluster, "bob", GrantKind::Consume, "A"));
 }
 
 #[test]
 fn a_pattern_that_matches_nothing_is_refused() {
     let mut cluster = Cluster::default();
     for bad in ["", "a*b", "**", "a b", "a/*", ".", "..", "\u{e9}*", &"x".repeat(250)] {
-        assert_refused(&mut cluster, &grant("ann", Operation::Produce, bad), Refusal::InvalidPattern);
-        assert_refused(&mut cluster, &revoke("ann", Operation::Produce, bad), Refusal::InvalidPattern);
+        assert_refused(&mut cluster, &grant("ann", GrantKind::Produce, bad), Refusal::InvalidPattern);
+        assert_refused(&mut cluster, &revoke("ann", GrantKind::Produce, bad), Refusal::InvalidPattern);
     }
     let long = "x".repeat(200);
     for good in [".*", "..*", "...", &long, &format!("{long}*")] {
-        assert_eq!(run(&mut cluster, &grant("ann", Operation::Produce, good)), Reply::Granted, "{good}");
+        assert_eq!(run(&mut cluster, &grant("ann", GrantKind::Produce, good)), Reply::Granted, "{good}");
     }
-    assert!(is_granted(&cluster, "ann", Operation::Produce, &long));
+    assert!(is_granted(&cluster, "ann", GrantKind::Produce, &long));
     assert_refused(
         &mut cluster,
-        &grant("ann", Operation::Produce, &format!("x{long}*")),
+        &grant("ann", GrantKind::Produce, &format!("x{long}*")),
         Refusal::InvalidPattern,
     );
 }
@@ -264,28 +270,18 @@ fn a_pattern_that_matches_nothing_is_refused() {
 fn group_is_reserved_while_any_user_holds_a_grant_other_than_the_wildcard() {
     let mut cluster = Cluster::new(crate::machine::Version::BUILD);
     for (user, pattern) in [("ann", "a/*"), ("ann", "a/*"), ("bob", "a/*"), ("ops", "*")] {
-        assert_eq!(run(&mut cluster, &grant(user, Operation::Group, pattern)), Reply::Granted);
+        assert_eq!(run(&mut cluster, &grant(user, GrantKind::Group, pattern)), Reply::Granted);
     }
     assert_eq!(Cluster::decode_snapshot(cluster.encode_snapshot()).as_ref(), Ok(&cluster));
     for _ in 0..2 {
-        run(&mut cluster, &revoke("ann", Operation::Group, "a/*"));
+        run(&mut cluster, &revoke("ann", GrantKind::Group, "a/*"));
     }
-    assert!(cluster.is_reserved(Operation::Group, "a/é") && !cluster.is_reserved(Operation::Group, "b"));
+    assert!(
+        cluster.rules().reserves(Resource::Group("a/é".as_bytes()))
+            && !cluster.rules().reserves(Resource::Group("b".as_bytes()))
+    );
     run(&mut cluster, &Command::DeleteUser { user: "bob".into() });
-    assert!(!cluster.is_reserved(Operation::Group, "a/é"));
-}
-
-#[test]
-fn grants_per_user_are_bounded() {
-    let mut cluster = Cluster::default();
-    for i in 0..limits::GRANTS_PER_USER_MAX {
-        run(&mut cluster, &grant("ann", Operation::Produce, &format!("t{i}")));
-    }
-    assert_refused(&mut cluster, &grant("ann", Operation::Consume, "more"), Refusal::TooManyGrants);
-    assert_eq!(run(&mut cluster, &grant("ann", Operation::Produce, "t0")), Reply::Granted);
-    assert_eq!(run(&mut cluster, &grant("bob", Operation::Produce, "t0")), Reply::Granted);
-    run(&mut cluster, &revoke("ann", Operation::Produce, "t0"));
-    assert_eq!(run(&mut cluster, &grant("ann", Operation::Consume, "more")), Reply::Granted);
+    assert!(!cluster.rules().reserves(Resource::Group("a/é".as_bytes())));
 }
 
 #[test]

@@ -21,8 +21,8 @@ fn any_pattern() -> impl Strategy<Value = Bytes> {
     prop_oneof![9 => "[ab]{0,3}\\*?", 1 => Just("a*b".to_owned())].prop_map(|pattern| bytes(&pattern))
 }
 
-fn any_operation() -> impl Strategy<Value = Operation> {
-    prop_oneof![Just(Operation::Produce), Just(Operation::Consume)]
+fn any_operation() -> impl Strategy<Value = GrantKind> {
+    prop_oneof![Just(GrantKind::Produce), Just(GrantKind::Consume)]
 }
 
 fn any_grant() -> impl Strategy<Value = Grant> {
@@ -274,10 +274,11 @@ impl Model {
     }
 
     fn check_grants(&self, cluster: &Cluster) {
-        assert_eq!(cluster.grant_count(), self.grants.len());
+        let rules: usize = self.grants.iter().map(|grant| grant.operation.operations().len()).sum();
+        assert_eq!(cluster.rules().all().len(), rules);
         let topics = ["a", "b", "c", "aa", "ab", "ba", "aab", "abb", "bba", "aaab", "abba"];
         for user in ["a", "b", "c"] {
-            for operation in [Operation::Produce, Operation::Consume] {
+            for operation in [GrantKind::Produce, GrantKind::Consume] {
                 let granted = || self.grants.iter().filter(|g| g.user == user && g.operation == operation);
                 let mut listed: Vec<_> = granted().map(|g| g.pattern.clone()).collect();
                 let mut stored: Vec<_> = grants(cluster, user)

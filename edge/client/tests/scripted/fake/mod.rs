@@ -335,6 +335,9 @@ fn handle(request: Request, state: &mut State) -> Response {
         | Request::ChangeOwnPassword { .. }
         | Request::ImportUser { .. }
         | Request::DescribeUsers { .. }
+        | Request::ListRules { .. }
+        | Request::AddRules { .. }
+        | Request::RemoveRules { .. }
         | Request::Backup(_)
         | Request::Tier(_)
         | Request::TierStatus

@@ -189,6 +189,9 @@ fn role(key: ApiKey) -> Role {
         }
         Key::UnlockUser => harmless(|_, _| Wire::UnlockUser { username: text(USER), address: None }),
         Key::GrantAcl => harmless(|_, to| Wire::GrantAcl(acl(to))),
+        Key::AddRules => harmless(|_, to| Wire::AddRules { rules: deny_rules(to) }),
+        Key::RemoveRules => harmless(|_, to| Wire::RemoveRules { rules: deny_rules(to) }),
+        Key::ListRules => harmless(|_, _| Wire::ListRules { filter: Box::default(), after: None }),
         Key::RevokeAcl => harmless(|_, to| Wire::RevokeAcl(acl(to))),
 
         Key::ListUsers => harmless(|_, _| Wire::ListUsers),
@@ -278,6 +281,12 @@ fn role(key: ApiKey) -> Role {
         | Key::RewindStream
         | Key::CloseStream => Role::Application,
     }
+}
+
+/// The workloads run as an administrator, whom no rule may stop.
+fn deny_rules(to: Target) -> Vec<types::acl::Rule> {
+    use types::acl::{Operation, Resource, Rule, WILDCARD};
+    vec![Rule::deny(WILDCARD, Operation::All, Resource::Topic(&to.name().unwrap_or_default()))]
 }
 
 fn acl(to: Target) -> Acl {

@@ -1,0 +1,258 @@
+//! Decides whether a session may perform an operation on a resource, for every protocol. The first that applies wins:
+//!
+//! 1. A revoked session may do nothing, and one with the `admin` permission everything.
+//! 2. A deny rule forbids.
+//! 3. An allow rule, a global permission or a role permits.
+//! 4. Anyone may use and describe an open group or transactional id. Its coordinator has further checks for those.
+//!
+//! Every decision reads the current metadata.
+
+use metadata::cluster::Matches;
+use types::acl::{GrantKind, Operations, ResourceType};
+
+use super::access::{self, session_user};
+use crate::api::kafka::{Access, Needs};
+use crate::api::session::{Operation, Permissions, Resource, Role, Session};
+use crate::context::Context;
+
+pub(crate) fn authorize(
+    ctx: &Context,
+    session: &Session,
+    operation: Operation,
+    resource: Resource<'_>,
+) -> bool {
+    Rights::of(ctx, session, resource).permits(operation, least_role(operation, resource))
+}
+
+/// For a request that another role may make than its operation suggests. Kafka's `Alter` on the cluster, for one,
+/// covers both moving replicas and changing ACLs.
+pub(crate) fn authorize_with_role(
+    ctx: &Context,
+    session: &Session,
+    operation: Operation,
+    resource: Resource<'_>,
+    role: Role,
+) -> bool {
+    Rights::of(ctx, session, resource).permits(operation, Some(role))
+}
+
+/// Like [`authorize`], but only the `admin` permission and rules count.
+pub(crate) fn is_granted(
+    ctx: &Context,
+    session: &Session,
+    operation: Operation,
+    resource: Resource<'_>,
+) -> bool {
+    let Matches { allowed, denied, .. } = Rights::of(ctx, session, resource).rules;
+    allowed.contains(operation) && !denied.contains(operation)
+}
+
+/// Like [`is_granted`], but a rule that is only part of a wider native grant does not count.
+fn is_explicit(ctx: &Context, session: &Session, operation: Operation, resource: Resource<'_>) -> bool {
+    let Matches { explicit, denied, .. } = Rights::of(ctx, session, resource).rules;
+    explicit.contains(operation) && !denied.contains(operation)
+}
+
+/// Whether a deny rule stops the session, or it was revoked.
+pub(crate) fn is_denied(
+    ctx: &Context,
+    session: &Session,
+    operation: Operation,
+    resource: Resource<'_>,
+) -> bool {
+    Rights::of(ctx, session, resource).rules.denied.contains(operation)
+}
+
+/// Whether a rule or a role shows the group or transactional id, whoever uses it.
+pub(crate) fn monitors(ctx: &Context, session: &Session, resource: Resource<'_>) -> bool {
+    Rights { is_open: false, ..Rights::of(ctx, session, resource) }
+        .permits(Operation::Describe, Some(Role::Viewer))
+}
+
+/// Whether the operation is authorized on some topic, which need not exist.
+pub(crate) fn authorize_any_topic(ctx: &Context, session: &Session, operation: Operation) -> bool {
+    let allows = |name: &str| authorize(ctx, session, operation, Resource::Topic(name.as_bytes()));
+    // No topic has these names, so only a rule that covers the whole prefix denies them.
+    let mut patterns = ctx.meta.cluster().rules().patterns_of(&session.user, ResourceType::Topic);
+    allows("")
+        || patterns.any(|rule| match rule.prefix() {
+            Some(prefix) => allows(&format!("{prefix}\0")),
+            None => allows(&rule.name),
+        })
+}
+
+/// What Kafka's responses report as the authorized operations.
+pub(crate) fn operations(ctx: &Context, session: &Session, resource: Resource<'_>) -> Operations {
+    use Operation as O;
+    let reported: &[Operation] = match resource {
+        Resource::Topic(_) => &[
+            O::Read,
+            O::Write,
+            O::Create,
+            O::Delete,
+            O::Alter,
+            O::Describe,
+            O::DescribeConfigs,
+            O::AlterConfigs,
+        ],
+        Resource::Group(_) => &[O::Read, O::Delete, O::Describe, O::DescribeConfigs, O::AlterConfigs],
+        Resource::TransactionalId(_) => &[O::Write, O::Describe],
+        Resource::Cluster => &[
+            O::Create,
+            O::Alter,
+            O::Describe,
+            O::ClusterAction,
+            O::DescribeConfigs,
+            O::AlterConfigs,
+            O::IdempotentWrite,
+        ],
+    };
+    let rights = Rights::of(ctx, session, resource);
+    let mut permitted = Operations::NONE;
+    for &operation in reported {
+        if rights.permits(operation, least_role(operation, resource)) {
+            permitted.insert(Operations::of(&[operation]));
+        }
+    }
+    permitted
+}
+
+pub(crate) fn can_create_topic(ctx: &Context, session: &Session, name: &[u8]) -> bool {
+    on_topic_or_cluster(ctx, session, Operation::Create, name)
+}
+
+pub(crate) fn can_delete_topic(ctx: &Context, session: &Session, name: &[u8]) -> bool {
+    on_topic_or_cluster(ctx, session, Operation::Delete, name)
+}
+
+fn on_topic_or_cluster(ctx: &Context, session: &Session, operation: Operation, name: &[u8]) -> bool {
+    let topic = Resource::Topic(name);
+    authorize(ctx, session, operation, topic)
+        || is_granted(ctx, session, operation, Resource::Cluster)
+            && !is_denied(ctx, session, operation, topic)
+}
+
+/// Whether a topic's creator may give it any of Kafka's settings. One who may only `produce` cannot escape the
+/// default retention.
+pub(crate) fn can_choose_settings(ctx: &Context, session: &Session, name: &[u8]) -> bool {
+    authorize(ctx, session, Operation::AlterConfigs, Resource::Topic(name))
+        || is_explicit(ctx, session, Operation::Create, Resource::Topic(name))
+        || is_explicit(ctx, session, Operation::Create, Resource::Cluster)
+}
+
+/// Kafka's `Delete` on a group covers all its topics, and a `group` grant those that the user may read.
+pub(crate) fn can_delete_group(ctx: &Context, session: &Session, topic: &[u8], group: &[u8]) -> bool {
+    is_explicit(ctx, session, Operation::Delete, Resource::Group(group))
+        || access::can_manage_group(ctx, session, topic, group)
+}
+
+/// Whether the session has the access that a Kafka request declares.
+pub(crate) fn is_permitted(ctx: &Context, session: &Session, needs: Needs<'_>) -> bool {
+    let topic = needs.topic.map_or("", |name| name.as_str()).as_bytes();
+    let on_topic = |operation| authorize(ctx, session, operation, Resource::Topic(topic));
+    match needs.access {
+        Access::Session => session_user(&ctx.meta, session).is_some(),
+        Access::Role(role) => access::has_role(&ctx.meta, session, role),
+        Access::On(operation, resource) => authorize(ctx, session, operation, resource),
+        Access::OnOrRole(operation, resource, role) => {
+            authorize_with_role(ctx, session, operation, resource, role)
+        }
+        Access::Topic(operation) => on_topic(operation),
+        Access::CreateTopic(name) => can_create_topic(ctx, session, name),
+        Access::DeleteTopic => can_delete_topic(ctx, session, topic),
+        Access::ConsumeAs(group) => access::can_consume(ctx, session, topic, Some(group)),
+        Access::ProduceAs(id) => {
+            on_topic(Operation::Write)
+                && authorize(ctx, session, Operation::Write, Resource::TransactionalId(id))
+        }
+        Access::DeleteOffsets(group) => access::can_manage_group(ctx, session, topic, group),
+        Access::DeleteGroup(group) => can_delete_group(ctx, session, topic, group),
+        Access::IdempotentWrite => {
+            authorize(ctx, session, Operation::IdempotentWrite, Resource::Cluster)
+                || authorize_any_topic(ctx, session, Operation::Write)
+        }
+    }
+}
+
+/// No role gives access to records.
+fn least_role(operation: Operation, resource: Resource<'_>) -> Option<Role> {
+    use Operation as O;
+    match (resource, operation) {
+        (_, O::Describe | O::DescribeConfigs) => Some(Role::Viewer),
+        (Resource::Topic(_), O::Create | O::Delete | O::Alter)
+        | (Resource::Group(_), O::Delete | O::AlterConfigs)
+        | (Resource::Cluster, O::Create) => Some(Role::Operator),
+        (Resource::Topic(_), O::AlterConfigs)
+        | (Resource::Cluster, O::Alter | O::AlterConfigs | O::ClusterAction) => Some(Role::Admin),
+        _ => None,
+    }
+}
+
+/// Everything that bears on one session and one resource.
+struct Rights {
+    kind: ResourceType,
+    rules: Matches,
+    permissions: Permissions,
+    role: Option<Role>,
+    is_open: bool,
+}
+
+impl Rights {
+    fn of(ctx: &Context, session: &Session, resource: Resource<'_>) -> Self {
+        let kind = resource.kind();
+        let mut rights = Self {
+            kind,
+            rules: Matches::default(),
+            permissions: Permissions::default(),
+            role: None,
+            is_open: false,
+        };
+        let Some(user) = session_user(&ctx.meta, session) else {
+            rights.rules.denied = Operations::ALL;
+            return rights;
+        };
+        if user.permissions.admin {
+            rights.rules.allowed = Operations::ALL;
+            rights.rules.explicit = Operations::ALL;
+            return rights;
+        }
+        let table = ctx.meta.cluster().rules();
+        rights.rules = table.matches(&session.user, session.address, resource);
+        rights.role = user.role;
+        if !ctx.rt.config.acl_strict {
+            rights.permissions = user.permissions;
+        }
+        rights.is_open = matches!(kind, ResourceType::Group | ResourceType::TransactionalId)
+            && !ctx.rt.config.group_acl_strict
+            && !rights.rules.is_named
+            && !table.reserves(resource);
+        rights
+    }
+
+    fn permits(&self, operation: Operation, least_role: Option<Role>) -> bool {
+        if self.rules.denied.contains(operation) {
+            return false;
+        }
+        self.rules.allowed.contains(operation)
+            || least_role.is_some() && self.role >= least_role
+            || self.needs_no_rule(operation)
+    }
+
+    fn needs_no_rule(&self, operation: Operation) -> bool {
+        use Operation as O;
+        let Permissions { produce, consume, .. } = self.permissions;
+        let comes_with =
+            |grant: GrantKind| operation == O::Describe || grant.operations().contains(&operation);
+        match self.kind {
+            ResourceType::Topic => {
+                produce && comes_with(GrantKind::Produce) || consume && comes_with(GrantKind::Consume)
+            }
+            ResourceType::Group => {
+                self.is_open && matches!(operation, O::Read | O::Describe | O::DescribeConfigs)
+            }
+            ResourceType::TransactionalId => self.is_open && matches!(operation, O::Write | O::Describe),
+            ResourceType::Cluster => produce && operation == O::IdempotentWrite,
+            ResourceType::DelegationToken | ResourceType::User => false,
+        }
+    }
+}

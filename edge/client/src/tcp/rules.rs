@@ -1,0 +1,49 @@
+//! Admin API for ACL rules.
+
+use types::acl::{Effect, Filter, Rule};
+use wire::{Payload, Request};
+
+use super::Client;
+use crate::Error;
+use crate::link::unexpected_payload;
+
+/// Even the longest rules then fit a frame of the default size.
+const RULES_PER_REQUEST: usize = 100;
+
+impl Client {
+    /// Returns the ACL rules that the filter selects, sorted by principal. Those of grants are among them.
+    pub async fn rules(&self, filter: &Filter) -> Result<Vec<Rule>, Error> {
+        let mut rules = Vec::new();
+        let mut after = None;
+        loop {
+            let request = Request::ListRules { filter: Box::new(filter.clone()), after };
+            let Payload::Rules(page) = self.call(request).await? else { return Err(unexpected_payload()) };
+            rules.extend(page.rules);
+            after = page.next;
+            if after.is_none() {
+                return Ok(rules);
+            }
+        }
+    }
+
+    /// Adds the rules that are missing. Deny rules go first, so a call that fails halfway allows nothing extra.
+    pub async fn add_rules(&self, rules: &[Rule]) -> Result<(), Error> {
+        for part in starting_with(Effect::Deny, rules).chunks(RULES_PER_REQUEST) {
+            self.call_empty(Request::AddRules { rules: part.to_vec() }).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes exactly these rules, as [`Client::rules`] returns them. Deny rules go last.
+    pub async fn remove_rules(&self, rules: &[Rule]) -> Result<(), Error> {
+        for part in starting_with(Effect::Allow, rules).chunks(RULES_PER_REQUEST) {
+            self.call_empty(Request::RemoveRules { rules: part.to_vec() }).await?;
+        }
+        Ok(())
+    }
+}
+
+fn starting_with(effect: Effect, rules: &[Rule]) -> Vec<Rule> {
+    let first = rules.iter().filter(|rule| rule.effect == effect);
+    first.chain(rules.iter().filter(|rule| rule.effect != effect)).cloned().collect()
+}
