@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use kafka::batch::NATIVE_BYTES_MAX;
 use malachi_fuzz::{TARGETS, Target};
-use types::limits::FRAME_BYTES_DEFAULT;
+use types::limits::BATCH_ENVELOPE_BYTES;
 
 static TARGET: LazyLock<&Target> = LazyLock::new(|| {
     let name = std::env::var("FUZZ_TARGET").unwrap_or_default();
@@ -43,7 +43,7 @@ fn prepare() {
     if TARGET.name.starts_with("kafka-") {
         // A connection may reserve a whole frame.
         let has_frames = TARGET.name == "kafka-connection";
-        let largest = if has_frames { FRAME_BYTES_DEFAULT } else { NATIVE_BYTES_MAX };
+        let largest = NATIVE_BYTES_MAX + if has_frames { BATCH_ENVELOPE_BYTES } else { 0 };
         ALLOCATOR.bytes_max.store(2 * largest, Relaxed);
     }
     let Ok(corpus) = std::env::var("FUZZ_CORPUS") else { return };

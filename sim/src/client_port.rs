@@ -14,8 +14,12 @@ pub(crate) fn open(id: ConnectionId, session: Session, frame_bytes_max: usize, f
     let mut link = Link::new(limits::FRAME_BYTES_MAX);
     link.send(&Request::Auth { username: Some(session.user.to_string().into()), password: None }, ());
     link.send(&Request::Hello { client: None, features }, ());
-    let mut handshake =
-        Handshake::new(Settings { frame_bytes_max, cluster_id: ControlPlaneId(1), is_development: false });
+    let mut handshake = Handshake::new(Settings {
+        frame_bytes_max,
+        batch_bytes_max: limits::KAFKA_BATCH_BYTES_MAX,
+        cluster_id: ControlPlaneId(1),
+        is_development: false,
+    });
     handshake.incoming().extend_from_slice(link.outgoing());
     assert!(matches!(handshake.step(), Ok(LoginStep::Verify(_))), "the login was refused");
     let first = RequestId { connection: id, number: 0 };

@@ -185,15 +185,16 @@ fn lz4_descriptor_checksum(descriptor: &[u8]) -> u8 {
 /// Decompresses in one call, because a streaming decoder allocates whatever window the frame asks for.
 fn zstd(data: &[u8], max: usize) -> Result<Vec<u8>, Error> {
     // Spare capacity is not initialized, so a generous guess costs less than a second attempt.
-    for capacity in [max.min((data.len() * RATIO_GUESS).max(crate::ZSTD_BLOCK.0)), max] {
+    let mut capacity = max.min((data.len() * RATIO_GUESS).max(crate::ZSTD_BLOCK.0));
+    loop {
         let mut out = Vec::with_capacity(capacity);
         match zstd_safe::decompress(&mut out, data) {
             Ok(_) => return Ok(out),
-            Err(ZSTD_OUTPUT_FULL) => {}
+            Err(ZSTD_OUTPUT_FULL) if capacity < max => capacity = max.min(capacity * 16),
+            Err(ZSTD_OUTPUT_FULL) => return Err(Error::TooLarge),
             Err(_) => return Err(Error::Undecodable),
         }
     }
-    Err(Error::TooLarge)
 }
 
 fn require(condition: bool) -> Result<(), Error> {

@@ -38,8 +38,17 @@ pub const READ_BYTES_MIN: usize = 16 * 1024;
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
     pub frame_bytes_max: usize,
+    /// The largest Kafka batch that the node has memory for, both as sent and uncompressed.
+    pub batch_bytes_max: usize,
     /// Sent in `hello`, so that clients can detect a broker of another cluster.
     pub cluster_id: types::ControlPlaneId,
     /// Sent in an early `hello`, so that clients know whether to try a default password.
     pub is_development: bool,
+}
+
+impl Settings {
+    /// The frame limit of the requests that carry Kafka batches: a Produce, an import and a restore.
+    fn batch_frame_bytes_max(&self) -> usize {
+        self.frame_bytes_max.max(self.batch_bytes_max + types::limits::BATCH_ENVELOPE_BYTES)
+    }
 }

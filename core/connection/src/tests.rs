@@ -18,8 +18,12 @@ struct Client {
 }
 
 fn accept<H: crate::Host>(host: H) -> Connection<H> {
-    let settings =
-        Settings { frame_bytes_max: 1 << 24, cluster_id: ControlPlaneId(1), is_development: false };
+    let settings = Settings {
+        frame_bytes_max: 1 << 24,
+        batch_bytes_max: 1 << 25,
+        cluster_id: ControlPlaneId(1),
+        is_development: false,
+    };
     let session = Session { user: "u".into(), revision: 1, address: None };
     let first = RequestId { connection: ConnectionId(1), number: 0 };
     Handshake::new(settings).accept("token".into(), session, first, host, Instant(0))
@@ -207,8 +211,12 @@ fn unconfirmed_denial_skips_validation_and_is_retriable_for_every_client() {
         }
         assert_eq!(client.jobs, 0);
 
-        let settings =
-            Settings { frame_bytes_max: 1 << 24, cluster_id: ControlPlaneId(1), is_development: false };
+        let settings = Settings {
+            frame_bytes_max: 1 << 24,
+            batch_bytes_max: 1 << 25,
+            cluster_id: ControlPlaneId(1),
+            is_development: false,
+        };
         let mut handshake = Handshake::new(settings);
         hello.encode(ID, handshake.incoming());
         assert_eq!(handshake.refusal(Reason::StalePermissions, None).1.reason, expected);

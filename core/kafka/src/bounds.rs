@@ -72,7 +72,7 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    fn value(&mut self, shape: &Shape) -> Result<(), DecodeError> {
+    pub(crate) fn value(&mut self, shape: &Shape) -> Result<(), DecodeError> {
         let len = match shape {
             Shape::Fixed(len) => *len,
             Shape::Tagged(..) => 0,
@@ -92,7 +92,7 @@ impl<'a> Walk<'a> {
     }
 
     /// Null counts as empty. The library knows where it is allowed.
-    fn length(&mut self, shape: &Shape) -> Result<usize, DecodeError> {
+    pub(crate) fn length(&mut self, shape: &Shape) -> Result<usize, DecodeError> {
         let is_text = matches!(shape, Shape::Text);
         let len = match (self.flexible, is_text) {
             (true, _) => self.varint()? as i64 - 1,

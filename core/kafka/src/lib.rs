@@ -23,6 +23,7 @@ pub mod source;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests;
+mod trimmer;
 
 pub use api::{APIS, Api, Request, Response, api_versions};
 pub use bounds::ELEMENTS_MAX;
@@ -30,6 +31,7 @@ pub use frame::{DecodeError, Decoded, EncodeError, Header, decode, encode, respo
 pub use kafka_protocol::messages::{self, ApiKey};
 pub use kafka_protocol::{ResponseError as ErrorCode, protocol::StrBytes};
 pub use pattern::Pattern;
+pub use trimmer::Trimmer;
 pub use uuid::Uuid;
 
 /// Makes the string type of the message structs.

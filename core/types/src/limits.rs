@@ -313,7 +313,12 @@ pub const RECORD_BYTES_MIN: usize = 1 + 4 + 8 + 4;
 /// Largest payload of one stored batch, bytes. A produce request of the largest frame fits.
 pub const BATCH_BYTES_MAX: usize = FRAME_BYTES_MAX;
 
-/// Maximum decompressed size of a compressed batch; larger batches are sent uncompressed. This bounds the
+/// Largest Kafka batch, both as sent and uncompressed. It fits a value of 56 MiB with its key and headers.
+pub const KAFKA_BATCH_BYTES_MAX: usize = 56 * 1024 * 1024 + 64 * 1024;
+/// Room for the other fields of a request that carries the largest Kafka batch.
+pub const BATCH_ENVELOPE_BYTES: usize = 1024 * 1024;
+
+/// Maximum decompressed size of a native batch; larger batches are sent uncompressed. This bounds the
 /// work caused by a decompression bomb, and the memory held by each reader that slices the batch.
 pub const BATCH_UNCOMPRESSED_BYTES_MAX: usize = 1024 * 1024;
 
@@ -463,6 +468,7 @@ const _: () = assert!(
 const _: () =
     assert!(PEER_MESSAGE_BYTES_MAX < PEER_QUEUE_BYTES_MAX, "the send queue must hold the largest message");
 const _: () = assert!(REPLICA_FRAME_BYTES_MAX + 4096 < PEER_MESSAGE_BYTES_MAX, "a batch fits a message");
+const _: () = assert!(KAFKA_BATCH_BYTES_MAX + REPLICA_READ_BYTES_MAX < REPLICA_FRAME_BYTES_MAX);
 const _: () = assert!(REPLICA_READ_BYTES_MAX < REPLICA_FRAME_BYTES_MAX);
 const _: () = assert!(
     PRODUCER_READ_CHUNK_BYTES < REPLICA_BULK_READ_BYTES_MAX as u64,

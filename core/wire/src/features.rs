@@ -90,6 +90,9 @@ pub const OBJECT_STORE: u64 = 1 << 56;
 /// While the user's produce quota holds a request, keepalive frames carry its bytes per second. Only the client
 /// advertises it.
 pub const THROTTLE_NOTICES: u64 = 1 << 59;
+/// The requests of an import or a restore may exceed the frame limit, to carry the largest Kafka batch. Only the
+/// client advertises it.
+pub const LARGE_BATCHES: u64 = 1 << 60;
 
 /// What every broker announces after the login, and so what our clients require. A client must check for each bit
 /// that a later release adds.

@@ -104,7 +104,8 @@ reasons! {
         "Upgrade or restart those nodes, or remove them with `malachi cluster remove NODE`, then retry.",
     /// The request exceeds the broker's maximum request size.
     FrameTooLarge = "frame_too_large", Retry::Never, Effect::None, closes: true =>
-        "Send smaller batches or records, or raise the broker's `MALACHI_MAX_FRAME_SIZE`.",
+        "Send smaller batches or records, or raise the broker's `MALACHI_MAX_FRAME_SIZE`. An import or a restore \
+         needs a `MALACHI_MEMORY_LIMIT` of 16 times its largest batch.",
     /// The broker has reached its connection limit.
     GlobalLimitExceeded = "global_limit_exceeded", Retry::AfterChange, Effect::None, closes: true =>
         "Connect to another broker, or raise `MALACHI_MAX_TOTAL_CONN`.",
@@ -127,7 +128,7 @@ reasons! {
     /// A replica assignment names a node that is not active, or breaks a hard placement rule or the policy's factor.
     InvalidAssignment = "invalid_assignment", Retry::AfterChange, Effect::None, closes: false =>
         "Choose other nodes. See `malachi cluster status` and `malachi policy get`.",
-    /// An imported batch is corrupt, out of order or older than Kafka 0.11, or has a record above 8 MiB.
+    /// An imported batch is corrupt, out of order or older than Kafka 0.11, or has a record above 56 MiB.
     InvalidBatch = "invalid_batch", Retry::Never, Effect::None, closes: false =>
         "Delete the source's records up to that batch, or leave the topic out of the import.",
     /// The user name or password is wrong, or the token or certificate was not accepted.

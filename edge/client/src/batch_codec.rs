@@ -21,21 +21,25 @@ pub fn compress(produce: Produce, compression: Compression) -> ProduceBatch {
 
 /// Verifies and decompresses fetched batches into one page.
 ///
-/// Returns [`Error::Protocol`] if a batch fails its checksum or does not match its record count, or if the
-/// compressed batches expand to more than `bytes_max` bytes in total.
-pub fn decompress(page: BatchPage, mut bytes_max: usize) -> Result<Page, Error> {
+/// Returns [`Error::Protocol`] if a batch fails its checksum or does not match its record count, and
+/// [`Error::ResponseTooLarge`] if the compressed batches expand to more than `bytes_max` bytes in total.
+pub fn decompress(page: BatchPage, bytes_max: usize) -> Result<Page, Error> {
     let protocol_error = |message: &str| Error::Protocol(message.to_owned());
     let count = u32::try_from(page.count()).map_err(|_| protocol_error("too many records in one page"))?;
     let mut records = Vec::with_capacity(page.batches.len());
+    let mut bytes = 0;
     for batch in page.batches {
         if !batch.has_valid_checksum() {
             return Err(protocol_error("batch checksum mismatch"));
         }
-        let limit = bytes_max.min(limits::BATCH_UNCOMPRESSED_BYTES_MAX);
+        let limit = limits::BATCH_UNCOMPRESSED_BYTES_MAX;
         let decompressed = compression::decompress(batch.compression, &batch.records, limit)
             .map_err(|error| protocol_error(&error.to_string()))?;
         if !batch.compression.is_none() {
-            bytes_max -= decompressed.len();
+            bytes += decompressed.len();
+            if bytes > bytes_max {
+                return Err(Error::ResponseTooLarge { bytes, max: bytes_max });
+            }
             let decoded_count = RecordScanner::new(&decompressed)
                 .try_fold(0_u32, |decoded_count, span| span.map(|_| decoded_count + 1));
             if decoded_count != Ok(batch.count) {

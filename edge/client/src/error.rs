@@ -70,6 +70,16 @@ pub enum Error {
         /// Maximum size in bytes, inclusive.
         max: usize,
     },
+    /// A response exceeds this client's frame limit, usually because of one large record. Nothing was skipped.
+    #[error(
+        "response of {bytes} bytes exceeds this client's limit of {max} bytes; raise `Options::frame_bytes_max`"
+    )]
+    ResponseTooLarge {
+        /// Size of the response in bytes.
+        bytes: usize,
+        /// Maximum size in bytes, inclusive.
+        max: usize,
+    },
 }
 
 impl Error {
@@ -94,6 +104,7 @@ impl Error {
             | Self::Closed
             | Self::TimedOut
             | Self::AssignmentLost
+            | Self::ResponseTooLarge { .. }
             | Self::Protocol(_) => Effect::Unknown,
         }
     }

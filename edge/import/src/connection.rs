@@ -19,7 +19,8 @@ use crate::{Error, Result};
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Brokers and load balancers close connections that are idle for longer.
 const LIFETIME: Duration = Duration::from_secs(200);
-const RESPONSE_BYTES_MAX: u32 = 32 * 1024 * 1024;
+/// Fits the largest batch that Malachi stores.
+const RESPONSE_BYTES_MAX: u32 = 64 * 1024 * 1024;
 
 trait Stream: AsyncRead + AsyncWrite + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Unpin> Stream for T {}

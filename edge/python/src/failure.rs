@@ -54,7 +54,7 @@ impl From<Error> for Failure {
             Error::CredentialsRequired => "credentials_required",
             Error::TimedOut => "timeout",
             Error::InvalidUsage(_) => "invalid_argument",
-            Error::TooLarge { .. } => "frame_too_large",
+            Error::TooLarge { .. } | Error::ResponseTooLarge { .. } => "frame_too_large",
             Error::TopicDeleted => "topic_deleted",
             Error::RecordsLost(_) => "records_lost",
             Error::AssignmentLost => "assignment_lost",

@@ -46,6 +46,8 @@ pub(super) struct Call {
     pub(super) version: i16,
     /// The request had been read from the socket by then.
     pub(super) received_at: Instant,
+    /// Whether the request was too large, so that some of its batches have lost their records.
+    pub(super) is_trimmed: bool,
     /// Whether the next request had begun to arrive when this one started.
     pub(super) has_successor: bool,
     /// From the request header. Empty if that has none.

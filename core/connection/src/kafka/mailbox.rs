@@ -19,6 +19,8 @@ use crate::ORDINARY_REQUEST_BYTES_MAX;
 
 /// Lower request numbers are left to the driver, for the steps of the login.
 const FIRST_NUMBER: u64 = 1 << 32;
+/// See [`ComputeJob::is_exclusive`].
+pub(super) const CONCURRENT_JOB_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 type Output = Box<dyn Any + Send>;
 
@@ -56,6 +58,12 @@ impl ComputeJob {
     #[must_use]
     pub fn is_large(&self) -> bool {
         self.bytes > ORDINARY_REQUEST_BYTES_MAX
+    }
+
+    /// Whether it may allocate so much that a node should run only one such job at a time.
+    #[must_use]
+    pub fn is_exclusive(&self) -> bool {
+        self.bytes > CONCURRENT_JOB_BYTES_MAX
     }
 
     #[must_use]

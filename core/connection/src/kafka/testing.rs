@@ -25,6 +25,7 @@ const DIRECT: ConnectionId = ConnectionId(0);
 pub(super) const SETTINGS: Settings = Settings {
     node: crate::Settings {
         frame_bytes_max: limits::FRAME_BYTES_DEFAULT,
+        batch_bytes_max: 10 << 20,
         cluster_id: types::ControlPlaneId(1),
         is_development: false,
     },

@@ -164,8 +164,20 @@ impl<H: Host> Connection<H> {
         let missing = frame::missing_bytes(&self.buffer)?;
         // Behind a request that cannot start, the connection only reads ahead. An oversized frame is rejected
         // before its body is read.
-        (self.next.is_none() && received + missing <= self.settings.frame_bytes_max + PREFIX_BYTES)
+        (self.next.is_none() && received + missing <= self.frame_bytes_max() + PREFIX_BYTES)
             .then_some((received, missing))
+    }
+
+    /// The limit of the first frame in the buffer. It may fall once the frame's key has arrived.
+    fn frame_bytes_max(&self) -> usize {
+        let carriers =
+            [wire::ApiKey::ImportAppend, wire::ApiKey::Backup].map(|key| key.number().to_be_bytes());
+        let key = self.buffer.get(PREFIX_BYTES..).and_then(|body| body.first_chunk::<2>());
+        if self.has_feature(features::LARGE_BATCHES) && key.is_none_or(|key| carriers.contains(key)) {
+            self.settings.batch_frame_bytes_max()
+        } else {
+            self.settings.frame_bytes_max
+        }
     }
 
     /// Makes room for a read. `is_reserved` says that the current frame is already charged in full.

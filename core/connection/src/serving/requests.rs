@@ -167,7 +167,8 @@ impl<H: Host> Connection<H> {
         if matches!(self.input, InputState::Refused(_) | InputState::Closing) {
             return None;
         }
-        let Ok(body) = frame::take(&mut self.buffer, self.settings.frame_bytes_max) else {
+        let limit = self.frame_bytes_max();
+        let Ok(body) = frame::take(&mut self.buffer, limit) else {
             self.input = InputState::Refused(Reason::FrameTooLarge);
             return None;
         };

@@ -14,6 +14,8 @@ use super::{
 
 /// Kafka limits only the compressed size of a batch.
 pub(crate) const DECOMPRESSED_BYTES_MAX: usize = 128 * 1024 * 1024;
+/// A batch of several records is divided above this size, which a node with the lowest memory limit accepts.
+const UNDIVIDED_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// A batch with at least one record, and without a producer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,7 +50,8 @@ pub fn import(batches: &mut &[u8], from: u64) -> Result<Vec<Imported>, Error> {
         native_bytes += record.native_len();
         max_timestamp = max_timestamp.max(record.timestamp);
     }
-    if offsets.start < from || native_bytes.max(records.bytes.len()) > NATIVE_BYTES_MAX {
+    let bytes_max = if header.count == 1 { NATIVE_BYTES_MAX } else { UNDIVIDED_BYTES_MAX };
+    if offsets.start < from || native_bytes.max(records.bytes.len()) > bytes_max {
         return rebuild(&records, base_offset, from);
     }
     Ok(vec![store(base_offset, Header { max_timestamp, ..header }, native_bytes, body)])
@@ -73,7 +76,7 @@ fn rebuild(records: &Records<'_>, base: i64, from: u64) -> Result<Vec<Imported>,
         let mut native_bytes = 0;
         // A record can be a few bytes longer in Kafka's encoding, which has the same limit.
         while let Some((offset, record)) = wanted
-            .next_if(|(_, it)| native_bytes == 0 || native_bytes + it.native_len() <= NATIVE_BYTES_MAX / 2)
+            .next_if(|(_, it)| native_bytes == 0 || native_bytes + it.native_len() <= UNDIVIDED_BYTES_MAX / 2)
         {
             builder.push(offset, &record);
             native_bytes += record.native_len();
@@ -157,8 +160,10 @@ mod tests {
         let stored = import(&mut &appended[..], 0).unwrap().remove(0).stored;
         let compacted = Records::of(&stored).unwrap().retain(&[2]).unwrap();
         assert_eq!(Header::of(&compacted).unwrap().append_time(), Some(5));
-        let large = batch(&[12, 15], &vec![0; NATIVE_BYTES_MAX / 2], |_| {});
+        let large = batch(&[12, 15], &vec![0; UNDIVIDED_BYTES_MAX / 2], |_| {});
         assert_eq!(imported(&large, 0), Ok(vec![vec![(12, 12)], vec![(15, 15)]]));
+        let single = batch(&[12], &vec![0; UNDIVIDED_BYTES_MAX + 1], |_| {});
+        assert_eq!(imported(&single, 0), Ok(vec![vec![(12, 12)]]));
     }
 
     #[test]

@@ -33,7 +33,7 @@ use crate::ErrorCode;
 use crate::reader::Reader;
 
 /// Maximum size of a batch's records, both decompressed and in the native encoding.
-pub const NATIVE_BYTES_MAX: usize = 8 * 1024 * 1024;
+pub const NATIVE_BYTES_MAX: usize = types::limits::KAFKA_BATCH_BYTES_MAX;
 /// Bytes before the records on the wire.
 pub const HEADER_BYTES: usize = 61;
 /// Bytes before the records in the stored form.
@@ -153,6 +153,17 @@ pub fn validate(mut records: &[u8], produce_version: i16, native_bytes_max: usiz
     header.native_bytes = native_bytes as u32;
     stored[..MAGIC_AT].copy_from_slice(&header.native_bytes.to_be_bytes());
     Ok(Valid { stored: stored.into(), header, value_bytes, has_null_key, min_timestamp })
+}
+
+/// Describes a batch by the header that a [`Trimmer`](crate::Trimmer) has left of it. The result identifies the
+/// batch, but must not be stored.
+pub fn without_records(head: &[u8; HEADER_BYTES], bytes_max: usize) -> Result<Valid, Error> {
+    let (prefix, body) = head.split_at(HEADER_BYTES - STORED_HEADER_BYTES);
+    let length = (&prefix[size_of::<i64>()..]).get_u32() as usize;
+    require(prefix.len() + length <= bytes_max, Error::TooLarge { max: bytes_max })?;
+    let header = Header::of(body)?;
+    let stored = Bytes::copy_from_slice(body);
+    Ok(Valid { stored, header, value_bytes: 0, has_null_key: false, min_timestamp: header.base_timestamp })
 }
 
 /// Whether [`validate`] would have to decompress `records`. Checks nothing else.

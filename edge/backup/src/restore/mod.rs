@@ -239,7 +239,11 @@ async fn prepare<'a>(
         if destination.is_some() {
             plan.drop_replicas(policy);
         }
-        largest = plan.export()?.len().max(scan.batch_bytes_max).max(largest);
+        largest = plan.export()?.len().max(largest);
+        // A smaller batch is limited by the node's memory, and not by its frame size.
+        if scan.batch_bytes_max > types::limits::KAFKA_BATCH_BYTES_MAX + REQUEST_OVERHEAD_BYTES {
+            largest = scan.batch_bytes_max.max(largest);
+        }
         plans.push(plan);
     }
     warnings.extend(plan::factor_warnings(cluster, &plans).await?);

@@ -33,7 +33,7 @@ pub(super) async fn read(
 }
 
 impl StagedSegment<'_> {
-    /// `bytes_max` limits the frames of one request.
+    /// `bytes_max` limits the frames of one request, unless a single one is larger.
     pub(super) async fn run(
         &self,
         cluster: &Cluster,
@@ -62,7 +62,8 @@ impl StagedSegment<'_> {
                         len += portable::len(batch);
                         len <= bytes_max
                     });
-                    let frames = portable::encode(&rest[..fitting.count()], seed);
+                    let count = fitting.count().max(1).min(rest.len());
+                    let frames = portable::encode(&rest[..count], seed);
                     let append = Write::Append { source: self.segment.range.topic, frames };
                     let reached = self.write(cluster, *node, append).await?;
                     *next = Some(reached)

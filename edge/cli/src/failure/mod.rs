@@ -269,7 +269,9 @@ impl From<&Error> for Failure {
             Error::TopicDeleted => Self::new(Reason::NoSuchTopic.into(), error),
             Error::RecordsLost(_) => Self::new(Code::RECORDS_LOST, error),
             Error::AssignmentLost => Self::new(Reason::NotOwner.into(), error),
-            Error::TooLarge { .. } => Self::new(Reason::FrameTooLarge.into(), error),
+            Error::TooLarge { .. } | Error::ResponseTooLarge { .. } => {
+                Self::new(Reason::FrameTooLarge.into(), error)
+            }
         };
         Self {
             outcome_unknown: error.effect() == Effect::Unknown,

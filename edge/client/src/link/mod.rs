@@ -200,8 +200,7 @@ impl<T> Link<T> {
 
     fn decode_next(&mut self) -> Result<Option<Received<T>>, Error> {
         let reply = loop {
-            let body =
-                frame::take(&mut self.incoming, self.frame_bytes_max).map_err(|e| protocol_error(&e))?;
+            let body = frame::take(&mut self.incoming, self.frame_bytes_max).map_err(oversized)?;
             let Some(body) = body else { return Ok(None) };
             let reply = Reply::split(body).map_err(|e| protocol_error(&e))?;
             if !(self.accepts_keepalives && reply.ok && reply.correlation_id == 0) {
@@ -313,6 +312,14 @@ pub(crate) fn unexpected_payload() -> Error {
 
 pub(crate) fn protocol_error(error: &dyn std::fmt::Display) -> Error {
     Error::Protocol(error.to_string())
+}
+
+/// A length far beyond any record more likely comes from a server with another protocol.
+fn oversized(error: frame::TooLarge) -> Error {
+    if error.length > types::limits::REPLICA_FRAME_BYTES_MAX {
+        return protocol_error(&error);
+    }
+    Error::ResponseTooLarge { bytes: error.length, max: error.limit }
 }
 
 /// Decodes an error that arrives on a subscribed connection under an id other than the stream's. An error

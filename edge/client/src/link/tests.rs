@@ -229,3 +229,12 @@ proptest! {
         prop_assert_eq!(link.abandon().len() + ended, 1);
     }
 }
+
+#[test]
+fn response_above_the_frame_limit_names_the_setting() {
+    let mut link = link();
+    link.send(&request(), 1);
+    link.incoming().extend_from_slice(&20_000_000_u32.to_be_bytes());
+    let Err(error) = link.receive() else { panic!("the response was accepted") };
+    assert!(error.to_string().contains("frame_bytes_max") && !error.is_connection_lost(), "{error}");
+}

@@ -280,6 +280,7 @@ fn requested_features(options: &Options) -> u64 {
         | features::READER_NOTICES
         | features::RECORD_IDS
         | features::THROTTLE_NOTICES
+        | features::LARGE_BATCHES
         | discovery
 }
 

@@ -38,6 +38,11 @@ impl MemoryLimit {
         self.0 / 8
     }
 
+    /// The largest Kafka batch: what one user may hold of the requests, and of the replies.
+    pub(crate) fn batch_bytes(self) -> usize {
+        (self.0 / 16).min(limits::KAFKA_BATCH_BYTES_MAX)
+    }
+
     /// Pages that HTTP reads are collecting, and large Kafka responses without records.
     pub(crate) fn http_page_bytes(self) -> usize {
         self.0 / 16

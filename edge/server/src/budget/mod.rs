@@ -39,6 +39,7 @@ pub struct Budgets {
     state: Mutex<State>,
     /// The size of the request pool.
     pub(crate) request_bytes: usize,
+    exclusive_turn: tokio::sync::Mutex<()>,
     send_timeout: Duration,
     clock: Clock,
     series: BudgetSeries,
@@ -68,7 +69,14 @@ impl Budgets {
             users: HashMap::new(),
         });
         let send_timeout = config.connections.send_timeout;
-        Arc::new(Self { state, request_bytes, send_timeout, clock: Clock::new(), series })
+        Arc::new(Self {
+            state,
+            request_bytes,
+            exclusive_turn: tokio::sync::Mutex::default(),
+            send_timeout,
+            clock: Clock::new(),
+            series,
+        })
     }
 
     /// The budget that all connections of the user share.
@@ -132,12 +140,17 @@ impl UserBudget {
     /// Runs `work` on another thread. A user occupies one such thread at a time.
     pub(crate) async fn compute<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         let _turn = self.compute_turn.lock().await;
-        match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
-            Ok(result) => result,
-            Err(Ok(panic)) => std::panic::resume_unwind(panic),
-            // The runtime is shutting down, and is about to drop this task too.
-            Err(Err(_)) => std::future::pending().await,
-        }
+        run_blocking(work).await
+    }
+
+    /// Like [`compute`](Self::compute), but one at a time on the whole node, which bounds the memory of such work.
+    pub(crate) async fn compute_exclusively<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        let _turn = self.compute_turn.lock().await;
+        let _node_turn = self.node.exclusive_turn.lock().await;
+        run_blocking(work).await
     }
 
     /// Waits out denied requests of `bytes`. The user's connections take turns.
@@ -202,5 +215,14 @@ impl UserBudget {
     pub(crate) fn report_cut(&self, client: IpAddr, reason: &'static str, bytes: usize) {
         self.node.series.cut.with_label_values(&[reason]).inc();
         tracing::warn!(%client, user = &*self.name, reason, bytes, "slow client disconnected");
+    }
+}
+
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
+        Ok(result) => result,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The runtime is shutting down, and is about to drop this task too.
+        Err(Err(_)) => std::future::pending().await,
     }
 }

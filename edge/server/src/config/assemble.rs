@@ -127,6 +127,7 @@ fn connections(values: &Values, memory: crate::budget::MemoryLimit) -> Connectio
         recv_timeout: values.millis("IDLE_TIMEOUT_MS"),
         send_timeout: values.millis("SEND_TIMEOUT_MS"),
         frame_bytes_max: values.count("MAX_FRAME_SIZE"),
+        batch_bytes_max: memory.batch_bytes(),
         receive_bytes_max: values.count("RECEIVE_MAX_BYTES"),
         per_address_max: count("MAX_CONN_PER_IP"),
         total_max: count("MAX_TOTAL_CONN").map(|max| max.min(memory.connections())),

@@ -104,7 +104,7 @@ const GENERAL: &[Setting] = &[
     advanced("AUTH_TIMEOUT_MS", MILLIS_FROM_1, "10s", "Time a new connection has to send its first complete frame."),
     advanced("IDLE_TIMEOUT_MS", MILLIS_FROM_1, "30s", "Idle time after which a connection is closed. Connections with an open stream are exempt.").alias("TCP_RECV_TIMEOUT"),
     advanced("SEND_TIMEOUT_MS", MILLIS_FROM_1, "30s", "Time a write to a client may stall before the connection is closed.").alias("TCP_SEND_TIMEOUT"),
-    basic("MAX_FRAME_SIZE", FRAME, "16MiB", "Maximum size of a request or response body."),
+    basic("MAX_FRAME_SIZE", FRAME, "16MiB", "Maximum size of a request or response body. Large Kafka records may exceed it."),
     advanced("RECEIVE_MAX_BYTES", RECV_BUDGET, "256MiB", "Upper bound of the request pool, which is otherwise an eighth of `MALACHI_MEMORY_LIMIT`. A request waits while its user's share of the pool is full."),
     basic("MEMORY_LIMIT", Bytes(crate::budget::MemoryLimit::BYTES_MIN as u64, 1 << 50), "", "Memory for the process, which sizes every pool, cache and table. Defaults to three quarters of the cgroup limit or, without one, of the physical memory."),
     basic("PRODUCE_BYTE_RATE", BYTES, "0", "Uncompressed record bytes per second that each user may produce through one node. Requests beyond it are delayed. 0 means no limit."),

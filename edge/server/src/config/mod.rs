@@ -148,8 +148,10 @@ pub struct Connections {
     pub(crate) recv_timeout: Duration,
     /// A write that takes longer closes the connection.
     pub(crate) send_timeout: Duration,
-    /// Maximum request body size. Responses respect it too.
+    /// Maximum request body size. Responses respect it too, unless a single record is larger.
     pub frame_bytes_max: usize,
+    /// Maximum size of a Kafka batch.
+    pub(crate) batch_bytes_max: usize,
     /// Upper bound of the request pool.
     pub(crate) receive_bytes_max: usize,
     /// Maximum connections per client address; `None` is unlimited.

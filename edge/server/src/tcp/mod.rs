@@ -70,7 +70,12 @@ pub(crate) enum Protocol {
 impl Shared {
     fn settings(&self) -> ::connection::Settings {
         let Self { cluster_id, is_development, .. } = *self;
-        ::connection::Settings { frame_bytes_max: self.limits.frame_bytes_max, cluster_id, is_development }
+        ::connection::Settings {
+            frame_bytes_max: self.limits.frame_bytes_max,
+            batch_bytes_max: self.limits.batch_bytes_max,
+            cluster_id,
+            is_development,
+        }
     }
 }
 

@@ -264,7 +264,7 @@ fn retry_is_recognized_by_a_primary_that_has_missed_the_eviction() {
 
 #[test]
 fn segment_of_tiny_records_stays_within_the_offsets_that_its_loss_reserves() {
-    let count = NATIVE_BYTES_MAX / types::limits::RECORD_BYTES_MIN;
+    let count = (8 << 20) / types::limits::RECORD_BYTES_MIN;
     let sent =
         ::kafka::client::batch(&vec![batch::Record::new(0, None, Some(b"")); count], Codec::Zstd, None);
     let request = to(0, KafkaBatch::new(batch::validate(&sent, 11, NATIVE_BYTES_MAX).unwrap()));
@@ -277,7 +277,7 @@ fn segment_of_tiny_records_stays_within_the_offsets_that_its_loss_reserves() {
         dry_run: false,
         assignments: Vec::new(),
     });
-    (0..10).for_each(|index| assert_eq!(offset(broker.call(request.clone())), Ok(index * count as u64)));
+    (0..16).for_each(|index| assert_eq!(offset(broker.call(request.clone())), Ok(index * count as u64)));
     let range = broker.root_range();
     let (_, first) = broker.node.ctx.meta.state_for(range.topic).segments_of(range).next().unwrap();
     assert!(first.end().unwrap().0 <= crate::write::replica_records_max(&broker.config));

@@ -66,6 +66,8 @@ pub struct Connection<H: Host> {
     sasl: Sasl,
     login: Option<Login>,
     buffer: BytesMut,
+    /// Set while the buffer starts with an oversized Produce.
+    trimmer: Option<kafka::Trimmer>,
     is_eof: bool,
     /// The frame that has left the buffer, but has not started.
     next: Option<Frame>,
@@ -147,6 +149,7 @@ impl<H: Host> Connection<H> {
             sasl: Sasl::Unused,
             login: None,
             buffer: BytesMut::new(),
+            trimmer: None,
             is_eof: false,
             next: None,
             throttled_until: now,
@@ -226,7 +229,8 @@ impl<H: Host> Connection<H> {
     pub fn partial_frame(&self) -> Option<(usize, usize)> {
         let received = self.buffer.len();
         let missing = frame::missing_bytes(&self.buffer)?;
-        (self.next.is_none() && received + missing <= self.settings.node.frame_bytes_max + PREFIX_BYTES)
+        (self.next.is_none()
+            && received + missing <= self.settings.node.batch_frame_bytes_max() + PREFIX_BYTES)
             .then_some((received, missing))
     }
 

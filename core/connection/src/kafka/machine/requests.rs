@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use interface::budget::Charge;
-use kafka::{ApiKey, Decoded, ErrorCode, Request};
+use kafka::{ApiKey, Decoded, ErrorCode, Request, Trimmer};
 use types::{Instant, limits};
 use wire::Reason;
 use wire::frame::{self, PREFIX_BYTES, TooLarge};
@@ -17,6 +17,8 @@ use crate::serving::KEPT_BUFFER_BYTES_MAX;
 /// Up to this decoded size, a request that runs alone pays for its memory only if it is a Produce. A parked one
 /// must not keep the user's producers, or the rest of its group, waiting.
 const UNCHARGED_BYTES_MAX: usize = 256 * 1024;
+/// The length, the key and the version, which decide how large a frame may be.
+const FRAME_START_BYTES: usize = PREFIX_BYTES + 4;
 /// How a TLS handshake record begins.
 const TLS_PREFIX: [u8; 2] = [0x16, 0x03];
 
@@ -25,6 +27,8 @@ pub(super) struct Frame {
     pub(super) body: Bytes,
     pub(super) memory: Charge,
     pub(super) received_at: Instant,
+    /// Whether it is what a [`Trimmer`] has left.
+    pub(super) is_trimmed: bool,
     is_within_rate: bool,
     /// The decoded size, if the frame waits for that much memory. Meanwhile it is not kept decoded.
     wanted_bytes: Option<usize>,
@@ -101,6 +105,13 @@ impl<H: Host> Connection<H> {
         let mut limit = self.settings.node.frame_bytes_max;
         if self.login.is_none() || matches!(self.sasl, Sasl::Exchanging { .. }) {
             limit = limit.min(limits::FRAME_BYTES_UNAUTHENTICATED_MAX);
+        } else if self.buffer.len() < FRAME_START_BYTES {
+            limit = limits::FRAME_BYTES_MAX;
+        } else if has_key(&self.buffer[PREFIX_BYTES..], ApiKey::Produce) {
+            limit = self.settings.node.batch_frame_bytes_max();
+            if !self.trim_produce(limit)? {
+                return Ok(None);
+            }
         }
         let body = frame::take(&mut self.buffer, limit);
         let Some(body) = body.map_err(|TooLarge { length, limit }| Close::TooLarge { length, limit })? else {
@@ -116,7 +127,26 @@ impl<H: Host> Connection<H> {
         }
         let memory = self.host.finish_frame();
         let received_at = self.last_read_at;
-        Ok(Some(Frame { body, memory, received_at, is_within_rate: false, wanted_bytes: None }))
+        let is_trimmed = self.trimmer.take().is_some();
+        Ok(Some(Frame { body, memory, received_at, is_trimmed, is_within_rate: false, wanted_bytes: None }))
+    }
+
+    /// Returns `false` while a Produce of more than `limit` is still arriving.
+    fn trim_produce(&mut self, limit: usize) -> Result<bool, Close> {
+        if self.trimmer.is_none() {
+            self.trimmer = Trimmer::start(&mut self.buffer, limit, self.settings.node.batch_bytes_max);
+        }
+        let Some(trimmer) = &mut self.trimmer else { return Ok(true) };
+        let result = trimmer.advance(&mut self.buffer);
+        let discarded = result.map_err(|_| {
+            Close::BadRequest(format!(
+                "a Produce of over {limit} bytes is malformed, or has too many partitions"
+            ))
+        })?;
+        if let Some(bytes) = discarded {
+            self.host.on_denied(bytes);
+        }
+        Ok(discarded.is_some())
     }
 
     fn may_decode(&mut self, frame: &mut Frame, is_produce: bool) -> bool {

@@ -60,6 +60,7 @@ impl<H: Host> Connection<H> {
         let call = Call {
             version: header.version,
             received_at: frame.received_at,
+            is_trimmed: frame.is_trimmed,
             has_successor: !self.buffer.is_empty(),
             // A slice would keep the whole frame in memory.
             client_id: Bytes::copy_from_slice(std::mem::take(&mut header.client_id).as_bytes()),

@@ -271,13 +271,13 @@ fn produce_does_not_overtake_one_that_is_being_validated() {
 #[test]
 fn refused_batch_counts_against_the_quota_with_what_was_decompressed() {
     let mut client = Client::logged_in(None);
-    client.send(9, produce_of(kafka::batch::NATIVE_BYTES_MAX, Codec::Zstd));
+    client.send(9, produce_of(SETTINGS.node.batch_bytes_max, Codec::Zstd));
     while let Some(job) = client.jobs.pop() {
         client.connection.on_job_done(job.run());
         client.run();
     }
     assert_eq!(client.connection.host.errors, [ErrorCode::MessageTooLarge]);
-    assert!(client.connection.host.charged >= kafka::batch::NATIVE_BYTES_MAX);
+    assert!(client.connection.host.charged >= SETTINGS.node.batch_bytes_max);
 }
 
 #[test]

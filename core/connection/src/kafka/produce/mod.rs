@@ -14,7 +14,7 @@ use bytes::Bytes;
 use interface::api::kafka::produce::{Error, Reply, Request, Stored};
 use interface::payload::KafkaBatch;
 use kafka::ErrorCode;
-use kafka::batch::{self, NATIVE_BYTES_MAX, Record, Records};
+use kafka::batch::{self, Record, Records};
 use kafka::messages::produce_request::TopicProduceData;
 use kafka::messages::produce_response::{
     BatchIndexAndErrorMessage, PartitionProduceResponse, TopicProduceResponse,
@@ -26,6 +26,7 @@ use types::{Acks, TopicName};
 use wire::Reason;
 
 pub(super) use self::unacknowledged::Unacknowledged;
+use super::mailbox::CONCURRENT_JOB_BYTES_MAX;
 use super::redirects::{Arrival, RetryOrder};
 use super::{Call, redirects};
 use crate::ORDINARY_REQUEST_BYTES_MAX;
@@ -141,6 +142,15 @@ struct Append {
     batches: Vec<(u32, KafkaBatch)>,
     /// The partitions whose batches are refused, so that the client moves to their leaders.
     redirected: SortedSet<u32>,
+    /// The partitions whose batches are [`Checked::Postponed`].
+    postponed: SortedSet<u32>,
+}
+
+/// A batch that the connection does not refuse for good.
+enum Checked {
+    Ready(KafkaBatch),
+    /// There is no memory for it beside the rest of its request, so the client must send it again.
+    Postponed(KafkaBatch),
 }
 
 impl Append {
@@ -171,6 +181,7 @@ impl Append {
             }
         }
         let batches = self.batches.iter().filter(|(partition, _)| !self.redirected.contains(partition));
+        let batches = batches.filter(|(partition, _)| !self.postponed.contains(partition));
         Request::Append { topic: self.topic.clone(), batches: batches.cloned().collect() }
     }
 }
@@ -196,17 +207,17 @@ impl Produce<'_> {
         let mut response =
             TopicProduceResponse::default().with_name(kafka::string(data.name.as_str()).into());
         let mut batches = Vec::new();
+        let mut postponed = SortedSet::new();
         for partition in data.partition_data {
             let mut entry =
                 PartitionProduceResponse::default().with_index(partition.index).with_base_offset(-1);
             match (&topic, u32::try_from(partition.index)) {
                 (Err(refusal), _) => refusal.report(&mut entry),
                 (Ok(_), Err(_)) => UNKNOWN.report(&mut entry),
-                (Ok(_), Ok(number)) => match self.validate(partition.records.unwrap_or_default()).await {
-                    Ok(mut batch) => {
-                        batch.acks = self.acks;
-                        let header = batch::Header::of(&batch.stored);
-                        self.cx.count_validated(header.map_or(0, |it| it.native_bytes as usize));
+                (Ok(_), Ok(number)) => match self.check(partition.records.unwrap_or_default()).await {
+                    Ok(Checked::Ready(batch)) => batches.push((number, batch)),
+                    Ok(Checked::Postponed(batch)) => {
+                        postponed.insert(number);
                         batches.push((number, batch));
                     }
                     Err(refusal) => refusal.report(&mut entry),
@@ -215,41 +226,61 @@ impl Produce<'_> {
             response.partition_responses.push(entry);
         }
         let topic = topic.ok().filter(|_| !batches.is_empty());
-        (response, topic.map(|topic| Append { topic, batches, redirected: SortedSet::new() }))
+        (response, topic.map(|topic| Append { topic, batches, redirected: SortedSet::new(), postponed }))
     }
 
-    /// A compressed batch does not declare its size, so one that turns out to be large starts again as a large job.
+    async fn check(&mut self, records: Bytes) -> Result<Checked, Refusal> {
+        let max = self.cx.settings.batch_bytes_max;
+        if self.cx.is_trimmed
+            && let Ok(head) = <&[u8; batch::HEADER_BYTES]>::try_from(&records[..])
+        {
+            let described = batch::without_records(head, max).map_err(Refusal::Batch)?;
+            return Ok(Checked::Postponed(KafkaBatch::new(described)));
+        }
+        if records.len() > max {
+            return Err(Refusal::Batch(batch::Error::TooLarge { max }));
+        }
+        let mut batch = self.validate(records).await?;
+        batch.acks = self.acks;
+        self.cx.count_validated(native_bytes(&batch.stored));
+        Ok(Checked::Ready(batch))
+    }
+
+    /// A compressed batch does not declare its size, so one that turns out to be large starts again as a larger job.
     async fn validate(&mut self, records: Bytes) -> Result<KafkaBatch, Refusal> {
-        let version = self.cx.version;
+        let cx = self.cx;
+        let version = cx.version;
+        let max = cx.settings.batch_bytes_max;
         let len = records.len();
         let is_compressed = batch::is_compressed(&records);
-        let cx = self.cx;
-        // The size of an invalid batch is unknown, so the quota counts the most that it can have cost.
-        let count_refusal = |refusal: &Refusal, native_bytes_max| {
-            cx.count_validated(if is_compressed && refusal.may_follow_decompression() {
-                native_bytes_max
+        if !is_compressed {
+            let result = if len <= self.inline_bytes {
+                self.inline_bytes -= len;
+                validate(&records, version, max)
             } else {
-                len
-            });
-        };
-        if len <= self.inline_bytes && !is_compressed {
-            self.inline_bytes -= len;
-            return validate(&records, version, NATIVE_BYTES_MAX)
-                .inspect_err(|refusal| count_refusal(refusal, len));
+                cx.compute(len, move || validate(&records, version, max)).await
+            };
+            return result.inspect_err(|_| cx.count_validated(len));
         }
-        if len <= ORDINARY_REQUEST_BYTES_MAX {
+        let larger_job =
+            |bytes| if bytes < CONCURRENT_JOB_BYTES_MAX { CONCURRENT_JOB_BYTES_MAX } else { max };
+        let mut is_ordinary = len <= ORDINARY_REQUEST_BYTES_MAX;
+        let mut limit = max.min(if is_ordinary { ORDINARY_NATIVE_BYTES_MAX } else { larger_job(len) });
+        loop {
             let records = records.clone();
-            let work = move || validate(&records, version, ORDINARY_NATIVE_BYTES_MAX);
-            match self.cx.compute(ORDINARY_REQUEST_BYTES_MAX, work).await {
-                Err(refusal) if refusal.code() == ErrorCode::MessageTooLarge => {}
-                result => {
-                    return result.inspect_err(|refusal| count_refusal(refusal, ORDINARY_NATIVE_BYTES_MAX));
-                }
+            let job_bytes = if is_ordinary { ORDINARY_REQUEST_BYTES_MAX } else { limit };
+            let refusal = match cx.compute(job_bytes, move || validate(&records, version, limit)).await {
+                Ok(batch) => return Ok(batch),
+                Err(refusal) => refusal,
+            };
+            if refusal.code() != ErrorCode::MessageTooLarge || limit == max {
+                // The size of an invalid batch is unknown, so the quota counts the most that it can have cost.
+                cx.count_validated(if refusal.may_follow_decompression() { limit } else { len });
+                return Err(refusal);
             }
+            is_ordinary = false;
+            limit = max.min(larger_job(limit));
         }
-        let result =
-            cx.compute(NATIVE_BYTES_MAX, move || validate(&records, version, NATIVE_BYTES_MAX)).await;
-        result.inspect_err(|refusal| count_refusal(refusal, NATIVE_BYTES_MAX))
     }
 
     async fn finish(
@@ -258,7 +289,7 @@ impl Produce<'_> {
         reply: Result<Reply, Reason>,
         response: &mut TopicProduceResponse,
     ) {
-        let Append { topic, batches, redirected } = append;
+        let Append { topic, batches, redirected, postponed } = append;
         let mut results = reply.map(|reply| match reply {
             Reply::Appended(results) => results.into_iter(),
             Reply::Producer(_) => unreachable!("the request was an append"),
@@ -270,6 +301,9 @@ impl Produce<'_> {
         for ((partition, batch), entry) in batches.into_iter().zip(entries) {
             let mut result = match &mut results {
                 _ if redirected.contains(&partition) => Err(Refusal::NotLeader),
+                _ if postponed.contains(&partition) => {
+                    Err(Refusal::Node(Error::Transient(Reason::Overloaded)))
+                }
                 Ok(results) => results.next().expect("each batch has a result").map_err(Refusal::Node),
                 Err(Reason::PermissionDenied) => Err(Refusal::Denied),
                 // The request did not reach its handler.
@@ -316,6 +350,7 @@ impl Produce<'_> {
         else {
             return Vec::new();
         };
+        let bytes = native_bytes(&stored);
         let find = move || {
             let is_invalid = |record: &Record<'_>| match error {
                 Error::Timestamp { min, max } => {
@@ -329,10 +364,14 @@ impl Produce<'_> {
             Records::of(&stored)
                 .map(|all| all.iter().flatten().filter(is_invalid).take(limit).map(name).collect())
         };
-        let found: Vec<_> = self.cx.compute(NATIVE_BYTES_MAX, find).await.unwrap_or_default();
+        let found: Vec<_> = self.cx.compute(bytes, find).await.unwrap_or_default();
         self.record_errors -= found.len();
         found
     }
+}
+
+fn native_bytes(stored: &[u8]) -> usize {
+    batch::Header::of(stored).map_or(0, |header| header.native_bytes as usize)
 }
 
 fn validate(records: &[u8], version: i16, native_bytes_max: usize) -> Result<KafkaBatch, Refusal> {
@@ -391,6 +430,10 @@ impl Refusal {
             Self::Acks => "acks must be -1, 0 or 1.".into(),
             Self::Denied => "The user may not produce to this topic.".into(),
             Self::NotLeader => "Another broker leads this partition. The batch was not stored.".into(),
+            Self::Batch(batch::Error::TooLarge { max }) => kafka::string(format!(
+                "The batch exceeds {max} bytes, as sent or uncompressed. A node accepts a sixteenth of its \
+                 MALACHI_MEMORY_LIMIT, and at most 56 MiB."
+            )),
             Self::Batch(error) => kafka::string(error.to_string()),
             Self::Node(error) => kafka::string(error.to_string()),
         });

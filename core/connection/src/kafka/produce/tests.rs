@@ -119,10 +119,38 @@ fn both_the_sent_and_the_converted_size_are_limited() {
     for (len, codec, expected) in [
         (1001, Codec::None, Err(ErrorCode::MessageTooLarge)),
         (1000, Codec::None, Ok(0)),
-        (NATIVE_BYTES_MAX, Codec::Zstd, Err(ErrorCode::MessageTooLarge)),
+        (broker.settings.node.batch_bytes_max, Codec::Zstd, Err(ErrorCode::MessageTooLarge)),
         (ORDINARY_NATIVE_BYTES_MAX, Codec::Zstd, Ok(1)),
+        (9 << 20, Codec::Zstd, Ok(2)),
     ] {
         assert_eq!(offsets(&broker.call(client, 11, request([("t", 0, sized(len, codec))]))), [expected]);
+    }
+}
+
+#[test]
+fn oversized_request_is_answered_and_its_postponed_batch_is_not_overtaken() {
+    let mut broker = with_topic(&[]);
+    broker.settings.node.frame_bytes_max = 1024;
+    broker.settings.node.batch_bytes_max = 5000;
+    let client = broker.connect("producer");
+    let producer = Some(Producer { id: 7, epoch: 0, base_sequence: 1 });
+    let second = kafka::client::batch(&[Record::new(1, None, Some(&[0; 3000]))], Codec::None, producer);
+    let oversized = request([
+        ("t", 1, sized(2 << 20, Codec::None)),
+        ("t", 1, sized(3000, Codec::None)),
+        ("t", 0, second.clone()),
+    ]);
+    let too_large = Err(ErrorCode::MessageTooLarge);
+    let retry = Err(ErrorCode::NotEnoughReplicas);
+    for (request, expected) in [
+        (numbered(0, 0), &[Ok(0)][..]),
+        (oversized, &[too_large, Ok(0), retry]),
+        (numbered(0, 2), &[retry]),
+        (request([("t", 0, second)]), &[Ok(1)]),
+        (numbered(0, 2), &[Ok(2)]),
+        (request([("t", 0, sized(5000, Codec::None))]), &[too_large]),
+    ] {
+        assert_eq!(offsets(&broker.call(client, 11, request)), expected);
     }
 }
 

@@ -176,7 +176,12 @@ impl Driver<'_> {
 
     async fn run_job(&mut self, job: ComputeJob) -> Step {
         if job.is_large() {
-            let result = Box::pin(self.connection.host().budget.user.compute(|| job.run())).await;
+            let user = &self.connection.host().budget.user;
+            let result = if job.is_exclusive() {
+                Box::pin(user.compute_exclusively(|| job.run())).await
+            } else {
+                Box::pin(user.compute(|| job.run())).await
+            };
             self.connection.on_job_done(result);
             return Step::Progress;
         }

@@ -27,6 +27,7 @@ pub(super) const FIRST_ID: u64 = 1 << 50;
 const SETTINGS: Settings = Settings {
     node: connection::Settings {
         frame_bytes_max: limits::FRAME_BYTES_MAX,
+        batch_bytes_max: limits::KAFKA_BATCH_BYTES_MAX,
         cluster_id: ControlPlaneId(1),
         is_development: false,
     },
