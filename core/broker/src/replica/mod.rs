@@ -48,6 +48,8 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const BUSY_CREATE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for a read or a timestamp lookup.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeouts grow by a second for this many bytes, or a slow link could never carry a large batch.
+const BYTES_PER_SECOND_MIN: usize = 2 * 1024 * 1024;
 /// Timeout for a request that reads the entire replica.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(120);
 const STORE_TICK: Duration = Duration::from_millis(250);
@@ -245,8 +247,8 @@ impl Replicas {
             if request.is_mutating() {
                 self.flush_appends_to(rt, meta, node, request.segment());
             }
-            let bulk = is_bulk(meta, tag, &request);
-            send_rpc(rt, node, tag, request, bulk);
+            let transfer = if is_bulk(meta, tag, &request) { Transfer::Bulk } else { Transfer::Ordinary };
+            send_rpc(rt, node, tag, request, transfer);
         } else if self.delete_precondition.check(node, &request) {
             self.submit(rt, tag, request);
         } else {
@@ -264,7 +266,7 @@ impl Replicas {
     ) {
         let response = match (response, rpc.retry) {
             (Some(Message::ReplicaReply(replica::Reply::TooLarge)), Some(request)) => {
-                return send_rpc(rt, node, rpc.tag, *request, false);
+                return send_rpc(rt, node, rpc.tag, *request, Transfer::LargeRead);
             }
             (Some(Message::ReplicaReply(reply)), _) => translate::reply_from_peer(rpc.segment, reply)
                 .map_or(ReplicaResponse::Unreachable, ReplicaResponse::Store),
@@ -312,13 +314,26 @@ fn is_bulk(meta: &Catalog, tag: Io, request: &Request) -> bool {
     }
 }
 
-fn send_rpc(rt: &mut Runtime, node: NodeId, tag: Io, request: Request, bulk: bool) {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Transfer {
+    Ordinary,
+    Bulk,
+    /// Repeats a read whose batch was too large for a bulk stream.
+    LargeRead,
+}
+
+fn send_rpc(rt: &mut Runtime, node: NodeId, tag: Io, request: Request, transfer: Transfer) {
     if !rt.liveness.is_up(node) {
         return respond(rt, node, tag, ReplicaResponse::Unreachable);
     }
     let segment = request.segment();
+    let bulk = transfer == Transfer::Bulk;
     let message = translate::to_peer(&request, bulk);
-    if translate::request_bytes(&message.request) > limits::REPLICA_FRAME_BYTES_MAX {
+    let bytes = match transfer {
+        Transfer::LargeRead => limits::REPLICA_FRAME_BYTES_MAX,
+        Transfer::Ordinary | Transfer::Bulk => translate::request_bytes(&message.request),
+    };
+    if bytes > limits::REPLICA_FRAME_BYTES_MAX {
         let refused = storage_error("the batch is too large to send".to_owned());
         return respond(rt, node, tag, ReplicaResponse::Store(store::Reply::Failed(refused)));
     }
@@ -328,6 +343,7 @@ fn send_rpc(rt: &mut Runtime, node: NodeId, tag: Io, request: Request, bulk: boo
         Request::Create { epoch: EPOCH_FIRST, rebuilding: false, .. } => BUSY_CREATE_TIMEOUT,
         _ => WRITE_TIMEOUT,
     };
+    let timeout = timeout + Duration::from_secs((bytes / BYTES_PER_SECOND_MIN) as u64);
     let retry = (bulk && matches!(request, Request::Read { .. })).then(|| Box::new(request));
     rt.call(node, ReplicaRpc { segment, tag, retry }, Message::Replica(message), timeout);
 }

@@ -97,6 +97,17 @@ impl Projection {
         batch: &Batch,
         mut visit: impl FnMut(u64, Option<u64>),
     ) -> Result<(), MalformedBatch> {
+        // The header tells all about a single record, which may take long to decompress.
+        if let Some(header) = kafka_header(batch).filter(|_| self.selected == self.stored)
+            && batch.header.record_count == 1
+            && sparse::is_dense(batch)
+        {
+            let offset = batch.header.base_offset;
+            if let Ok(timestamp) = u64::try_from(append_time(batch).unwrap_or(header.max_timestamp)) {
+                visit(timestamp, (offset >= self.from).then_some(self.base + offset.0));
+            }
+            return Ok(());
+        }
         self.walk(batch, |offset, record| {
             let timestamp = match record {
                 Stored::Kafka(record) => record.timestamp,

@@ -46,6 +46,8 @@ pub use transaction::{TransactionTracker, has_unknown_outcome, transaction_field
 
 /// A key sample comes from this many leading records of a batch, which bounds the decoding cost.
 pub const SAMPLE_PREFIX_RECORDS: u32 = 16;
+/// Converting this much takes a few milliseconds.
+const INLINE_DECODE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Records that pass their checksum but cannot be decompressed or parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -250,6 +252,13 @@ pub fn records_of(batch: &Batch) -> Result<Vec<(Offset, types::record::Record)>,
     let mut reader = types::codec::Reader::new(decoded.bytes.clone());
     let mut next = || types::record::Record::decode(&mut reader).map_err(|_| MalformedBatch);
     decoded.records().map(|record| Ok((record?.0, next()?))).collect()
+}
+
+/// Whether converting the batch would hold up the thread of the node or of a connection.
+#[inline]
+pub fn is_large(batch: &Batch) -> bool {
+    kafka_read::kafka_header(batch)
+        .is_some_and(|header| header.native_bytes as usize > INLINE_DECODE_BYTES_MAX)
 }
 
 /// The additional memory that decoding a batch takes.

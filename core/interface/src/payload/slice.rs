@@ -5,7 +5,7 @@
 //! to filter them by key, or to meet a byte limit that is smaller than the batch.
 //!
 //! A Kafka batch is treated like a compressed one, and is converted wherever that would be decompressed.
-//! A task of the node decodes a compacted batch, whose offsets depend on its records.
+//! A task of the node decodes a compacted batch, whose offsets depend on its records, and a large one.
 
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
@@ -57,7 +57,7 @@ impl From<BatchSlice> for Remainder {
 impl Remainder {
     /// The part of `batch` at and after `from`, which must lie inside it.
     pub fn of(segment: SegmentId, batch: &Batch, from: Offset) -> Result<Self, MalformedBatch> {
-        if sparse::is_dense(batch) {
+        if sparse::is_dense(batch) && !super::is_large(batch) {
             return BatchSlice::from_batch(segment, batch, from).map(Self::from);
         }
         let decoded = Decoded::of_batch(batch)?;

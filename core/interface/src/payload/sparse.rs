@@ -48,10 +48,10 @@ pub(crate) fn is_dense(batch: &Batch) -> bool {
     !batch.header.flags.has(Flags::SPARSE) && !is_empty(batch)
 }
 
-/// Whether the frame must be decompressed or converted to find the offsets of its records.
+/// Whether a task decodes the frame for a native reader: to find the offsets of its records, or because it is large.
 #[inline]
-pub fn needs_decoding(Batch { header, .. }: &Batch) -> bool {
-    header.flags.has(Flags::SPARSE) && !header.flags.encoding().is_plain()
+pub fn needs_decoding(batch @ Batch { header, .. }: &Batch) -> bool {
+    (header.flags.has(Flags::SPARSE) && !header.flags.encoding().is_plain()) || super::is_large(batch)
 }
 
 /// No record of the frame is at or after this offset. Decodes no record.
@@ -92,7 +92,9 @@ impl Offsets {
     }
 
     pub(super) fn skip(&mut self, count: u32) {
-        self.0.advance(count as usize * Self::BYTES);
+        if !self.0.is_empty() {
+            self.0.advance(count as usize * Self::BYTES);
+        }
     }
 }
 

@@ -375,6 +375,26 @@ impl Link {
         self.outbox.bytes_max = Some(bytes.clamp(bytes_min, limits::PEER_QUEUE_BYTES_MAX));
     }
 
+    /// Whether a replica's large batch must stay out of the queue for now. A few of them would fill it, which ends the
+    /// connection for Raft too. Only replica traffic may be left out, because its offsets keep it in order.
+    #[must_use]
+    pub fn is_congested_for(&self, message: &Message) -> bool {
+        use crate::message::replica::{Frame, ReplicaRequest, Reply, Request};
+        let queued = self.outbox.bytes();
+        if queued <= limits::PEER_WINDOW_BYTES as usize {
+            return false;
+        }
+        let (Message::Replica(ReplicaRequest { request: Request::Append { frames, .. }, .. })
+        | Message::ReplicaReply(Reply::Read(frames))) = message
+        else {
+            return false;
+        };
+        let bytes: usize = frames.iter().map(Frame::encoded_bytes).sum();
+        let capacity = self.outbox.bytes_max.unwrap_or(limits::PEER_QUEUE_BYTES_MAX);
+        // The other half is for forwarded batches and everything small.
+        bytes > limits::REPLICA_READ_BYTES_MAX && queued + bytes > capacity / 2
+    }
+
     /// Bytes queued but not yet framed.
     #[must_use]
     pub fn queued_bytes(&self) -> usize {

@@ -447,6 +447,22 @@ fn local_pause_does_not_trigger_the_idle_timeout() {
 }
 
 #[test]
+fn large_batches_leave_room_in_the_queue_but_one_always_fits() {
+    use crate::message::replica::{Frame, Reply};
+    let read = |bytes: usize| {
+        let payload = Bytes::from(vec![0; bytes]).into();
+        Message::ReplicaReply(Reply::Read(vec![Frame { header: Bytes::new(), payload }]))
+    };
+    let large = read(limits::KAFKA_BATCH_BYTES_MAX);
+    let mut pair = Pair::connected();
+    let link = &mut pair.links[0];
+    link.limit_queue(0);
+    assert!(!link.is_congested_for(&large));
+    assert_eq!(link.send(&raft(1, 40 << 20)), Ok(()));
+    assert!(link.is_congested_for(&large) && !link.is_congested_for(&read(1000)));
+}
+
+#[test]
 fn send_fails_when_too_large_full_or_closed() {
     let mut pair = Pair::connected();
     assert_eq!(pair.links[0].send(&bulk(1, limits::PEER_BULK_MESSAGE_BYTES_MAX)), Err(SendError::TooLarge));

@@ -9,6 +9,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use peer::message::replica;
 use peer::{CallId, Error, Link, Peer, PeerIdentity, Received, Refusal, SendError, WindowPermit};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
@@ -412,6 +413,12 @@ impl Connection {
     fn execute(&mut self, command: Command) -> Result<(), CloseCause> {
         let sent = match command {
             Command::Send(message) => self.link.send(&message),
+            Command::Call { token, message, .. } if self.link.is_congested_for(&message) => {
+                let node = self.peer_id();
+                let failure = Failure::Unsent(SendError::QueueFull);
+                self.pending.push_back((PeerEvent::Failed { node, token, failure }, None));
+                Ok(())
+            }
             Command::Call { token, message, timeout } => {
                 let now = self.shared.clock.now();
                 match self.link.call(&message, now, now.plus(timeout)) {
@@ -435,7 +442,10 @@ impl Connection {
                 }
                 Ok(())
             }
-            Command::Reply { caller, message } if caller.connection == self.number => {
+            Command::Reply { caller, mut message } if caller.connection == self.number => {
+                if self.link.is_congested_for(&message) {
+                    message = peer::Message::ReplicaReply(replica::Reply::Failed(replica::Error::Overloaded));
+                }
                 self.link.reply(caller.call, &message)
             }
             Command::Reply { .. } => Ok(()),

@@ -71,9 +71,18 @@ impl Batches {
         self.decoded.is_empty() && self.stored.first().is_some_and(payload::needs_decoding)
     }
 
+    /// The decoded size of the first batch, if that is [large](payload::is_large).
+    pub(super) fn large_bytes(&self) -> Option<usize> {
+        self.stored.first().filter(|batch| payload::is_large(batch)).map(payload::decoded_bytes)
+    }
+
     pub(super) fn decode_ahead(&mut self) {
         let mut bytes = 0;
         for batch in self.stored.iter().filter(|batch| payload::needs_decoding(batch)) {
+            // A large batch is paid for only when a read starts with it.
+            if payload::is_large(batch) && batch.header.base_offset > self.offsets.start {
+                break;
+            }
             bytes += payload::decoded_bytes(batch);
             if bytes > DECODE_AHEAD_BYTES && !self.decoded.is_empty() {
                 break;

@@ -19,6 +19,7 @@ use types::{Instant, TopicId, limits};
 use super::{Answer, RangeReader};
 use crate::budget::{Charge, Limits, Pool, Quotas, ReadGauges, Waiting};
 use crate::context::Context;
+use crate::payload;
 use crate::read::Reader;
 use crate::runtime::tags::read::{ReadTag, ReadTimer};
 
@@ -58,7 +59,7 @@ pub(crate) struct Allowance {
     pub(crate) memory: Charge,
     /// The memory that other readers hold or await for the same reply.
     pub(crate) sibling_bytes: usize,
-    /// Pays for the store read in flight.
+    /// Pays for the store read or the decoding in flight.
     reserved: Charge,
     /// Whether the user has a quota, so that `bytes` must be exact.
     pub(crate) is_metered: bool,
@@ -91,6 +92,11 @@ impl Allowance {
     /// Pays for `bytes` more.
     pub(crate) fn add(&mut self, bytes: usize) {
         self.memory.resize(self.memory.amount() + bytes);
+    }
+
+    /// Replaces what is paid in advance.
+    pub(super) fn reserve(&mut self, bytes: usize) {
+        self.reserved = self.memory.account().map(|account| account.take(bytes)).unwrap_or_default();
     }
 
     /// Whether a reply may grow by `bytes`. Replies shrink as the share fills, which leaves room for the
@@ -127,7 +133,7 @@ impl ReadBudget {
             self.largest_batches.pop_first();
         }
         let largest = self.largest_batches.entry(topic).or_default();
-        *largest = batches.iter().map(|batch| batch.payload.len()).fold(*largest, usize::max);
+        *largest = batches.iter().map(reserved_bytes).fold(*largest, usize::max);
     }
 
     /// Pays for the reader's store read. The first read of a topic may return a batch of `frame_bytes`.
@@ -139,9 +145,7 @@ impl ReadBudget {
         frame_bytes: usize,
     ) {
         let largest = self.largest_batches.get(&topic).copied().unwrap_or(frame_bytes);
-        if let Some(account) = allowance.memory.account() {
-            allowance.reserved = account.take(largest.max(window));
-        }
+        allowance.reserve(largest.max(window));
     }
 
     /// Whether the reader may take the `bytes` that its store read returned. If not, it reads them again
@@ -204,6 +208,12 @@ impl ReadBudget {
     fn next_retry(&self, now: Instant) -> Option<Instant> {
         self.queues.keys().map(|user| now.plus(self.quotas.delay(user, now).max(RETRY_INTERVAL))).min()
     }
+}
+
+/// A large batch may be tiny as stored, so that any number of readers would otherwise start to decode one.
+pub(super) fn reserved_bytes(batch: &Batch) -> usize {
+    let decoded = if payload::is_large(batch) { payload::decoded_bytes(batch) } else { 0 };
+    batch.payload.len().max(decoded)
 }
 
 impl Reader {

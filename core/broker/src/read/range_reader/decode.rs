@@ -1,5 +1,7 @@
 //! Decodes compacted batches off the core thread. A native reader's cursor depends on the offsets of their records,
 //! so this cannot be left to the connection, as it is for other batches.
+//!
+//! Large batches are decoded here too. They would hold up heartbeats, on either thread.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -31,14 +33,22 @@ impl RangeReader {
             other => return Poll::Ready(other),
         };
         caller.uninterrupted_bytes = 0;
-        if self.decoding >= TASKS_MAX {
-            batches.decode_ahead();
+        let needs_slices = !caller.needs_whole_batches;
+        if let Some(bytes) = batches.large_bytes().filter(|_| needs_slices) {
+            // The reply pool bounds the number of these tasks.
+            caller.allowance.reserve(bytes + batches.shared_bytes());
+        } else if self.decoding >= TASKS_MAX {
+            if needs_slices {
+                batches.decode_ahead();
+            }
             return Poll::Ready(Ok(Found::Batches(batches)));
         }
         self.decoding += 1;
         let tag = caller.tag;
         ctx.rt.compute(move || {
-            batches.decode_ahead();
+            if needs_slices {
+                batches.decode_ahead();
+            }
             Output::Batches(Arc::new((tag, batches)))
         });
         Poll::Pending

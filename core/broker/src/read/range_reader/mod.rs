@@ -225,6 +225,7 @@ impl RangeReader {
             Answer::Watermark { succeeded: true } => {}
             Answer::Barrier { confirmed } => caller.bounds_barrier = Some(confirmed),
             Answer::Decoded(batches) => {
+                caller.allowance.reserve(0);
                 // Retention or a swap may have removed the segment meanwhile.
                 if self.readable_until(ctx, writer, (batches.segment, at.from)) >= Some(batches.offsets.end) {
                     return Poll::Ready(Ok(Found::Batches(*batches)));
@@ -232,7 +233,10 @@ impl RangeReader {
             }
             Answer::Stored(segment, stored) => {
                 let bytes = stored.as_deref().map_or(0, |batches| stored_bytes(batches));
-                let may_keep = self.budget.may_keep(&mut caller.allowance, at.range.topic, bytes, ctx.rt.now);
+                let first = stored.as_deref().ok().and_then(|batches| batches.first());
+                let needed = first.map_or(0, budget::reserved_bytes).max(bytes);
+                let may_keep =
+                    self.budget.may_keep(&mut caller.allowance, at.range.topic, needed, ctx.rt.now);
                 let result = match stored {
                     Ok(_) if !may_keep => None,
                     Ok(stored) => self.committed_batches(ctx, writer, (segment, at.from), stored, bytes),
