@@ -55,6 +55,7 @@ pub(crate) enum OffsetsQuestion {
 struct Row {
     committed: Offsets,
     leader_epoch: u32,
+    id: Option<TopicId>,
     /// The first retained offsets of the other partitions.
     starts: SortedMap<u32, u64>,
     /// 0 for a fixed topic.
@@ -222,6 +223,7 @@ impl Admin {
                 so_far.unstable.insert(name.clone(), row.unstable);
             }
             so_far.leader_epochs.insert(name.clone(), row.leader_epoch);
+            so_far.ids.extend(row.id.map(|id| (name.clone(), id)));
             so_far.topics.insert(name, row.committed);
         }
         ready(Reply::Fetched(so_far))
@@ -374,6 +376,7 @@ fn row(state: &Vnode, topic: TopicId, group: &GroupName, partitions: impl Iterat
     let partition_count = splittable.map_or(0, |it| it.partition_count() as u32);
     let mut row =
         Row { partition_count, has_partial_commit: state.has_partial_commit(topic, group), ..Row::default() };
+    row.id = Some(topic);
     row.leader_epoch = state.stored(topic).map_or(0, |topic| topic.name_epoch);
     row.unstable = state.unstable_partitions(topic, group);
     for partition in partitions {

@@ -123,6 +123,11 @@ impl Produces {
         name: &TopicName,
         batches: Vec<(u32, KafkaBatch)>,
     ) {
+        if let Some(meant) = batches.first().and_then(|(_, batch)| batch.topic)
+            && !deps.ctx.meta.resolve_for_kafka(name).is_ok_and(|topic| topic.id() == meant)
+        {
+            return deps.ctx.reply(id, Reply::Appended(vec![Err(Error::NoSuchTopicId); batches.len()]));
+        }
         let Some((topic, row)) = deps.ctx.meta.topic_by_name(name).filter(|_| !batches.is_empty()) else {
             return deps.ctx.reply(id, Reply::Appended(vec![Err(Error::NoSuchPartition); batches.len()]));
         };

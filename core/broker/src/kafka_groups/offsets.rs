@@ -199,8 +199,15 @@ impl KafkaGroups {
         let Ok(topic) = ctx.meta.resolve_for_kafka(name) else {
             // A consumer that has reconnected since its topic was deleted fetches nothing, but may still commit.
             readers.record(connection, &session.user, name, None);
-            return Err(GroupError::UnknownPartition);
+            return Err(if by.topic_id.is_some() {
+                GroupError::UnknownTopicId
+            } else {
+                GroupError::UnknownPartition
+            });
         };
+        if by.topic_id.is_some_and(|meant| meant != topic.id()) {
+            return Err(GroupError::UnknownTopicId);
+        }
         // The next scan removes the members that have read the earlier topic.
         let is_outdated =
             |group: &Group| group.is_subscribed(name) && group.splits.knows_other_topic(name, topic.id());

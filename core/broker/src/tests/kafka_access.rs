@@ -48,6 +48,7 @@ fn describing_a_group_allows_no_part_in_it() {
             generation: -1,
             knows_member_epochs: false,
             leader_epoch: None,
+            topic_id: None,
             transaction: None,
         },
         topic: types::TopicName::new(b"t").unwrap(),

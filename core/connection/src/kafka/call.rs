@@ -13,8 +13,8 @@ use interface::api::kafka::{Exchange, Listener, admin};
 use interface::budget::{Account, Charge};
 use interface::{Reply, Request};
 use types::acl::{Operation, Operations, Resource};
-use types::collections::SortedSet;
-use types::{Instant, TopicName};
+use types::collections::{SortedMap, SortedSet};
+use types::{Instant, TopicId, TopicName};
 use wire::Reason;
 
 use super::mailbox::{Answer, ComputeJob, Effect, Mailbox};
@@ -32,6 +32,8 @@ const MEMORY_TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) struct State {
     /// The topics for which the node has confirmed the produce permission since it last denied a request.
     pub(super) permitted_topics: SortedSet<TopicName>,
+    /// The names that the node has given for topic ids.
+    pub(super) topic_names: SortedMap<TopicId, TopicName>,
     pub(super) fetches: super::fetch::Progress,
     pub(super) unacknowledged: super::produce::Unacknowledged,
     pub(super) redirects: super::redirects::Redirects,

@@ -333,6 +333,7 @@ pub(super) fn code(error: GroupError) -> i16 {
         GroupError::IllegalGeneration => ErrorCode::IllegalGeneration,
         GroupError::RebalanceInProgress => ErrorCode::RebalanceInProgress,
         GroupError::UnknownPartition => ErrorCode::UnknownTopicOrPartition,
+        GroupError::UnknownTopicId => ErrorCode::UnknownTopicId,
         GroupError::CommitTooLarge => ErrorCode::InvalidCommitOffsetSize,
         GroupError::Subscribed => ErrorCode::GroupSubscribedToTopic,
         GroupError::FencedEpoch => ErrorCode::FencedMemberEpoch,

@@ -25,6 +25,7 @@ mod redirects;
 pub mod scram;
 #[cfg(test)]
 mod testing;
+mod topic_ids;
 mod transactions;
 
 use call::Call;

@@ -8,7 +8,7 @@ use kafka::batch::{HEADER_BYTES, Header, Producer, STORED_HEADER_BYTES, Valid};
 use peer::message::primary::TransactionStep;
 use peer::message::transaction::Write;
 use storage::format::batch::{Batch, Flags};
-use types::{Acks, Encoding, ProducerEpoch, ProducerId, ProducerSequence, UserTag};
+use types::{Acks, Encoding, ProducerEpoch, ProducerId, ProducerSequence, TopicId, UserTag};
 
 use super::{Records, Removed};
 
@@ -28,6 +28,8 @@ pub struct KafkaBatch {
     pub transactional_id: Option<Arc<str>>,
     /// The connection sets it.
     pub acks: Acks,
+    /// The topic that the producer means, if it named one by id. The connection sets it.
+    pub topic: Option<TopicId>,
     pub has_null_key: bool,
     /// The lowest and the highest record timestamp.
     pub timestamps: [i64; 2],
@@ -50,6 +52,7 @@ impl KafkaBatch {
             may_add: false,
             transactional_id: None,
             acks: Acks::All,
+            topic: None,
             has_null_key,
             timestamps: [min_timestamp, header.max_timestamp],
         }

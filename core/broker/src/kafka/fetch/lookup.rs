@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
-use metadata::vnode::{Command, Link, Live, Replay};
+use metadata::vnode::{Chain, Command, Link, Live, Replay, Segment};
 use types::collections::SortedMap;
 use types::settings::CLEANUP_POLICY;
 use types::{Instant, Offset, RangeSeq, TopicId};
@@ -199,7 +199,22 @@ impl Lookup {
                 None => tail.partition_offset(end),
             };
         let end = tail.partition_offset(end);
+        let chain = topic.chain(partition).ok_or(Error::NoSuchPartition)?;
         let at = match target {
+            Target::LocalStart => {
+                let evicted_end = end_of_run(topic, chain, Segment::is_evicted);
+                return Poll::Ready(listed(evicted_end.unwrap_or_else(|| start_of(topic, chain))));
+            }
+            Target::LastUploaded | Target::FirstPendingUpload => {
+                let Some(pending) = end_of_run(topic, chain, Segment::is_uploaded) else {
+                    return Poll::Ready(Ok(None));
+                };
+                return Poll::Ready(listed(if target == Target::LastUploaded {
+                    pending - 1
+                } else {
+                    pending
+                }));
+            }
             Target::Start | Target::End | Target::EndOfEpoch(_) => return Poll::Ready(listed(visible_end)),
             Target::Time(at) => Some(at),
             Target::MaxTimestamp => None,
@@ -276,6 +291,25 @@ impl Lookup {
 /// As in Kafka, a search covers the whole partition, and has no result if it ends at an unstable record.
 fn below(limit: Option<u64>, progress: Poll<Outcome>) -> Poll<Outcome> {
     progress.map_ok(|found| found.filter(|listed| limit.is_none_or(|limit| listed.offset < limit)))
+}
+
+/// The end of the partition's oldest retained segments that all pass `test`. `None` if the first one does not.
+fn end_of_run(topic: Live<'_>, chain: Chain<'_>, test: fn(&Segment) -> bool) -> Option<u64> {
+    let start = start_of(topic, chain);
+    let mut run_end = None;
+    for link in chain.links() {
+        for (_, segment) in topic.segments_of(link.range.seq) {
+            let end = segment.end().map(|end| link.partition_offset(end));
+            if end.is_some_and(|end| end <= start) || segment.end() == Some(segment.start) {
+                continue;
+            }
+            if !test(segment) {
+                return run_end;
+            }
+            run_end = end;
+        }
+    }
+    run_end
 }
 
 fn listed(offset: u64) -> Outcome {

@@ -143,6 +143,7 @@ impl World {
             generation,
             knows_member_epochs: false,
             leader_epoch: None,
+            topic_id: None,
             transaction: None,
         };
         self.run(|group, step| group.check_commit(step, &by))

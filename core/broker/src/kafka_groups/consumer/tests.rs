@@ -126,6 +126,7 @@ impl World {
             generation,
             knows_member_epochs: true,
             leader_epoch: None,
+            topic_id: None,
             transaction: None,
         };
         by.generation = self.group.epoch_of_commit(&by, &topic(0), [partition].into_iter())?;

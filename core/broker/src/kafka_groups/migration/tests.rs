@@ -291,6 +291,7 @@ impl World {
             generation: process.generation,
             knows_member_epochs: false,
             leader_epoch: None,
+            topic_id: None,
             transaction,
         };
         if let Machine::Consumer(group) = &self.machine {

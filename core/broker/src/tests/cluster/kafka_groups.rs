@@ -146,6 +146,7 @@ fn next_generation_waits_for_an_accepted_commit_without_expiring() {
         generation: 1,
         knows_member_epochs: false,
         leader_epoch: None,
+        topic_id: None,
         transaction: None,
     };
     let ticket = broker

@@ -43,6 +43,7 @@ fn commit_on(topic: TopicName, group: &str, offset: i64) -> Request {
         generation: -1,
         knows_member_epochs: true,
         leader_epoch: None,
+        topic_id: None,
         transaction: None,
     };
     let offsets = (0..4).map(|partition| (partition, CommittedOffset::new(offset))).collect();

@@ -91,6 +91,7 @@ fn transaction_that_read_before_a_forced_split_cannot_commit_one_half() {
             generation,
             knows_member_epochs: true,
             leader_epoch: None,
+            topic_id: None,
             transaction: Some(InTransaction { producer, may_add: true }),
         };
         let offsets = [(0, CommittedOffset::new(7))].into();
@@ -124,6 +125,7 @@ fn stopped_group_starts_anew_unless_it_has_committed_one_half() {
         generation: 1,
         knows_member_epochs: false,
         leader_epoch: None,
+        topic_id: None,
         transaction: None,
     };
     let offsets = [(0, CommittedOffset::new(7))].into();
@@ -169,6 +171,7 @@ fn manual_assigner_that_first_commits_after_a_split_gets_the_other_half() {
             generation: -1,
             knows_member_epochs: false,
             leader_epoch: None,
+            topic_id: None,
             transaction: None,
         };
         let offsets = [(0, CommittedOffset::new(7))].into();
@@ -188,6 +191,7 @@ fn commit_as(cluster: &mut Cluster, group: &str, member: &Identity, generation: 
         generation,
         knows_member_epochs: true,
         leader_epoch: None,
+        topic_id: None,
         transaction: None,
     };
     let offsets = [(0, CommittedOffset::new(200))].into();

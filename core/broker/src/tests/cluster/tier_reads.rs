@@ -65,7 +65,11 @@ fn results_are_the_same_from_replicas_and_from_nested_folds() {
         replies
     };
     let local = observe(&mut cluster);
+    assert_eq!(cluster.call(0, list(Target::LocalStart)), cluster.call(0, list(Target::Start)));
     evict(&mut cluster);
+    let local_start = cluster.call(0, list(Target::LocalStart));
+    assert_ne!(local_start, cluster.call(0, list(Target::Start)));
+    assert_eq!(local_start, cluster.call(0, list(Target::FirstPendingUpload)));
     cluster
         .wait_until("folds are folded", |it| it.segments(0, "t").iter().any(|(_, row)| row.fold_depth() > 2));
     let (segment, row) = cluster.segments(0, "t").remove(1);

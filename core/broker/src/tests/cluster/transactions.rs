@@ -124,6 +124,7 @@ impl Fixture {
             generation: -1,
             knows_member_epochs: true,
             leader_epoch: None,
+            topic_id: None,
             transaction,
         };
         let op = GroupOp::Commit { by, topic: topic(), offsets: [(0, CommittedOffset::new(offset))].into() };

@@ -28,7 +28,7 @@ use super::groups::{FAN_OUT, ask, authorize, authorized_operations, client, code
 /// Of a member, instance or rack id.
 const ID_BYTES_MAX: usize = types::limits::KAFKA_ID_BYTES_MAX;
 /// Matching counts as this much work, because even a short expression can be slow to compile.
-const MATCHING_BYTES: usize = 1024 * 1024;
+pub(super) const MATCHING_BYTES: usize = 1024 * 1024;
 const CLASSIC_MEMBER: i8 = 0;
 const CONSUMER_MEMBER: i8 = 1;
 

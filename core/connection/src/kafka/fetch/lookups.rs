@@ -20,6 +20,7 @@ const EARLIEST: i64 = -2;
 const MAX_TIMESTAMP: i64 = -3;
 const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
+const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
 /// The topics that are looked up concurrently. They share their read barriers.
 const TOPICS_IN_FLIGHT_MAX: usize = 256;
@@ -32,9 +33,9 @@ pub(in crate::kafka) async fn list_offsets(cx: &Call, request: ListOffsetsReques
                 LATEST => Ok(Target::End),
                 EARLIEST => Ok(Target::Start),
                 MAX_TIMESTAMP if cx.version >= 7 => Ok(Target::MaxTimestamp),
-                EARLIEST_LOCAL if cx.version >= 8 => Ok(Target::Start),
-                // No record is tiered, so only the lookup's errors count.
-                LATEST_TIERED if cx.version >= 9 => Ok(Target::Start),
+                EARLIEST_LOCAL if cx.version >= 8 => Ok(Target::LocalStart),
+                LATEST_TIERED if cx.version >= 9 => Ok(Target::LastUploaded),
+                EARLIEST_PENDING_UPLOAD if cx.version >= 11 => Ok(Target::FirstPendingUpload),
                 at => u64::try_from(at).map(Target::Time).map_err(|_| ErrorCode::UnsupportedVersion),
             };
             let entry = queries.entry(topic.name.as_str()).or_default().entry(asked.partition_index);
@@ -49,7 +50,7 @@ pub(in crate::kafka) async fn list_offsets(cx: &Call, request: ListOffsetsReques
         let partitions = topic.partitions.iter().map(|asked| {
             let found = results[&(topic.name.as_str(), asked.partition_index)];
             let found = found.and_then(|found| found.in_epoch(asked.current_leader_epoch));
-            let row = Row::of(found.map(|found| found.only_if(asked.timestamp != LATEST_TIERED)));
+            let row = Row::of(found);
             ListOffsetsPartitionResponse::default()
                 .with_partition_index(asked.partition_index)
                 .with_error_code(row.code)

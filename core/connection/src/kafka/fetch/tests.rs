@@ -168,12 +168,12 @@ fn every_version_lists_every_partition_and_returns_the_batch_that_contains_the_o
     it.produce("t", 0, Codec::Gzip, &[1, 2, 3]);
     it.produce("t", 0, Codec::Zstd, &[4, 5]);
     let id = it.broker.call(it.admin, 12, MetadataRequest::default().with_topics(None)).topics[0].topic_id;
-    for version in 4..=13 {
+    for version in 4..=18 {
         let mut request =
             fetch(&[("t", 0, 1), ("t", 1, 0), ("t", 2, 0), ("absent", 0, 0)]).with_isolation_level(1);
         request.topics[0].topic_id = id;
         let response = it.broker.call(it.admin, version, request);
-        let unknown = if version == 13 { E::UnknownTopicId } else { E::UnknownTopicOrPartition };
+        let unknown = if version >= 13 { E::UnknownTopicId } else { E::UnknownTopicOrPartition };
         let rows = each(&response, |it| (it.error_code, it.high_watermark, it.last_stable_offset));
         assert_eq!(
             rows,

@@ -1,7 +1,7 @@
 //! OffsetFetch.
 //!
 //! A consumer that receives no offset resets its position. If the offsets are unknown, the error is therefore
-//! in the group and in each partition, so that no client overlooks it.
+//! in the group and, before version 8, in each partition, so that no client overlooks it.
 
 use std::time::Duration;
 
@@ -14,15 +14,16 @@ use kafka::messages::offset_fetch_response::{
     OffsetFetchResponseTopic, OffsetFetchResponseTopics,
 };
 use kafka::messages::{self, GroupId, OffsetFetchRequest, OffsetFetchResponse};
-use kafka::{ErrorCode, string};
+use kafka::{ErrorCode, Uuid, string};
 use types::acl::{Operation, Resource};
 use types::collections::{SortedMap, SortedSet};
 use types::{GroupName, Instant, TopicName};
 use wire::Reason;
 
-use crate::kafka::Call;
+use super::{TOPIC_ID_VERSION, name_of};
 use crate::kafka::fetch::begin_replays;
 use crate::kafka::groups::{ask, code, text};
+use crate::kafka::{Call, topic_ids};
 
 /// The groups of one request that are read at a time. Each may need every vnode.
 pub(in crate::kafka) const GROUPS_AT_ONCE: usize = 16;
@@ -42,8 +43,10 @@ pub(in crate::kafka) async fn offset_fetch(
         request.groups.retain(|group| seen.insert(group.group_id.clone()));
         for groups in request.groups.chunks(GROUPS_AT_ONCE) {
             response.groups.extend(
-                join_all(groups.iter().map(|group| fetch_group(cx, group, request.require_stable, deadline)))
-                    .await,
+                join_all(
+                    groups.iter().map(|group| fetch_one_of_many(cx, group, request.require_stable, deadline)),
+                )
+                .await,
             );
         }
         return response;
@@ -60,6 +63,74 @@ pub(in crate::kafka) async fn offset_fetch(
     response
         .with_error_code(group.error_code)
         .with_topics(group.topics.into_iter().map(before_version_8).collect())
+}
+
+/// The clients that can ask for several groups look at each one's error, and Kafka then lists no topics.
+async fn fetch_one_of_many(
+    cx: &Call,
+    group: &OffsetFetchRequestGroup,
+    must_be_stable: bool,
+    deadline: Instant,
+) -> OffsetFetchResponseGroup {
+    let mut response = if cx.version >= TOPIC_ID_VERSION && group.topics.is_some() {
+        fetch_by_id(cx, group.clone(), must_be_stable, deadline).await
+    } else {
+        fetch_group(cx, group, must_be_stable, deadline).await
+    };
+    if response.error_code != 0 {
+        response.topics.clear();
+    }
+    response
+}
+
+async fn fetch_by_id(
+    cx: &Call,
+    mut group: OffsetFetchRequestGroup,
+    must_be_stable: bool,
+    deadline: Instant,
+) -> OffsetFetchResponseGroup {
+    let asked = group.topics.take().unwrap_or_default();
+    let ids = Vec::from_iter(asked.iter().map(|topic| topic.topic_id));
+    // The node does not say that a topic without offsets is gone.
+    for id in &ids {
+        topic_ids::forget(cx, *id);
+    }
+    let names = topic_ids::resolve(cx, ids).await;
+    let mut named = Vec::new();
+    let mut refused = Vec::new();
+    for topic in asked {
+        match name_of("", topic.topic_id, &names) {
+            Ok(name) => named.push(topic.with_name(string(name).into())),
+            Err(error) => refused.push(refusal(&topic, error)),
+        }
+    }
+    let meant = SortedMap::from_iter(named.iter().map(|topic| (topic.name.clone(), topic.topic_id)));
+    group.topics = Some(named);
+    let mut response = fetch_group(cx, &group, must_be_stable, deadline).await;
+    let mut must_retry =
+        names.keys().any(|id| name_of("", *id, &names) == Err(code(GroupError::Unavailable)));
+    must_retry |= group.topics.iter().flatten().any(|topic| meant[&topic.name] != topic.topic_id);
+    for topic in &mut response.topics {
+        let id = meant[&topic.name];
+        // The name has passed to another topic, which this node learns soon.
+        must_retry |= !topic.topic_id.is_nil() && topic.topic_id != id;
+        topic.topic_id = id;
+    }
+    if must_retry && response.error_code == 0 {
+        response.error_code = ErrorCode::CoordinatorLoadInProgress.code();
+    }
+    response.topics.extend(refused);
+    response
+}
+
+fn refusal(topic: &OffsetFetchRequestTopics, error: i16) -> OffsetFetchResponseTopics {
+    let partitions = topic.partition_indexes.iter().map(|index| {
+        OffsetFetchResponsePartitions::default()
+            .with_partition_index(*index)
+            .with_committed_offset(-1)
+            .with_error_code(error)
+    });
+    OffsetFetchResponseTopics::default().with_topic_id(topic.topic_id).with_partitions(partitions.collect())
 }
 
 async fn fetch_group(
@@ -115,6 +186,7 @@ async fn fetch_group(
         });
         OffsetFetchResponseTopics::default()
             .with_name(messages::TopicName(string(name)))
+            .with_topic_id(Uuid::from_u128(fetched.ids.get(name).map_or(0, |id| id.0)))
             .with_partitions(partitions.collect())
     });
     OffsetFetchResponseGroup::default()

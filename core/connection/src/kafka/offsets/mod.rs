@@ -18,19 +18,21 @@ use kafka::messages::{
     DeleteGroupsRequest, DeleteGroupsResponse, GroupId, OffsetCommitRequest, OffsetCommitResponse,
     OffsetDeleteRequest, OffsetDeleteResponse,
 };
-use kafka::{ErrorCode, consumer};
-use types::TopicName;
+use kafka::{ErrorCode, Uuid, consumer};
 use types::acl::Operation;
 use types::collections::SortedSet;
+use types::{TopicId, TopicName};
 use wire::Reason;
 
-use super::Call;
 use super::groups::{ask, authorize, code, code_of, text};
+use super::{Call, topic_ids};
 pub(super) use fetch::{GROUPS_AT_ONCE, offset_fetch};
 pub(super) use native_groups::{complete_list, describe_all};
 
 /// The topics of one request that are changed at a time.
 const FAN_OUT: usize = 256;
+/// Of OffsetCommit and OffsetFetch.
+const TOPIC_ID_VERSION: i16 = 10;
 
 pub(super) async fn offset_commit(cx: &Call, request: OffsetCommitRequest) -> OffsetCommitResponse {
     let by = Committer {
@@ -39,8 +41,16 @@ pub(super) async fn offset_commit(cx: &Call, request: OffsetCommitRequest) -> Of
         generation: request.generation_id_or_member_epoch,
         knows_member_epochs: cx.version >= 9,
         leader_epoch: None,
+        topic_id: None,
         transaction: None,
     };
+    let ids = request
+        .topics
+        .iter()
+        .filter(|_| cx.version >= TOPIC_ID_VERSION)
+        .map(|topic| topic.topic_id)
+        .collect();
+    let names = topic_ids::resolve(cx, ids).await;
     // An application that commits without waiting would otherwise queue its heartbeats behind an fsync each.
     if request.topics.len() <= FAN_OUT {
         cx.allow_overlap();
@@ -49,9 +59,20 @@ pub(super) async fn offset_commit(cx: &Call, request: OffsetCommitRequest) -> Of
     for topics in request.topics.chunks(FAN_OUT) {
         response
             .topics
-            .extend(join_all(topics.iter().map(|it| commit(cx, &request.group_id, &by, it))).await);
+            .extend(join_all(topics.iter().map(|it| commit(cx, &request.group_id, &by, it, &names))).await);
     }
     response
+}
+
+/// The name of a topic that a request gives by name or by id, or an error code.
+pub(super) fn name_of<'a>(name: &'a str, id: Uuid, by_id: &'a topic_ids::Names) -> Result<&'a str, i16> {
+    match by_id.get(&id) {
+        None => Ok(name),
+        Some(Ok(name)) => Ok(name.as_str()),
+        Some(Err(Reason::NoSuchTopic)) => Err(code(GroupError::UnknownTopicId)),
+        Some(Err(Reason::PermissionDenied)) => Err(code(GroupError::TopicDenied)),
+        Some(Err(_)) => Err(code(GroupError::Unavailable)),
+    }
 }
 
 pub(super) async fn commit(
@@ -59,6 +80,7 @@ pub(super) async fn commit(
     group: &GroupId,
     by: &Committer,
     topic: &OffsetCommitRequestTopic,
+    names: &topic_ids::Names,
 ) -> OffsetCommitResponseTopic {
     let fits = |partition: &OffsetCommitRequestPartition| {
         partition.committed_metadata.as_ref().is_none_or(|it| it.len() <= CommittedOffset::METADATA_BYTES_MAX)
@@ -72,8 +94,15 @@ pub(super) async fn commit(
         Some((u32::try_from(it.partition_index).ok()?, offset))
     });
     let offsets = offsets.collect();
-    let by = Committer { leader_epoch: earliest_epoch(cx, topic), ..by.clone() };
-    let result = change(cx, group, &topic.name, |topic| GroupOp::Commit { by, topic, offsets }).await;
+    let topic_id = (!topic.topic_id.is_nil()).then_some(TopicId(topic.topic_id.as_u128()));
+    let by = Committer { leader_epoch: earliest_epoch(cx, topic), topic_id, ..by.clone() };
+    let result = match name_of(&topic.name, topic.topic_id, names) {
+        Ok(name) => change(cx, group, name, |topic| GroupOp::Commit { by, topic, offsets }).await,
+        Err(error) => Err(error),
+    };
+    if result == Err(code(GroupError::UnknownTopicId)) {
+        topic_ids::forget(cx, topic.topic_id);
+    }
     let partitions = topic.partitions.iter().map(|it| {
         let error = if fits(it) {
             partition_code(result, it.partition_index)
@@ -84,7 +113,10 @@ pub(super) async fn commit(
             .with_partition_index(it.partition_index)
             .with_error_code(error)
     });
-    OffsetCommitResponseTopic::default().with_name(topic.name.clone()).with_partitions(partitions.collect())
+    OffsetCommitResponseTopic::default()
+        .with_topic_id(topic.topic_id)
+        .with_name(topic.name.clone())
+        .with_partitions(partitions.collect())
 }
 
 /// Leaves out offset 0, which skips nothing in any topic.

@@ -22,13 +22,13 @@ use kafka::messages::produce_response::{
 use kafka::messages::{InitProducerIdRequest, InitProducerIdResponse, ProduceRequest, ProduceResponse};
 use types::acl::{Operation, Resource};
 use types::collections::SortedSet;
-use types::{Acks, TopicName};
+use types::{Acks, TopicId, TopicName};
 use wire::Reason;
 
 pub(super) use self::unacknowledged::Unacknowledged;
 use super::mailbox::CONCURRENT_JOB_BYTES_MAX;
 use super::redirects::{Arrival, RetryOrder};
-use super::{Call, redirects};
+use super::{Call, redirects, topic_ids};
 use crate::ORDINARY_REQUEST_BYTES_MAX;
 
 /// The native size up to which validating a compressed batch is an ordinary job. librdkafka's batches of 1 MB fit.
@@ -37,6 +37,7 @@ const ORDINARY_NATIVE_BYTES_MAX: usize = 2 * ORDINARY_REQUEST_BYTES_MAX;
 const RECORD_ERRORS_MAX: usize = 10_000;
 /// From this version on, a batch adds its partition to its transaction.
 const IMPLICIT_ADDITION_VERSION: i16 = 12;
+const TOPIC_ID_VERSION: i16 = 13;
 
 /// For a producer without a transactional id.
 pub(super) async fn init_producer_id(cx: &Call, request: InitProducerIdRequest) -> InitProducerIdResponse {
@@ -70,10 +71,20 @@ pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceRespon
         redirects::refresh(cx).await;
     }
     let transactional_id: Option<Arc<str>> = request.transactional_id.map(|id| id.as_str().into());
+    let ids = request
+        .topic_data
+        .iter()
+        .filter(|_| cx.version >= TOPIC_ID_VERSION)
+        .map(|topic| topic.topic_id)
+        .collect();
+    let names = topic_ids::resolve(cx, ids).await;
     for topic in request.topic_data {
-        let (response, append) = produce.prepare(topic, refusal).await;
+        let name = name_of(&topic, &names);
+        let id = (!topic.topic_id.is_nil()).then_some(TopicId(topic.topic_id.as_u128()));
+        let (response, append) = produce.prepare(topic, name, refusal).await;
         if let Some(mut append) = append {
             for (_, batch) in &mut append.batches {
+                batch.topic = id;
                 if batch.sequence.is_some_and(|sequence| sequence.producer.is_transactional()) {
                     batch.transactional_id.clone_from(&transactional_id);
                 }
@@ -124,6 +135,16 @@ async fn report_denied_id(cx: &Call, id: &str, responses: &mut [TopicProduceResp
             entry.error_code = ErrorCode::TransactionalIdAuthorizationFailed.code();
             entry.error_message = Some("The user may not write with this transactional id.".into());
         }
+    }
+}
+
+fn name_of(topic: &TopicProduceData, by_id: &topic_ids::Names) -> Result<TopicName, Refusal> {
+    match by_id.get(&topic.topic_id) {
+        None => TopicName::new(topic.name.as_bytes()).map_err(|_| Refusal::Node(Error::NoSuchPartition)),
+        Some(Ok(name)) => Ok(name.clone()),
+        Some(Err(Reason::NoSuchTopic)) => Err(Refusal::Node(Error::NoSuchTopicId)),
+        Some(Err(Reason::PermissionDenied)) => Err(Refusal::Denied),
+        Some(Err(reason)) => Err(Refusal::Node(Error::Transient(*reason))),
     }
 }
 
@@ -191,12 +212,12 @@ impl Produce<'_> {
     async fn prepare(
         &mut self,
         data: TopicProduceData,
+        name: Result<TopicName, Refusal>,
         refusal: Option<Refusal>,
     ) -> (TopicProduceResponse, Option<Append>) {
         const UNKNOWN: Refusal = Refusal::Node(Error::NoSuchPartition);
-        let topic = match (refusal, TopicName::new(data.name.as_bytes())) {
-            (Some(refusal), _) => Err(refusal),
-            (None, Err(_)) => Err(UNKNOWN),
+        let topic = match (refusal, name) {
+            (Some(refusal), _) | (None, Err(refusal)) => Err(refusal),
             (None, Ok(topic)) => match self.cx.may_produce(&topic).await {
                 Err(Reason::PermissionDenied) => Err(Refusal::Denied),
                 // A batch that fails transiently must be known to `Unacknowledged`.
@@ -206,6 +227,7 @@ impl Produce<'_> {
         // A copy, because a slice would keep the request in memory beside its batches.
         let mut response =
             TopicProduceResponse::default().with_name(kafka::string(data.name.as_str()).into());
+        response.topic_id = data.topic_id;
         let mut batches = Vec::new();
         let mut postponed = SortedSet::new();
         for partition in data.partition_data {
@@ -333,6 +355,9 @@ impl Produce<'_> {
                     value_bytes += batch.value_bytes as u64;
                 }
                 Err(refusal) => {
+                    if matches!(refusal, Refusal::Node(Error::NoSuchTopicId)) {
+                        topic_ids::forget(self.cx, response.topic_id);
+                    }
                     refusal.report(entry);
                     entry.record_errors = self.invalid_records(batch.stored, refusal).await;
                 }
@@ -412,6 +437,7 @@ impl Refusal {
             Self::NotLeader => ErrorCode::NotLeaderOrFollower,
             Self::Batch(error) => error.code(),
             Self::Node(Error::NoSuchPartition) => ErrorCode::UnknownTopicOrPartition,
+            Self::Node(Error::NoSuchTopicId) => ErrorCode::UnknownTopicId,
             Self::Node(Error::NotWritable(_)) => ErrorCode::InvalidTopicException,
             Self::Node(Error::TooLarge { .. }) => ErrorCode::MessageTooLarge,
             Self::Node(Error::NullKey) => ErrorCode::InvalidRecord,

@@ -22,15 +22,18 @@ use kafka::messages::{
     EndTxnResponse, GroupId, InitProducerIdRequest, InitProducerIdResponse, ListTransactionsRequest,
     ListTransactionsResponse, TxnOffsetCommitRequest, TxnOffsetCommitResponse, list_transactions_response,
 };
-use kafka::{ErrorCode, string};
+use kafka::{ErrorCode, Pattern, string};
 use types::acl::{Operation, Resource};
 use types::collections::SortedSet;
 use types::{GroupName, ProducerEpoch, ProducerId, TopicId, TopicName};
 use wire::Reason;
 
+use super::consumer_groups::MATCHING_BYTES;
 use super::groups::{self, FAN_OUT, text};
-use super::{Call, offsets, produce};
+use super::{Call, offsets, produce, topic_ids};
 
+/// Of TxnOffsetCommit.
+const TOPIC_ID_VERSION: i16 = 6;
 /// Kafka's names. The last two never occur here.
 const STATES: [&str; 8] = [
     "Empty",
@@ -139,12 +142,21 @@ pub(super) async fn txn_offset_commit(cx: &Call, request: TxnOffsetCommitRequest
         generation: request.generation_id_or_member_epoch,
         knows_member_epochs: true,
         leader_epoch: None,
+        topic_id: None,
         transaction: Some(InTransaction { producer, may_add: cx.version >= 5 }),
     };
     let permitted = authorize(cx, &request.transactional_id).await;
+    let ids = request
+        .topics
+        .iter()
+        .filter(|_| cx.version >= TOPIC_ID_VERSION)
+        .map(|topic| topic.topic_id)
+        .collect();
+    let names = topic_ids::resolve(cx, ids).await;
     let mut response = TxnOffsetCommitResponse::default();
     for topics in request.topics.chunks(FAN_OUT) {
-        let all = topics.iter().map(|topic| send_offsets(cx, &request.group_id, &by, topic, permitted));
+        let all =
+            topics.iter().map(|topic| send_offsets(cx, &request.group_id, &by, topic, permitted, &names));
         response.topics.extend(join_all(all).await);
     }
     response
@@ -156,6 +168,7 @@ async fn send_offsets(
     by: &Committer,
     topic: &TxnOffsetCommitRequestTopic,
     permitted: Result<(), Error>,
+    names: &topic_ids::Names,
 ) -> TxnOffsetCommitResponseTopic {
     let partitions = topic.partitions.iter().map(|it| {
         OffsetCommitRequestPartition::default()
@@ -165,27 +178,39 @@ async fn send_offsets(
             .with_committed_metadata(it.committed_metadata.clone())
     });
     let topic = OffsetCommitRequestTopic::default()
+        .with_topic_id(topic.topic_id)
         .with_name(topic.name.clone())
         .with_partitions(partitions.collect());
-    let prepared = match permitted {
-        Ok(()) => prepare(cx, &topic.name, None, Some(group)).await,
-        Err(error) => Err(code(error)),
+    let refusal = match (permitted, offsets::name_of(&topic.name, topic.topic_id, names)) {
+        (Err(error), _) => Some(code(error)),
+        (Ok(()), Ok(name)) => prepare(cx, name, None, Some(group)).await.err(),
+        (Ok(()), Err(_)) => None,
     };
-    let codes = match prepared {
-        // The commit tells which permission is missing.
-        Ok(_) | Err(ErrorCode::TopicAuthorizationFailed) => {
-            offsets::commit(cx, group, by, &topic).await.partitions.iter().map(|it| it.error_code).collect()
+    let codes = match refusal {
+        // The commit tells which permission is missing, or what is wrong with the id.
+        None | Some(ErrorCode::TopicAuthorizationFailed) => offsets::commit(cx, group, by, &topic, names)
+            .await
+            .partitions
+            .iter()
+            .map(|it| it.error_code)
+            .collect(),
+        Some(error) => {
+            topic_ids::forget(cx, topic.topic_id);
+            vec![error.code(); topic.partitions.len()]
         }
-        Err(error) => vec![error.code(); topic.partitions.len()],
     };
-    // Producers know only the errors of the classic group protocol.
+    // Earlier producers know only the errors of the classic group protocol.
     let stale = [GroupError::NotFound, GroupError::StaleEpoch, GroupError::FencedEpoch].map(groups::code);
     let partitions = topic.partitions.iter().zip(codes).map(|(it, error)| {
+        let is_too_new = cx.version < TOPIC_ID_VERSION && stale.contains(&error);
         TxnOffsetCommitResponsePartition::default()
             .with_partition_index(it.partition_index)
-            .with_error_code(if stale.contains(&error) { ErrorCode::IllegalGeneration.code() } else { error })
+            .with_error_code(if is_too_new { ErrorCode::IllegalGeneration.code() } else { error })
     });
-    TxnOffsetCommitResponseTopic::default().with_partitions(partitions.collect()).with_name(topic.name)
+    TxnOffsetCommitResponseTopic::default()
+        .with_topic_id(topic.topic_id)
+        .with_partitions(partitions.collect())
+        .with_name(topic.name)
 }
 
 pub(super) async fn describe_transactions(
@@ -226,6 +251,17 @@ pub(super) async fn list_transactions(
     cx: &Call,
     request: ListTransactionsRequest,
 ) -> ListTransactionsResponse {
+    let mut pattern = None;
+    if let Some(expression) = request.transactional_id_pattern.filter(|expression| !expression.is_empty()) {
+        pattern = cx.compute(MATCHING_BYTES, move || Pattern::new(&expression)).await;
+        if pattern.is_none() {
+            return ListTransactionsResponse::default()
+                .with_error_code(ErrorCode::InvalidRegularExpression.code());
+        }
+    }
+    let matches = |id: &GroupName| {
+        pattern.as_ref().is_none_or(|pattern| pattern.matches(&String::from_utf8_lossy(id.as_bytes())))
+    };
     let states = SortedSet::from_iter(request.state_filters.iter().map(|it| it.as_str()));
     let producers = SortedSet::from_iter(request.producer_id_filters.iter().map(|it| it.0.cast_unsigned()));
     let age_ms_min = u64::try_from(request.duration_filter).ok();
@@ -242,12 +278,14 @@ pub(super) async fn list_transactions(
     while let Ok(Reply::Listed(page)) = cx.send(Request::List { after }).await {
         let Some((last, _)) = page.last() else { return response };
         after = Some(last.clone());
-        response.transaction_states.extend(page.iter().filter(|(_, it)| passes(it)).map(|(id, it)| {
-            list_transactions_response::TransactionState::default()
-                .with_transactional_id(string(String::from_utf8_lossy(id.as_bytes())).into())
-                .with_producer_id(it.producer.id.0.cast_signed().into())
-                .with_transaction_state(string(it.state))
-        }));
+        response.transaction_states.extend(page.iter().filter(|(id, it)| passes(it) && matches(id)).map(
+            |(id, it)| {
+                list_transactions_response::TransactionState::default()
+                    .with_transactional_id(string(String::from_utf8_lossy(id.as_bytes())).into())
+                    .with_producer_id(it.producer.id.0.cast_signed().into())
+                    .with_transaction_state(string(it.state))
+            },
+        ));
     }
     ListTransactionsResponse::default().with_error_code(ErrorCode::CoordinatorLoadInProgress.code())
 }

@@ -150,6 +150,13 @@ fn partitions_are_added_together_and_listed_for_those_who_may_see_them() {
             (count, vec![string("?")])
         );
     }
+    for (pattern, expected) in
+        [("[x-z]", (0, 1)), ("x.", (0, 0)), ("(", (ErrorCode::InvalidRegularExpression.code(), 0))]
+    {
+        let list = ListTransactionsRequest::default().with_transactional_id_pattern(Some(string(pattern)));
+        let listed = it.broker.call(it.client, 2, list);
+        assert_eq!((listed.error_code, listed.transaction_states.len()), expected, "{pattern}");
+    }
     for timeout_ms in [-1, 0, 3_600_001] {
         assert_eq!(
             it.broker.call(it.client, 4, init(timeout_ms)).error_code,

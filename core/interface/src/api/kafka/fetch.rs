@@ -143,6 +143,12 @@ pub enum Target {
     Time(u64),
     /// The first record with the largest timestamp.
     MaxTimestamp,
+    /// The first offset that is not only in the bucket.
+    LocalStart,
+    /// The offset up to which all records are in the bucket, inclusive. None if the first one is not.
+    LastUploaded,
+    /// The one after that.
+    FirstPendingUpload,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

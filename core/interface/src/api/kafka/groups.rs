@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use types::collections::{SortedMap, SortedSet};
-use types::{Codec, GroupName, Instant, MemberName, TopicName};
+use types::{Codec, GroupName, Instant, MemberName, TopicId, TopicName};
 
 use super::admin::Broker;
 use super::consumer_groups::{Details, Heartbeat, Membership, Unmatched};
@@ -184,6 +184,7 @@ pub enum GroupError {
     /// The user may not consume a topic of the subscription.
     TopicDenied,
     UnknownPartition,
+    UnknownTopicId,
     /// The commit has too much metadata, or the topic's vnode has no room for it.
     CommitTooLarge,
     /// Members still read the topic.
@@ -214,6 +215,8 @@ pub struct Committer {
     pub knows_member_epochs: bool,
     /// The earliest leader epoch in which the client reached one of the offsets, if it says so.
     pub leader_epoch: Option<u32>,
+    /// The topic that the client means, if it named one by id.
+    pub topic_id: Option<TopicId>,
     pub transaction: Option<super::transactions::InTransaction>,
 }
 

@@ -2,7 +2,7 @@
 
 pub use metadata::vnode::CommittedOffset;
 use types::collections::{SortedMap, SortedSet};
-use types::{GroupName, TopicName};
+use types::{GroupName, TopicId, TopicName};
 
 use super::Needs;
 use super::groups::NativeGroups;
@@ -50,6 +50,8 @@ pub struct Fetched {
     pub topics: SortedMap<TopicName, Offsets>,
     /// The current one of each of the `topics`.
     pub leader_epochs: SortedMap<TopicName, u32>,
+    /// The id of each of the `topics`.
+    pub ids: SortedMap<TopicName, TopicId>,
     /// The offsets in `topics` that are no commits. Each needs a [`super::fetch::Request::BeginReplay`].
     pub replays: SortedMap<TopicName, SortedMap<u32, u64>>,
     /// The partitions whose offset an unfinished transaction may change.

@@ -57,6 +57,8 @@ pub struct Stored {
 pub enum Error {
     #[error("The topic or partition does not exist.")]
     NoSuchPartition,
+    #[error("No topic has this id.")]
+    NoSuchTopicId,
     /// The topic takes no Kafka writes, for the reason given.
     #[error("{0}")]
     NotWritable(&'static str),

@@ -39,6 +39,7 @@ pub(super) struct Producer {
     node: Option<NodeId>,
     pub(super) id_and_epoch: Option<(i64, i16)>,
     partition_count: i32,
+    topic_id: kafka::Uuid,
     partitions: SortedMap<i32, Partition>,
 }
 
@@ -103,6 +104,7 @@ impl World {
         if is_idle && (partition_count == 0 || self.is_unlucky(0.05)) {
             return self.fetch_metadata((client, any_node), topic, move |world, view| {
                 world.producer(index).partition_count = view.partitions;
+                world.producer(index).topic_id = view.id;
                 Ok(())
             });
         }
@@ -197,6 +199,8 @@ impl World {
     pub(super) fn send_batches(&mut self, index: usize, socket: (Client, NodeId)) -> Checked {
         let producer = self.producer(index);
         let mut topic = TopicProduceData::default().with_name(name_of(producer.topic));
+        topic.topic_id = producer.topic_id;
+        let version = if index.is_multiple_of(2) || topic.topic_id.is_nil() { 9 } else { 13 };
         let mut sent = Vec::new();
         for (number, partition) in &mut producer.partitions {
             let Some(batch) = partition.window.iter_mut().find(|batch| !batch.is_sent) else { continue };
@@ -209,7 +213,7 @@ impl World {
             return Ok(());
         }
         let request = ProduceRequest::default().with_acks(-1).with_topic_data(vec![topic]);
-        self.ask(socket, 9, request, move |world, response| {
+        self.ask(socket, version, request, move |world, response| {
             let mut results = sent.into_iter().zip(&response.responses[0].partition_responses);
             results.try_for_each(|(request, result)| world.on_batch_result(index, request, result))
         })
