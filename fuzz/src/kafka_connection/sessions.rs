@@ -39,14 +39,14 @@ fn sessions() -> impl Iterator<Item = Vec<Bytes>> {
     /// A session, and the last version to run it in.
     type Script = (fn(&mut Session), i16);
     let scripts: [Script; 11] = [
-        (records, 13),
+        (records, 18),
         (classic_group, 9),
         (consumer_group, 1),
-        (offsets, 9),
-        (transactions, 5),
+        (offsets, 10),
+        (transactions, 6),
         (topics, 7),
         (configs, 4),
-        (cluster, 4),
+        (cluster, 5),
         (acls, 3),
         (credentials, 0),
         (logins, 2),
@@ -79,7 +79,8 @@ impl Session {
     fn commit(&mut self, version_min: i16, member: &'static str, generation: i32) {
         use offset_commit_request::*;
         let partition = new!(OffsetCommitRequestPartition { committed_metadata: Some("note".into()) });
-        let topic = new!(OffsetCommitRequestTopic { name: topic(), partitions: vec![partition] });
+        let topic =
+            new!(OffsetCommitRequestTopic { name: topic(), topic_id: TOPIC_ID, partitions: vec![partition] });
         let commit =
             new!(OffsetCommitRequest { group_id: group(), member_id: member.into(), topics: vec![topic] });
         self.send_from(version_min, commit.with_generation_id_or_member_epoch(generation));
@@ -109,7 +110,8 @@ fn records(it: &mut Session) {
     for producer in [None, Some(Producer { id: it.version.into(), epoch: 0, base_sequence: 0 })] {
         let batch = client::batch(&[Record::new(1, Some(b"k"), Some(b"v"))], codec, producer);
         let partition = new!(PartitionProduceData { records: Some(batch) });
-        let topic = new!(TopicProduceData { name: topic(), partition_data: vec![partition] });
+        let topic =
+            new!(TopicProduceData { name: topic(), topic_id: TOPIC_ID, partition_data: vec![partition] });
         it.send(new!(ProduceRequest { acks: -1, topic_data: vec![topic] }));
     }
     let partition = new!(ListOffsetsPartition { timestamp: i64::from(it.version % 5) - 3 });
@@ -129,7 +131,7 @@ fn transactions(it: &mut Session) {
     };
     let id = || TransactionalId(group().0);
     let producer = ProducerId(PRODUCER_ID);
-    it.create_topic(0);
+    it.create_topic(12);
     it.send(new!(InitProducerIdRequest { transactional_id: Some(id()), transaction_timeout_ms: 60_000 }));
     it.send(new!(AddPartitionsToTxnRequest {
         v3_and_below_transactional_id: id(),
@@ -147,6 +149,7 @@ fn transactions(it: &mut Session) {
         group_id: group()
     }));
     let read = new!(TxnOffsetCommitRequestTopic { name: topic(), partitions: vec![Default::default()] });
+    let read = read.with_topic_id(TOPIC_ID);
     it.send(new!(TxnOffsetCommitRequest { producer_id: producer, group_id: group(), topics: vec![read] }));
     let asked = new!(TopicRequest { name: topic(), partition_indexes: vec![0] });
     it.send(new!(DescribeProducersRequest { topics: vec![asked] }));
@@ -283,6 +286,13 @@ fn cluster(it: &mut Session) {
         client_software_name: "a".into(),
         client_software_version: "1".into()
     }));
+    let log = new!(describe_quorum_request::TopicData { partitions: vec![Default::default()] });
+    let log = log.with_topic_name(string("__cluster_metadata").into());
+    it.send(new!(DescribeQuorumRequest { topics: vec![log] }));
+    let cursor = new!(describe_topic_partitions_request::Cursor { topic_name: topic() });
+    it.send(new!(DescribeTopicPartitionsRequest { cursor: Some(cursor), response_partition_limit: 1 }));
+    it.send(new!(UpdateFeaturesRequest { feature_updates: vec![Default::default()] }));
+    it.send(UnregisterBrokerRequest::default());
     it.send(DescribeClusterRequest::default());
     it.send(new!(DescribeLogDirsRequest { topics: None }));
     it.send(ListPartitionReassignmentsRequest::default());

@@ -266,7 +266,7 @@ impl Admin {
         let ctx = &mut *deps.ctx;
         let request = match request {
             Request::Wire(request) => request,
-            Request::Kafka(request) => return self.dispatch_kafka(ctx, id, session, *request),
+            Request::Kafka(request) => return self.dispatch_kafka(ctx, deps.health, id, session, *request),
             Request::Overview(request) => return self.overview.start(ctx, &mut self.census, id, *request),
             Request::AtLeader(request) => return leader::start(deps, id, request),
             Request::CheckAdmin => return ready(Payload::Empty),

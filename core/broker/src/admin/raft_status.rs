@@ -22,6 +22,7 @@ use wire::{Payload, Reason};
 use super::cluster::{NodeChangeRequest, change_node};
 use super::{Outcome, PENDING, finish, forward, ready};
 use crate::api::event::{ConnectionId, RequestId};
+use crate::api::kafka::admin::{Quorum, QuorumMember, Reply};
 use crate::context::Context;
 use crate::health::Health;
 use crate::metadata::{CLUSTER, is_lagging, nodes};
@@ -40,6 +41,8 @@ pub(super) enum PartialReply {
     Ring(RingPage),
     /// Needs the members of the cluster Raft group.
     NodeChange(NodeChangeRequest),
+    /// Kafka's view of the cluster Raft group.
+    Quorum,
 }
 
 #[derive(Debug, Default)]
@@ -61,7 +64,7 @@ impl Queries {
         partial: PartialReply,
     ) -> Outcome {
         let groups = match &partial {
-            PartialReply::Status(_) | PartialReply::NodeChange(_) => vec![CLUSTER],
+            PartialReply::Status(_) | PartialReply::NodeChange(_) | PartialReply::Quorum => vec![CLUSTER],
             PartialReply::Ring(page) => page.vnodes.iter().map(|vnode| vnode.vnode).collect(),
         };
         let local = ctx.rt.config.node;
@@ -108,6 +111,10 @@ impl Query {
                 }
                 ready(Payload::ClusterStatus(status))
             }
+            PartialReply::Quorum => {
+                let quorum = leader(CLUSTER).and_then(|(term, _)| kafka_quorum(ctx, term, &state(CLUSTER)));
+                ready(Reply::Quorum(quorum))
+            }
             PartialReply::Ring(mut page) => {
                 for vnode in &mut page.vnodes {
                     vnode.group = state(vnode.vnode);
@@ -125,6 +132,26 @@ impl Query {
             }
         }
     }
+}
+
+fn kafka_quorum(ctx: &Context, term: u64, group: &RaftGroupStatus) -> Option<Quorum> {
+    let cluster = ctx.meta.cluster();
+    let members = group.members.iter().filter_map(|member| {
+        let responds = matches!(member.state, RaftMemberState::InSync | RaftMemberState::CatchingUp);
+        Some(QuorumMember {
+            id: cluster.broker_id(member.node)?,
+            is_voter: member.voter,
+            match_index: member.match_index,
+            heard_at: responds.then_some(ctx.rt.wall),
+            caught_up_at: (member.state == RaftMemberState::InSync).then_some(ctx.rt.wall),
+        })
+    });
+    Some(Quorum {
+        leader: cluster.broker_id(group.reported_by?)?,
+        term,
+        commit: group.commit,
+        members: members.collect(),
+    })
 }
 
 /// Reports for the groups that this node leads, or whose local replica is stopped or lost.

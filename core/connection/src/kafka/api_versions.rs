@@ -8,7 +8,7 @@ use super::Call;
 
 /// Each feature's name, lowest level and current level. Tools derive the broker's release from
 /// `metadata.version`, in which 25 is Kafka 4.0.
-const FEATURES: [(&str, i16, i16); 3] =
+pub(super) const FEATURES: [(&str, i16, i16); 3] =
     [("group.version", 0, 1), ("metadata.version", 25, 25), ("transaction.version", 0, 2)];
 
 pub(super) async fn api_versions(cx: &Call, request: ApiVersionsRequest) -> ApiVersionsResponse {
@@ -17,6 +17,13 @@ pub(super) async fn api_versions(cx: &Call, request: ApiVersionsRequest) -> ApiV
         && !(is_label(&request.client_software_name) && is_label(&request.client_software_version))
     {
         return response.with_error_code(ErrorCode::InvalidRequest.code());
+    }
+    if request.cluster_id.is_some() != (request.node_id != -1) {
+        return response.with_error_code(ErrorCode::InvalidRequest.code());
+    }
+    // Another node than the intended one does no harm, because any node serves any partition.
+    if request.cluster_id.as_ref().is_some_and(|id| *id != super::admin::cluster_id(cx)) {
+        return response.with_error_code(ErrorCode::RebootstrapRequired.code());
     }
     let name = &request.client_software_name;
     let version = &request.client_software_version;

@@ -44,6 +44,9 @@ macro_rules! requests {
                 Request::Metadata(it) => {
                     Box::pin(async move { admin::metadata(&cx, it).await.map_or_else(Body::Hangup, Body::of) })
                 }
+                Request::DescribeTopicPartitions(it) => Box::pin(async move {
+                    admin::describe_topic_partitions(&cx, it).await.map_or_else(Body::Hangup, Body::of)
+                }),
                 Request::SaslHandshake(_) | Request::SaslAuthenticate(_) => unreachable!("the machine answers SASL"),
             }
         }
@@ -53,6 +56,7 @@ macro_rules! requests {
                 $(Response::$name(it) => { $(visit_codes!(visit, it, $($field)+);)+ })*
                 Response::Fetch(it) => visit(it.error_code),
                 Response::Metadata(it) => it.topics.iter().for_each(|topic| visit(topic.error_code)),
+                Response::DescribeTopicPartitions(it) => { visit_codes!(visit, it, topics error_code); }
                 Response::SaslHandshake(it) => visit(it.error_code),
                 Response::SaslAuthenticate(it) => visit(it.error_code),
             }
@@ -104,6 +108,9 @@ requests! {
     DescribeAcls => admin::describe_acls [error_code];
     CreateAcls => admin::create_acls [results.error_code];
     DeleteAcls => admin::delete_acls [filter_results.error_code, filter_results.matching_acls.error_code];
+    DescribeQuorum => admin::describe_quorum [error_code, topics.partitions.error_code];
+    UpdateFeatures => admin::update_features [error_code];
+    UnregisterBroker => admin::unregister_broker [error_code];
     DescribeCluster => admin::describe_cluster [error_code];
     DescribeLogDirs => admin::describe_log_dirs [error_code, results.error_code];
     DescribeClientQuotas => admin::describe_client_quotas [error_code];

@@ -14,6 +14,7 @@ use types::settings::{Binding, ELASTIC_ROUTING, FIXED_ROUTING, KEY_ROUTING, Scop
 use types::{SegmentId, TopicId, TopicName};
 use wire::Reason;
 
+use super::raft_status::PartialReply;
 use super::{Admin, Outcome, ready, text, topics};
 use crate::api::event::{RequestId, VolumeSpace};
 use crate::api::kafka::admin::{
@@ -24,6 +25,7 @@ use crate::api::session::{Operation, Resource, Session};
 use crate::auth;
 use crate::context::Context;
 use crate::deferred::Freshness;
+use crate::health::Health;
 use crate::metadata::{Catalog, brokers};
 use crate::runtime::tags::admin::Deletion;
 
@@ -34,6 +36,7 @@ impl Admin {
     pub(super) fn dispatch_kafka(
         &mut self,
         ctx: &mut Context,
+        health: &Health,
         id: RequestId,
         session: &Session,
         request: AnyRequest,
@@ -46,6 +49,7 @@ impl Admin {
         };
         match request {
             Request::Cluster(listener) => ready(Reply::Cluster(cluster(ctx, session, listener)?)),
+            Request::Quorum => self.raft_queries.start(ctx, health, id, PartialReply::Quorum),
             Request::Topic(name) => ready(topic(ctx, session, &name)),
             Request::LedElsewhere(listener, topics) => ready(led_elsewhere(ctx, session, listener, topics)?),
             Request::AllTopics => self.directory.list(ctx, &mut self.census, id, session),
@@ -126,6 +130,11 @@ fn cluster(ctx: &Context, session: &Session, listener: Listener) -> Result<Clust
         local: state.broker_id(config.node).ok_or(Reason::Unavailable)?,
         brokers: peers.chain(own).map(|broker| (broker.id, broker)).collect(),
         recently_down: down
+            .filter_map(|(node, _)| brokers::broker(&ctx.meta, *node, listener as u8))
+            .collect(),
+        down: nodes
+            .iter()
+            .filter(|(_, member)| !member.is_up)
             .filter_map(|(node, _)| brokers::broker(&ctx.meta, *node, listener as u8))
             .collect(),
         is_in_minority,

@@ -20,7 +20,7 @@ use super::{Call, Failure, ask, status};
 const BROKER_ENDPOINT: i8 = 1;
 const CONTROLLER_ENDPOINT: i8 = 2;
 
-pub(super) fn cluster_id(cx: &Call) -> StrBytes {
+pub(in crate::kafka) fn cluster_id(cx: &Call) -> StrBytes {
     kafka::string(cx.settings.cluster_id.to_string())
 }
 
@@ -42,8 +42,10 @@ pub(in crate::kafka) async fn describe_cluster(
     if request.include_cluster_authorized_operations {
         response.cluster_authorized_operations = cluster.allowed;
     }
-    let brokers = cluster.brokers.into_values().map(|broker| {
+    let fenced = cluster.down.iter().filter(|_| request.include_fenced_brokers);
+    let brokers = cluster.brokers.values().chain(fenced).cloned().map(|broker| {
         DescribeClusterBroker::default()
+            .with_is_fenced(!cluster.brokers.contains_key(&broker.id))
             .with_broker_id(BrokerId(broker.id))
             .with_host(kafka::string(broker.host))
             .with_port(broker.port.into())
@@ -104,6 +106,8 @@ async fn log_dir(cx: &Call, request: DescribeLogDirsRequest) -> Result<DescribeL
             break (page.path, page.space);
         }
     };
+    let cluster = ask!(cx, Request::Cluster(cx.listener), Cluster)?;
+    let is_draining = cluster.nodes.values().any(|node| node.id == cluster.local && node.is_draining);
     let partition = |(number, bytes): (u32, u64)| {
         DescribeLogDirsPartition::default()
             .with_partition_index(number.cast_signed())
@@ -115,6 +119,7 @@ async fn log_dir(cx: &Call, request: DescribeLogDirsRequest) -> Result<DescribeL
             .with_partitions(partitions.into_iter().map(partition).collect())
     });
     Ok(DescribeLogDirsResult::default()
+        .with_is_cordoned(is_draining)
         .with_log_dir(kafka::string(path))
         .with_topics(topics.collect())
         .with_total_bytes(space.map_or(-1, |space| space.total_bytes.cast_signed()))

@@ -16,9 +16,9 @@ use super::{Call, ask, bytes, distinct, each};
 /// Tools probe for these. An empty topic of that name would tell them that there are no groups.
 const KAFKA_INTERNAL_TOPICS: [&str; 3] = ["__consumer_offsets", "__transaction_state", "__share_group_state"];
 /// The approximate memory of one topic or partition in a response.
-const PARTITION_BYTES: usize = 200;
+pub(super) const PARTITION_BYTES: usize = 200;
 
-type Found = Result<VisibleTopic, (MetadataRequestTopic, ErrorCode)>;
+pub(super) type Found = Result<VisibleTopic, (MetadataRequestTopic, ErrorCode)>;
 
 /// Fails if this node cannot answer. An empty response would say that there are no topics.
 pub(in crate::kafka) async fn metadata(
@@ -60,7 +60,11 @@ pub(in crate::kafka) async fn metadata(
     Ok(response.with_topics(cx.compute(size, topics).await))
 }
 
-async fn find_all(cx: &Call, topics: Vec<MetadataRequestTopic>, allows_creation: bool) -> Vec<Found> {
+pub(super) async fn find_all(
+    cx: &Call,
+    topics: Vec<MetadataRequestTopic>,
+    allows_creation: bool,
+) -> Vec<Found> {
     let topics = distinct(topics, |it| (it.topic_id, it.name.clone().filter(|_| it.topic_id.is_nil())));
     let find = |(topic, _): (MetadataRequestTopic, bool)| async move {
         // Java sends an empty name with an id.
@@ -125,7 +129,7 @@ fn code(reason: Reason, unknown: ErrorCode) -> ErrorCode {
     }
 }
 
-fn describe(cluster: &Cluster, found: Found, with_operations: bool) -> MetadataResponseTopic {
+pub(super) fn describe(cluster: &Cluster, found: Found, with_operations: bool) -> MetadataResponseTopic {
     let mut response = MetadataResponseTopic::default();
     let VisibleTopic { topic, allowed } = match found {
         Ok(found) => found,

@@ -3,7 +3,9 @@
 mod acls;
 mod cluster;
 mod configs;
+mod controller;
 mod metadata;
+mod partitions;
 #[cfg(test)]
 mod tests;
 mod topics;
@@ -21,10 +23,12 @@ use wire::Reason;
 
 pub(super) use self::acls::{create_acls, delete_acls, describe_acls};
 pub(super) use self::cluster::{
-    describe_client_quotas, describe_cluster, describe_log_dirs, list_partition_reassignments,
+    cluster_id, describe_client_quotas, describe_cluster, describe_log_dirs, list_partition_reassignments,
 };
 pub(super) use self::configs::{alter_configs, describe_configs, incremental_alter_configs};
+pub(super) use self::controller::{describe_quorum, unregister_broker, update_features};
 pub(super) use self::metadata::metadata;
+pub(super) use self::partitions::describe_topic_partitions;
 pub(super) use self::topics::{create_partitions, create_topics, delete_topics};
 use super::Call;
 

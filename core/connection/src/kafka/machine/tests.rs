@@ -388,6 +388,16 @@ fn api_versions_suits_old_and_future_clients() {
         assert!(response.finalized_features.iter().any(|it| it.name.as_str() == "metadata.version"));
         assert_eq!(response.finalized_features_epoch, 0);
     }
+    let request = request.with_client_software_version("1".into()).with_node_id(1);
+    let own = kafka::string(SETTINGS.node.cluster_id.to_string());
+    for (cluster, error) in [
+        (Some(own), None),
+        (Some("other".into()), Some(ErrorCode::RebootstrapRequired)),
+        (None, Some(ErrorCode::InvalidRequest)),
+    ] {
+        client.send(5, request.clone().with_cluster_id(cluster));
+        assert_eq!(ErrorCode::try_from_code(client.response::<ApiVersionsRequest>(5).error_code), error);
+    }
 }
 
 #[test]

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use placement::rank::{Item, rank, round_robin};
 use types::acl::{Filter, Operations, Rule};
 use types::collections::{SharedSort, SortedMap, SortedSet};
-use types::{Codec, NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, TopicName};
+use types::{Codec, NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, TopicName, WallTime};
 use wire::Reason;
 use wire::request::SettingChanges;
 use wire::response::RulePage;
@@ -19,6 +19,8 @@ use crate::api::session::{Operation, Resource, Role};
 #[derive(Clone, Debug)]
 pub enum Request {
     Cluster(Listener),
+    /// Asks the leader of the cluster Raft group about its members.
+    Quorum,
     /// Answered with [`Reply::Missing`] if a read barrier confirms that.
     Topic(TopicName),
     /// Loads no topic. Lists those of an unavailable vnode as this node last knew them.
@@ -79,6 +81,9 @@ impl Request {
     #[must_use]
     pub fn needs(&self) -> Needs<'_> {
         match self {
+            Self::Quorum => {
+                Needs { access: Access::On(Operation::Describe, Resource::Cluster), ..Needs::default() }
+            }
             Self::Settings { topic, to_change: false } => {
                 Needs::topic(topic, Access::Topic(Operation::DescribeConfigs))
             }
@@ -114,6 +119,8 @@ impl Request {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     Cluster(Cluster),
+    /// `None` if no leader has answered.
+    Quorum(Option<Quorum>),
     Topic(VisibleTopic),
     LedElsewhere(SortedMap<TopicName, SortedSet<u32>>),
     /// The topic does not exist, or is being deleted.
@@ -143,6 +150,26 @@ pub struct Broker {
     pub rack: Option<String>,
 }
 
+/// The cluster Raft group as its leader sees it, with broker ids.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Quorum {
+    pub leader: i32,
+    pub term: u64,
+    pub commit: u64,
+    pub members: Vec<QuorumMember>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct QuorumMember {
+    pub id: i32,
+    pub is_voter: bool,
+    pub match_index: u64,
+    /// The time of the query if the member responds. The leader keeps no earlier times.
+    pub heard_at: Option<WallTime>,
+    /// The same if it also keeps up.
+    pub caught_up_at: Option<WallTime>,
+}
+
 /// The cluster as one node sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
@@ -153,6 +180,8 @@ pub struct Cluster {
     /// The other nodes with a Kafka address that a client may still have cached as a coordinator. In a minority,
     /// all of them.
     pub recently_down: Vec<Broker>,
+    /// All nodes with a Kafka address that are not among `brokers`.
+    pub down: Vec<Broker>,
     /// Whether that node reaches at most half of the members, itself included.
     pub is_in_minority: bool,
     pub nodes: SortedMap<NodeId, Member>,

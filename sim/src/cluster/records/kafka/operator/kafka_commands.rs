@@ -82,6 +82,10 @@ pub(super) fn role(key: ApiKey) -> Role {
         ApiKey::DescribeClientQuotas => plain::<messages::DescribeClientQuotasRequest>(),
         ApiKey::DescribeUserScramCredentials => plain::<messages::DescribeUserScramCredentialsRequest>(),
         ApiKey::DescribeCluster => plain::<messages::DescribeClusterRequest>(),
+        ApiKey::DescribeQuorum => plain::<messages::DescribeQuorumRequest>(),
+        ApiKey::DescribeTopicPartitions => plain::<messages::DescribeTopicPartitionsRequest>(),
+        ApiKey::UpdateFeatures => plain::<messages::UpdateFeaturesRequest>(),
+        ApiKey::UnregisterBroker => plain::<messages::UnregisterBrokerRequest>(),
         ApiKey::ApiVersions
         | ApiKey::SaslHandshake
         | ApiKey::SaslAuthenticate
