@@ -99,6 +99,9 @@ reasons! {
     DataLoss = "data_loss", Retry::Never, Effect::None, closes: false =>
         "See `malachi explain range`. Restore a replica, or move past the gap with `malachi group reset \
          --to-time`.",
+    /// Topic deletion is disabled.
+    DeletionDisabled = "deletion_disabled", Retry::Never, Effect::None, closes: false =>
+        "Allow it with `malachi config set delete.topic.enable=true`.",
     /// A node is down or its build does not support the feature flag.
     FlagUnsupported = "flag_unsupported", Retry::AfterChange, Effect::None, closes: false =>
         "Upgrade or restart those nodes, or remove them with `malachi cluster remove NODE`, then retry.",
@@ -176,7 +179,8 @@ reasons! {
     /// The cluster has no such setting, or the value is invalid or contradicts another.
     InvalidSetting = "invalid_setting", Retry::Never, Effect::None, closes: false =>
         "List the settings with `malachi config get`. Keep `placement.min.domains` within `replication.factor`, \
-         and `group.session.timeout.ms` within `group.hand.over.timeout.ms`.",
+         `group.session.timeout.ms` within `group.hand.over.timeout.ms`, and `consumer.*` between \
+         `group.consumer.min.*` and `group.consumer.max.*`.",
     /// The topic name is invalid.
     InvalidTopicName = "invalid_topic_name", Retry::Never, Effect::None, closes: false =>
         "Use 1 to 249 characters from `A-Z a-z 0-9 . _ -`, other than `.` and `..`.",

@@ -439,6 +439,7 @@ pub async fn preview<R: Requester>(
             let topic = String::from_utf8_lossy(topic.as_deref().unwrap_or_default()).into_owned();
             (vec![topic], RetentionChange::Alter(changes.clone()))
         }
+        Change::Configure(ConfigScope::Broker(_) | ConfigScope::Group(_), _) => return Ok(losses),
         Change::Configure(scope, changes) => {
             let request = Request::PreviewConfigure { scope: scope.clone(), settings: changes.clone() };
             let topics = lowered_topics(broker, request, &mut losses).await?;

@@ -184,6 +184,7 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
         | R::TopicTooLarge
         | R::Unroutable => ("topic", StatusCode::CONFLICT),
         R::ConsumersMaySkip
+        | R::DeletionDisabled
         | R::NotImporting
         | R::TopicImporting
         | R::TopicFixed

@@ -352,6 +352,12 @@ impl Change {
             Wire::Configure { scope, settings, dry_run: false } if !settings.0.is_empty() => {
                 let action = match scope {
                     ConfigScope::Cluster => Self::new(Kind::ClusterConfigured, b""),
+                    ConfigScope::Broker(broker) => {
+                        Self::new(Kind::ClusterConfigured, b"").with("broker", text(broker))
+                    }
+                    ConfigScope::Group(group) => {
+                        Self::new(Kind::ClusterConfigured, b"").with("group", text(group))
+                    }
                     ConfigScope::Policy(name) => Self::named(Kind::PolicyAltered, name),
                     ConfigScope::Topic(topic) => Self::named(Kind::TopicAltered, topic),
                 };

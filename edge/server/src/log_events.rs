@@ -181,6 +181,11 @@ fn log(event: &LogEvent, names: &mut Names<'_>) {
         LogEvent::SettingAgreed { variable } => {
             tracing::info!(setting = format!("MALACHI_{variable}"), "cluster-wide setting changed");
         }
+        LogEvent::LogLevelChanged(level) => {
+            let shown = level.clone().unwrap_or_else(crate::telemetry::initial_level);
+            tracing::info!(to = shown, "changing the log level");
+            crate::telemetry::set_level(level.as_deref());
+        }
         LogEvent::OffsetsExpired { topic, group } => {
             tracing::info!(topic, group, "deleting the offsets of an expired Kafka group")
         }
@@ -480,7 +485,7 @@ fn kind(event: &LogEvent) -> &'static str {
         LogEvent::UserProvisioned { .. } => "user_provisioned",
         LogEvent::AccountLocked { .. } => "account_locked",
         LogEvent::SettingOverridden(_) => "setting_overridden",
-        LogEvent::SettingAgreed { .. } => "setting_changed",
+        LogEvent::SettingAgreed { .. } | LogEvent::LogLevelChanged(_) => "setting_changed",
         LogEvent::OffsetsExpired { .. } => "offsets_expired",
         LogEvent::SeedFailed { .. } => "default_users_failed",
         LogEvent::SegmentStuck { .. } => "segment_stuck",

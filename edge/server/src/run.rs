@@ -459,6 +459,8 @@ fn start_core(
     };
     node.cluster = cluster_identity.control_plane;
     node.kafka = clients.kafka.node_config(&config.kafka);
+    node.kafka.defaults =
+        node.kafka.defaults.clone().with(types::settings::LOG_LEVEL, crate::telemetry::initial_level());
     node.accepts_peers = config.cluster.peering_enabled;
     node.directories =
         [&config.storage.log_dir, &config.storage.raft_dir].map(|dir| dir.display().to_string());

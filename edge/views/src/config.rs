@@ -1,4 +1,6 @@
-//! The settings in effect for the cluster, a policy or a topic.
+//! The settings in effect for the cluster, a broker, a policy, a topic or a group.
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -13,6 +15,12 @@ pub struct LiveConfig {
     pub settings: Vec<ConfigValue>,
     /// The placement rules that the cluster's nodes cannot meet.
     pub warnings: Vec<String>,
+    /// With the cluster's settings: the own values of single brokers, by node name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub brokers: BTreeMap<String, BTreeMap<String, String>>,
+    /// With the cluster's settings: the own values of Kafka groups.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub groups: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 /// One setting in effect.
@@ -26,6 +34,8 @@ pub struct ConfigValue {
     /// The value that is not in effect: the environment's under a live one, or the topic's own under its policy.
     #[schema(required)]
     pub overridden: Option<String>,
+    /// False for a setting that tunes Kafka's internals, and is only stored.
+    pub has_effect: bool,
 }
 
 /// Where a value comes from. Each source overrides those before it. `cluster` is a live value.
@@ -35,6 +45,8 @@ pub enum ConfigSource {
     Default,
     Environment,
     Cluster,
+    Broker,
+    Group,
     Topic,
     Policy,
     UndefinedPolicy,

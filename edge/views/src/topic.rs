@@ -169,6 +169,9 @@ pub struct TopicSetup {
     pub importing_from: Option<String>,
     /// The topic's own settings, by Kafka's names.
     pub settings: BTreeMap<String, String>,
+    /// Those of `settings` that tune Kafka's internals, and are only stored.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub settings_without_effect: Vec<String>,
 }
 
 /// Who made a change, and when.
@@ -187,13 +190,17 @@ impl From<wire::response::Attribution> for Attribution {
 
 impl From<wire::response::TopicSetup> for TopicSetup {
     fn from(setup: wire::response::TopicSetup) -> Self {
+        let settings: BTreeMap<String, String> = setup.settings.into_iter().collect();
+        let lacks_effect =
+            |name: &&String| types::settings::definition(name).is_some_and(|row| !row.has_effect);
         Self {
             kind: setup.kind.into(),
             partitions: setup.partitions,
             pin: setup.pin.map(Into::into),
             fixed_by: setup.fixed_by.map(Into::into),
             importing_from: setup.import.filter(|it| !it.is_finished).map(|it| it.source),
-            settings: setup.settings.into_iter().collect(),
+            settings_without_effect: settings.keys().filter(lacks_effect).cloned().collect(),
+            settings,
         }
     }
 }

@@ -101,7 +101,9 @@ impl World {
             | LogEvent::Tier(_) => {
                 unreachable!("this world has neither a trash nor a location")
             }
-            LogEvent::SettingOverridden(_) | LogEvent::SettingAgreed { .. } => {
+            LogEvent::SettingOverridden(_)
+            | LogEvent::SettingAgreed { .. }
+            | LogEvent::LogLevelChanged(_) => {
                 return Err(Violation::new("INV-50", "a single node does not use its own settings"));
             }
             LogEvent::RaftReplicaLost { group } => {

@@ -166,7 +166,9 @@ pub(super) fn describe_limits(meta: &Catalog, topic: &Topic) -> String {
     let name = topic.policy.as_ref().map_or("", PolicyName::as_str);
     let part = |label: &str, limit: Sourced<Option<u64>>, unit: &str| {
         let source = match limit.source {
-            Source::Default | Source::Environment | Source::Cluster => "default".to_owned(),
+            Source::Default | Source::Environment | Source::Cluster | Source::Broker | Source::Group => {
+                "default".to_owned()
+            }
             Source::Topic | Source::Recall => "topic".to_owned(),
             Source::Policy => format!("policy {name:?}"),
             Source::UndefinedPolicy => format!("undefined policy {name:?}"),

@@ -1,4 +1,4 @@
-//! Admin requests that show and change the settings of the cluster, a policy or a topic.
+//! Admin requests that show and change the settings of the cluster, a broker, a policy, a topic or a group.
 //!
 //! A topic cannot be given a value that its policy would defeat. That is checked before the proposal, because the
 //! two are in different Raft groups. A binding or definition that overtakes the change has the effect of one that
@@ -7,9 +7,9 @@
 use bytes::Bytes;
 use metadata::cluster::{self, Policy, PolicyName};
 use metadata::vnode::{Command, Topic};
-use serde_json::json;
+use serde_json::{Value, json};
 use types::settings::{self, Binding, Changes, Layers, Scope, Settings, Source};
-use types::{Codec, TopicId};
+use types::{Codec, GroupName, NodeId, TopicId};
 use wire::request::{ConfigScope, SettingChanges};
 use wire::{Payload, Reason, Str};
 
@@ -36,12 +36,18 @@ impl Shared {
             ConfigScope::Cluster => {
                 let live =
                     meta.cluster().changed_settings(changes.clone()).map_err(|_| Reason::InvalidSetting)?;
-                let defaults = settings::Defaults { live, ..meta.defaults().clone() };
-                if contradicts(&defaults, &changes) {
-                    Err(Reason::InvalidSetting)
-                } else {
-                    Ok(Self::Cluster(defaults.live))
+                if conflict(meta, scope, &changes).is_some() {
+                    return Err(Reason::InvalidSetting);
                 }
+                // A cluster that has shrunk may still have topics with a higher factor.
+                let in_sync_min = live.number(settings::MIN_INSYNC_REPLICAS).unwrap_or(1) as usize;
+                let needed = in_sync_min.min(meta.cluster().peak_size());
+                if changes.contains_key(settings::MIN_INSYNC_REPLICAS)
+                    && needed > meta.cluster().active_count().max(1)
+                {
+                    return Err(Reason::TooFewNodes);
+                }
+                Ok(Self::Cluster(live))
             }
             ConfigScope::Policy(name) => {
                 let name = policies::bindable_policy(meta, name.as_deref().unwrap_or_default())?;
@@ -49,23 +55,58 @@ impl Shared {
                     meta.cluster().changed_policy(&name, changes).map_err(|_| Reason::InvalidPolicy)?;
                 Ok(Self::Policy(name, policy))
             }
-            ConfigScope::Topic(_) => Err(Reason::Unsupported),
+            ConfigScope::Topic(_) | ConfigScope::Broker(_) | ConfigScope::Group(_) => {
+                Err(Reason::Unsupported)
+            }
         }
     }
 }
 
-/// Whether `changes` set a value that conflicts with another one in effect. Returning to the environment is always
-/// possible.
-fn contradicts(after: &settings::Defaults, changes: &Changes) -> bool {
-    let number = |name: &str| after.get(name).value.parse::<u64>().ok();
-    let is_set = |name: &str| matches!(changes.get(name), Some(Some(_)));
-    let ordered = [
-        [settings::MIN_DOMAINS, settings::REPLICAS],
-        ["group.session.timeout.ms", "group.hand.over.timeout.ms"],
-    ];
-    ordered
-        .into_iter()
-        .any(|[lower, upper]| (is_set(lower) || is_set(upper)) && number(lower) > number(upper))
+/// Says which value of `changes` the cluster or a group cannot have beside its other ones.
+pub(super) fn conflict(meta: &Catalog, scope: &ConfigScope, changes: &Changes) -> Option<String> {
+    let mut defaults = meta.defaults().clone();
+    let mut own = Settings::default();
+    match scope {
+        ConfigScope::Cluster => defaults.live.merge(changes.clone()),
+        ConfigScope::Group(name) => {
+            own = meta.group_layers(&group_of(name).ok()?).own.clone();
+            own.merge(changes.clone());
+        }
+        _ => return None,
+    }
+    defaults.layers(Binding::None, &own).conflict(scope.kind(), changes)
+}
+
+/// Checks a change of anything that the cluster's Raft group stores.
+fn checked_scope(meta: &Catalog, scope: &ConfigScope, changes: &Changes) -> Result<cluster::Scope, Reason> {
+    match scope {
+        ConfigScope::Broker(broker) => Ok(cluster::Scope::Broker(node_of(meta, broker)?)),
+        ConfigScope::Group(name) => {
+            let group = group_of(name)?;
+            if conflict(meta, scope, changes).is_some() {
+                return Err(Reason::InvalidSetting);
+            }
+            if changes.values().any(Option::is_some) && !meta.cluster().can_configure_group(&group) {
+                return Err(Reason::TooManyGroups);
+            }
+            Ok(cluster::Scope::Group(group))
+        }
+        _ => Ok(match Shared::after(meta, scope, changes.clone())? {
+            Shared::Cluster(_) => cluster::Scope::Cluster,
+            Shared::Policy(name, _) => cluster::Scope::Policy(name),
+        }),
+    }
+}
+
+fn node_of(meta: &Catalog, broker: &Str) -> Result<NodeId, Reason> {
+    let text = broker.as_ref().map(lossy).unwrap_or_default();
+    let by_id = text.parse().ok().and_then(|id| meta.cluster().node_of_broker(id));
+    by_id.or_else(|| Some(meta.cluster().node_by_name(&text)?.0)).ok_or(Reason::NoSuchNode)
+}
+
+fn group_of(name: &Str) -> Result<GroupName, Reason> {
+    let name = name.as_deref().filter(|name| !name.is_empty() && str::from_utf8(name).is_ok());
+    name.and_then(|name| GroupName::new(name).ok()).ok_or(Reason::InvalidSetting)
 }
 
 pub(super) fn configure(
@@ -84,10 +125,7 @@ pub(super) fn configure(
         }
         return topics::propose(ctx, id, &Command::Configure { topic, changes }, TopicChange::Configure);
     }
-    let scope = match Shared::after(&ctx.meta, scope, changes.clone())? {
-        Shared::Cluster(_) => cluster::Scope::Cluster,
-        Shared::Policy(name, _) => cluster::Scope::Policy(name),
-    };
+    let scope = checked_scope(&ctx.meta, scope, &changes)?;
     if dry_run {
         return ready(Payload::Empty);
     }
@@ -103,6 +141,9 @@ pub(super) fn change_row(meta: &Catalog, row: &mut Topic, changes: &Changes) -> 
     if !defeated_by_policy(meta, row, changes)?.is_empty() {
         return Err(Reason::PolicyViolation);
     }
+    if meta.layers(row).conflict(Scope::Topic, changes).is_some() {
+        return Err(Reason::InvalidTopicSetting);
+    }
     let factor = row.settings.number(settings::REPLICAS);
     if factor != old_factor
         && meta
@@ -115,21 +156,23 @@ pub(super) fn change_row(meta: &Catalog, row: &mut Topic, changes: &Changes) -> 
         redundancy::check_factor(meta, &meta.config_of(row))?;
     }
     if redundancy::in_sync_min_of(meta, row) > old_in_sync_min {
-        redundancy::check_in_sync_min(meta, &row.settings, &meta.config_of(row))?;
+        redundancy::check_in_sync_min(meta, &meta.config_of(row))?;
     }
     Ok(())
 }
 
-/// Names the policy and the settings behind a [`Reason::PolicyViolation`].
+/// Names the policy and the settings behind a [`Reason::PolicyViolation`], or else the values that conflict.
 pub(super) fn explain_violation(meta: &Catalog, row: &Topic, changes: &SettingChanges) -> Option<String> {
     let changes = parse(Scope::Topic, changes).ok()?;
-    let names = defeated_by_policy(meta, &mut row.clone(), &changes).ok()?.join(", ");
+    let mut row = row.clone();
+    let names = defeated_by_policy(meta, &mut row, &changes).ok()?.join(", ");
+    if names.is_empty() {
+        return meta.layers(&row).conflict(Scope::Topic, &changes);
+    }
     let policy = row.policy.as_ref()?.as_str();
-    (!names.is_empty()).then(|| {
-        format!(
-            "The storage policy {policy:?} would override {names}. Change it, or run `malachi policy unbind`."
-        )
-    })
+    Some(format!(
+        "The storage policy {policy:?} would override {names}. Change it, or run `malachi policy unbind`."
+    ))
 }
 
 /// Applies `changes` to `row`, and returns the settings that would not take effect.
@@ -154,8 +197,15 @@ fn defeated_by_policy<'a>(
 pub(super) fn describe(meta: &Catalog, scope: &ConfigScope) -> Outcome {
     let none = Settings::default();
     let row;
+    let mut defaults = settings::Defaults { broker: Settings::default(), ..meta.defaults().clone() };
     let (policy, layers) = match scope {
-        ConfigScope::Cluster => (None, meta.defaults().layers(Binding::None, &none)),
+        ConfigScope::Cluster => (None, defaults.layers(Binding::None, &none)),
+        ConfigScope::Broker(broker) => {
+            defaults.broker =
+                meta.cluster().broker_settings(node_of(meta, broker)?).cloned().unwrap_or_default();
+            (None, defaults.layers(Binding::None, &none))
+        }
+        ConfigScope::Group(name) => (None, meta.group_layers(&group_of(name)?)),
         ConfigScope::Policy(name) => {
             let name = policies::bindable_policy(meta, name.as_deref().unwrap_or_default())?;
             let policy = meta.cluster().policy(name.as_str()).ok_or(Reason::NoSuchPolicy)?;
@@ -172,14 +222,31 @@ pub(super) fn describe(meta: &Catalog, scope: &ConfigScope) -> Outcome {
             Source::Cluster => meta.defaults().environment.get(name),
             _ => layers.own.get(name).filter(|_| layers.is_defeated(name)),
         };
-        json!({ "name": name, "value": value, "source": source.as_str(), "overridden": overridden })
+        json!({
+            "name": name,
+            "value": value,
+            "source": source.as_str(),
+            "overridden": overridden,
+            "has_effect": definition.has_effect,
+        })
     };
     let entries = Vec::from_iter(meta.report(scope.kind(), layers).into_iter().map(entry));
     let mut config = layers.resolve();
     config.has_constraints |= meta.defaults().live.has_constraints();
     let warnings = placement_rules::placement_warnings(meta, &config);
     let policy = policy.as_ref().map(PolicyName::as_str);
-    let json = json!({ "policy": policy, "settings": entries, "warnings": warnings });
+    let mut json = json!({ "policy": policy, "settings": entries, "warnings": warnings });
+    if *scope == ConfigScope::Cluster {
+        let state = meta.cluster();
+        for (group, own) in state.group_settings() {
+            json["groups"][&*String::from_utf8_lossy(group.as_bytes())] = Value::from_iter(own.iter());
+        }
+        for (node, row) in state.nodes() {
+            if let Some(own) = state.broker_settings(node) {
+                json["brokers"][row.name.as_str()] = Value::from_iter(own.iter());
+            }
+        }
+    }
     ready(Payload::Policies(json.to_string().into()))
 }
 
@@ -242,6 +309,7 @@ pub(super) fn are_open_to_creators(ctx: &Context, changes: &SettingChanges) -> b
         && !own.asks_for_recall()
         && is_within(settings::RETENTION_MS, config.retention.age_ms_max)
         && is_within(settings::RETENTION_BYTES, config.retention.bytes_max)
+        && is_within(settings::RETENTION_BYTES, ctx.meta.defaults().number(settings::RETENTION_BYTES))
         // It would replace this maximum, for any number of partitions.
         && (own.get(settings::RETENTION_BYTES).is_none() || config.retention.topic_bytes_max.is_none())
 }

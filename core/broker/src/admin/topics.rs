@@ -68,12 +68,16 @@ pub(super) fn create(
     if let Setup::Elastic { settings, .. } | Setup::Fixed { settings, .. } = &setup
         && resolve_topic(&ctx.meta, topic).is_err()
     {
-        let config = ctx.meta.defaults().layers(Binding::None, settings).resolve();
+        let layers = ctx.meta.defaults().layers(Binding::None, settings);
+        if layers.conflict(types::settings::Scope::Topic, &settings.to_changes()).is_some() {
+            return Err(Reason::InvalidTopicSetting);
+        }
+        let config = layers.resolve();
         if let Setup::Fixed { assignments, .. } = &setup {
             assignments::check(&ctx.meta, &config, assignments)?;
         }
         redundancy::check_factor(&ctx.meta, &config)?;
-        redundancy::check_in_sync_min(&ctx.meta, settings, &config)?;
+        redundancy::check_in_sync_min(&ctx.meta, &config)?;
     }
     if let Setup::Fixed { partitions, dry_run, .. } = setup {
         match resolve_topic(&ctx.meta, topic).ok().and_then(|topic| ctx.meta.life(topic)) {
@@ -166,6 +170,9 @@ pub(super) fn seal(ctx: &mut Context, id: RequestId, topic: &Str) -> Outcome {
 }
 
 pub(super) fn delete(ctx: &mut Context, id: RequestId, topic: &Str, deletion: Deletion) -> Outcome {
+    if !ctx.meta.defaults().is_on(types::settings::TOPIC_DELETION) {
+        return Err(Reason::DeletionDisabled);
+    }
     let topic = resolve_topic(&ctx.meta, topic)?;
     let command = Command::BeginDeletion { topic, purges: deletion.purges };
     propose(ctx, id, &command, TopicChange::Close(topic, Closure::Delete(deletion)))

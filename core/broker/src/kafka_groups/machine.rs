@@ -93,8 +93,8 @@ impl Step<'_> {
     }
 
     /// Checks that a group with this many members can take another.
-    pub(super) fn ensure_place(&mut self, members: usize) -> Result<(), GroupError> {
-        if members >= types::limits::KAFKA_GROUP_MEMBERS_MAX {
+    pub(super) fn ensure_place(&mut self, members: usize, max: usize) -> Result<(), GroupError> {
+        if members >= max {
             self.effects.changes.push(Change::Full);
             return Err(GroupError::Full);
         }

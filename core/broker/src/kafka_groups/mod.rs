@@ -237,7 +237,7 @@ impl KafkaGroups {
         let group = self.groups.get_mut(name).expect("looked up above");
         let now = ctx.rt.now;
         let rng = Rng::new(ctx.rt.random() as u64);
-        let config = &ctx.rt.config.kafka;
+        let config = &crate::api::settings::group_config(&ctx.rt.config.kafka, ctx.meta.group_layers(name));
         let effects = Effects::default();
         let mut step = Step { now, room, rng, config, topics: &self.watches, effects };
         let result = work(&mut group.machine, &mut step);
@@ -247,7 +247,6 @@ impl KafkaGroups {
             group.splits.on_subscribed(group.machine.roster(), &mut self.watches);
             group.used.add(group.machine.roster().topics(), room);
             let rng = Rng::new(ctx.rt.random() as u64);
-            let config = &ctx.rt.config.kafka;
             let mut step = Step { now, room, rng, config, topics: &self.watches, effects };
             group.machine.on_topics_changed(&mut step);
             effects = step.effects;

@@ -6,7 +6,7 @@
 
 use metadata::cluster::NodeState;
 use metadata::vnode::Topic;
-use types::settings::{MIN_INSYNC_REPLICAS, Settings, Source, TopicConfig};
+use types::settings::{Source, TopicConfig};
 use types::{NodeId, RangeId};
 use wire::Reason;
 
@@ -49,7 +49,7 @@ impl Redundancy {
     }
 }
 
-/// The topic's `min.insync.replicas`, capped at the range's factor. It is 1 if the topic has none.
+/// The topic's `min.insync.replicas`, capped at the range's factor.
 pub(crate) fn in_sync_min(meta: &Catalog, range: RangeId) -> usize {
     meta.stored(range.topic).map_or(1, |row| in_sync_min_with(meta, row, assignments::factor(meta, range)))
 }
@@ -60,7 +60,7 @@ pub(crate) fn in_sync_min_of(meta: &Catalog, row: &Topic) -> usize {
 }
 
 fn in_sync_min_with(meta: &Catalog, row: &Topic, assigned_factor: Option<usize>) -> usize {
-    let Some(own @ 2..) = row.settings.number(MIN_INSYNC_REPLICAS) else { return 1 };
+    let own @ 2.. = meta.config_of(row).in_sync_min else { return 1 };
     // Nobody can write to such a topic, or lower the setting to let a drain finish.
     if row.is_trashed() {
         return 1;
@@ -78,8 +78,8 @@ fn cap_in_sync_min(meta: &Catalog, own: u64, config: &TopicConfig) -> usize {
 }
 
 /// Refuses a `min.insync.replicas` that would stop writes even with every node up.
-pub(crate) fn check_in_sync_min(meta: &Catalog, own: &Settings, config: &TopicConfig) -> Result<(), Reason> {
-    let needed = cap_in_sync_min(meta, own.number(MIN_INSYNC_REPLICAS).unwrap_or(1), config);
+pub(crate) fn check_in_sync_min(meta: &Catalog, config: &TopicConfig) -> Result<(), Reason> {
+    let needed = cap_in_sync_min(meta, config.in_sync_min, config);
     if needed > meta.cluster().active_count().max(1) { Err(Reason::TooFewNodes) } else { Ok(()) }
 }
 

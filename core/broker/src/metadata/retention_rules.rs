@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use metadata::vnode::Topic;
 use types::TopicId;
-use types::settings::{COMPACTION_LAG_MS_MAX, SEGMENT_BYTES, SEGMENT_MS, TopicConfig};
+use types::settings::TopicConfig;
 
 use super::catalog::Catalog;
 use crate::api::config::Config;
@@ -113,18 +113,19 @@ pub(crate) fn roll_limits(meta: &Catalog, config: &Config, topic: TopicId) -> Op
     let bytes =
         budget.map_or(u64::MAX, |budget| budget / ROLL_DIVISOR / vnode.leaf_count_of(topic).max(1) as u64);
     let bytes = bytes.min(share(bounds.bytes_max).max(RANGE_ROLL_BYTES_MIN));
-    let own_bytes = vnode.stored(topic)?.settings.number(SEGMENT_BYTES).unwrap_or(u64::MAX);
+    let own_bytes = meta.config(topic).segment_bytes.unwrap_or(u64::MAX);
     Some((own_segment_age(meta, config, topic).or(config.segment_age)?.min(age), bytes.min(own_bytes)))
 }
 
 /// The topic's `segment.ms`, which replaces the node's setting, or its maximum compaction lag if that is lower.
 pub(crate) fn own_segment_age(meta: &Catalog, config: &Config, topic: TopicId) -> Option<Duration> {
-    let settings = &meta.stored(topic)?.settings;
-    let own = settings.number(SEGMENT_MS);
+    let row = meta.stored(topic)?;
+    let resolved = meta.config_of(row);
+    let own = resolved.segment_ms;
     let age = own.map(Duration::from_millis).or(config.segment_age);
     let applies =
-        |lag: &u64| settings.is_compacted() && age.is_none_or(|age| Duration::from_millis(*lag) < age);
-    let ms = settings.number(COMPACTION_LAG_MS_MAX).filter(applies).or(own)?;
+        |lag: &u64| row.settings.is_compacted() && age.is_none_or(|age| Duration::from_millis(*lag) < age);
+    let ms = resolved.compaction_lag_ms_max.filter(applies).or(own)?;
     Some(Duration::from_millis(ms.clamp(SEGMENT_MS_MIN, SEGMENT_MS_MAX)))
 }
 

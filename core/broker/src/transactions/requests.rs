@@ -10,6 +10,7 @@ use peer::Message;
 use peer::message::transaction::{Answer, Overdue, Part, Question};
 use types::collections::SortedSet;
 use types::keyspace::KeyHash;
+use types::settings::TRANSACTION_TIMEOUT_MS;
 use types::{GroupName, Instant, NodeId, TopicName};
 
 use super::{AfterBarrier, NO_REQUEST, Transactions, wake};
@@ -26,7 +27,6 @@ use crate::kafka_groups::leadership::{TopicOwner, WAITING_MAX};
 use crate::metadata::transaction_row::{Row, State};
 use crate::probe::probe;
 
-const TIMEOUT_MS_MAX: u32 = 3_600_000;
 /// How long a request waits for the previous transaction's markers. A client's own retry would come later.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
 
@@ -70,7 +70,8 @@ impl Transactions {
                 Err(Error::InvalidId)
             }
             Request::Coordinator(_, Op::Init { timeout_ms, .. })
-                if !(1..=TIMEOUT_MS_MAX).contains(&timeout_ms) =>
+                if timeout_ms == 0
+                    || Some(u64::from(timeout_ms)) > ctx.meta.defaults().number(TRANSACTION_TIMEOUT_MS) =>
             {
                 Err(Error::InvalidTimeout)
             }

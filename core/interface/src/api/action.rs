@@ -273,6 +273,8 @@ pub enum LogEvent {
     SettingAgreed {
         variable: &'static str,
     },
+    /// The driver must log at this level from now on. `None` returns to the one that it was started with.
+    LogLevelChanged(Option<String>),
     /// An abandoned Kafka group is losing its offsets on a topic.
     OffsetsExpired {
         topic: String,

@@ -87,7 +87,9 @@ pub(super) fn encode_effective(policy: TopicPolicy) -> Payload {
     for ReportedSetting { definition, value, source } in policy.settings {
         let Some(key) = definition.policy_key else { continue };
         let from = match source {
-            Source::Default | Source::Environment | Source::Cluster => "default",
+            Source::Default | Source::Environment | Source::Cluster | Source::Broker | Source::Group => {
+                "default"
+            }
             Source::Topic | Source::Recall => "topic",
             Source::Policy => "policy",
             Source::UndefinedPolicy => "undefined",

@@ -6,9 +6,14 @@ use std::time::Duration;
 
 use metadata::cluster::{Declaration, DeclaredValue};
 use types::collections::SortedMap;
-use types::settings::{self, Definition, OFF, Scope, Settings, Source};
+use types::settings::{self, Definition, OFF, Settings, Source};
 
 use super::config::Config;
+use super::kafka;
+use super::kafka::consumer_groups::MigrationPolicy;
+
+/// The variable, without `MALACHI_`, that takes settings under the names of Kafka's brokers.
+pub const BROKER_CONFIG: &str = "KAFKA_BROKER_CONFIG";
 
 /// A setting's value, as every interface reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,13 +58,16 @@ pub fn variable_text(name: &str, value: &str) -> String {
     .to_owned()
 }
 
-/// The values of the cluster's settings in `config`.
+/// The values in `config` on which the nodes must agree.
 #[must_use]
 pub fn declaration(config: &Config) -> Declaration {
     let mut config = config.clone();
     let mut declaration = Declaration::new();
-    for definition in settings::of_scope(Scope::Cluster) {
-        let text = field(&mut config, definition.name).text();
+    for definition in settings::ALL.iter().filter(|definition| definition.needs_agreement()) {
+        let text = match definition.variable {
+            Some(_) => field(&mut config, definition.name).text(),
+            None => Some(config.kafka.defaults.get(definition.name).unwrap_or(definition.default).to_owned()),
+        };
         let text = text.as_deref().or(definition.kind.off()).unwrap_or_default();
         let safety = match text {
             _ if !definition.is_higher_safer => 0,
@@ -71,10 +79,13 @@ pub fn declaration(config: &Config) -> Declaration {
     declaration
 }
 
-/// The defaults for topics that each node has for itself.
+/// The defaults that each node has for itself.
 #[must_use]
 pub fn node_defaults(config: &Config) -> Settings {
-    let mut defaults = Settings::default()
+    let mut defaults = config
+        .kafka
+        .defaults
+        .clone()
         .with(settings::AUTO_SPLIT, config.auto_split.enabled)
         .with(settings::SEGMENT_BYTES, config.segment_bytes.min(i32::MAX as u64));
     defaults.merge([(settings::SEGMENT_MS.to_owned(), config.segment_age.and_then(|age| age.text()))]);
@@ -83,11 +94,37 @@ pub fn node_defaults(config: &Config) -> Settings {
 
 /// Gives the cluster's settings in `config` their values in effect.
 pub fn apply(config: &mut Config, defaults: &settings::Defaults) {
-    for definition in settings::of_scope(Scope::Cluster) {
+    for definition in with_fields() {
         field(config, definition.name).set(defaults.get(definition.name).value);
     }
     // One of the two may change before the other.
     config.group_hand_over_timeout = config.group_hand_over_timeout.max(config.group_session_timeout);
+}
+
+/// The other settings of the cluster are read from its [`Defaults`](settings::Defaults).
+fn with_fields() -> impl Iterator<Item = &'static Definition> {
+    settings::ALL.iter().filter(|definition| definition.variable.is_some())
+}
+
+/// What applies to a Kafka group whose settings are the `own` of `layers`.
+#[must_use]
+pub fn group_config(node: &kafka::Config, layers: settings::Layers<'_>) -> kafka::Config {
+    let session_ms = layers.own.number(settings::CONSUMER_SESSION_MS);
+    let heartbeat_ms: Option<u64> = layers.parse(settings::CONSUMER_HEARTBEAT_MS).unless_default().flatten();
+    kafka::Config {
+        consumer_session_timeout: session_ms.map_or(node.consumer_session_timeout, Duration::from_millis),
+        consumer_heartbeat: heartbeat_ms.map(Duration::from_millis),
+        classic_members_max: layers
+            .parse(settings::CLASSIC_GROUP_SIZE)
+            .value
+            .unwrap_or(node.classic_members_max),
+        consumer_members_max: layers
+            .parse(settings::CONSUMER_GROUP_SIZE)
+            .value
+            .unwrap_or(node.consumer_members_max),
+        group_migration: MigrationPolicy::of(layers.get(settings::GROUP_MIGRATION).value),
+        ..node.clone()
+    }
 }
 
 fn field<'a>(config: &'a mut Config, name: &str) -> &'a mut dyn Field {
@@ -102,15 +139,22 @@ fn field<'a>(config: &'a mut Config, name: &str) -> &'a mut dyn Field {
         settings::SPREAD_BY => &mut config.placement.spread_by,
         settings::MIN_DOMAINS => &mut config.placement.min_domains,
         settings::STRICT_DOMAINS => &mut config.placement.strict_domains,
+        settings::AUTO_CREATE => &mut config.kafka.auto_create,
+        settings::CONSUMER_SESSION_MS => &mut config.kafka.consumer_session_timeout,
         "acl.strict" => &mut config.acl_strict,
         "erasure.files.ms" => &mut config.retention.erase_files,
         "erasure.rewrite.ms" => &mut config.retention.erase_rewrite,
         "group.acl.strict" => &mut config.group_acl_strict,
         "group.hand.over.timeout.ms" => &mut config.group_hand_over_timeout,
+        "group.initial.rebalance.delay.ms" => &mut config.kafka.group_initial_delay,
+        "group.max.session.timeout.ms" => &mut config.kafka.group_session_timeout_max,
+        "group.min.session.timeout.ms" => &mut config.kafka.group_session_timeout_min,
         "group.session.timeout.ms" => &mut config.group_session_timeout,
         "kafka.group.retention.ms" => &mut config.kafka.group_retention,
         "kafka.transactional.id.retention.ms" => &mut config.kafka.transactional_id_retention,
         "node.domains" => &mut config.placement.topology,
+        "num.partitions" => &mut config.kafka.partitions,
+        "producer.id.expiration.ms" => &mut config.kafka.producer_retention_ms,
         "segment.balance" => &mut config.balance_replicas,
         "stop.at.data.loss" => &mut config.retention.stop_at_loss,
         "tier.backup.interval.ms" => &mut config.tier.backup_interval,
@@ -143,15 +187,21 @@ impl Field for bool {
     }
 }
 
-impl Field for usize {
-    fn text(&self) -> Option<String> {
-        Some(self.to_string())
-    }
+macro_rules! integer_fields {
+    ($($integer:ty),*) => {$(
+        impl Field for $integer {
+            fn text(&self) -> Option<String> {
+                Some(self.to_string())
+            }
 
-    fn set(&mut self, text: &str) {
-        *self = text.parse().unwrap_or(*self);
-    }
+            fn set(&mut self, text: &str) {
+                *self = text.parse().unwrap_or(*self);
+            }
+        }
+    )*};
 }
+
+integer_fields!(usize, u32, u64);
 
 impl Field for Duration {
     fn text(&self) -> Option<String> {
@@ -195,7 +245,7 @@ mod tests {
     #[test]
     fn each_setting_of_the_cluster_changes_its_own_field() {
         let mut config = Config::new(types::NodeId(1), 1);
-        for definition in settings::of_scope(Scope::Cluster) {
+        for definition in with_fields() {
             let value = match (definition.kind, definition.default) {
                 (Kind::Pairs, _) => "a=x,b=y",
                 (Kind::Millis(..), _) => "77000",

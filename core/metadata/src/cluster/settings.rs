@@ -9,12 +9,14 @@ use std::sync::Arc;
 use types::codec::Codec;
 use types::collections::SortedMap;
 use types::settings::{self, Changes};
-use types::{Incarnation, NodeId, limits};
+use types::{GroupName, Incarnation, NodeId, limits};
 
 use super::{Cluster, PolicyName, Refusal, Reply};
 
 /// Limit on one encoded declaration.
 const BYTES_MAX: usize = 128 * 1024;
+/// The encoded size of all groups' settings from which no further group gets any.
+const GROUPS_BYTES_MAX: usize = 512 * 1024;
 
 /// Whose settings a [`Command::Configure`](super::Command::Configure) changes. A topic's are in its vnode.
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
@@ -22,6 +24,8 @@ const BYTES_MAX: usize = 128 * 1024;
 pub enum Scope {
     Cluster = 0,
     Policy(PolicyName) = 1,
+    Broker(NodeId) = 2,
+    Group(GroupName) = 3,
 }
 
 /// The settings that a node was started with, by name.
@@ -42,6 +46,10 @@ pub(super) struct Settings {
     #[codec(len = ..=limits::NODES_MAX)]
     declared: SortedMap<NodeId, Declaration>,
     default_factor_max: u8,
+    #[codec(len = ..=limits::NODES_MAX)]
+    brokers: SortedMap<NodeId, settings::Settings>,
+    /// They are independent of the groups, which need not exist. No entry is empty.
+    groups: SortedMap<GroupName, settings::Settings>,
 }
 
 impl Cluster {
@@ -58,6 +66,30 @@ impl Cluster {
         if live.is_valid(settings::Scope::Cluster) { Ok(live) } else { Err(Refusal::InvalidSettings) }
     }
 
+    /// The values that operators have set for one node.
+    #[must_use]
+    pub fn broker_settings(&self, node: NodeId) -> Option<&settings::Settings> {
+        self.settings.brokers.get(&node)
+    }
+
+    /// The live value for one node: its own, or else the cluster's.
+    #[must_use]
+    pub fn broker_setting(&self, node: NodeId, name: &str) -> Option<&str> {
+        self.broker_settings(node).and_then(|own| own.get(name)).or(self.settings.live.get(name))
+    }
+
+    /// The Kafka groups that have settings of their own.
+    #[must_use]
+    pub fn group_settings(&self) -> &SortedMap<GroupName, settings::Settings> {
+        &self.settings.groups
+    }
+
+    /// Whether the group has settings already, or the table has room for them.
+    #[must_use]
+    pub fn can_configure_group(&self, group: &GroupName) -> bool {
+        self.settings.groups.contains_key(group) || self.settings.groups.encoded_len() < GROUPS_BYTES_MAX
+    }
+
     pub(super) fn configure(&mut self, scope: &Scope, changes: Changes) -> Result<Reply, Refusal> {
         match scope {
             Scope::Cluster => {
@@ -66,6 +98,16 @@ impl Cluster {
                 Ok(Reply::SettingsChanged)
             }
             Scope::Policy(name) => self.configure_policy(name, changes),
+            Scope::Broker(node) => {
+                self.nodes.check_exists(*node)?;
+                configure_entry(&mut self.settings.brokers, node, settings::Scope::Broker, changes)
+            }
+            Scope::Group(group) => {
+                if changes.values().any(Option::is_some) && !self.can_configure_group(group) {
+                    return Err(Refusal::InvalidSettings);
+                }
+                configure_entry(&mut self.settings.groups, group, settings::Scope::Group, changes)
+            }
         }
     }
 
@@ -111,7 +153,8 @@ impl Cluster {
 
     /// Updates the stored values after a declaration or the removal of a node.
     pub(super) fn settle_settings(&mut self) {
-        let Settings { stored, declared, .. } = &mut self.settings;
+        let Settings { stored, declared, brokers, .. } = &mut self.settings;
+        brokers.retain(|node, _| self.nodes.by_id.contains_key(node));
         declared.retain(|node, _| self.nodes.by_id.contains_key(node));
         stored.retain(|name, _| declared.values().any(|settings| settings.contains_key(name)));
         let names = self.settings.declared.values().take(1).flat_map(SortedMap::keys);
@@ -150,4 +193,23 @@ impl Cluster {
         let registered = self.nodes.by_id.iter().filter(|(_, node)| node.incarnation > Incarnation::ZERO);
         registered.map(move |(id, _)| (*id, self.declared_settings(*id).and_then(|all| all.get(name))))
     }
+}
+
+fn configure_entry<K: Clone + Ord>(
+    table: &mut SortedMap<K, settings::Settings>,
+    key: &K,
+    scope: settings::Scope,
+    changes: Changes,
+) -> Result<Reply, Refusal> {
+    let mut own = table.get(key).cloned().unwrap_or_default();
+    own.merge(changes);
+    if !own.is_valid(scope) {
+        return Err(Refusal::InvalidSettings);
+    }
+    if own.iter().next().is_some() {
+        table.insert(key.clone(), own);
+    } else {
+        table.remove(key);
+    }
+    Ok(Reply::SettingsChanged)
 }

@@ -11,7 +11,7 @@ use super::{
 use crate::codec::Codec;
 
 /// All names and values of one map together.
-const TOTAL_BYTES_MAX: usize = 2 * COUNT_MAX * BYTES_MAX;
+const TOTAL_BYTES_MAX: usize = COUNT_MAX * BYTES_MAX + 2 * super::LIST_BYTES_MAX;
 
 /// Values as they were written, by name. Clones share their memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Codec)]
@@ -60,6 +60,14 @@ impl Settings {
     /// Names and values, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+    }
+
+    /// The changes that set all of these.
+    #[must_use]
+    pub fn to_changes(&self) -> Changes {
+        let mut changes = Changes::new();
+        changes.extend(self.0.iter().map(|(name, value)| (name.clone(), Some(value.clone()))));
+        changes
     }
 
     /// Whether the map is small enough to be stored.

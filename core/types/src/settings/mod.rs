@@ -1,8 +1,10 @@
-//! The settings of the cluster, of policies and of topics: what exists, and which value is in effect.
+//! The settings of the cluster, brokers, policies, topics and groups: what exists, and which value is in effect.
 //!
 //! Every scope stores its values as text in a [`Settings`] map, under the names of one table, [`ALL`]. Only
 //! [`Layers`] knows which scope wins.
 
+mod conflicts;
+mod descriptions;
 mod map;
 mod resolve;
 mod table;
@@ -27,9 +29,11 @@ pub const ELASTIC_ROUTING: &str = "elastic";
 /// The highest replication factor.
 pub const REPLICAS_MAX: usize = 16;
 /// Settings of one topic, of one policy, or of the cluster.
-pub const COUNT_MAX: usize = 64;
+pub const COUNT_MAX: usize = 128;
 /// Length of a name, and of most values.
 pub const BYTES_MAX: usize = 256;
+/// Kafka's limit on any value. Only lists of replicas can be that long here.
+pub const LIST_BYTES_MAX: usize = 32_767;
 const PAIRS_BYTES_MAX: usize = 16 * 1024;
 /// The default of [`MESSAGE_BYTES`].
 pub const MESSAGE_BYTES_DEFAULT: usize = 1_048_588;
@@ -40,6 +44,9 @@ pub enum Scope {
     Cluster,
     Policy,
     Topic,
+    Broker,
+    /// A Kafka consumer group.
+    Group,
 }
 
 impl std::fmt::Display for Scope {
@@ -48,6 +55,8 @@ impl std::fmt::Display for Scope {
             Self::Cluster => "cluster",
             Self::Policy => "policy",
             Self::Topic => "topic",
+            Self::Broker => "broker",
+            Self::Group => "group",
         })
     }
 }
@@ -94,9 +103,35 @@ impl Kind {
     fn bytes_max(self) -> usize {
         match self {
             Self::Selector => SELECTOR_BYTES_MAX,
+            Self::Replicas => LIST_BYTES_MAX,
             Self::Pairs => PAIRS_BYTES_MAX,
             Self::Attribute => crate::limits::POLICY_NAME_BYTES_MAX,
             _ => BYTES_MAX,
+        }
+    }
+
+    /// Why it does not accept `text`. Where Kafka has words for that, these are the same: clients match them.
+    fn problem(self, text: &str) -> String {
+        let too_low = |min: i64| format!("Value must be at least {min}");
+        let too_high = |max: i32| format!("Value must be no more than {max}");
+        match self {
+            Self::Boolean => "Expected value to be either true or false".to_owned(),
+            Self::Int(min, max) => match text.parse::<i32>() {
+                Ok(number) if number < min => too_low(min.into()),
+                Ok(_) => too_high(max),
+                Err(_) => "Not a number of type INT".to_owned(),
+            },
+            Self::Long(min) if text.parse::<i64>().is_ok() => too_low(min),
+            Self::Long(_) => "Not a number of type LONG".to_owned(),
+            Self::Ratio => match text.parse::<f64>() {
+                Ok(ratio) if ratio < 0.0 => too_low(0),
+                Ok(ratio) if ratio > 1.0 => too_high(1),
+                _ => "Not a number of type DOUBLE".to_owned(),
+            },
+            Self::Choice(choices) | Self::List(choices) => {
+                format!("String must be one of: {}", choices.join(", "))
+            }
+            _ => format!("expected {self}"),
         }
     }
 
@@ -152,14 +187,20 @@ pub enum Error {
     Unknown(Scope, String),
     #[error("The value of {0} is longer than {1} bytes")]
     TooLong(&'static str, usize),
-    #[error("Invalid value {value} for configuration {name}: expected {kind}")]
-    Invalid { name: &'static str, value: String, kind: Kind },
+    #[error("Invalid value {value} for configuration {name}: {problem}")]
+    Invalid { name: &'static str, value: String, problem: String },
 }
 
 /// The setting with this name, in whichever scope.
 #[must_use]
 pub fn definition(name: &str) -> Option<&'static Definition> {
     ALL.binary_search_by_key(&name, |definition| definition.name).ok().map(|index| &ALL[index])
+}
+
+/// The setting that Kafka's brokers know by this name.
+#[must_use]
+pub fn of_broker_name(name: &str) -> Option<&'static Definition> {
+    ALL.iter().find(|definition| definition.broker_name == Some(name))
 }
 
 /// The settings that can be set in `scope`, sorted by name.
@@ -185,11 +226,24 @@ pub fn check(scope: Scope, name: &str, value: Option<&str>) -> Result<(), Error>
     let definition = definition(name).filter(|definition| definition.has_scope(scope)).ok_or_else(unknown)?;
     let name = definition.name;
     let kind = definition.kind_in(scope);
-    match value.map(str::trim) {
-        Some(value) if value.len() > kind.bytes_max() => Err(Error::TooLong(name, kind.bytes_max())),
-        Some(value) if !kind.accepts(value) => Err(Error::Invalid { name, value: value.to_owned(), kind }),
-        Some(_) | None => Ok(()),
+    let Some(value) = value.map(str::trim) else { return Ok(()) };
+    if value.len() > kind.bytes_max() {
+        return Err(Error::TooLong(name, kind.bytes_max()));
     }
+    let problem = match name {
+        GROUP_MIGRATION if kind.accepts(&value.to_ascii_lowercase()) => return Ok(()),
+        _ if !kind.accepts(value) => kind.problem(value),
+        "compression.gzip.level" if value.parse() == Ok(0_i32) => {
+            "Value must be between 1 and 9 or equal to -1".to_owned()
+        }
+        "errors.deadletterqueue.group.enable" if is_true(value) => "share groups are not offered".to_owned(),
+        // A vnode's state machine must know which topics are compacted, and cannot see the cluster's values.
+        CLEANUP_POLICY if scope != Scope::Topic && value != definition.default => {
+            "the default is always delete; set it on each topic, with --topic".to_owned()
+        }
+        _ => return Ok(()),
+    };
+    Err(Error::Invalid { name, value: value.chars().take(BYTES_MAX).collect(), problem })
 }
 
 /// The items of a list.
@@ -204,7 +258,7 @@ mod tests {
     #[test]
     fn each_scope_can_have_every_default_at_once() {
         assert!(ALL.is_sorted_by(|a, b| a.name < b.name));
-        for scope in [Scope::Cluster, Scope::Policy, Scope::Topic] {
+        for scope in [Scope::Cluster, Scope::Broker, Scope::Group, Scope::Policy, Scope::Topic] {
             let all = of_scope(scope).fold(Settings::default(), |all, row| all.with(row.name, row.default));
             assert!(all.is_valid(scope), "{scope}");
         }
@@ -221,6 +275,8 @@ mod tests {
             (RETENTION_BYTES, "-5", "9223372036854775808"),
             (SEGMENT_BYTES, "1048576", "1048575"),
             (MESSAGE_BYTES, "0", "2147483648"),
+            ("compression.gzip.level", "-1", "0"),
+            ("errors.deadletterqueue.group.enable", "false", "true"),
             ("preallocate", "TRUE", "1"),
             ("min.cleanable.dirty.ratio", "1e-2", "NaN"),
             ("leader.replication.throttled.replicas", "0:1,1:2", "0:1,*"),

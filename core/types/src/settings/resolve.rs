@@ -1,5 +1,5 @@
-//! Decides which value is in effect: the bound policy's, else the topic's own, else the cluster's live value, else
-//! the one of the nodes' environment, else the default.
+//! Decides which value is in effect: the bound policy's, else the topic's own, else this broker's or the cluster's
+//! live value, else the one of the nodes' environment, else the default. A group's own values rank like a topic's.
 //!
 //! There are four exceptions:
 //! - A recall turns tiering off, whatever is set.
@@ -12,12 +12,12 @@
 use std::str::FromStr;
 
 use super::{
-    AUTO_SPLIT, CLEANUP_POLICY, Kind, LOCAL_RETENTION_BYTES, LOCAL_RETENTION_MS, MAX_SKEW, MESSAGE_BYTES,
-    MESSAGE_BYTES_DEFAULT, MIN_DOMAINS, OFF, PREFER, READ_RETENTION_MS, REMOTE_COPY_DISABLE, REMOTE_STORAGE,
-    REPLICAS, REQUIRE, RETENTION_BYTES, RETENTION_MS, RETENTION_NODE_BYTES, RETENTION_RANGE_BYTES,
-    RETENTION_TOPIC_BYTES, SPREAD_BY, STRICT_DOMAINS, Settings, TIMESTAMP_AFTER_MS, TIMESTAMP_BEFORE_MS,
-    TIMESTAMP_TYPE, UNDEFINED_POLICY_RETENTION_MS, UNREAD_RETENTION_MS, definition, is_retention_limit,
-    is_true,
+    AUTO_SPLIT, CLEANUP_POLICY, COMPACTION_LAG_MS_MAX, Kind, LOCAL_RETENTION_BYTES, LOCAL_RETENTION_MS,
+    MAX_SKEW, MESSAGE_BYTES, MESSAGE_BYTES_DEFAULT, MIN_DOMAINS, MIN_INSYNC_REPLICAS, OFF, PREFER,
+    READ_RETENTION_MS, REMOTE_COPY_DISABLE, REMOTE_STORAGE, REPLICAS, REQUIRE, RETENTION_BYTES, RETENTION_MS,
+    RETENTION_NODE_BYTES, RETENTION_RANGE_BYTES, RETENTION_TOPIC_BYTES, SEGMENT_BYTES, SEGMENT_MS, SPREAD_BY,
+    STRICT_DOMAINS, Settings, TIMESTAMP_AFTER_MS, TIMESTAMP_BEFORE_MS, TIMESTAMP_TYPE,
+    UNDEFINED_POLICY_RETENTION_MS, UNREAD_RETENTION_MS, definition, is_retention_limit, is_true,
 };
 use crate::selector::Selector;
 
@@ -36,6 +36,8 @@ pub struct Layers<'a> {
 /// The values of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Defaults {
+    /// What an operator has set for one broker.
+    pub broker: Settings,
     /// What an operator has set while the cluster ran.
     pub live: Settings,
     /// What the nodes were started with.
@@ -63,6 +65,8 @@ pub enum Source {
     Default,
     Environment,
     Cluster,
+    Broker,
+    Group,
     Topic,
     Policy,
     UndefinedPolicy,
@@ -97,6 +101,12 @@ pub struct TopicConfig {
     pub uses_append_time: bool,
     pub timestamp_before_ms_max: Option<i64>,
     pub timestamp_after_ms_max: Option<i64>,
+    /// [`MIN_INSYNC_REPLICAS`], not yet capped at the factor.
+    pub in_sync_min: u64,
+    /// This and `segment_ms` are `None` if only the node's own limit applies.
+    pub segment_bytes: Option<u64>,
+    pub segment_ms: Option<u64>,
+    pub compaction_lag_ms_max: Option<u64>,
     /// Whether the topic or its policy [has constraints](Settings::has_constraints).
     pub has_constraints: bool,
 }
@@ -126,6 +136,10 @@ impl<'a> Layers<'a> {
             uses_append_time: self.get(TIMESTAMP_TYPE).value == "LogAppendTime",
             timestamp_before_ms_max: self.parse(TIMESTAMP_BEFORE_MS).value,
             timestamp_after_ms_max: self.parse(TIMESTAMP_AFTER_MS).value,
+            in_sync_min: self.parse(MIN_INSYNC_REPLICAS).value.unwrap_or(1),
+            segment_bytes: self.parse(SEGMENT_BYTES).live().flatten(),
+            segment_ms: self.parse(SEGMENT_MS).live().flatten(),
+            compaction_lag_ms_max: self.parse(COMPACTION_LAG_MS_MAX).unless_default().flatten(),
             replicas: self.parse(REPLICAS).map(|count: Option<usize>| count.unwrap_or(1).max(1)),
             has_constraints: self.own.has_constraints()
                 || matches!(self.policy, Binding::Defined(policy) if policy.has_constraints()),
@@ -249,7 +263,8 @@ impl<'a> Layers<'a> {
     }
 
     /// Whatever does not parse is off, which for a limit deletes nothing.
-    fn parse<T: FromStr>(&self, name: &str) -> Sourced<Option<T>> {
+    #[must_use]
+    pub fn parse<T: FromStr>(&self, name: &str) -> Sourced<Option<T>> {
         self.get(name).map(|text| if text.is_empty() { None } else { text.parse().ok() })
     }
 }
@@ -263,15 +278,37 @@ fn are_equivalent(name: &str, a: &str, b: &str) -> bool {
 }
 
 impl Defaults {
-    /// The cluster's value. It is empty for a name that the table lacks.
+    /// The value in effect. It is empty for a name that the table lacks.
     #[must_use]
     pub fn get(&self, name: &str) -> Sourced<&str> {
+        self.candidates(name).into_iter().flatten().next().expect("there is always a default")
+    }
+
+    /// The value of each source that has one, from the strongest to the default.
+    #[must_use]
+    pub fn candidates(&self, name: &str) -> [Option<Sourced<&str>>; 4] {
         let default = definition(name).map_or("", |definition| definition.default);
-        match (self.live.get(name), self.environment.get(name)) {
-            (Some(value), _) => Source::Cluster.of(value),
-            (None, Some(value)) if value != default => Source::Environment.of(value),
-            (None, _) => Source::Default.of(default),
-        }
+        [
+            self.broker.get(name).map(|value| Source::Broker.of(value)),
+            self.live.get(name).map(|value| Source::Cluster.of(value)),
+            self.environment
+                .get(name)
+                .filter(|value| *value != default)
+                .map(|value| Source::Environment.of(value)),
+            Some(Source::Default.of(default)),
+        ]
+    }
+
+    /// The value in effect of a count or limit, unless it is off.
+    #[must_use]
+    pub fn number(&self, name: &str) -> Option<u64> {
+        self.get(name).value.parse().ok()
+    }
+
+    /// The value in effect of a switch.
+    #[must_use]
+    pub fn is_on(&self, name: &str) -> bool {
+        is_true(self.get(name).value)
     }
 
     /// The layers of a topic that is not recalled.
@@ -303,9 +340,19 @@ impl<T> Sourced<T> {
         self.source.of(convert(self.value))
     }
 
+    /// The value, if anything has set it.
+    pub fn unless_default(self) -> Option<T> {
+        (self.source != Source::Default).then_some(self.value)
+    }
+
+    /// The value, if it was set while the cluster ran.
+    pub fn live(self) -> Option<T> {
+        (!matches!(self.source, Source::Default | Source::Environment)).then_some(self.value)
+    }
+
     /// Whether the topic or its policy has decided on it, and not the cluster.
     pub fn is_chosen(&self) -> bool {
-        !matches!(self.source, Source::Default | Source::Environment | Source::Cluster)
+        !matches!(self.source, Source::Default | Source::Environment | Source::Cluster | Source::Broker)
     }
 }
 
@@ -321,6 +368,8 @@ impl Source {
             Self::Default => "default",
             Self::Environment => "environment",
             Self::Cluster => "cluster",
+            Self::Broker => "broker",
+            Self::Group => "group",
             Self::Topic => "topic",
             Self::Policy => "policy",
             Self::UndefinedPolicy => "undefined_policy",

@@ -4,7 +4,7 @@
 //! this table, so after a release, a new setting of policies or of the cluster needs a new machine version.
 
 use super::{Kind, OFF, REPLICAS_MAX, Scope};
-use crate::limits::RAFT_MEMBERS_MAX;
+use crate::limits::{KAFKA_GROUP_MEMBERS_MAX, RAFT_MEMBERS_MAX};
 
 /// Age in milliseconds at which sealed segments are deleted.
 pub const RETENTION_MS: &str = "retention.ms";
@@ -72,64 +72,174 @@ pub const MIN_DOMAINS: &str = "placement.min.domains";
 pub const MAX_SKEW: &str = "placement.max.skew";
 /// Whether a new segment that breaks [`MIN_DOMAINS`] or [`MAX_SKEW`] is refused.
 pub const STRICT_DOMAINS: &str = "placement.strict.domains";
+/// The replicas whose moves count against [`LEADER_THROTTLED_RATE`].
+pub const LEADER_THROTTLED_REPLICAS: &str = "leader.replication.throttled.replicas";
+/// The replicas whose moves count against [`FOLLOWER_THROTTLED_RATE`].
+pub const FOLLOWER_THROTTLED_REPLICAS: &str = "follower.replication.throttled.replicas";
+/// Bytes per second that a broker sends for throttled replicas.
+pub const LEADER_THROTTLED_RATE: &str = "leader.replication.throttled.rate";
+/// Bytes per second that a broker receives for throttled replicas.
+pub const FOLLOWER_THROTTLED_RATE: &str = "follower.replication.throttled.rate";
+/// Kafka's limit on moves between a broker's directories. A node has only one.
+pub const LOG_DIR_THROTTLED_RATE: &str = "replica.alter.log.dirs.io.max.bytes.per.second";
+/// Whether leadership returns to the preferred replicas by itself.
+pub const AUTO_LEADER_REBALANCE: &str = "auto.leader.rebalance.enable";
+/// Whether a Kafka client's Metadata request may create topics.
+pub const AUTO_CREATE: &str = "auto.create.topics.enable";
+/// Whether topics can be deleted.
+pub const TOPIC_DELETION: &str = "delete.topic.enable";
+/// The session timeout in a group of Kafka's `consumer` protocol.
+pub const CONSUMER_SESSION_MS: &str = "consumer.session.timeout.ms";
+/// The interval of heartbeats in a group of Kafka's `consumer` protocol.
+pub const CONSUMER_HEARTBEAT_MS: &str = "consumer.heartbeat.interval.ms";
+/// Members of a group of Kafka's `consumer` protocol.
+pub const CONSUMER_GROUP_SIZE: &str = "group.consumer.max.size";
+/// Members of a classic Kafka group.
+pub const CLASSIC_GROUP_SIZE: &str = "group.max.size";
+/// The directions in which a Kafka group with members may change its protocol.
+pub const GROUP_MIGRATION: &str = "group.consumer.migration.policy";
+/// The longest timeout that a transactional producer may ask for.
+pub const TRANSACTION_TIMEOUT_MS: &str = "transaction.max.timeout.ms";
+/// The least severe lines that a node logs. Kafka's tools know it as the logger `root`.
+pub const LOG_LEVEL: &str = "log.level";
 
 const NEVER: &str = "9223372036854775807";
 const DAY: &str = "86400000";
 const WEEK: &str = "604800000";
 const YEAR_MS: u64 = 365 * 86_400_000;
 const LIMIT: Kind = Kind::Limit(0, u64::MAX);
+const NATURAL: Kind = Kind::Int(0, i32::MAX);
+const POSITIVE: Kind = Kind::Int(1, i32::MAX);
+const GROUP_SIZE: Kind = Kind::Int(1, KAFKA_GROUP_MEMBERS_MAX as i32);
 
-/// Every setting, sorted by name. Most of Kafka's without a constant above are only validated, stored and reported.
+/// Every setting, sorted by name.
 pub static ALL: &[Definition] = &[
     native("acl.strict", Kind::Boolean, "false").for_cluster("ACL_STRICT").higher_is_safer(),
+    broker(AUTO_CREATE, Kind::Boolean, "false").for_cluster("KAFKA_AUTO_CREATE"),
+    broker(AUTO_LEADER_REBALANCE, Kind::Boolean, "true"),
     native(AUTO_SPLIT, Kind::Boolean, "true").for_policies("auto_split"),
+    internal("background.threads", POSITIVE, "10"),
     kafka(CLEANUP_POLICY, Kind::List(&["compact", "delete"]), "delete").broker_name("log.cleanup.policy"),
-    kafka("compression.gzip.level", Kind::Int(-1, 9), "-1"),
-    kafka("compression.lz4.level", Kind::Int(1, 17), "9"),
+    kafka("compression.gzip.level", Kind::Int(-1, 9), "-1")
+        .broker_name("compression.gzip.level")
+        .for_brokers(),
+    kafka("compression.lz4.level", Kind::Int(1, 17), "9").broker_name("compression.lz4.level").for_brokers(),
     kafka(
         "compression.type",
         Kind::Choice(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"]),
         "producer",
     )
-    .broker_name("compression.type"),
-    kafka("compression.zstd.level", Kind::Int(-131_072, 22), "3"),
-    kafka(DELETE_RETENTION_MS, Kind::Long(0), "86400000").broker_name("log.cleaner.delete.retention.ms"),
+    .broker_name("compression.type")
+    .for_brokers(),
+    kafka("compression.zstd.level", Kind::Int(-131_072, 22), "3")
+        .broker_name("compression.zstd.level")
+        .for_brokers(),
+    group("consumer.assignment.interval.ms", NATURAL, "1000")
+        .broker_name("group.consumer.assignment.interval.ms")
+        .for_brokers()
+        .without_effect(),
+    group("consumer.assignor.offload.enable", Kind::Boolean, "true").without_effect(),
+    group(CONSUMER_HEARTBEAT_MS, POSITIVE, "5000").broker_name("group.consumer.heartbeat.interval.ms"),
+    group(CONSUMER_SESSION_MS, POSITIVE, "45000")
+        .broker_name("group.consumer.session.timeout.ms")
+        .for_cluster("KAFKA_GROUP_CONSUMER_SESSION_TIMEOUT_MS"),
+    kafka(DELETE_RETENTION_MS, Kind::Long(0), "86400000")
+        .broker_name("log.cleaner.delete.retention.ms")
+        .higher_is_safer(),
+    broker(TOPIC_DELETION, Kind::Boolean, "true"),
     native("erasure.files.ms", Kind::Millis(1000, YEAR_MS), "3600000").for_cluster("ERASURE_FILES_MS"),
     native("erasure.rewrite.ms", Kind::Millis(1000, YEAR_MS), WEEK).for_cluster("ERASURE_REWRITE_MS"),
     kafka("errors.deadletterqueue.group.enable", Kind::Boolean, "false"),
-    kafka("file.delete.delay.ms", Kind::Long(0), "60000").broker_name("log.segment.delete.delay.ms"),
-    kafka("flush.messages", Kind::Long(1), NEVER).broker_name("log.flush.interval.messages"),
-    kafka("flush.ms", Kind::Long(0), NEVER).broker_name("log.flush.interval.ms"),
-    kafka("follower.replication.throttled.replicas", Kind::Replicas, ""),
+    kafka("file.delete.delay.ms", Kind::Long(0), "60000")
+        .broker_name("log.segment.delete.delay.ms")
+        .for_brokers()
+        .without_effect(),
+    kafka("flush.messages", Kind::Long(1), NEVER)
+        .broker_name("log.flush.interval.messages")
+        .for_brokers()
+        .without_effect(),
+    kafka("flush.ms", Kind::Long(0), NEVER)
+        .broker_name("log.flush.interval.ms")
+        .for_brokers()
+        .without_effect(),
+    broker(FOLLOWER_THROTTLED_RATE, Kind::Long(0), NEVER).for_brokers(),
+    kafka(FOLLOWER_THROTTLED_REPLICAS, Kind::Replicas, ""),
     native("group.acl.strict", Kind::Boolean, "false").for_cluster("GROUP_ACL_STRICT").higher_is_safer(),
+    broker("group.consumer.max.heartbeat.interval.ms", POSITIVE, "15000"),
+    broker("group.consumer.max.session.timeout.ms", POSITIVE, "60000"),
+    broker(CONSUMER_GROUP_SIZE, GROUP_SIZE, "4096"),
+    broker(
+        GROUP_MIGRATION,
+        Kind::Choice(&["bidirectional", "upgrade", "downgrade", "disabled"]),
+        "bidirectional",
+    ),
+    broker("group.consumer.min.heartbeat.interval.ms", POSITIVE, "5000"),
+    broker("group.consumer.min.session.timeout.ms", POSITIVE, "45000"),
     native("group.hand.over.timeout.ms", Kind::Millis(2000, 86_400_000), "300000")
         .for_cluster("GROUP_HAND_OVER_TIMEOUT_MS"),
+    broker("group.initial.rebalance.delay.ms", NATURAL, "3000").for_cluster("KAFKA_GROUP_INITIAL_DELAY_MS"),
+    broker("group.max.session.timeout.ms", POSITIVE, "1800000")
+        .for_cluster("KAFKA_GROUP_MAX_SESSION_TIMEOUT_MS"),
+    broker(CLASSIC_GROUP_SIZE, GROUP_SIZE, "4096"),
+    broker("group.min.session.timeout.ms", POSITIVE, "6000")
+        .for_cluster("KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS"),
     native("group.session.timeout.ms", Kind::Millis(2000, 3_600_000), "30000")
         .for_cluster("GROUP_SESSION_TIMEOUT_MS"),
-    kafka("index.interval.bytes", Kind::Int(0, i32::MAX), "4096").broker_name("log.index.interval.bytes"),
+    kafka("index.interval.bytes", Kind::Int(0, i32::MAX), "4096")
+        .broker_name("log.index.interval.bytes")
+        .for_brokers()
+        .without_effect(),
     native("kafka.group.retention.ms", Kind::Millis(1, YEAR_MS), WEEK)
         .for_cluster("KAFKA_GROUP_RETENTION_MS")
         .higher_is_safer(),
     native("kafka.transactional.id.retention.ms", Kind::Millis(1, YEAR_MS), WEEK)
         .for_cluster("KAFKA_TRANSACTIONAL_ID_RETENTION_MS")
+        .higher_is_safer()
+        .broker_name("transactional.id.expiration.ms"),
+    broker(LEADER_THROTTLED_RATE, Kind::Long(0), NEVER).for_brokers(),
+    kafka(LEADER_THROTTLED_REPLICAS, Kind::Replicas, ""),
+    kafka(LOCAL_RETENTION_BYTES, Kind::Long(-2), OFF)
+        .for_policies("retention.local_max_bytes")
+        .broker_name("log.local.retention.bytes")
         .higher_is_safer(),
-    kafka("leader.replication.throttled.replicas", Kind::Replicas, ""),
-    kafka(LOCAL_RETENTION_BYTES, Kind::Long(-2), OFF).for_policies("retention.local_max_bytes"),
     kafka(LOCAL_RETENTION_MS, Kind::Long(-2), DAY)
         .for_policies("retention.local_max_age_ms")
         .for_cluster("TIER_LOCAL_MAX_AGE_MS")
-        .higher_is_safer(),
+        .higher_is_safer()
+        .broker_name("log.local.retention.ms"),
+    internal("log.cleaner.backoff.ms", Kind::Long(0), "15000"),
+    internal("log.cleaner.dedupe.buffer.size", Kind::Long(0), "134217728"),
+    internal("log.cleaner.io.buffer.load.factor", Kind::Ratio, "0.9"),
+    internal("log.cleaner.io.buffer.size", NATURAL, "524288"),
+    internal("log.cleaner.threads", POSITIVE, "1"),
+    native(LOG_LEVEL, Kind::Choice(&["TRACE", "DEBUG", "INFO", "WARN", "ERROR", "FATAL"]), "INFO")
+        .for_brokers(),
     kafka(COMPACTION_LAG_MS_MAX, Kind::Long(1), NEVER).broker_name("log.cleaner.max.compaction.lag.ms"),
-    kafka("max.decompressed.message.bytes", Kind::Int(1, i32::MAX), "2147483639"),
-    kafka(MESSAGE_BYTES, Kind::Int(0, i32::MAX), "1048588").broker_name("message.max.bytes"),
-    kafka(TIMESTAMP_AFTER_MS, Kind::Long(0), NEVER).broker_name("log.message.timestamp.after.max.ms"),
-    kafka(TIMESTAMP_BEFORE_MS, Kind::Long(0), NEVER).broker_name("log.message.timestamp.before.max.ms"),
+    kafka("max.decompressed.message.bytes", Kind::Int(1, 2_147_483_639), "2147483639")
+        .broker_name("max.decompressed.message.bytes")
+        .for_brokers(),
+    kafka(MESSAGE_BYTES, Kind::Int(0, i32::MAX), "1048588").broker_name("message.max.bytes").for_brokers(),
+    kafka(TIMESTAMP_AFTER_MS, Kind::Long(0), NEVER)
+        .broker_name("log.message.timestamp.after.max.ms")
+        .for_brokers(),
+    kafka(TIMESTAMP_BEFORE_MS, Kind::Long(0), NEVER)
+        .broker_name("log.message.timestamp.before.max.ms")
+        .for_brokers(),
     kafka(TIMESTAMP_TYPE, Kind::Choice(&["CreateTime", "LogAppendTime"]), "CreateTime")
         .broker_name("log.message.timestamp.type"),
     kafka(DIRTY_RATIO_MIN, Kind::Ratio, "0.5").broker_name("log.cleaner.min.cleanable.ratio"),
-    kafka(COMPACTION_LAG_MS_MIN, Kind::Long(0), "0").broker_name("log.cleaner.min.compaction.lag.ms"),
-    kafka(MIN_INSYNC_REPLICAS, Kind::Int(1, i32::MAX), "1").broker_name("min.insync.replicas"),
+    kafka(COMPACTION_LAG_MS_MIN, Kind::Long(0), "0")
+        .broker_name("log.cleaner.min.compaction.lag.ms")
+        .higher_is_safer(),
+    kafka(MIN_INSYNC_REPLICAS, Kind::Int(1, i32::MAX), "1")
+        .broker_name("min.insync.replicas")
+        .higher_is_safer(),
     native("node.domains", Kind::Pairs, "").for_cluster("NODE_DOMAINS"),
+    internal("num.io.threads", POSITIVE, "8"),
+    internal("num.network.threads", POSITIVE, "3"),
+    broker("num.partitions", Kind::Int(1, 1024), "1").for_cluster("KAFKA_PARTITIONS"),
+    internal("num.recovery.threads.per.data.dir", POSITIVE, "2"),
+    internal("num.replica.fetchers", POSITIVE, "1"),
     native(MAX_SKEW, Kind::Limit(1, REPLICAS_MAX as u64), OFF).for_policies("placement.max_skew"),
     native(MIN_DOMAINS, Kind::Limit(1, REPLICAS_MAX as u64), OFF)
         .for_policies("placement.min_domains")
@@ -140,18 +250,32 @@ pub static ALL: &[Definition] = &[
     native(STRICT_DOMAINS, Kind::Boolean, "false")
         .for_policies("placement.strict_domains")
         .for_cluster("PLACEMENT_POLICY"),
-    kafka("preallocate", Kind::Boolean, "false").broker_name("log.preallocate"),
-    kafka("remote.copy.lag.bytes", Kind::Long(-1), "-1"),
-    kafka("remote.copy.lag.ms", Kind::Long(-1), "0"),
+    kafka("preallocate", Kind::Boolean, "false")
+        .broker_name("log.preallocate")
+        .for_brokers()
+        .without_effect(),
+    broker("producer.id.expiration.ms", POSITIVE, DAY)
+        .for_cluster("KAFKA_PRODUCER_RETENTION_MS")
+        .higher_is_safer(),
+    kafka("remote.copy.lag.bytes", Kind::Long(-1), "-1")
+        .broker_name("log.remote.copy.lag.bytes")
+        .for_brokers()
+        .without_effect(),
+    kafka("remote.copy.lag.ms", Kind::Long(-1), "0")
+        .broker_name("log.remote.copy.lag.ms")
+        .for_brokers()
+        .without_effect(),
     kafka(REMOTE_COPY_DISABLE, Kind::Boolean, "false"),
     kafka(DELETE_ON_DISABLE, Kind::Boolean, "false"),
     kafka(REMOTE_STORAGE, Kind::Boolean, "true").for_policies("tier"),
+    internal(LOG_DIR_THROTTLED_RATE, Kind::Long(0), NEVER),
     native(REPLICAS, Kind::Int(1, REPLICAS_MAX as i32), "3")
         .for_topics()
         .for_policies("replication_factor")
         .for_cluster("REPLICATION_FACTOR")
-        .higher_is_safer(),
-    kafka(RETENTION_BYTES, Kind::Long(i64::MIN), OFF).broker_name("log.retention.bytes"),
+        .higher_is_safer()
+        .broker_name("default.replication.factor"),
+    kafka(RETENTION_BYTES, Kind::Long(i64::MIN), OFF).broker_name("log.retention.bytes").higher_is_safer(),
     kafka(RETENTION_MS, Kind::Long(-1), OFF)
         .broker_name("log.retention.ms")
         .for_policies("retention.max_age_ms")
@@ -175,10 +299,18 @@ pub static ALL: &[Definition] = &[
         .higher_is_safer(),
     native(UNREAD_RETENTION_MS, LIMIT, OFF).for_policies("retention.unread_max_age_ms"),
     native("segment.balance", Kind::Boolean, "true").for_cluster("SEGMENT_BALANCE").higher_is_safer(),
-    kafka(SEGMENT_BYTES, Kind::Int(1024 * 1024, i32::MAX), "67108864").broker_name("log.segment.bytes"),
-    kafka("segment.index.bytes", Kind::Int(4, i32::MAX), "10485760").broker_name("log.index.size.max.bytes"),
-    kafka("segment.jitter.ms", Kind::Long(0), "0"),
-    kafka(SEGMENT_MS, Kind::Long(1), NEVER).broker_name("log.roll.ms"),
+    kafka(SEGMENT_BYTES, Kind::Int(1024 * 1024, i32::MAX), "67108864")
+        .broker_name("log.segment.bytes")
+        .for_brokers(),
+    kafka("segment.index.bytes", Kind::Int(4, i32::MAX), "10485760")
+        .broker_name("log.index.size.max.bytes")
+        .for_brokers()
+        .without_effect(),
+    kafka("segment.jitter.ms", Kind::Long(0), "0")
+        .broker_name("log.roll.jitter.ms")
+        .for_brokers()
+        .without_effect(),
+    kafka(SEGMENT_MS, Kind::Long(1), WEEK).broker_name("log.roll.ms").for_brokers(),
     native("stop.at.data.loss", Kind::Boolean, "false").for_cluster("STOP_AT_DATA_LOSS").higher_is_safer(),
     native("tier.backup.interval.ms", Kind::Millis(1, YEAR_MS), "300000")
         .for_cluster("TIER_BACKUP_INTERVAL_MS"),
@@ -186,11 +318,14 @@ pub static ALL: &[Definition] = &[
         .for_cluster("TIER_KEPT_PERIOD_MS")
         .higher_is_safer(),
     native("tier.kept.spacing.ms", Kind::Millis(1, YEAR_MS), "3600000").for_cluster("TIER_KEPT_SPACING_MS"),
+    broker(TRANSACTION_TIMEOUT_MS, Kind::Int(1, 86_400_000), "3600000"),
     native("trash.retention.ms", Kind::Millis(0, YEAR_MS), DAY)
         .for_cluster("TRASH_RETENTION_MS")
         .higher_is_safer(),
     kafka("unclean.leader.election.enable", Kind::Boolean, "false")
-        .broker_name("unclean.leader.election.enable"),
+        .broker_name("unclean.leader.election.enable")
+        .for_brokers()
+        .without_effect(),
     native("vnode.max.skew", Kind::Limit(1, u32::MAX as u64), OFF).for_cluster("VNODE_MAX_SKEW"),
     native("vnode.prefer", Kind::Selector, "").for_cluster("VNODE_PREFER"),
     native("vnode.replication.factor", Kind::Int(1, RAFT_MEMBERS_MAX as i32), "3")
@@ -208,20 +343,36 @@ pub struct Definition {
     pub default: &'static str,
     /// Whether Kafka's topics have it.
     pub is_kafka: bool,
-    /// The setting of Kafka's brokers that holds its default.
+    /// Its name, or that of its default, among the configs of Kafka's brokers.
     pub broker_name: Option<&'static str>,
     /// Its key in a policy's JSON, if policies can set it.
     pub policy_key: Option<&'static str>,
-    /// The variable, without `MALACHI_`, on whose value the nodes agree, if it is a setting of the cluster.
+    /// The variable, without `MALACHI_`, on whose value the nodes agree, if it has one of its own.
     pub variable: Option<&'static str>,
     /// Whether a higher value, no limit or `true` keeps more records or permits less. A stricter placement is not
     /// safer: one that cannot be met stops all writes.
     pub is_higher_safer: bool,
+    /// False if it tunes a part of Kafka that does not exist here. It is then only validated, stored and reported.
+    pub has_effect: bool,
     is_for_topics: bool,
+    is_for_brokers: bool,
+    is_for_groups: bool,
 }
 
 const fn kafka(name: &'static str, kind: Kind, default: &'static str) -> Definition {
     Definition { is_kafka: true, ..native(name, kind, default).for_topics() }
+}
+
+const fn broker(name: &'static str, kind: Kind, default: &'static str) -> Definition {
+    native(name, kind, default).broker_name(name)
+}
+
+const fn group(name: &'static str, kind: Kind, default: &'static str) -> Definition {
+    Definition { is_for_groups: true, ..native(name, kind, default) }
+}
+
+const fn internal(name: &'static str, kind: Kind, default: &'static str) -> Definition {
+    broker(name, kind, default).for_brokers().without_effect()
 }
 
 const fn native(name: &'static str, kind: Kind, default: &'static str) -> Definition {
@@ -234,7 +385,10 @@ const fn native(name: &'static str, kind: Kind, default: &'static str) -> Defini
         policy_key: None,
         variable: None,
         is_higher_safer: false,
+        has_effect: true,
         is_for_topics: false,
+        is_for_brokers: false,
+        is_for_groups: false,
     }
 }
 
@@ -243,10 +397,18 @@ impl Definition {
     #[must_use]
     pub fn has_scope(&self, scope: Scope) -> bool {
         match scope {
-            Scope::Cluster => self.variable.is_some(),
+            Scope::Cluster => self.variable.is_some() || self.broker_name.is_some() || self.is_for_brokers,
+            Scope::Broker => self.is_for_brokers,
+            Scope::Group => self.is_for_groups,
             Scope::Policy => self.policy_key.is_some(),
             Scope::Topic => self.is_for_topics,
         }
+    }
+
+    /// Whether all nodes must use the same value.
+    #[must_use]
+    pub fn needs_agreement(&self) -> bool {
+        self.has_scope(Scope::Cluster) && !self.is_for_brokers
     }
 
     /// The values that it takes there. Only a topic's limits have Kafka's bounds.
@@ -260,6 +422,15 @@ impl Definition {
 
     const fn for_topics(self) -> Self {
         Self { is_for_topics: true, ..self }
+    }
+
+    /// For what a node applies to its own work. Retention and the like act on all replicas at once.
+    const fn for_brokers(self) -> Self {
+        Self { is_for_brokers: true, ..self }
+    }
+
+    const fn without_effect(self) -> Self {
+        Self { has_effect: false, ..self }
     }
 
     const fn for_policies(self, key: &'static str) -> Self {

@@ -19,6 +19,10 @@ pub enum ConfigScope {
     Policy(Str) = 1,
     /// The topic with this name.
     Topic(Str) = 2,
+    /// The node with this broker id, or else with this name.
+    Broker(Str) = 3,
+    /// The Kafka consumer group with this id.
+    Group(Str) = 4,
 }
 
 impl ConfigScope {
@@ -29,6 +33,8 @@ impl ConfigScope {
             Self::Cluster => settings::Scope::Cluster,
             Self::Policy(_) => settings::Scope::Policy,
             Self::Topic(_) => settings::Scope::Topic,
+            Self::Broker(_) => settings::Scope::Broker,
+            Self::Group(_) => settings::Scope::Group,
         }
     }
 }
@@ -38,7 +44,9 @@ impl Reason {
     #[must_use]
     pub fn invalid_setting(scope: settings::Scope) -> Self {
         match scope {
-            settings::Scope::Cluster => Self::InvalidSetting,
+            settings::Scope::Cluster | settings::Scope::Broker | settings::Scope::Group => {
+                Self::InvalidSetting
+            }
             settings::Scope::Policy => Self::InvalidPolicy,
             settings::Scope::Topic => Self::InvalidTopicSetting,
         }

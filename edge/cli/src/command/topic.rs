@@ -343,7 +343,8 @@ async fn describe(args: TopicArgs) -> anyhow::Result<()> {
         field("policy", policy.unwrap_or_else(|| "-".to_owned()));
     }
     for (name, value) in setup.settings {
-        field(&name, value);
+        let mark = if setup.settings_without_effect.contains(&name) { " (no effect)" } else { "" };
+        field(&name, value + mark);
     }
     Ok(table.print("")?)
 }

@@ -41,7 +41,7 @@ fn every_interface_shows_the_value_in_effect() {
     );
     refused(fixture, "config set typo=1", &["no live setting"]);
     refused(fixture, "config set cleanup.policy=compact", &["--topic"]);
-    refused(fixture, "config set replication.factor=0", &["from 1 to 16"]);
+    refused(fixture, "config set replication.factor=0", &["at least 1"]);
     refused(fixture, "config set trash.retention.ms=0", &["--yes"]);
 
     let body = json!({ "settings": { "retention.ms": "-1" } }).to_string();

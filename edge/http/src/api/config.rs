@@ -1,4 +1,4 @@
-//! The live settings of the cluster, of policies and of topics.
+//! The live settings of the cluster, brokers, policies, topics and groups.
 
 use std::collections::BTreeMap;
 
@@ -27,16 +27,22 @@ struct Target {
     topic: Option<String>,
     /// Use this policy's settings instead of the cluster's.
     policy: Option<String>,
+    /// Use the settings of the node with this broker id or name instead of the cluster's.
+    node: Option<String>,
+    /// Use this Kafka consumer group's settings instead of the cluster's.
+    group: Option<String>,
 }
 
 impl Target {
     fn scope(self) -> Result<ConfigScope, ApiError> {
-        match (self.topic, self.policy) {
-            (None, None) => Ok(ConfigScope::Cluster),
-            (Some(topic), None) => Ok(ConfigScope::Topic(Some(topic.into()))),
-            (None, Some(policy)) => Ok(ConfigScope::Policy(Some(policy.into()))),
-            (Some(_), Some(_)) => Err(ApiError::from(Reason::InvalidSetting)
-                .with_message("give a topic or a policy, not both".to_owned())),
+        match (self.topic, self.policy, self.node, self.group) {
+            (None, None, None, None) => Ok(ConfigScope::Cluster),
+            (Some(topic), None, None, None) => Ok(ConfigScope::Topic(Some(topic.into()))),
+            (None, Some(policy), None, None) => Ok(ConfigScope::Policy(Some(policy.into()))),
+            (None, None, Some(node), None) => Ok(ConfigScope::Broker(Some(node.into()))),
+            (None, None, None, Some(group)) => Ok(ConfigScope::Group(Some(group.into()))),
+            _ => Err(ApiError::from(Reason::InvalidSetting)
+                .with_message("give only one of topic, policy, node and group".to_owned())),
         }
     }
 }

@@ -309,7 +309,10 @@ mod tests {
     fn variables_have_the_defaults_of_their_live_settings() {
         let values = Values::resolve(&Sources::read(std::iter::empty::<(String, String)>(), None));
         for live in types::settings::ALL {
-            let Some(variable) = live.variable else { continue };
+            // The default of automatic creation depends on the mode.
+            let Some(variable) = live.variable.filter(|_| live.name != types::settings::AUTO_CREATE) else {
+                continue;
+            };
             let default = values.get(variable).display_value().unwrap_or_default();
             assert_eq!(default, broker::api::settings::variable_text(live.name, live.default), "{variable}");
         }

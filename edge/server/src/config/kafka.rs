@@ -47,6 +47,7 @@ pub(super) fn kafka(
             }
         }
     }
+    let session_timeouts = session_timeouts(values);
     Kafka {
         ports,
         anonymous_user: anonymous_user(values, environment, bind),
@@ -58,7 +59,9 @@ pub(super) fn kafka(
                 .unwrap_or(environment != Environment::Production),
             partitions: values.number("KAFKA_PARTITIONS") as u32,
             group_initial_delay: values.millis("KAFKA_GROUP_INITIAL_DELAY_MS"),
-            group_session_timeouts: session_timeouts(values),
+            group_session_timeout_min: *session_timeouts.start(),
+            group_session_timeout_max: *session_timeouts.end(),
+            defaults: values.broker_config.clone(),
             consumer_session_timeout: values.millis("KAFKA_GROUP_CONSUMER_SESSION_TIMEOUT_MS"),
             group_retention: values.millis("KAFKA_GROUP_RETENTION_MS"),
             transactional_id_retention: values.millis("KAFKA_TRANSACTIONAL_ID_RETENTION_MS"),

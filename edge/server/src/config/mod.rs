@@ -9,6 +9,7 @@
 
 mod assemble;
 pub(crate) mod audit;
+mod broker_config;
 mod budget;
 mod cluster;
 #[cfg(test)]

@@ -85,6 +85,7 @@ pub fn effective(configured: &[Setting], overridden: &[broker::OverriddenSetting
     for setting in &mut settings {
         if let Some(found) =
             overridden.iter().find(|other| setting.name.strip_prefix(PREFIX) == Some(other.variable))
+            && found.variable != broker::api::settings::BROKER_CONFIG
         {
             setting.value = (!found.effective.is_empty()).then(|| found.effective.clone());
             setting.origin = SettingOrigin::Cluster;

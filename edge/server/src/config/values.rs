@@ -33,6 +33,8 @@ pub(crate) struct Values {
     file: String,
     pub(crate) problems: Vec<ConfigError>,
     pub(crate) warnings: Vec<String>,
+    /// Those of `MALACHI_KAFKA_BROKER_CONFIG` that have no variable of their own.
+    pub(super) broker_config: types::settings::Settings,
 }
 
 impl Values {
@@ -43,10 +45,12 @@ impl Values {
             file: sources.path.as_ref().map(|path| path.display().to_string()).unwrap_or_default(),
             problems: sources.problems.clone(),
             warnings: sources.warnings.clone(),
+            broker_config: types::settings::Settings::default(),
         };
         for setting in list::all() {
             values.resolve_one(setting, sources);
         }
+        super::broker_config::expand(&mut values);
         values
     }
 
@@ -73,6 +77,20 @@ impl Values {
         let is_invalid = matches!(result, Some(Err(_)));
         let value = result.and_then(Result::ok).unwrap_or_else(|| setting.default_value());
         self.resolved.push(Resolved { setting, value, input: input.cloned(), is_invalid });
+    }
+
+    /// Sets `name` to `text`, which is a part of the setting `from`.
+    pub(super) fn set_from(&mut self, from: &str, name: &str, text: &str) -> Result<(), String> {
+        let input = self.get(from).input.clone();
+        let resolved = self.resolved.iter_mut().find(|resolved| resolved.setting.name == name);
+        let resolved = resolved.expect("the setting is in the list");
+        let value = resolved.setting.parse(text)?;
+        if resolved.input.is_some() && resolved.value != value {
+            return Err(format!("conflicts with {PREFIX}{name}"));
+        }
+        resolved.value = value;
+        resolved.input = input;
+        Ok(())
     }
 
     /// Supplies a default that depends on the build or on another setting.

@@ -43,7 +43,7 @@ impl Classic {
         };
         let cost = |row: &Row| self.roster.cost(&row.topics, row.encoded_len());
         if former_id.is_none() {
-            step.ensure_place(self.members.len() + self.offered.len())?;
+            step.ensure_place(self.members.len() + self.offered.len(), step.config.classic_members_max)?;
         }
         step.ensure_room(cost(&row).saturating_sub(former.map_or(0, cost)))?;
 
@@ -247,7 +247,8 @@ impl Classic {
 
 /// The checks that do not depend on the group.
 pub(in crate::kafka_groups) fn check_join(step: &Step<'_>, join: &Join) -> Result<(), GroupError> {
-    if !step.config.group_session_timeouts.contains(&Duration::from_millis(join.session_timeout_ms.into())) {
+    let allowed = step.config.group_session_timeout_min..=step.config.group_session_timeout_max;
+    if !allowed.contains(&Duration::from_millis(join.session_timeout_ms.into())) {
         return Err(GroupError::InvalidSessionTimeout);
     }
     let is_valid = (1..=NAME_BYTES_MAX).contains(&join.protocol_type.len())

@@ -160,7 +160,7 @@ impl Consumer {
         });
         let growth = cost(&profile).saturating_sub(before.map_or(0, cost)) + shared_growth.sum::<usize>();
         if former.is_none() {
-            step.ensure_place(self.members.len())?;
+            step.ensure_place(self.members.len(), step.config.consumer_members_max)?;
         }
         step.ensure_room(growth)?;
 

@@ -1,12 +1,8 @@
 //! Decides from the metadata when a range is compacted, how far, and which segments are merged.
 
-use std::str::FromStr;
-
-use metadata::vnode::{Ledger, RangeState, Segment, Settings, Stall, Topic, Vnode};
+use metadata::vnode::{Ledger, RangeState, Segment, Stall, Topic, Vnode};
 use types::collections::SortedSet;
-use types::settings::{
-    self, COMPACTION_LAG_MS_MAX, COMPACTION_LAG_MS_MIN, DELETE_RETENTION_MS, DIRTY_RATIO_MIN, SEGMENT_BYTES,
-};
+use types::settings::{COMPACTION_LAG_MS_MAX, COMPACTION_LAG_MS_MIN, DELETE_RETENTION_MS, DIRTY_RATIO_MIN};
 use types::{NodeId, Offset, RangeId, TopicId, WallTime};
 
 use super::erasure::{self, Erasure};
@@ -61,7 +57,7 @@ impl Backlog {
 
     fn of_compaction(ctx: &Context, id: RangeId) -> Option<Self> {
         let vnode = ctx.meta.state_for(id.topic);
-        let Topic { settings, ledgers, .. } =
+        let topic @ Topic { settings, ledgers, .. } =
             vnode.resolve(id.topic).ok().filter(|it| !it.is_importing())?.row();
         // Otherwise they would reach the limit at which the topic refuses transactions.
         let has_many_aborts = ledgers.abort_count() >= ctx.rt.config.compaction.aborts_max;
@@ -79,7 +75,8 @@ impl Backlog {
         let range = vnode.range(id)?;
         let state = range.compaction();
         let age = |at: WallTime| ctx.rt.confirmed_age_ms(at).unwrap_or(0);
-        let lag_min: u64 = value(settings, COMPACTION_LAG_MS_MIN)?;
+        let layers = ctx.meta.layers(topic);
+        let lag_min: u64 = layers.parse(COMPACTION_LAG_MS_MIN).value?;
         // A record of an open transaction may yet be aborted, and must supersede nothing.
         let stable_end = vnode.settled_transactions(id).map(|(end, _)| end);
 
@@ -115,9 +112,9 @@ impl Backlog {
             rows_visited += 1;
         }
 
-        let ratio: f64 = value(settings, DIRTY_RATIO_MIN)?;
+        let ratio: f64 = layers.parse(DIRTY_RATIO_MIN).value?;
         let is_worth_a_pass = dirty_bytes as f64 >= ratio * (dirty_bytes as f64 + clean_bytes as f64)
-            || oldest.map(age) >= Some(value(settings, COMPACTION_LAG_MS_MAX)?)
+            || oldest.map(age) >= Some(layers.parse(COMPACTION_LAG_MS_MAX).value?)
             || has_many_aborts
             // Its ratio will never rise.
             || range.state != RangeState::Active
@@ -125,7 +122,7 @@ impl Backlog {
         if !is_worth_a_pass {
             dirty.end = dirty.start;
         }
-        let retention: u64 = value(settings, DELETE_RETENTION_MS)?;
+        let retention: u64 = layers.parse(DELETE_RETENTION_MS).value?;
         let expiring = state.tombstones.iter().take_while(|(_, at)| age(*at) >= retention);
         let expire_below = expiring.last().map_or(state.expired, |(end, _)| *end);
         let is_due = !dirty.is_empty() || expire_below > state.expired || state.stall.is_some();
@@ -146,11 +143,6 @@ impl Backlog {
     pub(crate) fn is_due(&self) -> bool {
         self.is_due
     }
-}
-
-fn value<T: FromStr>(settings: &Settings, name: &str) -> Option<T> {
-    let own = settings.get(name).and_then(|text| text.trim().parse().ok());
-    own.or_else(|| settings::definition(name)?.default.parse().ok())
 }
 
 fn share(bytes: u64, part: u64, whole: u64) -> u64 {
@@ -220,7 +212,7 @@ pub(super) fn should_merge(
     let Some((before, at)) = last.sealed_at().zip(next.sealed_at()) else { return false };
     let vnode = ctx.meta.state_for(topic);
     let bounds = retention_bounds(&ctx.meta, topic);
-    let own = vnode.stored(topic).and_then(|row| row.settings.number(SEGMENT_BYTES));
+    let own = ctx.meta.config(topic).segment_bytes;
     let budgets = bounds.budgets.topic.into_iter().chain(bounds.budgets.node);
     let limits = budgets.map(|it| it / vnode.leaf_count_of(topic).max(1) as u64).chain(bounds.range_bytes());
     let size = own.unwrap_or(u64::MAX).min(ctx.rt.config.segment_bytes);

@@ -4,18 +4,20 @@
 
 use std::cell::RefCell;
 use std::sync::Arc;
+use std::time::Duration;
 
 use metadata::cluster::{Cluster, Command, Declaration, PolicyName};
 use metadata::vnode::Topic;
 use types::collections::SortedMap;
 use types::settings::{self, Binding, Defaults, Layers, Scope, Settings, Source, Sourced, TopicConfig};
-use types::{NodeId, TopicId, quorum};
+use types::{GroupName, NodeId, TopicId, quorum};
 
 use super::Catalog;
 use crate::api::action::LogEvent;
 use crate::api::config::{Config, Placement};
+use crate::api::kafka;
 use crate::api::settings::{
-    OverriddenSetting, ReportedSetting, apply, declaration, node_defaults, variable_text,
+    BROKER_CONFIG, OverriddenSetting, ReportedSetting, apply, declaration, node_defaults, variable_text,
 };
 use crate::runtime::{InternalEvent, Runtime};
 
@@ -29,6 +31,8 @@ pub(crate) struct NodeSettings {
     configured: Declaration,
     overridden: Vec<OverriddenSetting>,
     defaults: Defaults,
+    /// Those of a group that has none.
+    none: Settings,
     /// A copy of the configuration's, for the rules that have only the catalog.
     pub(in crate::metadata) placement: Placement,
     /// The key is all that a topic's row contributes, so only a change of the cluster's metadata clears this.
@@ -56,7 +60,8 @@ impl NodeSettings {
             node: config.node,
             configured,
             overridden: Vec::new(),
-            defaults: Defaults { live: Settings::default(), environment },
+            none: Settings::default(),
+            defaults: Defaults { environment, ..Defaults::default() },
             placement: config.placement.clone(),
             resolved: RefCell::default(),
             #[cfg(test)]
@@ -89,7 +94,12 @@ impl NodeSettings {
         for (name, own) in &self.configured {
             environment = environment.with(name, cluster.effective_setting(self.node, name, &own.text));
         }
-        let defaults = Defaults { live: cluster.live_settings().clone(), environment };
+        let broker = cluster.broker_settings(self.node).cloned().unwrap_or_default();
+        let defaults = Defaults { broker, live: cluster.live_settings().clone(), environment };
+        let level = defaults.get(settings::LOG_LEVEL).live();
+        if level != self.defaults.get(settings::LOG_LEVEL).live() {
+            rt.log(LogEvent::LogLevelChanged(level.map(str::to_owned)));
+        }
         let overridden = self.overridden_by(&defaults);
         if overridden != self.overridden {
             apply(&mut rt.config, &defaults);
@@ -106,17 +116,20 @@ impl NodeSettings {
 
     fn overridden_by(&self, defaults: &Defaults) -> Vec<OverriddenSetting> {
         let mut overridden = Vec::new();
-        for definition in settings::ALL {
-            let Some(variable) = definition.variable else { continue };
+        for definition in settings::ALL.iter().filter(|definition| definition.needs_agreement()) {
             let name = definition.name;
+            let text = |value: &str| match definition.variable {
+                Some(_) => variable_text(name, value),
+                None => format!("{}={value}", definition.broker_name.unwrap_or(name)),
+            };
             let configured = &*self.configured[name].text;
             let effective = defaults.get(name);
             if effective.value != configured {
                 overridden.push(OverriddenSetting {
                     name,
-                    variable,
-                    configured: variable_text(name, configured),
-                    effective: variable_text(name, effective.value),
+                    variable: definition.variable.unwrap_or(BROKER_CONFIG),
+                    configured: text(configured),
+                    effective: text(effective.value),
                     is_live: effective.source == Source::Cluster,
                     has_default: configured == definition.default,
                 });
@@ -151,7 +164,7 @@ impl NodeSettings {
     }
 
     fn reload(&mut self, config: &Config) {
-        let Defaults { live, environment } = &mut self.defaults;
+        let Defaults { live, environment, .. } = &mut self.defaults;
         for (name, value) in Self::new(config).defaults.environment.iter() {
             if live.get(name).is_none() && environment.get(name) != Some(value) {
                 environment.merge([(name.to_owned(), Some(value.to_owned()))]);
@@ -171,6 +184,11 @@ impl Catalog {
 
     pub(crate) fn layers<'a>(&'a self, topic: &'a Topic) -> Layers<'a> {
         topic.layers(self.cluster(), self.defaults())
+    }
+
+    pub(crate) fn group_layers(&self, group: &GroupName) -> Layers<'_> {
+        let own = self.cluster().group_settings().get(group);
+        self.defaults().layers(Binding::None, own.unwrap_or(&self.settings().none))
     }
 
     /// The settings in effect for a topic. One that is unknown has the cluster's.
@@ -222,10 +240,18 @@ impl Catalog {
                     let replicas = layers.resolve().replicas.value.min(self.cluster().nodes().count());
                     quorum::ack_count(replicas.max(1)).to_string()
                 }
+                (settings::CONSUMER_HEARTBEAT_MS, Source::Default) => {
+                    let session_ms: Option<u64> = layers.parse(settings::CONSUMER_SESSION_MS).value;
+                    let consumer_session_timeout = Duration::from_millis(session_ms.unwrap_or_default());
+                    let config = kafka::Config { consumer_session_timeout, ..kafka::Config::default() };
+                    config.consumer_heartbeat_interval().as_millis().to_string()
+                }
                 _ if is_topic => self.shown_value(definition.name, found).to_owned(),
                 _ => found.value.to_owned(),
             };
-            reported.push(ReportedSetting { definition, value, source: found.source });
+            let source =
+                if scope == Scope::Group && found.is_chosen() { Source::Group } else { found.source };
+            reported.push(ReportedSetting { definition, value, source });
         }
         reported
     }

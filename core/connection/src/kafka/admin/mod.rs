@@ -78,6 +78,7 @@ impl From<Reason> for Failure {
             Reason::TooManyTopics | Reason::RangeLimit | Reason::TooManyRanges => ErrorCode::PolicyViolation,
             Reason::InvalidReplicationFactor => ErrorCode::InvalidReplicationFactor,
             Reason::PolicyViolation => ErrorCode::PolicyViolation,
+            Reason::DeletionDisabled => ErrorCode::TopicDeletionDisabled,
             Reason::InternalError => ErrorCode::UnknownServerError,
             Reason::TopicDeleting | Reason::Timeout => ErrorCode::RequestTimedOut,
             _ if reason.is_retriable() => ErrorCode::RequestTimedOut,

@@ -55,7 +55,7 @@ fn first_reply_assigns_partitions_and_strangers_stay_out() {
     let topic = create(broker, "t");
     let joined = call(broker, "consumer", 0, join().with_member_id(string("")));
     assert_eq!((topics(&joined), joined.member_epoch), ([topic].into(), 1));
-    assert_eq!(joined.heartbeat_interval_ms, 3000, "librdkafka's timeout for a heartbeat");
+    assert_eq!(joined.heartbeat_interval_ms, 5000, "librdkafka's timeout for a heartbeat");
     let group = description(broker, "consumer");
     let id = joined.member_id.unwrap();
     assert_eq!((&*group.group_state, &*group.assignor_name), ("Stable", "uniform"));

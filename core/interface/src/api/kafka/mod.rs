@@ -191,8 +191,15 @@ pub struct Config {
     pub partitions: u32,
     /// How long the first rebalance of an empty group waits for more members.
     pub group_initial_delay: Duration,
-    /// The session timeouts that members of classic groups may ask for.
-    pub group_session_timeouts: std::ops::RangeInclusive<Duration>,
+    /// The shortest session timeout that a member of a classic group may ask for.
+    pub group_session_timeout_min: Duration,
+    pub group_session_timeout_max: Duration,
+    /// The interval of heartbeats under the `consumer` protocol, if one is set.
+    pub consumer_heartbeat: Option<Duration>,
+    pub classic_members_max: usize,
+    pub consumer_members_max: usize,
+    /// The settings of the table that the node was started with, and that have no field.
+    pub defaults: types::settings::Settings,
     /// The session timeout in groups of the `consumer` protocol, whose members do not choose one.
     pub consumer_session_timeout: Duration,
     pub group_migration: consumer_groups::MigrationPolicy,
@@ -205,12 +212,15 @@ pub struct Config {
 }
 
 impl Config {
-    /// How often members of the `consumer` protocol send a heartbeat: every 3 s by default.
+    /// How often members of the `consumer` protocol send a heartbeat: every 5 s by default.
     ///
     /// Moving a partition takes up to two intervals. But librdkafka also uses the interval as the heartbeat's
     /// timeout, and then drops the connection with its other requests, so it must outlast a slow fsync.
     pub fn consumer_heartbeat_interval(&self) -> Duration {
-        (self.consumer_session_timeout / 15).clamp(Duration::from_secs(1), Duration::from_secs(5))
+        let session = self.consumer_session_timeout;
+        let default = (session / 9).clamp(Duration::from_secs(1), Duration::from_secs(5)).min(session / 3);
+        // The cluster's session timeout may have fallen below a group's own interval.
+        self.consumer_heartbeat.filter(|interval| *interval < session).unwrap_or(default)
     }
 }
 
@@ -223,7 +233,12 @@ impl Default for Config {
             auto_create: false,
             partitions: 1,
             group_initial_delay: Duration::from_secs(3),
-            group_session_timeouts: Duration::from_secs(6)..=Duration::from_secs(1800),
+            group_session_timeout_min: Duration::from_secs(6),
+            group_session_timeout_max: Duration::from_secs(1800),
+            consumer_heartbeat: None,
+            classic_members_max: types::limits::KAFKA_GROUP_MEMBERS_MAX,
+            consumer_members_max: types::limits::KAFKA_GROUP_MEMBERS_MAX,
+            defaults: types::settings::Settings::default(),
             consumer_session_timeout: Duration::from_secs(45),
             group_migration: consumer_groups::MigrationPolicy { upgrades: true, downgrades: true },
             group_retention: Duration::from_secs(7 * 24 * 3600),

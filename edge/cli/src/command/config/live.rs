@@ -21,7 +21,12 @@ struct Risk {
     effect: &'static str,
 }
 
-const RISKS: [Risk; 7] = [
+const RISKS: [Risk; 8] = [
+    Risk {
+        name: "producer.id.expiration.ms",
+        direction: Ordering::Less,
+        effect: "a Kafka producer's late retry can be stored twice",
+    },
     Risk {
         name: "trash.retention.ms",
         direction: Ordering::Less,
@@ -71,7 +76,7 @@ pub(crate) enum Command {
     /// A value of the cluster overrides the nodes' environment until you unset it. If a lower limit deletes
     /// existing records, the command shows how many and asks first.
     Set {
-        /// Such as retention.ms=7d, retention.topic.bytes=10GiB or retention.ms=off
+        /// Such as retention.ms=7d, retention.topic.bytes=10GiB, retention.ms=off or log.level=debug
         #[arg(value_name = "NAME=VALUE", required = true, allow_negative_numbers = true)]
         settings: Vec<String>,
         #[command(flatten)]
@@ -100,6 +105,12 @@ pub(crate) struct Target {
     /// Use this policy's settings instead of the cluster's
     #[arg(long)]
     policy: Option<String>,
+    /// Use the settings of the node with this broker id or name instead of the cluster's
+    #[arg(long, conflicts_with_all = ["topic", "policy", "group"])]
+    node: Option<String>,
+    /// Use this Kafka consumer group's settings instead of the cluster's
+    #[arg(long, conflicts_with_all = ["topic", "policy"])]
+    group: Option<String>,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -109,10 +120,12 @@ pub(crate) struct Target {
 
 impl Target {
     fn scope(&self) -> ConfigScope {
-        match (self.topic.clone(), self.policy.clone()) {
-            (Some(topic), _) => ConfigScope::Topic(Some(topic.into())),
-            (None, Some(policy)) => ConfigScope::Policy(Some(policy.into())),
-            (None, None) => ConfigScope::Cluster,
+        match self {
+            Self { topic: Some(topic), .. } => ConfigScope::Topic(Some(topic.clone().into())),
+            Self { policy: Some(policy), .. } => ConfigScope::Policy(Some(policy.clone().into())),
+            Self { node: Some(node), .. } => ConfigScope::Broker(Some(node.clone().into())),
+            Self { group: Some(group), .. } => ConfigScope::Group(Some(group.clone().into())),
+            _ => ConfigScope::Cluster,
         }
     }
 }
@@ -172,9 +185,11 @@ fn find(name: &str) -> anyhow::Result<&'static Definition> {
 
 fn wrong_scope(definition: &Definition, scope: Scope) -> anyhow::Error {
     let advice = if definition.has_scope(Scope::Cluster) {
-        "leave out --topic and --policy"
+        "leave out --topic, --policy, --node and --group"
     } else if definition.has_scope(Scope::Topic) {
         "use --topic"
+    } else if definition.has_scope(Scope::Group) {
+        "use --group"
     } else {
         "use --policy"
     };
@@ -184,6 +199,7 @@ fn wrong_scope(definition: &Definition, scope: Scope) -> anyhow::Error {
 /// Replaces `on`, `off` and units by the plain value that the broker stores.
 fn plain_value(definition: &Definition, text: &str) -> String {
     let plain = match text {
+        _ if definition.name == settings::LOG_LEVEL => Some(text.to_ascii_uppercase()),
         "off" => definition.kind.off().map(str::to_owned),
         "on" if definition.kind == settings::Kind::Boolean => Some("true".to_owned()),
         _ if text.parse::<i128>().is_ok() => None,
@@ -260,9 +276,18 @@ async fn show(client: &Client, target: &Target, names: &[&str]) -> anyhow::Resul
     for warning in &config.warnings {
         print::note(&format_args!("warning: {}", print::printable(warning)));
     }
+    for (broker, own) in &config.brokers {
+        for (name, value) in own.iter().filter(|(name, _)| names.is_empty() || names.contains(&name.as_str()))
+        {
+            print::note(&print::printable(&format!("note: the broker {broker} has its own {name}={value}")));
+        }
+    }
     let policy = print::printable(config.policy.as_deref().unwrap_or_default());
     let mut table = Table::new(&["SETTING", "VALUE", "SOURCE"]);
-    for ConfigValue { name, value, source, overridden } in config.settings {
+    for ConfigValue { name, value, source, overridden, has_effect } in config.settings {
+        if !has_effect && source == ConfigSource::Default && names.is_empty() {
+            continue;
+        }
         if let Some(own) = overridden.filter(|_| source != ConfigSource::Cluster) {
             let own = print::printable(&own);
             print::note(&format_args!(
@@ -273,13 +298,16 @@ async fn show(client: &Client, target: &Target, names: &[&str]) -> anyhow::Resul
             ConfigSource::Default => "default".to_owned(),
             ConfigSource::Environment => "environment".to_owned(),
             ConfigSource::Cluster => "cluster".to_owned(),
+            ConfigSource::Broker => "broker".to_owned(),
+            ConfigSource::Group => "group".to_owned(),
             ConfigSource::Topic => "topic".to_owned(),
             ConfigSource::Policy => format!("policy \"{policy}\""),
             ConfigSource::UndefinedPolicy => format!("policy \"{policy}\" (undefined)"),
             ConfigSource::Recall => "recall".to_owned(),
         };
         let value = if value.is_empty() { "-".to_owned() } else { print::printable(&value) };
-        table.row(vec![name, value, source]);
+        let mark = if has_effect { "" } else { " (no effect)" };
+        table.row(vec![name, value, source + mark]);
     }
     Ok(table.print("(no settings)")?)
 }

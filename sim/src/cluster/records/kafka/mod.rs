@@ -166,7 +166,8 @@ impl Kafka {
         if self.is_enabled() {
             config.kafka.address = Some(format!("{}:9092", config.identity.name).into());
             config.kafka.group_initial_delay = Duration::from_millis(300);
-            config.kafka.group_session_timeouts = self.session_timeout()..=self.session_timeout();
+            config.kafka.group_session_timeout_min = self.session_timeout();
+            config.kafka.group_session_timeout_max = self.session_timeout();
             config.kafka.consumer_session_timeout = self.session_timeout();
         }
     }

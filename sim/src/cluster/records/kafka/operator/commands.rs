@@ -504,9 +504,9 @@ impl World {
 
     fn pick_scope(&mut self, to: Target) -> ConfigScope {
         match self.pick(&[Scope::Cluster, Scope::Policy, Scope::Topic]) {
-            Scope::Cluster => ConfigScope::Cluster,
             Scope::Policy => ConfigScope::Policy(text(POLICY)),
             Scope::Topic => ConfigScope::Topic(to.name()),
+            _ => ConfigScope::Cluster,
         }
     }
 
@@ -515,9 +515,9 @@ impl World {
         let changes = self.random_changes(scope, if scope == Scope::Policy { 0.25 } else { 0.1 });
         let model = &mut self.careless().model;
         match scope {
-            Scope::Cluster => model.cluster.add(&changes),
             Scope::Policy => model.policies.add(&changes),
             Scope::Topic => model.topics[to.topic].asked.add(&changes),
+            _ => model.cluster.add(&changes),
         }
         changes
     }

@@ -86,6 +86,7 @@ impl World {
         let model = &state(self).model;
         let rows = (0..model.topics.len()).filter_map(|topic| model.row(topic));
         let needed = rows.filter_map(|row| row.settings.number(MIN_INSYNC_REPLICAS)).max().unwrap_or(1);
+        let needed = model.cluster.numbers(MIN_INSYNC_REPLICAS).fold(needed, u64::max);
         for _ in self.nodes.len()..needed as usize {
             let id = self.add_node();
             self.boot(id)?;

@@ -249,7 +249,8 @@ impl Model {
         now: u64,
     ) -> Result<u64, Violation> {
         let compacts = self.may_compact(topic);
-        let drops_tombstones = compacts && self.chosen(topic, DELETE_RETENTION_MS).next().is_some();
+        let drops_tombstones =
+            compacts && self.lowest_limit(topic, |name| name == DELETE_RETENTION_MS).is_some();
         let mut gone = 0;
         for history in self.topics[topic].histories.values() {
             for (index, &number) in history.iter().enumerate() {

@@ -81,6 +81,8 @@ fn values(definition: &'static Definition) -> &'static [&'static str] {
         settings::TIMESTAMP_TYPE => &["CreateTime"],
         // The checks of the Raft groups assume one size for the whole run.
         "vnode.replication.factor" => &[],
+        // The clients rely on the timeouts that the nodes start with, and on creating each topic themselves.
+        _ if definition.broker_name.is_some() && !definition.is_kafka => &[],
         _ => match definition.kind {
             Kind::Boolean => &["true", "false"],
             Kind::Choice(choices) => choices,
@@ -121,7 +123,9 @@ impl World {
             if state(self).settings.contains(&definition.name) && self.chance(share * weight) {
                 let value = values(definition).choose(&mut self.records.rng).copied();
                 let is_removed = self.chance(0.1);
-                changes.insert(definition.name, value.filter(|_| !is_removed));
+                // Such as a cleanup policy for the cluster, which would void the other changes.
+                let is_refused = settings::check(scope, definition.name, value).is_err();
+                changes.insert(definition.name, value.filter(|_| !is_removed && !is_refused));
             }
         }
         changes
