@@ -276,6 +276,7 @@ fn configs(it: &mut Session) {
     let resources = [(TOPIC, "k"), (4, "1")].map(|(kind, name)| {
         new!(DescribeConfigsResource { resource_type: kind, resource_name: name.into() })
     });
+    it.send(ListConfigResourcesRequest::default());
     it.send(new!(DescribeConfigsRequest { resources: resources.into() }));
 }
 

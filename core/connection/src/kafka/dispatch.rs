@@ -103,6 +103,7 @@ requests! {
     DeleteTopics => admin::delete_topics [responses.error_code];
     CreatePartitions => admin::create_partitions [results.error_code];
     DescribeConfigs => admin::describe_configs [results.error_code];
+    ListConfigResources => admin::list_config_resources [error_code];
     AlterConfigs => admin::alter_configs [responses.error_code];
     IncrementalAlterConfigs => admin::incremental_alter_configs [responses.error_code];
     DescribeAcls => admin::describe_acls [error_code];

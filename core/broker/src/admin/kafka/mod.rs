@@ -1,5 +1,6 @@
 //! Answers the node requests behind Kafka's Metadata and administration requests.
 
+mod configs;
 pub(super) mod directory;
 pub(super) mod native_members;
 pub(super) mod topic_ids;
@@ -10,16 +11,13 @@ use metadata::cluster::NodeState;
 use metadata::vnode::{self, Vnode};
 use storage::store::Status;
 use types::collections::SortedSet;
-use types::settings::{Binding, ELASTIC_ROUTING, FIXED_ROUTING, KEY_ROUTING, Scope, Settings, Source};
 use types::{SegmentId, TopicId, TopicName};
 use wire::Reason;
 
 use super::raft_status::PartialReply;
 use super::{Admin, Outcome, ready, text, topics};
 use crate::api::event::{RequestId, VolumeSpace};
-use crate::api::kafka::admin::{
-    Cluster, LogDir, Member, Partition, Reply, Request, Setting, Topic, VisibleTopic,
-};
+use crate::api::kafka::admin::{Cluster, LogDir, Member, Partition, Reply, Request, Topic, VisibleTopic};
 use crate::api::kafka::{Listener, Request as AnyRequest};
 use crate::api::session::{Operation, Resource, Session};
 use crate::auth;
@@ -60,14 +58,24 @@ impl Admin {
             }
             Request::Settings { topic, .. } => {
                 let topic = ctx.meta.resolve_for_kafka(&topic).map_err(|_| Reason::NoSuchTopic)?;
-                ready(settings(&ctx.meta, Some(topic.row())))
+                ready(configs::of_topic(&ctx.meta, Some(topic.row())))
             }
             Request::Violation(topic, changes) => {
                 let topic = ctx.meta.resolve_for_kafka(&topic).map_err(|_| Reason::NoSuchTopic)?;
                 ready(Reply::Violation(super::settings::explain_violation(&ctx.meta, topic.row(), &changes)))
             }
-            Request::DefaultSettings => ready(settings(&ctx.meta, None)),
-            Request::BrokerSettings => ready(broker_settings(ctx, session)?),
+            Request::DefaultSettings => ready(configs::of_topic(&ctx.meta, None)),
+            Request::BrokerSettings => {
+                ready(configs::of_broker(ctx, &cluster(ctx, session, Listener::Main)?))
+            }
+            Request::GroupSettings(group) => ready(configs::of_group(&ctx.meta, &group)),
+            Request::ConfiguredGroups => {
+                ready(Reply::ConfiguredGroups(ctx.meta.cluster().group_settings().keys().cloned().collect()))
+            }
+            Request::Conflict(scope, changes) => {
+                let changes = super::settings::parse(scope.kind(), &changes)?;
+                ready(Reply::Violation(super::settings::conflict(&ctx.meta, &scope, &changes)))
+            }
             Request::LogDir { after } => ready(log_dir(ctx, session, after, self.observations().log_space())),
             Request::Rules { filter, after, .. } => {
                 ready(Reply::Rules(super::acls::list(ctx, &filter, after.as_deref(), usize::MAX)?))
@@ -98,9 +106,12 @@ pub(super) fn reported_metadata(request: &AnyRequest) -> Option<Freshness<'_>> {
         AnyRequest::Admin(Request::Topic(topic) | Request::Settings { topic, .. }) => {
             Some(Freshness::Topic(Some(topic.as_str().as_bytes())))
         }
-        AnyRequest::Admin(Request::AllTopics | Request::TopicNames(_) | Request::DefaultSettings) => {
-            Some(Freshness::Cluster)
-        }
+        AnyRequest::Admin(
+            Request::AllTopics
+            | Request::TopicNames(_)
+            | Request::DefaultSettings
+            | Request::ConfiguredGroups,
+        ) => Some(Freshness::Cluster),
         _ => None,
     }
 }
@@ -223,66 +234,6 @@ fn describe_partitions(
         leader_epoch: row.name_epoch,
         partitions: numbers.map_while(partition).collect(),
     })
-}
-
-/// All of Kafka's settings, and those of ours that the topic sets. Without a topic, the defaults.
-fn settings(meta: &Catalog, topic: Option<&vnode::Topic>) -> Reply {
-    let none = Settings::default();
-    let layers = match topic {
-        Some(topic) => meta.layers(topic),
-        None => meta.defaults().layers(Binding::None, &none),
-    };
-    let mut settings = Vec::new();
-    for reported in meta.report(Scope::Topic, layers) {
-        let name = reported.definition.name;
-        // Kafka reports the factor in Metadata. Among the configs, Terraform would see it as drift.
-        if name == types::settings::REPLICAS {
-            continue;
-        }
-        let is_own = layers.own.get(name).is_some();
-        // An inherited limit may exceed Kafka's integers.
-        let overflows = reported.value.parse().is_ok_and(|number: u64| i64::try_from(number).is_err());
-        let value = if overflows { i64::MAX.to_string() } else { reported.value };
-        // Otherwise `retention.bytes=-1` would hide a maximum that deletes records.
-        let is_maximum =
-            [types::settings::RETENTION_RANGE_BYTES, types::settings::RETENTION_TOPIC_BYTES].contains(&name);
-        if reported.definition.is_kafka || is_own || (is_maximum && value != types::settings::OFF) {
-            // Tools that manage topics take a live value of an unknown name for drift.
-            let is_live = reported.source == Source::Cluster && !is_maximum;
-            settings.push(Setting { name, value, is_own, is_live });
-        }
-    }
-    if let Some(topic) = topic {
-        let routing = if topic.is_fixed() { FIXED_ROUTING } else { ELASTIC_ROUTING };
-        settings.push(Setting {
-            name: KEY_ROUTING,
-            value: routing.to_owned(),
-            is_own: false,
-            is_live: false,
-        });
-    }
-    Reply::Settings(settings)
-}
-
-fn broker_settings(ctx: &Context, session: &Session) -> Result<Reply, Reason> {
-    let kafka = &ctx.rt.config.kafka;
-    let mut cluster = cluster(ctx, session, Listener::Main)?;
-    let rack = cluster.brokers.remove(&cluster.local).and_then(|broker| broker.rack);
-    let all = [
-        ("auto.create.topics.enable", kafka.auto_create.to_string()),
-        ("broker.id", cluster.local.to_string()),
-        ("default.replication.factor", cluster.replication_factor.to_string()),
-        ("delete.topic.enable", true.to_string()),
-        ("group.initial.rebalance.delay.ms", kafka.group_initial_delay.as_millis().to_string()),
-        ("node.id", cluster.local.to_string()),
-        ("num.partitions", kafka.partitions.to_string()),
-        ("offsets.retention.minutes", (kafka.group_retention.as_secs() / 60).to_string()),
-        ("transactional.id.expiration.ms", kafka.transactional_id_retention.as_millis().to_string()),
-    ];
-    let all = all.into_iter().chain(rack.map(|rack| ("broker.rack", rack)));
-    Ok(Reply::Settings(
-        all.map(|(name, value)| Setting { name, value, is_own: false, is_live: false }).collect(),
-    ))
 }
 
 fn log_dir(ctx: &Context, session: &Session, after: Option<SegmentId>, space: Option<VolumeSpace>) -> Reply {

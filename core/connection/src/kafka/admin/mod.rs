@@ -25,7 +25,9 @@ pub(super) use self::acls::{create_acls, delete_acls, describe_acls};
 pub(super) use self::cluster::{
     cluster_id, describe_client_quotas, describe_cluster, describe_log_dirs, list_partition_reassignments,
 };
-pub(super) use self::configs::{alter_configs, describe_configs, incremental_alter_configs};
+pub(super) use self::configs::{
+    alter_configs, describe_configs, incremental_alter_configs, list_config_resources,
+};
 pub(super) use self::controller::{describe_quorum, unregister_broker, update_features};
 pub(super) use self::metadata::metadata;
 pub(super) use self::partitions::describe_topic_partitions;

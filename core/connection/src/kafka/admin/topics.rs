@@ -82,7 +82,8 @@ async fn create_topic(
     let partitions = partition_count(cluster, topic)?;
     let mut changes = Changes::default();
     for config in &topic.configs {
-        ensure(config.value.is_some(), ErrorCode::InvalidConfig, "A topic config cannot be null.")?;
+        let message = format!("Null value not supported for topic configs: {}", config.name);
+        ensure(config.value.is_some(), ErrorCode::InvalidConfig, &message)?;
         changes.set(&config.name, config.value.as_deref())?;
     }
     let mut settings = changes.to_wire();

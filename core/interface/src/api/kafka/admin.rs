@@ -6,9 +6,12 @@ use bytes::Bytes;
 use placement::rank::{Item, rank, round_robin};
 use types::acl::{Filter, Operations, Rule};
 use types::collections::{SharedSort, SortedMap, SortedSet};
-use types::{Codec, NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, TopicName, WallTime};
+use types::settings::{Source, Sourced};
+use types::{
+    Codec, GroupName, NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, TopicName, WallTime,
+};
 use wire::Reason;
-use wire::request::SettingChanges;
+use wire::request::{ConfigScope, SettingChanges};
 use wire::response::RulePage;
 
 use super::{Access, Listener, Needs};
@@ -36,12 +39,18 @@ pub enum Request {
         topic: TopicName,
         to_change: bool,
     },
-    /// Why the topic's policy refuses these changes.
+    /// Why the topic's policy, or its other settings, refuse these changes.
     Violation(TopicName, SettingChanges),
     /// The [`Reply::Settings`] of a new topic.
     DefaultSettings,
-    /// The [`Reply::Settings`] of this node that are not defaults for topics.
+    /// The [`Reply::Settings`] of this node.
     BrokerSettings,
+    /// The [`Reply::Settings`] of a group, which need not exist.
+    GroupSettings(GroupName),
+    /// The groups that have settings of their own.
+    ConfiguredGroups,
+    /// Why the cluster or a group cannot have these values, as a [`Reply::Violation`].
+    Conflict(ConfigScope, SettingChanges),
     /// One page of the local replicas.
     LogDir {
         after: Option<SegmentId>,
@@ -107,7 +116,17 @@ impl Request {
                 (operation, resource) => Needs::on(operation, resource),
             },
             Self::LogDir { .. } => Needs::on(Operation::Describe, Resource::Cluster),
-            Self::Cluster(_) | Self::DefaultSettings | Self::BrokerSettings => Needs::default(),
+            Self::Cluster(_) | Self::DefaultSettings => Needs::default(),
+            Self::BrokerSettings | Self::ConfiguredGroups => {
+                Needs::on(Operation::DescribeConfigs, Resource::Cluster)
+            }
+            Self::GroupSettings(group) => {
+                Needs::on(Operation::DescribeConfigs, Resource::Group(group.as_bytes()))
+            }
+            Self::Conflict(ConfigScope::Group(Some(group)), _) => {
+                Needs::on(Operation::AlterConfigs, Resource::Group(group))
+            }
+            Self::Conflict(..) => Needs::on(Operation::AlterConfigs, Resource::Cluster),
             // The replies leave out the topics that the session may not see.
             Self::AllTopics | Self::LedElsewhere(..) | Self::TopicNames(_) | Self::Operations(_) => {
                 Needs::default()
@@ -133,6 +152,7 @@ pub enum Reply {
     /// In request order. Errors other than `NoSuchTopic` and `PermissionDenied` are transient.
     TopicNames(Vec<Result<Bytes, Reason>>),
     Settings(Vec<Setting>),
+    ConfiguredGroups(Vec<GroupName>),
     /// `None` if it does not refuse them any more.
     Violation(Option<String>),
     LogDir(LogDir),
@@ -290,15 +310,23 @@ impl Cluster {
     }
 }
 
-/// A setting under Kafka's name.
+/// A setting of the table, or a read-only fact under Kafka's name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setting {
     pub name: &'static str,
     pub value: String,
-    /// Whether it was set on the topic.
-    pub is_own: bool,
-    /// Whether the value is the cluster's live one.
-    pub is_live: bool,
+    /// [`Source::Topic`] exactly if it was set on the topic, even where a policy overrides it.
+    pub source: Source,
+    /// The values of the broker and the cluster, the strongest first. Empty for a named topic.
+    pub inherited: Vec<Sourced<String>>,
+}
+
+impl Setting {
+    /// One that cannot be changed while the node runs.
+    #[must_use]
+    pub fn fact(name: &'static str, value: impl ToString) -> Self {
+        Self { name, value: value.to_string(), source: Source::Environment, inherited: Vec::new() }
+    }
 }
 
 /// A node's log directory.

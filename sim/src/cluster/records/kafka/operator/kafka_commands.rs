@@ -41,6 +41,7 @@ pub(super) fn role(key: ApiKey) -> Role {
         ApiKey::AlterConfigs => procedure(2, replace_settings),
         ApiKey::IncrementalAlterConfigs => procedure(3, change_settings),
         ApiKey::DescribeConfigs => harmless(describe_settings),
+        ApiKey::ListConfigResources => plain::<messages::ListConfigResourcesRequest>(),
         ApiKey::DescribeProducers => harmless(describe_producers),
         ApiKey::CreateAcls => harmless(create_acl),
         ApiKey::DeleteAcls => harmless(delete_acls),

@@ -1,0 +1,49 @@
+//! Values that are valid alone, but not together.
+
+use super::{
+    COMPACTION_LAG_MS_MAX, COMPACTION_LAG_MS_MIN, CONSUMER_HEARTBEAT_MS, CONSUMER_SESSION_MS, Changes,
+    Layers, MIN_DOMAINS, REPLICAS, Scope,
+};
+
+/// The first of each pair must not exceed the second.
+const ORDERED: [[&str; 2]; 9] = [
+    [MIN_DOMAINS, REPLICAS],
+    [COMPACTION_LAG_MS_MIN, COMPACTION_LAG_MS_MAX],
+    ["group.session.timeout.ms", "group.hand.over.timeout.ms"],
+    ["group.min.session.timeout.ms", "group.max.session.timeout.ms"],
+    ["group.consumer.min.heartbeat.interval.ms", CONSUMER_HEARTBEAT_MS],
+    [CONSUMER_HEARTBEAT_MS, "group.consumer.max.heartbeat.interval.ms"],
+    ["group.consumer.min.session.timeout.ms", CONSUMER_SESSION_MS],
+    [CONSUMER_SESSION_MS, "group.consumer.max.session.timeout.ms"],
+    [CONSUMER_HEARTBEAT_MS, CONSUMER_SESSION_MS],
+];
+
+impl Layers<'_> {
+    /// Says which value of `changes` conflicts with another one in effect. The layers already have the changes.
+    /// Returning to an inherited value is always possible.
+    #[must_use]
+    pub fn conflict(&self, scope: Scope, changes: &Changes) -> Option<String> {
+        let number = |name: &str| self.get(name).value.parse::<u64>().ok();
+        let is_set = |name: &str| matches!(changes.get(name), Some(Some(_)));
+        for [lower, upper] in ORDERED {
+            // A topic may have fewer replicas than domains, unless its placement is strict.
+            let is_exempt = upper == REPLICAS && scope == Scope::Topic;
+            if is_exempt || !(is_set(lower) || is_set(upper)) {
+                continue;
+            }
+            if [lower, upper] == [CONSUMER_HEARTBEAT_MS, CONSUMER_SESSION_MS]
+                && number(lower) >= number(upper)
+            {
+                return Some(format!("{upper} must be greater than {lower}"));
+            }
+            if number(lower) > number(upper) {
+                return Some(if is_set(upper) {
+                    format!("{upper} must be greater than or equal to {lower}")
+                } else {
+                    format!("{lower} must be less than or equal to {upper}")
+                });
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,116 @@
+//! What each of Kafka's configs does here, for DescribeConfigs and the guide.
+
+use super::Definition;
+
+impl Definition {
+    /// `None` for a setting that Kafka lacks.
+    #[must_use]
+    pub fn description(&self) -> Option<&'static str> {
+        Some(match self.name {
+            "auto.create.topics.enable" => {
+                "Whether a client creates a topic by asking for it. It is on outside production."
+            }
+            "auto.leader.rebalance.enable" => {
+                "Whether leadership returns to the preferred replicas by itself."
+            }
+            "cleanup.policy" => {
+                "Whether old records are deleted, compacted, or both. The cluster's default is always `delete`."
+            }
+            "compression.gzip.level" => "The level at which the broker compresses with gzip.",
+            "compression.lz4.level" => "The level at which the broker compresses with LZ4.",
+            "compression.type" => "The codec in which Kafka producers' batches are stored.",
+            "compression.zstd.level" => "The level at which the broker compresses with Zstandard.",
+            "consumer.heartbeat.interval.ms" => {
+                "For `group.protocol=consumer`. Unless set, a ninth of the session timeout, from 1 to 5 s."
+            }
+            "consumer.session.timeout.ms" => {
+                "Time after which a silent member with `group.protocol=consumer` is removed."
+            }
+            "delete.retention.ms" => "How long a tombstone stays after its key's older records are gone.",
+            "delete.topic.enable" => "Whether topics can be deleted, by any protocol.",
+            "errors.deadletterqueue.group.enable" => {
+                "`true` is refused, because share groups are not offered."
+            }
+            "flush.messages" | "flush.ms" => "Has no effect: the node's own settings decide when it fsyncs.",
+            "follower.replication.throttled.rate" => {
+                "Bytes per second that a broker receives for throttled replicas."
+            }
+            "follower.replication.throttled.replicas" => {
+                "The replicas whose moves are throttled at the receiver."
+            }
+            "group.consumer.max.heartbeat.interval.ms" => "The highest heartbeat interval that can be set.",
+            "group.consumer.max.session.timeout.ms" => {
+                "The highest `consumer.session.timeout.ms` that can be set."
+            }
+            "group.consumer.max.size" => "Members of a group with `group.protocol=consumer`, at most 4,096.",
+            "group.consumer.migration.policy" => {
+                "The directions in which a group with members may change its protocol."
+            }
+            "group.consumer.min.heartbeat.interval.ms" => "The lowest heartbeat interval that can be set.",
+            "group.consumer.min.session.timeout.ms" => {
+                "The lowest `consumer.session.timeout.ms` that can be set."
+            }
+            "group.initial.rebalance.delay.ms" => {
+                "Time for which an empty classic group waits for more members."
+            }
+            "group.max.session.timeout.ms" => "The highest session timeout of a classic group's member.",
+            "group.max.size" => "Members of a classic group, at most 4,096.",
+            "group.min.session.timeout.ms" => "The lowest session timeout of a classic group's member.",
+            "kafka.transactional.id.retention.ms" => {
+                "Time after which an unused transactional id is deleted."
+            }
+            "leader.replication.throttled.rate" => {
+                "Bytes per second that a broker sends for throttled replicas."
+            }
+            "leader.replication.throttled.replicas" => {
+                "The replicas whose moves are throttled at the sender."
+            }
+            "local.retention.bytes" => "The size that a tiered partition keeps on the disks.",
+            "local.retention.ms" => "Age at which uploaded segments leave the disks.",
+            "max.compaction.lag.ms" => "Age at which records are compacted, whatever the dirty ratio.",
+            "max.decompressed.message.bytes" => {
+                "The largest record of a compressed batch, once it is decompressed."
+            }
+            "max.message.bytes" => "The largest batch of a Kafka producer, as compressed.",
+            "message.timestamp.after.max.ms" => "How far a Kafka record's timestamp may lie in the future.",
+            "message.timestamp.before.max.ms" => "How far a Kafka record's timestamp may lie in the past.",
+            "message.timestamp.type" => {
+                "The timestamps that Kafka consumers see. A change applies to new records."
+            }
+            "min.cleanable.dirty.ratio" => {
+                "The share of a partition that must be uncompacted before it is compacted."
+            }
+            "min.compaction.lag.ms" => "Age below which records are not compacted.",
+            "min.insync.replicas" => {
+                "Replicas that must store a write with `acks=all`. Every write also needs a majority."
+            }
+            "num.partitions" => "Partitions of a topic whose creator gives no count, at most 1,024.",
+            "producer.id.expiration.ms" => {
+                "Time after which a partition forgets an idle idempotent producer."
+            }
+            "remote.copy.lag.bytes" | "remote.copy.lag.ms" => {
+                "Has no effect: each backup uploads all new records."
+            }
+            "remote.log.copy.disable" => "Stops uploads, and keeps what was uploaded.",
+            "remote.log.delete.on.disable" => {
+                "Makes `remote.storage.enable=false` bring the uploaded records back to the disks."
+            }
+            "remote.storage.enable" => {
+                "Whether records are uploaded and backed up, once the cluster has a location."
+            }
+            "replication.factor" => {
+                "Replicas of the topics that were created without a factor, existing ones included."
+            }
+            "retention.bytes" => "The size that each partition keeps. Older segments are deleted.",
+            "retention.ms" => "Time from a segment's seal to its deletion. Record timestamps play no part.",
+            "segment.bytes" => "The largest size of a segment. `MALACHI_SEGMENT_MAX_BYTES` also applies.",
+            "segment.ms" => "Age at which a segment is sealed, but no sooner than after a second.",
+            "transaction.max.timeout.ms" => {
+                "The longest timeout that a transactional producer may ask for, at most a day."
+            }
+            "unclean.leader.election.enable" => "Has no effect: no election is unclean.",
+            _ if !self.has_effect => "Has no effect: it tunes Kafka's internals.",
+            _ => return None,
+        })
+    }
+}
