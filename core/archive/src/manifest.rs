@@ -41,6 +41,8 @@ pub struct Manifest {
     pub policies: Policies,
     /// The cluster's live settings.
     pub settings: Settings,
+    /// The own settings of Kafka groups.
+    pub group_settings: SortedMap<String, Settings>,
     pub shards: Vec<Shard>,
     /// What a restore takes in place of some topics of `shards`; see [`common_cut`](crate::common_cut).
     pub held: Option<Held>,
@@ -166,6 +168,7 @@ impl Manifest {
             rules: SortedSet::new(),
             policies: Policies::new(),
             settings: Settings::default(),
+            group_settings: SortedMap::new(),
             shards: Vec::new(),
             held: None,
             lags: SortedMap::new(),

@@ -1,7 +1,11 @@
-//! Reads and restores the cluster's live settings.
+//! Reads and restores the live settings of the cluster and of Kafka groups. Those of single brokers describe the
+//! old nodes, and are left out.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::Deserialize;
+use types::collections::SortedMap;
 use types::settings::{Settings, Source};
 use wire::Reason;
 use wire::request::{ConfigScope, SettingChanges};
@@ -17,6 +21,8 @@ const BACKUP_INTERVAL: &str = "tier.backup.interval.ms";
 #[derive(Deserialize)]
 struct Described {
     settings: Vec<Entry>,
+    #[serde(default)]
+    groups: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 #[derive(Deserialize)]
@@ -33,11 +39,26 @@ pub(crate) struct Additions {
     pub(crate) first: SettingChanges,
     /// Set once the topics are published.
     pub(crate) last: SettingChanges,
+    pub(crate) groups: SortedMap<String, Settings>,
+}
+
+async fn describe(cluster: &Cluster) -> Result<Described> {
+    let json = retry(async || cluster.client.describe_config(ConfigScope::Cluster).await).await?;
+    serde_json::from_slice(&json).map_err(|_| Error::bad_response())
+}
+
+pub(crate) async fn of_groups(cluster: &Cluster) -> Result<SortedMap<String, Settings>> {
+    let mut groups = SortedMap::new();
+    for (group, values) in describe(cluster).await?.groups {
+        let mut own = Settings::default();
+        own.merge(values.into_iter().map(|(name, value)| (name, Some(value))));
+        groups.insert(group, own);
+    }
+    Ok(groups)
 }
 
 pub(crate) async fn live(cluster: &Cluster) -> Result<Settings> {
-    let json = retry(async || cluster.client.describe_config(ConfigScope::Cluster).await).await?;
-    let described: Described = serde_json::from_slice(&json).map_err(|_| Error::bad_response())?;
+    let described = describe(cluster).await?;
     let mut live = Settings::default();
     for entry in described.settings {
         if entry.source == Source::Cluster.as_str() {
@@ -73,7 +94,7 @@ pub(crate) async fn plan(
         warnings.push(format!("the setting {name}={value} is not restored: {cause}"));
     }
     match configure(cluster, &additions.first, true).await {
-        Err(error) if error.is(Reason::InvalidSetting) => {
+        Err(error) if error.is(Reason::InvalidSetting) || error.is(Reason::TooFewNodes) => {
             let pairs = Vec::from_iter(wanted.iter().map(|(name, value)| format!("{name}={value}")));
             Err(Error::Target(format!(
                 "the backup's settings ({}) conflict with the cluster's; choose others with `malachi config set`",
@@ -90,4 +111,34 @@ pub(crate) async fn configure(cluster: &Cluster, changes: &SettingChanges, dry_r
         cluster.call(wire::Request::Configure { scope: ConfigScope::Cluster, settings, dry_run }).await?;
     }
     Ok(())
+}
+
+/// Gives their settings to the groups that have none yet. Returns warnings about the others.
+pub(crate) async fn restore_groups(
+    cluster: &Cluster,
+    wanted: &SortedMap<String, Settings>,
+) -> Result<Vec<String>> {
+    let existing = of_groups(cluster).await?;
+    let mut warnings = Vec::new();
+    for (group, own) in wanted {
+        if let Some(current) = existing.get(group) {
+            if current != own {
+                warnings.push(format!("the group {group:?} keeps its current settings"));
+            }
+            continue;
+        }
+        let scope = ConfigScope::Group(Some(group.clone().into()));
+        let mut settings = SettingChanges::default();
+        for (name, value) in own.to_changes() {
+            settings.0.push((name.into(), value.map(Bytes::from)));
+        }
+        match cluster.call(wire::Request::Configure { scope, settings, dry_run: false }).await {
+            Ok(_) => {}
+            Err(error) if error.is(Reason::InvalidSetting) || error.is(Reason::TooManyGroups) => {
+                warnings.push(format!("the settings of the group {group:?} are not restored: {error}"));
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(warnings)
 }

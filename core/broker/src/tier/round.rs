@@ -379,6 +379,10 @@ async fn new_manifest(job: &JobContext, tier: &Tier, survey: &Survey) -> (Manife
     }
     manifest.pinned = cluster.tier().pinned.clone();
     manifest.settings = cluster.live_settings().clone();
+    let groups = cluster.group_settings().iter();
+    manifest.group_settings = groups
+        .map(|(group, own)| (String::from_utf8_lossy(group.as_bytes()).into_owned(), own.clone()))
+        .collect();
     let describe = move || {
         let json = |policy| serde_json::Value::from(crate::api::policy::settings(policy)).to_string();
         let policies = cluster.policies().map(|(name, policy)| (name.to_string(), json(policy))).collect();

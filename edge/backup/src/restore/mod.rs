@@ -106,6 +106,7 @@ pub async fn restore(
     prepared.warnings.extend(access::restore_policies(cluster, &prepared.policies, options.dry_run).await?);
     prepared.warnings.extend(access::restore(cluster, &prepared.backup.manifest, options.dry_run).await?);
     if !options.dry_run {
+        prepared.warnings.extend(settings::restore_groups(cluster, &prepared.additions.groups).await?);
         for plan in &prepared.plans {
             plan.publish(cluster).await?;
         }
@@ -227,7 +228,10 @@ async fn prepare<'a>(
     warnings.extend(problems);
     let existing = access::policies(cluster).await?;
     let mut policies = access::decode_policies(&backup.manifest.policies)?;
-    let additions = settings::plan(cluster, &backup.manifest.settings, is_named, &mut warnings).await?;
+    let mut additions = settings::plan(cluster, &backup.manifest.settings, is_named, &mut warnings).await?;
+    if !is_named {
+        additions.groups = backup.manifest.group_settings.clone();
+    }
     let mut plans = Vec::new();
     let mut largest = 0;
     for ((_, topic), scan) in backup.labeled().into_iter().zip(scans) {

@@ -92,7 +92,9 @@ fn restore_brings_back_the_live_settings_and_forecasts_by_them() {
     brokers[1].allow_log("a live value overrides");
     let dir = source.dir.path().join("backup").display().to_string();
     ok(&source, "config set acl.strict=true retention.ms=off trash.retention.ms=2d vnode.prefer=old");
-    ok(&source, "config set tier.backup.interval.ms=1m");
+    ok(&source, "config set tier.backup.interval.ms=1m message.max.bytes=5MB");
+    ok(&source, "config set --node 1 message.max.bytes=7MB");
+    ok(&source, "config set --group g consumer.session.timeout.ms=50s");
     ok(&source, "topic create t");
     ok(&source, "produce t --sample 10");
     ok(&source, &format!("backup create {dir}"));
@@ -108,6 +110,7 @@ fn restore_brings_back_the_live_settings_and_forecasts_by_them() {
     );
     for (name, expected) in [
         ("acl.strict", "true\tcluster"),
+        ("max.message.bytes", "5000000\tcluster"),
         ("retention.ms", "-1\tcluster"),
         ("tier.backup.interval.ms", "60000\tcluster"),
         ("trash.retention.ms", "259200000\tcluster"),
@@ -115,6 +118,7 @@ fn restore_brings_back_the_live_settings_and_forecasts_by_them() {
     ] {
         assert_eq!(ok(&target, &format!("config get {name}")), format!("{name}\t{expected}\n"));
     }
+    assert!(ok(&target, "config get --group g").contains("consumer.session.timeout.ms\t50000\tgroup"));
 }
 
 #[test]
