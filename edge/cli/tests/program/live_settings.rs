@@ -135,3 +135,27 @@ fn placement_that_stops_writes_is_warned_of() {
         assert!(warnings.contains("writes are refused"), "{line}: {warnings}");
     }
 }
+
+#[test]
+fn log_level_changes_while_the_node_runs() {
+    let fixture = &Fixture::new().with("MALACHI_RETENTION_INTERVAL_MS", "1000");
+    let mut broker = fixture.start();
+    broker.allow_log("DEBUG");
+    assert_eq!(ok(fixture, "config set --node 1 log.level=debug"), "log.level\tDEBUG\tbroker\n");
+    broker.wait_for_output("retention sweep completed");
+    assert_eq!(ok(fixture, "config get log.level"), "log.level\tINFO\tdefault\n");
+    refused(fixture, "config set --node 2 log.level=debug", &["no_such_node"]);
+}
+
+#[test]
+fn topic_inherits_broker_configs_and_marks_those_without_effect() {
+    let fixture =
+        &Fixture::new().with("MALACHI_KAFKA_BROKER_CONFIG", "log.retention.hours=1 log.retention.bytes=9");
+    let _broker = fixture.start();
+    ok(fixture, "topic create t --set flush.ms=5");
+    assert_eq!(
+        ok(fixture, "config get --topic t flush.ms retention.bytes retention.ms"),
+        "flush.ms\t5\ttopic (no effect)\nretention.bytes\t9\tenvironment\nretention.ms\t3600000\tenvironment\n"
+    );
+    assert!(ok(fixture, "topic describe t").contains("5 (no effect)"));
+}

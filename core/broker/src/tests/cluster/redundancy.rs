@@ -156,6 +156,17 @@ fn min_insync_replicas_is_capped_at_the_factor_and_spares_acks_1() {
 }
 
 #[test]
+fn min_insync_replicas_of_the_cluster_applies_unless_the_topic_has_its_own() {
+    let (mut cluster, nodes) = with_setting(3, REPLICAS, "3");
+    let default = crate::tests::settings::set(ConfigScope::Cluster, MIN_INSYNC_REPLICAS, "3");
+    assert_eq!(cluster.call(0, default), Reply::DONE);
+    take_down(&mut cluster, nodes[2]);
+    assert_eq!(cluster.call(nodes[0], produce("t", &["b"])), failed(Reason::NotEnoughReplicas));
+    assert_eq!(cluster.call(nodes[0], alter("t", MIN_INSYNC_REPLICAS, "2")), Reply::DONE);
+    assert_eq!(cluster.call(nodes[0], produce("t", &["b"])), produced(1));
+}
+
+#[test]
 fn write_that_needs_every_replica_moves_to_a_spare_node() {
     let (mut cluster, nodes) = with_setting(4, MIN_INSYNC_REPLICAS, "3");
     compaction::configure(&mut cluster, |config| config.follower_lag_max = Duration::from_secs(600));

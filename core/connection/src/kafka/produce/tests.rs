@@ -128,6 +128,25 @@ fn both_the_sent_and_the_converted_size_are_limited() {
 }
 
 #[test]
+fn existing_topic_follows_the_defaults_of_the_cluster() {
+    let mut broker = with_topic(&[]);
+    let client = broker.connect("producer");
+    let defaults = [("max.message.bytes", "1000"), ("message.timestamp.type", "LogAppendTime")];
+    let settings = wire::request::SettingChanges(
+        defaults.map(|(name, value)| (name.into(), Some(value.into()))).to_vec(),
+    );
+    broker.native(wire::Request::Configure {
+        scope: wire::request::ConfigScope::Cluster,
+        settings,
+        dry_run: false,
+    });
+    let response = broker.call(client, 11, request([("t", 0, sized(2000, Codec::None))]));
+    assert_eq!(offsets(&response), [Err(ErrorCode::MessageTooLarge)]);
+    let response = broker.call(client, 11, request([("t", 0, sized(500, Codec::None))]));
+    assert!(response.responses[0].partition_responses[0].log_append_time_ms > 0, "{response:?}");
+}
+
+#[test]
 fn oversized_request_is_answered_and_its_postponed_batch_is_not_overtaken() {
     let mut broker = with_topic(&[]);
     broker.settings.node.frame_bytes_max = 1024;
