@@ -1,7 +1,9 @@
-//! Generates `docs/reference/settings.md` from the settings list and checks that the file is current.
-//! Run the test with `UPDATE_DOCS=1` to regenerate it.
+//! Generates `docs/reference/settings.md` and the tables of configs in `docs/kafka.md`, and checks that they are
+//! current. Run the tests with `UPDATE_DOCS=1` to regenerate them.
 
 use std::path::Path;
+
+use types::settings::{self, Definition, Scope};
 
 use super::list::{self, PREFIX, RELEASE_VARIABLES, SECTIONS};
 use super::setting::{Effect, Setting, ValueType};
@@ -76,4 +78,46 @@ fn configuration_reference_is_up_to_date() {
     }
     let written = std::fs::read_to_string(&path).expect("docs/reference/settings.md exists");
     assert!(written == page, "docs/reference/settings.md is out of date; run this test with UPDATE_DOCS=1");
+}
+
+fn kafka_tables() -> String {
+    let is_inherited = |row: &Definition| row.is_kafka || row.has_scope(Scope::Group);
+    let broker_name = |row: &Definition| match row.broker_name {
+        Some(name) if row.has_scope(Scope::Broker) => format!("`{name}` †"),
+        Some(name) => format!("`{name}`"),
+        None => String::new(),
+    };
+    let meaning = |row: &Definition| {
+        let description = row.description().unwrap_or_else(|| panic!("{} has no description", row.name));
+        let default = if row.default.parse() == Ok(i64::MAX) { "no limit" } else { row.default };
+        format!("{default} | {description}")
+    };
+    let mut text = String::new();
+    for (title, scope) in [("Topic", Scope::Topic), ("Group", Scope::Group)] {
+        text += &format!("\n| {title} config | Inherits | Default | What it does |\n|---|---|---|---|\n");
+        for row in settings::of_scope(scope).filter(|row| is_inherited(row)) {
+            text += &format!("| `{}` | {} | {} |\n", row.name, broker_name(row), meaning(row));
+        }
+    }
+    let mut rest =
+        Vec::from_iter(settings::ALL.iter().filter(|row| row.broker_name.is_some() && !is_inherited(row)));
+    rest.sort_by_key(|row| row.broker_name);
+    text += "\n| Other broker config | Default | What it does |\n|---|---|---|\n";
+    for row in rest {
+        text += &format!("| {} | {} |\n", broker_name(row), meaning(row));
+    }
+    text
+}
+
+#[test]
+fn tables_of_kafka_configs_are_up_to_date() {
+    const MARK: &str = "<!-- The rest of this page is generated from core/types/src/settings. -->\n";
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/kafka.md");
+    let written = std::fs::read_to_string(&path).expect("docs/kafka.md exists");
+    let (guide, tables) = written.split_once(MARK).expect("the page marks where its tables begin");
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        std::fs::write(&path, format!("{guide}{MARK}{}", kafka_tables())).expect("the page can be written");
+    } else {
+        assert!(tables == kafka_tables(), "docs/kafka.md is out of date; run this test with UPDATE_DOCS=1");
+    }
 }
