@@ -9,7 +9,9 @@ use std::io::{Read as _, Write as _};
 
 use bytes::BufMut;
 use lz4_flex::block::DecompressError;
+use types::settings::TopicCompression;
 use xxhash_rust::xxh32::xxh32;
+use zstd_safe::CParameter;
 
 /// The first output buffer has this many bytes for each byte of input.
 const RATIO_GUESS: usize = 8;
@@ -27,6 +29,8 @@ const LZ4_CONTENT_CHECKSUM: u8 = 0x04;
 const LZ4_LITERAL: u32 = 1 << 31;
 /// `ZSTD_error_dstSize_tooSmall`, as the library's functions return it.
 const ZSTD_OUTPUT_FULL: usize = 70_usize.wrapping_neg();
+/// A window of 2 MiB, as at the default level. The highest levels would otherwise allocate hundreds of megabytes.
+const ZSTD_WINDOW_LOG: u32 = 21;
 
 /// A codec, with its number in the attributes of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +57,19 @@ impl Codec {
     /// Indexed by number.
     pub const ALL: [Self; 5] = [Self::None, Self::Gzip, Self::Snappy, Self::Lz4, Self::Zstd];
 
+    /// The codec that a topic demands, if any.
+    #[must_use]
+    pub fn of(compression: TopicCompression) -> Option<Self> {
+        match compression {
+            TopicCompression::Producer => None,
+            TopicCompression::Uncompressed => Some(Self::None),
+            TopicCompression::Gzip { .. } => Some(Self::Gzip),
+            TopicCompression::Snappy => Some(Self::Snappy),
+            TopicCompression::Lz4 { .. } => Some(Self::Lz4),
+            TopicCompression::Zstd { .. } => Some(Self::Zstd),
+        }
+    }
+
     /// Decompresses `data` to at most `max` bytes. Allocates at most twice that, plus the codec's fixed
     /// state.
     pub fn decompress(self, data: &[u8], max: usize) -> Result<Cow<'_, [u8]>, Error> {
@@ -66,36 +83,66 @@ impl Codec {
         if out.len() <= max { Ok(out) } else { Err(Error::TooLarge) }
     }
 
-    /// Compresses less than 2 GiB of data as a producer does.
+    /// Compresses less than 2 GiB of data at Kafka's default level.
     #[must_use]
     pub fn compress(self, data: &[u8]) -> Vec<u8> {
-        let mut out = Vec::new();
-        match self {
-            Self::None => out.put_slice(data),
-            Self::Gzip => {
-                let mut encoder = flate2::write::GzEncoder::new(&mut out, flate2::Compression::fast());
-                encoder.write_all(data).and_then(|()| encoder.try_finish()).expect("a vector accepts writes");
-            }
-            Self::Snappy => out = snap::raw::Encoder::new().compress_vec(data).expect("less than 2 GiB"),
-            Self::Lz4 => {
-                let descriptor = [LZ4_REQUIRED, 0x40];
-                out.put_u32_le(LZ4_MAGIC);
-                out.put_slice(&descriptor);
-                out.put_u8(lz4_descriptor_checksum(&descriptor));
-                // Half the declared block size, so that incompressible data fits too.
-                for block in data.chunks(32 * 1024).map(lz4_flex::block::compress) {
-                    out.put_u32_le(block.len() as u32);
-                    out.put_slice(&block);
-                }
-                out.put_u32_le(0);
-            }
-            Self::Zstd => {
-                out.reserve(zstd_safe::compress_bound(data.len()));
-                zstd_safe::compress(&mut out, data, crate::ZSTD_LEVEL).expect("the bound suffices");
-            }
-        }
-        out
+        let compression = match self {
+            Self::None => TopicCompression::Uncompressed,
+            Self::Gzip => TopicCompression::Gzip { level: -1 },
+            Self::Snappy => TopicCompression::Snappy,
+            Self::Lz4 => TopicCompression::Lz4 { level: TopicCompression::LZ4_FAST_LEVEL },
+            Self::Zstd => TopicCompression::Zstd { level: crate::ZSTD_LEVEL },
+        };
+        compress(compression, data)
     }
+}
+
+/// Compresses less than 2 GiB of data as a producer does.
+#[must_use]
+pub fn compress(compression: TopicCompression, data: &[u8]) -> Vec<u8> {
+    let mut out = Vec::new();
+    match compression {
+        TopicCompression::Producer | TopicCompression::Uncompressed => out.put_slice(data),
+        TopicCompression::Gzip { level } => {
+            let level = u32::try_from(level.min(9)).map(flate2::Compression::new).unwrap_or_default();
+            let mut encoder = flate2::write::GzEncoder::new(&mut out, level);
+            encoder.write_all(data).and_then(|()| encoder.try_finish()).expect("a vector accepts writes");
+        }
+        TopicCompression::Snappy => {
+            out = snap::raw::Encoder::new().compress_vec(data).expect("less than 2 GiB")
+        }
+        TopicCompression::Lz4 { level } => put_lz4_frame(&mut out, data, level),
+        TopicCompression::Zstd { level } => {
+            let mut context = zstd_safe::CCtx::create();
+            context.set_parameter(CParameter::CompressionLevel(level)).expect("the library clamps the level");
+            context.set_parameter(CParameter::WindowLog(ZSTD_WINDOW_LOG)).expect("the window is valid");
+            out.reserve(zstd_safe::compress_bound(data.len()));
+            context.compress2(&mut out, data).expect("the bound suffices");
+        }
+    }
+    out
+}
+
+fn put_lz4_frame(out: &mut Vec<u8>, data: &[u8], level: i32) {
+    let descriptor = [LZ4_REQUIRED, 0x40];
+    out.put_u32_le(LZ4_MAGIC);
+    out.put_slice(&descriptor);
+    out.put_u8(lz4_descriptor_checksum(&descriptor));
+    // The descriptor declares blocks of at most 64 KiB.
+    for plain in data.chunks(63 * 1024) {
+        let block = match level {
+            TopicCompression::LZ4_FAST_LEVEL => lz4_flex::block::compress(plain),
+            _ => crate::lz4_search::compress(plain, level),
+        };
+        if block.len() < plain.len() {
+            out.put_u32_le(block.len() as u32);
+            out.put_slice(&block);
+        } else {
+            out.put_u32_le(plain.len() as u32 | LZ4_LITERAL);
+            out.put_slice(plain);
+        }
+    }
+    out.put_u32_le(0);
 }
 
 fn gzip(data: &[u8], max: usize) -> Result<Vec<u8>, Error> {
@@ -222,6 +269,27 @@ mod tests {
             for max in [0, 100, data.len() - 1] {
                 assert_eq!(codec.decompress(&compressed, max).err(), Some(Error::TooLarge), "{codec:?}");
             }
+        }
+    }
+
+    #[test]
+    fn higher_levels_compress_better() {
+        use TopicCompression::{Gzip, Lz4, Zstd};
+        let mut data = Vec::new();
+        for number in 0..1200_u32 {
+            write!(data, "{{user: {}, page: /items/{}}}", number * 7919 % 101, number * number % 53).unwrap();
+        }
+        for levels in [
+            [Gzip { level: 1 }, Gzip { level: 9 }],
+            [Lz4 { level: 1 }, Lz4 { level: 17 }],
+            [Zstd { level: -131_072 }, Zstd { level: 22 }],
+        ] {
+            let [low, high] = levels.map(|compression| {
+                let compressed = compress(compression, &data);
+                assert!(Codec::of(compression).unwrap().decompress(&compressed, data.len()).unwrap() == data);
+                compressed.len()
+            });
+            assert!(high < low, "{levels:?} give {low} and {high} bytes");
         }
     }
 

@@ -15,6 +15,8 @@
 
 #[cfg(feature = "kafka")]
 pub mod kafka;
+#[cfg(feature = "kafka")]
+mod lz4_search;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use types::Compression;
@@ -67,13 +69,19 @@ pub fn compress(compression: Compression, uncompressed: &[u8]) -> Option<Bytes> 
 pub struct Compressor {
     compression: Compression,
     zstd: Option<zstd_safe::CCtx<'static>>,
+    zstd_level: i32,
     buffer: Vec<u8>,
 }
 
 impl Compressor {
     #[must_use]
     pub fn new(compression: Compression) -> Self {
-        Self { compression, zstd: None, buffer: Vec::new() }
+        Self { compression, zstd: None, zstd_level: ZSTD_LEVEL, buffer: Vec::new() }
+    }
+
+    #[must_use]
+    pub fn with_zstd_level(self, zstd_level: i32) -> Self {
+        Self { zstd_level, ..self }
     }
 
     /// Like [`compress`], but lends the result.
@@ -95,7 +103,7 @@ impl Compressor {
             Compression::None => return None,
             Compression::Lz4 => lz4_flex::block::compress_into(uncompressed, data).ok()?,
             Compression::Zstd => {
-                self.zstd.get_or_insert_default().compress(data, uncompressed, ZSTD_LEVEL).ok()?
+                self.zstd.get_or_insert_default().compress(data, uncompressed, self.zstd_level).ok()?
             }
         };
         Some(&self.buffer[..HEADER_BYTES + bytes]).filter(|compressed| compressed.len() < uncompressed.len())

@@ -13,7 +13,7 @@ use wire::{ApiKey, Reason, Str};
 /// ones never wait behind them.
 pub const ORDINARY_REQUEST_BYTES_MAX: usize = 1024 * 1024 + limits::RECEIVE_UNRESERVED_BYTES;
 /// Validating this many bytes costs about as much as asking the node for permission.
-const CHEAP_PRODUCE_BYTES_MAX: usize = 4 * 1024;
+pub(crate) const CHEAP_PRODUCE_BYTES_MAX: usize = 4 * 1024;
 
 /// A complete frame, and the memory that was reserved for it.
 pub(crate) struct Frame {
@@ -37,8 +37,8 @@ impl Frame {
         self.envelope.api_key == ApiKey::ImportAppend.number()
     }
 
-    /// If this is a large or compressed produce, returns its topic without reading its records.
-    pub(crate) fn topic_of_costly_produce(&self) -> Option<Str> {
+    /// If this produce is compressed or exceeds `bytes`, returns its topic without reading its records.
+    pub(crate) fn topic_of_costly_produce(&self, bytes: usize) -> Option<Str> {
         let key = ApiKey::from_number(self.envelope.api_key)?;
         let mut reader = Reader::new(self.payload.clone());
         let topic = match key {
@@ -50,7 +50,7 @@ impl Frame {
             _ => return None,
         };
         let is_compressed = key != ApiKey::Produce && reader.read::<u8>().ok()? != 0;
-        (is_compressed || self.payload.len() > CHEAP_PRODUCE_BYTES_MAX).then_some(topic)
+        (is_compressed || self.payload.len() > bytes).then_some(topic)
     }
 }
 
@@ -91,10 +91,11 @@ pub(crate) enum Outcome {
 }
 
 impl ParseJob {
-    /// Whether the request exceeds [`ORDINARY_REQUEST_BYTES_MAX`], if need be after decompression.
+    /// Whether the request exceeds [`ORDINARY_REQUEST_BYTES_MAX`], if need be after decompression, or takes as long.
     #[must_use]
     pub fn is_large(&self) -> bool {
-        !matches!(self.0, Work::Prepare { bytes: ..=ORDINARY_REQUEST_BYTES_MAX, .. })
+        let Work::Prepare { bytes, routes, .. } = &self.0 else { return true };
+        *bytes > ORDINARY_REQUEST_BYTES_MAX || routes.compression().unwrap_or_default().is_slow_for(*bytes)
     }
 
     #[must_use]

@@ -76,7 +76,7 @@ fn empty_records(count: u32) -> Produce {
     Produce { topic: Some("t".into()), records, count }
 }
 
-fn route_table() -> RouteTable {
+pub(crate) fn route_table() -> RouteTable {
     let keyspace = types::Keyspace::from_bits(1).unwrap();
     let layout = KeyLayout { keyspace, hash: types::keyspace::KeyHash::Xxh32 };
     RouteTable::new(types::TopicId(1), layout, vec![(keyspace.full_span(), types::RangeSeq(0))]).unwrap()

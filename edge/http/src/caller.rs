@@ -168,7 +168,7 @@ impl Caller {
         if let Request::Produce(produce) = &mut request {
             self.check_produce_rate(operation)?;
             self.budget.throttle_produce(produce.records.len()).await;
-            produced = Some(Produced::prepare(produce, &self.routes)?);
+            produced = Some(self.prepare(produce).await?);
         }
         self.shared.metrics.record_request(operation);
         let reply = match Change::from_request(&request) {
@@ -182,6 +182,19 @@ impl Caller {
             self.shared.metrics.record_produced(produced, count);
         }
         if let Reply::Failed(reason) = reply { Err(reason.into()) } else { Ok(reply) }
+    }
+
+    /// Partitions and compresses the records, on another thread if that takes long.
+    async fn prepare(&mut self, produce: &mut broker::Produce) -> Result<Produced, Reason> {
+        let routes = self.routes.clone();
+        if !routes.compression().unwrap_or_default().is_slow_for(produce.records.len()) {
+            return Produced::prepare(produce, &routes);
+        }
+        let mut copy = produce.clone();
+        let (result, prepared) =
+            self.budget.compute(move || (Produced::prepare(&mut copy, &routes), copy)).await;
+        *produce = prepared;
+        result
     }
 
     async fn send_cancellable(&mut self, request: Request) -> Result<Reply, Reason> {

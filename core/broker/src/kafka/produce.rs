@@ -351,6 +351,7 @@ struct Rules {
     life: Life,
     partitions: usize,
     bytes_max: usize,
+    record_bytes_max: usize,
     needs_keys: bool,
     /// The lowest and the highest timestamp that a record may have.
     timestamps: [i64; 2],
@@ -365,6 +366,7 @@ impl Rules {
             life: topic.life,
             partitions: topic.partition_count(),
             bytes_max: config.message_bytes_max,
+            record_bytes_max: config.record_bytes_max,
             needs_keys: settings.is_compacted(),
             timestamps: [
                 limit(config.timestamp_before_ms_max).map_or(i64::MIN, |ms| now.saturating_sub(ms)),
@@ -383,6 +385,8 @@ impl Rules {
             Err(Error::NotWritable("The topic accepts no producers until `malachi import kafka --finish`."))
         } else if batch.wire_len() > self.bytes_max {
             Err(Error::TooLarge { bytes: batch.wire_len(), max: self.bytes_max })
+        } else if batch.decompressed_record_bytes > self.record_bytes_max {
+            Err(Error::RecordTooLarge { bytes: batch.decompressed_record_bytes, max: self.record_bytes_max })
         } else if batch
             .timestamps
             .iter()

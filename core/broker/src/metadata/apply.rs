@@ -413,6 +413,7 @@ fn event_for(command: &Bytes, audience: Option<Audience>, reply: &Reply) -> Opti
         Command::RestoreTopic(export) => {
             InternalEvent::TopicCreated(export.topic().1.name.as_str().to_owned().into())
         }
+        Command::Configure { topic, .. } => InternalEvent::TopicConfigured(topic),
         Command::SealTopic { topic } => InternalEvent::TopicSealed(topic),
         Command::BeginDeletion { topic, .. } => InternalEvent::TopicDeleting(topic),
         Command::Trash { topic, step: TrashStep::Purge { .. } } => {

@@ -196,7 +196,7 @@ pub(crate) fn check_produce(
 ) {
     let reply = match writable_topic(ctx, session, &topic.unwrap_or_default()) {
         Ok((topic, _)) => {
-            let routes = ctx.meta.resolve(topic).ok().and_then(|live| writer.routes(live.vnode(), topic));
+            let routes = writer.routes(&ctx.meta, topic);
             routes.map_or(Reply::DONE, Reply::Routes)
         }
         Err(denied @ Reason::PermissionDenied) => Reply::Failed(denied),

@@ -45,6 +45,8 @@ pub(crate) enum InternalEvent {
     // From `metadata`, in log order and on every node. The proposer's completion follows a vnode's event.
     /// A topic with this name was created, restored or undeleted.
     TopicCreated(Bytes),
+    /// The topic's own settings have changed.
+    TopicConfigured(TopicId),
     TopicSealed(TopicId),
     TopicDeleting(TopicId),
     /// To clients, the topic that had this name is gone.

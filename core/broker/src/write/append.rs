@@ -12,6 +12,7 @@ use super::range_writer::PendingAppend;
 use super::{Error, PrimaryLocation, Writer};
 use crate::api::trace::Requester;
 use crate::context::Context;
+use crate::metadata::Catalog;
 use crate::payload::{Partitioned, Records, Routes, SubBatch};
 use crate::probe::probe;
 use crate::runtime::Completion;
@@ -69,8 +70,8 @@ impl Writer {
     }
 
     /// The table with which a connection can partition its requests. `None` if the topic accepts no writes.
-    pub(crate) fn routes(&mut self, vnode: &Vnode, topic: TopicId) -> Option<Routes> {
-        self.partitioner.routes(vnode, topic)
+    pub(crate) fn routes(&mut self, meta: &Catalog, topic: TopicId) -> Option<Routes> {
+        self.partitioner.routes(meta, topic)
     }
 
     /// Counts an append against the in-flight limits, or fails it and returns `false`.

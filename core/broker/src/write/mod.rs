@@ -83,6 +83,12 @@ impl Writer {
             InternalEvent::TopicDeleted { topic, .. }
             | InternalEvent::TopicTrashed(topic, _)
             | InternalEvent::TopicEvicted(topic) => self.partitioner.forget(*topic),
+            InternalEvent::TopicConfigured(topic)
+            | InternalEvent::TopicMigrated(topic)
+            | InternalEvent::TopicLoaded(topic) => self.partitioner.check_compression(&ctx.meta, *topic),
+            InternalEvent::ClusterChanged | InternalEvent::SnapshotInstalled(_) => {
+                self.partitioner.check_all_compressions(&ctx.meta);
+            }
             _ => {}
         }
         self.ranges.on_event(ctx, event);

@@ -9,6 +9,7 @@ use types::collections::SortedMap;
 use types::{Encoding, KeySpan, Position, RangeId, TopicId};
 
 use super::Error;
+use crate::metadata::Catalog;
 use crate::payload::{self, KeyLayout, Partitioned, Records, RouteTable, Routes, SubBatch};
 use crate::probe::probe;
 
@@ -34,9 +35,25 @@ impl Partitioner {
         self.table_bytes -= self.tables.remove(&topic).map_or(0, |table| table.memory_bytes());
     }
 
-    pub(super) fn routes(&mut self, vnode: &Vnode, topic: TopicId) -> Option<Routes> {
+    /// Withdraws the topic's table if its codec or level has changed, which no request would show.
+    pub(super) fn check_compression(&mut self, meta: &Catalog, topic: TopicId) {
+        if self.tables.get(&topic).is_some_and(|table| table.compression() != meta.config(topic).compression)
+        {
+            self.withdraw(topic);
+        }
+    }
+
+    pub(super) fn check_all_compressions(&mut self, meta: &Catalog) {
+        for topic in Vec::from_iter(self.tables.keys().copied()) {
+            self.check_compression(meta, topic);
+        }
+    }
+
+    pub(super) fn routes(&mut self, meta: &Catalog, topic: TopicId) -> Option<Routes> {
+        let live = meta.resolve(topic).ok()?;
         if !self.tables.contains_key(&topic) {
-            self.insert(topic, RouteTable::of_topic(vnode, topic)?);
+            let table = RouteTable::of_topic(live.vnode(), topic)?;
+            self.insert(topic, table.with_compression(meta.config(topic).compression));
         }
         self.tables.get(&topic).map(RouteTable::share)
     }

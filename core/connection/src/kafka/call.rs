@@ -11,9 +11,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use interface::api::kafka::{Exchange, Listener, admin};
 use interface::budget::{Account, Charge};
+use interface::payload::Routes;
 use interface::{Reply, Request};
 use types::acl::{Operation, Operations, Resource};
-use types::collections::{SortedMap, SortedSet};
+use types::collections::SortedMap;
+use types::settings::TopicCompression;
 use types::{Instant, TopicId, TopicName};
 use wire::Reason;
 
@@ -22,7 +24,7 @@ use super::mailbox::{Answer, ComputeJob, Effect, Mailbox};
 /// Beyond this many topics, a connection asks again for some.
 const PERMITTED_TOPICS_MAX: usize = 512;
 /// A connection may always have a response of this size.
-const UNCHARGED_RESPONSE_BYTES_MAX: usize = 128 * 1024;
+pub(super) const UNCHARGED_RESPONSE_BYTES_MAX: usize = 128 * 1024;
 /// How often and how long a handler looks for response memory. Slow readers lose theirs well within that.
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(15);
@@ -31,7 +33,7 @@ const MEMORY_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Default)]
 pub(super) struct State {
     /// The topics for which the node has confirmed the produce permission since it last denied a request.
-    pub(super) permitted_topics: SortedSet<TopicName>,
+    pub(super) permitted_topics: SortedMap<TopicName, Routes>,
     /// The names that the node has given for topic ids.
     pub(super) topic_names: SortedMap<TopicId, TopicName>,
     pub(super) fetches: super::fetch::Progress,
@@ -118,23 +120,27 @@ impl Call {
 
     /// Fails with `PermissionDenied` or `StalePermissions` if validating records for `topic` would be wasted.
     /// This only saves work: the node authorizes every produce.
-    pub(super) async fn may_produce(&self, topic: &TopicName) -> Result<(), Reason> {
-        if self.state(|state| state.permitted_topics.contains(topic)) {
-            return Ok(());
+    ///
+    /// Returns how the topic compresses its batches. The node withdraws its routes when that changes.
+    pub(super) async fn may_produce(&self, topic: &TopicName) -> Result<TopicCompression, Reason> {
+        if let Some(known) = self.state(|state| state.permitted_topics.get(topic)?.compression()) {
+            return Ok(known);
         }
         let name = Bytes::copy_from_slice(topic.as_str().as_bytes());
-        match self.send(Request::CheckProduce { topic: Some(name) }).await {
+        let routes = match self.send(Request::CheckProduce { topic: Some(name) }).await {
             Err(denial @ (Reason::PermissionDenied | Reason::StalePermissions)) => return Err(denial),
-            // The produce itself will meet this error.
-            Err(_) => {}
-            Ok(_) => self.state(|state| {
-                if state.permitted_topics.len() == PERMITTED_TOPICS_MAX {
-                    state.permitted_topics.pop_first();
-                }
-                state.permitted_topics.insert(topic.clone());
-            }),
-        }
-        Ok(())
+            Ok(Reply::Routes(routes)) => routes,
+            // The produce itself will meet the error.
+            Ok(_) | Err(_) => return Ok(TopicCompression::Producer),
+        };
+        let compression = routes.compression().unwrap_or_default();
+        self.state(|state| {
+            if state.permitted_topics.len() == PERMITTED_TOPICS_MAX {
+                state.permitted_topics.pop_first();
+            }
+            state.permitted_topics.insert(topic.clone(), routes);
+        });
+        Ok(compression)
     }
 
     /// Lets the next request with the same key start once this handler waits. By then it must have sent all its
@@ -151,12 +157,18 @@ impl Call {
 
     /// Waits for the memory to build a response of about `bytes`. Fails with `Overloaded` if that takes long.
     pub(super) async fn reserve(&self, bytes: usize) -> Result<(), Reason> {
+        let memory = self.await_memory(bytes).await?;
+        self.hold(memory);
+        Ok(())
+    }
+
+    /// Like [`reserve`](Self::reserve), but the caller keeps the memory.
+    pub(super) async fn await_memory(&self, bytes: usize) -> Result<Charge, Reason> {
         let account = self.response_memory.as_ref();
         let deadline = self.now().plus(MEMORY_TIMEOUT);
         while self.now() < deadline {
             if let Some(memory) = charge_response(account, bytes) {
-                self.hold(memory);
-                return Ok(());
+                return Ok(memory);
             }
             let _waiting = account.map(Account::wait);
             self.sleep_until(self.now().plus(MEMORY_CHECK_INTERVAL)).await;

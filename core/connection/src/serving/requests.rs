@@ -12,14 +12,14 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use interface::budget::Charge;
-use interface::payload::Routes;
+use interface::payload::{COMPRESSED_BYTES_MIN, Routes};
 use interface::{Dispatch, Event, FetchFormat, NewPassword, Produce, Reply, Request, RequestId};
 use wire::request::Envelope;
 use wire::{ApiKey, Payload, Reason, Response, Str, features, frame};
 
 use super::{Connection, InputState, KEPT_BUFFER_BYTES_MAX, Step};
 use crate::in_flight::{Continuation, Slot};
-use crate::parse::{Frame, Outcome, Parsed, Work};
+use crate::parse::{CHEAP_PRODUCE_BYTES_MAX, Frame, Outcome, Parsed, Work};
 use crate::{Host, JobResult, ORDINARY_REQUEST_BYTES_MAX, ParseJob, Produced, hello};
 
 /// Beyond this many topics, a connection asks again for some.
@@ -181,11 +181,14 @@ impl<H: Host> Connection<H> {
             return Some(Next::Respond(0, Response::Error(Reason::MalformedRequest)));
         };
         let frame = Frame { envelope, bytes: payload.len(), payload, memory };
+        // The routes also say whether to compress, which is worth one question, but not one for each request.
+        let remembers_answer = self.permitted_topics.len() < PERMITTED_TOPICS_MAX;
+        let unasked_bytes = if remembers_answer { COMPRESSED_BYTES_MIN } else { CHEAP_PRODUCE_BYTES_MAX };
         Some(if self.streams.is_exclusive() {
             self.parse_stream_ack(frame)
         } else if frame.is_import() && !self.may_import {
             Next::Authorize(frame, None)
-        } else if let Some(topic) = frame.topic_of_costly_produce()
+        } else if let Some(topic) = frame.topic_of_costly_produce(unasked_bytes)
             && self.routes(&topic).is_withdrawn()
         {
             Next::Authorize(frame, topic)
@@ -271,7 +274,9 @@ impl<H: Host> Connection<H> {
     fn prepare_produce(&mut self, slot: Slot<H::Change>, mut produce: Produce) -> Step {
         let routes = self.routes(&produce.topic);
         let bytes = slot.bytes;
-        if produce.compression.is_none() && bytes <= ORDINARY_REQUEST_BYTES_MAX {
+        let codec = routes.compression().unwrap_or_default().native();
+        let stays_plain = bytes < COMPRESSED_BYTES_MIN || codec.is_none_or(types::Compression::is_none);
+        if produce.compression.is_none() && stays_plain && bytes <= ORDINARY_REQUEST_BYTES_MAX {
             match Produced::prepare(&mut produce, &routes) {
                 Ok(produced) => {
                     self.submit(Slot { produced: Some(produced), ..slot }, Request::Produce(produce))

@@ -4,10 +4,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kafka::batch::{HEADER_BYTES, Header, Producer, STORED_HEADER_BYTES, Valid};
+use kafka::batch::{Codec, HEADER_BYTES, Header, Producer, STORED_HEADER_BYTES, Valid};
 use peer::message::primary::TransactionStep;
 use peer::message::transaction::Write;
 use storage::format::batch::{Batch, Flags};
+use types::settings::TopicCompression;
 use types::{Acks, Encoding, ProducerEpoch, ProducerId, ProducerSequence, TopicId, UserTag};
 
 use super::{Records, Removed};
@@ -34,6 +35,10 @@ pub struct KafkaBatch {
     /// The lowest and the highest record timestamp.
     pub timestamps: [i64; 2],
     pub crc: u32,
+    /// The size that `max.decompressed.message.bytes` limits.
+    pub decompressed_record_bytes: usize,
+    /// The length of `stored` with the producer's codec.
+    sent_bytes: usize,
 }
 
 impl KafkaBatch {
@@ -42,9 +47,13 @@ impl KafkaBatch {
 
     /// Computes the frame's checksum, so the time that this takes grows with the batch.
     #[must_use]
-    pub fn new(Valid { stored, header, value_bytes, has_null_key, min_timestamp, .. }: Valid) -> Self {
+    pub fn new(valid: Valid) -> Self {
+        let Valid { stored, header, value_bytes, has_null_key, min_timestamp, decompressed_record_bytes } =
+            valid;
         Self {
             crc: crc32fast::hash(&stored),
+            sent_bytes: stored.len(),
+            decompressed_record_bytes,
             stored,
             count: header.count,
             value_bytes,
@@ -58,9 +67,21 @@ impl KafkaBatch {
         }
     }
 
-    /// The size that `max.message.bytes` limits.
+    /// A batch that already has the topic's codec keeps its level.
+    pub fn needs_recompression(&self, target: TopicCompression) -> bool {
+        Codec::of(target)
+            .is_some_and(|codec| Header::of(&self.stored).is_ok_and(|header| header.codec != codec))
+    }
+
+    /// The time that this takes grows with the batch and the level.
+    pub fn recompressed(self, target: TopicCompression) -> Result<Self, kafka::batch::Error> {
+        let stored = kafka::batch::recompress(&self.stored, target)?;
+        Ok(Self { crc: crc32fast::hash(&stored), stored, ..self })
+    }
+
+    /// The size that `max.message.bytes` limits: as sent or as stored, whichever is larger.
     pub fn wire_len(&self) -> usize {
-        self.stored.len() + HEADER_BYTES - STORED_HEADER_BYTES
+        self.stored.len().max(self.sent_bytes) + HEADER_BYTES - STORED_HEADER_BYTES
     }
 
     pub fn into_records(self, user: &Arc<str>) -> Records {

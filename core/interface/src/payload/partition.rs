@@ -7,14 +7,15 @@
 
 use std::ops::Range;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use compression::Compressor;
+use types::settings::TopicCompression;
 use types::{Encoding, KeySpan, Offset, Position, RangeId};
 
 use super::{Decoded, KeyLayout, KeySample, MalformedBatch, Records, SAMPLE_PREFIX_RECORDS};
 
 /// A smaller sub-batch is stored uncompressed. It would save little, and a codec's fixed cost would dominate.
-const COMPRESSED_BYTES_MIN: usize = 512;
+pub const COMPRESSED_BYTES_MIN: usize = 512;
 /// Small sub-batches share allocations of this size. One that waits long keeps no more than this alive.
 const SHARED_BUFFER_BYTES: usize = 16 * 1024;
 
@@ -103,6 +104,25 @@ impl Records {
     /// These records, with a key sample if the node would have to decompress them to take one.
     pub(super) fn sampled(&self, decoded: &Decoded, layout: KeyLayout, seed: u32) -> Self {
         Self { sample: (!self.encoding.is_plain()).then(|| sample(decoded, layout, seed)), ..self.clone() }
+    }
+}
+
+/// Gives uncompressed sub-batches the topic's codec, where that is possible and worthwhile.
+pub(super) fn compress(sub_batches: &mut [SubBatch], target: TopicCompression, layout: KeyLayout, seed: u32) {
+    let Some(codec) = target.native() else { return };
+    let mut compressor = Compressor::new(codec);
+    if let TopicCompression::Zstd { level } = target {
+        compressor = compressor.with_zstd_level(level);
+    }
+    for SubBatch { records, .. } in sub_batches {
+        if records.records.len() >= COMPRESSED_BYTES_MIN
+            && let Some(compressed) = compressor.compress(&records.records)
+        {
+            records.sample = records.decode().ok().map(|plain| sample(&plain, layout, seed));
+            records.records = Bytes::copy_from_slice(compressed);
+            records.crc = crc32fast::hash(compressed);
+            records.encoding = codec.into();
+        }
     }
 }
 

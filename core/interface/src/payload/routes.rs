@@ -1,4 +1,5 @@
 //! The route table of a topic, which the node shares with connections so that they can partition requests.
+//! It also tells them how the topic compresses its batches.
 //!
 //! The node owns each table, and connections hold only weak references. So the node alone bounds their memory,
 //! and withdraws a table by dropping it. A table is only a hint: the node checks every result.
@@ -8,7 +9,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
 use std::sync::{Arc, Weak};
 
 use metadata::vnode::{RangeState, Vnode};
-use types::{KeySpan, Position, RangeId, RangeSeq, TopicId};
+use types::settings::TopicCompression;
+use types::{Encoding, KeySpan, Position, RangeId, RangeSeq, TopicId};
 use wire::request::Routing;
 
 use super::{Decoded, KeyLayout, Records, SubBatch, partition};
@@ -21,6 +23,7 @@ pub struct RouteTable(Arc<Table>);
 struct Table {
     topic: TopicId,
     layout: KeyLayout,
+    compression: TopicCompression,
     /// Sorted, and not empty.
     ranges: Vec<(KeySpan, RangeSeq)>,
     /// Counts the requests with keyless records, which go to the ranges in turn.
@@ -36,8 +39,10 @@ impl RouteTable {
     #[must_use]
     pub fn new(topic: TopicId, layout: KeyLayout, ranges: Vec<(KeySpan, RangeSeq)>) -> Option<Self> {
         let (rotation, samples, is_withdrawn) = Default::default();
-        (!ranges.is_empty())
-            .then(|| Self(Arc::new(Table { topic, layout, ranges, rotation, samples, is_withdrawn })))
+        let compression = TopicCompression::Producer;
+        (!ranges.is_empty()).then(|| {
+            Self(Arc::new(Table { topic, layout, compression, ranges, rotation, samples, is_withdrawn }))
+        })
     }
 
     /// Returns `None` unless the topic accepts writes.
@@ -46,6 +51,16 @@ impl RouteTable {
         let ranges = vnode.active_ranges_of(topic).map(|(id, range)| (range.span, id.seq));
         let layout = KeyLayout::of(vnode.stored(topic)?);
         Self::new(topic, layout, ranges.collect())
+    }
+
+    #[must_use]
+    pub fn with_compression(mut self, compression: TopicCompression) -> Self {
+        Arc::get_mut(&mut self.0).expect("the table is not shared yet").compression = compression;
+        self
+    }
+
+    pub fn compression(&self) -> TopicCompression {
+        self.0.compression
     }
 
     #[must_use]
@@ -84,6 +99,12 @@ impl Routes {
         self.table().is_none()
     }
 
+    /// `None` once the table is withdrawn.
+    #[must_use]
+    pub fn compression(&self) -> Option<TopicCompression> {
+        self.table().map(|table| table.compression)
+    }
+
     fn table(&self) -> Option<Arc<Table>> {
         self.0.upgrade().filter(|table| !table.is_withdrawn.load(Relaxed))
     }
@@ -91,14 +112,24 @@ impl Routes {
     /// Returns `None` if the node has to partition the request.
     pub fn partition(&self, request: &Records, decoded: &Decoded, routing: Routing) -> Option<Partitioned> {
         let table = self.table()?;
-        let Table { topic, layout, ref ranges, .. } = *table;
-        let seed = if request.encoding.is_plain() { 0 } else { table.samples.fetch_add(1, Relaxed) };
+        let Table { topic, layout, compression, ref ranges, .. } = *table;
+        let is_plain = request.encoding.is_plain();
+        let recompresses =
+            compression.native().is_some_and(|codec| Encoding::Native(codec) != request.encoding);
+        let seed = if is_plain && !recompresses { 0 } else { table.samples.fetch_add(1, Relaxed) };
+        let decompressed = (recompresses && !is_plain).then(|| Records {
+            records: decoded.bytes.clone(),
+            encoding: Encoding::PLAIN,
+            crc: crc32fast::hash(&decoded.bytes),
+            ..request.clone()
+        });
+        let request = decompressed.as_ref().unwrap_or(request);
         let only_range = match routing {
             // If the table lacks the partition, the node either refuses the request or finds the table stale.
             Routing::Partition(number) => ranges.get(number as usize).or(ranges.last()),
             _ => ranges.first().filter(|_| ranges.len() == 1),
         };
-        let (sub_batches, spans) = if let Some(&(span, seq)) = only_range {
+        let (mut sub_batches, spans) = if let Some(&(span, seq)) = only_range {
             let records = request.sampled(decoded, layout, seed);
             (vec![SubBatch { range: RangeId { topic, seq }, records }], vec![span])
         } else {
@@ -113,6 +144,9 @@ impl Routes {
             };
             partition((request, decoded), layout.for_request(routing), seed, rotate, range_at)?
         };
+        if recompresses {
+            partition::compress(&mut sub_batches, compression, layout, seed);
+        }
         Some(Partitioned {
             topic,
             routes: self.clone(),

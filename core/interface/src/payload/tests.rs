@@ -221,3 +221,25 @@ fn keys_outside_the_span_of_their_range_belong_to_exactly_one_child() {
     offsets.sort_unstable();
     assert_eq!(offsets, Vec::from_iter(10..50));
 }
+
+#[test]
+fn sub_batches_get_the_codec_of_their_topic() {
+    use types::settings::TopicCompression::{Gzip, Snappy, Uncompressed};
+    let records = || (0..20).map(|key| (Some(key), 600));
+    let plain = split(&table(), &request(Compression::None, records()));
+    for (target, expected) in [
+        (Uncompressed, Compression::None),
+        (Snappy, Compression::Lz4),
+        (Gzip { level: 1 }, Compression::Zstd),
+    ] {
+        for sent in Compression::ALL {
+            let stored = split(&table().with_compression(target), &request(sent, records()));
+            assert_eq!(stored.len(), plain.len());
+            for (SubBatch { records, .. }, plain) in stored.iter().zip(&plain) {
+                assert_eq!(records.encoding, Encoding::Native(expected));
+                assert_eq!(records.crc, crc32fast::hash(&records.records));
+                assert_eq!(records.decode(), plain.records.decode());
+            }
+        }
+    }
+}

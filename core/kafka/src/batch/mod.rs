@@ -20,6 +20,7 @@ mod record;
 mod tests;
 
 use bytes::{Buf, BufMut, Bytes};
+use types::settings::TopicCompression;
 
 pub use builder::{Builder, empty_gap_marker, gap_marker};
 pub use compression::kafka::Codec;
@@ -111,6 +112,8 @@ pub struct Valid {
     pub value_bytes: usize,
     pub has_null_key: bool,
     pub min_timestamp: i64,
+    /// The size of the largest record of a compressed batch, and otherwise 0.
+    pub decompressed_record_bytes: usize,
 }
 
 /// Checks every record of one partition of a Produce request, and makes the stored form.
@@ -152,7 +155,25 @@ pub fn validate(mut records: &[u8], produce_version: i16, native_bytes_max: usiz
     }
     header.native_bytes = native_bytes as u32;
     stored[..MAGIC_AT].copy_from_slice(&header.native_bytes.to_be_bytes());
-    Ok(Valid { stored: stored.into(), header, value_bytes, has_null_key, min_timestamp })
+    let decompressed_record_bytes = if sent.codec == Codec::None { 0 } else { records.largest_bytes() };
+    Ok(Valid {
+        stored: stored.into(),
+        header,
+        value_bytes,
+        has_null_key,
+        min_timestamp,
+        decompressed_record_bytes,
+    })
+}
+
+/// A stored batch with another codec. Its records and the rest of its header stay as they are.
+pub fn recompress(stored: &[u8], target: TopicCompression) -> Result<Bytes, Error> {
+    let Records { mut header, bytes } = Records::of(stored)?;
+    let codec = Codec::of(target).unwrap_or(Codec::None);
+    header.attributes = (header.attributes & !CODEC) | codec as i16;
+    let records = compression::kafka::compress(target, &bytes);
+    drop(bytes);
+    Ok(header.store(&records))
 }
 
 /// Describes a batch by the header that a [`Trimmer`](crate::Trimmer) has left of it. The result identifies the
@@ -163,7 +184,14 @@ pub fn without_records(head: &[u8; HEADER_BYTES], bytes_max: usize) -> Result<Va
     require(prefix.len() + length <= bytes_max, Error::TooLarge { max: bytes_max })?;
     let header = Header::of(body)?;
     let stored = Bytes::copy_from_slice(body);
-    Ok(Valid { stored, header, value_bytes: 0, has_null_key: false, min_timestamp: header.base_timestamp })
+    Ok(Valid {
+        stored,
+        header,
+        value_bytes: 0,
+        has_null_key: false,
+        min_timestamp: header.base_timestamp,
+        decompressed_record_bytes: 0,
+    })
 }
 
 /// Whether [`validate`] would have to decompress `records`. Checks nothing else.
@@ -293,6 +321,14 @@ impl Header {
         let crc = crc32c::crc32c_append(crc32c::crc32c(&head[CHECKED_AT..]), records);
         head[MAGIC_AT] = MAGIC;
         head[CRC_AT..CHECKED_AT].copy_from_slice(&crc.to_be_bytes());
+    }
+
+    /// The stored form of a batch with this header.
+    fn store(&self, records: &[u8]) -> Bytes {
+        let mut head = [0; STORED_HEADER_BYTES];
+        head[..MAGIC_AT].copy_from_slice(&self.native_bytes.to_be_bytes());
+        self.write(&mut head, records);
+        [&head[..], records].concat().into()
     }
 
     fn with_append_time(self, time: i64) -> Self {

@@ -9,7 +9,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use super::{CODEC, Codec, Error, Header, MAGIC_AT, NATIVE_BYTES_MAX, STORED_HEADER_BYTES};
+use super::{CODEC, Codec, Error, Header, NATIVE_BYTES_MAX, STORED_HEADER_BYTES};
 use crate::reader::Reader;
 
 /// The decompressed records of a stored batch.
@@ -67,10 +67,13 @@ impl<'a> Records<'a> {
             header.attributes &= !CODEC;
             plain
         });
-        let mut head = [0; STORED_HEADER_BYTES];
-        head[..MAGIC_AT].copy_from_slice(&header.native_bytes.to_be_bytes());
-        header.write(&mut head, &records);
-        Ok([&head[..], &records[..]].concat().into())
+        Ok(header.store(&records))
+    }
+
+    /// The size of the largest record, without its length.
+    pub(super) fn largest_bytes(&self) -> usize {
+        let mut reader = Reader(&self.bytes);
+        std::iter::from_fn(|| reader.varint_bytes()?).map(<[u8]>::len).max().unwrap_or(0)
     }
 }
 

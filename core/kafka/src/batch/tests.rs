@@ -43,7 +43,7 @@ fn batches_of_a_real_client_are_served_unchanged_and_converted() {
     .concat();
     for codec in Codec::ALL {
         let wire = &golden()[codec as usize];
-        let Valid { stored, header, value_bytes, has_null_key, min_timestamp } = check(wire).unwrap();
+        let Valid { stored, header, value_bytes, has_null_key, min_timestamp, .. } = check(wire).unwrap();
         assert_eq!((value_bytes, has_null_key, min_timestamp), (100, true, -1));
         assert_eq!((header.codec, header.count, header.max_timestamp), (codec, 3, 2000));
         assert_eq!(header.producer, Some(Producer { id: 7, epoch: 1, base_sequence: 5 }));
@@ -166,6 +166,21 @@ proptest! {
             prop_assert_eq!(RecordScanner::new(&to_native(&valid.stored).unwrap()).flatten().count(), 3);
             let served = serve(&valid.stored, 0, None).unwrap().concat();
             prop_assert_eq!(client::fetched(&served).unwrap().next_offset, Some(3));
+        }
+    }
+}
+
+#[test]
+fn recompression_changes_nothing_but_the_codec() {
+    use types::settings::TopicCompression::{Gzip, Lz4, Snappy, Uncompressed, Zstd};
+    let plain = check(&golden()[0]).unwrap().stored;
+    for codec in Codec::ALL {
+        let sent = check(&golden()[codec as usize]).unwrap();
+        for target in [Uncompressed, Gzip { level: 9 }, Snappy, Lz4 { level: 1 }, Zstd { level: 1 }] {
+            let stored = recompress(&sent.stored, target).unwrap();
+            let served = check(&serve(&stored, 0, None).unwrap().concat()).unwrap();
+            assert_eq!(Some(served.header.codec), Codec::of(target));
+            assert_eq!(recompress(&stored, Uncompressed).unwrap(), plain, "{codec:?} to {target:?}");
         }
     }
 }

@@ -18,7 +18,7 @@ impl Definition {
             }
             "compression.gzip.level" => "The level at which the broker compresses with gzip.",
             "compression.lz4.level" => "The level at which the broker compresses with LZ4.",
-            "compression.type" => "The codec in which Kafka producers' batches are stored.",
+            "compression.type" => "The codec in which new batches are stored.",
             "compression.zstd.level" => "The level at which the broker compresses with Zstandard.",
             "consumer.heartbeat.interval.ms" => {
                 "For `group.protocol=consumer`. Unless set, a ninth of the session timeout, from 1 to 5 s."

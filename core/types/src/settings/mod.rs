@@ -3,12 +3,14 @@
 //! Every scope stores its values as text in a [`Settings`] map, under the names of one table, [`ALL`]. Only
 //! [`Layers`] knows which scope wins.
 
+mod compression;
 mod conflicts;
 mod descriptions;
 mod map;
 mod resolve;
 mod table;
 
+pub use compression::TopicCompression;
 pub use map::{Changes, Settings};
 pub use resolve::{Binding, Defaults, Layers, Source, Sourced, TopicConfig};
 pub use table::*;

@@ -97,6 +97,9 @@ pub struct TopicConfig {
     pub replicas: Sourced<usize>,
     /// The largest batch that a Kafka producer may send, as compressed.
     pub message_bytes_max: usize,
+    /// The largest record in a compressed Kafka batch.
+    pub record_bytes_max: usize,
+    pub compression: super::TopicCompression,
     /// Whether Kafka consumers see the append times of new records in place of the producers' timestamps.
     pub uses_append_time: bool,
     pub timestamp_before_ms_max: Option<i64>,
@@ -133,6 +136,8 @@ impl<'a> Layers<'a> {
             local_age_ms_max: self.parse(LOCAL_RETENTION_MS),
             local_bytes_min: self.parse(LOCAL_RETENTION_BYTES),
             message_bytes_max: self.parse(MESSAGE_BYTES).value.unwrap_or(MESSAGE_BYTES_DEFAULT),
+            record_bytes_max: self.parse("max.decompressed.message.bytes").value.unwrap_or(usize::MAX),
+            compression: super::TopicCompression::of(self),
             uses_append_time: self.get(TIMESTAMP_TYPE).value == "LogAppendTime",
             timestamp_before_ms_max: self.parse(TIMESTAMP_BEFORE_MS).value,
             timestamp_after_ms_max: self.parse(TIMESTAMP_AFTER_MS).value,

@@ -138,7 +138,7 @@ impl UserBudget {
     }
 
     /// Runs `work` on another thread. A user occupies one such thread at a time.
-    pub(crate) async fn compute<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+    pub async fn compute<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         let _turn = self.compute_turn.lock().await;
         run_blocking(work).await
     }

@@ -477,3 +477,25 @@ fn position_in_an_earlier_topic_of_the_name_is_truncated_to_the_start() {
     }
     assert_eq!(fetch_in(&mut it, 0, 2).error_code, E::FencedLeaderEpoch.code());
 }
+
+#[test]
+fn next_batch_gets_the_compression_type_of_its_topic() {
+    let mut it = Fixture::new(1);
+    let cases = [
+        ("gzip", Codec::Gzip),
+        ("uncompressed", Codec::None),
+        ("lz4", Codec::Lz4),
+        ("producer", Codec::Snappy),
+        ("zstd", Codec::Zstd),
+    ];
+    for (offset, (value, expected)) in (0..).zip(cases) {
+        let settings = SettingChanges(vec![("compression.type".into(), text(value))]);
+        it.run(wire::Request::AlterTopic { topic: text("t"), settings });
+        it.produce("t", 0, Codec::Snappy, &[5]);
+        let data = it.fetch_one(10, ("t", 0, offset));
+        assert_eq!(offsets(&data), [offset]);
+        let served = kafka::batch::validate(&data.records.unwrap(), 11, usize::MAX).unwrap();
+        assert_eq!((served.header.codec, served.min_timestamp), (expected, 5));
+    }
+    assert_eq!(it.fetch_one(9, ("t", 0, 0)).error_code, E::UnsupportedCompressionType.code());
+}

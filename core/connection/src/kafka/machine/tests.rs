@@ -572,3 +572,28 @@ fn librdkafka_is_sent_to_this_node_while_its_group_has_no_coordinator() {
         assert_eq!(client.response::<FindCoordinatorRequest>(2).port, port);
     }
 }
+
+#[test]
+fn batch_that_its_topic_decompresses_waits_for_memory() {
+    let table = crate::tests::route_table().with_compression(types::settings::TopicCompression::Uncompressed);
+    let account = Pool::new(1 << 20).account("ann");
+    let mut client = Client::logged_in(None);
+    client.permission = Reply::Routes(table.share());
+    client.connection.host.responses = Some(account.clone());
+    let run_jobs = |client: &mut Client| {
+        while let Some(job) = client.jobs.pop() {
+            client.connection.on_job_done(job.run());
+            client.run();
+        }
+    };
+    for _ in 0..2 {
+        client.send(9, produce_of(400_000, Codec::Zstd).with_acks(0));
+    }
+    run_jobs(&mut client);
+    assert_eq!((client.asked.len(), account.held() / 100_000), (1, 3));
+    client.store(0);
+    client.wait_for_deadline();
+    run_jobs(&mut client);
+    client.store(1);
+    assert_eq!((account.held(), client.connection.exit()), (0, None));
+}

@@ -3,6 +3,7 @@
 //! The connection validates each batch and sends one node request per topic. Every value of `acks` waits for a
 //! quorum. The request's timeout is not used, because the write path bounds each of its own waits.
 
+mod recompress;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests;
@@ -22,9 +23,11 @@ use kafka::messages::produce_response::{
 use kafka::messages::{InitProducerIdRequest, InitProducerIdResponse, ProduceRequest, ProduceResponse};
 use types::acl::{Operation, Resource};
 use types::collections::SortedSet;
+use types::settings::TopicCompression;
 use types::{Acks, TopicId, TopicName};
 use wire::Reason;
 
+use self::recompress::Recompressor;
 pub(super) use self::unacknowledged::Unacknowledged;
 use super::mailbox::CONCURRENT_JOB_BYTES_MAX;
 use super::redirects::{Arrival, RetryOrder};
@@ -61,8 +64,13 @@ pub(super) async fn init_producer_id(cx: &Call, request: InitProducerIdRequest) 
 pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceResponse {
     let refusal = (!(-1..=1).contains(&request.acks)).then_some(Refusal::Acks);
     let acks = if request.acks == -1 { Acks::All } else { Acks::Majority };
-    let mut produce =
-        Produce { cx, acks, inline_bytes: ORDINARY_REQUEST_BYTES_MAX, record_errors: RECORD_ERRORS_MAX };
+    let mut produce = Produce {
+        cx,
+        acks,
+        inline_bytes: ORDINARY_REQUEST_BYTES_MAX,
+        record_errors: RECORD_ERRORS_MAX,
+        recompressor: Recompressor::default(),
+    };
     let mut responses = Vec::with_capacity(request.topic_data.len());
     let mut appends = Vec::new();
     // Without a response, the client would not learn of a redirect, and lose its batch.
@@ -155,6 +163,7 @@ struct Produce<'a> {
     /// Uncompressed bytes that may be validated without a job.
     inline_bytes: usize,
     record_errors: usize,
+    recompressor: Recompressor,
 }
 
 /// The valid batches of one topic, each with its partition.
@@ -216,12 +225,16 @@ impl Produce<'_> {
         refusal: Option<Refusal>,
     ) -> (TopicProduceResponse, Option<Append>) {
         const UNKNOWN: Refusal = Refusal::Node(Error::NoSuchPartition);
+        let mut compression = TopicCompression::Producer;
         let topic = match (refusal, name) {
             (Some(refusal), _) | (None, Err(refusal)) => Err(refusal),
             (None, Ok(topic)) => match self.cx.may_produce(&topic).await {
                 Err(Reason::PermissionDenied) => Err(Refusal::Denied),
                 // A batch that fails transiently must be known to `Unacknowledged`.
-                Ok(()) | Err(_) => Ok(topic),
+                result => {
+                    compression = result.unwrap_or_default();
+                    Ok(topic)
+                }
             },
         };
         // A copy, because a slice would keep the request in memory beside its batches.
@@ -233,10 +246,11 @@ impl Produce<'_> {
         for partition in data.partition_data {
             let mut entry =
                 PartitionProduceResponse::default().with_index(partition.index).with_base_offset(-1);
+            let records = partition.records.unwrap_or_default();
             match (&topic, u32::try_from(partition.index)) {
                 (Err(refusal), _) => refusal.report(&mut entry),
                 (Ok(_), Err(_)) => UNKNOWN.report(&mut entry),
-                (Ok(_), Ok(number)) => match self.check(partition.records.unwrap_or_default()).await {
+                (Ok(_), Ok(number)) => match self.check(records, compression).await {
                     Ok(Checked::Ready(batch)) => batches.push((number, batch)),
                     Ok(Checked::Postponed(batch)) => {
                         postponed.insert(number);
@@ -251,7 +265,7 @@ impl Produce<'_> {
         (response, topic.map(|topic| Append { topic, batches, redirected: SortedSet::new(), postponed }))
     }
 
-    async fn check(&mut self, records: Bytes) -> Result<Checked, Refusal> {
+    async fn check(&mut self, records: Bytes, compression: TopicCompression) -> Result<Checked, Refusal> {
         let max = self.cx.settings.batch_bytes_max;
         if self.cx.is_trimmed
             && let Ok(head) = <&[u8; batch::HEADER_BYTES]>::try_from(&records[..])
@@ -265,6 +279,9 @@ impl Produce<'_> {
         let mut batch = self.validate(records).await?;
         batch.acks = self.acks;
         self.cx.count_validated(native_bytes(&batch.stored));
+        if batch.needs_recompression(compression) {
+            return Box::pin(self.recompressor.run(self.cx, batch, compression)).await;
+        }
         Ok(Checked::Ready(batch))
     }
 
@@ -383,8 +400,11 @@ impl Produce<'_> {
                 }
                 _ => record.key.is_none(),
             };
+            let message = kafka::string(error.to_string());
             let name = |record: Record<'_>| {
-                BatchIndexAndErrorMessage::default().with_batch_index(record.offset_delta.cast_signed())
+                BatchIndexAndErrorMessage::default()
+                    .with_batch_index(record.offset_delta.cast_signed())
+                    .with_batch_index_error_message(Some(message.clone()))
             };
             Records::of(&stored)
                 .map(|all| all.iter().flatten().filter(is_invalid).take(limit).map(name).collect())
@@ -440,7 +460,7 @@ impl Refusal {
             Self::Node(Error::NoSuchTopicId) => ErrorCode::UnknownTopicId,
             Self::Node(Error::NotWritable(_)) => ErrorCode::InvalidTopicException,
             Self::Node(Error::TooLarge { .. }) => ErrorCode::MessageTooLarge,
-            Self::Node(Error::NullKey) => ErrorCode::InvalidRecord,
+            Self::Node(Error::NullKey | Error::RecordTooLarge { .. }) => ErrorCode::InvalidRecord,
             Self::Node(Error::Timestamp { .. }) => ErrorCode::InvalidTimestamp,
             Self::Node(Error::Fenced) => ErrorCode::InvalidProducerEpoch,
             Self::Node(Error::WrongSequence) => ErrorCode::OutOfOrderSequenceNumber,
@@ -461,6 +481,10 @@ impl Refusal {
                  MALACHI_MEMORY_LIMIT, and at most 56 MiB."
             )),
             Self::Batch(error) => kafka::string(error.to_string()),
+            // Kafka's text. Each record's own message has the bounds.
+            Self::Node(Error::Timestamp { .. }) => {
+                "One or more records have been rejected due to invalid timestamp".into()
+            }
             Self::Node(error) => kafka::string(error.to_string()),
         });
     }

@@ -174,6 +174,23 @@ fn oversized_request_is_answered_and_its_postponed_batch_is_not_overtaken() {
 }
 
 #[test]
+fn sizes_are_limited_before_and_after_recompression() {
+    let limit = ("max.message.bytes", "1070");
+    let record_limit = ("max.decompressed.message.bytes", "1007");
+    for (settings, codec, expected) in [
+        (&[limit, ("compression.type", "zstd")][..], Codec::None, Err(ErrorCode::MessageTooLarge)),
+        (&[limit, ("compression.type", "uncompressed")], Codec::Zstd, Err(ErrorCode::MessageTooLarge)),
+        (&[record_limit], Codec::Zstd, Err(ErrorCode::InvalidRecord)),
+        (&[record_limit], Codec::None, Ok(0)),
+    ] {
+        let mut broker = with_topic(settings);
+        let client = broker.connect("producer");
+        let request = request([("t", 0, sized(1000, codec)), ("t", 1, sized(1001, codec))]);
+        assert_eq!(offsets(&broker.call(client, 11, request)), [Ok(0), expected], "{settings:?}");
+    }
+}
+
+#[test]
 fn records_that_break_a_setting_are_named() {
     let records =
         [Record::new(1, Some(b"k"), None), Record::new(-1, None, None), Record::new(1 << 60, None, None)];
@@ -192,6 +209,7 @@ fn records_that_break_a_setting_are_named() {
         let entry = &response.responses[0].partition_responses[0];
         assert_eq!((offsets(&response), entry.log_append_time_ms > 0), (vec![expected], expected.is_ok()));
         assert_eq!(Vec::from_iter(entry.record_errors.iter().map(|it| it.batch_index)), named);
+        assert!(entry.record_errors.iter().all(|error| error.batch_index_error_message.is_some()));
     }
 }
 

@@ -64,6 +64,8 @@ pub enum Error {
     NotWritable(&'static str),
     #[error("The batch has {bytes} bytes, but the topic's max.message.bytes is {max}.")]
     TooLarge { bytes: usize, max: usize },
+    #[error("A record has {bytes} bytes, but the topic's max.decompressed.message.bytes is {max}.")]
+    RecordTooLarge { bytes: usize, max: usize },
     #[error("Every record of a compacted topic needs a key.")]
     NullKey,
     #[error("The topic now accepts timestamps from {min} to {max} only.")]
