@@ -58,6 +58,26 @@ fn consume_quota_delays_only_its_user() {
 }
 
 #[test]
+fn readers_of_a_batch_that_expands_a_thousandfold_stay_within_their_share() {
+    use ::kafka::batch::{Codec, Record, validate};
+    let mut broker = TestBroker::with(|config| config.budget.reply_bytes = 16 * MIB);
+    broker.call(create("t"));
+    let sent = ::kafka::client::batch(&[Record::new(0, None, Some(&vec![0; 5 * MIB]))], Codec::Zstd, None);
+    let batches = vec![(0, crate::payload::KafkaBatch::new(validate(&sent, 11, usize::MAX).unwrap()))];
+    let topic = types::TopicName::new(b"t").unwrap();
+    broker.call(Request::from(crate::api::kafka::produce::Request::Append { topic, batches }));
+    for _ in 0..4 {
+        send_greedy(&mut broker, Request::Fetch(fetch("t")));
+    }
+    for _ in 0..4 {
+        broker.advance(Duration::from_millis(50));
+        assert_eq!(broker.replies.len(), 1);
+        broker.replies.clear();
+    }
+    assert_eq!(broker.node.gauges().reads.replies.used, 0);
+}
+
+#[test]
 fn streams_and_members_leave_slots_for_other_users() {
     let mut broker = TestBroker::with(|config| config.budget.consumers = 16);
     broker.call(create("t"));

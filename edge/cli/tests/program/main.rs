@@ -60,6 +60,8 @@ mod import;
 mod kafka_clients;
 #[cfg(feature = "server")]
 mod kafka_producers;
+#[cfg(feature = "server")]
+mod large_records;
 mod live_settings;
 mod loadtest;
 #[cfg(feature = "server")]

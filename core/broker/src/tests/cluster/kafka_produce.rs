@@ -367,3 +367,22 @@ fn restore_stages_a_kafka_frame() {
         Payload::Backup(End(base.plus(1))).into()
     );
 }
+
+#[test]
+fn large_batch_is_forwarded_repaired_and_read() {
+    let (mut cluster, primary) = with_primary();
+    let settings = wire::request::SettingChanges([("max.message.bytes".into(), name("50000000"))].into());
+    assert_eq!(cluster.call(primary, wire::Request::AlterTopic { topic: name("t"), settings }), Reply::DONE);
+    let absent = (primary + 1) % 3;
+    cluster.isolate(absent);
+    cluster.advance(Duration::from_secs(10));
+    // It is both the key and the value.
+    let large = "x".repeat(9 << 20);
+    assert_eq!(offset(cluster.call((primary + 2) % 3, numbered(0, &["a", &large, "b"]))), Ok(1));
+    assert_eq!(cluster.call(primary, wire::Request::SealTopic { topic: name("t") }), Reply::DONE);
+    cluster.advance(Duration::from_secs(10));
+    cluster.reconnect(absent);
+    cluster.wait_until("the replica is repaired", |it| it.is_fully_replicated(primary, "t", 3));
+    let lengths = Vec::from_iter(cluster.read_all(absent, "t").iter().map(String::len));
+    assert_eq!(lengths, ["first".len(), 1, large.len(), 1]);
+}

@@ -318,6 +318,8 @@ fn acks_0_is_silent_outlasts_the_socket_and_closes_on_failure() {
 #[test]
 fn requests_at_the_node_are_bounded_and_stay_in_order() {
     let mut client = Client::logged_in(None);
+    let table = crate::tests::route_table();
+    client.permission = Reply::Routes(table.share());
     let mut request = produce_of(0, Codec::None);
     request.topic_data = vec![request.topic_data[0].clone(); NODE_REQUESTS_MAX + 2];
     client.send(9, request);

@@ -1,0 +1,87 @@
+//! Kafka records above the frame limit, and topics that compress what they are sent.
+
+use std::net::TcpStream;
+
+use kafka::ErrorCode;
+use kafka::batch::{Codec, Record};
+use kafka::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use kafka::messages::{ProduceRequest, TopicName};
+
+use crate::backup::ok;
+use crate::process::Fixture;
+use crate::process::node::runtime;
+use crate::security::authentication::kafka_port::{Client, connect, with_kafka};
+
+/// It accepts batches of 16 MiB.
+fn small_node() -> Fixture {
+    Fixture::new().with("MALACHI_MEMORY_LIMIT", "256MiB").with("MALACHI_MAX_FRAME_SIZE", "1MiB")
+}
+
+fn produce(client: &mut Client<TcpStream>, value_bytes: usize) -> Option<ErrorCode> {
+    let batch = kafka::client::batch(&[Record::new(1, None, Some(&vec![0; value_bytes]))], Codec::None, None);
+    let mut topic = TopicProduceData::default().with_name(TopicName("t".into()));
+    topic.partition_data.push(PartitionProduceData::default().with_records(Some(batch)));
+    let response = client.call(ProduceRequest::default().with_acks(-1).with_topic_data(vec![topic])).unwrap();
+    ErrorCode::try_from_code(response.responses[0].partition_responses[0].error_code)
+}
+
+/// The batches of `t`, as a native reader receives them.
+fn batches(fixture: &Fixture) -> Vec<wire::response::Batch> {
+    runtime().block_on(async {
+        let client = client::Client::connect(&fixture.address(), "admin", "admin123").await.unwrap();
+        let mut batches = Vec::new();
+        let mut cursor = None;
+        loop {
+            let fetch = client::Fetch {
+                topic: Some("t".into()),
+                cursor,
+                group: None,
+                member: None,
+                max: 1000,
+                wait_ms: 0,
+            };
+            let reply = client.call(client::Request::FetchCompressed(fetch)).await.unwrap();
+            let client::Payload::CompressedBatches(page) = reply else { panic!("no page") };
+            if page.batches.is_empty() {
+                return batches;
+            }
+            batches.extend(page.batches);
+            cursor = Some(page.next_cursor);
+        }
+    })
+}
+
+#[test]
+fn large_record_survives_a_crash_a_restore_and_an_import() {
+    let (source, port) = with_kafka(small_node().with("MALACHI_KAFKA_ANONYMOUS_USER", "admin"));
+    let broker = source.start();
+    ok(&source, "topic create t --partitions 1 --set max.message.bytes=50000000");
+    let mut client = connect(port);
+    let errors = [9_000_000, 20_000_000, 1].map(|bytes| produce(&mut client, bytes));
+    assert_eq!(errors, [None, Some(ErrorCode::MessageTooLarge), None]);
+    broker.kill();
+    let _broker = source.start();
+    let dir = source.dir.path().join("backup").display().to_string();
+    ok(&source, &format!("backup create {dir}"));
+    for line in [format!("restore {dir}"), format!("import kafka 127.0.0.1:{port}")] {
+        let target = small_node();
+        let _broker = target.start();
+        ok(&target, &line);
+        let records = batches(&target).into_iter().flat_map(|batch| batch.decode_records().unwrap());
+        assert_eq!(Vec::from_iter(records.map(|record| record.value.len())), [9_000_000, 1], "{line}");
+    }
+}
+
+#[test]
+fn topic_compresses_native_writes() {
+    let fixture = Fixture::new();
+    let _broker = fixture.start();
+    ok(&fixture, "topic create t --partitions 1 --set compression.type=zstd");
+    runtime().block_on(async {
+        let client = client::Client::connect(&fixture.address(), "admin", "admin123").await.unwrap();
+        let mut batch = client::Batch::default();
+        batch.push_parts(None, &[b'x'; 1000], 1);
+        client.produce_batch("t", batch).await.unwrap();
+    });
+    assert_eq!(batches(&fixture)[0].compression, types::Compression::Zstd);
+}
