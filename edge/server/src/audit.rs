@@ -225,6 +225,21 @@ impl Change {
             KafkaRequest::Admin(admin::Request::DeleteTopic(topic, _)) => {
                 Some(Self::new(Kind::TopicDeleted, topic.as_str().as_bytes()))
             }
+            KafkaRequest::Admin(admin::Request::Place(topic, changes)) => {
+                use broker::api::kafka::assignments::Change as Asked;
+                let asked = changes.iter().map(|(partition, change)| match change {
+                    Asked::Reassign { target, .. } => {
+                        format!(
+                            "{partition}={}",
+                            Vec::from_iter(target.iter().map(ToString::to_string)).join(",")
+                        )
+                    }
+                    Asked::Cancel => format!("{partition}=cancel"),
+                    Asked::ElectPreferred => format!("{partition}=elect"),
+                });
+                let asked = to_bounded_string(asked.collect::<Vec<_>>().join(" ").as_bytes());
+                Some(Self::new(Kind::TopicAltered, topic.as_str().as_bytes()).with("assignments", asked))
+            }
             KafkaRequest::Fetch(fetch::Request::DeleteRecords { topic, partitions }) => {
                 let offsets = partitions.iter().map(|(partition, below)| match below {
                     Some(below) => format!("{partition}={below}"),

@@ -37,6 +37,7 @@ pub(super) enum Waiter {
     Offsets(RequestId, Box<super::group_offsets::Pending>),
     GroupTopics(Box<super::group_offsets::TopicSearch>),
     Listing(RequestId),
+    Unsettled(RequestId),
     PolicyPurge,
     Summaries,
     Capacity,
@@ -201,6 +202,9 @@ impl Admin {
                 }
                 Waiter::GroupTopics(search) => search.finish(deps.ctx, tally),
                 Waiter::Listing(id) => finish(deps.ctx, id, super::overview::on_listed(tally)),
+                Waiter::Unsettled(id) => {
+                    finish(deps.ctx, id, super::kafka::reassignments::on_unsettled(tally))
+                }
                 Waiter::PolicyPurge => self.policy_purge.on_tally(deps.ctx, tally),
                 Waiter::Summaries => {}
                 Waiter::Capacity => self.capacity.on_counted(deps.ctx),

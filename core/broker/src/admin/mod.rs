@@ -481,7 +481,7 @@ impl Admin {
                 self.overview.forget(*connection);
                 self.topic_ids.forget(*connection);
                 self.census
-                    .forget(|waiter| matches!(waiter, Waiter::Client(id, _) | Waiter::Offsets(id, _) | Waiter::Listing(id) if id.connection == *connection));
+                    .forget(|waiter| matches!(waiter, Waiter::Client(id, _) | Waiter::Offsets(id, _) | Waiter::Listing(id) | Waiter::Unsettled(id) if id.connection == *connection));
             }
             InternalEvent::Serving => {
                 deps.ctx.rt.after(deps.ctx.rt.config.retention.interval, AdminTimer::PolicyPurge);

@@ -13,6 +13,7 @@ use super::growth::Growths;
 use super::{Outcome, PENDING, ready, resolve_topic, settings, text};
 use crate::api::action::LogEvent;
 use crate::api::event::RequestId;
+use crate::api::kafka;
 use crate::api::session::{Role, Session};
 use crate::auth;
 use crate::context::Context;
@@ -227,6 +228,9 @@ pub(super) fn on_proposal(
         (&TopicChange::Close(topic, closure), Ok(applied)) => {
             log_change(ctx, change, applied);
             return ctx.emit(InternalEvent::TopicClosed(id, topic, closure));
+        }
+        (TopicChange::Assign(obstacles), Ok(_)) => {
+            return ctx.reply(id, kafka::admin::Reply::Obstacles(obstacles.clone()));
         }
         (TopicChange::Grow(topic), Ok(_)) => return growths.announce(ctx, id, topic.clone()),
         // The range is unknown because its topic is.

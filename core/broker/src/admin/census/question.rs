@@ -8,7 +8,7 @@ use wire::Str;
 use wire::response::TopicSummary;
 
 use crate::admin::group_offsets::{self, OffsetsQuestion};
-use crate::admin::kafka::{directory, topic_ids};
+use crate::admin::kafka::{directory, reassignments, topic_ids};
 use crate::admin::{drain, inspect, overview, page, preview, settings, text, trash};
 use crate::api::overview::Listing;
 use crate::api::session::Session;
@@ -66,6 +66,8 @@ pub(crate) enum Question {
     Names {
         topics: SortedSet<TopicId>,
     } = 32,
+    /// The topics with a reassignment, or with a leader other than the preferred one.
+    Unsettled = 43,
 }
 
 /// The answers of any number of vnodes. A question fills in only its own fields.
@@ -97,6 +99,7 @@ pub(super) struct Progress {
     topics: Scan<TopicName>,
     has_scanned_topics: bool,
     segments: Scan<SegmentId>,
+    assignments: Scan<RangeId>,
     offsets: group_offsets::Progress,
     listing: directory::Listing,
     rows: overview::RowScan,
@@ -248,6 +251,9 @@ impl Question {
             Self::Digests => directory::add_digest(&ctx.meta, vnode, found),
             Self::Partitions { after } => {
                 return progress.listing.step(ctx, vnode, after.as_ref(), budget, found);
+            }
+            Self::Unsettled => {
+                return reassignments::find_unsettled(ctx, state, &mut progress.assignments, budget, found);
             }
             Self::Names { topics } => topic_ids::add_names(state, topics, found),
             Self::Export { topic } => {

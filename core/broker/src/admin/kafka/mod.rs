@@ -3,6 +3,7 @@
 mod configs;
 pub(super) mod directory;
 pub(super) mod native_members;
+pub(super) mod reassignments;
 pub(super) mod topic_ids;
 
 use std::time::Duration;
@@ -14,8 +15,10 @@ use types::collections::SortedSet;
 use types::{SegmentId, TopicId, TopicName};
 use wire::Reason;
 
+use super::census::{Barriers, Question};
+use super::cluster_wide::Waiter;
 use super::raft_status::PartialReply;
-use super::{Admin, Outcome, ready, text, topics};
+use super::{Admin, Outcome, PENDING, ready, text, topics};
 use crate::api::event::{RequestId, VolumeSpace};
 use crate::api::kafka::admin::{Cluster, LogDir, Member, Partition, Reply, Request, Topic, VisibleTopic};
 use crate::api::kafka::{Listener, Request as AnyRequest};
@@ -76,6 +79,13 @@ impl Admin {
                 let changes = super::settings::parse(scope.kind(), &changes)?;
                 ready(Reply::Violation(super::settings::conflict(&ctx.meta, &scope, &changes)))
             }
+            Request::MayPlace => ready(Reply::Obstacles(Default::default())),
+            Request::Unsettled { .. } => {
+                self.census.start(ctx, Waiter::Unsettled(id), Question::Unsettled, Barriers::All, None);
+                PENDING
+            }
+            Request::Placement { topic, .. } => reassignments::placement(&ctx.meta, &topic),
+            Request::Place(topic, changes) => reassignments::place(ctx, id, &topic, changes),
             Request::LogDir { after } => ready(log_dir(ctx, session, after, self.observations().log_space())),
             Request::Rules { filter, after, .. } => {
                 ready(Reply::Rules(super::acls::list(ctx, &filter, after.as_deref(), usize::MAX)?))
@@ -91,6 +101,9 @@ impl Admin {
 /// See `requirements::freshness`. A removal of ACLs must not miss a grant.
 pub(super) fn freshness(request: &AnyRequest) -> Option<Freshness<'_>> {
     match request {
+        AnyRequest::Admin(Request::Placement { topic, .. } | Request::Place(topic, _)) => {
+            Some(Freshness::Topic(Some(topic.as_str().as_bytes())))
+        }
         AnyRequest::Import(request) => Some(Freshness::Topic(Some(request.topic.as_str().as_bytes()))),
         AnyRequest::Scram(_) | AnyRequest::Admin(Request::Rules { .. }) => Some(Freshness::Cluster),
         AnyRequest::Admin(Request::DeleteTopic(topic, _) | Request::Settings { topic, to_change: true }) => {
@@ -218,12 +231,17 @@ fn describe_partitions(
     }
     let partition = |number| {
         let range = state.chain(id, number)?.leaf();
-        let nodes = state.segments_of(range).next_back().into_iter().flat_map(|(_, it)| it.replicas.iter());
+        let assignment = reassignments::describe(state, range);
+        // An empty segment does not follow a reassignment.
+        let counts = |segment: &vnode::Segment| assignment.is_none() || segment.end() != Some(segment.start);
+        let newest = state.segments_of(range).rfind(|(_, segment)| counts(segment));
+        let nodes = newest.into_iter().flat_map(|(_, it)| it.replicas.iter());
         let replicas = nodes.filter_map(|node| meta.cluster().broker_id(*node)).map(i32::cast_unsigned);
         Some(Partition {
             range: range.seq,
             replicas: replicas.collect(),
             is_active: state.active_segment(range).is_some(),
+            assignment,
         })
     };
     Some(Topic {

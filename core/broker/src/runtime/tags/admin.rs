@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use types::collections::SortedMap;
 use types::{NodeId, RangeId, SegmentId, TopicId, TopicName};
 use wire::request::NodeChange;
 use wire::response::NodeChanged;
 
 use crate::api::event::RequestId;
+use crate::api::kafka::assignments::Obstacle;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum AdminTimer {
@@ -72,6 +74,8 @@ pub(crate) enum TopicChange {
     Purge(TopicName, TopicId),
     /// Changes the topic's settings, binding, pin or kind.
     Configure,
+    /// Changes assignments. The reply names the partitions that were left out.
+    Assign(SortedMap<u32, Obstacle>),
     /// Adds partitions.
     Grow(TopicName),
     Recall,

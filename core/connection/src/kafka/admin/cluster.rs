@@ -1,14 +1,17 @@
 //! The requests that describe the cluster or one of its nodes.
 
 use interface::api::kafka::admin::Request;
+use kafka::messages::alter_replica_log_dirs_response::{
+    AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult,
+};
 use kafka::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
 use kafka::messages::{
-    BrokerId, DescribeClientQuotasRequest, DescribeClientQuotasResponse, DescribeClusterRequest,
-    DescribeClusterResponse, DescribeLogDirsRequest, DescribeLogDirsResponse,
-    ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
+    AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse, BrokerId, DescribeClientQuotasRequest,
+    DescribeClientQuotasResponse, DescribeClusterRequest, DescribeClusterResponse, DescribeLogDirsRequest,
+    DescribeLogDirsResponse,
 };
 use kafka::{ErrorCode, StrBytes};
 use types::TopicName;
@@ -52,14 +55,6 @@ pub(in crate::kafka) async fn describe_cluster(
             .with_rack(broker.rack.map(kafka::string))
     });
     response.with_controller_id(BrokerId(cluster.local)).with_brokers(brokers.collect())
-}
-
-/// Partitions are never reassigned: each new segment is placed by itself.
-pub(in crate::kafka) async fn list_partition_reassignments(
-    _: &Call,
-    _: ListPartitionReassignmentsRequest,
-) -> ListPartitionReassignmentsResponse {
-    ListPartitionReassignmentsResponse::default().with_error_message(None)
 }
 
 /// No quota belongs to a single user or client id. `kafka-configs` asks before it shows SCRAM credentials.
@@ -108,6 +103,17 @@ async fn log_dir(cx: &Call, request: DescribeLogDirsRequest) -> Result<DescribeL
     };
     let cluster = ask!(cx, Request::Cluster(cx.listener), Cluster)?;
     let is_draining = cluster.nodes.values().any(|node| node.id == cluster.local && node.is_draining);
+    // Tools expect every replica that Metadata reports, even if it stores nothing yet. An error here would
+    // pass for a failed disk.
+    for visible in ask!(cx, Request::AllTopics, AllTopics).unwrap_or_default() {
+        let topic = &visible.topic;
+        for (number, partition) in (0..).zip(&topic.partitions) {
+            let is_wanted = request.topics.is_none() || wanted.contains(&(topic.name.as_str(), number));
+            if is_wanted && cluster.replicas(topic, partition).all.contains(&cluster.local) {
+                sizes.entry(topic.name.clone()).or_default().entry(number).or_default();
+            }
+        }
+    }
     let partition = |(number, bytes): (u32, u64)| {
         DescribeLogDirsPartition::default()
             .with_partition_index(number.cast_signed())
@@ -124,4 +130,42 @@ async fn log_dir(cx: &Call, request: DescribeLogDirsRequest) -> Result<DescribeL
         .with_topics(topics.collect())
         .with_total_bytes(space.map_or(-1, |space| space.total_bytes.cast_signed()))
         .with_usable_bytes(space.map_or(-1, |space| space.free_bytes.cast_signed())))
+}
+
+/// A node has one log directory, so the only valid move is to where the replica is.
+pub(in crate::kafka) async fn alter_replica_log_dirs(
+    cx: &Call,
+    request: AlterReplicaLogDirsRequest,
+) -> AlterReplicaLogDirsResponse {
+    let local = match cx.send(Request::MayPlace).await {
+        Ok(_) => log_dir(cx, DescribeLogDirsRequest::default().with_topics(None)).await,
+        Err(reason) => Err(reason),
+    };
+    let mut stored = SortedMap::<&str, SortedSet<i32>>::new();
+    for topic in local.iter().flat_map(|dir| &dir.topics) {
+        stored.insert(
+            topic.name.as_str(),
+            topic.partitions.iter().map(|partition| partition.partition_index).collect(),
+        );
+    }
+    let mut response = AlterReplicaLogDirsResponse::default();
+    for dir in &request.dirs {
+        for topic in &dir.topics {
+            let numbers = stored.get(&topic.name.as_str());
+            let mut result = AlterReplicaLogDirTopicResult::default().with_topic_name(topic.name.clone());
+            for number in &topic.partitions {
+                let code = match &local {
+                    Err(Reason::PermissionDenied) => ErrorCode::ClusterAuthorizationFailed.code(),
+                    Err(_) => ErrorCode::KafkaStorageError.code(),
+                    Ok(local) if local.log_dir != dir.path => ErrorCode::LogDirNotFound.code(),
+                    Ok(_) if numbers.is_some_and(|numbers| numbers.contains(number)) => 0,
+                    Ok(_) => ErrorCode::ReplicaNotAvailable.code(),
+                };
+                let partition = AlterReplicaLogDirPartitionResult::default().with_partition_index(*number);
+                result.partitions.push(partition.with_error_code(code));
+            }
+            response.results.push(result);
+        }
+    }
+    response
 }

@@ -12,7 +12,7 @@ use kafka::messages::{
 use kafka::{ErrorCode, string};
 use wire::Reason;
 
-use super::{Call, Failure, ask, ensure, status};
+use super::{Call, Failure, ask, cluster_failure, ensure, status};
 use crate::kafka::api_versions::FEATURES;
 
 const METADATA_TOPIC: &str = "__cluster_metadata";
@@ -140,15 +140,6 @@ pub(in crate::kafka) async fn unregister_broker(
 async fn is_registered(cx: &Call, id: i32) -> Result<bool, Reason> {
     cx.authorize(Operation::Alter, Resource::Cluster).await?;
     Ok(ask!(cx, Request::Cluster(cx.listener), Cluster)?.has_broker(id))
-}
-
-fn cluster_failure(reason: Reason) -> Failure {
-    match reason {
-        Reason::PermissionDenied => {
-            Failure::new(ErrorCode::ClusterAuthorizationFailed, "Cluster authorization failed.")
-        }
-        other => other.into(),
-    }
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ mod configs;
 mod controller;
 mod metadata;
 mod partitions;
+mod reassignments;
 #[cfg(test)]
 mod tests;
 mod topics;
@@ -23,7 +24,7 @@ use wire::Reason;
 
 pub(super) use self::acls::{create_acls, delete_acls, describe_acls};
 pub(super) use self::cluster::{
-    cluster_id, describe_client_quotas, describe_cluster, describe_log_dirs, list_partition_reassignments,
+    alter_replica_log_dirs, cluster_id, describe_client_quotas, describe_cluster, describe_log_dirs,
 };
 pub(super) use self::configs::{
     alter_configs, describe_configs, incremental_alter_configs, list_config_resources,
@@ -31,6 +32,9 @@ pub(super) use self::configs::{
 pub(super) use self::controller::{describe_quorum, unregister_broker, update_features};
 pub(super) use self::metadata::metadata;
 pub(super) use self::partitions::describe_topic_partitions;
+pub(super) use self::reassignments::{
+    alter_partition_reassignments, elect_leaders, list_partition_reassignments,
+};
 pub(super) use self::topics::{create_partitions, create_topics, delete_topics};
 use super::Call;
 
@@ -78,6 +82,7 @@ impl From<Reason> for Failure {
             Reason::InvalidPartitions | Reason::TopicNotFixed => ErrorCode::InvalidPartitions,
             Reason::InvalidTopicSetting | Reason::TooFewNodes => ErrorCode::InvalidConfig,
             Reason::TooManyTopics | Reason::RangeLimit | Reason::TooManyRanges => ErrorCode::PolicyViolation,
+            Reason::InvalidAssignment => ErrorCode::InvalidReplicaAssignment,
             Reason::InvalidReplicationFactor => ErrorCode::InvalidReplicationFactor,
             Reason::PolicyViolation => ErrorCode::PolicyViolation,
             Reason::DeletionDisabled => ErrorCode::TopicDeletionDisabled,
@@ -87,6 +92,16 @@ impl From<Reason> for Failure {
             _ => ErrorCode::InvalidRequest,
         };
         Self::new(code, reason.description().trim())
+    }
+}
+
+/// For a request that needs a permission on the cluster.
+fn cluster_failure(reason: Reason) -> Failure {
+    match reason {
+        Reason::PermissionDenied => {
+            Failure::new(ErrorCode::ClusterAuthorizationFailed, "Cluster authorization failed.")
+        }
+        other => other.into(),
     }
 }
 

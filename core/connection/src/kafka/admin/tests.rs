@@ -63,7 +63,10 @@ impl Client {
     }
 
     fn grow(&mut self, name: &str, count: i32) -> i16 {
-        let topic = CreatePartitionsTopic::default().with_name(string(name).into()).with_count(count);
+        let topic = CreatePartitionsTopic::default()
+            .with_name(string(name).into())
+            .with_count(count)
+            .with_assignments(None);
         self.call(3, CreatePartitionsRequest::default().with_topics(vec![topic])).results[0].error_code
     }
 

@@ -1,9 +1,6 @@
 //! CreateTopics, DeleteTopics and CreatePartitions.
-//!
-//! Of a replica assignment only the length counts, as the replication factor. The cluster places each segment by its
-//! own rules.
 
-use interface::api::kafka::admin::{Cluster, Request, Setting};
+use interface::api::kafka::admin::{Cluster, Request, Setting, Topic};
 use kafka::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka::messages::create_partitions_response::CreatePartitionsTopicResult;
 use kafka::messages::create_topics_request::CreatableTopic;
@@ -16,13 +13,14 @@ use kafka::messages::{
 };
 use kafka::{ErrorCode, Uuid};
 use types::acl::{Operation, Resource};
-use types::collections::SortedSet;
+use types::collections::SortedMap;
 use types::settings::{REPLICAS, REPLICAS_MAX};
-use types::{Instant, TopicId};
+use types::{Instant, NodeId, TopicId};
 use wire::Reason;
 
 use super::configs::{self, Changes};
 use super::metadata::{find_by_name, name_of};
+use super::reassignments::{factor_of, nodes_of};
 use super::{Call, Failure, ask, bytes, change, deadline, distinct, each, ensure, ensure_unique, status};
 
 /// Bounds the response, which lists every setting of every topic.
@@ -79,7 +77,15 @@ async fn create_topic(
     dry_run: bool,
 ) -> Result<CreatableTopicResult, Failure> {
     let name = topic.name.as_str();
-    let partitions = partition_count(cluster, topic)?;
+    let message = "Creation of internal topic __cluster_metadata is prohibited.";
+    ensure(name != "__cluster_metadata", ErrorCode::InvalidRequest, message)?;
+    // Streams looks for the words about deletion, and then retries.
+    let taken = |why| Failure::new(ErrorCode::TopicAlreadyExists, &format!("Topic '{name}' {why}."));
+    let layout = layout(cluster, topic);
+    // A tool that makes sure that a topic exists may name brokers that have left since.
+    if layout.is_err() && find_by_name(cx, name, false).await.is_ok() {
+        return Err(taken("already exists"));
+    }
     let mut changes = Changes::default();
     for config in &topic.configs {
         let message = format!("Null value not supported for topic configs: {}", config.name);
@@ -87,7 +93,7 @@ async fn create_topic(
         changes.set(&config.name, config.value.as_deref())?;
     }
     let mut settings = changes.to_wire();
-    let factor = explicit_factor(topic)?;
+    let Layout { partitions, factor, assignments } = layout?;
     if let Some(factor) = factor {
         settings.0.push((bytes(REPLICAS), Some(bytes(&factor.to_string()))));
     }
@@ -98,18 +104,16 @@ async fn create_topic(
         partitions,
         settings,
         dry_run,
-        assignments: Vec::new(),
+        assignments,
     };
-    // Streams looks for the words about deletion, and then retries.
-    let taken = |why| Failure::new(ErrorCode::TopicAlreadyExists, &format!("Topic '{name}' {why}."));
     change(cx, deadline, create).await.map_err(|reason| match reason {
         Reason::AlreadyExists => taken("already exists"),
         Reason::TopicDeleting => taken("is marked for deletion"),
         Reason::InvalidReplicationFactor if factor > brokers => Failure::new(
             ErrorCode::InvalidReplicationFactor,
             &format!(
-                "The replication factor of {factor} cannot be reached because only {brokers} broker(s) are \
-                 registered and not draining."
+                "Unable to replicate the partition {factor} time(s): The target replication factor of {factor} \
+                 cannot be reached because only {brokers} broker(s) are registered and not draining."
             ),
         ),
         Reason::PermissionDenied => Failure::new(
@@ -148,45 +152,66 @@ async fn create_topic(
         .with_configs(Some(configs.collect())))
 }
 
-/// `None` if the topic follows the cluster's default.
-fn explicit_factor(topic: &CreatableTopic) -> Result<Option<usize>, Failure> {
-    let factor = match topic.assignments.first() {
-        Some(assignment) => assignment.broker_ids.len(),
-        None if topic.replication_factor == -1 => return Ok(None),
-        None => usize::try_from(topic.replication_factor).unwrap_or(0),
-    };
-    let message = format!("The replication factor must be 1 to {REPLICAS_MAX}, or -1 for the default.");
-    ensure((1..=REPLICAS_MAX).contains(&factor), ErrorCode::InvalidReplicationFactor, &message)?;
-    Ok(Some(factor))
+/// The partitions and replicas of a new topic.
+struct Layout {
+    partitions: u32,
+    /// `None` if the topic follows the cluster's default.
+    factor: Option<usize>,
+    assignments: Vec<Vec<NodeId>>,
 }
 
-fn partition_count(cluster: &Cluster, topic: &CreatableTopic) -> Result<u32, Failure> {
+fn layout(cluster: &Cluster, topic: &CreatableTopic) -> Result<Layout, Failure> {
     let count = topic.num_partitions;
     let factor = topic.replication_factor;
     if topic.assignments.is_empty() {
-        return Ok(if count == -1 { cluster.partitions } else { count.try_into().unwrap_or(0) });
+        let message = "Replication factor must be larger than 0, or -1 to use the default value.";
+        ensure(factor > 0 || factor == -1, ErrorCode::InvalidReplicationFactor, message)?;
+        let message = "Number of partitions was set to an invalid non-positive value.";
+        ensure(count > 0 || count == -1, ErrorCode::InvalidPartitions, message)?;
+        let factor = usize::try_from(factor).ok();
+        let message = format!("The replication factor can be at most {REPLICAS_MAX}.");
+        ensure(factor <= Some(REPLICAS_MAX), ErrorCode::InvalidReplicationFactor, &message)?;
+        let partitions = u32::try_from(count).unwrap_or(cluster.partitions);
+        return Ok(Layout { partitions, factor, assignments: Vec::new() });
     }
-    let message = "With an assignment, the partition count and the replication factor must be -1.";
-    ensure(count == -1 && factor == -1, ErrorCode::InvalidRequest, message)?;
-    let numbers: SortedSet<i32> = topic.assignments.iter().map(|it| it.partition_index).collect();
-    let count = i32::try_from(topic.assignments.len()).unwrap_or(i32::MAX);
-    let message = "The partitions must be numbered consecutively from 0.";
-    ensure(numbers.into_iter().eq(0..count), ErrorCode::InvalidReplicaAssignment, message)?;
-    check_replicas(cluster, topic.assignments.iter().map(|it| &it.broker_ids[..]))?;
-    Ok(count.cast_unsigned())
+    let message =
+        |field: &str| format!("A manual partition assignment was specified, but {field} was not set to -1.");
+    ensure(factor == -1, ErrorCode::InvalidRequest, &message("replication factor"))?;
+    ensure(count == -1, ErrorCode::InvalidRequest, &message("numPartitions"))?;
+    let mut sets = SortedMap::new();
+    let mut factor = None;
+    for assignment in &topic.assignments {
+        let number = assignment.partition_index;
+        let message = format!("Found multiple manual partition assignments for partition {number}");
+        ensure(!sets.contains_key(&number), ErrorCode::InvalidReplicaAssignment, &message)?;
+        let nodes = nodes_of_new(cluster, number, &assignment.broker_ids, factor)?;
+        factor = Some(nodes.len());
+        sets.insert(number, nodes);
+    }
+    let count = i32::try_from(sets.len()).unwrap_or(i32::MAX);
+    let message = "partitions should be a consecutive 0-based integer sequence";
+    ensure(sets.keys().copied().eq(0..count), ErrorCode::InvalidReplicaAssignment, message)?;
+    Ok(Layout { partitions: count.cast_unsigned(), factor, assignments: sets.into_values().collect() })
 }
 
-fn check_replicas<'a>(
+/// A new partition also needs a leader.
+fn nodes_of_new(
     cluster: &Cluster,
-    mut sets: impl Iterator<Item = &'a [BrokerId]>,
-) -> Result<(), Failure> {
-    let mut factor = None;
-    let is_valid = sets.all(|set| {
-        let known: SortedSet<i32> = set.iter().map(|id| id.0).filter(|id| cluster.has_broker(*id)).collect();
-        !set.is_empty() && known.len() == set.len() && *factor.get_or_insert(set.len()) == set.len()
-    });
-    let message = "Each partition needs the same number of distinct, registered brokers.";
-    ensure(is_valid, ErrorCode::InvalidReplicaAssignment, message)
+    number: i32,
+    brokers: &[BrokerId],
+    factor: Option<usize>,
+) -> Result<Vec<NodeId>, Failure> {
+    let nodes = nodes_of(cluster, brokers, factor)?;
+    let message = format!(
+        "All brokers specified in the manual partition assignment for partition {number} are fenced or in \
+         controlled shutdown."
+    );
+    ensure(
+        nodes.iter().any(|node| cluster.nodes[node].is_up),
+        ErrorCode::InvalidReplicaAssignment,
+        &message,
+    )?;
+    Ok(nodes)
 }
 
 pub(in crate::kafka) async fn delete_topics(cx: &Call, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
@@ -273,25 +298,16 @@ async fn grow_topic(
     dry_run: bool,
 ) -> Result<(), Failure> {
     let total = u32::try_from(topic.count).unwrap_or(0);
-    // Some clients send an empty list for none.
-    if let Some(assignments) = topic.assignments.as_ref().filter(|it| !it.is_empty()) {
-        let current = find_by_name(cx, &topic.name, false).await?.topic;
-        let count = current.partitions.len();
-        let added = (total as usize).saturating_sub(count);
-        let message = "Each new partition needs exactly one assignment.";
-        ensure(added == 0 || added == assignments.len(), ErrorCode::InvalidReplicaAssignment, message)?;
-        let cluster = ask!(cx, Request::Cluster(cx.listener), Cluster)?;
-        check_replicas(&cluster, assignments.iter().map(|it| &it.broker_ids[..]))?;
-        let factor = usize::from(current.replication_factor).min(cluster.nodes.len());
-        let message = format!("Each partition of this topic has {factor} replica(s).");
-        ensure(assignments[0].broker_ids.len() == factor, ErrorCode::InvalidReplicaAssignment, &message)?;
-    }
-    let add = wire::Request::AddPartitions {
-        topic: Some(bytes(&topic.name)),
-        total,
-        dry_run,
-        assignments: Vec::new(),
-    };
+    let current = find_by_name(cx, &topic.name, false).await.map_err(|reason| match reason {
+        Reason::NoSuchTopic | Reason::InvalidTopicName => Failure::new(
+            ErrorCode::UnknownTopicOrPartition,
+            "This server does not host this topic-partition.",
+        ),
+        _ => Failure::from(reason),
+    })?;
+    let cluster = ask!(cx, Request::Cluster(cx.listener), Cluster)?;
+    let assignments = added_assignments(&cluster, &current.topic, topic)?;
+    let add = wire::Request::AddPartitions { topic: Some(bytes(&topic.name)), total, dry_run, assignments };
     change(cx, deadline, add).await.map_err(|reason| match reason {
         Reason::TopicNotFixed => Failure::new(
             ErrorCode::InvalidPartitions,
@@ -299,4 +315,35 @@ async fn grow_topic(
         ),
         _ => reason.into(),
     })
+}
+
+/// Validates a growth. The result is empty if the cluster places the new partitions.
+fn added_assignments(
+    cluster: &Cluster,
+    current: &Topic,
+    asked: &CreatePartitionsTopic,
+) -> Result<Vec<Vec<NodeId>>, Failure> {
+    let count = i32::try_from(current.partitions.len()).unwrap_or(i32::MAX);
+    let total = asked.count;
+    ensure(
+        total != count,
+        ErrorCode::InvalidPartitions,
+        &format!("Topic already has {count} partition(s)."),
+    )?;
+    let name = current.name.as_str();
+    let message =
+        format!("The topic {name} currently has {count} partition(s); {total} would not be an increase.");
+    ensure(total > count, ErrorCode::InvalidPartitions, &message)?;
+    let Some(assignments) = &asked.assignments else { return Ok(Vec::new()) };
+    let added = (count..total).len();
+    let given = assignments.len();
+    let message = format!(
+        "Attempted to add {added} additional partition(s), but only {given} assignment(s) were specified."
+    );
+    ensure(added == given, ErrorCode::InvalidReplicaAssignment, &message)?;
+    let factor = current.partitions.first().map(|first| factor_of(cluster, current, first));
+    let numbered = (count..total).zip(assignments);
+    numbered
+        .map(|(number, assignment)| nodes_of_new(cluster, number, &assignment.broker_ids, factor))
+        .collect()
 }

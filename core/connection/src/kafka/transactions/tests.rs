@@ -219,7 +219,8 @@ fn plain_topic_grows_after_a_transaction() {
     );
     let topic = messages::create_partitions_request::CreatePartitionsTopic::default()
         .with_name(string("t").into())
-        .with_count(2);
+        .with_count(2)
+        .with_assignments(None);
     let grow = messages::CreatePartitionsRequest::default().with_topics(vec![topic]);
     assert_eq!(fixture.broker.call(fixture.client, 3, grow).results[0].error_code, 0);
     assert_eq!(fixture.offsets(true), [(7, 0), (-1, 0)]);

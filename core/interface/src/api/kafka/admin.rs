@@ -14,6 +14,7 @@ use wire::Reason;
 use wire::request::{ConfigScope, SettingChanges};
 use wire::response::RulePage;
 
+use super::assignments::{Assigned, Change, Obstacle};
 use super::{Access, Listener, Needs};
 use crate::api::event::VolumeSpace;
 use crate::api::session::{Operation, Resource, Role};
@@ -51,6 +52,20 @@ pub enum Request {
     ConfiguredGroups,
     /// Why the cluster or a group cannot have these values, as a [`Reply::Violation`].
     Conflict(ConfigScope, SettingChanges),
+    /// Only checks the permission for [`Request::Place`], and is answered like that.
+    MayPlace,
+    /// The topics that may have a reassignment, or a partition that its preferred leader does not lead. Fails unless
+    /// every vnode answers. With `to_change`, needs the permission for [`Request::Place`].
+    Unsettled {
+        to_change: bool,
+    },
+    /// Like [`Request::Topic`], but never stale, and with the permissions of [`Request::Unsettled`].
+    Placement {
+        topic: TopicName,
+        to_change: bool,
+    },
+    /// Reassigns partitions or elects their leaders. Answered with [`Reply::Obstacles`].
+    Place(TopicName, SortedMap<u32, Change>),
     /// One page of the local replicas.
     LogDir {
         after: Option<SegmentId>,
@@ -93,6 +108,14 @@ impl Request {
             Self::Quorum => {
                 Needs { access: Access::On(Operation::Describe, Resource::Cluster), ..Needs::default() }
             }
+            Self::MayPlace => Needs { access: placement_access(true), ..Needs::default() },
+            Self::Unsettled { to_change } => {
+                Needs { access: placement_access(*to_change), ..Needs::default() }
+            }
+            Self::Placement { topic, to_change } => {
+                Needs { leader: true, ..Needs::topic(topic, placement_access(*to_change)) }
+            }
+            Self::Place(topic, _) => Needs { leader: true, ..Needs::topic(topic, placement_access(true)) },
             Self::Settings { topic, to_change: false } => {
                 Needs::topic(topic, Access::Topic(Operation::DescribeConfigs))
             }
@@ -135,6 +158,14 @@ impl Request {
     }
 }
 
+fn placement_access(to_change: bool) -> Access<'static> {
+    if to_change {
+        Access::OnOrRole(Operation::Alter, Resource::Cluster, Role::Operator)
+    } else {
+        Access::On(Operation::Describe, Resource::Cluster)
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     Cluster(Cluster),
@@ -155,6 +186,10 @@ pub enum Reply {
     ConfiguredGroups(Vec<GroupName>),
     /// `None` if it does not refuse them any more.
     Violation(Option<String>),
+    Unsettled(SortedSet<Bytes>),
+    Placement(Topic),
+    /// The changes of all other partitions were made.
+    Obstacles(SortedMap<u32, Obstacle>),
     LogDir(LogDir),
     Rules(RulePage),
     Authorize,
@@ -248,6 +283,7 @@ pub struct Partition {
     pub replicas: Vec<u32>,
     /// Whether that segment must be sealed before other brokers can continue the partition.
     pub is_active: bool,
+    pub assignment: Option<Box<Assigned>>,
 }
 
 /// The broker ids of a partition.
@@ -255,7 +291,7 @@ pub struct Partition {
 pub struct Replicas {
     /// `None` while the partition waits for replicas that are all down.
     pub leader: Option<i32>,
-    /// The leader first. Equally many for all partitions of a topic, as Kafka's tools expect.
+    /// Without an assignment, the leader first, and equally many for all partitions, as Kafka's tools expect.
     pub all: Vec<i32>,
     pub in_sync: Vec<i32>,
     pub offline: Vec<i32>,
@@ -272,6 +308,9 @@ impl Cluster {
     /// the next segment. Nodes that reach the same nodes agree.
     #[must_use]
     pub fn replicas(&self, topic: &Topic, partition: &Partition) -> Replicas {
+        if let Some(replicas) = self.assigned_replicas(partition) {
+            return replicas;
+        }
         let count = usize::from(topic.replication_factor).min(self.nodes.len()).max(1);
         let stored: Vec<i32> = partition.replicas.iter().map(|id| id.cast_signed()).collect();
         let is_listed = |id: &i32| self.brokers.contains_key(id);

@@ -4,6 +4,7 @@
 //! can also get [`Reply::Failed`](crate::Reply::Failed): see [`Needs`].
 
 pub mod admin;
+pub mod assignments;
 pub mod consumer_groups;
 pub mod fetch;
 pub mod groups;
