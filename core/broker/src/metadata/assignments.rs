@@ -1,7 +1,9 @@
 //! Judges explicit assignments against the cluster's nodes and the topic's hard rules, which win.
 
+use std::time::Duration;
+
 use metadata::vnode::Assignment;
-use types::settings::{Source, TopicConfig};
+use types::settings::{AUTO_LEADER_REBALANCE, Source, TopicConfig};
 use types::{NodeId, RangeId};
 use wire::Reason;
 
@@ -41,4 +43,9 @@ pub(crate) fn check(meta: &Catalog, config: &TopicConfig, sets: &[Vec<NodeId>]) 
 pub(crate) fn can_lead(rt: &Runtime, meta: &Catalog, node: NodeId) -> bool {
     let is_active = placement_rules::active_nodes(meta).any(|other| other == node);
     is_active && rt.liveness.is_usable(node) && !rt.liveness.is_slow(node)
+}
+
+/// How long a preferred leader is available before it takes over. `None` if only elections move leaders.
+pub(crate) fn rebalance_delay(rt: &Runtime, meta: &Catalog) -> Option<Duration> {
+    rt.config.primary_balance_delay.filter(|_| meta.defaults().is_on(AUTO_LEADER_REBALANCE))
 }

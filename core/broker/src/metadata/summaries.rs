@@ -18,13 +18,20 @@ pub(crate) struct Summary {
     pub(crate) footprint: Footprint,
     /// Each node's segment replicas, and the bytes of the sealed ones.
     pub(crate) nodes: Vec<(NodeId, u64, u64)>,
+    pub(crate) is_reassigning: bool,
 }
 
 impl From<&Vnode> for Summary {
     fn from(state: &Vnode) -> Self {
         let [topics, leaf_ranges] =
             [state.topic_count(), state.leaf_count()].map(|count| u32::try_from(count).unwrap_or(u32::MAX));
-        Self { topics, leaf_ranges, footprint: state.footprint(), nodes: state.node_totals().collect() }
+        Self {
+            topics,
+            leaf_ranges,
+            footprint: state.footprint(),
+            nodes: state.node_totals().collect(),
+            is_reassigning: state.reassignment_count() > 0,
+        }
     }
 }
 
@@ -51,6 +58,11 @@ impl Summaries {
 
     fn remote_summary(&self, meta: &Catalog, vnode: VnodeId) -> Option<&Summary> {
         self.0.get(&vnode).filter(|_| meta.is_partial(vnode)).map(|(_, summary)| summary)
+    }
+
+    pub(crate) fn is_reassigning(&self, meta: &Catalog, vnode: VnodeId) -> bool {
+        meta.vnode_state(vnode).reassignment_count() > 0
+            || self.remote_summary(meta, vnode).is_some_and(|summary| summary.is_reassigning)
     }
 
     pub(crate) fn vnode_topic_count(&self, meta: &Catalog, vnode: VnodeId) -> usize {

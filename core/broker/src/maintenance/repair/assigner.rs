@@ -96,8 +96,8 @@ impl Assigner {
         }
         let since = self.displaced_before.get(&range).copied().unwrap_or(ctx.rt.now);
         self.displaced.insert(range, since);
-        let is_due =
-            ctx.rt.config.primary_balance_delay.is_some_and(|delay| ctx.rt.now.since(since) >= delay);
+        let is_due = assignments::rebalance_delay(&ctx.rt, &ctx.meta)
+            .is_some_and(|delay| ctx.rt.now.since(since) >= delay);
         if is_due { preferred } else { current }
     }
 }

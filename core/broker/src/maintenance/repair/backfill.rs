@@ -12,6 +12,7 @@ use types::{Epoch, NodeId, Offset, SegmentId};
 
 use super::failover::replica_status;
 use super::rate_limit::RateLimit;
+use super::throttle::Transfer;
 use crate::context::Context;
 use crate::replica::Source;
 use crate::runtime::ReplicaResponse;
@@ -55,6 +56,8 @@ pub(super) struct Backfill {
     resyncs: u32,
     /// Whether the backfill is waiting for the repair rate limit.
     throttled: bool,
+    /// Whether the replication throttles apply too.
+    pub(super) obeys_throttles: bool,
 }
 
 impl Backfill {
@@ -79,6 +82,7 @@ impl Backfill {
             resync: None,
             resyncs: 0,
             throttled: false,
+            obeys_throttles: false,
         }
     }
 
@@ -88,6 +92,11 @@ impl Backfill {
 
     pub(super) fn target(&self) -> NodeId {
         self.to
+    }
+
+    /// `None` if no replication throttle may apply.
+    fn transfer(&self) -> Option<Transfer> {
+        self.obeys_throttles.then_some(Transfer { range: self.segment.range, from: self.from, to: self.to })
     }
 
     fn tag(&self, step: BackfillStep) -> RepairIo {
@@ -103,6 +112,12 @@ impl Backfill {
     /// Reads more records, or inspects the target once it has them all. Nothing may be in flight.
     pub(super) fn advance(&mut self, ctx: &mut Context, limit: Option<&RateLimit>) {
         let segment = self.segment;
+        // The last read is paid for too, or a small partition would move at once under any throttle.
+        self.throttled =
+            limit.zip(self.transfer()).is_some_and(|(limit, transfer)| !limit.admits_transfer(ctx, transfer));
+        if self.throttled {
+            return;
+        }
         if self.next_offset >= self.end {
             return ctx.request_replica(
                 self.to,
@@ -129,7 +144,11 @@ impl Backfill {
             (BackfillStep::Read, ReplicaResponse::Store(Reply::Read(batches))) => {
                 self.buffer(batches);
                 if let Some(limit) = &mut limit {
-                    limit.charge(ctx, self.buffered.iter().map(|batch| batch.header.frame_len()).sum());
+                    let bytes = self.buffered.iter().map(|batch| batch.header.frame_len()).sum();
+                    limit.charge(ctx, bytes);
+                    if let Some(transfer) = self.transfer() {
+                        limit.debts.charge(ctx, transfer, bytes);
+                    }
                 }
             }
             (BackfillStep::Read, _) => return Some(BackfillResult::SourceFailed),

@@ -24,6 +24,7 @@ mod queue;
 mod rate_limit;
 mod sealed_segment;
 mod survey;
+pub(crate) mod throttle;
 pub(super) mod witness;
 
 use std::time::Duration;
@@ -47,6 +48,7 @@ use crate::runtime::{InternalEvent, ReplicaResponse};
 use crate::write::Writer;
 use crate::write::placement::{has_fast_quorum, is_decommissioning, should_hand_over};
 
+pub(crate) use assigner::led_reassignments;
 pub(crate) use failover::SealProgress;
 
 /// Maximum number of segments being checked or repaired at once.
@@ -209,6 +211,7 @@ impl Repair {
                 self.failover.on_reply(ctx, writer, source.expect_node(), (segment, job, round), step, reply)
             }
             RepairIo::Job(segment, step) => {
+                limits.is_throttle_full = self.queue.is_throttle_full(&ctx.meta, segment);
                 self.queue.advance(ctx, segment, |job, ctx| job.on_reply(ctx, limits, source, step, reply))
             }
             RepairIo::Witness(segment) => witness::on_reply(ctx, segment, source.expect_node(), reply),
@@ -274,6 +277,10 @@ impl Repair {
         self.fail_over_lost_primaries(ctx, writer);
         quarantine_scrub_failures(ctx, scrubber);
         self.step_local_ranges(ctx, writer);
+        // The summaries tell how many leaders share the replication throttles.
+        if led_reassignments(ctx) > 0 {
+            ctx.emit(InternalEvent::SummariesWanted);
+        }
         self.queue.prune(ctx);
         self.survey.start(ctx, &mut self.queue);
     }

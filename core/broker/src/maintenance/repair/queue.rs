@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use placement::balance::Move;
-use types::collections::SortedMap;
+use types::collections::{SortedMap, SortedSet};
 use types::{Instant, NodeId, SegmentId, VnodeId};
 
 use super::rate_limit::RateLimit;
@@ -14,10 +14,15 @@ use crate::metadata::{Catalog, placement_rules};
 use crate::runtime::scan::{STEP_PAUSE, Scan};
 use crate::runtime::tags::maintenance::RepairTimer;
 
+/// The other slots stay free for repairs.
+const THROTTLED_MAX: usize = REPAIRS_MAX / 2;
+
 #[derive(Debug, Default)]
 pub(super) struct RepairQueue {
     jobs: SortedMap<SegmentId, RepairJob>,
     waiting: VecDeque<SegmentId>,
+    /// Segments whose throttled copy found no slot.
+    deferred: SortedSet<SegmentId>,
     /// Segments of locally led vnodes whose reachable replicas were all found complete, with the value of
     /// `connections` at that time.
     healthy: SortedMap<SegmentId, u64>,
@@ -119,9 +124,33 @@ impl RepairQueue {
         } else if progress == Progress::Changed {
             self.check(ctx, segment);
         }
+        if progress == Progress::Deferred {
+            if self.deferred.len() < REPAIR_QUEUE_MAX {
+                self.deferred.insert(segment);
+            }
+        } else if !self.is_throttle_full(&ctx.meta, segment)
+            && let Some(next) = self.deferred.pop_first()
+        {
+            self.check(ctx, next);
+        }
+    }
+
+    /// Whether the jobs of other segments use all the slots for throttled copies.
+    pub(super) fn is_throttle_full(&self, meta: &Catalog, segment: SegmentId) -> bool {
+        let throttled = self.jobs.iter().filter(|(id, job)| **id != segment && job.is_throttled(meta));
+        self.jobs.len() >= THROTTLED_MAX && throttled.count() >= THROTTLED_MAX
     }
 
     pub(super) fn resume_throttled(&mut self, ctx: &mut Context, limit: &RateLimit) {
+        let parked =
+            Vec::from_iter(self.jobs.iter().filter(|(_, job)| job.is_parked(&ctx.meta)).map(|(id, _)| *id));
+        for (index, segment) in parked.into_iter().enumerate() {
+            // More jobs than there are slots can have begun before the throttle was set.
+            if index >= THROTTLED_MAX || self.jobs[&segment].is_outdated(ctx) {
+                self.advance(ctx, segment, |_, _| Progress::Unresolved);
+                self.check(ctx, segment);
+            }
+        }
         self.jobs.values_mut().for_each(|job| job.resume_throttled(ctx, limit));
     }
 

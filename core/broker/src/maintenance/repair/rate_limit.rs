@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use types::Instant;
 
+use super::throttle::{Debts, Transfer};
 use crate::context::Context;
 use crate::runtime::tags::maintenance::RepairTimer;
 
 #[derive(Debug, Default)]
 pub(super) struct RateLimit {
     next_read: Instant,
+    pub(super) debts: Debts,
 }
 
 impl RateLimit {
@@ -19,6 +21,13 @@ impl RateLimit {
             ctx.rt.timers.set(RepairTimer::Read, self.next_read);
         }
         self.next_read <= ctx.rt.now
+    }
+
+    /// Like `admits`, for the replication throttles.
+    pub(super) fn admits_transfer(&self, ctx: &mut Context, transfer: Transfer) -> bool {
+        let Some(wait) = self.debts.wait(ctx, transfer) else { return true };
+        ctx.rt.timers.set_earliest(RepairTimer::Read, ctx.rt.now.plus(wait));
+        false
     }
 
     pub(super) fn charge(&mut self, ctx: &Context, bytes: u64) {

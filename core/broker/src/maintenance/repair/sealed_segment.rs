@@ -14,6 +14,7 @@
 
 mod assigned;
 mod sources;
+mod throttled;
 mod with_gaps;
 
 use std::collections::VecDeque;
@@ -62,6 +63,8 @@ const REINSPECTIONS_MAX: u8 = 3;
 pub(super) struct Limits {
     pub(super) reads: RateLimit,
     log: LogThrottle,
+    /// Whether the jobs that copy under a replication throttle have all the slots that they may have.
+    pub(super) is_throttle_full: bool,
 }
 
 /// Whether a job has ended, and how. It ends only when none of its requests is in flight.
@@ -75,6 +78,8 @@ pub(super) enum Progress {
     Unresolved,
     /// The segment has a new replica set, which has not been checked yet.
     Changed,
+    /// A throttled copy waits until another has ended.
+    Deferred,
 }
 
 /// The check and repair of one segment.
@@ -88,6 +93,8 @@ pub(super) struct RepairJob {
     expected: SealedExtent,
     /// The replica set when the job started.
     replicas: Vec<NodeId>,
+    /// The nodes of the partition's assignment at that time.
+    assigned: Option<Vec<NodeId>>,
     /// Nodes that have not yet replied.
     awaiting: SortedSet<NodeId>,
     conditions: SortedMap<NodeId, Condition>,
@@ -187,6 +194,7 @@ impl RepairJob {
             expected,
             awaiting: replicas.iter().copied().chain(others).collect(),
             replicas,
+            assigned: assignments::of(&ctx.meta, segment.range).map(|assignment| assignment.replicas.clone()),
             conditions: SortedMap::new(),
             strays: SortedSet::new(),
             verified: SortedSet::new(),
@@ -337,6 +345,9 @@ impl RepairJob {
             set.shared_sort_by_key(|node| !self.is(*node, Condition::Complete));
             return self.propose(ctx, set);
         }
+        if limits.is_throttle_full && self.would_be_throttled(&ctx.meta, target) {
+            return Progress::Deferred;
+        }
         let sources = self.sources(&ctx.meta, target);
         let repair = Repair::new(self.expected, target, sources, EPOCH_FIRST.next());
         let mut repair = if self.rebuilt.contains(&target) { repair.rebuild_in_place() } else { repair };
@@ -363,7 +374,9 @@ impl RepairJob {
             RepairAction::Verify { node } => (node, Request::Verify { segment }),
             RepairAction::Seal { node } => (node, Request::Seal { segment, end, at: ctx.rt.wall }),
             RepairAction::Backfill { from, to, at, epoch } => {
-                let backfill = Backfill::new(segment, BackfillPurpose::Repair, (from, to), (at, end), epoch);
+                let mut backfill =
+                    Backfill::new(segment, BackfillPurpose::Repair, (from, to), (at, end), epoch);
+                backfill.obeys_throttles = self.obeys_throttles();
                 self.backfill.insert(backfill).advance(ctx, Some(&limits.reads));
                 return Progress::Waiting;
             }

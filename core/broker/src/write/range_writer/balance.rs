@@ -12,7 +12,7 @@ use super::replication::MOVES_PER_CHECK;
 use super::{RangeWriter, Ranges, placement};
 use crate::api::action::SealCause;
 use crate::context::Context;
-use crate::metadata::placement_rules;
+use crate::metadata::{assignments, placement_rules};
 use crate::probe::probe;
 
 /// Limit per placement check. Each move pauses a range, and its new primary must recover the producer state.
@@ -71,9 +71,10 @@ impl Ranges {
     /// Moves those of `ids` that are due. `eligible` is the number of nodes that can take replicas.
     pub(super) fn balance_primaries(&mut self, ctx: &mut Context, ids: &[RangeId], eligible: usize) {
         let now = ctx.rt.now;
+        let rebalance_delay = assignments::rebalance_delay(&ctx.rt, &ctx.meta);
         for &id in ids {
             let is_elected = placement::assigned_primary(ctx, id).is_some();
-            let delay = if is_elected { Some(ELECTED_DELAY) } else { ctx.rt.config.primary_balance_delay };
+            let delay = if is_elected { Some(ELECTED_DELAY) } else { rebalance_delay };
             let Some(delay) = delay else { continue };
             let moves_max = if is_elected { MOVES_PER_CHECK } else { MOVES_MAX };
             let range = self.writers.get_mut(&id).expect("the range was listed in this step");
