@@ -28,6 +28,8 @@ pub struct Gauges {
     pub unavailable_segments: usize,
     /// Sealed segments that are being checked or repaired, or are queued for it.
     pub repairing_segments: usize,
+    /// Partitions with an unfinished reassignment, in the vnodes that this node leads.
+    pub reassigning_partitions: usize,
     /// Sealed segments in locally led vnodes that had too few complete replicas at the last check.
     pub under_replicated_segments: usize,
     /// Ranges waiting for an ancestor's segment to be sealed.

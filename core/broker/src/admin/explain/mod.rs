@@ -7,6 +7,7 @@
 //! - If the responsible node does not reply, the result names it and gives the local view instead.
 //! - The number of concurrent requests is bounded.
 
+mod assignment;
 mod cause;
 mod clock;
 mod closing;

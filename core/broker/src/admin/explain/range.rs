@@ -13,6 +13,7 @@ use storage::store::{State as ReplicaState, Status};
 use types::{NodeId, Offset, RangeId, SegmentId, TopicId, VnodeId, quorum};
 use wire::response::Explanation;
 
+use super::assignment::explain_assignment;
 use super::cause::Cause;
 use super::closing::cause_of_closing;
 use super::compaction::explain_compaction;
@@ -63,6 +64,8 @@ pub(super) fn explain_range(view: &View<'_>, id: RangeId) -> Explanation {
     let cause = cause.outranked_by(placement, &mut facts);
     let compaction = explain_compaction(view, id, &mut facts).filter(|_| cause.is_progressing());
     let cause = cause.outranked_by(compaction, &mut facts);
+    let reassignment = explain_assignment(view, id, &mut facts).filter(|_| cause.is_progressing());
+    let cause = cause.outranked_by(reassignment, &mut facts);
     let import = cause_of_import(view, id).filter(|_| cause.is_progressing());
     let cause = cause.outranked_by(import, &mut facts);
     view.conclude(cause, facts)

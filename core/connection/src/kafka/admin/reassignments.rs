@@ -381,3 +381,61 @@ fn election(cluster: &Cluster, topic: &Topic, number: i32, kind: i8) -> Result<C
         )),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use kafka::messages::CreateTopicsRequest;
+    use kafka::messages::create_topics_request::CreatableTopic;
+
+    use super::*;
+    use crate::kafka::testing::Broker;
+
+    #[test]
+    fn each_partition_has_its_own_error_and_the_permission_comes_first() {
+        let mut broker = Broker::with(|_| {});
+        let admin = broker.connect("admin");
+        let name = || kafka::messages::TopicName(kafka::string("t"));
+        let topic =
+            CreatableTopic::default().with_name(name()).with_num_partitions(5).with_replication_factor(1);
+        assert_eq!(
+            broker.call(admin, 7, CreateTopicsRequest::default().with_topics(vec![topic])).topics[0]
+                .error_code,
+            0
+        );
+
+        let invalid = ErrorCode::InvalidReplicaAssignment.code();
+        let missing = ErrorCode::UnknownTopicOrPartition.code();
+        let targets = [Some(vec![1]), None, Some(vec![]), Some(vec![1, 1]), Some(vec![-1]), Some(vec![1])];
+        let partitions = (0..).zip(targets).map(|(number, target)| {
+            let replicas = target.map(|ids| ids.into_iter().map(BrokerId).collect());
+            ReassignablePartition::default().with_partition_index(number).with_replicas(replicas)
+        });
+        let topic = ReassignableTopic::default().with_name(name()).with_partitions(partitions.collect());
+        let alter = AlterPartitionReassignmentsRequest::default().with_topics(vec![topic]);
+        let results = broker.call(admin, 1, alter.clone()).responses.remove(0).partitions;
+        assert_eq!(
+            Vec::from_iter(results.iter().map(|result| result.error_code)),
+            [0, ErrorCode::NoReassignmentInProgress.code(), invalid, invalid, invalid, missing]
+        );
+        let list = ListPartitionReassignmentsRequest::default().with_topics(None);
+        let listed = broker.call(admin, 0, list.clone());
+        assert!(listed.error_code == 0 && listed.topics.is_empty(), "{listed:?}");
+
+        let topic = TopicPartitions::default().with_topic(name()).with_partitions(vec![0, -1]);
+        let elect = ElectLeadersRequest::default().with_topic_partitions(Some(vec![topic]));
+        let results =
+            broker.call(admin, 2, elect.clone()).replica_election_results.remove(0).partition_result;
+        assert_eq!(
+            Vec::from_iter(results.iter().map(|result| result.error_code)),
+            [ErrorCode::ElectionNotNeeded.code(), missing]
+        );
+
+        let producer = broker.connect("producer");
+        let codes = [
+            broker.call(producer, 1, alter).error_code,
+            broker.call(producer, 0, list).error_code,
+            broker.call(producer, 2, elect).error_code,
+        ];
+        assert_eq!(codes, [ErrorCode::ClusterAuthorizationFailed.code(); 3]);
+    }
+}

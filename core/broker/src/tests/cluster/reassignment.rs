@@ -1,0 +1,217 @@
+//! Explicit assignments, reassignments and elections.
+
+use metadata::cluster::Policy;
+use types::settings::{FOLLOWER_THROTTLED_RATE, FOLLOWER_THROTTLED_REPLICAS, REPLICAS, REQUIRE};
+use wire::request::{ConfigScope, NodeChange};
+
+use super::explain::{as_explanation, explain_range, text};
+use super::operator::{as_changed, change_node};
+use super::repair::node_index;
+use super::*;
+use crate::api::kafka::admin::{Reply as Answer, Request as Ask};
+use crate::api::kafka::assignments::{Change, Obstacle};
+use crate::api::kafka::{Exchange, Listener, admin};
+use crate::tests::policies::alter;
+use crate::tests::settings::set;
+
+const TWO_REPAIR_PASSES: Duration = Duration::from_secs(11);
+
+fn ids(nodes: &[usize]) -> Vec<NodeId> {
+    nodes.iter().copied().map(id).collect()
+}
+
+fn topic() -> TopicName {
+    TopicName::new(b"t").unwrap()
+}
+
+/// A topic `t` with one partition. Without `replicas`, it has no assignment.
+fn assigned(nodes: usize, replicas: &[usize], records: usize) -> Cluster {
+    let mut cluster = Cluster::with_nodes(nodes);
+    for node in &mut cluster.nodes {
+        node.node.ctx.rt.config.segment_bytes = 150;
+    }
+    cluster.use_topics(&["t"]);
+    let assignments = Vec::from_iter((!replicas.is_empty()).then(|| ids(replicas)));
+    let settings = Default::default();
+    let create = wire::Request::CreateFixedTopic {
+        topic: name("t"),
+        partitions: 1,
+        settings,
+        dry_run: false,
+        assignments,
+    };
+    assert_eq!(cluster.call(0, create), Reply::DONE);
+    for _ in 0..records {
+        assert_eq!(cluster.call(0, produce("t", &["x"])), produced(1));
+    }
+    cluster
+}
+
+#[track_caller]
+fn ask(cluster: &mut Cluster, request: Ask) -> Answer {
+    let reply = cluster.call(0, request);
+    Ask::reply(reply.clone()).unwrap_or_else(|| panic!("{reply:?}"))
+}
+
+fn place(cluster: &mut Cluster, change: Change) -> Option<Obstacle> {
+    let Answer::Obstacles(obstacles) = ask(cluster, Ask::Place(topic(), [(0, change)].into())) else {
+        panic!()
+    };
+    obstacles.get(&0).copied()
+}
+
+fn reassign(cluster: &mut Cluster, target: &[usize]) -> Option<Obstacle> {
+    let reported = ids(&described(cluster).all);
+    place(cluster, Change::Reassign { target: ids(target), reported })
+}
+
+/// What Metadata says, in the nodes' indexes.
+struct Described {
+    leader: Option<usize>,
+    all: Vec<usize>,
+    in_sync: Vec<usize>,
+}
+
+fn described(cluster: &mut Cluster) -> Described {
+    let Answer::Cluster(mut view) = ask(cluster, Ask::Cluster(Listener::Main)) else { panic!() };
+    let Answer::Placement(found) = ask(cluster, Ask::Placement { topic: topic(), to_change: false }) else {
+        panic!()
+    };
+    let broker = |id| (id, admin::Broker { id, host: String::new(), port: 0, rack: None });
+    view.brokers = view.nodes.values().filter(|node| node.is_up).map(|node| broker(node.id)).collect();
+    let replicas = view.replicas(&found, &found.partitions[0]);
+    let index = |broker: i32| node_index(view.node_of(broker).unwrap());
+    Described {
+        leader: replicas.leader.map(index),
+        all: replicas.all.into_iter().map(index).collect(),
+        in_sync: replicas.in_sync.into_iter().map(index).collect(),
+    }
+}
+
+fn is_listed(cluster: &Cluster) -> bool {
+    let range = cluster.nodes[0].root_range();
+    cluster.nodes[0].node.ctx.meta.state_for(range.topic).is_reassigning(range)
+}
+
+/// Whether each segment lists exactly these nodes, and is on their disks alone.
+fn is_only_on(cluster: &Cluster, nodes: &[usize]) -> bool {
+    cluster.segments(0, "t").iter().all(|(segment, row)| {
+        (0..cluster.nodes.len()).all(|node| {
+            [row.replicas.contains(&id(node)), cluster.extent(node, *segment).is_some()]
+                == [nodes.contains(&node); 2]
+        })
+    })
+}
+
+#[track_caller]
+fn finish(cluster: &mut Cluster, nodes: &[usize]) {
+    cluster.wait_until("the reassignment ends", |cluster| !is_listed(cluster));
+    assert!(is_only_on(cluster, nodes), "{nodes:?}: {:?}", cluster.segments(0, "t"));
+    assert_eq!(described(cluster).all, nodes);
+}
+
+#[test]
+fn reassignment_moves_every_segment_also_to_another_factor() {
+    for initial in [&[][..], &[2, 1]] {
+        let mut cluster = assigned(4, initial, 7);
+        assert!(initial.is_empty() || is_only_on(&cluster, initial));
+        for target in [&[3][..], &[1, 0, 2], &[2, 3]] {
+            assert_eq!(reassign(&mut cluster, target), None);
+            assert_eq!(
+                ask(&mut cluster, Ask::Unsettled { to_change: false }),
+                Answer::Unsettled(["t".into()].into())
+            );
+            assert_eq!(cluster.call(0, produce("t", &["x"])), produced(1));
+            finish(&mut cluster, target);
+        }
+        assert_eq!(cluster.read_all(0, "t"), ["x"; 10]);
+        assert_eq!(cluster.call(0, alter("t", REPLICAS, "2")), Reply::DONE);
+        assert_eq!(cluster.call(0, alter("t", REPLICAS, "3")), failed(Reason::TopicAssigned));
+    }
+}
+
+#[test]
+fn reassignment_to_an_absent_node_gives_up_nothing_and_a_cancellation_returns_to_the_start() {
+    let mut cluster = assigned(4, &[1, 0], 7);
+    cluster.isolate(3);
+    cluster.advance(Duration::from_secs(3));
+    assert_eq!(reassign(&mut cluster, &[3]), None);
+    assert_eq!(reassign(&mut cluster, &[2, 3]), None);
+    cluster.advance(TWO_REPAIR_PASSES);
+    assert!(is_only_on(&cluster, &[0, 1, 2]), "{:?}", cluster.segments(0, "t"));
+    assert_eq!(described(&mut cluster).all, [2, 3, 1, 0]);
+    assert_eq!(described(&mut cluster).in_sync, [2, 1, 0]);
+    assert_eq!(text(&as_explanation(cluster.call(0, explain_range(0))).cause), "reassignment_blocked");
+    assert_eq!(place(&mut cluster, Change::Cancel), None);
+    finish(&mut cluster, &[1, 0]);
+    assert_eq!(place(&mut cluster, Change::Cancel), Some(Obstacle::NoReassignment));
+}
+
+#[test]
+fn throttle_holds_a_reassignment_until_its_rate_is_raised() {
+    let mut cluster = assigned(3, &[1], 60);
+    assert_eq!(cluster.call(0, alter("t", FOLLOWER_THROTTLED_REPLICAS, "*")), Reply::DONE);
+    assert_eq!(cluster.call(0, set(ConfigScope::Cluster, FOLLOWER_THROTTLED_RATE, "1")), Reply::DONE);
+    assert_eq!(reassign(&mut cluster, &[2]), None);
+    cluster.advance(TWO_REPAIR_PASSES);
+    assert_eq!(text(&as_explanation(cluster.call(0, explain_range(0))).cause), "reassigning");
+    assert_eq!(cluster.call(0, set(ConfigScope::Cluster, FOLLOWER_THROTTLED_RATE, "100000")), Reply::DONE);
+    finish(&mut cluster, &[2]);
+}
+
+#[test]
+fn leader_changes_by_election_or_failure_and_not_with_the_order() {
+    let mut cluster = assigned(3, &[1, 2, 0], 0);
+    assert_eq!(place(&mut cluster, Change::ElectPreferred), Some(Obstacle::ElectionNotNeeded));
+    assert_eq!(reassign(&mut cluster, &[2, 0, 1]), None);
+    assert!(!is_listed(&cluster));
+    assert_eq!(described(&mut cluster).leader, Some(1));
+    assert_eq!(cluster.call(0, produce("t", &["a"])), produced(1));
+    assert_eq!(place(&mut cluster, Change::ElectPreferred), None);
+    assert_eq!(described(&mut cluster).leader, Some(2));
+    cluster.wait_until("the old primary seals", |cluster| !cluster.segments(0, "t")[0].1.is_active());
+    assert_eq!(cluster.call(1, produce("t", &["b"])), produced(1));
+    assert_eq!(Vec::from_iter(cluster.segments(0, "t").iter().map(|(_, row)| row.replicas[0])), ids(&[1, 2]));
+
+    cluster.isolate(2);
+    cluster.advance(Duration::from_secs(3));
+    assert_eq!(place(&mut cluster, Change::ElectPreferred), Some(Obstacle::PreferredUnavailable));
+    cluster.reconnect(2);
+    cluster.advance(TWO_REPAIR_PASSES);
+    assert_eq!(described(&mut cluster).leader, Some(0));
+    for node in &mut cluster.nodes {
+        node.node.ctx.rt.config.primary_balance_delay = Some(Duration::from_secs(1));
+    }
+    cluster.advance(TWO_REPAIR_PASSES);
+    assert_eq!(described(&mut cluster).leader, Some(2));
+}
+
+#[test]
+fn drain_rewrites_an_assignment_and_hard_rules_refuse_one() {
+    let mut cluster = assigned(4, &[3, 1, 0], 4);
+    as_changed(cluster.call(0, change_node(3, NodeChange::Drain, false)));
+    cluster.wait_until("the segments have moved", |cluster| is_only_on(cluster, &[0, 1, 2]));
+    assert_eq!(described(&mut cluster).all, [2, 1, 0]);
+    assert_eq!(reassign(&mut cluster, &[3]), Some(Obstacle::Invalid));
+    for policy in [Policy::default().with(REPLICAS, 3), Policy::default().with(REQUIRE, "gpu")] {
+        assert_eq!(cluster.call(0, Request::DefinePolicy { name: "p".into(), policy }), Reply::DONE);
+        assert_eq!(
+            cluster.call(0, wire::Request::BindTopicPolicy { topic: name("t"), name: name("p") }),
+            Reply::DONE
+        );
+        assert_eq!(reassign(&mut cluster, &[0]), Some(Obstacle::Invalid));
+    }
+}
+
+#[test]
+fn assignment_regains_its_factor_when_a_removed_node_is_replaced() {
+    let mut cluster = assigned(3, &[2, 1, 0], 4);
+    cluster.isolate(2);
+    cluster.advance(Duration::from_secs(3));
+    as_changed(cluster.call(0, change_node(2, NodeChange::ForceRemove, false)));
+    cluster.advance(TWO_REPAIR_PASSES);
+    cluster.join();
+    cluster.advance(TWO_REPAIR_PASSES);
+    assert_eq!(described(&mut cluster).all, [1, 0, 3]);
+    assert!(cluster.is_fully_replicated(0, "t", 3), "{:?}", cluster.segments(0, "t"));
+}
