@@ -15,9 +15,11 @@ fn every_scenario_passes() {
         match *name {
             "hour-long-outage" => run(name, 0..3),
             "every-tier-state" | "rival-after-fold" => run(name, 0..2),
-            "drain-during-outage" | "retry-after-expiry" | "expiry-by-size" | "stuck-beside-healthy" => {
-                run(name, 0..2)
-            }
+            "drain-during-outage"
+            | "reassign-during-outage"
+            | "retry-after-expiry"
+            | "expiry-by-size"
+            | "stuck-beside-healthy" => run(name, 0..2),
             "steady-groups" => run(name, 0..4),
             "slow-and-blocked-members" => run(name, 0..3),
             "lagging-and-deleted-replicas" => run(name, 0..20),

@@ -38,6 +38,7 @@ impl World {
         }
         self.add_missing_nodes()?;
         self.finish_retries()?;
+        self.finish_reassignments()?;
         for topic in state(self).model.topics_where(|row| !row.life.is_deleted()) {
             self.audit_contents(topic)?;
         }
@@ -87,7 +88,7 @@ impl World {
         let rows = (0..model.topics.len()).filter_map(|topic| model.row(topic));
         let needed = rows.filter_map(|row| row.settings.number(MIN_INSYNC_REPLICAS)).max().unwrap_or(1);
         let needed = model.cluster.numbers(MIN_INSYNC_REPLICAS).fold(needed, u64::max);
-        for _ in self.nodes.len()..needed as usize {
+        for _ in self.nodes.len()..self.nodes_for_reassignments().max(needed as usize) {
             let id = self.add_node();
             self.boot(id)?;
         }

@@ -12,7 +12,7 @@ use super::super::name_of;
 use super::super::transactions::{GROUP, group_id, transactional_id};
 use super::commands::{HARMLESS, Role, Target, USER, procedure};
 use super::writers::FIRST_TRANSACTIONAL;
-use super::{Checked, Client, state};
+use super::{Checked, Client, assignments, state};
 use crate::cluster::world::World;
 
 /// Kafka's codes in settings and ACLs.
@@ -38,6 +38,9 @@ pub(super) fn role(key: ApiKey) -> Role {
         ApiKey::DeleteTopics => procedure(1, delete_topic),
         ApiKey::DeleteRecords => procedure(5, delete_records),
         ApiKey::CreatePartitions => procedure(2, create_partitions),
+        ApiKey::AlterPartitionReassignments => procedure(8, assignments::reassign),
+        ApiKey::ElectLeaders => procedure(3, assignments::elect),
+        ApiKey::AlterReplicaLogDirs => plain::<messages::AlterReplicaLogDirsRequest>(),
         ApiKey::AlterConfigs => procedure(2, replace_settings),
         ApiKey::IncrementalAlterConfigs => procedure(3, change_settings),
         ApiKey::DescribeConfigs => harmless(describe_settings),
@@ -112,7 +115,7 @@ pub(super) fn role(key: ApiKey) -> Role {
 }
 
 impl World {
-    fn administer_kafka<R: client::Request<Response: Debug> + Debug>(
+    pub(super) fn administer_kafka<R: client::Request<Response: Debug> + Debug>(
         &mut self,
         to: Target,
         request: R,

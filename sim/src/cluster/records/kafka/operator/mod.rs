@@ -5,12 +5,14 @@
 //! - [`copies`]: the number of copies on the disks never falls by the cluster's own action.
 //! - [`model`]: a retry is stored once, and a key's history has no hole.
 //! - [`sizes`]: a size limit takes no more than it must.
+//! - [`assignments`]: reassignments and elections finish.
 //! - [`outage`]: a healthy range keeps serving beside one that is stuck.
 //!
 //! Each seed draws its own subset of the [`commands`], [`kafka_commands`] and [`settings`], and its own table sizes.
 //! With all of them at once, every record would have a reason to be gone. Names are never reused, which is the
 //! subject of `namesakes`.
 
+mod assignments;
 mod backups;
 mod commands;
 mod copies;

@@ -56,6 +56,8 @@ pub(super) struct Topic {
     pub(super) stored: Option<Stored>,
     pub(super) asked: Asked,
     pub(super) may_have_policy: bool,
+    /// A cancelled reassignment makes the cluster's default factor the partition's own.
+    pub(super) may_keep_default: bool,
     pub(super) may_be_deleted: bool,
     pub(super) may_be_purged: bool,
     /// The highest offset up to which each partition's records were to be deleted.
@@ -127,7 +129,13 @@ impl Model {
     /// The fewest copies that the operator has asked for. A lowered default shrinks nothing.
     pub(super) fn lowest_factor(&self, topic: usize) -> usize {
         let default = self.topics[topic].asked.was_unset(REPLICAS).then_some(DEFAULT_FACTOR);
-        self.chosen(topic, REPLICAS).map(|factor| factor as usize).chain(default).min().unwrap_or(1)
+        let kept = self.cluster.numbers(REPLICAS).filter(|_| self.topics[topic].may_keep_default);
+        self.chosen(topic, REPLICAS)
+            .chain(kept)
+            .map(|factor| factor as usize)
+            .chain(default)
+            .min()
+            .unwrap_or(1)
     }
 
     /// The copies that every acknowledgement has needed.

@@ -97,7 +97,10 @@ impl World {
         };
         let defaults = Defaults { live: cluster.live_settings().clone(), ..Defaults::default() };
         let layers = stored.row().layers(cluster, &defaults);
-        let factor = layers.resolve().replicas.value;
+        let assigned = stored.vnode.ranges_of(stored.id).filter_map(|(_, range)| range.assignment.as_ref());
+        let factor = assigned
+            .map(|assignment| usize::from(assignment.factor))
+            .fold(layers.resolve().replicas.value, usize::max);
         let min_insync = layers.get(MIN_INSYNC_REPLICAS).value.parse().unwrap_or(1);
         if survivors.len() < ack_count(factor).max(factor.min(min_insync)) {
             return Vec::new();

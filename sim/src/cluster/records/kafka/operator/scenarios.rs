@@ -7,11 +7,11 @@ use types::{Offset, RangeId, RangeSeq};
 use wire::Request;
 use wire::request::{ConfigScope, NodeChange};
 
-use super::commands::text;
+use super::commands::{Target, text};
 use super::outage::DETECTION;
 use super::settings::{Changes, encode};
 use super::writers::{FIRST_IDEMPOTENT, FIRST_TRANSACTIONAL};
-use super::{Careless, Checked, SECOND, idle_records, state};
+use super::{AUDITOR, Careless, Checked, SECOND, idle_records, state};
 use crate::cluster::records::topic_name;
 use crate::cluster::world::{SimEvent, World};
 use crate::harness::shrink::FaultKind;
@@ -29,6 +29,25 @@ pub fn drain_during_outage(seed: u64, options: Options) -> Outcome {
         world.run_clients(DETECTION)?;
         world.carry_out(Request::ChangeNode { node: nodes[1], change: NodeChange::Drain, dry_run: false })?;
         world.run_clients(6 * SECOND)
+    })
+}
+
+/// One of four nodes is down, and the operator moves replicas to it.
+pub fn reassign_during_outage(seed: u64, options: Options) -> Outcome {
+    run(seed, options, 4, |world| {
+        let topic = world.create_scripted_topic(Some(1), &Changes::new())?;
+        world.run_clients(SECOND)?;
+        let mut nodes = world.ids();
+        nodes.rotate_left((seed % 4) as usize);
+        world.stop_process(nodes[0], false);
+        world.run_clients(DETECTION)?;
+        world.reassign_partition(Target { client: AUDITOR, node: nodes[1], topic }, 0, Some(&nodes[..3]))?;
+        world.run_clients(6 * SECOND)?;
+        let stored = state(world).model.topics[topic].stored.as_ref();
+        let is_listed = stored.is_some_and(|stored| {
+            stored.vnode.is_reassigning(RangeId { topic: stored.id, seq: RangeSeq(0) })
+        });
+        ensure(is_listed, "ASSIGNED", || format!("no reassignment waits for node {}", nodes[0]))
     })
 }
 
