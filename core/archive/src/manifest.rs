@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use types::acl::Rule;
 use types::collections::{SharedSort, SortedMap, SortedSet};
+use types::quota::Quotas;
 use types::settings::Settings;
 use types::{Codec, ControlPlaneId, TopicId, VnodeId, WallTime};
 
@@ -43,6 +44,7 @@ pub struct Manifest {
     pub settings: Settings,
     /// The own settings of Kafka groups.
     pub group_settings: SortedMap<String, Settings>,
+    pub quotas: Quotas,
     pub shards: Vec<Shard>,
     /// What a restore takes in place of some topics of `shards`; see [`common_cut`](crate::common_cut).
     pub held: Option<Held>,
@@ -169,6 +171,7 @@ impl Manifest {
             policies: Policies::new(),
             settings: Settings::default(),
             group_settings: SortedMap::new(),
+            quotas: Quotas::default(),
             shards: Vec::new(),
             held: None,
             lags: SortedMap::new(),

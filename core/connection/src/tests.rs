@@ -24,7 +24,7 @@ fn accept<H: crate::Host>(host: H) -> Connection<H> {
         cluster_id: ControlPlaneId(1),
         is_development: false,
     };
-    let session = Session { user: "u".into(), revision: 1, address: None };
+    let session = Session::new("u".into(), 1);
     let first = RequestId { connection: ConnectionId(1), number: 0 };
     Handshake::new(settings).accept("token".into(), session, first, host, Instant(0))
 }

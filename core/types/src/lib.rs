@@ -23,6 +23,7 @@ pub mod name;
 pub mod offset;
 pub mod producer;
 pub mod quorum;
+pub mod quota;
 pub mod record;
 pub mod record_id;
 pub mod replica;

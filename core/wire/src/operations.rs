@@ -367,6 +367,10 @@ operations! {
     182 "preview_configure" PreviewConfigure { scope: ConfigScope, settings: SettingChanges } -> Policies, ADMIN;
     /// Gives up unreadable records of a topic.
     183 "accept_loss" AcceptLoss { topic: Str, loss: types::AcceptedLoss } -> Empty, ADMIN;
+    /// Changes the named quotas of a user, a client id or an address, and keeps the others.
+    184 "set_quota" SetQuota { entity: Box<types::quota::Entity>, rates: SettingChanges, dry_run: bool } -> Empty, ADMIN;
+    /// Lists all quotas.
+    185 "list_quotas" ListQuotas -> Quotas, ADMIN;
     /// Creates a topic whose ranges are Kafka's partitions, and neither split nor merge.
     114 "create_fixed_topic" CreateFixedTopic {
         topic: Str,
@@ -515,7 +519,7 @@ mod tests {
                 .chain([125, 126, 130, 131, 135, 140, 141, 150])
                 .chain(151..=153)
                 .chain([156, 170, 171])
-                .chain(180..=183)
+                .chain(180..=185)
                 .chain(192..=194)
                 .collect::<Vec<_>>()
         );

@@ -166,6 +166,9 @@ reasons! {
     InvalidPolicy = "invalid_policy", Retry::Never, Effect::None, closes: false =>
         "Use a name of 1 to 128 characters from `A-Z a-z 0-9 . _ @ : / + -`, and `--read-max-age-ms` \
          only with `--unread-max-age-ms`. Keep `--min-domains` within the replication factor.",
+    /// The quota is invalid, or the table of quotas is full.
+    InvalidQuota = "invalid_quota", Retry::Never, Effect::None, closes: false =>
+        "See `malachi quota set --help`, and remove unused quotas.",
     /// The record id is mistyped, predates a restore, or belongs to another topic or to a deleted topic of the
     /// same name.
     InvalidRecordId = "invalid_record_id", Retry::Never, Effect::None, closes: false =>
@@ -348,7 +351,8 @@ reasons! {
         "Wait a minute and retry, or raise the broker's `MALACHI_AUTH_RATE_LIMIT`.",
     /// The user exceeded its quota; nothing was stored.
     RateLimited = "rate_limited", Retry::AfterChange, Effect::None, closes: false =>
-        "Slow down, or raise the broker's `MALACHI_PUBLISH_RATE_LIMIT`.",
+        "Slow down, or raise the broker's `MALACHI_PUBLISH_RATE_LIMIT`. Topics are created and deleted within \
+         `controller_mutation_rate`; see `malachi quota list`.",
     /// Retention or compaction has deleted the record with that id.
     RecordExpired = "record_expired", Retry::Never, Effect::None, closes: false =>
         "Start from a time or from the beginning instead.",

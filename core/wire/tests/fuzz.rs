@@ -142,6 +142,15 @@ fn request() -> impl Strategy<Value = Request> {
         ApiKey::BindTopicPolicy => Request::BindTopicPolicy { topic: a, name: b },
         ApiKey::GetPolicy => Request::GetPolicy { topic: a },
         ApiKey::ListPolicies => Request::ListPolicies,
+        ApiKey::ListQuotas => Request::ListQuotas,
+        ApiKey::SetQuota => Request::SetQuota {
+            entity: Box::new(types::quota::Entity {
+                user: Some(types::quota::Name::Default),
+                ..Default::default()
+            }),
+            rates: wire::request::SettingChanges(vec![("request_percentage".into(), a)]),
+            dry_run: true,
+        },
         ApiKey::ListTopics => Request::ListTopics { prefix: a, after: b, max: n },
         ApiKey::DescribeTopic => Request::DescribeTopic { topic: a, from_range: x, max: n },
         ApiKey::SealTopic => Request::SealTopic { topic: a },

@@ -77,6 +77,7 @@ pub async fn create(
     manifest.rules = access::rules(cluster).await?;
     manifest.settings = crate::settings::live(cluster).await?;
     manifest.group_settings = crate::settings::of_groups(cluster).await?;
+    manifest.quotas = crate::quotas::list(cluster).await?;
     let mut backup = Backup { manifest, topics: SortedMap::new(), store: location };
     Box::pin(take_cut(cluster, &mut backup)).await?;
     let mut copier = Copier { uploader: &uploader, meter, is_outage: !backup.summary().partial.is_empty() };

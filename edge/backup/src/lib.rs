@@ -14,6 +14,7 @@ mod cluster;
 mod create;
 mod cut;
 mod meter;
+mod quotas;
 mod repair;
 mod restore;
 mod settings;

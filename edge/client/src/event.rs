@@ -240,7 +240,7 @@ impl fmt::Display for ProducerEvent {
             Self::Throttled { bytes_per_second } => write!(
                 f,
                 "slowing down: throttled by this user's produce quota of {bytes_per_second} bytes/s \
-                 (the broker's MALACHI_PRODUCE_BYTE_RATE or MALACHI_PRODUCE_BYTE_RATE_BY_USER)"
+                 (see `malachi quota list`, and the broker's MALACHI_PRODUCE_BYTE_RATE)"
             ),
         }
     }

@@ -162,9 +162,11 @@ fn classify(reason: Reason) -> (&'static str, StatusCode) {
         R::AccountLocked | R::PermissionDenied => ("auth", StatusCode::FORBIDDEN),
         R::StalePermissions => ("auth", StatusCode::SERVICE_UNAVAILABLE),
         R::RateLimitExceeded => ("auth", StatusCode::TOO_MANY_REQUESTS),
-        R::InvalidPassword | R::InvalidPermissions | R::InvalidRole | R::InvalidUsername => {
-            ("user", StatusCode::BAD_REQUEST)
-        }
+        R::InvalidPassword
+        | R::InvalidPermissions
+        | R::InvalidQuota
+        | R::InvalidRole
+        | R::InvalidUsername => ("user", StatusCode::BAD_REQUEST),
         R::UserNotFound => ("user", StatusCode::NOT_FOUND),
         R::UserExists => ("user", StatusCode::CONFLICT),
         R::InvalidAcl | R::InvalidOperation => ("acl", StatusCode::BAD_REQUEST),

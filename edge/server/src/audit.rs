@@ -56,6 +56,7 @@ pub enum Kind {
     PolicyBound,
     PolicyAltered,
     ClusterConfigured,
+    QuotaChanged,
     LossAccepted,
     GroupReset,
     RecordSkipped,
@@ -76,7 +77,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 49] = [
+    pub(crate) const ALL: [Self; 51] = [
         Self::AuthSuccess,
         Self::AuthFailure,
         Self::AuthLockout,
@@ -109,6 +110,7 @@ impl Kind {
         Self::PolicyBound,
         Self::PolicyAltered,
         Self::ClusterConfigured,
+        Self::QuotaChanged,
         Self::LossAccepted,
         Self::GroupReset,
         Self::RecordSkipped,
@@ -163,6 +165,7 @@ impl Kind {
             Self::PolicyBound => "policy_bound",
             Self::PolicyAltered => "policy_altered",
             Self::ClusterConfigured => "cluster_configured",
+            Self::QuotaChanged => "quota_changed",
             Self::LossAccepted => "loss_accepted",
             Self::GroupReset => "group_moved",
             Self::RecordSkipped => "record_skipped",
@@ -377,6 +380,9 @@ impl Change {
                     ConfigScope::Topic(topic) => Self::named(Kind::TopicAltered, topic),
                 };
                 action.with("settings", changes(settings))
+            }
+            Wire::SetQuota { entity, rates, dry_run: false } => {
+                Self::new(Kind::QuotaChanged, entity.to_string().as_bytes()).with("settings", changes(rates))
             }
             Wire::AcceptLoss { topic, loss } => {
                 let action = Self::named(Kind::LossAccepted, topic);

@@ -543,6 +543,7 @@ fn start_core(
         .transpose()
         .map_err(|error| FatalError::General(format!("cannot export traces: {error}")))?;
     let deps = DriverDeps {
+        quotas: clients.budgets.quotas.clone(),
         markers: data_dirs.markers,
         checkup: Checkup::new(id, config, descriptors, clients.certificates.clone(), auth.clone()),
         traces: exporter.map(|exporter| Traces::new(exporter, &mut node)),

@@ -45,6 +45,7 @@ pub mod next_records;
 mod page;
 pub mod policy;
 pub mod quantity;
+pub mod quota;
 mod raft_health;
 pub mod record;
 pub mod ring;

@@ -297,6 +297,14 @@ fn cluster(it: &mut Session) {
     it.send(DescribeClusterRequest::default());
     it.send(new!(DescribeLogDirsRequest { topics: None }));
     it.send(ListPartitionReassignmentsRequest::default());
+    let entity = vec![new!(alter_client_quotas_request::EntityData {
+        entity_type: string("user"),
+        entity_name: Some(string("other"))
+    })];
+    let ops =
+        vec![new!(alter_client_quotas_request::OpData { key: string("producer_byte_rate"), value: 1e9 })];
+    let quota = alter_client_quotas_request::EntryData::default().with_entity(entity).with_ops(ops);
+    it.send(new!(AlterClientQuotasRequest { entries: vec![quota] }));
     it.send(DescribeClientQuotasRequest::default());
     let topic = new!(OffsetForLeaderTopic { topic: topic(), partitions: vec![Default::default()] });
     it.send(new!(OffsetForLeaderEpochRequest { topics: vec![topic] }));

@@ -467,7 +467,10 @@ impl World {
             }
             Action::Push { stream, fetched } => return self.on_push(stream, &fetched),
             Action::StreamEnded { stream, .. } => return self.on_stream_ended(stream),
-            Action::UserSeeded { .. } | Action::SessionRenewed { .. } | Action::SessionsRevoked { .. } => {}
+            Action::SetQuotas(_)
+            | Action::UserSeeded { .. }
+            | Action::SessionRenewed { .. }
+            | Action::SessionsRevoked { .. } => {}
         }
         Ok(())
     }

@@ -388,7 +388,7 @@ impl World {
                         format!("the node stopped without an injected fault: {stop}")
                     })?;
                 }
-                Action::Ready | Action::UserSeeded { .. } => {}
+                Action::Ready | Action::SetQuotas(_) | Action::UserSeeded { .. } => {}
                 other => return Err(Violation::new("REPLY", format!("unexpected action {other:?}"))),
             }
         }

@@ -223,7 +223,7 @@ impl Process {
                     end.link.reply(peer::CallId(call.0 as u32), &message).expect("the reply fits");
                 }
             }
-            Action::Log(_) | Action::SetPeers(_) | Action::UserSeeded { .. } => {}
+            Action::Log(_) | Action::SetPeers(_) | Action::SetQuotas(_) | Action::UserSeeded { .. } => {}
             action => panic!("unexpected {action:?}"),
         }
     }

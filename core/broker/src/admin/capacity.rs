@@ -49,6 +49,7 @@ const UNCOORDINATED_SHARE: u64 = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Capacity {
+    pub(super) mutations: super::quotas::Mutations,
     stage: Stage,
     /// Whether the leader has granted the turn in which this node counts and proposes.
     has_turn: bool,

@@ -27,6 +27,7 @@ mod page;
 mod policies;
 mod policy_purge;
 mod preview;
+mod quotas;
 mod raft_status;
 mod requirements;
 mod ring;
@@ -310,6 +311,8 @@ impl Admin {
                 settings::configure(ctx, id, &scope, &settings, dry_run)
             }
             R::DescribeConfig { scope } => settings::describe(&ctx.meta, &scope),
+            R::SetQuota { entity, rates, dry_run } => quotas::set(ctx, id, *entity, &rates, dry_run),
+            R::ListQuotas => quotas::list(ctx),
             R::AcceptLoss { topic, loss } => accept_loss::serve(ctx, id, &topic, loss),
             R::AddPartitions { topic, total, dry_run, assignments } => {
                 let growth = topics::Growth { total, assignments };
@@ -322,13 +325,25 @@ impl Admin {
             }
             R::DescribeSetup { topic } => inspect::describe_setup(ctx, session, &topic),
             R::SealTopic { topic } => topics::seal(ctx, id, &topic),
-            R::DeleteTopic { topic } => topics::delete(ctx, id, &topic, Deletion::default()),
-            R::ForceDeleteTopic { topic } => {
-                topics::delete(ctx, id, &topic, Deletion { forces: true, purges: false })
+            R::DeleteTopic { topic } => {
+                topics::delete(ctx, &mut self.capacity, id, session, &topic, Deletion::default())
             }
-            R::PurgeTopic { topic, id: None, force } => {
-                topics::delete(ctx, id, &topic, Deletion { forces: force, purges: true })
-            }
+            R::ForceDeleteTopic { topic } => topics::delete(
+                ctx,
+                &mut self.capacity,
+                id,
+                session,
+                &topic,
+                Deletion { forces: true, purges: false },
+            ),
+            R::PurgeTopic { topic, id: None, force } => topics::delete(
+                ctx,
+                &mut self.capacity,
+                id,
+                session,
+                &topic,
+                Deletion { forces: force, purges: true },
+            ),
             R::PurgeTopic { topic, id: Some(trashed), .. } => trash::purge(ctx, id, &topic, trashed),
             R::UndeleteTopic { topic, id: wanted, force } => {
                 trash::undelete(ctx, deps.tier, id, &topic, wanted, force)
@@ -592,7 +607,7 @@ pub(crate) fn on_cluster_proposal(ctx: &mut Context, tag: AdminClusterProposal, 
         (C::User | C::OwnPassword(_), Err(ProposalError::Lost(_))) => Err(Reason::PersistFailed),
         (_, Err(error)) => Err(cluster_error_reason(error)),
         (C::OwnPassword(user), Ok(Applied::PasswordChanged { revision, .. })) => {
-            users::renew_session(ctx, id, Session { user, revision: revision.0, address: None })
+            users::renew_session(ctx, id, Session::new(user, revision.0))
         }
         (C::Unlock, Ok(Applied::LockoutsCleared { addresses })) => ready(Payload::Unlocked(count(addresses))),
         (C::Node(pending), Ok(_)) => ready(Payload::NodeChanged(pending.usage)),

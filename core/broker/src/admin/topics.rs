@@ -109,6 +109,9 @@ pub(super) fn create(
             ..plain(Keyspace::FIXED.bits())
         },
     };
+    if create.import.is_none() && ctx.meta.topic_by_name(&name).is_none() {
+        capacity.mutations.admit(ctx, session, create.ranges as usize)?;
+    }
     capacity.propose(ctx, id, session, Command::CreateTopic(create), TopicChange::Create(name))
 }
 
@@ -145,6 +148,7 @@ pub(super) fn add_partitions(
         let ranges = u64::from(total).saturating_sub(row.partition_count() as u64);
         return rehearse(ctx, Footprint { topics: 0, ranges });
     }
+    capacity.mutations.admit(ctx, session, (total as usize).saturating_sub(row.partition_count()))?;
     let change = TopicChange::Grow(row.name.clone());
     let by = attribution(ctx, session);
     capacity.propose(ctx, id, session, Command::AddPartitions { topic, total, by, assignments }, change)
@@ -170,11 +174,19 @@ pub(super) fn seal(ctx: &mut Context, id: RequestId, topic: &Str) -> Outcome {
     propose(ctx, id, &Command::SealTopic { topic }, TopicChange::Close(topic, Closure::Seal))
 }
 
-pub(super) fn delete(ctx: &mut Context, id: RequestId, topic: &Str, deletion: Deletion) -> Outcome {
+pub(super) fn delete(
+    ctx: &mut Context,
+    capacity: &mut Capacity,
+    id: RequestId,
+    session: &Session,
+    topic: &Str,
+    deletion: Deletion,
+) -> Outcome {
     if !ctx.meta.defaults().is_on(types::settings::TOPIC_DELETION) {
         return Err(Reason::DeletionDisabled);
     }
-    let topic = resolve_topic(&ctx.meta, topic)?;
+    let (topic, row) = settings::row_of(&ctx.meta, topic)?;
+    capacity.mutations.admit(ctx, session, row.partition_count())?;
     let command = Command::BeginDeletion { topic, purges: deletion.purges };
     propose(ctx, id, &command, TopicChange::Close(topic, Closure::Delete(deletion)))
 }

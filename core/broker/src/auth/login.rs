@@ -171,7 +171,7 @@ fn record_success(
 pub(super) fn session_of(meta: &Catalog, username: &[u8]) -> Result<Session, Reason> {
     let user = user_name(username).ok_or(Reason::InvalidCredentials)?;
     let revision = meta.cluster().user(&user).ok_or(Reason::InvalidCredentials)?.revision.0;
-    Ok(Session { user, revision, address: None })
+    Ok(Session::new(user, revision))
 }
 
 /// The lockouts in force, sorted by user and address.

@@ -233,7 +233,7 @@ impl PendingSkip {
     fn start_search(&mut self, id: RequestId) -> Option<(Search, Caller)> {
         let search = (self.suspended.len() < SEARCHES_MAX).then(|| self.searches.pop_front())??;
         let tag = ReadTag::Groups(GroupsRead::Next(id, search.range));
-        let mut caller = Caller::new(tag, self.session.user.clone(), READ_BYTES);
+        let mut caller = Caller::new(tag, self.session.client(), READ_BYTES);
         (caller.ticket, caller.waits, caller.window_bytes) = (self.ticket, false, READ_BYTES);
         Some((search, caller))
     }

@@ -109,6 +109,13 @@ impl Node {
         self.ctx.meta.cluster().nodes().map(|(id, _)| id).filter(|id| *id != self.ctx.rt.config.node)
     }
 
+    /// Whether a live quota limits the producers that no quota names.
+    #[must_use]
+    pub fn has_default_produce_quota(&self) -> bool {
+        let unnamed = types::quota::Client { user: "".into(), id: "".into() };
+        self.ctx.meta.cluster().quotas().limit(&unnamed, types::quota::Kind::ProducedBytes).is_some()
+    }
+
     /// The settings for which this node uses the cluster's value instead of its own.
     pub fn overridden_settings(&self) -> Vec<crate::api::settings::OverriddenSetting> {
         self.ctx.meta.settings().overridden().to_vec()

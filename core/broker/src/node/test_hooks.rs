@@ -119,7 +119,7 @@ impl TestHooks for Node {
 
     fn session(&self, user: &str) -> Session {
         let revision = self.ctx.meta.cluster().user(user).map_or(0, |user| user.revision.0);
-        Session { user: user.into(), revision, address: None }
+        Session::new(user.into(), revision)
     }
 
     fn take_applied_count(&mut self) -> u64 {

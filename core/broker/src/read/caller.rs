@@ -1,7 +1,6 @@
 //! What the reads for one reply share: who pays for them, and how sure they must be of the end.
 
-use std::sync::Arc;
-
+use types::quota::Client;
 use types::{Instant, limits};
 
 use super::end_check::WATERMARK_WAIT;
@@ -46,11 +45,11 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    /// `user` pays for a reply of up to `bytes_max`.
-    pub(crate) fn new(tag: ReadTag, user: Arc<str>, bytes_max: usize) -> Self {
+    /// `client` pays for a reply of up to `bytes_max`.
+    pub(crate) fn new(tag: ReadTag, client: Client, bytes_max: usize) -> Self {
         Self {
             tag,
-            allowance: Allowance::new(user, bytes_max),
+            allowance: Allowance::new(client, bytes_max),
             ticket: 0,
             waits: true,
             announces_end: false,
@@ -67,6 +66,11 @@ impl Caller {
             bounds_barrier: None,
             lookahead: Lookahead::default(),
         }
+    }
+
+    /// For the node's own reads. They have the empty user name, to which no quota applies.
+    pub(crate) fn of_node(tag: ReadTag) -> Self {
+        Self::new(tag, Client { user: "".into(), id: "".into() }, usize::MAX)
     }
 
     pub(crate) fn start_pass(&mut self) {

@@ -78,6 +78,30 @@ fn readers_of_a_batch_that_expands_a_thousandfold_stay_within_their_share() {
 }
 
 #[test]
+fn quota_of_a_client_id_spares_the_users_other_readers_and_its_removal_frees_the_waiting() {
+    use types::quota::{Entity, Name};
+    let set = |rate: wire::Str| wire::Request::SetQuota {
+        entity: Box::new(Entity { client_id: Some(Name::new(Some("slow"))), ..Entity::default() }),
+        rates: wire::request::SettingChanges(vec![("consumer_byte_rate".into(), rate)]),
+        dry_run: false,
+    };
+    let mut broker = TestBroker::with(|_| {});
+    broker.call(create("t"));
+    broker.call(produce("t", &[&"x".repeat(1000)]));
+    assert_eq!(broker.call(set(name("1"))), Reply::DONE);
+    for (connection, client_id) in (100..).zip(["slow", "slow", "other"]) {
+        let id = RequestId { connection: ConnectionId(connection), number: 0 };
+        let session = Session { client_id: client_id.into(), ..broker.session(&user_with(GREEDY)) };
+        broker.step(Event::Request { id, session, request: Request::Fetch(fetch("t")) });
+        broker.advance(Duration::from_millis(100));
+    }
+    assert_eq!(Vec::from_iter(broker.replies.drain(..).map(|(id, _)| id.connection.0)), [100, 102]);
+    assert_eq!(broker.call(set(None)), Reply::DONE);
+    broker.advance(Duration::from_secs(2));
+    assert_eq!(broker.replies.len(), 1);
+}
+
+#[test]
 fn streams_and_members_leave_slots_for_other_users() {
     let mut broker = TestBroker::with(|config| config.budget.consumers = 16);
     broker.call(create("t"));

@@ -241,7 +241,7 @@ impl TestBroker {
                 Action::UserSeeded { user } => self.seeded.push(user.to_string()),
                 Action::SessionRenewed { connection, session } => self.renewed.push((connection, session)),
                 Action::SessionsRevoked { user, revision } => self.revoked.push((user.to_string(), revision)),
-                Action::HandoffComplete => {}
+                Action::HandoffComplete | Action::SetQuotas(_) => {}
                 Action::Send { .. }
                 | Action::SendRequest { .. }
                 | Action::SendResponse { .. }
@@ -310,7 +310,7 @@ impl TestBroker {
     /// A session at the user's current revision, or an invalid one if the node does not know the user yet.
     fn session(&self, user: &str) -> Session {
         let revision = self.node.ctx.meta.cluster().user(user).map_or(0, |user| user.revision.0);
-        Session { user: user.into(), revision, address: None }
+        Session::new(user.into(), revision)
     }
 
     fn send(&mut self, request: impl Into<Request>) -> RequestId {

@@ -285,7 +285,7 @@ fn requests_are_refused_until_recovery_completes() {
     let mut node = Node::new(config);
     let mut actions = Actions::new();
     let id = RequestId { connection: ConnectionId(1), number: 1 };
-    let session = Session { user: "u".into(), revision: 0, address: None };
+    let session = Session::new("u".into(), 0);
     node.step(Instant(1), Event::Start, &mut actions);
     actions.clear();
     node.step(Instant(1), Event::Request { id, session, request: Request::Fetch(fetch("t")) }, &mut actions);

@@ -378,6 +378,7 @@ async fn new_manifest(job: &JobContext, tier: &Tier, survey: &Survey) -> (Manife
         shards.extend(previous.shards.iter().filter(|it| it.vnode.is_some() && keep.last > 0).cloned());
     }
     manifest.pinned = cluster.tier().pinned.clone();
+    manifest.quotas = cluster.quotas().clone();
     manifest.settings = cluster.live_settings().clone();
     let groups = cluster.group_settings().iter();
     manifest.group_settings = groups

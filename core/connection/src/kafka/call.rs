@@ -29,6 +29,9 @@ pub(super) const UNCHARGED_RESPONSE_BYTES_MAX: usize = 128 * 1024;
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// A longer debt is waited out in several pauses, so that a client notices when a mistaken quota is corrected.
+pub(super) const THROTTLE_MAX: Duration = Duration::from_secs(60);
+
 /// What the handlers of one connection remember between requests.
 #[derive(Default)]
 pub(super) struct State {
@@ -48,6 +51,10 @@ pub(super) struct State {
 /// One Kafka request, as its handler sees it.
 pub(super) struct Call {
     pub(super) version: i16,
+    /// The end of the pause that quotas had imposed when the request started.
+    pub(super) throttled_until: Instant,
+    /// See [`Session::may_overdraw`](interface::Session::may_overdraw).
+    pub(super) may_overdraw: bool,
     /// The request had been read from the socket by then.
     pub(super) received_at: Instant,
     /// Whether the request was too large, so that some of its batches have lost their records.

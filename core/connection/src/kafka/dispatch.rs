@@ -115,6 +115,7 @@ requests! {
     DescribeCluster => admin::describe_cluster [error_code];
     DescribeLogDirs => admin::describe_log_dirs [error_code, results.error_code];
     DescribeClientQuotas => admin::describe_client_quotas [error_code];
+    AlterClientQuotas => admin::alter_client_quotas [entries.error_code];
     AlterReplicaLogDirs => admin::alter_replica_log_dirs [results.partitions.error_code];
     ElectLeaders => admin::elect_leaders [error_code, replica_election_results.partition_result.error_code];
     AlterPartitionReassignments => admin::alter_partition_reassignments

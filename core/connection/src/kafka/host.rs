@@ -35,6 +35,19 @@ pub trait Host {
         Ok(())
     }
 
+    /// The quotas of this client id apply from now on.
+    fn set_client_id(&mut self, _: &Arc<str>) {}
+
+    /// Counts the time spent on the connection since the last call, and returns how long the client must now pause.
+    fn charge_time(&mut self) -> Duration {
+        Duration::ZERO
+    }
+
+    /// Whether the produce quota counts records as they are after decompression. Kafka's own does not.
+    fn counts_uncompressed(&self) -> bool {
+        true
+    }
+
     /// Counts `bytes` against the user's produce quota, and returns how long the user must now pause.
     fn charge_quota(&mut self, _bytes: usize) -> Duration {
         Duration::ZERO

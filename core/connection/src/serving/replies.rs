@@ -48,7 +48,7 @@ impl<H: Host> Connection<H> {
             ClientEvent::Push { stream, fetched } => self.on_push(stream, fetched),
             ClientEvent::StreamEnded { stream, reason } => self.on_stream_ended(stream, reason),
             ClientEvent::PasswordHashed { number, hash } => self.on_password_hashed(number, hash, now),
-            ClientEvent::SessionRenewed(session) => self.session = session,
+            ClientEvent::SessionRenewed(session) => self.session.revision = session.revision,
             ClientEvent::SessionRevoked => self.revoked = true,
         }
     }

@@ -336,7 +336,8 @@ impl<H: Host> Connection<H> {
         if self.has_feature(features::BROKER_DISCOVERY) {
             hello.brokers = self.host.other_brokers();
         }
-        self.host.on_hello(&client.unwrap_or_default());
+        self.session.client_id = types::quota::client_id(&client.unwrap_or_default()).into();
+        self.host.on_hello(&self.session.client_id);
         self.host.on_request(slot.operation);
         self.host.on_reply(slot.operation, &Reply::DONE, Duration::ZERO, None);
         Next::Respond(slot.correlation_id, Response::Ok(Payload::Hello(hello)))

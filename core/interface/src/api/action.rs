@@ -47,6 +47,8 @@ pub enum Action {
         /// The lowest revision that remains valid.
         revision: u64,
     },
+    /// The cluster has these quotas from now on. The driver enforces those on produces, time and connections.
+    SetQuotas(types::quota::Quotas),
     /// A user from [`Config::seed_users`](crate::Config::seed_users) was created.
     UserSeeded { user: Arc<str> },
     /// Send a one-way message to a peer. Dropped if the peer is not connected.

@@ -18,6 +18,25 @@ pub struct Session {
     pub revision: u64,
     /// Where the request came from, which the hosts of ACL rules are compared with.
     pub address: Option<IpAddr>,
+    /// Selects quotas: a Kafka request's client id, or the name in a native client's `hello`.
+    #[codec(absent = Arc::default())]
+    pub client_id: Arc<str>,
+    /// Whether the request has no way to be refused for the quota on mutations, so that its client pauses afterwards.
+    #[codec(absent = false)]
+    pub may_overdraw: bool,
+}
+
+impl Session {
+    #[must_use]
+    pub fn new(user: Arc<str>, revision: u64) -> Self {
+        Self { user, revision, address: None, client_id: Arc::default(), may_overdraw: false }
+    }
+
+    /// Whose quotas apply.
+    #[must_use]
+    pub fn client(&self) -> types::quota::Client {
+        types::quota::Client { user: self.user.clone(), id: self.client_id.clone() }
+    }
 }
 
 /// A person whom the single sign-on provider vouches for.

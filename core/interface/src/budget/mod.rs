@@ -1,6 +1,6 @@
 //! Divides memory, table entries and bandwidth among users.
 //!
-//! A [`Pool`] shares a fixed amount, [`Quotas`] limit byte rates, and `Reserve` rations the last entries of a
+//! A [`Pool`] shares a fixed amount, a [`Meter`] enforces quotas, and `Reserve` rations the last entries of a
 //! replicated table. The server uses the first two for the resources that it owns.
 
 mod pool;
@@ -11,7 +11,7 @@ mod table;
 use types::limits;
 
 pub use pool::{Account, Charge, Pool, Usage, Waiting, has_slot};
-pub use quota::{ByteRates, Quotas};
+pub use quota::{ByteRates, Meter};
 pub use reserve::Reserve;
 pub use table::Table;
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use types::codec::Codec;
 use types::collections::SortedMap;
+use types::quota::{Entity, Quotas};
 use types::settings::{self, Changes};
 use types::{GroupName, Incarnation, NodeId, limits};
 
@@ -26,6 +27,7 @@ pub enum Scope {
     Policy(PolicyName) = 1,
     Broker(NodeId) = 2,
     Group(GroupName) = 3,
+    Quota(Entity) = 8,
 }
 
 /// The settings that a node was started with, by name.
@@ -50,6 +52,7 @@ pub(super) struct Settings {
     brokers: SortedMap<NodeId, settings::Settings>,
     /// They are independent of the groups, which need not exist. No entry is empty.
     groups: SortedMap<GroupName, settings::Settings>,
+    quotas: Quotas,
 }
 
 impl Cluster {
@@ -108,7 +111,16 @@ impl Cluster {
                 }
                 configure_entry(&mut self.settings.groups, group, settings::Scope::Group, changes)
             }
+            Scope::Quota(entity) => {
+                self.settings.quotas.change(entity, changes).map_err(|_| Refusal::InvalidSettings)?;
+                Ok(Reply::SettingsChanged)
+            }
         }
+    }
+
+    #[must_use]
+    pub fn quotas(&self) -> &Quotas {
+        &self.settings.quotas
     }
 
     /// The names and values of the environment that the nodes have agreed on.

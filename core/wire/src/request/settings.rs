@@ -10,6 +10,12 @@ use crate::{Reason, Str};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Codec)]
 pub struct SettingChanges(#[codec(len = ..=settings::COUNT_MAX)] pub Vec<(Bytes, Str)>);
 
+impl From<settings::Changes> for SettingChanges {
+    fn from(changes: settings::Changes) -> Self {
+        Self(changes.into_iter().map(|(name, value)| (name.into(), value.map(Bytes::from))).collect())
+    }
+}
+
 /// Whose settings an operation reads or changes.
 #[derive(Clone, Debug, PartialEq, Eq, Codec)]
 #[repr(u8)]

@@ -140,6 +140,8 @@ pub enum Payload {
     UserDetails(UserDetailsPage),
     /// Storage policies, as JSON text.
     Policies(Bytes),
+    /// All quotas.
+    Quotas(types::quota::Quotas),
     /// The cluster's status and one page of nodes.
     ClusterStatus(Box<ClusterStatus>),
     /// The result of a node change or its dry run.

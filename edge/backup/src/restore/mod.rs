@@ -111,9 +111,13 @@ pub async fn restore(
             plan.publish(cluster).await?;
         }
         settings::configure(cluster, &prepared.additions.last, false).await?;
-        if options.take_over {
-            tier::step(cluster, wire::tier::Request::FinishTakeOver).await?;
-        }
+    }
+    // After the topics, so that they cannot slow down the restore itself.
+    let is_named = !options.topics.is_empty();
+    let quotas = &prepared.backup.manifest.quotas;
+    prepared.warnings.extend(crate::quotas::restore(cluster, quotas, is_named, options.dry_run).await?);
+    if options.take_over && !options.dry_run {
+        tier::step(cluster, wire::tier::Request::FinishTakeOver).await?;
     }
     let records = prepared.records();
     let Summary { id, topics, compacted, users, .. } = prepared.backup.summary();

@@ -26,6 +26,7 @@ mod pipe;
 mod policy;
 mod produce;
 mod profile;
+mod quota;
 mod range;
 mod reading;
 mod rebalance;
@@ -131,6 +132,9 @@ pub(crate) enum Command {
     /// topic, unless the broker sets MALACHI_ACL_STRICT.
     #[command(subcommand)]
     Acl(acl::Command),
+    /// Limit the rates of users, client ids and addresses
+    #[command(subcommand)]
+    Quota(quota::Command),
     /// Show cluster status, and add, drain or remove nodes
     #[command(subcommand)]
     Cluster(cluster::Command),
@@ -213,6 +217,7 @@ impl Command {
             Self::Group(command) => client_command(group::run(command)),
             Self::User(command) => client_command(user::run(command)),
             Self::Acl(command) => client_command(acl::run(command)),
+            Self::Quota(command) => client_command(quota::run(command)),
             Self::Cluster(command) => client_command(cluster::run(command)),
             Self::Ring(args) => client_command(ring::run(args)),
             Self::Reshard(args) => client_command(reshard::run(args)),

@@ -86,6 +86,7 @@ pub(super) fn applies_to(key: ApiKey) -> bool {
             | ApiKey::PreviewPolicy
             | ApiKey::PreviewConfigure
             | ApiKey::DescribeConfig
+            | ApiKey::ListQuotas
             | ApiKey::PreviewRetention
             | ApiKey::SeekRecord
             | ApiKey::SeekTime

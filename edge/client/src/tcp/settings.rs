@@ -1,6 +1,7 @@
 //! Admin API for the settings of the cluster, of policies and of topics.
 
 use bytes::Bytes;
+use types::quota::{Entity, Quotas};
 use wire::request::{ConfigScope, SettingChanges};
 use wire::{Payload, Request};
 
@@ -20,6 +21,19 @@ impl Client {
     /// Changes all of the named settings or none, and keeps the others. A null value removes a setting.
     pub async fn configure(&self, scope: ConfigScope, settings: SettingChanges) -> Result<(), Error> {
         self.call_empty(Request::Configure { scope, settings, dry_run: false }).await
+    }
+
+    /// Returns all quotas.
+    pub async fn list_quotas(&self) -> Result<Quotas, Error> {
+        let Payload::Quotas(quotas) = self.call(Request::ListQuotas).await? else {
+            return Err(unexpected_payload());
+        };
+        Ok(quotas)
+    }
+
+    /// Changes all of the named quotas or none, and keeps the others. A null value removes a quota.
+    pub async fn set_quota(&self, entity: Entity, rates: SettingChanges) -> Result<(), Error> {
+        self.call_empty(Request::SetQuota { entity: Box::new(entity), rates, dry_run: false }).await
     }
 
     /// Gives up unreadable records of a topic, so that readers, compaction and recalls go on without them.

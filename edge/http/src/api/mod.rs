@@ -12,6 +12,7 @@ mod name_paging;
 mod openapi;
 mod params;
 pub(super) mod policies;
+mod quotas;
 mod ranges;
 pub(super) mod rate_limits;
 mod records;
@@ -44,6 +45,7 @@ fn routes() -> OpenApiRouter<Shared> {
         .merge(user_transfer::routes())
         .merge(policies::routes())
         .merge(config::routes())
+        .merge(quotas::routes())
         .merge(accept_loss::routes())
         .merge(rate_limits::routes())
         .merge(changes::routes())

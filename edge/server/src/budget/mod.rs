@@ -4,6 +4,7 @@
 
 pub(crate) mod cgroup;
 mod memory;
+mod quotas;
 mod share;
 
 use std::collections::HashMap;
@@ -11,12 +12,12 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use broker::budget::{Account, Pool, Quotas};
+use broker::budget::{Account, Pool};
 use connection::ORDINARY_REQUEST_BYTES_MAX;
 
 pub(crate) use self::memory::MemoryLimit;
+pub(crate) use self::quotas::{ClientQuotas, NodeQuotas, Stopwatch};
 pub(crate) use self::share::Share;
-use crate::clock::Clock;
 use crate::config::Config;
 use crate::fd_limit::SHARES;
 use crate::metrics::BudgetSeries;
@@ -33,7 +34,7 @@ const SEND_BYTES_PER_SECOND_MIN: f64 = 4.0 * 1024.0 * 1024.0;
 const DENIED_BYTES_PER_SECOND_MAX: f64 = 64.0 * 1024.0 * 1024.0;
 const CONTENTION_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The node's pools and produce quotas.
+/// The node's pools and quotas.
 #[derive(Debug)]
 pub struct Budgets {
     state: Mutex<State>,
@@ -41,7 +42,7 @@ pub struct Budgets {
     pub(crate) request_bytes: usize,
     exclusive_turn: tokio::sync::Mutex<()>,
     send_timeout: Duration,
-    clock: Clock,
+    pub(crate) quotas: Arc<NodeQuotas>,
     series: BudgetSeries,
 }
 
@@ -51,7 +52,6 @@ struct State {
     http_pages: Pool,
     connections: Pool,
     event_streams: Pool,
-    produce_quotas: Quotas,
     users: HashMap<Box<str>, Weak<UserBudget>>,
 }
 
@@ -65,7 +65,6 @@ impl Budgets {
             http_pages: Pool::new(config.memory.http_page_bytes()),
             connections: Pool::new(SHARES.clients.connections_max(config.connections.total_max)),
             event_streams: Pool::new(EVENT_STREAMS_MAX),
-            produce_quotas: Quotas::new(config.produce_rates.clone()),
             users: HashMap::new(),
         });
         let send_timeout = config.connections.send_timeout;
@@ -74,7 +73,7 @@ impl Budgets {
             request_bytes,
             exclusive_turn: tokio::sync::Mutex::default(),
             send_timeout,
-            clock: Clock::new(),
+            quotas: NodeQuotas::new(config.produce_rates.clone(), series.clone()),
             series,
         })
     }
@@ -98,7 +97,6 @@ impl Budgets {
             event_streams: state.event_streams.account(name),
             compute_turn: tokio::sync::Mutex::default(),
             denial_turn: tokio::sync::Mutex::default(),
-            quota_turn: state.produce_quotas.rate(name).map(|_| tokio::sync::Mutex::default()),
         });
         state.users.insert(name.into(), Arc::downgrade(&user));
         user
@@ -116,19 +114,17 @@ impl Budgets {
     }
 }
 
-/// One user's shares and produce quota.
+/// One user's shares.
 #[derive(Debug)]
 pub struct UserBudget {
     pub node: Arc<Budgets>,
-    name: Box<str>,
+    name: Arc<str>,
     requests: [Share; 2],
     pub http_pages: Share,
     pub connections: Account,
     pub event_streams: Account,
     compute_turn: tokio::sync::Mutex<()>,
     denial_turn: tokio::sync::Mutex<()>,
-    /// Makes throttled connections take turns. `None` without a quota.
-    quota_turn: Option<tokio::sync::Mutex<()>>,
 }
 
 impl UserBudget {
@@ -159,40 +155,14 @@ impl UserBudget {
         tokio::time::sleep(Duration::from_secs_f64(bytes as f64 / DENIED_BYTES_PER_SECOND_MAX)).await;
     }
 
-    pub(crate) fn has_produce_quota(&self) -> bool {
-        self.quota_turn.is_some()
+    /// For a client that has not named its id yet.
+    pub(crate) fn quotas(&self) -> ClientQuotas {
+        ClientQuotas::new(self.node.quotas.clone(), self.name.clone())
     }
 
-    /// The user's quota in bytes per second, if their next produce would have to wait for it.
-    pub(crate) fn exceeded_produce_rate(&self) -> Option<u64> {
-        let state = self.node.lock();
-        let delay = state.produce_quotas.delay(&self.name, self.node.clock.now());
-        state.produce_quotas.rate(&self.name).filter(|_| !delay.is_zero())
-    }
-
-    /// Waits until the quota allows a produce, and counts its `bytes`. A cancelled call counts nothing.
+    /// Waits until the quota allows a produce without a client id, and counts its `bytes`.
     pub async fn throttle_produce(&self, bytes: usize) {
-        let Some(turn) = &self.quota_turn else { return };
-        let _turn = turn.lock().await;
-        let delay = self.node.lock().produce_quotas.delay(&self.name, self.node.clock.now());
-        if !delay.is_zero() {
-            self.node.series.produces_throttled.inc();
-            tokio::time::sleep(delay).await;
-        }
-        self.node.lock().produce_quotas.record(&self.name, bytes, self.node.clock.now());
-    }
-
-    /// Counts `bytes` at once, and returns how long the client must then pause, as Kafka's clients expect.
-    pub(crate) fn charge_produce(&self, bytes: usize) -> Duration {
-        if !self.has_produce_quota() {
-            return Duration::ZERO;
-        }
-        let mut state = self.node.lock();
-        let now = self.node.clock.now();
-        state.produce_quotas.record(&self.name, bytes, now);
-        let delay = state.produce_quotas.delay(&self.name, now);
-        self.node.series.produces_throttled.inc_by((!delay.is_zero()).into());
-        delay
+        self.quotas().throttle_produce(bytes).await;
     }
 
     /// Resolves, and logs why, once `client` has had long enough to read `bytes`. That is soon if anybody

@@ -102,6 +102,9 @@ impl Checkup {
         }
         measured.extend(node.group_lags().groups.iter().flat_map(retention_of_group));
         let mut report = self.fixed.clone();
+        if node.has_default_produce_quota() {
+            report.findings.retain(|finding| finding.detail != settings::NO_QUOTA);
+        }
         let overridden = node.overridden_settings();
         report.shared_settings = settings::shared(&self.configured, &overridden);
         measured.extend(settings::check_shared(&report.shared_settings, &overridden, self.requires_login));

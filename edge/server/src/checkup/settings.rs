@@ -13,6 +13,8 @@ use crate::config::{Config, report};
 
 /// Prefixes of the settings that should be equal on all nodes, although each node uses its own value.
 const COMPARED: [&str; 2] = ["MAX_FRAME_SIZE", "SEGMENT_MAX_"];
+/// A live quota withdraws this finding.
+pub(super) const NO_QUOTA: &str = "producers have no default quota";
 /// The default limit in a container of 512 MiB.
 const MEMORY_MIB_MIN: usize = 384;
 
@@ -148,7 +150,7 @@ fn limits(config: &Config, descriptors: u64) -> Vec<Finding> {
         check.add(Warn, format!("the memory limit is only {memory_mib} MiB"), fix);
     }
     if config.produce_rates.default == 0 && config.connections.publish.is_none() {
-        check.add(Warn, "producers have no default quota", "set MALACHI_PRODUCE_BYTE_RATE");
+        check.add(Warn, NO_QUOTA, "run `malachi quota set --default-user producer_byte_rate=RATE`");
     }
     check.or_pass(format!("{memory_mib} MiB, {connections} connections, {descriptors} file descriptors"))
 }

@@ -84,7 +84,7 @@ mod tests {
     fn requests(connection: u64, numbers: std::ops::Range<u64>) -> Input {
         let request = |number| Event::Request {
             id: RequestId { connection: ConnectionId(connection), number },
-            session: Session { user: "u".into(), revision: 0, address: None },
+            session: Session::new("u".into(), 0),
             request: Request::CheckAdmin,
         };
         Input::Events(numbers.map(request).collect())

@@ -101,7 +101,7 @@ mod tests {
             partitioned: None,
             wants_ids: false,
         };
-        let session = Session { user: "u".into(), revision: 0, address: None };
+        let session = Session::new("u".into(), 0);
         let id = RequestId { connection: ConnectionId(1), number: 0 };
         Event::Request { id, session, request: Request::Produce(produce) }
     }

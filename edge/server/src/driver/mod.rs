@@ -227,6 +227,7 @@ pub(crate) struct DriverDeps {
     pub(crate) checkup: crate::checkup::Checkup,
     pub(crate) clock: Clock,
     pub(crate) auth: Arc<Auth>,
+    pub(crate) quotas: Arc<crate::budget::NodeQuotas>,
     pub(crate) metrics: Arc<Metrics>,
     /// `None` while tracing is off.
     pub(crate) traces: Option<Traces>,
@@ -546,6 +547,7 @@ impl Driver {
                 self.deliver(connection, ClientEvent::SessionRenewed(session));
             }
             Action::SessionsRevoked { user, revision } => self.revoke(&user, revision),
+            Action::SetQuotas(quotas) => self.deps.quotas.set(quotas),
             Action::UserSeeded { user } => {
                 tracing::info!(user = &*user, "default user created");
                 self.announce_generated_password();

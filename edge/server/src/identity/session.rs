@@ -285,7 +285,7 @@ mod tests {
     }
 
     fn session(user: &str, revision: u64) -> Session {
-        Session { user: user.into(), revision, address: None }
+        Session::new(user.into(), revision)
     }
 
     const CLIENT_IP: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));

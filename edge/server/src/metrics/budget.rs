@@ -11,6 +11,7 @@ pub(crate) struct BudgetSeries {
     pub(crate) request_bytes: IntGauge,
     pub(crate) requests_waiting: IntGauge,
     pub(crate) produces_throttled: IntCounter,
+    pub(crate) requests_throttled: IntCounter,
     pub(crate) cut: IntCounterVec,
 }
 
@@ -30,6 +31,10 @@ impl BudgetSeries {
             ),
             produces_throttled: registrar
                 .counter("malachi_produce_throttled_total", "Produce requests delayed by a byte-rate quota"),
+            requests_throttled: registrar.counter(
+                "malachi_request_throttled_total",
+                "Requests delayed by a `request_percentage` quota",
+            ),
             cut: registrar.fixed_counters(
                 "malachi_slow_client_disconnects_total",
                 "Connections closed for holding memory too long; `reason` is `slow_reader` or `slow_sender`",

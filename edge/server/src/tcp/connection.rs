@@ -26,7 +26,7 @@ use super::recv_budget::{RecvBudget, SlowSender};
 use super::socket::{self, Socket};
 use super::{Shared, handshake, stopped};
 use crate::audit;
-use crate::budget::UserBudget;
+use crate::budget::{Stopwatch, UserBudget};
 use crate::clock::Clock;
 use crate::core_client::CoreClient;
 use crate::identity::{LoginLimit, PasswordChange, hash_new_password};
@@ -57,12 +57,15 @@ pub(super) async fn run(
     };
     let clock = Clock::new();
     let gauge = shared.metrics.track_connection(ConnectionState::Serving);
-    let host = ServerHost { shared, client, clock, budget: RecvBudget::new(user.clone()), gauge };
+    let stopwatch = Arc::new(Stopwatch::default());
+    let host =
+        ServerHost { shared, client, clock, budget: RecvBudget::new(user.clone(), stopwatch.clone()), gauge };
     let first = RequestId { connection: core_client.id, number: core_client.next_number };
     let connection = handshake.accept(token, verified.session, first, host, clock.now());
     let mut driver = Driver { socket, client, shared, user, core_client, connection, job: None };
 
-    let Some(Exit::Close(reason)) = driver.serve(clock, verified.expires_at, &mut stop).await else { return };
+    let exit = stopwatch.time_polls(Box::pin(driver.serve(clock, verified.expires_at, &mut stop))).await;
+    let Some(Exit::Close(reason)) = exit else { return };
     if reason == Some(Reason::SessionExpired) {
         let event = audit::Event::new(audit::Kind::SessionExpired, "close_connection");
         event.user(&driver.connection.session().user).client(client).emit();
@@ -211,7 +214,9 @@ impl Driver<'_> {
     /// Runs `job`, and then continues like [`dispatch`](Self::dispatch).
     async fn run_job(&mut self, job: ParseJob) -> bool {
         if job.is_large() {
-            self.connection.on_job_done(Box::pin(self.user.compute(|| job.run())).await);
+            let stopwatch = self.connection.host().budget.stopwatch.clone();
+            let work = move || stopwatch.time(|| job.run());
+            self.connection.on_job_done(Box::pin(self.user.compute(work)).await);
             return self.dispatch(false);
         }
         // A few compressed bytes can take much CPU to validate, so connections queue for the permit and other

@@ -74,8 +74,9 @@ impl Host for ServerHost<'_> {
         change.log_reply(user, self.client, operation.name(), reply);
     }
 
-    fn on_hello(&mut self, client_name: &[u8]) {
-        tracing::debug!(client = crate::telemetry::to_bounded_string(client_name), "hello");
+    fn on_hello(&mut self, client_id: &Arc<str>) {
+        self.budget.quotas.set_client_id(client_id);
+        tracing::debug!(client = crate::telemetry::to_bounded_string(client_id.as_bytes()), "hello");
     }
 
     fn on_request(&mut self, operation: ApiKey) {

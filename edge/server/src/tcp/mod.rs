@@ -210,6 +210,12 @@ async fn handle_connection(
     let reason = match limiter.acquire_evictable(client, std::time::Instant::now()) {
         Ok((slot, eviction)) => {
             let serve = async {
+                if let Err(delay) = shared.budgets.quotas.admit_connection(client) {
+                    shared.metrics.connections_refused.inc();
+                    tracing::info!(%client, reason = "connection_creation_rate", "connection refused");
+                    // Closing at once would only make the client come back sooner.
+                    return tokio::time::sleep(delay).await;
+                }
                 let Some(socket) = tls_handshake(stream, client, &shared).await else { return };
                 match protocol {
                     Protocol::Native => connection::run(socket, client, &slot, &shared, stop).await,

@@ -1,4 +1,4 @@
-//! Makes a connection's requests pay for their memory, and wait for their user's produce quota.
+//! Makes a connection's requests pay for their memory, and wait for their quotas.
 //!
 //! Each connection may receive and run one request of up to [`RECEIVE_UNRESERVED_BYTES`] at any time.
 //! Anything more comes out of its user's share of the request pool, until the reply.
@@ -17,7 +17,7 @@ use futures_util::FutureExt;
 use tokio::time::Instant;
 use types::limits::{self, RECEIVE_UNRESERVED_BYTES};
 
-use crate::budget::UserBudget;
+use crate::budget::{ClientQuotas, Stopwatch, UserBudget};
 
 /// How long a frame may take to arrive while other connections wait for its memory.
 const RECEIVE_TIMEOUT: Duration = Duration::from_millis(limits::RECEIVE_TIMEOUT_MS);
@@ -32,6 +32,10 @@ const DENIED_PORTION_BYTES: usize = 256 * 1024;
 /// One connection's use of its user's budget.
 pub(super) struct RecvBudget {
     pub(super) user: Arc<UserBudget>,
+    pub(super) quotas: ClientQuotas,
+    pub(super) stopwatch: Arc<Stopwatch>,
+    /// Whether the next request has been checked against the quota on time.
+    is_time_charged: bool,
     /// The memory for the frame being read, and when its time began.
     frame: Option<(Charge, Instant)>,
     /// Denied requests that the connection has not waited out yet.
@@ -44,14 +48,24 @@ pub(super) struct RecvBudget {
 enum Granted {
     Frame(Charge),
     Start(Charge),
+    Time,
 }
 
 /// A frame arrives too slowly while others wait for its memory.
 pub(super) struct SlowSender;
 
 impl RecvBudget {
-    pub(super) fn new(user: Arc<UserBudget>) -> Self {
-        Self { user, frame: None, denied_bytes: 0, admitted: None, pending: None }
+    pub(super) fn new(user: Arc<UserBudget>, stopwatch: Arc<Stopwatch>) -> Self {
+        Self {
+            quotas: user.quotas(),
+            user,
+            stopwatch,
+            is_time_charged: false,
+            frame: None,
+            denied_bytes: 0,
+            admitted: None,
+            pending: None,
+        }
     }
 
     /// Whether the connection is waiting for memory or for the quota.
@@ -60,8 +74,8 @@ impl RecvBudget {
     }
 
     /// The user's bytes per second, if the connection waits while the user is ahead of them.
-    pub(super) fn awaited_quota(&self) -> Option<u64> {
-        if self.is_waiting() { self.user.exceeded_produce_rate() } else { None }
+    pub(super) fn awaited_quota(&mut self) -> Option<u64> {
+        if self.is_waiting() { self.quotas.exceeded_produce_rate() } else { None }
     }
 
     pub(super) fn has_reservation(&self) -> bool {
@@ -111,6 +125,25 @@ impl RecvBudget {
         memory: &mut Charge,
         is_alone: bool,
     ) -> bool {
+        if self.pending.is_none() && !self.is_time_charged {
+            self.is_time_charged = true;
+            let pause = self.charge_time();
+            if !pause.is_zero() {
+                self.begin_wait(tokio::time::sleep(pause).map(|()| Granted::Time));
+            }
+        }
+        let may_start = self.may_afford(request, bytes, memory, is_alone);
+        if may_start {
+            self.is_time_charged = false;
+        }
+        may_start
+    }
+
+    pub(super) fn charge_time(&mut self) -> Duration {
+        self.quotas.charge_time(&self.stopwatch)
+    }
+
+    fn may_afford(&mut self, request: &Request, bytes: usize, memory: &mut Charge, is_alone: bool) -> bool {
         // These costs also give each user a share of the core's limits on the number of such requests.
         let cost = match request {
             Request::Produce(_) => self.produce_cost(bytes),
@@ -153,13 +186,14 @@ impl RecvBudget {
                 return false;
             }
             let is_paid = memory.account().is_some();
-            if is_paid && !self.user.has_produce_quota() {
+            let quotas = (bytes > 0 && self.quotas.limits_produces()).then(|| self.quotas.clone());
+            if is_paid && quotas.is_none() {
                 return true;
             }
             let user = self.user.clone();
             self.begin_wait(async move {
-                if bytes > 0 {
-                    user.throttle_produce(bytes).await;
+                if let Some(quotas) = quotas {
+                    quotas.throttle_produce(bytes).await;
                 }
                 Granted::Start(if is_paid { Charge::default() } else { user.requests(cost).take(cost).await })
             });
@@ -184,6 +218,7 @@ impl RecvBudget {
         match granted {
             Granted::Frame(charge) => self.frame = Some((charge, Instant::now())),
             Granted::Start(charge) => self.admitted = Some(charge),
+            Granted::Time => {}
         }
     }
 

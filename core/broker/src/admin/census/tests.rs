@@ -27,7 +27,7 @@ fn assert_golden<T: Codec + std::fmt::Debug>(value: &T, hex: &str) {
 fn requests_match_their_golden_bytes() {
     let node = NodeId(5);
     let topic = TopicId(6);
-    let session = || Session { user: "me".into(), revision: 9, address: None };
+    let session = || Session::new("me".into(), 9);
     let topics = Question::Topics { session: session(), prefix: Some("p".into()), after: None, max: 7 };
     let groups = Question::Groups { session: session(), topic, after: Some("g".into()), max: 7 };
     for (question, hex) in [

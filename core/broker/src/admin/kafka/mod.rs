@@ -53,11 +53,21 @@ impl Admin {
             Request::Quorum => self.raft_queries.start(ctx, health, id, PartialReply::Quorum),
             Request::Topic(name) => ready(topic(ctx, session, &name)),
             Request::LedElsewhere(listener, topics) => ready(led_elsewhere(ctx, session, listener, topics)?),
+            Request::MutationDelay => {
+                ready(Reply::MutationDelay(self.capacity.mutations.delay(ctx, session)))
+            }
             Request::AllTopics => self.directory.list(ctx, &mut self.census, id, session),
             Request::TopicNames(topics) => self.topic_ids.resolve(ctx, &mut self.census, id, session, topics),
             Request::DeleteTopic(name, topic) => {
                 ctx.meta.topic_by_name(&name).filter(|(it, _)| *it == topic).ok_or(Reason::NoSuchTopic)?;
-                topics::delete(ctx, id, &Some(text(name.as_str())), Deletion::default())
+                topics::delete(
+                    ctx,
+                    &mut self.capacity,
+                    id,
+                    session,
+                    &Some(text(name.as_str())),
+                    Deletion::default(),
+                )
             }
             Request::Settings { topic, .. } => {
                 let topic = ctx.meta.resolve_for_kafka(&topic).map_err(|_| Reason::NoSuchTopic)?;

@@ -303,7 +303,7 @@ impl Streams {
             stream.progress.as_ref().expect("it has started");
         let topic = (stream.topic.clone(), key.topic);
         let group = Some(key.group.clone());
-        let caller = Caller::new(tag(id), stream.session.user.clone(), stream.frame_bytes);
+        let caller = Caller::new(tag(id), stream.session.client(), stream.frame_bytes);
         let mut read =
             CursorRead::new(topic, group, positions.clone(), deps.reader.next_rotation(), count, caller);
         read.continue_after(stream.filled_by);

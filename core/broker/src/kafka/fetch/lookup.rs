@@ -1,7 +1,6 @@
 //! ListOffsets, DeleteRecords and the start of a replay, for one topic. Each confirms its metadata, and then finds
 //! the partitions' ends.
 
-use std::sync::Arc;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
@@ -31,7 +30,7 @@ pub(super) type Outcome = Result<Option<Listed>, Error>;
 #[derive(Debug)]
 pub(super) struct Lookup {
     id: RequestId,
-    user: Arc<str>,
+    client: types::quota::Client,
     topic: TopicId,
     ticket: u64,
     deadline: Instant,
@@ -77,12 +76,12 @@ impl Lookup {
         let need_end = targets.iter().filter(|(_, target)| *target != Target::Start);
         let tails: Vec<_> = need_end.filter_map(|(it, _)| Some(live?.chain(*it)?.tail().range.seq)).collect();
         deps.reader.confirm_end(deps.ctx, topic, tails, ticket, ReadTag::Kafka(id, KafkaRead::End(0)));
-        let user = session.user.clone();
+        let client = session.client();
         let deadline = deps.ctx.rt.now.plus(TIMEOUT);
         let (is_committed, fails_after_loss, change, results, searches) = Default::default();
         Self {
             id,
-            user,
+            client,
             topic,
             ticket,
             deadline,
@@ -219,7 +218,7 @@ impl Lookup {
             Target::Time(at) => Some(at),
             Target::MaxTimestamp => None,
         };
-        let mut caller = Caller::new(tag, self.user.clone(), usize::MAX);
+        let mut caller = Caller::new(tag, self.client.clone(), usize::MAX);
         caller.ticket = self.ticket;
         caller.reads_uncommitted = true;
         let mut search = Box::new(TimeSearch::new(deps, cache, ((self.topic, partition), at), end, caller)?);
@@ -233,7 +232,7 @@ impl Lookup {
     fn propose(&mut self, ctx: &mut Context) -> bool {
         let topic = self.topic;
         let Ok(live) = ctx.meta.resolve(topic) else { return false };
-        let user = self.user.clone();
+        let user = self.client.user.clone();
         let ends = self
             .results
             .iter_mut()

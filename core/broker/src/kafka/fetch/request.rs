@@ -91,7 +91,7 @@ impl ActiveFetch {
             let first = partitions.len();
             partitions.extend((first..).zip(of_topic).map(|(index, asked)| {
                 let tag = ReadTag::Kafka(id, KafkaRead::Partition(index));
-                let mut caller = Caller::new(tag, session.user.clone(), usize::MAX);
+                let mut caller = Caller::new(tag, session.client(), usize::MAX);
                 caller.ticket = ticket;
                 caller.reads_uncommitted = !request.is_committed;
                 Partition::new(*asked, topics.len(), caller)
@@ -273,7 +273,7 @@ impl ActiveFetch {
         let memory = account.map_or_else(Charge::default, |account| account.take(self.totals.memory));
         let result = |it: Partition| self.topics[it.topic].error.map_or_else(|| it.into_result(), Err);
         let partitions = self.partitions.into_iter().map(result).collect();
-        let throttle = deps.reader.throttle(&self.session.user, deps.ctx.rt.now);
+        let throttle = deps.reader.throttle(deps.ctx, &self.session.client());
         deps.ctx.reply(self.id, Reply::Fetched(Fetched { partitions, memory, throttle }));
     }
 }

@@ -9,11 +9,12 @@ use std::time::Duration;
 use metadata::cluster::{Cluster, Command, Declaration, PolicyName};
 use metadata::vnode::Topic;
 use types::collections::SortedMap;
+use types::quota::Quotas;
 use types::settings::{self, Binding, Defaults, Layers, Scope, Settings, Source, Sourced, TopicConfig};
 use types::{GroupName, NodeId, TopicId, quorum};
 
 use super::Catalog;
-use crate::api::action::LogEvent;
+use crate::api::action::{Action, LogEvent};
 use crate::api::config::{Config, Placement};
 use crate::api::kafka;
 use crate::api::settings::{
@@ -30,6 +31,8 @@ pub(crate) struct NodeSettings {
     /// What the node was started with.
     configured: Declaration,
     overridden: Vec<OverriddenSetting>,
+    /// Those that the driver knows.
+    quotas: Quotas,
     defaults: Defaults,
     /// Those of a group that has none.
     none: Settings,
@@ -62,6 +65,7 @@ impl NodeSettings {
             overridden: Vec::new(),
             none: Settings::default(),
             defaults: Defaults { environment, ..Defaults::default() },
+            quotas: Quotas::default(),
             placement: config.placement.clone(),
             resolved: RefCell::default(),
             #[cfg(test)]
@@ -108,6 +112,10 @@ impl NodeSettings {
             self.placement = rt.config.placement.clone();
             rt.report_metadata(InternalEvent::AccessChanged);
         }
+        if self.quotas != *cluster.quotas() {
+            rt.out.push(Action::SetQuotas(cluster.quotas().clone()));
+        }
+        self.quotas = cluster.quotas().clone();
         self.defaults = defaults;
         self.forget_resolved();
         #[cfg(test)]

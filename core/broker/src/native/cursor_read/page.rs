@@ -86,7 +86,7 @@ impl CursorRead {
                 budget.at_least_one |= self.scan.until.is_some() && slice.uncompressed_len() <= budget.bytes;
                 let (taken, rest) = slice.take(budget)?;
                 // An uncut part would count against the quota as its whole batch.
-                self.push_slice(if self.caller.allowance.is_metered { taken.cut()? } else { taken });
+                self.push_slice(if self.caller.allowance.is_metered() { taken.cut()? } else { taken });
                 rest
             }
             Some(filter) => {

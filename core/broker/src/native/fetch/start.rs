@@ -139,7 +139,7 @@ impl Fetches {
     ) -> Option<Box<ActiveFetch>> {
         let Deps { ctx, reader, .. } = deps;
         let authorized = self.authorized.get(&id.connection)?;
-        let user = authorized.session.user.clone();
+        let client = authorized.session.client();
         let group = named_group(request);
         if saved.is_empty() && takes_notices(request) {
             count_skips_at_start(&mut self.skips, ctx, topic, group.clone());
@@ -159,7 +159,7 @@ impl Fetches {
             max => max.min(limits::FETCH_RECORDS_MAX),
         };
         let frame_bytes = request.scan.map_or(ctx.rt.config.frame_bytes_max, |_| Scan::BYTES_MAX);
-        let mut caller = Caller::new((self.tag)(id), user, frame_bytes);
+        let mut caller = Caller::new((self.tag)(id), client, frame_bytes);
         (caller.ticket, caller.waits) = (reader.next_ticket(), deadline > ctx.rt.now);
         let mut read =
             CursorRead::new((name, topic), group, positions, reader.next_rotation(), count, caller);

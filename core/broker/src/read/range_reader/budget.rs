@@ -1,7 +1,8 @@
-//! Keeps readers within their user's share of the reply memory, and within the user's consume quota.
+//! Keeps readers within their user's share of the reply memory, and within their consume quota.
 //!
 //! A reader is checked only when it has found records, so long polls and idle streams cost nothing. Over the
-//! limit, a reader that has records replies with them, and one that has none waits in its user's queue.
+//! limit, a reader that has records replies with them, and one that has none waits in its user's queue. Client ids
+//! with a quota of their own have their own queues, so that they do not hold up the user's other readers.
 //!
 //! Invariants:
 //! - A waiting reader holds no memory, so readers cannot deadlock.
@@ -14,10 +15,11 @@ use std::time::Duration;
 
 use storage::format::batch::Batch;
 use types::collections::SortedMap;
+use types::quota::{Client, Kind, Limit};
 use types::{Instant, TopicId, limits};
 
 use super::{Answer, RangeReader};
-use crate::budget::{Charge, Limits, Pool, Quotas, ReadGauges, Waiting};
+use crate::budget::{Charge, Limits, Meter, Pool, ReadGauges, Waiting};
 use crate::context::Context;
 use crate::payload;
 use crate::read::Reader;
@@ -25,16 +27,18 @@ use crate::runtime::tags::read::{ReadTag, ReadTimer};
 
 /// How often the queues are checked. Dropping a reply causes no event.
 const RETRY_INTERVAL: Duration = Duration::from_millis(2);
+/// How soon a throttled reader notices that its quota has changed.
+const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// A reply holds at most this fraction of a second's quota, so that a user's consumers take turns.
-const REPLIES_PER_SECOND_MIN: u64 = 4;
+const REPLIES_PER_SECOND_MIN: f64 = 4.0;
 const TOPICS_TRACKED_MAX: usize = 16 * 1024;
 
 #[derive(Debug)]
 pub(crate) struct ReadBudget {
     pool: Pool,
-    quotas: Quotas,
+    quotas: Meter,
     /// No queue is empty.
-    queues: SortedMap<Arc<str>, Queue>,
+    queues: SortedMap<Client, Queue>,
     largest_batches: SortedMap<TopicId, usize>,
     throttled: u64,
 }
@@ -50,7 +54,7 @@ struct Queue {
 /// A reader's standing with the budget.
 #[derive(Debug)]
 pub(crate) struct Allowance {
-    user: Arc<str>,
+    client: Client,
     /// The size of the reply so far, to which the caller adds what it takes.
     pub(crate) bytes: usize,
     /// The limit of `bytes`. A quota lowers it.
@@ -61,8 +65,8 @@ pub(crate) struct Allowance {
     pub(crate) sibling_bytes: usize,
     /// Pays for the store read or the decoding in flight.
     reserved: Charge,
-    /// Whether the user has a quota, so that `bytes` must be exact.
-    pub(crate) is_metered: bool,
+    /// The quota when the reply began.
+    limit: Option<Box<Limit>>,
     /// The part of the reader's bytes that the quota has counted.
     metered_bytes: usize,
     /// Whether the reader has been queued in this pass, and so goes ahead of those still waiting.
@@ -70,23 +74,35 @@ pub(crate) struct Allowance {
 }
 
 impl Allowance {
-    pub(crate) fn new(user: Arc<str>, bytes_max: usize) -> Self {
+    pub(crate) fn new(client: Client, bytes_max: usize) -> Self {
         let (memory, reserved) = Default::default();
         Self {
-            user,
+            client,
             bytes: 0,
             bytes_max,
             memory,
             sibling_bytes: 0,
             reserved,
-            is_metered: false,
+            limit: None,
             metered_bytes: 0,
             was_queued: false,
         }
     }
 
     pub(crate) fn user(&self) -> &str {
-        &self.user
+        &self.client.user
+    }
+
+    /// Whether there is a quota, so that `bytes` must be exact.
+    pub(crate) fn is_metered(&self) -> bool {
+        self.limit.is_some()
+    }
+
+    /// The key of its queue, to which the same quota applies as to its client.
+    fn queue(&self) -> Client {
+        let has_own = self.limit.as_ref().is_some_and(|limit| limit.bucket.client_id.is_some());
+        let id = if has_own { self.client.id.clone() } else { Arc::default() };
+        Client { user: self.client.user.clone(), id }
     }
 
     /// Pays for `bytes` more.
@@ -116,7 +132,7 @@ impl ReadBudget {
     pub(super) fn new(limits: &Limits) -> Self {
         Self {
             pool: Pool::new(limits.reply_bytes),
-            quotas: Quotas::new(limits.consume_rates.clone()),
+            quotas: Meter::new(Kind::ConsumedBytes),
             queues: SortedMap::new(),
             largest_batches: SortedMap::new(),
             throttled: 0,
@@ -161,52 +177,64 @@ impl ReadBudget {
         // Judge by the size that `admit` uses, or the two could disagree forever.
         let bytes = bytes.min(self.read_size(topic, limits::READ_WINDOW_BYTES));
         (is_prepaid || allowance.memory.account().is_none_or(|account| account.can_take(bytes)))
-            && (allowance.was_queued || self.quotas.delay(&allowance.user, now).is_zero())
+            && (allowance.was_queued || !self.is_throttled(allowance, now))
     }
 
-    /// Counts the reader's new records against its user's quota.
+    /// Counts the reader's new records against its quota.
     pub(super) fn meter(&mut self, allowance: &mut Allowance, now: Instant) {
         let counted = std::mem::replace(&mut allowance.metered_bytes, allowance.bytes);
-        self.quotas.record(&allowance.user, allowance.bytes - counted, now);
+        if let Some(limit) = &allowance.limit {
+            self.quotas.record(limit, (allowance.bytes - counted) as f64, now);
+        }
+    }
+
+    fn is_throttled(&self, allowance: &Allowance, now: Instant) -> bool {
+        allowance.limit.as_ref().is_some_and(|limit| !self.quotas.delay(limit, now).is_zero())
+    }
+
+    fn delay(&self, ctx: &Context, client: &Client) -> Duration {
+        limit_of(ctx, client).map_or(Duration::ZERO, |limit| self.quotas.delay(&limit, ctx.rt.now))
     }
 
     /// Whether the reader may take more records. If not, and it has none, it is queued and must be suspended.
     pub(super) fn admit(
         &mut self,
+        ctx: &Context,
         tag: ReadTag,
         allowance: &mut Allowance,
         topic: TopicId,
-        now: Instant,
     ) -> bool {
-        let user = &allowance.user;
         let bytes = self.read_size(topic, limits::READ_WINDOW_BYTES);
-        let is_throttled = !self.quotas.delay(user, now).is_zero();
         if allowance.bytes > 0 {
-            return !is_throttled && allowance.can_grow(bytes);
+            return !self.is_throttled(allowance, ctx.rt.now) && allowance.can_grow(bytes);
         }
-        let account = self.pool.account(user);
+        let account = self.pool.account(allowance.user());
         allowance.memory = account.take(0);
-        if let Some(rate) = self.quotas.rate(user) {
-            let bytes_max = usize::try_from(rate / REPLIES_PER_SECOND_MIN).unwrap_or(usize::MAX);
-            allowance.is_metered = true;
-            allowance.bytes_max = allowance.bytes_max.min(bytes_max);
+        allowance.limit = limit_of(ctx, &allowance.client).map(Box::new);
+        if let Some(limit) = &allowance.limit {
+            allowance.bytes_max = allowance.bytes_max.min((limit.rate / REPLIES_PER_SECOND_MIN) as usize);
         }
+        let is_throttled = self.is_throttled(allowance, ctx.rt.now);
+        let is_free =
+            !is_throttled && (self.queues.is_empty() || !self.queues.contains_key(&allowance.queue()));
         if !allowance.may_queue() {
-            return !is_throttled && !self.queues.contains_key(user) && allowance.can_grow(bytes);
+            return is_free && allowance.can_grow(bytes);
         }
-        let is_next = allowance.was_queued || !self.queues.contains_key(user);
-        if is_next && !is_throttled && account.can_take(bytes) {
+        // Users who share a client id's quota are admitted together. If the first sent the others back, they would
+        // starve.
+        if (is_free || allowance.was_queued) && account.can_take(bytes) {
             return true;
         }
         self.throttled += u64::from(is_throttled);
         allowance.was_queued = true;
-        self.queues.entry(user.clone()).or_default().readers.push_back(tag);
+        self.queues.entry(allowance.queue()).or_default().readers.push_back(tag);
         false
     }
 
     /// When the queues must be checked next.
-    fn next_retry(&self, now: Instant) -> Option<Instant> {
-        self.queues.keys().map(|user| now.plus(self.quotas.delay(user, now).max(RETRY_INTERVAL))).min()
+    fn next_retry(&self, ctx: &Context) -> Option<Instant> {
+        let delay = self.queues.keys().map(|client| self.delay(ctx, client)).min()?;
+        Some(ctx.rt.now.plus(delay.clamp(RETRY_INTERVAL, RETRY_INTERVAL_MAX)))
     }
 }
 
@@ -216,20 +244,28 @@ pub(super) fn reserved_bytes(batch: &Batch) -> usize {
     batch.payload.len().max(decoded)
 }
 
+fn limit_of(ctx: &Context, client: &Client) -> Option<Limit> {
+    if client.user.is_empty() {
+        return None;
+    }
+    let live = ctx.meta.cluster().quotas().limit(client, Kind::ConsumedBytes);
+    live.or_else(|| ctx.rt.config.budget.consume_rates.limit(client))
+}
+
 impl Reader {
-    /// How long the user's consume quota delays the next read.
-    pub(crate) fn throttle(&self, user: &str, now: Instant) -> Duration {
-        self.ranges.budget.quotas.delay(user, now)
+    /// How long the client's consume quota delays the next read.
+    pub(crate) fn throttle(&self, ctx: &Context, client: &Client) -> Duration {
+        self.ranges.budget.delay(ctx, client)
     }
 }
 
 impl RangeReader {
-    /// Continues each user's oldest queued read if there is room for it now.
+    /// Continues the oldest read of each queue if there is room for it now.
     pub(crate) fn admit_queued(&mut self, ctx: &mut Context) {
-        for user in self.budget.queues.keys().cloned().collect::<Vec<_>>() {
-            self.admit_oldest(ctx, &user);
+        for client in self.budget.queues.keys().cloned().collect::<Vec<_>>() {
+            self.admit_oldest(ctx, &client);
         }
-        if let Some(at) = self.budget.next_retry(ctx.rt.now) {
+        if let Some(at) = self.budget.next_retry(ctx) {
             ctx.rt.timers.set_earliest(ReadTimer::Admit, at);
         }
     }
@@ -237,32 +273,33 @@ impl RangeReader {
     /// Continues the queue once an admitted read has reserved its memory.
     pub(super) fn admit_after(&mut self, ctx: &mut Context, admitted: &Allowance) {
         // A quota counts records only once they are read, so its readers start one at a time.
-        if self.budget.quotas.rate(&admitted.user).is_none() {
-            self.admit_oldest(ctx, &admitted.user);
+        if !admitted.is_metered() {
+            self.admit_oldest(ctx, &admitted.queue());
         }
     }
 
-    fn admit_oldest(&mut self, ctx: &mut Context, user: &str) {
-        if let Some(tag) = self.pop_admitted(user, ctx.rt.now) {
+    fn admit_oldest(&mut self, ctx: &mut Context, client: &Client) {
+        if let Some(tag) = self.pop_admitted(ctx, client) {
             self.answer(ctx, tag, Answer::Admitted);
         }
-        if self.budget.queues.get(user).is_some_and(|queue| queue.readers.is_empty()) {
-            self.budget.queues.remove(user);
+        if self.budget.queues.get(client).is_some_and(|queue| queue.readers.is_empty()) {
+            self.budget.queues.remove(client);
         }
     }
 
-    fn pop_admitted(&mut self, user: &str, now: Instant) -> Option<ReadTag> {
+    fn pop_admitted(&mut self, ctx: &Context, client: &Client) -> Option<ReadTag> {
         let budget = &mut self.budget;
-        let readers = &mut budget.queues.get_mut(user)?.readers;
+        let readers = &mut budget.queues.get_mut(client)?.readers;
         while !self.suspended.contains_key(readers.front()?) {
             readers.pop_front();
         }
         let (at, _) = &self.suspended[readers.front()?];
-        let account = budget.pool.account(user);
+        let account = budget.pool.account(&client.user);
         let has_room = account.can_take(budget.read_size(at.range.topic, limits::READ_WINDOW_BYTES));
-        let queue = budget.queues.get_mut(user)?;
+        let is_throttled = !budget.delay(ctx, client).is_zero();
+        let queue = budget.queues.get_mut(client)?;
         queue.waiting = (!has_room).then(|| account.wait());
-        if !has_room || !budget.quotas.delay(user, now).is_zero() {
+        if !has_room || is_throttled {
             return None;
         }
         queue.readers.pop_front()

@@ -364,7 +364,7 @@ impl RangeReader {
     ) -> Poll<ReadResult> {
         let topic = segment.range.topic;
         let allowance = &mut caller.allowance;
-        if !self.budget.admit(caller.tag, allowance, topic, ctx.rt.now) {
+        if !self.budget.admit(ctx, caller.tag, allowance, topic) {
             if !allowance.may_queue() {
                 return Poll::Ready(Ok(Found::OverBudget));
             }

@@ -9,9 +9,8 @@ use kafka::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
 use kafka::messages::{
-    AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse, BrokerId, DescribeClientQuotasRequest,
-    DescribeClientQuotasResponse, DescribeClusterRequest, DescribeClusterResponse, DescribeLogDirsRequest,
-    DescribeLogDirsResponse,
+    AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse, BrokerId, DescribeClusterRequest,
+    DescribeClusterResponse, DescribeLogDirsRequest, DescribeLogDirsResponse,
 };
 use kafka::{ErrorCode, StrBytes};
 use types::TopicName;
@@ -55,14 +54,6 @@ pub(in crate::kafka) async fn describe_cluster(
             .with_rack(broker.rack.map(kafka::string))
     });
     response.with_controller_id(BrokerId(cluster.local)).with_brokers(brokers.collect())
-}
-
-/// No quota belongs to a single user or client id. `kafka-configs` asks before it shows SCRAM credentials.
-pub(in crate::kafka) async fn describe_client_quotas(
-    _: &Call,
-    _: DescribeClientQuotasRequest,
-) -> DescribeClientQuotasResponse {
-    DescribeClientQuotasResponse::default().with_error_message(None).with_entries(Some(Vec::new()))
 }
 
 pub(in crate::kafka) async fn describe_log_dirs(

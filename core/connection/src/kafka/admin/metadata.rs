@@ -112,7 +112,10 @@ pub(super) async fn find_by_name(
         })
         .await
     {
-        Ok(_) | Err(Reason::AlreadyExists) => ask!(cx, request, Topic),
+        Ok(_) | Err(Reason::AlreadyExists) => {
+            super::quotas::throttle_mutations(cx).await;
+            ask!(cx, request, Topic)
+        }
         Err(reason) => Err(reason),
     }
 }

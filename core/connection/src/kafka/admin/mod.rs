@@ -6,6 +6,7 @@ mod configs;
 mod controller;
 mod metadata;
 mod partitions;
+mod quotas;
 mod reassignments;
 #[cfg(test)]
 mod tests;
@@ -23,15 +24,14 @@ use types::collections::SortedMap;
 use wire::Reason;
 
 pub(super) use self::acls::{create_acls, delete_acls, describe_acls};
-pub(super) use self::cluster::{
-    alter_replica_log_dirs, cluster_id, describe_client_quotas, describe_cluster, describe_log_dirs,
-};
+pub(super) use self::cluster::{alter_replica_log_dirs, cluster_id, describe_cluster, describe_log_dirs};
 pub(super) use self::configs::{
     alter_configs, describe_configs, incremental_alter_configs, list_config_resources,
 };
 pub(super) use self::controller::{describe_quorum, unregister_broker, update_features};
 pub(super) use self::metadata::metadata;
 pub(super) use self::partitions::describe_topic_partitions;
+pub(super) use self::quotas::{alter_client_quotas, describe_client_quotas};
 pub(super) use self::reassignments::{
     alter_partition_reassignments, elect_leaders, list_partition_reassignments,
 };
@@ -86,6 +86,7 @@ impl From<Reason> for Failure {
             Reason::InvalidReplicationFactor => ErrorCode::InvalidReplicationFactor,
             Reason::PolicyViolation => ErrorCode::PolicyViolation,
             Reason::DeletionDisabled => ErrorCode::TopicDeletionDisabled,
+            Reason::RateLimited => ErrorCode::ThrottlingQuotaExceeded,
             Reason::InternalError => ErrorCode::UnknownServerError,
             Reason::TopicDeleting | Reason::Timeout => ErrorCode::RequestTimedOut,
             _ if reason.is_retriable() => ErrorCode::RequestTimedOut,
@@ -149,6 +150,9 @@ async fn change<R: Exchange + Clone>(cx: &Call, deadline: Instant, request: R) -
         let is_transient =
             matches!(result, Err(Reason::Unavailable | Reason::Migrating | Reason::StalePermissions));
         if !is_transient || retry_at >= deadline {
+            if cx.may_overdraw || result == Err(Reason::RateLimited) {
+                quotas::throttle_mutations(cx).await;
+            }
             return result;
         }
         cx.sleep_until(retry_at).await;

@@ -84,6 +84,8 @@ pub(super) async fn fetch(cx: &Call, mut request: FetchRequest) -> dispatch::Bod
         is_committed: request.isolation_level == READ_COMMITTED,
     };
     let (results, throttle) = read(cx, fetch).await;
+    let throttle =
+        throttle.min(super::call::THROTTLE_MAX).max(cx.throttled_until.max(cx.now()).since(cx.now()));
     let mut plans = plans.into_iter();
     let mut results = results.into_iter();
     let mut body = Body::new(cx.version, throttle, None, request.topics.len());

@@ -73,7 +73,8 @@ pub struct Connection<H: Host> {
     next: Option<Frame>,
     /// No request starts before this time, because of a quota.
     throttled_until: Instant,
-    has_produced: bool,
+    /// Whether that time covers the debt of the produce quota.
+    knows_debt: bool,
     /// The requests in progress, oldest first.
     tasks: VecDeque<Task>,
     /// The number of the first of `tasks`.
@@ -153,7 +154,7 @@ impl<H: Host> Connection<H> {
             is_eof: false,
             next: None,
             throttled_until: now,
-            has_produced: false,
+            knows_debt: false,
             tasks: VecDeque::new(),
             first_task: 0,
             task_bytes: 0,

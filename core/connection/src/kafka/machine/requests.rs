@@ -12,6 +12,7 @@ use wire::frame::{self, PREFIX_BYTES, TooLarge};
 use super::{Close, Connection, Sasl, Step};
 use crate::in_flight::{IN_FLIGHT_BYTES_MAX, IN_FLIGHT_MAX};
 use crate::kafka::Host;
+use crate::kafka::call::THROTTLE_MAX;
 use crate::serving::KEPT_BUFFER_BYTES_MAX;
 
 /// Up to this decoded size, a request that runs alone pays for its memory only if it is a Produce. A parked one
@@ -163,8 +164,10 @@ impl<H: Host> Connection<H> {
         if !has_turn || !self.backlog.is_empty() {
             return false;
         }
+        self.adopt_client_id(&frame.body);
         // Otherwise a client could escape its quota by reconnecting.
-        if is_produce && !std::mem::replace(&mut self.has_produced, true) {
+        if is_produce && !self.knows_debt && self.now >= self.throttled_until {
+            self.knows_debt = true;
             self.charge_quota(0);
         }
         if self.now < self.throttled_until {
@@ -194,13 +197,27 @@ impl<H: Host> Connection<H> {
         Ok(Step::Progress)
     }
 
+    /// Each request names its client id, and the quotas need it before the request is decoded.
+    fn adopt_client_id(&mut self, body: &[u8]) {
+        let Some(login) = &mut self.login else { return };
+        let id = types::quota::client_id(client_id_in(body).unwrap_or_default());
+        if *login.session.client_id != *id {
+            login.session.client_id = id.into();
+            self.knows_debt = false;
+        }
+        self.host.set_client_id(&login.session.client_id);
+    }
+
     pub(super) fn charge_quota(&mut self, bytes: usize) {
         let delay = self.host.charge_quota(bytes);
         self.throttle(delay);
     }
 
     pub(super) fn throttle(&mut self, delay: Duration) {
-        self.throttled_until = self.throttled_until.max(self.now.plus(delay));
+        self.throttled_until = self.throttled_until.max(self.now.plus(delay.min(THROTTLE_MAX)));
+        if delay > THROTTLE_MAX {
+            self.knows_debt = false;
+        }
         if !delay.is_zero() {
             self.mailbox.lock().state.redirects.on_throttle(self.throttled_until);
         }
@@ -209,4 +226,10 @@ impl<H: Host> Connection<H> {
 
 fn has_key(body: &[u8], key: ApiKey) -> bool {
     body.starts_with(&(key as i16).to_be_bytes())
+}
+
+/// It follows the key, the version and the correlation id in every version of the header.
+fn client_id_in(body: &[u8]) -> Option<&[u8]> {
+    let (length, rest) = body.get(8..)?.split_first_chunk()?;
+    rest.get(..usize::try_from(i16::from_be_bytes(*length)).ok()?)
 }

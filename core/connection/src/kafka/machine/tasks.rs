@@ -57,7 +57,11 @@ impl<H: Host> Connection<H> {
         if header.key == ApiKey::Produce {
             self.charge_quota(frame.body.len());
         }
+        let pause = self.host.charge_time();
+        self.throttle(pause);
         let call = Call {
+            throttled_until: self.throttled_until,
+            may_overdraw: may_overdraw(&header),
             version: header.version,
             received_at: frame.received_at,
             is_trimmed: frame.is_trimmed,
@@ -123,7 +127,9 @@ impl<H: Host> Connection<H> {
                 let change = self.host.describe_request(&request);
                 self.sent.insert(number, Sent { task: self.first_task + index as u64, key, change });
                 let id = RequestId { connection: login.connection, number };
-                let event = Event::Request { id, session: login.session.clone(), request };
+                let mut session = login.session.clone();
+                session.may_overdraw = may_overdraw(&task.header);
+                let event = Event::Request { id, session, request };
                 if self.sent.len() > NODE_REQUESTS_MAX {
                     self.backlog.push_back(event);
                 } else {
@@ -134,6 +140,7 @@ impl<H: Host> Connection<H> {
             Effect::AllowOverlap => task.allows_overlap = true,
             Effect::Hold(memory) => merge(&mut task.reply_memory, memory),
             Effect::Throttle(delay) => self.throttle(delay),
+            Effect::Validated { .. } if !self.host.counts_uncompressed() => {}
             Effect::Validated { bytes } if bytes <= task.prepaid_bytes => task.prepaid_bytes -= bytes,
             Effect::Validated { bytes } => {
                 let unpaid = bytes - std::mem::take(&mut task.prepaid_bytes);
@@ -233,6 +240,16 @@ impl<H: Host> Connection<H> {
             }
         }
         self.mailbox.lock().answer(number, Answer::Reply(reply));
+    }
+}
+
+/// Whether the request can change partitions, but its client does not know `THROTTLING_QUOTA_EXCEEDED` (KIP-599).
+fn may_overdraw(header: &Header) -> bool {
+    match header.key {
+        ApiKey::CreateTopics => header.version < 6,
+        ApiKey::DeleteTopics => header.version < 5,
+        ApiKey::CreatePartitions => header.version < 3,
+        key => key == ApiKey::Metadata,
     }
 }
 

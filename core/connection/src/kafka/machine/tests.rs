@@ -163,7 +163,7 @@ impl Client {
     }
 
     fn accept(&mut self, user: &str, expires_at: Option<Instant>) {
-        let session = Session { user: user.into(), revision: 0, address: None };
+        let session = Session::new(user.into(), 0);
         self.judge(Verdict::Accepted(
             Login { session, connection: ConnectionId(1), expires_at },
             Bytes::new(),
@@ -345,6 +345,16 @@ fn throttled_client_is_answered_at_once_and_its_next_request_waits() {
     client.send(9, produce());
     assert_eq!((client.asked.len(), client.wait_for_deadline(), client.asked.len()), (1, 2 * SECOND, 2));
     assert_eq!(client.connection.host.errors, []);
+}
+
+#[test]
+fn long_debt_holds_produces_only_until_the_quota_is_corrected() {
+    let mut client = Client::logged_in(None);
+    client.connection.host.quota_delay = 100_000 * SECOND;
+    client.send(9, produce());
+    assert_eq!((client.wait_for_deadline(), client.asked.len()), (60 * SECOND, 0));
+    client.connection.host.quota_delay = Duration::ZERO;
+    assert_eq!((client.wait_for_deadline(), client.asked.len()), (60 * SECOND, 1));
 }
 
 #[test]

@@ -25,6 +25,8 @@ pub enum Request {
     Cluster(Listener),
     /// Asks the leader of the cluster Raft group about its members.
     Quorum,
+    /// How long the session has to wait for its quota on creating and deleting partitions.
+    MutationDelay,
     /// Answered with [`Reply::Missing`] if a read barrier confirms that.
     Topic(TopicName),
     /// Loads no topic. Lists those of an unavailable vnode as this node last knew them.
@@ -138,6 +140,7 @@ impl Request {
                 }
                 (operation, resource) => Needs::on(operation, resource),
             },
+            Self::MutationDelay => Needs::default(),
             Self::LogDir { .. } => Needs::on(Operation::Describe, Resource::Cluster),
             Self::Cluster(_) | Self::DefaultSettings => Needs::default(),
             Self::BrokerSettings | Self::ConfiguredGroups => {
@@ -171,6 +174,7 @@ pub enum Reply {
     Cluster(Cluster),
     /// `None` if no leader has answered.
     Quorum(Option<Quorum>),
+    MutationDelay(std::time::Duration),
     Topic(VisibleTopic),
     LedElsewhere(SortedMap<TopicName, SortedSet<u32>>),
     /// The topic does not exist, or is being deleted.

@@ -5,5 +5,6 @@ pub(crate) mod authentication;
 mod budget;
 mod logins;
 mod overload;
+mod quotas;
 mod settings;
 mod tls;

@@ -4,6 +4,7 @@
 
 use std::net::IpAddr;
 use std::pin::pin;
+use std::sync::Arc;
 
 use broker::api::kafka::Listener;
 use broker::budget::Charge;
@@ -19,7 +20,7 @@ use wire::Reason;
 use super::host::KafkaHost;
 use super::login::Authenticator;
 use crate::audit;
-use crate::budget::ANONYMOUS;
+use crate::budget::{ANONYMOUS, Stopwatch};
 use crate::clock::Clock;
 use crate::core_client::CoreClient;
 use crate::identity::Verified;
@@ -48,7 +49,9 @@ pub(in crate::tcp) async fn run(
         login_timeout: shared.limits.auth_timeout,
         idle_timeout: shared.kafka.idle_timeout,
     };
-    let host = KafkaHost { shared, client, budget: RecvBudget::new(shared.budgets.of_user(ANONYMOUS)) };
+    let stopwatch = Arc::new(Stopwatch::default());
+    let budget = RecvBudget::new(shared.budgets.of_user(ANONYMOUS), stopwatch.clone());
+    let host = KafkaHost { shared, client, budget };
     let mut driver = Driver {
         connection: Connection::new(settings, client.to_string().into(), host, clock.now()),
         authenticator: Authenticator::new(shared, client, socket.peer_certificate()),
@@ -60,7 +63,8 @@ pub(in crate::tcp) async fn run(
         shared,
         clock,
     };
-    if let Some(cause) = driver.serve(&mut stop).await {
+    let exit = stopwatch.time_polls(Box::pin(driver.serve(&mut stop))).await;
+    if let Some(cause) = exit {
         driver.report(&cause);
         socket::drain(&mut driver.socket).await;
     }
@@ -176,11 +180,14 @@ impl Driver<'_> {
 
     async fn run_job(&mut self, job: ComputeJob) -> Step {
         if job.is_large() {
+            let is_exclusive = job.is_exclusive();
+            let stopwatch = self.connection.host().budget.stopwatch.clone();
+            let work = move || stopwatch.time(|| job.run());
             let user = &self.connection.host().budget.user;
-            let result = if job.is_exclusive() {
-                Box::pin(user.compute_exclusively(|| job.run())).await
+            let result = if is_exclusive {
+                Box::pin(user.compute_exclusively(work)).await
             } else {
-                Box::pin(user.compute(|| job.run())).await
+                Box::pin(user.compute(work)).await
             };
             self.connection.on_job_done(result);
             return Step::Progress;
@@ -209,7 +216,8 @@ impl Driver<'_> {
             };
             self.slot.set_authenticated();
             self.gauge = self.shared.metrics.track_connection(ConnectionState::Serving);
-            self.connection.host().budget = RecvBudget::new(budget);
+            let host = self.connection.host();
+            host.budget = RecvBudget::new(budget, host.budget.stopwatch.clone());
             self.user = Some(User { core_client, _connection_slot: slot });
         }
         let expires_at = expires_at.map(|at| self.clock.now().plus(at - Instant::now()));

@@ -45,7 +45,19 @@ impl Host for KafkaHost<'_> {
     }
 
     fn charge_quota(&mut self, bytes: usize) -> Duration {
-        self.budget.user.charge_produce(bytes)
+        self.budget.quotas.charge_produce(bytes)
+    }
+
+    fn set_client_id(&mut self, id: &Arc<str>) {
+        self.budget.quotas.set_client_id(id);
+    }
+
+    fn charge_time(&mut self) -> Duration {
+        self.budget.charge_time()
+    }
+
+    fn counts_uncompressed(&self) -> bool {
+        self.budget.quotas.counts_uncompressed()
     }
 
     fn describe_request(&self, request: &Request) -> Option<Self::Change> {

@@ -200,6 +200,19 @@ fn role(key: ApiKey) -> Role {
         Key::DescribeUsers => harmless(|_, _| Wire::DescribeUsers { from: None, max: 0 }),
         Key::ListAcls => harmless(|_, _| Wire::ListAcls { username: text(USER) }),
         Key::GetPolicy => harmless(|_, to| Wire::GetPolicy { topic: to.name() }),
+        Key::ListQuotas => harmless(|_, _| Wire::ListQuotas),
+        // High enough that the readers still finish.
+        Key::SetQuota => harmless(|world, _| Wire::SetQuota {
+            entity: Box::new(types::quota::Entity {
+                user: Some(types::quota::Name::Default),
+                ..Default::default()
+            }),
+            rates: wire::request::SettingChanges(vec![(
+                "consumer_byte_rate".into(),
+                world.pick(&[None, Some("1e7")]).map(Into::into),
+            )]),
+            dry_run: false,
+        }),
         Key::ListPolicies => harmless(|_, _| Wire::ListPolicies),
         Key::ListTopics => harmless(|_, _| Wire::ListTopics { prefix: None, after: None, max: 0 }),
         Key::ListTrash => harmless(|_, _| Wire::ListTrash { topic: None, after: None, max: 0 }),

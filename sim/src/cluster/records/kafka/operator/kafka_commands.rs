@@ -83,6 +83,7 @@ pub(super) fn role(key: ApiKey) -> Role {
         ApiKey::ListGroups => plain::<messages::ListGroupsRequest>(),
         ApiKey::ListTransactions => plain::<messages::ListTransactionsRequest>(),
         ApiKey::ListPartitionReassignments => plain::<messages::ListPartitionReassignmentsRequest>(),
+        ApiKey::AlterClientQuotas => plain::<messages::AlterClientQuotasRequest>(),
         ApiKey::DescribeClientQuotas => plain::<messages::DescribeClientQuotasRequest>(),
         ApiKey::DescribeUserScramCredentials => plain::<messages::DescribeUserScramCredentialsRequest>(),
         ApiKey::DescribeCluster => plain::<messages::DescribeClusterRequest>(),
