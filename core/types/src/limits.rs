@@ -120,8 +120,8 @@ pub const PARTITIONS_PER_TOPIC_MAX: usize = 65_536;
 pub const REMOVED_RANGE_ENDS_MAX: usize = 1_024;
 /// Writable ranges per topic. One cursor can hold a position in all of them.
 pub const ACTIVE_RANGES_PER_TOPIC_MAX: usize = 16_384;
-/// Longest user name, bytes.
-pub const USER_NAME_BYTES_MAX: usize = 128;
+/// Longest user name, bytes. It can be a certificate's subject.
+pub const USER_NAME_BYTES_MAX: usize = 512;
 /// Users of a cluster.
 pub const USERS_MAX: usize = 100_000;
 /// Longest stored password hash (a PHC string), bytes.

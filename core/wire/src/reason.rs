@@ -192,7 +192,7 @@ reasons! {
         "See `malachi topic alter --help` for the settings and their values.",
     /// The user name is invalid.
     InvalidUsername = "invalid_username", Retry::Never, Effect::None, closes: false =>
-        "Use 1 to 128 printable ASCII characters without spaces, other than `.`, `..` and `*`.",
+        "Use 1 to 512 bytes of UTF-8 without control characters, other than `.`, `..` and `*`.",
     /// The number of metadata shards (vnodes) is out of range.
     InvalidVnodeCount = "invalid_vnode_count", Retry::Never, Effect::None, closes: false =>
         "Use 1 to 4096 vnodes.",

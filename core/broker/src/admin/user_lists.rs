@@ -16,8 +16,10 @@ const LIST_OVERHEAD_BYTES: usize = 6 + 4;
 /// Size of a non-null string's presence flag and length.
 const STRING_OVERHEAD_BYTES: usize = 1 + 4;
 const ROLE_BYTES_MAX: usize = "operator".len();
-/// Upper bound on one entry of a `describe_users` reply, and on everything else in that reply.
-const DETAILS_BYTES_MAX: usize = 256;
+/// Upper bound on one entry of a `describe_users` reply.
+const DETAILS_BYTES_MAX: usize = limits::USER_NAME_BYTES_MAX + 128;
+/// Upper bound on everything else in that reply.
+const DETAILS_OVERHEAD_BYTES: usize = 256;
 
 const _: () = {
     // The smallest frame fits the largest user, so pagination always makes progress.
@@ -29,7 +31,10 @@ const _: () = {
         + 4
         + permissions;
     assert!(LIST_OVERHEAD_BYTES + 1 + user <= limits::FRAME_BYTES_MIN);
-    assert!(user + 2 * 8 <= DETAILS_BYTES_MAX && 2 * DETAILS_BYTES_MAX <= limits::FRAME_BYTES_MIN);
+    assert!(
+        user + 2 * 8 <= DETAILS_BYTES_MAX
+            && DETAILS_OVERHEAD_BYTES + DETAILS_BYTES_MAX <= limits::FRAME_BYTES_MIN
+    );
 };
 
 pub(super) fn without_roles(ctx: &Context) -> Outcome {
@@ -51,7 +56,8 @@ pub(super) fn page(ctx: &Context, after: &Str, max: u32) -> Outcome {
 
 /// A page of users that starts at the name `from`, which need not exist.
 pub(super) fn details(ctx: &Context, from: &Str, max: u32) -> Outcome {
-    let max = page::size(max).min(ctx.rt.config.frame_bytes_max / DETAILS_BYTES_MAX - 1);
+    let max =
+        page::size(max).min((ctx.rt.config.frame_bytes_max - DETAILS_OVERHEAD_BYTES) / DETAILS_BYTES_MAX);
     let mut rest = ctx.meta.cluster().users_from(page::start(from)).map(|(name, user)| UserDetails {
         user: listed((name, user)),
         created_at: user.created_at.0,

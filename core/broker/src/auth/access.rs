@@ -61,12 +61,15 @@ pub(crate) fn user_info(meta: &Catalog, session: &Session) -> Option<UserInfo> {
 }
 
 pub(crate) fn describe_user(name: std::sync::Arc<str>, user: &User) -> UserInfo {
-    let has_password = !super::sign_on::is_provisioned(user);
+    let has_password = user != User::without_rights() && !super::sign_on::is_provisioned(user);
     UserInfo { name, permissions: user.permissions, role: user.role, has_password }
 }
 
 /// The current user record, or `None` if the session was revoked.
 pub(super) fn session_user<'a>(meta: &'a Catalog, session: &Session) -> Option<&'a User> {
+    if session.revision == Session::NO_ACCOUNT {
+        return Some(User::without_rights());
+    }
     let user = meta.cluster().user(&session.user)?;
     (user.revision.0 == session.revision).then_some(user)
 }

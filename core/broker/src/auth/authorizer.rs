@@ -3,7 +3,7 @@
 //! 1. A revoked session may do nothing, and one with the `admin` permission everything.
 //! 2. A deny rule forbids.
 //! 3. An allow rule, a global permission or a role permits.
-//! 4. Anyone may use and describe an open group or transactional id. Its coordinator has further checks for those.
+//! 4. Any account may use and describe an open group or transactional id. Its coordinator has further checks.
 //!
 //! Every decision reads the current metadata.
 
@@ -223,6 +223,7 @@ impl Rights {
             rights.permissions = user.permissions;
         }
         rights.is_open = matches!(kind, ResourceType::Group | ResourceType::TransactionalId)
+            && session.revision != Session::NO_ACCOUNT
             && !ctx.rt.config.group_acl_strict
             && !rights.rules.is_named
             && !table.reserves(resource);

@@ -87,9 +87,13 @@ fn run_step(ctx: &mut Context, id: RequestId, login: Login, is_fresh: bool) {
         }
         Login::SignedOn(subject) => sign_on::log_in(ctx, id, subject, is_fresh),
         Login::Proven { username } => {
-            let refuse = |reason| Reply::Failed(if is_fresh { reason } else { Reason::StalePermissions });
-            let session = session_of(&ctx.meta, &username).and_then(|it| sign_on::only_local(&ctx.meta, it));
-            ctx.reply(id, session.map_or_else(refuse, Reply::Authenticated));
+            let session = session_of(&ctx.meta, &username);
+            admit_proven(ctx, id, session, is_fresh);
+        }
+        Login::Principal { name, may_be_local } => {
+            let account = session_of(&ctx.meta, &name).ok().filter(|_| may_be_local);
+            let bare = user_name(&name).map(|user| Session::new(user, Session::NO_ACCOUNT));
+            admit_proven(ctx, id, account.or(bare).ok_or(Reason::InvalidCredentials), is_fresh);
         }
         Login::Resumed { username, revision } => {
             let session =
@@ -103,6 +107,12 @@ fn run_step(ctx: &mut Context, id: RequestId, login: Login, is_fresh: bool) {
             }
         }
     }
+}
+
+fn admit_proven(ctx: &mut Context, id: RequestId, session: Result<Session, Reason>, is_fresh: bool) {
+    let refuse = |reason| Reply::Failed(if is_fresh { reason } else { Reason::StalePermissions });
+    let session = session.and_then(|session| sign_on::only_local(&ctx.meta, session));
+    ctx.reply(id, session.map_or_else(refuse, Reply::Authenticated));
 }
 
 fn record_failure(ctx: &mut Context, id: RequestId, username: Bytes, address: Arc<str>) {

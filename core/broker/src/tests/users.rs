@@ -191,7 +191,7 @@ fn users_are_created_listed_and_deleted() {
     };
     assert_eq!(broker.call(create_user("ann", PRODUCER)), Reply::DONE);
     assert_eq!(broker.call(create_user("ann", PRODUCER)), failed(Reason::UserExists));
-    assert_eq!(broker.call(create_user("a n", PRODUCER)), failed(Reason::InvalidUsername));
+    assert_eq!(broker.call(create_user("a\n", PRODUCER)), failed(Reason::InvalidUsername));
     assert_eq!(broker.call(change_password("bob")), failed(Reason::UserNotFound));
     let ann = User { username: name("ann"), permissions: vec![name("produce")] };
     let expected: Vec<_> = seeded.iter().cloned().chain([ann]).collect();

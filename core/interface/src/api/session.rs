@@ -27,6 +27,9 @@ pub struct Session {
 }
 
 impl Session {
+    /// The revision of a principal that uses no account. Only ACLs give it rights, and no change of a user revokes it.
+    pub const NO_ACCOUNT: u64 = u64::MAX;
+
     #[must_use]
     pub fn new(user: Arc<str>, revision: u64) -> Self {
         Self { user, revision, address: None, client_id: Arc::default(), may_overdraw: false }

@@ -5,7 +5,7 @@
 
 use std::fmt;
 use std::ops::Bound;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use types::codec::{self, Codec, Format, Reader, Writer};
@@ -19,14 +19,14 @@ use super::{Cluster, CreateUser, Refusal, Reply};
 const DELETED_USERS_MAX: usize = 4096;
 
 text! {
-    /// A user's name: 1 to 128 printable ASCII characters without spaces, compared byte for byte. `*` is not a
+    /// A user's name: 1 to 512 bytes of UTF-8 without control characters, compared byte for byte. `*` is not a
     /// name, because a grant to it would look like Kafka's wildcard.
     UserName,
     InvalidUserName(
-        "a user name must have 1 to {} printable ASCII characters without spaces", limits::USER_NAME_BYTES_MAX
+        "a user name must have 1 to {} bytes of UTF-8 without control characters", limits::USER_NAME_BYTES_MAX
     ),
     |name| (1..=limits::USER_NAME_BYTES_MAX).contains(&name.len())
-        && name.as_bytes().iter().all(u8::is_ascii_graphic)
+        && !name.chars().any(char::is_control)
         && name != "*"
 }
 
@@ -161,6 +161,23 @@ pub struct User {
     pub updated_at: WallTime,
     /// The hash before the last change. A client that still sends that password must not cause a lockout.
     pub previous_hash: Option<PasswordHash>,
+}
+
+impl User {
+    /// Stands in for the row of a principal that has no account.
+    #[must_use]
+    pub fn without_rights() -> &'static Self {
+        static ROW: LazyLock<User> = LazyLock::new(|| User {
+            hash: PasswordHash("$".into()),
+            revision: UserRevision::default(),
+            permissions: Permissions::default(),
+            role: None,
+            created_at: WallTime(0),
+            updated_at: WallTime(0),
+            previous_hash: None,
+        });
+        &ROW
+    }
 }
 
 /// The user table and the revision counter.

@@ -47,7 +47,7 @@ fn only_admins_create_change_and_delete_users() {
         (create_user("alice", Some("secret"), &["root"]), Reason::InvalidPermissions),
         (create_user("alice", Some(""), &["produce"]), Reason::InvalidPassword),
         (create_user("alice", None, &["produce"]), Reason::InvalidPassword),
-        (create_user("a b", Some("secret"), &["produce"]), Reason::InvalidUsername),
+        (create_user("a\n", Some("secret"), &["produce"]), Reason::InvalidUsername),
         (create_user("admin", Some("secret"), &["produce"]), Reason::UserExists),
         (change_password("nobody", "secret"), Reason::UserNotFound),
     ] {

@@ -64,7 +64,7 @@ pub(crate) async fn list_users(
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NewUser {
-    #[schema(pattern = "^[!-~]{1,128}$")]
+    #[schema(min_length = 1, max_length = 512)]
     username: String,
     #[schema(format = Password, min_length = 1)]
     password: String,

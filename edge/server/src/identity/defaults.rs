@@ -210,7 +210,7 @@ mod tests {
             "alice:s3cret:produce:viewer",
             "alice:s3cret:root",
             ":s3cret:produce",
-            "a b:s3cret:",
+            "a\tb:s3cret:",
             "a:s3cret:;a:y:",
         ] {
             let problem = parse_list(bad).unwrap_err();

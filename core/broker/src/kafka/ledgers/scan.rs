@@ -86,7 +86,6 @@ impl Scans {
             };
             let from = ledger.through;
             let end = vnode.segment_at(range, from).and_then(|(_, it)| it.next_start()).unwrap_or(sealed_end);
-            // No user can have this name, so none pays for the scan.
             let mut caller = Caller::of_node(ReadTag::Ledger(range));
             (caller.needs_whole_batches, caller.reads_uncommitted) = (true, true);
             caller.window_bytes = limits::CATCH_UP_READ_BYTES_MAX;

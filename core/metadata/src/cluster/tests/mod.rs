@@ -110,10 +110,10 @@ fn create_user_stores_its_fields() {
 #[test]
 fn names_follow_the_allow_list() {
     let mut cluster = Cluster::default();
-    for good in ["a", "ann@example.com", "spiffe://example/app+1-2_3", &"x".repeat(128)] {
+    for good in ["a", "ann@example.com", "spiffe://example/app+1-2_3", "CN=a b,O=\u{e9}", &"x".repeat(512)] {
         assert!(matches!(run(&mut cluster, &create(good, 1)), Reply::UserCreated { .. }), "{good}");
     }
-    for bad in ["", "a b", "a\n", "\u{e9}", "*", &"x".repeat(129)] {
+    for bad in ["", "a\n", "*", &"x".repeat(513)] {
         assert_refused(&mut cluster, &create(bad, 1), Refusal::InvalidUserName);
         assert_refused(&mut cluster, &grant(bad, GrantKind::Produce, "t"), Refusal::InvalidUserName);
         assert_refused(&mut cluster, &failure(bad, "::1", 1), Refusal::InvalidUserName);
@@ -191,7 +191,7 @@ fn delete_user_removes_grants_and_lockouts() {
     run(&mut cluster, &grant("ann", GrantKind::Produce, "t*"));
     run(&mut cluster, &delete("ann"));
     assert_eq!(cluster.rules().all().len(), 0);
-    assert!(matches!(run(&mut cluster, &delete("a b")), Reply::UserDeleted { user: None, .. }));
+    assert!(matches!(run(&mut cluster, &delete("a\n")), Reply::UserDeleted { user: None, .. }));
 }
 
 #[test]

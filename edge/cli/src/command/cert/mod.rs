@@ -201,7 +201,8 @@ fn create_all(files: &[NewFile]) -> anyhow::Result<()> {
 
 fn parse_name(name: &str) -> Result<String, String> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._@:/+-".contains(c);
-    let bytes_max = types::limits::USER_NAME_BYTES_MAX;
+    // It is also part of file names.
+    let bytes_max = 128;
     if !(1..=bytes_max).contains(&name.len()) || !name.chars().all(is_allowed) {
         return Err(format!("a name has 1 to {bytes_max} letters, digits or characters of ._@:/+-"));
     }
@@ -220,7 +221,7 @@ fn parse_node(text: &str) -> Result<(String, Subject), String> {
             .then(|| host.to_owned())
             .ok_or(format!("{host:?} is not a DNS name or IP address without a port"))
     });
-    // No user name contains a space, so a node's common name cannot log in.
+    // The prefix keeps a node from logging in as the user of the same name.
     let subject = Subject { common_name: format!("node {name}"), hosts: hosts.collect::<Result<_, _>>()? };
     Ok((parse_name(name)?, subject))
 }

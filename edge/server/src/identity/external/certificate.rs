@@ -1,10 +1,44 @@
 //! Reads the user name from a client certificate whose chain the TLS layer has verified.
 
+use broker::Login;
 use x509_parser::extensions::GeneralName;
 
-/// The part of a certificate that names the user: the subject's common name, or a subject alternative name.
+use super::subject::{Rules, distinguished_name};
+
+/// How certificates name their users.
+#[derive(Clone, Debug)]
+pub(super) struct Naming {
+    /// `None` leaves the choice to the port.
+    pub(super) field: Option<NameField>,
+    pub(super) rules: Rules,
+    /// The accounts that a mapped subject may use, or `*`.
+    pub(super) local_users: Vec<String>,
+}
+
+impl Naming {
+    /// Fails with the reason for the audit log.
+    pub(super) fn login(&self, der: &[u8], port_default: NameField) -> Result<Login, &'static str> {
+        let field = self.field.unwrap_or(port_default);
+        let name = field.read(der)?;
+        // A common name must not pose as a subject that has an account for the Kafka ports.
+        if self.field.is_none() && field == NameField::CommonName && name.contains('=') {
+            return Err("no_identity");
+        }
+        if field != NameField::Subject {
+            return Ok(Login::Proven { username: name.into() });
+        }
+        let principal = self.rules.apply(&name).ok_or("no_matching_rule")?;
+        // Rules that were copied from a Kafka cluster must not turn `CN=admin` into our administrator.
+        let may_be_local =
+            principal == name || self.local_users.iter().any(|user| *user == principal || user == "*");
+        Ok(Login::Principal { name: principal.into(), may_be_local })
+    }
+}
+
+/// The part of a certificate that names the user: the subject, its common name, or a subject alternative name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NameField {
+    Subject,
     CommonName,
     Uri,
     Dns,
@@ -19,6 +53,9 @@ impl NameField {
         // A resumed TLS session or a kept HTTP connection can outlive the certificate.
         if !certificate.validity().is_valid() {
             return Err("certificate_expired");
+        }
+        if self == Self::Subject {
+            return distinguished_name(certificate.subject()).ok_or(MALFORMED);
         }
         let name = if self == Self::CommonName {
             certificate.subject().iter_common_name().next().and_then(|name| name.as_str().ok())
@@ -57,6 +94,22 @@ mod tests {
         let fields = [NameField::CommonName, NameField::Dns, NameField::Uri, NameField::Email];
         let names = fields.map(|field| read(field, &params).unwrap());
         assert_eq!(names, ["alice", "one.test", "spiffe://test/a", "a@test"]);
+    }
+
+    #[test]
+    fn mapped_subject_uses_only_a_listed_account() {
+        let rules = Rules::parse("RULE:CN=(admin|ops)/$1/,DEFAULT").unwrap();
+        let naming = Naming { field: None, rules, local_users: vec!["ops".to_owned()] };
+        for (name, expected) in [("admin", false), ("ops", true), ("unmapped", true)] {
+            let mut params = CertificateParams::default();
+            params.distinguished_name.push(DnType::CommonName, name);
+            let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+            let login = naming.login(certificate.der(), NameField::Subject);
+            assert!(
+                matches!(login, Ok(Login::Principal { may_be_local, .. }) if may_be_local == expected),
+                "{name}"
+            );
+        }
     }
 
     #[test]

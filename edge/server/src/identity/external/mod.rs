@@ -1,8 +1,8 @@
 //! Login by client certificate or by JSON Web Token (JWT).
 //!
-//! Both prove only a user name. The user must exist, and the permissions come from the user record. A signature
-//! cannot be guessed, so the limits on passwords do not apply. They would let one client with an expired token shut
-//! out all that share its address.
+//! Both prove only a name. Unless that is a certificate's subject, the user must exist. A signature cannot be guessed,
+//! so the limits on passwords do not apply. They would let one client with an expired token shut out all that share
+//! its address.
 
 mod certificate;
 mod jwt;
@@ -10,6 +10,7 @@ mod key;
 mod provider;
 mod settings;
 mod sign_on;
+mod subject;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use wire::Reason;
 
-use self::certificate::NameField;
+use self::certificate::{NameField, Naming};
 use self::jwt::TokenVerifier;
 pub use self::sign_on::{Attempt as SignOnAttempt, SignOn};
 use super::login::{LoginError, request};
@@ -33,6 +34,8 @@ const REFUSAL_DELAY: Duration = Duration::from_millis(100);
 pub enum Proof {
     /// The DER certificate that the TLS layer verified, if the client sent one.
     Certificate(Option<Bytes>),
+    /// The same on a Kafka port, where the whole subject is the name by default.
+    KafkaCertificate(Option<Bytes>),
     Jwt(Bytes),
 }
 
@@ -40,7 +43,7 @@ impl Proof {
     /// The `action` of this login's audit events.
     pub fn audit_action(&self) -> &'static str {
         match self {
-            Self::Certificate(_) => "mtls_authenticate",
+            Self::Certificate(_) | Self::KafkaCertificate(_) => "mtls_authenticate",
             Self::Jwt(_) => "token_authenticate",
         }
     }
@@ -56,7 +59,7 @@ pub struct Verified {
 /// The configured mechanisms. One that cannot be used holds the error for its clients. Clones share the keys.
 #[derive(Clone, Debug)]
 pub struct ExternalLogin {
-    certificates: Result<NameField, Reason>,
+    certificates: Result<Arc<Naming>, Reason>,
     tokens: Result<Arc<TokenVerifier>, Reason>,
     /// Why `tokens` is `oidc_misconfigured`.
     token_problem: Option<String>,
@@ -87,18 +90,20 @@ impl ExternalLogin {
     /// Authenticates `proof`. The order of the checks is part of the protocol.
     pub async fn log_in(&self, core_client: &mut CoreClient, proof: &Proof) -> Result<Verified, LoginError> {
         let login = async {
-            let (name, expires_at) = match proof {
-                Proof::Certificate(der) => {
-                    let field = self.certificates?;
+            let (step, expires_at) = match proof {
+                Proof::Certificate(der) | Proof::KafkaCertificate(der) => {
+                    let naming = self.certificates.clone()?;
+                    let is_kafka = matches!(proof, Proof::KafkaCertificate(_));
+                    let default = if is_kafka { NameField::Subject } else { NameField::CommonName };
                     let der = der.as_ref().ok_or(Reason::NoPeerCertificate)?;
-                    (field.read(der).map_err(LoginError::invalid)?, None)
+                    (naming.login(der, default).map_err(LoginError::invalid)?, None)
                 }
                 Proof::Jwt(jwt) => {
                     let (name, lifetime) = self.tokens.clone()?.verify(jwt).await?;
-                    (name, Some(Instant::now() + lifetime))
+                    (Login::Proven { username: name.into() }, Some(Instant::now() + lifetime))
                 }
             };
-            match request(core_client, Login::Proven { username: name.into() }).await {
+            match request(core_client, step).await {
                 Ok(broker::Reply::Authenticated(session)) => Ok(Verified { session, expires_at }),
                 Ok(_) => Err(Reason::InternalError.into()),
                 Err(Reason::InvalidCredentials) => Err(LoginError::invalid("unknown_identity")),

@@ -12,10 +12,11 @@ use jsonwebtoken::Algorithm;
 use rustls::{ClientConfig, RootCertStore};
 use wire::Reason;
 
-use super::certificate::NameField;
+use super::certificate::{NameField, Naming};
 use super::jwt::{KeySource, TokenVerifier};
 use super::key::Key;
 use super::provider::{Location, Provider};
+use super::subject::Rules;
 use super::{ExternalLogin, SignOn};
 use crate::config::{Environment, Values};
 use crate::tls::files;
@@ -44,11 +45,17 @@ impl ExternalLogin {
                     (Err(Reason::OidcMisconfigured), Some(format!("MALACHI_{name} {problem}")))
                 }
             };
-        Self { certificates: name_field(values), tokens, token_problem, sign_on: sign_on.map(Arc::new) }
+        Self {
+            certificates: naming(values).map(Arc::new),
+            tokens,
+            token_problem,
+            sign_on: sign_on.map(Arc::new),
+        }
     }
 }
 
-fn name_field(values: &mut Values) -> Result<NameField, Reason> {
+fn naming(values: &mut Values) -> Result<Naming, Reason> {
+    const RULES: &str = "MTLS_PRINCIPAL_MAPPING_RULES";
     if !values.flag("MTLS_AUTH") {
         return Err(Reason::MtlsAuthDisabled);
     }
@@ -56,12 +63,26 @@ fn name_field(values: &mut Values) -> Result<NameField, Reason> {
         values.warn("MTLS_AUTH", "has no effect without MALACHI_TLS_VERIFY=verify_peer");
         return Err(Reason::MtlsAuthUnavailable);
     }
-    Ok(match values.text("MTLS_POLICY") {
-        Some("san:uri") => NameField::Uri,
-        Some("san:dns") => NameField::Dns,
-        Some("san:email") => NameField::Email,
-        _ => NameField::CommonName,
-    })
+    let field = match values.text("MTLS_POLICY") {
+        // With rules, the client port must not admit a common name that they would refuse.
+        _ if !values.is_set("MTLS_POLICY") => values.is_set(RULES).then_some(NameField::Subject),
+        Some("subject") => Some(NameField::Subject),
+        Some("san:uri") => Some(NameField::Uri),
+        Some("san:dns") => Some(NameField::Dns),
+        Some("san:email") => Some(NameField::Email),
+        _ => Some(NameField::CommonName),
+    };
+    if values.is_set(RULES) && field != Some(NameField::Subject) {
+        values.refuse(RULES, "needs MALACHI_MTLS_POLICY=subject");
+    }
+    let rules = match Rules::parse(values.text(RULES).unwrap_or("DEFAULT")) {
+        Ok(rules) => rules,
+        Err(problem) => {
+            values.refuse(RULES, &problem);
+            Rules::NONE
+        }
+    };
+    Ok(Naming { field, rules, local_users: values.list("MTLS_LOCAL_USERS").to_vec() })
 }
 
 fn algorithms(values: &mut Values) -> Vec<Algorithm> {

@@ -13,6 +13,9 @@ use crate::tcp::Shared;
 use crate::tcp::handshake::audit;
 use crate::telemetry::to_bounded_string;
 
+/// What Kafka calls a client that does not log in.
+const ANONYMOUS_PRINCIPAL: &str = "ANONYMOUS";
+
 /// The login, if it is complete, and the mechanism's message to the client.
 type Progress = (Option<Verified>, Bytes);
 
@@ -81,11 +84,16 @@ impl<'a> Authenticator<'a> {
             }
             (Credential::Jwt(jwt), _) => auth.external.log_in(core, &Proof::Jwt(jwt)).await?,
             (Credential::Implicit, _) if self.certificate.is_some() => {
-                auth.external.log_in(core, &Proof::Certificate(self.certificate.clone())).await?
+                auth.external.log_in(core, &Proof::KafkaCertificate(self.certificate.clone())).await?
             }
             (Credential::Implicit, _) => {
                 self.claimed = self.shared.kafka.anonymous_user.clone().ok_or(Reason::AuthRequired)?;
-                let login = broker::Login::Proven { username: self.claimed.clone().into() };
+                let name = Bytes::from(self.claimed.clone());
+                let login = if self.claimed == ANONYMOUS_PRINCIPAL {
+                    broker::Login::Principal { name, may_be_local: true }
+                } else {
+                    broker::Login::Proven { username: name }
+                };
                 lasting(identity::open_session(core, login).await?)
             }
         };

@@ -97,10 +97,17 @@ fn a_verified_certificate_logs_in_as_its_user() {
         let tls = rustls::ClientConnection::new(Arc::new(config), "127.0.0.1".try_into().unwrap()).unwrap();
         rustls::StreamOwned::new(tls, stream)
     };
-    let serves_kafka =
-        |name| kafka_port::Client(secure(kafka_port::connect(kafka).0, name)).address().is_some();
-    assert!(serves_kafka(Some("consumer")) && serves_kafka(None));
-    assert!(!serves_kafka(Some("stranger")), "a refused certificate must not become the anonymous user");
+    let sees_topic = |name| {
+        let mut client = kafka_port::Client(secure(kafka_port::connect(kafka).0, name));
+        let request = ::kafka::messages::MetadataRequest::default().with_topics(None);
+        !client.call(request).expect("a subject needs no account").topics.is_empty()
+    };
+    fixture.run("topic create t --ca ca.pem").unwrap();
+    assert!(sees_topic(None));
+    assert!(!sees_topic(Some("stranger")), "a certificate must not become the anonymous user");
+    fixture.run("acl grant CN=stranger consume t --ca ca.pem").unwrap();
+    assert!(sees_topic(Some("stranger")));
+    assert!(!sees_topic(Some("consumer")), "Kafka's principal is CN=consumer");
     let me = |api: &Http, name| api.send_over(secure(api.connect(), name), "GET", "/api/v1/me", "");
     assert_eq!(me(&api, Some("consumer")).ok()["username"], "consumer");
     assert_eq!(me(&api, Some("stranger")).error(), "401 errors.auth.invalid_credentials");
