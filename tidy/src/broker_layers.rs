@@ -19,7 +19,7 @@ const LAYERS: &[&[&str]] = &[
     &["read"],
     &["skips"],
     &["native", "kafka"],
-    &["health"],
+    &["health", "needs"],
     &["groups", "maintenance", "control"],
     &["kafka_groups"],
     &["transactions"],

@@ -18,7 +18,8 @@
 //! | `maintenance` | Failover, repair, retention, scrubbing and automatic split/merge. |
 //! | `groups` | Consumer groups: membership, assignment, push streams, commits and lag. |
 //! | `health` | Detects sick nodes and volumes. |
-//! | `native` | The native protocol: names, permissions, cursors and replies of produce and fetch. |
+//! | `needs` | Checks what a request declares: its permissions, its topic and that topic's vnode. |
+//! | `native` | The native protocol: names, cursors and replies of produce and fetch. |
 //! | `kafka` | The same for the Kafka protocol: partitions and their offsets. |
 //! | `read` | Fetch, long polls, high watermarks and seek. |
 //! | `write` | Append: admission, forwarding, offset assignment, replication and sealing. |
@@ -47,6 +48,7 @@ mod kafka_groups;
 mod maintenance;
 pub mod metadata;
 mod native;
+mod needs;
 mod node;
 pub mod probe;
 mod read;

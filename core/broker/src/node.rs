@@ -11,7 +11,6 @@ use std::time::Duration;
 use peer::Message;
 use storage::store::{SegmentStore, Store};
 use types::{Instant, NodeId};
-use wire::Reason;
 
 use crate::admin::{self, Admin};
 use crate::api::action::{Action, Actions, LogEvent, StopReason};
@@ -287,25 +286,26 @@ impl Node {
 
     fn on_request(&mut self, request: Inbound) {
         match request {
-            Inbound::Client(id, session, request) => self.on_client_request(id, &session, request),
+            Inbound::Client(id, session, request) => {
+                match intake::check(&self.ctx, &session, &request.needs()) {
+                    Ok(()) => self.on_client_request(id, &session, request),
+                    Err(reason) => self.ctx.reply(id, Reply::Failed(reason)),
+                }
+            }
             Inbound::Peer(node, call, message) => self.on_peer_request(node, call, message),
         }
         self.drain();
     }
 
+    /// The intake has just checked the request's needs.
     fn on_client_request(&mut self, id: RequestId, session: &Session, request: Request) {
         use wire::Request as Wire;
         let ctx = &mut self.ctx;
-        if !ctx.rt.is_serving() || admin::needs_unavailable_vnode(ctx, session, &request) {
-            return ctx.reply(id, Reply::Failed(Reason::Unavailable));
-        }
         match request {
             Request::Produce(request) => {
                 produce::produce(ctx, (&mut self.writer, &mut self.id_requests), id, session, request)
             }
-            Request::CheckProduce { topic } => {
-                produce::check_produce(ctx, &mut self.writer, id, session, topic)
-            }
+            Request::CheckProduce { topic } => produce::check_produce(ctx, &mut self.writer, id, topic),
             Request::Fetch(fetch) if fetch.group.is_none() => {
                 self.consumers.fetch(deps!(self, consume), id, session, fetch)
             }
@@ -324,9 +324,6 @@ impl Node {
     }
 
     fn on_kafka_request(&mut self, id: RequestId, session: &Session, request: KafkaRequest) {
-        if !admin::kafka_needs::is_permitted(&self.ctx, session, request.needs()) {
-            return self.ctx.reply(id, Err(Reason::PermissionDenied));
-        }
         match request {
             KafkaRequest::Import(it) if it.is_administrative() => {
                 self.admin.on_request(deps!(self, admin), id, session, it.into())

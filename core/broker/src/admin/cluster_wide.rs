@@ -15,14 +15,16 @@ use wire::{Payload, Reason, Request as R, Str};
 use super::census::{Barriers, Question, Tally, sources};
 use super::raft_status::PartialReply;
 use super::{
-    Admin, Deps, Outcome, PENDING, cluster, finish, inspect, page, policies, preview, ready, ring, settings,
-    trash, upgrade,
+    Admin, Deps, Outcome, PENDING, cluster, finish, inspect, page, policies, preview, ready, resolve_topic,
+    ring, settings, trash, upgrade,
 };
 use crate::api::event::RequestId;
+use crate::api::request::Request;
 use crate::api::session::Session;
 use crate::context::Context;
 use crate::metadata::CLUSTER;
 use crate::metadata::Catalog;
+use crate::needs;
 use crate::runtime::tags::admin::AdminTimer;
 
 /// A node asks one peer for summaries at this interval, so its traffic does not grow with the cluster.
@@ -73,8 +75,8 @@ pub(super) fn inquiry(ctx: &mut Context, session: &Session, request: &R) -> Resu
     let has_partial_views = ctx.meta.has_partial_views();
     let of_ring = |question, barriers| Some((question, barriers, None));
     // Only a vnode's members have its committed positions.
-    let mut of_topic = |name: &Str, barriers, question: &dyn Fn(_) -> Question| {
-        let topic = inspect::accessible_topic(ctx, session, name)?;
+    let of_topic = |name: &Str, barriers, question: &dyn Fn(_) -> Question| {
+        let topic = resolve_topic(&ctx.meta, name)?;
         let by_name = TopicName::new(name.as_deref().unwrap_or_default()).map_err(|_| Reason::NoSuchTopic)?;
         let vnode = ctx.meta.owner_of(topic).unwrap_or_else(|| ctx.meta.vnode_for_name(&by_name));
         Ok((!ctx.meta.holds_positions(topic)).then(|| (question(topic), barriers, Some(vec![vnode]))))
@@ -217,7 +219,7 @@ impl Admin {
     fn resume(&mut self, deps: &mut Deps<'_>, id: RequestId, call: Call, tally: Tally) -> Outcome {
         let ctx = &mut *deps.ctx;
         let session = &call.session;
-        super::requirements::check_after_wait(ctx, session, &call.request.clone().into())?;
+        needs::check(ctx, session, &Request::Wire(call.request.clone()).needs())?;
         match call.request {
             // The outage of one vnode must not stop the others from growing, so its last summary counts.
             request @ (R::CreateTopicWith { .. } | R::CreateFixedTopic { .. } | R::AddPartitions { .. }) => {
@@ -268,12 +270,12 @@ impl Admin {
                 self.raft_queries.start(ctx, deps.health, id, PartialReply::Ring(page))
             }
             R::DescribeTopic { topic, from_range, max } => {
-                inspect::accessible_topic(ctx, session, &topic)?;
+                resolve_topic(&ctx.meta, &topic)?;
                 let groups = tally.complete()?.topics.pop_first().map(|(_, summary)| summary.groups);
-                inspect::describe_topic(deps, session, &topic, (from_range, max), groups)
+                inspect::describe_topic(deps, &topic, (from_range, max), groups)
             }
             R::ListGroups { topic, max, .. } => {
-                inspect::accessible_topic(ctx, session, &topic)?;
+                resolve_topic(&ctx.meta, &topic)?;
                 inspect::group_page(tally.complete()?.names, max)
             }
             R::Backup(Step::Export { .. }) => {

@@ -13,11 +13,10 @@ use wire::response::{
 use wire::tier_status::RemoteBytes;
 use wire::{Payload, Reason, Str};
 
-use super::{Deps, Outcome, count, group_key, page, ready, resolve_topic, text};
+use super::{Deps, Outcome, count, page, ready, resolve_topic, text};
 use crate::api::session::Session;
 use crate::auth;
 use crate::context::Context;
-use crate::groups::GroupKey;
 use crate::read::Reader;
 use crate::tier::status::backup_age_ms;
 use crate::write::Writer;
@@ -61,12 +60,11 @@ pub(crate) fn topic_outline(
 /// `groups` is the count of a member of the vnode, if this node is none.
 pub(super) fn describe_topic(
     deps: &mut Deps<'_>,
-    session: &Session,
     topic: &Str,
     (from_range, max): (u64, u32),
     groups: Option<u32>,
 ) -> Outcome {
-    let topic = accessible_topic(deps.ctx, session, topic)?;
+    let topic = resolve_topic(&deps.ctx.meta, topic)?;
     let vnode = deps.ctx.meta.state_for(topic);
     let entry = vnode.stored(topic).ok_or(Reason::NoSuchTopic)?;
     let ranges = vnode.ranges_of(topic).filter(|(id, _)| id.seq >= RangeSeq(from_range));
@@ -77,11 +75,8 @@ pub(super) fn describe_topic(
     ready(Payload::Topic(TopicInfo { summary, ranges, more }))
 }
 
-pub(super) fn describe_setup(ctx: &mut Context, session: &Session, topic: &Str) -> Outcome {
-    if !auth::can_read_settings(ctx, session, topic.as_deref().unwrap_or_default()) {
-        return Err(Reason::PermissionDenied);
-    }
-    let id = accessible_topic(ctx, session, topic)?;
+pub(super) fn describe_setup(ctx: &Context, topic: &Str) -> Outcome {
+    let id = resolve_topic(&ctx.meta, topic)?;
     let topic = ctx.meta.stored(id).ok_or(Reason::NoSuchTopic)?;
     let attribution = |by: &vnode::Attribution| Attribution { user: by.user.clone(), at_ms: by.at.0 };
     ready(Payload::Setup(Box::new(TopicSetup {
@@ -147,7 +142,7 @@ pub(super) fn list_groups(
     after: &Str,
     max: u32,
 ) -> Outcome {
-    let topic = accessible_topic(ctx, session, topic)?;
+    let topic = resolve_topic(&ctx.meta, topic)?;
     group_page(group_names(ctx, ctx.meta.state_for(topic), session, topic, after, max), max)
 }
 
@@ -169,41 +164,6 @@ pub(super) fn group_names(
 pub(super) fn group_page(names: SortedSet<Bytes>, max: u32) -> Outcome {
     let (names, more) = page::take(names.into_iter(), max);
     ready(Payload::Groups(GroupNames { names, more }))
-}
-
-/// Resolves a consumer group if the session may see both it and its topic.
-pub(super) fn describable_group(
-    ctx: &mut Context,
-    session: &Session,
-    topic: &Str,
-    group: &Str,
-) -> Result<GroupKey, Reason> {
-    let key = group_key(accessible_topic(ctx, session, topic)?, group)?;
-    auth::can_describe_group(ctx, session, key.group.as_bytes())
-        .then_some(key)
-        .ok_or(Reason::PermissionDenied)
-}
-
-pub(super) fn skippable_record(
-    ctx: &mut Context,
-    session: &Session,
-    (topic, group): (&Str, &Str),
-    record: &Str,
-) -> Result<(GroupKey, crate::groups::SkipTask), Reason> {
-    let [topic_name, group_name, record] = [topic, group, record].map(|it| it.as_deref().unwrap_or_default());
-    if !auth::can_manage_group(ctx, session, topic_name, group_name) {
-        return Err(Reason::PermissionDenied);
-    }
-    let key = group_key(resolve_topic(&ctx.meta, topic)?, group)?;
-    let record = types::RecordId::parse(record, key.topic).map_err(|_| Reason::InvalidRecordId)?;
-    Ok((key, crate::groups::SkipTask::Skip { record, attempt: 1 }))
-}
-
-pub(super) fn accessible_topic(ctx: &mut Context, session: &Session, topic: &Str) -> Result<TopicId, Reason> {
-    if !auth::can_access_topic(ctx, session, topic.as_deref().unwrap_or_default()) {
-        return Err(Reason::PermissionDenied);
-    }
-    resolve_topic(&ctx.meta, topic)
 }
 
 pub(super) fn summary(vnode: &Vnode, id: TopicId, topic: &Topic) -> TopicSummary {

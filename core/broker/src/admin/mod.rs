@@ -1,8 +1,8 @@
 //! Administrative requests: topics, users, policies, the cluster, backups and diagnostics.
 //!
-//! `requirements` says what a request needs before it runs, and [`Admin::dispatch`] names its handler. A
-//! handler that changes something only proposes and replies: the effects follow from the applied command, on
-//! every node.
+//! A request arrives with its needs checked, waits here for the fresh metadata that it declares, and
+//! [`Admin::dispatch`] names its handler. A handler that changes something only proposes and replies: the effects
+//! follow from the applied command, on every node.
 
 mod accept_loss;
 mod acls;
@@ -14,13 +14,13 @@ mod cluster_wide;
 mod drain;
 mod explain;
 mod flags;
+mod freshness;
 mod group_offsets;
 mod group_progress;
 pub(crate) mod growth;
 mod import;
 mod inspect;
 mod kafka;
-pub(crate) mod kafka_needs;
 mod leader;
 mod overview;
 mod page;
@@ -29,7 +29,6 @@ mod policy_purge;
 mod preview;
 mod quotas;
 mod raft_status;
-mod requirements;
 mod ring;
 mod routes;
 mod segments;
@@ -66,6 +65,7 @@ use crate::metadata::{Catalog, cluster_error_reason};
 use crate::native::consume::{self, Consumers};
 use crate::native::lookup::Lookup;
 use crate::native::scan;
+use crate::needs;
 use crate::read::Reader;
 use crate::runtime::tags::admin::{
     AdminCall, AdminClusterProposal, AdminIo, AdminProposal, AdminRpc, AdminTimer, ClusterChange, Deletion,
@@ -80,9 +80,6 @@ use raft_status::PartialReply;
 pub(crate) use explain::raft_group_names;
 pub use inspect::RangeOutline;
 pub(crate) use inspect::topic_outline;
-pub(crate) use requirements::{
-    lacks_access, lacks_topic_or_range, may_load, needs_unavailable_vnode, topic_of, topic_of_forward,
-};
 pub(crate) use routes::other_brokers;
 
 /// What a handler returns: [`ready`], [`PENDING`] or a refusal.
@@ -187,28 +184,28 @@ impl Admin {
         session: &Session,
         request: Request,
     ) {
-        let outcome = requirements::authorize(deps.ctx, session, &request).and_then(|()| {
-            let (queue, needs) = if let Some(needs) = requirements::freshness(deps.ctx, &request) {
-                (&mut self.deferred, needs)
-            } else if let Some(needs) = requirements::reported_metadata(&deps.ctx.meta, &request) {
-                (&mut self.reports, needs)
-            } else {
-                return self.dispatch(deps, id, session, request);
-            };
-            let ctx = &mut *deps.ctx;
-            let entry = (session.clone(), request.clone());
-            let has_room = queue.defer(ctx, id, needs, entry);
-            if has_room { PENDING } else { Err(Reason::Overloaded) }
-        });
+        let outcome = self.start(deps, id, session, request);
         finish(deps.ctx, id, outcome);
         self.drain_census(deps);
+    }
+
+    fn start(&mut self, deps: &mut Deps<'_>, id: RequestId, session: &Session, request: Request) -> Outcome {
+        let (queue, barrier) = if let Some(barrier) = freshness::required(deps.ctx, &request) {
+            (&mut self.deferred, barrier)
+        } else if let Some(barrier) = freshness::reported(deps.ctx, &request) {
+            (&mut self.reports, barrier)
+        } else {
+            return self.dispatch(deps, id, session, request);
+        };
+        let has_room = queue.defer(deps.ctx, id, barrier, (session.clone(), request.clone()));
+        if has_room { PENDING } else { Err(Reason::Overloaded) }
     }
 
     pub(crate) fn on_barrier(&mut self, deps: &mut Deps<'_>, scope: Scope, confirmed: bool) {
         let waiting = self.deferred.on_barrier(deps.ctx, scope, confirmed);
         for (id, (session, request), is_fresh) in waiting {
             let checked = if is_fresh {
-                requirements::check_after_wait(deps.ctx, &session, &request)
+                needs::check(deps.ctx, &session, &request.needs())
             } else {
                 Err(Reason::Unavailable)
             };
@@ -220,10 +217,10 @@ impl Admin {
 
     pub(crate) fn on_report_barrier(&mut self, deps: &mut Deps<'_>, scope: Scope, confirmed: bool) {
         for (id, (session, request), is_fresh) in self.reports.on_barrier(deps.ctx, scope, confirmed) {
-            let checked = requirements::check_after_wait(deps.ctx, &session, &request);
+            let checked = needs::check(deps.ctx, &session, &request.needs());
             // During the wait, this node may have applied a deletion but not the creation after it.
             // Some handlers would send their own reply.
-            let is_gone = requirements::reported_metadata(&deps.ctx.meta, &request).is_none();
+            let is_gone = freshness::reported(deps.ctx, &request).is_none();
             let checked = checked.and(if is_gone && !is_fresh { Err(Reason::NoSuchTopic) } else { Ok(()) });
             let outcome = match checked.and_then(|()| self.dispatch(deps, id, &session, request)) {
                 Err(Reason::NoSuchTopic) if !is_fresh => Err(Reason::Unavailable),
@@ -323,7 +320,7 @@ impl Admin {
             R::ForceSplitRange { topic, range } => {
                 topics::force_split(ctx, &mut self.capacity, id, session, &topic, range)
             }
-            R::DescribeSetup { topic } => inspect::describe_setup(ctx, session, &topic),
+            R::DescribeSetup { topic } => inspect::describe_setup(ctx, &topic),
             R::SealTopic { topic } => topics::seal(ctx, id, &topic),
             R::DeleteTopic { topic } => {
                 topics::delete(ctx, &mut self.capacity, id, session, &topic, Deletion::default())
@@ -353,15 +350,15 @@ impl Admin {
             }
             R::MergeRanges { topic, a, b } => topics::merge_ranges(ctx, id, &topic, [a, b]),
             R::DescribeTopic { topic, from_range, max } => {
-                inspect::describe_topic(deps, session, &topic, (from_range, max), None)
+                inspect::describe_topic(deps, &topic, (from_range, max), None)
             }
             R::NewProducer { topic } => {
-                crate::native::produce::new_producer(ctx, deps.writer, id, session, topic);
+                crate::native::produce::new_producer(ctx, deps.writer, id, topic);
                 PENDING
             }
-            R::Routes { topic } => routes::describe(ctx, deps.writer, session, &topic),
+            R::Routes { topic } => routes::describe(ctx, deps.writer, &topic),
             R::DescribeLayout { topic } => {
-                scan::describe_layout(ctx, id, session, topic.as_ref());
+                scan::describe_layout(ctx, id, topic.as_ref());
                 PENDING
             }
             R::NodeNames => {
@@ -376,7 +373,7 @@ impl Admin {
             }
             R::SeekTime { topic, at_ms } => {
                 let lower = &mut consume::Deps { ctx, writer: deps.writer, reader: deps.reader };
-                deps.consumers.seek(lower, id, session, &topic.unwrap_or_default(), at_ms);
+                deps.consumers.seek(lower, id, &topic.unwrap_or_default(), at_ms);
                 PENDING
             }
             ref request @ (R::FetchRecord { ref topic, id: ref record }
@@ -396,31 +393,36 @@ impl Admin {
 
             R::ListGroups { topic, after, max } => inspect::list_groups(ctx, session, &topic, &after, max),
             R::DescribeGroup { topic, group } => {
-                let key = inspect::describable_group(ctx, session, &topic, &group)?;
+                let key = group_key(resolve_topic(&ctx.meta, &topic)?, &group)?;
                 deps.delegate(|groups, deps| groups.describe_group(deps, id, key))
             }
             R::DescribeKafkaGroup { topic, group } => {
-                let key = inspect::describable_group(ctx, session, &topic, &group)?;
+                let key = group_key(resolve_topic(&ctx.meta, &topic)?, &group)?;
                 groups::kafka::query_kafka_group(ctx, key, KafkaQuery::Describe(id));
                 PENDING
             }
             R::GroupProgress { topic, group } => {
-                let key = inspect::describable_group(ctx, session, &topic, &group)?;
+                let key = group_key(resolve_topic(&ctx.meta, &topic)?, &group)?;
                 group_progress::start(ctx, id, key)
             }
             R::GroupLag { topic, group, from_range, max } => {
-                let key = inspect::describable_group(ctx, session, &topic, &group)?;
+                let key = group_key(resolve_topic(&ctx.meta, &topic)?, &group)?;
                 deps.delegate(|groups, deps| {
                     groups.query_group_lag(deps, id, key, from_range, page::size(max))
                 })
             }
             R::NextRecords { topic, group, ranges, from_range } => {
-                let key = inspect::describable_group(ctx, session, &topic, &group)?;
+                let key = group_key(resolve_topic(&ctx.meta, &topic)?, &group)?;
                 let task = groups::SkipTask::List { ranges, from_range };
                 deps.delegate(|groups, deps| groups.find_next(deps, id, session, key, task))
             }
             R::SkipRecord { topic, group, id: record } => {
-                let (key, task) = inspect::skippable_record(ctx, session, (&topic, &group), &record)?;
+                let key = group_key(resolve_topic(&ctx.meta, &topic)?, &group)?;
+                let record = types::RecordId::parse(record.as_deref().unwrap_or_default(), key.topic);
+                let task = groups::SkipTask::Skip {
+                    record: record.map_err(|_| Reason::InvalidRecordId)?,
+                    attempt: 1,
+                };
                 deps.delegate(|groups, deps| groups.find_next(deps, id, session, key, task))
             }
             R::CreateGroup(_) | R::ResetGroup(_) | R::DeleteGroup { .. } | R::EvictMember { .. } => {

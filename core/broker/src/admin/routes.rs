@@ -8,8 +8,6 @@ use wire::response::{Hello, Route, Routes};
 use wire::{Payload, Reason, Str};
 
 use super::{Outcome, ready, resolve_topic, text};
-use crate::api::session::{Operation, Session};
-use crate::auth;
 use crate::context::Context;
 use crate::write::{PrimaryLocation, Writer};
 
@@ -24,14 +22,7 @@ pub(crate) fn other_brokers(ctx: &Context) -> Vec<Bytes> {
     addresses.map(|address| text(address.as_str())).collect()
 }
 
-pub(super) fn describe(ctx: &mut Context, writer: &Writer, session: &Session, topic: &Str) -> Outcome {
-    // An operator needs the topic's key hash to split a range by key.
-    let asked = topic.as_deref().unwrap_or_default();
-    if !auth::is_authorized(ctx, session, Operation::Produce, asked)
-        && !auth::can_manage_topic(ctx, session, asked)
-    {
-        return Err(Reason::PermissionDenied);
-    }
+pub(super) fn describe(ctx: &mut Context, writer: &Writer, topic: &Str) -> Outcome {
     let topic = resolve_topic(&ctx.meta, topic)?;
     let vnode = ctx.meta.state_for(topic);
     let entry = vnode.stored(topic).ok_or(Reason::NoSuchTopic)?;

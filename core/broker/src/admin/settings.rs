@@ -17,6 +17,7 @@ use super::topics::Setup;
 use super::{Outcome, policies, propose_cluster, ready, resolve_topic, topics};
 use crate::api::event::RequestId;
 use crate::api::settings::ReportedSetting;
+pub(super) use crate::api::settings::parse;
 use crate::context::Context;
 use crate::metadata::{Catalog, placement_rules, redundancy};
 use crate::runtime::tags::admin::{ClusterChange, TopicChange};
@@ -277,41 +278,6 @@ pub(super) fn initial(request: &wire::Request) -> Result<Setup, Reason> {
 pub(super) fn row_of(meta: &Catalog, name: &Str) -> Result<(TopicId, Topic), Reason> {
     let topic = resolve_topic(meta, name)?;
     Ok((topic, meta.stored(topic).ok_or(Reason::NoSuchTopic)?.clone()))
-}
-
-pub(super) fn parse(scope: Scope, changes: &SettingChanges) -> Result<Changes, Reason> {
-    let mut parsed = Changes::new();
-    for (name, value) in &changes.0 {
-        let name = lossy(name);
-        let value = value.as_ref().map(|value| lossy(value).trim().to_owned());
-        if settings::check(scope, &name, value.as_deref()).is_err() || parsed.insert(name, value).is_some() {
-            return Err(Reason::invalid_setting(scope));
-        }
-    }
-    Ok(parsed)
-}
-
-/// In Kafka, a user who may create a topic may choose its settings. Turning retention off, or raising a limit
-/// above the default, would let a producer fill the disks, so that is kept for those who manage the topic.
-pub(super) fn are_open_to_creators(ctx: &Context, changes: &SettingChanges) -> bool {
-    // Invalid ones are refused as such.
-    let Ok(changes) = parse(Scope::Topic, changes) else { return true };
-    let config = &ctx.rt.config;
-    let mut own = Settings::default();
-    own.merge(changes);
-    let is_kafka =
-        |name: &str| name == settings::REPLICAS || settings::definition(name).is_some_and(|it| it.is_kafka);
-    let is_within = |name: &str, default: Option<u64>| {
-        own.get(name).is_none() || own.number(name).is_some_and(|it| it <= default.unwrap_or(it))
-    };
-    own.iter().all(|(name, _)| config.kafka.address.is_some() && is_kafka(name))
-        && own.expires_records()
-        && !own.asks_for_recall()
-        && is_within(settings::RETENTION_MS, config.retention.age_ms_max)
-        && is_within(settings::RETENTION_BYTES, config.retention.bytes_max)
-        && is_within(settings::RETENTION_BYTES, ctx.meta.defaults().number(settings::RETENTION_BYTES))
-        // It would replace this maximum, for any number of partitions.
-        && (own.get(settings::RETENTION_BYTES).is_none() || config.retention.topic_bytes_max.is_none())
 }
 
 pub(super) fn lossy(bytes: &Bytes) -> String {

@@ -61,9 +61,6 @@ pub(super) fn create(
     setup: Setup,
 ) -> Outcome {
     let name = topic.as_deref().unwrap_or_default();
-    if !auth::can_create_topic(ctx, session, name) {
-        return Err(Reason::PermissionDenied);
-    }
     let name = TopicName::new(name).map_err(|_| Reason::InvalidTopicName)?;
     // A caller that only makes sure that a topic exists must learn that it does.
     if let Setup::Elastic { settings, .. } | Setup::Fixed { settings, .. } = &setup

@@ -9,6 +9,7 @@ use wire::{Payload, Reason, Str};
 
 use super::{Outcome, PENDING, finish, page, ready, text, topics};
 use crate::api::event::RequestId;
+use crate::api::needs::Access;
 use crate::api::session::{Role, Session};
 use crate::auth;
 use crate::context::Context;
@@ -47,8 +48,9 @@ impl Query {
                 return Visit::Finish;
             }
             let name = text(name.as_str());
-            if auth::has_role(&ctx.meta, &self.session, Role::Viewer)
-                || auth::can_manage_topic(ctx, &self.session, &name)
+            let may_restore = auth::permits(ctx, &self.session, Access::DeleteTopic, &name);
+            if auth::can_access_topic(ctx, &self.session, &name)
+                && (may_restore || auth::has_role(&ctx.meta, &self.session, Role::Viewer))
             {
                 let key = Bytes::from([&name[..], &[0], &id.0.to_be_bytes()].concat());
                 let deleted_at_ms = row.trashed_at().unwrap_or_default().0;

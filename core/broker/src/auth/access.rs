@@ -2,7 +2,7 @@
 
 use metadata::cluster::User;
 
-use super::authorizer::{authorize, authorize_with_role, monitors};
+use super::authorizer::{authorize, monitors};
 use crate::api::session::{Operation, Resource, Role, Session, UserInfo};
 use crate::context::Context;
 use crate::metadata::Catalog;
@@ -16,15 +16,6 @@ pub(crate) fn has_role(meta: &Catalog, session: &Session, role: Role) -> bool {
 /// Whether the session may read the topic's metadata.
 pub(crate) fn can_access_topic(ctx: &Context, session: &Session, name: &[u8]) -> bool {
     authorize(ctx, session, Operation::Describe, Resource::Topic(name))
-}
-
-pub(crate) fn can_read_settings(ctx: &Context, session: &Session, name: &[u8]) -> bool {
-    authorize(ctx, session, Operation::DescribeConfigs, Resource::Topic(name))
-}
-
-/// Whether the session may delete the topic or its records.
-pub(crate) fn can_manage_topic(ctx: &Context, session: &Session, name: &[u8]) -> bool {
-    authorize(ctx, session, Operation::Delete, Resource::Topic(name))
 }
 
 /// Whether the session may read `topic`, and fetch, commit, join or leave as `group` if there is one.
@@ -47,12 +38,6 @@ pub(crate) fn monitors_group(ctx: &Context, session: &Session, group: &[u8]) -> 
 pub(crate) fn lists_group(ctx: &Context, session: &Session, group: &[u8]) -> bool {
     monitors_group(ctx, session, group)
         || super::is_granted(ctx, session, Operation::Describe, Resource::Cluster)
-}
-
-/// Whether the session may reset the group, or delete its positions on the topic.
-pub(crate) fn can_manage_group(ctx: &Context, session: &Session, topic: &[u8], group: &[u8]) -> bool {
-    authorize(ctx, session, Operation::Delete, Resource::Group(group))
-        && authorize_with_role(ctx, session, Operation::Read, Resource::Topic(topic), Role::Operator)
 }
 
 /// The session's current permissions and role, or `None` if it was revoked.

@@ -10,8 +10,7 @@
 use metadata::cluster::Matches;
 use types::acl::{GrantKind, Operations, ResourceType};
 
-use super::access::{self, session_user};
-use crate::api::kafka::{Access, Needs};
+use super::access::session_user;
 use crate::api::session::{Operation, Permissions, Resource, Role, Session};
 use crate::context::Context;
 
@@ -48,7 +47,12 @@ pub(crate) fn is_granted(
 }
 
 /// Like [`is_granted`], but a rule that is only part of a wider native grant does not count.
-fn is_explicit(ctx: &Context, session: &Session, operation: Operation, resource: Resource<'_>) -> bool {
+pub(super) fn is_explicit(
+    ctx: &Context,
+    session: &Session,
+    operation: Operation,
+    resource: Resource<'_>,
+) -> bool {
     let Matches { explicit, denied, .. } = Rights::of(ctx, session, resource).rules;
     explicit.contains(operation) && !denied.contains(operation)
 }
@@ -115,63 +119,6 @@ pub(crate) fn operations(ctx: &Context, session: &Session, resource: Resource<'_
         }
     }
     permitted
-}
-
-pub(crate) fn can_create_topic(ctx: &Context, session: &Session, name: &[u8]) -> bool {
-    on_topic_or_cluster(ctx, session, Operation::Create, name)
-}
-
-pub(crate) fn can_delete_topic(ctx: &Context, session: &Session, name: &[u8]) -> bool {
-    on_topic_or_cluster(ctx, session, Operation::Delete, name)
-}
-
-fn on_topic_or_cluster(ctx: &Context, session: &Session, operation: Operation, name: &[u8]) -> bool {
-    let topic = Resource::Topic(name);
-    authorize(ctx, session, operation, topic)
-        || is_granted(ctx, session, operation, Resource::Cluster)
-            && !is_denied(ctx, session, operation, topic)
-}
-
-/// Whether a topic's creator may give it any of Kafka's settings. One who may only `produce` cannot escape the
-/// default retention.
-pub(crate) fn can_choose_settings(ctx: &Context, session: &Session, name: &[u8]) -> bool {
-    authorize(ctx, session, Operation::AlterConfigs, Resource::Topic(name))
-        || is_explicit(ctx, session, Operation::Create, Resource::Topic(name))
-        || is_explicit(ctx, session, Operation::Create, Resource::Cluster)
-}
-
-/// Kafka's `Delete` on a group covers all its topics, and a `group` grant those that the user may read.
-pub(crate) fn can_delete_group(ctx: &Context, session: &Session, topic: &[u8], group: &[u8]) -> bool {
-    is_explicit(ctx, session, Operation::Delete, Resource::Group(group))
-        || access::can_manage_group(ctx, session, topic, group)
-}
-
-/// Whether the session has the access that a Kafka request declares.
-pub(crate) fn is_permitted(ctx: &Context, session: &Session, needs: Needs<'_>) -> bool {
-    let topic = needs.topic.map_or("", |name| name.as_str()).as_bytes();
-    let on_topic = |operation| authorize(ctx, session, operation, Resource::Topic(topic));
-    match needs.access {
-        Access::Session => session_user(&ctx.meta, session).is_some(),
-        Access::Role(role) => access::has_role(&ctx.meta, session, role),
-        Access::On(operation, resource) => authorize(ctx, session, operation, resource),
-        Access::OnOrRole(operation, resource, role) => {
-            authorize_with_role(ctx, session, operation, resource, role)
-        }
-        Access::Topic(operation) => on_topic(operation),
-        Access::CreateTopic(name) => can_create_topic(ctx, session, name),
-        Access::DeleteTopic => can_delete_topic(ctx, session, topic),
-        Access::ConsumeAs(group) => access::can_consume(ctx, session, topic, Some(group)),
-        Access::ProduceAs(id) => {
-            on_topic(Operation::Write)
-                && authorize(ctx, session, Operation::Write, Resource::TransactionalId(id))
-        }
-        Access::DeleteOffsets(group) => access::can_manage_group(ctx, session, topic, group),
-        Access::DeleteGroup(group) => can_delete_group(ctx, session, topic, group),
-        Access::IdempotentWrite => {
-            authorize(ctx, session, Operation::IdempotentWrite, Resource::Cluster)
-                || authorize_any_topic(ctx, session, Operation::Write)
-        }
-    }
 }
 
 /// No role gives access to records.

@@ -5,6 +5,7 @@
 
 mod access;
 mod authorizer;
+mod declared;
 mod login;
 mod seed;
 mod sign_on;
@@ -23,13 +24,11 @@ use crate::runtime::tags::{ClusterProposal, Timer};
 use crate::runtime::{ClusterResult, InternalEvent};
 
 pub(crate) use access::{
-    can_access_topic, can_consume, can_describe_group, can_manage_group, can_manage_topic, can_read_settings,
-    describe_user, has_role, lists_group, monitors_group, user_info,
+    can_access_topic, can_consume, can_describe_group, describe_user, has_role, lists_group, monitors_group,
+    user_info,
 };
-pub(crate) use authorizer::{
-    authorize, authorize_any_topic, authorize_with_role, can_choose_settings, can_create_topic,
-    can_delete_group, can_delete_topic, is_denied, is_granted, is_permitted, monitors, operations,
-};
+pub(crate) use authorizer::{authorize, authorize_any_topic, is_denied, is_granted, monitors, operations};
+pub(crate) use declared::permits;
 pub(crate) use login::locked_users;
 
 const LOCKOUT_SWEEP_INTERVAL: Duration = Duration::from_secs(60);

@@ -1,4 +1,4 @@
-//! Checks a consumer's permissions and names, and bounds the memory of positions by refusing new groups.
+//! Checks a consumer's names, and bounds the memory of positions by refusing new groups.
 //!
 //! A vnode's members keep the positions of its groups, so any consumer could otherwise fill their memory by
 //! inventing group names. A group that exists is never refused.
@@ -15,8 +15,6 @@ use wire::Reason;
 
 use super::commit::Committer;
 use super::members::has_positions;
-use crate::api::session::Session;
-use crate::auth;
 use crate::budget::Table;
 use crate::context::Context;
 
@@ -65,18 +63,4 @@ pub(super) fn check_group_names(
 /// The protocol has always allowed the empty name.
 pub(super) fn is_valid_name(name: &[u8]) -> bool {
     name.is_empty() || name::is_valid(name, limits::GROUP_NAME_BYTES_MAX)
-}
-
-/// Checks that the session may consume as this group, and that the names are valid.
-pub(super) fn authorize_consumer(
-    ctx: &mut Context,
-    session: &Session,
-    topic: &Bytes,
-    group: Option<&[u8]>,
-    member: Option<&[u8]>,
-) -> Result<GroupName, Reason> {
-    if !auth::can_consume(ctx, session, topic, group) {
-        return Err(Reason::PermissionDenied);
-    }
-    check_group_names(ctx, topic, group.ok_or(Reason::InvalidGroup)?, member)
 }

@@ -23,7 +23,7 @@ use wire::request::Commit;
 use wire::{Payload, Reason};
 
 use super::Deps;
-use super::admission::authorize_consumer;
+use super::admission::check_group_names;
 use super::bounds_check::{BoundsChecks, Held, unproven_positions};
 use super::members::Members;
 use crate::api::event::{CallId, ConnectionId, RequestId};
@@ -114,7 +114,8 @@ impl Committer {
         request: &Commit,
     ) -> Result<(), Reason> {
         let name = request.topic.clone().unwrap_or_default();
-        let group = authorize_consumer(deps.ctx, session, &name, request.group.as_deref(), None)?;
+        let group =
+            check_group_names(deps.ctx, &name, request.group.as_deref().ok_or(Reason::InvalidGroup)?, None)?;
         let key = GroupKey { topic: deps.ctx.meta.topic(&name).ok_or(Reason::NoSuchTopic)?, group };
         self.admit_group(deps.ctx, &session.user, &key)?;
         self.submit(deps, members, (id, Origin::Client), key, request.cursor.as_ref());

@@ -11,13 +11,12 @@ use wire::Reason;
 
 use super::coordinator_proxy::BATCH_DELAY;
 use super::members::{Members, resolve_membership};
-use super::offset_reset::authorize_group;
+use super::offset_reset::resolve_group;
 use super::profile::Dismissed;
 use super::{Deps, Groups, fetch};
 use crate::api::event::{ConnectionId, RequestId};
 use crate::api::reply::Reply;
 use crate::api::request::Membership;
-use crate::api::session::Session;
 use crate::auth;
 use crate::context::Context;
 use crate::metadata::leader_calls::{Retry, Target};
@@ -28,10 +27,9 @@ use crate::runtime::{CallError, CallResult};
 pub(super) fn evict_member(
     ctx: &mut Context,
     id: RequestId,
-    session: &Session,
     Membership { topic, group, member }: &Membership,
 ) -> Result<(), Reason> {
-    let key = authorize_group(ctx, session, topic.as_ref(), group.as_ref(), false)?;
+    let key = resolve_group(ctx, topic.as_ref(), group.as_ref())?;
     let member = member.as_ref().and_then(|name| MemberName::new(name).ok()).ok_or(Reason::NoSuchMember)?;
     let to = Target::Topic(key.topic);
     ctx.call_leader(to, Message::Evict { key, member }, Retry::IfNotExecuted, GroupsCall::Evict(id));

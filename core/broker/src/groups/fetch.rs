@@ -7,7 +7,7 @@ use types::{Instant, MemberName, TopicId};
 use wire::Reason;
 
 use super::Deps;
-use super::admission::authorize_consumer;
+use super::admission::check_group_names;
 use super::members::{MemberAssignment, Members, resolve_membership};
 use super::position_queries::Resume;
 use super::remote_members::Waiter;
@@ -15,7 +15,6 @@ use crate::api::event::RequestId;
 use crate::api::reply::Reply;
 use crate::api::request::{Fetch, Membership};
 use crate::api::session::Session;
-use crate::auth;
 use crate::context::Context;
 use crate::native::fetch::{
     ActiveFetch, Next, Resumed, Start, detach, named_group, named_member, starts_at_committed, takes_notices,
@@ -33,7 +32,12 @@ pub(super) fn group_fetch(
     request: Fetch,
 ) -> Result<(), Reason> {
     let name = request.topic.clone().unwrap_or_default();
-    authorize_consumer(deps.ctx, session, &name, request.group.as_deref(), request.member.as_deref())?;
+    check_group_names(
+        deps.ctx,
+        &name,
+        request.group.as_deref().ok_or(Reason::InvalidGroup)?,
+        request.member.as_deref(),
+    )?;
     if !members.slots.admit_member(session, &request, &deps.ctx.rt) {
         return Err(Reason::Overloaded);
     }
@@ -250,18 +254,14 @@ pub(super) fn end_waits(ctx: &Context, members: &mut Members, polls: &[ActiveFet
     }
 }
 
-/// Handles a leave request. Always succeeds if the session may use the topic and the group.
+/// Handles a leave request. Always succeeds.
 pub(super) fn leave_group(
     deps: &mut Deps<'_>,
     members: &mut Members,
     id: RequestId,
-    session: &Session,
     request: &Membership,
 ) -> Result<(), Reason> {
     let name = request.topic.as_deref().unwrap_or_default();
-    if !auth::can_consume(deps.ctx, session, name, request.group.as_deref()) {
-        return Err(Reason::PermissionDenied);
-    }
     if let Some((key, member)) = resolve_membership(&deps.ctx.meta, request) {
         answer_polls(deps, members, name, &key, &member);
         members.leave(deps.ctx, id, &key, &member);

@@ -59,6 +59,7 @@ use crate::api::session::Session;
 use crate::context::Context;
 use crate::deferred::{Deferred, Freshness};
 use crate::native::fetch::{ActiveFetch, PollInfo};
+use crate::needs;
 use crate::read::Reader;
 use crate::replica::Source;
 use crate::runtime::tags::groups::{
@@ -129,7 +130,7 @@ impl Groups {
     }
 
     fn admit_request(&mut self, deps: &mut Deps<'_>, id: RequestId, session: &Session, request: Request) {
-        let Some((key, source)) = Self::groups_to_fetch(deps.ctx, session, &request) else {
+        let Some((key, source)) = Self::groups_to_fetch(deps.ctx, &request) else {
             return self.run_request(deps, id, session, request);
         };
         let resume = Resume::Request(session.clone(), Box::new(request), source);
@@ -146,7 +147,7 @@ impl Groups {
                 self.reset_group(deps, id, session, &to, mode)
             }
             Request::Wire(wire::Request::DeleteGroup { topic, group, .. }) => {
-                return self.delete_group(deps, id, session, (topic.as_ref(), group.as_ref()));
+                return self.delete_group(deps, id, (topic.as_ref(), group.as_ref()));
             }
             Request::Fetch(request) => group_fetch(deps, &mut self.members, id, session, request),
             Request::Wire(wire::Request::Commit(request))
@@ -159,7 +160,7 @@ impl Groups {
                 self.commits.commit(deps, &mut self.members, id, session, &request)
             }
             Request::Wire(wire::Request::LeaveGroup { topic, group, member }) => {
-                leave_group(deps, &mut self.members, id, session, &Membership { topic, group, member })
+                leave_group(deps, &mut self.members, id, &Membership { topic, group, member })
             }
             Request::Subscribe(request) => self.subscribe(deps, id, session, request, usize::MAX),
             Request::OpenStream(request) => {
@@ -176,7 +177,7 @@ impl Groups {
                 self.streams.rewind(deps, &mut self.members, id, stream, cursor)
             }
             Request::Wire(wire::Request::EvictMember { topic, group, member }) => {
-                eviction::evict_member(deps.ctx, id, session, &Membership { topic, group, member })
+                eviction::evict_member(deps.ctx, id, &Membership { topic, group, member })
             }
             Request::Wire(wire::Request::StreamAck(request)) => {
                 self.streams.ack_sole_stream(deps, &mut self.members, &mut self.commits, id, &request)
@@ -228,8 +229,10 @@ impl Groups {
                 DeferredRequest::BoundsCheck => self.commits.bounds.on_barrier(id, is_fresh),
                 _ if !is_fresh => deps.ctx.reply(id, Err(Reason::Unavailable)),
                 DeferredRequest::Commit(session, request) => {
-                    if let Err(reason) = self.commits.commit(deps, &mut self.members, id, &session, &request)
-                    {
+                    let commit = Request::Wire(wire::Request::Commit(request.clone()));
+                    let result = needs::check(deps.ctx, &session, &commit.needs())
+                        .and_then(|()| self.commits.commit(deps, &mut self.members, id, &session, &request));
+                    if let Err(reason) = result {
                         deps.ctx.reply(id, Err(reason));
                     }
                 }

@@ -31,7 +31,6 @@ use super::{Deps, Groups};
 use crate::api::event::RequestId;
 use crate::api::reply::Reply;
 use crate::api::session::Session;
-use crate::auth;
 use crate::context::Context;
 use crate::metadata::leader_calls::{Retry, Target};
 use crate::metadata::{Catalog, MetadataError};
@@ -71,8 +70,6 @@ pub(super) enum ResetMode {
 
 impl Groups {
     /// Sets a group's positions. Replies once they are committed, or after the checks in a dry run.
-    ///
-    /// Any consumer may give a new group its first positions, since a commit would do the same.
     pub(super) fn reset_group(
         &mut self,
         deps: &mut Deps<'_>,
@@ -82,13 +79,9 @@ impl Groups {
         mode: ResetMode,
     ) -> Result<(), Reason> {
         let ResetGroup { topic, group, cursor, source_group, dry_run, .. } = request;
-        let key =
-            authorize_group(deps.ctx, session, topic.as_ref(), group.as_ref(), mode == ResetMode::Missing)?;
+        let key = resolve_group(deps.ctx, topic.as_ref(), group.as_ref())?;
         let positions = match (cursor, source_group) {
             (Some(cursor), None) => reset_positions_from_cursor(&deps.ctx.meta, key.topic, cursor)?,
-            (None, Some(like)) if !auth::can_describe_group(deps.ctx, session, like) => {
-                return Err(Reason::PermissionDenied);
-            }
             (None, Some(like)) => reset_positions_from_group(deps.ctx, key.topic, like)?,
             (Some(_), Some(_)) | (None, None) => return Err(Reason::InvalidCursor),
         };
@@ -119,10 +112,9 @@ impl Groups {
         &mut self,
         deps: &mut Deps<'_>,
         id: RequestId,
-        session: &Session,
         (topic, group): (Option<&Bytes>, Option<&Bytes>),
     ) {
-        match authorize_group(deps.ctx, session, topic, group, false) {
+        match resolve_group(deps.ctx, topic, group) {
             Err(reason) => deps.ctx.reply(id, Err(reason)),
             Ok(key) => self.probe_readers(deps, id, key, GroupOperation::Delete),
         }
@@ -311,18 +303,12 @@ pub(super) fn on_group_deleted(ctx: &mut Context, id: RequestId, result: VnodeRe
     ctx.reply(id, reply);
 }
 
-pub(super) fn authorize_group(
+pub(super) fn resolve_group(
     ctx: &mut Context,
-    session: &Session,
     topic: Option<&Bytes>,
     group: Option<&Bytes>,
-    is_new: bool,
 ) -> Result<GroupKey, Reason> {
     let name = topic.cloned().unwrap_or_default();
-    let may_create = is_new && auth::can_consume(ctx, session, &name, group.map(|group| &group[..]));
-    if !may_create && !auth::can_manage_group(ctx, session, &name, group.map_or(&[], |group| group)) {
-        return Err(Reason::PermissionDenied);
-    }
     let group = check_group_names(ctx, &name, group.ok_or(Reason::InvalidGroup)?, None)?;
     let topic = topic.and_then(|name| ctx.meta.topic(name)).ok_or(Reason::NoSuchTopic)?;
     Ok(GroupKey { topic, group })

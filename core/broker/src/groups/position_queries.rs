@@ -26,12 +26,12 @@ use super::{DeferredRequest, Deps, Groups};
 use crate::api::event::{CallId, ConnectionId, RequestId};
 use crate::api::request::{Fetch, Request};
 use crate::api::session::Session;
-use crate::auth;
 use crate::context::Context;
 use crate::metadata::absent_reason;
 use crate::metadata::leader_calls::{Retry, Target};
 use crate::metadata::positions::Answer;
 use crate::native::fetch::Start;
+use crate::needs;
 use crate::probe::probe;
 use crate::runtime::CallResult;
 use crate::runtime::tags::groups::{GroupsCall, GroupsTimer};
@@ -126,7 +126,6 @@ impl Groups {
     /// The group that must be fetched before the request can be checked, and the source group of a reset.
     pub(super) fn groups_to_fetch(
         ctx: &mut Context,
-        session: &Session,
         request: &Request,
     ) -> Option<(GroupKey, Option<GroupKey>)> {
         use wire::Request as R;
@@ -157,11 +156,7 @@ impl Groups {
             // A read fetches its positions later, but only an existing group may have an invalid name.
             _ => may_be_new && !is_valid_name(group),
         };
-        let is_allowed = || {
-            auth::can_consume(ctx, session, name, Some(group))
-                || auth::can_manage_group(ctx, session, name, group)
-        };
-        (must_wait && is_allowed()).then(|| (key, source.as_deref().and_then(key_of)))
+        must_wait.then(|| (key, source.as_deref().and_then(key_of)))
     }
 
     pub(super) fn on_positions_reply(&mut self, deps: &mut Deps<'_>, key: GroupKey, result: CallResult) {
@@ -232,7 +227,12 @@ impl Groups {
             (Resume::Request(session, request, Some(next)), _) => {
                 members.proxy.positions.wait(deps.ctx, &next, id, Resume::Request(session, request, None))
             }
-            (Resume::Request(session, request, None), _) => self.run_request(deps, id, &session, *request),
+            (Resume::Request(session, request, None), _) => {
+                if !needs::is_permitted(deps.ctx, &session, &request.needs()) {
+                    return deps.ctx.reply(id, Err(Reason::PermissionDenied));
+                }
+                self.run_request(deps, id, &session, *request)
+            }
         }
     }
 

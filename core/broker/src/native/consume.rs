@@ -6,11 +6,10 @@ use wire::Reason;
 
 use super::fetch::{ActiveFetch, Fetches, Resumed, Start};
 use super::lookup::{self, Lookup};
-use super::seek::{Seeks, may_seek};
+use super::seek::Seeks;
 use crate::api::event::RequestId;
 use crate::api::request::Fetch;
 use crate::api::session::Session;
-use crate::auth;
 use crate::context::Context;
 use crate::read::Reader;
 use crate::runtime::InternalEvent;
@@ -39,22 +38,12 @@ impl Consumers {
 
     /// The reply follows when there are records or the wait time expires.
     pub(crate) fn fetch(&mut self, deps: &mut Deps<'_>, id: RequestId, session: &Session, request: Fetch) {
-        if !auth::can_consume(deps.ctx, session, request.topic.as_deref().unwrap_or_default(), None) {
-            return deps.ctx.reply(id, Err(Reason::PermissionDenied));
-        }
         let deadline = self.fetches.register(deps.ctx, id, session, &request);
         self.start(deps, Start { id, request, deadline, is_fresh: false });
     }
 
-    pub(crate) fn seek(
-        &mut self,
-        deps: &mut Deps<'_>,
-        id: RequestId,
-        session: &Session,
-        topic: &Bytes,
-        at_ms: u64,
-    ) {
-        self.seeks.start(deps, id, session, topic, WallTime(at_ms));
+    pub(crate) fn seek(&mut self, deps: &mut Deps<'_>, id: RequestId, topic: &Bytes, at_ms: u64) {
+        self.seeks.start(deps, id, topic, WallTime(at_ms));
     }
 
     /// The topic's metadata must be fresh.
@@ -66,13 +55,6 @@ impl Consumers {
         (topic, record): (&Bytes, &[u8]),
         lookup: Lookup,
     ) -> Result<(), Reason> {
-        let is_allowed = match lookup {
-            Lookup::Fetch => auth::can_consume(deps.ctx, session, topic, None),
-            Lookup::Seek => may_seek(deps.ctx, session, topic),
-        };
-        if !is_allowed {
-            return Err(Reason::PermissionDenied);
-        }
         let request = lookup::fetch_of(&deps.ctx.meta, topic, record)?;
         let deadline = self.fetches.register(deps.ctx, id, session, &request);
         if let Some(mut fetch) = self.fetches.start(deps, Start { id, request, deadline, is_fresh: true }) {

@@ -14,9 +14,8 @@ use crate::api::append::{Appended, Cause, Failure, Outcome, StoredBatch};
 use crate::api::event::RequestId;
 use crate::api::reply::Reply;
 use crate::api::request::Produce;
-use crate::api::session::{Operation, Session};
+use crate::api::session::Session;
 use crate::api::trace::{Requester, TraceEvent};
-use crate::auth::is_authorized;
 use crate::context::Context;
 use crate::metadata::{Catalog, nodes, retriable_if_stale};
 use crate::payload::{KeyLayout, Records, may_have_keys};
@@ -50,7 +49,7 @@ fn submit(
 ) -> Result<(), Reason> {
     let Produce { topic, records, compression, count, crc, sequence, routing, mut partitioned, wants_ids } =
         request;
-    let (topic, only_range) = writable_topic(ctx, session, &topic.unwrap_or_default())?;
+    let (topic, only_range) = writable_topic(ctx, &topic.unwrap_or_default())?;
     let user = sequence.map_or(UserTag::NONE, |_| UserTag::of(&session.user));
     for sub_batch in partitioned.iter_mut().flat_map(|partitioned| &mut partitioned.sub_batches) {
         sub_batch.records.user = user;
@@ -186,34 +185,21 @@ fn reason_of(Failure { cause, outcome }: Failure) -> Reason {
     }
 }
 
-/// Replies whether the session may produce to the topic, and if so with the topic's routes.
-pub(crate) fn check_produce(
-    ctx: &mut Context,
-    writer: &mut Writer,
-    id: RequestId,
-    session: &Session,
-    topic: Option<Bytes>,
-) {
-    let reply = match writable_topic(ctx, session, &topic.unwrap_or_default()) {
+/// Replies with the routes of a topic that the session may produce to, if it has any.
+pub(crate) fn check_produce(ctx: &mut Context, writer: &mut Writer, id: RequestId, topic: Option<Bytes>) {
+    let reply = match writable_topic(ctx, &topic.unwrap_or_default()) {
         Ok((topic, _)) => {
             let routes = writer.routes(&ctx.meta, topic);
             routes.map_or(Reply::DONE, Reply::Routes)
         }
-        Err(denied @ Reason::PermissionDenied) => Reply::Failed(denied),
         Err(_) => Reply::DONE,
     };
     ctx.reply(id, reply);
 }
 
 /// Allocates a producer id and its time base.
-pub(crate) fn new_producer(
-    ctx: &mut Context,
-    writer: &Writer,
-    id: RequestId,
-    session: &Session,
-    topic: Option<Bytes>,
-) {
-    let result = writable_topic(ctx, session, &topic.unwrap_or_default()).map(|(topic, _)| {
+pub(crate) fn new_producer(ctx: &mut Context, writer: &Writer, id: RequestId, topic: Option<Bytes>) {
+    let result = writable_topic(ctx, &topic.unwrap_or_default()).map(|(topic, _)| {
         // Zero marks a batch without a producer.
         let producer = ((ctx.rt.random() >> 64) as u64).max(1);
         let partitions = ctx.meta.resolve(topic).map_or(1, |row| row.key_hash.partitions());
@@ -222,15 +208,8 @@ pub(crate) fn new_producer(
     ctx.reply(id, result);
 }
 
-/// Resolves a topic that the session may produce to, and its active range if it has exactly one.
-fn writable_topic(
-    ctx: &mut Context,
-    session: &Session,
-    name: &Bytes,
-) -> Result<(TopicId, Option<RangeId>), Reason> {
-    if !is_authorized(ctx, session, Operation::Produce, name) {
-        return Err(Reason::PermissionDenied);
-    }
+/// Resolves a topic that is not being deleted, and its active range if it has exactly one.
+fn writable_topic(ctx: &Context, name: &[u8]) -> Result<(TopicId, Option<RangeId>), Reason> {
     match ctx.meta.topic_and_only_range(name).ok_or(Reason::NoSuchTopic)? {
         (topic, None) if ctx.meta.resolve(topic).is_ok_and(|topic| topic.life.is_deleted()) => {
             Err(Reason::TopicDeleting)

@@ -17,8 +17,6 @@ use super::consume::{Deps, reason_of};
 use super::positions;
 use super::skipped_records::earliest_positions;
 use crate::api::event::RequestId;
-use crate::api::session::{Operation, Role, Session};
-use crate::auth;
 use crate::context::Context;
 use crate::probe::probe;
 use crate::read::Search;
@@ -49,23 +47,13 @@ struct Seek {
 
 impl Seeks {
     /// Replies with a cursor at the first record appended at or after `at`.
-    pub(super) fn start(
-        &mut self,
-        deps: &mut Deps<'_>,
-        id: RequestId,
-        session: &Session,
-        name: &Bytes,
-        at: WallTime,
-    ) {
+    pub(super) fn start(&mut self, deps: &mut Deps<'_>, id: RequestId, name: &Bytes, at: WallTime) {
         let ctx = &mut *deps.ctx;
-        if !may_seek(ctx, session, name) {
-            return ctx.reply(id, Err(Reason::PermissionDenied));
-        }
         let Some(topic) = ctx.meta.topic(name) else { return ctx.reply(id, Err(Reason::NoSuchTopic)) };
         self.begin(deps, id, topic, at, None);
     }
 
-    /// Starts a seek that is authorized.
+    /// Starts a seek in a topic that is resolved.
     pub(super) fn begin(
         &mut self,
         deps: &mut Deps<'_>,
@@ -212,11 +200,6 @@ impl Seek {
         let cursor = Cursor { reset_epoch: topic.reset_epoch(), ..Cursor::new(self.topic, positions) };
         ctx.reply(id, Ok(Payload::Cursor(cursor.encode())));
     }
-}
-
-pub(super) fn may_seek(ctx: &Context, session: &Session, topic: &[u8]) -> bool {
-    auth::is_authorized(ctx, session, Operation::Consume, topic)
-        || auth::has_role(&ctx.meta, session, Role::Operator)
 }
 
 /// For each key, the first range that may still get records. A parent does until its segment is sealed,

@@ -8,15 +8,16 @@ use std::time::Duration;
 use peer::Message;
 use peer::message::follow::TopicKey;
 use types::collections::{SortedMap, SortedSet};
-use types::{Instant, NodeId, limits};
+use types::{Codec, Instant, NodeId, limits};
+use wire::request::Subject;
 
-use crate::admin;
 use crate::api::event::{CallId, RequestId};
 use crate::api::request::Request;
 use crate::api::session::Session;
 use crate::context::Context;
 use crate::groups::Groups;
 use crate::metadata::follower::Load;
+use crate::needs;
 use crate::read::Reader;
 use crate::runtime::InternalEvent;
 use crate::runtime::tags::Timer;
@@ -49,8 +50,11 @@ struct Queue {
 impl Inbound {
     fn topic(&self) -> Option<TopicKey> {
         let range = match self {
-            Self::Client(_, _, request) => return admin::topic_of(request),
-            Self::Peer(_, _, Message::Forward(forward)) => return admin::topic_of_forward(forward),
+            Self::Client(_, _, request) => return request.needs().topic.key(),
+            Self::Peer(_, _, Message::Forward(forward)) => {
+                let subject = Subject::from_bytes(forward.body.clone()).ok()?;
+                return Request::Wire(wire::Request::Explain(subject)).needs().topic.key();
+            }
             Self::Peer(_, _, Message::Replica(request)) => request.segment.range,
             Self::Peer(_, _, Message::Append(append)) => append.range,
             Self::Peer(_, _, Message::Watermark(request)) => request.segment.range,
@@ -79,7 +83,10 @@ impl Gate {
             return Some(request);
         }
         let Some(topic) = request.topic() else { return Some(request) };
-        if matches!(&request, Inbound::Client(_, session, it) if !admin::may_load(ctx, session, it, &topic)) {
+        // It will be denied, and must not make the node load anything.
+        if let Inbound::Client(_, session, asked) = &request
+            && !needs::is_permitted(ctx, session, &asked.needs())
+        {
             return Some(request);
         }
         let is_probe = matches!(&request, Inbound::Peer(_, _, Message::Replica(message))

@@ -1,13 +1,17 @@
-//! The three places where a request can wait for metadata before an owner gets it.
+//! Enforces the [`Needs`] of every client request. It can wait for metadata in three places before an owner gets it.
 //!
 //! Access comes first, because only a permitted request may make the node load its topic. Names come last,
 //! because a topic that is not loaded always seems to be missing.
 
+use wire::Reason;
+
 use super::gate::{Gate, Inbound};
 use super::recheck::Recheck;
+use crate::api::needs::Needs;
 use crate::api::request::Request;
 use crate::api::session::Session;
 use crate::context::Context;
+use crate::needs;
 use crate::runtime::InternalEvent;
 
 #[derive(Debug)]
@@ -22,11 +26,13 @@ impl Intake {
         Self { access: Recheck::of_access(), gate: Gate::default(), names: Recheck::of_names() }
     }
 
-    /// Whether [`admit`](Self::admit) would certainly return the request. Spares it the moves from stage to stage.
+    /// Whether the request need not wait, and passes [`check`]. Spares it the moves from stage to stage.
     pub(super) fn passes(&self, ctx: &mut Context, session: &Session, request: &Request) -> bool {
-        self.gate.is_open(ctx)
-            && self.access.passes(ctx, session, request)
-            && self.names.passes(ctx, session, request)
+        if !(self.gate.is_open(ctx) && self.access.is_empty() && self.names.is_empty()) {
+            return false;
+        }
+        let needs = request.needs();
+        check(ctx, session, &needs).is_ok() && needs::lacks_name(ctx, session, &needs).is_none()
     }
 
     /// Returns the request unless it has to wait.
@@ -51,4 +57,9 @@ impl Intake {
         self.gate.on_event(ctx, event);
         self.names.on_event(event);
     }
+}
+
+/// Decides about a request that has finished waiting. Nothing may happen between this and its handler.
+pub(super) fn check(ctx: &Context, session: &Session, needs: &Needs<'_>) -> Result<(), Reason> {
+    if ctx.rt.is_serving() { needs::check(ctx, session, needs) } else { Err(Reason::Unavailable) }
 }

@@ -12,12 +12,13 @@ use types::collections::{SortedMap, SortedSet};
 use wire::Reason;
 
 use super::gate::Inbound;
-use crate::admin;
 use crate::api::event::{ConnectionId, RequestId};
+use crate::api::needs::Needs;
 use crate::api::request::Request;
 use crate::api::session::Session;
 use crate::context::Context;
 use crate::deferred::{Deferred, Freshness};
+use crate::needs;
 use crate::runtime::InternalEvent;
 use crate::runtime::tags::{Barrier, Scope, Timer};
 
@@ -26,7 +27,7 @@ type Key = (ConnectionId, Option<TopicKey>);
 #[derive(Debug)]
 pub(super) struct Recheck {
     /// Returns the metadata in which the request lacks something, if any.
-    lacks: for<'a> fn(&mut Context, &Session, &'a Request) -> Option<Freshness<'a>>,
+    lacks: for<'a> fn(&Context, &Session, &Needs<'a>) -> Option<Freshness<'a>>,
     /// The error if that cannot be confirmed.
     unconfirmed: Reason,
     barriers: Deferred<Key>,
@@ -46,7 +47,7 @@ struct Held {
 impl Recheck {
     pub(super) fn of_access() -> Self {
         Self {
-            lacks: admin::lacks_access,
+            lacks: needs::lacks_access,
             unconfirmed: Reason::StalePermissions,
             barriers: Deferred::new(Barrier::Access),
             queues: SortedMap::new(),
@@ -56,16 +57,15 @@ impl Recheck {
 
     pub(super) fn of_names() -> Self {
         Self {
-            lacks: admin::lacks_topic_or_range,
+            lacks: needs::lacks_name,
             unconfirmed: Reason::Unavailable,
             barriers: Deferred::new(Barrier::Name),
             ..Self::of_access()
         }
     }
 
-    /// Whether [`admit`](Self::admit) would certainly return the request.
-    pub(super) fn passes(&self, ctx: &mut Context, session: &Session, request: &Request) -> bool {
-        self.queues.is_empty() && self.needs(ctx, session, request).is_none()
+    pub(super) fn is_empty(&self) -> bool {
+        self.queues.is_empty()
     }
 
     /// Returns the request unless it has to wait.
@@ -75,7 +75,7 @@ impl Recheck {
         if needs.is_none() && self.queues.is_empty() {
             return Some(Inbound::Client(id, session, request));
         }
-        let key = (id.connection, admin::topic_of(&request));
+        let key = (id.connection, request.needs().topic.key());
         if let Some(needs) = needs {
             if !self.barriers.defer(ctx, id, needs, key.clone()) {
                 ctx.reply(id, Err(self.unconfirmed));
@@ -91,7 +91,7 @@ impl Recheck {
     }
 
     fn needs<'a>(&self, ctx: &mut Context, session: &Session, request: &'a Request) -> Option<Freshness<'a>> {
-        if ctx.rt.is_serving() { (self.lacks)(ctx, session, request) } else { None }
+        if ctx.rt.is_serving() { (self.lacks)(ctx, session, &request.needs()) } else { None }
     }
 
     /// A timer releases the requests, because a barrier can end while earlier ones are being released.

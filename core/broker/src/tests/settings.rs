@@ -157,10 +157,13 @@ fn refused_or_only_validated_change_proposes_nothing() {
     let producer = Permissions { produce: true, ..NO_PERMISSIONS };
     for scope in [ConfigScope::Cluster, of_policy("p"), of_topic("t")] {
         assert_eq!(broker.call(configure(scope.clone(), &[(RETENTION_MS, Some("1"))], true)), Reply::DONE);
-        for request in [set(scope.clone(), RETENTION_MS, "1"), wire::Request::DescribeConfig { scope }.into()]
-        {
-            assert_eq!(broker.call_as(producer, request), failed(Reason::PermissionDenied));
-        }
+        assert_eq!(
+            broker.call_as(producer, set(scope.clone(), RETENTION_MS, "1")),
+            failed(Reason::PermissionDenied)
+        );
+        let is_own = scope == of_topic("t");
+        let described = broker.call_as(producer, wire::Request::DescribeConfig { scope }.into());
+        assert_eq!(described != failed(Reason::PermissionDenied), is_own, "{described:?}");
     }
     assert_eq!(broker.node.ctx.meta.cluster().applied(), before);
     assert_eq!(value(broker, of_topic("t"), RETENTION_MS), "-1 default");

@@ -9,6 +9,7 @@ pub mod event;
 pub mod health_log;
 pub mod kafka;
 pub mod maintenance_config;
+pub mod needs;
 pub mod overview;
 pub mod policy;
 pub mod repair_log;

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use metadata::cluster::{Declaration, DeclaredValue};
 use types::collections::SortedMap;
-use types::settings::{self, Definition, OFF, Settings, Source};
+use types::settings::{self, Changes, Definition, OFF, Scope, Settings, Source};
+use wire::Reason;
+use wire::request::SettingChanges;
 
 use super::config::Config;
 use super::kafka;
@@ -14,6 +16,19 @@ use super::kafka::consumer_groups::MigrationPolicy;
 
 /// The variable, without `MALACHI_`, that takes settings under the names of Kafka's brokers.
 pub const BROKER_CONFIG: &str = "KAFKA_BROKER_CONFIG";
+
+/// Checks the names and values that a client sent.
+pub fn parse(scope: Scope, changes: &SettingChanges) -> Result<Changes, Reason> {
+    let mut parsed = Changes::new();
+    for (name, value) in &changes.0 {
+        let name = String::from_utf8_lossy(name).into_owned();
+        let value = value.as_ref().map(|value| String::from_utf8_lossy(value).trim().to_owned());
+        if settings::check(scope, &name, value.as_deref()).is_err() || parsed.insert(name, value).is_some() {
+            return Err(Reason::invalid_setting(scope));
+        }
+    }
+    Ok(parsed)
+}
 
 /// A setting's value, as every interface reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use client::topic_setup::{self, Change, Limit, SetupError, TopicSettings};
-use client::{Client, Depth, Error, RangeState, Reason, TopicSummary};
+use client::{Client, Error, RangeState, Reason, TopicSummary};
 use futures_util::{StreamExt, stream};
 use views::policy::TopicPolicy;
 use views::quantity;
@@ -270,15 +270,8 @@ async fn with_kinds(client: &Client, topics: Vec<Topic>) -> Vec<ListedTopic> {
     rows
 }
 
-/// Adds the active segments to the size of each topic, or says that this user may not ask for them.
+/// Adds the active segments to the size of each topic.
 async fn measure(client: &Client, topics: &[TopicSummary]) -> Vec<Topic> {
-    if let Some(topic) = topics.iter().find(|topic| topic.segments > 0)
-        && let Err(Error::Refused(Reason::PermissionDenied)) =
-            client.list_segments(&print::lossy(&topic.name), (0, 0), 1, Depth::Metadata).await
-    {
-        print::note(&"note: sizes leave out active segments, which only an administrator can measure");
-        return topics.iter().map(Topic::from).collect();
-    }
     let _progress = Progress::of("measuring sizes");
     let gather = |topic| async move { Topic::gather(&mut Remote(client), topic).await };
     stream::iter(topics).map(gather).buffered(QUERIES_IN_FLIGHT).collect().await

@@ -25,7 +25,6 @@ use crate::api::kafka::{Listener, Request as AnyRequest};
 use crate::api::session::{Operation, Resource, Session};
 use crate::auth;
 use crate::context::Context;
-use crate::deferred::Freshness;
 use crate::health::Health;
 use crate::metadata::{Catalog, brokers};
 use crate::runtime::tags::admin::Deletion;
@@ -105,37 +104,6 @@ impl Admin {
                 ready(Reply::Operations(auth::operations(ctx, session, resource.get())))
             }
         }
-    }
-}
-
-/// See `requirements::freshness`. A removal of ACLs must not miss a grant.
-pub(super) fn freshness(request: &AnyRequest) -> Option<Freshness<'_>> {
-    match request {
-        AnyRequest::Admin(Request::Placement { topic, .. } | Request::Place(topic, _)) => {
-            Some(Freshness::Topic(Some(topic.as_str().as_bytes())))
-        }
-        AnyRequest::Import(request) => Some(Freshness::Topic(Some(request.topic.as_str().as_bytes()))),
-        AnyRequest::Scram(_) | AnyRequest::Admin(Request::Rules { .. }) => Some(Freshness::Cluster),
-        AnyRequest::Admin(Request::DeleteTopic(topic, _) | Request::Settings { topic, to_change: true }) => {
-            Some(Freshness::Topic(Some(topic.as_str().as_bytes())))
-        }
-        _ => None,
-    }
-}
-
-/// See `requirements::reported_metadata`. Clients change a topic at one node, and read it back at another.
-pub(super) fn reported_metadata(request: &AnyRequest) -> Option<Freshness<'_>> {
-    match request {
-        AnyRequest::Admin(Request::Topic(topic) | Request::Settings { topic, .. }) => {
-            Some(Freshness::Topic(Some(topic.as_str().as_bytes())))
-        }
-        AnyRequest::Admin(
-            Request::AllTopics
-            | Request::TopicNames(_)
-            | Request::DefaultSettings
-            | Request::ConfiguredGroups,
-        ) => Some(Freshness::Cluster),
-        _ => None,
     }
 }
 

@@ -26,7 +26,7 @@ use wire::response::Notices;
 use self::notices::Notifier;
 use self::rewind::Rewind;
 use super::Deps;
-use super::admission::authorize_consumer;
+use super::admission::check_group_names;
 use super::commit::Committer;
 use super::consumer_slots::ConsumerSlots;
 use super::coordinator::{first_key, is_fenced};
@@ -585,8 +585,12 @@ fn open_stream(
     bytes_max: usize,
 ) -> Result<Stream, Reason> {
     let name = consumer.topic.clone().unwrap_or_default();
-    let group =
-        authorize_consumer(ctx, session, &name, consumer.group.as_deref(), consumer.member.as_deref())?;
+    let group = check_group_names(
+        ctx,
+        &name,
+        consumer.group.as_deref().ok_or(Reason::InvalidGroup)?,
+        consumer.member.as_deref(),
+    )?;
     let member = consumer.member.as_ref().map(|member| MemberName::new(member));
     let member = member.transpose().map_err(|_| Reason::InvalidGroup)?;
     let slot = slots.take(&session.user, ctx.rt.now).ok_or(Reason::Overloaded)?;

@@ -156,7 +156,7 @@ impl Catalog {
     }
 
     /// Resolves a topic name, and also returns the topic's active range if it has exactly one.
-    pub(crate) fn topic_and_only_range(&self, name: &Bytes) -> Option<(TopicId, Option<RangeId>)> {
+    pub(crate) fn topic_and_only_range(&self, name: &[u8]) -> Option<(TopicId, Option<RangeId>)> {
         let look_up = || {
             let (id, topic) = self.topic_by_name(&TopicName::new(name).ok()?)?;
             Some((topic.name.clone(), id, self.state_for(id).only_active_range_of(id)))

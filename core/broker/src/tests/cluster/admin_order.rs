@@ -215,7 +215,8 @@ fn exactly_the_denied_requests_wait_for_new_permissions() {
         for user in test_users() {
             let session = broker.session(&user.name);
             for request in topic_requests().into_iter().chain([Request::CheckAdmin]) {
-                let waits = crate::admin::lacks_access(&mut broker.node.ctx, &session, &request).is_some();
+                let waits =
+                    crate::needs::lacks_access(&broker.node.ctx, &session, &request.needs()).is_some();
                 let reply = broker.call_in_session(&session, request.clone());
                 assert_eq!(
                     waits,

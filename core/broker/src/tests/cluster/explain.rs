@@ -363,13 +363,16 @@ fn group_without_active_consumers_is_explained() {
 }
 
 #[test]
-fn explain_requires_admin() {
+fn a_user_explains_their_own_topic_but_no_node() {
     let mut broker = TestBroker::new();
     assert_eq!(broker.call(create("t")), Reply::DONE);
     let user = Permissions { produce: true, consume: true, ..NO_PERMISSIONS };
-    for request in
-        [explain_range(0), explain_node(0), explain_group("g"), list_segments((0, 0), 0, Depth::Metadata)]
-    {
+    for request in [explain_range(0), explain_group("g"), list_segments((0, 0), 0, Depth::Metadata)] {
+        assert_eq!(broker.call_as(NO_PERMISSIONS, request.clone()), failed(Reason::PermissionDenied));
+        let reply = broker.call_as(user, request);
+        assert!(matches!(reply, Reply::Ok(_)), "{reply:?}");
+    }
+    for request in [explain_node(0), list_segments((0, 0), 0, Depth::Verify)] {
         assert_eq!(broker.call_as(user, request), failed(Reason::PermissionDenied));
     }
 }

@@ -15,7 +15,7 @@ use wire::request::{ConfigScope, SettingChanges};
 use wire::response::RulePage;
 
 use super::assignments::{Assigned, Change, Obstacle};
-use super::{Access, Listener, Needs};
+use super::{Access, Listener, Metadata, Needs};
 use crate::api::event::VolumeSpace;
 use crate::api::session::{Operation, Resource, Role};
 
@@ -114,23 +114,37 @@ impl Request {
             Self::Unsettled { to_change } => {
                 Needs { access: placement_access(*to_change), ..Needs::default() }
             }
-            Self::Placement { topic, to_change } => {
-                Needs { leader: true, ..Needs::topic(topic, placement_access(*to_change)) }
+            Self::Placement { topic, to_change } => Needs {
+                leader: true,
+                fresh: Metadata::Topic,
+                ..Needs::topic(topic, placement_access(*to_change))
+            },
+            Self::Place(topic, _) => {
+                Needs { leader: true, fresh: Metadata::Topic, ..Needs::topic(topic, placement_access(true)) }
             }
-            Self::Place(topic, _) => Needs { leader: true, ..Needs::topic(topic, placement_access(true)) },
-            Self::Settings { topic, to_change: false } => {
-                Needs::topic(topic, Access::Topic(Operation::DescribeConfigs))
-            }
+            // Clients change a topic at one node, and read it back at another.
+            Self::Settings { topic, to_change: false } => Needs {
+                reported: Metadata::Topic,
+                ..Needs::topic(topic, Access::Topic(Operation::DescribeConfigs))
+            },
             Self::Violation(topic, _) => Needs::topic(topic, Access::Topic(Operation::AlterConfigs)),
-            Self::Topic(topic) => Needs::topic(topic, Access::Topic(Operation::Describe)),
-            Self::DeleteTopic(topic, _) => Needs { leader: true, ..Needs::topic(topic, Access::DeleteTopic) },
-            Self::Settings { topic, to_change: true } => {
-                Needs { leader: true, ..Needs::topic(topic, Access::Topic(Operation::AlterConfigs)) }
+            Self::Topic(topic) => {
+                Needs { reported: Metadata::Topic, ..Needs::topic(topic, Access::Topic(Operation::Describe)) }
             }
+            Self::DeleteTopic(topic, _) => {
+                Needs { leader: true, fresh: Metadata::Topic, ..Needs::topic(topic, Access::DeleteTopic) }
+            }
+            Self::Settings { topic, to_change: true } => Needs {
+                leader: true,
+                fresh: Metadata::Topic,
+                ..Needs::topic(topic, Access::Topic(Operation::AlterConfigs))
+            },
             Self::Rules { to_delete, .. } => {
                 let operation = if *to_delete { Operation::Alter } else { Operation::Describe };
                 Needs {
                     access: Access::OnOrRole(operation, Resource::Cluster, Role::Admin),
+                    // A removal must not miss a rule.
+                    fresh: Metadata::Cluster,
                     ..Needs::default()
                 }
             }
@@ -142,10 +156,13 @@ impl Request {
             },
             Self::MutationDelay => Needs::default(),
             Self::LogDir { .. } => Needs::on(Operation::Describe, Resource::Cluster),
-            Self::Cluster(_) | Self::DefaultSettings => Needs::default(),
-            Self::BrokerSettings | Self::ConfiguredGroups => {
-                Needs::on(Operation::DescribeConfigs, Resource::Cluster)
-            }
+            Self::Cluster(_) => Needs::default(),
+            Self::DefaultSettings => Needs { reported: Metadata::Cluster, ..Needs::default() },
+            Self::BrokerSettings => Needs::on(Operation::DescribeConfigs, Resource::Cluster),
+            Self::ConfiguredGroups => Needs {
+                reported: Metadata::Cluster,
+                ..Needs::on(Operation::DescribeConfigs, Resource::Cluster)
+            },
             Self::GroupSettings(group) => {
                 Needs::on(Operation::DescribeConfigs, Resource::Group(group.as_bytes()))
             }
@@ -154,9 +171,10 @@ impl Request {
             }
             Self::Conflict(..) => Needs::on(Operation::AlterConfigs, Resource::Cluster),
             // The replies leave out the topics that the session may not see.
-            Self::AllTopics | Self::LedElsewhere(..) | Self::TopicNames(_) | Self::Operations(_) => {
-                Needs::default()
+            Self::AllTopics | Self::TopicNames(_) => {
+                Needs { reported: Metadata::Cluster, ..Needs::default() }
             }
+            Self::LedElsewhere(..) | Self::Operations(_) => Needs::default(),
         }
     }
 }

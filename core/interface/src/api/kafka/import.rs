@@ -5,8 +5,7 @@ use wire::import::{Append, Response, SOURCE_BYTES_MAX, Step, Target};
 use wire::{Payload, Reason};
 
 use super::fetch::{self, Error};
-use super::{Access, Needs};
-use crate::api::session::Role;
+use super::{Access, Metadata, Needs};
 use crate::payload::ImportedFrames;
 
 #[derive(Clone, Debug)]
@@ -41,8 +40,13 @@ impl Request {
 
     #[must_use]
     pub fn needs(&self) -> Needs<'_> {
-        let needs = Needs::topic(&self.topic, Access::Role(Role::Admin));
-        Needs { leader: matches!(self.op, Op::Step(_)), importing: Some(&self.source), ..needs }
+        let needs = Needs::topic(&self.topic, Access::Superuser);
+        Needs {
+            leader: matches!(self.op, Op::Step(_)),
+            importing: Some(&self.source),
+            fresh: Metadata::Topic,
+            ..needs
+        }
     }
 
     /// Whether the request only changes metadata.

@@ -19,7 +19,9 @@ use std::time::Duration;
 
 use types::TopicName;
 
-use crate::api::session::{Operation, Resource, Role};
+pub use crate::api::needs::Access;
+use crate::api::needs::Metadata;
+use crate::api::session::{Operation, Resource};
 
 /// Declares [`Request`] and [`Reply`], with one variant and the conversions for each family.
 macro_rules! families {
@@ -124,6 +126,9 @@ pub struct Needs<'a> {
     pub stable: bool,
     /// With `existing`, does the same unless the topic is being imported from this source.
     pub importing: Option<&'a str>,
+    /// As in the [needs of any request](crate::api::needs::Needs). Only administrative requests wait for these two.
+    pub fresh: Metadata<'a>,
+    pub reported: Metadata<'a>,
 }
 
 impl<'a> Needs<'a> {
@@ -138,34 +143,6 @@ impl<'a> Needs<'a> {
     pub fn topic(topic: &'a TopicName, access: Access<'a>) -> Self {
         Self { access, topic: Some(topic), existing: true, ..Self::default() }
     }
-}
-
-/// The permission that a request needs.
-#[derive(Clone, Copy, Debug, Default)]
-pub enum Access<'a> {
-    /// A session that has not been revoked.
-    #[default]
-    Session,
-    Role(Role),
-    On(Operation, Resource<'a>),
-    /// The same, with this role in place of the one that usually includes the operation.
-    OnOrRole(Operation, Resource<'a>, Role),
-    /// This operation on [`Needs::topic`].
-    Topic(Operation),
-    /// `Create` on this topic, or on the cluster.
-    CreateTopic(&'a [u8]),
-    /// `Delete` on [`Needs::topic`], or on the cluster.
-    DeleteTopic,
-    /// `Read` on [`Needs::topic`] and on this group.
-    ConsumeAs(&'a [u8]),
-    /// `Write` on [`Needs::topic`] and on this transactional id.
-    ProduceAs(&'a [u8]),
-    /// `Read` on [`Needs::topic`], and `Delete` on this group.
-    DeleteOffsets(&'a [u8]),
-    /// To delete this whole group, which has used [`Needs::topic`].
-    DeleteGroup(&'a [u8]),
-    /// That operation on the cluster, or `Write` on any topic.
-    IdempotentWrite,
 }
 
 /// The port that a client connected to. It is given the other brokers' addresses for the same one.

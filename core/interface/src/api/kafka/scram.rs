@@ -4,7 +4,7 @@ use bytes::Bytes;
 pub use metadata::cluster::scram::{Changes, Mechanism, NO_PASSWORD, SEPARATOR, without_verifiers};
 use types::collections::{SortedMap, SortedSet};
 
-use super::{Access, Needs};
+use super::{Access, Metadata, Needs};
 use crate::api::session::{Operation, Resource, Role};
 
 #[derive(Clone, Debug)]
@@ -26,6 +26,6 @@ impl Request {
             Self::Describe(_) => Access::OnOrRole(Operation::Describe, Resource::Cluster, Role::Admin),
             Self::Alter { .. } => Access::On(Operation::Alter, Resource::Cluster),
         };
-        Needs { access, ..Needs::default() }
+        Needs { access, fresh: Metadata::Cluster, ..Needs::default() }
     }
 }

@@ -264,8 +264,8 @@ async fn record_access(
     };
     // Each of these requests needs one of the two rights, and has no effect.
     let topic = views::wire_name(topic);
-    let produce = is_allowed(caller.request(wire::Request::Routes { topic: topic.clone() }).await)?;
-    let consume = is_allowed(caller.request(wire::Request::SeekTime { topic, at_ms: 0 }).await)?;
+    let produce = is_allowed(caller.request(wire::Request::NewProducer { topic: topic.clone() }).await)?;
+    let consume = is_allowed(caller.request(wire::Request::DescribeLayout { topic }).await)?;
     Ok(Json(RecordAccess { produce, consume }))
 }
 
