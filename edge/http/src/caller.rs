@@ -9,7 +9,7 @@ use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use broker::api::overview::{self, Report};
 use broker::payload::Routes;
-use broker::{Dispatch, Event, NewPassword, Reply, Request, Role, Session, UserInfo};
+use broker::{Dispatch, Event, NewPassword, Operation, Reply, Request, Role, Session, UserInfo};
 use connection::Produced;
 use server::audit::Change;
 use server::budget::UserBudget;
@@ -88,6 +88,25 @@ impl Caller {
         authorize(&self.shared, self.session.clone(), Some(role)).await.map(drop)
     }
 
+    /// Fails with 403 if a deny rule on the cluster beats the role. Only needed for work that does not go through the
+    /// core.
+    pub(super) async fn check_deny_rules(&self, operation: Operation) -> Result<(), ApiError> {
+        let session = self.session.clone();
+        let is_denied = self.shared.core.inspect(move |node| node.is_denied_on_cluster(&session, operation));
+        if !is_denied.await.ok_or(Reason::Unavailable)? {
+            return Ok(());
+        }
+        let error = ApiError::from(Reason::PermissionDenied);
+        self.visitor.audit_access(&self.session.user, Some(&error));
+        Err(error)
+    }
+
+    /// Whether the caller's lists may lack rows that other viewers get.
+    pub(super) async fn has_deny_rules(&self) -> Result<bool, Reason> {
+        let session = self.session.clone();
+        self.shared.core.inspect(move |node| node.has_deny_rules(&session)).await.ok_or(Reason::Unavailable)
+    }
+
     /// Fails if the session has ended or lost its role since the request began.
     pub(super) async fn recheck(&mut self) -> Result<(), ApiError> {
         self.visitor.expires_at()?;
@@ -119,13 +138,17 @@ impl Caller {
             }
             Dispatch::HashPassword(change, password) => {
                 self.require(Role::Admin).await?;
+                self.check_deny_rules(Operation::Alter).await?;
                 let core = self.shared.connect().await?;
                 let hash = hash_new_password(auth, core, change.username(), password).await;
                 self.set_password(operation, change, hash)?
             }
             Dispatch::ImportHash(change, hash) => match importable_hash(&hash) {
                 Some(hash) => Request::SetPassword { change, hash: hash.into() },
-                None => return Err(self.refuse(operation, Reason::InvalidPassword)),
+                None => {
+                    self.check_deny_rules(Operation::Alter).await?;
+                    return Err(self.refuse(operation, Reason::InvalidPassword));
+                }
             },
         };
         let format = request.fetch_format();

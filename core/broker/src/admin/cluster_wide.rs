@@ -261,7 +261,8 @@ impl Admin {
                 self.raft_queries.start(ctx, deps.health, id, PartialReply::NodeChange(request))
             }
             R::Explain(subject) => {
-                self.explainer.start(deps, &mut self.inspections, id, subject, Some(tally))
+                let asked = super::explain::Asked { session: session.clone(), subject, tally: Some(tally) };
+                self.explainer.start(deps, &mut self.inspections, id, asked)
             }
             R::UpgradeStatus { stop: Some(_) } => upgrade::report(ctx, tally.complete()?.usage.at_risk),
             // A vnode that did not answer keeps its last known count. Its status shows the outage.

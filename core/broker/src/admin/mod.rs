@@ -52,7 +52,8 @@ use wire::{Payload, Reason, Str};
 use crate::api::event::{CallId, RequestId};
 use crate::api::reply::Reply;
 use crate::api::request::Request;
-use crate::api::session::Session;
+use crate::api::session::{Role, Session};
+use crate::auth;
 use crate::budget::Pool;
 use crate::context::Context;
 use crate::control::{Control, JoinCheck};
@@ -265,7 +266,9 @@ impl Admin {
         let request = match request {
             Request::Wire(request) => request,
             Request::Kafka(request) => return self.dispatch_kafka(ctx, deps.health, id, session, *request),
-            Request::Overview(request) => return self.overview.start(ctx, &mut self.census, id, *request),
+            Request::Overview(request) => {
+                return self.overview.start(ctx, &mut self.census, id, session, *request);
+            }
             Request::AtLeader(request) => return leader::start(deps, id, request),
             Request::CheckAdmin => return ready(Payload::Empty),
             Request::DefinePolicy { name, policy } => return policies::define(ctx, id, name, policy),
@@ -478,12 +481,24 @@ impl Admin {
             R::FinalizeUpgrade => upgrade::finalize(ctx, id),
             R::Backup(step) => backup::serve(ctx, deps.tier, &mut self.capacity, id, session, step),
 
+            R::ListSegments { .. } | R::Explain(_) if !self.has_room_to_diagnose(&ctx.meta, session) => {
+                Err(Reason::Overloaded)
+            }
             R::ListSegments { topic, from_range, from_segment, max, depth } => {
                 self.inspections.list_segments(deps, id, &topic, (from_range, from_segment), max, depth)
             }
-            R::Explain(subject) => self.explainer.start(deps, &mut self.inspections, id, subject, None),
+            R::Explain(subject) => {
+                let asked = explain::Asked { session: session.clone(), subject, tally: None };
+                self.explainer.start(deps, &mut self.inspections, id, asked)
+            }
             _ => Err(Reason::UnknownApiKey),
         }
+    }
+
+    /// Tenants must not use up the few diagnoses that can run at once, just when an operator needs one.
+    fn has_room_to_diagnose(&self, meta: &Catalog, session: &Session) -> bool {
+        self.inspections.in_progress() + self.explainer.in_progress() < segments::INSPECTIONS_MAX * 3 / 4
+            || auth::has_role(meta, session, Role::Viewer)
     }
 
     pub(crate) fn on_event(&mut self, deps: &mut Deps<'_>, event: &InternalEvent) {

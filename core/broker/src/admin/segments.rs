@@ -24,7 +24,7 @@ use crate::maintenance;
 use crate::runtime::ReplicaResponse;
 use crate::runtime::tags::admin::{AdminIo, ReplicaSlot};
 
-const INSPECTIONS_MAX: usize = 8;
+pub(super) const INSPECTIONS_MAX: usize = 8;
 /// Maximum number of concurrent replica requests per inspection.
 const REQUESTS_IN_FLIGHT_MAX: usize = 32;
 /// Maximum page size when replicas are verified, so that the reply arrives in reasonable time.
@@ -55,6 +55,10 @@ struct Inspection {
 }
 
 impl Inspections {
+    pub(super) fn in_progress(&self) -> usize {
+        self.0.len()
+    }
+
     pub(super) fn list_segments(
         &mut self,
         deps: &mut Deps<'_>,

@@ -12,7 +12,7 @@ use wire::Reason;
 use super::{Node, stats};
 use crate::admin::{self, RangeOutline};
 use crate::api::event::Volume;
-use crate::api::session::{LockedUser, Permissions, Session, UserInfo};
+use crate::api::session::{LockedUser, Operation, Permissions, Resource, Session, UserInfo};
 use crate::api::stats::{Gauges, QuorumStats, StateHash, TopicStats};
 use crate::api::tier::TierGauges;
 use crate::api::trace::TraceEvent;
@@ -148,6 +148,16 @@ impl Node {
     /// The session's current permissions and role, or `None` if it was revoked.
     pub fn user_info(&self, session: &Session) -> Option<UserInfo> {
         auth::user_info(&self.ctx.meta, session)
+    }
+
+    /// Whether a deny rule keeps the session from this operation on the cluster, for what the driver serves itself.
+    pub fn is_denied_on_cluster(&self, session: &Session, operation: Operation) -> bool {
+        auth::is_denied(&self.ctx, session, operation, Resource::Cluster)
+    }
+
+    /// Whether a deny rule may hide something from the session, so that it cannot share lists with other viewers.
+    pub fn has_deny_rules(&self, session: &Session) -> bool {
+        self.ctx.meta.cluster().rules().has_deny_rules(&session.user)
     }
 
     /// The lockouts in force, sorted by user and address.

@@ -11,7 +11,7 @@ use wire::response::{GroupProgress, TopicKind, TopicSummary};
 /// Samples of its activity that a node keeps.
 pub const ACTIVITY_SAMPLES_MAX: usize = 900;
 
-/// Needs the viewer role.
+/// A report leaves out the topics and groups that a deny rule hides from the session.
 #[derive(Clone, Debug)]
 pub enum Request {
     /// Asks the vnodes. The rows reflect every acknowledged change, and no topic is loaded for them.

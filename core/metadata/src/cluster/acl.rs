@@ -70,6 +70,15 @@ impl Rules {
             .is_some_and(|index| index.covering(resource.name()).next().is_some())
     }
 
+    /// Whether any rule denies something to the user, on whichever host.
+    #[must_use]
+    pub fn has_deny_rules(&self, user: &str) -> bool {
+        let denies = |user: &str| {
+            self.candidates(&Filter::of_user(user), None).any(|rule| rule.effect == Effect::Deny)
+        };
+        denies(user) || denies(WILDCARD)
+    }
+
     /// One rule for each pattern of the user, and of `User:*`.
     pub fn patterns_of(&self, user: &str, resource: ResourceType) -> impl Iterator<Item = &Rule> {
         let patterns = self

@@ -114,6 +114,7 @@ async fn list_settings(
     Query(Prefix { prefix }): Query<Prefix>,
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page<Setting>>, ApiError> {
+    caller.check_deny_rules(broker::Operation::DescribeConfigs).await?;
     let overridden = caller.shared.core.inspect(broker::Node::overridden_settings).await;
     let overridden = overridden.ok_or(wire::Reason::Unavailable)?;
     let settings = server::config::report::effective(&caller.shared.config.settings, &overridden);

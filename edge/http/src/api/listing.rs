@@ -1,7 +1,8 @@
 //! What the lists of topics and of consumer groups share: searching, sorting and paging the whole cluster's rows.
 //!
 //! A page in name order asks the vnodes for just its rows, so it reflects every acknowledged change. Any other
-//! order needs all rows. Those, and the nodes' figures, are the same for every viewer and are briefly reused.
+//! order needs all rows. Those, and the nodes' figures, are the same for every viewer without deny rules, and are
+//! briefly reused.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -99,7 +100,8 @@ impl Lister {
 
     /// A superset of the page's rows, and the nodes' figures for them.
     pub(super) async fn gather(&self, caller: &mut Caller) -> Result<[Arc<Report>; 2], ApiError> {
-        let cache = caller.shared.reports.clone();
+        let cache =
+            if caller.has_deny_rules().await? { Arc::default() } else { caller.shared.reports.clone() };
         let subject = &self.listing.subject;
         let (all, figures, poll) = match subject {
             Subject::Topics => (&cache.topics, &cache.loads, Poll::Loads),

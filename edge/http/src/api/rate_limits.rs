@@ -45,8 +45,9 @@ struct RateLimit {
 /// Show this node's rate limits
 #[utoipa::path(get, path = "/api/v1/rate_limits", tag = "access",
     responses((status = 200, description = "The limits and their refusals", body = RateLimits)))]
-async fn get_rate_limits(caller: Caller) -> Json<RateLimits> {
-    Json(report(&caller.shared))
+async fn get_rate_limits(caller: Caller) -> Result<Json<RateLimits>, super::ApiError> {
+    caller.check_deny_rules(broker::Operation::Describe).await?;
+    Ok(Json(report(&caller.shared)))
 }
 
 pub(crate) fn report(Handles { auth, config, .. }: &Handles) -> RateLimits {

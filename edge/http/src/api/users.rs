@@ -221,6 +221,7 @@ struct LockoutList {
 #[utoipa::path(get, path = "/api/v1/lockouts", tag = "access", params(NamePaging),
     responses((status = 200, description = "A page of lockouts", body = LockoutList)))]
 async fn list_lockouts(Admin(caller): Admin, paging: NamePaging) -> Result<Json<LockoutList>, ApiError> {
+    caller.check_deny_rules(broker::Operation::Describe).await?;
     let after = paging.after.clone().unwrap_or_default();
     let max = paging.limit().saturating_add(1);
     let lockouts = caller.shared.core.inspect(move |node| {

@@ -12,7 +12,7 @@ use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use axum::routing::{any, delete, get, post, put};
-use broker::Role;
+use broker::{Operation, Role};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use wire::Reason;
@@ -77,5 +77,7 @@ async fn admit_reader(visitor: Visitor) -> Result<Option<Caller>, ApiError> {
     if !visitor.shared.config.http.requires_login {
         return Ok(None);
     }
-    Caller::admit(visitor, Some(Role::Viewer)).await.map(Some)
+    let caller = Caller::admit(visitor, Some(Role::Viewer)).await?;
+    caller.check_deny_rules(Operation::Describe).await?;
+    Ok(Some(caller))
 }

@@ -6,7 +6,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, header};
 use axum::response::sse::Event;
 use axum::response::{IntoResponse, Response};
-use broker::RangeOutline;
+use broker::{Operation, RangeOutline};
 use serde_json::{Value, json};
 use tokio::time::MissedTickBehavior;
 use wire::Reason;
@@ -51,6 +51,7 @@ pub(super) async fn stream(State(shared): State<Shared>, visitor: Visitor) -> Re
             timer.tick().await;
             if let Some(caller) = &mut caller {
                 caller.recheck().await.ok()?;
+                caller.check_deny_rules(Operation::Describe).await.ok()?;
             }
             let json = serde_json::to_string(&snapshot(&shared).await).ok()?;
             Some((Event::default().data(json), (shared, caller, timer)))
@@ -72,7 +73,8 @@ pub(super) async fn state_hashes(
     visitor: Visitor,
 ) -> Result<Response, ApiError> {
     if shared.config.http.requires_login {
-        super::Caller::admit(visitor, Some(super::Role::Operator)).await?;
+        let caller = super::Caller::admit(visitor, Some(super::Role::Operator)).await?;
+        caller.check_deny_rules(Operation::Describe).await?;
     }
     let groups = shared.core.inspect(broker::Node::state_hashes).await.ok_or(wire::Reason::Unavailable)?;
     let groups = tokio::task::spawn_blocking(|| Vec::from_iter(groups))

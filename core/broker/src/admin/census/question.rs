@@ -10,7 +10,6 @@ use wire::response::TopicSummary;
 use crate::admin::group_offsets::{self, OffsetsQuestion};
 use crate::admin::kafka::{directory, reassignments, topic_ids};
 use crate::admin::{drain, inspect, overview, page, preview, settings, text, trash};
-use crate::api::overview::Listing;
 use crate::api::session::Session;
 use crate::auth;
 use crate::context::Context;
@@ -55,7 +54,7 @@ pub(crate) enum Question {
     Lowered(settings::Shared) = 20,
     Offsets(OffsetsQuestion) = 40,
     /// Rows of the HTTP API's lists.
-    Listing(Listing) = 57,
+    Listing(overview::Query) = 57,
     Trash(trash::Query) = 170,
     /// Whether each vnode's topics have changed. Only Kafka requests ask this and the later questions.
     Digests = 30,
@@ -165,8 +164,8 @@ impl Question {
             Self::Offsets(question) => {
                 return progress.offsets.step(ctx, (vnode, state), question, budget, found);
             }
-            Self::Listing(listing) => {
-                return progress.rows.step(ctx, state, listing, budget, &mut found.rows);
+            Self::Listing(query) => {
+                return progress.rows.step(ctx, state, query, budget, &mut found.rows);
             }
             Self::Trash(query) => {
                 return query.step(

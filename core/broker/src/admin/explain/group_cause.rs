@@ -49,7 +49,7 @@ impl Evidence<'_> {
             GroupState::Unknown => self.obstacle(facts).unwrap_or_else(|| self.unmeasured()),
         });
         let mut ranges = self.view.ctx.meta.state_for(self.key.topic).leaf_ranges_of(self.key.topic);
-        let unstable = ranges.find_map(|(id, _)| cause_of_unstable_records(self.view, id));
+        let unstable = ranges.find_map(|(id, _)| cause_of_unstable_records(self.view, id, facts));
         let unstable = unstable.filter(|_| cause.is_progressing());
         let cause = cause.outranked_by(unstable, facts);
         let loss = self.loss(&cause);

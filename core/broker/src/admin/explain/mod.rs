@@ -1,10 +1,11 @@
-//! Diagnostics for operators: why a range, consumer group or node is or is not making progress.
+//! Diagnostics: why a range, consumer group or node is or is not making progress.
 //!
 //! The node responsible for the subject answers, from the same state that drives its behaviour, so the
 //! explanation cannot drift from reality.
 //!
 //! - Only the node that a client asks forwards the request. For a group, it follows redirects to the coordinator.
 //! - If the responsible node does not reply, the result names it and gives the local view instead.
+//! - The node that a client asks leaves out the facts that the client may not see.
 //! - The number of concurrent requests is bounded.
 
 mod assignment;
@@ -41,6 +42,9 @@ use super::{
     Deps, Outcome, PENDING, finish, forward, group_key, ready, resolve_topic, respond, response_body,
 };
 use crate::api::event::{CallId, ConnectionId, RequestId};
+use crate::api::session::{Operation, Resource, Session};
+use crate::auth;
+use crate::context::Context;
 use crate::groups::GroupKey;
 use crate::metadata::leader_calls::{Retry, Target};
 use crate::metadata::{Catalog, group_name};
@@ -58,20 +62,46 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct Explainer {
     /// The requests that another node is answering.
-    forwarded: SortedMap<RequestId, (Subject, Option<Tally>)>,
+    forwarded: SortedMap<RequestId, Asked>,
     pub(super) observations: Observations,
 }
 
+#[derive(Debug)]
+pub(super) struct Asked {
+    pub(super) session: Session,
+    pub(super) subject: Subject,
+    /// Counts the segments of a subject that is a node.
+    pub(super) tally: Option<Tally>,
+}
+
+impl Asked {
+    fn redact(&self, ctx: &Context, mut explanation: Explanation) -> Explanation {
+        explanation.facts.retain(|(name, value)| match &self.subject {
+            _ if name == transaction::ID_FACT => {
+                auth::monitors(ctx, &self.session, Resource::TransactionalId(value))
+            }
+            Subject::Range { topic: Some(topic), .. } if name == range_facts::LIMITS_FACT => {
+                auth::authorize(ctx, &self.session, Operation::DescribeConfigs, Resource::Topic(topic))
+            }
+            _ => true,
+        });
+        explanation
+    }
+}
+
 impl Explainer {
-    /// `tally` counts the segments of a subject that is a node.
+    pub(super) fn in_progress(&self) -> usize {
+        self.forwarded.len()
+    }
+
     pub(super) fn start(
         &mut self,
         deps: &mut Deps<'_>,
         inspections: &mut Inspections,
         id: RequestId,
-        subject: Subject,
-        tally: Option<Tally>,
+        asked: Asked,
     ) -> Outcome {
+        let subject = asked.subject.clone();
         if let Some(explanation) = self.view(deps).explain_unknown_topic(&subject) {
             return ready(Payload::Explanation(Box::new(explanation)));
         }
@@ -82,7 +112,8 @@ impl Explainer {
             (Ok(leader), Subject::Group { topic, group }) => {
                 let GroupKey { topic, .. } = group_key(resolve_topic(&deps.ctx.meta, topic)?, group)?;
                 if leader.is_none() && self.view(deps).vnode_outage_cause(topic).is_some() {
-                    return ready(Payload::Explanation(Box::new(self.explain_locally(deps, &subject)?)));
+                    let explanation = self.explain_locally(deps, &subject)?;
+                    return self.complete(deps, inspections, id, &asked, explanation);
                 }
                 if self.forwarded.len() >= FORWARDED_MAX {
                     return Err(Reason::Overloaded);
@@ -91,17 +122,17 @@ impl Explainer {
                 let request = forward(subject.to_bytes());
                 let tag = AdminCall::ExplainGroup(id);
                 deps.ctx.call_leader(Target::Topic(topic), request, Retry::Idempotent, tag);
-                self.forwarded.insert(id, (subject, None));
+                self.forwarded.insert(id, asked);
                 PENDING
             }
             (Ok(None), _) => {
                 let explanation = self.explain_locally(deps, &subject)?;
-                self.complete(deps, inspections, id, (&subject, tally), explanation)
+                self.complete(deps, inspections, id, &asked, explanation)
             }
             (Ok(Some(_)), _) if self.forwarded.len() >= FORWARDED_MAX => Err(Reason::Overloaded),
             (Ok(Some(to)), _) => {
                 deps.ctx.rt.call(to, AdminRpc::Explain(id), forward(subject.to_bytes()), RPC_TIMEOUT);
-                self.forwarded.insert(id, (subject, tally));
+                self.forwarded.insert(id, asked);
                 PENDING
             }
         }
@@ -136,12 +167,13 @@ impl Explainer {
 
     /// Relays the coordinator's explanation of a group, or falls back to the local view.
     pub(super) fn on_call(&mut self, deps: &mut Deps<'_>, id: RequestId, result: CallResult) {
-        let Some((subject, _)) = self.forwarded.remove(&id) else { return };
+        let Some(asked) = self.forwarded.remove(&id) else { return };
         let report = match result.map(|(_, reply)| response_body(reply).map(Explanation::from_bytes)) {
             Ok(Ok(Ok(report))) => Ok(report),
             Ok(Err(Reason::Overloaded)) => Err(Reason::Overloaded),
-            _ => self.explain_locally(deps, &subject),
+            _ => self.explain_locally(deps, &asked.subject),
         };
+        let report = report.map(|report| asked.redact(deps.ctx, report));
         deps.ctx.reply(id, report.map(|report| Payload::Explanation(Box::new(report))));
     }
 
@@ -154,17 +186,17 @@ impl Explainer {
         from: NodeId,
         body: Option<Bytes>,
     ) {
-        let Some((subject, tally)) = self.forwarded.remove(&id) else { return };
+        let Some(asked) = self.forwarded.remove(&id) else { return };
         let report = match body.map(Explanation::from_bytes) {
             Some(Ok(report)) if report.reported_by == from => Ok(report),
             _ => {
                 let name = self.view(deps).node_name(from);
                 let note = format!("{name} did not respond, so this report may be incomplete");
-                self.explain_locally(deps, &subject).map(|report| cause::with_fact(report, "note", note))
+                self.explain_locally(deps, &asked.subject)
+                    .map(|report| cause::with_fact(report, "note", note))
             }
         };
-        let outcome =
-            report.and_then(|report| self.complete(deps, inspections, id, (&subject, tally), report));
+        let outcome = report.and_then(|report| self.complete(deps, inspections, id, &asked, report));
         finish(deps.ctx, id, outcome);
     }
 
@@ -251,16 +283,17 @@ impl Explainer {
         deps: &mut Deps<'_>,
         inspections: &mut Inspections,
         id: RequestId,
-        (subject, tally): (&Subject, Option<Tally>),
+        asked: &Asked,
         mut explanation: Explanation,
     ) -> Outcome {
+        let Asked { subject, tally, .. } = asked;
         // Ignore a peer's segment details. This node collects them itself.
         explanation.segment = None;
         if let (Subject::Node { node }, Some(tally)) = (subject, tally) {
-            explanation = node::with_usage(deps.ctx, *node, &tally, explanation);
+            explanation = node::with_usage(deps.ctx, *node, tally, explanation);
         }
         let Subject::Range { topic, range } = subject else {
-            return ready(Payload::Explanation(Box::new(explanation)));
+            return ready(Payload::Explanation(Box::new(asked.redact(deps.ctx, explanation))));
         };
         let range = resolve_range(&deps.ctx.meta, topic, *range)?;
         let view = self.view(deps);
@@ -276,6 +309,7 @@ impl Explainer {
             let text = format!("{waiting} requests queued on {name} for the primary, {sent} in flight to it");
             explanation = cause::with_fact(explanation, "forwarding", text);
         }
+        let explanation = asked.redact(deps.ctx, explanation);
         inspections.attach_active_segment(deps, id, range, explanation)
     }
 }

@@ -58,7 +58,7 @@ pub(super) fn explain_range(view: &View<'_>, id: RangeId) -> Explanation {
     // A problem with writes is the more urgent one.
     let reads = cause_of_stopped_reads(view, id, types::Offset::ZERO).filter(|_| cause.is_progressing());
     let cause = cause.outranked_by(reads, &mut facts);
-    let unstable = cause_of_unstable_records(view, id).filter(|_| cause.is_progressing());
+    let unstable = cause_of_unstable_records(view, id, &mut facts).filter(|_| cause.is_progressing());
     let cause = cause.outranked_by(unstable, &mut facts);
     let placement = cause_of_unmet_placement(view, id).filter(|_| cause.is_progressing());
     let cause = cause.outranked_by(placement, &mut facts);

@@ -16,6 +16,8 @@ use crate::api::maintenance_config::SplitLimit;
 use crate::maintenance::{SplitStatus, auto_split_status};
 use crate::write::{SealStep, WriterState};
 
+pub(super) const LIMITS_FACT: &str = "limits";
+
 pub(super) fn facts_of_range(view: &View<'_>, id: RangeId) -> Facts {
     let vnode = view.ctx.meta.state_for(id.topic);
     let mut facts: Facts = Vec::new();
@@ -31,7 +33,7 @@ pub(super) fn facts_of_range(view: &View<'_>, id: RangeId) -> Facts {
     }
     facts.extend(gap_facts(view, id, Offset::ZERO));
     facts.extend(timestamp_facts(view, id));
-    facts.extend(vnode.stored(id.topic).map(|topic| ("limits", describe_limits(&view.ctx.meta, topic))));
+    facts.extend(vnode.stored(id.topic).map(|topic| (LIMITS_FACT, describe_limits(&view.ctx.meta, topic))));
     if vnode.sealed_end_of(id).is_some_and(|end| vnode.awaits_producers(id, end)) {
         let end = vnode.producers_end(id);
         let waiting =

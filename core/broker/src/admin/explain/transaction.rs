@@ -4,12 +4,15 @@ use std::time::Duration;
 
 use types::RangeId;
 
-use super::cause::Cause;
+use super::cause::{Cause, Facts};
 use super::view::View;
 use crate::kafka::ledgers::OVERDUE_AFTER;
 
+/// The fact that names the transaction. The text does not, because it may be another tenant's.
+pub(super) const ID_FACT: &str = "transactional_id";
+
 /// `None` while the last stable offset advances as usual.
-pub(super) fn cause_of_unstable_records(view: &View<'_>, id: RangeId) -> Option<Cause> {
+pub(super) fn cause_of_unstable_records(view: &View<'_>, id: RangeId, facts: &mut Facts) -> Option<Cause> {
     let ctx = view.ctx;
     let range = id.seq.0;
     let vnode = view.ctx.meta.state_for(id.topic);
@@ -26,24 +29,22 @@ pub(super) fn cause_of_unstable_records(view: &View<'_>, id: RangeId) -> Option<
     }
     let open = stable.oldest.filter(|_| stable.is_current)?;
     let age = Duration::from_millis(ctx.rt.wall.0.saturating_sub(open.since.0));
-    let (name, next) = match view.ledgers.owner(id, open) {
-        Some((name, deadline)) => (
-            format!("transactional id {}, ", String::from_utf8_lossy(name.as_bytes())),
+    let next = match view.ledgers.owner(id, open) {
+        Some((name, deadline)) => {
+            facts.push((ID_FACT, String::from_utf8_lossy(name.as_bytes()).into_owned()));
             format!(
-                "it is aborted in {} s unless its producer ends it, or at once if a producer starts with that id",
+                "it is aborted in {} s unless its producer ends it, or at once if a producer starts with its \
+                 transactional id",
                 deadline.since(ctx.rt.now).as_secs()
-            ),
-        ),
+            )
+        }
         None if age < OVERDUE_AFTER => return None,
-        None => (
-            String::new(),
-            "it is aborted at its timeout; `malachi explain range` names its transactional id if the coordinator \
-             answers"
-                .to_owned(),
-        ),
+        None => "it is aborted at its timeout; `malachi explain range` names its transactional id if the \
+                 coordinator answers"
+            .to_owned(),
     };
     let text = format!(
-        "readers of committed records wait at offset {} of range {range} for an open transaction: {name}producer {}, \
+        "readers of committed records wait at offset {} of range {range} for an open transaction: producer {}, \
          epoch {}",
         open.first.0, open.producer.0, open.epoch.0
     );

@@ -7,10 +7,11 @@ use storage::store::Status;
 use types::{Codec, GroupName, NodeId, RangeId, TopicId, VnodeId, WallTime, limits};
 use wire::response::GroupProgress;
 
-use super::Overview;
+use super::{Overview, shows_group};
 use crate::admin::{Deps, count, respond};
 use crate::api::event::CallId;
 use crate::api::overview::{GroupFigures, Load, Poll, group_key};
+use crate::api::session::Session;
 use crate::groups::GroupKey;
 use crate::runtime::scan::{STEP_PAUSE, Scan, Visit};
 use crate::runtime::tags::admin::AdminTimer;
@@ -22,6 +23,7 @@ const GROUP_COST: usize = 4;
 #[derive(Debug)]
 pub(super) struct OverviewScan {
     requester: (NodeId, CallId),
+    session: Session,
     poll: Poll,
     ranges: Scan<RangeId>,
     /// `None` once it has finished.
@@ -32,8 +34,8 @@ pub(super) struct OverviewScan {
 
 impl Overview {
     pub(in crate::admin) fn answer(&mut self, deps: &mut Deps<'_>, node: NodeId, call: CallId, body: Bytes) {
-        match <(u8, Poll)>::from_bytes(body) {
-            Ok((_, poll)) if self.jobs.len() < JOBS_MAX => {
+        match <(u8, Session, Poll)>::from_bytes(body) {
+            Ok((_, session, poll)) if self.jobs.len() < JOBS_MAX => {
                 let ranges = Scan::default();
                 let groups = Some(Scan::default());
                 let kafka_groups = Scan::default();
@@ -41,6 +43,7 @@ impl Overview {
                     deps,
                     OverviewScan {
                         requester: (node, call),
+                        session,
                         poll,
                         ranges,
                         groups,
@@ -107,6 +110,7 @@ impl OverviewScan {
     fn add_groups(&mut self, deps: &Deps<'_>, budget: &mut usize) -> bool {
         let (ctx, Some(scan)) = (&*deps.ctx, &mut self.groups) else { return true };
         let out = &mut self.out;
+        let session = &self.session;
         let max = *budget + 1;
         let groups = |after| {
             ctx.meta.rows_after(
@@ -119,14 +123,15 @@ impl OverviewScan {
             )
         };
         let is_finished = scan.step(budget, groups, |(_, (topic, group)), ()| {
-            add_group(deps, &GroupKey { topic, group }, false, out);
+            add_group(deps, session, &GroupKey { topic, group }, false, out);
             Visit::Cost(GROUP_COST)
         });
         if is_finished {
             self.groups = None;
             let is_new = |key: &GroupKey| ctx.positions.committed(&ctx.meta, key) == Some(&[]);
             let new = deps.groups.coordinator().with_members().filter(is_new);
-            new.take(limits::LIST_ITEMS_MAX as usize).for_each(|key| add_group(deps, &key, true, out));
+            new.take(limits::LIST_ITEMS_MAX as usize)
+                .for_each(|key| add_group(deps, session, &key, true, out));
         }
         is_finished
     }
@@ -158,8 +163,12 @@ fn load(deps: &Deps<'_>, range: RangeId) -> Option<(TopicId, Load)> {
         .then_some((range.topic, Load { active_bytes, record_rate, byte_rate }))
 }
 
-fn add_group(deps: &Deps<'_>, key: &GroupKey, is_new: bool, out: &mut BytesMut) {
+/// Only these figures can add a row to a list. The others are joined to rows that were filtered already.
+fn add_group(deps: &Deps<'_>, session: &Session, key: &GroupKey, is_new: bool, out: &mut BytesMut) {
     let Ok(topic) = deps.ctx.meta.resolve(key.topic) else { return };
+    if !shows_group(deps.ctx, session, &topic.name, &key.group) {
+        return;
+    }
     let progress = deps.groups.group_progress(key).cloned().or_else(|| estimate(deps, key));
     let figures = GroupFigures {
         key: group_key(topic.name.as_str(), key.group.as_bytes()),

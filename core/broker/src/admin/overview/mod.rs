@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use types::collections::{Entry, SortedMap};
-use types::{Codec, NodeId, WallTime};
+use types::{Codec, GroupName, NodeId, TopicName, WallTime};
 use wire::Reason;
 
 use super::census::{Barriers, Census, Question, Tally};
@@ -21,13 +21,15 @@ use super::{Outcome, PENDING, forward, ready};
 use crate::api::event::{ConnectionId, RequestId};
 use crate::api::overview::{ACTIVITY_SAMPLES_MAX, Poll, Report, Request, Subject};
 use crate::api::reply::Reply;
+use crate::api::session::Session;
+use crate::auth;
 use crate::context::Context;
 use crate::metadata::Catalog;
 use crate::runtime::tags::admin::AdminRpc;
 
-pub(super) use rows::RowScan;
+pub(super) use rows::{Query, RowScan};
 
-/// First byte of the forwarded body, followed by a [`Poll`].
+/// First byte of the forwarded body, followed by the session and a [`Poll`].
 pub(super) const TAG: u8 = 0x95;
 const POLLS_MAX: usize = 256;
 /// Short, because a page waits for a node that hangs.
@@ -48,6 +50,7 @@ impl Overview {
         ctx: &mut Context,
         census: &mut Census<Waiter>,
         id: RequestId,
+        session: &Session,
         request: Request,
     ) -> Outcome {
         let meta = &ctx.meta;
@@ -61,7 +64,8 @@ impl Overview {
                     }
                     _ => None,
                 };
-                census.start(ctx, Waiter::Listing(id), Question::Listing(listing), Barriers::Peers, vnodes);
+                let question = Question::Listing(Query { session: session.clone(), listing });
+                census.start(ctx, Waiter::Listing(id), question, Barriers::Peers, vnodes);
                 return PENDING;
             }
             Request::Poll(poll) => {
@@ -84,7 +88,7 @@ impl Overview {
             return ready(Reply::Overview(Box::new(report)));
         }
         self.polls.insert(id, (asked.len(), report));
-        let body = (TAG, poll).to_bytes();
+        let body = (TAG, session.clone(), poll).to_bytes();
         for node in asked {
             ctx.rt.call(node, AdminRpc::Overview(id), forward(body.clone()), POLL_TIMEOUT);
         }
@@ -125,6 +129,11 @@ pub(super) fn on_listed(Tally { found, failure, missing }: Tally) -> Outcome {
     // The others may have covered the ring without a vnode that is being added or removed.
     let missing_vnodes = missing.into_iter().filter(|_| failure.is_some()).collect();
     ready(Reply::Overview(Box::new(Report { rows: found.rows, missing_vnodes, ..Report::default() })))
+}
+
+fn shows_group(ctx: &Context, session: &Session, topic: &TopicName, group: &GroupName) -> bool {
+    auth::can_access_topic(ctx, session, topic.as_str().as_bytes())
+        && auth::can_describe_group(ctx, session, group.as_bytes())
 }
 
 fn name_of(meta: &Catalog, node: NodeId) -> String {

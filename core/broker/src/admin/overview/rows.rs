@@ -5,11 +5,21 @@ use metadata::vnode::{Topic, Vnode};
 use types::collections::SortedMap;
 use types::{Codec, GroupName, TopicId, TopicName};
 
+use super::shows_group;
 use crate::admin::{inspect, page, text};
 use crate::api::overview::{Listing, Subject, TopicRow, group_key};
+use crate::api::session::Session;
+use crate::auth;
 use crate::context::Context;
 use crate::metadata::retention_rules::bounds;
 use crate::runtime::scan::{Scan, Visit};
+
+/// The rows of a listing that the session may see.
+#[derive(Clone, Debug, Codec)]
+pub(crate) struct Query {
+    pub(super) session: Session,
+    pub(super) listing: Listing,
+}
 
 #[derive(Debug, Default)]
 pub(in crate::admin) struct RowScan {
@@ -23,7 +33,7 @@ impl RowScan {
         &mut self,
         ctx: &Context,
         state: &Vnode,
-        listing: &Listing,
+        Query { session, listing }: &Query,
         budget: &mut usize,
         rows: &mut SortedMap<Bytes, Bytes>,
     ) -> bool {
@@ -43,6 +53,7 @@ impl RowScan {
                 let name = state.stored(topic).map(|topic| &topic.name);
                 let name =
                     name.filter(|name| !name.is_internal() && only.as_ref().is_none_or(|it| it == *name));
+                let name = name.filter(|name| shows_group(ctx, session, name, &group));
                 let key = name.map(|name| group_key(name.as_str(), group.as_bytes()));
                 if let Some(key) = key.filter(|key| listing.selects(key)) {
                     add(rows, key, Bytes::new());
@@ -62,7 +73,7 @@ impl RowScan {
             if !key.starts_with(&listing.prefix) || last.is_some_and(|(last, _)| key > &last[..]) {
                 return Visit::Finish;
             }
-            if listing.selects(key) {
+            if listing.selects(key) && auth::can_access_topic(ctx, session, key) {
                 add(rows, text(name.as_str()), topic_row(ctx, state, id, topic).to_bytes());
             }
             Visit::Cost(1)

@@ -281,7 +281,7 @@ fn overdue_transaction_is_named_and_aborted_if_its_coordinator_has_lost_it() {
     it.answer(open(1));
     let explained = as_explanation(it.cluster.call(it.other, explain_range(0)));
     assert!(
-        text(&explained.cause) == "open_transaction" && text(&explained.text).contains("billing"),
+        text(&explained.cause) == "open_transaction" && explained.facts.iter().any(|(_, id)| id == "billing"),
         "{explained:?}"
     );
     let describe = reads::Request::DescribeProducers { topic: topic(), partitions: vec![0] };
@@ -310,7 +310,12 @@ fn every_node_names_the_transaction_that_blocks_an_idle_range() {
     assert!(it.cluster.segments(0, "t").iter().all(|(_, segment)| !segment.is_active()));
     for node in 0..3 {
         let explained = as_explanation(it.cluster.call(node, explain_range(0)));
-        assert!(text(&explained.text).contains("transactional id billing"), "{explained:?}");
+        assert!(explained.facts.contains(&("transactional_id".into(), "billing".into())), "{explained:?}");
+        // A reader of the topic learns why it waits, but not the name of another user's transaction.
+        let reader = crate::Permissions { consume: true, ..Default::default() };
+        let explained = as_explanation(it.cluster.call_as(node, reader, explain_range(0)));
+        assert_eq!(text(&explained.cause), "open_transaction");
+        assert!(!format!("{explained:?}").contains("billing"), "{explained:?}");
     }
 }
 
