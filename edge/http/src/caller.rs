@@ -161,7 +161,7 @@ impl Caller {
 
     /// Gathers rows or figures from the cluster.
     pub(super) async fn overview(&mut self, request: overview::Request) -> Result<Report, ApiError> {
-        match self.send_cancellable(Request::Overview(Box::new(request))).await? {
+        match self.send_read("overview", Request::Overview(Box::new(request))).await? {
             Reply::Overview(report) => Ok(*report),
             Reply::Failed(reason) => Err(reason.into()),
             _ => Err(ApiError::unexpected_reply()),
@@ -196,7 +196,7 @@ impl Caller {
         self.shared.metrics.record_request(operation);
         let reply = match Change::from_request(&request) {
             Some(change) => self.send_audited(operation, request, change).await?,
-            None => self.send_cancellable(request).await?,
+            None => self.send_read(operation.name(), request).await?,
         };
         self.shared.metrics.record_reply(operation, &reply, started_at.elapsed());
         if let (Reply::Ok(payload), Some(produced)) = (&reply, &produced)
@@ -218,6 +218,16 @@ impl Caller {
             self.budget.compute(move || (Produced::prepare(&mut copy, &routes), copy)).await;
         *produce = prepared;
         result
+    }
+
+    /// Sends a request that is audited at most for its denial.
+    async fn send_read(&mut self, action: &str, request: Request) -> Result<Reply, Reason> {
+        let denial = Change::if_denied(&request);
+        let reply = self.send_cancellable(request).await?;
+        if let Some(denial) = denial {
+            denial.log_reply(&self.session.user, self.visitor.address, action, &reply);
+        }
+        Ok(reply)
     }
 
     async fn send_cancellable(&mut self, request: Request) -> Result<Reply, Reason> {

@@ -3,6 +3,7 @@
 //! This file lists the event types and describes requests. Events never contain passwords or whole tokens.
 //! Like the log stream, the outputs are global to the process. See `docs/operators/security.md`.
 
+mod denial;
 mod event;
 mod output;
 
@@ -27,6 +28,7 @@ pub enum Kind {
     AuthSuccess,
     AuthFailure,
     AuthLockout,
+    AccessDenied,
     AccountUnlocked,
     SessionRevoked,
     SessionCreated,
@@ -81,6 +83,7 @@ impl Kind {
         Self::AuthSuccess,
         Self::AuthFailure,
         Self::AuthLockout,
+        Self::AccessDenied,
         Self::AccountUnlocked,
         Self::SessionRevoked,
         Self::SessionCreated,
@@ -136,6 +139,7 @@ impl Kind {
             Self::AuthSuccess => "auth_success",
             Self::AuthFailure => "auth_failure",
             Self::AuthLockout => "auth_lockout",
+            Self::AccessDenied => "access_denied",
             Self::AccountUnlocked => "account_unlocked",
             Self::SessionRevoked => "session_revoked",
             Self::SessionCreated => "session_created",
@@ -489,6 +493,9 @@ impl Change {
 
     /// Writes the audit record for a request that the core replied to.
     pub fn log_reply(&self, actor: &str, client: IpAddr, action: &str, reply: &Reply) {
+        if self.kind == Kind::AccessDenied && !matches!(reply, Reply::Failed(Reason::PermissionDenied)) {
+            return;
+        }
         let cleared = if let Reply::Ok(Payload::Unlocked(count)) = reply { Some(*count) } else { None };
         let passed = matches!(reply, Reply::Ok(Payload::Skipped(None))).then_some(true);
         let event = self.event(actor, client, action, failure_reason(reply));

@@ -60,6 +60,9 @@ pub trait Host {
 
     fn audit(&mut self, _: &Self::Change, _user: &str, _: ApiKey, _: &Reply) {}
 
+    /// The response to an administrative request denies all or part of it. `target` may be empty.
+    fn audit_denial(&mut self, _user: &str, _: ApiKey, _target: &str) {}
+
     /// Also reports a Produce that wants no response. `errors` has each code of the response once.
     fn on_response(&mut self, _: ApiKey, _elapsed: Duration, _errors: &[ErrorCode]) {}
 

@@ -123,6 +123,11 @@ impl<H: Host> Connection<H> {
             panic!("no frame awaits permission")
         };
         if let Reply::Failed(reason @ (Reason::PermissionDenied | Reason::StalePermissions)) = *reply {
+            if frame.is_import()
+                && let Some(check) = self.host.describe_request(&Request::CheckAdmin)
+            {
+                self.host.audit(&check, &self.session.user, slot.operation, reply);
+            }
             self.host.on_denied(frame.payload.len());
             self.next = Some(if self.host.is_rate_limited(&self.session.user, self.last_read_at) {
                 self.refusal(slot, Reason::RateLimited)
@@ -254,6 +259,9 @@ impl<H: Host> Connection<H> {
             }
             Ok(Dispatch::Refuse(reason)) => Continuation::Refuse(reason),
         };
+        if slot.change.is_none() {
+            slot.change = self.host.describe_request(&Request::CheckAdmin);
+        }
         Next::Submit(slot.then(if_admin), Request::CheckAdmin)
     }
 

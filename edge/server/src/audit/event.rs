@@ -141,6 +141,7 @@ impl<'a> Event<'a> {
     fn priority(&self) -> Priority {
         match self.reason {
             Some("rate_limit_exceeded" | "account_locked" | "overloaded") => Priority::Throttled,
+            Some(_) if self.kind == Kind::AccessDenied => Priority::Denial,
             Some(_) => Priority::Failure,
             None => match self.kind {
                 Kind::AuthSuccess

@@ -48,6 +48,8 @@ pub(super) enum Priority {
     /// A successful login, a session event or a console request.
     Access,
     Failure,
+    /// Apart from the other failures, so that a monitor which lacks a permission cannot hide failed logins.
+    Denial,
     /// A refusal before any credential was checked.
     Throttled,
 }
@@ -102,7 +104,7 @@ struct Buffer {
     unwritten: u64,
     dropped: u64,
     /// The start of the current window, and the bytes of each priority in it.
-    window: Option<(Instant, [u64; 4])>,
+    window: Option<(Instant, [u64; 5])>,
     is_closing: bool,
 }
 
@@ -113,7 +115,7 @@ impl Buffer {
 
     fn push(&mut self, json: &str, priority: Priority, budget: u64, now: Instant) {
         self.window.take_if(|(since, _)| now.duration_since(*since) >= BUDGET_WINDOW);
-        let spent = &mut self.window.get_or_insert((now, [0; 4])).1[priority as usize];
+        let spent = &mut self.window.get_or_insert((now, [0; 5])).1[priority as usize];
         *spent += json.len() as u64;
         let is_over_budget = priority != Priority::Normal && *spent > budget;
         let bytes_max = if priority == Priority::Normal { BUFFER_BYTES_MAX } else { BUFFER_BYTES_MAX / 2 };

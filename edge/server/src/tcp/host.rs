@@ -63,7 +63,7 @@ impl Host for ServerHost<'_> {
     }
 
     fn describe_request(&self, request: &Request) -> Option<Self::Change> {
-        Change::from_request(request).map(Box::new)
+        Change::from_request(request).or_else(|| Change::if_denied(request)).map(Box::new)
     }
 
     fn describe_password(&self, change: &NewPassword) -> Option<Self::Change> {

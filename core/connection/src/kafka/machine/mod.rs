@@ -8,6 +8,7 @@
 //! - Before a login, only ApiVersions and SASL requests are decoded, and nothing reaches the node.
 //! - No request starts once the connection has a cause to close.
 
+mod denials;
 mod login;
 mod requests;
 mod tasks;

@@ -9,6 +9,7 @@ use kafka::{ApiKey, Header, Request};
 use types::Instant;
 use wire::Reason;
 
+use super::denials::{TARGETS_MAX, is_administrative, is_denial};
 use super::requests::Frame;
 use super::{Close, Connection, NODE_REQUESTS_MAX};
 use crate::ClientEvent;
@@ -27,6 +28,9 @@ pub(super) struct Task {
     /// Set for a Produce with `acks=0`.
     is_silent: bool,
     was_denied: bool,
+    is_administrative: bool,
+    /// What the node denied of an administrative request.
+    denied_targets: Vec<String>,
     /// What its batches have not used of the frame's size, which the quota counted at the start.
     prepaid_bytes: usize,
     _request_memory: Charge,
@@ -43,6 +47,8 @@ pub(super) struct Sent<C> {
     task: u64,
     key: ApiKey,
     change: Option<C>,
+    /// Set for a part of an administrative request.
+    target: Option<String>,
 }
 
 impl Task {
@@ -82,10 +88,12 @@ impl<H: Host> Connection<H> {
             header,
             received_at: frame.received_at,
             frame_bytes: frame.body.len(),
+            is_administrative: is_administrative(&request),
             is_silent: matches!(&request, Request::Produce(produce) if produce.acks == 0),
             progress: Progress::Running(dispatch::start(call, request)),
             allows_overlap: is_deferred,
             was_denied: false,
+            denied_targets: Vec::new(),
             prepaid_bytes: frame.body.len(),
             _request_memory: frame.memory,
             reply_memory: Charge::default(),
@@ -125,7 +133,8 @@ impl<H: Host> Connection<H> {
                 };
                 let key = task.header.key;
                 let change = self.host.describe_request(&request);
-                self.sent.insert(number, Sent { task: self.first_task + index as u64, key, change });
+                let target = task.is_administrative.then(|| request.needs().target());
+                self.sent.insert(number, Sent { task: self.first_task + index as u64, key, change, target });
                 let id = RequestId { connection: login.connection, number };
                 let mut session = login.session.clone();
                 session.may_overdraw = may_overdraw(&task.header);
@@ -162,6 +171,14 @@ impl<H: Host> Connection<H> {
         self.task_bytes -= task.frame_bytes;
         if task.was_denied {
             self.host.on_denied(task.frame_bytes);
+        }
+        // Its early versions have no error code, and are denied by an empty list.
+        let is_denied_silently = task.was_denied && task.header.key == ApiKey::DescribeLogDirs;
+        if task.is_administrative
+            && (is_denied_silently || body.errors().iter().any(is_denial))
+            && let Some(login) = &self.login
+        {
+            self.host.audit_denial(&login.session.user, task.header.key, &task.denied_targets.join("; "));
         }
         merge(&mut self.unsent, task.reply_memory);
         if let Body::Hangup(reason) = body {
@@ -231,6 +248,12 @@ impl<H: Host> Connection<H> {
                 *reason = Reason::StalePermissions;
             }
             self.mailbox.lock().state.permitted_topics.clear();
+            if let Some((index, target)) = self.index_of(sent.task).zip(sent.target) {
+                let targets = &mut self.tasks[index].denied_targets;
+                if targets.len() < TARGETS_MAX && !targets.contains(&target) {
+                    targets.push(target);
+                }
+            }
             // Each denial costs a barrier and perhaps an audit entry, and one request can cause thousands.
             if self
                 .index_of(sent.task)

@@ -156,3 +156,38 @@ impl<'a> Topic<'a> {
         }
     }
 }
+
+impl Needs<'_> {
+    /// What the request is about, for the audit log: `topic orders, group billing`.
+    #[must_use]
+    pub fn target(&self) -> String {
+        let topic = if let Topic::Name(name) = self.topic { Some(Resource::Topic(name)) } else { None };
+        let others = self.access.into_iter().filter_map(|access| match access {
+            Access::On(_, resource) | Access::OnOrRole(_, resource, _) => Some(resource),
+            Access::ConsumeAs(group)
+            | Access::CreateGroup(group)
+            | Access::MoveGroup(group)
+            | Access::DeleteOffsets(group)
+            | Access::DeleteGroup(group) => Some(Resource::Group(group)),
+            Access::CreateTopic(name) => Some(Resource::Topic(name)),
+            _ => None,
+        });
+        let mut names: Vec<String> = topic.into_iter().chain(others).map(describe).collect();
+        names.dedup();
+        names.join(", ")
+    }
+}
+
+/// The name is not validated yet, and can be as long as a frame.
+fn describe(resource: Resource<'_>) -> String {
+    let (kind, name) = match resource {
+        Resource::Cluster => return "cluster".to_owned(),
+        Resource::Topic(name) => ("topic", name),
+        Resource::Group(name) => ("group", name),
+        Resource::TransactionalId(name) => ("transactional id", name),
+    };
+    format!(
+        "{kind} {}",
+        String::from_utf8_lossy(&name[..name.len().min(types::limits::TOPIC_NAME_BYTES_MAX)])
+    )
+}

@@ -68,6 +68,11 @@ impl Host for KafkaHost<'_> {
         change.log_reply(user, self.client, &format!("kafka:{key:?}"), reply);
     }
 
+    fn audit_denial(&mut self, user: &str, key: ApiKey, target: &str) {
+        let action = format!("kafka:{key:?}");
+        Change::denial(target).log_refusal(user, self.client, &action, wire::Reason::PermissionDenied);
+    }
+
     fn on_response(&mut self, key: ApiKey, elapsed: Duration, errors: &[ErrorCode]) {
         tracing::debug!(client = %self.client, api = ?key, ?errors, ?elapsed, "answered Kafka request");
         self.shared.metrics.kafka.record_response(key, elapsed, errors);
