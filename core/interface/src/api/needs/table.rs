@@ -115,6 +115,8 @@ fn of_wire(request: &R) -> Needs<'_> {
         }
         R::BindTopicPolicy { topic, .. } => as_operator(AlterConfigs, topic).leader().fresh(ClusterAndTopic),
         R::ListPolicies => on_cluster(DescribeConfigs).fresh(Cluster),
+        R::SetQuota { .. } => on_cluster(AlterConfigs).fresh(Cluster),
+        R::ListQuotas => on_cluster(DescribeConfigs).reported(Cluster),
         R::DeletePolicy { .. } => on_cluster(AlterConfigs).fresh(Cluster),
         // These name every topic that would lose records.
         R::PreviewPolicy { .. } | R::PreviewConfigure { .. } => {
