@@ -49,6 +49,39 @@ fn every_fetch_starts_at_the_latest_commit_and_leaves_nothing_behind() {
 }
 
 #[test]
+fn request_that_waits_for_positions_or_a_barrier_meets_a_new_deny_rule() {
+    use types::acl::{Operation, Resource, Rule};
+    let consumer = Permissions { consume: true, ..NO_PERMISSIONS };
+    let reported = wire::Request::DescribeLayout { topic: name("t") };
+    let fresh = wire::Request::FetchRecord { topic: name("t"), id: "id".into() };
+    for after_barrier in [None, Some(reported), Some(fresh)] {
+        let waits_for_positions = after_barrier.is_none();
+        let mut cluster = cluster_with_outsider();
+        let cursor = cursor_after(&mut cluster, 5);
+        fetch_page(&mut cluster, OUTSIDER, &fetch("t"));
+        cluster.hold(move |_, to, message| match message {
+            Message::PositionsReply(_) => true,
+            Message::ReadIndexReply(_) => to == OUTSIDER && !waits_for_positions,
+            _ => false,
+        });
+        let request = after_barrier.clone().map_or_else(|| commit("t", "g", &cursor), Into::into);
+        let waiting = cluster.nodes[OUTSIDER].send_as(consumer, request);
+        cluster.wait_until("a member answers", |cluster| !cluster.held.is_empty());
+        let rules = vec![Rule::deny(&user_with(consumer), Operation::Read, Resource::Topic(b"t"))];
+        assert_eq!(cluster.call(0, wire::Request::AddRules { rules }), Reply::DONE);
+        cluster.wait_until("the rule arrives", |cluster| {
+            !cluster.nodes[OUTSIDER].node.ctx.meta.cluster().rules().all().is_empty()
+        });
+        cluster.release();
+        assert_eq!(
+            cluster.await_reply(OUTSIDER, waiting),
+            failed(Reason::PermissionDenied),
+            "{after_barrier:?}"
+        );
+    }
+}
+
+#[test]
 fn fetch_does_not_use_an_answer_that_predates_it() {
     let mut cluster = cluster_with_outsider();
     commit_first(&mut cluster, 30);

@@ -27,6 +27,48 @@ fn assert_refused(result: Result<String, String>, reason: &str) {
 }
 
 #[test]
+fn tenant_diagnoses_its_own_resources_and_an_operator_the_cluster() {
+    let fixture = Fixture::new().with("MALACHI_ACL_STRICT", "true").with("MALACHI_NODE_NAME", "n1");
+    let _broker = fixture.start();
+    let admin = |line: &str| run(&fixture, ADMIN, line).unwrap();
+    let app = |line: &str| run(&fixture, ("app", "app123"), line);
+    admin("topic create orders");
+    admin("produce orders --sample 1");
+    admin("topic create payroll");
+    admin("acl grant app consume orders");
+    admin("acl grant consumer group theirs");
+    for line in ["explain range orders 0", "explain group orders mine", "segment ls orders"] {
+        let shown = app(line).unwrap();
+        assert!(shown.contains("n1"), "{line}: {shown}");
+    }
+    let foreign = [
+        "explain range payroll 0",
+        "explain group orders theirs",
+        "explain node n1",
+        "cluster status",
+        "topic seal payroll",
+    ];
+    for line in foreign {
+        assert_refused(app(line), "permission_denied");
+    }
+    admin("user role app operator");
+    for line in foreign {
+        app(line).unwrap();
+    }
+    assert_refused(app("user list"), "permission_denied");
+
+    admin("user role app admin");
+    app("user list").unwrap();
+    // No role reaches records, not by a backup either.
+    let mut client = RawClient::logged_in(&fixture, "app");
+    let export = Request::Backup(wire::backup::Request::Export { topic: "payroll".into() });
+    for request in [crate::process::raw::fetch("payroll", 0), export] {
+        client.request(2, &request);
+        client.expect_error(2, Reason::PermissionDenied);
+    }
+}
+
+#[test]
 fn new_user_has_exactly_the_granted_access() {
     let (fixture, api) = with_console(Fixture::new());
     let _broker = fixture.start();

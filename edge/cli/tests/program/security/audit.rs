@@ -5,13 +5,13 @@ use serde_json::{Value, json};
 use crate::http::client::Http;
 use crate::process::{Fixture, wait_for, write};
 
-fn fixture() -> Fixture {
+pub(super) fn fixture() -> Fixture {
     let fixture = Fixture::new();
     let path = fixture.dir.path().join("audit/log");
     fixture.with("MALACHI_AUDIT_LOG_FILE", path.to_str().unwrap())
 }
 
-fn events(fixture: &Fixture, event_type: &str) -> Vec<Value> {
+pub(super) fn events(fixture: &Fixture, event_type: &str) -> Vec<Value> {
     let text = std::fs::read_to_string(fixture.dir.path().join("audit/log")).unwrap();
     let events = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     events.filter(|event| event["event_type"] == event_type).collect()
