@@ -89,10 +89,11 @@ fn is_missing(ctx: &Context, needs: &Needs<'_>) -> bool {
 
 fn is_missing_for_kafka(ctx: &Context, needs: kafka::Needs<'_>) -> bool {
     let Some(name) = needs.topic else { return false };
-    let Some((_, topic)) = ctx.meta.topic_by_name(name) else { return true };
+    let Some((id, topic)) = ctx.meta.topic_by_name(name) else { return true };
     let writes = matches!(needs.access, Access::Topic(Operation::Write) | Access::ProduceAs(_));
     !topic.life.accepts_appends()
         || writes && (topic.is_importing() || !topic.can_be_fixed())
+        || needs.id.is_some_and(|meant| meant != id)
         || needs.stable && topic.can_split()
         || needs.importing.is_some_and(|source| !(topic.is_importing() && topic.comes_from(source)))
         || needs.partition.is_some_and(|partition| partition as usize >= topic.partition_count())

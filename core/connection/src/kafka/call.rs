@@ -38,7 +38,7 @@ pub(super) struct State {
     /// The topics for which the node has confirmed the produce permission since it last denied a request.
     pub(super) permitted_topics: SortedMap<TopicName, Routes>,
     /// The names that the node has given for topic ids.
-    pub(super) topic_names: SortedMap<TopicId, TopicName>,
+    pub(super) topic_names: SortedMap<TopicId, super::topic_ids::Answer>,
     pub(super) fetches: super::fetch::Progress,
     pub(super) unacknowledged: super::produce::Unacknowledged,
     pub(super) redirects: super::redirects::Redirects,

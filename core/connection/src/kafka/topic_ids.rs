@@ -2,16 +2,27 @@
 //!
 //! A remembered name may have passed to another topic. The node request therefore carries the id too.
 
+use std::time::Duration;
+
 use interface::api::kafka::admin::{Reply, Request};
 use kafka::Uuid;
 use types::collections::SortedMap;
-use types::{TopicId, TopicName};
+use types::{Instant, TopicId, TopicName};
 use wire::Reason;
 
 use super::Call;
 
 /// Beyond this many topics, a connection asks again for some.
-const REMEMBERED_MAX: usize = 16 * 1024;
+const REMEMBERED_MAX: usize = 4096;
+/// How long a failed search is not repeated. Each one delays the other topics of its request.
+const FAILURE_AGE_MAX: Duration = Duration::from_secs(1);
+
+/// What the node has said of an id.
+#[derive(Clone)]
+pub(super) struct Answer {
+    name: Result<TopicName, Reason>,
+    at: Instant,
+}
 
 /// Errors other than `NoSuchTopic` and `PermissionDenied` are transient.
 pub(super) type Names = SortedMap<Uuid, Result<TopicName, Reason>>;
@@ -23,11 +34,12 @@ pub(super) async fn resolve(cx: &Call, ids: Vec<Uuid>) -> Names {
     for uuid in ids {
         let id = TopicId(uuid.as_u128());
         let known = cx.state(|state| state.topic_names.get(&id).cloned());
+        let known = known.filter(|answer| answer.name.is_ok() || cx.now().since(answer.at) < FAILURE_AGE_MAX);
         // Java sends the nil id for a topic that has left its metadata.
         if known.is_none() && !uuid.is_nil() && !names.contains_key(&uuid) {
             new.push(id);
         }
-        names.insert(uuid, known.ok_or(Reason::NoSuchTopic));
+        names.insert(uuid, known.map_or(Err(Reason::NoSuchTopic), |answer| answer.name));
     }
     if new.is_empty() {
         return names;
@@ -38,20 +50,20 @@ pub(super) async fn resolve(cx: &Call, ids: Vec<Uuid>) -> Names {
     };
     for (id, name) in new.into_iter().zip(found) {
         let name = name.and_then(|name| TopicName::new(&name).map_err(|_| Reason::NoSuchTopic));
-        if let Ok(name) = &name {
-            remember(cx, id, name);
+        if name != Err(Reason::PermissionDenied) {
+            remember(cx, id, Answer { name: name.clone(), at: cx.now() });
         }
         names.insert(Uuid::from_u128(id.0), name);
     }
     names
 }
 
-fn remember(cx: &Call, id: TopicId, name: &TopicName) {
+fn remember(cx: &Call, id: TopicId, answer: Answer) {
     cx.state(|state| {
         if state.topic_names.len() >= REMEMBERED_MAX {
             state.topic_names.pop_first();
         }
-        state.topic_names.insert(id, name.clone());
+        state.topic_names.insert(id, answer);
     });
 }
 

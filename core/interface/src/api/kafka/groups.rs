@@ -46,9 +46,10 @@ impl Request {
         };
         match self {
             Self::List { .. } => Needs::default(),
-            Self::Group(GroupRequest { group, op: GroupOp::Commit { topic, offsets, .. } }) => {
-                of_offsets(Access::ConsumeAs(group), topic, offsets.keys().next_back())
-            }
+            Self::Group(GroupRequest { group, op: GroupOp::Commit { by, topic, offsets } }) => Needs {
+                id: by.topic_id,
+                ..of_offsets(Access::ConsumeAs(group), topic, offsets.keys().next_back())
+            },
             Self::Group(GroupRequest { group, op: GroupOp::DeleteOffsets { topic, partitions } }) => {
                 // Without partitions, this only fences the commits of a group that is being deleted.
                 let access = if partitions.is_empty() {

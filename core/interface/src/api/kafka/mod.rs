@@ -17,7 +17,7 @@ pub mod transactions;
 use std::sync::Arc;
 use std::time::Duration;
 
-use types::TopicName;
+use types::{TopicId, TopicName};
 
 pub use crate::api::needs::Access;
 use crate::api::needs::Metadata;
@@ -122,6 +122,8 @@ pub struct Needs<'a> {
     pub existing: bool,
     /// With `existing`, does the same if the topic lacks this partition: the highest that the request names.
     pub partition: Option<u32>,
+    /// With `existing`, does the same if the topic has another id.
+    pub id: Option<TopicId>,
     /// With `existing`, does the same if the topic can split.
     pub stable: bool,
     /// With `existing`, does the same unless the topic is being imported from this source.

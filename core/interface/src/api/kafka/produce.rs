@@ -25,6 +25,7 @@ impl Request {
                     id.map_or(Access::Topic(Operation::Write), |id| Access::ProduceAs(id.as_bytes()));
                 Needs {
                     partition: batches.iter().map(|(partition, _)| *partition).max(),
+                    id: batches.first().and_then(|(_, batch)| batch.topic),
                     ..Needs::topic(topic, access)
                 }
             }
