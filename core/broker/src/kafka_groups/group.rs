@@ -152,6 +152,11 @@ impl Group {
         self.machine.roster().has_topic(topic)
     }
 
+    pub(super) fn may_be_subscribed(&self, topic: &TopicName) -> bool {
+        self.is_subscribed(topic)
+            || matches!(&self.machine, Machine::Classic(group) if group.has_unreadable_subscription())
+    }
+
     pub(crate) fn protocol_type(&self) -> Arc<str> {
         self.machine.protocol_type()
     }

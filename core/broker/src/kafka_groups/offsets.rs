@@ -252,7 +252,7 @@ impl KafkaGroups {
             return Err(GroupError::Denied);
         }
         let (topic, partitions) = resolve(&ctx.meta, name, deleted.first().or(Some(&0)))?;
-        if self.group(group).is_some_and(|group| group.is_subscribed(name)) {
+        if self.group(group).is_some_and(|group| group.may_be_subscribed(name)) {
             return Err(GroupError::Subscribed);
         }
         let call = Accepted {

@@ -370,6 +370,13 @@ impl Classic {
         self.header.protocol_type.clone()
     }
 
+    /// Whether a consumer may read any topic, for all that the coordinator knows.
+    pub(super) fn has_unreadable_subscription(&self) -> bool {
+        let mut subscriptions = self.members.values().flat_map(|member| &member.row.protocols);
+        *self.header.protocol_type == *kafka::consumer::PROTOCOL_TYPE
+            && subscriptions.any(|(_, metadata)| kafka::consumer::subscribed_topics(metadata).is_none())
+    }
+
     pub(super) fn parked(&self) -> Vec<RequestId> {
         self.members.values().filter_map(|member| member.parked).collect()
     }

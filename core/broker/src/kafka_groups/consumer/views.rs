@@ -31,7 +31,7 @@ impl Consumer {
             id: id.clone(),
             profile: member.profile.clone(),
             epoch: member.visible_epoch(),
-            assigned: member.assigned.clone(),
+            assigned: member.assigned.union(&member.revoking).copied().collect(),
             target: member.target.clone(),
         });
         Details {

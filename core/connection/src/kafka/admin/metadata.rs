@@ -1,5 +1,5 @@
-//! Metadata. Only a topic that the request names can have an error, and a partition never has one: some
-//! clients fail the whole response on any.
+//! Metadata. Only a topic that the request names can have an error, and a partition only where Kafka gives
+//! one: some clients fail the whole response on any.
 
 use interface::api::kafka::admin::{Cluster, Reply, Request, VisibleTopic};
 use kafka::messages::metadata_request::MetadataRequestTopic;
@@ -57,7 +57,21 @@ pub(in crate::kafka) async fn metadata(
     }
     let with_operations = request.include_topic_authorized_operations;
     let topics = move || found.into_iter().map(|it| describe(&cluster, it, with_operations)).collect();
-    Ok(response.with_topics(cx.compute(size, topics).await))
+    response.topics = cx.compute(size, topics).await;
+    if cx.version == 0 {
+        hide_offline_replicas(&mut response);
+    }
+    Ok(response)
+}
+
+/// Clients of version 0 expect an address for every replica.
+fn hide_offline_replicas(response: &mut MetadataResponse) {
+    for partition in response.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+        partition.replica_nodes.retain(|id| !partition.offline_replicas.contains(id));
+        if partition.error_code == 0 && !partition.offline_replicas.is_empty() {
+            partition.error_code = ErrorCode::ReplicaNotAvailable.code();
+        }
+    }
 }
 
 pub(super) async fn find_all(

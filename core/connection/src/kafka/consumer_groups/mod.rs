@@ -114,7 +114,7 @@ fn violation(request: &ConsumerGroupHeartbeatRequest, version: i16) -> Option<&'
     let subscribes = request.subscribed_topic_names.is_some() || request.subscribed_topic_regex.is_some();
     let owns_nothing = request.topic_partitions.as_ref().is_some_and(Vec::is_empty);
     let rules = [
-        (request.group_id.is_empty(), "the group id is empty"),
+        (request.group_id.is_empty(), "GroupId can't be empty."),
         (is_invalid(&request.member_id) && !wants_an_id, "a member id has 1 to 32,767 bytes"),
         (request.instance_id.as_ref().is_some_and(is_invalid), "an instance id has 1 to 32,767 bytes"),
         (request.rack_id.as_ref().is_some_and(is_invalid), "a rack id has 1 to 32,767 bytes"),
@@ -191,6 +191,9 @@ async fn describe(cx: &Call, id: &GroupId, with_operations: bool) -> described::
     let mut group = described::DescribedGroup::default().with_group_id(id.clone());
     let details = match ask(cx, id, GroupOp::DescribeConsumers).await {
         GroupReply::Consumers { details } => details,
+        GroupReply::Failed(GroupError::NotFound) if id.is_empty() => {
+            return group.with_error_code(code(GroupError::InvalidGroup));
+        }
         // Java shows this message if DescribeGroups finds no classic group either.
         GroupReply::Failed(GroupError::NotFound) => {
             let message = string(format!("Group {:.255} not found.", id.as_str()));
@@ -221,7 +224,7 @@ async fn describe(cx: &Call, id: &GroupId, with_operations: bool) -> described::
             .with_client_id(string(&*profile.client.id))
             .with_client_host(string(format!("/{}", profile.client.host)))
             .with_subscribed_topic_names(profile.topics.iter().map(name).collect())
-            .with_subscribed_topic_regex(profile.pattern.as_deref().map(string))
+            .with_subscribed_topic_regex(Some(string(profile.pattern.as_deref().unwrap_or_default())))
             .with_assignment(assignment(&member.assigned))
             .with_target_assignment(assignment(&member.target))
             .with_member_type(if profile.classic.is_some() { CLASSIC_MEMBER } else { CONSUMER_MEMBER })

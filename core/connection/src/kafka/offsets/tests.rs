@@ -379,3 +379,16 @@ fn offset_from_an_earlier_topic_of_the_name_is_not_committed() {
     let found = broker.call(connection, 7, fetch_of("g", "t")).topics.remove(0).partitions.remove(0);
     assert_eq!((found.committed_offset, found.committed_leader_epoch), (7, 1));
 }
+
+#[test]
+fn consumer_with_an_unreadable_subscription_keeps_all_offsets() {
+    let mut client = Client::start();
+    client.commit("g", "t", 0);
+    let join = JoinGroupRequest::default()
+        .with_group_id(id("g"))
+        .with_session_timeout_ms(20_000)
+        .with_protocol_type(string("consumer"))
+        .with_protocols(vec![JoinGroupRequestProtocol::default().with_name(string("range"))]);
+    assert_eq!(client.call(3, join).error_code, 0);
+    assert_eq!(client.delete_offset("g", "t"), (0, Some(ErrorCode::GroupSubscribedToTopic.code())));
+}

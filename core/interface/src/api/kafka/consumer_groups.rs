@@ -175,6 +175,7 @@ pub struct MemberDetails {
     pub id: Arc<str>,
     pub profile: Profile,
     pub epoch: i32,
+    /// Includes those that it has yet to release.
     pub assigned: Partitions,
     pub target: Partitions,
 }
