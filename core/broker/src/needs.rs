@@ -15,6 +15,7 @@ use crate::api::session::{Operation, Session};
 use crate::auth;
 use crate::context::Context;
 use crate::deferred::Freshness;
+use crate::metadata::Catalog;
 use crate::native::produce::{can_route, may_use_stale_count};
 
 /// Whether the request may run now. During a wait, a permission may have been revoked. The topic may also have been
@@ -67,7 +68,7 @@ fn is_missing(ctx: &Context, needs: &Needs<'_>) -> bool {
     let name = needs.topic.name();
     let topic = match needs.existing {
         Existing::Nothing => return false,
-        Existing::Kafka(request) => return is_missing_for_kafka(ctx, request.needs()),
+        Existing::Kafka(request) => return is_missing_for_kafka(&ctx.meta, request.needs()),
         Existing::Topic | Existing::Range(_) | Existing::Writable(_) => {
             ctx.meta.topic_and_only_range(name).map(|(topic, _)| topic)
         }
@@ -87,9 +88,9 @@ fn is_missing(ctx: &Context, needs: &Needs<'_>) -> bool {
     }
 }
 
-fn is_missing_for_kafka(ctx: &Context, needs: kafka::Needs<'_>) -> bool {
+fn is_missing_for_kafka(meta: &Catalog, needs: kafka::Needs<'_>) -> bool {
     let Some(name) = needs.topic else { return false };
-    let Some((id, topic)) = ctx.meta.topic_by_name(name) else { return true };
+    let Some((id, topic)) = meta.topic_by_name(name) else { return true };
     let writes = matches!(needs.access, Access::Topic(Operation::Write) | Access::ProduceAs(_));
     !topic.life.accepts_appends()
         || writes && (topic.is_importing() || !topic.can_be_fixed())

@@ -49,7 +49,7 @@ fn submit(
 ) -> Result<(), Reason> {
     let Produce { topic, records, compression, count, crc, sequence, routing, mut partitioned, wants_ids } =
         request;
-    let (topic, only_range) = writable_topic(ctx, &topic.unwrap_or_default())?;
+    let (topic, only_range) = writable_topic(&ctx.meta, &topic.unwrap_or_default())?;
     let user = sequence.map_or(UserTag::NONE, |_| UserTag::of(&session.user));
     for sub_batch in partitioned.iter_mut().flat_map(|partitioned| &mut partitioned.sub_batches) {
         sub_batch.records.user = user;
@@ -187,7 +187,7 @@ fn reason_of(Failure { cause, outcome }: Failure) -> Reason {
 
 /// Replies with the routes of a topic that the session may produce to, if it has any.
 pub(crate) fn check_produce(ctx: &mut Context, writer: &mut Writer, id: RequestId, topic: Option<Bytes>) {
-    let reply = match writable_topic(ctx, &topic.unwrap_or_default()) {
+    let reply = match writable_topic(&ctx.meta, &topic.unwrap_or_default()) {
         Ok((topic, _)) => {
             let routes = writer.routes(&ctx.meta, topic);
             routes.map_or(Reply::DONE, Reply::Routes)
@@ -199,7 +199,7 @@ pub(crate) fn check_produce(ctx: &mut Context, writer: &mut Writer, id: RequestI
 
 /// Allocates a producer id and its time base.
 pub(crate) fn new_producer(ctx: &mut Context, writer: &Writer, id: RequestId, topic: Option<Bytes>) {
-    let result = writable_topic(ctx, &topic.unwrap_or_default()).map(|(topic, _)| {
+    let result = writable_topic(&ctx.meta, &topic.unwrap_or_default()).map(|(topic, _)| {
         // Zero marks a batch without a producer.
         let producer = ((ctx.rt.random() >> 64) as u64).max(1);
         let partitions = ctx.meta.resolve(topic).map_or(1, |row| row.key_hash.partitions());
@@ -209,9 +209,9 @@ pub(crate) fn new_producer(ctx: &mut Context, writer: &Writer, id: RequestId, to
 }
 
 /// Resolves a topic that is not being deleted, and its active range if it has exactly one.
-fn writable_topic(ctx: &Context, name: &[u8]) -> Result<(TopicId, Option<RangeId>), Reason> {
-    match ctx.meta.topic_and_only_range(name).ok_or(Reason::NoSuchTopic)? {
-        (topic, None) if ctx.meta.resolve(topic).is_ok_and(|topic| topic.life.is_deleted()) => {
+fn writable_topic(meta: &Catalog, name: &[u8]) -> Result<(TopicId, Option<RangeId>), Reason> {
+    match meta.topic_and_only_range(name).ok_or(Reason::NoSuchTopic)? {
+        (topic, None) if meta.resolve(topic).is_ok_and(|topic| topic.life.is_deleted()) => {
             Err(Reason::TopicDeleting)
         }
         found => Ok(found),
