@@ -183,7 +183,7 @@ reasons! {
     InvalidSetting = "invalid_setting", Retry::Never, Effect::None, closes: false =>
         "List the settings with `malachi config get`. Keep `placement.min.domains` within `replication.factor`, \
          `group.session.timeout.ms` within `group.hand.over.timeout.ms`, and `consumer.*` between \
-         `group.consumer.min.*` and `group.consumer.max.*`.",
+         `group.consumer.min.*` and `group.consumer.max.*`. No maximum size may be below `retention.bytes`.",
     /// The topic name is invalid.
     InvalidTopicName = "invalid_topic_name", Retry::Never, Effect::None, closes: false =>
         "Use 1 to 249 characters from `A-Z a-z 0-9 . _ -`, other than `.` and `..`.",

@@ -116,6 +116,12 @@ impl Node {
         self.ctx.meta.cluster().quotas().limit(&unnamed, types::quota::Kind::ProducedBytes).is_some()
     }
 
+    /// The `retention.bytes` of the topics that set none.
+    #[must_use]
+    pub fn default_retention_bytes(&self) -> Option<u64> {
+        self.ctx.meta.defaults().number(types::settings::RETENTION_BYTES)
+    }
+
     /// The settings for which this node uses the cluster's value instead of its own.
     pub fn overridden_settings(&self) -> Vec<crate::api::settings::OverriddenSetting> {
         self.ctx.meta.settings().overridden().to_vec()

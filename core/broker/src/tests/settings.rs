@@ -142,7 +142,11 @@ fn refused_or_only_validated_change_proposes_nothing() {
         (cluster(&[(REPLICAS, Some("2")), (MIN_DOMAINS, Some("3"))]), Reason::InvalidSetting),
         (cluster(&[(MIN_DOMAINS, Some("5"))]), Reason::InvalidSetting),
         (cluster(&[("group.session.timeout.ms", Some("3600000"))]), Reason::InvalidSetting),
-        (cluster(&[(LOCAL_RETENTION_MS, Some("-2"))]), Reason::InvalidSetting),
+        (cluster(&[(LOCAL_RETENTION_MS, Some("-3"))]), Reason::InvalidSetting),
+        (
+            cluster(&[(RETENTION_BYTES, Some("2")), (RETENTION_RANGE_BYTES, Some("1"))]),
+            Reason::InvalidSetting,
+        ),
         (cluster(&[(CLEANUP_POLICY, Some("compact"))]), Reason::InvalidSetting),
         (cluster(&[("tier.backup.interval.ms", Some("0"))]), Reason::InvalidSetting),
         (set(of_policy("p"), READ_RETENTION_MS, "1"), Reason::InvalidPolicy),

@@ -2,11 +2,13 @@
 
 use super::{
     COMPACTION_LAG_MS_MAX, COMPACTION_LAG_MS_MIN, CONSUMER_HEARTBEAT_MS, CONSUMER_SESSION_MS, Changes,
-    Layers, MIN_DOMAINS, REPLICAS, Scope,
+    Layers, MIN_DOMAINS, REPLICAS, RETENTION_BYTES, RETENTION_RANGE_BYTES, RETENTION_TOPIC_BYTES, Scope,
 };
 
 /// The first of each pair must not exceed the second.
-const ORDERED: [[&str; 2]; 9] = [
+const ORDERED: [[&str; 2]; 11] = [
+    [RETENTION_BYTES, RETENTION_RANGE_BYTES],
+    [RETENTION_BYTES, RETENTION_TOPIC_BYTES],
     [MIN_DOMAINS, REPLICAS],
     [COMPACTION_LAG_MS_MIN, COMPACTION_LAG_MS_MAX],
     ["group.session.timeout.ms", "group.hand.over.timeout.ms"],
@@ -26,9 +28,9 @@ impl Layers<'_> {
         let number = |name: &str| self.get(name).value.parse::<u64>().ok();
         let is_set = |name: &str| matches!(changes.get(name), Some(Some(_)));
         for [lower, upper] in ORDERED {
-            // A topic may have fewer replicas than domains, unless its placement is strict.
-            let is_exempt = upper == REPLICAS && scope == Scope::Topic;
-            if is_exempt || !(is_set(lower) || is_set(upper)) {
+            // A topic's factor and sizes have rules of their own, which take its policy into account.
+            let is_exempt = (upper == REPLICAS || lower == RETENTION_BYTES) && scope == Scope::Topic;
+            if is_exempt || number(upper).is_none() || !(is_set(lower) || is_set(upper)) {
                 continue;
             }
             if [lower, upper] == [CONSUMER_HEARTBEAT_MS, CONSUMER_SESSION_MS]

@@ -31,6 +31,9 @@ impl Definition {
             "errors.deadletterqueue.group.enable" => {
                 "`true` is refused, because share groups are not offered."
             }
+            "fetch.max.bytes" => {
+                "The largest response to a fetch, but for its first batch. 16 MiB always applies."
+            }
             "flush.messages" | "flush.ms" => "Has no effect: the node's own settings decide when it fsyncs.",
             "follower.replication.throttled.rate" => {
                 "Bytes per second that a broker receives for throttled replicas."

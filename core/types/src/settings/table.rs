@@ -86,6 +86,8 @@ pub const LOG_DIR_THROTTLED_RATE: &str = "replica.alter.log.dirs.io.max.bytes.pe
 pub const AUTO_LEADER_REBALANCE: &str = "auto.leader.rebalance.enable";
 /// Whether a Kafka client's Metadata request may create topics.
 pub const AUTO_CREATE: &str = "auto.create.topics.enable";
+/// The size of a response to Kafka's Fetch, which its first batch may exceed.
+pub const FETCH_BYTES: &str = "fetch.max.bytes";
 /// Whether topics can be deleted.
 pub const TOPIC_DELETION: &str = "delete.topic.enable";
 /// The session timeout in a group of Kafka's `consumer` protocol.
@@ -150,6 +152,7 @@ pub static ALL: &[Definition] = &[
     native("erasure.files.ms", Kind::Millis(1000, YEAR_MS), "3600000").for_cluster("ERASURE_FILES_MS"),
     native("erasure.rewrite.ms", Kind::Millis(1000, YEAR_MS), WEEK).for_cluster("ERASURE_REWRITE_MS"),
     kafka("errors.deadletterqueue.group.enable", Kind::Boolean, "false"),
+    broker(FETCH_BYTES, Kind::Int(1024, i32::MAX), "16777216").for_brokers(),
     kafka("file.delete.delay.ms", Kind::Long(0), "60000")
         .broker_name("log.segment.delete.delay.ms")
         .for_brokers()
@@ -415,6 +418,8 @@ impl Definition {
     #[must_use]
     pub fn kind_in(&self, scope: Scope) -> Kind {
         match self.kind {
+            // A broker's local limit of -2 evicts nothing, like -1.
+            Kind::Long(-2) if scope == Scope::Cluster => self.kind,
             Kind::Long(min) if min < 0 && scope != Scope::Topic => LIMIT,
             kind => kind,
         }

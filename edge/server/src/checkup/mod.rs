@@ -107,6 +107,8 @@ impl Checkup {
         }
         let overridden = node.overridden_settings();
         report.shared_settings = settings::shared(&self.configured, &overridden);
+        let kept_bytes = node.default_retention_bytes().map(|bytes| bytes.to_string());
+        report.shared_settings.insert(types::settings::RETENTION_BYTES.to_owned(), kept_bytes);
         measured.extend(settings::check_shared(&report.shared_settings, &overridden, self.requires_login));
         report.is_pending = measured.iter().any(|finding| finding.status == Status::Unknown);
         report.time_ms = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;

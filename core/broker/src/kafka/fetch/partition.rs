@@ -12,6 +12,7 @@ use metadata::vnode::Link;
 use storage::format::batch::Batch;
 use types::cursor::SpanPosition;
 use types::settings::TopicCompression;
+use types::settings::{Defaults, FETCH_BYTES};
 use types::{KeySpan, Offset, RangeId, limits};
 
 use super::{projection, start_of};
@@ -105,7 +106,11 @@ fn is_nearly_used(bytes: usize, limit: usize) -> bool {
 }
 
 impl Totals {
-    pub(super) fn new(&Fetch { bytes_min, bytes_max, accepts_zstd, .. }: &Fetch) -> Self {
+    pub(super) fn new(
+        &Fetch { bytes_min, bytes_max, accepts_zstd, .. }: &Fetch,
+        defaults: &Defaults,
+    ) -> Self {
+        let bytes_max = defaults.number(FETCH_BYTES).map_or(bytes_max, |limit| bytes_max.min(limit as usize));
         Self { bytes_min, bytes_max: bytes_max.min(REPLY_BYTES_MAX), accepts_zstd, ..Self::default() }
     }
 

@@ -109,7 +109,7 @@ impl ActiveFetch {
             ticket,
             topics,
             partitions,
-            totals: Totals::new(request),
+            totals: Totals::new(request, deps.ctx.meta.defaults()),
             due: (first..count).chain(0..first).collect(),
             queued: VecDeque::new(),
             unwatched: Vec::new(),

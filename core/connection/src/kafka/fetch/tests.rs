@@ -380,6 +380,17 @@ fn change_of_the_timestamp_type_leaves_stored_records_alone() {
 }
 
 #[test]
+fn broker_limits_the_size_of_a_fetch() {
+    let limit = types::settings::Settings::default().with(types::settings::FETCH_BYTES, 1024);
+    let mut it = Fixture::with(|config| config.kafka.defaults = limit);
+    it.create("t", 1, None);
+    for _ in 0..2 {
+        it.produce("t", 0, Codec::None, &[1; 200]);
+    }
+    assert_eq!(decode(&it.fetch_one(12, ("t", 0, 0))).records.len(), 200);
+}
+
+#[test]
 fn deletion_moves_the_start_within_the_log() {
     let mut it = Fixture::new(1);
     it.create("compact", 1, Some(("cleanup.policy", "compact")));

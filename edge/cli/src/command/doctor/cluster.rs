@@ -157,21 +157,21 @@ fn replication(status: &ClusterStatus, topics: &Topics) -> Vec<Finding> {
 
 fn retention(nodes: &[&Examined], topics: &Topics) -> Vec<Finding> {
     let mut check = topic_check("retention", topics);
-    let is_set = |limit: &str| {
-        let name = format!("MALACHI_RETENTION_MAX_{limit}");
-        nodes.iter().all(|node| node.shared_settings.get(&name).is_some_and(Option::is_some))
-    };
-    let has_node_limit = is_set("NODE_BYTES");
+    let is_shared =
+        |name: &str| nodes.iter().all(|node| node.shared_settings.get(name).is_some_and(Option::is_some));
+    let is_set = |limit: &str| is_shared(&format!("MALACHI_RETENTION_MAX_{limit}"));
+    // A topic's report shows neither of these.
+    let has_size_default = is_set("NODE_BYTES") || is_shared(types::settings::RETENTION_BYTES);
     let fix =
         "set retention.ms or retention.node.bytes with `malachi config set`, or bind a policy with a limit";
-    let is_unlimited = |policy: &TopicPolicy| keeps_everything(policy, has_node_limit);
+    let is_unlimited = |policy: &TopicPolicy| keeps_everything(policy, has_size_default);
     // A policy that turns the age limit off is a decision, and not an oversight.
     let is_chosen = |policy: &TopicPolicy| {
         matches!(policy.settings.max_age_ms.from, PolicySource::Policy | PolicySource::Topic)
     };
     if let Some(names) = matching(topics, |policy| is_unlimited(policy) && !is_chosen(policy)) {
         check.add(Fail, format!("topics that grow until the disk is full: {names}"), fix);
-    } else if !has_node_limit && !["AGE_MS", "BYTES", "TOPIC_BYTES"].into_iter().any(is_set) {
+    } else if !has_size_default && !["AGE_MS", "BYTES", "TOPIC_BYTES"].into_iter().any(is_set) {
         check.add(Warn, "a new topic has no limit", fix);
     }
     if let Some(names) = matching(topics, |policy| is_unlimited(policy) && is_chosen(policy)) {
@@ -181,14 +181,14 @@ fn retention(nodes: &[&Examined], topics: &Topics) -> Vec<Finding> {
     check.or_pass("existing and new topics have an age or size limit")
 }
 
-fn keeps_everything(policy: &TopicPolicy, has_node_limit: bool) -> bool {
+fn keeps_everything(policy: &TopicPolicy, has_size_default: bool) -> bool {
     let limits = &policy.settings;
     let is_off = |limit: &EffectiveNumber| limit.value.is_none();
     let sizes = [&limits.max_bytes, &limits.max_topic_bytes];
     let expires = !is_off(&limits.max_age_ms) || !is_off(&limits.unread_max_age_ms);
-    let is_in_node_limit =
-        has_node_limit && sizes.iter().all(|size| matches!(size.from, PolicySource::Default));
-    !expires && !is_in_node_limit && sizes.into_iter().all(is_off)
+    let inherits_size =
+        has_size_default && sizes.iter().all(|size| matches!(size.from, PolicySource::Default));
+    !expires && !inherits_size && sizes.into_iter().all(is_off)
 }
 
 fn settings(nodes: &[&Examined]) -> Vec<Finding> {
