@@ -10,6 +10,9 @@
 
 mod admin;
 mod api_versions;
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod authorization_tests;
 mod call;
 mod consumer_groups;
 mod credentials;

@@ -25,9 +25,9 @@ use wire::Reason;
 use super::{Call, Failure, RETRY_MS_MAX, ask, change, deadline, each, ensure, status};
 
 /// In a filter, selects every resource type, pattern type, operation or permission.
-pub(super) const ANY: i8 = 1;
+const ANY: i8 = 1;
 /// As a filter's pattern type, selects the patterns that match its name.
-pub(super) const MATCH: i8 = 2;
+const MATCH: i8 = 2;
 /// The approximate memory of an ACL in a response, without its strings.
 const ACL_BYTES: usize = 150;
 
