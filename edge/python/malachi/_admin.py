@@ -199,7 +199,7 @@ class Admin:
         await self._result(self._native().revoke_acl(user, operation, pattern), user=user)
 
     async def list_acls(self, user: str) -> list[AclEntry]:
-        """Returns a user's ACL entries, unsorted."""
+        """Returns a user's grants, unsorted. `malachi acl list` also shows deny rules and other ACLs."""
         return list(await self._result(self._native().list_acls(user), user=user))
 
     async def describe_cluster(self) -> Cluster:

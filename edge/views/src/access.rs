@@ -4,6 +4,8 @@
 //! enums list the known values for the OpenAPI document.
 
 use serde::{Deserialize, Serialize};
+use types::acl::{Effect, GrantKind, Rule};
+use types::collections::SortedSet;
 use utoipa::ToSchema;
 use wire::response;
 
@@ -80,6 +82,71 @@ impl From<response::Grant> for AclEntry {
     fn from(grant: response::Grant) -> Self {
         Self { operation: text(grant.operation), resource: text(grant.pattern) }
     }
+}
+
+/// An ACL rule, in Kafka's model.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct AclRule {
+    /// `allow` or `deny`.
+    pub effect: String,
+    /// `User:*` stands for every user.
+    pub principal: String,
+    /// Such as `read`, `alter_configs` or `all`.
+    pub operation: String,
+    /// Such as `topic`, `group`, `transactional_id` or `cluster`.
+    pub resource_type: String,
+    /// `literal` or `prefixed`.
+    pub pattern_type: String,
+    /// The literal name `*` matches every resource.
+    pub name: String,
+    /// The client's IP address, or `*`.
+    pub host: String,
+    /// The grant that this rule is a part of.
+    #[schema(required)]
+    pub grant: Option<String>,
+}
+
+impl From<&Rule> for AclRule {
+    fn from(rule: &Rule) -> Self {
+        Self {
+            effect: rule.effect.to_string(),
+            principal: rule.principal.to_string(),
+            operation: rule.operation.to_string(),
+            resource_type: rule.resource.to_string(),
+            pattern_type: rule.pattern.to_string(),
+            name: rule.name.to_string(),
+            host: rule.host.to_string(),
+            grant: rule.grant.map(|grant| grant.to_string()),
+        }
+    }
+}
+
+/// Those of `rules` that the user's grants do not stand for.
+pub fn rules_beyond(username: &str, grants: &[AclEntry], rules: Vec<Rule>) -> SortedSet<Rule> {
+    let mut rules = SortedSet::from_iter(rules);
+    for grant in grants {
+        for part in rules_of(username, &grant.operation, &grant.resource) {
+            rules.remove(&part);
+        }
+    }
+    rules
+}
+
+/// Names one of the user's `rules` that works against a change: a deny rule after a grant, or an allow rule after
+/// a revocation.
+pub fn rule_warning(rules: &[Rule], against: Effect, operation: &str, pattern: &str) -> Option<String> {
+    let main = rules_of("", operation, pattern).into_iter().next()?;
+    let rule = rules.iter().find(|rule| {
+        rule.effect == against
+            && rule.resource == main.resource
+            && rule.operations().contains(main.operation)
+            && rule.covers(&main.name)
+    })?;
+    Some(format!("another rule still applies: {rule}"))
+}
+
+fn rules_of(username: &str, operation: &str, pattern: &str) -> Vec<Rule> {
+    GrantKind::from_name(operation).and_then(|kind| kind.rules(username, pattern).ok()).unwrap_or_default()
 }
 
 /// Says why granting or revoking `operation` does not change what `username` may do, if that is so.

@@ -13,6 +13,16 @@ type Acl = Schema<"AclEntry">;
 
 const ROUTE = "/api/v1/users/{username}/acls";
 
+const RULE_COLUMNS: ColumnDef<Schema<"AclRule">>[] = [
+  { header: "Effect", accessorKey: "effect" },
+  { header: "Principal", accessorKey: "principal" },
+  { header: "Operation", accessorKey: "operation" },
+  { header: "Resource", accessorKey: "resource_type" },
+  { header: "Pattern", accessorKey: "pattern_type" },
+  { header: "Name", cell: ({ row }) => <Code>{row.original.name}</Code> },
+  { header: "Host", accessorKey: "host" },
+];
+
 export function Acls({ username, onClose }: { username: string; onClose: () => void }) {
   useReturnFocus();
   const paging = usePaging(25, "acls_after");
@@ -62,7 +72,7 @@ export function Acls({ username, onClose }: { username: string; onClose: () => v
       opened
       onClose={onClose}
       title={`ACLs of ${username}`}
-      size="lg"
+      size="xl"
       padding="lg"
       closeOnEscape={!revoking}
       trapFocus={!revoking}
@@ -122,6 +132,7 @@ export function Acls({ username, onClose }: { username: string; onClose: () => v
           flush
           empty={(page) =>
             page.acls.length === 0 &&
+            !page.rules &&
             !paging.after && (
               <Empty icon={KeyRound} title="No ACLs">
                 Only the user's permissions give it access to records.
@@ -131,11 +142,17 @@ export function Acls({ username, onClose }: { username: string; onClose: () => v
         >
           {(page) => (
             <>
-              <DataTable label="ACLs" columns={columns} rows={page.acls} />
+              {page.acls.length > 0 && <DataTable label="ACLs" columns={columns} rows={page.acls} />}
               <Pager paging={paging} next={page.next} />
+              {page.rules && <DataTable label="Other rules" columns={RULE_COLUMNS} rows={page.rules} />}
             </>
           )}
         </Panel>
+        {acls.data?.rules && (
+          <Notice tone="info">
+            Change rules with <Code>malachi acl</Code> or Kafka's tools. A deny rule beats every grant.
+          </Notice>
+        )}
       </Stack>
       {revoking && (
         <Confirm

@@ -1,24 +1,32 @@
-//! `malachi acl`: manages access to single topics and consumer groups.
+//! `malachi acl`: manages ACL rules, and the grants that are short for some.
 
+use std::net::IpAddr;
 use std::process::ExitCode;
 
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use client::Client;
+use types::acl::{Effect, Filter, Operation, PatternType, Resource, Rule, WILDCARD};
 use types::collections::SharedSort;
 use views::access;
 
 use crate::connect::{self, ConnectArgs};
-use crate::print;
+use crate::failure;
+use crate::print::{self, Table};
 
 /// Subcommands of `acl`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// List a user's ACL entries
+    /// List all ACL rules, or a user's grants and the other rules that apply to that user
     #[command(visible_alias = "ls")]
     List(List),
     /// Allow a user to produce to, consume from or manage matching topics, or to use matching consumer groups
     Grant(AclEntry),
-    /// Remove an ACL entry from a user
+    /// Remove a grant from a user
     Revoke(AclEntry),
+    /// Add a rule that allows or denies one of Kafka's operations, on every protocol
+    Add(RuleArgs),
+    /// Remove a rule, even if it is part of a grant
+    Remove(RuleArgs),
 }
 
 /// Arguments of `acl list`.
@@ -26,7 +34,7 @@ pub(crate) enum Command {
 pub(crate) struct List {
     /// User name
     #[arg(value_name = "USER")]
-    name: String,
+    name: Option<String>,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -52,24 +60,98 @@ pub(crate) struct AclEntry {
     connect: ConnectArgs,
 }
 
+/// Arguments of `acl add` and `acl remove`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct RuleArgs {
+    /// A deny rule beats everything but the admin permission
+    #[arg(value_parser = PossibleValuesParser::new(Effect::ALL.map(Effect::name))
+        .try_map(|name| Effect::from_name(&name).ok_or("unknown effect")))]
+    effect: Effect,
+    /// User name, or '*' for every user
+    #[arg(value_name = "USER")]
+    name: String,
+    /// Operation
+    #[arg(value_parser = PossibleValuesParser::new(Operation::ALL.map(Operation::name))
+        .try_map(|name| Operation::from_name(&name).ok_or("unknown operation")))]
+    operation: Operation,
+    #[command(flatten)]
+    resource: ResourceArgs,
+    /// Only for clients with this IP address (default: any)
+    #[arg(long, value_name = "ADDRESS")]
+    from: Option<String>,
+    /// Take a final '*' as part of the name
+    #[arg(long)]
+    literal: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+#[derive(Debug, clap::Args)]
+#[group(required = true, multiple = false)]
+struct ResourceArgs {
+    /// Topic name, or a prefix followed by '*'
+    #[arg(long, value_name = "PATTERN")]
+    topic: Option<String>,
+    /// Consumer group name, or a prefix followed by '*'
+    #[arg(long, value_name = "PATTERN")]
+    group: Option<String>,
+    /// Transactional id, or a prefix followed by '*'
+    #[arg(long, value_name = "PATTERN")]
+    transactional_id: Option<String>,
+    /// The cluster itself
+    #[arg(long)]
+    cluster: bool,
+}
+
+impl RuleArgs {
+    fn rule(&self) -> Rule {
+        let resource = match &self.resource {
+            ResourceArgs { cluster: true, .. } => Resource::Cluster,
+            ResourceArgs { group: Some(name), .. } => Resource::Group(name.as_bytes()),
+            ResourceArgs { transactional_id: Some(name), .. } => Resource::TransactionalId(name.as_bytes()),
+            ResourceArgs { topic, .. } => Resource::Topic(topic.as_deref().unwrap_or_default().as_bytes()),
+        };
+        let (pattern, name) = match resource.name().strip_suffix(b"*") {
+            Some(prefix) if !prefix.is_empty() && !self.literal => (PatternType::Prefixed, prefix),
+            _ => (PatternType::Literal, resource.name()),
+        };
+        // A principal that is copied from a list must not become a rule that matches nobody.
+        let user = self.name.strip_prefix(types::acl::USER_PREFIX).unwrap_or(&self.name);
+        Rule {
+            effect: self.effect,
+            pattern,
+            host: self.from.as_deref().unwrap_or(WILDCARD).into(),
+            ..Rule::allow(user, self.operation, resource.named(name))
+        }
+    }
+}
+
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::List(args) => list(args).await,
         Command::Grant(args) => grant(args).await,
         Command::Revoke(args) => revoke(args).await,
+        Command::Add(args) => add(args).await,
+        Command::Remove(args) => remove(args).await,
     }?;
     Ok(ExitCode::SUCCESS)
 }
 
 async fn list(args: List) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
-    let grants = client.list_acls(&args.name).await?;
+    let Some(user) = &args.name else {
+        return print_rules(&client.rules(&Filter::default()).await?, args.json);
+    };
+    let grants = client.list_acls(user).await?;
     let mut entries: Vec<_> = grants.into_iter().map(access::AclEntry::from).collect();
     entries.shared_sort();
+    let others = access::rules_beyond(user, &entries, rules_for(&client, user).await?);
     if args.json {
-        return Ok(print::json(&entries)?);
+        let grants = entries.iter().map(|entry| serde_json::json!(entry));
+        let rules = others.iter().map(|rule| serde_json::json!(access::AclRule::from(rule)));
+        return Ok(print::json(&Vec::from_iter(grants.chain(rules)))?);
     }
-    if entries.is_empty() {
+    if entries.is_empty() && others.is_empty() {
         return print::empty_placeholder("(no acls)");
     }
     let separator = print::separator();
@@ -78,13 +160,71 @@ async fn list(args: List) -> anyhow::Result<()> {
         let pattern = print::printable(resource);
         print::line(&format_args!("{operation}{separator}{pattern}"))?;
     }
+    for rule in &others {
+        print::line(&format_args!("rule{separator}{}", print::printable(&rule.to_string())))?;
+    }
     Ok(())
+}
+
+/// The user's own rules, and those for every user.
+async fn rules_for(client: &Client, user: &str) -> Result<Vec<Rule>, client::Error> {
+    let mut rules = client.rules(&Filter::of_user(user)).await?;
+    rules.extend(client.rules(&Filter::of_user(WILDCARD)).await?);
+    Ok(rules)
+}
+
+pub(super) fn print_rules(rules: &[Rule], as_json: bool) -> anyhow::Result<()> {
+    let rules = Vec::from_iter(rules.iter().map(access::AclRule::from));
+    if as_json {
+        return Ok(print::json(&rules)?);
+    }
+    let mut table =
+        Table::new(&["EFFECT", "PRINCIPAL", "OPERATION", "RESOURCE", "PATTERN", "NAME", "HOST", "GRANT"]);
+    for rule in rules {
+        let grant = rule.grant.unwrap_or_else(|| "-".to_owned());
+        table.row(vec![
+            rule.effect,
+            rule.principal,
+            rule.operation,
+            rule.resource_type,
+            rule.pattern_type,
+            rule.name,
+            rule.host,
+            grant,
+        ]);
+    }
+    Ok(table.print("(no acls)")?)
+}
+
+async fn add(args: RuleArgs) -> anyhow::Result<()> {
+    let rule = args.rule();
+    rule.validate().map_err(failure::usage)?;
+    let can_match = &*rule.host == WILDCARD || rule.host.parse::<IpAddr>().is_ok();
+    anyhow::ensure!(can_match, failure::usage("--from takes one IP address, not a name or a network"));
+    let client = args.connect.open(connect::ADMIN).await?;
+    client.add_rules(std::slice::from_ref(&rule)).await?;
+    if let Some(user) = rule.user().filter(|user| *user != WILDCARD) {
+        warn_about_account(&client, user, rule.resource.name()).await;
+    }
+    Ok(print::line(&format_args!("added: {}", print::printable(&rule.to_string())))?)
+}
+
+async fn remove(args: RuleArgs) -> anyhow::Result<()> {
+    let wanted = args.rule();
+    let client = args.connect.open(connect::ADMIN).await?;
+    let mut rules =
+        client.rules(&Filter { principal: Some(wanted.principal.clone()), ..Filter::default() }).await?;
+    rules.retain(|rule| Rule { grant: None, ..rule.clone() } == wanted);
+    let shown = print::printable(&wanted.to_string());
+    anyhow::ensure!(!rules.is_empty(), failure::usage(format!("`malachi acl list` has no rule to {shown}")));
+    client.remove_rules(&rules).await?;
+    Ok(print::line(&format_args!("removed: {shown}"))?)
 }
 
 async fn grant(args: AclEntry) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
     client.grant_acl(&args.name, &args.operation, &args.pattern).await?;
-    warn_if_ineffective(&client, &args).await;
+    warn_if_ineffective(&client, &args, Effect::Deny).await;
     let AclEntry { name, operation, pattern, .. } = &args;
     if operation == "group" && pattern != "*" {
         print::note(&"Note: the matching groups are now closed to users without a grant for them");
@@ -95,7 +235,7 @@ async fn grant(args: AclEntry) -> anyhow::Result<()> {
 async fn revoke(args: AclEntry) -> anyhow::Result<()> {
     let client = args.connect.open(connect::ADMIN).await?;
     client.revoke_acl(&args.name, &args.operation, &args.pattern).await?;
-    warn_if_ineffective(&client, &args).await;
+    warn_if_ineffective(&client, &args, Effect::Allow).await;
     let AclEntry { name, operation, pattern, .. } = &args;
     if operation == "group" {
         print::note(
@@ -107,9 +247,18 @@ async fn revoke(args: AclEntry) -> anyhow::Result<()> {
 }
 
 /// The change is already made, so a failure of this lookup is ignored.
-async fn warn_if_ineffective(client: &Client, entry: &AclEntry) {
-    if let Ok(page) = client.describe_users(entry.name.as_bytes(), 1).await
-        && let Some(warning) = access::acl_warning(&page, &entry.name, &entry.operation)
+async fn warn_if_ineffective(client: &Client, entry: &AclEntry, against: Effect) {
+    warn_about_account(client, &entry.name, &entry.operation).await;
+    if let Ok(rules) = rules_for(client, &entry.name).await
+        && let Some(warning) = access::rule_warning(&rules, against, &entry.operation, &entry.pattern)
+    {
+        print::note(&format_args!("warning: {}", print::printable(&warning)));
+    }
+}
+
+async fn warn_about_account(client: &Client, user: &str, operation: &str) {
+    if let Ok(page) = client.describe_users(user.as_bytes(), 1).await
+        && let Some(warning) = access::acl_warning(&page, user, operation)
     {
         print::note(&format_args!("warning: {warning} (see `malachi user --help`)"));
     }

@@ -126,10 +126,10 @@ pub(crate) enum Command {
     /// Manage users, passwords and roles
     #[command(subcommand)]
     User(user::Command),
-    /// Manage per-topic access control lists
+    /// Manage access control lists
     ///
-    /// ACL entries only allow access. A user with the produce or consume permission has that access to every
-    /// topic, unless the broker sets MALACHI_ACL_STRICT.
+    /// A grant is short for a few allow rules. A user with the produce or consume permission has that access to every
+    /// topic, unless a rule denies it or the broker sets MALACHI_ACL_STRICT.
     #[command(subcommand)]
     Acl(acl::Command),
     /// Limit the rates of users, client ids and addresses

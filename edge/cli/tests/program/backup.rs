@@ -114,6 +114,7 @@ fn a_restore_keeps_order_times_positions_and_access() {
         "user create ann a-long-enough-secret",
         "acl grant ann consume t",
         "acl grant nobody-yet group reserved",
+        "acl add deny * all --topic secret* --from 10.0.0.1",
     ] {
         ok(&source, line);
     }
@@ -144,7 +145,7 @@ fn a_restore_keeps_order_times_positions_and_access() {
     for group in [None, Some("slow"), Some("fast")] {
         assert_eq!(history(&target, group), history(&source, group));
     }
-    for line in ["user list", "acl list ann", "acl list nobody-yet", "policy list", "range list empty"] {
+    for line in ["user list", "acl list ann", "acl list", "policy list", "range list empty"] {
         assert_eq!(ok(&target, line), ok(&source, line));
     }
     runtime().block_on(async {

@@ -543,7 +543,7 @@ impl Client {
         self.call_empty(Request::RevokeAcl(acl(username, operation, pattern))).await
     }
 
-    /// Returns a user's ACL grants, unsorted.
+    /// Returns a user's ACL grants, unsorted. [`Client::rules`] also has the rules that are no grant.
     pub async fn list_acls(&self, username: &str) -> Result<Vec<Grant>, Error> {
         let payload = self.call(Request::ListAcls { username: text(username) }).await?;
         let Payload::Grants(grants) = payload else { return Err(unexpected_payload()) };

@@ -5,10 +5,13 @@ use std::net::IpAddr;
 use axum::http::StatusCode;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use types::acl::{Effect, Filter, Rule, WILDCARD};
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
-use views::access::{AclEntry, AclOperation, Lockout, Permission, Role, User, acl_warning};
+use views::access::{
+    AclEntry, AclOperation, AclRule, Lockout, Permission, Role, User, acl_warning, rule_warning, rules_beyond,
+};
 use views::wire_name;
 use wire::request::Acl;
 use wire::{Payload, Reason, Request};
@@ -25,6 +28,7 @@ pub(super) fn routes() -> OpenApiRouter<Shared> {
         .routes(routes!(set_permissions))
         .routes(routes!(unlock_user))
         .routes(routes!(list_acls, grant_acl, revoke_acl))
+        .routes(routes!(list_acl_rules))
         .routes(routes!(list_lockouts))
 }
 
@@ -243,7 +247,11 @@ async fn list_lockouts(Admin(caller): Admin, paging: NamePaging) -> Result<Json<
 #[derive(Serialize, ToSchema)]
 pub(crate) struct AclList {
     s: Success,
+    /// The user's grants.
     acls: Vec<AclEntry>,
+    /// The other rules of this user and of `User:*`, deny rules among them. On the first page, and only if there are any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rules: Option<Vec<AclRule>>,
     /// Pass this as `after` to get the next page. Absent on the last page.
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<String>,
@@ -259,13 +267,60 @@ pub(crate) async fn list_acls(
     paging: NamePaging,
 ) -> Result<Json<AclList>, ApiError> {
     let Payload::Grants(grants) =
-        caller.request(Request::ListAcls { username: Some(username.into()) }).await?
+        caller.request(Request::ListAcls { username: Some(username.clone().into()) }).await?
     else {
         return Err(ApiError::unexpected_reply());
     };
     let acls: Vec<_> = grants.into_iter().map(AclEntry::from).collect();
+    let mut rules = None;
+    if paging.after.is_none() {
+        let others = rules_beyond(&username, &acls, rules_for(&mut caller, &username).await?);
+        rules = (!others.is_empty()).then(|| others.iter().map(AclRule::from).collect());
+    }
     let (acls, next) = paging.select(acls, |acl| format!("{}:{}", acl.operation, acl.resource));
-    Ok(Json(AclList { s: Success::Ok, acls, next }))
+    Ok(Json(AclList { s: Success::Ok, acls, rules, next }))
+}
+
+#[derive(Serialize, ToSchema)]
+struct AclRuleList {
+    s: Success,
+    rules: Vec<AclRule>,
+    /// Pass this as `after` to get the next page. Absent on the last page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+}
+
+/// List the ACL rules of all principals
+#[utoipa::path(get, path = "/api/v1/acls", tag = "access", params(NamePaging),
+    responses((status = 200, description = "A page of rules", body = AclRuleList)))]
+async fn list_acl_rules(Admin(mut caller): Admin, paging: NamePaging) -> Result<Json<AclRuleList>, ApiError> {
+    let rules = select_rules(&mut caller, Filter::default()).await?;
+    let key = |rule: &Rule| format!("{rule} {}", rule.grant.map_or("-", |grant| grant.name()));
+    let (rules, next) = paging.select(rules, key);
+    Ok(Json(AclRuleList { s: Success::Ok, rules: rules.iter().map(AclRule::from).collect(), next }))
+}
+
+/// The user's own rules, and those for every user.
+async fn rules_for(caller: &mut Caller, user: &str) -> Result<Vec<Rule>, ApiError> {
+    let mut rules = select_rules(caller, Filter::of_user(user)).await?;
+    rules.extend(select_rules(caller, Filter::of_user(WILDCARD)).await?);
+    Ok(rules)
+}
+
+async fn select_rules(caller: &mut Caller, filter: Filter) -> Result<Vec<Rule>, ApiError> {
+    let mut rules = Vec::new();
+    let mut after = None;
+    loop {
+        let request = Request::ListRules { filter: Box::new(filter.clone()), after };
+        let Payload::Rules(page) = caller.request(request).await? else {
+            return Err(ApiError::unexpected_reply());
+        };
+        rules.extend(page.rules);
+        after = page.next;
+        if after.is_none() {
+            return Ok(rules);
+        }
+    }
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -292,6 +347,7 @@ impl AclChange {
         caller: &mut Caller,
         user: &str,
         request: fn(Acl) -> Request,
+        against: Effect,
     ) -> Result<Json<AclChanged>, ApiError> {
         let [username, operation, pattern] = [user, &self.operation, &self.pattern].map(wire_name);
         caller.request(request(Acl { username, operation, pattern })).await?;
@@ -300,6 +356,8 @@ impl AclChange {
             Ok(Payload::UserDetails(page)) => acl_warning(&page, user, &self.operation),
             _ => None,
         };
+        let rules = rules_for(caller, user).await.unwrap_or_default();
+        let warning = warning.or(rule_warning(&rules, against, &self.operation, &self.pattern));
         Ok(Json(AclChanged { s: Success::Ok, warning }))
     }
 }
@@ -313,7 +371,7 @@ pub(crate) async fn grant_acl(
     Path(username): Path<String>,
     Json(acl): Json<AclChange>,
 ) -> Result<(StatusCode, Json<AclChanged>), ApiError> {
-    Ok((StatusCode::CREATED, acl.apply(&mut caller, &username, Request::GrantAcl).await?))
+    Ok((StatusCode::CREATED, acl.apply(&mut caller, &username, Request::GrantAcl, Effect::Deny).await?))
 }
 
 /// Remove an ACL entry
@@ -325,5 +383,5 @@ pub(crate) async fn revoke_acl(
     Path(username): Path<String>,
     Json(acl): Json<AclChange>,
 ) -> Result<Json<AclChanged>, ApiError> {
-    acl.apply(&mut caller, &username, Request::RevokeAcl).await
+    acl.apply(&mut caller, &username, Request::RevokeAcl, Effect::Allow).await
 }

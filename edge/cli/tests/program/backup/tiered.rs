@@ -104,6 +104,7 @@ fn a_take_over_checks_first_and_then_fences_the_owner_and_adopts_its_uploads() {
     fill(source);
     ok(source, "user create ann a-long-enough-secret");
     ok(source, "acl grant ann consume t");
+    ok(source, "acl add deny * all --group secret");
     let dir = fold(source);
     let take_over = format!("restore {dir} --take-over");
     refused(target, &format!("{take_over} --topic t"), &["cannot be used with"]);

@@ -69,6 +69,41 @@ fn tenant_diagnoses_its_own_resources_and_an_operator_the_cluster() {
 }
 
 #[test]
+fn deny_rule_is_enforced_and_shown_until_it_is_removed() {
+    let (fixture, api) = with_console(Fixture::new());
+    let _broker = fixture.start();
+    let admin = |line: &str| run(&fixture, ADMIN, line).unwrap();
+    let app = ("app", "app123");
+    let http = api.login(app.0, app.1);
+    admin("topic create orders");
+    admin("acl add deny * all --topic * --from 10.0.0.1");
+    assert_refused(
+        run(&fixture, ADMIN, "acl add deny app all --cluster --from 10.0.0.0/8"),
+        "one IP address",
+    );
+    let rule = "deny app all --topic ord* --from 127.0.0.1";
+    admin(&format!("acl add {rule}"));
+    assert!(admin("acl grant app consume orders").contains("another rule still applies: deny"));
+    assert!(!run(&fixture, app, "topic list").unwrap().contains("orders"));
+    assert_eq!(http.get("/api/v1/topics/orders/records").status, 403);
+
+    let listed = admin("acl list app");
+    let expected = [
+        "consume\torders",
+        "rule\tdeny User:* all on topic \"*\" from 10.0.0.1",
+        "rule\tdeny User:app all on topic prefix \"ord\" from 127.0.0.1",
+    ];
+    assert_eq!(Vec::from_iter(listed.lines()), expected);
+    let console = api.login(ADMIN.0, ADMIN.1);
+    assert_eq!(console.get("/api/v1/users/app/acls").ok()["rules"][1]["pattern_type"], "prefixed");
+    assert_eq!(console.get("/api/v1/acls").ok()["rules"].as_array().unwrap().len(), 4);
+
+    assert!(admin(&format!("acl remove {rule}")).starts_with("removed"));
+    assert!(run(&fixture, app, "topic list").unwrap().contains("orders"));
+    http.get("/api/v1/topics/orders/records").ok();
+}
+
+#[test]
 fn new_user_has_exactly_the_granted_access() {
     let (fixture, api) = with_console(Fixture::new());
     let _broker = fixture.start();

@@ -183,6 +183,7 @@ fn execute(request: Request, state: &mut State) -> Result<Payload, Reason> {
             state.admin.grants.entry(username).or_default().remove(&grant);
             Ok(Payload::Empty)
         }
+        Request::ListRules { .. } => Ok(Payload::Rules(Default::default())),
         Request::ListAcls { username } => {
             let grants = state.admin.grants.get(&username.unwrap_or_default()).into_iter().flatten().cloned();
             let grant = |(operation, pattern)| Grant { operation: Some(operation), pattern: Some(pattern) };

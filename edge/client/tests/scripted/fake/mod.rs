@@ -335,7 +335,6 @@ fn handle(request: Request, state: &mut State) -> Response {
         | Request::ChangeOwnPassword { .. }
         | Request::ImportUser { .. }
         | Request::DescribeUsers { .. }
-        | Request::ListRules { .. }
         | Request::AddRules { .. }
         | Request::RemoveRules { .. }
         | Request::Backup(_)
