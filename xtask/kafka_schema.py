@@ -25,6 +25,7 @@ SOURCE_APIS = {
     "ListGroups": (0, 5),
     "SaslHandshake": (1, 1),
     "ApiVersions": (0, 0),
+    "DescribeAcls": (1, 3),
     "DescribeConfigs": (1, 2),
     "SaslAuthenticate": (0, 1),
     "ConsumerGroupDescribe": (0, 0),

@@ -8,6 +8,7 @@
 //! - No topic is opened before all are compared and have their groups' offsets.
 //! - A group's offsets are never ahead of the copy of what its application wrote before it committed them.
 
+mod acls;
 mod checkpoint;
 mod compare;
 mod connection;

@@ -124,7 +124,7 @@ impl Source {
     }
 
     /// Asks for all topics, because a request that names one can create it.
-    async fn metadata(&self) -> Result<MetadataResponse> {
+    pub(crate) async fn metadata(&self) -> Result<MetadataResponse> {
         let request = |_| MetadataRequest::default().with_topics(None).with_allow_auto_topic_creation(false);
         let mut last = Error::Unavailable("Kafka lists no brokers".to_owned());
         for address in self.brokers.iter().chain(&self.bootstrap) {

@@ -126,6 +126,22 @@ pub(crate) const SOURCE_RESPONSES: &[(i16, RangeInclusive<i16>, &[Field])] = &[
             (0..=0, Fixed(2)), // MaxVersion
         ]))),
     ]),
+    (29, 1..=3, &[ // DescribeAcls
+        (1..=3, Fixed(4)), // ThrottleTimeMs
+        (1..=3, Fixed(2)), // ErrorCode
+        (1..=3, Text), // ErrorMessage
+        (1..=3, Array(&Struct(&[ // Resources
+            (1..=3, Fixed(1)), // ResourceType
+            (1..=3, Text), // ResourceName
+            (1..=3, Fixed(1)), // PatternType
+            (1..=3, Array(&Struct(&[ // Acls
+                (1..=3, Text), // Principal
+                (1..=3, Text), // Host
+                (1..=3, Fixed(1)), // Operation
+                (1..=3, Fixed(1)), // PermissionType
+            ]))),
+        ]))),
+    ]),
     (32, 1..=2, &[ // DescribeConfigs
         (1..=2, Fixed(4)), // ThrottleTimeMs
         (1..=2, Array(&Struct(&[ // Results

@@ -23,6 +23,10 @@ pub(crate) enum Command {
     /// Only reads Kafka, up to the ends that it has when the command starts. If it is interrupted, run it again
     /// with the same selection. The topics refuse producers until --finish succeeds.
     Kafka(Box<Kafka>),
+    /// Copy all of a Kafka cluster's ACLs, and print them
+    ///
+    /// Removes no rule here. Run it before you take access away in Kafka for the cutover.
+    Acls(Box<Acls>),
     /// Open imported topics to producers when their source is lost for good
     ///
     /// Compares nothing, and cannot be undone. The topics may lack recent records and parts of transactions,
@@ -51,9 +55,8 @@ struct Common {
     connect: ConnectArgs,
 }
 
-/// Arguments of `import kafka`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Kafka {
+struct SourceArgs {
     /// Kafka's bootstrap servers, separated by commas
     #[arg(required = true, value_name = "HOST:PORT", value_delimiter = ',')]
     source: Vec<String>,
@@ -64,6 +67,28 @@ pub(crate) struct Kafka {
     /// Set one client property, such as security.protocol=SSL
     #[arg(long, short = 'X', value_name = "KEY=VALUE")]
     source_property: Vec<String>,
+}
+
+/// Arguments of `import acls`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Acls {
+    #[command(flatten)]
+    kafka: SourceArgs,
+    /// Print Kafka's ACLs, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+/// Arguments of `import kafka`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Kafka {
+    #[command(flatten)]
+    kafka: SourceArgs,
     /// Keep copying until Ctrl-C or SIGTERM
     #[arg(long, conflicts_with_all = ["dry_run", "finish"])]
     follow: bool,
@@ -105,6 +130,7 @@ pub(crate) struct ForceFinish {
 pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Kafka(args) => from_kafka(&args).await,
+        Command::Acls(args) => copy_acls(&args).await,
         Command::ForceFinish(args) => force_finish(&args.common).await,
     }?;
     Ok(ExitCode::SUCCESS)
@@ -124,7 +150,7 @@ async fn from_kafka(args: &Kafka) -> anyhow::Result<()> {
         retry_timeout: args.retry_timeout,
         on_warning: warn,
     };
-    let source = source(args)?;
+    let source = source(&args.kafka)?;
     let mut target = common.connect.options(connect::ADMIN)?;
     let meter = Cell::default();
     let client = common.connect.open_with(&mut target).await?;
@@ -152,7 +178,20 @@ async fn from_kafka(args: &Kafka) -> anyhow::Result<()> {
     Ok(if common.json { print::json(&report) } else { print_report(report) }?)
 }
 
-fn source(args: &Kafka) -> anyhow::Result<Source> {
+async fn copy_acls(args: &Acls) -> anyhow::Result<()> {
+    let rules = source(&args.kafka)?.acls().await.map_err(classify)?;
+    if !args.dry_run {
+        args.connect.open(connect::ADMIN).await?.add_rules(&rules).await?;
+    }
+    if !args.json {
+        print::note(
+            &"Note: groups and transactional ids without a rule are open, unless MALACHI_GROUP_ACL_STRICT is set",
+        );
+    }
+    super::acl::print_rules(&rules, args.json)
+}
+
+fn source(args: &SourceArgs) -> anyhow::Result<Source> {
     let mut properties = Properties::default();
     if let Some(path) = &args.source_config {
         let text =

@@ -34,6 +34,23 @@ async fn append(topic: &TopicImport, offsets: Range<u64>, value: &str) {
     topic.append(0, offsets, batch.finish(None)).await.unwrap();
 }
 
+#[test]
+fn acls_are_imported_as_written() {
+    let [port] = ports::allocate();
+    let source = Fixture::new().with("MALACHI_KAFKA_PORT", &port.to_string());
+    let target = Fixture::new();
+    let _kafka = source.start();
+    let _broker = target.start();
+    source.run("acl add allow * all --topic orders.*").unwrap();
+    source.run("acl add deny CN=shop alter --cluster --from 10.0.0.1").unwrap();
+    let rules = parse(source.run("acl list --json"));
+    assert_eq!(rules.as_array().unwrap().len(), 2);
+    for (option, expected) in [(" --dry-run", json!([])), ("", rules.clone())] {
+        assert_eq!(parse(target.run(&format!("import acls 127.0.0.1:{port} --json{option}"))), rules);
+        assert_eq!(parse(target.run("acl list --json")), expected);
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn import_resumes_and_stops_where_the_clusters_differ() {
     let [port] = ports::allocate();
