@@ -99,7 +99,7 @@ pub struct AclRule {
     pub pattern_type: String,
     /// The literal name `*` matches every resource.
     pub name: String,
-    /// The client's IP address, or `*`.
+    /// The client's IP address or network, or `*`.
     pub host: String,
     /// The grant that this rule is a part of.
     #[schema(required)]

@@ -281,7 +281,9 @@ fn deny_rule_beats_a_global_permission_at_its_host_but_never_an_administrator() 
     let from =
         |host: &str| Rule { host: host.into(), ..Rule::deny("*", Operation::All, Resource::Topic(b"*")) };
     let mut fixture = Fixture::new("producer", false);
-    for (host, code, listed) in [("192.0.2.2", 0, 1), ("192.0.2.1", denial(TOPIC), 0)] {
+    for (host, code, listed) in
+        [("192.0.2.2", 0, 1), ("192.0.2.1", denial(TOPIC), 0), ("192.0.2.0/24", denial(TOPIC), 0)]
+    {
         fixture.set(&[from(host)]);
         assert_eq!(fixture.produce(None), code, "{host}");
         assert_eq!(fixture.call(12, new!(MetadataRequest { topics: None })).topics.len(), listed, "{host}");

@@ -6,7 +6,9 @@
 use std::net::IpAddr;
 use std::ops::Bound;
 
-use types::acl::{Effect, Filter, GrantKind, Operation, Operations, Resource, ResourceType, Rule, WILDCARD};
+use types::acl::{
+    Effect, Filter, GrantKind, Host, Operation, Operations, Resource, ResourceType, Rule, WILDCARD,
+};
 use types::collections::{SortedMap, SortedSet};
 use types::{Codec, limits};
 
@@ -38,17 +40,12 @@ impl Rules {
     /// A client of unknown address matches the host of every deny rule, and of no allow rule.
     #[must_use]
     pub fn matches(&self, user: &str, address: Option<IpAddr>, resource: Resource<'_>) -> Matches {
-        let address = address.map(|address| address.to_canonical());
         let mut found = Matches::default();
         for index in self.indexes(user, resource.kind()) {
             for (rule, host) in index.covering(resource.name()).flatten() {
                 let allows = rule.effect == Effect::Allow;
                 found.is_named |= allows && rule.prefix() != Some("");
-                let applies = match *host {
-                    Host::Any => true,
-                    Host::Address(host) => address.map_or(!allows, |address| address == host),
-                    Host::Nobody => false,
-                };
+                let applies = host.matches(address).unwrap_or(!allows);
                 if applies && allows {
                     found.allowed.insert(rule.operations());
                     if rule.grant.is_none() {
@@ -195,23 +192,6 @@ fn is_reserving(rule: &Rule) -> bool {
     rule.effect == Effect::Allow && rule.operations().contains(operation) && rule.prefix() != Some("")
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Host {
-    Any,
-    Address(IpAddr),
-    Nobody,
-}
-
-impl Host {
-    fn of(rule: &Rule) -> Self {
-        match rule.host.parse::<IpAddr>() {
-            Ok(address) => Self::Address(address.to_canonical()),
-            Err(_) if &*rule.host == WILDCARD => Self::Any,
-            Err(_) => Self::Nobody,
-        }
-    }
-}
-
 /// The rules of one pattern. Never empty.
 type PatternRules = SortedMap<Rule, Host>;
 
@@ -227,7 +207,7 @@ impl Index {
         self.table_of(rule)
             .entry(Self::key_of(rule).to_vec())
             .or_default()
-            .insert(rule.clone(), Host::of(rule));
+            .insert(rule.clone(), Host::parse(&rule.host));
     }
 
     fn remove(&mut self, rule: &Rule) {

@@ -1,11 +1,13 @@
 //! ACL rules as Kafka defines them, and the filters that select them. The numbers are Kafka's.
 
 mod grant;
+mod host;
 
 use std::fmt;
 use std::sync::Arc;
 
 pub use self::grant::{GrantKind, InvalidPattern};
+pub use self::host::Host;
 use crate::{Codec, limits};
 
 /// As a host, a literal resource name or a user name, matches every one.
@@ -25,7 +27,7 @@ pub struct Rule {
     pub pattern: PatternType,
     pub operation: Operation,
     pub effect: Effect,
-    /// An IP address or `*`. Anything else is stored, and matches nobody.
+    /// See [`Host`].
     pub host: Arc<str>,
     /// The grant of several rules that this one belongs to. Grants overlap, and revoking one must leave the others.
     pub grant: Option<GrantKind>,
@@ -43,6 +45,10 @@ pub enum InvalidRule {
          name)"
     )]
     Principal(Arc<str>),
+    #[error("Host pattern cannot be null or empty")]
+    EmptyHost,
+    #[error("Invalid CIDR notation '{0}'")]
+    Network(Arc<str>),
     #[error("A principal, host or resource name has at most {} bytes", limits::KAFKA_ID_BYTES_MAX)]
     TooLong,
 }
@@ -81,6 +87,10 @@ impl Rule {
             Err(InvalidRule::EmptyName)
         } else if !self.principal.contains(':') {
             Err(InvalidRule::Principal(self.principal.clone()))
+        } else if self.host.is_empty() {
+            Err(InvalidRule::EmptyHost)
+        } else if self.host.contains('/') && Host::parse(&self.host) == Host::Nobody {
+            Err(InvalidRule::Network(self.host.clone()))
         } else {
             Ok(())
         }

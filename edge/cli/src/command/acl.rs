@@ -1,11 +1,10 @@
 //! `malachi acl`: manages ACL rules, and the grants that are short for some.
 
-use std::net::IpAddr;
 use std::process::ExitCode;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use client::Client;
-use types::acl::{Effect, Filter, Operation, PatternType, Resource, Rule, WILDCARD};
+use types::acl::{Effect, Filter, Host, Operation, PatternType, Resource, Rule, WILDCARD};
 use types::collections::SharedSort;
 use views::access;
 
@@ -76,7 +75,7 @@ pub(crate) struct RuleArgs {
     operation: Operation,
     #[command(flatten)]
     resource: ResourceArgs,
-    /// Only for clients with this IP address (default: any)
+    /// Only for clients with this IP address, or in a network such as 10.0.0.0/8 (default: any)
     #[arg(long, value_name = "ADDRESS")]
     from: Option<String>,
     /// Take a final '*' as part of the name
@@ -199,8 +198,8 @@ pub(super) fn print_rules(rules: &[Rule], as_json: bool) -> anyhow::Result<()> {
 async fn add(args: RuleArgs) -> anyhow::Result<()> {
     let rule = args.rule();
     rule.validate().map_err(failure::usage)?;
-    let can_match = &*rule.host == WILDCARD || rule.host.parse::<IpAddr>().is_ok();
-    anyhow::ensure!(can_match, failure::usage("--from takes one IP address, not a name or a network"));
+    let can_match = Host::parse(&rule.host) != Host::Nobody;
+    anyhow::ensure!(can_match, failure::usage("--from takes an IP address or a network, not a name"));
     let client = args.connect.open(connect::ADMIN).await?;
     client.add_rules(std::slice::from_ref(&rule)).await?;
     if let Some(user) = rule.user().filter(|user| *user != WILDCARD) {

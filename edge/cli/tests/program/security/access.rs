@@ -77,10 +77,7 @@ fn deny_rule_is_enforced_and_shown_until_it_is_removed() {
     let http = api.login(app.0, app.1);
     admin("topic create orders");
     admin("acl add deny * all --topic * --from 10.0.0.1");
-    assert_refused(
-        run(&fixture, ADMIN, "acl add deny app all --cluster --from 10.0.0.0/8"),
-        "one IP address",
-    );
+    assert_refused(run(&fixture, ADMIN, "acl add deny app all --cluster --from localhost"), "not a name");
     let rule = "deny app all --topic ord* --from 127.0.0.1";
     admin(&format!("acl add {rule}"));
     assert!(admin("acl grant app consume orders").contains("another rule still applies: deny"));
