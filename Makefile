@@ -43,6 +43,7 @@ make bench          Run a benchmark, built with the dist profile:
                       NAME=speed     throughput and latency (default): ROUNDS=n SECONDS_EACH=n ONLY=name
                       NAME=failover  producer pause when a primary is killed: ROUNDS=n
                       NAME=producers  rates and that pause with 100,000 producers: ROUNDS=n SCALE=divisor BASELINE=binary
+                      NAME=acls       produce rates with 2,000 ACLs and 500 quotas against none: ROUNDS=n SCALE=divisor
                       NAME=restart   recovery time after a kill: SEGMENTS=n
                       NAME=scale     many ranges, topics and connections: SCALE=divisor
                       NAME=ranges    many ranges against few: ROUNDS=n ONLY=name BASELINE=binary

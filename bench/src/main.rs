@@ -3,6 +3,7 @@
 //! `broker` and `cluster` start the processes, `probe` reports their resource usage, and `loadtest` runs
 //! `malachi loadtest`. Written records are read back, and a benchmark fails if any are missing.
 
+mod acls;
 mod broker;
 mod cluster;
 mod compaction;
@@ -47,6 +48,7 @@ enum Benchmark {
     Producers,
     Compaction,
     Tier,
+    Acls,
 }
 
 /// Reads a numeric environment variable, which is how `make` passes its variables.
@@ -73,6 +75,7 @@ async fn main() -> Result<(), client::Error> {
         Benchmark::Speed => speed::run(&program).await,
         Benchmark::Compaction => compaction::run(&program).await,
         Benchmark::Tier => tier::run(&program).await,
+        Benchmark::Acls => acls::run(&program).await,
         Benchmark::Costs => costs::run(&program).await,
         Benchmark::Scale => scale::run(&program).await,
         Benchmark::Ranges => ranges::run(&program).await,

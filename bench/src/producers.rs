@@ -19,7 +19,7 @@ use crate::cluster::{Cluster, NODES};
 use crate::probe::print_line;
 use crate::{loadtest, retry, setting};
 
-const TOPIC: &str = "t";
+pub(crate) const TOPIC: &str = "t";
 const VALUE_BYTES: usize = 1000;
 const CONNECTIONS: u64 = 4;
 /// Requests in flight on each connection.
@@ -36,7 +36,7 @@ const RESPONSE_BYTES: usize = OFFSET_AT + 20;
 type Results = BTreeMap<String, [Vec<f64>; 2]>;
 
 /// Request `n` has one record with the key `n`, and belongs to connection `n % CONNECTIONS`.
-struct Workload {
+pub(crate) struct Workload {
     producers: u64,
     batches: u64,
     /// What precedes the batch in every request.
@@ -72,7 +72,7 @@ fn batch(number: u64, id: i64, sequence: u64) -> bytes::Bytes {
 }
 
 impl Workload {
-    fn new(producers: u64, batches: u64) -> Self {
+    pub(crate) fn new(producers: u64, batches: u64) -> Self {
         let producers = producers.next_multiple_of(CONNECTIONS);
         let sample = batch(0, 0, 0);
         let mut topic = TopicProduceData::default().with_name(kafka::string(TOPIC).into());
@@ -90,7 +90,7 @@ impl Workload {
     }
 
     /// Returns the offset of each request.
-    fn send_all(&self, port: u16) -> Vec<u64> {
+    pub(crate) fn send_all(&self, port: u16) -> Vec<u64> {
         let send = |requests: &[u8]| {
             let socket = connect(port);
             let mut offsets = Vec::new();
@@ -140,7 +140,7 @@ fn connect(port: u16) -> TcpStream {
     socket
 }
 
-async fn read_back(client: &Client, offsets: &[u64]) -> Result<(), Error> {
+pub(crate) async fn read_back(client: &Client, offsets: &[u64]) -> Result<(), Error> {
     let mut fetch = Fetch { topic: Some(TOPIC.into()), max: 1000, ..Fetch::default() };
     let mut offset = 0;
     let mut found = 0;
