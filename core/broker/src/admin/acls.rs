@@ -9,6 +9,7 @@ use wire::response::RulePage;
 use super::{Outcome, page, propose_cluster};
 use crate::api::event::RequestId;
 use crate::context::Context;
+use crate::metadata::Catalog;
 use crate::runtime::tags::admin::ClusterChange;
 
 /// The rules that one request looks at, whether its filter selects them or not.
@@ -16,7 +17,7 @@ const VISITED_MAX: usize = 4096;
 
 /// A page that fits in `bytes_max`. It may be empty although more follow.
 pub(super) fn list(
-    ctx: &Context,
+    meta: &Catalog,
     filter: &Filter,
     after: Option<&Rule>,
     bytes_max: usize,
@@ -24,7 +25,7 @@ pub(super) fn list(
     let mut rules = Vec::new();
     let mut bytes = page::REPLY_OVERHEAD_BYTES;
     let mut last = None;
-    for (visited, rule) in ctx.meta.cluster().rules().candidates(filter, after).enumerate() {
+    for (visited, rule) in meta.cluster().rules().candidates(filter, after).enumerate() {
         // The rule may be sent twice: in the list, and as the place to continue.
         if visited == VISITED_MAX || bytes + 2 * rule.encoded_len() > bytes_max {
             let next = Rule::clone(last.ok_or(Reason::Unsupported)?);
@@ -47,7 +48,7 @@ pub(super) fn change(
 ) -> Outcome {
     // No table has more, and they might not fit a Raft entry.
     if rules.iter().map(Rule::encoded_len).sum::<usize>() > limits::ACL_BYTES_MAX {
-        return Err(Reason::Overloaded);
+        return Err(Reason::InvalidAcl);
     }
     propose_cluster(ctx, id, &command(rules), ClusterChange::Plain)
 }

@@ -443,7 +443,7 @@ impl Admin {
             R::AddRules { rules } => acls::change(ctx, id, Command::AddRules, rules),
             R::RemoveRules { rules } => acls::change(ctx, id, Command::RemoveRules, rules),
             R::ListRules { filter, after } => ready(Payload::Rules(acls::list(
-                ctx,
+                &ctx.meta,
                 &filter,
                 after.as_deref(),
                 ctx.rt.config.frame_bytes_max,

@@ -13,6 +13,7 @@ use types::acl::{GrantKind, Operations, ResourceType};
 use super::access::session_user;
 use crate::api::session::{Operation, Permissions, Resource, Role, Session};
 use crate::context::Context;
+use crate::metadata::Catalog;
 
 pub(crate) fn authorize(
     ctx: &Context,
@@ -67,7 +68,7 @@ pub(crate) fn is_denied(
     Rights::of(ctx, session, resource).rules.denied.contains(operation)
 }
 
-/// Whether a rule or a role shows the group or transactional id, whoever uses it.
+/// Whether a rule or a role shows the group or transactional id, also while another user has it.
 pub(crate) fn monitors(ctx: &Context, session: &Session, resource: Resource<'_>) -> bool {
     Rights { is_open: false, ..Rights::of(ctx, session, resource) }
         .permits(Operation::Describe, Some(Role::Viewer))
@@ -75,14 +76,24 @@ pub(crate) fn monitors(ctx: &Context, session: &Session, resource: Resource<'_>)
 
 /// Whether the operation is authorized on some topic, which need not exist.
 pub(crate) fn authorize_any_topic(ctx: &Context, session: &Session, operation: Operation) -> bool {
-    let allows = |name: &str| authorize(ctx, session, operation, Resource::Topic(name.as_bytes()));
-    // No topic has these names, so only a rule that covers the whole prefix denies them.
-    let mut patterns = ctx.meta.cluster().rules().patterns_of(&session.user, ResourceType::Topic);
-    allows("")
-        || patterns.any(|rule| match rule.prefix() {
-            Some(prefix) => allows(&format!("{prefix}\0")),
-            None => allows(&rule.name),
-        })
+    sample_topics(&ctx.meta, session)
+        .any(|name| authorize(ctx, session, operation, Resource::Topic(name.as_bytes())))
+}
+
+pub(crate) fn authorize_every_topic(ctx: &Context, session: &Session, operation: Operation) -> bool {
+    sample_topics(&ctx.meta, session)
+        .all(|name| authorize(ctx, session, operation, Resource::Topic(name.as_bytes())))
+}
+
+/// A name for each set of topics that the session's rules treat alike. No topic has the name that stands for a
+/// prefix, so only the rules that cover the whole prefix match it.
+fn sample_topics(meta: &Catalog, session: &Session) -> impl Iterator<Item = String> {
+    let patterns = meta.cluster().rules().patterns_of(&session.user, ResourceType::Topic);
+    let names = patterns.map(|rule| match rule.prefix() {
+        Some(prefix) => format!("{prefix}\0"),
+        None => rule.name.to_string(),
+    });
+    std::iter::once(String::new()).chain(names)
 }
 
 /// What Kafka's responses report as the authorized operations.

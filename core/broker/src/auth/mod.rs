@@ -27,7 +27,9 @@ pub(crate) use access::{
     can_access_topic, can_consume, can_describe_group, describe_user, has_role, lists_group, monitors_group,
     user_info,
 };
-pub(crate) use authorizer::{authorize, authorize_any_topic, is_denied, is_granted, monitors, operations};
+pub(crate) use authorizer::{
+    authorize, authorize_any_topic, authorize_every_topic, is_denied, is_granted, monitors, operations,
+};
 pub(crate) use declared::permits;
 pub(crate) use login::locked_users;
 

@@ -43,13 +43,13 @@ fn is_consumer(ctx: &Context, session: &Session) -> bool {
 }
 
 pub(super) fn consumes_all(ctx: &Context, session: &Session) -> bool {
-    auth::can_consume(ctx, session, b"", None)
+    auth::authorize_every_topic(ctx, session, Operation::Read)
 }
 
 /// An empty group has no topics to judge by. Other users find it through its offsets, if they may see those.
 pub(super) fn may_list(ctx: &Context, session: &Session, name: &GroupName, group: &Group) -> bool {
     let is_visible = if group.is_empty() {
-        group.payer == session.user || consumes_all(ctx, session) || has_grant(ctx, session, name)
+        group.payer == session.user || has_grant(ctx, session, name) || consumes_all(ctx, session)
     } else {
         may_take_part(ctx, session, name, group.machine.roster())
     };

@@ -109,9 +109,9 @@ fn refusal_reason(refusal: cluster::Refusal) -> Reason {
         Refusal::InvalidUserName => Reason::InvalidUsername,
         Refusal::UserExists => Reason::UserExists,
         Refusal::NoSuchUser => Reason::UserNotFound,
-        Refusal::InvalidPattern => Reason::InvalidAcl,
+        Refusal::InvalidPattern | Refusal::TooManyGrants => Reason::InvalidAcl,
         // The operator has to delete some first.
-        Refusal::TooManyUsers | Refusal::TooManyGrants | Refusal::TooManyPolicies => Reason::Overloaded,
+        Refusal::TooManyUsers | Refusal::TooManyPolicies => Reason::Overloaded,
         Refusal::UnsupportedVersion => Reason::Unavailable,
         Refusal::UnknownCommand => Reason::UpgradePending,
         Refusal::InvalidPolicy => Reason::InvalidPolicy,

@@ -97,7 +97,7 @@ impl Admin {
             Request::Place(topic, changes) => reassignments::place(ctx, id, &topic, changes),
             Request::LogDir { after } => ready(log_dir(ctx, session, after, self.observations().log_space())),
             Request::Rules { filter, after, .. } => {
-                ready(Reply::Rules(super::acls::list(ctx, &filter, after.as_deref(), usize::MAX)?))
+                ready(Reply::Rules(super::acls::list(&ctx.meta, &filter, after.as_deref(), usize::MAX)?))
             }
             Request::Authorize(..) => ready(Reply::Authorize),
             Request::Operations(resource) => {

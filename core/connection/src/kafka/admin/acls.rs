@@ -219,10 +219,8 @@ fn failure(reason: Reason) -> Failure {
             ErrorCode::ClusterAuthorizationFailed,
             "Cluster authorization failed. Listing ACLs needs Describe on the cluster, and changing them Alter.",
         ),
-        Reason::Overloaded => Failure::new(
-            ErrorCode::RequestTimedOut,
-            "The broker is overloaded, or the table of ACLs is full.",
-        ),
+        // The rules themselves have been validated.
+        Reason::InvalidAcl => Failure::new(ErrorCode::PolicyViolation, "The table of ACLs is full."),
         _ => reason.into(),
     }
 }

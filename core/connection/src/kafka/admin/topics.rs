@@ -120,8 +120,8 @@ async fn create_topic(
             ErrorCode::TopicAuthorizationFailed,
             "`produce` is not enough for these configs. Only `manage` or a Create ACL allows \
              cleanup.policy=compact, retention that is unlimited or above the default, and \
-             retention.bytes if the cluster limits the size of topics. Settings that Kafka lacks need \
-             `manage`. See `malachi acl grant`.",
+             retention.bytes if the cluster limits the size of topics. The same goes for settings that Kafka \
+             lacks. See `malachi acl grant`.",
         ),
         Reason::InvalidTopicName => Failure::new(
             ErrorCode::InvalidTopicException,
@@ -229,7 +229,7 @@ pub(in crate::kafka) async fn delete_topics(cx: &Call, request: DeleteTopicsRequ
     DeleteTopicsResponse::default().with_responses(each(topics, delete).await)
 }
 
-/// Spares a request whose denial would be audited, although the client did not ask for it.
+/// Spares a request whose denial would cost a read barrier, and count against the client.
 async fn may_describe(cx: &Call, name: &str) -> bool {
     let operations = cx.operations(Resource::Topic(name.as_bytes())).await;
     operations.is_some_and(|operations| operations.contains(Operation::Describe))

@@ -94,7 +94,8 @@ pub(super) async fn produce(cx: &Call, request: ProduceRequest) -> ProduceRespon
             for (_, batch) in &mut append.batches {
                 batch.topic = id;
                 if batch.sequence.is_some_and(|sequence| sequence.producer.is_transactional()) {
-                    batch.transactional_id.clone_from(&transactional_id);
+                    // Leaving the id out must not skip its check.
+                    batch.transactional_id = Some(transactional_id.clone().unwrap_or_default());
                 }
             }
             if may_redirect {
