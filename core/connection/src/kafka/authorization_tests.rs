@@ -309,6 +309,16 @@ fn group_stays_open_until_a_rule_names_the_user_or_gives_it_to_another() {
 }
 
 #[test]
+fn consumer_of_all_other_topics_cannot_take_the_empty_group_of_a_denied_one() {
+    let mut fixture = Fixture::new("admin", false);
+    assert_eq!(fixture.commit(), 0);
+    fixture.set(&[Rule::deny("consumer", Operation::Read, TOPIC)]);
+    fixture.client = fixture.broker.connect("consumer");
+    let join = new!(JoinGroupRequest { group_id: group(), session_timeout_ms: 10_000 });
+    assert_eq!(fixture.call(5, join).error_code, denial(GROUP));
+}
+
+#[test]
 fn topic_requests_need_their_operation_whether_the_topic_exists_or_not() {
     let mut fixture = Fixture::new(USER, true);
     // The first round deletes the topic.
