@@ -22,16 +22,44 @@ use crate::runtime::tags::maintenance::RepairTimer;
 
 /// The interval between scans while a reassignment is in progress. Otherwise each repair pass starts one.
 const REASSIGNING_INTERVAL: Duration = Duration::from_millis(500);
+/// A node that has not learned of a reassignment yet may still open a segment on the old nodes.
+const REASSIGNING_MIN: Duration = Duration::from_secs(2);
 /// What one assignment takes from a step's budget. This also limits the proposals of a step.
 const COST: usize = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct Assigner {
     scan: Scan<(VnodeId, RangeId)>,
-    /// The ranges whose preferred leader could lead but does not, and since when.
-    displaced: SortedMap<RangeId, Instant>,
-    /// The same from the previous scan.
-    displaced_before: SortedMap<RangeId, Instant>,
+    /// The ranges whose preferred leader could lead but does not.
+    displaced: Ages,
+    reassigning: Ages,
+}
+
+/// Since when every scan has found a range in some condition, and with the same replicas.
+#[derive(Debug, Default)]
+struct Ages {
+    current: SortedMap<RangeId, Sighting>,
+    previous: SortedMap<RangeId, Sighting>,
+}
+
+#[derive(Debug)]
+struct Sighting {
+    since: Instant,
+    replicas: Vec<NodeId>,
+}
+
+impl Ages {
+    /// Returns how long the condition has lasted.
+    fn note(&mut self, now: Instant, range: RangeId, replicas: &[NodeId]) -> Duration {
+        let known = self.previous.remove(&range).filter(|sighting| sighting.replicas == replicas);
+        let since = known.map_or(now, |sighting| sighting.since);
+        self.current.insert(range, Sighting { since, replicas: replicas.to_vec() });
+        now.since(since)
+    }
+
+    fn end_scan(&mut self) {
+        self.previous = std::mem::take(&mut self.current);
+    }
 }
 
 impl Assigner {
@@ -54,7 +82,8 @@ impl Assigner {
             new.leader = self.choose_leader(ctx, lost, range, &new);
             if new.reassignment.is_some() {
                 cost += meta.state_for(range.topic).range_totals(range).0;
-                if has_arrived(ctx, queue, range, &new) {
+                let age = self.reassigning.note(ctx.rt.now, range, &new.replicas);
+                if age >= REASSIGNING_MIN && has_arrived(ctx, queue, range, &new) {
                     new.reassignment = None;
                 }
             }
@@ -71,7 +100,8 @@ impl Assigner {
         if !is_finished {
             return ctx.rt.after(STEP_PAUSE, RepairTimer::Assignments);
         }
-        self.displaced_before = std::mem::take(&mut self.displaced);
+        self.displaced.end_scan();
+        self.reassigning.end_scan();
         if led_reassignments(ctx) > 0 {
             ctx.rt.after(REASSIGNING_INTERVAL, RepairTimer::Assignments);
         }
@@ -94,10 +124,8 @@ impl Assigner {
         if preferred == current || !can_lead(&preferred) {
             return current;
         }
-        let since = self.displaced_before.get(&range).copied().unwrap_or(ctx.rt.now);
-        self.displaced.insert(range, since);
-        let is_due = assignments::rebalance_delay(&ctx.rt, &ctx.meta)
-            .is_some_and(|delay| ctx.rt.now.since(since) >= delay);
+        let age = self.displaced.note(ctx.rt.now, range, &assignment.replicas);
+        let is_due = assignments::rebalance_delay(&ctx.rt, &ctx.meta).is_some_and(|delay| age >= delay);
         if is_due { preferred } else { current }
     }
 }
