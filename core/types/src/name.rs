@@ -42,6 +42,15 @@ pub fn escape(bytes: &[u8]) -> String {
     text
 }
 
+/// Like [`escape`], for a log line or a label. A long name is cut, and ends with a hash that tells it from others.
+#[must_use]
+pub fn abbreviate(bytes: &[u8]) -> String {
+    match bytes.split_at_checked(crate::limits::GROUP_NAME_BYTES_MAX) {
+        Some((start, [_, ..])) => format!("{}...{:08x}", escape(start), xxhash_rust::xxh32::xxh32(bytes, 0)),
+        _ => escape(bytes),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -54,6 +63,13 @@ mod tests {
         for bad in ["", ".", "..", "a b", "a\n", "a\"", "a*", "a=b", "\x1b[2J", "\u{430}", &"x".repeat(21)] {
             assert!(!is_valid(bad.as_bytes(), 20), "{bad:?}");
         }
+    }
+
+    #[test]
+    fn abbreviations_are_short_and_distinct() {
+        let [whole, cut, longest] = [255, 256, 32_767].map(|len| abbreviate(&vec![b'g'; len]));
+        assert_eq!([whole.len(), cut.len(), longest.len()], [255, 266, 266]);
+        assert_ne!(cut, longest);
     }
 
     #[test]

@@ -146,6 +146,9 @@ pub(super) fn list_groups(
     group_page(group_names(ctx, ctx.meta.state_for(topic), session, topic, after, max), max)
 }
 
+/// Fits a full page of native names. Kafka's can be much longer.
+const GROUP_PAGE_BYTES_MAX: usize = 256 * 1024;
+
 /// The names for a page, and one more if another page follows.
 pub(super) fn group_names(
     ctx: &Context,
@@ -158,11 +161,20 @@ pub(super) fn group_names(
     let names = vnode.groups_of(topic).map(GroupName::as_bytes);
     let names =
         names.filter(|name| Some(*name) > after.as_deref() && auth::can_describe_group(ctx, session, name));
-    names.take(page::size(max) + 1).map(Bytes::copy_from_slice).collect()
+    let mut taken = SortedSet::new();
+    let mut bytes = 0;
+    for name in names.take(page::size(max) + 1) {
+        taken.insert(Bytes::copy_from_slice(name));
+        bytes += name.len();
+        if bytes > GROUP_PAGE_BYTES_MAX {
+            break;
+        }
+    }
+    taken
 }
 
 pub(super) fn group_page(names: SortedSet<Bytes>, max: u32) -> Outcome {
-    let (names, more) = page::take(names.into_iter(), max);
+    let (names, more) = page::take_fitting(names.into_iter(), max, GROUP_PAGE_BYTES_MAX, Bytes::len)?;
     ready(Payload::Groups(GroupNames { names, more }))
 }
 

@@ -31,7 +31,7 @@ pub(super) fn routes() -> OpenApiRouter<Shared> {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct CreateTopic {
-    #[schema(pattern = "^[A-Za-z0-9._-]{1,200}$", example = "orders")]
+    #[schema(pattern = "^[A-Za-z0-9._-]{1,249}$", example = "orders")]
     topic: String,
     /// Size of the key hash space in bits, which limits how often a range can split. 0 means 16.
     #[serde(default)]

@@ -2,14 +2,14 @@
 
 use broker::api::kafka::groups::{Cause, Change};
 use types::GroupName;
-use types::name::escape;
+use types::name::abbreviate;
 
 pub(super) fn log(group: &GroupName, change: &Change) {
-    let group = escape(group.as_bytes());
+    let group = abbreviate(group.as_bytes());
     match change {
         Change::Rebalancing { cause, is_first, subject, client_reason } => {
-            let subject = escape(subject.as_bytes());
-            let client_reason = client_reason.as_ref().map(|reason| escape(reason.as_bytes()));
+            let subject = abbreviate(subject.as_bytes());
+            let client_reason = client_reason.as_ref().map(|reason| abbreviate(reason.as_bytes()));
             let is_eviction = is_eviction(*cause);
             let cause = cause.name();
             if is_eviction {
@@ -43,7 +43,7 @@ pub(super) fn log(group: &GroupName, change: &Change) {
         Change::Replaced { subject } => {
             tracing::info!(
                 group,
-                subject = escape(subject.as_bytes()),
+                subject = abbreviate(subject.as_bytes()),
                 "static member of a kafka group restarted"
             );
         }

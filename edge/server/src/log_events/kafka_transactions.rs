@@ -4,7 +4,7 @@ use broker::api::kafka::transactions::Change;
 use types::GroupName;
 
 pub(super) fn log(id: &GroupName, change: &Change) {
-    let transactional_id = types::name::escape(id.as_bytes());
+    let transactional_id = types::name::abbreviate(id.as_bytes());
     match change {
         Change::TimedOut { timeout_ms } => {
             tracing::warn!(transactional_id, timeout_ms, "kafka transaction timed out and is aborted");

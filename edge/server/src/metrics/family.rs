@@ -41,7 +41,9 @@ fn labelled(labels: &[(&str, &str)]) -> Metric {
     let pairs = labels.iter().map(|(name, value)| {
         let mut pair = LabelPair::default();
         pair.set_name((*name).to_owned());
-        pair.set_value((*value).to_owned());
+        // The id of a Kafka group can have 32 KiB.
+        let is_long = value.len() > types::limits::GROUP_NAME_BYTES_MAX;
+        pair.set_value(if is_long { types::name::abbreviate(value.as_bytes()) } else { (*value).to_owned() });
         pair
     });
     Metric::from_label(pairs.collect())

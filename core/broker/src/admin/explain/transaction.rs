@@ -31,7 +31,7 @@ pub(super) fn cause_of_unstable_records(view: &View<'_>, id: RangeId, facts: &mu
     let age = Duration::from_millis(ctx.rt.wall.0.saturating_sub(open.since.0));
     let next = match view.ledgers.owner(id, open) {
         Some((name, deadline)) => {
-            facts.push((ID_FACT, String::from_utf8_lossy(name.as_bytes()).into_owned()));
+            facts.push((ID_FACT, types::name::abbreviate(name.as_bytes())));
             format!(
                 "it is aborted in {} s unless its producer ends it, or at once if a producer starts with its \
                  transactional id",
