@@ -11,7 +11,6 @@ use std::task::Poll;
 use metadata::vnode::Link;
 use storage::format::batch::Batch;
 use types::cursor::SpanPosition;
-use types::settings::TopicCompression;
 use types::settings::{Defaults, FETCH_BYTES};
 use types::{KeySpan, Offset, RangeId, limits};
 
@@ -168,10 +167,8 @@ impl Partition {
     /// Whether the client must act, so that the fetch should not wait for records. A client that receives a
     /// transient error at once would retry without a pause.
     pub(super) fn is_urgent(&self) -> bool {
-        matches!(
-            self.state,
-            State::Failed(Error::Unresolved | Error::Split | Error::OutOfRange | Error::UnsupportedCodec)
-        ) || self.state.waits() && self.next > self.asked.offset && self.caller.allowance.bytes == 0
+        matches!(self.state, State::Failed(Error::Unresolved | Error::Split | Error::OutOfRange))
+            || self.state.waits() && self.next > self.asked.offset && self.caller.allowance.bytes == 0
     }
 
     /// Whether the followers have committed records that the local primary cannot read yet.
@@ -327,12 +324,6 @@ impl Partition {
         resumed: Option<Read>,
     ) -> ControlFlow<State> {
         let range = place.link.range;
-        if !totals.accepts_zstd
-            && resumed.is_none()
-            && matches!(deps.ctx.meta.config(range.topic).compression, TopicCompression::Zstd { .. })
-        {
-            return ControlFlow::Break(State::Failed(Error::UnsupportedCodec));
-        }
         let Projection { from, selected, .. } = place.projection;
         let bytes = match resumed {
             Some(read) => read.bytes,

@@ -193,7 +193,6 @@ fn code_of(error: Error) -> ErrorCode {
         Error::OutOfRange => ErrorCode::OffsetOutOfRange,
         Error::Storage => ErrorCode::KafkaStorageError,
         Error::NotDeletable => ErrorCode::PolicyViolation,
-        Error::UnsupportedCodec => ErrorCode::UnsupportedCompressionType,
     }
 }
 

@@ -508,5 +508,5 @@ fn next_batch_gets_the_compression_type_of_its_topic() {
         let served = kafka::batch::validate(&data.records.unwrap(), 11, usize::MAX).unwrap();
         assert_eq!((served.header.codec, served.min_timestamp), (expected, 5));
     }
-    assert_eq!(it.fetch_one(9, ("t", 0, 0)).error_code, E::UnsupportedCompressionType.code());
+    assert_eq!(offsets(&it.fetch_one(9, ("t", 0, 4))), [4], "a client without Zstandard still reads");
 }

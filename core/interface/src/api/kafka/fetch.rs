@@ -174,6 +174,4 @@ pub enum Error {
     Storage,
     /// The topic is only compacted, or the records share a range with those of another partition.
     NotDeletable,
-    /// The topic's `compression.type` is newer than the client.
-    UnsupportedCodec,
 }

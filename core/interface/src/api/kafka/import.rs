@@ -61,7 +61,6 @@ pub fn payload(reply: super::Reply) -> Result<Payload, Reason> {
         Error::NoSuchPartition => Reason::NoSuchRange,
         Error::OutOfRange => Reason::PositionBeyondEnd,
         Error::Storage => Reason::Storage,
-        Error::UnsupportedCodec => Reason::Unsupported,
         Error::Denied | Error::NotDeletable => Reason::PermissionDenied,
         Error::Unavailable | Error::Unresolved | Error::Split => Reason::Unavailable,
     };
