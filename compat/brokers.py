@@ -1,4 +1,4 @@
-"""Starts one node of Kafka or of Malachi, with equivalent settings and no data."""
+"""Starts Kafka or Malachi, with equivalent settings and no data."""
 
 import contextlib
 import os
@@ -6,12 +6,11 @@ import re
 import socket
 import struct
 import tempfile
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import jvm
-from part import PASSWORD, ROOT, USER, WORK, call, spawn
+from part import PASSWORD, ROOT, USER, WORK, Service, call, wait_for
 
 # The benchmark's list of jars, so that one file names Kafka's version.
 POM = ROOT / "bench/compare/java/pom.xml"
@@ -44,16 +43,35 @@ def malachi_binary() -> str:
 
 
 @contextlib.contextmanager
-def kafka(log: Path, auto_create: bool = True, super_user: bool = True) -> Iterator[dict[str, str]]:
-    """Runs Kafka, and yields the variables of `Run.env`.
+def kafka(
+    log: Path, auto_create: bool = True, super_user: bool = True, nodes: int = 1
+) -> Iterator[dict[str, str]]:
+    """Runs Kafka with the broker ids 1 to `nodes`, and yields the variables of `Run.env`.
 
     Without `super_user`, clients may do anything until they restrict themselves with ACLs.
     """
-    port, sasl, controller = free_ports(3)
-    logins, security = "listener.name.sasl_plaintext", "org.apache.kafka.common.security"
-    settings = f"""
-        node.id=1
-        controller.quorum.voters=1@127.0.0.1:{controller}
+    ports = ports_by_node(nodes, 3)
+    scram = [f"--add-scram=SCRAM-SHA-{bits}=[name={USER},password={PASSWORD}]" for bits in (256, 512)]
+    with contextlib.ExitStack() as stack:
+        services = []
+        for node in range(nodes):
+            data = stack.enter_context(tempfile.TemporaryDirectory())
+            command = format_kafka(data, kafka_settings(node, ports, auto_create, super_user), "2g", *scram)
+            services.append(Service(command, log.with_suffix(f".{node + 1}.log"), data))
+        with serve(services, addresses(ports, 0)):
+            yield variables(addresses(ports, 0), addresses(ports, 1))
+
+
+def kafka_settings(node: int, ports: list[list[int]], auto_create: bool, super_user: bool) -> str:
+    port, sasl, controller = ports[node]
+    logins = "listener.name.sasl_plaintext"
+    security = "org.apache.kafka.common.security"
+    voters = [f"{number}@127.0.0.1:{own[2]}" for number, own in enumerate(ports, 1)]
+    return f"""
+        node.id={node + 1}
+        controller.quorum.voters={",".join(voters)}
+        default.replication.factor={len(ports)}
+        auto.leader.rebalance.enable=false
         listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller},\\
             SASL_PLAINTEXT://127.0.0.1:{sasl}
         listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT
@@ -73,10 +91,6 @@ def kafka(log: Path, auto_create: bool = True, super_user: bool = True) -> Itera
         allow.everyone.if.no.acl.found={not super_user}
         auto.create.topics.enable={auto_create}
     """
-    with tempfile.TemporaryDirectory() as data:
-        scram = [f"--add-scram=SCRAM-SHA-{bits}=[name={USER},password={PASSWORD}]" for bits in (256, 512)]
-        with serve(format_kafka(data, settings, "2g", *scram), port, log, data, {}) as address:
-            yield variables(address, f"127.0.0.1:{sasl}")
 
 
 def format_kafka(data: str, settings: str, heap: str, *options: str) -> list:
@@ -97,21 +111,43 @@ def format_kafka(data: str, settings: str, heap: str, *options: str) -> list:
 
 
 @contextlib.contextmanager
-def malachi(log: Path, auto_create: bool = True, super_user: bool = True) -> Iterator[dict[str, str]]:
-    """Runs Malachi, and yields the variables of `Run.env`.
-
-    `super_user` has no effect: the only users who may change ACLs are exempt from them.
-    """
-    port, native, http = free_ports(3)
-    env = malachi_env(port, native, http, {"KAFKA_AUTO_CREATE": str(auto_create).lower()})
+def malachi(
+    log: Path, auto_create: bool = True, super_user: bool = True, nodes: int = 1
+) -> Iterator[dict[str, str]]:
+    """Runs Malachi as `kafka` runs Kafka."""
+    ports = ports_by_node(nodes, 4)
     binary = malachi_binary()
-    cli = {"BINARY": binary, "MALACHI_PORT": str(native), "MALACHI_PROFILE": "none"}
-    with (
-        tempfile.TemporaryDirectory() as data,
-        serve([binary, "server"], port, log, data, env) as address,
-    ):
-        call([binary, "user", "create", USER, PASSWORD, "--perms", "admin,produce,consume"], env=cli)
-        yield variables(address, address) | cli
+    settings = {"KAFKA_AUTO_CREATE": str(auto_create).lower()}
+    if not super_user:
+        settings["KAFKA_ANONYMOUS_USER"] = "ANONYMOUS"
+    cli = {"BINARY": binary, "MALACHI_PORT": str(ports[0][2]), "MALACHI_PROFILE": "none"}
+    with contextlib.ExitStack() as stack:
+        services = []
+        for node in range(nodes):
+            data = stack.enter_context(tempfile.TemporaryDirectory())
+            env = node_env(node, ports, settings)
+            services.append(Service([binary, "server"], log.with_suffix(f".{node + 1}.log"), data, env))
+        with serve(services, addresses(ports, 0)):
+            call([binary, "user", "create", USER, PASSWORD, "--perms", "admin,produce,consume"], env=cli)
+            if not super_user:
+                # Unlike the permission `admin`, these yield to a rule that denies.
+                call([binary, "user", "create", "ANONYMOUS", PASSWORD, "--perms", "produce,consume"], env=cli)
+                call([binary, "user", "role", "ANONYMOUS", "admin"], env=cli)
+            yield variables(addresses(ports, 0), addresses(ports, 0)) | cli
+
+
+def node_env(node: int, ports: list[list[int]], settings: dict) -> dict[str, str]:
+    port, peer, native, http = ports[node]
+    member = {
+        "NODE_NAME": f"n{node}",
+        "KAFKA_BROKER_ID": node + 1,
+        "SEED_NODES": ",".join(f"n{number}@127.0.0.1:{own[1]}" for number, own in enumerate(ports)),
+        "CLUSTER_SECRET": "secret of the compatibility tests",
+        "PEER_PORT": peer,
+        "PEER_ADDRESS": f"127.0.0.1:{peer}",
+        "CONNECTION_THREADS": 2,
+    }
+    return malachi_env(port, native, http, member | settings if len(ports) > 1 else settings)
 
 
 def malachi_env(port: int, native: int, http: int, more: dict) -> dict[str, str]:
@@ -140,30 +176,47 @@ def variables(address: str, sasl: str) -> dict[str, str]:
 
 
 @contextlib.contextmanager
-def serve(command: list, port: int, log: Path, data: str, env: dict) -> Iterator[str]:
-    address = f"127.0.0.1:{port}"
-    deadline = time.monotonic() + START_SECONDS
-    with spawn(command, log, data, env) as process:
-        while True:
-            with contextlib.suppress(OSError, struct.error):
-                api_versions(address)
-                break
-            if process.poll() is not None or time.monotonic() > deadline:
-                raise RuntimeError(f"the broker did not start: see {log}")
-            time.sleep(0.2)
-        yield address
-        if process.poll() is not None:
-            raise RuntimeError(f"the broker exited during the tests: see {log}")
+def serve(services: list[Service], bootstrap: str) -> Iterator[None]:
+    """Runs the nodes of a cluster. The block begins once each of them lists all."""
+
+    def check() -> None:
+        for service in services:
+            service.check()
+
+    def is_ready() -> bool:
+        check()
+        return all(broker_count(address) == len(services) for address in bootstrap.split(","))
+
+    with contextlib.ExitStack() as stack:
+        for service in services:
+            stack.enter_context(service)
+        wait_for(f"the brokers to start: see {services[0].log}", is_ready, START_SECONDS)
+        yield
+        check()
 
 
-def api_versions(address: str) -> list[tuple[int, int, int]]:
-    """Asks a broker for its API keys, each with its lowest and highest version."""
+def broker_count(address: str) -> int:
+    """How many brokers a node lists, or 0 if it does not answer."""
     host, port = address.rsplit(":", 1)
-    with socket.create_connection((host, int(port)), timeout=30) as stream, stream.makefile("rb") as reply:
-        # Length, ApiVersions, version 0, correlation id, empty client id.
-        stream.sendall(struct.pack(">ihhih", 10, 18, 0, 0, 0))
-        _length, _correlation, _error, count = struct.unpack(">iihi", reply.read(14))
-        return sorted(struct.iter_unpack(">hhh", reply.read(6 * count)))
+    with (
+        contextlib.suppress(OSError, struct.error),
+        socket.create_connection((host, int(port)), timeout=30) as stream,
+        stream.makefile("rb") as reply,
+    ):
+        # Length, Metadata, version 1, correlation id, empty client id, no topics.
+        stream.sendall(struct.pack(">ihhihi", 14, 3, 1, 0, 0, 0))
+        _length, _correlation, count = struct.unpack(">iii", reply.read(12))
+        return count
+    return 0
+
+
+def addresses(ports: list[list[int]], index: int) -> str:
+    return ",".join(f"127.0.0.1:{own[index]}" for own in ports)
+
+
+def ports_by_node(nodes: int, each: int) -> list[list[int]]:
+    free = free_ports(nodes * each)
+    return [free[node::nodes] for node in range(nodes)]
 
 
 def free_ports(count: int) -> list[int]:

@@ -2,8 +2,6 @@
 
 import contextlib
 import os
-import socket
-import struct
 import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -12,6 +10,7 @@ from pathlib import Path
 import brokers
 import kcat
 from part import Service, require, wait_for
+from protocol import Connection
 
 BROKER = "kafka" if os.environ.get("BROKER") == "kafka" else "malachi"
 NODES = range(3)
@@ -55,8 +54,7 @@ class Cluster:
 @contextlib.contextmanager
 def start(logs: Path, name: str = "node", settings: dict | None = None) -> Iterator[Cluster]:
     """Runs a cluster without data. `settings` are Malachi's, without their prefix."""
-    free = brokers.free_ports(4 * len(NODES))
-    ports = [free[node :: len(NODES)] for node in NODES]
+    ports = brokers.ports_by_node(len(NODES), 4)
     with contextlib.ExitStack() as stack:
         nodes = []
         for node in NODES:
@@ -64,7 +62,8 @@ def start(logs: Path, name: str = "node", settings: dict | None = None) -> Itera
             if BROKER == "kafka":
                 command, env = kafka_command(node, ports, data), {}
             else:
-                command, env = [brokers.malachi_binary(), "server"], malachi_env(node, ports, settings or {})
+                command = [brokers.malachi_binary(), "server"]
+                env = brokers.node_env(node, ports, settings or {})
             nodes.append(stack.enter_context(Service(command, logs / f"{name}{node}.log", data, env)))
         cluster = Cluster(nodes, [f"127.0.0.1:{own[0]}" for own in ports])
         cluster.wait_until_ready()
@@ -74,19 +73,6 @@ def start(logs: Path, name: str = "node", settings: dict | None = None) -> Itera
             # A crash explains a failed test better than the timeout that it causes.
             for service in nodes:
                 service.check()
-
-
-def malachi_env(node: int, ports: list[list[int]], settings: dict) -> dict[str, str]:
-    port, peer, native, http = ports[node]
-    own = {
-        "NODE_NAME": f"n{node}",
-        "SEED_NODES": ",".join(f"n{it}@127.0.0.1:{ports[it][1]}" for it in NODES),
-        "CLUSTER_SECRET": "secret of the compatibility tests",
-        "PEER_PORT": peer,
-        "PEER_ADDRESS": f"127.0.0.1:{peer}",
-        "CONNECTION_THREADS": 2,
-    }
-    return brokers.malachi_env(port, native, http, own | settings)
 
 
 def kafka_command(node: int, ports: list[list[int]], data: str) -> list:
@@ -103,19 +89,8 @@ def kafka_command(node: int, ports: list[list[int]], data: str) -> list:
 
 def create_topic(bootstrap: str, topic: str, partitions: int, configs: dict | None = None) -> None:
     """Sends CreateTopics to the first broker, which is much cheaper than starting `kafka-topics.sh`."""
-
-    def string(value: object) -> bytes:
-        return struct.pack(">h", len(str(value))) + str(value).encode()
-
-    pairs = [string(name) + string(value) for name, value in (configs or {}).items()]
-    # CreateTopics, version 4, correlation id, empty client id, one topic.
-    request = struct.pack(">hhihi", 19, 4, 0, 0, 1) + string(topic)
-    # The default replication factor, no assignments, the configs, a timeout, no dry run.
-    request += struct.pack(">ihii", partitions, -1, 0, len(pairs)) + b"".join(pairs)
-    request += struct.pack(">i?", 120_000, False)
-    host, port = bootstrap.split(",")[0].rsplit(":", 1)
-    with socket.create_connection((host, int(port)), timeout=150) as stream, stream.makefile("rb") as reply:
-        stream.sendall(struct.pack(">i", len(request)) + request)
-        # The error follows the correlation id, the throttle time, the count and the name.
-        error = reply.read(int.from_bytes(reply.read(4), "big"))[12 + len(string(topic)) :]
-    require(error[:2] == b"\0\0", f"creating {topic} failed: {error!r}")
+    entries = [{"Name": name, "Value": str(value)} for name, value in (configs or {}).items()]
+    wanted = {"Name": topic, "NumPartitions": partitions, "ReplicationFactor": -1, "Configs": entries}
+    with contextlib.closing(Connection(bootstrap.split(",")[0])) as connection:
+        [result] = connection.call("CreateTopics", 4, {"Topics": [wanted], "timeoutMs": 120_000})["Topics"]
+    require(result["ErrorCode"] == 0, f"creating {topic} failed: {result}")

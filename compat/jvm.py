@@ -10,8 +10,12 @@ LOGGER = "org.slf4j:slf4j-simple:1.7.36"
 
 
 def install(directory: Path, coordinates: list[str]) -> Path:
-    """Replaces `directory` by the jars of each `group:artifact:version` and of their dependencies."""
-    named = "<groupId>{}</groupId><artifactId>{}</artifactId><version>{}</version>".format
+    """Replaces `directory` by the jars of each `group:artifact:version[:classifier]`, with dependencies."""
+
+    def named(*values: object) -> str:
+        tags = ["groupId", "artifactId", "version", "classifier"]
+        return "".join(f"<{tag}>{value}</{tag}>" for tag, value in zip(tags, values, strict=False))
+
     listed = "".join(f"<dependency>{named(*it.split(':'))}</dependency>" for it in coordinates)
     header = f"<modelVersion>4.0.0</modelVersion>{named('malachi', 'compat', 0)}"
     return install_pom(directory, f"<project>{header}<dependencies>{listed}</dependencies></project>")
@@ -33,7 +37,11 @@ def build(source: Path, into: Path, path: list[Path]) -> None:
     """Compiles a file of the default package, unless its class is newer than the file and the jars."""
     compiled = into / f"{source.stem}.class"
     if not compiled.exists() or any(it.stat().st_mtime > compiled.stat().st_mtime for it in [source, *path]):
-        call(["javac", *(f"-J{it}" for it in QUICK), "-proc:none", "-cp", joined(path), "-d", into, source])
+        compile_all([source], into, path)
+
+
+def compile_all(sources: list[Path], into: Path, path: list[Path]) -> None:
+    call(["javac", *(f"-J{it}" for it in QUICK), "-proc:none", "-cp", joined(path), "-d", into, *sources])
 
 
 def command(path: list[Path], heap: str = "256m", level: str = "warn") -> list:

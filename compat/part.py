@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from pathlib import Path
+from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parent.parent
 WORK = ROOT / "target/compat"
@@ -61,21 +62,63 @@ class Part:
     """Patterns of the tests that run only with `ALL=1`."""
     malachi_only: tuple[str, ...] = ()
     """Names of the tests that use Malachi's own features. They are required, but are in neither list."""
+    starts_brokers: bool = False
+    """Whether the tests use only `Run.start`, and no broker at `Run.address`."""
 
     def exception(self, test: str) -> str | None:
         """The reason why Malachi need not pass `test`, if there is one."""
-        return next((why for pattern, why in self.exceptions.items() if matches(test, [pattern])), None)
+        return first_reason(self.exceptions, test)
 
 
 @dataclass(frozen=True)
 class Scenarios:
-    """A part whose tests start their own clusters. They run only with `ALL=1`, and all are required."""
+    """A part whose tests start their own clusters. All are required."""
 
     title: str
     about: str
     install: Callable[[Path], None]
     tests: dict[str, Callable[[Path, Path], None]]
     """Each takes the installation and an empty directory for logs, and fails with a `RuntimeError`."""
+    is_slow: bool = True
+    """Whether they run only with `ALL=1`."""
+
+
+class Result(NamedTuple):
+    test: str
+    """`CLASS.METHOD[VARIANT]`."""
+    outcome: str
+    """`passed`, `failed`, `skipped`, `left out`, or `internals` if it reached into Kafka's process."""
+    detail: str = ""
+
+
+@dataclass(frozen=True)
+class Classes:
+    """A part that takes hours, and therefore runs, resumes and is recorded by class."""
+
+    title: str
+    about: str
+    classes: list[str]
+    run: Callable[[str, dict[str, str], Path, Path], Iterable[tuple[str, list[Result]]]]
+    """Takes the broker, the result of `by_class.select`, and the directories to install and to log in."""
+    quick: tuple[str, ...]
+    """The classes that run without `ALL=1`."""
+    left_out: dict[str, str]
+    """Patterns of the tests that do not count, each with its reason."""
+    exceptions: dict[str, str]
+    """Patterns of the tests that are known to fail, each with its reason. They lower the pass rate."""
+
+    def install(self, _directory: Path) -> None:
+        """`run` installs only what its classes need."""
+
+    def reason_to_leave_out(self, test: str) -> str | None:
+        return first_reason(self.left_out, test)
+
+    def exception(self, test: str) -> str | None:
+        return first_reason(self.exceptions, test)
+
+
+def first_reason(reasons: dict[str, str], test: str) -> str | None:
+    return next((why for pattern, why in reasons.items() if matches(test, [pattern])), None)
 
 
 def require(condition: object, problem: str) -> None:

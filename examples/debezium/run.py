@@ -24,7 +24,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "compat"))
 import brokers
 import connect
 import postgres
-from part import ROOT, WORK, require, wait_for
+from part import ROOT, WORK, Service, require, wait_for
 
 LOGS = WORK / "logs/debezium-example"
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
@@ -41,9 +41,10 @@ def main() -> None:
     print(f"Starting Malachi, PostgreSQL and Connect, with logs in {LOGS} ...")
     kafka, native, metrics, console = brokers.free_ports(4)
     env = brokers.malachi_env(kafka, native, metrics, {"CONSOLE_ENABLED": "true", "CONSOLE_PORT": console})
+    bootstrap = f"127.0.0.1:{kafka}"
     with (
         tempfile.TemporaryDirectory() as data,
-        brokers.serve([malachi, "server"], kafka, LOGS / "malachi.log", data, env) as bootstrap,
+        brokers.serve([Service([malachi, "server"], LOGS / "malachi.log", data, env)], bootstrap),
         postgres.start(LOGS, connect.EXAMPLE / "shop.sql") as database,
         connect.Worker(LOGS / "connect.log", bootstrap) as worker,
     ):
