@@ -1,0 +1,42 @@
+"""What must agree between an answer of Kafka's and one of Malachi's. Every exception is in this file."""
+
+from parts.differential_files.subjects import Request
+
+# Two clusters of Kafka would differ in these too, or two of its releases.
+INCIDENTAL = {"Brokers", "ClusterId", "ControllerId", "ErrorMessage", "ThrottleTimeMs", "TopicId"}
+# The guide describes how leader epochs differ.
+EPOCHS = {"LeaderEpoch", "CommittedLeaderEpoch"}
+# The sources of the configs that a request has set: on a topic, a broker, the cluster and a group.
+DYNAMIC_SOURCES = {1, 2, 3, 8}
+
+
+def essence(subject: str, request: Request, answer: dict) -> dict:
+    """Reduces an answer to what must agree."""
+
+    def reduce(name: str, value):
+        if isinstance(value, dict):
+            fields = without_choices(subject, value)
+            return {key: reduce(key, fields[key]) for key in fields if key not in INCIDENTAL | EPOCHS}
+        if isinstance(value, list):
+            items = [reduce(name, item) for item in value]
+            return items if is_ordered(request, name) else sorted(items, key=repr)
+        return value
+
+    return reduce("", answer)
+
+
+def is_ordered(request: Request, name: str) -> bool:
+    return name in ("ReplicaNodes", "FilterResults") or request.api == "CreateAcls"
+
+
+def without_choices(subject: str, fields: dict) -> dict:
+    """Drops what each cluster may choose: its defaults, and the replicas that nobody has assigned."""
+    if "ConfigSource" in fields and fields["ConfigSource"] not in DYNAMIC_SOURCES:
+        return {"Name": fields["Name"]}
+    if "ReplicaNodes" in fields and subject == "topics":
+        return fields | {
+            "LeaderId": fields["LeaderId"] in fields["ReplicaNodes"],
+            "ReplicaNodes": len(set(fields["ReplicaNodes"])),
+            "IsrNodes": len(set(fields["IsrNodes"])),
+        }
+    return fields
