@@ -19,7 +19,6 @@ REQUIREMENTS = [
     "zstandard==0.26.0",
 ]
 SUITE_SECONDS = 1800
-PLACEMENT = "Malachi places replicas and chooses leaders itself, for each segment."
 
 
 def install(directory: Path) -> None:
@@ -63,12 +62,4 @@ PART = Part(
     about="The client's own integration tests, without those for TLS, which configure a broker of their own.",
     install=install,
     run=run,
-    exceptions={
-        "test_alter_partition_reassignments": PLACEMENT,
-        "test_alter_replica_log_dirs": PLACEMENT,
-        "test_elect_leaders": PLACEMENT,
-        "test_describe_metadata_quorum": "There is no KRaft quorum. `malachi ring` shows the Raft groups.",
-        "test_describe_topic_partitions*": "DescribeTopicPartitions is not served; use Metadata.",
-        "test_list_config_resources": "ListConfigResources is not served. Only topics can be configured.",
-    },
 )

@@ -65,18 +65,14 @@ ALONE = (
     "0119_*",
 )
 
-DENY_RULES = "Needs an ACL that denies. Malachi's grants only allow."
 LEADER_EPOCH = (
     "Commits a leader epoch that the partition never had, and expects it back. Malachi returns its own "
     "epoch, because a higher one stops librdkafka's consumers from committing."
 )
 EXCEPTIONS = {
-    "0081_*AlterConfigs": "Changes a running broker's settings. Only topics can be configured.",
+    "0081_*AlterConfigs": "Changes a Kerberos setting. Malachi does not offer Kerberos.",
     "0081_*AlterConsumerGroupOffsets*": LEADER_EPOCH,
     "0081_*ListConsumerGroupOffsets*": LEADER_EPOCH,
-    "0109_*": DENY_RULES,
-    "0115_*": DENY_RULES,
-    "0119_*": DENY_RULES,
 }
 
 

@@ -30,15 +30,19 @@ TOOLS = {
     "kafka-delete-records": "DeleteRecordsCommand",
     "kafka-get-offsets": "GetOffsetShell",
     "kafka-groups": "GroupsCommand",
+    "kafka-leader-election": "LeaderElectionCommand",
     "kafka-log-dirs": "LogDirsCommand",
+    "kafka-metadata-quorum": "MetadataQuorumCommand",
     "kafka-producer-perf-test": "ProducerPerformance",
+    "kafka-reassign-partitions": "reassign.ReassignPartitionsCommand",
     "kafka-topics": "TopicCommand",
     "kafka-transactions": "TransactionsCommand",
     "kafka-verifiable-producer": "VerifiableProducer",
 }
+SERVER_FIRST = {"kafka-metadata-quorum", "kafka-transactions"}
 # Stack traces, and an advertisement.
 NOISE = ("\tat ", "\t... ", "Caused by: ", "The consumer rebalance protocol (KIP-848) is")
-QUERIES = {"--list", "--describe", "list", "describe", "describe-producers"}
+QUERIES = {"--list", "--describe", "--verify", "list", "describe", "describe-producers"}
 # How long a query is repeated: Kafka shows a change only after a moment, and a consumer takes time to join.
 SETTLE_SECONDS = 60
 
@@ -48,9 +52,9 @@ def run(run: Run) -> Iterator[tuple[str, bool]]:
         tests = [(f"{file.stem}: {name}", body) for name, body in sections("#", file.read_text())]
         if not any(run.wants(name) for name, _ in tests):
             continue
-        # A broker of its own keeps the other sessions' topics and groups out of the lists.
+        # A cluster of its own keeps the other sessions' topics and groups out of the lists.
         with (
-            run.start(run.logs / f"{file.stem}.broker.log") as env,
+            run.start(run.logs / f"{file.stem}.broker.log", nodes=3) as env,
             Session(env, run.logs, file.stem) as session,
         ):
             # A test that is not selected may still prepare a later one.
@@ -98,7 +102,7 @@ class Session(contextlib.ExitStack):
                 tool, *options = shlex.split(command)
                 address = self.env["SASL_BOOTSTRAP" if "--command-config" in options else "BOOTSTRAP"]
                 server = ["--bootstrap-server", address]
-                options = server + options if tool == "kafka-transactions" else options + server
+                options = server + options if tool in SERVER_FIRST else options + server
                 words = [f"org.apache.kafka.tools.{TOOLS[tool]}", *options]
                 if line.endswith(" &"):
                     background.enter_context(spawn([*java(), *words], self.logs / "background.log"))
@@ -133,18 +137,16 @@ class Session(contextlib.ExitStack):
 
 PART = Part(
     title="Kafka's tools 4.4.0",
-    about="Our own sessions with the topics, configs, consumer-groups, acls, transactions, get-offsets and "
-    "console tools, and a few others. Both brokers must match the same expected output.",
+    about="Our own sessions on three nodes, with the tools for topics, configs, quotas, groups, ACLs, "
+    "reassignments, elections, the quorum, transactions and records. Both brokers must match the same "
+    "expected output.",
     install=lambda _: java(),
     run=run,
+    starts_brokers=True,
     exceptions={
-        "acls: a rule for one host": "ACLs map to grants, which cannot name a host.",
-        "acls: a rule that denies": "ACLs map to grants, which cannot deny.",
-        "acls: list a rule for All *": "A list shows the grants that an ACL became: Read, Write and Delete.",
-        "configs: change a *": "Brokers, quotas and groups are configured by the nodes' settings.",
-        "configs: change the timestamp type": "`message.timestamp.type` is fixed when a topic is created.",
+        "configs: change the retention of one *": "All replicas of a segment expire together, so retention "
+        "is set for the cluster or for a topic.",
         "configs: list client metrics *": "Needs client telemetry (KIP-714), which Malachi does not offer.",
-        "transactions: abort": "Clients cannot write markers. Use `forceTerminateTransaction`.",
-        "transactions: list by a pattern": "Needs ListTransactions 2 (KIP-1152), which is not served.",
+        "transactions: abort": "Needs a request between Kafka's nodes. Use `forceTerminateTransaction`.",
     },
 )
