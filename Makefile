@@ -10,7 +10,7 @@ make test-sim       Fixed seeds of every world and scenario, in the optimised si
 make test-console   All browser tests of the web console; make test runs a short form
 make test-python    Only the Python package's checks and tests: ARGS="-k name"
 make test-kafka     Kafka clients' own test suites and Kafka's tools (see compat/README.md for what they need):
-                    ALL=1 ONLY=name,name TESTS=pattern BINARY=path RECORD=kafka|malachi|page
+                    ALL=1 ONLY=name,name TESTS=pattern BINARY=path RECORD=kafka|malachi|page RESUME=1 SEEDS=a-b
 make screenshots    Capture every page of the console in both themes, into console/screenshots
 make certify        Fresh seeds in every world, the mutants, all drills and the docs (needs root, minio, mdbook):
                     SIM_SECONDS=n DRILL_SECONDS=n. Continue a run: RESUME=1, or STAGES=name,name

@@ -1,5 +1,6 @@
 """`make test-kafka`: Malachi must pass every test that Kafka passes. README.md lists the variables."""
 
+import contextlib
 import importlib
 import os
 import re
@@ -11,15 +12,16 @@ from collections.abc import Callable
 from pathlib import Path
 
 import brokers
+import by_class
 import cluster
 import page
 import passed
-from part import INTERRUPTED, WORK, Part, Run, Scenarios, matches
+from part import INTERRUPTED, WORK, Classes, Part, Run, Scenarios, matches
 
 NAMES = sorted(file.stem.replace("_", "-") for file in Path(__file__).parent.glob("parts/*.py"))
 
 
-def load(name: str) -> Part | Scenarios:
+def load(name: str) -> Part | Scenarios | Classes:
     return importlib.import_module(f"parts.{name.replace('-', '_')}").PART
 
 
@@ -44,7 +46,8 @@ def run(name: str, broker: str, wants: Callable[[str], bool], suffix: str = "") 
     start = brokers.kafka if broker == "kafka" else brokers.malachi
     first = brokers.running if os.environ.get("BOOTSTRAP") else start
     results = {}
-    with first(logs / "broker.log") as env:
+    unused = contextlib.nullcontext(brokers.variables("", ""))
+    with unused if part.starts_brokers else first(logs / "broker.log") as env:
         for test, ok in part.run(Run(env["BOOTSTRAP"], installed, logs, wants, start, env)):
             if wants(test):
                 results[test] = ok and results.get(test, True)
@@ -130,10 +133,18 @@ def main() -> int:
     for name in names:
         try:
             if isinstance(load(name), Scenarios):
-                if record == "kafka" or os.environ.get("BOOTSTRAP") or not (everything or listed("ONLY")):
+                is_wanted = everything or listed("ONLY") or not load(name).is_slow
+                if record == "kafka" or os.environ.get("BOOTSTRAP") or not is_wanted:
                     print(f"{name}: left out")
                     continue
                 found = check_scenarios(name, tests or ["*"], bool(record))
+            elif isinstance(load(name), Classes):
+                if os.environ.get("BOOTSTRAP"):
+                    print(f"{name}: left out")
+                    continue
+                patterns = tests or (["*"] if everything else load(name).quick)
+                directories = prepare(name, record or "malachi")
+                found = by_class.check(name, load(name), patterns, record, *directories)
             elif record == "kafka":
                 found = record_kafka(name, tests or ["*"])
             else:
