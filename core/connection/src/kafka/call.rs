@@ -46,6 +46,7 @@ pub(super) struct State {
     pub(super) is_librdkafka: bool,
     /// Whether it has named a client that commits -1 for an unknown leader epoch.
     pub(super) commits_true_epochs: bool,
+    has_reported_refusal: bool,
 }
 
 /// One Kafka request, as its handler sees it.
@@ -210,6 +211,13 @@ impl Call {
             partition,
             client_id: self.client_id.clone(),
         });
+    }
+
+    /// Reports the connection's first heartbeat that got a fatal error. Not every client shows the message.
+    pub(super) fn report_refused_member(&self, group: &[u8], cause: &'static str) {
+        if !self.state(|state| std::mem::replace(&mut state.has_reported_refusal, true)) {
+            self.mailbox.push(Effect::MemberRefused { group: Bytes::copy_from_slice(group), cause });
+        }
     }
 
     /// Counts delivered records in the metrics.

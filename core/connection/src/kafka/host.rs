@@ -75,6 +75,9 @@ pub trait Host {
     /// belongs to a group, or looks for new partitions.
     fn on_split(&mut self, _: &TopicName, _partition: u32, _client_id: &[u8]) {}
 
+    /// A heartbeat of the `consumer` group protocol got an error that ends its consumer.
+    fn on_member_refused(&mut self, _group: &[u8], _cause: &str) {}
+
     fn on_consumed(&mut self, _: &TopicName, _records: u32, _bytes: u64) {}
 }
 

@@ -34,6 +34,7 @@ pub(super) enum Effect {
     Validated { bytes: usize },
     Produced { topic: TopicName, records: u32, bytes: u64 },
     Consumed { topic: TopicName, records: u32, bytes: u64 },
+    MemberRefused { group: bytes::Bytes, cause: &'static str },
     Split { topic: TopicName, partition: u32, client_id: bytes::Bytes },
 }
 

@@ -40,7 +40,11 @@ pub(super) async fn consumer_group_heartbeat(
     request: ConsumerGroupHeartbeatRequest,
 ) -> ConsumerGroupHeartbeatResponse {
     let response = ConsumerGroupHeartbeatResponse::default();
-    let Membership { member, epoch, assignment, interval } = match heartbeat(cx, &request).await {
+    let result = heartbeat(cx, &request).await;
+    if let Err((_, Some(cause))) = &result {
+        cx.report_refused_member(request.group_id.as_bytes(), cause);
+    }
+    let Membership { member, epoch, assignment, interval } = match result {
         Ok(membership) => membership,
         Err((code, Some(cause))) if code == ErrorCode::GroupIdNotFound.code() => {
             let group = request.group_id.as_str();
@@ -66,6 +70,14 @@ pub(super) async fn consumer_group_heartbeat(
 }
 
 async fn heartbeat(cx: &Call, request: &ConsumerGroupHeartbeatRequest) -> Result<Membership, Refusal> {
+    // After unsubscribing during a revocation, librdkafka joins with nothing but its subscription. Kafka's
+    // INVALID_REQUEST would end that consumer, whereas this error makes it send all fields.
+    if request.member_epoch == JOINING
+        && request.rebalance_timeout_ms < 0
+        && cx.state(|state| state.is_librdkafka)
+    {
+        return Err((code(GroupError::Unavailable), None));
+    }
     if let Some(message) = violation(request, cx.version) {
         // Kafka reports a missing permission first.
         authorize(cx, Operation::Read, &request.group_id).await.map_err(|error| (code(error), None))?;

@@ -176,3 +176,17 @@ fn description_needs_the_group_and_its_topics() {
         assert_eq!(description(broker, "nobody").error_code, error);
     }
 }
+
+#[test]
+fn librdkafka_repeats_an_incomplete_join() {
+    let broker = &mut Broker::start();
+    for (software, error) in
+        [("librdkafka", ErrorCode::CoordinatorNotAvailable), ("other", ErrorCode::InvalidRequest)]
+    {
+        let connection = broker.connect("admin");
+        let hello = messages::ApiVersionsRequest::default().with_client_software_name(string(software));
+        broker.call(connection, 3, hello.with_client_software_version(string("2")));
+        let incomplete = join().with_rebalance_timeout_ms(-1).with_topic_partitions(None);
+        assert_eq!(broker.call(connection, 1, incomplete).error_code, error.code());
+    }
+}

@@ -157,6 +157,7 @@ impl<H: Host> Connection<H> {
             }
             Effect::Produced { topic, records, bytes } => self.host.on_produced(&topic, records, bytes),
             Effect::Consumed { topic, records, bytes } => self.host.on_consumed(&topic, records, bytes),
+            Effect::MemberRefused { group, cause } => self.host.on_member_refused(&group, cause),
             Effect::Split { topic, partition, client_id } => {
                 self.host.on_split(&topic, partition, &client_id)
             }

@@ -99,6 +99,11 @@ impl Host for KafkaHost<'_> {
         );
     }
 
+    fn on_member_refused(&mut self, group: &[u8], cause: &str) {
+        let group = types::name::escape(&group[..group.len().min(CLIENT_ID_LOGGED_BYTES)]);
+        tracing::info!(client = %self.client, group, cause, "refused a member of a kafka group");
+    }
+
     fn on_consumed(&mut self, topic: &TopicName, records: u32, bytes: u64) {
         self.shared.metrics.record_consumed_from(topic.as_str().as_bytes(), records, bytes);
     }
