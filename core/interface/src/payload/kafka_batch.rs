@@ -116,9 +116,9 @@ pub fn kafka_sequence(batch @ Batch { header, payload }: &Batch) -> Option<Produ
     sequence_of(header.flags.has(Flags::KAFKA).then(|| Header::of(payload))?.ok()?.producer?)
 }
 
-/// Tells stored batches apart by their headers, which include the checksum of their records.
+/// Tells stored batches apart by their headers, which include the checksum of their records as sent.
 pub fn kafka_checksum(stored: &[u8]) -> u32 {
-    crc32fast::hash(stored.get(..STORED_HEADER_BYTES).unwrap_or(stored))
+    stored.first_chunk().map_or(0, |head| crc32fast::hash(&kafka::batch::without_codec(head)))
 }
 
 /// The [`kafka_checksum`] that a frame had before any compaction.

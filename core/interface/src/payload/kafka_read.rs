@@ -187,7 +187,9 @@ impl Frames {
     #[must_use]
     pub fn work_bytes(&self, accepts_zstd: bool) -> usize {
         let work = |(it, batch): &(Projection, Batch)| {
-            it.converted_bytes(batch, accepts_zstd).or(append_time(batch).map(|_| batch.payload.len()))
+            let needs_checksum = append_time(batch).is_some()
+                || kafka_header(batch).is_some_and(|header| header.is_recompressed());
+            it.converted_bytes(batch, accepts_zstd).or(needs_checksum.then_some(batch.payload.len()))
         };
         self.0.iter().filter_map(work).sum()
     }

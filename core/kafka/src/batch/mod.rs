@@ -9,6 +9,9 @@
 //!
 //! The CRC-32C covers only `checked`, so a stored batch is served by replacing its first field with 16 bytes.
 //! The *native size* is the length of the records in the native encoding, which readers budget by.
+//!
+//! A recompressed batch keeps its producer's CRC, by which a retry is recognized even if the topic's codec or level has
+//! changed. An attribute marks it, and it gets a CRC of its own when it is served.
 
 mod builder;
 mod import;
@@ -55,6 +58,8 @@ const CODEC: i16 = 0x07;
 const APPEND_TIME: i16 = 0x08;
 const TRANSACTIONAL: i16 = 0x10;
 const CONTROL: i16 = 0x20;
+/// Only in the stored form.
+const RECOMPRESSED: i16 = 0x4000;
 /// The first version of Produce that may use Zstandard.
 const ZSTD_PRODUCE_VERSION: i16 = 7;
 
@@ -168,12 +173,25 @@ pub fn validate(mut records: &[u8], produce_version: i16, native_bytes_max: usiz
 
 /// A stored batch with another codec. Its records and the rest of its header stay as they are.
 pub fn recompress(stored: &[u8], target: TopicCompression) -> Result<Bytes, Error> {
-    let Records { mut header, bytes } = Records::of(stored)?;
+    let Records { bytes, .. } = Records::of(stored)?;
     let codec = Codec::of(target).unwrap_or(Codec::None);
-    header.attributes = (header.attributes & !CODEC) | codec as i16;
+    let head = with_codec_bits(stored.first_chunk().ok_or(Error::Malformed)?, RECOMPRESSED | codec as i16);
     let records = compression::kafka::compress(target, &bytes);
     drop(bytes);
-    Ok(header.store(&records))
+    Ok([&head[..], &records[..]].concat().into())
+}
+
+/// A stored header without what [`recompress`] changes.
+#[must_use]
+pub fn without_codec(head: &[u8; STORED_HEADER_BYTES]) -> [u8; STORED_HEADER_BYTES] {
+    with_codec_bits(head, 0)
+}
+
+fn with_codec_bits(head: &[u8; STORED_HEADER_BYTES], bits: i16) -> [u8; STORED_HEADER_BYTES] {
+    let others = (&head[CHECKED_AT..]).get_i16() & !(CODEC | RECOMPRESSED);
+    let mut head = *head;
+    (&mut head[CHECKED_AT..]).put_i16(others | bits);
+    head
 }
 
 /// Describes a batch by the header that a [`Trimmer`](crate::Trimmer) has left of it. The result identifies the
@@ -208,11 +226,13 @@ pub fn serve(stored: &Bytes, base_offset: i64, append_time: Option<i64>) -> Resu
     let header = Header::of(stored)?;
     let mut head = [0; HEADER_BYTES];
     write_prefix(&mut head, base_offset, stored.len());
-    let Some(time) = append_time else {
-        return Ok([Bytes::copy_from_slice(&head[..PREFIX_BYTES]), stored.slice(MAGIC_AT..)]);
+    let header = match append_time {
+        Some(time) => header.with_append_time(time),
+        None if header.is_recompressed() => header,
+        None => return Ok([Bytes::copy_from_slice(&head[..PREFIX_BYTES]), stored.slice(MAGIC_AT..)]),
     };
     let records = stored.slice(STORED_HEADER_BYTES..);
-    header.with_append_time(time).write(&mut head[HEADER_BYTES - STORED_HEADER_BYTES..], &records);
+    header.write(&mut head[HEADER_BYTES - STORED_HEADER_BYTES..], &records);
     Ok([Bytes::copy_from_slice(&head), records])
 }
 
@@ -310,7 +330,7 @@ impl Header {
     fn write(&self, head: &mut [u8], records: &[u8]) {
         let producer = self.producer.unwrap_or(Producer { id: -1, epoch: -1, base_sequence: -1 });
         let mut out = &mut head[CHECKED_AT..];
-        out.put_i16(self.attributes);
+        out.put_i16(self.attributes & !RECOMPRESSED);
         out.put_i32(self.last_offset_delta);
         out.put_i64(self.base_timestamp);
         out.put_i64(self.max_timestamp);
@@ -339,6 +359,12 @@ impl Header {
     #[must_use]
     pub fn append_time(&self) -> Option<i64> {
         self.has_append_time().then_some(self.max_timestamp)
+    }
+
+    /// Whether [`serve`] always has to compute a checksum.
+    #[must_use]
+    pub fn is_recompressed(&self) -> bool {
+        self.attributes & RECOMPRESSED != 0
     }
 
     pub(crate) fn has_append_time(&self) -> bool {

@@ -180,7 +180,8 @@ fn recompression_changes_nothing_but_the_codec() {
             let stored = recompress(&sent.stored, target).unwrap();
             let served = check(&serve(&stored, 0, None).unwrap().concat()).unwrap();
             assert_eq!(Some(served.header.codec), Codec::of(target));
-            assert_eq!(recompress(&stored, Uncompressed).unwrap(), plain, "{codec:?} to {target:?}");
+            let undone = serve(&recompress(&stored, Uncompressed).unwrap(), 0, None).unwrap().concat();
+            assert_eq!(undone[PREFIX_BYTES..], plain[MAGIC_AT..], "{codec:?} to {target:?}");
         }
     }
 }

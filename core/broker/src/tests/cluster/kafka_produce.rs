@@ -119,6 +119,23 @@ fn retry_is_recognized_after_many_batches_through_another_node() {
 }
 
 #[test]
+fn late_retry_is_recognized_after_the_codec_has_changed() {
+    use types::settings::TopicCompression::{Gzip, Snappy};
+    let first = |value: &str, codec| to(0, batch_of(Some(0), &[value]).recompressed(codec).unwrap());
+    let (mut cluster, primary) = with_primary();
+    let node = (primary + 1) % 3;
+    assert_eq!(offset(cluster.call(primary, first("a", Snappy))), Ok(1));
+    cluster.isolate(primary);
+    cluster.advance(Duration::from_secs(10));
+    for sequence in 1..10 {
+        assert!(offset(cluster.call(node, numbered(sequence, &["b"]))).is_ok());
+    }
+    assert_eq!(offset(cluster.call(node, first("a", Gzip { level: 1 }))), Ok(1));
+    assert_eq!(offset(cluster.call(node, numbered(0, &["a"]))), Ok(1));
+    assert_eq!(offset(cluster.call(node, first("x", Snappy))), Err(Error::WrongSequence));
+}
+
+#[test]
 fn deposed_primary_does_not_call_the_next_batch_out_of_sequence() {
     let (mut cluster, primary) = with_primary();
     assert_eq!(offset(cluster.call(primary, numbered(0, &["a"]))), Ok(1));
