@@ -62,6 +62,7 @@ struct Client {
     /// The numbers of the node requests so far, except permission checks, which get `permission` at once.
     asked: Vec<u64>,
     permission: Reply,
+    table: interface::payload::RouteTable,
 }
 
 impl Client {
@@ -70,7 +71,9 @@ impl Client {
         let settings = Settings { idle_timeout: IDLE, ..SETTINGS };
         let connection = Connection::new(settings, "192.0.2.1".into(), TestHost::default(), now);
         let (jobs, asked) = Default::default();
-        Self { connection, now, last_id: 0, jobs, credential: None, asked, permission: Reply::DONE }
+        let table = crate::tests::route_table();
+        let permission = Reply::Routes(table.share());
+        Self { connection, now, last_id: 0, jobs, credential: None, asked, permission, table }
     }
 
     fn logged_in(expires_at: Option<Instant>) -> Self {
@@ -318,8 +321,6 @@ fn acks_0_is_silent_outlasts_the_socket_and_closes_on_failure() {
 #[test]
 fn requests_at_the_node_are_bounded_and_stay_in_order() {
     let mut client = Client::logged_in(None);
-    let table = crate::tests::route_table();
-    client.permission = Reply::Routes(table.share());
     let mut request = produce_of(0, Codec::None);
     request.topic_data = vec![request.topic_data[0].clone(); NODE_REQUESTS_MAX + 2];
     client.send(9, request);
@@ -582,6 +583,26 @@ fn librdkafka_is_sent_to_this_node_while_its_group_has_no_coordinator() {
         client.reply(0, Reply::Failed(Reason::Unavailable));
         (1..client.asked.len()).for_each(|index| client.reply(index, cluster.clone()));
         assert_eq!(client.response::<FindCoordinatorRequest>(2).port, port);
+    }
+}
+
+#[test]
+fn first_batch_waits_briefly_for_the_codec_of_a_topic_that_the_node_lacks() {
+    for is_loaded in [true, false] {
+        let mut client = Client::logged_in(None);
+        client.table =
+            crate::tests::route_table().with_compression(types::settings::TopicCompression::Snappy);
+        client.permission = Reply::DONE;
+        client.send(9, produce());
+        if is_loaded {
+            client.permission = Reply::Routes(client.table.share());
+            client.reply(0, Produced::Appended(Vec::new()).into());
+            assert_eq!(client.jobs.len(), 1, "a job compresses the batch");
+        } else {
+            assert_eq!(client.wait_for_deadline(), SECOND);
+            client.store(1);
+            assert_eq!(client.answered(), [1]);
+        }
     }
 }
 
