@@ -231,7 +231,10 @@ impl Ranges {
     pub(super) fn on_timer(&mut self, ctx: &mut Context, timer: WriteTimer) {
         match timer {
             WriteTimer::CheckAges => {
-                let (ids, is_last) = self.step_pass(ctx, timer, AGE_CHECK_INTERVAL);
+                // A producer outlives `producer.id.expiration.ms` by up to two intervals.
+                let interval = Duration::from_millis(ctx.rt.config.kafka.producer_retention_ms / 10);
+                let interval = interval.clamp(AGE_CHECK_INTERVAL / 10, AGE_CHECK_INTERVAL);
+                let (ids, is_last) = self.step_pass(ctx, timer, interval);
                 ids.iter().for_each(|id| self.update(ctx, *id, RangeWriter::roll_if_aged));
                 self.expire_native_producers(ctx, &ids, is_last);
                 if is_last {
