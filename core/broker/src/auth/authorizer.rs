@@ -98,33 +98,9 @@ fn sample_topics(meta: &Catalog, session: &Session) -> impl Iterator<Item = Stri
 
 /// What Kafka's responses report as the authorized operations.
 pub(crate) fn operations(ctx: &Context, session: &Session, resource: Resource<'_>) -> Operations {
-    use Operation as O;
-    let reported: &[Operation] = match resource {
-        Resource::Topic(_) => &[
-            O::Read,
-            O::Write,
-            O::Create,
-            O::Delete,
-            O::Alter,
-            O::Describe,
-            O::DescribeConfigs,
-            O::AlterConfigs,
-        ],
-        Resource::Group(_) => &[O::Read, O::Delete, O::Describe, O::DescribeConfigs, O::AlterConfigs],
-        Resource::TransactionalId(_) => &[O::Write, O::Describe],
-        Resource::Cluster => &[
-            O::Create,
-            O::Alter,
-            O::Describe,
-            O::ClusterAction,
-            O::DescribeConfigs,
-            O::AlterConfigs,
-            O::IdempotentWrite,
-        ],
-    };
     let rights = Rights::of(ctx, session, resource);
     let mut permitted = Operations::NONE;
-    for &operation in reported {
+    for &operation in resource.kind().operations() {
         if rights.permits(operation, least_role(operation, resource)) {
             permitted.insert(Operations::of(&[operation]));
         }

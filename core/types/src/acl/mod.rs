@@ -330,6 +330,38 @@ named! {
     }
 }
 
+impl ResourceType {
+    /// What requests can do to such a resource, and so what `All` stands for.
+    #[must_use]
+    pub fn operations(self) -> &'static [Operation] {
+        use Operation as O;
+        match self {
+            Self::Topic => &[
+                O::Read,
+                O::Write,
+                O::Create,
+                O::Delete,
+                O::Alter,
+                O::Describe,
+                O::DescribeConfigs,
+                O::AlterConfigs,
+            ],
+            Self::Group => &[O::Read, O::Delete, O::Describe, O::DescribeConfigs, O::AlterConfigs],
+            Self::TransactionalId => &[O::Write, O::Describe],
+            Self::Cluster => &[
+                O::Create,
+                O::Alter,
+                O::Describe,
+                O::ClusterAction,
+                O::DescribeConfigs,
+                O::AlterConfigs,
+                O::IdempotentWrite,
+            ],
+            Self::DelegationToken | Self::User => &[],
+        }
+    }
+}
+
 named! {
     /// How a rule's name is compared.
     PatternType {

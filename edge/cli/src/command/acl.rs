@@ -4,7 +4,8 @@ use std::process::ExitCode;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use client::Client;
-use types::acl::{Effect, Filter, Host, Operation, PatternType, Resource, Rule, WILDCARD};
+use types::TopicName;
+use types::acl::{Effect, Filter, Host, Operation, PatternType, Resource, ResourceType, Rule, WILDCARD};
 use types::collections::SharedSort;
 use views::access;
 
@@ -78,7 +79,7 @@ pub(crate) struct RuleArgs {
     /// Only for clients with this IP address, or in a network such as 10.0.0.0/8 (default: any)
     #[arg(long, value_name = "ADDRESS")]
     from: Option<String>,
-    /// Take a final '*' as part of the name
+    /// Take every '*' as part of the name
     #[arg(long)]
     literal: bool,
     #[command(flatten)]
@@ -198,14 +199,35 @@ pub(super) fn print_rules(rules: &[Rule], as_json: bool) -> anyhow::Result<()> {
 async fn add(args: RuleArgs) -> anyhow::Result<()> {
     let rule = args.rule();
     rule.validate().map_err(failure::usage)?;
-    let can_match = Host::parse(&rule.host) != Host::Nobody;
-    anyhow::ensure!(can_match, failure::usage("--from takes an IP address or a network, not a name"));
+    check_can_match(&rule).map_err(failure::usage)?;
+    anyhow::ensure!(
+        args.literal || rule.prefix() == Some("") || !rule.name.contains('*'),
+        failure::usage("only a final '*' is a wildcard; add --literal if the name itself has one")
+    );
     let client = args.connect.open(connect::ADMIN).await?;
     client.add_rules(std::slice::from_ref(&rule)).await?;
     if let Some(user) = rule.user().filter(|user| *user != WILDCARD) {
         warn_about_account(&client, user, rule.resource.name()).await;
     }
     Ok(print::line(&format_args!("added: {}", print::printable(&rule.to_string())))?)
+}
+
+/// The broker stores what Kafka does, but a mistyped deny rule would only seem to protect something.
+fn check_can_match(rule: &Rule) -> Result<(), String> {
+    if Host::parse(&rule.host) == Host::Nobody {
+        return Err("--from takes an IP address or a network, not a name".to_owned());
+    }
+    let operations = rule.resource.operations();
+    if rule.operation != Operation::All && !operations.contains(&rule.operation) {
+        let names = Vec::from_iter(operations.iter().map(ToString::to_string));
+        return Err(format!("a {} has only these operations: all, {}", rule.resource, names.join(", ")));
+    }
+    let names_topics =
+        matches!(rule.prefix(), Some("" | "." | "..")) || TopicName::new(rule.name.as_bytes()).is_ok();
+    if rule.resource == ResourceType::Topic && !names_topics {
+        return Err("no topic can match: --topic takes one name, or a prefix followed by '*'".to_owned());
+    }
+    Ok(())
 }
 
 async fn remove(args: RuleArgs) -> anyhow::Result<()> {

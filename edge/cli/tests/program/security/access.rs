@@ -77,7 +77,14 @@ fn deny_rule_is_enforced_and_shown_until_it_is_removed() {
     let http = api.login(app.0, app.1);
     admin("topic create orders");
     admin("acl add deny * all --topic * --from 10.0.0.1");
-    assert_refused(run(&fixture, ADMIN, "acl add deny app all --cluster --from localhost"), "not a name");
+    for (void, why) in [
+        ("all --cluster --from localhost", "not a name"),
+        ("read --cluster", "only these operations"),
+        ("all --topic orders,payroll", "no topic can match"),
+        ("all --group *-secret", "only a final"),
+    ] {
+        assert_refused(run(&fixture, ADMIN, &format!("acl add deny app {void}")), why);
+    }
     let rule = "deny app all --topic ord* --from 127.0.0.1";
     admin(&format!("acl add {rule}"));
     assert!(admin("acl grant app consume orders").contains("another rule still applies: deny"));
