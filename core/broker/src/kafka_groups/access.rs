@@ -47,9 +47,17 @@ pub(super) fn consumes_all(ctx: &Context, session: &Session) -> bool {
 }
 
 /// An empty group has no topics to judge by. Other users find it through its offsets, if they may see those.
-pub(super) fn may_list(ctx: &Context, session: &Session, name: &GroupName, group: &Group) -> bool {
+///
+/// `reads_all` is [`consumes_all`], which visits each of the user's patterns and so is asked once for a list.
+pub(super) fn may_list(
+    ctx: &Context,
+    session: &Session,
+    name: &GroupName,
+    group: &Group,
+    reads_all: bool,
+) -> bool {
     let is_visible = if group.is_empty() {
-        group.payer == session.user || has_grant(ctx, session, name) || consumes_all(ctx, session)
+        reads_all || group.payer == session.user || has_grant(ctx, session, name)
     } else {
         may_take_part(ctx, session, name, group.machine.roster())
     };

@@ -210,9 +210,10 @@ impl KafkaGroups {
         if let Some(opening) = self.topics.values_mut().find(|topic| topic.epoch.is_none()) {
             return opening.wait(ctx, id, session, Request::List { after });
         }
+        let reads_all = access::consumes_all(ctx, session);
         let visible = self
             .groups_after(after.as_ref())
-            .filter(|(name, group)| access::may_list(ctx, session, name, group));
+            .filter(|(name, group)| access::may_list(ctx, session, name, group, reads_all));
         let page = visible.take(ctx.rt.config.scan_batch_max).map(|(name, group)| Listed {
             name: name.clone(),
             kind: group.machine.kind(),
