@@ -231,6 +231,7 @@ pub async fn alter<R: Requester>(
     settings: TopicSettings,
     on_split: impl FnMut(u32),
 ) -> Result<Vec<String>, SetupError<R::Error>> {
+    check_permissions(broker, topic, &settings).await?;
     let (summary, _) = active_ranges(broker, topic).await?;
     settings.check::<R::Error>(summary.keyspace_bits)?;
     if (settings.ranges.is_some() || settings.pinned == Some(true)) && summary.state != TopicState::Active {
@@ -254,10 +255,7 @@ pub async fn alter<R: Requester>(
         broker.send(Request::MakeElastic { topic: text(topic) }).await?;
     }
     let has_changed = settings.elastic || !changes.0.is_empty();
-    if changes.0.is_empty() {
-        // A missing permission is not a partial change.
-        broker.send(get).await?;
-    } else {
+    if !changes.0.is_empty() {
         broker
             .send(Request::AlterTopic { topic: text(topic), settings: changes })
             .await
@@ -283,6 +281,34 @@ pub async fn alter<R: Requester>(
         broker.send(pin(true)).await.map_err(|error| failure(error, is_partial))?;
     }
     Ok(overridden)
+}
+
+/// A topic's shape needs `Alter`, and its settings `AlterConfigs`. A user who has only one of them must not get half
+/// of a change, so dry runs ask for both first.
+async fn check_permissions<R: Requester>(
+    broker: &mut R,
+    topic: &str,
+    settings: &TopicSettings,
+) -> Result<(), R::Error> {
+    let mut dry_runs = Vec::new();
+    if settings.elastic || settings.pinned.is_some() || settings.ranges.or(settings.partitions).is_some() {
+        let topic = text(topic);
+        dry_runs.push(Request::AddPartitions { topic, total: 0, dry_run: true, assignments: Vec::new() });
+    }
+    if !settings.changes().0.is_empty() {
+        let scope = ConfigScope::Topic(text(topic));
+        dry_runs.push(Request::Configure { scope, settings: SettingChanges::default(), dry_run: true });
+    }
+    // The broker gives any other refusal only to a user who has the permission.
+    let reasons = [Reason::PermissionDenied, Reason::StalePermissions, Reason::Unavailable];
+    for request in dry_runs {
+        if let Err(error) = broker.send(request).await
+            && reasons.iter().any(|reason| R::is_refusal(&error, *reason))
+        {
+            return Err(error);
+        }
+    }
+    Ok(())
 }
 
 /// Refuses a count that the topic cannot have, before anything changes. Returns the partition count if it rises.

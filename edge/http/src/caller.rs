@@ -84,7 +84,7 @@ impl Caller {
     }
 
     /// Fails with 403 below `role`. Only needed for work that does not go through the core.
-    pub(super) async fn require(&self, role: Role) -> Result<(), ApiError> {
+    async fn require(&self, role: Role) -> Result<(), ApiError> {
         authorize(&self.shared, self.session.clone(), Some(role)).await.map(drop)
     }
 

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use axum::http::StatusCode;
-use broker::Role;
 use client::topic_setup::{self, Change, Limit, Requester, SetupError, TopicSettings};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -276,14 +275,6 @@ async fn alter_topic(
     Path(path): Path<TopicPath>,
     Json(body): Json<AlterTopic>,
 ) -> Result<Json<TopicAltered>, ApiError> {
-    if let Err(denied) = caller.require(Role::Operator).await {
-        // An empty change tests for a `manage` grant. A viewer must not get as far as a partial change.
-        let nothing = Request::AlterTopic { topic: wire_name(&path.topic), settings: Default::default() };
-        caller
-            .request(nothing)
-            .await
-            .map_err(|it| if it.is(Reason::PermissionDenied) { denied } else { it })?;
-    }
     let overridden = topic_setup::alter(&mut caller, &path.topic, body.parse()?, drop).await?;
     Ok(Json(TopicAltered { topic: describe_topic(caller, Path(path)).await?.0, overridden }))
 }

@@ -69,6 +69,27 @@ fn tenant_diagnoses_its_own_resources_and_an_operator_the_cluster() {
 }
 
 #[test]
+fn change_of_a_topic_needs_its_own_operations_and_is_denied_as_a_whole() {
+    let fixture = Fixture::new();
+    let _broker = fixture.start();
+    let admin = |line: &str| run(&fixture, ADMIN, line).unwrap();
+    let app = |line: &str| run(&fixture, ("app", "app123"), line);
+    let described = |topic: &str| admin(&format!("topic describe {topic} --json"));
+    admin("topic create fixed --partitions 2");
+    admin("topic create elastic");
+    admin("acl add allow app alter --topic fixed");
+    admin("acl add allow app alter_configs --topic elastic");
+
+    for (topic, shape) in [("fixed", "--elastic"), ("elastic", "--ranges 2"), ("elastic", "--pin")] {
+        let before = described(topic);
+        assert_refused(app(&format!("topic alter {topic} {shape} --replicas 1")), "permission_denied");
+        assert_eq!(described(topic), before, "{shape}");
+    }
+    app("topic alter fixed --partitions 3").unwrap();
+    app("topic alter elastic --replicas 1").unwrap();
+}
+
+#[test]
 fn deny_rule_is_enforced_and_shown_until_it_is_removed() {
     let (fixture, api) = with_console(Fixture::new());
     let _broker = fixture.start();
