@@ -216,8 +216,9 @@ impl Visitor {
     /// Audits an allowed or denied request. `actor` is empty if authentication failed.
     pub(super) fn audit_access(&self, actor: &str, error: Option<&ApiError>) {
         let failure = error.map(|error| error.name);
-        // Every wrong password is audited.
-        if self.is_api && (failure.is_none() || self.token().is_some()) {
+        let is_denial = error.is_some_and(|error| error.is(Reason::PermissionDenied));
+        // Every wrong password and every denial is audited.
+        if self.is_api && !is_denial && (failure.is_none() || self.token().is_some()) {
             // Without the path, an anonymous client cannot fill the table.
             let action = if actor.is_empty() { "" } else { &self.action };
             let key = format!("{actor} {} {action} {failure:?}", self.address);

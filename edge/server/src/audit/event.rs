@@ -141,7 +141,7 @@ impl<'a> Event<'a> {
     fn priority(&self) -> Priority {
         match self.reason {
             Some("rate_limit_exceeded" | "account_locked" | "overloaded") => Priority::Throttled,
-            Some(_) if self.kind == Kind::AccessDenied => Priority::Denial,
+            Some("permission_denied" | "insufficient_permissions") => Priority::Denial,
             Some(_) => Priority::Failure,
             None => match self.kind {
                 Kind::AuthSuccess
@@ -173,6 +173,15 @@ fn escape_non_ascii(json: &str) -> String {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_denial_uses_the_budget_of_failed_logins() {
+        let priority = |kind, reason| Event::new(kind, "action").failure(Some(reason)).priority();
+        assert_eq!(priority(Kind::AuthFailure, "invalid_credentials"), Priority::Failure);
+        assert_eq!(priority(Kind::AccessDenied, "permission_denied"), Priority::Denial);
+        assert_eq!(priority(Kind::TopicCreated, "permission_denied"), Priority::Denial);
+        assert_eq!(priority(Kind::DashboardAuthFailure, "insufficient_permissions"), Priority::Denial);
+    }
 
     #[test]
     fn hostile_text_becomes_one_bounded_line_of_printable_ascii() {

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::http::client::Http;
+use crate::http::client::{Http, with_console};
 use crate::process::{Fixture, wait_for, write};
 
 pub(super) fn fixture() -> Fixture {
@@ -50,6 +50,18 @@ fn file_has_every_event_up_to_the_shutdown() {
     let fixture = fixture.with("MALACHI_TLS_VERIFY", "maybe");
     assert_eq!(fixture.start_expecting_failure().0, Some(1));
     assert!(events(&fixture, "config_validation_failed")[0].to_string().contains("MALACHI_TLS_VERIFY"));
+}
+
+#[test]
+fn each_request_that_lacks_its_role_is_audited() {
+    let (fixture, api) = with_console(fixture());
+    let broker = fixture.start();
+    let app = api.login("app", "app123");
+    for _ in 0..3 {
+        assert_eq!(app.delete("/api/v1/users/admin").status, 403);
+    }
+    assert!(broker.stop().success());
+    assert_eq!(events(&fixture, "dashboard_auth_failure").len(), 3);
 }
 
 #[test]
