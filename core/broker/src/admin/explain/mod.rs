@@ -58,6 +58,10 @@ pub(crate) use view::Observations;
 /// Maximum number of forwarded requests in flight.
 const FORWARDED_MAX: usize = 64;
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
+/// Every explanation can have these, but they are not about its subject. An object store's error names the bucket,
+/// and often the account and another topic's object.
+const CLUSTER_FACTS: [&str; 5] =
+    ["object_store_error", "last_backup", "upload_backlog", "full_in", "foreign_cluster"];
 
 #[derive(Debug, Default)]
 pub(super) struct Explainer {
@@ -79,6 +83,9 @@ impl Asked {
         explanation.facts.retain(|(name, value)| match &self.subject {
             _ if name == transaction::ID_FACT => {
                 auth::monitors(ctx, &self.session, Resource::TransactionalId(value))
+            }
+            _ if CLUSTER_FACTS.iter().any(|fact| name == fact) => {
+                auth::authorize(ctx, &self.session, Operation::Describe, Resource::Cluster)
             }
             Subject::Range { topic: Some(topic), .. } if name == range_facts::LIMITS_FACT => {
                 auth::authorize(ctx, &self.session, Operation::DescribeConfigs, Resource::Topic(topic))
@@ -103,7 +110,7 @@ impl Explainer {
     ) -> Outcome {
         let subject = asked.subject.clone();
         if let Some(explanation) = self.view(deps).explain_unknown_topic(&subject) {
-            return ready(Payload::Explanation(Box::new(explanation)));
+            return ready(Payload::Explanation(Box::new(asked.redact(deps.ctx, explanation))));
         }
         match (self.remote_responder(deps, &subject), &subject) {
             // A stale view cannot show that the subject does not exist.

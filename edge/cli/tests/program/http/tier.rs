@@ -91,6 +91,13 @@ fn readers_get_the_same_from_either_tier_and_an_outage_is_named() {
     assert_eq!(status()["problems"][0]["critical"], true);
     let explained = backup::command(&fixture, "explain range t 0").output().unwrap();
     assert!(String::from_utf8_lossy(&explained.stdout).contains("object_store_error"), "{explained:?}");
+    let mut as_tenant = backup::command(&fixture, "explain range t 0");
+    let explained = as_tenant.env("MALACHI_USER", "app").env("MALACHI_PASS", "app123").output().unwrap();
+    let shown = String::from_utf8_lossy(&explained.stdout);
+    assert!(
+        shown.contains("sealed bytes are local") && !shown.contains("object_store_error"),
+        "{explained:?}"
+    );
     std::fs::rename(&moved, &location).unwrap();
     ok(&fixture, "tier backup");
     wait_for("reads", || api.get(&format!("{RECORDS}/{}", ids[0].as_str().unwrap())).status == 200);
