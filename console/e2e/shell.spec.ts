@@ -31,7 +31,7 @@ test("an ended session returns to the same view after logging in", async ({ page
   await page.request.post("/api/v1/logout");
   await expect(page.getByText("Your session has ended")).toBeVisible();
   await logIn(page, { username: "producer", password: "producer123" });
-  await expect(page.getByRole("alert")).toContainText("no console role");
+  await expect(page.getByRole("alert")).toContainText("no role");
   await logIn(page, ADMIN);
   await expect(page.getByRole("row", { name: /^MALACHI_CLUSTER_SECRET / })).toContainText("***");
 });

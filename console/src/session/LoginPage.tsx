@@ -21,7 +21,7 @@ async function logIn(body: { username: string; password: string }) {
     if (!hasStatus(error, 403)) throw error;
     await api.POST("/api/v1/logout");
     throw new Error(
-      "This user has no console role. An administrator can assign one with `malachi user role NAME viewer`.",
+      "This user has no role. An administrator can assign one with `malachi user role NAME viewer`.",
     );
   }
 }
@@ -93,7 +93,7 @@ export function LoginPage({ expiredUser }: { expiredUser?: string }) {
           </Stack>
         </Paper>
         <Text size="xs" c="dimmed" ta="center">
-          Use a broker user with a console role or the admin permission.
+          Use a broker user with a role or the admin permission.
         </Text>
       </Stack>
     </Center>

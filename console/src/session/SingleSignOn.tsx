@@ -4,7 +4,7 @@ import { ErrorNotice } from "@/components";
 import { PREFIX, SSO_URL } from "@/lib/deployment";
 
 const FAILURES = new Map([
-  ["no_role", "Your account has no console role. Ask an administrator for one."],
+  ["no_role", "Your account has no role. Ask an administrator for one."],
   ["name_taken", "Another account already has your user name. Ask an administrator."],
   ["invalid_state", "The login took too long, or began in another tab or browser. Try again."],
   ["provider_refused", "The identity provider refused the login."],

@@ -2,7 +2,7 @@ import { queryOptions } from "@tanstack/react-query";
 import { createContext, use } from "react";
 import { api, hasStatus, unwrap } from "@/api/client";
 
-/** Console roles, weakest first. */
+/** Roles, weakest first. */
 export const ROLES = ["viewer", "operator", "admin"] as const;
 export type Role = (typeof ROLES)[number];
 

@@ -6,7 +6,7 @@ import { roleOf, ROLES, useSession, type Role } from "@/session/session";
 export const ROLE_RIGHTS: Record<Role, string> = {
   viewer: "Sees topics, consumer groups, the cluster and its metrics.",
   operator: "Also creates, splits and deletes topics, resets groups, drains nodes and reshards.",
-  admin: "Also manages users, roles, ACLs, lockouts and storage policies.",
+  admin: "Also manages users, roles, ACLs, lockouts, settings, quotas and storage policies.",
 };
 
 export const PERMISSIONS = {

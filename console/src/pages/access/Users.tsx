@@ -29,7 +29,7 @@ const COLUMNS: ColumnDef<User>[] = [
     ),
   },
   {
-    header: "Console role",
+    header: "Role",
     cell: ({ row }) => {
       const role = roleOf(row.original);
       return role ? (

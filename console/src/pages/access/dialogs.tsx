@@ -164,7 +164,7 @@ export function DeleteUser({ user: { username }, onClose }: Props) {
 function RoleInput({ value, onChange }: { value: Role | null; onChange: (role: Role | null) => void }) {
   return (
     <Radio.Group
-      label="Console role"
+      label="Role"
       value={value ?? "none"}
       onChange={(name) => onChange(ROLES.find((role) => role === name) ?? null)}
     >

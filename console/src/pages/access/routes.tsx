@@ -35,7 +35,7 @@ export const accessRoutes: RouteObject[] = [
     element: (
       <Page
         title="Access"
-        description="Roles decide who may use the console. Permissions and ACLs decide who may read and write records."
+        description="Roles decide who may run the cluster. Permissions and ACLs decide who may read and write records."
       >
         <TabLinks tabs={ACCESS_TABS} />
         <Outlet />

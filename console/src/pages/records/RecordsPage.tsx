@@ -41,8 +41,8 @@ export function RecordsPage() {
       {access?.consume === false ? (
         <Panel>
           <Empty title="You may not read these records" icon={Lock}>
-            A console role does not include records. Ask an administrator for the consume permission or an ACL
-            for this topic.
+            A role does not include records. Ask an administrator for the consume permission or an ACL for
+            this topic.
           </Empty>
         </Panel>
       ) : mode === "live" ? (

@@ -527,7 +527,7 @@ impl Client {
         Ok(addresses)
     }
 
-    /// Sets a user's role on the operator HTTP endpoints. `None` removes the role.
+    /// Sets a user's role, which counts on every protocol. `None` removes the role.
     pub async fn set_role(&self, username: &str, role: Option<&str>) -> Result<(), Error> {
         self.call_empty(Request::SetRole { username: text(username), role: role.and_then(text) }).await
     }

@@ -193,7 +193,7 @@ const USERS: &[Setting] = &[
     advanced("OIDC_CLIENT_SECRET", Text, "", "The console's client secret. A public client has none.").secret().needs("OIDC_CLIENT_ID"),
     advanced("OIDC_SCOPES", List, "profile,email", "Scopes that single sign-on requests besides `openid`.").needs("OIDC_CLIENT_ID"),
     advanced("OIDC_ROLE_CLAIM", Text, "groups", "ID token claim whose values `MALACHI_OIDC_ROLES` maps. Dots select a nested claim.").needs("OIDC_CLIENT_ID"),
-    advanced("OIDC_ROLES", Pairs, "", "Console role for each value of the role claim, as in `sre=admin,dev=viewer`. The highest applies.").needs("OIDC_CLIENT_ID"),
+    advanced("OIDC_ROLES", Pairs, "", "Role for each value of the role claim, as in `sre=admin,dev=viewer`. The highest applies.").needs("OIDC_CLIENT_ID"),
     advanced("OIDC_LOCAL_USERS", List, "", "Local users as whom single sign-on may log in, or `*` for all.").needs("OIDC_CLIENT_ID"),
     advanced("PERMISSIONS_MAX_AGE_MS", MILLIS_FROM_1, "30s", "A node that has not confirmed its users and grants with a majority for this long refuses new logins with `stale_permissions`. Open sessions continue."),
     advanced("GROUP_ACL_STRICT", Bool, "false", "Requires a `group` grant for every consumer group and a `transaction` grant for every transactional id, and not only for those that a grant reserves."),

@@ -1,4 +1,4 @@
-//! Produces and reads records over HTTP. Permissions and topic ACLs decide, and console roles do not.
+//! Produces and reads records over HTTP. Permissions and topic ACLs decide, and roles do not.
 //!
 //! A read keeps no state between requests: its cursor has everything, so any node can serve the next page.
 //! [`query`] finds the start, [`in_log_order`] or [`in_time_order`] fetches, and [`page`] bounds the work.
