@@ -1,5 +1,7 @@
 //! The requests that describe the cluster or one of its nodes.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use interface::api::kafka::admin::Request;
 use kafka::messages::alter_replica_log_dirs_response::{
     AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult,
@@ -22,8 +24,9 @@ use super::{Call, Failure, ask, status};
 const BROKER_ENDPOINT: i8 = 1;
 const CONTROLLER_ENDPOINT: i8 = 2;
 
+/// In Kafka's notation, which Java's `Uuid.fromString` demands.
 pub(in crate::kafka) fn cluster_id(cx: &Call) -> StrBytes {
-    kafka::string(cx.settings.cluster_id.to_string())
+    kafka::string(URL_SAFE_NO_PAD.encode(cx.settings.cluster_id.0.to_be_bytes()))
 }
 
 pub(in crate::kafka) async fn describe_cluster(

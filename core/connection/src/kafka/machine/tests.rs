@@ -402,7 +402,7 @@ fn api_versions_suits_old_and_future_clients() {
         assert_eq!(response.finalized_features_epoch, 0);
     }
     let request = request.with_client_software_version("1".into()).with_node_id(1);
-    let own = kafka::string(SETTINGS.node.cluster_id.to_string());
+    let own = kafka::string("AAAAAAAAAAAAAAAAAAAAAQ");
     for (cluster, error) in [
         (Some(own), None),
         (Some("other".into()), Some(ErrorCode::RebootstrapRequired)),
