@@ -14,6 +14,8 @@ use super::Call;
 
 /// Beyond this many topics, a connection asks again for some.
 const REMEMBERED_MAX: usize = 4096;
+/// The node limits the ids of one search. An OffsetFetch with more would fail at every retry.
+const IDS_AT_ONCE: usize = 512;
 /// How long a failed search is not repeated. Each one delays the other topics of its request.
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(1);
 
@@ -41,21 +43,24 @@ pub(super) async fn resolve(cx: &Call, ids: Vec<Uuid>) -> Names {
         }
         names.insert(uuid, known.map_or(Err(Reason::NoSuchTopic), |answer| answer.name));
     }
-    if new.is_empty() {
-        return names;
+    for part in new.chunks(IDS_AT_ONCE) {
+        look_up(cx, part, &mut names).await;
     }
-    let found = match cx.send(Request::TopicNames(new.clone())).await {
+    names
+}
+
+async fn look_up(cx: &Call, ids: &[TopicId], names: &mut Names) {
+    let found = match cx.send(Request::TopicNames(ids.to_vec())).await {
         Ok(Reply::TopicNames(found)) => found,
-        _ => vec![Err(Reason::Unavailable); new.len()],
+        _ => vec![Err(Reason::Unavailable); ids.len()],
     };
-    for (id, name) in new.into_iter().zip(found) {
+    for (id, name) in ids.iter().copied().zip(found) {
         let name = name.and_then(|name| TopicName::new(&name).map_err(|_| Reason::NoSuchTopic));
         if name != Err(Reason::PermissionDenied) {
             remember(cx, id, Answer { name: name.clone(), at: cx.now() });
         }
         names.insert(Uuid::from_u128(id.0), name);
     }
-    names
 }
 
 fn remember(cx: &Call, id: TopicId, answer: Answer) {
@@ -120,6 +125,19 @@ mod tests {
             assert_eq!(produce(broker, id), Some(ErrorCode::UnknownTopicId));
         }
         assert_eq!(produce(broker, new), None);
+    }
+
+    #[test]
+    fn each_of_many_unknown_ids_gets_its_answer() {
+        let broker = &mut Broker::start();
+        let consumer = broker.connect("consumer");
+        let topics =
+            (1..=1100).map(|id| OffsetFetchRequestTopics::default().with_topic_id(Uuid::from_u128(id)));
+        let group = OffsetFetchRequestGroup::default()
+            .with_group_id(string("g").into())
+            .with_topics(Some(topics.collect()));
+        let response = broker.call(consumer, 10, OffsetFetchRequest::default().with_groups(vec![group]));
+        assert_eq!((response.groups[0].error_code, response.groups[0].topics.len()), (0, 1100));
     }
 
     #[test]
