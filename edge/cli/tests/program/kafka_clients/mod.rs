@@ -85,6 +85,12 @@ fn every_kind_of_group_hands_over_partitions_with_their_offsets() {
 
 #[test]
 #[ignore = "needs python"]
+fn running_groups_change_their_protocol_in_both_directions() {
+    python(Fixture::new(), "protocol_change");
+}
+
+#[test]
+#[ignore = "needs python"]
 fn running_producer_loses_nothing_in_a_restored_topic() {
     python(Fixture::new(), "restored_topic");
 }

@@ -314,16 +314,9 @@ def restore_before_deletion():
 
 def groups():
     def change_members(change, shares):
-        """After the change, every group reads new records exactly once."""
         for group in all_groups:
             change(group)
-        poll_until(all_groups, lambda it: it.shares() == shares)
-        writer.write()
-        poll_until(all_groups, writer.was_read)
-        for group in all_groups:
-            equal((group.name, len(group.read)), (group.name, writer.counts.total()))
-            for member in group.members:
-                member.commit(asynchronous=False)
+        read_exactly_once(all_groups, writer, shares)
 
     malachi("topic create t -p 4")
     writer = NativeWriter()
@@ -338,6 +331,45 @@ def groups():
     change_members(lambda it: it.members.pop(0).close(), [4])
     for name in GROUPS:
         assert name in malachi("group list t")
+
+
+def protocol_change():
+    def restart_oldest(protocol, identity, group_type):
+        for group in all_groups:
+            group.members.pop(0).close()
+            group.join(GROUPS["kip-848" if protocol == "consumer" else group.name] | identity)
+        poll_until(all_groups, lambda group: group.shares() == [2, 2])
+        poll_until(all_groups, lambda group: describe(group.name) == (group_type, "STABLE"))
+        read_exactly_once(all_groups, writer, [2, 2])
+
+    def describe(name):
+        description = admin.describe_consumer_groups([name])[name].result()
+        return description.type.name, description.state.name
+
+    malachi("topic create t -p 4")
+    admin = AdminClient(BROKER)
+    writer = NativeWriter()
+    all_groups = [Group(name, {"enable.auto.commit": False}) for name in ("eager", "cooperative")]
+    static = {"group.instance.id": "second"}
+    for group in all_groups:
+        group.join(GROUPS[group.name])
+        group.join(GROUPS[group.name] | static)
+    read_exactly_once(all_groups, writer, [2, 2])
+    restart_oldest("consumer", {}, "CONSUMER")
+    restart_oldest("consumer", static, "CONSUMER")
+    restart_oldest("classic", {}, "CONSUMER")
+    restart_oldest("classic", static, "CLASSIC")
+
+
+def read_exactly_once(all_groups, writer, shares):
+    """Once the members have these shares, every group reads new records and commits them."""
+    poll_until(all_groups, lambda it: it.shares() == shares)
+    writer.write()
+    poll_until(all_groups, writer.was_read)
+    for group in all_groups:
+        equal((group.name, len(group.read)), (group.name, writer.counts.total()))
+        for member in group.members:
+            member.commit(asynchronous=False)
 
 
 def splits_and_merges():
