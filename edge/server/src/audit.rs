@@ -232,6 +232,10 @@ impl Change {
             KafkaRequest::Admin(admin::Request::DeleteTopic(topic, _)) => {
                 Some(Self::new(Kind::TopicDeleted, topic.as_str().as_bytes()))
             }
+            KafkaRequest::Admin(admin::Request::ConfigureIf { topic, changes, .. }) => {
+                let topic = Some(topic.as_str().to_owned().into());
+                Self::from_wire(&wire::Request::AlterTopic { topic, settings: changes.clone() })
+            }
             KafkaRequest::Admin(admin::Request::Place(topic, changes)) => {
                 use broker::api::kafka::assignments::Change as Asked;
                 let asked = changes.iter().map(|(partition, change)| match change {

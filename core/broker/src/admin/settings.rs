@@ -124,7 +124,8 @@ pub(super) fn configure(
         if dry_run {
             return ready(Payload::Empty);
         }
-        return topics::propose(ctx, id, &Command::Configure { topic, changes }, TopicChange::Configure);
+        let command = Command::Configure { topic, changes, basis: None };
+        return topics::propose(ctx, id, &command, TopicChange::Configure);
     }
     let scope = checked_scope(&ctx.meta, scope, &changes)?;
     if dry_run {
@@ -133,6 +134,24 @@ pub(super) fn configure(
     let changes_limits = changes.keys().any(|name| settings::is_retention_limit(name));
     let tag = if changes_limits { ClusterChange::Limits } else { ClusterChange::Plain };
     propose_cluster(ctx, id, &cluster::Command::Configure { scope, changes }, tag)
+}
+
+/// Makes `changes` that were computed from the values in `expected`, unless another change has come between.
+pub(super) fn configure_if(
+    ctx: &mut Context,
+    id: RequestId,
+    name: &Str,
+    changes: &SettingChanges,
+    expected: &Settings,
+) -> Outcome {
+    let changes = parse(Scope::Topic, changes)?;
+    let (topic, mut row) = row_of(&ctx.meta, name)?;
+    if expected.iter().any(|(name, value)| ctx.meta.layers(&row).reported(name).value != value) {
+        return Err(Reason::Unavailable);
+    }
+    let basis = Some(row.limits_digest());
+    change_row(&ctx.meta, &mut row, &changes)?;
+    topics::propose(ctx, id, &Command::Configure { topic, changes, basis }, TopicChange::Configure)
 }
 
 /// Applies `changes` to a copy of a topic's row, or says why the topic cannot have them.

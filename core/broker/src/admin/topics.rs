@@ -304,7 +304,7 @@ fn reason(change: &TopicChange, error: ProposalError<Refusal>) -> Reason {
         ProposalError::Refused(Refusal::Importing) => Reason::TopicImporting,
         ProposalError::Refused(Refusal::Fixed) => Reason::TopicFixed,
         ProposalError::Refused(Refusal::NotFixed) => Reason::TopicNotFixed,
-        ProposalError::Refused(Refusal::DeletionChanged) => Reason::Unavailable,
+        ProposalError::Refused(Refusal::DeletionChanged | Refusal::LimitsChanged) => Reason::Unavailable,
         ProposalError::Refused(Refusal::ConsumersMaySkip) => Reason::ConsumersMaySkip,
         ProposalError::Refused(Refusal::SegmentActive) if matches!(change, TopicChange::Undelete(_)) => {
             Reason::TopicDeleting

@@ -31,8 +31,8 @@ pub enum Command {
     BindTopicPolicy { topic: TopicId, policy: Option<Bytes> } = 11,
     /// Opens an imported topic to producers. Idempotent.
     FinishImport { topic: TopicId } = 151,
-    /// Changes some of a topic's own settings.
-    Configure { topic: TopicId, changes: types::settings::Changes } = 27,
+    /// Changes some of a topic's own settings. With a `basis`, only while that is the topic's `limits_digest`.
+    Configure { topic: TopicId, changes: types::settings::Changes, basis: Option<u64> } = 27,
     /// Makes the topic leave the location, whatever its policy says.
     Recall { topic: TopicId } = 180,
     /// Gives up unreadable records of a topic.

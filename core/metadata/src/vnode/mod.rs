@@ -294,7 +294,7 @@ impl Vnode {
             }
             Command::BeginDeletion { topic, purges } => self.begin_deletion(topic, purges),
             Command::Trash { topic, step } => self.trash_step(topic, step),
-            Command::Configure { topic, changes } => self.configure(topic, changes),
+            Command::Configure { topic, changes, basis } => self.configure(topic, changes, basis),
             Command::Recall { topic } => self.recall(topic),
             Command::AcceptLoss { topic, loss } => self.accept_loss(topic, loss),
             Command::ExpireSegment { segment, basis } => self.expire_segment(segment, basis),

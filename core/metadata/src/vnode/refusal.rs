@@ -137,7 +137,7 @@ pub enum Refusal {
     /// The topic's settings or its initial range count exceed their bounds.
     #[error("invalid_settings")]
     InvalidSettings = 50,
-    /// The limits under which the segment expired may no longer apply.
+    /// The settings under which the command was decided may no longer apply.
     #[error("limits_changed")]
     LimitsChanged = 51,
     /// The topic is pinned, so only a forced split changes its ranges.

@@ -75,8 +75,17 @@ impl Vnode {
         self.writable_tables(topic)?.topics.get_mut(topic).ok_or(Refusal::NoSuchTopic)
     }
 
-    pub(super) fn configure(&mut self, topic: TopicId, changes: Changes) -> Result<Reply, Refusal> {
-        self.writable_row(topic)?.configure(changes)?;
+    pub(super) fn configure(
+        &mut self,
+        topic: TopicId,
+        changes: Changes,
+        basis: Option<u64>,
+    ) -> Result<Reply, Refusal> {
+        let row = self.writable_row(topic)?;
+        if basis.is_some_and(|digest| digest != row.limits_digest()) {
+            return Err(Refusal::LimitsChanged);
+        }
+        row.configure(changes)?;
         Ok(Reply::TopicAltered)
     }
 

@@ -72,6 +72,9 @@ impl Admin {
                 let topic = ctx.meta.resolve_for_kafka(&topic).map_err(|_| Reason::NoSuchTopic)?;
                 ready(configs::of_topic(&ctx.meta, Some(topic.row())))
             }
+            Request::ConfigureIf { topic, changes, expected } => {
+                super::settings::configure_if(ctx, id, &Some(text(topic.as_str())), &changes, &expected)
+            }
             Request::Violation(topic, changes) => {
                 let topic = ctx.meta.resolve_for_kafka(&topic).map_err(|_| Reason::NoSuchTopic)?;
                 ready(Reply::Violation(super::settings::explain_violation(&ctx.meta, topic.row(), &changes)))

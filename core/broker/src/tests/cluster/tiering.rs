@@ -46,7 +46,7 @@ impl Cluster {
     pub(super) fn configure_topic(&mut self, setting: &str, value: &str) {
         let changes = [(setting.to_owned(), Some(value.to_owned()))].into();
         let topic = self.nodes[0].root_range().topic;
-        self.nodes[0].apply_command(&Command::Configure { topic, changes });
+        self.nodes[0].apply_command(&Command::Configure { topic, changes, basis: None });
         self.deliver_all();
     }
 

@@ -85,7 +85,7 @@ fn sweep_deletes_nothing_behind_a_lengthening_that_it_has_not_applied() {
     cluster.deliver_all();
     let broker = &mut cluster.nodes[leader];
     let changes = [(RETENTION_TOPIC_BYTES.to_owned(), None)].into();
-    broker.node.ctx.propose(&Command::Configure { topic, changes }, Proposal::Ignore);
+    broker.node.ctx.propose(&Command::Configure { topic, changes, basis: None }, Proposal::Ignore);
     broker.advance(Duration::from_millis(20));
     assert!(broker.node.maintenance.retention().expiring().any(|id| id == segment));
     cluster.advance(Duration::from_secs(1));

@@ -146,17 +146,27 @@ fn deadline(cx: &Call, timeout_ms: i32) -> Instant {
 async fn change<R: Exchange + Clone>(cx: &Call, deadline: Instant, request: R) -> Result<(), Reason> {
     loop {
         let result = cx.send(request.clone()).await.map(drop);
-        let retry_at = cx.now().plus(RETRY_PAUSE);
-        let is_transient =
-            matches!(result, Err(Reason::Unavailable | Reason::Migrating | Reason::StalePermissions));
-        if !is_transient || retry_at >= deadline {
-            if cx.may_overdraw || result == Err(Reason::RateLimited) {
-                quotas::throttle_mutations(cx).await;
-            }
-            return result;
+        if let Err(reason) = result
+            && pause_to_retry(cx, deadline, reason).await
+        {
+            continue;
         }
-        cx.sleep_until(retry_at).await;
+        if cx.may_overdraw || result == Err(Reason::RateLimited) {
+            quotas::throttle_mutations(cx).await;
+        }
+        return result;
     }
+}
+
+/// Returns false at once if the refusal is final, or no time is left.
+async fn pause_to_retry(cx: &Call, deadline: Instant, reason: Reason) -> bool {
+    let retry_at = cx.now().plus(RETRY_PAUSE);
+    let is_transient = matches!(reason, Reason::Unavailable | Reason::Migrating | Reason::StalePermissions);
+    if !is_transient || retry_at >= deadline {
+        return false;
+    }
+    cx.sleep_until(retry_at).await;
+    true
 }
 
 fn bytes(text: &str) -> Bytes {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use placement::rank::{Item, rank, round_robin};
 use types::acl::{Filter, Operations, Rule};
 use types::collections::{SharedSort, SortedMap, SortedSet};
-use types::settings::{Source, Sourced};
+use types::settings::{Settings, Source, Sourced};
 use types::{
     Codec, GroupName, NodeId, RangeId, RangeSeq, SegmentId, SegmentSeq, TopicId, TopicName, WallTime,
 };
@@ -41,6 +41,12 @@ pub enum Request {
     Settings {
         topic: TopicName,
         to_change: bool,
+    },
+    /// Answered like the native `Configure`, or with [`Reason::Unavailable`] unless `expected` is still in effect.
+    ConfigureIf {
+        topic: TopicName,
+        changes: SettingChanges,
+        expected: Settings,
     },
     /// Why the topic's policy, or its other settings, refuse these changes.
     Violation(TopicName, SettingChanges),
@@ -126,6 +132,11 @@ impl Request {
             Self::Settings { topic, to_change: false } => Needs {
                 reported: Metadata::Topic,
                 ..Needs::topic(topic, Access::Topic(Operation::DescribeConfigs))
+            },
+            Self::ConfigureIf { topic, .. } => Needs {
+                leader: true,
+                fresh: Metadata::ClusterAndTopic,
+                ..Needs::topic(topic, Access::Topic(Operation::AlterConfigs))
             },
             Self::Violation(topic, _) => Needs::topic(topic, Access::Topic(Operation::AlterConfigs)),
             Self::Topic(topic) => {

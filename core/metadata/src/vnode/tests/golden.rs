@@ -218,7 +218,11 @@ fn other_commands() -> Vec<Command> {
     let remote = upload(5, true);
     let mut commands = vec![
         Command::FinishImport { topic },
-        Command::Configure { topic, changes: [("retention.ms".to_owned(), Some("7".to_owned()))].into() },
+        Command::Configure {
+            topic,
+            changes: [("retention.ms".to_owned(), Some("7".to_owned()))].into(),
+            basis: None,
+        },
         Command::Recall { topic },
         Command::AcceptLoss { topic, loss: types::AcceptedLoss::Batches { token: 6 } },
         Command::ExpireSegment { segment, basis: ExpiryBasis { limits: 6, policy_epoch: 7 } },

@@ -9,14 +9,15 @@ use kafka::messages::{
 use kafka::{ErrorCode, StrBytes};
 use types::Instant;
 use types::collections::SortedSet;
-use types::settings::{self, Definition, Kind, Scope};
+use types::settings::{self, Definition, Kind, Scope, Settings};
 use wire::Reason;
 use wire::request::{ConfigScope, SettingChanges};
 
 use super::{APPEND, DELETE, ROOT_LOGGER, SET, SUBTRACT, Target, failure, invalid_request, is_routing};
 use crate::kafka::Call;
 use crate::kafka::admin::{
-    Failure, RETRY_MS_MAX, ask, bytes, change, deadline, distinct, each, ensure, ensure_unique, status,
+    Failure, RETRY_MS_MAX, ask, bytes, deadline, distinct, each, ensure, ensure_unique, pause_to_retry,
+    status,
 };
 
 /// Validated changes under the table's names, in request order. `None` removes a setting.
@@ -180,17 +181,32 @@ impl Alteration {
             Target::Group(_) => ConfigScope::Group(Some(bytes(name))),
             Target::ClientMetrics => return Err(invalid_request("Client metrics are not offered.")),
         };
-        let changes = match &target {
-            Target::Logger(_) => self.log_level()?,
-            Target::Topic(topic) if self.edits.iter().any(Edit::needs_current_value) => {
-                let current =
-                    ask!(cx, Request::Settings { topic: topic.clone(), to_change: true }, Settings)?;
-                self.changes(Scope::Topic, &current)?
+        let (changes, reason) = loop {
+            let current = match &target {
+                Target::Topic(topic) if self.edits.iter().any(Edit::needs_current_value) => {
+                    ask!(cx, Request::Settings { topic: topic.clone(), to_change: true }, Settings)?
+                }
+                _ => Vec::new(),
+            };
+            let is_logger = matches!(target, Target::Logger(_));
+            let changes = if is_logger { self.log_level()? } else { self.changes(scope.kind(), &current)? };
+            let settings = changes.to_wire();
+            let result = match &target {
+                Target::Topic(topic) if !dry_run && self.edits.iter().any(Edit::is_of_list) => {
+                    let expected = self.edited_lists(&current);
+                    let request = Request::ConfigureIf { topic: topic.clone(), changes: settings, expected };
+                    cx.send(interface::Request::from(request)).await.map(drop)
+                }
+                _ => cx
+                    .send(wire::Request::Configure { scope: scope.clone(), settings, dry_run })
+                    .await
+                    .map(drop),
+            };
+            let Err(reason) = result else { return Ok(()) };
+            if !pause_to_retry(cx, deadline, reason).await {
+                break (changes, reason);
             }
-            _ => self.changes(scope.kind(), &[])?,
         };
-        let request = wire::Request::Configure { scope: scope.clone(), settings: changes.to_wire(), dry_run };
-        let Err(reason) = change(cx, deadline, request).await else { return Ok(()) };
 
         // The native refusal has no room for the names of the settings.
         let question = match (target, reason) {
@@ -207,6 +223,17 @@ impl Alteration {
             Ok(Some(message)) => bad_value(scope.kind(), &message),
             _ => failure(*kind, reason),
         })
+    }
+
+    /// The values from which appends and subtractions start.
+    fn edited_lists(&self, current: &[Setting]) -> Settings {
+        let mut lists = Settings::default();
+        for setting in current {
+            if self.edits.iter().any(|edit| edit.is_of_list() && edit.name.as_str() == setting.name) {
+                lists = lists.with(setting.name, &setting.value);
+            }
+        }
+        lists
     }
 
     fn check_form(&self) -> Result<(), Failure> {
@@ -266,7 +293,7 @@ impl Alteration {
 
     fn log_level(&self) -> Result<Changes, Failure> {
         ensure(!self.resets_others, ErrorCode::InvalidRequest, "Log levels need IncrementalAlterConfigs.")?;
-        let is_list_edit = self.edits.iter().any(|edit| matches!(edit.operation, APPEND | SUBTRACT));
+        let is_list_edit = self.edits.iter().any(Edit::is_of_list);
         ensure(!is_list_edit, ErrorCode::InvalidRequest, "A log level can only be set.")?;
         let mut changes = Changes::default();
         for Edit { name, operation, value } in &self.edits {
@@ -283,8 +310,12 @@ impl Alteration {
 }
 
 impl Edit {
+    fn is_of_list(&self) -> bool {
+        matches!(self.operation, APPEND | SUBTRACT)
+    }
+
     fn needs_current_value(&self) -> bool {
-        matches!(self.operation, APPEND | SUBTRACT) || self.name.as_str() == settings::KEY_ROUTING
+        self.is_of_list() || self.name.as_str() == settings::KEY_ROUTING
     }
 
     /// The list with this edit's items appended or subtracted.

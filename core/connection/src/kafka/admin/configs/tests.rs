@@ -18,7 +18,7 @@ use kafka::messages::{
 use kafka::string;
 use types::settings::{LEADER_THROTTLED_RATE, LEADER_THROTTLED_REPLICAS, MESSAGE_BYTES, Settings};
 
-use super::{BROKER, BROKER_LOGGER, DELETE, GROUP, SET, TOPIC};
+use super::{APPEND, BROKER, BROKER_LOGGER, DELETE, GROUP, SET, TOPIC};
 use crate::kafka::testing::Broker;
 
 #[derive(Clone, Copy)]
@@ -194,6 +194,29 @@ fn throttles_are_listed_only_while_they_are_set() {
     assert!(client.shown(NODE, LEADER_THROTTLED_RATE).starts_with("2:123"));
     client.set(NODE, LEADER_THROTTLED_RATE);
     assert_eq!(client.shown(NODE, LEADER_THROTTLED_RATE), "");
+}
+
+#[test]
+fn simultaneous_appends_to_one_list_all_count() {
+    let mut client = Client::start();
+    let items = ["7:1", "8:1", "9:1"];
+    let connections = items.map(|_| client.broker.connect("admin"));
+    let mut tickets = Vec::new();
+    for (connection, item) in connections.into_iter().zip(items) {
+        let edit = AlterableConfig::default()
+            .with_name(string(LEADER_THROTTLED_REPLICAS))
+            .with_config_operation(APPEND)
+            .with_value(Some(string(item)));
+        let topic = AlterConfigsResource::default().with_resource_type(TOPIC).with_resource_name(string("t"));
+        let request =
+            IncrementalAlterConfigsRequest::default().with_resources(vec![topic.with_configs(vec![edit])]);
+        tickets.push(client.broker.write(connection, 1, request));
+    }
+    for ticket in &tickets {
+        assert_eq!(client.broker.receive(ticket).responses[0].error_code, 0);
+    }
+    let shown = client.shown(TOPIC_T, LEADER_THROTTLED_REPLICAS);
+    assert!(items.into_iter().all(|item| shown.contains(item)), "{shown}");
 }
 
 #[test]
