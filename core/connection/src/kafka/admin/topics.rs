@@ -221,7 +221,11 @@ pub(in crate::kafka) async fn delete_topics(cx: &Call, request: DeleteTopicsRequ
         request.topic_names.into_iter().map(|name| DeleteTopicState::default().with_name(Some(name))),
     );
     let delete = |(mut topic, is_unique): (DeleteTopicState, bool)| async move {
-        let (code, message) = status(&delete_topic(cx, &mut topic, is_unique, deadline).await);
+        let (mut code, message) = status(&delete_topic(cx, &mut topic, is_unique, deadline).await);
+        // Older clients do not know this code.
+        if cx.version < 3 && code == ErrorCode::TopicDeletionDisabled.code() {
+            code = ErrorCode::InvalidRequest.code();
+        }
         let result = DeletableTopicResult::default().with_name(topic.name).with_topic_id(topic.topic_id);
         result.with_error_code(code).with_error_message(message)
     };

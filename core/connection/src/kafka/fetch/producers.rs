@@ -49,5 +49,6 @@ fn state_of(producer: &ActiveProducer) -> ProducerState {
         .with_producer_epoch(producer.epoch.0.cast_signed())
         .with_last_sequence(producer.last_sequence.map_or(-1, u32::cast_signed))
         .with_last_timestamp(producer.last_append.0.cast_signed())
+        .with_coordinator_epoch(if producer.id.is_transactional() { 0 } else { -1 })
         .with_current_txn_start_offset(producer.transaction_start.map_or(-1, u64::cast_signed))
 }

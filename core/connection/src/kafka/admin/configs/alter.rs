@@ -77,8 +77,8 @@ fn find(scope: Scope, name: &str) -> Result<&'static Definition, Failure> {
              set it with --entity-default."
         ),
         None if is_of_brokers => format!(
-            "Cannot update these configs dynamically: {name}. It does not exist here, or is set in the node's \
-             environment."
+            "Cannot update these configs dynamically: Set({name}). It does not exist here, or is set in the \
+             node's environment."
         ),
         _ => format!("Unknown {scope} config name: {name}"),
     };

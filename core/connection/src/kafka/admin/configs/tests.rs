@@ -241,6 +241,7 @@ fn cluster_can_forbid_deletions_and_long_transactions() {
     let mut client = Client::start();
     client.set(CLUSTER, "delete.topic.enable=false transaction.max.timeout.ms=1000");
     let delete = DeleteTopicsRequest::default().with_topic_names(vec![string("t").into()]);
+    assert_eq!(client.call(2, delete.clone()).responses[0].error_code, InvalidRequest.code());
     assert_eq!(client.call(5, delete).responses[0].error_code, TopicDeletionDisabled.code());
     let init = InitProducerIdRequest::default().with_transactional_id(Some(string("x").into()));
     assert_eq!(
