@@ -79,9 +79,8 @@ impl Node {
             let connected = self.ctx.raft.connected_peers().len();
             peers > 0 && (self.has_no_usable_vnode() || 2 * connected < peers)
         };
-        if matches!(self.registration(), Registration::BrokerIdChanged { .. }) {
-            Some("MALACHI_KAFKA_BROKER_ID differs from this node's broker id")
-        } else if self.registration() != Registration::Member {
+        // A node that asks for another id serves under its own, because the others still send clients to it.
+        if !matches!(self.registration(), Registration::Member | Registration::BrokerIdChanged { .. }) {
             Some("this node is not a member of the cluster")
         } else if self.ctx.rt.is_suspended() {
             Some("the metadata needs a newer release")

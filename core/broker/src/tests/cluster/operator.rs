@@ -582,7 +582,7 @@ fn non_member_reports_the_term_of_the_cluster_raft_group() {
 }
 
 #[test]
-fn duplicate_or_changed_broker_id_keeps_a_node_from_serving() {
+fn duplicate_broker_id_cannot_join_and_a_member_serves_under_its_first() {
     use crate::Registration;
     let mut cluster = Cluster::with_nodes(3);
     cluster.nodes.push(TestBroker::started(cluster.nodes[0].backend(), |config| {
@@ -605,6 +605,6 @@ fn duplicate_or_changed_broker_id_keeps_a_node_from_serving() {
         cluster.wait_until("it knows its state", |cluster| cluster.nodes[3].node.registration() == expected);
         let node = &cluster.nodes[3].node;
         assert_eq!(node.ctx.meta.cluster().broker_id(id(3)), Some(0));
-        assert_eq!(node.kafka_problem(Duration::ZERO).is_none(), expected == Registration::Member);
+        assert_eq!(node.kafka_problem(Duration::ZERO), None);
     }
 }
