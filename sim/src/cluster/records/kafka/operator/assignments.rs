@@ -8,13 +8,14 @@ use kafka::messages::elect_leaders_request::TopicPartitions;
 use kafka::messages::{AlterPartitionReassignmentsRequest, BrokerId, ElectLeadersRequest};
 use metadata::vnode::Assignment;
 use rand::seq::SliceRandom;
-use types::settings::{Defaults, REPLICAS, Source};
+use types::settings::{Defaults, FOLLOWER_THROTTLED_RATE, LEADER_THROTTLED_RATE, REPLICAS, Source};
 use types::{NodeId, RangeId};
+use wire::request::ConfigScope;
 
 use super::super::name_of;
 use super::commands::Target;
 use super::model::Stored;
-use super::settings::Changes;
+use super::settings::{Changes, encode};
 use super::{Checked, SECOND, state};
 use crate::cluster::records::TIMEOUT;
 use crate::cluster::world::World;
@@ -82,6 +83,14 @@ impl World {
         let topic =
             ReassignableTopic::default().with_name(name_of(to.topic)).with_partitions(vec![partition]);
         self.administer_kafka(to, AlterPartitionReassignmentsRequest::default().with_topics(vec![topic]))
+    }
+
+    /// They act only on the topics that list throttled replicas.
+    pub(super) fn set_throttled_rates(&mut self, rate: Option<&'static str>) -> Checked {
+        let settings =
+            encode(&Changes::from([(LEADER_THROTTLED_RATE, rate), (FOLLOWER_THROTTLED_RATE, rate)]));
+        let request = wire::Request::Configure { scope: ConfigScope::Cluster, settings, dry_run: false };
+        self.call_until_done(&request.into()).map(drop)
     }
 
     fn assigned_partitions(&self) -> Vec<Assigned<'_>> {

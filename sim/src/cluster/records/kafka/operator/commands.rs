@@ -354,6 +354,8 @@ impl World {
                 Wire::Configure { scope: ConfigScope::Cluster, settings: encode(&changes), dry_run: false };
             self.call_until_done(&request.into())?;
         }
+        let rate = self.pick(&["1", "500", "5000"]);
+        self.set_throttled_rates(Some(rate))?;
         let to = Target { client: AUDITOR, node: self.ids()[0], topic: 0 };
         for shape in [Shape::Elastic, Shape::Fixed] {
             self.create_careless_topic(to, shape)?;

@@ -26,6 +26,7 @@ impl World {
             client.map(|client| format!("client {client} has no reply")).or(late)
         })?;
         self.lift_hard_rules()?;
+        self.set_throttled_rates(None)?;
         self.end_drains()?;
         self.wait(Self::unfinished_deletion)?;
         for topic in state(self).model.topics_where(Topic::is_trashed) {

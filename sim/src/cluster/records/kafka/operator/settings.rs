@@ -71,6 +71,9 @@ fn values(definition: &'static Definition) -> &'static [&'static str] {
         settings::COMPACTION_LAG_MS_MAX | settings::SEGMENT_MS => &["2000", "5000"],
         settings::DIRTY_RATIO_MIN => &["0", "0.1", "0.9"],
         settings::LOCAL_RETENTION_MS | settings::LOCAL_RETENTION_BYTES => &["0", "3000", "-1"],
+        settings::LEADER_THROTTLED_REPLICAS | settings::FOLLOWER_THROTTLED_REPLICAS => {
+            &["*", "*", "0:1,0:2,1:3"]
+        }
         settings::SPREAD_BY => &["rack", "odd"],
         settings::REQUIRE | settings::PREFER => &["rack=0", "rack!=1", "odd"],
         settings::MIN_DOMAINS | settings::MAX_SKEW => &["1", "2", "3"],
