@@ -102,4 +102,13 @@ fn fixed_partitions_spread_evenly_and_kafka_clients_know_where_before_the_first_
         assert_eq!(preferred_primary(ctx, range(partition)) != primary, primary == id(1));
     }
     assert_eq!(counts, [10; 3]);
+
+    let lone = view.local;
+    for broker in view.brokers.values_mut() {
+        broker.rack = Some(if broker.id == lone { "a" } else { "b" }.to_owned());
+    }
+    let pairs = admin::Topic { replication_factor: 2, ..(*found.topic).clone() };
+    for partition in &pairs.partitions {
+        assert!(view.replicas(&pairs, partition).all.contains(&lone), "each pair spans both racks");
+    }
 }

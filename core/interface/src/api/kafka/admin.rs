@@ -367,18 +367,31 @@ impl Cluster {
         ranked.shared_sort_by_key(|node| {
             (self.nodes[node].is_draining, !self.nodes[node].is_up, Some(*node) != preferred)
         });
-        let ranked = ranked.iter().map(|node| self.nodes[node].id);
-        let leader =
-            stored.iter().copied().take(1).chain(ranked.clone()).find(is_listed).unwrap_or(self.local);
+        let ranked_ids = ranked.iter().map(|node| self.nodes[node].id);
+        let leader = stored.iter().copied().take(1).chain(ranked_ids).find(is_listed).unwrap_or(self.local);
         let mut all = vec![leader];
-        for id in stored.iter().copied().filter(|id| self.has_broker(*id)).chain(ranked) {
+        for id in stored.iter().copied().filter(|id| self.has_broker(*id)) {
             if all.len() < count && !all.contains(&id) {
                 all.push(id);
             }
         }
+        while all.len() < count
+            && let Some(id) = self.next_follower(&ranked, &all)
+        {
+            all.push(id);
+        }
         let (mut in_sync, offline): (Vec<i32>, Vec<i32>) = all.iter().copied().partition(is_up);
         in_sync.retain(|id| *id == leader || stored.is_empty() || stored.contains(id));
         Replicas { leader: Some(leader), all, in_sync, offline }
+    }
+
+    /// Prefers the least used rack, because a rollback or a cancellation makes an assignment of the reported list.
+    fn next_follower(&self, ranked: &[NodeId], chosen: &[i32]) -> Option<i32> {
+        let rack = |id: i32| self.brokers.get(&id).and_then(|broker| broker.rack.as_deref());
+        let sharing_rack = |id: i32| chosen.iter().filter(|other| rack(**other) == rack(id)).count();
+        let free = ranked.iter().map(|node| &self.nodes[node]).filter(|member| !chosen.contains(&member.id));
+        let best = free.min_by_key(|member| (member.is_draining, !member.is_up, sharing_rack(member.id)))?;
+        Some(best.id)
     }
 }
 
