@@ -118,6 +118,21 @@ fn last_values_remain_through_splits_and_merges_also_with_a_full_key_map() {
 }
 
 #[test]
+fn pass_returns_no_records_to_the_nodes_that_a_reassignment_has_emptied() {
+    let cluster = &mut held_pass(InMemory);
+    assert_eq!(cluster.call(0, crate::tests::fixed_writes::grow(2)), Reply::DONE);
+    assert_eq!(reassignment::reassign(cluster, &[0]), None);
+    cluster.wait_until("the reassignment ends", |cluster| !reassignment::is_listed(cluster));
+    cluster.release();
+    cluster.wait_until("the topic is compacted", |cluster| {
+        let segments = cluster.segments(0, "t");
+        assert!(segments.iter().all(|(_, row)| row.replicas == [id(0)]), "{segments:?}");
+        state(&cluster.nodes[0]).clean == types::Offset(3)
+    });
+    assert_eq!(cluster.read_all(0, "t"), ["b1", "a2"]);
+}
+
+#[test]
 fn ratio_and_lags_decide_when_a_pass_runs() {
     let cluster = &mut new_cluster(InMemory, 1);
     let after = |cluster: &mut Cluster, seconds| {

@@ -60,7 +60,7 @@ fn place(cluster: &mut Cluster, change: Change) -> Option<Obstacle> {
     obstacles.get(&0).copied()
 }
 
-fn reassign(cluster: &mut Cluster, target: &[usize]) -> Option<Obstacle> {
+pub(super) fn reassign(cluster: &mut Cluster, target: &[usize]) -> Option<Obstacle> {
     let reported = ids(&described(cluster).all);
     place(cluster, Change::Reassign { target: ids(target), reported })
 }
@@ -88,7 +88,7 @@ fn described(cluster: &mut Cluster) -> Described {
     }
 }
 
-fn is_listed(cluster: &Cluster) -> bool {
+pub(super) fn is_listed(cluster: &Cluster) -> bool {
     let range = cluster.nodes[0].root_range();
     cluster.nodes[0].node.ctx.meta.state_for(range.topic).is_reassigning(range)
 }
@@ -148,10 +148,35 @@ fn reassignment_to_an_absent_node_gives_up_nothing_and_a_cancellation_returns_to
 }
 
 #[test]
-fn throttle_holds_a_reassignment_until_its_rate_is_raised() {
-    let mut cluster = assigned(3, &[1], 60);
+fn list_of_reassignments_fails_without_a_vnode() {
+    let mut cluster = assigned(3, &[1], 1);
+    cluster.isolate(0);
+    cluster.advance(Duration::from_secs(3));
+    let reply = cluster.call(0, Ask::Unsettled { to_change: false });
+    assert!(matches!(reply, Reply::Failed(_)), "{reply:?}");
+}
+
+/// To one byte a second.
+fn throttle(cluster: &mut Cluster) {
     assert_eq!(cluster.call(0, alter("t", FOLLOWER_THROTTLED_REPLICAS, "*")), Reply::DONE);
     assert_eq!(cluster.call(0, set(ConfigScope::Cluster, FOLLOWER_THROTTLED_RATE, "1")), Reply::DONE);
+}
+
+#[test]
+fn throttle_does_not_delay_the_repair_of_a_last_replica() {
+    let mut cluster = assigned(4, &[1, 3], 7);
+    throttle(&mut cluster);
+    cluster.isolate(3);
+    cluster.advance(Duration::from_secs(3));
+    assert_eq!(reassign(&mut cluster, &[1, 2]), None);
+    cluster.wait_until("the reassignment ends", |cluster| !is_listed(cluster));
+    assert!(cluster.is_fully_replicated(0, "t", 2), "{:?}", cluster.segments(0, "t"));
+}
+
+#[test]
+fn throttle_holds_a_reassignment_until_its_rate_is_raised() {
+    let mut cluster = assigned(3, &[1], 60);
+    throttle(&mut cluster);
     assert_eq!(reassign(&mut cluster, &[2]), None);
     cluster.advance(TWO_REPAIR_PASSES);
     assert_eq!(text(&as_explanation(cluster.call(0, explain_range(0))).cause), "reassigning");

@@ -364,3 +364,27 @@ fn mutated_snapshot_of_a_fixed_topic_is_refused_or_usable() {
         assert_eq!(Vnode::decode_snapshot(state.encode_snapshot()), Ok(state));
     }
 }
+
+#[test]
+fn reassignment_cannot_end_before_its_segments_have_moved_nor_undo_a_newer_one() {
+    let assign = |expected: Option<&Assignment>, new: &Assignment| {
+        let change = AssignmentChange { expected: expected.cloned(), new: new.clone() };
+        Command::Assign { topic: TOPIC, changes: [(ROOT.seq, change)].into_iter().collect() }
+    };
+    let [on_one, on_two] = [1, 2].map(|node| Assignment::new(vec![NodeId(node)]).unwrap());
+    let moving = on_one.reassigned(on_two.replicas.clone(), 1);
+    let vnode = &mut fixed(1);
+    apply(vnode, assign(None, &moving));
+    assert_refused(vnode, &assign(None, &on_one), Refusal::StaleReplicaSet);
+    // A primary that has not heard of the reassignment opens a segment on the old node.
+    write(vnode, ROOT, 5, 1);
+    assert_refused(vnode, &assign(Some(&moving), &on_two), Refusal::StaleReplicaSet);
+    let moved = SetSegmentReplicas {
+        segment: segment(0),
+        expected: on_one.replicas,
+        replicas: on_two.replicas.clone(),
+    };
+    apply(vnode, Command::SetSegmentReplicas(moved));
+    apply(vnode, assign(Some(&moving), &on_two));
+    assert_eq!(vnode.reassignment_count(), 0);
+}
