@@ -36,12 +36,13 @@ public class Patch {
             .replace("isShutdown", "return !Cluster.isRunning($0);")
             .replace("brokerState", "return Cluster.isRunning($0) ? BrokerState.RUNNING : BrokerState.NOT_RUNNING;")
             .replace("socketServer", "return Views.socketServer(config());")
+            .replace("lifecycleManager", "return Views.lifecycleManager();")
             .replace("dataPlaneRequestProcessor", "return Views.apis(config());")
             .replace("metadataCache", "return Views.metadataCache(config());")
             .replace("authorizer", "return Views.authorizer(config());")
             .replace("clusterId", "return Views.clusterId();")
             .internal("replicaManager logManager groupCoordinator transactionCoordinator quotaManagers raftManager")
-            .internal("metrics brokerTopicStats credentialProvider lifecycleManager");
+            .internal("metrics brokerTopicStats credentialProvider");
         new Patch("kafka.server.ControllerServer")
             .replace("startup shutdown", "")
             .replace("controller", "return Views.controller();")

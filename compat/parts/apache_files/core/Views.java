@@ -90,6 +90,11 @@ public class Views {
         return withFields(KafkaApis.class, Map.of("config", config, "brokerId", config.nodeId()));
     }
 
+    /** A broker's start has waited until the others list it. */
+    public static BrokerLifecycleManager lifecycleManager() throws Exception {
+        return withFields(BrokerLifecycleManager.class, Map.of("initialUnfenceFuture", completedFuture(null)));
+    }
+
     public static Controller controller() {
         return proxy(Controller.class, (self, method, arguments) -> {
             String name = method.getName();
