@@ -1,5 +1,6 @@
+import { once } from "node:events";
 import { lockOut } from "./support/seed";
-import { button, confirm, expect, test } from "./support/test";
+import { button, confirm, expect, expectAccessible, test } from "./support/test";
 
 test("a user is created, given rights, unlocked and deleted", async ({ page, cluster }) => {
   const username = "spiffe://shop/ana.b";
@@ -47,6 +48,22 @@ test("a user is created, given rights, unlocked and deleted", async ({ page, clu
   await confirm(page, "Delete user");
   await expect(row).toBeHidden();
   await expect(logIn()).rejects.toThrow("invalid_credentials");
+});
+
+test("a user's ACLs include the rules that are no grants", async ({ page, cluster }) => {
+  await cluster.api("POST", "/users", { username: "auditor", password: "the-first-password" });
+  await cluster.api("POST", "/users/auditor/acls", { operation: "consume", pattern: "web.*" });
+  const command = "acl add deny auditor describe_configs --topic web.payments.* --from 192.168.100.0/24";
+  const [status] = await once(cluster.client(...command.split(" ")), "exit");
+  expect(status).toBe(0);
+
+  await page.goto("/access");
+  await button(page.getByRole("row", { name: "auditor" }), "ACLs").click();
+  await expect(page.getByRole("row", { name: "consume web.*" })).toBeVisible();
+  const rule = page.getByRole("row", { name: "deny User:auditor describe_configs" });
+  await expect(rule).toContainText("web.payments.");
+  await expect(rule.getByText("192.168.100.0/24")).toBeInViewport({ ratio: 1 });
+  await expectAccessible(page);
 });
 
 test("users are imported and exported, and change their own password", async ({ page }) => {
