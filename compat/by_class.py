@@ -1,78 +1,92 @@
-"""Runs, judges and records a part of the kind `Classes`, one class at a time."""
+"""Runs, judges and records a part of the kind `Classes`, one method at a time."""
 
 import os
 import shutil
 from pathlib import Path
 
 import passed
-from part import Classes, Result, matches
+from part import WORK, Classes, Result, matches
 
 
 def check(
     name: str, part: Classes, patterns: list[str], record: str, installed: Path, logs: Path
 ) -> list[str]:
-    """Returns the problems. With `RESUME=1`, the classes that earlier runs have finished do not run again."""
-    broker = "kafka" if record == "kafka" else "malachi"
-    finished = installed / f"finished.{broker}"
-    if os.environ.get("RESUME") != "1":
-        shutil.rmtree(finished, ignore_errors=True)
-    finished.mkdir(exist_ok=True)
-    methods = select(part, patterns)
-    if not methods:
+    """Returns the problems."""
+    broker = record or "malachi"
+    resumes = os.environ.get("RESUME") == "1"
+    store = passed.directory(name, broker) if record else WORK / f"finished/{name}"
+    if not record and not resumes:
+        shutil.rmtree(store, ignore_errors=True)
+    selected = select(part, patterns)
+    if os.environ.get("FAILED") == "1":
+        selected = failures(name, selected)
+    if not selected:
         return ["no test is selected"]
-    on_kafka = passed.read_classes(name, "kafka")
-    if broker == "kafka" and not os.environ.get("TESTS"):
-        methods = {title: pattern for title, pattern in methods.items() if title not in on_kafka}
-    problems = []
 
-    def conclude(title: str, results: list[Result]) -> None:
-        print(f"  {sum(result.outcome == 'passed' for result in results)} of {len(results)} in {title}")
-        is_whole = methods[title] == ".*"
-        if is_whole:
-            passed.write_results(finished / title, results)
-            if record:
-                passed.write_class(name, broker, title, results)
-        if not results:
-            problems.append(f"no test of {title} ran")
-        if broker == "malachi":
-            for result in judged(part, results, on_kafka.get(title)):
-                is_selected = is_whole or result in results
-                if result.outcome == "failed" and is_selected and not part.exception(result.test):
-                    problems.append(f"{result.test}: {result.detail}")
+    def is_wanted(result: Result) -> bool:
+        return matches(result.method, selected[result.title]) and not part.reason_to_leave_out(result.test)
 
     remaining = {}
-    for title, pattern in methods.items():
-        if pattern == ".*" and (finished / title).exists():
-            conclude(title, passed.read_results(finished / title))
-        else:
-            remaining[title] = pattern
-    for title, results in part.run(broker, remaining, installed, logs):
-        conclude(title, results)
+    for title, methods in selected.items():
+        if resumes and (known := passed.read_class(store, title)):
+            methods = [result.method for result in known if result.outcome == "pending" and is_wanted(result)]
+        if methods:
+            remaining[title] = methods
+    for results in part.run(broker, remaining, installed, logs):
+        passed.update_class(store, results)
+        for result in results:
+            if result.outcome != "pending":
+                print(f"  {result.outcome:9} {result.test} {result.detail}".rstrip())
+    if broker == "kafka":
+        return []
+
+    problems = []
+    for title in selected:
+        on_kafka = passed.read_class(passed.directory(name, "kafka"), title)
+        ours = passed.read_class(store, title)
+        if not any(matches(result.method, selected[title]) for result in ours):
+            problems.append(f"no test of {title} is selected")
+        for result in filter(is_wanted, judged(part, ours, on_kafka)):
+            if result.outcome in ("failed", "pending") and not part.exception(result.test):
+                problems.append(f"{result.test} did not {'pass' if result.outcome == 'failed' else 'run'}")
     return problems
 
 
-def select(part: Classes, patterns: list[str]) -> dict[str, str]:
-    """A pattern is `CLASS` or `CLASS#METHOD`. Returns a regular expression for the methods of each class."""
+def select(part: Classes, patterns: list[str]) -> dict[str, list[str]]:
+    """A pattern is `CLASS` or `CLASS#METHOD`. Returns the patterns for the methods of each class."""
     selected = {}
     for pattern in patterns:
         classes, _, methods = pattern.partition("#")
-        for title in part.classes:
-            if matches(title, [classes, f"*.{classes}"]):
-                selected.setdefault(title, set()).add((methods or "*").replace("*", ".*"))
-    return {title: "|".join(methods) for title, methods in selected.items()}
+        titles = [title for title in part.classes if matches(title, [classes, f"*.{classes}"])]
+        for title in titles:
+            selected.setdefault(title, []).append(methods or "*")
+    return selected
 
 
-def judged(part: Classes, ours: list[Result], kafka: list[Result] | None) -> list[Result]:
-    """Our results in the tests that Kafka passes. Without its results, it is taken to pass all that run."""
-    if kafka is None:
-        expected = [result.test for result in ours if result.outcome != "skipped"]
-    else:
-        expected = [result.test for result in kafka if result.outcome == "passed"]
-    ran = {result.test: result for result in ours if result.outcome != "skipped"}
-    results = []
-    for test in expected:
-        result = ran.get(test, Result(test, "failed", "did not run"))
-        if result.outcome == "failed" and (reason := part.reason_to_leave_out(test)):
-            result = Result(test, "left out", reason)
-        results.append(result)
-    return results
+def failures(name: str, selected: dict[str, list[str]]) -> dict[str, list[str]]:
+    """Narrows a selection to the methods that are recorded as failing on Malachi."""
+    narrowed = {}
+    for title, methods in selected.items():
+        for result in passed.read_class(passed.directory(name, "malachi"), title):
+            if result.outcome == "failed" and matches(result.method, methods):
+                narrowed.setdefault(title, []).append(result.method)
+    return narrowed
+
+
+def finished_methods(results: list[Result]) -> set[str]:
+    return {result.method for result in results if result.outcome != "pending"}
+
+
+def judged(part: Classes, ours: list[Result], kafka: list[Result]) -> list[Result]:
+    """Our results in the tests that Kafka passes. It is taken to pass those that have not run on it."""
+    results = {result.test: result for result in ours if result.outcome != "skipped"}
+    finished = finished_methods(ours)
+    for theirs in kafka:
+        if theirs.outcome == "passed" and theirs.method in finished:
+            results.setdefault(theirs.test, Result(theirs.test, "failed"))
+        elif theirs.outcome == "failed" and results.get(theirs.test) == theirs:
+            results[theirs.test] = Result(theirs.test, "left out", "It failed on Kafka too.")
+    for test in results:
+        if reason := part.reason_to_leave_out(test):
+            results[test] = Result(test, "left out", reason)
+    return list(results.values())

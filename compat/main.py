@@ -30,11 +30,13 @@ def listed(variable: str) -> list[str]:
 
 
 def prepare(name: str, broker: str, suffix: str = "") -> tuple[Path, Path]:
-    """Installs a part. Returns its directory, and an empty one for logs."""
+    """Installs a part. Returns its directory, and one for logs."""
     installed, logs = WORK / name, WORK / f"logs/{name}.{broker}{suffix}"
     print(f"{name}: testing {broker}, with logs in {logs}")
-    shutil.rmtree(logs, ignore_errors=True)
-    logs.mkdir(parents=True)
+    # A part that runs in pieces replaces only the logs of the tests that it repeats.
+    if not isinstance(load(name), Classes):
+        shutil.rmtree(logs, ignore_errors=True)
+    logs.mkdir(parents=True, exist_ok=True)
     installed.mkdir(exist_ok=True)
     load(name).install(installed)
     return installed, logs

@@ -80,29 +80,52 @@ def section(name: str, part: Part) -> list[str]:
 
 
 def classes_section(name: str, part: Classes) -> list[str]:
-    ours = passed.read_classes(name, "malachi")
-    theirs = passed.read_classes(name, "kafka")
-    judged = {title: by_class.judged(part, results, theirs.get(title)) for title, results in ours.items()}
-    results = [result for each in judged.values() for result in each]
+    results = []
+    rows = []
+    missing = []
+    confirmed = set()
+    for title in part.classes:
+        ours = passed.read_class(passed.directory(name, "malachi"), title)
+        theirs = passed.read_class(passed.directory(name, "kafka"), title)
+        if not by_class.finished_methods(ours):
+            missing.append(short(title))
+            continue
+        judged = by_class.judged(part, ours, theirs)
+        counted = {result.test for result in judged if result.outcome in ("passed", "failed")}
+        on_kafka = counted & {result.test for result in theirs if result.outcome == "passed"}
+        pending = sum(result.outcome == "pending" for result in judged)
+        rows.append([short(title), *tally(judged), len(counted - on_kafka), pending])
+        results += judged
+        confirmed |= on_kafka
     blocks = [f"## {part.title}", paragraph(part.about)]
     if results:
-        passes, failures, others = tally(results)
-        summary = (
-            f"**{passes} of {passes + failures} tests pass ({passes / (passes + failures):.1%})** in the "
-            f"{len(ours)} of {len(part.classes)} classes that are recorded. Another {others} do not count, "
-            "because they need Kafka's internals or a feature that is left out. Until a class has a baseline "
-            "on Kafka, each of its tests counts as passing there."
-        )
-        rows = [
-            [short(title), *tally(each), "yes" if title in theirs else "no"] for title, each in judged.items()
-        ]
-        blocks += [paragraph(summary), table(["class", "pass", "fail", "do not count", "baseline"], rows)]
+        header = ["class", "pass", "fail", "do not count", "no baseline", "methods not run"]
+        blocks += [*summary(results, confirmed, f"{len(rows)} of {len(part.classes)}"), table(header, rows)]
         blocks += ["### Tests that fail", reasons_table(part, results, {"failed"})]
         blocks += ["### Tests that do not count", reasons_table(part, results, {"internals", "left out"})]
-    if missing := [short(title) for title in part.classes if title not in ours]:
-        blocks += ["### Classes that are not recorded", "The figures above say nothing about these:"]
+    if missing:
+        blocks += ["### Classes that have not run", "The figures above say nothing about these:"]
         blocks.append("\n".join(["```text", paragraph(" ".join(missing).replace("`", "")), "```"]))
     return blocks
+
+
+def summary(results: list[Result], confirmed: set[str], classes: str) -> list[str]:
+    passes, failures, others = tally(results)
+    rate = (
+        f"**{passes} of {passes + failures} tests pass ({passes / (passes + failures):.1%})**, in {classes} "
+        f"classes. Another {others} do not count, because they need Kafka's internals or a feature that is "
+        "left out, or because they failed on Kafka too."
+    )
+    if pending := sum(result.outcome == "pending" for result in results):
+        rate += f" {pending} methods of these classes have not run."
+    assumed = [result for result in results if result.test not in confirmed]
+    assumed_passes, assumed_failures, _ = tally(assumed)
+    baseline = (
+        f"Kafka has been seen to pass {len(confirmed)} of the tests that count. {assumed_passes} of "
+        f"Malachi's passes and {assumed_failures} of its failures have no such baseline, and count as if "
+        "Kafka passed."
+    )
+    return [paragraph(rate), paragraph(baseline)]
 
 
 def tally(results: list[Result]) -> list[int]:

@@ -87,23 +87,33 @@ class Result(NamedTuple):
     test: str
     """`CLASS.METHOD[VARIANT]`."""
     outcome: str
-    """`passed`, `failed`, `skipped`, `left out`, or `internals` if it reached into Kafka's process."""
+    """`passed`, `failed`, `skipped`, `left out`, `internals` if it reached into Kafka's process, or `pending`
+    for a method that has not run, whose variants are not known yet."""
     detail: str = ""
+
+    @property
+    def title(self) -> str:
+        return self.test.rpartition(".")[0]
+
+    @property
+    def method(self) -> str:
+        return self.test.rpartition(".")[2].partition("[")[0]
 
 
 @dataclass(frozen=True)
 class Classes:
-    """A part that takes hours, and therefore runs, resumes and is recorded by class."""
+    """A part that takes hours, and therefore runs, resumes and is recorded by method."""
 
     title: str
     about: str
     classes: list[str]
-    run: Callable[[str, dict[str, str], Path, Path], Iterable[tuple[str, list[Result]]]]
-    """Takes the broker, the result of `by_class.select`, and the directories to install and to log in."""
+    run: Callable[[str, dict[str, list[str]], Path, Path], Iterable[list[Result]]]
+    """Takes the broker, the result of `by_class.select`, and the directories to install and to log in.
+    Yields what `passed.update_class` takes."""
     quick: tuple[str, ...]
-    """The classes that run without `ALL=1`."""
+    """Patterns of the classes and methods that run without `ALL=1`."""
     left_out: dict[str, str]
-    """Patterns of the tests that do not count, each with its reason."""
+    """Patterns of the tests that neither run nor count, each with its reason."""
     exceptions: dict[str, str]
     """Patterns of the tests that are known to fail, each with its reason. They lower the pass rate."""
 

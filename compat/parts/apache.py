@@ -1,74 +1,82 @@
 """Apache Kafka's own tests, from its published jars. README.md explains how they come to start Malachi."""
 
+import fcntl
 import hashlib
+import itertools
 import os
+import re
 import shutil
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import brokers
 import jvm
 from part import Classes, Result, call, require, spawn, wait_for
 from parts.apache_files import reasons
-from passed import read_results
 
 FILES = Path(__file__).parent / "apache_files"
 # They need different releases: from 4.0 on, the tests of Streams are not published.
 CLASSES = {suite: (FILES / suite / "classes.txt").read_text().split() for suite in ("core", "streams")}
-CLASS_SECONDS = 3600
+METHOD_SECONDS = 3600
 # The verifier would load the Kerberos server, which some harnesses mention and none of these tests starts.
 NO_VERIFIER = ["-XX:+UnlockDiagnosticVMOptions", "-XX:-BytecodeVerificationRemote"]
+# A small young generation keeps the JVM on memory that it has already touched.
+FRUGAL = ["-Xms256m", "-Xmn96m", "-XX:MetaspaceSize=256m", "-XX:-UsePerfData"]
+HUGE_PAGES = ["-XX:+IgnoreUnrecognizedVMOptions", "-XX:+UseTransparentHugePages"]
 # Every test starts a cluster, which takes many fsyncs. A kill loses nothing that is in memory there.
 MEMORY = Path("/dev/shm")
 MEMORY_BYTES_MIN = 4 << 30
 
 
-def install(suite: str, installed: Path) -> None:
-    """Fills three directories: with Kafka's jars, the adapter, and the classes that replace Kafka's."""
+def install(suite: str, installed: Path, broker: str) -> list[Path]:
+    """Returns the class path: the classes that replace Kafka's, the adapter, and Kafka's jars."""
     listed = FILES / suite / "jars.txt"
     jars = jvm.install(installed / suite, listed.read_text().split())
     sources = sorted([*FILES.glob("*.java"), *FILES.glob(f"{suite}/*.java")])
-    adapter = installed / f"{suite}-adapter"
-    replaced = installed / f"{suite}-replaced"
-    stamp = adapter / hashlib.sha256(b"".join(file.read_bytes() for file in [listed, *sources])).hexdigest()
-    if stamp.exists():
-        return
-    for directory in (adapter, replaced):
-        shutil.rmtree(directory, ignore_errors=True)
-        directory.mkdir()
-    jvm.compile_all(sources, adapter, [jars])
-    if suite == "core":
-        call([*jvm.command([adapter, jars]), "adapter.Patch", replaced])
-    else:
-        (adapter / "org").rename(replaced / "org")
-    stamp.touch()
+    # Each version has its own directory, so that an edit does not disturb a run that takes hours.
+    version = hashlib.sha256(b"".join(file.read_bytes() for file in [listed, *sources])).hexdigest()
+    built = installed / f"{suite}-{version[:12]}"
+    built.mkdir(exist_ok=True)
+    with (built / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (built / "done").exists():
+            jvm.compile_all(sources, built / "both", [jars])
+            if suite == "core":
+                call([*jvm.command([built / "both", jars]), "adapter.Patch", built])
+            else:
+                os.renames(built / "both/org", built / "malachi/org")
+            (built / "done").touch()
+    return [built / broker, built / "both", jars]
 
 
-def run(broker: str, methods: dict[str, str], installed: Path, logs: Path) -> Iterator[tuple[str, list]]:
+def run(broker: str, methods: dict[str, list[str]], installed: Path, logs: Path) -> Iterator[list[Result]]:
+    options = [*NO_VERIFIER, *FRUGAL, *HUGE_PAGES, f"-Dlogs={logs}", f"-DleftOut={regex(reasons.LEFT_OUT)}"]
+    if broker == "malachi":
+        options.append(f"-Dmalachi={brokers.malachi_binary()}")
     for suite, classes in CLASSES.items():
-        if selected := {name: pattern for name, pattern in methods.items() if name in classes}:
-            install(suite, installed)
-            path = [installed / f"{suite}-adapter", installed / suite]
-            options = [*NO_VERIFIER, f"-Dlogs={logs}"]
-            if broker == "malachi":
-                path.insert(0, installed / f"{suite}-replaced")
-                options.append(f"-Dmalachi={brokers.malachi_binary()}")
-            yield from run_jvm([*jvm.command(path, "2g"), *options], selected, logs / f"{suite}.log")
+        if arguments := [f"{name}#{regex(each)}" for name, each in methods.items() if name in classes]:
+            java = [*jvm.command(install(suite, installed, broker), "2g"), *options]
+            yield from run_jvm(java, arguments, logs / f"{suite}.log")
 
 
-def run_jvm(java: list, methods: dict[str, str], log: Path) -> Iterator[tuple[str, list[Result]]]:
+def regex(patterns: Iterable[str]) -> str:
+    return "|".join(re.escape(pattern).replace(r"\*", ".*") for pattern in patterns)
+
+
+def run_jvm(java: list, arguments: list[str], log: Path) -> Iterator[list[Result]]:
     has_memory = os.access(MEMORY, os.W_OK) and shutil.disk_usage(MEMORY).free > MEMORY_BYTES_MIN
-    arguments = [f"{name}#{pattern}" for name, pattern in methods.items()]
     with (
         tempfile.TemporaryDirectory(dir=MEMORY if has_memory else None) as data,
         spawn([*java, f"-Djava.io.tmpdir={data}", "adapter.Run", *arguments], log, data) as process,
     ):
-        for name in methods:
-            file = log.with_name(f"{name}.tsv")
-            wait_for(name, lambda file=file: file.exists() or process.poll() is not None, CLASS_SECONDS)
-            require(file.exists(), f"the JVM exited during {name}: see {log}")
-            yield name, read_results(file)
+        for number in itertools.count():
+            file = Path(data, f"{number}.tsv")
+            wait_for("a test", lambda file=file: file.exists() or process.poll() is not None, METHOD_SECONDS)
+            if not file.exists():
+                break
+            yield [Result(*line.split("\t")) for line in file.read_text().split("\n") if line]
+        require(Path(data, "done").exists(), f"the JVM exited early: see {log}")
 
 
 PART = Classes(

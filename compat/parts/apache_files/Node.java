@@ -6,6 +6,7 @@ import java.nio.ByteBuffer;
 import java.nio.file.*;
 import java.util.*;
 import java.util.concurrent.*;
+import java.util.function.IntUnaryOperator;
 import org.apache.kafka.common.message.*;
 import org.apache.kafka.common.protocol.Errors;
 import org.apache.kafka.common.requests.*;
@@ -20,9 +21,12 @@ public class Node {
     private static final String BINARY = System.getProperty("malachi");
     private static final List<Node> ALL = new CopyOnWriteArrayList<>();
     /** Below the ephemeral ports, so that no connection takes the port of a node that is down. */
-    private static final int FIRST_PORT = 12_000;
-    private static final int PORTS = 8000;
-    private static int portsTried = new Random().nextInt(PORTS);
+    private static final int FIRST_PORT = 28_000;
+    private static final int BLOCK_PORTS = 500;
+    private static final int BLOCKS = 9;
+    /** The first port of a block. While it is bound, other runs keep out of that block. */
+    private static ServerSocket claim;
+    private static int portsTried;
 
     static volatile Path log;
     static volatile String crash;
@@ -76,10 +80,20 @@ public class Node {
     /** Sends SIGKILL. */
     public synchronized void kill() throws Exception {
         if (process == null) return;
-        if (!process.isAlive()) crash = "node " + id + " exited by itself";
+        noteCrash();
         process.destroyForcibly().waitFor();
         process = null;
         disconnect();
+    }
+
+    /** A cluster that serves a whole class is not stopped between its tests. */
+    static void noteCrashes() {
+        for (Node node : ALL) node.noteCrash();
+    }
+
+    private void noteCrash() {
+        Process started = process;
+        if (started != null && !started.isAlive()) crash = "node " + id + " exited by itself";
     }
 
     static void discardAll() throws Exception {
@@ -179,11 +193,18 @@ public class Node {
     }
 
     static synchronized int freePort() throws IOException {
-        for (int attempt = 1; ; attempt++) {
-            try (var socket = new ServerSocket(FIRST_PORT + portsTried++ % PORTS)) {
-                return socket.getLocalPort();
+        if (claim == null) claim = bindAny(BLOCKS, block -> FIRST_PORT + block * BLOCK_PORTS);
+        try (var socket = bindAny(BLOCK_PORTS, attempt -> claim.getLocalPort() + portsTried++ % BLOCK_PORTS)) {
+            return socket.getLocalPort();
+        }
+    }
+
+    private static ServerSocket bindAny(int attempts, IntUnaryOperator port) throws IOException {
+        for (int attempt = 0; ; attempt++) {
+            try {
+                return new ServerSocket(port.applyAsInt(attempt));
             } catch (BindException taken) {
-                if (attempt == PORTS) throw taken;
+                if (attempt + 1 == attempts) throw taken;
             }
         }
     }

@@ -5,7 +5,7 @@ from part import SHARE_GROUPS
 QUICK = ("ClientQuotasRequestTest", "LeaderElectionCommandTest")
 
 LEFT_OUT = {
-    "*Share*": SHARE_GROUPS,
+    "*ShareGroup*": SHARE_GROUPS,
 }
 
 EXCEPTIONS = {}

@@ -23,10 +23,13 @@ public class Patch {
     public static void main(String[] arguments) throws Exception {
         POOL.importPackage("adapter");
         POOL.importPackage("org.apache.kafka.metadata");
+        var extension = POOL.get(TEST_KIT + "junit.ClusterTestExtensions");
+        extension.getDeclaredMethod("provideTestTemplateInvocationContexts").insertAfter("$_ = Variants.of($_);");
+        extension.writeFile(arguments[0] + "/both");
         servers();
         harnesses();
         helpersOfSingleClasses();
-        for (CtClass changed : CHANGED) changed.writeFile(arguments[0]);
+        for (CtClass changed : CHANGED) changed.writeFile(arguments[0] + "/malachi");
     }
 
     private static void servers() throws Exception {
