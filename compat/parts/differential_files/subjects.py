@@ -317,7 +317,12 @@ def quotas(dice: Dice) -> Round:
 
     def alter() -> Request:
         dry_run = dice.chance(0.15)
-        return dice.request("AlterClientQuotas", 0, 1, Entries=dice.some(entry), ValidateOnly=dry_run)
+        entries = dice.some(entry)
+        entities = [{part["EntityType"]: part["EntityName"] for part in it["Entity"]} for it in entries]
+        # Kafka refuses an entity that is named twice, and still applies its first entry.
+        if any(entities.count(entity) > 1 for entity in entities):
+            dry_run = True
+        return dice.request("AlterClientQuotas", 0, 1, Entries=entries, ValidateOnly=dry_run)
 
     def describe() -> Request:
         components = [component(kind) for kind in kinds()]
