@@ -1,5 +1,6 @@
 //! DescribeUserScramCredentials and AlterUserScramCredentials (KIP-554).
 
+use bytes::Bytes;
 use interface::api::kafka::scram::{Changes, Mechanism, Reply, Request};
 use kafka::messages::alter_user_scram_credentials_request::ScramCredentialUpsertion;
 use kafka::messages::alter_user_scram_credentials_response::AlterUserScramCredentialsResult;
@@ -16,19 +17,24 @@ use types::collections::SortedMap;
 use wire::Reason;
 
 use super::Call;
-use super::scram::Verifier;
+use super::scram::{ITERATIONS, Verifier};
 
 type Refusal = (ErrorCode, &'static str);
 /// A mechanism's number, and its new credential. `None` deletes it.
 type Change = (i8, Option<ScramCredentialUpsertion>);
 
-const NOT_FOUND: Refusal = (ErrorCode::ResourceNotFound, "The user has no such SCRAM credential");
-const DUPLICATE: Refusal = (ErrorCode::DuplicateResource, "The request names this credential twice");
-const UNKNOWN_MECHANISM: Refusal = (ErrorCode::UnsupportedSaslMechanism, "Unknown SCRAM mechanism");
-const UNACCEPTABLE: Refusal = (
-    ErrorCode::UnacceptableCredential,
-    "A credential needs 4096 to 16384 iterations, a salt of 1 to 128 bytes, and a password",
+// Kafka's own tests compare these messages.
+const NOT_FOUND: Refusal =
+    (ErrorCode::ResourceNotFound, "Attempt to describe a user credential that does not exist");
+const NOTHING_TO_DELETE: Refusal =
+    (ErrorCode::ResourceNotFound, "Attempt to delete a user credential that does not exist");
+const DESCRIBED_TWICE: Refusal = (
+    ErrorCode::DuplicateResource,
+    "Cannot describe SCRAM credentials for the same user twice in a single request",
 );
+const ALTERED_TWICE: Refusal =
+    (ErrorCode::DuplicateResource, "A user credential cannot be altered twice in the same request");
+const UNKNOWN_MECHANISM: Refusal = (ErrorCode::UnsupportedSaslMechanism, "Unknown SCRAM mechanism");
 
 pub(super) async fn describe_user_scram_credentials(
     cx: &Call,
@@ -58,13 +64,15 @@ pub(super) async fn describe_user_scram_credentials(
     let results = mentions.into_iter().map(|(user, count)| {
         let credentials = match &found {
             Err(refusal) => Err(*refusal),
-            Ok(_) if count > 1 => Err(DUPLICATE),
+            Ok(_) if count > 1 => Err(DESCRIBED_TWICE),
             Ok(Reply(found)) => found.get(&user).ok_or(NOT_FOUND),
         };
+        // The message must fit a Kafka string, however long the name is.
+        let message = credentials.err().map(|(_, message)| string(format!("{message}: {user:.512}")));
         DescribeUserScramCredentialsResult::default()
             .with_user(string(user))
             .with_error_code(credentials.err().map_or(0, |it| it.0.code()))
-            .with_error_message(credentials.err().map(|it| string(it.1)))
+            .with_error_message(message)
             .with_credential_infos(credentials.into_iter().flatten().map(info).collect())
     });
     response.with_results(results.collect())
@@ -85,7 +93,7 @@ pub(super) async fn alter_user_scram_credentials(
     let mut results = Vec::new();
     for (user, changes) in users {
         let refused = match permitted {
-            Ok(()) => alter(cx, &user, changes).await.err(),
+            Ok(()) => alter(cx, &user, &changes).await.err(),
             Err(reason) => Some(refusal(reason)),
         };
         results.push(
@@ -98,22 +106,47 @@ pub(super) async fn alter_user_scram_credentials(
     AlterUserScramCredentialsResponse::default().with_results(results)
 }
 
-/// Makes all of one user's changes, or none.
-async fn alter(cx: &Call, user: &str, changes: Vec<Change>) -> Result<(), Refusal> {
-    let mut verifiers = SortedMap::new();
-    for (number, new) in changes {
-        let mechanism = Mechanism::ALL.into_iter().find(|it| *it as i8 == number).ok_or(UNKNOWN_MECHANISM)?;
-        let derive = |new: ScramCredentialUpsertion| {
-            let iterations = new.iterations.try_into().ok()?;
-            Some(Verifier::new(mechanism, iterations, &new.salt, &new.salted_password)?.to_text().into())
-        };
-        let verifier = new.map(|new| derive(new).ok_or(UNACCEPTABLE)).transpose()?;
-        if verifiers.insert(mechanism, verifier).is_some() {
-            return Err(DUPLICATE);
-        }
+/// A request can make one change for each user. As in Kafka, a fault of the first comes before that rule.
+async fn alter(cx: &Call, user: &str, changes: &[Change]) -> Result<(), Refusal> {
+    let Some(((number, new), others)) = changes.split_first() else { return Ok(()) };
+    if user.is_empty() {
+        return Err(unacceptable("Username must not be empty"));
     }
+    let mechanism = Mechanism::ALL.into_iter().find(|it| *it as i8 == *number).ok_or(UNKNOWN_MECHANISM)?;
+    let verifier = new.as_ref().map(|new| derive(mechanism, new)).transpose()?;
+    if !others.is_empty() {
+        let deletes_nothing = verifier.is_none() && !has_credential(cx, user, mechanism).await?;
+        return Err(if deletes_nothing { NOTHING_TO_DELETE } else { ALTERED_TWICE });
+    }
+    let mut verifiers = SortedMap::new();
+    verifiers.insert(mechanism, verifier);
     let request = Request::Alter { user: user.to_owned().into(), changes: Changes { verifiers } };
     cx.send(interface::Request::from(request)).await.map(drop).map_err(refusal)
+}
+
+/// The stored form of a new credential.
+fn derive(mechanism: Mechanism, new: &ScramCredentialUpsertion) -> Result<Bytes, Refusal> {
+    let iterations = u32::try_from(new.iterations).unwrap_or(0);
+    if iterations < *ITERATIONS.start() {
+        return Err(unacceptable("Too few iterations"));
+    }
+    if iterations > *ITERATIONS.end() {
+        return Err(unacceptable("Too many iterations"));
+    }
+    match Verifier::new(mechanism, iterations, &new.salt, &new.salted_password) {
+        Some(verifier) => Ok(verifier.to_text().into()),
+        None => Err(unacceptable("A credential needs a salt of 1 to 128 bytes, and a password")),
+    }
+}
+
+async fn has_credential(cx: &Call, user: &str, mechanism: Mechanism) -> Result<bool, Refusal> {
+    let request = Request::Describe(std::iter::once(user.to_owned()).collect());
+    let Reply(found) = cx.send(request).await.map_err(refusal)?;
+    Ok(found.values().flatten().any(|(stored, _)| *stored == mechanism))
+}
+
+fn unacceptable(message: &'static str) -> Refusal {
+    (ErrorCode::UnacceptableCredential, message)
 }
 
 fn refusal(reason: Reason) -> Refusal {
@@ -122,8 +155,8 @@ fn refusal(reason: Reason) -> Refusal {
             ErrorCode::ClusterAuthorizationFailed,
             "Describing credentials needs Describe on the cluster, and altering them Alter",
         ),
-        Reason::UserNotFound => NOT_FOUND,
-        Reason::InvalidUsername => (ErrorCode::UnacceptableCredential, "The user name is not valid"),
+        Reason::UserNotFound => NOTHING_TO_DELETE,
+        Reason::InvalidUsername => unacceptable("The user name is not valid"),
         _ => (ErrorCode::RequestTimedOut, reason.as_str()),
     }
 }
@@ -168,21 +201,23 @@ mod tests {
     }
 
     #[test]
-    fn administrator_makes_all_of_a_users_changes_or_none() {
+    fn administrator_makes_one_valid_change_for_each_user() {
         let broker = &mut Broker::start();
         let [admin, producer] = ["admin", "producer"].map(|user| broker.connect(user));
-        for (from, user, second, error) in [
+        for (from, user, first, error) in [
             (producer, "ann", (2, 4096), ErrorCode::ClusterAuthorizationFailed),
             (admin, "", (2, 4096), ErrorCode::UnacceptableCredential),
             (admin, "ann", (2, 4095), ErrorCode::UnacceptableCredential),
             (admin, "ann", (3, 4096), ErrorCode::UnsupportedSaslMechanism),
-            (admin, "ann", (1, 0), ErrorCode::DuplicateResource),
+            (admin, "ann", (2, 4096), ErrorCode::DuplicateResource),
             (admin, "ann", (2, 0), ErrorCode::ResourceNotFound),
         ] {
-            assert_eq!(change(broker, from, user, &[(1, 4096), second]), Some(error));
+            assert_eq!(change(broker, from, user, &[first, (1, 4096)]), Some(error));
         }
         assert_eq!([describe(broker, admin, &[]), describe(broker, producer, &[])], ["0", "31"]);
-        assert_eq!(change(broker, admin, "ann", &[(1, 4096), (2, 16_384)]), None);
+        assert_eq!(change(broker, admin, "ann", &[(1, 4096)]), None);
+        assert_eq!(change(broker, admin, "ann", &[(2, 16_384)]), None);
+        assert_eq!(change(broker, admin, "ann", &[(1, 0), (2, 0)]), Some(ErrorCode::DuplicateResource));
         assert_eq!(describe(broker, admin, &[]), "0, ann 0 [(1, 4096), (2, 16384)]");
         assert_eq!(describe(broker, admin, &["ann", "bob", "ann"]), "0, ann 92 [], bob 91 []");
         assert_eq!(describe(broker, producer, &["ann", "bob"]), "31, ann 31 [], bob 31 []");
