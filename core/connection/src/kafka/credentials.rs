@@ -223,7 +223,7 @@ mod tests {
         assert_eq!(describe(broker, producer, &["ann", "bob"]), "31, ann 31 [], bob 31 []");
         assert_eq!(broker.node.stored_user("ann").unwrap().1, broker::Permissions::default());
 
-        for (iterations, revokes) in [(4096, false), (0, true)] {
+        for (iterations, revokes) in [(4096, false), (4096, false), (0, true)] {
             assert_eq!(change(broker, admin, "producer", &[(2, iterations)]), None);
             assert_eq!(broker.is_closed(producer), revokes);
         }

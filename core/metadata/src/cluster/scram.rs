@@ -78,8 +78,11 @@ impl Cluster {
             if let (None, Some(None)) = (current, change) {
                 return Err(Refusal::NoSuchUser);
             }
-            revokes |= current.is_some() && change.is_some();
-            if let Some(verifier) = change.map_or(current.map(str::as_bytes), Option::as_deref) {
+            let current = current.map(str::as_bytes);
+            let new = change.map_or(current, Option::as_deref);
+            // Tools that declare a state write the same credential again and again.
+            revokes |= current.is_some() && new != current;
+            if let Some(verifier) = new {
                 hash.push(SEPARATOR as u8);
                 hash.extend_from_slice(verifier);
             }
