@@ -37,7 +37,7 @@ pub(crate) fn permits(ctx: &Context, session: &Session, access: Access<'_>, topi
         Access::ElasticSetup(changes) => {
             can_choose_settings(ctx, session, topic) || changes.0.is_empty() && has(Role::Operator)
         }
-        Access::Policy => has(Role::Viewer) || on_topic(Operation::AlterConfigs),
+        Access::Preview => has(Role::Viewer) || on_topic(Operation::AlterConfigs),
         Access::ProduceAs(id) => {
             on_topic(Operation::Write)
                 && authorize(ctx, session, Operation::Write, Resource::TransactionalId(id))

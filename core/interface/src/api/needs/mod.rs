@@ -59,8 +59,8 @@ pub enum Access<'a> {
     FixedSetup(&'a SettingChanges),
     /// To choose a new elastic topic's ranges, and these settings.
     ElasticSetup(&'a SettingChanges),
-    /// To see the topic's policy, and what a change of its limits would delete.
-    Policy,
+    /// To see what a change of the topic's limits or policy would delete.
+    Preview,
     /// `Write` on the topic and on this transactional id.
     ProduceAs(&'a [u8]),
     /// That operation on the cluster, or `Write` on any topic.

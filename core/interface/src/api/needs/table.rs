@@ -105,13 +105,15 @@ fn of_wire(request: &R) -> Needs<'_> {
         // Settings and policies.
         R::AlterTopic { topic, .. } => on_settings(AlterConfigs, topic),
         R::Configure { scope: ConfigScope::Topic(topic), .. } => on_settings(AlterConfigs, topic),
-        R::DescribeConfig { scope: ConfigScope::Topic(topic) } => on_settings(DescribeConfigs, topic),
+        R::DescribeConfig { scope: ConfigScope::Topic(topic) } | R::GetPolicy { topic } => {
+            on_settings(DescribeConfigs, topic)
+        }
         R::Configure { scope, .. } => only(Access::On(AlterConfigs, resource_of(scope))).fresh(Cluster),
         R::DescribeConfig { scope } => {
             only(Access::On(DescribeConfigs, resource_of(scope))).reported(Cluster)
         }
-        R::GetPolicy { topic } | R::PreviewRetention(PreviewRetention { topic, .. }) => {
-            on_settings(DescribeConfigs, topic).and(Access::Policy)
+        R::PreviewRetention(PreviewRetention { topic, .. }) => {
+            on_settings(DescribeConfigs, topic).and(Access::Preview)
         }
         R::BindTopicPolicy { topic, .. } => as_operator(AlterConfigs, topic).leader().fresh(ClusterAndTopic),
         R::ListPolicies => on_cluster(DescribeConfigs).fresh(Cluster),

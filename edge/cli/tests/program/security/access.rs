@@ -41,7 +41,9 @@ fn tenant_diagnoses_its_own_resources_and_an_operator_the_cluster() {
         let shown = app(line).unwrap();
         assert!(shown.contains("n1"), "{line}: {shown}");
     }
+    assert!(app("policy get orders").unwrap().contains("retention.max_age_ms"));
     let foreign = [
+        "policy get payroll",
         "explain range payroll 0",
         "explain group orders theirs",
         "explain node n1",
