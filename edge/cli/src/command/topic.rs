@@ -9,6 +9,7 @@ use views::policy::TopicPolicy;
 use views::quantity;
 use views::topic::{ListedTopic, Range, Topic, TopicCreated, TopicSealed, TopicSetup, TopicWithRanges};
 
+use super::config::live::inherited_retention_bytes;
 use super::consent::Consent;
 use super::policy::source_cell;
 use super::trash;
@@ -287,9 +288,15 @@ async fn describe(args: TopicArgs) -> anyhow::Result<()> {
     topic.set_tiers(setup.remote);
     let setup = TopicSetup::from(setup);
     let counted = if counts_offsets(&setup) { "offsets" } else { "records" };
+    // A user who may not read the policy would only be denied again.
+    let inherited_bytes =
+        if policy.is_some() { inherited_retention_bytes(&client, &args.topic).await } else { None };
     if args.json {
         let mut view = serde_json::to_value(TopicWithRanges { topic, setup, range_list: ranges })?;
         view["policy"] = serde_json::to_value(policy)?;
+        if let Some(bytes) = inherited_bytes {
+            view["default_retention_bytes"] = bytes.into();
+        }
         return Ok(print::json(&view)?);
     }
     let mut table = Table::new(&["FIELD", "VALUE"]);
@@ -334,6 +341,9 @@ async fn describe(args: TopicArgs) -> anyhow::Result<()> {
         field("retention_size_from", source_cell(settings.max_topic_bytes.from, policy.as_deref()));
         field("replicas_from", source_cell(settings.replication_factor.from, policy.as_deref()));
         field("policy", policy.unwrap_or_else(|| "-".to_owned()));
+    }
+    if let Some(bytes) = inherited_bytes {
+        field(types::settings::RETENTION_BYTES, format!("{bytes} (default)"));
     }
     for (name, value) in setup.settings {
         let mark = if setup.settings_without_effect.contains(&name) { " (no effect)" } else { "" };

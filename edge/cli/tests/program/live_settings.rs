@@ -157,5 +157,6 @@ fn topic_inherits_broker_configs_and_marks_those_without_effect() {
         ok(fixture, "config get --topic t flush.ms retention.bytes retention.ms"),
         "flush.ms\t5\ttopic (no effect)\nretention.bytes\t9\tenvironment\nretention.ms\t3600000\tenvironment\n"
     );
-    assert!(ok(fixture, "topic describe t").contains("5 (no effect)"));
+    let described = ok(fixture, "topic describe t");
+    assert!(described.contains("retention.bytes\t9 (default)\nflush.ms\t5 (no effect)"), "{described}");
 }

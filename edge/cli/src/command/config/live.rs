@@ -262,6 +262,13 @@ async fn read(client: &Client, scope: ConfigScope) -> anyhow::Result<LiveConfig>
     Ok(serde_json::from_slice(&client.describe_config(scope).await?)?)
 }
 
+/// The cluster's `retention.bytes`, if it limits the topic. Neither the topic's policy nor its own settings show it.
+pub(crate) async fn inherited_retention_bytes(client: &Client, topic: &str) -> Option<u64> {
+    let config = read(client, ConfigScope::Topic(Some(topic.to_owned().into()))).await.ok()?;
+    let setting = config.settings.iter().find(|setting| setting.name == settings::RETENTION_BYTES)?;
+    setting.value.parse().ok().filter(|_| setting.source != ConfigSource::Topic)
+}
+
 /// Prints the named settings, or all if none is named.
 async fn show(client: &Client, target: &Target, names: &[&str]) -> anyhow::Result<()> {
     let mut config = read(client, target.scope()).await?;
