@@ -82,16 +82,12 @@ async fn create_topic(
     // Streams looks for the words about deletion, and then retries.
     let taken = |why| Failure::new(ErrorCode::TopicAlreadyExists, &format!("Topic '{name}' {why}."));
     let layout = layout(cluster, topic);
-    // A tool that makes sure that a topic exists may name brokers that have left since.
-    if layout.is_err() && find_by_name(cx, name, false).await.is_ok() {
+    let changes = initial_configs(topic);
+    // A tool that makes sure that a topic exists may name brokers that have left since, or obsolete configs.
+    if (layout.is_err() || changes.is_err()) && find_by_name(cx, name, false).await.is_ok() {
         return Err(taken("already exists"));
     }
-    let mut changes = Changes::default();
-    for config in &topic.configs {
-        let message = format!("Null value not supported for topic configs: {}", config.name);
-        ensure(config.value.is_some(), ErrorCode::InvalidConfig, &message)?;
-        changes.set(&config.name, config.value.as_deref())?;
-    }
+    let changes = changes?;
     let mut settings = changes.to_wire();
     let Layout { partitions, factor, assignments } = layout?;
     if let Some(factor) = factor {
@@ -150,6 +146,21 @@ async fn create_topic(
         .with_num_partitions(partitions.cast_signed())
         .with_replication_factor(factor.try_into().unwrap_or(i16::MAX))
         .with_configs(Some(configs.collect())))
+}
+
+/// Of several values for one name, only the last counts.
+fn initial_configs(topic: &CreatableTopic) -> Result<Changes, Failure> {
+    let mut values = SortedMap::new();
+    for config in &topic.configs {
+        let message = format!("Null value not supported for topic configs: {}", config.name);
+        ensure(config.value.is_some(), ErrorCode::InvalidConfig, &message)?;
+        values.insert(config.name.as_str(), config.value.as_deref());
+    }
+    let mut changes = Changes::default();
+    for (name, value) in values {
+        changes.set(name, value)?;
+    }
+    Ok(changes)
 }
 
 /// The partitions and replicas of a new topic.

@@ -8,7 +8,7 @@ use kafka::messages::{
 };
 use kafka::{ErrorCode, StrBytes};
 use types::Instant;
-use types::collections::SortedSet;
+use types::collections::{SortedMap, SortedSet};
 use types::settings::{self, Definition, Kind, Scope, Settings};
 use wire::Reason;
 use wire::request::{ConfigScope, SettingChanges};
@@ -16,8 +16,7 @@ use wire::request::{ConfigScope, SettingChanges};
 use super::{APPEND, DELETE, ROOT_LOGGER, SET, SUBTRACT, Target, failure, invalid_request, is_routing};
 use crate::kafka::Call;
 use crate::kafka::admin::{
-    Failure, RETRY_MS_MAX, ask, bytes, deadline, distinct, each, ensure, ensure_unique, pause_to_retry,
-    status,
+    Failure, RETRY_MS_MAX, ask, bytes, deadline, each, ensure, ensure_unique, pause_to_retry, status,
 };
 
 /// Validated changes under the table's names, in request order. `None` removes a setting.
@@ -32,9 +31,14 @@ impl Changes {
 
     fn put(&mut self, scope: Scope, definition: &Definition, value: Option<&str>) -> Result<(), Failure> {
         let value = value.map(str::trim);
+        let known_as = kafka_name(scope, definition).unwrap_or(definition.name);
         if let Err(error) = settings::check(scope, definition.name, value) {
-            let known_as = kafka_name(scope, definition).unwrap_or(definition.name);
             return Err(bad_value(scope, &error.to_string().replacen(definition.name, known_as, 1)));
+        }
+        // The cluster's limits are unsigned, but such a value could not be read back.
+        if matches!(definition.kind, Kind::Long(_)) && value.is_some_and(|text| text.parse::<i64>().is_err())
+        {
+            return Err(bad_value(scope, &format!("The value of {known_as} is not a number of type LONG")));
         }
         self.0.retain(|(other, _)| *other != definition.name);
         self.0.push((definition.name, value.map(str::to_owned)));
@@ -162,11 +166,17 @@ async fn alter_all(
     dry_run: bool,
 ) -> Vec<((i8, StrBytes), Result<(), Failure>)> {
     let deadline = deadline(cx, RETRY_MS_MAX);
-    let alter = |(it, is_unique): (Alteration, bool)| async move {
+    let mut mentions = SortedMap::<(i8, StrBytes), usize>::new();
+    for alteration in &all {
+        *mentions.entry(alteration.resource.clone()).or_default() += 1;
+    }
+    let mentions = &mentions;
+    let alter = |it: Alteration| async move {
+        let is_unique = mentions[&it.resource] == 1;
         let result = if is_unique { it.run(cx, deadline, dry_run).await } else { ensure_unique(false) };
         (it.resource, result)
     };
-    each(distinct(all, |it| it.resource.clone()), alter).await
+    each(all, alter).await
 }
 
 impl Alteration {
@@ -260,6 +270,10 @@ impl Alteration {
     }
 
     fn changes(&self, scope: Scope, current: &[Setting]) -> Result<Changes, Failure> {
+        // Kafka checks this before any value, and for a broker the two faults have different codes.
+        for edit in self.edits.iter().filter(|edit| edit.is_of_list()) {
+            edit.ensure_names_list(scope)?;
+        }
         let mut changes = Changes::default();
         for definition in settings::of_scope(scope) {
             // Kafka's tools expect this request to leave alone what is static there, such as `delete.topic.enable`.
@@ -318,15 +332,16 @@ impl Edit {
         self.is_of_list() || self.name.as_str() == settings::KEY_ROUTING
     }
 
-    /// The list with this edit's items appended or subtracted.
-    fn apply_to_list(&self, definition: &Definition, current: &[Setting]) -> Result<String, Failure> {
+    fn ensure_names_list(&self, scope: Scope) -> Result<(), Failure> {
+        let is_list =
+            find(scope, &self.name).is_ok_and(|found| matches!(found.kind, Kind::List(_) | Kind::Replicas));
         let verb = if self.operation == APPEND { "APPEND" } else { "SUBTRACT" };
         let message = format!("Can't {verb} to key {} because its type is not LIST.", self.name);
-        ensure(
-            matches!(definition.kind, Kind::List(_) | Kind::Replicas),
-            ErrorCode::InvalidConfig,
-            &message,
-        )?;
+        ensure(is_list, ErrorCode::InvalidConfig, &message)
+    }
+
+    /// The list with this edit's items appended or subtracted.
+    fn apply_to_list(&self, definition: &Definition, current: &[Setting]) -> Result<String, Failure> {
         let edited = self.value.as_deref().unwrap_or_default();
         ensure(edited.len() <= settings::LIST_BYTES_MAX, ErrorCode::InvalidConfig, "The value is too long.")?;
         let old = current.iter().find(|setting| setting.name == definition.name);

@@ -141,7 +141,8 @@ fn cluster_config(mut setting: Setting) -> Option<Config> {
     setting.inherited.retain(|candidate| candidate.source == Source::Cluster);
     setting.value = setting.inherited.first()?.value.clone();
     setting.source = Source::Cluster;
-    Some(config(name, &setting, &setting.inherited))
+    // Only here does Kafka return the text as it was written.
+    Some(config(name, &setting, &setting.inherited).with_value(Some(kafka::string(&setting.value))))
 }
 
 /// Its synonyms are the values of all sources, starting with the one in effect.
@@ -149,20 +150,38 @@ fn config(name: &'static str, setting: &Setting, inherited: &[Sourced<String>]) 
     let definition = settings::definition(setting.name);
     let is_inherited =
         inherited.first().is_some_and(|first| first.source == setting.source && first.value == setting.value);
+    let value = definition.and_then(|definition| canonical(definition.kind, &setting.value));
+    let value = value.as_deref().unwrap_or(&setting.value);
     let mut synonyms = Vec::new();
     if !is_inherited {
-        synonyms.push(synonym(name, &setting.value, setting.source));
+        synonyms.push(synonym(name, value, setting.source));
     }
     if let Some(broker_name) = definition.and_then(|definition| definition.broker_name) {
         synonyms.extend(inherited.iter().map(|other| synonym(broker_name, &other.value, other.source)));
     }
     Config::default()
         .with_name(StrBytes::from_static_str(name))
-        .with_value(Some(kafka::string(&setting.value)))
+        .with_value(Some(kafka::string(value)))
         .with_config_source(source(setting))
         .with_config_type(type_of(setting.name) as i8)
         .with_documentation(definition.and_then(Definition::description).map(StrBytes::from_static_str))
         .with_synonyms(synonyms)
+}
+
+/// A value as Java prints it after parsing it, if that can differ from `text`.
+fn canonical(kind: Kind, text: &str) -> Option<String> {
+    Some(match kind {
+        Kind::Boolean => text.to_ascii_lowercase(),
+        Kind::Int(..) | Kind::Long(_) | Kind::Millis(..) => text.parse::<i64>().ok()?.to_string(),
+        Kind::List(_) | Kind::Replicas => Vec::from_iter(settings::items(text)).join(","),
+        Kind::Ratio => {
+            let ratio: f64 = text.parse().ok()?;
+            let printed =
+                if ratio > 0.0 && ratio < 0.001 { format!("{ratio:E}") } else { format!("{ratio:?}") };
+            if printed.contains('.') { printed } else { printed.replace('E', ".0E") }
+        }
+        _ => return None,
+    })
 }
 
 fn synonym(name: &'static str, value: &str, source: Source) -> DescribeConfigsSynonym {

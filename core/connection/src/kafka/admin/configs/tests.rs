@@ -144,6 +144,23 @@ fn each_source_overrides_the_next_and_reads_back() {
 }
 
 #[test]
+fn values_read_back_as_java_prints_them() {
+    let mut client = Client::start();
+    for (name, written, read) in [
+        ("retention.ms", "+07", "7"),
+        ("preallocate", "FALSE", "false"),
+        ("cleanup.policy", "compact,\tdelete", "compact,delete"),
+        ("min.cleanable.dirty.ratio", "1", "1.0"),
+        ("min.cleanable.dirty.ratio", ".0010", "0.001"),
+        ("min.cleanable.dirty.ratio", "0.0001", "1.0E-4"),
+    ] {
+        client.set(TOPIC_T, &format!("{name}={written}"));
+        let shown = client.shown(TOPIC_T, name);
+        assert!(shown.starts_with(&format!("1:{read} 1:{read} ")), "{shown}");
+    }
+}
+
+#[test]
 fn refusal_has_the_code_of_kafka_and_changes_nothing() {
     let mut client = Client::start();
     for (resource, edits, code, words) in [
@@ -151,6 +168,7 @@ fn refusal_has_the_code_of_kafka_and_changes_nothing() {
         (CLUSTER, "num.partitions=5 ssl.keystore.location=x", InvalidRequest, "Cannot update"),
         (CLUSTER, "log.cleanup.policy=compact", InvalidRequest, "each topic"),
         (CLUSTER, "group.max.session.timeout.ms=5", InvalidRequest, "group.min.session.timeout.ms"),
+        (CLUSTER, "log.retention.ms=9223372036854775808", InvalidRequest, "type LONG"),
         (NODE, "log.retention.ms=1", InvalidRequest, "--entity-default"),
         (Resource { name: "2", ..NODE }, "num.io.threads=1", InvalidRequest, "Unexpected broker id"),
         (LOGGER, "root=LOUD", InvalidConfig, "TRACE"),
