@@ -84,7 +84,9 @@ impl Values {
         let input = self.get(from).input.clone();
         let resolved = self.resolved.iter_mut().find(|resolved| resolved.setting.name == name);
         let resolved = resolved.expect("the setting is in the list");
-        let value = resolved.setting.parse(text)?;
+        // Kafka's -1 arrives as an empty text, which counts as unset in a variable too.
+        let value =
+            if text.is_empty() { resolved.setting.default_value() } else { resolved.setting.parse(text)? };
         if resolved.input.is_some() && resolved.value != value {
             return Err(format!("conflicts with {PREFIX}{name}"));
         }
