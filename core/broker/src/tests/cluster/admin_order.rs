@@ -1,6 +1,7 @@
 //! Requests and logins that follow an acknowledged admin operation, on a node that has not applied it.
 
 use peer::Message;
+use types::acl::Filter;
 use wire::Request as R;
 use wire::request::{Acl, Commit, Depth, ResetGroup, Subject};
 
@@ -172,6 +173,15 @@ fn lists_and_descriptions_show_new_topics_ranges_and_grants() {
     cluster.release();
     assert_eq!(ids.map(|id| cluster.await_reply(node, id)), requests.map(|it| cluster.call(leader, it)));
     assert!(matches!(cluster.await_reply(node, explain), Reply::Ok(_)));
+}
+
+#[test]
+fn node_that_is_cut_off_lists_the_rules_of_a_user_but_not_all() {
+    let (mut cluster, _, node) = cluster_of(3);
+    cluster.isolate(node);
+    let list = |filter: Filter| R::ListRules { filter: Box::new(filter), after: None };
+    assert!(matches!(cluster.call(node, list(Filter::of_user("ann"))), Reply::Ok(_)));
+    assert_eq!(cluster.call(node, list(Filter::default())), failed(Reason::Unavailable));
 }
 
 #[test]

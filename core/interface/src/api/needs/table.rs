@@ -166,7 +166,10 @@ fn of_wire(request: &R) -> Needs<'_> {
         | R::RevokeAcl(_)
         | R::AddRules { .. }
         | R::RemoveRules { .. } => on_cluster(Alter),
-        // A removal by filter must not miss a rule.
+        R::ListRules { filter, .. } if filter.principal.is_some() => {
+            on_cluster_as(Role::Admin, Describe).reported(Cluster)
+        }
+        // A backup must not miss a deny rule.
         R::ListRules { .. } => on_cluster_as(Role::Admin, Describe).fresh(Cluster),
         R::DescribeUsers { from: Some(user), .. } | R::ListAcls { username: Some(user) } => {
             on_cluster_as(Role::Admin, Describe).fresh(Metadata::UnknownUser(user)).reported(Cluster)
